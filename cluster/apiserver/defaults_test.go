@@ -3,6 +3,7 @@ package apiserver_test
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
@@ -69,6 +70,9 @@ func TestAContainerThatAWebhookAddsGetsTheDefaults(t *testing.T) {
 func TestDefaultsHoldAtOnceOnEachServer(t *testing.T) {
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
+			c.SetLatency("n2", 5*time.Millisecond) // whichever server leads, some follower is behind the writer
+			c.SetLatency("n3", 20*time.Millisecond)
+
 			for i := range 27 {
 				writer, other := c.Clients[i%3], c.Clients[i/3%3]
 				writer.Do("PUT", defaultRanges+"/r",
@@ -102,5 +106,22 @@ func TestPodsGetThePullSecretsOfTheirAccount(t *testing.T) {
 		c.Await(defaultAccounts+"/default", "kind", "ServiceAccount")
 		c.Do("MERGE", defaultAccounts+"/default", `imagePullSecrets: [{name: hub}]`)
 		expectMembers(t, c.Do("POST", hookedPods, podWithDefaults("", "")), "spec.imagePullSecrets.0.name=hub")
+	})
+}
+
+func TestThePodsOfASetGetTheDefaults(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", defaultAccounts, `{metadata: {name: app}, imagePullSecrets: [{name: hub}]}`)
+		c.Do("POST", defaultRanges,
+			`{metadata: {name: r}, spec: {limits: [{type: Container, default: {cpu: 100m, memory: 64Mi}}]}}`)
+		c.Do("POST", appsNS+"deployments", `{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}},
+			template: {metadata: {labels: {app: web}}, spec: {serviceAccountName: app,
+				containers: [{name: c, image: i, resources: {limits: {memory: 32Mi}}}]}}}}`)
+
+		// A container's own limit comes before the default request.
+		expectMembers(t, c.Await(hookedPods, "items.#", "1"),
+			"items.0.spec.containers.0.resources.limits=map[cpu:100m memory:32Mi]",
+			"items.0.spec.containers.0.resources.requests=map[cpu:100m memory:32Mi]",
+			"items.0.spec.imagePullSecrets.0.name=hub")
 	})
 }

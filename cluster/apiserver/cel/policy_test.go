@@ -462,6 +462,9 @@ func TestAPolicyCanAlwaysBeRemoved(t *testing.T) {
 func TestAPolicyHoldsAtOnceOnEachServer(t *testing.T) {
 	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}, Server: withRules.Server}
 	servertest.Run(t, cfg, func(_ *testing.T, c *servertest.Cluster) {
+		c.SetLatency("n2", 5*time.Millisecond) // whichever server leads, some follower is behind the writer
+		c.SetLatency("n3", 20*time.Millisecond)
+
 		c.Do("POST", policies, named("p", onSecrets+", "+never))
 		for i := range 27 {
 			writer, other := c.Clients[i%3], c.Clients[i/3%3]
@@ -498,6 +501,7 @@ func TestWithoutRulesAPolicyRefuses(t *testing.T) {
 // A server without Rules stores expressions unchecked, as older versions did.
 func TestAStoredPolicyThatDoesNotCompile(t *testing.T) {
 	servertest.Run(t, withRules, func(_ *testing.T, c *servertest.Cluster) {
+		time.Sleep(time.Second) // until the server with Rules leads the controllers, since only it can check types
 		bind(servertest.Serve(c.T, c.Nodes()[0], nil), onSecrets+", "+validating("1 +"), denies)
 		expect(c.Client, "compilation error in spec.validations[0].expression", secrets, aSecret)
 		c.Await(policies+"/p", "status.typeChecking.expressionWarnings.#", "1")

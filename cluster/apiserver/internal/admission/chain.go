@@ -51,7 +51,6 @@ func (ch *Chain) Install(all kube.Catalog) {
 	ch.namespaces = all.Kind("", "Namespace")
 	ch.builtIn = slices.Clone(r.Mutate)
 
-	r.Mutate = slices.Insert(r.Mutate, 0, ch.catchUp)
 	r.Mutate = append(r.Mutate, ch.forChanges(ch.mutateRequest))
 	r.Validate = append(r.Validate, ch.forChanges(ch.validateRequest))
 
@@ -62,15 +61,6 @@ func (ch *Chain) Install(all kube.Catalog) {
 			}
 		}
 	}
-}
-
-// catchUp lets all admission of a creation see what any server has acknowledged before. The Registry does so for
-// updates and deletions, and the admitter does so once for many objects that sets have planned.
-func (ch *Chain) catchUp(ctx context.Context, c *kube.Change) error {
-	if c.Old != nil || c.Planned != 0 || c.User.Name == "" {
-		return nil
-	}
-	return ch.Registry.Sync(ctx)
 }
 
 func (ch *Chain) forChanges(admit Step) func(context.Context, *kube.Change) error {

@@ -73,11 +73,6 @@ func keepPriority(old, spec map[string]any) {
 
 // findPriority returns nil if there is no such class.
 func (a *classes) findPriority(ctx context.Context, name string) (*schedulingv1.PriorityClass, error) {
-	if name != "" { // another server may just have taken it
-		if err := a.store.Sync(ctx); err != nil {
-			return nil, err
-		}
-	}
 	all, err := a.priorities(ctx)
 	return all[name], err
 }
@@ -145,10 +140,6 @@ func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
 	name := kube.Field[string](c.New, "spec", "runtimeClassName")
 	if name == "" {
 		return nil
-	}
-
-	if err := a.store.Sync(ctx); err != nil {
-		return err
 	}
 
 	e, err := a.store.Read(ctx, a.runtimes.View, kube.Name{Name: name})

@@ -11,7 +11,7 @@ import (
 
 // Admit and WriteTx are the two halves of Post, for objects that a set has planned. Many of those share a transaction.
 
-// Admit runs the admission that comes before the transaction.
+// Admit runs the admission that comes before the transaction. Call Sync first.
 func (r *Registry) Admit(ctx context.Context, c *kube.Change) error { return r.admitChange(ctx, c) }
 
 // WriteTx runs the rest of admission, and writes a change that has passed Admit. After an error the transaction must

@@ -24,7 +24,7 @@ type Registry struct {
 	Catalog func(context.Context) (kube.Catalog, error)
 
 	// Admission sees each creation, update and deletion, in this order, and again if the object has changed meanwhile.
-	// A function that changes New must leave it normalized.
+	// A function that changes New must leave it normalized. For a user's write, the replica has caught up before.
 	Mutate, Validate []func(context.Context, *kube.Change) error
 	InTransaction    []func(*raftstore.Tx, *kube.Change) error
 }
@@ -87,6 +87,13 @@ const maxNameTries = 8
 func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts kube.Options) (*kube.Entry, error) {
 	if o.GetResourceVersion() != "" {
 		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
+	}
+
+	// Admission has to see what any server has acknowledged, as it does for an update.
+	if opts.User.Name != "" {
+		if err := r.Sync(ctx); err != nil {
+			return nil, err
+		}
 	}
 
 	isNamed := o.GetName() != ""
