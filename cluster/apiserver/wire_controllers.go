@@ -23,8 +23,11 @@ func (w *wiring) wireControllers() error {
 	quotas := quota.Install(r, w.types.Kind("", "ResourceQuota"), w.node.Quotas)
 	w.controllers["quotas"] = func(ctx context.Context) error { return quotas.Count(ctx, store, w.pods.State) }
 
+	collector := &garbage.Collector{Registry: r, Store: store, Logger: w.cfg.Logger}
+	r.Validate = append(r.Validate, collector.CheckServiceOwner)
 	r.InTransaction = append(r.InTransaction, garbage.KeepLink)
-	w.controllers["garbage"] = (&garbage.Collector{Registry: r, Store: store}).Run
+	w.controllers["garbage"] = collector.Run
+	w.controllers["refused garbage"] = collector.RetryRefused
 	w.controllers["side rows"] = func(ctx context.Context) error { return garbage.SweepSides(ctx, store) }
 	return nil
 }

@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -26,7 +28,11 @@ import (
 type Collector struct {
 	Registry *registry.Registry
 	Store    *raftstore.Store
+	Logger   *slog.Logger
 
+	refused refusals
+
+	mu sync.Mutex // held while a pass begins, which only reads the replica
 	// ownerTypes outlasts a definition, which goes right after its objects.
 	ownerTypes map[schema.GroupKind]*kube.Type
 }
@@ -36,10 +42,16 @@ var asCollector = kube.Options{User: admission.Controller("generic-garbage-colle
 
 // Run collects until ctx ends or something fails.
 func (c *Collector) Run(ctx context.Context) error {
-	if c.ownerTypes == nil {
-		c.ownerTypes = map[schema.GroupKind]*kube.Type{}
-	}
-	return c.Registry.Repeat(ctx, c.collectOnce)
+	return c.Registry.Repeat(ctx, func(ctx context.Context) ([]*kube.View, error) {
+		p, err := c.beginPass(ctx)
+		if err != nil {
+			return nil, err
+		}
+
+		c.refused.keepOnly(p.due)
+		err = registry.ForEach(p.due, func(link *kube.Entry) error { return p.attendUnlessRefused(ctx, link) })
+		return slices.Collect(maps.Keys(p.views)), cmp.Or(p.failure, err)
+	})
 }
 
 // ownerID has the namespace of the dependent, so that a wrong reference in one says nothing about those in another.
@@ -62,11 +74,13 @@ type collection struct {
 	fates      map[ownerID]string
 	dependents map[types.UID][]*kube.Entry // their links
 	views      map[*kube.View]bool
+	due        []*kube.Entry // the links of the objects that may need a write
+	failure    error         // of the first owner that could not be looked up
 }
 
-// collectOnce reads the owners after the links. A UID is known only once its object exists, so one that is missing then
+// beginPass reads the owners after the links. A UID is known only once its object exists, so one that is missing then
 // is gone.
-func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
+func (c *Collector) beginPass(ctx context.Context) (*collection, error) {
 	catalog, err := c.Registry.Catalog(ctx)
 	if err != nil {
 		return nil, err
@@ -77,9 +91,20 @@ func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 		return nil, fmt.Errorf("listing the objects that have owners: %w", err)
 	}
 
-	p := &collection{c, catalog, map[ownerID]string{}, map[types.UID][]*kube.Entry{}, map[*kube.View]bool{links: true}}
-	var due []*kube.Entry
-	var failure error
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.ownerTypes == nil {
+		c.ownerTypes = map[schema.GroupKind]*kube.Type{}
+	}
+
+	p := &collection{
+		Collector:  c,
+		catalog:    catalog,
+		fates:      map[ownerID]string{},
+		dependents: map[types.UID][]*kube.Entry{},
+		views:      map[*kube.View]bool{links: true},
+	}
 	for _, link := range all {
 		isDue := len(link.Meta.Finalizers) > 0
 		if isDue {
@@ -89,7 +114,7 @@ func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 		for _, ref := range link.Meta.OwnerReferences {
 			fate, err := p.findFate(ctx, idOf(link, ref))
 			isDue = isDue || fate != ""
-			failure = cmp.Or(failure, err)
+			p.failure = cmp.Or(p.failure, err)
 			p.dependents[ref.UID] = append(p.dependents[ref.UID], link)
 		}
 
@@ -98,13 +123,12 @@ func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
 		}
 		if t, _ := targetOf(catalog, link); t != nil {
 			// a write that is overtaken is made in the next pass
-			due = append(due, link)
+			p.due = append(p.due, link)
 			p.views[t.View] = true
 		}
 	}
 
-	err = registry.ForEach(due, func(link *kube.Entry) error { return p.attendToLink(ctx, link) })
-	return slices.Collect(maps.Keys(p.views)), cmp.Or(failure, err)
+	return p, nil
 }
 
 // findFate takes an owner that it cannot look up for one that stays.

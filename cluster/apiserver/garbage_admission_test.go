@@ -1,0 +1,136 @@
+package apiserver_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+const withDeadOwner = `ownerReferences: [{apiVersion: v1, kind: Namespace, name: gone, uid: "1"}]`
+
+// mentionCounter is a log that counts the lines with a text.
+type mentionCounter struct {
+	text  string
+	lines atomic.Int32
+}
+
+func (m *mentionCounter) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte(m.text)) {
+		m.lines.Add(1)
+	}
+	return len(line), nil
+}
+
+func TestARefusedDeletionHoldsUpNoOtherGarbage(t *testing.T) {
+	var refusals atomic.Int32
+	var isPermitted atomic.Bool
+	log := &mentionCounter{text: "it is precious"}
+
+	configure := func(cfg *apiserver.Config) {
+		cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
+		cfg.Admit = func(ctx context.Context, a *apiserver.Admission) error {
+			if a.Operation != "DELETE" || a.Name != "kept" || isPermitted.Load() {
+				return nil
+			}
+			if refusals.Add(1) > 1 {
+				retry.Sleep(ctx, 20*time.Second) // as a webhook does that hangs
+			}
+			return errors.New(log.text)
+		}
+	}
+
+	servertest.Run(t, servertest.Config{Server: configure}, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", hookedMaps, "metadata: {name: kept, "+withDeadOwner+"}")
+		time.Sleep(15 * time.Second)
+
+		for range 3 {
+			began := time.Now()
+			c.Do("POST", hookedMaps, "metadata: {name: other, "+withDeadOwner+"}")
+			c.Await(hookedMaps+"/other", "code", "404")
+			if took := time.Since(began); took > 3*time.Second {
+				t.Errorf("other garbage has waited for %v", took)
+			}
+		}
+
+		time.Sleep(time.Minute)
+		c.Get(hookedMaps + "/kept")
+		if refusals.Load() < 3 || log.lines.Load() != 1 {
+			t.Errorf("%d refusals have given %d lines in the log", refusals.Load(), log.lines.Load())
+		}
+
+		isPermitted.Store(true) // no object changes with this
+		c.Await(hookedMaps+"/kept", "code", "404")
+	})
+}
+
+func TestTheOwnerAnnotationPassesNoGuardOnDeletion(t *testing.T) {
+	const services = coreNS + "services"
+	configure := func(cfg *apiserver.Config) {
+		cfg.Admit = func(_ context.Context, a *apiserver.Admission) error {
+			if a.Operation == "DELETE" && a.Name == "kept" {
+				return errors.New("it is precious")
+			}
+			return nil
+		}
+	}
+
+	servertest.Run(t, servertest.Config{Server: configure}, func(_ *testing.T, c *servertest.Cluster) {
+		for _, name := range []string{"kept", "other"} {
+			c.Do("POST", services, "{metadata: {name: "+name+"}, spec: {ports: [{port: 80}]}}")
+		}
+
+		owned := fmt.Sprintf("metadata: {annotations: {%s: %q}}",
+			clusterparts.AnnotationOwner, c.Node("n1").Sets.Prefix()+"default/gone")
+		c.Refused(403, "it is precious", "MERGE", services+"/kept", owned)
+		c.Refused(403, "it is precious", "MERGE", services+"/kept/status", owned)
+		c.Do("MERGE", services+"/kept", "metadata: {annotations: {a: b}}")
+
+		c.Do("MERGE", services+"/other", owned)
+		c.Await(services+"/other", "code", "404")
+		c.Get(services + "/kept")
+	})
+}
+
+func TestChangingATrustBundleNeedsAttest(t *testing.T) {
+	const bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles"
+	const bundle = bundles + "/shop.example:web:a"
+	const onBundles = "{verbs: ['*'], apiGroups: [certificates.k8s.io], resources: [clustertrustbundles]}"
+
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		ca, err := c.Server.CA(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		ann := grantRules(c.Client, "ann", onBundles)
+		bob := grantRules(c.Client, "bob", onBundles+
+			", {verbs: [attest], apiGroups: [certificates.k8s.io], resources: [signers], resourceNames: [shop.example/*]}")
+
+		created := fmt.Sprintf(
+			`{metadata: {name: "shop.example:web:a"}, spec: {signerName: shop.example/web, trustBundle: %q}}`, ca)
+		ann.Refused(403, "attest", "POST", bundles, created)
+		bob.Do("POST", bundles, created)
+
+		for _, patch := range []string{
+			fmt.Sprintf("spec: {trustBundle: %q}", string(ca)+"\n"),
+			"metadata: {labels: {a: b}}", // pods select bundles by them
+		} {
+			ann.Refused(403, "attest", "MERGE", bundle, patch)
+			bob.Do("MERGE", bundle, patch)
+		}
+
+		// The collector has no role, and still takes the finalizer of a deletion in the foreground away.
+		ann.Do("DELETE", bundle, "propagationPolicy: Foreground")
+		c.Await(bundle, "code", "404")
+	})
+}
