@@ -220,7 +220,8 @@ func (x *Index) placeIdentity(id *identity, isThere bool) {
 		return
 	}
 
-	if x.topics[topicID{servicesIn, id.namespace}] != nil {
+	// The service kube-dns is also held without its namespace.
+	if x.topics[topicID{servicesIn, id.namespace}] != nil || id.namespace == schema.SystemNamespace {
 		for key := range x.services[id.namespace] {
 			if s, ok := x.rows[key].(selector); ok && s.pods.Matches(id.labels) {
 				x.markStale(topicID{oneRow, key})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
@@ -84,7 +85,10 @@ func (x *Index) selectsIdentity(s selector, id *identity) bool {
 // namesIdentity reports whether a policy makes nodes other than their own need the pods. In the loopback network the
 // node that connects checks both ends, and a gateway does so in any network.
 func (x *Index) namesIdentity(p *policy, id *identity) bool {
-	return x.topics[topicID{kind: allPolicies}] != nil && x.selectsIdentity(p.subject, id) ||
+	// The mode counts even if this server has no worker, since the barrier asks for those of all servers.
+	checksBothEnds := x.cfg.Mode == state.Loopback || x.topics[topicID{kind: allPolicies}] != nil
+
+	return checksBothEnds && x.selectsIdentity(p.subject, id) ||
 		slices.ContainsFunc(p.peers, func(s selector) bool { return x.selectsIdentity(s, id) })
 }
 
