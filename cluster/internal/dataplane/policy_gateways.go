@@ -32,7 +32,12 @@ func describeGateway(i state.NodeInfo) (g knownGateway, exists bool) {
 		Ready:     true,
 	}
 
-	g.nodeAddrs = slices.Clone(i.Status.Addrs)
+	// Nobody verifies a worker's addresses. Behind a tunnel, a false one costs the worker none of its traffic, and
+	// would take its gateway through any IP block.
+	if !i.Status.Worker || i.Status.Tunnel == "" {
+		g.nodeAddrs = slices.Clone(i.Status.Addrs)
+	}
+
 	for _, prefix := range i.Status.Prefixes {
 		g.nodeAddrs = append(g.nodeAddrs, prefix.Addr().Next()) // its source in a tunnel
 	}

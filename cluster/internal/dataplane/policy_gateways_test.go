@@ -76,3 +76,26 @@ func TestAGatewayChangesItsNamespace(t *testing.T) {
 		}
 	}
 }
+
+func TestAWorkerBehindATunnelGainsNothingByItsAddress(t *testing.T) {
+	for _, c := range []struct {
+		isWorker   bool
+		tunnel     string
+		block      string
+		isAdmitted bool
+	}{
+		{true, "key", "192.168.0.0/24", false},
+		{true, "key", "10.244.7.1/32", true},
+		{true, "", "192.168.0.0/24", true},
+		{false, "key", "192.168.0.0/24", true},
+	} {
+		node := nodeWithGateway("edge")
+		node.Status.Worker, node.Status.Tunnel = c.isWorker, c.tunnel
+
+		f := feederAdmitting(t, `"ipBlock": {"cidr": "`+c.block+`"}`)
+		check(t, f.feedNode(t.Context(), node))
+		if got := admits(t, f, "10.244.7.255"); got != c.isAdmitted {
+			t.Errorf("%+v: the gateway is admitted: %v", c, got)
+		}
+	}
+}
