@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/service"
 )
 
 // DefaultPolicyNamespace is the default of Config.PolicyNamespace.
@@ -88,7 +89,11 @@ func (a *addon) nameGateways(ctx context.Context, wanted func(cluster.NodeInfo) 
 		}
 
 		_, err = a.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return a.putGatewayTx(tx, ev.Key, wanted) })
-		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		switch {
+		case errors.Is(err, service.ErrExhausted): // the other gateways, the statuses and the certificates must go on
+			a.log.Warn("network policies take a gateway for its node; widen the range of pods, and restart the node",
+				"node", ev.Key, "error", err)
+		case err != nil && !errors.Is(err, raftstore.ErrNotFound):
 			return fmt.Errorf("ingress: writing the gateway into the row of node %s: %w", ev.Key, err)
 		}
 	}

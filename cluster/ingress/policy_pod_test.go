@@ -2,9 +2,12 @@ package ingress_test
 
 import (
 	"fmt"
+	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 )
 
@@ -50,4 +53,45 @@ func TestPoliciesNameTheGatewaysInTheLoopbackNetwork(t *testing.T) {
 			})
 		})
 	}
+}
+
+func (l *lab) isGatewayForPolicies(node string) bool {
+	row, err := l.n.Nodes.Get(l.ctx, node)
+	l.check(nil, err)
+	return row.Value.Status.Gateway != nil
+}
+
+// Both workers give themselves the label that selects gateways.
+func TestOnlyASelectedWorkerIsAGatewayForPolicies(t *testing.T) {
+	simulateEdge(t, ingress.Config{}, func(l *lab) {
+		l.eventually("policies know the gateway of w1", func() bool { return l.isGatewayForPolicies("w1") })
+		time.Sleep(time.Second)
+		if l.isGatewayForPolicies("w2") {
+			l.Error("w2 has made itself a gateway")
+		}
+
+		l.label("w1", nil)
+		l.eventually("w1 is no gateway", func() bool { return !l.isGatewayForPolicies("w1") })
+	})
+}
+
+// The server has the only prefix, and the worker runs no pods.
+func TestAGatewayWithoutAnAddressStopsNoStatuses(t *testing.T) {
+	local := cluster.LocalConfig{Nodes: 1, Workers: 1, Configure: func(c *cluster.Config) {
+		c.PodNetwork.Pods = []netip.Prefix{netip.MustParsePrefix("127.200.0.0/24")}
+		c.PodNetwork.NodeBits = 8
+		if c.Name == "w1" {
+			c.Run = nil
+		}
+	}}
+
+	simulateWith(t, local, ingress.Config{Workers: new(clusterparts.Selector)}, func(l *lab) {
+		l.openShop("n1")
+		for range 10 {
+			time.Sleep(time.Second)
+			if leads, isNamed := l.stats("n1").Leads, l.isGatewayForPolicies("w1"); !leads || isNamed {
+				l.Fatalf("the server writes statuses: %v; policies know the worker's gateway: %v", leads, isNamed)
+			}
+		}
+	})
 }
