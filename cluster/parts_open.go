@@ -65,6 +65,7 @@ func (w *wiring) openPodNetwork(nodePort uint16) (err error) {
 	if p.DNS != nil {
 		cfg.DNSListen = p.DNS.Listen
 		cfg.Origin = p.Zone.Origin
+		cfg.Forwards = p.Forward != nil
 	}
 
 	if c := p.Proxy; c != nil && c.OnClose == proxy.Keep {

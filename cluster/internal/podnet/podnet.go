@@ -32,6 +32,7 @@ type Config struct {
 
 	DNSListen  []string // of the node's DNS server
 	Origin     string   // of the cluster's names
+	Forwards   bool     // the node's DNS server resolves other names too
 	ResolvConf string   // the path of the file to write for pods in namespaces, in the node's directory
 	// MachineResolvConfs are the path of the machine's resolv.conf, and then those of files with the servers to which
 	// a server on the machine's loopback forwards.

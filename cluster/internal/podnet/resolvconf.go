@@ -39,7 +39,7 @@ func (n *Network) DNSOf(p *workload.Pod) runner.DNS {
 	case own.Only:
 	case wantsCluster && len(cluster.Servers) > 0:
 		d = cluster
-		d.Search = slices.Concat(cluster.Search, n.readMachineDNS(false).Search)
+		d.Search = slices.Concat(cluster.Search, n.listMachineDomains())
 	case hasAdditions || hasNamespace && own.Machine:
 		d = n.readMachineDNS(hasNamespace)
 	default:
@@ -51,6 +51,15 @@ func (n *Network) DNSOf(p *workload.Pod) runner.DNS {
 	}
 
 	return addResolver(d, own)
+}
+
+// listMachineDomains returns the machine's search domains, if the node's DNS server answers for them. musl gives up at
+// the first refusal, and tries these domains before a service's full name.
+func (n *Network) listMachineDomains() []string {
+	if !n.cfg.Forwards {
+		return nil
+	}
+	return n.readMachineDNS(false).Search
 }
 
 // readMachineDNS returns the machine's settings. A pod with a namespace reaches no server on the machine's loopback, so

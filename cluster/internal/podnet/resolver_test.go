@@ -14,7 +14,11 @@ import (
 
 // networkWithResolvers has a node's resolver at 10.0.0.1, on a machine whose files have these texts.
 func networkWithResolvers(t *testing.T, pods state.PodNetwork, machine ...string) *Network {
-	n := &Network{cfg: Config{PodNetwork: pods, Origin: "c."}, resolvers: []netip.Addr{netip.MustParseAddr("10.0.0.1")}}
+	n := &Network{
+		cfg:       Config{PodNetwork: pods, Origin: "c.", Forwards: true},
+		resolvers: []netip.Addr{netip.MustParseAddr("10.0.0.1")},
+	}
+
 	for _, text := range machine {
 		path := filepath.Join(t.TempDir(), "resolv.conf")
 		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
@@ -112,6 +116,16 @@ func TestAPodWithANamespaceGetsNoServerOnLoopback(t *testing.T) {
 		if !strings.HasPrefix(got, "nameserver 127.0.0.53; ") {
 			t.Errorf("a pod in the machine's network has %q", got)
 		}
+	}
+}
+
+func TestAPodSearchesNoDomainThatItsResolverRefuses(t *testing.T) {
+	n := networkWithResolvers(t, inNamespaces, "nameserver 192.0.2.1\nsearch corp\n")
+	n.cfg.Forwards = false
+
+	const want = "nameserver 10.0.0.1; search a.svc.c svc.c c; options ndots:5"
+	if got := resolvConfOf(n, false, workload.Resolver{}); got != want {
+		t.Errorf("%q; want %q", got, want)
 	}
 }
 
