@@ -28,6 +28,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
@@ -52,6 +53,7 @@ type nodeSettings struct {
 	WithoutAddon bool
 	LogFileSize  int64
 	Waive        []string
+	ResolvConf   string // in place of the machine's; default: the node forwards no query
 }
 
 // runNode is the node's program. It ends in order on SIGTERM.
@@ -72,6 +74,9 @@ func runNode() {
 		Logger:     log,
 		Tune: func(p *cluster.Parts) {
 			p.Pressure, p.Forward = nil, nil
+			if s.ResolvConf != "" {
+				p.Forward = &dns.ForwardConfig{ResolvConf: s.ResolvConf}
+			}
 			if s.LogFileSize > 0 {
 				p.LogFileSize, p.LogFiles = s.LogFileSize, 100
 			}
