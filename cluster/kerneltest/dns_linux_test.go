@@ -100,6 +100,16 @@ func TestUsualRulesForDNS(t *testing.T) {
 	pods := []*pod{s.startPod("one", "n1", "client"), s.startPod("two", "n2", "client")}
 	servers := slices.Concat(vips, pods[0].DNS.Servers)
 
+	// This comes first: a query that happens to have the source port of an answered one would pass as part of its flow.
+	s.apply(fmt.Sprintf(allowEgress, ""))
+	for _, p := range pods {
+		s.expectNoNames("under default-deny", p.sockets, vips[0])
+		s.expectNoNames("under default-deny", p.sockets, p.DNS.Servers[0])
+	}
+
+	s.stored(s.nodes["n1"].Policies.Delete(s.ctx, "default/all"))
+	s.settle()
+
 	// The worker has not yet been asked for any name in kube-system.
 	s.expectNames("without policies", pods[1].sockets, vips, outsideName, s.machineAddrs(worldHost)[0])
 
@@ -133,11 +143,6 @@ func TestUsualRulesForDNS(t *testing.T) {
 	}
 
 	s.apply(fmt.Sprintf(allowEgress, ""))
-	for _, p := range pods {
-		s.expectNoNames("under default-deny", p.sockets, vips[0])
-		s.expectNoNames("under default-deny", p.sockets, p.DNS.Servers[0])
-	}
-
 	s.apply(`{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {name: dns},
   spec: {tier: Admin, priority: 1, subject: {namespaces: {}},
     egress: [{action: Accept, to: [{pods: {` + inSystem + `, ` + dnsPods + `}}]}]}}`)
