@@ -13,8 +13,10 @@ import (
 // closed about a second after the policies have come to deny it. Without NodeStatus.Gateway, the
 // connection is the node's own, which always reaches the node's pods.
 //
-// A node that has just been opened waits up to 2 s for the policies. Until the node has them, it reaches its own pods,
-// and the other nodes decide for theirs. DialAsGateway is safe for concurrent use.
+// In the mode Namespaces, a node that has just been opened waits up to 2 s for the policies. Until the node has them,
+// it reaches its own pods, and the other nodes decide for theirs. In the mode Loopback, it reaches all pods until then.
+//
+// DialAsGateway is safe for concurrent use.
 func (n *Node) DialAsGateway(ctx context.Context, network, address string) (net.Conn, error) {
 	return n.wiring.dialAsGateway(ctx, network, address)
 }
