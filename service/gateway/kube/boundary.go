@@ -29,7 +29,7 @@ const (
 	// SharedHosts lets a namespace add paths that the host's owners do not have. The namespace's certificates,
 	// listeners, canaries, default backends and settings for the whole host do not affect the owners' paths.
 	SharedHosts HostSharing = "shared"
-	// ExclusiveHosts serves only the objects of a host's owners.
+	// ExclusiveHosts serves only the owners' objects among the objects that name a host.
 	ExclusiveHosts HostSharing = "exclusive"
 	// OpenHosts makes each namespace that uses a host an owner of the host, as without a Boundary.
 	OpenHosts HostSharing = "open"
@@ -52,8 +52,9 @@ type Boundary struct {
 	// here. Default: none.
 	Owners map[string][]string `json:"owners,omitempty"`
 
-	// TrustedNamespaces are not bound: their objects may use any host and call any service. A trusted namespace does
-	// not become an owner by using a host, so its wildcards leave the names below them free. Default: none.
+	// TrustedNamespaces are not bound: their objects may use any host and call any service. A trusted namespace owns
+	// the names that it had first, like any namespace. But a trusted namespace does not become the owner of a wildcard,
+	// so the names below its wildcards stay free. Default: none.
 	TrustedNamespaces []string `json:"trustedNamespaces,omitempty"`
 
 	// SharedServices are the services that the Ingresses of all namespaces may name in the annotations auth-url and
@@ -104,6 +105,13 @@ func (b *Boundary) Validate() error {
 	}
 
 	return errs.Err()
+}
+
+// differsOnlyInOwners is false if one of the two is nil.
+func (b *Boundary) differsOnlyInOwners(other *Boundary) bool {
+	return b != nil && other != nil && b.Hosts == other.Hosts &&
+		slices.Equal(b.TrustedNamespaces, other.TrustedNamespaces) &&
+		slices.Equal(b.SharedServices, other.SharedServices)
 }
 
 // trusts is true for all namespaces if b is nil.

@@ -48,6 +48,18 @@ func (t *translator) mayTakeName(in *ingress, annotation, host string) bool {
 	return isOwner
 }
 
+// listCatchAllNamespaces returns the namespaces whose Ingresses may take requests for any host, sorted.
+func listCatchAllNamespaces(ingresses []*ingress) (namespaces []string) {
+	for _, in := range ingresses {
+		if in.spec.DefaultBackend != nil || slices.Contains(in.spec.ServedHosts(), "") {
+			namespaces = append(namespaces, in.namespace)
+		}
+	}
+
+	slices.Sort(namespaces)
+	return slices.Compact(namespaces)
+}
+
 // addGuests follows the merging of the owners' Ingresses.
 func (t *translator) addGuests(ingresses []*ingress, hosts *virtualHosts) {
 	if !t.hosts.isEnforced() {
@@ -58,11 +70,6 @@ func (t *translator) addGuests(ingresses []*ingress, hosts *virtualHosts) {
 	for _, in := range ingresses {
 		for _, name := range in.listOtherNames() {
 			isOtherName[name] = isOtherName[name] || t.hosts.owns(in.namespace, name)
-		}
-
-		takesOtherHosts := in.spec.DefaultBackend != nil || slices.Contains(in.spec.ServedHosts(), "")
-		if takesOtherHosts && !slices.Contains(hosts.catchAllNamespaces, in.namespace) {
-			hosts.catchAllNamespaces = append(hosts.catchAllNamespaces, in.namespace)
 		}
 	}
 
@@ -252,10 +259,14 @@ func confineMatch(m *gateway.Match) (key, reason string) {
 
 // closeOtherPaths keeps the requests that the owners leave from other namespaces: all requests if hosts are exclusive,
 // and otherwise a CA's challenges.
-func (b hostBuilder) closeOtherPaths(hosts *virtualHosts, hasGuestRoot bool) {
+func (b hostBuilder) closeOtherPaths(hasGuestRoot bool) {
+	if !b.hosts.isEnforced() {
+		return
+	}
+
 	h := b.host
 	isForeign := func(namespace string) bool { return !b.hosts.owns(namespace, h.name) }
-	hasForeignCatchAll := h.name != "" && slices.ContainsFunc(hosts.catchAllNamespaces, isForeign)
+	hasForeignCatchAll := h.name != "" && slices.ContainsFunc(b.hosts.catchAlls, isForeign)
 	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != routespec.MatchExact }
 	if !hasGuestRoot && !hasForeignCatchAll || h.fallback != nil || slices.ContainsFunc(h.locations, takesAll) {
 		return
@@ -276,6 +287,14 @@ type ingressCertificate struct {
 	namespace string
 }
 
+// mayCertify reports whether a certificate of a namespace may serve a host.
+func (h *hostOwners) mayCertify(namespace, host string) bool {
+	if h.isEnforced() && !h.trusts(namespace) {
+		h.reachesFar[host] = true
+	}
+	return h.owns(namespace, host)
+}
+
 // bindSpareCertificates is for the hosts for which no Ingress names a certificate. Without a Boundary such a host gets
 // any certificate that covers it, and with one only a certificate of its owners.
 func (h *hostOwners) bindSpareCertificates(all []ingressCertificate, byHost map[string][]tls.Certificate) {
@@ -285,8 +304,12 @@ func (h *hostOwners) bindSpareCertificates(all []ingressCertificate, byHost map[
 
 	spare := map[string][]tls.Certificate{}
 	for _, c := range all {
+		if h.trusts(c.namespace) {
+			continue
+		}
+
 		for _, host := range h.listCoveredHosts(c.Leaf.DNSNames) {
-			if byHost[host] != nil || h.trusts(c.namespace) || !h.owns(c.namespace, host) {
+			if !h.mayCertify(c.namespace, host) || byHost[host] != nil {
 				continue
 			}
 

@@ -22,7 +22,15 @@ type hostOwners struct {
 	owners, users map[string][]string // by host
 	below         map[string][]string // by wildcard, the hosts that it covers
 	consents      map[hostIn][]string // the values of AnnotationShareHosts
-	hasBackends   map[hostIn]bool     // a route leads the host to a service
+	hasBackends   map[hostIn]bool     // a route or an Ingress leads the host to a service
+	catchAlls     []string            // the namespaces whose Ingresses may take requests for any host
+
+	// For resettleHost.
+	given       map[string][]string    // Boundary.Owners, with the changes since
+	fixedClaims map[string][]hostClaim // by host, those of the objects that only a whole translation changes
+	// reachesFar has the names whose owners bear on more than their routes, as on a listener or a certificate. It has a
+	// wildcard if something depends on which names are below it, or on the order in which they were claimed.
+	reachesFar map[string]bool
 }
 
 // hostIn is a host as one namespace uses it.
@@ -46,6 +54,30 @@ func (c hostClaim) since() *object {
 	return c.object
 }
 
+// compareClaims puts a listener before the routes that it admits.
+func compareClaims(a, b hostClaim) int {
+	byAge := compareAge(a.since(), b.since())
+	switch {
+	case byAge != 0 || a.via == nil && b.via == nil:
+		return byAge
+	case a.via == nil:
+		return -1
+	case b.via == nil:
+		return +1
+	}
+
+	return compareAge(a.object, b.object)
+}
+
+// hasBackend is false for a listener, and for a route that only redirects, as the namespace of a shared Gateway may
+// have one.
+func (c hostClaim) hasBackend() bool {
+	if spec, isHTTP := c.body.(*routespec.HTTPRoute); isHTTP {
+		return slices.ContainsFunc(spec.Rules, func(r routespec.HTTPRule) bool { return len(r.BackendRefs) > 0 })
+	}
+	return c.via != nil || c.kind == kindIngress
+}
+
 // settleHosts decides on the owners before anything is translated.
 func (t *translator) settleHosts(ingresses []*ingress) {
 	b := t.options.Boundary
@@ -60,19 +92,33 @@ func (t *translator) settleHosts(ingresses []*ingress) {
 		below:       map[string][]string{},
 		consents:    map[hostIn][]string{},
 		hasBackends: map[hostIn]bool{},
+		catchAlls:   listCatchAllNamespaces(ingresses),
+		given:       make(map[string][]string, len(b.Owners)),
+		fixedClaims: map[string][]hostClaim{},
+		reachesFar:  map[string]bool{},
 	}
+
 	t.hosts = h
 
 	for host, owners := range b.Owners {
 		h.indexHost(host)
-		h.owners[host] = slices.Clone(owners)
+		h.given[host], h.owners[host] = owners, slices.Clone(owners)
 	}
 
-	// The sort is stable, so a listener comes before the routes that it admits.
 	claims := slices.Concat(listIngressClaims(ingresses), t.listListenerClaims())
 	claims = append(claims, t.listRouteClaims()...)
-	slices.SortStableFunc(claims, func(a, b hostClaim) int { return compareAge(a.since(), b.since()) })
+	for _, c := range claims {
+		if !isHostBound(c.kind) && !isWide(c.host) {
+			h.fixedClaims[c.host] = append(h.fixedClaims[c.host], c)
+			h.reachesFar[c.host] = true
+		}
+	}
 
+	h.decideClaims(claims)
+}
+
+func (h *hostOwners) decideClaims(claims []hostClaim) {
+	slices.SortStableFunc(claims, compareClaims)
 	for _, c := range claims {
 		h.noteClaim(c)
 	}
@@ -124,15 +170,9 @@ func (h *hostOwners) noteClaim(c hostClaim) {
 	if consent := c.annotations[AnnotationShareHosts]; consent != "" {
 		h.consents[use] = append(h.consents[use], consent)
 	}
-	if c.via != nil && leadsToService(c.object) {
+	if c.hasBackend() {
 		h.hasBackends[use] = true
 	}
-}
-
-// leadsToService is false for a route that only redirects, as the namespace of a shared Gateway may have one.
-func leadsToService(route *object) bool {
-	spec, isHTTP := route.body.(*routespec.HTTPRoute)
-	return !isHTTP || slices.ContainsFunc(spec.Rules, func(r routespec.HTTPRule) bool { return len(r.BackendRefs) > 0 })
 }
 
 func (h *hostOwners) decideClaim(c hostClaim) {
@@ -145,19 +185,29 @@ func (h *hostOwners) decideClaim(c hostClaim) {
 			h.addOwner(c.host, c.namespace)
 		}
 		return
-	case h.trusts(c.namespace) || !h.isFreeFor(c.namespace, c.host, c.via):
+	case !h.mayOwn(c.namespace, c.host) || !h.isFreeFor(c.namespace, c.host, c.via):
 		return
 	}
 
 	h.addOwner(c.host, c.namespace)
-	if c.via != nil { // so that it can add a listener for the host
+	if c.via != nil && !h.trusts(c.via.namespace) { // so that it can add a listener for the host
 		h.addOwner(c.host, c.via.namespace)
 	}
 }
 
+// mayOwn leaves the names below a trusted namespace's wildcard free.
+func (h *hostOwners) mayOwn(namespace, host string) bool {
+	return !h.trusts(namespace) || !isWildcard(host)
+}
+
 func (h *hostOwners) addOwner(host, namespace string) {
-	if !h.trusts(namespace) {
-		addNamespace(h.owners, host, namespace)
+	if !h.mayOwn(namespace, host) || slices.Contains(h.owners[host], namespace) {
+		return
+	}
+
+	h.owners[host] = append(h.owners[host], namespace)
+	if isWildcard(host) {
+		h.reachesFar[host] = true
 	}
 }
 
@@ -178,6 +228,10 @@ func (h *hostOwners) isFirstAdmitted(c hostClaim) bool {
 // isFreeFor reports whether a namespace can have a host without owners, and takes nothing from the wildcard above the
 // host or from the hosts below it. via is as in hostClaim, and consents for its own namespace.
 func (h *hostOwners) isFreeFor(namespace, host string, via *object) bool {
+	if isWildcard(host) {
+		h.reachesFar[host] = true
+	}
+
 	if wildcard := h.findOwnedWildcard(host); wildcard != "" {
 		isAdmitted := via != nil && (h.trusts(via.namespace) || slices.Contains(h.owners[wildcard], via.namespace))
 		if !isAdmitted && !h.isSharedWith(wildcard, namespace) {

@@ -91,6 +91,21 @@ func takesKind(l *routespec.Listener, kind string) bool {
 	return slices.Contains(state.kinds, kind)
 }
 
+// listHostsOn returns the hosts that a route has on a listener. Unlike intersectHosts it keeps a name beside a wildcard
+// that covers it, since the gateway prefers the name.
+func (r *routeState) listHostsOn(l *routespec.Listener) (hosts []routespec.Hostname) {
+	if len(r.hostnames) <= 1 {
+		return intersectHosts(l.Hostname, r.hostnames)
+	}
+
+	for i := range r.hostnames {
+		hosts = append(hosts, intersectHosts(l.Hostname, r.hostnames[i:i+1])...)
+	}
+
+	slices.Sort(hosts)
+	return slices.Compact(hosts)
+}
+
 // visitRouteHosts visits the named hosts of the valid routes, on each listener that admits them.
 func (t *translator) visitRouteHosts(visit func(r *routeState, a admission, host routespec.Hostname)) {
 	for _, o := range slices.Concat(t.byKind[kindHTTPRoute], t.byKind[kindGRPCRoute], t.byKind[kindTLSRoute]) {
@@ -100,7 +115,7 @@ func (t *translator) visitRouteHosts(visit func(r *routeState, a admission, host
 
 		r := newRouteState(o)
 		for _, a := range t.listAdmissions(r) {
-			for _, host := range intersectHosts(a.listener.Hostname, r.hostnames) {
+			for _, host := range r.listHostsOn(a.listener) {
 				if host != "" {
 					visit(r, a, host)
 				}
@@ -145,16 +160,17 @@ func (t *translator) routeStanding(r *routeState, at listenerHost) standing {
 	return standing
 }
 
-// indexOwnersPaths notes the paths of the owners' routes, for the hosts that several namespaces use.
+// indexOwnersPaths notes the paths of the owners' routes, for the hosts that several namespaces may use.
 func (t *translator) indexOwnersPaths() {
 	if !t.hosts.isEnforced() {
 		return
 	}
 
-	t.routedPaths = map[listenerHost][]routedPath{}
+	t.routedPaths, t.attachedRoutes = map[listenerHost][]routedPath{}, routesByHost{}
 	t.visitRouteHosts(func(r *routeState, a admission, host routespec.Hostname) {
 		at := listenerHost{a.listener, host}
-		if len(t.hosts.users[string(host)]) > 1 && t.routeStanding(r, at) == asOwner {
+		mayHaveGuests := len(t.hosts.users[string(host)]) > 1 || len(t.refused) > 0 // an invalid route is no user
+		if mayHaveGuests && t.routeStanding(r, at) == asOwner {
 			t.takePaths(r, at)
 		}
 	})
@@ -223,8 +239,12 @@ func (t *translator) checkRouteHost(r *routeState, at listenerHost) string {
 }
 
 // checkRouteHosts is checkRouteHost for all hosts that a route has on a listener.
-func (t *translator) checkRouteHosts(r *routeState, l *routespec.Listener, hosts []routespec.Hostname) string {
-	for _, host := range hosts {
+func (t *translator) checkRouteHosts(r *routeState, l *routespec.Listener) string {
+	if !t.hosts.isEnforced() {
+		return ""
+	}
+
+	for _, host := range r.listHostsOn(l) {
 		if why := t.checkRouteHost(r, listenerHost{l, host}); why != "" {
 			return why
 		}
@@ -241,9 +261,9 @@ func (t *translator) dropForeignHostnames(r *routeState) {
 
 	admissions := t.listAdmissions(r)
 	kept := slices.DeleteFunc(slices.Clone(r.hostnames), func(name routespec.Hostname) bool {
+		alone := &routeState{object: r.object, hostnames: []routespec.Hostname{name}}
 		for _, a := range admissions {
-			hosts := intersectHosts(a.listener.Hostname, []routespec.Hostname{name})
-			if why := t.checkRouteHosts(r, a.listener, hosts); why != "" {
+			if why := t.checkRouteHosts(alone, a.listener); why != "" {
 				t.warn(r.object, "spec.hostnames", "%s gets no requests: %s", name, why)
 				return true
 			}
@@ -264,12 +284,18 @@ func (t *translator) settleGuestRoute(r *routeState) {
 
 	for _, l := range r.listeners {
 		var hosts []string
-		for _, host := range intersectHosts(l.spec.Hostname, r.hostnames) {
-			if at := (listenerHost{l.spec, host}); t.routeStanding(r, at) == asGuest {
-				t.takePaths(r, at)
-				if !isInherited(l.spec, host) {
-					hosts = append(hosts, string(host))
-				}
+		for _, host := range r.listHostsOn(l.spec) {
+			t.attachedRoutes.addRoute(r, l, host)
+
+			at := listenerHost{l.spec, host}
+			if t.routeStanding(r, at) != asGuest {
+				continue
+			}
+
+			// A listener consents for its own wildcard, but not for a narrower one that has owners.
+			t.takePaths(r, at)
+			if !isInherited(l.spec, host) || host != l.spec.Hostname && t.hosts.owners[string(host)] != nil {
+				hosts = append(hosts, string(host))
 			}
 		}
 
@@ -280,7 +306,7 @@ func (t *translator) settleGuestRoute(r *routeState) {
 		t.result.Spec.Routes = append(t.result.Spec.Routes, gateway.Route{
 			Name:      "Boundary/route/" + r.key + "@" + l.names[0],
 			Listeners: slices.Clone(l.names),
-			Hosts:     slices.Compact(slices.Sorted(slices.Values(hosts))),
+			Hosts:     hosts,
 			Matches:   []gateway.Match{{Prefix: acmePath}},
 			Handler:   notFound{},
 		})

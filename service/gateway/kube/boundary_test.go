@@ -119,6 +119,7 @@ func TestHostsAreSharedAsTheBoundarySays(t *testing.T) {
 		"an owner that is away": {Boundary{Owners: map[string][]string{"shop.test": {"z"}}}, api + front, []string{"/api => a", "/ => 404"}},
 		"below a wildcard":      {Boundary{}, wildcard + front, []string{"/ => a"}},
 		"a trusted wildcard":    {Boundary{TrustedNamespaces: []string{"default"}}, wildcard + front, []string{"/ => x"}},
+		"a trusted name":        {Boundary{TrustedNamespaces: []string{"default"}}, api + canary, []string{"/api => a"}},
 		"an owner's alias":      {Boundary{}, ingressOf("main @2001", "main.test Prefix / a", "server-alias=shop.test") + ingressOf("x/g @2002", "shop.test Prefix /x x"), []string{"/ => a", "/x => a"}},
 		"an owner's redirect":   {Boundary{}, ingressOf("main @2001", "www.shop.test Prefix / a", "from-to-www-redirect=true") + front, []string{"/ => 308"}},
 		"two guests":            {Boundary{}, api + front + ingressOf("z/g @2003", "shop.test Exact / z", "server-snippet=x"), []string{"/ => x"}},
@@ -195,6 +196,9 @@ func TestTheGatewayAPIKeepsToTheOwnersOfHosts(t *testing.T) {
 
 	shared := listener("gw @2000", "*.test")
 	first := shared + route("x/first @2001", "default", "shop.test", root, "x")
+	firstPath := shared + route("x/first @2001", "default", "shop.test", "path: {value: /x}", "x")
+
+	const token = acmePath + "/token"
 	for name, c := range map[string]struct {
 		manifests, fact string
 		answers         []string
@@ -208,6 +212,36 @@ func TestTheGatewayAPIKeepsToTheOwnersOfHosts(t *testing.T) {
 		"another hostname":              {first + route("z/r @2002", "default", "shop.test, z.test", byMethod, "z"), "warning HTTPRoute z/r spec.hostnames", []string{"shop.test/ => x", "z.test/ => z"}},
 		"no hostname":                   {first + route("z/r @2002", "default", "", root, "z"), "r>gw Accepted=True Accepted", []string{"shop.test/ => x", "any.test/ => z"}},
 		"an older GRPCRoute":            {first + document("GRPCRoute z/r @2000", "parentRefs: [{name: gw, namespace: default}]"), "first>gw Accepted=True Accepted", []string{"shop.test/ => x"}},
+		"no hostname beside a path": {
+			firstPath + route("z/r @2002", "default", "", root, "z"),
+			"r>gw Accepted=True Accepted",
+			[]string{"shop.test/ => z", "shop.test" + token + " => 404", "any.test" + token + " => z"},
+		},
+		"no hostname beside a root": {
+			first + route("z/r @2002", "default", "", byMethod, "z"),
+			"r>gw Accepted=True Accepted",
+			[]string{"shop.test" + token + " => x"},
+		},
+		"an owner's route without hostnames": {
+			firstPath + route("x/r @2002", "default", "", root, "x"),
+			"r>gw Accepted=True Accepted",
+			[]string{"shop.test" + token + " => x"},
+		},
+		"a name beside its wildcard": {
+			first + strings.Replace(
+				route("z/r @2002", "default", `"*.test", shop.test`, byMethod, "z"), "}], hostnames",
+				"}, {name: exact, namespace: default}], hostnames", 1) +
+				listener("exact @2000", "pay.test") +
+				strings.Replace(route("x/pay @2001", "default", "", root, "x"), "name: gw", "name: exact", 1),
+			refused,
+			[]string{"shop.test/ => x", "pay.test/ => x"},
+		},
+		"an Ingress of the listener's namespace": {
+			shared + ingressOf("shop @2001", "shop.test Prefix / a") + route("z/r @2002",
+				"default", "shop.test", root, "z"),
+			refused,
+			nil,
+		},
 		"a free root": {
 			shared + route("x/first @2001", "default", "shop.test", "path: {value: /x}", "x") + route("z/r @2002",
 				"default", "shop.test", root, "z"),
@@ -247,6 +281,26 @@ func TestTheGatewayAPIKeepsToTheOwnersOfHosts(t *testing.T) {
 		b.apply("")
 		b.expectAnswers("http://shop.test/ => x")
 	})
+
+	withTeams(t, "an invalid route on the owner's Gateway", Options{Boundary: &Boundary{}}, func(b *testbed) {
+		b.apply(shared + route("own @2001", "default", "shop.test", "path: {value: /api}", "a"))
+		invalid := strings.Replace(route("z/r @2002", "default", "shop.test", "path: {value: /api}, "+byMethod, "z"),
+			"backendRefs", "filters: [{type: Odd}], backendRefs", 1)
+		if b.SetObject(decodeAll(invalid)[0]) == nil {
+			b.t.Fatal("the route is valid")
+		}
+
+		b.apply("")
+		b.expectAnswers("http://shop.test/api => a")
+	})
+
+	reserved := &Boundary{Owners: map[string][]string{"*.x.test": {"x"}}, TrustedNamespaces: []string{"default"}}
+	for name, hosts := range map[string]string{"no hostname": "", "its wildcard": `"*.x.test"`} {
+		withTeams(t, "a reserved domain and "+name, Options{Boundary: reserved}, func(b *testbed) {
+			b.apply(shared + route("z/r @2002", "default", hosts, root, "z"))
+			b.expectAnswers("http://new.x.test" + token + " => 404")
+		})
+	}
 }
 
 func TestAnnotationsCallAnotherNamespaceOnlyWithConsent(t *testing.T) {

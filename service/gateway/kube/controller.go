@@ -218,8 +218,9 @@ func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
 	return nil
 }
 
-// SetBoundary replaces Options.Boundary, or removes the Boundary if b is nil. The next Sync translates all objects
-// again. After an error of [Boundary.Validate] the old Boundary stays. A closed Controller is an error too.
+// SetBoundary replaces Options.Boundary, or removes the Boundary if b is nil. If only Boundary.Owners has changed, the
+// next Sync mostly translates only the objects of the changed hosts, and otherwise all objects. After an error of
+// [Boundary.Validate] the old Boundary stays. A closed Controller is an error too.
 func (c *Controller) SetBoundary(b *Boundary) error {
 	if b != nil {
 		if err := b.Validate(); err != nil {
@@ -234,8 +235,22 @@ func (c *Controller) SetBoundary(b *Boundary) error {
 		return errClosed
 	}
 
-	c.options.Boundary, c.isStale, c.changes = b, true, nil
-	c.wakeFollower()
+	old := c.options.Boundary
+	c.options.Boundary = b
+	if !b.differsOnlyInOwners(old) {
+		c.isStale, c.changes = true, nil
+		c.wakeFollower()
+		return nil
+	}
+
+	for _, owners := range [...]map[string][]string{old.Owners, b.Owners} {
+		for host := range owners {
+			if !slices.Equal(old.Owners[host], b.Owners[host]) {
+				c.markChanged(ownersID(host))
+			}
+		}
+	}
+
 	return nil
 }
 
@@ -314,6 +329,10 @@ func (c *Controller) takeChanges() (changes map[objectID]change, ok bool) {
 		if s, exists := c.services[id.qualifiedName()]; exists && id.kind == kindService {
 			next.service = &s
 		}
+		if id.kind == kindOwners {
+			next.owners = c.options.Boundary.Owners[id.name]
+		}
+
 		changes[id] = next
 	}
 

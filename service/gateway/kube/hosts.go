@@ -33,6 +33,9 @@ func intersectHosts(listener routespec.Hostname, route []routespec.Hostname) (bo
 	return both
 }
 
+// isWide reports whether a pattern stands for more than one host.
+func isWide(pattern string) bool { return pattern == "" || isWildcard(pattern) }
+
 // widerPatterns yields all other patterns that cover host.
 func widerPatterns(host routespec.Hostname) iter.Seq[routespec.Hostname] {
 	return func(yield func(routespec.Hostname) bool) {

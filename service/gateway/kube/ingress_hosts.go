@@ -83,7 +83,6 @@ type virtualHosts struct {
 	inOrder              []*virtualHost
 	byName               map[string]*virtualHost // also by alias
 	wildcardsWithClients []*virtualHost
-	catchAllNamespaces   []string // within a Boundary, those whose Ingresses may take requests for any host
 }
 
 func (hosts *virtualHosts) findOrAdd(name string) *virtualHost {

@@ -51,7 +51,7 @@ func (t *translator) collectIngressCertificates(
 
 			for j, host := range hosts {
 				switch {
-				case !t.hosts.owns(in.namespace, host):
+				case !t.hosts.mayCertify(in.namespace, host):
 					t.warn(in.object, path, "is not honoured: %s", t.hosts.describeOwner(host))
 				case slices.Contains(pair.Leaf.DNSNames, host) || pair.Leaf.VerifyHostname(host) == nil:
 					byHost[host] = append(byHost[host], pair)

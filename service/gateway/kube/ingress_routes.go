@@ -38,7 +38,7 @@ func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 		b.addPassthrough((*routes)[firstOwn:])
 	}
 
-	b.closeOtherPaths(hosts, hasGuestRoot)
+	b.closeOtherPaths(hasGuestRoot)
 	for _, p := range late {
 		b.addPlacement(p)
 	}

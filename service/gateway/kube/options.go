@@ -73,8 +73,8 @@ type Options struct {
 	ExternalHosts []string
 
 	// Boundary keeps namespaces from each other's hosts and services. With a Boundary, "*" in ExternalHosts includes no
-	// IP address and no name of a service, and a Controller translates all objects for each change of a route. Default:
-	// the objects of all namespaces are merged, as in ingress-nginx and in the Gateway API.
+	// IP address and no name of a service. Default: the objects of all namespaces are merged, as in ingress-nginx and
+	// in the Gateway API.
 	Boundary *Boundary
 
 	// ExtendRoute adds what a manifest cannot express, such as Auth or RateLimits, to each route that is made from an

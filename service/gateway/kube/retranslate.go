@@ -15,10 +15,11 @@ import (
 // with all that is linked to it by hosts, by the steps of Translate, once as it was and once as it is. Whatever reaches
 // further, such as a change of a listener, gives up and leaves the work to Translate.
 
-// change is the new state of an object or service. What is nil does not exist.
+// change is the new state of an object, of a service, or of a host in Boundary.Owners. What is nil does not exist.
 type change struct {
 	valid, refused *object
 	service        *clusterparts.Service
+	owners         []string
 }
 
 // patch turns one Translation into the next.
@@ -80,16 +81,28 @@ func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 			hosts = []string{""}
 		}
 		hosts = append(hosts, toStrings(o.remains.hosts)...)
+		hosts = append(hosts, t.listInheritedHosts(o)...)
 	}
 
 	for _, host := range hosts {
-		for host = strings.ToLower(host); o.kind == kindIngress && strings.HasPrefix(host, "www."); {
-			host = host[len("www."):] // for from-to-www-redirect
+		if o.kind != kindIngress {
+			keys = append(keys, hostKey{host: routespec.Hostname(strings.ToLower(host))})
 		}
-		keys = append(keys, hostKey{o.kind == kindIngress, routespec.Hostname(host)})
+		if o.kind == kindIngress || t.hosts.isEnforced() && host != "" { // all kinds compete for being a host's owner
+			keys = append(keys, ingressKeyOf(host))
+		}
 	}
 
 	return keys
+}
+
+func ingressKeyOf(host string) hostKey {
+	host = strings.ToLower(host)
+	for strings.HasPrefix(host, "www.") {
+		host = host[len("www."):] // for from-to-www-redirect
+	}
+
+	return hostKey{isIngress: true, host: routespec.Hostname(host)}
 }
 
 // versionsOf returns the value of an object that counts, and an invalid one that came after it.
@@ -136,18 +149,27 @@ func (t *translator) unlinkObject(id objectID) {
 // retranslate returns nil if all must be translated again. t is then of no further use.
 func (t *translator) retranslate(changes map[objectID]change, now time.Time) *patch {
 	members, ok := t.findMembers(changes)
-	if !ok || t.hosts != nil && len(members) > 0 { // through its owner, a host bears on objects of all kinds
+	if !ok {
 		return nil
 	}
 
 	t.now, t.needsAll = now.UTC().Truncate(time.Second), false
-	before, certificates := t.translateMembers(members, -1)
+	ingresses := t.selectMembers(members, -1)
+	claims := t.groupClaimsByHost(ingresses)
+	before, effects := t.translateMembers(ingresses)
+
 	for id, c := range changes {
 		t.applyChange(id, c)
 	}
 
-	after, newCertificates := t.translateMembers(members, +1)
-	if t.needsAll || !reflect.DeepEqual(certificates, newCertificates) {
+	ingresses = t.selectMembers(members, +1)
+	hosts, ok := t.resettleHosts(claims, t.groupClaimsByHost(ingresses), changes)
+	if !ok {
+		return nil
+	}
+
+	after, newEffects := t.translateMembers(ingresses)
+	if t.needsAll || !reflect.DeepEqual(effects, newEffects) {
 		return nil
 	}
 
@@ -159,10 +181,22 @@ func (t *translator) retranslate(changes map[objectID]change, now time.Time) *pa
 		p.removed = append(p.removed, route.Name)
 	}
 
+	for _, host := range hosts {
+		if t.closedHosts[host] {
+			p.removed = append(p.removed, closingRouteName(host))
+		}
+		t.closeChallenges(host)
+	}
+
 	return p
 }
 
 func (t *translator) applyChange(id objectID, c change) {
+	if id.kind == kindOwners {
+		t.hosts.given[id.name] = c.owners
+		return
+	}
+
 	if id.kind == kindService {
 		t.services[id] = c.service
 		if c.service == nil {
@@ -198,7 +232,9 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 	}
 
 	for id, c := range changes {
-		if isHostBound(id.kind) {
+		if id.kind == kindOwners {
+			t.visitLinked(ingressKeyOf(id.name), kindIngress, join)
+		} else if isHostBound(id.kind) {
 			join(id)
 			queue = append(queue, versions(c.valid, c.refused)...)
 		} else if id.kind != kindService &&
@@ -278,11 +314,18 @@ type certificateUse struct {
 	hosts   []string
 }
 
-// translateMembers takes the steps of Translate for some objects. With sign -1 it takes them out of the counts instead
-// of adding them.
-func (t *translator) translateMembers(
-	members map[objectID]bool, sign int,
-) (_ *Translation, certificates []certificateUse) {
+// farEffects is all of some objects that the translation of the others depends on.
+type farEffects struct {
+	certificates []certificateUse
+
+	// Within a Boundary.
+	catchAlls  []string
+	wideRoutes routesByHost
+}
+
+// selectMembers begins a translation of some objects, and returns the Ingresses among them. With sign -1 the
+// translation takes the objects out of the counts instead of adding them.
+func (t *translator) selectMembers(members map[objectID]bool, sign int) []*ingress {
 	t.result = &Translation{Statuses: map[string]Status{}}
 	t.warned = map[clusterparts.FieldError]bool{}
 	t.winnersOfTies = nil
@@ -299,10 +342,14 @@ func (t *translator) translateMembers(
 	}
 
 	slices.SortFunc(t.byKind[kindIngress], compareAge)
-	ingresses := t.selectIngresses()
+	return t.selectIngresses()
+}
+
+// translateMembers takes the steps of Translate for the objects of selectMembers.
+func (t *translator) translateMembers(ingresses []*ingress) (_ *Translation, effects farEffects) {
 	for _, in := range ingresses {
 		if in.err == nil && len(in.spec.TLS) > 0 {
-			certificates = append(certificates, certificateUse{
+			effects.certificates = append(effects.certificates, certificateUse{
 				in.objectID, in.created.UTC(), in.spec.TLS, in.spec.NamedHosts(),
 			})
 		}
@@ -310,7 +357,7 @@ func (t *translator) translateMembers(
 	}
 
 	if t.needsAll {
-		return t.result, nil
+		return t.result, effects
 	}
 
 	t.collectIngressCertificates(ingresses) // for its warnings
@@ -322,7 +369,11 @@ func (t *translator) translateMembers(
 	}
 
 	t.translateRoutes()
-	return t.result, certificates
+	if t.hosts.isEnforced() {
+		effects.catchAlls, effects.wideRoutes = listCatchAllNamespaces(ingresses), t.attachedRoutes.selectWide()
+	}
+
+	return t.result, effects
 }
 
 // compile returns the routes with the patch.

@@ -141,6 +141,7 @@ func (b *testbed) describeServed() (lines []string) {
 	for _, host := range append([]string{"h.b.x", "h.x", "h", "www.b.x"}, editedHosts...) {
 		for _, url := range []string{
 			"http://%s/", "http://%s/p", "http://%s:81/p", "http://%s:8000/", "http://%s:8000/p", "https://%s:8001/p",
+			"http://%s" + acmePath + "/token",
 		} {
 			e := b.gateway.Explain(httptest.NewRequest("GET", fmt.Sprintf(url, host), nil))
 			lines = append(lines, fmt.Sprint(url, host, e.Listener, e.Route, e.Backends, e.Checks))
@@ -150,17 +151,71 @@ func (b *testbed) describeServed() (lines []string) {
 	return lines
 }
 
+// editWithin is edit for a Controller with a Boundary.
+func (e editor) editWithin(boundary *Boundary) func(*Controller) {
+	switch e.IntN(10) {
+	case 0:
+		host := strings.Trim(e.host(), `"`)
+		boundary.Owners = maps.Clone(boundary.Owners)
+		boundary.Owners[host] = []string{e.pick("default", "other", "away")}
+		if e.IntN(3) == 0 {
+			delete(boundary.Owners, host)
+		}
+
+		next := new(*boundary)
+		return func(c *Controller) { c.SetBoundary(next) }
+	case 1:
+		o := decodeAll(annotated(e.route(), AnnotationShareHosts+"=*"))[0]
+		return func(c *Controller) { c.SetObject(o) }
+	}
+
+	return e.edit()
+}
+
 func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
+	if share := compareWithWholeTranslations(t, "", nil); share < 0.5 {
+		t.Errorf("only %.2f of the changes needed no whole translation", share)
+	}
+}
+
+func TestChangesWithinABoundaryAreServedAsByAWholeTranslation(t *testing.T) {
+	more := gatewayDocument("gw", `listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}},
+		{name: name, port: 80, protocol: HTTP, hostname: d.y, allowedRoutes: {namespaces: {from: All}}},
+		{name: wild, port: 80, protocol: HTTP, hostname: "*.x", allowedRoutes: {namespaces: {from: All}}}]`) +
+		secretDocument("other", "tls", "e.y", "*.z")
+
+	share := compareWithWholeTranslations(t, more, func(e editor) *Boundary {
+		return &Boundary{
+			Hosts:             HostSharing(e.rarely(3, "exclusive", "exclusive", "open")),
+			Owners:            map[string][]string{e.pick("*.x", "*.x", "a.x"): {"default"}},
+			TrustedNamespaces: splitList(e.rarely(3, "default")),
+		}
+	})
+
+	if share == 0 {
+		t.Error("each change needed a whole translation")
+	}
+}
+
+// compareWithWholeTranslations returns the share of the random changes that needed none. newBoundary may be nil.
+func compareWithWholeTranslations(t *testing.T, more string, newBoundary func(editor) *Boundary) float64 {
 	start := gatewayDocument("gw", `listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}},
 		{name: wild, port: 81, protocol: HTTP, hostname: "*.x", allowedRoutes: {namespaces: {from: Selector, selector: {matchLabels: {in: a}}}}}]`) +
 		document("BackendTLSPolicy p",
 			`targetRefs: [{group: "", kind: Service, name: secure}], validation: {hostname: s, wellKnownCACertificates: System}`) +
-		keyDocuments()
+		keyDocuments() + more
 
 	patched, all := 0, 0
 	for seed := range scale.Seeds(t, 60) {
 		synctest.Test(t, func(t *testing.T) {
 			e, options := editor{rand.New(rand.NewPCG(seed, 0))}, Options{IngressListeners: ingressListeners}
+			nextEdit := e.edit
+			if newBoundary != nil {
+				boundary := newBoundary(e)
+				options.Boundary = new(*boundary)
+				nextEdit = func() func(*Controller) { return e.editWithin(boundary) }
+			}
+
 			got, want := newTestbed(t, options), newTestbed(t, options)
 			for _, b := range []*testbed{got, want} {
 				b.apply(start)
@@ -170,7 +225,7 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 
 			for step := range 30 {
 				for range 1 + e.IntN(3) {
-					edit := e.edit()
+					edit := nextEdit()
 					edit(got.Controller)
 					edit(want.Controller)
 				}
@@ -197,9 +252,7 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 	}
 
 	t.Logf("%d of %d changes needed no whole translation", patched, all)
-	if patched < all/2 {
-		t.Fail()
-	}
+	return float64(patched) / float64(all)
 }
 
 func TestLaterIngressTakesItsHostFromAnAliasThatEndsInANoBreakSpace(t *testing.T) {
@@ -229,6 +282,33 @@ func TestOneChangeCostsTheSameAmongManyRoutes(t *testing.T) {
 			b.Sync(0)
 		}); n > 2000 {
 			t.Errorf("two changes among 2,000 of %s allocate %v times", o.Kind(), n)
+		}
+	}
+}
+
+func TestOneChangeWithinABoundaryCostsTheSameAmongManyRoutes(t *testing.T) {
+	for _, numbered := range []func(int) []byte{numberedRoute, numberedIngress} {
+		free, held := &Boundary{}, &Boundary{Owners: map[string][]string{"team7.example.com": {"team7"}}}
+		b := newTestbed(t, Options{IngressListeners: []gateway.Listener{{Addr: ":8000"}}, Boundary: free})
+		b.apply(plainGateway + routeDocument("HTTPRoute platform/any", backendRules("page")))
+		for i := range 1000 {
+			b.SetObject(must(Decode(numbered(i))))
+		}
+
+		// A host's life in a cluster, which records its owners.
+		b.apply("")
+		o := must(Decode(numbered(7)))
+		if n := testing.AllocsPerRun(2, func() {
+			b.DeleteObject(o.Key())
+			b.Sync(0)
+			b.SetBoundary(free)
+			b.Sync(0)
+			b.SetObject(o)
+			b.Sync(0)
+			b.SetBoundary(held)
+			b.Sync(0)
+		}); n > 4000 {
+			t.Errorf("four changes among 1,000 of %s allocate %v times", o.Kind(), n)
 		}
 	}
 }

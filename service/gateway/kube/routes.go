@@ -162,7 +162,7 @@ func (t *translator) attachRoute(r *routeState, ref *routespec.ParentReference, 
 			continue
 		}
 
-		if why := t.checkRouteHosts(r, l.spec, hosts); why != "" {
+		if why := t.checkRouteHosts(r, l.spec); why != "" {
 			foreignHost = why
 			continue
 		}

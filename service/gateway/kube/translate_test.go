@@ -501,8 +501,14 @@ func BenchmarkDecode(b *testing.B) {
 // BenchmarkSync changes one of 100,000 routes, each with its own object and service: translation, compilation, the
 // switch and the statuses.
 func BenchmarkSync(b *testing.B) {
-	for _, kind := range []string{kindHTTPRoute, kindIngress} {
-		b.Run(kind, func(b *testing.B) {
+	for _, name := range []string{kindHTTPRoute, kindIngress, kindHTTPRoute + "/Boundary", kindIngress + "/Boundary"} {
+		b.Run(name, func(b *testing.B) {
+			var boundary *Boundary
+			kind, hasBoundary := strings.CutSuffix(name, "/Boundary")
+			if hasBoundary {
+				boundary = &Boundary{}
+			}
+
 			gw := must(gateway.Open(gateway.Config{}))
 			defer gw.Close()
 
@@ -510,6 +516,7 @@ func BenchmarkSync(b *testing.B) {
 				ClassName:        "ours",
 				ListenPort:       func(uint16) uint16 { return 0 },
 				IngressListeners: []gateway.Listener{{Name: "ingress"}},
+				Boundary:         boundary,
 				Addresses: func(_, _ string) ([]netip.Addr, error) {
 					return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 				},
