@@ -1,14 +1,19 @@
 package ingress_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -59,7 +64,9 @@ func (l *lab) settle() {
 }
 
 func TestAHostStaysWithTheNamespaceThatHadItFirst(t *testing.T) {
-	simulate(t, ingress.Config{}, func(l *lab) {
+	// Ten minutes of heartbeats would cost seconds.
+	local := cluster.LocalConfig{Node: cluster.Config{Failover: time.Minute}}
+	simulateWith(t, local, ingress.Config{}, func(l *lab) {
 		ctx, cancel := context.WithTimeout(l.Context(), time.Hour)
 		defer cancel()
 		l.ctx = ctx
@@ -97,6 +104,49 @@ func TestAHostStaysWithTheNamespaceThatHadItFirst(t *testing.T) {
 
 		if _, err := l.n.Store.Get(l.ctx, schema.HostKey("b.test")); err == nil {
 			l.Error("a host that nobody uses keeps its record")
+		}
+	})
+}
+
+func TestTheOwnersOfHostsSurviveARestartAndARestore(t *testing.T) {
+	onDisk := cluster.Config{Tune: func(p *cluster.Parts) { p.Store.FS = nil }}
+	simulateWith(t, cluster.LocalConfig{Nodes: 1, Node: onDisk}, ingress.Config{}, func(l *lab) {
+		l.startTeams()
+		l.apply(ingressFor("b", "old", "b.test", "/"))
+		l.settle()
+
+		// By their ages alone, b would own the host.
+		l.apply(ingressFor("default", "shop", "shop.test", "/"))
+		l.check(l.n.WaitServing(l.ctx, "Ingress", "default/shop"))
+		l.apply(ingressFor("b", "old", "shop.test", "/"))
+		l.awaitProblem("Ingress/b/old", "belongs to another namespace")
+
+		var saved bytes.Buffer
+		l.check(l.n.Store.Backup(l.ctx, &saved))
+
+		cfg := l.n.Config()
+		restore := func() {
+			l.check(nil, os.RemoveAll(filepath.Join(cfg.Dir, "store")))
+			l.check(backup.Restore(l.ctx, cfg, &saved, backup.RestoreOptions{}))
+		}
+
+		for _, whileDown := range []func(){func() {}, restore} {
+			l.closeNodes("n1")
+			l.check(nil, ingress.Remove(cfg.Dir)) // the saved routes have the owners too
+			whileDown()
+			l.startNodes("n1")
+
+			l.eventually("the owner answers", func() bool {
+				got := l.get("n1", "http://shop.test:80/")
+				if got == "200 b" {
+					l.Fatal("the host has passed to b")
+				}
+				return got == "200 a"
+			})
+
+			l.n = l.Node("n1")
+			l.settle()
+			l.expectEverywhere("http://shop.test:80/", "200 a")
 		}
 	})
 }
