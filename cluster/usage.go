@@ -35,9 +35,14 @@ func (w *wiring) podUsage(ctx context.Context, prefix string) ([]Usage, error) {
 		return nil, err
 	}
 
+	// The cache has no order, so the keys come from the replica. Then a few pods cost little among very many.
 	var pods []*workload.Pod
-	for _, row := range v.Pods.All() {
-		if strings.HasPrefix(row.Key, prefix) {
+	wanted := raftstore.Range{Prefix: schema.Pods + prefix, KeysOnly: true}
+	for kv, err := range w.KV.Range(ctx, wanted, raftstore.Local()) {
+		if err != nil {
+			return nil, err
+		}
+		if row, isCached := v.Pods.Get(strings.TrimPrefix(kv.Key, schema.Pods)); isCached {
 			pods = append(pods, row.Value)
 		}
 	}
