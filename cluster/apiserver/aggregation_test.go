@@ -154,6 +154,14 @@ func TestAnExtensionServerGetsTheUserAndNoCredentials(t *testing.T) {
 
 		wantAt(t, c.With("Impersonate-User", "ann").Get(wardleRoot+"/headers"),
 			"X-Remote-User", "[ann]", "Impersonate-User", "<nil>", "Test-User", "<nil>")
+
+		padded, err := c.Server.Token(t.Context(), apiserver.User{Name: "ann", Groups: []string{" system:masters"}},
+			time.Hour)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		c.As().With("Authorization", "Bearer "+padded).Refused(403, "white space", "GET", wardleRoot+"/headers", "")
 		c.Refused(503, "redirection", "GET", wardleRoot+"/moved", "")
 		c.Refused(400, "query", "DELETE", defaultFlunders+"?labelSelector=a;b", "")
 	})
@@ -202,7 +210,7 @@ func TestWatchesAndUpgradesOfAnExtensionServerLast(t *testing.T) {
 		}
 
 		ann.Refused(429, "", "GET", wardleRoot+"/ticks?watch=1", "") // both count as streams
-		c.Server.Close() // which must end both
+		c.Server.Close()                                             // which must end both
 	})
 }
 
@@ -277,11 +285,28 @@ func TestAMetricsServerReplacesTheBuiltInOne(t *testing.T) {
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const nodes = "/apis/metrics.k8s.io/v1beta1/nodes"
 		s.answer(nodes, `{"kind": "FromTheExtension"}`)
+
+		// One that has never worked, as when an upgrade finds its APIService, takes nothing away.
+		c.Do("POST", apiServices, s.apiService("v1beta1", "metrics.k8s.io"))
+		c.Await(apiServices+"v1beta1.metrics.k8s.io", availabilityPath, "ServiceNotFound")
+		wantAt(t, c.Get(nodes), "kind", "NodeMetricsList")
+		discovery := c.With("Accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList").Get("/apis")
+		if strings.Contains(discovery.Body, "Stale") {
+			t.Error("discovery has a stale version")
+		}
+
+		s.answer("/apis/metrics.k8s.io/v1beta1", `{"resources": []}`)
 		s.install(c)
-		s.registerMetrics(c, "v1beta1", "metrics.k8s.io")
+		c.Await(apiServices+"v1beta1.metrics.k8s.io", availabilityPath, "Passed")
 		wantAt(t, c.Get(nodes), "kind", "FromTheExtension")
 		wantAt(t, c.Get("/apis/metrics.k8s.io"), "versions.#", "1")
 
+		s.hangs.Store(true)
+		c.Await(apiServices+"v1beta1.metrics.k8s.io", availabilityPath, "FailedDiscoveryCheck")
+		wantAt(t, c.Get(nodes), "kind", "NodeMetricsList")
+
+		s.hangs.Store(false)
+		c.Await(nodes, "kind", "FromTheExtension")
 		c.Do("DELETE", apiServices+"v1beta1.metrics.k8s.io", "")
 		wantAt(t, c.Get(nodes), "kind", "NodeMetricsList")
 	})
@@ -328,6 +353,7 @@ func TestADeletedNamespaceLosesItsAggregatedObjects(t *testing.T) {
 		c.Do("MERGE", flunders+"/held", "metadata: {finalizers: []}")
 		c.Await(namespaces+"a", "code", "404")
 		wantAt(t, c.Get(wardleRoot+"/flunders"), "items.#", "1", "items.0.metadata.name", "other")
+		s.checkController(c.Client, "namespace-controller")
 
 		s.hangs.Store(true)
 		c.Do("DELETE", namespaces+"b", "")
@@ -374,6 +400,7 @@ func TestDependentsFollowAnAggregatedOwner(t *testing.T) {
 		c.Get(defaultFlunders + "/foreground")
 		c.Do("MERGE", configMaps+"foreground", "metadata: {finalizers: []}")
 		c.Await(defaultFlunders+"/foreground", "code", "404")
+		s.checkController(c.Client, "generic-garbage-collector")
 
 		// An owner that cannot be looked up stays.
 		s.answer(wardleRoot+"/flunders?limit=500", `{"items": []}`)

@@ -3,12 +3,14 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -156,6 +158,7 @@ func TestAnAutoscalerFollowsCustomMetrics(t *testing.T) {
 		wantAt(t, c.Get(hpas+"web"), "status.currentMetrics.0.object.current.value", "200",
 			"status.currentMetrics.1.object.current.value", "1")
 		expectHPAEvent(t, c, "FailedGetObjectMetric", "is not a valid name")
+		s.checkController(c.Client, "horizontal-pod-autoscaler")
 	})
 }
 
@@ -175,13 +178,32 @@ func TestAnAutoscalerFollowsOneContainer(t *testing.T) {
 }
 
 func TestAnAutoscalerScalesACustomResource(t *testing.T) {
-	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, _ *extensionServer) {
+	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const pools, target = "/apis/shop.example/v1/namespaces/default/pools/",
 			"apiVersion: shop.example/v1, kind: Pool, name: a"
 		const cpu = `{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 100}}}`
 		c.Do("POST", hpas, hpaText("a", target, cpu))
 		c.Await(hpas+"a", "status.conditions.0.reason", "FailedGetScale")
 		expectHPAEvent(t, c, "FailedGetScale", "shop.example is not registered")
+
+		// An autoscaler that has nothing new to say writes nothing.
+		readMemory := func() raftstore.Revision {
+			row, err := c.Nodes()[0].Store.Get(t.Context(), schema.FetchedPrefix+schema.Autoscalers+"default/a")
+			if err != nil {
+				t.Fatal(err)
+			}
+			return row.Mod
+		}
+
+		before := readMemory()
+		time.Sleep(time.Minute)
+		if after := readMemory(); after != before {
+			t.Errorf("the autoscaler of a missing target has written revision %d after %d", after, before)
+		}
+
+		// An apiVersion that cannot be parsed does not stand for the core group.
+		c.Do("POST", hpas, hpaText("c", "apiVersion: a.example/b/c, kind: ReplicationController, name: a", cpu))
+		expectHPAEvent(t, c, "FailedGetScale", "is invalid")
 
 		c.Do("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", `{metadata: {name: pools.shop.example}, spec: {group: shop.example,
 			scope: Namespaced, names: {plural: pools, kind: Pool}, versions: [{name: v1, served: true, storage: true,
@@ -209,6 +231,7 @@ func TestAnAutoscalerScalesACustomResource(t *testing.T) {
 		expectHPAEvent(t, c, "SuccessfulRescale",
 			"New size: 4; reason: cpu resource utilization (percentage of request) above target")
 
+		s.checkController(c.Client, "horizontal-pod-autoscaler")
 		c.Do("POST", hpas, hpaText("b", target, cpu))
 		c.Await(hpas+"b", "status.conditions.1.reason", "AmbiguousSelector")
 
@@ -234,17 +257,39 @@ func TestAnAutoscalerScalesAnAggregatedKind(t *testing.T) {
 		time.Sleep(3 * time.Minute)
 
 		// The window is in the store, so another leader neither forgets it nor begins it again.
-		left := c.Client
-		for _, each := range c.Clients {
-			if each.Server.Stats().Leading {
-				each.Server.Close()
-			} else {
-				left = each
-			}
-		}
+		leader := slices.IndexFunc(c.Clients, func(each *servertest.Client) bool { return each.Server.Stats().Leading })
+		c.Clients[leader].Server.Close()
+		left := c.Clients[(leader+1)%len(c.Clients)]
 
 		time.Sleep(time.Minute)
 		wantAt(t, left.Get(defaultFlunders+"/a"), "spec.replicas", "5")
 		left.Await(defaultFlunders+"/a", "spec.replicas", "2")
+		s.checkController(left, "horizontal-pod-autoscaler")
+	})
+}
+
+// The selector a=b of a flunder's scale matches two ready pods of a set, and no pod of another namespace.
+func TestAnAutoscalerCountsOnlyItsTargetsPods(t *testing.T) {
+	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
+		const pod = `{metadata: {name: other, labels: {a: %s}}, spec: {containers: [{name: c, image: i}]}}`
+		s.install(c)
+		s.registerMetrics(c, "v1beta1", "external.metrics.k8s.io")
+		s.answer(externalMetrics+"latency", metricValues("200"))
+
+		c.Do("POST", coreNS+"pods", fmt.Sprintf(pod, "c"))
+		c.Do("POST", "/api/v1/namespaces", "metadata: {name: default2}")
+		c.Do("POST", "/api/v1/namespaces/default2/pods", fmt.Sprintf(pod, "b"))
+		c.Do("POST", appsNS+"deployments", `{metadata: {name: web}, spec: {replicas: 2, selector: {matchLabels: {a: b}},
+			template: {metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: i}]}}}}`)
+		c.Await(appsNS+"deployments/web", "status.readyReplicas", "2")
+
+		c.Do("POST", defaultFlunders, "{metadata: {name: a}, spec: {replicas: 2}}")
+		c.Do("POST", hpas, hpaText("a", "apiVersion: wardle.example/v1, kind: Flunder, name: a",
+			`{type: External, external: {metric: {name: latency}, target: {type: Value, value: 100}}}`))
+		time.Sleep(time.Minute)
+		wantAt(t, c.Get(defaultFlunders+"/a"), "spec.replicas", "4")
+
+		c.Do("MERGE", coreNS+"pods/other", "metadata: {labels: {a: b}}")
+		c.Await(defaultFlunders+"/a", "spec.replicas", "6")
 	})
 }

@@ -12,12 +12,14 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	authorizationv1 "k8s.io/api/authorization/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -53,6 +55,9 @@ type extensionServer struct {
 	flunders map[kube.Name]*kube.Object
 	writes   int
 	answers  map[string]string // by the path and the query of a GET
+
+	callsOf  map[string]map[string]*kube.Request // by the user's name, and then by the method and the path
+	groupsOf map[string][]string                 // by the user's name, as the admission of the API server has seen them
 }
 
 // extensionLoad is the CPU that a container of any other pod uses, in millicores.
@@ -78,6 +83,7 @@ func runWithExtension(t *testing.T, servers int, test func(*testing.T, *serverte
 		cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: servers}}
 		cfg.Server = func(c *apiserver.Config) {
 			c.Limits.Streams = 2
+			c.Admit = s.noteAdmission
 			if servers == 1 {
 				c.Audit = &s.audit
 			}
@@ -134,6 +140,7 @@ func (s *extensionServer) admit(w http.ResponseWriter, r *http.Request) {
 	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	_, err := client.Verify(x509.VerifyOptions{Roots: s.trusted.Load(), KeyUsages: usages})
 
+	s.noteCall(r)
 	s.mu.Lock()
 	answer, isSet := s.answers[r.URL.RequestURI()]
 	s.mu.Unlock()
@@ -147,6 +154,60 @@ func (s *extensionServer) admit(w http.ResponseWriter, r *http.Request) {
 		kube.WriteJSON(w, http.StatusOK, []byte(answer))
 	default:
 		s.ServeHTTP(w, r)
+	}
+}
+
+func (s *extensionServer) noteCall(r *http.Request) {
+	q, _ := kube.ParseRequest(r)
+	q.User = kube.User{Name: r.Header.Get("X-Remote-User"), Groups: r.Header.Values("X-Remote-Group")}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.callsOf[q.User.Name] == nil {
+		s.callsOf[q.User.Name] = map[string]*kube.Request{}
+	}
+	s.callsOf[q.User.Name][r.Method+" "+q.Path] = q
+}
+
+func (s *extensionServer) noteAdmission(_ context.Context, a *apiserver.Admission) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.groupsOf[a.User.Name] = slices.Concat(s.groupsOf[a.User.Name], a.User.Groups)
+	return nil
+}
+
+// checkController wants a controller to have been no administrator, and yet to pass the review by which a real
+// extension server authorizes each call.
+func (s *extensionServer) checkController(c *servertest.Client, name string) {
+	c.T.Helper()
+	user := "system:serviceaccount:kube-system:" + name
+
+	s.mu.Lock()
+	calls, groups := maps.Clone(s.callsOf[user]), slices.Clone(s.groupsOf[user])
+	s.mu.Unlock()
+
+	for call, q := range calls {
+		groups = append(groups, q.User.Groups...)
+		spec := authorizationv1.SubjectAccessReviewSpec{User: user, Groups: q.User.Groups}
+		if q.Resource == "" {
+			spec.NonResourceAttributes = &authorizationv1.NonResourceAttributes{Verb: q.Verb, Path: q.Path}
+		} else {
+			spec.ResourceAttributes = &authorizationv1.ResourceAttributes{
+				Verb: q.Verb, Group: q.Group, Resource: q.Resource, Subresource: q.Subresource,
+				Namespace: q.Namespace, Name: q.Name,
+			}
+		}
+
+		review := string(kube.Encode(map[string]any{"spec": spec}))
+		if c.Do("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review).At("status.allowed") != "true" {
+			c.T.Errorf("an extension server would refuse %s to %s", call, name)
+		}
+	}
+
+	if len(groups) == 0 || slices.Contains(groups, "system:masters") {
+		c.T.Errorf("%s has had the groups %v", name, groups)
 	}
 }
 
@@ -195,6 +256,9 @@ func newExtensionServer() *extensionServer {
 		wardleRoot: `{"resources": [{"name": "flunders/scale", "namespaced": true, "kind": "Scale", "group": "autoscaling", "version": "v1", "verbs": ["get"]},
 			{"name": "flunders", "namespaced": true, "kind": "Flunder", "verbs": ["create", "get", "list", "delete", "patch"]}]}`,
 	}}
+
+	s.callsOf = map[string]map[string]*kube.Request{}
+	s.groupsOf = map[string][]string{}
 
 	const collection = wardleRoot + "/namespaces/{namespace}/flunders"
 	for pattern, verb := range map[string]flunderVerb{

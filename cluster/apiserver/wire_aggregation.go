@@ -56,7 +56,7 @@ func (w *wiring) wireAggregation() error {
 		Store:    w.node.Store,
 		Types:    w.types,
 		API:      api,
-		Pods:     w.node.Pods,
+		Pods:     w.pods,
 		Usage:    w.node.Usage,
 		Logger:   w.cfg.Logger,
 	}

@@ -123,6 +123,9 @@ func (r route) isAvailable() bool {
 	return r.checked.Load().isPassed() || availabilityOf(r.object).Status == apiregistrationv1.ConditionTrue
 }
 
+// yieldsToBuiltIn keeps "kubectl top" working beside a metrics-server that does not, as when it finds no kubelets.
+func (r route) yieldsToBuiltIn() bool { return r.hasBuiltIn && !r.isAvailable() }
+
 // Close ends the connections. No request may be under way.
 func (a *Aggregator) Close() {
 	for _, r := range a.latest.Load().all {

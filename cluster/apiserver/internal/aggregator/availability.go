@@ -13,6 +13,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/inprocess"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/supervise"
@@ -136,7 +137,7 @@ func (b *backend) sendAfresh(ctx context.Context, call inprocess.Call) (*inproce
 	defer transport.CloseIdleConnections()
 
 	client := inprocess.Client{
-		UserName: "system:kube-aggregator",
+		User: kube.User{Name: "system:kube-aggregator", Groups: []string{authn.Masters, authn.Authenticated}},
 		Handler: func(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
 			return b.forward(w, r, q, transport)
 		},

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,8 @@ type backend struct {
 	port    int32
 	// fault says why an APIService that an earlier release has stored is not served.
 	fault error
+	// hasBuiltIn means that the server has the version too.
+	hasBuiltIn bool
 
 	caBundle    []byte
 	skipsVerify bool
@@ -72,6 +75,7 @@ func (a *Aggregator) newBackend(s *apiService) *backend {
 		recheck:     make(chan struct{}, 1),
 	}
 
+	b.hasBuiltIn = slices.ContainsFunc(a.Types, func(t *kube.Type) bool { return t.GroupVersion() == b.version })
 	b.checked.Store(&check{isStale: true})
 	b.described.Store(&openapi.Extension{Version: b.version})
 	return b

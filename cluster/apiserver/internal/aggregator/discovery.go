@@ -32,6 +32,10 @@ func (a *Aggregator) MergeDiscovery(ctx context.Context, groups []groupDiscovery
 
 	priorities := map[string]int32{}
 	for _, r := range t.served {
+		if r.yieldsToBuiltIn() {
+			continue
+		}
+
 		name := r.version.Group
 		priorities[name] = max(priorities[name], r.object.Spec.GroupPriorityMinimum)
 

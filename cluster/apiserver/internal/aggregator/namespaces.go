@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/inprocess"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/supervise"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -49,7 +50,7 @@ func (r route) mayFillNamespaces() bool {
 
 // EmptyNamespaces is the controller that deletes the aggregated objects of deleted namespaces through api.
 func (a *Aggregator) EmptyNamespaces(ctx context.Context, api kube.Handler) error {
-	client := inprocess.Client{Handler: api, UserName: "system:serviceaccount:kube-system:namespace-controller"}
+	client := inprocess.ForController(rbac.NamespaceController, api)
 	deletions := supervise.Group{Failed: a.logFailure}
 	defer deletions.Stop()
 

@@ -21,7 +21,9 @@ func (a *Aggregator) DescribeExtensions(ctx context.Context) (all []openapi.Exte
 	}
 
 	for _, r := range t.served {
-		all = append(all, *r.described.Load())
+		if !r.yieldsToBuiltIn() {
+			all = append(all, *r.described.Load())
+		}
 	}
 
 	return all, nil

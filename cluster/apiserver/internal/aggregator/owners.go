@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/garbage"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/inprocess"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -24,7 +25,7 @@ const idleCollectionPause, busyCollectionPause = 30 * time.Second, 5 * time.Seco
 // FollowOwners is the garbage collector for the owners of aggregated kinds. Their dependents may be of any kind, and
 // are written through api. Each write is conditional on what was read, so a former leader does no harm.
 func (a *Aggregator) FollowOwners(ctx context.Context, api kube.Handler) error {
-	client := inprocess.Client{Handler: api, UserName: "system:serviceaccount:kube-system:generic-garbage-collector"}
+	client := inprocess.ForController(rbac.GarbageCollector, api)
 	for pause := idleCollectionPause; retry.Sleep(ctx, pause); {
 		c := &collection{
 			api:    client,

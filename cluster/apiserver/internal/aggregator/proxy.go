@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -80,11 +81,16 @@ func (a *Aggregator) serveVersion(
 	}
 
 	to, isAggregated := t.find(version)
-	if !isAggregated {
+	if !isAggregated || to.yieldsToBuiltIn() {
 		return local(w, r, q)
 	}
 	if !to.isAvailable() {
 		return to.unavailable(errors.New(cmp.Or(to.checked.Load().availability.Message, "it has not been checked yet")))
+	}
+
+	if hasPaddedName(q.User) {
+		return kube.NewError(http.StatusForbidden, metav1.StatusReasonForbidden,
+			"an extension server cannot be told a user or a group whose name begins or ends with white space")
 	}
 
 	if q.Resource == "" { // clients read the discovery of all groups before they do anything
@@ -137,6 +143,12 @@ func (b *backend) forward(w http.ResponseWriter, r *http.Request, q *kube.Reques
 		},
 		ModifyResponse: func(answer *http.Response) error { return screenAnswer(answer, own) },
 	})
+}
+
+// hasPaddedName reports whether a header would turn a name into another, as " system:masters" into "system:masters".
+func hasPaddedName(user kube.User) bool {
+	isPadded := func(name string) bool { return strings.TrimSpace(name) != name }
+	return isPadded(user.Name) || slices.ContainsFunc(user.Groups, isPadded)
 }
 
 // replaceIdentity drops what a client has sent of credentials and claims, and names the user that the guard has found.

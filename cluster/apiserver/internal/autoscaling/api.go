@@ -66,14 +66,18 @@ func (a *api) findPreferredVersion(ctx context.Context, group string) (schema.Gr
 
 // findResource takes the preferred version if the named one is not served.
 func (a *api) findResource(ctx context.Context, ref reference) (resource, error) {
-	kind := schema.FromAPIVersionAndKind(ref.APIVersion, ref.Kind)
+	version, err := schema.ParseGroupVersion(ref.APIVersion)
+	if err != nil {
+		return resource{}, fmt.Errorf("the apiVersion %.100q is invalid", ref.APIVersion)
+	}
+
+	kind := version.WithKind(ref.Kind)
 	if r, isKnown := a.resources[kind]; isKnown {
 		return r, nil
 	}
 
 	var list metav1.APIResourceList
-	version := kind.GroupVersion()
-	err := a.do(ctx, inprocess.Call{Path: inprocess.Path(version, "")}, &list)
+	err = a.do(ctx, inprocess.Call{Path: inprocess.Path(version, "")}, &list)
 	if apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) {
 		version, err = a.findPreferredVersion(ctx, kind.Group)
 		if err == nil {

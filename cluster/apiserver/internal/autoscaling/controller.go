@@ -20,6 +20,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/inprocess"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/supervise"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -34,7 +36,7 @@ type Controller struct {
 	Types    kube.Catalog
 	// API serves all kinds, also the aggregated ones.
 	API    kube.Handler
-	Pods   *workload.Pods
+	Pods   *podview.Pods
 	Usage  func(ctx context.Context, prefix string) ([]workload.Usage, error)
 	Logger *slog.Logger
 }
@@ -123,7 +125,7 @@ func (c *Controller) listAutoscalers(
 
 // planWorkers lets the first by name of several autoscalers scale their target, as workload does.
 func (c *Controller) planWorkers(all map[string]*autoscaler) map[string]supervise.Task {
-	api := inprocess.Client{Handler: c.API, UserName: "system:serviceaccount:kube-system:horizontal-pod-autoscaler"}
+	api := inprocess.ForController(rbac.Autoscaler, c.API)
 	tasks := map[string]supervise.Task{}
 	taken := map[targetID]bool{}
 	for _, key := range slices.Sorted(maps.Keys(all)) {

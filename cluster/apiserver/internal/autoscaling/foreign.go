@@ -5,14 +5,16 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	autoscalingv2 "k8s.io/api/autoscaling/v2"
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -31,7 +33,7 @@ func (w *worker) scaleTarget(ctx context.Context) error {
 
 	var kept keys.Fetched
 	var earlier keys.Report
-	w.readRow(ctx, w.fetchedKey(), &kept)
+	storedKept := w.readRow(ctx, w.fetchedKey(), &kept)
 	storedReport := w.readRow(ctx, w.reportKey(), &earlier)
 
 	now := time.Now().UTC()
@@ -49,8 +51,11 @@ func (w *worker) scaleTarget(ctx context.Context) error {
 
 	report.NoteTransitions(earlier, now)
 	isChanged := !bytes.Equal(storedReport, kube.Encode(report))
-	report.Written = now
+	if !isChanged && bytes.Equal(storedKept, kube.Encode(kept)) { // as while the target is missing or switched off
+		return nil
+	}
 
+	report.Written = now
 	return w.update(ctx, func(tx *raftstore.Tx) {
 		tx.Put(w.fetchedKey(), kube.Encode(kept))
 		if isChanged {
@@ -145,36 +150,54 @@ func (w *worker) recall(kept keys.Fetched, target *scale) (m workload.Memory) {
 	return m
 }
 
+// observePods reads no more than the metrics need, since a namespace may have very many pods.
 func (w *worker) observePods(ctx context.Context, selector labels.Selector, in *workload.ScalingInput) error {
-	all, err := w.Registry.List(ctx, w.Types.Kind("", "Pod").View, w.name.Namespace)
+	if !w.needsPods() {
+		return nil
+	}
+
+	var found podview.Selection
+	err := w.Registry.Inspect(ctx, func(r kube.Reader) {
+		found = w.Pods.Select(r, w.name.Namespace, selector, w.selection)
+	})
 	if err != nil {
 		return fmt.Errorf("listing the pods of its target: %w", err)
 	}
 
-	for _, e := range all {
-		if !selector.Matches(labels.Set(e.Meta.Labels)) {
-			continue
-		}
-
-		switch row, err := w.Pods.Get(ctx, kube.NameOf(e.Meta).String(), raftstore.Local()); {
-		case err == nil:
-			in.Pods = append(in.Pods, &row.Value)
-		case !errors.Is(err, raftstore.ErrNotFound):
-			return fmt.Errorf("reading the pod %s: %w", e.Meta.Name, err)
-		}
-	}
-
+	w.selection, in.Pods = found, found.Pods
 	isMeasured := func(t workload.Target) bool { return t.Measured || t.Utilization > 0 }
 	if len(in.Pods) == 0 || !slices.ContainsFunc(w.autoscale.Targets, isMeasured) {
 		return nil
 	}
 
-	in.Usage, err = w.Usage(ctx, w.name.Namespace+"/")
+	in.Usage, err = w.Usage(ctx, commonPrefix(in.Pods))
 	if err != nil {
 		return fmt.Errorf("measuring the pods of its target: %w", err)
 	}
 
 	return nil
+}
+
+// needsPods is false if each metric is a total that is divided by the replicas, such as the length of a queue.
+func (a *autoscaler) needsPods() bool {
+	isOfPods := func(m autoscalingv2.MetricSpec) bool {
+		return m.Type != autoscalingv2.ObjectMetricSourceType && m.Type != autoscalingv2.ExternalMetricSourceType
+	}
+	countsReadyPods := func(t workload.Target) bool { return t.Value > 0 }
+	return len(a.spec.Metrics) == 0 || slices.ContainsFunc(a.spec.Metrics, isOfPods) ||
+		slices.ContainsFunc(a.autoscale.Targets, countsReadyPods)
+}
+
+// commonPrefix returns what the keys of all pods begin with. There is at least one pod.
+func commonPrefix(pods []*workload.Pod) string {
+	prefix := pods[0].Key()
+	for _, p := range pods {
+		for !strings.HasPrefix(p.Key(), prefix) {
+			prefix = prefix[:len(prefix)-1]
+		}
+	}
+
+	return prefix
 }
 
 func (w *worker) describeDecision(

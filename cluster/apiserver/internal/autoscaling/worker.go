@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -25,6 +26,8 @@ type worker struct {
 	*autoscaler
 	api      *api
 	hasRival bool // another autoscaler scales the target
+
+	selection podview.Selection // of the last evaluation of a target that is no set
 }
 
 func (w *worker) run(ctx context.Context) error {

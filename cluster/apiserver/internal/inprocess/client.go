@@ -18,8 +18,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 )
 
 const (
@@ -30,8 +31,17 @@ const (
 // Client is safe for concurrent use.
 type Client struct {
 	Handler kube.Handler
-	// UserName is what webhooks and extension servers see. The user is in the group system:masters.
-	UserName string
+	// User is what admission and extension servers see.
+	User kube.User
+}
+
+// ForController returns the client of the controller that has this name in Kubernetes. Users choose what a controller
+// acts on, so it is not in the group system:masters, which policies and webhooks usually exempt. An extension server
+// authorizes the controller by its default role.
+func ForController(name string, api kube.Handler) Client {
+	user := admission.Controller(name)
+	user.Groups = append(user.Groups, rbac.ControllerPrefix+name)
+	return Client{Handler: api, User: user}
 }
 
 // Call is one request.
@@ -92,7 +102,7 @@ func (c Client) Send(ctx context.Context, call Call) (*Answer, error) {
 		return nil, err
 	}
 
-	q.User = kube.User{Name: c.UserName, Groups: []string{authn.Masters, authn.Authenticated}}
+	q.User = c.User
 	w := &recorder{answer: Answer{Code: http.StatusOK, Header: http.Header{}}}
 	if err := c.Handler(w, r, q); err != nil {
 		return nil, err

@@ -21,6 +21,17 @@ const (
 	aggregateTo = rbacv1.GroupName + "/aggregate-to-"
 )
 
+// ControllerPrefix and a controller's name are the name of its ClusterRole, and of the group that has the role. In
+// Kubernetes a ServiceAccount has the role, and so has anybody who may create pods in kube-system.
+const ControllerPrefix = "system:controller:"
+
+// The controllers that call extension servers.
+const (
+	Autoscaler          = "horizontal-pod-autoscaler"
+	GarbageCollector    = "generic-garbage-collector"
+	NamespaceController = "namespace-controller"
+)
+
 func permit(verbs, group, resources string) rbacv1.PolicyRule {
 	return rbacv1.PolicyRule{
 		Verbs:     strings.Fields(verbs),
@@ -56,7 +67,8 @@ func newRole(name, partOf string, rules ...rbacv1.PolicyRule) *rbacv1.ClusterRol
 	return role
 }
 
-// defaultRoles are those of Kubernetes that users and charts name. Those of its own programs have no use here.
+// defaultRoles are those of Kubernetes that users and charts name, and those by which extension servers authorize
+// controllers. Those of its other programs have no use here.
 func defaultRoles() []*rbacv1.ClusterRole {
 	const (
 		sets   = "daemonsets deployments replicasets statefulsets"
@@ -100,6 +112,11 @@ func defaultRoles() []*rbacv1.ClusterRole {
 		newRole("system:discovery", "", permitPaths("get", "/api /api/* /apis /apis/* /openapi /openapi/* "+health)),
 		newRole("system:service-account-issuer-discovery",
 			"", permitPaths("get", "/.well-known/openid-configuration /openid/v1/jwks")),
+
+		newRole(ControllerPrefix+Autoscaler, "", permit("get update", "*", "*/scale"),
+			permit("get list", "custom.metrics.k8s.io", "*"), permit("get list", "external.metrics.k8s.io", "*")),
+		newRole(ControllerPrefix+GarbageCollector, "", permit("get list patch delete", "*", "*")),
+		newRole(ControllerPrefix+NamespaceController, "", permit("list delete", "*", "*")),
 	}
 }
 
@@ -107,6 +124,10 @@ func defaultRoles() []*rbacv1.ClusterRole {
 var defaultGroups = map[string]string{
 	"cluster-admin": authn.Masters, "system:basic-user": authn.Authenticated, "system:discovery": authn.Authenticated,
 	"system:service-account-issuer-discovery": "system:serviceaccounts",
+
+	ControllerPrefix + Autoscaler:          ControllerPrefix + Autoscaler,
+	ControllerPrefix + GarbageCollector:    ControllerPrefix + GarbageCollector,
+	ControllerPrefix + NamespaceController: ControllerPrefix + NamespaceController,
 }
 
 // PutDefaultsTx adds what the default roles and bindings lack, but not to those whose annotation autoupdate is "false".
