@@ -132,6 +132,12 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 			continue
 		}
 
+		if plan.lacksOnlyNode() { // a pod may have been written with the claim
+			if failed := b.PodCache.WaitRevision(ctx, row.Revision); failed != nil {
+				return 0, errors.Join(err, failed)
+			}
+		}
+
 		_, failed := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			return ignoreNotFound(b.Claims.raw.UpdateTx(tx, row.Key, func(c *Claim) error {
 				if !c.isUnbound() {
@@ -147,19 +153,25 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 	return 0, err
 }
 
-// bindWithoutPodTx lets a built-in driver make its volume if there is no choice of nodes. Otherwise that waits for the
-// scheduler, which knows where the claim's pods can run.
+// bindWithoutPodTx lets a built-in driver make its volume if there is no choice of nodes and the claim has no pod.
+// Otherwise that waits for the scheduler: a pod that does not fit the only node may be waiting for a second one.
 func (b *binder) bindWithoutPodTx(tx *raftstore.Tx, c *Claim, plan binding) error {
 	node := ""
 	if plan.lacksOnlyNode() {
 		node = findSoleNodeTx(tx)
 	}
 
-	if node != "" && !reachesNodeTx(tx, node)(plan.class.Nodes) {
+	if node != "" && (!reachesNodeTx(tx, node)(plan.class.Nodes) || isNamedBy(c.Key(), b.PodCache.All())) {
 		node = ""
 	}
 
 	return b.PersistentVolumes.bindTx(tx, c, node)
+}
+
+func isNamedBy(claim string, pods []table.Row[*Pod]) bool {
+	return slices.ContainsFunc(pods, func(row table.Row[*Pod]) bool {
+		return !row.Value.Finished() && slices.Contains(claimKeysOf(row.Value), claim)
+	})
 }
 
 func isUsedBy(claim string, pods []table.Row[*Pod]) bool {

@@ -280,6 +280,29 @@ func TestPodThatIsQuickerThanTheBinderGetsNoDirectoryInPlaceOfAVolume(t *testing
 	})
 }
 
+func TestAnImmediateClaimStaysOffTheOnlyNodeWhileItsPodWaits(t *testing.T) {
+	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
+		ctx := l.Context()
+		l.check(l.store.Put(ctx, schema.Nodes+"n1", []byte(`{"status":{"state":"Up","runsPods":true}}`)))
+		l.check(l.StorageClasses.Put(ctx, "now", StorageClass{Immediate: true}))
+		l.leadWith(FromManifest)
+
+		l.check(l.Pods.Put(ctx, "default/p", Pod{Claims: []string{"awaited"}}))
+		for _, name := range []string{"awaited", "alone"} {
+			l.check(l.Claims.Put(ctx, "default/"+name, Claim{Class: "now"}))
+		}
+
+		time.Sleep(time.Minute) // settle would place the pod
+		for name, want := range map[string]string{"awaited": "", "alone": "n1"} {
+			if row, _ := l.Claims.Get(ctx, "default/"+name); row.Value.Status.Node != want {
+				l.Errorf("the claim %s has %+v; want the node %q", name, row.Value.Status, want)
+			}
+		}
+
+		l.check(l.Pods.Bind(ctx, scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n2"}))
+	})
+}
+
 // Commit d18717c has read only the name, the storageClassName and the size of a template.
 func TestSetOfAnEarlierReleaseKeepsItsClaimTemplates(t *testing.T) {
 	const spec = `volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteMany], storageClassName: "",

@@ -54,7 +54,8 @@ type StorageClass struct {
 	Parameters   map[string]string `json:"parameters,omitempty"`
 	MountOptions []string          `json:"mountOptions,omitempty"`
 	// Immediate binds a claim at once. Default: when its first pod is placed (WaitForFirstConsumer). The built-in
-	// drivers bind at once only in a cluster of one node, since a pod must run where its data is.
+	// drivers bind at once only in a cluster of one node, and only a claim that no pod names yet, since a pod must run
+	// where its data is.
 	Immediate bool `json:"immediate,omitempty"`
 	// Retain keeps a volume with its data when its claim is deleted. Default: the volume and its data are deleted.
 	Retain bool `json:"retain,omitempty"`
