@@ -27,7 +27,8 @@ import (
 // enumeration with all of its values and an invalid one. The values that are accepted without a warning must all give
 // different rows. A refusal counts only if refusedFields expects it, so a poor sample cannot hide a field.
 //
-// The tables are in every_field_tables_test.go. A new field of k8s.io/api needs no entry to be tested.
+// The tables are in every_field_tables_test.go. A new field of k8s.io/api needs no entry to be tested. Under the race
+// detector, each commit writes one in four members of each object, and the nightly run writes all.
 func TestEveryFieldIsHonouredRefusedOrWarnedOf(t *testing.T) {
 	const batchNS = "/apis/batch/v1/namespaces/default/"
 	enumerations := readEnumerations(t)
@@ -50,6 +51,8 @@ func TestEveryFieldIsHonouredRefusedOrWarnedOf(t *testing.T) {
 				}
 
 				w := &fieldWalk{T: t, cluster: c, kind: kind, enumerations: enumerations}
+				w.isInSample = scale.RaceSample(t, 4)
+				w.expectRepeatableRows()
 				w.walkStruct(fieldPlace{
 					path:    "spec",
 					members: minimalValue(kind.spec),
@@ -100,8 +103,18 @@ type fieldWalk struct {
 	cluster      *servertest.Cluster
 	kind         walkedKind
 	enumerations map[string][]any // by the path of the type's package, and its name
+	isInSample   func(member int) bool
 
-	fields, writes int
+	members, fields, writes int
+}
+
+// expectRepeatableRows fails if the rows have something random, which would make each field look honoured.
+func (w *fieldWalk) expectRepeatableRows() {
+	first := w.write("spec", minimalValue(w.kind.spec))
+	second := w.write("spec", minimalValue(w.kind.spec))
+	if first.refusal != "" || first != second {
+		w.Fatalf("the same spec gives\n%+v and\n%+v", first, second)
+	}
 }
 
 // fieldPlace is an object within a valid spec.
@@ -131,10 +144,12 @@ func (w *fieldWalk) walkStruct(at fieldPlace, t reflect.Type) {
 			element = element.Elem()
 		}
 
+		w.members++
 		switch {
 		case !isSetting(t, name):
 		case name == "":
 			w.walkStruct(at, element)
+		case !w.isInSample(w.members):
 		case element.Kind() != reflect.Struct || samplesByType[element.Name()] != "":
 			w.checkField(at, key, name, w.listSamples(key, element, isList))
 		case w.skipsDepthsOf(at.path):
@@ -145,10 +160,18 @@ func (w *fieldWalk) walkStruct(at fieldPlace, t reflect.Type) {
 }
 
 // skipsDepthsOf reports whether only the plain fields of an object are written. All kinds share the reader of a pod's
-// spec, so its depths are walked for a Pod and, each night, for one kind of set.
+// spec, so its depths are walked for a Pod and, each night, for one kind of set. Likewise the depths of probes, hooks
+// and variables are walked for the first container and, each night, for the others.
 func (w *fieldWalk) skipsDepthsOf(path string) bool {
-	return strings.HasSuffix(path, ".template.spec") && (w.kind.name != "StatefulSet" || scale.Factor() < 1)
+	isNightly := scale.Factor() >= 1
+	if strings.HasSuffix(path, ".template.spec") {
+		return w.kind.name != "StatefulSet" || !isNightly
+	}
+	return !isNightly && partOfFurtherContainer.MatchString(path)
 }
+
+var partOfFurtherContainer = regexp.MustCompile(
+	`\.(containers\[1\]|(init|ephemeral)Containers\[0\])\.(\w+Probe|lifecycle\.|env)`)
 
 // walkMember adds an element to a list. The lists of containers get a second walk, since the first container and
 // sidecars are read in other ways.

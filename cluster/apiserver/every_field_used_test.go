@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const repositoryRoot = "../.."
@@ -85,10 +86,18 @@ func parseRepository(t *testing.T, wanted func(path string) bool) (files []*ast.
 	if _, err := os.Stat(filepath.Join(repositoryRoot, "go.work")); err != nil {
 		t.Skip("the module is not within its repository")
 	}
+	if scale.ForRace(false, true) {
+		t.Skip("the test only reads source code, and the run without the race detector has it")
+	}
 
-	err := fs.WalkDir(os.DirFS(repositoryRoot), ".", func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, ".go") || strings.Contains(path, "testdata/") || !wanted(path) {
+	err := fs.WalkDir(os.DirFS(repositoryRoot), ".", func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
 			return err
+		case entry.IsDir() && isIgnoredByGo(entry.Name()):
+			return fs.SkipDir
+		case !strings.HasSuffix(path, ".go") || !wanted(path):
+			return nil
 		}
 
 		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(repositoryRoot, path), nil,
@@ -102,4 +111,9 @@ func parseRepository(t *testing.T, wanted func(path string) bool) (files []*ast.
 	}
 
 	return files
+}
+
+// isIgnoredByGo is true for .git too, whose files may come and go during a test.
+func isIgnoredByGo(dir string) bool {
+	return dir == "testdata" || dir != "." && strings.HasPrefix(dir, ".")
 }

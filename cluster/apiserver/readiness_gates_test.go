@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const balancerGate = "example.com/registered"
@@ -146,15 +147,17 @@ func TestReadinessGatesHoldARolloutAndABudget(t *testing.T) {
 
 func TestLargeDeploymentsRunOnAWorker(t *testing.T) {
 	runWithProbe(t, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
+		count := scale.ForRace(5000, 500)
+
 		var variables []string
-		for i := range 5000 {
+		for i := range count {
 			variables = append(variables, fmt.Sprintf(`{"name":"SOME_VARIABLE_%d","value":"the value of %[1]d"}`, i))
 		}
 
 		answer := c.With("Content-Type", "application/json").Do("POST", appsNS+"deployments", `{"metadata":{"name":"web"},
   "spec":{"replicas":2,"selector":{"matchLabels":{"a":"a"}},"template":{"metadata":{"labels":{"a":"a"}},
   "spec":{"nodeName":"w1","containers":[{"name":"a","env":[`+strings.Join(variables, ",")+`]}]}}}}`)
-		if len(answer.Body) < 600_000 {
+		if len(answer.Body) < 120*count {
 			t.Errorf("the Deployment has only %d bytes", len(answer.Body))
 		}
 
@@ -162,6 +165,6 @@ func TestLargeDeploymentsRunOnAWorker(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		wantAt(t, c.Get(podsAt), "items.1.spec.containers.0.env.#", "5000", "items.1.spec.nodeName", "w1")
+		wantAt(t, c.Get(podsAt), "items.1.spec.containers.0.env.#", fmt.Sprint(count), "items.1.spec.nodeName", "w1")
 	})
 }
