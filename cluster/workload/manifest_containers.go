@@ -24,6 +24,10 @@ type containerReader struct {
 	unnamedPorts map[string]string
 }
 
+// unmeasuredContainers is how many containers of each list are read without being encoded, which saves the usual pod
+// that work.
+const unmeasuredContainers = 4
+
 // readContainers reads the first of spec.containers as the main container, and then the others. It precedes the reading
 // of volumes.
 func (r podReader) readContainers(spec jsonObject, claims []Claim) {
@@ -46,7 +50,14 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 		return
 	}
 
+	// Each container gets the pod's securityContext and may expand its variables, so a small manifest could fill the
+	// memory long before validation measures the pod.
+	size := 0
 	readOther := func(o jsonObject, list string, into *[]Container) {
+		if size > maxPodBytes {
+			return
+		}
+
 		at := fmt.Sprintf("%s%s[%d]", r.prefix, list, len(*into))
 		r.pathsOfConvertedField[at] = o.path
 		o.convertsTo("name", at+".name")
@@ -54,6 +65,10 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 		c := open(o, at+".")
 		c.readOther(list)
 		*into = append(*into, *c.into)
+
+		if len(*into) > unmeasuredContainers {
+			size += encodedSize(c.into)
+		}
 	}
 
 	for i := 1; i < len(values); i++ {
@@ -68,6 +83,10 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 		for _, o := range spec.takeObjects("ephemeralContainers") {
 			readOther(o, "debug", &r.pod.Debug)
 		}
+	}
+
+	if size > maxPodBytes {
+		r.Addf(spec.path, "has containers that expand to more than %d bytes", maxPodBytes)
 	}
 
 	spec.dropFields("securityContext")

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -42,5 +43,29 @@ func TestTheLargestSetsRun(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestReadingEndsWhenTheContainersExceedAPod(t *testing.T) {
+	read := func(count, kibEach int) (Pod, error) {
+		containers := make([]string, count)
+		for i := range containers {
+			containers[i] = fmt.Sprintf(
+				`{"name":"c%d","image":"a","env":[{"name":"A","value":%q},{"name":"B","value":%q}]}`,
+				i, strings.Repeat("a", 1<<10), strings.Repeat("$(A)", kibEach-1))
+		}
+
+		p, _, err := PodFromManifest([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},` +
+			`"spec":{"containers":[` + strings.Join(containers, ",") + `]}}`))
+		return p, err
+	}
+
+	if p, err := read(40, 10); err != nil || len(p.Containers) != 39 {
+		t.Errorf("of containers that fit, %d are read: %v", len(p.Containers), err)
+	}
+
+	_, err := read(40, 100)
+	if err == nil || !strings.Contains(err.Error(), "containers that expand to more than 524288 bytes") {
+		t.Errorf("containers that do not fit: %v", err)
 	}
 }
