@@ -36,7 +36,8 @@ type PodCondition struct {
 
 // ContainersReady reports whether the pod would be Ready without its readiness gates.
 func (s PodStatus) ContainersReady() bool {
-	return s.Ready || s.AwaitsGates && s.Node != "" && s.Phase != Succeeded && s.Phase != Failed
+	// A server that does not know AwaitsGates leaves the field in the row when the pod ends or moves.
+	return s.Ready || s.AwaitsGates && (s.Phase == Starting || s.Phase == Running)
 }
 
 // impliedConditions are the conditions of Kubernetes' own that hold for every pod whose containers are ready.

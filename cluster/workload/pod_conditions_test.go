@@ -90,6 +90,23 @@ func TestAPodIsReadyOnlyWhileItsGatesAreOpen(t *testing.T) {
 	})
 }
 
+func TestAPodThatAnEarlierServerHasMovedIsNotReadyBeforeItStarts(t *testing.T) {
+	inUpgradeLab(t, "", "", func(l *upgradeLab) {
+		const key = "default/p"
+		l.check(l.Pods.Put(l.Context(), key, Pod{ReadinessGates: []string{balancerGate}}))
+		l.check(l.Pods.raw.Update(l.Context(), key, func(p *Pod) error {
+			p.Status.AwaitsGates = true // left from the last placement
+			return nil
+		}))
+
+		l.check(l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef(key), Node: "n1"}))
+		l.check(l.Pods.SetCondition(l.Context(), l.getPod(key), PodCondition{Type: balancerGate, True: true}))
+		if s := l.getPod(key).Status; s.ContainersReady() {
+			l.Errorf("before the node's first report: %+v", s)
+		}
+	})
+}
+
 func TestGatesOfAStoredManifestHoldOnlyItsNewPods(t *testing.T) {
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		data := yamlToJSON(l, manifestText("Deployment", "", "readinessGates: [{conditionType: "+balancerGate+"}]", ""))
