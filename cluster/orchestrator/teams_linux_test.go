@@ -1,0 +1,53 @@
+package orchestrator_test
+
+import (
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+func TestRunbookShareAClusterBetweenTeams(t *testing.T) {
+	skipUnlessLong(t)
+	if _, err := exec.LookPath("kubectl"); err != nil {
+		t.Skip(err)
+	}
+
+	const page, setUp = "teams.md", "Set up the servers"
+	machines := bootMachines(t, "s1", "w1")
+	s1, w1 := machines[0], machines[1]
+
+	writeText(t, filepath.Join(s1.Home, "s1.yaml"), firstBlock(readSections(page)[setUp], "yaml"))
+	s1.start("orchestrator up -config s1.yaml")
+	w1.join(s1, "worker")
+	s1.Env = append(s1.Env, "KUBECONFIG="+s1.Kubeconfig())
+	s1.pushBusybox()
+
+	for _, heading := range []string{setUp, "Add a team", "Check it"} {
+		openRunbook(t, page, heading, machines...).follow()
+	}
+
+	// The other ways onto a server, which the page's policy closes too.
+	const runAsBob = "kubectl --kubeconfig bob.yaml -n b run spy --image registry.cluster.local/busybox:1 --overrides "
+	for spec, refusal := range map[string]string{
+		`"tolerations": [{"operator": "Exists"}]`:                   "must not tolerate the servers",
+		`"tolerations": [{"key": "servers", "operator": "Exists"}]`: "must not tolerate the servers",
+		`"priorityClassName": "system-node-critical"`:               "must not have a priority of the system",
+	} {
+		s1.fails(runAsBob+`'{"spec": {`+spec+`}}'`, refusal)
+	}
+
+	// A DaemonSet passes the policy, and gets no pod on the server.
+	s1.succeeds(`kubectl --kubeconfig ann.yaml -n a apply -f - <<'EOF'
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: agent}
+spec:
+  selector: {matchLabels: {app: agent}}
+  template:
+    metadata: {labels: {app: agent}}
+    spec:
+      containers: [{name: agent, image: "registry.cluster.local/busybox:1", command: [busybox, sleep, "3600"]}]
+EOF
+kubectl -n a rollout status daemonset agent`, "successfully rolled out")
+	s1.fails("kubectl get pods -A -o wide | grep -w s1", "")
+}
