@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"slices"
+	"sync"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -56,10 +57,38 @@ func (m *ParsedManifest) PutTx(tx *raftstore.Tx, t Tables, previous json.RawMess
 	}
 
 	// The write goes through the table's Admit, which the application may have wrapped.
-	t.Manifests.owned.parsed.Store(tx, m)
-	defer t.Manifests.owned.parsed.Delete(tx)
+	t.Manifests.owned.parsed.add(tx, m)
+	defer t.Manifests.owned.parsed.remove(tx)
 
 	return t.Manifests.PutTx(tx, m.set.converted.key, m.data)
+}
+
+// manifestsBeingPut is no sync.Map, whose generic code each importer of a table would compile again.
+type manifestsBeingPut struct {
+	mu   sync.Mutex
+	byTx map[*raftstore.Tx]*ParsedManifest
+}
+
+func (p *manifestsBeingPut) add(tx *raftstore.Tx, m *ParsedManifest) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.byTx == nil {
+		p.byTx = map[*raftstore.Tx]*ParsedManifest{}
+	}
+	p.byTx[tx] = m
+}
+
+func (p *manifestsBeingPut) find(tx *raftstore.Tx) *ParsedManifest {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.byTx[tx]
+}
+
+func (p *manifestsBeingPut) remove(tx *raftstore.Tx) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.byTx, tx)
 }
 
 // newManifestTable returns the table Tables.Manifests.
@@ -67,9 +96,9 @@ func newManifestTable(store table.Store) *Table[json.RawMessage] {
 	t := manifestOwner().TableOn(store)
 	t.Admit = func(tx *raftstore.Tx, key string, old, row *json.RawMessage) error {
 		owner := manifestOwner()
-		if m, isParsed := t.owned.parsed.Load(tx); isParsed {
-			owner.Set = m.(*ParsedManifest).convertRow
-			owner.checkKey = m.(*ParsedManifest).checkRowKey
+		if m := t.owned.parsed.find(tx); m != nil {
+			owner.Set = m.convertRow
+			owner.checkKey = m.checkRowKey
 		}
 		return owner.admitRow(tx, key, old, row)
 	}

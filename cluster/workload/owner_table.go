@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -28,7 +27,7 @@ type ownedRows struct {
 	prefix      string
 	decode      func(rowKey string, data []byte) (Set, error)
 	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
-	parsed      sync.Map // the *ParsedManifest that is being put, by its *raftstore.Tx
+	parsed      manifestsBeingPut
 }
 
 // Status returns the status of a row's set. Until the controller has seen the row, the State is Progressing and
