@@ -34,7 +34,10 @@ func TestFormat1OpensUnchanged(t *testing.T) {
 	var before map[string]string
 	check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(dir, "summary.json")))(t), &before))
 
-	before["/cluster/reports//cluster/budgets/default/web"] = "exists" // the leader adds it
+	// The node adds these.
+	before["/cluster/reports//cluster/budgets/default/web"] = "exists"
+	before["/cluster/admitting/n1"] = "exists"
+
 	simulate(t, oneNodeOnDisk(dir), func(s *simulation) {
 		time.Sleep(2 * failover)
 		after := s.summarizeNode(s.Node("n1"))

@@ -210,7 +210,8 @@ func TestWatchesAndUpgradesOfAnExtensionServerLast(t *testing.T) {
 		}
 
 		ann.Refused(429, "", "GET", wardleRoot+"/ticks?watch=1", "") // both count as streams
-		c.Server.Close()                                             // which must end both
+
+		c.Server.Close() // which must end both
 	})
 }
 
