@@ -6,9 +6,10 @@ package jsonpatch
 
 import (
 	"bytes"
-	"cmp"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	library "gopkg.in/evanphx/json-patch.v4"
 )
@@ -16,8 +17,7 @@ import (
 const (
 	maxOperations  = 10_000
 	maxCopiedBytes = 3 << 20
-	// maxWork bounds the size of a document times the number of copy operations in its patch, in bytes.
-	maxWork = 32 << 20
+	maxWork        = 128 << 20 // in bytes: see estimateWork
 )
 
 var (
@@ -25,6 +25,8 @@ var (
 	ErrTooLong = fmt.Errorf("a patch must have at most %d operations", maxOperations)
 	// ErrTestFailed means that a "test" operation does not hold.
 	ErrTestFailed = library.ErrTestFailed
+
+	errTooMuchWork = errors.New("it is too deep, or has too many copy and move operations, for an object of this size")
 )
 
 // Patch is a list of operations. A Patch may be applied any number of times.
@@ -55,14 +57,19 @@ func (p Patch) Apply(document []byte) (_ []byte, err error) {
 
 	// The document is measured after each copy operation, which can double it. The library's own limit is a global
 	// variable, and so belongs to the program.
-	operations := p.operations
-	for work := 0; len(operations) > 0; work += len(document) {
-		if work > maxWork {
-			return nil, fmt.Errorf("it has too many copy operations for an object of %d bytes", len(document))
+	work := int64(0)
+	for left := p.operations; len(left) > 0; {
+		step := left
+		if i := slices.IndexFunc(left, isCopy); i >= 0 {
+			step = left[:i+1]
 		}
 
-		count := cmp.Or(slices.IndexFunc(operations, isCopy)+1, len(operations))
-		document, err = operations[:count].Apply(document)
+		work += estimateWork(step, document)
+		if work > maxWork {
+			return nil, errTooMuchWork
+		}
+
+		document, err = step.Apply(document)
 		if err != nil {
 			return nil, err
 		}
@@ -70,13 +77,59 @@ func (p Patch) Apply(document []byte) (_ []byte, err error) {
 			return nil, fmt.Errorf("its copy operations add more than %d bytes", maxCopiedBytes)
 		}
 
-		operations = operations[count:]
+		left = left[len(step):]
 	}
 
 	return document, nil
 }
 
 func isCopy(o library.Operation) bool { return o.Kind() == "copy" }
+
+// estimateWork returns the most bytes that the library decodes for a step. At each level that the library enters, it
+// decodes all that lies below, and keeps a copy.
+func estimateWork(step library.Patch, document []byte) int64 {
+	size, deepest, moved := len(document), 1, 0
+	for _, o := range step {
+		if value := o["value"]; value != nil {
+			size += len(*value)
+		}
+
+		// The library reports an operation that is malformed.
+		path, _ := o.Path()
+		from, _ := o.From()
+		levels := max(strings.Count(path, "/"), strings.Count(from, "/"))
+
+		switch o.Kind() {
+		case "test":
+			value, _ := o.ValueInterface()
+			levels += countLevels(value)
+		case "move": // it puts levels that have been entered below further ones
+			moved += levels
+		}
+
+		deepest = max(deepest, levels)
+	}
+
+	return int64(size) * int64(deepest+moved)
+}
+
+func countLevels(value any) int {
+	below := 0
+	switch v := value.(type) {
+	case map[string]any:
+		for _, member := range v {
+			below = max(below, countLevels(member))
+		}
+	case []any:
+		for _, item := range v {
+			below = max(below, countLevels(item))
+		}
+	default:
+		return 0
+	}
+
+	return below + 1
+}
 
 // escapedSize returns the size of JSON once the library has written it, with its escapes for HTML.
 func escapedSize(data []byte) int {
