@@ -53,6 +53,7 @@ func TestCutOffServerStopsTrustingLogins(t *testing.T) {
 		}
 
 		l.Clients[2].Get(stale) // a master of the application's
+		l.Clients[2].With("Impersonate-User", "carl").Refused(503, "accepts no logins", "GET", stale, "")
 
 		l.Heal()
 		for _, c := range revoked {

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/accounts"
@@ -38,7 +39,7 @@ func (w *wiring) wireAccess() error {
 	roles := rbac.New(r, w.types)
 	g := &guard.Guard{
 		Issuer:       w.issuer,
-		Replica:      &guard.Replica{Sync: w.syncReplica, Grace: w.cfg.CutOffGrace},
+		Replica:      &guard.Replica{Sync: w.syncReplica, Grace: w.cfg.CutOffGrace, Opened: time.Now()},
 		Authorize:    roles.Authorize,
 		Authenticate: w.askApplication,
 		Audit:        audit.New(w.cfg.Audit, w.cfg.Logger),

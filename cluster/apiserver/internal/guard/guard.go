@@ -51,7 +51,8 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 		return limited(g.Strangers, "probe "+ratelimit.Origin(r), func() error { return next(w, r, q) })
 	}
 
-	user, credential, err := g.identifyUser(r, findToken(r, q))
+	login := withoutAmbientCredentials(r)
+	user, credential, err := g.identifyUser(login, findToken(login, q))
 	if err != nil {
 		serve := func(http.ResponseWriter, *http.Request, *kube.Request) error { return err }
 		if errors.Is(err, errNoCredentials) && isRead && authn.IsDiscoveryPath(q.Path) {
@@ -65,10 +66,12 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 
 	ratelimit.TrustConnection(r.Context())
 	p := &pass{Guard: g, credential: credential, next: next}
-	// The replica knows nothing that could end the access of one of the application's masters.
-	p.needsReplica = credential != nil || !slices.Contains(user.Groups, authn.Masters)
-
 	q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user)
+
+	// The replica knows nothing that could end the access of one of the application's masters.
+	isImpersonating := len(p.needed) > 0
+	p.needsReplica = credential != nil || isImpersonating || !slices.Contains(user.Groups, authn.Masters)
+
 	isDashboard := isRead && strings.HasPrefix(q.Path, "/ui/") // which asks for each thing that it shows
 	needsOnlyLogin := q.IsForHandler && q.Resource == ""
 	if !isDashboard && !needsOnlyLogin {
@@ -134,7 +137,7 @@ func (g *Guard) identifyUser(r *http.Request, token string) (_ kube.User, c *aut
 		return c.User, c, nil
 	}
 
-	user, refusal := g.Authenticate(withoutForeignCookies(r))
+	user, refusal := g.Authenticate(r)
 	if refusal == nil && user != nil && user.Name != "" { // no name would stand for the server itself
 		return authn.WithGroup(*user, authn.Authenticated), nil, nil
 	}
@@ -149,17 +152,6 @@ func (g *Guard) identifyUser(r *http.Request, token string) (_ kube.User, c *aut
 	}
 
 	return kube.User{}, nil, errBadCredentials
-}
-
-// withoutForeignCookies keeps another site's script from acting as the user of a browser, which asks no permission for
-// a WebSocket or a plain POST.
-func withoutForeignCookies(r *http.Request) *http.Request {
-	origin := r.Header.Get("Origin")
-	if origin != "" && origin != "https://"+r.Host && r.Header.Get("Sec-Fetch-Site") != "same-origin" {
-		r = r.Clone(r.Context())
-		r.Header.Del("Cookie")
-	}
-	return r
 }
 
 // AuthenticateToken returns who a request with only this token would be.

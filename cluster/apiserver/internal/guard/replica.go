@@ -19,13 +19,19 @@ type Replica struct {
 	Sync func(context.Context) error
 	// Grace is how long one such proof lasts.
 	Grace time.Duration
+	// Opened is when the server has started.
+	Opened time.Time
 
 	mu     sync.Mutex
 	proven time.Time // when the last Sync that succeeded began
 }
 
-// proofTimeout is how long a request waits for a new proof if the last one has run out.
-const proofTimeout = time.Second
+const (
+	// proofTimeout is how long a request waits for a new proof if the last one has run out.
+	proofTimeout = time.Second
+	// startTimeout is for how long after the server's start requests wait for a proof, which may need an election.
+	startTimeout = 30 * time.Second
+)
 
 var errCutOff = &apierrors.StatusError{ErrStatus: metav1.Status{
 	Status:  metav1.StatusFailure,
@@ -76,7 +82,12 @@ func (r *Replica) timeLeft() time.Duration {
 
 // check returns nil if the replica may decide, and otherwise errCutOff.
 func (r *Replica) check(ctx context.Context) error {
-	if r.timeLeft() > 0 || r.prove(ctx, proofTimeout) == nil {
+	if r.timeLeft() > 0 {
+		return nil
+	}
+
+	timeout := max(proofTimeout, time.Until(r.Opened.Add(startTimeout)))
+	if r.prove(ctx, timeout) == nil {
 		return nil
 	}
 	return errCutOff

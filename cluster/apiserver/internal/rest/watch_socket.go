@@ -38,7 +38,7 @@ func acceptEventSocket(
 	upgrader := websocket.Upgrader{
 		HandshakeTimeout: stallTimeout,
 		Error:            func(http.ResponseWriter, *http.Request, int, error) {},
-		// Kubernetes' clients send any origin. The guard has ignored the cookies of another site.
+		// Kubernetes' clients send any origin. The guard has ignored what a browser adds for another site.
 		CheckOrigin: func(*http.Request) bool { return true },
 	}
 
