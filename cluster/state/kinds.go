@@ -229,7 +229,7 @@ func (f tableFactory) storeSets(t workload.Tables) kindRows {
 	return kindRows{table: t.Manifests, asWritten: true, read: func(data json.RawMessage) (rowWrite, []string, error) {
 		m, err := workload.ParseManifest(data)
 		return func(tx *raftstore.Tx, _ string) ([]string, error) {
-			return m.UnreadFields(f.findRuntime(tx)), m.PutTx(tx, t, nil)
+			return f.listUnread(tx, m), m.PutTx(tx, t, nil)
 		}, nil, err
 	}}
 }
@@ -243,9 +243,17 @@ func (f tableFactory) derivePods(t workload.Tables) kindRows {
 			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 				return nil, err
 			}
-			return m.UnreadFields(f.findRuntime(tx)), m.PutTx(tx, t, previous)
+			return f.listUnread(tx, m), m.PutTx(tx, t, previous)
 		}, nil, err
 	}}
+}
+
+// listUnread reads the cluster's settings only if they can matter, since a client may have no right to read them.
+func (f tableFactory) listUnread(tx *raftstore.Tx, m *workload.ParsedManifest) []string {
+	if len(m.UnreadFields(workload.Runtime{})) == 0 {
+		return nil
+	}
+	return m.UnreadFields(f.findRuntime(tx))
 }
 
 // deriveServices opens the table of services. The cluster IPs of a service that another cluster has exported were that
