@@ -245,6 +245,10 @@ func (r *nodeReconciler) markDown(
 
 // graceOfWorker returns how much longer a worker may lack its lease: see [recovery].
 func (r *nodeReconciler) graceOfWorker(ctx context.Context, row table.Row[state.NodeInfo]) (time.Duration, error) {
+	// The store has said that the lease is gone. The cache may still lack the restart of the server that has ended it.
+	if err := r.view.Nodes.WaitRevision(ctx, r.env.Store.Revision()); err != nil {
+		return 0, err
+	}
 	if err := r.awaitCensus(ctx, row); err != nil {
 		return 0, err
 	}
