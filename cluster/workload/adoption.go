@@ -152,7 +152,7 @@ func (r *plan) releasePod(p *indexedPod, released Pod) bool {
 }
 
 // orphanPod is releasePod for a set that goes. The pod takes along what a successor of the set needs to recognize it.
-func (r *plan) orphanPod(p *indexedPod) bool {
+func (r *plan) orphanPod(p *indexedPod) {
 	released := p.WithoutSet()
 	if i := r.status.indexOfTemplate(p.Origin.Template); i >= 0 {
 		t := &r.status.Templates[i]
@@ -164,7 +164,7 @@ func (r *plan) orphanPod(p *indexedPod) bool {
 		}
 	}
 
-	return r.releasePod(p, released)
+	r.releasePod(p, released)
 }
 
 // labelOfTemplate returns the label that the pods of a template have in Kubernetes' API. The value may be empty.

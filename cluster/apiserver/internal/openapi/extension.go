@@ -59,7 +59,8 @@ func ReadFragment(version schema.GroupVersion, document []byte) (*Fragment, erro
 		_, err = openapiproto.NewOpenAPIData(parsed)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("clients could not parse it: %.500v", err)
+		reason := err.Error() // it may quote much of the document
+		return nil, fmt.Errorf("clients could not parse it: %.500s", reason)
 	}
 
 	f.hash = sha256.Sum256(alone)
