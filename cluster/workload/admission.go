@@ -133,7 +133,7 @@ func (t *Pods) readWaitingTx(tx *raftstore.Tx, key string, revision raftstore.Re
 		return nil, err
 	}
 
-	p, err := t.decode(kv.Value)
+	p, err := (*t.decode)(kv.Value)
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ type Pods struct {
 	store  table.Store
 	raw    *table.Table[Pod] // without Admit
 	claims *Claims
-	decode func(row []byte) (*Pod, error)
+	decode *func(row []byte) (*Pod, error) // a pointer, so that Pods stays comparable
 }
 
 func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
@@ -41,7 +41,7 @@ func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
 		store:  store,
 		raw:    table.NewOn[Pod](store, podPrefix),
 		claims: claims,
-		decode: NewPodDecoder(),
+		decode: new(NewPodDecoder()),
 	}
 	t.Admit, t.Logger = admitPod, log
 	return t
