@@ -350,6 +350,8 @@ func TestAnUpgradeAdmitsOnlyNewPods(t *testing.T) {
 			t.Fatal(err)
 		}
 		upgraded.Await(appsNS+"deployments/web", "status.conditions.2.type", "ReplicaFailure")
+
+		time.Sleep(5 * time.Second) // the deleted pod may still be stopping
 		wantAt(t, upgraded.Get(podsAt), "items.#", "1", "items.0.metadata.uid", before[0].UID())
 	})
 }
