@@ -190,11 +190,18 @@ func (s *tokenSite) expectLogsEverywhere(names ...string) {
 // impersonate copies what a node has on its disk, as one would who has taken its machine over. With another name it has
 // a new key.
 func (s *tokenSite) impersonate(node, name string) *tls.Config {
-	dir := s.t.TempDir()
-	check(s.t, os.CopyFS(dir, os.DirFS(filepath.Join(s.dir, node, "credentials"))))
-	if name != node {
-		check(s.t, os.Remove(filepath.Join(dir, "node.key")))
+	// The files are named, since the node runs, and its temporary files come and go.
+	files := []string{"authority.json"}
+	if name == node {
+		files = append(files, "node.key")
 	}
+
+	dir := s.t.TempDir()
+	for _, file := range files {
+		data := must(os.ReadFile(filepath.Join(s.dir, node, "credentials", file)))(s.t)
+		check(s.t, os.WriteFile(filepath.Join(dir, file), data, 0o600))
+	}
+
 	return must(credentials.Open(credentials.Config{Dir: dir, Node: name}))(s.t).TLS()
 }
 
