@@ -185,6 +185,60 @@ func TestADeploymentRollsOverAReplicaSet(t *testing.T) {
 	})
 }
 
+// putLargeSet is putSet for two replicas of nearly the largest template.
+func (l *setLab) putLargeSet(kind, name, image string) []Pod {
+	l.Helper()
+	text := setText(kind, name, "replicas: 2", image+", env: [{name: A, value: VALUE}]")
+	data := strings.Replace(string(yamlToJSON(l, text)), "VALUE", strings.Repeat("a", 460<<10), 1)
+	l.check(l.Manifests.Put(l.Context(), kind+"/default/"+name, []byte(data)))
+	return l.rest()
+}
+
+func TestADeploymentAdoptsALargeReplicaSet(t *testing.T) {
+	inSetLab(t, "", func(l *setLab) {
+		before := l.putLargeSet("ReplicaSet", "old", "v1")
+		l.judge = func(p *Pod) string { return map[string]string{"v2": "not yet"}[p.Image] }
+		pods := podsWith(l.putLargeSet("Deployment", "web", "v2"), isReady)
+		l.expectSamePods("the adoption", pods, before)
+
+		history, err := l.Manifests.History(l.Context(), "Deployment/default/web")
+		if err != nil || len(history) != 2 || pods[0].Labels[LabelSet] != "web" {
+			l.Errorf("there are %d revisions, and a pod has the labels %v: %v", len(history), pods[0].Labels, err)
+		}
+	})
+}
+
+func TestADeploymentTakesThePodsOfALargeReplicaSetWithItsTemplate(t *testing.T) {
+	inSetLab(t, "", func(l *setLab) {
+		l.putLargeSet("ReplicaSet", "a", "v1")
+		l.putLargeSet("ReplicaSet", "b", "v1")
+
+		pods := l.putLargeSet("Deployment", "web", "v1")
+		if left := l.listManifests(); len(pods) != 2 || len(left) != 2 {
+			l.Errorf("the pods are %s, and the manifests %s", podNames(pods), left)
+		}
+	})
+}
+
+func TestAnAdoptedTemplateOutlastsThatOfAnEarlierDeployment(t *testing.T) {
+	inSetLab(t, "", func(l *setLab) {
+		const key = "Deployment/default/web"
+		l.putSet("Deployment", "web", "replicas: 1", "v1")
+
+		l.stepDown()
+		l.check(l.Manifests.Delete(l.Context(), key))
+		l.check(l.Manifests.Put(l.Context(), key, yamlToJSON(l, setText("Deployment", "web", "replicas: 1", "v2"))))
+		l.check(l.Manifests.Put(l.Context(), "ReplicaSet/default/old",
+			yamlToJSON(l, setText("ReplicaSet", "old", "replicas: 1", "v1"))))
+
+		l.startLeading(FromManifest)
+		l.rest()
+		if history, err := l.Manifests.History(l.Context(), key); err != nil || len(history) != 2 {
+			l.Errorf("there are %d revisions: %v", len(history), err)
+		}
+	})
+}
+
 func TestANewSelectorReplacesPods(t *testing.T) {
 	inSetLab(t, "", func(l *setLab) {
 		l.putSet("Deployment", "web", "replicas: 2", "v1")

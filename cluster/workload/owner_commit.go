@@ -205,7 +205,8 @@ func encodeAlike(a, b Status) bool {
 // writeStatusTx also keeps the stored revisions in step with the status.
 func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Status) error {
 	for _, old := range m.stored.Templates {
-		if m.inherited || !slices.ContainsFunc(s.Templates, func(t TemplateStatus) bool { return t.Hash == old.Hash }) {
+		// The revision of an adopted template has already taken the place of an inherited revision.
+		if i := s.indexOfTemplate(old.Hash); i < 0 || m.inherited && s.Templates[i].ReplicaSet.Name == "" {
 			tx.Delete(revisionKey(m.owner, old.Hash))
 		}
 	}

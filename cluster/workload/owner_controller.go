@@ -283,6 +283,9 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		m.podBytes = 2*m.podBytes + perPodOverhead
 		err = errOutdated
 	}
+	if errors.Is(err, raftstore.ErrTooLarge) && len(changes.replicaSets) > 0 {
+		after, err = c.commitRevisionsFirst(ctx, m, changes, expired)
+	}
 
 	if err != nil {
 		return retryIfOutdated(after, err)

@@ -9,6 +9,7 @@ import (
 	"path"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/sorting"
@@ -184,10 +185,8 @@ func (c *ownerController) writeReplicaSetsTx(tx *raftstore.Tx, m *managedSet, ch
 			return errOutdated
 		}
 
-		if i := s.indexOfTemplate(a.hash); a.isNew && i >= 0 {
-			if err := putRevisionTx(tx, m.owner, s.Templates[i], &a.set, a.setRow); err != nil {
-				return err
-			}
+		if err := a.putNewRevisionTx(tx, m.owner, s); err != nil {
+			return err
 		}
 
 		// Only a retired ReplicaSet is known to have got no pod since the plan.
@@ -209,6 +208,37 @@ func (c *ownerController) writeReplicaSetsTx(tx *raftstore.Tx, m *managedSet, ch
 		return leaveReplicaSetTx(tx, m, changes.leftTemplate)
 	}
 	return nil
+}
+
+func (a *replicaSetAdoption) putNewRevisionTx(tx *raftstore.Tx, owner string, s *Status) error {
+	if i := s.indexOfTemplate(a.hash); a.isNew && i >= 0 {
+		return putRevisionTx(tx, owner, s.Templates[i], &a.set, a.setRow)
+	}
+	return nil
+}
+
+// commitRevisionsFirst is commitChanges for a plan whose adopted revision does not fit one transaction with the
+// Deployment's own revision. Nothing reads the adopted revision before the status lists it. If no later plan lists it
+// either, it stays until the Deployment goes, so this is only the last resort.
+func (c *ownerController) commitRevisionsFirst(
+	ctx context.Context, m *managedSet, changes Changes, expiredReadings []string,
+) (time.Duration, error) {
+	for i := range changes.replicaSets {
+		a := &changes.replicaSets[i]
+		_, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod {
+				return errOutdated
+			}
+			return a.putNewRevisionTx(tx, m.owner, &changes.Status)
+		}, c.Fenced())
+
+		if err != nil {
+			return 0, fmt.Errorf("storing the template of %s: %w", a.row.Key, err)
+		}
+		a.isNew = false
+	}
+
+	return c.commitChanges(ctx, m, changes, expiredReadings)
 }
 
 // deleteReplicaSetTx deletes the row of a ReplicaSet that a Deployment has adopted. ref may be zero.

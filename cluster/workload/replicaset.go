@@ -41,7 +41,7 @@ type foundReplicaSet struct {
 type replicaSetAdoption struct {
 	*foundReplicaSet
 	hash         string
-	isNew        bool // the plan has added the template
+	isNew        bool // the plan has added the template, whose revision is yet to be stored
 	movesAllPods bool
 }
 
@@ -125,8 +125,12 @@ func (r *plan) listReplicaSet(found *foundReplicaSet) replicaSetAdoption {
 	other := planner{content: found.set.templateHash(), written: found.set.writtenHash(), sum: found.set.admissionSum()}
 	hash := other.findName(Deployment, known)
 
-	r.room = max(r.room-roomOfRevision, 0)
-	if s.indexOfTemplate(hash) >= 0 {
+	// A ReplicaSet that has only pods left to move takes no room, or a small plan would never get to the pods.
+	isListed := s.indexOfTemplate(hash) >= 0
+	if !isListed || !found.isAdopted {
+		r.room = max(r.room-roomOfRevision, 0)
+	}
+	if isListed {
 		return replicaSetAdoption{foundReplicaSet: found, hash: hash}
 	}
 
