@@ -24,8 +24,6 @@ func (d kubeDifference) explain() string {
 		return "two ReplicaSets have raced for a quota"
 	case d.countsDeletedPodAsFailed():
 		return "a deleted pod is no failure of a Job"
-	case d.returnsToAdoptedTemplate():
-		return "an adopted pod stays outdated"
 	case d.stopsAtMissingOrdinal():
 		return "a parallel StatefulSet goes on past a pod that it cannot create"
 	case d.sparesSharedReplicaSet():
@@ -93,19 +91,6 @@ func (d kubeDifference) agreeWithout(kinds ...string) bool {
 func (d kubeDifference) countsDeletedPodAsFailed() bool {
 	return d.agreeWithout("Job") && slices.ContainsFunc(d.theirs, func(o *comparedObject) bool {
 		return o.Kind == "Job" && o.Status["failed"] != nil
-	})
-}
-
-// returnsToAdoptedTemplate reports whether the step gives a set the template of a pod that is older than the set.
-func (d kubeDifference) returnsToAdoptedTemplate() bool {
-	set := findByName(d.theirs, d.step.Kind, d.step.Name)
-	if set == nil || set.Kind != "StatefulSet" && set.Kind != "DaemonSet" || !d.stepHas("template") {
-		return false
-	}
-
-	return slices.ContainsFunc(d.theirs, func(o *comparedObject) bool {
-		return o.Kind == "Pod" && o.born <= set.born && o.identifyController(d.theirs) == set.identify() &&
-			slices.Equal(o.Spec.Containers, set.Spec.Template.Spec.Containers) && d.step.Verb == "patch"
 	})
 }
 

@@ -115,6 +115,7 @@ func (r *plan) settleOwnership() {
 	r.releaseStrays()
 	r.adoptReplicaSets()
 	r.adoptOrphans()
+	r.recognizeAdoptedPods()
 }
 
 func (r *plan) releaseStrays() {
@@ -254,6 +255,29 @@ func (r *plan) findTemplateOf(p *Pod) string {
 	}
 
 	return foreignTemplate
+}
+
+// recognizeAdoptedPods keeps an update from replacing the adopted pods whose template the set has got since.
+func (r *plan) recognizeAdoptedPods() {
+	foreign := r.pods.templates[foreignTemplate]
+	if foreign == nil || r.hasRecognizedAll {
+		return
+	}
+
+	r.hasRecognizedAll = true
+	for _, number := range foreign.numbers.Keys() {
+		p := r.pods.byNumber[number]
+		origin := p.Origin
+		origin.Template = r.findTemplateOf(p.Pod)
+		if origin.Template == foreignTemplate {
+			continue
+		}
+
+		r.hasRecognizedAll = false // the plan may not be written
+		if !r.adoptPod(p.Pod, origin) {
+			return
+		}
+	}
 }
 
 // parseIndex accepts only the spelling that a set gives an ordinal or a completion index.

@@ -123,6 +123,21 @@ func TestASuccessorTakesTheOrphansWithoutARestart(t *testing.T) {
 	}
 }
 
+func TestAnAdoptedPodStaysWhenItsTemplateComesBack(t *testing.T) {
+	for kind, spec := range map[string]string{"StatefulSet": "replicas: 2, serviceName: web, ", "DaemonSet": ""} {
+		inSetLab(t, kind, func(l *setLab) {
+			before := l.putSet(kind, "web", spec+"minReadySeconds: 0", "v1")
+			l.orphanSet(kind, "web")
+			l.putSet(kind, "web", spec+"updateStrategy: {type: OnDelete}", "v2")
+
+			l.expectSamePods("the return", l.putSet(kind, "web", spec+"minReadySeconds: 0", "v1"), before)
+			if s := l.statusOf(kind, "web"); s.Updated != len(before) || s.Updated == 0 {
+				l.Errorf("the status is %+v", s)
+			}
+		})
+	}
+}
+
 func TestOnlyAdoptablePodsAreAdopted(t *testing.T) {
 	inSetLab(t, "", func(l *setLab) {
 		labels := clusterparts.Labels{"app": "web"}

@@ -174,9 +174,11 @@ func (c *ownerController) writeOwnersTx(tx *raftstore.Tx, m *managedSet, changes
 
 	for i := range changes.Adopt {
 		err := c.changeOwnerTx(tx, &changes.Adopt[i], func(stored, planned *Pod) error {
-			isFree := stored.isOrphan() || slices.ContainsFunc(changes.replicaSets, func(a replicaSetAdoption) bool {
+			isOfReplicaSet := slices.ContainsFunc(changes.replicaSets, func(a replicaSetAdoption) bool {
 				return stored.asOwned() == dependent{a.row.Key, a.row.Create}
 			})
+			isRecognized := m.ownsPod(stored) && stored.Origin.Template == foreignTemplate
+			isFree := stored.isOrphan() || isOfReplicaSet || isRecognized
 
 			stored.joinSet(planned.Owner, planned.Labels[LabelSet], planned.Origin)
 			if !isFree || !maps.Equal(stored.Labels, planned.Labels) {

@@ -50,7 +50,7 @@ type Changes struct {
 	Create []Pod
 	Delete []Pod // to be stopped, those of a failed Job with [Fail]; the rows of finished pods are to be removed
 	// Adopt and Release have the pods whose owner changes, as the pods are afterwards. Apply them first, since Delete
-	// may have a pod that is adopted.
+	// may have a pod that is adopted. A set adopts a pod again when it comes to know the pod's template.
 	Adopt, Release []Pod
 
 	CreateClaims []Claim  // unless they exist
@@ -137,6 +137,8 @@ type planner struct {
 	daemons  *daemonIndex // only for a DaemonSet
 	indexes  *jobIndexes  // only for an indexed Job
 	failures *jobFailures // only for a Job with a Policy
+
+	hasRecognizedAll bool // no pod of foreignTemplate is from a template that the set knows
 }
 
 func newPlanner(s *Set, stored ...TemplateStatus) *planner {
