@@ -99,6 +99,9 @@ func (o *comparedObject) describeAmong(all []*comparedObject) string {
 	if o.Kind == "Pod" {
 		words = append(words, "app="+o.Metadata.Labels["app"])
 	}
+	if o.Kind == "Pod" && o.Metadata.Labels["pod-template-hash"] != "" {
+		words = append(words, "has a hash")
+	}
 	if o.Spec.Replicas != nil {
 		words = append(words, fmt.Sprint("wants ", *o.Spec.Replicas))
 	}
@@ -128,12 +131,7 @@ func (o *comparedObject) failsToCreate() bool {
 	return slices.ContainsFunc(conditions, func(c any) bool { return c.(map[string]any)["type"] == "ReplicaFailure" })
 }
 
-// describeOwners leaves out the owner of a claim, which the API does not show here.
 func (o *comparedObject) describeOwners(all []*comparedObject) (words []string) {
-	if o.Kind == "PersistentVolumeClaim" {
-		return nil
-	}
-
 	for _, ref := range o.Metadata.OwnerReferences {
 		relation, owner := "owned by ", "a "+ref.Kind+" that is gone"
 		if ref.Controller != nil && *ref.Controller {

@@ -61,6 +61,23 @@ func TestRelabellingAPodKeepsItsServiceUp(t *testing.T) {
 	})
 }
 
+func TestAPodWithoutItsTemplateHashLeavesItsDeployment(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", appsNS+"deployments", plainDeployment("web", 2, ""))
+		before, _ := describePodsAtRest(c)
+		path := podsAt + "/" + strings.Fields(before[0])[0]
+		hash := c.Get(path).At("metadata.labels.pod-template-hash")
+
+		c.Do("MERGE", path, "metadata: {labels: {pod-template-hash: null}}")
+		if pods, controlled := describePodsAtRest(c); len(pods) != 3 || controlled != 2 || pods[0] != before[0] {
+			t.Errorf("%d pods have an owner, of %q", controlled, pods)
+		}
+
+		c.Do("MERGE", path, "metadata: {labels: {pod-template-hash: '"+hash+"'}}")
+		wantPodsAtRest(c, "the label came back", before, 2)
+	})
+}
+
 func TestASetAdoptsAgainAPodThatLosesItsReference(t *testing.T) {
 	for at, object := range setsOfEachKind("containers: [{name: c, image: i}]") {
 		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
@@ -126,6 +143,41 @@ func TestAStatefulSetIsReplacedOverItsPods(t *testing.T) {
 		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "2Gi"))
 		wantPodsAtRest(c, "the new set", before, 2)
 		expectOfSet(t, c.Get(appsNS+"statefulsets/db"), "status.updatedReplicas=2 status.readyReplicas=2")
+		wantAt(t, c.Get(coreNS+"persistentvolumeclaims"), "items.1.metadata.ownerReferences.0.name", "db")
+	})
+}
+
+func TestAClaimShowsTheStatefulSetThatItGoesWith(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		const claim = coreNS + "persistentvolumeclaims/data-db-0"
+		set := c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
+		c.Await(claim, "metadata.ownerReferences.0.uid", set.At("metadata.uid"))
+
+		// A client's write does not make the reference last.
+		wantAt(t, c.Do("MERGE", claim, "metadata: {labels: {seen: 'yes'}}"), "metadata.ownerReferences.#", "1")
+		c.Do("MERGE", appsNS+"statefulsets/db", "spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain}}")
+		c.Await(claim, "metadata.ownerReferences", "<nil>")
+
+		c.Do("DELETE", appsNS+"statefulsets/db", "")
+		time.Sleep(10 * time.Second)
+		wantAt(t, c.Get(claim), "metadata.name", "data-db-0", "metadata.deletionTimestamp", "<nil>")
+	})
+}
+
+func TestAStatefulSetLeavesTheClaimsOfPodsThatItNeverHad(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		const claims = coreNS + "persistentvolumeclaims"
+		for _, name := range []string{"data-db-1", "data-db-2"} {
+			c.Do("POST", claims, "{metadata: {name: "+name+"}, "+
+				"spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
+		}
+
+		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
+		c.Await(appsNS+"statefulsets/db", "status.readyReplicas", "2")
+		c.Do("DELETE", appsNS+"statefulsets/db", "")
+
+		time.Sleep(10 * time.Second)
+		wantAt(t, c.Get(claims), "items.#", "1", "items.0.metadata.name", "data-db-2")
 	})
 }
 

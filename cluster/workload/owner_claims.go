@@ -51,12 +51,19 @@ func (m *managedSet) ownsClaims() bool {
 // noteAdmittedClaims comes before the planner gets a new version of a pod. Admission creates claims without an owner,
 // also for a pod that it then refuses.
 func (m *managedSet) noteAdmittedClaims(p *Pod) {
-	if !m.ownsClaims() || p.AwaitsAdmission() && !p.isRefused() {
+	if p.AwaitsAdmission() && !p.isRefused() {
 		return
 	}
 
-	// A pod that the planner has not seen waiting may have been admitted before that, or adopted.
-	if before := m.planner.pods.byName[p.Name]; before != nil && !before.AwaitsAdmission() || !m.set.AdmitPods {
+	// A pod that the planner has not seen waiting may have been admitted before that.
+	if before := m.planner.pods.byName[p.Name]; before == nil || before.AwaitsAdmission() {
+		m.noteUnownedClaims(p)
+	}
+}
+
+// noteUnownedClaims is for a pod that is new to the set. A set without admission has found its claims by their names.
+func (m *managedSet) noteUnownedClaims(p *Pod) {
+	if !m.ownsClaims() || !m.set.AdmitPods {
 		return
 	}
 
@@ -137,7 +144,8 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 			var claim Claim
 			key := kv.Key[len(claimPrefix):]
 			isOfTemplate := strings.TrimRight(key, digits) == prefix
-			if isOfTemplate && json.Unmarshal(kv.Value, &claim) == nil && claim.Owner == "" {
+			isOfSet := isOfTemplate && c.mayOwnClaimsOf(m, namespace+name+"-"+key[len(prefix):])
+			if isOfSet && json.Unmarshal(kv.Value, &claim) == nil && claim.Owner == "" {
 				keys = append(keys, key)
 			}
 		}
@@ -159,6 +167,13 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 	}
 
 	return keys, nil
+}
+
+// mayOwnClaimsOf keeps a set that behaves as in Kubernetes from the claims of a pod that it does not have. Those may be
+// from a backup, or kept from an earlier set. If the pod comes later, noteUnownedClaims finds its claims.
+func (c *ownerController) mayOwnClaimsOf(m *managedSet, podKey string) bool {
+	row, exists := c.PodCache.Get(podKey)
+	return !m.set.AdmitPods || exists && m.ownsPod(row.Value)
 }
 
 // disownClaimsTx takes a StatefulSet off its claims as their owner, as far as one transaction allows, and reports

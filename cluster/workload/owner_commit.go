@@ -104,6 +104,10 @@ func (c *ownerController) commitChanges(
 	}
 	c.mu.Unlock()
 
+	for i := range changes.Adopt {
+		m.noteUnownedClaims(&changes.Adopt[i])
+	}
+
 	// A ReplicaSet may have created a pod meanwhile. And a pod that is adopted and removed in one transaction was never
 	// the set's pod in the cache, so no change of that pod queues the set.
 	if len(changes.replicaSets)+len(changes.Adopt) > 0 {

@@ -56,7 +56,7 @@ type managedSet struct {
 	selector *clusterparts.Selector // of the pods that the set adopts; may be nil
 	// The offers that a plan has seen without adopting any more; -1 for a new version of the row.
 	offersSeen int
-	// The claims of pods that were just admitted, which are yet to get the set as their owner.
+	// The claims of pods that were just admitted or adopted, which are yet to get the set as their owner.
 	unowned []string
 
 	exposedAt     raftstore.Revision // the version of the row that its services and routes are known to follow

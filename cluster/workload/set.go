@@ -106,7 +106,8 @@ type Set struct {
 	Claims []Claim `json:"claims,omitempty"`
 	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete the claims that were made from Claims, with their data. By
 	// default the claims stay. A change of these fields applies to existing claims too, by the time that Wait returns.
-	// Once DeleteClaimsWithSet is off, [Table]'s Delete leaves the claims in place.
+	// Once DeleteClaimsWithSet is off, [Table]'s Delete leaves the claims in place. With AdmitPods, DeleteClaimsWithSet
+	// applies only to the claims of the pods that the set has or gets, as in Kubernetes.
 	DeleteClaimsWithSet     bool `json:"deleteClaimsWithSet,omitempty"`
 	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
 

@@ -1,9 +1,11 @@
 package podview
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
+	appsv1 "k8s.io/api/apps/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -31,7 +33,19 @@ func (s *stored) leavesSet(meta *metav1.ObjectMeta) bool {
 
 	dropsOwner := len(s.withoutSet(meta.OwnerReferences)) == len(meta.OwnerReferences)
 	dropsLabel := meta.Labels[workload.LabelSet] != s.Labels[workload.LabelSet]
-	return dropsOwner || dropsLabel && !strings.HasPrefix(s.Owner, manifestPrefix)
+	return dropsOwner || dropsLabel && !strings.HasPrefix(s.Owner, manifestPrefix) || s.leavesReplicaSet(meta)
+}
+
+// leavesReplicaSet reports whether a Deployment's pod loses the hash that its ReplicaSet is shown as selecting.
+func (s *stored) leavesReplicaSet(meta *metav1.ObjectMeta) bool {
+	const label = appsv1.DefaultDeploymentUniqueLabelKey
+	ofSet := &s.template.meta
+	if ofSet.OwnerReferences[0].Kind != "ReplicaSet" || ofSet.Labels[label] == "" {
+		return false
+	}
+
+	before := cmp.Or(s.Labels[label], s.metaOfSet().Labels[label])
+	return meta.Labels[label] != before && meta.Labels[label] != ofSet.Labels[label]
 }
 
 // followOwners gives a row what the references of its side row mean. before are the references that the side row had.

@@ -3,6 +3,7 @@ package rowview
 import (
 	"encoding/json"
 	"hash/crc32"
+	"slices"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
@@ -11,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
@@ -30,6 +32,9 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	}
 
 	meta := new(in.side.Metadata)
+	if owner := v.findController(in.Row); owner != nil && metav1.GetControllerOfNoCopy(meta) == nil {
+		meta.OwnerReferences = append(withoutOwner(meta.OwnerReferences, owner), *owner)
+	}
 
 	meta.Labels = o.GetLabels()
 	meta.Annotations = o.GetAnnotations()
@@ -41,6 +46,17 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	e := kube.NewEntry(meta, in.revision, kube.Encode(o.Object))
 	e.Derived = in.isDerived
 	return e, nil
+}
+
+func (v *view) findController(row raftstore.KV) *metav1.OwnerReference {
+	if v.controllerOf == nil {
+		return nil
+	}
+	return v.controllerOf(row)
+}
+
+func withoutOwner(all []metav1.OwnerReference, owner *metav1.OwnerReference) []metav1.OwnerReference {
+	return slices.DeleteFunc(slices.Clone(all), func(ref metav1.OwnerReference) bool { return ref.UID == owner.UID })
 }
 
 // beginReading returns nil if there is no row.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -35,6 +36,8 @@ type traits struct {
 	// dependsOn is the prefix of other rows that complete reads, and dependents has the objects of such a row.
 	dependsOn  string
 	dependents func(raftstore.KV) []kube.Name
+	// controllerOf returns the controller that a row names, or nil. The side row has all other references.
+	controllerOf func(raftstore.KV) *metav1.OwnerReference
 
 	prepare func(*kube.Change) // before that of the type
 	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strings"
 
+	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	storagev1 "k8s.io/api/storage/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -30,6 +31,19 @@ var claimTraits = traits{
 		}
 		return nil
 	},
+	controllerOf: statefulSetOfClaim,
+}
+
+// statefulSetOfClaim returns the set that a claim is deleted with, or nil.
+func statefulSetOfClaim(row raftstore.KV) *metav1.OwnerReference {
+	c := decodeOrZero[workload.Claim](row.Value)
+	name, isOfSet := strings.CutPrefix(c.Owner, workload.Prefix+"manifests/StatefulSet/"+c.Namespace+"/")
+	if !isOfSet || c.OwnerCreated == 0 {
+		return nil
+	}
+
+	set := &metav1.ObjectMeta{Name: name, UID: kube.UID(c.Owner, c.OwnerCreated, "")}
+	return metav1.NewControllerRef(set, appsv1.SchemeGroupVersion.WithKind("StatefulSet"))
 }
 
 func storageOf(size int64) corev1.ResourceList {

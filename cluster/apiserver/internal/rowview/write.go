@@ -47,6 +47,9 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	side := storage.Side{Metadata: v.metadataForSide(c.NewMeta()), Puts: before.Version}
+	if owner := v.findController(before); owner != nil {
+		side.Metadata.OwnerReferences = withoutOwner(side.Metadata.OwnerReferences, owner)
+	}
 	if isPut := after.Mod == 0; isPut {
 		side.Puts++
 		if before.Lease != 0 {
