@@ -2,7 +2,6 @@ package feed
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"strings"
 	"time"
@@ -120,16 +119,9 @@ func (x *Index) readStored(ctx context.Context, key string, rev uint64) (Row, er
 		return Row{Key: key}, nil
 	}
 
-	name, isSecret := strings.CutPrefix(key, schema.Secrets)
-	if err != nil || !isSecret {
+	if err != nil || !strings.HasPrefix(key, schema.Secrets) {
 		return Row{key, kv.Value, kv.Mod}, err
 	}
 
-	secret, err := x.cfg.Secrets.Get(ctx, name, raftstore.AtRevision(rev))
-	if errors.Is(err, state.ErrSecretLocked) || errors.As(err, new(*table.DecodeError)) {
-		return Row{key, []byte(lockedSecret), kv.Mod}, nil
-	}
-
-	opened, _ := json.Marshal(map[string]state.Secret{"opened": secret.Value}) // plain fields
-	return Row{key, opened, kv.Mod}, err
+	return x.openSecret(ctx, kv, rev)
 }

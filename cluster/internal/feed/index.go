@@ -43,6 +43,7 @@ type Index struct {
 	reached  watch.Revision
 	progress chan struct{} // asks the store's watch for it
 	ended    chan struct{}
+	opened   openedSecrets
 
 	mu        sync.Mutex
 	revision  uint64
