@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -44,9 +45,9 @@ var controllers = map[string]string{
 }
 
 // readDraft returns nil unless the row awaits admission.
-func (a *admitter) readDraft(r kube.Reader, key string) *draft {
+func (a *admitter) readDraft(r kube.Reader, pods *podview.Drafter, key string) *draft {
 	if name, isPod := strings.CutPrefix(key, keys.Pods); isPod {
-		return a.draftPod(r, kube.ParseName(name))
+		return a.draftPod(r, pods, kube.ParseName(name))
 	}
 	return a.draftJob(r, kube.ParseName(strings.TrimPrefix(key, a.Tables.Sets.Prefix())))
 }
@@ -61,8 +62,8 @@ func newChange(t *kube.Type, o *kube.Object, row raftstore.KV, controller string
 	}
 }
 
-func (a *admitter) draftPod(r kube.Reader, name kube.Name) *draft {
-	planned := a.Pods.Draft(r, name)
+func (a *admitter) draftPod(r kube.Reader, pods *podview.Drafter, name kube.Name) *draft {
+	planned := pods.Draft(r, name)
 	if planned == nil {
 		return nil
 	}

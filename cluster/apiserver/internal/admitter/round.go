@@ -66,8 +66,9 @@ func (q *queue) readDrafts(ctx context.Context, rows []waiting) (drafts []*draft
 	var revision raftstore.Revision
 	err = q.Registry.Inspect(ctx, func(r kube.Reader) {
 		revision = r.Revision()
+		pods := q.Pods.NewDrafter()
 		for size := 0; len(rows) > 0 && size < maxRoundBytes; rows = rows[1:] {
-			if d := q.readDraft(r, rows[0].key); d != nil {
+			if d := q.readDraft(r, pods, rows[0].key); d != nil {
 				drafts = append(drafts, d)
 				size += len(d.row.Value)
 			} else {

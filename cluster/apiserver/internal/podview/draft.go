@@ -1,6 +1,7 @@
 package podview
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -27,15 +28,30 @@ type Draft struct {
 	Object *kube.Object
 }
 
+// Drafter makes drafts. It decodes a spec only once for consecutive pods that have that spec. It is not safe for
+// concurrent use.
+type Drafter struct {
+	view    *view
+	last    shownSpec
+	decoded *kube.Object // of last
+}
+
+// NewDrafter returns a Drafter that has decoded nothing yet.
+func (p *Pods) NewDrafter() *Drafter { return &Drafter{view: p.view} }
+
 // Draft returns nil unless the pod awaits admission.
-func (p *Pods) Draft(r kube.Reader, name kube.Name) *Draft {
-	s := p.view.readRow(r, name)
+func (d *Drafter) Draft(r kube.Reader, name kube.Name) *Draft {
+	s := d.view.readRow(r, name)
 	if s == nil || !s.AwaitsAdmission() {
 		return nil
 	}
 
+	if spec := d.view.draftSpec(s); spec.Node != d.last.Node || !bytes.Equal(spec.JSON, d.last.JSON) {
+		d.last, d.decoded = spec, spec.newObject()
+	}
+
 	ofSet := s.metaOfSet()
-	o := p.view.draftSpec(s).newObject()
+	o := d.decoded.DeepCopy()
 	o.SetNamespace(name.Namespace)
 	o.SetName(name.Name)
 	o.SetGenerateName(ofSet.GenerateName)
