@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"hash/maphash"
+	"maps"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -119,19 +121,64 @@ func (c *counter) followPods(ctx context.Context) error {
 
 	changed, err := c.listChangedPods(ctx, from, until)
 	if err == nil {
-		err = c.registry.Inspect(ctx, func(r kube.Reader) {
-			for name := range changed {
+		return c.updatePods(ctx, slices.Collect(maps.Keys(changed)))
+	}
+	if !kube.IsCompacted(err) {
+		return err
+	}
+
+	// To read all pods again would take so long in a busy cluster that the next pass would miss the history too.
+	for namespace := range c.tallies {
+		if err := c.catchUp(ctx, namespace, from); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+// catchUp needs no history. It compares the keys of a namespace's pods with a tally that was right at a revision.
+func (c *counter) catchUp(ctx context.Context, namespace string, since raftstore.Revision) error {
+	var stale []kube.Name
+	gone := maps.Clone(c.tallies[namespace].pods)
+
+	prefix := keys.Pods + namespace + "/"
+	for kv, err := range c.store.Range(ctx, raftstore.Range{Prefix: prefix, KeysOnly: true}, raftstore.Local()) {
+		if err != nil {
+			return err
+		}
+
+		name := strings.TrimPrefix(kv.Key, prefix)
+		delete(gone, name)
+		if kv.Mod > since {
+			stale = append(stale, kube.Name{Namespace: namespace, Name: name})
+		}
+	}
+
+	for name := range gone {
+		stale = append(stale, kube.Name{Namespace: namespace, Name: name})
+	}
+
+	return c.updatePods(ctx, stale)
+}
+
+// podsPerRead is small, so that the store does not compact a revision while pods are read at that revision.
+const podsPerRead = 128
+
+// updatePods reads pods again. After an error their tallies must not be used any more.
+func (c *counter) updatePods(ctx context.Context, names []kube.Name) error {
+	for some := range slices.Chunk(names, podsPerRead) {
+		err := c.registry.Inspect(ctx, func(r kube.Reader) {
+			for _, name := range some {
 				c.tallies[name.Namespace].update(r, name, c.podStates)
 			}
 		})
+		if err != nil {
+			return err
+		}
 	}
 
-	if kube.IsCompacted(err) {
-		clear(c.tallies)
-		clear(c.settled)
-		return nil
-	}
-	return err
+	return nil
 }
 
 // listChangedPods returns only the pods of the namespaces that have a tally.
@@ -162,17 +209,11 @@ func (c *counter) tallyOf(ctx context.Context, namespace string) (*podTally, err
 	t := c.tallies[namespace]
 	if t == nil {
 		t = &podTally{pods: map[string]talliedPod{}, classes: map[classKey]*podClass{}}
-		err := c.registry.Inspect(ctx, func(r kube.Reader) {
-			for kv := range r.Range(raftstore.Range{Prefix: keys.Pods + namespace + "/", KeysOnly: true}) {
-				t.update(r, kube.ParseName(strings.TrimPrefix(kv.Key, keys.Pods)), c.podStates)
-			}
-		})
-
-		if err != nil {
+		c.tallies[namespace] = t
+		if err := c.catchUp(ctx, namespace, 0); err != nil {
+			delete(c.tallies, namespace)
 			return nil, err
 		}
-
-		c.tallies[namespace] = t
 	}
 
 	t.isUsed = true

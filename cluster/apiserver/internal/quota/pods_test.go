@@ -2,13 +2,19 @@ package quota
 
 import (
 	"fmt"
+	"slices"
 	"testing"
+	"testing/synctest"
 
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
 func TestTallyFollowsPods(t *testing.T) {
@@ -56,4 +62,73 @@ func TestTallyFollowsPods(t *testing.T) {
 			t.Errorf("%s: the tally has changed: %v, want %v", step.what, hasChanged, step.wantChange)
 		}
 	}
+}
+
+func TestCounterReadsOnlyChangedPods(t *testing.T) {
+	for name, isCompacted := range map[string]bool{"with the history": false, "without the history": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { testCounterReadsOnlyChangedPods(t, isCompacted) })
+		})
+	}
+}
+
+func testCounterReadsOnlyChangedPods(t *testing.T, isCompacted bool) {
+	ctx, store := t.Context(), raftstoretest.New(t, 1).Leader()
+	check := func(_ any, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	putPod := func(key, cpu string) {
+		spec := fmt.Appendf(nil, `{"containers": [{"resources": {"requests": {"cpu": %q}}}]}`, cpu)
+		check(store.Put(ctx, keys.Pods+key, spec))
+	}
+
+	var read []string
+	c := &counter{
+		Quotas:  &Quotas{registry: &registry.Registry{Store: storage.New(store)}},
+		store:   store,
+		tallies: map[string]*podTally{},
+		podStates: func(r kube.Reader, name kube.Name) (podview.State, bool) {
+			read = append(read, name.String())
+			row, exists := r.Get(keys.Pods + name.String())
+			return podview.State{Version: row.Mod, Spec: func() []byte { return row.Value }}, exists
+		},
+	}
+
+	quota := decodeYAML[corev1.ResourceQuota](t, "spec: {hard: {pods: 9, cpu: 9}}")
+	expectPass := func(wantSum string, wantRead ...string) {
+		t.Helper()
+		read = nil
+		check(nil, c.followPods(ctx))
+		tally, err := c.tallyOf(ctx, "team")
+		check(tally, err)
+
+		slices.Sort(read)
+		if !slices.Equal(read, wantRead) {
+			t.Errorf("the pass has read %q, want %q", read, wantRead)
+		}
+
+		sum := tally.sumUnder(quota)
+		delete(sum, corev1.ResourceRequestsCPU) // another name of cpu
+		if got := formatAmounts(sum); got != wantSum {
+			t.Errorf("the sum is %q, want %q", got, wantSum)
+		}
+	}
+
+	for _, key := range []string{"team/changed", "team/deleted", "team/same", "team2/other"} {
+		putPod(key, "1")
+	}
+	expectPass("count/pods=3 cpu=3 pods=3", "team/changed", "team/deleted", "team/same")
+
+	putPod("team/changed", "2")
+	check(store.Delete(ctx, keys.Pods+"team/deleted"))
+	putPod("team/new", "4")
+	putPod("team2/other", "8")
+	if isCompacted {
+		check(nil, store.Compact(ctx, store.Revision()))
+	}
+
+	expectPass("count/pods=3 cpu=7 pods=3", "team/changed", "team/deleted", "team/new")
 }
