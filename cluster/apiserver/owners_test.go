@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -378,6 +379,62 @@ func TestAClientsControllerRevisionTakesThePlaceOfTheSetsOwn(t *testing.T) {
 		c.Do("STRATEGIC", appsNS+"daemonsets/web", setImagePatch("web:2"))
 		wantAt(t, c.Await(revisions, "items.#", "2"), "items.1.revision", "3")
 	})
+}
+
+// TestARestoredSetHasItsHistory restores two ControllerRevisions and then their set, as Velero does.
+func TestARestoredSetHasItsHistory(t *testing.T) {
+	const revisions = appsNS + "controllerrevisions"
+	for _, kind := range []string{"StatefulSet", "DaemonSet"} {
+		sets := appsNS + strings.ToLower(kind) + "s"
+		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+			wantHistory := func(after string, want ...string) {
+				t.Helper()
+				time.Sleep(10 * time.Second)
+				if got := describeRevisions(c); !slices.Equal(got, want) {
+					t.Fatalf("after %s, the revisions are %q; want %q", after, got, want)
+				}
+			}
+
+			c.Do("POST", sets, setManifest("apps/v1", kind, setsSelected))
+			c.Await(revisions, "items.#", "1")
+			c.Do("STRATEGIC", sets+"/web", setImagePatch("web:2"))
+			backup := kube.Field[[]any](c.Await(revisions, "items.#", "2").Object, "items")
+			backup = append(backup, c.Get(sets+"/web").Object.Object)
+			c.Do("DELETE", sets+"/web", "")
+			wantHistory("the deletion")
+
+			c.Do("POST", revisions, "{metadata: {name: other, labels: {app: other}}, revision: 7, data: {a: b}}")
+			for _, item := range backup {
+				o := &kube.Object{Object: item.(map[string]any)}
+				o.Object["metadata"] = map[string]any{"name": o.GetName(), "labels": o.GetLabels()}
+				c.Do("POST", appsNS+strings.ToLower(o.GetKind())+"s", string(kube.Encode(o.Object)))
+			}
+			wantHistory("the restore", "1 web:1 of "+kind, "2 web:2 of "+kind, "7")
+
+			c.Do("STRATEGIC", sets+"/web", setImagePatch("web:1"))
+			wantHistory("the rollback", "2 web:2 of "+kind, "3 web:1 of "+kind, "7")
+
+			c.Do("DELETE", sets+"/web", "")
+			wantHistory("the second deletion", "7")
+		})
+	}
+}
+
+// describeRevisions returns the number of each ControllerRevision, with its image and the kind of its owner.
+func describeRevisions(c *servertest.Cluster) (all []string) {
+	c.T.Helper()
+	const revisions = appsNS + "controllerrevisions"
+	for _, r := range kube.As[appsv1.ControllerRevisionList](c.Get(revisions).Object).Items {
+		line := fmt.Sprint(r.Revision)
+		for _, owner := range r.OwnerReferences {
+			image := c.Get(revisions + "/" + r.Name).At("data.spec.template.spec.containers.0.image")
+			line += " " + image + " of " + owner.Kind
+		}
+		all = append(all, line)
+	}
+
+	slices.Sort(all)
+	return all
 }
 
 func TestScalingDownLeavesTheClaimOfAReleasedPod(t *testing.T) {

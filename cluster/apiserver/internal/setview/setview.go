@@ -19,6 +19,7 @@ type Views struct {
 	withPods           []*kind
 	statefulSets, jobs *kind
 	events             *kube.Type
+	revisions          revisionAdopter
 }
 
 // kind is one whose objects are rows.
@@ -112,7 +113,9 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 
 	catalog.Find("autoscaling", "v1", autoscalers.Plural).View = autoscalers.View
 	addTemplates(replicaSets.Type, asReplicaSet, deployments)
-	addTemplates(catalog.Kind("apps", "ControllerRevision"), asControllerRevision, statefulSets, daemonSets)
+
+	revisions := catalog.Kind("apps", "ControllerRevision")
+	v.revisions = revisionAdopter{revisions, addTemplates(revisions, asControllerRevision, statefulSets, daemonSets)}
 	return v, nil
 }
 

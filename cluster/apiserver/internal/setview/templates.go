@@ -63,13 +63,16 @@ func (s *source) readTemplate(status workload.TemplateStatus) *template {
 // NAME-HASH.
 type templateView struct {
 	stored   *kube.View
+	derived  *kube.View // only for reading; it also has the templates whose names stored objects have taken
 	owners   []*kind
 	setOfKey func(kube.Reader, string) []kube.Name
 	// encode completes the metadata, and returns the other members.
 	encode func(*source, *template, *metav1.ObjectMeta) []byte
 }
 
-func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMeta) []byte, owners ...*kind) {
+func addTemplates(
+	t *kube.Type, encode func(*source, *template, *metav1.ObjectMeta) []byte, owners ...*kind,
+) templateView {
 	var prefixes []string
 	for _, k := range owners {
 		// A revision changes only with the status.
@@ -79,7 +82,14 @@ func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMe
 
 	slices.Sort(prefixes)
 	prefixes = slices.Compact(prefixes)
-	v := templateView{t.View, owners, storage.NamesBelow(prefixes...), encode}
+	v := templateView{stored: t.View, owners: owners, setOfKey: storage.NamesBelow(prefixes...), encode: encode}
+	v.derived = &kube.View{
+		Name:     "templates for " + t.View.Name,
+		Prefixes: prefixes,
+		Names:    v.listDerivedNames,
+		Read:     v.readDerived,
+	}
+
 	t.View = &kube.View{
 		Name:     t.View.Name + " and templates",
 		Prefixes: slices.Concat(t.View.Prefixes, prefixes),
@@ -87,10 +97,15 @@ func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMe
 		Read:     v.readEntry,
 		Write:    v.writeChange,
 	}
+
+	return v
 }
 
 func (v templateView) listNames(r kube.Reader, key string) []kube.Name {
-	names := v.stored.Names(r, key)
+	return append(v.stored.Names(r, key), v.listDerivedNames(r, key)...)
+}
+
+func (v templateView) listDerivedNames(r kube.Reader, key string) (names []kube.Name) {
 	for _, set := range v.setOfKey(r, key) {
 		set.Name, _, _ = strings.Cut(set.Name, "|") // the key of a revision ends with its hash
 		for _, k := range v.owners {
@@ -151,7 +166,10 @@ func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, err
 	if e, err := v.stored.Read(r, name); e != nil || err != nil {
 		return e, err
 	}
+	return v.readDerived(r, name)
+}
 
+func (v templateView) readDerived(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	s, t := v.findTemplate(r, name)
 	if t == nil {
 		return nil, nil
@@ -163,7 +181,12 @@ func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, err
 	meta.Annotations = labels.Merge(side.Metadata.Annotations, meta.Annotations)
 	meta.ManagedFields = side.Metadata.ManagedFields
 
-	e := kube.NewEntry(meta, max(s.statusAt, side.Revision), members)
+	revision := max(s.statusAt, side.Revision)
+	if len(s.notes.Skips) > 0 { // they are in the set's side row, and can change the template's number
+		revision = max(revision, s.side.Revision)
+	}
+
+	e := kube.NewEntry(meta, revision, members)
 	e.Derived = true
 	return e, nil
 }

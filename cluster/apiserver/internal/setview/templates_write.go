@@ -101,22 +101,28 @@ func (s *source) showRevision(number int) int64 {
 	return shown
 }
 
-// skipRevision makes the next revision of a set follow a ControllerRevision that a client gives to the set.
+// skipRevision makes the next revision of a set follow a ControllerRevision that a client gives to the set. An
+// adopted revision is part of the set's past, so the current revision follows it too.
 func (v templateView) skipRevision(tx *raftstore.Tx, c *kube.Change) {
 	owner := metav1.GetControllerOfNoCopy(c.New)
 	if c.Type.Kind != "ControllerRevision" || owner == nil || c.Delete != nil {
 		return
 	}
 
+	isAdoption := c.Old != nil && metav1.GetControllerOfNoCopy(c.Old) == nil
 	for _, k := range v.owners {
 		s, exists := k.readSource(kube.TxReader{Tx: tx}, kube.Name{Namespace: c.Name.Namespace, Name: owner.Name})
-		newest := s.newestTemplate().Number
-		ahead := min(kube.Field[int64](c.New, "revision"), 1<<53) - (s.showRevision(newest+1) - 1)
+		after := s.newestTemplate().Number
+		if isAdoption {
+			after = max(after-1, 0)
+		}
+
+		ahead := min(kube.Field[int64](c.New, "revision"), 1<<53) - (s.showRevision(after+1) - 1)
 		if !exists || s.uid() != owner.UID || ahead <= 0 || len(s.notes.Skips) == maxRevisionSkips {
 			continue
 		}
 
-		s.notes.Skips = append(s.notes.Skips, revisionSkip{newest, ahead})
+		s.notes.Skips = append(s.notes.Skips, revisionSkip{after, ahead})
 		s.side.Rest = kube.Encode(s.notes)
 		s.side.PutTx(tx, s.row.Key)
 	}
