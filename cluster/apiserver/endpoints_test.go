@@ -92,3 +92,43 @@ func TestServiceChangesBetweenSelectorAndEndpoints(t *testing.T) {
 		}
 	})
 }
+
+// TestARestoredSliceGetsNoTraffic restores a selector's slice, as Velero does, with the address of a pod of the past.
+func TestARestoredSliceGetsNoTraffic(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		const (
+			ofDB       = endpointSlices + "?labelSelector=kubernetes.io/service-name=db"
+			db         = "{metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 1}]}}"
+			controller = "endpointslice-controller.k8s.io"
+		)
+
+		put := func(name, manager string) {
+			c.Do("POST", endpointSlices, fmt.Sprintf(`{addressType: IPv4, endpoints: [{addresses: [192.0.2.1]}],
+				ports: [{port: 1}], metadata: {name: %s, labels: {kubernetes.io/service-name: db,
+				endpointslice.kubernetes.io/managed-by: %s}}}`, name, manager))
+			time.Sleep(time.Second)
+		}
+
+		deleteService := func(wantSlices string) {
+			t.Helper()
+			c.Do("DELETE", rowsCore+"services/db", "")
+			time.Sleep(time.Second)
+			rowsWant(t, c.Get(ofDB), "items.#", wantSlices)
+		}
+
+		c.Do("POST", rowsCore+"services", db)
+		derived := c.Await(ofDB, "items.#", "1").At("items.0.metadata.name")
+		put("db-other", controller)
+		rowsWant(t, c.Get(ofDB), "items.#", "1")
+		deleteService("0")
+
+		// This copy comes before its service, whose own slice may hide it.
+		put(derived, controller)
+		put("db-by-hand", "example.com")
+		rowsWant(t, c.Get(ofDB), "items.#", "2")
+		c.Do("POST", rowsCore+"services", db)
+		time.Sleep(time.Second)
+		deleteService("1")
+		rowsWant(t, c.Get(ofDB), "items.0.metadata.name", "db-by-hand")
+	})
+}

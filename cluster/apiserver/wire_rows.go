@@ -27,7 +27,21 @@ func (w *wiring) wireRows() error {
 		return fmt.Errorf("apiserver: making the view of Endpoints: %w", err)
 	}
 
-	endpoints.Install(w.types.Kind("", "Endpoints").View, w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View)
+	sliceRows, err := w.node.Kind("EndpointSlice")
+	if err != nil {
+		return fmt.Errorf("apiserver: making the view of EndpointSlices: %w", err)
+	}
+
+	sliceView := w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View
+	w.controllers["restored slices"] = endpoints.Sweeper{
+		Registry: w.registry,
+		Store:    store,
+		Services: w.types.Kind("", "Service").View,
+		Written:  *sliceView,
+		Rows:     sliceRows,
+	}.Run
+
+	endpoints.Install(w.types.Kind("", "Endpoints").View, sliceView)
 	endpoints.FollowSelectors(w.types.Kind("", "Service").View, w.types.Kind("", "Endpoints").View, written)
 	if tracker := w.node.Endpoints; tracker != nil {
 		w.controllers["endpoints"] = endpoints.Config{

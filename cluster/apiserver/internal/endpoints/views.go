@@ -141,13 +141,12 @@ func (e endpoint) target(namespace string) *corev1.ObjectReference {
 	return &corev1.ObjectReference{Kind: "Pod", Namespace: namespace, Name: e.Pod, UID: e.UID}
 }
 
-// readSlice names Kubernetes' controller, by which clients tell the slices of a selector.
 func readSlice(_ kube.Reader, meta *metav1.ObjectMeta, row sliceRow) map[string]any {
 	service := kube.ParseName(serviceOf(sliceKey(kube.NameOf(meta)))).Name
 	meta.GenerateName = service + "-"
 	meta.Labels = labels.Merge(row.Labels, labels.Set{
 		discoveryv1.LabelServiceName: service,
-		discoveryv1.LabelManagedBy:   "endpointslice-controller.k8s.io",
+		discoveryv1.LabelManagedBy:   sliceController,
 	})
 	meta.OwnerReferences = []metav1.OwnerReference{
 		{APIVersion: "v1", Kind: "Service", Name: service, UID: row.Service, Controller: new(true)},
