@@ -196,6 +196,50 @@ func TestQuotasOnLimitsAndStorageBindSets(t *testing.T) {
 	})
 }
 
+func TestRetriesGiveRefusedPodsNoClaims(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", coreNS+"resourcequotas", "{metadata: {name: q}, spec: {hard: {pods: 2}}}")
+		c.Await(coreNS+"resourcequotas/q", "status.used.pods", "0")
+		c.Do("POST", appsNS+"statefulsets", `{metadata: {name: db}, spec: {replicas: 30, podManagementPolicy: Parallel,
+		  selector: {matchLabels: {app: db}}, template: {metadata: {labels: {app: db}}, spec: {containers: [{name: a, image: a}]}},
+		  volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}]}}`)
+
+		// The first rounds have created a few claims too many, as in Kubernetes.
+		wantEvent(t, c, "StatefulSet", "FailedCreate", "exceeded quota")
+		claims := c.Get(coreNS + "persistentvolumeclaims").At("items.#")
+
+		time.Sleep(10 * time.Minute)
+		wantAt(t, c.Get(coreNS+"persistentvolumeclaims"), "items.#", claims)
+
+		c.Do("MERGE", coreNS+"resourcequotas/q", "spec: {hard: {pods: 30}}")
+		c.Await(appsNS+"statefulsets/db", "status.readyReplicas", "30")
+	})
+}
+
+func TestAHangingWebhookHoldsUpNoOtherNamespace(t *testing.T) {
+	const hang = 30 * time.Second
+	cfg := admitWith("pods", func(a *apiserver.Admission) error {
+		if a.Namespace == "default" {
+			return nil
+		}
+
+		time.Sleep(hang)
+		return errors.New("no answer")
+	})
+
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		for i := range 40 {
+			c.Do("POST", "/api/v1/namespaces", fmt.Sprintf("metadata: {name: n%d}", i))
+			c.Do("POST", fmt.Sprintf("/apis/apps/v1/namespaces/n%d/deployments", i), plainDeployment("web", 1, ""))
+		}
+
+		time.Sleep(time.Second)
+		c.Do("POST", appsNS+"deployments", plainDeployment("web", 1, ""))
+		time.Sleep(hang / 6)
+		wantAt(t, c.Get(podsAt), "items.#", "1")
+	})
+}
+
 func TestThePriorityOfASetsPodIsThatOfItsClass(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const classes = "/apis/scheduling.k8s.io/v1/priorityclasses"

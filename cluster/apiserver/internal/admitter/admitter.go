@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -33,10 +34,12 @@ type Config struct {
 	Logger   *slog.Logger
 }
 
-// A webhook that is slow in one namespace holds only a few of the slots, so the other namespaces go on.
+// A webhook that hangs must not hold up the namespaces that it does not select. So a namespace gets only a few of the
+// slots, and a round that has lasted for slowRound counts only for its namespace.
 const (
 	maxRounds             = 32
 	maxRoundsPerNamespace = 4
+	slowRound             = time.Second
 )
 
 // admitter has a queue and a goroutine for each template with waiting pods, and for each waiting job.

@@ -1,6 +1,7 @@
 package admitter
 
 import (
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -24,6 +25,10 @@ type draft struct {
 	shownRefusal string
 
 	refusal error
+}
+
+func (d *draft) lacksClaims() bool {
+	return slices.ContainsFunc(d.claims, func(claim draftClaim) bool { return claim.change != nil })
 }
 
 // draftClaim is one of a pod's new claims.

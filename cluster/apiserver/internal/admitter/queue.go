@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -42,17 +43,18 @@ type queue struct {
 	wake      chan struct{}
 	rows      map[string]waiting // by store key, under the admitter's mu
 
+	size    int // of the next round
 	retries int // counts the rounds after refusals
 }
 
 // work admits the queue's rows until there are none, or ctx ends.
 func (q *queue) work(ctx context.Context) {
 	backoff := retry.Backoff{First: firstBackoff, Max: longestBackoff}
-	size := firstRound
+	q.size = firstRound
 	alike, alikeRows := new(kube.Alike), 0
 
 	for {
-		rows := q.chooseRows(size)
+		rows := q.chooseRows()
 		if len(rows) == 0 {
 			return
 		}
@@ -75,11 +77,11 @@ func (q *queue) work(ctx context.Context) {
 			backoff.Reset()
 		}
 		if err == nil && result.refused == 0 {
-			size = min(4*size, largestRound)
+			q.size = min(4*q.size, largestRound)
 			continue
 		}
 
-		size = retryRound
+		q.size = retryRound
 		q.retries++
 		alike, alikeRows = new(kube.Alike), 0
 		q.pause(ctx, backoff.Next())
@@ -102,7 +104,7 @@ func (q *queue) pause(ctx context.Context, d time.Duration) {
 }
 
 // chooseRows returns the rows of the next round. If there are none, it takes the queue out of its namespace.
-func (q *queue) chooseRows(size int) []waiting {
+func (q *queue) chooseRows() []waiting {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -120,11 +122,11 @@ func (q *queue) chooseRows(size int) []waiting {
 	}
 
 	rows := slices.SortedFunc(maps.Values(q.rows), func(a, b waiting) int { return cmp.Compare(a.number, b.number) })
-	if size == retryRound && len(rows) > size {
+	if q.size == retryRound && len(rows) > q.size {
 		rows[1] = rows[1+q.retries%(len(rows)-1)]
 	}
 
-	return rows[:min(len(rows), size)]
+	return rows[:min(len(rows), q.size)]
 }
 
 // dropRow is for a row that does not wait at a revision. A later row with the same key stays.
@@ -139,12 +141,20 @@ func (q *queue) dropRow(key string, at raftstore.Revision) {
 
 // admitInTurn waits for a slot, and runs one round.
 func (q *queue) admitInTurn(ctx context.Context, rows []waiting, alike *kube.Alike) (result outcome, err error) {
-	for _, slots := range []chan struct{}{q.namespace.slots, q.slots} {
-		if !acquire(ctx, slots) {
-			return outcome{}, ctx.Err()
-		}
-		defer func() { <-slots }()
+	if !acquire(ctx, q.namespace.slots) {
+		return outcome{}, ctx.Err()
 	}
+	defer func() { <-q.namespace.slots }()
+
+	if !acquire(ctx, q.slots) {
+		return outcome{}, ctx.Err()
+	}
+
+	freeSlot := sync.OnceFunc(func() { <-q.slots })
+	defer freeSlot()
+
+	slow := time.AfterFunc(slowRound, freeSlot)
+	defer slow.Stop()
 
 	err = retry.CatchPanic(func() (err error) {
 		result, err = q.admitRows(ctx, rows, alike)

@@ -33,6 +33,11 @@ func (q *queue) admitRows(ctx context.Context, rows []waiting, alike *kube.Alike
 		return result, fmt.Errorf("reading the rows that wait: %w", err)
 	}
 
+	// A claim is created before its pod is judged. In time, the other row would give each refused pod a disk.
+	if q.size == retryRound && len(drafts) > 1 && drafts[1].lacksClaims() {
+		drafts = drafts[:1]
+	}
+
 	var calls errgroup.Group
 	calls.SetLimit(maxCalls)
 	for _, d := range drafts {
