@@ -313,6 +313,27 @@ func TestAPodWithASecondOwnerSurvivesItsSet(t *testing.T) {
 	}
 }
 
+func TestAnOwnerWaitsForADeletedObjectWithASecondOwner(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		const at = coreNS + "configmaps"
+		var owners []string
+		for _, name := range []string{"a", "b"} {
+			owners = append(owners, fmt.Sprintf("{apiVersion: v1, kind: ConfigMap, name: %s, uid: %s, blockOwnerDeletion: true}",
+				name, c.Do("POST", at, "metadata: {name: "+name+"}").At("metadata.uid")))
+		}
+
+		c.Do("POST", at, "metadata: {name: held, finalizers: [example.com/hold], "+
+			"ownerReferences: ["+strings.Join(owners, ", ")+"]}")
+		c.Do("DELETE", at+"/held", "")
+		c.Do("DELETE", at+"/a", "propagationPolicy: Foreground")
+		time.Sleep(10 * time.Second)
+		wantAt(t, c.Get(at+"/a"), "metadata.finalizers.0", "foregroundDeletion")
+
+		c.Do("MERGE", at+"/held", "metadata: {finalizers: null}")
+		c.Await(at+"/a", "code", "404")
+	})
+}
+
 func TestAFinalizerHoldsThePodOfASet(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		held := strings.Replace(plainDeployment("web", 1, ""), "{app: web}}, spec",

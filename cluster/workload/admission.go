@@ -234,7 +234,8 @@ func (r *plan) wouldCreate(hash string, number int) bool {
 		return r.status.Adopter != "" // the pod goes to that Deployment
 	case kind == StatefulSet:
 		first := r.set.FirstOrdinal
-		return first <= number && number < first+r.status.Replicas && hash == r.templateOfOrdinal(number)
+		isWanted := first <= number && number < first+r.status.Replicas && hash == r.templateOfOrdinal(number)
+		return isWanted && (r.set.Unordered || number <= r.pods.available.firstMissing(first))
 	case kind == Deployment && !r.set.isReplicaSet():
 		return true // each template has its own number of replicas
 	}

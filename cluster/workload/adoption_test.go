@@ -327,6 +327,34 @@ func TestAHeldPodIsReplacedAndStays(t *testing.T) {
 	})
 }
 
+func TestAHeldPodThatIsDeletedIsNoFailureOfItsJob(t *testing.T) {
+	inSetLab(t, "", func(l *setLab) {
+		held := l.putSet("Job", "web", "backoffLimit: 0", "v1")[0]
+		l.update(func(tx *raftstore.Tx) error { return l.Pods.HoldTx(tx, held.Key(), true) })
+		l.update(func(tx *raftstore.Tx) error { return l.Pods.DeleteWithinTx(tx, held.Key(), 0) })
+		if pods, s := l.rest(), l.statusOf("Job", "web"); len(pods) != 2 || s.Failed != 0 || s.Ready != 1 {
+			l.Fatalf("the pods are %s, and the status is %+v", podNames(pods), s)
+		}
+
+		l.update(func(tx *raftstore.Tx) error { return l.Pods.HoldTx(tx, held.Key(), false) })
+		if pods, s := l.rest(), l.statusOf("Job", "web"); len(pods) != 1 || s.Failed != 0 || s.Ready != 1 {
+			l.Errorf("without the hold the pods are %s, and the status is %+v", podNames(pods), s)
+		}
+	})
+}
+
+func TestARefusedPodOfAStatefulSetWaitsForItsPredecessors(t *testing.T) {
+	inSetLab(t, "", func(l *setLab) {
+		l.judge = func(p *Pod) string { return map[string]string{"web-1": "not yet"}[p.Name] }
+		l.relabel(l.putSet("StatefulSet", "web", "replicas: 2, serviceName: web", "v1")[0], nil)
+
+		l.judge = func(*Pod) string { return "" }
+		if pods := l.rest(); len(pods) != 1 {
+			l.Errorf("the pods are %s", podNames(pods))
+		}
+	})
+}
+
 func TestDeletingATemplateReplacesItsPods(t *testing.T) {
 	inSetLab(t, "", func(l *setLab) {
 		l.check(l.Sets.Put(l.Context(), "default/web", Set{Replicas: 2, Pod: Pod{Image: "a"}}))

@@ -75,6 +75,9 @@ func (r *plan) planJob() {
 func (r *plan) rememberRemovedPods() {
 	m := &r.status.Memory
 	for _, p := range r.out.Delete {
+		if p.isAbortedRun() {
+			continue
+		}
 		if p.Status.Phase == Failed {
 			r.rememberFailure(&p)
 			continue

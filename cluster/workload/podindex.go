@@ -165,6 +165,8 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 
 	x.numbers.setMember(number, add)
 	switch {
+	case p.isAbortedRun():
+		x.discarded.setMember(number, add && !p.Status.Held)
 	case p.Finished():
 		setTreeMember(x.finished, p, add)
 		if p.Status.Phase == Succeeded {

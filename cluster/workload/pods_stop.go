@@ -56,6 +56,17 @@ func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 	return t.DeleteTx(tx, key)
 }
 
+// exitOfDeletion is the Exit.Message of a held pod that had not finished when it was deleted.
+const exitOfDeletion = "it was deleted"
+
+// isAbortedRun reports whether a Job's pod has failed only by being deleted. Without a hold its row would be gone, so
+// the Job does not count the pod.
+func (p *Pod) isAbortedRun() bool {
+	s := &p.Status
+	isOfDeletion := s.Stop == Delete && s.Exit != nil && s.Exit.Message == exitOfDeletion
+	return p.Origin.Kind == Job && s.Phase == Failed && isOfDeletion
+}
+
 // endHeldTx takes the place of the removal of the row.
 func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 	s := &p.Status
@@ -64,7 +75,7 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 		s.Exit = &Exit{
 			Code:    137,
 			Reason:  "ContainerStatusUnknown",
-			Message: "it was deleted",
+			Message: exitOfDeletion,
 			Started: s.Started,
 			Time:    time.Now().UTC(),
 		}

@@ -242,13 +242,14 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 		}
 	}
 
+	isOrphaned := has[metav1.FinalizerOrphanDependents]
 	switch {
 	case len(staying) == len(e.Meta.OwnerReferences):
 		return nil
-	case len(staying) > 0 || has[metav1.FinalizerOrphanDependents]:
-		return p.editObject(ctx, t, e, func(o *kube.Object) { o.SetOwnerReferences(staying) })
-	case e.Meta.DeletionTimestamp != nil:
+	case e.Meta.DeletionTimestamp != nil && !isOrphaned: // an owner that goes in the foreground waits for the object
 		return nil
+	case len(staying) > 0 || isOrphaned:
+		return p.editObject(ctx, t, e, func(o *kube.Object) { o.SetOwnerReferences(staying) })
 	}
 
 	how := metav1.DeleteOptions{Preconditions: &metav1.Preconditions{ResourceVersion: &e.Meta.ResourceVersion}}
