@@ -334,6 +334,20 @@ func TestAnOwnerWaitsForADeletedObjectWithASecondOwner(t *testing.T) {
 	})
 }
 
+func TestAnOwnerDoesNotWaitForThePodThatReplacedItsDependent(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		other := c.Do("POST", coreNS+"configmaps", "metadata: {name: other}")
+		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
+		c.Await(appsNS+"statefulsets/db", "status.readyReplicas", "2")
+		c.Do("STRATEGIC", podsAt+"/db-0", "metadata: {"+ownedByAll(other)+"}")
+
+		c.Do("STRATEGIC", appsNS+"statefulsets/db", "spec: {template: {spec: {containers: [{name: a, image: b}]}}}")
+		c.Await(podsAt+"/db-0", "spec.containers.0.image", "b")
+		c.Do("DELETE", coreNS+"configmaps/other", "propagationPolicy: Orphan")
+		c.Await(coreNS+"configmaps/other", "code", "404")
+	})
+}
+
 func TestAFinalizerHoldsThePodOfASet(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		held := strings.Replace(plainDeployment("web", 1, ""), "{app: web}}, spec",

@@ -355,6 +355,22 @@ func TestARefusedPodOfAStatefulSetWaitsForItsPredecessors(t *testing.T) {
 	})
 }
 
+func TestADaemonSetPrefersAnAdoptedPodToARefusedOne(t *testing.T) {
+	inSetLab(t, "", func(l *setLab) {
+		l.judge = func(*Pod) string { return "no" }
+		l.putSet("DaemonSet", "web", "updateStrategy: {type: OnDelete}", "v1")
+
+		bare := Pod{Labels: clusterparts.Labels{"app": "web"}, Image: "v0"}
+		l.check(l.Pods.Put(l.Context(), "default/bare", bare))
+		before := podsWith(l.rest(), isReady)
+		l.update(func(tx *raftstore.Tx) error {
+			return l.Pods.AmendTx(tx, "default/bare", func(p *Pod) { p.Adoptable = true })
+		})
+
+		l.expectSamePods("the adoption", podsWith(podsWith(l.rest(), isReady), hasSet), before)
+	})
+}
+
 func TestDeletingATemplateReplacesItsPods(t *testing.T) {
 	inSetLab(t, "", func(l *setLab) {
 		l.check(l.Sets.Put(l.Context(), "default/web", Set{Replicas: 2, Pod: Pod{Image: "a"}}))

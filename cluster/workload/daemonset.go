@@ -266,6 +266,9 @@ func (r *plan) settleDaemonNode(name string, d *daemonNode, surging bool) (count
 // deleteExtraDaemonPods leaves a node its oldest pod or, when surging, the oldest current and the oldest outdated one.
 func (r *plan) deleteExtraDaemonPods(d *daemonNode, surging bool) (current, old *indexedPod) {
 	byAge := func(a, b *indexedPod) int {
+		if a.AwaitsAdmission() != b.AwaitsAdmission() { // such a pod has yet to be born
+			return signOf(a.AwaitsAdmission())
+		}
 		return cmp.Or(a.Status.Created.Compare(b.Status.Created), a.Origin.Number-b.Origin.Number)
 	}
 

@@ -192,15 +192,8 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 	switch {
 	case err != nil:
 		return err
-	case e == nil, len(e.Meta.OwnerReferences) == 0 && policyOf(e.Meta) == "": // it was deleted or replaced from Go
-		_, err = p.Store.Update(ctx, func(tx *raftstore.Tx) error {
-			now, err := t.View.Read(kube.TxReader{Tx: tx}, name)
-			if err != nil || now != nil && (e == nil || now.Version != e.Version) {
-				return err
-			}
-			return links.Write(tx, &kube.Change{Name: kube.NameOf(link.Meta), Remove: true})
-		})
-		return err
+	case isStale(link, e):
+		return p.removeStaleLink(ctx, t.View, name, kube.NameOf(link.Meta))
 	case len(link.Meta.Finalizers) > 0:
 		waits, err := p.hasDependents(ctx, e)
 		if err == nil && !waits {
@@ -219,6 +212,35 @@ func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
 	}
 
 	return p.followOwners(ctx, t, e)
+}
+
+// isStale reports whether the object of a link was deleted or replaced from Go, as a StatefulSet replaces a pod. e may
+// be nil.
+func isStale(link, e *kube.Entry) bool {
+	isLinked := func(ref metav1.OwnerReference) bool {
+		return slices.ContainsFunc(link.Meta.OwnerReferences, func(r metav1.OwnerReference) bool {
+			return r.UID == ref.UID
+		})
+	}
+	return e == nil || policyOf(e.Meta) == "" && !slices.ContainsFunc(e.Meta.OwnerReferences, isLinked)
+}
+
+// removeStaleLink reads the link and its object again, since a client may have written both after the pass began.
+func (c *Collector) removeStaleLink(ctx context.Context, v *kube.View, object, linkName kube.Name) error {
+	_, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		link, err := links.Read(kube.TxReader{Tx: tx}, linkName)
+		if err != nil || link == nil {
+			return err
+		}
+
+		e, err := v.Read(kube.TxReader{Tx: tx}, object)
+		if err != nil || !isStale(link, e) {
+			return err
+		}
+		return links.Write(tx, &kube.Change{Name: linkName, Remove: true})
+	})
+
+	return err
 }
 
 func (p *collection) editObject(ctx context.Context, t *kube.Type, e *kube.Entry, edit func(*kube.Object)) error {
