@@ -22,9 +22,10 @@ type comparedObject struct {
 		Finalizers                   []string
 	}
 	Spec struct {
-		Containers []struct{ Image string }
-		Replicas   *int
-		Template   struct {
+		Containers  []struct{ Image string }
+		Replicas    *int
+		Parallelism *int
+		Template    struct {
 			Spec struct{ Containers []struct{ Image string } }
 		}
 	}
@@ -124,6 +125,12 @@ func (o *comparedObject) describeStatus() (words []string) {
 	}
 
 	return words
+}
+
+// lacksPods reports whether the object is a ReplicaSet or Job that cannot create all its pods.
+func (o *comparedObject) lacksPods() bool {
+	active, _ := o.Status["active"].(float64)
+	return o.Kind == "ReplicaSet" && o.failsToCreate() || o.Spec.Parallelism != nil && int(active) < *o.Spec.Parallelism
 }
 
 func (o *comparedObject) failsToCreate() bool {

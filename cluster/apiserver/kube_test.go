@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -44,7 +45,12 @@ type kubeStep struct {
 //	bench/peers/build kube && bench/.peers/kube owners 100 1 |
 //		gzip -9n >cluster/apiserver/testdata/kube-1.37.0.jsonl.gz
 //
-// The default scale takes the first 10. The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
+// The default scale takes the first 10, and the histories that have found a fault:
+//
+//	for seed in 1076 1118 2226 2247; do bench/.peers/kube owners 1 $seed; done |
+//		gzip -9n >cluster/apiserver/testdata/kube-1.37.0-pinned.jsonl.gz
+//
+// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
 //
 // The generator's comments name the corners that it avoids. A history ends at a step that differs for one of the causes
 // that kubeDifference.explain knows.
@@ -72,24 +78,31 @@ func TestAsKube(t *testing.T) {
 	}
 }
 
-func readKubeHistories(t *testing.T) (all []kubeHistory) {
-	name := os.Getenv("CLUSTERPARTS_KUBE")
-	f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
+func readKubeHistories(t *testing.T) []kubeHistory {
+	if name := os.Getenv("CLUSTERPARTS_KUBE"); name != "" {
+		return readHistoryFile(t, name, math.MaxInt)
+	}
+
+	recorded := readHistoryFile(t, "testdata/kube-1.37.0.jsonl.gz", scale.N(scale.ForRace(100, 20)))
+	return append(recorded, readHistoryFile(t, "testdata/kube-1.37.0-pinned.jsonl.gz", math.MaxInt)...)
+}
+
+func readHistoryFile(t *testing.T, name string, limit int) (all []kubeHistory) {
+	f, err := os.Open(name)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
 
 	var in io.Reader = f
-	if name == "" {
+	if strings.HasSuffix(name, ".gz") {
 		in, err = gzip.NewReader(f)
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	recorded := scale.N(scale.ForRace(100, 20))
-	for lines := json.NewDecoder(in); lines.More() && (name != "" || len(all) < recorded); {
+	for lines := json.NewDecoder(in); lines.More() && len(all) < limit; {
 		var history kubeHistory
 		if err := lines.Decode(&history); err != nil {
 			t.Fatal(err)
@@ -156,7 +169,7 @@ func (r *kubeReplay) replay(t *testing.T, steps []kubeStep) (agreed int, cause s
 		}
 
 		isParallel := strings.Contains(story.String(), `"podManagementPolicy":"Parallel"`)
-		cause = kubeDifference{step, isParallel, before, r.theirs.objects, r.ours.objects}.explain()
+		cause = kubeDifference{step, failure, isParallel, before, r.theirs.objects, r.ours.objects}.explain()
 		if cause == "" {
 			t.Errorf("after\n%sthe request failed in Kubernetes: %v; here: %q\n%s",
 				&story, step.Failed, failure, diffDescriptions(r.theirs.describe(), r.ours.describe()))

@@ -43,8 +43,9 @@ type recordedObject struct {
 	} `json:"metadata"`
 	Spec struct {
 		recordedPodSpec
-		Replicas *int `json:"replicas,omitempty"`
-		Template struct {
+		Replicas    *int `json:"replicas,omitempty"`
+		Parallelism *int `json:"parallelism,omitempty"`
+		Template    struct {
 			Spec recordedPodSpec `json:"spec"`
 		} `json:"template,omitzero"`
 	} `json:"spec,omitzero"`

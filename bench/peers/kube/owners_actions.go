@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	apps "k8s.io/api/apps/v1"
 	batch "k8s.io/api/batch/v1"
 	v1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -29,6 +30,9 @@ func (h *history) actAtRandom() {
 		h.scaleSet, h.scaleSet, h.changeTemplate, h.changeTemplate, h.deleteSet, h.deleteSet,
 		h.createBarePod, h.createBarePod, h.changeBareSet, h.changeOtherOwner, h.restoreIfPossible,
 		h.relabelPod, h.relabelPod, h.relabelPod, h.disownPod, h.sharePod, h.toggleFinalizer, h.deletePod,
+	}
+	if h.kind == "Deployment" {
+		actions = append(actions, h.removeTemplateHash)
 	}
 	if h.hasQuotas {
 		actions = append(actions, h.changeQuota, h.changeQuota, h.changeQuota, h.changeQuota)
@@ -296,6 +300,12 @@ func (h *history) relabelPod() {
 	}
 
 	h.patchPod(p, object{"labels": object{label: value}})
+}
+
+func (h *history) removeTemplateHash() {
+	if p := h.pickPod(); p != nil && p.Labels[apps.DefaultDeploymentUniqueLabelKey] != "" {
+		h.patchPod(p, object{"labels": object{apps.DefaultDeploymentUniqueLabelKey: nil}})
+	}
 }
 
 func (h *history) disownPod() {
