@@ -160,7 +160,7 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 
 // onlyReadsMoreThan reports whether the set's pod differs from an earlier one only by what the reader has learnt since.
 func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
-	had := flattenJSON(encodeTree(earlier))
+	had := flattenJSON(encodeTree(s.lowerReleasedLimits(earlier)))
 	edits := s.listEdits()
 	first := flattenJSON(s.converted.first)
 	for path := range diffMembers(had, flattenJSON(encodeTree(s.Pod))) {

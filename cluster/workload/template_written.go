@@ -38,6 +38,7 @@ func keepWrittenTemplate(stored, s *Set) {
 	case stored == nil:
 	case stored.Written == "":
 		keepReleasedReading(stored, s)
+		keepReleasedLimits(stored, s)
 	case stored.writtenHash() == written:
 		s.Pod = stored.Pod
 	}
@@ -98,7 +99,7 @@ func keepWrittenPod(stored, p *Pod) (written string) {
 	}
 
 	stamp := stored.Status.Written
-	if readStamp(stamp, stored.contentHash) == written || stamp == "" && isReleasedReading(stored, read, edits) {
+	if readStamp(stamp, stored.contentHash) == written || stamp == "" && isReleasedPod(stored, read, edits) {
 		kept := *stored
 		kept.Labels = p.Labels
 		kept.Annotations = p.Annotations
