@@ -2,6 +2,7 @@ package quota
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -86,12 +87,46 @@ func (u *usage) addService(spec *corev1.ServiceSpec) {
 }
 
 func (u *usage) addPod(p *corev1.Pod) {
+	amounts := u.sumContainers(&p.Spec)
+	u.applyOwnResources(amounts, &p.Spec)
+
+	quality := corev1.ResourceQuotaScopeBestEffort
+	if slices.ContainsFunc(mustBeSaid, func(name corev1.ResourceName) bool { return isPositive(amounts[name]) }) {
+		quality = corev1.ResourceQuotaScopeNotBestEffort
+	}
+
+	life := corev1.ResourceQuotaScopeNotTerminating
+	if p.Spec.ActiveDeadlineSeconds != nil {
+		life = corev1.ResourceQuotaScopeTerminating
+	}
+
+	u.scopes = map[corev1.ResourceQuotaScope]string{quality: "", life: ""}
+	if p.Spec.PriorityClassName != "" {
+		u.scopes[corev1.ResourceQuotaScopePriorityClass] = p.Spec.PriorityClassName
+	}
+	if slices.ContainsFunc(listPodTerms(p.Spec.Affinity), namesNamespaces) {
+		u.scopes[corev1.ResourceQuotaScopeCrossNamespacePodAffinity] = ""
+	}
+
+	addOverhead(amounts, p.Spec.Overhead)
+	if p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
+		addAmounts(u.amounts, amounts)
+	}
+}
+
+// mustBeSaid are the amounts that a pod has to state if a quota limits them.
+var mustBeSaid = []corev1.ResourceName{
+	"cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory",
+}
+
+func isPositive(amount resource.Quantity) bool { return amount.Sign() > 0 }
+
+// sumContainers returns the most that a pod's containers use at one time, and notes what they leave unsaid.
+func (u *usage) sumContainers(spec *corev1.PodSpec) corev1.ResourceList {
 	lasting := corev1.ResourceList{corev1.ResourcePods: count(1)}
 	peak := corev1.ResourceList{}
-	quality := corev1.ResourceQuotaScopeBestEffort
-	life := corev1.ResourceQuotaScopeNotTerminating
 
-	for i, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
+	for i, c := range slices.Concat(spec.InitContainers, spec.Containers) {
 		own := corev1.ResourceList{}
 		for name, amount := range c.Resources.Requests {
 			own[name], own["requests."+name] = amount, amount
@@ -101,39 +136,115 @@ func (u *usage) addPod(p *corev1.Pod) {
 			own["limits."+name] = amount
 		}
 
-		for _, name := range []corev1.ResourceName{
-			"cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory",
-		} {
-			if amount, isSaid := own[name]; !isSaid {
+		for _, name := range mustBeSaid {
+			if _, isSaid := own[name]; !isSaid {
 				u.unsaid = append(u.unsaid, name)
-			} else if !amount.IsZero() {
-				quality = corev1.ResourceQuotaScopeNotBestEffort
 			}
 		}
 
 		addAmounts(own, lasting)
 		isSidecar := c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways
-		if i >= len(p.Spec.InitContainers) || isSidecar {
+		if i >= len(spec.InitContainers) || isSidecar {
 			lasting = own
 		}
 
 		for name, amount := range own {
-			if amount.Cmp(peak[name]) > 0 {
-				peak[name] = amount
-			}
+			raiseAmount(peak, name, amount)
 		}
 	}
 
-	if p.Spec.ActiveDeadlineSeconds != nil {
-		life = corev1.ResourceQuotaScopeTerminating
+	return peak
+}
+
+// applyOwnResources lets the pod's own resources take the place of its containers' amounts. They never lower a charge,
+// as they could if they were below the containers': no node bounds several containers together.
+func (u *usage) applyOwnResources(amounts corev1.ResourceList, spec *corev1.PodSpec) {
+	if spec.Resources == nil {
+		return
 	}
 
-	u.scopes = map[corev1.ResourceQuotaScope]string{quality: "", life: ""}
-	if p.Spec.PriorityClassName != "" {
-		u.scopes[corev1.ResourceQuotaScopePriorityClass] = p.Spec.PriorityClassName
+	noteSaid := func(names ...corev1.ResourceName) {
+		u.unsaid = slices.DeleteFunc(u.unsaid, func(name corev1.ResourceName) bool {
+			return slices.Contains(names, name)
+		})
 	}
-	if p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
-		addAmounts(u.amounts, peak)
+
+	requests := corev1.ResourceList{}
+	for name, limit := range spec.Resources.Limits {
+		if !isOfWholePod(name) || !isPositive(limit) {
+			continue
+		}
+
+		raiseAmount(amounts, "limits."+name, limit)
+		if len(spec.InitContainers)+len(spec.Containers) == 1 { // the limit bounds only the first container
+			noteSaid("limits." + name)
+		}
+
+		requests[name] = amounts[name]
+		if !isPositive(amounts[name]) { // as for the scheduler, the limit stands in for a request
+			requests[name] = limit
+		}
+	}
+
+	maps.Copy(requests, spec.Resources.Requests)
+	for name, request := range requests {
+		if !isOfWholePod(name) {
+			continue
+		}
+
+		raiseAmount(amounts, name, request)
+		raiseAmount(amounts, "requests."+name, request)
+		noteSaid(name, "requests."+name)
+		if isPositive(amounts["limits."+name]) { // a pod's row has no limit below its request
+			raiseAmount(amounts, "limits."+name, amounts[name])
+		}
+	}
+}
+
+// isOfWholePod reports whether a pod's own resources can state a resource.
+func isOfWholePod(name corev1.ResourceName) bool {
+	return name == corev1.ResourceCPU || name == corev1.ResourceMemory ||
+		strings.HasPrefix(string(name), corev1.ResourceHugePagesPrefix)
+}
+
+// addOverhead gives no limit to a pod that has none.
+func addOverhead(amounts, overhead corev1.ResourceList) {
+	for name, amount := range overhead {
+		more := corev1.ResourceList{name: amount, "requests." + name: amount}
+		if isPositive(amounts["limits."+name]) {
+			more["limits."+name] = amount
+		}
+		addAmounts(amounts, more)
+	}
+}
+
+// listPodTerms returns the required and the preferred terms of a pod's affinity and anti-affinity to other pods.
+func listPodTerms(a *corev1.Affinity) (terms []corev1.PodAffinityTerm) {
+	if a == nil {
+		return nil
+	}
+
+	for _, side := range []*corev1.PodAffinity{a.PodAffinity, (*corev1.PodAffinity)(a.PodAntiAffinity)} {
+		if side == nil {
+			continue
+		}
+
+		terms = append(terms, side.RequiredDuringSchedulingIgnoredDuringExecution...)
+		for _, preferred := range side.PreferredDuringSchedulingIgnoredDuringExecution {
+			terms = append(terms, preferred.PodAffinityTerm)
+		}
+	}
+
+	return terms
+}
+
+func namesNamespaces(term corev1.PodAffinityTerm) bool {
+	return len(term.Namespaces) > 0 || term.NamespaceSelector != nil
+}
+
+func raiseAmount(amounts corev1.ResourceList, name corev1.ResourceName, least resource.Quantity) {
+	if least.Cmp(amounts[name]) > 0 {
+		amounts[name] = least
 	}
 }
 
@@ -146,7 +257,7 @@ func addAmounts(into, amounts corev1.ResourceList) {
 }
 
 var knownScopes = []corev1.ResourceQuotaScope{
-	"BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "PriorityClass",
+	"BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "PriorityClass", "CrossNamespacePodAffinity",
 }
 
 func scopesOf(q *corev1.ResourceQuota) (all []corev1.ScopedResourceSelectorRequirement) {

@@ -155,3 +155,47 @@ func TestChargeQuota(t *testing.T) {
 		}
 	}
 }
+
+func TestAPodsOwnResourcesAndOverheadAreCharged(t *testing.T) {
+	const small = "{resources: {limits: {memory: 1Mi}, requests: {memory: 1Mi}}}"
+	for _, c := range []struct{ name, own, rest, want string }{
+		{"they replace the sum", "limits: {memory: 8Mi}, requests: {memory: 2Mi}", "containers: [" + small + "]", "2Mi 8Mi []"},
+		{"the containers' request stays", "limits: {memory: 8Mi}", "containers: [" + small + "]", "1Mi 8Mi []"},
+		{"they suffice", "limits: {memory: 8Mi}", "containers: [{}]", "8Mi 8Mi []"},
+		{"a second container is unbounded", "limits: {memory: 8Mi}", "containers: [" + small + ", {}]", "1Mi 8Mi [limits.memory]"},
+		{"they lower nothing", "limits: {memory: 1Mi}, requests: {memory: 1}", "containers: [" + small + "," + small + "]", "2Mi 2Mi []"},
+		{"a request raises the limit", "requests: {memory: 8Mi}", "containers: [" + small + "]", "8Mi 8Mi []"},
+		{"zero is no limit", "limits: {memory: 0}, requests: {memory: 0}", "containers: [{}]", "0 0 [limits.memory]"},
+		{"overhead", "", "overhead: {memory: 2Mi}, containers: [" + small + "]", "3Mi 3Mi []"},
+		{"overhead is no limit", "requests: {memory: 1Mi}", "overhead: {memory: 2Mi}, containers: [{}]", "3Mi 0 [limits.memory]"},
+	} {
+		u := measureYAML(t, "pods", "spec: {resources: {"+c.own+"}, "+c.rest+"}")
+		unsaid := slices.DeleteFunc(u.unsaid, func(name corev1.ResourceName) bool {
+			return strings.HasSuffix(string(name), "cpu")
+		})
+
+		got := fmt.Sprint(new(u.amounts["requests.memory"]), new(u.amounts["limits.memory"]), unsaid)
+		if got != c.want {
+			t.Errorf("%s: the request, the limit and what is unsaid are %s, want %s", c.name, got, c.want)
+		}
+	}
+}
+
+func TestTheScopeOfAffinityAcrossNamespaces(t *testing.T) {
+	const required = "{requiredDuringSchedulingIgnoredDuringExecution: [%s]}"
+	const preferred = "{preferredDuringSchedulingIgnoredDuringExecution: [{podAffinityTerm: %s}]}"
+	quota := decodeYAML[corev1.ResourceQuota](t, "spec: {scopes: [CrossNamespacePodAffinity]}")
+	crosses := map[string]bool{"{}": false, "{namespaces: [a]}": true, "{namespaceSelector: {}}": true}
+
+	for _, side := range []string{"podAffinity", "podAntiAffinity"} {
+		for _, form := range []string{required, preferred} {
+			for term, want := range crosses {
+				affinity := side + ": " + fmt.Sprintf(form, term)
+				pod := measureYAML(t, "pods", "spec: {containers: [{}], affinity: {"+affinity+"}}")
+				if got := len(pod.under(quota).amounts) > 0; got != want {
+					t.Errorf("a pod with %s is counted: %v", affinity, got)
+				}
+			}
+		}
+	}
+}
