@@ -101,6 +101,61 @@ func TestTheOwnerAnnotationPassesNoGuardOnDeletion(t *testing.T) {
 	})
 }
 
+// statefulSetWithClaims returns a set named db, whose pods have the claims data-db-0 and so on.
+func statefulSetWithClaims(replicas int, retention string) string {
+	return fmt.Sprintf(`{metadata: {name: db}, spec: {replicas: %d, selector: {matchLabels: {app: db}},
+	  persistentVolumeClaimRetentionPolicy: {%s}, podManagementPolicy: Parallel,
+	  template: {metadata: {labels: {app: db}}, spec: {containers: [{name: a, image: a}]}},
+	  volumeClaimTemplates: [{metadata: {name: data}, spec: %s}]}}`, replicas, retention, smallClaimSpec)
+}
+
+const smallClaimSpec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}"
+
+func TestARetentionPolicyPassesNoGuardOnDeletion(t *testing.T) {
+	const claims, sets = coreNS + "persistentvolumeclaims", appsNS + "statefulsets"
+	var isGuarded atomic.Bool
+	isGuarded.Store(true)
+	configure := func(cfg *apiserver.Config) {
+		cfg.Admit = func(_ context.Context, a *apiserver.Admission) error {
+			if a.Operation == "DELETE" && a.Resource == "persistentvolumeclaims" && isGuarded.Load() {
+				return errors.New("it is precious")
+			}
+			return nil
+		}
+	}
+
+	servertest.Run(t, servertest.Config{Server: configure}, func(_ *testing.T, c *servertest.Cluster) {
+		postClaim := func(name string) {
+			c.Do("POST", claims, "{metadata: {name: "+name+"}, spec: "+smallClaimSpec+"}")
+		}
+
+		postClaim("data-db-1")
+		c.Refused(403, "it is precious", "POST", sets, statefulSetWithClaims(2, "whenDeleted: Delete"))
+		c.Refused(403, "data-db-1", "POST", sets, statefulSetWithClaims(0, "whenScaled: Delete"))
+
+		const deletesWithSet = "spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}}"
+		c.Do("POST", sets, statefulSetWithClaims(2, ""))
+		c.Refused(403, "it is precious", "MERGE", sets+"/db", deletesWithSet)
+
+		isGuarded.Store(false)
+		c.Do("MERGE", sets+"/db", deletesWithSet)
+		c.Await(claims+"/data-db-1", "metadata.ownerReferences.0.name", "db")
+		isGuarded.Store(true)
+
+		// The set's own claims and those of other sets hold up no change, but a claim that has come since does.
+		postClaim("data-db-3")
+		postClaim("data-db-x-2")
+		c.Do("MERGE", sets+"/db/scale", "spec: {replicas: 1}")
+		c.Do("MERGE", sets+"/db/scale", "spec: {replicas: 3}")
+		c.Refused(403, "data-db-3", "MERGE", sets+"/db/scale", "spec: {replicas: 4}")
+		c.Refused(403, "data-db-3", "MERGE", sets+"/db", "spec: {ordinals: {start: 1}}")
+
+		c.Do("DELETE", sets+"/db", "")
+		c.Await(claims+"/data-db-1", "code", "404")
+		c.Get(claims + "/data-db-3")
+	})
+}
+
 func TestChangingATrustBundleNeedsAttest(t *testing.T) {
 	const bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles"
 	const bundle = bundles + "/shop.example:web:a"

@@ -24,7 +24,7 @@ func (w *wiring) wireControllers() error {
 	w.controllers["quotas"] = func(ctx context.Context) error { return quotas.Count(ctx, store, w.pods.State) }
 
 	collector := &garbage.Collector{Registry: r, Store: store, Logger: w.cfg.Logger}
-	r.Validate = append(r.Validate, collector.CheckServiceOwner)
+	r.Validate = append(r.Validate, collector.CheckServiceOwner, collector.CheckClaimRetention)
 	r.InTransaction = append(r.InTransaction, garbage.KeepLink)
 	w.controllers["garbage"] = collector.Run
 	w.controllers["refused garbage"] = collector.RetryRefused
