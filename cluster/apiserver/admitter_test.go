@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -400,6 +402,77 @@ func TestAnUpgradeAdmitsOnlyNewPods(t *testing.T) {
 	})
 }
 
+// startJobAsEarlierRelease closes the API server, and leaves the CronJob x and one running job as an earlier release
+// would. It returns the job's key.
+func startJobAsEarlierRelease(t *testing.T, c *servertest.Cluster) string {
+	node := c.Nodes()[0]
+	cronJob := setsOfEachKind("containers: [{name: c, image: i}]")[setsBatch+"cronjobs"]
+	c.Do("POST", setsBatch+"cronjobs", strings.Replace(cronJob, "schedule:", "concurrencyPolicy: Forbid, schedule:", 1))
+	c.Server.Close()
+	writeAsEarlierRelease(t, node, node.Manifests.Prefix()+"CronJob/default/x")
+
+	time.Sleep(90 * time.Second)
+	pods := listPodRows(t, node)
+	if len(pods) != 1 || pods[0].AwaitsAdmission() {
+		t.Fatalf("the pods are %+v", pods)
+	}
+
+	return strings.TrimPrefix(pods[0].Owner, node.Sets.Prefix())
+}
+
+func TestAnUpgradeAdmitsTheNewPodsOfACronJobsJob(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		node := c.Nodes()[0]
+		key := startJobAsEarlierRelease(t, c)
+		before := listPodRows(t, node)[0]
+
+		refuse := admitWith("pods", func(*apiserver.Admission) error { return errors.New("no") })
+		upgraded := servertest.Serve(t, node, refuse.Server)
+		time.Sleep(5 * time.Second)
+		wantAt(t, upgraded.Get(setsBatch+"jobs"), "items.0.metadata.generation", "1", "items.0.status.active", "1")
+		wantAt(t, upgraded.Get(podsAt), "items.#", "1", "items.0.metadata.uid", before.UID())
+
+		// A leader of an earlier version may still put such a job.
+		for range 2 {
+			_, err := node.Sets.Update(t.Context(), key, func(job *workload.Set) error {
+				if !job.AdmitPods {
+					t.Error("the job's pods are not admitted")
+				}
+				job.AdmitPods = false
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(5 * time.Second)
+		}
+
+		if _, err := node.Pods.Delete(t.Context(), before.Key()); err != nil {
+			t.Fatal(err)
+		}
+		upgraded.Await(coreNS+"events?fieldSelector=involvedObject.kind=Job,reason=FailedCreate", "items.#", "1")
+	})
+}
+
+func TestAJobThatLeavesItsCronJobStaysAdmitted(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		node := c.Nodes()[0]
+		key := startJobAsEarlierRelease(t, c)
+
+		// While another holds the election, the server marks no earlier rows.
+		if _, err := node.Store.Campaign(t.Context(), kube.Prefix+"admitter", []byte("n2")); err != nil {
+			t.Fatal(err)
+		}
+
+		upgraded := servertest.Serve(t, node, nil)
+		upgraded.Do("MERGE", setsBatch+"cronjobs/x", "metadata: {labels: {a: b}}")
+		upgraded.Do("MERGE", setsBatch+"jobs/"+strings.TrimPrefix(key, "default/"), "metadata: {ownerReferences: null}")
+		if job, err := node.Sets.Get(t.Context(), key); err != nil || job.Value.Owner != "" || !job.Value.AdmitPods {
+			t.Errorf("the job is %+v: %v", job.Value, err)
+		}
+	})
+}
+
 func TestAnEarlierServerKeepsTheOldRefusals(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 1, ""))
@@ -442,14 +515,20 @@ func TestAFailoverWaitsForNoWebhook(t *testing.T) {
 	})
 }
 
-// admissionWitness notes which pods admission has passed, and fails its test if another pod runs.
+// admissionWitness notes which pods, claims and jobs admission has passed. It fails its test if another pod runs, or a
+// pod with another claim or job.
 type admissionWitness struct {
 	t    *testing.T
 	mu   sync.Mutex
 	seen map[string]bool
 }
 
-func (w *admissionWitness) admit(a *apiserver.Admission) error {
+func (w *admissionWitness) admit(_ context.Context, a *apiserver.Admission) error {
+	isOfSet := a.Resource == "pods" || a.Resource == "persistentvolumeclaims" || a.Resource == "jobs"
+	if !isOfSet || a.Subresource != "" || a.Operation != "CREATE" {
+		return nil
+	}
+
 	time.Sleep(5 * time.Millisecond) // so that a fault can come during the call
 
 	w.mu.Lock()
@@ -463,6 +542,16 @@ func (w *admissionWitness) run(ctx context.Context, r cluster.Running) error {
 	w.mu.Lock()
 	if !w.seen[r.Name] || r.Annotations["admitted-as"] != r.Name {
 		w.t.Errorf("pod %s runs, and has the annotations %v", r.Name, r.Annotations)
+	}
+
+	others := slices.Clone(r.Pod.Claims)
+	if r.Origin.Kind == workload.Job {
+		others = append(others, path.Base(r.Owner))
+	}
+	for _, name := range others {
+		if !w.seen[name] {
+			w.t.Errorf("pod %s runs, and admission has not seen %s", r.Name, name)
+		}
 	}
 	w.mu.Unlock()
 
@@ -496,18 +585,40 @@ func TestNoPodRunsThatAdmissionHasNotSeen(t *testing.T) {
 	for i, election := range []string{schema.Leader, kube.Prefix + "admitter"} {
 		for j, cuts := range []bool{true, false} {
 			for step := (2*i + j) % stride; step < steps; step += stride {
-				t.Run(fmt.Sprintf("%s, cut %v, step %d", election, cuts, step), func(t *testing.T) {
-					failDuringAdmission(t, election, cuts, raftstore.Revision(step))
-				})
+				kinds := []workload.Kind{workload.Deployment, workload.StatefulSet, workload.CronJob}
+				if stride > 1 { // each kind still meets each fault
+					kinds = []workload.Kind{kinds[(step/stride+2*i+j)%len(kinds)]}
+				}
+
+				for _, kind := range kinds {
+					t.Run(fmt.Sprintf("%s, %s, cut %v, step %d", kind, election, cuts, step), func(t *testing.T) {
+						failDuringAdmission(t, kind, election, cuts, raftstore.Revision(step))
+					})
+				}
 			}
 		}
 	}
 }
 
-// failDuringAdmission cuts off or ends the winner of an election, some revisions after a set was created.
-func failDuringAdmission(t *testing.T, election string, cuts bool, step raftstore.Revision) {
+// startTwelvePods creates a set that wants 12 pods. For a CronJob it returns just before the job is due.
+func startTwelvePods(c *servertest.Client, kind workload.Kind) {
+	switch kind {
+	case workload.StatefulSet:
+		c.Do("POST", appsNS+"statefulsets", statefulSetWithClaims(12, "whenDeleted: Delete"))
+	case workload.CronJob:
+		c.Do("POST", setsBatch+"cronjobs", `{metadata: {name: x}, spec: {schedule: "* * * * *", concurrencyPolicy: Forbid,
+		  jobTemplate: {spec: {parallelism: 12, template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}}}}`)
+		time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute - time.Millisecond)))
+	default:
+		c.Do("POST", appsNS+"deployments", plainDeployment("web", 12, ""))
+	}
+}
+
+// failDuringAdmission cuts off or ends the winner of an election, some revisions after a set was created, or after a
+// CronJob's job was due.
+func failDuringAdmission(t *testing.T, kind workload.Kind, election string, cuts bool, step raftstore.Revision) {
 	witness := &admissionWitness{t: t, seen: map[string]bool{}}
-	cfg := admitWith("pods", witness.admit)
+	cfg := servertest.Config{Server: func(cfg *apiserver.Config) { cfg.Admit = witness.admit }}
 	cfg.Cluster.Nodes = 3
 	cfg.Cluster.Node.Run = witness.run
 	cfg.Cluster.Node.Probe = func(context.Context, cluster.Running) error { return nil }
@@ -524,7 +635,11 @@ func failDuringAdmission(t *testing.T, election string, cuts bool, step raftstor
 		store := all.Node(victim).Store
 		at := store.Revision() + 1 + step
 
-		c.Do("POST", appsNS+"deployments", plainDeployment("web", 12, ""))
+		startTwelvePods(c, kind)
+		if kind == workload.CronJob {
+			at = store.Revision() + 1 + step
+		}
+
 		if err := store.WaitRevision(t.Context(), at); err != nil {
 			t.Fatal(err)
 		}
@@ -537,7 +652,12 @@ func failDuringAdmission(t *testing.T, election string, cuts bool, step raftstor
 
 		time.Sleep(30 * time.Second)
 		all.Heal()
-		c.Await(appsNS+"deployments/web", "status.readyReplicas", "10")
+		if kind == workload.Deployment {
+			c.Await(appsNS+"deployments/web", "status.readyReplicas", "10")
+		}
+
+		// A pod with a claim stays on its node, also if that is gone.
+		c.Await(podsAt+"?fieldSelector=spec.nodeName!=", "items.#", "10")
 		wantAt(t, c.Get(podsAt), "items.#", "10")
 	})
 }

@@ -31,6 +31,7 @@ func (w *wiring) wireWorkloads() error {
 	admitting := loops{
 		"admitter":          admission.Run,
 		"earlier manifests": func(ctx context.Context) error { return views.MarkEarlierManifests(ctx, w.node.Store) },
+		"earlier jobs":      func(ctx context.Context) error { return views.MarkEarlierJobs(ctx, w.node.Store) },
 	}
 
 	// A server of an earlier version may hold the election of the other controllers.

@@ -60,8 +60,8 @@ func AdmitsPods(tx *raftstore.Tx, c *kube.Change) bool {
 	return len(keys.ServersWithoutAdmissionTx(tx)) == 0
 }
 
-// MarkEarlierManifests turns admission on for the manifests that the API server of an earlier version has written. It
-// runs until ctx ends or it fails.
+// MarkEarlierManifests turns admission on for the manifests that the API server of an earlier version has written, and
+// for the jobs of such CronJobs. It runs until ctx ends or it fails.
 func (v *Views) MarkEarlierManifests(ctx context.Context, store *raftstore.Store) error {
 	for ev, err := range store.Watch(ctx, raftstore.Range{Prefix: manifestPrefix}, raftstore.Local()) {
 		if err != nil {
@@ -69,11 +69,15 @@ func (v *Views) MarkEarlierManifests(ctx context.Context, store *raftstore.Store
 		}
 
 		k, name := v.findKind(ev.Key)
-		if ev.Op != clusterparts.Put || k == nil || hasAnnotation(ev.Value.Value, workload.AnnotationAdmitPods) {
+		if ev.Op != clusterparts.Put || k == nil {
 			continue
 		}
 
-		_, err = store.Update(ctx, func(tx *raftstore.Tx) error { return k.markManifest(tx, name) })
+		if !hasAnnotation(ev.Value.Value, workload.AnnotationAdmitPods) {
+			_, err = store.Update(ctx, func(tx *raftstore.Tx) error { return k.markManifest(tx, name) })
+		} else if k.Kind == "CronJob" { // the step above or a client's write has marked it
+			err = v.markJobsOf(ctx, store, name)
+		}
 		if err != nil {
 			return fmt.Errorf("turning on admission for %s: %w", ev.Key, err)
 		}

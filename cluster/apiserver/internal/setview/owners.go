@@ -97,6 +97,7 @@ func (s *source) followOwners(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	return s.sets.UpdateTx(tx, s.name.String(), func(job *workload.Set) error {
+		job.AdmitPods = job.AdmitPods || isAdmittedManifest(tx, job.Owner) // the job may be from before an upgrade
 		job.Owner, job.OwnerCreated = "", 0
 		return nil
 	}, raftstore.OnLease(s.row.Lease))

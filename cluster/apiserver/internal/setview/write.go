@@ -2,7 +2,6 @@ package setview
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"maps"
 	"reflect"
@@ -164,8 +163,7 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 			set.Replicas = int(kube.Field[int64](c.Old, "spec", "replicas"))
 		}
 
-		cronJob, _ := tx.Get(cmp.Or(set.Owner, setPrefix))
-		if hasAnnotation(cronJob.Value, workload.AnnotationAdmitPods) {
+		if isAdmittedManifest(tx, set.Owner) {
 			set.AdmitPods = true // the job is from before an upgrade
 		}
 
