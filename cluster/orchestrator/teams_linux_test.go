@@ -36,6 +36,18 @@ func TestRunbookShareAClusterBetweenTeams(t *testing.T) {
 		s1.fails(runAsBob+`'{"spec": {`+spec+`}}'`, refusal)
 	}
 
+	// The ways past the quota, and the way to keep other teams off a node.
+	const unlimited = `"containers": [{"name": "spy", "image": "spy", "resources": {"limits": {"memory": "0"}}}]`
+	const repellent = `"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": ` +
+		`[{"topologyKey": "kubernetes.io/hostname", "labelSelector": {}, "namespaces": ["a"]}]}}`
+	for spec, refusal := range map[string]string{
+		unlimited: "minimum memory usage per Container is 4Mi",
+		repellent: "exceeded quota: affinity",
+		`"resources": {"limits": {"memory": "64Gi"}}`: "requested: limits.memory=64Gi",
+	} {
+		s1.fails(runAsBob+`'{"spec": {`+spec+`}}'`, refusal)
+	}
+
 	// A DaemonSet passes the policy, and gets no pod on the server.
 	s1.succeeds(`kubectl --kubeconfig ann.yaml -n a apply -f - <<'EOF'
 apiVersion: apps/v1
