@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"reflect"
 	"slices"
@@ -20,7 +21,12 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// kubeStep is a step in a line of what "kube workloads" of bench/peers prints.
+// kubeScenario is a line of what "kube workloads" of bench/peers prints.
+type kubeScenario struct {
+	Seed  uint64
+	Steps []kubeStep
+}
+
 type kubeStep struct {
 	At    int64
 	Apply []json.RawMessage
@@ -39,41 +45,18 @@ type kubeStep struct {
 //	bench/peers/build kube && bench/.peers/kube workloads 240 1 |
 //		gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
 //
-// The default scale takes the first 80. The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
+// The default scale takes the first 80, and kube-1.37.0-pinned.jsonl.gz, which has the scenario of seed 143002418. The
+// nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
 //
 // The intended differences are kept out. No pod of a Job is moved or deleted, which is no failure here. A StatefulSet's
 // pods count as having been available, or they would be replaced sooner. Plan gets no budgets, which updates obey here.
 // A scenario ends when a DaemonSet rolls around a node that is not to have a pod, such as one that is down. No pod has
 // AtMostOne, every autoscaler has a behavior, and pods are compared without their names. The generator's comments name
 // the corners that it avoids besides. A scenario also ends at a step that differs after noteIntended has seen the cause
-// of one of the other differences.
+// of one of the other differences, or that stallsByEarlierTemplate explains.
 func TestAsKube(t *testing.T) {
-	name := os.Getenv("CLUSTERPARTS_KUBE")
-	f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-
-	var in io.Reader = f
-	if name == "" {
-		in, err = gzip.NewReader(f)
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
 	steps, ended, wrong := map[Kind]int{}, map[string]int{}, 0
-	recorded := scale.N(scale.ForRace(800, 100))
-	for lines, n := json.NewDecoder(in), 0; lines.More() && (name != "" || n < recorded); n++ {
-		var scenario struct {
-			Seed  uint64
-			Steps []kubeStep
-		}
-		if err := lines.Decode(&scenario); err != nil {
-			t.Fatal(err)
-		}
-
+	for _, scenario := range readKubeScenarios(t) {
 		k := &kubeReplay{
 			t:      t,
 			sets:   map[string]*replayedSet{},
@@ -87,7 +70,9 @@ func TestAsKube(t *testing.T) {
 
 			pods, status := k.describePods(), k.describeStatus()
 			if !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
-				if k.intended != "" {
+				if k.stallsByEarlierTemplate(step) {
+					ended["the deadline of an earlier template"]++
+				} else if k.intended != "" {
 					ended[k.intended]++
 				} else {
 					wrong++
@@ -108,6 +93,41 @@ func TestAsKube(t *testing.T) {
 	}
 }
 
+func readKubeScenarios(t *testing.T) []kubeScenario {
+	if name := os.Getenv("CLUSTERPARTS_KUBE"); name != "" {
+		return readScenarioFile(t, name, math.MaxInt)
+	}
+
+	recorded := readScenarioFile(t, "testdata/kube-1.37.0.jsonl.gz", scale.N(scale.ForRace(800, 100)))
+	return append(recorded, readScenarioFile(t, "testdata/kube-1.37.0-pinned.jsonl.gz", math.MaxInt)...)
+}
+
+func readScenarioFile(t *testing.T, name string, limit int) (all []kubeScenario) {
+	f, err := os.Open(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+
+	var in io.Reader = f
+	if strings.HasSuffix(name, ".gz") {
+		in, err = gzip.NewReader(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for lines := json.NewDecoder(in); lines.More() && len(all) < limit; {
+		var scenario kubeScenario
+		if err := lines.Decode(&scenario); err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, scenario)
+	}
+
+	return all
+}
+
 // kubeReplay stands in for the store and the nodes.
 type kubeReplay struct {
 	t          *testing.T
@@ -121,6 +141,9 @@ type kubeReplay struct {
 	expected   []string // the pods after this step
 	intended   string   // why this step may differ
 	regained   bool     // the last pod that became ready was no progress
+
+	// When the first and the last came of some new templates in a row, with no other progress between them.
+	firstTemplate, lastTemplate time.Time
 }
 
 type replayedSet struct {
@@ -138,6 +161,12 @@ func (k *kubeReplay) playStep(step kubeStep) {
 	}
 
 	k.passTimeUntil(time.Unix(step.At, 0))
+
+	var before Status
+	if k.mainSet() != nil {
+		before = k.mainSet().Status.clone()
+	}
+
 	for _, data := range step.Apply {
 		k.applyManifest(data)
 	}
@@ -160,7 +189,39 @@ func (k *kubeReplay) playStep(step kubeStep) {
 	}
 
 	k.planToRest()
+	k.noteNewTemplate(before)
 	k.passTimeUntil(k.now.Add(5 * time.Second))
+}
+
+// noteNewTemplate is for a step that has come to rest, and gets the status before the step.
+func (k *kubeReplay) noteNewTemplate(before Status) {
+	s := k.mainSet().Status
+	if s.Kind != Deployment || before.indexOfTemplate(k.mainSet().Set.templateHash()) >= 0 {
+		return
+	}
+
+	isProgress := s.Updated > before.Updated || s.Active-s.Updated < before.Active-before.Updated
+	if isProgress || before.State != Progressing || !before.Progressed.Equal(k.lastTemplate) {
+		k.firstTemplate = k.now
+	}
+	k.lastTemplate = k.now
+}
+
+// stallsByEarlierTemplate reports whether the only difference is that Kubernetes' deadline runs from an earlier
+// template. Its controller sees no progress if the pods are exchanged between two of its looks. The reason of its
+// condition then stays NewReplicaSetCreated, and SetDeploymentCondition ignores that reason for the next template.
+func (k *kubeReplay) stallsByEarlierTemplate(step kubeStep) bool {
+	set := k.mainSet()
+	isInRow := k.firstTemplate.Before(k.lastTemplate) && set.Status.Progressed.Equal(k.lastTemplate)
+	if !isInRow || k.now.Sub(k.firstTemplate) <= set.Set.ProgressDeadline {
+		return false
+	}
+
+	status := k.describeStatus()
+	if i := slices.Index(status, string(Progressing)); i >= 0 {
+		status[i] = string(Stalled)
+	}
+	return slices.Equal(k.describePods(), step.Pods) && slices.Equal(status, step.Status)
 }
 
 func (k *kubeReplay) applyManifest(data json.RawMessage) {

@@ -105,6 +105,27 @@ func TestRolloutThatCrashesStallsAndSaysWhy(t *testing.T) {
 	}
 }
 
+func TestEachTemplateGetsTheWholeDeadline(t *testing.T) {
+	m := newModelCluster(t, 1, Set{Replicas: 1, ProgressDeadline: 100 * time.Second})
+	expectAfter := func(d time.Duration, want State) {
+		t.Helper()
+		m.in.Now = m.in.Now.Add(d)
+		m.planOnce()
+		if m.in.Status.State != want {
+			m.failf("want %s", want)
+		}
+	}
+
+	for _, image := range []string{"1", "2", "3"} { // no pod ever starts
+		m.changeSet(func(s *Set) { s.Pod.Image = image })
+		for m.planOnce() {
+		}
+		expectAfter(99*time.Second, Progressing)
+	}
+
+	expectAfter(time.Second, Stalled)
+}
+
 func TestStatefulSetGetsOverAVersionThatCrashes(t *testing.T) {
 	for _, c := range []struct {
 		minReady time.Duration
