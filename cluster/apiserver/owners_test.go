@@ -455,6 +455,92 @@ func TestARestoredSetHasItsHistory(t *testing.T) {
 	}
 }
 
+func TestASetLeavesItsRevisionsAndTakesThemBack(t *testing.T) {
+	const revisions = appsNS + "controllerrevisions"
+	for kind, spec := range map[string]string{
+		"StatefulSet": "replicas: 3, updateStrategy: {rollingUpdate: {partition: 2}}, " + setsSelected,
+		"DaemonSet":   "updateStrategy: {type: OnDelete}, " + setsSelected,
+	} {
+		sets := appsNS + strings.ToLower(kind) + "s"
+		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+			wantHistory := func(after string, want ...string) {
+				t.Helper()
+				if got := describeRevisions(c); !slices.Equal(got, want) {
+					t.Fatalf("after %s, the revisions are %q; want %q", after, got, want)
+				}
+			}
+
+			c.Do("POST", sets, setManifest("apps/v1", kind, spec))
+			describePodsAtRest(c)
+			first := revisions + "/" + c.Get(revisions).At("items.0.metadata.name")
+			c.Do("MERGE", first, "metadata: {annotations: {seen: 'yes'}}")
+			c.Do("STRATEGIC", sets+"/web", setImagePatch("web:2"))
+			before, _ := describePodsAtRest(c)
+
+			for range 2 { // the second set also leaves the revision that it has adopted
+				c.Do("DELETE", sets+"/web", "propagationPolicy: Orphan")
+				wantPodsAtRest(c, "the deletion", before, 0)
+				wantHistory("the deletion", "1", "2")
+				wantAt(t, c.Get(first), "metadata.annotations.seen", "yes")
+
+				c.Do("POST", sets, strings.Replace(setManifest("apps/v1", kind, spec), "web:1", "web:2", 1))
+				wantPodsAtRest(c, "the new set", before, len(before))
+				wantHistory("the new set", "1 web:1 of "+kind, "2 web:2 of "+kind)
+			}
+
+			// As kubectl rollout undo does. The pods that have the first template are up to date again.
+			c.Do("STRATEGIC", sets+"/web", string(kube.Encode(c.Get(first).Object.Object["data"])))
+			after, _ := describePodsAtRest(c)
+			wantHistory("the rollback", "2 web:2 of "+kind, "3 web:1 of "+kind)
+			if after[0] != before[0] || strings.Contains(strings.Join(after, ""), "web:2") {
+				t.Errorf("after the rollback, the pods are %q; they were %q", after, before)
+			}
+			if kind == "StatefulSet" {
+				wantAt(t, c.Get(sets+"/web"), "status.updatedReplicas", "3")
+			}
+
+			c.Do("DELETE", sets+"/web", "")
+			c.Await(revisions, "items.#", "0")
+		})
+	}
+}
+
+// Kubernetes' getStatefulSetRevisions takes the set's template for the current one if the status names none.
+func TestANewStatefulSetUsesItsTemplateBelowThePartition(t *testing.T) {
+	onOneServer(t, func(_ *testing.T, c *servertest.Cluster) {
+		const sets = appsNS + "statefulsets"
+		set := setManifest("apps/v1", "StatefulSet", "updateStrategy: {rollingUpdate: {partition: 1}}, "+setsSelected)
+		c.Do("POST", sets, set)
+		before, _ := describePodsAtRest(c)
+		c.Do("DELETE", sets+"/web", "propagationPolicy: Orphan")
+		c.Await(sets+"/web", "code", "404")
+
+		c.Do("POST", sets, strings.Replace(set, "web:1", "web:2", 1))
+		wantPodsAtRest(c, "the new set", before, 1)
+		c.Do("DELETE", podsAt+"/web-0", "")
+		c.Await(podsAt+"/web-0", "spec.containers.0.image", "web:2")
+	})
+}
+
+func TestASetWithAHugeHistoryLeavesItsNewestRevisions(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		const sets = appsNS + "statefulsets"
+		c.Do("POST", sets, setManifest("apps/v1", "StatefulSet", "replicas: 0, "+setsSelected))
+		for i := range 10 {
+			time.Sleep(5 * time.Second)
+			note := strings.Repeat(fmt.Sprint(i), 240<<10)
+			c.Do("MERGE", sets+"/web", `{"spec": {"template": {"metadata": {"annotations": {"note": "`+note+`"}}}}}`)
+		}
+
+		c.Await(appsNS+"controllerrevisions", "items.#", "11")
+		c.Do("DELETE", sets+"/web", "propagationPolicy: Orphan")
+		c.Await(sets+"/web", "code", "404")
+		if got, want := describeRevisions(c), strings.Fields("1 10 11 4 5 6 7 8 9"); !slices.Equal(got, want) {
+			t.Errorf("the revisions are %q; want %q", got, want)
+		}
+	})
+}
+
 // describeRevisions returns the number of each ControllerRevision, with its image and the kind of its owner.
 func describeRevisions(c *servertest.Cluster) (all []string) {
 	c.T.Helper()

@@ -13,7 +13,7 @@ import (
 )
 
 // AdoptRevisions gives a StatefulSet or DaemonSet the stored ControllerRevisions that it selects and that have no
-// controller, as after a restore. It runs until ctx ends or something fails.
+// controller, as after a restore or a deletion with Orphan. It runs until ctx ends or something fails.
 func (v *Views) AdoptRevisions(ctx context.Context, r *registry.Registry) error {
 	a := v.revisions
 	return r.Repeat(ctx, func(ctx context.Context) ([]*kube.View, error) {

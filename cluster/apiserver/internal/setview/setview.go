@@ -31,7 +31,8 @@ type kind struct {
 	// describe returns the cluster's status in its Go type. conditions are all the types that it may have.
 	describe   func(*source, *kube.Object) any
 	conditions []string
-	adopters   *kind // of ReplicaSets: Deployments
+	adopters   *kind         // of ReplicaSets: Deployments
+	revisions  *templateView // of StatefulSets and DaemonSets: ControllerRevisions
 	// admit writes an object that a set has planned. It is nil unless sets plan this kind.
 	admit func(*raftstore.Tx, *kube.Change) error
 }
@@ -116,6 +117,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 
 	revisions := catalog.Kind("apps", "ControllerRevision")
 	v.revisions = revisionAdopter{revisions, addTemplates(revisions, asControllerRevision, statefulSets, daemonSets)}
+	statefulSets.revisions, daemonSets.revisions = &v.revisions.view, &v.revisions.view
 	return v, nil
 }
 

@@ -1,6 +1,7 @@
 package setview
 
 import (
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -80,6 +81,34 @@ func (v templateView) hasStoredCopy(r kube.Reader, revision *kube.Object, s *sou
 	}
 
 	return false
+}
+
+// maxLeftBytes fits in a transaction, which holds 3 MiB. Otherwise a set with a large history could not be deleted.
+const maxLeftBytes = 2 << 20
+
+// leaveTemplates stores the objects of a set's templates without their owner, in the transaction that removes the set.
+// The newest come first, and those that do not fit are lost.
+func (v templateView) leaveTemplates(tx *raftstore.Tx, s *source) error {
+	room := maxLeftBytes
+	for _, t := range slices.Backward(s.status.Templates) {
+		name := kube.Name{Namespace: s.name.Namespace, Name: s.nameObjectOf(t)}
+		e, err := v.readEntry(s.reader, name)
+		if err != nil {
+			return fmt.Errorf("reading the revision %s: %w", name, err)
+		}
+		if e == nil || !e.Derived || e.Size() > room {
+			continue
+		}
+
+		room -= e.Size()
+		left := e.Object()
+		left.SetOwnerReferences(nil)
+		if err := v.stored.Write(tx, &kube.Change{Name: name, New: left}); err != nil {
+			return fmt.Errorf("storing the revision %s: %w", name, err)
+		}
+	}
+
+	return nil
 }
 
 // revisionSkip says that the revisions after a template's number are shown as higher by some count.

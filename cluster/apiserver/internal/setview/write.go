@@ -33,6 +33,12 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		}
 	}
 
+	if c.Remove && s.revisions != nil && s.status.Retirement == workload.ReleasePods {
+		if err := s.revisions.leaveTemplates(tx, s); err != nil {
+			return err
+		}
+	}
+
 	switch {
 	case exists && s.isWaitingJob():
 		return apierrors.NewAlreadyExists(k.GroupResource(), c.Name.Name)
