@@ -29,7 +29,8 @@ const (
 	// SharedHosts lets a namespace add paths that the host's owners do not have. The namespace's certificates,
 	// listeners, canaries, default backends and settings for the whole host do not affect the owners' paths.
 	SharedHosts HostSharing = "shared"
-	// ExclusiveHosts serves only the owners' objects among the objects that name a host.
+	// ExclusiveHosts serves only the owners' objects among the objects that name a host. The requests that the
+	// owners leave reach no wildcard, default backend or route without a host of another namespace.
 	ExclusiveHosts HostSharing = "exclusive"
 	// OpenHosts makes each namespace that uses a host an owner of the host, as without a Boundary.
 	OpenHosts HostSharing = "open"

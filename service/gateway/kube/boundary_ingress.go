@@ -48,18 +48,6 @@ func (t *translator) mayTakeName(in *ingress, annotation, host string) bool {
 	return isOwner
 }
 
-// listCatchAllNamespaces returns the namespaces whose Ingresses may take requests for any host, sorted.
-func listCatchAllNamespaces(ingresses []*ingress) (namespaces []string) {
-	for _, in := range ingresses {
-		if in.spec.DefaultBackend != nil || slices.Contains(in.spec.ServedHosts(), "") {
-			namespaces = append(namespaces, in.namespace)
-		}
-	}
-
-	slices.Sort(namespaces)
-	return slices.Compact(namespaces)
-}
-
 // addGuests follows the merging of the owners' Ingresses.
 func (t *translator) addGuests(ingresses []*ingress, hosts *virtualHosts) {
 	if !t.hosts.isEnforced() {
@@ -257,27 +245,14 @@ func confineMatch(m *gateway.Match) (key, reason string) {
 	return pathKey(start), ""
 }
 
-// closeOtherPaths keeps the requests that the owners leave from other namespaces: all requests if hosts are exclusive,
-// and otherwise a CA's challenges.
-func (b hostBuilder) closeOtherPaths(hasGuestRoot bool) {
-	if !b.hosts.isEnforced() {
+// closeGuestRoot keeps the challenges of a CA that the owners leave from a guest that has the root.
+func (b hostBuilder) closeGuestRoot() {
+	if b.host.takesAllPaths() {
 		return
 	}
 
-	h := b.host
-	isForeign := func(namespace string) bool { return !b.hosts.owns(namespace, h.name) }
-	hasForeignCatchAll := h.name != "" && slices.ContainsFunc(b.hosts.catchAlls, isForeign)
-	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != routespec.MatchExact }
-	if !hasGuestRoot && !hasForeignCatchAll || h.fallback != nil || slices.ContainsFunc(h.locations, takesAll) {
-		return
-	}
-
-	route := b.newRoute("Boundary/ingress/" + h.name)
-	route.Handler = notFound{}
-	if b.hosts.Hosts != ExclusiveHosts {
-		route.Matches = []gateway.Match{{Pattern: "(?i)^" + regexp.QuoteMeta(acmePath)}}
-	}
-
+	route := b.newRoute("Boundary/guest/" + b.host.name)
+	route.Matches, route.Handler = matchChallengesLast(), notFound{}
 	b.result.Spec.Routes = append(b.result.Spec.Routes, route)
 }
 

@@ -22,8 +22,8 @@ type hostOwners struct {
 	owners, users map[string][]string // by host
 	below         map[string][]string // by wildcard, the hosts that it covers
 	consents      map[hostIn][]string // the values of AnnotationShareHosts
-	hasBackends   map[hostIn]bool     // a route or an Ingress leads the host to a service
-	catchAlls     []string            // the namespaces whose Ingresses may take requests for any host
+	// hasBackends has each namespace whose objects name a host, and says whether they lead the host to a service.
+	hasBackends map[hostIn]bool
 
 	// For resettleHost.
 	given       map[string][]string    // Boundary.Owners, with the changes since
@@ -92,13 +92,12 @@ func (t *translator) settleHosts(ingresses []*ingress) {
 		below:       map[string][]string{},
 		consents:    map[hostIn][]string{},
 		hasBackends: map[hostIn]bool{},
-		catchAlls:   listCatchAllNamespaces(ingresses),
 		given:       make(map[string][]string, len(b.Owners)),
 		fixedClaims: map[string][]hostClaim{},
 		reachesFar:  map[string]bool{},
 	}
 
-	t.hosts = h
+	t.hosts, t.attachedRoutes = h, routesByHost{}
 
 	for host, owners := range b.Owners {
 		h.indexHost(host)
@@ -170,9 +169,7 @@ func (h *hostOwners) noteClaim(c hostClaim) {
 	if consent := c.annotations[AnnotationShareHosts]; consent != "" {
 		h.consents[use] = append(h.consents[use], consent)
 	}
-	if c.hasBackend() {
-		h.hasBackends[use] = true
-	}
+	h.hasBackends[use] = h.hasBackends[use] || c.hasBackend()
 }
 
 func (h *hostOwners) decideClaim(c hostClaim) {

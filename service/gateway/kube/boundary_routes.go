@@ -136,6 +136,12 @@ func isInherited(l *routespec.Listener, host routespec.Hostname) bool {
 	return l.Hostname != "" && isWildcard(string(host))
 }
 
+// listenerConsents reports whether a guest may have all of a wildcard. A listener consents for its own wildcard, but
+// not for a narrower one that has owners.
+func (h *hostOwners) listenerConsents(at listenerHost) bool {
+	return isInherited(at.listener, at.host) && (at.host == at.listener.Hostname || h.owners[string(at.host)] == nil)
+}
+
 // checkListenerHost returns nil if a listener may have its hostname. Such a listener takes all requests for the host
 // from the other listeners of its port, so a guest can have none.
 func (t *translator) checkListenerHost(l *listenerState) *problem {
@@ -166,7 +172,7 @@ func (t *translator) indexOwnersPaths() {
 		return
 	}
 
-	t.routedPaths, t.attachedRoutes = map[listenerHost][]routedPath{}, routesByHost{}
+	t.routedPaths = map[listenerHost][]routedPath{}
 	t.visitRouteHosts(func(r *routeState, a admission, host routespec.Hostname) {
 		at := listenerHost{a.listener, host}
 		mayHaveGuests := len(t.hosts.users[string(host)]) > 1 || len(t.refused) > 0 // an invalid route is no user
@@ -225,7 +231,7 @@ func (t *translator) checkRouteHost(r *routeState, at listenerHost) string {
 		}
 	}
 
-	if !hasOwnersRoute && !isInherited(at.listener, at.host) { // the owner may be away, or have an Ingress
+	if !hasOwnersRoute && !t.hosts.listenerConsents(at) { // the owner may be away, or have an Ingress
 		taken = append(taken, takenPath{})
 	}
 
@@ -285,16 +291,17 @@ func (t *translator) settleGuestRoute(r *routeState) {
 	for _, l := range r.listeners {
 		var hosts []string
 		for _, host := range r.listHostsOn(l.spec) {
-			t.attachedRoutes.addRoute(r, l, host)
+			if r.isHTTP() {
+				t.attachedRoutes.addRoutes(host, l, r.namespace, reachOf(r.object))
+			}
 
 			at := listenerHost{l.spec, host}
 			if t.routeStanding(r, at) != asGuest {
 				continue
 			}
 
-			// A listener consents for its own wildcard, but not for a narrower one that has owners.
 			t.takePaths(r, at)
-			if !isInherited(l.spec, host) || host != l.spec.Hostname && t.hosts.owners[string(host)] != nil {
+			if !t.hosts.listenerConsents(at) {
 				hosts = append(hosts, string(host))
 			}
 		}

@@ -303,6 +303,88 @@ func TestTheGatewayAPIKeepsToTheOwnersOfHosts(t *testing.T) {
 	}
 }
 
+func TestAHostsRequestsReachNoWiderRouteOfAnotherNamespace(t *testing.T) {
+	const token = acmePath + "/token"
+	gateway := gatewayDocument("gw",
+		"listeners: [{name: l, port: 81, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}]")
+	route := func(id, hosts, path, service string) string {
+		return document("HTTPRoute "+id, fmt.Sprintf("parentRefs: [{name: gw, namespace: default}], hostnames: [%s], "+
+			"rules: [{matches: [{path: {value: %s}}], backendRefs: [{name: %s, port: 80}]}]", hosts, path, service))
+	}
+
+	fallback, anyHost := defaultBackendOf("z/all", "z", ""), gateway+route("z/all", "", "/", "z")
+	hostless := document("Ingress z/all",
+		"rules: [{http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: z, port: {number: 80}}}}]}}]")
+	unused := []string{"new.x.test/ => 404", "a.b.x.test/ => 404", "x.test/ => 404", "free.test/ => z"}
+
+	// The answers hold for shared and for exclusive hosts, unless they say otherwise.
+	for name, c := range map[string]struct {
+		manifests                  string
+		answers, shared, exclusive []string
+	}{
+		"a default backend":     {manifests: fallback, answers: unused},
+		"a rule without a host": {manifests: hostless, answers: unused},
+		"a wider wildcard":      {manifests: ingressOf("z/all", "*.test Prefix / z"), answers: unused},
+		"the owner's default backend": {
+			manifests: defaultBackendOf("x/all", "x", ""),
+			answers:   []string{"new.x.test/ => x", "free.test/ => x"},
+		},
+		"a trusted default backend": {manifests: defaultBackendOf("all", "a", ""), answers: []string{"new.x.test/ => a"}},
+		"a name in use": {
+			manifests: fallback + ingressOf("x/shop", "shop.x.test Prefix /api x"),
+			answers:   []string{"shop.x.test/api => x", "shop.x.test/ => 404"},
+		},
+		"the owner's wildcard": {
+			manifests: fallback + ingressOf("x/shop", "shop.x.test Prefix /api x") +
+				ingressOf("x/wild", "*.x.test Prefix / x"),
+			answers: []string{"shop.x.test/ => x", "new.x.test" + token + " => x", "a.b.x.test/ => 404"},
+		},
+		"a path of the owner's wildcard": {
+			manifests: fallback + ingressOf("x/wild", "*.x.test Prefix /api x"),
+			answers:   []string{"new.x.test/api => x", "a.b.x.test" + token + " => 404"},
+			shared:    []string{"new.x.test/ => z"},
+			exclusive: []string{"new.x.test/ => 404"},
+		},
+		"a route without hostnames": {
+			manifests: anyHost,
+			answers:   []string{"new.x.test:81/ => 404", "x.test:81/ => 404", "free.test:81/ => z"},
+		},
+		"a route for a wider wildcard": {
+			manifests: gateway + route("z/all", `"*.test"`, "/", "z"),
+			answers:   []string{"new.x.test:81/ => 404", "x.test:81/ => 404", "free.test:81/ => z"},
+		},
+		"the owner's routes": {
+			manifests: anyHost + route("x/shop", "shop.x.test", "/shop", "x") + route("x/wild", `"*.x.test"`, "/api", "x"),
+			answers:   []string{"shop.x.test:81/shop => x", "shop.x.test:81/api => x"},
+			shared:    []string{"shop.x.test:81/ => z"},
+			exclusive: []string{"shop.x.test:81/ => 404"},
+		},
+		"the same wildcard through a listener": {
+			manifests: strings.Replace(gateway, "port: 81", `port: 81, hostname: "*.test"`, 1) +
+				route("z/all", `"*.x.test"`, "/", "z"),
+			answers: []string{"new.x.test:81/ => 404"},
+		},
+	} {
+		for sharing, more := range map[HostSharing][]string{SharedHosts: c.shared, ExclusiveHosts: c.exclusive} {
+			boundary := &Boundary{
+				Hosts:             sharing,
+				Owners:            map[string][]string{"*.x.test": {"x"}, "x.test": {"x"}},
+				TrustedNamespaces: []string{"default"},
+			}
+			if strings.Contains(c.manifests, "*.test") {
+				boundary.Owners["*.test"] = []string{"z"}
+			}
+
+			withTeams(t, name+", "+string(sharing), Options{Boundary: boundary}, func(b *testbed) {
+				b.apply(c.manifests)
+				for _, answer := range slices.Concat(c.answers, more) {
+					b.expectAnswers("http://" + answer)
+				}
+			})
+		}
+	}
+}
+
 func TestAnnotationsCallAnotherNamespaceOnlyWithConsent(t *testing.T) {
 	const login = "http://login.default.svc/check"
 	for name, c := range map[string]struct {

@@ -56,9 +56,12 @@ func (h *virtualHost) keepsOtherPaths() bool {
 	isGuard := func(l *location) bool {
 		return l.ingress.isNginx && l.ingress.isGuarded() && !strings.HasPrefix(l.path, acmePath)
 	}
-	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != routespec.MatchExact }
 	return h.name != "" && (h.isGuarded() ||
-		slices.ContainsFunc(h.locations, isGuard) && !slices.ContainsFunc(h.locations, takesAll))
+		slices.ContainsFunc(h.locations, isGuard) && !slices.ContainsFunc(h.locations, (*location).takesAllPaths))
+}
+
+func (h *virtualHost) takesAllPaths() bool {
+	return h.fallback != nil || slices.ContainsFunc(h.locations, (*location).takesAllPaths)
 }
 
 // backendSettingsOf gives an Ingress without a proxy-ssl-secret that of the host, as ingress-nginx does. The
@@ -112,6 +115,8 @@ func (l *location) isRewritten() bool {
 	target := l.ingress.annotations.text("rewrite-target")
 	return l.path != "" && target != "" && target != l.path
 }
+
+func (l *location) takesAllPaths() bool { return l.path == "/" && l.pathType != routespec.MatchExact }
 
 func (l *location) isExpression() bool { return l.ingress.isRegex || l.isRewritten() }
 

@@ -38,7 +38,9 @@ func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 		b.addPassthrough((*routes)[firstOwn:])
 	}
 
-	b.closeOtherPaths(hasGuestRoot)
+	if hasGuestRoot {
+		b.closeGuestRoot()
+	}
 	for _, p := range late {
 		b.addPlacement(p)
 	}
@@ -48,6 +50,7 @@ func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 		return
 	}
 
+	t.noteIngressRoutes(h, hasGuestRoot)
 	b.addWWWRedirect(hosts)
 }
 
@@ -307,4 +310,7 @@ func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 
 	anyHost.hasTLS = anyHost.hasTLS || isFinal && len(catchAll.spec.TLS) > 0
 	hostBuilder{t, anyHost, hosts.listenersOf(anyHost)}.addPlacement(placement{location: chosen})
+	if t.hosts.isEnforced() {
+		t.attachedRoutes.addRoutes("", nil, catchAll.namespace, allRequests)
+	}
 }

@@ -181,13 +181,7 @@ func (t *translator) retranslate(changes map[objectID]change, now time.Time) *pa
 		p.removed = append(p.removed, route.Name)
 	}
 
-	for _, host := range hosts {
-		if t.closedHosts[host] {
-			p.removed = append(p.removed, closingRouteName(host))
-		}
-		t.closeChallenges(host)
-	}
-
+	p.removed = append(p.removed, t.closeHostsAgain(hosts)...)
 	return p
 }
 
@@ -317,10 +311,7 @@ type certificateUse struct {
 // farEffects is all of some objects that the translation of the others depends on.
 type farEffects struct {
 	certificates []certificateUse
-
-	// Within a Boundary.
-	catchAlls  []string
-	wideRoutes routesByHost
+	wideRoutes   routesByHost // within a Boundary
 }
 
 // selectMembers begins a translation of some objects, and returns the Ingresses among them. With sign -1 the
@@ -328,7 +319,7 @@ type farEffects struct {
 func (t *translator) selectMembers(members map[objectID]bool, sign int) []*ingress {
 	t.result = &Translation{Statuses: map[string]Status{}}
 	t.warned = map[clusterparts.FieldError]bool{}
-	t.winnersOfTies = nil
+	t.winnersOfTies, t.attachedRoutes = nil, routesByHost{}
 
 	t.sign = sign
 	t.byKind = map[string][]*object{kindIngressClass: t.byKind[kindIngressClass]}
@@ -370,7 +361,7 @@ func (t *translator) translateMembers(ingresses []*ingress) (_ *Translation, eff
 
 	t.translateRoutes()
 	if t.hosts.isEnforced() {
-		effects.catchAlls, effects.wideRoutes = listCatchAllNamespaces(ingresses), t.attachedRoutes.selectWide()
+		effects.wideRoutes = t.attachedRoutes.selectWide()
 	}
 
 	return t.result, effects

@@ -100,7 +100,7 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 	t.translateIngresses(ingresses)
 	t.translateGateways()
 	t.translateRoutes()
-	t.closeAllChallenges()
+	t.closeAllHosts()
 	t.reportGateways()
 	t.reportPolicies()
 	t.result.Hosts = t.hosts.reportUses()
@@ -149,9 +149,9 @@ type translator struct {
 	listenersOf     map[objectID][]routespec.Listener // by Gateway or ListenerSet
 	defaultGateways []*gatewayState                   // with only their objects
 	routedPaths     map[listenerHost][]routedPath
-	attachedRoutes  routesByHost    // of the objects that were translated last
-	wideRoutes      routesByHost    // of all objects, for wildcards and for any host
-	closedHosts     map[string]bool // those that have a route from closeChallenges
+	attachedRoutes  routesByHost        // of the objects that were translated last
+	wideRoutes      routesByHost        // of all objects, for wildcards and for any host
+	closingRoutes   map[string][]string // by host, the names of the routes from closeHost
 
 	// For retranslate.
 	sign        int                     // what a route adds to the counts of listeners and policies
