@@ -235,3 +235,23 @@ func TestAnIngressLearnsWhatIsNotServed(t *testing.T) {
 			}
 		})
 }
+
+func TestAnIngressIsWarnedOfAReservedHost(t *testing.T) {
+	var gateways ingress.Config
+	gateways.Boundary.Owners = map[string][]string{"*.a.test": {"a"}, "b.test": {"b"}, "*.own.a.test": {"default"}}
+
+	node := cluster.Config{Addons: []cluster.Addon{ingress.Addon(gateways)}}
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Node: node}},
+		func(t *testing.T, c *servertest.Cluster) {
+			time.Sleep(time.Minute) // the controllers begin
+			for host, want := range map[string]bool{
+				"x.y.a.test": true, "b.test": true, "x.own.a.test": false, "a.test": false,
+			} {
+				answer := c.Do("POST", "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
+					"{metadata: {generateName: i}, spec: {rules: [{host: "+host+"}]}}")
+				if got := strings.Contains(answer.Header.Get("Warning"), "belongs to another namespace"); got != want {
+					t.Errorf("the host %s is warned of: %t", host, got)
+				}
+			}
+		})
+}

@@ -1,8 +1,10 @@
 package ingress
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -170,6 +172,28 @@ func (l *leader) writeRecords(ctx context.Context, plan hostPlan) error {
 	}
 
 	return l.waitOwnGateway(ctx, rev)
+}
+
+// publishReservedHosts lets Kubernetes' API warn of the hosts in Config.Boundary, which have no record until they are
+// used.
+func (l *leader) publishReservedHosts(ctx context.Context) error {
+	var reserved []byte
+	if len(l.Boundary.Owners) > 0 {
+		reserved, _ = json.Marshal(l.Boundary.Owners) // plain fields
+	}
+
+	// A row that cannot be read is written again.
+	stored, _ := l.node.Store.Get(ctx, schema.HostsReserved, raftstore.Local())
+	if bytes.Equal(stored.Value, reserved) {
+		return nil
+	}
+
+	_, err := l.node.Store.Put(ctx, schema.HostsReserved, reserved, raftstore.If(l.held.Fence()))
+	if err != nil && !errors.Is(err, raftstore.ErrTooLarge) { // the gateways do not need the row
+		return fmt.Errorf("publishing the reserved hosts: %w", err)
+	}
+
+	return nil
 }
 
 func putRecordTx(tx *raftstore.Tx, host string, record schema.HostRecord) {

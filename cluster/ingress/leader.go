@@ -70,6 +70,10 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 }
 
 func (l *leader) keepStatuses(ctx context.Context) error {
+	if err := l.publishReservedHosts(ctx); err != nil {
+		return err
+	}
+
 	var holdEnds <-chan time.Time
 	for {
 		select {

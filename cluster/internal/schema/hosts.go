@@ -11,6 +11,8 @@ const (
 	Hosts = prefix + "ingress/hosts/"
 	// HostsRecorded is empty. It exists once the hosts that were in use before there were records have theirs.
 	HostsRecorded = prefix + "ingress/hosts-recorded"
+	// HostsReserved holds the Boundary.Owners of the addon's leader, as JSON or empty. It only serves warnings.
+	HostsReserved = prefix + "ingress/hosts-reserved"
 )
 
 // AnyHost follows Hosts in the key for the Ingresses without a host.

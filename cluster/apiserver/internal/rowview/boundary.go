@@ -2,6 +2,8 @@ package rowview
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -71,17 +73,44 @@ const maxWarnedHosts = 64
 // warnOfForeignHosts does not refuse, since only the gateways know the object's class, and whether an owner consents.
 func warnOfForeignHosts(_ *view, tx *raftstore.Tx, c *kube.Change) error {
 	hosts := listHosts(c.New)
+	if len(hosts) == 0 {
+		return nil
+	}
+
+	r := kube.TxReader{Tx: tx}
+	row, _ := r.Get(keys.HostsReserved)
+	reserved := decodeOrZero[map[string][]string](row.Value)
+
 	for _, host := range hosts[:min(len(hosts), maxWarnedHosts)] {
 		if host == "" || len(host) > 253 {
 			continue
 		}
 
-		row, _ := kube.TxReader{Tx: tx}.Get(keys.HostKey(host))
-		owners := decodeOrZero[keys.HostRecord](row.Value).Owners
-		if _, isOwner := owners[c.Name.Namespace]; len(owners) > 0 && !isOwner {
+		if owners := findOwners(r, reserved, host); len(owners) > 0 && !slices.Contains(owners, c.Name.Namespace) {
 			c.Warnings.Addf(
 				"the host %s belongs to another namespace; the events of this object say what is not served", host,
 			)
+		}
+	}
+
+	return nil
+}
+
+// findOwners returns the owners of a host, or else those of the narrowest reserved wildcard above the host. Wildcards
+// that are merely in use do not count, since the listener of a shared Gateway consents for the names below its own.
+func findOwners(r kube.Reader, reserved map[string][]string, host string) []string {
+	if owners := reserved[host]; owners != nil {
+		return owners
+	}
+
+	row, _ := r.Get(keys.HostKey(host))
+	if owners := decodeOrZero[keys.HostRecord](row.Value).Owners; len(owners) > 0 {
+		return slices.Collect(maps.Keys(owners))
+	}
+
+	for i := range len(host) {
+		if host[i] == '.' && reserved["*"+host[i:]] != nil {
+			return reserved["*"+host[i:]]
 		}
 	}
 
