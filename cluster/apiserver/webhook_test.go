@@ -246,6 +246,34 @@ func TestWebhooksSeeTheDeletionsOfControllers(t *testing.T) {
 	})
 }
 
+func TestARefusedWriteOfTheGarbageCollectorIsAnEventOnceForEachReason(t *testing.T) {
+	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
+		refuseUpdates := func(name string) {
+			hooks.answer(name, hookDenies)
+			c.Do("POST", validatingHooks, hooks.configuration(name, strings.Replace(hookOnMaps, `["*"]`, "[UPDATE]", 1)))
+		}
+
+		shop := c.Do("POST", hookedMaps, `metadata: {name: shop}`)
+		refuseUpdates("first")
+		c.Do("DELETE", hookedMaps+"/shop?propagationPolicy=Orphan", "")
+		time.Sleep(time.Minute)
+
+		found := awaitEventOf(c, shop, "FailedGarbageCollection")
+		wantAt(t, found, "items.#", "1", "items.0.type", "Warning")
+		if !strings.Contains(found.At("items.0.message"), "first") {
+			t.Error(found.Body)
+		}
+
+		refuseUpdates("second")
+		c.Do("DELETE", validatingHooks+"/first", "")
+		time.Sleep(time.Minute)
+		wantAt(t, awaitEventOf(c, shop, "FailedGarbageCollection"), "items.#", "2")
+
+		c.Do("DELETE", validatingHooks+"/second", "")
+		c.Await(hookedMaps+"/shop", "code", "404")
+	})
+}
+
 func TestWebhookFailures(t *testing.T) {
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
 		hooks.answer("slow", func(servertest.Answer) hookAnswer {

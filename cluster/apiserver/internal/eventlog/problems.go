@@ -3,7 +3,6 @@ package eventlog
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -117,19 +116,7 @@ func storeLasting(
 		}
 	}
 
-	if len(lasting) == 0 {
-		return nil
-	}
-
-	_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
-		appendBatch(tx, lasting)
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("storing events: %w", err)
-	}
-
-	return nil
+	return storeRecords(ctx, store, lasting)
 }
 
 // otherControllers are the problems that are none if another controller is installed.

@@ -50,7 +50,8 @@ func (c *Collector) Run(ctx context.Context) error {
 
 		c.refused.keepOnly(p.due)
 		err = registry.ForEach(p.due, func(link *kube.Entry) error { return p.attendUnlessRefused(ctx, link) })
-		return slices.Collect(maps.Keys(p.views)), cmp.Or(p.failure, err)
+		storeErr := c.storeRefusals(ctx)
+		return slices.Collect(maps.Keys(p.views)), cmp.Or(p.failure, err, storeErr)
 	})
 }
 
