@@ -166,6 +166,45 @@ func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
 		})
 }
 
+func TestAQuotaGetsNoMistypedKeyAndKeepsOneThatItHas(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		const quotas = coreNS + "resourcequotas"
+		for key, refusal := range map[string]string{
+			"limit.memory": "must be a standard resource for quota",
+			"deployments":  "must be a standard resource for quota",
+			"storage":      "must be a standard resource for quota",
+			"count/a/b":    "spec.hard[count/a/b]",
+		} {
+			c.Refused(422, refusal, "POST", quotas, "{metadata: {name: q}, spec: {hard: {"+key+": 1}}}")
+		}
+
+		c.Do("POST", quotas, `{metadata: {name: q}, spec: {hard: {secrets: 0, limits.cpu: 1, count/jobs.batch: 1,
+  hugepages-2Mi: 2Mi, requests.hugepages-1Gi: 1Gi, requests.example.com/gpu: 1}}}`)
+		c.Await(quotas+"/q", "status.used.secrets", "0")
+
+		// As an earlier version has stored it.
+		store := c.Nodes()[0].Store
+		for row, err := range store.Range(t.Context(), raftstore.Range{Prefix: kube.Prefix}) {
+			if err == nil && strings.HasSuffix(row.Key, "resourcequotas/default/q") {
+				mistyped := strings.ReplaceAll(string(row.Value), "limits.cpu", "deployment")
+				_, err = store.Put(t.Context(), row.Key, []byte(mistyped))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		wantAt(t, c.Get(quotas+"/q"), "spec.hard.deployment", "1")
+		c.Refused(403, "exceeded quota", "POST", coreNS+"secrets", "metadata: {name: s}")
+		c.Refused(422, "spec.hard[other]", "MERGE", quotas+"/q", "spec: {hard: {other: 1}}")
+		c.Do("MERGE", quotas+"/q", "spec: {hard: {secrets: 1}}")
+		c.Await(quotas+"/q", "status.hard.secrets", "1")
+		c.Do("MERGE", quotas+"/q/status", "status: {used: {deployment: 1}}")
+		c.Do("POST", coreNS+"secrets", "metadata: {name: s}")
+		c.Do("DELETE", quotas+"/q", "")
+	})
+}
+
 func TestNamespaceWaitsForThePodsOfARowThatIsNotServed(t *testing.T) {
 	owner := workload.Owner[int]{
 		Prefix: "/own/",

@@ -3,7 +3,9 @@ package builtin
 import (
 	"encoding/base64"
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -77,7 +79,7 @@ var kindRules = map[string]rule{
 		secretKeys(corev1.SecretTypeDockercfg, ".dockercfg")),
 	"Lease":         allOf(atLeast("spec.leaseDurationSeconds", 1), atLeast("spec.leaseTransitions", 0)),
 	"LimitRange":    allOf(required("spec.limits.*.type"), unique("spec.limits.*.type"), atEach("spec.limits.*", checkLimit)),
-	"ResourceQuota": allOf(immutable("spec.scopes"), atEach("spec.hard", checkAmounts), oneOf("spec.scopes.* spec.scopeSelector.matchExpressions.*.scopeName", quotaScopes...)),
+	"ResourceQuota": allOf(immutable("spec.scopes"), atEach("spec.hard", checkAmounts), atEach("spec.hard", checkQuotaKeys), oneOf("spec.scopes.* spec.scopeSelector.matchExpressions.*.scopeName", quotaScopes...)),
 	"Node":          allOf(required("spec.taints.*.key"), oneOf("spec.taints.*.effect", "NoSchedule", "PreferNoSchedule", "NoExecute"), immutableOnceSet("spec.providerID")),
 	"PriorityClass": allOf(immutable("value preemptionPolicy"), oneOf("preemptionPolicy", "PreemptLowerPriority", "Never")),
 	"RuntimeClass":  allOf(required("handler"), satisfies("handler", validation.IsDNS1123Label), immutable("handler"), atEach("overhead.podFixed", checkAmounts)),
@@ -132,6 +134,13 @@ var (
 	quotaScopes = []string{
 		"Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity",
 		"VolumeAttributesClass",
+	}
+	// plainQuotaKeys are what a quota can limit by a name without "/", besides huge pages.
+	plainQuotaKeys = []string{
+		"cpu", "requests.cpu", "limits.cpu", "memory", "requests.memory", "limits.memory",
+		"ephemeral-storage", "requests.ephemeral-storage", "limits.ephemeral-storage", "requests.storage",
+		"configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets",
+		"services", "services.loadbalancers", "services.nodeports",
 	}
 )
 
@@ -221,6 +230,22 @@ func checkAmounts(at *field.Path, value any) (errs field.ErrorList) {
 			errs = append(errs, field.Invalid(at.Key(name), amount, "must be greater than or equal to 0"))
 		}
 	}
+	return errs
+}
+
+// checkQuotaKeys refuses a mistyped key, which would limit nothing.
+func checkQuotaKeys(at *field.Path, value any) (errs field.ErrorList) {
+	amounts, _ := value.(map[string]any)
+	for _, key := range slices.Sorted(maps.Keys(amounts)) {
+		isHugePages := strings.HasPrefix(strings.TrimPrefix(key, "requests."), corev1.ResourceHugePagesPrefix)
+		isKnown := strings.Contains(key, "/") || isHugePages || slices.Contains(plainQuotaKeys, key)
+
+		unknown := unless(isKnown, "must be a standard resource for quota")
+		for _, complaint := range append(validation.IsQualifiedName(key), unknown...) {
+			errs = append(errs, field.Invalid(at.Key(key), key, complaint))
+		}
+	}
+
 	return errs
 }
 
