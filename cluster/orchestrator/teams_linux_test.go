@@ -62,4 +62,15 @@ spec:
 EOF
 kubectl -n a rollout status daemonset agent`, "successfully rolled out")
 	s1.fails("kubectl get pods -A -o wide | grep -w s1", "")
+
+	// A token that Ann has made ends when she leaves.
+	const reviewAsAccount = "kubectl --kubeconfig account.yaml auth whoami"
+	s1.succeeds(`cp bob.yaml account.yaml && export KUBECONFIG=account.yaml &&
+kubectl config set-credentials account --token "$(kubectl --kubeconfig ann.yaml -n a create token default --duration 87600h)" &&
+kubectl config set-context --current --user account`, "")
+	s1.succeeds(reviewAsAccount, "system:serviceaccount:a:default")
+
+	openRunbook(t, page, "When a person leaves", machines...).follow()
+	s1.fails(reviewAsAccount, "Unauthorized")
+	s1.fails("kubectl --kubeconfig ann.yaml -n a get pods", "logged in")
 }
