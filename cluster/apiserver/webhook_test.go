@@ -248,9 +248,10 @@ func TestWebhooksSeeTheDeletionsOfControllers(t *testing.T) {
 
 func TestARefusedWriteOfTheGarbageCollectorIsAnEventOnceForEachReason(t *testing.T) {
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
+		onUpdates := strings.Replace(hookOnMaps, `["*"]`, "[UPDATE]", 1)
 		refuseUpdates := func(name string) {
 			hooks.answer(name, hookDenies)
-			c.Do("POST", validatingHooks, hooks.configuration(name, strings.Replace(hookOnMaps, `["*"]`, "[UPDATE]", 1)))
+			c.Do("POST", validatingHooks, hooks.configuration(name, onUpdates))
 		}
 
 		shop := c.Do("POST", hookedMaps, `metadata: {name: shop}`)

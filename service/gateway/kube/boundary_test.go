@@ -354,7 +354,8 @@ func TestAHostsRequestsReachNoWiderRouteOfAnotherNamespace(t *testing.T) {
 			answers:   []string{"new.x.test:81/ => 404", "x.test:81/ => 404", "free.test:81/ => z"},
 		},
 		"the owner's routes": {
-			manifests: anyHost + route("x/shop", "shop.x.test", "/shop", "x") + route("x/wild", `"*.x.test"`, "/api", "x"),
+			manifests: anyHost + route("x/shop", "shop.x.test", "/shop", "x") +
+				route("x/wild", `"*.x.test"`, "/api", "x"),
 			answers:   []string{"shop.x.test:81/shop => x", "shop.x.test:81/api => x"},
 			shared:    []string{"shop.x.test:81/ => z"},
 			exclusive: []string{"shop.x.test:81/ => 404"},
