@@ -34,22 +34,31 @@ type podFamily struct{ namespace, owner string }
 
 func newPodDecoder() *podDecoder { return &podDecoder{hasher: newTemplateHasher()} }
 
-// NewPodDecoder returns a function that decodes the rows of [Pods]. The function decodes the pods of sets several times
-// as fast as package json. The pods of one template may share their maps and slices, so do not modify the maps and
-// slices. The function caches templates until the next garbage collection, and is safe for concurrent use.
+// NewPodDecoder returns a function that decodes the rows of [Pods]. The function decodes the pods of sets, and other
+// pods that are alike, several times as fast as package json. Such pods may share their maps and slices, so do not
+// modify the maps and slices. The function caches the templates of sets until the next garbage collection, and is safe
+// for concurrent use.
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
+	var bare bareDecoder
 	d := newPodDecoder()
+
 	return func(row []byte) (*Pod, error) {
 		mu.Lock()
 		k := d.decodeWithTemplate(row)
 		mu.Unlock()
 
-		p := new(Pod)
 		if k != nil {
-			*p = *k.template
+			p := new(*k.template)
 			k.fillOwnFields(p)
-		} else if err := json.Unmarshal(row, p); err != nil {
+			return p, nil
+		}
+		if p := bare.decode(row); p != nil {
+			return p, nil
+		}
+
+		p := new(Pod)
+		if err := json.Unmarshal(row, p); err != nil {
 			return nil, fmt.Errorf("workload: decoding a pod: %w", err)
 		}
 

@@ -120,11 +120,19 @@ func FuzzPodDecoder(f *testing.F) {
 		}
 	}
 
-	for _, p := range append(changes.Create, Pod{
-		Namespace: "a",
-		Name:      "bare",
-		Labels:    clusterparts.Labels{"a": "", "owner": "", "z": ""},
-	}) {
+	bare := Pod{Namespace: "a", Name: "bare", Labels: clusterparts.Labels{"a": "", "owner": "", "z": ""}}
+	running, twin, other := bare, bare, fullTemplate()
+	running.Status = changes.Create[1].Status
+	twin.Name, twin.Status.Created = "twin", modelEpoch
+	other.Namespace, other.Name, other.Status.Created = "b", "other", modelEpoch
+
+	for _, p := range []Pod{running, twin, other} {
+		if data, _ := json.Marshal(p); new(bareDecoder).decode(data) == nil {
+			f.Errorf("the slow way is needed for %s", data)
+		}
+	}
+
+	for _, p := range append(changes.Create, bare, running, twin, other) {
 		data, _ := json.Marshal(p)
 		f.Add(data)
 		var sorted map[string]any // as a program writes it that had to keep unknown members
@@ -136,13 +144,18 @@ func FuzzPodDecoder(f *testing.F) {
 	f.Add([]byte(`null`))
 	f.Add([]byte(`{"namespace":"a","image":"first","owner":"o","name":"n","origin":{},"grace":1}`))
 
-	d := newPodDecoder()
+	d, decode := newPodDecoder(), NewPodDecoder()
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var want *Pod
 		unpack, err := d.decodePod(data)
 		got, wantErr := unpack(nil), json.Unmarshal(data, &want)
 		if (err == nil) != (wantErr == nil && want != nil) || err == nil && !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v, %v\nwant %+v, %v", got, err, want, wantErr)
+		}
+
+		got, err = decode(data)
+		if (err == nil) != (wantErr == nil) || err == nil && want != nil && !reflect.DeepEqual(got, want) {
+			t.Errorf("NewPodDecoder: %+v, %v\nwant %+v, %v", got, err, want, wantErr)
 		}
 	})
 }
