@@ -1,6 +1,7 @@
 package podview
 
 import (
+	"encoding/json"
 	"maps"
 	"slices"
 
@@ -50,18 +51,29 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 		}
 	}
 
-	// The table has added defaults, which count for the hash.
-	row, err := v.pods.GetTx(tx, p.Key())
+	p.Status, err = readStatusTx(tx, p.Key())
 	if err != nil {
 		return err
 	}
 
-	putSide(tx, *meta, written{Spec: like.shown, SpecOf: hashSpec(row.Value), HasAllLabels: true})
+	putSide(tx, *meta, written{Spec: like.shown, SpecOf: hashSpec(p), HasAllLabels: true})
 	c.Result = func(r kube.Reader) *kube.Entry {
-		return v.encodeEntry(r, &stored{Pod: &row.Value, side: storage.Side{Metadata: *meta}}, like.shown, r.Revision())
+		return v.encodeEntry(r, &stored{Pod: &p, side: storage.Side{Metadata: *meta}}, like.shown, r.Revision())
 	}
 
 	return nil
+}
+
+// readStatusTx decodes only the status of a pod, which is all that the table adds to a new pod.
+func readStatusTx(tx *raftstore.Tx, key string) (workload.PodStatus, error) {
+	kv, err := tx.Get(keys.Pods + key)
+	if err != nil {
+		return workload.PodStatus{}, err
+	}
+
+	var row struct{ Status workload.PodStatus }
+	err = json.Unmarshal(kv.Value, &row)
+	return row.Status, err
 }
 
 // convertNew may return a pod with another name. Converting takes a third of a creation, and a controller's pods often
@@ -82,8 +94,7 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 		return like, nil
 	}
 
-	agreed, _ := keys.DecodeAgreed(settings.Value)
-	p, unread, err := workload.Runtime(agreed.Runtime).ReadPod(encodeForReader(meta, encodedSpec))
+	p, unread, err := v.findRuntime(settings).ReadPod(encodeForReader(meta, encodedSpec))
 	if err != nil {
 		return nil, err
 	}
@@ -101,6 +112,18 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 	like := &converted{p, shown, unread}
 	v.conversions.put(key, like, 8*len(key))
 	return like, nil
+}
+
+// findRuntime returns what the row of the cluster's settings says.
+func (v *view) findRuntime(settings raftstore.KV) workload.Runtime {
+	runtime, isKnown := v.runtimes.get(settings.Mod)
+	if !isKnown {
+		agreed, _ := keys.DecodeAgreed(settings.Value)
+		runtime = workload.Runtime(agreed.Runtime)
+		v.runtimes.put(settings.Mod, runtime, 0)
+	}
+
+	return runtime
 }
 
 // encodeForReader returns the manifest that readPod would give the reader, without the way through Kubernetes' Go type.

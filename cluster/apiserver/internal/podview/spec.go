@@ -45,6 +45,18 @@ func hashRow(p workload.Pod) string {
 	return hex.EncodeToString(sum[:12])
 }
 
+// hasWrittenSpec reports whether the side row has a spec that still fits the row.
+func (s *stored) hasWrittenSpec() bool {
+	switch w := s.written; {
+	case len(w.Spec.JSON) == 0:
+		return false
+	case s.row.Mod != 0 && s.row.Mod == s.row.Create: // the row has had no other version
+		return true
+	default:
+		return w.SpecOf == hashSpec(*s.Pod) || w.SpecOf == hashRow(*s.Pod)
+	}
+}
+
 type bareKey struct {
 	hash    string
 	applied raftstore.Revision
@@ -52,8 +64,8 @@ type bareKey struct {
 
 // findSpec prefers what somebody has written, through the API, as a template or with Apply, to what the row can tell.
 func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
-	if w := s.written; len(w.Spec.JSON) > 0 && (w.SpecOf == hashSpec(*s.Pod) || w.SpecOf == hashRow(*s.Pod)) {
-		return w.Spec
+	if s.hasWrittenSpec() {
+		return s.written.Spec
 	}
 	if s.template != nil && !s.template.isGone {
 		return s.template.specOf(s.Pod)

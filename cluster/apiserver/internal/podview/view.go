@@ -36,6 +36,7 @@ type view struct {
 	bareSpecs   memo[bareKey, shownSpec]
 	conversions memo[string, *converted]
 	specs       memo[uint64, []byte] // by their hashes
+	runtimes    memo[raftstore.Revision, workload.Runtime]
 	hosts       memo[rowVersion, []corev1.HostIP]
 }
 
