@@ -280,7 +280,9 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 	}
 
 	var s scheduler.Pod
-	r.decodeKnownFields(path, map[string]any{"metadata": meta, "spec": placed}, s.UnmarshalJSON)
+	decode := func(data []byte) error { return decodePlacement(data, &s) }
+	r.decodeKnownFields(path, map[string]any{"metadata": meta, "spec": placed}, decode)
+
 	p := r.pod
 	p.Requests = s.Requests
 	p.Share = s.Share

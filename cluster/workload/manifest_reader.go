@@ -432,6 +432,9 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 	for {
 		var found validator
 		found.AddErrors("", decode(encodeTree(value)))
+		if len(found.Faults) == 0 {
+			return true
+		}
 
 		removed := manifest.DropUnknown(value, found.Faults)
 		for _, f := range removed {
@@ -450,6 +453,6 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 			r.Add(strings.TrimSuffix(joinPath(path, f.Path), "."), f.Reason)
 		}
 
-		return len(found.Faults) == 0
+		return false
 	}
 }

@@ -1,6 +1,7 @@
 package podview
 
 import (
+	"bytes"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -71,8 +72,11 @@ func readStatusTx(tx *raftstore.Tx, key string) (workload.PodStatus, error) {
 		return workload.PodStatus{}, err
 	}
 
+	// The status is the row's last member.
+	last := kv.Value[bytes.LastIndex(kv.Value, []byte(`,"status":`))+1:]
+
 	var row struct{ Status workload.PodStatus }
-	err = json.Unmarshal(kv.Value, &row)
+	err = json.Unmarshal(slices.Concat([]byte("{"), last), &row)
 	return row.Status, err
 }
 
