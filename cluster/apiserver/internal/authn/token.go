@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
@@ -94,6 +95,10 @@ func (i *Issuer) signClaims(ctx context.Context, c claims) (string, error) {
 
 // VerifyToken takes one that is for any of the audiences.
 func (i *Issuer) VerifyToken(ctx context.Context, token string, audiences ...string) (*Credential, error) {
+	if !strings.Contains(token, ".") { // no JWT, but perhaps a token of the application's
+		return nil, invalid("it is no token of this cluster")
+	}
+
 	verify := func(a *pki.Authority) (*Credential, error) { return parseToken(a, token) }
 	c, err := i.verifyOnce(ctx, digest{true, sha256.Sum256([]byte(token))}, verify)
 	if err != nil || c.isForAPI && slices.Contains(audiences, i.URL) {

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"fmt"
+	"io"
 	"iter"
 	"mime"
 	"net/http"
@@ -89,12 +90,18 @@ func (c *call) sendJSON(code int, parts ...[]byte) error {
 	c.w.Header().Set("Content-Length", strconv.Itoa(size))
 	c.w.WriteHeader(code)
 
-	out := bufio.NewWriterSize(c.w, min(size, 256<<10))
+	// The many parts of a list are gathered. Those of a small answer fit the connection's own buffer.
+	var out io.Writer = c.w
+	if size > 4<<10 {
+		buffer := bufio.NewWriterSize(c.w, min(size, 256<<10))
+		defer buffer.Flush() //nolint:errcheck // the client has gone
+		out = buffer
+	}
+
 	for _, part := range parts {
 		_, _ = out.Write(part)
 	}
 
-	_ = out.Flush() // the client has gone
 	return nil
 }
 
