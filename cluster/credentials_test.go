@@ -198,7 +198,12 @@ func (s *tokenSite) impersonate(node, name string) *tls.Config {
 
 	dir := s.t.TempDir()
 	for _, file := range files {
-		data := must(os.ReadFile(filepath.Join(s.dir, node, "credentials", file)))(s.t)
+		data, err := os.ReadFile(filepath.Join(s.dir, node, "credentials", file))
+		if errors.Is(err, os.ErrNotExist) { // a server with Config.TLS has no key there
+			continue
+		}
+
+		check(s.t, err)
 		check(s.t, os.WriteFile(filepath.Join(dir, file), data, 0o600))
 	}
 
