@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261231075751-d01dd48f6f8e
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231041131-3b13cc88772f
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231081650-2c1e3fe43418
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
