@@ -91,3 +91,14 @@ func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
 		})
 	}
 }
+
+func TestAServerThatIsAwayIsOfNoEarlierVersion(t *testing.T) {
+	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
+		check(t, s.Node("n3").Shutdown(s.ctx))
+		time.Sleep(failover)
+
+		if earlier := must(s.Node("n1").ServersWithoutAdmission(s.ctx))(t); len(earlier) > 0 {
+			t.Errorf("%q are to be upgraded", earlier)
+		}
+	})
+}

@@ -319,6 +319,9 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 				i.Status.State, i.Status.Since = state.Away, time.Now().UTC()
 				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
 			}
+			if first && !i.Status.Worker { // or the server would count as one of an earlier version
+				tx.Put(schema.Admitting+r.Node, nil, raftstore.OnLease(lease.ID))
+			}
 			return nil
 		})
 	})
