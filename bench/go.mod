@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231075751-d01dd48f6f8e
+	github.com/clusterparts/clusterparts v0.0.0-20261231082145-26d491c7b5f6
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/google/nftables v0.3.0
 	github.com/hashicorp/memberlist v0.7.0

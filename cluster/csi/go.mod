@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/csi
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231075751-d01dd48f6f8e
+	github.com/clusterparts/clusterparts v0.0.0-20261231082145-26d491c7b5f6
 	github.com/container-storage-interface/spec v1.14.0
 	golang.org/x/sync v0.25.0
 	google.golang.org/grpc v1.83.2

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231075751-d01dd48f6f8e
+	github.com/clusterparts/clusterparts v0.0.0-20261231082145-26d491c7b5f6
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231081650-2c1e3fe43418
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
