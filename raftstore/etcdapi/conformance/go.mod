@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/clusterparts/clusterparts v0.0.0-20261231082145-26d491c7b5f6
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231081650-2c1e3fe43418
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231082151-9ebaab333c22
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3
 	go.etcd.io/etcd/server/v3 v3.7.3

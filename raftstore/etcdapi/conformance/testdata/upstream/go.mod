@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261231082145-26d491c7b5f6
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231081650-2c1e3fe43418
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231082151-9ebaab333c22
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
