@@ -11,6 +11,8 @@ type Usage struct {
 	Disk int64
 	// CPU is the processor time that the pod has used since it started. The node makes a rate of it.
 	CPU time.Duration
+	// Processes is the number of the pod's processes and threads, each of which takes a process ID.
+	Processes int64
 }
 
 // MeasureWith tells the node how to learn what the pod uses, for the rest of this run. The call is optional, but only

@@ -92,6 +92,7 @@ type NodeStatus struct {
 const (
 	DiskPressure   = "DiskPressure"   // among its Conditions: the disk of its directory is nearly full
 	MemoryPressure = "MemoryPressure" // among its Conditions: its memory is nearly used up
+	PIDPressure    = "PIDPressure"    // among its Conditions: its process IDs are nearly used up
 	// DiskFailure is among the node's Conditions while the disk of the node's directory is read-only, returns errors,
 	// or does not answer.
 	DiskFailure = "DiskFailure"

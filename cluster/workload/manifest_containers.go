@@ -269,7 +269,7 @@ func markUnplacedRequests(resources jsonObject) {
 	}
 }
 
-// readLimits adds to limits, and raises each to its floor. Of two limits for one resource, the lower one stays.
+// readLimits adds to limits, and raises each to its floor.
 func (r podReader) readLimits(resources jsonObject, limits *map[string]int64, floor map[string]int64) {
 	requests := expectJSON[map[string]any](r.manifestReader, resources.pathOf("requests"),
 		resources.takeValue("requests"), "an object")
@@ -289,7 +289,6 @@ func (r podReader) readLimits(resources jsonObject, limits *map[string]int64, fl
 			*limits = map[string]int64{}
 		}
 
-		limit = max(limit, floor[name])
-		(*limits)[name] = min(limit, cmp.Or((*limits)[name], limit))
+		(*limits)[name] = max(limit, floor[name])
 	}
 }

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -142,11 +143,26 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 
 	r.readContainers(spec, claims)
 	r.readVolumes(spec, claims)
-	resources := spec.takeObject("resources")
+	r.readOwnResources(spec.takeObject("resources"))
+}
+
+// readOwnResources reads the resources of the pod as a whole. Their limits also bound the main container, which is all
+// that a runner without SharedLimits enforces.
+func (r podReader) readOwnResources(resources jsonObject) {
+	p := r.pod
 	markUnplacedRequests(resources)
-	r.readLimits(resources, &p.Limits, p.Requests)
-	if len(p.Init)+len(p.Containers) > 0 && resources.isPresent() {
-		spec.markUnread("resources") // its limits bound the main container alone
+
+	var limits map[string]int64
+	r.readLimits(resources, &limits, p.Requests)
+	if len(p.Init)+len(p.Containers) > 0 {
+		p.SharedLimits = limits
+	}
+
+	for name, limit := range limits {
+		if p.Limits == nil {
+			p.Limits = map[string]int64{}
+		}
+		p.Limits[name] = min(limit, cmp.Or(p.Limits[name], limit))
 	}
 }
 

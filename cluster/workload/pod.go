@@ -58,6 +58,9 @@ type Pod struct {
 	// Limits bound the resources that the main container may use, in the units of Requests. The limits apply only if
 	// Run enforces them: see PodStatus.Unenforced.
 	Limits map[string]int64 `json:"limits,omitempty"`
+	// SharedLimits bound what all the pod's containers use together, like Limits. A manifest sets this field with the
+	// pod's own "resources". Default: only each container's limits apply. See [Pod.TotalLimit].
+	SharedLimits map[string]int64 `json:"sharedLimits,omitempty"`
 	// Security sets the pod's user, and restricts what the pod may do. Default: Run decides.
 	Security Security `json:"security,omitzero"`
 	// Hostname is a DNS label that the pod sees as its machine's name, if Run can set a host name. The pods of a

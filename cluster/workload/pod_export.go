@@ -73,6 +73,10 @@ func (p *Pod) exportSpec() sparse {
 		spec["terminationGracePeriodSeconds"] = new(roundUpToSeconds(p.Grace - atOnce))
 	}
 
+	if len(p.SharedLimits) > 0 {
+		spec["resources"] = sparse{"limits": scheduler.Resources(p.SharedLimits)}
+	}
+
 	if p.NoServiceLinks {
 		spec["enableServiceLinks"] = new(false)
 	}

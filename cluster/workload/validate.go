@@ -121,6 +121,12 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 		}
 	}
 
+	for _, name := range slices.Sorted(maps.Keys(p.SharedLimits)) {
+		if limit := p.SharedLimits[name]; limit < 0 || limit < p.Requests[name] {
+			v.Addf(prefix+"sharedLimits["+name+"]", "is %d; must be at least the request, %d", limit, p.Requests[name])
+		}
+	}
+
 	for i, name := range p.Claims {
 		v.Check(fmt.Sprintf("%sclaims[%d]", prefix, i), checkClaimName(name))
 	}

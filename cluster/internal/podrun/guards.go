@@ -55,6 +55,12 @@ func (r *Run) Enforces(guards, limits []string) error {
 		}
 	}
 
+	for name, limit := range r.Pod().SharedLimits {
+		if limit > 0 && !slices.Contains(limits, "sharedLimits."+name) {
+			unenforced = append(unenforced, "sharedLimits."+name)
+		}
+	}
+
 	slices.Sort(unenforced)
 	if r.OnEnforces != nil {
 		r.OnEnforces(unenforced)
