@@ -144,6 +144,10 @@ type NodeAttributes struct {
 	// Tunnel is data that an addon which carries the pods' packets publishes to all other nodes, such as its public
 	// key. At most 512 bytes.
 	Tunnel string `json:"tunnel,omitempty"`
+	// MetricsPort is the port at Addrs on which an addon serves the node's metrics as a kubelet does, or 0.
+	MetricsPort uint16 `json:"metricsPort,omitempty"`
+	// System is found out when the node is opened.
+	System NodeSystem `json:"system,omitzero"`
 }
 
 // Key returns the node's name.

@@ -143,8 +143,9 @@ type ContainerStatus struct {
 	Exit     *Exit  `json:"exit,omitempty"`    // how its last run ended
 	Message  string `json:"message,omitempty"` // why it waits or is not ready
 
-	// Started and Reason are as in [PodStatus].
+	// Started, ImageID and Reason are as in [PodStatus].
 	Started time.Time `json:"started,omitzero"`
+	ImageID string    `json:"imageID,omitempty"`
 	Reason  string    `json:"reason,omitempty"`
 }
 

@@ -243,10 +243,13 @@ type PodStatus struct {
 	Ready      bool      `json:"ready,omitempty"`
 	ReadySince time.Time `json:"readySince,omitzero"` // when it last became ready, by its node's clock
 	// Started is when the main container's current run began, to the second. Started is zero between runs.
-	Started  time.Time `json:"started,omitzero"`
-	Restarts int       `json:"restarts,omitempty"`
-	Exit     *Exit     `json:"exit,omitempty"`    // how its last run ended
-	Message  string    `json:"message,omitempty"` // why it waits, is not ready, or moves
+	Started time.Time `json:"started,omitzero"`
+	// ImageID names by its content the image that last ran, if the runner tells: see runner.Identity. A pod with
+	// several containers has the names in Containers.
+	ImageID  string `json:"imageID,omitempty"`
+	Restarts int    `json:"restarts,omitempty"`
+	Exit     *Exit  `json:"exit,omitempty"`    // how its last run ended
+	Message  string `json:"message,omitempty"` // why it waits, is not ready, or moves
 	// Reason is one word that says why the runner has not started the pod. The word comes from the method WaitReason()
 	// string of Run's error, such as "ErrImagePull", and is otherwise "CreateContainerConfigError".
 	Reason string `json:"reason,omitempty"`

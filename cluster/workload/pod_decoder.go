@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"sync"
 	"time"
+	"unique"
 )
 
 // podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection.
@@ -131,8 +132,8 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 		k.serial = s.Serial
 		k.waited = uint32(s.Waited / time.Second)
 		k.started = packSecond(s.Started)
-		if s.Containers != nil {
-			k.containers = new(s.Containers)
+		if s.Containers != nil || s.ImageID != "" {
+			k.containers = &packedContainers{s.Containers, unique.Make(s.ImageID)}
 		}
 	default:
 		k.unusual = (&unusualFields{index, node, s})
@@ -200,6 +201,7 @@ func (c *jsonCursor) readUsualStatus() PodStatus {
 		Ready:      c.skipText(`,"ready":true`),
 		ReadySince: c.readTime(`,"readySince":`),
 		Started:    c.readTime(`,"started":`),
+		ImageID:    c.readString(`,"imageID":`),
 		Containers: c.readUsualContainers(),
 	}
 }
@@ -219,6 +221,7 @@ func (c *jsonCursor) readUsualContainers() []ContainerStatus {
 			Running: ahead.skipText(`,"running":true`),
 			Ready:   ahead.skipText(`,"ready":true`),
 			Started: ahead.readTime(`,"started":`),
+			ImageID: ahead.readString(`,"imageID":`),
 		})
 
 		if ahead.failed || !ahead.skipText("}") {

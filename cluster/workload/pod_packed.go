@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+	"unique"
 	"weak"
 )
 
@@ -15,8 +16,8 @@ type packedPod struct {
 	serial, placement   uint64
 	created, readySince int64 // by packTime
 	addrs               []netip.Addr
-	containers          *[]ContainerStatus // nil for a pod with one container
-	waited, started     uint32             // in seconds
+	containers          *packedContainers // nil for a pod with one container and no ImageID
+	waited, started     uint32            // in seconds
 	number              int32
 	ready               bool
 	phase               uint8 // in usualPhases
@@ -24,6 +25,11 @@ type packedPod struct {
 	mu      sync.Mutex
 	whole   weak.Pointer[Pod] // so that all readers of the moment share one
 	unusual *unusualFields    // nil for most pods
+}
+
+type packedContainers struct {
+	all     []ContainerStatus
+	imageID unique.Handle[string] // the pods of a set have the same
 }
 
 var usualPhases = [...]Phase{Pending, Starting, Running}
@@ -91,9 +97,9 @@ func (k *packedPod) fillOwnFields(p *Pod) {
 		s.Serial = k.serial
 		s.Waited = time.Duration(k.waited) * time.Second
 		s.Started = unpackSecond(k.started)
-		s.Containers = nil
+		s.Containers, s.ImageID = nil, ""
 		if k.containers != nil {
-			s.Containers = *k.containers
+			s.Containers, s.ImageID = k.containers.all, k.containers.imageID.Value()
 		}
 	}
 }

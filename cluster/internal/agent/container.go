@@ -183,6 +183,7 @@ func (c *container) watch(
 	g.update(func() {
 		c.running, c.status.Message, hooked = true, "", c.record.Hooked
 		c.status.Started, c.status.Reason = cmp.Or(c.status.Started, run.Since()), ""
+		c.status.ImageID = run.Identity().ImageID
 	})
 
 	if c.PostStart != nil && !hooked {

@@ -117,6 +117,9 @@ func (rc *reconciler) newGroup(
 
 		c.resumes = c.record.Live && !rebooted
 		j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name })
+		if j >= 0 {
+			c.status.ImageID = r.Status.Containers[j].ImageID
+		}
 		if j >= 0 && c.resumes {
 			c.status.Ready, c.status.Started = r.Status.Containers[j].Ready && r.Resumed, r.Status.Containers[j].Started
 		}
@@ -255,6 +258,8 @@ func (g *group) update(change func()) {
 		s.Message, s.Unenforced = events.Shorten(sum.Message), slices.Compact(sum.Unenforced)
 		if len(sum.Containers) > 1 {
 			s.Containers = sum.Containers
+		} else {
+			s.ImageID = cmp.Or(main.ImageID, s.ImageID)
 		}
 	})
 }
@@ -269,6 +274,7 @@ func (c *container) addTo(sum *workload.PodStatus) {
 		Exit:     c.record.Exit,
 		Message:  c.status.Message,
 		Started:  c.status.Started,
+		ImageID:  c.status.ImageID,
 		Reason:   c.status.Reason,
 	}
 

@@ -85,6 +85,7 @@ func (p *prober) noteStart(s *workload.PodStatus) {
 		s.Message = ""
 	}
 	s.Phase, s.Started, s.Reason = workload.Running, cmp.Or(s.Started, p.run.Since()), ""
+	s.ImageID = cmp.Or(p.run.Identity().ImageID, s.ImageID)
 }
 
 // probe leaves the periodic checks to wg. They go on until ctx ends.
@@ -129,7 +130,10 @@ func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
 	} else if p.pretends && (probe.TCP || probe.HTTP != "" || len(probe.Command) > 0) {
 		return nil
 	}
-	return p.run.Probe(ctx, p.r, probe, p.fallback)
+
+	err := p.run.Probe(ctx, p.r, probe, p.fallback)
+	p.run.Probes().Count(&p.r.Pod, probe, err)
+	return err
 }
 
 func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*time.Second) }

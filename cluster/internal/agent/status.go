@@ -39,6 +39,7 @@ func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Containers = from.Containers
 	to.Debug = from.Debug
 	to.Started = from.Started
+	to.ImageID = from.ImageID
 	to.Reason = from.Reason
 
 	to.Ready, to.ReadySince = from.Ready, from.ReadySince
@@ -86,7 +87,7 @@ func withoutGates(s workload.PodStatus) workload.PodStatus {
 func hasNodeFields(to, from *workload.PodStatus) bool {
 	return to.Phase == from.Phase && to.Ready == from.Ready && to.ReadySince.Equal(from.ReadySince) &&
 		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts &&
-		to.Evictions == from.Evictions &&
+		to.Evictions == from.Evictions && to.ImageID == from.ImageID &&
 		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) &&
 		slices.Equal(to.Unfit, from.Unfit) &&
 		to.Started.Equal(from.Started) && to.Reason == from.Reason && reflect.DeepEqual(to.Debug, from.Debug) &&

@@ -93,9 +93,9 @@ func countTextBytes(s *workload.PodStatus) int {
 		exit = cmp.Or(exit, &workload.Exit{})
 		return len(message) + len(exit.Message) + len(exit.Reason) + len(exit.TerminationMessage)
 	}
-	n := count(s.Message, s.Exit) + len(s.Reason) + len(strings.Join(s.Unenforced, `","`))
+	n := count(s.Message, s.Exit) + len(s.Reason) + len(s.ImageID) + len(strings.Join(s.Unenforced, `","`))
 	for _, c := range slices.Concat(s.Containers, s.Debug) {
-		n += len(c.Name) + len(c.Reason) + count(c.Message, c.Exit)
+		n += len(c.Name) + len(c.Reason) + len(c.ImageID) + count(c.Message, c.Exit)
 	}
 	return n
 }

@@ -60,6 +60,8 @@ type Run struct {
 	ignoresImage atomic.Bool
 	since        atomic.Int64 // in Unix seconds
 	output       atomic.Pointer[string]
+	identity     atomic.Pointer[runner.Identity]
+	probes       Probes
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports
