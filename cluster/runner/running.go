@@ -58,6 +58,9 @@ type Running struct {
 	StateDir string
 	// PodStateDir is the StateDir of the whole pod, for what its containers share.
 	PodStateDir string
+	// Target is the workload.Container.Target of a debug container, and TargetStateDir is the StateDir of that target.
+	// Both are empty for other containers.
+	Target, TargetStateDir string
 	// Volumes has the directory of each of the pod's claims that is not shared, by the claim's name.
 	Volumes map[string]string
 	// KeepPermissions names the Volumes whose files are not the pod's alone, as with a PersistentVolume that has a

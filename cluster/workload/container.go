@@ -46,6 +46,10 @@ type Container struct {
 	// probe. A sidecar is restarted whenever it exits, does not keep the pod from finishing, and is stopped after all
 	// containers that started later. Among the containers of Pod.Init, only sidecars have probes or hooks.
 	Sidecar bool `json:"sidecar,omitempty"`
+	// Target names the container whose processes a container of Pod.Debug sees, as with kubectl debug --target. The
+	// debug container waits until its target runs, and is killed when the target ends. Target makes no difference with
+	// Pod.SharePID or Pod.HostPID. Default: the debug container sees only its own processes.
+	Target string `json:"target,omitempty"`
 
 	TerminationMessageFromLog bool   `json:"messageFromLog,omitempty"`
 	TerminationMessagePath    string `json:"messagePath,omitempty"`

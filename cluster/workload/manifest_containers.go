@@ -91,6 +91,9 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 
 	spec.dropFields("securityContext")
 	spec.dropIfEqual("hostUsers", true)
+	if r.pod.Security.UserNamespace {
+		spec.dropFields("hostUsers")
+	}
 }
 
 // readMain reads the main container into the pod's own fields.
@@ -124,10 +127,28 @@ func (r containerReader) readOther(list string) {
 		o.markUnread("resources.requests")
 	}
 
+	if list == "debug" {
+		r.readTarget()
+	}
+
 	keepsRunning := list == "containers" || r.into.Sidecar
 	lifecycle := o.takeObject("lifecycle")
 	r.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, keepsRunning)
 	r.readRequests()
+}
+
+// readTarget follows the reading of the containers that can be a target.
+func (r containerReader) readTarget() {
+	const field = "targetContainerName"
+	target, _ := r.object.fields[field].(string)
+	switch {
+	case target == "":
+	case r.pod.isTarget(target):
+		r.into.Target = r.object.takeString(field)
+	default: // a stored row stays valid
+		fault := manifest.Fault{Path: r.object.pathOf(field), Reason: "must name one of the pod's containers"}
+		r.nearMisses = append(r.nearMisses, fault)
+	}
 }
 
 func collectResources(spec jsonObject) map[string]map[string]any {

@@ -60,12 +60,14 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		r.readSecurityField(name, fields[name])
+	r.readHostUsers(spec)
+	if f := fields["procMount"]; f.value == "Unmasked" && strings.HasPrefix(f.path, container.path) {
+		r.readUnmaskedProc(spec, f)
+		delete(fields, "procMount")
 	}
 
-	if spec.fields["hostUsers"] != nil && spec.fields["hostUsers"] != true {
-		s.Other = append(s.Other, "hostUsers")
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		r.readSecurityField(name, fields[name])
 	}
 
 	if class := spec.fields["runtimeClassName"]; class != nil && class != "" || r.pod.RuntimeClass != "" {
@@ -82,6 +84,48 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	slices.Sort(s.Other)
 	s.Other = slices.Compact(s.Other)
 	r.readReadOnlyClaims(spec, container, templates)
+}
+
+// readHostUsers leaves a pod that cannot have a user namespace with only the guard, so that a stored row stays valid.
+func (r containerReader) readHostUsers(spec jsonObject) {
+	s, value := &r.into.Security, spec.fields["hostUsers"]
+	if value == nil || value == true {
+		return
+	}
+
+	s.Other = append(s.Other, GuardHostUsers)
+	s.UserNamespace = value == false
+
+	refuse := func(field string, isSet bool) {
+		if !isSet && spec.fields[field] != true {
+			return
+		}
+
+		s.UserNamespace = false
+		fault := manifest.Fault{Path: spec.pathOf(field), Reason: "must not be true when hostUsers is false"}
+		if !slices.Contains(r.nearMisses, fault) { // each container comes here
+			r.nearMisses = append(r.nearMisses, fault)
+		}
+	}
+
+	refuse("hostNetwork", r.pod.HostNetwork)
+	refuse("hostPID", r.pod.HostPID)
+	refuse("hostIPC", false)
+}
+
+func (r containerReader) readUnmaskedProc(spec jsonObject, f securityField) {
+	r.into.Security.UnmaskedProc = r.into.Security.UserNamespace
+	if spec.fields["hostUsers"] != false {
+		fault := manifest.Fault{Path: f.path, Reason: "may be Unmasked only when hostUsers is false"}
+		r.nearMisses = append(r.nearMisses, fault)
+	}
+}
+
+// isUnconfinedType reports whether seLinuxOptions name a type that the usual policies do not confine. The user, role
+// and level do not matter then.
+func isUnconfinedType(options any) bool {
+	fields, _ := options.(map[string]any)
+	return fields["type"] == "spc_t" || fields["type"] == "unconfined_t" || fields["type"] == "super_t"
 }
 
 // collectSecurityContext also finds the guards that a slip of the pen or of the indentation has put beside it.
@@ -146,6 +190,12 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 			}
 		}
 	default:
+		if name == GuardSELinux && isUnconfinedType(f.value) {
+			s.SELinuxUnconfined = true
+			s.Other = append(s.Other, name) // as earlier readers have it
+			return
+		}
+
 		text := string(encodeTree(f.value))
 		if name == "seccompProfile" && r.whole {
 			s.Seccomp = readSeccompProfile(f.value)

@@ -77,6 +77,9 @@ func (p *Pod) exportSpec() sparse {
 		spec["resources"] = sparse{"limits": scheduler.Resources(p.SharedLimits)}
 	}
 
+	if p.Security.UserNamespace {
+		spec["hostUsers"] = new(false)
+	}
 	if p.NoServiceLinks {
 		spec["enableServiceLinks"] = new(false)
 	}
@@ -211,6 +214,7 @@ func (p *Pod) exportContainer(c Container) sparse {
 		"stdin":                  c.Stdin,
 		"stdinOnce":              c.StdinOnce,
 		"tty":                    c.TTY,
+		"targetContainerName":    c.Target,
 		"terminationMessagePath": c.TerminationMessagePath,
 		"securityContext":        c.Security.exportOwn(),
 		"readinessProbe":         p.exportProbe(c.Readiness),
@@ -395,6 +399,9 @@ func (s Security) exportOwn() sparse {
 	}
 	if s.NoNewPrivileges {
 		o["allowPrivilegeEscalation"] = new(false)
+	}
+	if s.UnmaskedProc {
+		o["procMount"] = "Unmasked"
 	}
 
 	return o

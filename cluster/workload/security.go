@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"encoding/json"
 	"fmt"
 	"math"
 	"slices"
@@ -39,13 +40,25 @@ type Security struct {
 	// The names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root can use the capabilities.
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
 	AddCapabilities  []string `json:"addCapabilities,omitempty"`
-	// Privileged gives a container all capabilities and the machine's devices, and no seccomp filter.
+	// Privileged gives a container all capabilities, whatever DropCapabilities says, and the machine's devices. The
+	// container has a seccomp filter only if Seccomp asks for one.
 	Privileged bool `json:"privileged,omitempty"`
 	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of one of the node's profiles. Default:
 	// the runner decides.
 	Seccomp string `json:"seccomp,omitempty"`
 	// Sysctls are kernel parameters of the pod's namespaces, such as "net.ipv4.tcp_keepalive_time". Default: none.
 	Sysctls map[string]string `json:"sysctls,omitempty"`
+	// UserNamespace gives the pod a user namespace of its own (hostUsers: false). The pod's users and groups 0 to 65535
+	// are then IDs that nobody else on the machine has, and its capabilities apply only to its own namespaces. Set
+	// UserNamespace in all containers of the pod, or in none. It excludes Pod.HostNetwork and Pod.HostPID. A stored pod
+	// also has [GuardHostUsers] in Other: see [Security.MarshalJSON].
+	UserNamespace bool `json:"userNamespace,omitempty"`
+	// UnmaskedProc leaves all of /proc visible and writable as far as the kernel allows, which a container needs to run
+	// containers itself (procMount: Unmasked). UnmaskedProc needs UserNamespace.
+	UnmaskedProc bool `json:"unmaskedProc,omitempty"`
+	// SELinuxUnconfined says that the "seLinuxOptions" in Other ask for a type that SELinux does not confine, such as
+	// spc_t. These options are then no guard.
+	SELinuxUnconfined bool `json:"seLinuxUnconfined,omitempty"`
 	// Other names further guards, most of which have no field in Security. The reader of manifests lists
 	// "seccompProfile", "appArmorProfile", "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and every
 	// field of a securityContext that the reader does not understand. A runner that enforces such a guard finds the
@@ -65,6 +78,8 @@ const (
 	GuardSeccomp         = "seccompProfile"
 	GuardSysctls         = "sysctls"
 	GuardRuntimeClass    = "runtimeClassName" // of Pod.RuntimeClass
+	GuardHostUsers       = "hostUsers"        // of UserNamespace
+	GuardSELinux         = "seLinuxOptions"
 )
 
 // GuardImage names the Image of a pod in PodStatus.Unenforced, if the pod's runner ignores the image, and in
@@ -75,6 +90,10 @@ const GuardImage = "image"
 // Guards returns the names of the guards that s asks for, sorted.
 func (s Security) Guards() []string {
 	names := slices.Clone(s.Other)
+	if s.SELinuxUnconfined {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == GuardSELinux })
+	}
+
 	add := func(name string, asked bool) {
 		if asked {
 			names = append(names, name)
@@ -90,8 +109,64 @@ func (s Security) Guards() []string {
 	add(GuardReadOnlyClaims, len(s.ReadOnlyClaims) > 0)
 	add(GuardCapabilities, len(s.DropCapabilities) > 0)
 	add(GuardSeccomp, s.Seccomp != "" && s.Seccomp != "Unconfined")
+	add(GuardHostUsers, s.UserNamespace)
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// MarshalJSON adds [GuardHostUsers] to Other if UserNamespace is set. A node of an earlier version does not know that
+// field, and would otherwise run the pod without its namespace.
+func (s Security) MarshalJSON() ([]byte, error) {
+	if s.UserNamespace && !slices.Contains(s.Other, GuardHostUsers) {
+		s.Other = append(slices.Clip(s.Other), GuardHostUsers)
+	}
+
+	type fields Security // without this method
+	return json.Marshal(fields(s))
+}
+
+// asksForUserNamespace also holds for a row that a program of an earlier version has written.
+func (s Security) asksForUserNamespace() bool {
+	return s.UserNamespace || slices.Contains(s.Other, GuardHostUsers)
+}
+
+// checkUserNamespace checks what the containers of a pod must agree on.
+func (v *validator) checkUserNamespace(prefix string, p *Pod) {
+	isAsked := false
+	var without []string
+	check := func(path string, s Security) {
+		isAsked = isAsked || s.UserNamespace
+		if !s.asksForUserNamespace() {
+			without = append(without, path)
+		}
+		if s.UnmaskedProc && !s.UserNamespace {
+			v.Add(path+"security.unmaskedProc", "needs userNamespace")
+		}
+	}
+
+	checkList := func(list string, containers []Container) {
+		for i, c := range containers {
+			check(fmt.Sprintf("%s%s[%d].", prefix, list, i), c.Security)
+		}
+	}
+
+	check(prefix, p.Security)
+	checkList("init", p.Init)
+	checkList("containers", p.Containers)
+	checkList("debug", p.Debug)
+	if !isAsked {
+		return
+	}
+
+	for _, path := range without {
+		v.Add(path+"security.userNamespace", "must be set in all containers of the pod, or in none")
+	}
+	if p.HostNetwork {
+		v.Add(prefix+"hostNetwork", "must not be set in a pod with a user namespace")
+	}
+	if p.HostPID {
+		v.Add(prefix+"hostPID", "must not be set in a pod with a user namespace")
+	}
 }
 
 // checkSecurity leaves the names of capabilities to the runner, since Linux gains some. claims are the names that the

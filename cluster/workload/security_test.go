@@ -41,8 +41,8 @@ func TestSecurityIsReadOrNamedAsAGuard(t *testing.T) {
 			`securityContext: {seccompProfile: {type: RuntimeDefault}, laterField: 1}, hostUsers: false, runtimeClassName: gvisor`,
 			`securityContext: {procMount: Unmasked}`,
 			Security{
-				Seccomp: "RuntimeDefault",
-				Other:   []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"},
+				Seccomp: "RuntimeDefault", UserNamespace: true, UnmaskedProc: true,
+				Other: []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"},
 			},
 			"containers[0].securityContext hostUsers runtimeClassName securityContext",
 		},

@@ -45,6 +45,10 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 			if c.Sidecar && list != "init" {
 				v.Add(at+"sidecar", "applies only to init containers")
 			}
+			if c.Target != "" && (list != "debug" || !p.isTarget(c.Target)) {
+				v.Addf(at+"target",
+					"is %.70q; must name one of the pod's containers, and applies only to debug containers", c.Target)
+			}
 			if runsAlone && hasProbesOrHooks(c) {
 				v.Add(at+"sidecar", "is required with probes and hooks")
 			}
@@ -60,6 +64,7 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 	checkList("init", p.Init)
 	checkList("containers", p.Containers)
 	checkList("debug", p.Debug)
+	v.checkUserNamespace(prefix, p)
 
 	for i, name := range p.PullSecrets {
 		v.Check(fmt.Sprintf("%spullSecrets[%d]", prefix, i), manifest.DNSSubdomain(name))
@@ -68,6 +73,11 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 	v.checkHostAliases(prefix, p.HostAliases)
 	v.checkResolver(prefix+"resolver.", p.Resolver)
 	v.checkPortMappings(prefix, p)
+}
+
+// isTarget reports whether a debug container may have that Target.
+func (p *Pod) isTarget(name string) bool {
+	return slices.ContainsFunc(p.AllContainers(), func(c Container) bool { return c.Name == name })
 }
 
 func hasProbesOrHooks(c Container) bool {

@@ -153,6 +153,14 @@ func (c *container) describe() (r runner.Running, err error) {
 
 	r.Status.Exit = c.record.Exit
 	r.Status.Containers = nil
+
+	r.Target = c.Target
+	if c.Target == c.group.r.MainName() {
+		r.TargetStateDir = r.StateDir
+	} else if c.Target != "" {
+		r.TargetStateDir = rc.agent.cfg.Logs.Dir(rc.key, c.Target)
+	}
+
 	if c.Name != c.group.r.MainName() {
 		r.StateDir = rc.agent.cfg.Logs.Dir(rc.key, c.Name)
 		err = os.MkdirAll(r.StateDir, 0o755)

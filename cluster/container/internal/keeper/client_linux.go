@@ -38,6 +38,7 @@ type Client struct {
 	mu       sync.Mutex // held while a keeper is started, so that there is one
 	session  *net.UnixConn
 	keeperID string        // of the session's keeper
+	features []string      // of the same
 	ended    chan struct{} // the session has
 	started  uint64
 }
@@ -121,6 +122,7 @@ func (c *Client) openSession() error {
 
 	ended := make(chan struct{})
 	c.session, c.ended = conn, ended
+	c.features = hello.Event.Features
 	c.keeperID = fmt.Sprintf("%s/%d/%s", bootid.Read(), hello.Event.PID, procfs.ReadStat(hello.Event.PID).Start)
 
 	go func() {

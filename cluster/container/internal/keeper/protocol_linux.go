@@ -46,6 +46,8 @@ type Event struct {
 	Error      string `json:"error,omitempty"`
 	NotStarted bool   `json:"notStarted,omitempty"`
 	ByRuntime  bool   `json:"byRuntime,omitempty"`
+
+	Features []string `json:"features,omitempty"` // in the answer to a hello
 }
 
 type message struct {

@@ -142,7 +142,7 @@ func (s *server) serveSession(c *net.UnixConn) {
 	s.sessions++
 	s.mu.Unlock()
 
-	answer(c, Event{PID: os.Getpid()})
+	answer(c, Event{PID: os.Getpid(), Features: Features})
 	_, _ = receive(c)
 	s.mu.Lock()
 	defer s.mu.Unlock()

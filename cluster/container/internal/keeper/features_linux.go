@@ -1,0 +1,29 @@
+package keeper
+
+import "slices"
+
+// A keeper runs on after an upgrade, and ignores what it does not know of a Plan. So a program asks for a feature
+// before it plans a run that must not do without.
+const (
+	FeatureUsers = "users" // Plan.FirstID
+)
+
+// Features are those that a keeper of this program announces. Tests remove some before Main.
+var Features = []string{
+	FeatureUsers,
+}
+
+// Has reports whether the keeper has a feature. It starts a keeper if none runs. A later keeper is one of this program,
+// so the answer can only change to true.
+func (c *Client) Has(feature string) (bool, error) {
+	conn, _, err := c.dial()
+	if err != nil {
+		return false, err
+	}
+	conn.Close()
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	return slices.Contains(c.features, feature), nil
+}
