@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -201,7 +202,7 @@ type keptObject struct {
 // the status. Stored objects carry the result, so it must never change.
 func hashRow(row []byte) string {
 	var members map[string]any
-	d := json.NewDecoder(bytes.NewReader(row))
+	d := json.NewDecoder(bytes.NewReader(undoResize(row)))
 	d.UseNumber()
 	if d.Decode(&members) == nil {
 		delete(members, "status")
@@ -209,6 +210,17 @@ func hashRow(row []byte) string {
 	}
 	sum := sha256.Sum256(row)
 	return fmt.Sprintf("%x", sum[:16])
+}
+
+// undoResize returns the row of a resized pod as it was written, and any other row as it is.
+func undoResize(row []byte) []byte {
+	var p workload.Pod
+	if !bytes.Contains(row, []byte(`"resize":{`)) || json.Unmarshal(row, &p) != nil || p.Status.Resize == nil {
+		return row
+	}
+
+	written, _ := json.Marshal(p.AsWritten()) // it was decoded
+	return written
 }
 
 // keepObject stores an object beside the row that the transaction has derived from it.

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"fmt"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +16,8 @@ type APIAccess struct {
 	// unless the pod's service account turns that off.
 	MountToken *bool     `json:"mountToken,omitempty"`
 	Files      []APIFile `json:"files,omitempty"`
+	// Certificates are at most 32. Default: none.
+	Certificates []PodCertificate `json:"certificates,omitempty"`
 }
 
 // APIFile is a file with a token of the pod's ServiceAccount. With Bundle or Signer, the file has the certificates of
@@ -40,17 +41,13 @@ type APIFile struct {
 func (v *validator) checkAPIFiles(prefix string, p *Pod) {
 	for i, f := range p.API.Files {
 		at := fmt.Sprintf("%sapi.files[%d].", prefix, i)
-		if in, found := p.Volume(f.Volume); !found || in.Claim != "" || in.HostPath != "" || in.Other != "" {
-			v.Addf(at+"volume", "is %q; must be one of the pod's that is empty or has files", f.Volume)
-		}
+		v.checkSuppliedVolume(at+"volume", p, f.Volume)
 		v.checkAPIFile(at, f)
 	}
 }
 
 func (v *validator) checkAPIFile(at string, f APIFile) {
-	if clean := path.Clean(f.Path); leavesDirectory(f.Path) || clean == "." || strings.HasPrefix(clean, "..") {
-		v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, f.Path)
-	}
+	v.checkSuppliedPath(at+"path", f.Path)
 
 	if f.Mode != nil {
 		checkRange(v, at+"mode", *f.Mode, 0, 0o777)
@@ -70,6 +67,7 @@ func (v *validator) checkAPIFile(at string, f APIFile) {
 func needsTokens(path string) bool {
 	ends := []string{
 		"spec.serviceAccountName", "spec.automountServiceAccountToken", "].serviceAccountToken", "].clusterTrustBundle",
+		"].podCertificate",
 	}
 	return slices.ContainsFunc(ends, func(end string) bool { return strings.HasSuffix(path, end) })
 }
@@ -140,5 +138,6 @@ func (a APIAccess) addSources(projected sparse, volume string) sparse {
 		projected.addTo("sources", sparse{kind: source})
 	}
 
+	a.addCertificates(projected, volume)
 	return projected
 }

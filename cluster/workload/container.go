@@ -34,6 +34,8 @@ type Container struct {
 	// Requests are this container's part of Pod.Requests, and set the container's CPU weight. The scheduler counts only
 	// Pod.Requests. The main container gets what the sidecars and Pod.Containers leave.
 	Requests map[string]int64 `json:"requests,omitempty"`
+	// RestartOnResize has no effect on an init container that is no sidecar.
+	RestartOnResize []string `json:"restartOnResize,omitempty"`
 
 	// Readiness has no default for a Container. Without a probe, the container is ready once it runs.
 	Readiness *Probe `json:"readiness,omitempty"`
@@ -188,6 +190,7 @@ func (p *Pod) mainContainer() Container {
 		StdinOnce:                 p.StdinOnce,
 		TTY:                       p.TTY,
 		Limits:                    p.Limits,
+		RestartOnResize:           p.RestartOnResize,
 		Security:                  p.Security,
 		Readiness:                 p.Readiness,
 		Liveness:                  p.Liveness,
@@ -239,6 +242,7 @@ func (p Pod) Only(c Container) Pod {
 	p.StdinOnce = c.StdinOnce
 	p.TTY = c.TTY
 	p.Limits = c.Limits
+	p.RestartOnResize = c.RestartOnResize
 	p.Security = c.Security
 	p.Readiness = c.Readiness
 	p.Liveness = c.Liveness

@@ -199,6 +199,7 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	c.Liveness = r.readProbe("liveness")
 	c.Startup = r.readProbe("startup")
 	r.readLimits(o.takeObject("resources"), &c.Limits, floor)
+	r.readResizePolicy()
 	if !r.whole {
 		return
 	}

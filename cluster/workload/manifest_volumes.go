@@ -70,6 +70,7 @@ func (r podReader) readVolume(o jsonObject) {
 		mode := takeMode(source, "defaultMode", nil)
 		for _, projection := range source.takeObjects("sources") {
 			files.readAPIFile(projection, mode)
+			files.readCertificate(projection, mode)
 			if kind, source := projection.takeUnion("configMap", "secret", "downwardAPI"); kind != "" {
 				files.readFiles(kind, source, "name", mode)
 			}

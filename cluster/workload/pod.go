@@ -61,6 +61,9 @@ type Pod struct {
 	// SharedLimits bound what all the pod's containers use together, like Limits. A manifest sets this field with the
 	// pod's own "resources". Default: only each container's limits apply. See [Pod.TotalLimit].
 	SharedLimits map[string]int64 `json:"sharedLimits,omitempty"`
+	// RestartOnResize names the resources, "cpu" or "memory", for whose change by [Pods.Resize] the main container is
+	// restarted. It must be empty if Restart is Never. Default: the container keeps running.
+	RestartOnResize []string `json:"restartOnResize,omitempty"`
 	// Security sets the pod's user, and restricts what the pod may do. Default: Run decides.
 	Security Security `json:"security,omitzero"`
 	// Hostname is a DNS label that the pod sees as its machine's name, if Run can set a host name. The pods of a
@@ -281,6 +284,9 @@ type PodStatus struct {
 	// AwaitsGates means that only closed readiness gates keep the pod from being Ready.
 	AwaitsGates bool `json:"awaitsGates,omitempty"`
 
+	// Resize is nil unless [Pods.Resize] has been called for the pod.
+	Resize *ResizeStatus `json:"resize,omitempty"`
+
 	// Written identifies the manifest from which the pod was made, if the pod was put as a result of [PodFromManifest].
 	// The value is opaque.
 	Written string `json:"written,omitempty"`
@@ -437,7 +443,7 @@ func (p Pod) ForScheduler() scheduler.Pod {
 		Name:            p.Name,
 		Labels:          p.Labels,
 		Node:            p.Status.Node,
-		Requests:        p.Requests,
+		Requests:        p.reservedRequests(),
 		Priority:        p.Priority,
 		NoPreemption:    p.NoPreemption,
 		Profile:         p.Profile,

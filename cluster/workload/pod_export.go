@@ -215,6 +215,7 @@ func (p *Pod) exportContainer(c Container) sparse {
 		"stdinOnce":              c.StdinOnce,
 		"tty":                    c.TTY,
 		"targetContainerName":    c.Target,
+		"resizePolicy":           exportResizePolicy(c.RestartOnResize),
 		"terminationMessagePath": c.TerminationMessagePath,
 		"securityContext":        c.Security.exportOwn(),
 		"readinessProbe":         p.exportProbe(c.Readiness),
@@ -426,7 +427,7 @@ func (p *Pod) exportVolumes(spec sparse) {
 			}
 		case v.HostPath != "":
 			o["hostPath"] = sparse{"path": v.HostPath, "type": v.HostPathType}
-		case len(v.Files) > 0 || slices.ContainsFunc(p.API.Files, func(f APIFile) bool { return f.Volume == v.Name }):
+		case len(v.Files) > 0 || p.API.supplies(v.Name):
 			o["projected"] = p.API.addSources(p.exportFiles(v.Files), v.Name)
 		case v.Memory && v.SizeLimit > 0:
 			o["emptyDir"] = sparse{"medium": "Memory", "sizeLimit": scheduler.FormatQuantity("memory", v.SizeLimit)}

@@ -23,7 +23,8 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 //
 // Put and Update change the labels, annotations and owner of a pod in place, and also the gates of a pod that has no
 // node. Any other change stops and reschedules the pod, or runs a finished pod again. For a pod of a set, any other
-// change is refused. For a pod that is being deleted, Put and Update fail with raftstore.ErrConflict.
+// change is refused. For a pod that is being deleted, Put and Update fail with raftstore.ErrConflict. [Pods.Resize]
+// changes the requests and limits of any pod in place.
 //
 // Bind and Evict are for schedulers. Report and Release are for programs that run pods. These four methods and Delete
 // allow only the option raftstore.If.
@@ -51,6 +52,10 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if p == nil {
 		tx.Delete(placementPrefix + key)
 		return nil
+	}
+
+	if old != nil && old.Status.Resize != nil {
+		return admitResizedPod(tx, key, old, p)
 	}
 
 	if err := validation.NameFromKey("Pod", key, &p.Namespace, &p.Name); err != nil {
@@ -339,6 +344,7 @@ func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
 		Evictions:  s.Evictions,
 		Unfit:      s.Unfit,
 		ReadyFor:   s.ReadyFor,
+		Resize:     s.Resize.afterMove(),
 		Written:    s.Written,
 	}
 

@@ -21,6 +21,7 @@ import (
 func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 	volumes := v.checkVolumes(prefix, p, claims)
 	v.checkAPIFiles(prefix, p)
+	v.checkCertificates(prefix, p)
 
 	v.Check(prefix+"container", manifest.DNSLabel(p.MainName()))
 	main := p.mainContainer()
@@ -178,6 +179,7 @@ func (v *validator) checkProbes(prefix string, c Container, ports []clusterparts
 
 func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes []string) {
 	checkOneOf(v, prefix+"pullPolicy", c.PullPolicy, PullAlways, PullIfNotPresent, PullNever)
+	v.checkRestartOnResize(prefix+"restartOnResize", c.RestartOnResize, p.Restart)
 	v.checkHook(prefix+"postStart", c.PostStart, p.Ports)
 	v.checkHook(prefix+"preStop", c.PreStop, p.Ports)
 
