@@ -57,6 +57,10 @@ func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
 }
 
 func (k *kubernetes) bootOrchestrator(ctx context.Context, program string) (image string, _ error) {
+	if err := k.mountOwnDirectories(); err != nil {
+		return "", err
+	}
+
 	config := k.dir + "/orchestrator.yaml"
 	if err := os.WriteFile(config, fmt.Appendf(nil, "{name: box, dir: %q, advertise: %s}", k.dir+"/node", boxAddr),
 		0o600); err != nil {

@@ -141,9 +141,14 @@ const (
 	kubeControllers   = "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"
 )
 
+// mountOwnDirectories keeps what a contender writes to its usual places off the real machine.
+func (k *kubernetes) mountOwnDirectories() error {
+	_, err := k.Run("sh", "-c", `mount --bind "$0/lib" /var/lib && mount --bind "$0/log" /var/log`, k.dir)
+	return err
+}
+
 func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
-	if _, err := k.Run("sh", "-c", `mount --bind "$0/lib" /var/lib && mount --bind "$0/log" /var/log`,
-		k.dir); err != nil {
+	if err := k.mountOwnDirectories(); err != nil {
 		return err
 	}
 

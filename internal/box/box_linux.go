@@ -34,6 +34,7 @@ for names; do
 done
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
+[ ! -d /var/log ] || mount -t tmpfs -o mode=755 tmpfs /var/log
 copy() { cat "/proc/sys/$1" >"/run/${2##*/}"; mount --bind "/run/${2##*/}" "/proc/sys/$2"; }
 copy kernel/random/uuid kernel/random/boot_id
 for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops \

@@ -114,8 +114,10 @@ type Machine struct {
 	firstPID int    // of a process that lives until the power is cut
 }
 
-// mountScript gives a machine its own /var/lib, and no name server.
+// mountScript gives a machine its own /var/lib, a /var/log on the same disk, and no name server.
 const mountScript = `mount -o "$1" "$0" /var/lib
+mkdir -p /var/lib/log
+mount --bind /var/lib/log /var/log
 touch /run/resolv.conf
 [ ! -e /etc/resolv.conf ] || mount --bind /run/resolv.conf /etc/resolv.conf`
 
