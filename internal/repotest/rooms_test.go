@@ -22,6 +22,8 @@ var rooms = map[string]string{
 	"runner/process":    "workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
 	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
 
+	"internal/containerid": "",
+
 	"internal/procfs":   "",
 	"internal/podpipe":  "",
 	"internal/timing":   "",

@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
+	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -116,10 +117,6 @@ func describeContainer(
 	if p.Finished() && !isQueued && (c.Running || c.Exit == nil) { // it was stopped with the pod
 		c.Exit = p.Status.Exit
 	}
-	if c.Running || c.Exit != nil {
-		out.ContainerID = "clusterparts://" + p.Name + "." + c.Name + "." + strconv.FormatUint(p.Status.Serial, 10) +
-			"." + strconv.Itoa(c.Restarts)
-	}
 
 	out.LastTerminationState.Terminated = describeExit(c.Exit)
 	switch {
@@ -139,7 +136,27 @@ func describeContainer(
 		out.State.Waiting = describeWait(c, image, "ContainerCreating")
 	}
 
+	addContainerIDs(p, &out)
 	return out
+}
+
+// addContainerIDs gives a container that waits the ID of its last run, as a kubelet does. Its count of restarts
+// includes the next run already.
+func addContainerIDs(p *workload.Pod, out *corev1.ContainerStatus) {
+	idOf := func(restarts int32) string {
+		return containerid.Scheme + containerid.Of(p.UID(), out.Name, int(max(restarts, 0)))
+	}
+
+	if last := out.LastTerminationState.Terminated; last != nil {
+		last.ContainerID = idOf(out.RestartCount - 1)
+		out.ContainerID = last.ContainerID
+	}
+	if out.State.Waiting == nil {
+		out.ContainerID = idOf(out.RestartCount)
+	}
+	if out.State.Terminated != nil {
+		out.State.Terminated.ContainerID = out.ContainerID
+	}
 }
 
 func describeWait(c workload.ContainerStatus, image, usualReason string) *corev1.ContainerStateWaiting {
