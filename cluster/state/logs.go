@@ -1,6 +1,9 @@
 package state
 
-import "errors"
+import (
+	"errors"
+	"time"
+)
 
 // ErrPodMoved ends a followed log when the pod leaves its node to run on another node, as after a drain or a
 // preemption. Call Logs again to follow the log on the new node.
@@ -20,8 +23,24 @@ type LogOptions struct {
 	// Previous reads only the output of the last run that has exited by itself, and nothing if there is no such run.
 	// Previous cannot be combined with Follow.
 	Previous bool
-	// Timestamps begins each line with the time when the line was written, as "2006-01-02T15:04:05.000000000Z ". Lines
-	// that follow each other within about 100 ms may all have the time of the last of them. For a pod that is a
-	// process, that interval is a second, or as long as the node's program was not running.
+	// Timestamps begins each line with the time when the line was written, as "2006-01-02T15:04:05.000000000Z ". A
+	// container's line has its own time. Lines of Running.Log that follow each other within about 100 ms may all have
+	// the time of the last of them. For a pod that is a process, that interval is a second, or as long as the node's
+	// program was not running.
 	Timestamps bool
+	// Since leaves out the lines whose time is earlier, also among those of Tail. A node before v0.4.0 ignores Since.
+	// Default: no line is left out.
+	Since time.Time
+	// Stream reads only one of a container's two streams. A terminal has only [Stdout]. Output whose stream is not
+	// recorded belongs to both: that of Running.Log, of processes, and of versions before v0.4.0. Default: both.
+	Stream LogStream
 }
+
+// LogStream is one of the two streams that a container writes.
+type LogStream string
+
+// The streams of a container.
+const (
+	Stdout LogStream = "stdout"
+	Stderr LogStream = "stderr"
+)
