@@ -103,6 +103,10 @@ func (b *binder) reconcileClaim(ctx context.Context, key string) (_ time.Duratio
 		err = errors.Join(err, b.tendVolume(ctx, row))
 	}
 
+	if again, failed := b.tendEphemeralClaim(ctx, key); failed != nil || again > 0 {
+		return again, errors.Join(err, failed)
+	}
+
 	row, exists := b.claims.Get(key)
 	switch s := row.Value.Status; {
 	case !exists:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -44,6 +45,9 @@ type Claim struct {
 	// Owner and OwnerCreated are as in [Set].
 	Owner        string             `json:"owner,omitempty"`
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
+	// PodUID is set on the claim of an ephemeral volume, whose Owner is a pod. The claim is deleted when that pod has
+	// another UID, as after a move.
+	PodUID string `json:"podUID,omitempty"`
 
 	// Status is written by the cluster. Put and Update leave Status unchanged.
 	Status ClaimStatus `json:"status,omitzero"`
@@ -89,6 +93,9 @@ func (c Claim) Validate() error {
 	v.Check("namespace", manifest.DNSLabel(c.Namespace))
 	v.Check("name", checkClaimName(c.Name))
 	v.checkOwner("owner", c.Owner)
+	if c.PodUID != "" && !strings.HasPrefix(c.Owner, podPrefix+c.Namespace+"/") {
+		v.Add("podUID", "needs an owner that is a pod of the claim's namespace")
+	}
 	if c.Size < 0 {
 		v.Addf("size", "is %d; must not be negative", c.Size)
 	}
@@ -133,7 +140,8 @@ func (v *validator) checkClaimTemplate(prefix string, c Claim, earlier []Claim) 
 	if slices.ContainsFunc(earlier, func(other Claim) bool { return other.Name == c.Name }) {
 		v.Addf(prefix+"name", "is %q again; must be unique", c.Name)
 	}
-	if c.Size < 0 || c.Namespace != "" || c.asDependent() != (dependent{}) || c.Status != (ClaimStatus{}) {
+	hasOwner := c.asDependent() != (dependent{}) || c.PodUID != ""
+	if c.Size < 0 || c.Namespace != "" || hasOwner || c.Status != (ClaimStatus{}) {
 		v.Add(prefix[:len(prefix)-1], "is a template; may have no namespace, owner or status, and no negative size")
 	}
 	v.checkClaimChoice(prefix, c)

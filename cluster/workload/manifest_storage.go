@@ -58,8 +58,8 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 }
 
 // PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. The results are as for
-// [ClaimFromManifest]. A source other than hostPath, local and csi becomes Other, as does the volumeMode Block. If the
-// csi driver is one of the built-in drivers, the volume's nodeAffinity must name one host.
+// [ClaimFromManifest]. A source other than hostPath, local, nfs and csi becomes Other, as does the volumeMode Block. If
+// the csi driver is one of the built-in drivers, the volume's nodeAffinity must name one host.
 func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolume": {"v1"}})
 	if err != nil {
@@ -171,6 +171,10 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 		spec.r.Add("spec", "must have one source, such as hostPath, local or csi")
 	case spec.hasField("volumeMode"):
 		v.Other = "block device"
+	case len(known) == 0 && sources[0] == kindNFS:
+		spec.convertsTo("mountOptions", "mountOptions")
+		v.NFS, v.Other = readNFSSource(spec.takeObject(kindNFS)), kindNFS
+		v.MountOptions = spec.takeStrings("mountOptions")
 	case len(known) == 0:
 		v.Other = sources[0]
 	case known[0] == "csi":

@@ -81,6 +81,7 @@ func (r podReader) readVolume(o jsonObject) {
 		files.readFiles(kind, source, "name", takeMode(source, "defaultMode", nil))
 	default: // with no kind at all it is an emptyDir
 		v.Other = strings.Join(slices.Sorted(maps.Keys(o.fields)), ", ")
+		r.readLaterKind(o, v)
 	}
 
 	r.pod.Volumes = append(r.pod.Volumes, *v)

@@ -136,6 +136,10 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 		}
 
 		for _, name := range p.Claims {
+			if p.isEphemeralClaim(name) { // the pod itself waits for that name
+				continue
+			}
+
 			row, err := c.Claims.Get(ctx, p.Namespace+"/"+name, raftstore.Local())
 			// That of an earlier row with this key is about to be, and what a pod wrote into it would be lost.
 			d := row.Value.asDependent()

@@ -16,7 +16,7 @@ import (
 
 // PersistentVolume is storage that a [Claim] can be bound to. An operator puts a volume for storage that already
 // exists. The cluster creates a volume for each claim of a [StorageClass], unless the claim gets a plain directory. Set
-// one of Path, Driver and Other. Those three fields, Handle, Node and Nodes can change only while the volume is
+// one of Path, Driver, NFS and Other. Those four fields, Handle, Node and Nodes can change only while the volume is
 // Available.
 type PersistentVolume struct {
 	Name   string              `json:"name,omitempty"`   // default: the row's key
@@ -49,8 +49,11 @@ type PersistentVolume struct {
 	// to create the volume. Until then, Attributes are the Parameters of the volume's class.
 	Driver string `json:"driver,omitempty"`
 	Handle string `json:"handle,omitempty"`
-	// Other is a kind of volume that the cluster cannot provide, such as "nfs". A pod that uses such a volume does not
-	// start.
+	// NFS is a directory of an NFS server, which the node of each pod mounts with MountOptions. Those are the options
+	// of nfs(5) that neither name an address nor weaken the mount.
+	NFS *NFS `json:"nfs,omitempty"`
+	// Other is a kind of volume that the cluster cannot provide, such as "iscsi". A pod that uses such a volume does
+	// not start. A stored volume with NFS also has "nfs" here, for the nodes of earlier releases.
 	Other string `json:"other,omitempty"`
 
 	// Attributes, FSType, MountOptions, ReadOnly and Secrets are passed to a CSI driver. Secrets has the namespace/name
@@ -241,9 +244,14 @@ func (v PersistentVolume) Validate() error {
 }
 
 func (v *validator) checkVolumeSource(pv PersistentVolume) {
+	if pv.NFS != nil {
+		v.checkPersistentNFS(pv)
+		return
+	}
+
 	switch {
 	case countTrue(pv.Path != "", pv.Driver != "", pv.Other != "") != 1:
-		v.Add("", "must have one of path, driver and other")
+		v.Add("", "must have one of path, driver, nfs and other")
 	case pv.Path != "" && !path.IsAbs(pv.Path) && !filepath.IsAbs(pv.Path):
 		v.Addf("path", "is %q; must be absolute", pv.Path)
 	case pv.IsCSI():

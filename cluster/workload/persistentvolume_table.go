@@ -129,6 +129,10 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 		return err
 	}
 
+	if v.NFS != nil {
+		v.Other = kindNFS
+	}
+
 	if old == nil || old.Status.Phase == VolumeAvailable && len(old.Status.Attachments) == 0 {
 		v.Status = VolumeStatus{Phase: VolumeAvailable, Size: v.Size}
 		return checkHandleTx(tx, v)
@@ -139,10 +143,10 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	case v.Status.Phase == VolumeDeleting:
 		return fmt.Errorf("workload: volume %s is being deleted: %w", key, raftstore.ErrConflict)
 	case v.Path != old.Path || v.Driver != old.Driver || v.Handle != old.Handle || v.Other != old.Other ||
-		v.Node != old.Node ||
+		v.Node != old.Node || hasOtherExport(old, v) ||
 		len(v.Nodes)+len(old.Nodes) > 0 && !reflect.DeepEqual(v.Nodes, old.Nodes):
 		return fieldError("PersistentVolume", key,
-			"", "is "+string(v.Status.Phase)+"; its path, driver, handle, other, node and nodes cannot change")
+			"", "is "+string(v.Status.Phase)+"; its path, driver, handle, nfs, other, node and nodes cannot change")
 	case v.Driver == "":
 		v.Status.Size = v.Size
 	default: // its claim may have grown since the manifest was written

@@ -406,6 +406,7 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	p.Owner = r.in.Owner
 	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
 	p.Origin = Origin{Kind: r.status.Kind, Created: r.in.Created, Template: hash, Number: number}
+	p.listEphemeralClaims(nil)
 
 	p.Status = PodStatus{Created: r.in.Now}
 	if r.set.AdmitPods && !p.AwaitsAdmission() {

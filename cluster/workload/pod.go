@@ -55,6 +55,10 @@ type Pod struct {
 	// Claims are the names of the [Claim]s in its namespace that the pod uses. The pod is not placed before the claims
 	// exist.
 	Claims []string `json:"claims,omitempty"`
+	// AdmitClaims leaves the creation of the pod's [Pod.EphemeralClaims] to the API server, which passes the claims
+	// through admission. The API server sets AdmitClaims for the pods that it admits, and a Put does not take it back.
+	// Default: the cluster's leader creates the claims.
+	AdmitClaims bool `json:"admitClaims,omitempty"`
 	// Limits bound the resources that the main container may use, in the units of Requests. The limits apply only if
 	// Run enforces them: see PodStatus.Unenforced.
 	Limits map[string]int64 `json:"limits,omitempty"`

@@ -411,7 +411,8 @@ func (s Security) exportOwn() sparse {
 func (p *Pod) exportVolumes(spec sparse) {
 	volumes := slices.Clone(p.Volumes)
 	for _, claim := range p.Claims {
-		if !slices.ContainsFunc(p.Volumes, func(v Volume) bool { return v.Claim == claim }) {
+		isNamed := slices.ContainsFunc(p.Volumes, func(v Volume) bool { return v.Claim == claim })
+		if !isNamed && !p.isEphemeralClaim(claim) {
 			volumes = append(volumes, Volume{Name: claim, Claim: claim})
 		}
 	}
@@ -425,6 +426,12 @@ func (p *Pod) exportVolumes(spec sparse) {
 				"claimName": v.Claim,
 				"readOnly":  !slices.ContainsFunc(p.AllContainers(), isWritable),
 			}
+		case v.Image != "":
+			o[kindImage] = sparse{"reference": v.Image, "pullPolicy": string(v.PullPolicy)}
+		case v.NFS != nil:
+			o[kindNFS] = sparse{"server": v.NFS.Server, "path": v.NFS.Path, "readOnly": v.NFS.ReadOnly}
+		case v.Ephemeral != nil:
+			o[kindEphemeral] = sparse{"volumeClaimTemplate": sparse{"spec": writeClaimTemplate(*v.Ephemeral)["spec"]}}
 		case v.HostPath != "":
 			o["hostPath"] = sparse{"path": v.HostPath, "type": v.HostPathType}
 		case len(v.Files) > 0 || p.API.supplies(v.Name):

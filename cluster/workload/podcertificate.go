@@ -160,7 +160,7 @@ func (a APIAccess) supplies(volume string) bool {
 }
 
 func (v *validator) checkSuppliedVolume(at string, p *Pod, name string) {
-	if in, found := p.Volume(name); !found || in.Claim != "" || in.HostPath != "" || in.Other != "" {
+	if in, found := p.Volume(name); !found || in.Claim+in.HostPath+in.Other+in.laterKind() != "" {
 		v.Addf(at, "is %q; must be one of the pod's that is empty or has files", name)
 	}
 }

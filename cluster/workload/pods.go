@@ -73,6 +73,11 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	}
 
 	written := keepWrittenPod(old, p)
+	p.listEphemeralClaims(old)
+	if err := p.checkEphemeralClaims(); err != nil {
+		return err
+	}
+
 	if old != nil {
 		if err := admitPodChange(tx, key, old, p); err != nil {
 			return err
@@ -214,6 +219,12 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 
 	if err != nil || placement == 0 {
 		return ignoreNotFound(err)
+	}
+
+	if len(claims) > 0 {
+		if err := t.checkOwnsClaimsTx(tx, key); err != nil {
+			return err
+		}
 	}
 
 	for _, name := range claims {

@@ -250,10 +250,15 @@ func (v *validator) checkSource(prefix, configMap, secret, field, key string) {
 func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 	v.Check(prefix+"name", manifest.DNSLabel(volume.Name))
 	isEmpty := volume.Memory || volume.SizeLimit != 0
-	if countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Other != "", isEmpty) > 1 {
+	isOther := volume.Other != "" && volume.Other != volume.laterKind()
+	kinds := countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Image != "",
+		volume.NFS != nil, volume.Ephemeral != nil, isOther, isEmpty)
+	if kinds > 1 {
 		v.Add(strings.TrimSuffix(prefix, "."),
-			"must have only one of claim, hostPath, files, other, and memory with its sizeLimit")
+			"must have only one of claim, hostPath, files, image, nfs, ephemeral, other, and memory with its sizeLimit")
 	}
+
+	v.checkLaterKind(prefix, volume)
 	if volume.Claim != "" && !slices.Contains(p.Claims, volume.Claim) {
 		v.Addf(prefix+"claim", "is %q; must be one of the pod's claims", volume.Claim)
 	}

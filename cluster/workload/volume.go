@@ -2,8 +2,9 @@ package workload
 
 import "slices"
 
-// Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files and Other. If
-// none is set, the volume begins empty, and lasts until the pod finishes or leaves its node (emptyDir).
+// Volume is a directory that the containers of a pod can mount. Set at most one of Claim, HostPath, Files, Image, NFS,
+// Ephemeral and Other. If none is set, the volume begins empty, and lasts until the pod finishes or leaves its node
+// (emptyDir).
 type Volume struct {
 	Name string `json:"name"` // a DNS label, unique in the pod; required
 
@@ -17,8 +18,19 @@ type Volume struct {
 	// Files are written by the node, and replaced all at once within a second of a change. The pod can only read the
 	// files.
 	Files []FileSource `json:"files,omitempty"`
-	// Other is a kind of volume that no runner here provides, such as "nfs". A container that mounts such a volume does
-	// not start.
+	// Image names an image whose files the pod can only read. The image is pulled like a container's, with the pod's
+	// PullSecrets. PullPolicy has the same default as a container's. Only a runner of containers mounts an image.
+	Image      string     `json:"image,omitempty"`
+	PullPolicy PullPolicy `json:"pullPolicy,omitempty"`
+	// NFS is a directory of an NFS server.
+	NFS *NFS `json:"nfs,omitempty"`
+	// Ephemeral is the template of a claim that belongs to the pod. The claim is named POD-VOLUME, and the cluster adds
+	// that name to Pod.Claims. The claim is deleted with the pod, and replaced by a new claim when the pod moves. The
+	// pod waits while a claim of that name is not its own. The template has no Namespace, Name, Owner or Shared.
+	Ephemeral *Claim `json:"ephemeral,omitempty"`
+	// Other is a kind of volume that no runner here provides, such as "iscsi". A container that mounts such a volume
+	// does not start. A stored volume with Image, NFS or Ephemeral also has the name of its kind here, for the nodes of
+	// earlier releases: "image", "nfs" or "ephemeral".
 	Other string `json:"other,omitempty"`
 
 	// Memory keeps an empty volume in memory, if the runner can. SizeLimit then bounds the volume, in bytes. Default:
@@ -62,13 +74,17 @@ type Mount struct {
 }
 
 // Volume returns the volume that a [Mount] of the pod names, with the claim's full name if the mount names a claim
-// template.
+// template. A volume with Ephemeral is returned with its Claim.
 func (p Pod) Volume(name string) (v Volume, found bool) {
 	if own := name + "-" + p.Name; p.Origin.Kind == StatefulSet && slices.Contains(p.Claims, own) {
 		return Volume{Name: name, Claim: own}, true
 	}
 	if i := slices.IndexFunc(p.Volumes, func(v Volume) bool { return v.Name == name }); i >= 0 {
-		return p.Volumes[i], true
+		v = p.Volumes[i]
+		if v.Ephemeral != nil {
+			v.Claim, v.Other = p.ephemeralClaimName(v), ""
+		}
+		return v, true
 	}
 
 	if slices.Contains(p.Claims, name) {

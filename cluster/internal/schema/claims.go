@@ -6,3 +6,18 @@ import "errors"
 func UnboundClaimError(claimKey, why string) error {
 	return errors.New("it waits for the claim " + claimKey + ": " + why)
 }
+
+// ForeignClaimError becomes the message of a pod whose ephemeral volume finds a claim of its name that is not the
+// pod's. wasOwn means that the claim is from before the pod has moved, and so is about to be replaced.
+func ForeignClaimError(claimKey string, wasOwn bool) error {
+	if wasOwn {
+		return UnboundClaimError(claimKey, "the claim of its earlier placement is being deleted")
+	}
+	return UnboundClaimError(claimKey, "a claim of that name exists, and was not created for this pod")
+}
+
+// UncreatedClaimMessage is the message of a pod whose ephemeral volume gets no claim. The result for an empty why is a
+// prefix of all others.
+func UncreatedClaimMessage(claimKey, why string) string {
+	return UnboundClaimError(claimKey, "it cannot be created: "+why).Error()
+}
