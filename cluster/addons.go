@@ -60,6 +60,13 @@ type Attachment struct {
 	// Stats returns a struct for [Stats].Addons. /metrics has the struct's fields as cluster_addon_NAME_…, by the rules
 	// of package prom. Calls are concurrent, and may come after Close.
 	Stats func() any
+	// Room is for an addon that bounds all its pods together. Room returns the memory and the process IDs within that
+	// bound, and how much of each is free; a size of 0 means no bound. The node keeps room there as it does on its
+	// machine: see [PressureConfig]. Room is called about once a second.
+	Room func() Room
+	// MeasurePod returns the Memory and the Processes that a pod holds, also between its runs, or the zero value for a
+	// pod that is not the addon's. The node calls MeasurePod when it chooses a pod to evict.
+	MeasurePod func(workload.Pod) runner.Usage
 	// HandOver is for an addon that keeps data of the cluster on servers. [Node.Leave] of a server calls HandOver
 	// before and after the drain; a forced leave calls HandOver only after the drain. HandOver copies the data to
 	// other servers, and describes the data that still exists only on this server, such as "the image app:1".

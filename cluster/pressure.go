@@ -21,7 +21,8 @@ import (
 // PressureConfig says how much disk and memory a node keeps free. With less, the node has the condition DiskPressure or
 // MemoryPressure. The condition keeps new pods away, and the node kills pods that exceed their request for
 // "ephemeral-storage" or "memory", the lowest priority first. The condition ends when a quarter more than needed is
-// free, and Config.Failover has passed. The zero value works.
+// free, and Config.Failover has passed. In the same way the node keeps a twentieth of its process IDs free, and at most
+// 1,000, with the condition PIDPressure. The zero value works.
 type PressureConfig struct {
 	// Disk is the number of bytes to keep free on the disk of Config.Dir. Default: a tenth of the disk, and at most
 	// 1 GiB. The node also keeps a twentieth of the inodes free, and at most 50,000.
@@ -43,11 +44,13 @@ type PressureConfig struct {
 	CheckDisk func() error
 }
 
-// Room is the size of a node's disk and memory, and how much of each is free. A size of 0 means unknown.
+// Room is the size of a node's disk and memory, its number of process IDs, and how much of each is free. A size of 0
+// means unknown.
 type Room struct {
 	DiskBytes, DiskFreeBytes     int64
 	Inodes, InodesFree           int64
 	MemoryBytes, MemoryFreeBytes int64
+	PIDs, PIDsFree               int64 // each thread takes one
 }
 
 // wirePressure comes first, since the other parts may need the reserve to open.
@@ -67,6 +70,8 @@ func (w *wiring) wirePressure() error {
 		Measure:      func() pressure.Room { return pressure.Measure(w.cfg.Dir) },
 		ReportDisk:   func(reason string) { w.conditions.Report(conditions.DiskPressure, reason) },
 		ReportMemory: func(reason string) { w.conditions.Report(conditions.MemoryPressure, reason) },
+		ReportPIDs:   func(reason string) { w.conditions.Report(conditions.PIDPressure, reason) },
+		MeasurePods:  w.measureAddonsRoom,
 		Pods:         func() []pressure.Pod { return nil },
 	}
 	if measure := c.Measure; measure != nil {
@@ -74,7 +79,7 @@ func (w *wiring) wirePressure() error {
 	}
 
 	if w.cfg.Run != nil {
-		cfg.Pods = func() []pressure.Pod { return w.agent.Evictable() }
+		cfg.Pods = func() []pressure.Pod { return w.addAddonsUsage(w.agent.Evictable()) }
 		cfg.Evict = func(ctx context.Context, p *workload.Pod, why string) { w.agent.EvictForRoom(ctx, p, why) }
 	}
 

@@ -92,6 +92,9 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints()); err != nil {
 			return err
 		}
+		if err := c.limitPod(c.id, c.whole); err != nil {
+			return err
+		}
 		return c.joinPIDs(ctx, b)
 	})
 }
@@ -224,7 +227,7 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 	plan := b.plan
 	plan.Runtime = program
 	plan.Flags = m.runtimeFlags(program)
-	plan.Cgroup = m.cgroup.Child(ref.ID())
+	plan.Cgroup = m.runCgroup(ref)
 
 	// The bundle stays as it is, since the next runtime may get it too.
 	linux := *b.spec.Linux

@@ -35,6 +35,14 @@ type Config struct {
 	// none, so that no limit is enforced.
 	Cgroup string
 
+	// Reserved is what all containers together must leave to the node and to the machine's other programs: bytes of
+	// "memory", and a number of "pids". The node offers that much less to the scheduler. An amount of 0 reserves
+	// nothing. Reserved needs a Cgroup. Default: a tenth of each, and at most 1 GiB and 4,096.
+	Reserved map[string]int64
+	// PodPIDs is the most processes and threads that one pod may have, whatever its limit "pids". Negative: no bound.
+	// Default: half of what all pods may have.
+	PodPIDs int64
+
 	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default:
 	// such pods do not start.
 	SeccompDir string
@@ -63,6 +71,18 @@ func (c Config) validate() error {
 	if c.Cgroup != "" && (!path.IsAbs(c.Cgroup) || path.Clean(c.Cgroup) != c.Cgroup || c.Cgroup == "/" ||
 		strings.HasPrefix(c.Cgroup, "/sys/fs/cgroup")) {
 		errs.Addf("Cgroup", `is %q; must be like "/app/pods", without /sys/fs/cgroup`, c.Cgroup)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(c.Reserved)) {
+		if name != "memory" && name != "pids" {
+			errs.Add("Reserved["+name+"]", `is unknown; only "memory" and "pids" can be reserved`)
+		} else if c.Reserved[name] < 0 {
+			errs.Addf("Reserved["+name+"]", "is %d; must not be negative", c.Reserved[name])
+		}
+	}
+
+	if least := int64(16); c.PodPIDs > 0 && c.PodPIDs < least {
+		errs.Addf("PodPIDs", "is %d; must be at least %d, for the threads of the OCI runtime", c.PodPIDs, least)
 	}
 
 	return errs.Err()

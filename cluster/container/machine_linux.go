@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 )
 
 const defaultCgroup cgroup.Path = "/clusterparts"
@@ -37,10 +38,12 @@ type linuxMachine struct {
 	lock       *os.File // dir
 	keeper     *keeper.Client
 	cgroup     cgroup.Path
+	bounds     bounds
 	ownsImages bool
 	sweeping   sync.WaitGroup
 
 	proven                        atomic.Pointer[string] // the runtime from PATH that has started a container
+	warnedOfReserve               atomic.Bool
 	running                       atomic.Int64
 	starts, failedStarts, oomKill atomic.Uint64
 
@@ -49,6 +52,11 @@ type linuxMachine struct {
 }
 
 func openMachine(life context.Context, cfg Config) (machine, *image.Store, error) {
+	room := pressure.Measure(cfg.Dir)
+	if err := checkReserved(cfg, room); err != nil {
+		return nil, nil, err
+	}
+
 	lock, err := lockDir(cfg.Dir)
 	if err != nil {
 		return nil, nil, err
@@ -82,6 +90,11 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 	if err := m.cgroup.Vacate(); err != nil {
 		cfg.Logger.Warn("the containers' cgroup has processes of its own, so limits cannot be set",
 			"cgroup", m.cgroup, "error", err)
+	}
+
+	m.bounds = chooseBounds(cfg, room, m.cgroup.Controllers())
+	if m.allPodsCgroup().Has("memory", "cgroup.procs") { // pods run on, and Reserved may have changed
+		m.limitAllPods()
 	}
 
 	m.keeper = keeper.NewClient(m.dir, lock, m.cgroup.Child("keeper"), cfg.Logger)
@@ -153,6 +166,7 @@ func claimDir(dir *os.File) error {
 func (m *linuxMachine) close() (err error) {
 	m.sweeping.Wait()
 	m.keeper.Close()
+	m.allPodsCgroup().RemoveIfEmpty()
 	m.cgroup.RemoveIfEmpty()
 	if m.ownsImages {
 		err = m.cfg.Images.Close()

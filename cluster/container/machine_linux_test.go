@@ -53,7 +53,9 @@ type nodeSettings struct {
 	WithoutAddon bool
 	LogFileSize  int64
 	Waive        []string
-	ResolvConf   string // in place of the machine's; default: the node forwards no query
+	// WatchesRoom lets the node evict pods. It is also how long the node keeps the condition of a shortage.
+	WatchesRoom time.Duration
+	ResolvConf  string // in place of the machine's; default: the node forwards no query
 }
 
 // runNode is the node's program. It ends in order on SIGTERM.
@@ -70,10 +72,13 @@ func runNode() {
 		Run:        cluster.Processes{}.Run,
 		PodNetwork: cluster.PodNetwork{Mode: s.Mode},
 		Waive:      s.Waive,
-		Failover:   5 * time.Minute,
+		Failover:   cmp.Or(s.WatchesRoom, 5*time.Minute),
 		Logger:     log,
 		Tune: func(p *cluster.Parts) {
-			p.Pressure, p.Forward = nil, nil
+			p.Forward = nil
+			if s.WatchesRoom == 0 {
+				p.Pressure = nil
+			}
 			if s.ResolvConf != "" {
 				p.Forward = &dns.ForwardConfig{ResolvConf: s.ResolvConf}
 			}
@@ -104,6 +109,7 @@ type machine struct {
 	user    *syscall.Credential // of the node's program; default: the tests'
 	process *exec.Cmd
 	ended   chan struct{}
+	unmount func() // of a disk in Dir, once the node has ended; may be nil
 }
 
 func need(t *testing.T, tools ...string) {
@@ -166,8 +172,13 @@ func newMachine(t *testing.T, program string) *machine {
 			m.stop(unix.SIGTERM)
 		}
 		if !t.Failed() {
-			m.wantStock(before)
 			m.wantNone("pods/*", "runtimes/*/[^.]*-*", "images/leases/*")
+		}
+		if m.unmount != nil {
+			m.unmount()
+		}
+		if !t.Failed() {
+			m.wantStock(before)
 		}
 	})
 

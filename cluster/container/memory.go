@@ -73,7 +73,8 @@ func (rt *Runtime) runUntilMemoryIsLost(ctx context.Context, pod runner.Running)
 	defer stop(nil)
 
 	err = runner.RunContainers(ctx, pod, func(ctx context.Context, r runner.Running) error {
-		err := rt.runContainer(ctx, r, func(keeperID string) error { return checkMemory(pod, r.MainName(), keeperID) })
+		admit := func(keeperID string) error { return checkMemory(pod, r.MainName(), keeperID) }
+		err := rt.runContainer(ctx, pod.Pod, r, admit)
 		if errors.Is(err, errMemoryLost) {
 			stop(errMemoryLost)
 		}

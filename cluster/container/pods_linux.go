@@ -121,13 +121,17 @@ func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
 
 func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	if _, err := os.Lstat(m.dir.Pod(id)); errors.Is(err, fs.ErrNotExist) {
-		return m.cfg.Images.Release(leaseOf(id)) // the store may have outlived the directory
+		// The cgroup and the store may have outlived the directory.
+		return errors.Join(m.removePodCgroup(ctx, id), m.cfg.Images.Release(leaseOf(id)))
 	}
 	if err := m.keeper.Release(ctx, id); err != nil {
 		return fmt.Errorf("removing the pod's containers: %w", err)
 	}
 
 	m.reach("released")
+	if err := m.removePodCgroup(ctx, id); err != nil {
+		return err
+	}
 	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,11 +25,12 @@ const recordFile = "container.json" // in Running.StateDir
 type record struct {
 	Version  int               `json:"version"`
 	Ref      keeper.Ref        `json:"ref"`
-	Restarts int               `json:"restarts"`         // of the container, when it was last seen running
-	Env      map[string]string `json:"env,omitempty"`    // the variables that the pod's own were added to
-	Over     bool              `json:"over,omitempty"`   // the run is only to be removed
-	Exit     *keeper.Exit      `json:"exit,omitempty"`   // if it has ended by itself
-	Output   string            `json:"output,omitempty"` // its termination message
+	Restarts int               `json:"restarts"`           // of the container, when it was last seen running
+	Env      map[string]string `json:"env,omitempty"`      // the variables that the pod's own were added to
+	Over     bool              `json:"over,omitempty"`     // the run is only to be removed
+	Exit     *keeper.Exit      `json:"exit,omitempty"`     // if it has ended by itself
+	Output   string            `json:"output,omitempty"`   // its termination message
+	OOMCause string            `json:"oomCause,omitempty"` // with Exit.OOMKilled: whose memory had run out
 }
 
 func (r record) write(dir string) error {
@@ -72,18 +74,12 @@ func describeCode(code int) string {
 }
 
 // errorOf does not quote the log, since the status is shown to more people.
-func errorOf(exit keeper.Exit, memoryLimit int64) error {
+func errorOf(exit keeper.Exit, oomCause string) error {
 	switch {
 	case exit.Code == 0:
 		return nil
-	case exit.OOMKilled && memoryLimit > 0:
-		return &exitError{
-			exit.Code,
-			"OOMKilled",
-			fmt.Sprintf("OOMKilled: it ran out of memory, with a limit of %d bytes", memoryLimit),
-		}
 	case exit.OOMKilled:
-		return &exitError{exit.Code, "OOMKilled", "OOMKilled: its machine ran out of memory"}
+		return &exitError{exit.Code, "OOMKilled", "OOMKilled: " + cmp.Or(oomCause, "it ran out of memory")}
 	case exit.Lost:
 		return &exitError{
 			exit.Code, "ContainerStatusUnknown",

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -22,13 +23,15 @@ var errAgain = errors.New("the container is to be started")
 // containerRun is one call of the runner, for one container.
 type containerRun struct {
 	*linuxMachine
-	pod   runner.Running
-	id    string // of the pod
+	pod   runner.Running // with only this container
+	whole workload.Pod   // with all containers
+	id    string         // of the pod
 	use   *podUse
 	admit func(keeperID string) error // see keeper.Client.Start
 
-	record   record
-	deadline keeper.Deadline // the last that the keeper was given
+	record       record
+	deadline     keeper.Deadline // the last that the keeper was given
+	podLimitHits int64           // of the pod's cgroup, before this run
 }
 
 // outcome is how the watch of a run has ended.
@@ -38,8 +41,10 @@ type outcome struct {
 	stopped      bool // it has not ended by itself
 }
 
-func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running, admit func(keeperID string) error) error {
-	c := &containerRun{linuxMachine: m, pod: r, id: podID(r.Pod), admit: admit}
+func (m *linuxMachine) runContainer(
+	ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error,
+) error {
+	c := &containerRun{linuxMachine: m, pod: r, whole: whole, id: podID(r.Pod), admit: admit}
 	var done func()
 	c.use, _, done = m.usePod(c.id)
 	defer done()
@@ -97,7 +102,8 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 			return result
 		}
 	} else if !c.record.Over { // Config.Dir may have been deleted under it, or be another by now
-		if err := c.cgroup.Child(c.record.Ref.ID()).Destroy(); err != nil {
+		ofEarlierRelease := c.cgroup.Child(c.record.Ref.ID())
+		if err := errors.Join(c.runCgroup(c.record.Ref).Destroy(), ofEarlierRelease.Destroy()); err != nil {
 			return waiting(fmt.Errorf("killing a container that the node's directory does not have: %w", err))
 		}
 	}
@@ -108,7 +114,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 	}
 
 	c.pod.Agent.SetTerminationMessage(c.record.Output)
-	return errorOf(*c.record.Exit, c.pod.Limits["memory"])
+	return errorOf(*c.record.Exit, c.record.OOMCause)
 }
 
 // start runs the container from a new bundle, on the first runtime that takes it.
@@ -135,6 +141,7 @@ func (c *containerRun) start(ctx context.Context) error {
 		}
 
 		c.reach("planned")
+		c.podLimitHits = c.podCgroup(c.id).LimitHits()
 		o, err := c.supervise(ctx, true)
 		if err != nil {
 			return err
@@ -148,6 +155,10 @@ func (c *containerRun) start(ctx context.Context) error {
 		c.failedStarts.Add(1)
 		if !o.ByRuntime {
 			return waiting(errors.New(o.Error))
+		}
+
+		if c.isPodFullOfVolumes() { // no runtime could start in it
+			return &exitError{137, "OOMKilled", "OOMKilled: " + c.explainOOMKill(true)}
 		}
 
 		refusals = append(refusals, b.env.Hide(o.Error))
@@ -172,6 +183,9 @@ func (c *containerRun) conclude(o outcome) error {
 	c.record.Over = true
 	if o.Exit != nil && !o.stopped && !o.Exit.Expired {
 		c.record.Exit = o.Exit
+	}
+	if o.Exit != nil && o.Exit.OOMKilled && c.record.OOMCause == "" {
+		c.record.OOMCause = c.explainOOMKill(o.Exit.BelowLimit)
 	}
 	if o.seen {
 		c.record.Restarts = c.pod.Status.Restarts
@@ -204,7 +218,7 @@ func (c *containerRun) conclude(o outcome) error {
 		c.oomKill.Add(1)
 	}
 
-	return errorOf(*o.Exit, c.pod.Limits["memory"])
+	return errorOf(*o.Exit, c.record.OOMCause)
 }
 
 // renew takes the node's latest promise, less the time that a kill needs.

@@ -52,8 +52,10 @@ type Runtime struct {
 
 // machine is the part that needs Linux.
 type machine interface {
-	runContainer(ctx context.Context, r runner.Running, admit func(keeperID string) error) error
+	runContainer(ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error) error
 	releasePod(ctx context.Context, p workload.Pod) error
+	room() cluster.Room
+	measurePod(p workload.Pod) runner.Usage
 	stats() Stats
 	close() error
 }
@@ -127,6 +129,10 @@ func (rt *Runtime) Addon() cluster.Addon {
 				}
 			}
 
+			if err := offerRoom(node, rt.machine.room()); err != nil {
+				return cluster.Attachment{}, err
+			}
+
 			release := func(ctx context.Context, p workload.Pod) error {
 				if p.Image == "" {
 					return nil
@@ -135,8 +141,10 @@ func (rt *Runtime) Addon() cluster.Addon {
 			}
 
 			return cluster.Attachment{
-				Steps: []runner.Step{{Name: "containers", Undo: release}},
-				Stats: func() any { return rt.Stats() },
+				Steps:      []runner.Step{{Name: "containers", Undo: release}},
+				Stats:      func() any { return rt.Stats() },
+				Room:       rt.machine.room,
+				MeasurePod: rt.machine.measurePod,
 			}, rt.Err()
 		},
 	}
@@ -166,9 +174,12 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	}
 }
 
-func (rt *Runtime) runContainer(ctx context.Context, r runner.Running, admit func(keeperID string) error) error {
+// runContainer runs r, which is one container of the pod whole.
+func (rt *Runtime) runContainer(
+	ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error,
+) error {
 	r.Agent.HoldProbes()
-	err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, r, admit) })
+	err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, whole, r, admit) })
 	switch {
 	case !errors.Is(err, clusterparts.ErrClosed):
 		return err

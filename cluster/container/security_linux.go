@@ -56,7 +56,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 			"the node has no directory of seccomp profiles")
 	}
 
-	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())
+	err := c.pod.Agent.Enforces(guards, c.enforcedLimits())
 	refusal, isRefused := errors.AsType[*runner.GuardError](err)
 	if !isRefused {
 		return err

@@ -2,6 +2,7 @@ package container
 
 import (
 	"cmp"
+	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -10,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -22,11 +23,24 @@ const specVersion = "1.0.2"
 
 func hasOwnNetwork(r runner.Running) bool { return r.NetNS != "" && !r.HostNetwork }
 
+// mostOpenFiles returns a container's limit of open files. With more than a million, programs that close each
+// descriptor take minutes. One process that leaks descriptors must also not use up those of the machine.
+func mostOpenFiles() uint64 {
+	var own unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &own) // the resource exists
+	most := min(own.Max, 1<<20)
+
+	text, _ := os.ReadFile("/proc/sys/fs/file-max") // then only the limit above holds
+	if ofMachine, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err == nil {
+		most = min(most, ofMachine/2)
+	}
+
+	return most
+}
+
 // newBundle returns the namespaces and the file systems that every container has.
 func (c *containerRun) newBundle() *bundle {
-	var files unix.Rlimit
-	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // the resource exists
-	most := min(files.Max, 1<<20)                  // with more, programs that close each descriptor take minutes
+	most := mostOpenFiles()
 	b := &bundle{
 		files: map[string][]byte{},
 		plan: keeper.Plan{
@@ -167,13 +181,15 @@ func (b *bundle) orderMounts(imageVolumes []string) {
 
 // addLimits takes a limit of 0 for none, as Kubernetes does.
 func (c *containerRun) addLimits(b *bundle) {
-	b.spec.Process.OOMScoreAdj = new(procfs.PodOOMScore(c.pod.Requests["memory"]))
 	limits, resources, controllers := c.pod.Limits, b.spec.Linux.Resources, c.cgroup.Controllers()
+	score := pressure.OOMScore(c.whole, c.pod.Requests["memory"], slices.Contains(controllers, "memory"))
+	b.spec.Process.OOMScoreAdj = &score
+
 	if slices.Contains(controllers, "cpu") {
 		// Without a request it has the least weight, as in Kubernetes. The default is that of a whole core.
-		requested := min(cmp.Or(c.pod.Requests["cpu"], limits["cpu"]), 256_000) // the kernel's greatest weight
-		resources.CPU = &specs.LinuxCPU{Shares: new(uint64(max(requested*1024/1000, 2)))}
+		resources.CPU = &specs.LinuxCPU{Shares: new(cgroup.Shares(cmp.Or(c.pod.Requests["cpu"], limits["cpu"])))}
 		if millicores := limits["cpu"]; millicores > 0 {
+			millicores = min(millicores, cmp.Or(c.whole.TotalLimit("cpu"), millicores)) // or version 1 refuses
 			resources.CPU.Quota = new(cgroupfs.CPUQuota(millicores))
 			resources.CPU.Period = new(uint64(cgroupfs.CPUPeriod))
 		}

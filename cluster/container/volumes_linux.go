@@ -83,8 +83,8 @@ func (c *containerRun) tmpfsOptions(v workload.Volume) string {
 	if group := c.pod.Security.FSGroup; group != nil {
 		options = fmt.Sprint("mode=3777,gid=", *group)
 	}
-	if v.SizeLimit > 0 {
-		options += fmt.Sprint(",size=", v.SizeLimit)
+	if size := c.memoryVolumeSize(c.whole, v); size > 0 {
+		options += fmt.Sprint(",size=", size)
 	}
 	return options
 }

@@ -61,6 +61,8 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 		Images:         n.Images,
 		Program:        s.Containers.Runtime,
 		Cgroup:         s.Containers.Cgroup,
+		Reserved:       s.Containers.Reserved,
+		PodPIDs:        s.Containers.PodPIDs,
 		RuntimeClasses: s.Containers.RuntimeClasses,
 		SeccompDir:     s.path(seccompDir),
 		ServiceLinks:   true,

@@ -22,6 +22,8 @@ type containerSettings struct {
 	Runtime        string            `json:"runtime" fills:"container.Config.Program"`
 	RuntimeClasses map[string]string `json:"runtimeClasses"`
 	Cgroup         string            `json:"cgroup"`
+	Reserved       resourceSettings  `json:"reserved"`
+	PodPIDs        int64             `json:"podPIDs"`
 
 	Registries   registriesSettings  `json:"registries" fills:"image.Config.TLS image.Config.PlainHTTP"`
 	Mirrors      map[string][]string `json:"mirrors"`

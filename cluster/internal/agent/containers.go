@@ -307,6 +307,7 @@ func (g *group) measure() (sum runner.Usage) {
 		if run := c.currentRun(); run != nil {
 			u := run.Usage()
 			sum.Memory, sum.Disk, sum.CPU = sum.Memory+u.Memory, sum.Disk+u.Disk, sum.CPU+u.CPU
+			sum.Processes += u.Processes
 		}
 	}
 	return sum

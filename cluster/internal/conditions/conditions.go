@@ -25,6 +25,7 @@ type Condition struct {
 var (
 	DiskPressure        = Condition{name: state.DiskPressure, repelsPods: true}
 	MemoryPressure      = Condition{name: state.MemoryPressure, repelsPods: true}
+	PIDPressure         = Condition{name: state.PIDPressure, repelsPods: true}
 	DiskFailure         = Condition{name: state.DiskFailure, repelsPods: true, unready: true}
 	AddressLost         = Condition{name: state.AddressLost, repelsPods: true, unready: true}
 	Outdated            = Condition{name: state.Outdated}
@@ -42,6 +43,7 @@ var (
 var all = []Condition{
 	DiskPressure, MemoryPressure, CertificateExpiring, CertificateInvalid, Unauthenticated, ServicesUnserved,
 	PodsUnreachable, HostMisconfigured, ShareUnsaved, DiskFailure, AddressLost, Outdated, Cloned, TwinCluster,
+	PIDPressure,
 }
 
 // Config is what a [Set] needs of its node. Both fields are required.

@@ -10,14 +10,17 @@ import (
 
 // Measure returns the room of this machine, with the disk that dir is on or will be made on.
 func Measure(dir string) Room {
-	room := measureMemory(func(path string) string {
-		text, _ := os.ReadFile(path) // only Linux has these
-		return string(text)
-	})
+	room := measureMemory(readFile)
+	room.PIDs, room.PIDsFree = measurePIDs(readFile)
 	for dir, _ = filepath.Abs(dir); !measureDisk(dir, &room) && filepath.Dir(dir) != dir; {
 		dir = filepath.Dir(dir)
 	}
 	return room
+}
+
+func readFile(path string) string {
+	text, _ := os.ReadFile(path) // only Linux has these
+	return string(text)
 }
 
 // measureMemory takes the limit of a container if that is nearer than the machine's. Files that the kernel can drop

@@ -21,6 +21,7 @@ type Room struct {
 	DiskBytes, DiskFreeBytes     int64
 	Inodes, InodesFree           int64
 	MemoryBytes, MemoryFreeBytes int64
+	PIDs, PIDsFree               int64
 }
 
 // Config is what the monitor needs of its node.
@@ -29,6 +30,8 @@ type Config struct {
 	// These are as in cluster.PressureConfig, but Measure is required.
 	Disk, Memory, Reserve int64
 	Measure               func() Room
+	// MeasurePods returns the memory and the process IDs that a bound on all pods leaves them. It may be nil.
+	MeasurePods func() Room
 	// Hold is how long a shortage counts after it has ended, so that the pod that caused it is not placed here again at
 	// once.
 	Hold time.Duration
@@ -38,6 +41,7 @@ type Config struct {
 	Evict func(ctx context.Context, p *workload.Pod, why string)
 	// ReportDisk and ReportMemory get the reason for the node's condition, or "", after each measurement.
 	ReportDisk, ReportMemory func(reason string)
+	ReportPIDs               func(reason string) // the same; it may be nil
 	Logger                   *slog.Logger
 }
 
@@ -49,7 +53,7 @@ type Monitor struct {
 	room    atomic.Pointer[Room]
 
 	// Only Run uses these.
-	disk, inodes, memory shortage
+	disk, inodes, memory, pids shortage
 	// By pod: the bytes in its claims when this shortage of the disk was first looked into.
 	claimsAtFirst map[string]int64
 	// Bytes on the disk when it last had enough room; math.MaxInt64 if it never had.
@@ -131,7 +135,6 @@ func (m *Monitor) measure() {
 	room := m.cfg.Measure()
 	m.room.Store(&room)
 	disk, inodes := cmp.Or(m.cfg.Disk, min(room.DiskBytes/10, 1<<30)), min(room.Inodes/20, 50_000)
-	memory := cmp.Or(m.cfg.Memory, min(room.MemoryBytes/20, 512<<20))
 
 	m.disk.observe(room.DiskBytes, room.DiskFreeBytes, disk, m.cfg.Hold, func() string {
 		return formatBytes(disk) + " free on its disk"
@@ -141,9 +144,13 @@ func (m *Monitor) measure() {
 		return fmt.Sprint(inodes, " inodes free on its disk")
 	})
 
-	m.memory.observe(room.MemoryBytes, room.MemoryFreeBytes, memory, m.cfg.Hold, func() string {
-		return formatBytes(memory) + " of memory free"
-	})
+	var ofPods Room
+	if m.cfg.MeasurePods != nil {
+		ofPods = m.cfg.MeasurePods()
+	}
+
+	m.observeMemory(room, ofPods)
+	m.observePIDs(room, ofPods)
 
 	m.cfg.ReportDisk(cmp.Or(m.disk.reason, m.inodes.reason))
 	m.cfg.ReportMemory(m.memory.reason)
@@ -182,7 +189,12 @@ func (m *Monitor) evictCause(ctx context.Context) bool {
 	for _, r := range []struct {
 		*shortage
 		find func(context.Context, []Pod) *cause
-	}{{&m.memory, m.findMemoryCause}, {&m.disk, m.findDiskCause}, {&m.inodes, m.findInodeCause}} {
+	}{
+		{&m.memory, m.findMemoryCause},
+		{&m.pids, m.findPIDCause},
+		{&m.disk, m.findDiskCause},
+		{&m.inodes, m.findInodeCause},
+	} {
 		began := time.Now()
 		if !r.isAcute() || began.Before(r.nextSearch) {
 			continue

@@ -33,6 +33,12 @@ func sumKiB(path string, labels ...string) (bytes int64, found bool) {
 	return bytes, found
 }
 
+// MachineMemory returns the bytes of memory that the kernel has, whatever a cgroup allows.
+func MachineMemory() int64 {
+	bytes, _ := sumKiB("/proc/meminfo", "MemTotal:")
+	return bytes
+}
+
 // OwnOOMScore returns the oom_score_adj of this process.
 func OwnOOMScore() int {
 	text, _ := os.ReadFile("/proc/self/oom_score_adj")
@@ -40,8 +46,7 @@ func OwnOOMScore() int {
 	return score
 }
 
-// PodOOMScore returns the oom_score_adj for a pod that requests so many bytes of memory. With it the kernel kills pods
-// before this process and, as in Kubernetes, first the pods that request none.
+// PodOOMScore is called only by the container module of the last release. See pressure.OOMScore.
 func PodOOMScore(request int64) int {
 	const highest = 1000
 	if request <= 0 {

@@ -432,7 +432,7 @@ func TestPodsAreKilledBeforeTheNode(t *testing.T) {
 	t.Parallel()
 	own := must(strconv.Atoi(strings.TrimSpace(string(must(os.ReadFile("/proc/self/oom_score_adj"))(t)))))(t)
 	h := startLocalProcesses(t, cluster.LocalConfig{})
-	for memory, want := range map[int64]int{0: 1000, 1 << 20: min(max(own, 0)+900, 1000)} {
+	for memory, want := range map[int64]int{0: 1000, 1 << 20: min(max(own+2, 999), 1000)} {
 		p, name := shellJob("cat /proc/self/oom_score_adj"), fmt.Sprint("p", memory)
 		p.Requests = map[string]int64{"memory": memory}
 		h.putPod(name, p)

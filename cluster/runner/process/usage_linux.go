@@ -25,7 +25,9 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 		}
 
 		u.Memory += procfs.Memory(pid)
-		u.CPU += procfs.ReadStat(pid).CPU
+		stat := procfs.ReadStat(pid)
+		u.CPU += stat.CPU
+		u.Processes += int64(stat.Threads)
 
 		for descriptor, target := range procfs.OpenFiles(pid) {
 			var f unix.Stat_t

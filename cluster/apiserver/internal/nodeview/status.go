@@ -66,7 +66,7 @@ func describeConditions(s *state.NodeStatus) (all []corev1.NodeCondition) {
 		})
 	}
 
-	for _, name := range []string{state.MemoryPressure, state.DiskPressure} {
+	for _, name := range []string{state.MemoryPressure, state.DiskPressure, state.PIDPressure} {
 		if _, has := s.Conditions[name]; !has && s.State.HasLease() {
 			add(name, corev1.ConditionFalse, "No"+name, "")
 		} else if !has {

@@ -132,7 +132,7 @@ func (e edit) putTaints(i *state.NodeInfo) {
 func followsFromState(t corev1.Taint) bool {
 	return t.Effect == corev1.TaintEffectNoSchedule && slices.Contains([]string{
 		corev1.TaintNodeUnschedulable, corev1.TaintNodeNotReady, corev1.TaintNodeUnreachable,
-		corev1.TaintNodeDiskPressure, corev1.TaintNodeMemoryPressure,
+		corev1.TaintNodeDiskPressure, corev1.TaintNodeMemoryPressure, corev1.TaintNodePIDPressure,
 		"node.kubernetes.io/disk-failure", "node.kubernetes.io/address-lost",
 	}, t.Key)
 }

@@ -157,7 +157,8 @@ func (u *usage) sumContainers(spec *corev1.PodSpec) corev1.ResourceList {
 }
 
 // applyOwnResources lets the pod's own resources take the place of its containers' amounts. They never lower a charge,
-// as they could if they were below the containers': no node bounds several containers together.
+// as they could if they were below the containers': only a node with cgroups bounds several containers
+// together.
 func (u *usage) applyOwnResources(amounts corev1.ResourceList, spec *corev1.PodSpec) {
 	if spec.Resources == nil {
 		return
@@ -176,9 +177,7 @@ func (u *usage) applyOwnResources(amounts corev1.ResourceList, spec *corev1.PodS
 		}
 
 		raiseAmount(amounts, "limits."+name, limit)
-		if len(spec.InitContainers)+len(spec.Containers) == 1 { // the limit bounds only the first container
-			noteSaid("limits." + name)
-		}
+		noteSaid("limits." + name)
 
 		requests[name] = amounts[name]
 		if !isPositive(amounts[name]) { // as for the scheduler, the limit stands in for a request

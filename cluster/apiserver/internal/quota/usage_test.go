@@ -162,7 +162,7 @@ func TestAPodsOwnResourcesAndOverheadAreCharged(t *testing.T) {
 		{"they replace the sum", "limits: {memory: 8Mi}, requests: {memory: 2Mi}", "containers: [" + small + "]", "2Mi 8Mi []"},
 		{"the containers' request stays", "limits: {memory: 8Mi}", "containers: [" + small + "]", "1Mi 8Mi []"},
 		{"they suffice", "limits: {memory: 8Mi}", "containers: [{}]", "8Mi 8Mi []"},
-		{"a second container is unbounded", "limits: {memory: 8Mi}", "containers: [" + small + ", {}]", "1Mi 8Mi [limits.memory]"},
+		{"they bound a second container", "limits: {memory: 8Mi}", "containers: [" + small + ", {}]", "1Mi 8Mi []"},
 		{"they lower nothing", "limits: {memory: 1Mi}, requests: {memory: 1}", "containers: [" + small + "," + small + "]", "2Mi 2Mi []"},
 		{"a request raises the limit", "requests: {memory: 8Mi}", "containers: [" + small + "]", "8Mi 8Mi []"},
 		{"zero is no limit", "limits: {memory: 0}, requests: {memory: 0}", "containers: [{}]", "0 0 [limits.memory]"},

@@ -106,15 +106,21 @@ func (p Path) Vacate() error {
 // WasOOMKilled reports whether the kernel has killed one of the cgroup's processes for lack of memory.
 func (p Path) WasOOMKilled() bool { return p.in("memory").WasOOMKilled() }
 
-// Usage returns the bytes of memory without cached files, and the processor time.
-func (p Path) Usage() (memory int64, cpu time.Duration) {
+// Memory returns the bytes of memory without cached files.
+func (p Path) Memory() int64 {
 	dir := p.in("memory")
 	if Unified() {
-		return max(dir.Sum("memory.current")-dir.Sum("memory.stat", "active_file", "inactive_file"), 0),
-			time.Duration(dir.Sum("cpu.stat", "usage_usec")) * time.Microsecond
+		return max(dir.Sum("memory.current")-dir.Sum("memory.stat", "active_file", "inactive_file"), 0)
 	}
-	return max(dir.Sum("memory.usage_in_bytes")-dir.Sum("memory.stat", "total_active_file", "total_inactive_file"), 0),
-		time.Duration(p.in("cpuacct").Sum("cpuacct.usage"))
+	return max(dir.Sum("memory.usage_in_bytes")-dir.Sum("memory.stat", "total_active_file", "total_inactive_file"), 0)
+}
+
+// Usage returns Memory, and the processor time.
+func (p Path) Usage() (memory int64, cpu time.Duration) {
+	if Unified() {
+		return p.Memory(), time.Duration(p.in("cpu").Sum("cpu.stat", "usage_usec")) * time.Microsecond
+	}
+	return p.Memory(), time.Duration(p.in("cpuacct").Sum("cpuacct.usage"))
 }
 
 // Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes

@@ -143,8 +143,10 @@ func (p Plan) Write(dir string) error {
 type Exit struct {
 	Code      int  `json:"code"`
 	OOMKilled bool `json:"oomKilled,omitempty"`
-	Lost      bool `json:"lost,omitempty"`    // its keeper had died, so nobody got the code
-	Expired   bool `json:"expired,omitempty"` // it was killed because it is Tethered
+	// With OOMKilled: the run has never reached a limit of its own.
+	BelowLimit bool `json:"belowLimit,omitempty"`
+	Lost       bool `json:"lost,omitempty"`    // its keeper had died, so nobody got the code
+	Expired    bool `json:"expired,omitempty"` // it was killed because it is Tethered
 }
 
 // processID names a process within one boot. Its pid alone may be another's by now.

@@ -21,8 +21,12 @@ import (
 // cgroupName is that of the keepers of all directories whose containers have one parent.
 const cgroupName = "keeper"
 
-// runCgroupName matches Ref.ID.
-var runCgroupName = regexp.MustCompile(`^[0-9a-f]{16}-[a-z0-9]+$`)
+// PodsCgroup is the name of the cgroup beside the keepers'. It has a cgroup for each pod, named as Ref.Pod, with those
+// of the pod's runs. The runs that an earlier release has started have their cgroups beside PodsCgroup.
+const PodsCgroup = "pods"
+
+// ownCgroupName matches Ref.Pod and Ref.ID.
+var ownCgroupName = regexp.MustCompile(`^[0-9a-f]{16}(-[a-z0-9]+)?$`)
 
 // KillAll ends the directory's keeper and containers, and removes their cgroups. It needs no keeper, and the directory
 // may be gone. parents are where the cgroups may be that no plan names; other directories may have theirs there too.
@@ -32,9 +36,10 @@ func (d Dir) KillAll(ctx context.Context, parents []cgroup.Path) error {
 	}
 
 	plans := d.readPlans()
-	for _, plan := range plans {
+	for ref, plan := range plans {
 		if plan.Cgroup != "" {
-			parents = append(parents, cgroup.Path(path.Dir(string(plan.Cgroup))))
+			parent := strings.TrimSuffix(path.Dir(string(plan.Cgroup)), "/"+PodsCgroup+"/"+ref.Pod)
+			parents = append(parents, cgroup.Path(parent))
 		}
 	}
 	slices.Sort(parents)
@@ -46,9 +51,12 @@ func (d Dir) KillAll(ctx context.Context, parents []cgroup.Path) error {
 
 	for _, parent := range parents {
 		parent.Child(cgroupName).RemoveIfEmpty()
-		if len(plans) == 0 {
-			removeEmptyRunCgroups(parent)
+		if len(plans) == 0 && !slices.Contains(parent.Children(), cgroupName) {
+			removeEmptyCgroups(parent)
+			removeEmptyCgroups(parent.Child(PodsCgroup))
 		}
+
+		parent.Child(PodsCgroup).RemoveIfEmpty()
 		parent.RemoveIfEmpty()
 	}
 
@@ -128,7 +136,16 @@ func (d Dir) killRuns(ctx context.Context, plans map[Ref]Plan, parents []cgroup.
 			loose = append(loose, pids...)
 		}
 		for _, parent := range parents {
-			cgroups = append(cgroups, parent.Child(ref.ID()))
+			cgroups = append(cgroups, parent.Child(ref.ID()), parent.Child(PodsCgroup).Child(ref.Pod))
+		}
+	}
+
+	pods, _ := os.ReadDir(d.Pods()) // the directory may be gone
+	for _, pod := range pods {
+		for _, parent := range parents {
+			if ownCgroupName.MatchString(pod.Name()) {
+				cgroups = append(cgroups, parent.Child(PodsCgroup).Child(pod.Name()))
+			}
 		}
 	}
 
@@ -165,16 +182,12 @@ func (d Dir) findRunningByLayer() map[Ref][]int {
 	return running
 }
 
-// removeEmptyRunCgroups is for a directory that is gone, so that nothing says whose an empty cgroup was. While another
-// keeper uses the parent, they all stay.
-func removeEmptyRunCgroups(parent cgroup.Path) {
-	children := parent.Children()
-	if slices.Contains(children, cgroupName) {
-		return
-	}
-
-	for _, name := range children {
-		if runCgroupName.MatchString(name) {
+// removeEmptyCgroups is for a directory that is gone, so that nothing says whose an empty cgroup was. No other keeper
+// may be using the parent.
+func removeEmptyCgroups(parent cgroup.Path) {
+	for _, name := range parent.Children() {
+		if ownCgroupName.MatchString(name) {
+			removeEmptyCgroups(parent.Child(name))
 			parent.Child(name).RemoveIfEmpty()
 		}
 	}

@@ -25,6 +25,7 @@ const (
 	opAttach  = "attach"  // answered once; the files get the run's output until the connection ends
 	opRemove  = "remove"  // kills a run and removes it
 	opRelease = "release" // does so for all runs of a pod, and lets go of what they have shared
+	opResize  = "resize"  // gives the pod's tmpfs with the name Tmpfs a size of Bytes
 
 	opLeave, opStop, opKill, opRenew = "leave", "stop", "kill", "renew"
 )
@@ -59,6 +60,8 @@ type message struct {
 	TTY      bool            `json:"tty,omitempty"`
 	Writes   bool            `json:"writes,omitempty"`  // of attach: the client has input
 	Rotation podlog.Rotation `json:"rotation,omitzero"` // of fileLog
+	Tmpfs    string          `json:"tmpfs,omitempty"`
+	Bytes    int64           `json:"bytes,omitempty"`
 	Event    Event           `json:"event,omitzero"`
 	Names    []string        `json:"files,omitempty"`
 

@@ -77,6 +77,7 @@ func (r *run) live(begin func() error) {
 	if r.startErr == nil && !readJSON(r.path(exitFile), &r.exit) {
 		r.exit = r.process.exit
 		r.exit.OOMKilled = r.exit.Code != 0 && r.plan.Cgroup.WasOOMKilled()
+		r.exit.BelowLimit = r.exit.OOMKilled && r.plan.Cgroup.LimitHits() == 0
 		r.exit.Expired = r.exit.Code == killedCode && errors.Is(context.Cause(r.doomed), errExpired)
 		_ = writeJSON(r.path(exitFile), r.exit) // on a full disk only this keeper knows it
 	}

@@ -105,6 +105,8 @@ func (s *server) serveCall(c *net.UnixConn) {
 		err = fmt.Errorf("the keeper speaks version %d, not %d", Version, m.Version)
 	case m.Op == opHello:
 		s.serveSession(c)
+	case m.Op == opResize && isName(m.Tmpfs):
+		err = s.resizeTmpfs(m.Ref.Pod, m.Tmpfs, m.Bytes)
 	case !isName(m.Ref.Pod) || m.Op != opRelease && !isName(m.Ref.Run):
 		err = fmt.Errorf("%q names no run", m.Ref.ID())
 	case m.Op == opStart || m.Op == opWatch:

@@ -1,0 +1,128 @@
+package container_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/cluster/container"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// leavePods reserves all of the machine but so many bytes of memory and process IDs.
+func (m *machine) leavePods(memory, pids int64) {
+	room := pressure.Measure(m.Dir)
+	m.Runtime.Reserved = map[string]int64{"memory": room.MemoryBytes - memory, "pids": room.PIDs - pids}
+}
+
+// withMemoryVolume mounts one at /m.
+func withMemoryVolume(p workload.Pod) workload.Pod {
+	p.Volumes = append(p.Volumes, workload.Volume{Name: "memory", Memory: true})
+	p.Mounts = append(p.Mounts, workload.Mount{Volume: "memory", Path: "/m"})
+	return p
+}
+
+// holdMemory is a script that keeps so many MiB in a process, and then creates the file /shared/NAME.
+func holdMemory(name string, mebibytes int) string {
+	return fmt.Sprintf("dd if=/dev/zero bs=%dM count=1 | { head -c 1; touch /shared/%s; sleep 3600; } & wait",
+		mebibytes, name)
+}
+
+func TestMemoryVolumeCountsInThePodsCgroupAcrossRestarts(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasLimits(), "a cgroup")
+		m.start()
+
+		const limit = 32 << 20
+		m.put("a", "df -k /m | awk 'NR == 2 { print $2 }'; exec dd if=/dev/zero of=/m/$RANDOM$RANDOM bs=1M",
+			withMemoryVolume(workload.Pod{Restart: workload.Always, Limits: map[string]int64{"memory": limit}}))
+		s := m.awaitPod("a", func(s workload.PodStatus) bool {
+			return s.Restarts >= 3 && says("of which memory volumes hold")(s)
+		})
+
+		m.equal("the reason", s.Exit.Reason, "OOMKilled")
+		m.equal("the volume's size", strings.HasPrefix(m.log("a"), fmt.Sprintln(limit>>10)), true)
+		if used := cgroup.Path(m.Runtime.Cgroup).Child("pods").Memory(); used < limit/2 || used > limit+2<<20 {
+			m.Errorf("the pods use %d bytes", used)
+		}
+	})
+}
+
+func TestContainersShareThePodsCgroup(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasLimits(), "a cgroup")
+		m.start()
+
+		// Each container would fit alone.
+		m.put("a", "dd if=/dev/zero of=/dev/shm/held bs=1M count=2; "+holdMemory("main", 20), workload.Pod{
+			SharedLimits: map[string]int64{"memory": 64 << 20, "cpu": 1000},
+			Containers: []workload.Container{{
+				Name: "side", Image: busybox, Mounts: []workload.Mount{{Volume: "shared", Path: "/shared"}},
+				Command: shell("await main; exec dd if=/dev/zero of=/dev/null bs=50M count=1"),
+				Limits:  map[string]int64{"cpu": 2000},
+			}},
+		})
+
+		s := m.awaitPod("a", says("its pod ran out of memory, with a limit of 67108864 bytes"))
+		m.equal("what is not enforced", len(s.Unenforced), 0)
+	})
+}
+
+func TestCgroupOfAllPodsLeavesTheReserve(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasLimits(), "a cgroup")
+		m.leavePods(160<<20, 200)
+		m.start()
+
+		m.awaitNil(func() error {
+			row, err := m.Nodes.Get(m.ctx(), "n1")
+			if offered := row.Value.Status.Resources; offered["memory"] != 160<<20 || offered["pids"] != 200 {
+				return fmt.Errorf("the node offers %v (%w)", offered, err)
+			}
+			return nil
+		})
+
+		// The larger pod stays, since it has requested what it uses.
+		amounts := map[string]int64{"cpu": 1000, "memory": 120 << 20}
+		m.put("guaranteed", holdMemory("holds", 100), workload.Pod{Requests: amounts, Limits: amounts})
+		m.awaitFile("holds")
+		m.put("greedy", "exec dd if=/dev/zero of=/dev/null bs=80M count=1", workload.Pod{
+			Requests: map[string]int64{"memory": 1 << 20, "pids": 20},
+			Limits:   map[string]int64{"memory": 100 << 20},
+		})
+
+		exit := m.awaitPod("greedy", hasFailed).Exit
+		m.equal("the end", exit.Message, "OOMKilled: its machine ran out of memory, while it was within its own limit")
+		m.equal("the score", atoi(m.exec("guaranteed", "cat /proc/1/oom_score_adj")),
+			max(procfs.OwnOOMScore()+2, -997))
+		m.equal("whether its memory is held", cgroup.Path(m.Runtime.Cgroup).Child("pods").Memory() > 100<<20, true)
+
+		// A new reserve holds for the pods that run.
+		m.stop(unix.SIGTERM)
+		m.leavePods(320<<20, 200)
+		m.start()
+		m.awaitExec("guaranteed")
+		m.put("second", "exec dd if=/dev/zero of=/dev/null bs=80M count=1", workload.Pod{})
+		m.place("second")
+		m.awaitPod("second", hasSucceeded)
+	})
+}
+
+func TestBadReserveIsRefused(t *testing.T) {
+	for want, cfg := range map[string]container.Config{
+		"Reserved[cpu]: is unknown":            {Reserved: map[string]int64{"cpu": 1}},
+		"Reserved[pids]: is -1":                {Reserved: map[string]int64{"pids": -1}},
+		"must be less than the machine's":      {Reserved: map[string]int64{"memory": 1 << 60}},
+		"PodPIDs: is 1; must be at least 16, ": {PodPIDs: 1},
+	} {
+		cfg.Dir = t.TempDir()
+		if _, err := container.Open(cfg); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v; want %s", err, want)
+		}
+	}
+}
