@@ -67,6 +67,13 @@ type Attachment struct {
 	// MeasurePod returns the Memory and the Processes that a pod holds, also between its runs, or the zero value for a
 	// pod that is not the addon's. The node calls MeasurePod when it chooses a pod to evict.
 	MeasurePod func(workload.Pod) runner.Usage
+	// Dirs are the directories in which the addon keeps files for pods, such as images and writable layers. The node
+	// keeps room on their file systems as on its own: see [PressureConfig].
+	Dirs []string
+	// Reclaim is called with one of Dirs while its file system is short of bytes or inodes, before a pod is evicted.
+	// Reclaim deletes one piece of what no pod needs there, such as an image, and reports whether there was any. The
+	// node calls it again if that was not enough.
+	Reclaim func(ctx context.Context, dir string) (freed bool, err error)
 	// HandOver is for an addon that keeps data of the cluster on servers. [Node.Leave] of a server calls HandOver
 	// before and after the drain; a forced leave calls HandOver only after the drain. HandOver copies the data to
 	// other servers, and describes the data that still exists only on this server, such as "the image app:1".

@@ -58,6 +58,7 @@ func (w *wiring) startFollowers(v *view.View) {
 
 	if w.agent != nil {
 		w.keepRunning("pods", w.agent.Follow)
+		w.keepRunning("limits on disk", w.agent.Disk().HoldLimits)
 		w.keepRunning("volumes", w.volumes.Run)
 		w.keepRunning("persistent volumes", w.volumes.RunPersistent)
 		w.keepRunning("configuration", w.followConfiguration)

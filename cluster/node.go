@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/membership"
@@ -79,6 +80,7 @@ type (
 		checkMajority(context.Context) error
 		setAttributes(func(*membership.Attributes)) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
+		diskUsage(ctx context.Context) []workload.DiskUsage
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
 		fetchNamespace(ctx context.Context, namespace string) error
 		dialAsGateway(ctx context.Context, network, address string) (net.Conn, error)

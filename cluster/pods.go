@@ -79,6 +79,7 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 		Logs:            w.podLogs,
 		Files:           w.files,
 		Volumes:         w.volumes.Dirs,
+		Disks:           w.listPodDirs,
 		Logger:          w.log,
 		Guards:          podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
 		RunsImages:      slices.ContainsFunc(w.cfg.Addons, runsImages),

@@ -81,6 +81,8 @@ func (w *wiring) wirePressure() error {
 	if w.cfg.Run != nil {
 		cfg.Pods = func() []pressure.Pod { return w.addAddonsUsage(w.agent.Evictable()) }
 		cfg.Evict = func(ctx context.Context, p *workload.Pod, why string) { w.agent.EvictForRoom(ctx, p, why) }
+		cfg.Dirs, cfg.Reclaim = w.listPodDirs, w.reclaimDisk
+		cfg.Bound = func(device uint64, spare workload.DiskAmount) { w.agent.Disk().Bound(device, spare) }
 	}
 
 	guarded := w.cfg.Run != nil && w.parts.Store != nil && w.parts.Store.FS == nil

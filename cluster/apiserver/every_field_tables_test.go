@@ -162,7 +162,6 @@ var fieldContexts = map[string]string{
 
 	"EnvFromSource.secretRef":              "{configMapRef: null}",
 	"ContainerPort.hostIP":                 "{hostPort: 90}",
-	"EmptyDirVolumeSource.sizeLimit":       "{medium: Memory}",
 	"SeccompProfile.type=Localhost":        "{localhostProfile: a}",
 	"SeccompProfile.localhostProfile":      "{type: Localhost}",
 	"PodSpec.dnsPolicy=None":               "{dnsConfig: {nameservers: [192.0.2.1]}}",

@@ -8,13 +8,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
@@ -35,39 +33,11 @@ type target struct {
 	ref     keeper.Ref
 	baseEnv map[string]string
 	group   cgroup.Path
-
-	diskMu sync.Mutex // held across the walk, so that there is one
-	disk   int64
-	walked time.Time
 }
 
 func (t *target) measure() (u runner.Usage) {
 	u.Memory, u.CPU = t.group.Usage()
-	t.diskMu.Lock()
-	defer t.diskMu.Unlock()
-	if time.Since(t.walked) > 10*time.Second {
-		t.disk, t.walked = diskUsage(t.dir.Run(t.ref)), time.Now() // it can also write to its /etc/hosts
-	}
-	u.Disk = t.disk
 	return u
-}
-
-func diskUsage(dir string) (bytes int64) {
-	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
-		if err == nil { // files come and go
-			if info, err := entry.Info(); err == nil {
-				stat := info.Sys().(*syscall.Stat_t)
-				bytes += stat.Blocks * 512
-				if !entry.IsDir() && stat.Nlink > 1 {
-					bytes -= stat.Blocks * 512 * int64(stat.Nlink-1) / int64(stat.Nlink)
-				}
-			}
-		}
-
-		return nil
-	})
-
-	return bytes
 }
 
 // exec is a runner.ExecFunc.

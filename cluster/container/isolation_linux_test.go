@@ -178,11 +178,11 @@ func TestLimitsHoldOrAreNamed(t *testing.T) {
 
 		unenforced := strings.Join(m.awaitPod("a", isReady).Unenforced, " ")
 		if !hasLimits() {
-			m.equal("what is not enforced", unenforced, "limits.cpu limits.ephemeral-storage limits.memory limits.pids")
+			m.equal("what is not enforced", unenforced, "limits.cpu limits.memory limits.pids")
 			return
 		}
 
-		m.equal("what is not enforced", unenforced, "limits.ephemeral-storage")
+		m.equal("what is not enforced", unenforced, "")
 		files := "cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us memory/memory.limit_in_bytes pids/pids.max"
 		if cgroup.Unified() {
 			files = "cpu.max memory.max pids.max"

@@ -31,6 +31,8 @@ type record struct {
 	Exit     *keeper.Exit      `json:"exit,omitempty"`     // if it has ended by itself
 	Output   string            `json:"output,omitempty"`   // its termination message
 	OOMCause string            `json:"oomCause,omitempty"` // with Exit.OOMKilled: whose memory had run out
+	// KeepsProject is that of runner.Layer.
+	KeepsProject bool `json:"keepsProject,omitempty"`
 }
 
 func (r record) write(dir string) error {

@@ -126,11 +126,14 @@ func (c *containerRun) start(ctx context.Context) error {
 		return waiting(err)
 	}
 
+	keepsProject := c.keepInProject(b)
+
 	var refusals []string
 	isPodsFault := false
 	for _, program := range b.programs {
 		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
 		c.record = record{Ref: ref, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
+		c.record.KeepsProject = keepsProject
 		if err := c.record.write(c.pod.StateDir); err != nil {
 			return waiting(fmt.Errorf("writing the container's record: %w", err))
 		}
@@ -138,6 +141,10 @@ func (c *containerRun) start(ctx context.Context) error {
 		c.reach("recorded")
 		if err := c.writeBundle(b, ref, program); err != nil {
 			return waiting(fmt.Errorf("writing the container's bundle: %w", err)) // the next call removes it
+		}
+
+		if err := c.makeLayer(); err != nil {
+			return waiting(fmt.Errorf("making the container's writable layer: %w", err))
 		}
 
 		c.reach("planned")
@@ -261,6 +268,8 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 
 // supervise follows the recorded run to its end, also through the deaths of keepers. After an error it may run on.
 func (c *containerRun) supervise(ctx context.Context, start bool) (o outcome, err error) {
+	c.countLayer()
+
 	session, end := context.WithCancel(c.life) // of commands and attachments
 	defer end()
 

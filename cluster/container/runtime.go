@@ -41,6 +41,7 @@ type Runtime struct {
 	machine machine
 	images  *image.Store
 	dir     fs.FileInfo
+	dirs    []string // see cluster.Attachment
 
 	life  context.Context // ends with Close
 	end   context.CancelCauseFunc
@@ -56,6 +57,7 @@ type machine interface {
 	releasePod(ctx context.Context, p workload.Pod) error
 	room() cluster.Room
 	measurePod(p workload.Pod) runner.Usage
+	reclaim(ctx context.Context, dir string) (freed bool, err error)
 	stats() Stats
 	close() error
 }
@@ -102,6 +104,7 @@ func Open(cfg Config) (*Runtime, error) {
 	}
 
 	rt.dir, _ = os.Stat(cfg.Dir) // it has just been opened
+	rt.dirs = []string{cfg.Dir, rt.images.Dir()}
 	rt.close = sync.OnceValue(func() error {
 		rt.mu.Lock()
 		rt.end(clusterparts.ErrClosed)
@@ -145,6 +148,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 				Stats:      func() any { return rt.Stats() },
 				Room:       rt.machine.room,
 				MeasurePod: rt.machine.measurePod,
+				Dirs:       rt.dirs,
+				Reclaim:    rt.reclaim,
 			}, rt.Err()
 		},
 	}
@@ -187,6 +192,14 @@ func (rt *Runtime) runContainer(
 		return runner.ErrDetached
 	}
 	return waiting(fmt.Errorf("container: the Runtime is closed: %w", err))
+}
+
+func (rt *Runtime) reclaim(ctx context.Context, dir string) (freed bool, err error) {
+	err = rt.whileOpen(func() (err error) {
+		freed, err = rt.machine.reclaim(ctx, dir)
+		return err
+	})
+	return freed, err
 }
 
 func (rt *Runtime) whileOpen(call func() error) error {

@@ -40,7 +40,8 @@ type Agent interface {
 	// Enforces declares which guards of workload.Security and which of the pod's Limits will hold, by their names. A
 	// runner calls it before it starts a pod. If the pod asks for another guard that the node does not waive, the error
 	// is a [*GuardError]: start nothing, and return it. Otherwise the pod's status names what it runs without, until
-	// the next call. One of the pod's SharedLimits has a name such as "sharedLimits.memory".
+	// the next call. One of the pod's SharedLimits has a name such as "sharedLimits.memory". The node enforces the
+	// limits on disk itself.
 	Enforces(guards, limits []string) error
 
 	// IgnoresImage says that the runner does not use the pod's Image. A runner calls it before Enforces. The status of

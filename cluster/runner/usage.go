@@ -7,7 +7,8 @@ type Usage struct {
 	// Memory is the bytes that the kernel cannot take back while the pod runs, so without cached files.
 	Memory int64
 	// Disk is the bytes that the pod holds on the disk of Running.Dir, that its end would free, and that the node does
-	// not find by reading StateDir: files that are deleted but open, or a container's writable layer.
+	// not find by reading StateDir: files that are deleted but open, or a container's writable layer. The node does
+	// not read Disk after a call of [Running.CountLayer].
 	Disk int64
 	// CPU is the processor time that the pod has used since it started. The node makes a rate of it.
 	CPU time.Duration

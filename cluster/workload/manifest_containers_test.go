@@ -172,7 +172,7 @@ func TestWhatNoRunnerHonoursStaysUnread(t *testing.T) {
 		containers[0].env[0].valueFrom.fileKeyRef containers[0].lifecycle.postStart.tcpSocket containers[0].volumeDevices
 		containers[0].volumeMounts[0].recursiveReadOnly dnsPolicy hostIPC
 		priorityClassName securityContext.seccompProfile securityContext.supplementalGroupsPolicy securityContext.sysctls serviceAccountName
-		volumes[0].nfs volumes[1].emptyDir.sizeLimit volumes[2].projected.sources[0].serviceAccountToken`))
+		volumes[0].nfs volumes[2].projected.sources[0].serviceAccountToken`))
 
 	guards := []string{"recursiveReadOnly", "seccompProfile", "supplementalGroupsPolicy", "sysctls"}
 	if p := convertText(t, text).Pod; p.Volumes[0].Other != "nfs" || !slices.Equal(p.Security.Guards(), guards) {

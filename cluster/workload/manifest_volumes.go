@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // readVolumes follows the reading of the containers. A StatefulSet's claims replace the volumes of their names.
@@ -101,7 +102,12 @@ func (r podReader) restrictMounts(volume string, readOnly bool) (mounted bool) {
 
 func readEmptyDir(source jsonObject, v *Volume) {
 	switch medium := source.takeString("medium"); medium {
-	case "": // a sizeLimit stays unread
+	case "":
+		// A stored row may have any value.
+		limit, err := scheduler.ParseQuantity("memory", quantityText(source.fields["sizeLimit"]))
+		if err == nil && limit >= 0 {
+			v.SizeLimit = source.takeQuantity("sizeLimit", "memory")
+		}
 	case "Memory":
 		v.Memory = true
 		v.SizeLimit = source.takeQuantity("sizeLimit", "memory")

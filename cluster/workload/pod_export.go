@@ -438,6 +438,8 @@ func (p *Pod) exportVolumes(spec sparse) {
 			o["projected"] = p.API.addSources(p.exportFiles(v.Files), v.Name)
 		case v.Memory && v.SizeLimit > 0:
 			o["emptyDir"] = sparse{"medium": "Memory", "sizeLimit": scheduler.FormatQuantity("memory", v.SizeLimit)}
+		case v.SizeLimit > 0:
+			o["emptyDir"] = sparse{"sizeLimit": scheduler.FormatQuantity("memory", v.SizeLimit)}
 		case v.Memory:
 			o["emptyDir"] = sparse{"medium": "Memory"}
 		default:

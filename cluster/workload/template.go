@@ -163,8 +163,9 @@ func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
 	had := flattenJSON(encodeTree(s.lowerReleasedLimits(earlier)))
 	edits := s.listEdits()
 	first := flattenJSON(s.converted.first)
+	third := flattenJSON(encodeTree(keepThirdReading(s.converted.pod)))
 	for path := range diffMembers(had, flattenJSON(encodeTree(s.Pod))) {
-		if _, edited := edits[path]; edited || had[path] != "" && had[path] != first[path] {
+		if _, edited := edits[path]; edited || had[path] != "" && had[path] != first[path] && had[path] != third[path] {
 			return false
 		}
 	}

@@ -139,6 +139,11 @@ func isReleasedReading(stored *Pod, read *podConversion, edits map[string]string
 func keepThirdReading(encoded []byte) (p Pod) {
 	_ = json.Unmarshal(encoded, &p) // it was encoded
 	clearLaterFields(reflect.ValueOf(&p))
+	for i, v := range p.Volumes {
+		if !v.Memory {
+			p.Volumes[i].SizeLimit = 0
+		}
+	}
 	return p
 }
 

@@ -33,8 +33,10 @@ type Volume struct {
 	// earlier releases: "image", "nfs" or "ephemeral".
 	Other string `json:"other,omitempty"`
 
-	// Memory keeps an empty volume in memory, if the runner can. SizeLimit then bounds the volume, in bytes. Default:
-	// the volume is on disk, without a bound.
+	// Memory keeps an empty volume in memory, if the runner can. Default: the volume is on disk.
+	//
+	// SizeLimit bounds an empty volume, in bytes. In memory and under a project quota, a write beyond SizeLimit fails.
+	// Elsewhere the node evicts the pod. Default: only the pod's limits bound the volume.
 	Memory    bool  `json:"memory,omitempty"`
 	SizeLimit int64 `json:"sizeLimit,omitempty"`
 }

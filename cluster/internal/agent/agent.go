@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
@@ -50,6 +51,7 @@ type Config struct {
 	Logs    *podlog.Logs
 	Files   *podfiles.Files
 	Volumes func(*workload.Pod) map[string]string // as Running.Volumes
+	Disks   func() []string                       // as in poddisk.Config
 	Logger  *slog.Logger
 
 	// Provision makes the directories of Volumes, or says which has been lost.
@@ -79,6 +81,7 @@ type Agent struct {
 	cfg       Config
 	pods      *mirror.Mirror[*workload.Pod]
 	runs      *podrun.Node
+	disk      *poddisk.Accounts
 	steps     []step
 	added     []runner.Step     // the last of those
 	addresses *podnet.Addresses // set by Start
@@ -112,7 +115,9 @@ func New(cfg Config) (*Agent, error) {
 		records:     records,
 	}
 
+	a.disk = a.newAccounts()
 	a.runs = &podrun.Node{
+		Disk:         a.disk,
 		Network:      cfg.Dial,
 		GoneBy:       a.goneBy,
 		ReportMetric: cfg.Reports.ReportMetric,

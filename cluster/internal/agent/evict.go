@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"fmt"
-	"os"
 	"sync"
 	"time"
 
@@ -15,29 +14,21 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// The node evicts for lack of room by its own decision. Killing the pod and removing its files need no store, which may
-// be waiting for just that.
+// The node evicts for lack of room, and for a limit on disk, by its own decision. Killing the pod and removing its files
+// need no store, which may be waiting for just that.
 
 // eviction concerns the reconciler's present placement.
 type eviction struct {
-	placement uint64
-	why       string
-	freed     chan struct{}
-	markFreed func()
+	placement  uint64
+	why        string
+	isForLimit bool // the pod is over a limit of its own, whatever room the node has
+	freed      chan struct{}
+	markFreed  func()
 }
 
-// Evictable returns the pods whose eviction could make room. Of a finished pod only the files can go, and its log
-// stays.
+// Evictable returns the pods whose eviction could make room.
 func (a *Agent) Evictable() (pods []pressure.Pod) {
 	unmeasured := func() runner.Usage { return runner.Usage{} }
-	a.mu.Lock()
-	for key, p := range a.records {
-		if p.Finished() && a.started {
-			pods = append(pods, pressure.Pod{Pod: p, Dir: a.cfg.Dirs.Work(key), Usage: unmeasured})
-		}
-	}
-	a.mu.Unlock()
-
 	for _, rc := range a.listReconcilers() {
 		rc.mu.Lock()
 		p, run := rc.pod, rc.run
@@ -47,7 +38,7 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 			continue
 		}
 
-		pod := pressure.Pod{Pod: p, Dir: a.cfg.Dirs.Of(rc.key), Volumes: a.cfg.Volumes(p), Usage: unmeasured}
+		pod := pressure.Pod{Pod: p, Account: a.disk.Find(rc.key), Volumes: a.cfg.Volumes(p), Usage: unmeasured}
 		if run != nil {
 			pod.Usage = run.Usage
 		}
@@ -61,45 +52,58 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 // EvictForRoom kills one of the Evictable pods at once, and waits until its files are gone or ctx ends. why says what
 // it has used.
 func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
-	work := a.cfg.Dirs.Work(p.Key())
-	a.mu.Lock()
-	rc := a.reconcilers[p.Key()]
-	if p.Finished() && a.records[p.Key()] == p {
-		// Under the lock, since the next pod with that key gets the same directory.
-		if os.Rename(work, work+".discarded") != nil { // as on a full disk
-			a.removeFiles(p.Key(), work)
-		}
-	}
-	a.mu.Unlock()
-
-	if rc == nil || p.Finished() {
-		a.removeFiles(p.Key(), work+".discarded")
+	e := newEviction(p.Status.Placement, "node "+a.cfg.Node+" is short of room, and "+why)
+	if !a.beginEviction(p.Key(), e) {
 		return
 	}
 
-	e := &eviction{placement: p.Status.Placement, freed: make(chan struct{})}
-	e.why, e.markFreed = "node "+a.cfg.Node+" is short of room, and "+why, sync.OnceFunc(func() { close(e.freed) })
-	rc.mu.Lock()
-
-	current := rc.pod != nil && rc.pod.Status.Placement == p.Status.Placement
-	if current {
-		rc.eviction.Store(e)
-	}
-	rc.mu.Unlock()
-
-	if !current {
-		return
-	}
-
-	a.evictions.Add(1)
-	rc.reconsider()
 	select {
 	case <-e.freed:
 	case <-ctx.Done():
 	}
 }
 
-// Counts returns how many pods have been restarted, and how many evicted for lack of room.
+// evictForLimit kills a pod that is over a limit on disk.
+func (a *Agent) evictForLimit(key string, placement uint64, why string) {
+	e := newEviction(placement, why)
+	e.isForLimit = true
+	if a.beginEviction(key, e) {
+		a.cfg.Logger.Warn("pod is evicted", "pod", key, "reason", why)
+	}
+}
+
+func newEviction(placement uint64, why string) *eviction {
+	e := &eviction{placement: placement, why: why, freed: make(chan struct{})}
+	e.markFreed = sync.OnceFunc(func() { close(e.freed) })
+	return e
+}
+
+// beginEviction reports whether the placement is the present one, and had not been evicted yet.
+func (a *Agent) beginEviction(key string, e *eviction) bool {
+	a.mu.Lock()
+	rc := a.reconcilers[key]
+	a.mu.Unlock()
+
+	if rc == nil {
+		return false
+	}
+
+	rc.mu.Lock()
+	isNew := rc.pod != nil && rc.pod.Status.Placement == e.placement && !rc.isEvicted(rc.pod)
+	if isNew {
+		rc.eviction.Store(e)
+	}
+	rc.mu.Unlock()
+
+	if isNew {
+		a.evictions.Add(1)
+		rc.reconsider()
+	}
+
+	return isNew
+}
+
+// Counts returns how many pods have been restarted, and how many evicted for lack of room or for a limit on disk.
 func (a *Agent) Counts() (restarts, evictions uint64) { return a.restarts.Load(), a.evictions.Load() }
 
 func (a *Agent) removeFiles(key, dir string) {
@@ -126,7 +130,13 @@ func (rc *reconciler) forgetEviction() {
 	}
 }
 
-// obeyEviction fails a pod that is never to run again, so that a Job counts it. Any other pod moves.
+// failsPod is true of a pod that is never to run again, so that a Job counts it. A pod that is over its limit would be
+// so on any node, so it fails too, unless its set has to keep it running. Any other pod moves.
+func (e *eviction) failsPod(p *workload.Pod) bool {
+	isKeptRunning := p.Origin.Kind != "" && p.Origin.Kind != workload.Job
+	return p.Restart == workload.Never || e.isForLimit && !isKeptRunning
+}
+
 func (rc *reconciler) obeyEviction(p *workload.Pod) {
 	e := rc.eviction.Load()
 	rc.stopLeftover(p)
@@ -137,7 +147,7 @@ func (rc *reconciler) obeyEviction(p *workload.Pod) {
 	rc.removeVolumes()
 	rc.agent.removeFiles(rc.key, rc.agent.cfg.Dirs.Work(rc.key))
 	e.markFreed()
-	if p.Restart != workload.Never || rc.record == nil {
+	if !e.failsPod(p) || rc.record == nil {
 		ctx, cancel := rc.whileVerdict(p, evicted)
 		defer cancel()
 		rc.awaitConditions(ctx)

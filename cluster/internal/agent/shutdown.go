@@ -21,6 +21,7 @@ func (a *Agent) Close() {
 	a.close()
 	a.mu.Unlock()
 	a.wg.Wait()
+	a.disk.Close()
 }
 
 // Shutdown moves the pods that cannot outlive the node process, and lets the others detach.

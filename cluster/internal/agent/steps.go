@@ -44,6 +44,7 @@ func ownSteps() []step {
 		{prepare: (*reconciler).makeVolumes},
 		{prepare: (*reconciler).connect, undo: (*reconciler).disconnect, when: whenFinished},
 		{prepare: (*reconciler).makeFiles, undo: (*reconciler).releaseFiles},
+		{prepare: (*reconciler).openAccount, undo: (*reconciler).forgetAccount},
 	}
 }
 

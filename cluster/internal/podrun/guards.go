@@ -50,7 +50,7 @@ func (r *Run) Enforces(guards, limits []string) error {
 	}
 
 	for name, limit := range r.Pod().Limits {
-		if limit > 0 && !slices.Contains(limits, name) {
+		if limit > 0 && !slices.Contains(limits, name) && !r.nodeHolds("limits."+name) {
 			unenforced = append(unenforced, "limits."+name)
 		}
 	}
@@ -59,6 +59,10 @@ func (r *Run) Enforces(guards, limits []string) error {
 		if limit > 0 && !slices.Contains(limits, "sharedLimits."+name) {
 			unenforced = append(unenforced, "sharedLimits."+name)
 		}
+	}
+
+	if r.lacksVolumeLimits() {
+		unenforced = append(unenforced, workload.LimitVolumeSize)
 	}
 
 	slices.Sort(unenforced)

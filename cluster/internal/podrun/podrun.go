@@ -26,6 +26,7 @@ type Node struct {
 	ReportMetric func(ctx context.Context, p workload.Pod, metric string, value float64) error
 	Logger       *slog.Logger
 	Guards       Guards
+	Disk         Disk // nil: nothing is counted
 
 	warned sync.Map // topics
 }

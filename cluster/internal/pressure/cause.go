@@ -2,11 +2,8 @@ package pressure
 
 import (
 	"context"
-	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -14,7 +11,7 @@ import (
 // Pod is one that could be evicted.
 type Pod struct {
 	*workload.Pod
-	Dir     string              // what its eviction removes
+	Account *poddisk.Account    // what its eviction removes; nil before it has any files
 	Volumes map[string]string   // what it leaves
 	Usage   func() runner.Usage // as its runner measures it
 }
@@ -30,12 +27,9 @@ type excess struct {
 	used, beyond int64
 }
 
-// goesBefore is a kubelet's order among such pods. The files of a finished one cost nobody anything.
+// goesBefore is a kubelet's order among such pods.
 func (e *excess) goesBefore(other *excess) bool {
-	switch {
-	case e.Finished() != other.Finished():
-		return e.Finished()
-	case e.Priority != other.Priority:
+	if e.Priority != other.Priority {
 		return e.Priority < other.Priority
 	}
 	return e.beyond > other.beyond
@@ -55,10 +49,7 @@ func (s *shortage) findVictim(
 	var freeable, freeableBefore int64
 	for _, p := range pods {
 		e := &excess{Pod: p.Pod, used: use(p)}
-		e.beyond = e.used
-		if !p.Finished() {
-			e.beyond -= p.Requests[resource]
-		}
+		e.beyond = e.used - p.Requests[resource]
 		if e.beyond <= s.trifle() {
 			continue
 		}
@@ -106,22 +97,6 @@ func (m *Monitor) findMemoryCause(_ context.Context, pods []Pod) *cause {
 		func(used int64) string { return "it used " + formatBytes(used) + " of memory" })
 }
 
-func (m *Monitor) findInodeCause(ctx context.Context, pods []Pod) *cause {
-	return m.inodes.findVictim(pods, "", func(p Pod) int64 { _, files := m.measureTree(ctx, p.Dir); return files },
-		func(used int64) string { return fmt.Sprint("it had ", used, " files") })
-}
-
-func (m *Monitor) findDiskCause(ctx context.Context, pods []Pod) *cause {
-	found := m.disk.findVictim(pods, "ephemeral-storage", func(p Pod) int64 {
-		bytes, _ := m.measureTree(ctx, p.Dir)
-		return bytes + p.Usage().Disk
-	}, func(used int64) string { return "it used " + formatBytes(used) + " of the disk" })
-	if found != nil {
-		return found
-	}
-	return m.findGrowingClaims(ctx, pods)
-}
-
 // findGrowingClaims returns a pod only when half of the room is gone. Stopping it frees nothing, but keeps the rest; so
 // priority does not count. On a full disk any growth does, since it comes out of the store's reserve.
 func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cause) {
@@ -132,12 +107,7 @@ func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cau
 	}
 
 	for _, p := range pods {
-		var size int64
-		for _, dir := range p.Volumes {
-			bytes, _ := m.measureTree(ctx, dir)
-			size += bytes
-		}
-
+		size := m.measureClaims(ctx, p)
 		first, known := before[p.Key()]
 		if !known {
 			first = size
@@ -152,33 +122,4 @@ func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cau
 	}
 
 	return found
-}
-
-// measureTree counts what is on the disk of the node's directory. It follows no links, and skips what it cannot read.
-func (m *Monitor) measureTree(ctx context.Context, dir string) (bytes, files int64) {
-	root, err := os.Stat(m.cfg.Dir)
-	if err != nil {
-		return 0, 0
-	}
-
-	disk, _ := inspectFile(root)
-	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
-		var info fs.FileInfo
-		if err == nil {
-			info, _ = entry.Info() // it may have gone
-		}
-		if info == nil {
-			return ctx.Err()
-		}
-
-		if device, size := inspectFile(info); device == disk {
-			bytes, files = bytes+size, files+1
-		} else if entry.IsDir() {
-			return filepath.SkipDir
-		}
-
-		return ctx.Err()
-	})
-
-	return bytes, files
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 )
 
 // Measure returns the room of this machine, with the disk that dir is on or will be made on.
@@ -60,4 +62,12 @@ func parseNumber(text string) int64 {
 		return -1
 	}
 	return n
+}
+
+// measureDisk reports whether dir is on a disk whose size is known.
+func measureDisk(dir string, room *Room) bool {
+	size, free, _ := poddisk.MeasureDisk(dir)
+	room.DiskBytes, room.DiskFreeBytes = size.Bytes, free.Bytes
+	room.Inodes, room.InodesFree = size.Inodes, free.Inodes
+	return size != poddisk.Amount{}
 }

@@ -1,17 +1,17 @@
 // Package pressure keeps room for a node on its disk and in its memory. It says when there is too little (monitor.go),
-// finds the pod that is the cause (cause.go), and holds disk space back for the store (reserve.go). It also
-// notices a disk that has failed (diskcheck.go).
+// finds the pod that is the cause (cause.go), and holds disk space back for the store (reserve.go). It frees what nobody
+// needs on each disk that pods use (disks.go), and notices a disk that has failed (diskcheck.go).
 package pressure
 
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"math"
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
@@ -36,6 +36,12 @@ type Config struct {
 	// once.
 	Hold time.Duration
 
+	// Dirs returns those in which pods have files. Reclaim frees one piece of what no pod needs on a device, and
+	// reports whether there was any. Bound is poddisk.Accounts.Bound. Each may be nil.
+	Dirs    func() []string
+	Reclaim func(ctx context.Context, device uint64) bool
+	Bound   func(device uint64, spare poddisk.Amount)
+
 	Pods func() []Pod
 	// Evict returns when the pod's processes and files are gone, or ctx has ended.
 	Evict func(ctx context.Context, p *workload.Pod, why string)
@@ -54,6 +60,7 @@ type Monitor struct {
 
 	// Only Run uses these.
 	disk, inodes, memory, pids shortage
+	disks                      []*disk // the first has disk and inodes
 	// By pod: the bytes in its claims when this shortage of the disk was first looked into.
 	claimsAtFirst map[string]int64
 	// Bytes on the disk when it last had enough room; math.MaxInt64 if it never had.
@@ -67,6 +74,7 @@ type shortage struct {
 	seen        time.Time
 	nextSearch  time.Time
 	fruitless   bool // the last search has found no pod
+	isUndecided bool // and the next may, once more has been freed or counted
 	// spared is what each cause used when another pod first went in its place. It outlasts the shortage, as a slow leak
 	// does.
 	spared map[placement]int64
@@ -112,6 +120,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 
 	for ctx.Err() == nil {
 		m.measure()
+		m.reclaim(ctx)
 		if m.evictCause(ctx) {
 			continue
 		}
@@ -134,16 +143,6 @@ func (m *Monitor) wake() { chans.Signal(m.full) }
 func (m *Monitor) measure() {
 	room := m.cfg.Measure()
 	m.room.Store(&room)
-	disk, inodes := cmp.Or(m.cfg.Disk, min(room.DiskBytes/10, 1<<30)), min(room.Inodes/20, 50_000)
-
-	m.disk.observe(room.DiskBytes, room.DiskFreeBytes, disk, m.cfg.Hold, func() string {
-		return formatBytes(disk) + " free on its disk"
-	})
-
-	m.inodes.observe(room.Inodes, room.InodesFree, inodes, m.cfg.Hold, func() string {
-		return fmt.Sprint(inodes, " inodes free on its disk")
-	})
-
 	var ofPods Room
 	if m.cfg.MeasurePods != nil {
 		ofPods = m.cfg.MeasurePods()
@@ -152,7 +151,7 @@ func (m *Monitor) measure() {
 	m.observeMemory(room, ofPods)
 	m.observePIDs(room, ofPods)
 
-	m.cfg.ReportDisk(cmp.Or(m.disk.reason, m.inodes.reason))
+	m.cfg.ReportDisk(m.measureDisks(room))
 	m.cfg.ReportMemory(m.memory.reason)
 	if m.disk.reason == "" {
 		m.claimsAtFirst = nil
@@ -160,7 +159,7 @@ func (m *Monitor) measure() {
 
 	if size := cmp.Or(m.cfg.Reserve, min(room.DiskBytes/10, 128<<20)); !m.disk.isAcute() {
 		m.usedBeforeShortage = room.DiskBytes - room.DiskFreeBytes
-		m.reserve.fill(size, room.DiskFreeBytes-2*disk) // so that it does not cause a shortage itself
+		m.reserve.fill(size, room.DiskFreeBytes-2*m.disk.least) // so that it does not cause a shortage itself
 	}
 }
 
@@ -184,17 +183,16 @@ func (s *shortage) observe(size, free, least int64, hold time.Duration, describe
 
 func (s *shortage) isAcute() bool { return s.free < s.least }
 
+// search finds the cause of one shortage.
+type search struct {
+	*shortage
+	find func(context.Context, []Pod) *cause
+}
+
 // evictCause evicts at most one pod, and reports whether it did.
 func (m *Monitor) evictCause(ctx context.Context) bool {
-	for _, r := range []struct {
-		*shortage
-		find func(context.Context, []Pod) *cause
-	}{
-		{&m.memory, m.findMemoryCause},
-		{&m.pids, m.findPIDCause},
-		{&m.disk, m.findDiskCause},
-		{&m.inodes, m.findInodeCause},
-	} {
+	searches := []search{{&m.memory, m.findMemoryCause}, {&m.pids, m.findPIDCause}}
+	for _, r := range append(searches, m.listDiskSearches()...) {
 		began := time.Now()
 		if !r.isAcute() || began.Before(r.nextSearch) {
 			continue
@@ -202,6 +200,9 @@ func (m *Monitor) evictCause(ctx context.Context) bool {
 
 		found := r.find(ctx, m.cfg.Pods())
 		r.fruitless = found == nil
+		if r.fruitless && r.isUndecided {
+			continue
+		}
 		if r.fruitless || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
 			r.nextSearch = time.Now().Add(10 * time.Since(began))
 			continue
@@ -220,12 +221,4 @@ func (m *Monitor) evictCause(ctx context.Context) bool {
 	return false
 }
 
-func formatBytes(n int64) string {
-	switch {
-	case n >= 1<<30:
-		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
-	case n >= 1<<20:
-		return fmt.Sprint(n>>20, " MiB")
-	}
-	return fmt.Sprint(n>>10, " KiB")
-}
+func formatBytes(n int64) string { return poddisk.FormatBytes(n) }

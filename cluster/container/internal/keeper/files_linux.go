@@ -44,6 +44,11 @@ func (d Dir) Pod(id string) string { return filepath.Join(d.Pods(), id) }
 // Run returns the directory of a run, which is the runtime's bundle.
 func (d Dir) Run(ref Ref) string { return filepath.Join(d.Pod(ref.Pod), ref.Run) }
 
+// Writable returns the directories of a run's writable layer. The keeper makes those that are missing.
+func (d Dir) Writable(ref Ref) []string {
+	return []string{filepath.Join(d.Run(ref), upperDir), filepath.Join(d.Run(ref), workDir)}
+}
+
 // runtimes has a directory for each OCI runtime, with the runtime's own files.
 func (d Dir) runtimes() string { return filepath.Join(string(d), "runtimes") }
 

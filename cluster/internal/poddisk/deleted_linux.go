@@ -1,0 +1,95 @@
+package poddisk
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"golang.org/x/sys/unix"
+)
+
+// findDeleted returns the deleted files that a container's processes hold in an overlayfs, or in one of the volumes. A
+// file may be listed more than once. Those of claims, of the machine and in memory are left out.
+func findDeleted(ctx context.Context, pids []int, volumes []string) (found []deletedFile) {
+	for _, pid := range pids {
+		if ctx.Err() != nil {
+			break
+		}
+
+		var places map[uint64]string // read only if it is needed
+		for _, link := range listDeleted(pid) {
+			f, stat, exists := inspectAt(unix.AT_FDCWD, link, 0)
+			if !exists || f.names > 0 || f.isDir {
+				continue
+			}
+
+			if places == nil {
+				mounts, _ := os.ReadFile(procfs.Path(pid, "mountinfo")) // the process may have ended
+				places = findPlaces(string(mounts), volumes)
+			}
+			if volume, isCounted := places[stat.Mnt_id]; isCounted {
+				found = append(found, deletedFile{f, volume})
+			}
+		}
+	}
+
+	return found
+}
+
+// listDeleted returns the links in /proc to the files of a process whose names are gone. It touches none of the files.
+func listDeleted(pid int) (links []string) {
+	for descriptor, target := range procfs.OpenFiles(pid) {
+		if strings.HasSuffix(target, procfs.DeletedSuffix) {
+			links = append(links, descriptor)
+		}
+	}
+
+	mappings, _ := os.ReadFile(procfs.Path(pid, "maps")) // the process may have ended
+	for line := range strings.Lines(string(mappings)) {
+		if !strings.HasSuffix(line, procfs.DeletedSuffix+"\n") {
+			continue
+		}
+
+		// The link's name lacks the leading zeros.
+		addresses, _, _ := strings.Cut(line, " ")
+		start, end, _ := strings.Cut(addresses, "-")
+		links = append(links, procfs.Path(pid, "map_files/"+strings.TrimLeft(start, "0")+"-"+strings.TrimLeft(end, "0")))
+	}
+
+	return links
+}
+
+// findPlaces returns the volume of each mount that counts, or "" for an overlayfs, by the mount's ID.
+func findPlaces(mountinfo string, volumes []string) map[uint64]string {
+	places := map[uint64]string{}
+	for line := range strings.Lines(mountinfo) {
+		before, after, _ := strings.Cut(line, " - ")
+		fields := strings.Fields(before)
+		if len(fields) < 4 {
+			continue
+		}
+
+		id, err := strconv.ParseUint(fields[0], 10, 64)
+		if err != nil {
+			continue
+		}
+
+		if strings.HasPrefix(after, "overlay ") {
+			places[id] = ""
+		}
+
+		// The line has the path from the top of the file system. Its end is enough, since a volume's parent has a
+		// random name.
+		for _, dir := range volumes {
+			end := "/" + filepath.Base(filepath.Dir(dir)) + "/" + filepath.Base(dir) + "/"
+			if strings.Contains(fields[3]+"/", end) {
+				places[id] = dir
+			}
+		}
+	}
+
+	return places
+}

@@ -1,0 +1,239 @@
+package poddisk
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// Resource is the name of the disk in requests and limits.
+const Resource = "ephemeral-storage"
+
+// limitedFile in a pod's directory says that the pod was started under its limits.
+const limitedFile = "pod.limited"
+
+// A pod with a limit is counted each idleAge. It is counted sooner if the disks have lost as much room as the pod had
+// left, which one call for each disk shows. A count that took long is kept for at least busyFactor times as long.
+const (
+	idleAge    = 10 * time.Second
+	idlePeriod = time.Second
+	busyPeriod = 200 * time.Millisecond
+	busyBytes  = 1 << 20 // lost within a period
+	busyFactor = 4
+)
+
+// watch is what HoldLimits remembers of an account.
+type watch struct {
+	judged   *Count
+	headroom int64 // of judged: the bytes that the pod can write before it may be over a limit
+	lostThen int64 // what the disks had lost when the last count began
+	begun    *counting
+}
+
+func (a *Account) readLimits(r *runner.Running) {
+	waived := a.all.cfg.Waived
+	if !slices.Contains(waived, workload.LimitEphemeralStorage) {
+		a.limit = limitOfPod(&r.Pod)
+		for i, c := range r.AllContainers() {
+			a.containers[i].limit = c.Limits[Resource]
+		}
+	}
+
+	if !slices.Contains(waived, workload.LimitVolumeSize) {
+		for i := range a.volumes {
+			v, _ := r.Volume(a.volumes[i].name)
+			a.volumes[i].limit = v.SizeLimit
+		}
+	}
+
+	if a.hasLimits() {
+		a.spareEarlierPod(r)
+	}
+}
+
+// limitOfPod is the most that the containers which run at one time may use together. As in Kubernetes, a container
+// without a limit adds nothing.
+func limitOfPod(p *workload.Pod) int64 {
+	var lasting, most int64
+	for i, c := range p.AllContainers() {
+		sum := lasting + min(c.Limits[Resource], math.MaxInt64/2-lasting)
+		most = max(most, sum)
+		if c.Sidecar || i >= len(p.Init) {
+			lasting = sum
+		}
+	}
+	return most
+}
+
+// spareEarlierPod drops the limits of a pod that a release without them has started, since an upgrade restarts no pod.
+// They hold from its next run.
+func (a *Account) spareEarlierPod(r *runner.Running) {
+	mark := filepath.Join(a.all.cfg.Dirs.Of(a.key), limitedFile)
+	if !r.Resumed {
+		_ = os.WriteFile(mark, nil, 0o600) // without it, the node's next program spares the pod
+		return
+	}
+
+	if _, err := os.Lstat(mark); err == nil {
+		return
+	}
+
+	a.isExempt, a.limit = true, 0
+	for i := range a.containers {
+		a.containers[i].limit = 0
+	}
+	for i := range a.volumes {
+		a.volumes[i].limit = 0
+	}
+}
+
+func (a *Account) hasLimits() bool {
+	return a.limit > 0 || slices.ContainsFunc(a.volumes, func(v volume) bool { return v.limit > 0 })
+}
+
+// Holds reports whether the node enforces workload.LimitEphemeralStorage or workload.LimitVolumeSize for a pod.
+func (all *Accounts) Holds(key, limit string) bool {
+	a := all.Find(key)
+	return !slices.Contains(all.cfg.Waived, limit) && (a == nil || !a.isExempt)
+}
+
+// HoldLimits evicts the pods that are over a limit, until ctx ends. Calls must not overlap.
+func (all *Accounts) HoldLimits(ctx context.Context) error {
+	var disks lossMeter
+	for ctx.Err() == nil {
+		all.mu.Lock()
+		limited := slices.Collect(maps.Values(all.limited))
+		all.mu.Unlock()
+
+		if len(limited) == 0 {
+			select {
+			case <-all.wake:
+			case <-ctx.Done():
+			}
+			continue
+		}
+
+		period := idlePeriod
+		if disks.measure(all.cfg.Disks()) >= busyBytes {
+			period = busyPeriod
+		}
+
+		for _, a := range limited {
+			a.countIfDue(disks.lost)
+		}
+
+		// A count that takes longer is judged in a later round.
+		counting, cancel := context.WithTimeout(ctx, busyPeriod)
+		for _, a := range limited {
+			a.watch.begun.await(counting)
+			a.enforceLimits()
+		}
+		cancel()
+
+		retry.Sleep(ctx, period)
+	}
+
+	return nil
+}
+
+// lossMeter adds up how much the free room of the disks has fallen. What has been freed is not subtracted.
+type lossMeter struct {
+	free map[uint64]int64 // by device
+	lost int64
+}
+
+// measure returns the loss since the last call.
+func (m *lossMeter) measure(dirs []string) (loss int64) {
+	now := map[uint64]int64{}
+	for _, dir := range dirs {
+		device, _ := DeviceOf(dir)
+		_, free, _ := MeasureDisk(dir)
+		now[device] = free.Bytes
+	}
+
+	for device, free := range now {
+		loss += max(m.free[device]-free, 0)
+	}
+
+	m.free = now
+	m.lost += loss
+	return loss
+}
+
+func (a *Account) countIfDue(lost int64) {
+	minAge, factor := idleAge, time.Duration(idleFactor)
+	if lost-a.watch.lostThen > a.watch.headroom || lost < a.watch.lostThen {
+		minAge, factor = 0, busyFactor
+	}
+
+	current := a.renew(&a.files, minAge, factor, a.countFiles)
+	if current != nil && current != a.watch.begun {
+		a.watch.lostThen = lost
+	}
+	a.watch.begun = current
+}
+
+func (a *Account) enforceLimits() {
+	count := a.files.lastCount()
+	if count == nil || count == a.watch.judged {
+		return
+	}
+
+	var why string
+	a.watch.judged = count
+	a.watch.headroom, why = a.judge(count)
+	if why != "" {
+		a.all.cfg.Evict(a.key, a.placement, why)
+	}
+}
+
+// judge returns how far the pod is from its nearest limit, or which limit it is over.
+func (a *Account) judge(count *Count) (headroom int64, why string) {
+	headroom = math.MaxInt64
+	isOver := func(used, limit int64, hasQuota bool) bool {
+		if limit <= 0 {
+			return false
+		}
+
+		left := limit - used
+		if hasQuota { // a write that has failed at the limit is not to get the pod evicted for its log
+			left += max(min(limit, math.MaxInt64/2)/10, 1<<20)
+		}
+
+		headroom = min(headroom, left)
+		return left < 0
+	}
+
+	for i, v := range a.volumes {
+		if used := count.Volumes[i].Used.Bytes; isOver(used, v.limit, v.project != nil) {
+			return 0, fmt.Sprintf("its volume %s used %s, and has a sizeLimit of %s",
+				v.name, formatExcess(used, v.limit), FormatBytes(v.limit))
+		}
+	}
+
+	hasQuota := len(a.listProjects()) > 0
+	for i, c := range a.containers {
+		usage := count.Containers[i]
+		if used := usage.Layer.Bytes + usage.Logs.Bytes; isOver(used, c.limit, hasQuota) {
+			return 0, fmt.Sprintf("its container %s used %s (%s in files, %s in its log), and has a limit of %s for %s",
+				c.name, formatExcess(used, c.limit), FormatBytes(usage.Layer.Bytes), FormatBytes(usage.Logs.Bytes),
+				FormatBytes(c.limit), Resource)
+		}
+	}
+
+	if isOver(count.Total.Bytes, a.limit, hasQuota) {
+		return 0, fmt.Sprintf("it used %s%s, and its containers have a limit of %s for %s in all",
+			formatExcess(count.Total.Bytes, a.limit), count.DescribeLargest(Bytes), FormatBytes(a.limit), Resource)
+	}
+
+	return headroom, ""
+}
