@@ -73,6 +73,9 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
 	}
 	w.conditions.AddTo(&out)
+	if drivers := w.csiDrivers.Load(); drivers != nil {
+		out.CSIDrivers = *drivers
+	}
 
 	for _, text := range a.Taints {
 		if t, err := scheduler.ParseTaint(text); err == nil { // membership has validated it

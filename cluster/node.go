@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -79,6 +80,7 @@ type (
 		leave(context.Context, RemoveOptions) error
 		checkMajority(context.Context) error
 		setAttributes(func(*membership.Attributes)) error
+		setCSIDrivers([]state.NodeDriver) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		diskUsage(ctx context.Context) []workload.DiskUsage
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)

@@ -48,6 +48,7 @@ type wiring struct {
 
 	conditions        *conditions.Set
 	attributes        atomic.Pointer[membership.Attributes] // unless gossip has them
+	csiDrivers        atomic.Pointer[[]state.NodeDriver]    // see Node.SetCSIDrivers
 	attributesChanged chan struct{}                         // of capacity 1, for the heartbeat
 	whyOutdated       outdatedReasons
 	addressAdvice     atomic.Pointer[string] // see checkAdvertised

@@ -146,6 +146,8 @@ type NodeAttributes struct {
 	Tunnel string `json:"tunnel,omitempty"`
 	// MetricsPort is the port at Addrs on which an addon serves the node's metrics as a kubelet does, or 0.
 	MetricsPort uint16 `json:"metricsPort,omitempty"`
+	// CSIDrivers are the CSI drivers that have registered themselves with the node; at most 32.
+	CSIDrivers []NodeDriver `json:"csiDrivers,omitempty"`
 	// System is found out when the node is opened.
 	System NodeSystem `json:"system,omitzero"`
 }

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -14,13 +15,15 @@ import (
 )
 
 // binder binds the claims that do not wait for a pod, releases the volumes of deleted claims, and ends attachments that
-// no pod needs. Its caches only tell it where to look: each decision is made again in its transaction.
+// no pod needs. It also places the pods that have waited for an external provisioner. Its caches only tell it where to
+// look: each decision is made again in its transaction.
 type binder struct {
 	*Env
 	claims  *table.Cache[Claim]
 	volumes *table.Cache[PersistentVolume]
 	classes *table.Cache[StorageClass]
 
+	drivers   driverCensus
 	rejoining schema.Rejoining
 }
 
@@ -39,7 +42,7 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 
 	ofClaim := table.Index[PersistentVolume]{
 		Name: byClaim,
-		Keys: func(v PersistentVolume) []string { return listUnlessEmpty(v.Status.Claim) },
+		Keys: func(v PersistentVolume) []string { return listUnlessEmpty(cmp.Or(v.Status.Claim, v.Claim)) },
 	}
 	b := &binder{Env: env, claims: cachesOf(env).claims}
 	b.volumes = openCacheUnlessFailed(ctx, table.New(env.Store, volumePrefix, ofClaim), &closers, &err)
@@ -63,7 +66,10 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 	g.Go(func() error {
 		return table.Reconcile(ctx, b.claims, b.reconcileClaim, config(
 			table.Mapped(env.PodCache.Watch, func(_ string, p *Pod) []string { return claimKeysOf(p) }),
-			table.Mapped(b.classes.Watch, func(string, StorageClass) []string { return []string{everyRow} }),
+			table.Mapped(b.classes.Watch, func(string, StorageClass) []string {
+				return []string{everyRow, everyNominee}
+			}),
+			table.Mapped(env.Nodes, func(string, scheduler.Node) []string { return []string{everyNominee} }),
 			table.Mapped(b.volumes.Watch, func(_ string, v PersistentVolume) []string {
 				if v.Status.Phase == VolumeBound && v.Claim != "" { // as those that are provisioned
 					return nil
@@ -74,7 +80,11 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 
 	g.Go(func() error {
 		return table.Reconcile(ctx, b.volumes, b.reconcileVolume, config(
-			table.Mapped(env.Nodes, func(string, scheduler.Node) []string { return []string{everyRow} })))
+			func(ctx context.Context, due func(string)) error {
+				return b.drivers.follow(ctx, env.Nodes, func() { due(everyRow) })
+			},
+			table.Mapped(b.classes.Watch, func(string, StorageClass) []string { return []string{everyRow} }),
+			b.watchLocalPathRoles))
 	})
 
 	return g.Wait()
@@ -94,11 +104,21 @@ func valuesOf[T any](c *table.Cache[T]) (all []T) {
 	return all
 }
 
-func (b *binder) reconcileClaim(ctx context.Context, key string) (_ time.Duration, err error) {
-	if key == everyRow {
+func (b *binder) reconcileClaim(ctx context.Context, key string) (again time.Duration, err error) {
+	switch key {
+	case everyRow:
 		return b.bind(ctx, b.claims.All()...)
+	case everyNominee:
+		err = b.dropVainSelections(ctx)
+	default:
+		again, err = b.tendClaim(ctx, key)
 	}
 
+	after, failed := b.settleNominees(ctx, key)
+	return max(again, after), errors.Join(err, failed)
+}
+
+func (b *binder) tendClaim(ctx context.Context, key string) (_ time.Duration, err error) {
 	for _, row := range b.volumes.By(byClaim, key) {
 		err = errors.Join(err, b.tendVolume(ctx, row))
 	}
@@ -212,6 +232,7 @@ func (b *binder) finishDeletion(ctx context.Context, claim table.Row[Claim]) err
 
 func (b *binder) reconcileVolume(ctx context.Context, name string) (_ time.Duration, err error) {
 	if name == everyRow {
+		err = b.noteProvidersOfClasses(ctx)
 		for _, row := range b.volumes.All() {
 			err = errors.Join(err, b.tendVolume(ctx, row))
 		}
@@ -239,10 +260,10 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 	}
 
 	claim, _ := b.claims.Get(s.Claim)
-	isSettled := s.Phase == VolumeAvailable ||
+	isSettled := s.Phase == VolumeAvailable && row.Value.ClaimUID == "" ||
 		s.Phase == VolumeReleased && !s.Removed ||
 		s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key
-	if len(idle) == 0 && isSettled {
+	if len(idle) == 0 && isSettled && b.providerOfVolume(row.Value) == s.Provider && !row.Value.isAbandonedPlan() {
 		return nil
 	}
 
@@ -258,17 +279,30 @@ func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]
 }
 
 func (b *binder) tendVolumeTx(tx *raftstore.Tx, v PersistentVolume, idle []string) error {
-	s, changed := &v.Status, false
+	s, provider := &v.Status, b.providerOfVolume(v)
+	changed := provider != s.Provider
+	s.Provider = provider
+	if v.isAbandonedPlan() {
+		return b.dropPlanTx(tx, v)
+	}
+
+	if isMadeInVainTx(tx, v) {
+		s.Claim, s.ReleasedAt, changed = v.Claim, tx.Revision(), true
+		v.release()
+	}
+
 	claim, unread := b.Claims.raw.GetTx(tx, s.Claim)
 	if s.Phase == VolumeBound && ignoreNotFound(unread) == nil && claim.Value.Status.Volume != v.Name {
 		s.Phase, changed = VolumeReleased, true // nobody has asked for its data to go
 		s.ReleasedAt = tx.Revision()
+		v.DeleteWithClaim = v.DeleteWithClaim && !v.IsExternal() // or its provisioner would delete it now
 	}
 
 	for _, name := range idle {
 		a := s.Attachment(name)
 		// A node that is lost may still write. Only the driver can stop that, or the operator say that it is over.
-		if node, exists := readNodeTx(tx, name); !a.InUse || !exists || node.Status.State == "Lost" && a.Revocable {
+		node, exists := readNodeTx(tx, name)
+		if !a.InUse || !exists || node.Status.State == "Lost" && a.Revocable || node.isOutOfService() {
 			a.Detaching, changed = true, true
 		}
 	}

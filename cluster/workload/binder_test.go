@@ -370,7 +370,7 @@ func FuzzStorageManifests(f *testing.F) {
 		})
 
 		switch {
-		case countTrue(b.volume != "", b.provision, b.obstacle != "") != 1:
+		case countTrue(b.volume != "", b.provision, b.asks, b.obstacle != "") != 1:
 			t.Errorf("a pod is being placed, and its claim gets %+v", b)
 		case b.volume != "" && (v.Size < c.Size || v.Claim != "" && v.Claim != c.Key() ||
 			c.Volume != "" && c.Volume != v.Name):

@@ -9,13 +9,16 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// binding is what an unbound claim gets now. With none of volume, provision and obstacle it waits for its first pod.
+// binding is what an unbound claim gets now. With none of volume, provision, asks and obstacle it waits for its first
+// pod.
 type binding struct {
 	class     StorageClass // the claim's, or what stands in for one without a row
 	hasRow    bool
 	volume    string // one that exists
 	provision bool   // a new one of the class
+	asks      bool   // the external provisioner of the class for one
 	obstacle  string // why it can get none
+	selected  string // the claim's SelectedNode
 }
 
 // reachesNode reports whether one of the terms, if there are any, selects the node that a pod is being placed on.
@@ -24,7 +27,10 @@ type reachesNode func([]scheduler.NodeTerm) bool
 // planBinding decides for an unbound claim. classes are sorted by name. reaches is nil while no pod is being placed.
 func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, reaches reachesNode) (b binding) {
 	b.class, b.hasRow = findClass(c.Class, classes)
-	if c.Other != "" {
+	b.selected = c.Status.SelectedNode
+
+	isCopy := b.class.IsExternal() && c.Other == otherDataSource && c.Source != DataSource{}
+	if c.Other != "" && !isCopy {
 		b.obstacle = "it asks for " + c.Other + ", which is not supported"
 		return b
 	}
@@ -33,6 +39,7 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 		return v.Name == c.Volume || c.Volume == "" && v.Claim == c.Key() && v.Status.Phase == VolumeAvailable
 	})
 
+	isSelected := b.class.IsExternal() && !b.class.Immediate && b.selected != ""
 	switch {
 	case i >= 0:
 		if why := describeMisfit(c, volumes[i]); why != "" {
@@ -44,7 +51,7 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 	case c.Volume != "":
 		b.obstacle = "the volume " + c.Volume + " does not exist"
 		return b
-	case reaches == nil && !b.class.Immediate:
+	case reaches == nil && !b.class.Immediate && !isSelected:
 		return b
 	}
 
@@ -53,7 +60,9 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 		within = nil
 	}
 
-	b.volume = findSmallestVolume(c, b.class.Name, volumes, within)
+	if !isCopy && !isSelected {
+		b.volume = findSmallestVolume(c, b.class.Name, volumes, within)
+	}
 	if b.volume != "" {
 		return b
 	}
@@ -68,7 +77,8 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 		return b
 	}
 
-	b.provision = reaches != nil || b.class.isCSI()
+	b.asks = b.class.IsExternal()
+	b.provision = !b.asks && (reaches != nil || b.class.isCSI())
 	return b
 }
 
@@ -94,7 +104,7 @@ func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool
 func describeMisfit(c Claim, v PersistentVolume) string {
 	s := v.Status
 	isAskedBack := s.Phase == VolumeReleased && s.Claim == c.Key() && c.Volume == v.Name && len(s.Attachments) == 0 &&
-		!s.Removed
+		!s.Removed && !(v.IsExternal() && v.DeleteWithClaim) // its provisioner is deleting that one
 	switch {
 	case s.Phase != VolumeAvailable && !isAskedBack:
 		return fmt.Sprintf("is %s, for the claim %s", s.Phase, s.Claim)
@@ -139,6 +149,7 @@ func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
 	case b.class.Provisioner == NoProvisioner ||
 		!b.hasRow && driver == DirectoryDriver && c.Class != "" && slices.ContainsFunc(volumes, isOfClass):
 		return fmt.Sprintf("no available volume of the class %q fits it", b.class.Name)
+	case b.class.IsExternal():
 	case driver == "":
 		return fmt.Sprintf("the class %s has the provisioner %s, which is no CSI driver",
 			b.class.Name, b.class.Provisioner)
@@ -153,7 +164,7 @@ func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
 
 // lacksOnlyNode reports whether a class asks for a volume at once, and its built-in driver needs a node for that.
 func (b binding) lacksOnlyNode() bool {
-	return b.hasRow && b.class.Immediate && b.volume == "" && !b.provision && b.obstacle == ""
+	return b.hasRow && b.class.Immediate && b.volume == "" && !b.provision && !b.asks && b.obstacle == ""
 }
 
 // isPlainDirectory reports whether what is provisioned needs no row of its own.
@@ -187,8 +198,15 @@ func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
 
 // waitingStatus is that of a claim that gets nothing now.
 func (b binding) waitingStatus() ClaimStatus {
+	s := ClaimStatus{Message: b.obstacle, SelectedNode: b.selected}
 	if b.hasRow {
-		return ClaimStatus{Class: b.class.Name, Message: b.obstacle}
+		s.Class = b.class.Name
 	}
-	return ClaimStatus{Message: b.obstacle}
+
+	if b.asks {
+		s.Provisioner = b.class.Provisioner
+		s.Message = "the provisioner " + s.Provisioner + " has yet to make its volume"
+	}
+
+	return s
 }

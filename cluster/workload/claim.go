@@ -42,6 +42,9 @@ type Claim struct {
 	// Other names something that the claim asks for and the cluster cannot provide, such as "a data source". The pods
 	// of such a claim wait.
 	Other string `json:"other,omitempty"`
+	// Source names what an external provisioner fills the volume from, such as a snapshot (dataSource). Other must be
+	// "a data source" then, so that the claim waits if its class is not external. Default: the volume begins empty.
+	Source DataSource `json:"source,omitzero"`
 	// Owner and OwnerCreated are as in [Set].
 	Owner        string             `json:"owner,omitempty"`
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
@@ -52,6 +55,16 @@ type Claim struct {
 	// Status is written by the cluster. Put and Update leave Status unchanged.
 	Status ClaimStatus `json:"status,omitzero"`
 }
+
+// DataSource names an object of Kubernetes' API.
+type DataSource struct {
+	Group     string `json:"group,omitempty"`     // default: the core group
+	Kind      string `json:"kind"`                // required
+	Namespace string `json:"namespace,omitempty"` // default: the claim's
+	Name      string `json:"name"`                // required
+}
+
+const otherDataSource = "a data source"
 
 // ClaimStatus is the observed state of a claim.
 type ClaimStatus struct {
@@ -75,6 +88,10 @@ type ClaimStatus struct {
 	// Class is the class that the claim was bound with or, if that class has a row, is waiting in. Class is empty for a
 	// directory that was adopted, or that an earlier version placed.
 	Class string `json:"class,omitempty"`
+	// Provisioner is the external provisioner that has been asked for the claim's volume. SelectedNode is the node that
+	// the provisioner is to make the volume for, unless the class is Immediate: see [Claims.SelectNodeTx].
+	Provisioner  string `json:"provisioner,omitempty"`
+	SelectedNode string `json:"selectedNode,omitempty"`
 	// HeldSince is not 0 while package cluster/mover moves or replaces the claim's data. No further pod is placed with
 	// the claim meanwhile. The value is the revision at which the hold began.
 	HeldSince raftstore.Revision `json:"heldSince,omitempty"`
@@ -116,6 +133,20 @@ func (v *validator) checkClaimChoice(prefix string, c Claim) {
 	if c.Shared && c.Volume+c.Selector != "" {
 		v.Add(prefix+"shared", "excludes volume and selector")
 	}
+
+	if c.Source != (DataSource{}) {
+		v.Check(prefix+"source", checkDataSource(c.Source))
+		if c.Other == "" {
+			v.Addf(prefix+"other", "must be %q with a source", otherDataSource)
+		}
+	}
+}
+
+func checkDataSource(s DataSource) string {
+	if s.Kind == "" || s.Name == "" || max(len(s.Group), len(s.Kind), len(s.Namespace), len(s.Name)) > 253 {
+		return "must have a kind and a name, and at most 253 characters in each field"
+	}
+	return ""
 }
 
 func checkClaimSelector(text string) string {
@@ -151,6 +182,12 @@ func (v *validator) checkClaimTemplate(prefix string, c Claim, earlier []Claim) 
 // earlier version has read less of them.
 func keepStoredClaims(stored, s *Set) {
 	readsMore := func(old, c Claim) bool {
+		if old.Source == (DataSource{}) && c.Source != old.Source {
+			c.Source = old.Source
+			if old == c {
+				return true
+			}
+		}
 		return old == Claim{Name: c.Name, Class: old.Class, Size: c.Size} && (old.Class == c.Class || old.Class == "")
 	}
 	if stored != nil && s != nil && s.writtenHash() != "" && slices.EqualFunc(stored.Claims, s.Claims, readsMore) {
@@ -217,6 +254,7 @@ func (v *validator) checkBoundClaim(old, c *Claim) {
 	refuseIf(c.Volume != old.Volume && c.Volume != c.Status.Volume, "volume")
 	refuseIf(c.Selector != old.Selector, "selector")
 	refuseIf(c.Other != old.Other, "other")
+	refuseIf(c.Source != old.Source, "source")
 	refuseIf(c.Status.Volume != "" && c.Class != old.Class && c.Class != c.Status.Class, "class")
 	refuseIf(c.Status.Volume != "" && c.Modes.orDefault() != old.Modes.orDefault(), "modes")
 }

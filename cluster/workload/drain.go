@@ -109,12 +109,13 @@ func (r *plan) listSuccessors(leaving []*indexedPod) []*indexedPod {
 // room, port or quota that the old one holds.
 func (r *plan) hasHopeFor(p *indexedPod) bool {
 	patience := cmp.Or(max(r.set.ProgressDeadline, 0), max(10*time.Minute, 2*r.set.MinReady))
-	if p.Status.Node == "" {
+	isUnplaced := p.Status.Node == "" && p.Status.Nomination.Node == ""
+	if isUnplaced {
 		patience = placementPatience
 	}
 
 	end := p.Status.Created.Add(patience)
-	if p.Status.Node == "" && p.Status.Message != "" || !r.in.Now.Before(end) {
+	if isUnplaced && p.Status.Message != "" || !r.in.Now.Before(end) {
 		return false
 	}
 

@@ -87,6 +87,7 @@ func readClaimSpec(spec jsonObject) Claim {
 		c.Modes = 0
 		c.Volume = ""
 		c.Selector = ""
+		c.Source = DataSource{}
 		c.Other = "invalid fields"
 	}
 
@@ -109,16 +110,39 @@ func readClaimChoice(spec jsonObject, c *Claim) {
 	}
 
 	spec.dropIfEqual("volumeMode", "Filesystem")
-	if spec.hasField("volumeMode") {
+	isBlock := spec.hasField("volumeMode")
+	if isBlock {
 		c.Other = "a block device"
 	}
 
 	for _, name := range []string{"dataSource", "dataSourceRef"} {
 		spec.dropIfEqual(name, struct{}{})
-		if spec.hasField(name) {
-			c.Other = "a data source"
+		if !spec.hasField(name) {
+			continue
+		}
+
+		c.Other = otherDataSource
+		if !isBlock { // without a Source, no provisioner is asked
+			c.Source = takeDataSource(spec, name)
 		}
 	}
+}
+
+// takeDataSource leaves a source unread that earlier releases have stored, and that no provisioner could use.
+func takeDataSource(spec jsonObject, name string) DataSource {
+	fields, _ := spec.fields[name].(map[string]any)
+	text := func(member string) string {
+		value, _ := fields[member].(string)
+		return value
+	}
+
+	s := DataSource{Group: text("apiGroup"), Kind: text("kind"), Namespace: text("namespace"), Name: text("name")}
+	if checkDataSource(s) != "" {
+		return DataSource{}
+	}
+
+	spec.dropFields(name)
+	return s
 }
 
 func takeAccessModes(spec jsonObject) (modes AccessModes) {

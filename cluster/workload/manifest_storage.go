@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -33,7 +35,8 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 		Immediate: takeOneOf(o, "volumeBindingMode", "Immediate", "WaitForFirstConsumer") == "Immediate",
 		Retain:    takeOneOf(o, "reclaimPolicy", "Delete", "Retain") == "Retain",
 	}
-	if c.isCSI() {
+	c.External = c.isCSI()
+	if c.IsExternal() {
 		c.MountOptions = o.takeStrings("mountOptions")
 	}
 
@@ -93,7 +96,17 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		v.Class = ""
 	}
 
+	v.Provisioner = r.annotations["pv.kubernetes.io/provisioned-by"]
+	if manifest.LabelKey(v.Provisioner) != "" {
+		v.Provisioner = ""
+	}
+
 	if ref := spec.takeObject("claimRef"); len(ref.fields) > 0 {
+		uid, _ := ref.fields["uid"].(string)
+		if v.Provisioner != "" && !r.exported && isFreshReference(uid, r.annotations) {
+			v.ClaimUID = uid
+		}
+
 		ref.dropFields("apiVersion", "kind", "uid", "resourceVersion")
 		v.Claim = cmp.Or(ref.takeString("namespace"), "default") + "/" + ref.takeString("name")
 	}
@@ -112,7 +125,7 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		v.Node = findOnlyNode(v.Nodes)
 	}
 
-	v.DeleteWithClaim = policy == "Delete" && v.Driver != ""
+	v.DeleteWithClaim = policy == "Delete" && (v.Driver != "" || v.Provisioner != "")
 	if !v.DeleteWithClaim && policy != "Retain" {
 		spec.markUnread("persistentVolumeReclaimPolicy")
 	}
@@ -123,6 +136,13 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 	}
 
 	return v, unread, nil
+}
+
+// isFreshReference is false for a volume that was exported from Kubernetes, whose UIDs have another version, or that
+// has been bound here before. Such a volume waits for a claim of its name, and must not be given up for deletion.
+func isFreshReference(uid string, annotations map[string]string) bool {
+	const versionAt = 14
+	return len(uid) == uidLength && uid[versionAt] == '8' && annotations[schema.AnnotationBoundByController] == ""
 }
 
 // findOnlyNode returns the host name that all terms demand, or "".

@@ -83,6 +83,7 @@ func (r podReader) readVolume(o jsonObject) {
 	default: // with no kind at all it is an emptyDir
 		v.Other = strings.Join(slices.Sorted(maps.Keys(o.fields)), ", ")
 		r.readLaterKind(o, v)
+		files.readInlineVolume(o)
 	}
 
 	r.pod.Volumes = append(r.pod.Volumes, *v)

@@ -29,9 +29,14 @@ type PersistentVolume struct {
 	// Available. A new claim with the name of the volume's last claim gets the volume back by naming the volume,
 	// unless the claim's namespace has been created again since. Default: any claim may get the volume.
 	Claim string `json:"claim,omitempty"`
-	// DeleteWithClaim makes the Driver delete the data, and then the row, when the claim is deleted. Default: the
-	// volume is Released.
+	// ClaimUID narrows Claim to the one claim that has this UID in Kubernetes' API. If that claim is deleted or gets
+	// other storage first, the volume is Released. A change of Claim clears ClaimUID. Default: any claim of that name.
+	ClaimUID string `json:"claimUID,omitempty"`
+	// DeleteWithClaim makes the Driver delete the data, and then the row, when the claim is deleted. An external volume
+	// is Released, and its Provisioner deletes both. Default: the volume is Released, and stays.
 	DeleteWithClaim bool `json:"deleteWithClaim,omitempty"`
+	// Provisioner is the external provisioner that has made the volume. See [PersistentVolume.IsExternal].
+	Provisioner string `json:"provisioner,omitempty"`
 
 	// Node is the only node that can reach the volume. Nodes restricts the nodes by terms, of which one must match.
 	// Default: all nodes can reach the volume.
@@ -98,6 +103,9 @@ type VolumeStatus struct {
 	// Removed means that Delete was called. The row is removed when the volume has no claim and no attachment.
 	Removed     bool               `json:"removed,omitempty"`
 	Attachments []VolumeAttachment `json:"attachments,omitempty"` // of a CSI volume
+	Provider    Provider           `json:"provider,omitempty"`    // of a CSI volume
+	// Requested means that a CSI driver may have been asked to create the volume, which has no Handle yet.
+	Requested bool `json:"requested,omitempty"`
 }
 
 // VolumeAttachment is a node's right to use a CSI volume. The attachment is stored before the driver is asked, and is
@@ -131,6 +139,15 @@ func (v PersistentVolume) Key() string { return v.Name }
 
 // IsCSI reports whether a CSI driver provides the volume.
 func (v PersistentVolume) IsCSI() bool { return v.Driver != "" && !isBuiltIn(v.Driver) }
+
+// IsExternal reports whether programs outside this library attach, grow and delete the volume: the sidecars of a CSI
+// driver, or the provisioner that has made the volume.
+func (v PersistentVolume) IsExternal() bool {
+	if v.Status.Provider != "" {
+		return v.Status.Provider != SocketProvider
+	}
+	return v.Provisioner != "" && !isBuiltIn(v.Driver)
+}
 
 // OnlyNode returns the name of the only node that can reach the volume: Node, or the one host name that all terms of
 // Nodes demand, as for Kubernetes' local volumes. OnlyNode returns "" for all other volumes.
@@ -186,7 +203,8 @@ func onNode(name string) clusterparts.Requirement {
 	}
 }
 
-// LabelCSIDriver, followed by a driver's name, is a label of the nodes that have that driver.
+// LabelCSIDriver, followed by a driver's name, is a label of the nodes that have that driver. Its value is
+// [PluginProvider] if the driver has registered itself.
 const LabelCSIDriver = "csi.clusterparts.github.io/"
 
 func hasDriver(name string) clusterparts.Requirement {
@@ -207,7 +225,10 @@ var secretUses = []string{
 	"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand",
 }
 
-const maxStorageRowBytes = 64 << 10
+const (
+	maxStorageRowBytes = 64 << 10
+	uidLength          = 36
+)
 
 // Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
 func (v PersistentVolume) Validate() error {
@@ -233,6 +254,12 @@ func (v PersistentVolume) Validate() error {
 	c.checkModes("modes", v.Modes)
 	if v.Claim != "" {
 		c.checkObjectKey("claim", v.Claim)
+	}
+	if v.ClaimUID != "" && (v.Claim == "" || len(v.ClaimUID) != uidLength) {
+		c.Addf("claimUID", "is %.80q; must be the UID of the claim", v.ClaimUID)
+	}
+	if v.Provisioner != "" {
+		c.Check("provisioner", manifest.LabelKey(v.Provisioner))
 	}
 	if v.Node != "" {
 		c.Check("node", manifest.LabelValue(v.Node))

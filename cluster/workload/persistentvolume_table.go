@@ -125,6 +125,10 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	if err := validation.NameFromKey("PersistentVolume", key, nil, &v.Name); err != nil {
 		return err
 	}
+
+	if old != nil && v.Claim != old.Claim && v.ClaimUID == old.ClaimUID {
+		v.ClaimUID = ""
+	}
 	if err := v.Validate(); err != nil {
 		return err
 	}
@@ -135,6 +139,9 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 
 	if old == nil || old.Status.Phase == VolumeAvailable && len(old.Status.Attachments) == 0 {
 		v.Status = VolumeStatus{Phase: VolumeAvailable, Size: v.Size}
+		if old != nil && old.Driver == v.Driver {
+			v.Status.Provider = old.Status.Provider
+		}
 		return checkHandleTx(tx, v)
 	}
 
@@ -162,7 +169,8 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	case v.Claim != old.Claim && (len(v.Status.Attachments) > 0 || v.Status.Size == 0):
 		return fmt.Errorf("workload: volume %s is still attached, or was never made: %w", key, raftstore.ErrConflict)
 	case v.Claim != old.Claim:
-		v.Status = VolumeStatus{Phase: VolumeAvailable, Size: v.Status.Size, DeviceSize: v.Status.DeviceSize}
+		s := v.Status
+		v.Status = VolumeStatus{Phase: VolumeAvailable, Size: s.Size, DeviceSize: s.DeviceSize, Provider: s.Provider}
 	case !old.DeleteWithClaim:
 		v.release()
 	}
@@ -195,7 +203,7 @@ func checkHandleTx(tx *raftstore.Tx, v *PersistentVolume) error {
 // release applies the reclaim policy. A Path is the operator's, and is never deleted.
 func (v *PersistentVolume) release() {
 	v.Status.Phase = VolumeReleased
-	if v.DeleteWithClaim && v.Driver != "" {
+	if v.DeleteWithClaim && v.Driver != "" && !v.IsExternal() {
 		v.Status.Phase = VolumeDeleting
 	}
 }
@@ -231,8 +239,14 @@ func (t *PersistentVolumes) removeRowTx(tx *raftstore.Tx, name string) error {
 func (t *PersistentVolumes) Report(
 	ctx context.Context, name string, change func(*PersistentVolume) error, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
-	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return volumeRows(t).UpdateTx(tx, name, change) },
-		opts...)
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.ReportTx(tx, name, change) }, opts...)
+}
+
+// ReportTx is Report in a transaction.
+//
+//go:noinline
+func (t *PersistentVolumes) ReportTx(tx *raftstore.Tx, name string, change func(*PersistentVolume) error) error {
+	return volumeRows(t).UpdateTx(tx, name, change)
 }
 
 // Release removes the row of a volume that is Deleting. The volume's driver calls Release when the data is gone.
@@ -327,7 +341,7 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 		reaches = reachesNodeTx(tx, node)
 	}
 
-	volumes := readAllTx[PersistentVolume](tx, volumePrefix)
+	volumes := listVolumesForTx(tx, *c)
 	b := planBinding(*c, readAllTx[StorageClass](tx, classPrefix), volumes, reaches)
 	b.refuseFormerNamespaceTx(tx, *c)
 
@@ -350,7 +364,13 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 	v.Status.Claim = c.Key()
 	v.Status.Modes = c.Modes
 	v.Status.ReleasedAt, v.Status.ClaimCreated = 0, 0
+
+	asked := c.Status
 	c.Status = ClaimStatus{Volume: v.Name, Class: cmp.Or(v.Class, NoClass)}
+	if asked.Provisioner != "" && v.IsExternal() {
+		c.Status.Provisioner, c.Status.SelectedNode = asked.Provisioner, asked.SelectedNode
+	}
+
 	return volumeRows(t).PutTx(tx, v.Name, v)
 }
 
@@ -359,10 +379,15 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 func waitingStatusTx(tx *raftstore.Tx, c Claim) ClaimStatus {
 	classes := readAllTx[StorageClass](tx, classPrefix)
 	b := planBinding(c, classes, nil, nil)
-	if b.obstacle != "" {
-		b = planBinding(c, classes, readAllTx[PersistentVolume](tx, volumePrefix), nil)
+	if b.obstacle != "" || b.asks {
+		b = planBinding(c, classes, listVolumesForTx(tx, c), nil)
 		b.refuseFormerNamespaceTx(tx, c)
 	}
+
+	if b.volume != "" && c.Status.Provisioner != "" { // the binder is about to bind what was asked for
+		return c.Status
+	}
+
 	return b.waitingStatus()
 }
 
@@ -403,6 +428,7 @@ func (t *PersistentVolumes) resizeTx(tx *raftstore.Tx, old, c *Claim) error {
 				"size", fmt.Sprintf("is %d; volume %s has %d, and no class that lets it grow", c.Size, v.Name, v.Size))
 		case v.IsCSI() && v.Handle == "": // its driver knows a repeated request by the size too
 			return fmt.Errorf("workload: the volume of claim %s is not made yet: %w", c.Key(), raftstore.ErrConflict)
+		case v.IsExternal(): // its resizer raises v.Size
 		case v.Driver != "":
 			v.Size = max(c.Size, reached)
 		}
@@ -436,6 +462,11 @@ type nodeRow struct {
 		State    string              `json:"state"`
 		Labels   clusterparts.Labels `json:"labels"`
 	} `json:"status"`
+}
+
+func (n nodeRow) isOutOfService() bool {
+	isSilent := n.Status.State == "Down" || n.Status.State == "Lost"
+	return isSilent && slices.ContainsFunc(n.Taints, func(t scheduler.Taint) bool { return t.Key == TaintOutOfService })
 }
 
 func readNodeTx(tx *raftstore.Tx, name string) (row nodeRow, exists bool) {

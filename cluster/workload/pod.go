@@ -283,6 +283,9 @@ type PodStatus struct {
 	// has been ready counts as having been available.
 	ReadyFor time.Duration `json:"readyFor,omitempty"`
 
+	// Nomination is set while the pod has no Node, and waits for volumes that are being made for one.
+	Nomination Nomination `json:"nomination,omitzero"`
+
 	// Conditions are the states of Pod.ReadinessGates, as far as they have been written since the pod last moved.
 	Conditions []PodCondition `json:"conditions,omitempty"`
 	// AwaitsGates means that only closed readiness gates keep the pod from being Ready.
@@ -468,6 +471,9 @@ func (p Pod) ForScheduler() scheduler.Pod {
 		Finished:        p.Finished(),
 	}
 
+	if out.Node == "" {
+		out.Node = p.Status.Nomination.Node
+	}
 	if out.Node != "" {
 		out.Started = p.Status.Created
 		out.Share.Device = p.Status.Device

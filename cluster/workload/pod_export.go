@@ -432,6 +432,8 @@ func (p *Pod) exportVolumes(spec sparse) {
 			o[kindNFS] = sparse{"server": v.NFS.Server, "path": v.NFS.Path, "readOnly": v.NFS.ReadOnly}
 		case v.Ephemeral != nil:
 			o[kindEphemeral] = sparse{"volumeClaimTemplate": sparse{"spec": writeClaimTemplate(*v.Ephemeral)["spec"]}}
+		case v.CSI != nil:
+			o["csi"] = v.CSI.export()
 		case v.HostPath != "":
 			o["hostPath"] = sparse{"path": v.HostPath, "type": v.HostPathType}
 		case len(v.Files) > 0 || p.API.supplies(v.Name):

@@ -120,6 +120,8 @@ func admitPodChange(tx *raftstore.Tx, key string, old, p *Pod) error {
 	case changed && p.Status.Node != "":
 		p.Status.askToStop(Move)
 		p.Status.Message = "it was changed"
+	case changed:
+		p.Status.Nomination = Nomination{}
 	}
 
 	return nil
@@ -189,7 +191,7 @@ func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
 }
 
 // Bind places a pending pod on a node, and ties the pod's claims to that node. Bind does nothing if the pod is gone or
-// already has a node.
+// already has a node. If an external provisioner has to make a volume for the node first, the pod gets a [Nomination].
 func (t *Pods) Bind(
 	ctx context.Context, to scheduler.Placement, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -206,7 +208,14 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	var placement uint64
 	key := to.Pod.String()
 	err := t.updateStatusTx(tx, key, func(s *PodStatus, itsClaims []string) error {
-		if s.Node == "" && s.Stop == "" {
+		if s.Node != "" || s.Stop != "" {
+			return nil
+		}
+		if err := t.nominateTx(tx, to, s, itsClaims); err != nil {
+			return err
+		}
+
+		if s.Nomination.Node == "" {
 			s.Waited = max(time.Since(s.Created), 0).Truncate(time.Second)
 			s.Node = to.Node
 			s.Device = to.Device
@@ -376,6 +385,7 @@ const (
 func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 	shared := table.NewOn(t.store, podPrefix,
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
+		table.Index[*Pod]{Name: byNomination, Keys: nominationKeysOf},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
 	shared.Logger = t.Logger
 	shared.Codec.DecodeBorrowed = newPodDecoder().decodePod

@@ -33,7 +33,7 @@ const (
 
 // directoryProvisioners are those of small Kubernetes distributions, which make a directory too.
 var directoryProvisioners = []string{
-	"", "k8s.io/minikube-hostpath", "rancher.io/local-path", "docker.io/hostpath", "microk8s.io/hostpath",
+	"", "k8s.io/minikube-hostpath", localPathProvisioner, "docker.io/hostpath", "microk8s.io/hostpath",
 	"kubernetes.io/host-path",
 }
 
@@ -46,11 +46,14 @@ type StorageClass struct {
 	// Default makes this the class of the claims that name no class. If several classes have Default, the first by name
 	// is used.
 	Default bool `json:"default,omitempty"`
-	// Provisioner makes a volume when no volume is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner] or the
-	// name of a CSI driver. Default: DirectoryDriver, which also stands in for the host-path provisioners of minikube,
-	// k3s, Docker Desktop and MicroK8s.
+	// Provisioner makes a volume when no volume is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner], the
+	// name of a CSI driver, or that of an external provisioner. Default: DirectoryDriver, which also stands in for the
+	// host-path provisioners of minikube, k3s, Docker Desktop and MicroK8s.
 	Provisioner string `json:"provisioner,omitempty"`
-	// Parameters and MountOptions are passed to a CSI driver.
+	// External leaves the claims to a program that watches them, unless the nodes have a CSI driver of that name by its
+	// socket. A manifest sets External for each name that could be such a driver's. See [StorageClass.IsExternal].
+	External bool `json:"external,omitempty"`
+	// Parameters and MountOptions are passed to a CSI driver or an external provisioner.
 	Parameters   map[string]string `json:"parameters,omitempty"`
 	MountOptions []string          `json:"mountOptions,omitempty"`
 	// Immediate binds a claim at once. Default: when its first pod is placed (WaitForFirstConsumer). The built-in
@@ -63,6 +66,28 @@ type StorageClass struct {
 	Expandable bool `json:"expandable,omitempty"`
 	// Nodes restricts the nodes for which volumes are made: one term must match (allowedTopologies). Default: any node.
 	Nodes []scheduler.NodeTerm `json:"nodes,omitempty"`
+
+	// Status is written by the cluster. Put and Update leave Status unchanged.
+	Status ClassStatus `json:"status,omitzero"`
+}
+
+// ClassStatus is the observed state of a [StorageClass].
+type ClassStatus struct {
+	Provider Provider `json:"provider,omitempty"`
+}
+
+// IsExternal reports whether a program outside this library makes the volumes of the class. The program finds its name
+// in the Status.Provisioner of a claim, and puts a [PersistentVolume] that is reserved for the claim. Unless
+// Status.Provider decides, a class is external if it has External, or a name with a slash that is not built in.
+func (c StorageClass) IsExternal() bool {
+	switch {
+	case c.Provisioner == "" || isBuiltIn(c.Provisioner) || strings.HasPrefix(c.Provisioner, "kubernetes.io/"):
+		return false
+	case c.Status.Provider != "":
+		return c.Status.Provider != SocketProvider
+	}
+
+	return c.External || strings.Contains(c.Provisioner, "/") && !slices.Contains(directoryProvisioners, c.Provisioner)
 }
 
 // Key returns the class's name.
@@ -71,6 +96,8 @@ func (c StorageClass) Key() string { return c.Name }
 // driver returns "" if nothing here can make the class's volumes, as with Kubernetes' former built-in provisioners.
 func (c StorageClass) driver() string {
 	switch {
+	case c.IsExternal():
+		return ""
 	case slices.Contains(directoryProvisioners, c.Provisioner):
 		return DirectoryDriver
 	case strings.Contains(c.Provisioner, "/"):
@@ -89,7 +116,10 @@ func (c StorageClass) ForScheduler() scheduler.StorageClass {
 		Driver: c.driver(),
 		Nodes:  c.Nodes,
 	}
-	if c.isCSI() {
+	if c.IsExternal() {
+		out.Driver = c.Provisioner
+	}
+	if c.isCSI() || c.Status.Provider == PluginProvider {
 		out.Nodes = narrowTerms(c.Nodes, hasDriver(c.Provisioner))
 	}
 
@@ -106,15 +136,15 @@ func (c StorageClass) Validate() error {
 
 	v.Check("name", manifest.DNSSubdomain(c.Name))
 	v.Check("provisioner", manifest.LabelKey(cmp.Or(c.Provisioner, DirectoryDriver)))
-	if len(c.MountOptions) > 0 && !c.isCSI() {
-		v.Add("mountOptions", "must be empty without a CSI driver")
+	if len(c.MountOptions) > 0 && !c.isCSI() && !c.IsExternal() {
+		v.Add("mountOptions", "must be empty without a CSI driver or an external provisioner")
 	}
 
 	v.checkNodeTerms("nodes", c.Nodes)
 	return v.Err()
 }
 
-func admitStorageClass(tx *raftstore.Tx, key string, _, c *StorageClass) error {
+func admitStorageClass(tx *raftstore.Tx, key string, old, c *StorageClass) error {
 	if c == nil {
 		tx.Delete(schema.ObjectKey(classPrefix + key))
 		return nil
@@ -122,5 +152,13 @@ func admitStorageClass(tx *raftstore.Tx, key string, _, c *StorageClass) error {
 	if err := validation.NameFromKey("StorageClass", key, nil, &c.Name); err != nil {
 		return err
 	}
+
+	c.Status = ClassStatus{}
+	if c.Provisioner == localPathProvisioner {
+		c.Status.Provider = findLocalPathProviderTx(tx)
+	} else if old != nil && old.Provisioner == c.Provisioner {
+		c.Status = old.Status
+	}
+
 	return c.Validate()
 }

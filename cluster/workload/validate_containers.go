@@ -259,6 +259,7 @@ func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
 	}
 
 	v.checkLaterKind(prefix, volume)
+	v.checkInlineVolume(prefix, volume)
 	if volume.Claim != "" && !slices.Contains(p.Claims, volume.Claim) {
 		v.Addf(prefix+"claim", "is %q; must be one of the pod's claims", volume.Claim)
 	}

@@ -32,6 +32,9 @@ type Volume struct {
 	// does not start. A stored volume with Image, NFS or Ephemeral also has the name of its kind here, for the nodes of
 	// earlier releases: "image", "nfs" or "ephemeral".
 	Other string `json:"other,omitempty"`
+	// CSI is a volume that the addon of package cluster/csi gets from a driver. Other must be "csi" then, so that a
+	// node without the addon refuses the volume.
+	CSI *InlineVolume `json:"csi,omitempty"`
 
 	// Memory keeps an empty volume in memory, if the runner can. Default: the volume is on disk.
 	//

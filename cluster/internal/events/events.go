@@ -175,7 +175,7 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 		e.Reason, e.Message = "Ready", "on "+s.Node
 	case s.Reason == ImagePullBackOff && !before.BacksOff:
 		e.Reason, e.Warning = ImagePullBackOff, true
-	case s.Message == before.Message || s.Message == "":
+	case s.Message == before.Message || s.Message == "" || s.Nomination.Node != "":
 		return
 	case s.Node == "":
 		e.Reason, e.Warning = "Unschedulable", true

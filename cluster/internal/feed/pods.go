@@ -94,6 +94,10 @@ func listNamedRows(p *workload.Pod, visit func(key string)) {
 	}
 
 	for _, v := range p.Volumes {
+		if v.CSI != nil {
+			visit(schema.CSIDrivers + v.CSI.Driver)
+			visitNames(schema.Secrets, v.CSI.Secret)
+		}
 		for _, from := range v.Files {
 			visitNames(schema.ConfigMaps, from.ConfigMap)
 			visitNames(schema.Secrets, from.Secret)

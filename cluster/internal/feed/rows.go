@@ -85,6 +85,10 @@ func readVolume(v *workload.PersistentVolume) any {
 		s.nodes = append(s.nodes, a.Node)
 	}
 
+	if v.IsCSI() {
+		s.names = append(s.names, schema.CSIDrivers+v.Driver)
+	}
+
 	for use, secret := range v.Secrets {
 		if strings.HasPrefix(use, "node-") {
 			s.names = append(s.names, schema.Secrets+secret)

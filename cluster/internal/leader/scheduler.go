@@ -191,6 +191,13 @@ func (c schedulerController) evictFromLiveNode(
 	if !ok {
 		return nil
 	}
+	if s := row.Value.Status; s.Node == "" && s.Nomination.Node != "" { // it only has to give up its room
+		_, err := env.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) {
+			s.Nomination, s.Message = workload.Nomination{}, why
+		}, env.Fenced())
+		return err
+	}
+
 	if node, _ := c.view.Nodes.Get(row.Value.Status.Node); !node.Value.Status.State.HasLease() {
 		return nil
 	}

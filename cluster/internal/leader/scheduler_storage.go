@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -71,7 +72,7 @@ func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
 	switch s := c.Status; {
 	case s.Volume != "":
 		out.Volume = volumeName(s.Volume)
-	case c.Shared || s.Node != "" || s.Class+s.Message+c.Volume+c.Selector+c.Other == "":
+	case c.Shared || s.Node != "" || selectedNodeOf(c) != "" || s.Class+s.Message+c.Volume+c.Selector+c.Other == "":
 		out.Volume = directoryName(c.Key())
 	case s.Message == "" && c.Volume == "":
 		out.Class, out.Request = s.Class, c.Size
@@ -83,11 +84,24 @@ func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
 	return out, !c.Status.Deleting && c.Status.HeldSince == 0
 }
 
+// selectedNodeOf returns the node for which an external provisioner is making a claim's volume, or "".
+func selectedNodeOf(c workload.Claim) string {
+	if c.Status.Provisioner == "" {
+		return ""
+	}
+	return c.Status.SelectedNode
+}
+
+// directoryForScheduler also stands in for a volume that is being made for a node.
 func directoryForScheduler(c workload.Claim) (scheduler.Volume, bool) {
 	v := scheduler.Volume{Name: directoryName(c.Key()), Claim: c.Key()}
-	if c.Status.Node != "" {
+	if selectedNodeOf(c) != "" {
+		v.Driver = c.Status.Provisioner
+	}
+
+	if node := cmp.Or(c.Status.Node, selectedNodeOf(c)); node != "" {
 		v.Nodes = []scheduler.NodeTerm{{Labels: []clusterparts.Requirement{
-			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{c.Status.Node}},
+			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{node}},
 		}}}
 	}
 	return v, c.Status.Volume == ""
@@ -108,7 +122,9 @@ func (c schedulerController) describeMissingDriver(
 		driver = row.Value.Driver
 	} else if claim.Status.Node == "" && claim.Status.Class != "" {
 		class, _ := env.StorageClasses.Get(ctx, claim.Status.Class, raftstore.Local())
-		driver = class.Value.ForScheduler().Driver
+		if !class.Value.IsExternal() || class.Value.Status.Provider == workload.PluginProvider {
+			driver = class.Value.ForScheduler().Driver
+		}
 	}
 
 	if !(workload.PersistentVolume{Driver: driver}).IsCSI() {

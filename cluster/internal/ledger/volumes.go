@@ -31,7 +31,7 @@ func (l Ledger) restoreVolume(ctx context.Context, r volume.Record, boot string)
 
 func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) (warning string, err error) {
 	known := r.Volume
-	known.DeleteWithClaim = false
+	known.DeleteWithClaim, known.ClaimUID = false, ""
 	if !known.IsCSI() { // the policy may have changed since the record was written
 		known.Node = l.Node
 	}
@@ -96,6 +96,7 @@ func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot strin
 	case s.Phase == workload.VolumeBound || !isOfAnother:
 	case known.Phase == workload.VolumeBound:
 		v.Claim, s.Phase, s.Claim, s.Removed = known.Claim, workload.VolumeAvailable, "", false
+		v.ClaimUID = ""
 	case known.Phase == workload.VolumeReleased:
 		s.Phase, s.Claim = workload.VolumeReleased, known.Claim
 	}

@@ -2,6 +2,9 @@ package schema
 
 import "errors"
 
+// AnnotationBoundByController is on each volume of an external provisioner that has had a claim.
+const AnnotationBoundByController = "pv.kubernetes.io/bound-by-controller"
+
 // UnboundClaimError becomes the message of a pod whose claim can get no volume.
 func UnboundClaimError(claimKey, why string) error {
 	return errors.New("it waits for the claim " + claimKey + ": " + why)

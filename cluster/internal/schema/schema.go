@@ -42,6 +42,7 @@ const (
 	Revisions       = prefix + "revisions/"
 	Readings        = prefix + "readings/"
 	Volumes         = prefix + "volumes/"
+	CSIDrivers      = prefix + "csidrivers/"
 	Services        = prefix + "services/"
 	Slices          = prefix + "slices/"
 	Namespaces      = prefix + "namespaces/"

@@ -118,9 +118,10 @@ func (v *Volumes) LastStep() runner.Step {
 }
 
 // keepsPermissions is true of the volumes to which Kubernetes applies no fsGroup, since others use their files too.
+// For a driver that has registered itself, package csi decides.
 func keepsPermissions(v workload.PersistentVolume) bool {
 	hasOneNode := v.Modes == 0 || v.Modes&(workload.ReadWriteOnce|workload.ReadWriteOncePod) != 0
-	return v.Path != "" && !v.Local || v.IsCSI() && !hasOneNode
+	return v.Path != "" && !v.Local || v.IsCSI() && !v.IsExternal() && !hasOneNode
 }
 
 func (s *persistent) prepare(ctx context.Context, r *runner.Running) error {

@@ -39,6 +39,7 @@ func CheckAttributes(a state.NodeAttributes) error {
 		errs.Addf("Advertise", "is %v; must be a machine's address, and at most one of the other family", a.Addrs)
 	}
 
+	errs.AddErrors("", a.ValidateCSIDrivers())
 	errs.AddErrors("", scheduler.Node{
 		Name:        "node",
 		Labels:      a.Labels,
