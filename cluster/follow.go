@@ -102,6 +102,12 @@ func (w *wiring) resolveForPods(ctx context.Context) error {
 	if err := w.planes.WaitNames(ctx, w.replica.Revision()); err != nil {
 		return err
 	}
+	if w.Policy != nil { // they say which names a pod may resolve
+		if err := w.Policy.WaitRevision(ctx, 0); err != nil {
+			return err
+		}
+	}
+
 	if err := w.network.SetResolving(true); err != nil {
 		return err
 	}

@@ -37,6 +37,7 @@ func TestFormat1OpensUnchanged(t *testing.T) {
 	// The node adds these.
 	before["/cluster/reports//cluster/budgets/default/web"] = "exists"
 	before["/cluster/admitting/n1"] = "exists"
+	before["/cluster/restrictingdns/n1"] = "exists"
 
 	simulate(t, oneNodeOnDisk(dir), func(s *simulation) {
 		time.Sleep(2 * failover)

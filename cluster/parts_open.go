@@ -188,6 +188,9 @@ func (w *wiring) openDNS() (err error) {
 		}
 	}
 
+	if w.cfg.PodNetwork.Mode == Namespaces && w.Policy != nil {
+		cfg.View = w.restrictViews(cfg.View)
+	}
 	if cfg.Answered == nil && w.Enforcer != nil {
 		cfg.Answered = w.admitResolved
 	}

@@ -91,6 +91,10 @@ func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 			r.p.flags = mdns.RcodeRefused
 			break
 		}
+		if c.view.filtersNames() && !c.view.Forwards(string(q.name)) {
+			r.p.flags = flagAvailable | mdns.RcodeNameError
+			break
+		}
 
 		if cached, ok := source.lookupCached(buf[:0], q.asyncQuestion()); ok {
 			r.external = true
@@ -247,9 +251,13 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 	case searchSource:
 		source.answerSearch(m, name, q.Qtype)
 	case asyncSource:
-		r.pendingSource = source
-		if !r.mayUseSource(source, c) {
-			r.pendingSource, m.Rcode = nil, mdns.RcodeRefused
+		switch {
+		case !r.mayUseSource(source, c):
+			m.Rcode = mdns.RcodeRefused
+		case !c.view.forwardsName(name):
+			m.RecursionAvailable, m.Rcode = true, mdns.RcodeNameError
+		default:
+			r.pendingSource = source
 		}
 	default:
 		m.Rcode = mdns.RcodeRefused
@@ -264,7 +272,7 @@ func (r *responder) fallThroughReverse(m *slowReply, z *Zone, name string, c cli
 
 	for _, start := range append(mdns.Split(name), len(name)-1) {
 		if source, ok := r.router.values[name[start:]].(asyncSource); ok {
-			if r.mayUseSource(source, c) {
+			if r.mayUseSource(source, c) && c.view.forwardsName(name) {
 				r.pendingSource = source
 			}
 			return
@@ -297,6 +305,10 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 			m.Answer, m.Ns, m.Extra, m.Rcode = append(m.Answer, next.Answer...), next.Ns, next.Extra, next.Rcode
 			m.target, m.static = next.target, m.static || next.static
 		case asyncSource:
+			if !c.view.forwardsName(name) {
+				return
+			}
+
 			wire := make([]byte, 255)
 			if n, err := mdns.PackDomainName(m.target, wire, 0, nil, false); err == nil && r.mayUseSource(source, c) {
 				r.pendingSource, q.alias, q.target = source, m.Msg, wire[:n]

@@ -47,6 +47,11 @@ type ClusterPolicy struct {
 	Subject  ClusterPeer   // the pods that it applies to: Namespaces, or Namespaces and Pods
 	Ingress  []ClusterRule // at most 25
 	Egress   []ClusterRule // at most 25
+
+	// RestrictDNS lets the pods of Subject resolve only the names that their policies allow: see [Names]. The pods'
+	// resolver enforces that, and no Enforcer does. In JSON the field is [AnnotationRestrictDNS]. Default: a pod that
+	// reaches a resolver can send it any name.
+	RestrictDNS bool
 }
 
 // ClusterRule applies Action to flows that match one of Peers and one of Ports.
@@ -70,7 +75,7 @@ type ClusterPeer struct {
 	Nodes      *clusterparts.Selector // addresses of nodes; empty: of all
 	Networks   []netip.Prefix         // 1 to 25; they also match addresses of pods and nodes
 	// DomainNames lists 1 to 25 names in lower case: a.example, or *.a.example for subdomains. Domain names are allowed
-	// only with Accept.
+	// only with Accept. They limit connections; to limit DNS queries too, set ClusterPolicy.RestrictDNS.
 	DomainNames []string
 }
 
@@ -102,6 +107,9 @@ func (p *ClusterPolicy) hasValidScope() bool {
 
 func (p *ClusterPolicy) validate(f *validator) {
 	f.validateMetadata(p.Name, p.Labels, p.Annotations)
+	if text, has := p.Annotations[AnnotationRestrictDNS]; has && text != "true" && text != "false" {
+		f.addFault("metadata.annotations["+AnnotationRestrictDNS+"]", `%.40q is neither "true" nor "false"`, text)
+	}
 	if p.Tier != Admin && p.Tier != Baseline {
 		f.addFault("spec.tier", "%q is neither Admin nor Baseline", p.Tier)
 	}

@@ -121,6 +121,7 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	})
 
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
+	p.decodeRestrictDNS()
 	f.endPhase()
 	p.validate(f)
 
@@ -238,7 +239,7 @@ func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 		Metadata: manifest.Meta{
 			Name:        p.Name,
 			Labels:      p.Labels,
-			Annotations: encodeLimits(p.Annotations, p.limitFields()),
+			Annotations: encodeLimits(p.encodeRestrictDNS(), p.limitFields()),
 		},
 		Spec: clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
 	}

@@ -69,6 +69,8 @@ func (p ClusterPolicy) compile() *compiledPolicy {
 		priority: p.Priority,
 		subject:  *p.Subject.selectedPods(),
 		source:   p,
+
+		restrictsDNS: p.restrictsDNS(),
 	}
 
 	for d, name := range directions {

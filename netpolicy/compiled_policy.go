@@ -85,6 +85,8 @@ type compiledPolicy struct {
 	hasLimits bool
 	source    any          // the NetworkPolicy or ClusterPolicy
 	groups    []*peerGroup // of all rules, without duplicates; set by linkGroups
+
+	restrictsDNS bool
 }
 
 // appendRule adds r as the last rule of direction d.

@@ -61,6 +61,16 @@
 //		return e.Resolved(ctx, name, addrs, ttl)
 //	},
 //
+// A pod can still send any text to the world, as a name in a query. ClusterPolicy.RestrictDNS closes that way, if the
+// resolver asks [Tracker.Names] for each client:
+//
+//	View: func(client netip.Addr) *dns.View {
+//		if names := tracker.Names(client, podPrefixes); names != nil {
+//			return &dns.View{Forwards: names.Allows, Shows: names.AllowsNamespace}
+//		}
+//		return nil
+//	},
+//
 // Without permission for nftables, a userspace proxy can check connections with [Policies.Admit] or [Tracker.Admit].
 // [AdmitFunc] connects Tracker.Admit to service/proxy.
 //

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"sync"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -26,6 +27,8 @@ type Policies struct {
 	state  any // see snapshotOf
 	rev    uint64
 	synced bool
+
+	reached *sync.Map // of namespaceReach to bool; nil: nothing is remembered
 }
 
 // New compiles policies for a fixed world; use a Tracker for a world that changes. If any object is invalid, New fails
@@ -82,7 +85,7 @@ func New(w World, o Objects) (*Policies, error) {
 		return nil, errors.Join(errs...)
 	}
 
-	return &Policies{state: new(b.buildSnapshot()), synced: true}, nil
+	return &Policies{state: new(b.buildSnapshot()), synced: true, reached: new(sync.Map)}, nil
 }
 
 // Revision returns the store revision that the Tracker had reached, or 0.

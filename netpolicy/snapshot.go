@@ -57,6 +57,8 @@ type podInfo struct {
 	classes  [numDirections][numTiers]contentID // 0: no policy of the tier applies
 	claimed  []netip.Addr
 	pinOrder int // see putPinnedPod
+
+	restrictsDNS bool // a policy with RestrictDNS selects the pod, whether or not its rules count
 }
 
 // hasPolicies reports whether any policy applies to the pod in direction d.

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -41,6 +42,8 @@ type TrackerStats struct {
 // Admit and [Enforcer.Follow] wait for the first Sync.
 type Tracker struct {
 	reached watch.Revision
+	// allNames is true while the tracker is synced and no policy has RestrictDNS, so that a query takes no lock.
+	allNames atomic.Bool
 
 	mu         sync.Mutex
 	builder    any           // see builderOf
@@ -189,6 +192,7 @@ func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 	err := t.rejections.Record(kindClusterPolicy+" "+p.Key(), p.Validate())
 	if err == nil || p.hasValidScope() {
 		t.putPolicyIfChanged(p.compile())
+		t.noteRestrictions()
 	}
 	return err
 }
@@ -196,6 +200,7 @@ func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 // DeleteClusterPolicy removes a ClusterPolicy.
 func (t *Tracker) DeleteClusterPolicy(key string) error {
 	return t.deleteObject(kindClusterPolicy+" "+key, func() bool {
+		defer t.noteRestrictions()
 		return builderOf(t).deletePolicy(clusterPolicyKey(key))
 	})
 }
@@ -235,9 +240,13 @@ func (t *Tracker) applyNameChanges(changed []domainAddr) {
 // Sync declares that the tracker holds a complete snapshot as of revision rev.
 func (t *Tracker) Sync(rev uint64) error {
 	t.mu.Lock()
+	isFirst := !t.synced
 	if !t.synced || rev > t.rev {
 		t.synced, t.rev = true, max(t.rev, rev)
 		t.invalidatePolicies()
+	}
+	if isFirst {
+		t.noteRestrictions()
 	}
 	t.mu.Unlock()
 	t.reached.Set(rev)
@@ -265,6 +274,7 @@ func (t *Tracker) policiesLocked() *Policies {
 func (t *Tracker) withoutDeferredPods() *Policies {
 	if t.cached == nil {
 		t.cached = &Policies{state: new(builderOf(t).buildSnapshot()), rev: t.rev, synced: t.synced}
+		t.cached.reached = new(sync.Map)
 	}
 	return t.cached
 }

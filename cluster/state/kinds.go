@@ -84,9 +84,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global,
 			deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
 				decodeStrictly[netpolicy.ClusterPolicy],
-				admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) {
-					return nil, &p.Name
-				}))),
+				f.admitClusterPolicy)),
 	}, openAccessKinds(f), openAdmissionKinds(f), t.openRouteKinds(f))
 }
 

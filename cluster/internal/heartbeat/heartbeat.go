@@ -186,6 +186,7 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		Rejoins:       h.Session() != 0,
 		RunsImages:    h.cfg.RunsImages,
 		RefusesImages: h.cfg.RefusesImages,
+		RestrictsDNS:  true,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

@@ -44,6 +44,9 @@ type Registration struct {
 	// These are as in state.NodeStatus. A node of an earlier version states neither.
 	RunsImages    bool `json:"runsImages,omitempty"`
 	RefusesImages bool `json:"refusesImages,omitempty"`
+
+	// RestrictsDNS means that the node's version knows netpolicy.ClusterPolicy.RestrictDNS.
+	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
 }
 
 // Session is the life of one lease.
@@ -184,6 +187,9 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	if !s.Worker {
 		tx.Put(schema.Admitting+name, nil, raftstore.OnLease(lease))
 	}
+	if err := r.registerResolverTx(tx, node, lease); err != nil {
+		return s, err
+	}
 
 	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error {
 		i.Status = s
@@ -318,6 +324,7 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 			if first {
 				i.Status.State, i.Status.Since = state.Away, time.Now().UTC()
 				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
+				r.moveResolverMarkTx(tx, lease.ID)
 			}
 			if first && !i.Status.Worker { // or the server would count as one of an earlier version
 				tx.Put(schema.Admitting+r.Node, nil, raftstore.OnLease(lease.ID))

@@ -81,6 +81,9 @@ func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in *podRules) {
 			match = append(match, f.DstAddr(nft.R0), nft.InSet(tunnelled.Name, nft.R0))
 		}
 
+		// A server that answers in place of this node's resolver must know which pod asks.
+		match = append(match, comparePrefix(f.DstAddr, nft.Ne, hostPrefix(ResolverAddr(pods.Addr())))...)
+
 		leaving.Rules = append(leaving.Rules, nft.Rule{ID: "masquerade" + f.Suffix, Exprs: slices.Concat(
 			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods), match,
 			[]nft.Expr{nft.Masquerade},
