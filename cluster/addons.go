@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -32,6 +33,12 @@ type Addon struct {
 	// without a call of HoldProbes. Once a node with such an addon has joined, the cluster places pods with an Image
 	// only on such nodes: see Config.Waive. Default: Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
+	// NewNetNS may make the network namespace of a pod with an Image, in the mode Namespaces, so that the pod's user
+	// namespace can own it. NewNetNS returns a new, empty namespace, which the node connects and closes, or nil to
+	// leave it to the node. NewNetNS is called before any Step, and again if the namespace has ended with the node
+	// process. After an error or a panic the pod waits, as after that of a Step. Calls for different pods are
+	// concurrent. NewNetNS needs RunImage. Default: the node makes all namespaces.
+	NewNetNS func(context.Context, Running) (*os.File, error)
 }
 
 // Attachment is an addon on one node. Each field may be nil. A panic in one of the functions counts as an error, and
@@ -124,10 +131,28 @@ func validateAddons(errs *validation.FieldErrors, addons []Addon) {
 		if a.RunImage != nil && slices.ContainsFunc(addons[:i], runsImages) {
 			errs.Add(path+"RunImage", "is set in an earlier addon too")
 		}
+		if a.NewNetNS != nil && a.RunImage == nil {
+			errs.Add(path+"NewNetNS", "needs RunImage")
+		}
 	}
 }
 
 func runsImages(a Addon) bool { return a.RunImage != nil }
+
+// newAddonsNetNS returns the network namespace that an addon makes for a pod, or nil.
+func (w *wiring) newAddonsNetNS(ctx context.Context, r Running) (netNS *os.File, err error) {
+	i := slices.IndexFunc(w.cfg.Addons, func(a Addon) bool { return a.NewNetNS != nil })
+	if i < 0 || r.Image == "" {
+		return nil, nil
+	}
+
+	err = retry.CatchPanic(func() (err error) {
+		netNS, err = w.cfg.Addons[i].NewNetNS(ctx, r)
+		return err
+	})
+
+	return netNS, err
+}
 
 // combineRunners returns the runner of all pods.
 func combineRunners(others func(context.Context, Running) error, addons []Addon) func(context.Context, Running) error {

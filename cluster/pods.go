@@ -83,6 +83,7 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 		Logger:          w.log,
 		Guards:          podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
 		RunsImages:      slices.ContainsFunc(w.cfg.Addons, runsImages),
+		NewNetNS:        w.newAddonsNetNS,
 		Pretends:        w.parts.PretendChecks,
 		Provision:       w.volumes.Provision,
 		OthersRunPods:   access.othersRunPods,

@@ -79,7 +79,9 @@ func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 					security + "}}]}}"
 			}
 			const confined = "allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, seccompProfile: {type: RuntimeDefault}"
-			c.Refused(403, "runAsNonRoot", "POST", podsAt, pod("hostUsers: false, ", confined))
+			c.Refused(403, "runAsNonRoot", "POST", podsAt, pod("", confined))
+			c.Do("POST", podsAt+"?dryRun=All", pod("hostUsers: false, ", confined+", runAsUser: 0"))
+			c.Refused(403, "procMount", "POST", podsAt, pod("hostUsers: false, ", confined+", procMount: Unmasked"))
 			c.Refused(403, "capabilities", "POST", podsAt, pod("os: {name: windows}, ", "runAsNonRoot: true"))
 			c.Do("POST", podsAt, pod("", confined+", runAsNonRoot: true"))
 		})

@@ -54,6 +54,11 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		return nil, c.fieldError("image", "is required, since this node runs only containers")
 	}
 
+	var err error
+	c.usersObstacle, err = c.findUsersObstacle(c.pod)
+	if err != nil {
+		return nil, err
+	}
 	if err := c.declareGuards(true); err != nil {
 		return nil, err
 	}
@@ -66,6 +71,9 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	b := c.newBundle()
 	b.programs = programs
 	if err := errors.Join(c.addVolumes(b), c.confine(b)); err != nil {
+		return nil, err
+	}
+	if err := c.use.inTurn(ctx, c.settleUsers); err != nil {
 		return nil, err
 	}
 	if err := c.use.inTurn(ctx, func() error { return c.registerPod(c.id, c.pod) }); err != nil {
@@ -87,6 +95,9 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	c.addMessageFile(b)
 	c.addLimits(b)
 	b.orderMounts(img.Volumes)
+	if err := errors.Join(c.joinUsers(b), c.joinTarget(b)); err != nil {
+		return nil, err
+	}
 
 	return b, c.use.inTurn(ctx, func() error {
 		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints()); err != nil {
@@ -238,7 +249,11 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 	spec.Mounts = slices.Clone(spec.Mounts)
 
 	for i, mount := range spec.Mounts {
-		if mount.Type == "bind" {
+		switch {
+		case mount.Type != "bind" || filepath.IsAbs(mount.Source):
+		case plan.FirstID != 0:
+			spec.Mounts[i].Source = filepath.Join(keeper.MappedRunDir, mount.Source)
+		default:
 			spec.Mounts[i].Source = locate(mount.Source)
 		}
 	}

@@ -1,6 +1,7 @@
 package container
 
 import (
+	"fmt"
 	"log/slog"
 	"maps"
 	"path"
@@ -47,6 +48,17 @@ type Config struct {
 	// such pods do not start.
 	SeccompDir string
 
+	// UnsafeSysctls are the sysctls that pods may set besides Kubernetes' safe ones: names such as
+	// "net.core.somaxconn", or beginnings with a star, such as "kernel.msg*". Each must belong to a network or an IPC
+	// namespace. A pod can use some of them to take the kernel's memory from other pods. Default: none.
+	UnsafeSysctls []string
+
+	// UserIDs is the range from which each pod with workload.Security.UserNamespace gets 65,536 IDs. No pod gets an ID
+	// that /etc/passwd or /etc/group names, or that /etc/subuid or /etc/subgid gives to another name than
+	// "clusterparts". Give each Runtime of a machine a range of its own. After a change, pods keep the IDs that they
+	// have. Default: see [IDRange].
+	UserIDs IDRange
+
 	// ServiceLinks gives containers the variables of runner.Running.ServiceLinks, as Kubernetes does, unless their pod
 	// has NoServiceLinks. Default: none, since a variable such as REDIS_PORT means another thing to many programs.
 	ServiceLinks bool
@@ -85,5 +97,13 @@ func (c Config) validate() error {
 		errs.Addf("PodPIDs", "is %d; must be at least %d, for the threads of the OCI runtime", c.PodPIDs, least)
 	}
 
+	for i, pattern := range c.UnsafeSysctls {
+		if !isNamespacedPattern(pattern) {
+			errs.Addf(fmt.Sprintf("UnsafeSysctls[%d]", i), `is %.80q; must begin with one of %s, and may end with "*"`,
+				pattern, strings.Join(namespacedSysctls, " "))
+		}
+	}
+
+	c.UserIDs.validate(&errs, "UserIDs")
 	return errs.Err()
 }

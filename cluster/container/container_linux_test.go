@@ -63,7 +63,7 @@ func TestPodsOnANode(t *testing.T) {
 			"non-root": {pod: workload.Pod{Security: workload.Security{NonRoot: true}}, script: "echo ran", says: "cannot start: it asks for runAsNonRoot, but it would run as root"},
 			"privileged": {
 				pod:    workload.Pod{Security: workload.Security{Privileged: true, DropCapabilities: []string{"ALL"}}},
-				script: "echo ran", says: "has all capabilities",
+				script: "mount -t tmpfs tmpfs /etc && echo mounted", log: "mounted\n",
 			},
 			"tmpfs": {
 				pod: workload.Pod{

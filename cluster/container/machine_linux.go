@@ -47,6 +47,9 @@ type linuxMachine struct {
 	running                       atomic.Int64
 	starts, failedStarts, oomKill atomic.Uint64
 
+	mapsUsers atomic.Bool // the machine has proved that it can give pods user namespaces
+	reserving sync.Mutex  // held while a pod's IDs are chosen and recorded, so that no other pod gets them
+
 	mu   sync.Mutex
 	pods map[string]*podUse
 }
@@ -63,6 +66,7 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 	}
 
 	cfg.RuntimeClasses = maps.Clone(cfg.RuntimeClasses)
+	cfg.UnsafeSysctls = slices.Clone(cfg.UnsafeSysctls)
 	m := &linuxMachine{
 		cfg:    cfg,
 		life:   life,

@@ -51,6 +51,7 @@ type nodeSettings struct {
 	Runtime      container.Config
 	Mode         cluster.NetworkMode
 	WithoutAddon bool
+	OwnNetNS     bool // the node makes all network namespaces, as for a runner that calls Runtime.Run
 	LogFileSize  int64
 	Waive        []string
 	// WatchesRoom lets the node evict pods. It is also how long the node keeps the condition of a shortage.
@@ -93,6 +94,9 @@ func runNode() {
 		rt := must(container.Open(s.Runtime))
 		defer func() { check(rt.Close()) }()
 		cfg.Addons = []cluster.Addon{rt.Addon()}
+		if s.OwnNetNS {
+			cfg.Addons[0].NewNetNS = nil
+		}
 	}
 
 	node := must(cluster.Open(cfg))

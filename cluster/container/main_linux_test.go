@@ -26,6 +26,8 @@ const (
 	nodeEnv   = "CLUSTERPARTS_CONTAINER_NODE"   // a nodeSettings
 	// A directory: who reaches a step that has a file there, removes it and kills the pids in it.
 	trapsEnv = "CLUSTERPARTS_CONTAINER_TRAPS"
+	// If it is set, a keeper announces no features, like that of the first release.
+	oldKeeperEnv = "CLUSTERPARTS_CONTAINER_OLD_KEEPER"
 )
 
 var isolationError error
@@ -44,6 +46,10 @@ func TestMain(m *testing.M) {
 				}
 			}
 		}
+	}
+
+	if os.Getenv(oldKeeperEnv) != "" {
+		keeper.Features = nil
 	}
 
 	container.Main()

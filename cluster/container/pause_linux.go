@@ -44,12 +44,23 @@ func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
 		return fmt.Errorf("starting the first process of the pod: %w", err)
 	}
 
-	b.plan.PIDsOf = pauseName // not its pid: it may end before the start, as after the keeper's death
-	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{
+	b.joinPIDsOf(pauseName)
+	return nil
+}
+
+// joinPIDsOf names a run of the pod, and not its pid: the run may end before the start, as after the keeper's death.
+func (b *bundle) joinPIDsOf(run string) {
+	b.plan.PIDsOf = run
+	b.plan.SharesPIDs = true
+
+	linux := b.spec.Linux
+	linux.Namespaces = slices.DeleteFunc(linux.Namespaces, func(n specs.LinuxNamespace) bool {
+		return n.Type == specs.PIDNamespace
+	})
+	linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{
 		Type: specs.PIDNamespace,
 		Path: keeper.MountsDir + "/pid",
 	})
-	return nil
 }
 
 func firstEvent(ctx context.Context) func(*keeper.Call, error) (keeper.Event, error) {
@@ -106,6 +117,10 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 		b.spec.Process.User = specs.User{UID: 65535, GID: 65535}
 	}
 
+	if c.firstID != 0 { // the containers could not mount the proc of a PID namespace that is not their root's
+		b.mapUsers(c.firstID)
+	}
+
 	b.spec.Linux.Seccomp, err = seccomp.GetDefaultProfile(&b.spec)
 	if err != nil {
 		return keeper.Event{}, fmt.Errorf("making its seccomp profile: %w", err)
@@ -123,7 +138,13 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 		return keeper.Event{}, fmt.Errorf("writing its program: %w", err)
 	}
 
-	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, keeper.Log{}, nil, nil))
+	netNS, err := c.openNetNS() // it does not join the network, but the keeper finds the pod's user namespace by it
+	if err != nil {
+		return keeper.Event{}, err
+	}
+	defer netNS.Close()
+
+	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, keeper.Log{}, netNS, nil))
 }
 
 // pauseProgram returns an executable that ignores SIGCHLD, so that the kernel reaps its children, and then sleeps for

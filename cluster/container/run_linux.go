@@ -29,6 +29,9 @@ type containerRun struct {
 	use   *podUse
 	admit func(keeperID string) error // see keeper.Client.Start
 
+	usersObstacle string // why the pod cannot have the user namespace that it asks for
+	firstID       uint32 // of the pod's user namespace; 0 without one
+
 	record       record
 	deadline     keeper.Deadline // the last that the keeper was given
 	podLimitHits int64           // of the pod's cgroup, before this run
@@ -254,16 +257,27 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 		return c.keeper.Watch(c.life, c.record.Ref, c.deadline, log)
 	}
 
-	var netNS *os.File
-	if hasOwnNetwork(c.pod) {
-		netNS, err = os.Open(c.pod.NetNS)
-		if err != nil {
-			return nil, fmt.Errorf("opening the pod's network namespace: %w", err)
-		}
-		defer netNS.Close()
+	netNS, err := c.openNetNS()
+	if err != nil {
+		return nil, err
 	}
+	defer netNS.Close()
 
 	return c.keeper.Start(c.life, c.record.Ref, c.deadline, log, netNS, c.admit)
+}
+
+// openNetNS returns nil for a pod on the machine's network.
+func (c *containerRun) openNetNS() (*os.File, error) {
+	if !hasOwnNetwork(c.pod) {
+		return nil, nil
+	}
+
+	netNS, err := os.Open(c.pod.NetNS)
+	if err != nil {
+		return nil, fmt.Errorf("opening the pod's network namespace: %w", err)
+	}
+
+	return netNS, nil
 }
 
 // supervise follows the recorded run to its end, also through the deaths of keepers. After an error it may run on.

@@ -54,6 +54,7 @@ type Runtime struct {
 // machine is the part that needs Linux.
 type machine interface {
 	runContainer(ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error) error
+	newNetNS(ctx context.Context, r runner.Running) (*os.File, error)
 	releasePod(ctx context.Context, p workload.Pod) error
 	room() cluster.Room
 	measurePod(p workload.Pod) runner.Usage
@@ -122,6 +123,7 @@ func (rt *Runtime) Addon() cluster.Addon {
 	return cluster.Addon{
 		Name:     "containers",
 		RunImage: rt.Run,
+		NewNetNS: rt.newNetNS,
 		Open: func(node *cluster.Node) (cluster.Attachment, error) {
 			if nodes, err := os.Stat(node.Config().Dir); err == nil && os.SameFile(nodes, rt.dir) {
 				// Each would remove the other's pods.
@@ -157,7 +159,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 
 // Run is the runner that [Runtime.Addon] gives to a node. Call Run from a runner of your own to choose or change pods
 // first. The namespaces and volumes that a pod's containers share are then freed some seconds after the pod's
-// directory.
+// directory. A user namespace that the node has not learnt of through the addon does not own the pod's network, so
+// NET_ADMIN has no effect in it.
 //
 // The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is
 // "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty. A
@@ -200,6 +203,14 @@ func (rt *Runtime) reclaim(ctx context.Context, dir string) (freed bool, err err
 		return err
 	})
 	return freed, err
+}
+
+func (rt *Runtime) newNetNS(ctx context.Context, r runner.Running) (netNS *os.File, err error) {
+	err = rt.whileOpen(func() error {
+		netNS, err = rt.machine.newNetNS(ctx, r)
+		return err
+	})
+	return netNS, err
 }
 
 func (rt *Runtime) whileOpen(call func() error) error {

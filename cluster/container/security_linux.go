@@ -30,7 +30,7 @@ const (
 func (c *containerRun) declareGuards(nonRoot bool) error {
 	guards := []string{
 		workload.GuardUser, workload.GuardGroup, workload.GuardNoNewPrivileges, workload.GuardReadOnlyRoot,
-		workload.GuardReadOnlyClaims,
+		workload.GuardReadOnlyClaims, workload.GuardCapabilities,
 	}
 	obstacles := map[string]string{}
 	judge := func(guard string, holds bool, otherwise string) {
@@ -44,12 +44,11 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("the node's settings lack the runtime class %q",
 		c.pod.RuntimeClass))
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
-	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
 	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
+	judge(workload.GuardHostUsers, c.usersObstacle == "", c.usersObstacle)
+	judge(workload.GuardSELinux, c.pod.Security.Privileged, "") // in Kubernetes too, it is unconfined whatever it asks
 
-	if c.pod.Security.Privileged {
-		judge(workload.GuardSeccomp, false, "a privileged container has no seccomp filter")
-	} else if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
+	if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
 	} else {
 		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"),
@@ -118,11 +117,11 @@ func (c *containerRun) confine(b *bundle) (err error) {
 		if !slices.ContainsFunc(c.pod.Mounts, func(m workload.Mount) bool { return filepath.Clean(m.Path) == "/dev" }) {
 			linux.Devices = listDevices()
 		}
-		return nil
+	} else {
+		linux.MaskedPaths = append(linux.MaskedPaths, strings.Fields(maskedPaths)...)
+		linux.ReadonlyPaths = strings.Fields(readOnlyPaths)
 	}
 
-	linux.MaskedPaths = append(linux.MaskedPaths, strings.Fields(maskedPaths)...)
-	linux.ReadonlyPaths = strings.Fields(readOnlyPaths)
 	linux.Seccomp, err = c.loadSeccomp(&b.spec)
 	return err
 }
@@ -169,10 +168,12 @@ func (c *containerRun) keptCapabilities() (names []string, err error) {
 func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error) {
 	choice := c.pod.Security.Seccomp
 	name, isLocal := strings.CutPrefix(choice, "Localhost/")
+	isUnnamed := choice == "" || isLocal && c.cfg.SeccompDir == "" // the node waives the latter
+
 	switch {
-	case choice == "Unconfined":
+	case choice == "Unconfined" || isUnnamed && c.pod.Security.Privileged:
 		return nil, nil
-	case choice == "" || choice == "RuntimeDefault" || isLocal && c.cfg.SeccompDir == "": // the node waives the last
+	case choice == "RuntimeDefault" || isUnnamed:
 		return seccomp.GetDefaultProfile(spec)
 	case !isLocal || !filepath.IsLocal(name):
 		return nil, c.podError("security.seccomp",

@@ -78,7 +78,7 @@ func (c *containerRun) newBundle() *bundle {
 		// Images count on it, as Docker and containerd set it.
 		linux.Sysctl = map[string]string{"net.ipv4.ip_unprivileged_port_start": "0"}
 		if !userns.Current().Nested {
-			linux.Sysctl["net.ipv4.ping_group_range"] = "0 2147483647"
+			linux.Sysctl[pingGroups] = allGroups
 		}
 	}
 

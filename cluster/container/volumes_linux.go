@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 )
 
@@ -29,6 +30,7 @@ func (c *containerRun) isReadOnly(v workload.Volume) bool {
 }
 
 func (c *containerRun) addVolumes(b *bundle) (err error) {
+	systemMounts := slices.Clone(b.spec.Mounts)
 	for i, m := range c.pod.Mounts {
 		field := fmt.Sprintf("mounts[%d].", i)
 		v, found := c.pod.Volume(m.Volume)
@@ -72,10 +74,23 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 			*root = propagation
 		}
 
+		if source.Shared {
+			b.dropSystemMountsBelow(m.Path, systemMounts)
+		}
+
 		b.bindSource(source, m.Path, propagation, accessOption(m.ReadOnly || c.isReadOnly(v)))
 	}
 
 	return nil
+}
+
+// dropSystemMountsBelow is for a volume whose mounts reach the machine. In a driver's /dev, the container's own
+// /dev/pts and /dev/shm would hide those of the machine from all its programs.
+func (b *bundle) dropSystemMountsBelow(dir string, systemMounts []specs.Mount) {
+	b.spec.Mounts = slices.DeleteFunc(b.spec.Mounts, func(m specs.Mount) bool {
+		isSame := func(other specs.Mount) bool { return other.Destination == m.Destination && other.Source == m.Source }
+		return strings.HasPrefix(m.Destination, path.Join("/", dir)+"/") && slices.ContainsFunc(systemMounts, isSame)
+	})
 }
 
 func (c *containerRun) tmpfsOptions(v workload.Volume) string {

@@ -65,6 +65,8 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 		PodPIDs:        s.Containers.PodPIDs,
 		RuntimeClasses: s.Containers.RuntimeClasses,
 		SeccompDir:     s.path(seccompDir),
+		UnsafeSysctls:  s.Containers.UnsafeSysctls,
+		UserIDs:        container.IDRange(s.Containers.UserIDs),
 		ServiceLinks:   true,
 		Logger:         n.log,
 	})

@@ -24,6 +24,8 @@ type containerSettings struct {
 	Cgroup         string            `json:"cgroup"`
 	Reserved       resourceSettings  `json:"reserved"`
 	PodPIDs        int64             `json:"podPIDs"`
+	UnsafeSysctls  []string          `json:"unsafeSysctls"`
+	UserIDs        idRangeSettings   `json:"userIDs"`
 
 	Registries   registriesSettings  `json:"registries" fills:"image.Config.TLS image.Config.PlainHTTP"`
 	Mirrors      map[string][]string `json:"mirrors"`
@@ -35,6 +37,12 @@ type containerSettings struct {
 	MaxExpansion  int      `json:"maxExpansion"`
 
 	Pushed pushedSettings `json:"pushed" fills:"registry.Config"`
+}
+
+// idRangeSettings are the machine's IDs for the user namespaces of pods.
+type idRangeSettings struct {
+	First uint32 `json:"first"`
+	Count uint32 `json:"count"`
 }
 
 // registriesSettings has the settings of other registries, of mirrors and of token servers, by host.

@@ -30,10 +30,21 @@ type NS struct {
 // New makes a namespace in which the loopback interface is up, and nothing else is. It needs the right to do so: see
 // Permitted.
 func New() (*NS, error) {
+	return prepare(func() error { return os.NewSyscallError("unshare", unix.Unshare(unix.CLONE_NEWNET)) })
+}
+
+// Prepare is New for an empty namespace that another has made. The file stays the caller's.
+func Prepare(namespace *os.File) (*NS, error) {
+	return prepare(func() error {
+		return os.NewSyscallError("setns", unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET))
+	})
+}
+
+func prepare(enter func() error) (*NS, error) {
 	var ns *NS
 	err := onDisposableThread(func() (err error) {
-		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-			return os.NewSyscallError("unshare", err)
+		if err := enter(); err != nil {
+			return err
 		}
 
 		// Link-local addresses are usable at once, too. A kernel without IPv6, or a /proc that may not be written,

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -54,6 +55,8 @@ type Config struct {
 	Disks   func() []string                       // as in poddisk.Config
 	Logger  *slog.Logger
 
+	// NewNetNS returns the network namespace that an addon makes for a pod, or nil.
+	NewNetNS func(context.Context, runner.Running) (*os.File, error)
 	// Provision makes the directories of Volumes, or says which has been lost.
 	Provision func(*workload.Pod) (lost string, err error)
 	// SharedAddrs returns the machine's addresses. It is nil unless pods share them.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -233,10 +234,11 @@ func (rc *reconciler) releaseFiles(p *workload.Pod) error {
 }
 
 // connect gives the pod its resolver, and its namespace if pods have one.
-func (rc *reconciler) connect(_ context.Context, r *runner.Running) (err error) {
+func (rc *reconciler) connect(ctx context.Context, r *runner.Running) (err error) {
 	network := rc.agent.cfg.Network
 	if rc.link == nil {
-		rc.link, err = network.Connect(rc.record.Status.Addrs, rc.mayRun)
+		fromAddon := func() (*os.File, error) { return rc.agent.cfg.NewNetNS(ctx, *r) }
+		rc.link, err = network.Connect(rc.record.Status.Addrs, rc.mayRun, fromAddon)
 		if err != nil {
 			return fmt.Errorf("connecting its namespace: %w", err)
 		}

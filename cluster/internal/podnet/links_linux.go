@@ -51,7 +51,7 @@ func addrsOfPodLink(link rtnetlink.Link) (addrs []netip.Addr) {
 }
 
 // attachPod returns the pod's namespace, connected. With mayRun, a pod from before a restart may still live in one.
-func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS, err error) {
+func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool, supply Supplier) (ns *netns.NS, err error) {
 	if len(addrs) == 0 {
 		return nil, errNoAddress
 	}
@@ -68,7 +68,7 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 		return nil, err
 	}
 
-	ns, err = netns.New()
+	ns, err = newNamespace(supply)
 	if err != nil {
 		return nil, err
 	}
@@ -86,6 +86,19 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 
 	p.attached[name] = attachedPod{ns, addrs}
 	return ns, nil
+}
+
+func newNamespace(supply Supplier) (*netns.NS, error) {
+	supplied, err := supply()
+	if err != nil {
+		return nil, err
+	}
+	if supplied == nil {
+		return netns.New()
+	}
+	defer supplied.Close()
+
+	return netns.Prepare(supplied)
 }
 
 // adoptNamespace returns the namespace at the other end of the pod's link, or nil if no process is in it or has it

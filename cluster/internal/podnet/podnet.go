@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -149,13 +150,17 @@ func (n *Network) NewAddresses(prefixes []netip.Prefix) *Addresses {
 	return newAddresses(&n.cfg, prefixes)
 }
 
+// Supplier is asked when a pod needs a new network namespace. It returns an empty one, which its caller closes, or nil
+// if the pod network is to make one.
+type Supplier func() (*os.File, error)
+
 // Connect returns the namespace of the pod with these addresses, or nil if it has none. With mayRun, a pod from before
 // a restart may still live in one. Closing it lets go of the namespace; a pod that runs on keeps it.
-func (n *Network) Connect(addrs []netip.Addr, mayRun bool) (*netns.NS, error) {
+func (n *Network) Connect(addrs []netip.Addr, mayRun bool, supply Supplier) (*netns.NS, error) {
 	if !n.hasNamespace(addrs) {
 		return nil, nil
 	}
-	return n.namespaces.attachPod(addrs, mayRun)
+	return n.namespaces.attachPod(addrs, mayRun, supply)
 }
 
 // Disconnect removes the link and the flows of a pod that has stopped.

@@ -103,8 +103,9 @@ func runsSomethingNew(c *kube.Change, path []string) bool {
 
 func podAt(o *kube.Object, path []string) *corev1.PodTemplateSpec {
 	pod := kube.As[corev1.PodTemplateSpec](&kube.Object{Object: kube.Field[map[string]any](o, path...)})
-	// The checks go easy on Windows and on user namespaces, which a pod does not get by asking.
-	pod.Spec.OS, pod.Spec.HostUsers = nil, nil
+	// The checks go easy on Windows, which a pod does not get by asking. They also go easy on a user namespace, but a
+	// pod that asks for one does not start without it.
+	pod.Spec.OS = nil
 	return pod
 }
 

@@ -49,6 +49,12 @@ func (d Dir) Writable(ref Ref) []string {
 	return []string{filepath.Join(d.Run(ref), upperDir), filepath.Join(d.Run(ref), workDir)}
 }
 
+// HasProcess reports whether a run's process has been created, and is not known to have ended.
+func (d Dir) HasProcess(ref Ref) bool {
+	return readJSON(filepath.Join(d.Run(ref), processFile), new(processID)) &&
+		!readJSON(filepath.Join(d.Run(ref), exitFile), new(Exit))
+}
+
 // runtimes has a directory for each OCI runtime, with the runtime's own files.
 func (d Dir) runtimes() string { return filepath.Join(string(d), "runtimes") }
 
@@ -124,7 +130,10 @@ type Plan struct {
 	StdinOnce  bool   `json:"stdinOnce,omitempty"`
 	TTY        bool   `json:"tty,omitempty"`
 	StopSignal string `json:"stopSignal,omitempty"`
-	Tethered   bool   `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
+	// The first of the machine's IDs that the pod's user namespace has, which is "user" in MountsDir. It needs
+	// FeatureUsers. Default: the pod has no user namespace.
+	FirstID  uint32 `json:"firstID,omitempty"`
+	Tethered bool   `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
 }
 
 // Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, or with neither a

@@ -46,8 +46,18 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		attributes.Sys.Pdeathsig = unix.SIGKILL
 	}
 
+	nothing := r.server.null
+	if r.plan.FirstID != 0 && (args[0] == "create" || args[0] == "exec") {
+		pipe, err := openEmptyPipe()
+		if err != nil {
+			return err
+		}
+		defer pipe.Close()
+		nothing = pipe
+	}
+
 	for _, name := range []string{fileStdin, fileStdout, fileStderr} {
-		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], r.server.null))))
+		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], nothing))))
 	}
 
 	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"},

@@ -93,7 +93,7 @@ func (r *run) start(p *pod, fromNode files) error {
 		return errAbsent
 	}
 
-	if err := r.server.prepareSandbox(p, r); err != nil {
+	if err := r.server.prepareSandbox(p, r, fromNode[fileNetNS]); err != nil {
 		return err
 	}
 
@@ -106,6 +106,10 @@ func (r *run) start(p *pod, fromNode files) error {
 	}
 
 	if err := r.withMounts(p, fromNode, r.create); err != nil {
+		return err
+	}
+
+	if err := r.checkUserNamespace(p); err != nil {
 		return err
 	}
 
@@ -126,16 +130,16 @@ func (r *run) start(p *pod, fromNode files) error {
 	return nil
 }
 
-// openPIDNS refuses a run of an earlier keeper, which prepareSandbox has killed.
+// openPIDNS refuses a run that is being killed, as prepareSandbox does with those of an earlier keeper.
 func (s *server) openPIDNS(ref Ref) (*os.File, error) {
-	if r, err := s.running(ref); err == nil && !r.adopted {
+	if r, err := s.running(ref); err == nil && !r.adopted && r.doomed.Err() == nil {
 		if ns, err := os.Open(procfs.Path(r.process.pid, "ns/pid")); err == nil && !chans.IsClosed(r.process.ended) {
 			return ns, nil
 		} else if err == nil {
 			ns.Close()
 		}
 	}
-	return nil, errors.New("the first process of the pod has ended")
+	return nil, errors.New("the container whose processes it is to see has ended")
 }
 
 func (r *run) create() (err error) {

@@ -16,22 +16,23 @@ import (
 // openSandbox returns the namespaces that the containers of a pod share. Its mount namespace has nothing but the pod's
 // tmpfs mounts, so it keeps no file system of the machine busy. All ends when the files are closed. scratch is any
 // directory, and is left as it is.
-func openSandbox(scratch, hostname string) (files, error) {
+func openSandbox(scratch string, plan Plan, netNS *os.File) (files, error) {
 	sandbox := files{}
-	err := overlay.OnThread(func() (err error) {
-		if err := unix.Unshare(unix.CLONE_NEWNS | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS); err != nil {
-			return os.NewSyscallError("unshare", err)
+	if plan.FirstID != 0 {
+		namespaces, err := openUserNamespaces(plan.FirstID, netNS)
+		if err != nil {
+			return nil, err
+		}
+		sandbox = files(namespaces)
+	}
+
+	err := overlay.OnThread(func() error {
+		if err := enterSandbox(sandbox); err != nil {
+			return err
 		}
 
-		for _, name := range []string{"mnt", "ipc", "uts"} {
-			sandbox[name], err = os.Open("/proc/thread-self/ns/" + name)
-			if err != nil {
-				return err
-			}
-		}
-
-		if hostname != "" {
-			if err := unix.Sethostname([]byte(hostname)); err != nil {
+		if plan.Hostname != "" {
+			if err := unix.Sethostname([]byte(plan.Hostname)); err != nil {
 				return os.NewSyscallError("sethostname", err)
 			}
 		}
@@ -55,10 +56,35 @@ func openSandbox(scratch, hostname string) (files, error) {
 
 	if err != nil {
 		sandbox.close()
-		return nil, fmt.Errorf("making the pod's namespaces: %w", err)
+		return nil, err
 	}
 
 	return sandbox, nil
+}
+
+// enterSandbox moves the calling thread into the sandbox's mount, IPC and UTS namespaces. It makes those that the
+// sandbox lacks.
+func enterSandbox(sandbox files) (err error) {
+	flags := map[string]int{"mnt": unix.CLONE_NEWNS, "ipc": unix.CLONE_NEWIPC, "uts": unix.CLONE_NEWUTS}
+	for name, flag := range flags {
+		if sandbox[name] != nil {
+			if err := unix.Setns(descriptor(sandbox[name]), flag); err != nil {
+				return os.NewSyscallError("setns", err)
+			}
+			continue
+		}
+
+		if err := unix.Unshare(flag); err != nil {
+			return os.NewSyscallError("unshare", err)
+		}
+
+		sandbox[name], err = os.Open("/proc/thread-self/ns/" + name)
+		if err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 func mount(source, target, kind string, flags uintptr, options string) error {
@@ -75,11 +101,13 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 	defer trees.close()
 
 	p.mu.Lock()
+	user := p.sandbox["user"] // nil without Plan.FirstID
 	namespaces := files{
-		"ipc": p.sandbox["ipc"],
-		"uts": p.sandbox["uts"],
-		"net": fromNode[fileNetNS],
-		"pid": fromNode["pid"],
+		"user": user,
+		"ipc":  p.sandbox["ipc"],
+		"uts":  p.sandbox["uts"],
+		"net":  fromNode[fileNetNS],
+		"pid":  fromNode["pid"],
 	}
 
 	err := overlay.OnThread(func() error {
@@ -113,6 +141,12 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 			return err
 		}
 
+		if user != nil {
+			if err := errors.Join(mapLayers(r.plan.Layers, user), r.mapSources(trees, user)); err != nil {
+				return err
+			}
+		}
+
 		if err := r.mountRoot(); err != nil {
 			return fmt.Errorf("mounting the container's root: %w", err)
 		}
@@ -121,6 +155,12 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		}
 		if err := r.fillMountsDir(trees, namespaces); err != nil {
 			return err
+		}
+
+		if user != nil {
+			if err := r.exposeToRuntime(user); err != nil {
+				return fmt.Errorf("showing the container's files to its user namespace: %w", err)
+			}
 		}
 
 		return f()
@@ -132,6 +172,10 @@ func (r *run) mountRoot() error {
 		if err := os.MkdirAll(r.path(name), 0o755); err != nil {
 			return err
 		}
+	}
+
+	if err := r.giveToRoot(upperDir); err != nil {
+		return err
 	}
 
 	stack := overlay.Stack{
@@ -246,7 +290,7 @@ func (s Source) clone(root string) (*os.File, error) {
 }
 
 // openBeneath never leaves top, whatever links a container puts there meanwhile. Directories that it makes get the mode
-// of top.
+// of top and, in a container's root, also its owner.
 func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.File, error) {
 	f, err := OpenAt(top, path, unix.O_PATH, resolve)
 	if !create || !errors.Is(err, unix.ENOENT) || path == "." || strings.HasPrefix(path, "/") {
@@ -275,7 +319,10 @@ func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.Fi
 		return nil, err
 	}
 
-	if err := unix.Fchmod(descriptor(f), stat.Mode&0o3777); err != nil {
+	if resolve == unix.RESOLVE_IN_ROOT {
+		err = unix.Fchown(descriptor(f), int(stat.Uid), int(stat.Gid))
+	}
+	if err := errors.Join(err, unix.Fchmod(descriptor(f), stat.Mode&0o3777)); err != nil {
 		f.Close()
 		return nil, err
 	}

@@ -50,6 +50,7 @@ type server struct {
 type pod struct {
 	mu      sync.Mutex // held while the sandbox is made or mounts are made in it
 	sandbox files
+	firstID uint32 // of the sandbox's user namespace, if it has one
 }
 
 func serve(dir Dir) (err error) {
@@ -187,14 +188,14 @@ func (s *server) find(m message) *run {
 	return r
 }
 
-// prepareSandbox makes the pod's if it has none. Containers that run in that of a dead keeper are killed, since they
-// would share nothing with the new one.
-func (s *server) prepareSandbox(p *pod, first *run) (err error) {
+// prepareSandbox makes the pod's if it has none that fits. Containers that run in another, such as that of a dead
+// keeper, are killed, since they would share nothing with the new one. netNS may be nil.
+func (s *server) prepareSandbox(p *pod, first *run, netNS *os.File) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if p.sandbox != nil {
-		return nil
+	if fits, err := p.fitsSandbox(first.plan, netNS); fits || err != nil {
+		return err
 	}
 
 	refs, err := s.dir.listRuns(first.ref.Pod)
@@ -208,8 +209,13 @@ func (s *server) prepareSandbox(p *pod, first *run) (err error) {
 		}
 	}
 
-	p.sandbox, err = openSandbox(first.dir, first.plan.Hostname)
-	return err
+	sandbox, err := openSandbox(first.dir, first.plan, netNS)
+	if err != nil {
+		return fmt.Errorf("making the pod's namespaces: %w", err)
+	}
+
+	p.replaceSandbox(sandbox, first.plan.FirstID)
+	return nil
 }
 
 func (s *server) serveWatch(c *net.UnixConn, first message) {
@@ -294,7 +300,13 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 	}
 
 	// The runtime is not cut short, or it could leave a process that nobody knows.
-	p, terminal, err := r.spawn(context.Background(), m.files, m.TTY, args...)
+	var p *process
+	var terminal *os.File
+	err = r.withRunDir(func() (err error) {
+		p, terminal, err = r.spawn(context.Background(), m.files, m.TTY, args...)
+		return err
+	})
+
 	m.files.close()
 	if err != nil {
 		return err
