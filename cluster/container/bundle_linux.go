@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -37,6 +38,7 @@ type bundle struct {
 	programs []string // the runtimes to try
 	baseEnv  map[string]string
 	env      runner.Environment
+	devices  device.Edits
 }
 
 func (c *containerRun) fieldError(path, format string, args ...any) error {
@@ -87,7 +89,13 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	}
 
 	c.reach("pulled")
+	if err := c.awaitDevices(ctx, b); err != nil {
+		return nil, err
+	}
 	if err := c.addProgram(ctx, b, img); err != nil {
+		return nil, err
+	}
+	if err := c.addDevices(b); err != nil {
 		return nil, err
 	}
 
@@ -171,6 +179,7 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 		maps.Copy(b.baseEnv, where)
 	}
 
+	maps.Copy(b.baseEnv, b.devices.Env)
 	b.env, err = c.pod.Environ(b.baseEnv)
 	if err != nil {
 		return err

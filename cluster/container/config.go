@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -43,6 +44,11 @@ type Config struct {
 	// PodPIDs is the most processes and threads that one pod may have, whatever its limit "pids". Negative: no bound.
 	// Default: half of what all pods may have.
 	PodPIDs int64
+
+	// Devices are offered by the node, and given to the containers that request them. A request for another resource is
+	// only counted. The Runtime remembers the resources that it has had devices of, and a pod that requests one waits
+	// while its devices are missing, unless cluster.Config.Resources has an amount of it. Default: none.
+	Devices *device.Inventory
 
 	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default:
 	// such pods do not start.

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/assign"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
@@ -39,6 +40,7 @@ type linuxMachine struct {
 	keeper     *keeper.Client
 	cgroup     cgroup.Path
 	bounds     bounds
+	devices    *assign.Assigner // nil without Config.Devices
 	ownsImages bool
 	sweeping   sync.WaitGroup
 
@@ -77,6 +79,10 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 	}
 
 	err = os.MkdirAll(m.dir.Pods(), 0o700)
+	if err == nil {
+		err = m.openDevices()
+	}
+
 	m.ownsImages = cfg.Images == nil
 	if m.ownsImages && err == nil {
 		m.cfg.Images, err = image.Open(image.Config{Dir: filepath.Join(lock.Name(), "images"), Logger: cfg.Logger})

@@ -57,6 +57,7 @@ type nodeSettings struct {
 	// WatchesRoom lets the node evict pods. It is also how long the node keeps the condition of a shortage.
 	WatchesRoom time.Duration
 	ResolvConf  string // in place of the machine's; default: the node forwards no query
+	Devices     *deviceSettings
 }
 
 // runNode is the node's program. It ends in order on SIGTERM.
@@ -90,6 +91,7 @@ func runNode() {
 	}
 
 	s.Runtime.Logger = log
+	deviceAddons := s.Devices.addTo(&s.Runtime)
 	if !s.WithoutAddon {
 		rt := must(container.Open(s.Runtime))
 		defer func() { check(rt.Close()) }()
@@ -97,6 +99,7 @@ func runNode() {
 		if s.OwnNetNS {
 			cfg.Addons[0].NewNetNS = nil
 		}
+		cfg.Addons = append(cfg.Addons, deviceAddons...)
 	}
 
 	node := must(cluster.Open(cfg))

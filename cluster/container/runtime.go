@@ -59,6 +59,7 @@ type machine interface {
 	room() cluster.Room
 	measurePod(p workload.Pod) runner.Usage
 	reclaim(ctx context.Context, dir string) (freed bool, err error)
+	devicePublisher(node *cluster.Node) func(context.Context) error
 	stats() Stats
 	close() error
 }
@@ -146,6 +147,7 @@ func (rt *Runtime) Addon() cluster.Addon {
 			}
 
 			return cluster.Attachment{
+				Run:        rt.machine.devicePublisher(node),
 				Steps:      []runner.Step{{Name: "containers", Undo: release}},
 				Stats:      func() any { return rt.Stats() },
 				Room:       rt.machine.room,

@@ -55,7 +55,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 			"the node has no directory of seccomp profiles")
 	}
 
-	err := c.pod.Agent.Enforces(guards, c.enforcedLimits())
+	err := c.pod.Agent.Enforces(guards, slices.Concat(c.enforcedLimits(), c.deviceLimits()))
 	refusal, isRefused := errors.AsType[*runner.GuardError](err)
 	if !isRefused {
 		return err
