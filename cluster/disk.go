@@ -40,7 +40,7 @@ func (w *wiring) reclaimDisk(ctx context.Context, device uint64) bool {
 		return exists && found == device
 	}
 
-	if isThere(w.cfg.Dir) && w.agent.FreeFinishedFiles() {
+	if isThere(w.cfg.Dir) && w.agent.FreeStoppedFiles() {
 		return true
 	}
 
@@ -52,7 +52,7 @@ func (w *wiring) reclaimDisk(ctx context.Context, device uint64) bool {
 		}
 	}
 
-	return isThere(w.cfg.Dir) && w.agent.FreeFinishedLogs()
+	return w.agent.FreeStoppedLogs(device)
 }
 
 func (w *wiring) reclaimFromAddon(ctx context.Context, a attachedAddon, dir string) (freed bool) {

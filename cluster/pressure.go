@@ -34,7 +34,8 @@ type PressureConfig struct {
 	// store when the disk is full. The reserve needs Linux, and a Parts.Store without an FS. Negative: no reserve.
 	// Default: a tenth of the disk, and at most 128 MiB.
 	Reserve int64
-	// Measure is called by Open, and then about once a second. Default: the system's figures. Memory is measured on
+	// Measure is called by Open, and then about once a second, and more often while the disk fills fast.
+	// Default: the system's figures. Memory is measured on
 	// Linux, where the limit of a container counts too. The disk is measured on Linux, macOS and FreeBSD.
 	Measure func() Room
 	// CheckDisk is called every 5 s, and returns an error while the disk of Config.Dir has failed. The node then has

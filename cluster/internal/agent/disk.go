@@ -3,14 +3,13 @@ package agent
 import (
 	"cmp"
 	"context"
-	"maps"
 	"os"
-	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
@@ -59,16 +58,64 @@ func (rc *reconciler) listRuns() (runs []*podrun.Run) {
 	return runs
 }
 
-// FreeFinishedFiles removes what the pods that have finished have left in their own directories. It reports whether
-// there was any.
-func (a *Agent) FreeFinishedFiles() (freed bool) {
-	for _, p := range a.listFinished() {
+// stoppedPod will not run here again, and still has its directory.
+type stoppedPod struct {
+	*workload.Pod
+	// change calls f, unless the directory has gone to the next pod with that key. It holds a lock across f for that.
+	change func(f func())
+}
+
+// listStopped returns the pods that have finished, the earliest placement first, and then those that were evicted. The
+// store need not know of an eviction yet.
+func (a *Agent) listStopped() (pods []stoppedPod) {
+	a.mu.Lock()
+	for _, p := range a.records {
+		if a.started && p.Finished() {
+			pods = append(pods, stoppedPod{p, func(f func()) { a.whileFinished(p, f) }})
+		}
+	}
+	a.mu.Unlock()
+
+	sorting.Func(pods, func(p, q stoppedPod) int { return cmp.Compare(p.Status.Placement, q.Status.Placement) })
+
+	for _, rc := range a.listReconcilers() {
+		p, e := rc.currentPod(), rc.eviction.Load()
+		if p != nil && e != nil && chans.IsClosed(e.freed) {
+			pods = append(pods, stoppedPod{p, func(f func()) { rc.whileEvicted(e, f) }})
+		}
+	}
+
+	return pods
+}
+
+func (a *Agent) whileFinished(p *workload.Pod, f func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if a.records[p.Key()] == p {
+		f()
+	}
+}
+
+func (rc *reconciler) whileEvicted(e *eviction, f func()) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+
+	if rc.eviction.Load() == e {
+		f()
+	}
+}
+
+// FreeStoppedFiles removes what the pods that have stopped for good have left in their own directories. It reports
+// whether there was any.
+func (a *Agent) FreeStoppedFiles() (freed bool) {
+	for _, p := range a.listStopped() {
 		work := a.cfg.Dirs.Work(p.Key())
 		if isEmpty(work) {
 			continue
 		}
 
-		a.whileFinished(p, func() {
+		p.change(func() {
 			if os.Rename(work, work+".discarded") != nil { // as on a full disk
 				a.removeFiles(p.Key(), work)
 			}
@@ -93,42 +140,20 @@ func isEmpty(dir string) bool {
 	return len(names) == 0
 }
 
-// FreeFinishedLogs shortens the logs of the pods that have finished, or else removes one. It reports whether it has
-// freed anything.
-func (a *Agent) FreeFinishedLogs() (freed bool) {
-	finished := a.listFinished()
-	for _, p := range finished {
-		a.whileFinished(p, func() { freed = a.disk.RemoveRotatedLogs(p) || freed })
+// FreeStoppedLogs shortens the logs of all pods that have stopped for good, or else removes those of one. It reports
+// whether it has freed anything on a device.
+func (a *Agent) FreeStoppedLogs(device uint64) (freed bool) {
+	stopped := a.listStopped()
+	for _, p := range stopped {
+		p.change(func() { freed = a.disk.RemoveRotatedLogs(p.Pod, device) || freed })
 	}
 
-	for _, p := range finished {
+	for _, p := range stopped {
 		if freed {
 			break
 		}
-		a.whileFinished(p, func() { freed = a.disk.RemoveLargeLogs(p) })
+		p.change(func() { freed = a.disk.RemoveLargeLogs(p.Pod, device) })
 	}
 
 	return freed
-}
-
-// listFinished returns the pods of which only a directory is left, the earliest placement first.
-func (a *Agent) listFinished() []*workload.Pod {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-
-	pods := slices.Collect(maps.Values(a.records))
-	pods = slices.DeleteFunc(pods, func(p *workload.Pod) bool { return !a.started || !p.Finished() })
-	sorting.Func(pods, func(p, q *workload.Pod) int { return cmp.Compare(p.Status.Placement, q.Status.Placement) })
-	return pods
-}
-
-// whileFinished holds the lock across a change of a pod's directory, since the next pod with that key gets the same
-// directory.
-func (a *Agent) whileFinished(p *workload.Pod, change func()) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-
-	if a.records[p.Key()] == p {
-		change()
-	}
 }

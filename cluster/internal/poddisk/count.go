@@ -58,7 +58,8 @@ func (a *Account) countFiles(ctx context.Context, c *Counter) *Count {
 		count.Containers = append(count.Containers, usage)
 	}
 
-	for _, l := range layers { // of Pod.Debug
+	for name, l := range layers { // of Pod.Debug
+		a.countLogs(ctx, c, name)
 		a.countLayer(ctx, c, l, walked, count)
 	}
 
@@ -87,8 +88,8 @@ func (a *Account) countLogs(ctx context.Context, c *Counter, container string) (
 		container = ""
 	}
 
-	for _, file := range listLogs(a.all.cfg.Logs.Dir(a.key, container)) {
-		add(&sum, c.Add(ctx, file))
+	for _, log := range listLogs(a.all.cfg.Logs.Dir(a.key, container)) {
+		add(&sum, c.Add(ctx, log.path))
 	}
 
 	return sum

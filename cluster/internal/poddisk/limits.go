@@ -25,9 +25,7 @@ const limitedFile = "pod.limited"
 // left, which one call for each disk shows. A count that took long is kept for at least busyFactor times as long.
 const (
 	idleAge    = 10 * time.Second
-	idlePeriod = time.Second
-	busyPeriod = 200 * time.Millisecond
-	busyBytes  = 1 << 20 // lost within a period
+	period     = 250 * time.Millisecond
 	busyFactor = 4
 )
 
@@ -71,7 +69,7 @@ func limitOfPod(p *workload.Pod) int64 {
 			lasting = sum
 		}
 	}
-	return most
+	return lowest(most, max(p.SharedLimits[Resource], 0))
 }
 
 // spareEarlierPod drops the limits of a pod that a release without them has started, since an upgrade restarts no pod.
@@ -122,17 +120,13 @@ func (all *Accounts) HoldLimits(ctx context.Context) error {
 			continue
 		}
 
-		period := idlePeriod
-		if disks.measure(all.cfg.Disks()) >= busyBytes {
-			period = busyPeriod
-		}
-
+		disks.measure(all.cfg.Disks())
 		for _, a := range limited {
 			a.countIfDue(disks.lost)
 		}
 
 		// A count that takes longer is judged in a later round.
-		counting, cancel := context.WithTimeout(ctx, busyPeriod)
+		counting, cancel := context.WithTimeout(ctx, period)
 		for _, a := range limited {
 			a.watch.begun.await(counting)
 			a.enforceLimits()
@@ -151,8 +145,7 @@ type lossMeter struct {
 	lost int64
 }
 
-// measure returns the loss since the last call.
-func (m *lossMeter) measure(dirs []string) (loss int64) {
+func (m *lossMeter) measure(dirs []string) {
 	now := map[uint64]int64{}
 	for _, dir := range dirs {
 		device, _ := DeviceOf(dir)
@@ -161,20 +154,23 @@ func (m *lossMeter) measure(dirs []string) (loss int64) {
 	}
 
 	for device, free := range now {
-		loss += max(m.free[device]-free, 0)
+		m.lost += max(m.free[device]-free, 0)
 	}
 
 	m.free = now
-	m.lost += loss
-	return loss
+}
+
+// chooseAge returns how old the last count may be, as renew takes it. lost is that of the lossMeter, which begins anew
+// with each call of HoldLimits.
+func (w *watch) chooseAge(lost int64) (minAge, factor time.Duration) {
+	if lost-w.lostThen > w.headroom || lost < w.lostThen {
+		return 0, busyFactor
+	}
+	return idleAge, idleFactor
 }
 
 func (a *Account) countIfDue(lost int64) {
-	minAge, factor := idleAge, time.Duration(idleFactor)
-	if lost-a.watch.lostThen > a.watch.headroom || lost < a.watch.lostThen {
-		minAge, factor = 0, busyFactor
-	}
-
+	minAge, factor := a.watch.chooseAge(lost)
 	current := a.renew(&a.files, minAge, factor, a.countFiles)
 	if current != nil && current != a.watch.begun {
 		a.watch.lostThen = lost
@@ -194,6 +190,14 @@ func (a *Account) enforceLimits() {
 	if why != "" {
 		a.all.cfg.Evict(a.key, a.placement, why)
 	}
+}
+
+// Excess says which limit a count of the pod's files is over, or returns "".
+func (a *Account) Excess(count *Count) (why string) {
+	if len(count.Containers) > 0 { // otherwise it is not complete
+		_, why = a.judge(count)
+	}
+	return why
 }
 
 // judge returns how far the pod is from its nearest limit, or which limit it is over.

@@ -32,6 +32,9 @@ type tally struct {
 	isStopped bool
 }
 
+// countFunc returns nil if there is nothing to count at present.
+type countFunc func(context.Context, *Counter) *Count
+
 type counting struct {
 	counter *Counter
 	cancel  context.CancelFunc
@@ -40,12 +43,11 @@ type counting struct {
 
 // renew begins a count, unless one is under way, or the last is younger than minAge or than factor times its cost. It
 // returns the count that is under way, or nil.
-func (a *Account) renew(t *tally, minAge, factor time.Duration, count func(context.Context, *Counter) *Count) *counting {
+func (a *Account) renew(t *tally, minAge, factor time.Duration, count countFunc) *counting {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	isFresh := t.last != nil && time.Since(t.ended) < max(minAge, factor*t.cost)
-	if t.current != nil || isFresh || t.isStopped {
+	if t.current != nil || t.isFresh(minAge, factor) || t.isStopped {
 		return t.current
 	}
 
@@ -76,6 +78,11 @@ func (a *Account) renew(t *tally, minAge, factor time.Duration, count func(conte
 
 	t.current = current
 	return current
+}
+
+// isFresh is called with the lock.
+func (t *tally) isFresh(minAge, factor time.Duration) bool {
+	return t.last != nil && time.Since(t.ended) < max(minAge, factor*t.cost)
 }
 
 func (all *Accounts) begin(count func()) bool {
@@ -164,7 +171,7 @@ func (all *Accounts) Usage(ctx context.Context) (usages []workload.DiskUsage) {
 
 	accounts := all.list()
 	var firsts []*counting
-	renew := func(a *Account, t *tally, count func(context.Context, *Counter) *Count) {
+	renew := func(a *Account, t *tally, count countFunc) {
 		isFirst := t.lastCount() == nil
 		if current := a.renew(t, reportAge, idleFactor, count); isFirst {
 			firsts = append(firsts, current)

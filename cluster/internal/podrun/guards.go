@@ -56,7 +56,7 @@ func (r *Run) Enforces(guards, limits []string) error {
 	}
 
 	for name, limit := range r.Pod().SharedLimits {
-		if limit > 0 && !slices.Contains(limits, "sharedLimits."+name) {
+		if limit > 0 && !slices.Contains(limits, "sharedLimits."+name) && !r.nodeHolds("limits."+name) {
 			unenforced = append(unenforced, "sharedLimits."+name)
 		}
 	}

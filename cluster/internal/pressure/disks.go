@@ -15,6 +15,8 @@ const (
 	// The node watches nothing else meanwhile.
 	reclaimPatience = time.Second
 	countPatience   = time.Second
+	// alertPeriod is the time to the next look at a disk that may be short within the usual period.
+	alertPeriod = 100 * time.Millisecond
 )
 
 // disk is a file system on which pods have files.
@@ -27,6 +29,8 @@ type disk struct {
 
 	spare       poddisk.Amount // the last that Config.Bound was given
 	nextReclaim time.Time
+	looked      time.Time
+	isFalling   bool // at its last rate it is short within a period
 	isFreeing   bool // the last round has not freed all that nobody needs
 }
 
@@ -44,6 +48,7 @@ func (m *Monitor) measureDisks(room Room) (reason string) {
 			least = keepBytes(room.DiskBytes)
 		}
 
+		d.noteRate(room.DiskFreeBytes, least)
 		d.used = poddisk.Amount{Bytes: room.DiskBytes - room.DiskFreeBytes, Inodes: room.Inodes - room.InodesFree}
 		d.bytes.observe(room.DiskBytes, room.DiskFreeBytes, least, m.cfg.Hold, func() string {
 			return formatBytes(least) + " free on " + d.name
@@ -57,6 +62,23 @@ func (m *Monitor) measureDisks(room Room) (reason string) {
 	}
 
 	return reason
+}
+
+// noteRate precedes the observation of free.
+func (d *disk) noteRate(free, least int64) {
+	lost, elapsed := float64(d.bytes.free-free), time.Since(d.looked)
+	if elapsed >= alertPeriod/2 {
+		d.isFalling = free >= least && lost*period.Seconds() > float64(free-least)*elapsed.Seconds()
+	}
+	d.looked = time.Now()
+}
+
+// awaitAlert returns nil unless a disk needs a look before the period is over.
+func (m *Monitor) awaitAlert() <-chan time.Time {
+	if slices.ContainsFunc(m.disks, func(d *disk) bool { return d.isFalling }) {
+		return time.After(alertPeriod)
+	}
+	return nil
 }
 
 // listDisks adds those that are new. The node's own is the first.
@@ -152,6 +174,16 @@ func (d *disk) findCause(ctx context.Context, pods []Pod, s *shortage, unit podd
 
 	counts := countPods(ctx, pods)
 	use := func(p Pod) int64 { return unit.Of(counts[p.Key()].ByDevice[d.device]) }
+
+	// A pod that is over its limit has to go anyway, and may have been faster than the watch of its limits.
+	for _, p := range pods {
+		if p.Account == nil || use(p) <= s.trifle() {
+			continue
+		}
+		if why := p.Account.Excess(counts[p.Key()]); why != "" {
+			return &cause{p.Pod, why}
+		}
+	}
 
 	unexplained := unit.Of(d.used)
 	for _, p := range pods {

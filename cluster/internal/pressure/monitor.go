@@ -127,6 +127,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 
 		select {
 		case <-ticker.C:
+		case <-m.awaitAlert():
 		case <-m.full: // the reserve is going, so a search is worth its cost
 			if m.disk.fruitless {
 				m.disk.nextSearch = time.Time{}
