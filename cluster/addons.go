@@ -61,6 +61,9 @@ type Attachment struct {
 	Serve func(ctx context.Context, from string, c net.Conn)
 	// Tunnel carries the packets between the pods of different nodes.
 	Tunnel *Tunnel
+	// MetricsPort is a port at the node's addresses on which the addon serves metrics as a kubelet does. The node's row
+	// has the port of the first such addon, and Kubernetes' API shows it to those who scrape. Default: none.
+	MetricsPort uint16
 	// ServeWorker is like Serve, for the connections that workers make to their server. A worker may be compromised:
 	// only its name is verified.
 	ServeWorker func(ctx context.Context, worker string, c net.Conn)

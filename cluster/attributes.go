@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -71,10 +72,15 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 	out := NodeAttributes{
 		Addrs: w.machineAddrs(), Labels: withPlatformLabels(a.Labels), Resources: maps.Clone(a.Resources),
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
+		System: describeSystem(), MetricsPort: w.findMetricsPort(),
 	}
 	w.conditions.AddTo(&out)
 	if drivers := w.csiDrivers.Load(); drivers != nil {
 		out.CSIDrivers = *drivers
+	}
+
+	if _, isOwn := out.Labels[state.LabelControlPlane]; w.Store != nil && !isOwn {
+		out.Labels[state.LabelControlPlane] = ""
 	}
 
 	for _, text := range a.Taints {

@@ -96,7 +96,7 @@ type Config struct {
 	Resources scheduler.Resources
 	// Labels and Taints describe the node to the scheduler. [Node.SetAttributes] changes Labels, Taints and Resources
 	// while the node runs. The node also has the labels kubernetes.io/hostname, kubernetes.io/os, kubernetes.io/arch,
-	// beta.kubernetes.io/os and beta.kubernetes.io/arch.
+	// beta.kubernetes.io/os and beta.kubernetes.io/arch, and a server has node-role.kubernetes.io/control-plane.
 	Labels clusterparts.Labels
 	Taints []scheduler.Taint
 	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address and the system

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
@@ -84,6 +85,8 @@ type (
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		diskUsage(ctx context.Context) []workload.DiskUsage
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
+		machineUsage(ctx context.Context, nodes []string) ([]MachineUsage, error)
+		summarize(context.Context, nodestats.Parts) (*nodestats.Summary, error)
 		fetchNamespace(ctx context.Context, namespace string) error
 		dialAsGateway(ctx context.Context, network, address string) (net.Conn, error)
 		createDNSService(context.Context) error

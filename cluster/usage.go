@@ -55,9 +55,9 @@ func (w *wiring) podUsage(ctx context.Context, prefix string) ([]Usage, error) {
 	return all, nil
 }
 
-// newUsageCollector may rely on the caches, since every caller of the collector has its pods from them.
-func (w *wiring) newUsageCollector() *usage.Collector {
-	return usage.NewCollector(usage.Config{
+// usageConfig may rely on the caches, since every caller of a collector has its pods or nodes from them.
+func (w *wiring) usageConfig() usage.Config {
+	return usage.Config{
 		Dial:   w.dialNode,
 		Logger: w.log,
 		IsUp: func(node string) bool {
@@ -71,7 +71,7 @@ func (w *wiring) newUsageCollector() *usage.Collector {
 			return ""
 		},
 		Gateways: w.listGateways,
-	})
+	}
 }
 
 // listGateways returns the servers that are up, and of the many workers only those whose gateway serves.

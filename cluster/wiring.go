@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/podstream"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/summary"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
@@ -44,7 +45,11 @@ type wiring struct {
 	page     http.Handler // see handler
 	pageOnce sync.Once
 	usage    *usage.Collector
+	machines usage.Machines
 	fetch    fetchFunc // nil on a node that has all services
+
+	summary     *summary.Source // see summarize
+	summaryOnce sync.Once
 
 	conditions        *conditions.Set
 	attributes        atomic.Pointer[membership.Attributes] // unless gossip has them
@@ -106,7 +111,8 @@ func newWiring(cfg Config) *wiring {
 		Logger:  w.log,
 	})
 
-	w.usage = w.newUsageCollector()
+	w.usage = usage.NewCollector(w.usageConfig())
+	w.machines = usage.NewMachines(w.usageConfig())
 	return w
 }
 
@@ -230,6 +236,7 @@ func (w *wiring) nodeRequests() map[string]peer.Handler {
 
 	requests := streams.Handlers()
 	requests[usage.Request] = usage.NewMeter(measure).Accept
+	requests[usage.MachineRequest] = usage.NewMachineMeter(w.name, measureMachine).Accept
 	requests[usage.TrafficRequest] = usage.TrafficHandler(w.ingressStats)
 	requests[addonRequest] = w.acceptForAddon
 	return requests

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/requestcount"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rest"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -87,13 +88,16 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	w.requests.all.Add(1)
 	q.IsUpgrade = w.aggregator.IsUpgrade(r, q)
 	handler := w.cfg.findHandler(q.Path)
+	if err == nil && handler != nil {
+		err = retry.CatchPanic(func() error { handler.describeRequest(r, q); return nil })
+	}
+
+	counted := w.requests.counts.Begin(out, r, q)
+	defer counted.End(r, q)
+	out = counted
+
 	if err == nil {
-		err = retry.CatchPanic(func() error {
-			if handler != nil {
-				handler.describeRequest(r, q)
-			}
-			return w.serveRequest(out, r, q)
-		})
+		err = retry.CatchPanic(func() error { return w.serveRequest(out, r, q) })
 	}
 	if err == nil {
 		return
@@ -165,6 +169,9 @@ func cutOffWhenLate(life context.Context, out http.ResponseWriter, limit time.Du
 
 func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.Request) error {
 	first, _, _ := strings.Cut(strings.TrimPrefix(q.Path, "/"), "/")
+	if q.Path == metricsPath {
+		return w.requests.compression.Serve(out, r, q, w.serveMetrics)
+	}
 	if w.routes[first] == nil {
 		return kube.ErrNoRoute
 	}
@@ -192,6 +199,7 @@ type requests struct {
 	streams              atomic.Int64
 	running              sync.WaitGroup
 	compression          rest.Compression
+	counts               requestcount.Counts
 
 	mu     sync.Mutex
 	closed bool

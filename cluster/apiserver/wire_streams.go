@@ -30,6 +30,8 @@ func (w *wiring) wireStreams() error {
 		Pods:  pods,
 		Nodes: w.types.Kind("", "Node"),
 		Usage: w.node.Usage,
+
+		Machines: w.measureMachines,
 	}.Types()...)
 
 	return nil

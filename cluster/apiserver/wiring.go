@@ -115,7 +115,7 @@ func newWiring(cfg Config) *wiring {
 func (w *wiring) wireParts() error {
 	steps := []func() error{
 		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers,
-		w.wireExtensions, w.wireAggregation, w.wireOpenAPI, w.wireConsole, w.wireHandlers,
+		w.wireExtensions, w.wireAggregation, w.wireMonitoring, w.wireOpenAPI, w.wireConsole, w.wireHandlers,
 	}
 	for _, wire := range steps {
 		if err := wire(); err != nil {

@@ -36,6 +36,7 @@ type bundle struct {
 	files map[string][]byte
 
 	programs []string // the runtimes to try
+	imageID  string
 	baseEnv  map[string]string
 	env      runner.Environment
 	devices  device.Edits
@@ -89,6 +90,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	}
 
 	c.reach("pulled")
+	b.imageID = nameByDigest(img)
 	if err := c.awaitDevices(ctx, b); err != nil {
 		return nil, err
 	}

@@ -31,6 +31,7 @@ type record struct {
 	Exit     *keeper.Exit      `json:"exit,omitempty"`     // if it has ended by itself
 	Output   string            `json:"output,omitempty"`   // its termination message
 	OOMCause string            `json:"oomCause,omitempty"` // with Exit.OOMKilled: whose memory had run out
+	ImageID  string            `json:"imageID,omitempty"`
 	// KeepsProject is that of runner.Layer.
 	KeepsProject bool `json:"keepsProject,omitempty"`
 }

@@ -137,6 +137,7 @@ func (c *containerRun) start(ctx context.Context) error {
 		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
 		c.record = record{Ref: ref, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
 		c.record.KeepsProject = keepsProject
+		c.record.ImageID = b.imageID
 		if err := c.record.write(c.pod.StateDir); err != nil {
 			return waiting(fmt.Errorf("writing the container's record: %w", err))
 		}
@@ -377,6 +378,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 		t.group = plan.Cgroup
 	}
 
+	c.pod.Identify(c.identify(t.group))
 	c.pod.MeasureWith(t.measure)
 	c.pod.Agent.AttachWith(t.attach)
 	c.pod.Agent.Started(t.exec)

@@ -41,7 +41,7 @@ var rooms = map[string]string{
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
-		"internal/procfs internal/usage",
+		"internal/procfs internal/summary internal/usage",
 	"internal/podfiles":  "workload runner internal/poddir",
 	"internal/podexec":   "workload state internal/peer",
 	"internal/dataplane": "workload state internal/events internal/schema",
@@ -65,6 +65,10 @@ var rooms = map[string]string{
 	"internal/podstream": "workload state runner internal/events internal/peer internal/podexec internal/podlog " +
 		"internal/schema internal/view",
 	"internal/clientapi": "workload state internal/peer internal/podexec internal/relay internal/schema",
+
+	"nodestats":            "",
+	"internal/kernelstats": "nodestats",
+	"internal/summary":     "workload nodestats internal/containerid internal/kernelstats internal/podnet internal/podrun",
 
 	"internal/relay": "state internal/peer",
 	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",

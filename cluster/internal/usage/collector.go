@@ -9,6 +9,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +55,7 @@ type Config struct {
 // concurrent use.
 type Collector struct {
 	cfg           Config
+	request       string // that nodes answer with the usage of their pods
 	podsWanted    chan []*workload.Pod
 	trafficWanted chan struct{}
 	traffic       atomic.Pointer[trafficSample]
@@ -72,6 +74,7 @@ type answer struct {
 func NewCollector(cfg Config) *Collector {
 	return &Collector{
 		cfg:           cfg,
+		request:       Request,
 		podsWanted:    make(chan []*workload.Pod, 1),
 		trafficWanted: make(chan struct{}, 1),
 		answers:       map[string]answer{},
@@ -82,17 +85,22 @@ func NewCollector(cfg Config) *Collector {
 // Fetch returns the usage of the running pods, in their order. It asks each node whose cached answer is too old. A pod
 // is left out if its node does not answer, or does not measure the pod.
 func (c *Collector) Fetch(ctx context.Context, pods []*workload.Pod) []workload.Usage {
+	nodes := map[string]bool{}
+	for _, p := range pods {
+		if p.Status.Phase == workload.Running {
+			nodes[p.Status.Node] = true
+		}
+	}
+
+	c.refreshAll(ctx, slices.Collect(maps.Keys(nodes)))
+	return c.lookUp(pods)
+}
+
+func (c *Collector) refreshAll(ctx context.Context, nodes []string) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrent)
 
-	asked := map[string]bool{}
-	for _, p := range pods {
-		node := p.Status.Node
-		if p.Status.Phase != workload.Running || asked[node] {
-			continue
-		}
-
-		asked[node] = true
+	for _, node := range nodes {
 		g.Go(func() error {
 			c.refresh(ctx, node)
 			return nil
@@ -100,7 +108,6 @@ func (c *Collector) Fetch(ctx context.Context, pods []*workload.Pod) []workload.
 	}
 
 	_ = g.Wait() // none fails
-	return c.lookUp(pods)
 }
 
 // Cached returns the cached usage of the pods by key, and has [Collector.Run] refresh it for the next call. Cached does
@@ -187,8 +194,7 @@ func (c *Collector) lookUp(pods []*workload.Pod) (all []workload.Usage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	maps.DeleteFunc(c.answers, func(_ string, a answer) bool { return time.Since(a.time) > maxAnswerAge })
-
+	c.forgetOldAnswers()
 	for _, p := range pods {
 		u, known := c.answers[p.Status.Node].pods[p.Key()]
 		if known && u.Placement == p.Status.Placement && !p.Finished() {
@@ -199,6 +205,11 @@ func (c *Collector) lookUp(pods []*workload.Pod) (all []workload.Usage) {
 	return all
 }
 
+// forgetOldAnswers needs mu.
+func (c *Collector) forgetOldAnswers() {
+	maps.DeleteFunc(c.answers, func(_ string, a answer) bool { return time.Since(a.time) > maxAnswerAge })
+}
+
 // askNode returns as much of a node's answer as arrives in time.
 func (c *Collector) askNode(ctx context.Context, node string) map[string]workload.Usage {
 	if !c.cfg.IsUp(node) {
@@ -206,7 +217,7 @@ func (c *Collector) askNode(ctx context.Context, node string) map[string]workloa
 	}
 
 	pods := map[string]workload.Usage{}
-	err := c.ask(ctx, node, Request, func(conn *peer.Conn) error { return c.receivePods(conn, node, pods) })
+	err := c.ask(ctx, node, c.request, func(conn *peer.Conn) error { return c.receivePods(conn, node, pods) })
 	if err != nil {
 		c.cfg.Logger.Debug("a node has not told the usage of its pods", "node", node, "error", err)
 	}

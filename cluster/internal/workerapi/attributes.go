@@ -16,6 +16,9 @@ const (
 	maxTunnelBytes    = 512
 )
 
+// MaxSystemBytes bounds each field of a state.NodeSystem.
+const MaxSystemBytes = 256
+
 // CheckAttributes returns *clusterparts.FieldErrors for what no server takes from a worker.
 func CheckAttributes(a state.NodeAttributes) error {
 	errs := validation.FieldErrors{Object: "cluster.Config"}
@@ -28,6 +31,11 @@ func CheckAttributes(a state.NodeAttributes) error {
 
 	if data, _ := json.Marshal(a.Labels); len(data) > maxLabelBytes {
 		errs.Addf("Labels", "have %d bytes; must have at most %d", len(data), maxLabelBytes)
+	}
+
+	s := a.System
+	if max(len(s.OS), len(s.Kernel), len(s.MachineID), len(s.UUID), len(s.BootID), len(s.Version)) > MaxSystemBytes {
+		errs.Addf("System", "must have at most %d bytes in each field", MaxSystemBytes)
 	}
 
 	isUnusable := func(a netip.Addr) bool {

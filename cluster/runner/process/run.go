@@ -155,6 +155,7 @@ func (s *processRun) startAndSupervise(ctx context.Context) error {
 
 // superviseProcess returns nil when nothing is left of the process, or ErrDetached.
 func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
+	s.identify(p)
 	s.pod.Agent.Started(func(ctx context.Context, e runner.Exec) error { return s.runExec(ctx, p, e) })
 	s.pod.MeasureWith(func() runner.Usage { return s.measure(p) })
 	var helpers sync.WaitGroup

@@ -5,3 +5,5 @@ package process
 import "github.com/clusterparts/clusterparts/cluster/runner"
 
 func (*processRun) measure(*process) runner.Usage { return runner.Usage{} }
+
+func (*processRun) identify(*process) {}

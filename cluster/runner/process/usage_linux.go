@@ -5,8 +5,17 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"golang.org/x/sys/unix"
 )
+
+// identify names the pod's cgroup only on a machine of version 2, since elsewhere that cgroup counts no memory.
+func (s *processRun) identify(p *process) {
+	path, isMounted := strings.CutPrefix(string(p.cgroup), cgroupfs.Root)
+	if isMounted && cgroupfs.Dir(cgroupfs.Root).IsV2() {
+		s.pod.Identify(runner.Identity{Cgroup: path})
+	}
+}
 
 // measure adds up the processes of the pod's cgroup and of its sessions.
 func (s *processRun) measure(p *process) (u runner.Usage) {

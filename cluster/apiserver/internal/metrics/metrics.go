@@ -5,6 +5,7 @@ package metrics
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"time"
 
@@ -23,6 +24,14 @@ type Sources struct {
 	Store       *storage.Store
 	Pods, Nodes *kube.Type
 	Usage       func(ctx context.Context, prefix string) ([]workload.Usage, error)
+	// Machines returns those of the nodes that measure their machine, by name.
+	Machines func(ctx context.Context, nodes []string) (map[string]Machine, error)
+}
+
+// Machine is the use of a node, in the units of workload.Usage.
+type Machine struct {
+	Memory, CPU int64
+	Window      time.Duration
 }
 
 var version = schema.GroupVersion{Group: "metrics.k8s.io", Version: "v1beta1"}
@@ -130,35 +139,53 @@ func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.
 	return all, err
 }
 
-// measureNodes adds up the pods of each node that is ready.
+// measureNodes shows the nodes that are ready.
 func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube.Entry, _ error) {
-	usage, err := s.Usage(ctx, "")
-	if err != nil {
-		return nil, err
-	}
-
-	sums := map[string]workload.Usage{}
-	for _, u := range usage {
-		sum := sums[u.Node]
-		sums[u.Node] = workload.Usage{
-			CPU:    sum.CPU + u.CPU,
-			Memory: sum.Memory + u.Memory,
-			Window: max(sum.Window, u.Window),
-		}
-	}
-
 	isReady := func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
 	}
 
 	nodes, err := s.Store.List(ctx, s.Nodes.View, "")
-	for _, e := range nodes {
-		if (q.Name == "" || q.Name == e.Meta.Name) &&
-			slices.ContainsFunc(kube.Typed[corev1.Node](e).Status.Conditions, isReady) {
-			sum := sums[e.Meta.Name]
-			all = append(all, measurement{Usage: quantitiesOf(sum.CPU, sum.Memory)}.entry("NodeMetrics", e, sum.Window))
-		}
+	nodes = slices.DeleteFunc(nodes, func(e *kube.Entry) bool {
+		return q.Name != "" && q.Name != e.Meta.Name ||
+			!slices.ContainsFunc(kube.Typed[corev1.Node](e).Status.Conditions, isReady)
+	})
+	if err != nil || len(nodes) == 0 {
+		return nil, err
 	}
 
-	return all, err
+	usage, err := s.measureMachines(ctx, nodes)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, e := range nodes {
+		u := usage[e.Meta.Name]
+		all = append(all, measurement{Usage: quantitiesOf(u.CPU, u.Memory)}.entry("NodeMetrics", e, u.Window))
+	}
+
+	return all, nil
+}
+
+// measureMachines adds up the pods of a node that does not measure its machine, such as one of an earlier version.
+func (s Sources) measureMachines(ctx context.Context, nodes []*kube.Entry) (map[string]Machine, error) {
+	var names []string
+	for _, e := range nodes {
+		names = append(names, e.Meta.Name)
+	}
+
+	machines, err := s.Machines(ctx, names)
+	if err != nil || len(machines) == len(names) {
+		return machines, err
+	}
+
+	pods, err := s.Usage(ctx, "")
+	sums := map[string]Machine{}
+	for _, u := range pods {
+		sum := sums[u.Node]
+		sums[u.Node] = Machine{CPU: sum.CPU + u.CPU, Memory: sum.Memory + u.Memory, Window: max(sum.Window, u.Window)}
+	}
+
+	maps.Copy(sums, machines)
+	return sums, err
 }

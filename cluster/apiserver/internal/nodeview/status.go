@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -12,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/clientstatus"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
+	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -34,11 +36,20 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 	out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeHostName, Address: n.Name})
 	if own.State != "" {
 		out.NodeInfo = corev1.NodeSystemInfo{
-			MachineID:       own.ID,
+			MachineID:       cmp.Or(own.System.MachineID, own.ID),
+			SystemUUID:      own.System.UUID,
+			BootID:          own.System.BootID,
+			KernelVersion:   own.System.Kernel,
+			OSImage:         own.System.OS,
 			KubeletVersion:  kube.Release,
 			OperatingSystem: own.Labels[corev1.LabelOSStable],
 			Architecture:    own.Labels[corev1.LabelArchStable],
 		}
+	}
+
+	out.DaemonEndpoints.KubeletEndpoint.Port = int32(own.MetricsPort)
+	if own.System.Version != "" {
+		out.NodeInfo.ContainerRuntimeVersion = containerid.Scheme + strings.TrimPrefix(own.System.Version, "v")
 	}
 
 	if s.written.Status != nil { // marking the status encodes it, and most nodes have no client's status

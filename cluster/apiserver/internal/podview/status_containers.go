@@ -89,6 +89,7 @@ func findReport(p *workload.Pod, name string) workload.ContainerStatus {
 	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil
 	if name == p.MainName() {
 		c.Restarts = s.Restarts
+		c.ImageID = s.ImageID
 	}
 
 	return c
@@ -109,6 +110,7 @@ func describeContainer(
 	out := corev1.ContainerStatus{
 		Name:         c.Name,
 		Image:        image,
+		ImageID:      c.ImageID,
 		Ready:        c.Ready && runs,
 		Started:      &runs,
 		RestartCount: int32(min(c.Restarts, math.MaxInt32)),

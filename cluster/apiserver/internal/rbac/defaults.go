@@ -110,6 +110,10 @@ func defaultRoles() []*rbacv1.ClusterRole {
 			permit("create", "authentication.k8s.io", "selfsubjectreviews"),
 			permit("create", "authorization.k8s.io", "selfsubjectaccessreviews selfsubjectrulesreviews")),
 		newRole("system:discovery", "", permitPaths("get", "/api /api/* /apis /apis/* /openapi /openapi/* "+health)),
+		newRole("system:monitoring", "", permitPaths("get", "/healthz /livez /metrics /readyz"),
+			permit("get", "", "nodes/metrics")),
+		newRole("system:kubelet-api-admin", "", permit(read, "", "nodes"),
+			permit("*", "", "nodes/healthz nodes/metrics nodes/pods nodes/proxy nodes/stats")),
 		newRole("system:service-account-issuer-discovery",
 			"", permitPaths("get", "/.well-known/openid-configuration /openid/v1/jwks")),
 
@@ -123,7 +127,7 @@ func defaultRoles() []*rbacv1.ClusterRole {
 // defaultGroups has the group that each role is bound to.
 var defaultGroups = map[string]string{
 	"cluster-admin": authn.Masters, "system:basic-user": authn.Authenticated, "system:discovery": authn.Authenticated,
-	"system:service-account-issuer-discovery": "system:serviceaccounts",
+	"system:service-account-issuer-discovery": "system:serviceaccounts", "system:monitoring": "system:monitoring",
 
 	ControllerPrefix + Autoscaler:          ControllerPrefix + Autoscaler,
 	ControllerPrefix + GarbageCollector:    ControllerPrefix + GarbageCollector,

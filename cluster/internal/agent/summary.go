@@ -1,0 +1,62 @@
+package agent
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/summary"
+)
+
+// ListPlaced returns the pods that have not finished, with their running containers.
+func (a *Agent) ListPlaced() (pods []summary.Pod) {
+	for _, rc := range a.listReconcilers() {
+		if p, isPlaced := rc.describePlaced(); isPlaced {
+			pods = append(pods, p)
+		}
+	}
+	return pods
+}
+
+func (rc *reconciler) describePlaced() (p summary.Pod, isPlaced bool) {
+	rc.mu.Lock()
+	p = summary.Pod{Pod: rc.pod, Run: rc.run}
+	own := summary.Container{Restarts: rc.status.Restarts, Started: rc.status.Started, Run: rc.run}
+	containers, debug := rc.group, maps.Clone(rc.debug)
+	rc.mu.Unlock()
+
+	switch {
+	case p.Pod == nil || p.Finished():
+		return p, false
+	case containers != nil:
+		p.Running = containers.listRunning()
+	case p.Run != nil && !p.Run.IsStarting():
+		own.Name = p.MainName()
+		own.Started = cmp.Or(own.Started, p.Run.Since())
+		p.Running = []summary.Container{own}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(debug)) {
+		p.Running = append(p.Running, debug[name].listRunning()...)
+	}
+
+	return p, true
+}
+
+func (g *group) listRunning() (all []summary.Container) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	for _, c := range g.containers {
+		if c.running && c.run != nil {
+			all = append(all, summary.Container{
+				Name:     c.Name,
+				Restarts: c.record.Restarts,
+				Started:  c.status.Started,
+				Run:      c.run,
+			})
+		}
+	}
+
+	return all
+}

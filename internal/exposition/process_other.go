@@ -1,0 +1,8 @@
+//go:build !linux
+
+package exposition
+
+func (*Text) addProcessUse() {}
+
+// CountDescriptors needs Linux.
+func CountDescriptors(string) (count int64, isKnown bool) { return 0, false }
