@@ -458,7 +458,7 @@ func TestMetricsForTop(t *testing.T) {
 		startTalker(c)
 		for _, e := range [][3]string{
 			{"namespaces/default/pods/talker", "containers.0", "map[name:app usage:" + usage + "]"},
-			{"nodes/n1", "usage", usage},
+			{"nodes/n1", "metadata.name", "n1"},
 			{"pods?labelSelector=app=talker", "items.#", "1"},
 			{"pods?labelSelector=app=other", "items.#", "0"},
 			{"namespaces/def/pods", "items.#", "0"},

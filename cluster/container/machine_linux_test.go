@@ -51,7 +51,8 @@ type nodeSettings struct {
 	Runtime      container.Config
 	Mode         cluster.NetworkMode
 	WithoutAddon bool
-	OwnNetNS     bool // the node makes all network namespaces, as for a runner that calls Runtime.Run
+	OwnNetNS     bool   // the node makes all network namespaces, as for a runner that calls Runtime.Run
+	Summaries    string // a socket for serveSummaries
 	LogFileSize  int64
 	Waive        []string
 	// WatchesRoom lets the node evict pods. It is also how long the node keeps the condition of a shortage.
@@ -103,6 +104,10 @@ func runNode() {
 	}
 
 	node := must(cluster.Open(cfg))
+	if s.Summaries != "" {
+		go serveSummaries(node, s.Summaries)
+	}
+
 	<-ctx.Done()
 	check(node.Close())
 }

@@ -41,6 +41,7 @@ type settings struct {
 	Metrics   string              `json:"metrics"`
 
 	API        apiSettings       `json:"api" fills:"apiserver.Config"`
+	NodeAPI    nodeAPISettings   `json:"nodeAPI" fills:"nodeapi.Config"`
 	Network    networkSettings   `json:"network" fills:"cluster.Config.PodNetwork"`
 	Gateway    gatewaySettings   `json:"gateway" fills:"ingress.Config"`
 	Containers containerSettings `json:"containers" fills:"container.Config image.Config"`

@@ -30,6 +30,7 @@ func main() {
 		Addons:     []cluster.Addon{rt.Addon()},
 	}))
 
+	serveMetrics(n)
 	must(0, n.WaitReady(ctx))
 	fmt.Println("ready")
 	<-n.Done()
