@@ -112,6 +112,8 @@ func TestUserNamespaceOwnsThePodsOtherNamespaces(t *testing.T) {
 	onBothRuntimes(t, func(m *machine) {
 		m.useUserNamespaces(4)
 		m.useNamespaces()
+		check(unix.Mount(os.DevNull, "/proc/loadavg", "", unix.MS_BIND, "")) // as on a machine that is a container
+		defer unix.Unmount("/proc/loadavg", unix.MNT_DETACH)
 		m.start()
 
 		admin := workload.Security{
@@ -136,6 +138,7 @@ func TestUserNamespaceOwnsThePodsOtherNamespaces(t *testing.T) {
 			cd /proc/sys; cat net/ipv4/tcp_keepalive_time kernel/shm_rmid_forced net/ipv4/ping_group_range
 			stat -c %u /proc/net/dev; unshare -mpf --mount-proc true; cat /proc/1/comm`),
 			"eth0\nlo\n77\n1\n0\t65535\n0\npause\n")
+		m.equal("its mounts of proc and sysfs", m.exec("a", "grep -cE '^(proc|sysfs) ' /proc/mounts"), "2\n")
 		m.equal("its masks", m.execIn("a", "web", "grep -c ' /proc/sys ' /proc/mounts"), "1\n")
 		m.run("client", fmt.Sprintf(fetch+"get %s/hostname", addr), workload.Pod{Security: ownUsers}, "a\n")
 

@@ -35,6 +35,8 @@ func TestBadValuesAreRefusedByTheNode(t *testing.T) {
 		{"gateway: {http: nowhere}", "gateway.http"},
 		{"gateway: {https: nowhere}", "gateway.https"},
 		{"containers: {runtimeClasses: {a: ''}}", "containers.runtimeClasses[a]: "},
+		{"containers: {unsafeSysctls: [vm.swappiness]}", "containers.unsafeSysctls[0]: "},
+		{"containers: {userIDs: {first: 100000}}", "containers.userIDs.first: "},
 		{"containers: {mirrors: {docker.io: [':']}}", "containers.mirrors["},
 		{"api: {listen: nowhere}", "api.listen: "},
 		{"api: {hosts: ['a b']}", "api.hosts[0]: "},

@@ -136,6 +136,19 @@ func (r *run) exposeToRuntime(user *os.File) error {
 	if err := r.giveToRoot(MountsDir); err != nil {
 		return err
 	}
+
+	// A user namespace may mount proc and sysfs only where it sees a whole one already. On a machine that is itself a
+	// container, other mounts cover parts of both.
+	for _, kind := range []string{"proc", "sysfs"} {
+		dir := filepath.Join(r.path(MountsDir), kind)
+		if err := os.Mkdir(dir, 0o700); err != nil {
+			return err
+		}
+		if err := mount(kind, dir, kind, unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+			return err
+		}
+	}
+
 	return mountMapped(r.dir, MappedRunDir, user)
 }
 
