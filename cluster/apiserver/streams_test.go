@@ -170,7 +170,7 @@ func TestStreamOfLog(t *testing.T) {
 		startTalker(c)
 		for query, want := range map[string]string{
 			"": "one\ntwo\n", "container=app&tailLines=1": "two\n", "tailLines=0": "", "limitBytes=2&follow=true": "on",
-			"sinceSeconds=60": "one\ntwo\n", "sinceTime=2999-01-01T00:00:00Z": "",
+			"sinceSeconds=60": "one\ntwo\n", "sinceTime=2999-01-01T00:00:00Z": "", "stream=Stderr": "one\ntwo\n",
 		} {
 			if got := c.Get(talkerPath + "/log?" + query).Body; got != want {
 				t.Errorf("%s: %q", query, got)
@@ -179,7 +179,7 @@ func TestStreamOfLog(t *testing.T) {
 
 		for _, query := range []string{
 			"container=x", "tailLines=-1", "limitBytes=0", "sinceTime=x", "sinceSeconds=1&sinceTime=x", "previous=true",
-			"stream=Stderr",
+			"stream=stdin",
 		} {
 			name, _, _ := strings.Cut(query, "=")
 			c.Refused(400, name, "GET", talkerPath+"/log?"+query, "")

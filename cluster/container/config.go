@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"maps"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -50,6 +51,13 @@ type Config struct {
 	// while its devices are missing, unless cluster.Config.Resources has an amount of it. Default: none.
 	Devices *device.Inventory
 
+	// LogDir is where log shippers find the containers' logs, as an absolute path; they expect "/var/log". The logs are
+	// then in pods/NAMESPACE_POD_UID/CONTAINER/RESTARTS.log, with links to them in containers/, and are removed with
+	// their pods. Several nodes may share LogDir, but a kubelet removes the logs of pods that it does not know. A
+	// container whose log cannot be made there runs all the same. A change applies to containers that have not run yet.
+	// Default: the logs are in the node's directory. Node.Logs reads them in either place.
+	LogDir string
+
 	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default:
 	// such pods do not start.
 	SeccompDir string
@@ -78,6 +86,10 @@ func (c Config) validate() error {
 	errs := validation.FieldErrors{Object: "container.Config"}
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
+	}
+
+	if c.LogDir != "" && !filepath.IsAbs(c.LogDir) {
+		errs.Addf("LogDir", `is %.80q; must be an absolute path, such as "/var/log"`, c.LogDir)
 	}
 
 	for _, class := range slices.Sorted(maps.Keys(c.RuntimeClasses)) {

@@ -23,7 +23,7 @@ func TestFollowAndTailCrossRotations(t *testing.T) {
 		defer followed.Close()
 
 		m.await("a rotation", func() bool {
-			return len(must(filepath.Glob(m.Dir+"/node/pods/default_a/log.[0-9]*"))) > 1
+			return len(must(filepath.Glob(m.Dir+"/node/pods/default_a/pod.log-records/0.log.*"))) > 1
 		})
 
 		m.touch("rotated")

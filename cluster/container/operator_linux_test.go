@@ -12,7 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
-	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
 )
@@ -21,30 +20,30 @@ func TestLogIsRotatedWithoutTheNodesProgram(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.LogFileSize = 16 << 10 // and 100 files
 	m.start()
-	m.put("a", "echo first; await dead; seq 1000000; touch /shared/written; await back; echo last"+idle, workload.Pod{})
+	m.put("a", "echo first; await dead; seq 200000; touch /shared/written; await back; echo last"+idle, workload.Pod{})
 	m.awaitLog("a", "first\n")
 	m.stop(unix.SIGKILL)
 	m.touch("dead")
 	m.awaitFile("written")
 
 	var used int64
-	for _, file := range must(filepath.Glob(m.Dir + "/node/pods/default_a/log*")) {
+	for _, file := range must(filepath.Glob(m.Dir + "/node/pods/default_a/pod.log-records/*")) {
 		var stat unix.Stat_t
 		if unix.Stat(file, &stat) == nil { // the keeper may still be at it
 			used += stat.Blocks * 512
 		}
 	}
 
-	if used > 2<<20 {
-		t.Errorf("of 6.9 MB, the log keeps %d bytes", used)
+	if used < 1<<20 || used > 2<<20 {
+		t.Errorf("of 9 MB, the log keeps %d bytes", used)
 	}
 
 	m.start()
 	m.touch("back")
-	m.await("the last line", func() bool { return m.logWith("a", cluster.LogOptions{Tail: 2}) == "1000000\nlast\n" })
+	m.await("the last line", func() bool { return m.logWith("a", cluster.LogOptions{Tail: 2}) == "200000\nlast\n" })
 	lines := strings.Fields(strings.TrimSuffix(m.log("a"), "last\n"))
 	for i, line := range lines {
-		if want := 1000000 - len(lines) + 1 + i; atoi(line) != want || len(lines) < 200000 {
+		if want := 200000 - len(lines) + 1 + i; atoi(line) != want || len(lines) < 30000 {
 			t.Fatalf("line %d of %d is %s; want %d", i, len(lines), line, want)
 		}
 	}
@@ -225,10 +224,10 @@ func TestLinesHaveTheirTimesWithoutTheNodesProgram(t *testing.T) {
 	var between []time.Time
 	for _, line := range []string{"1", "2", "3"} {
 		between = append(between, time.Now())
-		time.Sleep(2 * podlog.MarkInterval) // and the clock of files is coarse
 		m.touch(line)
 		m.await("a line", func() bool {
-			return strings.Contains(string(must(os.ReadFile(m.Dir+"/node/pods/default_a/log"))), line)
+			records := must(os.ReadFile(m.Dir + "/node/pods/default_a/pod.log-records/0.log"))
+			return strings.HasSuffix(string(records), " stdout F "+line+"\n")
 		})
 	}
 

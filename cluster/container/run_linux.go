@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -242,16 +241,11 @@ func (c *containerRun) renew() {
 }
 
 func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
-	file, err := c.pod.Agent.OpenLog()
+	log, err := c.openLog()
 	if err != nil && start {
-		return nil, fmt.Errorf("opening the container's log: %w", err)
+		return nil, err
 	}
-	defer file.Close()
-
-	log := keeper.Log{File: file}
-	if agent, fromNode := c.pod.Agent.(interface{ LogRotation() podlog.Rotation }); fromNode {
-		log.Rotation = agent.LogRotation()
-	}
+	defer log.File.Close()
 
 	c.renew()
 	if !start {

@@ -41,6 +41,8 @@ type Runtime struct {
 	machine machine
 	images  *image.Store
 	dir     fs.FileInfo
+	logDir  string
+	logger  *slog.Logger
 	dirs    []string // see cluster.Attachment
 
 	life  context.Context // ends with Close
@@ -95,7 +97,7 @@ func Open(cfg Config) (*Runtime, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 
-	rt := new(Runtime)
+	rt := &Runtime{logDir: cfg.LogDir, logger: cfg.Logger}
 	rt.life, rt.end = context.WithCancelCause(context.Background())
 
 	var err error
@@ -138,6 +140,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 			if err := offerRoom(node, rt.machine.room()); err != nil {
 				return cluster.Attachment{}, err
 			}
+
+			rt.prepareLogDir(node)
 
 			release := func(ctx context.Context, p workload.Pod) error {
 				if p.Image == "" {

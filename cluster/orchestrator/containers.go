@@ -64,6 +64,7 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 		Reserved:       s.Containers.Reserved,
 		PodPIDs:        s.Containers.PodPIDs,
 		RuntimeClasses: s.Containers.RuntimeClasses,
+		LogDir:         s.Logs.dirForShippers(),
 		SeccompDir:     s.path(seccompDir),
 		UnsafeSysctls:  s.Containers.UnsafeSysctls,
 		UserIDs:        container.IDRange(s.Containers.UserIDs),

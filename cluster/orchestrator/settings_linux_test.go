@@ -133,7 +133,7 @@ func TestSettingsTakeEffect(t *testing.T) {
 	t.Parallel()
 	machines := bootProgram(t, "orchestrator", `
 network: {mtu: 1400, nodeBits: 6, externalIPs: [192.0.2.0/28], wireguard: {enabled: true, port: 51000}}
-logs: {fileSize: 4Ki, files: 3}
+logs: {fileSize: 4Ki, files: 3, dir: /var/lib/other-logs}
 resources: {cpu: 1500m, example.com/gpu: 2}
 api: {limits: {anonymousRate: 1}}
 csi: {drivers: [{socket: `+serveIdleDriver(t)+`}]}`, "a", "b")
@@ -160,9 +160,8 @@ csi: {drivers: [{socket: `+serveIdleDriver(t)+`}]}`, "a", "b")
 		}
 	}
 
-	// The pod has written 38 KB, so its first file is gone. The third file is the one that it writes to.
-	const listRotated = "find /var/lib/orchestrator/pods -type f -name 'log.[0-9]*'"
-	worker.await("[ $("+listRotated+" | wc -l) = 2 ] && ! "+listRotated+" | grep -F /log.0", "")
+	// The pod has written far more than three files. The third is the one that it writes to.
+	worker.await("[ $(ls /var/lib/other-logs/pods/*/*/0.log.* | wc -l) = 2 ] && test ! -e /var/log/pods", "")
 
 	server.await("for i in 1 2 3 4 5; do "+curlSecrets("none")+" & done | grep TooManyRequests", "")
 

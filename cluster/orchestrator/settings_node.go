@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -18,6 +19,22 @@ import (
 type logSettings struct {
 	FileSize byteSize `json:"fileSize" fills:"cluster.Parts.LogFileSize"`
 	Files    int      `json:"files" fills:"cluster.Parts.LogFiles"`
+	Dir      string   `json:"dir" fills:"container.Config.LogDir"`
+}
+
+func (s *logSettings) check() error {
+	if s.Dir != "" && s.Dir != "off" && !filepath.IsAbs(s.Dir) {
+		return fmt.Errorf(`logs.dir: is %.80q; must be an absolute path, or "off"`, s.Dir)
+	}
+	return nil
+}
+
+// dirForShippers returns container.Config.LogDir.
+func (s *logSettings) dirForShippers() string {
+	if s.Dir == "off" {
+		return ""
+	}
+	return cmp.Or(s.Dir, "/var/log")
 }
 
 func (s *logSettings) tune(parts *cluster.Parts) {

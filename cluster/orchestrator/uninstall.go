@@ -54,6 +54,7 @@ func uninstallNode(ctx context.Context, call *Call) error {
 	traces := nodeTraces{hasDir: s.has("."), wasReadyServer: s.has(kubeconfigFile)}
 	report, err := uninstall.Run(ctx, uninstall.Config{
 		Node:        s.nodeConfig(),
+		LogDir:      s.Logs.dirForShippers(),
 		Force:       flags.force,
 		DryRun:      flags.dryRun,
 		Steps:       call.uninstallSteps(),

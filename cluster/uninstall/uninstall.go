@@ -30,6 +30,10 @@ type Config struct {
 	// find the pods of cluster.Processes, and does not know the server's scheduled backups from other files. The store
 	// and the tables of nftables must be in their default places.
 	Node cluster.Config
+	// LogDir is the node's container.Config.LogDir. With it and Node.Name, Run finds the logs of containers even if
+	// Node.Dir is gone, and removes the directories pods and containers there if a node has made them and they are
+	// empty. Default: Run removes only the logs that Node.Dir leads to.
+	LogDir string
 	// Force removes the node although Run would fail with a [LossError]. Default: Run refuses.
 	Force bool
 	// DryRun makes Run stop after its checks, and change nothing.
@@ -210,11 +214,15 @@ func (r *removal) removePods() error {
 		return fmt.Errorf("removing the Secrets of the pods: %w", err)
 	}
 
+	if err := unpublishLogs(pods); err != nil {
+		return err
+	}
+
 	// Without their records, all processes of pods are orphans.
 	if err := r.dir.removeEntry(podsDir); err != nil {
 		return err
 	}
 
 	process.KillOrphans(r.cfg.Node.Name, pods)
-	return nil
+	return r.sweepLogs(pods)
 }

@@ -23,6 +23,7 @@ var rooms = map[string]string{
 	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
 
 	"internal/containerid": "",
+	"internal/crilog":      "internal/containerid",
 
 	"internal/procfs":   "",
 	"internal/podpipe":  "",
@@ -32,9 +33,9 @@ var rooms = map[string]string{
 	"internal/peer":     "",
 	"internal/barrier":  "internal/peer",
 	"internal/events":   "workload state",
-	"internal/poddir":   "workload",
-	"internal/podlog":   "workload internal/events internal/peer internal/poddir",
-	"internal/podrun":   "workload runner internal/podlog",
+	"internal/poddir":   "workload internal/crilog",
+	"internal/podlog":   "workload internal/events internal/peer internal/poddir internal/crilog",
+	"internal/podrun":   "workload runner internal/podlog internal/crilog",
 	"internal/podnet":   "workload state runner",
 	"internal/volume":   "workload runner internal/mirror internal/poddir",
 	"internal/ledger":   "workload state internal/schema internal/volume",

@@ -130,7 +130,7 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	s.stop(nil)
 	s.kill()
 	s.beside.Wait()
-	if rc.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
+	if rc.group == nil && (!s.stopping && !isRefusal(err) || s.failure != nil) { // a group marks the runs of its containers
 		s.output.MarkEndOfRun()
 	}
 

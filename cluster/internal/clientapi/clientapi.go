@@ -78,6 +78,8 @@ func (s *server) openLog(ctx context.Context, names []string, args json.RawMessa
 		Container:  q.Container,
 		Previous:   q.Previous,
 		Timestamps: q.Timestamps,
+		Since:      q.Since,
+		Stream:     q.Stream,
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
@@ -79,8 +80,14 @@ func (r Root) HasStopped(key string) bool {
 	return err == nil
 }
 
-// Remove removes a pod's directory with all that is in it, except mounts.
-func (r Root) Remove(key string) error { return rmtree.Remove(r.Of(key)) }
+// Remove removes a pod's directory with all that is in it, except mounts, and the pod's published logs.
+func (r Root) Remove(key string) error { return remove(r.Of(key)) }
+
+// remove goes on if the logs stay, since the next pod with that key needs the directory. crilog.Sweep finds them.
+func remove(dir string) error {
+	unpublished := crilog.Unpublish(dir)
+	return errors.Join(unpublished, rmtree.Remove(dir))
+}
 
 // Holds reports whether a pod's directory is that of a placement, and not of an earlier or a later one.
 func (r Root) Holds(key string, placement uint64) bool {
@@ -121,7 +128,7 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 			pods[found.Pod.Key()] = &found.Pod
 		case entry.IsDir():
 			log.Info("removing the directory of a pod without a record", "dir", dir)
-			_ = rmtree.Remove(dir) // what stays is in nobody's way
+			_ = remove(dir) // what stays is in nobody's way
 		}
 	}
 

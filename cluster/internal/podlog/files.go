@@ -1,10 +1,13 @@
 // Package podlog keeps the logs of a node's pods, and streams them to other nodes.
 //
-// A pod's log is one stream of bytes. Its end is in the file "log", and what came before is in segments named
-// "log.OFFSET", after their place in the stream. A process writes to "log" itself, so that it does not depend on the
-// node process. It cannot be made to reopen the file, so rotation copies the file's beginning to a segment and then
-// cuts it out. Where the file system cannot, it leaves a hole there, and "log-origin" has the offset in the stream at
-// which the file begins.
+// A log has two parts, and a file's name alone says to which it belongs. The output of a container is in records, which
+// package crilog describes. All else is one stream of bytes: the output of processes, Running.Log, and what a keeper
+// before v0.4.0 logs of a container.
+//
+// The end of that stream is in the file "log", and what came before is in segments named "log.OFFSET", after their
+// place in the stream. A process writes to "log" itself, so that it does not depend on the node process. It cannot be
+// made to reopen the file, so rotation copies the file's beginning to a segment and then cuts it out. Where the file
+// system cannot, it leaves a hole there, and "log-origin" has the offset in the stream at which the file begins.
 package podlog
 
 import (
@@ -56,8 +59,9 @@ type podLog struct {
 	mu   sync.Mutex // held across I/O, since a rotation moves the bytes between the files
 	file *os.File   // nil until it is needed; readers keep it when the pod's directory is removed
 	layout
-	markedAt  time.Time // when Write last added a mark
-	markedEnd int64     // the offset of this process's last mark
+	markedAt   time.Time // when Write last added a mark
+	markedEnd  int64     // the offset of this process's last mark
+	hasRecords bool      // then each write needs its own time, to find its place among them
 }
 
 // layout says where the parts of the stream are.
@@ -83,9 +87,6 @@ type Handle struct {
 	writer bool
 	closed bool // guarded by podLog.mu
 }
-
-// Path returns the file that has the end of a pod's log.
-func (r *Logs) Path(key string) string { return filepath.Join(r.Root.Of(key), logFile) }
 
 // Writer opens the log of a placement. It does no I/O, since most pods that are goroutines never write.
 func (r *Logs) Writer(p *workload.Pod) *Handle {
@@ -177,7 +178,7 @@ func (h *Handle) Write(b []byte) (int, error) {
 		return 0, err
 	}
 
-	if time.Since(h.markedAt) >= MarkInterval {
+	if h.hasRecords || time.Since(h.markedAt) >= MarkInterval {
 		h.markedAt = time.Now()
 		_ = h.rotateLocked(true) // the next call reports it
 	}
@@ -397,12 +398,15 @@ func (l *podLog) moveRestToSegment(s *segment) error {
 	return nil
 }
 
+// isPlacementHere is false once the pod's directory is gone, or is that of another placement.
+func (l *podLog) isPlacementHere() bool { return l.logs.Root.Holds(l.ref.key, l.ref.placement) }
+
 // bounds returns the part of the stream that is kept.
 func (l *podLog) bounds() (start, end int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.file == nil && !l.logs.Root.Holds(l.ref.key, l.ref.placement) {
+	if l.file == nil && (!l.HasFile() || !l.isPlacementHere()) {
 		return 0, 0, nil
 	}
 

@@ -129,7 +129,10 @@ func TestRotationByTruncation(t *testing.T) {
 
 // The node that serves a log does not rely on the other one to have checked the key.
 func TestLogRequestIsValidatedWhereItIsServed(t *testing.T) {
-	for _, r := range []Query{{Pod: "default/../../store"}, {Pod: "../x"}, {Pod: "default/a", Tail: -1}} {
+	for _, r := range []Query{
+		{Pod: "default/../../store"}, {Pod: "../x"},
+		{Pod: "default/a", Tail: -1}, {Pod: "default/a", Stream: "stdin"},
+	} {
 		args, _ := json.Marshal(r)
 		if _, err := new(Server).Accept("n2", args); err == nil {
 			t.Errorf("%+v is accepted", r)

@@ -5,39 +5,49 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
-// lastRunFile has the offsets in the stream between which the last run that has ended wrote.
+// lastRunFile has the numbers of an endedRun. Earlier versions write and read only the first two.
 const lastRunFile = "pod.last-run"
 
-func (l *podLog) lastRun() (start, end int64) {
+// endedRun is what the last run that has ended wrote.
+type endedRun struct {
+	start, end int64 // in the stream of bytes
+	number     int   // of its records, or -1
+}
+
+func (l *podLog) lastRun() endedRun {
+	run := endedRun{number: -1}
 	text, _ := os.ReadFile(filepath.Join(l.dir, lastRunFile)) // without it no run has ended
-	_, _ = fmt.Sscan(string(text), &start, &end)
-	return start, end
+	_, _ = fmt.Sscan(string(text), &run.start, &run.end, &run.number)
+	return run
 }
 
 // MarkEndOfRun is called when a run has ended by itself. If the mark cannot be written, the previous run's log is an
 // earlier one's.
 func (l *podLog) MarkEndOfRun() {
-	if !l.HasFile() {
+	number := crilog.LastRun(l.recordsPath())
+	if number < 0 && !l.HasFile() {
 		return
 	}
-	_, start := l.lastRun()
+
+	start := l.lastRun().end
 	if _, end, err := l.bounds(); err == nil {
-		_ = atomicfile.Write(filepath.Join(l.dir, lastRunFile), fmt.Append(nil, start, end))
+		_ = atomicfile.Write(filepath.Join(l.dir, lastRunFile), fmt.Append(nil, start, end, number))
 	}
 }
 
 // EndOfLastRun returns at most that many bytes, or what can be read of them.
-func (l *podLog) EndOfLastRun(size int64) (text string) {
-	start, end := l.lastRun()
-	for start = max(start, end-size); start < end; {
-		data, at, err := l.readFrom(start, make([]byte, end-start))
-		if err != nil || len(data) == 0 {
-			break
-		}
-		text, start = text+string(data), at+int64(len(data))
+func (l *podLog) EndOfLastRun(size int) string {
+	var text []byte
+	keepEnd := func(data []byte) error {
+		text = append(text, data...)
+		text = text[max(len(text)-size, 0):]
+		return nil
 	}
-	return text
+
+	_ = l.readOnce(Query{Previous: true, Tail: size}, keepEnd) // no line is shorter than a byte
+	return string(text)
 }

@@ -1,7 +1,6 @@
 package podlog
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -45,15 +44,7 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 		log := s.Logs.openLog(logRef{r.Pod, r.Placement, r.Container}, false)
 		defer log.Close()
 
-		out := sender{
-			Server:   s,
-			conn:     c,
-			log:      log.podLog,
-			request:  r,
-			buffer:   make([]byte, 64<<10),
-			lastSent: time.Now(),
-		}
-		if err := out.sendLog(ctx); err != nil {
+		if err := s.sendLog(ctx, c, log.podLog, r); err != nil {
 			return errors.Join(err, c.SendLine(frame{Error: events.Shorten(err.Error())}))
 		}
 
@@ -61,99 +52,41 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 	}, nil
 }
 
-// sender answers one Query.
-type sender struct {
-	*Server
-	conn     *peer.Conn
-	log      *podLog
-	request  Query
-	buffer   []byte
-	lastSent time.Time
+func (s *Server) sendLog(ctx context.Context, c *peer.Conn, log *podLog, q Query) error {
+	out := &frameWriter{conn: c, keepAlive: s.KeepAlive, lastSent: time.Now()}
+	r := log.newReader(q, out.send)
+	defer r.close()
 
-	offset     int64
-	skipping   bool // the beginning of the line at offset is not kept
-	unfinished bool // the last line that was sent has no newline yet
-	mark       mark // of the last line that got a time
-}
-
-func (s *sender) sendLog(ctx context.Context) error {
-	for first := true; ; first = false {
+	for {
 		// Asked before the read, so that no line can slip in between.
-		last := !s.request.Follow || s.Ended(s.request) && !s.log.hasWriters()
-		start, end, err := s.log.bounds()
-		var from int64
-		if s.request.Previous {
-			var until int64
-			from, until = s.log.lastRun()
-			start, end = max(start, from), min(end, until)
-		}
-
-		if err == nil && first && s.request.Tail > 0 {
-			s.offset, err = s.log.findTail(s.request.Tail, start, end, s.buffer)
-		}
-
-		s.offset = max(s.offset, min(from, end))
-		if err == nil {
-			err = s.sendUpTo(end)
-		}
-		if err != nil || last {
+		last := !q.Follow || s.Ended(q) && !log.hasWriters()
+		if err := r.sendNews(last); err != nil || last {
 			return err
 		}
 
-		if time.Since(s.lastSent) >= s.KeepAlive {
-			if err := s.sendFrame(nil); err != nil {
-				return err
-			}
-		}
 		if !retry.Sleep(ctx, PollInterval) {
 			return context.Cause(ctx)
 		}
 	}
 }
 
-func (s *sender) sendUpTo(end int64) error {
-	if end < s.offset { // the process has truncated the file, as a shell's ">/dev/stderr" does
-		s.log.mu.Lock()
-		s.offset, s.skipping, s.mark = s.log.base, false, mark{}
-		s.log.mu.Unlock()
-	}
-
-	for s.offset < end {
-		data, at, err := s.log.readFrom(s.offset, s.buffer[:min(int64(len(s.buffer)), end-s.offset)])
-		if err != nil || len(data) == 0 {
-			return err
-		}
-
-		s.skipping, s.offset = s.skipping || at > s.offset, at+int64(len(data))
-		if s.skipping {
-			i := bytes.IndexByte(data, '\n')
-			if i < 0 {
-				continue
-			}
-			data, s.skipping = data[i:], false
-			if !s.unfinished {
-				data = data[1:]
-			}
-		}
-
-		if s.request.Timestamps {
-			data = s.stampLines(data)
-		}
-
-		if err := s.sendFrame(data); err != nil {
-			return err
-		}
-	}
-
-	return nil
+type frameWriter struct {
+	conn      *peer.Conn
+	keepAlive time.Duration
+	lastSent  time.Time
 }
 
-func (s *sender) sendFrame(data []byte) error {
-	err := s.conn.SendLine(frame{Bytes: len(data)})
-	s.lastSent = time.Now()
-	if err == nil && len(data) > 0 {
-		s.unfinished = data[len(data)-1] != '\n'
-		_, err = s.conn.Write(data)
+// send sends an empty frame only if the client has not heard anything for a while.
+func (w *frameWriter) send(data []byte) error {
+	if len(data) == 0 && time.Since(w.lastSent) < w.keepAlive {
+		return nil
 	}
+
+	err := w.conn.SendLine(frame{Bytes: len(data)})
+	w.lastSent = time.Now()
+	if err == nil && len(data) > 0 {
+		_, err = w.conn.Write(data)
+	}
+
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -32,7 +33,9 @@ type Query struct {
 	Container string `json:"container,omitempty"` // "" for the main one
 	Previous  bool   `json:"previous,omitempty"`
 
-	Timestamps bool `json:"timestamps,omitempty"`
+	Timestamps bool      `json:"timestamps,omitempty"`
+	Since      time.Time `json:"since,omitzero"`
+	Stream     string    `json:"stream,omitempty"` // "" for both
 }
 
 // Validate checks the fields that a user gives. It also makes sure that the key can be a part of a path.
@@ -51,6 +54,13 @@ func (r Query) Validate() error {
 	}
 	if r.Previous && r.Follow {
 		errs.Add("Previous", "excludes Follow")
+	}
+
+	if r.Stream != "" && r.Stream != crilog.Stdout.String() && r.Stream != crilog.Stderr.String() {
+		errs.Addf("Stream", `is %.40q; must be "stdout", "stderr" or empty`, r.Stream)
+	}
+	if _, err := r.Since.MarshalJSON(); err != nil {
+		errs.Addf("Since", "is %v; must be a time that RFC 3339 can express", r.Since)
 	}
 
 	return errs.Err()

@@ -1,7 +1,6 @@
 package podlog
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"io/fs"
@@ -26,6 +25,8 @@ const (
 )
 
 type mark struct{ end, nanoseconds int64 }
+
+func (m mark) time() time.Time { return time.Unix(0, m.nanoseconds) }
 
 func decodeMark(b []byte) mark {
 	return mark{int64(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))}
@@ -115,20 +116,4 @@ func (l *podLog) markOf(offset int64) mark {
 	}
 
 	return mark{}
-}
-
-// stampLines puts the time before each line that begins in data, which ends at the sender's offset.
-func (s *sender) stampLines(data []byte) (stamped []byte) {
-	at, begins := s.offset-int64(len(data)), !s.unfinished
-	for line := range bytes.Lines(data) {
-		if begins {
-			if at >= s.mark.end {
-				s.mark = s.log.markOf(at)
-			}
-			stamped = time.Unix(0, s.mark.nanoseconds).UTC().AppendFormat(stamped, "2006-01-02T15:04:05.000000000Z ")
-		}
-		stamped, at, begins = append(stamped, line...), at+int64(len(line)), true
-	}
-
-	return stamped
 }

@@ -35,11 +35,7 @@ func TestLinesKeepTheirTimesAcrossRotations(t *testing.T) {
 		}
 	}
 
-	_, end, _ := log.bounds()
-	all := readWholeLog(t, log)
-	s := sender{log: log.podLog, offset: end, unfinished: true} // the first line is not whole
-
-	lines := strings.Split(strings.TrimSuffix(string(s.stampLines(all)), "\n"), "\n")[1:]
+	lines := strings.Split(strings.TrimSuffix(readLog(t, log, Query{Timestamps: true}), "\n"), "\n")
 	for i, line := range lines {
 		second := 500 - len(lines) + i
 		want := fmt.Sprintf("1970-01-01T00:%02d:%02d.000000000Z %d ", second/60, second%60, second)

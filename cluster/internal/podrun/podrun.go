@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -277,8 +278,18 @@ func (r *Run) OpenLog() (*os.File, error) {
 	return f, err
 }
 
-// LogRotation is for the keeper of containers, which rotates what it writes.
+// LogRotation is for a keeper of containers before v0.4.0, which rotates the file of OpenLog.
 func (r *Run) LogRotation() podlog.Rotation { return r.log.Rotation() }
+
+// LogTarget returns where the keeper of containers is to log this run. That is below root, unless root is empty or
+// cannot be written: a container must not wait for its shipper's sake.
+func (r *Run) LogTarget(root string) (crilog.Target, error) {
+	if err := r.log.Publish(root, r.Pod()); err != nil {
+		r.node.Logger.Warn("log shippers may not find the log of a container",
+			"pod", r.key, "container", r.Pod().MainName(), "error", err)
+	}
+	return r.log.RecordTarget(r.Pod())
+}
 
 func (r *Run) startRotating() {
 	r.mu.Lock()

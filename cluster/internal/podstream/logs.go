@@ -25,6 +25,8 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 		Container:  opts.Container,
 		Previous:   opts.Previous,
 		Timestamps: opts.Timestamps,
+		Since:      opts.Since,
+		Stream:     string(opts.Stream),
 	}
 	if err := query.Validate(); err != nil {
 		return nil, err

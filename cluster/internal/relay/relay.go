@@ -37,7 +37,9 @@ type LogQuery struct {
 	Container string `json:"container,omitempty"`
 	Previous  bool   `json:"previous,omitempty"`
 
-	Timestamps bool `json:"timestamps,omitempty"`
+	Timestamps bool            `json:"timestamps,omitempty"`
+	Since      time.Time       `json:"since,omitzero"`
+	Stream     state.LogStream `json:"stream,omitempty"`
 }
 
 // frame is a line of the answer. An empty one shows that the node is still there.

@@ -248,8 +248,9 @@ func (p *pod) touch(name string)  { p.check(p.shared.appendLine(name)) }
 func (p *pod) remove(name string) { p.check(os.Remove(p.shared.path(name))) }
 
 func (p *pod) log() string {
-	text, _ := os.ReadFile(p.logs.Path(p.row.Key())) // there is none before the first line
-	return string(text)
+	var text strings.Builder
+	_ = p.logs.CopyLog(&text, &p.row) // the test then shows what it has got
+	return text.String()
 }
 
 func (p *pod) limited() context.Context {

@@ -29,6 +29,8 @@ type logQuery struct {
 	limit      int64
 }
 
+var logStreams = map[string]state.LogStream{"": "", "All": "", "Stdout": state.Stdout, "Stderr": state.Stderr}
+
 func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 	tail, err := q.Number("tailLines")
 	if err != nil {
@@ -45,11 +47,12 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 		return l, err
 	}
 
+	stream, isKnown := logStreams[q.Query.Get("stream")]
 	switch {
 	case limit == 0 && q.Query.Has("limitBytes"), seconds == 0 && q.Query.Has("sinceSeconds"):
 		return l, badRequest("limitBytes and sinceSeconds must be greater than 0")
-	case cmp.Or(q.Query.Get("stream"), "All") != "All":
-		return l, badRequest("stream must be All: a log does not tell standard output from standard error")
+	case !isKnown:
+		return l, badRequest("stream is %.40q; must be All, Stdout or Stderr", q.Query.Get("stream"))
 	case seconds > 0 && q.Query.Has("sinceTime"):
 		return l, badRequest("sinceSeconds excludes sinceTime")
 	case seconds > 0:
@@ -67,7 +70,14 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 	l.LogOptions = state.LogOptions{
 		Container: q.Query.Get("container"), Tail: int(min(tail, math.MaxInt32)), Previous: q.Flag("previous"),
 		Follow: q.Flag("follow") && !q.Flag("previous"), Timestamps: l.showsTimes || !l.since.IsZero(),
+		Stream: stream,
 	}
+
+	// A node of an earlier version ignores Since, so copyLines looks at the times too.
+	if !l.onlyNew {
+		l.Since = l.since
+	}
+
 	return l, nil
 }
 
@@ -155,7 +165,7 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 	if l.onlyNew { // to a node, a tail of 0 is all
 		l.Tail, l.skipsLine = 1, true
 		if l.Follow {
-			l.skipsLine, err = s.hasLog(ctx, pod.Key(), l.Container)
+			l.skipsLine, err = s.hasLog(ctx, pod.Key(), l)
 		}
 	}
 
@@ -198,8 +208,8 @@ func lastExit(pod *workload.Pod, container string) *workload.Exit {
 	return pod.Status.Exit
 }
 
-func (s *Server) hasLog(ctx context.Context, pod, container string) (bool, error) {
-	log, err := s.Logs(ctx, pod, state.LogOptions{Container: container, Tail: 1})
+func (s *Server) hasLog(ctx context.Context, pod string, l *logQuery) (bool, error) {
+	log, err := s.Logs(ctx, pod, state.LogOptions{Container: l.Container, Stream: l.Stream, Tail: 1})
 	if err != nil {
 		return false, err
 	}

@@ -20,7 +20,7 @@ func main() {
 	}
 
 	ctx, dir := context.Background(), os.Args[1]
-	rt := must(container.Open(container.Config{Dir: dir + "/containers", Program: os.Args[3]}))
+	rt := must(container.Open(container.Config{Dir: dir + "/containers", LogDir: dir + "/log", Program: os.Args[3]}))
 	must(rt.Images().Import(ctx, must(os.Open(os.Args[4])), image.ImportOptions{}))
 	n := must(cluster.Open(cluster.Config{
 		Name:       "box",

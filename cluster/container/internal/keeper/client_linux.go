@@ -315,6 +315,7 @@ func (c *Client) Start(
 		Ref:      ref,
 		Deadline: deadline,
 		Rotation: log.Rotation,
+		Records:  log.Records,
 		files:    handed,
 	})
 }
@@ -326,6 +327,7 @@ func (c *Client) Watch(ctx context.Context, ref Ref, deadline Deadline, log Log)
 		Ref:      ref,
 		Deadline: deadline,
 		Rotation: log.Rotation,
+		Records:  log.Records,
 		files:    files{fileLog: log.File},
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"golang.org/x/sys/unix"
@@ -14,6 +15,10 @@ import (
 
 // Log is where the output of a container goes. The zero value drops it.
 type Log struct {
+	Records crilog.Target // needs FeatureRecords
+
+	// Without Records, the bytes of both streams go to File as they come. So it is between a keeper and a node's program
+	// of which one is older than v0.4.0.
 	File     *os.File
 	Rotation podlog.Rotation // if it is zero, the keeper does not rotate File
 }
@@ -25,6 +30,7 @@ type streams struct {
 	mu        sync.Mutex // held across writes, none of which waits for a reader
 	input     files      // fileStdin or fileTerminal
 	sources   []*os.File
+	records   *crilog.Writer // if it is nil, log has a File
 	log       Log
 	checked   time.Time // when the log was last rotated, or found small enough
 	unchecked int64     // bytes since then
@@ -49,12 +55,22 @@ type streamWriter struct {
 func (w streamWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.appendToLog(p)
+
+	switch {
+	case w.records == nil:
+		w.appendToLog(p)
+	case w.name == fileStderr:
+		w.records.Write(crilog.Stderr, p)
+	default:
+		w.records.Write(crilog.Stdout, p)
+	}
+
 	for _, pipes := range w.attached {
 		if pipe := (*pipes)[w.name]; pipe != nil {
 			_, _ = unix.Write(descriptor(pipe), p)
 		}
 	}
+
 	return len(p), nil
 }
 
@@ -71,14 +87,27 @@ func (s *streams) appendToLog(p []byte) {
 	s.unchecked += int64(n)
 }
 
-// setLog takes the file, if there is one.
+// setLog takes the file, if there is one. A zero log changes nothing.
 func (s *streams) setLog(log Log) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if log.File != nil && !s.closed {
-		s.log, log = log, s.log
+
+	if s.closed || log.File == nil && log.Records == (crilog.Target{}) || log == s.log {
+		log.File.Close()
+		return
 	}
-	log.File.Close()
+
+	s.closeLog()
+	s.log = log
+	if log.Records != (crilog.Target{}) {
+		s.records = crilog.NewWriter(log.Records)
+	}
+}
+
+func (s *streams) closeLog() {
+	s.records.Close()
+	s.log.File.Close()
+	s.records, s.log = nil, Log{}
 }
 
 func (s *streams) setInput(name string, f *os.File) {
@@ -114,6 +143,6 @@ func (s *streams) close() {
 	}
 
 	s.input.close()
-	s.log.File.Close()
-	s.input, s.log, s.closed = nil, Log{}, true
+	s.closeLog()
+	s.input, s.closed = nil, true
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"golang.org/x/sys/unix"
@@ -60,12 +61,18 @@ type message struct {
 	TTY      bool            `json:"tty,omitempty"`
 	Writes   bool            `json:"writes,omitempty"`  // of attach: the client has input
 	Rotation podlog.Rotation `json:"rotation,omitzero"` // of fileLog
+	Records  crilog.Target   `json:"records,omitzero"`  // in place of fileLog
 	Tmpfs    string          `json:"tmpfs,omitempty"`
 	Bytes    int64           `json:"bytes,omitempty"`
 	Event    Event           `json:"event,omitzero"`
 	Names    []string        `json:"files,omitempty"`
 
 	files files
+}
+
+// takeLog leaves it to the caller to close the log's file.
+func (m message) takeLog() Log {
+	return Log{Records: m.Records, File: m.files.take(fileLog), Rotation: m.Rotation}
 }
 
 // Deadline is a time in nanoseconds of CLOCK_MONOTONIC, which all processes share and nobody sets.

@@ -162,7 +162,7 @@ func (s *server) find(m message) *run {
 	defer s.mu.Unlock()
 
 	if r := s.runs[m.Ref]; r != nil {
-		r.streams.setLog(Log{m.files.take(fileLog), m.Rotation})
+		r.streams.setLog(m.takeLog())
 		return r
 	}
 
@@ -171,7 +171,7 @@ func (s *server) find(m message) *run {
 	s.runs[m.Ref] = r
 	r.plan, _ = ReadPlan(r.dir) // without one it was never started
 	r.place, _ = os.Lstat(r.dir)
-	r.streams.setLog(Log{m.files.take(fileLog), m.Rotation})
+	r.streams.setLog(m.takeLog())
 	r.renew(m.Deadline)
 
 	if m.Op != opStart {
