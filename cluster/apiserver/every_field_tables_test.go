@@ -33,6 +33,8 @@ var refusedFields = []string{
 	// Kubernetes refuses these too.
 	`\.(initContainers|ephemeralContainers)\[0\]\.(\w+Probe|lifecycle\.(postStart|preStop))$`,
 	`\.ephemeralContainers\[0\]\.resources\.limits=`,
+	`\.ephemeralContainers\[0\]\.targetContainerName=[ab]$`, // the sample has no such container
+	`\.procMount=Unmasked$`, // without hostUsers: false
 	`\.(liveness|startup)Probe\.successThreshold=2$`,
 	`\.matchFields\[0\]\.(key=[ab]|operator=(Exists|DoesNotExist|Gt|Lt))$`,
 	`\.selector\.matchExpressions\[0\]\.(values=b|operator=(NotIn|DoesNotExist))$`, // it misses the template

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -208,13 +209,16 @@ func TestKilledAtEachStep(t *testing.T) {
 		m.awaitPod("witness", isReady)
 		m.awaitProcess("sleep 3600")
 
+		mapsUsers := userns.Probe(m.Dir, testFirstID) == nil
 		for i := range count {
-			m.passThrough(fmt.Sprint("p", i), traps[(i*stride+2)%len(traps)],
-				pidModes[(i%len(traps)+i/len(traps))%len(pidModes)])
+			turn := i%len(traps) + i/len(traps)
+			pids := pidModes[turn%len(pidModes)]
+			security := workload.Security{UserNamespace: mapsUsers && pids != "host" && turn%2 == 1}
+			m.passThrough(fmt.Sprint("p", i), traps[(i*stride+2)%len(traps)], pids, security)
 		}
 
 		// The next keeper ends the pod's first process.
-		m.passThrough("late", trap{step: "node planned", victim: "keeper"}, "pod")
+		m.passThrough("late", trap{step: "node planned", victim: "keeper"}, "pod", workload.Security{})
 		m.awaitLog("witness", "once\n")
 	})
 }
@@ -223,10 +227,10 @@ func TestKilledAtEachStep(t *testing.T) {
 var pidModes = []string{"own", "pod", "host"}
 
 // passThrough takes a pod through its life, with one death on the way.
-func (m *machine) passThrough(name string, at trap, pids string) {
+func (m *machine) passThrough(name string, at trap, pids string, security workload.Security) {
 	defer func() {
 		if m.Failed() {
-			m.Logf("pod %s had the trap %+v, and the PIDs %q", name, at, pids)
+			m.Logf("pod %s had the trap %+v, the PIDs %q and the guards %q", name, at, pids, security.Guards())
 		}
 	}()
 
@@ -250,6 +254,7 @@ func (m *machine) passThrough(name string, at trap, pids string) {
 	}
 
 	p := m.complete(script, workload.Pod{
+		Security: security,
 		SharePID: pids == "pod",
 		HostPID:  pids == "host",
 		Volumes:  []workload.Volume{{Name: "v", Memory: true}},

@@ -30,7 +30,9 @@ func TestDebugContainerSeesItsTarget(t *testing.T) {
 		for name, security := range pods {
 			m.put(name, "echo main >/who; await "+name, workload.Pod{
 				Security: security,
-				Init:     []workload.Container{{Name: "init", Image: busybox, Command: shell("true"), Security: security}},
+				Init: []workload.Container{
+					{Name: "init", Image: busybox, Command: shell("true"), Security: security},
+				},
 				Containers: []workload.Container{
 					{Name: "side", Image: busybox, Command: shell("echo side >/who" + idle), Security: security},
 				},

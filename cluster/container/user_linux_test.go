@@ -32,7 +32,8 @@ const (
 	nobody = 65534
 )
 
-var userTests = flag.String("user-tests", "PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|KilledAtEachStep",
+var userTests = flag.String("user-tests",
+	"PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|KilledAtEachStep",
 	"the tests that TestOrdinaryUser runs")
 
 // TestOrdinaryUser runs other tests again without root.

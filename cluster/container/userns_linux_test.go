@@ -55,7 +55,8 @@ func TestUserNamespaceShowsTheOwnersThatAPodExpects(t *testing.T) {
 		m.ok(m.ConfigMaps.Put(m.ctx(), "default/c", cluster.ConfigMap{Data: map[string]string{"key": "open\n"}}))
 
 		pod := workload.Pod{
-			Image: "test.invalid/volume:1", PullPolicy: workload.PullNever, Security: ownUsers, Claims: []string{"data"},
+			Image: "test.invalid/volume:1", PullPolicy: workload.PullNever,
+			Security: ownUsers, Claims: []string{"data"},
 			Volumes: []workload.Volume{
 				{Name: "empty"},
 				{Name: "memory", Memory: true},

@@ -11,7 +11,8 @@ import (
 
 func readPodText(t *testing.T, spec string) (Pod, []string, error) {
 	t.Helper()
-	return Runtime{Containers: true}.readPod(yamlToJSON(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {"+spec+"}}"))
+	text := "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {" + spec + "}}"
+	return Runtime{Containers: true}.readPod(yamlToJSON(t, text))
 }
 
 func expectFaultAt(t *testing.T, path string, err error) {
