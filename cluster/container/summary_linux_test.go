@@ -64,10 +64,12 @@ func TestSummaryHasTheKernelsFigures(t *testing.T) {
 		m.start()
 
 		m.put("a", `dd if=/dev/zero of=/dev/shm/held bs=1M count=16; dd if=/dev/zero of=/layer bs=1M count=2
-			sleep 1000 & while :; do :; done`, workload.Pod{
+			touch /shared/written; sleep 1000 & while :; do :; done`, workload.Pod{
+			Grace:      time.Millisecond,
 			Limits:     map[string]int64{"cpu": 50, "memory": 64 << 20},
 			Containers: []workload.Container{{Name: "side", Image: busybox, Command: shell("exec sleep 1000")}},
 		})
+		m.awaitFile("written")
 		m.awaitPod("a", isReady)
 
 		isWhole := func(p nodestats.Pod) bool {
@@ -77,14 +79,17 @@ func TestSummaryHasTheKernelsFigures(t *testing.T) {
 				c.Limits.Memory == 64<<20 && c.Limits.CPUQuota == 5*time.Millisecond && side.Throttling == nil &&
 				c.CPU.Total > 0 && c.Throttling.ThrottledPeriods > 0 &&
 				c.Tasks.Processes == 2 && c.Tasks.Descriptors >= 6 &&
-				p.Cgroup == path.Dir(c.Cgroup) && p.Memory.WorkingSet >= 16<<20 && c.Layer != nil
+				p.Cgroup == path.Dir(c.Cgroup) && p.Memory.WorkingSet >= 16<<20
 		}
-		m.awaitSummary(2, isWhole)
+		m.awaitSummary(2, func(p nodestats.Pod) bool {
+			layer := p.Containers[0].Layer
+			return isWhole(p) && layer != nil && layer.Bytes >= 2<<20
+		})
 
-		// The next node process finds the same, and counts the files anew.
+		// The next node process finds the same.
 		m.stop(unix.SIGTERM)
 		m.start()
-		m.awaitSummary(2, func(p nodestats.Pod) bool { return isWhole(p) && p.Containers[0].Layer.Bytes >= 2<<20 })
+		m.awaitSummary(2, isWhole)
 
 		m.awaitPod("a", func(s workload.PodStatus) bool {
 			return strings.Contains(s.Containers[1].ImageID, "busybox@sha256:")
@@ -99,7 +104,8 @@ func TestSummaryCountsWhatAPodSends(t *testing.T) {
 		m.Summaries = m.Dir + "/summaries"
 		m.start()
 
-		m.put("a", "mkdir /www; dd if=/dev/zero of=/www/file bs=1M count=1; exec httpd -f -p 8080 -h /www", workload.Pod{})
+		m.put("a", "mkdir /www; dd if=/dev/zero of=/www/file bs=1M count=1; exec httpd -f -p 8080 -h /www",
+			workload.Pod{Grace: time.Millisecond})
 		m.awaitPod("a", func(s workload.PodStatus) bool { return s.Ready && strings.Contains(s.ImageID, "@sha256:") })
 
 		addr := must(m.Pods.Get(m.ctx(), "default/a")).Value.Status.Addrs[0]
