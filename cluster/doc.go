@@ -58,5 +58,8 @@
 // the same information as Go values. Each part is a field of the Node, and Config.Tune can configure, replace or leave
 // out any part ([Parts]). Optional features attach through Config.Addons ([Addon]).
 //
+// [Node.Summary] says what the node's machine, pods and volumes use, and package nodestats serves that as a kubelet
+// does.
+//
 // The keys under "/cluster/" in the store belong to this package. The rest of the store belongs to the application.
 package cluster
