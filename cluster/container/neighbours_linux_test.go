@@ -115,15 +115,16 @@ func TestBadNeighbours(t *testing.T) {
 
 // confine gives the node little room, and a small disk of its own. The node has not been started.
 func (m *machine) confine() {
-	need(m.T, "mkfs.ext4", "mount")
+	need(m.T, "fallocate", "mkfs.ext4", "mount")
 	m.leavePods(podsMemory, podsPIDs)
 	m.WatchesRoom = max(10*time.Second, 200**interval)
 	m.LogFileSize = 10 << 20 // of 100 files
 
 	disk := m.Dir + "/disk"
 	for _, command := range [][]string{
-		{"truncate", "-s", fmt.Sprint(diskBytes), disk + ".img"},
-		{"mkfs.ext4", "-q", "-m", "0", "-b", "4096", "-N", fmt.Sprint(diskInodes), disk + ".img"},
+		// The file may lie in memory, which would otherwise count for the pod that first writes there.
+		{"fallocate", "-l", fmt.Sprint(diskBytes), disk + ".img"},
+		{"mkfs.ext4", "-qm0", "-b4096", "-E", "nodiscard", "-N", fmt.Sprint(diskInodes), disk + ".img"},
 		{"mkdir", disk},
 		{"mount", "-o", "loop", disk + ".img", disk},
 		{"mv", m.Runtime.Dir, disk + "/containers"},
