@@ -212,9 +212,10 @@ func (b *layerBuilder) networkTools() imagefile.Layer {
 	return layer
 }
 
-// shell is bash, since the shell of busybox 1.35 drops variables with names such as data-1.
+// shell makes bash the sh in PATH, since Debian's busybox drops variables with names such as data-1, which the real
+// image's keeps. /bin/sh stays the shell of busybox, whose messages a test compares.
 func (b *layerBuilder) shell() imagefile.Layer {
-	layer := imagefile.Layer{"bin/sh": {Link: "bash"}}
+	layer := imagefile.Layer{"usr/local/bin/sh": {Link: "/bin/bash"}}
 	b.addProgram(layer, "bin/bash", "bash")
 	return layer
 }
