@@ -25,9 +25,12 @@ type LogOptions = state.LogOptions
 type ExecOptions = state.ExecOptions
 
 // Logs reads the log of the pod with the given key, on whichever node the pod is. The log has what was written to
-// Running.Log and, with [Processes], to standard output and standard error. The log covers all runs of the pod on its
-// present node, and is deleted with the pod. The log of a pod without a node is empty; with Follow, Logs waits until
-// the pod has a node.
+// Running.Log and, by a container or with [Processes], to standard output and standard error. The log covers the runs
+// of the pod on its present node, and is deleted with the pod. The log of a pod without a node is empty; with Follow,
+// Logs waits until the pod has a node.
+//
+// No line of a container has bytes of both streams or of two runs: an unfinished line that another follows gets a
+// newline.
 //
 // Parts.LogFileSize and Parts.LogFiles limit how much is kept. A reader that falls further behind continues with the
 // oldest whole line.
