@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -45,7 +46,8 @@ type record struct {
 	Platform string        `json:"platform"` // of the store at that time
 	Manifest digest.Digest `json:"manifest"` // for the platform
 	Imported bool          `json:"imported,omitempty"`
-	// Fingerprints of the credentials that may use it; none: everybody may.
+	// Fingerprints of the credentials that may use it; none: everybody may. If a redirect has led to further logins, an
+	// element has their fingerprints too, each after andAlso.
 	Accepted []string `json:"accepted,omitempty"`
 
 	name     imageName
@@ -53,7 +55,10 @@ type record struct {
 	lastUsed time.Time
 }
 
-const maxAccepted = 64
+const (
+	maxAccepted = 64
+	andAlso     = "+"
+)
 
 func (s *settings) newRecord(name imageName, id digest.Digest, c *contents) *record {
 	return &record{
@@ -68,9 +73,25 @@ func (s *settings) newRecord(name imageName, id digest.Digest, c *contents) *rec
 }
 
 func (r *record) admits(credentials []Credential) bool {
-	return len(r.Accepted) == 0 || slices.ContainsFunc(credentials, func(c Credential) bool {
-		return slices.Contains(r.Accepted, c.fingerprint())
+	return len(r.Accepted) == 0 || slices.ContainsFunc(r.Accepted, func(accepted string) bool {
+		return hasAll(credentials, accepted)
 	})
+}
+
+// hasAll reports whether credentials have each fingerprint in one element of record.Accepted.
+func hasAll(credentials []Credential, accepted string) bool {
+	for fingerprint := range strings.SplitSeq(accepted, andAlso) {
+		matches := func(c Credential) bool { return c.fingerprint() == fingerprint }
+		if fingerprint != "" && !slices.ContainsFunc(credentials, matches) {
+			return false
+		}
+	}
+	return true
+}
+
+// needsOtherLogin reports whether a host behind a redirect has wanted a caller's credential for the image.
+func needsOtherLogin(accepted ...string) bool {
+	return slices.ContainsFunc(accepted, func(element string) bool { return strings.Contains(element, andAlso) })
 }
 
 // inherit takes over whom the registry has admitted before, if the name still stands for the same.

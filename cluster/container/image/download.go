@@ -62,8 +62,16 @@ func repeat(
 			return err
 		}
 
+		wait := firstPause << failed
+		if pause, isPaused := errors.AsType[*BackoffError](err); isPaused {
+			wait = time.Until(pause.Until)
+			if wait > shortWait {
+				return err
+			}
+		}
+
 		select {
-		case <-time.After(firstPause << failed):
+		case <-time.After(wait):
 		case <-ctx.Done():
 			return fmt.Errorf("%w; the last attempt: %s", ctx.Err(), err.Error())
 		}

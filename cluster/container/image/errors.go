@@ -18,6 +18,8 @@ var (
 	// ErrDenied means that the registry has refused the credentials. Many registries also answer so for an image that
 	// does not exist.
 	ErrDenied = errors.New("access denied")
+	// ErrRateLimited means that a registry has asked for a pause. The error also has a [*BackoffError].
+	ErrRateLimited = errors.New("rate limited")
 	// ErrPlatform means that the name has no image for Config.Platform.
 	ErrPlatform = errors.New("no image for this platform")
 	// ErrInvalid means that an image has a wrong digest, a path that leaves its root, or an unknown format.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
@@ -32,8 +33,13 @@ type PullOptions struct {
 
 	// Credentials are the caller's own. The credentials that cover the image are tried in turn, and then the machine's
 	// credentials, or none. A credential is sent only to a registry or mirror that it covers, and to that registry's
-	// token server.
+	// token server. That also holds for a registry to which another one redirects.
 	Credentials []Credential
+
+	// Backoff is for a caller that repeats a failed pull. After a failure, all pulls with Backoff of that name and with
+	// the same Credentials fail at once with a [*BackoffError]. That lasts for 10 s, doubling up to 5 min with each
+	// further failure. The registry of the store's own cluster is exempt. Default: each call asks.
+	Backoff bool
 
 	// Progress is called twice a second while layers are fetched or unpacked, on the goroutine of Pull.
 	Progress func(Progress)
@@ -55,6 +61,14 @@ func (p Progress) String() string {
 // the mirrors and the registry if the policy says so, but never for a name that was imported. Calls share their
 // downloads from one registry.
 //
+// Calls for one name ask in turn, so the later calls find the image present. With the policy Always, a call takes an
+// answer that the registry has given since the call began. In both cases the call must have the credentials that the
+// registry has accepted.
+//
+// A host that answers 429, or 503 with Retry-After, gets no request from the store for the time that it names: at
+// least 1 s, and at most 15 min. Without a time, the pause is as for PullOptions.Backoff. A pull waits for up to 5 s,
+// and otherwise fails with ErrRateLimited.
+//
 // If the store belongs to a node's registry, a name that was imported into the cluster comes from the cluster, also
 // with the policy Never. While no server says whether a name was imported, Pull returns the image that the store has.
 //
@@ -62,8 +76,8 @@ func (p Progress) String() string {
 // without progress, or three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, the
 // downloaded bytes stay for the next call: for an hour, unless room is short.
 //
-// Errors: ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's,
-// and the network's.
+// Errors: ErrNotFound, ErrDenied, ErrRateLimited, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *BackoffError,
+// *clusterparts.FieldError, ctx's, and the network's.
 func (s *Store) Pull(ctx context.Context, name string, o PullOptions) (img Image, err error) {
 	parsed, err := parseName(name)
 	if !slices.Contains([]Policy{"", IfNotPresent, Always, Never}, o.Policy) {
@@ -77,7 +91,7 @@ func (s *Store) Pull(ctx context.Context, name string, o PullOptions) (img Image
 	}
 
 	err = s.call(ctx, "pulling "+parsed.String(), func(ctx context.Context) (err error) {
-		img, err = (&pull{Store: s, PullOptions: o, name: parsed}).run(ctx)
+		img, err = (&pull{Store: s, PullOptions: o, name: parsed, began: time.Now()}).run(ctx)
 		return err
 	})
 
@@ -89,7 +103,9 @@ type pull struct {
 	*Store
 	PullOptions
 	name    imageName
+	began   time.Time
 	present *record // what the store has under the name, if anything
+	turn    *turn   // set before the registry is asked
 }
 
 func (p *pull) run(ctx context.Context) (Image, error) {
@@ -133,13 +149,63 @@ func (p *pull) fetch(ctx context.Context) (Image, error) {
 		endpoints = p.listEndpoints()
 	}
 
-	p.pulls.Add(1)
-	img, err := p.askInTurn(ctx, endpoints)
+	return p.askAfterOthers(ctx, endpoints)
+}
+
+// askAfterOthers waits for the other pulls of the name, and asks only if they have not brought the image.
+func (p *pull) askAfterOthers(ctx context.Context, endpoints []endpoint) (Image, error) {
+	var leave func()
+	p.turn, leave = p.turns.join(p.name)
+	defer leave()
+
+	passOn, err := p.turn.take(ctx, p.Progress)
 	if err != nil {
-		p.failedPulls.Add(1)
+		return Image{}, err
+	}
+	defer passOn()
+
+	r, release := p.catalog.find(p.name, p.Credentials)
+	defer release()
+
+	if r != nil && r.Platform == p.cfg.Platform && p.catalog.isWhole(r.contents) {
+		isCurrent := p.Policy != Always || p.turn.confirms(r.Digest, p.began, p.Credentials)
+		if r.Imported || isCurrent && r.admits(p.Credentials) {
+			return p.catalog.use(r, p.Lease)
+		}
+		p.present = r
 	}
 
-	return img, err
+	return p.askUnlessBackingOff(ctx, endpoints)
+}
+
+func (p *pull) askUnlessBackingOff(ctx context.Context, endpoints []endpoint) (Image, error) {
+	key := p.key()
+	backsOff := p.Backoff && endpoints[0].transport == nil
+	if err := p.failures.check(key); backsOff && err != nil {
+		return Image{}, err
+	}
+
+	p.pulls.Add(1)
+	img, err := p.askInTurn(ctx, endpoints)
+	if err == nil {
+		p.failures.forget(key)
+		return img, nil
+	}
+
+	p.failedPulls.Add(1)
+	if backsOff && ctx.Err() == nil {
+		err = p.failures.remember(key, err)
+	}
+
+	return Image{}, err
+}
+
+// reportProgress also tells the pulls that wait for this one.
+func (p *pull) reportProgress(progress Progress) {
+	p.turn.setProgress(progress)
+	if p.Progress != nil {
+		p.Progress(progress)
+	}
 }
 
 func clusterEndpoint(peers *blobshare.Peers, repository string) []endpoint {
@@ -190,7 +256,9 @@ func (p *pull) askInTurn(ctx context.Context, endpoints []endpoint) (img Image, 
 			break
 		}
 
-		p.cfg.Logger.Warn("a mirror has failed", "mirror", at.host, "image", p.name.String(), "error", err)
+		if pause, isPaused := errors.AsType[*BackoffError](err); !isPaused || !pause.Repeated {
+			p.cfg.Logger.Warn("a mirror has failed", "mirror", at.host, "image", p.name.String(), "error", err)
+		}
 		if ofMirror == nil || isFinal(err) {
 			ofMirror = err
 		}
@@ -212,7 +280,7 @@ func (p *pull) askInTurn(ctx context.Context, endpoints []endpoint) (img Image, 
 func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, error) {
 	var first error
 	for _, c := range credentialsFor(p.Credentials, at.host, at.repository) {
-		img, err := p.ask(ctx, p.openRepository(at, c.login), []string{c.fingerprint()})
+		img, err := p.ask(ctx, p.openRepository(at, c.login, p.Credentials), c.fingerprint())
 		if !errors.Is(err, ErrDenied) && !errors.Is(err, ErrNotFound) {
 			return img, err
 		}
@@ -221,7 +289,7 @@ func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, e
 		}
 	}
 
-	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin(at)), nil)
+	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin(at), p.Credentials), "")
 	if first != nil && errors.Is(err, ErrDenied) {
 		err = first
 	}
@@ -229,20 +297,30 @@ func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, e
 	return img, err
 }
 
-// ask pulls from one repository, with the credential of that fingerprint.
-func (p *pull) ask(ctx context.Context, from *repository, accepted []string) (img Image, err error) {
+// ask pulls from one repository, with the caller's credential of that fingerprint, or with "" the machine's.
+func (p *pull) ask(ctx context.Context, from *repository, fingerprint string) (img Image, err error) {
+	var answered time.Time
 	finish := func(r *record) error {
-		r.Accepted = accepted
+		accepted := from.acceptedWith(fingerprint)
+		if accepted != "" {
+			r.Accepted = []string{accepted}
+		}
 		if err := p.catalog.setName(r); err != nil {
 			return err
 		}
+
+		p.turn.lookups[accepted] = lookup{r.Digest, answered}
 		img, err = p.catalog.use(r, p.Lease)
 		return err
 	}
 
 	// Registries count a GET of a manifest against their limit of pulls, and a HEAD not.
 	if old := p.present; old != nil && p.catalog.isWhole(old.contents) {
-		if from.headManifest(ctx, p.name.tagOrDigest()) == old.Digest {
+		isSame := from.headManifest(ctx, p.name.tagOrDigest()) == old.Digest
+		answered = time.Now()
+
+		// If only the blobs are behind another host's login, reading the configuration is what proves the right to them.
+		if isSame && (!needsOtherLogin(old.Accepted...) || needsOtherLogin(from.acceptedWith(fingerprint))) {
 			return img, finish(p.cfg.newRecord(p.name, old.Digest, old.contents))
 		}
 	}
@@ -252,13 +330,14 @@ func (p *pull) ask(ctx context.Context, from *repository, accepted []string) (im
 		return img, err
 	}
 
+	answered = time.Now()
 	image, err := p.cfg.resolve(ctx, from, id, manifest)
 	if err != nil {
 		return img, err
 	}
 
 	err = p.holding(ctx, append(image.paths(), from.partialPaths(image.contents)...), func() error {
-		if err := p.install(ctx, from, image, p.Progress); err != nil {
+		if err := p.install(ctx, from, image, p.reportProgress); err != nil {
 			return err
 		}
 		return finish(p.cfg.newRecord(p.name, id, image.contents))

@@ -246,6 +246,7 @@ func TestPullGivesUpWithoutProgress(t *testing.T) {
 					w.Fatalf("after %v: %v", time.Since(start), err)
 				}
 
+				time.Sleep(time.Minute)
 				w.origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 					r.Header.Del("Range")
 					return w

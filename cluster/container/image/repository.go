@@ -82,21 +82,33 @@ type repository struct {
 	peers       *blobshare.Peers // nil if none are asked
 	client      *auth.Client     // its tokens are not shared, so that no caller gets in with another's
 	turnedPlain atomic.Bool      // it is on loopback, and has answered without TLS
+	redirects   redirects
 }
 
-func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *repository {
-	transport, peers := http.RoundTripper(s.transports), s.peers.Load()
-	if at.transport != nil {
-		transport, peers = at.transport, nil
+// openRepository gets the login for the repository, and all credentials of the caller for the targets of redirects.
+func (s *Store) openRepository(at endpoint, login auth.CredentialFunc, all []Credential) *repository {
+	r := &repository{endpoint: at, store: s, redirects: redirects{credentials: all}}
+	if at.transport == nil {
+		r.peers = s.peers.Load()
 	}
 
-	return &repository{endpoint: at, store: s, peers: peers, client: &auth.Client{
-		Client:     &http.Client{Transport: transport},
+	r.client = r.newClient(login)
+	return r
+}
+
+func (r *repository) newClient(login auth.CredentialFunc) *auth.Client {
+	transport := r.transport
+	if transport == nil {
+		transport = r.store.transports
+	}
+
+	return &auth.Client{
+		Client:     &http.Client{Transport: throttled{&r.store.throttle, transport}},
 		Credential: login,
 		Cache:      auth.NewSingleContextCache(),
 		ClientID:   "clusterparts",
 		Header:     http.Header{"User-Agent": {"clusterparts"}},
-	}}
+	}
 }
 
 // send makes one request for "manifests/…" or "blobs/…", and returns a successful response.
@@ -115,7 +127,7 @@ func (r *repository) send(ctx context.Context, method, resource string, header h
 	}
 
 	request.Header = header
-	response, err := r.client.Do(request)
+	response, err := r.do(request)
 	switch {
 	case errors.Is(err, http.ErrSchemeMismatch) && u.Scheme == "https" && r.isLoopback():
 		r.turnedPlain.Store(true)
@@ -127,18 +139,34 @@ func (r *repository) send(ctx context.Context, method, resource string, header h
 	}
 	defer response.Body.Close()
 
+	return nil, refusalOf(r.describeHost(response.Request.URL), response.StatusCode, readReasons(response))
+}
+
+func readReasons(response *http.Response) errcode.Errors {
 	var body struct{ Errors errcode.Errors }
 	_ = json.NewDecoder(io.LimitReader(response.Body, 8<<10)).Decode(&body) // it only adds words
-	return nil, r.refusal(response.StatusCode, body.Errors)
+	return body.Errors
+}
+
+// describeHost names the host that has answered a request, which ended at a URL.
+func (r *repository) describeHost(last *url.URL) string {
+	if strings.EqualFold(last.Host, r.host) {
+		return r.host
+	}
+	return r.host + " redirects to " + printable(last.Host) + ", which"
 }
 
 // explain leaves URLs out: after a redirect they carry a signature.
 func (r *repository) explain(err error) error {
+	if pause, ok := errors.AsType[*BackoffError](err); ok {
+		return pause
+	}
+
 	if ofToken, ok := errors.AsType[*errcode.ErrorResponse](err); ok {
 		if ofToken.StatusCode == http.StatusBadRequest { // OAuth's answer to a bad refresh token
-			return fmt.Errorf("%w: %w", ErrDenied, r.refusal(ofToken.StatusCode, ofToken.Errors))
+			return fmt.Errorf("%w: %w", ErrDenied, refusalOf(r.host, ofToken.StatusCode, ofToken.Errors))
 		}
-		return r.refusal(ofToken.StatusCode, ofToken.Errors)
+		return refusalOf(r.host, ofToken.StatusCode, ofToken.Errors)
 	}
 
 	if ofRequest, ok := errors.AsType[*url.Error](err); ok {
@@ -168,12 +196,16 @@ func isTLSAlert(err error) bool {
 
 var errRangeRefused = errors.New("the range is refused")
 
-func (r *repository) refusal(status int, reasons errcode.Errors) error {
-	answer := fmt.Sprintf("%s answers %d %s", r.host, status, http.StatusText(status))
+func describeAnswer(host string, status int, reasons errcode.Errors) string {
+	answer := fmt.Sprintf("%s answers %d %s", host, status, http.StatusText(status))
 	if len(reasons) > 0 {
 		answer += ": " + printable(reasons[0].Message)
 	}
+	return answer
+}
 
+func refusalOf(host string, status int, reasons errcode.Errors) error {
+	answer := describeAnswer(host, status, reasons)
 	switch status {
 	case http.StatusUnauthorized, http.StatusForbidden:
 		return fmt.Errorf("%w: %s", ErrDenied, answer)

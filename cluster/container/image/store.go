@@ -24,6 +24,9 @@ type Store struct {
 	transports  *hostTransports
 	catalog     *catalog
 	locks       chans.Locks // by path; calls share a download or a layer so, and if one gives up the next goes on
+	turns       turns
+	failures    failures
+	throttle    throttle
 	peers       atomic.Pointer[blobshare.Peers]
 	unusedSince map[string]time.Time // by path, as the collector has seen it; under its lock
 

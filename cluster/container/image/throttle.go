@@ -1,0 +1,126 @@
+package image
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+)
+
+const (
+	// longestRetryAfter bounds what one answer can cost. Docker Hub names up to six hours, although its window moves on
+	// meanwhile.
+	longestRetryAfter  = 15 * time.Minute
+	shortestRetryAfter = time.Second
+	// shortWait is the longest Retry-After that a pull waits for, instead of failing.
+	shortWait = 5 * time.Second
+)
+
+// A BackoffError is a failure after which the store does not ask the registry for some time. Either the registry has
+// asked for that, or the pull has [PullOptions].Backoff.
+type BackoffError struct {
+	Until time.Time // when the registry is asked again
+	// Repeated means that the failure is an earlier call's, so this call has not reached the registry.
+	Repeated bool
+	Err      error // the failure
+}
+
+func (e *BackoffError) Error() string { return e.Err.Error() }
+
+// Unwrap returns Err.
+func (e *BackoffError) Unwrap() error { return e.Err }
+
+// throttle sends nothing to a host that has asked for a pause. As a transport it also covers token servers and the
+// targets of redirects.
+type throttle struct {
+	mu    sync.Mutex
+	hosts map[string]refusal // by transportKey
+}
+
+// throttled is the transport of a throttle.
+type throttled struct {
+	*throttle
+	next http.RoundTripper
+}
+
+func (t throttled) RoundTrip(request *http.Request) (*http.Response, error) {
+	host := request.URL.Host
+	if err := t.check(host); err != nil {
+		if request.Body != nil {
+			request.Body.Close()
+		}
+		return nil, err
+	}
+
+	response, err := t.next.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+
+	wait, isNamed := retryAfter(response.Header, time.Now())
+	status := response.StatusCode
+	if status != http.StatusTooManyRequests && (status != http.StatusServiceUnavailable || !isNamed) {
+		return response, nil
+	}
+	defer response.Body.Close()
+
+	answer := fmt.Errorf("%w: %s", ErrRateLimited, describeAnswer(printable(host), status, readReasons(response)))
+	if isNamed {
+		answer = fmt.Errorf("%w; it is not asked again for %v", answer, wait)
+	}
+
+	return nil, t.pause(host, wait, answer)
+}
+
+func (t *throttle) check(host string) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.hosts[transportKey(host)].repeat()
+}
+
+// pause notes a host's answer. A wait of 0 stands for the usual backoff.
+func (t *throttle) pause(host string, wait time.Duration, answer error) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if t.hosts == nil {
+		t.hosts = map[string]refusal{}
+	}
+	maps.DeleteFunc(t.hosts, func(_ string, r refusal) bool { return r.isForgotten() })
+
+	// Requests that were on their way together count as one refusal.
+	r := t.hosts[transportKey(host)]
+	switch until := time.Now().Add(wait); {
+	case wait > 0 && until.After(r.until):
+		r.until, r.err = until, answer
+	case wait == 0 && r.repeat() == nil:
+		r = r.followedBy(answer)
+	}
+
+	t.hosts[transportKey(host)] = r
+	return &BackoffError{Until: r.until, Err: r.err}
+}
+
+// retryAfter reads the header Retry-After, which has seconds or a date (RFC 9110, section 10.2.3). A date is compared
+// with the server's own clock, if the server tells it.
+func retryAfter(header http.Header, now time.Time) (wait time.Duration, found bool) {
+	text := header.Get("Retry-After")
+	seconds, err := strconv.ParseUint(text, 10, 32)
+	wait = time.Duration(seconds) * time.Second
+
+	if errors.Is(err, strconv.ErrSyntax) {
+		date, err := http.ParseTime(text)
+		if err != nil {
+			return 0, false
+		}
+		if sent, err := http.ParseTime(header.Get("Date")); err == nil {
+			now = sent
+		}
+		wait = date.Sub(now)
+	}
+
+	return min(max(wait, shortestRetryAfter), longestRetryAfter), true
+}
