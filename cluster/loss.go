@@ -88,7 +88,7 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 
 	loss := &LossError{Node: name}
 	for _, row := range v.Claims.All() {
-		if status := row.Value.Status; status.Node == name && !status.Deleting {
+		if status := row.Value.Status; status.Node == name && !status.Deleting && row.Value.PodUID == "" {
 			loss.Claims = append(loss.Claims, row.Key)
 		}
 	}
@@ -96,7 +96,9 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 	for _, row := range v.Volumes.All() {
 		status := row.Value.Status
 		isWanted := status.Phase == workload.VolumeBound || status.Phase != workload.VolumeDeleting && !status.Removed
-		if row.Value.OnlyNode() == name && isWanted {
+		claim, _ := v.Claims.Get(status.Claim)
+		isEphemeral := claim.Value.PodUID != "" && row.Value.DeleteWithClaim
+		if row.Value.OnlyNode() == name && isWanted && !isEphemeral {
 			loss.Volumes = append(loss.Volumes, row.Key)
 		}
 	}

@@ -22,6 +22,7 @@ import (
 var honouredElsewhere = map[string]string{
 	`\.template\.metadata\.finalizers$`:                                             "TestTemplatesPassOnTheirMetadata",
 	`^StatefulSet spec\.volumeClaimTemplates\[0\]\.metadata\.(labels|annotations)$`: "TestTemplatesPassOnTheirMetadata",
+	`\.ephemeral\.volumeClaimTemplate\.metadata\.(labels|annotations)$`:             "TestEphemeralClaimsAreAdmittedAndOwned",
 	`^CronJob spec\.jobTemplate\.metadata\.(labels|annotations)$`:                   "TestTemplatesPassOnTheirMetadata",
 }
 
@@ -130,6 +131,10 @@ var minimalValues = map[string]string{
 
 	"Volume":                            "{name: third}",
 	"HostPathVolumeSource":              "{path: /a}",
+	"ImageVolumeSource":                 "{reference: 'a:1'}",
+	"NFSVolumeSource":                   "{server: a, path: /a}",
+	"EphemeralVolumeSource":             "{volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}}",
+	"PersistentVolumeClaimTemplate":     "{spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}",
 	"SecretVolumeSource":                "{secretName: a}",
 	"PersistentVolumeClaimVolumeSource": "{claimName: a}",
 	"KeyToPath":                         "{key: k, path: k}",
@@ -203,6 +208,7 @@ var requestedAllocations = []string{sampleClusterIP, "30007", "30008"}
 // fieldSamples are the values of a field, by Type.field. Default: those of its enumeration, or of its type.
 var fieldSamples = map[string]string{
 	"Volume.name Container.name":                      "[c, d]",
+	"NFSVolumeSource.path":                            "[/a, /b]",
 	"HostPathVolumeSource.path VolumeMount.mountPath": "[/a, /b]",
 	"ObjectFieldSelector.fieldPath":                   "[metadata.uid, metadata.name, metadata.namespace]",
 	"ObjectFieldSelector.apiVersion":                  "[v1, " + invalidWord + "]",

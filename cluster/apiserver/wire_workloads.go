@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admitter"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ephemeral"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
 )
 
@@ -28,7 +29,16 @@ func (w *wiring) wireWorkloads() error {
 		Logger:   w.cfg.Logger,
 	}
 
+	claims := ephemeral.Config{
+		Registry: w.registry,
+		Store:    w.node.Store,
+		Types:    w.types,
+		Pods:     w.node.Pods,
+		Logger:   w.cfg.Logger,
+	}
+
 	admitting := loops{
+		"ephemeral volumes": claims.Run,
 		"admitter":          admission.Run,
 		"earlier manifests": func(ctx context.Context) error { return views.MarkEarlierManifests(ctx, w.node.Store) },
 		"earlier jobs":      func(ctx context.Context) error { return views.MarkEarlierJobs(ctx, w.node.Store) },

@@ -24,6 +24,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -84,9 +85,13 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	}
 
 	c.reach("registered")
-	img, err := c.pull(ctx)
+	img, err := c.pull(ctx, c.pod.Image, c.pod.PullPolicy)
 	if err != nil {
 		return nil, classifyPullError(err, image.Policy(c.pod.PullPolicy))
+	}
+
+	if err := c.fillImageVolumes(ctx, b); err != nil {
+		return nil, err
 	}
 
 	c.reach("pulled")
@@ -110,7 +115,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	}
 
 	return b, c.use.inTurn(ctx, func() error {
-		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints()); err != nil {
+		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints(ctx)); err != nil {
 			return err
 		}
 		if err := c.limitPod(c.id, c.whole); err != nil {
@@ -120,8 +125,8 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	})
 }
 
-func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
-	o := image.PullOptions{Policy: image.Policy(c.pod.PullPolicy.For(c.pod.Image)), Lease: leaseOf(c.id)}
+func (c *containerRun) pull(ctx context.Context, name string, policy workload.PullPolicy) (image.Image, error) {
+	o := image.PullOptions{Policy: image.Policy(policy.For(name)), Lease: leaseOf(c.id), Backoff: true}
 	for _, config := range c.pod.PullConfigs {
 		credentials, err := image.ParsePullSecret(config)
 		if err != nil {
@@ -132,12 +137,14 @@ func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
 
 	report := c.progress()
 	slow := time.AfterFunc(time.Second, func() {
-		c.pod.Agent.Waits("pulling " + c.pod.Image + ": the registry has not answered yet")
+		if !showsPullError(c.pod.Status) { // which says more
+			c.pod.Agent.Waits("pulling " + name + ": the registry has not answered yet")
+		}
 	})
 	defer slow.Stop()
 
-	o.Progress = func(p image.Progress) { slow.Stop(); report("pulling %s: %s", c.pod.Image, p) }
-	return c.cfg.Images.Pull(ctx, c.pod.Image, o)
+	o.Progress = func(p image.Progress) { slow.Stop(); report("pulling %s: %s", name, p) }
+	return c.cfg.Images.Pull(ctx, name, o)
 }
 
 // progress returns a function that puts a message into the pod's status, unless it has done so within a second.

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // A container that does not start has a fault of its own, or meets one of its node. Only in the second case is another
@@ -23,13 +24,39 @@ type pullError struct {
 func (e pullError) Unwrap() error      { return e.error }
 func (e pullError) WaitReason() string { return e.reason }
 
-// classifyPullError blames the pod for what a registry has answered, and for a registry that has no address. The
-// network, the disk and the platform are the node's, and so are the images that it has been given.
+// Kubernetes' words for a pull that has failed, and for one that is not repeated yet.
+const (
+	reasonPullError   = "ErrImagePull"
+	reasonPullBackOff = "ImagePullBackOff"
+)
+
+func showsPullError(s workload.PodStatus) bool {
+	return s.Reason == reasonPullError || s.Reason == reasonPullBackOff
+}
+
+// backoffError is a failed pull that the store of images does not repeat for a while. Its method BacksOff tells the
+// node to add no backoff of its own.
+type backoffError struct{ error }
+
+func (e backoffError) Unwrap() error { return e.error }
+func (backoffError) BacksOff()       {}
+
+// classifyPullError blames the pod for what a registry has answered, and for a registry that has no address. So a pod
+// does not carry a rate limit from node to node. The network, the disk and the platform are the node's, and so are the
+// images that it has been given.
 func classifyPullError(err error, policy image.Policy) error {
+	reason := reasonPullError
+	if backoff, backsOff := errors.AsType[*image.BackoffError](err); backsOff {
+		err = backoffError{err}
+		if backoff.Repeated {
+			reason = reasonPullBackOff
+		}
+	}
+
 	_, isBadName := errors.AsType[*clusterparts.FieldError](err)
 	lookup, isLookup := errors.AsType[*net.DNSError](err)
-	isAnswer := slices.ContainsFunc([]error{image.ErrNotFound, image.ErrDenied, image.ErrInvalid, image.ErrTooLarge},
-		func(answer error) bool { return errors.Is(err, answer) })
+	answers := []error{image.ErrNotFound, image.ErrDenied, image.ErrRateLimited, image.ErrInvalid, image.ErrTooLarge}
+	isAnswer := slices.ContainsFunc(answers, func(answer error) bool { return errors.Is(err, answer) })
 
 	switch {
 	case isBadName:
@@ -37,10 +64,10 @@ func classifyPullError(err error, policy image.Policy) error {
 	case policy == image.Never && errors.Is(err, image.ErrNotFound):
 		return pullError{err, "ErrImageNeverPull"}
 	case isAnswer, isLookup && lookup.IsNotFound:
-		return &runner.PodError{Reason: "ErrImagePull", Err: err}
+		return &runner.PodError{Reason: reason, Err: err}
 	}
 
-	return pullError{err, "ErrImagePull"}
+	return pullError{err, reason}
 }
 
 // podStartError is a StartError for which the pod is to blame.

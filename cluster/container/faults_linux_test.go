@@ -20,6 +20,9 @@ func TestAFailedPullIsThePodsFaultOrTheNodes(t *testing.T) {
 	}{
 		{image.ErrNotFound, "", "pod ErrImagePull"},
 		{image.ErrDenied, image.Always, "pod ErrImagePull"},
+		{&image.BackoffError{Err: image.ErrRateLimited}, "", "pod ErrImagePull"},
+		{&image.BackoffError{Err: image.ErrDenied, Repeated: true}, "", "pod ImagePullBackOff"},
+		{&image.BackoffError{Err: syscall.ENETUNREACH, Repeated: true}, "", "node ImagePullBackOff"},
 		{image.ErrInvalid, "", "pod ErrImagePull"},
 		{&net.DNSError{IsNotFound: true}, "", "pod ErrImagePull"},
 		{&clusterparts.FieldError{Object: "image", Path: "name"}, "", "pod InvalidImageName"},

@@ -26,6 +26,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/nfs"
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
@@ -96,7 +97,7 @@ func runNode() {
 	if !s.WithoutAddon {
 		rt := must(container.Open(s.Runtime))
 		defer func() { check(rt.Close()) }()
-		cfg.Addons = []cluster.Addon{rt.Addon()}
+		cfg.Addons = []cluster.Addon{rt.Addon(), nfs.Addon()}
 		if s.OwnNetNS {
 			cfg.Addons[0].NewNetNS = nil
 		}

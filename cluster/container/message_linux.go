@@ -23,7 +23,7 @@ func (c *containerRun) addMessageFile(b *bundle) {
 		v, _ := c.pod.Volume(m.Volume)
 		dir := path.Join("/", m.Path)
 		return at == dir || strings.HasPrefix(at, dir+"/") &&
-			(m.ReadOnly || v.HostPath != "" || v.Claim != "" || len(v.Files) > 0)
+			(m.ReadOnly || !isEmptyDir(v))
 	}
 
 	if !slices.ContainsFunc(c.pod.Mounts, isInTheWay) {

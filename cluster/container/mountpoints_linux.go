@@ -1,6 +1,7 @@
 package container
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,13 +15,17 @@ import (
 
 // makeMountPoints makes those that lie in a volume of ConfigMaps or Secrets. The runtime cannot: it has mounted that
 // read-only by then.
-func (c *containerRun) makeMountPoints() error {
+func (c *containerRun) makeMountPoints(ctx context.Context) error {
 	for i, inner := range c.pod.Mounts {
 		outer, below := enclosingMount(c.pod.Mounts, inner.Path)
 		if v, _ := c.pod.Volume(outer.Volume); below == "" || len(v.Files) == 0 {
 			continue
 		}
-		source, err := os.Stat(filepath.Join(c.pod.VolumeDir(inner.Volume), inner.SubPath))
+		source, err := statUntil(ctx, filepath.Join(c.pod.VolumeDir(inner.Volume), inner.SubPath))
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+
 		isFile := err == nil && c.pod.VolumeDir(inner.Volume) != "" && !source.IsDir()
 		if err := makeMountPoint(c.pod.VolumeDir(outer.Volume), path.Join(outer.SubPath, below), isFile); err != nil {
 			return fmt.Errorf("making mounts[%d].path in the volume %s: %w", i, outer.Volume, err)
@@ -28,6 +33,27 @@ func (c *containerRun) makeMountPoints() error {
 	}
 
 	return nil
+}
+
+// statUntil is os.Stat for a path whose file server may hang. Such a call ends when its volume is unmounted.
+func statUntil(ctx context.Context, path string) (fs.FileInfo, error) {
+	type result struct {
+		info fs.FileInfo
+		err  error
+	}
+
+	done := make(chan result, 1)
+	go func() {
+		info, err := os.Stat(path)
+		done <- result{info, err}
+	}()
+
+	select {
+	case r := <-done:
+		return r.info, r.err
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 }
 
 // enclosingMount returns the deepest mount above a path, and the rest of the path. That is "" if there is none.

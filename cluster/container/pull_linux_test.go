@@ -23,6 +23,8 @@ type origin struct {
 	host    string
 	open    chan struct{}
 	waiting atomic.Int32
+
+	manifests atomic.Int32 // the requests for them that have logged in
 }
 
 func newOrigin(t *testing.T) *origin {
@@ -48,6 +50,10 @@ func newOrigin(t *testing.T) *origin {
 			w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
 			w.WriteHeader(http.StatusUnauthorized)
 			return
+		}
+
+		if strings.Contains(r.URL.Path, "/manifests/") {
+			o.manifests.Add(1)
 		}
 
 		if len(data) != len(layer) || r.Header.Get("Range") != "" {

@@ -20,12 +20,13 @@ import (
 )
 
 func isEmptyDir(v workload.Volume) bool {
-	return v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == ""
+	return v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == "" && v.Image == "" &&
+		v.NFS == nil && v.Ephemeral == nil
 }
 
 func (c *containerRun) isReadOnly(v workload.Volume) bool {
 	names := c.pod.Security.ReadOnlyClaims
-	return len(v.Files) > 0 || v.Claim != "" &&
+	return len(v.Files) > 0 || v.Image != "" || v.NFS != nil && v.NFS.ReadOnly || v.Claim != "" &&
 		(slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
 }
 
@@ -44,7 +45,9 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 		switch dir := c.pod.VolumeDir(m.Volume); {
 		case !found:
 			return c.podError(field+"volume", "is %q, which the pod does not have", m.Volume)
-		case v.Other != "":
+		case v.Image != "":
+			source.Image = new(keeper.Image) // fillImageVolumes gives it its layers
+		case v.Other != "" && v.NFS == nil:
 			return c.podError(field+"volume", "is %q, of the kind %s, which this node does not provide",
 				m.Volume, v.Other)
 		case isEmptyDir(v) && v.Memory:

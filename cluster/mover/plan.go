@@ -139,6 +139,10 @@ func (p *planner) planMove(ctx context.Context, g group, to string) (record, err
 	}
 
 	for i, member := range g.parts {
+		if p.claims[member.Claim].PodUID != "" {
+			return record{}, errorOf(ErrNoTarget, "the claim %s is ephemeral, and ends when its pod moves", member.Claim)
+		}
+
 		a, err := p.askNode(ctx, g.from, request{Op: opMeasure, Place: member.Place})
 		if err != nil {
 			return record{}, fmt.Errorf("claim %s on %w", member.Claim, err)

@@ -83,7 +83,7 @@ func claimKeysOf(pod *workload.Pod) (keys []string) {
 func (p *planner) ownerOf(key string) string {
 	status := p.claims[key].Status
 	switch v := p.volumes[status.Volume]; {
-	case status.Deleting:
+	case status.Deleting, p.claims[key].PodUID != "": // a pod that moves gets a new ephemeral claim
 		return ""
 	case isBuiltIn(v):
 		return v.Node

@@ -7,6 +7,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/mover"
+	"github.com/clusterparts/clusterparts/cluster/nfs"
 )
 
 // openAddons returns the built-in addons.
@@ -20,6 +21,7 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 	addons = append(addons, podtoken.Addon())
 	addons = append(addons, s.nodeAPIAddon())
 	addons = append(addons, mover.Addon(mover.Config{Reserve: int64(s.Pressure.Disk)}))
+	addons = append(addons, nfs.Addon())
 	addons = append(addons, s.gatewayAddons()...)
 	addons = slices.Concat(addons, s.Network.WireGuard.addons(), s.CSI.addons(), s.Resources.addons())
 

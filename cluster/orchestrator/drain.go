@@ -60,7 +60,7 @@ func drainNode(ctx context.Context, call *Call, n *Node) error {
 // listClaimsOn is only for a hint, so it returns what it could read.
 func (n *Node) listClaimsOn(ctx context.Context, node string) (keys []string) {
 	for row, err := range n.Claims.All(ctx) {
-		if err == nil && n.nodeOfClaim(ctx, row.Value) == node {
+		if err == nil && row.Value.PodUID == "" && n.nodeOfClaim(ctx, row.Value) == node {
 			keys = append(keys, row.Key)
 		}
 	}

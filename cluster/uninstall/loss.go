@@ -83,7 +83,7 @@ func (d *directory) checkNothingIsLost(role state.Role, cfg Config) error {
 	for _, name := range d.listWithFiles(claimsDir) {
 		if namespace, claim, isClaim := strings.Cut(name, "_"); isClaim {
 			loss.Claims = append(loss.Claims, namespace+"/"+claim)
-		} else { // as for the directories that a node has set aside
+		} else if name != "ephemeral" { // that has only marks, unlike the directories that a node has set aside
 			loss.Entries = append(loss.Entries, filepath.Join(claimsDir, name))
 		}
 	}

@@ -22,7 +22,8 @@ func (m mount) isVolume() bool {
 // isOwn is true for the mounts of the node, of its CSI drivers and of its pods. Other mounts are the operator's, such
 // as a disk for the store or for a claim.
 func (m mount) isOwn() bool {
-	return m.isVolume() || strings.HasPrefix(m.name, "csi/") || strings.HasPrefix(m.name, podsDir+"/")
+	top, _, isBelow := strings.Cut(m.name, "/")
+	return m.isVolume() || isBelow && (top == "csi" || top == "nfs" || top == podsDir)
 }
 
 // unmountOwn also frees the loop devices, which the kernel does when their last user has ended.

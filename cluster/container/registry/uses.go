@@ -18,8 +18,9 @@ import (
 // revisionPrefix has the templates that workloads of every kind have had, by the owner's key, a bar and a hash.
 const revisionPrefix = workload.Prefix + "revisions/"
 
-// imageField finds the images in a row without decoding the row, whichever kind of workload it is.
-var imageField = regexp.MustCompile(`"image"\s*:\s*("[^"]+")`)
+// imageField finds the images in a row without decoding the row, whichever kind of workload it is. A manifest
+// names the image of a volume as its reference.
+var imageField = regexp.MustCompile(`"(?:image|reference)"\s*:\s*("[^"]+")`)
 
 // uses are the pods and workloads that name the images of one repository.
 type uses struct {
@@ -127,6 +128,9 @@ func (s usesSearch) addPod(names []imageName, u imageUser, kv raftstore.KV) {
 	var pod workload.Pod
 	isDecoded := json.Unmarshal(kv.Value, &pod) == nil
 	containers := append(pod.AllContainers(), pod.Debug...)
+	for _, v := range pod.Volumes {
+		containers = append(containers, workload.Container{Image: v.Image, PullPolicy: v.PullPolicy})
+	}
 
 	u.isFinished = isDecoded && pod.Finished()
 	u.isActive = !u.isFinished

@@ -101,7 +101,7 @@ func (c *container) keepRunning() {
 			backoff.Reset()
 		}
 		if !c.record.Done {
-			c.pauseRuns(backoff.Next())
+			c.pauseRuns(nextPause(&backoff, runnerBacksOff(err)))
 		}
 	}
 }
@@ -116,6 +116,7 @@ func (c *container) pauseRuns(pause time.Duration) {
 		began := time.Now()
 		return sleepUnless(c.ctx, d, c.amended) && time.Since(began) >= d
 	}
+	sleep = c.group.reconciler.agent.untilNewPullSecrets(c.ctx, &c.group.r.Pod, reason, sleep)
 	pauseAfterFailure(pause, reason, sleep, c.changeStatus)
 }
 
@@ -150,6 +151,8 @@ func (c *container) describe() (r runner.Running, err error) {
 
 	r.Status.Restarts = c.record.Restarts
 	r.Status.Ready = c.status.Ready
+	r.Status.Reason = c.status.Reason
+	rc.agent.addNewPullConfigs(c.ctx, &r)
 
 	r.Status.Exit = c.record.Exit
 	r.Status.Containers = nil

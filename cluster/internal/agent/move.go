@@ -25,6 +25,7 @@ const (
 type attempts struct {
 	run          *podrun.Run // of the last one; nil if a step has failed
 	isPodsFault  bool        // the last one has failed as it would on any node
+	backsOff     bool        // it was a pull, which the runner does not repeat for a while
 	stepFailed   bool        // and the status has its error
 	failingSince time.Time   // zero if the last one started the pod
 	settle       *time.Timer
@@ -57,7 +58,7 @@ func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause ti
 	if tried.isPodsFault || tried.run != nil && !tried.run.IsStarting() || rc.mayRun || p.DeleteOnEviction ||
 		p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
 		tried.failingSince = time.Time{}
-		rc.pauseAttempts(ctx, pause)
+		rc.pauseAttempts(ctx, p, pause)
 		return
 	}
 
@@ -72,9 +73,9 @@ func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause ti
 
 	switch left := patience - time.Since(tried.failingSince); {
 	case left > 0:
-		rc.pauseAttempts(ctx, min(pause, left))
+		rc.pauseAttempts(ctx, p, min(pause, left))
 	case cfg.LeaseEnd().IsZero() || cfg.OthersRunPods == nil || !cfg.OthersRunPods():
-		rc.pauseAttempts(ctx, pause)
+		rc.pauseAttempts(ctx, p, pause)
 	default:
 		rc.moveAway(ctx, p, "it does not start on node "+cfg.Node+": "+status.Message, func(s *workload.PodStatus) {
 			if slices.Contains(s.Unfit, cfg.Node) || len(s.Unfit) >= MaxUnfit { // a new round
@@ -85,9 +86,10 @@ func (rc *reconciler) pauseOrMove(ctx context.Context, p *workload.Pod, pause ti
 	}
 }
 
-func (rc *reconciler) pauseAttempts(ctx context.Context, pause time.Duration) {
+func (rc *reconciler) pauseAttempts(ctx context.Context, p *workload.Pod, pause time.Duration) {
 	sleep := func(d time.Duration) bool { return retry.Sleep(ctx, d) }
-	pauseAfterFailure(pause, rc.currentStatus().Reason, sleep, rc.changeStatus)
+	reason := rc.currentStatus().Reason
+	pauseAfterFailure(pause, reason, rc.agent.untilNewPullSecrets(ctx, p, reason, sleep), rc.changeStatus)
 }
 
 // noteRun is called when a run begins, and with nil when it has ended.

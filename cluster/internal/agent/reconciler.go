@@ -344,7 +344,7 @@ func (rc *reconciler) backOff(ctx context.Context, p *workload.Pod, attemptBegan
 	if time.Since(attemptBegan) > forgetRestartsAfter {
 		rc.attempts.backoff.Reset()
 	}
-	rc.pauseOrMove(ctx, p, rc.attempts.backoff.Next())
+	rc.pauseOrMove(ctx, p, nextPause(&rc.attempts.backoff, rc.attempts.backsOff))
 }
 
 // noteExit reports whether the pod is to be restarted.

@@ -150,6 +150,7 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 
 	rc.mayRun = closing && errors.Is(err, runner.ErrDetached)
 	rc.attempts.isPodsFault = isPodsFault(err)
+	rc.attempts.backsOff = runnerBacksOff(err)
 	if s.stopping && s.failure == nil {
 		if !rc.mayRun {
 			rc.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Started = false, time.Time{} })

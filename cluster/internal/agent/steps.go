@@ -76,6 +76,7 @@ func (rc *reconciler) prepare(ctx context.Context, p *workload.Pod) (*runner.Run
 // noteFailedStep gives the pod a reason only for a fault of its own. Otherwise it is still being prepared.
 func (rc *reconciler) noteFailedStep(err error) {
 	rc.attempts.stepFailed, rc.attempts.isPodsFault = true, isPodsFault(err)
+	rc.attempts.backsOff = false
 	reason := ""
 	if rc.attempts.isPodsFault {
 		reason = waitReason(err)

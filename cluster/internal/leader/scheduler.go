@@ -264,6 +264,10 @@ func (c schedulerController) describeClaimFault(ctx context.Context, env *worklo
 		return ""
 	}
 
+	if why := c.describeEphemeralFault(row.Value); why != "" {
+		return why
+	}
+
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
 		switch claim, exists := c.view.Claims.Get(key); {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -138,4 +139,26 @@ func (c schedulerController) describeMissingDriver(
 	}
 
 	return "no node has the CSI driver " + driver
+}
+
+// describeEphemeralFault returns "" if the pod owns the claim of each of its ephemeral volumes.
+func (c schedulerController) describeEphemeralFault(p *workload.Pod) string {
+	// Whoever creates the claims says why one is refused.
+	for _, wanted := range p.EphemeralClaims() {
+		_, exists := c.view.Claims.Get(wanted.Key())
+		if !exists && strings.HasPrefix(p.Status.Message, schema.UncreatedClaimMessage(wanted.Key(), "")) {
+			return p.Status.Message
+		}
+	}
+
+	for _, wanted := range p.EphemeralClaims() {
+		switch row, exists := c.view.Claims.Get(wanted.Key()); {
+		case !exists:
+			return schema.UnboundClaimError(wanted.Key(), "it is being created").Error()
+		case !p.OwnsClaim(row.Value):
+			return schema.ForeignClaimError(wanted.Key(), row.Value.Owner == wanted.Owner).Error()
+		}
+	}
+
+	return ""
 }

@@ -195,7 +195,7 @@ func inspectClaim(ctx context.Context, dir string) (disk claimDisk, isKnown bool
 
 func nameOfClaim(p *workload.Pod, claim string) string {
 	for _, v := range p.Volumes {
-		if v.Claim == claim {
+		if mounted, _ := p.Volume(v.Name); mounted.Claim == claim {
 			return v.Name
 		}
 	}

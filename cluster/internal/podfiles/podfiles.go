@@ -95,7 +95,7 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 		}
 	}
 
-	r.PullConfigs = f.readPullConfigs(ctx, p)
+	r.PullConfigs = f.PullConfigs(ctx, p)
 	if len(p.Init) > 0 && f.cfg.Isolates(p) { // each container gets its own, and an init container may make the source
 		return nil
 	}
@@ -146,7 +146,7 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 // makeVolume returns "" for a volume that is not this package's.
 func (f *Files) makeVolume(p *workload.Pod, v workload.Volume) (string, error) {
 	switch {
-	case v.Claim != "" || v.Other != "":
+	case v.Claim != "" || v.Other != "" || v.Image != "" || v.NFS != nil || v.Ephemeral != nil:
 		return "", nil
 	case v.HostPath != "":
 		return v.HostPath, PrepareHostPath(v)

@@ -137,8 +137,8 @@ func (f *Files) readFiles(ctx context.Context, p *workload.Pod, v workload.Volum
 	return files, nil
 }
 
-// readPullConfigs leaves out what it cannot read, since the image may need no credential.
-func (f *Files) readPullConfigs(ctx context.Context, p *workload.Pod) (configs [][]byte) {
+// PullConfigs leaves out what it cannot read, since the image may need no credential.
+func (f *Files) PullConfigs(ctx context.Context, p *workload.Pod) (configs [][]byte) {
 	for _, name := range p.PullSecrets {
 		values, _ := f.cfg.Read(ctx, refOf(p, "", name))
 		if config := values[".dockerconfigjson"]; config != nil {

@@ -3,6 +3,7 @@ package podrun
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -21,6 +22,10 @@ func (r *Run) IgnoresImage() { r.ignoresImage.Store(true) }
 
 // Enforces is that of runner.Agent.
 func (r *Run) Enforces(guards, limits []string) error {
+	if err := r.checkImageVolumes(); err != nil {
+		return err
+	}
+
 	asked := r.Pod().Security.Guards()
 	if r.Pod().RuntimeClass != "" && !slices.Contains(asked, workload.GuardRuntimeClass) {
 		asked = append(asked, workload.GuardRuntimeClass)
@@ -87,4 +92,15 @@ func (r *Run) warnOfUnreadGuards() []string {
 	}
 
 	return unread
+}
+
+// checkImageVolumes refuses a pod whose runner knows no images, and so would start the pod without such a volume.
+func (r *Run) checkImageVolumes() error {
+	for _, v := range r.Pod().Volumes {
+		if v.Image != "" && r.ignoresImage.Load() {
+			return fmt.Errorf("%w: volume %s is an image, which only a runner of containers can mount",
+				runner.ErrWaiting, v.Name)
+		}
+	}
+	return nil
 }

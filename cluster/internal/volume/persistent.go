@@ -105,6 +105,8 @@ func (v *Volumes) LastStep() runner.Step {
 				if keepsPermissions(pv) {
 					r.KeepPermissions = append(r.KeepPermissions, name)
 				}
+			case pv.NFS != nil:
+				return errNeedsNFS(pv.Name)
 			case pv.Other != "":
 				return fmt.Errorf("volume %s is of the kind %s, which is not supported", pv.Name, pv.Other)
 			default:
@@ -113,7 +115,7 @@ func (v *Volumes) LastStep() runner.Step {
 			}
 		}
 
-		return nil
+		return v.checkPodVolumes(&r.Pod, r.VolumeDirs)
 	}}
 }
 
@@ -121,7 +123,7 @@ func (v *Volumes) LastStep() runner.Step {
 // For a driver that has registered itself, package csi decides.
 func keepsPermissions(v workload.PersistentVolume) bool {
 	hasOneNode := v.Modes == 0 || v.Modes&(workload.ReadWriteOnce|workload.ReadWriteOncePod) != 0
-	return v.Path != "" && !v.Local || v.IsCSI() && !v.IsExternal() && !hasOneNode
+	return v.Path != "" && !v.Local || v.NFS != nil || v.IsCSI() && !v.IsExternal() && !hasOneNode
 }
 
 func (s *persistent) prepare(ctx context.Context, r *runner.Running) error {

@@ -24,6 +24,10 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 			continue
 		}
 
+		if err := v.clearForClaim(row); err != nil {
+			return "", fmt.Errorf("making room for claim %s: %w", row.Value.Key(), err)
+		}
+
 		dir := v.dirOf(row.Value)
 		switch _, err = os.Stat(dir); {
 		case !errors.Is(err, fs.ErrNotExist):
@@ -84,7 +88,7 @@ func (v *Volumes) markProvisioned(ctx context.Context) {
 			if s := row.Value.Status; s.Provisioned || s.Deleting {
 				continue
 			}
-			if _, err := os.Stat(v.dirOf(row.Value)); err != nil {
+			if _, err := os.Stat(v.dirOf(row.Value)); err != nil || v.isLeftover(row.Value) {
 				continue
 			}
 

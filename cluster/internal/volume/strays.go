@@ -17,12 +17,13 @@ const setAsideDir = "deleted"
 
 func (v *Volumes) dirOfKey(key string) string { return filepath.Join(v.cfg.Dir, poddir.Name(key)) }
 
-// listDirectories returns the keys of the claims that the node's directories are named for.
+// listDirectories returns the keys of the claims that the node's directories are named for, but for ephemeral ones.
 func (v *Volumes) listDirectories() (keys []string) {
 	entries, _ := os.ReadDir(v.cfg.Dir) // there may be none
 	for _, entry := range entries {
 		namespace, name, _ := strings.Cut(entry.Name(), "_")
-		if c := (workload.Claim{Namespace: namespace, Name: name}); c.Validate() == nil && v.hasDirectory(c.Key()) {
+		c := workload.Claim{Namespace: namespace, Name: name}
+		if c.Validate() == nil && v.hasDirectory(c.Key()) && !v.isMarked(c.Key()) {
 			keys = append(keys, c.Key())
 		}
 	}

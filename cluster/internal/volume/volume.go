@@ -39,6 +39,8 @@ type Volumes struct {
 	claims     *mirror.Mirror[workload.Claim]
 	persistent *persistent
 	unmarked   chan struct{} // a claim may have a directory that its row does not know of
+	unswept    chan struct{} // the directory of an ephemeral volume may have lost its row
+	ephemeral  chans.Locks   // by claim, while such a directory or its mark changes
 
 	mu       sync.Mutex
 	removing map[string]bool
@@ -51,6 +53,7 @@ func New(cfg Config) *Volumes {
 		claims:     mirror.New(cfg.Claims),
 		persistent: newPersistent(cfg.Persistent),
 		unmarked:   make(chan struct{}, 1),
+		unswept:    make(chan struct{}, 1),
 		removing:   map[string]bool{},
 	}
 }
@@ -96,7 +99,11 @@ func (v *Volumes) Run(ctx context.Context) error {
 	defer cancel()
 
 	wg.Go(func() { v.markProvisioned(ctx) })
+	wg.Go(func() { v.sweepEphemeral(ctx) })
 	return v.claims.Follow(ctx, func(key string) {
+		if row, _ := v.claims.Get(key); row.Value.PodUID == "" {
+			chans.Signal(v.unswept)
+		}
 		if row, here := v.claims.Get(key); here && !row.Value.Status.Provisioned {
 			chans.Signal(v.unmarked)
 		}

@@ -42,7 +42,11 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 	p := like.pod
 	p.Name = meta.Name
 	followOwners(&p, nil, meta.OwnerReferences)
+	admitClaims(&p)
 	if err := v.pods.PutTx(tx, p.Key(), p); err != nil {
+		return err
+	}
+	if err := v.readClaimsTx(tx, &p); err != nil {
 		return err
 	}
 

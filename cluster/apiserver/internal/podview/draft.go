@@ -170,7 +170,11 @@ func (v *view) admitPod(tx *raftstore.Tx, c *kube.Change) error {
 	p.Name, p.Origin = s.Name, s.Origin
 	p.Gates = slices.DeleteFunc(slices.Clone(p.Gates), func(gate string) bool { return gate == workload.GateAdmission })
 	p.SurvivesSet = p.SurvivesSet || len(meta.OwnerReferences) > 0
+	admitClaims(&p)
 	if err := v.pods.AdmitTx(tx, table.Row[workload.Pod]{Key: s.Key(), Value: p, Revision: c.Planned}); err != nil {
+		return err
+	}
+	if err := v.readClaimsTx(tx, &p); err != nil {
 		return err
 	}
 

@@ -38,6 +38,8 @@ type traits struct {
 	dependents func(raftstore.KV) []kube.Name
 	// controllerOf returns the controller that a row names, or nil. The side row has all other references.
 	controllerOf func(raftstore.KV) *metav1.OwnerReference
+	// putOwners follows the write of a row, and takes into the row what the object's references say.
+	putOwners func(*view, *raftstore.Tx, *kube.Change) error
 
 	prepare func(*kube.Change) // before that of the type
 	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client

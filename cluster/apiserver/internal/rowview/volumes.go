@@ -31,7 +31,8 @@ var claimTraits = traits{
 		}
 		return nil
 	},
-	controllerOf: statefulSetOfClaim,
+	controllerOf: controllerOfClaim,
+	putOwners:    followPodOwner,
 }
 
 // statefulSetOfClaim returns the set that a claim is deleted with, or nil.
@@ -154,6 +155,8 @@ func volumeFromRow(in *reading) (*kube.Object, error) {
 	}
 
 	switch {
+	case v.NFS != nil:
+		spec.NFS = &corev1.NFSVolumeSource{Server: v.NFS.Server, Path: v.NFS.Path, ReadOnly: v.NFS.ReadOnly}
 	case v.Driver != "":
 		spec.CSI = &corev1.CSIPersistentVolumeSource{
 			Driver:                     v.Driver,

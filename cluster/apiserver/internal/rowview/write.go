@@ -116,6 +116,12 @@ func (v *view) writeRow(tx *raftstore.Tx, c *kube.Change) error {
 		return err
 	}
 
+	if v.putOwners != nil {
+		if err := v.putOwners(v, tx, c); err != nil {
+			return err
+		}
+	}
+
 	if v.putStatus != nil && changesStatus(c) {
 		if err := v.putStatus(v, tx, c); err != nil {
 			return err

@@ -5,12 +5,15 @@ import "slices"
 // A keeper runs on after an upgrade, and ignores what it does not know of a Plan. So a program asks for a feature
 // before it plans a run that must not do without.
 const (
+	FeatureImageVolumes = "imageVolumes" // Source.Image
+
 	FeatureUsers   = "users"   // Plan.FirstID
 	FeatureRecords = "records" // Log.Records
 )
 
 // Features are those that a keeper of this program announces. Tests remove some before Main.
 var Features = []string{
+	FeatureImageVolumes,
 	FeatureUsers,
 	FeatureRecords,
 }

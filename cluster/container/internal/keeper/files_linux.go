@@ -136,8 +136,8 @@ type Plan struct {
 	Tethered bool   `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
 }
 
-// Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, or with neither a
-// SubPath of its own root.
+// Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, an image, or with
+// none of these a SubPath of its own root.
 type Source struct {
 	Name    string `json:"name"` // for errors; a tmpfs is made once for each name
 	Path    string `json:"path,omitempty"`
@@ -145,6 +145,12 @@ type Source struct {
 	SubPath string `json:"subPath,omitempty"`
 	Create  bool   `json:"create,omitempty"` // a missing SubPath is made
 	Shared  bool   `json:"shared,omitempty"` // the container's mounts there reach the machine
+	Image   *Image `json:"image,omitempty"`
+}
+
+// Image is the content of a read-only volume.
+type Image struct {
+	Layers []string `json:"layers"` // lowest first
 }
 
 // Write puts the plan into the directory of a run.

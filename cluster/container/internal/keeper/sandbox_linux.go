@@ -142,7 +142,7 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		}
 
 		if user != nil {
-			if err := errors.Join(mapLayers(r.plan.Layers, user), r.mapSources(trees, user)); err != nil {
+			if err := errors.Join(mapLayers(r.plan.allLayers(), user), r.mapSources(trees, user)); err != nil {
 				return err
 			}
 		}
@@ -151,6 +151,9 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 			return fmt.Errorf("mounting the container's root: %w", err)
 		}
 		if err := r.cloneSources(trees, Source.isInRoot); err != nil {
+			return err
+		}
+		if err := r.cloneImages(trees); err != nil {
 			return err
 		}
 		if err := r.fillMountsDir(trees, namespaces); err != nil {
@@ -247,7 +250,7 @@ func (r *run) cloneSources(trees files, isOfKind func(Source) bool) (err error) 
 	return nil
 }
 
-func (s Source) isInRoot() bool { return s.Path == "" && s.Tmpfs == "" }
+func (s Source) isInRoot() bool { return s.Path == "" && s.Tmpfs == "" && !s.isImage() }
 
 func (s Source) clone(root string) (*os.File, error) {
 	resolve := uint64(unix.RESOLVE_BENEATH)

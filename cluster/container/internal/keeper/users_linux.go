@@ -106,7 +106,7 @@ func mountMapped(dir, target string, user *os.File) error {
 // mapSources maps the IDs of the volumes. What lies in the run's root has the pod's IDs already.
 func (r *run) mapSources(trees files, user *os.File) error {
 	for i, source := range r.plan.Sources {
-		if source.isInRoot() {
+		if source.isInRoot() || source.isImage() { // an image has mapped layers
 			continue
 		}
 

@@ -93,7 +93,9 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		}
 	}
 	webServer := func(dir, picture string) imagefile.Image {
-		return agnhostWith("test-webserver", b.sourceFiles(dir, "data.json", picture))
+		files := b.sourceFiles(dir, "data.json", picture)
+		files["etc/os-release"] = textFile(`NAME="A stand-in for Alpine Linux"`) // the test of image volumes reads it
+		return agnhostWith("test-webserver", files)
 	}
 	nginx := func(version string) imagefile.Image {
 		return imagefile.Image{Cmd: []string{"nginx"}, Layers: layers{base, {
