@@ -78,6 +78,9 @@ func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 	if drivers := w.csiDrivers.Load(); drivers != nil {
 		out.CSIDrivers = *drivers
 	}
+	if withheld := w.withheld.Load(); withheld != nil && len(*withheld) > 0 {
+		out.Withheld = *withheld
+	}
 
 	if _, isOwn := out.Labels[state.LabelControlPlane]; w.Store != nil && !isOwn {
 		out.Labels[state.LabelControlPlane] = ""

@@ -82,6 +82,7 @@ type (
 		checkMajority(context.Context) error
 		setAttributes(func(*membership.Attributes)) error
 		setCSIDrivers([]state.NodeDriver) error
+		setWithheld(resource string, amount int64) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		diskUsage(ctx context.Context) []workload.DiskUsage
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)

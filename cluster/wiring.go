@@ -54,6 +54,7 @@ type wiring struct {
 	conditions        *conditions.Set
 	attributes        atomic.Pointer[membership.Attributes] // unless gossip has them
 	csiDrivers        atomic.Pointer[[]state.NodeDriver]    // see Node.SetCSIDrivers
+	withheld          atomic.Pointer[map[string]int64]      // see Node.SetWithheld
 	attributesChanged chan struct{}                         // of capacity 1, for the heartbeat
 	whyOutdated       outdatedReasons
 	addressAdvice     atomic.Pointer[string] // see checkAdvertised

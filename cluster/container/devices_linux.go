@@ -40,7 +40,7 @@ func (m *linuxMachine) devicePublisher(node *cluster.Node) func(context.Context)
 	if m.devices == nil {
 		return nil
 	}
-	return m.devices.Publisher(node.SetAttributes)
+	return m.devices.Publisher(node)
 }
 
 // deviceLimits returns the container's limits that are numbers of devices.

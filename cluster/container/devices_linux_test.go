@@ -5,12 +5,14 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/device/cdi"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
 )
@@ -103,6 +105,36 @@ func TestPodGetsItsDeviceAndNoOther(t *testing.T) {
 			}, "seen\n\n")
 		}
 	})
+}
+
+func TestDevicesOfAWorker(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.offerFuse()
+	m.Runtime.Devices = new(device.Inventory)
+	offer := must(m.Runtime.Devices.Add(device.Resource{Name: fuseResource}))
+	rt := must(container.Open(m.Runtime))
+	defer func() { check(rt.Close()) }()
+
+	c := must(cluster.Local(m.ctx(), cluster.LocalConfig{
+		Nodes: 1, Workers: 1, Dir: m.Dir, Node: cluster.Config{Token: cluster.NewCluster, Failover: time.Minute},
+		Configure: func(c *cluster.Config) {
+			if c.Name == "w1" {
+				c.Addons = []cluster.Addon{rt.Addon()}
+			}
+		},
+	}))
+	defer func() { m.Client = nil; check(c.Close()) }()
+	m.Client = &remote.Client{Tables: c.Node("n1").Tables}
+
+	m.put("pod", showDevices+" >/shared/devices", requesting(fuseResource))
+	m.Devices.Fuse[0].Unhealthy = true
+	check(offer.Update(m.Devices.Fuse))
+
+	m.equal("the node", m.awaitPod("pod", hasSucceeded).Node, "w1")
+	m.equal("the devices", string(must(os.ReadFile(m.shared("devices")))), "b /dev/b\n")
+	status := must(m.Nodes.Get(m.ctx(), "w1")).Value.Status
+	m.equal("the amounts", fmt.Sprint(status.Resources[fuseResource], status.Withheld[fuseResource]), "1 1")
+	m.deleteAll()
 }
 
 func TestDeviceInAUserNamespace(t *testing.T) {

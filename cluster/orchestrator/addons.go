@@ -18,6 +18,7 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 	}
 
 	s := n.settings
+	addons = append(addons, s.Devices.addons(n.Devices, "/var/lib/kubelet")...)
 	addons = append(addons, podtoken.Addon())
 	addons = append(addons, s.nodeAPIAddon())
 	addons = append(addons, mover.Addon(mover.Config{Reserve: int64(s.Pressure.Disk)}))

@@ -8,6 +8,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/container"
+	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 )
@@ -56,7 +57,9 @@ func (n *Node) openImages() error {
 
 func (n *Node) openContainers() (*container.Runtime, error) {
 	s := n.settings
+	n.Devices = new(device.Inventory)
 	containers, err := container.Open(container.Config{
+		Devices:        n.Devices,
 		Dir:            s.path(containersDir),
 		Images:         n.Images,
 		Program:        s.Containers.Runtime,

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/membership"
@@ -34,6 +35,8 @@ type Node struct {
 	Images *image.Store
 	// Registry has the images that were pushed to the cluster or imported.
 	Registry *registry.Registry
+	// Devices are the devices of this machine. A program may add its own.
+	Devices *device.Inventory
 
 	program  *program
 	settings *settings

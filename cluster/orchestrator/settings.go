@@ -45,6 +45,7 @@ type settings struct {
 	Network    networkSettings   `json:"network" fills:"cluster.Config.PodNetwork"`
 	Gateway    gatewaySettings   `json:"gateway" fills:"ingress.Config"`
 	Containers containerSettings `json:"containers" fills:"container.Config image.Config"`
+	Devices    deviceSettings    `json:"devices"`
 	CSI        csiSettings       `json:"csi" fills:"csi.Config"`
 	Logs       logSettings       `json:"logs"`
 	Pressure   pressureSettings  `json:"pressure" fills:"cluster.Parts.Pressure"`

@@ -134,6 +134,9 @@ type NodeAttributes struct {
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
 	Taints    []scheduler.Taint   `json:"taints,omitempty"`
 	Resources map[string]int64    `json:"resources,omitempty"`
+	// Withheld is what the node has of its Resources beyond the amounts that it offers, such as unhealthy devices.
+	// Kubernetes' API adds Withheld to a Node's capacity. The scheduler ignores it.
+	Withheld map[string]int64 `json:"withheld,omitempty"`
 	// Conditions are the node conditions that keep new pods off the node, by name and with their reasons. For example,
 	// "DiskPressure" acts as the taint node.kubernetes.io/disk-pressure:NoSchedule.
 	Conditions map[string]string `json:"conditions,omitempty"`

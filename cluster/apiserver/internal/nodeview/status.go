@@ -56,13 +56,19 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 		statusRule.Overlay(&out, s.written.Status, s.written.StatusOf == markStatus(&s.info))
 	}
 
-	out.Capacity = corev1.ResourceList{}
+	out.Capacity, out.Allocatable = corev1.ResourceList{}, corev1.ResourceList{}
 	for name, amount := range n.Allocatable {
 		// FormatQuantity returns only valid quantities.
-		out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, amount))
+		offered, _ := resource.ParseQuantity(scheduler.FormatQuantity(name, amount))
+		out.Capacity[corev1.ResourceName(name)], out.Allocatable[corev1.ResourceName(name)] = offered, offered
+
+		// An amount that a client has written stays as it is. A worker's sum may overflow.
+		_, isWritten := s.info.Resources[name]
+		if all := amount + own.Withheld[name]; all > amount && !isWritten {
+			out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, all))
+		}
 	}
 
-	out.Allocatable = out.Capacity
 	return out
 }
 

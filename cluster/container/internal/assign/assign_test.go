@@ -210,11 +210,27 @@ func TestFunctionsOfAResource(t *testing.T) {
 	})
 }
 
+// reported is what a node says of itself.
+type reported struct {
+	membership.Attributes
+	withheld int64
+}
+
+func (r *reported) SetAttributes(change func(*membership.Attributes)) error {
+	change(&r.Attributes)
+	return nil
+}
+
+func (r *reported) SetWithheld(_ string, amount int64) error {
+	r.withheld = amount
+	return nil
+}
+
 // publish runs the publisher of a node that has some amounts of its own, until the returned function is called.
-func (n *node) publish(attributes *membership.Attributes) (stop func()) {
+func (n *node) publish(attributes *reported) (stop func()) {
 	ctx, cancel := context.WithCancel(n.Context())
 	ended := make(chan error)
-	loop := n.Publisher(func(change func(*membership.Attributes)) error { change(attributes); return nil })
+	loop := n.Publisher(attributes)
 	go func() { ended <- loop(ctx) }()
 
 	synctest.Wait()
@@ -223,26 +239,26 @@ func (n *node) publish(attributes *membership.Attributes) (stop func()) {
 
 func TestAmountsFollowTheDevices(t *testing.T) {
 	onNode(t, device.Resource{Devices: devices("ab")}, func(n *node) {
-		var attributes membership.Attributes
-		expectAmount := func(want int64) {
+		var attributes reported
+		expectAmount := func(want, withheld int64) {
 			t.Helper()
 			synctest.Wait()
-			if got, has := attributes.Resources[gpu]; got != want || !has {
-				t.Errorf("the node offers %v; want %d", attributes.Resources, want)
+			if got, has := attributes.Resources[gpu]; got != want || !has || attributes.withheld != withheld {
+				t.Errorf("the node reports %+v; want %d, and %d withheld", attributes, want, withheld)
 			}
 		}
 
 		stop := n.publish(&attributes)
-		expectAmount(2)
+		expectAmount(2, 0)
 		n.must(n.offer.Update(devices("aB")))
-		expectAmount(1)
+		expectAmount(1, 1)
 		n.offer.Withdraw()
-		expectAmount(0)
+		expectAmount(0, 0)
 		stop()
 
 		// A pod must not start without its device, only because the node is back sooner than the plugin.
 		n.restart()
-		n.publish(new(membership.Attributes))()
+		n.publish(new(reported))()
 		n.expect("early", 1, "their plugin has not registered")
 		seat := workload.Pod{Requests: map[string]int64{"example.com/seat": 1}}
 		if got := n.grant("counted", seat, "main"); got != "" {
@@ -250,7 +266,7 @@ func TestAmountsFollowTheDevices(t *testing.T) {
 		}
 
 		n.restart()
-		n.publish(&membership.Attributes{Resources: gpus(5)})()
+		n.publish(&reported{Attributes: membership.Attributes{Resources: gpus(5)}})()
 		n.expect("early", 1, "")
 	})
 }

@@ -6,17 +6,24 @@ import (
 	"maps"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// Publisher returns the loop that keeps a node's amounts equal to the numbers of its healthy devices. setAttributes is
-// that of the node. The loop may be run again after an error.
-func (a *Assigner) Publisher(setAttributes func(func(*membership.Attributes)) error) func(context.Context) error {
+// Node has the methods of cluster.Node that say what it offers.
+type Node interface {
+	SetAttributes(change func(*membership.Attributes)) error
+	SetWithheld(resource string, amount int64) error
+}
+
+// Publisher returns the loop that keeps a node's amounts equal to the numbers of its healthy devices. The loop may be
+// run again after an error.
+func (a *Assigner) Publisher(node Node) func(context.Context) error {
 	published := map[string]bool{}
 
 	// These are read in the loop, since addons that open later may add to them.
 	readOwn := sync.OnceValues(func() (own map[string]int64, err error) {
-		err = setAttributes(func(node *membership.Attributes) { own = maps.Clone(node.Resources) })
+		err = node.SetAttributes(func(attributes *membership.Attributes) { own = maps.Clone(attributes.Resources) })
 		a.noteCounted(own)
 		return own, err
 	})
@@ -41,7 +48,7 @@ func (a *Assigner) Publisher(setAttributes func(func(*membership.Attributes)) er
 				amounts[name], published[name] = int64(resource.CountHealthy()), true
 			}
 
-			if err := offerAmounts(setAttributes, amounts); err != nil {
+			if err := offerAmounts(node, amounts, offered); err != nil {
 				return fmt.Errorf("offering the node's devices: %w", err)
 			}
 
@@ -62,15 +69,22 @@ func (a *Assigner) noteCounted(own map[string]int64) {
 	}
 }
 
-func offerAmounts(setAttributes func(func(*membership.Attributes)) error, amounts map[string]int64) error {
+func offerAmounts(node Node, amounts map[string]int64, offered map[string]device.Resource) error {
 	if len(amounts) == 0 {
 		return nil
 	}
 
-	return setAttributes(func(node *membership.Attributes) {
-		if node.Resources == nil {
-			node.Resources = map[string]int64{}
+	for name := range amounts {
+		unhealthy := len(offered[name].Devices) - offered[name].CountHealthy()
+		if err := node.SetWithheld(name, int64(unhealthy)); err != nil {
+			return err
 		}
-		maps.Copy(node.Resources, amounts)
+	}
+
+	return node.SetAttributes(func(attributes *membership.Attributes) {
+		if attributes.Resources == nil {
+			attributes.Resources = map[string]int64{}
+		}
+		maps.Copy(attributes.Resources, amounts)
 	})
 }
