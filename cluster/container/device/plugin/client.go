@@ -2,10 +2,13 @@ package plugin
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"net"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -155,7 +158,26 @@ func (c *client) allocate(ctx context.Context, ids []string) (device.Edits, erro
 		return device.Edits{}, fmt.Errorf("the plugin's Allocate has answered for %d containers, and not for 1", count)
 	}
 
-	return convertAllocation(reply.GetContainerResponses()[0]), nil
+	edits := convertAllocation(reply.GetContainerResponses()[0])
+	if err := edits.Validate(); err != nil {
+		return device.Edits{}, fmt.Errorf("the answer of the plugin's Allocate: %w", err)
+	}
+
+	return edits, makeHostPaths(edits.Mounts)
+}
+
+// makeHostPaths makes a directory for each source that is missing. Plugins count on that, since containerd does it.
+func makeHostPaths(mounts []device.Mount) error {
+	for _, m := range mounts {
+		if _, err := os.Lstat(m.HostPath); !errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err := os.MkdirAll(m.HostPath, 0o755); err != nil {
+			return fmt.Errorf("making the source of the plugin's mount at %s: %w", m.Path, err)
+		}
+	}
+
+	return nil
 }
 
 // cdiAnnotations begins the keys by which older plugins name CDI devices.

@@ -207,18 +207,22 @@ func TestCallsReachThePlugin(t *testing.T) {
 	p.answers <- &api.AllocateResponse{ContainerResponses: []*api.ContainerAllocateResponse{{
 		Envs:        map[string]string{"GPU": "a"},
 		Devices:     []*api.DeviceSpec{{ContainerPath: "/dev/gpu", HostPath: "/dev/gpu0", Permissions: "mrw"}},
-		Mounts:      []*api.Mount{{ContainerPath: "/driver", HostPath: "/opt/driver", ReadOnly: true}},
+		Mounts:      []*api.Mount{{ContainerPath: "/driver", HostPath: m.dir + "/driver", ReadOnly: true}},
 		CdiDevices:  []*api.CDIDevice{{Name: gpu + "=a"}},
 		Annotations: map[string]string{"cdi.k8s.io/gpu": gpu + "=b," + gpu + "=c", "run.oci.handler": "other"},
 	}}}
 	want := device.Edits{
 		Env:    map[string]string{"GPU": "a"},
 		Nodes:  []device.Node{{Path: "/dev/gpu", HostPath: "/dev/gpu0", Access: "mrw"}},
-		Mounts: []device.Mount{{Path: "/driver", HostPath: "/opt/driver", ReadOnly: true}},
+		Mounts: []device.Mount{{Path: "/driver", HostPath: m.dir + "/driver", ReadOnly: true}},
 		CDI:    []string{gpu + "=a", gpu + "=b", gpu + "=c"},
 	}
 	if got, err := r.Allocate(m.ctx, []string{"a"}); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("Allocate gives %+v, %v", got, err)
+	}
+
+	if !m.has("driver") {
+		t.Error("the source of a mount is not made")
 	}
 
 	p.answers <- &api.AllocateResponse{}
