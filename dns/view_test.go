@@ -53,7 +53,8 @@ func TestViewKeepsNamesFromTheUpstream(t *testing.T) {
 		}
 		defer upstream.Close()
 
-		z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, ReverseFallthrough: true})
+		reverse := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
+		z := newZone(t, ZoneConfig{Reverse: reverse, ReverseFallthrough: true})
 		bank := webService("10.0.0.2")
 		bank.Namespace = "bank"
 		err = errors.Join(z.SetService(webService("10.0.0.1")), z.SetService(bank), z.Sync(0),
