@@ -113,7 +113,7 @@ install_tools() {
 		local want=() bin
 		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
 			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo mkfs.ext4:e2fsprogs pebble:pebble \
-			busybox:busybox-static newuidmap:uidmap iptables:iptables sysctl:procps; do
+			busybox:busybox-static newuidmap:uidmap iptables:iptables sysctl:procps mkfs.xfs:xfsprogs; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then

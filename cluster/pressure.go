@@ -25,7 +25,8 @@ import (
 // 1,000, with the condition PIDPressure. The zero value works.
 type PressureConfig struct {
 	// Disk is the number of bytes to keep free on the disk of Config.Dir. Default: a tenth of the disk, and at most
-	// 1 GiB. The node also keeps a twentieth of the inodes free, and at most 50,000.
+	// 1 GiB. The node also keeps a twentieth of the inodes free, and at most 50,000. On the other file systems of
+	// Attachment.Dirs it keeps the defaults. Before it evicts for disk, the node frees what no pod needs.
 	Disk int64
 	// Memory is the number of bytes of memory to keep available. Default: a twentieth of the memory, and at most
 	// 512 MiB.
@@ -34,9 +35,9 @@ type PressureConfig struct {
 	// store when the disk is full. The reserve needs Linux, and a Parts.Store without an FS. Negative: no reserve.
 	// Default: a tenth of the disk, and at most 128 MiB.
 	Reserve int64
-	// Measure is called by Open, and then about once a second, and more often while the disk fills fast.
-	// Default: the system's figures. Memory is measured on
-	// Linux, where the limit of a container counts too. The disk is measured on Linux, macOS and FreeBSD.
+	// Measure is called by Open, and then about once a second, or more often while the disk fills fast. Default: the
+	// system's figures. Memory is measured on Linux, where the limit of a container counts too. The disk is measured on
+	// Linux, macOS and FreeBSD.
 	Measure func() Room
 	// CheckDisk is called every 5 s, and returns an error while the disk of Config.Dir has failed. The node then has
 	// the condition DiskFailure, which keeps new pods away. So it has while a call takes longer than Config.Failover,

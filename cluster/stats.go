@@ -39,7 +39,7 @@ type Stats struct {
 	Warnings  uint64 // events that are warnings
 
 	Restarts  uint64 // restarts of pods on this node
-	Evictions uint64 // evictions of pods from this node, for lack of disk or memory
+	Evictions uint64 // evictions of pods from this node, for lack of room or for a limit on disk
 	Room      *Room  // as last measured; nil without Parts.Pressure
 
 	Workers        int          // workers that are connected to this server

@@ -71,8 +71,8 @@ func refuseChangesOfProject(profile *specs.LinuxSeccomp) {
 	profile.Syscalls = append(profile.Syscalls, allowIoctlsBut([]uint64{setFlags, setAttributes}, 0, 0)...)
 }
 
-// allowIoctlsBut returns the rules for the requests that begin with a prefix of so many bits. A rule cannot say "all but
-// these", so there is one for each shortest prefix that no refused request has.
+// allowIoctlsBut returns the rules for the requests that begin with a prefix of so many bits. A rule cannot say "all
+// but these", so there is one for each shortest prefix that no refused request has.
 func allowIoctlsBut(refused []uint64, prefix uint64, bits int) []specs.LinuxSyscall {
 	mask := uint64(1<<bits-1) << (requestBits - bits)
 	if !slices.ContainsFunc(refused, func(request uint64) bool { return request&mask == prefix }) {

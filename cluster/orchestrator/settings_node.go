@@ -112,12 +112,13 @@ func (s resourceSettings) addons() []cluster.Addon {
 
 type waivedGuards []string
 
-// knownGuards are those of package workload, and the fields of Kubernetes that become workload.Security.Other.
+// knownGuards are those of package workload, the fields of Kubernetes that become workload.Security.Other, and the
+// limits on disk.
 var knownGuards = []string{
 	workload.GuardNoNewPrivileges, "appArmorProfile", workload.GuardCapabilities, "hostUsers", workload.GuardImage,
 	workload.GuardReadOnlyClaims, workload.GuardReadOnlyRoot, "recursiveReadOnly", workload.GuardGroup,
 	workload.GuardNonRoot, workload.GuardUser, workload.GuardRuntimeClass, "seLinuxOptions", workload.GuardSeccomp,
-	"supplementalGroupsPolicy", workload.GuardSysctls,
+	"supplementalGroupsPolicy", workload.GuardSysctls, workload.LimitEphemeralStorage, workload.LimitVolumeSize,
 }
 
 func (w waivedGuards) check() error {

@@ -60,7 +60,7 @@ type Pod struct {
 	// Default: the cluster's leader creates the claims.
 	AdmitClaims bool `json:"admitClaims,omitempty"`
 	// Limits bound the resources that the main container may use, in the units of Requests. The limits apply only if
-	// Run enforces them: see PodStatus.Unenforced.
+	// Run enforces them: see PodStatus.Unenforced. The node itself enforces [LimitEphemeralStorage].
 	Limits map[string]int64 `json:"limits,omitempty"`
 	// SharedLimits bound what all the pod's containers use together, like Limits. A manifest sets this field with the
 	// pod's own "resources". Default: only each container's limits apply. See [Pod.TotalLimit].
@@ -273,8 +273,9 @@ type PodStatus struct {
 	// NewClaims are the claims that [Pods.AdmitTx] creates for a StatefulSet's pod that awaits admission.
 	NewClaims []Claim `json:"newClaims,omitempty"`
 
-	// Evictions counts how often a node has evicted the pod for lack of resources. Each eviction doubles the delay
-	// before the pod starts. Evictions and Unfit stay when the pod moves, until the pod has run for ten minutes.
+	// Evictions counts how often a node has evicted the pod for lack of resources, or for a limit on disk. Each
+	// eviction doubles the delay before the pod starts. Evictions and Unfit stay when the pod moves, until the pod has
+	// run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"`
 	Unfit     []string `json:"unfit,omitempty"` // the last nodes that could not start it; others are preferred
 

@@ -14,8 +14,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
-// The node evicts for lack of room, and for a limit on disk, by its own decision. Killing the pod and removing its files
-// need no store, which may be waiting for just that.
+// The node evicts for lack of room, and for a limit on disk, by its own decision. Killing the pod and removing its
+// files need no store, which may be waiting for just that.
 
 // eviction concerns the reconciler's present placement.
 type eviction struct {

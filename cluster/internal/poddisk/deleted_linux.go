@@ -56,7 +56,8 @@ func listDeleted(pid int) (links []string) {
 		// The link's name lacks the leading zeros.
 		addresses, _, _ := strings.Cut(line, " ")
 		start, end, _ := strings.Cut(addresses, "-")
-		links = append(links, procfs.Path(pid, "map_files/"+strings.TrimLeft(start, "0")+"-"+strings.TrimLeft(end, "0")))
+		name := strings.TrimLeft(start, "0") + "-" + strings.TrimLeft(end, "0")
+		links = append(links, procfs.Path(pid, "map_files/"+name))
 	}
 
 	return links
