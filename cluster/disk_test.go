@@ -138,7 +138,13 @@ func TestLimitOnDiskOutlastsTheProgramAndSparesThePodOfAnEarlierOne(t *testing.T
 	onOneNode(t, cluster.Config{Run: writeAsTold}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/earlier", workload.Pod{Limits: limitedTo(1 << 20)}))(t)
 		must(n.Pods.Put(s.ctx, "default/later", workload.Pod{Limits: limitedTo(1 << 20)}))(t)
-		s.within(time.Second, "both run", func() bool { return len(s.runs()) == 2 })
+		must(n.Pods.Put(s.ctx, "default/waiting", workload.Pod{
+			Command: []string{"dir"},
+			Limits:  limitedTo(1 << 20),
+			EnvFrom: []workload.EnvSource{{ConfigMap: "late"}},
+		}))(t)
+		time.Sleep(time.Second)
+		s.within(time.Second, "two run", func() bool { return len(s.runs()) == 2 })
 
 		runs := s.runs()
 		check(t, n.Close())
@@ -149,6 +155,10 @@ func TestLimitOnDiskOutlastsTheProgramAndSparesThePodOfAnEarlierOne(t *testing.T
 
 		n = must(s.Start("n1"))(t)
 		time.Sleep(time.Minute)
+		must(n.ConfigMaps.Put(s.ctx, "default/late", cluster.ConfigMap{}))(t)
+		s.within(time.Minute, "the pod that had not started yet is evicted", func() bool {
+			return s.pod(n, "default/waiting").Finished()
+		})
 
 		earlier, later := s.pod(n, "default/earlier").Status, s.pod(n, "default/later").Status
 		if !earlier.Ready || fmt.Sprint(earlier.Unenforced) != "[limits.ephemeral-storage]" ||

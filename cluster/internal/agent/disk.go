@@ -27,6 +27,10 @@ func (a *Agent) newAccounts() *poddisk.Accounts {
 	})
 }
 
+func (rc *reconciler) markLimits(_ context.Context, r *runner.Running) error {
+	return rc.agent.disk.MarkStart(r)
+}
+
 func (rc *reconciler) openAccount(_ context.Context, r *runner.Running) error {
 	rc.agent.disk.Open(r, rc.agent.cfg.RunsImages && r.Image != "", rc.listRuns)
 	return nil

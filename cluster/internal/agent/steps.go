@@ -39,6 +39,7 @@ func ownSteps() []step {
 		{prepare: (*reconciler).delayEvicted},
 		{prepare: (*reconciler).leaveOldAddress},
 		{prepare: (*reconciler).announceAddresses, undo: (*reconciler).freeAddresses, when: whenFinished},
+		{prepare: (*reconciler).markLimits},
 		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with
 		// the row.
 		{prepare: (*reconciler).writeRecord, undo: (*reconciler).removeDirectory, when: whenGone},

@@ -2,7 +2,9 @@ package poddisk
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"math"
 	"os"
@@ -54,7 +56,7 @@ func (a *Account) readLimits(r *runner.Running) {
 	}
 
 	if a.hasLimits() {
-		a.spareEarlierPod(r)
+		a.spareEarlierPod()
 	}
 }
 
@@ -72,16 +74,29 @@ func limitOfPod(p *workload.Pod) int64 {
 	return lowest(most, max(p.SharedLimits[Resource], 0))
 }
 
-// spareEarlierPod drops the limits of a pod that a release without them has started, since an upgrade restarts no pod.
-// They hold from its next run.
-func (a *Account) spareEarlierPod(r *runner.Running) {
-	mark := filepath.Join(a.all.cfg.Dirs.Of(a.key), limitedFile)
-	if !r.Resumed {
-		_ = os.WriteFile(mark, nil, 0o600) // without it, the node's next program spares the pod
-		return
+// MarkStart precedes the record of a pod, so that no pod of this program is taken for one of an earlier release.
+func (all *Accounts) MarkStart(r *runner.Running) error {
+	hasSizeLimit := slices.ContainsFunc(r.Pod.Volumes, func(v workload.Volume) bool { return v.SizeLimit > 0 })
+	if r.Resumed || !hasSizeLimit && limitOfPod(&r.Pod) == 0 {
+		return nil
 	}
 
-	if _, err := os.Lstat(mark); err == nil {
+	dir := all.cfg.Dirs.Of(r.Key())
+	err := os.MkdirAll(dir, 0o755)
+	if err == nil {
+		err = os.WriteFile(filepath.Join(dir, limitedFile), nil, 0o600)
+	}
+	if err != nil {
+		return fmt.Errorf("recording the limits of pod %s: %w", r.Key(), err)
+	}
+
+	return nil
+}
+
+// spareEarlierPod drops the limits of a pod that a release without them has started, since an upgrade restarts no pod.
+// They hold from its next run.
+func (a *Account) spareEarlierPod() {
+	if _, err := os.Lstat(filepath.Join(a.all.cfg.Dirs.Of(a.key), limitedFile)); !errors.Is(err, fs.ErrNotExist) {
 		return
 	}
 
