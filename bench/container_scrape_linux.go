@@ -15,7 +15,7 @@ import (
 
 const (
 	scrapedPods = 100
-	// scrapes span two of the periods after which our node counts the files of its pods again.
+	// scrapes span a minute, so that they include our node's counts of the pods' files.
 	scrapes        = 6
 	scrapeInterval = 10 * time.Second // that of kube-prometheus-stack for cAdvisor
 	// scrapeAftermath is part of a scrape's time, for what a node does after it has answered.

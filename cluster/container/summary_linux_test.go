@@ -122,7 +122,8 @@ func TestSummaryCountsWhatAPodSends(t *testing.T) {
 		})
 
 		m.awaitSummary(1, func(p nodestats.Pod) bool {
-			return len(p.Interfaces) == 1 && p.Interfaces[0].Sent.Bytes > 1<<20 && p.Interfaces[0].Received.Bytes < 1<<19
+			links := p.Interfaces
+			return len(links) == 1 && links[0].Sent.Bytes > 1<<20 && links[0].Received.Bytes < 1<<19
 		})
 	})
 }

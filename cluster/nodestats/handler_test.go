@@ -37,7 +37,8 @@ func newSummary(pods int, age time.Duration) *nodestats.Summary {
 
 	for i := range pods {
 		name := fmt.Sprint("p", i)
-		c := nodestats.Container{Name: "app", ID: "c", Image: "a\"\n:1", Started: began, Figures: figures("/" + name + "/c")}
+		c := nodestats.Container{Name: "app", ID: "c", Image: "a\"\n:1", Started: began}
+		c.Figures = figures("/" + name + "/c")
 		c.Layer, c.Log = &nodestats.Files{Bytes: 5}, &nodestats.Files{Bytes: 6}
 		c.Liveness.Failed = 2
 
@@ -45,7 +46,10 @@ func newSummary(pods int, age time.Duration) *nodestats.Summary {
 			Namespace: "shop", Name: name, UID: name, Placed: began, Figures: figures("/" + name),
 			Containers: []nodestats.Container{c},
 			Interfaces: []nodestats.Interface{{Name: "eth0", Received: nodestats.Traffic{Bytes: 8}}},
-			Volumes:    []nodestats.Volume{{Name: "v", Claim: "data", Capacity: nodestats.Files{Bytes: 50}}, {Name: "tmp"}},
+			Volumes: []nodestats.Volume{
+				{Name: "v", Claim: "data", Capacity: nodestats.Files{Bytes: 50}},
+				{Name: "tmp"},
+			},
 		})
 	}
 
@@ -176,7 +180,9 @@ func TestLargeAnswerIsCompressedIfTheClientAccepts(t *testing.T) {
 
 func TestHandlerRefuses(t *testing.T) {
 	h := nodestats.NewHandler(nodestats.Config{
-		Summary: func(context.Context, nodestats.Parts) (*nodestats.Summary, error) { return nil, errors.New("closed") },
+		Summary: func(context.Context, nodestats.Parts) (*nodestats.Summary, error) {
+			return nil, errors.New("closed")
+		},
 	})
 
 	if get(h, "/metrics").Code != http.StatusServiceUnavailable || get(h, "/pods").Code != http.StatusNotFound ||

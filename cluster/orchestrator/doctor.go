@@ -206,6 +206,7 @@ func (s *settings) listPorts(isWorker bool) (ports []doctor.Port) {
 	}
 
 	add(s.Metrics, clusterparts.TCP, "metrics")
+	add(s.NodeAPI.Listen, clusterparts.TCP, "the metrics of pods") // a server can do without its default port
 	return ports
 }
 

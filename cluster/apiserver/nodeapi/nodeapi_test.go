@@ -166,6 +166,30 @@ func TestProxyReachesEveryNode(t *testing.T) {
 	})
 }
 
+// The pod of a set, whose row the caches pack.
+func TestPodOfASetHasItsImageIDAndItsProbes(t *testing.T) {
+	onSite(t, 1, func(s site) {
+		s.Do("POST", "/apis/apps/v1/namespaces/default/deployments", `
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      nodeName: w2
+      containers: [{name: app, image: app, readinessProbe: {tcpSocket: {port: 80}}}]`)
+
+		const pods = "/api/v1/namespaces/default/pods?labelSelector=app=web"
+		s.Await(pods, "items.0.status.containerStatuses.0.imageID", "example.com/app@sha256:1")
+
+		text := s.Get("/api/v1/nodes/w2/proxy/metrics/probes").Body
+		if !strings.Contains(text, `probe_type="Readiness",result="successful"} 0`) ||
+			strings.Contains(text, `result="failed"} 0`) || strings.Contains(text, "on-w2") {
+			s.t.Error(text)
+		}
+	})
+}
+
 func TestPortAsksTheRolesAsAKubeletDoes(t *testing.T) {
 	permitted := map[string][]string{
 		"metrics": {"/metrics", "/metrics/cadvisor", "/metrics/resource", "/metrics/probes"},
@@ -204,8 +228,8 @@ func TestPortAsksTheRolesAsAKubeletDoes(t *testing.T) {
 
 func TestPortTakesTheCertificatesOfTheAPIOnly(t *testing.T) {
 	onSite(t, 1, func(s site) {
-		file, err := s.Server.Kubeconfig(s.t.Context(), apiserver.User{Name: "a", Groups: []string{"system:monitoring"}},
-			time.Hour)
+		monitor := apiserver.User{Name: "a", Groups: []string{"system:monitoring"}}
+		file, err := s.Server.Kubeconfig(s.t.Context(), monitor, time.Hour)
 		s.check(err)
 
 		var kubeconfig struct {

@@ -67,7 +67,8 @@ func (c *Counts) copyCounters() (all []series, certificates histogram) {
 		}
 
 		all[i].labels = exposition.NewLabels("component", "apiserver", "dry_run", dryRun, "group", k.group,
-			"resource", k.resource, "scope", k.scope, "subresource", k.subresource, "verb", k.verb, "version", k.version)
+			"resource", k.resource, "scope", k.scope, "subresource", k.subresource, "verb", k.verb,
+			"version", k.version)
 	}
 
 	slices.SortFunc(all, func(a, b series) int { return cmp.Compare(a.labels, b.labels) })
