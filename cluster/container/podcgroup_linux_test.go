@@ -81,8 +81,9 @@ func TestCgroupOfAllPodsLeavesTheReserve(t *testing.T) {
 
 		m.awaitNil(func() error {
 			row, err := m.Nodes.Get(m.ctx(), "n1")
-			if offered := row.Value.Status.Resources; offered["memory"] != 160<<20 || offered["pids"] != 200 {
-				return fmt.Errorf("the node offers %v (%w)", offered, err)
+			offered, withheld := row.Value.Status.Resources, row.Value.Status.Withheld["memory"]
+			if offered["memory"] != 160<<20 || offered["pids"] != 200 || withheld != procfs.MachineMemory()-160<<20 {
+				return fmt.Errorf("the node offers %v and withholds %d (%w)", offered, withheld, err)
 			}
 			return nil
 		})

@@ -18,13 +18,14 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 	}
 
 	s := n.settings
+	addons = append(s.Resources.addons(), addons...) // the containers' addon then takes its reserve from those amounts
 	addons = append(addons, s.Devices.addons(n.Devices, "/var/lib/kubelet")...)
 	addons = append(addons, podtoken.Addon())
 	addons = append(addons, s.nodeAPIAddon())
 	addons = append(addons, mover.Addon(mover.Config{Reserve: int64(s.Pressure.Disk)}))
 	addons = append(addons, nfs.Addon())
 	addons = append(addons, s.gatewayAddons()...)
-	addons = slices.Concat(addons, s.Network.WireGuard.addons(), s.CSI.addons(), s.Resources.addons())
+	addons = slices.Concat(addons, s.Network.WireGuard.addons(), s.CSI.addons())
 
 	schedule, err := s.backupSchedule()
 	if schedule != nil {
