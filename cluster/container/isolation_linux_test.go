@@ -126,6 +126,10 @@ func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
 		m.load(archiveOf("test.invalid/huge:1", "", tarOf(map[string][]byte{"etc/passwd": make([]byte, 5<<20)})))
 		m.start()
 		m.run("deep", "ls /layers | wc -l", workload.Pod{Image: "test.invalid/deep:1"}, "126\n")
+		if userns.Probe(m.Dir, testFirstID) == nil {
+			m.run("mapped", "ls /layers | wc -l; stat -c %u /layers/* | uniq",
+				workload.Pod{Image: "test.invalid/deep:1", Security: ownUsers}, "126\n0\n")
+		}
 
 		for name, want := range map[string]string{
 			"link": "unable to find user outsider",
