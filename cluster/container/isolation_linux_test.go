@@ -127,8 +127,11 @@ func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
 		m.start()
 		m.run("deep", "ls /layers | wc -l", workload.Pod{Image: "test.invalid/deep:1"}, "126\n")
 		if userns.Probe(m.Dir, testFirstID) == nil {
-			m.run("mapped", "ls /layers | wc -l; stat -c %u /layers/* | uniq",
-				workload.Pod{Image: "test.invalid/deep:1", Security: ownUsers}, "126\n0\n")
+			m.run("mapped", "ls /layers | wc -l; stat -c %u /layers/* /v/bin/busybox | uniq", workload.Pod{
+				Image: "test.invalid/deep:1", Security: ownUsers,
+				Volumes: []workload.Volume{{Name: "v", Image: busybox}}, // it shares a layer with the root
+				Mounts:  []workload.Mount{{Volume: "v", Path: "/v"}},
+			}, "126\n0\n")
 		}
 
 		for name, want := range map[string]string{
