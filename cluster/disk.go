@@ -12,7 +12,7 @@ import (
 // count by which the node enforces limits and evicts.
 //
 // DiskUsage returns the last counts, so it can be called for each scrape. The call renews in the background those that
-// are older than 30 s, or than a hundred times what they took. It waits for the first count of a pod for at most a
+// are older than a minute, or than a hundred times what they took. It waits for the first count of a pod for at most a
 // second, or until ctx ends, and leaves the pod out after that. The result is nil on a node that runs no pods.
 func (n *Node) DiskUsage(ctx context.Context) []workload.DiskUsage { return n.wiring.diskUsage(ctx) }
 

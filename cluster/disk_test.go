@@ -203,7 +203,7 @@ func TestDiskUsageIsTheLastCount(t *testing.T) {
 		check(t, os.WriteFile(rows, make([]byte, 3<<20), 0o600))
 		expect(first)
 
-		time.Sleep(time.Minute)
+		time.Sleep(2 * time.Minute)
 		n.DiskUsage(s.ctx)
 		time.Sleep(time.Second)
 		expect("default/db-0 6, main 2+0, side 0+2, v() 2 in 2, data(data-db-0) 3 in 2")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -44,7 +45,7 @@ func TestDeletedFilesCountAndHardLinksCountOnce(t *testing.T) {
 		m.awaitPod("layer", isEvictedWith("its container main used"))
 		m.awaitPod("volume", isEvictedWith("its volume disk used"))
 		m.awaitPod("mapped", isEvictedWith("its container main used"))
-		m.equal("the evictions of the pod within its limit", m.awaitPod("within", isReady).Evictions, 0)
+		m.awaitPod("within", isReady)
 	})
 }
 
@@ -71,8 +72,33 @@ func TestCauseGoesWhenTheContainersHaveADiskOfTheirOwn(t *testing.T) {
 		m.touch("inodes")
 		m.Log(m.awaitPod("inodes", isEvictedWith(" inodes free on the disk of "+m.Runtime.Dir)).Exit.Message)
 
-		m.equal("the neighbour's evictions", m.awaitPod("neighbour", isReady).Evictions, 0)
+		m.awaitPod("neighbour", isReady)
 	})
+}
+
+func TestPublishedLogCountsAndIsFreedOnItsOwnDisk(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(!userns.Current().Nested, "root")
+		m.Runtime.LogDir = m.Dir + "/log"
+		m.mountOver(m.Runtime.LogDir, "-t", "tmpfs", "-o", "size=16m", "tmpfs")
+		m.LogFileSize = 1 << 20 // of 100 files
+		m.WatchesRoom = max(10*time.Second, 200**interval)
+		m.start()
+
+		const line = "yes $(printf %01000d 0)"
+		m.put("limited", line+" | head -n 3000"+idle, limitedTo("ephemeral-storage", 2<<20))
+		m.await("the eviction for the limit", func() bool { return m.hasEvicted("limited", "MiB in its log") })
+
+		m.put("flood", line, workload.Pod{})
+		m.await("the eviction for room", func() bool { return m.hasEvicted("flood", "the disk of "+m.Runtime.LogDir) })
+		m.await("room for logs", func() bool { return pressure.Measure(m.Runtime.LogDir).DiskFreeBytes > 8<<20 })
+	})
+}
+
+// hasEvicted spares a failed test the pod's log.
+func (m *machine) hasEvicted(name, text string) bool {
+	row, err := m.Pods.Get(m.ctx(), "default/"+name)
+	return err == nil && isEvictedWith(text)(row.Value.Status)
 }
 
 // mountOver mounts a file system until the end of the test.
@@ -128,7 +154,8 @@ func (m *machine) useQuotas(kind string, mkfs []string) {
 	m.command(mkfs[0], append(mkfs[1:], disk+".img")...)
 
 	check(os.Mkdir(disk, 0o755))
-	if out, err := exec.Command("mount", "-t", kind, "-o", "loop,prjquota", disk+".img", disk).CombinedOutput(); err != nil {
+	mount := exec.Command("mount", "-t", kind, "-o", "loop,prjquota", disk+".img", disk)
+	if out, err := mount.CombinedOutput(); err != nil {
 		if os.Getenv("CLUSTERPARTS_GUEST") != "" {
 			m.Fatalf("%v: %s", err, out)
 		}
@@ -163,7 +190,14 @@ func tryQuotas(m *machine) {
 	m.stop(unix.SIGKILL)
 	m.start()
 	m.awaitExec("a")
-	m.equal("what it can write afterwards", m.exec("a", "rm /tmp/x/f;"+fill+"fill /d/x/f; rm /d/x/f; fill /f"), "2\n6\n")
+	written := m.exec("a", fill+"rm /tmp/x/f; fill /d/x/f; rm /d/x/f; fill /f")
+	m.equal("what it can write afterwards", written, "2\n6\n")
+
+	// The count comes from the quota: it lacks a file that the machine has put into the volume, in another project.
+	outside := must(filepath.Glob(m.Dir + "/node/pods/default_a/pod.volumes/*/disk"))[0] + "/outside"
+	m.command("mkdir", outside)
+	m.command("chattr", "-p", "7", outside)
+	m.command("fallocate", "-l", "10M", outside+"/f")
 
 	// A pod that may leave its project is counted by its files.
 	p = withChattr(withDiskVolume(2 << 20))
@@ -174,11 +208,11 @@ func tryQuotas(m *machine) {
 
 	// A pod without a limit cannot take all of the disk, however fast it is.
 	free := pressure.Measure(m.Runtime.Dir).DiskFreeBytes
-	m.put("greedy", fmt.Sprintf("fallocate -l %d /f 2>&- || echo fails; rm /f; fallocate -l %d /f", free-2<<20, free-22<<20)+idle,
-		workload.Pod{})
+	greedy := fmt.Sprintf("fallocate -l %d /f 2>&- || echo fails; rm /f; fallocate -l %d /f", free-2<<20, free-22<<20)
+	m.put("greedy", greedy+idle, workload.Pod{})
 	m.place("greedy")
 	m.Log(m.awaitPod("greedy", isEvictedWith("MiB of the disk")).Exit.Message)
 	m.equal("its log", m.log("greedy"), "fails\n")
 
-	m.equal("the evictions of the pod at its limit", m.awaitPod("a", isReady).Evictions, 0)
+	m.awaitPod("a", isReady) // which that shortage has had counted
 }

@@ -9,7 +9,8 @@ import (
 )
 
 func TestOnlyTheIoctlsThatChangeAProjectAreRefused(t *testing.T) {
-	profile, err := seccomp.GetDefaultProfile(&specs.Spec{Process: &specs.Process{Capabilities: &specs.LinuxCapabilities{}}})
+	process := &specs.Process{Capabilities: &specs.LinuxCapabilities{}}
+	profile, err := seccomp.GetDefaultProfile(&specs.Spec{Process: process})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -109,6 +109,10 @@ func Open(cfg Config) (*Runtime, error) {
 
 	rt.dir, _ = os.Stat(cfg.Dir) // it has just been opened
 	rt.dirs = []string{cfg.Dir, rt.images.Dir()}
+	if cfg.LogDir != "" {
+		rt.dirs = append(rt.dirs, cfg.LogDir)
+	}
+
 	rt.close = sync.OnceValue(func() error {
 		rt.mu.Lock()
 		rt.end(clusterparts.ErrClosed)

@@ -39,10 +39,12 @@ var rooms = map[string]string{
 	"internal/podnet":   "workload state runner",
 	"internal/volume":   "workload runner internal/mirror internal/poddir",
 	"internal/ledger":   "workload state internal/schema internal/volume",
-	"internal/pressure": "workload runner",
+	"internal/quota":    "workload",
+	"internal/poddisk":  "workload runner internal/poddir internal/podlog internal/podrun internal/procfs internal/quota",
+	"internal/pressure": "workload runner internal/poddisk",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
-		"internal/procfs internal/summary internal/usage",
+		"internal/poddisk internal/procfs internal/summary internal/usage",
 	"internal/podfiles":  "workload runner internal/poddir",
 	"internal/podexec":   "workload state internal/peer",
 	"internal/dataplane": "workload state internal/events internal/schema",

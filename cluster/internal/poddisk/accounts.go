@@ -193,6 +193,8 @@ func (all *Accounts) CountLayer(key, container string, l runner.Layer) {
 		a.distrustQuotas()
 	}
 
+	defer a.files.expire()
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 

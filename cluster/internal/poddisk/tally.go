@@ -14,7 +14,7 @@ import (
 const (
 	// reportAge is the age from which a count is renewed for Usage. A count that took long is kept for idleFactor times
 	// as long, so that a large tree costs a hundredth of a core.
-	reportAge  = 30 * time.Second
+	reportAge  = time.Minute
 	idleFactor = 100
 	// reportPatience is how long Usage waits for first counts.
 	reportPatience = time.Second
@@ -27,6 +27,7 @@ type tally struct {
 	mu        sync.Mutex
 	last      *Count // nil before the first has ended
 	ended     time.Time
+	expired   time.Time     // a count that began before it lacks a layer
 	cost      time.Duration // of the last
 	current   *counting
 	isStopped bool
@@ -82,6 +83,9 @@ func (a *Account) renew(t *tally, minAge, factor time.Duration, count countFunc)
 
 // isFresh is called with the lock.
 func (t *tally) isFresh(minAge, factor time.Duration) bool {
+	if t.last != nil && t.last.Time.Before(t.expired) {
+		minAge = 0
+	}
 	return t.last != nil && time.Since(t.ended) < max(minAge, factor*t.cost)
 }
 
@@ -122,6 +126,13 @@ func (t *tally) stop() {
 	if t.current != nil {
 		t.current.cancel()
 	}
+}
+
+// expire makes the next caller count again, unless the last count took long.
+func (t *tally) expire() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.expired = time.Now()
 }
 
 func (t *tally) lastCount() *Count {

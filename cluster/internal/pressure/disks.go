@@ -134,12 +134,13 @@ func (m *Monitor) reclaim(ctx context.Context) {
 
 		for (d.bytes.needsRoom() || d.inodes.needsRoom()) && !d.isFreeing && ctx.Err() == nil {
 			attempt := time.Now()
-			if !m.cfg.Reclaim(ctx, d.device) { // the shortage may last for days
+			hasFreed := m.cfg.Reclaim(ctx, d.device)
+			m.measure()    // also if it reports nothing, since it may have removed scraps
+			if !hasFreed { // the shortage may last for days
 				d.nextReclaim = time.Now().Add(10 * time.Since(attempt))
 				break
 			}
 
-			m.measure()
 			d.isFreeing = time.Since(began) >= reclaimPatience
 		}
 	}

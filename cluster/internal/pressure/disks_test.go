@@ -39,8 +39,10 @@ func TestDiskThatFillsFastIsSeenAtItsThreshold(t *testing.T) {
 			Dir:     t.TempDir(),
 			Disk:    500,
 			Reserve: -1,
-			Measure: func() Room { return Room{DiskBytes: 4000, DiskFreeBytes: 3700 - time.Since(began).Milliseconds()} },
-			Pods:    func() []Pod { return nil },
+			Measure: func() Room {
+				return Room{DiskBytes: 4000, DiskFreeBytes: 3700 - time.Since(began).Milliseconds()}
+			},
+			Pods: func() []Pod { return nil },
 			ReportDisk: func(reason string) {
 				if reason != "" {
 					cancel()

@@ -1,6 +1,6 @@
 // Package pressure keeps room for a node on its disk and in its memory. It says when there is too little (monitor.go),
-// finds the pod that is the cause (cause.go), and holds disk space back for the store (reserve.go). It frees what nobody
-// needs on each disk that pods use (disks.go), and notices a disk that has failed (diskcheck.go).
+// finds the pod that is the cause (cause.go), and holds disk space back for the store (reserve.go). It frees what
+// nobody needs on each disk that pods use (disks.go), and notices a disk that has failed (diskcheck.go).
 package pressure
 
 import (
