@@ -21,6 +21,7 @@ func (w *wiring) wireRows() error {
 
 	w.wireBuiltIns()
 	w.wireBoundary()
+	w.wireDrivers()
 
 	written, err := w.node.Kind("Endpoints")
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// CSIDriver says how nodes treat the volumes of a CSI driver that has registered itself, and the inline volumes of any
-// driver. A driver needs no row; it is then treated as the zero value says.
+// CSIDriver says how nodes treat the volumes of a CSI driver that has registered itself. A driver needs no row; it is
+// then treated as the zero value says.
 type CSIDriver struct {
 	Name string `json:"name,omitempty"` // default: the row's key
 	// SkipAttach lets a node mount a volume without a VolumeAttachment (attachRequired: false).
@@ -101,7 +101,7 @@ func CSIDrivers(store table.Store) *table.Table[CSIDriver] {
 }
 
 // InlineVolume is a volume that a CSI driver makes when a pod starts, and removes when the pod leaves its node. The
-// pod waits unless the driver's [CSIDriver] has Inline.
+// pod waits unless the driver has registered itself, and its [CSIDriver] has Inline.
 type InlineVolume struct {
 	Driver string `json:"driver"` // required
 	// Attributes, FSType and ReadOnly are passed to the driver, and so is the content of the Secret with that name in

@@ -13,8 +13,9 @@ import (
 const annotationClass = "volume.beta.kubernetes.io/storage-class" // it precedes storageClassName
 
 // ClaimFromManifest converts the JSON manifest of a v1 PersistentVolumeClaim, and also returns the paths of the fields
-// that are ignored. A dataSource or the volumeMode Block sets Claim.Other. A claim that kubectl has exported loses its
-// volumeName if that volume was provisioned. The error joins a *clusterparts.FieldError for each invalid field.
+// that are ignored. A dataSource or the volumeMode Block sets Claim.Other, and a dataSource also Claim.Source. A claim
+// that kubectl has exported loses its volumeName if that volume was provisioned. The error joins a
+// *clusterparts.FieldError for each invalid field.
 func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolumeClaim": {"v1"}})
 	if err != nil {

@@ -208,6 +208,11 @@ func writeClaimTemplate(c Claim) map[string]any {
 	if c.Selector != "" {
 		spec["selector"], _ = clusterparts.ParseSelector(c.Selector) // it was validated
 	}
+	if s := c.Source; s != (DataSource{}) {
+		spec["dataSourceRef"] = map[string]any{
+			"apiGroup": nullIfZero(s.Group), "kind": s.Kind, "namespace": nullIfZero(s.Namespace), "name": s.Name,
+		}
+	}
 
 	return map[string]any{"metadata": map[string]any{"name": c.Name}, "spec": spec}
 }

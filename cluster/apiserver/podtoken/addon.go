@@ -36,16 +36,18 @@ func Addon() cluster.Addon {
 		case n.Store == nil:
 			return cluster.Attachment{}, cluster.ErrNoStore
 		default:
-			g := granter{
-				&authn.Issuer{
-					Keys: &pki.Keys{Store: n.Store, Vault: n.Secrets},
-					URL:  "https://" + authn.ServiceName(n.Zone),
-				},
-			}
+			g := newGranter(n)
 			attached.ServeWorker = g.serveWorker
 			k.ask = func(ctx context.Context, q request) (grant, error) { return g.answerNode(ctx, n.Name(), q) }
 		}
 
 		return attached, nil
+	}}
+}
+
+func newGranter(n *cluster.Node) granter {
+	return granter{&authn.Issuer{
+		Keys: &pki.Keys{Store: n.Store, Vault: n.Secrets},
+		URL:  "https://" + authn.ServiceName(n.Zone),
 	}}
 }

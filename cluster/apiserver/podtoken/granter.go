@@ -48,6 +48,11 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 		return g, errors.New("the server knows no such pod on this node")
 	}
 
+	if q.Driver != "" {
+		g.DriverTokens, err = s.makeDriverTokens(ctx, &p, q.Driver)
+		return g, err
+	}
+
 	a, err := s.Current(ctx)
 	if err != nil {
 		return g, fmt.Errorf("reading the API's CA: %w", err)

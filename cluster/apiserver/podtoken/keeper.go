@@ -48,7 +48,11 @@ const (
 )
 
 func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) {
-	held := &heldGrant{request: request{r.Key(), r.Status.Placement}, file: filepath.Join(r.PodStateDir, grantFile)}
+	held := &heldGrant{
+		request: request{Pod: r.Key(), Placement: r.Status.Placement},
+		file:    filepath.Join(r.PodStateDir, grantFile),
+	}
+
 	var g grant
 	saved, _ := os.ReadFile(held.file)
 

@@ -20,6 +20,8 @@ import (
 type request struct {
 	Pod       string `json:"pod,omitempty"`
 	Placement uint64 `json:"placement,omitempty"`
+	// Driver asks only for the DriverTokens of the CSI driver with this name.
+	Driver string `json:"driver,omitempty"`
 }
 
 // grant is also what a node keeps in a pod's directory, but for the data of tokens.
@@ -32,6 +34,8 @@ type grant struct {
 	Files   []podfiles.Supplied `json:"files,omitempty"`
 	Tokens  []podfiles.Supplied `json:"tokens,omitempty"`
 	Refusal string              `json:"refusal,omitempty"`
+	// DriverTokens is the JSON that a CSI driver gets.
+	DriverTokens string `json:"driverTokens,omitempty"`
 	// IsPodsFault means that the Refusal is a *runner.PodError.
 	IsPodsFault bool `json:"podsFault,omitempty"`
 }

@@ -111,9 +111,9 @@ var groups = []struct {
 	}},
 	{storagev1.SchemeGroupVersion, []kind{
 		{&storagev1.StorageClass{}, "sc", returnsDeleted},
-		{&storagev1.VolumeAttachment{}, "", status | returnsDeleted | inert},
-		{&storagev1.CSIDriver{}, "", generation | returnsDeleted | inert},
-		{&storagev1.CSINode{}, "", status | returnsDeleted | inert},
+		{&storagev1.VolumeAttachment{}, "", status | returnsDeleted},
+		{&storagev1.CSIDriver{}, "", generation | returnsDeleted},
+		{&storagev1.CSINode{}, "", status | returnsDeleted},
 		{&storagev1.CSIStorageCapacity{}, "", namespaced | inert},
 		{&storagev1.VolumeAttributesClass{}, "vac", returnsDeleted | inert},
 	}},

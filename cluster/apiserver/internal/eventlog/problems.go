@@ -28,7 +28,8 @@ func RecordRouteProblems(ctx context.Context, store *raftstore.Store, prefix str
 	return recordProblems(ctx, store, prefix, listRouteProblems)
 }
 
-// RecordClaimProblems stores an event for each claim that stays unbound, until ctx ends or it fails.
+// RecordClaimProblems stores an event for each claim that stays unbound, or that has got one node in place of many. It
+// runs until ctx ends or it fails.
 func RecordClaimProblems(ctx context.Context, store *raftstore.Store) error {
 	return recordProblems(ctx, store, schema.Claims, listClaimProblems)
 }
@@ -154,13 +155,22 @@ func listRouteProblems(row raftstore.KV) (all []record) {
 
 func listClaimProblems(row raftstore.KV) []record {
 	var c workload.Claim
-	if json.Unmarshal(row.Value, &c) != nil || c.Shared || c.Status.Node != "" || c.Status.Volume != "" {
+	if json.Unmarshal(row.Value, &c) != nil || c.Shared || c.Status.Volume != "" {
 		return nil
 	}
 
 	e := record{Reason: "WaitForFirstConsumer", Message: "waiting for first consumer to be created before binding"}
-	if why := c.Status.Message; why != "" {
-		e = record{Reason: "FailedBinding", Message: events.Shorten(why), Warning: true}
+	switch s := c.Status; {
+	case s.Node != "" && c.Modes&workload.ReadWriteMany == 0:
+		return nil
+	case s.Node != "":
+		e.Reason, e.Warning = "SingleNode", true
+		e.Message = "the claim asks for ReadWriteMany, and is a directory on " + s.Node + ": all its pods run there"
+	case s.Provisioner != "":
+		e.Reason = "ExternalProvisioning"
+		e.Message = "Waiting for a volume to be created by the external provisioner '" + s.Provisioner + "'"
+	case s.Message != "":
+		e = record{Reason: "FailedBinding", Message: events.Shorten(s.Message), Warning: true}
 	}
 
 	e.About = corev1.ObjectReference{

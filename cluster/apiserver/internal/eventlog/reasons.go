@@ -94,6 +94,10 @@ func (w *recorder) lacksVariable(ctx context.Context, podKey string) bool {
 // explainWait goes by the words of a pod's message, which has no code.
 func explainWait(message string) (reason string, isWarning bool) {
 	switch has := func(words string) bool { return strings.Contains(message, words) }; {
+	case has("CSI volumes") && has("attach"):
+		return "FailedAttachVolume", true
+	case has("CSI volumes"):
+		return "FailedMount", true
 	case has("it cannot start"):
 		return "Failed", true
 	case has("its postStart hook failed"):

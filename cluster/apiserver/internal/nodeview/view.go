@@ -69,6 +69,7 @@ func (v view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 
 	meta := s.side.Metadata
 	meta.Labels = n.Labels
+	annotateNodeIDs(&meta, s.info.Status.CSIDrivers)
 	meta.CreationTimestamp.Time = cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
 
 	spec := s.written.Spec

@@ -90,7 +90,8 @@ func describeUnplaced(p *workload.Pod, out *corev1.PodStatus) {
 		c.Message = "it waits for its gates: " + strings.Join(p.Gates, ", ")
 	}
 
-	if c.Message != "" {
+	out.NominatedNodeName = p.Status.Nomination.Node
+	if c.Message != "" && out.NominatedNodeName == "" { // or autoscalers would add a node for the pod
 		out.Conditions = []corev1.PodCondition{c}
 	}
 

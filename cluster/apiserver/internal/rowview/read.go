@@ -160,7 +160,7 @@ func (in *reading) addClientStatus(o *kube.Object) {
 
 	status := kube.Field[map[string]any](o, "status")
 	written := kube.Field[map[string]any](decodeOrNil(in.rest.Status), "status")
-	clientstatus.Untyped().Overlay(&status, &written, in.rest.Replaces == sumStatus(o))
+	clientstatus.Untyped(in.passing...).Overlay(&status, &written, in.rest.Replaces == sumStatus(o))
 
 	if status == nil {
 		delete(o.Object, "status")

@@ -48,6 +48,8 @@ type traits struct {
 	// putSmall writes the row of a small object without its manifest. Reading and keeping that is a third of a
 	// creation.
 	putSmall func(*view, *raftstore.Tx, *kube.Change) error
+	// passing has the types of a client's conditions that are dropped when the cluster's own status changes.
+	passing []string
 	// honoured has the fields that the tables call unread, and that the API server acts on.
 	honoured []string
 

@@ -9,6 +9,7 @@ import (
 	storagev1 "k8s.io/api/storage/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -25,6 +26,8 @@ const (
 
 var claimTraits = traits{
 	fromRow: claimFromRow, rowLacks: labelsAndAnnotations, complete: completeClaim, dependsOn: keys.Volumes,
+	prepare:  func(c *kube.Change) { mirrorDataSource(c.New) },
+	afterPut: afterClaimPut, putStatus: putClaimStatus, passing: resizeConditions,
 	dependents: func(volume raftstore.KV) []kube.Name {
 		if key := decodeOrZero[workload.PersistentVolume](volume.Value).Status.Claim; key != "" {
 			return []kube.Name{kube.ParseName(key)}
@@ -66,6 +69,7 @@ func claimFromRow(in *reading) (*kube.Object, error) {
 
 	spec := corev1.PersistentVolumeClaimSpec{AccessModes: modesOf(c.Modes), VolumeName: c.Volume}
 	spec.Resources.Requests = storageOf(max(c.Size, 1))
+	spec.DataSourceRef = referToSource(c.Source)
 	if c.Class != "" { // Kubernetes has no claims without a size
 		spec.StorageClassName = new(strings.TrimPrefix(c.Class, workload.NoClass))
 	}
@@ -80,6 +84,8 @@ func claimFromRow(in *reading) (*kube.Object, error) {
 func completeClaim(in *reading, o *kube.Object) {
 	c := decodeOrZero[workload.Claim](in.Row.Value)
 	in.showDeletion(c.Status.Deleting)
+	showProvisioner(o, c)
+	mirrorDataSource(o)
 	if class := c.Status.Class; c.Class == "" && class != "" && class != workload.NoClass {
 		kube.SetField(o, class, "spec", "storageClassName")
 	}
@@ -105,7 +111,7 @@ func completeClaim(in *reading, o *kube.Object) {
 		kube.SetField(o, c.Status.Node, "metadata", "annotations", selectedNode)
 	case !c.Shared:
 		status = corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimPending}
-		if why := wording.Message(c.Status.Message); why != "" {
+		if why := wording.Message(c.Status.Message); why != "" && c.Status.Provisioner == "" {
 			status.Conditions = []corev1.PersistentVolumeClaimCondition{
 				{Type: "Unbound", Status: corev1.ConditionTrue, Reason: "FailedBinding", Message: why},
 			}
@@ -202,6 +208,7 @@ func affinityOf(v *workload.PersistentVolume) *corev1.VolumeNodeAffinity {
 func completeVolume(in *reading, o *kube.Object) {
 	v := decodeOrZero[workload.PersistentVolume](in.Row.Value)
 	in.showDeletion(v.Status.Removed)
+	showOrigin(o, v)
 	kube.SetField(o, nil, "spec", "claimRef")
 
 	if key := cmp.Or(v.Status.Claim, v.Claim); key != "" {
@@ -216,6 +223,8 @@ func completeVolume(in *reading, o *kube.Object) {
 		// The claim goes in the transaction that releases the volume, so the view need not follow it.
 		if claim, found := in.Get(keys.Claims + key); found && v.Status.Phase == workload.VolumeBound {
 			ref.UID = kube.UID(claim.Key, claim.Create, "")
+		} else if v.ClaimUID != "" && v.Status.ClaimCreated == 0 {
+			ref.UID = types.UID(v.ClaimUID)
 		} else if v.Status.Phase == workload.VolumeReleased || v.Status.Phase == workload.VolumeDeleting {
 			ref.UID = kube.UID(keys.Claims+key, v.Status.ClaimCreated, "") // of no claim, if that is not known
 		}

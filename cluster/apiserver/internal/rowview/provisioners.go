@@ -1,0 +1,160 @@
+package rowview
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// This file has what external provisioners and resizers read and write in claims and volumes.
+
+const provisionedBy = "pv.kubernetes.io/provisioned-by"
+
+// resizeConditions end when the claim has its new capacity.
+var resizeConditions = []string{
+	string(corev1.PersistentVolumeClaimResizing), string(corev1.PersistentVolumeClaimFileSystemResizePending),
+	string(corev1.PersistentVolumeClaimControllerResizeError), string(corev1.PersistentVolumeClaimNodeResizeError),
+}
+
+func annotate(o *kube.Object, key string, value any) {
+	kube.SetField(o, value, "metadata", "annotations", key)
+}
+
+// showProvisioner gives a claim the annotations that its provisioner waits for.
+func showProvisioner(o *kube.Object, c workload.Claim) {
+	s := c.Status
+	if s.Provisioner != "" {
+		annotate(o, "volume.kubernetes.io/storage-provisioner", s.Provisioner)
+		annotate(o, "volume.beta.kubernetes.io/storage-provisioner", s.Provisioner)
+	}
+	if s.Provisioner != "" && s.Volume != "" {
+		annotate(o, "pv.kubernetes.io/bind-completed", "yes")
+		annotate(o, keys.AnnotationBoundByController, "yes")
+	}
+
+	if s.SelectedNode != "" {
+		annotate(o, selectedNode, s.SelectedNode)
+	} else if s.Volume == "" && s.Node == "" && o.GetAnnotations()[selectedNode] != "" {
+		annotate(o, selectedNode, nil) // an update has copied it into the manifest
+	}
+}
+
+// showOrigin gives the volume of a provisioner its annotations.
+func showOrigin(o *kube.Object, v workload.PersistentVolume) {
+	if v.Provisioner == "" {
+		return
+	}
+
+	annotate(o, provisionedBy, v.Provisioner)
+	if v.Status.Phase != workload.VolumeAvailable {
+		annotate(o, keys.AnnotationBoundByController, "yes")
+	}
+}
+
+// mirrorDataSource fills in each of a claim's dataSource and dataSourceRef from the other, as Kubernetes does. A
+// provisioner reads the first, and a populator the second.
+func mirrorDataSource(o *kube.Object) {
+	source := kube.Field[map[string]any](o, "spec", "dataSource")
+	ref := kube.Field[map[string]any](o, "spec", "dataSourceRef")
+	switch {
+	case len(source) > 0 && len(ref) == 0:
+		kube.SetField(o, maps.Clone(source), "spec", "dataSourceRef")
+	case len(source) == 0 && len(ref) > 0 && ref["namespace"] == nil:
+		kube.SetField(o, maps.Clone(ref), "spec", "dataSource")
+	}
+}
+
+func referToSource(s workload.DataSource) *corev1.TypedObjectReference {
+	if s == (workload.DataSource{}) {
+		return nil
+	}
+
+	ref := &corev1.TypedObjectReference{Kind: s.Kind, Name: s.Name}
+	if s.Group != "" {
+		ref.APIGroup = &s.Group
+	}
+	if s.Namespace != "" {
+		ref.Namespace = &s.Namespace
+	}
+
+	return ref
+}
+
+// afterClaimPut takes a change of the selected node into the row. A provisioner removes the annotation to get another
+// node, and some operators set it for a claim without a pod.
+func afterClaimPut(v *view, tx *raftstore.Tx, c *kube.Change) error {
+	if c.Old == nil {
+		warnOfSingleNode(v, tx, c)
+	}
+
+	selectedIn := func(o *kube.Object) string { return kube.Field[string](o, "metadata", "annotations", selectedNode) }
+	if selectedIn(c.New) == selectedIn(c.Old) {
+		return nil
+	}
+
+	return v.tables.Claims.SelectNodeTx(tx, c.Name.String(), selectedIn(c.New))
+}
+
+// warnOfSingleNode is for a new claim that asks for many nodes, and is going to get storage on one.
+func warnOfSingleNode(v *view, tx *raftstore.Tx, c *kube.Change) {
+	row, _ := v.tables.Claims.GetTx(tx, c.Name.String())
+	claim := row.Value
+	if claim.Modes&workload.ReadWriteMany == 0 || claim.Volume+claim.Status.Message != "" {
+		return
+	}
+
+	class, _ := v.tables.StorageClasses.GetTx(tx, claim.Status.Class) // one without a row is built in
+	driver := class.Value.ForScheduler().Driver
+	if driver != workload.DirectoryDriver && driver != workload.LoopDriver {
+		return
+	}
+
+	for other := range tx.Range(raftstore.Range{Prefix: keys.Volumes}) {
+		pv := decodeOrZero[workload.PersistentVolume](other.Value)
+		isOfClass := cmp.Or(pv.Class, workload.NoClass) == cmp.Or(claim.Status.Class, claim.Class, workload.NoClass)
+		if pv.Status.Phase == workload.VolumeAvailable && (isOfClass || pv.Claim == claim.Key()) {
+			return // the claim may get that one
+		}
+	}
+
+	c.Warnings.Addf("spec.accessModes has ReadWriteMany, but the claim's class keeps its data on one node: " +
+		"all its pods will run there")
+}
+
+// putClaimStatus takes what a resizer has reached into the row of the claim's volume: the new capacity, or that only
+// the file system is left for a node to grow.
+func putClaimStatus(v *view, tx *raftstore.Tx, c *kube.Change) error {
+	claim := kube.As[corev1.PersistentVolumeClaim](c.New)
+	row, _ := v.tables.Claims.GetTx(tx, c.Name.String())
+	if claim == nil || row.Value.Status.Volume == "" {
+		return nil
+	}
+
+	awaitsNode := slices.ContainsFunc(claim.Status.Conditions, func(c corev1.PersistentVolumeClaimCondition) bool {
+		return c.Type == corev1.PersistentVolumeClaimFileSystemResizePending && c.Status == corev1.ConditionTrue
+	})
+
+	err := v.tables.PersistentVolumes.ReportTx(tx, row.Value.Status.Volume, func(pv *workload.PersistentVolume) error {
+		switch s := &pv.Status; {
+		case !pv.IsExternal() || s.Claim != row.Key || s.Size >= pv.Size:
+		case claim.Status.Capacity.Storage().Value() >= pv.Size:
+			s.Size, s.DeviceSize = pv.Size, 0
+		case awaitsNode:
+			s.DeviceSize = pv.Size
+		}
+		return nil
+	})
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+
+	return err
+}
