@@ -3,7 +3,9 @@ package csi
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"net"
@@ -18,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -30,8 +33,18 @@ import (
 
 // Config configures the addon on one node.
 type Config struct {
-	// Drivers lists the CSI drivers of this node. A driver may start after the node, also as a pod. Required.
+	// Drivers lists the CSI drivers of this node that run without Kubernetes' sidecars. A driver may start after the
+	// node, also as a pod. Required without KubeletDir.
 	Drivers []Driver
+	// KubeletDir is the absolute path of the directory in which drivers register themselves as with a kubelet, and
+	// mount their volumes. Their manifests expect /var/lib/kubelet. Such drivers bring their sidecars, which need an
+	// API server. The addon makes the directory. On a node that runs images, the addon also mounts the directory on
+	// itself unless it is on a shared mount. If the directory is that of a kubelet or of another node, the addon logs a
+	// warning and leaves it alone. Default: no driver can register.
+	KubeletDir string
+	// Tokens returns the tokens that a driver's workload.CSIDriver asks of a pod, as the driver gets them. Use
+	// DriverTokens of package cluster/apiserver/podtoken. Calls are concurrent. Default: such a pod does not start.
+	Tokens func(ctx context.Context, n *cluster.Node, pod workload.Pod, driver string) (string, error)
 	// Timeout bounds each call of a driver, which is then repeated. 1 s to 1 h; default 2 min.
 	Timeout time.Duration
 	// Dial connects to a socket. Default: as a Unix socket.
@@ -61,8 +74,11 @@ func (c Config) Validate() error { return c.defaultAndValidate() }
 func (c *Config) defaultAndValidate() error {
 	errs := validation.FieldErrors{Object: "csi.Config"}
 	c.Drivers = slices.Clone(c.Drivers)
-	if len(c.Drivers) == 0 {
+	if len(c.Drivers) == 0 && c.KubeletDir == "" {
 		errs.Add("Drivers", "is required")
+	}
+	if c.KubeletDir != "" && (!filepath.IsAbs(c.KubeletDir) || filepath.Dir(c.KubeletDir) == c.KubeletDir) {
+		errs.Addf("KubeletDir", "is %q; must be an absolute path below the root", c.KubeletDir)
 	}
 
 	for i, d := range c.Drivers {
@@ -114,6 +130,12 @@ func Addon(cfg Config) cluster.Addon {
 			duties:    make([]duty.Duty, 2*len(cfg.Drivers)),
 			plugins:   map[string]*plugin{},
 			unmounted: make(chan struct{}, 1),
+
+			kubelet:      kubeletDir(cfg.KubeletDir),
+			announced:    map[string]state.NodeDriver{},
+			departed:     map[string]*plugin{},
+			waiting:      map[string]bool{},
+			republishers: map[string]map[string]func(context.Context) error{},
 		}
 
 		switch err := a.defaultAndValidate(); {
@@ -121,7 +143,7 @@ func Addon(cfg Config) cluster.Addon {
 			return cluster.Attachment{}, err
 		case n.KV == nil:
 			return cluster.Attachment{}, fmt.Errorf("csi: %w", cluster.ErrNoStore)
-		case n.Store != nil && n.Members == nil:
+		case n.Store != nil && n.Members == nil && len(cfg.Drivers) > 0:
 			return cluster.Attachment{}, &clusterparts.FieldError{
 				Object: "cluster.Parts",
 				Path:   "Gossip",
@@ -135,8 +157,43 @@ func Addon(cfg Config) cluster.Addon {
 			attachment.Serve = a.lendSocket
 		}
 
+		attachment.Remove = a.openKubeletDir(own.Dir)
 		return attachment, nil
 	}}
+}
+
+// openKubeletDir precedes all pods, since those of drivers mount the directory. It returns what gives the directory up
+// again, or nil.
+func (a *addon) openKubeletDir(nodeDir string) (release func() error) {
+	if a.kubelet == "" {
+		a.unusable = errors.New("it has no directory for that")
+		return nil
+	}
+
+	owner, err := filepath.Abs(nodeDir)
+	if err == nil {
+		err = a.kubelet.claim(owner)
+	}
+	if err != nil {
+		a.unusable = fmt.Errorf("it cannot use %s: %w", a.kubelet, err)
+		a.log.Warn("no CSI driver can register with this node", "dir", a.KubeletDir, "error", err)
+		return nil
+	}
+
+	if slices.ContainsFunc(a.node.Config().Addons, runsImages) { // only containers have mounts of their own
+		a.shareKubeletDir()
+	}
+
+	return func() error { return a.kubelet.release(owner) }
+}
+
+func runsImages(a cluster.Addon) bool { return a.RunImage != nil }
+
+// shareKubeletDir says nothing on a node that may not mount, since no driver could either.
+func (a *addon) shareKubeletDir() {
+	if err := shareMounts(a.KubeletDir); err != nil && !errors.Is(err, fs.ErrPermission) {
+		a.log.Warn("the mounts of CSI drivers will not reach this node", "dir", a.KubeletDir, "error", err)
+	}
 }
 
 type addon struct {
@@ -149,11 +206,21 @@ type addon struct {
 	duties    []duty.Duty // two for each driver: its Controller service, and those of the workers
 	unmounted chan struct{}
 
-	locks chans.Locks // by volume
+	kubelet  kubeletDir
+	unusable error // why no driver can register, or nil
 
-	mu       sync.Mutex
-	plugins  map[string]*plugin // by name, once they have answered
-	reported time.Time          // see reportFailure
+	locks chans.Locks // by volume, or by the file of an inline one
+
+	announcing sync.Mutex // held across the change of the node's attributes, so that the last change is the latest
+	announced  map[string]state.NodeDriver
+
+	mu           sync.Mutex
+	plugins      map[string]*plugin                                // of Drivers, by name, once they have answered
+	registered   []*plugin                                         // in the order in which they came
+	departed     map[string]*plugin                                // by name: the last one that was registered
+	reported     time.Time                                         // see reportFailure
+	waiting      map[string]bool                                   // the pods that have waited for a registration
+	republishers map[string]map[string]func(context.Context) error // by pod and volume
 }
 
 func (a *addon) run(ctx context.Context) error {
@@ -166,6 +233,11 @@ func (a *addon) run(ctx context.Context) error {
 
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return a.tendMounts(ctx, volumes) })
+	if a.unusable == nil {
+		g.Go(func() error { return a.watchRegistry(ctx) })
+		g.Go(func() error { return a.republishAll(ctx) })
+	}
+
 	for i, d := range a.Drivers {
 		g.Go(func() error {
 			a.repeatQuietly(ctx, d.Socket, func() error { return a.register(ctx, d) })
@@ -233,6 +305,10 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 		return fmt.Errorf("the driver at %s has the name %s too", other.Socket, p.name)
 	}
 
+	if err := a.announce(p.name); err != nil { // the driver may have registered too
+		return fmt.Errorf("withdrawing its registration: %w", err)
+	}
+
 	err = a.node.SetAttributes(func(own *membership.Attributes) {
 		labels := clusterparts.Labels{workload.LabelCSIDriver + p.name: "true"}
 		maps.Copy(labels, own.Labels)
@@ -271,7 +347,7 @@ func (a *addon) probeUntilFailure(ctx context.Context, c connection) error {
 func (a *addon) findPlugin(name string) (*plugin, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if p := a.plugins[name]; p != nil {
+	if p := cmp.Or(a.plugins[name], a.listRegistered()[name], a.departed[name]); p != nil {
 		return p, nil
 	}
 	return nil, fmt.Errorf("the driver %s has not answered on this node", name)

@@ -54,7 +54,7 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		}
 
 		c.plugin, _ = a.findPlugin(name)
-		if c.plugin != nil {
+		if c.plugin != nil && !c.plugin.isRegistered {
 			break
 		}
 		if !retry.Sleep(ctx, wait.Next()) {
@@ -122,7 +122,7 @@ func (c *controller) reconcileAll(ctx context.Context, held *raftstore.Held) err
 }
 
 func (c *controller) isOwn(v workload.PersistentVolume) bool {
-	return v.Driver == c.plugin.name &&
+	return v.Driver == c.plugin.name && !v.IsExternal() &&
 		(!c.plugin.PerNode || v.Node == c.home || v.Node == "" && (v.Handle == "" || len(v.Nodes) > 0))
 }
 

@@ -9,7 +9,6 @@ import (
 	"path"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -285,9 +284,16 @@ func (d *driver) CreateVolume(_ context.Context, r *spec.CreateVolumeRequest) (*
 		zones = append(zones, topologyOf(d.zones[d.node]))
 	}
 
-	d.require(len(zones) > 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(r.GetParameters())), func(k string) bool {
-		return k != "type"
-	}), "it is asked for %v", r)
+	// Some drivers build a volume's path from its claim's name. Without the name, all claims would share one path.
+	parameters := maps.Clone(r.GetParameters())
+	for _, key := range []string{"pv/name", "pvc/name", "pvc/namespace"} {
+		key = "csi.storage.k8s.io/" + key
+		d.require(parameters[key] != "" || d.node == "" || d.expectsInvalidRequests, "%s is missing in %v", key, r)
+		delete(parameters, key)
+	}
+
+	delete(parameters, "type")
+	d.require(len(zones) > 0 && len(parameters) == 0, "it is asked for %v", r)
 
 	if d.disks[id] == nil {
 		size := r.GetCapacityRange().GetRequiredBytes()

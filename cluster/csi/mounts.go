@@ -1,19 +1,21 @@
 package csi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
@@ -26,11 +28,29 @@ import (
 // Without one nothing is mounted: it precedes all mounts, and what loses it ends them too.
 type volumeDir string
 
-func (d volumeDir) stage() string { return filepath.Join(string(d), "stage") }
+func (d volumeDir) ownStage() string { return filepath.Join(string(d), "stage") }
+func (d volumeDir) stage() string    { return pointOf(d.ownStage()) }
 func (d volumeDir) user(pod string) string {
 	return filepath.Join(string(d), "pods", poddir.Name(pod))
 }
-func (d volumeDir) target(pod string) string { return filepath.Join(d.user(pod), "mount") }
+func (d volumeDir) ownTarget(pod string) string { return filepath.Join(d.user(pod), "mount") }
+func (d volumeDir) target(pod string) string    { return pointOf(d.ownTarget(pod)) }
+
+// elsewhere ends the name of a file that stands in for a mount point, and has its path in Config.KubeletDir.
+const elsewhere = ".path"
+
+func pointOf(own string) string {
+	path, _ := os.ReadFile(own + elsewhere) // a driver that is configured by its socket has none
+	return cmp.Or(string(path), own)
+}
+
+// removePoint fails if a driver has left its mount, or files.
+func removePoint(own string) error {
+	if point := pointOf(own); point != own {
+		return removeMountPoint(point)
+	}
+	return removeEmpty(own)
+}
 
 // bootFile has the machine's boot id once the pod's volume is published.
 func (d volumeDir) bootFile(pod string) string { return filepath.Join(d.user(pod), "boot") }
@@ -56,6 +76,11 @@ func (a *addon) withVolume(ctx context.Context, name string, f func(volumeDir) e
 }
 
 func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
+	if len(r.Claims) == 0 && !slices.ContainsFunc(r.Pod.Volumes, isInline) {
+		return nil
+	}
+
+	pod := new(r.Pod)
 	for _, name := range r.Claims {
 		claim, err := a.node.Share.Claims.Get(ctx, r.Namespace+"/"+name, raftstore.Local())
 		if claim.Value.Status.Volume == "" {
@@ -67,12 +92,7 @@ func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 
 		row, err := a.node.Share.PersistentVolumes.Get(ctx, claim.Value.Status.Volume, raftstore.Local())
 		if err == nil && row.Value.IsCSI() {
-			err = a.withVolume(ctx, row.Key, func(d volumeDir) error {
-				dirs := map[string]string{name: d.target(r.Key())}
-				maps.Copy(dirs, r.Volumes)
-				r.Volumes = dirs
-				return a.mount(ctx, d, row.Value, r.Key())
-			})
+			err = a.prepareClaim(ctx, r, consumer{pod: pod}, name, row.Value)
 		}
 
 		if err != nil {
@@ -80,14 +100,67 @@ func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 		}
 	}
 
+	for _, v := range pod.Volumes {
+		if !isInline(v) {
+			continue
+		}
+		if err := a.prepareInline(ctx, r, pod, v); err != nil {
+			return fmt.Errorf("volume %s: %w", v.Name, err)
+		}
+	}
+
 	return nil
+}
+
+func isInline(v workload.Volume) bool { return v.CSI != nil }
+
+func (a *addon) prepareClaim(
+	ctx context.Context, r *runner.Running, c consumer, claim string, v workload.PersistentVolume,
+) (err error) {
+	if v.IsExternal() {
+		c.rules, err = a.readRules(ctx, v.Driver)
+		if err != nil {
+			return err
+		}
+	}
+
+	return a.withVolume(ctx, v.Name, func(d volumeDir) error {
+		if err := a.mount(ctx, d, v, c); err != nil {
+			return err
+		}
+
+		a.giveVolume(r, c, v, claim, d.target(r.Key()))
+		a.noteRepublish(c, claim, func(ctx context.Context) error {
+			return a.withVolume(ctx, v.Name, func(d volumeDir) error { return a.republish(ctx, d, c) })
+		})
+		return nil
+	})
+}
+
+func (a *addon) republish(ctx context.Context, d volumeDir, c consumer) error {
+	if !exists(d.bootFile(c.pod.Key())) {
+		return nil
+	}
+
+	record, err := volume.ReadRecord(string(d))
+	if err != nil {
+		return fmt.Errorf("reading the record of its mount: %w", err)
+	}
+
+	p, err := a.findPlugin(record.Volume.Driver)
+	if err != nil {
+		return err
+	}
+
+	return a.publishStaged(ctx, p, d, record.Volume, c)
 }
 
 func isUsable(a *workload.VolumeAttachment) bool {
 	return a != nil && a.InUse && a.Attached && !a.Detaching
 }
 
-func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVolume, pod string) error {
+func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVolume, c consumer) error {
+	pod := c.pod.Key()
 	before, err := volume.ReadRecord(string(d))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("reading the record of its mount: %w", err)
@@ -102,7 +175,7 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 		return nil
 	}
 
-	p, err := a.awaitPlugin(ctx, v.Driver)
+	p, err := a.awaitDriverOf(ctx, v, c)
 	if err != nil {
 		return err
 	}
@@ -137,7 +210,13 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	if err := errors.Join(os.MkdirAll(d.user(pod), 0o755), volume.WriteRecord(string(d), record)); err != nil {
 		return fmt.Errorf("recording its mount: %w", err)
 	}
-	if err := a.stageAndPublish(ctx, p, d, v, pod); err != nil {
+
+	if p.isRegistered {
+		if err := a.placeMounts(p, d, v, c); err != nil {
+			return err
+		}
+	}
+	if err := a.stageAndPublish(ctx, p, d, v, c); err != nil {
 		return err
 	}
 
@@ -148,9 +227,26 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	return nil
 }
 
+// awaitDriverOf returns the driver only in the form whose controller attaches the volume.
+func (a *addon) awaitDriverOf(ctx context.Context, v workload.PersistentVolume, c consumer) (*plugin, error) {
+	if c.rules.OnlyInline {
+		return nil, &runner.PodError{Err: fmt.Errorf("the CSIDriver %s lacks the lifecycle mode Persistent", v.Driver)}
+	}
+	if v.IsExternal() {
+		return a.awaitRegistration(ctx, c, v.Driver)
+	}
+
+	p, err := a.awaitPlugin(ctx, v.Driver, a.lease)
+	if err == nil && p.isRegistered {
+		return nil, fmt.Errorf("it needs the driver %s by its socket, as other nodes have it", v.Driver)
+	}
+
+	return p, err
+}
+
 // awaitPlugin gives a driver that starts with its node a moment.
-func (a *addon) awaitPlugin(ctx context.Context, name string) (*plugin, error) {
-	for deadline := time.Now().Add(a.lease); ; {
+func (a *addon) awaitPlugin(ctx context.Context, name string, patience time.Duration) (*plugin, error) {
+	for deadline := time.Now().Add(patience); ; {
 		p, err := a.findPlugin(name)
 		if err == nil || time.Now().After(deadline) || !retry.Sleep(ctx, 50*time.Millisecond) {
 			return p, err
@@ -162,6 +258,7 @@ func (a *addon) awaitPlugin(ctx context.Context, name string) (*plugin, error) {
 // that the pod's status has that.
 func (a *addon) awaitAttachment(ctx context.Context, p *plugin, name string) (workload.PersistentVolume, error) {
 	patience := time.Now().Add(time.Second) // a message may be left from earlier
+	deadline := time.Now().Add(a.Timeout)
 	for wait := (retry.Backoff{First: 5 * time.Millisecond, Max: 250 * time.Millisecond}); ; {
 		row, err := a.node.PersistentVolumes.Get(ctx, name) // the node's copy may lack that it has given the volume up
 		v := row.Value
@@ -174,6 +271,8 @@ func (a *addon) awaitAttachment(ctx context.Context, p *plugin, name string) (wo
 			}
 		case v.Status.Message != "" && time.Now().After(patience):
 			return v, errors.New(v.Status.Message)
+		case p.isRegistered && time.Now().After(deadline):
+			return v, fmt.Errorf("the attacher of the driver %s has not attached it in %v", p.name, a.Timeout)
 		}
 
 		if !retry.Sleep(ctx, wait.Next()) {
@@ -190,7 +289,7 @@ func (p *plugin) stagingPath(d volumeDir) string {
 }
 
 func (a *addon) stageAndPublish(
-	ctx context.Context, p *plugin, d volumeDir, v workload.PersistentVolume, pod string,
+	ctx context.Context, p *plugin, d volumeDir, v workload.PersistentVolume, c consumer,
 ) error {
 	published, stage := v.Status.Attachment(a.node.Name()).Context, p.stagingPath(d)
 	if stage != "" {
@@ -203,37 +302,62 @@ func (a *addon) stageAndPublish(
 		}
 
 		_, err = p.node.NodeStageVolume(ctx, &spec.NodeStageVolumeRequest{
-			VolumeId: v.Handle, PublishContext: published, StagingTargetPath: stage, VolumeCapability: p.capability(v),
-			VolumeContext: v.Attributes, Secrets: secrets,
+			VolumeId: v.Handle, PublishContext: published, StagingTargetPath: stage,
+			VolumeCapability: c.capability(p, v), VolumeContext: v.Attributes, Secrets: secrets,
 		})
 		if err != nil {
 			return err
 		}
 	}
 
-	secrets, err := a.readSecret(ctx, v, "node-publish")
-	if err != nil {
-		return err
+	return a.publishStaged(ctx, p, d, v, c)
+}
+
+func (a *addon) publishStaged(
+	ctx context.Context, p *plugin, d volumeDir, v workload.PersistentVolume, c consumer,
+) error {
+	return a.publish(ctx, p, v, c, &spec.NodePublishVolumeRequest{
+		PublishContext:    v.Status.Attachment(a.node.Name()).Context,
+		StagingTargetPath: p.stagingPath(d),
+		TargetPath:        d.target(c.pod.Key()),
+	})
+}
+
+func (a *addon) describeMount(v workload.PersistentVolume, lifecycle string) volumeData {
+	return volumeData{Name: v.Name, Driver: v.Driver, Handle: v.Handle, Node: a.node.Name(), Lifecycle: lifecycle}
+}
+
+// placeMounts moves the mount points of a registered driver to where the driver's pod sees them.
+func (a *addon) placeMounts(p *plugin, d volumeDir, v workload.PersistentVolume, c consumer) error {
+	points := map[string]string{d.ownTarget(c.pod.Key()): a.kubelet.target(c.pod, v.Name)}
+	if p.stagingPath(d) != "" {
+		points[d.ownStage()] = a.kubelet.stage(v)
 	}
 
-	_, err = p.node.NodePublishVolume(ctx, &spec.NodePublishVolumeRequest{
-		VolumeId:          v.Handle,
-		PublishContext:    published,
-		StagingTargetPath: stage,
-		TargetPath:        d.target(pod),
-		VolumeCapability:  p.capability(v),
-		Readonly:          isReadOnly(v),
-		VolumeContext:     v.Attributes,
-		Secrets:           secrets,
-	})
+	for own, point := range points {
+		if exists(own) { // it was mounted while the driver was configured by its socket
+			continue
+		}
 
-	return err
+		if pointOf(own) == own {
+			if err := atomicfile.Write(own+elsewhere, []byte(point)); err != nil {
+				return fmt.Errorf("recording the path of its mount: %w", err)
+			}
+		}
+		if err := makeParent(pointOf(own), a.describeMount(v, "Persistent")); err != nil {
+			return err
+		}
+	}
+
+	return nil
 }
 
 // undo goes by the disk and writes nothing to the store, so a pod stops without a majority.
 func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
+	a.forgetPod(p.Key())
+	err = a.undoInline(ctx, p.Key())
 	if len(p.Claims) == 0 {
-		return nil
+		return err
 	}
 
 	for _, name := range listNames(a.dir) {
@@ -284,8 +408,7 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 		}
 	}
 
-	// A driver that has left its mount, or files, makes these fail.
-	if err := removeEmpty(d.target(pod)); err != nil {
+	if err := removePoint(d.ownTarget(pod)); err != nil {
 		return err
 	}
 
@@ -293,7 +416,7 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 		return rmtree.Remove(d.user(pod))
 	}
 
-	if err := removeEmpty(d.stage()); err != nil {
+	if err := removePoint(d.ownStage()); err != nil {
 		return err
 	}
 

@@ -68,6 +68,7 @@ type plugin struct {
 	topology     map[string]string
 	maxVolumes   int64
 	can          map[spec.NodeServiceCapability_RPC_Type]bool
+	isRegistered bool // it has come through Config.KubeletDir
 }
 
 func probe(ctx context.Context, c connection) error {
@@ -86,13 +87,16 @@ func askName(ctx context.Context, c connection) (string, error) {
 	return info.GetName(), err
 }
 
-func inspectPlugin(ctx context.Context, c connection) (p *plugin, err error) {
-	p = &plugin{conn: c, node: spec.NewNodeClient(c), can: map[spec.NodeServiceCapability_RPC_Type]bool{}}
-	p.name, err = askName(ctx, c)
+func inspectPlugin(ctx context.Context, c connection) (*plugin, error) {
+	name, err := askName(ctx, c)
 	if err != nil {
 		return nil, err
 	}
+	return inspectNode(ctx, c, name)
+}
 
+func inspectNode(ctx context.Context, c connection, name string) (*plugin, error) {
+	p := &plugin{conn: c, node: spec.NewNodeClient(c), name: name, can: map[spec.NodeServiceCapability_RPC_Type]bool{}}
 	info, err := p.node.NodeGetInfo(ctx, &spec.NodeGetInfoRequest{})
 	if err != nil {
 		return nil, err

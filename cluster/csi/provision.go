@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
@@ -21,25 +23,50 @@ import (
 // reservedPrefix begins the parameters of a class that are not for the driver.
 const reservedPrefix = "csi.storage.k8s.io/"
 
-// applyParameters moves the reserved parameters of a volume that is yet to be made into its fields.
+func isReserved(key string) bool { return strings.HasPrefix(key, reservedPrefix) }
+
+// secretUses are those of a volume's Secrets. A class's Secret without a use serves each that has none of its own.
+var secretUses = []string{
+	"provisioner", "controller-publish", "controller-expand", "node-stage", "node-publish", "node-expand",
+}
+
+// applyParameters moves the reserved parameters of a volume that is yet to be made into its fields, and adds the
+// parameters that name the volume and its claim. Some drivers build a volume's path from those.
 func applyParameters(v workload.PersistentVolume) (workload.PersistentVolume, error) {
 	given := v.Attributes
-	v.Attributes, v.Secrets = maps.Clone(given), map[string]string{}
-	maps.DeleteFunc(v.Attributes, func(key, _ string) bool { return strings.HasPrefix(key, reservedPrefix) })
 	namespace, claim, _ := strings.Cut(v.Status.Claim, "/")
-
 	expand := strings.NewReplacer("${pv.name}", v.Name, "${pvc.namespace}", namespace, "${pvc.name}", claim).Replace
+
+	v.Secrets = map[string]string{}
+	v.Attributes = map[string]string{
+		reservedPrefix + "pv/name":       v.Name,
+		reservedPrefix + "pvc/name":      claim,
+		reservedPrefix + "pvc/namespace": namespace,
+	}
+
+	anyUse := ""
 	for _, key := range slices.Sorted(maps.Keys(given)) {
 		name, reserved := strings.CutPrefix(key, reservedPrefix)
-		switch use, isSecret := strings.CutSuffix(strings.TrimSuffix(name, "space"), "-secret-name"); {
+		prefix, isSecret := strings.CutSuffix(strings.TrimSuffix(name, "space"), "secret-name")
+		secret := given[reservedPrefix+prefix+"secret-namespace"] + "/" + given[reservedPrefix+prefix+"secret-name"]
+
+		switch use := strings.TrimSuffix(prefix, "-"); {
 		case !reserved:
+			v.Attributes[key] = given[key]
 		case name == "fstype":
 			v.FSType = given[key]
-		case isSecret:
-			v.Secrets[use] = expand(given[reservedPrefix+use+"-secret-namespace"] + "/" +
-				given[reservedPrefix+use+"-secret-name"])
-		default:
+		case !isSecret:
 			return v, fmt.Errorf("its class has the unknown parameter %s", key)
+		case use == "":
+			anyUse = expand(secret)
+		case use != "controller-modify": // no volume is modified here
+			v.Secrets[use] = expand(secret)
+		}
+	}
+
+	for _, use := range secretUses {
+		if v.Secrets[use] == "" && anyUse != "" {
+			v.Secrets[use] = anyUse
 		}
 	}
 
@@ -54,10 +81,20 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 		refusal = errors.New("its driver makes no volumes")
 	}
 
+	var request *spec.CreateVolumeRequest
+	if refusal == nil {
+		var err error
+		request, err = c.planCreate(ctx, v)
+		if err != nil && v.Status.Requested { // an earlier call may have made the volume
+			return err
+		}
+		refusal = err
+	}
+
 	var made *spec.Volume
 	if refusal == nil {
 		var err error
-		made, err = c.callCreate(ctx, v)
+		made, err = c.callCreate(ctx, v, request)
 		if isRefusal(err) {
 			refusal = err
 		} else if err != nil {
@@ -73,7 +110,7 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 	}
 
 	return c.store(ctx, v, func(stored *workload.PersistentVolume) {
-		stored.Handle = made.GetVolumeId()
+		stored.Handle, stored.Status.Requested = made.GetVolumeId(), false
 		stored.Attributes = made.GetVolumeContext()
 		stored.FSType = v.FSType
 		stored.Secrets = v.Secrets
@@ -96,7 +133,9 @@ func isRefusal(err error) bool {
 	}, status.Code(err))
 }
 
-func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume) (_ *spec.Volume, err error) {
+func (c *controller) planCreate(
+	ctx context.Context, v workload.PersistentVolume,
+) (_ *spec.CreateVolumeRequest, err error) {
 	request := &spec.CreateVolumeRequest{
 		Name: v.Name, CapacityRange: &spec.CapacityRange{RequiredBytes: v.Size}, Parameters: v.Attributes,
 		VolumeCapabilities: []*spec.VolumeCapability{c.capability(v)},
@@ -112,6 +151,20 @@ func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume
 		if err != nil {
 			return nil, err
 		}
+	}
+
+	return request, nil
+}
+
+func (c *controller) callCreate(
+	ctx context.Context, v workload.PersistentVolume, request *spec.CreateVolumeRequest,
+) (*spec.Volume, error) {
+	_, err := c.node.PersistentVolumes.Report(ctx, v.Name, func(v *workload.PersistentVolume) error {
+		v.Status.Requested = true
+		return nil
+	}, c.fence...)
+	if err != nil {
+		return nil, fmt.Errorf("noting that its driver is asked: %w", err)
 	}
 
 	reply, err := c.client.CreateVolume(ctx, request)
@@ -156,12 +209,32 @@ func (c *controller) findTopologies(
 
 	switch {
 	case len(all) > 0:
-		return &spec.TopologyRequirement{Requisite: all, Preferred: all}, nil
+		return &spec.TopologyRequirement{Requisite: all, Preferred: rotateTopologies(all, v.Status.Claim)}, nil
 	case v.Status.Phase == workload.VolumeDeleting:
 		return nil, nil
 	}
 
 	return nil, errors.New("no node that may have it has the driver")
+}
+
+// rotateTopologies spreads volumes, since most drivers take the first that is preferred. The claims of a StatefulSet
+// take turns by their ordinals, and the claims of one of its pods get the same.
+func rotateTopologies(all []*spec.Topology, claimKey string) []*spec.Topology {
+	all = slices.SortedFunc(slices.Values(all), func(a, b *spec.Topology) int {
+		return strings.Compare(fmt.Sprint(a.GetSegments()), fmt.Sprint(b.GetSegments())) // fmt sorts the keys
+	})
+
+	_, name, _ := strings.Cut(claimKey, "/")
+	words := strings.Split(name, "-")
+	ordinal, err := strconv.ParseUint(words[len(words)-1], 10, 32)
+	if err == nil && len(words) > 1 {
+		name = words[len(words)-2] // the end of the set's name
+	} else {
+		ordinal = 0
+	}
+
+	first := (uint64(crc32.ChecksumIEEE([]byte(name))) + ordinal) % uint64(len(all))
+	return slices.Concat(all[first:], all[:first])
 }
 
 func reaches(node cluster.NodeInfo, v workload.PersistentVolume) bool {

@@ -25,7 +25,7 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 	addons = append(addons, mover.Addon(mover.Config{Reserve: int64(s.Pressure.Disk)}))
 	addons = append(addons, nfs.Addon())
 	addons = append(addons, s.gatewayAddons()...)
-	addons = slices.Concat(addons, s.Network.WireGuard.addons(), s.CSI.addons())
+	addons = slices.Concat(addons, s.Network.WireGuard.addons(), s.csiAddons())
 
 	schedule, err := s.backupSchedule()
 	if schedule != nil {

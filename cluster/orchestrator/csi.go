@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/csi"
 )
 
@@ -20,10 +21,9 @@ type csiDriver struct {
 }
 
 func (s *csiSettings) check() error {
-	if len(s.Drivers) == 0 && s.Timeout == 0 {
-		return nil
-	}
-	return s.config().Validate()
+	cfg := s.config()
+	cfg.KubeletDir = defaultKubeletDir // the timeout is also for the drivers that register there
+	return cfg.Validate()
 }
 
 func (s *csiSettings) config() csi.Config {
@@ -40,9 +40,13 @@ func (s *csiSettings) config() csi.Config {
 	return cfg
 }
 
-func (s *csiSettings) addons() []cluster.Addon {
-	if len(s.Drivers) == 0 {
+func (s *settings) csiAddons() []cluster.Addon {
+	cfg := s.CSI.config()
+	cfg.KubeletDir = s.KubeletDir.path()
+	cfg.Tokens = podtoken.DriverTokens
+	if len(cfg.Drivers) == 0 && cfg.KubeletDir == "" {
 		return nil
 	}
-	return []cluster.Addon{csi.Addon(s.config())}
+
+	return []cluster.Addon{csi.Addon(cfg)}
 }

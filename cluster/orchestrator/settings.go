@@ -40,6 +40,8 @@ type settings struct {
 	LogLevel  slog.Level          `json:"logLevel"`
 	Metrics   string              `json:"metrics"`
 
+	KubeletDir kubeletDirSetting `json:"kubeletDir" fills:"csi.Config.KubeletDir"`
+
 	API        apiSettings       `json:"api" fills:"apiserver.Config"`
 	NodeAPI    nodeAPISettings   `json:"nodeAPI" fills:"nodeapi.Config"`
 	Network    networkSettings   `json:"network" fills:"cluster.Config.PodNetwork"`

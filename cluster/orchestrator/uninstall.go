@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
+	"github.com/clusterparts/clusterparts/cluster/csi"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
 )
@@ -93,6 +94,7 @@ func (c *Call) uninstallSteps() []uninstall.Step {
 
 	return []uninstall.Step{
 		func(ctx context.Context) error { return container.KillAll(ctx, containers) },
+		func(context.Context) error { return csi.Uninstall(s.KubeletDir.path(), s.Dir) },
 		func(context.Context) error { return ingress.Remove(s.Dir) },
 	}
 }

@@ -1,0 +1,35 @@
+package orchestrator
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+)
+
+const defaultKubeletDir = "/var/lib/kubelet"
+
+// kubeletDirSetting is the directory that the pods of drivers and plugins expect of a kubelet, or "off".
+type kubeletDirSetting string
+
+func (s *kubeletDirSetting) check() error {
+	dir := string(*s)
+	if dir != "" && dir != "off" && (!filepath.IsAbs(dir) || filepath.Dir(dir) == dir) {
+		return fmt.Errorf(`kubeletDir: is %.80q; must be an absolute path below the root, or "off"`, dir)
+	}
+	return nil
+}
+
+// path returns "" if the node is to have no such directory.
+func (s kubeletDirSetting) path() string {
+	switch {
+	case s == "off":
+		return ""
+	case s != "":
+		return filepath.Clean(string(s))
+	case runtime.GOOS != "linux" || os.Geteuid() != 0:
+		return ""
+	}
+
+	return defaultKubeletDir
+}
