@@ -136,6 +136,7 @@ var minimalValues = map[string]string{
 	"EphemeralVolumeSource":             "{volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}}",
 	"PersistentVolumeClaimTemplate":     "{spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}}}",
 	"SecretVolumeSource":                "{secretName: a}",
+	"CSIVolumeSource":                   "{driver: a}",
 	"PersistentVolumeClaimVolumeSource": "{claimName: a}",
 	"KeyToPath":                         "{key: k, path: k}",
 	"DownwardAPIVolumeFile":             "{path: k, fieldRef: {fieldPath: metadata.uid}}",
