@@ -197,3 +197,23 @@ func TestClaimsGoToTheFormInWhichNodesHaveTheirDriver(t *testing.T) {
 		}
 	})
 }
+
+func TestExternalClaimLeavesANodeThatIsLost(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 2}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.Nodes.Update(s.ctx, "n1", func(i *cluster.NodeInfo) error { i.Cordoned = true; return nil }))(s.t)
+		must(n.StorageClasses.Put(s.ctx, "ext", workload.StorageClass{Provisioner: externalName}))(s.t)
+		must(n.Claims.Put(s.ctx, "default/a", workload.Claim{Class: "ext", Size: 1}))(s.t)
+		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{Claims: []string{"a"}}))(s.t)
+
+		first := s.awaitSelection(n, "a")
+		check(s.t, s.Node(first).Close())
+		s.within(10*time.Minute, "the claim has the other worker", func() bool {
+			node := s.claimStatus(n, "a").SelectedNode
+			return node != "" && node != first
+		})
+
+		must(n.PersistentVolumes.Put(s.ctx, "made", s.planExternalVolume(n, "a")))(s.t)
+		s.awaitRun(n, "a")
+	})
+}

@@ -19,7 +19,7 @@ func (n *Node) openAddons() ([]cluster.Addon, error) {
 
 	s := n.settings
 	addons = append(s.Resources.addons(), addons...) // the containers' addon then takes its reserve from those amounts
-	addons = append(addons, s.Devices.addons(n.Devices, "/var/lib/kubelet")...)
+	addons = append(addons, s.Devices.addons(n.Devices, s.KubeletDir.path())...)
 	addons = append(addons, podtoken.Addon())
 	addons = append(addons, s.nodeAPIAddon())
 	addons = append(addons, mover.Addon(mover.Config{Reserve: int64(s.Pressure.Disk)}))

@@ -104,7 +104,7 @@ func (s *deviceSettings) pluginConfig(inventory *device.Inventory, kubeletDir st
 
 func (s *deviceSettings) addons(inventory *device.Inventory, kubeletDir string) []cluster.Addon {
 	addons := []cluster.Addon{cdi.Addon(s.cdiConfig(inventory))}
-	if s.Plugins == nil || *s.Plugins {
+	if kubeletDir != "" && (s.Plugins == nil || *s.Plugins) {
 		addons = append(addons, plugin.Addon(s.pluginConfig(inventory, kubeletDir)))
 	}
 	if len(s.Files) == 0 {

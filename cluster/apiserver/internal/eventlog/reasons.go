@@ -70,7 +70,7 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 		e.Message = "Back-off pulling image: " + e.Message
 	case "NotReady":
 		e.Reason, e.Warning = explainWait(seen.Message)
-		if e.Reason == "FailedMount" && w.lacksVariable(ctx, key) {
+		if e.Reason == "FailedMount" && !strings.Contains(seen.Message, csiFailure) && w.lacksVariable(ctx, key) {
 			e.Reason = "Failed"
 		}
 	}
@@ -91,12 +91,15 @@ func (w *recorder) lacksVariable(ctx context.Context, podKey string) bool {
 		slices.ContainsFunc(p.Status.Containers, func(c workload.ContainerStatus) bool { return c.Reason == reason })
 }
 
+// csiFailure begins the message of a pod whose volume the addon of package cluster/csi has not mounted.
+const csiFailure = "CSI volumes: "
+
 // explainWait goes by the words of a pod's message, which has no code.
 func explainWait(message string) (reason string, isWarning bool) {
 	switch has := func(words string) bool { return strings.Contains(message, words) }; {
-	case has("CSI volumes") && has("attach"):
+	case has(csiFailure) && has("attach"):
 		return "FailedAttachVolume", true
-	case has("CSI volumes"):
+	case has(csiFailure):
 		return "FailedMount", true
 	case has("it cannot start"):
 		return "Failed", true
