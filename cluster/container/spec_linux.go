@@ -11,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -182,8 +182,8 @@ func (b *bundle) orderMounts(imageVolumes []string) {
 // addLimits takes a limit of 0 for none, as Kubernetes does.
 func (c *containerRun) addLimits(b *bundle) {
 	limits, resources, controllers := c.pod.Limits, b.spec.Linux.Resources, c.cgroup.Controllers()
-	score := pressure.OOMScore(c.whole, c.pod.Requests["memory"], slices.Contains(controllers, "memory"))
-	b.spec.Process.OOMScoreAdj = &score
+	isGuaranteed := c.whole.IsGuaranteed() && slices.Contains(controllers, "memory")
+	b.spec.Process.OOMScoreAdj = new(procfs.OOMScore(c.pod.Requests["memory"], c.pod.Priority, isGuaranteed))
 
 	if slices.Contains(controllers, "cpu") {
 		// Without a request it has the least weight, as in Kubernetes. The default is that of a whole core.

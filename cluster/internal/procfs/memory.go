@@ -38,19 +38,3 @@ func MachineMemory() int64 {
 	bytes, _ := sumKiB("/proc/meminfo", "MemTotal:")
 	return bytes
 }
-
-// OwnOOMScore returns the oom_score_adj of this process.
-func OwnOOMScore() int {
-	text, _ := os.ReadFile("/proc/self/oom_score_adj")
-	score, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-	return score
-}
-
-// PodOOMScore is called only by the container module of the last release. See pressure.OOMScore.
-func PodOOMScore(request int64) int {
-	const highest = 1000
-	if request <= 0 {
-		return highest
-	}
-	return min(max(OwnOOMScore(), 0)+900, highest)
-}

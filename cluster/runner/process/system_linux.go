@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/bootid"
@@ -58,7 +57,7 @@ func awaitForeignProcess(ctx context.Context, id processID) {
 
 // raiseOOMScore has the kernel kill the pod before the node.
 func raiseOOMScore(pid int, r runner.Running) {
-	score := pressure.OOMScore(r.Pod, r.Requests["memory"], false) // a process may have no cgroup
+	score := procfs.OOMScore(r.Requests["memory"], r.Priority, false) // a process may have no cgroup
 	err := os.WriteFile(procfs.Path(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
 	if err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
 		r.Agent.WarnOnce("OOM score", "pods have the OOM score of the node", "pod", r.Key(), "error", err)
