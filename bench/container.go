@@ -57,7 +57,7 @@ func containerRows() (rows []row) {
 	add("each of 50 pods, without its program: PSS", "MB", 0.15, false, func(c podCosts) float64 { return c.podPSS })
 	add("a second with 50 idle pods: CPU", "ms", 0.25, false, func(c podCosts) float64 { return c.idleCPU })
 
-	rows = append(rows, scrapeRow())
+	rows = append(rows, scrapeRow(), logRow())
 
 	pulls := &sharedRounds[pullRound]{measure: measurePulls}
 	return append(rows,
