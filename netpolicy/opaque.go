@@ -22,3 +22,9 @@ func builderOf(t *Tracker) *snapshotBuilder { return t.builder.(*snapshotBuilder
 
 // elementsOf requires that e.elements is set.
 func elementsOf(e *Enforcer) *elementIndex { return e.elements.(*elementIndex) }
+
+// memo is a *sync.Map, whose fields are generic.
+type memo interface {
+	Load(key any) (value any, ok bool)
+	Store(key, value any)
+}

@@ -28,7 +28,7 @@ type Policies struct {
 	rev    uint64
 	synced bool
 
-	reached *sync.Map // of namespaceReach to bool; nil: nothing is remembered
+	reached memo // of namespaceReach to bool; nil: nothing is remembered
 }
 
 // New compiles policies for a fixed world; use a Tracker for a world that changes. If any object is invalid, New fails
