@@ -33,7 +33,7 @@ const (
 )
 
 var userTests = flag.String("user-tests",
-	"PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|KilledAtEachStep",
+	"PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|GetsItsDevice/crun|KilledAtEachStep",
 	"the tests that TestOrdinaryUser runs")
 
 // TestOrdinaryUser runs other tests again without root.

@@ -28,8 +28,11 @@ const (
 )
 
 // kubeletFiles show that a directory is a kubelet's, also while that is stopped. They are relative to Config.Dir. The
-// kubelet writes the second before it first listens.
-var kubeletFiles = []string{"kubelet_internal_checkpoint", "../cpu_manager_state"}
+// kubelet writes the second before it first listens. Package csi goes by the same files of the parent.
+var kubeletFiles = []string{
+	"kubelet_internal_checkpoint", "../cpu_manager_state", "../memory_manager_state", "../kubeadm-flags.env",
+	"../config.yaml", "../kubeconfig", "../pki",
+}
 
 // server has the socket at which plugins register, whenever it may.
 type server struct {
