@@ -62,6 +62,8 @@ func (w *wiring) wireAccess() error {
 	signer := &signing.Signer{Registry: r, Issuer: w.issuer, Authorize: roles.Authorize}
 	signer.Install(w.types)
 	w.controllers["certificates"] = signer.SignApproved
+	w.controllers["old requests for pod certificates"] = signer.ExpirePodRequests
+	w.controllers["refused pod certificates"] = func(ctx context.Context) error { return signer.ReportRefusals(ctx, store) }
 
 	forPods := w.wireAccounts()
 	w.preparations = slices.Insert(w.preparations, 0, w.ensureAuthority)

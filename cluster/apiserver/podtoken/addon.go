@@ -4,7 +4,8 @@
 // Each container gets the variables KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and the directory
 // /var/run/secrets/kubernetes.io/serviceaccount with the files token, ca.crt and namespace. A pod that is a process or
 // a function has no mounts, and finds the directory as the volume [Volume]. The addon also writes the files of
-// workload.APIAccess. See https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/access.md.
+// workload.APIAccess: tokens, trust bundles, and keys with their certificates. See
+// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/access.md.
 package podtoken
 
 import (
@@ -25,11 +26,20 @@ const Volume = "kube-api-access"
 // server. Unless the pod wants no token, the start also waits until the pod's ServiceAccount exists.
 func Addon() cluster.Addon {
 	return cluster.Addon{Name: schema.TokenAddon, Open: func(n *cluster.Node) (cluster.Attachment, error) {
-		k := &keeper{logger: n.Config().Logger, pods: map[string]*heldGrant{}}
-		attached := cluster.Attachment{
-			Run:   k.renewGrants,
-			Steps: []runner.Step{{Name: "access to the API", Prepare: k.preparePod, Undo: k.forgetPod}},
+		k := &keeper{
+			logger:       n.Config().Logger,
+			pods:         map[string]*heldGrant{},
+			certificates: map[string]*heldCertificates{},
 		}
+
+		attached := cluster.Attachment{
+			Run: k.keepFresh,
+			Steps: []runner.Step{
+				{Name: "a certificate from its signer", Prepare: k.awaitCertificates},
+				{Name: "access to the API", Prepare: k.preparePod, Undo: k.forgetPod},
+			},
+		}
+
 		switch {
 		case n.IsWorker():
 			k.ask = func(ctx context.Context, q request) (grant, error) { return askServer(ctx, n.DialAddon, q) }

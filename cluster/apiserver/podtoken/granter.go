@@ -27,7 +27,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// granter is a server's side. It reads only the replica, so it needs no majority.
+// granter is a server's side. It reads only the replica, so it needs no majority but to ask for a certificate.
 type granter struct{ *authn.Issuer }
 
 const (
@@ -50,6 +50,11 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 
 	if q.Driver != "" {
 		g.DriverTokens, err = s.makeDriverTokens(ctx, &p, q.Driver)
+		return g, err
+	}
+
+	if q.Certificate != nil {
+		g.Certificate, err = s.requestCertificate(ctx, &p, *q.Certificate)
 		return g, err
 	}
 

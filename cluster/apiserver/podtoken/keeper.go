@@ -30,6 +30,8 @@ type keeper struct {
 
 	mu   sync.Mutex
 	pods map[string]*heldGrant // those with files
+
+	certificates map[string]*heldCertificates // by pod
 }
 
 // heldGrant is modified only by renewGrants.
@@ -39,7 +41,7 @@ type heldGrant struct {
 	due    time.Time // zero: never
 	mount  string
 	file   string
-	update func(context.Context, []podfiles.Supplied) error
+	update writeFiles
 }
 
 const (
@@ -75,8 +77,9 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 		}
 	}
 
-	if files := slices.Concat(g.Files, g.Tokens); len(files) > 0 {
-		held.update, err = podfiles.Supply(ctx, r, files)
+	certificates := k.findCertificates(r)
+	if files := slices.Concat(g.Files, g.Tokens); len(files) > 0 || certificates != nil {
+		held.update, err = certificates.supply(ctx, r, files)
 		if err != nil {
 			return fmt.Errorf("writing the pod's tokens and certificates: %w", err)
 		}
@@ -192,7 +195,17 @@ func (k *keeper) forgetPod(_ context.Context, p workload.Pod) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.pods, p.Key())
+	delete(k.certificates, p.Key())
 	return nil
+}
+
+// keepFresh has two loops, since making a key may take seconds.
+func (k *keeper) keepFresh(ctx context.Context) error {
+	var certificates sync.WaitGroup
+	defer certificates.Wait()
+
+	certificates.Go(func() { k.refreshCertificates(ctx) })
+	return k.renewGrants(ctx)
 }
 
 // renewGrants asks once for all the node's pods whether anything has changed.

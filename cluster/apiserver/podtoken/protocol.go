@@ -16,12 +16,30 @@ import (
 )
 
 // request says nothing of what the pod is to get: the server reads that in its own rows. Without a Pod it asks only for
-// the Epoch.
+// the Epoch, and with a Certificate only for that.
 type request struct {
 	Pod       string `json:"pod,omitempty"`
 	Placement uint64 `json:"placement,omitempty"`
 	// Driver asks only for the DriverTokens of the CSI driver with this name.
 	Driver string `json:"driver,omitempty"`
+
+	Certificate *certificateRequest `json:"certificate,omitempty"`
+}
+
+// certificateRequest is repeated until the signer has answered.
+type certificateRequest struct {
+	Index int    `json:"index"`           // in the pod's API.Certificates
+	Stub  []byte `json:"stub"`            // PKCS #10, with the public key
+	Waits bool   `json:"waits,omitempty"` // the server may wait a moment for the signer
+}
+
+// signerAnswer is the state of a PodCertificateRequest.
+type signerAnswer struct {
+	Name      string    `json:"name"`
+	Outcome   string    `json:"outcome,omitempty"` // Issued, Denied or Failed; empty while it waits
+	Why       string    `json:"why,omitempty"`
+	Chain     string    `json:"chain,omitempty"`
+	RefreshAt time.Time `json:"refreshAt,omitzero"`
 }
 
 // grant is also what a node keeps in a pod's directory, but for the data of tokens.
@@ -38,6 +56,8 @@ type grant struct {
 	DriverTokens string `json:"driverTokens,omitempty"`
 	// IsPodsFault means that the Refusal is a *runner.PodError.
 	IsPodsFault bool `json:"podsFault,omitempty"`
+
+	Certificate *signerAnswer `json:"certificate,omitempty"`
 }
 
 const (

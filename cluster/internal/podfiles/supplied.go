@@ -78,6 +78,16 @@ func Supply(
 	return func(ctx context.Context, all []Supplied) error { return write(ctx, all, true) }, write(ctx, all, r.Resumed)
 }
 
+// SecretDir returns a directory for what an addon must keep of a pod as Secrets are kept. The names of its files need
+// a dot, which no volume has. ctx is that of a step.
+func SecretDir(ctx context.Context, r *runner.Running) (string, error) {
+	f, isStep := ctx.Value(contextKey{}).(*Files)
+	if !isStep {
+		return "", errors.New("a pod has a directory for secrets only in a step of a node")
+	}
+	return f.privateDir(&r.Pod, true)
+}
+
 func sortSupplied(p *workload.Pod, dirs map[string]string, all []Supplied) map[string]suppliedVolume {
 	volumes := map[string]suppliedVolume{}
 	for _, s := range all {

@@ -162,6 +162,10 @@ func signingState(o *kube.Object) string {
 	return cmp.Or(strings.Join(states, ","), "Pending")
 }
 
+func podCertificateState(o *kube.Object) string {
+	return cmp.Or(strings.Join(trueConditions(o, "Issued", "Denied", "Failed"), ","), "Pending")
+}
+
 func serviceAvailability(o *kube.Object) string {
 	available := cmp.Or(itemsAt(o, "status.conditions.*", "type", "Available")...)
 	status, reason := kube.Field[string](available, "status"), kube.Field[string](available, "reason")

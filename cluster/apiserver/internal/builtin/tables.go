@@ -245,6 +245,15 @@ var tables = sync.OnceValue(func() map[string][]column {
 			computed("Condition", signingState),
 		},
 		"ClusterTrustBundle": {name, signer},
+		"PodCertificateRequest": {
+			name,
+			text("PodName", "spec.podName"),
+			text("ServiceAccountName", "spec.serviceAccountName"),
+			text("NodeName", "spec.nodeName"),
+			signer,
+			computed("State", podCertificateState),
+			labelSet("UnverifiedUserAnnotations", "spec.unverifiedUserAnnotations").wide(),
+		},
 
 		"CustomResourceDefinition":         {name, created},
 		"APIService":                       {name, joined("Service", "/", "spec.service.namespace spec.service.name").or("Local"), computed("Available", serviceAvailability), age},

@@ -109,10 +109,6 @@ var kindRules = map[string]rule{
 	"ClusterRoleBinding": binding("ClusterRole"),
 
 	"ClusterTrustBundle": allOf(required("spec.trustBundle"), immutable("spec.signerName"), checkBundleName),
-	"PodCertificateRequest": allOf(required(
-		"spec.signerName spec.podName spec.podUID spec.nodeName spec.serviceAccountName",
-	), immutable("spec"),
-		satisfies("spec.maxExpirationSeconds", checkCertificateLifetime)),
 
 	"DeviceTaintRule":       required("spec.taint.key spec.taint.effect"),
 	"ResourceClaim":         allOf(required("spec.devices.requests.*.name"), immutable("spec")),

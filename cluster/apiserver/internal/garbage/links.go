@@ -15,10 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// links has an object for each one that the API has given owners, or that waits for its dependents. So the collector
-// need not read all objects. A link has the other's namespace, owners and finalizer, and the name
-// "resource.group|name".
-var links = storage.Whole(schema.GroupResource{Resource: "links"})
+var links = storage.Links
 
 // KeepLink is admission in the transaction.
 func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
@@ -39,7 +36,7 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		return nil
 	}
 
-	name := kube.Name{Namespace: c.Name.Namespace, Name: c.Type.GroupResource().String() + "|" + c.Name.Name}
+	name := storage.NameLink(c.Type.GroupResource(), c.Name)
 	stored, err := links.Read(kube.TxReader{Tx: tx}, name)
 	if err != nil {
 		return err

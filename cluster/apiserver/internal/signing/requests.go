@@ -1,4 +1,5 @@
-// Package signing has the rules of CertificateSigningRequests and signers, and is the signer of clients' certificates.
+// Package signing has the rules of CertificateSigningRequests, PodCertificateRequests and signers, and is the signer of
+// clients' certificates.
 package signing
 
 import (
@@ -32,7 +33,7 @@ type Signer struct {
 	Issuer    *authn.Issuer
 	Authorize func(context.Context, *kube.Request) error
 
-	requests, bundles *kube.Type
+	requests, podRequests, bundles *kube.Type
 }
 
 // Install adds the rules to the kinds and to admission.
@@ -45,6 +46,12 @@ func (s *Signer) Install(catalog kube.Catalog) {
 	t.NoEffect = ""
 	s.bundles.NoEffect = ""
 	t.Subresources["approval"] = &kube.Subresource{Paths: [][]string{{"status", "conditions"}}}
+
+	s.podRequests = catalog.Kind(certificatesv1.GroupName, "PodCertificateRequest")
+	s.podRequests.Prepare = preparePodRequest
+	s.podRequests.Validate = validatePodRequest
+	s.podRequests.NoEffect = ""
+
 	s.Registry.Validate = append(s.Registry.Validate, s.authorizeSigner)
 }
 
@@ -167,7 +174,7 @@ func (s *Signer) authorizeSigner(ctx context.Context, c *kube.Change) error {
 		verb = "attest"
 	case c.Type == s.requests && c.Subresource == "approval":
 		verb = "approve"
-	case c.Type == s.requests && c.Subresource == "status":
+	case (c.Type == s.requests || c.Type == s.podRequests) && c.Subresource == "status":
 		verb = "sign"
 	default:
 		return nil

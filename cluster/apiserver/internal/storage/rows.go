@@ -59,6 +59,15 @@ func Whole(resource schema.GroupResource) *kube.View {
 	}
 }
 
+// Links has an object for each one that the API has given owners, or that waits for its dependents. So the garbage
+// collector need not read all objects. A link has the other's namespace, owners and finalizer.
+var Links = Whole(schema.GroupResource{Resource: "links"})
+
+// NameLink returns the name of an object's link, "resource.group|name".
+func NameLink(resource schema.GroupResource, object kube.Name) kube.Name {
+	return kube.Name{Namespace: object.Namespace, Name: resource.String() + "|" + object.Name}
+}
+
 // withoutIdentity leaves out what follows from a row's key and revisions.
 func withoutIdentity(meta metav1.ObjectMeta) *metav1.ObjectMeta {
 	meta.Namespace, meta.Name, meta.UID, meta.ResourceVersion = "", "", "", ""
