@@ -118,7 +118,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints(ctx)); err != nil {
 			return err
 		}
-		if err := c.limitPod(c.id, c.whole); err != nil {
+		if err := c.applyPodSize(ctx, c.id, *c.sized.Load()); err != nil {
 			return err
 		}
 		return c.joinPIDs(ctx, b)

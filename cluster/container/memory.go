@@ -68,13 +68,15 @@ func mountsMemory(c workload.Container, volumes []workload.Volume) bool {
 }
 
 // runUntilMemoryIsLost runs the pod's containers, and stops them all if one returns errMemoryLost.
-func (rt *Runtime) runUntilMemoryIsLost(ctx context.Context, pod runner.Running) (lost bool, err error) {
+func (rt *Runtime) runUntilMemoryIsLost(
+	ctx context.Context, pod runner.Running, whole *sizedPod,
+) (lost bool, err error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
 	err = runner.RunContainers(ctx, pod, func(ctx context.Context, r runner.Running) error {
 		admit := func(keeperID string) error { return checkMemory(pod, r.MainName(), keeperID) }
-		err := rt.runContainer(ctx, pod.Pod, r, admit)
+		err := rt.runContainer(ctx, whole, r, admit)
 		if errors.Is(err, errMemoryLost) {
 			stop(errMemoryLost)
 		}

@@ -191,7 +191,8 @@ func (c *containerRun) isPodFullOfVolumes() bool {
 
 // explainOOMKill says whose memory has run out: the container's, the pod's, or the node's.
 func (c *containerRun) explainOOMKill(belowOwnLimit bool) string {
-	own, ofPod := c.pod.Limits["memory"], c.whole.TotalLimit("memory")
+	own := c.followSize()
+	ofPod := c.whole.TotalLimit("memory")
 	podHitLimit := c.hasPodHitLimit()
 
 	switch {

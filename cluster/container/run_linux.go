@@ -24,6 +24,7 @@ type containerRun struct {
 	*linuxMachine
 	pod   runner.Running // with only this container
 	whole workload.Pod   // with all containers
+	sized *sizedPod      // has whole with its present size
 	id    string         // of the pod
 	use   *podUse
 	admit func(keeperID string) error // see keeper.Client.Start
@@ -44,9 +45,9 @@ type outcome struct {
 }
 
 func (m *linuxMachine) runContainer(
-	ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error,
+	ctx context.Context, whole *sizedPod, r runner.Running, admit func(keeperID string) error,
 ) error {
-	c := &containerRun{linuxMachine: m, pod: r, whole: whole, id: podID(r.Pod), admit: admit}
+	c := &containerRun{linuxMachine: m, pod: r, whole: *whole.Load(), sized: whole, id: podID(r.Pod), admit: admit}
 	var done func()
 	c.use, _, done = m.usePod(c.id)
 	defer done()
@@ -373,6 +374,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 	}
 
 	c.pod.Identify(c.identify(t.group))
+	c.offerResize(t.group)
 	c.pod.MeasureWith(t.measure)
 	c.pod.Agent.AttachWith(t.attach)
 	c.pod.Agent.Started(t.exec)

@@ -53,9 +53,13 @@ type Runtime struct {
 	calls sync.WaitGroup // added to under mu, while life lasts
 }
 
+// sizedPod is a whole pod with the size that is in force.
+type sizedPod = atomic.Pointer[workload.Pod]
+
 // machine is the part that needs Linux.
 type machine interface {
-	runContainer(ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error) error
+	runContainer(ctx context.Context, whole *sizedPod, r runner.Running, admit func(keeperID string) error) error
+	resizePod(ctx context.Context, whole *sizedPod, p workload.Pod) error
 	newNetNS(ctx context.Context, r runner.Running) (*os.File, error)
 	releasePod(ctx context.Context, p workload.Pod) error
 	room() cluster.Room
@@ -181,8 +185,14 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}
 	}
 
+	whole := new(sizedPod)
+	whole.Store(&r.Pod)
+	r.ResizePodWith(func(ctx context.Context, p workload.Pod) error {
+		return rt.whileOpen(func() error { return rt.machine.resizePod(ctx, whole, p) })
+	})
+
 	for {
-		lost, err := rt.runUntilMemoryIsLost(ctx, r)
+		lost, err := rt.runUntilMemoryIsLost(ctx, r, whole)
 		if !lost || ctx.Err() != nil {
 			return err
 		}
@@ -194,7 +204,7 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 
 // runContainer runs r, which is one container of the pod whole.
 func (rt *Runtime) runContainer(
-	ctx context.Context, whole workload.Pod, r runner.Running, admit func(keeperID string) error,
+	ctx context.Context, whole *sizedPod, r runner.Running, admit func(keeperID string) error,
 ) error {
 	r.Agent.HoldProbes()
 	err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, whole, r, admit) })

@@ -111,6 +111,7 @@ func (r containerReader) readMain(hasOthers bool) {
 	}
 
 	r.readContainer(lifecycle, preStop, floor, true)
+	r.readResizePolicy()
 	r.into.Requests = p.Requests
 	*p = p.Only(*r.into)
 }
@@ -135,6 +136,9 @@ func (r containerReader) readOther(list string) {
 	lifecycle := o.takeObject("lifecycle")
 	r.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, keepsRunning)
 	r.readRequests()
+	if list != "debug" {
+		r.readResizePolicy()
+	}
 }
 
 // readTarget follows the reading of the containers that can be a target.
@@ -199,7 +203,6 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	c.Liveness = r.readProbe("liveness")
 	c.Startup = r.readProbe("startup")
 	r.readLimits(o.takeObject("resources"), &c.Limits, floor)
-	r.readResizePolicy()
 	if !r.whole {
 		return
 	}

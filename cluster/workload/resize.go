@@ -54,7 +54,7 @@ type ResizeReport struct {
 	Failure string `json:"failure,omitempty"`
 }
 
-// ResizeReason says why a wanted size is not granted. The leader looks again whenever the node or its pods change.
+// ResizeReason says why a wanted size is not granted. The leader looks again every second.
 type ResizeReason string
 
 // The reasons.
@@ -139,6 +139,12 @@ func (t *Pods) ResizeTx(tx *raftstore.Tx, key string, to Size) error {
 		}
 
 		r := *cmp.Or(p.Status.Resize, &ResizeStatus{Written: p.Size()})
+		if !p.fitsSize(r.Written) || !p.fitsSize(*cmp.Or(r.Wanted, r.present())) {
+			// A server of an earlier version has put another pod, and kept the status that it does not know.
+			r = ResizeStatus{Generation: r.Generation, Written: p.Size()}
+			p.Status.Resize = nil
+		}
+
 		next := p.mergeSize(*cmp.Or(r.Wanted, r.present()), to)
 		noteWrittenValues(&r.Written, p.AsWritten(), next)
 

@@ -113,6 +113,13 @@ func (p Pod) AsWritten() Pod {
 	return p
 }
 
+// fitsSize reports whether a size lists the pod's containers.
+func (p *Pod) fitsSize(s Size) bool {
+	return slices.EqualFunc(p.AllContainers(), s.Containers, func(c Container, sized ContainerSize) bool {
+		return c.Name == sized.Name
+	})
+}
+
 func pickResizable(amounts map[string]int64) map[string]int64 {
 	return replaceResizable(nil, amounts)
 }

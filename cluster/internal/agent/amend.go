@@ -40,6 +40,10 @@ func (rc *reconciler) amendments() string {
 		text += " " + c.Image
 	}
 
+	if r := p.Status.Resize; r != nil && r.Granted != nil {
+		text += fmt.Sprint(" ", r.Granted.Generation)
+	}
+
 	if slices.ContainsFunc(p.Mounts, func(m workload.Mount) bool { return m.SubPathExpr != "" }) {
 		text += fmt.Sprint(p.Labels, p.Annotations)
 	}

@@ -38,6 +38,7 @@ type container struct {
 	status  workload.PodStatus // what a prober and a runner report: Ready, Message, Reason and Unenforced
 	running bool
 	run     *podrun.Run
+	restart func() // ends run, for a resize
 }
 
 func now() time.Time { return time.Now().UTC() }
@@ -143,6 +144,9 @@ func (c *container) describe() (r runner.Running, err error) {
 	rc := c.group.reconciler
 	r = c.group.r
 	r.Pod, r.Resumed = r.Only(c.Container), c.record.Live
+	if grant := rc.findGrant(&r.Pod); grant != nil && !c.group.isDebug {
+		r.Pod = r.Only(c.WithSize(rc.sizeForRun(grant, c.Name, r.Resumed)))
+	}
 
 	r.Image = c.wantedImage()
 	if r.Resumed {

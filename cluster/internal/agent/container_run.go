@@ -29,10 +29,11 @@ type containerRun struct {
 	stopWatching context.CancelFunc // ends the postStart hook and the probes
 	beside       sync.WaitGroup
 	ended        chan error
+	resized      chan struct{}
 	unhealthy    chan error // nil once the run is being stopped
 
 	grace   <-chan time.Time // nil until the run is being stopped
-	failure error            // the probe or the new image that the run was stopped for
+	failure error            // the probe, the new image or the resize that the run was stopped for
 }
 
 // runOnce calls the runner, with the results of runSupervisor.endRun.
@@ -53,6 +54,7 @@ func (c *container) beginRun(r runner.Running) *containerRun {
 	g := c.group
 	cr := &containerRun{owner: c, running: r, ended: make(chan error, 1), unhealthy: make(chan error, 2)}
 
+	cr.resized = make(chan struct{}, 1)
 	cr.killed, cr.kill = context.WithCancel(context.Background())
 	cr.running.Kill = cr.killed.Done()
 
@@ -68,11 +70,17 @@ func (c *container) beginRun(r runner.Running) *containerRun {
 		c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names })
 	}
 
+	if !g.isDebug {
+		g.reconciler.noteSizeAtStart(&cr.running)
+	}
+
 	g.save(func() {
 		c.record.Live = true
 		c.record.Image = cr.running.Image
-		c.run = cr.run
+		c.run, c.restart = cr.run, func() { chans.Signal(cr.resized) }
 	})
+
+	g.reconciler.followResize()
 	if c.wantedImage() != cr.running.Image {
 		chans.Signal(c.amended)
 	}
@@ -111,6 +119,11 @@ func (cr *containerRun) supervise() error {
 		case <-c.amended:
 			if cr.grace == nil && c.wantedImage() != cr.running.Image {
 				cr.failure = errNewImage
+				cr.beginStop(cr.failure)
+			}
+		case <-cr.resized:
+			if cr.grace == nil {
+				cr.failure = errResized
 				cr.beginStop(cr.failure)
 			}
 		case <-stopping:

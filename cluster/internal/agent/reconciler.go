@@ -50,6 +50,7 @@ type reconciler struct {
 	deadline  *time.Timer        // nil unless the pod has one
 	run       *podrun.Run
 	group     *group // nil unless the run has one
+	resizing  resizing
 	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
 }
 
@@ -120,6 +121,7 @@ func (rc *reconciler) reconsider() {
 		interrupt()
 	}
 	rc.changeStatus(func(*workload.PodStatus) {})
+	rc.followResize()
 }
 
 // whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or
@@ -207,6 +209,7 @@ func (rc *reconciler) work() {
 			rc.clearPlacement(rc.record)
 		case here:
 			rc.beginPlacement(row.Value)
+			rc.followResize()
 			if rc.followPlacement(row.Value) {
 				return
 			}
@@ -229,6 +232,7 @@ func (rc *reconciler) beginPlacement(p *workload.Pod) {
 	defer rc.mu.Unlock()
 	rc.forgetEviction()
 	rc.attempts = attempts{}
+	rc.resizing.record, rc.resizing.restart = nil, nil
 	rc.pod, rc.leftover, rc.interrupt = p, nil, nil
 	if p != nil {
 		rc.status, rc.undoneBefore, rc.attempts.backoff = withoutGates(p.Status), whenStopped, restartBackoff(p)

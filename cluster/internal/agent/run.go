@@ -38,6 +38,7 @@ type runSupervisor struct {
 	killed           chan struct{}
 	beside           sync.WaitGroup
 	ended, unhealthy chan error
+	resized          chan struct{} // the resizer asks for a restart
 	withdrawn        chan struct{} // nil until the withdrawal begins
 
 	stopping  bool
@@ -56,6 +57,7 @@ func (rc *reconciler) beginRun(
 	s := &runSupervisor{
 		reconciler: rc, placed: p, output: rc.agent.cfg.Logs.Writer(p), then: then,
 		killed: make(chan struct{}), ended: make(chan error, 1), unhealthy: make(chan error, 1),
+		resized: make(chan struct{}, 1),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	r.Kill = s.killed
@@ -63,6 +65,7 @@ func (rc *reconciler) beginRun(
 	run.OnEnforces = rc.reportUnenforced
 	run.OnWaits = func(why string) { rc.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
 	s.current = run
+	rc.noteSizeAtStart(r)
 	rc.setRun(run)
 
 	probing := s.ctx
@@ -92,6 +95,8 @@ func (rc *reconciler) beginRun(
 		s.wake()
 	})
 
+	s.offerRestart()
+	rc.followResize()
 	if needsLook {
 		s.wake()
 	}
@@ -204,7 +209,7 @@ func (rc *reconciler) setRun(run *podrun.Run) {
 	rc.noteRun(run)
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
-	rc.run, rc.group = run, nil
+	rc.run, rc.group, rc.resizing.restart = run, nil, nil
 	if !chans.IsClosed(rc.resumed) {
 		close(rc.resumed)
 	}
@@ -223,6 +228,8 @@ func (s *runSupervisor) supervise() error {
 			s.obeyAmendments()
 		case <-s.imagesDue:
 			s.followImages()
+		case <-s.resized:
+			s.restartForResize()
 		case <-s.withdrawn:
 			s.beginStop(context.Canceled)
 		case failure := <-s.unhealthy:
@@ -309,6 +316,8 @@ func describeExit(err, probeFailure error) *workload.Exit {
 
 	if errors.Is(probeFailure, errNewImage) {
 		exit.Reason = reasonNewImage
+	} else if errors.Is(probeFailure, errResized) {
+		exit.Reason = reasonResized
 	}
 
 	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) && coded.ExitCode() > 0 {

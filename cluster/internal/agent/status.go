@@ -48,6 +48,7 @@ func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	}
 
 	to.Evictions, to.Unfit = from.Evictions, from.Unfit
+	copyResizeReport(to, from)
 }
 
 // rowLags reports whether there is something to write. The caller holds mu.
@@ -87,7 +88,7 @@ func withoutGates(s workload.PodStatus) workload.PodStatus {
 func hasNodeFields(to, from *workload.PodStatus) bool {
 	return to.Phase == from.Phase && to.Ready == from.Ready && to.ReadySince.Equal(from.ReadySince) &&
 		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts &&
-		to.Evictions == from.Evictions && to.ImageID == from.ImageID &&
+		to.Evictions == from.Evictions && hasResizeReport(to, from) && to.ImageID == from.ImageID &&
 		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) &&
 		slices.Equal(to.Unfit, from.Unfit) &&
 		to.Started.Equal(from.Started) && to.Reason == from.Reason && reflect.DeepEqual(to.Debug, from.Debug) &&

@@ -122,6 +122,7 @@ func (rc *reconciler) describe(p *workload.Pod) *runner.Running {
 		current.Image, current.Init, current.Containers = rc.record.Image, rc.record.Init, rc.record.Containers
 	}
 
+	rc.withSizeForRun(&current, rc.mayRun)
 	current.Status = rc.currentStatus()
 	r := rc.agent.describe(&current)
 	r.Resumed = rc.mayRun

@@ -61,6 +61,8 @@ type Election struct {
 	gone     chan struct{}
 	resigned bool
 	state    *scheduler.State // nil unless the node schedules
+	// awaitPods waits until state has the pods of a revision.
+	awaitPods awaitInput
 }
 
 // NewElection does no I/O.
@@ -95,7 +97,7 @@ func (e *Election) forkScheduler() *scheduler.State {
 func (e *Election) setSchedulerState(s *scheduler.State) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.state = s
+	e.state, e.awaitPods = s, nil
 }
 
 // Observe follows the election until ctx ends. It calls during for each leader, with a context that ends with its term.
@@ -148,6 +150,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 	controllers := append([]workload.Controller{
 		&nodeController{e.cfg.Timings.Failover, v, e.cfg.KeepsWorkersWaiting, e.cfg.LastConditions},
 		&awayController{&e.cfg, v, newProber()},
+		resizeController{e, v},
 	}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})

@@ -76,7 +76,7 @@ func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) {
 	nodes := fillInputFrom(&cfg.Nodes, liveNodes, v.Nodes.WaitRevision)
 	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(cfg, v, env))
 
-	fillWatch(&cfg.Pods, convertPods(pods))
+	c.election.setAwaitPods(fillInputFrom(&cfg.Pods, convertPods(pods), v.Pods.WaitRevision))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
 	fillWatch(&cfg.Quotas, c.election.cfg.Quotas)
@@ -215,6 +215,10 @@ func podForScheduler(p *workload.Pod) scheduler.Pod {
 	out := p.ForScheduler()
 	if p.Image != "" {
 		out.NodeAffinity = requireImageNode(out.NodeAffinity)
+	}
+
+	if out.Node == "" && p.Status.Resize.Pending() {
+		out.Gates = append(slices.Clip(out.Gates), gateResize)
 	}
 
 	if len(p.Status.Unfit) == 0 || out.Node != "" {
@@ -378,8 +382,8 @@ func watchPodsLast(
 }
 
 // convertPods is clusterparts.Map for the watch of a cache, without the changes that mean nothing to the scheduler.
-// Those are most: all that it reads of a placed pod, except labels and added tolerations, changes only together with
-// Stop.
+// Those are most: all that it reads of a placed pod, except labels, added tolerations and its size, changes only
+// together with Stop.
 func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[scheduler.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Pod], error] {
 		return func(yield func(clusterparts.Event[scheduler.Pod], error) bool) {
@@ -419,5 +423,11 @@ func hashPlacement(seed maphash.Seed, p *workload.Pod) uint64 {
 	for key, value := range p.Labels {
 		sum += maphash.Comparable(seed, [2]string{key, value})
 	}
+
+	if p.Status.Resize != nil {
+		requests := p.ForScheduler().Requests
+		sum += maphash.Comparable(seed, [2]int64{requests["cpu"], requests["memory"]})
+	}
+
 	return sum
 }

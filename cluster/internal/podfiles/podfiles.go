@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -240,13 +241,21 @@ func (f *Files) Relabel(row *workload.Pod) {
 	defer f.mu.Unlock()
 
 	followed := f.followed[row.Key()]
-	if followed == nil || followed.pod.Status.Placement != row.Status.Placement ||
-		maps.Equal(followed.pod.Labels, row.Labels) && maps.Equal(followed.pod.Annotations, row.Annotations) {
+	if followed == nil || followed.pod.Status.Placement != row.Status.Placement {
+		return
+	}
+
+	isResized := row.Status.Resize != nil && !reflect.DeepEqual(followed.pod.Size(), row.Size())
+	if !isResized && maps.Equal(followed.pod.Labels, row.Labels) && maps.Equal(followed.pod.Annotations, row.Annotations) {
 		return
 	}
 
 	p := *followed.pod
 	p.Labels, p.Annotations = row.Labels, row.Annotations
+	if isResized {
+		p = p.WithSize(row.Size())
+	}
+
 	followed.pod, followed.stale = &p, true
 	chans.Signal(f.wake)
 }

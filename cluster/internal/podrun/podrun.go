@@ -75,6 +75,8 @@ type Run struct {
 	onHold       func()
 	runContainer func(context.Context, runner.Running) error
 	measure      func() runner.Usage
+
+	resize, resizePod runner.ResizeFunc
 }
 
 // Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run keeps r, and takes over the

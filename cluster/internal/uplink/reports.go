@@ -20,10 +20,15 @@ func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workl
 	return u.writing.With(ctx, p.Key(), func() error {
 		q := namePlacement(p, "")
 		q.Status.Restarts = -1
+		q.Status.Resize = &workload.ResizeStatus{} // only a pod that has one takes a report of its resize
 		change(&q.Status)
 		if q.Status.Restarts < 0 {
 			return nil
 		}
+		if q.Status.Resize.Report == (workload.ResizeReport{}) {
+			q.Status.Resize = nil
+		}
+
 		_, err := u.notePromise(Call(ctx, u, workerapi.Report, q))
 		return err
 	})

@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -35,6 +36,8 @@ type process struct {
 	armedUntil   time.Time // when the watchdog kills it
 	signalled    bool      // it has not ended by itself
 	shimInCgroup bool
+
+	resizedMemory atomic.Int64 // its limit in bytes; 0 unless it was resized
 
 	probesMu sync.Mutex
 	probes   map[int]bool // the pids of those that run
@@ -156,6 +159,7 @@ func (s *processRun) startAndSupervise(ctx context.Context) error {
 // superviseProcess returns nil when nothing is left of the process, or ErrDetached.
 func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 	s.identify(p)
+	s.offerResize(p)
 	s.pod.Agent.Started(func(ctx context.Context, e runner.Exec) error { return s.runExec(ctx, p, e) })
 	s.pod.MeasureWith(func() runner.Usage { return s.measure(p) })
 	var helpers sync.WaitGroup
@@ -303,14 +307,15 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	}
 
 	const killed = 128 + int(syscall.SIGKILL)
+	limit := cmp.Or(p.resizedMemory.Load(), s.pod.Limits["memory"])
 	switch signal := unix.SignalName(syscall.Signal(status.code - 128)); {
 	case status.exited && status.code == 0:
 		return err
-	case status.oomKilled && s.pod.Limits["memory"] == 0:
+	case status.oomKilled && limit == 0:
 		cause := errors.New("OOMKilled: its machine ran out of memory")
 		return &exitError{cmp.Or(status.code, killed), outOfMemoryError{cause}}
 	case status.oomKilled:
-		cause := fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", s.pod.Limits["memory"])
+		cause := fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", limit)
 		return &exitError{cmp.Or(status.code, killed), outOfMemoryError{cause}}
 	case !status.exited:
 		return &exitError{killed, fmt.Errorf("exit status %d (SIGKILL)", killed)}

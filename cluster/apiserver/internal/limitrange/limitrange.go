@@ -80,7 +80,10 @@ func defaultsOf(list corev1.ResourceList) (all []defaultAmount) {
 	return all
 }
 
-func (l *limitRanges) isNewPod(c *kube.Change) bool { return c.Type == l.pods && c.Old == nil }
+// sizesPod reports whether a change creates or resizes a pod.
+func (l *limitRanges) sizesPod(c *kube.Change) bool {
+	return c.Type == l.pods && (c.Old == nil || c.Subresource == "resize")
+}
 
 // asksForStorage leaves out other updates, so that a claim which is older than a LimitRange can still be labelled,
 // bound and deleted.
@@ -93,7 +96,7 @@ func (l *limitRanges) asksForStorage(c *kube.Change) bool {
 const annotation = "kubernetes.io/limit-ranger"
 
 func (l *limitRanges) addDefaults(ctx context.Context, c *kube.Change) error {
-	if !l.isNewPod(c) {
+	if !l.sizesPod(c) {
 		return nil
 	}
 
@@ -156,7 +159,7 @@ func (l *limitRanges) checkBounds(ctx context.Context, c *kube.Change) error {
 	check := limitRange.checkPod
 	if l.asksForStorage(c) {
 		check = limitRange.checkClaim
-	} else if !l.isNewPod(c) {
+	} else if !l.sizesPod(c) {
 		return nil
 	}
 

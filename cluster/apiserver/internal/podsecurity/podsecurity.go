@@ -50,7 +50,7 @@ var (
 // gets a warning, and its pods are refused. But a set whose pods pass no admission is refused itself.
 func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	path, hasPod := c.Type.PodPath()
-	if !hasPod || c.Delete != nil || c.Subresource == "status" {
+	if !hasPod || c.Delete != nil || c.Subresource == "status" || c.Subresource == "resize" {
 		return nil
 	}
 

@@ -230,9 +230,9 @@ func (p *Pods) State(r kube.Reader, name kube.Name) (_ State, exists bool) {
 		return State{}, false
 	}
 
-	// Only Go changes the resources of a pod, and only of a pod without a set.
+	// Apart from a resize, only Go changes the resources of a pod, and only of a pod without a set.
 	version := row.Create
-	if pod.Origin.Kind == "" && !pod.DeleteOnEviction {
+	if pod.Origin.Kind == "" && !pod.DeleteOnEviction || pod.Status.Resize != nil {
 		version = row.Mod
 	}
 
@@ -243,6 +243,10 @@ func (p *Pods) State(r kube.Reader, name kube.Name) (_ State, exists bool) {
 		}
 
 		shown, _ := p.view.readSpec(r, s)
+		if s.Status.Resize != nil {
+			return p.view.encodeHeldSpec(s, shown)
+		}
+
 		return shown.JSON
 	}
 	return State{version, pod.Finished(), spec}, true

@@ -30,11 +30,12 @@ func showSpec(spec corev1.PodSpec) shownSpec {
 }
 
 // hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must
-// never change. It is the same after a pod is released or adopted.
+// never change. It is the same after a pod is released, adopted or resized.
 func hashSpec(p workload.Pod) string { return hashRow(p.WithoutSet()) }
 
 // hashRow is what the releases without adoption have stored also for the pod of a set.
 func hashRow(p workload.Pod) string {
+	p = p.AsWritten()
 	p.Adoptable = false
 	p.SurvivesSet = false
 	p.Labels = nil
@@ -85,7 +86,7 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 		kept.Object = nil
 	}
 
-	shown = showSpec(v.completeSpec(kept.Object, s.Pod))
+	shown = showSpec(v.completeSpec(kept.Object, new(s.AsWritten())))
 	if len(s.NodeAffinity) == 0 { // that of another cluster
 		shown.Node = ""
 	}

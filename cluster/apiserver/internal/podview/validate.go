@@ -79,6 +79,9 @@ func validateSpecChange(path *field.Path, old, spec *corev1.PodSpec, subresource
 		}
 	}
 
+	if subresource == ResizeSubresource {
+		return validateResize(path, old, spec)
+	}
 	if subresource == debugSubresource {
 		forbid("ephemeralContainers", len(missingFrom(spec.EphemeralContainers, old.EphemeralContainers)) > 0,
 			"can only be added")

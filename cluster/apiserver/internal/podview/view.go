@@ -35,7 +35,8 @@ type view struct {
 	templates   memo[templateKey, *template]
 	bareSpecs   memo[bareKey, shownSpec]
 	conversions memo[string, *converted]
-	specs       memo[uint64, []byte] // by their hashes
+	specs       memo[uint64, []byte]     // by their hashes
+	sizes       memo[uint64, *shownSize] // by the hashes of specs
 	runtimes    memo[raftstore.Revision, workload.Runtime]
 	hosts       memo[rowVersion, []corev1.HostIP]
 }
@@ -62,6 +63,7 @@ func Attach(
 		Write:    v.writeChange,
 	}
 
+	t.Prepare = prepareResize
 	t.Validate = validateWith(t.Validate)
 
 	posts := &actions{v, store}
@@ -76,6 +78,7 @@ func Attach(
 	t.Subresources["binding"] = &kube.Subresource{Posted: binding}
 
 	t.Subresources[debugSubresource] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
+	t.Subresources[ResizeSubresource] = &kube.Subresource{Paths: resizeFields}
 
 	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
 	return &Pods{v}
@@ -88,6 +91,8 @@ type written struct {
 	// HasAllLabels means that the row has the labels and annotations that the pod's set gives it in Kubernetes, as far
 	// as no client has removed them.
 	HasAllLabels bool `json:"allLabels,omitempty"`
+	// Sizes are those of resizes. Spec keeps the size that the pod was created with.
+	Sizes []writtenSize `json:"sizes,omitempty"`
 
 	Status   *corev1.PodStatus `json:"status,omitempty"`   // of a client
 	StatusOf string            `json:"statusOf,omitempty"` // markStatus of the row
@@ -171,7 +176,7 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	return v.encodeEntry(r, s, spec, max(s.row.Mod, s.side.Revision, appliedAt)), nil
 }
 
-// readSpec also returns the revision of the manifest that Apply has kept of the pod, or 0.
+// readSpec returns the spec without any resize. It also returns the revision of the manifest that Apply has kept of the pod, or 0.
 func (v *view) readSpec(r kube.Reader, s *stored) (shownSpec, raftstore.Revision) {
 	var applied raftstore.KV
 	if s.template == nil {
@@ -185,6 +190,11 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	status := describeStatus(s.Pod)
 	rewordStatus(s.Pod, status)
 
+	sizes := v.findSizes(s, spec)
+	if s.Status.Resize != nil {
+		spec = sizes.resizeSpec(spec)
+	}
+
 	status.QOSClass = spec.QoS
 	if s.Status.Node != "" {
 		status.ObservedGeneration = meta.Generation
@@ -195,6 +205,10 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	}
 
 	s.overlayStatus(status)
+	describeResize(s.Pod, meta.Generation, status)
+	if s.Status.Node != "" {
+		sizes.describe(status)
+	}
 
 	node := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node)
 	e := kube.NewSharingEntry(meta, rev, bodyStart, spec.JSON[:len(spec.JSON)-1], encodeBodyEnd(node, status))

@@ -25,6 +25,10 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 
 	pod := kube.As[corev1.Pod](c.New)
 	s := v.readStored(kube.TxReader{Tx: tx}, c.Name)
+	if c.Subresource == ResizeSubresource {
+		return v.resizePod(tx, c, s, pod)
+	}
+
 	if c.Delete == nil {
 		if err := v.updatePod(tx, c, s, pod); err != nil {
 			return err
@@ -111,6 +115,11 @@ func putSide(tx *raftstore.Tx, meta metav1.ObjectMeta, w written) {
 func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev1.Pod) (err error) {
 	old := kube.As[corev1.Pod](c.Old)
 
+	var first shownSpec
+	if s.Status.Resize != nil {
+		first, _ = v.readSpec(kube.TxReader{Tx: tx}, s)
+	}
+
 	amendSpec := func(*workload.Pod) {}
 	hasNewSpec := !equality.Semantic.DeepEqual(old.Spec, pod.Spec)
 	if hasNewSpec {
@@ -152,7 +161,12 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 			return err
 		}
 
-		s.written.Spec = showSpec(pod.Spec)
+		spec := pod.Spec
+		if s.Status.Resize != nil {
+			decodeSize(first.JSON).putInto(&spec)
+		}
+
+		s.written.Spec = showSpec(spec)
 		s.written.SpecOf = hashSpec(row.Value)
 		if s.Status.Node != "" {
 			s.written.Spec.Node = "" // it may move

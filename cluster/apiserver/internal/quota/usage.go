@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 )
 
 // plainlyCounted are also counted under their name alone, without "count/".
@@ -65,6 +66,7 @@ func measureObject(plural string, decode func() *kube.Object) usage {
 }
 
 func measurePod(p *corev1.Pod) usage {
+	podview.RaiseToStatus(p)
 	u := usage{amounts: corev1.ResourceList{"count/pods": count(1)}}
 	u.addPod(p)
 	return u
