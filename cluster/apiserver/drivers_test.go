@@ -32,8 +32,9 @@ func runWithDriver(t *testing.T, test func(*testing.T, *servertest.Cluster)) {
 
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		w := c.Node("w1")
+		driver := state.NodeDriver{Name: "disks", NodeID: "id", TopologyKeys: []string{"a"}, MaxVolumes: 3}
 		err := errors.Join(
-			w.SetCSIDrivers([]state.NodeDriver{{Name: "disks", NodeID: "id", TopologyKeys: []string{"a"}, MaxVolumes: 3}}),
+			w.SetCSIDrivers([]state.NodeDriver{driver}),
 			w.SetAttributes(func(a *membership.Attributes) {
 				a.Labels = map[string]string{workload.LabelCSIDriver + "disks": string(workload.PluginProvider)}
 			}))
@@ -90,13 +91,16 @@ func TestProvisionerFindsItsNodesAndClaims(t *testing.T) {
 		wantAt(t, c.Get(storageAt+"csinodes/w1"), "spec.drivers.0.allocatable.count", "3")
 		wantAt(t, c.Get(storageAt+"csinodes"), "items.#", "2")
 		c.Refused(http.StatusForbidden, "registered", "MERGE", storageAt+"csinodes/w1", "spec: {drivers: []}")
-		if ids := c.Get("/api/v1/nodes/w1").GetAnnotations()["csi.volume.kubernetes.io/nodeid"]; ids != `{"disks":"id"}` {
+
+		ids := c.Get("/api/v1/nodes/w1").GetAnnotations()["csi.volume.kubernetes.io/nodeid"]
+		if ids != `{"disks":"id"}` {
 			t.Errorf("the node's IDs are %q", ids)
 		}
 
 		const selected = "volume.kubernetes.io/selected-node"
 		claim := c.Get(diskClaimAt)
-		if a := claim.GetAnnotations(); a[selected] != "w1" || a["volume.kubernetes.io/storage-provisioner"] != "disks" ||
+		a := claim.GetAnnotations()
+		if a[selected] != "w1" || a["volume.kubernetes.io/storage-provisioner"] != "disks" ||
 			a["volume.beta.kubernetes.io/storage-provisioner"] != "disks" {
 			t.Fatalf("the claim has the annotations %v", a)
 		}

@@ -123,7 +123,8 @@ func (a *addon) shakeHands(ctx context.Context, socket string) (*pluginInfo, *pl
 	}
 
 	if info.kind != csiPluginType {
-		a.log.Warn("a plugin is no CSI driver, and is ignored", "socket", socket, "type", fmt.Sprintf("%.40s", info.kind))
+		a.log.Warn("a plugin is no CSI driver, and is ignored",
+			"socket", socket, "type", fmt.Sprintf("%.40s", info.kind))
 		<-ctx.Done()
 		return nil, nil, ctx.Err()
 	}
@@ -220,7 +221,10 @@ func (a *addon) announce(name string) error {
 	p := all[name]
 	if p == nil {
 		delete(a.announced, name)
-		return cmp.Or(a.node.SetAttributes(withoutPluginLabel(name)), a.setNodeDrivers(a.announced))
+		if err := a.node.SetAttributes(withoutPluginLabel(name)); err != nil {
+			return fmt.Errorf("removing the node's label: %w", err)
+		}
+		return a.setNodeDrivers(a.announced)
 	}
 
 	drivers := maps.Clone(a.announced)

@@ -164,7 +164,8 @@ func (l *pluginLab) playSidecars(ctx context.Context) {
 
 			l.n.PersistentVolumes.Put(ctx, "made", workload.PersistentVolume{
 				Class: "disks", Size: 100, Claim: claimKey, Provisioner: driverName, DeleteWithClaim: true,
-				Driver: driverName, Handle: made.GetVolume().GetVolumeId(), Attributes: made.GetVolume().GetVolumeContext(),
+				Driver: driverName, Handle: made.GetVolume().GetVolumeId(),
+				Attributes: made.GetVolume().GetVolumeContext(),
 			}, raftstore.IfAbsent())
 		}
 
