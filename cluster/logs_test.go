@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -93,6 +94,26 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 					t.Errorf("a tail of %d has %d bytes, want %d", tail, len(got), len(want))
 				}
 			}
+		}
+	})
+}
+
+func TestPreviousLogOutlastsARunThatCannotStart(t *testing.T) {
+	failThenWait := func(_ context.Context, r cluster.Running) error {
+		if r.Status.Restarts > 0 {
+			return runner.ErrWaiting
+		}
+		fmt.Fprintln(r.Log, "why it has failed")
+		return errors.New("failed")
+	}
+
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: failThenWait}}, func(s *simulation) {
+		must(s.Node("n1").Pods.Put(s.ctx, "default/a", pinnedToN1(workload.Pod{})))(t)
+		time.Sleep(5 * time.Second)
+
+		got := s.readLog(s.Node("n1"), "default/a", cluster.LogOptions{Previous: true})
+		if got != "why it has failed\n" {
+			t.Errorf("the previous log is %q", got)
 		}
 	})
 }

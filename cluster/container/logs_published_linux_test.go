@@ -2,13 +2,16 @@ package container_test
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -25,7 +28,9 @@ func newMachineWithLogDir(t *testing.T) *machine {
 func (m *machine) published(pod, container string, restarts int) string {
 	uid := must(m.Pods.Get(m.ctx(), "default/"+pod)).Value.UID()
 	id := containerid.Of(uid, container, restarts)
-	path, _ := filepath.EvalSymlinks(fmt.Sprintf("%s/containers/%s_default_%s-%s.log", m.Runtime.LogDir, pod, container, id))
+	link := fmt.Sprintf("%s/containers/%s_default_%s-%s.log", m.Runtime.LogDir, pod, container, id)
+
+	path, _ := filepath.EvalSymlinks(link)
 	if !strings.HasSuffix(path, fmt.Sprintf("/var/log/pods/default_%s_%s/%s/%d.log", pod, uid, container, restarts)) {
 		return "a link to " + path
 	}
@@ -63,7 +68,9 @@ func TestEachRunIsPublishedUntilItsPodGoes(t *testing.T) {
 		Restart:                   workload.Always,
 		TerminationMessageFromLog: true,
 		Init:                      []workload.Container{{Name: "init", Image: busybox, Command: shell("printf ready")}},
-		Containers:                []workload.Container{{Name: "shell", Image: busybox, TTY: true, Command: shell("echo hi >&2" + idle)}},
+		Containers: []workload.Container{
+			{Name: "shell", Image: busybox, TTY: true, Command: shell("echo hi >&2" + idle)},
+		},
 	})
 
 	m.awaitPublished("a", "init", 0, "stdout P ready\n")
@@ -149,4 +156,11 @@ func TestContainerRunsIfItsLogCannotBePublished(t *testing.T) {
 	check(os.WriteFile(m.Dir+"/var", nil, 0o600))
 	m.start()
 	m.run("a", "echo done", workload.Pod{}, "done\n")
+}
+
+func TestLogDirMustBeAbsolute(t *testing.T) {
+	_, err := container.Open(container.Config{Dir: t.TempDir(), LogDir: "log"})
+	if fault, _ := errors.AsType[*clusterparts.FieldError](err); fault == nil || fault.Path != "LogDir" {
+		t.Error(err)
+	}
 }

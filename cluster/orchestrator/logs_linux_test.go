@@ -86,3 +86,8 @@ func TestShipperFollowsRestartsAndRotations(t *testing.T) {
 	worker.succeeds("orchestrator leave -force", "has left")
 	worker.succeeds("echo [$(find /var/log/pods /var/log/containers -mindepth 1 -not -name '.*')]", "[]")
 }
+
+func TestDirectoryOfLogsIsChecked(t *testing.T) {
+	expectRun(t, useSettings(t, "logs: {dir: log}"), "status", 1, `logs.dir: is "log"; must be an absolute path`)
+	expectRun(t, useSettings(t, `logs: {dir: "off"}`), "unit", 0, "[Unit]")
+}

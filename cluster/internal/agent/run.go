@@ -135,7 +135,9 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	s.stop(nil)
 	s.kill()
 	s.beside.Wait()
-	if rc.group == nil && (!s.stopping && !isRefusal(err) || s.failure != nil) { // a group marks the runs of its containers
+
+	hasEndedByItself := !s.stopping && !isRefusal(err) || s.failure != nil
+	if rc.group == nil && hasEndedByItself { // a group marks the runs of its containers
 		s.output.MarkEndOfRun()
 	}
 

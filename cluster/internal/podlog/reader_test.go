@@ -216,7 +216,8 @@ func TestRunsNeverGoBack(t *testing.T) {
 func FuzzRecords(f *testing.F) {
 	const header = "2020-01-01T00:00:00.000000000Z "
 	f.Add([]byte("one\ntwo\r\n\nthree"), uint8(3), uint8(2))
-	f.Add([]byte(header+"stdout P a\n"+header+"stderr F b\n\x00\n"+header+"stdout F c\n"+header+"std"), uint8(40), uint8(1))
+	const damaged = header + "stdout P a\n" + header + "stderr F b\n\x00\n" + header + "stdout F c\n" + header + "std"
+	f.Add([]byte(damaged), uint8(40), uint8(1))
 
 	f.Fuzz(func(t *testing.T, data []byte, chunk, tail uint8) {
 		log := openTestLog(t, 4<<10, 1<<20)
