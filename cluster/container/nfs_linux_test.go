@@ -133,8 +133,12 @@ func TestNFSVolumes(t *testing.T) {
 	m.run("writes", "echo one >/v/file", onServer("localhost", "/a,b", workload.Mount{SubPath: "part"}), "")
 	m.equal("the server's file", string(must(os.ReadFile(dir+"/a,b/part/file"))), "one\n")
 
+	m.put("missing", "true", onServer("127.0.0.1", "/none", workload.Mount{}))
+	m.equal("the reason", m.awaitPod("missing", says("exports no such path")).Reason, "FailedMount")
+	m.remove("missing")
+
 	for name, v := range map[string]workload.PersistentVolume{
-		"shared": {NFS: &workload.NFS{}, MountOptions: []string{"hard,nfsvers=4.1", "port=20490", "rsize=32768"}},
+		"common": {NFS: &workload.NFS{}, MountOptions: []string{"hard,nfsvers=4.1", "port=20490", "rsize=32768"}},
 		"fixed":  {NFS: &workload.NFS{ReadOnly: true}},
 	} {
 		v.Size, v.Modes, v.NFS.Server, v.NFS.Path = 1, workload.ReadWriteMany, "127.0.0.1", "/a,b/part"
@@ -143,8 +147,8 @@ func TestNFSVolumes(t *testing.T) {
 	}
 
 	m.put("claims", "echo two >>/rw/file; touch /ro/new 2>&1 | grep -c Read-only; await end; cat /ro/file", workload.Pod{
-		Claims:   []string{"shared", "fixed"},
-		Mounts:   []workload.Mount{{Volume: "shared", Path: "/rw"}, {Volume: "fixed", Path: "/ro"}},
+		Claims:   []string{"common", "fixed"},
+		Mounts:   []workload.Mount{{Volume: "common", Path: "/rw"}, {Volume: "fixed", Path: "/ro"}},
 		Security: workload.Security{FSGroup: new(1234)},
 	})
 	m.awaitLog("claims", "1\n")
@@ -159,9 +163,6 @@ func TestNFSVolumes(t *testing.T) {
 	m.touch("end")
 	m.awaitPod("claims", hasSucceeded)
 	m.equal("the log", m.log("claims"), "1\none\ntwo\n")
-
-	m.put("missing", "true", onServer("127.0.0.1", "/none", workload.Mount{}))
-	m.equal("the reason", m.awaitPod("missing", says("exports no such path")).Reason, "FailedMount")
 
 	m.deleteAll()
 	m.equal("the mounts", nfsMounts(), 0)

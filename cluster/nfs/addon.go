@@ -162,7 +162,7 @@ func (a *addon) mountUnlessMounted(ctx context.Context, e export, target string)
 	}
 	options.ReadOnly = options.ReadOnly || e.ReadOnly
 
-	addr, err := a.findServer(ctx, e.Server, options)
+	found, err := a.findServer(ctx, e.Server, options)
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (a *addon) mountUnlessMounted(ctx context.Context, e export, target string)
 		return err
 	}
 
-	return a.mount(ctx, source{e.Server, addr, e.Path, options, a.cfg.PodNetwork.NetNS}, target)
+	return a.mount(ctx, source{e.Server, found, e.Path, options, a.cfg.PodNetwork.NetNS}, target)
 }
 
 // mount leaves the kernel's call behind if that takes too long. At most one such call exists for each mount point.

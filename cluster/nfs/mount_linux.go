@@ -66,7 +66,7 @@ func (s source) openNewestVersion() (*os.File, error) {
 	switch _, hasMinor := s.options.Find("minorversion"); {
 	case hasMinor:
 		versions = []string{"4"}
-	case s.options.Version == "4":
+	case s.options.Version == "4" || s.options.Version == "" && s.lacksVersion3:
 		versions = []string{"4.2", "4.1", "4.0"}
 	case s.options.Version == "":
 		versions = []string{"4.2", "4.1", "4.0", "3"}
@@ -167,18 +167,18 @@ func (s source) listOptions(version string) ([]nfsoptions.Option, error) {
 	return options, nil
 }
 
-// explain adds the kernel's own words, or the usual meaning of an error.
+// explain adds the usual meaning of an error, or else the kernel's own words.
 func explain(fd int, err error) error {
-	message := make([]byte, 512)
-	if n, _ := unix.Read(fd, message); n > 2 { // after a letter for its level
-		return fmt.Errorf("%w: %s", err, strings.TrimSpace(string(message[2:n])))
-	}
-
 	switch {
 	case errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM):
 		return fmt.Errorf("the server does not export it to this node: %w", err)
 	case errors.Is(err, unix.ENOENT):
 		return fmt.Errorf("the server exports no such path: %w", err)
+	}
+
+	message := make([]byte, 512)
+	if n, _ := unix.Read(fd, message); n > 2 { // after a letter for its level
+		return fmt.Errorf("%w: %s", err, strings.TrimSpace(string(message[2:n])))
 	}
 
 	return err

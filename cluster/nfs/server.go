@@ -24,30 +24,37 @@ const defaultPort = "2049"
 
 // source is what the kernel is to mount.
 type source struct {
-	server  string // as the volume names it
-	addr    netip.Addr
+	server string // as the volume names it
+	answer
 	path    string
 	options nfsoptions.Options
 	netNS   string // that is the machine's network; "" for the process's
 }
 
-// findServer returns the first of the server's addresses that answers.
-func (a *addon) findServer(ctx context.Context, server string, options nfsoptions.Options) (netip.Addr, error) {
+// answer is what has been learnt of a server.
+type answer struct {
+	addr netip.Addr
+	// lacksVersion3 spares an attempt with that version, which would begin at a portmapper that may not answer.
+	lacksVersion3 bool
+}
+
+// findServer asks the server's addresses until one answers.
+func (a *addon) findServer(ctx context.Context, server string, options nfsoptions.Options) (answer, error) {
 	addrs, err := a.resolve(ctx, server)
 	if err != nil {
-		return netip.Addr{}, err
+		return answer{}, err
 	}
 
 	var first error
 	for _, addr := range addrs[:min(len(addrs), 4)] {
-		err := checkAnswers(ctx, a.cfg.Network, addr, options)
+		lacksVersion3, err := checkAnswers(ctx, a.cfg.Network, addr, options)
 		if err == nil {
-			return addr, nil
+			return answer{addr, lacksVersion3}, nil
 		}
 		first = cmp.Or(first, err)
 	}
 
-	return netip.Addr{}, first
+	return answer{}, first
 }
 
 // resolve returns at least one address. Only a name with the label "svc" is a service's, so that nobody can take the
@@ -157,10 +164,12 @@ func (a *addon) readService(ctx context.Context, key string) (clusterparts.Servi
 }
 
 // checkAnswers asks a server before the kernel does, whose call could not be interrupted.
-func checkAnswers(ctx context.Context, network clusterparts.Network, addr netip.Addr, o nfsoptions.Options) error {
+func checkAnswers(
+	ctx context.Context, network clusterparts.Network, addr netip.Addr, o nfsoptions.Options,
+) (lacksVersion3 bool, _ error) {
 	protocol, _ := o.Find("proto")
 	if _, isUDP := o.Find("udp"); isUDP || protocol != "" && !strings.HasPrefix(protocol, "tcp") {
-		return nil
+		return false, nil
 	}
 
 	port, _ := o.Find("port")
@@ -170,35 +179,44 @@ func checkAnswers(ctx context.Context, network clusterparts.Network, addr netip.
 	}
 
 	at := net.JoinHostPort(addr.String(), port)
-	err := callNull(ctx, network, at)
+	isAccepted, err := callNull(ctx, network, at)
 	switch {
+	case err == nil && !isAccepted && o.Version == "3":
+		return true, fmt.Errorf("%s does not speak version 3", at)
 	case err == nil:
-		return nil
+		return !isAccepted, nil
 	case errors.Is(err, syscall.ECONNREFUSED) && o.Version == "3" && !hasPort: // its portmapper may name another port
-		return nil
+		return false, nil
 	case ctx.Err() != nil:
-		return ctx.Err()
+		return false, ctx.Err()
 	case errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("%s has not answered within %v", at, answerPatience)
+		return false, fmt.Errorf("%s has not answered within %v", at, answerPatience)
 	}
 
 	if failure, ok := errors.AsType[*net.OpError](err); ok { // its text has the local port, which changes each time
 		err = failure.Err
 	}
 
-	return fmt.Errorf("%s does not answer: %w", at, err)
+	return false, fmt.Errorf("%s does not answer: %w", at, err)
 }
 
-// callNull calls the procedure 0 of NFS, which does nothing (RFC 5531). Any reply will do, also one that refuses the
-// version.
-func callNull(ctx context.Context, network clusterparts.Network, address string) error {
+// nullReply is the beginning of the reply to an RPC (RFC 5531), whose verifier is empty.
+type nullReply struct {
+	Fragment, ID, Kind, Denial uint32
+	Verifier                   [2]uint32
+	Failure                    uint32
+}
+
+// callNull calls the procedure of NFS version 3 that does nothing. A server of other versions replies too, but does not
+// accept the call.
+func callNull(ctx context.Context, network clusterparts.Network, address string) (isAccepted bool, _ error) {
 	const (
 		lastFragment = 1 << 31
 		id           = 1
 		call, reply  = 0, 1
 		rpcVersion   = 2
 		program      = 100003
-		version      = 4
+		version      = 3
 	)
 
 	ctx, cancel := context.WithTimeout(ctx, answerPatience)
@@ -206,27 +224,34 @@ func callNull(ctx context.Context, network clusterparts.Network, address string)
 
 	c, err := network.DialContext(ctx, "tcp", address)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
 	// The zeros are the procedure, and empty credentials with an empty verifier.
 	request := []uint32{lastFragment | 40, id, call, rpcVersion, program, version, 0, 0, 0, 0, 0}
-	var header [3]uint32
 	err = binary.Write(c, binary.BigEndian, request)
+
+	// A denial is shorter than the struct.
+	var got nullReply
+	data := make([]byte, binary.Size(got))
 	if err == nil {
-		err = binary.Read(c, binary.BigEndian, &header)
+		_, err = io.ReadAtLeast(c, data, 16)
 	}
+	_, _ = binary.Decode(data, binary.BigEndian, &got) // data has the struct's size
 
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return ctx.Err()
+		return false, ctx.Err()
 	case errors.Is(err, io.EOF):
-		return errors.New("it has closed the connection")
-	case err == nil && (header[1] != id || header[2] != reply):
-		return errors.New("it is no NFS server")
+		return false, errors.New("it has closed the connection")
+	case err != nil:
+		return false, err
+	case got.ID != id || got.Kind != reply:
+		return false, errors.New("it is no NFS server")
 	}
 
-	return err
+	// A server that denies a call without credentials may well speak the version.
+	return got.Denial != 0 || got.Failure == 0, nil
 }

@@ -37,8 +37,10 @@ func TestOnlyNamesWithSvcAreServices(t *testing.T) {
 }
 
 func TestServerIsAskedBeforeTheKernelWaitsForIt(t *testing.T) {
+	const accepted = "\x80\x00\x00\x18\x00\x00\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
 	for want, reply := range map[string]string{
-		"<nil>":                      "\x80\x00\x00\x18\x00\x00\x00\x01\x00\x00\x00\x01",
+		"false <nil>":                accepted + "\x00\x00\x00\x00",
+		"true <nil>":                 accepted + "\x00\x00\x00\x02\x00\x00\x00\x04\x00\x00\x00\x04",
 		"it is no NFS server":        "HTTP/1.1 400 Bad Request",
 		"has not answered within 5s": "",
 	} {
@@ -54,9 +56,9 @@ func TestServerIsAskedBeforeTheKernelWaitsForIt(t *testing.T) {
 			defer listener.Close()
 
 			go answerOnce(listener, reply)
-			err = checkAnswers(t.Context(), network.Host("node"), server.Addr(), nfsoptions.Options{})
-			if !strings.Contains(fmt.Sprint(err), want) {
-				t.Errorf("got %v, want %s", err, want)
+			got := fmt.Sprintln(checkAnswers(t.Context(), network.Host("node"), server.Addr(), nfsoptions.Options{}))
+			if !strings.Contains(got, want) {
+				t.Errorf("got %s, want %s", got, want)
 			}
 		})
 	}

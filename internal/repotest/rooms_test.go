@@ -84,7 +84,7 @@ var rooms = map[string]string{
 // addons are the folders of cluster that stand above it, and import it.
 var addons = []string{
 	"apiserver", "backup", "container", "csi", "doctor", "ingress", "loadbalancer", "machines", "mover",
-	"orchestrator", "uninstall", "wireguard",
+	"nfs", "orchestrator", "uninstall", "wireguard",
 }
 
 // benchProgram is no library. It is below cluster only to import the protocol of workers.
