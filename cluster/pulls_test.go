@@ -44,7 +44,8 @@ func TestPodInPullBackoffTriesANewSecretAtOnce(t *testing.T) {
 			key := fmt.Sprint("default/p", count)
 			logIn("wrong")
 			attempts.Store(0)
-			must(n.Pods.Put(s.ctx, key, workload.Pod{Image: "a", Containers: others, PullSecrets: []string{"login"}}))(s.t)
+			p := workload.Pod{Image: "a", Containers: others, PullSecrets: []string{"login"}}
+			must(n.Pods.Put(s.ctx, key, p))(s.t)
 
 			time.Sleep(10*time.Minute + 4*time.Second)
 			if got := s.pod(n, key).Status; got.Reason != "ImagePullBackOff" || int(attempts.Load()) != 61*(count+1) {

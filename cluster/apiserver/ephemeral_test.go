@@ -39,8 +39,8 @@ func TestEphemeralClaimsAreAdmittedAndOwned(t *testing.T) {
 		c.Do("DELETE", podsAt+"/bare", "")
 		running := c.Await(ofSet, "items.0.status.phase", "Running")
 		wantAt(t, running, "items.0.spec.volumes.0.ephemeral.volumeClaimTemplate.metadata.labels.a", "b")
-		wantAt(t, c.Get(ephemeralClaims), "items.#", "1", "items.0.metadata.name", running.At("items.0.metadata.name")+"-v",
-			"items.0.metadata.labels.a", "b")
+		wantAt(t, c.Get(ephemeralClaims), "items.#", "1", "items.0.metadata.labels.a", "b",
+			"items.0.metadata.name", running.At("items.0.metadata.name")+"-v")
 
 		c.Do("DELETE", appsNS+"deployments/web", "")
 		c.Await(quota, "status.used.persistentvolumeclaims", "0")

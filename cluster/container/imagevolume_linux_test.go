@@ -54,7 +54,8 @@ func TestImageVolumeIsPrivateAndStaysWhileItsPodDoes(t *testing.T) {
 	close(o.open)
 	m.start()
 
-	p := mounting(workload.Volume{Image: o.host + "/app:1", PullPolicy: workload.PullAlways}, workload.Mount{Path: "/v"})
+	always := workload.Volume{Image: o.host + "/app:1", PullPolicy: workload.PullAlways}
+	p := mounting(always, workload.Mount{Path: "/v"})
 	p.PullSecrets, p.Restart = m.logIn(o), workload.OnFailure
 	m.put("a", "ls /v/bin/busybox; [ -e /shared/again ] && exit; await again; exit 1", p)
 	m.awaitLog("a", "/v/bin/busybox\n")
@@ -112,4 +113,15 @@ func TestReplicasOnANodeMakeOnePull(t *testing.T) {
 	if !strings.Contains(s.Message, "wants credentials") {
 		m.Errorf("its message is %q", s.Message)
 	}
+}
+
+func TestImageVolumeBelongsToTheRootOfAUserNamespace(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.useUserNamespaces(1)
+	m.load(archiveOf("model:1", "", tarOf(map[string][]byte{"weights": nil})))
+	m.start()
+
+	p := mounting(workload.Volume{Image: "model:1"}, workload.Mount{Path: "/v"})
+	p.Security = ownUsers
+	m.run("a", "stat -c %u /v/weights /v/bin/busybox", p, "0\n0\n")
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
 )
@@ -132,6 +133,20 @@ func TestNFSVolumes(t *testing.T) {
 	m.start()
 	m.run("writes", "echo one >/v/file", onServer("localhost", "/a,b", workload.Mount{SubPath: "part"}), "")
 	m.equal("the server's file", string(must(os.ReadFile(dir+"/a,b/part/file"))), "one\n")
+
+	// The relay stands in for the program of the service's pod.
+	labels := clusterparts.Labels{"app": "files"}
+	m.put("files", idle, workload.Pod{Labels: labels})
+	newRelay(t, m.awaitPod("files", isReady).Addrs[0].String())
+	ports := []clusterparts.ServicePort{{Port: 2049}}
+	m.ok(m.Services.Put(m.ctx(), "default/files", clusterparts.Service{Selector: labels, Ports: ports}))
+	m.run("by-service", "cat /v/part/file", onServer("files.default.svc", "/a,b", workload.Mount{}), "one\n")
+
+	process := onServer("127.0.0.1", "/a,b", workload.Mount{})
+	process.Command = []string{"sh", "-c", "cat $VOLUME_V/part/file"}
+	process.Restart, process.Security.User, process.Security.Group = workload.Never, new(1000), new(1000)
+	m.ok(m.Pods.Put(m.ctx(), "default/process", process))
+	m.awaitLog("process", "one\n")
 
 	m.put("missing", "true", onServer("127.0.0.1", "/none", workload.Mount{}))
 	m.equal("the reason", m.awaitPod("missing", says("exports no such path")).Reason, "FailedMount")

@@ -140,7 +140,7 @@ func (p *planner) planMove(ctx context.Context, g group, to string) (record, err
 
 	for i, member := range g.parts {
 		if p.claims[member.Claim].PodUID != "" {
-			return record{}, errorOf(ErrNoTarget, "the claim %s is ephemeral, and ends when its pod moves", member.Claim)
+			return record{}, errorOf(ErrNoTarget, "the claim %s is ephemeral, and ends with a move", member.Claim)
 		}
 
 		a, err := p.askNode(ctx, g.from, request{Op: opMeasure, Place: member.Place})

@@ -80,7 +80,8 @@ func TestWorkerResolvesServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
 		idle := func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
-		local, err := cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, Workers: 1, InMemory: true, Node: cluster.Config{Run: idle}})
+		cfg := cluster.LocalConfig{Nodes: 1, Workers: 1, InMemory: true, Node: cluster.Config{Run: idle}}
+		local, err := cluster.Local(ctx, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -319,7 +319,7 @@ func (p *pull) ask(ctx context.Context, from *repository, fingerprint string) (i
 		isSame := from.headManifest(ctx, p.name.tagOrDigest()) == old.Digest
 		answered = time.Now()
 
-		// If only the blobs are behind another host's login, reading the configuration is what proves the right to them.
+		// If only the blobs are behind another host's login, reading the configuration proves the right to them.
 		if isSame && (!needsOtherLogin(old.Accepted...) || needsOtherLogin(from.acceptedWith(fingerprint))) {
 			return img, finish(p.cfg.newRecord(p.name, old.Digest, old.contents))
 		}

@@ -63,7 +63,8 @@ func tenTimes(o image.PullOptions) []image.PullOptions {
 
 func (w *world) wantManifestRequests(want ...string) {
 	w.Helper()
-	got := slices.DeleteFunc(w.origin.takeRequests(), func(r string) bool { return !strings.Contains(r, "/manifests/") })
+	isOther := func(request string) bool { return !strings.Contains(request, "/manifests/") }
+	got := slices.DeleteFunc(w.origin.takeRequests(), isOther)
 	if !slices.Equal(got, want) {
 		w.Errorf("the registry has had %q, want %q", got, want)
 	}
@@ -265,7 +266,9 @@ func TestImageBehindARedirectStaysPrivate(t *testing.T) {
 			})
 
 			wantSaying(w, w.pull(s, "origin.test/app:1", as(wrong, carl)), "private")
-			w.pull(s, "origin.test/app:1", image.PullOptions{Credentials: []image.Credential{carl}, Policy: image.Always})
+			again := as(carl)
+			again.Policy = image.Always
+			w.pull(s, "origin.test/app:1", again)
 			for _, o := range []image.PullOptions{plainly, as(wrong), as(ann), never} {
 				wantError(w, w.pullError(s, "origin.test/app:1", o), image.ErrDenied)
 			}
@@ -281,7 +284,8 @@ func TestRedirectGetsNoCredentialWithoutTLSOrOutsideARegistry(t *testing.T) {
 	for _, base := range []string{"http://target.test", "https://target.test/admin"} {
 		inWorld(t, "16m", func(w *world) {
 			w.origin.setIntercept(redirectingTo(base))
-			w.addRegistry("target.test").setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
+			target := w.addRegistry("target.test")
+			target.setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
 				if r.Header.Get("Authorization") != "" {
 					w.Errorf("%s has got a credential", base)
 				}

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func withScratch(p workload.Pod) workload.Pod {
@@ -92,7 +93,8 @@ func TestPodOfASetLeavesItsEphemeralVolumeOnALostWorker(t *testing.T) {
 		// A drain is not held up by the claim either, and the first node has nothing left for the next one.
 		check(s.t, n.Drain(s.ctx, s.pod(n, "default/db-0").Status.Node))
 		last := s.awaitRun(n, "db-0")
-		if files := must(os.ReadDir(last.VolumeDir("scratch")))(s.t); last.Status.Node != first.Status.Node || len(files) > 0 {
+		files := must(os.ReadDir(last.VolumeDir("scratch")))(s.t)
+		if last.Status.Node != first.Status.Node || len(files) > 0 {
 			s.t.Errorf("it is on %s, with %v", last.Status.Node, files)
 		}
 	})
@@ -118,6 +120,39 @@ func TestVolumesThatANodeCannotMountAreNamed(t *testing.T) {
 			c.pod.Command = []string{"idle"}
 			must(n.Pods.Put(s.ctx, "default/"+name, c.pod))(s.t)
 			s.expectPodWaits(n, name, c.want)
+		}
+	})
+}
+
+func TestNFSVolumeServesPodsOnSeveralWorkers(t *testing.T) {
+	// It stands in for the addon nfs, and reads what that reads.
+	mounts := cluster.Addon{Name: "nfs", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+		mount := func(ctx context.Context, r *cluster.Running) error {
+			row, err := n.Share.PersistentVolumes.Get(ctx, "share", raftstore.Local())
+			if err == nil {
+				r.Volumes = map[string]string{"share": row.Value.NFS.Path}
+			}
+			return err
+		}
+		return cluster.Attachment{Steps: []runner.Step{{Name: "nfs", Prepare: mount}}}, nil
+	}}
+
+	cfg := cluster.LocalConfig{Nodes: 1, Workers: 2, Node: cluster.Config{Addons: []cluster.Addon{mounts}}}
+	simulate(t, cfg, func(s *simulation) {
+		n, export := s.Node("n1"), &workload.NFS{Server: "files.test", Path: "/export"}
+		must(n.PersistentVolumes.Put(s.ctx, "share",
+			workload.PersistentVolume{Size: 1, Modes: workload.ReadWriteMany, NFS: export}))(s.t)
+		must(n.Claims.Put(s.ctx, "default/share", workload.Claim{Modes: workload.ReadWriteMany}))(s.t)
+		set := workload.Set{Kind: workload.DaemonSet, Pod: workload.Pod{Claims: []string{"share"}}}
+		s.rollOut(n, "default/web", set)
+
+		for _, r := range s.runs() {
+			if r.Volumes["share"] != "/export" || len(r.KeepPermissions) != 1 {
+				s.t.Errorf("%s has %v, and keeps the permissions of %v", r.Name, r.Volumes, r.KeepPermissions)
+			}
+		}
+		if nodes := s.runsByNode(); len(nodes) != 3 {
+			s.t.Errorf("its pods are on %v", nodes)
 		}
 	})
 }
