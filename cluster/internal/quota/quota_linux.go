@@ -79,8 +79,20 @@ func IsEnforced(dir string) bool {
 	return err == nil
 }
 
-// Find returns the project that Assign has given to dir.
+// Find returns the project that Assign has given to dir. One that dir has inherited is another's, whatever its ID: the
+// operator's, or that of the pod in whose volume this node runs.
 func Find(dir string) (Project, bool) {
+	own, isOurs := readProject(dir)
+	if !isOurs {
+		return Project{}, false
+	}
+
+	above, _ := readProject(dir + "/..")
+	return own, above.ID != own.ID
+}
+
+// readProject also reports whether Assign could have made the project.
+func readProject(dir string) (Project, bool) {
 	f, err := openDir(dir)
 	if err != nil {
 		return Project{}, false
