@@ -19,7 +19,8 @@ const distrustFile = "pod.unconfined"
 // project is the quota of a layer, of a volume, or of the directory in which a process works.
 type project struct {
 	quota.Project
-	limit int64 // in bytes; 0: none but that of Bound
+	limit   int64   // in bytes; 0: none but that of Bound
+	applied *Amount // what the kernel has; nil before the first applyLimit
 }
 
 // setQuotas gives a pod that is not isolated a quota only where it has a limit, since the pod could no longer rename a
@@ -112,11 +113,19 @@ func (all *Accounts) applyLimit(p *project) error {
 		most.Inodes = used.Inodes + spare.Inodes
 	}
 
-	return p.Limit(most)
+	if p.applied != nil && *p.applied == most { // setting it would write to the disk
+		return nil
+	}
+	if err := p.Limit(most); err != nil {
+		return err
+	}
+
+	p.applied = &most
+	return nil
 }
 
 // Bound lets no quota on a device grow by more than spare from now on, also if its pod has no limit. So no pod can fill
-// the disk between two looks of the node. A field that is 0 bounds nothing.
+// the disk between two looks of the node. A field that is 0 bounds nothing. Calls must not overlap.
 func (all *Accounts) Bound(device uint64, spare Amount) {
 	all.mu.Lock()
 	all.spare[device] = spare

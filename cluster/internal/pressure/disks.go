@@ -49,6 +49,7 @@ func (m *Monitor) measureDisks(room Room) (reason string) {
 		}
 
 		d.noteRate(room.DiskFreeBytes, least)
+		usedBefore := d.used
 		d.used = poddisk.Amount{Bytes: room.DiskBytes - room.DiskFreeBytes, Inodes: room.Inodes - room.InodesFree}
 		d.bytes.observe(room.DiskBytes, room.DiskFreeBytes, least, m.cfg.Hold, func() string {
 			return formatBytes(least) + " free on " + d.name
@@ -57,7 +58,7 @@ func (m *Monitor) measureDisks(room Room) (reason string) {
 			return fmt.Sprint(d.inodes.least, " inodes free on ", d.name)
 		})
 
-		m.boundPods(d)
+		m.boundPods(d, d.used != usedBefore)
 		reason = cmp.Or(reason, d.bytes.reason, d.inodes.reason)
 	}
 
@@ -104,7 +105,9 @@ func (m *Monitor) listDisks() {
 
 // boundPods lets each quota grow until half of what the node keeps free is gone. A pod that gets there has caused a
 // shortage, and is evicted. The bound does not fall during a shortage, or the writes of its neighbours would fail.
-func (m *Monitor) boundPods(d *disk) {
+//
+// The bound is renewed whenever the disk has changed, since a pod may have taken just what another has freed.
+func (m *Monitor) boundPods(d *disk, hasChanged bool) {
 	next := func(s *shortage, last int64) int64 {
 		spare := max(s.free-s.least/2, s.free/2)
 		if s.least == 0 || last > 0 && (s.isAcute() || max(spare-last, last-spare) <= s.least/4) {
@@ -114,7 +117,8 @@ func (m *Monitor) boundPods(d *disk) {
 	}
 
 	spare := poddisk.Amount{Bytes: next(d.bytes, d.spare.Bytes), Inodes: next(d.inodes, d.spare.Inodes)}
-	if spare != d.spare && m.cfg.Bound != nil {
+	isDue := spare != d.spare || hasChanged && !d.bytes.isAcute() && !d.inodes.isAcute()
+	if isDue && m.cfg.Bound != nil {
 		d.spare = spare
 		m.cfg.Bound(d.device, spare)
 	}

@@ -31,6 +31,29 @@ func TestQuotasFollowTheFreeRoomButNotIntoAShortage(t *testing.T) {
 	}
 }
 
+// A pod that moves its files from one volume to another hardly changes the free room.
+func TestQuotasAreRenewedWhilePodsWrite(t *testing.T) {
+	renewals := 0
+	m := &Monitor{cfg: Config{Disk: 100, Bound: func(uint64, poddisk.Amount) { renewals++ }}}
+
+	for _, step := range []struct {
+		free     int64
+		renewals int
+	}{
+		{1000, 1},
+		{1000, 1}, // an idle node
+		{999, 2},
+		{1000, 3},
+		{99, 3}, // a shortage
+		{98, 3},
+	} {
+		m.measureDisks(Room{DiskBytes: 2000, DiskFreeBytes: step.free})
+		if renewals != step.renewals {
+			t.Errorf("%d renewals with %d bytes free; want %d", renewals, step.free, step.renewals)
+		}
+	}
+}
+
 func TestDiskThatFillsFastIsSeenAtItsThreshold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
