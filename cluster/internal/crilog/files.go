@@ -79,6 +79,21 @@ func listFiles(dir string) (names []fileName, _ error) {
 	return names, nil
 }
 
+// File is one of a container's files.
+type File struct {
+	Path      string
+	IsRotated bool // a later file has the end of its run
+}
+
+// Files returns those in a container's directory, the oldest first. What others have put there is left out.
+func Files(dir string) (files []File) {
+	names, _ := listFiles(dir) // somebody may have cleared /var/log
+	for _, name := range names {
+		files = append(files, File{filepath.Join(dir, name.String()), name.isRotated()})
+	}
+	return files
+}
+
 // LastRun returns the number of the last run that has a file in a container's directory, or -1.
 func LastRun(dir string) int {
 	names, _ := listFiles(dir) // then no run can be read

@@ -57,13 +57,16 @@ func (c Container) linkName() string {
 	return shortenBetween("", c.Pod, "_"+c.Namespace+"_"+c.Name+"-"+id+".log")
 }
 
+// PodsDir returns the directory below root that has the files. It may be on another disk than root.
+func PodsDir(root string) string { return filepath.Join(root, podsDir) }
+
 // PrepareRoot makes the two directories that shippers mount and watch.
 func PrepareRoot(root string) error {
 	if err := os.MkdirAll(filepath.Join(root, linksDir), 0o755); err != nil {
 		return err
 	}
 
-	err := os.Mkdir(filepath.Join(root, podsDir), 0o755)
+	err := os.Mkdir(PodsDir(root), 0o755)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}
@@ -76,7 +79,7 @@ func PrepareRoot(root string) error {
 
 // RemoveRootIfEmpty undoes PrepareRoot, unless another program has made the directories, or something is in them.
 func RemoveRootIfEmpty(root string) {
-	pods := filepath.Join(root, podsDir)
+	pods := PodsDir(root)
 	entries, _ := os.ReadDir(pods)
 	if len(entries) != 1 || entries[0].Name() != madeFile {
 		return
@@ -165,14 +168,23 @@ func (t Target) Link(c Container) error {
 		return err
 	}
 
-	if LastRun(t.Dir) >= 0 { // the first start is spared the search
-		previous := t.path(fileName{run: t.Run - 1})
-		err := removeLinks(links, c.Namespace, func(target string) bool {
-			return filepath.Dir(target) == t.Dir && target != previous
-		})
-		if err != nil {
-			return err
-		}
+	if LastRun(t.Dir) < 0 { // the first start is spared the search
+		return os.Symlink(t.current(), link)
+	}
+
+	// If the count of restarts has gone back, the run has a link of another name, and the run before has this one. A
+	// second link would make shippers read the file twice.
+	previous, hasLink := t.path(fileName{run: t.Run - 1}), false
+	err := removeLinks(links, c.Namespace, func(target string) bool {
+		hasLink = hasLink || target == t.current()
+		return filepath.Dir(target) == t.Dir && target != previous && target != t.current()
+	})
+	if err != nil || hasLink {
+		return err
+	}
+
+	if err := ignoreMissing(os.Remove(link)); err != nil {
+		return err
 	}
 
 	return os.Symlink(t.current(), link)
@@ -257,7 +269,7 @@ func removePublished(published string) error {
 // Sweep removes the logs below root that a node has published for pods that it no longer has. podDirs has the node's
 // directories of pods, and is an absolute path. Sweep may run while the node starts pods.
 func Sweep(root, node, podDirs string) error {
-	entries, err := os.ReadDir(filepath.Join(root, podsDir))
+	entries, err := os.ReadDir(PodsDir(root))
 	errs := []error{ignoreMissing(err)}
 	for _, entry := range entries {
 		published := filepath.Join(root, podsDir, entry.Name())

@@ -78,6 +78,30 @@ func TestLastTwoRunsHaveLinks(t *testing.T) {
 	expectTree(t, root, before)
 }
 
+// The count goes back if the node has died before it could report a restart.
+func TestRunKeepsOneLinkWhenTheCountOfRestartsGoesBack(t *testing.T) {
+	for _, isRemoved := range []bool{false, true} {
+		root, owner, c := t.TempDir(), newOwner(t, "n1"), web
+		publishRun(t, root, owner, c)
+		c.Restarts = 1
+		running := publishRun(t, root, owner, c)
+		if isRemoved {
+			check(t, os.Remove(filepath.Join(root, linksDir, c.linkName())))
+		}
+
+		check(t, running.Link(web))
+
+		links, _ := filepath.Glob(root + "/containers/*")
+		links = slices.DeleteFunc(links, func(link string) bool {
+			target, _ := os.Readlink(link)
+			return target != running.current()
+		})
+		if len(links) != 1 {
+			t.Errorf("the running container has the links %q", links)
+		}
+	}
+}
+
 func TestLongestNamesKeepTheirIDs(t *testing.T) {
 	root, c := t.TempDir(), web
 	c.Namespace, c.Pod, c.Name = strings.Repeat("n", 63), strings.Repeat("p", 253), strings.Repeat("c", 63)
