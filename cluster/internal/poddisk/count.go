@@ -88,8 +88,8 @@ func (a *Account) countLogs(ctx context.Context, c *Counter, container string) (
 		container = ""
 	}
 
-	for _, log := range listLogs(a.all.cfg.Logs.Dir(a.key, container)) {
-		add(&sum, c.Add(ctx, log.path))
+	for _, log := range a.all.cfg.Logs.ListFiles(a.key, container) {
+		add(&sum, c.Add(ctx, log.Path))
 	}
 
 	return sum
@@ -135,7 +135,8 @@ func (a *Account) askRunner(c *Counter, container string) (used Amount) {
 	return used
 }
 
-// countClaims reads the directories only of those that share their file system.
+// countClaims reads the directories only of those that share a local file system. A count must not wait for a file
+// server, since Close waits for the count.
 func (a *Account) countClaims(ctx context.Context, c *Counter) *Count {
 	count := &Count{}
 	runs := a.runs()
@@ -181,7 +182,7 @@ func inspectClaim(ctx context.Context, dir string) (disk claimDisk, isKnown bool
 		var d claimDisk
 		d.size, d.free, d.used = MeasureDisk(dir)
 		parent, _ := DeviceOf(filepath.Dir(dir))
-		d.isShared = device == parent
+		d.isShared = device == parent && isLocal(dir)
 		found <- d
 	}()
 

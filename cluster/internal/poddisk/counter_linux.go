@@ -155,6 +155,24 @@ func isMount(stat *unix.Statx_t, hasOtherDevice bool) bool {
 	return hasOtherDevice && stat.Mode&unix.S_IFMT == unix.S_IFDIR
 }
 
+// isLocal reports whether the file system of dir is one that is known to have no server.
+func isLocal(dir string) bool {
+	const zfs = 0x2fc12fc1
+
+	var s unix.Statfs_t
+	if unix.Statfs(dir, &s) != nil {
+		return false
+	}
+
+	switch uint32(s.Type) { //nolint:unconvert // its type varies
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC,
+		unix.BCACHEFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.TMPFS_MAGIC, zfs:
+		return true
+	}
+
+	return false
+}
+
 // DeviceOf returns what tells the file system of dir from others.
 func DeviceOf(dir string) (device uint64, exists bool) {
 	f, _, exists := inspectAt(unix.AT_FDCWD, dir, 0)

@@ -51,6 +51,21 @@ func TestEachFileCountsOnceWithItsBlocks(t *testing.T) {
 	expectCount(t, c.ByDevice()[device], 2, 7)
 }
 
+// ramfs stands for a file server, on which a count could wait for ever, and Close with it.
+func TestClaimOnAnUnknownFileSystemIsNotRead(t *testing.T) {
+	nstest.WithOwnMounts(t, func() {
+		for kind, isRead := range map[string]bool{"tmpfs": true, "ramfs": false} {
+			dir := t.TempDir()
+			check(t, unix.Mount(kind, dir, kind, 0, ""), os.Mkdir(dir+"/claim", 0o700))
+			disk, isKnown := inspectClaim(t.Context(), dir+"/claim")
+			if !isKnown || disk.isShared != isRead {
+				t.Errorf("a claim on %s has %+v, %t", kind, disk, isKnown)
+			}
+			check(t, unix.Unmount(dir, 0))
+		}
+	})
+}
+
 func TestCountEntersNoMount(t *testing.T) {
 	nstest.WithOwnMounts(t, func() {
 		t.Chdir(t.TempDir())
@@ -142,6 +157,7 @@ const mountinfo = `500 400 0:60 / / rw,relatime - overlay overlay rw,lowerdir=a,
 502 500 8:1 /lib/node/pods/default_a/pod.volumes/RANDOM/cache/sub /cache rw - ext4 /dev/sda1 rw
 503 500 8:1 /lib/node/pods/default_a/pod.volumes/RANDOM/cache2 /other rw - ext4 /dev/sda1 rw
 504 500 8:1 /lib/node/volumes/default_cache /data rw - ext4 /dev/sda1 rw
+505 500 0:999 /var/log /var/log rw - overlay overlay rw
 `
 
 const cacheDir = "/var/lib/node/pods/default_a/pod.volumes/RANDOM/cache"

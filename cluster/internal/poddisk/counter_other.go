@@ -58,3 +58,6 @@ func inspectPath(path string) (file, bool) {
 }
 
 func findDeleted(context.Context, []int, []string) []deletedFile { return nil }
+
+// isLocal cannot tell on this system.
+func isLocal(string) bool { return true }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// findDeleted returns the deleted files that a container's processes hold in an overlayfs, or in one of the volumes. A
-// file may be listed more than once. Those of claims, of the machine and in memory are left out.
+// findDeleted returns the deleted files that a container's processes hold in its root, or in one of the volumes. A file
+// may be listed more than once. Those of claims, of the machine and in memory are left out.
 func findDeleted(ctx context.Context, pids []int, volumes []string) (found []deletedFile) {
 	for _, pid := range pids {
 		if ctx.Err() != nil {
@@ -63,13 +63,15 @@ func listDeleted(pid int) (links []string) {
 	return links
 }
 
-// findPlaces returns the volume of each mount that counts, or "" for an overlayfs, by the mount's ID.
+// findPlaces returns the volume of each mount that counts, or "" for the overlayfs that is the container's root, by the
+// mount's ID. Another overlayfs is not the pod's: on a node that runs in a container, it has claims and hostPaths.
 func findPlaces(mountinfo string, volumes []string) map[uint64]string {
 	places := map[uint64]string{}
+	overlays, root := map[string][]uint64{}, "" // by device
 	for line := range strings.Lines(mountinfo) {
 		before, after, _ := strings.Cut(line, " - ")
 		fields := strings.Fields(before)
-		if len(fields) < 4 {
+		if len(fields) < 5 {
 			continue
 		}
 
@@ -79,7 +81,10 @@ func findPlaces(mountinfo string, volumes []string) map[uint64]string {
 		}
 
 		if strings.HasPrefix(after, "overlay ") {
-			places[id] = ""
+			overlays[fields[2]] = append(overlays[fields[2]], id)
+		}
+		if fields[4] == "/" {
+			root = fields[2]
 		}
 
 		// The line has the path from the top of the file system. Its end is enough, since a volume's parent has a
@@ -90,6 +95,10 @@ func findPlaces(mountinfo string, volumes []string) map[uint64]string {
 				places[id] = dir
 			}
 		}
+	}
+
+	for _, id := range overlays[root] {
+		places[id] = ""
 	}
 
 	return places

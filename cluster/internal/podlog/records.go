@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -15,6 +16,26 @@ import (
 const recordsDir = "pod.log-records"
 
 func (l *podLog) recordsPath() string { return filepath.Join(l.dir, recordsDir) }
+
+// File is one of the files of a log.
+type File = crilog.File
+
+// ListFiles returns those of a container's log, in both formats. container is as for Dir.
+func (r *Logs) ListFiles(key, container string) (files []File) {
+	dir := r.Dir(key, container)
+	entries, _ := os.ReadDir(dir) // the container may not have run
+	for _, entry := range entries {
+		name := entry.Name()
+		switch {
+		case name == recordsDir:
+			files = append(files, crilog.Files(filepath.Join(dir, name))...)
+		case strings.HasPrefix(name, "log"): // see runner.Running.StateDir
+			files = append(files, File{Path: filepath.Join(dir, name), IsRotated: strings.HasPrefix(name, "log.")})
+		}
+	}
+
+	return files
+}
 
 // Publish gives a container's present run its place and its link below root, such as /var/log. p is the pod as the
 // container's runner gets it. A container stays where its first run was logged, whatever root is by now.
