@@ -29,6 +29,10 @@ func writeAsTold(ctx context.Context, r cluster.Running) error {
 		errs := []error{r.Agent.Enforces(nil, nil)}
 		data := make([]byte, 2<<20)
 		for _, place := range r.Command {
+			if ctx.Err() != nil { // a call that only stops the pod has no volumes
+				break
+			}
+
 			var err error
 			switch place {
 			case "log":
@@ -271,6 +275,40 @@ func TestNodeFreesWhatNobodyNeedsBeforeItEvicts(t *testing.T) {
 		if why := s.pod(n, "default/busy").Status.Exit.Message; !strings.HasSuffix(why, says) {
 			t.Error(why)
 		}
+	})
+}
+
+func TestNodeFreesNoMoreResultsThanItHasTo(t *testing.T) {
+	m := &smallMachines{}
+	run := func(_ context.Context, r cluster.Running) error {
+		return os.WriteFile(filepath.Join(r.Dir, "result"), make([]byte, smallDisk/7), 0o600)
+	}
+
+	config := cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: run}, Configure: m.configure}
+	simulate(t, config, func(s *simulation) {
+		n := s.Node("n1")
+		for _, name := range []string{"first", "second", "third"} {
+			must(n.Pods.Put(s.ctx, "default/"+name, workload.Pod{Restart: workload.Never}))(t)
+			time.Sleep(2 * time.Second)
+		}
+
+		// A node was killed while it freed this one.
+		work := func(name string) string { return filepath.Join(n.Config().Dir, "pods", "default_"+name, "work") }
+		check(t, os.Rename(work("first"), work("first")+".discarded"))
+
+		expect := func(want string) {
+			t.Helper()
+			m.foreign.Add(n.Stats().Room.DiskFreeBytes - smallDisk/2 + 1)
+			time.Sleep(3 * time.Second)
+
+			got := fmt.Sprint(isRemoved(work("first")+".discarded"), isRemoved(work("second")), isRemoved(work("third")))
+			if got != want {
+				t.Errorf("removed: %s; want %s", got, want)
+			}
+		}
+
+		expect("true false false")
+		expect("true true false")
 	})
 }
 

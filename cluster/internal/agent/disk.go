@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
@@ -110,26 +111,34 @@ func (rc *reconciler) whileEvicted(e *eviction, f func()) {
 	}
 }
 
-// FreeStoppedFiles removes what the pods that have stopped for good have left in their own directories. It reports
-// whether there was any.
+// FreeStoppedFiles removes what one pod that has stopped for good has left in its own directory. It reports whether
+// there was such a pod. The others keep theirs, which may be the results of their work.
 func (a *Agent) FreeStoppedFiles() (freed bool) {
 	for _, p := range a.listStopped() {
 		work := a.cfg.Dirs.Work(p.Key())
+		discarded := work + ".discarded"
+
+		// The node may have been killed during the removal. What could not be removed then has had its warning.
+		if !isEmpty(discarded) && rmtree.Remove(discarded) == nil {
+			return true
+		}
 		if isEmpty(work) {
 			continue
 		}
 
 		p.change(func() {
-			if os.Rename(work, work+".discarded") != nil { // as on a full disk
+			if os.Rename(work, discarded) != nil { // as on a full disk
 				a.removeFiles(p.Key(), work)
 			}
 		})
 
-		a.removeFiles(p.Key(), work+".discarded")
-		freed = freed || isEmpty(work)
+		a.removeFiles(p.Key(), discarded)
+		if isEmpty(work) {
+			return true
+		}
 	}
 
-	return freed
+	return false
 }
 
 // isEmpty is also true of a directory that does not exist.
