@@ -80,7 +80,8 @@ func TestPublishedLogCountsAndIsFreedOnItsOwnDisk(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root")
 		m.Runtime.LogDir = m.Dir + "/log"
-		m.mountOver(m.Runtime.LogDir, "-t", "tmpfs", "-o", "size=16m", "tmpfs")
+		logs := m.Runtime.LogDir + "/pods" // the disk may be mounted there, and not above
+		m.mountOver(logs, "-t", "tmpfs", "-o", "size=16m", "tmpfs")
 		m.LogFileSize = 1 << 20 // of 100 files
 		m.WatchesRoom = max(10*time.Second, 200**interval)
 		m.start()
@@ -90,8 +91,8 @@ func TestPublishedLogCountsAndIsFreedOnItsOwnDisk(t *testing.T) {
 		m.await("the eviction for the limit", func() bool { return m.hasEvicted("limited", "MiB in its log") })
 
 		m.put("flood", line, workload.Pod{})
-		m.await("the eviction for room", func() bool { return m.hasEvicted("flood", "the disk of "+m.Runtime.LogDir) })
-		m.await("room for logs", func() bool { return pressure.Measure(m.Runtime.LogDir).DiskFreeBytes > 8<<20 })
+		m.await("the eviction for room", func() bool { return m.hasEvicted("flood", "the disk of "+logs) })
+		m.await("room for logs", func() bool { return pressure.Measure(logs).DiskFreeBytes > 8<<20 })
 	})
 }
 

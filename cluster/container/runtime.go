@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -114,7 +115,7 @@ func Open(cfg Config) (*Runtime, error) {
 	rt.dir, _ = os.Stat(cfg.Dir) // it has just been opened
 	rt.dirs = []string{cfg.Dir, rt.images.Dir()}
 	if cfg.LogDir != "" {
-		rt.dirs = append(rt.dirs, cfg.LogDir)
+		rt.dirs = append(rt.dirs, crilog.PodsDir(cfg.LogDir))
 	}
 
 	rt.close = sync.OnceValue(func() error {
