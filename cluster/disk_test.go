@@ -294,14 +294,15 @@ func TestNodeFreesNoMoreResultsThanItHasTo(t *testing.T) {
 
 		// A node was killed while it freed this one.
 		work := func(name string) string { return filepath.Join(n.Config().Dir, "pods", "default_"+name, "work") }
-		check(t, os.Rename(work("first"), work("first")+".discarded"))
+		discarded := work("first") + ".discarded"
+		check(t, os.Rename(work("first"), discarded))
 
 		expect := func(want string) {
 			t.Helper()
 			m.foreign.Add(n.Stats().Room.DiskFreeBytes - smallDisk/2 + 1)
 			time.Sleep(3 * time.Second)
 
-			got := fmt.Sprint(isRemoved(work("first")+".discarded"), isRemoved(work("second")), isRemoved(work("third")))
+			got := fmt.Sprint(isRemoved(discarded), isRemoved(work("second")), isRemoved(work("third")))
 			if got != want {
 				t.Errorf("removed: %s; want %s", got, want)
 			}
