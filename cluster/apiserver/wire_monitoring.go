@@ -6,11 +6,13 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/accounts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/metrics"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodegate"
@@ -97,6 +99,14 @@ func (w *wiring) findMetricsPort(ctx context.Context, node string) (uint16, erro
 }
 
 func (w *wiring) listServerHosts(ctx context.Context) (hosts []string, _ error) {
+	announced, err := accounts.ListAnnounced(ctx, w.node.Store) // an API may listen on another network than its node
+	if err != nil {
+		return nil, err
+	}
+	for _, addr := range announced {
+		hosts = append(hosts, addr.String())
+	}
+
 	for _, peer := range w.node.Store.Peers() {
 		row, err := w.node.Nodes.Get(ctx, peer.Name, raftstore.Local())
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
@@ -125,8 +135,15 @@ func (w *wiring) isServed(q *kube.Request) bool {
 		return true
 	}
 
-	catalog, _ := w.registry.Catalog(w.life) // after an error it has no types
-	t := catalog.Find(q.Group, q.Version, q.Resource)
+	t := w.types.Find(q.Group, q.Version, q.Resource)
+	if t == nil && q.Resource != "" {
+		ctx, cancel := context.WithTimeout(w.life, time.Second) // the client waits for the end of its answer
+		defer cancel()
+
+		catalog, _ := w.registry.Catalog(ctx) // after an error it has no types
+		t = catalog.Find(q.Group, q.Version, q.Resource)
+	}
+
 	return t != nil && (q.Subresource == "" || t.Subresources[q.Subresource] != nil)
 }
 

@@ -35,7 +35,7 @@ func (e *endpoints) serveWorker(ctx context.Context, worker string, c net.Conn) 
 		ctx, cancel := context.WithTimeout(ctx, askTimeout)
 		defer cancel()
 
-		q.Node, q.Get = worker, nil
+		q.Node, q.IsWorker, q.Get = worker, true, nil
 		return e.askAsServer(ctx, q)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"runtime"
 	"slices"
 	"strings"
@@ -20,12 +21,16 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/nodeapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // site has the server n1 and the workers w1 and w2, with a pod "on-NODE" on each. w2 has no port.
@@ -89,8 +94,8 @@ func onNodes(subresource string) string {
 	return `apiGroups: [""], resources: [nodes/` + subresource + "]"
 }
 
-// scrape verifies the node's certificate for its address, as a careful Prometheus does.
-func (s site) scrape(node, path, token string, certificates ...tls.Certificate) (code int, body string) {
+// connect verifies the node's certificate for its address, as a careful Prometheus does.
+func (s site) connect(node string, certificates ...tls.Certificate) (get func(path, token string) (int, string)) {
 	s.t.Helper()
 	ca, err := s.Server.CA(s.t.Context())
 	s.check(err)
@@ -98,13 +103,17 @@ func (s site) scrape(node, path, token string, certificates ...tls.Certificate) 
 	secure := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: certificates}
 	secure.RootCAs.AppendCertsFromPEM(ca)
 	transport := &http.Transport{DialContext: s.Node("w2").Config().Network.DialContext, TLSClientConfig: secure}
-	defer transport.CloseIdleConnections()
+	s.t.Cleanup(transport.CloseIdleConnections)
 
 	status := s.Get("/api/v1/nodes/" + node)
 	host := net.JoinHostPort(status.At("status.addresses.0.address"),
 		status.At("status.daemonEndpoints.kubeletEndpoint.Port"))
 
-	r, err := http.NewRequestWithContext(s.t.Context(), "GET", "https://"+host+path, nil)
+	return func(path, token string) (int, string) { return s.request(transport, "https://"+host+path, token) }
+}
+
+func (s site) request(transport http.RoundTripper, url, token string) (code int, body string) {
+	r, err := http.NewRequestWithContext(s.t.Context(), "GET", url, nil)
 	s.check(err)
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
@@ -117,13 +126,13 @@ func (s site) scrape(node, path, token string, certificates ...tls.Certificate) 
 	text, err := io.ReadAll(response.Body)
 	s.check(err)
 
-	time.Sleep(200 * time.Millisecond) // within the limit on logins
 	return response.StatusCode, string(text)
 }
 
 func (s site) expect(code int, node, path, token string, certificates ...tls.Certificate) {
 	s.t.Helper()
-	if got, body := s.scrape(node, path, token, certificates...); got != code {
+	time.Sleep(200 * time.Millisecond) // within the limit on logins
+	if got, body := s.connect(node, certificates...)(path, token); got != code {
 		s.t.Errorf("%s of %s: %d %.200s; want %d", path, node, got, body, code)
 	}
 }
@@ -272,6 +281,23 @@ func TestPortFollowsRevocationsAndANewAuthority(t *testing.T) {
 	})
 }
 
+func TestStrangersAtAScrapersAddressDoNotLockItOut(t *testing.T) {
+	onSite(t, 1, func(s site) {
+		token := s.grant("prometheus", onNodes("metrics"))
+		s.expect(200, "w1", "/metrics", token)
+		time.Sleep(time.Minute) // a server has to be asked again
+
+		get, last := s.connect("w1"), 0
+		for range 150 {
+			last, _ = get("/metrics", "wrong")
+		}
+
+		if code, body := get("/metrics", token); code != 200 || last != 429 {
+			s.t.Errorf("the stranger gets %d, and the scraper %d %.100s", last, code, body)
+		}
+	})
+}
+
 func TestServerWithoutTheAPIAsksAnother(t *testing.T) {
 	onSite(t, 2, func(s site) {
 		token := s.grant("prometheus", onNodes("metrics"))
@@ -308,19 +334,46 @@ func TestWorkerAsksOnlyAboutItself(t *testing.T) {
 			s.t.Errorf("the server's metrics: %d %s", a.Code, a.Body)
 		}
 
-		key, err := certs.NewKey()
-		s.check(err)
-		public, err := x509.MarshalPKIXPublicKey(key.Public())
-		s.check(err)
-
-		block, _ := pem.Decode(ask(nodelink.Question{PublicKey: public}).Body)
-		c, err := x509.ParseCertificate(block.Bytes)
-		s.check(err)
-
+		c := s.obtainCertificate("w2")
 		if !slices.Equal(c.DNSNames, []string{"w2"}) || len(c.IPAddresses) != 1 ||
 			c.VerifyHostname(s.Node("w2").Addr().Addr().String()) != nil || c.IsCA ||
 			!slices.Equal(c.ExtKeyUsage, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}) {
 			s.t.Errorf("the certificate is for %v and %v, with the uses %v", c.DNSNames, c.IPAddresses, c.ExtKeyUsage)
+		}
+	})
+}
+
+func (s site) obtainCertificate(worker string) *x509.Certificate {
+	key, err := certs.NewKey()
+	s.check(err)
+	public, err := x509.MarshalPKIXPublicKey(key.Public())
+	s.check(err)
+
+	a, err := nodelink.Ask(s.t.Context(), s.Node(worker).DialAddon, "", nodelink.Question{Node: "n1", PublicKey: public})
+	s.check(err)
+
+	block, _ := pem.Decode(a.Body)
+	c, err := x509.ParseCertificate(block.Bytes)
+	s.check(err)
+	return c
+}
+
+// A join token with labels makes a row that does not say that its node is a worker.
+func TestWorkerGetsNoAddressOfAnAPIWhateverItsRowSays(t *testing.T) {
+	onSite(t, 1, func(s site) {
+		ctx, store := s.t.Context(), s.Node("n1").Store
+		_, err := store.Put(ctx, kube.Prefix+"servers/192.0.2.7:6443", nil) // as another server announces itself
+		s.check(err)
+
+		row, err := s.Node("n1").Nodes.Get(ctx, "w2")
+		s.check(err)
+		row.Value.Status.Worker = false
+		row.Value.Status.Addrs = []netip.Addr{s.Node("n1").Addr().Addr(), netip.MustParseAddr("192.0.2.7")}
+		_, err = table.New[state.NodeInfo](store, schema.Nodes).Put(ctx, "w2", row.Value)
+		s.check(err)
+
+		if c := s.obtainCertificate("w2"); len(c.IPAddresses) > 0 {
+			s.t.Error("the certificate is for", c.IPAddresses)
 		}
 	})
 }

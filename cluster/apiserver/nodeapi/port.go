@@ -20,7 +20,7 @@ import (
 // The bounds on each client's address.
 const (
 	maxStrangers = 64 // connections that have not carried an authorized request
-	maxRate      = 50 // requests a second
+	maxRate      = 50 // authorized requests a second
 	maxRequests  = 16 // at a time
 )
 
@@ -30,7 +30,7 @@ type port struct {
 	listener    net.Listener
 	number      uint16
 	certificate *certificate
-	logins      logins
+	logins      *logins
 	clients     ratelimit.Limiter
 }
 
@@ -55,7 +55,7 @@ func openPort(cfg Config, e *endpoints) (*port, error) {
 		listener:    listener,
 		number:      addr.Port(),
 		certificate: certificate,
-		logins:      logins{ask: e.askAPI, askers: ratelimit.Limiter{Rate: maxReviewRate, Requests: -1}},
+		logins:      newLogins(e.askAPI),
 		clients:     ratelimit.Limiter{Rate: maxRate, Requests: maxRequests},
 	}, nil
 }
@@ -107,13 +107,6 @@ func (p *port) serve(ctx context.Context) error {
 func (p *port) serveIfAllowed(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 
-	done, err := p.clients.Admit(ratelimit.Origin(r), false)
-	if err != nil {
-		refuse(w, nodelink.Refuse(http.StatusTooManyRequests, "%v", err))
-		return
-	}
-	defer done()
-
 	subresource := findSubresource(r.URL.Path)
 	if subresource == "" {
 		http.NotFound(w, r)
@@ -129,6 +122,14 @@ func (p *port) serveIfAllowed(w http.ResponseWriter, r *http.Request) {
 		refuse(w, a)
 		return
 	}
+
+	// Only now, or a stranger at the same address would use up what a scraper needs.
+	done, err := p.clients.Admit(ratelimit.Origin(r), false)
+	if err != nil {
+		refuse(w, nodelink.Refuse(http.StatusTooManyRequests, "%v", err))
+		return
+	}
+	defer done()
 
 	ratelimit.TrustConnection(r.Context())
 	p.ServeHTTP(w, r)

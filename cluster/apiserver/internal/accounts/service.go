@@ -50,6 +50,20 @@ func (a *Accounts) Announce(ctx context.Context, addr netip.AddrPort, ttl time.D
 	}
 }
 
+// ListAnnounced returns the addresses of the service's endpoints, as of the replica.
+func ListAnnounced(ctx context.Context, store *raftstore.Store) (addrs []netip.Addr, _ error) {
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: serversPrefix}, raftstore.Local()) {
+		if err != nil {
+			return nil, err
+		}
+		if addr, err := netip.ParseAddrPort(kv.Key[len(serversPrefix):]); err == nil {
+			addrs = append(addrs, addr.Addr())
+		}
+	}
+
+	return addrs, nil
+}
+
 // KeepService is the controller of the service and its endpoints.
 func (a *Accounts) KeepService(ctx context.Context) error {
 	suffix := "/" + service.String()

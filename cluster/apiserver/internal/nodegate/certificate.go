@@ -55,7 +55,10 @@ func (g *Gate) signCertificate(ctx context.Context, node *state.NodeInfo, public
 // chooseHosts returns the node's name and addresses. A worker states those itself, and all clients trust this CA for
 // the API. So a worker gets no host by which it could pass for a server, or for a service.
 func (g *Gate) chooseHosts(ctx context.Context, node *state.NodeInfo) ([]string, error) {
-	hosts := []string{node.Name}
+	var hosts []string
+	if _, err := netip.ParseAddr(node.Name); err != nil { // as a name, a service's address would pass unchecked
+		hosts = append(hosts, node.Name)
+	}
 	for _, addr := range node.Status.Addrs {
 		hosts = append(hosts, addr.String())
 	}

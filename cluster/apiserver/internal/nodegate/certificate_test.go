@@ -26,6 +26,8 @@ func TestWorkerGetsNoHostOfTheAPI(t *testing.T) {
 		{"kubernetes", "10.0.0.9", true, []string{"10.0.0.9"}},
 		{"api.example.com", "10.0.0.9", true, []string{"10.0.0.9"}},
 		{"webhook.shop.svc", "10.0.0.9", true, []string{"10.0.0.9"}},
+		{"10.96.0.10", "10.0.0.9", true, []string{"10.0.0.9"}},
+		{"10.0.0.9", "10.0.0.9", true, []string{"10.0.0.9"}},
 		{"s2", "10.0.0.2", false, []string{"s2", "10.0.0.2"}},
 	} {
 		node := &state.NodeInfo{Name: c.name}

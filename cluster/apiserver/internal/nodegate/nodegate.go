@@ -33,7 +33,7 @@ type Gate struct {
 	Guard func(w http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error
 	// APIHosts returns the names and addresses in this server's own certificate.
 	APIHosts func(context.Context) []string
-	// ServerHosts returns the names and addresses of all nodes that are servers.
+	// ServerHosts returns the names and addresses of all servers, and the addresses at which their APIs listen.
 	ServerHosts func(context.Context) ([]string, error)
 	// ShowPod returns a pod as JSON, or nil if there is none.
 	ShowPod func(context.Context, kube.Name) ([]byte, error)
@@ -62,7 +62,11 @@ func (g *Gate) findBody(ctx context.Context, q nodelink.Question) ([]byte, error
 		return nil, apierrors.NewServiceUnavailable("the server does not know the node yet")
 	}
 
-	switch node := &row.Value; {
+	// The row does not tell before the node has registered, and a worker can put that off.
+	node := new(row.Value)
+	node.Status.Worker = q.IsWorker
+
+	switch {
 	case q.Review != nil:
 		return nil, g.review(ctx, node, q.Review)
 	case q.PublicKey != nil:

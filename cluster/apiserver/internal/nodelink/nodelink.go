@@ -32,8 +32,10 @@ type Question struct {
 	// Get is from an API server to a node, for a user whom the server has authorized. The others go the other way.
 	Get *Get `json:"get,omitempty"`
 
-	// Node is who asks. A server overwrites what a worker says here.
-	Node   string  `json:"node,omitempty"`
+	// Node is who asks, and IsWorker its role. A server overwrites what a worker says here.
+	Node     string `json:"node,omitempty"`
+	IsWorker bool   `json:"worker,omitempty"`
+
 	Review *Review `json:"review,omitempty"`
 	// PublicKey, in PKIX, asks for the node's certificate. The body has that and then the CA's, in PEM.
 	PublicKey []byte `json:"publicKey,omitempty"`

@@ -91,6 +91,12 @@ func (w *Request) End(r *http.Request, q *kube.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	// Each pod's account can be refused for more kinds than there is room for.
+	isRefused := code >= http.StatusBadRequest && code < http.StatusInternalServerError
+	if isRefused && len(c.kinds) >= maxKinds/2 && c.kinds[k] == nil {
+		k = kind{verb: k.verb}
+	}
+
 	counted := c.findCounters(k)
 	counted.addCode(code)
 	if !w.began.IsZero() {

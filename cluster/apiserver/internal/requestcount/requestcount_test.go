@@ -3,11 +3,15 @@ package requestcount_test
 import (
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/requestcount"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/exposition"
 )
 
 func TestAPIServerCountsItsRequests(t *testing.T) {
@@ -59,4 +63,26 @@ func TestAPIServerCountsItsRequests(t *testing.T) {
 			t.Errorf("made-up paths or strangers get labels:\n%s", text)
 		}
 	})
+}
+
+func TestRefusedRequestsLeaveRoomForOthers(t *testing.T) {
+	counts := requestcount.Counts{IsServed: func(*kube.Request) bool { return true }}
+	serve := func(resource string, code int) {
+		r := httptest.NewRequest(http.MethodGet, "/", nil)
+		q := &kube.Request{Verb: "list", Resource: resource, User: kube.User{Name: "ann"}}
+		counted := counts.Begin(httptest.NewRecorder(), r, q)
+		counted.WriteHeader(code)
+		counted.End(r, q)
+	}
+
+	for i := range 1100 {
+		serve(fmt.Sprint("forbidden", i), http.StatusForbidden)
+	}
+	serve("pods", http.StatusOK)
+
+	var text exposition.Text
+	counts.Write(&text)
+	if !strings.Contains(string(text.Bytes), `resource="pods"`) {
+		t.Error("a request that has succeeded lacks its labels")
+	}
 }
