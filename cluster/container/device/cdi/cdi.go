@@ -36,7 +36,7 @@ type Config struct {
 	// Resources selects the devices of each resource to offer, by patterns of path.Match for their full names, such as
 	// "example.com/gpu=*". A pattern with a wildcard leaves out the device "all". Of several names with the same edits,
 	// only the first in alphabetical order counts. A device is unhealthy while a device file that it needs is missing.
-	// The files are read every 2 s. Default: nothing is offered.
+	// The addon looks for changes every 2 s. Default: nothing is offered.
 	Resources map[string][]string
 }
 
@@ -91,6 +91,9 @@ type follower struct {
 	faults *validation.Rejections
 	offers map[string]*device.Offer
 	last   map[string][]device.Device
+
+	files files
+	stamp string // of the directories before files was read
 }
 
 func openFollower(cfg Config, log *slog.Logger) (*follower, error) {
@@ -132,12 +135,18 @@ func (f *follower) follow(ctx context.Context) error {
 }
 
 func (f *follower) update() {
-	files := readFiles(f.cfg.Dirs)
-	faults := []error{files.faults}
+	if stamp, isSettled := stampFiles(f.cfg.Dirs); stamp != f.stamp || !isSettled {
+		f.files, f.stamp = readFiles(f.cfg.Dirs), ""
+		if isSettled {
+			f.stamp = stamp
+		}
+	}
+
+	faults := []error{f.files.faults}
 
 	var taken []string // a device belongs to the first resource that selects it
 	for _, name := range slices.Sorted(maps.Keys(f.offers)) {
-		devices, err := files.selectDevices(f.cfg.Resources[name], &taken)
+		devices, err := f.files.selectDevices(f.cfg.Resources[name], &taken)
 		faults = append(faults, err)
 
 		isSame := func(a, b device.Device) bool { return a.ID == b.ID && a.Unhealthy == b.Unhealthy }

@@ -80,6 +80,39 @@ func TestOffersFollowTheFiles(t *testing.T) {
 	expect("2")
 }
 
+func TestFilesAreParsedOnlyWhenTheyHaveChanged(t *testing.T) {
+	dir := t.TempDir()
+	writeOld := func(age time.Duration) {
+		writeFile(t, dir, "gpu.yaml", cards)
+		if err := os.Chtimes(filepath.Join(dir, "gpu.yaml"), time.Time{}, time.Now().Add(-age)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	writeOld(time.Hour)
+	f, err := openFollower(Config{
+		Inventory: new(device.Inventory),
+		Dirs:      []string{dir},
+		Resources: map[string][]string{"a.test/gpu": {"example.com/gpu=*"}},
+	}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	const name = "example.com/gpu=0"
+	first := f.files.devices[name]
+	f.update()
+	if f.files.devices[name] != first {
+		t.Error("a file that has not changed is parsed again")
+	}
+
+	writeOld(time.Minute)
+	f.update()
+	if f.files.devices[name] == first {
+		t.Error("a file that has changed is not parsed again")
+	}
+}
+
 func TestEditsOfDevices(t *testing.T) {
 	var inventory device.Inventory
 	dir := t.TempDir()

@@ -53,6 +53,26 @@ func readFiles(dirs []string) files {
 	return f
 }
 
+// stampFiles returns a text that changes with the files, since parsing a vendor's file takes milliseconds. A file that
+// is new is not settled: a further change may leave its time as it is.
+func stampFiles(dirs []string) (stamp string, isSettled bool) {
+	var text strings.Builder
+	isSettled = true
+	for _, dir := range dirs {
+		entries, err := os.ReadDir(dir)
+		fmt.Fprintln(&text, dir, err)
+
+		for _, entry := range entries {
+			if info, err := os.Stat(path.Join(dir, entry.Name())); err == nil {
+				fmt.Fprintln(&text, entry.Name(), info.Size(), info.Mode(), info.ModTime().UnixNano())
+				isSettled = isSettled && time.Since(info.ModTime()).Abs() > readInterval
+			}
+		}
+	}
+
+	return text.String(), isSettled
+}
+
 // expand returns the edits of some devices, with those that each of their files has for all its devices.
 func (f files) expand(names []string) (all device.Edits, err error) {
 	var seen []*cdi.Spec
