@@ -97,6 +97,21 @@ func TestSummaryHasTheKernelsFigures(t *testing.T) {
 	})
 }
 
+func TestSummaryHasAPodThatWaitsToRestart(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasLimits(), "cgroups")
+		m.Summaries = m.Dir + "/summaries"
+		m.start()
+
+		m.put("a", "dd if=/dev/zero of=/held/file bs=1M count=16; exit 1", workload.Pod{
+			Restart: workload.Always,
+			Volumes: []workload.Volume{{Name: "held", Memory: true}},
+			Mounts:  []workload.Mount{{Volume: "held", Path: "/held"}},
+		})
+		m.awaitSummary(0, func(p nodestats.Pod) bool { return p.Memory != nil && p.Memory.WorkingSet >= 16<<20 })
+	})
+}
+
 func TestSummaryCountsWhatAPodSends(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")

@@ -197,3 +197,11 @@ func BenchmarkContainerMetricsOf100Pods(b *testing.B) {
 		get(h, "/metrics/cadvisor", "gzip")
 	}
 }
+
+func TestLongImageIsNotRepeatedInEachSeries(t *testing.T) {
+	s := newSummary(1, time.Second)
+	s.Pods[0].Containers[0].Image = strings.Repeat("a", 100<<10)
+	if size := get(serve(s), "/metrics/cadvisor").Body.Len(); size > 100<<10 {
+		t.Errorf("the answer has %d bytes", size)
+	}
+}

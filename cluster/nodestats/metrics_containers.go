@@ -10,6 +10,9 @@ import (
 // This file has /metrics/cadvisor. As in cAdvisor, a "container" is also a pod, which lacks the label container, and
 // the machine, which has the id "/". Labels without a value are left out, which means the same to Prometheus.
 
+// maxImageBytes is more than a valid name has. A runner may accept any text, which each series would repeat.
+const maxImageBytes = 512
+
 // group is one such container.
 type group struct {
 	*Figures
@@ -38,8 +41,9 @@ func listGroups(s *Summary) []group {
 			c := &p.Containers[j]
 
 			// They tell a container from a pod by its image, so a process gets one too.
+			image := cmp.Or(c.Image[:min(len(c.Image), maxImageBytes)], "none")
 			labels := exposition.NewLabels("container", c.Name, "id", cmp.Or(c.Cgroup, id+"/"+c.Name),
-				"image", cmp.Or(c.Image, "none"), "name", c.ID, "namespace", p.Namespace, "pod", p.Name)
+				"image", image, "name", c.ID, "namespace", p.Namespace, "pod", p.Name)
 			groups = append(groups, group{Figures: &c.Figures, labels: labels, started: c.Started, layer: c.Layer})
 		}
 	}

@@ -65,7 +65,7 @@ func writeClaims(t *exposition.Text, s *Summary) {
 	}, series)
 }
 
-// writeResourceMetrics writes /metrics/resource. metrics-server ignores a sample without a time.
+// writeResourceMetrics writes /metrics/resource. metrics-server makes its rates from the times of the samples.
 func writeResourceMetrics(t *exposition.Text, s *Summary) {
 	var pods, containers []labelled[Figures]
 

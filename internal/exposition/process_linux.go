@@ -2,6 +2,7 @@ package exposition
 
 import (
 	"fmt"
+	"math"
 	"os"
 	"syscall"
 	"time"
@@ -28,13 +29,14 @@ func (t *Text) addProcessUse() {
 		t.Single("process_max_fds", Gauge, "Limit on the open descriptors.", "", float64(limit.Cur))
 	}
 
-	if open, isKnown := CountDescriptors("/proc/self/fd"); isKnown {
+	if open, isKnown := CountDescriptors("/proc/self/fd", math.MaxInt64); isKnown {
 		t.Single("process_open_fds", Gauge, "Open descriptors.", "", float64(open))
 	}
 }
 
-// CountDescriptors returns the number of entries in a directory such as /proc/PID/fd.
-func CountDescriptors(dir string) (count int64, isKnown bool) {
+// CountDescriptors returns the number of entries in a directory such as /proc/PID/fd. A kernel that does not tell
+// the number has to list them all, so there the count ends at maxListed.
+func CountDescriptors(dir string, maxListed int64) (count int64, isKnown bool) {
 	var info syscall.Stat_t
 	if syscall.Stat(dir, &info) != nil {
 		return 0, false
@@ -43,17 +45,23 @@ func CountDescriptors(dir string) (count int64, isKnown bool) {
 		return info.Size, true
 	}
 
+	return countEntries(dir, maxListed)
+}
+
+func countEntries(dir string, limit int64) (count int64, isKnown bool) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return 0, false
 	}
 	defer f.Close()
 
-	for {
-		names, err := f.Readdirnames(1024)
+	for count < limit {
+		names, err := f.Readdirnames(int(min(limit-count, 1024)))
 		count += int64(len(names))
 		if err != nil {
-			return count, true
+			break
 		}
 	}
+
+	return count, true
 }

@@ -5,4 +5,4 @@ package exposition
 func (*Text) addProcessUse() {}
 
 // CountDescriptors needs Linux.
-func CountDescriptors(string) (count int64, isKnown bool) { return 0, false }
+func CountDescriptors(string, int64) (count int64, isKnown bool) { return 0, false }

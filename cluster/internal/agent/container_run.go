@@ -186,6 +186,7 @@ func (cr *containerRun) finish(result error) (*workload.Exit, error) {
 	exit := describeExit(result, cr.failure)
 	exit.TerminationMessage = cr.run.TerminationMessage(exit.Code != 0)
 	cr.run.End()
+	g.reconciler.notePodCgroup(cr.run)
 
 	g.mu.Lock()
 	exit.Started = cmp.Or(c.status.Started, cr.run.Since())

@@ -49,6 +49,7 @@ type reconciler struct {
 	debug     map[string]*group  // those of Pod.Debug that run
 	deadline  *time.Timer        // nil unless the pod has one
 	run       *podrun.Run
+	podCgroup string // as the last run that has ended named it
 	group     *group // nil unless the run has one
 	resizing  resizing
 	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
@@ -233,7 +234,7 @@ func (rc *reconciler) beginPlacement(p *workload.Pod) {
 	rc.forgetEviction()
 	rc.attempts = attempts{}
 	rc.resizing.record, rc.resizing.restart = nil, nil
-	rc.pod, rc.leftover, rc.interrupt = p, nil, nil
+	rc.pod, rc.leftover, rc.interrupt, rc.podCgroup = p, nil, nil, ""
 	if p != nil {
 		rc.status, rc.undoneBefore, rc.attempts.backoff = withoutGates(p.Status), whenStopped, restartBackoff(p)
 	}

@@ -150,6 +150,7 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	}
 
 	s.current.End()
+	rc.notePodCgroup(s.current)
 	rc.setRun(nil)
 	if s.placed.AtMostOne {
 		rc.agent.cfg.Dirs.MarkStopped(rc.key, true)

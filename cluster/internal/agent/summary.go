@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/summary"
 )
 
@@ -20,7 +21,7 @@ func (a *Agent) ListPlaced() (pods []summary.Pod) {
 
 func (rc *reconciler) describePlaced() (p summary.Pod, isPlaced bool) {
 	rc.mu.Lock()
-	p = summary.Pod{Pod: rc.pod, Run: rc.run}
+	p = summary.Pod{Pod: rc.pod, Run: rc.run, Cgroup: rc.podCgroup}
 	own := summary.Container{Restarts: rc.status.Restarts, Started: rc.status.Started, Run: rc.run}
 	containers, debug := rc.group, maps.Clone(rc.debug)
 	rc.mu.Unlock()
@@ -41,6 +42,13 @@ func (rc *reconciler) describePlaced() (p summary.Pod, isPlaced bool) {
 	}
 
 	return p, true
+}
+
+// notePodCgroup keeps a pod's figures in the summary while its containers wait to restart.
+func (rc *reconciler) notePodCgroup(ended *podrun.Run) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.podCgroup = cmp.Or(ended.Identity().PodCgroup, rc.podCgroup)
 }
 
 func (g *group) listRunning() (all []summary.Container) {

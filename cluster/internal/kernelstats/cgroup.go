@@ -13,6 +13,9 @@ import (
 const (
 	cgroupRoot = "/sys/fs/cgroup"
 	tick       = 10 * time.Millisecond // USER_HZ is 100 on all architectures that Go has
+
+	// maxListedDescriptors is for each container. One that forks can have millions, and would hold up each scrape.
+	maxListedDescriptors = 20_000
 )
 
 // cgroup is one cgroup while it is read. What its methods read is valid until the next read.
@@ -190,7 +193,8 @@ func (c cgroup) readLimits() *nodestats.Limits {
 func (c cgroup) readTasks() *nodestats.Tasks {
 	tasks := new(nodestats.Tasks)
 	for line := range bytes.Lines(c.readLong(c.locate("memory", "cgroup.procs"))) {
-		descriptors, _ := exposition.CountDescriptors(c.root + "/proc/" + string(bytes.TrimSpace(line)) + "/fd")
+		dir := c.root + "/proc/" + string(bytes.TrimSpace(line)) + "/fd"
+		descriptors, _ := exposition.CountDescriptors(dir, maxListedDescriptors-tasks.Descriptors)
 		tasks.Processes++
 		tasks.Descriptors += descriptors
 	}

@@ -94,7 +94,7 @@ func TestBothVersionsGiveTheSameFigures(t *testing.T) {
 
 func TestTrueRootOfVersion2IsReadFromProc(t *testing.T) {
 	m := NewReader(writeRoot(t, version2)).ReadMachine(nodestats.Use)
-	if m.CPU.Total != 1600*time.Millisecond || m.Memory.WorkingSet != 500<<10 || m.Memory.Cache != 200<<10 ||
+	if m.CPU.Total != 1600*time.Millisecond || m.Memory.WorkingSet != 400<<10 || m.Memory.Cache != 200<<10 ||
 		m.MemoryBytes != 1000<<10 || m.Booted.Unix() != 1700000000 {
 		t.Errorf("%+v %+v %+v", m, m.CPU, m.Memory)
 	}

@@ -67,16 +67,18 @@ func parseMachineCPU(stat []byte) *nodestats.CPU {
 	return cpu
 }
 
-// parseMachineMemory is for the true root of version 2, which does not count its memory.
+// parseMachineMemory is for the true root of version 2, which does not count its memory. The usage is what
+// version 1 and a kubelet show. All that is not free would include the kernel's caches of names, which it can drop.
 func parseMachineMemory(meminfo []byte) *nodestats.Memory {
 	amount := func(key string) int64 { return numberAfter(meminfo, key+":") << 10 }
 
-	usage := max(amount("MemTotal")-amount("MemFree"), 0)
+	anonymous, files := amount("AnonPages"), amount("Cached")+amount("Buffers")
+	usage := anonymous + files
 	return &nodestats.Memory{
 		Usage:      usage,
 		WorkingSet: max(usage-amount("Inactive(file)"), 0),
-		RSS:        amount("AnonPages"),
-		Cache:      amount("Cached") + amount("Buffers"),
+		RSS:        anonymous,
+		Cache:      files,
 		MappedFile: amount("Mapped"),
 		Swap:       max(amount("SwapTotal")-amount("SwapFree"), 0),
 	}

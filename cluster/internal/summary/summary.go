@@ -22,6 +22,7 @@ type Pod struct {
 	*workload.Pod
 	Run     *podrun.Run // of the whole pod; nil between two runs
 	Running []Container
+	Cgroup  string // of the whole pod, as a run that has ended named it; or ""
 }
 
 // Container is a container that runs.
@@ -89,7 +90,8 @@ func readPod(kernel *kernelstats.Reader, p Pod, parts nodestats.Parts) nodestats
 }
 
 // findPodCgroup returns "" unless one cgroup has all containers. Those that an earlier release has started lie outside.
-func findPodCgroup(p Pod) (cgroup string) {
+func findPodCgroup(p Pod) string {
+	cgroup := p.Cgroup
 	for _, c := range p.Running {
 		cgroup = c.Run.Identity().PodCgroup
 		if cgroup == "" {
