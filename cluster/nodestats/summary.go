@@ -116,8 +116,8 @@ type Throttling struct {
 	Time             time.Duration
 }
 
-// Tasks counts processes. Processes and Descriptors are 0 for a machine. Before Linux 6.2, the count of Descriptors ends
-// at 20,000.
+// Tasks counts processes. Processes and Descriptors are 0 for a machine. Before Linux 6.2, the count of Descriptors
+// ends at 20,000.
 type Tasks struct{ Processes, Threads, Descriptors int64 }
 
 // BlockIO counts the transfers of one block device.

@@ -349,7 +349,8 @@ func (s site) obtainCertificate(worker string) *x509.Certificate {
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
 	s.check(err)
 
-	a, err := nodelink.Ask(s.t.Context(), s.Node(worker).DialAddon, "", nodelink.Question{Node: "n1", PublicKey: public})
+	q := nodelink.Question{Node: "n1", PublicKey: public}
+	a, err := nodelink.Ask(s.t.Context(), s.Node(worker).DialAddon, "", q)
 	s.check(err)
 
 	block, _ := pem.Decode(a.Body)
