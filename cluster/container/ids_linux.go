@@ -9,6 +9,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 )
 
 // idsLink, in the directory of a pod with a user namespace, has the first of the pod's IDs as its target. A link is
@@ -54,7 +58,7 @@ func (m *linuxMachine) reserveIDs(pod string) error {
 	first, found := chooseFreeIDs(ids, taken, pod)
 	if !found {
 		return fmt.Errorf("no IDs are left for its user namespace: of the node's %d from %d, "+
-			"other pods, the machine's accounts or /etc/subuid and /etc/subgid have some of each %d",
+			"other containers, the machine's accounts or /etc/subuid and /etc/subgid have some of each %d",
 			ids.Count, ids.First, idsPerPod)
 	}
 
@@ -127,7 +131,27 @@ func (m *linuxMachine) listTakenIDs() (taken []idSpan, err error) {
 		taken = append(taken, parse(string(text))...)
 	}
 
-	return taken, nil
+	return append(taken, listUsersInNamespaces()...), nil
+}
+
+// listUsersInNamespaces finds the IDs of which this directory knows nothing, such as those of another Runtime's pods.
+// A process outside user namespaces does not count, or any container's root could take an ID of each block.
+func listUsersInNamespaces() (ids []idSpan) {
+	own, _ := os.Readlink("/proc/self/ns/user")
+	seen := map[uint32]bool{}
+	for _, pid := range procfs.PIDs() {
+		var stat unix.Stat_t
+		if unix.Stat(procfs.Path(pid, ""), &stat) != nil || stat.Uid < idsPerPod || seen[stat.Uid] {
+			continue
+		}
+
+		if namespace, err := os.Readlink(procfs.Path(pid, "ns/user")); err == nil && namespace != own {
+			seen[stat.Uid] = true
+			ids = append(ids, idSpan{uint64(stat.Uid), uint64(stat.Uid) + 1})
+		}
+	}
+
+	return ids
 }
 
 // parseAccountIDs reads /etc/passwd or /etc/group, whose third field is an ID. The fourth of a user is one too.

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
@@ -133,6 +134,10 @@ func (c *containerRun) joinUsers(b *bundle) error {
 	}
 
 	b.mapUsers(c.firstID)
+	if held, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_RESOURCE, 0, 0, 0); held != 1 {
+		b.spec.Process.Rlimits = nil // runc would set them from outside, and fail; the container has the keeper's
+	}
+
 	linux := b.spec.Linux
 	if c.pod.Security.UnmaskedProc {
 		linux.MaskedPaths = nil

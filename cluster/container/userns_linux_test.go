@@ -7,8 +7,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
@@ -202,6 +204,54 @@ func TestPodsKeepTheirOwnIDsUntilTheyAreGone(t *testing.T) {
 		m.awaitPod("c", isReady)
 		m.equal("the IDs of the next pod", m.firstID("c"), b)
 	})
+}
+
+// A pod that runs containers has SYS_ADMIN, with which it may change its own mounts.
+func TestReadOnlyVolumeStaysSoInAUserNamespace(t *testing.T) {
+	onBothRuntimes(t, func(m *machine) {
+		m.useUserNamespaces(1)
+		m.start()
+		m.run("a", "mount -o remount,bind,rw /view 2>&-; touch /view/f 2>&- || echo read-only; touch /shared/g",
+			workload.Pod{
+				Security: workload.Security{UserNamespace: true, AddCapabilities: []string{"SYS_ADMIN"}},
+				Mounts:   []workload.Mount{{Volume: "shared", Path: "/view", ReadOnly: true}},
+			}, "read-only\n")
+	})
+}
+
+// The kernel counts a pod's inotify instances, queued signals and the like for the owner of its user namespace too.
+func TestUserNamespaceBelongsToThePodsRoot(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.useUserNamespaces(1)
+	m.start()
+	m.put("a", "exec sleep 3598", workload.Pod{Security: ownUsers, Grace: time.Millisecond})
+	m.awaitPod("a", isReady)
+
+	namespace := must(os.Open(fmt.Sprintf("/proc/%d/ns/user", m.awaitProcess("sleep 3598"))))
+	defer namespace.Close()
+	m.equal("the owner", must(unix.IoctlGetUint32(int(namespace.Fd()), unix.NS_GET_OWNER_UID)), uint32(testFirstID))
+}
+
+func TestPodGetsNoIDsOfAnotherUserNamespace(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.useUserNamespaces(1)
+	m.start()
+
+	// It stands for a container of another Runtime with the same range.
+	other := exec.Command("busybox", "sleep", "3600")
+	ids := []syscall.SysProcIDMap{{HostID: testFirstID, Size: userns.Size}}
+	other.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids,
+		Credential: &syscall.Credential{Uid: 1000, NoSetGroups: true},
+	}
+	check(other.Start())
+	end := sync.OnceFunc(func() { other.Process.Kill(); other.Wait() })
+	defer end()
+
+	m.put("a", "true", workload.Pod{Security: ownUsers})
+	m.awaitPod("a", says("no IDs are left"))
+	end()
+	m.awaitPod("a", hasSucceeded)
 }
 
 // The network, and the user namespace that owns it, end with the node's program if no container runs.

@@ -81,7 +81,8 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 			b.dropSystemMountsBelow(m.Path, systemMounts)
 		}
 
-		b.bindSource(source, m.Path, propagation, accessOption(m.ReadOnly || c.isReadOnly(v)))
+		source.ReadOnly = m.ReadOnly || c.isReadOnly(v)
+		b.bindSource(source, m.Path, propagation, accessOption(source.ReadOnly))
 	}
 
 	return nil

@@ -146,6 +146,8 @@ type Source struct {
 	Create  bool   `json:"create,omitempty"` // a missing SubPath is made
 	Shared  bool   `json:"shared,omitempty"` // the container's mounts there reach the machine
 	Image   *Image `json:"image,omitempty"`
+	// ReadOnly keeps a user namespace from making the mount writable. The spec has the option "ro" too.
+	ReadOnly bool `json:"readOnly,omitempty"`
 }
 
 // Image is the content of a read-only volume.

@@ -115,12 +115,22 @@ func (r *run) mapSources(trees files, user *os.File) error {
 		if errors.Is(err, userns.ErrNoMappedMounts) { // perhaps only a mount below it, whose files then are nobody's
 			err = userns.MapMount(tree, user, false)
 		}
+		if err == nil && source.ReadOnly {
+			err = makeReadOnly(tree)
+		}
 		if err != nil {
 			return fmt.Errorf("volume %s: %w", source.Name, err)
 		}
 	}
 
 	return nil
+}
+
+// makeReadOnly is for a mount that has not reached its user namespace yet. The kernel locks the flags that the mount has
+// then, while a container with SYS_ADMIN could take back what the runtime sets later.
+func makeReadOnly(tree *os.File) error {
+	attributes := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
+	return os.NewSyscallError("mount_setattr", unix.MountSetattr(descriptor(tree), "", unix.AT_EMPTY_PATH, &attributes))
 }
 
 // giveToRoot gives one of the run's own directories to the root of its user namespace, if it has one.

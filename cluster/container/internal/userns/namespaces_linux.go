@@ -45,7 +45,7 @@ func open(user *os.File, first uint32, owned []string) (Namespaces, error) {
 		flags |= cloneFlags[kind]
 	}
 
-	v, err := startVisitor(user, flags)
+	v, err := startVisitor(user, first, flags)
 	if err != nil {
 		return nil, err
 	}

@@ -20,9 +20,9 @@ type visitor struct {
 	socket *os.File // brings a byte with the errno of each step; a byte to it begins the second step
 }
 
-// startVisitor returns once the visitor is in user or, if that is nil, in a new user namespace. flags are those for
-// [visitor.unshare].
-func startVisitor(user *os.File, flags uintptr) (*visitor, error) {
+// startVisitor returns once the visitor is in user or, if that is nil, in a new user namespace that belongs to owner.
+// flags are those for [visitor.unshare].
+func startVisitor(user *os.File, owner uint32, flags uintptr) (*visitor, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
@@ -34,7 +34,7 @@ func startVisitor(user *os.File, flags uintptr) (*visitor, error) {
 	}
 
 	v := &visitor{socket: os.NewFile(uintptr(pair[0]), "visitor")}
-	v.pid, err = forkWithoutSignals(userFD, pair[1], flags)
+	v.pid, err = forkWithoutSignals(userFD, pair[1], owner, flags)
 	runtime.KeepAlive(user)
 	unix.Close(pair[1])
 	if err != nil {
@@ -85,7 +85,7 @@ func (v *visitor) end() {
 }
 
 // forkWithoutSignals keeps Go's signal handlers from running in the child.
-func forkWithoutSignals(user, socket int, flags uintptr) (pid int, err error) {
+func forkWithoutSignals(user, socket int, owner uint32, flags uintptr) (pid int, err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
@@ -98,7 +98,7 @@ func forkWithoutSignals(user, socket int, flags uintptr) (pid int, err error) {
 	}
 	defer unix.PthreadSigmask(unix.SIG_SETMASK, &before, nil) //nolint:errcheck // it has just worked
 
-	child, errno := forkVisitor(user, uintptr(socket), flags, new(byte))
+	child, errno := forkVisitor(user, uintptr(socket), uintptr(owner), flags, new(byte))
 	if errno != 0 {
 		return 0, os.NewSyscallError("clone", errno)
 	}
@@ -112,15 +112,26 @@ func forkWithoutSignals(user, socket int, flags uintptr) (pid int, err error) {
 //go:nosplit
 //go:norace
 //go:nocheckptr
-func forkVisitor(user int, socket, flags uintptr, buffer *byte) (uintptr, syscall.Errno) {
+func forkVisitor(user int, socket, owner, flags uintptr, buffer *byte) (uintptr, syscall.Errno) {
 	pid, _, errno := syscall.RawSyscall6(unix.SYS_CLONE, 0, 0, 0, 0, 0, 0)
 	if errno != 0 || pid != 0 {
 		return pid, errno
 	}
 
 	if user >= 0 {
+		// It has a copy of its parent's memory, which is not for the namespace's processes.
+		_, _, _ = syscall.RawSyscall6(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0, 0, 0, 0, 0)
 		_, _, errno = syscall.RawSyscall6(unix.SYS_SETNS, uintptr(user), unix.CLONE_NEWUSER, 0, 0, 0, 0)
 	} else {
+		// The kernel counts inotify instances, queued signals and the like of all the namespace's users for its owner
+		// too. As root's, they would be missing for the machine and for all other such pods. The capabilities stay,
+		// since a machine may allow no user namespace without them. Where the call has IDs of 16 bits, as on 386 and
+		// arm, the owner is root all the same.
+		const keepCapabilities, unchanged = 1 << 2, ^uintptr(0) // SECBIT_NO_SETUID_FIXUP
+		_, _, errno = syscall.RawSyscall6(unix.SYS_PRCTL, unix.PR_SET_SECUREBITS, keepCapabilities, 0, 0, 0, 0)
+		if errno == 0 {
+			_, _, _ = syscall.RawSyscall6(unix.SYS_SETRESUID, unchanged, owner, unchanged, 0, 0, 0)
+		}
 		_, _, errno = syscall.RawSyscall6(unix.SYS_UNSHARE, unix.CLONE_NEWUSER, 0, 0, 0, 0, 0)
 	}
 
