@@ -39,8 +39,10 @@ type Config struct {
 	Cgroup string
 
 	// Reserved is what all containers together must leave to the node and to the machine's other programs: bytes of
-	// "memory", and a number of "pids". The node offers that much less to the scheduler. An amount of 0 reserves
-	// nothing. Reserved needs a Cgroup. Default: a tenth of each, and at most 1 GiB and 4,096.
+	// "memory", and a number of "pids". If Cgroup or one of its parents has a lower limit than the machine's size, the
+	// reserve is taken from that limit. The node offers no more memory than is left, unless it is set to offer more
+	// than the machine has. An amount of 0 reserves nothing. Reserved needs a Cgroup. Default: a tenth of each, and at
+	// most 1 GiB and 4,096.
 	Reserved map[string]int64
 	// PodPIDs is the most processes and threads that one pod may have, whatever its limit "pids". Negative: no bound.
 	// Default: half of what all pods may have.
@@ -69,8 +71,8 @@ type Config struct {
 
 	// UserIDs is the range from which each pod with workload.Security.UserNamespace gets 65,536 IDs. No pod gets an ID
 	// that /etc/passwd or /etc/group names, or that /etc/subuid or /etc/subgid gives to another name than
-	// "clusterparts". Give each Runtime of a machine a range of its own. After a change, pods keep the IDs that they
-	// have. Default: see [IDRange].
+	// "clusterparts". Give each Runtime of a machine a range of its own: a Runtime knows the IDs of another's pods only
+	// while it can see their processes. After a change, pods keep the IDs that they have. Default: see [IDRange].
 	UserIDs IDRange
 
 	// ServiceLinks gives containers the variables of runner.Running.ServiceLinks, as Kubernetes does, unless their pod

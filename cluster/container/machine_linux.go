@@ -19,7 +19,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 )
 
 const defaultCgroup cgroup.Path = "/clusterparts"
@@ -57,7 +56,7 @@ type linuxMachine struct {
 }
 
 func openMachine(life context.Context, cfg Config) (machine, *image.Store, error) {
-	room := pressure.Measure(cfg.Dir)
+	room := measureMachine(cfg)
 	if err := checkReserved(cfg, room); err != nil {
 		return nil, nil, err
 	}

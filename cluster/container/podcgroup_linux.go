@@ -27,6 +27,16 @@ type bounds struct {
 	podPIDs      int64
 }
 
+// measureMachine returns the size of the machine, as far as the limits above the pods leave it to them. systemd gives a
+// user a third of the process IDs, and a unit less, so a bound that followed from the whole machine would never hold.
+func measureMachine(cfg Config) pressure.Room {
+	room := pressure.Measure(cfg.Dir)
+	memory, pids := chooseCgroup(cfg).Ceiling()
+	room.MemoryBytes = min(room.MemoryBytes, memory)
+	room.PIDs = min(room.PIDs, pids)
+	return room
+}
+
 func chooseBounds(cfg Config, machine pressure.Room, controllers []string) (b bounds) {
 	if slices.Contains(controllers, "memory") {
 		b.memory = leaveReserve(cfg.Reserved, "memory", machine.MemoryBytes, 1<<30)
@@ -71,24 +81,31 @@ func (m *linuxMachine) runCgroup(ref keeper.Ref) cgroup.Path {
 	return m.podCgroup(ref.Pod).Child(ref.ID())
 }
 
-// limitAllPods fails no start: the pods may be using more than a new, lower limit.
+// limitAllPods fails no start.
 func (m *linuxMachine) limitAllPods() {
-	err := m.allPodsCgroup().Limit(cgroup.Limits{
+	if err := m.writeLimitOfAllPods(); err != nil && !m.warnedOfReserve.Swap(true) {
+		m.cfg.Logger.Warn("the pods can take the node's reserve", "error", err)
+	}
+}
+
+func (m *linuxMachine) writeLimitOfAllPods() error {
+	// Version 2 would kill for a new, lower limit. The node evicts instead, and a later start sets the limit.
+	if used, most := m.allPodsCgroup().Memory(), m.bounds.memory; most > 0 && used > most {
+		return fmt.Errorf("they use %d bytes of memory, and are to have %d", used, most)
+	}
+
+	return m.allPodsCgroup().Limit(cgroup.Limits{
 		Memory:  m.bounds.memory,
 		MaySwap: true,
 		PIDs:    m.bounds.pids,
 		Weight:  -1, // like the keeper, which must get its turn beside busy pods
 	})
-
-	if err != nil && !m.warnedOfReserve.Swap(true) {
-		m.cfg.Logger.Warn("the pods can take the node's reserve", "error", err)
-	}
 }
 
 // limitPod makes the pod's cgroup, or brings the cgroup to the pod's present amounts.
 func (m *linuxMachine) limitPod(id string, p workload.Pod) error {
-	// Each time, since another Runtime with the same Config.Cgroup removes that cgroup when it finds it empty.
-	m.limitAllPods()
+	// Each time and last, since another Runtime with the same Config.Cgroup removes that cgroup while it is empty.
+	defer m.limitAllPods()
 
 	pids := p.TotalLimit("pids")
 	if most := m.bounds.podPIDs; most > 0 && (pids == 0 || pids > most) {

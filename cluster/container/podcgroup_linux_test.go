@@ -111,7 +111,64 @@ func TestCgroupOfAllPodsLeavesTheReserve(t *testing.T) {
 		m.put("second", "exec dd if=/dev/zero of=/dev/null bs=80M count=1", workload.Pod{})
 		m.place("second")
 		m.awaitPod("second", hasSucceeded)
+
+		// On version 2, the kernel would kill for a limit below what the pods use.
+		m.stop(unix.SIGTERM)
+		m.leavePods(64<<20, 200)
+		m.start()
+		m.awaitExec("guaranteed")
+		m.equal("whether its memory is still held",
+			cgroup.Path(m.Runtime.Cgroup).Child("pods").Memory() > 100<<20, true)
 	})
+}
+
+// systemd gives such limits to each user, and to each unit that does not lift them.
+func TestReserveIsTakenFromTheLimitsAboveThePods(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.require(hasLimits(), "a cgroup")
+
+	outer := cgroup.Path(m.Runtime.Cgroup).Child("outer")
+	check(outer.Limit(cgroup.Limits{Memory: 500 << 20, PIDs: 300, Weight: -1}))
+	m.Runtime.Cgroup = string(outer.Child("node"))
+	m.start()
+
+	m.awaitNil(func() error {
+		row, err := m.Nodes.Get(m.ctx(), "n1")
+		if offered := row.Value.Status.Resources; offered["memory"] != 450<<20 || offered["pids"] != 270 {
+			return fmt.Errorf("the node offers %v (%w)", offered, err)
+		}
+		return nil
+	})
+
+	m.stop(unix.SIGTERM)
+	m.process = nil
+	m.awaitNil(destroyCgroups)
+}
+
+func TestCommandsHaveTheOOMScoreOfTheirContainer(t *testing.T) {
+	onBothRuntimes(t, func(m *machine) {
+		m.start()
+		m.put("a", idle, workload.Pod{Env: map[string]string{"LARGER_THAN_A_PIPE": strings.Repeat("x", 70_000)}})
+		m.awaitPod("a", isReady)
+		m.equal("the scores", m.exec("a", "cat /proc/1/oom_score_adj /proc/self/oom_score_adj"), "1000\n1000\n")
+		m.equal("a command's descriptors", m.exec("a", "ls /proc/self/fd"), "0\n1\n2\n3\n") // 3 is that of ls
+	})
+}
+
+// A program of an earlier release leaves the cgroup of each pod that it removes.
+func TestKillAllRemovesTheCgroupsOfPodsThatAreGone(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.require(hasLimits(), "a cgroup")
+	m.start()
+	m.put("a", idle, workload.Pod{})
+	m.awaitPod("a", isReady)
+	m.stop(unix.SIGTERM)
+
+	parent := cgroup.Path(m.Runtime.Cgroup)
+	check(parent.Child("pods/0123456789abcdef").Limit(cgroup.Limits{}))
+	check(container.KillAll(m.ctx(), m.Runtime))
+	m.equal("the cgroups that are left", fmt.Sprint(parent.Children()), "[]")
+	m.start()
 }
 
 func TestBadReserveIsRefused(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"runtime"
@@ -184,3 +185,20 @@ func (p Path) SharedMemory() int64 {
 
 // Processes returns how many processes and threads the cgroup has.
 func (p Path) Processes() int64 { return p.in("pids").Sum("pids.current") }
+
+// Ceiling returns the lowest limits of memory, in bytes, and of processes that the cgroup and its parents have, or
+// math.MaxInt64. The cgroup may be missing.
+func (p Path) Ceiling() (memory, pids int64) {
+	memory, pids = math.MaxInt64, math.MaxInt64
+	for ; len(p) > 1; p = Path(path.Dir(string(p))) {
+		dir := p.in("memory")
+		if limit := dir.Sum("memory.max") + dir.Sum("memory.limit_in_bytes"); limit > 0 { // versions 2 and 1
+			memory = min(memory, limit)
+		}
+		if limit := p.in("pids").Sum("pids.max"); limit > 0 {
+			pids = min(pids, limit)
+		}
+	}
+
+	return memory, pids
+}

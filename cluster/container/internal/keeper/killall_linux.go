@@ -51,7 +51,7 @@ func (d Dir) KillAll(ctx context.Context, parents []cgroup.Path) error {
 
 	for _, parent := range parents {
 		parent.Child(cgroupName).RemoveIfEmpty()
-		if len(plans) == 0 && !slices.Contains(parent.Children(), cgroupName) {
+		if !slices.Contains(parent.Children(), cgroupName) {
 			removeEmptyCgroups(parent)
 			removeEmptyCgroups(parent.Child(PodsCgroup))
 		}
@@ -182,8 +182,8 @@ func (d Dir) findRunningByLayer() map[Ref][]int {
 	return running
 }
 
-// removeEmptyCgroups is for a directory that is gone, so that nothing says whose an empty cgroup was. No other keeper
-// may be using the parent.
+// removeEmptyCgroups is for those of which nothing says whose they were: the directory is gone, or an earlier release
+// has removed the pod. No other keeper may be using the parent.
 func removeEmptyCgroups(parent cgroup.Path) {
 	for _, name := range parent.Children() {
 		if ownCgroupName.MatchString(name) {

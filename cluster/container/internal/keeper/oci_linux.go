@@ -60,6 +60,18 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], nothing))))
 	}
 
+	started := func(pid int) {}
+	if args[0] == "exec" && filepath.Base(r.plan.Runtime) == "crun" {
+		held, err := holdCommand(args)
+		if err != nil {
+			return err
+		}
+		defer held.close()
+
+		attributes.Files = append(attributes.Files, uintptr(descriptor(held.reader)))
+		started = held.release
+	}
+
 	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"},
 		r.plan.Flags, args)
 
@@ -69,6 +81,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	}
 	defer context.AfterFunc(ctx, func() { p.signal(unix.SIGKILL) })()
 
+	started(p.pid)
 	<-p.ended
 	if p.exit.Code == 0 {
 		return nil

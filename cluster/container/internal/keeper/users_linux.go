@@ -126,8 +126,8 @@ func (r *run) mapSources(trees files, user *os.File) error {
 	return nil
 }
 
-// makeReadOnly is for a mount that has not reached its user namespace yet. The kernel locks the flags that the mount has
-// then, while a container with SYS_ADMIN could take back what the runtime sets later.
+// makeReadOnly is for a mount that has not reached its user namespace yet. The kernel locks the flags that the mount
+// has then, while a container with SYS_ADMIN could take back what the runtime sets later.
 func makeReadOnly(tree *os.File) error {
 	attributes := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	return os.NewSyscallError("mount_setattr", unix.MountSetattr(descriptor(tree), "", unix.AT_EMPTY_PATH, &attributes))
