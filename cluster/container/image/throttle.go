@@ -60,6 +60,14 @@ func (t throttled) RoundTrip(request *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 
+	// A transport of the caller's may leave these out.
+	if response.Request == nil {
+		response.Request = request
+	}
+	if response.Body == nil {
+		response.Body = http.NoBody
+	}
+
 	wait, isNamed := retryAfter(response.Header, time.Now())
 	status := response.StatusCode
 	if status != http.StatusTooManyRequests && (status != http.StatusServiceUnavailable || !isNamed) {

@@ -107,6 +107,25 @@ func TestCollectionSparesWhatIsNamedByDigest(t *testing.T) {
 	})
 }
 
+func TestCollectionSparesTheImageOfAVolume(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, m := newCollectingSite(t, 1, 0)
+		push := func() string { return m.pushArchive("app:1", newPicture(1)) }
+		ofPod, ofManifest := push(), push()
+		push()
+
+		s.putPod("a", workload.Pod{Volumes: []workload.Volume{{Name: "v", Image: ofPod}}})
+		node := s.Node("n1")
+		must(node.Manifests.Put(t.Context(), "CronJob/default/yearly", fmt.Appendf(nil, `{"apiVersion": "batch/v1",
+"kind": "CronJob", "metadata": {"name": "yearly"}, "spec": {"schedule": "0 0 1 6 *", "jobTemplate": {"spec":
+{"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "other"}],
+"volumes": [{"name": "v", "image": {"reference": %q}}]}}}}}}`, ofManifest)))
+
+		time.Sleep(collectionTime)
+		m.expectNames(app, ofPod, ofManifest)
+	})
+}
+
 func TestCollectionSparesWhatAPodMayRunByAMovedTag(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, m := newCollectingSite(t, 1, 0)

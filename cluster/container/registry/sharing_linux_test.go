@@ -30,12 +30,19 @@ type origin struct {
 	picture
 	isPrivate bool
 	sent      atomic.Int64
+
+	limitsLayers bool // it answers each request for the layer with 429
+	limited      atomic.Int32
 }
 
 func (o *origin) RoundTrip(req *http.Request) (*http.Response, error) {
 	w, data := httptest.NewRecorder(), o.find(req.URL.Path)
 	_, password, _ := req.BasicAuth()
 	switch isGuarded := o.isPrivate && bytes.Equal(data, o.layer); {
+	case o.limitsLayers && bytes.Equal(data, o.layer):
+		o.limited.Add(1)
+		w.Header().Set("Retry-After", "600")
+		w.WriteHeader(http.StatusTooManyRequests)
 	case isGuarded && req.URL.Host != "origin.test" && req.Method == http.MethodHead:
 	case isGuarded && (req.URL.Host != "origin.test" || !strings.HasPrefix(req.URL.Path, "/v2/team/app/")):
 		w.WriteHeader(http.StatusNotFound)
@@ -133,6 +140,29 @@ func TestTagIsResolvedAtTheOrigin(t *testing.T) {
 		if !bytes.Equal(must(os.ReadFile(img.Layers[0]+"/data")), o.data) {
 			t.Error("the tag has moved at the origin, and a node gets the image that its peer has")
 		}
+	})
+}
+
+func TestSharingObeysTheOriginsRetryAfter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := &origin{picture: newPicture(1 << 20)}
+		s := newSite(t, 2, o)
+		// Without the lease, a nearly full disk would have the image collected during the pause.
+		must(s.members["n1"].images.Pull(t.Context(), outsideApp, image.PullOptions{Lease: "kept"}))
+		synctest.Wait()
+
+		o.limitsLayers = true
+		for range 5 {
+			_, err := s.members["n2"].images.Pull(t.Context(), outsideApp, image.PullOptions{})
+			if !errors.Is(err, image.ErrRateLimited) || o.limited.Load() != 1 {
+				t.Errorf("after %d refusals: %v", o.limited.Load(), err)
+			}
+			time.Sleep(2 * time.Minute)
+		}
+
+		o.limitsLayers = false
+		s.members["n2"].expectPull(outsideApp, o.picture)
+		o.expectSent(t, 1.2)
 	})
 }
 
