@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
+	"oras.land/oras-go/v2/registry/remote/auth"
 )
 
 // Policy says when a registry is asked. The values are the same as for Kubernetes' imagePullPolicy.
@@ -65,7 +66,7 @@ func (p Progress) String() string {
 // answer that the registry has given since the call began. In both cases the call must have the credentials that the
 // registry has accepted.
 //
-// A host that answers 429, or 503 with Retry-After, gets no request from the store for the time that it names: at
+// A host that answers 429, or 503 with Retry-After, gets no request with the same login for the time that it names: at
 // least 1 s, and at most 15 min. Without a time, the pause is as for PullOptions.Backoff. A pull waits for up to 5 s,
 // and otherwise fails with ErrRateLimited.
 //
@@ -280,7 +281,7 @@ func (p *pull) askInTurn(ctx context.Context, endpoints []endpoint) (img Image, 
 func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, error) {
 	var first error
 	for _, c := range credentialsFor(p.Credentials, at.host, at.repository) {
-		img, err := p.ask(ctx, p.openRepository(at, c.login, p.Credentials), c.fingerprint())
+		img, err := p.ask(ctx, at, c.login, c.fingerprint())
 		if !errors.Is(err, ErrDenied) && !errors.Is(err, ErrNotFound) {
 			return img, err
 		}
@@ -289,7 +290,7 @@ func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, e
 		}
 	}
 
-	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin(at), p.Credentials), "")
+	img, err := p.ask(ctx, at, p.cfg.machineLogin(at), machineAccount)
 	if first != nil && errors.Is(err, ErrDenied) {
 		err = first
 	}
@@ -297,8 +298,12 @@ func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, e
 	return img, err
 }
 
-// ask pulls from one repository, with the caller's credential of that fingerprint, or with "" the machine's.
-func (p *pull) ask(ctx context.Context, from *repository, fingerprint string) (img Image, err error) {
+// ask pulls from one repository, with the caller's credential of that fingerprint, or as machineAccount.
+func (p *pull) ask(
+	ctx context.Context, at endpoint, login auth.CredentialFunc, fingerprint string,
+) (img Image, err error) {
+	from := p.openRepository(at, login, fingerprint, p.Credentials)
+
 	var answered time.Time
 	finish := func(r *record) error {
 		accepted := from.acceptedWith(fingerprint)

@@ -106,16 +106,17 @@ func (r *repository) loginsFor(target loginTarget) []*otherLogin {
 	}
 
 	if target.repository == "" {
-		return []*otherLogin{{client: r.newClient(nil)}}
+		return []*otherLogin{{client: r.newClient(account{target.host, noAccount}, nil)}}
 	}
 
 	var logins []*otherLogin
 	for _, c := range credentialsFor(r.redirects.credentials, target.host, target.repository) {
-		logins = append(logins, &otherLogin{r.newClient(c.login), c.fingerprint()})
+		client := r.newClient(account{target.host, c.fingerprint()}, c.login)
+		logins = append(logins, &otherLogin{client, c.fingerprint()})
 	}
 
 	ofMachine := r.store.cfg.machineLogin(endpoint{host: target.host, repository: target.repository})
-	return append(logins, &otherLogin{client: r.newClient(ofMachine)})
+	return append(logins, &otherLogin{client: r.newClient(account{target.host, machineAccount}, ofMachine)})
 }
 
 // noteLogin records that the first of logins has had the last word, so that later requests repeat no refused password.

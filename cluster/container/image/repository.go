@@ -85,25 +85,28 @@ type repository struct {
 	redirects   redirects
 }
 
-// openRepository gets the login for the repository, and all credentials of the caller for the targets of redirects.
-func (s *Store) openRepository(at endpoint, login auth.CredentialFunc, all []Credential) *repository {
+// openRepository gets the login for the repository with its fingerprint, and all credentials of the caller for the
+// targets of redirects.
+func (s *Store) openRepository(
+	at endpoint, login auth.CredentialFunc, fingerprint string, all []Credential,
+) *repository {
 	r := &repository{endpoint: at, store: s, redirects: redirects{credentials: all}}
 	if at.transport == nil {
 		r.peers = s.peers.Load()
 	}
 
-	r.client = r.newClient(login)
+	r.client = r.newClient(account{at.host, fingerprint}, login)
 	return r
 }
 
-func (r *repository) newClient(login auth.CredentialFunc) *auth.Client {
+func (r *repository) newClient(as account, login auth.CredentialFunc) *auth.Client {
 	transport := r.transport
 	if transport == nil {
 		transport = r.store.transports
 	}
 
 	return &auth.Client{
-		Client:     &http.Client{Transport: throttled{&r.store.throttle, transport}},
+		Client:     &http.Client{Transport: throttled{&r.store.throttle, as, transport}},
 		Credential: login,
 		Cache:      auth.NewSingleContextCache(),
 		ClientID:   "clusterparts",

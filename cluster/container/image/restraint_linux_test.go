@@ -187,7 +187,7 @@ func TestRegistryIsLeftAloneForAsLongAsItAsks(t *testing.T) {
 				w.addRegistry("other.test").push("app:1", saying("other"))
 				w.pull(s, "other.test/app:1", plainly)
 				for time.Until(until) > 6*time.Second {
-					err := w.pullError(s, "origin.test/another:1", as(ann))
+					err := w.pullError(s, "origin.test/another:1", plainly)
 					if err == nil || !strings.Contains(err.Error(), "origin.test answers") {
 						w.Fatalf("got %v", err)
 					}
@@ -200,6 +200,36 @@ func TestRegistryIsLeftAloneForAsLongAsItAsks(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAccountThatIsLimitedHoldsUpNoOther(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		s := w.open(image.Config{})
+		w.origin.push("app:1", saying("one"))
+		w.origin.setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
+			if user, _, _ := r.BasicAuth(); user == ann.Username {
+				return answering(429, "Retry-After", "600")(rw, r)
+			}
+			return basicLogin(rw, r)
+		})
+
+		wantError(w, w.pullError(s, "origin.test/app:1", as(ann)), image.ErrRateLimited)
+		w.pull(s, "origin.test/app:1", as(bob))
+	})
+}
+
+func TestRedirectEarnsNoPauseForTheMachinesLogin(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		s := w.open(image.Config{Credentials: []image.Credential{ann}})
+		w.addRegistry("other.test").setIntercept(redirectingTo("https://origin.test"))
+		w.origin.push("app:1", saying("one"))
+
+		w.origin.setIntercept(answering(429, "Retry-After", "600"))
+		wantError(w, w.pullError(s, "other.test/app:1", plainly), image.ErrRateLimited)
+
+		w.origin.setIntercept(basicLogin)
+		w.pull(s, "origin.test/app:1", plainly)
+	})
 }
 
 func TestShortRetryAfterIsAwaitedAlsoFromATokenServer(t *testing.T) {

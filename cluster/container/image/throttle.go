@@ -33,22 +33,41 @@ func (e *BackoffError) Error() string { return e.Err.Error() }
 // Unwrap returns Err.
 func (e *BackoffError) Unwrap() error { return e.Err }
 
-// throttle sends nothing to a host that has asked for a pause. As a transport it also covers token servers and the
-// targets of redirects.
+// throttle sends nothing for an account to a host that has asked that account for a pause. As a transport it also covers
+// token servers and the targets of redirects.
 type throttle struct {
-	mu    sync.Mutex
-	hosts map[string]refusal // by transportKey
+	mu     sync.Mutex
+	pauses map[pauseKey]refusal
 }
 
-// throttled is the transport of a throttle.
+// account is a login at a registry. Registries limit the rate of each account, so one that is used up must not hold up
+// the others.
+type account struct {
+	registry string
+	login    string // the fingerprint of a caller's credential, machineAccount or noAccount
+}
+
+const (
+	machineAccount = ""
+	noAccount      = "none"
+)
+
+type pauseKey struct {
+	host string // a transportKey
+	account
+}
+
+// throttled is the transport of a throttle for one account.
 type throttled struct {
 	*throttle
-	next http.RoundTripper
+	account account
+	next    http.RoundTripper
 }
 
 func (t throttled) RoundTrip(request *http.Request) (*http.Response, error) {
 	host := request.URL.Host
-	if err := t.check(host); err != nil {
+	key := pauseKey{transportKey(host), t.account}
+	if err := t.check(key); err != nil {
 		if request.Body != nil {
 			request.Body.Close()
 		}
@@ -80,27 +99,27 @@ func (t throttled) RoundTrip(request *http.Request) (*http.Response, error) {
 		answer = fmt.Errorf("%w; it is not asked again for %v", answer, wait)
 	}
 
-	return nil, t.pause(host, wait, answer)
+	return nil, t.pause(key, wait, answer)
 }
 
-func (t *throttle) check(host string) error {
+func (t *throttle) check(key pauseKey) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.hosts[transportKey(host)].repeat()
+	return t.pauses[key].repeat()
 }
 
 // pause notes a host's answer. A wait of 0 stands for the usual backoff.
-func (t *throttle) pause(host string, wait time.Duration, answer error) error {
+func (t *throttle) pause(key pauseKey, wait time.Duration, answer error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if t.hosts == nil {
-		t.hosts = map[string]refusal{}
+	if t.pauses == nil {
+		t.pauses = map[pauseKey]refusal{}
 	}
-	maps.DeleteFunc(t.hosts, func(_ string, r refusal) bool { return r.isForgotten() })
+	maps.DeleteFunc(t.pauses, func(_ pauseKey, r refusal) bool { return r.isForgotten() })
 
 	// Requests that were on their way together count as one refusal.
-	r := t.hosts[transportKey(host)]
+	r := t.pauses[key]
 	switch until := time.Now().Add(wait); {
 	case wait > 0 && until.After(r.until):
 		r.until, r.err = until, answer
@@ -108,7 +127,7 @@ func (t *throttle) pause(host string, wait time.Duration, answer error) error {
 		r = r.followedBy(answer)
 	}
 
-	t.hosts[transportKey(host)] = r
+	t.pauses[key] = r
 	return &BackoffError{Until: r.until, Err: r.err}
 }
 
