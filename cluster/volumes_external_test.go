@@ -217,3 +217,38 @@ func TestExternalClaimLeavesANodeThatIsLost(t *testing.T) {
 		s.awaitRun(n, "a")
 	})
 }
+
+func TestExternalClaimLeavesANodeOfAnotherCluster(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.StorageClasses.Put(s.ctx, "ext", workload.StorageClass{Provisioner: externalName}))(s.t)
+		must(n.Claims.Put(s.ctx, "default/a", workload.Claim{Class: "ext", Size: 1}))(s.t)
+		time.Sleep(time.Minute)
+
+		must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error {
+			return n.Claims.SelectNodeTx(tx, "default/a", "elsewhere")
+		}))(s.t)
+		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{Claims: []string{"a"}}))(s.t)
+		s.within(time.Minute, "the claim has a node of this cluster", func() bool {
+			return s.claimStatus(n, "a").SelectedNode == "n1"
+		})
+	})
+}
+
+func TestWorkerCannotClaimABuiltInDriver(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.StorageClasses.Put(s.ctx, "own", workload.StorageClass{Provisioner: workload.DirectoryDriver}))(s.t)
+		check(s.t, s.Node("w1").SetAttributes(func(a *membership.Attributes) {
+			a.Labels = clusterparts.Labels{
+				workload.LabelCSIDriver + workload.DirectoryDriver: string(workload.PluginProvider),
+			}
+		}))
+		time.Sleep(5 * time.Second)
+
+		must(n.Claims.Put(s.ctx, "default/a", workload.Claim{Class: "own", Size: 1}))(s.t)
+		onServer := map[string]string{clusterparts.LabelHostname: "n1"}
+		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{Claims: []string{"a"}, NodeSelector: onServer}))(s.t)
+		s.awaitRun(n, "a")
+	})
+}

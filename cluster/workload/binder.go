@@ -109,7 +109,7 @@ func (b *binder) reconcileClaim(ctx context.Context, key string) (again time.Dur
 	case everyRow:
 		return b.bind(ctx, b.claims.All()...)
 	case everyNominee:
-		err = b.dropVainSelections(ctx)
+		err = b.dropVainSelections(ctx, b.claims.All()...)
 	default:
 		again, err = b.tendClaim(ctx, key)
 	}
@@ -134,6 +134,9 @@ func (b *binder) tendClaim(ctx context.Context, key string) (_ time.Duration, er
 	case s.Deleting && s.Volume != "":
 		return 0, errors.Join(err, b.finishDeletion(ctx, row))
 	}
+
+	// A claim that was exported from another cluster names a node of that one.
+	err = errors.Join(err, b.dropVainSelections(ctx, row))
 
 	after, failed := b.bind(ctx, row)
 	return after, errors.Join(err, failed)

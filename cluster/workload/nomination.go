@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -184,9 +185,9 @@ func (b *binder) withdrawNomination(ctx context.Context, key string, n Nominatio
 	return err
 }
 
-// dropVainSelections frees the claims whose selected node is gone, or is no longer one of their class.
-func (b *binder) dropVainSelections(ctx context.Context) (err error) {
-	for _, row := range b.claims.All() {
+// dropVainSelections frees the claims whose selected node does not exist, is lost, or is not one of their class.
+func (b *binder) dropVainSelections(ctx context.Context, rows ...table.Row[Claim]) (err error) {
+	for _, row := range rows {
 		if !row.Value.isUnbound() || row.Value.Status.SelectedNode == "" {
 			continue
 		}

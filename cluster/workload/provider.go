@@ -155,8 +155,7 @@ func (b *binder) noteProvidersOfClasses(ctx context.Context) (err error) {
 	rows := table.New[StorageClass](b.Store, classPrefix) // without Admit, which keeps the status
 	for _, row := range b.classes.All() {
 		c := row.Value
-		if c.Provisioner != localPathProvisioner &&
-			b.drivers.judge(c.Provisioner, c.Status.Provider, c.External) == c.Status.Provider {
+		if c.Provisioner != localPathProvisioner && b.providerOfClass(c) == c.Status.Provider {
 			continue
 		}
 
@@ -165,7 +164,7 @@ func (b *binder) noteProvidersOfClasses(ctx context.Context) (err error) {
 				if c.Provisioner == localPathProvisioner {
 					c.Status.Provider = findLocalPathProviderTx(tx)
 				} else {
-					c.Status.Provider = b.drivers.judge(c.Provisioner, c.Status.Provider, c.External)
+					c.Status.Provider = b.providerOfClass(*c)
 				}
 				return nil
 			}))
@@ -175,6 +174,15 @@ func (b *binder) noteProvidersOfClasses(ctx context.Context) (err error) {
 	}
 
 	return err
+}
+
+// providerOfClass believes no node that reports a built-in driver. A worker could otherwise draw all claims of the class
+// to itself.
+func (b *binder) providerOfClass(c StorageClass) Provider {
+	if isBuiltIn(c.Provisioner) {
+		return ""
+	}
+	return b.drivers.judge(c.Provisioner, c.Status.Provider, c.External)
 }
 
 func (b *binder) providerOfVolume(v PersistentVolume) Provider {
