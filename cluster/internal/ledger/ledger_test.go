@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 func must[T any](v T, err error) T {
@@ -122,6 +123,43 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 			if l.CheckWrite(t.Context(), w) == nil {
 				t.Errorf("%s is allowed if the row has changed", name)
 			}
+		}
+	})
+}
+
+func TestWorkerOfAnEarlierVersionWritesItsReports(t *testing.T) {
+	type earlierClaim struct {
+		Name   string `json:"name"`
+		Status struct {
+			Node        string `json:"node"`
+			New         bool   `json:"new,omitempty"`
+			Provisioned bool   `json:"provisioned,omitempty"`
+		} `json:"status"`
+	}
+
+	forWorker(t, func(t *testing.T, l Ledger) {
+		ctx := t.Context()
+		old := encodeRow(workload.Claim{
+			Name:   "c",
+			Size:   1<<60 + 1,
+			PodUID: "later",
+			Status: workload.ClaimStatus{Node: "w", New: true},
+		})
+
+		// So the worker's table would change the row.
+		must(l.Store.Put(ctx, claimKey, old))
+		must(table.New[earlierClaim](l.Store, schema.Claims).Update(ctx, "default/c", func(c *earlierClaim) error {
+			c.Status.New, c.Status.Provisioned = false, true
+			return nil
+		}))
+		row := string(must(l.Store.Get(ctx, claimKey)).Value)
+
+		rev := must(l.Store.Put(ctx, claimKey, old))
+		if err := l.CheckWrite(ctx, writeOver(claimKey, row, rev)); err != nil {
+			t.Errorf("%s: %v", row, err)
+		}
+		if l.CheckWrite(ctx, writeOver(claimKey, with(row, "later", "other"), rev)) == nil {
+			t.Error("it may change a member that it does not know")
 		}
 	})
 }

@@ -117,6 +117,11 @@ func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, ta
 		return nil
 	}
 
+	// A worker of an earlier version keeps the members that it does not know, and its table then sorts all members.
+	if bytes.Equal(old, known) && bytes.Equal(op.Value, sortMembers(allowed)) {
+		return nil
+	}
+
 	// A later version has written members that this one drops. They stay as they are.
 	if bytes.Equal(old, known) || !bytes.Equal(encodeRow(asked), allowed) ||
 		!slices.Equal(listUnknown(old, known), listUnknown(op.Value, allowed)) ||
@@ -130,6 +135,14 @@ func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, ta
 func encodeRow(row any) []byte {
 	text, _ := json.Marshal(row) // it was decoded from JSON
 	return text
+}
+
+func sortMembers(row []byte) []byte {
+	var tree any
+	d := json.NewDecoder(bytes.NewReader(row))
+	d.UseNumber()
+	_ = d.Decode(&tree) // it was just encoded
+	return encodeRow(tree)
 }
 
 // listUnknown returns the paths and values of the members that stored has and known lacks, sorted.
