@@ -21,6 +21,7 @@ func newHandlers() workerapi.Handlers[*session] {
 	handleMethod(h, workerapi.Report, 1, (*session).reportPod)
 	handleMethod(h, workerapi.Release, 1, (*session).releasePod)
 	handleMethod(h, workerapi.Evict, 1, (*session).evictPod)
+	handleMethod(h, workerapi.ExplainWait, 1, (*session).explainWait)
 	handleMethod(h, workerapi.ReportMetric, 1, (*session).reportPodMetric)
 	handleMethod(h, workerapi.Sync, 1, (*session).syncFeed)
 	handleMethod(h, workerapi.Settle, 1, (*session).settleChange)

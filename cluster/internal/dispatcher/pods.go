@@ -164,6 +164,16 @@ func (s *session) evictPod(ctx context.Context, q workerapi.Placement) (raftstor
 	})
 }
 
+func (s *session) explainWait(ctx context.Context, q workerapi.Placement) (raftstore.Revision, error) {
+	return s.writePlacement(ctx, q, func(p *workload.Pod) (raftstore.Revision, error) {
+		return s.cfg.Tables.Pods.Report(ctx, p, func(stored *workload.PodStatus) {
+			if stored.Phase != workload.Succeeded && stored.Phase != workload.Failed {
+				stored.Ready, stored.Message = false, events.Shorten(q.Text)
+			}
+		})
+	})
+}
+
 func (s *session) reportPodMetric(ctx context.Context, q workerapi.Placement) (none workerapi.None, _ error) {
 	p, err := s.findPlacement(ctx, q)
 	if err == nil {

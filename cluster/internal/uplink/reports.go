@@ -15,7 +15,8 @@ func namePlacement(p *workload.Pod, text string) workerapi.Placement {
 	return workerapi.Placement{Pod: p.Key(), Status: workload.PodStatus{Placement: p.Status.Placement}, Text: text}
 }
 
-// Report sends those fields of a pod's status that its node is the author of. change has to set all of them, or none.
+// Report sends those fields of a pod's status that its node is the author of. change has to set all of them, or none,
+// or only the message of a pod that is not ready.
 func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workload.PodStatus)) error {
 	return u.writing.With(ctx, p.Key(), func() error {
 		q := namePlacement(p, "")
@@ -23,7 +24,7 @@ func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workl
 		q.Status.Resize = &workload.ResizeStatus{} // only a pod that has one takes a report of its resize
 		change(&q.Status)
 		if q.Status.Restarts < 0 {
-			return nil
+			return u.explainWait(ctx, p, q.Status.Message)
 		}
 		if q.Status.Resize.Report == (workload.ResizeReport{}) {
 			q.Status.Resize = nil
@@ -32,6 +33,15 @@ func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workl
 		_, err := u.notePromise(Call(ctx, u, workerapi.Report, q))
 		return err
 	})
+}
+
+func (u *Uplink) explainWait(ctx context.Context, p *workload.Pod, why string) error {
+	if why == "" {
+		return nil
+	}
+
+	_, err := u.notePromise(Call(ctx, u, workerapi.ExplainWait, namePlacement(p, why)))
+	return err
 }
 
 // Release ends the placement of a pod that no longer runs.

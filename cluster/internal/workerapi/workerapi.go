@@ -83,6 +83,9 @@ const (
 	Release      Method[Placement, raftstore.Revision] = 11
 	Evict        Method[Placement, raftstore.Revision] = 12
 	ReportMetric Method[Placement, None]               = 13
+	// ExplainWait gives a message also to a pod that is stopping, which Report does not. A server of an earlier version
+	// lacks it.
+	ExplainWait Method[Placement, raftstore.Revision] = 14
 
 	// Sync waits for the server's replica.
 	Sync Method[raftstore.Revision, raftstore.Revision] = 20
