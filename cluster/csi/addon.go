@@ -39,8 +39,8 @@ type Config struct {
 	// KubeletDir is the absolute path of the directory in which drivers register themselves as with a kubelet, and
 	// mount their volumes. Their manifests expect /var/lib/kubelet. Such drivers bring their sidecars, which need an
 	// API server. The addon makes the directory. On a node that runs images, the addon also mounts the directory on
-	// itself unless it is on a shared mount. If the directory is that of a kubelet or of another node, the addon logs a
-	// warning and leaves it alone. Default: no driver can register.
+	// itself unless it is on a shared mount. If the directory is that of a kubelet or of another node, or is
+	// cluster.Config.Dir itself, the addon logs a warning and leaves it alone. Default: no driver can register.
 	KubeletDir string
 	// Tokens returns the tokens that a driver's workload.CSIDriver asks of a pod, as the driver gets them. Use
 	// DriverTokens of package cluster/apiserver/podtoken. Calls are concurrent. Default: such a pod does not start.
@@ -77,7 +77,7 @@ func (c *Config) defaultAndValidate() error {
 	if len(c.Drivers) == 0 && c.KubeletDir == "" {
 		errs.Add("Drivers", "is required")
 	}
-	if c.KubeletDir != "" && (!filepath.IsAbs(c.KubeletDir) || filepath.Dir(c.KubeletDir) == c.KubeletDir) {
+	if dir := filepath.Clean(c.KubeletDir); c.KubeletDir != "" && (!filepath.IsAbs(dir) || filepath.Dir(dir) == dir) {
 		errs.Addf("KubeletDir", "is %q; must be an absolute path below the root", c.KubeletDir)
 	}
 

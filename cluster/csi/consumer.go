@@ -24,6 +24,9 @@ type consumer struct {
 	pod      *workload.Pod
 	rules    workload.CSIDriver
 	isInline bool
+	// hasGroup means that the driver was given the pod's group. It comes from the disk, since a pod that has outlived
+	// the node's program is prepared again before its driver has registered.
+	hasGroup bool
 }
 
 func (a *addon) readRules(ctx context.Context, driver string) (workload.CSIDriver, error) {
@@ -47,10 +50,9 @@ func (c consumer) capability(p *plugin, v workload.PersistentVolume) *spec.Volum
 	return capability
 }
 
-// keepsPermissions reports whether the runner must leave the files of a registered driver's volume as they are. p is
-// nil if the driver is away.
-func (c consumer) keepsPermissions(p *plugin, v workload.PersistentVolume) bool {
-	if isReadOnly(v) || p != nil && c.delegatesGroup(p) {
+// keepsPermissions reports whether the runner must leave the files of a registered driver's volume as they are.
+func (c consumer) keepsPermissions(v workload.PersistentVolume) bool {
+	if isReadOnly(v) || c.hasGroup {
 		return true
 	}
 	if c.rules.FSGroupPolicy != "" {
@@ -62,13 +64,12 @@ func (c consumer) keepsPermissions(p *plugin, v workload.PersistentVolume) bool 
 }
 
 // giveVolume tells the runner where a claim is mounted.
-func (a *addon) giveVolume(r *runner.Running, c consumer, v workload.PersistentVolume, claim, dir string) {
+func (c consumer) giveVolume(r *runner.Running, v workload.PersistentVolume, claim, dir string) {
 	dirs := map[string]string{claim: dir}
 	maps.Copy(dirs, r.Volumes)
 	r.Volumes = dirs
 
-	p, _ := a.findPlugin(v.Driver) // it has applied the group already if it is away
-	if (v.IsExternal() || c.isInline) && c.keepsPermissions(p, v) {
+	if (v.IsExternal() || c.isInline) && c.keepsPermissions(v) {
 		r.KeepPermissions = append(slices.Clip(r.KeepPermissions), claim)
 	}
 }

@@ -62,7 +62,7 @@ func (a *array) runCluster(inMemory bool, configure func(node string) csi.Config
 		Nodes:    len(a.servers),
 		Workers:  len(a.workers),
 		InMemory: inMemory,
-		Node:     cluster.Config{Run: logRun},
+		Node:     cluster.Config{Run: func(ctx context.Context, r cluster.Running) error { return a.run(ctx, r) }},
 		Configure: func(c *cluster.Config) {
 			c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}
 			if a.storesOnDisk && slices.Contains(a.servers, c.Name) {
@@ -455,6 +455,10 @@ func TestRestartedNodeKeepsItsMountsAndClearsThem(t *testing.T) {
 }
 
 func TestInvalidConfig(t *testing.T) {
+	if (csi.Config{KubeletDir: "/var/.."}).Validate() == nil {
+		t.Error("the root may be the kubelet's directory")
+	}
+
 	for path, cfg := range map[string]csi.Config{
 		"Drivers":           {},
 		"Drivers[0].Socket": {Drivers: []csi.Driver{{}}},

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	spec "github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -33,6 +34,8 @@ type array struct {
 	cannotAttach, growsOffline, perNode bool
 	storesOnDisk                        bool // the nodes' stores are, so that they can be restored
 	servers, workers                    []string
+	run                                 func(context.Context, cluster.Running) error
+	appliesGroup                        bool // it has VOLUME_MOUNT_GROUP
 	onlyOnWorkers                       bool // the driver runs
 	expectsInvalidRequests              bool
 	controllers                         []string          // the nodes whose Controller service is used; default: all
@@ -65,6 +68,7 @@ func newArray(t *testing.T) *array {
 		disks:   map[string]*disk{},
 		mount:   os.Symlink,
 		unmount: os.Remove,
+		run:     logRun,
 	}
 }
 
@@ -249,13 +253,18 @@ func (d *driver) ControllerGetCapabilities(
 	return reply, nil
 }
 
-func (*driver) NodeGetCapabilities(
+func (d *driver) NodeGetCapabilities(
 	context.Context, *spec.NodeGetCapabilitiesRequest,
 ) (*spec.NodeGetCapabilitiesResponse, error) {
-	reply := &spec.NodeGetCapabilitiesResponse{}
-	for _, t := range []spec.NodeServiceCapability_RPC_Type{
+	abilities := []spec.NodeServiceCapability_RPC_Type{
 		spec.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME, spec.NodeServiceCapability_RPC_EXPAND_VOLUME,
-	} {
+	}
+	if d.appliesGroup {
+		abilities = append(abilities, spec.NodeServiceCapability_RPC_VOLUME_MOUNT_GROUP)
+	}
+
+	reply := &spec.NodeGetCapabilitiesResponse{}
+	for _, t := range abilities {
 		reply.Capabilities = append(reply.Capabilities, &spec.NodeServiceCapability{
 			Type: &spec.NodeServiceCapability_Rpc{Rpc: &spec.NodeServiceCapability_RPC{Type: t}},
 		})

@@ -25,6 +25,8 @@ type inlineRecord struct {
 	Handle string `json:"handle"`
 	Target string `json:"target"`
 	Boot   string `json:"boot,omitempty"` // the machine's, once the volume is published
+
+	HasGroup bool `json:"hasGroup,omitempty"` // as in consumer
 }
 
 func (a *addon) inlineDir(pod string) string { return filepath.Join(a.pods.Of(pod), "pod.csi") }
@@ -64,7 +66,10 @@ func (a *addon) prepareInline(ctx context.Context, r *runner.Running, pod *workl
 		}
 	}
 
-	target := readInlineRecord(file).Target
+	record := readInlineRecord(file)
+	target := record.Target
+	c.hasGroup = record.HasGroup
+
 	a.noteRepublish(c, own.Name, func(ctx context.Context) error {
 		return a.locks.With(ctx, file, func() error {
 			p, err := a.findPlugin(v.Driver)
@@ -76,7 +81,7 @@ func (a *addon) prepareInline(ctx context.Context, r *runner.Running, pod *workl
 	})
 
 	claim := "csi_" + own.Name // no claim has an underscore
-	a.giveVolume(r, c, v, claim, target)
+	c.giveVolume(r, v, claim, target)
 	replaceVolume(r, workload.Volume{Name: own.Name, Claim: claim}, target, v.ReadOnly)
 	return nil
 }
@@ -123,7 +128,7 @@ func (a *addon) mountInline(ctx context.Context, c consumer, v workload.Persiste
 		return err
 	}
 
-	record.Boot = bootid.Read()
+	record.Boot, record.HasGroup = bootid.Read(), c.delegatesGroup(p)
 	return record.write(file)
 }
 

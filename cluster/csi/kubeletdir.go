@@ -54,6 +54,10 @@ func (k kubeletDir) claim(owner string) error {
 		return err
 	}
 
+	if isSameDir(string(k), owner) { // the node removes what it does not know in its own "pods"
+		return errors.New("it is the node's own directory")
+	}
+
 	if err := os.MkdirAll(string(k), 0o755); err != nil {
 		return err
 	}

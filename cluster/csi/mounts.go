@@ -39,14 +39,24 @@ func (d volumeDir) target(pod string) string    { return pointOf(d.ownTarget(pod
 // elsewhere ends the name of a file that stands in for a mount point, and has its path in Config.KubeletDir.
 const elsewhere = ".path"
 
+func readPoint(own string) (string, error) {
+	path, err := os.ReadFile(own + elsewhere)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a driver that is configured by its socket has none
+		return own, fmt.Errorf("reading the path of its mount: %w", err)
+	}
+	return cmp.Or(string(path), own), nil
+}
+
+// pointOf is not for unmounting. A driver reports success for a path that is not mounted, and the volume would then go
+// to another node while this one has it mounted.
 func pointOf(own string) string {
-	path, _ := os.ReadFile(own + elsewhere) // a driver that is configured by its socket has none
-	return cmp.Or(string(path), own)
+	point, _ := readPoint(own) // the driver or the runner then fails for lack of that path
+	return point
 }
 
 // removePoint fails if a driver has left its mount, or files.
-func removePoint(own string) error {
-	if point := pointOf(own); point != own {
+func removePoint(own, point string) error {
+	if point != own {
 		return removeMountPoint(point)
 	}
 	return removeEmpty(own)
@@ -54,6 +64,9 @@ func removePoint(own string) error {
 
 // bootFile has the machine's boot id once the pod's volume is published.
 func (d volumeDir) bootFile(pod string) string { return filepath.Join(d.user(pod), "boot") }
+
+// groupFile exists if the driver was given the pod's group.
+func (d volumeDir) groupFile(pod string) string { return filepath.Join(d.user(pod), "group") }
 
 func (d volumeDir) listUsers() []string { return listNames(filepath.Join(string(d), "pods")) }
 
@@ -129,7 +142,8 @@ func (a *addon) prepareClaim(
 			return err
 		}
 
-		a.giveVolume(r, c, v, claim, d.target(r.Key()))
+		c.hasGroup = exists(d.groupFile(r.Key()))
+		c.giveVolume(r, v, claim, d.target(r.Key()))
 		a.noteRepublish(c, claim, func(ctx context.Context) error {
 			return a.withVolume(ctx, v.Name, func(d volumeDir) error { return a.republish(ctx, d, c) })
 		})
@@ -220,6 +234,11 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 		return err
 	}
 
+	if c.delegatesGroup(p) {
+		if err := os.WriteFile(d.groupFile(pod), nil, 0o600); err != nil {
+			return fmt.Errorf("recording that its driver has the pod's group: %w", err)
+		}
+	}
 	if err := os.WriteFile(d.bootFile(pod), []byte(bootid.Read()), 0o600); err != nil {
 		return fmt.Errorf("recording that it is mounted: %w", err)
 	}
@@ -376,6 +395,16 @@ func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
 // unmount takes the volume from one pod, and from the node if that was the last. The pod's directory goes last, so that
 // its next Undo repeats what has failed.
 func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
+	target, err := readPoint(d.ownTarget(pod))
+	if err != nil {
+		return err
+	}
+
+	stage, err := readPoint(d.ownStage())
+	if err != nil {
+		return err
+	}
+
 	users := d.listUsers()
 	isLast := len(users) == 0 || len(users) == 1 && users[0] == poddir.Name(pod)
 	if r, err := volume.ReadRecord(string(d)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -393,14 +422,14 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 		if exists(d.user(pod)) {
 			_, err = p.node.NodeUnpublishVolume(ctx, &spec.NodeUnpublishVolumeRequest{
 				VolumeId:   r.Volume.Handle,
-				TargetPath: d.target(pod),
+				TargetPath: target,
 			})
 		}
 
-		if ignoreMissing(err) == nil && isLast && exists(d.stage()) {
+		if ignoreMissing(err) == nil && isLast && exists(stage) {
 			_, err = p.node.NodeUnstageVolume(ctx, &spec.NodeUnstageVolumeRequest{
 				VolumeId:          r.Volume.Handle,
-				StagingTargetPath: d.stage(),
+				StagingTargetPath: stage,
 			})
 		}
 		if ignoreMissing(err) != nil {
@@ -408,7 +437,7 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 		}
 	}
 
-	if err := removePoint(d.ownTarget(pod)); err != nil {
+	if err := removePoint(d.ownTarget(pod), target); err != nil {
 		return err
 	}
 
@@ -416,7 +445,7 @@ func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
 		return rmtree.Remove(d.user(pod))
 	}
 
-	if err := removePoint(d.ownStage()); err != nil {
+	if err := removePoint(d.ownStage(), stage); err != nil {
 		return err
 	}
 

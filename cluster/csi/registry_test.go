@@ -429,3 +429,69 @@ func TestDirectoryOfAKubeletOrAnotherNodeIsLeftAlone(t *testing.T) {
 		}
 	})
 }
+
+func TestDriverThatAppliesTheGroupKeepsItsFilesWhileItIsAway(t *testing.T) {
+	simulatePlugins(t, nil, func(l *pluginLab) {
+		kept := make(chan []string, 8)
+		l.locked(func() {
+			l.appliesGroup = true
+			l.run = func(ctx context.Context, r cluster.Running) error {
+				kept <- r.KeepPermissions
+				<-ctx.Done()
+				if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+					return cluster.ErrDetached
+				}
+				return nil
+			}
+		})
+
+		rules := workload.CSIDriver{Inline: true, FSGroupPolicy: "File"}
+		l.check(workload.CSIDrivers(l.n.Store).Put(l.ctx, driverName, rules))
+		l.install("w1")
+
+		pod := workload.Pod{
+			Claims:  []string{"data-db-0"},
+			Volumes: []workload.Volume{{Name: "v", Other: "csi", CSI: &workload.InlineVolume{Driver: driverName}}},
+		}
+		pod.Security.FSGroup = new(7)
+		l.check(l.n.Claims.Put(l.ctx, claimKey, workload.Claim{Size: 100}))
+		l.check(l.n.Pods.Put(l.ctx, "default/p", pod))
+
+		expectBothKept := func(when string) {
+			l.await("the pod runs "+when, func() bool { return len(kept) > 0 })
+			if claims := <-kept; len(claims) != 2 {
+				t.Errorf("%s, the runner leaves only %q alone", when, claims)
+			}
+		}
+
+		expectBothKept("at first")
+		if r, _ := l.lastPublished(); r.GetVolumeCapability().GetMount().GetVolumeMountGroup() != "7" {
+			t.Errorf("the driver is asked for %v", r)
+		}
+
+		l.check(nil, l.Node("w1").Close())
+		l.check(nil, os.Remove(filepath.Join(l.kubeletDir("w1"), "plugins_registry", "reg.sock")))
+		l.check(l.Start("w1"))
+		expectBothKept("after the node's restart")
+		l.install("w1") // for Close
+	})
+}
+
+func TestVolumeStaysAttachedWhileThePathOfItsMountIsUnreadable(t *testing.T) {
+	simulatePlugins(t, nil, func(l *pluginLab) {
+		l.install("w1")
+		l.putDatabase("w1")
+		l.awaitDatabase("w1")
+
+		files, _ := filepath.Glob(filepath.Join(l.Node("w1").Config().Dir, "csi/made/pods/*/mount.path"))
+		l.check(nil, errors.Join(os.Rename(files[0], files[0]+"~"), os.Mkdir(files[0], 0o700)))
+		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
+		l.awaitMessage("db-0", "reading the path of its mount")
+		if s := l.volume().Status; len(s.Attachments) != 1 || !s.Attachments[0].InUse {
+			t.Fatalf("the volume has %+v", s)
+		}
+
+		l.check(nil, errors.Join(os.Remove(files[0]), os.Rename(files[0]+"~", files[0])))
+		l.await("the volume is detached", func() bool { return len(l.volume().Status.Attachments) == 0 })
+	})
+}

@@ -14,7 +14,8 @@ type kubeletDirSetting string
 
 func (s *kubeletDirSetting) check() error {
 	dir := string(*s)
-	if dir != "" && dir != "off" && (!filepath.IsAbs(dir) || filepath.Dir(dir) == dir) {
+	isRoot := filepath.Dir(filepath.Clean(dir)) == filepath.Clean(dir)
+	if dir != "" && dir != "off" && (!filepath.IsAbs(dir) || isRoot) {
 		return fmt.Errorf(`kubeletDir: is %.80q; must be an absolute path below the root, or "off"`, dir)
 	}
 	return nil

@@ -75,6 +75,7 @@ func TestBadValuesAreRefusedWhenTheFileIsRead(t *testing.T) {
 		{"csi: {drivers: [{socket: /a}, {name: a}]}", "csi.drivers[1].socket: is required"},
 		{"csi: {drivers: [{socket: /a, name: 'a b'}]}", "csi.drivers[0].name: "},
 		{"csi: {drivers: [{socket: /a}], timeout: 2h}", "csi.timeout: "},
+		{"kubeletDir: /var/..", `kubeletDir: is "/var/.."; must be an absolute path below the root`},
 		{"kubeletDir: var/lib", `kubeletDir: is "var/lib"; must be an absolute path`},
 		{"csi: {timeout: 5}", "csi.timeout: is 5; must be a time"},
 		{"logs: {fileSize: 10MB}", `logs.fileSize: is "10MB"; must be a size`},
