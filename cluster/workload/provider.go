@@ -176,8 +176,8 @@ func (b *binder) noteProvidersOfClasses(ctx context.Context) (err error) {
 	return err
 }
 
-// providerOfClass believes no node that reports a built-in driver. A worker could otherwise draw all claims of the class
-// to itself.
+// providerOfClass believes no node that reports a built-in driver. A worker could otherwise draw all claims of the
+// class to itself.
 func (b *binder) providerOfClass(c StorageClass) Provider {
 	if isBuiltIn(c.Provisioner) {
 		return ""

@@ -33,8 +33,8 @@ func (e *BackoffError) Error() string { return e.Err.Error() }
 // Unwrap returns Err.
 func (e *BackoffError) Unwrap() error { return e.Err }
 
-// throttle sends nothing for an account to a host that has asked that account for a pause. As a transport it also covers
-// token servers and the targets of redirects.
+// throttle sends nothing for an account to a host that has asked that account for a pause. As a transport it also
+// covers token servers and the targets of redirects.
 type throttle struct {
 	mu     sync.Mutex
 	pauses map[pauseKey]refusal
