@@ -9,7 +9,7 @@ import (
 // rooms has, for each package below cluster, the others there that it may import. None may import cluster itself, so
 // none can see a Node, a Config or Parts. cluster/DESIGN.md says what each is for.
 var rooms = map[string]string{
-	"workload":         "internal/schema",
+	"workload":         "internal/schema internal/nfsoptions",
 	"internal/schema":  "",
 	"internal/ipam":    "internal/schema",
 	"state":            "workload internal/schema internal/ipam internal/keyring internal/trust",
@@ -22,6 +22,7 @@ var rooms = map[string]string{
 	"runner/process":    "workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
 	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
 
+	"internal/nfsoptions":  "",
 	"internal/containerid": "",
 	"internal/crilog":      "internal/containerid",
 
@@ -37,7 +38,7 @@ var rooms = map[string]string{
 	"internal/podlog":   "workload internal/events internal/peer internal/poddir internal/crilog",
 	"internal/podrun":   "workload runner internal/podlog internal/crilog",
 	"internal/podnet":   "workload state runner",
-	"internal/volume":   "workload runner internal/mirror internal/poddir",
+	"internal/volume":   "workload runner internal/mirror internal/poddir internal/schema",
 	"internal/ledger":   "workload state internal/schema internal/volume",
 	"internal/quota":    "workload",
 	"internal/poddisk":  "workload runner internal/poddir internal/podlog internal/podrun internal/procfs internal/quota",
