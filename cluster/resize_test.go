@@ -259,6 +259,20 @@ func TestAResizeDoesNotTakeTheRoomOfAPlacementUnderWay(t *testing.T) {
 	})
 }
 
+// A node of an earlier version is as silent.
+func TestAResizeIsNotGrantedWithoutItsNodesConsent(t *testing.T) {
+	inResizeLab(t, func(l resizeLab) {
+		l.start("p", workload.Pod{StayOnNode: true, Requests: amounts{"cpu": 100}})
+		check(t, l.Node("w1").Close())
+		l.resize("p", requestCPU(50))
+		time.Sleep(10 * time.Second)
+		l.expect("p", "100m, 0 restarts, Deferred")
+
+		must(l.Start("w1"))(t)
+		l.expect("p", "50m, 0 restarts")
+	})
+}
+
 func TestAResizeStaysWithinTheQuota(t *testing.T) {
 	inResizeLab(t, func(l resizeLab) {
 		must(l.server.Quotas.Put(l.ctx, "default/q", scheduler.Quota{Hard: scheduler.Resources{"cpu": 500}}))(t)
@@ -302,6 +316,22 @@ spec: {containers: [{name: c, command: [db], resources: {requests: {cpu: 100m}}}
 			apply()
 			l.expect(name, "200m, 0 restarts")
 			l.expectCalls("resize c=0")
+		}
+	})
+}
+
+func TestEvictionGoesByTheResizedRequest(t *testing.T) {
+	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
+		large := workload.Pod{Image: "uses memory", Priority: -1, Requests: amounts{"memory": 1 << 20}}
+		must(n.Pods.Put(s.ctx, "default/large", large))(t)
+		time.Sleep(time.Second)
+		must(n.Pods.Resize(s.ctx, "default/large", workload.Size{Requests: amounts{"memory": 600 << 20}}))(t)
+		time.Sleep(time.Second)
+
+		must(n.Pods.Put(s.ctx, "default/leak", workload.Pod{Image: "leaks memory"}))(t)
+		time.Sleep(3 * time.Second)
+		if s.runs()[0].Name != "large" || s.evictions() != 1 {
+			t.Errorf("after %d evictions, %s runs", s.evictions(), s.runs()[0].Name)
 		}
 	})
 }

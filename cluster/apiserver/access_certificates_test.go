@@ -2,6 +2,7 @@ package apiserver_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
@@ -9,15 +10,19 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -32,7 +37,8 @@ const (
 func (l accessLab) awaitPodRequest() string {
 	l.T.Helper()
 	l.Await(podRequestsAt, "items.0.spec.podName", "p")
-	return podRequestsAt + "/" + l.Await(podRequestsAt, "items.0.status.conditions", "<nil>").At("items.0.metadata.name")
+	list := l.Await(podRequestsAt, "items.0.status.conditions", "<nil>")
+	return podRequestsAt + "/" + list.At("items.0.metadata.name")
 }
 
 // issuance returns the status with a certificate for a request, which is to be refreshed after half an hour.
@@ -67,8 +73,10 @@ func TestAPodWaitsForItsCertificateAndGetsANewOneInTime(t *testing.T) {
 			pod := l.Do("POST", podsAt, certifiedPod)
 			wantPodFields(t, l.Get(l.awaitPodRequest()),
 				"spec.podUID", pod.At("metadata.uid"), "spec.nodeUID", l.Get(nodesAt+"/w1").At("metadata.uid"),
-				"spec.serviceAccountUID", l.Get(accessAccounts+"/default").At("metadata.uid"), "spec.maxExpirationSeconds", "3600")
-			l.Await(podsAt+"/p", "status.containerStatuses.0.state.waiting.message", "it waits for: a certificate from its signer")
+				"spec.serviceAccountUID", l.Get(accessAccounts+"/default").At("metadata.uid"),
+				"spec.maxExpirationSeconds", "3600")
+			l.Await(podsAt+"/p", "status.containerStatuses.0.state.waiting.message",
+				"it waits for: a certificate from its signer")
 
 			l.issuePodCertificate()
 			r := next()
@@ -76,7 +84,8 @@ func TestAPodWaitsForItsCertificateAndGetsANewOneInTime(t *testing.T) {
 				t.Helper()
 				key, chain := r.read("v", "key"), r.read("v", "chain")
 				_, err := tls.X509KeyPair([]byte(chain), []byte(key))
-				if err != nil || r.read("v", "bundle") != key+chain || strings.Contains(chain, "remark") || r.read("v", "t") == "" {
+				if err != nil || r.read("v", "bundle") != key+chain ||
+					strings.Contains(chain, "remark") || r.read("v", "t") == "" {
 					t.Fatalf("its chain is %q: %v", chain, err)
 				}
 				return key
@@ -114,6 +123,41 @@ func TestAPodWaitsForItsCertificateAndGetsANewOneInTime(t *testing.T) {
 		})
 }
 
+func TestAPodKeepsItsCertificateWhenItsNodesProgramRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		runs := make(chan tokenRun, 10)
+		local := cluster.LocalConfig{Nodes: 1, Workers: 1}
+		local.Node.Addons = []cluster.Addon{podtoken.Addon()}
+		local.Node.Run = func(ctx context.Context, r cluster.Running) error {
+			runs <- tokenRun{Running: r}
+			<-ctx.Done()
+			if errors.Is(context.Cause(ctx), runner.ErrNodeClosed) {
+				return runner.ErrDetached
+			}
+			return nil
+		}
+
+		l := accessLab{Cluster: servertest.Start(t, servertest.Config{Cluster: local})}
+		l.Do("POST", podsAt, certifiedPod)
+		l.issuePodCertificate()
+		l.Await(podsAt+"/p", "status.phase", "Running")
+		first := (<-runs).read("v", "bundle")
+
+		l.check(l.Node("w1").Close())
+		_, err := l.Start("w1")
+		l.check(err)
+
+		time.Sleep(10 * time.Second)
+		if len(runs) != 1 || (<-runs).read("v", "bundle") != first {
+			t.Error("it is not resumed with its certificate: ", l.Get(podsAt+"/p").At("status"))
+		}
+
+		// Its files are in the machine's memory until it has stopped.
+		l.Do("DELETE", podsAt+"/p", "")
+		l.Await(podsAt+"/p", "code", "404")
+	})
+}
+
 func TestADeniedCertificateShowsInThePodsStatus(t *testing.T) {
 	withPodTokens(t, cluster.LocalConfig{Nodes: 1, Workers: 2}, func(t *testing.T, l accessLab, _ func() tokenRun) {
 		l.Do("POST", podsAt, certifiedPod)
@@ -121,7 +165,8 @@ func TestADeniedCertificateShowsInThePodsStatus(t *testing.T) {
 		l.Do("MERGE", at+"/status", "status: {conditions: ["+outcomeOf("Denied")+"]}")
 
 		const waiting = "status.containerStatuses.0.state.waiting."
-		if pod := l.Await(podsAt+"/p", waiting+"reason", "CertificateDenied"); !strings.Contains(pod.At(waiting+"message"), "says so") {
+		pod := l.Await(podsAt+"/p", waiting+"reason", "CertificateDenied")
+		if !strings.Contains(pod.At(waiting+"message"), "says so") {
 			t.Error(pod.Body)
 		}
 
@@ -170,7 +215,11 @@ func TestAPodCertificateRequestIsAnsweredOnceAndTruly(t *testing.T) {
  nodeUID: b, serviceAccountName: default, serviceAccountUID: c, stubPKCS10Request: %q}}`, name, base64.StdEncoding.EncodeToString(stub))
 		}
 
-		for from, to := range map[string]string{"example.com/mesh": "mesh", "nodeUID: b": "nodeUID: ''", `Request: "`: `Request: "AAAA`} {
+		for from, to := range map[string]string{
+			"example.com/mesh": "mesh",
+			"nodeUID: b":       "nodeUID: ''",
+			`Request: "`:       `Request: "AAAA`,
+		} {
 			l.Refused(422, "spec.", "POST", podRequestsAt, strings.Replace(request("a"), from, to, 1))
 		}
 

@@ -40,7 +40,9 @@ func inResizeLab(t *testing.T, test func(*testing.T, resizeLab)) {
 
 	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: 1}}
 	cfg.Cluster.Node.Resources = scheduler.Resources{"cpu": 2000, "memory": 1 << 30}
-	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error { return runner.RunContainers(ctx, r, one) }
+	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
+		return runner.RunContainers(ctx, r, one)
+	}
 
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		l.Cluster = c
@@ -80,14 +82,17 @@ func TestResizeShowsEachStage(t *testing.T) {
 		wantPodFields(t, l.Get(at), wantedCPU, "1500m", runningCPU, "100m")
 
 		l.isStuck.Store(false)
-		wantPodFields(t, l.Await(at+"/resize", runningCPU, "1500m"), ofResize+"type", "<nil>", "metadata.uid", pod.At("metadata.uid"),
-			"status.containerStatuses.0.resources.limits.memory", "500M", "status.containerStatuses.0.restartCount", "0")
+		wantPodFields(t, l.Await(at+"/resize", runningCPU, "1500m"), ofResize+"type", "<nil>",
+			"metadata.uid", pod.At("metadata.uid"),
+			"status.containerStatuses.0.resources.limits.memory", "500M",
+			"status.containerStatuses.0.restartCount", "0")
 
 		fromGo := workload.Size{Containers: []workload.ContainerSize{{Requests: map[string]int64{"cpu": 300}}}}
 		if _, err := l.Nodes()[0].Pods.Resize(t.Context(), "default/p", fromGo); err != nil {
 			t.Fatal(err)
 		}
-		wantPodFields(t, l.Await(at, runningCPU, "300m"), wantedCPU, "300m", "spec.containers.0.resources.limits.memory", "500M")
+		wantPodFields(t, l.Await(at, runningCPU, "300m"), wantedCPU, "300m",
+			"spec.containers.0.resources.limits.memory", "500M")
 	})
 }
 
@@ -111,7 +116,8 @@ func TestResizeRefusesWhatKubernetesRefuses(t *testing.T) {
 			l.Refused(422, refusal, "STRATEGIC", at, patch)
 		}
 
-		l.Refused(403, "enough allocatable resources", "STRATEGIC", at, resizeOf("requests: {cpu: 3}, limits: {cpu: 4}"))
+		l.Refused(403, "enough allocatable resources", "STRATEGIC", at,
+			resizeOf("requests: {cpu: 3}, limits: {cpu: 4}"))
 		l.Refused(422, "may not change", "STRATEGIC", podsAt+"/p", resizeOf("requests: {cpu: 50m}"))
 		l.As("eve").Refused(403, "pods/resize", "STRATEGIC", at, resizeOf("requests: {cpu: 50m}"))
 
@@ -166,6 +172,7 @@ func TestARestartForAResizeTakesTheNewLimitIntoItsVariables(t *testing.T) {
 		l.Do("MERGE", at, "metadata: {labels: {c: d}}")
 		time.Sleep(time.Minute)
 		wantPodFields(t, l.Get(at), "metadata.uid", uid, "status.containerStatuses.0.restartCount", "1",
-			"spec.containers.0.resources.limits.memory", "20Mi", "status.containerStatuses.0.resources.limits.memory", "20Mi")
+			"spec.containers.0.resources.limits.memory", "20Mi",
+			"status.containerStatuses.0.resources.limits.memory", "20Mi")
 	})
 }

@@ -63,7 +63,9 @@ func (w *wiring) wireAccess() error {
 	signer.Install(w.types)
 	w.controllers["certificates"] = signer.SignApproved
 	w.controllers["old requests for pod certificates"] = signer.ExpirePodRequests
-	w.controllers["refused pod certificates"] = func(ctx context.Context) error { return signer.ReportRefusals(ctx, store) }
+	w.controllers["refused pod certificates"] = func(ctx context.Context) error {
+		return signer.ReportRefusals(ctx, store)
+	}
 
 	forPods := w.wireAccounts()
 	w.preparations = slices.Insert(w.preparations, 0, w.ensureAuthority)

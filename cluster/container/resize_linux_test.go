@@ -20,7 +20,8 @@ func (m *machine) resize(name string, to ...workload.ContainerSize) {
 func isResized(s workload.PodStatus) bool { return !s.Resize.Pending() && !s.Resize.InProgress() }
 
 func limitsOf(container string, millicores, mebibytes int64) workload.ContainerSize {
-	return workload.ContainerSize{Name: container, Limits: map[string]int64{"cpu": millicores, "memory": mebibytes << 20}}
+	limits := map[string]int64{"cpu": millicores, "memory": mebibytes << 20}
+	return workload.ContainerSize{Name: container, Limits: limits}
 }
 
 func TestResizeChangesTheCgroupsAndVolumesOfRunningContainers(t *testing.T) {
@@ -33,14 +34,20 @@ func TestResizeChangesTheCgroupsAndVolumesOfRunningContainers(t *testing.T) {
 			m.equal("the limits of "+container, strings.TrimSpace(m.execIn("a", container, showLimits)), want)
 		}
 
-		m.put("a", "exec sleep 3600", withMemoryVolume(workload.Pod{
+		m.put("a", idle, withMemoryVolume(workload.Pod{
 			Restart: workload.Always,
 			Limits:  limitsOf("", 500, 16).Limits,
 			Containers: []workload.Container{{
-				Name: "side", Image: busybox, Command: shell("exec sleep 3600"), Limits: limitsOf("", 500, 16).Limits,
+				Name: "side", Image: busybox, Command: shell(idle), Limits: limitsOf("", 500, 16).Limits,
 			}},
 		}))
 		m.awaitPod("a", func(s workload.PodStatus) bool { return s.Ready })
+
+		restarting := limitsOf("side", 400, 20)
+		restarting.RestartOnResize = []string{"memory"}
+		m.resize("a", restarting)
+		m.awaitPod("a", func(s workload.PodStatus) bool { return isResized(s) && s.Restarts == 1 && s.Ready })
+		expect("side", "40000 20971520")
 
 		// This is more than the whole pod had.
 		m.resize("a", limitsOf("", 1500, 64))
@@ -59,14 +66,8 @@ func TestResizeChangesTheCgroupsAndVolumesOfRunningContainers(t *testing.T) {
 		expect("main", "150000 67108864")
 
 		m.exec("a", "rm /m/held")
-		m.equal("the restarts", m.awaitPod("a", isResized).Restarts, 0)
-		expect("main", "30000 25165824")
-
-		restarting := limitsOf("side", 400, 20)
-		restarting.RestartOnResize = []string{"memory"}
-		m.resize("a", restarting)
 		m.equal("the restarts", m.awaitPod("a", isResized).Restarts, 1)
-		expect("side", "40000 20971520")
+		expect("main", "30000 25165824")
 		m.equal("the volume's size", strings.TrimSpace(m.exec("a", "df -k /m | awk 'NR == 2 { print $2 }'")), "45056")
 	})
 }
@@ -76,7 +77,7 @@ func TestARestartForAResizeAlsoResizesTheMemoryVolumes(t *testing.T) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()
 
-		m.put("a", "df -k /m | awk 'NR == 2 { print $2 }'; exec sleep 3600", withMemoryVolume(workload.Pod{
+		m.put("a", "df -k /m | awk 'NR == 2 { print $2 }'; "+idle, withMemoryVolume(workload.Pod{
 			Restart:         workload.Always,
 			Limits:          limitsOf("", 500, 32).Limits,
 			RestartOnResize: []string{"memory"},

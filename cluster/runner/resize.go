@@ -6,9 +6,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// ResizeFunc gives what runs the Requests and Limits of p for "cpu" and "memory", without stopping it. The function must
-// be idempotent, and must fail rather than set a limit of memory below what is in use. After an error, which the pod's
-// status shows, the node calls the function again with backoff.
+// ResizeFunc gives what runs the Requests and Limits of p for "cpu" and "memory", without stopping it. The function
+// must be idempotent, and must fail rather than set a limit of memory below what is in use. After an error, which the
+// pod's status shows, the node calls the function again with backoff.
 type ResizeFunc = func(ctx context.Context, p workload.Pod) error
 
 // resizeAgent is the Agent of a node.

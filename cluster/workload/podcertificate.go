@@ -40,10 +40,14 @@ const maxCertificates = 32
 type certificateFields struct{ signer, lifetime, annotations, bundle, key, chain string }
 
 var (
-	ownCertificateFields = certificateFields{"signer", "maxLifetime", "annotations", "bundlePath", "keyPath", "chainPath"}
+	ownCertificateFields = certificateFields{
+		"signer", "maxLifetime", "annotations",
+		"bundlePath", "keyPath", "chainPath",
+	}
 
 	projectedCertificateFields = certificateFields{
-		"signerName", "maxExpirationSeconds", "userAnnotations", "credentialBundlePath", "keyPath", "certificateChainPath",
+		"signerName", "maxExpirationSeconds", "userAnnotations",
+		"credentialBundlePath", "keyPath", "certificateChainPath",
 	}
 )
 

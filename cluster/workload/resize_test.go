@@ -44,7 +44,8 @@ func TestAResizeHoldsTheGreaterRequestUntilItIsApplied(t *testing.T) {
 			l.Helper()
 			p := l.getPod(resizedKey)
 			if p.Requests["cpu"] != own || p.ForScheduler().Requests["cpu"] != counted || p.Status.Stop != "" {
-				l.Fatalf("after %s: has %v, counts as %v, stop %q", after, p.Requests, p.ForScheduler().Requests, p.Status.Stop)
+				l.Fatalf("after %s: has %v, counts as %v, stop %q",
+					after, p.Requests, p.ForScheduler().Requests, p.Status.Stop)
 			}
 		}
 
@@ -110,7 +111,8 @@ func TestPuttingAResizedPodAgainKeepsItsSize(t *testing.T) {
 			changed := written
 			changed.WorkDir = "/elsewhere"
 			l.check(l.Pods.Put(l.Context(), resizedKey, changed))
-			if p = l.getPod(resizedKey); p.Status.Stop != Move || p.Status.Resize != nil || p.Limits["memory"] != 1<<20 {
+			p = l.getPod(resizedKey)
+			if p.Status.Stop != Move || p.Status.Resize != nil || p.Limits["memory"] != 1<<20 {
 				l.Errorf("after another pod: %+v", p)
 			}
 		})
@@ -129,7 +131,8 @@ func TestAPodsRequestsFollowThoseOfItsContainers(t *testing.T) {
 		l.resizeMain(ContainerSize{Name: "side", Requests: amounts{"cpu": 11}})
 		l.grantResize()
 		p := l.getPod(resizedKey)
-		if main, _ := p.FindContainer(""); !maps.Equal(p.Requests, amounts{"cpu": 66, "memory": 7}) || main.Requests["cpu"] != 30 {
+		main, _ := p.FindContainer("")
+		if !maps.Equal(p.Requests, amounts{"cpu": 66, "memory": 7}) || main.Requests["cpu"] != 30 {
 			l.Errorf("the pod requests %v, and its main container %v", p.Requests, main.Requests)
 		}
 	})
@@ -171,7 +174,8 @@ func TestResizePolicyAndCertificatesAreReadAndExported(t *testing.T) {
 			"userAnnotations": {"example.com/a": "b"}}}]}}]}}`)
 
 	p, unread, err := Runtime{Containers: true, Tokens: true}.ReadPod(manifest)
-	if err != nil || len(unread) > 0 || !slices.Equal(p.RestartOnResize, []string{"memory"}) || len(p.API.Certificates) != 1 {
+	if err != nil || len(unread) > 0 || !slices.Equal(p.RestartOnResize, []string{"memory"}) ||
+		len(p.API.Certificates) != 1 {
 		t.Fatalf("read %+v, left %v: %v", p, unread, err)
 	}
 

@@ -9,8 +9,8 @@ import (
 // Size is the part of a pod that [Pods.Resize] changes. Its amounts are those of "cpu" and "memory", in the units of
 // Pod.Requests.
 type Size struct {
-	// Generation numbers the requests to resize one pod, from 1. The size that the pod was written with has 0. The table
-	// sets Generation.
+	// Generation numbers the requests to resize one pod, from 1. The size that the pod was written with has 0. The
+	// table sets Generation.
 	Generation uint64 `json:"generation,omitempty"`
 	// Requests are those of the whole pod, which the scheduler counts. Default: what the containers request together.
 	Requests     map[string]int64 `json:"requests,omitempty"`

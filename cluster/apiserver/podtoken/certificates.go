@@ -173,7 +173,9 @@ func (k *keeper) obtainCertificate(ctx context.Context, held *heldCertificates, 
 		if err != nil {
 			return err
 		}
-		held.pending[index] = &pendingKey{key: key, stub: stub, pause: retry.Backoff{First: time.Second, Max: time.Minute}}
+
+		pause := retry.Backoff{First: time.Second, Max: time.Minute}
+		held.pending[index] = &pendingKey{key: key, stub: stub, pause: pause}
 	}
 
 	q, pending := held.request, held.pending[index]
@@ -245,7 +247,8 @@ func (h *heldCertificates) listFiles() []podfiles.Supplied {
 		delete(contents, "")
 
 		for _, name := range slices.Sorted(maps.Keys(contents)) {
-			files = append(files, podfiles.Supplied{Volume: wanted.Volume, Path: name, Mode: wanted.Mode, Data: contents[name]})
+			file := podfiles.Supplied{Volume: wanted.Volume, Path: name, Mode: wanted.Mode, Data: contents[name]}
+			files = append(files, file)
 		}
 	}
 
@@ -253,7 +256,9 @@ func (h *heldCertificates) listFiles() []podfiles.Supplied {
 }
 
 // supply is podfiles.Supply for the files of a grant, with the certificates added to each write. h may be nil.
-func (h *heldCertificates) supply(ctx context.Context, r *runner.Running, files []podfiles.Supplied) (writeFiles, error) {
+func (h *heldCertificates) supply(
+	ctx context.Context, r *runner.Running, files []podfiles.Supplied,
+) (writeFiles, error) {
 	if h == nil {
 		return podfiles.Supply(ctx, r, files)
 	}

@@ -77,6 +77,14 @@ func (rc *reconciler) findGrant(p *workload.Pod) *workload.ResizeStatus {
 	return nil
 }
 
+// withGrantedSize returns p, or a copy with the size that the pod has been granted since it was placed.
+func (rc *reconciler) withGrantedSize(p *workload.Pod) *workload.Pod {
+	if r := rc.findGrant(p); r != nil {
+		return new(p.WithSize(*r.Granted))
+	}
+	return p
+}
+
 // sizeForRun returns the size that a container is described with. One that may be running keeps its amounts, so that
 // they change only in the order of a resize.
 func (rc *reconciler) sizeForRun(r *workload.ResizeStatus, container string, isResumed bool) workload.ContainerSize {

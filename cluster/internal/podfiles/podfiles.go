@@ -246,7 +246,8 @@ func (f *Files) Relabel(row *workload.Pod) {
 	}
 
 	isResized := row.Status.Resize != nil && !reflect.DeepEqual(followed.pod.Size(), row.Size())
-	if !isResized && maps.Equal(followed.pod.Labels, row.Labels) && maps.Equal(followed.pod.Annotations, row.Annotations) {
+	if !isResized && maps.Equal(followed.pod.Labels, row.Labels) &&
+		maps.Equal(followed.pod.Annotations, row.Annotations) {
 		return
 	}
 

@@ -105,7 +105,9 @@ func ParseChain(text string, key crypto.PublicKey) (chain []*x509.Certificate, _
 	if len(chain) == 0 {
 		return nil, errors.New("must contain at least one certificate")
 	}
-	if own, comparable := key.(interface{ Equal(crypto.PublicKey) bool }); !comparable || !own.Equal(chain[0].PublicKey) {
+
+	own, isComparable := key.(interface{ Equal(crypto.PublicKey) bool })
+	if !isComparable || !own.Equal(chain[0].PublicKey) {
 		return nil, errors.New("has a leaf certificate that was not issued to the requested public key")
 	}
 

@@ -23,7 +23,9 @@ import (
 // ResizeSubresource is the subresource through which a pod's requests and limits change.
 const ResizeSubresource = "resize"
 
-var resizeFields = [][]string{{"spec", "containers"}, {"spec", "initContainers"}, {"spec", "resources"}, {"spec", "volumes"}}
+var resizeFields = [][]string{
+	{"spec", "containers"}, {"spec", "initContainers"}, {"spec", "resources"}, {"spec", "volumes"},
+}
 
 var resizable = []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory}
 
@@ -63,7 +65,8 @@ func validateResize(path *field.Path, old, spec *corev1.PodSpec) (errs field.Err
 	}
 
 	none := &corev1.ResourceRequirements{}
-	errs = append(errs, validateAmounts(path.Child("resources"), cmp.Or(old.Resources, none), cmp.Or(spec.Resources, none))...)
+	had, has := cmp.Or(old.Resources, none), cmp.Or(spec.Resources, none)
+	errs = append(errs, validateAmounts(path.Child("resources"), had, has)...)
 	errs = append(errs, validateResizedContainers(path, "containers", old.Containers, spec.Containers)...)
 	return append(errs, validateResizedContainers(path, "initContainers", old.InitContainers, spec.InitContainers)...)
 }

@@ -272,7 +272,8 @@ func RaiseToStatus(p *corev1.Pod) {
 	for _, list := range [][]corev1.Container{p.Spec.InitContainers, p.Spec.Containers} {
 		for i := range list {
 			c := &list[i]
-			if j := slices.IndexFunc(statuses, func(s corev1.ContainerStatus) bool { return s.Name == c.Name }); j >= 0 {
+			j := slices.IndexFunc(statuses, func(s corev1.ContainerStatus) bool { return s.Name == c.Name })
+			if j >= 0 {
 				raise(&c.Resources, statuses[j].AllocatedResources, statuses[j].Resources)
 			}
 		}

@@ -93,7 +93,8 @@ func validatePodRequestSpec(spec *certificatesv1.PodCertificateRequestSpec) (err
 	checkUID("serviceAccountUID", spec.ServiceAccountUID)
 	checkUID("nodeUID", spec.NodeUID)
 
-	if life, most := maxLifetimeOf(spec), manifest.MaxCertificateLifetime(spec.SignerName); life < time.Hour || life > most {
+	life, most := maxLifetimeOf(spec), manifest.MaxCertificateLifetime(spec.SignerName)
+	if life < time.Hour || life > most {
 		refuse("maxExpirationSeconds", fmt.Sprintf("must be in the range [3600, %d]", most/time.Second))
 	}
 	if _, _, err := pki.ParseStubRequest(spec.StubPKCS10Request); err != nil {
@@ -128,11 +129,12 @@ func validateOutcome(old, r *podRequest) field.ErrorList {
 		return errs
 	}
 
+	bare := certificatesv1.PodCertificateRequestStatus{Conditions: status.Conditions}
 	if status.Conditions[0].Type == certificatesv1.PodCertificateRequestConditionTypeIssued {
 		if name, reason := checkIssued(r); reason != "" {
 			return refuse(path.Child(name), reason)
 		}
-	} else if !equality.Semantic.DeepEqual(*status, certificatesv1.PodCertificateRequestStatus{Conditions: status.Conditions}) {
+	} else if !equality.Semantic.DeepEqual(*status, bare) {
 		return refuse(path, "non-condition status fields must be empty when denying or failing the PodCertificateRequest")
 	}
 
