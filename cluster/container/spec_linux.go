@@ -130,9 +130,13 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 		add("sysfs", "/sys", "noexec", "nodev", access)
 	}
 
-	if ids.Nested && !c.hasOwnCgroupNamespace() {
+	switch {
+	case ids.Nested && !c.hasOwnCgroupNamespace():
 		b.spec.Linux.MaskedPaths = []string{"/sys/fs/cgroup"} // its user may write there
-	} else { // programs such as the JVM size themselves by what they find there
+	case cgroup.Unified() && !c.hasOwnCgroupNamespace():
+		// A new mount in the machine's cgroup namespace would reset the machine's options, such as nsdelegate.
+		b.bind("/sys/fs/cgroup", "/sys/fs/cgroup", "rprivate", "nosuid", "noexec", "nodev", access)
+	default: // programs such as the JVM size themselves by what they find there
 		add("cgroup", "/sys/fs/cgroup", "noexec", "nodev", "relatime", access)
 	}
 
