@@ -55,7 +55,7 @@ func (f *currentFile) open() {
 	}
 	defer dir.Close()
 
-	f.file, err = dir.OpenFile(fileName{run: f.Run}.String(), os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o640)
+	f.file, err = dir.OpenFile(fileName{run: f.Run}.String(), os.O_RDWR|os.O_APPEND|os.O_CREATE, fileMode)
 	if err != nil {
 		return
 	}

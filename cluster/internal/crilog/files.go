@@ -20,6 +20,8 @@ const (
 
 	// keptRuns bounds the files of a container that restarts often and says little.
 	keptRuns = 20
+
+	fileMode = 0o640
 )
 
 // fileName is the name of one of a container's files.
@@ -131,7 +133,25 @@ func (t Target) renameCurrent(now time.Time) error {
 		}
 	}
 
-	return os.Rename(t.current(), t.path(next))
+	return renameAndReplace(t.current(), t.path(next))
+}
+
+// renameAndReplace renames a file, and puts an empty one in its place within the same step. Fluent Bit looks for that
+// successor once, when the kernel reports the renaming, and then not for a minute, in which it may miss whole files.
+// Where the disk is full or cannot exchange names, the file is only renamed.
+func renameAndReplace(from, to string) error {
+	successor, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, fileMode)
+	if err != nil {
+		return os.Rename(from, to)
+	}
+	successor.Close()
+
+	if exchangeFiles(from, to) == nil {
+		return nil
+	}
+
+	_ = os.Remove(to) // readers skip it if it stays
+	return os.Rename(from, to)
 }
 
 // removeSurplus removes the oldest files, until the current one has room to grow to its full size.

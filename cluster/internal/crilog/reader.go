@@ -91,6 +91,14 @@ func (r *Reader) listWanted() ([]fileName, error) {
 	return slices.DeleteFunc(names, func(n fileName) bool { return r.Wants != nil && !r.Wants(n.run) }), err
 }
 
+// listWritten leaves out an empty file with a rotated name, which is about to become the current one: see
+// renameAndReplace.
+func (r *Reader) listWritten() ([]fileName, error) {
+	names, err := r.listWanted()
+	isSuccessor := func(n fileName) bool { return n.isRotated() && sizeOf(filepath.Join(r.Dir, n.String())) == 0 }
+	return slices.DeleteFunc(names, isSuccessor), err
+}
+
 func (r *Reader) endsWith(name fileName) bool {
 	return len(r.parts) > 0 && isFileAt(r.parts[len(r.parts)-1].File, filepath.Join(r.Dir, name.String()))
 }
@@ -167,7 +175,7 @@ func (r *Reader) openCurrent(run int) (opened []part, names []fileName, _ error)
 		return nil, nil, err
 	}
 
-	names, err = r.listWanted()
+	names, err = r.listWritten()
 	if current.File == nil {
 		return nil, names, err
 	}
@@ -176,7 +184,7 @@ func (r *Reader) openCurrent(run int) (opened []part, names []fileName, _ error)
 	}
 
 	current.Close()
-	names, err = r.listWanted()
+	names, err = r.listWritten()
 	return nil, names, err
 }
 
