@@ -87,6 +87,7 @@ type (
 		diskUsage(ctx context.Context) []workload.DiskUsage
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
 		machineUsage(ctx context.Context, nodes []string) ([]MachineUsage, error)
+		placedPods() (unfinished, finished []string)
 		summarize(context.Context, nodestats.Parts) (*nodestats.Summary, error)
 		fetchNamespace(ctx context.Context, namespace string) error
 		dialAsGateway(ctx context.Context, network, address string) (net.Conn, error)

@@ -50,6 +50,20 @@ func (w *wiring) listPlaced() []summary.Pod {
 	return w.agent.ListPlaced()
 }
 
+// PlacedPods returns the keys of the pods that are placed on this node, as far as the node knows. It needs no server.
+// The keys of unfinished pods are sorted. A finished pod counts until it is deleted, and the pod that has ended last
+// comes first. The caller may modify the results.
+func (n *Node) PlacedPods() (unfinished, finished []string) {
+	return n.wiring.placedPods()
+}
+
+func (w *wiring) placedPods() (unfinished, finished []string) {
+	if w.agent == nil {
+		return nil, nil
+	}
+	return w.agent.ListKeys()
+}
+
 // MachineUsage is the CPU and memory that all programs on a node's machine use.
 type MachineUsage struct {
 	Node string

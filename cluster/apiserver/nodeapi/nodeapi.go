@@ -121,18 +121,17 @@ var subresources = map[string]string{
 	"/healthz":          "healthz",
 }
 
-// servePods has a server show the pods, since a node holds only their rows.
-func (e *endpoints) servePods(w http.ResponseWriter, r *http.Request) {
-	s, err := e.node.Summary(r.Context(), 0)
-	if err != nil {
-		http.Error(w, "listing the node's pods: "+err.Error(), http.StatusServiceUnavailable)
-		return
-	}
+// maxFinishedPods bounds the cost of /pods on a node on which jobs have left thousands of pods.
+const maxFinishedPods = 250
 
-	keys := []string{}
-	for _, p := range s.Pods {
-		keys = append(keys, p.Namespace+"/"+p.Name)
-	}
+// servePods has a server show the pods, since a node holds only their rows. Like a kubelet it lists finished pods too:
+// a log shipper often finds the file of a short job, and asks for its labels, only after the job has ended.
+func (e *endpoints) servePods(w http.ResponseWriter, r *http.Request) {
+	unfinished, finished := e.node.PlacedPods()
+
+	keys := []string{} // nil would be no question
+	keys = append(keys, unfinished...)
+	keys = append(keys, finished[:min(len(finished), maxFinishedPods)]...)
 
 	a := e.askAPI(r.Context(), nodelink.Question{Pods: &keys})
 	if a.Code != http.StatusOK {

@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -42,7 +43,9 @@ type site struct {
 func runMeasured(ctx context.Context, r cluster.Running) error {
 	r.Identify(runner.Identity{ImageID: "example.com/app@sha256:1"})
 	r.MeasureWith(func() runner.Usage { return runner.Usage{Memory: 64 << 20, CPU: 3 * time.Second} })
-	<-ctx.Done()
+	if r.Pod.Labels["ends"] == "" {
+		<-ctx.Done()
+	}
 	return nil
 }
 
@@ -172,6 +175,43 @@ func TestProxyReachesEveryNode(t *testing.T) {
 
 		s.check(s.Node("w2").Close())
 		s.Refused(503, "asking node w2", "GET", "/api/v1/nodes/w2/proxy/metrics", "")
+	})
+}
+
+// Fluent Bit with Use_Kubelet asks for the labels of a short job after the job has ended.
+func TestPodsHasTheLatestFinishedPods(t *testing.T) {
+	const pods = "/api/v1/namespaces/default/pods"
+
+	onSite(t, 1, func(s site) {
+		finish := func(node, name string) {
+			s.Do("POST", pods, "{metadata: {name: "+name+", labels: {ends: soon}}, "+
+				"spec: {nodeName: "+node+", restartPolicy: Never, containers: [{name: app, image: app}]}}")
+			s.Await(pods+"/"+name, "status.phase", "Succeeded")
+			time.Sleep(time.Second)
+		}
+
+		for _, node := range []string{"n1", "w1"} {
+			finish(node, "a-"+node)
+			finish(node, "b-"+node)
+
+			list := s.Get("/api/v1/nodes/" + node + "/proxy/pods")
+			for i, name := range []string{"on-", "b-", "a-"} {
+				if got := list.At("items." + strconv.Itoa(i) + ".metadata.name"); got != name+node {
+					s.t.Errorf("pod %d of %s is %q, want %s", i, node, got, name+node)
+				}
+			}
+		}
+
+		s.Do("DELETE", pods+"/b-w1", "")
+		s.Await("/api/v1/nodes/w1/proxy/pods", "items.#", "2")
+
+		for i := range 251 {
+			finish("w2", "job-"+strconv.Itoa(i))
+		}
+		list := s.Get("/api/v1/nodes/w2/proxy/pods")
+		if list.At("items.#") != "251" || list.At("items.250.metadata.name") != "job-1" {
+			s.t.Errorf("w2 lists %s pods, up to %s", list.At("items.#"), list.At("items.250.metadata.name"))
+		}
 	})
 }
 

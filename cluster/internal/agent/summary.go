@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/summary"
@@ -17,6 +18,29 @@ func (a *Agent) ListPlaced() (pods []summary.Pod) {
 		}
 	}
 	return pods
+}
+
+// ListKeys returns the keys of the pods that are placed on the node. Those of unfinished pods are sorted, and those of
+// finished pods begin with the pod that has ended last.
+func (a *Agent) ListKeys() (unfinished, finished []string) {
+	ends := map[string]time.Time{}
+	for key, row := range a.pods.All() {
+		switch p := row.Value; {
+		case !p.Finished():
+			unfinished = append(unfinished, key)
+		case p.Status.Exit != nil:
+			ends[key] = p.Status.Exit.Time
+		default:
+			ends[key] = p.Status.Created
+		}
+	}
+
+	slices.Sort(unfinished)
+	finished = slices.SortedFunc(maps.Keys(ends), func(a, b string) int {
+		return cmp.Or(ends[b].Compare(ends[a]), cmp.Compare(a, b))
+	})
+
+	return unfinished, finished
 }
 
 func (rc *reconciler) describePlaced() (p summary.Pod, isPlaced bool) {
