@@ -128,6 +128,35 @@ func TestResizeRefusesWhatKubernetesRefuses(t *testing.T) {
 	})
 }
 
+func TestResizeOfAPodsOwnResourcesKeepsToItsQuota(t *testing.T) {
+	inResizeLab(t, func(t *testing.T, l resizeLab) {
+		const at, quotas = podsAt + "/p", "/api/v1/namespaces/default/resourcequotas"
+		l.Do("POST", quotas, "{metadata: {name: q}, spec: {hard: {cpu: 900m}}}")
+		l.Await(quotas+"/q", "status.used.cpu", "0")
+		postReadyPod(l.Cluster, "name: p", `resources: {requests: {cpu: 100m}, limits: {cpu: 1}},
+ containers: [{name: c, image: i}, {name: d, image: i, resources: {requests: {cpu: 50m}}}]`)
+
+		l.Refused(403, "exceeded quota", "STRATEGIC", at+"/resize", "spec: {resources: {requests: {cpu: 901m}}}")
+		l.Do("STRATEGIC", at+"/resize", "spec: {resources: {requests: {cpu: 800m}, limits: {cpu: 2}}}")
+		l.Await(at, "status.resources.limits.cpu", "2")
+		l.Await(quotas+"/q", "status.used.cpu", "800m")
+
+		row, err := l.Nodes()[0].Pods.Get(t.Context(), "default/p")
+		if p := row.Value; err != nil || p.Requests["cpu"] != 800 || p.SharedLimits["cpu"] != 2000 || p.Limits["cpu"] != 2000 {
+			t.Errorf("requests %v, shared limits %v, limits %v: %v", p.Requests, p.SharedLimits, p.Limits, err)
+		}
+	})
+}
+
+func TestResizeLeavesALimitOfZeroAlone(t *testing.T) {
+	inResizeLab(t, func(t *testing.T, l resizeLab) {
+		postReadyPod(l.Cluster, "name: p",
+			"containers: [{name: c, image: i, resources: {requests: {memory: 1Mi}, limits: {cpu: '0'}}}]")
+		l.Do("STRATEGIC", podsAt+"/p/resize", resizeOf("requests: {memory: 2Mi}"))
+		l.Await(podsAt+"/p", "status.containerStatuses.0.resources.requests.memory", "2Mi")
+	})
+}
+
 func TestResizeKeepsToQuotasAndLimitRanges(t *testing.T) {
 	inResizeLab(t, func(t *testing.T, l resizeLab) {
 		const at, namespace = podsAt + "/p", "/api/v1/namespaces/default/"

@@ -206,6 +206,8 @@ func TestWebhookInAPodGuardsSubresources(t *testing.T) {
 		c.Do("POST", validatingHooks, everything)
 		c.Refused(403, "[CONNECT PodExecOptions", "POST", hookedPods+"/p/exec?command=ls&stdout=1", "")
 		c.Refused(403, "[CREATE Eviction", "POST", hookedPods+"/p/eviction", `metadata: {name: p}`)
+		c.Refused(403, "[UPDATE Pod", "STRATEGIC", hookedPods+"/p/resize",
+			"spec: {containers: [{name: c, resizePolicy: [{resourceName: cpu, restartPolicy: RestartContainer}]}]}")
 		c.Do("DELETE", validatingHooks+"/deny", "")
 	})
 }
