@@ -72,10 +72,11 @@ type Attachment struct {
 	Stats func() any
 	// Room is for an addon that bounds all its pods together. Room returns the memory and the process IDs within that
 	// bound, and how much of each is free; a size of 0 means no bound. The node keeps room there as it does on its
-	// machine: see [PressureConfig]. Room is called about once a second.
+	// machine: see [PressureConfig]. Room is called about once a second, and must not block.
 	Room func() Room
 	// MeasurePod returns the Memory and the Processes that a pod holds, also between its runs, or the zero value for a
-	// pod that is not the addon's. The node calls MeasurePod when it chooses a pod to evict.
+	// pod that is not the addon's. The node calls MeasurePod when it chooses a pod to evict. MeasurePod must be safe
+	// for concurrent use.
 	MeasurePod func(workload.Pod) runner.Usage
 	// Dirs are the directories in which the addon keeps files for pods, such as images and writable layers. The node
 	// keeps room on their file systems as on its own: see [PressureConfig].

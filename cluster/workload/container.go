@@ -34,7 +34,7 @@ type Container struct {
 	// Requests are this container's part of Pod.Requests, and set the container's CPU weight. The scheduler counts only
 	// Pod.Requests. The main container gets what the sidecars and Pod.Containers leave.
 	Requests map[string]int64 `json:"requests,omitempty"`
-	// RestartOnResize has no effect on an init container that is no sidecar.
+	// RestartOnResize is as in [Pod], for this container. It has no effect on an init container that is no sidecar.
 	RestartOnResize []string `json:"restartOnResize,omitempty"`
 
 	// Readiness has no default for a Container. Without a probe, the container is ready once it runs.

@@ -13,9 +13,12 @@ type Size struct {
 	// table sets Generation.
 	Generation uint64 `json:"generation,omitempty"`
 	// Requests are those of the whole pod, which the scheduler counts. Default: what the containers request together.
-	Requests     map[string]int64 `json:"requests,omitempty"`
+	Requests map[string]int64 `json:"requests,omitempty"`
+	// SharedLimits are those of [Pod]. A manifest's own "resources" also become limits of the main container, which
+	// follow only if Containers has them too.
 	SharedLimits map[string]int64 `json:"sharedLimits,omitempty"`
-	Containers   []ContainerSize  `json:"containers,omitempty"`
+	// Containers may have init containers too, in any order.
+	Containers []ContainerSize `json:"containers,omitempty"`
 }
 
 // ContainerSize is the part of a container that [Pods.Resize] changes. The fields mean the same as in [Container].

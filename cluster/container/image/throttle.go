@@ -28,6 +28,7 @@ type BackoffError struct {
 	Err      error // the failure
 }
 
+// Error returns the text of Err.
 func (e *BackoffError) Error() string { return e.Err.Error() }
 
 // Unwrap returns Err.
