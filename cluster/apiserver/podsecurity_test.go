@@ -52,6 +52,8 @@ func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 
 			bare := objectsWithPod(privilegedSpec)[podsAt]
 			c.Refused(403, refusal+"privileged", "POST", podsAt, bare)
+			c.Refused(403, refusal+"host namespaces (hostIPC=true)", "POST", podsAt,
+				"{metadata: {name: ipc}, spec: {hostIPC: true, containers: [{name: c, image: i}]}}")
 			c.Refused(403, refusal+"privileged", "POST", podsAt+"?dryRun=All", bare)
 			wantEvent(t, c, "Deployment", "FailedCreate", refusal+"privileged")
 			time.Sleep(2 * time.Minute)

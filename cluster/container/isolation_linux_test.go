@@ -18,6 +18,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+func TestHostIPCSharesTheNamespaceButNoFilesOrSysctls(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		check(os.WriteFile("/dev/shm/of-the-machine", nil, 0o644))
+		defer os.Remove("/dev/shm/of-the-machine")
+
+		const script = "readlink /proc/self/ns/ipc; ls /dev/shm"
+		ofMachine := must(os.Readlink("/proc/self/ns/ipc")) + "\n"
+		m.put("host", idle, workload.Pod{HostIPC: true})
+		m.awaitPod("host", isReady)
+		m.equal("what a pod with HostIPC sees", m.exec("host", script), ofMachine)
+
+		m.put("plain", idle, workload.Pod{})
+		m.awaitPod("plain", isReady)
+		if m.exec("plain", script) == ofMachine {
+			m.Error("a pod without HostIPC has the machine's namespace")
+		}
+
+		safe := workload.Security{Sysctls: map[string]string{"kernel.shm_rmid_forced": "1"}}
+		m.put("tuner", "true", workload.Pod{HostIPC: true, Security: safe})
+		m.awaitPod("tuner", says("would change the machine's IPC"))
+	})
+}
+
 func TestContainerReachesNothingOfTheNode(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()

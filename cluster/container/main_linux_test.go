@@ -86,7 +86,7 @@ func inRole(role string, args ...string) *exec.Cmd {
 func isolated(args ...string) *exec.Cmd {
 	cmd := inRole("init", args...)
 	cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID
-	cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS | unix.CLONE_NEWNET
+	cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWIPC
 
 	cmd.SysProcAttr.Pdeathsig = unix.SIGKILL
 	if !cgroup.Unified() {

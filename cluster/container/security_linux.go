@@ -30,7 +30,7 @@ const (
 func (c *containerRun) declareGuards(nonRoot bool) error {
 	guards := []string{
 		workload.GuardUser, workload.GuardGroup, workload.GuardNoNewPrivileges, workload.GuardReadOnlyRoot,
-		workload.GuardReadOnlyClaims, workload.GuardCapabilities,
+		workload.GuardReadOnlyClaims, workload.GuardCapabilities, workload.GuardStrictGroups,
 	}
 	obstacles := map[string]string{}
 	judge := func(guard string, holds bool, otherwise string) {

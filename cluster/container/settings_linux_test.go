@@ -32,6 +32,10 @@ func TestSettingsOfImages(t *testing.T) {
 			"command": {settings: both, pod: workload.Pod{Command: []string{"echo", "own"}}, log: "own\n"},
 			"reset":   {settings: `"Entrypoint":[""],"Cmd":["echo","cmd"],`, log: "cmd\n"},
 			"user":    {settings: `"User":"app",`, layer: files, script: "id -u; id -G; echo $HOME", log: "1000\n1001 50\n/home/app\n", skip: !hasUsers()},
+			"strict": {
+				settings: `"User":"app",`, layer: files, script: "id -G", log: "1001 7\n", skip: !hasUsers(),
+				pod: workload.Pod{Security: workload.Security{Groups: []int{7}, Other: []string{workload.GuardStrictGroups}}},
+			},
 			"group":   {settings: `"User":"app:web",`, layer: files, script: "id -g", log: "33\n", skip: !hasUsers()},
 			"number":  {settings: `"User":"4321",`, pod: workload.Pod{Security: workload.Security{NonRoot: true}}, script: "id -u; id -g", log: "4321\n0\n", skip: !hasUsers()},
 			"workdir": {settings: `"WorkingDir":"/not/there",`, pod: workload.Pod{Security: readOnly}, script: "pwd", log: "/not/there\n"},

@@ -59,13 +59,16 @@ func (c *containerRun) newBundle() *bundle {
 			},
 			Linux: &specs.Linux{Resources: &specs.LinuxResources{}, Namespaces: []specs.LinuxNamespace{
 				{Type: specs.MountNamespace},
-				{Type: specs.IPCNamespace, Path: keeper.MountsDir + "/ipc"},
 				{Type: specs.UTSNamespace, Path: keeper.MountsDir + "/uts"},
 			}},
 		},
 	}
 
 	linux := b.spec.Linux
+	if !c.pod.HostIPC {
+		ipc := specs.LinuxNamespace{Type: specs.IPCNamespace, Path: keeper.MountsDir + "/ipc"}
+		linux.Namespaces = append(linux.Namespaces, ipc)
+	}
 	if !b.plan.SharesPIDs {
 		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace})
 	}
@@ -122,7 +125,9 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 
 	add("tmpfs", "/dev", "strictatime", "mode=755", "size=65536k")
 	add("devpts", "/dev/pts", terminals...)
-	add("mqueue", "/dev/mqueue", "noexec", "nodev")
+	if !ids.Nested || !c.pod.HostIPC { // the queues work without it, and only the namespace's owner may mount it
+		add("mqueue", "/dev/mqueue", "noexec", "nodev")
+	}
 
 	if ids.Nested {
 		b.bind("/sys", "/sys", "nosuid", "noexec", "nodev", access)
@@ -140,6 +145,7 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 		add("cgroup", "/sys/fs/cgroup", "noexec", "nodev", "relatime", access)
 	}
 
+	// Also with HostIPC, since the machine's has the Secrets and keys of all pods.
 	b.bindSource(keeper.Source{Name: ".shm", Tmpfs: "mode=1777,size=65536k"}, "/dev/shm", "nosuid", "noexec", "nodev")
 }
 

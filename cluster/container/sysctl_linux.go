@@ -29,6 +29,8 @@ func (c *containerRun) refuseSysctls() string {
 			return fmt.Sprintf("%.80q is not among the safe ones, nor among the unsafe ones that the node allows", name)
 		} else if strings.HasPrefix(name, "net") && !hasOwnNetwork(c.pod) {
 			return name + " would change the machine's network"
+		} else if !strings.HasPrefix(name, "net") && c.pod.HostIPC {
+			return name + " would change the machine's IPC"
 		}
 	}
 

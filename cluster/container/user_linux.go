@@ -40,6 +40,10 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 		return u, "", &runner.PodError{Reason: "CreateContainerError", Err: cause}
 	}
 
+	if slices.Contains(c.pod.Security.Other, workload.GuardStrictGroups) {
+		account.Sgids = nil
+	}
+
 	u, err = c.chooseIDs(account)
 	if err != nil {
 		return u, "", err

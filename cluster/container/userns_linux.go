@@ -30,8 +30,8 @@ func (m *linuxMachine) findUsersObstacle(r runner.Running) (string, error) {
 	if !asksForUsers(r) {
 		return "", nil
 	}
-	if r.HostNetwork || r.HostPID {
-		return "a user namespace excludes hostNetwork and hostPID", nil
+	if r.HostNetwork || r.HostPID || r.HostIPC {
+		return "a user namespace excludes hostNetwork, hostPID and hostIPC", nil
 	}
 	if err := m.probeUsers(); err != nil {
 		return err.Error(), nil

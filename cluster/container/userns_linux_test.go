@@ -360,7 +360,7 @@ func (m *machine) makePodsUnfitForUsers() map[string]workload.Pod {
 	return map[string]workload.Pod{
 		"has only 0 to 65535":            {Security: workload.Security{UserNamespace: true, FSGroup: new(65536)}},
 		"careless has not put":           {Security: ownUsers, RuntimeClass: "careless"},
-		"excludes hostNetwork and hostP": {Security: workload.Security{Other: []string{"hostUsers"}}, HostPID: true},
+		"excludes hostNetwork, hostPID ": {Security: workload.Security{Other: []string{"hostUsers"}}, HostPID: true},
 		"volume v: its file system has no ID-mapped mounts": {
 			Security: ownUsers, Volumes: volumes, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}},
 		},

@@ -22,7 +22,7 @@ func listUnread(t *testing.T, rt Runtime, text string) string {
 var withContainers = Runtime{Containers: true, Namespaces: true}
 
 const wholePodSpec = `{
-  hostPID: true, shareProcessNamespace: true, runtimeClassName: gvisor, priorityClassName: system-node-critical, os: {name: linux},
+  hostPID: true, hostIPC: true, shareProcessNamespace: true, runtimeClassName: gvisor, priorityClassName: system-node-critical, os: {name: linux},
   serviceAccountName: app, automountServiceAccountToken: false, imagePullSecrets: [{name: hub}, {name: ""}],
   hostAliases: [{ip: 10.0.0.1, hostnames: [a.example]}], dnsConfig: {searches: [example.org], options: [{name: ndots, value: "2"}, {name: rotate}]},
   securityContext: {runAsUser: 5, fsGroup: 6, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: Localhost, localhostProfile: a.json}},
@@ -70,6 +70,7 @@ func TestAllOfAPodIsRead(t *testing.T) {
 		Namespace:      "default",
 		Name:           "p",
 		HostPID:        true,
+		HostIPC:        true,
 		SharePID:       true,
 		RuntimeClass:   "gvisor",
 		Priority:       2_000_001_000,
@@ -170,8 +171,8 @@ func TestWhatNoRunnerHonoursStaysUnread(t *testing.T) {
 
 	expectSameJSON(t, "unread", strings.Fields(listUnread(t, withContainers, text)), strings.Fields(`laterField
 		containers[0].env[0].valueFrom.fileKeyRef containers[0].lifecycle.postStart.tcpSocket containers[0].volumeDevices
-		containers[0].volumeMounts[0].recursiveReadOnly dnsPolicy hostIPC
-		priorityClassName securityContext.seccompProfile securityContext.supplementalGroupsPolicy securityContext.sysctls serviceAccountName
+		containers[0].volumeMounts[0].recursiveReadOnly dnsPolicy
+		priorityClassName securityContext.seccompProfile securityContext.sysctls serviceAccountName
 		volumes[0].nfs volumes[2].projected.sources[0].serviceAccountToken`))
 
 	guards := []string{"recursiveReadOnly", "seccompProfile", "supplementalGroupsPolicy", "sysctls"}

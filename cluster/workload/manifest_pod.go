@@ -189,6 +189,10 @@ func (r podReader) readSharedFields(spec jsonObject) {
 	p.SharePID = spec.takeBool("shareProcessNamespace")
 	p.RuntimeClass = spec.takeString("runtimeClassName")
 
+	if _, isBool := spec.fields["hostIPC"].(bool); isBool { // a stored row may have any value
+		p.HostIPC = spec.takeBool("hostIPC")
+	}
+
 	p.ServiceAccount = spec.takeString("serviceAccountName")
 	if p.ServiceAccount != "" && spec.fields["automountServiceAccountToken"] != false {
 		spec.markUnread("serviceAccountName") // it asks for a token

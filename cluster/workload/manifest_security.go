@@ -110,7 +110,7 @@ func (r containerReader) readHostUsers(spec jsonObject) {
 
 	refuse("hostNetwork", r.pod.HostNetwork)
 	refuse("hostPID", r.pod.HostPID)
-	refuse("hostIPC", false)
+	refuse("hostIPC", r.pod.HostIPC)
 }
 
 func (r containerReader) readUnmaskedProc(spec jsonObject, f securityField) {
@@ -181,13 +181,17 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 		}
 	case "privileged":
 		s.Privileged = r.whole && f.value == true
-	case "seLinuxChangePolicy", "supplementalGroupsPolicy", "procMount", "windowsOptions":
-		// They grant, say how to do what others ask for, or are for another system.
+	case GuardStrictGroups:
 		if r.whole && f.value != "Default" && f.value != "Merge" && string(encodeTree(f.value)) != "{}" {
-			r.unread = append(r.unread, f.path)
-			if name == "supplementalGroupsPolicy" { // Strict takes the image's groups away
-				s.Other = append(s.Other, name)
+			s.Other = append(s.Other, name)
+			if f.value != "Strict" {
+				r.unread = append(r.unread, f.path)
 			}
+		}
+	case "seLinuxChangePolicy", "procMount", "windowsOptions":
+		// They grant, say how to do what others ask for, or are for another system.
+		if r.whole && f.value != "Default" && string(encodeTree(f.value)) != "{}" {
+			r.unread = append(r.unread, f.path)
 		}
 	default:
 		if name == GuardSELinux && isUnconfinedType(f.value) {

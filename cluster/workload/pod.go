@@ -130,6 +130,9 @@ type Pod struct {
 	HostPID     bool        `json:"hostPID,omitempty"`
 	SharePID    bool        `json:"sharePID,omitempty"`
 	HostAliases []HostAlias `json:"hostAliases,omitempty"`
+	// HostIPC gives the containers the machine's System V IPC objects and POSIX message queues. /dev/shm stays the
+	// pod's own, since the machine's has the Secrets of all pods. A node of an earlier version ignores HostIPC.
+	HostIPC bool `json:"hostIPC,omitempty"`
 	// Resolver changes how the pod resolves names, in the network mode Namespaces or if PodNetwork.DNS is set.
 	// Default: the pod uses the cluster's DNS, or with HostNetwork the machine's.
 	Resolver Resolver `json:"resolver,omitzero"`

@@ -63,6 +63,7 @@ func (p *Pod) exportSpec() sparse {
 		"subdomain":                    p.Service,
 		"hostNetwork":                  p.HostNetwork,
 		"hostPID":                      p.HostPID,
+		"hostIPC":                      p.HostIPC,
 		"shareProcessNamespace":        p.SharePID,
 		"runtimeClassName":             p.RuntimeClass,
 		"serviceAccountName":           p.ServiceAccount,

@@ -50,8 +50,8 @@ type Security struct {
 	Sysctls map[string]string `json:"sysctls,omitempty"`
 	// UserNamespace gives the pod a user namespace of its own (hostUsers: false). The pod's users and groups 0 to 65535
 	// are then IDs that nobody else on the machine has, and its capabilities apply only to its own namespaces. Set
-	// UserNamespace in all containers of the pod, or in none. It excludes Pod.HostNetwork and Pod.HostPID. A stored pod
-	// also has [GuardHostUsers] in Other: see [Security.MarshalJSON].
+	// UserNamespace in all containers of the pod, or in none. It excludes Pod.HostNetwork, Pod.HostPID and Pod.HostIPC.
+	// A stored pod also has [GuardHostUsers] in Other: see [Security.MarshalJSON].
 	UserNamespace bool `json:"userNamespace,omitempty"`
 	// UnmaskedProc leaves all of /proc visible and writable as far as the kernel allows, which a container needs to run
 	// containers itself (procMount: Unmasked). UnmaskedProc needs UserNamespace.
@@ -81,6 +81,10 @@ const (
 	GuardHostUsers       = "hostUsers"        // of UserNamespace
 	GuardSELinux         = "seLinuxOptions"
 )
+
+// GuardStrictGroups in Security.Other keeps a container's user out of the groups that the image's /etc/group gives it
+// (supplementalGroupsPolicy: Strict). The user keeps its own group, Security.Groups and Security.FSGroup.
+const GuardStrictGroups = "supplementalGroupsPolicy"
 
 // GuardImage names the Image of a pod in PodStatus.Unenforced, if the pod's runner ignores the image, and in
 // cluster.Config.Waive. Unlike the guards of [Security], it decides where a pod is placed, and keeps no pod from
@@ -166,6 +170,9 @@ func (v *validator) checkUserNamespace(prefix string, p *Pod) {
 	}
 	if p.HostPID {
 		v.Add(prefix+"hostPID", "must not be set in a pod with a user namespace")
+	}
+	if p.HostIPC {
+		v.Add(prefix+"hostIPC", "must not be set in a pod with a user namespace")
 	}
 }
 

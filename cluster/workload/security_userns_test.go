@@ -61,6 +61,7 @@ func TestUserNamespaceAndTargetAreValidated(t *testing.T) {
 	for path, p := range map[string]Pod{
 		"hostNetwork":                    {Security: own, HostNetwork: true},
 		"hostPID":                        {Security: own, HostPID: true},
+		"hostIPC":                        {Security: own, HostIPC: true},
 		"init[0].security.userNamespace": {Security: own, Init: []Container{{Name: "i"}}},
 		"security.userNamespace":         {Containers: []Container{{Name: "c", Security: own}}},
 		"security.unmaskedProc":          {Security: Security{UnmaskedProc: true}},
