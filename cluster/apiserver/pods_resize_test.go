@@ -142,7 +142,8 @@ func TestResizeOfAPodsOwnResourcesKeepsToItsQuota(t *testing.T) {
 		l.Await(quotas+"/q", "status.used.cpu", "800m")
 
 		row, err := l.Nodes()[0].Pods.Get(t.Context(), "default/p")
-		if p := row.Value; err != nil || p.Requests["cpu"] != 800 || p.SharedLimits["cpu"] != 2000 || p.Limits["cpu"] != 2000 {
+		p := row.Value
+		if err != nil || p.Requests["cpu"] != 800 || p.SharedLimits["cpu"] != 2000 || p.Limits["cpu"] != 2000 {
 			t.Errorf("requests %v, shared limits %v, limits %v: %v", p.Requests, p.SharedLimits, p.Limits, err)
 		}
 	})

@@ -34,7 +34,9 @@ func TestSettingsOfImages(t *testing.T) {
 			"user":    {settings: `"User":"app",`, layer: files, script: "id -u; id -G; echo $HOME", log: "1000\n1001 50\n/home/app\n", skip: !hasUsers()},
 			"strict": {
 				settings: `"User":"app",`, layer: files, script: "id -G", log: "1001 7\n", skip: !hasUsers(),
-				pod: workload.Pod{Security: workload.Security{Groups: []int{7}, Other: []string{workload.GuardStrictGroups}}},
+				pod: workload.Pod{Security: workload.Security{
+					Groups: []int{7}, Other: []string{workload.GuardStrictGroups},
+				}},
 			},
 			"group":   {settings: `"User":"app:web",`, layer: files, script: "id -g", log: "33\n", skip: !hasUsers()},
 			"number":  {settings: `"User":"4321",`, pod: workload.Pod{Security: workload.Security{NonRoot: true}}, script: "id -u; id -g", log: "4321\n0\n", skip: !hasUsers()},

@@ -38,7 +38,12 @@ func (a *Agent) Evictable() (pods []pressure.Pod) {
 			continue
 		}
 
-		pod := pressure.Pod{Pod: rc.withGrantedSize(p), Account: a.disk.Find(rc.key), Volumes: a.cfg.Volumes(p), Usage: unmeasured}
+		pod := pressure.Pod{
+			Pod:     rc.withGrantedSize(p),
+			Account: a.disk.Find(rc.key),
+			Volumes: a.cfg.Volumes(p),
+			Usage:   unmeasured,
+		}
 		if run != nil {
 			pod.Usage = run.Usage
 		}

@@ -176,7 +176,8 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	return v.encodeEntry(r, s, spec, max(s.row.Mod, s.side.Revision, appliedAt)), nil
 }
 
-// readSpec returns the spec without any resize. It also returns the revision of the manifest that Apply has kept of the pod, or 0.
+// readSpec returns the spec without any resize. It also returns the revision of the manifest that Apply has kept of
+// the pod, or 0.
 func (v *view) readSpec(r kube.Reader, s *stored) (shownSpec, raftstore.Revision) {
 	var applied raftstore.KV
 	if s.template == nil {
