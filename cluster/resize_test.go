@@ -43,7 +43,7 @@ func (f *sizedRunner) take() string {
 
 func (f *sizedRunner) run(ctx context.Context, r cluster.Running) error {
 	r.ResizePodWith(func(_ context.Context, p workload.Pod) error {
-		if len(p.Containers) > 0 {
+		if len(p.Containers) > 0 || p.Image == "slow" {
 			f.note("bound", "pod", p.TotalLimit("memory"))
 		}
 		return nil
@@ -62,6 +62,10 @@ func (f *sizedRunner) run(ctx context.Context, r cluster.Running) error {
 				f.note("resize", p.MainName(), p.Limits["memory"])
 				return nil
 			})
+		}
+
+		if r.Image == "slow" {
+			time.Sleep(time.Second)
 		}
 
 		r.Agent.Started(nil)
@@ -161,6 +165,19 @@ func TestResizeMakesRoomInThePodFirstAndTakesItBackLast(t *testing.T) {
 		calls := l.runner.take()
 		if !strings.Contains(calls, "start other=7") || strings.Contains(calls, "start main") {
 			t.Errorf("the runner was told %q", calls)
+		}
+	})
+}
+
+func TestAPodThatRestartsForAResizeDoesNotGetItsOldBoundBack(t *testing.T) {
+	inResizeLab(t, func(l resizeLab) {
+		l.start("p", workload.Pod{Image: "slow", Limits: amounts{"memory": 20}, RestartOnResize: []string{"memory"}})
+		time.Sleep(time.Second)
+		l.resize("p", limitMemory("", 10))
+		l.expect("p", "0m, 1 restarts")
+
+		if _, afterwards, _ := strings.Cut(l.runner.take(), "start main=10"); strings.Contains(afterwards, "=20") {
+			t.Errorf("after the restart the runner was told %q", afterwards)
 		}
 	})
 }

@@ -225,8 +225,11 @@ func (rc *reconciler) applyGrant(ctx context.Context, row *workload.Pod, applied
 		return nil
 	}
 
-	if err := whole.ResizePod(ctx, whole.Pod().WithSize(ceiling)); err != nil {
-		return fmt.Errorf("making room in the pod: %w", err)
+	// A pod that has been restarted as a whole has the granted size already, and must not see the old one again.
+	if isRestarted := !differs && len(runs) == 1 && runs[0].run == whole; !isRestarted {
+		if err := whole.ResizePod(ctx, whole.Pod().WithSize(ceiling)); err != nil {
+			return fmt.Errorf("making room in the pod: %w", err)
+		}
 	}
 
 	rc.endBackoffs(r.Granted.Generation)
