@@ -115,8 +115,8 @@ type Pod struct {
 	Init       []Container `json:"init,omitempty"`
 	Containers []Container `json:"containers,omitempty"`
 	// Debug are the containers that [Pods.AmendTx] has added to inspect the pod (ephemeral containers). Each debug
-	// container runs once, under runner.RunContainers, and ends with the current call of Run. Debug containers have no
-	// probes, hooks, ports or resources.
+	// container runs at most once, under runner.RunContainers, and ends with the current call of Run. A pod that moves
+	// loses them. Debug containers have no probes, hooks, ports or resources.
 	Debug []Container `json:"debug,omitempty"`
 	// NoServiceLinks leaves out the variables that name the services of the pod's namespace, if the pod's containers
 	// would otherwise get those variables.

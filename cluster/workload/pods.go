@@ -310,11 +310,14 @@ func (t *Pods) Release(
 	ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		kv, _ := tx.Get(podPrefix + p.Key()) // the next call meets the same error
+		mayHaveDebug := bytes.Contains(kv.Value, []byte(`"debug":[`))
+
 		errUnusual := errors.New("it takes the whole pod")
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
 			isPlaced := s.Node != "" && s.Placement == p.Status.Placement
 			isEnding := s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed
-			if p.DeleteOnEviction || !isPlaced || isEnding {
+			if p.DeleteOnEviction || !isPlaced || isEnding || mayHaveDebug {
 				return errUnusual
 			}
 			s.endPlacementTx(tx, p.Key(), why)
@@ -343,6 +346,7 @@ func (t *Pods) Release(
 				stored.Status.Evicted = false
 				return nil
 			}
+			stored.Debug = nil // they would run again
 			stored.Status.endPlacementTx(tx, p.Key(), why)
 			return nil
 		})

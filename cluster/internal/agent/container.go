@@ -89,10 +89,14 @@ func (c *container) keepRunning() {
 	defer close(c.ended)
 	defer c.markUp()
 
-	g := c.group
+	g, runOnce := c.group, c.runOnce
+	if g.isDebug {
+		runOnce = c.runDebugOnce
+	}
+
 	for backoff := restartBackoff(&g.r.Pod); !c.record.Done && (c.ctx.Err() == nil || c.record.Live); {
 		began := time.Now()
-		exit, err := c.runOnce()
+		exit, err := runOnce()
 		if c.detached {
 			return
 		}

@@ -33,7 +33,7 @@ type group struct {
 	run        func(context.Context, runner.Running) error
 	containers []*container
 	cause      func() error // why its containers are stopped
-	isDebug    bool         // it has one of Pod.Debug, whose status is its only record
+	isDebug    bool         // it has one of Pod.Debug, which has a record of its own
 
 	// For the fields of the containers that say so; held while their record is written, to keep the writes in order.
 	mu sync.Mutex
