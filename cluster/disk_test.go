@@ -119,6 +119,16 @@ func TestSetReplacesAPodOverItsLimitWithBackoff(t *testing.T) {
 		if took < 29*time.Second || s.evictions() != 3 || !hasEvent(n, "Evicted", "has a limit of 1 MiB") {
 			t.Errorf("%d evictions in %v", s.evictions(), took)
 		}
+
+		var warns []bool
+		for _, e := range n.Events() {
+			if e.Reason == "Evicted" {
+				warns = append(warns, e.Warning)
+			}
+		}
+		if !slices.Equal(warns, []bool{true, true, true}) {
+			t.Errorf("which events of its evictions are warnings: %v", warns)
+		}
 	})
 }
 

@@ -352,3 +352,21 @@ func TestEvictionGoesByTheResizedRequest(t *testing.T) {
 		}
 	})
 }
+
+func TestALaterResizeDoesNotInheritAFailure(t *testing.T) {
+	inResizeLab(t, func(l resizeLab) {
+		l.start("p", workload.Pod{Limits: amounts{"memory": 100}})
+		l.runner.inUse.Store(80)
+		l.resize("p", limitMemory("", 50))
+		l.expect("p", "0m, 0 restarts, container main: it uses more")
+
+		l.resize("p", requestCPU(1001))
+		l.expect("p", "0m, 0 restarts, Infeasible")
+		if failure := l.pod(l.server, "default/p").Status.Resize.Report.Failure; failure != "" {
+			t.Errorf("the status still has %q", failure)
+		}
+
+		l.resize("p", requestCPU(0)) // withdraws it
+		l.expect("p", "0m, 0 restarts, container main: it uses more")
+	})
+}

@@ -49,7 +49,7 @@ type ResizeReport struct {
 	Seen    uint64 `json:"seen,omitempty"`
 	Refusal string `json:"refusal,omitempty"`
 	// Applied is the Generation of the last granted size that all containers have had. Failure says why they do not
-	// have the present one yet. The node keeps trying.
+	// have the present one yet. The node keeps trying, but reports no Failure while a later size is pending.
 	Applied uint64 `json:"applied,omitempty"`
 	Failure string `json:"failure,omitempty"`
 }

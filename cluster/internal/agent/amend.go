@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
@@ -15,7 +16,7 @@ import (
 
 const reasonNewImage = "ImageChanged"
 
-var errNewImage = errors.New("its image was changed")
+var errNewImage = errors.New(events.NewImageMessage)
 
 // liveRow returns the row of a placement that is neither over nor stopping, or nil.
 func (rc *reconciler) liveRow(p *workload.Pod) *workload.Pod {

@@ -33,7 +33,7 @@ const (
 )
 
 var (
-	errResized = errors.New("it was resized, and asks for a restart then")
+	errResized = errors.New(events.ResizedMessage)
 	// errUnsettled is no failure: a run is starting or stopping, and is looked at again.
 	errUnsettled = errors.New("a container is starting or stopping")
 )
@@ -112,6 +112,10 @@ func (rc *reconciler) attemptResize(ctx context.Context) (isDone bool) {
 		default:
 			report.Failure, isDone = events.Shorten(err.Error()), false
 		}
+	}
+
+	if row.Status.Resize.Pending() { // or the next grant would begin with the failure of this one
+		report.Failure = ""
 	}
 
 	// Consent is never taken back, since the leader may be about to act on it.

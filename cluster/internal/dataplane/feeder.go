@@ -35,15 +35,15 @@ type podTraits struct {
 
 // rememberPod returns the traits of the previous version, or zero.
 func (f *feeder) rememberPod(key string, p *workload.Pod) (old podTraits) {
-	traits := podTraits{events.StateOf(p), len(p.Status.Addrs) > 0, len(p.HostPorts) > 0}
-	traits.Placement = 0
-	if f.traits.Value() != traits {
-		f.traits = unique.Make(traits)
-	}
-
 	if seen, had := f.pods[key]; had {
 		old = seen.traits.Value()
 		old.Placement = seen.placement
+	}
+
+	traits := podTraits{old.Next(p), len(p.Status.Addrs) > 0, len(p.HostPorts) > 0}
+	traits.Placement = 0
+	if f.traits.Value() != traits {
+		f.traits = unique.Make(traits)
 	}
 
 	f.pods[key] = seenPod{p.Status.Placement, f.traits}

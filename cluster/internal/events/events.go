@@ -114,26 +114,50 @@ type PodState struct {
 	Placed, Ready bool
 	Started       bool
 	BacksOff      bool // from pulling
+	Evictions     int
+	EvictedByNode bool // this placement has had its event for that
+	Resize        resizeState
+}
+
+// Next returns the state of the version of a pod that follows this one.
+func (before PodState) Next(p *workload.Pod) PodState {
+	next := StateOf(p)
+	next.EvictedByNode = next.Placed && next.Placement == before.Placement &&
+		(before.EvictedByNode || next.Evictions > before.Evictions)
+	return next
 }
 
 // StateOf returns the state of a pod.
 func StateOf(p *workload.Pod) PodState {
 	s := &p.Status
 	return PodState{
-		s.Placement,
-		s.Phase,
-		s.Stop,
-		s.Message,
-		s.Restarts,
-		s.Node != "",
-		s.Ready,
-		!s.Started.IsZero() || p.Finished() && s.Exit != nil && !s.Exit.Started.IsZero(),
-		s.Reason == ImagePullBackOff,
+		Placement: s.Placement,
+		Phase:     s.Phase,
+		Stop:      s.Stop,
+		Message:   s.Message,
+		Restarts:  s.Restarts,
+		Placed:    s.Node != "",
+		Ready:     s.Ready,
+		Started:   !s.Started.IsZero() || p.Finished() && s.Exit != nil && !s.Exit.Started.IsZero(),
+		BacksOff:  s.Reason == ImagePullBackOff,
+		Evictions: s.Evictions,
+		Resize:    resizeStateOf(s.Resize),
 	}
 }
 
-// RecordPod records that a pod was placed or has started, and the most telling other difference between two of its
-// versions. before is zero for a new one, and p nil for one that is gone.
+// The messages of a container that is restarted because somebody has asked for that.
+const (
+	ResizedMessage  = "it was resized, and asks for a restart then"
+	NewImageMessage = "its image was changed"
+)
+
+// IsPlannedRestart reports whether the message of a pod, a container or an exit is about a restart without a failure.
+func IsPlannedRestart(message string) bool {
+	return strings.HasSuffix(message, ResizedMessage) || strings.HasSuffix(message, NewImageMessage)
+}
+
+// RecordPod records that a pod was placed, has started, is resized or is evicted by its node, and the most telling
+// other difference between two of its versions. before is zero for a new one, and p nil for one that is gone.
 func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 	if p == nil {
 		l.Record(state.Event{Object: "pod " + key, Reason: "Deleted"})
@@ -151,11 +175,24 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 
 	s := &p.Status
 	isPlaced := s.Node != "" && s.Placement != before.Placement
+	isEvictedByNode := before.Placed && s.Evictions > before.Evictions
+	if isEvictedByNode {
+		why := s.Message
+		if isPlaced { // the watch has skipped the versions with the reason
+			why = "its node was short of room, or it was over a limit on disk"
+		}
+		record(state.Event{Reason: "Evicted", Message: why, Warning: true})
+	}
+
 	if isPlaced {
 		record(state.Event{Reason: "Placed", Message: "on " + s.Node})
 	}
 	if StateOf(p).Started && (isPlaced || !before.Started) {
 		record(state.Event{Reason: "Started", Message: "on " + s.Node})
+	}
+
+	if before.Placed && s.Placement == before.Placement {
+		recordResize(record, before.Resize, s.Resize)
 	}
 
 	e := state.Event{Message: s.Message}
@@ -164,18 +201,20 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 		e.Reason, e.Message, e.Warning = string(s.Phase), s.Exit.Message, s.Phase == workload.Failed
 	case s.Stop != "" && s.Stop != before.Stop:
 		e.Reason = "Stopping"
+	case isEvictedByNode && !isPlaced, before.EvictedByNode && s.Node == "":
+		return
 	case s.Node == "" && before.Placed:
 		e.Reason = "Evicted"
 		if before.Stop != "" { // the scheduler may have replaced the message by now
 			e.Message = before.Message
 		}
 	case s.Restarts > before.Restarts && s.Exit != nil:
-		e.Reason, e.Message, e.Warning = "Restarted", s.Exit.Message, true
+		e.Reason, e.Message, e.Warning = "Restarted", s.Exit.Message, !IsPlannedRestart(s.Exit.Message)
 	case s.Ready && !before.Ready:
 		e.Reason, e.Message = "Ready", "on "+s.Node
 	case s.Reason == ImagePullBackOff && !before.BacksOff:
 		e.Reason, e.Warning = ImagePullBackOff, true
-	case s.Message == before.Message || s.Message == "" || s.Nomination.Node != "":
+	case s.Message == before.Message || s.Message == "" || s.Nomination.Node != "" || IsPlannedRestart(s.Message):
 		return
 	case s.Node == "":
 		e.Reason, e.Warning = "Unschedulable", true

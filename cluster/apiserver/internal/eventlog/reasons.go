@@ -61,8 +61,11 @@ func (w *recorder) translateEvent(ctx context.Context, seen state.Event) record 
 		e.Reason = "Killing"
 		e.Message = strings.TrimSuffix("Stopping the pod: "+e.Message, ": ")
 	case "Restarted":
-		e.Reason = "BackOff"
-		e.Message = "Back-off restarting failed container in pod " + name.Name + ": " + e.Message
+		if events.IsPlannedRestart(seen.Message) {
+			e.Reason, e.Message = "Killing", "Restarting a container: "+e.Message
+		} else {
+			e.Reason, e.Message = "BackOff", "Back-off restarting failed container in pod "+name.Name+": "+e.Message
+		}
 	case "Succeeded":
 		e.Reason = "Completed"
 	case events.ImagePullBackOff:

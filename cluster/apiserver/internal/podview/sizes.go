@@ -251,7 +251,7 @@ func describeResize(p *workload.Pod, generation int64, status *corev1.PodStatus)
 		if r.Pending() {
 			c.ObservedGeneration--
 		}
-		if r.Report.Failure != "" {
+		if r.Report.Failure != "" && !r.Pending() { // it would pass for that of the later request
 			c.Reason, c.Message = corev1.PodReasonError, wording.Message(r.Report.Failure)
 		}
 

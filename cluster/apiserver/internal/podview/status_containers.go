@@ -130,6 +130,8 @@ func describeContainer(
 		restart == workload.OnFailure && c.Exit.Code == 0):
 		out.State = out.LastTerminationState
 		out.LastTerminationState = corev1.ContainerState{}
+	case c.Exit != nil && events.IsPlannedRestart(c.Exit.Message):
+		out.State.Waiting = describeWait(c, image, "ContainerCreating")
 	case c.Exit != nil:
 		out.State.Waiting = describeWait(c, image, "CrashLoopBackOff")
 	case len(p.Init) > 0:

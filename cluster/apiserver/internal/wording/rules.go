@@ -12,6 +12,10 @@ func podRules() []rule {
 		phrase("it cannot start: image: name: ", "couldn't parse image name: "),
 		phrase("cluster: the pod cannot start yet: ", ""),
 		phrase("access to the API: error looking up", "error looking up"),
+		phrase(": security.user: ", ": securityContext.runAsUser: "),
+		phrase(": security.group: ", ": securityContext.runAsGroup: "),
+		phrase(": security.groups: ", ": securityContext.supplementalGroups: "),
+		phrase(": security.fsGroup: ", ": securityContext.fsGroup: "),
 		match("it cannot start: Pod ", `it cannot start: Pod \S+: (\S+): `, "$1 "),
 		phrase("it cannot start: ", ""),
 
@@ -19,6 +23,8 @@ func podRules() []rule {
 		match(missing, `it waits for the ConfigMap [^/]+/(\S+)`+missing, `configmap "$1" not found`),
 		match(missing, `it waits for the Secret [^/]+/(\S+)`+missing, `secret "$1" not found`),
 
+		match("it has ended and is restarted: ", `it has ended and is restarted: (it was resized|its image was changed)`,
+			"restarting container: $1"),
 		phrase("it has ended and is restarted: ", "back-off restarting failed container: "),
 		phrase("it is not ready: ", "Readiness probe failed: "),
 		phrase("its liveness probe failed: ", "Liveness probe failed: "),

@@ -30,6 +30,8 @@ func TestMessage(t *testing.T) {
 		{"cluster: finding pod ns/p: raftstore: clusterparts: closed", "finding pod ns/p: closed"},
 		{`workload: admission webhook "a" denied the request: image: latest`, `admission webhook "a" denied the request: image: latest`},
 		{"policy 'a' with binding 'b' denied request: mounts[0] is bad", "policy 'a' with binding 'b' denied request: mounts[0] is bad"},
+		{"it cannot start: Pod ns/p: security.user: is 100000, but", "securityContext.runAsUser is 100000, but"},
+		{"it has ended and is restarted: its image was changed", "restarting container: its image was changed"},
 		{"node n1 is down", "node n1 is down"},
 		{"", ""},
 	} {
