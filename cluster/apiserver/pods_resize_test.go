@@ -206,3 +206,57 @@ func TestARestartForAResizeTakesTheNewLimitIntoItsVariables(t *testing.T) {
 			"status.containerStatuses.0.resources.limits.memory", "20Mi")
 	})
 }
+
+func TestResizesHaveEvents(t *testing.T) {
+	inResizeLab(t, func(t *testing.T, l resizeLab) {
+		const at = podsAt + "/p"
+		const events = "/api/v1/events?fieldSelector=involvedObject.name=p,reason="
+		postReadyPod(l.Cluster, "name: other", "containers: [{name: c, image: i, resources: {requests: {cpu: 1}}}]")
+		postReadyPod(l.Cluster, "name: p", `containers: [{name: c, image: i,
+ resources: {requests: {cpu: 100m, memory: 1Mi}},
+ resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]}]`)
+
+		l.Do("STRATEGIC", at+"/resize", resizeOf("requests: {cpu: 1500m}"))
+		l.Await(events+"ResizeDeferred", "items.0.type", "Warning")
+
+		l.isStuck.Store(true)
+		l.Do("DELETE", podsAt+"/other", "")
+		l.Await(events+"ResizeStarted", "items.0.message",
+			"resize 1 has started: requests.cpu=1500m, requests.memory=1Mi")
+		l.Await(events+"ResizeError", "items.0.type", "Warning")
+
+		answer := l.Do("STRATEGIC", at+"/resize", resizeOf("requests: {cpu: 200m}"))
+		wantPodFields(t, answer, ofResize+"type", "PodResizeInProgress", ofResize+"reason", "<nil>")
+		l.isStuck.Store(false)
+		l.Await(events+"ResizeCompleted", "items.0.type", "Normal")
+
+		l.Do("STRATEGIC", at+"/resize", resizeOf("requests: {memory: 2Mi}"))
+		l.Await(events+"Killing", "items.0.type", "Normal")
+
+		huge := workload.Size{Containers: []workload.ContainerSize{{Requests: map[string]int64{"cpu": 9000}}}}
+		rowsMust(l.Nodes()[0].Pods.Resize(t.Context(), "default/p", huge))
+		l.Await(events+"ResizeInfeasible", "items.0.type", "Warning")
+		wantPodFields(t, l.Get(events+"BackOff"), "items.#", "0")
+	})
+}
+
+func TestFractionalBytesAreWarnedOf(t *testing.T) {
+	inResizeLab(t, func(t *testing.T, l resizeLab) {
+		const typo = `: fractional byte value \"64m\" is invalid`
+		const spec = "containers: [{name: c, image: i, resources: {limits: {memory: 64m}}}]"
+		expectWarned(t, l.Do("POST", podsAt, "{metadata: {name: typo}, spec: {"+spec+"}}"),
+			"spec.containers[0].resources.limits[memory]"+typo)
+		expectNoWarning(t, l.Do("MERGE", podsAt+"/typo", "metadata: {labels: {a: b}}"))
+
+		expectWarned(t, l.Do("POST", "/apis/batch/v1/namespaces/default/jobs",
+			"{metadata: {name: j}, spec: {template: {spec: {restartPolicy: Never, "+spec+"}}}}"),
+			"spec.template.spec.containers[0].resources.limits[memory]"+typo)
+		expectWarned(t, l.Do("POST", rowsCore+"persistentvolumeclaims",
+			"{metadata: {name: c}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 64m}}}}"),
+			"spec.resources.requests[storage]"+typo)
+
+		expectNoWarning(t, l.Do("POST", podsAt,
+			`{metadata: {name: p},
+ spec: {containers: [{name: c, image: i, resources: {limits: {cpu: 64m, memory: 1.5Mi}}}]}}`))
+	})
+}

@@ -471,3 +471,12 @@ func TestMetricsForTop(t *testing.T) {
 		}
 	})
 }
+
+func TestNodeThatDoesNotAnswerHasNoMetrics(t *testing.T) {
+	cfg := new(talker).config()
+	cfg.Cluster.Workers = 1
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		c.Partition("w1")
+		c.Refused(404, "not found", "GET", "/apis/metrics.k8s.io/v1beta1/nodes/w1", "")
+	})
+}

@@ -139,7 +139,7 @@ func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.
 	return all, err
 }
 
-// measureNodes shows the nodes that are ready.
+// measureNodes shows the nodes that are ready, and have given figures.
 func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube.Entry, _ error) {
 	isReady := func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
@@ -160,8 +160,9 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 	}
 
 	for _, e := range nodes {
-		u := usage[e.Meta.Name]
-		all = append(all, measurement{Usage: quantitiesOf(u.CPU, u.Memory)}.entry("NodeMetrics", e, u.Window))
+		if u, hasAnswered := usage[e.Meta.Name]; hasAnswered {
+			all = append(all, measurement{Usage: quantitiesOf(u.CPU, u.Memory)}.entry("NodeMetrics", e, u.Window))
+		}
 	}
 
 	return all, nil

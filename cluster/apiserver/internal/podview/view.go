@@ -81,6 +81,7 @@ func Attach(
 	t.Subresources[ResizeSubresource] = &kube.Subresource{Paths: resizeFields}
 
 	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
+	reg.Validate = append(reg.Validate, warnOfFractionalBytes)
 	return &Pods{v}
 }
 
