@@ -1,7 +1,9 @@
 package container
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -81,3 +83,33 @@ func namesProgram(refusal, program string) bool {
 	isQuote := func(r rune) bool { return strings.ContainsRune("\"'`\\", r) }
 	return slices.Contains(strings.FieldsFunc(refusal, isQuote), program)
 }
+
+// tightMemory is the limit below which a runtime may well fail for lack of memory, whatever words it has for that.
+const tightMemory = 8 << 20
+
+// blameMemoryLimit adds the limit to a runtime's refusal that the limit may have caused. No runtime states it.
+func (c *containerRun) blameMemoryLimit(refusal string) string {
+	ofPod := c.whole.TotalLimit("memory")
+	limit := cmp.Or(c.pod.Limits["memory"], ofPod)
+	if ofPod > 0 {
+		limit = min(limit, ofPod)
+	}
+
+	if limit > 0 && (limit < tightMemory || strings.Contains(refusal, "memory limit")) {
+		return fmt.Sprintf("it did not start with a limit of %d bytes of memory: %s", limit, refusal)
+	}
+
+	return refusal
+}
+
+// hideRunName makes a message the same for each attempt, so that its events merge. The name of a run is random.
+func hideRunName(message, run string) string { return strings.ReplaceAll(message, run, "*") }
+
+// namelessError is an error without the name of its run.
+type namelessError struct {
+	error
+	run string
+}
+
+func (e namelessError) Error() string { return hideRunName(e.error.Error(), e.run) }
+func (e namelessError) Unwrap() error { return e.error }

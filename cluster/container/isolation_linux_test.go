@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -346,5 +347,20 @@ func TestStatusNamesAProcessThatStays(t *testing.T) {
 		}()
 
 		m.awaitGone("a")
+	})
+}
+
+func TestStartErrorNamesATinyLimitAndNoRun(t *testing.T) {
+	onBothRuntimes(t, func(m *machine) {
+		m.require(!userns.Current().Nested, "root")
+		m.start()
+		m.put("a", "true", workload.Pod{Limits: map[string]int64{"memory": 1}})
+
+		message := m.awaitPod("a", hasFailed).Exit.Message
+		m.Log(message)
+		namesRun := regexp.MustCompile(`[0-9a-f]{16}-[a-z2-7]{8}`).MatchString(message)
+		if namesRun || !strings.Contains(message, "a limit of 1 bytes") {
+			m.Errorf("its message is %q", message)
+		}
 	})
 }

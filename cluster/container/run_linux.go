@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -70,6 +71,10 @@ func (m *linuxMachine) runContainer(
 		if !r.AtMostOne || !r.Agent.GoneBy().IsZero() {
 			err = c.start(ctx)
 		}
+	}
+
+	if run := c.record.Ref.Run; err != nil && run != "" && strings.Contains(err.Error(), run) {
+		return namelessError{err, run}
 	}
 
 	return err
@@ -172,16 +177,22 @@ func (c *containerRun) start(ctx context.Context) error {
 			return &exitError{137, "OOMKilled", "OOMKilled: " + c.explainOOMKill(true)}
 		}
 
-		refusals = append(refusals, b.env.Hide(o.Error))
+		refusals = append(refusals, hideRunName(b.env.Hide(o.Error), ref.Run))
 		isPodsFault = isPodsFault || namesProgram(o.Error, b.spec.Process.Args[0])
 	}
 
-	failure := &exitError{128, "StartError", strings.Join(refusals, "; ")}
+	failure := &exitError{128, "StartError", c.blameMemoryLimit(strings.Join(refusals, "; "))}
 	if isPodsFault {
 		return podStartError{failure}
 	}
 
 	return failure
+}
+
+// isDebug is true of a container that must not run twice.
+func (c *containerRun) isDebug() bool {
+	isThis := func(other workload.Container) bool { return other.Name == c.pod.MainName() }
+	return !slices.ContainsFunc(c.whole.AllContainers(), isThis)
 }
 
 func (c *containerRun) hasExpired() bool {
@@ -221,6 +232,8 @@ func (c *containerRun) conclude(o outcome) error {
 	switch {
 	case o.Exit == nil:
 		return errAgain
+	case o.Exit.Expired && !o.stopped && c.isDebug():
+		return &exitError{137, "", "it was killed by its watchdog, because the node process was stalled"}
 	case o.Exit.Expired && !o.stopped:
 		c.pod.Logger.Warn("a container was killed by its watchdog, because the node process was stalled or dead",
 			"pod", c.pod.Key())

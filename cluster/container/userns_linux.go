@@ -151,8 +151,8 @@ func (c *containerRun) joinUsers(b *bundle) error {
 func (c *containerRun) checkFitsUsers(b *bundle) error {
 	user := b.spec.Process.User
 	if highest := slices.Max(slices.Concat([]uint32{user.UID, user.GID}, user.AdditionalGids)); highest >= idsPerPod {
-		return c.podError("security", "or the image asks for the user or group %d; a user namespace has only 0 to %d",
-			highest, idsPerPod-1)
+		path, verb := c.findSourceOfID(int(highest))
+		return c.podError(path, "%s %d, but the pod's user namespace has only 0 to %d", verb, highest, idsPerPod-1)
 	}
 
 	for i, m := range c.pod.Mounts {
@@ -272,4 +272,20 @@ func (c *containerRun) setNetworkSysctls(sysctls map[string]string) error {
 	}
 
 	return nil
+}
+
+// findSourceOfID returns the field that asks for a user or a group, and the words that lead from the field to the ID.
+func (c *containerRun) findSourceOfID(id int) (path, verb string) {
+	switch s := c.pod.Security; {
+	case s.User != nil && *s.User == id:
+		return "security.user", "is"
+	case s.Group != nil && *s.Group == id:
+		return "security.group", "is"
+	case s.FSGroup != nil && *s.FSGroup == id:
+		return "security.fsGroup", "is"
+	case slices.Contains(s.Groups, id):
+		return "security.groups", "has"
+	}
+
+	return "image", "asks for the user or group"
 }
