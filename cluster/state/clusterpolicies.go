@@ -18,7 +18,14 @@ func (f tableFactory) admitClusterPolicy(tx *raftstore.Tx, key string, old, p *n
 	if err := admit(tx, key, old, p); err != nil {
 		return err
 	}
-	if p == nil || !p.RestrictDNS && p.Annotations[netpolicy.AnnotationRestrictDNS] != "true" {
+	if p == nil {
+		return nil
+	}
+
+	if err := refuseIfChanged(old, p, checkGuardKeys("ClusterPolicy "+key, p.Annotations)); err != nil {
+		return err
+	}
+	if !p.RestrictDNS && p.Annotations[netpolicy.AnnotationRestrictDNS] != "true" {
 		return nil
 	}
 
@@ -29,7 +36,7 @@ func (f tableFactory) admitClusterPolicy(tx *raftstore.Tx, key string, old, p *n
 
 	return &clusterparts.FieldError{
 		Object: "ClusterPolicy " + key,
-		Path:   "metadata.annotations[" + netpolicy.AnnotationRestrictDNS + "]",
+		Path:   annotationPath(netpolicy.AnnotationRestrictDNS),
 		Reason: "cannot be enforced: " + obstacle,
 	}
 }

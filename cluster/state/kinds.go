@@ -78,9 +78,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		// A policy without one of its fields could allow what its author forbids.
 		f.newKind("networking.k8s.io/v1", "NetworkPolicy", namespaced,
 			deriveInto(f, &t.Policies, "policies/", decodeStrictly[netpolicy.NetworkPolicy],
-				admitPolicy(f, "NetworkPolicy", func(p *netpolicy.NetworkPolicy) (*string, *string) {
-					return &p.Namespace, &p.Name
-				}))),
+				f.admitNetworkPolicy)),
 		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global,
 			deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
 				decodeStrictly[netpolicy.ClusterPolicy],
