@@ -25,7 +25,7 @@ const (
 	maxReferences    = 500 // of a manifest, and tags of one push: one transaction writes the row of each
 )
 
-var errUnknownManifest = refuse(http.StatusNotFound, "MANIFEST_UNKNOWN", "the repository has no such manifest")
+var errUnknownManifest = refuse(http.StatusNotFound, "MANIFEST_UNKNOWN", "the registry has no such image")
 
 // manifest is that of an image or an artifact, or an index.
 type manifest struct {

@@ -174,9 +174,16 @@ type nodeTransport struct {
 }
 
 func (t nodeTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	req = req.Clone(req.Context())
-	req.URL.Scheme, req.URL.Host = "http", hex.EncodeToString([]byte(t.node)) // not every name is a host's
-	return t.shared.RoundTrip(req)
+	routed := req.Clone(req.Context())
+	routed.URL.Scheme, routed.URL.Host = "http", hex.EncodeToString([]byte(t.node)) // not every name is a host's
+
+	response, err := t.shared.RoundTrip(routed)
+	if err != nil {
+		return nil, err
+	}
+
+	response.Request = req // or the caller would take that name for the target of a redirect
+	return response, nil
 }
 
 // ask returns the body of a successful answer, from an offset on.

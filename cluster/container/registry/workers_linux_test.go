@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -37,6 +38,15 @@ func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
 		}
 
 		s.members["w1"].expectPull(app, p)
+
+		for _, node := range []string{"n1", "w2"} {
+			const want = registry.Host + " answers 404 Not Found: the registry has no such image"
+			_, err := s.members[node].images.Pull(t.Context(), registry.Host+"/app/other", image.PullOptions{})
+			if !errors.Is(err, image.ErrNotFound) || !strings.HasSuffix(err.Error(), want) {
+				t.Errorf("a missing image on %s: %v", node, err)
+			}
+		}
+
 		if _, err := s.members["w2"].images.Pull(t.Context(), app, image.PullOptions{}); !errors.Is(err,
 			image.ErrDenied) {
 			t.Errorf("a worker without such a pod: %v", err)
