@@ -74,6 +74,10 @@ type Attachment struct {
 	// bound, and how much of each is free; a size of 0 means no bound. The node keeps room there as it does on its
 	// machine: see [PressureConfig]. Room is called about once a second, and must not block.
 	Room func() Room
+	// Cgroup is the cgroup in which the addon runs its pods, as a path from the root of the cgroups. If Cgroup or one
+	// of its parents has a limit below the machine's memory, [Node.Summary] and [Node.MachineUsage] show the memory of
+	// the cgroup with the lowest limit as the machine's. Only the first addon with a Cgroup counts. Default: none.
+	Cgroup string
 	// MeasurePod returns the Memory and the Processes that a pod holds, also between its runs, or the zero value for a
 	// pod that is not the addon's. The node calls MeasurePod when it chooses a pod to evict. MeasurePod must be safe
 	// for concurrent use.

@@ -32,6 +32,7 @@ func (w *wiring) summarize(ctx context.Context, parts nodestats.Parts) (*nodesta
 			Pods:      w.listPlaced,
 			DiskUsage: w.diskUsage,
 			Network:   w.network,
+			Cgroup:    w.findAddonsCgroup,
 		}
 	})
 
@@ -108,8 +109,17 @@ func (w *wiring) machineUsage(ctx context.Context, nodes []string) (all []Machin
 	return all, nil
 }
 
-func measureMachine() runner.Usage {
-	m := kernelstats.NewReader("").ReadMachine(nodestats.Use)
+func (w *wiring) findAddonsCgroup() string {
+	for _, a := range w.attachedAddons() {
+		if a.Cgroup != "" {
+			return a.Cgroup
+		}
+	}
+	return ""
+}
+
+func (w *wiring) measureMachine() runner.Usage {
+	m := kernelstats.NewReader("").ReadMachine(w.findAddonsCgroup(), nodestats.Use)
 	if m.CPU == nil || m.Memory == nil {
 		return runner.Usage{}
 	}

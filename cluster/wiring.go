@@ -237,7 +237,7 @@ func (w *wiring) nodeRequests() map[string]peer.Handler {
 
 	requests := streams.Handlers()
 	requests[usage.Request] = usage.NewMeter(measure).Accept
-	requests[usage.MachineRequest] = usage.NewMachineMeter(w.name, measureMachine).Accept
+	requests[usage.MachineRequest] = usage.NewMachineMeter(w.name, w.measureMachine).Accept
 	requests[usage.TrafficRequest] = usage.TrafficHandler(w.ingressStats)
 	requests[addonRequest] = w.acceptForAddon
 	return requests

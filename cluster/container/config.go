@@ -41,8 +41,8 @@ type Config struct {
 	// Reserved is what all containers together must leave to the node and to the machine's other programs: bytes of
 	// "memory", and a number of "pids". If Cgroup or one of its parents has a lower limit than the machine's size, the
 	// reserve is taken from that limit. The node offers no more memory than is left, unless it is set to offer more
-	// than the machine has. An amount of 0 reserves nothing. Reserved needs a Cgroup. Default: a tenth of each, and at
-	// most 1 GiB and 4,096.
+	// than the machine has. An amount of 0 reserves nothing, and any other amount of memory is at least 1 MiB. CPU
+	// cannot be reserved. Reserved needs a Cgroup. Default: a tenth of each, and at most 1 GiB and 4,096.
 	Reserved map[string]int64
 	// PodPIDs is the most processes and threads that one pod may have, whatever its limit "pids". Negative: no bound.
 	// Default: half of what all pods may have.
@@ -84,7 +84,11 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-func (c Config) validate() error {
+// minReservedMemory catches a quantity with the wrong suffix.
+const minReservedMemory = 1 << 20
+
+// Validate returns the faults that [Open] finds in c on any machine, as joined *clusterparts.FieldError values, or nil.
+func (c Config) Validate() error {
 	errs := validation.FieldErrors{Object: "container.Config"}
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
@@ -106,10 +110,14 @@ func (c Config) validate() error {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(c.Reserved)) {
-		if name != "memory" && name != "pids" {
-			errs.Add("Reserved["+name+"]", `is unknown; only "memory" and "pids" can be reserved`)
-		} else if c.Reserved[name] < 0 {
-			errs.Addf("Reserved["+name+"]", "is %d; must not be negative", c.Reserved[name])
+		switch field, amount := "Reserved["+name+"]", c.Reserved[name]; {
+		case name != "memory" && name != "pids":
+			errs.Add(field, `is unknown; only "memory" and "pids" can be reserved`)
+		case amount < 0:
+			errs.Addf(field, "is %d; must not be negative", amount)
+		case name == "memory" && amount > 0 && amount < minReservedMemory:
+			errs.Addf(field, "is %d, in bytes; must be 0 or at least 1Mi (128Mi is 128 MiB, but 128m is 0.128 bytes)",
+				amount)
 		}
 	}
 
@@ -127,3 +135,8 @@ func (c Config) validate() error {
 	c.UserIDs.validate(&errs, "UserIDs")
 	return errs.Err()
 }
+
+// CheckMachine returns the faults that [Open] finds in a valid c on this machine only, such as a reserve that leaves
+// the pods nothing. They are joined *clusterparts.FieldError values. CheckMachine changes nothing, and needs no [Main].
+// The default of Cgroup is that of the calling process.
+func (c Config) CheckMachine() error { return checkMachine(c) }

@@ -38,8 +38,8 @@ func TestIDsAndSysctlsOfAConfigAreChecked(t *testing.T) {
 		{Config{UnsafeSysctls: []string{"vm.swappiness"}}, "UnsafeSysctls[0]"},
 	} {
 		c.cfg.Dir = "dir"
-		if f, ok := errors.AsType[*clusterparts.FieldError](c.cfg.validate()); !ok || f.Path != c.path {
-			t.Errorf("%+v: %v", c.cfg, c.cfg.validate())
+		if f, ok := errors.AsType[*clusterparts.FieldError](c.cfg.Validate()); !ok || f.Path != c.path {
+			t.Errorf("%+v: %v", c.cfg, c.cfg.Validate())
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 //
 // Errors: *clusterparts.FieldError; image.ErrLocked if a Runtime has Dir; an error that names what does not end.
 func KillAll(ctx context.Context, cfg Config) error {
-	if err := cfg.validate(); err != nil {
+	if err := cfg.Validate(); err != nil {
 		return err
 	}
 	if err := killAll(ctx, cfg); err != nil {

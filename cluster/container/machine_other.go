@@ -12,6 +12,8 @@ import (
 
 func enterMain() error { return nil }
 
+func checkMachine(Config) error { return nil }
+
 func openMachine(context.Context, Config) (machine, *image.Store, error) {
 	return nil, nil, fmt.Errorf("%w: containers need Linux", errors.ErrUnsupported)
 }

@@ -25,6 +25,8 @@ import (
 type bounds struct {
 	memory, pids int64 // of all pods together
 	podPIDs      int64
+
+	machineMemory int64 // with the reserve
 }
 
 // measureMachine returns the size of the machine, as far as the limits above the pods leave it to them. systemd gives a
@@ -38,6 +40,7 @@ func measureMachine(cfg Config) pressure.Room {
 }
 
 func chooseBounds(cfg Config, machine pressure.Room, controllers []string) (b bounds) {
+	b.machineMemory = machine.MemoryBytes
 	if slices.Contains(controllers, "memory") {
 		b.memory = leaveReserve(cfg.Reserved, "memory", machine.MemoryBytes, 1<<30)
 	}
@@ -61,6 +64,8 @@ func leaveReserve(reserved map[string]int64, resource string, total, mostByDefau
 	}
 	return total - reserve
 }
+
+func checkMachine(cfg Config) error { return checkReserved(cfg, measureMachine(cfg)) }
 
 // checkReserved refuses a reserve that leaves the pods nothing.
 func checkReserved(cfg Config, machine pressure.Room) error {
@@ -143,6 +148,10 @@ func (m *linuxMachine) enforcedLimits() []string {
 		names = append(names, "sharedLimits."+name)
 	}
 	return names
+}
+
+func (m *linuxMachine) size() (memory int64, podsCgroup string) {
+	return m.bounds.machineMemory, string(m.cgroup)
 }
 
 // room returns what the cgroup of all pods has left.

@@ -79,10 +79,11 @@ func TestCgroupOfAllPodsLeavesTheReserve(t *testing.T) {
 		m.leavePods(160<<20, 200)
 		m.start()
 
+		machineMemory := pressure.Measure(m.Dir).MemoryBytes
 		m.awaitNil(func() error {
 			row, err := m.Nodes.Get(m.ctx(), "n1")
 			offered, withheld := row.Value.Status.Resources, row.Value.Status.Withheld["memory"]
-			if offered["memory"] != 160<<20 || offered["pids"] != 200 || withheld != procfs.MachineMemory()-160<<20 {
+			if offered["memory"] != 160<<20 || offered["pids"] != 200 || withheld != machineMemory-160<<20 {
 				return fmt.Errorf("the node offers %v and withholds %d (%w)", offered, withheld, err)
 			}
 			return nil
@@ -130,12 +131,34 @@ func TestReserveIsTakenFromTheLimitsAboveThePods(t *testing.T) {
 	outer := cgroup.Path(m.Runtime.Cgroup).Child("outer")
 	check(outer.Limit(cgroup.Limits{Memory: 500 << 20, PIDs: 300, Weight: -1}))
 	m.Runtime.Cgroup = string(outer.Child("node"))
+	m.Summaries = m.Dir + "/summaries"
 	m.start()
 
 	m.awaitNil(func() error {
 		row, err := m.Nodes.Get(m.ctx(), "n1")
-		if offered := row.Value.Status.Resources; offered["memory"] != 450<<20 || offered["pids"] != 270 {
-			return fmt.Errorf("the node offers %v (%w)", offered, err)
+		offered, withheld := row.Value.Status.Resources, row.Value.Status.Withheld["memory"]
+		if offered["memory"] != 450<<20 || offered["pids"] != 270 || withheld != 50<<20 {
+			return fmt.Errorf("the node offers %v and withholds %d (%w)", offered, withheld, err)
+		}
+		return nil
+	})
+
+	m.awaitNil(func() error {
+		s, err := m.readSummary()
+		if err != nil || s.Machine.MemoryBytes != 500<<20 || s.Machine.Memory.WorkingSet > 500<<20 {
+			return fmt.Errorf("the machine has %d bytes, and uses %+v (%w)", s.Machine.MemoryBytes, s.Machine.Memory, err)
+		}
+		return nil
+	})
+
+	// Without a reserve the limit still holds.
+	m.stop(unix.SIGTERM)
+	m.Runtime.Reserved = map[string]int64{"memory": 0}
+	m.start()
+	m.awaitNil(func() error {
+		row, err := m.Nodes.Get(m.ctx(), "n1")
+		if s := row.Value.Status; s.Resources["memory"] != 500<<20 || s.Withheld["memory"] != 0 {
+			return fmt.Errorf("the node offers %v and withholds %v (%w)", s.Resources, s.Withheld, err)
 		}
 		return nil
 	})

@@ -64,6 +64,7 @@ type machine interface {
 	newNetNS(ctx context.Context, r runner.Running) (*os.File, error)
 	releasePod(ctx context.Context, p workload.Pod) error
 	room() cluster.Room
+	size() (memory int64, podsCgroup string)
 	measurePod(p workload.Pod) runner.Usage
 	reclaim(ctx context.Context, dir string) (freed bool, err error)
 	devicePublisher(node *cluster.Node) func(context.Context) error
@@ -88,7 +89,7 @@ type Stats struct {
 // os.ErrPermission for an ordinary user who may not make a user namespace; errors.ErrUnsupported on other systems than
 // Linux.
 func Open(cfg Config) (*Runtime, error) {
-	if err := cfg.validate(); err != nil {
+	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 
@@ -146,7 +147,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 				}
 			}
 
-			if err := offerRoom(node, rt.machine.room()); err != nil {
+			memory, podsCgroup := rt.machine.size()
+			if err := offerRoom(node, rt.machine.room(), memory); err != nil {
 				return cluster.Attachment{}, err
 			}
 
@@ -164,6 +166,7 @@ func (rt *Runtime) Addon() cluster.Addon {
 				Steps:      []runner.Step{{Name: "containers", Undo: release}},
 				Stats:      func() any { return rt.Stats() },
 				Room:       rt.machine.room,
+				Cgroup:     podsCgroup,
 				MeasurePod: rt.machine.measurePod,
 				Dirs:       rt.dirs,
 				Reclaim:    rt.reclaim,

@@ -34,18 +34,23 @@ func serveSummaries(node *cluster.Node, socket string) {
 	}
 }
 
+func (m *machine) readSummary() (s nodestats.Summary, err error) {
+	c, err := net.Dial("unix", m.Summaries)
+	if err != nil {
+		return s, err
+	}
+	defer c.Close()
+
+	err = json.NewDecoder(c).Decode(&s)
+	return s, err
+}
+
 // awaitSummary waits until the node's only pod has so many containers, and check finds no fault with it.
 func (m *machine) awaitSummary(containers int, check func(p nodestats.Pod) bool) {
 	m.Helper()
 	m.awaitNil(func() error {
-		c, err := net.Dial("unix", m.Summaries)
+		s, err := m.readSummary()
 		if err != nil {
-			return err
-		}
-		defer c.Close()
-
-		var s nodestats.Summary
-		if err := json.NewDecoder(c).Decode(&s); err != nil {
 			return err
 		}
 		if len(s.Pods) != 1 || len(s.Pods[0].Containers) != containers || !check(s.Pods[0]) {

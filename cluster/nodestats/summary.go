@@ -29,7 +29,7 @@ type Summary struct {
 type Machine struct {
 	Booted      time.Time
 	Cores       int
-	MemoryBytes int64
+	MemoryBytes int64 // or a lower limit of a cgroup above all pods; Memory is then that cgroup's
 	Figures
 
 	Interfaces []Interface // without loopback and the links of pods; the one that has received most is first

@@ -58,22 +58,15 @@ func (n *Node) openImages() error {
 func (n *Node) openContainers() (*container.Runtime, error) {
 	s := n.settings
 	n.Devices = new(device.Inventory)
-	containers, err := container.Open(container.Config{
-		Devices:        n.Devices,
-		Dir:            s.path(containersDir),
-		Images:         n.Images,
-		Program:        s.Containers.Runtime,
-		Cgroup:         s.Containers.Cgroup,
-		Reserved:       s.Containers.Reserved,
-		PodPIDs:        s.Containers.PodPIDs,
-		RuntimeClasses: s.Containers.RuntimeClasses,
-		LogDir:         s.Logs.dirForShippers(),
-		SeccompDir:     s.path(seccompDir),
-		UnsafeSysctls:  s.Containers.UnsafeSysctls,
-		UserIDs:        container.IDRange(s.Containers.UserIDs),
-		ServiceLinks:   true,
-		Logger:         n.log,
-	})
+
+	cfg := s.Containers.runtimeConfig(s.path(containersDir))
+	cfg.Devices = n.Devices
+	cfg.Images = n.Images
+	cfg.LogDir = s.Logs.dirForShippers()
+	cfg.SeccompDir = s.path(seccompDir)
+	cfg.Logger = n.log
+
+	containers, err := container.Open(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("opening the container runner: %w", err)
 	}

@@ -13,8 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // containerSettings is the section "containers". docs/orchestrator/images.md describes the settings of images.
@@ -22,7 +24,7 @@ type containerSettings struct {
 	Runtime        string            `json:"runtime" fills:"container.Config.Program"`
 	RuntimeClasses map[string]string `json:"runtimeClasses"`
 	Cgroup         string            `json:"cgroup"`
-	Reserved       resourceSettings  `json:"reserved"`
+	Reserved       reservedSettings  `json:"reserved"`
 	PodPIDs        int64             `json:"podPIDs"`
 	UnsafeSysctls  []string          `json:"unsafeSysctls"`
 	UserIDs        idRangeSettings   `json:"userIDs"`
@@ -37,6 +39,13 @@ type containerSettings struct {
 	MaxExpansion  int      `json:"maxExpansion"`
 
 	Pushed pushedSettings `json:"pushed" fills:"registry.Config"`
+}
+
+// reservedSettings are the amounts that pods leave to the node.
+type reservedSettings scheduler.Resources
+
+func (s *reservedSettings) UnmarshalJSON(data []byte) error {
+	return (*scheduler.Resources)(s).UnmarshalJSON(data)
 }
 
 // idRangeSettings are the machine's IDs for the user namespaces of pods.
@@ -97,12 +106,35 @@ func (r registrySettings) findContradiction() error {
 	return nil
 }
 
+// anyDir stands for the node's directory in a check, since that is not known yet when the file is read.
+const anyDir = "."
+
 func (s *containerSettings) check() error {
+	errs := []error{s.runtimeConfig(anyDir).Validate()}
 	if from := cmp.Or(s.CollectFrom, 85); s.CollectTo > from {
-		return fmt.Errorf("containers.collectTo: is %d; must not exceed containers.collectFrom, which is %d",
-			s.CollectTo, from)
+		errs = append(errs, fmt.Errorf(
+			"containers.collectTo: is %d; must not exceed containers.collectFrom, which is %d", s.CollectTo, from))
 	}
-	return nil
+
+	return errors.Join(errs...)
+}
+
+// checkMachine returns the faults that check must not look for, since they depend on the machine.
+func (s *containerSettings) checkMachine() error { return s.runtimeConfig(anyDir).CheckMachine() }
+
+// runtimeConfig has the fields that this section fills.
+func (s *containerSettings) runtimeConfig(dir string) container.Config {
+	return container.Config{
+		Dir:            dir,
+		Program:        s.Runtime,
+		RuntimeClasses: s.RuntimeClasses,
+		Cgroup:         s.Cgroup,
+		Reserved:       s.Reserved,
+		PodPIDs:        s.PodPIDs,
+		UnsafeSysctls:  s.UnsafeSysctls,
+		UserIDs:        container.IDRange(s.UserIDs),
+		ServiceLinks:   true,
+	}
 }
 
 // imageConfig reads the files that the settings name.

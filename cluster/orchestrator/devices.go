@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/device/cdi"
 	"github.com/clusterparts/clusterparts/cluster/container/device/plugin"
+	"github.com/clusterparts/clusterparts/cluster/doctor"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -85,9 +87,57 @@ func (f deviceFiles) listDevices(exists func(path string) bool) (devices []devic
 	return devices
 }
 
-func isDeviceFile(path string) bool {
+func isDeviceFile(path string) bool { return checkDeviceFile(path) == nil }
+
+// checkDeviceFile returns an error that names the path.
+func checkDeviceFile(path string) error {
 	info, err := os.Stat(path)
-	return err == nil && info.Mode()&fs.ModeDevice != 0
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("%s does not exist", path)
+	case err != nil:
+		return err
+	case info.Mode()&fs.ModeDevice == 0:
+		return fmt.Errorf("%s is no device file", path)
+	}
+
+	return nil
+}
+
+// listUnusableFiles says for each path that gives no device why it gives none.
+func (s *deviceSettings) listUnusableFiles() (reasons []string) {
+	for _, name := range slices.Sorted(maps.Keys(s.Files)) {
+		for _, path := range s.Files[name].Paths {
+			if err := checkDeviceFile(path); err != nil {
+				reasons = append(reasons, fmt.Sprintf("devices.files[%s]: %v", name, err))
+			}
+		}
+	}
+	return reasons
+}
+
+// examineFiles only warns, since a device may be plugged in later.
+func (s *deviceSettings) examineFiles() (findings []doctor.Finding) {
+	for _, reason := range s.listUnusableFiles() {
+		findings = append(findings, doctor.Finding{
+			Check:    "devices",
+			Severity: doctor.Warning,
+			Text:     reason + ", so the node does not offer it.",
+			Advice:   "Correct the path, plug the device in, or load its driver.",
+		})
+	}
+	return findings
+}
+
+// warnOfUnusableFiles leaves out the reasons that its last call has returned.
+func (s *deviceSettings) warnOfUnusableFiles(log *slog.Logger, known []string) []string {
+	reasons := s.listUnusableFiles()
+	for _, reason := range reasons {
+		if !slices.Contains(known, reason) {
+			log.Warn("a device is not offered", "reason", reason)
+		}
+	}
+	return reasons
 }
 
 func (s *deviceSettings) cdiConfig(inventory *device.Inventory) cdi.Config {
@@ -113,12 +163,14 @@ func (s *deviceSettings) addons(inventory *device.Inventory, kubeletDir string) 
 
 	return append(addons, cluster.Addon{
 		Name: "device_files",
-		Open: func(*cluster.Node) (cluster.Attachment, error) { return s.offerFiles(inventory) },
+		Open: func(node *cluster.Node) (cluster.Attachment, error) {
+			return s.offerFiles(inventory, node.Config().Logger)
+		},
 	})
 }
 
 // offerFiles offers the files that the machine has, also those that are plugged in later.
-func (s *deviceSettings) offerFiles(inventory *device.Inventory) (cluster.Attachment, error) {
+func (s *deviceSettings) offerFiles(inventory *device.Inventory, log *slog.Logger) (cluster.Attachment, error) {
 	offers := map[string]*device.Offer{}
 	for name, files := range s.Files {
 		offer, err := inventory.Add(device.Resource{Name: name, Devices: files.listDevices(isDeviceFile)})
@@ -130,7 +182,10 @@ func (s *deviceSettings) offerFiles(inventory *device.Inventory) (cluster.Attach
 
 	hasSameID := func(a, b device.Device) bool { return a.ID == b.ID }
 	follow := func(ctx context.Context) error {
+		unusable := s.warnOfUnusableFiles(log, nil)
 		for retry.Sleep(ctx, deviceLookInterval) {
+			unusable = s.warnOfUnusableFiles(log, unusable)
+
 			offered, _ := inventory.Resources()
 			for name, offer := range offers {
 				devices := s.Files[name].listDevices(isDeviceFile)

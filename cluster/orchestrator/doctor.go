@@ -50,6 +50,9 @@ func examineMachine(ctx context.Context, call *Call) error {
 		return err
 	}
 
+	findings = append(findings, call.settings.Devices.examineFiles()...)
+	findings = append(findings, examineContainerSettings(call)...)
+
 	if cfg.Worker && len(cfg.Node.PodNetwork.Pods) == 0 {
 		findings = append(findings, doctor.Finding{
 			Check:    "settings",
@@ -74,6 +77,17 @@ func examineMachine(ctx context.Context, call *Call) error {
 	}
 
 	return nil
+}
+
+func examineContainerSettings(call *Call) (findings []doctor.Finding) {
+	for _, fault := range listFieldErrors(call.settings.Containers.checkMachine()) {
+		findings = append(findings, doctor.Finding{
+			Check:    "settings",
+			Severity: doctor.Problem,
+			Text:     "The node cannot start with " + call.program.rewordError(fault) + ".",
+		})
+	}
+	return findings
 }
 
 // runningNode is what a node knows and its settings do not say.

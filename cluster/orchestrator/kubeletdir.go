@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+
+	"github.com/clusterparts/clusterparts/cluster/csi"
 )
 
 const defaultKubeletDir = "/var/lib/kubelet"
@@ -14,8 +16,7 @@ type kubeletDirSetting string
 
 func (s *kubeletDirSetting) check() error {
 	dir := string(*s)
-	isRoot := filepath.Dir(filepath.Clean(dir)) == filepath.Clean(dir)
-	if dir != "" && dir != "off" && (!filepath.IsAbs(dir) || isRoot) {
+	if dir != "" && dir != "off" && (csi.Config{KubeletDir: dir}).Validate() != nil {
 		return fmt.Errorf(`kubeletDir: is %.80q; must be an absolute path below the root, or "off"`, dir)
 	}
 	return nil

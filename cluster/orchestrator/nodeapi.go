@@ -2,7 +2,6 @@ package orchestrator
 
 import (
 	"fmt"
-	"net"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/nodeapi"
@@ -15,8 +14,8 @@ type nodeAPISettings struct {
 }
 
 func (s *nodeAPISettings) check() error {
-	if _, _, err := net.SplitHostPort(s.Listen); s.Listen != "" && s.Listen != "off" && err != nil {
-		return fmt.Errorf(`nodeAPI.listen: is %.80q; must be host:port or "off"`, s.Listen)
+	if s.Listen != "off" && (nodeapi.Config{Listen: s.Listen}).Validate() != nil {
+		return fmt.Errorf(`nodeAPI.listen: is %.80q; must be host:port or "off", with a port up to 65535`, s.Listen)
 	}
 	return nil
 }

@@ -143,9 +143,11 @@ var typeDescriptions = map[reflect.Type]string{
 	reflect.TypeFor[netip.Prefix]():     "a range of addresses, such as 10.0.0.0/16",
 	reflect.TypeFor[slog.Level]():       "debug, info, warn or error",
 	reflect.TypeFor[resourceSettings](): "a mapping of amounts, such as {cpu: 500m, memory: 1Gi}",
+	reflect.TypeFor[reservedSettings](): "a mapping of amounts, such as {memory: 1Gi, pids: 4096}",
 	reflect.TypeFor[byteSize]():         "a size such as 10Mi",
 	reflect.TypeFor[duration]():         "a time such as 30s or 6h",
 	reflect.TypeFor[uint16]():           "a whole number from 0 to 65535",
+	reflect.TypeFor[uint32]():           "a whole number from 0 to 4294967295",
 }
 
 // describeType returns "" for a type whose own error says more.

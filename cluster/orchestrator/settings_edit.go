@@ -28,7 +28,7 @@ func changeSetting(_ context.Context, call *Call) error {
 
 	text, err = replaceValue(text, name, value)
 	if err == nil {
-		_, err = decodeSettings(text, p.Settings)
+		err = p.checkChange(text, name)
 	}
 	if err != nil {
 		return fmt.Errorf("%s is unchanged: %w", file, err)
@@ -39,6 +39,19 @@ func changeSetting(_ context.Context, call *Call) error {
 	}
 
 	return call.printf("Saved %s. A node reads the file when it starts.\n", file)
+}
+
+// checkChange asks the machine only about the section that changes, since the file may be meant for another machine.
+func (p *program) checkChange(text []byte, name string) error {
+	s, err := decodeSettings(text, p.Settings)
+	if err != nil {
+		return err
+	}
+
+	if section, _, _ := strings.Cut(name, "."); section == "containers" {
+		return s.Containers.checkMachine()
+	}
+	return nil
 }
 
 // replaceFile keeps the file's mode, and a link to the file. A new file is private, since it may get a token.

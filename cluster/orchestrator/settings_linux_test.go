@@ -34,9 +34,7 @@ func TestBadValuesAreRefusedByTheNode(t *testing.T) {
 		{"workers: {connectRate: -1}", "workers.connectRate: "},
 		{"gateway: {http: nowhere}", "gateway.http"},
 		{"gateway: {https: nowhere}", "gateway.https"},
-		{"containers: {runtimeClasses: {a: ''}}", "containers.runtimeClasses[a]: "},
-		{"containers: {unsafeSysctls: [vm.swappiness]}", "containers.unsafeSysctls[0]: "},
-		{"containers: {userIDs: {first: 100000}}", "containers.userIDs.first: "},
+		{"containers: {reserved: {memory: 1Pi}}", "containers.reserved[memory]: "},
 		{"containers: {mirrors: {docker.io: [':']}}", "containers.mirrors["},
 		{"api: {listen: nowhere}", "api.listen: "},
 		{"api: {hosts: ['a b']}", "api.hosts[0]: "},
@@ -51,6 +49,31 @@ func TestBadValuesAreRefusedByTheNode(t *testing.T) {
 		}
 		expectOperatorsWords(t, said, c.want)
 	}
+}
+
+func TestSettingsSetRefusesAReserveBeyondTheMachine(t *testing.T) {
+	options := useSettings(t, "")
+	expectRun(t, options, "settings set containers.reserved.memory 1Pi", 1, "unchanged: containers.reserved[memory]: ")
+	expectRun(t, options, "settings set containers.reserved.pids 5000000", 1, "must be less than the machine's")
+	expectRun(t, options, "settings set containers.reserved.memory 1Mi", 0, "Saved")
+
+	// The file may be another machine's.
+	writeText(t, "settings.yaml", "containers: {reserved: {memory: 1Pi}}")
+	expectRun(t, options, "settings set logs.files 3", 0, "Saved")
+}
+
+func TestDoctorNamesSettingsThatDoNotFitTheMachine(t *testing.T) {
+	t.Parallel()
+	m := bootMachines(t, "a")[0]
+	writeText(t, filepath.Join(m.Home, "bad.yaml"),
+		"{containers: {reserved: {memory: 1Pi}}, devices: {files: {a.test/b: {paths: [/dev/fuze]}}}}")
+
+	said, err := m.Run(m.ctx, nil, "orchestrator doctor -config bad.yaml")
+	if err == nil {
+		t.Error("doctor finds no problem")
+	}
+	expectOperatorsWords(t, said, "problem    settings    The node cannot start with containers.reserved[memory]: is ")
+	expectOperatorsWords(t, said, "warning    devices     devices.files[a.test/b]: /dev/fuze does not exist")
 }
 
 // pushBusybox gives the cluster the image registry.cluster.local/busybox:1.

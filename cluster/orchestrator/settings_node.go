@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -23,7 +23,7 @@ type logSettings struct {
 }
 
 func (s *logSettings) check() error {
-	if s.Dir != "" && s.Dir != "off" && !filepath.IsAbs(s.Dir) {
+	if s.Dir != "off" && (container.Config{Dir: anyDir, LogDir: s.Dir}).Validate() != nil {
 		return fmt.Errorf(`logs.dir: is %.80q; must be an absolute path, or "off"`, s.Dir)
 	}
 	return nil

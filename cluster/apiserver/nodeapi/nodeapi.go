@@ -45,17 +45,34 @@ type Config struct {
 	Network clusterparts.Network
 }
 
+// Validate returns a *clusterparts.FieldError if no machine could listen on c.Listen, or nil.
+func (c Config) Validate() error {
+	if c.Listen == "" {
+		return nil
+	}
+
+	_, port, err := net.SplitHostPort(c.Listen)
+	if err == nil {
+		_, err = net.LookupPort("tcp", port)
+	}
+	if err == nil {
+		return nil
+	}
+
+	return &clusterparts.FieldError{
+		Object: "nodeapi.Config",
+		Path:   "Listen",
+		Reason: fmt.Sprintf("is %.80q; must be host:port, with a port up to 65535", c.Listen),
+	}
+}
+
 // Addon returns the addon, for cluster.Config.Addons. The addon does nothing while nobody asks.
 //
 // Errors of cluster.Open: a *clusterparts.FieldError for cfg, the error of listening, and cluster.ErrNoStore.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: nodelink.Addon, Open: func(n *cluster.Node) (cluster.Attachment, error) {
-		if _, _, err := net.SplitHostPort(cfg.Listen); cfg.Listen != "" && err != nil {
-			return cluster.Attachment{}, &clusterparts.FieldError{
-				Object: "nodeapi.Config",
-				Path:   "Listen",
-				Reason: fmt.Sprintf("is %.80q; must be host:port", cfg.Listen),
-			}
+		if err := cfg.Validate(); err != nil {
+			return cluster.Attachment{}, err
 		}
 		if n.KV == nil {
 			return cluster.Attachment{}, cluster.ErrNoStore

@@ -168,13 +168,18 @@ func (c cgroup) readMemory() *nodestats.Memory {
 	return m
 }
 
-func (c cgroup) readLimits() *nodestats.Limits {
+// readMemoryLimit returns 0 if there is none.
+func (c cgroup) readMemoryLimit() int64 {
 	const noMemoryLimit = 1 << 62 // version 1 shows nearly the highest number
 
-	l := &nodestats.Limits{Threads: numberIn(c.read("pids", "pids.max"))}
 	if limit := numberIn(c.read("memory", c.choose("memory.limit_in_bytes", "memory.max"))); limit < noMemoryLimit {
-		l.Memory = limit
+		return limit
 	}
+	return 0
+}
+
+func (c cgroup) readLimits() *nodestats.Limits {
+	l := &nodestats.Limits{Threads: numberIn(c.read("pids", "pids.max")), Memory: c.readMemoryLimit()}
 
 	quota, period, _ := bytes.Cut(c.read("cpu", c.choose("cpu.cfs_quota_us", "cpu.max")), []byte(" "))
 	l.CPUQuota = time.Duration(numberIn(quota)) * time.Microsecond

@@ -1,6 +1,7 @@
 package kernelstats
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -93,15 +94,38 @@ func TestBothVersionsGiveTheSameFigures(t *testing.T) {
 }
 
 func TestTrueRootOfVersion2IsReadFromProc(t *testing.T) {
-	m := NewReader(writeRoot(t, version2)).ReadMachine(nodestats.Use)
+	m := NewReader(writeRoot(t, version2)).ReadMachine("", nodestats.Use)
 	if m.CPU.Total != 1600*time.Millisecond || m.Memory.WorkingSet != 400<<10 || m.Memory.Cache != 200<<10 ||
 		m.MemoryBytes != 1000<<10 || m.Booted.Unix() != 1700000000 {
 		t.Errorf("%+v %+v %+v", m, m.CPU, m.Memory)
 	}
 }
 
+func TestLimitAboveThePodsIsTheMachinesSize(t *testing.T) {
+	for _, c := range []struct {
+		version          map[string]string
+		file, limit      string
+		size, workingSet int64
+	}{
+		{version1, "memory/a/memory.limit_in_bytes", "4096", 4096, 700},
+		{version2, "a/memory.max", "4096", 4096, 700},
+		{version2, "memory.max", "800000", 800000, 400 << 10}, // the machine is a container
+		{version2, "a/memory.max", "2000000", 1000 << 10, 400 << 10},
+		{version2, "other/memory.max", "4096", 1000 << 10, 400 << 10},
+	} {
+		files := maps.Clone(c.version)
+		files["proc/stat"], files["proc/meminfo"] = version2["proc/stat"], version2["proc/meminfo"]
+		files["sys/fs/cgroup/"+c.file] = c.limit
+
+		m := NewReader(writeRoot(t, files)).ReadMachine("/a/missing", nodestats.Use)
+		if m.MemoryBytes != c.size || m.Memory.WorkingSet != c.workingSet {
+			t.Errorf("with %s in %s, the machine uses %d of %d", c.limit, c.file, m.Memory.WorkingSet, m.MemoryBytes)
+		}
+	}
+}
+
 func TestThisMachineIsMeasured(t *testing.T) {
-	m := NewReader("").ReadMachine(nodestats.All)
+	m := NewReader("").ReadMachine("", nodestats.All)
 	if m.CPU.Total <= 0 || m.Memory.WorkingSet <= 0 || m.Memory.WorkingSet > m.MemoryBytes || m.Tasks.Threads <= 0 {
 		t.Errorf("%+v %+v %+v", m.CPU, m.Memory, m.Tasks)
 	}

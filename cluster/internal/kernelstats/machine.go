@@ -12,8 +12,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 )
 
-// ReadMachine returns all but the machine's interfaces and its disk.
-func (r *Reader) ReadMachine(parts nodestats.Parts) nodestats.Machine {
+// ReadMachine returns all but the machine's interfaces and its disk. If podsCgroup or one of its parents has a limit
+// below the machine's memory, the lowest such limit is the machine's size, and the memory is that of its cgroup.
+func (r *Reader) ReadMachine(podsCgroup string, parts nodestats.Parts) nodestats.Machine {
 	m := nodestats.Machine{Cores: runtime.NumCPU()}
 	if parts&(nodestats.Use|nodestats.Details) == 0 {
 		return m
@@ -40,12 +41,29 @@ func (r *Reader) ReadMachine(parts nodestats.Parts) nodestats.Machine {
 		r.addMachineFaults(m.Memory)
 	}
 
+	root.narrowMemory(&m, podsCgroup)
+
 	if root.detailed {
 		m.IO = root.readBlockIO()
 		m.Tasks, m.Limits = r.readMachineTasks()
 	}
 
 	return m
+}
+
+// narrowMemory also looks at the root, which has a limit on a machine that is a container. Of equal limits it takes the
+// outermost, whose cgroup counts most.
+func (c cgroup) narrowMemory(m *nodestats.Machine, podsCgroup string) {
+	whole := m.MemoryBytes
+	for c.path = path.Clean("/" + podsCgroup); ; c.path = path.Dir(c.path) {
+		if limit := c.readMemoryLimit(); limit > 0 && limit < whole && limit <= m.MemoryBytes {
+			m.MemoryBytes = limit
+			m.Memory = cmp.Or(c.readMemory(), m.Memory)
+		}
+		if c.path == "/" {
+			return
+		}
+	}
 }
 
 func parseMachineCPU(stat []byte) *nodestats.CPU {

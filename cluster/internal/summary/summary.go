@@ -42,6 +42,8 @@ type Source struct {
 	DiskUsage func(context.Context) []workload.DiskUsage
 	// Network is nil on a node without one.
 	Network *podnet.Network
+	// Cgroup returns that of cluster.Attachment, or "".
+	Cgroup func() string
 
 	disk kernelstats.Disk
 }
@@ -54,7 +56,7 @@ func (s *Source) Read(ctx context.Context, parts nodestats.Parts) *nodestats.Sum
 	})
 
 	kernel := kernelstats.NewReader("")
-	out := &nodestats.Summary{Node: s.Node, Time: time.Now(), Machine: kernel.ReadMachine(parts)}
+	out := &nodestats.Summary{Node: s.Node, Time: time.Now(), Machine: kernel.ReadMachine(s.Cgroup(), parts)}
 	for _, p := range pods {
 		out.Pods = append(out.Pods, readPod(kernel, p, parts))
 	}
