@@ -146,7 +146,7 @@ func TestReserveIsTakenFromTheLimitsAboveThePods(t *testing.T) {
 	m.awaitNil(func() error {
 		s, err := m.readSummary()
 		if err != nil || s.Machine.MemoryBytes != 500<<20 || s.Machine.Memory.WorkingSet > 500<<20 {
-			return fmt.Errorf("the machine has %d bytes, and uses %+v (%w)", s.Machine.MemoryBytes, s.Machine.Memory, err)
+			return fmt.Errorf("the machine has %d, and uses %+v (%w)", s.Machine.MemoryBytes, s.Machine.Memory, err)
 		}
 		return nil
 	})
