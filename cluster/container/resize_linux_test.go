@@ -13,6 +13,9 @@ import (
 const showLimits = `cd /sys/fs/cgroup; if [ -e cpu.max ]; then echo $(cut -d' ' -f1 cpu.max) $(cat memory.max); ` +
 	`else echo $(cat cpu/cpu.cfs_quota_us memory/memory.limit_in_bytes); fi`
 
+// showVolumeSize prints the KiB of the volume of withMemoryVolume.
+const showVolumeSize = "df -k /m | awk 'NR == 2 { print $2 }'"
+
 func (m *machine) resize(name string, to ...workload.ContainerSize) {
 	m.ok(m.Pods.Resize(m.ctx(), "default/"+name, workload.Size{Containers: to}))
 }
@@ -68,7 +71,7 @@ func TestResizeChangesTheCgroupsAndVolumesOfRunningContainers(t *testing.T) {
 		m.exec("a", "rm /m/held")
 		m.equal("the restarts", m.awaitPod("a", isResized).Restarts, 1)
 		expect("main", "30000 25165824")
-		m.equal("the volume's size", strings.TrimSpace(m.exec("a", "df -k /m | awk 'NR == 2 { print $2 }'")), "45056")
+		m.equal("the volume's size", strings.TrimSpace(m.exec("a", showVolumeSize)), "45056")
 	})
 }
 
@@ -77,7 +80,7 @@ func TestARestartForAResizeAlsoResizesTheMemoryVolumes(t *testing.T) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()
 
-		m.put("a", "df -k /m | awk 'NR == 2 { print $2 }'; "+idle, withMemoryVolume(workload.Pod{
+		m.put("a", showVolumeSize+idle, withMemoryVolume(workload.Pod{
 			Restart:         workload.Always,
 			Limits:          limitsOf("", 500, 32).Limits,
 			RestartOnResize: []string{"memory"},
@@ -86,6 +89,7 @@ func TestARestartForAResizeAlsoResizesTheMemoryVolumes(t *testing.T) {
 
 		m.resize("a", limitsOf("", 500, 16))
 		m.equal("the reason", m.awaitPod("a", isResized).Exit.Reason, "Resized")
-		m.await("the new size", func() bool { return strings.HasSuffix(m.log("a"), "16384\n") })
+		m.awaitExec("a")
+		m.await("the new size", func() bool { return m.exec("a", showVolumeSize) == "16384\n" })
 	})
 }

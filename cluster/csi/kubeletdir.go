@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -98,12 +99,26 @@ func isSameDir(a, b string) bool {
 	return first != nil && second != nil && os.SameFile(first, second)
 }
 
-// release is for a node that has left its cluster. The directories stay, since they may have files of drivers.
+// belongsTo also holds once the owner's directory is gone.
+func (k kubeletDir) belongsTo(owner string) bool {
+	other, err := os.Readlink(k.ownerLink())
+	return err == nil && (other == owner || isSameDir(other, owner))
+}
+
+// release is for a node that has left its cluster. A directory stays if it has files of drivers, or is a mount.
 func (k kubeletDir) release(owner string) error {
-	if other, _ := os.Readlink(k.ownerLink()); !isSameDir(other, owner) {
+	if !k.belongsTo(owner) {
 		return nil
 	}
-	return removeEmpty(k.ownerLink())
+	if err := removeEmpty(k.ownerLink()); err != nil {
+		return err
+	}
+
+	for _, dir := range []string{k.registry(), k.join("plugins"), k.join("pods"), string(k)} {
+		_ = syscall.Rmdir(dir) // unlike os.Remove, it leaves an operator's link alone
+	}
+
+	return nil
 }
 
 // volumeData is the file beside a mount point, which some drivers read when they restart.

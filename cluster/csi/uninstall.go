@@ -2,7 +2,6 @@ package csi
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 )
 
@@ -11,7 +10,7 @@ import (
 // must have ended. No driver is called, and no file of a driver or a volume is removed.
 func Uninstall(dir, nodeDir string) error {
 	k := kubeletDir(dir)
-	if owner, _ := os.Readlink(k.ownerLink()); dir == "" || !isSameDir(owner, nodeDir) {
+	if dir == "" || !k.belongsTo(nodeDir) {
 		return nil
 	}
 

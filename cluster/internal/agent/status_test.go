@@ -19,7 +19,11 @@ func TestEachFieldThatIsCopiedIsCompared(t *testing.T) {
 		case reflect.Pointer:
 			v.Set(reflect.New(v.Type().Elem()))
 		case reflect.Struct:
-			v.Set(reflect.ValueOf(time.Unix(1, 0)))
+			if v.Type() == reflect.TypeFor[time.Time]() {
+				v.Set(reflect.ValueOf(time.Unix(1, 0)))
+			} else {
+				v.FieldByName("Node").SetString("n1") // a Nomination
+			}
 		default:
 			v.Set(reflect.ValueOf(1).Convert(v.Type()))
 		}
