@@ -186,6 +186,6 @@ func (s *ownSocket) isInPlace() bool {
 
 func (s *ownSocket) remove() {
 	if s.isInPlace() {
-		os.Remove(s.path) // or else the next server does
+		_ = os.Remove(s.path) // or else the next server does
 	}
 }
