@@ -181,6 +181,9 @@ type podSizes struct{ wanted, granted, running *shownSize }
 
 func (v *view) findSizes(s *stored, first shownSpec) podSizes {
 	r := s.Status.Resize
+	if r == nil && s.Status.Node == "" { // its status shows no size, so a create need not decode one
+		return podSizes{&noSize, &noSize, &noSize}
+	}
 	if r == nil {
 		size := v.findFirstSize(first)
 		return podSizes{size, size, size}
