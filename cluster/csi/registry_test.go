@@ -484,6 +484,7 @@ func TestVolumeStaysAttachedWhileThePathOfItsMountIsUnreadable(t *testing.T) {
 		l.awaitDatabase("w1")
 
 		files, _ := filepath.Glob(filepath.Join(l.Node("w1").Config().Dir, "csi/made/pods/*/mount.path"))
+		synctest.Wait() // here and below, the node must not look while the record is missing
 		l.check(nil, errors.Join(os.Rename(files[0], files[0]+"~"), os.Mkdir(files[0], 0o700)))
 		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 		l.awaitMessage("db-0", "reading the path of its mount")
@@ -491,6 +492,7 @@ func TestVolumeStaysAttachedWhileThePathOfItsMountIsUnreadable(t *testing.T) {
 			t.Fatalf("the volume has %+v", s)
 		}
 
+		synctest.Wait()
 		l.check(nil, errors.Join(os.Remove(files[0]), os.Rename(files[0]+"~", files[0])))
 		l.await("the volume is detached", func() bool { return len(l.volume().Status.Attachments) == 0 })
 	})
