@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261231114450-d38cfd49d6e8
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231082151-9ebaab333c22
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231114458-7774b54500a1
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
