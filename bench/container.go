@@ -1,5 +1,7 @@
 package main
 
+import "context"
+
 // pullCost is in seconds.
 type pullCost struct{ time, cpu float64 }
 
@@ -18,6 +20,21 @@ const (
 	containerd = "containerd 1.6.20"
 	kubelet    = "Kubernetes 1.34.3, " + containerd + ", runc"
 )
+
+// workRound has the CPU for one piece of a node's work, in ms.
+type workRound struct{ ours, kubelet float64 }
+
+func workRow(work string, limit float64, measure func(context.Context) (workRound, error)) row {
+	rounds := &sharedRounds[workRound]{measure: measure}
+	return row{
+		area:   "container",
+		work:   work,
+		unit:   "ms",
+		peer:   kubelet,
+		target: ratioAtMost(limit),
+		both:   rounds.both(func(r workRound) (float64, float64) { return r.ours, r.kubelet }),
+	}
+}
 
 func containerRows() (rows []row) {
 	pods := &sharedRounds[podRound]{measure: measurePods}
@@ -57,7 +74,9 @@ func containerRows() (rows []row) {
 	add("each of 50 pods, without its program: PSS", "MB", 0.15, false, func(c podCosts) float64 { return c.podPSS })
 	add("a second with 50 idle pods: CPU", "ms", 0.25, false, func(c podCosts) float64 { return c.idleCPU })
 
-	rows = append(rows, scrapeRow(), logRow())
+	rows = append(rows,
+		workRow("a scrape of a node with 100 pods: CPU", 0.25, measureScrapes),
+		workRow("100,000 lines of log: the node's CPU", 1, measureLogs))
 
 	pulls := &sharedRounds[pullRound]{measure: measurePulls}
 	return append(rows,

@@ -19,42 +19,8 @@ const (
 	logBursts   = 5
 )
 
-// measureLogs gives each contender a new machine, one after the other.
-func measureLogs(ctx context.Context) (r logRound, err error) {
-	r.kubelet, err = measureLoggingMachine(ctx, startKubernetes)
-	if err != nil {
-		return r, prefixError(kubelet, err)
-	}
-
-	r.ours, err = measureLoggingMachine(ctx, startOurNode("crun"))
-	return r, prefixError("ours", err)
-}
-
-func measureLoggingMachine(
-	ctx context.Context, boot func(context.Context, *podMachine) (startPodsFunc, error),
-) (cpu float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
-
-	m, err := openPodMachine()
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, m.close()) }()
-
-	if err := writePodImage(m.dir + "/image.tar"); err != nil {
-		return 0, err
-	}
-
-	startPods, err := boot(ctx, m)
-	if err != nil {
-		return 0, err
-	}
-	if err := startPods(ctx, []string{"talker"}); err != nil {
-		return 0, err
-	}
-
-	return m.measureLogging(ctx)
+func measureLogs(ctx context.Context) (workRound, error) {
+	return compareWork(ctx, []string{"talker"}, (*podMachine).measureLogging)
 }
 
 // measureLogging returns the CPU that a burst of lines adds to that of the idle machine. The lines go into the

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -24,47 +23,13 @@ const (
 
 var scrapedPaths = []string{"/metrics", "/metrics/cadvisor", "/metrics/resource"}
 
-// measureScrapes gives each contender a new machine, one after the other.
-func measureScrapes(ctx context.Context) (r scrapeRound, err error) {
-	r.kubelet, err = measureScrapedMachine(ctx, startKubernetes)
-	if err != nil {
-		return r, prefixError(kubelet, err)
-	}
-
-	r.ours, err = measureScrapedMachine(ctx, startOurNode("crun"))
-	return r, prefixError("ours", err)
-}
-
-func measureScrapedMachine(
-	ctx context.Context, boot func(context.Context, *podMachine) (startPodsFunc, error),
-) (cpu float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
-
-	m, err := openPodMachine()
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, m.close()) }()
-
-	if err := writePodImage(m.dir + "/image.tar"); err != nil {
-		return 0, err
-	}
-
-	startPods, err := boot(ctx, m)
-	if err != nil {
-		return 0, err
-	}
-
+func measureScrapes(ctx context.Context) (workRound, error) {
 	var names []string
 	for i := range scrapedPods {
 		names = append(names, fmt.Sprint("scraped-", i))
 	}
-	if err := startPods(ctx, names); err != nil {
-		return 0, err
-	}
 
-	return m.measureScrape(ctx)
+	return compareWork(ctx, names, (*podMachine).measureScrape)
 }
 
 // measureScrape returns the CPU that a scrape adds to that of the idle machine. So it leaves out what cAdvisor measures

@@ -36,6 +36,8 @@ var serviceConnectStraight, policyConnect, measureStressConnect = kernelBoth, ke
 
 func measurePulls(context.Context) (pullRound, error)             { return pullRound{}, errLinux }
 func measurePods(context.Context) (podRound, error)               { return podRound{}, errLinux }
+func measureScrapes(context.Context) (workRound, error)           { return workRound{}, errLinux }
+func measureLogs(context.Context) (workRound, error)              { return workRound{}, errLinux }
 func measureSharedPull(context.Context) (float64, float64, error) { return 0, 0, errLinux }
 func measurePolicyPath(context.Context) (policyPath, error)       { return policyPath{}, errLinux }
 func measurePolicyProgram(context.Context) (policyProgram, error) { return policyProgram{}, errLinux }
