@@ -47,9 +47,7 @@ func (s *deviceSettings) addTo(cfg *container.Config) []cluster.Addon {
 
 // offerFuse gives the node two devices, which are /dev/fuse under the names /dev/a and /dev/b.
 func (m *machine) offerFuse() {
-	if err := unix.Access("/dev/fuse", unix.R_OK|unix.W_OK); err != nil {
-		m.Skip("/dev/fuse:", err)
-	}
+	m.require(unix.Access("/dev/fuse", unix.R_OK|unix.W_OK) == nil, "/dev/fuse")
 
 	m.Devices = &deviceSettings{CDIDir: m.Dir + "/cdi"}
 	for _, id := range []string{"a", "b"} {
