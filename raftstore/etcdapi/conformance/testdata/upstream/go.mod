@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231114450-d38cfd49d6e8
+	github.com/clusterparts/clusterparts v0.0.0-20261231115156-b9bb5f23e3f2
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231114458-7774b54500a1
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
