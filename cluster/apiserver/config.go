@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -65,7 +66,14 @@ type Config struct {
 
 	// Logger gets the failures of requests and controllers. Default: the node's logger.
 	Logger *slog.Logger
+
+	// TestMode is set by package apitest. Other programs leave it zero.
+	TestMode TestMode
 }
+
+// TestMode has the settings by which package apitest switches off parts of a server. Only apitest can make a TestMode
+// that is not zero.
+type TestMode testmode.Handle
 
 // User is the identity of a client. Members of the group "system:masters" may do anything. Other users may do what
 // their roles permit.
