@@ -213,6 +213,8 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	if check := kindRules[t.Kind]; check != nil {
 		t.Validate = check.validate
 	}
+	setWorkloadRules(t)
+
 	if columns := tables()[t.Kind]; columns != nil {
 		setColumns(t, columns)
 	}
