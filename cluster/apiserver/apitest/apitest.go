@@ -6,7 +6,10 @@
 //	client, err := dynamic.NewForConfig(env.REST)
 //
 // The cluster also runs in a testing/synctest bubble, in virtual time. Its containers only pretend to run, unless
-// Config.Run is set.
+// Config.Run is set. Config.Controllers switches controllers off, for a test that plays the cluster itself.
+//
+// A suite that is written for envtest needs no edit and no import: the directory assets has programs for
+// KUBEBUILDER_ASSETS.
 //
 // The server is not kube-apiserver, so also run some tests against a real cluster.
 // https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/testing.md lists the differences.
@@ -20,19 +23,23 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest/internal/testcluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/internal/memnet"
-	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // Config describes the cluster. The zero value has one node, whose containers only pretend to run.
@@ -41,6 +48,20 @@ type Config struct {
 	// its start, such as CustomResourceDefinitions and webhook configurations. A webhook that names a service is
 	// redirected to Env.Webhooks. Documents without a kind, and kustomizations, are skipped.
 	Manifests []string
+	// Objects are like Manifests, as Go values. A value needs no apiVersion and kind if its type is built in, such as a
+	// CustomResourceDefinition, or is in Scheme. The values are not modified. Default: none.
+	Objects []runtime.Object
+	// Scheme has the test's own types. A definition with several versions and without spec.conversion is converted by
+	// the webhook "/convert" at Env.Webhooks, if one of its types in Scheme is a conversion.Hub of controller-runtime.
+	// If such a definition has no hub and its versions differ, a warning is logged; Open without a Logger writes that
+	// warning to standard error. Default: no types.
+	Scheme *runtime.Scheme
+	// Controllers chooses the controllers that run. With &Controllers{} objects are only stored, as in envtest.
+	// Default: all controllers of a cluster run.
+	Controllers *Controllers
+	// ServiceRange has the addresses of services: a network with at least 4 addresses, outside 127.64.0.0/12. Default:
+	// envtest's 10.0.0.0/24 if Controllers is set, and otherwise 127.96.0.0/16.
+	ServiceRange netip.Prefix
 	// Nodes is the number of nodes, 1 to 100. The nodes are named n1, n2 and so on, and each offers 64 cores and
 	// 256 GiB of memory. Default 1.
 	Nodes int
@@ -61,6 +82,20 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// Controllers switches on single controllers. The zero value is like kube-apiserver by itself: there is no node, and a
+// status stays as the test writes it. Validation, defaults, admission, eviction, binding and graceful deletion work
+// without controllers.
+type Controllers struct {
+	// GarbageCollection deletes the objects whose owners are gone.
+	GarbageCollection bool
+	// Namespaces empties a deleted namespace, and then removes the namespace.
+	Namespaces bool
+	// Sets makes the pods of Deployments, Jobs and the other workloads, and writes the workloads' statuses.
+	Sets bool
+	// Pods places pods on the nodes, and runs their containers with Config.Run.
+	Pods bool
+}
+
 // Env is a running cluster. Its methods are safe for concurrent use.
 type Env struct {
 	// REST configures a client as an administrator, without a rate limit. To test an operator's roles, set Impersonate
@@ -74,6 +109,7 @@ type Env struct {
 	Webhooks WebhookServer
 
 	serveWebhooks func(http.Handler)
+	addUser       func(context.Context, apiserver.User) (*rest.Config, []byte, error)
 	close         func() error
 }
 
@@ -85,7 +121,7 @@ func Start(t testing.TB, cfg Config) *Env {
 		log = slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	}
 
-	env, err := openEnv(cfg, log)
+	env, err := openEnv(cfg, log, log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +148,9 @@ func (l testLog) Write(line []byte) (int, error) {
 // Errors: a *clusterparts.FieldError for an invalid Config, and the API's error for a manifest, with the name of the
 // manifest's file. After an error nothing stays open.
 func Open(cfg Config) (*Env, error) {
-	return openEnv(cfg, cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)))
+	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	urgent := cmp.Or(cfg.Logger, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	return openEnv(cfg, log, urgent)
 }
 
 // Close stops the cluster and its pods, and removes the cluster's files. Close may be called any number of times.
@@ -122,22 +160,64 @@ func (e *Env) Close() error { return e.close() }
 // in a synctest bubble needs ServeWebhooks, because a bubble cannot use real sockets.
 func (e *Env) ServeWebhooks(h http.Handler) { e.serveWebhooks(h) }
 
-const startTimeout = 2 * time.Minute
+// AddUser returns a configuration like REST for a user with a certificate of its own. The user may do what the roles
+// that are bound to the name and the groups permit. The name has 1 to 512 bytes.
+//
+// Errors: a *clusterparts.FieldError for an invalid name or an empty group, and clusterparts.ErrClosed.
+func (e *Env) AddUser(ctx context.Context, name string, groups ...string) (*rest.Config, error) {
+	config, _, err := e.addUser(ctx, apiserver.User{Name: name, Groups: groups})
+	if err != nil {
+		return nil, fmt.Errorf("apitest: adding user %.80q: %w", name, err)
+	}
+	return config, nil
+}
 
-func openEnv(cfg Config, log *slog.Logger) (*Env, error) {
+func (cfg *Config) defaultAndValidate() error {
+	refuse := func(path, format string, args ...any) error {
+		return &clusterparts.FieldError{Object: "apitest.Config", Path: path, Reason: fmt.Sprintf(format, args...)}
+	}
+
 	cfg.Nodes = cmp.Or(cfg.Nodes, 1)
 	if cfg.Nodes < 1 || cfg.Nodes > 100 {
-		return nil, &clusterparts.FieldError{
-			Object: "apitest.Config",
-			Path:   "Nodes",
-			Reason: fmt.Sprintf("is %d; must be 1 to 100", cfg.Nodes),
+		return refuse("Nodes", "is %d; must be 1 to 100", cfg.Nodes)
+	}
+
+	if cfg.Controllers != nil {
+		cfg.Controllers = new(*cfg.Controllers)
+		cfg.ServiceRange = cmp.Or(cfg.ServiceRange, netip.MustParsePrefix(testcluster.EnvtestServices))
+		if !cfg.Controllers.Pods && (cfg.Run != nil || cfg.Ready != nil) {
+			return refuse("Controllers.Pods", "is required for Run and Ready")
 		}
 	}
 
-	objects, err := readManifests(cfg.Manifests)
+	if testcluster.CheckServices(cfg.serviceRanges()) != nil {
+		return refuse("ServiceRange", "is %v; must be a network with at least 4 addresses, outside 127.64.0.0/12",
+			cfg.ServiceRange)
+	}
+
+	return nil
+}
+
+func (cfg *Config) serviceRanges() []netip.Prefix {
+	if cfg.ServiceRange == (netip.Prefix{}) {
+		return nil
+	}
+	return []netip.Prefix{cfg.ServiceRange}
+}
+
+const startTimeout = 2 * time.Minute
+
+// openEnv writes to urgent the warnings that must be seen even if nobody has asked for a log.
+func openEnv(cfg Config, log, urgent *slog.Logger) (*Env, error) {
+	if err := cfg.defaultAndValidate(); err != nil {
+		return nil, err
+	}
+
+	objects, err := gatherObjects(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("apitest: %w", err)
 	}
+	addConversions(objects, cfg.Scheme, urgent)
 
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
@@ -165,22 +245,14 @@ func (p *parts) start(ctx context.Context, cfg Config, log *slog.Logger, env *En
 		return fmt.Errorf("starting the nodes: %w", err)
 	}
 
-	kubeconfig, err := p.openAPI(ctx, cfg, log, node)
-	if err != nil {
+	if err := p.openAPI(ctx, cfg, log, node); err != nil {
 		return fmt.Errorf("starting the API server: %w", err)
 	}
 
-	env.REST, err = clientcmd.RESTConfigFromKubeConfig(kubeconfig)
+	env.addUser = p.addUser
+	env.REST, env.Kubeconfig, err = p.addUser(ctx, apiserver.User{Name: "admin", Groups: []string{"system:masters"}})
 	if err != nil {
-		return fmt.Errorf("reading the administrator's kubeconfig: %w", err)
-	}
-
-	env.REST.QPS = -1
-	if cfg.Listen == "" {
-		env.REST.Host = "https://localhost" + apiAddr
-		env.REST.Dial = p.network.dialAPI
-	} else {
-		env.Kubeconfig = kubeconfig
+		return fmt.Errorf("adding the administrator: %w", err)
 	}
 
 	return applyManifests(ctx, env.REST, objects, log)
@@ -189,6 +261,7 @@ func (p *parts) start(ctx context.Context, cfg Config, log *slog.Logger, env *En
 // parts is what an Env has opened. It does not reach them by a field, so that its importers compile nothing of them.
 type parts struct {
 	network *network
+	server  *apiserver.Server
 	closers []func() error
 }
 
@@ -202,61 +275,59 @@ func (p *parts) close() (err error) {
 // openNodes returns the first node, which is the only voter.
 func (p *parts) openNodes(ctx context.Context, cfg Config) (*cluster.Node, error) {
 	pods := &containers{run: cfg.Run, ready: cfg.Ready}
-	images := cluster.Addon{
-		Name:     "apitest",
-		RunImage: pods.runPod,
-		Open:     func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil },
-	}
-
-	nodes, err := cluster.Local(ctx, cluster.LocalConfig{
+	nodes, err := testcluster.Open(ctx, testcluster.Config{
 		Nodes:    cfg.Nodes,
-		InMemory: true,
-		Node: cluster.Config{
-			Addons:     []cluster.Addon{images},
-			Probe:      pods.probeReadiness,
-			Logger:     cfg.Logger,
-			Failover:   failover,
-			PodNetwork: cluster.PodNetwork{NodeBits: 12},
-			Resources:  scheduler.Resources{"cpu": 64_000, "memory": 256 << 30, "ephemeral-storage": 1 << 40},
-			Tune:       func(p *cluster.Parts) { p.PretendChecks = true },
-		},
-		Configure: func(c *cluster.Config) { // one voter needs no election
-			if c.Name == "n1" {
-				c.Learner = false
-				c.BootstrapExpect = 1
-				c.Join = nil
-			} else {
-				c.Learner = true
-				c.BootstrapExpect = 0
-			}
-		},
+		Bare:     (*testmode.Controllers)(cfg.Controllers),
+		Services: cfg.serviceRanges(),
+		Run:      pods.runContainer,
+		Probe:    pods.probeReadiness,
+		Logger:   cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
 	}
 
 	p.closers = append(p.closers, nodes.Close)
-	return nodes.Node("n1"), nil
+	return nodes.Node(testcluster.Voter), nil
 }
 
-// openAPI returns the kubeconfig of an administrator, once the server is ready.
-func (p *parts) openAPI(ctx context.Context, cfg Config, log *slog.Logger, node *cluster.Node) ([]byte, error) {
-	server, err := apiserver.Open(apiserver.Config{
-		Node:    node,
-		Listen:  cmp.Or(cfg.Listen, apiAddr),
-		Network: p.network,
-		Rules:   cfg.Rules,
-		Logger:  log,
+// openAPI returns once the server is ready.
+func (p *parts) openAPI(ctx context.Context, cfg Config, log *slog.Logger, node *cluster.Node) (err error) {
+	mode := testmode.Settings{Bare: (*testmode.Controllers)(cfg.Controllers)}
+	p.server, err = apiserver.Open(apiserver.Config{
+		Node:     node,
+		Listen:   cmp.Or(cfg.Listen, apiAddr),
+		Network:  p.network,
+		Rules:    cfg.Rules,
+		Logger:   log,
+		TestMode: apiserver.TestMode(testmode.Wrap(mode)),
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 
-	p.closers = append(p.closers, server.Close)
-
-	admin := apiserver.User{Name: "admin", Groups: []string{"system:masters"}}
-	return server.Kubeconfig(ctx, admin, 365*24*time.Hour)
+	p.closers = append(p.closers, p.server.Close)
+	return p.server.WaitReady(ctx)
 }
 
-// failover is long, since no node fails: virtual time passes quickly, and a pause in a debugger moves no pod.
-const failover = 20 * time.Minute
+// addUser returns no kubeconfig for an API that is served in memory.
+func (p *parts) addUser(ctx context.Context, user apiserver.User) (*rest.Config, []byte, error) {
+	kubeconfig, err := p.server.Kubeconfig(ctx, user, 365*24*time.Hour)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	config, err := clientcmd.RESTConfigFromKubeConfig(kubeconfig)
+	if err != nil {
+		return nil, nil, fmt.Errorf("reading the kubeconfig: %w", err)
+	}
+
+	config.QPS = -1
+	if p.network.isReal {
+		return config, kubeconfig, nil
+	}
+
+	config.Host = "https://localhost" + apiAddr
+	config.Dial = p.network.dialAPI
+	return config, nil, nil
+}

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest/internal/testcluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // Container is one run of a pod's container. Do not modify its maps and slices.
@@ -41,10 +41,7 @@ type Container struct {
 // Pretend is the default of Config.Run. A container that is meant to exit succeeds at once. Any other container runs
 // until it is stopped.
 func Pretend(ctx context.Context, c Container) error {
-	fmt.Fprintln(c.Log, "pretending to run", c.Image)
-	if !c.Completes {
-		<-ctx.Done()
-	}
+	testcluster.Pretend(ctx, c.Log, c.Image, c.Completes)
 	return nil
 }
 
@@ -62,25 +59,18 @@ type containers struct {
 	ready func(Container) bool
 }
 
-func (all *containers) runPod(ctx context.Context, pod runner.Running) error {
-	return runner.RunContainers(ctx, pod, func(ctx context.Context, r runner.Running) error {
-		c, err := describeContainer(r)
-		if err != nil || ctx.Err() != nil {
-			return err
-		}
+func (all *containers) runContainer(ctx context.Context, r runner.Running, completes bool) error {
+	c, err := describeContainer(r)
+	if err != nil {
+		return err
+	}
 
-		c.Completes = cmp.Or(pod.Restart, workload.Always) != workload.Always
-		if i := slices.IndexFunc(pod.Init, func(init workload.Container) bool { return init.Name == c.Name }); i >= 0 {
-			c.Completes = !pod.Init[i].Sidecar
-		}
+	c.Completes = completes
+	if all.run == nil {
+		return Pretend(ctx, c)
+	}
 
-		r.Agent.Started(nil)
-		if all.run == nil {
-			return Pretend(ctx, c)
-		}
-
-		return all.run(ctx, c)
-	})
+	return all.run(ctx, c)
 }
 
 func (all *containers) probeReadiness(_ context.Context, r runner.Running) error {

@@ -27,7 +27,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
 
-// manifest is an object of Config.Manifests.
+// manifest is an object of Config.Manifests or Config.Objects.
 type manifest struct {
 	*kube.Object
 	file string
@@ -46,6 +46,23 @@ func (m manifest) rank() int {
 		return 2
 	}
 	return 1
+}
+
+// gatherObjects returns the objects that the cluster starts with, in the order in which they are created.
+func gatherObjects(cfg Config) ([]manifest, error) {
+	fromFiles, err := readManifests(cfg.Manifests)
+	if err != nil {
+		return nil, err
+	}
+
+	fromValues, err := copyObjects(cfg.Objects, cfg.Scheme)
+	if err != nil {
+		return nil, err
+	}
+
+	all := slices.Concat(fromFiles, fromValues)
+	slices.SortStableFunc(all, func(a, b manifest) int { return a.rank() - b.rank() })
+	return all, nil
 }
 
 func readManifests(paths []string) (all []manifest, _ error) {
@@ -68,7 +85,6 @@ func readManifests(paths []string) (all []manifest, _ error) {
 		}
 	}
 
-	slices.SortStableFunc(all, func(a, b manifest) int { return a.rank() - b.rank() })
 	return all, nil
 }
 
