@@ -442,7 +442,11 @@ func TestARestoredSetHasItsHistory(t *testing.T) {
 			for _, item := range backup {
 				o := &kube.Object{Object: item.(map[string]any)}
 				o.Object["metadata"] = map[string]any{"name": o.GetName(), "labels": o.GetLabels()}
-				c.Do("POST", appsNS+strings.ToLower(o.GetKind())+"s", string(kube.Encode(o.Object)))
+				at := revisions
+				if o.GetKind() == kind {
+					at = sets
+				}
+				c.Do("POST", at, string(kube.Encode(o.Object)))
 			}
 			wantHistory("the restore", "1 web:1 of "+kind, "2 web:2 of "+kind, "7")
 

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/tablekind"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/webhook"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -32,6 +33,8 @@ func (w *wiring) wireExtensions() error {
 		Rules:     engine,
 		Fixed:     func() kube.Catalog { return w.types },
 		Structure: openapi.Structure,
+		// That refuses some requests which would do no harm. A test has to see that Kubernetes refuses them.
+		ConvertsManagers: testmode.Unwrap(testmode.Handle(w.cfg.TestMode)).Bare != nil,
 	}
 	definitions.Install()
 	w.controllers["definitions"] = definitions.CleanUp

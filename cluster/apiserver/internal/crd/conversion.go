@@ -44,8 +44,7 @@ func (r *customResource) converterTo(apiVersion string) func(context.Context, []
 		for rest := others; len(rest) > 0 && r.hasWebhook(); {
 			n, err := r.convertBatch(ctx, rest, apiVersion)
 			if err != nil {
-				return nil, apierrors.NewInternalError(fmt.Errorf("the conversion webhook of %s has failed: %w",
-					r.def.Name, err))
+				return nil, r.webhookFailure(err)
 			}
 			rest = rest[n:]
 		}
@@ -59,6 +58,27 @@ func (r *customResource) converterTo(apiVersion string) func(context.Context, []
 
 		return objects, nil
 	}
+}
+
+func (r *customResource) webhookFailure(err error) error {
+	return apierrors.NewInternalError(fmt.Errorf("the conversion webhook of %s has failed: %w", r.def.Name, err))
+}
+
+// FindVersion implements [kube.Versions].
+func (r *customResource) FindVersion(apiVersion string) *kube.Type { return r.types[apiVersion] }
+
+// ConvertUnpruned implements [kube.Versions].
+func (r *customResource) ConvertUnpruned(ctx context.Context, o *kube.Object, apiVersion string) error {
+	isBlank := o.Object["metadata"] == nil // what precedes a creation
+	if isBlank || !r.hasWebhook() {
+		o.SetAPIVersion(apiVersion)
+		return nil
+	}
+
+	if _, err := r.convertBatch(ctx, []*kube.Object{o}, apiVersion); err != nil {
+		return r.webhookFailure(err)
+	}
+	return nil
 }
 
 // convertBatch converts the first n objects in place.

@@ -32,6 +32,8 @@ type Definitions struct {
 	// Fixed returns the types that need no definition.
 	Fixed     func() kube.Catalog
 	Structure func(*kube.Type) (managedfields.TypeConverter, error)
+	// ConvertsManagers gives each type its Versions.
+	ConvertsManagers bool
 
 	own    *kube.Type              // CustomResourceDefinition itself
 	served map[string]kube.Catalog // by specID; only buildCatalog uses it

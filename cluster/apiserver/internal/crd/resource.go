@@ -32,6 +32,7 @@ type customResource struct {
 	whole   *kube.View
 	stored  string                                   // the apiVersion that is written
 	schemas map[string]func() (*objectSchema, error) // by apiVersion
+	types   map[string]*kube.Type                    // by apiVersion, also those that are not served
 	// A revision of the definition that has this spec, and takes new objects.
 	openAt atomic.Uint64
 }
@@ -62,6 +63,7 @@ func (d *Definitions) newTypes(def *definition) (served kube.Catalog) {
 	r := &customResource{
 		Definitions: d, def: def, key: d.own.View.Prefixes[0] + def.Name, stored: def.Spec.Group + "/" + stored,
 		whole: storage.Whole(namedType(def, "").GroupResource()), schemas: map[string]func() (*objectSchema, error){},
+		types: map[string]*kube.Type{},
 	}
 
 	// The definition's key changes no object. It wakes the watches, which then find that their type has gone.
@@ -73,8 +75,14 @@ func (d *Definitions) newTypes(def *definition) (served kube.Catalog) {
 		r.schemas[def.Spec.Group+"/"+v.Name] = sync.OnceValues(func() (*objectSchema, error) {
 			return compileSchema(v.Schema, d.Rules)
 		})
-		if v.Served && v.Schema != nil {
-			served = append(served, r.newType(v, view))
+		if v.Schema == nil || !v.Served && !d.ConvertsManagers {
+			continue
+		}
+
+		t := r.newType(v, view)
+		r.types[t.GroupVersion().String()] = t
+		if v.Served {
+			served = append(served, t)
 		}
 	}
 
@@ -111,6 +119,9 @@ func (r *customResource) newType(v version, view *kube.View) *kube.Type {
 	if !v.Storage || r.hasWebhook() {
 		t.FromView = r.converterTo(apiVersion)
 		t.ToView = r.converterTo(r.stored)
+	}
+	if r.ConvertsManagers {
+		t.Versions = r
 	}
 	if v.Deprecated {
 		t.Warning = *cmp.Or(v.DeprecationWarning, new(apiVersion+" "+t.Kind+" is deprecated"))

@@ -77,3 +77,17 @@ func TestSharingEntryIsLikeAWholeOne(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEntryLosesOnlyItsOwnType(t *testing.T) {
+	for members, want := range map[string]string{
+		`{}`:                             ``,
+		`{"kind":"A","apiVersion":"v1"}`: ``,
+		`{"a":1,"kind":"A"}`:             `,"a":1`,
+		`{"a":",\"kind\":","apiVersion":"v1","b":{"c":1,"kind":"B"},"kind":"A","kinds":2}`: `,"a":",\"kind\":","b":{"c":1,"kind":"B"},"kinds":2`,
+	} {
+		e := NewEntry(&metav1.ObjectMeta{Name: "p"}, 7, []byte(members)).At(0)
+		if got := bytes.Join(e.AppendWithoutType(nil), nil); string(got) != `{"metadata":{"name":"p"}`+want+"}" {
+			t.Errorf("%s: got %s", members, got)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package kube
 
 import (
+	"bytes"
 	"hash/crc32"
 	"slices"
 	"strconv"
@@ -71,7 +72,12 @@ type Entry struct {
 	own, shared []byte
 	ownTail     int
 	metaEnd     int // in own
+	// typeMembers are apiVersion and kind in their order, each with the comma before it. A missing one is empty.
+	typeMembers [2]span
 }
+
+// span is a range of an entry's own bytes, counted from the end of its metadata.
+type span struct{ from, to int32 }
 
 // NewEntry takes meta over. rev is the newest revision of the keys that can change the object. Each of parts is a JSON
 // object on one line with some of the other members; one has apiVersion and kind.
@@ -90,12 +96,13 @@ func NewEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, parts ...[]byte) 
 	}
 
 	e.own = append(e.own, '}')
+	e.findTypeMembers()
 	return e
 }
 
 // NewSharingEntry is NewEntry for an object that has many of its bytes in common with other objects, as a pod has its
 // spec. before, shared and after together are a JSON object on one line, with all members but the metadata; before
-// begins the first member. The entry refers to shared, which nobody may modify any more, and copies the other two.
+// has apiVersion and kind. The entry refers to shared, which nobody may modify any more, and copies the other two.
 func NewSharingEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, before, shared, after []byte) *Entry {
 	e := &Entry{shared: shared, ownTail: len(after)}
 	e.encodeMeta(meta, VersionOf(rev, NameOf(meta)), len(before)+len(after))
@@ -103,7 +110,25 @@ func NewSharingEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, before, sh
 	e.own = append(e.own, ',')
 	e.own = append(e.own, before[len("{"):]...)
 	e.own = append(e.own, after...)
+	e.findTypeMembers()
 	return e
+}
+
+// findTypeMembers runs once, so that no list has to scan its items.
+func (e *Entry) findTypeMembers() {
+	s := compactScanner{data: e.own[e.metaEnd : len(e.own)-e.ownTail]}
+	for found := 0; found < len(e.typeMembers); {
+		from := s.at
+		if !s.skipByte(',') || !s.skipMember(0) {
+			return
+		}
+
+		member := s.data[from:s.at]
+		if bytes.HasPrefix(member, []byte(`,"apiVersion":`)) || bytes.HasPrefix(member, []byte(`,"kind":`)) {
+			e.typeMembers[found] = span{int32(from), int32(s.at)}
+			found++
+		}
+	}
 }
 
 // EntryOf is NewEntry for a whole object.
@@ -140,6 +165,24 @@ func (e *Entry) At(v Version) *Entry {
 func (e *Entry) Parts() [3][]byte {
 	cut := len(e.own) - e.ownTail
 	return [3][]byte{e.own[:cut], e.shared, e.own[cut:]}
+}
+
+// AppendWithoutType appends the parts of the object's JSON without apiVersion and kind. It does not copy them.
+func (e *Entry) AppendWithoutType(parts [][]byte) [][]byte {
+	whole := e.Parts()
+	next := 0
+	for _, member := range e.typeMembers {
+		if from := e.metaEnd + int(member.from); from > next {
+			parts = append(parts, whole[0][next:from])
+		}
+		next = max(next, e.metaEnd+int(member.to))
+	}
+
+	parts = append(parts, whole[0][next:])
+	if len(e.shared)+e.ownTail == 0 {
+		return parts
+	}
+	return append(parts, whole[1], whole[2])
 }
 
 // JSON returns the encoded object, which the caller must not modify. For an entry that shares bytes, it is a new copy.

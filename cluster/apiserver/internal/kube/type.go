@@ -45,6 +45,9 @@ type Type struct {
 	// Structure tells server-side apply how lists and maps merge. It is called when first needed. Default: lists are
 	// atomic.
 	Structure func() (managedfields.TypeConverter, error)
+	// Versions makes server-side apply compare each manager's fields in the version that the manager has written.
+	// Default: a field has the same path in all versions.
+	Versions Versions
 	// Prepare changes New after mutating admission, for any write.
 	Prepare func(c *Change)
 	// Validate is for creations and updates. The metadata is checked already.
@@ -68,6 +71,14 @@ type Type struct {
 
 	// Memo keeps what a package has worked out of the type, under a key of its own.
 	Memo sync.Map
+}
+
+// Versions are all versions of a kind, also those that are not served.
+type Versions interface {
+	// ConvertUnpruned converts an object in place, and keeps the fields that the other version does not declare.
+	ConvertUnpruned(ctx context.Context, o *Object, apiVersion string) error
+	// FindVersion returns nil for a version that is not defined.
+	FindVersion(apiVersion string) *Type
 }
 
 // Answer returns the reply to a normalized object that is posted.

@@ -4,6 +4,7 @@ package namespaces
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -159,18 +160,28 @@ func (n *Namespaces) CreateImplied(ctx context.Context, store *raftstore.Store, 
 	})
 }
 
-// addNamespaces reads one key of each.
+// addNamespaces reads one key of each. It skips the rows that only wait for their finalizers: those stay behind when a
+// client finalizes their namespace, and must not bring it back.
 func addNamespaces(ctx context.Context, store *raftstore.Store, prefix string, into map[string]bool) error {
+	snapshot := raftstore.AtRevision(store.Revision()) // a row and its side row go together
 	for from := prefix; from != ""; {
 		next := raftstore.Range{From: from, To: prefix + "\xff", Limit: 1, KeysOnly: true}
 		from = ""
-		for kv, err := range store.Range(ctx, next, raftstore.Local()) {
+		for kv, err := range store.Range(ctx, next, snapshot) {
 			if err != nil {
 				return err
 			}
+
+			side, err := store.Get(ctx, storage.SidePrefix+kv.Key, snapshot)
+			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+				return err
+			}
+
 			from = kv.Key + "\x00"
-			if name, _, found := strings.Cut(kv.Key[len(prefix):], "/"); found {
-				into[name], from = true, prefix+name+"0" // which follows "/"
+			name, _, found := strings.Cut(kv.Key[len(prefix):], "/")
+			if found && (into[name] || !storage.IsBeingDeleted(kv, side)) {
+				into[name] = true
+				from = prefix + name + "0" // which follows "/"
 			}
 		}
 	}

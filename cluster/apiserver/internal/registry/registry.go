@@ -85,7 +85,8 @@ const maxNameTries = 8
 
 // Post creates a normalized object, which it takes over. Errors: AlreadyExists.
 func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts kube.Options) (*kube.Entry, error) {
-	if o.GetResourceVersion() != "" {
+	// In Kubernetes this check is the storage's, which a dry run does not reach.
+	if o.GetResourceVersion() != "" && !opts.DryRun {
 		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
 	}
 

@@ -143,15 +143,22 @@ func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
 	}
 
 	const head = `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`
-	parts := make([][]byte, 0, 4*len(entries)+2)
+	parts := make([][]byte, 0, 5*len(entries)+2)
 	parts = append(parts, fmt.Appendf(nil, head, kind, apiVersion, kube.Encode(meta)))
 
+	// Clients compare an item with what a get has returned, from which their decoder has removed the type.
+	omitsType := c.t.New != nil && !c.format.isPartial
 	comma := []byte(",")
 	for i, e := range entries {
 		if i > 0 {
 			parts = append(parts, comma)
 		}
-		parts = c.appendEntry(parts, e, false)
+
+		if omitsType {
+			parts = e.AppendWithoutType(parts)
+		} else {
+			parts = c.appendEntry(parts, e, false)
+		}
 	}
 
 	return c.sendJSON(http.StatusOK, append(parts, []byte("]}"))...)

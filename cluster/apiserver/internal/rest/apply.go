@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/managedfields"
 	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+	"sigs.k8s.io/structured-merge-diff/v6/typed"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
@@ -112,15 +113,24 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 	filters := map[fieldpath.APIVersion]fieldpath.Filter{
 		fieldpath.APIVersion(t.GroupVersion().String()): fieldpath.NewExcludeSetFilter(unwritten),
 	}
-	scheme := oneVersion{t: t}
 
-	fields, err := managedfields.NewDefaultCRDFieldManager(structure, scheme, scheme, scheme, t.GroupVersionKind,
+	scheme := oneVersion{t: t}
+	var converter runtime.ObjectConvertor = scheme
+	if t.Versions != nil {
+		all := allVersions{TypeConverter: structure, call: c}
+		structure = all
+		converter = all
+	}
+
+	fields, err := managedfields.NewDefaultCRDFieldManager(structure, converter, scheme, scheme, t.GroupVersionKind,
 		t.GroupVersion(), key.subresource, filters)
 	if err != nil {
 		return nil, fmt.Errorf("preparing the managed fields of %s: %w", t.Kind, err)
 	}
 
-	t.Memo.Store(key, fields)
+	if t.Versions == nil { // otherwise it belongs to this request
+		t.Memo.Store(key, fields)
+	}
 	return fields, nil
 }
 
@@ -135,3 +145,48 @@ func (oneVersion) ConvertToVersion(o runtime.Object, _ runtime.GroupVersioner) (
 }
 func (oneVersion) Default(runtime.Object)                                {}
 func (s oneVersion) New(schema.GroupVersionKind) (runtime.Object, error) { return s.t.Empty(), nil }
+
+// allVersions converts between the versions of a type that has Versions, within the deadline of one request.
+type allVersions struct {
+	runtime.ObjectConvertor     // nil, as in oneVersion
+	managedfields.TypeConverter // of the request's version
+	call                        *call
+}
+
+func (s allVersions) ConvertToVersion(o runtime.Object, to runtime.GroupVersioner) (runtime.Object, error) {
+	from := o.GetObjectKind().GroupVersionKind()
+	target, _ := to.KindForGroupVersionKinds([]schema.GroupVersionKind{from})
+	if target == from {
+		return o, nil
+	}
+
+	if _, err := s.findType(target); err != nil {
+		return nil, err
+	}
+
+	converted := o.DeepCopyObject().(*kube.Object)
+	err := s.call.t.Versions.ConvertUnpruned(s.call.r.Context(), converted, target.GroupVersion().String())
+	return converted, err
+}
+
+func (s allVersions) ObjectToTyped(o runtime.Object, opts ...typed.ValidationOptions) (*typed.TypedValue, error) {
+	t, err := s.findType(o.GetObjectKind().GroupVersionKind())
+	if err != nil {
+		return nil, err
+	}
+
+	structure, err := t.Structure()
+	if err != nil {
+		return nil, fmt.Errorf("reading the schema of %s: %w", t.GroupVersion(), err)
+	}
+
+	return structure.ObjectToTyped(o, opts...)
+}
+
+func (s allVersions) findType(kind schema.GroupVersionKind) (*kube.Type, error) {
+	t := s.call.t.Versions.FindVersion(kind.GroupVersion().String())
+	if t == nil {
+		return nil, fmt.Errorf("metadata.managedFields has an invalid group/version: %s", kind.GroupVersion())
+	}
+	return t, nil
+}

@@ -64,6 +64,8 @@ func (c *Client) Post(ctx context.Context, to Endpoint, timeout time.Duration, r
 		return fmt.Errorf("making the request: %w", err)
 	}
 
+	// Kubernetes cleans the path, and envtest relies on that: its paths begin with two slashes.
+	r.URL = r.URL.JoinPath()
 	r.URL.RawQuery = "timeout=" + timeout.String()
 	// The empty key is not sent. It makes the transport try again if the webhook has just closed an idle connection.
 	r.Header = http.Header{"Content-Type": {"application/json"}, "Accept": {"application/json"}, "Idempotency-Key": nil}
