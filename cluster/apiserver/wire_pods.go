@@ -18,6 +18,7 @@ func (w *wiring) wirePods() error {
 	}
 
 	w.pods = podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods, owners)
+	podview.AllowProcesses(w.types, w.registry.Store)
 	podsecurity.Install(w.registry, w.types, setview.AdmitsPods)
 	w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
 	return nil

@@ -87,6 +87,8 @@ func (a *admitter) draftPod(r kube.Reader, pods *podview.Drafter, name kube.Name
 		},
 	}
 
+	d.change.Draft = planned.Original
+
 	for _, claim := range planned.Pod.Status.NewClaims {
 		next := draftClaim{key: keys.Claims + claim.Key()}
 		if _, exists := r.Get(next.key); !exists {
@@ -132,9 +134,12 @@ func (a *admitter) draftJob(r kube.Reader, name kube.Name) *draft {
 		return nil
 	}
 
+	change := newChange(a.Types.Kind("batch", "Job"), o, row, "cronjob-controller")
+	change.Draft = o.DeepCopy()
+
 	return &draft{
 		row:    row,
-		change: newChange(a.Types.Kind("batch", "Job"), o, row, "cronjob-controller"),
+		change: change,
 		refuse: func(tx *raftstore.Tx, why string) error { return a.Sets.RefuseJobTx(tx, row, why) },
 	}
 }

@@ -75,10 +75,14 @@ type Change struct {
 	// Planned is 0 unless a set has planned the object that is created. Planned is then the revision of the row that
 	// awaits admission, which no view shows.
 	Planned raftstore.Revision
+	// Draft is set with Planned. It is what the set has asked for, before admission. A pod's draft has only the
+	// annotations and the spec. It is not modified.
+	Draft *Object
 	// Alike is for [Remember], and may be nil.
 	Alike *Alike
 
 	meta  *metav1.ObjectMeta
+	spec  any
 	group *sync.Map // of Alike
 }
 
@@ -88,6 +92,17 @@ func (c *Change) NewMeta() *metav1.ObjectMeta {
 		c.meta = MetaOf(c.New)
 	}
 	return c.meta.DeepCopy()
+}
+
+// NewSpec returns the spec of c.New, which must not change any more. Nobody may modify the result, since validation and
+// the view share it.
+func NewSpec[T any](c *Change) *T {
+	spec, isKnown := c.spec.(*T)
+	if !isKnown {
+		spec = As[T](&Object{Object: Field[map[string]any](c.New, "spec")})
+		c.spec = spec
+	}
+	return spec
 }
 
 // Forbid returns the error that refuses the change.

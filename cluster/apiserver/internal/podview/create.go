@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/podcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -32,7 +33,7 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 		return apierrors.NewAlreadyExists(v.kind.GroupResource(), c.Name.Name)
 	}
 
-	like, err := v.convertNew(tx, c.New)
+	like, err := v.convertNew(tx, c)
 	if err != nil {
 		return err
 	}
@@ -86,10 +87,10 @@ func readStatusTx(tx *raftstore.Tx, key string) (workload.PodStatus, error) {
 
 // convertNew may return a pod with another name. Converting takes a third of a creation, and a controller's pods often
 // differ in nothing else.
-func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) {
+func (v *view) convertNew(tx *raftstore.Tx, c *kube.Change) (*converted, error) {
 	settings, _ := tx.Get(keys.Settings) // an error of the store also fails the transaction
-	meta := kube.Field[map[string]any](o, "metadata")
-	spec := kube.Field[map[string]any](o, "spec")
+	meta := kube.Field[map[string]any](c.New, "metadata")
+	spec := kube.Field[map[string]any](c.New, "spec")
 
 	encodedSpec := kube.Encode(spec)
 	inputs := []any{settings.Mod, meta["namespace"], meta["labels"], meta["annotations"]}
@@ -108,7 +109,7 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 	}
 
 	p.DeleteOnEviction = true
-	shown := showEncodedSpec(spec, encodedSpec)
+	shown := showEncodedSpec(spec, encodedSpec, podcheck.QoS(kube.NewSpec[corev1.PodSpec](c)))
 	if shown.Node != "" { // the reader has pinned it to that node; the scheduler is to check only what a kubelet would
 		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
 		p.Profile = ""
@@ -145,8 +146,8 @@ func encodeForReader(meta map[string]any, spec []byte) []byte {
 }
 
 // showEncodedSpec is showSpec for a normalized spec and its JSON.
-func showEncodedSpec(spec map[string]any, encoded []byte) shownSpec {
-	shown := shownSpec{JSON: encoded, QoS: classifyQoS(convertResources(spec))}
+func showEncodedSpec(spec map[string]any, encoded []byte, class corev1.PodQOSClass) shownSpec {
+	shown := shownSpec{JSON: encoded, QoS: class}
 	shown.Scheduler, _ = spec["schedulerName"].(string)
 	shown.Node, _ = spec["nodeName"].(string)
 
@@ -157,20 +158,4 @@ func showEncodedSpec(spec map[string]any, encoded []byte) shownSpec {
 	}
 
 	return shown
-}
-
-// convertResources returns a spec that has only the resources of the pod and its containers.
-func convertResources(spec map[string]any) *corev1.PodSpec {
-	picked := map[string]any{"resources": spec["resources"]}
-	for _, list := range []string{"initContainers", "containers"} {
-		containers, _ := spec[list].([]any)
-		resources := make([]any, len(containers))
-		for i, c := range containers {
-			members, _ := c.(map[string]any)
-			resources[i] = map[string]any{"resources": members["resources"]}
-		}
-		picked[list] = resources
-	}
-
-	return kube.As[corev1.PodSpec](&kube.Object{Object: picked})
 }

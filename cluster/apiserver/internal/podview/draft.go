@@ -26,6 +26,8 @@ type Draft struct {
 	Row    raftstore.KV
 	Pod    *workload.Pod
 	Object *kube.Object
+	// Original is for kube.Change's Draft.
+	Original *kube.Object
 }
 
 // Drafter makes drafts. It decodes a spec only once for consecutive pods that have that spec. It is not safe for
@@ -61,7 +63,10 @@ func (d *Drafter) Draft(r kube.Reader, name kube.Name) *Draft {
 	o.SetFinalizers(s.template.finalizers)
 
 	leavePriorityToAdmission(kube.Field[map[string]any](o, "spec"))
-	return &Draft{s.row, s.Pod, o}
+
+	original := &kube.Object{Object: kube.Without(d.decoded)}
+	original.SetAnnotations(s.Annotations)
+	return &Draft{s.row, s.Pod, o, original}
 }
 
 // leavePriorityToAdmission removes the defaults that the view adds, and what a class said when the set was written.

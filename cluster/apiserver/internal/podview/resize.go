@@ -1,7 +1,6 @@
 package podview
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"maps"
@@ -11,7 +10,6 @@ import (
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -53,68 +51,6 @@ func prepareResize(c *kube.Change) {
 			written[i] = container.Object
 		}
 	}
-}
-
-// validateResize has Kubernetes' words, which clients look for.
-func validateResize(path *field.Path, old, spec *corev1.PodSpec) (errs field.ErrorList) {
-	if class := classifyQoS(old); class != classifyQoS(spec) {
-		errs = append(errs, field.Invalid(path, class, "Pod QOS Class may not change as a result of resizing"))
-	}
-	if !equality.Semantic.DeepEqual(old.Volumes, spec.Volumes) {
-		errs = append(errs, field.Forbidden(path.Child("volumes"), "volumes are immutable on resize"))
-	}
-
-	none := &corev1.ResourceRequirements{}
-	had, has := cmp.Or(old.Resources, none), cmp.Or(spec.Resources, none)
-	errs = append(errs, validateAmounts(path.Child("resources"), had, has)...)
-	errs = append(errs, validateResizedContainers(path, "containers", old.Containers, spec.Containers)...)
-	return append(errs, validateResizedContainers(path, "initContainers", old.InitContainers, spec.InitContainers)...)
-}
-
-func validateResizedContainers(spec *field.Path, list string, old, all []corev1.Container) (errs field.ErrorList) {
-	path := spec.Child(list)
-	if len(old) != len(all) {
-		return field.ErrorList{field.Forbidden(path, list+" may not be added or removed on resize")}
-	}
-
-	restarts := func(p corev1.ContainerResizePolicy) bool { return p.RestartPolicy == corev1.RestartContainer }
-	for i, c := range all {
-		runsOnce := list == "initContainers" && c.RestartPolicy == nil
-		switch at := path.Index(i); {
-		case c.Name != old[i].Name:
-			errs = append(errs, field.Forbidden(at.Child("name"), list+" may not be renamed or reordered on resize"))
-		case runsOnce && slices.ContainsFunc(c.ResizePolicy, restarts) && !equality.Semantic.DeepEqual(c, old[i]):
-			errs = append(errs, field.Forbidden(at,
-				"non-sidecar init containers with a resize policy of RestartContainer cannot be resized"))
-		default:
-			errs = append(errs, validateAmounts(at.Child("resources"), &old[i].Resources, &c.Resources)...)
-		}
-	}
-
-	return errs
-}
-
-func validateAmounts(path *field.Path, old, now *corev1.ResourceRequirements) (errs field.ErrorList) {
-	for _, name := range resizable {
-		_, had := old.Requests[name]
-		if _, has := now.Requests[name]; had && !has {
-			errs = append(errs, field.Forbidden(path.Child("requests"), "resource requests cannot be removed"))
-		}
-
-		was, had := old.Limits[name]
-		if limit, has := now.Limits[name]; had && !has || limit.IsZero() && !was.IsZero() { // 0 is no limit
-			errs = append(errs, field.Forbidden(path.Child("limits"), "resource limits cannot be removed"))
-		}
-	}
-
-	others := *now.DeepCopy()
-	others.Requests = withResizable(now.Requests, old.Requests)
-	others.Limits = withResizable(now.Limits, old.Limits)
-	if !equality.Semantic.DeepEqual(&others, old) {
-		errs = append(errs, field.Forbidden(path, "only cpu and memory resources are mutable"))
-	}
-
-	return errs
 }
 
 // withResizable returns a new list with the resizable amounts of from and the other amounts of into, or nil.

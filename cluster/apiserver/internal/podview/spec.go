@@ -5,10 +5,10 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/podcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -23,7 +23,7 @@ type shownSpec struct {
 }
 
 func showSpec(spec corev1.PodSpec) shownSpec {
-	shown := shownSpec{Node: spec.NodeName, Scheduler: spec.SchedulerName, QoS: classifyQoS(&spec)}
+	shown := shownSpec{Node: spec.NodeName, Scheduler: spec.SchedulerName, QoS: podcheck.QoS(&spec)}
 	spec.NodeName = ""
 	shown.JSON = kube.Encode(&spec)
 	return shown
@@ -122,34 +122,4 @@ func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec cor
 	spec.Priority = new(p.Priority)
 	spec.PreemptionPolicy = cmp.Or(spec.PreemptionPolicy, new(corev1.PreemptLowerPriority))
 	return spec
-}
-
-func classifyQoS(spec *corev1.PodSpec) corev1.PodQOSClass {
-	var all []corev1.ResourceRequirements
-	for _, c := range slices.Concat(spec.InitContainers, spec.Containers) {
-		all = append(all, c.Resources)
-	}
-
-	if r := spec.Resources; r != nil && len(r.Limits)+len(r.Requests) > 0 {
-		all = []corev1.ResourceRequirements{*r}
-	}
-
-	asks, isExact := false, true
-	for _, r := range all {
-		for _, name := range []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory} {
-			request, hasRequest := r.Requests[name]
-			limit := r.Limits[name]
-			asks = asks || !request.IsZero() || !limit.IsZero()
-			isExact = isExact && !limit.IsZero() && (!hasRequest || request.Equal(limit))
-		}
-	}
-
-	if !asks {
-		return corev1.PodQOSBestEffort
-	}
-	if isExact {
-		return corev1.PodQOSGuaranteed
-	}
-
-	return corev1.PodQOSBurstable
 }

@@ -64,7 +64,6 @@ func Attach(
 	}
 
 	t.Prepare = prepareResize
-	t.Validate = validateWith(t.Validate)
 
 	posts := &actions{v, store}
 	eviction := kube.TypeOf(policyv1.SchemeGroupVersion, &policyv1.Eviction{}, nil)
@@ -77,7 +76,7 @@ func Attach(
 	binding.Answer = posts.bindPod
 	t.Subresources["binding"] = &kube.Subresource{Posted: binding}
 
-	t.Subresources[debugSubresource] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
+	t.Subresources["ephemeralcontainers"] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
 	t.Subresources[ResizeSubresource] = &kube.Subresource{Paths: resizeFields}
 
 	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)

@@ -229,3 +229,12 @@ func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func
 		}
 	}, err
 }
+
+// missingFrom returns those of wanted that a list lacks.
+func missingFrom[T any](list, wanted []T) []T {
+	has := map[string]bool{}
+	for _, element := range list {
+		has[string(kube.Encode(element))] = true
+	}
+	return slices.DeleteFunc(slices.Clone(wanted), func(element T) bool { return has[string(kube.Encode(element))] })
+}
