@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,7 +25,9 @@ import (
 // startKubernetes starts its control plane without nodes, and reports each pod as running.
 func startKubernetes(t *testing.T) *shell {
 	s := newShell(t)
-	s.runScript("kubernetes")
+	s.runScript("kube-apiserver")
+	s.runScript("kube-controllers")
+
 	cfg, err := clientcmd.BuildConfigFromFlags("", s.home+"/kubeconfig")
 	must(t, err)
 	pods := dynamic.NewForConfigOrDie(cfg).Resource(schema.GroupVersionResource{
@@ -109,11 +110,7 @@ func TestAsKubernetes(t *testing.T) {
 	s.runScript("both")
 	ours = readFields(s)
 
-	listed, err := os.ReadFile("testdata/differences")
-	must(t, err)
-
-	mayDiffer := regexp.MustCompile(strings.Join(regexp.MustCompile(`(?m)^[^#\n].*`).FindAllString(string(listed), -1),
-		"|"))
+	mayDiffer := readPatterns(t, "testdata/differences")
 	all, same := labels.Merge(ours, theirs), 0
 	for _, path := range slices.Sorted(maps.Keys(all)) {
 		if ours[path] == theirs[path] {
