@@ -33,7 +33,12 @@ func (w *wiring) wireAccess() error {
 		Keys:    &pki.Keys{Store: store, Vault: w.node.Secrets},
 		URL:     "https://" + authn.ServiceName(w.node.Zone),
 		Secrets: w.node.Secrets,
+		MovedRows: map[string]string{
+			schema.Pods:  w.types.Kind("", "Pod").View.Prefixes[0],
+			schema.Nodes: w.types.Kind("", "Node").View.Prefixes[0],
+		},
 	}
+
 	w.routes[".well-known"] = w.issuer.ServeDiscovery
 	w.routes["openid"] = w.issuer.ServeDiscovery
 	roles := rbac.New(r, w.types)
@@ -54,18 +59,20 @@ func (w *wiring) wireAccess() error {
 	w.roles = roles
 	w.authorize = roles.Authorize
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
-	w.controllers["aggregated roles"] = func(ctx context.Context) error { return roles.AggregateRoles(ctx, store) }
+	w.addClusterController("aggregated roles", func(ctx context.Context) error {
+		return roles.AggregateRoles(ctx, store)
+	})
 
 	reviewer := &reviews.Reviews{Registry: r, Issuer: w.issuer, Authorizer: roles, Authenticate: g.AuthenticateToken}
 	w.types = reviewer.Install(w.types)
 
 	signer := &signing.Signer{Registry: r, Issuer: w.issuer, Authorize: roles.Authorize}
 	signer.Install(w.types)
-	w.controllers["certificates"] = signer.SignApproved
-	w.controllers["old requests for pod certificates"] = signer.ExpirePodRequests
-	w.controllers["refused pod certificates"] = func(ctx context.Context) error {
+	w.addClusterController("certificates", signer.SignApproved)
+	w.addClusterController("old requests for pod certificates", signer.ExpirePodRequests)
+	w.addClusterController("refused pod certificates", func(ctx context.Context) error {
 		return signer.ReportRefusals(ctx, store)
-	}
+	})
 
 	forPods := w.wireAccounts()
 	w.preparations = slices.Insert(w.preparations, 0, w.ensureAuthority)
@@ -102,16 +109,21 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 		a.Port = 16443 // the proxy listens on the machine, where 443 needs root and is the gateway's
 	}
 
-	r.Mutate = append(r.Mutate, a.Admit)
-	r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error {
-		return a.FurnishNew(w.life, tx, c)
-	})
+	w.addMutation("ServiceAccount", a.Admit)
+	if w.mode.IsBare() {
+		a.IsUnfurnished = true
+		a.HasTokens = !w.runs.Pods // a pod that runs would wait for its token
+	} else {
+		r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error {
+			return a.FurnishNew(w.life, tx, c)
+		})
+	}
 
 	secrets := &accounts.TokenSecrets{Issuer: w.issuer, Registry: r, Types: w.types, Logger: w.cfg.Logger}
 	r.Validate = append(r.Validate, secrets.Check)
-	w.controllers["Secrets of tokens"] = secrets.Keep
+	w.addClusterController("Secrets of tokens", secrets.Keep)
 
-	w.controllers["default accounts"] = a.KeepFurnished
+	w.addClusterController("default accounts", a.KeepFurnished)
 	w.controllers["the API's service"] = a.KeepService
 	if w.listener != nil {
 		w.loops["endpoint"] = func(ctx context.Context) error {

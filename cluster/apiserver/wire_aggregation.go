@@ -46,10 +46,14 @@ func (w *wiring) wireAggregation() error {
 
 	api := a.ServeAPIs(w.routes["apis"]) // which also serves /api
 	w.routes["apis"] = api
-	w.controllers["aggregated objects of deleted namespaces"] = func(ctx context.Context) error {
-		return a.EmptyNamespaces(ctx, api)
+	if w.runs.Namespaces {
+		w.controllers["aggregated objects of deleted namespaces"] = func(ctx context.Context) error {
+			return a.EmptyNamespaces(ctx, api)
+		}
 	}
-	w.controllers["aggregated owners"] = func(ctx context.Context) error { return a.FollowOwners(ctx, api) }
+	if w.runs.GarbageCollection {
+		w.controllers["aggregated owners"] = func(ctx context.Context) error { return a.FollowOwners(ctx, api) }
+	}
 
 	autoscalers := &autoscaling.Controller{
 		Registry: w.registry,
@@ -61,8 +65,8 @@ func (w *wiring) wireAggregation() error {
 		Logger:   w.cfg.Logger,
 	}
 
-	w.controllers["autoscalers"] = autoscalers.Run
-	w.controllers["events of autoscalers"] = autoscalers.RecordEvents
+	w.addClusterController("autoscalers", autoscalers.Run)
+	w.addClusterController("events of autoscalers", autoscalers.RecordEvents)
 	return nil
 }
 

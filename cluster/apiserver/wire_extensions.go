@@ -45,7 +45,9 @@ func (w *wiring) wireExtensions() error {
 
 // wireAdmission has Kubernetes' order: LimitRanges before the built-in admission, then policies, then webhooks.
 func (w *wiring) wireAdmission(engine rules.Engine, client *webhook.Client) {
-	limitrange.Install(w.registry, w.types)
+	if w.mode.HasPlugin("LimitRanger") {
+		limitrange.Install(w.registry, w.types)
+	}
 
 	chain := &admission.Chain{Registry: w.registry, Allows: w.rolesAllow}
 	if w.cfg.Admit != nil {
@@ -54,10 +56,12 @@ func (w *wiring) wireAdmission(engine rules.Engine, client *webhook.Client) {
 
 	policies := policy.Install(chain, w.types, engine)
 	if engine != nil {
-		w.controllers["types of admission policies"] = policies.CheckTypes
+		w.addClusterController("types of admission policies", policies.CheckTypes)
 	}
 
 	hooks := &webhook.Admission{Store: w.registry.Store, Post: client.Post, Rules: engine, Logger: w.cfg.Logger}
+	hooks.SkipsMutating = !w.mode.HasPlugin("MutatingAdmissionWebhook")
+	hooks.SkipsValidating = !w.mode.HasPlugin("ValidatingAdmissionWebhook")
 	hooks.Install(chain, w.types)
 
 	chain.Install(w.types)

@@ -14,6 +14,11 @@ import (
 
 // wireRows serves the kinds that Apply takes, other than pods and sets, with endpoints and events.
 func (w *wiring) wireRows() error {
+	if w.mode.IsBare() {
+		w.wireStoredKinds()
+		return nil
+	}
+
 	var prefixes []string
 	store := w.node.Store
 	w.types, prefixes = rowview.Install(w.types, &w.node.Tables)

@@ -3,6 +3,7 @@ package apiserver
 import (
 	"context"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/bare"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/metrics"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/streams"
@@ -25,6 +26,13 @@ func (w *wiring) wireStreams() error {
 
 	pods := w.types.Kind("", "Pod")
 	s.AddSubresources(pods, w.types.Kind("", "Service"))
+	if !w.runs.Pods {
+		bare.RefuseStreams(w.registry, w.types)
+	}
+	if w.mode.IsBare() { // metrics come from an add-on
+		return nil
+	}
+
 	w.types = append(w.types, metrics.Sources{
 		Store: w.registry.Store,
 		Pods:  pods,

@@ -5,11 +5,20 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admitter"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/bare"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ephemeral"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
 )
 
 func (w *wiring) wireWorkloads() error {
+	if !w.runs.Sets {
+		bare.StoreSets(w.types)
+		if w.runs.Pods {
+			w.controllers["ephemeral volumes"] = w.claimEphemeralVolumes
+		}
+		return nil
+	}
+
 	views, err := setview.New(w.types, &w.node.Tables)
 	if err != nil {
 		return fmt.Errorf("apiserver: making the views of sets: %w", err)
@@ -29,16 +38,8 @@ func (w *wiring) wireWorkloads() error {
 		Logger:   w.cfg.Logger,
 	}
 
-	claims := ephemeral.Config{
-		Registry: w.registry,
-		Store:    w.node.Store,
-		Types:    w.types,
-		Pods:     w.node.Pods,
-		Logger:   w.cfg.Logger,
-	}
-
 	admitting := loops{
-		"ephemeral volumes": claims.Run,
+		"ephemeral volumes": w.claimEphemeralVolumes,
 		"admitter":          admission.Run,
 		"earlier manifests": func(ctx context.Context) error { return views.MarkEarlierManifests(ctx, w.node.Store) },
 		"earlier jobs":      func(ctx context.Context) error { return views.MarkEarlierJobs(ctx, w.node.Store) },
@@ -49,4 +50,16 @@ func (w *wiring) wireWorkloads() error {
 		return w.lead(ctx, "admitter", func(ctx context.Context) { w.runLoops(ctx, admitting) })
 	}
 	return nil
+}
+
+func (w *wiring) claimEphemeralVolumes(ctx context.Context) error {
+	claims := ephemeral.Config{
+		Registry: w.registry,
+		Store:    w.node.Store,
+		Types:    w.types,
+		Pods:     w.node.Pods,
+		Logger:   w.cfg.Logger,
+	}
+
+	return claims.Run(ctx)
 }

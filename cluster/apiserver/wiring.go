@@ -24,6 +24,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -34,6 +35,8 @@ type loops = map[string]func(context.Context) error
 // wiring has the parts of a server. Each file wire_*.go adds some, before anything runs.
 type wiring struct {
 	cfg      Config
+	mode     testmode.Settings
+	runs     testmode.Controllers // all, unless the server is bare
 	node     *cluster.Node
 	life     context.Context
 	cancel   context.CancelCauseFunc
@@ -42,7 +45,7 @@ type wiring struct {
 
 	types    kube.Catalog // all but custom resources
 	registry *registry.Registry
-	pods     *podview.Pods
+	pods     *podview.Pods           // nil if pods are stored whole
 	routes   map[string]kube.Handler // by the first segment of the path
 
 	aggregator *aggregator.Aggregator
@@ -71,8 +74,11 @@ type wiring struct {
 }
 
 func newWiring(cfg Config) *wiring {
+	mode := testmode.Unwrap(testmode.Handle(cfg.TestMode))
 	w := &wiring{
 		cfg:         cfg,
+		mode:        mode,
+		runs:        mode.Running(),
 		node:        cfg.Node,
 		types:       builtin.NewCatalog(),
 		controllers: loops{},
@@ -124,6 +130,14 @@ func (w *wiring) wireParts() error {
 	}
 
 	return nil
+}
+
+// addClusterController adds a controller that a bare server lacks, since kube-apiserver leaves its work to other
+// programs.
+func (w *wiring) addClusterController(name string, run func(context.Context) error) {
+	if !w.mode.IsBare() {
+		w.controllers[name] = run
+	}
 }
 
 func (w *wiring) runParts() {

@@ -40,6 +40,8 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 	switch {
 	case err != nil:
 		return err
+	case account == nil && a.IsUnfurnished:
+		return c.Forbid("error looking up service account %s/%s: serviceaccount %[2]q not found", c.Name.Namespace, name)
 	case account == nil && (!a.HasTokens || name == defaultAccount): // without "default", the namespace is missing
 		return nil
 	case account == nil:

@@ -36,6 +36,8 @@ type Accounts struct {
 	Logger   *slog.Logger
 	// HasTokens means that the nodes give pods tokens.
 	HasTokens bool
+	// IsUnfurnished means that nothing gives a namespace its default account.
+	IsUnfurnished bool
 	// Port is that of the service.
 	Port int32
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	admissionv1 "k8s.io/api/admission/v1"
@@ -43,6 +44,11 @@ func Controller(name string) kube.User {
 	user := authn.AccountUser(metav1.NamespaceSystem, name)
 	user.Groups = append(user.Groups, authn.Authenticated)
 	return user
+}
+
+// IsController reports whether a user is a result of [Controller]. No roles apply to the writes of such a user.
+func IsController(user kube.User) bool {
+	return user.UID == "" && strings.HasPrefix(user.Name, Controller("").Name)
 }
 
 // Install adds the chain to the Registry, after the admission that the Registry has, and to the types.

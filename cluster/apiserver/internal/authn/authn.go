@@ -62,6 +62,9 @@ type Issuer struct {
 	URL string
 	// Secrets are needed only to verify credentials.
 	Secrets *state.Secrets
+	// MovedRows maps the prefix of one of the cluster's tables to the prefix under which the server keeps that kind.
+	// A bare server keeps pods and nodes elsewhere. MovedRows may be nil.
+	MovedRows map[string]string
 
 	mu       sync.Mutex
 	verified map[digest]*Credential

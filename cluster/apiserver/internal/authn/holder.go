@@ -1,6 +1,7 @@
 package authn
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,37 +47,41 @@ func RefOf(row raftstore.KV) Ref {
 }
 
 type binding struct {
-	kind, storeKey string
-	uid            types.UID
-	confirmed      atomic.Uint64 // a revision of the row at which it was that object
+	kind        string
+	prefix, key string // of its row
+	uid         types.UID
+	confirmed   atomic.Uint64 // a revision of the row at which it was that object
 }
 
 func (h Holder) listBindings() []*binding {
 	all := []*binding{
-		{kind: "service account", storeKey: Accounts + h.Namespace + "/" + h.Account.Name, uid: h.Account.UID},
+		{kind: "service account", prefix: Accounts, key: h.Namespace + "/" + h.Account.Name, uid: h.Account.UID},
 	}
 	switch {
 	case h.Pod.Name != "":
 		return append(all, &binding{
-			kind:     "pod",
-			storeKey: schema.Pods + h.Namespace + "/" + h.Pod.Name,
-			uid:      h.Pod.UID,
+			kind:   "pod",
+			prefix: schema.Pods,
+			key:    h.Namespace + "/" + h.Pod.Name,
+			uid:    h.Pod.UID,
 		})
 	case h.Secret.Name != "":
 		return append(all, &binding{
-			kind:     "Secret",
-			storeKey: schema.Secrets + h.Namespace + "/" + h.Secret.Name,
-			uid:      h.Secret.UID,
+			kind:   "Secret",
+			prefix: schema.Secrets,
+			key:    h.Namespace + "/" + h.Secret.Name,
+			uid:    h.Secret.UID,
 		})
 	case h.Node.Name != "":
-		return append(all, &binding{kind: "node", storeKey: schema.Nodes + h.Node.Name, uid: h.Node.UID})
+		return append(all, &binding{kind: "node", prefix: schema.Nodes, key: h.Node.Name, uid: h.Node.UID})
 	}
 
 	return all
 }
 
 func (i *Issuer) checkBinding(ctx context.Context, b *binding) error {
-	row, err := i.Store.Get(ctx, b.storeKey, raftstore.Local())
+	prefix := cmp.Or(i.MovedRows[b.prefix], b.prefix)
+	row, err := i.Store.Get(ctx, prefix+b.key, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && row.Mod != b.confirmed.Load() && RefOf(row).UID != b.uid {
 		return invalid("its " + b.kind + " is gone")
 	}

@@ -114,7 +114,7 @@ func (i *Issuer) checkStored(ctx context.Context, c *Credential) error {
 
 // checkNotDeleted returns the revision of an object's row, unless the object is being deleted.
 func (i *Issuer) checkNotDeleted(ctx context.Context, b *binding) (raftstore.Revision, error) {
-	row, err := i.Store.Get(ctx, b.storeKey, raftstore.Local())
+	row, err := i.Store.Get(ctx, b.prefix+b.key, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return 0, invalid("its " + b.kind + " is gone")
 	}
@@ -122,7 +122,7 @@ func (i *Issuer) checkNotDeleted(ctx context.Context, b *binding) (raftstore.Rev
 		return 0, err
 	}
 
-	side, err := i.Store.Get(ctx, storage.SidePrefix+b.storeKey, raftstore.Local())
+	side, err := i.Store.Get(ctx, storage.SidePrefix+b.prefix+b.key, raftstore.Local())
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return 0, err
 	}

@@ -37,13 +37,12 @@ var permanent = []string{
 	metav1.NamespaceDefault, metav1.NamespaceSystem, metav1.NamespacePublic, corev1.NamespaceNodeLease,
 }
 
-// Install adds the rules of namespaces to their type, and to the admission of all others.
+// Install adds the rules of namespaces to their type.
 func Install(r *registry.Registry, t *kube.Type) *Namespaces {
 	n := &Namespaces{registry: r, t: t, active: map[string]raftstore.Revision{}}
 	t.Prepare = prepareNamespace
 	t.IsHeld = func(o *kube.Object) bool { return len(kube.Field[[]any](o, "spec", "finalizers")) > 0 }
 	t.Subresources["finalize"] = &kube.Subresource{Paths: [][]string{{"spec", "finalizers"}}}
-	r.InTransaction = append(r.InTransaction, n.admitChange)
 	return n
 }
 
@@ -66,8 +65,8 @@ func prepareNamespace(c *kube.Change) {
 	kube.SetField(c.New, c.Name.Name, "metadata", "labels", corev1.LabelMetadataName)
 }
 
-// admitChange is in the transaction, so nothing slips into a namespace that has been found empty.
-func (n *Namespaces) admitChange(tx *raftstore.Tx, c *kube.Change) error {
+// AdmitChange is admission in the transaction, so nothing slips into a namespace that has been found empty.
+func (n *Namespaces) AdmitChange(tx *raftstore.Tx, c *kube.Change) error {
 	if c.Type == n.t && c.Delete != nil && slices.Contains(permanent, c.Name.Name) {
 		return c.Forbid("this namespace may not be deleted")
 	}

@@ -6,14 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
@@ -45,12 +42,8 @@ func (a *actions) evictPod(
 		})
 
 	switch {
-	case errors.Is(err, workload.ErrBudget): // clients look for these words
-		refusal := apierrors.NewTooManyRequests("Cannot evict pod as it would violate the pod's disruption budget.", 0)
-		refusal.ErrStatus.Details.Causes = []metav1.StatusCause{
-			{Type: policyv1.DisruptionBudgetCause, Message: wording.Message(err.Error())},
-		}
-		return nil, refusal
+	case errors.Is(err, workload.ErrBudget):
+		return nil, RefuseEviction(wording.Message(err.Error()), 0)
 	case errors.Is(err, raftstore.ErrConflict): // kubectl drain gives up at any other code
 		return nil, apierrors.NewTooManyRequests("Cannot evict pod while others keep changing it or its budget.", 1)
 	}
@@ -62,10 +55,8 @@ func (a *actions) bindPod(
 	ctx context.Context, q *kube.Request, posted *kube.Object, opts kube.Options,
 ) (*kube.Object, error) {
 	b := kube.As[corev1.Binding](posted)
-	if b.Target.Name == "" || cmp.Or(b.Target.Kind, "Node") != "Node" {
-		return nil, apierrors.NewInvalid(schema.GroupKind{Kind: "Binding"}, q.Name, field.ErrorList{
-			field.Required(field.NewPath("target"), "must name a Node"),
-		})
+	if err := CheckBinding(q.Name, b); err != nil {
+		return nil, err
 	}
 	if len(b.Annotations)+len(b.Labels) > 0 {
 		opts.Warnings.Addf("the labels and annotations of a binding have no effect in this cluster")
@@ -112,8 +103,8 @@ func (a *actions) actOnPod(ctx context.Context, q *kube.Request, opts kube.Optio
 			return apierrors.NewNotFound(a.kind.GroupResource(), q.Name)
 		}
 
-		if differs(only.UID, e.Meta.UID) || differs(only.ResourceVersion, e.Meta.ResourceVersion) {
-			return a.newConflict(q, "it has another UID or resourceVersion than the precondition")
+		if err := CheckPreconditions(e.Meta, only); err != nil {
+			return err
 		}
 
 		if err := act(tx, a.readStored(r, name).Pod); err != nil || !opts.DryRun {
@@ -127,13 +118,5 @@ func (a *actions) actOnPod(ctx context.Context, q *kube.Request, opts kube.Optio
 		return nil, err
 	}
 
-	return kube.From(&metav1.Status{
-		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Status"},
-		Status:   metav1.StatusSuccess,
-		Code:     http.StatusCreated,
-	}), nil
-}
-
-func differs[T ~string](wanted *T, has T) bool {
-	return wanted != nil && *wanted != "" && *wanted != has
+	return Created(), nil
 }

@@ -14,20 +14,23 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 )
 
-// classes is the admission that looks up PriorityClasses and RuntimeClasses.
-type classes struct {
+// SystemPriorities has the values of the PriorityClasses that every cluster has.
+var SystemPriorities = map[string]int32{"system-cluster-critical": 2_000_000_000, "system-node-critical": 2_000_001_000}
+
+// Classes is the admission that looks up PriorityClasses and RuntimeClasses. It is safe for concurrent use.
+type Classes struct {
 	store      *storage.Store
 	runtimes   *kube.Type
 	priorities func(context.Context) (map[string]*schedulingv1.PriorityClass, error) // the default is also under ""
 }
 
-func newClasses(types kube.Catalog, store *storage.Store) *classes {
+// NewClasses needs the classes to have their views.
+func NewClasses(types kube.Catalog, store *storage.Store) *Classes {
 	view := types.Kind(schedulingv1.GroupName, "PriorityClass").View
 	listPriorities := func(ctx context.Context) (map[string]*schedulingv1.PriorityClass, error) {
-		all := map[string]*schedulingv1.PriorityClass{
-			"":                        {},
-			"system-cluster-critical": {Value: 2_000_000_000},
-			"system-node-critical":    {Value: 2_000_001_000},
+		all := map[string]*schedulingv1.PriorityClass{"": {}}
+		for name, value := range SystemPriorities {
+			all[name] = &schedulingv1.PriorityClass{Value: value}
 		}
 
 		entries, err := store.List(ctx, view, "")
@@ -42,24 +45,24 @@ func newClasses(types kube.Catalog, store *storage.Store) *classes {
 		return all, err
 	}
 
-	return &classes{store, types.Kind(nodev1.GroupName, "RuntimeClass"), storage.Memoize(store, listPriorities, view)}
+	return &Classes{store, types.Kind(nodev1.GroupName, "RuntimeClass"), storage.Memoize(store, listPriorities, view)}
 }
 
-func (a *classes) admitChange(ctx context.Context, c *kube.Change) error {
-	switch path, hasPod := c.Type.PodPath(); {
-	case !hasPod || c.Delete != nil || c.Subresource != "":
-	case len(path) > 0:
-		return a.admitTemplate(ctx, c, append(path, "spec")...)
-	case c.Old == nil:
-		if err := a.admitPriority(ctx, c); err != nil {
-			return err
-		}
-		return a.admitRuntime(ctx, c)
-	default:
-		keepPriority(kube.Field[map[string]any](c.Old, "spec"), kube.Field[map[string]any](c.New, "spec"))
+// AdmitPriority is mutating admission, which gives a pod the priority of its class.
+func (a *Classes) AdmitPriority(ctx context.Context, c *kube.Change) error {
+	if !writesPod(c) {
+		return nil
+	}
+	if c.Old == nil {
+		return a.resolvePriority(ctx, c)
 	}
 
+	keepPriority(kube.Field[map[string]any](c.Old, "spec"), kube.Field[map[string]any](c.New, "spec"))
 	return nil
+}
+
+func writesPod(c *kube.Change) bool {
+	return c.Type.Kind == "Pod" && c.Type.Group == "" && c.Delete == nil && c.Subresource == ""
 }
 
 // keepPriority is for a client that replaces an object by the manifest that it was made from.
@@ -72,7 +75,7 @@ func keepPriority(old, spec map[string]any) {
 }
 
 // findPriority returns nil if there is no such class.
-func (a *classes) findPriority(ctx context.Context, name string) (*schedulingv1.PriorityClass, error) {
+func (a *Classes) findPriority(ctx context.Context, name string) (*schedulingv1.PriorityClass, error) {
 	all, err := a.priorities(ctx)
 	return all[name], err
 }
@@ -82,7 +85,7 @@ func putPriority(spec map[string]any, class *schedulingv1.PriorityClass) {
 	spec["preemptionPolicy"] = string(*cmp.Or(class.PreemptionPolicy, new(corev1.PreemptLowerPriority)))
 }
 
-func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
+func (a *Classes) resolvePriority(ctx context.Context, c *kube.Change) error {
 	spec := kube.Field[map[string]any](c.New, "spec")
 	name := kube.Field[string](c.New, "spec", "priorityClassName")
 	class, err := a.findPriority(ctx, name)
@@ -108,10 +111,16 @@ func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// admitTemplate resolves the priority for those pods of a set that pass no admission: the pods of a set from Go, and
+// AdmitTemplate resolves the priority for those pods of a set that pass no admission: the pods of a set from Go, and
 // the pods that a leader of an earlier version creates. It looks the class up only when the class's name changes, since
 // a changed template replaces the pods.
-func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...string) error {
+func (a *Classes) AdmitTemplate(ctx context.Context, c *kube.Change) error {
+	path, _ := c.Type.PodPath()
+	if len(path) == 0 || c.Delete != nil || c.Subresource != "" {
+		return nil
+	}
+
+	path = append(path, "spec")
 	old := kube.Field[map[string]any](c.Old, path...)
 	spec := kube.Field[map[string]any](c.New, path...)
 	name, _ := spec["priorityClassName"].(string)
@@ -136,7 +145,12 @@ func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...str
 	return err
 }
 
-func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
+// AdmitRuntime is mutating admission, which gives a new pod the overhead and the constraints of its RuntimeClass.
+func (a *Classes) AdmitRuntime(ctx context.Context, c *kube.Change) error {
+	if c.Old != nil || !writesPod(c) {
+		return nil
+	}
+
 	name := kube.Field[string](c.New, "spec", "runtimeClassName")
 	if name == "" {
 		return nil

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
@@ -23,6 +22,7 @@ import (
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // view is safe for concurrent use.
@@ -31,6 +31,7 @@ type view struct {
 	kind   *kube.Type
 	pods   *workload.Pods
 	decode func([]byte) (*workload.Pod, error)
+	played *table.Table[workload.Pod] // see [Pods.BelieveClients]; usually nil
 
 	templates   memo[templateKey, *template]
 	bareSpecs   memo[bareKey, shownSpec]
@@ -63,23 +64,11 @@ func Attach(
 		Write:    v.writeChange,
 	}
 
-	t.Prepare = prepareResize
-
 	posts := &actions{v, store}
-	eviction := kube.TypeOf(policyv1.SchemeGroupVersion, &policyv1.Eviction{}, nil)
-	eviction.Namespaced = true
-	eviction.Answer = posts.evictPod
-	t.Subresources["eviction"] = &kube.Subresource{Posted: eviction}
+	AddEviction(t, posts.evictPod)
+	AddBinding(t, posts.bindPod)
+	AddSpecSubresources(t)
 
-	binding := kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Binding{}, nil)
-	binding.Namespaced = true
-	binding.Answer = posts.bindPod
-	t.Subresources["binding"] = &kube.Subresource{Posted: binding}
-
-	t.Subresources["ephemeralcontainers"] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
-	t.Subresources[ResizeSubresource] = &kube.Subresource{Paths: resizeFields}
-
-	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
 	reg.Validate = append(reg.Validate, warnOfFractionalBytes)
 	return &Pods{v}
 }

@@ -173,6 +173,10 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 		}
 	}
 
+	if v.played != nil {
+		return v.putPlayedStatus(tx, s, pod)
+	}
+
 	hasNewStatus := !equality.Semantic.DeepEqual(old.Status, pod.Status)
 	if hasNewStatus {
 		s.written.Status = &pod.Status

@@ -23,6 +23,8 @@ type Quotas struct {
 	registry *registry.Registry
 	t        *kube.Type // stored whole
 	rows     SchedulerRows
+
+	isUncounted bool // see [InstallUncounted]
 }
 
 // SchedulerRows is the table of the scheduler's quotas.
@@ -33,9 +35,16 @@ type SchedulerRows interface {
 
 // Install adds quotas to admission.
 func Install(r *registry.Registry, t *kube.Type, rows SchedulerRows) *Quotas {
-	q := &Quotas{r, t, rows}
+	q := &Quotas{registry: r, t: t, rows: rows}
 	r.InTransaction = append(r.InTransaction, q.chargeChange, q.tellScheduler)
 	return q
+}
+
+// InstallUncounted adds quotas to the admission of a server on which nothing counts. As on kube-apiserver without its
+// controllers, the limits are those that a client has written to a quota's status.
+func InstallUncounted(r *registry.Registry, t *kube.Type) {
+	q := &Quotas{registry: r, t: t, isUncounted: true}
+	r.InTransaction = append(r.InTransaction, q.chargeChange)
 }
 
 func (q *Quotas) tellScheduler(tx *raftstore.Tx, c *kube.Change) error {
@@ -110,7 +119,12 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 			return measureObject(plural, func() *kube.Object { return c.New })
 		})
 
-		isCharged, err := chargeQuota(c, quota, before, after.under(quota))
+		limits := *quota // it shares Status.Used
+		if q.isUncounted {
+			limits.Spec.Hard = quota.Status.Hard
+		}
+
+		isCharged, err := chargeQuota(c, &limits, before, after.under(quota))
 		if err != nil {
 			return err
 		}

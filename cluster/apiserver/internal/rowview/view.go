@@ -5,6 +5,7 @@ package rowview
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -52,6 +53,8 @@ type traits struct {
 	passing []string
 	// honoured has the fields that the tables call unread, and that the API server acts on.
 	honoured []string
+	// isSilent means that no unread field gets a warning.
+	isSilent bool
 
 	sealsLastApplied bool
 	specInSide       bool
@@ -105,6 +108,20 @@ func Install(catalog kube.Catalog, tables *state.Tables) (_ kube.Catalog, prefix
 	}
 
 	return catalog, prefixes
+}
+
+// InstallSilently is [Install] for some built-in kinds of a bare server, where no field is meant to have an effect.
+func InstallSilently(catalog kube.Catalog, tables *state.Tables, kinds []string) {
+	for _, kind := range tables.Kinds() {
+		if !slices.Contains(kinds, kind.Name) {
+			continue
+		}
+
+		name := schema.FromAPIVersionAndKind(kind.APIVersion, kind.Name)
+		v := &view{traitsByKind[kind.Name], tables, kind, catalog.Kind(name.Group, name.Kind)}
+		v.isSilent = true
+		v.install()
+	}
 }
 
 func traitsOf(kind state.Kind) (_ traits, found bool) {

@@ -159,7 +159,7 @@ func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
 
 	unread, err := v.kind.ChangeTx(tx, before, after)
 	for _, path := range unread {
-		if !slices.Contains(v.honoured, path) {
+		if !v.isSilent && !slices.Contains(v.honoured, path) {
 			c.Warnings.Addf("%s has no effect in this cluster", path)
 		}
 	}

@@ -24,7 +24,12 @@ type wholeRow struct {
 }
 
 // Whole returns the view of a resource that the cluster has no rows for.
-func Whole(resource schema.GroupResource) *kube.View {
+func Whole(resource schema.GroupResource) *kube.View { return newWholeView(resource, false) }
+
+// WholeWithUID is [Whole] for a kind whose Prepare chooses the UID, because a new object has to contain its own UID.
+func WholeWithUID(resource schema.GroupResource) *kube.View { return newWholeView(resource, true) }
+
+func newWholeView(resource schema.GroupResource, storesUID bool) *kube.View {
 	prefix := WholePrefix + resource.String() + "/"
 	return &kube.View{
 		Name: prefix, Prefixes: []string{prefix}, Names: NamesBelow(prefix),
@@ -42,18 +47,25 @@ func Whole(resource schema.GroupResource) *kube.View {
 
 			row.Metadata.Namespace = name.Namespace
 			row.Metadata.Name = name.Name
-			row.Metadata.UID = kube.UID(kv.Key, kv.Create, "")
+			if !storesUID {
+				row.Metadata.UID = kube.UID(kv.Key, kv.Create, "")
+			}
+
 			return kube.NewEntry(row.Metadata, kv.Mod, row.Object), nil
 		},
 		Write: func(tx *raftstore.Tx, c *kube.Change) error {
-			if key := prefix + c.Name.String(); c.Remove {
+			key := prefix + c.Name.String()
+			if c.Remove {
 				tx.Delete(key)
-			} else {
-				tx.Put(key, kube.Encode(wholeRow{
-					withoutIdentity(*kube.MetaOf(c.New)),
-					kube.Encode(kube.Without(c.New, "metadata")),
-				}))
+				return nil
 			}
+
+			meta := withoutIdentity(*kube.MetaOf(c.New))
+			if storesUID {
+				meta.UID = c.New.GetUID()
+			}
+
+			tx.Put(key, kube.Encode(wholeRow{meta, kube.Encode(kube.Without(c.New, "metadata"))}))
 			return nil
 		},
 	}

@@ -23,6 +23,8 @@ type Admission struct {
 	Post   func(ctx context.Context, to Endpoint, timeout time.Duration, review, answer any) error
 	Rules  rules.Engine // may be nil
 	Logger *slog.Logger
+	// SkipsMutating and SkipsValidating mean that such webhooks are stored and not called.
+	SkipsMutating, SkipsValidating bool
 
 	mutating, validating func(context.Context) ([]*hook, error)
 }
@@ -44,7 +46,7 @@ func (a *Admission) Install(chain *admission.Chain, all kube.Catalog) {
 func isExempt(r *admission.Request) bool { return r.Type.Group == registration.GroupName }
 
 func (a *Admission) mutateRequest(ctx context.Context, r *admission.Request) error {
-	if isExempt(r) {
+	if a.SkipsMutating || isExempt(r) {
 		return nil
 	}
 
@@ -78,7 +80,7 @@ func (a *Admission) askMutating(ctx context.Context, h *hook, r *admission.Reque
 
 // validateRequest asks all webhooks at once, and returns the refusal of the first in their order.
 func (a *Admission) validateRequest(ctx context.Context, r *admission.Request) error {
-	if isExempt(r) {
+	if a.SkipsValidating || isExempt(r) {
 		return nil
 	}
 
