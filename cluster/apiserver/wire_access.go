@@ -57,6 +57,7 @@ func (w *wiring) wireAccess() error {
 	w.guard = g.Serve
 	w.loops["proof of the majority"] = g.Replica.KeepProven
 	w.roles = roles
+	w.wireTestAccess(g)
 	w.authorize = roles.Authorize
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
 	w.addClusterController("aggregated roles", func(ctx context.Context) error {

@@ -80,7 +80,8 @@ func (i *Issuer) signClaims(ctx context.Context, c claims) (string, error) {
 		return "", err
 	}
 
-	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.ES256, Key: a.TokenKey}, nil)
+	algorithm := jose.SignatureAlgorithm(a.TokenKey.Algorithm)
+	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: algorithm, Key: a.TokenKey}, nil)
 	if err != nil {
 		return "", err
 	}
@@ -136,7 +137,7 @@ func (i *Issuer) SharedAudiences(ctx context.Context, c *Credential, asked []str
 // parseToken takes any issuer, since the signature shows that the name was the cluster's at the time.
 func parseToken(a *pki.Authority, token string) (*Credential, error) {
 	var c claims
-	parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.ES256})
+	parsed, err := jwt.ParseSigned(token, []jose.SignatureAlgorithm{jose.SignatureAlgorithm(a.TokenKey.Algorithm)})
 	if err != nil || parsed.Claims(a.TokenKey.Public(), &c) != nil {
 		return nil, invalid("it is no token of this cluster")
 	}

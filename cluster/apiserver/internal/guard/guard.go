@@ -30,6 +30,8 @@ type Guard struct {
 	Users, Strangers *ratelimit.Limiter
 	Audit            *audit.Log
 	Logger           *slog.Logger
+	// AllowsAnonymous leaves all requests without credentials to the roles. Only a server for tests sets it.
+	AllowsAnonymous bool
 }
 
 // Serve lets a request through to next, with its User and without its credentials, if it may be served.
@@ -148,6 +150,9 @@ func (g *Guard) identifyUser(r *http.Request, token string) (_ kube.User, c *aut
 	}
 
 	if refusal == nil && token == "" && len(r.TLS.PeerCertificates) == 0 && r.Header.Get("Authorization") == "" {
+		if g.AllowsAnonymous {
+			return kube.User{Name: authn.Anonymous, Groups: []string{authn.Unauthenticated}}, nil, nil
+		}
 		return kube.User{}, nil, errNoCredentials
 	}
 

@@ -2,9 +2,12 @@ package pki
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync/atomic"
+
+	"github.com/go-jose/go-jose/v4"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -28,6 +31,9 @@ type Vault interface {
 type Keys struct {
 	Store *raftstore.Store
 	Vault Vault
+	// ClientCAs are added to the Authority's Pool, and TokenKey replaces its key. Only a server for tests sets them.
+	ClientCAs []*x509.Certificate
+	TokenKey  *jose.JSONWebKey
 
 	last atomic.Pointer[openedAuthority]
 }
@@ -55,6 +61,13 @@ func (k *Keys) Current(ctx context.Context) (*Authority, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("opening the API's CA, which must be rotated if the key of the Secrets is lost: %w", err)
+	}
+
+	for _, ca := range k.ClientCAs {
+		a.Pool.AddCert(ca)
+	}
+	if k.TokenKey != nil {
+		a.TokenKey = *k.TokenKey
 	}
 
 	k.last.Store(&openedAuthority{a, kv.Mod})

@@ -20,6 +20,9 @@ import (
 
 // Authorizer is safe for concurrent use.
 type Authorizer struct {
+	// AllowsAll treats each user as a master. Only a server for tests sets it, before the first request.
+	AllowsAll bool
+
 	registry                                       *registry.Registry
 	roles, clusterRoles, bindings, clusterBindings *kube.Type
 	index                                          func(context.Context) (index, error)
@@ -138,7 +141,7 @@ func (a *Authorizer) RulesOf(ctx context.Context, u kube.User, namespace string)
 
 // FindGrant returns what permits a request, as the replica has it, or nil. That of a master has no Binding.
 func (a *Authorizer) FindGrant(ctx context.Context, q *kube.Request) (*Grant, error) {
-	if slices.Contains(q.User.Groups, authn.Masters) {
+	if a.AllowsAll || slices.Contains(q.User.Groups, authn.Masters) {
 		return &Grant{}, nil
 	}
 	x, err := a.index(ctx)

@@ -10,6 +10,8 @@ type Settings struct {
 	// Plugins switches Kubernetes' admission plugins on or off, by their names. A plugin that is not named is as in
 	// envtest: ServiceAccount is off on a bare server, and kube-apiserver's other default plugins are on.
 	Plugins map[string]bool
+	// Access is set by the program that stands in for kube-apiserver.
+	Access *Access
 }
 
 // Controllers has the fields of apitest.Controllers.

@@ -77,6 +77,9 @@ func Open(ctx context.Context, cfg Config) (*cluster.LocalCluster, error) {
 
 func (cfg Config) tuneParts(p *cluster.Parts) {
 	p.PretendChecks = true
+	if cfg.Bare != nil && !cfg.Bare.Pods {
+		p.Scheduler = nil
+	}
 	if cfg.Dir != "" {
 		p.Store.FS = unsyncedFS{wal.OS()}
 	}
