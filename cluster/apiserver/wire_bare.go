@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/bare"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/kindcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
 )
@@ -24,6 +25,7 @@ func (w *wiring) wireStoredKinds() {
 	}
 
 	rowview.InstallSilently(w.types, &w.node.Tables, rows)
+	kindcheck.InstallBare(w.types)
 	w.wireBarePlugins()
 }
 

@@ -97,6 +97,11 @@ func (a *Aggregator) validateSpec(s *apiService) (errs field.ErrorList) {
 	}
 
 	checkName := func(path *field.Path, name string, check func(string) []string) {
+		if name == "" {
+			errs = append(errs, field.Required(path, ""))
+			return
+		}
+
 		faults := check(name)
 		refuseIf(len(faults) > 0, path, name, strings.Join(faults, "; "))
 	}
@@ -112,7 +117,8 @@ func (a *Aggregator) validateSpec(s *apiService) (errs field.ErrorList) {
 		checkName(spec.Child("group"), s.Spec.Group, validation.IsDNS1123Subdomain)
 	}
 
-	checkName(spec.Child("version"), s.Spec.Version, validation.IsDNS1035Label)
+	refuseIf(len(validation.IsDNS1035Label(s.Spec.Version)) > 0, spec.Child("version"), s.Spec.Version,
+		"must be a DNS label that begins with a letter")
 	checkRange(spec.Child("groupPriorityMinimum"), s.Spec.GroupPriorityMinimum, 20_000)
 	checkRange(spec.Child("versionPriority"), s.Spec.VersionPriority, 1000)
 

@@ -10,7 +10,6 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/util/duration"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 )
@@ -57,17 +56,6 @@ func (c column) or(absent string) column {
 
 func computed(name string, cell func(*kube.Object) string) column {
 	return column{name: name, cellType: "string", cell: func(o *kube.Object) any { return cell(o) }}
-}
-
-// valuesAt takes paths as a rule does, and leaves out what is empty.
-func valuesAt(o *kube.Object, paths string) (values []any) {
-	atEach(paths, func(_ *field.Path, value any) field.ErrorList {
-		if !isEmpty(value) {
-			values = append(values, value)
-		}
-		return nil
-	})(nil, o)
-	return values
 }
 
 func textsAt(o *kube.Object, paths string) (texts []string) {

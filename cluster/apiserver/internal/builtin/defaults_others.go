@@ -26,6 +26,14 @@ var otherDefaults = []defaulter{
 			n.Labels = labels.Merge(n.Labels, labels.Set{corev1.LabelMetadataName: n.Name})
 		}
 	}),
+	forEach(func(s *corev1.NodeSpec) {
+		// The older field wins, since a client that knows only that one may have changed it.
+		if s.PodCIDR != "" && (len(s.PodCIDRs) == 0 || s.PodCIDRs[0] != s.PodCIDR) {
+			s.PodCIDRs = []string{s.PodCIDR}
+		} else if len(s.PodCIDRs) > 0 {
+			s.PodCIDR = s.PodCIDRs[0]
+		}
+	}),
 	forEach(func(s *corev1.NodeStatus) {
 		if s.Allocatable == nil {
 			s.Allocatable = s.Capacity.DeepCopy()
@@ -61,6 +69,16 @@ var otherDefaults = []defaulter{
 		ifZero(&v.Spec.PersistentVolumeReclaimPolicy, "Retain")
 		ifNil(&v.Spec.VolumeMode, "Filesystem")
 		ifZero(&v.Status.Phase, "Pending")
+	}),
+	forEach(func(s *corev1.ISCSIPersistentVolumeSource) { ifZero(&s.ISCSIInterface, "default") }),
+	forEach(func(s *corev1.RBDPersistentVolumeSource) {
+		ifZero(&s.RBDPool, "rbd")
+		ifZero(&s.RadosUser, "admin")
+		ifZero(&s.Keyring, "/etc/ceph/keyring")
+	}),
+	forEach(func(s *corev1.ScaleIOPersistentVolumeSource) {
+		ifZero(&s.StorageMode, "ThinProvisioned")
+		ifZero(&s.FSType, "xfs")
 	}),
 	forEach(func(s *corev1.PersistentVolumeClaimSpec) { ifNil(&s.VolumeMode, "Filesystem") }),
 	forEach(func(s *corev1.PersistentVolumeClaimStatus) { ifZero(&s.Phase, "Pending") }),
@@ -155,7 +173,8 @@ func defaultService(service *corev1.Service) {
 	}
 
 	ifNil(&s.InternalTrafficPolicy, "Cluster")
-	if s.Type != "ClusterIP" || len(s.ExternalIPs) > 0 { //nolint:staticcheck // manifests have it
+	hasExternalIPs := len(s.ExternalIPs) > 0 //nolint:staticcheck // manifests have it
+	if s.Type == "NodePort" || s.Type == "LoadBalancer" || s.Type == "ClusterIP" && hasExternalIPs {
 		ifZero(&s.ExternalTrafficPolicy, "Cluster")
 	}
 

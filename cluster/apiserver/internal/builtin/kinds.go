@@ -28,6 +28,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	apiregistrationv1 "k8s.io/kube-aggregator/pkg/apis/apiregistration/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/kindcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 )
@@ -210,10 +211,8 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 
 	t.ValidateName = nameRules[t.Kind]
 	t.Fields = fieldsOf(selectableFields[t.GroupResource().String()])
-	if check := kindRules[t.Kind]; check != nil {
-		t.Validate = check.validate
-	}
 	setWorkloadRules(t)
+	kindcheck.Install(t)
 
 	if columns := tables()[t.Kind]; columns != nil {
 		setColumns(t, columns)

@@ -17,11 +17,20 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	faults "github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratchet"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/webhook"
 )
 
-const maxSelectableFields = 8
+const (
+	maxSelectableFields   = 8
+	maxDeprecationWarning = 256
+)
+
+var (
+	columnTypes   = []string{"boolean", "date", "integer", "number", "string"}
+	columnFormats = []string{"byte", "date", "date-time", "double", "float", "int32", "int64", "password"}
+)
 
 // definitionCheck collects what is wrong with one.
 type definitionCheck struct {
@@ -43,9 +52,41 @@ func (k *definitionCheck) requireOneOf(path *field.Path, value string, allowed .
 	}
 }
 
+// requirePresent returns isPresent, so that a missing field is checked no further.
+func (k *definitionCheck) requirePresent(isPresent bool, path *field.Path, rule string) bool {
+	if !isPresent {
+		k.errs = append(k.errs, field.Required(path, rule))
+	}
+	return isPresent
+}
+
+// requireText is require for a text that must not be empty.
+func (k *definitionCheck) requireText(holds bool, path *field.Path, text, rule string) {
+	if k.requirePresent(text != "", path, rule) {
+		k.require(holds, path, text, rule)
+	}
+}
+
+func (k *definitionCheck) forbid(isWrong bool, path *field.Path, rule string) {
+	if isWrong {
+		k.errs = append(k.errs, field.Forbidden(path, rule))
+	}
+}
+
 var unshown = field.OmitValueType{}
 
 func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) field.ErrorList {
+	errs := d.checkDefinition(c)
+	if len(errs) == 0 || c.Old == nil || d.findRival(kube.As[definition](c.New)) != nil {
+		return errs
+	}
+
+	// A definition that an earlier release has stored keeps its faults, and can still get a new caBundle.
+	stored := d.checkDefinition(&kube.Change{Options: c.Options, New: c.Old})
+	return faults.NewFaults(errs, stored)
+}
+
+func (d *Definitions) checkDefinition(c *kube.Change) field.ErrorList {
 	def := kube.As[definition](c.New)
 	path := field.NewPath("spec")
 	k := &definitionCheck{def: def, engine: d.Rules, warnings: c.Warnings}
@@ -80,7 +121,10 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 		return k.errs
 	}
 
-	k.requireOneOf(path.Child("scope"), string(def.Spec.Scope), "Cluster", "Namespaced")
+	if k.requirePresent(def.Spec.Scope != "", path.Child("scope"), "") {
+		k.requireOneOf(path.Child("scope"), string(def.Spec.Scope), "Cluster", "Namespaced")
+	}
+
 	k.require(!def.Spec.PreserveUnknownFields, path.Child("preserveUnknownFields"), true,
 		"must be false; a schema can have x-kubernetes-preserve-unknown-fields")
 	k.checkConversion(def.Spec.Conversion, path.Child("conversion"))
@@ -90,9 +134,9 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 
 func (k *definitionCheck) checkNames(path *field.Path) {
 	group, n := k.def.Spec.Group, k.def.Spec.Names
-	k.require(k.def.Name == n.Plural+"."+group, field.NewPath("metadata", "name"), k.def.Name,
+	k.requireText(k.def.Name == n.Plural+"."+group, field.NewPath("metadata", "name"), k.def.Name,
 		"must be spec.names.plural, a dot and spec.group")
-	k.require(IsGroup(group), path.Child("group"), group, "must be a domain name with a dot")
+	k.requireText(IsGroup(group), path.Child("group"), group, "must be a domain name with a dot")
 
 	if apihelpers.IsProtectedCommunityGroup(group) {
 		approval, reason := apihelpers.GetAPIApprovalState(k.def.Annotations)
@@ -100,34 +144,40 @@ func (k *definitionCheck) checkNames(path *field.Path) {
 			field.NewPath("metadata", "annotations").Key(apiextensionsv1.KubeAPIApprovedAnnotation), unshown, reason)
 	}
 
-	checkAll := func(member string, all ...string) {
-		for _, name := range all {
-			k.require(IsName(name), path.Child("names", member), name, NameRule)
-		}
-	}
+	path = path.Child("names")
+	k.requireText(IsName(n.Plural), path.Child("plural"), n.Plural, NameRule)
+	k.requireText(IsName(n.Singular), path.Child("singular"), n.Singular, NameRule)
+	k.requireText(IsName(strings.ToLower(n.Kind)), path.Child("kind"), n.Kind, NameRule)
+	k.requireText(IsName(strings.ToLower(n.ListKind)), path.Child("listKind"), n.ListKind, NameRule)
+	k.require(n.Kind == "" || n.Kind != n.ListKind, path.Child("listKind"), n.ListKind, "must differ from the kind")
 
-	checkAll("plural", n.Plural)
-	checkAll("singular", n.Singular)
-	checkAll("kind", strings.ToLower(n.Kind))
-	checkAll("listKind", strings.ToLower(n.ListKind))
-	checkAll("shortNames", n.ShortNames...)
-	checkAll("categories", n.Categories...)
-	k.require(n.Kind != n.ListKind, path.Child("names", "listKind"), n.ListKind, "must differ from the kind")
+	for i, name := range n.ShortNames {
+		k.require(IsName(name), path.Child("shortNames").Index(i), name, NameRule)
+	}
+	for i, name := range n.Categories {
+		k.require(IsName(name), path.Child("categories").Index(i), name, NameRule)
+	}
 }
 
 func (k *definitionCheck) checkConversion(c *apiextensionsv1.CustomResourceConversion, path *field.Path) {
-	k.requireOneOf(path.Child("strategy"), string(c.Strategy), "None", "Webhook")
-	hook := c.Webhook
-	path = path.Child("webhook")
-	hasEndpoint := hook != nil && hook.ClientConfig != nil
-	k.require(hasEndpoint == (c.Strategy == apiextensionsv1.WebhookConverter), path.Child("clientConfig"), unshown,
-		"must be set with the strategy Webhook, and only then")
-
-	if hasEndpoint {
-		k.errs = append(k.errs, webhook.ValidateEndpoint(endpointOf(hook.ClientConfig), path.Child("clientConfig"))...)
-		k.require(webhook.ReviewVersion(hook.ConversionReviewVersions) != "", path.Child("conversionReviewVersions"),
-			hook.ConversionReviewVersions, "must have v1 or v1beta1")
+	if k.requirePresent(c.Strategy != "", path.Child("strategy"), "") {
+		k.requireOneOf(path.Child("strategy"), string(c.Strategy), "None", "Webhook")
 	}
+
+	const rule = "must be set with the strategy Webhook, and only then"
+	hook := cmp.Or(c.Webhook, &apiextensionsv1.WebhookConversion{})
+	endpoint := path.Child("webhook", "clientConfig")
+	versions := path.Child("webhook", "conversionReviewVersions")
+	if c.Strategy != apiextensionsv1.WebhookConverter {
+		k.forbid(hook.ClientConfig != nil, endpoint, rule)
+		k.forbid(len(hook.ConversionReviewVersions) > 0, versions, rule)
+		return
+	}
+
+	if k.requirePresent(hook.ClientConfig != nil, endpoint, rule) {
+		k.errs = append(k.errs, webhook.ValidateEndpoint(endpointOf(hook.ClientConfig), endpoint)...)
+	}
+	k.errs = append(k.errs, webhook.ValidateReviewVersions(hook.ConversionReviewVersions, versions)...)
 }
 
 func (k *definitionCheck) checkVersions(list *field.Path) {
@@ -142,8 +192,12 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 			stored++
 		}
 
-		k.require(v.Deprecated || v.DeprecationWarning == nil, path.Child("deprecationWarning"), unshown,
-			"is only for a deprecated version")
+		if text := v.DeprecationWarning; text != nil {
+			k.require(v.Deprecated, path.Child("deprecationWarning"), unshown, "is only for a deprecated version")
+			k.require(*text != "" && len(*text) <= maxDeprecationWarning, path.Child("deprecationWarning"), unshown,
+				fmt.Sprintf("must have 1 to %d characters", maxDeprecationWarning))
+		}
+
 		if v.Subresources != nil && v.Subresources.Scale != nil {
 			k.checkScale(v.Subresources.Scale, path.Child("subresources", "scale"))
 		}
@@ -161,9 +215,9 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 }
 
 func (k *definitionCheck) checkScale(s *apiextensionsv1.CustomResourceSubresourceScale, path *field.Path) {
-	k.require(strings.HasPrefix(s.SpecReplicasPath, ".spec."), path.Child("specReplicasPath"), s.SpecReplicasPath,
+	k.requireText(strings.HasPrefix(s.SpecReplicasPath, ".spec."), path.Child("specReplicasPath"), s.SpecReplicasPath,
 		"must be below .spec")
-	k.require(strings.HasPrefix(s.StatusReplicasPath, ".status."), path.Child("statusReplicasPath"),
+	k.requireText(strings.HasPrefix(s.StatusReplicasPath, ".status."), path.Child("statusReplicasPath"),
 		s.StatusReplicasPath, "must be below .status")
 	if p := s.LabelSelectorPath; p != nil && *p != "" {
 		k.require(strings.HasPrefix(*p, ".spec.") || strings.HasPrefix(*p, ".status."), path.Child("labelSelectorPath"),
@@ -172,9 +226,13 @@ func (k *definitionCheck) checkScale(s *apiextensionsv1.CustomResourceSubresourc
 }
 
 func (k *definitionCheck) checkColumn(c apiextensionsv1.CustomResourceColumnDefinition, path *field.Path) {
-	k.require(c.Name != "", path.Child("name"), "", "is required")
-	k.requireOneOf(path.Child("type"), c.Type, "boolean", "date", "integer", "number", "string")
-	k.require(strings.HasPrefix(c.JSONPath, "."), path.Child("jsonPath"), c.JSONPath, "must begin with a dot")
+	k.requirePresent(c.Name != "", path.Child("name"), "")
+	k.requireText(slices.Contains(columnTypes, c.Type), path.Child("type"), c.Type,
+		fmt.Sprintf("must be one of %q", columnTypes))
+	k.require(c.Format == "" || slices.Contains(columnFormats, c.Format), path.Child("format"), c.Format,
+		fmt.Sprintf("must be one of %q", columnFormats))
+
+	k.requireText(strings.HasPrefix(c.JSONPath, "."), path.Child("jsonPath"), c.JSONPath, "must begin with a dot")
 	if _, err := parseJSONPath(c.JSONPath); err != nil {
 		k.warnings.Addf("%s: the column stays empty: %v", path.Child("jsonPath"), err)
 	}
@@ -195,9 +253,11 @@ func (k *definitionCheck) checkSelectable(
 			s = cmp.Or(memberSchema(s, name), &structural.Structural{})
 		}
 		isOwn := strings.HasPrefix(f.JSONPath, ".") && !strings.HasPrefix(f.JSONPath, ".metadata.")
-		k.require(isOwn && (s.Type == "string" || s.Type == "integer" || s.Type == "boolean"), path, f.JSONPath,
+		k.requireText(isOwn && (s.Type == "string" || s.Type == "integer" || s.Type == "boolean"), path, f.JSONPath,
 			"must lead to a string, an integer or a boolean outside the metadata")
-		k.require(!slices.Contains(all[:i], f), path, f.JSONPath, "must be unique")
+		if slices.Contains(all[:i], f) {
+			k.errs = append(k.errs, field.Duplicate(path, f.JSONPath))
+		}
 	}
 }
 
@@ -205,6 +265,10 @@ func (k *definitionCheck) checkSelectable(
 func (k *definitionCheck) checkSchema(
 	written *apiextensionsv1.CustomResourceValidation, path *field.Path,
 ) *structural.Structural {
+	if !k.requirePresent(written != nil && written.OpenAPIV3Schema != nil, path, "each version needs a schema") {
+		return nil
+	}
+
 	s, err := compileSchema(written, nil)
 	if err != nil {
 		k.errs = append(k.errs, field.Invalid(path, unshown, err.Error()))
@@ -212,46 +276,61 @@ func (k *definitionCheck) checkSchema(
 	}
 	if errs := structural.ValidateStructural(path, s.root); len(errs) > 0 {
 		k.errs = append(k.errs, errs...)
+		walkSchema(s.root, path, k.checkKeywords)
 		return nil
 	}
 
-	k.require(!s.root.Nullable, path.Child("nullable"), true, "must be false at the root")
+	k.forbid(s.root.Nullable, path.Child("nullable"), "must be false at the root")
 	walkSchema(new(s.root.Properties["metadata"]), path.Child("properties").Key("metadata"),
 		func(part *structural.Structural, path *field.Path) {
-			k.require(part.Default.Object == nil, path.Child("default"), unshown, "must not be set in the metadata")
+			k.forbid(part.Default.Object != nil, path.Child("default"), "must not be set in the metadata")
 		})
 
-	walkSchema(s.root, path, k.checkPart)
+	before := len(k.errs)
+	walkSchema(s.root, path, k.checkKeywords)
+	walkSchema(s.root, path, k.checkDefault)
 	if s.hasRules && k.engine == nil {
 		k.warnings.Addf(rulesUnchecked, k.def.Name)
-	} else if s.hasRules && len(k.errs) == 0 {
-		k.errs = k.engine.CheckSchema(s.root, path)
+	} else if s.hasRules && len(k.errs) == before {
+		k.errs = append(k.errs, k.engine.CheckSchema(s.root, path)...)
 	}
 
 	return s.root
 }
 
-func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) {
+func (k *definitionCheck) checkKeywords(s *structural.Structural, path *field.Path) {
 	if s.Type != "" {
 		k.requireOneOf(path.Child("type"), s.Type, "array", "boolean", "integer", "number", "object", "string")
 	}
 
-	k.require(s.ValueValidation == nil || !s.ValueValidation.UniqueItems, path.Child("uniqueItems"), true,
+	k.forbid(s.ValueValidation != nil && s.ValueValidation.UniqueItems, path.Child("uniqueItems"),
 		"takes quadratic time; use x-kubernetes-list-type: set")
 	if more := s.AdditionalProperties; more != nil && len(s.Properties) > 0 {
-		k.require(more.Bool && more.Structural == nil, path.Child("additionalProperties"), unshown,
+		k.forbid(!more.Bool || more.Structural != nil, path.Child("additionalProperties"),
 			"cannot be combined with properties")
+	}
+
+	for i, rule := range s.XValidations {
+		path := path.Child("x-kubernetes-validations").Index(i)
+		k.require(!strings.ContainsAny(strings.TrimSpace(rule.Message), "\r\n"), path.Child("message"), rule.Message,
+			"must not contain line breaks")
+		if rule.Reason != nil {
+			k.requireOneOf(path.Child("reason"), string(*rule.Reason),
+				"FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired")
+		}
 	}
 
 	if s.XMapType != nil {
 		k.requireOneOf(path.Child("x-kubernetes-map-type"), *s.XMapType, "atomic", "granular")
-		k.require(s.Type == "object", path.Child("type"), s.Type, "must be object with x-kubernetes-map-type")
+		k.requireText(s.Type == "object", path.Child("type"), s.Type, "must be object with x-kubernetes-map-type")
 	}
 
 	if s.XListType != nil || len(s.XListMapKeys) > 0 {
 		k.checkListType(s, path)
 	}
+}
 
+func (k *definitionCheck) checkDefault(s *structural.Structural, path *field.Path) {
 	if s.Default.Object != nil {
 		value := runtime.DeepCopyJSONValue(s.Default.Object)
 		if unknown := pruning.PruneWithOptions(value, s, false, trackUnknown); len(unknown) > 0 {
@@ -268,23 +347,29 @@ func (k *definitionCheck) checkPart(s *structural.Structural, path *field.Path) 
 func (k *definitionCheck) checkListType(s *structural.Structural, path *field.Path) {
 	listType := *cmp.Or(s.XListType, new(""))
 	keys := path.Child("x-kubernetes-list-map-keys")
-	k.requireOneOf(path.Child("x-kubernetes-list-type"), listType, "atomic", "map", "set")
-	k.require((listType == "map") == (len(s.XListMapKeys) > 0), keys, s.XListMapKeys,
-		"must be set with the list type map, and only then")
-	k.require(s.Type == "array", path.Child("type"), s.Type, "must be array with x-kubernetes-list-type")
+	const keysRule = "must be set with the list type map, and only then"
+	if k.requirePresent(s.XListType != nil, path.Child("x-kubernetes-list-type"), "must be map with keys") {
+		k.requireOneOf(path.Child("x-kubernetes-list-type"), listType, "atomic", "map", "set")
+		k.require(listType == "map" || len(s.XListMapKeys) == 0, keys, s.XListMapKeys, keysRule)
+		k.requirePresent(listType != "map" || len(s.XListMapKeys) > 0, keys, keysRule)
+	}
+
+	k.requireText(s.Type == "array", path.Child("type"), s.Type, "must be array with x-kubernetes-list-type")
 	item := cmp.Or(s.Items, &structural.Structural{})
 	isAtomic := *cmp.Or(item.XListType, new("atomic")) == "atomic" &&
 		(item.Type != "object" || *cmp.Or(item.XMapType, new("")) == "atomic")
 	k.require(listType != "set" || isAtomic, path.Child("items"), unshown, "must be atomic in a set")
-	k.require(listType == "atomic" || !item.Nullable, path.Child("items", "nullable"), true,
+	k.forbid(listType != "atomic" && item.Nullable, path.Child("items", "nullable"),
 		"must be false in a set or a map")
 
 	for i, name := range s.XListMapKeys {
 		key, found := item.Properties[name]
 		isPresent := key.Default.Object != nil ||
 			item.ValueValidation != nil && slices.Contains(item.ValueValidation.Required, name)
-		k.require(found && isPresent && !key.Nullable && key.Type != "array" && key.Type != "object",
-			keys.Index(i), name,
-			"must be a scalar property of the items that is required or has a default")
+		k.require(found && key.Type != "array" && key.Type != "object", keys.Index(i), name,
+			"must be a scalar property of the items")
+		k.require(!slices.Contains(s.XListMapKeys[:i], name), keys.Index(i), name, "must be unique")
+		k.requirePresent(!found || isPresent, keys.Index(i), "must be a property that is required or has a default")
+		k.forbid(key.Nullable, keys.Index(i), "must not be a nullable property")
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratchet"
 )
 
 const (
@@ -39,12 +40,7 @@ func newFaults[T any](old, spec *T, check func(*T) field.ErrorList) field.ErrorL
 		return errs
 	}
 
-	known := map[string]bool{}
-	for _, err := range check(old) {
-		known[err.Error()] = true
-	}
-
-	return slices.DeleteFunc(errs, func(err *field.Error) bool { return known[err.Error()] })
+	return ratchet.NewFaults(errs, check(old))
 }
 
 func (f *family) validatePolicy(ctx context.Context, c *kube.Change) field.ErrorList {
@@ -88,7 +84,16 @@ func (f *family) checkPolicy(spec *policySpec) field.ErrorList {
 	}
 
 	if f.engine != nil && len(spec.MatchConditions) <= admission.MaxConditions {
-		errs = append(errs, f.compileOnce(spec).faults...)
+		isFaulty := map[string]bool{} // a missing expression is not also invalid
+		for _, err := range errs {
+			isFaulty[err.Field] = true
+		}
+
+		for _, fault := range f.compileOnce(spec).faults {
+			if !isFaulty[fault.Field] {
+				errs = append(errs, fault)
+			}
+		}
 	}
 
 	return errs
@@ -100,15 +105,26 @@ func checkParamKind(kind *registration.ParamKind) (errs field.ErrorList) {
 	}
 
 	path := specPath.Child("paramKind")
-	if version, err := schema.ParseGroupVersion(kind.APIVersion); err != nil || version.Version == "" {
+	if kind.APIVersion == "" {
+		errs = append(errs, field.Required(path.Child("apiVersion"), ""))
+	} else if !isGroupVersion(kind.APIVersion) {
 		errs = append(errs, field.Invalid(path.Child("apiVersion"), kind.APIVersion,
 			"must be a version, or a group and a version"))
 	}
-	if len(apivalidation.NameIsDNS1035Label(strings.ToLower(kind.Kind), false)) > 0 {
+
+	if kind.Kind == "" {
+		errs = append(errs, field.Required(path.Child("kind"), ""))
+	} else if len(apivalidation.NameIsDNS1035Label(strings.ToLower(kind.Kind), false)) > 0 {
 		errs = append(errs, field.Invalid(path.Child("kind"), kind.Kind, "must be the name of a kind"))
 	}
 
 	return errs
+}
+
+func isGroupVersion(text string) bool {
+	parsed, err := schema.ParseGroupVersion(text)
+	isGroup := parsed.Group == "" || len(apivalidation.NameIsDNSSubdomain(parsed.Group, false)) == 0
+	return err == nil && isGroup && len(apivalidation.NameIsDNS1035Label(parsed.Version, false)) == 0
 }
 
 func (f *family) checkSelection(m *registration.MatchResources, path *field.Path) field.ErrorList {
@@ -138,7 +154,9 @@ func checkVariables(all []registration.Variable) (errs field.ErrorList) {
 	seen := map[string]bool{}
 	for i, v := range all {
 		path := specPath.Child("variables").Index(i)
-		if !identifier.MatchString(v.Name) {
+		if v.Name == "" {
+			errs = append(errs, field.Required(path.Child("name"), ""))
+		} else if !identifier.MatchString(v.Name) {
 			errs = append(errs, field.Invalid(path.Child("name"), v.Name, "must be a valid CEL identifier"))
 		} else if seen[v.Name] {
 			errs = append(errs, field.Duplicate(path.Child("name"), v.Name))
@@ -204,9 +222,17 @@ func checkAnnotations(all []registration.AuditAnnotation) (errs field.ErrorList)
 	return errs
 }
 
+func unlessEmpty[T ~string](text T) *T {
+	if text == "" {
+		return nil
+	}
+	return &text
+}
+
 func checkMutations(spec *policySpec) field.ErrorList {
 	list := specPath.Child("mutations")
-	errs := admission.RequireOneOf(specPath.Child("reinvocationPolicy"), &spec.ReinvocationPolicy, "IfNeeded", "Never")
+	errs := admission.RequireOneOf(specPath.Child("reinvocationPolicy"), unlessEmpty(spec.ReinvocationPolicy),
+		"IfNeeded", "Never")
 	if len(spec.Mutations) == 0 {
 		errs = append(errs, field.Required(list, "mutations must contain at least one item"))
 	}
@@ -215,7 +241,8 @@ func checkMutations(spec *policySpec) field.ErrorList {
 		path := list.Index(i)
 		member, text, _ := expressionOf(m)
 		errs = slices.Concat(errs,
-			admission.RequireOneOf(path.Child("patchType"), &m.PatchType, "ApplyConfiguration", "JSONPatch"),
+			admission.RequireOneOf(path.Child("patchType"), unlessEmpty(m.PatchType),
+				"ApplyConfiguration", "JSONPatch"),
 			requireText(path.Child(member, "expression"), text))
 
 		if m.JSONPatch != nil && m.ApplyConfiguration != nil {

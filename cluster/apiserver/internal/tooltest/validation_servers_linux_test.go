@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,6 +14,7 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/net/http2"
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
@@ -64,13 +66,15 @@ type server struct {
 	t      *testing.T
 	host   string
 	client *http.Client
+	// mayAbort is set for kube-apiserver, which resets the stream for a few definitions, and so gives no verdict.
+	mayAbort bool
 }
 
 func connect(t *testing.T, cfg *rest.Config) *server {
 	cfg.Timeout = *patience
 	client, err := rest.HTTPClientFor(cfg)
 	must(t, err)
-	return &server{t, cfg.Host, client}
+	return &server{t: t, host: cfg.Host, client: client}
 }
 
 func (s *server) send(method, path string, body []byte) answer {
@@ -83,6 +87,11 @@ func (s *server) send(method, path string, body []byte) answer {
 	}
 
 	response, err := s.client.Do(request)
+	if s.mayAbort && errors.As(err, new(http2.StreamError)) {
+		s.t.Log("no verdict:", err)
+		return answer{}
+	}
+
 	must(s.t, err)
 	defer response.Body.Close()
 
@@ -210,6 +219,7 @@ func (o *oracle) server() *server {
 		cfg, err := clientcmd.BuildConfigFromFlags("", o.home+"/kubeconfig")
 		must(o.t, err)
 		o.running = connect(o.t, cfg)
+		o.running.mayAbort = true
 	}
 
 	return o.running

@@ -187,14 +187,18 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 		if !isHTTPS || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 			fault = field.Invalid(path.Child("url"), *e.URL, "must be https://host[:port][/path]")
 		}
+	case s.Name == "":
+		fault = field.Required(path.Child("service", "name"), "")
+	case s.Namespace == "":
+		fault = field.Required(path.Child("service", "namespace"), "")
 	case len(apivalidation.NameIsDNSLabel(s.Name, false)) > 0:
 		fault = field.Invalid(path.Child("service", "name"), s.Name, "must be a DNS label")
 	case len(apivalidation.NameIsDNSLabel(s.Namespace, false)) > 0:
 		fault = field.Invalid(path.Child("service", "namespace"), s.Namespace, "must be a DNS label")
 	case s.Port != nil && (*s.Port < 1 || *s.Port > math.MaxUint16):
 		fault = field.Invalid(path.Child("service", "port"), *s.Port, "must be from 1 to 65535")
-	case s.Path != nil && *s.Path != "" && !strings.HasPrefix(*s.Path, "/"):
-		fault = field.Invalid(path.Child("service", "path"), *s.Path, `must begin with "/"`)
+	case s.Path != nil && !isServicePath(*s.Path):
+		fault = field.Invalid(path.Child("service", "path"), *s.Path, `must begin with "/", and have DNS names as steps`)
 	}
 
 	if fault == nil {
@@ -202,4 +206,14 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 	}
 
 	return field.ErrorList{fault}
+}
+
+func isServicePath(path string) bool {
+	steps := strings.Split(strings.TrimSuffix(path, "/"), "/")
+	for _, step := range steps[1:] {
+		if len(apivalidation.NameIsDNSSubdomain(step, false)) > 0 {
+			return false
+		}
+	}
+	return steps[0] == ""
 }

@@ -5,16 +5,16 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
 	registration "k8s.io/api/admissionregistration/v1"
-	apivalidation "k8s.io/apimachinery/pkg/api/validation"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratchet"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 )
@@ -24,27 +24,47 @@ type configuration = registration.MutatingWebhookConfiguration
 
 // completeType gives a kind of configuration its validation.
 func (a *Admission) completeType(t *kube.Type) {
-	t.Validate = func(_ context.Context, c *kube.Change) (errs field.ErrorList) {
-		names := map[string]bool{}
-		for i, h := range kube.As[configuration](c.New).Webhooks {
-			path := field.NewPath("webhooks").Index(i)
-			if names[h.Name] {
-				errs = append(errs, field.Duplicate(path.Child("name"), h.Name))
-			}
-			names[h.Name] = true
-
-			errs = append(errs, validateHook(&h, path)...)
-			if a.Rules != nil {
-				_, faults := a.compileConditions(h.MatchConditions, path.Child("matchConditions"))
-				errs = append(errs, faults...)
-			} else if len(h.MatchConditions) > 0 {
+	t.Validate = func(_ context.Context, c *kube.Change) field.ErrorList {
+		hooks := kube.As[configuration](c.New).Webhooks
+		for _, h := range hooks {
+			if a.Rules == nil && len(h.MatchConditions) > 0 {
 				c.Warnings.Addf("webhook %q is asked whatever its matchConditions say: the server has no Config.Rules",
 					h.Name)
 			}
 		}
 
-		return errs
+		errs := a.validateHooks(hooks)
+		if len(errs) == 0 || c.Old == nil {
+			return errs
+		}
+
+		// A configuration that an earlier release has stored must still take a new caBundle.
+		stored := kube.As[configuration](c.Old)
+		builtin.SetDefaults(stored)
+		return ratchet.NewFaults(errs, a.validateHooks(stored.Webhooks))
 	}
+}
+
+func (a *Admission) validateHooks(hooks []registration.MutatingWebhook) (errs field.ErrorList) {
+	names := map[string]bool{}
+	for i, h := range hooks {
+		path := field.NewPath("webhooks").Index(i)
+		if names[h.Name] {
+			errs = append(errs, field.Duplicate(path.Child("name"), h.Name))
+		}
+		names[h.Name] = true
+
+		errs = append(errs, validateHook(&h, path)...)
+
+		conditions := path.Child("matchConditions")
+		faults := admission.ValidateConditions(h.MatchConditions, conditions)
+		if len(faults) == 0 && a.Rules != nil {
+			_, faults = a.compileConditions(h.MatchConditions, conditions)
+		}
+		errs = append(errs, faults...)
+	}
+
+	return errs
 }
 
 func validateHook(h *registration.MutatingWebhook, path *field.Path) field.ErrorList {
@@ -58,20 +78,35 @@ func validateHook(h *registration.MutatingWebhook, path *field.Path) field.Error
 			cmp.Or(h.ReinvocationPolicy, new(registration.NeverReinvocationPolicy)), "IfNeeded", "Never"),
 		admission.ValidateSelection(selection, path),
 		admission.ValidateRules(selection.ResourceRules, path.Child("rules")),
-		admission.ValidateConditions(h.MatchConditions, path.Child("matchConditions")),
+		validation.IsFullyQualifiedName(path.Child("name"), h.Name),
+		ValidateReviewVersions(h.AdmissionReviewVersions, path.Child("admissionReviewVersions")),
 	)
-	if len(apivalidation.NameIsDNSSubdomain(h.Name, false)) > 0 || strings.Count(h.Name, ".") < 2 {
-		errs = append(errs, field.Invalid(path.Child("name"), h.Name, "must be a domain name of at least three labels"))
-	}
 
 	if seconds := *h.TimeoutSeconds; seconds < 1 || float64(seconds) > MaxTimeout.Seconds() {
 		errs = append(errs, field.Invalid(path.Child("timeoutSeconds"), seconds,
 			fmt.Sprint("must be from 1 to ", MaxTimeout.Seconds())))
 	}
 
-	if ReviewVersion(h.AdmissionReviewVersions) == "" {
-		errs = append(errs, field.Invalid(path.Child("admissionReviewVersions"), h.AdmissionReviewVersions,
-			"must have v1 or v1beta1"))
+	return errs
+}
+
+// ValidateReviewVersions checks the versions of reviews that a webhook takes.
+func ValidateReviewVersions(versions []string, path *field.Path) (errs field.ErrorList) {
+	const rule = "must have v1 or v1beta1"
+	if len(versions) == 0 {
+		return field.ErrorList{field.Required(path, rule)}
+	}
+
+	seen := map[string]bool{}
+	for i, version := range versions {
+		if seen[version] || len(validation.IsDNS1035Label(version)) > 0 {
+			errs = append(errs, field.Invalid(path.Index(i), version, "must be a DNS label, and be listed once"))
+		}
+		seen[version] = true
+	}
+
+	if ReviewVersion(versions) == "" {
+		errs = append(errs, field.Invalid(path, versions, rule))
 	}
 
 	return errs

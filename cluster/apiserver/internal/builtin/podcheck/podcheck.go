@@ -7,13 +7,12 @@ package podcheck
 import (
 	"cmp"
 	"context"
-	"regexp"
-	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratchet"
 )
 
 // Validator has the form of kube.Type's Validate.
@@ -72,23 +71,7 @@ func findNewFaults(c *kube.Change, check func(place, *kube.Object)) field.ErrorL
 		return faults
 	}
 
-	known := map[string]int{}
-	for _, fault := range collect(nil, func(at place) { check(at, before) }) {
-		known[identify(fault)]++
-	}
-
-	return slices.DeleteFunc(faults, func(fault *field.Error) bool {
-		id := identify(fault)
-		known[id]--
-		return known[id] >= 0
-	})
-}
-
-var listIndex = regexp.MustCompile(`\[\d+\]`)
-
-// identify leaves out indexes, since a fault moves when a container or a volume is put before it.
-func identify(fault *field.Error) string {
-	return listIndex.ReplaceAllString(fault.Field, "[]") + fault.ErrorBody()
+	return ratchet.NewFaults(faults, collect(nil, func(at place) { check(at, before) }))
 }
 
 const containersOnly = "containersOnly"

@@ -10,7 +10,7 @@ spec:
   externalIPs: [192.0.2.7]
   externalTrafficPolicy: Local
   internalTrafficPolicy: Local
-  healthCheckNodePort: 30081
+  healthCheckNodePort: 30181
   allocateLoadBalancerNodePorts: true
   loadBalancerClass: example.com/balancer
   loadBalancerSourceRanges: [192.0.2.0/24]

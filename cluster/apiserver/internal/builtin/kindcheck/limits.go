@@ -1,4 +1,4 @@
-package builtin
+package kindcheck
 
 import (
 	"fmt"
@@ -20,9 +20,15 @@ type limitList struct {
 
 func (l limitList) names() []corev1.ResourceName { return slices.Sorted(maps.Keys(l.amounts)) }
 
-// checkLimit is for an item of a LimitRange.
-func checkLimit(at *field.Path, value any) field.ErrorList {
-	item := typedValue[corev1.LimitRangeItem](value)
+func checkLimitRange(o value) {
+	limits := o.at("spec.limits")
+	unique(limits.column("type"))
+	for _, item := range limits.items() {
+		o.add(checkLimit(item.path, typed[corev1.LimitRangeItem](item))...)
+	}
+}
+
+func checkLimit(at *field.Path, item *corev1.LimitRangeItem) field.ErrorList {
 	ascending := []limitList{
 		{"min", "min", item.Min},
 		{"defaultRequest", "default request", item.DefaultRequest},
@@ -42,7 +48,7 @@ func checkLimit(at *field.Path, value any) field.ErrorList {
 
 func checkLimitType(at *field.Path, item *corev1.LimitRangeItem) (errs field.ErrorList) {
 	switch item.Type {
-	case "", corev1.LimitTypeContainer:
+	case corev1.LimitTypeContainer:
 	case corev1.LimitTypePod:
 		const reason = "may not be specified when `type` is 'Pod'"
 		if len(item.Default) > 0 {
@@ -75,19 +81,25 @@ func checkLimitNames(at *field.Path, per corev1.LimitType, list limitList) (errs
 		errs = append(errs, metavalidation.ValidateLabelName(string(name), path)...)
 
 		isForContainers := per == corev1.LimitTypeContainer || per == corev1.LimitTypePod
-		isOfContainers := name == corev1.ResourceCPU || name == corev1.ResourceMemory ||
-			name == corev1.ResourceEphemeralStorage || isWholeResource(name)
 
 		switch {
-		case isOfContainers || strings.Contains(string(name), "/"):
+		case containerResource(string(name)) == nil:
 		case isForContainers:
-			errs = append(errs, field.Invalid(path, name, "must be a standard resource for containers"))
+			errs = append(errs, field.Invalid(path, name, containerResourceRule))
 		case name != corev1.ResourceStorage:
 			errs = append(errs, field.Invalid(path, name, "must be a standard resource type or fully qualified"))
 		}
 	}
 
 	return errs
+}
+
+const containerResourceRule = "must be a standard resource for containers"
+
+func containerResource(name string) []string {
+	isPlain := name == "cpu" || name == "memory" || name == "ephemeral-storage"
+	isHugePages := strings.HasPrefix(name, corev1.ResourceHugePagesPrefix)
+	return unless(isPlain || isHugePages || strings.Contains(name, "/"), containerResourceRule)
 }
 
 // isWholeResource reports whether a container gets all of a resource that its limit names, as with huge pages and GPUs.

@@ -1,0 +1,107 @@
+// Package kindcheck validates the built-in kinds that neither are nor make pods, with the field paths and the types of
+// cause that kube-apiserver reports. Some of those paths name no field of the object; clients see them all the same.
+// TestValidation in package tooltest compares the two servers.
+package kindcheck
+
+import (
+	"context"
+
+	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratchet"
+)
+
+// checks lacks the kinds that the packages webhook, policy, crd, aggregator and signing validate.
+var checks = map[string]func(value){
+	"ConfigMap":     checkConfigMap,
+	"Secret":        checkSecret,
+	"Event":         checkEvent,
+	"Namespace":     checkNamespace,
+	"Node":          checkNode,
+	"Lease":         checkLease,
+	"PriorityClass": checkPriorityClass,
+	"RuntimeClass":  checkRuntimeClass,
+	"LimitRange":    checkLimitRange,
+	"ResourceQuota": checkQuota,
+
+	"Service":       checkService,
+	"Endpoints":     checkEndpoints,
+	"EndpointSlice": checkEndpointSlice,
+	"Ingress":       checkIngress,
+	"IngressClass":  checkIngressClass,
+	"NetworkPolicy": checkNetworkPolicy,
+	"IPAddress":     checkIPAddress,
+	"ServiceCIDR":   checkServiceCIDR,
+
+	"PersistentVolume":      checkVolume,
+	"PersistentVolumeClaim": checkClaim,
+	"StorageClass":          checkStorageClass,
+	"VolumeAttachment":      checkAttachment,
+	"VolumeAttributesClass": checkAttributesClass,
+	"CSIDriver":             checkCSIDriver,
+	"CSINode":               checkCSINode,
+	"CSIStorageCapacity":    checkStorageCapacity,
+
+	"Role":               checkRole,
+	"ClusterRole":        checkRole,
+	"RoleBinding":        checkBinding,
+	"ClusterRoleBinding": checkBinding,
+	"ClusterTrustBundle": checkTrustBundle,
+
+	"DeviceClass":           checkDeviceClass,
+	"DeviceTaintRule":       checkDeviceTaintRule,
+	"ResourceClaim":         checkResourceClaim,
+	"ResourceClaimTemplate": checkResourceClaimTemplate,
+	"ResourceSlice":         checkResourceSlice,
+
+	"FlowSchema":                 checkFlowSchema,
+	"PriorityLevelConfiguration": checkPriorityLevel,
+	"StorageVersionMigration":    checkMigration,
+}
+
+// Install adds the rules of a built-in kind to its validation. Each kind has at least the rule for finalizers.
+func Install(t *kube.Type) {
+	check := checks[t.Kind]
+	addCheck(t, func(o value) {
+		checkFinalizers(t.Kind, o)
+		if check != nil {
+			check(o)
+		}
+	})
+}
+
+// InstallBare adds the rules that only a bare server has.
+func InstallBare(catalog kube.Catalog) {
+	for _, t := range catalog {
+		if check := bareChecks[t.Kind]; check != nil && t.New != nil {
+			addCheck(t, check)
+		}
+	}
+}
+
+// addCheck lets an update keep the faults that the stored object has.
+func addCheck(t *kube.Type, check func(value)) {
+	earlier := t.Validate
+	t.Validate = func(ctx context.Context, c *kube.Change) field.ErrorList {
+		errs := findFaults(check, c.Old, c.New)
+		if len(errs) > 0 && c.Old != nil {
+			errs = ratchet.NewFaults(errs, findFaults(check, c.Old, c.Old))
+		}
+
+		if earlier == nil {
+			return errs
+		}
+		return append(earlier(ctx, c), errs...)
+	}
+}
+
+func findFaults(check func(value), old, o *kube.Object) field.ErrorList {
+	root := value{raw: o.Object, findings: &findings{isUpdate: old != nil}}
+	if old != nil {
+		root.stored = old.Object
+	}
+
+	check(root)
+	return root.errs
+}
