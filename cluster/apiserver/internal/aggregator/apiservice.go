@@ -14,6 +14,7 @@ import (
 	apiregistrationv1 "k8s.io/kube-aggregator/pkg/apis/apiregistration/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/webhook"
 )
 
 type condition = apiregistrationv1.APIServiceCondition
@@ -111,7 +112,7 @@ func (a *Aggregator) validateSpec(s *apiService) (errs field.ErrorList) {
 	}
 
 	name := s.Spec.Version + "." + s.Spec.Group
-	refuseIf(s.Name != name, field.NewPath("metadata", "name"), s.Name,
+	refuseIf(s.Name != "" && s.Name != name, field.NewPath("metadata", "name"), s.Name,
 		fmt.Sprintf("must be spec.version, a dot and spec.group: %.400q", name))
 	if s.Spec.Group != "" || s.Spec.Version != "v1" {
 		checkName(spec.Child("group"), s.Spec.Group, validation.IsDNS1123Subdomain)
@@ -131,8 +132,8 @@ func (a *Aggregator) validateSpec(s *apiService) (errs field.ErrorList) {
 		return errs
 	}
 
-	checkName(spec.Child("service", "namespace"), service.Namespace, validation.IsDNS1123Label)
-	checkName(spec.Child("service", "name"), service.Name, validation.IsDNS1123Label)
+	checkName(spec.Child("service", "namespace"), service.Namespace, webhook.CheckServiceName)
+	checkName(spec.Child("service", "name"), service.Name, webhook.CheckServiceName)
 	checkRange(spec.Child("service", "port"), portOf(service), math.MaxUint16)
 	refuseIf(skips && hasBundle, spec.Child("insecureSkipTLSVerify"), skips, "may not be true if caBundle is present")
 	refuseIf(a.reserved[s.Spec.Group], spec.Child("group"), s.Spec.Group,

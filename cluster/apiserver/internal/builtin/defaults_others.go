@@ -20,6 +20,11 @@ import (
 
 var otherDefaults = []defaulter{
 	forEach(defaultSecret),
+	forEach(func(a *corev1.ServiceAccount) {
+		for i, secret := range a.Secrets {
+			a.Secrets[i] = corev1.ObjectReference{Name: secret.Name}
+		}
+	}),
 	forEach(func(n *corev1.Namespace) {
 		ifZero(&n.Status.Phase, "Active")
 		if n.Name != "" {
@@ -35,7 +40,7 @@ var otherDefaults = []defaulter{
 		}
 	}),
 	forEach(func(s *corev1.NodeStatus) {
-		if s.Allocatable == nil {
+		if len(s.Allocatable) == 0 {
 			s.Allocatable = s.Capacity.DeepCopy()
 		}
 	}),

@@ -104,8 +104,8 @@ func prepareDefinition(c *kube.Change) {
 	}
 
 	def.Status.AcceptedNames = def.Spec.Names
-	setCondition(apiextensionsv1.NamesAccepted, "NoConflicts", "no other kind has these names")
-	setCondition(apiextensionsv1.Established, "InitialNamesAccepted", "the kind is served")
+	setCondition(apiextensionsv1.NamesAccepted, "NoConflicts", "no conflicts found")
+	setCondition(apiextensionsv1.Established, "InitialNamesAccepted", "the initial names have been accepted")
 	if stored, err := apihelpers.GetCRDStorageVersion(def); err == nil && !apihelpers.IsStoredVersion(def, stored) {
 		def.Status.StoredVersions = append(def.Status.StoredVersions, stored)
 	}

@@ -206,9 +206,8 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 			k.checkColumn(column, path.Child("additionalPrinterColumns").Index(j))
 		}
 
-		if root := k.checkSchema(v.Schema, path.Child("schema", "openAPIV3Schema")); root != nil {
-			k.checkSelectable(v.SelectableFields, root, path.Child("selectableFields"))
-		}
+		root := k.checkSchema(v.Schema, path.Child("schema", "openAPIV3Schema"))
+		k.checkSelectable(v.SelectableFields, cmp.Or(root, &structural.Structural{}), path.Child("selectableFields"))
 	}
 
 	k.require(stored == 1, list, unshown, "must have exactly one with storage: true")
@@ -261,7 +260,7 @@ func (k *definitionCheck) checkSelectable(
 	}
 }
 
-// checkSchema returns nil for one that is not structural.
+// checkSchema returns nil for one that cannot be read.
 func (k *definitionCheck) checkSchema(
 	written *apiextensionsv1.CustomResourceValidation, path *field.Path,
 ) *structural.Structural {
@@ -277,7 +276,7 @@ func (k *definitionCheck) checkSchema(
 	if errs := structural.ValidateStructural(path, s.root); len(errs) > 0 {
 		k.errs = append(k.errs, errs...)
 		walkSchema(s.root, path, k.checkKeywords)
-		return nil
+		return s.root
 	}
 
 	k.forbid(s.root.Nullable, path.Child("nullable"), "must be false at the root")

@@ -61,7 +61,9 @@ func prepareNamespace(c *kube.Change) {
 		phase = corev1.NamespaceTerminating
 	}
 
-	kube.SetField(c.New, string(phase), "status", "phase")
+	if c.Subresource != "status" { // there, validation refuses another phase
+		kube.SetField(c.New, string(phase), "status", "phase")
+	}
 	kube.SetField(c.New, c.Name.Name, "metadata", "labels", corev1.LabelMetadataName)
 }
 

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"context"
 	"reflect"
 	"regexp"
@@ -293,8 +294,9 @@ func checkParamRef(ref *registration.ParamRef) field.ErrorList {
 	}
 
 	path := specPath.Child("paramRef")
+	action := cmp.Or(ref.ParameterNotFoundAction, new(registration.ParameterNotFoundActionType))
 	errs := slices.Concat(
-		admission.RequireOneOf(path.Child("parameterNotFoundAction"), ref.ParameterNotFoundAction, "Allow", "Deny"),
+		admission.RequireOneOf(path.Child("parameterNotFoundAction"), unlessEmpty(*action), "Allow", "Deny"),
 		metavalidation.ValidateLabelSelector(ref.Selector, metavalidation.LabelSelectorValidationOptions{},
 			path.Child("selector")),
 	)
@@ -306,8 +308,8 @@ func checkParamRef(ref *registration.ParamRef) field.ErrorList {
 	if strings.ContainsAny(ref.Name, "/%") {
 		errs = append(errs, field.Invalid(path.Child("name"), ref.Name, `must have no "/" or "%"`))
 	}
-	if ref.Namespace != "" && len(apivalidation.ValidateNamespaceName(ref.Namespace, false)) > 0 {
-		errs = append(errs, field.Invalid(path.Child("namespace"), ref.Namespace, "must be a DNS label"))
+	if strings.ContainsAny(ref.Namespace, "/%") {
+		errs = append(errs, field.Invalid(path.Child("namespace"), ref.Namespace, `must have no "/" or "%"`))
 	}
 
 	return errs

@@ -60,6 +60,7 @@ func prepareObject(c *kube.Change) {
 		kube.SetField(c.New, c.Old.Object["status"], "status")
 	}
 
+	dropRepeatedOwners(c.New)
 	if t.Prepare != nil {
 		t.Prepare(c)
 	}
@@ -67,6 +68,25 @@ func prepareObject(c *kube.Change) {
 	if t.HasGeneration && startsGeneration(c) {
 		c.New.SetGeneration(c.New.GetGeneration() + 1)
 	}
+}
+
+// dropRepeatedOwners keeps the first of several owner references that are the same in all their fields.
+func dropRepeatedOwners(o *kube.Object) {
+	owners := kube.Field[[]any](o, "metadata", "ownerReferences")
+	if len(owners) < 2 {
+		return
+	}
+
+	var distinct []any
+	seen := map[string]bool{}
+	for _, owner := range owners {
+		if key := string(kube.Encode(owner)); !seen[key] {
+			seen[key] = true
+			distinct = append(distinct, owner)
+		}
+	}
+
+	kube.SetField(o, distinct, "metadata", "ownerReferences")
 }
 
 // startsGeneration reports whether a change creates the object, begins its deletion, or changes its desired state.
@@ -162,7 +182,7 @@ func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
 	path := field.NewPath("metadata")
 	errs := apivalidation.ValidateObjectMeta(meta, t.Namespaced, func(name string, isPrefix bool) []string {
 		switch {
-		case c.Old != nil: // a row from Go may have any key
+		case c.Old != nil && (!isPrefix || name == c.Old.GetGenerateName()): // a row from Go may have any key
 			return nil
 		case len(name) > 253 || strings.ContainsAny(name, "/%") || !isPrefix && (name == "." || name == ".."):
 			return []string{`must have at most 253 characters, and no "/" or "%"`}

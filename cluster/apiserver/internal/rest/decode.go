@@ -214,6 +214,11 @@ func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
 	return o
 }
 
+// wrongShapeError marks the refusal of an object whose fields do not fit its kind.
+type wrongShapeError struct{ error }
+
+func (e wrongShapeError) Unwrap() error { return e.error }
+
 func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string) error {
 	apiVersion := t.GroupVersion().String()
 	if cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion && t == c.t {
@@ -243,7 +248,9 @@ func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string
 	}
 
 	if err != nil {
-		return badRequest("%s in version %q cannot be handled as a %[1]s: %.4000[3]v", t.Kind, t.Version, err)
+		return wrongShapeError{
+			badRequest("%s in version %q cannot be handled as a %[1]s: %.4000[3]v", t.Kind, t.Version, err),
+		}
 	}
 
 	return c.placeObject(o)

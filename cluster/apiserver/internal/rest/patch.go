@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/strategicpatch"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/jsonpatch"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -53,7 +54,12 @@ func (c *call) patchObject(ctx context.Context) error {
 				"the patch does not apply: %.1000s", reason)
 		}
 
-		if err := c.normalizeObject(c.shownType(), o, duplicates); err != nil {
+		err = c.normalizeObject(c.shownType(), o, duplicates)
+		if errors.As(err, new(wrongShapeError)) { // the request itself was well formed
+			fault := field.Invalid(field.NewPath("patch"), field.OmitValueType{}, err.Error())
+			return nil, apierrors.NewInvalid(c.t.GroupKind(), c.name.Name, field.ErrorList{fault})
+		}
+		if err != nil {
 			return nil, err
 		}
 

@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -36,7 +37,11 @@ func TestValidation(t *testing.T) {
 
 	for _, mode := range []string{"bare", "full"} {
 		t.Run(mode, func(t *testing.T) {
-			cfg := apitest.Config{Rules: cel.Rules, Logger: slog.New(slog.DiscardHandler)}
+			cfg := apitest.Config{
+				Rules:        cel.Rules,
+				ServiceRange: netip.MustParsePrefix("10.96.0.0/16"),
+				Logger:       slog.New(slog.DiscardHandler),
+			}
 			if mode == "bare" {
 				cfg.Controllers = &apitest.Controllers{}
 			}

@@ -130,7 +130,9 @@ func (r *report) fieldsOf(a answer) map[string]string {
 
 	values := map[string]string{}
 	addFields(values, "", o.Object)
-	maps.DeleteFunc(values, func(_, value string) bool { return value == "<nil>" }) // null means left out
+
+	// For a client, null and an empty list are the same as a field that is left out.
+	maps.DeleteFunc(values, func(_, value string) bool { return value == "<nil>" || value == "[]interface {}{}" })
 	return values
 }
 

@@ -123,6 +123,13 @@ func readSeedFile(t *testing.T, catalog kube.Catalog, file string) (seeds []*see
 		for _, member := range append(serverMetadata, "namespace") {
 			kube.SetField(o, nil, "metadata", member)
 		}
+
+		if !isOwn { // a full server would collect the object, whose owners are missing
+			o.SetOwnerReferences(nil)
+		}
+		if s.kind.Kind == "Node" { // a full server has nodes of its own
+			o.SetName("seed-" + o.GetName())
+		}
 		if s.kind.Namespaced {
 			moveToOwnNamespace(o)
 		}

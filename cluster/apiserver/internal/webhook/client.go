@@ -175,6 +175,15 @@ func ReviewVersion(accepted []string) string {
 	return ""
 }
 
+// CheckServiceName refuses a name or a namespace that would make a service's URL lead elsewhere. Any other passes, as
+// in Kubernetes, since manifests have placeholders such as $(NAMESPACE).
+func CheckServiceName(name string) (faults []string) {
+	if strings.ContainsAny(name, `./\:@?#%[]`) {
+		return []string{"must be a DNS label"}
+	}
+	return nil
+}
+
 // ValidateEndpoint does not check the caBundle, which is often a placeholder at first.
 func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 	var fault *field.Error
@@ -191,9 +200,9 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 		fault = field.Required(path.Child("service", "name"), "")
 	case s.Namespace == "":
 		fault = field.Required(path.Child("service", "namespace"), "")
-	case len(apivalidation.NameIsDNSLabel(s.Name, false)) > 0:
+	case CheckServiceName(s.Name) != nil:
 		fault = field.Invalid(path.Child("service", "name"), s.Name, "must be a DNS label")
-	case len(apivalidation.NameIsDNSLabel(s.Namespace, false)) > 0:
+	case CheckServiceName(s.Namespace) != nil:
 		fault = field.Invalid(path.Child("service", "namespace"), s.Namespace, "must be a DNS label")
 	case s.Port != nil && (*s.Port < 1 || *s.Port > math.MaxUint16):
 		fault = field.Invalid(path.Child("service", "port"), *s.Port, "must be from 1 to 65535")

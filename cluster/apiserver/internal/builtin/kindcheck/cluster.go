@@ -5,15 +5,18 @@ import (
 	"strings"
 
 	nodev1 "k8s.io/api/node/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/podcheck"
 )
 
 // takeAnyFinalizer has the kinds whose finalizers need no domain, like those of custom resources.
-var takeAnyFinalizer = []string{"Event", "Lease", "PodDisruptionBudget", "RuntimeClass"}
+var takeAnyFinalizer = []string{
+	"Event", "Lease.coordination.k8s.io", "PodDisruptionBudget.policy", "RuntimeClass.node.k8s.io",
+}
 
-func checkFinalizers(kind string, o value) {
-	if !slices.Contains(takeAnyFinalizer, kind) {
+func checkFinalizers(kind schema.GroupKind, o value) {
+	if !slices.Contains(takeAnyFinalizer, kind.String()) {
 		for _, name := range o.at("metadata.finalizers").items() {
 			name.match(finalizerName)
 		}
@@ -117,7 +120,8 @@ func checkRuntimeClass(o value) {
 	checkLabels(scheduling.at("nodeSelector"))
 
 	tolerations := scheduling.at("tolerations")
-	o.add(podcheck.Tolerations(typed[nodev1.Scheduling](scheduling).Tolerations, tolerations.path)...)
+	reported := tolerations.path.Child("tolerations")
+	o.add(podcheck.Tolerations(typed[nodev1.Scheduling](scheduling).Tolerations, reported)...)
 	unique(tolerations.items(), "key", "operator", "value", "effect")
 }
 

@@ -1,6 +1,6 @@
 package kindcheck
 
-// checkEvent is for both groups. Faults have the paths of the core group.
+// checkEvent is for both groups. Most faults have the paths of the core group.
 func checkEvent(o value) {
 	if !o.at("apiVersion").is("events.k8s.io/v1") {
 		checkEventReport(o, o.at("involvedObject"), o.at("reportingComponent"), o.at("message"))
@@ -9,7 +9,7 @@ func checkEvent(o value) {
 
 	subject := o.at("regarding").reportedAt(o.at("involvedObject"))
 	note := o.at("note").reportedAt(o.at("message"))
-	checkEventReport(o, subject, o.at("reportingController").reportedAt(o.at("reportingComponent")), note)
+	checkEventReport(o, subject, o.at("reportingController"), note)
 
 	if series := o.at("series"); series.isSet() {
 		series.at("count").atLeast(2)

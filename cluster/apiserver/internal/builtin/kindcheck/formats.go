@@ -114,7 +114,8 @@ func checkSelector(selector value) {
 }
 
 func checkDriverName(name value) {
-	name.require(inAnyCase(subdomain))
+	name.require()
+	name.match(inAnyCase(subdomain))
 	name.maxBytes(63)
 }
 

@@ -51,9 +51,12 @@ func hostPattern(host string) []string {
 
 func checkIngressPath(route value) {
 	pathType := route.at("pathType")
-	pathType.missingIf(!pathType.isSet(), "")
-	pathType.oneOf("Exact", "ImplementationSpecific", "Prefix")
+	if !pathType.isSet() {
+		pathType.require()
+		return
+	}
 
+	pathType.oneOf("Exact", "ImplementationSpecific", "Prefix")
 	if pathType.is("Exact", "Prefix") {
 		route.at("path").orEmpty().match(absolutePath, cleanPath)
 	} else {

@@ -64,7 +64,7 @@ var checks = map[string]func(value){
 func Install(t *kube.Type) {
 	check := checks[t.Kind]
 	addCheck(t, func(o value) {
-		checkFinalizers(t.Kind, o)
+		checkFinalizers(t.GroupKind(), o)
 		if check != nil {
 			check(o)
 		}

@@ -74,6 +74,11 @@ func checkIPAddress(o value) {
 
 func checkServiceCIDR(o value) {
 	networks := o.at("spec.cidrs")
+	if networks.length() < networks.old().length() {
+		networks.immutable()
+		return
+	}
+
 	networks.require()
 	checkDualStack(networks)
 	for _, network := range networks.items() {
@@ -81,5 +86,4 @@ func checkServiceCIDR(o value) {
 	}
 
 	checkKeptItems(networks.items(), networks.old().items())
-	networks.invalidIf(networks.length() < networks.old().length(), immutableText)
 }

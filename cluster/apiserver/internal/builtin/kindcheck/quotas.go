@@ -43,11 +43,11 @@ func checkQuota(o value) {
 
 	hard := o.at("spec.hard")
 	scopes := o.at("spec.scopes")
-	checkScopes(scopes, scopes.items(), hard)
+	checkScopes(scopes, scopes, scopes.items(), hard)
 	scopes.invalidIf(o.isUpdate && !slices.Equal(setOf(scopes), setOf(scopes.old())), immutableText)
 
 	expressions := o.at("spec.scopeSelector.matchExpressions")
-	checkScopes(expressions, expressions.column("scopeName"), hard)
+	checkScopes(expressions, expressions.at("scopeName"), expressions.column("scopeName"), hard)
 	for _, expression := range expressions.items() {
 		checkScopeExpression(expression.reportedAt(expressions))
 	}
@@ -80,18 +80,19 @@ func checkAmount(name string, amount value) {
 	amount.invalidIf(isCounted && !isWhole, "must be an integer")
 }
 
-func checkScopes(list value, scopes []value, hard value) {
+// checkScopes reports an unknown scope at unknown, and the other faults at list.
+func checkScopes(list, unknown value, scopes []value, hard value) {
 	seen := map[string]bool{}
 	for _, scope := range scopes {
 		allowed, isKnown := keysOfScope[scope.text()]
-		scope.reportedAt(list).invalidIf(!isKnown, "is no scope of quotas")
+		scope.reportedAt(unknown).invalidIf(!isKnown, "is no scope of quotas")
 		if !isKnown || seen[scope.text()] {
 			continue
 		}
 
 		seen[scope.text()] = true
 		for key := range hard.entries() {
-			isOutside := !strings.Contains(key, "/") && !slices.Contains(allowed, key)
+			isOutside := !strings.Contains(key, "/") && quotaKey(key) == nil && !slices.Contains(allowed, key)
 			scope.reportedAt(list).invalidIf(isOutside, "does not apply to the resource "+key)
 		}
 	}

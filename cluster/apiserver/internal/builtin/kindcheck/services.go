@@ -88,7 +88,10 @@ func checkFamilies(spec value) {
 	families := spec.at("ipFamilies").items()
 	unique(families)
 	for _, family := range families {
-		family.oneOf("IPv4", "IPv6")
+		if !family.is("IPv4", "IPv6") {
+			family.oneOf("IPv4", "IPv6")
+			return
+		}
 	}
 
 	if !spec.at("clusterIP").is(corev1.ClusterIPNone) {
@@ -148,7 +151,7 @@ func checkTrafficPolicies(spec value) {
 	external := spec.at("externalTrafficPolicy")
 	if hasNodePorts(spec) || spec.at("type").is("ClusterIP") && !spec.at("externalIPs").isEmpty() {
 		external.oneOf("Cluster", "Local")
-	} else {
+	} else if spec.at("type").is("ClusterIP", "ExternalName") {
 		external.invalidIf(external.isSet(), "is only for a Service that is reached from outside the cluster")
 	}
 

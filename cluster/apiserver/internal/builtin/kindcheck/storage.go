@@ -1,5 +1,7 @@
 package kindcheck
 
+import "k8s.io/apimachinery/pkg/util/validation/field"
+
 func checkStorageClass(o value) {
 	o.at("provisioner").require(inAnyCase(qualifiedName))
 	checkParameters(o.at("parameters"))
@@ -14,6 +16,10 @@ func checkStorageClass(o value) {
 	terms := o.at("allowedTopologies").column("matchLabelExpressions")
 	unique(terms)
 	for _, term := range terms {
+		if term.isEmpty() {
+			term.add(field.Duplicate(term.path, "")) // Kubernetes' cause for an empty term
+		}
+
 		unique(term.column("key"))
 		for _, expression := range term.items() {
 			expression.at("key").match(qualifiedName)
@@ -113,7 +119,7 @@ func checkCSINode(o value) {
 
 		driver.stored = stored[driver.at("name").text()]
 		if driver.old().isSet() {
-			driver.immutableMembers("nodeID", "topologyKeys")
+			driver.without("allocatable").reportedAt(drivers).immutable()
 		}
 	}
 }
