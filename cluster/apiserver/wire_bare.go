@@ -27,6 +27,11 @@ func (w *wiring) wireStoredKinds() {
 	rowview.InstallSilently(w.types, &w.node.Tables, rows)
 	kindcheck.InstallBare(w.types)
 	w.wireBarePlugins()
+
+	w.registry.RefusesDeletionByUpdate = true
+	if !w.hasPodRows() {
+		bare.WidenStatus(w.types)
+	}
 }
 
 // hasPodRows reports whether pods are the cluster's own, which its sets create and its nodes run.

@@ -30,6 +30,33 @@ func checkPreconditions(c *kube.Change, uid types.UID, version string) error {
 	return nil
 }
 
+// WrittenVersion returns the resourceVersion on which a write insists, or "". In a write, "0" stands for none.
+func WrittenVersion(o *kube.Object) string {
+	if version := o.GetResourceVersion(); version != "0" {
+		return version
+	}
+	return ""
+}
+
+func (r *Registry) checkDeletionFields(c *kube.Change) error {
+	if !r.RefusesDeletionByUpdate || c.Old == nil || c.Subresource != "" || c.Old.GetDeletionTimestamp() != nil {
+		return nil
+	}
+
+	var errs field.ErrorList
+	for _, member := range []string{"deletionTimestamp", "deletionGracePeriodSeconds"} {
+		if value := kube.Field[any](c.New, "metadata", member); value != nil {
+			path := field.NewPath("metadata", member)
+			errs = append(errs, field.Invalid(path, value, apivalidation.FieldImmutableErrorMsg))
+		}
+	}
+	if len(errs) > 0 {
+		return apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, errs)
+	}
+
+	return nil
+}
+
 // keepOwnMetadata undoes what others have written of the fields that are the server's.
 func keepOwnMetadata(c *kube.Change) {
 	for _, member := range []string{

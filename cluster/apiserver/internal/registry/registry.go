@@ -27,6 +27,10 @@ type Registry struct {
 	// A function that changes New must leave it normalized. For a user's write, the replica has caught up before.
 	Mutate, Validate []func(context.Context, *kube.Change) error
 	InTransaction    []func(*raftstore.Tx, *kube.Change) error
+
+	// RefusesDeletionByUpdate refuses an update that sets the fields of a deletion, as Kubernetes does. Default: those
+	// fields are ignored.
+	RefusesDeletionByUpdate bool
 }
 
 // Get returns an object as the replica has it. Errors: NotFound.
@@ -86,7 +90,7 @@ const maxNameTries = 8
 // Post creates a normalized object, which it takes over. Errors: AlreadyExists.
 func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts kube.Options) (*kube.Entry, error) {
 	// In Kubernetes this check is the storage's, which a dry run does not reach.
-	if o.GetResourceVersion() != "" && !opts.DryRun {
+	if WrittenVersion(o) != "" && !opts.DryRun {
 		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
 	}
 
@@ -131,7 +135,10 @@ func (r *Registry) Put(
 			return nil, err
 		}
 
-		if err := checkPreconditions(c, c.New.GetUID(), c.New.GetResourceVersion()); err != nil {
+		if err := checkPreconditions(c, c.New.GetUID(), WrittenVersion(c.New)); err != nil {
+			return nil, err
+		}
+		if err := r.checkDeletionFields(c); err != nil {
 			return nil, err
 		}
 

@@ -47,7 +47,7 @@ func (c *call) putObject(ctx context.Context) error {
 	}
 
 	return c.replaceObject(ctx, c.t.CreatesOnPut, func(old *kube.Object) (*kube.Object, error) {
-		if c.shownType().NeedsVersion && old != nil && o.GetResourceVersion() == "" {
+		if c.shownType().NeedsVersion && old != nil && registry.WrittenVersion(o) == "" {
 			missing := field.Invalid(field.NewPath("metadata", "resourceVersion"), 0, "must be specified for an update")
 			return nil, apierrors.NewInvalid(c.t.GroupKind(), c.name.Name, field.ErrorList{missing})
 		}
