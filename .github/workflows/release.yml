@@ -18,7 +18,7 @@ jobs:
 
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     container: # see .github/actions/prepare
       image: golang:1.26-bookworm
       options: --privileged --cgroupns=host --init

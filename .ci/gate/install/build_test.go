@@ -8,6 +8,7 @@ import (
 	"path"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
@@ -18,6 +19,9 @@ var build = flag.Bool("build", false, "also make a whole release, which compiles
 var (
 	programs = []string{"examples/orchestrator", "raftstore/etcdapi/etcdkv"}
 	machines = map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
+
+	assetSystems = []string{"linux", "darwin"}
+	assetNames   = []string{"etcd", "kube-apiserver", "kubectl"}
 
 	emulators = map[string]string{"amd64": "qemu-x86_64", "arm64": "qemu-aarch64"}
 )
@@ -39,7 +43,8 @@ func TestWholeRelease(t *testing.T) {
 		checked := shell{t: t, dir: out}.run("sha256sum", "--check", "--strict", "SHA256SUMS")
 
 		files, _ := filepath.Glob(out + "/*-*")
-		if want := len(programs) * (len(machines) + 1); len(files) != want || strings.Count(checked, ": OK") != want {
+		want := len(programs)*(len(machines)+1) + len(assetSystems)*len(machines) + 1
+		if len(files) != want || strings.Count(checked, ": OK") != want {
 			t.Errorf("want %d files with checksums; there are %q, and sha256sum says:\n%s", want, files, checked)
 		}
 	})
@@ -57,7 +62,28 @@ func TestWholeRelease(t *testing.T) {
 		}
 	}
 
+	for _, system := range assetSystems {
+		for architecture := range machines {
+			t.Run("assets for "+system+" "+architecture, func(t *testing.T) {
+				checkAssets(t, out, system, architecture)
+			})
+		}
+	}
+
 	u := newUser(t, c)
+
+	t.Run("install the assets", func(t *testing.T) {
+		u := u
+		u.t = t
+		u.goCommand("install", "-ldflags=-s -w", modulePath("cluster/apiserver/apitest/assets")+"/...@"+version)
+
+		released := unpackAssets(t, out, "linux", runtime.GOARCH)
+		for _, name := range assetNames {
+			if readFile(t, filepath.Join(u.bin, name)) != readFile(t, filepath.Join(released, name)) {
+				t.Errorf("the installed %s differs from the released one", name)
+			}
+		}
+	})
 
 	// The flags are those of the release, so nothing is compiled again, and the result must be the same.
 	for _, program := range programs {
@@ -98,6 +124,40 @@ func TestWholeRelease(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func unpackAssets(t *testing.T, out, system, architecture string) (dir string) {
+	dir = t.TempDir()
+	shell{t: t, dir: dir}.run("tar", "-xzf", filepath.Join(out, "apitest-"+system+"-"+architecture+".tar.gz"))
+	return dir
+}
+
+func checkAssets(t *testing.T, out, system, architecture string) {
+	dir := unpackAssets(t, out, system, architecture)
+	for _, name := range assetNames {
+		file := filepath.Join(dir, name)
+		checkLicences(t, file, readFile(t, filepath.Join(out, "apitest-LICENSES.txt")))
+
+		info, err := buildinfo.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []debug.BuildSetting{{Key: "GOOS", Value: system}, {Key: "GOARCH", Value: architecture}} {
+			if !slices.Contains(info.Settings, want) {
+				t.Errorf("%s is not built with %v", name, want)
+			}
+		}
+	}
+
+	if system == "linux" {
+		server := filepath.Join(dir, "kube-apiserver")
+		checkIsStatic(t, server, architecture)
+
+		said := shell{t: t, dir: dir}.run(launcher(t, architecture), server, "--version")
+		if !strings.HasPrefix(said, "Kubernetes v1.") {
+			t.Errorf("--version prints %q", said)
+		}
 	}
 }
 
