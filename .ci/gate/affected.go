@@ -23,6 +23,8 @@ var alsoBuilds = map[string][]string{
 
 	releasesDir + "/e26a5092/programs/commands":    {"examples/orchestrator"},
 	releasesDir + "/e26a5092/programs/directories": {"examples/orchestrator"},
+
+	"cluster/apiserver/apitest/assets/kube-apiserver": {"cluster/apiserver/apitest/assets/*"},
 }
 
 // printPackages prints the folders that choose selects for the files in which the working tree differs from the commit

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/guard"
@@ -53,7 +54,8 @@ func refusePrivileged(_ context.Context, c *kube.Change) error {
 			members, _ := container.(map[string]any)
 			if kube.Field[bool](&kube.Object{Object: members}, "securityContext", "privileged") {
 				at := field.NewPath(path[0], path[1:]...).Index(i).Child("securityContext", "privileged")
-				return field.Forbidden(at, "disallowed by cluster policy")
+				causes := field.ErrorList{field.Forbidden(at, "disallowed by cluster policy")}
+				return apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, causes)
 			}
 		}
 	}

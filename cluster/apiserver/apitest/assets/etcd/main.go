@@ -3,15 +3,17 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
-	"net/http"
 	"net/url"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -43,17 +45,12 @@ func run() error {
 		return refusal
 	}
 
-	routes := http.NewServeMux()
-	routes.HandleFunc("/health", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"health":"true"}`) })
-	routes.HandleFunc(program.DirPath, func(w http.ResponseWriter, _ *http.Request) {
-		if refusal != nil {
-			http.Error(w, refusal.Error(), http.StatusBadRequest)
-			return
-		}
-		fmt.Fprint(w, dir)
-	})
+	answers := map[string]answer{"/health": {"200 OK", `{"health":"true"}`}, program.DirPath: {"200 OK", dir}}
+	if refusal != nil {
+		answers[program.DirPath] = answer{"400 Bad Request", refusal.Error()}
+	}
 
-	return serveUntilSignal(listenURL, routes)
+	return serveUntilSignal(listenURL, answers)
 }
 
 func findClusterDir(dataDir string) (string, error) {
@@ -67,7 +64,7 @@ func findClusterDir(dataDir string) (string, error) {
 	return filepath.Abs(filepath.Join(dataDir, "apitest"))
 }
 
-func serveUntilSignal(listenURL string, routes http.Handler) error {
+func serveUntilSignal(listenURL string, answers map[string]answer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
 
@@ -81,11 +78,36 @@ func serveUntilSignal(listenURL string, routes http.Handler) error {
 		return fmt.Errorf("--listen-client-urls: %w", err)
 	}
 
-	server := &http.Server{Handler: routes, ReadHeaderTimeout: time.Minute}
-	context.AfterFunc(ctx, func() { server.Close() })
-	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serving: %w", err)
+	context.AfterFunc(ctx, func() { listener.Close() })
+	for {
+		conn, err := listener.Accept()
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("accepting a connection: %w", err)
+		}
+
+		go answerRequest(conn, answers)
+	}
+}
+
+type answer struct{ status, body string }
+
+// answerRequest does without net/http, which would double the program's memory for two constant answers.
+func answerRequest(conn net.Conn, answers map[string]answer) {
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(time.Minute)) // it fails only if the connection is closed
+
+	chosen := answer{"501 Not Implemented", "apitest's etcd does not serve etcd's API\n"}
+	lines := bufio.NewScanner(io.LimitReader(conn, 64<<10))
+	for lines.Scan() && lines.Text() != "" {
+		for path, known := range answers {
+			if strings.HasPrefix(lines.Text(), "GET "+path+" ") {
+				chosen = known
+			}
+		}
 	}
 
-	return nil
+	fmt.Fprintf(conn, "HTTP/1.0 %s\r\nContent-Length: %d\r\n\r\n%s", chosen.status, len(chosen.body), chosen.body)
 }

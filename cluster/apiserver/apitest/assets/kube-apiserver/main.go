@@ -16,6 +16,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -50,6 +51,9 @@ func run(ctx context.Context) error {
 	err := o.parse(os.Args[1:], os.Getenv("APITEST_CONTROLLERS"))
 	if err == nil {
 		o.dir, err = askForDir(ctx, o.etcdURL)
+	}
+	if err == nil {
+		err = pinControllers(o.dir, o.runs)
 	}
 	if err == nil {
 		err = serve(ctx, o)
@@ -87,6 +91,22 @@ func askForDir(ctx context.Context, etcdURL string) (string, error) {
 	}
 
 	return string(body), nil
+}
+
+// pinControllers refuses a directory that was written with other controllers. They store some kinds in other rows, so
+// those objects would seem to be gone.
+func pinControllers(dir string, runs testmode.Controllers) error {
+	file := filepath.Join(dir, "controllers")
+	wanted := fmt.Sprintf("%+v", runs)
+	if pinned, _ := os.ReadFile(file); len(pinned) > 0 && string(pinned) != wanted {
+		return fmt.Errorf("APITEST_CONTROLLERS: asks for %s, but etcd's data was written with %s", wanted, pinned)
+	}
+
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("creating the cluster's directory: %w", err)
+	}
+
+	return os.WriteFile(file, []byte(wanted), 0o600)
 }
 
 // serve runs the cluster until ctx ends.

@@ -3,8 +3,12 @@ package testcluster
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
@@ -66,13 +70,37 @@ func Open(ctx context.Context, cfg Config) (*cluster.LocalCluster, error) {
 		}}
 	}
 
-	return cluster.Local(ctx, cluster.LocalConfig{
-		Nodes:     cfg.Nodes,
-		Dir:       cfg.Dir,
-		InMemory:  true,
-		Node:      node,
-		Configure: chooseRole,
-	})
+	local := cluster.LocalConfig{Nodes: cfg.Nodes, Dir: cfg.Dir, InMemory: true, Node: node, Configure: chooseRole}
+	if _, err := os.Stat(filepath.Join(cfg.Dir, Voter)); cfg.Dir != "" && err == nil {
+		if err := cfg.revokeLeases(ctx, local); err != nil {
+			return nil, fmt.Errorf("ending the leases of the last run: %w", err)
+		}
+	}
+
+	return cluster.Local(ctx, local)
+}
+
+// revokeLeases ends the terms of an earlier process, for which the controllers would wait for minutes. The node that
+// does it only watches, and so has no lease of its own.
+func (cfg Config) revokeLeases(ctx context.Context, local cluster.LocalConfig) error {
+	local.Node.Addons = nil
+	local.Node.Tune = func(p *cluster.Parts) {
+		cfg.tuneParts(p)
+		p.WatchOnly = true
+	}
+
+	nodes, err := cluster.Local(ctx, local)
+	if err != nil {
+		return err
+	}
+
+	store := nodes.Node(Voter).Store
+	leases, err := store.Leases(ctx)
+	for _, id := range leases {
+		err = errors.Join(err, store.Revoke(ctx, id))
+	}
+
+	return errors.Join(err, nodes.Close())
 }
 
 func (cfg Config) tuneParts(p *cluster.Parts) {
