@@ -154,6 +154,8 @@ func serve(ctx context.Context, o *options) error {
 		return err
 	}
 
+	warmCaches()
+
 	select {
 	case <-ctx.Done():
 		return nil

@@ -107,6 +107,11 @@ func (cfg Config) tuneParts(p *cluster.Parts) {
 	p.PretendChecks = true
 	if cfg.Bare != nil && !cfg.Bare.Pods {
 		p.Scheduler = nil
+		p.DNS = nil
+		p.Policy = nil
+	}
+	if cfg.Bare != nil && cfg.Nodes == 1 {
+		p.Gossip = nil
 	}
 	if cfg.Dir != "" {
 		p.Store.FS = unsyncedFS{wal.OS()}
