@@ -36,7 +36,7 @@ var rows = slices.Concat(
 	clusterRows(),
 	gatewayRows(),
 	containerRows(),
-	apiServerRows(),
+	apiServerRows(), envtestRows(),
 	fleet.rows(), admittedFleet.rows(),
 )
 
