@@ -117,6 +117,7 @@ type (
 // nothing stays open.
 func Open(cfg Config) (*Node, error) {
 	isWorker, own := cfg.isWorker(), ownSettings{cfg.Failover, cfg.PodNetwork, cfg.Addons}
+	runsOnlyImages := cfg.Run == nil && cfg.runtime().Containers
 	if err := cfg.defaultAndValidate(isWorker); err != nil {
 		return nil, err
 	}
@@ -128,6 +129,7 @@ func Open(cfg Config) (*Node, error) {
 	cfg.Dir = dir
 
 	w := newWiring(cfg)
+	w.runsOnlyImages = runsOnlyImages
 	if isWorker {
 		w.role, w.server = newWorker(w, own), noServer{}
 	} else {

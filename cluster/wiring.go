@@ -42,6 +42,8 @@ type wiring struct {
 	events  events.Log
 	addons  atomic.Pointer[[]attachedAddon]
 
+	runsOnlyImages bool // cfg cannot tell, since its Run includes the runner of images
+
 	page     http.Handler // see handler
 	pageOnce sync.Once
 	usage    *usage.Collector
@@ -175,6 +177,7 @@ func (w *wiring) heartbeatConfig() heartbeat.Config {
 		Addr:              w.addr,
 		RunsPods:          w.cfg.Run != nil,
 		RunsImages:        w.cfg.runtime().Containers,
+		RunsOnlyImages:    w.runsOnlyImages,
 		RefusesImages:     w.cfg.refusesImages(),
 		VXLAN:             w.cfg.PodNetwork.VXLAN,
 		Timings:           w.timings,

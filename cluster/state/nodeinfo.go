@@ -71,6 +71,9 @@ type NodeStatus struct {
 	VXLAN    VXLAN          `json:"vxlan,omitzero"` // that of its PodNetwork
 	// RunsImages means that the node has an addon that runs images.
 	RunsImages bool `json:"runsImages,omitempty"`
+	// RunsOnlyImages means that the node has such an addon, and no runner for the pods without an Image. A node of a
+	// version before v0.4.0 does not state this.
+	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
 	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
 	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
 	RefusesImages bool `json:"refusesImages,omitempty"`

@@ -314,11 +314,11 @@ func (r *plan) adoptPod(p *Pod, origin Origin) bool {
 	}
 
 	adopted := *p
-	adopted.joinSet(r.in.Owner, r.ref.Name, origin)
+	adopted.joinSet(r.in.Owner, shortenSetName(r.ref.Name), origin)
 	r.out.Adopt = append(r.out.Adopt, adopted)
 	r.pods.putPod(&adopted)
 
-	if !strings.HasPrefix(p.Name, r.ref.Name+"-") {
+	if !strings.HasPrefix(p.Name, shortenSetName(r.ref.Name)+"-") {
 		r.status.Memory.OtherNames = true
 	}
 	return true

@@ -100,6 +100,7 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	if s.converted != nil {
 		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
+		s.converted.isForeignJob = r.isForeignJob()
 		s.converted.omitsReplicas = omitsReplicas
 		s.converted.isReplicaSet = s.Kind == Deployment && r.kind != string(Deployment)
 	}
@@ -314,6 +315,9 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 
 	spec.dropIfEqual("suspend", false)
 	spec.dropIfEqual("managedBy", "kubernetes.io/job-controller")
+	if r.isForeignJob() {
+		spec.dropFields("managedBy")
+	}
 }
 
 func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {

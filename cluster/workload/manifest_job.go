@@ -102,3 +102,14 @@ func takeExitRule(on jsonObject, action ExitAction) ExitRule {
 
 	return rule
 }
+
+// AnnotationManagedElsewhere, with the value "true" in the manifest of a Job in Tables.Manifests, leaves the Job to
+// another controller: no pod is created or adopted for the Job. The API server sets the annotation when it creates a
+// Job whose spec.managedBy names another controller than Kubernetes' own.
+const AnnotationManagedElsewhere = "clusterparts.github.io/managed-elsewhere"
+
+func (r *manifestReader) isForeignJob() bool {
+	return r.kind == string(Job) && r.annotations[AnnotationManagedElsewhere] == "true"
+}
+
+func (s *Set) isManagedElsewhere() bool { return s.converted != nil && s.converted.isForeignJob }

@@ -67,9 +67,9 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 		}
 	default:
 		spec = s.writeRolloutSpec()
-		meta["labels"] = withEntry(s.Pod.Labels, LabelSet, ref.Name)
+		meta["labels"] = withEntry(s.Pod.Labels, LabelSet, shortenSetName(ref.Name))
 		spec["template"] = template
-		spec["selector"] = map[string]any{"matchLabels": map[string]any{LabelSet: ref.Name}}
+		spec["selector"] = map[string]any{"matchLabels": map[string]any{LabelSet: shortenSetName(ref.Name)}}
 	}
 
 	annotations := s.Annotations

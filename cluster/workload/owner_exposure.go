@@ -69,7 +69,7 @@ func newExposure(setKey string, services []clusterparts.Service, routes []Route)
 	for i := range e.services {
 		s := &e.services[i]
 		if len(s.Selector) == 0 && s.ExternalName == "" {
-			s.Selector = clusterparts.Labels{LabelSet: set.Name}
+			s.Selector = clusterparts.Labels{LabelSet: shortenSetName(set.Name)}
 		}
 		path := fillIn("services", i, &s.Namespace, &s.Name, &s.Labels, s.Owner)
 		v.AddErrors(path, s.Validate())

@@ -184,7 +184,8 @@ func (t *ownedRows) readPods(ctx context.Context, key string) (pods []Pod, err e
 		return nil, err
 	}
 
-	prefix := podPrefix + splitSetKey(key) + "-"
+	namespace, name := path.Split(splitSetKey(key))
+	prefix := podPrefix + namespace + shortenSetName(name) + "-"
 	if status.Memory.OtherNames {
 		prefix = path.Dir(prefix) + "/"
 	}

@@ -231,7 +231,10 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	r.set, r.status = &r.in.Set, &r.out.Status
 	r.status.rewindTo(in.Now)
 	r.skipUsedNumbers()
-	r.settleOwnership()
+	if !r.set.isManagedElsewhere() {
+		r.settleOwnership()
+	}
+
 	r.planAgainAt(p.pods.matureUntil(in.Now))
 	r.beginStatus()
 
@@ -240,6 +243,9 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 		r.planRetirement()
 	case r.set.AwaitsAdmission():
 		r.planWaitingJob()
+	case r.set.isManagedElsewhere():
+		r.promoteTemplate()
+		r.status.Message = "it is left to the controller that spec.managedBy names"
 	case kind == Deployment:
 		r.planDeployment()
 	case kind == StatefulSet:
@@ -379,7 +385,17 @@ func (r *plan) createPod(hash string) *Pod {
 }
 
 func (r *plan) namePod(tag string, number int) string {
-	return r.ref.Name + "-" + tag + strconv.Itoa(number)
+	return shortenSetName(r.ref.Name) + "-" + tag + strconv.Itoa(number)
+}
+
+// shortenSetName returns what stands for a set in its pods' names and in LabelSet. A name that is too long for a
+// label's value ends in a hash.
+func shortenSetName(name string) string {
+	const most, hashLength = 63, 8
+	if len(name) <= most {
+		return name
+	}
+	return strings.TrimRight(name[:most-hashLength-1], ".") + "-" + shortHash([]byte(name), hashLength)
 }
 
 // isNameInUse is for a name with a free number. A pod keeps its name when it is released, and when it is adopted again.
@@ -404,7 +420,7 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	p.Namespace = r.ref.Namespace
 	p.Name = r.namePod(tag, number)
 	p.Owner = r.in.Owner
-	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
+	p.Labels = withEntry(p.Labels, LabelSet, shortenSetName(r.ref.Name))
 	p.Origin = Origin{Kind: r.status.Kind, Created: r.in.Created, Template: hash, Number: number}
 	p.listEphemeralClaims(nil)
 

@@ -381,7 +381,7 @@ type Probe struct {
 
 // The labels that a set gives its pods.
 const (
-	LabelSet      = "clusterparts.github.io/set"         // the set's name
+	LabelSet      = "clusterparts.github.io/set"         // the set's name, shortened if it has over 63 characters
 	LabelPodName  = "statefulset.kubernetes.io/pod-name" // in a StatefulSet
 	LabelPodIndex = "apps.kubernetes.io/pod-index"       // in a StatefulSet and an indexed Job: Origin.Index
 )

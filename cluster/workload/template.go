@@ -22,6 +22,7 @@ type conversion struct {
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
 	omitsReplicas bool
 	isReplicaSet  bool   // or a ReplicationController
+	isForeignJob  bool   // see AnnotationManagedElsewhere
 	key           string // in Tables.Manifests
 
 	jobLabels, jobAnnotations map[string]string // of a CronJob's jobTemplate

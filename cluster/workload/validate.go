@@ -220,6 +220,10 @@ func validateSet(key string, s *Set) error {
 
 	limit := 63 // of a label's value
 	switch s.Kind {
+	case Deployment, DaemonSet:
+		if s.Manifest != nil { // as in Kubernetes; see shortenSetName
+			limit = 253
+		}
 	case StatefulSet:
 		limit -= len("-1999999")
 		v.Check("name", manifest.DNSLabel(ref.Name))

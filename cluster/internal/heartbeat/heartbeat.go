@@ -38,7 +38,7 @@ type Config struct {
 	Timings  timing.Timings
 	Renewals int // how many there are in the life of a lease
 
-	RunsImages, RefusesImages bool // as in state.NodeStatus
+	RunsImages, RunsOnlyImages, RefusesImages bool // as in state.NodeStatus
 
 	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may
 	// be nil, reports a change.
@@ -179,14 +179,15 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 
 	began := time.Now()
 	s, err := h.cfg.Registry.Register(ctx, Registration{
-		Addr:          h.cfg.Addr,
-		RunsPods:      h.cfg.RunsPods,
-		VXLAN:         h.cfg.VXLAN,
-		Attributes:    h.cfg.Attributes(),
-		Rejoins:       h.Session() != 0,
-		RunsImages:    h.cfg.RunsImages,
-		RefusesImages: h.cfg.RefusesImages,
-		RestrictsDNS:  true,
+		Addr:           h.cfg.Addr,
+		RunsPods:       h.cfg.RunsPods,
+		VXLAN:          h.cfg.VXLAN,
+		Attributes:     h.cfg.Attributes(),
+		Rejoins:        h.Session() != 0,
+		RunsImages:     h.cfg.RunsImages,
+		RunsOnlyImages: h.cfg.RunsOnlyImages,
+		RefusesImages:  h.cfg.RefusesImages,
+		RestrictsDNS:   true,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

@@ -41,9 +41,10 @@ type Registration struct {
 	Attributes state.NodeAttributes `json:"attributes"`
 	Rejoins    bool                 `json:"rejoins"` // this node process has had a session before
 
-	// These are as in state.NodeStatus. A node of an earlier version states neither.
-	RunsImages    bool `json:"runsImages,omitempty"`
-	RefusesImages bool `json:"refusesImages,omitempty"`
+	// These are as in state.NodeStatus. A node of an earlier version states none of them.
+	RunsImages     bool `json:"runsImages,omitempty"`
+	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
+	RefusesImages  bool `json:"refusesImages,omitempty"`
 
 	// RestrictsDNS means that the node's version knows netpolicy.ClusterPolicy.RestrictDNS.
 	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
@@ -161,8 +162,9 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		Worker:     r.Server != "",
 		Gateway:    old.Gateway,
 
-		RunsImages:    node.RunsImages,
-		RefusesImages: node.RefusesImages,
+		RunsImages:     node.RunsImages,
+		RunsOnlyImages: node.RunsOnlyImages,
+		RefusesImages:  node.RefusesImages,
 	}
 
 	if s.RunsImages {

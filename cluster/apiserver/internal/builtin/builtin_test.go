@@ -53,8 +53,8 @@ func TestAnyObjectOfAnyKind(t *testing.T) {
 			}
 
 			if kind.Validate != nil {
-				kind.Validate(t.Context(), &kube.Change{New: o})
-				if errs := kind.Validate(t.Context(), &kube.Change{Old: o, New: o}); len(errs) > 0 {
+				kind.Validate(t.Context(), &kube.Change{Type: kind, New: o})
+				if errs := kind.Validate(t.Context(), &kube.Change{Type: kind, Old: o, New: o}); len(errs) > 0 {
 					t.Errorf("%s cannot stay as it is: %v", kind.Kind, errs)
 				}
 			}

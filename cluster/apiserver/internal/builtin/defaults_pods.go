@@ -53,6 +53,22 @@ var podDefaults = []defaulter{
 	forEach(func(s *corev1.HostPathVolumeSource) { allocate(&s.Type) }),
 	forEach(func(s *corev1.ImageVolumeSource) { ifZero(&s.PullPolicy, pullPolicyOf(s.Reference)) }),
 	forEach(func(p *corev1.ServiceAccountTokenProjection) { ifNil(&p.ExpirationSeconds, 3600) }),
+	forEach(func(s *corev1.ISCSIVolumeSource) { ifZero(&s.ISCSIInterface, "default") }),
+	forEach(func(s *corev1.RBDVolumeSource) {
+		ifZero(&s.RBDPool, "rbd")
+		ifZero(&s.RadosUser, "admin")
+		ifZero(&s.Keyring, "/etc/ceph/keyring")
+	}),
+	forEach(func(s *corev1.ScaleIOVolumeSource) {
+		ifZero(&s.StorageMode, "ThinProvisioned")
+		ifZero(&s.FSType, "xfs")
+	}),
+	forEach(func(s *corev1.AzureDiskVolumeSource) {
+		ifNil(&s.CachingMode, "ReadWrite")
+		ifNil(&s.FSType, "ext4")
+		ifNil(&s.Kind, "Shared")
+		allocate(&s.ReadOnly)
+	}),
 }
 
 // defaultPod has what templates do not get.

@@ -45,7 +45,7 @@ func AllowProcesses(types kube.Catalog, store *storage.Store) {
 func runsOnlyContainers(r kube.Reader) (isSo bool) {
 	for row := range r.Range(raftstore.Range{Prefix: keys.Nodes}) {
 		var node state.NodeInfo
-		if json.Unmarshal(row.Value, &node) != nil || node.Status.RunsPods && !node.Status.RunsImages {
+		if json.Unmarshal(row.Value, &node) != nil || node.Status.RunsPods && !node.Status.RunsOnlyImages {
 			return false
 		}
 		isSo = isSo || node.Status.RunsPods

@@ -171,7 +171,7 @@ func (v *view) describeOwner(p *workload.Pod, adopted workload.ReplicaSetRef) (m
 		owner.UID = uid
 	}
 
-	meta.GenerateName = owner.Name + "-"
+	meta.GenerateName = strings.TrimRight(owner.Name[:min(len(owner.Name), 252)], ".") + "-"
 	meta.OwnerReferences = []metav1.OwnerReference{owner}
 	return meta
 }

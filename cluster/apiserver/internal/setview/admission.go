@@ -26,7 +26,9 @@ const (
 )
 
 // ownAnnotations are what the server tells package workload in a manifest. No client sees them, so none can drop them.
-var ownAnnotations = []string{workload.AnnotationAdmitPods, workload.AnnotationAdoptable}
+var ownAnnotations = []string{
+	workload.AnnotationAdmitPods, workload.AnnotationAdoptable, workload.AnnotationManagedElsewhere,
+}
 
 // hasAnnotation reports whether a manifest has one of ownAnnotations.
 func hasAnnotation(manifest []byte, name string) bool {
@@ -46,6 +48,11 @@ func (s *source) addOwnAnnotations(row *kube.Object, c *kube.Change) {
 	kube.SetField(row, "true", "metadata", "annotations", workload.AnnotationAdmitPods)
 	if s.isAdoptable(c.New) {
 		kube.SetField(row, "true", "metadata", "annotations", workload.AnnotationAdoptable)
+	}
+
+	// A Job that an earlier version has begun to run goes on.
+	if s.isManagedElsewhere() || c.Old == nil && namesOtherManager(c.New) {
+		kube.SetField(row, "true", "metadata", "annotations", workload.AnnotationManagedElsewhere)
 	}
 }
 

@@ -38,6 +38,16 @@ func (s *source) selectJobPods(o *kube.Object) {
 	}))
 }
 
+func namesOtherManager(o *kube.Object) bool {
+	manager := kube.Field[string](o, "spec", "managedBy")
+	return manager != "" && manager != batchv1.JobControllerName
+}
+
+// isManagedElsewhere reports whether the row is a Job whose pods and status are another controller's.
+func (s *source) isManagedElsewhere() bool {
+	return s.Kind == "Job" && hasAnnotation(s.row.Value, workload.AnnotationManagedElsewhere)
+}
+
 // findCronJob returns the one that has made a job, if any. A Set may belong to a row of any kind, on which the view
 // cannot depend.
 func (s *source) findCronJob(job workload.Set) []metav1.OwnerReference {

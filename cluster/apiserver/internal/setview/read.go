@@ -130,7 +130,7 @@ func (s *source) describeEntry() *kube.Entry {
 
 	status := s.describeStatus(o)
 	if written, err := kube.Decode(s.notes.Status); err == nil {
-		s.overlayStatus(status, written, s.notes.StatusAt == ownStatusAt)
+		s.overlayStatus(status, written, s.notes.StatusAt == ownStatusAt || s.isManagedElsewhere())
 	}
 	o.Object["status"] = status.Object
 
@@ -261,7 +261,7 @@ func (s *source) observedGeneration() int64 {
 }
 
 func (s *source) describeStatus(o *kube.Object) *kube.Object {
-	if s.statusAt == 0 {
+	if s.statusAt == 0 || s.isManagedElsewhere() {
 		return &kube.Object{Object: kube.Field[map[string]any](kube.From(s.New()), "status")}
 	}
 	return kube.From(s.describe(s, o))

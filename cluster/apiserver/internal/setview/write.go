@@ -78,6 +78,10 @@ func (s *source) noteStatus(c *kube.Change) bool {
 	written := &kube.Object{Object: kube.Field[map[string]any](c.New, "status")}
 	s.notes.Status = kube.Encode(written.Object)
 	s.notes.StatusAt = s.statusAt
+	if s.isManagedElsewhere() {
+		return false
+	}
+
 	if written.Object["disruptedPods"] != nil {
 		c.Warnings.Addf("status.disruptedPods has no effect in this cluster")
 	}

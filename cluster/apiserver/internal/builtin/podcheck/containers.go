@@ -88,8 +88,13 @@ func (p *pod) checkInitContainer(at place, c *corev1.Container) {
 	checkPortConflicts(at.in("ports"), c.Ports, names{})
 	if isSidecar(c) {
 		p.checkProbesAndHooks(at, c)
-	} else {
-		forbidProbesAndHooks(at, c, "an init container needs the restartPolicy Always for this")
+		return
+	}
+
+	const why = "an init container needs the restartPolicy Always for this"
+	forbidProbesAndHooks(at, c, why)
+	for i, policy := range c.ResizePolicy {
+		at.in("resizePolicy").item(i).in("restartPolicy").invalidIf(policy.RestartPolicy == "RestartContainer", why)
 	}
 }
 

@@ -142,8 +142,8 @@ func checkJobUpdate(root place, before, after *batchv1.Job) {
 
 // isAtRest reports whether a Job is suspended, and has either never started or stopped all its pods.
 func isAtRest(job *batchv1.Job) bool {
-	hasStopped := holds(job, batchv1.JobSuspended) && job.Status.Active == 0
-	return valueOf(job.Spec.Suspend) && (job.Status.StartTime == nil || hasStopped)
+	isHalted := job.Status.StartTime == nil || holds(job, batchv1.JobSuspended)
+	return valueOf(job.Spec.Suspend) && isHalted && job.Status.Active == 0
 }
 
 // takeDirectives copies what a queue may decide before it resumes a Job.

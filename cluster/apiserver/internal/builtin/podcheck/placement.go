@@ -138,13 +138,10 @@ func checkLabelKeys(at place, keys []string, selector *metav1.LabelSelector) {
 }
 
 func checkSpread(at place, all []corev1.TopologySpreadConstraint) {
-	kindOf := func(c *corev1.TopologySpreadConstraint) string {
-		return "{" + c.TopologyKey + ", " + string(c.WhenUnsatisfiable) + "}"
-	}
-
 	later := names{}
 	for i, c := range slices.Backward(all) { // of two alike, the first has the fault
-		later.addUnique(at.item(i).in("{topologyKey, whenUnsatisfiable}"), kindOf(&c))
+		pair := "{" + c.TopologyKey + ", " + string(c.WhenUnsatisfiable) + "}"
+		later.addUnique(at.item(i).in("{topologyKey, whenUnsatisfiable}"), pair)
 	}
 
 	each(at, all, func(at place, c *corev1.TopologySpreadConstraint) {

@@ -19,9 +19,16 @@ func validatePod(_ context.Context, c *kube.Change) field.ErrorList {
 		return nil
 	}
 
-	old := kube.As[corev1.Pod](c.Old)
+	// A stored pod lacks the defaults that its version did not know, and getting those is no change.
+	decode := func(o *kube.Object) *corev1.Pod {
+		p := kube.As[corev1.Pod](o)
+		c.Type.SetDefaults(p)
+		return p
+	}
+
+	old := decode(c.Old)
 	return findNewFaults(c, func(at place, o *kube.Object) {
-		now := kube.As[corev1.Pod](o)
+		now := decode(o)
 		checkPod(at, now.Annotations, &now.Spec)
 		checkAnnotationUpdate(at.in("metadata.annotations"), old.Annotations, now.Annotations)
 

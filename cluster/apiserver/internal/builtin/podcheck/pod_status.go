@@ -2,6 +2,7 @@ package podcheck
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -16,6 +17,9 @@ func checkPodStatus(at place, old, now *corev1.Pod) {
 	})
 
 	at.in("nominatedNodeName").optional(is.NominatedNodeName, subdomain)
+	isNominated := is.NominatedNodeName != "" && is.NominatedNodeName != was.NominatedNodeName
+	at.in("nominatedNodeName").forbidIf(isNominated && old.Spec.NodeName != "", "the pod has a node already")
+
 	if is.QOSClass != "" { // a client that leaves the class out keeps it
 		at.in("qosClass").immutable(was.QOSClass, is.QOSClass)
 	}
@@ -24,6 +28,10 @@ func checkPodStatus(at place, old, now *corev1.Pod) {
 	checkClaimStatuses(at.in("resourceClaimStatuses"), now)
 
 	spec := &old.Spec
+	if mayRestartAll(spec) {
+		was = &corev1.PodStatus{} // no container has ended for good
+	}
+
 	checkStates(at.in("containerStatuses"), was.ContainerStatuses, is.ContainerStatuses,
 		spec.Containers, spec.RestartPolicy)
 	checkStates(at.in("initContainerStatuses"), was.InitContainerStatuses, is.InitContainerStatuses,
@@ -94,5 +102,12 @@ func checkStates(at place, old, now []corev1.ContainerStatus, all []corev1.Conta
 			checkID(at.in("user.linux.gid"), &user.GID)
 			each(at.in("user.linux.supplementalGroups"), user.SupplementalGroups, checkID)
 		}
+	})
+}
+
+func mayRestartAll(spec *corev1.PodSpec) bool {
+	restartsAll := func(rule corev1.ContainerRestartRule) bool { return rule.Action == "RestartAllContainers" }
+	return slices.ContainsFunc(slices.Concat(spec.InitContainers, spec.Containers), func(c corev1.Container) bool {
+		return slices.ContainsFunc(c.RestartPolicyRules, restartsAll)
 	})
 }
