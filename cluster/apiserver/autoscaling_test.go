@@ -28,6 +28,18 @@ func hpaText(name, target string, metrics ...string) string {
 		behavior: {scaleDown: {stabilizationWindowSeconds: 0}}}}`, name, target, strings.Join(metrics, ", "))
 }
 
+// storeInvalidAutoscaler puts from Go what the API refuses.
+func storeInvalidAutoscaler(t *testing.T, c *servertest.Cluster, name, text string) {
+	t.Helper()
+	c.Refused(422, "is invalid", "POST", hpas, text)
+
+	data := kube.Encode(parseSample[any]("{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, " +
+		strings.ReplaceAll(text[1:], "\t", " ")))
+	if _, err := c.Nodes()[0].Manifests.Put(t.Context(), "HorizontalPodAutoscaler/default/"+name, data); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func metricValues(values ...string) string {
 	var items []string
 	for _, value := range values {
@@ -150,7 +162,7 @@ func TestAnAutoscalerFollowsCustomMetrics(t *testing.T) {
 				`}, metric: {name: latency}, target: {type: Value, value: 100}}}`
 		}
 
-		c.Do("PUT", hpas+"web", hpaText("web", webTarget,
+		storeInvalidAutoscaler(t, c, "web", hpaText("web", webTarget,
 			object("apiVersion: networking.k8s.io/v1, kind: Ingress, name: main"),
 			object("kind: Namespace, name: kube-system"),
 			object("apiVersion: v1, kind: Service, name: ../../kube-system")))
@@ -202,7 +214,8 @@ func TestAnAutoscalerScalesACustomResource(t *testing.T) {
 		}
 
 		// An apiVersion that cannot be parsed does not stand for the core group.
-		c.Do("POST", hpas, hpaText("c", "apiVersion: a.example/b/c, kind: ReplicationController, name: a", cpu))
+		storeInvalidAutoscaler(t, c, "c",
+			hpaText("c", "apiVersion: a.example/b/c, kind: ReplicationController, name: a", cpu))
 		expectHPAEvent(t, c, "FailedGetScale", "is invalid")
 
 		c.Do("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", `{metadata: {name: pools.shop.example}, spec: {group: shop.example,

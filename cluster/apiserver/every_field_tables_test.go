@@ -32,10 +32,23 @@ var synonyms = []string{`^Service spec\.trafficDistribution=PreferClose=PreferSa
 // refusedFields are the fields and values whose refusal is intended.
 var refusedFields = []string{
 	// Kubernetes refuses these too.
-	`\.(initContainers|ephemeralContainers)\[0\]\.(\w+Probe|lifecycle\.(postStart|preStop))$`,
-	`\.ephemeralContainers\[0\]\.resources\.limits=`,
+	`\.(initContainers|ephemeralContainers)\[0\]\.(\w+Probe|lifecycle)$`,
+	`\.initContainers\[0\]\.resizePolicy\[0\]$`, // only a sidecar restarts
+	`\.ephemeralContainers\[0\]\.(ports|resizePolicy|restartPolicy|volumeMounts\[0\]\.subPath)`,
+	`\.template\.spec\.ephemeralContainers\[0\]$`,
+	`^(Replica\w+|Deployment|StatefulSet|DaemonSet) spec\.template\.spec\.activeDeadlineSeconds=`,
+	`^CronJob spec\.jobTemplate\.spec\.(selector|manualSelector=true)$`,
+	`\.readinessProbe\.terminationGracePeriodSeconds=`,
+	`\.mountPropagation=Bidirectional$`, // without privileged
+	`spec\.resources\.claims`,
+	`spec\.resources\.(limits|requests)=map\[(ephemeral-storage|example)`,
+	`\.resources\.requests=map\[example`, // without a limit
+	`\.ephemeral\.volumeClaimTemplate\.metadata\.finalizers=`,
+	`\.dataSource(Ref)?\.kind=[ab]$`, // without an apiGroup
+	`\.windowsOptions\.hostProcess=true$`,
+	`\.ephemeralContainers\[0\]\.resources\.`,
 	`\.ephemeralContainers\[0\]\.targetContainerName=[ab]$`, // the sample has no such container
-	`\.procMount=Unmasked$`, // without hostUsers: false
+	`\.procMount=Unmasked$`,                                 // without hostUsers: false
 	`\.(liveness|startup)Probe\.successThreshold=2$`,
 	`\.matchFields\[0\]\.(key=[ab]|operator=(Exists|DoesNotExist|Gt|Lt))$`,
 	`\.selector\.matchExpressions\[0\]\.(values=b|operator=(NotIn|DoesNotExist))$`, // it misses the template
@@ -85,7 +98,9 @@ const (
 	sampleSelector = "{matchLabels: {app: a}}"
 	sampleTerm     = "{topologyKey: a, labelSelector: " + sampleSelector + "}"
 	sampleNodeTerm = "{matchExpressions: [{key: app, operator: Exists}]}"
-	sampleIndexed  = "completionMode: Indexed, completions: 5"
+	sampleClaims   = "{resourceClaims: [{name: gpu, resourceClaimName: a}], volumes: [{name: a, emptyDir: {}}, " +
+		"{name: b, emptyDir: {}}, {name: disk, persistentVolumeClaim: {claimName: a}}]}"
+	sampleIndexed = "completionMode: Indexed, completions: 5"
 )
 
 // minimalValues are valid values by the names of their types. Default: an empty object.
@@ -147,6 +162,31 @@ var minimalValues = map[string]string{
 	"PodCertificateProjection":          "{signerName: example.com/a, keyType: ED25519, keyPath: key}",
 	"ContainerResizePolicy":             "{resourceName: cpu, restartPolicy: RestartContainer}",
 
+	"ContainerRestartRule": "{action: Restart, exitCodes: {operator: In, values: [1]}}",
+	"FileKeySelector":      "{volumeName: a, path: a, key: a}",
+	"VolumeDevice":         "{name: disk, devicePath: /dev/a}",
+	"ResourceClaim":        "{name: gpu}",
+	"PodResourceClaim":     "{name: a, resourceClaimName: a}",
+
+	"AWSElasticBlockStoreVolumeSource CinderVolumeSource PortworxVolumeSource": "{volumeID: a}",
+
+	"AzureDiskVolumeSource":            "{diskName: a, diskURI: 'https://a.example'}",
+	"AzureFileVolumeSource":            "{secretName: a, shareName: a}",
+	"CephFSVolumeSource":               "{monitors: [a]}",
+	"FCVolumeSource":                   "{wwids: [a]}",
+	"FlexVolumeSource":                 "{driver: a}",
+	"FlockerVolumeSource":              "{datasetName: a}",
+	"GCEPersistentDiskVolumeSource":    "{pdName: a}",
+	"GitRepoVolumeSource":              "{repository: a}",
+	"GlusterfsVolumeSource":            "{endpoints: a, path: a}",
+	"ISCSIVolumeSource":                "{targetPortal: a, iqn: 'iqn.2001-04.com.example:a'}",
+	"PhotonPersistentDiskVolumeSource": "{pdID: a}",
+	"QuobyteVolumeSource":              "{registry: 'a:1', volume: a}",
+	"RBDVolumeSource":                  "{monitors: [a], image: a}",
+	"ScaleIOVolumeSource":              "{gateway: a, system: a, volumeName: a}",
+	"StorageOSVolumeSource":            "{volumeName: a}",
+	"VsphereVirtualDiskVolumeSource":   "{volumePath: a}",
+
 	"NodeSelector":             "{nodeSelectorTerms: [" + sampleNodeTerm + "]}",
 	"NodeSelectorTerm":         sampleNodeTerm,
 	"NodeSelectorRequirement":  "{key: metadata.name, operator: In, values: ['1']}",
@@ -170,6 +210,12 @@ var fieldContexts = map[string]string{
 	"EnvVarSource.resourceFieldRef EnvVarSource.configMapKeyRef EnvVarSource.secretKeyRef": "{fieldRef: null}",
 	"EnvVarSource.fileKeyRef DownwardAPIVolumeFile.resourceFieldRef":                       "{fieldRef: null}",
 
+	"PodSpec.containers PodSpec.initContainers PodSpec.ephemeralContainers": sampleClaims,
+
+	"Container.restartPolicyRules":         "{restartPolicy: Always}",
+	"VolumeMount.recursiveReadOnly":        "{readOnly: true}",
+	"AppArmorProfile.type=Localhost":       "{localhostProfile: a}",
+	"AppArmorProfile.localhostProfile":     "{type: Localhost}",
 	"EnvFromSource.secretRef":              "{configMapRef: null}",
 	"ContainerPort.hostIP":                 "{hostPort: 90}",
 	"SeccompProfile.type=Localhost":        "{localhostProfile: a}",

@@ -104,7 +104,7 @@ func TestResizeRefusesWhatKubernetesRefuses(t *testing.T) {
 
 		for patch, refusal := range map[string]string{
 			resizeOf("requests: {cpu: 200m}"):              "QOS Class may not change",
-			resizeOf("requests: {cpu: 300m}"):              "at most the limit",
+			resizeOf("requests: {cpu: 300m}"):              "less than or equal to cpu limit",
 			resizeOf("limits: {cpu: null}"):                "limits cannot be removed",
 			resizeOf("limits: {cpu: '0'}"):                 "limits cannot be removed",
 			resizeOf("requests: {ephemeral-storage: 1Mi}"): "only cpu and memory",

@@ -49,7 +49,8 @@ func TestAStoredSetWithAFaultIsScaledAndGetsItsPods(t *testing.T) {
 		faulty := strings.NewReplacer("containers:", "tolerations: [{key: 'a b'}], containers:",
 			"{name: web}", "{name: web, annotations: {"+workload.AnnotationAdmitPods+": 'true'}}")
 		deployment := faulty.Replace(setManifest("apps/v1", "Deployment", setsSelected))
-		cronJob := faulty.Replace(setManifest("batch/v1", "CronJob", "schedule: '* * * * *', jobTemplate: {spec: {"+setsJob+"}}"))
+		cronJob := faulty.Replace(setManifest("batch/v1", "CronJob",
+			"schedule: '* * * * *', jobTemplate: {spec: {"+setsJob+"}}"))
 		c.Refused(422, "tolerations[0].key", "POST", setsApps+"deployments", deployment)
 
 		for kind, text := range map[string]string{"Deployment": deployment, "CronJob": cronJob} {

@@ -16,7 +16,7 @@ import (
 )
 
 // AllowProcesses lets pods and templates have what only processes and functions can, such as a container without an
-// image, unless all nodes run only containers.
+// image, unless all nodes run only containers. The features of podcheck.IsGated are allowed on any nodes.
 func AllowProcesses(types kube.Catalog, store *storage.Store) {
 	for _, t := range types {
 		if t.New == nil || podcheck.For(t.Kind) == nil {
@@ -25,7 +25,7 @@ func AllowProcesses(types kube.Catalog, store *storage.Store) {
 
 		validate := t.Validate
 		t.Validate = func(ctx context.Context, c *kube.Change) field.ErrorList {
-			faults := validate(ctx, c)
+			faults := slices.DeleteFunc(slices.Clone(validate(ctx, c)), podcheck.IsGated)
 			if !slices.ContainsFunc(faults, podcheck.SuitsProcesses) {
 				return faults
 			}
@@ -36,7 +36,7 @@ func AllowProcesses(types kube.Catalog, store *storage.Store) {
 				return faults
 			}
 
-			return slices.DeleteFunc(slices.Clone(faults), podcheck.SuitsProcesses)
+			return slices.DeleteFunc(faults, podcheck.SuitsProcesses)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/validate/content"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
 // checkPlacement checks what the scheduler reads.
@@ -42,6 +43,8 @@ func checkToleration(at place, t *corev1.Toleration) {
 		operator.matches(t.Value, content.IsLabelValue)
 	case corev1.TolerationOpExists:
 		operator.invalidIf(t.Value != "", "Exists takes no value")
+	case corev1.TolerationOpGt, corev1.TolerationOpLt:
+		at.add(field.NotSupported(operator.path(), t.Operator, []string{"Equal", "Exists"}).WithOrigin(gated))
 	default:
 		oneOf(operator, t.Operator, "Equal", "Exists")
 	}
@@ -96,7 +99,9 @@ func checkNodeTerm(at place, term *corev1.NodeSelectorTerm) {
 	each(at.in("matchFields"), term.MatchFields, func(at place, r *corev1.NodeSelectorRequirement) {
 		invalidUnlessOneOf(at.in("key"), r.Key, metav1.ObjectNameField)
 		invalidUnlessOneOf(at.in("operator"), r.Operator, "In", "NotIn")
-		at.in("values").requireIf(len(r.Values) != 1, "a field takes exactly one value")
+
+		takesValue := r.Operator == "In" || r.Operator == "NotIn"
+		at.in("values").requireIf(takesValue && len(r.Values) != 1, "a field takes exactly one value")
 		eachMatches(at.in("values"), r.Values, subdomain)
 	})
 }
@@ -122,6 +127,7 @@ func checkPodTerm(at place, term *corev1.PodAffinityTerm) {
 
 	checkLabelKeys(at.in("matchLabelKeys"), term.MatchLabelKeys, term.LabelSelector)
 	checkLabelKeys(at.in("mismatchLabelKeys"), term.MismatchLabelKeys, term.LabelSelector)
+	checkMergedKeys(at, term.MatchLabelKeys, term.LabelSelector)
 
 	mismatched := names{}
 	for _, key := range term.MismatchLabelKeys {
@@ -135,6 +141,22 @@ func checkPodTerm(at place, term *corev1.PodAffinityTerm) {
 func checkLabelKeys(at place, keys []string, selector *metav1.LabelSelector) {
 	at.forbidIf(len(keys) > 0 && selector == nil, "needs a labelSelector")
 	eachMatches(at, keys, labelKey)
+}
+
+// checkMergedKeys lets a selector have each of matchLabelKeys once, since the server adds the keys to a pod's selector.
+func checkMergedKeys(at place, keys []string, selector *metav1.LabelSelector) {
+	uses := map[string]int{}
+	for key := range valueOf(selector).MatchLabels {
+		uses[key]++
+	}
+	for _, r := range valueOf(selector).MatchExpressions {
+		uses[r.Key]++
+	}
+
+	for i, key := range slices.Backward(keys) {
+		at.item(i).invalidIf(uses[key] > 1, "is both in matchLabelKeys and in labelSelector")
+		delete(uses, key)
+	}
 }
 
 func checkSpread(at place, all []corev1.TopologySpreadConstraint) {
@@ -156,5 +178,6 @@ func checkSpread(at place, all []corev1.TopologySpreadConstraint) {
 		oneOfIfSet(at.in("nodeTaintsPolicy"), c.NodeTaintsPolicy, "Honor", "Ignore")
 		checkSelector(at.in("labelSelector"), c.LabelSelector)
 		checkLabelKeys(at.in("matchLabelKeys"), c.MatchLabelKeys, c.LabelSelector)
+		checkMergedKeys(at, c.MatchLabelKeys, c.LabelSelector)
 	})
 }

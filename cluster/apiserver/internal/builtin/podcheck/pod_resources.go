@@ -3,6 +3,7 @@ package podcheck
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -46,8 +47,9 @@ func (p *pod) checkPodResources(spec place) {
 	})
 }
 
+// checkPodResourceName refuses the resources that only containers can have.
 func checkPodResourceName(at place, name corev1.ResourceName) {
-	if !isHugePages(name) {
+	if name == corev1.ResourceEphemeralStorage || strings.Contains(string(name), "/") {
 		oneOf(at, name, "cpu", "hugepages-", "memory")
 	}
 }
@@ -69,6 +71,10 @@ func PodResources(spec *corev1.PodSpec) *corev1.ResourceRequirements {
 	maps.Copy(limits, written.Limits)
 
 	requests := maps.Clone(limits)
+	maps.DeleteFunc(requests, func(name corev1.ResourceName, _ resource.Quantity) bool {
+		return !isCompute(name) && !isHugePages(name)
+	})
+
 	for name, sum := range sumAmounts(spec, requestsOf) {
 		if isCompute(name) {
 			requests[name] = sum

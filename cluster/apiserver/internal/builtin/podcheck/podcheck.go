@@ -74,7 +74,15 @@ func findNewFaults(c *kube.Change, check func(place, *kube.Object)) field.ErrorL
 	return ratchet.NewFaults(faults, collect(nil, func(at place) { check(at, before) }))
 }
 
-const containersOnly = "containersOnly"
+// The origins of the faults that a cluster may overlook.
+const (
+	containersOnly = "containersOnly"
+	gated          = "gated"
+)
+
+// IsGated reports whether a fault is the use of a feature that the cluster has, and that Kubernetes has only behind a
+// feature gate.
+func IsGated(fault *field.Error) bool { return fault.Origin == gated }
 
 // SuitsProcesses reports whether a fault is none for a pod that runs as a process or a function: a missing image, or a
 // resource that the application has named without a domain.

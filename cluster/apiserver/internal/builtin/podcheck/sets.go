@@ -77,8 +77,9 @@ func checkDeployment(root place, d *appsv1.Deployment) {
 		at.in("progressDeadlineSeconds").invalid(seconds, "must be greater than minReadySeconds")
 	}
 
-	oneOf(at.in("strategy"), spec.Strategy.Type, "Recreate", "RollingUpdate")
-	ifSet(at.in("strategy.rollingUpdate"), spec.Strategy.RollingUpdate, func(at place, r *appsv1.RollingUpdateDeployment) {
+	at = at.in("strategy")
+	oneOf(at, spec.Strategy.Type, "Recreate", "RollingUpdate")
+	ifSet(at.in("rollingUpdate"), spec.Strategy.RollingUpdate, func(at place, r *appsv1.RollingUpdateDeployment) {
 		at.forbidIf(spec.Strategy.Type == "Recreate", "cannot be set with the type Recreate")
 		if spec.Strategy.Type == "RollingUpdate" {
 			ifSet(at.in("maxUnavailable"), r.MaxUnavailable, checkShare)
