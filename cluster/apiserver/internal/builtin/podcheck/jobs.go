@@ -47,15 +47,20 @@ func checkGeneratedSelector(at place, job *batchv1.Job) {
 		batchv1.ControllerUidLabel: uid, "controller-uid": uid,
 	}
 
+	if job.UID == "" { // the labels are yet to be added
+		has = labels.Merge(generated, has)
+	}
+
 	for key, want := range generated {
-		if value, isSet := has[key]; isSet && value != want {
-			at.in("template.metadata.labels").key(key).invalid(value, "must be '"+want+"'")
-		}
+		value, isSet := has[key]
+		label := at.in("template.metadata.labels").key(key)
+		label.requireIf(!isSet, "must be '"+want+"'")
+		label.invalidIf(isSet && value != want, "must be '"+want+"'")
 	}
 
 	if selector := job.Spec.Selector; selector != nil {
 		at.in("selector").invalidIf(misses(selector, generated), "is generated unless manualSelector is true")
-		checkSelects(at, selector, labels.Merge(generated, has))
+		checkSelects(at, selector, has)
 	}
 }
 
@@ -97,8 +102,9 @@ func checkIndexing(at place, spec *batchv1.JobSpec) {
 
 	oneOfIfSet(at.in("completionMode"), spec.CompletionMode, "NonIndexed", "Indexed")
 	if !isIndexed(spec) {
-		perIndex.invalidIf(spec.BackoffLimitPerIndex != nil, needsIndexes)
-		maxFailed.invalidIf(spec.MaxFailedIndexes != nil, needsIndexes)
+		isPlain := spec.CompletionMode == nil || *spec.CompletionMode == batchv1.NonIndexedCompletion
+		perIndex.invalidIf(isPlain && spec.BackoffLimitPerIndex != nil, needsIndexes)
+		maxFailed.invalidIf(isPlain && spec.MaxFailedIndexes != nil, needsIndexes)
 		return
 	}
 

@@ -12,7 +12,7 @@ func checkPodStatus(at place, old, now *corev1.Pod) {
 	was, is := &old.Status, &now.Status
 	atLeast(at.in("observedGeneration"), is.ObservedGeneration, 0)
 	each(at.in("conditions"), is.Conditions, func(at place, c *corev1.PodCondition) {
-		at.in("type").matches(string(c.Type), labelKey)
+		at.in("Type").matches(string(c.Type), labelKey)
 		atLeast(at.in("observedGeneration"), c.ObservedGeneration, 0)
 	})
 

@@ -22,7 +22,7 @@ func checkPart(at place, part, replicas int32) {
 func checkCollisions(status place, old, now *int32) {
 	at := status.in("collisionCount")
 	atLeastIfSet(at, now, 0)
-	at.invalidIf(old != nil && (now == nil || *now < *old), "cannot be decremented")
+	at.invalidIf(old != nil && valueOf(now) < *old, "cannot be decremented")
 }
 
 func checkControllerStatus(at place, _, now *corev1.ReplicationController) {

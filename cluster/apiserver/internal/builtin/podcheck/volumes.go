@@ -64,7 +64,8 @@ func checkClaimVolume(at place, s *corev1.PersistentVolumeClaimVolumeSource) {
 }
 
 func checkCSI(at place, s *corev1.CSIVolumeSource) {
-	at.in("driver").required(strings.ToLower(s.Driver), subdomain)
+	at.in("driver").required(s.Driver)
+	at.in("driver").matches(strings.ToLower(s.Driver), subdomain)
 	at.in("driver").maxLength(s.Driver, 63)
 	if ref := s.NodePublishSecretRef; ref != nil {
 		at.in("nodePublishSecretRef.name").required(ref.Name)
