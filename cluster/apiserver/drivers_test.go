@@ -193,7 +193,7 @@ func TestResizerLeavesTheFileSystemToTheNode(t *testing.T) {
 
 func TestCSIDriverSkipsAttachmentsAndGetsTokens(t *testing.T) {
 	runWithDriver(t, func(t *testing.T, c *servertest.Cluster) {
-		c.Refused(http.StatusUnprocessableEntity, "at least 10m", "POST", storageAt+"csidrivers",
+		c.Refused(http.StatusUnprocessableEntity, "between 600 and", "POST", storageAt+"csidrivers",
 			"{metadata: {name: disks}, spec: {tokenRequests: [{audience: a, expirationSeconds: 5}]}}")
 		for _, name := range []string{"disks", "other"} {
 			c.Do("POST", storageAt+"csidrivers",

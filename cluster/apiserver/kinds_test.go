@@ -83,7 +83,8 @@ func TestSecondVersionsShowTheSameObjects(t *testing.T) {
 		}
 
 		c.Do("POST", kindsPath("events.k8s.io/v1 events"),
-			`{metadata: {name: a}, note: hello, regarding: {namespace: default, name: b}, reportingController: me}`)
+			`{metadata: {name: a}, note: hello, regarding: {namespace: default, name: b}, reportingController: me,
+  reportingInstance: a, eventTime: "2000-01-01T00:00:00.000000Z", type: Normal, action: a, reason: a}`)
 		kindsExpect(t, c.Get(kindsPath("v1 events?fieldSelector=source=me,involvedObject.name=b")), "items.0.message",
 			"hello")
 		kindsExpect(t, c.Get(kindsPath("events.k8s.io/v1 events?fieldSelector=regarding.name=b")), "items.0.note",

@@ -54,6 +54,11 @@ func (r *report) compare(from *seed, tr trial, got, want answer) {
 		return
 	}
 
+	// The next status of these kinds must follow from the last one, which a full server's controllers have written.
+	if r.mode == "full" && tr.verb == "status" && (from.kind.Kind == "Job" || from.kind.Kind == "StatefulSet") {
+		return
+	}
+
 	count := func(outcome string, differs bool) {
 		var details []string
 		if differs {
