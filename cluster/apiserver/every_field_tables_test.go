@@ -20,7 +20,8 @@ import (
 
 // honouredElsewhere has the fields that take effect outside the rows, each with the test that shows the effect.
 var honouredElsewhere = map[string]string{
-	`\.template\.metadata\.finalizers$`:                                             "TestTemplatesPassOnTheirMetadata",
+	`^Job spec\.managedBy$`:             "TestAJobOfAnotherControllerIsLeftAlone",
+	`\.template\.metadata\.finalizers$`: "TestTemplatesPassOnTheirMetadata",
 	`^StatefulSet spec\.volumeClaimTemplates\[0\]\.metadata\.(labels|annotations)$`: "TestTemplatesPassOnTheirMetadata",
 	`\.ephemeral\.volumeClaimTemplate\.metadata\.(labels|annotations)$`:             "TestEphemeralClaimsAreAdmittedAndOwned",
 	`^CronJob spec\.jobTemplate\.metadata\.(labels|annotations)$`:                   "TestTemplatesPassOnTheirMetadata",
