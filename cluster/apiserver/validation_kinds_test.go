@@ -15,7 +15,7 @@ func TestMetadataAndPatchesAreJudgedAsByKubernetes(t *testing.T) {
 		wantAt(t, owned, "metadata.ownerReferences.#", "1")
 
 		c.Do("POST", path, "{metadata: {name: a}}")
-		c.Refused(422, "metadata.generateName", "PUT", path+"/a", "{metadata: {name: a, generateName: A-}}")
+		c.Refused(422, "metadata.generateName", "PUT", path+"/a", "{metadata: {name: a, generateName: Web-}}")
 		c.Refused(400, "cannot be handled", "PUT", path+"/a", "{metadata: {name: a}, data: {a: 1}}")
 		c.Refused(422, "patch: Invalid value", "MERGE", path+"/a", "{data: {a: 1}}")
 		c.Refused(422, "status.Phase", "MERGE", "/api/v1/namespaces/default/status", "{status: {phase: Terminating}}")

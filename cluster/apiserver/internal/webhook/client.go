@@ -207,7 +207,8 @@ func ValidateEndpoint(e Endpoint, path *field.Path) field.ErrorList {
 	case s.Port != nil && (*s.Port < 1 || *s.Port > math.MaxUint16):
 		fault = field.Invalid(path.Child("service", "port"), *s.Port, "must be from 1 to 65535")
 	case s.Path != nil && !isServicePath(*s.Path):
-		fault = field.Invalid(path.Child("service", "path"), *s.Path, `must begin with "/", and have DNS names as steps`)
+		fault = field.Invalid(path.Child("service", "path"), *s.Path,
+			`must begin with "/", and have DNS names as steps`)
 	}
 
 	if fault == nil {
