@@ -117,6 +117,30 @@ func TestEnvtestPlaysTheScheduler(t *testing.T) {
 	})
 }
 
+func TestEnvtestSeesAPodBeingDeleted(t *testing.T) {
+	withoutControllers(t, func(c *servertest.Client) {
+		version := c.Do("POST", coreAt+"pods", namedSpec("p", oneContainer)).GetResourceVersion()
+		answer := make(chan servertest.Answer, 1)
+		go func() {
+			answer <- c.Try("DELETE", coreAt+"pods/p", `{preconditions: {resourceVersion: "`+version+`"}}`)
+		}()
+
+		synctest.Wait()
+		c.Do("MERGE", coreAt+"pods/p", "{metadata: {labels: {seen: by-a-controller}}}")
+		if last := <-answer; last.GetDeletionTimestamp() == nil {
+			c.T.Errorf("the deletion has returned %s", last.Body)
+		}
+
+		var events []string
+		for _, e := range c.Watch(coreAt + "pods?resourceVersion=" + version) {
+			events = append(events, e.At("type")+" "+e.At("object.metadata.deletionGracePeriodSeconds"))
+		}
+		if got := strings.Join(events, ", "); got != "MODIFIED 0, MODIFIED 0, DELETED 0" {
+			c.T.Errorf("the events and their grace periods are %s", got)
+		}
+	})
+}
+
 func TestEnvtestChoosesTheAddressOfAService(t *testing.T) {
 	withoutControllers(t, func(c *servertest.Client) {
 		c.Do("POST", coreAt+"services", namedSpec("web", "clusterIP: 10.0.0.77, ports: [{port: 80}]"))

@@ -31,6 +31,9 @@ type Registry struct {
 	// RefusesDeletionByUpdate refuses an update that sets the fields of a deletion, as Kubernetes does. Default: those
 	// fields are ignored.
 	RefusesDeletionByUpdate bool
+	// Graceful is a type whose objects are stored with their deletionTimestamp before they go, also if nothing holds
+	// them. Kubernetes deletes pods that way. It may be nil.
+	Graceful *kube.Type
 }
 
 // Get returns an object as the replica has it. Errors: NotFound.
@@ -179,6 +182,17 @@ func (r *Registry) Delete(
 
 		if err := r.admitChange(ctx, c); err != nil {
 			return nil, err
+		}
+
+		if t == r.Graceful && !c.DryRun && current.Meta.DeletionTimestamp == nil && !isHeld(t, c.New) {
+			marked, err := r.announceDeletion(ctx, c)
+			if err != nil {
+				return nil, err
+			}
+
+			err = r.removeAnnounced(ctx, c, marked)
+			isGone = err == nil
+			return marked, err
 		}
 
 		e, err := r.commitChange(ctx, c)
