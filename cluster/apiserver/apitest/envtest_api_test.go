@@ -45,6 +45,9 @@ func TestEnvtestTriesToCreateACopy(t *testing.T) {
 	withAndWithoutControllers(t, func(c *servertest.Client) {
 		const copied = `{metadata: {name: copy, resourceVersion: "7"}}`
 		c.Do("POST", coreAt+"configmaps?dryRun=All", copied)
+		c.Refused(400, "resourceVersion should not be set", "POST", coreAt+"configmaps", copied) // Kubernetes: 500
+		c.Refused(422, "data[a b]", "POST", coreAt+"configmaps",
+			`{metadata: {name: copy, resourceVersion: "7"}, data: {a b: c}}`)
 		c.Refused(404, "not found", "GET", coreAt+"configmaps/copy", "")
 	})
 }

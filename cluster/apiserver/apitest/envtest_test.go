@@ -149,7 +149,7 @@ func TestEnvtestChoosesTheAddressOfAService(t *testing.T) {
 }
 
 func TestEnvtestManagesAJob(t *testing.T) {
-	withoutControllers(t, func(c *servertest.Client) {
+	withAndWithoutControllers(t, func(c *servertest.Client) {
 		c.Do("POST", jobsAt, namedSpec("foreign", "managedBy: example.com/other, "+oneRun))
 		time.Sleep(time.Minute)
 

@@ -92,16 +92,19 @@ const maxNameTries = 8
 
 // Post creates a normalized object, which it takes over. Errors: AlreadyExists.
 func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts kube.Options) (*kube.Entry, error) {
-	// In Kubernetes this check is the storage's, which a dry run does not reach.
-	if WrittenVersion(o) != "" && !opts.DryRun {
-		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
-	}
-
 	// Admission has to see what any server has acknowledged, as it does for an update.
 	if opts.User.Name != "" {
 		if err := r.Sync(ctx); err != nil {
 			return nil, err
 		}
+	}
+
+	// In Kubernetes this check is the storage's. So other refusals come first, and a dry run does not reach it.
+	if WrittenVersion(o) != "" && !opts.DryRun {
+		if err := r.admitChange(ctx, &kube.Change{Options: opts, Type: t, Name: kube.NameOf(o), New: o}); err != nil {
+			return nil, err
+		}
+		return nil, apierrors.NewBadRequest("resourceVersion should not be set on objects to be created")
 	}
 
 	isNamed := o.GetName() != ""
