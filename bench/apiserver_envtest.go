@@ -34,12 +34,13 @@ func envtestRows() []row {
 }
 
 func startOurEnvtest(ctx context.Context) (c envtestCosts, _ error) {
-	etcd, err := buildProgram(ctx, apitestDir+"/assets/etcd")
+	const asReleased = "CGO_ENABLED=0"
+	etcd, err := buildProgram(ctx, apitestDir+"/assets/etcd", asReleased)
 	if err != nil {
 		return c, err
 	}
 
-	server, err := buildProgram(ctx, apitestDir+"/assets/kube-apiserver")
+	server, err := buildProgram(ctx, apitestDir+"/assets/kube-apiserver", asReleased)
 	if err != nil {
 		return c, err
 	}

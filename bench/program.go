@@ -166,7 +166,7 @@ var built = struct {
 	paths map[string]string
 }{paths: map[string]string{}}
 
-func buildProgram(ctx context.Context, pkg string) (string, error) {
+func buildProgram(ctx context.Context, pkg string, env ...string) (string, error) {
 	built.Lock()
 	defer built.Unlock()
 
@@ -182,6 +182,7 @@ func buildProgram(ctx context.Context, pkg string) (string, error) {
 	out := filepath.Join(dir, strings.NewReplacer("/", "_", ".", "").Replace(pkg))
 	// In whichever module.
 	cmd := exec.CommandContext(ctx, "go", "build", "-C", pkg, "-trimpath", "-ldflags", "-s -w", "-o", out, ".")
+	cmd.Env = append(os.Environ(), env...)
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("building %s: %w: %s", pkg, err, outputTail(text))
 	}

@@ -184,6 +184,10 @@ func TestStoredJobSelectsByItsUID(t *testing.T) {
 		if c.Do("POST", bareJobs, bareJob).At("metadata.uid") == uid {
 			c.T.Error("a new Job has the UID of the old one")
 		}
+
+		labelled := c.Do("POST", bareJobs, `{metadata: {name: k, labels: {a: b}},
+ spec: {template: {metadata: {labels: {a: b}}, spec: {restartPolicy: Never, `+bareSpec+`}}}}`)
+		c.check(labelled, "metadata.labels", "map[a:b]")
 	})
 }
 

@@ -2,7 +2,6 @@ package bare
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strconv"
 
@@ -10,9 +9,11 @@ import (
 	batchv1 "k8s.io/api/batch/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/runtime"
 	utilrand "k8s.io/apimachinery/pkg/util/rand"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/admission"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 )
@@ -21,6 +22,8 @@ import (
 func StoreSets(types kube.Catalog) {
 	jobs := types.Kind(batchv1.GroupName, "Job")
 	jobs.View = storage.WholeWithUID(jobs.GroupResource())
+	jobs.SetDefaults = defaultJobWithoutLabels
+	jobs.Normalize = kube.TypeOf(batchv1.SchemeGroupVersion, &batchv1.Job{}, jobs.SetDefaults).Normalize
 	addPreparation(jobs, prepareJob)
 
 	addUntypedPreparation(jobs, orphanByDefault)
@@ -29,29 +32,38 @@ func StoreSets(types kube.Catalog) {
 	addPreparation(types.Kind(appsv1.GroupName, "DaemonSet"), countTemplates)
 }
 
+// defaultJobWithoutLabels leaves the Job's labels to prepareJob, since their default includes the generated labels.
+func defaultJobWithoutLabels(o runtime.Object) {
+	job := o.(*batchv1.Job)
+	written := job.Labels
+	builtin.SetDefaults(job)
+	job.Labels = written
+}
+
 func prepareJob(c *kube.Change, old, job *batchv1.Job) {
-	if old != nil {
-		return
+	if old == nil {
+		job.UID = kube.UID(c.Name.String(), 0, utilrand.String(16))
+		generateSelector(job)
 	}
 
-	job.UID = kube.UID(c.Name.String(), 0, utilrand.String(16))
+	if len(job.Labels) == 0 {
+		job.Labels = job.Spec.Template.Labels
+	}
+}
+
+func generateSelector(job *batchv1.Job) {
 	if manual := job.Spec.ManualSelector; manual != nil && *manual {
 		return
 	}
 
 	// Labels that the client has written stay, so that validation refuses those of another Job.
 	template := &job.Spec.Template
-	sharesLabels := maps.Equal(job.Labels, template.Labels)
 	template.Labels = labels.Merge(labels.Set{
 		batchv1.ControllerUidLabel: string(job.UID),
 		"controller-uid":           string(job.UID),
 		batchv1.JobNameLabel:       job.Name,
 		"job-name":                 job.Name,
 	}, template.Labels)
-
-	if sharesLabels { // as they do by default
-		job.Labels = template.Labels
-	}
 
 	selector := cmp.Or(job.Spec.Selector, &metav1.LabelSelector{})
 	selector.MatchLabels = labels.Merge(labels.Set{batchv1.ControllerUidLabel: string(job.UID)}, selector.MatchLabels)
