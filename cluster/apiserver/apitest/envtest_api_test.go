@@ -1,6 +1,7 @@
 package apitest_test
 
 import (
+	"bufio"
 	"encoding/base64"
 	"encoding/json"
 	"encoding/pem"
@@ -80,6 +81,22 @@ func TestEnvtestWritesMetadataWithAStatus(t *testing.T) {
   ownerReferences: [{apiVersion: v1, kind: Node, name: other, uid: u}]}}`)
 			wantAt(c, kind.at+"/a", "metadata.finalizers=[example.com/f]", "metadata.labels.l="+kind.label,
 				"metadata.ownerReferences.#="+kind.owners)
+		}
+	})
+}
+
+func TestEnvtestGetsEachEventAtOnce(t *testing.T) {
+	withoutControllers(t, func(c *servertest.Client) {
+		watch := c.Send("GET", coreAt+"configmaps?watch=1", "")
+		defer watch.Body.Close()
+
+		events := bufio.NewScanner(watch.Body)
+		for range 3 {
+			c.Do("POST", coreAt+"configmaps", "{metadata: {generateName: a}}")
+			written := time.Now()
+			if !events.Scan() || time.Since(written) > 0 {
+				c.T.Errorf("the event has taken %v (%v)", time.Since(written), events.Err())
+			}
 		}
 	})
 }

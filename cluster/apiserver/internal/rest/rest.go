@@ -23,6 +23,8 @@ type Server struct {
 	Authorize func(context.Context, *kube.Request) error
 	// MergeGroups adds the groups of extension servers to discovery. It may be nil.
 	MergeGroups MergeGroups
+	// FlushesAtOnce keeps watches from gathering events. Tests read their caches right after they have written.
+	FlushesAtOnce bool
 }
 
 // call is one request for a resource.

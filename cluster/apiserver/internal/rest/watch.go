@@ -152,7 +152,9 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 
 		if len(s.unsent) > 0 {
 			s.flushEvents()
-			retry.Sleep(ctx, flushInterval)
+			if !s.FlushesAtOnce {
+				retry.Sleep(ctx, flushInterval)
+			}
 		}
 	}
 
