@@ -258,3 +258,37 @@ func TestTokenEndsWithItsStoredPod(t *testing.T) {
 		pod.Refused(401, "", "GET", "/api", "")
 	})
 }
+
+func TestRepeatedDeletionWritesNothing(t *testing.T) {
+	runBare(t, testmode.Controllers{}, nil, func(c bareCluster) {
+		c.Do("POST", bareCore+"configmaps", `{metadata: {name: held, finalizers: [example.com/f]}}`)
+		c.createPod("placed", "nodeName: made-up, ")
+		for _, path := range []string{bareCore + "configmaps/held", barePods + "/placed"} {
+			version := c.Do("DELETE", path, "").At("metadata.resourceVersion")
+			time.Sleep(time.Second)
+			c.check(c.Do("DELETE", path, ""), "metadata.resourceVersion", version)
+		}
+	})
+}
+
+func TestBareServices(t *testing.T) {
+	runBare(t, testmode.Controllers{}, nil, func(c bareCluster) {
+		c.check(c.Get(bareCore+"services/kubernetes"), "spec.clusterIP", "127.96.0.1")
+
+		c.Do("POST", bareCore+"services", `{metadata: {name: s}, spec: {ports: [{port: 80}]}}`)
+		c.Do("POST", bareCore+"endpoints", `{metadata: {name: s}}`)
+		c.Do("DELETE", bareCore+"services/s", "")
+		c.Refused(404, "", "GET", bareCore+"endpoints/s", "")
+	})
+}
+
+func TestJobOfABareServerOrphansItsPodsByDefault(t *testing.T) {
+	runBare(t, testmode.Controllers{Sets: true, GarbageCollection: true}, nil, func(c bareCluster) {
+		c.Do("POST", bareJobs, bareJob)
+		c.Await(barePods, "items.#", "1")
+		c.Do("DELETE", bareJobs+"/j", "")
+		c.Await(bareJobs, "items.#", "0")
+		time.Sleep(time.Minute)
+		c.check(c.Get(barePods), "items.#", "1", "items.0.metadata.ownerReferences", "<nil>")
+	})
+}

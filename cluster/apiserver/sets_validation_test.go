@@ -68,6 +68,33 @@ func TestAStoredSetWithAFaultIsScaledAndGetsItsPods(t *testing.T) {
 	})
 }
 
+func TestStoredTemplatesKeepTheirFinalizers(t *testing.T) {
+	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
+		data, _ := yaml.YAMLToJSON([]byte(`{apiVersion: apps/v1, kind: StatefulSet,
+ metadata: {name: db, annotations: {` + workload.AnnotationAdmitPods + `: 'true'}}, spec: {selector: {matchLabels: {a: b}},
+ template: {metadata: {labels: {a: b}, finalizers: [cleanup]}, spec: {containers: [{name: c, image: i}]}},
+ volumeClaimTemplates: [{metadata: {name: data, finalizers: [cleanup]},
+  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}]}}`))
+		if _, err := node.Manifests.Put(t.Context(), "StatefulSet/default/db", data); err != nil {
+			t.Fatal(err)
+		}
+
+		c.Await(podsAt, "items.0.metadata.finalizers", "[cleanup]")
+	})
+}
+
+func TestWritesThatWouldSilentlyDoLessAreRefused(t *testing.T) {
+	runSets(t, func(_ *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		const tolerations = "tolerations: [{operator: Exists, effect: NoExecute, tolerationSeconds: "
+		c.Do("POST", podsAt, "{metadata: {name: p}, spec: {containers: [{name: c, image: i}], "+tolerations+"1}]}}")
+		c.Refused(422, "spec.tolerations", "MERGE", podsAt+"/p", "{spec: {"+tolerations+"9}]}}")
+
+		c.Refused(422, "spec.dataSource", "POST", "/api/v1/namespaces/default/persistentvolumeclaims",
+			`{metadata: {name: c}, spec: {dataSource: {kind: VolumeSnapshot, name: nightly},
+ accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}`)
+	})
+}
+
 func TestSetsWithLongNames(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		for _, kind := range []string{"Deployment", "DaemonSet"} {

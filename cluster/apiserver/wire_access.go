@@ -112,6 +112,7 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 
 	w.addMutation("ServiceAccount", a.Admit)
 	if w.mode.IsBare() {
+		a.ClusterIP = node.PodNetwork.Services[0].Masked().Addr().Next().String() // fixtures avoid this address
 		a.IsUnfurnished = true
 		a.HasTokens = !w.runs.Pods // a pod that runs would wait for its token
 	} else {

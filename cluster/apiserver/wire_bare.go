@@ -26,6 +26,8 @@ func (w *wiring) wireStoredKinds() {
 
 	rowview.InstallSilently(w.types, &w.node.Tables, rows)
 	kindcheck.InstallBare(w.types)
+	bare.OrphanByDefault(w.types)
+	bare.DeleteEndpointsWithServices(w.registry, w.types)
 	w.wireBarePlugins()
 
 	w.registry.RefusesDeletionByUpdate = true

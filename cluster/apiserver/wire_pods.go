@@ -23,7 +23,6 @@ func (w *wiring) wirePods() error {
 	if w.runs.Pods {
 		w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
 	} else {
-		bare.StoreNodes(w.types)
 		bare.ServeBindings(w.registry, w.types)
 	}
 

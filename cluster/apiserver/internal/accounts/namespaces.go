@@ -40,6 +40,8 @@ type Accounts struct {
 	IsUnfurnished bool
 	// Port is that of the service.
 	Port int32
+	// ClusterIP is the address of a new service. Default: any free address.
+	ClusterIP string
 }
 
 // FurnishNew is admission in the transaction, so no client has to wait after it has created a namespace.

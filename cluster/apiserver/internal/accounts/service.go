@@ -100,6 +100,7 @@ func (a *Accounts) PutServiceTx(tx *raftstore.Tx) error {
 		s.Labels = map[string]string{"component": "apiserver", "provider": "kubernetes"}
 		s.Spec = corev1.ServiceSpec{
 			Type:                  corev1.ServiceTypeClusterIP,
+			ClusterIP:             a.ClusterIP,
 			SessionAffinity:       corev1.ServiceAffinityNone,
 			InternalTrafficPolicy: new(corev1.ServiceInternalTrafficPolicyCluster),
 			Ports: []corev1.ServicePort{

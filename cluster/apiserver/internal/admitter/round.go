@@ -113,6 +113,8 @@ func (q *queue) judgeClaim(ctx context.Context, claim draftClaim) error {
 	if _, err := c.Type.Normalize(c.New); err != nil {
 		return err
 	}
+
+	c.Draft = c.New.DeepCopy()
 	if claim.isFromGo {
 		return q.Registry.Admit(ctx, c)
 	}

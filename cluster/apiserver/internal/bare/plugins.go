@@ -12,8 +12,8 @@ import (
 	storagev1 "k8s.io/api/storage/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/kindcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -203,7 +203,7 @@ func (p Plugins) CheckDefaultPriority(ctx context.Context, c *kube.Change) error
 // PutSystemPrioritiesTx creates the PriorityClasses that kube-apiserver starts with.
 func (p Plugins) PutSystemPrioritiesTx(tx *raftstore.Tx) error {
 	t := p.Types.Kind(schedulingv1.GroupName, "PriorityClass")
-	for name, value := range podview.SystemPriorities {
+	for name, value := range kindcheck.SystemPriorities {
 		err := registry.EnsureTx(tx, t, kube.Name{Name: name}, func(class *schedulingv1.PriorityClass) bool {
 			class.Generation = 1
 			class.Value = value

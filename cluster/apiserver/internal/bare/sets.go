@@ -26,8 +26,6 @@ func StoreSets(types kube.Catalog) {
 	jobs.Normalize = kube.TypeOf(batchv1.SchemeGroupVersion, &batchv1.Job{}, jobs.SetDefaults).Normalize
 	addPreparation(jobs, prepareJob)
 
-	addUntypedPreparation(jobs, orphanByDefault)
-	addUntypedPreparation(types.Kind("", "ReplicationController"), orphanByDefault)
 	addUntypedPreparation(types.Kind(appsv1.GroupName, "Deployment"), countAnnotations)
 	addPreparation(types.Kind(appsv1.GroupName, "DaemonSet"), countTemplates)
 }
@@ -70,9 +68,14 @@ func generateSelector(job *batchv1.Job) {
 	job.Spec.Selector = selector
 }
 
-// orphanByDefault is for the kinds that are older than cascading deletion. Without a garbage collector, such an object
+// OrphanByDefault is for the kinds that are older than cascading deletion. Without a garbage collector, such an object
 // stays after a DELETE that names no policy.
-func orphanByDefault(c *kube.Change) {
+func OrphanByDefault(types kube.Catalog) {
+	addUntypedPreparation(types.Kind(batchv1.GroupName, "Job"), addOrphanFinalizer)
+	addUntypedPreparation(types.Kind("", "ReplicationController"), addOrphanFinalizer)
+}
+
+func addOrphanFinalizer(c *kube.Change) {
 	how := c.Delete
 	if how == nil || how.PropagationPolicy != nil || how.OrphanDependents != nil { //nolint:staticcheck // old clients
 		return

@@ -290,11 +290,19 @@ func (k *definitionCheck) checkSchema(
 	walkSchema(s.root, path, k.checkDefault)
 	if s.hasRules && k.engine == nil {
 		k.warnings.Addf(rulesUnchecked, k.def.Name)
-	} else if s.hasRules && len(k.errs) == before {
+	} else if s.hasRules && !slices.ContainsFunc(k.errs[before:], hindersCompiling) {
 		k.errs = append(k.errs, k.engine.CheckSchema(s.root, path)...)
 	}
 
 	return s.root
+}
+
+const repeatedKey = "must be unique"
+
+// hindersCompiling is false for the faults that a stored definition may have and keep. Such a fault must not spare the
+// definition's new rules their check.
+func hindersCompiling(fault *field.Error) bool {
+	return !strings.Contains(fault.Field, ".x-kubernetes-validations[") && fault.Detail != repeatedKey
 }
 
 func (k *definitionCheck) checkKeywords(s *structural.Structural, path *field.Path) {
@@ -367,7 +375,7 @@ func (k *definitionCheck) checkListType(s *structural.Structural, path *field.Pa
 			item.ValueValidation != nil && slices.Contains(item.ValueValidation.Required, name)
 		k.require(found && key.Type != "array" && key.Type != "object", keys.Index(i), name,
 			"must be a scalar property of the items")
-		k.require(!slices.Contains(s.XListMapKeys[:i], name), keys.Index(i), name, "must be unique")
+		k.require(!slices.Contains(s.XListMapKeys[:i], name), keys.Index(i), name, repeatedKey)
 		k.requirePresent(!found || isPresent, keys.Index(i), "must be a property that is required or has a default")
 		k.forbid(key.Nullable, keys.Index(i), "must not be a nullable property")
 	}

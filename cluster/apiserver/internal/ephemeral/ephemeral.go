@@ -171,7 +171,7 @@ func (c *controller) postClaim(ctx context.Context, p *workload.Pod, claim workl
 		return err
 	}
 
-	asController := kube.Options{User: admission.Controller("ephemeral-volume-controller")}
+	asController := kube.Options{User: admission.Controller("ephemeral-volume-controller"), Draft: object.DeepCopy()}
 	_, err = c.Registry.Post(ctx, claimType, object, asController)
 	return err
 }

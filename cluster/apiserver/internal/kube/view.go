@@ -55,6 +55,10 @@ type Options struct {
 	Subresource string
 	DryRun      bool
 	Warnings    *Warnings
+	// Draft is set for an object that the server creates from a stored template. Draft is what the template asks for,
+	// before admission, and the object may keep the draft's faults. A pod's draft has only the spec, the annotations
+	// and the finalizers.
+	Draft *Object
 }
 
 // Change is a write on its way to the store.
@@ -75,9 +79,6 @@ type Change struct {
 	// Planned is 0 unless a set has planned the object that is created. Planned is then the revision of the row that
 	// awaits admission, which no view shows.
 	Planned raftstore.Revision
-	// Draft is set with Planned. It is what the set has asked for, before admission. A pod's draft has only the
-	// annotations and the spec. It is not modified.
-	Draft *Object
 	// Alike is for [Remember], and may be nil.
 	Alike *Alike
 

@@ -10,12 +10,10 @@ import (
 	schedulingv1 "k8s.io/api/scheduling/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/kindcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 )
-
-// SystemPriorities has the values of the PriorityClasses that every cluster has.
-var SystemPriorities = map[string]int32{"system-cluster-critical": 2_000_000_000, "system-node-critical": 2_000_001_000}
 
 // Classes is the admission that looks up PriorityClasses and RuntimeClasses. It is safe for concurrent use.
 type Classes struct {
@@ -29,7 +27,7 @@ func NewClasses(types kube.Catalog, store *storage.Store) *Classes {
 	view := types.Kind(schedulingv1.GroupName, "PriorityClass").View
 	listPriorities := func(ctx context.Context) (map[string]*schedulingv1.PriorityClass, error) {
 		all := map[string]*schedulingv1.PriorityClass{"": {}}
-		for name, value := range SystemPriorities {
+		for name, value := range kindcheck.SystemPriorities {
 			all[name] = &schedulingv1.PriorityClass{Value: value}
 		}
 

@@ -66,6 +66,7 @@ func (d *Drafter) Draft(r kube.Reader, name kube.Name) *Draft {
 
 	original := &kube.Object{Object: kube.Without(d.decoded)}
 	original.SetAnnotations(s.Annotations)
+	original.SetFinalizers(s.template.finalizers)
 	return &Draft{s.row, s.Pod, o, original}
 }
 

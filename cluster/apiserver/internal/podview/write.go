@@ -9,7 +9,9 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -201,6 +203,12 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 
 // planAmendment applies only the difference of two specs, since the row may have more than they can say.
 func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func(*workload.Pod), error) {
+	if len(missingFrom(pod.Spec.Tolerations, old.Spec.Tolerations)) > 0 { // the row would keep the old seconds
+		return nil, apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, field.ErrorList{
+			field.Forbidden(field.NewPath("spec", "tolerations"), "can only be added in this cluster"),
+		})
+	}
+
 	before, knownUnread, _ := readPod(tx, old) // the next has its faults too
 	after, unread, err := readPod(tx, pod)
 	warnOfUnread(c, slices.DeleteFunc(unread, func(path string) bool { return slices.Contains(knownUnread, path) }))

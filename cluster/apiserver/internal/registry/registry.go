@@ -187,6 +187,11 @@ func (r *Registry) Delete(
 			return nil, err
 		}
 
+		if r.repeatsDeletion(c) {
+			isGone = false
+			return current, nil
+		}
+
 		if t == r.Graceful && !c.DryRun && current.Meta.DeletionTimestamp == nil && !isHeld(t, c.New) {
 			marked, err := r.announceDeletion(ctx, c)
 			if err != nil {
@@ -204,6 +209,14 @@ func (r *Registry) Delete(
 	})
 
 	return last, isGone, err
+}
+
+// repeatsDeletion reports whether a DELETE leaves a held object as it is. A write would wake the object's controller,
+// which would delete the object again.
+func (r *Registry) repeatsDeletion(c *kube.Change) bool {
+	// The view of pods reads the grace period from the options, and shows a pod that moves as deleted.
+	isPodRow := c.Type.Kind == "Pod" && c.Type.Group == "" && c.Type != r.Graceful
+	return !isPodRow && isHeld(c.Type, c.New) && isUnchanged(c.Old, c.New)
 }
 
 func valueOrZero[T any](p *T) (value T) {

@@ -59,18 +59,6 @@ func showOrigin(o *kube.Object, v workload.PersistentVolume) {
 	}
 }
 
-// prepareClaim drops a new claim's dataSource that nothing could fill a volume from, as Kubernetes does.
-func prepareClaim(c *kube.Change) {
-	source := kube.Field[map[string]any](c.New, "spec", "dataSource")
-	isUnknown := source != nil && source["apiGroup"] == nil && source["kind"] != "PersistentVolumeClaim"
-	if c.Old == nil && isUnknown && kube.Field[any](c.New, "spec", "dataSourceRef") == nil {
-		c.Warnings.Addf("spec.dataSource is dropped, and the volume will be empty: it is no claim, and has no apiGroup")
-		kube.SetField(c.New, nil, "spec", "dataSource")
-	}
-
-	mirrorDataSource(c.New)
-}
-
 // mirrorDataSource fills in each of a claim's dataSource and dataSourceRef from the other, as Kubernetes does. A
 // provisioner reads the first, and a populator the second.
 func mirrorDataSource(o *kube.Object) {

@@ -81,7 +81,8 @@ func checkLease(o value) {
 
 const maxUserPriority = 1_000_000_000
 
-var systemPriorities = map[string]int64{
+// SystemPriorities has the values of the PriorityClasses that every cluster has.
+var SystemPriorities = map[string]int32{
 	"system-cluster-critical": 2 * maxUserPriority,
 	"system-node-critical":    2*maxUserPriority + 1000,
 }
@@ -99,8 +100,8 @@ func checkPriorityClass(o value) {
 	name := o.at("metadata.name")
 	priority := o.at("value")
 	if strings.HasPrefix(name.text(), "system-") {
-		want, isKnown := systemPriorities[name.text()]
-		name.forbiddenIf(!isKnown || priority.number() != want || o.at("globalDefault").isTrue(),
+		want, isKnown := SystemPriorities[name.text()]
+		name.forbiddenIf(!isKnown || priority.number() != int64(want) || o.at("globalDefault").isTrue(),
 			`the prefix "system-" is reserved for the cluster's own classes`)
 	} else {
 		priority.forbiddenIf(priority.number() > maxUserPriority, "must be at most 1000000000")

@@ -4,6 +4,7 @@
 package kindcheck
 
 import (
+	"cmp"
 	"context"
 
 	"k8s.io/apimachinery/pkg/util/validation/field"
@@ -60,7 +61,7 @@ var checks = map[string]func(value){
 	"StorageVersionMigration":    checkMigration,
 }
 
-// Install adds the rules of a built-in kind to its validation. Each kind has at least the rule for finalizers.
+// Install adds the rules of a built-in kind to its validation.
 func Install(t *kube.Type) {
 	check := checks[t.Kind]
 	addCheck(t, func(o value) {
@@ -80,13 +81,13 @@ func InstallBare(catalog kube.Catalog) {
 	}
 }
 
-// addCheck lets an update keep the faults that the stored object has.
+// addCheck lets a write keep the faults of the stored object, or of the stored template.
 func addCheck(t *kube.Type, check func(value)) {
 	earlier := t.Validate
 	t.Validate = func(ctx context.Context, c *kube.Change) field.ErrorList {
 		errs := findFaults(check, c.Old, c.New)
-		if len(errs) > 0 && c.Old != nil {
-			errs = ratchet.NewFaults(errs, findFaults(check, c.Old, c.Old))
+		if before := cmp.Or(c.Old, c.Draft); len(errs) > 0 && before != nil {
+			errs = ratchet.NewFaults(errs, findFaults(check, c.Old, before))
 		}
 
 		if earlier == nil {
