@@ -72,6 +72,8 @@ func ProbeHTTP(path string) func(context.Context, Running) error {
 // nil if the pod passes, and a *clusterparts.FieldError for a probe that has neither check.
 func (r Running) Check(ctx context.Context, p workload.Probe) error {
 	switch {
+	case p.MissingPort && workload.FindPort(r.Ports, p.Port) < 0:
+		return fmt.Errorf("the pod has no port named %q", p.Port)
 	case p.TCP && p.GRPC != nil:
 		return r.checkGRPC(ctx, r.probeAddr(&p), *p.GRPC)
 	case p.TCP:

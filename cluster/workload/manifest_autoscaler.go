@@ -98,12 +98,17 @@ func (a *autoscaler) readTarget(ref jsonObject, namespace string) {
 	version, _ := ref.fields["apiVersion"].(string)
 	ref.dropFields("apiVersion")
 
-	var kind string
+	kinds := []string{"Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"}
+	kind, _ := ref.fields["kind"].(string)
 	a.isForeign = schema.IsForeignTarget(version)
-	if a.isForeign {
+
+	switch {
+	case a.isForeign:
 		kind = ref.takeString("kind") + "." + path.Dir(version) // which is the kind of no row
-	} else {
-		kind = takeOneOf(ref, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet")
+	case ref.r.hasStandIns && !slices.Contains(kinds, kind):
+		kind = standInName(ref.takeString("kind"))
+	default:
+		kind = takeOneOf(ref, "kind", kinds...)
 	}
 
 	a.target = kind + "/" + namespace + "/" + ref.takeString("name")

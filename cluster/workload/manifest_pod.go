@@ -113,6 +113,10 @@ type podReader struct {
 // readPodSpec reads the canonical spec of the pod or template at path. A StatefulSet's claims replace the volumes of
 // their names.
 func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
+	if r.hasStandIns {
+		putPodStandIns(spec.fields)
+	}
+
 	p := r.pod
 	r.pathsOfConvertedField[strings.TrimSuffix(r.prefix, ".")] = path
 	spec.requireFields("containers")
@@ -144,6 +148,9 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	r.readContainers(spec, claims)
 	r.readVolumes(spec, claims)
 	r.readOwnResources(spec.takeObject("resources"))
+	if r.hasStandIns {
+		markMissingPorts(p)
+	}
 }
 
 // readOwnResources reads the resources of the pod as a whole. Their limits also bound the main container, which is all

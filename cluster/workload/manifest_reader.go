@@ -26,6 +26,7 @@ type manifestReader struct {
 	labels, annotations   map[string]string
 	exported              bool // it has a UID, so an API server has added to it
 	whole                 bool // see readSet
+	hasStandIns           bool // see manifest_standins.go
 	opened                []jsonObject
 	unread                []string
 	needNamespaces        []string          // the fields that take effect only where pods have network namespaces
@@ -73,6 +74,11 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 	r.Check("metadata.namespace", manifest.DNSLabel(r.namespace))
 	if len(r.Faults) > 0 {
 		return nil, r.Err()
+	}
+
+	r.hasStandIns = takeStandInsLabel(meta.fields)
+	if r.hasStandIns {
+		putStandIns(r.kind, doc)
 	}
 
 	r.labels = meta.takeLabels("labels")

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -25,13 +26,23 @@ func ToManifest(key string, s Set) (json.RawMessage, error) {
 	ref := scheduler.ParseRef(splitSetKey(key))
 	if s.Manifest != nil { // it says more, unless Pod has been changed since
 		written := s.encodeManifest(ref, s.Manifest)
-		read, err := FromManifest(written)
-		if err == nil && bytes.Equal(read.encodeTemplate(nil), s.encodeTemplate(nil)) {
+		if s.hasPodOf(written) {
+			return written, nil
+		}
+
+		marked := s // the job of a CronJob with stand-ins
+		marked.Labels = clusterparts.Labels{schema.LabelStandIns: schema.StandInsValue}
+		if s.Kind == Job && s.hasPodOf(marked.encodeManifest(ref, s.Manifest)) {
 			return written, nil
 		}
 	}
 
 	return s.encodeManifest(ref, s.encodeTemplate(s.Pod.Labels)), nil
+}
+
+func (s *Set) hasPodOf(data json.RawMessage) bool {
+	read, err := FromManifest(data)
+	return err == nil && bytes.Equal(read.encodeTemplate(nil), s.encodeTemplate(nil))
 }
 
 func (s *Set) encodeTemplate(labels clusterparts.Labels) json.RawMessage {

@@ -6,12 +6,14 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"path"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -312,7 +314,12 @@ func encodeReplicaSet(name string, t TemplateStatus, deployment json.RawMessage,
 	withHash("spec", "selector", "matchLabels")
 	metadata := pickFields(fieldAt(tree, "metadata"), "namespace")
 	metadata["name"] = name
-	metadata["labels"] = withHash("spec", "template", "metadata", "labels")
+
+	labels := maps.Clone(withHash("spec", "template", "metadata", "labels"))
+	if takeStandInsLabel(fieldAt(tree, "metadata")) {
+		labels[schema.LabelStandIns] = schema.StandInsValue
+	}
+	metadata["labels"] = labels
 
 	annotations := map[string]string{AnnotationAdoptable: "true", annotationRevision: strconv.Itoa(t.Number)}
 	if admitsPods {

@@ -370,6 +370,8 @@ type Probe struct {
 	// GRPC is used together with TCP, and names a gRPC service. The probe passes if Port answers gRPC's health check
 	// for that service with SERVING, without TLS. new("") checks the whole server.
 	GRPC *string `json:"grpc,omitempty"`
+	// MissingPort lets Port be a name that none of the pod's ports has, as Kubernetes' API does. Each check then fails.
+	MissingPort bool `json:"missingPort,omitempty"`
 
 	Delay time.Duration `json:"delay,omitempty"` // before the first check; default none
 	// Period is the time between two checks. A pod that has not been ready yet is checked more often. Default 10 s.

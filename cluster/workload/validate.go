@@ -178,6 +178,8 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	switch {
 	case !network && p.Port != "":
 		v.Add(path+".port", "needs tcp or http")
+	case p.MissingPort:
+		v.Check(path+".port", manifest.PortName(p.Port))
 	case network && (err != nil || number == 0) && FindPort(ports, p.Port) < 0:
 		v.Addf(path+".port", "is %q; must be a number or name one of the pod's ports", p.Port)
 	}

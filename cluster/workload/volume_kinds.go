@@ -82,11 +82,15 @@ func checkImageName(name string) string {
 
 const maxExportPath = 1024
 
-func (v *validator) checkNFS(prefix string, export NFS) {
-	addr, err := netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(export.Server, "["), "]"))
+func isNFSServer(server string) bool {
+	addr, err := netip.ParseAddr(strings.TrimSuffix(strings.TrimPrefix(server, "["), "]"))
 	isAddress := err == nil && addr.Zone() == ""
-	isName := manifest.DNSSubdomain(strings.ToLower(strings.TrimSuffix(export.Server, "."))) == ""
-	if !isAddress && !isName {
+	isName := manifest.DNSSubdomain(strings.ToLower(strings.TrimSuffix(server, "."))) == ""
+	return isAddress || isName
+}
+
+func (v *validator) checkNFS(prefix string, export NFS) {
+	if !isNFSServer(export.Server) {
 		v.Addf(prefix+"server", "is %.80q; must be an address or a host name", export.Server)
 	}
 

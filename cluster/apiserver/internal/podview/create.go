@@ -8,6 +8,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/podcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -23,6 +24,7 @@ type converted struct {
 	pod    workload.Pod
 	shown  shownSpec
 	unread []string
+	faults field.ErrorList // for which the pod has stand-ins
 }
 
 func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
@@ -38,6 +40,7 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 		return err
 	}
 	warnOfUnread(c, like.unread)
+	c.Warnings.AddStandIns(like.faults)
 
 	meta := c.NewMeta()
 	p := like.pod
@@ -103,11 +106,12 @@ func (v *view) convertNew(tx *raftstore.Tx, c *kube.Change) (*converted, error) 
 		return like, nil
 	}
 
-	p, unread, err := v.findRuntime(settings).ReadPod(encodeForReader(meta, encodedSpec))
+	like, err := convertManifest(v.findRuntime(settings), encodeForReader(meta, encodedSpec))
 	if err != nil {
 		return nil, err
 	}
 
+	p := &like.pod
 	p.DeleteOnEviction = true
 	shown := showEncodedSpec(spec, encodedSpec, podcheck.QoS(kube.NewSpec[corev1.PodSpec](c)))
 	if shown.Node != "" { // the reader has pinned it to that node; the scheduler is to check only what a kubelet would
@@ -118,9 +122,19 @@ func (v *view) convertNew(tx *raftstore.Tx, c *kube.Change) (*converted, error) 
 		p.Spread = nil
 	}
 
-	like := &converted{p, shown, unread}
+	like.shown = shown
 	v.conversions.put(key, like, 8*len(key))
 	return like, nil
+}
+
+// convertManifest leaves shown empty. With an error, the pod is the zero value.
+func convertManifest(runtime workload.Runtime, manifest []byte) (like *converted, err error) {
+	like = &converted{}
+	like.faults, err = kube.TryStandIns(manifest, func(manifest []byte) (err error) {
+		like.pod, like.unread, err = runtime.ReadPod(manifest)
+		return err
+	})
+	return like, err
 }
 
 // findRuntime returns what the row of the cluster's settings says.

@@ -212,6 +212,11 @@ func (v *view) mergeAdmitted(s *stored, o *kube.Object) admitted {
 	}
 
 	p, err := workload.ChangePodByManifest(*s.Pod, manifests[0], manifests[1])
+	if err != nil { // either side may need stand-ins
+		p, err = workload.ChangePodByManifest(*s.Pod,
+			kube.AskForStandIns(manifests[0]), kube.AskForStandIns(manifests[1]))
+	}
+
 	return admitted{p, showSpec(kube.As[corev1.Pod](after).Spec), err}
 }
 

@@ -82,11 +82,13 @@ func readPod(tx *raftstore.Tx, pod *corev1.Pod) (workload.Pod, []string, error) 
 		Annotations: pod.Annotations,
 	}
 
-	return workload.Runtime(settings.Runtime).ReadPod(kube.Encode(&corev1.Pod{
+	like, err := convertManifest(workload.Runtime(settings.Runtime), kube.Encode(&corev1.Pod{
 		TypeMeta:   pod.TypeMeta,
 		ObjectMeta: meta,
 		Spec:       pod.Spec,
 	}))
+
+	return like.pod, like.unread, err
 }
 
 func warnOfUnread(c *kube.Change, paths []string) {

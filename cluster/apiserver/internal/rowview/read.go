@@ -118,6 +118,7 @@ func (in *reading) assembleObject() (o *kube.Object, err error) {
 		return o, nil
 	}
 
+	kube.HideStandIns(o)
 	o = manifestOf(o)
 	if in.Written == nil && len(in.rowLacks) > 0 {
 		o.SetLabels(labels.Merge(in.side.Metadata.Labels, o.GetLabels()))

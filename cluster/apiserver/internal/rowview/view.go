@@ -55,6 +55,8 @@ type traits struct {
 	honoured []string
 	// isSilent means that no unread field gets a warning.
 	isSilent bool
+	// takesStandIns means that the reader of the kind knows the label of kube.TryStandIns.
+	takesStandIns bool
 
 	sealsLastApplied bool
 	specInSide       bool
@@ -154,8 +156,8 @@ var traitsByKind = map[string]traits{
 	"IngressClass":         routeTraits,
 
 	"PersistentVolumeClaim": claimTraits,
-	"PersistentVolume":      {fromRow: volumeFromRow, rowLacks: []string{"annotations"}, complete: completeVolume, beforePut: freeVolume},
-	"StorageClass":          {fromRow: classFromRow, rowLacks: labelsAndAnnotations},
+	"PersistentVolume":      volumeTraits,
+	"StorageClass":          {fromRow: classFromRow, rowLacks: labelsAndAnnotations, takesStandIns: true},
 }
 
 var labelsAndAnnotations = []string{"labels", "annotations"}

@@ -34,8 +34,17 @@ var claimTraits = traits{
 		}
 		return nil
 	},
-	controllerOf: controllerOfClaim,
-	putOwners:    followPodOwner,
+	controllerOf:  controllerOfClaim,
+	putOwners:     followPodOwner,
+	takesStandIns: true,
+}
+
+var volumeTraits = traits{
+	fromRow:       volumeFromRow,
+	rowLacks:      []string{"annotations"},
+	complete:      completeVolume,
+	beforePut:     freeVolume,
+	takesStandIns: true,
 }
 
 // statefulSetOfClaim returns the set that a claim is deleted with, or nil.
@@ -209,9 +218,12 @@ func completeVolume(in *reading, o *kube.Object) {
 	v := decodeOrZero[workload.PersistentVolume](in.Row.Value)
 	in.showDeletion(v.Status.Removed)
 	showOrigin(o, v)
-	kube.SetField(o, nil, "spec", "claimRef")
 
-	if key := cmp.Or(v.Status.Claim, v.Claim); key != "" {
+	switch key := cmp.Or(v.Status.Claim, v.Claim); {
+	case key == "":
+		kube.SetField(o, nil, "spec", "claimRef")
+	case key == keys.NoClaim() && in.Written != nil: // it is shown as it was written
+	default:
 		name := kube.ParseName(key)
 		ref := &corev1.ObjectReference{
 			APIVersion: "v1",

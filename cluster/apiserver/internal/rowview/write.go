@@ -157,7 +157,7 @@ func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
 		}
 	}
 
-	unread, err := v.kind.ChangeTx(tx, before, after)
+	unread, err := v.changeRow(tx, c, before, after)
 	for _, path := range unread {
 		if !v.isSilent && !slices.Contains(v.honoured, path) {
 			c.Warnings.Addf("%s has no effect in this cluster", path)
@@ -169,6 +169,23 @@ func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	return err
+}
+
+func (v *view) changeRow(tx *raftstore.Tx, c *kube.Change, before, after []byte) (unread []string, err error) {
+	if !v.takesStandIns {
+		return v.kind.ChangeTx(tx, before, after)
+	}
+
+	if before != nil {
+		before = kube.AskForStandIns(before)
+	}
+	faults, err := kube.TryStandIns(after, func(manifest []byte) (err error) {
+		unread, err = v.kind.ChangeTx(tx, before, manifest)
+		return err
+	})
+
+	c.Warnings.AddStandIns(faults)
+	return unread, err
 }
 
 func (v *view) encodeManifest(o *kube.Object) []byte {

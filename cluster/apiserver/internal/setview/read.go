@@ -156,6 +156,7 @@ func (s *source) decodeRow(data []byte) *kube.Object {
 		return nil
 	}
 
+	kube.HideStandIns(written)
 	o := s.trimToRow(written) // the owners and finalizers of an exported manifest are those of another cluster
 	switch {
 	case written.GetAPIVersion() == "autoscaling/v1":

@@ -147,8 +147,12 @@ func (s *source) putManifest(tx *raftstore.Tx, c *kube.Change, row *kube.Object)
 	}
 
 	s.addOwnAnnotations(row, c)
-	data := kube.Encode(row.Object)
-	unread, err = s.table.PutTx(tx, data)
+	faults, err := kube.TryStandIns(kube.Encode(row.Object), func(manifest []byte) (err error) {
+		unread, err = s.table.PutTx(tx, manifest)
+		return err
+	})
+
+	c.Warnings.AddStandIns(faults)
 	if err != nil || s.row.Lease == 0 {
 		return unread, err
 	}

@@ -1,0 +1,133 @@
+package apiserver_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+)
+
+// createWithStandIns expects a warning, and an object that does not show how it is stored.
+func createWithStandIns(t *testing.T, c *servertest.Cluster, list, object string) {
+	t.Helper()
+
+	made := c.Do("POST", list, object)
+	if warnings := fmt.Sprint(made.Header.Values("Warning")); !strings.Contains(warnings, "cannot work as written") {
+		t.Errorf("%s: the warnings are %s", object, warnings)
+	}
+
+	edited := c.Do("STRATEGIC", list+"/"+made.GetName(), "metadata: {labels: {edited: a}}")
+	if strings.Contains(edited.Body, "stand-ins") || strings.Contains(edited.At("spec"), "invalid-name") {
+		t.Errorf("it is shown as %s", edited.Body)
+	}
+}
+
+func TestPodsWithStandIns(t *testing.T) {
+	volume := func(source string) string {
+		return "containers: [{name: a, image: a, volumeMounts: [{name: v, mountPath: /v, readOnly: true}]}], " +
+			"volumes: [{name: v, " + source + "}]"
+	}
+	probe := func(purpose string) string {
+		return "containers: [{name: a, image: a, " + purpose + "Probe: {httpGet: {port: web}}}]"
+	}
+
+	// A pod without a reason becomes ready.
+	for spec, reason := range map[string]string{
+		volume("secret: {secretName: Key}"):                               "invalid-name-key",
+		volume("projected: {sources: [{secret: {name: ../other/key}}]}"):  "invalid-name--other-key",
+		volume("secret: {secretName: key, items: [{key: a/b, path: a}]}"): "invalid-name-a-b",
+		volume("persistentVolumeClaim: {claimName: My_Data}"):             "invalid-name-my-data",
+		volume("configMap: {name: My_Map, optional: true}"):               "",
+		probe("readiness"): "no port named",
+		probe("startup"):   "ContainersNotReady", // a node reports this probe only when it gives up
+		probe("liveness"):  "",
+	} {
+		runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
+			deployment := setManifest("apps/v1", "Deployment",
+				"selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {"+spec+"}}")
+			_, _, err := node.Apply(t.Context(), []byte(deployment))
+			if !errors.As(err, new(*clusterparts.FieldError)) {
+				t.Errorf("%s: Apply returns %v; want a FieldError", spec, err)
+			}
+
+			c.Do("POST", "/api/v1/namespaces/default/secrets", "{metadata: {name: key}, stringData: {a: b}}")
+			createWithStandIns(t, c, podsAt, "{metadata: {name: single}, spec: {"+spec+"}}")
+			createWithStandIns(t, c, setsApps+"deployments", deployment)
+			createWithStandIns(t, c, setsBatch+"cronjobs", setManifest("batch/v1", "CronJob",
+				"schedule: '* * * * *', concurrencyPolicy: Forbid, "+
+					"jobTemplate: {spec: {template: {spec: {restartPolicy: Never, "+spec+"}}}}"))
+			time.Sleep(2 * time.Minute)
+
+			pods := c.Await(podsAt, "items.#", "3")
+			events := c.Get("/api/v1/namespaces/default/events").Body
+			for i := range 3 {
+				at := func(path string) string { return pods.At(fmt.Sprint("items.", i, ".", path)) }
+				isReady := at("status.containerStatuses.0.ready") == "true"
+				if isReady != (reason == "") || !strings.Contains(at("status")+events, reason) ||
+					strings.Contains(at("status"), "terminated") {
+					t.Errorf("%s: want the reason %q and no restart: %s", spec, reason, at("status"))
+				}
+				if strings.Contains(at("spec"), "invalid-name") {
+					t.Errorf("%s: %s is shown as %s", spec, at("metadata.name"), at("spec"))
+				}
+			}
+
+			// The ReplicaSet that is left behind still works.
+			c.Do("DELETE", setsWeb+"?propagationPolicy=Orphan", "")
+			time.Sleep(time.Minute)
+			left := c.Get(setsApps + "replicasets").At("items.0.metadata.name")
+			c.Do("STRATEGIC", setsApps+"replicasets/"+left+"/scale", "spec: {replicas: 2}")
+			c.Await(podsAt, "items.#", "4")
+		})
+	}
+}
+
+func TestAnAutoscalerWithStandInsScalesNothing(t *testing.T) {
+	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		const list = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers"
+		c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", setsSelected))
+		createWithStandIns(t, c, list, setManifest("autoscaling/v2", "HorizontalPodAutoscaler",
+			"minReplicas: 2, maxReplicas: 3, scaleTargetRef: {apiVersion: apps/v1, kind: deployment, name: web}"))
+
+		time.Sleep(time.Minute)
+		c.Await(list+"/web", "status.conditions.0.reason", "FailedGetScale")
+		expectOfSet(t, c.Get(setsWeb), "status.replicas=1")
+
+		c.Do("STRATEGIC", list+"/web", "spec: {scaleTargetRef: {kind: Deployment}}")
+		c.Await(setsWeb, "status.replicas", "2")
+	})
+}
+
+func TestVolumesWithStandIns(t *testing.T) {
+	const (
+		volumes = "/api/v1/persistentvolumes"
+		claims  = "/api/v1/namespaces/default/persistentvolumeclaims"
+		common  = "{metadata: {name: data}, spec: {storageClassName: '', accessModes: [ReadWriteOnce], "
+	)
+	dir := fmt.Sprintf("{path: %q}", t.TempDir())
+
+	for source, reason := range map[string]string{
+		"hostPath: {path: data}":                                                  "a relative path",
+		"nfs: {server: 'a b', path: /}":                                           "an invalid server",
+		"hostPath: " + dir + ", claimRef: {namespace: Default, name: data}":       "Unschedulable",
+		"local: " + dir + ", nodeAffinity: {required: {nodeSelectorTerms: [{}]}}": "Unschedulable",
+	} {
+		runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+			createWithStandIns(t, c, volumes, common+"capacity: {storage: 1Gi}, "+source+"}}")
+			c.Do("POST", claims, common+"resources: {requests: {storage: 1Gi}}}}")
+			c.Do("POST", podsAt, "{metadata: {name: a}, spec: {containers: [{name: a, image: a}], "+
+				"volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}")
+			time.Sleep(10 * time.Second)
+
+			pod := c.Get(podsAt + "/a")
+			if pod.At("status.phase") != "Pending" || !strings.Contains(pod.At("status"), reason) {
+				t.Errorf("%s: want a pod that waits for %q: %s", source, reason, pod.At("status"))
+			}
+		})
+	}
+}

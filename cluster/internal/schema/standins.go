@@ -1,0 +1,15 @@
+package schema
+
+import "strings"
+
+// With this label the API server asks the reader of a manifest to put stand-ins for what Kubernetes accepts and no row
+// can hold. The value is invalid on purpose. So no client can write it, and an earlier release refuses the manifest,
+// where it might otherwise run the pods without their volumes.
+const (
+	LabelStandIns = "clusterparts.github.io/stand-ins"
+	StandInsValue = "needs v0.4.0"
+)
+
+// NoClaim returns the key that a volume is reserved for if its claimRef can name no claim. The name in it is longer
+// than a claim's may be.
+func NoClaim() string { return "default/invalid-name" + strings.Repeat(".none", 24) }
