@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 )
 
 const apitestDir = "../cluster/apiserver/apitest"
@@ -56,11 +55,22 @@ func startRealEnvtest(ctx context.Context) (envtestCosts, error) {
 	return startEnvtest(ctx, filepath.Join(dir, "etcd"), filepath.Join(dir, "kube-apiserver"))
 }
 
+// startEnvtest measures the second start after both programs have left the page cache. Linux maps more of a file that
+// has just been written, so otherwise the RSS would depend on how and when each side's programs were installed.
 func startEnvtest(ctx context.Context, etcd, server string) (c envtestCosts, _ error) {
-	if runtime.GOOS != "linux" {
-		return c, fmt.Errorf("%w: it reads /proc", errUnjudged)
+	for _, program := range []string{etcd, server} {
+		if err := dropFromPageCache(program); err != nil {
+			return c, err
+		}
 	}
 
+	if _, err := runStartCost(ctx, etcd, server); err != nil {
+		return c, err
+	}
+	return runStartCost(ctx, etcd, server)
+}
+
+func runStartCost(ctx context.Context, etcd, server string) (c envtestCosts, _ error) {
 	program, err := buildProgram(ctx, apitestDir+"/testdata/operator/test/startcost")
 	if err != nil {
 		return c, err

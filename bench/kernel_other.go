@@ -53,3 +53,5 @@ func runKubeAdmittedFleet(context.Context, *admittedCluster) (fleetFigures, erro
 
 func measureAPIServers(context.Context) (r [2]apiCosts, _ error)      { return r, errLinux }
 func measureOrchestrators(context.Context) (r [2]wholeCosts, _ error) { return r, errLinux }
+
+func dropFromPageCache(string) error { return errLinux }
