@@ -131,3 +131,30 @@ func TestVolumesWithStandIns(t *testing.T) {
 		})
 	}
 }
+
+func TestSlicesThatNoProxyCanUseAreStored(t *testing.T) {
+	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		const list = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+		createWithStandIns(t, c, list, `{metadata: {name: names}, addressType: FQDN, endpoints: [{addresses: [db.example.com]}]}`)
+		c.Do("MERGE", list+"/names", `{endpoints: [{addresses: [other.example.com]}]}`)
+		wantAt(t, c.Get(list+"/names"), "endpoints.0.addresses.0", "other.example.com")
+
+		createWithStandIns(t, c, list, `{metadata: {name: odd}, addressType: IPv4, ports: [{port: 0}],
+ endpoints: [{addresses: [192.0.2.1], targetRef: {kind: Pod, name: No_Pod}}]}`)
+		wantAt(t, c.Get(list+"/odd"), "endpoints.0.targetRef.name", "No_Pod")
+
+		c.Do("MERGE", list+"/odd", `{ports: [{port: 80}], endpoints: [{addresses: [192.0.2.1]}]}`)
+		wantAt(t, c.Get(list+"/odd"), "ports.0.port", "80")
+	})
+}
+
+func TestWhatKubernetesLetsAClientLeaveEmpty(t *testing.T) {
+	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		const core = "/api/v1/namespaces/default/"
+		c.Get(core + "limitranges/" + c.Do("POST", core+"limitranges", `{spec: {limits: []}}`).At("metadata.name"))
+
+		claim := c.Do("POST", core+"persistentvolumeclaims", `{metadata: {name: c}, spec: {dataSource: {},
+ accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}`)
+		wantAt(t, claim, "spec.dataSource", "<nil>")
+	})
+}

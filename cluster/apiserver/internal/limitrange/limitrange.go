@@ -4,6 +4,7 @@ package limitrange
 
 import (
 	"context"
+	"crypto/rand"
 	"maps"
 	"reflect"
 	"slices"
@@ -32,8 +33,17 @@ func Install(r *registry.Registry, types kube.Catalog) {
 		claims: types.Kind("", "PersistentVolumeClaim"),
 	}
 
+	l.kind.Prepare = nameIfUnnamed
 	r.Mutate = slices.Insert(r.Mutate, 0, l.addDefaults)
 	r.Validate = slices.Insert(r.Validate, 0, l.checkBounds)
+}
+
+// nameIfUnnamed follows Kubernetes, where a LimitRange is the one kind that needs no name.
+func nameIfUnnamed(c *kube.Change) {
+	if c.Name.Name == "" {
+		c.Name.Name = strings.ToLower(rand.Text())
+		c.New.SetName(c.Name.Name)
+	}
 }
 
 // limitRange is a LimitRange in the form in which each pod needs it.

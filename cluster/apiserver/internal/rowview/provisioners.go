@@ -59,6 +59,18 @@ func showOrigin(o *kube.Object, v workload.PersistentVolume) {
 	}
 }
 
+// prepareDataSource drops an empty dataSource, which charts write for none. Kubernetes also drops a mistyped source,
+// and gives the claim an empty volume; here validation refuses that source.
+func prepareDataSource(c *kube.Change) {
+	source := kube.Field[map[string]any](c.New, "spec", "dataSource")
+	isStored := kube.Field[any](c.Old, "spec", "dataSource") != nil
+	if source["kind"] == "" && source["name"] == "" && !isStored {
+		kube.SetField(c.New, nil, "spec", "dataSource")
+	}
+
+	mirrorDataSource(c.New)
+}
+
 // mirrorDataSource fills in each of a claim's dataSource and dataSourceRef from the other, as Kubernetes does. A
 // provisioner reads the first, and a populator the second.
 func mirrorDataSource(o *kube.Object) {

@@ -101,6 +101,8 @@ func decodeOrNil(data []byte) *kube.Object {
 // annotations count: the owners and finalizers in a manifest that was applied are those of another cluster.
 func (in *reading) assembleObject() (o *kube.Object, err error) {
 	switch {
+	case in.rest.Whole != nil && in.Row.Version <= in.side.Puts: // Go has not written the row since
+		o = decodeOrNil(in.rest.Whole)
 	case in.Written != nil:
 		o = decodeOrNil(in.Written)
 	case in.fromRow != nil:

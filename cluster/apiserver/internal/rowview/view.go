@@ -11,6 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -41,6 +42,10 @@ type traits struct {
 	controllerOf func(raftstore.KV) *metav1.OwnerReference
 	// putOwners follows the write of a row, and takes into the row what the object's references say.
 	putOwners func(*view, *raftstore.Tx, *kube.Change) error
+
+	// reduce returns the part of an object that its row can hold, and what is left out. The side row then has the
+	// whole object. reduce does not modify its argument.
+	reduce func(*kube.Object) (*kube.Object, field.ErrorList)
 
 	prepare func(*kube.Change) // before that of the type
 	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client
@@ -73,6 +78,7 @@ type view struct {
 type sideRest struct {
 	Spec    json.RawMessage `json:"spec,omitempty"`
 	Mutable bool            `json:"mutable,omitempty"` // the object says "immutable: false"
+	Whole   json.RawMessage `json:"whole,omitempty"`   // the manifest, if the row has only a part of it
 	// Status is an object with the one that a client has written, when the cluster's own had the checksum Replaces.
 	Status   json.RawMessage `json:"status,omitempty"`
 	Replaces uint32          `json:"replaces,omitempty"`
@@ -149,7 +155,7 @@ var traitsByKind = map[string]traits{
 
 	"Service":              {complete: completeService, prepare: prepareService, putStatus: putServiceStatus},
 	"Endpoints":            {},
-	"EndpointSlice":        {rowLacks: []string{"annotations"}, complete: completeSlice},
+	"EndpointSlice":        {rowLacks: []string{"annotations"}, complete: completeSlice, reduce: reduceSlice},
 	"NetworkPolicy":        {},
 	"ClusterNetworkPolicy": {},
 	"Ingress":              routeTraits,

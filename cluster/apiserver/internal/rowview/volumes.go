@@ -26,7 +26,7 @@ const (
 
 var claimTraits = traits{
 	fromRow: claimFromRow, rowLacks: labelsAndAnnotations, complete: completeClaim, dependsOn: keys.Volumes,
-	prepare:  func(c *kube.Change) { mirrorDataSource(c.New) },
+	prepare:  prepareDataSource,
 	afterPut: afterClaimPut, putStatus: putClaimStatus, passing: resizeConditions,
 	dependents: func(volume raftstore.KV) []kube.Name {
 		if key := decodeOrZero[workload.PersistentVolume](volume.Value).Status.Claim; key != "" {

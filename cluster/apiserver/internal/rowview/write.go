@@ -65,7 +65,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		return err
 	}
 
-	if rest.Mutable || rest.Spec != nil || rest.Status != nil {
+	if rest.Mutable || rest.Spec != nil || rest.Whole != nil || rest.Status != nil {
 		side.Rest = kube.Encode(rest)
 	}
 	side.PutTx(tx, key)
@@ -87,6 +87,15 @@ func (v *view) updateRest(r kube.Reader, c *kube.Change, side storage.Side, rest
 	if v.specInSide {
 		rest.Spec = kube.Encode(c.New.Object["spec"])
 	}
+
+	rest.Whole = nil
+	if v.reduce != nil {
+		if _, leftOut := v.reduce(c.New); len(leftOut) > 0 {
+			rest.Whole = kube.Encode(manifestOf(c.New).Object)
+			c.Warnings.AddStandIns(leftOut)
+		}
+	}
+
 	if !changesStatus(c) {
 		return nil
 	}
@@ -191,6 +200,10 @@ func (v *view) changeRow(tx *raftstore.Tx, c *kube.Change, before, after []byte)
 func (v *view) encodeManifest(o *kube.Object) []byte {
 	if o == nil {
 		return nil
+	}
+
+	if v.reduce != nil {
+		o, _ = v.reduce(o)
 	}
 
 	o = manifestOf(o)
