@@ -7,6 +7,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
@@ -142,11 +143,27 @@ func putPodStandIns(spec map[string]any) {
 			replaceInvalidNames(volume, source+".name", manifest.DNSSubdomain)
 			replaceInvalidNames(volume, source+".items.key", manifest.DataKey)
 		}
+
+		disableUnknownContainer(spec, volume, "downwardAPI", "items", "resourceFieldRef")
+		disableUnknownContainer(spec, volume, "projected", "sources", "downwardAPI", "items", "resourceFieldRef")
 	}
 
 	replaceInvalidNames(spec, "topologySpreadConstraints.topologyKey", manifest.LabelKey)
 	if seconds, _ := spec["terminationGracePeriodSeconds"].(int64); seconds < 0 {
 		spec["terminationGracePeriodSeconds"] = int64(1)
+	}
+}
+
+// disableUnknownContainer is for a source that shows the resources of a container which the pod lacks. refs is the path
+// of the references within the source.
+func disableUnknownContainer(spec, volume map[string]any, kind string, refs ...string) {
+	containers := append(findObjects(spec, "containers"), findObjects(spec, "initContainers")...)
+	for _, ref := range findObjects(volume[kind], refs...) {
+		name, _ := ref["containerName"].(string)
+		if name != "" && !slices.ContainsFunc(containers, func(c map[string]any) bool { return c["name"] == name }) {
+			disableSource(volume, kind, "an unknown container")
+			return
+		}
 	}
 }
 

@@ -47,3 +47,21 @@ func TestStandInsNeedTheLabel(t *testing.T) {
 		t.Error("a claim can have the volumes that are reserved for none")
 	}
 }
+
+func TestVolumesThatCannotWorkBecomeUnknownKinds(t *testing.T) {
+	const item = `{"items": [{"path": "a", "resourceFieldRef": {"containerName": "b", "resource": "limits.cpu"}}]}`
+	marked := clusterparts.Labels{schema.LabelStandIns: schema.StandInsValue}
+
+	for source, want := range map[string]string{
+		`"hostPath": {"path": "data"}`:                              "hostPath with a relative path",
+		`"downwardAPI": ` + item:                                    "downwardAPI with an unknown container",
+		`"projected": {"sources": [{"downwardAPI": ` + item + `}]}`: "projected with an unknown container",
+	} {
+		s, err := FromManifest(fmt.Appendf(nil, `{"apiVersion": "batch/v1", "kind": "Job",
+			"metadata": {"name": "a", "labels": %s}, "spec": {"template": {"spec": {"restartPolicy": "Never",
+			"containers": [{"name": "a"}], "volumes": [{"name": "v", %s}]}}}}`, encodeTree(marked), source))
+		if err != nil || len(s.Pod.Volumes) != 1 || s.Pod.Volumes[0].Other != want {
+			t.Errorf("%s: %+v, %v; want %q", source, s.Pod.Volumes, err, want)
+		}
+	}
+}
