@@ -292,3 +292,13 @@ func TestJobOfABareServerOrphansItsPodsByDefault(t *testing.T) {
 		c.check(c.Get(barePods), "items.#", "1", "items.0.metadata.ownerReferences", "<nil>")
 	})
 }
+
+func TestNewInformerOfABareServerIsNotSyncedAtOnce(t *testing.T) {
+	runBare(t, testmode.Controllers{}, nil, func(c bareCluster) {
+		began := time.Now()
+		c.Send("GET", barePods+"?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan", "").Body.Close()
+		if took := time.Since(began); took < 10*time.Millisecond || took >= 100*time.Millisecond {
+			c.T.Errorf("the initial events came after %v", took)
+		}
+	})
+}

@@ -103,8 +103,8 @@ func newWiring(cfg Config) *wiring {
 		Registry:  w.registry,
 		Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) },
 
-		MergeGroups:   w.mergeGroups,
-		FlushesAtOnce: w.mode.IsBare(),
+		MergeGroups:       w.mergeGroups,
+		PacesAsKubernetes: w.mode.IsBare(),
 	}
 	w.routes = map[string]kube.Handler{
 		"api":     api.Serve,

@@ -23,6 +23,8 @@ const (
 	// flushInterval lets the events of a busy watch share a packet.
 	flushInterval = 5 * time.Millisecond
 	flushBytes    = 64 << 10
+	// initialPause is well below the 100 ms at which clients ask whether their informers have synced.
+	initialPause = 30 * time.Millisecond
 	// stallTimeout ends a watch whose client does not read.
 	stallTimeout = time.Minute
 )
@@ -54,6 +56,10 @@ func (c *call) watchObjects(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(min(seconds, math.MaxInt32))*time.Second, maxWatch))
 	defer cancel()
+
+	if c.PacesAsKubernetes && c.q.Flag("sendInitialEvents") {
+		retry.Sleep(ctx, initialPause)
+	}
 
 	initial, after, err := c.beginWatch(ctx, selector)
 	if err != nil {
@@ -152,7 +158,7 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 
 		if len(s.unsent) > 0 {
 			s.flushEvents()
-			if !s.FlushesAtOnce {
+			if !s.PacesAsKubernetes {
 				retry.Sleep(ctx, flushInterval)
 			}
 		}

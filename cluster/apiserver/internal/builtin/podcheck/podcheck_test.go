@@ -194,8 +194,8 @@ func TestUpdates(t *testing.T) {
 
 func TestAPlannedPodAnswersOnlyForWhatAdmissionHasAdded(t *testing.T) {
 	expectCauses(t, &kube.Change{
-		Draft: newObject(t, "Pod", "spec: {containers: [{name: a}]}"),
-		New:   newObject(t, "Pod", "spec: {containers: [{name: Proxy, image: a}, {name: a}]}"),
+		Options: kube.Options{Draft: newObject(t, "Pod", "spec: {containers: [{name: a}]}")},
+		New:     newObject(t, "Pod", "spec: {containers: [{name: Proxy, image: a}, {name: a}]}"),
 	}, "a sidecar", "spec.", "Invalid containers[0].name")
 }
 
