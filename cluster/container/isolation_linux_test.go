@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
@@ -363,4 +364,25 @@ func TestStartErrorNamesATinyLimitAndNoRun(t *testing.T) {
 			m.Errorf("its message is %q", message)
 		}
 	})
+}
+
+// crun hangs like this if a container is killed at a certain moment of its start.
+func TestDeletionEndsAStartThatHangs(t *testing.T) {
+	m := newMachine(t, "crun")
+	hanging := m.Dir + "/hanging"
+	script := fmt.Sprintf(`#!/bin/sh
+		for word; do [ "$word" != start ] || exec %s sleep 3603; done
+		exec %s "$@"`, must(exec.LookPath("busybox")), must(exec.LookPath("crun")))
+	check(os.WriteFile(hanging, []byte(script), 0o755))
+	m.Runtime.RuntimeClasses = map[string]string{"hanging": hanging}
+
+	m.start()
+	m.put("a", idle, workload.Pod{RuntimeClass: "hanging", Grace: time.Millisecond})
+	m.awaitProcess(must(exec.LookPath("busybox")) + " sleep 3603")
+
+	began := time.Now()
+	m.deleteAll()
+	if took := time.Since(began); took > 100*time.Second { // any call of the runtime ends after 120 s
+		t.Errorf("the pod went after %v", took)
+	}
 }

@@ -23,6 +23,9 @@ import (
 // the kernel.
 const killPatience = 2 * time.Second
 
+// killedStartPatience is how long the runtime may go on starting a container that has been killed.
+const killedStartPatience = 5 * time.Second
+
 var (
 	errKilled  = errors.New("it was killed")
 	errExpired = errors.New("its deadline has passed")
@@ -225,9 +228,17 @@ func (r *run) release() error {
 		return context.Cause(r.doomed)
 	}
 
-	// The runtime is not cut short: crun mounts itself for a moment as it begins, and would leave that on the machine.
-	defer context.AfterFunc(r.doomed, func() { r.process.signal(unix.SIGKILL) })()
-	if err := r.callRuntime(context.Background(), nil, "start", r.ref.ID()); r.doomed.Err() == nil {
+	// crun waits for ever if the process dies just before crun opens its FIFO. But the runtime is not cut short at
+	// once: crun mounts itself for a moment as it begins, and would leave that on the machine.
+	starting, giveUp := context.WithCancel(context.Background())
+	defer giveUp()
+	defer context.AfterFunc(r.doomed, func() {
+		r.process.signal(unix.SIGKILL)
+		retry.Sleep(starting, killedStartPatience)
+		giveUp()
+	})()
+
+	if err := r.callRuntime(starting, nil, "start", r.ref.ID()); r.doomed.Err() == nil {
 		return err
 	}
 
