@@ -185,7 +185,7 @@ func TestClaims(t *testing.T) {
 func TestInvalidRanges(t *testing.T) {
 	runWith(t, func(t *testing.T, r *admissiontest.Registry) {
 		for item, want := range map[string]string{
-			"{}":                                                                                 "[0].type: Required",
+			"{}":                                                                                 "[0].type: Invalid",
 			"{type: Pod}, {type: Pod}":                                                           "[1].type: Duplicate",
 			"{type: container}":                                                                  "must be a standard limit type",
 			"{type: Pod, default: {cpu: 1}}":                                                     "default: Forbidden",
