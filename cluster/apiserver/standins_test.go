@@ -1,6 +1,7 @@
 package apiserver_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 )
 
@@ -43,9 +46,10 @@ func TestPodsWithStandIns(t *testing.T) {
 		volume("secret: {secretName: key, items: [{key: a/b, path: a}]}"): "invalid-name-a-b",
 		volume("persistentVolumeClaim: {claimName: My_Data}"):             "invalid-name-my-data",
 		volume("configMap: {name: My_Map, optional: true}"):               "",
-		probe("readiness"): "no port named",
-		probe("startup"):   "ContainersNotReady", // a node reports this probe only when it gives up
-		probe("liveness"):  "",
+		volume("hostPath: {path: data}"):                                  "hostPath with a relative path",
+		probe("readiness"):                                                "no port named",
+		probe("startup"):                                                  "ContainersNotReady", // a node reports this probe only when it gives up
+		probe("liveness"):                                                 "",
 	} {
 		runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 			deployment := setManifest("apps/v1", "Deployment",
@@ -156,5 +160,41 @@ func TestWhatKubernetesLetsAClientLeaveEmpty(t *testing.T) {
 		claim := c.Do("POST", core+"persistentvolumeclaims", `{metadata: {name: c}, spec: {dataSource: {},
  accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}`)
 		wantAt(t, claim, "spec.dataSource", "<nil>")
+	})
+}
+
+func TestAdmissionChangesAJobWithStandIns(t *testing.T) {
+	addSidecar := func(_ context.Context, a *apiserver.Admission) error {
+		if a.Resource == "jobs" && a.Operation == "CREATE" {
+			spec := kube.Field[map[string]any](&kube.Object{Object: a.Object}, "spec", "template", "spec")
+			spec["containers"] = append(spec["containers"].([]any), map[string]any{"name": "side", "image": "side"})
+		}
+		return nil
+	}
+
+	cfg := servertest.Config{Server: func(c *apiserver.Config) { c.Admit = addSidecar }}
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		createWithStandIns(t, c, setsBatch+"cronjobs", setManifest("batch/v1", "CronJob",
+			`schedule: '* * * * *', jobTemplate: {spec: {template: {spec: {restartPolicy: Never,
+ containers: [{name: a, image: a}], volumes: [{name: v, configMap: {name: My_Map, optional: true}}]}}}}`))
+
+		name := c.Await(podsAt, "items.#", "1").At("items.0.metadata.name")
+		row, err := c.Node("n1").Pods.Get(t.Context(), "default/"+name)
+		if _, has := row.Value.FindContainer("side"); !has {
+			t.Errorf("the pod does not run the sidecar: %+v, %v", row.Value.Containers, err)
+		}
+	})
+}
+
+func TestPretendedProbeOfAMissingPortFails(t *testing.T) {
+	var cfg servertest.Config
+	cfg.Cluster.Node.Tune = func(p *cluster.Parts) { p.PretendChecks = true }
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		for port, isReady := range map[string]string{"web": "true", "wbe": "false"} {
+			c.Do("POST", podsAt, `{metadata: {name: `+port+`}, spec: {containers: [{name: a, image: a,
+ ports: [{name: web, containerPort: 80}], readinessProbe: {httpGet: {port: `+port+`}}}]}}`)
+			time.Sleep(time.Minute)
+			wantAt(t, c.Get(podsAt+"/"+port), "status.containerStatuses.0.ready", isReady)
+		}
 	})
 }

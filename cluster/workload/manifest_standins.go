@@ -78,7 +78,7 @@ func replaceInvalidNames(tree any, at string, rule func(string) string) {
 
 // disableSource turns the source of a volume into one of an unknown kind, which no node provides.
 func disableSource(volume map[string]any, kind, fault string) {
-	volume[kind+" with "+fault] = volume[kind]
+	volume[kind+schema.SourceFault+fault] = volume[kind]
 	delete(volume, kind)
 }
 

@@ -97,7 +97,7 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 
 	if r.Resumed && r.Status.Ready { // Run may have found it again, or started it anew
 		err := p.check(ctx, readiness)
-		if err == nil && r.Liveness != nil {
+		if err == nil && r.Liveness != nil && !r.Liveness.MissingPort {
 			err = p.check(ctx, r.Liveness)
 		}
 		if ctx.Err() != nil {
@@ -125,9 +125,10 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 }
 
 func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
-	if p.pretends && probe == p.r.Readiness {
+	pretends := p.pretends && !probe.MissingPort // a test has to notice a mistyped port
+	if pretends && probe == p.r.Readiness {
 		probe = &workload.Probe{Timeout: probe.Timeout}
-	} else if p.pretends && (probe.TCP || probe.HTTP != "" || len(probe.Command) > 0) {
+	} else if pretends && (probe.TCP || probe.HTTP != "" || len(probe.Command) > 0) {
 		return nil
 	}
 

@@ -10,6 +10,10 @@ const (
 	StandInsValue = "needs v0.4.0"
 )
 
+// SourceFault joins the kind of a volume's source and its fault, as in "hostPath with a relative path", to the kind of
+// a volume that keeps its pod from starting.
+const SourceFault = " with "
+
 // NoClaim returns the key that a volume is reserved for if its claimRef can name no claim. The name in it is longer
 // than a claim's may be.
 func NoClaim() string { return "default/invalid-name" + strings.Repeat(".none", 24) }

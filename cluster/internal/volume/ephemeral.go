@@ -145,6 +145,9 @@ func (v *Volumes) checkPodVolumes(p *workload.Pod, dirs map[string]string) error
 		if volume.NFS != nil && dirs[volume.Name] == "" {
 			return errNeedsNFS(volume.Name)
 		}
+		if strings.Contains(volume.Other, schema.SourceFault) {
+			return fmt.Errorf("volume %s cannot be provided: %s", volume.Name, volume.Other)
+		}
 	}
 
 	return nil

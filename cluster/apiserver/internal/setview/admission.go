@@ -181,7 +181,7 @@ func (v *Views) admitJob(tx *raftstore.Tx, c *kube.Change) error {
 	s := v.readPlannedJob(kube.TxReader{Tx: tx}, c.Name)
 	err := s.editPlannedJob(tx, setPrefix+c.Name.String(), c.Planned, func(set *workload.Set) (err error) {
 		before := kube.Encode(s.trimToRow(s.decodeRow(s.row.Value)).Object)
-		*set, _, err = workload.ChangeByManifest(*set, before, kube.Encode(s.trimToRow(c.New).Object))
+		*set, _, err = changeSet(*set, before, kube.Encode(s.trimToRow(c.New).Object))
 		delete(set.Annotations, workload.AnnotationAwaitsAdmission)
 		return err
 	})

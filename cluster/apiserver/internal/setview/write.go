@@ -182,11 +182,21 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 		}
 
 		before := kube.Encode(s.trimToRow(c.Old).Object)
-		*set, unread, err = workload.ChangeByManifest(*set, before, kube.Encode(row.Object))
+		*set, unread, err = changeSet(*set, before, kube.Encode(row.Object))
 		return err
 	}, raftstore.OnLease(s.row.Lease)) // with an option it also puts a row that has not changed
 
 	return unread, err
+}
+
+// changeSet reads the job of a manifest's CronJob with stand-ins, since its template may have them. Without, such a
+// template would fall back to the first reading, and lose the change.
+func changeSet(set workload.Set, before, after []byte) (_ workload.Set, unread []string, _ error) {
+	if strings.HasPrefix(set.Owner, manifestPrefix) {
+		before = kube.AskForStandIns(before)
+		after = kube.AskForStandIns(after)
+	}
+	return workload.ChangeByManifest(set, before, after)
 }
 
 func (k *kind) templateOf(o *kube.Object) any {
