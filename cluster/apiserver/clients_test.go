@@ -205,3 +205,11 @@ func TestPodsThatDifferWithinListsGetTheirOwnManagedFields(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyTypedClientsGetItemsWithoutTheirType(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		typed := c.With("Accept", "application/vnd.kubernetes.protobuf, */*")
+		wantAt(t, typed.Get("/api/v1/namespaces"), "items.0.kind", "<nil>")
+		wantAt(t, c.Get("/api/v1/namespaces"), "items.0.kind", "Namespace")
+	})
+}

@@ -104,6 +104,7 @@ func newWiring(cfg Config) *wiring {
 		Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) },
 
 		MergeGroups:       w.mergeGroups,
+		IsForTests:        cfg.TestMode != TestMode{},
 		PacesAsKubernetes: w.mode.IsBare(),
 	}
 	w.routes = map[string]kube.Handler{

@@ -146,8 +146,7 @@ func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
 	parts := make([][]byte, 0, 5*len(entries)+2)
 	parts = append(parts, fmt.Appendf(nil, head, kind, apiVersion, kube.Encode(meta)))
 
-	// Clients compare an item with what a get has returned, from which their decoder has removed the type.
-	omitsType := c.t.New != nil && !c.format.isPartial
+	omitsType := c.omitsTypeOfItems()
 	comma := []byte(",")
 	for i, e := range entries {
 		if i > 0 {
@@ -196,4 +195,13 @@ func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColu
 	}
 
 	return kube.Encode(table)
+}
+
+// omitsTypeOfItems reports whether the items of a list lack kind and apiVersion, as those of built-in kinds do in
+// Kubernetes. A typed client compares an item with what a get has returned, from which its decoder has removed the
+// type. Such a client asks for protobuf. Other clients of a real cluster keep the type, which released programs
+// read.
+func (c *call) omitsTypeOfItems() bool {
+	isTypedClient := strings.Contains(c.r.Header.Get("Accept"), "application/vnd.kubernetes.protobuf")
+	return c.t.New != nil && !c.format.isPartial && (isTypedClient || c.IsForTests)
 }

@@ -23,6 +23,8 @@ type Server struct {
 	Authorize func(context.Context, *kube.Request) error
 	// MergeGroups adds the groups of extension servers to discovery. It may be nil.
 	MergeGroups MergeGroups
+	// IsForTests is true of the servers of package apitest.
+	IsForTests bool
 	// PacesAsKubernetes gives watches the timing that tests for envtest rely on. Events are not gathered, since a test
 	// reads its cache right after it has written. The initial events come after a pause, since a test expects that an
 	// informer which it has just started has not synced.
