@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231143627-aa12a95efaa4
+	github.com/clusterparts/clusterparts v0.0.0-20261231150545-dd102f469cfb
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231143638-c4e622b88885
 	go.etcd.io/etcd/api/v3 v3.7.3
