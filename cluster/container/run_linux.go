@@ -390,5 +390,6 @@ func (c *containerRun) announce(session context.Context, started bool) {
 	c.offerResize(t.group)
 	c.pod.MeasureWith(t.measure)
 	c.pod.Agent.AttachWith(t.attach)
+	c.pod.SessionWith(t.sessionBackend())
 	c.pod.Agent.Started(t.exec)
 }

@@ -18,7 +18,8 @@ var rooms = map[string]string{
 	"internal/trust":       "internal/schema internal/keyring",
 	"internal/credentials": "state internal/schema internal/keyring internal/trust",
 
-	"runner":            "workload internal/schema",
+	"session":           "workload",
+	"runner":            "workload session internal/schema",
 	"runner/process":    "workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
 	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
 

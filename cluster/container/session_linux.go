@@ -1,0 +1,8 @@
+package container
+
+import "github.com/clusterparts/clusterparts/cluster/session"
+
+// sessionBackend returns what the container offers to sessions.
+func (t *target) sessionBackend() session.Backend {
+	return session.Backend{}
+}

@@ -1,0 +1,23 @@
+// Package session works inside a running container: it runs commands there, copies files in and out, and makes an image
+// of the container's files. A node and a remote.Client both return a [Session] for a pod, wherever that pod runs:
+//
+//	s := node.Session(pod.Key())
+//	err := s.WriteFile(ctx, "/work/main.py", source, session.WriteOptions{})
+//	err = s.Start(ctx, "build", session.Command{Args: []string{"python", "main.py"}, WorkDir: "/work"})
+//	next, err := s.Attach(ctx, "build", session.AttachOptions{Stdout: os.Stdout, Stderr: os.Stderr})
+//
+// The pod's runner does the work, through a [Backend]. Package cluster/container offers every call, and so does
+// runnertest.Containers, which needs neither root nor a container runtime.
+//
+// # Errors
+//
+// Besides the errors that it names, each method may return:
+//
+//   - a *clusterparts.FieldError for an invalid argument, key of a pod or name of a container;
+//   - raftstore.ErrNotFound if there is no such pod, and state.ErrNotRunning if the container does not run;
+//   - errors.ErrUnsupported if the pod's runner does not offer the call;
+//   - raftstore.ErrVersion if the pod's node, or the client's server, is too old for sessions;
+//   - raftstore.ErrDenied if a client may not write the pod's row;
+//   - io.ErrUnexpectedEOF if the connection breaks or is silent for 10 s. The call may have taken effect;
+//   - the errors of the store, and of connecting to the pod's node.
+package session
