@@ -72,6 +72,10 @@ type Set struct {
 	Replicas int `json:"replicas,omitempty"`
 	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
 	Autoscale *Autoscale `json:"autoscale,omitempty"`
+	// Rebalance moves pods of a Deployment or StatefulSet to nodes that have come or returned, until the scheduler would
+	// place no pod better. A pod that moves stops, and starts again under its name. Moves stay within MaxUnavailable and
+	// the disruption budgets. Default: a pod stays on its node.
+	Rebalance bool `json:"rebalance,omitempty"`
 
 	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next six fields. Default RollingUpdate.
 	Strategy Strategy `json:"strategy,omitempty"`

@@ -320,6 +320,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 	onlyFor([]Kind{Deployment, StatefulSet}, map[string]bool{
 		"replicas":  s.Replicas != 0,
 		"autoscale": s.Autoscale != nil,
+		"rebalance": s.Rebalance,
 	})
 	onlyFor([]Kind{Deployment, DaemonSet}, map[string]bool{"maxSurge": s.MaxSurge != 0})
 	onlyFor([]Kind{Deployment, StatefulSet, DaemonSet}, map[string]bool{
