@@ -206,6 +206,13 @@ type Pod struct {
 	PreferPods  []scheduler.PreferredPods  `json:"preferPods,omitempty"`
 	Share       scheduler.Share            `json:"share,omitzero"`
 
+	// Expires is when the pod is deleted, by the leader's clock: see [Pods.SetExpiry]. A pod of a set cannot have
+	// Expires or Protected, and a change of either restarts nothing. Default: never.
+	Expires time.Time `json:"expires,omitzero"`
+	// Protected spares the pod from drains, which wait until the pod has ended, and from preemption. Default: the pod
+	// is evicted like any other.
+	Protected bool `json:"protected,omitempty"`
+
 	// Origin and Status are written by the cluster. Put and Update leave both unchanged.
 	Origin Origin    `json:"origin,omitzero"`
 	Status PodStatus `json:"status,omitzero"`
@@ -301,6 +308,9 @@ type PodStatus struct {
 	// Written identifies the manifest from which the pod was made, if the pod was put as a result of [PodFromManifest].
 	// The value is opaque.
 	Written string `json:"written,omitempty"`
+
+	// Taken is nil unless [Table.Take] has taken the pod out of a set.
+	Taken *Taken `json:"taken,omitempty"`
 }
 
 // Exit is how a run of a pod ended.

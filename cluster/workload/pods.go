@@ -132,6 +132,7 @@ func encodeImmutablePart(p Pod) []byte {
 	p.Annotations = nil
 	p.Owner = ""
 	p.Adoptable, p.SurvivesSet = false, false
+	p.Expires, p.Protected = time.Time{}, false
 	data, _ := json.Marshal(p) // it was decoded or validated
 	return data
 }

@@ -72,6 +72,9 @@ type Set struct {
 	Replicas int `json:"replicas,omitempty"`
 	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
 	Autoscale *Autoscale `json:"autoscale,omitempty"`
+	// Pool sizes a Deployment by what [Table.Take] takes from it, in place of Replicas and Autoscale. The template of a
+	// pool may have any Restart. Default: none.
+	Pool *Pool `json:"pool,omitempty"`
 	// Rebalance moves pods of a Deployment or StatefulSet to nodes that have come or returned, until the scheduler would
 	// place no pod better. A pod that moves stops, and starts again under its name. Moves stay within MaxUnavailable and
 	// the disruption budgets. Default: a pod stays on its node.
