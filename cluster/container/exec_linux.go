@@ -19,11 +19,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 )
 
-var errNotRunning = errors.New("the container does not run")
+var errNotRunning = fmt.Errorf("the container does not run: %w", state.ErrNotRunning)
 
 // target is a running container, as the node's commands and measurements reach it.
 type target struct {

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
@@ -29,7 +30,7 @@ const (
 // findUser follows Kubernetes: the pod's user replaces the image's with its group, and the image's files tell the
 // groups and the home.
 func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err error) {
-	passwd, groups, err := c.readAccounts(img)
+	passwd, groups, err := c.readAccounts(img.Layers, img.UserXattr)
 	if err != nil {
 		return u, "", fmt.Errorf("reading the users of %s: %w", c.pod.Image, err)
 	}
@@ -40,11 +41,7 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 		return u, "", &runner.PodError{Reason: "CreateContainerError", Err: cause}
 	}
 
-	if slices.Contains(c.pod.Security.Other, workload.GuardStrictGroups) {
-		account.Sgids = nil
-	}
-
-	u, err = c.chooseIDs(account)
+	u, err = chooseIDs(c.pod.Pod, account)
 	if err != nil {
 		return u, "", err
 	}
@@ -54,6 +51,52 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 	}
 
 	return u, account.Home, err
+}
+
+// resolveUser returns the IDs within the container, and the home, of the User of a session's call. For "" it returns
+// the container's own user, and no home. root is the container's root; with nil, names are those of the image.
+func (t *target) resolveUser(root *os.File, who string) (u specs.User, home string, err error) {
+	if who == "" {
+		own, _, err := t.readProcess()
+		return own.User, "", err
+	}
+
+	passwd, groups, err := t.readPresentAccounts(root)
+	if err != nil {
+		return u, "", userError(who, err)
+	}
+
+	account, err := lookUpAccount(who, workload.Security{}, passwd, groups)
+	if err != nil {
+		return u, "", userError(who, err)
+	}
+	if account.Uid == 0 && t.pod.Security.NonRoot {
+		return u, "", userError(who, errors.New("that is root, and the container has "+workload.GuardNonRoot))
+	}
+
+	u, err = chooseIDs(t.pod.Pod, account)
+	if err != nil {
+		return u, "", userError(who, err)
+	}
+
+	return u, account.Home, nil
+}
+
+func userError(who string, cause error) error {
+	return &clusterparts.FieldError{Object: "Session", Path: "User", Reason: fmt.Sprintf("is %q: %v", who, cause)}
+}
+
+func (t *target) readPresentAccounts(root *os.File) (passwd, groups []byte, err error) {
+	if root != nil {
+		return readAccountsIn(root)
+	}
+
+	plan, found := keeper.ReadPlan(t.dir.Run(t.ref))
+	if !found {
+		return nil, nil, errNotRunning
+	}
+
+	return t.readAccounts(plan.Layers, plan.UserXattrs)
 }
 
 // lookUpAccount finds the user that the pod names, or else the image, in the image's files.
@@ -89,16 +132,20 @@ func lookUpAccount(imageUser string, s workload.Security, passwd, groups []byte)
 }
 
 // chooseIDs adds the pod's groups to those of an account, and checks that the node can give them to a process.
-func (c *containerRun) chooseIDs(account *user.ExecUser) (u specs.User, err error) {
-	asked := slices.Clone(c.pod.Security.Groups)
-	if group := c.pod.Security.FSGroup; group != nil {
+func chooseIDs(pod workload.Pod, account *user.ExecUser) (u specs.User, err error) {
+	if slices.Contains(pod.Security.Other, workload.GuardStrictGroups) {
+		account.Sgids = nil
+	}
+
+	asked := slices.Clone(pod.Security.Groups)
+	if group := pod.Security.FSGroup; group != nil {
 		asked = append(asked, *group)
 	}
 
 	groups := slices.Concat([]int{account.Gid}, account.Sgids, asked)
 	for _, id := range append(groups, account.Uid) {
 		if id < 0 || id > 1<<31-1 { // it could wrap around to root
-			return u, fmt.Errorf("the user of %s: the ID %d is out of range", c.pod.Image, id)
+			return u, fmt.Errorf("the user of %s: the ID %d is out of range", pod.Image, id)
 		}
 	}
 
@@ -126,13 +173,13 @@ func (c *containerRun) chooseIDs(account *user.ExecUser) (u specs.User, err erro
 }
 
 // readAccounts returns the image's /etc/passwd and /etc/group as a container would see them.
-func (c *containerRun) readAccounts(img image.Image) (passwd, groups []byte, err error) {
-	empty := c.dir.Pods() + ".empty" // a stack that is only read needs two layers
+func (m *linuxMachine) readAccounts(layers []string, userXattrs bool) (passwd, groups []byte, err error) {
+	empty := m.dir.Pods() + ".empty" // a stack that is only read needs two layers
 	if err := os.MkdirAll(empty, 0o755); err != nil {
 		return nil, nil, err
 	}
 
-	stack := overlay.Stack{Layers: append(slices.Clip(img.Layers), empty), UserXattrs: img.UserXattr}
+	stack := overlay.Stack{Layers: append(slices.Clip(layers), empty), UserXattrs: userXattrs}
 	err = stack.With(empty, func() error {
 		root, err := os.Open(empty)
 		if err != nil {
@@ -140,18 +187,25 @@ func (c *containerRun) readAccounts(img image.Image) (passwd, groups []byte, err
 		}
 		defer root.Close()
 
-		passwd, err = readInRoot(root, "/etc/passwd")
-		if err == nil {
-			groups, err = readInRoot(root, "/etc/group")
-		}
-
+		passwd, groups, err = readAccountsIn(root)
 		return err
 	})
 
 	return passwd, groups, err
 }
 
-// readInRoot returns nothing for a missing file. It opens no device or pipe.
+func readAccountsIn(root *os.File) (passwd, groups []byte, err error) {
+	passwd, err = readInRoot(root, "/etc/passwd")
+	if err != nil {
+		return nil, nil, err
+	}
+
+	groups, err = readInRoot(root, "/etc/group")
+	return passwd, groups, err
+}
+
+// readInRoot returns nothing for a missing file. It opens no device, pipe or file of the kernel, whatever a running
+// container does to the path meanwhile.
 func readInRoot(root *os.File, path string) ([]byte, error) {
 	place, err := keeper.OpenAt(root, path, unix.O_PATH, unix.RESOLVE_IN_ROOT)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
@@ -165,11 +219,20 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is no regular file of at most 4 MiB", path)
 	}
 
-	f, err := keeper.OpenAt(root, path, unix.O_RDONLY, unix.RESOLVE_IN_ROOT)
+	var system unix.Statfs_t
+	if err := unix.Fstatfs(int(place.Fd()), &system); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if system.Type == unix.PROC_SUPER_MAGIC || system.Type == unix.SYSFS_MAGIC {
+		return nil, fmt.Errorf("%s is a file of the kernel", path)
+	}
+
+	// Without O_NONBLOCK, a lease on the file would hold up the call.
+	f, err := os.OpenFile(fmt.Sprint("/proc/self/fd/", place.Fd()), os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	defer f.Close()
 
-	return io.ReadAll(f)
+	return io.ReadAll(io.LimitReader(f, maxAccountFile))
 }

@@ -132,6 +132,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	// Kubernetes says the first with a toleration, but stored sets have that one and expect to move.
 	r.pod.StayOnNode = r.readSwitch(path, AnnotationStayOnNode)
 	r.pod.AtMostOne = r.readSwitch(path, AnnotationAtMostOne)
+	r.pod.ReapOrphans = r.readSwitch(path, AnnotationReapOrphans)
 	r.readAutomount(spec)
 	r.readReadinessGates(spec)
 

@@ -133,6 +133,11 @@ type Pod struct {
 	// HostIPC gives the containers the machine's System V IPC objects and POSIX message queues. /dev/shm stays the
 	// pod's own, since the machine's has the Secrets of all pods. A node of an earlier version ignores HostIPC.
 	HostIPC bool `json:"hostIPC,omitempty"`
+	// ReapOrphans starts each container's program under a small init process, as "docker run --init" does. The init
+	// process reaps orphans, and passes on signals and the exit code. The image needs nothing for that. A runner that
+	// does not reap names [GuardReapOrphans] in PodStatus.Unenforced, and a node of an earlier version ignores
+	// ReapOrphans. A manifest sets this field with [AnnotationReapOrphans]. Default: the program is process 1.
+	ReapOrphans bool `json:"reapOrphans,omitempty"`
 	// Resolver changes how the pod resolves names, in the network mode Namespaces or if PodNetwork.DNS is set.
 	// Default: the pod uses the cluster's DNS, or with HostNetwork the machine's.
 	Resolver Resolver `json:"resolver,omitzero"`
@@ -403,6 +408,9 @@ const AnnotationStayOnNode = "clusterparts.github.io/stay-on-node"
 
 // AnnotationAtMostOne sets Pod.AtMostOne on the pod or pod template of a manifest. Its value is "true" or "false".
 const AnnotationAtMostOne = "clusterparts.github.io/at-most-one"
+
+// AnnotationReapOrphans sets Pod.ReapOrphans on the pod or pod template of a manifest. Its value is "true" or "false".
+const AnnotationReapOrphans = "clusterparts.github.io/reap-orphans"
 
 // TaintOutOfService is the key of the taint with which an operator states that a node is switched off, as in
 // Kubernetes. All pods then leave the node once it is Lost, even while evictions are paused.

@@ -25,6 +25,9 @@ func PodToManifest(p Pod) json.RawMessage {
 	if p.AtMostOne {
 		annotations = withEntry(annotations, AnnotationAtMostOne, "true")
 	}
+	if p.ReapOrphans {
+		annotations = withEntry(annotations, AnnotationReapOrphans, "true")
+	}
 
 	meta := sparse{"namespace": p.Namespace, "name": p.Name, "labels": p.Labels, "annotations": annotations}
 	return encodeTree(map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": p.exportSpec()})

@@ -91,6 +91,10 @@ const GuardStrictGroups = "supplementalGroupsPolicy"
 // starting.
 const GuardImage = "image"
 
+// GuardReapOrphans names Pod.ReapOrphans among the guards that a runner enforces, and otherwise in
+// PodStatus.Unenforced. Unlike the guards of [Security], it keeps no pod from starting.
+const GuardReapOrphans = "reapOrphans"
+
 // Guards returns the names of the guards that s asks for, sorted.
 func (s Security) Guards() []string {
 	names := slices.Clone(s.Other)

@@ -53,6 +53,9 @@ func (r *Run) Enforces(guards, limits []string) error {
 	if r.Pod().Image != "" && r.ignoresImage.Load() {
 		unenforced = append(unenforced, workload.GuardImage)
 	}
+	if r.Pod().ReapOrphans && !slices.Contains(guards, workload.GuardReapOrphans) {
+		unenforced = append(unenforced, workload.GuardReapOrphans)
+	}
 
 	for name, limit := range r.Pod().Limits {
 		if limit > 0 && !slices.Contains(limits, name) && !r.nodeHolds("limits."+name) {
