@@ -310,6 +310,10 @@ type PodStatus struct {
 	// Resize is nil unless [Pods.Resize] has been called for the pod.
 	Resize *ResizeStatus `json:"resize,omitempty"`
 
+	// HostAddrs has, for each of Pod.HostPorts, the address and port at which clients reach the pod, or the zero value
+	// if that host port leads nowhere. Use [Pod.HostAddr] to find one.
+	HostAddrs []netip.AddrPort `json:"hostAddrs,omitempty"`
+
 	// Written identifies the manifest from which the pod was made, if the pod was put as a result of [PodFromManifest].
 	// The value is opaque.
 	Written string `json:"written,omitempty"`

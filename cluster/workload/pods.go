@@ -54,6 +54,7 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		return nil
 	}
 
+	p.keepIdentity(old)
 	if old != nil && old.Status.Resize != nil {
 		return admitResizedPod(tx, key, old, p)
 	}

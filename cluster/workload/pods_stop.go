@@ -86,6 +86,7 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 	s.Started = time.Time{}
 	s.Addrs = nil
 	s.Ports = nil
+	s.HostAddrs = nil
 	tx.Delete(placementPrefix + p.Key())
 }
 
