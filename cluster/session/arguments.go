@@ -133,6 +133,7 @@ func (a *arguments) checkWrite(opts WriteOptions) {
 func (a *arguments) checkRead(path string, to io.Writer, opts ReadOptions) {
 	a.checkPath("path", path)
 	a.checkPresent("to", to)
+	a.checkUser(opts.User)
 	a.checkMaxBytes(opts.MaxBytes)
 }
 

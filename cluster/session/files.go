@@ -11,7 +11,8 @@ const defaultMaxBytes = 1 << 30
 
 // WriteOptions are for the calls that put files into a container.
 type WriteOptions struct {
-	// User owns what the call creates, and is written like Command.User. Default: the container's user.
+	// User is the one with whose rights the call writes, and owns what the call creates. User is written like
+	// Command.User. Default: the container's user.
 	User string `json:"user,omitempty"`
 	// Mode has the permission bits of WriteFile's file. CopyIn takes the bits from the archive instead. Default: the
 	// bits of the file that is replaced, or else 0o644.
@@ -22,6 +23,9 @@ type WriteOptions struct {
 
 // ReadOptions are for the calls that get files out of a container.
 type ReadOptions struct {
+	// User is the one with whose rights the call reads, and is written like Command.User. Default: the container's
+	// user.
+	User string `json:"user,omitempty"`
 	// MaxBytes limits the size of the file or of the archive. Default 1 GiB.
 	MaxBytes int64 `json:"maxBytes,omitempty"`
 }

@@ -309,6 +309,8 @@ type PodStatus struct {
 
 	// Resize is nil unless [Pods.Resize] has been called for the pod.
 	Resize *ResizeStatus `json:"resize,omitempty"`
+	// Pause is nil unless [Pods.Pause] has been called for the pod. Do not modify what it points to.
+	Pause *PauseStatus `json:"pause,omitempty"`
 
 	// HostAddrs has, for each of Pod.HostPorts, the address and port at which clients reach the pod, or the zero value
 	// if that host port leads nowhere. Use [Pod.HostAddr] to find one.

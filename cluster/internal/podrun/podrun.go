@@ -64,6 +64,7 @@ type Run struct {
 	output       atomic.Pointer[string]
 	identity     atomic.Pointer[runner.Identity]
 	probes       Probes
+	pausing      pausing
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports
