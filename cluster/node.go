@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
@@ -103,6 +104,7 @@ type (
 
 	// podStreams is a *podstream.Client.
 	podStreams interface {
+		Session(podKey string) *session.Session
 		Logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
 		Exec(ctx context.Context, podKey string, opts ExecOptions) error
 		DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)

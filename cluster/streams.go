@@ -6,6 +6,7 @@ import (
 	"net"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podstream"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -48,7 +49,8 @@ func (n *Node) Logs(ctx context.Context, podKey string, opts LogOptions) (io.Rea
 
 // Exec runs a command in the pod with the given key, on whichever node the pod is, and returns when the command has
 // ended. The end of ctx kills the command, and so does the end of the pod or of either node. Without a Command, Exec
-// attaches to the container until the container or ctx ends.
+// attaches to the container until the container or ctx ends. [Node.Session] has commands with variables, a directory
+// and a user of their own, and commands that outlive the call.
 //
 // Errors: *state.ExitError if the command has failed; *clusterparts.FieldError; raftstore.ErrNotFound if there is no
 // such pod; [ErrNotRunning]; errors.ErrUnsupported if the pod's runner cannot run commands; io.ErrUnexpectedEOF if the
@@ -56,6 +58,11 @@ func (n *Node) Logs(ctx context.Context, podKey string, opts LogOptions) (io.Rea
 func (n *Node) Exec(ctx context.Context, podKey string, opts ExecOptions) error {
 	return n.streams.Exec(ctx, podKey, opts)
 }
+
+// Session returns the session of the pod with the given key, on whichever node the pod is: commands, files and
+// snapshots. Session does no I/O, and each call of the result looks for the pod anew. Package session lists the errors
+// of those calls; on a node without a store they return [ErrNoStore].
+func (n *Node) Session(podKey string) *session.Session { return n.streams.Session(podKey) }
 
 // DialPod connects to a TCP port of the pod with the given key, on whichever node the pod is, as kubectl port-forward
 // does. The connection goes through the nodes' port, and network policies do not apply to it. If the pod has a network

@@ -191,7 +191,7 @@ func (c *Client) call(ctx context.Context, q relay.CallQuery, result any) error 
 }
 
 // untilClosed returns a context that also ends with the client.
-func (c *Client) untilClosed(ctx context.Context) (_ context.Context, release func()) {
+func (c *Client) untilClosed(ctx context.Context) (_ context.Context, release context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(c.ctx, func() { cancel(clusterparts.ErrClosed) })
 	return ctx, func() { stop(); cancel(nil) }

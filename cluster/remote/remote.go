@@ -1,7 +1,7 @@
 // Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their
-// validation, Wait and Apply; the logs and the usage of pods; Exec and DialPod; and the operator's methods for nodes. A
-// Client can write Secrets, but cannot read them. The package needs no setup on the nodes, and does not link package
-// cluster.
+// validation, Wait and Apply; the logs and the usage of pods; Exec, Session and DialPod; and the operator's methods for
+// nodes. A Client can write Secrets, but cannot read them. The package needs no setup on the nodes, and does not link
+// package cluster.
 //
 //	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"10.0.0.1:7000"}}, token)
 //	defer c.Close()

@@ -7,14 +7,16 @@
 //	next, err := s.Attach(ctx, "build", session.AttachOptions{Stdout: os.Stdout, Stderr: os.Stderr})
 //
 // The pod's runner does the work, through a [Backend]. Package cluster/container offers every call, and so does
-// runnertest.Containers, which needs neither root nor a container runtime.
+// runnertest.Containers, which needs neither root nor a container runtime. cluster.Processes offers only [Session.Run],
+// without User and TTY.
 //
 // # Errors
 //
 // Besides the errors that it names, each method may return:
 //
 //   - a *clusterparts.FieldError for an invalid argument, key of a pod or name of a container;
-//   - raftstore.ErrNotFound if there is no such pod, and state.ErrNotRunning if the container does not run;
+//   - raftstore.ErrNotFound if there is no such pod;
+//   - state.ErrNotRunning if the container does not run, and for a moment while the program of its node restarts;
 //   - errors.ErrUnsupported if the pod's runner does not offer the call;
 //   - raftstore.ErrVersion if the pod's node, or the client's server, is too old for sessions;
 //   - raftstore.ErrDenied if a client may not write the pod's row;

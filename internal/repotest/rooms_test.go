@@ -20,8 +20,8 @@ var rooms = map[string]string{
 
 	"session":           "workload",
 	"runner":            "workload session internal/schema",
-	"runner/process":    "workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
-	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
+	"runner/process":    "session workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
+	"runner/runnertest": "session workload runner internal/poddir internal/podlog internal/podrun",
 
 	"internal/nfsoptions":  "",
 	"internal/containerid": "",
@@ -37,18 +37,18 @@ var rooms = map[string]string{
 	"internal/events":   "workload state",
 	"internal/poddir":   "workload internal/crilog",
 	"internal/podlog":   "workload internal/events internal/peer internal/poddir internal/crilog",
-	"internal/podrun":   "workload runner internal/podlog internal/crilog",
+	"internal/podrun":   "session workload runner internal/podlog internal/crilog",
 	"internal/podnet":   "workload state runner",
 	"internal/volume":   "workload runner internal/mirror internal/poddir internal/schema",
 	"internal/ledger":   "workload state internal/schema internal/volume",
 	"internal/quota":    "workload",
 	"internal/poddisk":  "workload runner internal/poddir internal/podlog internal/podrun internal/procfs internal/quota",
 	"internal/pressure": "workload runner internal/poddisk",
-	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
+	"internal/agent": "session workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
 		"internal/poddisk internal/procfs internal/summary internal/usage",
 	"internal/podfiles":  "workload runner internal/poddir",
-	"internal/podexec":   "workload state internal/peer",
+	"internal/podexec":   "session workload state internal/peer",
 	"internal/dataplane": "workload state internal/events internal/schema",
 
 	"internal/view":      "workload state",
@@ -67,16 +67,16 @@ var rooms = map[string]string{
 	"internal/usage":      "workload runner internal/peer internal/schema",
 	"internal/conditions": "state internal/events",
 	"internal/drain":      "workload state internal/leader internal/view",
-	"internal/podstream": "workload state runner internal/events internal/peer internal/podexec internal/podlog " +
+	"internal/podstream": "session workload state runner internal/events internal/peer internal/podexec internal/podlog " +
 		"internal/schema internal/view",
-	"internal/clientapi": "workload state internal/peer internal/podexec internal/relay internal/schema",
+	"internal/clientapi": "session workload state internal/peer internal/podexec internal/relay internal/schema",
 
 	"nodestats":            "",
 	"internal/kernelstats": "nodestats",
 	"internal/summary":     "workload nodestats internal/containerid internal/kernelstats internal/podnet internal/podrun",
 
 	"internal/relay": "state internal/peer",
-	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",
+	"remote":         "session state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",
 
 	"kerneltest":           "",
 	"internal/upgradetest": "",

@@ -42,17 +42,28 @@ func (a *Agent) findRun(key string, placement uint64, container string) (*podrun
 	return nil, nil, fmt.Errorf("%w: %s", schema.ErrNotRunning, key)
 }
 
-// Exec runs a command in a container, or attaches to it if there is none.
-func (a *Agent) Exec(ctx context.Context, key string, placement uint64, container string, e runner.Exec) error {
+// findContainerRun returns the run of a container that has started.
+func (a *Agent) findContainerRun(key string, placement uint64, container string) (*podrun.Run, error) {
 	run, group, err := a.findRun(key, placement, container)
 	if err != nil {
-		return err
+		return nil, err
 	}
+
 	if group != nil {
 		run = group.runOf(container)
 	}
 	if run == nil || run.IsStarting() || run.Pod().MainName() != container {
-		return fmt.Errorf("%w: container %s of %s", schema.ErrNotRunning, container, key)
+		return nil, fmt.Errorf("%w: container %s of %s", schema.ErrNotRunning, container, key)
+	}
+
+	return run, nil
+}
+
+// Exec runs a command in a container, or attaches to it if there is none.
+func (a *Agent) Exec(ctx context.Context, key string, placement uint64, container string, e runner.Exec) error {
+	run, err := a.findContainerRun(key, placement, container)
+	if err != nil {
+		return err
 	}
 
 	if len(e.Command) == 0 {

@@ -1,5 +1,5 @@
 // Package clientapi is a server's side of the methods of remote.Client that the store does not answer: logs, exec,
-// connections to pods, usage, events and drains.
+// sessions, connections to pods, usage, events and drains.
 //
 // Clients have no permissions of their own for these methods. Each request needs the access to the store that would
 // give the client the same knowledge or power. Package relay has the formats of the requests.
@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -36,6 +37,7 @@ type Config struct {
 	// These are the node's methods of the same names.
 	Logs         func(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error)
 	Exec         func(ctx context.Context, podKey string, opts state.ExecOptions) error
+	Session      func(podKey string) *session.Session
 	DialPod      func(ctx context.Context, podKey string, port uint16) (net.Conn, error)
 	Usage        func(ctx context.Context, prefix string) ([]workload.Usage, error)
 	Events       func() []state.Event
@@ -50,10 +52,11 @@ type server struct{ cfg Config }
 func Handlers(cfg Config) map[string]peer.ClientHandler {
 	s := &server{cfg: cfg}
 	return map[string]peer.ClientHandler{
-		relay.Logs:      s.serveLogs,
-		podexec.Request: s.serveExec,
-		relay.Dial:      s.serveDial,
-		relay.Call:      s.serveCall,
+		relay.Logs:             s.serveLogs,
+		podexec.Request:        s.serveExec,
+		relay.Dial:             s.serveDial,
+		relay.Call:             s.serveCall,
+		podexec.SessionRequest: s.serveSession,
 	}
 }
 
@@ -101,6 +104,27 @@ func (s *server) exec(ctx context.Context, names []string, args json.RawMessage,
 	}
 
 	return s.cfg.Exec(ctx, to.Pod, opts)
+}
+
+func (s *server) serveSession(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
+	return podexec.ServeSession(ctx, c, func() (*session.Session, <-chan struct{}, error) {
+		found, err := s.findSession(names, args)
+		return found, nil, err
+	})
+}
+
+// findSession needs the same permission as exec, also for reading files, which may be Secrets.
+func (s *server) findSession(names []string, args json.RawMessage) (*session.Session, error) {
+	var to podexec.Target
+	if err := json.Unmarshal(args, &to); err != nil {
+		return nil, err
+	}
+
+	if err := s.cfg.Authorize(to.Cluster, names, onKey(raftstore.PutKey, schema.Pods+to.Pod)); err != nil {
+		return nil, err
+	}
+
+	return s.cfg.Session(to.Pod).Container(to.Container), nil
 }
 
 func (s *server) serveDial(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {

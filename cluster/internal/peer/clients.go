@@ -16,7 +16,7 @@ import (
 // ClientHandler serves a client's request. names are those in its certificate. The handler decides what they permit.
 type ClientHandler func(ctx context.Context, c *Conn, names []string, args json.RawMessage) error
 
-// ErrUnknownRequest means that a node's version does not know a client's request.
+// ErrUnknownRequest means that a node's version does not know a request.
 var ErrUnknownRequest = errors.New("this version does not know the request")
 
 func (e *Endpoint) acceptClient(

@@ -36,6 +36,14 @@ type reply struct {
 	Node  string `json:"node,omitempty"` // for a client
 }
 
+// refusal knows ErrUnknownRequest by its text, which is all that earlier versions send.
+func (r reply) refusal() error {
+	if r.Error == ErrUnknownRequest.Error() {
+		return ErrUnknownRequest
+	}
+	return errors.New(r.Error)
+}
+
 const maxLineBytes = 4096
 
 // Conn is a connection between two nodes. It may be used by one reader and one writer at a time.
@@ -204,7 +212,7 @@ func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, nam
 
 	answer, err := e.greet(c, to, map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args})
 	if err == nil && answer.Error != "" {
-		err = errors.New(answer.Error)
+		err = answer.refusal()
 	}
 
 	if err != nil {

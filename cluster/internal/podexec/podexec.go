@@ -2,7 +2,7 @@
 // there to the pod's.
 //
 // Both directions are frames of a kind, a length of four bytes, and that many bytes. The caller's first frame has the
-// command, and the other side's last one the result.
+// command or the call of a session, and the other side's last one the result.
 package podexec
 
 import (
@@ -18,13 +18,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
-	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Request is the name of the request with a Target, between nodes and from clients.
@@ -35,6 +34,7 @@ type Target struct {
 	Pod       string `json:"pod"`
 	Placement uint64 `json:"placement,omitempty"` // between nodes
 	Cluster   string `json:"cluster,omitempty"`   // from a client: the ID of the store that it keeps to
+	Container string `json:"container,omitempty"` // for a session
 }
 
 // The kinds of frames. A reader skips those that it does not know.
@@ -65,28 +65,13 @@ type start struct {
 	Command   [][]byte `json:"command,omitempty"` // it need not be UTF-8
 	Stdin     bool     `json:"stdin,omitempty"`
 	TTY       bool     `json:"tty,omitempty"`
-}
-
-type result struct {
-	Error string                   `json:"error,omitempty"`
-	Code  int                      `json:"code,omitempty"`
-	Kind  string                   `json:"kind,omitempty"`
-	Field *clusterparts.FieldError `json:"field,omitempty"`
-}
-
-// kinds are the errors that a caller can tell apart. None matches two.
-var kinds = map[string]error{
-	"stopped": state.ErrNotRunning, "unsupported": errors.ErrUnsupported, "broken": io.ErrUnexpectedEOF,
-	"denied": raftstore.ErrDenied, "cluster": raftstore.ErrCluster, "missing": raftstore.ErrNotFound,
+	Call      *call    `json:"call,omitempty"` // for a session, in place of Container and Command
 }
 
 // Validate checks what a user gives.
 func Validate(podKey string, o state.ExecOptions) error {
 	errs, size := validation.FieldErrors{Object: "Exec"}, 0
-	namespace, name, _ := strings.Cut(podKey, "/")
-	if manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
-		errs.Addf("podKey", "is %.80q; must be a pod's namespace/name", podKey)
-	}
+	checkPodKey(&errs, podKey)
 
 	for i, word := range o.Command {
 		size += len(word) + 1
@@ -100,6 +85,13 @@ func Validate(podKey string, o state.ExecOptions) error {
 	}
 
 	return errs.Err()
+}
+
+func checkPodKey(errs *validation.FieldErrors, key string) {
+	namespace, name, _ := strings.Cut(key, "/")
+	if manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
+		errs.Addf("podKey", "is %.80q; must be a pod's namespace/name", key)
+	}
 }
 
 // link is one end of a connection. It may have one reader and many writers.
@@ -161,6 +153,17 @@ func (w frameWriter) Write(b []byte) (n int, err error) {
 
 // Call runs a command through a connection that Serve has the other end of, and closes it.
 func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
+	s := start{Container: o.Container, TTY: o.TTY}
+	for _, word := range o.Command {
+		s.Command = append(s.Command, []byte(word))
+	}
+
+	_, err := exchange(ctx, c, s, session.Streams{Stdin: o.Stdin, Stdout: o.Stdout, Stderr: o.Stderr, Resize: o.Resize})
+	return err
+}
+
+// exchange sends the first frame, carries the streams until the result has come, and closes the connection.
+func exchange(ctx context.Context, c net.Conn, s start, o session.Streams) (answer, error) {
 	var beside sync.WaitGroup
 	defer beside.Wait()
 	defer c.Close()
@@ -169,11 +172,8 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 	defer cancel(nil)
 	defer context.AfterFunc(calling, func() { c.Close() })()
 
-	l, s := &link{conn: c}, start{Container: o.Container, Stdin: o.Stdin != nil, TTY: o.TTY}
-	for _, word := range o.Command {
-		s.Command = append(s.Command, []byte(word))
-	}
-
+	l := &link{conn: c}
+	s.Stdin = o.Stdin != nil
 	if l.sendJSON(kindStart, s) == nil { // otherwise the read fails too
 		beside.Go(func() { l.keepAlive(calling) })
 		beside.Go(func() { l.sendSizes(calling, o.Resize) })
@@ -181,7 +181,7 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 
 	// Other input is only held back by the connection, so that it does not depend on the output being read.
 	var unread chan struct{}
-	if o.TTY {
+	if s.TTY {
 		unread = make(chan struct{}, window)
 	}
 	if o.Stdin != nil {
@@ -192,8 +192,8 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 		kind, data, err := l.receive()
 		switch to := map[byte]io.Writer{kindStdout: o.Stdout, kindStderr: o.Stderr}[kind]; {
 		case err != nil:
-			return cmp.Or(context.Cause(calling),
-				fmt.Errorf("cluster: the connection to the command broke off (%s): %w",
+			return answer{}, cmp.Or(context.Cause(calling),
+				fmt.Errorf("cluster: the connection to the pod broke off (%s): %w",
 					err.Error(), io.ErrUnexpectedEOF))
 		case kind == kindResult:
 			return decodeResult(data)
@@ -201,7 +201,7 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 			<-unread
 		case to != nil:
 			if _, err := to.Write(data); err != nil {
-				return fmt.Errorf("cluster: writing the command's output: %w", err)
+				return answer{}, fmt.Errorf("cluster: writing the output: %w", err)
 			}
 		}
 	}
@@ -226,7 +226,7 @@ func (l *link) sendInput(ctx context.Context, input io.Reader, unread chan<- str
 			_ = l.send(kindStdin, nil)
 			return
 		case err != nil:
-			fail(fmt.Errorf("cluster: reading the command's input: %w", err))
+			fail(fmt.Errorf("cluster: reading the input: %w", err))
 			return
 		}
 	}
@@ -245,44 +245,27 @@ func (l *link) sendSizes(ctx context.Context, sizes <-chan workload.TerminalSize
 	}
 }
 
-func decodeResult(data []byte) error {
-	var r result
-	switch err := json.Unmarshal(data, &r); {
-	case err != nil || r.Error == "":
-		return err
-	case r.Code != 0:
-		return &state.ExitError{Code: r.Code, Message: r.Error}
-	case r.Field != nil:
-		return r.Field
-	case kinds[r.Kind] != nil:
-		return fmt.Errorf("%s%.0w", r.Error, kinds[r.Kind]) // only for errors.Is
-	}
-
-	return errors.New(r.Error)
-}
-
-func describeResult(err error) (r result) {
-	if err == nil {
-		return r
-	}
-
-	r.Error = cmp.Or(err.Error(), "it has failed")
-	r.Field, _ = errors.AsType[*clusterparts.FieldError](err)
-	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) {
-		r.Code = max(coded.ExitCode(), 0)
-	}
-
-	for name, kind := range kinds {
-		if errors.Is(err, kind) {
-			r.Kind = name
-		}
-	}
-
-	return r
-}
-
 // Serve answers a Call with run, whose context ends when the caller has gone. It closes the connection.
 func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.ExecOptions) error) error {
+	return serve(ctx, c, func(ctx context.Context, s start, streams session.Streams) (answer, error) {
+		o := state.ExecOptions{
+			Container: s.Container,
+			Stdin:     streams.Stdin,
+			Stdout:    streams.Stdout,
+			Stderr:    streams.Stderr,
+			TTY:       s.TTY,
+			Resize:    streams.Resize,
+		}
+		for _, word := range s.Command {
+			o.Command = append(o.Command, string(word))
+		}
+
+		return answer{}, run(ctx, o)
+	})
+}
+
+// serve is the other end of exchange.
+func serve(ctx context.Context, c net.Conn, run func(context.Context, start, session.Streams) (answer, error)) error {
 	var beside sync.WaitGroup
 	defer beside.Wait()
 	defer c.Close()
@@ -307,19 +290,9 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	input, toInput := io.Pipe()
 	sizes := make(chan workload.TerminalSize, 1)
 
-	o := state.ExecOptions{
-		Container: s.Container,
-		Stdout:    frameWriter{l, kindStdout},
-		Stderr:    frameWriter{l, kindStderr},
-		TTY:       s.TTY,
-		Resize:    sizes,
-	}
-	for _, word := range s.Command {
-		o.Command = append(o.Command, string(word))
-	}
-
+	streams := session.Streams{Stdout: frameWriter{l, kindStdout}, Stderr: frameWriter{l, kindStderr}, Resize: sizes}
 	if s.Stdin {
-		o.Stdin = input
+		streams.Stdin = input
 	}
 
 	gone := make(chan struct{})
@@ -336,9 +309,9 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 		close(gone)
 	})
 
-	err = run(ctx, o)
+	values, err := run(ctx, s, streams)
 	input.Close()
-	err = l.sendJSON(kindResult, describeResult(err))
+	err = l.sendJSON(kindResult, describeResult(values, err))
 
 	select { // to close with input unread would reset the connection, and could lose the result
 	case <-gone:

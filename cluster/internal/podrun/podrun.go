@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
@@ -63,6 +64,7 @@ type Run struct {
 	since        atomic.Int64 // in Unix seconds
 	output       atomic.Pointer[string]
 	identity     atomic.Pointer[runner.Identity]
+	backend      atomic.Pointer[session.Backend]
 	probes       Probes
 	pausing      pausing
 

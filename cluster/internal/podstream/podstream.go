@@ -1,5 +1,5 @@
-// Package podstream connects a caller on any node with a pod on any node, for the pod's log, a command in the pod, or
-// a connection to one of its ports.
+// Package podstream connects a caller on any node with a pod on any node, for the pod's log, a command in the pod, a
+// session, or a connection to one of its ports.
 //
 // A [Client] finds the pod's node and sends the request there, even if that is the local node. A [Server] answers on
 // the pod's node. Each request names the pod's placement, so it never reaches a later copy of the pod. Packages podlog

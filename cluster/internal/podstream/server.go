@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
@@ -20,6 +21,7 @@ import (
 type Pods interface {
 	Exec(ctx context.Context, key string, placement uint64, container string, e runner.Exec) error
 	DialPod(ctx context.Context, key string, placement uint64, port uint16) (net.Conn, error)
+	Session(key string, placement uint64, container string) (_ session.Backend, ended <-chan struct{}, _ error)
 }
 
 // Server is the side of the streams on a pod's node. Set the fields before calling Handlers.
@@ -39,9 +41,10 @@ type Server struct {
 func (s *Server) Handlers() map[string]peer.Handler {
 	logs := &podlog.Server{Logs: s.Logs, Ended: s.hasPlacementEnded, KeepAlive: s.KeepAlive}
 	return map[string]peer.Handler{
-		podlog.Request:  logs.Accept,
-		podexec.Request: s.acceptExec,
-		dialRequest:     s.acceptDial,
+		podlog.Request:         logs.Accept,
+		podexec.Request:        s.acceptExec,
+		dialRequest:            s.acceptDial,
+		podexec.SessionRequest: s.acceptSession,
 	}
 }
 

@@ -16,16 +16,23 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 
+var errNoTerminal = fmt.Errorf("cluster: Processes has no terminals: %w", errors.ErrUnsupported)
+
 // runExec runs a command beside the pod's process. One without streams is a probe.
 func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) error {
 	if e.TTY {
-		return fmt.Errorf("cluster: Processes has no terminals: %w", errors.ErrUnsupported)
+		return errNoTerminal
 	}
 	if e.Stdin == nil && e.Stdout == nil && e.Stderr == nil {
 		return s.runProbe(ctx, p, e.Command)
 	}
 
-	cmd, err := s.buildCommand(s.pod, e.Command)
+	return s.runWithStreams(ctx, p, s.pod, e)
+}
+
+// runWithStreams takes the command's variables and directory from pod.
+func (s *processRun) runWithStreams(ctx context.Context, p *process, pod runner.Running, e runner.Exec) error {
+	cmd, err := s.buildCommand(pod, e.Command)
 	if err != nil {
 		return err
 	}
@@ -44,7 +51,7 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	err = s.startProbe(p, cmd)
 	closeFiles(stdin, stdout, stderr)
 	if err != nil {
-		return errors.New(s.hideValues(err.Error(), s.pod))
+		return errors.New(s.hideValues(err.Error(), pod))
 	}
 
 	go func() { // nothing can end its Read

@@ -160,6 +160,7 @@ func (s *processRun) startAndSupervise(ctx context.Context) error {
 func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 	s.identify(p)
 	s.offerResize(p)
+	s.offerSession(p)
 	s.pod.Agent.Started(func(ctx context.Context, e runner.Exec) error { return s.runExec(ctx, p, e) })
 	s.pod.MeasureWith(func() runner.Usage { return s.measure(p) })
 	var helpers sync.WaitGroup

@@ -1,0 +1,158 @@
+package podexec
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// Dialer is how the calls of a session reach a pod. Both fields are required.
+type Dialer struct {
+	// UntilClosed returns a context that also ends when the node or the client is closed.
+	UntilClosed func(context.Context) (context.Context, context.CancelFunc)
+	// Dial sends a [SessionRequest], and returns its connection.
+	Dial func(ctx context.Context, podKey, container string) (net.Conn, error)
+}
+
+// NewSession returns a session that sends each call through a connection of its own, to [ServeSession].
+func NewSession(d Dialer, podKey string) *session.Session {
+	return session.New(func(container string) session.Backend {
+		c := &caller{dialer: d, podKey: podKey, container: container}
+		return session.Backend{
+			Run:       c.runCommand,
+			Start:     c.startCommand,
+			Attach:    c.attachCommand,
+			Signal:    c.signalCommand,
+			Remove:    c.removeCommand,
+			Commands:  c.listCommands,
+			WriteFile: c.uploader(methodWriteFile),
+			CopyIn:    c.uploader(methodCopyIn),
+			ReadFile:  c.downloader(methodReadFile),
+			CopyOut:   c.downloader(methodCopyOut),
+			Snapshot:  c.takeSnapshot,
+		}
+	})
+}
+
+// caller sends the calls for one container.
+type caller struct {
+	dialer            Dialer
+	podKey, container string
+}
+
+func (c *caller) sendCall(ctx context.Context, q call, streams session.Streams) (answer, error) {
+	errs := validation.FieldErrors{Object: "Session"}
+	checkPodKey(&errs, c.podKey)
+	if c.container != "" && manifest.DNSLabel(c.container) != "" {
+		errs.Addf("Container", "is %.80q; must be a container's name", c.container)
+	}
+	if err := errs.Err(); err != nil {
+		return answer{}, err
+	}
+
+	ctx, release := c.dialer.UntilClosed(ctx)
+	defer release()
+
+	conn, err := c.dialer.Dial(ctx, c.podKey, c.container)
+	if err != nil {
+		return answer{}, err
+	}
+
+	return exchange(ctx, conn, start{Call: &q, TTY: q.Command.TTY}, streams)
+}
+
+func (c *caller) runCommand(ctx context.Context, command session.Command, streams session.Streams) error {
+	_, err := c.sendCall(ctx, call{Method: methodRun, Command: command}, streams)
+	return err
+}
+
+func (c *caller) startCommand(ctx context.Context, id string, command session.Command) error {
+	_, err := c.sendCall(ctx, call{Method: methodStart, Name: id, Command: command}, session.Streams{})
+	return err
+}
+
+// attachCommand counts the output here, since what the node has sent may not have arrived.
+func (c *caller) attachCommand(ctx context.Context, id string, opts session.AttachOptions) (int64, error) {
+	next := opts.Offset
+	q := call{Method: methodAttach, Name: id, Offset: opts.Offset, NoWait: opts.NoWait, CloseStdin: opts.CloseStdin}
+
+	a, err := c.sendCall(ctx, q, session.Streams{
+		Stdin:  opts.Stdin,
+		Stdout: offsetWriter{opts.Stdout, &next},
+		Stderr: offsetWriter{opts.Stderr, &next},
+		Resize: opts.Resize,
+	})
+	if errors.Is(err, session.ErrDropped) {
+		next = max(next, a.Next)
+	}
+
+	return next, err
+}
+
+func (c *caller) signalCommand(ctx context.Context, id string, signal int) error {
+	_, err := c.sendCall(ctx, call{Method: methodSignal, Name: id, Signal: signal}, session.Streams{})
+	return err
+}
+
+func (c *caller) removeCommand(ctx context.Context, id string) error {
+	_, err := c.sendCall(ctx, call{Method: methodRemove, Name: id}, session.Streams{})
+	return err
+}
+
+func (c *caller) listCommands(ctx context.Context) ([]session.CommandStatus, error) {
+	a, err := c.sendCall(ctx, call{Method: methodCommands}, session.Streams{})
+	return a.Commands, err
+}
+
+func (c *caller) uploader(method string) func(context.Context, string, io.Reader, session.WriteOptions) error {
+	return func(ctx context.Context, path string, from io.Reader, opts session.WriteOptions) error {
+		_, err := c.sendCall(ctx, call{Method: method, Name: path, Write: opts}, session.Streams{Stdin: from})
+		return err
+	}
+}
+
+// downloader keeps to the limit here too, since the pod's node may be compromised.
+func (c *caller) downloader(method string) func(context.Context, string, io.Writer, session.ReadOptions) error {
+	return func(ctx context.Context, path string, to io.Writer, opts session.ReadOptions) error {
+		limited := &limitedWriter{to: to, left: opts.MaxBytes}
+		_, err := c.sendCall(ctx, call{Method: method, Name: path, Read: opts}, session.Streams{Stdout: limited})
+		return err
+	}
+}
+
+func (c *caller) takeSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
+	a, err := c.sendCall(ctx, call{Method: methodSnapshot, Name: name, Snapshot: opts}, session.Streams{})
+	return a.Image, err
+}
+
+// offsetWriter advances an offset by what its writer has taken.
+type offsetWriter struct {
+	to     io.Writer
+	offset *int64
+}
+
+func (w offsetWriter) Write(p []byte) (int, error) {
+	n, err := w.to.Write(p)
+	*w.offset += int64(n)
+	return n, err
+}
+
+type limitedWriter struct {
+	to   io.Writer
+	left int64
+}
+
+func (w *limitedWriter) Write(p []byte) (int, error) {
+	w.left -= int64(len(p))
+	if w.left < 0 {
+		return 0, fmt.Errorf("%w: the pod's node sends more than MaxBytes", session.ErrLimit)
+	}
+
+	return w.to.Write(p)
+}

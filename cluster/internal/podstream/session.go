@@ -1,0 +1,59 @@
+package podstream
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Session implements Node.Session.
+func (c *Client) Session(podKey string) *session.Session {
+	return podexec.NewSession(podexec.Dialer{UntilClosed: c.cfg.UntilStopped, Dial: c.dialSession}, podKey)
+}
+
+func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn, error) {
+	pod, err := c.findPlacedPod(ctx, podKey)
+	if err != nil {
+		return nil, err
+	}
+
+	container, err := findContainer(pod, name)
+	if err != nil {
+		return nil, err
+	}
+
+	target := podexec.Target{Pod: podKey, Placement: pod.Status.Placement, Container: container.Name}
+	conn, err := c.cfg.Dial(ctx, pod.Status.Node, podexec.SessionRequest, target)
+	if errors.Is(err, peer.ErrUnknownRequest) {
+		return nil, fmt.Errorf("%w: node %s is too old for sessions", raftstore.ErrVersion, pod.Status.Node)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	return conn, nil
+}
+
+func (s *Server) acceptSession(_ string, args json.RawMessage) (func(context.Context, *peer.Conn) error, error) {
+	var to podexec.Target
+	if err := s.decodeTarget(args, &to); err != nil {
+		return nil, err
+	}
+
+	find := func() (*session.Session, <-chan struct{}, error) {
+		backend, ended, err := s.Pods.Session(to.Pod, to.Placement, to.Container)
+		if err != nil {
+			return nil, nil, err
+		}
+		return session.New(func(string) session.Backend { return backend }), ended, nil
+	}
+
+	return func(ctx context.Context, c *peer.Conn) error { return podexec.ServeSession(ctx, c, find) }, nil
+}
