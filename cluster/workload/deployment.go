@@ -276,7 +276,8 @@ func (r *plan) deleteSurplusPods(t TemplateStatus) {
 	}
 
 	pods.byValue.Scan(func(p *indexedPod) bool {
-		if p.available && t.Replicas > 0 || r.room == 0 {
+		isRanked := p.available || pods.priced > 0 && p.isHealthy() // by deleteCrowdedPods
+		if isRanked && t.Replicas > 0 || r.room == 0 {
 			return false
 		}
 		if !r.deleted[p] && r.deletePod(p) {
@@ -290,24 +291,28 @@ func (r *plan) deleteSurplusPods(t TemplateStatus) {
 	}
 }
 
-// deleteCrowdedPods deletes n pods from the nodes that have the most, so that the rest stay spread out.
-func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
-	type candidate struct {
-		*indexedPod
-		neighbours int // on its node, that are worth more
-	}
+type crowdedPod struct {
+	*indexedPod
+	neighbours int // on its node, that are worth more
+}
 
-	var candidates []candidate
+// deleteCrowdedPods deletes the n cheapest pods. Among equals it takes from the nodes that have the most, so that the
+// rest stay spread out.
+func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
+	var candidates []crowdedPod
 	onNode := map[string]int{}
 	pods.byValue.Reverse(func(p *indexedPod) bool {
 		if !r.deleted[p] {
-			candidates = append(candidates, candidate{p, onNode[p.Status.Node]})
+			candidates = append(candidates, crowdedPod{p, onNode[p.Status.Node]})
 			onNode[p.Status.Node]++
 		}
 		return true
 	})
 
-	sorting.Stable(candidates, func(a, b candidate) int { return a.neighbours - b.neighbours })
+	sorting.Stable(candidates, func(a, b crowdedPod) int {
+		return cmp.Or(compareByCost(b.indexedPod, a.indexedPod), a.neighbours-b.neighbours)
+	})
+
 	for _, c := range slices.Backward(candidates[len(candidates)-n:]) {
 		r.deletePod(c.indexedPod)
 	}

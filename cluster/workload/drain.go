@@ -81,7 +81,7 @@ func (r *plan) replaceLeavingPods(surge int) {
 
 	r.successors = min(left, surge)
 	if left > 0 {
-		s.addMessage("replaces " + pluralize(left, "pod") + " for a drain")
+		s.addMessage("replaces " + pluralize(left, "pod") + chooseWord(r.in.evensOut, " to even out", " for a drain"))
 	}
 }
 

@@ -32,6 +32,7 @@ type ownerController struct {
 	daemonSets  map[string]*managedSet // those of sets that follow the nodes
 	nodes       map[string]*scheduler.Node
 	nodesSynced bool
+	nodeHistory nodeHistory
 	draining    map[string]bool          // nodes
 	rollingOn   multiMap[string, string] // the keys of the rows with Set.RollOn, by the namespace of their set
 	adoption    adoptionIndex
@@ -67,6 +68,8 @@ type managedSet struct {
 	skewed    bool
 	plannedAt time.Time // of a DaemonSet
 	busyAt    time.Time // when its row or one of its pods last changed
+
+	rebalancing *rebalancing // nil without Set.Rebalance
 
 	status    Status // of the last plan
 	stored    Status // as in the store
@@ -195,8 +198,19 @@ func (c *ownerController) watchNodes(ctx context.Context, due func(string)) erro
 			return err
 		},
 		clusterparts.In(c.Nodes,
-			func(n scheduler.Node) error { return noteChange(func() string { c.nodes[n.Name] = &n; return n.Name }) },
-			func(name string) error { return noteChange(func() string { delete(c.nodes, name); return name }) }))
+			func(n scheduler.Node) error {
+				return noteChange(func() string { c.storeNode(n.Name, &n); return n.Name })
+			},
+			func(name string) error { return noteChange(func() string { c.storeNode(name, nil); return name }) }))
+}
+
+// storeNode adds or replaces a node; nil removes it. The caller holds mu.
+func (c *ownerController) storeNode(name string, n *scheduler.Node) {
+	c.nodeHistory.noteNode(name, c.nodes[name], n)
+	c.nodes[name] = n
+	if n == nil {
+		delete(c.nodes, name)
+	}
 }
 
 func (c *ownerController) forgetSet(key string) {
@@ -241,6 +255,9 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if err := c.followConfig(ctx, m); err != nil {
 		return 0, err
 	}
+	if err := c.awaitDeletionCosts(ctx, m); err != nil {
+		return 0, err
+	}
 
 	if wait := m.paceDaemonSet(); wait > 0 {
 		return wait, nil
@@ -269,6 +286,7 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		return 0, err
 	}
 
+	m.addRebalancedPods(&in)
 	changes, err := c.planWithinBudgets(ctx, m, in)
 	c.noteOwnership(m, &changes, offers)
 	c.completeChanges(m, &changes)
@@ -289,6 +307,14 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 
 	if err != nil {
 		return retryIfOutdated(after, err)
+	}
+
+	nextRound, err := c.rebalanceSet(ctx, m, &changes)
+	if err != nil {
+		return retryIfOutdated(0, err)
+	}
+	if nextRound > 0 {
+		return soonerOf(after, nextRound), nil
 	}
 
 	if after == 0 {

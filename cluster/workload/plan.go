@@ -42,6 +42,7 @@ type Input struct {
 	Limit int
 
 	replicaSets []*foundReplicaSet     // for a Deployment of Tables.Manifests
+	evensOut    bool                   // Leaving is for Set.Rebalance
 	isNameTaken func(name string) bool // by a pod without a set; may be nil
 }
 

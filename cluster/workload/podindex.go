@@ -37,6 +37,7 @@ type podIndex struct {
 type indexedPod struct {
 	*Pod
 	available bool
+	cost      int32 // see AnnotationDeletionCost
 }
 
 // isTroubled reports whether an active pod is not available for a reason that it can give.
@@ -65,6 +66,7 @@ type templatePods struct {
 	refused   intSet // among waiting
 	ready     int
 	available int
+	priced    int // those with a cost
 }
 
 func newPodIndex(minReady time.Duration) *podIndex {
@@ -96,6 +98,12 @@ func compareByValue(a, b *indexedPod) int {
 	if c := a.progressRank() - b.progressRank(); c != 0 {
 		return c
 	}
+	if c := compareByAvailability(a, b); c != 0 { // before the cost, or an update would exceed MaxUnavailable
+		return c
+	}
+	if a.cost != b.cost {
+		return cmp.Compare(a.cost, b.cost)
+	}
 	if c := b.Status.ReadySince.Compare(a.Status.ReadySince); c != 0 && a.isHealthy() {
 		return c
 	}
@@ -125,7 +133,7 @@ func (x *podIndex) putPod(p *Pod) {
 	if other := x.byNumber[p.Origin.Number]; other != nil { // it is gone, and its removal is yet to be reported
 		x.dropPod(other.Name)
 	}
-	x.tallyPod(&indexedPod{Pod: p, available: p.isHealthy() && x.minReady == 0}, true)
+	x.tallyPod(&indexedPod{Pod: p, available: p.isHealthy() && x.minReady == 0, cost: p.deletionCost()}, true)
 }
 
 func (x *podIndex) dropPod(name string) {
@@ -218,6 +226,10 @@ func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
 
 	if p.Status.Node == "" {
 		x.counts.Pending += sign
+	}
+
+	if p.cost != 0 {
+		t.priced += sign
 	}
 
 	if p.AwaitsAdmission() {

@@ -75,9 +75,9 @@ type Set struct {
 	// Pool sizes a Deployment by what [Table.Take] takes from it, in place of Replicas and Autoscale. The template of a
 	// pool may have any Restart. Default: none.
 	Pool *Pool `json:"pool,omitempty"`
-	// Rebalance moves pods of a Deployment or StatefulSet to nodes that have come or returned, until the scheduler would
-	// place no pod better. A pod that moves stops, and starts again under its name. Moves stay within MaxUnavailable and
-	// the disruption budgets. Default: a pod stays on its node.
+	// Rebalance evens out a Deployment or StatefulSet when nodes come or return: a pod moves if the scheduler prefers
+	// another node that has been up for 30 s, or longer after repeated outages. Pods move only while the set is
+	// Complete, within MaxSurge, MaxUnavailable and the disruption budgets. Default: a pod stays on its node.
 	Rebalance bool `json:"rebalance,omitempty"`
 
 	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next six fields. Default RollingUpdate.
