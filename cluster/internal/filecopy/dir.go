@@ -1,0 +1,157 @@
+package filecopy
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Dir returns the Tree of a plain directory, on any system. As in a container, an absolute link begins at that
+// directory, and ".." ends there. The tree has this process's rights.
+func Dir(root *os.Root) Tree { return dirTree{root} }
+
+// dirTree follows links itself, only to give them that meaning. It is os.Root that keeps each call inside.
+type dirTree struct{ root *os.Root }
+
+// resolve returns a path for os.Root without links. The file must exist.
+func (t dirTree) resolve(name string) (string, error) {
+	reached, left := "/", strings.Split(name, "/")
+	for links := 0; len(left) > 0; {
+		next := path.Join(reached, left[0])
+		left = left[1:]
+
+		info, err := t.root.Lstat("." + next)
+		switch {
+		case err != nil:
+			return "", err
+		case info.Mode().Type() == fs.ModeSymlink:
+			links++
+		case !info.IsDir() && len(left) > 0:
+			return "", syscall.ENOTDIR
+		default:
+			reached = next
+			continue
+		}
+
+		if links > maxLinks {
+			return "", syscall.ELOOP
+		}
+
+		target, err := t.root.Readlink("." + next)
+		if err != nil {
+			return "", err
+		}
+
+		target = filepath.ToSlash(target)
+		if path.IsAbs(target) {
+			reached = "/"
+		}
+		left = append(strings.Split(target, "/"), left...)
+	}
+
+	return "." + reached, nil
+}
+
+// at calls use with the path for os.Root of a file that need not exist, and may be a link.
+func (t dirTree) at(name string, use func(string) error) error {
+	dir, last := Split(name)
+	resolved, err := t.resolve(dir + "/")
+	if err != nil {
+		return err
+	}
+	return use("." + path.Join("/", resolved, last))
+}
+
+func (t dirTree) atBoth(from, to string, use func(from, to string) error) error {
+	return t.at(from, func(from string) error {
+		return t.at(to, func(to string) error { return use(from, to) })
+	})
+}
+
+func (t dirTree) Stat(name string) (fs.FileInfo, error) {
+	resolved, err := t.resolve(name)
+	if err != nil {
+		return nil, err
+	}
+	return t.root.Stat(resolved)
+}
+
+func (t dirTree) Lstat(name string) (info fs.FileInfo, err error) {
+	err = t.at(name, func(name string) error {
+		info, err = t.root.Lstat(name)
+		return err
+	})
+	return info, err
+}
+
+func (t dirTree) Readlink(name string) (target string, err error) {
+	err = t.at(name, func(name string) error {
+		target, err = t.root.Readlink(name)
+		return err
+	})
+	return filepath.ToSlash(target), err
+}
+
+func (t dirTree) Open(name string) (*os.File, error) {
+	resolved, err := t.resolve(name)
+	if err != nil {
+		return nil, err
+	}
+
+	if info, err := t.root.Stat(resolved); err == nil && !info.IsDir() && !info.Mode().IsRegular() {
+		return nil, ErrSpecial
+	}
+
+	return t.root.Open(resolved)
+}
+
+func (t dirTree) Create(name string, content io.Reader, with Attributes) error {
+	return t.at(name, func(name string) error {
+		f, err := t.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		if err != nil {
+			return err
+		}
+
+		_, err = io.Copy(struct{ io.Writer }{f}, content)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return err
+		}
+
+		return t.apply(name, with)
+	})
+}
+
+func (t dirTree) Mkdir(name string, mode fs.FileMode) error {
+	return t.at(name, func(name string) error { return t.root.Mkdir(name, mode) })
+}
+
+func (t dirTree) Symlink(target, name string) error {
+	return t.at(name, func(name string) error { return t.root.Symlink(target, name) })
+}
+
+func (t dirTree) Link(existing, name string) error { return t.atBoth(existing, name, t.root.Link) }
+
+func (t dirTree) Rename(from, to string) error { return t.atBoth(from, to, t.root.Rename) }
+
+func (t dirTree) Remove(name string) error { return t.at(name, t.root.Remove) }
+
+func (t dirTree) SetAttributes(name string, to Attributes) error {
+	resolved, err := t.resolve(name)
+	if err != nil {
+		return err
+	}
+	return t.apply(resolved, to)
+}
+
+func (t dirTree) apply(resolved string, a Attributes) error {
+	if err := t.root.Chtimes(resolved, time.Time{}, a.Modified); err != nil {
+		return err
+	}
+	return t.root.Chmod(resolved, a.Mode)
+}
