@@ -388,6 +388,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 
 	c.pod.Identify(c.identify(t.group))
 	c.offerResize(t.group)
+	c.pod.PauseWith(t.setPaused)
 	c.pod.MeasureWith(t.measure)
 	c.pod.Agent.AttachWith(t.attach)
 	c.pod.SessionWith(t.sessionBackend())

@@ -126,6 +126,7 @@ func (p Path) Usage() (memory int64, cpu time.Duration) {
 // Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes
 // have ended.
 func (p Path) Destroy() (err error) {
+	p.KillFrozen()
 	for _, hierarchy := range hierarchies() {
 		err = errors.Join(err, p.in(hierarchy).Destroy())
 	}

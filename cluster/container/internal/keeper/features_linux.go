@@ -6,6 +6,7 @@ import "slices"
 // before it plans a run that must not do without.
 const (
 	FeatureImageVolumes = "imageVolumes" // Source.Image
+	FeatureFreeze       = "freeze"       // SetPaused and WhileFrozen
 
 	FeatureUsers   = "users"   // Plan.FirstID
 	FeatureRecords = "records" // Log.Records
@@ -14,6 +15,7 @@ const (
 // Features are those that a keeper of this program announces. Tests remove some before Main.
 var Features = []string{
 	FeatureImageVolumes,
+	FeatureFreeze,
 	FeatureUsers,
 	FeatureRecords,
 }

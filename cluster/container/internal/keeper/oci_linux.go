@@ -42,7 +42,8 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 
 	// The environment is not the keeper's: the runtimes act on variables such as NOTIFY_SOCKET and LISTEN_FDS.
 	attributes := &syscall.ProcAttr{Dir: "/", Env: []string{"PATH=" + os.Getenv("PATH")}, Sys: &syscall.SysProcAttr{}}
-	if args[0] == "create" { // its thread is locked; the next keeper must not find a container that is still being made
+	if args[0] == "create" || args[0] == "pause" || args[0] == "resume" {
+		// Its thread is locked. The next keeper must not find a container that is still being changed.
 		attributes.Sys.Pdeathsig = unix.SIGKILL
 	}
 

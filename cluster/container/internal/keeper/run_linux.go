@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
@@ -40,6 +39,7 @@ type run struct {
 	place   fs.FileInfo // of dir
 	plan    Plan
 	streams streams
+	freezer freezer
 	doomed  context.Context // ends when it is to be killed
 	kill    context.CancelCauseFunc
 
@@ -69,7 +69,10 @@ func (r *run) live(begin func() error) {
 	close(r.begun)
 
 	if r.process != nil {
-		stop := context.AfterFunc(r.doomed, func() { r.process.signal(unix.SIGKILL) })
+		stop := context.AfterFunc(r.doomed, func() {
+			r.process.signal(unix.SIGKILL)
+			r.plan.Cgroup.KillFrozen()
+		})
 		if r.startErr != nil {
 			r.kill(r.startErr)
 		}
@@ -261,6 +264,7 @@ func (r *run) adopt() (err error) {
 	}
 
 	r.adopted = true
+	r.adoptFreezer()
 	r.holdMountNS()
 	_ = r.openFIFOs() // it may have closed its input
 	_ = r.release()   // fails unless that keeper died just before it
@@ -279,20 +283,15 @@ func (r *run) holdMountNS() {
 // findMountNS is for a run whose first process had ended before this keeper came. The others still have its writable
 // layer as their root.
 func (r *run) findMountNS() {
-	layer := "/" + filepath.Join(r.ref.Pod, r.ref.Run, upperDir) + ","
 	for _, pid := range procfs.PIDs() {
 		ns, err := os.Open(procfs.Path(pid, "ns/mnt"))
 		if err != nil { // it has ended, or is another user's
 			continue
 		}
 
-		mounts, _ := os.ReadFile(procfs.Path(pid, "mountinfo"))
-		for line := range strings.Lines(string(mounts)) {
-			fields := strings.Fields(line)
-			if len(fields) > 4 && fields[4] == "/" && strings.Contains(line, layer) && isMountNSOf(ns, pid) {
-				r.mountNS = ns
-				return
-			}
+		if hasLayerAsRoot(pid, r.ref) && isMountNSOf(ns, pid) {
+			r.mountNS = ns
+			return
 		}
 
 		ns.Close()
@@ -314,6 +313,8 @@ func (r *run) stop() {
 	r.mu.Unlock()
 
 	<-r.begun
+	r.thawForGood()
+
 	r.calling.Lock()
 	defer r.calling.Unlock()
 

@@ -117,6 +117,8 @@ func (s *server) serveCall(c *net.UnixConn) {
 		err = s.serveExec(c, m)
 	case m.Op == opAttach:
 		err = s.serveAttach(c, m)
+	case m.Op == opPause || m.Op == opResume || m.Op == opHold:
+		err = s.serveFreezer(c, m)
 	case m.Op == opRemove:
 		err = s.remove(m.Ref)
 	case m.Op == opRelease:
@@ -302,9 +304,11 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 	// The runtime is not cut short, or it could leave a process that nobody knows.
 	var p *process
 	var terminal *os.File
-	err = r.withRunDir(func() (err error) {
-		p, terminal, err = r.spawn(context.Background(), m.files, m.TTY, args...)
-		return err
+	err = r.whileThawed(func() error {
+		return r.withRunDir(func() (err error) {
+			p, terminal, err = r.spawn(context.Background(), m.files, m.TTY, args...)
+			return err
+		})
 	})
 
 	m.files.close()
