@@ -52,6 +52,10 @@ type ClusterPolicy struct {
 	// resolver enforces that, and no Enforcer does. In JSON the field is [AnnotationRestrictDNS]. Default: a pod that
 	// reaches a resolver can send it any name.
 	RestrictDNS bool
+
+	// Owner is as in [NetworkPolicy]. If Owner is a pod's key and Subject is zero, the cluster's table makes exactly
+	// that pod the subject.
+	Owner string
 }
 
 // ClusterRule applies Action to flows that match one of Peers and one of Ports.

@@ -121,6 +121,7 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	})
 
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
+	p.Owner, p.Annotations = decodeOwner(p.Annotations)
 	p.decodeRestrictDNS()
 	f.endPhase()
 	p.validate(f)
@@ -239,7 +240,7 @@ func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 		Metadata: manifest.Meta{
 			Name:        p.Name,
 			Labels:      p.Labels,
-			Annotations: encodeLimits(p.encodeRestrictDNS(), p.limitFields()),
+			Annotations: encodeLimits(encodeOwner(p.Owner, p.encodeRestrictDNS()), p.limitFields()),
 		},
 		Spec: clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
 	}

@@ -33,6 +33,12 @@ type NetworkPolicy struct {
 	Types       []Direction            // empty: Ingress, plus Egress if there is an egress rule
 	Ingress     []Rule                 // empty: nothing may come in; ignored unless Types has Ingress
 	Egress      []Rule                 // empty: nothing may go out; ignored unless Types has Egress
+
+	// Owner is a key of a cluster's store, of at most 1,024 bytes, and has no effect in this package. Package cluster
+	// deletes the policy when that key does not exist, or was created after the policy was last written. If Owner is a
+	// pod's key and PodSelector is nil, the cluster's table makes the policy select exactly that pod. In JSON the field
+	// is the annotation [clusterparts.AnnotationOwner]. Default: none.
+	Owner string
 }
 
 // Rule allows the flows that match one of Peers and one of Ports.

@@ -146,6 +146,7 @@ func (f *validator) decodePolicySpec(j *policyJSON, p *NetworkPolicy) {
 	}
 
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
+	p.Owner, p.Annotations = decodeOwner(p.Annotations)
 }
 
 func (f *validator) decodePolicyRule(path, peers string, j ruleJSON) Rule {
@@ -240,7 +241,7 @@ func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 			Name:        p.Name,
 			Namespace:   p.Namespace,
 			Labels:      p.Labels,
-			Annotations: encodeLimits(p.Annotations, p.limitFields()),
+			Annotations: encodeLimits(encodeOwner(p.Owner, p.Annotations), p.limitFields()),
 		},
 		Spec: specJSON{PodSelector: p.PodSelector, PolicyTypes: p.Types},
 	}

@@ -12,6 +12,10 @@ import (
 
 // admitClusterPolicy also refuses a restriction of DNS that some pod could get around.
 func (f tableFactory) admitClusterPolicy(tx *raftstore.Tx, key string, old, p *netpolicy.ClusterPolicy) error {
+	if err := f.defaultSubject(tx, key, p); err != nil {
+		return err
+	}
+
 	admit := admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) {
 		return nil, &p.Name
 	})

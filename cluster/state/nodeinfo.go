@@ -79,6 +79,9 @@ type NodeStatus struct {
 	RefusesImages bool `json:"refusesImages,omitempty"`
 	// PausesPods means that the node answers workload.Pods.Pause. A node of an earlier version does not.
 	PausesPods bool `json:"pausesPods,omitempty"`
+	// HostPortsSession equals Session if the node's version chooses the host ports of 0. A flag would not do, since an
+	// earlier version leaves the field in the row.
+	HostPortsSession uint64 `json:"hostPortsSession,omitempty"`
 	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr
 	// is 0.
 	Worker bool `json:"worker,omitempty"`

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -64,7 +65,9 @@ type PodNetwork struct {
 	// NodeBits is the size of each node's share of Pods, in bits of the address: 3 to 16. NodeBits must never change.
 	// Default 8, which is a /24 or a /120, and allows 253 pods on a node.
 	NodeBits int
-	// Ports are the first and the last port that SharedAddress gives to pods. Default 20000 to 29999.
+	// Ports are the first and the last port that a node gives to pods: with SharedAddress for all their ports, and
+	// with Namespaces for host ports of 0. Keep the range apart from the node ports, 30000 to 32767, and from the
+	// kernel's ephemeral ports. Default 20000 to 29999.
 	Ports [2]uint16
 	// Masquerade lets pods in the mode Namespaces reach addresses outside the cluster, with their node's address as the
 	// source. Default: the packets leave with the pod's own address.
@@ -156,7 +159,7 @@ func (p *PodNetwork) defaultServices() (ranges []netip.Prefix) {
 
 // completePorts is for the mode SharedAddress, in which pods get ports.
 func (p *PodNetwork) completePorts(errs *validation.FieldErrors) {
-	p.Ports = cmp.Or(p.Ports, [2]uint16{20000, 29999})
+	p.Ports = cmp.Or(p.Ports, ipam.DefaultPodPorts)
 	if p.Ports[0] == 0 || p.Ports[0] > p.Ports[1] {
 		errs.Addf("Ports", "is %v; must be a first and a last port", p.Ports)
 	}
@@ -167,8 +170,12 @@ func (p *PodNetwork) completePorts(errs *validation.FieldErrors) {
 
 // completePodRanges is for the modes in which pods get addresses.
 func (p *PodNetwork) completePodRanges(errs *validation.FieldErrors) {
-	if p.Ports != [2]uint16{} {
-		errs.Addf("Mode", "is %s; Ports needs SharedAddress", p.Mode)
+	switch {
+	case p.Ports == [2]uint16{}: // it stays so, since a worker of an earlier version refuses any other value
+	case p.Mode != Namespaces:
+		errs.Addf("Mode", "is %s; Ports needs SharedAddress or Namespaces", p.Mode)
+	case p.Ports[0] == 0 || p.Ports[0] > p.Ports[1] || ipam.HasNodePorts(p.Ports):
+		errs.Addf("Ports", "is %v; must be a first and a last port, without the node ports 30000 to 32767", p.Ports)
 	}
 
 	p.NodeBits = cmp.Or(p.NodeBits, 8)

@@ -19,6 +19,10 @@ import (
 // stored policy may have one, and must stay valid.
 
 func (f tableFactory) admitNetworkPolicy(tx *raftstore.Tx, key string, old, p *netpolicy.NetworkPolicy) error {
+	if err := f.defaultPodSelector(tx, key, p); err != nil {
+		return err
+	}
+
 	admit := admitPolicy(f, "NetworkPolicy", func(p *netpolicy.NetworkPolicy) (*string, *string) {
 		return &p.Namespace, &p.Name
 	})

@@ -83,9 +83,10 @@ func NewTables(cfg Config) Tables {
 		_ = local.RaiseTxnLimit(maxTxnBytes) // it is in range
 	}
 
-	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log}
+	workloads := workload.NewTablesOn(store, log)
+	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log, workloads.Pods}
 	t := Tables{
-		Tables:      workload.NewTablesOn(store, log),
+		Tables:      workloads,
 		store:       store,
 		Secrets:     newSecrets(f),
 		Nodes:       newTable(f, schema.Nodes, admitNode),
@@ -114,6 +115,7 @@ type tableFactory struct {
 	runtime   *workload.Runtime
 	secretKey []byte
 	log       *slog.Logger
+	pods      *workload.Pods
 }
 
 func newTable[T any](

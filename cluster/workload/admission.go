@@ -64,6 +64,7 @@ func (t *Pods) AdmitTx(tx *raftstore.Tx, admitted table.Row[Pod]) error {
 	p.Status = PodStatus{Created: time.Now().UTC(), Serial: waiting.Status.Serial}
 
 	p.Gates = slices.DeleteFunc(slices.Clone(p.Gates), func(gate string) bool { return gate == GateAdmission })
+	p.keepIdentity(waiting)
 	p.listEphemeralClaims(waiting)
 	if err := p.Validate(); err != nil {
 		return err

@@ -135,7 +135,7 @@ type Resolver struct {
 
 // PortMapping forwards a port of the machine to a port of a pod.
 type PortMapping struct {
-	Host     uint16                `json:"host"`               // one of Pod.HostPorts; required
+	Host     uint16                `json:"host"`               // one of Pod.HostPorts; 0: one that the node chooses
 	Pod      uint16                `json:"pod"`                // required
 	Protocol clusterparts.Protocol `json:"protocol,omitempty"` // default TCP
 }

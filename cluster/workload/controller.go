@@ -87,7 +87,8 @@ type envCaches struct {
 	services *table.Cache[ownedService]
 	ledger   *budgetLedger
 
-	configMaps, secrets *table.Cache[string] // the versions of their values
+	configMaps, secrets       *table.Cache[string] // the versions of their values
+	policies, clusterPolicies *table.Cache[string] // their owners
 
 	began  time.Time
 	surges sync.Map // by owner: Changes.Surges of a Deployment's last plan
@@ -199,6 +200,9 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	caches.services = openCacheUnlessFailed(ctx, newOwnedServices(e.Store), &closers, &err)
 	caches.configMaps = openCacheUnlessFailed(ctx, newConfigVersions(e.Store, schema.ConfigMaps), &closers, &err)
 	caches.secrets = openCacheUnlessFailed(ctx, newConfigVersions(e.Store, schema.Secrets), &closers, &err)
+	caches.policies = openCacheUnlessFailed(ctx, newPolicyOwners(e.Store, schema.Policies), &closers, &err)
+	clusterPolicies := newPolicyOwners(e.Store, schema.ClusterPolicies)
+	caches.clusterPolicies = openCacheUnlessFailed(ctx, clusterPolicies, &closers, &err)
 	caches.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
 	caches.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
 	caches.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)

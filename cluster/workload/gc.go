@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -27,6 +28,28 @@ type garbageCollector struct {
 type dependent struct {
 	owner   string
 	created raftstore.Revision // of the owner; 0: any row with that key
+
+	// followsOwner means that the row is never written before its owner is created. Unlike created, that also tells
+	// owners apart for a row that was written in the transaction that created its owner.
+	followsOwner bool
+	written      raftstore.Revision // of such a row
+}
+
+func ownedBy(owner string, created raftstore.Revision) dependent {
+	return dependent{owner: owner, created: created}
+}
+
+// followingPod returns d for a row that a later pod with the same key must not inherit.
+func (d dependent) followingPod() dependent {
+	d.followsOwner = strings.HasPrefix(d.owner, podPrefix)
+	return d
+}
+
+func (d dependent) writtenAt(rev raftstore.Revision) dependent {
+	if d.followsOwner {
+		d.written = rev
+	}
+	return d
 }
 
 // ownedSet is the little that the leader keeps of each row of Tables.Sets.
@@ -35,21 +58,22 @@ type ownedSet struct {
 	OwnerCreated raftstore.Revision `json:"ownerCreated"`
 }
 
-func (s ownedSet) asDependent() dependent { return dependent{s.Owner, s.OwnerCreated} }
-func (s Set) asDependent() dependent      { return dependent{s.Owner, s.OwnerCreated} }
-func (c Claim) asDependent() dependent    { return dependent{c.Owner, c.OwnerCreated} }
+func (s ownedSet) asDependent() dependent { return ownedBy(s.Owner, s.OwnerCreated) }
+func (s Set) asDependent() dependent      { return ownedBy(s.Owner, s.OwnerCreated) }
+func (c Claim) asDependent() dependent    { return ownedBy(c.Owner, c.OwnerCreated) }
 
 func (p *Pod) asDependent() dependent {
 	if p.Status.Stop == Delete && !p.Finished() { // its node does the rest
 		return dependent{}
 	}
-	return dependent{p.Owner, p.Origin.Created}
+	return ownedBy(p.Owner, p.Origin.Created)
 }
 
 // isOrphaned interprets the result of reading the dependent's owner.
 func (d dependent) isOrphaned(owner raftstore.KV, err error) bool {
 	return d.owner != "" && (errors.Is(err, raftstore.ErrNotFound) ||
-		err == nil && d.created != 0 && d.created != owner.Create)
+		err == nil && d.created != 0 && d.created != owner.Create ||
+		err == nil && d.written != 0 && d.written < owner.Create)
 }
 
 func collectGarbage(ctx context.Context, env *Env) error {
@@ -63,6 +87,8 @@ func collectGarbage(ctx context.Context, env *Env) error {
 			watchOrphans(gc, gc.claims, Claim.asDependent),
 			watchOrphans(gc, gc.routes, Route.asDependent),
 			watchOrphans(gc, gc.services, ownedService.asDependent),
+			watchOrphans(gc, gc.policies, policyAsDependent),
+			watchOrphans(gc, gc.clusterPolicies, policyAsDependent),
 		},
 	})
 }
@@ -82,7 +108,7 @@ func watchOrphans[T any](
 				continue
 			}
 
-			switch d, rev := describe(ev.Value), c.Revision(); {
+			switch d, rev := describe(ev.Value).writtenAt(ev.Revision), c.Revision(); {
 			case d.owner == "" || d == owned && ev.Revision <= ownedAt:
 				// A later deletion finds this version in the cache.
 			case d.isOrphaned(gc.Store.Get(ctx, d.owner, raftstore.Local())):
@@ -162,6 +188,8 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 			gc.deleteOrphanedObject(ctx, owner), gc.deleteOrphanedServices(ctx, owner, orphaned),
 			deleteOrphans(ctx, gc.Env, routePrefix, gc.routes.By(ByOwner, owner), Route.asDependent, orphaned,
 				gc.Routes.DeleteTx),
+			gc.deleteOrphanedPolicies(ctx, schema.Policies, gc.policies.By(ByOwner, owner), orphaned),
+			gc.deleteOrphanedPolicies(ctx, schema.ClusterPolicies, gc.clusterPolicies.By(ByOwner, owner), orphaned),
 			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), ownedSet.asDependent, orphaned,
 				gc.Sets.DeleteTx),
 			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned,
@@ -190,7 +218,10 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []table.Row[T], describe func(T) dependent,
 	orphaned func(dependent) bool, deleteTx func(*raftstore.Tx, string) error,
 ) error {
-	rows = slices.DeleteFunc(rows, func(r table.Row[T]) bool { return !orphaned(describe(r.Value)) })
+	rows = slices.DeleteFunc(rows, func(r table.Row[T]) bool {
+		return !orphaned(describe(r.Value).writtenAt(r.Revision))
+	})
+
 	for len(rows) > 0 {
 		n := 0
 		_, err := env.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -199,7 +230,7 @@ func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []t
 				row := rows[n]
 				stored, err := tx.Get(prefix + row.Key)
 
-				d := describe(row.Value)
+				d := describe(row.Value).writtenAt(row.Revision)
 				if err != nil || stored.Mod != row.Revision || !d.isOrphaned(tx.Get(d.owner)) {
 					continue // a row that has changed is queued again
 				}

@@ -147,6 +147,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	}
 
 	r.readContainers(spec, claims)
+	r.readChosenHostPorts(path)
 	r.readVolumes(spec, claims)
 	r.readOwnResources(spec.takeObject("resources"))
 	if r.hasStandIns {

@@ -175,7 +175,7 @@ func (c *ownerController) writeOwnersTx(tx *raftstore.Tx, m *managedSet, changes
 	for i := range changes.Adopt {
 		err := c.changeOwnerTx(tx, &changes.Adopt[i], func(stored, planned *Pod) error {
 			isOfReplicaSet := slices.ContainsFunc(changes.replicaSets, func(a replicaSetAdoption) bool {
-				return stored.asOwned() == dependent{a.row.Key, a.row.Create}
+				return stored.asOwned() == ownedBy(a.row.Key, a.row.Create)
 			})
 			isRecognized := m.ownsPod(stored) && stored.Origin.Template == foreignTemplate
 			isFree := stored.isOrphan() || isOfReplicaSet || isRecognized
@@ -195,7 +195,7 @@ func (c *ownerController) writeOwnersTx(tx *raftstore.Tx, m *managedSet, changes
 	return nil
 }
 
-func (p *Pod) asOwned() dependent { return dependent{p.Owner, p.Origin.Created} }
+func (p *Pod) asOwned() dependent { return ownedBy(p.Owner, p.Origin.Created) }
 
 func (c *ownerController) changeOwnerTx(tx *raftstore.Tx, planned *Pod, change func(stored, planned *Pod) error) error {
 	err := c.Pods.raw.UpdateTx(tx, planned.Key(), func(stored *Pod) error {

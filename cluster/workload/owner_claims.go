@@ -23,7 +23,7 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 		return nil
 	}
 
-	from := dependent{m.owner, m.row.Create}
+	from := ownedBy(m.owner, m.row.Create)
 	to := dependent{}
 	find := c.findOwnedClaims
 	if owns {
@@ -74,7 +74,7 @@ func (m *managedSet) noteUnownedClaims(p *Pod) {
 
 func (c *ownerController) ownAdmittedClaims(ctx context.Context, m *managedSet) error {
 	if m.ownsClaims() {
-		if err := c.changeOwnerOfClaims(ctx, m, m.unowned, dependent{}, dependent{m.owner, m.row.Create}); err != nil {
+		if err := c.changeOwnerOfClaims(ctx, m, m.unowned, dependent{}, ownedBy(m.owner, m.row.Create)); err != nil {
 			return err
 		}
 	}

@@ -93,7 +93,7 @@ type ownedService struct {
 	derived bool
 }
 
-func (s ownedService) asDependent() dependent { return s.dependent }
+func (s ownedService) asDependent() dependent { return s.followingPod() }
 
 func newOwnedServices(store *raftstore.Store) *table.Table[ownedService] {
 	t := table.New(store, servicePrefix, table.Index[ownedService]{

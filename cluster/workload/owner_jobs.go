@@ -120,7 +120,7 @@ func listConflictingJobsTx(tx *raftstore.Tx, row raftstore.KV, key string, set *
 
 	for kv := range tx.Range(raftstore.Range{Prefix: setPrefix + splitSetKey(key) + "-"}) {
 		var job Set
-		if json.Unmarshal(kv.Value, &job) != nil || job.asDependent() != (dependent{row.Key, row.Create}) {
+		if json.Unmarshal(kv.Value, &job) != nil || job.asDependent() != ownedBy(row.Key, row.Create) {
 			continue
 		}
 		if _, status := readStatusTx(tx, kv.Key); status.Finished.IsZero() {

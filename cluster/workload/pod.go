@@ -205,7 +205,8 @@ type Pod struct {
 	PodAntiAffinity []scheduler.PodTerm    `json:"podAntiAffinity,omitempty"`
 	Spread          []scheduler.Spread     `json:"spread,omitempty"`
 	// HostPorts are the ports of the machine that the pod occupies. A host port that is also among Ports is forwarded
-	// to the pod.
+	// to the pod. For a Port of 0 the node chooses a free port, which [Pod.HostAddr] returns. That port leads to the
+	// next of Ports that has its protocol, TCP or UDP, and no host port yet; a PortMapping from 0 names another of Ports.
 	HostPorts   []scheduler.HostPort       `json:"hostPorts,omitempty"`
 	PreferNodes []scheduler.PreferredNodes `json:"preferNodes,omitempty"`
 	PreferPods  []scheduler.PreferredPods  `json:"preferPods,omitempty"`
@@ -492,7 +493,7 @@ func (p Pod) ForScheduler() scheduler.Pod {
 		PodAffinity:     p.PodAffinity,
 		PodAntiAffinity: p.PodAntiAffinity,
 		Spread:          p.Spread,
-		HostPorts:       p.HostPorts,
+		HostPorts:       p.occupiedHostPorts(),
 		Share:           p.Share,
 		Claims:          p.Claims,
 		PreferNodes:     p.PreferNodes,

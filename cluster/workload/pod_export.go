@@ -29,6 +29,11 @@ func PodToManifest(p Pod) json.RawMessage {
 		annotations = withEntry(annotations, AnnotationReapOrphans, "true")
 	}
 
+	if p.needsHostPorts() {
+		annotations = withEntry(annotations, AnnotationHostPorts, p.exportChosenHostPorts())
+		p.HostPorts = slices.DeleteFunc(slices.Clone(p.HostPorts), isLeftToNode)
+	}
+
 	meta := sparse{"namespace": p.Namespace, "name": p.Name, "labels": p.Labels, "annotations": annotations}
 	return encodeTree(map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": p.exportSpec()})
 }

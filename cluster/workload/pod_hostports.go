@@ -2,6 +2,7 @@ package workload
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -106,4 +107,69 @@ func (p *Pod) findFreeTarget(protocol clusterparts.Protocol, taken []clusterpart
 	}
 
 	return clusterparts.PodPort{Protocol: protocol}
+}
+
+// needsHostPorts reports whether the node has to choose one of the pod's HostPorts.
+func (p *Pod) needsHostPorts() bool { return slices.ContainsFunc(p.HostPorts, isLeftToNode) }
+
+func isLeftToNode(h scheduler.HostPort) bool { return h.Port == 0 }
+
+// occupiedHostPorts returns the fixed host ports, and those that the node has chosen so far.
+func (p *Pod) occupiedHostPorts() (ports []scheduler.HostPort) {
+	if !p.needsHostPorts() {
+		return p.HostPorts
+	}
+
+	for i, h := range p.HostPorts {
+		// In the loopback network a pod is reached at an address of its own, and takes no port of the machine.
+		at := p.hostAddrAt(i)
+		if h.Port == 0 && (len(p.Status.Ports) > 0 || !slices.Contains(p.Status.Addrs, at.Addr())) {
+			h.Port = at.Port()
+		}
+		if h.Port != 0 {
+			ports = append(ports, h)
+		}
+	}
+
+	return ports
+}
+
+const maxPortsWithChoice = 64
+
+// checkChosenHostPorts checks the host ports of 0, which the scheduler does not see.
+func (v *validator) checkChosenHostPorts(prefix string, p *Pod) {
+	if !p.needsHostPorts() {
+		return
+	}
+	if max(len(p.HostPorts), len(p.Ports), len(p.PortMappings)) > maxPortsWithChoice {
+		v.Addf(prefix+"hostPorts", "has a port of 0, which allows at most %d ports, host ports and mappings each",
+			maxPortsWithChoice)
+		return
+	}
+
+	var reached []PortMapping
+	for i, target := range p.HostPortTargets() {
+		if p.HostPorts[i].Port != 0 {
+			continue
+		}
+
+		reached = append(reached, PortMapping{Pod: target.Port, Protocol: target.Protocol})
+		switch path := fmt.Sprintf("%shostPorts[%d]", prefix, i); {
+		case target.Protocol != clusterparts.TCP && target.Protocol != clusterparts.UDP:
+			v.Add(path, "is chosen by the node, so its protocol must be TCP or UDP")
+		case p.HostNetwork:
+			v.Add(path, "cannot be chosen by the node with hostNetwork, where the pod listens on the machine itself")
+		case target.Port == 0:
+			v.Addf(path, "is chosen by the node, and needs a %s port among ports that no other host port leads to",
+				target.Protocol)
+		}
+	}
+
+	for i, m := range p.PortMappings {
+		m.Protocol = orTCP(m.Protocol)
+		if m.Host == 0 && !slices.Contains(reached, m) {
+			v.Add(fmt.Sprintf("%sportMappings[%d]", prefix, i),
+				"needs a host port of 0 for itself, and must lead to one of ports that has no other host port")
+		}
+	}
 }

@@ -26,6 +26,7 @@ func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
 
 	return t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		change(p)
+		p.keepIdentity(&old.Value)
 		if !bytes.Equal(encodeUnamendablePart(old.Value, &old.Value), encodeUnamendablePart(*p, &old.Value)) {
 			return fieldError("Pod", key, "", "cannot change in that way where it is")
 		}

@@ -170,7 +170,7 @@ func (v *validator) checkBackend(prefix, service, port string) {
 	}
 }
 
-func (r Route) asDependent() dependent { return dependent{r.Owner, r.OwnerCreated} }
+func (r Route) asDependent() dependent { return ownedBy(r.Owner, r.OwnerCreated).followingPod() }
 
 func admitRoute(_ *raftstore.Tx, key string, old, r *Route) error {
 	if r == nil {

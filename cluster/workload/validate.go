@@ -94,6 +94,7 @@ func (p Pod) Validate() error {
 
 // checkPodSpec checks what pods and templates have in common.
 func (v *validator) checkPodSpec(prefix string, p Pod) {
+	p.Status.HostAddrs = nil // they belong to the host ports with which the pod was placed
 	placed := p.ForScheduler()
 	placed.Namespace = "default"
 	placed.Name = "pod"
@@ -132,6 +133,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	}
 
 	v.checkPorts(prefix, p.Ports)
+	v.checkChosenHostPorts(prefix, &p)
 	v.checkReadinessGates(prefix+"readinessGates", p.ReadinessGates)
 	v.checkProbes(prefix, p.mainContainer(), p.Ports)
 	v.checkSize(strings.TrimSuffix(prefix, "."), p, maxPodBytes)
@@ -252,6 +254,10 @@ func (v *validator) checkSet(s *Set) {
 	hasStatus := !p.Status.Created.IsZero() || p.Status.Node != ""
 	if p.Namespace != "" || p.Name != "" || p.Owner != "" || p.Origin != (Origin{}) || hasStatus {
 		v.Add("pod", "is a template; must have no namespace, name, owner, origin or status")
+	}
+
+	if _, has := s.Pod.Labels[LabelPod]; has {
+		v.Add("pod.labels", "must not have "+LabelPod+", which selects a single pod")
 	}
 
 	v.checkPodSpec("pod.", s.Pod)

@@ -171,10 +171,13 @@ func (a *Agent) startOnce(prefixes []netip.Prefix, mayBeCopy bool) {
 
 	a.mayBeCopy.Store(mayBeCopy)
 	a.started, a.addresses = true, a.cfg.Network.NewAddresses(prefixes)
+	a.addresses.IsFixed = a.isFixedHostPort
+
 	keys := slices.Collect(maps.Keys(a.records))
 	for key, p := range a.records { // before any new pod can take an address
 		if !p.Finished() {
 			a.addresses.Reserve(key, p.Status)
+			a.addresses.ReserveHostPorts(p)
 		}
 	}
 
@@ -182,6 +185,7 @@ func (a *Agent) startOnce(prefixes []netip.Prefix, mayBeCopy bool) {
 		keys = append(keys, key)
 		if !row.Value.Finished() {
 			a.addresses.Reserve(key, row.Value.Status)
+			a.addresses.ReserveHostPorts(row.Value)
 		}
 	}
 	a.mu.Unlock()

@@ -35,6 +35,7 @@ func (rc *reconciler) changeStatus(change func(*workload.PodStatus)) {
 // CopyNodeFields copies the fields that a pod's node is the author of.
 func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
+	to.HostAddrs = from.HostAddrs
 	to.Unenforced = from.Unenforced
 	to.Containers = from.Containers
 	to.Debug = from.Debug
@@ -90,7 +91,7 @@ func hasNodeFields(to, from *workload.PodStatus) bool {
 		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts &&
 		to.Evictions == from.Evictions && hasResizeReport(to, from) && to.ImageID == from.ImageID &&
 		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) &&
-		slices.Equal(to.Unfit, from.Unfit) &&
+		slices.Equal(to.Unfit, from.Unfit) && slices.Equal(to.HostAddrs, from.HostAddrs) &&
 		to.Started.Equal(from.Started) && to.Reason == from.Reason && reflect.DeepEqual(to.Debug, from.Debug) &&
 		slices.Equal(to.Ports, from.Ports) && reflect.DeepEqual(to.Exit, from.Exit) &&
 		reflect.DeepEqual(to.Containers, from.Containers)

@@ -132,18 +132,16 @@ func (rc *reconciler) describe(p *workload.Pod) *runner.Running {
 // announceAddresses stores the pod's addresses, and waits until all nodes know them and its policies.
 func (rc *reconciler) announceAddresses(ctx context.Context, r *runner.Running) (err error) {
 	if rc.record != nil {
-		return nil
+		return rc.refreshHostAddrs(ctx, r)
 	}
 
-	assigned := r.Status
-	if len(assigned.Addrs) == 0 {
-		assigned, err = rc.agent.addresses.Assign(ctx, &r.Pod)
-		if err != nil {
-			return err
-		}
+	assigned, err := rc.assignAddresses(ctx, &r.Pod)
+	if err != nil {
+		return err
 	}
 
 	rc.changeStatus(func(s *workload.PodStatus) {
+		s.HostAddrs = assigned.HostAddrs
 		s.Addrs, s.Ports, s.Phase, s.Ready, s.Message = assigned.Addrs, assigned.Ports, workload.Starting, false, ""
 	})
 
@@ -153,7 +151,11 @@ func (rc *reconciler) announceAddresses(ctx context.Context, r *runner.Running) 
 	}
 
 	*r = *rc.describe(&r.Pod) // only now are its claims sure to be known
-	return err
+	if err != nil {
+		return err
+	}
+
+	return rc.checkHostPortsStored(&r.Pod)
 }
 
 func (rc *reconciler) freeAddresses(*workload.Pod) error {

@@ -68,6 +68,11 @@ func (s *session) reportPod(ctx context.Context, q workerapi.Placement) (raftsto
 			return 0, err
 		}
 
+		// The machine's row may lag behind its addresses, which is no reason to refuse the rest of the report.
+		if len(q.Status.HostAddrs) > 0 && !hasOwnHostAddrs(p, &q.Status, s.describeOwnNode(x)) {
+			q.Status.HostAddrs = p.Status.HostAddrs
+		}
+
 		return s.cfg.Tables.Pods.Report(ctx, p, func(stored *workload.PodStatus) {
 			if stored.Phase != workload.Succeeded && stored.Phase != workload.Failed { // its Job may have counted it
 				agent.CopyNodeFields(stored, q.Status)
@@ -146,6 +151,22 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 	}
 
 	return errs.Err()
+}
+
+// hasOwnHostAddrs is false for a status that would send the pod's clients to another machine.
+func hasOwnHostAddrs(p *workload.Pod, s *workload.PodStatus, node state.NodeStatus) bool {
+	if len(s.HostAddrs) != len(p.HostPorts) {
+		return false
+	}
+
+	for i, at := range s.HostAddrs {
+		isOwn := slices.Contains(node.Addrs, at.Addr()) || slices.Contains(s.Addrs, at.Addr())
+		if at.IsValid() && !isOwn && at.Addr() != p.HostPorts[i].IP.Unmap() {
+			return false
+		}
+	}
+
+	return true
 }
 
 func (s *session) releasePod(ctx context.Context, q workerapi.Placement) (raftstore.Revision, error) {

@@ -188,6 +188,8 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		RunsOnlyImages: h.cfg.RunsOnlyImages,
 		RefusesImages:  h.cfg.RefusesImages,
 		RestrictsDNS:   true,
+
+		ChoosesHostPorts: true,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

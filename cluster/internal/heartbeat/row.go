@@ -46,6 +46,8 @@ type Registration struct {
 	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
 	RefusesImages  bool `json:"refusesImages,omitempty"`
 
+	// ChoosesHostPorts means that the node's version knows host ports of 0.
+	ChoosesHostPorts bool `json:"choosesHostPorts,omitempty"`
 	// RestrictsDNS means that the node's version knows netpolicy.ClusterPolicy.RestrictDNS.
 	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
 }
@@ -167,6 +169,9 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		RefusesImages:  node.RefusesImages,
 	}
 
+	if node.ChoosesHostPorts {
+		s.HostPortsSession = s.Session
+	}
 	if s.RunsImages {
 		noteImageNodeTx(tx)
 	}

@@ -17,6 +17,13 @@ import (
 
 var nodePorts = [2]uint16{30000, 32767}
 
+// DefaultPodPorts are the first and the last port that a node gives to pods. They lie below the node ports, and below
+// the ephemeral ports of Linux, macOS and Windows.
+var DefaultPodPorts = [2]uint16{20000, 29999}
+
+// HasNodePorts reports whether a range of ports overlaps with the node ports.
+func HasNodePorts(ports [2]uint16) bool { return ports[0] <= nodePorts[1] && nodePorts[0] <= ports[1] }
+
 // claimAddresses stores the claims that propose takes from a pool, which starts out without the claims of others. A
 // proposal that meets a stored claim is withdrawn, and the pool learns of that claim.
 func claimAddresses(

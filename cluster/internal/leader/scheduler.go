@@ -135,6 +135,11 @@ func markIfClosed(i state.NodeInfo) scheduler.Node {
 	} else if i.IsDraining() {
 		n.Labels[labelClosed] = "draining"
 	}
+
+	if i.Status.HostPortsSession != i.Status.Session {
+		n.Labels[labelNoHostPorts] = "true"
+	}
+
 	return n
 }
 
@@ -143,6 +148,8 @@ func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*
 		switch why := n.Labels[labelClosed]; {
 		case why != "" && (why != "draining" || p.DaemonSet == ""):
 			return "node(s) were " + why
+		case lacksHostPorts(p, n):
+			return "node(s) ran an earlier version, or had joined through one, and cannot choose a host port"
 		case next != nil:
 			return next(p, n)
 		}
@@ -217,6 +224,7 @@ func podForScheduler(p *workload.Pod) scheduler.Pod {
 		out.NodeAffinity = requireImageNode(out.NodeAffinity)
 	}
 
+	markIfNeedsHostPorts(p, &out)
 	if out.Node == "" && p.Status.Resize.Pending() {
 		out.Gates = append(slices.Clip(out.Gates), gateResize)
 	}
@@ -422,6 +430,10 @@ func hashPlacement(seed maphash.Seed, p *workload.Pod) uint64 {
 	sum := p.Status.Placement + maphash.String(seed, p.Status.Node) + maphash.Comparable(seed, len(p.Tolerations))
 	for key, value := range p.Labels {
 		sum += maphash.Comparable(seed, [2]string{key, value})
+	}
+
+	for _, at := range p.Status.HostAddrs {
+		sum += maphash.Comparable(seed, at.Port())
 	}
 
 	if p.Status.Resize != nil {

@@ -20,6 +20,10 @@ import (
 // last bits of an address, the same in both families, or a port. Slots are used in turn, and a used one is given again
 // only when all nodes know that it was freed: until then one of them would take the new pod for the old one.
 type Addresses struct {
+	// IsFixed reports whether a pod has asked for a host port by its number. Set it before the first use.
+	IsFixed func(port uint16) bool
+
+	hostPorts   *Addresses // its slots are the chosen host ports; nil unless the mode is Namespaces
 	cfg         *Config
 	prefixes    []netip.Prefix
 	first, last int
@@ -38,14 +42,22 @@ var errNoAddress = errors.New("cluster: the node has no free address or port")
 func AddressesPerNode(p state.PodNetwork) int { return max(1<<p.NodeBits-3, 0) }
 
 func newAddresses(cfg *Config, prefixes []netip.Prefix) *Addresses {
-	network := cfg.PodNetwork
-	a := &Addresses{
-		cfg: cfg, prefixes: prefixes, first: 2, last: AddressesPerNode(network) + 1,
-		owners: map[int]string{}, freedAt: map[int]uint64{},
+	first, last := 2, AddressesPerNode(cfg.PodNetwork)+1
+	if cfg.Mode == state.SharedAddress {
+		first, last = int(cfg.Ports[0]), int(cfg.Ports[1])
 	}
-	if network.Mode == state.SharedAddress {
-		a.first, a.last = int(network.Ports[0]), int(network.Ports[1])
+
+	a := newSlots(cfg, first, last)
+	a.prefixes = prefixes
+	if cfg.Mode == state.Namespaces {
+		a.hostPorts = newHostPorts(cfg)
 	}
+
+	return a
+}
+
+func newSlots(cfg *Config, first, last int) *Addresses {
+	a := &Addresses{cfg: cfg, first: first, last: last, owners: map[int]string{}, freedAt: map[int]uint64{}}
 
 	// So that a restart does not begin with the slots that were just freed.
 	a.next = a.first + rand.IntN(a.last-a.first+1)
@@ -93,6 +105,8 @@ func (a *Addresses) Owns(key string, s workload.PodStatus) bool {
 
 // Free frees those of a pod, which the store has known to be gone since rev.
 func (a *Addresses) Free(key string, s workload.PodStatus, rev uint64) {
+	a.freeHostPorts(key, s.HostAddrs, rev)
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, slot := range a.slotsOf(s) {
@@ -118,13 +132,16 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 		return s, err
 	}
 
+	// The question takes a look at all pods of the node, which is too much for each start.
+	avoid := func(port uint16) bool { return len(p.HostPorts) > 0 && a.isSpokenFor(port) }
+
 	s.Addrs = a.cfg.MachineAddrs()
 	for _, port := range p.Ports {
 		number := port.Port
 		if !p.HostNetwork && !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool {
 			return h.Port == port.Port
 		}) {
-			number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol)
+			number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol, avoid)
 			if err != nil {
 				a.Free(p.Key(), s, 0)
 				return s, err
@@ -137,9 +154,9 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 	return s, nil
 }
 
-// takePort skips the ports that other programs have.
+// takePort skips the ports that other programs have, and those to avoid.
 func (a *Addresses) takePort(
-	ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol,
+	ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol, avoid func(uint16) bool,
 ) (uint16, error) {
 	var busy error
 	for range a.last - a.first + 1 {
@@ -147,7 +164,13 @@ func (a *Addresses) takePort(
 		if err != nil {
 			return 0, err
 		}
-		busy = tryListening(ctx, a.cfg.Network, netip.AddrPortFrom(addr, uint16(slot)), protocol)
+
+		if avoid(uint16(slot)) {
+			busy = fmt.Errorf("port %d is a fixed host port, or the node's own", slot)
+		} else {
+			busy = tryListening(ctx, a.cfg.Network, netip.AddrPortFrom(addr, uint16(slot)), protocol)
+		}
+
 		if busy == nil {
 			return uint16(slot), nil
 		}

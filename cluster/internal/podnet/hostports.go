@@ -33,7 +33,7 @@ func (n *Network) SetPod(key string, p *workload.Pod) {
 	}
 	var ports []hostPort
 	if p != nil && p.Status.Node == n.cfg.Node && !p.Finished() {
-		ports = listHostPorts(p, n.cfg.NodePort, n.cfg.VXLAN.Port, n.cfg.carrier.Port)
+		ports = listHostPorts(p, n.cfg.ownPorts()...)
 	}
 	n.namespaces.setHostPorts(key, ports)
 }
@@ -41,35 +41,21 @@ func (n *Network) SetPod(key string, p *workload.Pod) {
 // listHostPorts returns those that are also among the pod's Ports or PortMappings; the others only keep pods apart. The
 // node keeps its own ports.
 func listHostPorts(p *workload.Pod, own ...uint16) (ports []hostPort) {
+	targets := p.HostPortTargets()
 	for _, addr := range p.Status.Addrs {
-		for _, h := range p.HostPorts {
+		for i, h := range p.HostPorts {
+			h.Port = cmp.Or(h.Port, hostPortAt(&p.Status, i))
 			protocol, at := cmp.Or(h.Protocol, clusterparts.TCP), h.IP.Unmap()
 			if at.IsUnspecified() {
 				at = netip.Addr{}
 			}
-			to := findTarget(p, h.Port, protocol)
-			if to != 0 && !slices.Contains(own, h.Port) && (!at.IsValid() || at.Is4() == addr.Is4()) {
+
+			to := targets[i].Port
+			if to != 0 && h.Port != 0 && !slices.Contains(own, h.Port) && (!at.IsValid() || at.Is4() == addr.Is4()) {
 				ports = append(ports, hostPort{addr, to, at, protocolNumbers[protocol], h.Port})
 			}
 		}
 	}
 
 	return ports
-}
-
-// findTarget returns 0 if the host port leads nowhere.
-func findTarget(p *workload.Pod, host uint16, protocol clusterparts.Protocol) uint16 {
-	for _, m := range p.PortMappings {
-		if m.Host == host && cmp.Or(m.Protocol, clusterparts.TCP) == protocol {
-			return m.Pod
-		}
-	}
-
-	for _, own := range p.Ports {
-		if own.Port == host && cmp.Or(own.Protocol, clusterparts.TCP) == protocol {
-			return host
-		}
-	}
-
-	return 0
 }
