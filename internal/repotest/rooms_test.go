@@ -21,7 +21,7 @@ var rooms = map[string]string{
 	"session":           "workload",
 	"runner":            "workload session internal/schema",
 	"runner/process":    "session workload runner internal/podpipe internal/procfs", // nothing of the node that another runner lacks
-	"runner/runnertest": "session workload runner internal/poddir internal/podlog internal/podrun",
+	"runner/runnertest": "internal/filecopy internal/schema session workload runner internal/poddir internal/podlog internal/podrun",
 
 	"internal/nfsoptions":  "",
 	"internal/containerid": "",

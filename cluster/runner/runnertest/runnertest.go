@@ -7,6 +7,8 @@
 // The tests need no node and no network. They call the runner as a node does, in real time. Each test pod has the
 // Command sh -c SCRIPT, and talks with the test through files in one directory. The script needs rm and a sleep that
 // takes fractions. A runner that has no shell calls [Act] in its place.
+//
+// [Containers] is for the other side: it is a runner with pretended containers, for testing a program that uses them.
 package runnertest
 
 import (

@@ -1,0 +1,106 @@
+package runnertest
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
+)
+
+// registryPrefix begins the name of an image in the cluster's registry.
+const registryPrefix = "registry.cluster.local/"
+
+// makeRoot returns a new directory with the files of the pod's image, and with its working directory.
+func (cs *Containers) makeRoot(ctx context.Context, r runner.Running) (*os.Root, error) {
+	dir := filepath.Join(r.StateDir, "root")
+	if err := rmtree.Remove(dir); err != nil {
+		return nil, fmt.Errorf("runnertest: removing the files of the last run: %w", err)
+	}
+	if err := os.MkdirAll(filepath.Join(dir, path.Join("/", r.WorkDir)), 0o755); err != nil {
+		return nil, fmt.Errorf("runnertest: making the container's root: %w", err)
+	}
+
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, fmt.Errorf("runnertest: opening the container's root: %w", err)
+	}
+
+	if err := cs.unpackImage(ctx, r.Image, root); err != nil {
+		root.Close()
+		return nil, &runner.PodError{Reason: "ErrImagePull", Err: err}
+	}
+
+	return root, nil
+}
+
+func (cs *Containers) unpackImage(ctx context.Context, image string, root *os.Root) error {
+	cs.mu.Lock()
+	snapshot := cs.snapshots[image]
+	cs.mu.Unlock()
+
+	switch {
+	case snapshot != nil:
+		opts := session.WriteOptions{MaxBytes: math.MaxInt64}
+		return filecopy.CopyIn(ctx, filecopy.Dir(root), "/", bytes.NewReader(snapshot), opts)
+	case cs.Images[image] != nil:
+		return os.CopyFS(root.Name(), cs.Images[image])
+	case cs.Images != nil && image != "":
+		return fmt.Errorf("runnertest: Containers.Images has no %q", image)
+	}
+
+	return nil
+}
+
+// takeSnapshot counts all files against the limit, since a pretended image has no layers.
+func (c *container) takeSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
+	var archive bytes.Buffer
+	if err := c.copyOut(ctx, "/", &archive, session.ReadOptions{MaxBytes: opts.MaxBytes}); err != nil {
+		return "", err
+	}
+
+	tagged := registryPrefix + strings.TrimPrefix(name, registryPrefix)
+	repository, _, _ := strings.Cut(tagged, ":")
+	pinned := fmt.Sprintf("%s@sha256:%x", repository, sha256.Sum256(archive.Bytes()))
+
+	c.all.keepSnapshot(archive.Bytes(), tagged, pinned)
+	return pinned, nil
+}
+
+func (cs *Containers) keepSnapshot(archive []byte, names ...string) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+
+	if cs.snapshots == nil {
+		cs.snapshots = map[string][]byte{}
+	}
+	for _, name := range names {
+		cs.snapshots[name] = archive
+	}
+}
+
+func (c *container) writeFile(ctx context.Context, name string, content io.Reader, opts session.WriteOptions) error {
+	return filecopy.WriteFile(ctx, filecopy.Dir(c.root), name, content, opts)
+}
+
+func (c *container) readFile(ctx context.Context, name string, to io.Writer, opts session.ReadOptions) error {
+	return filecopy.ReadFile(ctx, filecopy.Dir(c.root), name, to, opts)
+}
+
+func (c *container) copyIn(ctx context.Context, dir string, archive io.Reader, opts session.WriteOptions) error {
+	return filecopy.CopyIn(ctx, filecopy.Dir(c.root), dir, archive, opts)
+}
+
+func (c *container) copyOut(ctx context.Context, name string, to io.Writer, opts session.ReadOptions) error {
+	return filecopy.CopyOut(ctx, filecopy.Dir(c.root), name, to, opts)
+}
