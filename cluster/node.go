@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -58,7 +59,12 @@ type Node struct {
 	wiring   nodeWiring
 	server   serverCalls
 	streams  podStreams
+
+	snapshotReceiver
 }
+
+// snapshotReceiver is where the addon of a registry says that it takes snapshots.
+type snapshotReceiver = snapshots.Slot
 
 // Share reads the data that a node itself holds. A server holds everything, so its Share has the node's own tables. A
 // worker holds its row, its pods, the objects that its pods name, and the part of the network that concerns the

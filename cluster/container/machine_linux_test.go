@@ -26,6 +26,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/nfs"
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -52,6 +53,7 @@ type nodeSettings struct {
 	Runtime      container.Config
 	Mode         cluster.NetworkMode
 	WithoutAddon bool
+	WithRegistry bool
 	OwnNetNS     bool   // the node makes all network namespaces, as for a runner that calls Runtime.Run
 	Summaries    string // a socket for serveSummaries
 	LogFileSize  int64
@@ -102,6 +104,11 @@ func runNode() {
 			cfg.Addons[0].NewNetNS = nil
 		}
 		cfg.Addons = append(cfg.Addons, deviceAddons...)
+
+		if s.WithRegistry {
+			images := must(registry.Open(registry.Config{Dir: s.Dir + "/registry", Images: rt.Images(), Logger: log}))
+			cfg.Addons = append(cfg.Addons, images.Addon())
+		}
 	}
 
 	node := must(cluster.Open(cfg))

@@ -7,15 +7,25 @@ import (
 
 // SnapshotOptions are for [Session.Snapshot].
 type SnapshotOptions struct {
-	// MaxBytes limits the size of the container's changes, before compression. Default 1 GiB.
+	// MaxBytes limits the size of the container's changes, before compression. A changed file counts with its whole
+	// length, holes too, and each name with 2 KiB more. Default 1 GiB.
 	MaxBytes int64 `json:"maxBytes,omitempty"`
+	// SharePrivateImage allows a snapshot of a container whose image was pulled with its pod's PullSecrets. Any pod of
+	// the cluster can run the snapshot, and so read that image. Default: such a snapshot is refused.
+	SharePrivateImage bool `json:"sharePrivateImage,omitempty"`
 }
 
 // Snapshot makes an image of the container's files in the cluster's registry, under a name such as "saved/alice:1". The
-// result names that image by its content, for the Image of any number of pods on any node. Neither memory nor volumes
-// are saved.
+// result names that image by its content, for the Image of any number of pods on any node. The image has the settings
+// of the container's image. Neither memory nor volumes are saved, and nothing of the pod, such as its variables.
 //
-// Errors: [ErrLimit].
+// The container is frozen while its changes are copied, if its node can pause pods. A paused pod stays paused. The tag
+// is set last, so it never names a part of a snapshot. The Session must be that of a server with the registry's addon,
+// or of a client of such a server; the pod may be on any node.
+//
+// Errors: [ErrLimit]; fs.ErrPermission for a private image; fs.ErrInvalid for a file that no image can have, such as
+// one whose name begins with ".wh."; errors.ErrUnsupported without a registry; raftstore.ErrDenied for a client that
+// may not write the tag.
 func (s *Session) Snapshot(ctx context.Context, name string, opts SnapshotOptions) (image string, err error) {
 	args := argumentsOf("Snapshot")
 	if name == "" || len(name) > maxName {

@@ -5,6 +5,7 @@ package image
 import (
 	"context"
 	"errors"
+	"io"
 )
 
 // Open fails with the first of these.
@@ -14,6 +15,8 @@ func hasXattr(_, _ string) bool               { return false }
 func setXattr(_, _ string) error              { return errors.ErrUnsupported }
 func readDiskUsage(string) (diskUsage, error) { return diskUsage{}, errors.ErrUnsupported }
 func syncFileSystem(string) error             { return errors.ErrUnsupported }
+
+func (changes) walk(context.Context, io.Writer) (int64, error) { return 0, errors.ErrUnsupported }
 
 func unpackLayer(context.Context, directory, []layer, idMaps, allowance) (int64, error) {
 	return 0, errors.ErrUnsupported

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -234,6 +235,15 @@ func (r *Registry) deleteBlobsOf(ctx context.Context, removed []*storedManifest)
 	if !isComplete {
 		return nil
 	}
+
+	for id, revision := range versions {
+		if isNamed[id] {
+			if err := r.forgetEmptyRepositories(ctx, id, revision, all); err != nil {
+				return err
+			}
+		}
+	}
+
 	maps.DeleteFunc(versions, func(id digest.Digest, _ raftstore.Revision) bool { return isNamed[id] })
 
 	nodes, err := r.readNodes(ctx)
@@ -267,6 +277,32 @@ func (r *Registry) deleteBlobRow(ctx context.Context, id digest.Digest, revision
 
 	if err != nil && !errors.Is(err, raftstore.ErrConflict) {
 		return fmt.Errorf("deleting the row of blob %s: %w", id, err)
+	}
+
+	return nil
+}
+
+// forgetEmptyRepositories keeps the row of a layer from growing with each repository that has ever had a snapshot on
+// that layer. What it misses goes with the next removal.
+func (r *Registry) forgetEmptyRepositories(
+	ctx context.Context, id digest.Digest, revision raftstore.Revision, all map[string]*contents,
+) error {
+	isEmpty := func(name string) bool { return all[name] == nil && !strings.HasPrefix(name, basePrefix) }
+	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		row, err := r.blobs.GetTx(tx, id.String())
+		if err != nil {
+			return err
+		}
+		if row.Revision != revision || !slices.ContainsFunc(row.Value.Repositories, isEmpty) || r.isReservedTx(tx, id) {
+			return nil
+		}
+
+		row.Value.Repositories = slices.DeleteFunc(row.Value.Repositories, isEmpty)
+		return r.blobs.PutTx(tx, row.Key, row.Value)
+	})
+
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return fmt.Errorf("updating the row of blob %s: %w", id, err)
 	}
 
 	return nil

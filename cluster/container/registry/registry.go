@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
@@ -113,6 +114,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	r.node, r.tables, r.peers = node, newTables(node.Store), newPeers(node, r.peerHandler())
 	r.calls.Go(r.peers.serve)
 	r.isAttached.Store(true)
+	snapshots.SetReceiver(node, r.receiveSnapshot)
 	if r.cfg.Images != nil {
 		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{
 			Registry:     Host,

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -107,6 +108,14 @@ func (s *server) exec(ctx context.Context, names []string, args json.RawMessage,
 }
 
 func (s *server) serveSession(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
+	ctx = snapshots.ForClient(ctx, func(key string) error {
+		var to podexec.Target
+		if err := json.Unmarshal(args, &to); err != nil {
+			return err
+		}
+		return s.cfg.Authorize(to.Cluster, names, onKey(raftstore.PutKey, key))
+	})
+
 	return podexec.ServeSession(ctx, c, func() (*session.Session, <-chan struct{}, error) {
 		found, err := s.findSession(names, args)
 		return found, nil, err

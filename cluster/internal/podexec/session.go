@@ -8,6 +8,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -137,6 +138,9 @@ func (c *call) invoke(ctx context.Context, s *session.Session, streams session.S
 	case methodCopyOut:
 		err = s.CopyOut(ctx, c.Name, streams.Stdout, c.Read)
 	case methodSnapshot:
+		if streams.Stdin != nil {
+			ctx = snapshots.WithLink(ctx, snapshots.Link{Reader: streams.Stdin, Writer: streams.Stdout})
+		}
 		a.Image, err = s.Snapshot(ctx, c.Name, c.Snapshot)
 	default:
 		err = fmt.Errorf("%w: a node does not know the method %.40q of sessions", raftstore.ErrVersion, c.Method)

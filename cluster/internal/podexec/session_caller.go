@@ -7,17 +7,20 @@ import (
 	"io"
 	"net"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Dialer is how the calls of a session reach a pod. Both fields are required.
+// Dialer is how the calls of a session reach a pod. Only Snapshots is optional.
 type Dialer struct {
 	// UntilClosed returns a context that also ends when the node or the client is closed.
 	UntilClosed func(context.Context) (context.Context, context.CancelFunc)
 	// Dial sends a [SessionRequest], and returns its connection.
 	Dial func(ctx context.Context, podKey, container string) (net.Conn, error)
+	// Snapshots leads to the registry of the calling node.
+	Snapshots snapshots.Holder
 }
 
 // NewSession returns a session that sends each call through a connection of its own, to [ServeSession].
@@ -126,9 +129,26 @@ func (c *caller) downloader(method string) func(context.Context, string, io.Writ
 	}
 }
 
+// takeSnapshot lets the node's registry, if there is one, talk with the runner through the call's streams.
 func (c *caller) takeSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
-	a, err := c.sendCall(ctx, call{Method: methodSnapshot, Name: name, Snapshot: opts}, session.Streams{})
-	return a.Image, err
+	send := func(ctx context.Context, link snapshots.Link) (string, error) {
+		q := call{Method: methodSnapshot, Name: name, Snapshot: opts}
+		a, err := c.sendCall(ctx, q, session.Streams{Stdin: link.Reader, Stdout: link.Writer})
+		return a.Image, err
+	}
+
+	receive := snapshots.ReceiverOf(c.dialer.Snapshots)
+	if receive == nil {
+		return send(ctx, snapshots.Link{})
+	}
+
+	return receive(ctx, snapshots.Request{
+		Pod:       c.podKey,
+		Container: c.container,
+		Name:      name,
+		MaxBytes:  opts.MaxBytes,
+		Call:      send,
+	})
 }
 
 // offsetWriter advances an offset by what its writer has taken.

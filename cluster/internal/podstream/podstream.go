@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -34,6 +35,8 @@ type Config struct {
 	Dial func(ctx context.Context, node, request string, args any) (*peer.Conn, error)
 	// Patience is how long the node of a pod may be silent before the pod's log breaks off.
 	Patience time.Duration
+	// Snapshots leads to the node's registry, if it has one.
+	Snapshots snapshots.Holder
 }
 
 // Client is the caller's side of the streams. It is safe for concurrent use.

@@ -15,7 +15,8 @@ import (
 
 // Session implements Node.Session.
 func (c *Client) Session(podKey string) *session.Session {
-	return podexec.NewSession(podexec.Dialer{UntilClosed: c.cfg.UntilStopped, Dial: c.dialSession}, podKey)
+	dialer := podexec.Dialer{UntilClosed: c.cfg.UntilStopped, Dial: c.dialSession, Snapshots: c.cfg.Snapshots}
+	return podexec.NewSession(dialer, podKey)
 }
 
 func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn, error) {
