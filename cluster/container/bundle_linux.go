@@ -102,6 +102,9 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	if err := c.addProgram(ctx, b, img); err != nil {
 		return nil, err
 	}
+	if err := c.addInit(b); err != nil {
+		return nil, err
+	}
 	if err := c.addDevices(b); err != nil {
 		return nil, err
 	}
@@ -291,8 +294,11 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 
 	for name, text := range b.files {
 		mode := fs.FileMode(0o644)
-		if name == messageFile {
+		switch name {
+		case messageFile:
 			mode = 0o666
+		case initFile:
+			mode = 0o555
 		}
 		// Whatever the umask.
 		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode))

@@ -24,6 +24,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+const (
+	processPrefix = "exec-" // of the description of a command, in the run's directory
+	terminalEOF   = "\x04"  // Ctrl-D
+)
+
+var errNotDescribed = errors.New("container: describing the command to the runtime")
+
 var errNotRunning = fmt.Errorf("the container does not run: %w", state.ErrNotRunning)
 
 // target is a running container, as the node's commands and measurements reach it.
@@ -47,29 +54,31 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 		return errNotRunning
 	}
 
-	own, env, err := t.readProcess()
+	process, env, err := t.readProcess()
 	if err != nil {
 		return err
 	}
 
-	process, err := t.writeProcess(own, e, env)
+	if len(e.Command) == 0 {
+		return errors.New("container: the command is empty")
+	}
+
+	process.Args, err = env.Expand(e.Command)
 	if err != nil {
 		return err
 	}
-	defer os.Remove(process) //nolint:errcheck // it goes with the run's directory
 
 	var head podpipe.Head
 	if e.Stdout == nil && e.Stderr == nil {
 		e.Stdout, e.Stderr = &head, &head
 	}
 
-	exit, err := t.connect(ctx, e, true, func(stdin, stdout, stderr *os.File) (*keeper.Call, error) {
-		return t.keeper.Exec(ctx, t.ref, filepath.Base(process), e.TTY, stdin, stdout, stderr)
-	})
-
+	exit, err := t.runProcess(ctx, process, e)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", e.Command[0], ctx.Err())
+	case errors.Is(err, errNotDescribed):
+		return err
 	case err != nil:
 		return &exitError{126, "", env.Hide(err.Error())}
 	case exit.Code == 0:
@@ -110,29 +119,46 @@ func (t *target) readProcess() (p specs.Process, env runner.Environment, err err
 	return spec.Process, env, err
 }
 
-// writeProcess describes a command to the runtime: all but its words is as for the container's own process, p.
-func (t *target) writeProcess(p specs.Process, e runner.Exec, env runner.Environment) (path string, err error) {
-	if len(e.Command) == 0 {
-		return "", errors.New("container: the command is empty")
-	}
-
-	p.Args, err = env.Expand(e.Command)
+// runProcess runs p in the container, with the streams of e.
+func (t *target) runProcess(ctx context.Context, p specs.Process, e runner.Exec) (keeper.Exit, error) {
+	file, err := t.writeProcess(p, e.TTY)
 	if err != nil {
-		return "", err
+		return keeper.Exit{}, err
 	}
+	defer os.Remove(file) //nolint:errcheck // it goes with the run's directory
 
-	p.Terminal = e.TTY
-	if e.TTY && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
+	return t.connect(ctx, e, true, func(stdin, stdout, stderr *os.File) (*keeper.Call, error) {
+		return t.keeper.Exec(ctx, t.ref, filepath.Base(file), e.TTY, stdin, stdout, stderr)
+	})
+}
+
+// writeProcess describes a command to the runtime.
+func (t *target) writeProcess(p specs.Process, tty bool) (path string, err error) {
+	p.Terminal = tty
+	if tty && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
 		p.Env = append(p.Env, "TERM=xterm")
 	}
 
 	data, _ := json.Marshal(p) // it was JSON
-	path = filepath.Join(t.dir.Run(t.ref), "exec-"+rand.Text()[:8]+".json")
+	path = filepath.Join(t.dir.Run(t.ref), processPrefix+rand.Text()[:8]+".json")
 	if err := os.WriteFile(path, data, 0o600); err != nil {
-		return "", fmt.Errorf("container: describing the command to the runtime: %w", err)
+		_ = os.Remove(path) // a full disk leaves a part
+		return "", fmt.Errorf("%w: %w", errNotDescribed, err)
 	}
 
+	t.reach("command described")
 	return path, nil
+}
+
+// removeProcessFiles removes the descriptions that a killed program of the node has left.
+func (t *target) removeProcessFiles() {
+	dir := t.dir.Run(t.ref)
+	entries, _ := os.ReadDir(dir) // what stays goes with the directory
+	for _, entry := range entries {
+		if strings.HasPrefix(entry.Name(), processPrefix) {
+			_ = os.Remove(filepath.Join(dir, entry.Name()))
+		}
+	}
 }
 
 // attach is a runner.ExecFunc for the container's own process. Its end is the runner's to report.
@@ -197,7 +223,7 @@ func (t *target) connect(
 			if !call.IsTerminal {
 				to.Close() // without StdinOnce, others hold a container's own input open
 			} else if own {
-				_, _ = to.Write([]byte{4}) // a terminal's end of file
+				_, _ = to.WriteString(terminalEOF)
 			}
 		}()
 	}
@@ -256,15 +282,12 @@ type plumbing struct {
 
 // pipe returns one end for this process, by its index, and one that blocks for the other.
 func (p *plumbing) pipe(end int) (ours, theirs *os.File) {
-	var fds [2]int
-	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
-		p.err = os.NewSyscallError("pipe", err)
+	ours, theirs, err := keeper.Pipe(end)
+	if err != nil {
+		p.err = err
 		return nil, nil
 	}
 
-	// Any user may open it as /dev/stdout.
-	p.err = errors.Join(p.err, unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], 0o666))
-	ours, theirs = os.NewFile(uintptr(fds[end]), "pipe"), os.NewFile(uintptr(fds[1-end]), "pipe")
 	p.ours, p.theirs = append(p.ours, ours), append(p.theirs, theirs)
 	return ours, theirs
 }

@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// session is a call of Exec that runs beside the test.
-type session struct {
+// execCall is a call of Exec that runs beside the test.
+type execCall struct {
 	m      *machine
 	input  *io.PipeWriter
 	cancel func()
@@ -29,9 +29,9 @@ type session struct {
 	output []byte
 }
 
-func (m *machine) begin(name string, o cluster.ExecOptions) *session {
+func (m *machine) begin(name string, o cluster.ExecOptions) *execCall {
 	ctx, cancel := context.WithCancel(m.ctx())
-	s := &session{m: m, cancel: cancel, done: make(chan error, 1)}
+	s := &execCall{m: m, cancel: cancel, done: make(chan error, 1)}
 	o.Stdin, s.input = io.Pipe()
 	o.Stdout, o.Stderr = s, s
 	m.Cleanup(func() { cancel(); s.input.Close() })
@@ -39,16 +39,16 @@ func (m *machine) begin(name string, o cluster.ExecOptions) *session {
 	return s
 }
 
-func (s *session) Write(p []byte) (int, error) {
+func (s *execCall) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.output = append(s.output, p...)
 	return len(p), nil
 }
 
-func (s *session) say(line string) { must(io.WriteString(s.input, line+"\n")) }
+func (s *execCall) say(line string) { must(io.WriteString(s.input, line+"\n")) }
 
-func (s *session) expect(text string) {
+func (s *execCall) expect(text string) {
 	s.m.Helper()
 	s.m.awaitNil(func() error {
 		s.mu.Lock()

@@ -386,6 +386,10 @@ func (c *containerRun) announce(session context.Context, started bool) {
 		t.group = plan.Cgroup
 	}
 
+	if !started {
+		t.removeProcessFiles()
+	}
+
 	c.pod.Identify(c.identify(t.group))
 	c.offerResize(t.group)
 	c.pod.PauseWith(t.setPaused)

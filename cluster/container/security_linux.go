@@ -46,6 +46,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
 	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
 	judge(workload.GuardHostUsers, c.usersObstacle == "", c.usersObstacle)
+	judge(workload.GuardReapOrphans, hasInitProgram, "")
 	judge(workload.GuardSELinux, c.pod.Security.Privileged, "") // in Kubernetes too, it is unconfined whatever it asks
 
 	if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {

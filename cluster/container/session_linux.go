@@ -4,5 +4,12 @@ import "github.com/clusterparts/clusterparts/cluster/session"
 
 // sessionBackend returns what the container offers to sessions.
 func (t *target) sessionBackend() session.Backend {
-	return session.Backend{}
+	return session.Backend{
+		Run:      t.runCommand,
+		Start:    t.startCommand,
+		Attach:   t.attachCommand,
+		Signal:   t.signalCommand,
+		Remove:   t.removeCommand,
+		Commands: t.listCommands,
+	}
 }

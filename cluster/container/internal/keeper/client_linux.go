@@ -274,7 +274,7 @@ func (c *Call) awaitInput(ctx context.Context) error {
 	case err != nil:
 		return ErrGone
 	case m.Event.Error != "":
-		return errors.New(m.Event.Error)
+		return m.Event.err()
 	}
 
 	c.Input = m.files.take(fileTerminal)

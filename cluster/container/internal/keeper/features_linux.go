@@ -10,6 +10,8 @@ const (
 
 	FeatureUsers   = "users"   // Plan.FirstID
 	FeatureRecords = "records" // Log.Records
+
+	FeatureCommands = "commands" // Client.StartCommand, and the calls for such a command
 )
 
 // Features are those that a keeper of this program announces. Tests remove some before Main.
@@ -18,6 +20,7 @@ var Features = []string{
 	FeatureFreeze,
 	FeatureUsers,
 	FeatureRecords,
+	FeatureCommands,
 }
 
 // Has reports whether the keeper has a feature. It starts a keeper if none runs. A later keeper is one of this program,

@@ -171,6 +171,9 @@ type Exit struct {
 	Expired    bool `json:"expired,omitempty"` // it was killed because it is Tethered
 }
 
+// LostExit is the end of a process whose keeper has died.
+var LostExit = Exit{Code: killedCode, Lost: true}
+
 // processID names a process within one boot. Its pid alone may be another's by now.
 type processID struct {
 	PID   int    `json:"pid"`

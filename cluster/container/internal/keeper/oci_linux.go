@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -37,7 +36,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	ctx, cancel := context.WithTimeout(ctx, runtimePatience)
 	defer cancel()
 
-	log := r.path("runtime-" + rand.Text()[:8] + ".log")
+	log := r.path(runtimeLogPrefix + rand.Text()[:8] + ".log")
 	defer os.Remove(log) //nolint:errcheck // it goes with the run's directory
 
 	// The environment is not the keeper's: the runtimes act on variables such as NOTIFY_SOCKET and LISTEN_FDS.
@@ -83,6 +82,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	defer context.AfterFunc(ctx, func() { p.signal(unix.SIGKILL) })()
 
 	started(p.pid)
+	r.server.reach("runtime " + args[0])
 	<-p.ended
 	if p.exit.Code == 0 {
 		return nil
@@ -107,13 +107,11 @@ func lastError(log string) (text string) {
 }
 
 // spawn runs the runtime's create or exec, which leave a process behind. With tty it also returns that one's terminal.
+// name is from newSpawnName, and the caller removes the file with pidSuffix.
 func (r *run) spawn(
-	ctx context.Context, stdio files, tty bool, args ...string,
+	ctx context.Context, name string, stdio files, tty bool, args ...string,
 ) (p *process, terminal *os.File, err error) {
-	name := "spawn-" + rand.Text()[:8]
-	pidFile := r.path(name + ".pid")
-	defer os.Remove(pidFile) //nolint:errcheck // it goes with the run's directory
-
+	pidFile := r.path(name + pidSuffix)
 	args = append(args, "--pid-file", pidFile)
 	var console *net.UnixListener
 	if tty {
@@ -136,8 +134,7 @@ func (r *run) spawn(
 		if err := r.callRuntime(ctx, stdio, append(args, r.ref.ID())...); err != nil {
 			return 0, err
 		}
-		text, _ := os.ReadFile(pidFile)
-		if pid, _ := strconv.Atoi(strings.TrimSpace(string(text))); pid > 1 {
+		if pid := readPID(pidFile); pid != 0 {
 			return pid, nil
 		}
 		return 0, runtimeError(filepath.Base(r.plan.Runtime) + " has written no pid")

@@ -31,11 +31,24 @@ const (
 	opLeave, opStop, opKill, opRenew = "leave", "stop", "kill", "renew"
 )
 
+// The calls for started commands. Each answer but the last has a Command.
+const (
+	opCommandPrefix = "command."
+	opStartCommand  = opCommandPrefix + "start"
+	opFollowCommand = opCommandPrefix + "follow" // fileFrames gets the output; the client may send closeInput meanwhile
+	opSignalCommand = opCommandPrefix + "signal"
+	opRemoveCommand = opCommandPrefix + "remove"
+	opListCommands  = opCommandPrefix + "list"
+
+	opCloseInput = "closeInput"
+)
+
 // The names of the descriptors that go with messages.
 const (
 	fileLog, fileNetNS, fileMountNS   = "log", "net", "mnt"
 	fileStdin, fileStdout, fileStderr = "stdin", "stdout", "stderr"
 	fileTerminal                      = "terminal"
+	fileFrames                        = "frames"
 )
 
 // Event is an answer of the keeper.
@@ -48,6 +61,9 @@ type Event struct {
 	Error      string `json:"error,omitempty"`
 	NotStarted bool   `json:"notStarted,omitempty"`
 	ByRuntime  bool   `json:"byRuntime,omitempty"`
+	Cause      string `json:"cause,omitempty"` // of Error: one of causes
+
+	Command *CommandState `json:"command,omitempty"`
 
 	Features []string `json:"features,omitempty"` // in the answer to a hello
 }
@@ -64,6 +80,9 @@ type message struct {
 	Records  crilog.Target   `json:"records,omitzero"`  // in place of fileLog
 	Tmpfs    string          `json:"tmpfs,omitempty"`
 	Bytes    int64           `json:"bytes,omitempty"`
+	Command  Command         `json:"command,omitzero"`
+	Follow   Follow          `json:"follow,omitzero"`
+	Signal   int             `json:"signal,omitempty"`
 	Event    Event           `json:"event,omitzero"`
 	Names    []string        `json:"files,omitempty"`
 

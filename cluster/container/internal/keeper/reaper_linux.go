@@ -110,13 +110,30 @@ func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
 	return p, nil
 }
 
+// signalGroup sends a signal to the process group of a child, unless the child has ended.
+func (r *reaper) signalGroup(p *process, signal unix.Signal) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.children[p.pid] != p {
+		return nil
+	}
+
+	receiver := p.pid // alone, if a runtime has left it in the keeper's group
+	if group, err := unix.Getpgid(p.pid); err == nil && group > 1 && group != unix.Getpgrp() {
+		receiver = -group
+	}
+
+	return os.NewSyscallError("kill", unix.Kill(receiver, signal))
+}
+
 // adoptProcess returns a process that is no child. It may have ended already.
 func adoptProcess(id processID) (*process, error) {
 	p := &process{
 		pid:    id.PID,
 		signal: func(unix.Signal) {},
 		ended:  make(chan struct{}),
-		exit:   Exit{Code: killedCode, Lost: true},
+		exit:   LostExit,
 	}
 
 	fd, err := unix.PidfdOpen(id.PID, 0)

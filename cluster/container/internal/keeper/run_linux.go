@@ -43,6 +43,8 @@ type run struct {
 	doomed  context.Context // ends when it is to be killed
 	kill    context.CancelCauseFunc
 
+	commands commandTable
+
 	begun    chan struct{} // then these four are set
 	process  *process
 	startErr error
@@ -90,6 +92,7 @@ func (r *run) live(begin func() error) {
 
 	r.server.reach("ended")
 	r.destroy()
+	r.commands.close()
 	r.streams.close()
 }
 
@@ -178,8 +181,11 @@ func (r *run) create() (err error) {
 		stdio[fileStdin] = os.NewFile(uintptr(fd), fileStdin)
 	}
 
+	name := newSpawnName()
+	defer os.Remove(r.path(name + pidSuffix)) //nolint:errcheck // it goes with the run's directory
+
 	var terminal *os.File
-	r.process, terminal, err = r.spawn(r.doomed, stdio, r.plan.TTY, "create", "--bundle", r.dir)
+	r.process, terminal, err = r.spawn(r.doomed, name, stdio, r.plan.TTY, "create", "--bundle", r.dir)
 	if terminal != nil {
 		r.streams.setInput(fileTerminal, terminal)
 		r.streams.copyFrom(fileStdout, terminal)
@@ -268,6 +274,9 @@ func (r *run) adopt() (err error) {
 	r.holdMountNS()
 	_ = r.openFIFOs() // it may have closed its input
 	_ = r.release()   // fails unless that keeper died just before it
+
+	r.killLostExecutions()
+	r.adoptCommands()
 	return nil
 }
 

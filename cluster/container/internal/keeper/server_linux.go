@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -119,6 +120,8 @@ func (s *server) serveCall(c *net.UnixConn) {
 		err = s.serveAttach(c, m)
 	case m.Op == opPause || m.Op == opResume || m.Op == opHold:
 		err = s.serveFreezer(c, m)
+	case strings.HasPrefix(m.Op, opCommandPrefix):
+		err = s.serveCommand(c, m)
 	case m.Op == opRemove:
 		err = s.remove(m.Ref)
 	case m.Op == opRelease:
@@ -127,12 +130,7 @@ func (s *server) serveCall(c *net.UnixConn) {
 		err = fmt.Errorf("the keeper knows no call %q", m.Op)
 	}
 
-	var last Event
-	if err != nil {
-		last.Error = err.Error()
-	}
-
-	answer(c, last)
+	answer(c, lastEvent(err))
 }
 
 func isName(s string) bool { return s != "." && filepath.IsLocal(s) && filepath.Base(s) == s }
@@ -274,7 +272,7 @@ func (s *server) running(ref Ref) (*run, error) {
 	s.mu.Unlock()
 	if r == nil || !chans.IsClosed(r.begun) || r.startErr != nil || r.process == nil ||
 		chans.IsClosed(r.process.ended) {
-		return nil, errors.New("the container does not run")
+		return nil, ErrNotRunning
 	}
 	return r, nil
 }
@@ -296,36 +294,24 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 		return err
 	}
 
-	ctx, args := whileConnected(c), []string{"exec", "--detach", "--process", r.path(filepath.Base(m.Process))}
-	if m.TTY {
-		args = append(args, "--tty")
-	}
-
-	// The runtime is not cut short, or it could leave a process that nobody knows.
-	var p *process
-	var terminal *os.File
-	err = r.whileThawed(func() error {
-		return r.withRunDir(func() (err error) {
-			p, terminal, err = r.spawn(context.Background(), m.files, m.TTY, args...)
-			return err
-		})
-	})
-
+	ctx := whileConnected(c)
+	p, err := r.execute(m.Process, m.TTY, m.files)
 	m.files.close()
 	if err != nil {
 		return err
 	}
 
-	_ = send(c, message{Event: Event{PID: p.pid}, files: files{fileTerminal: terminal}})
-	defer terminal.Close()
+	_ = send(c, message{Event: Event{PID: p.pid}, files: files{fileTerminal: p.terminal}})
+	defer p.close()
 
 	select {
 	case <-p.ended:
 	case <-ctx.Done():
-		p.killTree()
+		p.kill()
 		<-p.ended
 	}
 
+	s.reach("command ended")
 	answer(c, Event{Exit: &p.exit})
 	return nil
 }
