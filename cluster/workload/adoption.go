@@ -103,7 +103,8 @@ func hasLeftItsJob(p *Pod) bool {
 // isOrphan reports whether a set may adopt the pod. In a set, a pod with the gate would be admitted as the template.
 func (p *Pod) isOrphan() bool {
 	isFree := p.Adoptable && p.Owner == "" && p.Origin.Kind == ""
-	return isFree && p.Status.Stop != Delete && !slices.Contains(p.Gates, GateAdmission)
+	isSpokenFor := p.Status.Taken != nil || p.Protected || !p.Expires.IsZero()
+	return isFree && !isSpokenFor && p.Status.Stop != Delete && !slices.Contains(p.Gates, GateAdmission)
 }
 
 // settleOwnership does nothing for a retired set, which has its own rules.

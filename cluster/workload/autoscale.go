@@ -139,13 +139,17 @@ func (s *Set) omitsReplicas() bool {
 func (r *plan) wantedReplicas() int {
 	a := r.set.Autoscale
 	m := &r.status.Memory
-	if a == nil {
+	if a == nil || r.set.Pool != nil {
 		m.Evaluated = time.Time{}
 		m.Unscaled = ""
 		m.Recommendations = nil
 		m.Scalings = nil
 		m.Current = nil
 		m.Decision = nil
+
+		if r.set.Pool != nil {
+			return r.set.Pool.countWanted(r.in.Taken, r.in.Takers)
+		}
 		if r.set.omitsReplicas() {
 			return max(r.presentReplicas(), 1)
 		}

@@ -56,6 +56,9 @@ type Config struct {
 	// copy may be behind the tables, and work on the copy delays the scheduler. Package cluster sets ForkScheduler.
 	// Default: none.
 	ForkScheduler func() *scheduler.State
+	// ExpiryGrace is the longest that a pod may take to stop after its Expires. Package cluster sets a tenth of its
+	// Failover. Default 1 s.
+	ExpiryGrace time.Duration
 	// Controllers run in addition to the controllers of [Tables.Sets] and [Tables.Manifests] and to the garbage
 	// collector. Default: none.
 	Controllers []Controller
@@ -85,6 +88,7 @@ type envCaches struct {
 	claims   *table.Cache[Claim]
 	routes   *table.Cache[Route]
 	services *table.Cache[ownedService]
+	demands  *table.Cache[demand]
 	ledger   *budgetLedger
 
 	configMaps, secrets       *table.Cache[string] // the versions of their values
@@ -143,6 +147,7 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 			ControllerFunc(collectGarbage),
 			ControllerFunc(bindClaims),
 			ControllerFunc(reportBudgets),
+			ControllerFunc(enforceExpiries),
 		}, cfg.Controllers...) {
 			wg.Go(func() { env.superviseController(running, c) })
 		}
@@ -160,6 +165,9 @@ func (c *Config) validate() error {
 	errs := validation.FieldErrors{Object: "workload.Config"}
 	if c.Store == nil || c.Held == nil || c.PodCache == nil {
 		errs.Add("", "Store, Held and PodCache are required")
+	}
+	if c.ExpiryGrace < 0 {
+		errs.Addf("ExpiryGrace", "is %v; must not be negative", c.ExpiryGrace)
 	}
 	return errors.Join(errs.Err(), ValidateControllers(c.Controllers))
 }
@@ -206,6 +214,7 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	caches.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
 	caches.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
 	caches.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)
+	caches.demands = openCacheUnlessFailed(ctx, newDemands(e.Store), &closers, &err)
 	caches.budgets = openCacheUnlessFailed(ctx, e.Budgets, &closers, &err)
 	if err == nil { // the others were read just now
 		err = e.PodCache.WaitRevision(ctx, e.Held.Since())

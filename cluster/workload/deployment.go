@@ -77,7 +77,7 @@ func (r *plan) rolloutLimits() (surge, unavailable int) {
 	}
 
 	if !r.set.Pod.AtMostOne {
-		surge = maxSurge.resolve(replicas, true)
+		surge = min(maxSurge.resolve(replicas, true), r.roomBeyond(replicas))
 	}
 
 	unavailable = maxUnavailable.resolve(replicas, false)
@@ -192,6 +192,8 @@ func (r *plan) rollTemplates(surge, unavailable int) {
 	grow := func() {
 		newest.Replicas = min(newest.Replicas+max(replicas+surge-r.sumTemplateReplicas(), 0), replicas)
 	}
+
+	r.rollPastTakenPods(old)
 	grow()
 	r.deleteSurplusPods(*newest)
 
@@ -319,7 +321,7 @@ func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
 }
 
 func (r *plan) createMissingPods() {
-	allowed := math.MaxInt
+	allowed := r.roomBeyond(r.status.Active)
 	if r.set.Pod.AtMostOne {
 		allowed = r.status.Replicas - r.status.Active - r.status.Stopping
 	}
@@ -329,6 +331,10 @@ func (r *plan) createMissingPods() {
 		if r.set.Strategy == Recreate && (active < r.status.Active || r.pods.stopping[t.Hash] < r.status.Stopping) {
 			continue
 		}
+		if t.Hash == r.hash {
+			active += r.delayed
+		}
+
 		for ; active < t.Replicas+r.successorsOf(t) && allowed > 0 && r.createPod(t.Hash) != nil; active++ {
 			allowed--
 		}

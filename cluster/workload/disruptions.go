@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -106,8 +107,22 @@ func (c *ownerController) planWithinBudgets(ctx context.Context, m *managedSet, 
 	return changes, failure
 }
 
-// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and the errors of the
-// store.
+// ErrProtected means that a pod is not evicted because of Pod.Protected.
+var ErrProtected = errors.New("workload: the pod is protected")
+
+// checkUnprotected belongs into the transaction that evicts the pod, which may have been taken since it was chosen.
+func (p *Pod) checkUnprotected() error {
+	switch {
+	case !p.Protected:
+		return nil
+	case p.Expires.IsZero():
+		return fmt.Errorf("%w: %s, which has no expiry", ErrProtected, p.Key())
+	}
+	return fmt.Errorf("%w: %s, which expires at %s", ErrProtected, p.Key(), p.Expires.Format(time.RFC3339))
+}
+
+// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key; ErrProtected; the
+// errors of the store.
 func (e *Env) Evict(ctx context.Context, key, why string) error {
 	for {
 		if err := e.evictWithinBudgets(ctx, key, why); !errors.Is(err, errOutdated) {
@@ -135,7 +150,8 @@ func (e *Env) evictWithinBudgets(ctx context.Context, key, why string) error {
 }
 
 // ForceEvict is [Env.Evict] for a pod that has to go even if that exceeds a disruption budget. Unlike [Pods.Evict],
-// ForceEvict makes the evictions and updates that are under way count the pod. Only the store causes errors.
+// ForceEvict makes the evictions and updates that are under way count the pod. Errors: ErrProtected, and the errors
+// of the store.
 func (e *Env) ForceEvict(ctx context.Context, key, why string) error {
 	p, err := e.findPlacedPod(ctx, key)
 	if p == nil {
@@ -171,6 +187,10 @@ func (e *Env) commitEviction(ctx context.Context, p *Pod, why string, guard func
 			if stored.Status.Node == "" || stored.Status.Stop != "" || stored.Finished() {
 				return nil
 			}
+			if err := stored.checkUnprotected(); err != nil {
+				return err
+			}
+
 			stored.markEvicted(why)
 			return guard(tx)
 		}))

@@ -134,7 +134,10 @@ func (o Owner[T]) TableOn(store table.Store) *Table[T] {
 	}
 	return &Table[T]{
 		Table: rows,
-		owned: &ownedRows{store: store, prefix: o.Prefix, decode: o.decodeRow, rollBackRow: rollBack},
+		owned: &ownedRows{
+			store: store, prefix: o.Prefix, decode: o.decodeRow, rollBackRow: rollBack,
+			pods: table.NewOn[Pod](store, podPrefix),
+		},
 	}
 }
 

@@ -179,6 +179,7 @@ func (c *ownerController) findPredecessor(m *managedSet) string {
 // withoutCounts leaves out what a later plan can do without, and what changes all the time.
 func withoutCounts(s Status) Status {
 	s.PodCounts = PodCounts{}
+	s.Taken = 0
 	s.Progressed = time.Time{}
 	s.Memory.Evaluated = time.Time{}
 	s.Memory.Recommendations = nil

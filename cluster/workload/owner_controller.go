@@ -71,6 +71,8 @@ type managedSet struct {
 
 	rebalancing *rebalancing // nil without Set.Rebalance
 
+	pool poolState
+
 	status    Status // of the last plan
 	stored    Status // as in the store
 	storedAt  time.Time
@@ -104,6 +106,7 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 		c.watchPods, c.watchNodes, c.watchDrains, c.watchServices, c.watchRoutes,
 		c.watchConfig(c.configMaps), c.watchConfig(c.secrets),
 		table.Mapped(c.statuses.Watch, c.rowsToPlanFor),
+		table.Mapped(c.demands.Watch, func(_ string, d demand) []string { return c.rowsOf(d.Set) }),
 	}
 
 	if prefix == manifestPrefix || prefix == setPrefix {
@@ -162,6 +165,8 @@ func (c *ownerController) watchPods(ctx context.Context, due func(string)) error
 		row, ours := "", false
 		if ev.Op == clusterparts.Put && ev.Value.Origin.Kind != "" {
 			row, ours = strings.CutPrefix(ev.Value.Owner, c.prefix)
+		} else if ev.Op == clusterparts.Put && ev.Value.Status.Taken != nil {
+			row, ours = strings.CutPrefix(ev.Value.Status.Taken.Set, c.prefix)
 		}
 
 		if before, had := rowOfPod[ev.Key]; had && (!ours || before != row) {
@@ -263,6 +268,9 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		return wait, nil
 	}
 
+	if err := c.readDemands(ctx, m); err != nil {
+		return 0, err
+	}
 	if !c.updatePlanner(m) {
 		return 0, nil
 	}
@@ -317,6 +325,7 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		return soonerOf(after, nextRound), nil
 	}
 
+	m.pool.recent = recentTakes{}
 	if after == 0 {
 		after = c.unloadIfIdle(m)
 	}
@@ -363,7 +372,7 @@ func (c *ownerController) unloadIfIdle(m *managedSet) time.Duration {
 		return 0
 	}
 
-	idle := idlePerSet + idlePerPod*time.Duration(len(m.planner.pods.byName))
+	idle := idlePerSet + idlePerPod*time.Duration(len(m.planner.pods.byName)+len(m.pool.idByPod))
 	if m.status.Ready < m.status.Active { // more is about to happen
 		idle += time.Minute
 	}
@@ -492,6 +501,9 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	for _, row := range c.PodCache.By(ByOwner, m.owner) {
 		m.changedPods[row.Key] = true
 	}
+	for _, row := range c.PodCache.By(byTakenFrom, m.owner) {
+		m.changedPods[row.Key] = true
+	}
 
 	if set.Kind == DaemonSet {
 		c.daemonSets[m.key] = m
@@ -527,7 +539,10 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 
 	for key := range pods {
 		m.busyAt = time.Now()
-		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
+		row, ok := c.PodCache.Get(key)
+		m.noteTakenPod(key, row.Value)
+
+		if ok && m.ownsPod(row.Value) {
 			m.noteAdmittedClaims(row.Value)
 			m.planner.pods.putPod(boundTimes(row.Value, m.busyAt.UTC()))
 			m.skewed = m.skewed || m.set.MinReady > 0 && row.Value.Status.ReadySince.After(m.busyAt) ||
@@ -616,6 +631,10 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1),
 		max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
 	if m.set.effectiveKind() == Deployment {
+		if err := c.gatherTakes(ctx, m, &in); err != nil {
+			return in, nil, err
+		}
+
 		in.Leaving, err = c.listLeavingPods(ctx, m)
 		if err != nil {
 			return in, nil, err

@@ -28,6 +28,7 @@ type ownedRows struct {
 	decode      func(rowKey string, data []byte) (Set, error)
 	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
 	parsed      manifestsBeingPut
+	pods        *table.Table[Pod] // without Admit
 }
 
 // Status returns the status of a row's set. Until the controller has seen the row, the State is Progressing and
@@ -178,24 +179,31 @@ func (s Status) describeProgress() string {
 	return text
 }
 
-func (t *ownedRows) readPods(ctx context.Context, key string) (pods []Pod, err error) {
+func (t *ownedRows) readPods(ctx context.Context, key string) ([]Pod, error) {
+	return t.readPodsWhere(ctx, key, func(p *Pod) bool { return p.Owner == t.prefix+key && p.Status.Taken == nil })
+}
+
+// podRangeOf returns the range that has the pods of a row, given its Memory.OtherNames.
+func podRangeOf(key string, hasOtherNames bool) raftstore.Range {
+	namespace, name := path.Split(splitSetKey(key))
+	if hasOtherNames {
+		return raftstore.Range{Prefix: podPrefix + namespace}
+	}
+	return raftstore.Range{Prefix: podPrefix + namespace + shortenSetName(name) + "-"}
+}
+
+func (t *ownedRows) readPodsWhere(ctx context.Context, key string, chosen func(*Pod) bool) (pods []Pod, err error) {
 	_, status, err := t.readRowAndStatus(ctx, key)
 	if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
 		return nil, err
 	}
 
-	namespace, name := path.Split(splitSetKey(key))
-	prefix := podPrefix + namespace + shortenSetName(name) + "-"
-	if status.Memory.OtherNames {
-		prefix = path.Dir(prefix) + "/"
-	}
-
-	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: prefix}) {
+	for kv, err := range t.store.Range(ctx, podRangeOf(key, status.Memory.OtherNames)) {
 		if err != nil {
 			return nil, err
 		}
 		var p Pod
-		if json.Unmarshal(kv.Value, &p) == nil && p.Owner == t.prefix+key {
+		if json.Unmarshal(kv.Value, &p) == nil && chosen(&p) {
 			pods = append(pods, p)
 		}
 	}

@@ -37,6 +37,9 @@ type Input struct {
 	Budgets  []scheduler.Budget  // how many ready pods an update may take away
 	Leaving  []string            // for a Deployment: the names of its pods whose nodes are drained
 
+	// Taken is how many of a Deployment's pods are taken, as in [Status], and Takers how many callers wait for a pod.
+	Taken, Takers int
+
 	// Limit is the largest number of pods that one plan changes, so that the changes fit one transaction. Later plans
 	// do the rest. Default: no limit.
 	Limit int
@@ -44,6 +47,9 @@ type Input struct {
 	replicaSets []*foundReplicaSet     // for a Deployment of Tables.Manifests
 	evensOut    bool                   // Leaving is for Set.Rebalance
 	isNameTaken func(name string) bool // by a pod without a set; may be nil
+
+	recentTakes  recentTakes
+	wasTakenFrom bool // even if that pod is gone
 }
 
 // Changes bring a set closer to its desired state. Apply all of the changes together with Status, or none of them.
@@ -92,6 +98,9 @@ func (c *Changes) changesRows() bool {
 func Plan(in Input) (Changes, error) {
 	if err := validateSet(in.Key, &in.Set); err != nil {
 		return Changes{}, err
+	}
+	if min(in.Taken, in.Takers) < 0 {
+		return Changes{}, fieldError("Input", in.Key, "", "Taken and Takers must not be negative")
 	}
 
 	p := newPlanner(&in.Set, in.Status.Templates...)
@@ -217,6 +226,7 @@ type plan struct {
 	nextNumber int // those below are taken
 	deleted    map[*indexedPod]bool
 	successors int          // how many pods the current template has beyond its replicas, for those that are leaving
+	delayed    int          // how many finished pods of a pool are not replaced yet
 	barred     map[int]bool // the indexes of a Job that have failed, or wait after a failure
 
 	reserved     map[string]bool // the names of the pods that are released, or are orphans that the set leaves alone
@@ -295,6 +305,7 @@ func (r *plan) beginStatus() {
 	s.Unread = r.set.Unread
 	s.Message = ""
 	s.Refusal = ""
+	s.Taken = r.in.Taken
 	s.State, s.PodCounts = Progressing, r.pods.counts
 
 	s.Updated, _ = r.pods.countTemplate(r.hash)
@@ -306,6 +317,11 @@ func (r *plan) beginStatus() {
 // skipUsedNumbers keeps a manifest's first million pods from getting the name of an earlier one: Kubernetes' clients
 // wait for the name of a deleted pod to go.
 func (r *plan) skipUsedNumbers() {
+	if r.in.wasTakenFrom || r.in.Taken > 0 || r.status.Memory.Series > 0 {
+		r.continueSeries()
+		return
+	}
+
 	if m := &r.status.Memory; r.set.Manifest != nil && r.set.Kind != StatefulSet {
 		m.Numbered = max(m.Numbered, r.pods.numbers.lastBelow(math.MaxInt)+1)
 		if m.Numbered < maxPods {
@@ -372,6 +388,10 @@ func (r *plan) trimTemplates() {
 func (r *plan) createPod(hash string) *Pod {
 	// The name differs from those of other owners, and from those of an earlier row that are still stopping.
 	tag := shortHash(fmt.Append(nil, r.in.Owner, " ", r.in.Created, " ", hash), 6) + "-"
+	m := &r.status.Memory
+	if m.Series > 0 {
+		tag = shortHash(fmt.Append(nil, tag, m.Series), 6) + "-"
+	}
 
 	number := r.pods.numbers.firstMissing(r.nextNumber)
 	for r.isNameInUse(r.namePod(tag, number)) {
@@ -382,6 +402,10 @@ func (r *plan) createPod(hash string) *Pod {
 	if p != nil {
 		r.nextNumber = number + 1
 	}
+	if m.Series > 0 {
+		m.Numbered = r.nextNumber
+	}
+
 	return p
 }
 
@@ -470,7 +494,10 @@ func (r *plan) replacePod(p *indexedPod) bool {
 
 // removeDiscardedPods deletes the finished pods that nobody needs.
 func (r *plan) removeDiscardedPods() {
-	r.pods.discarded.Scan(func(number int) bool { return r.deletePod(r.pods.byNumber[number]) })
+	r.pods.discarded.Scan(func(number int) bool {
+		p := r.pods.byNumber[number]
+		return r.delaysReplacement(p) || r.deletePod(p)
+	})
 }
 
 // splitSetKey returns the namespace/name of the set in a row. Of a longer key the last two elements count, and a key

@@ -21,10 +21,10 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 
 // Pods is the table of pods, by namespace/name.
 //
-// Put and Update change the labels, annotations and owner of a pod in place, and also the gates of a pod that has no
-// node. Any other change stops and reschedules the pod, or runs a finished pod again. For a pod of a set, any other
-// change is refused. For a pod that is being deleted, Put and Update fail with raftstore.ErrConflict. [Pods.Resize]
-// changes the requests and limits of any pod in place.
+// Put and Update change the labels, annotations, owner, expiry and protection of a pod in place, and also the gates of
+// a pod that has no node. Any other change stops and reschedules the pod, or runs a finished pod again. For a pod of a
+// set and a taken pod, any other change is refused. For a pod that is being deleted, Put and Update fail with
+// raftstore.ErrConflict. [Pods.Resize] changes the requests and limits of any pod in place.
 //
 // Bind and Evict are for schedulers. Report and Release are for programs that run pods. These four methods and Delete
 // allow only the option raftstore.If.
@@ -50,6 +50,7 @@ func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
 
 func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if p == nil {
+		deleteTakeRecordTx(tx, key)
 		tx.Delete(placementPrefix + key)
 		return nil
 	}
@@ -115,6 +116,9 @@ func admitPodChange(tx *raftstore.Tx, key string, old, p *Pod) error {
 		return fmt.Errorf("workload: pod %s is being deleted: %w", key, raftstore.ErrConflict)
 	case old.Origin.Kind != "" && (changed || p.Owner != old.Owner):
 		return fieldError("Pod", key, "", "belongs to "+old.Owner+"; only its labels and annotations can change")
+	case changed && old.Status.Taken != nil:
+		return fieldError("Pod", key, "",
+			"is taken; only its labels, annotations, owner, expiry and protection can change")
 	case changed && p.Finished():
 		tx.Delete(placementPrefix + key)
 		p.Status = PodStatus{Created: p.Status.Created, Serial: tx.Revision(), Held: p.Status.Held}
@@ -188,6 +192,7 @@ func (t *Pods) failTx(tx *raftstore.Tx, key, why string) error {
 }
 
 func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
+	deleteTakeRecordTx(tx, key)
 	tx.Delete(placementPrefix + key)
 	return t.raw.DeleteTx(tx, key)
 }
@@ -250,8 +255,8 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 }
 
 // Evict stops a pod gracefully. The pod is then rescheduled, unless it has DeleteOnEviction. The argument why becomes
-// the pod's message. Evict ignores disruption budgets; [Env.Evict] respects them. Evict does nothing if the pod is not
-// running or is already stopping.
+// the pod's message. Evict ignores disruption budgets and Pod.Protected; [Env.Evict] respects them. Evict does nothing
+// if the pod is not running or is already stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return ignoreNotFound(t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -281,6 +286,7 @@ func (t *Pods) Report(
 			}
 			before := *s
 			change(s)
+			s.Taken = before.Taken
 			s.noteEndOfReadiness(before)
 			return nil
 		})
@@ -319,7 +325,8 @@ func (t *Pods) Release(
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
 			isPlaced := s.Node != "" && s.Placement == p.Status.Placement
 			isEnding := s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed
-			if p.DeleteOnEviction || !isPlaced || isEnding || mayHaveDebug {
+			staysPut := p.DeleteOnEviction || s.Taken != nil // p may be from before the take
+			if staysPut || !isPlaced || isEnding || mayHaveDebug {
 				return errUnusual
 			}
 			s.endPlacementTx(tx, p.Key(), why)
@@ -392,6 +399,7 @@ func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 	shared := table.NewOn(t.store, podPrefix,
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
 		table.Index[*Pod]{Name: byNomination, Keys: nominationKeysOf},
+		table.Index[*Pod]{Name: byTakenFrom, Keys: takenFromKeysOf},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
 	shared.Logger = t.Logger
 	shared.Codec.DecodeBorrowed = newPodDecoder().decodePod

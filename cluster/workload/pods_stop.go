@@ -99,8 +99,8 @@ const disruptionsKey = Prefix + "disruptions"
 // argument why becomes the pod's message.
 //
 // If a budget selects the pod, DisruptTx reads all pods of the namespace. The transaction conflicts with any eviction,
-// update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; raftstore.ErrNotFound; the errors
-// of the store.
+// update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; ErrProtected;
+// raftstore.ErrNotFound; the errors of the store.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -108,6 +108,10 @@ func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string,
 		moves = runs && p.Origin.Kind == "" && !p.DeleteOnEviction
 		if !runs || p.Status.Stop != "" {
 			return nil
+		}
+
+		if err := p.checkUnprotected(); err != nil {
+			return err
 		}
 
 		err := t.checkBudgetsTx(ctx, tx, p)

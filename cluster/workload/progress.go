@@ -10,18 +10,19 @@ import (
 func (r *plan) watchProgress() {
 	s := r.status
 	before := r.in.Status
+	taken := r.in.recentTakes
 
 	peak := &r.status.Memory.Peak
 	updated := !hasNewestTemplate(before, r.hash)
 	switch {
-	case s.State == Complete:
+	case s.State == Complete, taken.updated > 0 && s.Active == s.Updated: // a busy pool may never be full
 		s.Progressed = time.Time{}
 		*peak = [2]int{}
 		return
 	case s.Progressed.IsZero() && before.State != Paused && s.Active == s.Updated && !updated:
 		return // no rollout: a pod has failed, or the set was scaled
-	case s.Progressed.IsZero() || updated || s.Updated > before.Updated ||
-		s.Active-s.Updated < before.Active-before.Updated:
+	case s.Progressed.IsZero() || updated || s.Updated > before.Updated || taken.updated > 0 ||
+		s.Active-s.Updated+taken.outdated < before.Active-before.Updated:
 		s.Progressed = r.in.Now
 		*peak = [2]int{s.Ready, s.Available}
 	case s.Ready > peak[0] || s.Available > peak[1]: // a pod that crashes again and again reaches no new peak

@@ -136,7 +136,9 @@ type Memory struct {
 	// Peak has the highest numbers of ready pods and of available pods since the rollout's last step.
 	Peak [2]int `json:"peak,omitzero"`
 
-	Numbered int `json:"numbered,omitempty"` // with a Set.Manifest: pods have had the numbers below this
+	Numbered int `json:"numbered,omitempty"` // with a Set.Manifest or a Series: pods have had the numbers below
+	// Series is 0 until a pod is taken from the set. Each series of up to a million pods has names of its own.
+	Series int `json:"series,omitempty"`
 	// OtherNames means that the set has adopted a pod whose name does not begin with the set's name.
 	OtherNames bool `json:"otherNames,omitempty"`
 

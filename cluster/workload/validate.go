@@ -87,6 +87,7 @@ func (p Pod) Validate() error {
 
 	v.checkOwner("owner", p.Owner)
 	v.checkPodSpec("", p)
+	v.checkLifetime("", &p, p.Origin.Kind != "")
 	v.checkSecurity("security.", p.Security, p.claimNames())
 	v.checkContainers("", &p, p.claimNames())
 	return v.Err()
@@ -261,6 +262,7 @@ func (v *validator) checkSet(s *Set) {
 	}
 
 	v.checkPodSpec("pod.", s.Pod)
+	v.checkLifetime("pod.", &s.Pod, true)
 	v.checkSecurity("pod.security.", s.Pod.Security, s.claimNames())
 	v.checkContainers("pod.", &s.Pod, s.claimNames())
 	v.checkOwner("owner", s.Owner)
@@ -300,6 +302,9 @@ func (v *validator) checkSet(s *Set) {
 		v.checkClaimTemplate(fmt.Sprintf("claims[%d].", i), c, s.Claims[:i])
 	}
 
+	if s.Pool != nil {
+		v.checkPool(s)
+	}
 	if s.Autoscale != nil {
 		v.checkAutoscale(s.Autoscale)
 		v.checkRequestsForTargets(s)
@@ -369,7 +374,10 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 }
 
 func (v *validator) checkUpdate(s *Set) {
-	checkOneOf(v, "pod.restart", s.Pod.Restart, Always)
+	if s.Pool == nil {
+		checkOneOf(v, "pod.restart", s.Pod.Restart, Always)
+	}
+
 	if s.effectiveKind() == Deployment {
 		checkOneOf(v, "strategy", s.Strategy, RollingUpdate, Recreate)
 	} else {

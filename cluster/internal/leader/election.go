@@ -168,6 +168,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 			Logger:      e.cfg.Logger,
 			Services:    e.cfg.Services,
 			Usage:       e.cfg.Usage,
+			ExpiryGrace: e.cfg.Timings.Failover / 10,
 			Draining: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) {
 				return scheduler.Node{Name: i.Name}, i.IsDraining()
 			}),

@@ -209,7 +209,8 @@ func (r *nodeReconciler) watchLiveNode(
 				continue
 			}
 			switch err := r.env.Drain(ctx, pod.Key, "node "+name+" is drained"); {
-			case errors.Is(err, workload.ErrBudget), errors.Is(err, workload.ErrReplacing):
+			case errors.Is(err, workload.ErrBudget), errors.Is(err, workload.ErrReplacing),
+				errors.Is(err, workload.ErrProtected):
 				after, message = drainRetry, "the drain waits: "+err.Error()
 			case err != nil:
 				return 0, err
