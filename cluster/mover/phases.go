@@ -160,7 +160,7 @@ func (r *run) evictPod(ctx context.Context, p *workload.Pod) error {
 	}
 
 	err := r.env.Evict(ctx, p.Key(), "the data of its claim is being moved or restored")
-	if errors.Is(err, workload.ErrBudget) {
+	if errors.Is(err, workload.ErrBudget) || errors.Is(err, workload.ErrProtected) {
 		return waitError(fmt.Sprintf("the pod %s cannot be evicted: %v", p.Key(), err))
 	}
 

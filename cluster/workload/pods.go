@@ -286,7 +286,6 @@ func (t *Pods) Report(
 			}
 			before := *s
 			change(s)
-			s.Taken = before.Taken
 			s.noteEndOfReadiness(before)
 			return nil
 		})

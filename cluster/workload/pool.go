@@ -18,6 +18,9 @@ type Pool struct {
 	Max int `json:"max,omitempty"`
 }
 
+// LabelTakenFrom takes the place of [LabelSet] on a taken pod, with the same value.
+const LabelTakenFrom = "clusterparts.github.io/taken-from"
+
 // Taken says where a pod was taken from.
 type Taken struct {
 	Set  string    `json:"set"`  // the store key of the set's row, such as "/cluster/sets/default/python"
@@ -27,7 +30,7 @@ type Taken struct {
 
 // isOnOffer reports whether the pod can be taken from the set with the given store key.
 func (p *Pod) isOnOffer(owner string) bool {
-	return p.Owner == owner && p.Origin.Kind == Deployment && p.isHealthy()
+	return p.Owner == owner && p.Origin.Kind == Deployment && p.isHealthy() && !p.Paused()
 }
 
 // isTakenFrom reports whether the pod counts as a taken pod of the set with the given store key.

@@ -198,24 +198,12 @@ func (s *stock) observeStatus(_ string, row []byte) {
 	}
 }
 
-// nodeRow is the part of a state.NodeInfo that takers need. That package imports this one.
-type nodeRow struct {
-	Labels   clusterparts.Labels `json:"labels"`
-	Cordoned bool                `json:"cordoned"`
-	Draining bool                `json:"draining"`
-	Status   struct {
-		State    string              `json:"state"`
-		Labels   clusterparts.Labels `json:"labels"`
-		Draining bool                `json:"draining"`
-	} `json:"status"`
-}
-
 // rankClosing returns stockNode.closing.
-func (n *nodeRow) rankClosing() int {
+func (n nodeRow) rankClosing() int {
 	switch {
 	case n.Draining || n.Status.Draining || n.Status.State != "Up":
 		return 2
-	case n.Cordoned:
+	case n.Cordoned || n.Status.Cordoned:
 		return 1
 	}
 	return 0
@@ -227,9 +215,10 @@ func (s *stock) observeNode(key string, row []byte) {
 	var info nodeRow
 	var labels clusterparts.Labels
 	if json.Unmarshal(row, &info) == nil {
-		labels = clusterparts.Labels{clusterparts.LabelHostname: name}
+		labels = clusterparts.Labels{}
 		maps.Copy(labels, info.Status.Labels)
 		maps.Copy(labels, info.Labels)
+		labels[clusterparts.LabelHostname] = name
 	}
 
 	s.mu.Lock()

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -57,7 +58,8 @@ const (
 
 // Take takes a ready pod out of a row's Deployment, and returns the pod. No pod is given to two callers. The set makes
 // another pod, and leaves the taken one alone, even when the set is deleted. The pod runs until it is deleted, expires,
-// is evicted or loses its node, and never moves. Its row is what [Pod.WithoutSet] describes, with Status.Taken.
+// is evicted or loses its node, and never moves. Its row is what [Pod.WithoutSet] describes, with Status.Taken and
+// [LabelTakenFrom].
 //
 // Take prefers a node that is Up and neither cordoned nor drained, and then the newest template. While Take waits, a
 // set with a [Pool] starts one more pod. The only write option that is allowed is raftstore.If.
@@ -112,8 +114,10 @@ func (o *TakeOptions) validate(key string) error {
 	if err := o.Labels.Validate(); err != nil {
 		v.Add("Labels", err.Error())
 	}
-	if _, has := o.Labels[LabelSet]; has {
-		v.Add("Labels", "must not have "+LabelSet+", since the pod leaves its set")
+	for _, label := range [...]string{LabelSet, LabelTakenFrom, LabelPod} {
+		if _, has := o.Labels[label]; has {
+			v.Add("Labels", "must not have "+label+", which the cluster sets")
+		}
 	}
 
 	v.checkSize("Annotations", o.Annotations, maxPodBytes)
@@ -368,6 +372,7 @@ func (t *taker) handOverTx(tx *raftstore.Tx, p *Pod) error {
 
 	now := time.Now().UTC()
 	p.Status.Taken = &Taken{Set: t.owner, ID: t.takeID(), Time: now}
+	p.Labels = withEntry(p.Labels, LabelTakenFrom, shortenSetName(path.Base(t.key)))
 	p.Adoptable, p.SurvivesSet = false, false
 	p.Owner, p.Protected = t.opts.Owner, t.opts.Protected
 	if t.opts.TTL > 0 {

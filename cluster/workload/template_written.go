@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
@@ -66,6 +67,7 @@ func keepWrittenPart(p Pod) Pod {
 	p.Annotations = nil
 	p.Adoptable = false
 	p.SurvivesSet = false
+	p.Expires, p.Protected = time.Time{}, false
 	p.Origin = Origin{}
 	p.Status = PodStatus{}
 	return p
@@ -106,6 +108,7 @@ func keepWrittenPod(stored, p *Pod) (written string) {
 		kept.Owner = p.Owner
 		kept.Adoptable = p.Adoptable
 		kept.SurvivesSet = p.SurvivesSet
+		kept.Expires, kept.Protected = p.Expires, p.Protected
 		*p = kept
 	}
 

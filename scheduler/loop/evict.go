@@ -114,8 +114,9 @@ func (l *loop) evictPod(ctx context.Context, e eviction) {
 	}
 }
 
-// spareNeedlessVictim gives up the eviction of a victim whose preemptor no longer waits. Evict may refuse for hours, as
-// for a disruption budget. A gang's member is not spared, since the other members may have gone. The caller holds mu.
+// spareNeedlessVictim gives up the eviction of a victim whose preemptor no longer waits, or no longer has the higher
+// priority. Evict may refuse for hours, as for a disruption budget. A gang's member is not spared, since the other
+// members may have gone. The caller holds mu.
 func (l *loop) spareNeedlessVictim(ref scheduler.PodRef) {
 	victim, found := l.state.Pod(ref)
 	preemptorRef, isVictim := l.victims[ref]
@@ -124,7 +125,8 @@ func (l *loop) spareNeedlessVictim(ref scheduler.PodRef) {
 	}
 
 	preemptor, found := l.state.Pod(preemptorRef)
-	if found && preemptor.Node == "" && !preemptor.Finished && !preemptor.Terminating {
+	waits := found && preemptor.Node == "" && !preemptor.Finished && !preemptor.Terminating
+	if waits && preemptor.Priority > victim.Priority {
 		return
 	}
 
@@ -135,4 +137,7 @@ func (l *loop) spareNeedlessVictim(ref scheduler.PodRef) {
 
 	delete(l.victims, ref)
 	l.queue.Event(l.state.Changed())
+	if waits { // it needs another victim
+		l.queue.Add(preemptorRef, preemptor.Priority, true)
+	}
 }

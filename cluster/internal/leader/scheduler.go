@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"iter"
+	"math"
 	"slices"
 	"time"
 
@@ -225,6 +226,11 @@ func podForScheduler(p *workload.Pod) scheduler.Pod {
 	}
 
 	markIfNeedsHostPorts(p, &out)
+	if p.Protected && p.Status.Node != "" { // no pod can preempt it, and no taint drive it away
+		out.Priority = math.MaxInt32
+		out.Tolerations = []scheduler.Toleration{{Operator: scheduler.OpExists}}
+	}
+
 	if out.Node == "" && p.Status.Resize.Pending() {
 		out.Gates = append(slices.Clip(out.Gates), gateResize)
 	}
@@ -390,8 +396,8 @@ func watchPodsLast(
 }
 
 // convertPods is clusterparts.Map for the watch of a cache, without the changes that mean nothing to the scheduler.
-// Those are most: all that it reads of a placed pod, except labels, added tolerations and its size, changes only
-// together with Stop.
+// Those are most: all that it reads of a placed pod, except labels, added tolerations, protection and its size,
+// changes only together with Stop.
 func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[scheduler.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Pod], error] {
 		return func(yield func(clusterparts.Event[scheduler.Pod], error) bool) {
@@ -428,6 +434,7 @@ func hashPlacement(seed maphash.Seed, p *workload.Pod) uint64 {
 		return 0
 	}
 	sum := p.Status.Placement + maphash.String(seed, p.Status.Node) + maphash.Comparable(seed, len(p.Tolerations))
+	sum += maphash.Comparable(seed, p.Protected)
 	for key, value := range p.Labels {
 		sum += maphash.Comparable(seed, [2]string{key, value})
 	}

@@ -42,7 +42,7 @@ func (a *actions) evictPod(
 		})
 
 	switch {
-	case errors.Is(err, workload.ErrBudget):
+	case errors.Is(err, workload.ErrBudget), errors.Is(err, workload.ErrProtected):
 		return nil, RefuseEviction(wording.Message(err.Error()), 0)
 	case errors.Is(err, raftstore.ErrConflict): // kubectl drain gives up at any other code
 		return nil, apierrors.NewTooManyRequests("Cannot evict pod while others keep changing it or its budget.", 1)
