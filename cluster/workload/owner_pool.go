@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -70,7 +71,8 @@ func (c *ownerController) readDemands(ctx context.Context, m *managedSet) error 
 func (c *ownerController) gatherTakes(ctx context.Context, m *managedSet, in *Input) error {
 	unserved := map[string]bool{}
 	for _, row := range m.pool.demands {
-		if m.pool.podByID[row.Value.ID] == "" {
+		isPermitted := strings.HasPrefix(row.Key, m.owner+"|") // permissions go by the key
+		if isPermitted && m.pool.podByID[row.Value.ID] == "" {
 			unserved[row.Value.ID] = true
 		}
 	}
@@ -80,7 +82,7 @@ func (c *ownerController) gatherTakes(ctx context.Context, m *managedSet, in *In
 		return nil
 	}
 
-	_, err := c.Store.Get(ctx, takenFromPrefix+m.owner, raftstore.Local())
+	_, err := c.Store.Get(ctx, takenFromKey(m.owner), raftstore.Local())
 	in.wasTakenFrom = err == nil
 	return ignoreNotFound(err)
 }

@@ -461,6 +461,10 @@ type nodeRow struct {
 		Taints   []scheduler.Taint   `json:"taints"`
 		State    string              `json:"state"`
 		Labels   clusterparts.Labels `json:"labels"`
+
+		Worker           bool   `json:"worker"`
+		Session          uint64 `json:"session"`
+		HostPortsSession uint64 `json:"hostPortsSession"`
 	} `json:"status"`
 }
 

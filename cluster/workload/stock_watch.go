@@ -209,6 +209,13 @@ func (n nodeRow) rankClosing() int {
 	return 0
 }
 
+// isOldServer reports whether the node may lead with a release that ignores Pod.Expires and Pod.Protected. These came
+// in one release with the host ports that a node chooses.
+func (n nodeRow) isOldServer() bool {
+	s := &n.Status
+	return !s.Worker && s.State != "Down" && s.State != "Lost" && s.HostPortsSession != s.Session
+}
+
 func (s *stock) observeNode(key string, row []byte) {
 	name := key[len(schema.Nodes):]
 
@@ -224,6 +231,11 @@ func (s *stock) observeNode(key string, row []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	delete(s.oldServers, name)
+	if info.isOldServer() {
+		s.oldServers[name] = true
+	}
+
 	n := s.nodeNamed(name)
 	if !maps.Equal(n.labels, labels) {
 		s.wakeRequests(func(o *TakeOptions) bool { return len(o.NodeSelector) > 0 })
@@ -234,6 +246,8 @@ func (s *stock) observeNode(key string, row []byte) {
 func (s *stock) forgetNodes() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	clear(s.oldServers)
 	for _, n := range s.nodes {
 		s.changeNode(n, func() { n.labels = nil })
 	}

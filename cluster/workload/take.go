@@ -68,8 +68,9 @@ const (
 // minute or two without a call.
 //
 // Errors: ErrNoPod, joined with the error of ctx after a wait; raftstore.ErrNotFound if the row does not exist or is
-// deleted meanwhile; *clusterparts.FieldError for invalid options, and if the row is not a valid Deployment; the errors
-// of the store. After raftstore.ErrUnknownOutcome a pod may have been taken: repeat the call with its ID.
+// deleted meanwhile; *clusterparts.FieldError for invalid options, and if the row is not a valid Deployment;
+// raftstore.ErrVersion while a server runs a release without pools; the errors of the store. After
+// raftstore.ErrUnknownOutcome a pod may have been taken: repeat the call with its ID.
 //
 //go:noinline
 func (t *Table[T]) Take(
@@ -315,7 +316,11 @@ func (t *taker) readSourceTx(ctx context.Context, tx *raftstore.Tx) error {
 	}
 
 	t.source = source
-	return t.stock.awaitLoaded(ctx)
+	if err := t.stock.awaitLoaded(ctx); err != nil {
+		return err
+	}
+
+	return t.stock.checkServers()
 }
 
 var errNotOnOffer = errors.New("workload: the pod cannot be taken")
@@ -345,7 +350,7 @@ func (t *taker) claimTx(tx *raftstore.Tx, key string) (pod *Pod, err error) {
 		tx.Put(takeRecordKey(t.owner, t.opts.ID), []byte(key))
 	}
 	if !t.stock.hasUniqueNames(t.source.created) {
-		tx.Put(takenFromPrefix+t.owner, nil)
+		tx.Put(takenFromKey(t.owner), nil)
 	}
 
 	return pod, nil

@@ -10,13 +10,16 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// The keys that takers write beside the pod's row.
+// The keys that takers write begin with the set's store key, so that a client's permissions can name a namespace.
 const (
-	takePrefix       = Prefix + "takes/"
-	takeRecordPrefix = takePrefix + "ids/"     // by owner|ID: the pod's key
-	takenFromPrefix  = takePrefix + "sets/"    // by owner; empty: the set must not use a pod's name again
-	demandPrefix     = takePrefix + "waiting/" // by a random name: a demand
+	takeRecordPrefix = Prefix + "takes/"  // by owner|ID: the pod's key
+	demandPrefix     = Prefix + "takers/" // by owner|call: a demand
 )
+
+// takenFromKey is an empty key that exists once a pod has been taken from a set: see continueSeries.
+func takenFromKey(owner string) string { return takeRecordKey(owner, "") }
+
+func (t *taker) demandKey() string { return demandPrefix + t.owner + "|" + t.call }
 
 func takeRecordKey(owner, id string) string { return takeRecordPrefix + owner + "|" + id }
 
@@ -77,7 +80,7 @@ func sweepTakeRecords(ctx context.Context, env *Env) error {
 		}
 
 		pod := string(record.Value)
-		if _, exists := env.PodCache.Get(pod); exists {
+		if _, exists := env.PodCache.Get(pod); exists || pod == "" {
 			continue
 		}
 
@@ -112,14 +115,14 @@ func newDemands(store *raftstore.Store) *table.Table[demand] {
 // writeDemandTx states, renews or ends the caller's demand, and reports whether it has put the demand.
 func (t *taker) writeDemandTx(tx *raftstore.Tx, isServed bool) bool {
 	if isServed && t.mayDemand {
-		tx.Delete(demandPrefix + t.call)
+		tx.Delete(t.demandKey())
 	}
 	if isServed || t.opts.NoWait || t.source.pool == nil || time.Since(t.demandedAt) < demandRenewal {
 		return false
 	}
 
 	t.mayDemand = true
-	tx.Put(demandPrefix+t.call, encodeTree(demand{Set: t.owner, ID: t.takeID()}))
+	tx.Put(t.demandKey(), encodeTree(demand{Set: t.owner, ID: t.takeID()}))
 	return true
 }
 
@@ -132,5 +135,5 @@ func (t *taker) withdrawDemand(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 250*time.Millisecond)
 	defer cancel()
 
-	_, _ = t.rows.store.Delete(ctx, demandPrefix+t.call) // otherwise the leader does, after demandLifetime
+	_, _ = t.rows.store.Delete(ctx, t.demandKey()) // otherwise the leader does, after demandLifetime
 }
