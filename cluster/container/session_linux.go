@@ -11,5 +11,7 @@ func (t *target) sessionBackend() session.Backend {
 		Signal:   t.signalCommand,
 		Remove:   t.removeCommand,
 		Commands: t.listCommands,
+
+		Snapshot: t.sendSnapshot,
 	}
 }

@@ -93,7 +93,8 @@ func (in *incomingSnapshot) run(ctx context.Context) (string, error) {
 
 // callNode stores the blobs that the pod's node sends during the call, and returns the call's result.
 func (in *incomingSnapshot) callNode(ctx context.Context) (answer string, err error) {
-	ctx, fail := context.WithCancelCause(ctx) // the first cause counts
+	// The first cause counts. A failed call does not cancel the storing, which would leave a file without its row.
+	call, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 
 	fromNode, toRegistry := io.Pipe()
@@ -104,7 +105,7 @@ func (in *incomingSnapshot) callNode(ctx context.Context) (answer string, err er
 		defer fromRegistry.Close()
 		defer toRegistry.Close()
 
-		answer, err = in.request.Call(ctx, snapshots.Link{Reader: fromRegistry, Writer: toRegistry})
+		answer, err = in.request.Call(call, snapshots.Link{Reader: fromRegistry, Writer: toRegistry})
 		if err != nil {
 			fail(err)
 		}
@@ -115,8 +116,9 @@ func (in *incomingSnapshot) callNode(ctx context.Context) (answer string, err er
 	}
 
 	fromNode.Close()
+	toNode.Close()
 	calling.Wait()
-	return answer, context.Cause(ctx)
+	return answer, context.Cause(call)
 }
 
 func (in *incomingSnapshot) receiveBlobs(ctx context.Context, node snapshots.Link) error {

@@ -1,0 +1,108 @@
+package container
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
+	"github.com/clusterparts/clusterparts/cluster/session"
+)
+
+// sendSnapshot is session.Backend.Snapshot. It returns no name, since the caller's registry gives that.
+func (t *target) sendSnapshot(ctx context.Context, _ string, opts session.SnapshotOptions) (string, error) {
+	registry, hasRegistry := snapshots.LinkOf(ctx)
+	if !hasRegistry {
+		return "", fmt.Errorf("container: a snapshot must be asked of a server that has the registry's addon: %w",
+			errors.ErrUnsupported)
+	}
+
+	c, err := t.describeLayers()
+	if err != nil {
+		return "", err
+	}
+
+	c.MaxBytes = opts.MaxBytes
+	c.MustBePublic = len(t.pod.PullSecrets)+len(t.pod.PullConfigs) > 0 && !opts.SharePrivateImage
+	c.Freeze = t.readFrozen
+	c.Reach = func(step string) { t.reach("snapshot " + step) }
+
+	switch err := blobshare.Of(t.cfg.Images).SendSnapshot(ctx, c, registry); {
+	case errors.Is(err, image.ErrTooLarge):
+		return "", fmt.Errorf("%w: %w", session.ErrLimit, err)
+	case errors.Is(err, blobshare.ErrPrivate):
+		return "", fmt.Errorf("container: %w: the image was pulled with the pod's credentials, and any pod could run "+
+			"the snapshot; set SharePrivateImage to allow that", fs.ErrPermission)
+	default:
+		return "", err
+	}
+}
+
+// describeLayers reads the run's directory, which also has them for a run that an earlier program has started.
+func (t *target) describeLayers() (c blobshare.Container, err error) {
+	plan, isPlanned := keeper.ReadPlan(t.dir.Run(t.ref))
+	data, err := os.ReadFile(filepath.Join(t.dir.Run(t.ref), keeper.SpecFile))
+	if err != nil || !isPlanned {
+		return c, errNotRunning
+	}
+
+	var spec struct{ Mounts []specs.Mount }
+	if err := json.Unmarshal(data, &spec); err != nil {
+		return c, fmt.Errorf("container: reading the container's %s: %w", keeper.SpecFile, err)
+	}
+
+	recorded, _, err := readRecord(t.pod.StateDir)
+	if err != nil {
+		return c, fmt.Errorf("container: %w", err)
+	}
+
+	_, id, _ := strings.Cut(recorded.ImageID, "@")
+	c = blobshare.Container{
+		Lease:  leaseOf(t.ref.Pod),
+		Image:  digest.Digest(id),
+		Layers: plan.Layers,
+		Upper:  t.dir.Writable(t.ref)[0],
+	}
+	if plan.FirstID != 0 {
+		c.FirstID, c.IDs = plan.FirstID, idsPerPod
+	}
+
+	for _, mount := range spec.Mounts {
+		c.MountPoints = append(c.MountPoints, mount.Destination)
+	}
+
+	return c, nil
+}
+
+// readFrozen reads a container that cannot be frozen while it runs.
+func (t *target) readFrozen(ctx context.Context, read func(context.Context) error) error {
+	wasFrozen := false
+	err := t.whileFrozen(ctx, func(ctx context.Context) error {
+		wasFrozen = true
+		t.reach("snapshot frozen")
+		defer t.reach("snapshot read")
+
+		return read(ctx)
+	})
+	if !wasFrozen && errors.Is(err, errors.ErrUnsupported) {
+		err = read(ctx)
+	}
+
+	// The layer of a run that has ended is removed, and read may have seen only a part of it.
+	if t.session.Err() != nil || !t.dir.HasProcess(t.ref) {
+		return errNotRunning
+	}
+
+	return err
+}
