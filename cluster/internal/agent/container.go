@@ -206,7 +206,7 @@ func (c *container) watch(
 	})
 
 	if c.PostStart != nil && !hooked {
-		if err := runHook(ctx, r, run, c.PostStart); err != nil {
+		if err := run.WhileThawed(ctx, func() error { return runHook(ctx, r, run, c.PostStart) }); err != nil {
 			if ctx.Err() == nil {
 				unhealthy <- fmt.Errorf("its postStart hook failed: %w", err)
 			}

@@ -65,6 +65,7 @@ func (c *container) beginRun(r runner.Running) *containerRun {
 
 	cr.log = g.reconciler.agent.cfg.Logs.ContainerWriter(&g.r.Pod, c.Name)
 	cr.run = g.outer.BeginContainer(cr.ctx, &cr.running, cr.log)
+	g.reconciler.markIfPaused(cr.run)
 	cr.run.OnWaits = c.say
 	cr.run.OnEnforces = func(names []string) {
 		c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names })
@@ -81,6 +82,7 @@ func (c *container) beginRun(r runner.Running) *containerRun {
 	})
 
 	g.reconciler.followResize()
+	g.reconciler.followPause()
 	if c.wantedImage() != cr.running.Image {
 		chans.Signal(c.amended)
 	}
@@ -160,7 +162,11 @@ func (cr *containerRun) runPreStop(cause error) {
 		return
 	}
 
-	err := runHook(cr.killed, cr.running, cr.run, c.PreStop)
+	if cr.run.IsPaused() && c.group.reconciler.judgePlacement(&cr.running.Pod) == keepRunning {
+		return // only this container is replaced, so the pod stays paused
+	}
+
+	err := cr.run.WhileThawed(cr.killed, func() error { return runHook(cr.killed, cr.running, cr.run, c.PreStop) })
 	if err != nil && cr.killed.Err() == nil {
 		log := c.group.reconciler.log
 		log.Warn("a preStop hook has failed", "pod", cr.running.Key(), "container", c.Name, "error", err)

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
 // escapeReferences keeps a runner from expanding $(NAME), which Kubernetes does only in the commands of containers and
@@ -68,6 +69,10 @@ func (a *Agent) Exec(ctx context.Context, key string, placement uint64, containe
 
 	if len(e.Command) == 0 {
 		return run.Attach(ctx, e)
+	}
+
+	if run.IsPaused() {
+		return session.ErrPaused
 	}
 
 	e.Command = escapeReferences(e.Command)

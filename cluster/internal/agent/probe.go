@@ -132,7 +132,7 @@ func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
 		return nil
 	}
 
-	err := p.run.Probe(ctx, p.r, probe, p.fallback)
+	err := p.run.WhileThawed(ctx, func() error { return p.run.Probe(ctx, p.r, probe, p.fallback) })
 	p.run.Probes().Count(&p.r.Pod, probe, err)
 	return err
 }
@@ -142,7 +142,7 @@ func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*t
 func probeFailures(p *workload.Probe) int { return cmp.Or(p.Failures, 3) }
 
 func (p *prober) awaitDelay(ctx context.Context, probe *workload.Probe) bool {
-	return ctx.Err() == nil && (p.serving || retry.Sleep(ctx, probe.Delay-time.Since(p.began)))
+	return ctx.Err() == nil && (p.serving || sleepWhileThawed(ctx, p.run, p.began, probe.Delay))
 }
 
 // pauseWhileStarting waits for an eighth of the time since from, so that a pod is found ready little later than it is.
@@ -169,9 +169,10 @@ func (p *prober) awaitStartup(ctx context.Context) error {
 		return ctx.Err()
 	}
 
-	for from := time.Now(); ; {
+	for from, frozenBefore := time.Now(), p.run.FrozenFor(); ; {
 		err := p.check(ctx, probe)
-		if err == nil || time.Since(from)/probePeriod(probe) >= time.Duration(probeFailures(probe)) ||
+		ran := time.Since(from) - (p.run.FrozenFor() - frozenBefore)
+		if err == nil || ran/probePeriod(probe) >= time.Duration(probeFailures(probe)) ||
 			!p.pauseWhileStarting(ctx, probe, from) {
 			return err
 		}

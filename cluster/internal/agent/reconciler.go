@@ -40,19 +40,20 @@ type reconciler struct {
 
 	eviction atomic.Pointer[eviction] // set under mu
 
-	mu        sync.Mutex
-	pod       *workload.Pod      // the placement that is being worked on; nil between two
-	leftover  *workload.Pod      // of an earlier node process, until the first placement begins
-	status    workload.PodStatus // as this node knows it; the row follows
-	reporting bool               // a goroutine is writing the status
-	reported  bool               // and neither that nor the row has changed since it last did
-	debug     map[string]*group  // those of Pod.Debug that run
-	deadline  *time.Timer        // nil unless the pod has one
-	run       *podrun.Run
-	podCgroup string // as the last run that has ended named it
-	group     *group // nil unless the run has one
-	resizing  resizing
-	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
+	mu         sync.Mutex
+	pod        *workload.Pod      // the placement that is being worked on; nil between two
+	leftover   *workload.Pod      // of an earlier node process, until the first placement begins
+	status     workload.PodStatus // as this node knows it; the row follows
+	reporting  bool               // a goroutine is writing the status
+	reported   bool               // and neither that nor the row has changed since it last did
+	debug      map[string]*group  // those of Pod.Debug that run
+	deadline   *time.Timer        // nil unless the pod has one
+	run        *podrun.Run
+	podCgroup  string // as the last run that has ended named it
+	group      *group // nil unless the run has one
+	resizing   resizing
+	wakePauser chan struct{} // nil unless the goroutine of followPause runs
+	interrupt  func()        // ends the present wait if the pod is not to run; nil if there is none
 }
 
 func newReconciler(a *Agent, key string, record *workload.Pod) *reconciler {
@@ -123,6 +124,7 @@ func (rc *reconciler) reconsider() {
 	}
 	rc.changeStatus(func(*workload.PodStatus) {})
 	rc.followResize()
+	rc.followPause()
 }
 
 // whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or
@@ -211,6 +213,7 @@ func (rc *reconciler) work() {
 		case here:
 			rc.beginPlacement(row.Value)
 			rc.followResize()
+			rc.followPause()
 			if rc.followPlacement(row.Value) {
 				return
 			}
@@ -229,6 +232,11 @@ func (rc *reconciler) work() {
 }
 
 func (rc *reconciler) beginPlacement(p *workload.Pod) {
+	var status workload.PodStatus
+	if p != nil {
+		status = rc.recallPause(withoutGates(p.Status))
+	}
+
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	rc.forgetEviction()
@@ -236,7 +244,7 @@ func (rc *reconciler) beginPlacement(p *workload.Pod) {
 	rc.resizing.record, rc.resizing.restart = nil, nil
 	rc.pod, rc.leftover, rc.interrupt, rc.podCgroup = p, nil, nil, ""
 	if p != nil {
-		rc.status, rc.undoneBefore, rc.attempts.backoff = withoutGates(p.Status), whenStopped, restartBackoff(p)
+		rc.status, rc.undoneBefore, rc.attempts.backoff = status, whenStopped, restartBackoff(p)
 	}
 	rc.watchDeadline()
 }

@@ -58,16 +58,17 @@ func (rc *reconciler) followResize() {
 	if rc.resizing.wake != nil {
 		chans.Signal(rc.resizing.wake)
 	} else if rc.pod != nil { // so the agent's group is not at zero
-		wake := make(chan struct{}, 1)
-		rc.resizing.wake = wake
-		rc.agent.wg.Go(func() { rc.keepResizing(wake) })
+		rc.resizing.wake = make(chan struct{}, 1)
+		rc.agent.wg.Go(func() { rc.keepAttempting(&rc.resizing.wake, 5*time.Second, rc.attemptResize) })
 	}
 }
 
-func (rc *reconciler) keepResizing(wake chan struct{}) {
-	ctx := rc.agent.ctx
-	for pause := (retry.Backoff{First: 20 * time.Millisecond, Max: 5 * time.Second}); ; {
-		if ctx.Err() == nil && !rc.attemptResize(ctx) {
+// keepAttempting calls attempt until that is done, and no signal is left in the channel. It then clears the channel's
+// field under the reconciler's lock.
+func (rc *reconciler) keepAttempting(field *chan struct{}, longest time.Duration, attempt func(context.Context) bool) {
+	ctx, wake := rc.agent.ctx, *field
+	for pause := (retry.Backoff{First: 20 * time.Millisecond, Max: longest}); ; {
+		if ctx.Err() == nil && !attempt(ctx) {
 			sleepUnless(ctx, pause.Next(), wake)
 			continue
 		}
@@ -77,7 +78,7 @@ func (rc *reconciler) keepResizing(wake chan struct{}) {
 		case <-wake:
 			rc.mu.Unlock()
 		default:
-			rc.resizing.wake = nil
+			*field = nil
 			rc.mu.Unlock()
 			return
 		}

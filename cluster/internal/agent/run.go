@@ -66,6 +66,7 @@ func (rc *reconciler) beginRun(
 	run.OnWaits = func(why string) { rc.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
 	s.current = run
 	rc.noteSizeAtStart(r)
+	rc.markIfPaused(run)
 	rc.setRun(run)
 
 	probing := s.ctx
@@ -97,6 +98,7 @@ func (rc *reconciler) beginRun(
 
 	s.offerRestart()
 	rc.followResize()
+	rc.followPause()
 	if needsLook {
 		s.wake()
 	}

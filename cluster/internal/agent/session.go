@@ -1,6 +1,10 @@
 package agent
 
-import "github.com/clusterparts/clusterparts/cluster/session"
+import (
+	"context"
+
+	"github.com/clusterparts/clusterparts/cluster/session"
+)
 
 // Session returns what the runner of a container offers to sessions, and a channel that is closed when the run ends.
 func (a *Agent) Session(key string, placement uint64, container string) (session.Backend, <-chan struct{}, error) {
@@ -9,5 +13,18 @@ func (a *Agent) Session(key string, placement uint64, container string) (session
 		return session.Backend{}, nil, err
 	}
 
-	return run.SessionBackend(), run.Ended(), nil
+	backend := run.SessionBackend()
+	if run.IsPaused() {
+		refuseCommands(&backend)
+	}
+
+	return backend, run.Ended(), nil
+}
+
+// refuseCommands replaces the calls that would hang in a frozen container.
+func refuseCommands(b *session.Backend) {
+	b.Run = func(context.Context, session.Command, session.Streams) error { return session.ErrPaused }
+	b.Start = func(context.Context, string, session.Command) error { return session.ErrPaused }
+	b.Signal = func(context.Context, string, int) error { return session.ErrPaused }
+	b.Remove = func(context.Context, string) error { return session.ErrPaused }
 }

@@ -50,6 +50,7 @@ func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 
 	to.Evictions, to.Unfit = from.Evictions, from.Unfit
 	copyResizeReport(to, from)
+	copyPauseReport(to, from)
 }
 
 // rowLags reports whether there is something to write. The caller holds mu.
@@ -73,6 +74,9 @@ func (rc *reconciler) rowLags() bool {
 		stored.ReadySince = rc.status.ReadySince // the row's counts from when the gates opened
 	}
 
+	if rc.status.Pause != nil {
+		return !hasNodeFields(stored, new(showPause(rc.status)))
+	}
 	return !hasNodeFields(stored, &rc.status)
 }
 
@@ -91,7 +95,7 @@ func hasNodeFields(to, from *workload.PodStatus) bool {
 		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts &&
 		to.Evictions == from.Evictions && hasResizeReport(to, from) && to.ImageID == from.ImageID &&
 		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) &&
-		slices.Equal(to.Unfit, from.Unfit) && slices.Equal(to.HostAddrs, from.HostAddrs) &&
+		slices.Equal(to.Unfit, from.Unfit) && hasPauseReport(to, from) && slices.Equal(to.HostAddrs, from.HostAddrs) &&
 		to.Started.Equal(from.Started) && to.Reason == from.Reason && reflect.DeepEqual(to.Debug, from.Debug) &&
 		slices.Equal(to.Ports, from.Ports) && reflect.DeepEqual(to.Exit, from.Exit) &&
 		reflect.DeepEqual(to.Containers, from.Containers)
@@ -102,7 +106,7 @@ func hasNodeFields(to, from *workload.PodStatus) bool {
 func (rc *reconciler) report(ctx context.Context, p *workload.Pod) error {
 	return rc.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) {
 		if status := rc.currentStatus(); status.Placement == p.Status.Placement {
-			CopyNodeFields(s, status)
+			CopyNodeFields(s, showPause(status))
 		}
 	})
 }
@@ -142,7 +146,7 @@ func (rc *reconciler) reportStatus() {
 func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
 	for _, rc := range a.listReconcilers() {
 		row, here := a.pods.Get(rc.key)
-		s := rc.currentStatus()
+		s := showPause(rc.currentStatus())
 		if !here || row.Value.Status.Placement != s.Placement {
 			continue
 		}

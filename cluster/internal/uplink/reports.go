@@ -21,13 +21,17 @@ func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workl
 	return u.writing.With(ctx, p.Key(), func() error {
 		q := namePlacement(p, "")
 		q.Status.Restarts = -1
-		q.Status.Resize = &workload.ResizeStatus{} // only a pod that has one takes a report of its resize
+		q.Status.Resize = &workload.ResizeStatus{}                         // only a pod that has one takes a report of its resize
+		q.Status.Pause = &workload.PauseStatus{Generation: math.MaxUint64} // the server knows the true one
 		change(&q.Status)
 		if q.Status.Restarts < 0 {
 			return u.explainWait(ctx, p, q.Status.Message)
 		}
 		if q.Status.Resize.Report == (workload.ResizeReport{}) {
 			q.Status.Resize = nil
+		}
+		if q.Status.Pause.Report == (workload.PauseReport{}) {
+			q.Status.Pause = nil
 		}
 
 		_, err := u.notePromise(Call(ctx, u, workerapi.Report, q))
