@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
@@ -41,6 +42,7 @@ type target struct {
 	ref     keeper.Ref
 	baseEnv map[string]string
 	group   cgroup.Path
+	copies  atomic.Int32 // the calls for files in progress
 }
 
 func (t *target) measure() (u runner.Usage) {

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/assign"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/copier"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
@@ -25,6 +26,7 @@ const defaultCgroup cgroup.Path = "/clusterparts"
 
 func enterMain() error {
 	keeper.Main()
+	copier.Main()
 	if err := userns.Enter(); err != nil {
 		return fmt.Errorf("an ordinary user needs a user namespace: %w", err)
 	}

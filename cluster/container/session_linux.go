@@ -5,6 +5,11 @@ import "github.com/clusterparts/clusterparts/cluster/session"
 // sessionBackend returns what the container offers to sessions.
 func (t *target) sessionBackend() session.Backend {
 	return session.Backend{
+		WriteFile: t.writeFile,
+		ReadFile:  t.readFile,
+		CopyIn:    t.copyIn,
+		CopyOut:   t.copyOut,
+
 		Run:      t.runCommand,
 		Start:    t.startCommand,
 		Attach:   t.attachCommand,

@@ -137,6 +137,8 @@ func (t dirTree) Symlink(target, name string) error {
 
 func (t dirTree) Link(existing, name string) error { return t.atBoth(existing, name, t.root.Link) }
 
+func (t dirTree) CheckReplace(string) error { return nil }
+
 func (t dirTree) Rename(from, to string) error { return t.atBoth(from, to, t.root.Rename) }
 
 func (t dirTree) Remove(name string) error { return t.at(name, t.root.Remove) }

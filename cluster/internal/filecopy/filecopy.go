@@ -41,6 +41,8 @@ type Tree interface {
 	Mkdir(path string, mode fs.FileMode) error
 	Symlink(target, path string) error
 	Link(existing, path string) error
+	// CheckReplace returns why a Rename onto an existing file would fail, as far as that is known beforehand.
+	CheckReplace(path string) error
 	Rename(from, to string) error
 	// Remove removes a file, a link or an empty directory.
 	Remove(path string) error

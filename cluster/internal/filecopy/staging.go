@@ -138,7 +138,7 @@ func (s *staging) checkReplaceable(path string) error {
 		return ErrSpecial
 	}
 
-	return nil
+	return s.tree.CheckReplace(path)
 }
 
 func (s *staging) commit() error {

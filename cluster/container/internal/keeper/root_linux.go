@@ -3,9 +3,11 @@ package keeper
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -13,21 +15,95 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
 
-// OpenRoot returns the root of a running container with all its mounts, as an O_PATH descriptor. It needs no keeper.
+const (
+	opRoot   = "root" // answered with fileRoot and fileMountNS
+	fileRoot = "root"
+)
+
+// Root is the file system of a running container.
+type Root struct {
+	Dir *os.File // with all its mounts; an O_PATH descriptor
+	// MountNS keeps those mounts in place. Without it they leave Dir when the container ends.
+	MountNS *os.File
+}
+
+// Close closes both files.
+func (r Root) Close() {
+	r.Dir.Close()
+	r.MountNS.Close()
+}
+
+// OpenRoot opens the root of a run.
 //
 // Errors: state.ErrNotRunning; errors.ErrUnsupported if the run's process has another root, as a sandbox's has.
-func (d Dir) OpenRoot(ref Ref) (*os.File, error) {
-	var id processID
-	if !readJSON(filepath.Join(d.Run(ref), processFile), &id) {
-		return nil, schema.ErrNotRunning
+func (c *Client) OpenRoot(ref Ref) (Root, error) {
+	root, err := c.dir.openRoot(ref)
+	if !errors.Is(err, os.ErrPermission) {
+		return root, err
 	}
 
-	root, err := os.OpenFile(procfs.Path(id.PID, "root"), unix.O_PATH|unix.O_DIRECTORY, 0)
+	// Each start of an ordinary user's node makes a user namespace, so only the keeper may still be in the container's.
+	root, err = c.askForRoot(ref)
+	if err != nil {
+		return Root{}, fmt.Errorf("asking the keeper for the container's root: %w", err)
+	}
+
+	return root, nil
+}
+
+func (c *Client) askForRoot(ref Ref) (Root, error) {
+	conn, _, err := c.dial()
+	if err != nil {
+		return Root{}, err
+	}
+	defer conn.Close()
+
+	_ = conn.SetDeadline(time.Now().Add(answerPatience))
+	if err := send(conn, message{Op: opRoot, Ref: ref}); err != nil {
+		return Root{}, err
+	}
+
+	m, err := receive(conn)
+	defer m.files.close()
+	if err != nil {
+		return Root{}, err
+	} else if m.files[fileRoot] == nil {
+		return Root{}, errors.New(m.Event.Error)
+	}
+
+	return Root{m.files.take(fileRoot), m.files.take(fileMountNS)}, nil
+}
+
+func (s *server) serveRoot(c *net.UnixConn, ref Ref) error {
+	root, err := s.dir.openRoot(ref)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+
+	return send(c, message{files: files{fileRoot: root.Dir, fileMountNS: root.MountNS}})
+}
+
+func (id processID) lives() bool {
+	stat := procfs.ReadStat(id.PID)
+	return stat.Start == id.Start && !stat.HasEnded()
+}
+
+func (d Dir) openRoot(ref Ref) (root Root, err error) {
+	var id processID
+	if !readJSON(filepath.Join(d.Run(ref), processFile), &id) {
+		return Root{}, schema.ErrNotRunning
+	}
+
+	root.Dir, err = os.OpenFile(procfs.Path(id.PID, "root"), unix.O_PATH|unix.O_DIRECTORY, 0)
+	if err == nil {
+		root.MountNS, err = os.Open(procfs.Path(id.PID, "ns/mnt"))
+	}
 	isOwn := hasLayerAsRoot(id.PID, ref)
 
 	// Last: a process that still has the pid has had it all the time.
-	switch stat := procfs.ReadStat(id.PID); {
-	case stat.Start != id.Start || stat.HasEnded() || errors.Is(err, os.ErrNotExist):
+	switch {
+	case !id.lives() || errors.Is(err, os.ErrNotExist):
 		err = schema.ErrNotRunning
 	case err != nil:
 		err = fmt.Errorf("opening the container's root: %w", err)
@@ -38,7 +114,7 @@ func (d Dir) OpenRoot(ref Ref) (*os.File, error) {
 	}
 
 	root.Close()
-	return nil, err
+	return Root{}, err
 }
 
 // hasLayerAsRoot reports whether the root of a process is the writable layer of a run.

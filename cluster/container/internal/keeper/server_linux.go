@@ -122,6 +122,8 @@ func (s *server) serveCall(c *net.UnixConn) {
 		err = s.serveFreezer(c, m)
 	case strings.HasPrefix(m.Op, opCommandPrefix):
 		err = s.serveCommand(c, m)
+	case m.Op == opRoot:
+		err = s.serveRoot(c, m.Ref)
 	case m.Op == opRemove:
 		err = s.remove(m.Ref)
 	case m.Op == opRelease:

@@ -1,0 +1,267 @@
+package copier
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+)
+
+// rootTree is a filecopy.Tree in which the kernel resolves each path within the container's root. A call that changes
+// a directory gets that directory's descriptor and a single name, and follows no link.
+type rootTree struct {
+	root   *os.File
+	memory memoryAccount
+}
+
+// kernelFileSystems have files that are calls of the kernel. Those would answer to the copier, which is in the node's
+// namespaces.
+var kernelFileSystems = []uint32{
+	unix.PROC_SUPER_MAGIC, unix.SYSFS_MAGIC, unix.CGROUP_SUPER_MAGIC, unix.CGROUP2_SUPER_MAGIC, unix.DEVPTS_SUPER_MAGIC,
+	unix.DEBUGFS_MAGIC, unix.TRACEFS_MAGIC, unix.SECURITYFS_MAGIC, unix.SELINUX_MAGIC, unix.SMACK_MAGIC,
+	unix.BPF_FS_MAGIC, unix.BINFMTFS_MAGIC, unix.EFIVARFS_MAGIC, unix.PSTOREFS_MAGIC, unix.NSFS_MAGIC,
+	unix.RDTGROUP_SUPER_MAGIC, unix.AAFS_MAGIC, unix.XENFS_SUPER_MAGIC,
+	0x19800202, // mqueue
+	0x62656570, // configfs
+	0x65735543, // fusectl
+	0x6e667364, // nfsd
+}
+
+// place is an O_PATH descriptor, whose opening reaches no driver and never blocks on a FIFO.
+type place struct {
+	*os.File
+	isInMemory bool
+}
+
+func (p place) fd() int { return int(p.Fd()) }
+
+// pathOf names an open file, whatever has become of its name.
+func pathOf(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd())) }
+
+func (t *rootTree) find(path string, flags uint64) (place, error) {
+	f, err := keeper.OpenAt(t.root, path, unix.O_PATH|flags, unix.RESOLVE_IN_ROOT)
+	if err != nil {
+		return place{}, err
+	}
+
+	var system unix.Statfs_t
+	err = unix.Fstatfs(int(f.Fd()), &system)
+	if slices.Contains(kernelFileSystems, uint32(system.Type)) {
+		err = filecopy.ErrSpecial
+	}
+	if err != nil {
+		f.Close()
+		return place{}, err
+	}
+
+	return place{f, system.Type == unix.TMPFS_MAGIC}, nil
+}
+
+func (t *rootTree) inParent(path string, use func(dir place, name string) error) error {
+	parent, name := filecopy.Split(path)
+	dir, err := t.find(parent, unix.O_DIRECTORY)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
+	return use(dir, name)
+}
+
+// addEntry is inParent for a call that makes something.
+func (t *rootTree) addEntry(path string, add func(dir place, name string) error) error {
+	return t.inParent(path, func(dir place, name string) error {
+		if dir.isInMemory {
+			if err := t.memory.charge(entryCost); err != nil {
+				return err
+			}
+		}
+		return add(dir, name)
+	})
+}
+
+func (t *rootTree) Stat(path string) (fs.FileInfo, error) { return t.describe(path, 0) }
+
+func (t *rootTree) Lstat(path string) (fs.FileInfo, error) { return t.describe(path, unix.O_NOFOLLOW) }
+
+func (t *rootTree) describe(path string, flags uint64) (fs.FileInfo, error) {
+	p, err := t.find(path, flags)
+	if err != nil {
+		return nil, err
+	}
+	defer p.Close()
+
+	return p.Stat()
+}
+
+func (t *rootTree) Readlink(path string) (target string, err error) {
+	err = t.inParent(path, func(dir place, name string) error {
+		buffer := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(dir.fd(), name, buffer)
+		target = string(buffer[:max(n, 0)])
+		return err
+	})
+	return target, err
+}
+
+func (t *rootTree) Open(path string) (*os.File, error) {
+	p, err := t.find(path, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer p.Close()
+
+	info, err := p.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() && !info.IsDir() {
+		return nil, filecopy.ErrSpecial
+	}
+
+	return os.Open(pathOf(p.File))
+}
+
+func (t *rootTree) Create(path string, content io.Reader, with filecopy.Attributes) error {
+	return t.addEntry(path, func(dir place, name string) error {
+		f, hasName, err := createIn(dir, name)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+
+		reach("created")
+		var to io.Writer = struct{ io.Writer }{f}
+		if dir.isInMemory {
+			to = chargedWriter{f, &t.memory}
+		}
+		if _, err := io.Copy(to, content); err != nil {
+			return err
+		}
+
+		if err := applyAttributes(f, with); err != nil {
+			return err
+		}
+
+		if !hasName {
+			if err := unix.Linkat(unix.AT_FDCWD, pathOf(f), dir.fd(), name, unix.AT_SYMLINK_FOLLOW); err != nil {
+				return err
+			}
+		}
+
+		reach("staged")
+		return f.Close() // NFS reports a full disk only here
+	})
+}
+
+// createIn prefers a file without a name, of which nothing stays even if the copier itself is killed. NFS has none,
+// and overlayfs only from Linux 6.10.
+func createIn(dir place, name string) (_ *os.File, hasName bool, _ error) {
+	const flags = unix.O_WRONLY | unix.O_CLOEXEC
+
+	fd, err := unix.Openat(dir.fd(), ".", flags|unix.O_TMPFILE, 0o600)
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		hasName = true
+		fd, err = unix.Openat(dir.fd(), name, flags|unix.O_CREAT|unix.O_EXCL, 0o600)
+	}
+	if err != nil {
+		return nil, false, err
+	}
+
+	return os.NewFile(uintptr(fd), name), hasName, nil
+}
+
+func applyAttributes(f *os.File, a filecopy.Attributes) error {
+	if err := os.Chtimes(pathOf(f), time.Time{}, a.Modified); err != nil {
+		return err
+	}
+	return os.Chmod(pathOf(f), a.Mode)
+}
+
+func (t *rootTree) Mkdir(path string, mode fs.FileMode) error {
+	return t.addEntry(path, func(dir place, name string) error { return unix.Mkdirat(dir.fd(), name, uint32(mode)) })
+}
+
+func (t *rootTree) Symlink(target, path string) error {
+	return t.addEntry(path, func(dir place, name string) error { return unix.Symlinkat(target, dir.fd(), name) })
+}
+
+func (t *rootTree) Link(existing, path string) error {
+	return t.inParent(existing, func(from place, old string) error {
+		return t.addEntry(path, func(to place, name string) error {
+			return unix.Linkat(from.fd(), old, to.fd(), name, 0)
+		})
+	})
+}
+
+// CheckReplace refuses a file that is a mount of its own, such as /etc/hosts. The kernel does so only within the
+// container's mount namespace. From outside, a rename would succeed and take the mount away, also a read-only one.
+func (t *rootTree) CheckReplace(path string) error {
+	return t.inParent(path, checkNoMount)
+}
+
+func checkNoMount(dir place, name string) error {
+	f, err := keeper.OpenAt(dir.File, name, unix.O_PATH|unix.O_NOFOLLOW, unix.RESOLVE_NO_XDEV|unix.RESOLVE_BENEATH)
+	switch {
+	case errors.Is(err, unix.EXDEV):
+		return fmt.Errorf("it is a mount of its own, and cannot be replaced: %w", fs.ErrPermission)
+	case errors.Is(err, unix.ENOENT):
+		return nil
+	case err != nil:
+		return err
+	}
+
+	return f.Close()
+}
+
+func (t *rootTree) Rename(existing, path string) error {
+	defer reach("renamed")
+
+	return t.inParent(existing, func(from place, old string) error {
+		return t.inParent(path, func(to place, name string) error {
+			if err := checkNoMount(to, name); err != nil { // the path may lead elsewhere by now
+				return err
+			}
+			return unix.Renameat(from.fd(), old, to.fd(), name)
+		})
+	})
+}
+
+func (t *rootTree) Remove(path string) error {
+	return t.inParent(path, func(dir place, name string) error {
+		if err := checkNoMount(dir, name); err != nil {
+			return err
+		}
+
+		err := unix.Unlinkat(dir.fd(), name, 0)
+		if errors.Is(err, unix.EISDIR) {
+			return unix.Unlinkat(dir.fd(), name, unix.AT_REMOVEDIR)
+		}
+		return err
+	})
+}
+
+func (t *rootTree) SetAttributes(path string, to filecopy.Attributes) error {
+	dir, err := t.find(path, unix.O_DIRECTORY)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
+	info, err := dir.Stat()
+	if err != nil {
+		return err
+	}
+
+	to.Mode |= info.Mode() & fs.ModeSetgid // which it has from a volume with FSGroup
+	return applyAttributes(dir.File, to)
+}
