@@ -81,6 +81,7 @@ var rooms = map[string]string{
 	"kerneltest":           "",
 	"internal/upgradetest": "",
 	"internal/browsertest": "",
+	"internal/sessiontest": "state session",
 }
 
 // addons are the folders of cluster that stand above it, and import it.

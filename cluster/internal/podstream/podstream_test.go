@@ -70,7 +70,7 @@ func TestTheEndOfAFollowedLogSaysWhy(t *testing.T) {
 }
 
 // greeter runs placement 7 of one pod. Port 80 and every command answer with a greeting, and port 81 hangs.
-type greeter struct{}
+type greeter struct{ Pods }
 
 func (greeter) Exec(_ context.Context, _ string, placement uint64, _ string, e runner.Exec) error {
 	if placement != 7 {

@@ -43,6 +43,21 @@ func (cs *Containers) Run(ctx context.Context, r runner.Running) error {
 	return runner.RunContainers(ctx, r, cs.runContainer)
 }
 
+// Close kills the containers that have outlived their nodes, and waits for their programs. Call Close after the nodes
+// are closed. A cluster.LocalCluster kills its containers itself. The error is always nil.
+func (cs *Containers) Close() error {
+	cs.mu.Lock()
+	left := cs.latest
+	cs.latest = nil
+	cs.mu.Unlock()
+
+	for _, c := range left {
+		c.release()
+	}
+
+	return nil
+}
+
 func (cs *Containers) runContainer(ctx context.Context, r runner.Running) error {
 	c := cs.findResumed(r)
 	if c != nil {

@@ -1,0 +1,77 @@
+package podstream
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// sessionOn returns the session of a pod whose node has these handlers.
+func sessionOn(handlers map[string]peer.Handler) *session.Session {
+	node := &peer.Endpoint{Node: "w1"}
+	caller := &peer.Endpoint{Relay: func(ctx context.Context, _ string) (net.Conn, error) {
+		near, far := net.Pipe()
+		go node.ServeConnection(ctx, far, handlers)
+		return near, nil
+	}}
+
+	return NewClient(Config{
+		UntilStopped: context.WithCancel,
+		ReadPod: func(context.Context, string) (table.Row[workload.Pod], error) {
+			return table.Row[workload.Pod]{Value: workload.Pod{Status: workload.PodStatus{Node: "w1"}}}, nil
+		},
+		Dial: func(ctx context.Context, to, request string, args any) (*peer.Conn, error) {
+			return caller.Dial(ctx, to, netip.AddrPort{}, request, args)
+		},
+	}).Session("default/box")
+}
+
+func TestEarlierNodeRefusesASession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		handlers := new(Server).Handlers()
+		delete(handlers, podexec.SessionRequest)
+
+		err := sessionOn(handlers).Run(t.Context(), session.Command{Args: []string{"id"}, User: "1"}, session.Streams{})
+		if !errors.Is(err, raftstore.ErrVersion) {
+			t.Errorf("%v; want ErrVersion", err)
+		}
+	})
+}
+
+// floodingPods answer each read with bytes that never end.
+type floodingPods struct{ Pods }
+
+func (floodingPods) Session(string, uint64, string) (session.Backend, <-chan struct{}, error) {
+	flood := func(_ context.Context, _ string, to io.Writer, _ session.ReadOptions) error {
+		for {
+			if _, err := io.WriteString(to, "more"); err != nil {
+				return err
+			}
+		}
+	}
+	return session.Backend{ReadFile: flood}, nil, nil
+}
+
+func TestCallerKeepsToMaxBytesWhateverTheNodeSends(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := &Server{Pods: floodingPods{}}
+
+		var got strings.Builder
+		err := sessionOn(server.Handlers()).ReadFile(t.Context(), "/a", &got, session.ReadOptions{MaxBytes: 10})
+		if !errors.Is(err, session.ErrLimit) || got.Len() > 10 {
+			t.Errorf("%d bytes, %v; want at most 10, and ErrLimit", got.Len(), err)
+		}
+	})
+}
