@@ -95,6 +95,10 @@ func TestTheOwnerAnnotationPassesNoGuardOnDeletion(t *testing.T) {
 		c.Refused(403, "it is precious", "MERGE", services+"/kept/status", owned)
 		c.Do("MERGE", services+"/kept", "metadata: {annotations: {a: b}}")
 
+		const policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies"
+		c.Do("POST", policies, "{metadata: {name: kept}, spec: {podSelector: {}}}")
+		c.Refused(403, "it is precious", "MERGE", policies+"/kept", owned)
+
 		c.Do("MERGE", services+"/other", owned)
 		c.Await(services+"/other", "code", "404")
 		c.Get(services + "/kept")

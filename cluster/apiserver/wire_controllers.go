@@ -55,7 +55,7 @@ func (w *wiring) wireGarbage() {
 
 	collector := &garbage.Collector{Registry: r, Store: store, Logger: w.cfg.Logger}
 	if !w.mode.IsBare() {
-		r.Validate = append(r.Validate, collector.CheckServiceOwner, collector.CheckClaimRetention)
+		r.Validate = append(r.Validate, collector.CheckAnnotatedOwner, collector.CheckClaimRetention)
 	}
 
 	if w.runs.GarbageCollection {

@@ -17,6 +17,7 @@ type networkSettings struct {
 	Pods          []netip.Prefix    `json:"pods"`
 	Services      []netip.Prefix    `json:"services"`
 	NodeBits      int               `json:"nodeBits"`
+	HostPorts     []uint16          `json:"hostPorts" fills:"cluster.Config.PodNetwork.Ports"`
 	VXLAN         state.VXLANMode   `json:"vxlan" fills:"cluster.Config.PodNetwork.VXLAN"`
 	VXLANPort     uint16            `json:"vxlanPort" fills:"cluster.Config.PodNetwork.VXLAN.Port"`
 	WireGuard     wireGuardSettings `json:"wireguard" fills:"wireguard.Config"`
@@ -38,6 +39,9 @@ func (s *networkSettings) check() error {
 	if s.WireGuard.Enabled && s.VXLAN != "" {
 		errs = append(errs, errors.New("network.vxlan: excludes network.wireguard, which is a tunnel too"))
 	}
+	if n := len(s.HostPorts); n != 0 && n != 2 {
+		errs = append(errs, errors.New("network.hostPorts: must be a first and a last port, such as [20000, 29999]"))
+	}
 	if s.VXLANPort != 0 && s.VXLAN == "" {
 		errs = append(errs, errors.New("network.vxlanPort: needs network.vxlan"))
 	}
@@ -53,12 +57,16 @@ func (s *networkSettings) check() error {
 }
 
 func (s *networkSettings) podNetwork() cluster.PodNetwork {
+	var ports [2]uint16
+	copy(ports[:], s.HostPorts)
+
 	return cluster.PodNetwork{
 		Mode:       cluster.Namespaces,
 		Masquerade: s.Masquerade == nil || *s.Masquerade,
 		Pods:       s.Pods,
 		Services:   s.Services,
 		NodeBits:   s.NodeBits,
+		Ports:      ports,
 		VXLAN:      state.VXLAN{Mode: s.VXLAN, Port: s.VXLANPort},
 		MTU:        s.MTU,
 	}

@@ -61,6 +61,8 @@ func TestBadValuesAreRefusedWhenTheFileIsRead(t *testing.T) {
 		{"network: {pods: [10.244.0.0/30]}", "network.pods"},
 		{"network: {services: [10.244.0.0/24]}", "must not overlap"},
 		{"network: {nodeBits: 30}", "network.nodeBits: "},
+		{"network: {hostPorts: [7000, 7001, 7002]}", "network.hostPorts: "},
+		{"network: {hostPorts: [29000, 31000]}", "network.hostPorts: "},
 		{"network: {vxlan: Sometimes}", "network.vxlan: "},
 		{"network: {mtu: 100}", "network.mtu: "},
 		{"network: {externalIPs: [192.0.2.1/24]}", "network.externalIPs[0]: "},

@@ -21,6 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -98,6 +99,10 @@ func runsSomethingNew(c *kube.Change, path []string) bool {
 	if len(path) > 0 {
 		return differs(path...)
 	}
+	if differs("metadata", "annotations", workload.AnnotationHostPorts) {
+		return true
+	}
+
 	return differs("spec", "containers") || differs("spec", "initContainers") || differs("spec", "ephemeralContainers")
 }
 
@@ -122,6 +127,13 @@ func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
 		results = append(results, policy.CheckResult{
 			ForbiddenReason: "no image",
 			ForbiddenDetail: "without one it would not run in a container",
+		})
+	}
+
+	if level.Level != api.LevelPrivileged && pod.Annotations[workload.AnnotationHostPorts] != "" {
+		results = append(results, policy.CheckResult{
+			ForbiddenReason: "hostPort",
+			ForbiddenDetail: "the annotation " + workload.AnnotationHostPorts + " asks for host ports",
 		})
 	}
 
