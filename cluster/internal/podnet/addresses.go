@@ -125,7 +125,7 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 	}
 
 	if a.cfg.Mode != state.SharedAddress {
-		slot, err := a.takeSlot(ctx, p.Key())
+		slot, err := a.takeSlot(ctx, p.Key(), nil)
 		for _, prefix := range a.prefixes {
 			s.Addrs = append(s.Addrs, addrOfSlot(prefix, slot))
 		}
@@ -159,8 +159,12 @@ func (a *Addresses) takePort(
 	ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol, avoid func(uint16) bool,
 ) (uint16, error) {
 	var busy error
-	for range a.last - a.first + 1 {
-		slot, err := a.takeSlot(ctx, key)
+	tried := map[int]bool{} // or these would come up again, and keep takeSlot from waiting for a port that was freed
+	for {
+		slot, err := a.takeSlot(ctx, key, tried)
+		if errors.Is(err, errNoAddress) && busy != nil {
+			return 0, fmt.Errorf("%w: %w", err, busy)
+		}
 		if err != nil {
 			return 0, err
 		}
@@ -174,10 +178,10 @@ func (a *Addresses) takePort(
 		if busy == nil {
 			return uint16(slot), nil
 		}
+
+		tried[slot] = true
 		a.Free(key, workload.PodStatus{Ports: []uint16{uint16(slot)}}, 0)
 	}
-
-	return 0, fmt.Errorf("%w: %w", errNoAddress, busy)
 }
 
 func tryListening(
@@ -200,9 +204,9 @@ func tryListening(
 }
 
 // takeSlot waits if all free slots may still be taken for their former pods.
-func (a *Addresses) takeSlot(ctx context.Context, key string) (int, error) {
+func (a *Addresses) takeSlot(ctx context.Context, key string, except map[int]bool) (int, error) {
 	for {
-		slot, usableAt := a.takeUsableSlot(key, a.cfg.Barrier.Everywhere())
+		slot, usableAt := a.takeUsableSlot(key, a.cfg.Barrier.Everywhere(), except)
 		if slot > 0 {
 			return slot, nil
 		}
@@ -217,7 +221,7 @@ func (a *Addresses) takeSlot(ctx context.Context, key string) (int, error) {
 }
 
 // takeUsableSlot returns a slot, or else 0 and the revision from which there is one, if any.
-func (a *Addresses) takeUsableSlot(key string, known uint64) (slot int, usableAt uint64) {
+func (a *Addresses) takeUsableSlot(key string, known uint64, except map[int]bool) (slot int, usableAt uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
@@ -228,7 +232,7 @@ func (a *Addresses) takeUsableSlot(key string, known uint64) (slot int, usableAt
 		}
 
 		switch freed := a.freedAt[slot]; {
-		case a.owners[slot] != "":
+		case a.owners[slot] != "" || except[slot]:
 		case freed <= known:
 			a.owners[slot] = key
 			delete(a.freedAt, slot)

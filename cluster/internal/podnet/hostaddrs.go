@@ -97,7 +97,7 @@ func (a *Addresses) assignForwardedAddr(
 ) (netip.AddrPort, error) {
 	addr := a.findForwardedAddr(h, podAddrs)
 	switch holder := a.hostPorts.ownerOf(int(h.Port)); {
-	case holder != "" && holder != key: // the scheduler had not heard of the choice
+	case had == 0 && holder != "" && holder != key: // the scheduler had not heard of the choice
 		return netip.AddrPort{}, fmt.Errorf("cluster: the node has chosen the host port %d for pod %s", h.Port, holder)
 	case h.Port != 0 && (!addr.IsValid() || slices.Contains(a.cfg.ownPorts(), h.Port)):
 		return netip.AddrPort{}, nil
