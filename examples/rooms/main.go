@@ -1,5 +1,5 @@
-// Rooms hosts game rooms that keep their score, each on one node and never on two. The program cuts a room's node off,
-// and the room goes on elsewhere.
+// Rooms hands out game servers from a pool, one for each room and never two. A room keeps its score. The program cuts a
+// room's node off, and the room goes on elsewhere.
 package main
 
 import (
@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"net"
 	"strconv"
 	"time"
 
@@ -15,31 +16,33 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Room is the application's own row. It knows nothing of pods.
-type Room struct{ Map string }
-
-// roomService gives each room's pod a DNS name: ROOM-0.rooms.default.svc.
-var roomService = clusterparts.Service{
-	Headless: true,
-	Selector: clusterparts.Labels{"app": "room"},
-	Ports:    []clusterparts.ServicePort{{Port: 7000}},
+// Fleet is the application's own row. It knows nothing of pods.
+type Fleet struct {
+	Map      string
+	MaxRooms int
 }
 
-// rooms is a controller that keeps a set of pods for each Room in the store.
-var rooms = workload.Owner[Room]{Prefix: "/rooms/", Set: setForRoom}
+// fleets is a controller that keeps a pool of pods for each Fleet in the store.
+var fleets = workload.Owner[Fleet]{Prefix: "/fleets/", Set: poolForFleet}
 
-// setForRoom asks for one pod, which never runs on two nodes at once.
-func setForRoom(room Room) (workload.Set, error) {
+// poolForFleet keeps two servers ready for new rooms.
+func poolForFleet(fleet Fleet) (workload.Set, error) {
 	pod := workload.Pod{
 		AtMostOne: true,
-		Service:   "rooms",
-		Labels:    roomService.Selector,
-		Env:       map[string]string{"MAP": room.Map},
+		Env:       map[string]string{"MAP": fleet.Map},
 		Ports:     []clusterparts.PodPort{{Name: "game", Port: 7000}},
+		HostPorts: []scheduler.HostPort{{Port: 0}}, // the node chooses one
 	}
-	return workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: pod}, nil
+	return workload.Set{Pool: &workload.Pool{Buffer: 2, Max: fleet.MaxRooms}, Pod: pod}, nil
+}
+
+// findRoom returns the pod of a room, and takes one from the pool if the room has none. Drains leave the pod alone
+// until it expires.
+func findRoom(ctx context.Context, pools *workload.Table[Fleet], room string) (workload.Pod, error) {
+	return pools.Take(ctx, "desert", workload.TakeOptions{ID: room, TTL: time.Hour, Protected: true})
 }
 
 // hostRoom is what a room's pod runs. Each connection scores a point.
@@ -55,23 +58,33 @@ func hostRoom(ctx context.Context, pod cluster.Running) error {
 			return fmt.Errorf("accepting a player of %s: %w", pod.Name, err)
 		}
 
-		// A player whose point was not stored gets no answer, and tries again.
-		score, err := scorePoint(ctx, pod)
-		if err == nil {
-			fmt.Fprintf(player, "%s on %s: score %d\n", pod.Env["MAP"], pod.Status.Node, score)
-		}
-		player.Close()
+		servePlayer(ctx, pod, player)
+	}
+}
+
+// servePlayer reads the name of the player's room. A player whose point was not stored gets no answer, and tries again.
+func servePlayer(ctx context.Context, pod cluster.Running, player net.Conn) {
+	defer player.Close()
+	_ = player.SetReadDeadline(time.Now().Add(5 * time.Second)) // if this fails, so does the read
+
+	var room string
+	if _, err := fmt.Fscanf(player, "%64s\n", &room); err != nil {
+		return
+	}
+
+	if score, err := scorePoint(ctx, pod, room); err == nil {
+		fmt.Fprintf(player, "%s on %s: score %d\n", pod.Env["MAP"], pod.Status.Node, score)
 	}
 }
 
 // scorePoint adds one to the room's score in the store, and returns the new score.
-func scorePoint(ctx context.Context, pod cluster.Running) (int, error) {
-	key := "/scores/" + pod.Name
+func scorePoint(ctx context.Context, pod cluster.Running, room string) (int, error) {
+	key := "/scores/" + room
 
 	// A new room has no score yet, and begins at 0.
 	saved, err := pod.KV.Get(ctx, key)
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-		return 0, fmt.Errorf("reading the score of %s: %w", pod.Name, err)
+		return 0, fmt.Errorf("reading the score of %s: %w", room, err)
 	}
 	score, _ := strconv.Atoi(string(saved.Value))
 	score++
@@ -80,7 +93,7 @@ func scorePoint(ctx context.Context, pod cluster.Running) (int, error) {
 	unchanged := raftstore.IfRevision(saved.Mod)
 	notReplaced := raftstore.If(pod.Fence)
 	if _, err := pod.KV.Put(ctx, key, []byte(strconv.Itoa(score)), unchanged, notReplaced); err != nil {
-		return 0, fmt.Errorf("storing the score of %s: %w", pod.Name, err)
+		return 0, fmt.Errorf("storing the score of %s: %w", room, err)
 	}
 
 	return score, nil
@@ -89,20 +102,17 @@ func scorePoint(ctx context.Context, pod cluster.Running) (int, error) {
 func main() {
 	ctx := context.Background()
 
-	// Start three nodes in this process. A pod moves within two seconds of its node's failure.
-	config := cluster.Config{Run: hostRoom, Controllers: []workload.Controller{rooms}, Failover: 2 * time.Second}
+	// Start three nodes in this process. A pod is given up within two seconds of its node's failure.
+	config := cluster.Config{Run: hostRoom, Controllers: []workload.Controller{fleets}, Failover: 2 * time.Second}
 	nodes := must(cluster.Local(ctx, cluster.LocalConfig{Node: config}))
 	defer nodes.Close()
 	node := nodes.Node("n1")
 
-	// Open a room, and play in it.
-	must(node.Services.Put(ctx, "default/rooms", roomService))
-	must(rooms.Table(node.Store).Put(ctx, "lobby", Room{Map: "desert"}))
-	playThreeTimes(ctx, node)
+	// Start a fleet, and play in a room.
+	must(fleets.Table(node.Store).Put(ctx, "desert", Fleet{Map: "desert", MaxRooms: 100}))
+	host := playThreeTimes(ctx, node, "lobby")
 
 	// Cut off the node that hosts the room.
-	pod := must(node.Pods.Get(ctx, "default/lobby-0"))
-	host := pod.Value.Status.Node
 	fmt.Println(host, "is cut off")
 	nodes.Partition(host)
 
@@ -110,31 +120,39 @@ func main() {
 	if host == node.Name() {
 		node = nodes.Node("n2")
 	}
-	playThreeTimes(ctx, node)
+	playThreeTimes(ctx, node, "lobby")
 }
 
-// playThreeTimes scores three points. While the room starts or moves, it tries again.
-func playThreeTimes(ctx context.Context, node *cluster.Node) {
-	for points := 0; points < 3; {
-		answer, err := play(ctx, node)
-		if err == nil {
-			fmt.Print(answer)
-			points++
+// playThreeTimes scores three points, and returns the name of the room's node. While the room has no working pod, it
+// tries again.
+func playThreeTimes(ctx context.Context, node *cluster.Node, room string) (host string) {
+	pools := fleets.Table(node.Store)
+	for points := 0; points < 3; time.Sleep(50 * time.Millisecond) {
+		pod, err := findRoom(ctx, pools, room)
+		if err != nil {
+			continue
 		}
 
-		time.Sleep(50 * time.Millisecond)
+		if answer, err := play(pod, room); err == nil {
+			fmt.Print(answer)
+			host = pod.Status.Node
+			points++
+		}
 	}
+
+	return host
 }
 
-// play connects from a node to the room "lobby", and returns the room's answer.
-func play(ctx context.Context, node *cluster.Node) (string, error) {
-	room, err := node.Dialer.DialContext(ctx, "tcp", "lobby-0.rooms.default.svc:7000")
+// play connects to a room as a player outside the cluster does, and returns the room's answer.
+func play(pod workload.Pod, room string) (string, error) {
+	server, err := net.Dial("tcp", pod.HostAddr("game").String())
 	if err != nil {
 		return "", err
 	}
-	defer room.Close()
+	defer server.Close()
 
-	return bufio.NewReader(room).ReadString('\n')
+	fmt.Fprintln(server, room)
+	return bufio.NewReader(server).ReadString('\n')
 }
 
 // must returns v, or ends the program if err is not nil.

@@ -38,7 +38,7 @@ func TestRoomGoesOnElsewhereWithItsScore(t *testing.T) {
 		var node string
 		var score int
 		_, err := fmt.Sscanf(line, "desert on %2s: score %d", &node, &score)
-		if err != nil || score <= last || i >= 3 && node == cut {
+		if err != nil || score <= last || i == 2 && node != cut || i >= 3 && node == cut {
 			t.Fatalf("line %q in\n%s", line, out)
 		}
 		last = score
