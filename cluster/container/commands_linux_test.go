@@ -414,3 +414,17 @@ func TestReapOrphans(t *testing.T) {
 		m.equal("the exit code in a terminal", m.awaitPod("terminal", hasFailed).Exit.Code, 7)
 	})
 }
+
+func TestOtherRunnerDoesNotClaimToReapOrphans(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.start()
+
+	p, _, err := workload.PodFromManifest(workload.PodToManifest(workload.Pod{
+		Name:        "a",
+		Command:     []string{"sleep", "3600"},
+		ReapOrphans: true,
+	}))
+	m.ok(nil, err)
+	m.ok(m.Pods.Put(m.ctx(), "default/a", p)) // without an image it is a process
+	m.equal("what is not enforced", fmt.Sprint(m.awaitPod("a", isReady).Unenforced), "[reapOrphans]")
+}

@@ -24,7 +24,8 @@ type Command struct {
 	// WorkDir is an absolute path in the container. The directory must exist. Default: the container's.
 	WorkDir string `json:"workDir,omitempty"`
 	// User is "user" or "user:group", each as a number or as a name from the container's /etc/passwd and /etc/group. A
-	// container with Security.NonRoot refuses root. Default: the container's user.
+	// container with Security.NonRoot refuses root. Another user than the container's gets its own HOME, unless Env
+	// has one. Default: the container's user.
 	User string `json:"user,omitempty"`
 	// TTY runs the command in a terminal, whose whole output counts as standard output.
 	TTY bool `json:"tty,omitempty"`
@@ -61,7 +62,7 @@ type AttachOptions struct {
 	Stdout, Stderr io.Writer
 	Resize         <-chan workload.TerminalSize
 	// CloseStdin ends the command's input when Stdin ends. A broken connection does not end the input. Default: the
-	// input stays open for the next Attach.
+	// input stays open for the next Attach. In a terminal, CloseStdin types Ctrl-D.
 	CloseStdin bool
 }
 
@@ -79,6 +80,8 @@ type CommandStatus struct {
 
 // Run runs a command, and returns when the command has ended. No output is dropped: a slow writer holds the command
 // back. The end of ctx kills the command, and so does the end of the connection or of the node's program.
+//
+// An error of a stream kills the command too, and Run returns that error.
 //
 // Errors: a *state.ExitError if the command has failed or could not be started; [ErrPaused].
 func (s *Session) Run(ctx context.Context, c Command, streams Streams) error {
@@ -98,7 +101,8 @@ func (s *Session) Run(ctx context.Context, c Command, streams Streams) error {
 }
 
 // Start starts a command that outlives the call, its connection, and a restart of the node's program. The command and
-// its output go when the container's present run ends. No reader holds the command back.
+// its output go when the container's present run ends. No reader holds the command back. If the node's container
+// supervisor dies, the command is killed and has the code 137.
 //
 // The id has 1 to 64 letters, digits, "-" and "_". If the container has an equal command with that id, running or
 // ended, Start does nothing. So a caller that has lost the answer can repeat the call.

@@ -38,6 +38,7 @@ func exit(why error) {
 type server struct {
 	dir    Dir
 	reaper *reaper
+	crun   crunViews
 	null   *os.File
 	socket fs.FileInfo
 	ending sync.Once
