@@ -190,6 +190,27 @@ func TestRebalanceWaitsForAFlappingNode(t *testing.T) {
 	})
 }
 
+func TestRebalanceLeavesTakenPodsAlone(t *testing.T) {
+	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
+		n, set := s.Node("n1"), rebalancedSet("ready", workload.Deployment, 0)
+		set.Pool = &workload.Pool{Buffer: 9, Max: 9} // so it has no room for a successor
+		s.rollOutOn("n1", "default/rooms", set)
+
+		for range 3 {
+			must(n.Sets.Take(s.ctx, "default/rooms", workload.TakeOptions{}))(t)
+		}
+
+		s.within(2*time.Minute, "2-2-2 beside 3 taken", func() bool { return s.spreadOf("ready") == [3]int{5, 2, 2} })
+		s.expectNoStartFor(30 * time.Second)
+
+		taken := must(n.Sets.Taken(s.ctx, "default/rooms"))(t)
+		hasMoved := func(p workload.Pod) bool { return s.startsByPod()[p.Key()] != 1 }
+		if len(taken) != 3 || slices.ContainsFunc(taken, hasMoved) {
+			t.Errorf("%d pods are taken; starts: %v", len(taken), s.startsByPod())
+		}
+	})
+}
+
 func TestRebalanceEndsAChase(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
 		putWithLiking := func(app, other string, weight int32) {

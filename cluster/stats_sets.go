@@ -17,12 +17,13 @@ type SetStats struct {
 	Wanted   int // in the cluster, as workload.Status.Replicas
 	Ready    int // in the cluster
 	Restarts int // the sum of PodStatus.Restarts over its pods on this node
+	Taken    int // in the cluster, as workload.Status.Taken
 }
 
 // statusCounts is what Stats needs of one version of a workload.Status.
 type statusCounts struct {
-	Kind            workload.Kind
-	Replicas, Ready int
+	Kind                   workload.Kind
+	Replicas, Ready, Taken int
 
 	revision raftstore.Revision
 }
@@ -66,7 +67,12 @@ func (c *setCounter) countSets(
 
 		owner := kv.Key[len(schema.Statuses):]
 		name := strings.TrimPrefix(strings.TrimPrefix(owner, workload.Prefix+"sets/"), workload.Prefix+"manifests/")
-		sets[strings.ToValidUTF8(name, "?")] = SetStats{Wanted: s.Replicas, Ready: s.Ready, Restarts: restarts[owner]}
+		sets[strings.ToValidUTF8(name, "?")] = SetStats{
+			Wanted:   s.Replicas,
+			Ready:    s.Ready,
+			Taken:    s.Taken,
+			Restarts: restarts[owner],
+		}
 	}
 
 	return sets

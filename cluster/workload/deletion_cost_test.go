@@ -22,7 +22,8 @@ func TestDeletionCostRanksAfterReadinessAndBeforeAge(t *testing.T) {
 		"an update":                         {[2]time.Duration{2 * old, old}, update, 0},
 		"an update keeps the available one": {[2]time.Duration{old, young}, update, 1},
 	} {
-		in := Input{Key: "default/web", Now: time.Now(), Set: Set{Replicas: 2, MinReady: time.Minute, MaxUnavailable: 1}}
+		set := Set{Replicas: 2, MinReady: time.Minute, MaxUnavailable: 1}
+		in := Input{Key: "default/web", Now: time.Now(), Set: set}
 		first, err := Plan(in)
 		if err != nil {
 			t.Fatal(err)

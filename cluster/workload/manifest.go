@@ -96,6 +96,8 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	}
 
 	r.readRollOn(&s)
+	r.readPool(&s)
+	r.readRebalance(&s)
 	s.AdmitPods = r.annotations[AnnotationAdmitPods] == "true"
 	if s.converted != nil {
 		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })

@@ -216,6 +216,10 @@ func readScalingRules(o jsonObject) (rules ScalingRules) {
 
 // applyToSet returns the target's set with its Autoscale. What takes no effect is added to its Unread.
 func (a autoscaler) applyToSet(s Set) Set {
+	if s.Pool != nil {
+		s.Unread = append(slices.Clip(s.Unread), a.key+": a pool cannot be autoscaled")
+		return s
+	}
 	if s.Replicas == 0 && a.Min > 0 { // as in Kubernetes, this switches the autoscaler off
 		return s
 	}

@@ -29,7 +29,9 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 		sides[i].Labels = r.labels
 		sides[i].Annotations = r.annotations
 		sides[i].Unread = nil
-		delete(sides[i].Annotations, AnnotationAdmitPods) // it stands for a field
+		for _, name := range fieldAnnotations {
+			delete(sides[i].Annotations, name)
+		}
 	}
 
 	from := &sides[0]

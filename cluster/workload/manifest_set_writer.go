@@ -83,10 +83,7 @@ func (s *Set) encodeManifest(ref scheduler.PodRef, pod json.RawMessage) json.Raw
 		spec["selector"] = map[string]any{"matchLabels": map[string]any{LabelSet: shortenSetName(ref.Name)}}
 	}
 
-	annotations := s.Annotations
-	if s.AdmitPods {
-		annotations = withEntry(annotations, AnnotationAdmitPods, "true")
-	}
+	annotations := s.writeAnnotations()
 
 	var whole map[string]any
 	manifest.Decode(encodeTree(map[string]any{

@@ -119,7 +119,7 @@ func (c *ownerController) changesReplicas(ctx context.Context, m *managedSet) bo
 func (m *managedSet) keepScaledReplicas(s Set, until string) Set {
 	slipped := until != "" && s.Replicas > 0 && m.status.Replicas > 0
 	scales := s.effectiveKind() == Deployment || s.Kind == StatefulSet
-	if !scales || s.Autoscale != nil || s.omitsReplicas() {
+	if !scales || s.Autoscale != nil || s.Pool != nil || s.omitsReplicas() {
 		return s
 	}
 	if m.isRewritten() && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {

@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// A set with Rebalance is evened out in rounds. A round begins only while the set is Complete, so the pods' rows are all
-// that a new leader needs in order to stay within MaxUnavailable.
+// A set with Rebalance is evened out in rounds. A round begins only while the set is Complete, so the pods' rows are
+// all that a new leader needs in order to stay within MaxUnavailable.
 
 const (
 	// searchInterval is how often a set looks for moves. Room and budgets change without any change of the set.
@@ -172,7 +172,7 @@ func (m *managedSet) moveLimits() (surge, unavailable int) {
 		return 0, max(m.set.MaxUnavailable.resolve(m.status.Replicas, false), 1)
 	}
 
-	update := plan{set: &m.set, status: &m.status}
+	update := plan{set: &m.set, status: &m.status, in: Input{Taken: m.status.Taken}}
 	return update.rolloutLimits()
 }
 

@@ -108,7 +108,8 @@ func (s *moveSearch) isCurrent() bool {
 }
 
 // confirmMoves returns as many of the first pods as the scheduler's own plan would take to other nodes. Unlike a
-// ranking, a plan knows quotas, and sees the pods leave together. With surge, the pods stay while successors are placed.
+// ranking, a plan knows quotas, and sees the pods leave together. With surge, the pods stay while successors are
+// placed.
 func (s *moveSearch) confirmMoves(moving []*Pod, surge bool) []*Pod {
 	for len(moving) > 0 && !s.wouldPlaceElsewhere(moving, surge) {
 		moving = moving[:len(moving)/2]

@@ -27,6 +27,7 @@ type podDetail struct {
 	Requests   pageAmounts     `json:"requests"`
 	Limits     pageAmounts     `json:"limits"` // of the main container
 	Ports      []string        `json:"ports,omitempty"`
+	HostAddrs  []string        `json:"hostAddrs,omitempty"`
 	Claims     []string        `json:"claims,omitempty"`
 	Containers []pageContainer `json:"containers"`
 }
@@ -123,6 +124,12 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 		Ports: clipDetails(pod.Ports, func(p clusterparts.PodPort) string {
 			return formatServicePort(clusterparts.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
 		}),
+	}
+
+	for _, addr := range pod.Status.HostAddrs {
+		if addr.IsValid() && len(pod.Status.Addrs) > 0 && len(d.HostAddrs) < maxShownInView {
+			d.HostAddrs = append(d.HostAddrs, addr.String())
+		}
 	}
 
 	all := pod.AllContainers()

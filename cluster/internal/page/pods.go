@@ -20,6 +20,10 @@ type pagePod struct {
 	Created  time.Time    `json:"created,omitzero"`
 	Message  string       `json:"message,omitempty"`
 
+	Taken     bool      `json:"taken,omitempty"` // from Set
+	Protected bool      `json:"protected,omitempty"`
+	Expires   time.Time `json:"expires,omitzero"`
+
 	Unenforced []string   `json:"unenforced,omitempty"`
 	Usage      *pageUsage `json:"usage,omitempty"`
 }
@@ -33,16 +37,19 @@ const (
 	podPending
 	podStarting
 	podStopping
+	podPaused
 	podReady
 	podSucceeded
 )
 
-var podStateNames = [...]string{"Failed", "NotReady", "Pending", "Starting", "Stopping", "Ready", "Succeeded"}
+var podStateNames = [...]string{
+	"Failed", "NotReady", "Pending", "Starting", "Stopping", "Paused", "Ready", "Succeeded",
+}
 
 func (s podState) String() string { return podStateNames[s] }
 
-func summarizePodState(s *workload.PodStatus) podState {
-	switch {
+func summarizePodState(p *workload.Pod) podState {
+	switch s := &p.Status; {
 	case s.Phase == workload.Failed:
 		return podFailed
 	case s.Phase == workload.Succeeded:
@@ -51,6 +58,8 @@ func summarizePodState(s *workload.PodStatus) podState {
 		return podStopping
 	case s.Node == "":
 		return podPending
+	case p.Paused():
+		return podPaused
 	case s.Ready:
 		return podReady
 	case s.Message != "":
@@ -73,7 +82,7 @@ type listedPod struct {
 }
 
 func listPod(key string, pod *workload.Pod) listedPod {
-	return listedPod{podRef{key, pod.Status.Node, summarizePodState(&pod.Status)}, pod, clipText(setNameOfPod(pod))}
+	return listedPod{podRef{key, pod.Status.Node, summarizePodState(pod)}, pod, clipText(setNameOfPod(pod))}
 }
 
 // findPod returns nil for a pod that is not there, or no longer.
@@ -125,6 +134,9 @@ func (p *listedPod) describe() pagePod {
 		Restarts:   s.Restarts,
 		Created:    s.Created,
 		Message:    clipText(p.message()),
+		Taken:      s.Taken != nil,
+		Protected:  p.pod.Protected,
+		Expires:    p.pod.Expires,
 		Unenforced: clipDetails(s.Unenforced, clipText),
 	}
 }

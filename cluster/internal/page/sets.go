@@ -18,6 +18,7 @@ type pageSet struct {
 	Message  string         `json:"message,omitempty"`
 	Revision int            `json:"revision,omitempty"` // counts the changes of its template
 	Replicas int            `json:"replicas"`
+	Taken    int            `json:"taken,omitempty"`
 	workload.PodCounts
 	Scheduled time.Time  `json:"scheduled,omitzero"`
 	Unread    []string   `json:"unread,omitempty"`
@@ -34,7 +35,11 @@ type pageObject struct {
 	Key  string `json:"key"` // namespace/name
 }
 
+// setNameOfPod also names the set that a pod was taken from.
 func setNameOfPod(p *workload.Pod) string {
+	if p.Status.Taken != nil {
+		return setNameOfOwner(p.Status.Taken.Set)
+	}
 	if p.Origin.Kind == "" {
 		return ""
 	}
@@ -90,6 +95,7 @@ func (n *sources) listSets() pageList[pageSet] {
 			Message:   clipText(s.Message),
 			Replicas:  s.Replicas,
 			PodCounts: s.PodCounts,
+			Taken:     s.Taken,
 			Scheduled: s.Scheduled,
 			Unread:    clipDetails(s.Unread, clipText),
 			Trouble: s.Troubled > 0 || s.State == workload.Stalled || s.State == workload.JobFailed ||

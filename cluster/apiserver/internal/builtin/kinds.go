@@ -216,6 +216,7 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 
 	if columns := tables()[t.Kind]; columns != nil {
 		setColumns(t, columns)
+		t.ExtraColumns = poolColumns(t.Kind)
 	}
 
 	return t

@@ -68,6 +68,8 @@ type Type struct {
 	// Columns and Cells make tables. Default: the name and the age.
 	Columns []metav1.TableColumnDefinition
 	Cells   func(o *Object) []any
+	// ExtraColumns need Cells.
+	ExtraColumns []ExtraColumn
 
 	// Memo keeps what a package has worked out of the type, under a key of its own.
 	Memo sync.Map

@@ -14,13 +14,18 @@ import (
 // A pod's reference to its set follows from the row. All other references are in the side row, and the row has what
 // they mean for sets: Pod.Adoptable and Pod.SurvivesSet.
 
-// withoutSet returns the references other than that to the pod's set.
+// withoutSet returns the references other than that to the pod's set, or to the pool that the pod was taken from.
 func (s *stored) withoutSet(owners []metav1.OwnerReference) []metav1.OwnerReference {
-	if s.template == nil {
+	var set metav1.OwnerReference
+	switch {
+	case s.template != nil:
+		set = s.template.meta.OwnerReferences[0]
+	case s.Status.Taken != nil:
+		set = takerOf(s.Pod)
+	default:
 		return owners
 	}
 
-	set := s.template.meta.OwnerReferences[0]
 	return slices.DeleteFunc(slices.Clone(owners), func(o metav1.OwnerReference) bool { return o.UID == set.UID })
 }
 
@@ -55,7 +60,7 @@ func followOwners(p *workload.Pod, before, owners []metav1.OwnerReference) {
 	})
 
 	// A pod that Go has put belongs to its program, unless the program says otherwise.
-	isOfAPI := p.Adoptable || p.DeleteOnEviction
+	isOfAPI := p.Adoptable || p.DeleteOnEviction && p.Status.Taken == nil
 	p.Adoptable = p.Origin.Kind == "" && isOfAPI && !hasController
 
 	if len(before)+len(owners) > 0 {

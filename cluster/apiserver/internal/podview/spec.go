@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 
@@ -30,7 +31,7 @@ func showSpec(spec corev1.PodSpec) shownSpec {
 }
 
 // hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must
-// never change. It is the same after a pod is released, adopted or resized.
+// never change. It is the same after a pod is released, taken, adopted or resized.
 func hashSpec(p workload.Pod) string { return hashRow(p.WithoutSet()) }
 
 // hashRow is what the releases without adoption have stored also for the pod of a set.
@@ -41,6 +42,7 @@ func hashRow(p workload.Pod) string {
 	p.Labels = nil
 	p.Annotations = nil
 	p.Owner = ""
+	p.Expires, p.Protected = time.Time{}, false
 	p.Status = workload.PodStatus{}
 	sum := sha256.Sum256(kube.Encode(&p))
 	return hex.EncodeToString(sum[:12])

@@ -195,6 +195,7 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	}
 
 	s.overlayStatus(status)
+	showPoolConditions(s.Pod, status)
 	describeResize(s.Pod, meta.Generation, status)
 	if s.Status.Node != "" {
 		sizes.describe(status)
@@ -242,6 +243,9 @@ func (s *stored) describeMeta() *metav1.ObjectMeta {
 	meta.Annotations = union(union(meta.Annotations, ofSet.Annotations), s.Annotations)
 	meta.GenerateName = cmp.Or(ofSet.GenerateName, meta.GenerateName)
 	meta.OwnerReferences = slices.Concat(ofSet.OwnerReferences, s.withoutSet(meta.OwnerReferences))
+	if s.Status.Taken != nil && metav1.GetControllerOfNoCopy(meta) == nil {
+		meta.OwnerReferences = append(meta.OwnerReferences, takerOf(s.Pod))
+	}
 
 	if isGoing(s.Pod) {
 		grace := cmp.Or(s.Status.Grace, s.GracePeriod())

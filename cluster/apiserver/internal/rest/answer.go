@@ -180,11 +180,14 @@ func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColu
 		table.ColumnDefinitions = plainColumns
 	}
 
+	var extra []extraCells
 	for i, e := range entries {
 		row := &table.Rows[i]
 		row.Cells = []any{e.Meta.Name, metatable.ConvertToHumanReadableDateType(e.Meta.CreationTimestamp)}
 		if c.t.Cells != nil {
-			row.Cells = c.t.Cells(e.Object())
+			o := e.Object()
+			row.Cells = c.t.Cells(o)
+			extra = append(extra, c.readExtraCells(o))
 		}
 
 		if include := c.q.Query.Get("includeObject"); include == "Object" {
@@ -194,6 +197,7 @@ func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColu
 		}
 	}
 
+	c.addExtraColumns(&table, extra)
 	return kube.Encode(table)
 }
 

@@ -42,6 +42,8 @@ type call struct {
 	scale  *kube.Scale // if that subresource is asked for
 	format format
 	opts   kube.Options
+
+	extraColumns []int // those of t.ExtraColumns that the answer's tables have
 }
 
 // Serve is the kube.Handler of all below /api and /apis.

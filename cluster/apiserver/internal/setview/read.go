@@ -204,7 +204,7 @@ func (s *source) trimToRow(o *kube.Object) *kube.Object {
 func (s *source) showScaledReplicas(o *kube.Object) {
 	written := kube.Field[any](o, "spec", "replicas")
 	isInEffect := s.status.Observed == s.row.Mod || written == nil || s.isAutoscaled() && written != int64(0)
-	if isInEffect && len(s.status.Templates) > 0 && s.status.Retirement == "" {
+	if (isInEffect || s.isPool(o)) && len(s.status.Templates) > 0 && s.status.Retirement == "" {
 		kube.SetField(o, int64(s.status.Replicas), "spec", "replicas")
 	}
 }

@@ -42,7 +42,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	deployments := &kind{
 		Type:       catalog.Kind("apps", "Deployment"),
 		describe:   describeDeployment,
-		conditions: []string{"Available", "Progressing", replicaFailure},
+		conditions: []string{"Available", "Progressing", replicaFailure, kube.ConditionTaken},
 	}
 
 	jobs := &kind{

@@ -103,7 +103,7 @@ func describeDeployment(s *source, o *kube.Object) any {
 		AvailableReplicas:   int32(st.Available),
 		UnavailableReplicas: int32(max(wanted-st.Available, 0)),
 		TerminatingReplicas: new(int32(st.Stopping)),
-		Conditions:          conditions,
+		Conditions:          append(conditions, s.describeTaken(o)...),
 	}
 }
 

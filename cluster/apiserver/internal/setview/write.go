@@ -98,6 +98,10 @@ func (s *source) noteStatus(c *kube.Change) bool {
 }
 
 func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) error {
+	if err := s.checkPoolReplicas(c); err != nil {
+		return err
+	}
+
 	put := s.putManifest
 	if s.isSet() {
 		put = s.putSet
@@ -173,7 +177,9 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 		if isKnown {
 			set.Pod, set.Manifest = known.Pod, known.Manifest
 		}
-		if s.isScalable() && set.Autoscale == nil { // an autoscaler may have left another number than the row's
+
+		// An autoscaler may have left another number than the row's.
+		if s.isScalable() && set.Autoscale == nil && set.Pool == nil {
 			set.Replicas = int(kube.Field[int64](c.Old, "spec", "replicas"))
 		}
 

@@ -119,6 +119,28 @@ func TestSetFromGo(t *testing.T) {
 	s.check("$ kubectl get deploy game -o 'jsonpath={.metadata.generation} {.spec.replicas}'", "^5 4$")
 }
 
+func TestPoolWithKubectl(t *testing.T) {
+	s, node := startCluster(t)
+	s.check("$ kubectl create deploy rooms --image=room")
+	s.check("$ kubectl annotate deploy/rooms clusterparts.github.io/pool-buffer=2")
+
+	opts := workload.TakeOptions{TTL: time.Hour, Protected: true}
+	pod, err := node.Manifests.Take(t.Context(), "Deployment/default/rooms", opts)
+	must(t, err)
+
+	s.check("~ kubectl get deploy", `AGE TAKEN rooms 2/2 2 2 \S+ 1$`)
+	s.check("! kubectl scale deploy/rooms --replicas=5", "pool-buffer")
+	s.check("$ kubectl label pod " + pod.Name + " match=final")
+	s.check("$ kubectl get pods -L match -l clusterparts.github.io/taken-from=rooms",
+		`AGE TAKEN-FROM EXPIRES-IN MATCH \S+ 1/1 Running 0 \S+ rooms \d+m final$`)
+
+	drain := "kubectl drain --pod-selector=match " + pod.Status.Node
+	s.check("! "+drain+" --timeout=8s", "will retry")
+	_, err = node.Pods.Update(t.Context(), pod.Key(), func(p *workload.Pod) error { p.Protected = false; return nil })
+	must(t, err)
+	s.check("$ "+drain, pod.Name+" evicted")
+}
+
 func TestCharts(t *testing.T) {
 	if *charts == "" {
 		t.Skip("it needs -charts")

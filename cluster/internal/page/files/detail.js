@@ -20,6 +20,8 @@ function podFacts(state, pod) {
     "Node": pod.node ? viewLink("node", pod.node) : "none", "Address": pod.addrs?.join(", "), "Ports": pod.ports?.join(", "),
     "Age": formatAge(state, pod.created), "Ready for": pod.state === "Ready" && formatAge(state, pod.readySince),
     "Restarts": formatCount(pod.restarts), "Requests": formatAmounts(pod.requests), "Limits": formatAmounts(pod.limits),
+    "Host address": pod.hostAddrs?.join(", "), "Taken from": pod.taken && viewLink("set", pod.set, pod.set),
+    "Expires in": formatTimeLeft(state, pod.expires), "Protected": pod.protected && "from drains and preemption",
     "Claims": pod.claims?.join(", "), "Not enforced": pod.unenforced?.join(", "),
   }), labelList(state.detail.labels)];
 }
@@ -28,7 +30,7 @@ function setFacts(state, set) {
   const [bar, words] = setProgress(state, set), count = (n) => bar && formatCount(n ?? 0);
   return [factList({
     "Wanted": count(set.replicas), "Ready": count(set.ready), "Available": count(set.available), "Up to date": count(set.updated),
-    "Revision": set.revision, "Age": formatAge(state, set.started), "Not read": set.unread?.join(", "),
+    "Taken": set.taken > 0 && count(set.taken), "Revision": set.revision, "Age": formatAge(state, set.started), "Not read": set.unread?.join(", "),
   }), element("div.inset", bar, element("p.detail", words.join(" · ")))];
 }
 

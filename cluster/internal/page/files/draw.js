@@ -11,7 +11,7 @@ const looks = {
   Down: ["bad", "!"], Lost: ["bad", "✕"], failed: ["bad", "✕"],
 };
 const lookOf = (state) => Object.hasOwn(looks, state) ? looks[state] : ["quiet", "○"];
-const podStates = ["Ready", "Starting", "NotReady", "Pending", "Stopping", "Failed", "Succeeded"];
+const podStates = ["Ready", "Starting", "NotReady", "Pending", "Paused", "Stopping", "Failed", "Succeeded"];
 
 // Elements
 
@@ -91,6 +91,8 @@ function formatAge(state, time) {
   const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([size]) => seconds >= 2 * size) ?? [1, "s"];
   return `${Math.floor(seconds / size)} ${unit}`;
 }
+
+const formatTimeLeft = (state, time) => time && formatAge({ time }, state.time);
 
 const formatStates = (states, order) =>
   order.filter((s) => states?.[s]).map((s) => `${formatCount(states[s])} ${spellState(s).toLowerCase()}`).join(" · ");

@@ -86,7 +86,8 @@ function setProgress(state, set) {
     return [meter(["good", succeeded / goal], ["busy", (active - pending) / goal]),
       [`${formatCount(succeeded)}/${formatCount(goal)} done`, ...counts([active - pending, "running"], [pending, "pending"], [failed, "failed"])]];
   }
-  const whole = Math.max(replicas, active, 1), words = [`${formatCount(ready)}/${formatCount(replicas)} ready`, ...counts([pending, "pending"])];
+  const whole = Math.max(replicas, active, 1);
+  const words = [`${formatCount(ready)}/${formatCount(replicas)} ready`, ...counts([set.taken, "taken"], [pending, "pending"])];
   if (updated < active) {
     return [meter(["busy", updated / whole], ["old", (active - updated) / whole]), [...words, `${formatCount(updated)} updated`]];
   }
@@ -112,6 +113,11 @@ function drawSets(state) {
     }))));
 }
 
+function podTerms(state, { taken, expires, protected: isProtected }) {
+  const words = [taken && "taken", isProtected && "protected", expires && `expires in ${formatTimeLeft(state, expires)}`].filter(Boolean);
+  return words.length > 0 && element("p.detail", words.join(" · "));
+}
+
 function drawPods(state) {
   const { pods } = state;
   const measured = pods.items.some((pod) => pod.usage);
@@ -120,7 +126,7 @@ function drawPods(state) {
     table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ...measured ? [["Cores", "number.wide"], ["Memory", "number.wide"]] : [],
       ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
       element("tr",
-        element("td.name", viewLink("pod", pod.key), pod.message && element("p.message", pod.message),
+        element("td.name", viewLink("pod", pod.key), podTerms(state, pod), pod.message && element("p.message", pod.message),
           pod.unenforced && element("p.detail", `Not enforced: ${pod.unenforced.join(", ")}`)),
         element("td", badge(pod.state), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
         element("td", pod.node ? viewLink("node", pod.node) : muted("–")),
