@@ -28,6 +28,7 @@ type podDecoder struct {
 	last      *Pod   // the template of key, or nil
 
 	latest weakPodMap[podFamily] // the last template or bare pod that was decoded
+	taken  bareTemplate          // of the last taken pod
 }
 
 // podFamily names the pods that are likely to have much in common, even if no two have the same template.
@@ -70,6 +71,9 @@ func NewPodDecoder() func(row []byte) (*Pod, error) {
 func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err error) {
 	if k := d.decodeWithTemplate(data); k != nil {
 		return k.unpack, nil
+	}
+	if p := d.decodeTakenPod(data); p != nil {
+		return func(*any) *Pod { return p }, nil
 	}
 
 	var p *Pod

@@ -44,8 +44,11 @@ func (t *taker) findRecordedTx(tx *raftstore.Tx) (*Pod, error) {
 
 // decodeTakenStatus returns nil unless the row is that of a taken pod.
 func decodeTakenStatus(row []byte) *PodStatus {
-	if !bytes.Contains(row, []byte(`"taken":{`)) {
+	if !bytes.Contains(row, []byte(takenMember)) {
 		return nil
+	}
+	if _, status := cutTakenStatus(row); status != nil {
+		return status
 	}
 
 	var p struct {

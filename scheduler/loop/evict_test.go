@@ -313,3 +313,36 @@ func TestRefusedVictim(t *testing.T) {
 		})
 	})
 }
+
+func TestPreemptorFindsAnotherVictimIfThePriorityOfTheFirstHasRisen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, cpu := &fakeCluster{}, scheduler.Resources{"cpu": 1}
+		for priority, node := range []string{"n1", "n2"} {
+			c.putNode(node, 1)
+			p := scheduler.Pod{Namespace: "d", Name: "on-" + node, Node: node, Priority: int32(priority), Requests: cpu}
+			c.pods.Put(p.Key(), p, 0)
+		}
+		c.markSynced()
+
+		cfg := c.config()
+		cfg.Preempt = scheduler.PreemptLower
+		cfg.Evict = func(ctx context.Context, ref scheduler.PodRef, why string) error {
+			p, _ := c.pods.Get(ref.String())
+			if p.Node != "n1" {
+				return c.doEvict(ctx, ref, why)
+			}
+
+			p.Priority = 9
+			c.pods.Put(p.Key(), p, 0)
+			return errors.New("it has become protected")
+		}
+
+		runLoop(t, cfg, func() {
+			c.pods.Put("d/vip", scheduler.Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: cpu}, 0)
+			advanceTime(10 * time.Second)
+			if c.nodeOf("vip") != "n2" || c.nodeOf("on-n1") != "n1" {
+				t.Errorf("vip is on %q, after evicting %q", c.nodeOf("vip"), c.evicted())
+			}
+		})
+	})
+}
