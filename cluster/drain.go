@@ -43,6 +43,8 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 // cluster/mover has a drain that moves the claims too. Draining a node that is Down overrides the eviction pause, but
 // the pod of a manifest's StatefulSet waits for its node even then.
 //
+// The drain waits until each pod with workload.Pod.Protected has ended.
+//
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon].
 //
 // Errors: the errors of [Node.Cordon]; [ErrNoStore] on a worker; ctx's error, with what the drain waits for.

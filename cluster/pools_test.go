@@ -269,7 +269,9 @@ func TestClientTakesPodsWithinItsPermissions(t *testing.T) {
 		n := must(cluster.Open(cluster.Config{
 			Name: "n1", Dir: s.path("n1"), Listen: addr, TLS: tlsOf("n1"), Network: network.Host("n1"),
 			BootstrapExpect: 1, Run: servePodName,
-			Tune: func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure, p.Store.Permissions = nil, nil, nil, permissions },
+			Tune: func(p *cluster.Parts) {
+				p.Proxy, p.DNS, p.Pressure, p.Store.Permissions = nil, nil, nil, permissions
+			},
 		}))(t)
 		defer n.Close()
 

@@ -100,14 +100,24 @@ func TestTakeByLabelsFromAManifestWhichNeverAdoptsThePodAgain(t *testing.T) {
 	inPoolLab(t, func(l *poolLab) {
 		const key = "ReplicaSet/default/web"
 		ctx, labels := l.Context(), clusterparts.Labels{"app": "web", "map": "desert"}
-		l.check(l.Pods.Put(ctx, "default/stray", Pod{Labels: labels, Adoptable: true}))
 		l.check(l.Manifests.Put(ctx, key, json.RawMessage(`{"apiVersion":"apps/v1","kind":"ReplicaSet",
 			"metadata":{"name":"web"},"spec":{"replicas":1,"selector":{"matchLabels":{"app":"web"}},
 			"template":{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"name":"c","image":"bad"}]}}}}`)))
 		time.Sleep(3 * labStartTime)
 
+		_, err := l.Manifests.Take(ctx, key, TakeOptions{NoWait: true})
+		l.expectError(err, ErrNoPod, "cannot be pulled")
+
+		// The set adopts a ready pod whose name does not begin with the set's.
+		status, _ := l.Manifests.Status(ctx, key)
+		labels[labelTemplateHash] = status.Templates[0].Hash
+		for _, isAdoptable := range []bool{false, true} {
+			l.check(l.Pods.Put(ctx, "default/stray", Pod{Labels: labels, Adoptable: isAdoptable}))
+			time.Sleep(3 * labStartTime)
+		}
+
 		forest, _ := clusterparts.NewSelector(clusterparts.Labels{"map": "forest"})
-		_, err := l.Manifests.Take(ctx, key, TakeOptions{Selector: forest, NoWait: true})
+		_, err = l.Manifests.Take(ctx, key, TakeOptions{Selector: forest, NoWait: true})
 		l.expectError(err, ErrNoPod, "matches the selectors")
 
 		desert, _ := clusterparts.NewSelector(labels)
@@ -208,6 +218,7 @@ func TestTakerWithAnOutdatedIndexGetsNoTakenPod(t *testing.T) {
 
 		_, err := behind.Take(l.Context(), labPool, TakeOptions{NoWait: true})
 		l.expectError(err, ErrNoPod, "Max of 2")
+		l.expectCounts(0, 2)
 	})
 }
 
@@ -363,7 +374,7 @@ func TestWaiterThatDiesLeavesNothing(t *testing.T) {
 		}
 
 		l.rollOut(Set{Pool: &Pool{}, Pod: Pod{Image: "bad"}})
-		l.Sets.Take(l.Context(), labPool, TakeOptions{NoWait: true})
+		l.Sets.Take(l.Context(), labPool, TakeOptions{NoWait: true}) // this opens a stock
 
 		c := l.openClient()
 		time.AfterFunc(time.Second, func() { c.Close() })
