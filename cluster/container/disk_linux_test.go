@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -193,6 +194,12 @@ func tryQuotas(m *machine) {
 	m.awaitExec("a")
 	written := m.exec("a", fill+"rm /tmp/x/f; fill /d/x/f; rm /d/x/f; fill /f")
 	m.equal("what it can write afterwards", written, "2\n6\n")
+
+	// A session's files stay within the quotas too.
+	files := podFiles{machine: m}
+	for _, path := range []string{"/large", "/d/large"} {
+		files.refuses(path, files.write(path, strings.Repeat("x", 3<<20)), session.ErrLimit)
+	}
 
 	// The count comes from the quota: it lacks a file that the machine has put into the volume, in another project.
 	outside := must(filepath.Glob(m.Dir + "/node/pods/default_a/pod.volumes/*/disk"))[0] + "/outside"

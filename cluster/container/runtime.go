@@ -26,7 +26,7 @@ var afterMain atomic.Pointer[error]
 
 // Main must be the first call in the program's main function, before flags are parsed or anything is opened. The
 // container supervisor is a second process of this program, in which Main does not return. So the program's package
-// initialisers also run in the supervisor.
+// initialisers also run in the supervisor, and in the process that each of a session's calls for files starts.
 //
 // For an ordinary user, Main starts the program again as the root of a user namespace, with that user's IDs from
 // /etc/subuid if newuidmap is installed. Main returns in that second process. The first process passes signals on, and

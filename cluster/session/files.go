@@ -33,10 +33,17 @@ type ReadOptions struct {
 // WriteFile creates or replaces a file, and creates the missing directories above it. The file appears whole or not at
 // all. One call of content's Read may still be running when WriteFile returns.
 //
-// Like all calls for files, WriteFile needs no program in the image. The path is absolute, and means what it means to
-// the container: it reaches the container's volumes, and neither ".." nor a link leads out of the container.
+// The new file takes the place of the old one, as with mv: the user must be allowed to write the directory, and other
+// hard links keep the old content. A symbolic link at the path is followed. The file is not synced to the disk.
 //
-// Errors: [ErrLimit]; fs.ErrPermission for a read-only place; fs.ErrInvalid if the path names no regular file.
+// Like all calls for files, WriteFile needs no program in the image, and works while the pod is paused. The path is
+// absolute, and means what it means to the container: it reaches the container's volumes, and neither ".." nor a link
+// leads out of the container. The call has the rights of a command of its User. Devices, FIFOs, sockets and the files
+// of the kernel, as in /proc and /sys, do not count as regular files. A container has at most 32 such calls at a time.
+//
+// Errors: [ErrLimit] beyond MaxBytes or those 32 calls, or if the disk, a quota or the pod's memory is full;
+// fs.ErrPermission, also for a read-only place and for a file that is a mount of its own, such as /etc/hosts;
+// fs.ErrInvalid if the path names no regular file.
 func (s *Session) WriteFile(ctx context.Context, path string, content io.Reader, opts WriteOptions) error {
 	args := argumentsOf("WriteFile")
 	args.checkPath("path", path)
@@ -55,9 +62,11 @@ func (s *Session) WriteFile(ctx context.Context, path string, content io.Reader,
 	return write(ctx, path, content, opts)
 }
 
-// ReadFile copies the content of a regular file. A file that is too large is refused before its first byte.
+// ReadFile copies the content of a regular file. A file that is too large is refused before its first byte. What the
+// file gains during the call is left out, and the call fails if the file becomes shorter. See [Session.WriteFile] for
+// the path and the rights.
 //
-// Errors: fs.ErrNotExist; [ErrLimit]; fs.ErrInvalid if the path names no regular file.
+// Errors: fs.ErrNotExist; fs.ErrPermission; [ErrLimit]; fs.ErrInvalid if the path names no regular file.
 func (s *Session) ReadFile(ctx context.Context, path string, to io.Writer, opts ReadOptions) error {
 	args := argumentsOf("ReadFile")
 	args.checkRead(path, to, opts)
@@ -76,7 +85,19 @@ func (s *Session) ReadFile(ctx context.Context, path string, to io.Writer, opts 
 
 // CopyIn unpacks a tar archive into a directory, which it creates if necessary. tar.Writer.AddFS makes such an archive.
 //
-// Errors: those of [Session.WriteFile]; fs.ErrInvalid for a damaged archive.
+// The archive is not compressed, and has the end marker that tar.Writer.Close writes. Its entries are files,
+// directories, symbolic links, and hard links to earlier files of the archive. Their names are relative and have no
+// "..". Files and new directories keep their permission bits and their time of modification. Owners, extended
+// attributes, and setuid, setgid and sticky bits are dropped. An entry replaces a file or a link, but no directory.
+//
+// An archive has at most 100,000 entries and 128 levels, and its paths have at most 16 MiB together. A sparse file is
+// written in full, and counts so against MaxBytes.
+//
+// No file is replaced before the whole archive has been read, so the old and the new files need room at the same time.
+// An archive that is refused or breaks off is taken back. Only a failure of the last step, which renames the files one
+// by one, leaves a part of them in place.
+//
+// Errors: those of [Session.WriteFile]; fs.ErrInvalid for an archive that is damaged or has another kind of entry.
 func (s *Session) CopyIn(ctx context.Context, dir string, archive io.Reader, opts WriteOptions) error {
 	args := argumentsOf("CopyIn")
 	args.checkPath("dir", dir)
@@ -95,9 +116,15 @@ func (s *Session) CopyIn(ctx context.Context, dir string, archive io.Reader, opt
 	return copyIn(ctx, dir, archive, opts)
 }
 
-// CopyOut writes a tar archive with the contents of a directory, or with one file.
+// CopyOut writes a tar archive with the contents of a directory, or with one file. Names are relative to the directory,
+// and sorted. A link at the path is followed, and the links below the path are stored as they are. Their targets are
+// the container's choice, so unpack the archive within an os.Root.
 //
-// Errors: fs.ErrNotExist; [ErrLimit].
+// The archive has the attributes and the bounds that [Session.CopyIn] names. Each hard link becomes a file. What is no
+// regular file, directory or link is left out, and so is a file that is deleted meanwhile. Pause the pod to get the
+// files of one moment. After an error, discard what has been written.
+//
+// Errors: those of [Session.ReadFile], for any file below the path.
 func (s *Session) CopyOut(ctx context.Context, path string, to io.Writer, opts ReadOptions) error {
 	args := argumentsOf("CopyOut")
 	args.checkRead(path, to, opts)

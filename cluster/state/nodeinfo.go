@@ -77,10 +77,8 @@ type NodeStatus struct {
 	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
 	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
 	RefusesImages bool `json:"refusesImages,omitempty"`
-	// PausesPods means that the node answers workload.Pods.Pause. A node of an earlier version does not.
-	PausesPods bool `json:"pausesPods,omitempty"`
-	// HostPortsSession equals Session if the node's version chooses the host ports of 0. A flag would not do, since an
-	// earlier version leaves the field in the row.
+	// HostPortsSession equals Session if the node's version chooses the host ports of 0. Such a version also pauses
+	// pods. A flag would not do, since an earlier version leaves the field in the row.
 	HostPortsSession uint64 `json:"hostPortsSession,omitempty"`
 	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr
 	// is 0.

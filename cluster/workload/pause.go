@@ -119,8 +119,8 @@ func (t *Pods) checkNodePauses(ctx context.Context, key string) error {
 		return fmt.Errorf("reading its node: %w", err)
 	}
 
-	var node struct{ Status struct{ PausesPods bool } }
-	if json.Unmarshal(kv.Value, &node) != nil || !node.Status.PausesPods {
+	var node nodeRow
+	if json.Unmarshal(kv.Value, &node) != nil || node.Status.HostPortsSession != node.Status.Session {
 		return fmt.Errorf("node %s, or the server that it has joined through, is too old: %w", name, raftstore.ErrVersion)
 	}
 

@@ -1,6 +1,7 @@
 package filecopy
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"io/fs"
@@ -21,41 +22,55 @@ type dirTree struct{ root *os.Root }
 
 // resolve returns a path for os.Root without links. The file must exist.
 func (t dirTree) resolve(name string) (string, error) {
-	reached, left := "/", strings.Split(name, "/")
-	for links := 0; len(left) > 0; {
-		next := path.Join(reached, left[0])
-		left = left[1:]
-
-		info, err := t.root.Lstat("." + next)
-		switch {
-		case err != nil:
-			return "", err
-		case info.Mode().Type() == fs.ModeSymlink:
-			links++
-		case !info.IsDir() && len(left) > 0:
-			return "", syscall.ENOTDIR
-		default:
-			reached = next
-			continue
+	for range maxLinks {
+		next, hasLinks, err := t.expandFirstLink(name)
+		if err != nil || !hasLinks {
+			return "." + next, err
 		}
-
-		if links > maxLinks {
-			return "", syscall.ELOOP
-		}
-
-		target, err := t.root.Readlink("." + next)
-		if err != nil {
-			return "", err
-		}
-
-		target = filepath.ToSlash(target)
-		if path.IsAbs(target) {
-			reached = "/"
-		}
-		left = append(strings.Split(target, "/"), left...)
+		name = next
 	}
 
-	return "." + reached, nil
+	return "", syscall.ELOOP
+}
+
+// expandFirstLink replaces the first link in a path with its target. It cleans a path that has none.
+func (t dirTree) expandFirstLink(name string) (_ string, found bool, _ error) {
+	dir, err := t.root.OpenRoot(".")
+	if err != nil {
+		return "", false, err
+	}
+	defer func() { dir.Close() }()
+
+	reached, elements := "/", strings.Split(name, "/")
+	for i, element := range elements {
+		parent, step, rest := dir, cmp.Or(element, "."), elements[i+1:]
+		if element == ".." {
+			parent, step = t.root, "."+path.Dir(reached)
+		}
+
+		info, err := parent.Lstat(step)
+		switch {
+		case err != nil:
+			return "", false, err
+		case info.Mode().Type() == fs.ModeSymlink:
+			target, err := parent.Readlink(step)
+			expanded := followLink(reached, filepath.ToSlash(target))
+			return strings.Join(append([]string{expanded}, rest...), "/"), true, err
+		case len(rest) > 0 && !info.IsDir():
+			return "", false, syscall.ENOTDIR
+		case len(rest) > 0:
+			next, err := parent.OpenRoot(step)
+			if err != nil {
+				return "", false, err
+			}
+			dir.Close()
+			dir = next
+		}
+
+		reached = path.Join(reached, element)
+	}
+
+	return reached, false, nil
 }
 
 // at calls use with the path for os.Root of a file that need not exist, and may be a link.

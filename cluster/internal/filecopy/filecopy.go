@@ -94,6 +94,14 @@ func Split(path string) (dir, name string) {
 
 func join(dir, name string) string { return strings.TrimRight(dir, "/") + "/" + name }
 
+// followLink returns where a link in dir leads.
+func followLink(dir, target string) string {
+	if strings.HasPrefix(target, "/") {
+		return target
+	}
+	return join(dir, target)
+}
+
 // nameBudget counts the paths that a call has met.
 type nameBudget struct{ entries, bytes int }
 

@@ -52,13 +52,11 @@ func findPlace(tree Tree, place string) (string, fs.FileMode, error) {
 			return place, info.Mode().Perm(), nil
 		}
 
-		place, err = tree.Readlink(place)
+		target, err := tree.Readlink(place)
 		if err != nil {
 			return "", 0, err
 		}
-		if !path.IsAbs(place) {
-			place = join(dir, place)
-		}
+		place = followLink(dir, target)
 	}
 
 	return "", 0, syscall.ELOOP

@@ -187,7 +187,6 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		RunsImages:     h.cfg.RunsImages,
 		RunsOnlyImages: h.cfg.RunsOnlyImages,
 		RefusesImages:  h.cfg.RefusesImages,
-		PausesPods:     true,
 		RestrictsDNS:   true,
 
 		ChoosesHostPorts: true,

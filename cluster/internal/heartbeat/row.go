@@ -45,7 +45,6 @@ type Registration struct {
 	RunsImages     bool `json:"runsImages,omitempty"`
 	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
 	RefusesImages  bool `json:"refusesImages,omitempty"`
-	PausesPods     bool `json:"pausesPods,omitempty"`
 
 	// ChoosesHostPorts means that the node's version knows host ports of 0.
 	ChoosesHostPorts bool `json:"choosesHostPorts,omitempty"`
@@ -168,7 +167,6 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		RunsImages:     node.RunsImages,
 		RunsOnlyImages: node.RunsOnlyImages,
 		RefusesImages:  node.RefusesImages,
-		PausesPods:     node.PausesPods,
 	}
 
 	if node.ChoosesHostPorts {
