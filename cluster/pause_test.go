@@ -182,7 +182,8 @@ func TestPauseThatFailsIsTakenBack(t *testing.T) {
 		inPauseLab(t, p, func(t *testing.T, l pauseLab) {
 			for range 2 {
 				err := l.pause()
-				if !strings.Contains(fmt.Sprint(err), want) || errors.Is(err, errors.ErrUnsupported) != (image == "rigid") {
+				if !strings.Contains(fmt.Sprint(err), want) ||
+					errors.Is(err, errors.ErrUnsupported) != (image == "rigid") {
 					t.Fatalf("pausing a %s container: %v", image, err)
 				}
 				l.expect("", true, 0)

@@ -103,7 +103,8 @@ func TestFilesGoInAndOut(t *testing.T) {
 			"disk/link":    {Data: []byte("sub/run"), Mode: fs.ModeSymlink},
 		})))
 		m.ok(nil, f.unpack("/copy", f.pack("/ro")))
-		m.equal("the copy", m.exec("a", "/copy/link; stat -c %a /disk/sub/run; ls -A /copy"), "ran\n750\nf\nlink\nsub\n")
+		m.equal("the copy", m.exec("a", "/copy/link; stat -c %a /disk/sub/run; ls -A /copy"),
+			"ran\n750\nf\nlink\nsub\n")
 
 		f.refuses("a read-only volume", f.write("/ro/f", "x"), fs.ErrPermission)
 		f.refuses("a file that is a mount", f.write("/etc/hosts", "x"), fs.ErrPermission)
@@ -177,7 +178,8 @@ func TestFilesHaveTheUsersRights(t *testing.T) {
 			user := m.startForFiles("", withThreeVolumes(workload.Pod{Security: security}))
 			root := podFiles{m, "0:0"}
 
-			m.ok(nil, errors.Join(user.write("/disk/d/f", "x"), user.write("/memory/f", "x"), root.write("/disk/d/g", "x")))
+			m.ok(nil, errors.Join(user.write("/disk/d/f", "x"), user.write("/memory/f", "x")))
+			m.ok(nil, root.write("/disk/d/g", "x"))
 			m.ok(nil, root.unpack("/etc", tarOfFiles(fstest.MapFS{"key": {Data: []byte("k"), Mode: 0o600}})))
 			m.equal("the owners", m.exec("a", "stat -c %u:%g /disk/d /disk/d/f /memory/f /disk/d/g /etc/key"),
 				"1000:1001\n1000:1001\n1000:1001\n0:0\n0:0\n")
@@ -189,7 +191,7 @@ func TestFilesHaveTheUsersRights(t *testing.T) {
 
 			if mapsUsers {
 				err := podFiles{m, "70000"}.write("/disk/f", "x")
-				m.equal("whether an ID beyond the pod's is refused", errors.As(err, new(*clusterparts.FieldError)), true)
+				m.equal("whether a foreign ID is refused", errors.As(err, new(*clusterparts.FieldError)), true)
 			}
 		})
 	}
@@ -286,7 +288,8 @@ func TestCopyKilledAtEachStep(t *testing.T) {
 		m.require(!userns.Current().Nested, "root, whose next program and keeper can reach the container")
 		f := m.startForFiles("", workload.Pod{})
 
-		for _, at := range sampleTraps("copier begun", "copier staged", "copier created", "copier renamed", "copier done") {
+		traps := sampleTraps("copier begun", "copier staged", "copier created", "copier renamed", "copier done")
+		for _, at := range traps {
 			m.exec("a", "rm -rf /work; mkdir /work; echo old >/work/a")
 			archive := tarOfFiles(fstest.MapFS{
 				"a":   {Data: []byte("new\n"), Mode: 0o644},

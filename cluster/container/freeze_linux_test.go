@@ -60,14 +60,17 @@ func TestPauseFreezesEachCgroupOfThePod(t *testing.T) {
 				Command: shell(ticking() + idle),
 				Mounts:  []workload.Mount{{Volume: "shared", Path: "/shared"}},
 			}},
-			Liveness: &workload.Probe{Command: []string{"true"}, Period: 5 * *interval, Timeout: *patience, Failures: 1},
+			Liveness: &workload.Probe{
+				Command: []string{"true"}, Period: 5 * *interval, Timeout: *patience, Failures: 1,
+			},
 		})
 
 		m.awaitFile("ticks")
 		m.ok(nil, m.Pods.Pause(m.ctx(), "default/a"))
 		m.wantFrozen()
 
-		f.refuses("a command", m.Exec(m.ctx(), "default/a", cluster.ExecOptions{Command: []string{"true"}}), session.ErrPaused)
+		err := m.Exec(m.ctx(), "default/a", cluster.ExecOptions{Command: []string{"true"}})
+		f.refuses("a command", err, session.ErrPaused)
 		m.ok(nil, f.write("/dev/shm/f", "while paused"))
 
 		m.stop(unix.SIGKILL)

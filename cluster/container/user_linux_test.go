@@ -33,7 +33,7 @@ const (
 )
 
 var userTests = flag.String("user-tests",
-	"PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|GetsItsDevice/crun|TestKilledAtEachStep",
+	"FilesGoInAndOut/crun|PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|GetsItsDevice/crun|TestKilledAtEachStep",
 	"the tests that TestOrdinaryUser runs")
 
 // TestOrdinaryUser runs other tests again without root.

@@ -47,6 +47,7 @@ var rooms = map[string]string{
 	"internal/agent": "session workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
 		"internal/poddisk internal/procfs internal/summary internal/usage",
+	"internal/filecopy":  "session",
 	"internal/podfiles":  "workload runner internal/poddir",
 	"internal/podexec":   "session workload state internal/peer",
 	"internal/dataplane": "workload state internal/events internal/schema",

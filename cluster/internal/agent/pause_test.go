@@ -26,7 +26,8 @@ func TestNodeOnlyAnswersAPause(t *testing.T) {
 	forged.Report.Seen = 2
 	CopyNodeFields(&stored, workload.PodStatus{Pause: &forged})
 	got := *stored.Pause
-	if got.Placement != 1 || got.Generation != 2 || got.Wanted || got.Report.Seen != 2 || len(got.Report.Failure) > 4096 {
+	if got.Placement != 1 || got.Generation != 2 || got.Wanted ||
+		got.Report.Seen != 2 || len(got.Report.Failure) > 4096 {
 		t.Fatalf("the row has %.200v", got)
 	}
 }

@@ -142,6 +142,13 @@ func (s *staging) checkReplaceable(path string) error {
 }
 
 func (s *staging) commit() error {
+	// Once more, since the input may have taken long, and a rename cannot be taken back.
+	for _, f := range s.files {
+		if err := s.checkReplaceable(f.path); err != nil {
+			return fileError("replacing", f.path, err)
+		}
+	}
+
 	for _, f := range s.files {
 		if f.temporary == "" {
 			continue

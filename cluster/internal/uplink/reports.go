@@ -21,8 +21,10 @@ func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workl
 	return u.writing.With(ctx, p.Key(), func() error {
 		q := namePlacement(p, "")
 		q.Status.Restarts = -1
-		q.Status.Resize = &workload.ResizeStatus{}                         // only a pod that has one takes a report of its resize
-		q.Status.Pause = &workload.PauseStatus{Generation: math.MaxUint64} // the server knows the true one
+		q.Status.Resize = &workload.ResizeStatus{} // only a pod that has one takes a report of its resize
+
+		// Only the server knows which requests there have been.
+		q.Status.Pause = &workload.PauseStatus{Generation: math.MaxUint64}
 		change(&q.Status)
 		if q.Status.Restarts < 0 {
 			return u.explainWait(ctx, p, q.Status.Message)
