@@ -51,9 +51,15 @@ type stockPod struct {
 	labels        clusterparts.Labels
 	node          *stockNode
 	takeID        string
+	row           stockRow // zero for an unusual pod
 
 	state     stockState
 	doubtedAt time.Time
+}
+
+type stockRow struct {
+	value   []byte
+	version raftstore.Revision
 }
 
 type stockNode struct {
@@ -133,6 +139,18 @@ func (x *stockIndex) reservePod(r *podRequest, search *podSearch) string {
 		return ""
 	}
 	return r.reserved.key
+}
+
+// reserveRow is reservePod for a request whose ID is not known to have a pod. It returns the candidate's row.
+func (x *stockIndex) reserveRow(r *podRequest, created raftstore.Revision) stockRow {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+
+	r.created = created
+	if x.takenIDs[r.opts.ID] > 0 || !x.findCandidate(r, &podSearch{}) {
+		return stockRow{}
+	}
+	return r.reserved.row
 }
 
 // rejectPod notes that the request's transaction could not take its candidate.
@@ -398,12 +416,17 @@ func (x *stockIndex) nodeNamed(name string) *stockNode {
 }
 
 // listReadyPod keeps the reservation of a pod that was listed before. A pod is not ready while it changes its node.
-func (x *stockIndex) listReadyPod(key string, pod *Pod) {
+func (x *stockIndex) listReadyPod(key string, pod *Pod, row raftstore.KV) {
 	p := x.pods[key]
 	if p == nil || p.takeID != "" || p.template != pod.Origin.Template {
 		x.unlistPod(key)
 		p = &stockPod{key: key, template: pod.Origin.Template, node: x.nodeNamed(pod.Status.Node)}
 		x.pods[key] = p
+	}
+
+	p.row = stockRow{}
+	if len(row.Value) <= maxStockRowBytes && row.Lease == 0 {
+		p.row = stockRow{row.Value, row.Mod}
 	}
 
 	p.labels, p.created = pod.Labels, pod.Origin.Created

@@ -58,8 +58,8 @@ type stockKey struct {
 	owner string
 }
 
-// acquireStock returns the stock of a set. The caller must call release.
-func acquireStock(rows *ownedRows, key string) *stock {
+// acquireStock returns the stock of a set, or nil if none is open or may be opened. The caller must call release.
+func acquireStock(rows *ownedRows, key string, mayOpen bool) *stock {
 	id := stockKey{rows.store, rows.prefix + key}
 	if !reflect.ValueOf(rows.store).Comparable() {
 		id.store = rows
@@ -73,6 +73,9 @@ func acquireStock(rows *ownedRows, key string) *stock {
 	}
 
 	s := openStocks.byKey[id]
+	if s == nil && !mayOpen {
+		return nil
+	}
 	if s == nil {
 		s = &stock{
 			stockIndex: newStockIndex(), store: rows.store, key: key, owner: id.owner, decode: NewPodDecoder(),
@@ -155,16 +158,16 @@ func (s *stock) followPods(ctx, narrow context.Context) error {
 
 // followRange passes each change to observe, a deletion with a nil value.
 func (s *stock) followRange(
-	ctx context.Context, r raftstore.Range, feed *stockFeed, observe func(key string, value []byte), reset func(),
+	ctx context.Context, r raftstore.Range, feed *stockFeed, observe func(raftstore.KV), reset func(),
 ) error {
 	for ev, err := range s.store.Watch(ctx, r, raftstore.ProgressOn(feed.ask)) {
 		switch {
 		case err != nil:
 			return err
 		case ev.Op == clusterparts.Put:
-			observe(ev.Key, ev.Value.Value)
+			observe(ev.Value)
 		case ev.Op == clusterparts.Delete:
-			observe(ev.Key, nil)
+			observe(raftstore.KV{Key: ev.Key})
 		case ev.Op == clusterparts.Reset:
 			reset()
 		default:
@@ -175,9 +178,9 @@ func (s *stock) followRange(
 	return clusterparts.ErrWatchEnded
 }
 
-func (s *stock) observeStatus(_ string, row []byte) {
+func (s *stock) observeStatus(row raftstore.KV) {
 	var status Status
-	_ = json.Unmarshal(row, &status) // without a status, no template is preferred
+	_ = json.Unmarshal(row.Value, &status) // without a status, no template is preferred
 	if status.Memory.OtherNames {
 		s.widenPodWatch()
 	}
@@ -216,12 +219,12 @@ func (n nodeRow) isOldServer() bool {
 	return !s.Worker && s.State != "Down" && s.State != "Lost" && s.HostPortsSession != s.Session
 }
 
-func (s *stock) observeNode(key string, row []byte) {
-	name := key[len(schema.Nodes):]
+func (s *stock) observeNode(row raftstore.KV) {
+	name := row.Key[len(schema.Nodes):]
 
 	var info nodeRow
 	var labels clusterparts.Labels
-	if json.Unmarshal(row, &info) == nil {
+	if json.Unmarshal(row.Value, &info) == nil {
 		labels = clusterparts.Labels{}
 		maps.Copy(labels, info.Status.Labels)
 		maps.Copy(labels, info.Labels)
@@ -253,14 +256,14 @@ func (s *stock) forgetNodes() {
 	}
 }
 
-func (s *stock) observePod(key string, row []byte) {
-	key = key[len(podPrefix):]
+func (s *stock) observePod(row raftstore.KV) {
+	key := row.Key[len(podPrefix):]
 
 	var p *Pod
-	if status := decodeTakenStatus(row); status != nil {
+	if status := decodeTakenStatus(row.Value); status != nil {
 		p = &Pod{Status: *status}
-	} else if row != nil {
-		p, _ = s.decode(row) // a damaged row counts as a missing one
+	} else if row.Value != nil {
+		p, _ = s.decode(row.Value) // a damaged row counts as a missing one
 	}
 
 	s.mu.Lock()
@@ -268,7 +271,7 @@ func (s *stock) observePod(key string, row []byte) {
 
 	switch {
 	case p != nil && p.isOnOffer(s.owner):
-		s.listReadyPod(key, p)
+		s.listReadyPod(key, p, row)
 	case p != nil && p.isTakenFrom(s.owner):
 		s.listTakenPod(key, &p.Status)
 	default:

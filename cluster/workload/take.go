@@ -227,9 +227,18 @@ func (t *taker) commitAttempt(ctx context.Context, writeOpts []raftstore.WriteOp
 	var doubt error // of a write that may have taken a pod
 	for try := 0; ; try++ {
 		var pod *Pod
-		var demands bool
+		var isBlind, demands bool
 		_, err := t.rows.store.Update(ctx, func(tx *raftstore.Tx) (err error) {
-			pod, err = t.tryTx(ctx, tx)
+			pod = nil
+			if try == 0 {
+				pod = t.tryBlindTx(ctx, tx)
+			}
+
+			isBlind = pod != nil
+			if !isBlind {
+				pod, err = t.tryTx(ctx, tx)
+			}
+
 			demands = err == nil && t.writeDemandTx(tx, pod != nil)
 			return err
 		}, writeOpts...)
@@ -241,6 +250,9 @@ func (t *taker) commitAttempt(ctx context.Context, writeOpts []raftstore.WriteOp
 			return pod, nil
 		}
 
+		if isBlind && errors.Is(err, raftstore.ErrConflict) {
+			continue
+		}
 		if !errors.Is(err, raftstore.ErrUnknownOutcome) || errors.Is(err, raftstore.ErrDiskFull) {
 			return nil, errors.Join(err, doubt)
 		}
@@ -298,7 +310,7 @@ func (t *taker) readSourceTx(ctx context.Context, tx *raftstore.Tx) error {
 	}
 
 	if t.stock == nil {
-		t.stock = acquireStock(t.rows, t.key)
+		t.stock = acquireStock(t.rows, t.key, true)
 	}
 
 	source := t.stock.source.Load()
@@ -332,7 +344,7 @@ func (t *taker) claimTx(tx *raftstore.Tx, key string) (pod *Pod, err error) {
 		if t.isOwnPod(p) { // by a write whose answer was lost
 			return nil
 		}
-		if !p.isOnOffer(t.owner) || !t.opts.selectsPod(p.Labels) || !isOfRow(p.Origin.Created, t.source.created) {
+		if !t.wantsPod(p) {
 			return errNotOnOffer
 		}
 		return t.handOverTx(tx, p)
@@ -346,14 +358,21 @@ func (t *taker) claimTx(tx *raftstore.Tx, key string) (pod *Pod, err error) {
 		return nil, ignoreNotFound(err)
 	}
 
+	t.recordTakeTx(tx, key)
+	return pod, nil
+}
+
+func (t *taker) recordTakeTx(tx *raftstore.Tx, key string) {
 	if t.opts.ID != "" {
 		tx.Put(takeRecordKey(t.owner, t.opts.ID), []byte(key))
 	}
 	if !t.stock.hasUniqueNames(t.source.created) {
 		tx.Put(takenFromKey(t.owner), nil)
 	}
+}
 
-	return pod, nil
+func (t *taker) wantsPod(p *Pod) bool {
+	return p.isOnOffer(t.owner) && t.opts.selectsPod(p.Labels) && isOfRow(p.Origin.Created, t.source.created)
 }
 
 func (t *taker) isOwnPod(p *Pod) bool {

@@ -199,10 +199,26 @@ func TestTakeRepeatsAWriteWhoseAnswerIsLost(t *testing.T) {
 	inPoolLab(t, func(l *poolLab) {
 		l.rollOut(Set{Replicas: 5})
 		sets := NewTablesOn(&forgetfulStore{Store: l.store}, nil).Sets
-		for _, id := range []string{"", "a"} {
+		for _, id := range []string{"", "a", ""} {
 			l.check(sets.Take(l.Context(), labPool, TakeOptions{ID: id}))
 		}
-		l.expectCounts(5, 2)
+		l.expectCounts(5, 3)
+	})
+}
+
+func TestTakeKeepsTheFieldsOfALaterRelease(t *testing.T) {
+	inPoolLab(t, func(l *poolLab) {
+		l.rollOut(Set{Pool: &Pool{Buffer: 2, Max: 2}})
+		for kv := range l.store.Range(l.Context(), raftstore.Range{Prefix: podPrefix}) {
+			l.check(l.store.Put(l.Context(), kv.Key, append([]byte(`{"later":1,`), kv.Value[1:]...)))
+		}
+
+		for range 2 {
+			kv, _ := l.store.Get(l.Context(), podPrefix+l.take(TakeOptions{}).Key())
+			if !strings.Contains(string(kv.Value), `"later":1`) {
+				l.Errorf("%s", kv.Value)
+			}
+		}
 	})
 }
 
