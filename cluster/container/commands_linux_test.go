@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/sessiontest"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -38,6 +39,14 @@ func (m *machine) putCommandPod(name string, p workload.Pod) commandPod {
 
 // calls returns a session of the machine's present client.
 func (p commandPod) calls() *session.Session { return p.Session("default/" + p.name) }
+
+// ctx ends with the node's program, for whose return the client would wait.
+func (p commandPod) ctx() context.Context {
+	ctx, cancel := context.WithCancel(p.machine.ctx())
+	ended := p.ended
+	go func() { <-ended; cancel() }()
+	return ctx
+}
 
 // commandOf is shell for a session, which expands nothing.
 func commandOf(script string) session.Command {
@@ -179,7 +188,8 @@ func TestCommandHasItsVariablesDirectoryAndUser(t *testing.T) {
 func (p commandPod) checkUsers() {
 	p.wantRun(commandOf("echo new:x:1234:55::/new:/bin/sh >>/etc/passwd; echo extra:x:77:new >/etc/group"), "")
 	c := commandOf(`echo $(id -u) $(id -G) $HOME $(grep -E '^(CapEff|Seccomp):' /proc/self/status) >/dev/stdout`)
-	for user, want := range map[string]string{"new": "1234 55 77 /new", "app:extra": "1000 77 /home/app", "9:9": "9 9 /"} {
+	accounts := map[string]string{"new": "1234 55 77 /new", "app:extra": "1000 77 /home/app", "9:9": "9 9 /"}
+	for user, want := range accounts {
 		c.User = user
 		p.wantRun(c, want+" CapEff: 0000000000000000 Seccomp: 2\n")
 	}
@@ -196,6 +206,13 @@ func (p commandPod) checkUsers() {
 	}
 
 	p.launch("user", c) // a repetition needs no user
+}
+
+func TestContainersKeepTheRulesOfSessions(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		sessiontest.Check(m.ctx(), m.T, m.putCommandPod("a", workload.Pod{}).calls())
+	})
 }
 
 func TestCommandsInAUserNamespace(t *testing.T) {

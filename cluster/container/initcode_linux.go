@@ -6,7 +6,7 @@ package container
 //	        block all signals; fork, or exit with 126
 //	await:  take the next signal, and send it to the child unless it is SIGCHLD
 //	reap:   wait for each process that has ended; if that is the child, exit with its code, or 128 plus its signal
-//	child:  make a process group, and give it the terminal if there is one, or Ctrl-C would come twice; unblock signals
+//	child:  make a process group, and give it any terminal, or Ctrl-C would come twice; unblock signals
 //	try:    execute each path with argv[1:]; after the last, print the message and exit with 127
 
 // In initCodeAMD64, [rbp] is argc, [r12] a set of signals, [rsp] a scratch word, and ebx the child.

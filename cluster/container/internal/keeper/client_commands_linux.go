@@ -116,8 +116,11 @@ func (f *Follower) greet(ctx context.Context, request message) error {
 
 	m, err := receive(f.conn)
 	defer m.files.close()
-	if err != nil || m.Event.Command == nil {
-		return cmp.Or(m.Event.err(), whyBroken(ctx))
+	if err != nil {
+		return whyBroken(ctx)
+	}
+	if m.Event.Command == nil {
+		return m.Event.err()
 	}
 
 	f.State = *m.Event.Command
