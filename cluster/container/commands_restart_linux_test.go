@@ -152,7 +152,6 @@ func TestCommandsLeaveNoDescriptor(t *testing.T) {
 		m.env = []string{"GOGC=off"} // or finalizers would close what is left
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{})
-		p.wantRun(commandOf(""), "") // the keeper opens its view of crun
 
 		list := func(pid int) []string { // the node's sockets come and go with its clients
 			return slices.DeleteFunc(listDescriptors(pid), func(target string) bool {

@@ -60,7 +60,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], nothing))))
 	}
 
-	forkExec, started := syscall.ForkExec, func(pid int) {}
+	started := func(pid int) {}
 	if args[0] == "exec" && filepath.Base(r.plan.Runtime) == "crun" {
 		held, err := holdCommand(args)
 		if err != nil {
@@ -69,13 +69,13 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		defer held.close()
 
 		attributes.Files = append(attributes.Files, uintptr(descriptor(held.reader)))
-		forkExec, started = r.server.crun.forkExec, held.release
+		started = held.release
 	}
 
 	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"},
 		r.plan.Flags, args)
 
-	p, err := r.server.reaper.track(func() (int, error) { return forkExec(r.plan.Runtime, argv, attributes) })
+	p, err := r.server.reaper.track(func() (int, error) { return syscall.ForkExec(r.plan.Runtime, argv, attributes) })
 	if err != nil {
 		return runtimeError(fmt.Sprintf("%s: %v", r.plan.Runtime, err))
 	}

@@ -38,7 +38,6 @@ func exit(why error) {
 type server struct {
 	dir    Dir
 	reaper *reaper
-	crun   crunViews
 	null   *os.File
 	socket fs.FileInfo
 	ending sync.Once
