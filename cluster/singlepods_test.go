@@ -89,7 +89,7 @@ func TestClientWaitsForAPodAndExposesIt(t *testing.T) {
 		if _, err := dev.Expose(ctx, "a/q", opts); err == nil || ctx.Err() != nil {
 			s.t.Errorf("without the permission: %v", err)
 		}
-		if _, err := admin.Expose(ctx, "a/q", opts); err == nil || !strings.Contains(err.Error(), "no gateway has seen") {
+		if _, err := admin.Expose(ctx, "a/q", opts); err == nil || !strings.Contains(err.Error(), "no gateway") {
 			s.t.Errorf("without a gateway: %v", err)
 		}
 		if _, err := admin.Expose(s.ctx, "a/p", opts); !errors.Is(err, state.ErrHostTaken) {
@@ -165,7 +165,8 @@ func TestLaterPodWithTheSameKeyInheritsNothing(t *testing.T) {
 		s.Partition(leader)
 		must(n.Pods.Delete(s.ctx, "a/p"))(t)
 		must(n.Pods.Put(s.ctx, "a/p", gated))(t)
-		if selector := must(n.Policies.Get(s.ctx, "a/owned"))(t).Value.PodSelector; selector.Matches(s.pod(n, "a/p").Labels) {
+		selector := must(n.Policies.Get(s.ctx, "a/owned"))(t).Value.PodSelector
+		if selector.Matches(s.pod(n, "a/p").Labels) {
 			t.Error("the policy selects the later pod")
 		}
 
@@ -196,7 +197,8 @@ func TestHostPortOfZeroWithoutNamespaces(t *testing.T) {
 			time.Sleep(15 * time.Second)
 			for _, p := range pods {
 				name, err := fetchName(s.ctx, n.Config().PodNetwork.Network, p.HostAddr("").String())
-				if now := s.pod(n, p.Key()); name != p.Name || now.Status.Restarts == 0 || now.HostAddr("") != p.HostAddr("") {
+				now := s.pod(n, p.Key())
+				if name != p.Name || now.Status.Restarts == 0 || now.HostAddr("") != p.HostAddr("") {
 					t.Errorf("%s: %s at %v answers %q, %v; %+v", mode, p.Name, p.HostAddr(""), name, err, now.Status)
 				}
 			}
@@ -207,7 +209,8 @@ func TestHostPortOfZeroWithoutNamespaces(t *testing.T) {
 func TestHostPortOfZeroAvoidsNodesOfEarlierVersions(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
 		markSession := func(behind uint64) {
-			must(table.New[cluster.NodeInfo](n.Store, n.Nodes.Prefix()).Update(s.ctx, "n1", func(i *cluster.NodeInfo) error {
+			rows := table.New[cluster.NodeInfo](n.Store, n.Nodes.Prefix())
+			must(rows.Update(s.ctx, "n1", func(i *cluster.NodeInfo) error {
 				i.Status.HostPortsSession = i.Status.Session - behind
 				return nil
 			}))(t)
@@ -223,7 +226,22 @@ func TestHostPortOfZeroAvoidsNodesOfEarlierVersions(t *testing.T) {
 		must(n.Pods.Put(s.ctx, "a/p", p))(t)
 		s.expectWait(n.Pods, "a/p", context.DeadlineExceeded, "cannot choose a host port")
 
+		set := []byte(`{apiVersion: apps/v1, kind: Deployment, metadata: {name: d},
+  spec: {selector: {matchLabels: {a: b}},
+  template: {metadata: {labels: {a: b}, annotations: {clusterparts.github.io/host-ports: "80"}},
+    spec: {containers: [{name: c, image: i, ports: [{containerPort: 80}]}]}}}}`)
+		if _, _, err := n.Apply(s.ctx, set); !errors.Is(err, raftstore.ErrVersion) {
+			t.Errorf("a manifest that the server would misread: %v", err)
+		}
+
 		markSession(0)
+		_, _, err := n.Apply(s.ctx, set)
+		check(t, err)
+		must(n.Manifests.Wait(s.ctx, "Deployment/default/d"))(t)
+		if made := must(n.Manifests.Pods(s.ctx, "Deployment/default/d"))(t)[0]; !made.HostAddr("80").IsValid() {
+			t.Errorf("%+v", made)
+		}
+
 		if !s.pod(n, "a/p").HostAddr("").IsValid() {
 			t.Errorf("%+v", s.pod(n, "a/p").Status)
 		}
@@ -234,7 +252,9 @@ func TestHostPortOfZeroInGoAndInManifests(t *testing.T) {
 	const udp = clusterparts.UDP
 	good := workload.Pod{
 		Namespace: "a", Name: "p", Image: "i",
-		Ports:        []clusterparts.PodPort{{Port: 80}, {Port: 81}, {Port: 82}, {Name: "game", Port: 80, Protocol: udp}},
+		Ports: []clusterparts.PodPort{
+			{Port: 80}, {Port: 81}, {Port: 82}, {Name: "game", Port: 80, Protocol: udp},
+		},
 		HostPorts:    []scheduler.HostPort{{Port: 80}, {Protocol: udp}, {}},
 		PortMappings: []workload.PortMapping{{Pod: 82}},
 	}

@@ -15,14 +15,17 @@ func TestAnnotationForHostPortsSurvivesEditsAndObeysPodSecurity(t *testing.T) {
 		spec = "spec: {containers: [{name: c, image: i, ports: [{name: game, containerPort: 7, protocol: UDP}]}]}"
 	)
 
-	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 1}}, func(t *testing.T, c *servertest.Cluster) {
+	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: 1}}
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
 		n := c.Nodes()[0]
 		c.Do("POST", podsAt, "{metadata: {name: a, "+asks+"}, "+spec+"}")
 		before, err := n.Pods.Wait(t.Context(), "default/a")
 		if err != nil || !before.HostAddr("game").IsValid() {
 			t.Fatalf("%+v, %v", before.Status, err)
 		}
-		if _, err := n.Policies.Put(t.Context(), "default/a", netpolicy.NetworkPolicy{Owner: before.OwnerKey()}); err != nil {
+
+		owned := netpolicy.NetworkPolicy{Owner: before.OwnerKey()}
+		if _, err := n.Policies.Put(t.Context(), "default/a", owned); err != nil {
 			t.Fatal(err)
 		}
 

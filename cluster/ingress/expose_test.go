@@ -81,7 +81,8 @@ func TestExposeOpensOnePortToTheGatewaysAndGoesWithThePod(t *testing.T) {
 		node, err := l.n.Nodes.Get(l.ctx, "n2")
 		l.check(nil, err)
 		gateway := node.Value.Status.GatewayAddrs()[0]
-		if l.admits(gateway, box, 9000) || l.admits(gateway, other, 8080) || l.admits(other.Status.Addrs[0], box, 8080) {
+		if l.admits(gateway, box, 9000) || l.admits(gateway, other, 8080) ||
+			l.admits(other.Status.Addrs[0], box, 8080) {
 			l.Error("Expose has admitted more than the gateways to the ports of one pod")
 		}
 

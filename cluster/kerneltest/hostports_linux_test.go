@@ -120,7 +120,8 @@ func TestExposedPortAnswersAtOnceUnderADenyingPolicy(t *testing.T) {
 	s.serveClientAddr(box)
 	s.apply(fmt.Sprintf(admitFrom, ""))
 
-	_, err := s.nodes["n1"].Expose(s.ctx, "default/box", state.ExposeOptions{Host: "box.test", Port: fmt.Sprint(webPort)})
+	opts := state.ExposeOptions{Host: "box.test", Port: fmt.Sprint(webPort)}
+	_, err := s.nodes["n1"].Expose(s.ctx, "default/box", opts)
 	s.must(err)
 	if status, answer, err := s.askGateway("n1", box); status != http.StatusOK {
 		t.Errorf("the gateway answers %d %q, %v", status, answer, err)

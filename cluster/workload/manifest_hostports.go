@@ -1,13 +1,17 @@
 package workload
 
 import (
+	"bytes"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -57,4 +61,32 @@ func (p *Pod) exportChosenHostPorts() string {
 	}
 
 	return strings.Join(list, ",")
+}
+
+// checkServersReadHostPortsTx refuses to add AnnotationHostPorts to a set while a server of an earlier version could
+// lead, and make the set's pods without those ports. Either manifest may be nil.
+func checkServersReadHostPortsTx(tx *raftstore.Tx, old, m *json.RawMessage) error {
+	asks := func(m *json.RawMessage) bool { return m != nil && bytes.Contains(*m, []byte(AnnotationHostPorts)) }
+	if !asks(m) || asks(old) {
+		return nil
+	}
+
+	for kv := range tx.Range(raftstore.Range{Prefix: schema.Nodes}) {
+		var node struct {
+			Name   string
+			Status struct {
+				State                     string
+				Worker                    bool
+				Session, HostPortsSession uint64
+			}
+		}
+		_ = json.Unmarshal(kv.Value, &node) // a damaged row is no running server's
+
+		if s := node.Status; !s.Worker && s.State != "Lost" && s.HostPortsSession != s.Session {
+			return fmt.Errorf("workload: the server %s runs a version that ignores the annotation %s: %w",
+				node.Name, AnnotationHostPorts, raftstore.ErrVersion)
+		}
+	}
+
+	return nil
 }

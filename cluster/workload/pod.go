@@ -206,7 +206,7 @@ type Pod struct {
 	Spread          []scheduler.Spread     `json:"spread,omitempty"`
 	// HostPorts are the ports of the machine that the pod occupies. A host port that is also among Ports is forwarded
 	// to the pod. For a Port of 0 the node chooses a free port, which [Pod.HostAddr] returns. That port leads to the
-	// next of Ports that has its protocol, TCP or UDP, and no host port yet; a PortMapping from 0 names another of Ports.
+	// next of Ports that has its protocol, TCP or UDP, and no host port yet; a PortMapping from 0 picks another.
 	HostPorts   []scheduler.HostPort       `json:"hostPorts,omitempty"`
 	PreferNodes []scheduler.PreferredNodes `json:"preferNodes,omitempty"`
 	PreferPods  []scheduler.PreferredPods  `json:"preferPods,omitempty"`

@@ -84,6 +84,14 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 		return admitSet(tx, key, old, s)
 	}
 
+	admitManifest := t.Manifests.Admit
+	t.Manifests.Admit = func(tx *raftstore.Tx, key string, old, m *json.RawMessage) error {
+		if err := admitManifest(tx, key, old, m); err != nil {
+			return err
+		}
+		return checkServersReadHostPortsTx(tx, old, m)
+	}
+
 	t.Claims.Admit = claims.admit
 	t.Budgets.Admit = admitBudget
 	t.StorageClasses.Admit = admitStorageClass

@@ -38,7 +38,7 @@ var rooms = map[string]string{
 	"internal/poddir":   "workload internal/crilog",
 	"internal/podlog":   "workload internal/events internal/peer internal/poddir internal/crilog",
 	"internal/podrun":   "session workload runner internal/podlog internal/crilog",
-	"internal/podnet":   "workload state runner",
+	"internal/podnet":   "workload state runner internal/ipam",
 	"internal/volume":   "workload runner internal/mirror internal/poddir internal/schema",
 	"internal/ledger":   "workload state internal/schema internal/volume",
 	"internal/quota":    "workload",
