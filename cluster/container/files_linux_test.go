@@ -238,7 +238,7 @@ func TestFilesOfABrokenCallAreTakenBack(t *testing.T) {
 			}
 
 			m.equal("whether the call fails with its "+victim, <-result != nil, true)
-			m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier") == 0 })
+			m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
 			m.equal("the volume after the end of the "+victim, fmt.Sprint(must(os.ReadDir(m.shared("")))), "[- begun]")
 			cancel()
 			feed.Close()
@@ -298,7 +298,7 @@ func TestCopyKilledAtEachStep(t *testing.T) {
 
 			err := m.springTrap(at, func(context.Context) error { return f.unpack("/work", archive) })
 			m.equal("whether the call succeeds", err == nil, at.victim == "keeper")
-			m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier") == 0 })
+			m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
 			m.awaitExec("a")
 
 			want := "old\n.\n./a\n"

@@ -133,7 +133,7 @@ func start(root keeper.Root, q Request) (*call, error) {
 
 	cmd := &exec.Cmd{
 		Path:        "/proc/self/exe",
-		Args:        []string{processName},
+		Args:        []string{processName, "files"}, // a TestMain may run its tests if there is no argument
 		Dir:         "/",
 		Env:         append(os.Environ(), "GOMAXPROCS=1", "GOGC=100"),
 		ExtraFiles:  []*os.File{root.Dir, theirControl, theirData, root.MountNS},

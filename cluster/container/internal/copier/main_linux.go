@@ -21,7 +21,7 @@ import (
 
 // Main is the copier if this process was started as one, and does not return then.
 func Main() {
-	if len(os.Args) != 1 || os.Args[0] != processName {
+	if len(os.Args) != 2 || os.Args[0] != processName {
 		return
 	}
 
