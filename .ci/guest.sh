@@ -38,6 +38,17 @@ fetch_crun() {
 	(cd "$root/.cache/crun" && apt-get download -q crun >/dev/null 2>&1 && dpkg -x crun_*.deb .)
 }
 
+# fetch_runsc: gVisor's runtime from Debian 13, as $guest_runsc. It is linked statically, and is not installed.
+guest_runsc=$root/.cache/runsc/usr/bin/runsc
+fetch_runsc() (
+	[ ! -x "$guest_runsc" ] || return 0
+	mkdir -p "$root/.cache/runsc/lists/partial" && cd "$root/.cache/runsc"
+	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror trixie main" >sources.list
+	apart=(-q -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$PWD/lists" -o "Dir::Cache=$PWD")
+	apt-get "${apart[@]}" update >/dev/null && apt-get "${apart[@]}" download runsc >/dev/null && dpkg -x runsc_*.deb .
+)
+
 # begin_initramfs DIR MODULE...: busybox, and the first lines of an init, which load these modules and those for the host's files.
 begin_initramfs() {
 	local modules

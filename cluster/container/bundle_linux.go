@@ -58,6 +58,10 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		return nil, c.fieldError("image", "is required, since this node runs only containers")
 	}
 
+	if err := c.checkFitsGVisor(); err != nil {
+		return nil, err
+	}
+
 	var err error
 	c.usersObstacle, err = c.findUsersObstacle(c.pod)
 	if err != nil {
@@ -113,7 +117,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	c.addMessageFile(b)
 	c.addLimits(b)
 	b.orderMounts(img.Volumes)
-	if err := errors.Join(c.joinUsers(b), c.joinTarget(b)); err != nil {
+	if err := errors.Join(c.fitToGVisor(b), c.joinUsers(b), c.joinTarget(b)); err != nil {
 		return nil, err
 	}
 
@@ -258,7 +262,7 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 
 	plan := b.plan
 	plan.Runtime = program
-	plan.Flags = m.runtimeFlags(program)
+	plan.Flags = slices.Concat(m.runtimeFlags(program), plan.Flags)
 	plan.Cgroup = m.runCgroup(ref)
 
 	// The bundle stays as it is, since the next runtime may get it too.

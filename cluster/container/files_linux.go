@@ -21,8 +21,8 @@ import (
 // further call does not wait, since the others may be waiting for what it would read or write.
 const maxCopies = 32
 
-// openFileSystem returns the container's root with all its mounts. Under a runtime whose first process is a sandbox,
-// such as gVisor, the error is errors.ErrUnsupported.
+// openFileSystem returns the container's root with all its mounts. Under a runtime whose first process is a sandbox
+// other than gVisor, the error is errors.ErrUnsupported.
 func (t *target) openFileSystem() (keeper.Root, error) {
 	if t.session.Err() != nil {
 		return keeper.Root{}, errNotRunning
@@ -87,6 +87,9 @@ func (t *target) copyFiles(
 		return err
 	}
 
+	if plan, _ := keeper.ReadPlan(t.dir.Run(t.ref)); plan.HasGVisorFlags() {
+		q.Covered = gVisorsOwnDirs
+	}
 	if pod := t.podCgroup(t.ref.Pod); pod.Exists() && slices.Contains(pod.Controllers(), "memory") {
 		q.Cgroup = t.copierCgroup(t.ref.Pod)
 	}

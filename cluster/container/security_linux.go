@@ -51,6 +51,8 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 
 	if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
+	} else if c.runsInGVisor(c.pod) && strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/") {
+		judge(workload.GuardSeccomp, false, "gVisor applies only its own profile")
 	} else {
 		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"),
 			"the node has no directory of seccomp profiles")

@@ -57,6 +57,10 @@ func (t *target) describeLayers() (c blobshare.Container, err error) {
 		return c, errNotRunning
 	}
 
+	if err := t.checkLayerIsUsed(plan); err != nil {
+		return c, err
+	}
+
 	var spec struct{ Mounts []specs.Mount }
 	if err := json.Unmarshal(data, &spec); err != nil {
 		return c, fmt.Errorf("container: reading the container's %s: %w", keeper.SpecFile, err)

@@ -163,7 +163,32 @@ func TestSnapshotOf128LayersAndOfZerosRuns(t *testing.T) {
 	m.equal("that it is within MaxExpansion", packed-int64(len(busyboxLayer())) > 30<<20/50, true)
 }
 
-func TestKilledAtEachStepOfASnapshot(t *testing.T) {
+// counting is a script after which z is never ahead of a, unless the two are read at different times.
+const counting = "head -c 4000000 /dev/urandom >/m; touch /shared/counting; while :; do echo >>/a; echo >>/z; done"
+
+func TestSnapshotIsOfOneMoment(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasLimits(), "a cgroup")
+		m.WithRegistry = true
+		m.start()
+		m.put("a", "touch /a /z; "+counting, workload.Pod{})
+		m.awaitPod("a", isReady)
+		m.awaitFile("counting")
+
+		running := m.snapshot("a", "saved:1")
+		m.ok(nil, m.Pods.Pause(m.ctx(), "default/a"))
+
+		counter := m.glob("pods/*/*/upper/a")[0]
+		atPause := must(os.Stat(counter)).Size()
+		paused := m.snapshot("a", "saved:2")
+
+		m.run("b", "[ `wc -c </a` -ge `wc -c </z` ]", workload.Pod{Image: running}, "")
+		m.run("c", "wc -c </a", workload.Pod{Image: paused}, fmt.Sprintln(atPause))
+		m.equal("the count of the paused pod", must(os.Stat(counter)).Size(), atPause)
+	})
+}
+
+func TestSnapshotKilledAtEachStep(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.WithRegistry = true

@@ -23,6 +23,9 @@ func (c *containerRun) refuseSysctls() string {
 	if len(c.pod.Security.Sysctls) == 0 {
 		return "its row does not say which"
 	}
+	if c.runsInGVisor(c.pod) {
+		return "gVisor ignores them"
+	}
 
 	for _, name := range slices.Sorted(maps.Keys(c.pod.Security.Sysctls)) {
 		if !matchesSysctl(strings.Fields(safeSysctls), name) && !matchesSysctl(c.cfg.UnsafeSysctls, name) {

@@ -33,6 +33,9 @@ func (m *linuxMachine) findUsersObstacle(r runner.Running) (string, error) {
 	if r.HostNetwork || r.HostPID || r.HostIPC {
 		return "a user namespace excludes hostNetwork, hostPID and hostIPC", nil
 	}
+	if m.runsInGVisor(r) {
+		return "gVisor cannot join the pod's user namespace", nil
+	}
 	if err := m.probeUsers(); err != nil {
 		return err.Error(), nil
 	}

@@ -34,6 +34,19 @@ func podLinkName(addrs []netip.Addr) string {
 	return fmt.Sprintf("%s%x", podLinkPrefix, b[12:])
 }
 
+// podHardwareAddr is that of both ends of a pod's link.
+func podHardwareAddr(addrs []netip.Addr) []byte {
+	b := addrs[0].As16()
+	return append([]byte{0x02, 0x63}, b[12:]...)
+}
+
+func podGateway(addr netip.Addr) netip.Addr {
+	if addr.Is4() {
+		return ResolverAddr(addr)
+	}
+	return netip.MustParseAddr("fe80::1")
+}
+
 func isPodLink(name string) bool {
 	return len(name) == len(podLinkPrefix)+8 && strings.HasPrefix(name, podLinkPrefix)
 }
@@ -148,12 +161,12 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 
 // connectPod returns when the pod's first packet will pass. The caller holds kernelMu.
 func (p *podNamespaces) connectPod(pod attachedPod) error {
-	name, b := podLinkName(pod.addrs), pod.addrs[0].As16()
+	name := podLinkName(pod.addrs)
 	veth := rtnetlink.Veth{
 		Name:         name,
 		PeerName:     podInterface,
 		MTU:          p.mtu,
-		HardwareAddr: append([]byte{0x02, 0x63}, b[12:]...),
+		HardwareAddr: podHardwareAddr(pod.addrs),
 	}
 
 	// The caller's descriptor may be closed meanwhile, and its number given to another file; a thread in the namespace
@@ -209,13 +222,12 @@ func configurePodInterface(c *rtnetlink.Conn, addrs []netip.Addr) error {
 		route := rtnetlink.Route{
 			Link:    link.Index,
 			Dst:     netip.PrefixFrom(addr, 0).Masked(),
-			Gateway: netip.MustParseAddr("fe80::1"),
-		}
-		if addr.Is4() {
-			route.Gateway, route.OnLink = ResolverAddr(addr), true
+			Gateway: podGateway(addr),
+			OnLink:  addr.Is4(),
 		}
 
-		if err := errors.Join(c.AddAddr(hostAddr(link, addr)), c.ReplaceRoute(route)); err != nil {
+		added := ignoreErrno(c.AddAddr(hostAddr(link, addr)), unix.EEXIST)
+		if err := errors.Join(added, c.ReplaceRoute(route)); err != nil {
 			return err
 		}
 

@@ -40,6 +40,8 @@ type Request struct {
 	Rights   Rights
 	// Cgroup lies within the pod's, and is made when it is needed. It may be empty.
 	Cgroup cgroup.Path
+	// Covered are directories at which the container sees other files than the root has. They are refused.
+	Covered []string
 }
 
 // result is zero for a success.

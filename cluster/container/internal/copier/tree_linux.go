@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,8 +20,9 @@ import (
 // rootTree is a filecopy.Tree in which the kernel resolves each path within the container's root. A call that changes
 // a directory gets that directory's descriptor and a single name, and follows no link.
 type rootTree struct {
-	root   *os.File
-	memory memoryAccount
+	root    *os.File
+	memory  memoryAccount
+	covered []string // see Request
 }
 
 // kernelFileSystems have files that are calls of the kernel. Those would answer to the copier, which is in the node's
@@ -55,7 +57,7 @@ func (t *rootTree) find(path string, flags uint64) (place, error) {
 
 	var system unix.Statfs_t
 	err = unix.Fstatfs(int(f.Fd()), &system)
-	if slices.Contains(kernelFileSystems, uint32(system.Type)) {
+	if slices.Contains(kernelFileSystems, uint32(system.Type)) || t.isCovered(f) {
 		err = filecopy.ErrSpecial
 	}
 	if err != nil {
@@ -64,6 +66,18 @@ func (t *rootTree) find(path string, flags uint64) (place, error) {
 	}
 
 	return place{f, system.Type == unix.TMPFS_MAGIC}, nil
+}
+
+// isCovered goes by where a path has led, and takes a place that it cannot name for covered.
+func (t *rootTree) isCovered(f *os.File) bool {
+	if len(t.covered) == 0 {
+		return false
+	}
+
+	root, rootErr := os.Readlink(pathOf(t.root))
+	name, err := os.Readlink(pathOf(f))
+	isAbove := func(dir string) bool { return strings.HasPrefix(name+"/", strings.TrimSuffix(root, "/")+dir+"/") }
+	return rootErr != nil || err != nil || slices.ContainsFunc(t.covered, isAbove)
 }
 
 func (t *rootTree) inParent(path string, use func(dir place, name string) error) error {

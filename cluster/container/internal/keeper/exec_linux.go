@@ -41,7 +41,7 @@ type execution struct {
 }
 
 // isInGVisor reports whether the processes that the keeper sees only stand for those of the run.
-func (r *run) isInGVisor() bool { return strings.HasPrefix(filepath.Base(r.plan.Runtime), "runsc") }
+func (r *run) isInGVisor() bool { return IsGVisor(r.plan.Runtime) }
 
 // execute starts the process that a file in the run's directory describes, and removes that file.
 func (r *run) execute(description string, tty bool, stdio files) (*execution, error) {
@@ -104,16 +104,11 @@ func (e *execution) signalGroup(signal unix.Signal) error {
 		return nil
 	}
 
-	var err error
-	for _, flag := range []string{"--pgid", "--pid"} { // only later releases have the first
-		args := []string{"kill", flag, strconv.Itoa(pid), e.run.ref.ID(), strconv.Itoa(int(signal))}
-		err = e.run.callRuntime(e.run.doomed, nil, args...)
-		if err == nil || chans.IsClosed(e.ended) {
-			return nil
-		}
+	if err := e.run.signalInGVisor(pid, signal); !chans.IsClosed(e.ended) {
+		return err
 	}
 
-	return err
+	return nil
 }
 
 // kill ends a command that runs, with what it has started. It does not wait.

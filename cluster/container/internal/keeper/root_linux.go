@@ -94,6 +94,9 @@ func (d Dir) openRoot(ref Ref) (root Root, err error) {
 	if !readJSON(filepath.Join(d.Run(ref), processFile), &id) {
 		return Root{}, schema.ErrNotRunning
 	}
+	if gofer, found := d.findGofer(ref); found {
+		id = gofer
+	}
 
 	root.Dir, err = os.OpenFile(procfs.Path(id.PID, "root"), unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err == nil {
