@@ -109,7 +109,8 @@ func TestGVisorRunsCommands(t *testing.T) {
 
 	var out bytes.Buffer
 	err := s.Run(m.ctx(), session.Command{
-		Args: script("id -u; pwd; echo $A; cat; exit 7"), User: "app", WorkDir: "/etc", Env: map[string]string{"A": "b"},
+		Args: script("id -u; pwd; echo $A; cat; exit 7"),
+		User: "app", WorkDir: "/etc", Env: map[string]string{"A": "b"},
 	}, session.Streams{Stdin: strings.NewReader("input"), Stdout: &out})
 	exit, _ := errors.AsType[*state.ExitError](err)
 	m.equal(fmt.Sprint("that the code is 7 in ", err), exit != nil && exit.Code == 7, true)
@@ -243,7 +244,8 @@ func TestGVisorRefusesWhatItCannotDo(t *testing.T) {
 	guards := workload.Security{ReadOnlyRoot: true, DropCapabilities: []string{"ALL"}}
 	m.run("guards", "grep CapEff /proc/self/status; touch /x 2>&- || touch /tmp/x 2>&- || echo read-only",
 		workload.Pod{RuntimeClass: "gvisor", Security: guards}, "CapEff:\t0000000000000000\nread-only\n")
-	m.run("host", "nc 127.0.0.1 7000 </dev/null >/dev/null", workload.Pod{RuntimeClass: "gvisor", HostNetwork: true}, "")
+	m.run("host", "nc 127.0.0.1 7000 </dev/null >/dev/null",
+		workload.Pod{RuntimeClass: "gvisor", HostNetwork: true}, "")
 
 	m.put("disguised", idle, workload.Pod{RuntimeClass: "disguised"})
 	m.awaitPod("disguised", isReady)

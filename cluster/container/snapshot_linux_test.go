@@ -88,7 +88,8 @@ func TestSnapshotGoesOnElsewhere(t *testing.T) {
 	m.put("second", idle, workload.Pod{Image: saved})
 	m.awaitPod("second", isReady)
 	var out bytes.Buffer
-	check(n.Exec(m.ctx(), "default/second", cluster.ExecOptions{Command: shell("ls; cat note; echo :$PW"), Stdout: &out}))
+	look := shell("ls; cat note; echo :$PW")
+	check(n.Exec(m.ctx(), "default/second", cluster.ExecOptions{Command: look, Stdout: &out}))
 	m.equal("what the second pod has", out.String(), "note\nkept\n:\n")
 
 	var names []string

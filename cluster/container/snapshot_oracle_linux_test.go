@@ -147,7 +147,10 @@ func (c containerTree) describeXattrs(path string) (text string) {
 	for _, xattr := range []struct {
 		name string
 		idAt int
-	}{{"user.note", 0}, {"system.posix_acl_access", 16}, {"system.posix_acl_default", 16}, {"security.capability", 20}} {
+	}{
+		{"user.note", 0}, {"system.posix_acl_access", 16}, {"system.posix_acl_default", 16},
+		{"security.capability", 20},
+	} {
 		value := make([]byte, 64)
 		size, err := unix.Lgetxattr(path, xattr.name, value)
 		if err != nil {
