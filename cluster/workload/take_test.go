@@ -278,7 +278,7 @@ func TestLeaderWithAnOutdatedCacheStopsNoTakenPod(t *testing.T) {
 		l.slow.isHeld.Store(true)
 		protected := l.take(TakeOptions{Protected: true})
 		l.check(l.Pods.SetExpiry(ctx, extended.Key(), time.Now().Add(10*time.Second)))
-		l.check(l.Sets.Put(ctx, labPool, Set{}))
+		l.check(l.Sets.Put(ctx, labPool, Set{Replicas: 1, Strategy: Recreate, Pod: Pod{Image: "new"}}))
 
 		l.expectError(l.env.Evict(ctx, protected.Key(), ""), ErrProtected, protected.Key())
 		l.expectError(l.env.ForceEvict(ctx, protected.Key(), ""), ErrProtected, protected.Key())
@@ -289,10 +289,10 @@ func TestLeaderWithAnOutdatedCacheStopsNoTakenPod(t *testing.T) {
 
 		time.Sleep(200 * time.Millisecond)
 		l.slow.isHeld.Store(false)
-		l.expectCounts(0, 2)
+		l.expectCounts(1, 2)
 
 		time.Sleep(7 * time.Second)
-		l.expectCounts(0, 1)
+		l.expectCounts(1, 1)
 	})
 }
 
