@@ -115,7 +115,7 @@ func TestTakeChoosesItsNode(t *testing.T) {
 
 		expect(4, workload.TakeOptions{}, map[string]int{"n3": 4})
 		expect(4, workload.TakeOptions{}, map[string]int{"n1": 4})
-		expect(3, workload.TakeOptions{}, map[string]int{"n2": 3})
+		expect(3, workload.TakeOptions{Protected: true}, map[string]int{"n2": 3})
 	})
 }
 

@@ -20,7 +20,7 @@ var ErrHostTaken = errors.New("cluster: the host name is taken")
 // hostGuards begins 256 keys. Two transactions that expose the same host write the same key, and so conflict.
 const hostGuards = workload.Prefix + "exposing/"
 
-// claimHostTx fails unless the host is free or the pod's own. It takes the host from a pod that has been deleted.
+// claimHostTx fails unless the host is free or the pod's own. It takes the host from a pod that has ended for good.
 func (e *exposure) claimHostTx(ctx context.Context, tx *raftstore.Tx) error {
 	t, host := e.tables, e.route.Hosts[0]
 	guard := hostGuards + hashText(host)[:2]
@@ -63,9 +63,10 @@ func (e *exposure) displaceRouteTx(tx *raftstore.Tx, other workload.Route) error
 	// An error of the store also fails the transaction.
 	stored, _ := tx.Get(other.Owner)
 	row, _ := e.tables.Pods.GetTx(tx, holder)
+	isSpent := row.Value.Status.Taken != nil && row.Value.Finished() // any other pod can be run again
 
 	switch {
-	case stored.Create != other.OwnerCreated || row.Value.Status.Stop == workload.Delete:
+	case stored.Create != other.OwnerCreated || row.Value.Status.Stop == workload.Delete || isSpent:
 		if other.Key() == e.route.Key() { // its rows are overwritten, so the route's generation goes on counting
 			return nil
 		}

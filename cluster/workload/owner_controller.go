@@ -317,6 +317,8 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		return retryIfOutdated(after, err)
 	}
 
+	m.pool.recent = recentTakes{}
+
 	nextRound, err := c.rebalanceSet(ctx, m, &changes)
 	if err != nil {
 		return retryIfOutdated(0, err)
@@ -325,7 +327,6 @@ func (c *ownerController) planAndCommit(ctx context.Context, m *managedSet) (tim
 		return soonerOf(after, nextRound), nil
 	}
 
-	m.pool.recent = recentTakes{}
 	if after == 0 {
 		after = c.unloadIfIdle(m)
 	}
@@ -495,6 +496,8 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	}
 
 	m.planner = newPlanner(&set, m.status.Templates...)
+	m.pool.recent = recentTakes{} // they say nothing about another template
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

@@ -120,13 +120,18 @@ func (p *Pod) occupiedHostPorts() (ports []scheduler.HostPort) {
 		return p.HostPorts
 	}
 
+	ports = slices.DeleteFunc(slices.Clone(p.HostPorts), isLeftToNode)
 	for i, h := range p.HostPorts {
 		// In the loopback network a pod is reached at an address of its own, and takes no port of the machine.
 		at := p.hostAddrAt(i)
-		if h.Port == 0 && (len(p.Status.Ports) > 0 || !slices.Contains(p.Status.Addrs, at.Addr())) {
-			h.Port = at.Port()
+		if h.Port != 0 || len(p.Status.Ports) == 0 && slices.Contains(p.Status.Addrs, at.Addr()) {
+			continue
 		}
-		if h.Port != 0 {
+
+		// The number is a worker's word, and the scheduler refuses a pod that has a port twice.
+		h.Port = at.Port()
+		isSame := func(o scheduler.HostPort) bool { return o.Port == h.Port && orTCP(o.Protocol) == orTCP(h.Protocol) }
+		if h.Port != 0 && !slices.ContainsFunc(ports, isSame) {
 			ports = append(ports, h)
 		}
 	}

@@ -68,6 +68,8 @@ type stockNode struct {
 	closing int                 // 0 for a node in good order; the higher, the more it is avoided
 	busy    int                 // its pods that are not free
 	groups  []*podGroup
+
+	isDraining bool
 }
 
 // podGroup has the free pods of one template on one node.
@@ -117,6 +119,10 @@ func compareRanks(a, b *podGroup) int {
 }
 
 func (r *podRequest) acceptsNode(n *stockNode) bool {
+	if n.isDraining && !r.opts.Protected { // the drain would delete the pod as soon as it has left its set
+		return false
+	}
+
 	for key, want := range r.opts.NodeSelector {
 		if value, has := n.labels[key]; !has || value != want {
 			return false
@@ -224,8 +230,11 @@ func (x *stockIndex) describeLack(pool *Pool, opts *TakeOptions) string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 
+	best, hasFree := x.packed.Min()
 	switch taken := len(x.takenIDs); {
-	case x.packed.Len() > 0 && (opts.Selector != nil || len(opts.NodeSelector) > 0):
+	case hasFree && best.node.isDraining && !opts.Protected:
+		return "its ready pods are on nodes that are drained"
+	case hasFree && (opts.Selector != nil || len(opts.NodeSelector) > 0):
 		return "none of its ready pods matches the selectors"
 	case pool != nil && pool.Max > 0 && taken >= pool.Max:
 		return fmt.Sprintf("the pool has reached its Max of %d, with %s taken", pool.Max, pluralize(taken, "pod"))

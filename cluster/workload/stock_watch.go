@@ -201,10 +201,12 @@ func (s *stock) observeStatus(row raftstore.KV) {
 	}
 }
 
+func (n nodeRow) isDraining() bool { return n.Draining || n.Status.Draining }
+
 // rankClosing returns stockNode.closing.
 func (n nodeRow) rankClosing() int {
 	switch {
-	case n.Draining || n.Status.Draining || n.Status.State != "Up":
+	case n.isDraining() || n.Status.State != "Up":
 		return 2
 	case n.Cordoned || n.Status.Cordoned:
 		return 1
@@ -243,6 +245,11 @@ func (s *stock) observeNode(row raftstore.KV) {
 	if !maps.Equal(n.labels, labels) {
 		s.wakeRequests(func(o *TakeOptions) bool { return len(o.NodeSelector) > 0 })
 	}
+	if n.isDraining && !info.isDraining() {
+		s.wakeRequests(func(o *TakeOptions) bool { return !o.Protected })
+	}
+
+	n.isDraining = info.isDraining()
 	s.changeNode(n, func() { n.labels, n.closing = labels, info.rankClosing() })
 }
 

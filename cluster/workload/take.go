@@ -43,7 +43,7 @@ type TakeOptions struct {
 	TTL time.Duration
 	// Protected sets Pod.Protected.
 	Protected bool
-	// Labels and Annotations are added to those of the pod.
+	// Labels and Annotations are added to those of the pod, and replace any with the same keys.
 	Labels      clusterparts.Labels
 	Annotations map[string]string
 	// Owner sets Pod.Owner, so the pod is deleted when that key of the store does not exist. Default: none.
@@ -61,8 +61,9 @@ const (
 // is evicted or loses its node, and never moves. Its row is what [Pod.WithoutSet] describes, with Status.Taken and
 // [LabelTakenFrom].
 //
-// Take prefers a node that is Up and neither cordoned nor drained, and then the newest template. While Take waits, a
-// set with a [Pool] starts one more pod. The only write option that is allowed is raftstore.If.
+// Take prefers a node that is Up and neither cordoned nor drained, and then the newest template. It takes from a
+// node that it knows to be drained only with Protected. While Take waits, a set with a [Pool] starts one more pod. The
+// only write option that is allowed is raftstore.If.
 //
 // The first call for a set begins to watch the set's pods and the nodes. The watches end with the store, or after a
 // minute or two without a call.

@@ -86,7 +86,10 @@ func (l *poolLab) lead() {
 	l.wg.Go(func() {
 		defer cache.Close()
 		l.store.Lead(term, "/leader", nil, func(ctx context.Context, held *raftstore.Held) error {
-			return Run(ctx, Config{Store: l.store, Held: held, PodCache: cache, Controllers: []Controller{tellEnv}})
+			return Run(ctx, Config{
+				Store: l.store, Held: held, PodCache: cache, Controllers: []Controller{tellEnv},
+				ForkScheduler: func() *scheduler.State { return nil }, // without it, Set.Rebalance is ignored
+			})
 		})
 	})
 
