@@ -18,7 +18,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
 )
 
 // toolImage has busybox, these further programs, and a file with the text.

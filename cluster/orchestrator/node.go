@@ -24,8 +24,8 @@ import (
 // maxPods leaves a few of a node's 253 addresses for pods that are stopping.
 const maxPods = 250
 
-// Node is the running node of this machine, for Command.Serve. A command may use all of its parts concurrently, but
-// must not close them.
+// Node is the running node of this machine, for Command.Serve and Options.Serve. Both may use all of its parts
+// concurrently, but must not close them.
 type Node struct {
 	// Node has the cluster's tables.
 	*cluster.Node

@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"reflect"
@@ -51,6 +52,12 @@ type Options struct {
 	// have filled Settings and before they open or write anything. An error of Configure ends the command.
 	// Default: nothing is changed.
 	Configure func(*Setup) error
+
+	// Serve is the program's own service, such as an HTTP API. Each node, also a worker, calls Serve once it is ready.
+	// When the node is to stop, ctx ends, and the node keeps working until Serve has returned. A node that is opened
+	// again, as after a change of its address, calls Serve again. If Serve returns nil, the node runs on. A panic, or
+	// an error other than that of ctx, stops the node and fails the command. Default: none.
+	Serve func(ctx context.Context, node *Node) error
 }
 
 // Setup is the configuration of a node that is about to open, for Options.Configure.

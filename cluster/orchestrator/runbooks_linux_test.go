@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
 )
 
 const runbooksPage = "runbooks.md"

@@ -13,7 +13,7 @@ import (
 	spec "github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
 )
 
 func TestBadValuesAreRefusedByTheNode(t *testing.T) {

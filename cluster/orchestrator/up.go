@@ -286,15 +286,20 @@ func (n *Node) runUntilStopped(ctx context.Context) error {
 		apiDone = n.API.Done()
 	}
 
+	serveFailed, stopServing := n.startServing(ctx)
 	select {
 	case <-n.Done():
-		return n.explainStop()
 	case <-apiDone:
-		if n.Err() != nil { // the API stops with its node
-			return n.explainStop()
-		}
-		return n.API.Err()
+	case <-serveFailed:
 	case <-ctx.Done():
+	}
+
+	serveErr := stopServing()
+	if n.Err() != nil { // the API and the program's service fail with their node
+		return n.explainStop()
+	}
+	if chans.IsClosed(apiDone) {
+		return n.API.Err()
 	}
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
@@ -304,7 +309,7 @@ func (n *Node) runUntilStopped(ctx context.Context) error {
 		n.log.Warn("the node has stopped without handing over", "error", err)
 	}
 
-	return nil
+	return serveErr
 }
 
 // explainStop returns why the node has stopped, or nil if it has left the cluster.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
 )
 
 var earlier = flag.String("earlier", "", "the `program` of a release, for the test of an upgrade; see .ci/upgrade")

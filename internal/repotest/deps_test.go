@@ -251,7 +251,8 @@ func TestLibraryLeavesItsHostAlone(t *testing.T) {
 	fset, all := sources(t)
 	for _, s := range all {
 		// netns re-executes the program, and scale and leak control tests. Their package comments document this.
-		exempt := s.dir == "internal/netns" || s.dir == benchProgram || forTests(s.dir)
+		// site passes PATH on to the machines of a demo.
+		exempt := s.dir == "internal/netns" || s.dir == "internal/site" || s.dir == benchProgram || forTests(s.dir)
 		if exempt || strings.HasPrefix(s.rel, "examples/") {
 			continue
 		}

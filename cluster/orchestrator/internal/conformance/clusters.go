@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/site"
+	"github.com/clusterparts/clusterparts/internal/site"
 )
 
 // A machine that is busy with tests must not be taken for dead. The tests of runtime classes expect that handler. Those

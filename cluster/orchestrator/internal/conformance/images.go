@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
 )
 
 //go:embed images.go

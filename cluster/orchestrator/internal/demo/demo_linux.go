@@ -8,175 +8,60 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
-	"os/exec"
-	"os/signal"
-	"slices"
 	"strings"
-	"syscall"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/site"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/site"
 )
 
 //go:embed shop.yaml
 var manifests string
 
-const (
-	failover = 10 * time.Second
-	patience = 3 * time.Minute // for a chapter; only a hang should need it
-)
+const failover = 10 * time.Second
 
 type story struct {
-	out      io.Writer
-	program  string
-	site     *site.Site
-	machines map[string]*site.Machine
-	desk     *site.Machine // where the operator types, and whose gateway the customer uses
-	customer customer
+	site.Story
+	customer customer // uses the gateway of the Desk
 }
 
 // Run returns nil if all went as told. It leaves nothing on the machine, also if ctx ends.
-func Run(ctx context.Context, out io.Writer) (err error) {
-	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP, syscall.SIGPIPE) // these too must not skip the cleanup
-	defer stop()
+func Run(ctx context.Context, out io.Writer) error {
+	s := &story{Story: site.Story{
+		Out:     out,
+		Program: site.Program{Settings: "failover: " + failover.String()},
+		Needs:   []site.Need{{Package: "kubectl", Programs: []string{"kubectl"}}},
+	}}
 
-	if err := checkMachine(); err != nil {
-		return err
-	}
-
-	began := time.Now()
-	s := &story{out: out, machines: map[string]*site.Machine{}}
-	s.program, err = os.Executable()
-	if err != nil {
-		return fmt.Errorf("finding this program: %w", err)
-	}
-
-	s.site, err = site.Open("", site.Program{Path: s.program, Settings: "failover: " + failover.String()})
-	if err != nil {
-		return err
-	}
-
-	told := s.tell(ctx, began)
-	closed := s.site.Close()
-	if err := errors.Join(told, closed); err != nil {
-		return err
-	}
-
-	fmt.Fprintf(out,
-		"\nThe demo has passed in %.0f s, and has removed its machines. \"orchestrator up\" starts a real cluster.\n",
-		time.Since(began).Seconds())
-	return nil
-}
-
-func checkMachine() (err error) {
-	if os.Geteuid() != 0 {
-		err = errors.New("it needs root, to make its machines")
-	}
-
-	for _, need := range [][]string{
-		{"runc or crun", "runc", "crun"},
-		{"kubectl", "kubectl"},
-		{"util-linux", "unshare"},
-		{"mount", "mount"},
-		{"ldd", "ldd"},
-	} {
-		if !slices.ContainsFunc(need[1:], func(name string) bool { _, err := exec.LookPath(name); return err == nil }) {
-			err = errors.Join(err, fmt.Errorf("install %s: %s is not in PATH", need[0], need[1]))
-		}
-	}
-
-	return err
-}
-
-func (s *story) tell(ctx context.Context, began time.Time) error {
-	for _, chapter := range []struct {
-		title string
-		tell  func(context.Context) error
-	}{
-		{"Three servers and two workers form a cluster", s.formCluster},
-		{"A shop with a database is pushed and applied", s.deployShop},
-		{"It is updated while orders come in", s.updateShop},
-		{"The first server loses its power", s.loseServer},
-		{"A worker loses its power", s.loseWorker},
-	} {
-		fmt.Fprintf(s.out, "\n== %s (at %.0f s)\n", chapter.title, time.Since(began).Seconds())
-		ctx, cancel := context.WithTimeout(ctx, patience)
-		err := chapter.tell(ctx)
-		interrupted := errors.Is(ctx.Err(), context.Canceled)
-		cancel()
-
-		if interrupted {
-			return errors.New("interrupted")
-		} else if err != nil {
-			s.printLogs()
-			return err
-		}
-	}
-
-	return nil
-}
-
-func (s *story) printLogs() {
-	for name, m := range s.machines {
-		text, _ := os.ReadFile(m.Log) // it may not have started
-		fmt.Fprintf(s.out, "\n-- the end of the log of %s\n%s", name, text[max(len(text)-2000, 0):])
-	}
-}
-
-// enter shows and runs commands, up to the first that fails.
-func (s *story) enter(ctx context.Context, in io.Reader, commands ...string) error {
-	for _, command := range commands {
-		fmt.Fprintf(s.out, "%s# %s\n", s.desk.Name, command)
-		said, err := s.desk.Run(ctx, in, command)
-		if err != nil {
-			return err
-		}
-
-		for line := range strings.Lines(said + "\n") {
-			if !strings.HasPrefix(line, "Waiting for") {
-				fmt.Fprint(s.out, "    ", line)
-			}
-		}
-	}
-
-	return nil
-}
-
-func repeatUntilNil(ctx context.Context, try func(context.Context) error) (last error) {
-	for ; ; time.Sleep(250 * time.Millisecond) {
-		err := try(ctx)
-		if err == nil {
-			return nil
-		} else if ctx.Err() != nil {
-			return errors.Join(last, ctx.Err())
-		}
-		last = err
-	}
+	return s.Tell(ctx, []site.Chapter{
+		{Title: "Three servers and two workers form a cluster", Tell: s.formCluster},
+		{Title: "A shop with a database is pushed and applied", Tell: s.deployShop},
+		{Title: "It is updated while orders come in", Tell: s.updateShop},
+		{Title: "The first server loses its power", Tell: s.loseServer},
+		{Title: "A worker loses its power", Tell: s.loseWorker},
+	})
 }
 
 func (s *story) awaitStatus(ctx context.Context, pattern string) error {
-	return repeatUntilNil(ctx, func(ctx context.Context) error {
-		_, err := s.desk.Run(ctx, nil, "orchestrator status | grep -E '"+pattern+"'")
+	return site.RepeatUntilNil(ctx, func(ctx context.Context) error {
+		_, err := s.Desk.Run(ctx, nil, "orchestrator status | grep -E '"+pattern+"'")
 		return err
 	})
 }
 
 func (s *story) formCluster(ctx context.Context) error {
 	for i, name := range []string{"server1", "server2", "server3", "worker1", "worker2"} {
-		m, err := s.site.Boot(name)
+		m, err := s.Boot(name)
 		if err != nil {
 			return err
 		}
 
-		s.machines[name] = m
 		if i == 0 {
-			fmt.Fprintln(s.out, "server1# orchestrator up")
+			fmt.Fprintln(s.Out, "server1# orchestrator up")
 			_, _, err = m.StartNode(ctx, "orchestrator up")
 		} else {
-			first, role := s.machines["server1"], name[:len(name)-1]
-			fmt.Fprintf(s.out, "%s# ORCHESTRATOR_TOKEN=<a %s's token> orchestrator join %s\n", name, role, first.Addr)
+			first, role := s.Machines["server1"], name[:len(name)-1]
+			fmt.Fprintf(s.Out, "%s# ORCHESTRATOR_TOKEN=<a %s's token> orchestrator join %s\n", name, role, first.Addr)
 			_, err = m.Join(ctx, first, role)
 		}
 
@@ -185,12 +70,12 @@ func (s *story) formCluster(ctx context.Context) error {
 		}
 	}
 
-	s.desk = s.machines["server2"]
-	s.desk.Env = append(s.desk.Env, "KUBECONFIG="+s.desk.Kubeconfig())
+	s.Desk = s.Machines["server2"]
+	s.Desk.Env = append(s.Desk.Env, "KUBECONFIG="+s.Desk.Kubeconfig())
 	s.customer.client = http.Client{
 		Timeout: failover,
 		Transport: &http.Transport{DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return s.site.Outside.DialContext(ctx, network, s.desk.Addr.String()+":80")
+			return s.Site.Outside.DialContext(ctx, network, s.Desk.Addr.String()+":80")
 		}},
 	}
 
@@ -198,12 +83,12 @@ func (s *story) formCluster(ctx context.Context) error {
 		return err
 	}
 
-	return s.enter(ctx, nil, "orchestrator status", "kubectl label node worker1 worker2 tier=web")
+	return s.Enter(ctx, nil, "orchestrator status", "kubectl label node worker1 worker2 tier=web")
 }
 
 func (s *story) pushShop(ctx context.Context, version string) error {
 	files := imagefile.Layer{}
-	if err := files.AddProgram(shopProgram[1:], s.program); err != nil {
+	if err := files.AddProgram(shopProgram[1:], s.Program.Path); err != nil {
 		return err
 	}
 
@@ -216,7 +101,7 @@ func (s *story) pushShop(ctx context.Context, version string) error {
 		return err
 	}
 
-	return s.enter(ctx, archive, "orchestrator image push - shop:"+version)
+	return s.Enter(ctx, archive, "orchestrator image push - shop:"+version)
 }
 
 const (
@@ -231,13 +116,13 @@ func (s *story) deployShop(ctx context.Context) error {
 		return err
 	}
 
-	err := s.enter(ctx, strings.NewReader(manifests), "kubectl apply -f -",
+	err := s.Enter(ctx, strings.NewReader(manifests), "kubectl apply -f -",
 		"kubectl rollout status statefulset/database", awaitWeb, listPods)
 	if err != nil {
 		return err
 	}
 
-	if err := repeatUntilNil(ctx, s.customer.order); err != nil {
+	if err := site.RepeatUntilNil(ctx, s.customer.order); err != nil {
 		return err
 	}
 
@@ -252,7 +137,7 @@ func (s *story) verifyShop(ctx context.Context, version string) error {
 		return fmt.Errorf("verifying the orders: %w", err)
 	}
 
-	fmt.Fprintf(s.out,
+	fmt.Fprintf(s.Out,
 		"ok: version %s answers at http://shop.example.com, and its database has all %d confirmed orders\n",
 		version, len(s.customer.confirmed))
 	return nil
@@ -267,7 +152,7 @@ func (s *story) underLoad(ctx context.Context, ordersMayFail bool, event func() 
 	}()
 
 	sent, failures := s.customer.orderUntil(ctx, done)
-	fmt.Fprintf(s.out, "In those %.0f s, %d of %d orders failed.\n", time.Since(began).Seconds(), len(failures), sent)
+	fmt.Fprintf(s.Out, "In those %.0f s, %d of %d orders failed.\n", time.Since(began).Seconds(), len(failures), sent)
 	if err != nil {
 		return err
 	} else if len(failures) > 0 && !ordersMayFail {
@@ -282,14 +167,14 @@ func (s *story) updateShop(ctx context.Context) error {
 		return err
 	}
 	return s.underLoad(ctx, false, func() error {
-		return s.enter(ctx, nil, "kubectl set image deployment/web web=registry.cluster.local/shop:2",
+		return s.Enter(ctx, nil, "kubectl set image deployment/web web=registry.cluster.local/shop:2",
 			awaitWeb, listPods)
 	})
 }
 
 // cutPower returns when the node's state matches a pattern.
 func (s *story) cutPower(ctx context.Context, name, state string) error {
-	if err := s.machines[name].CutPower(); err != nil {
+	if err := s.Machines[name].CutPower(); err != nil {
 		return fmt.Errorf("cutting the power of %s: %w", name, err)
 	}
 	if err := s.awaitStatus(ctx, name+" .*"+state); err != nil {
@@ -304,24 +189,24 @@ func (s *story) loseServer(ctx context.Context) error {
 		if err := s.cutPower(ctx, "server1", "(Down|Lost)"); err != nil {
 			return err
 		}
-		return s.enter(ctx, nil, "kubectl scale deployment/web --replicas=5", awaitWeb, "orchestrator status")
+		return s.Enter(ctx, nil, "kubectl scale deployment/web --replicas=5", awaitWeb, "orchestrator status")
 	})
 }
 
 // loseWorker lets orders fail: the gateway cannot repeat a POST that it has sent to a machine that never answers.
 func (s *story) loseWorker(ctx context.Context) error {
-	nodes, err := s.desk.Run(ctx, nil, nodesOfWeb)
+	nodes, err := s.Desk.Run(ctx, nil, nodesOfWeb)
 	victim, _, _ := strings.Cut(nodes, " ")
-	if err != nil || s.machines[victim] == nil {
+	if err != nil || s.Machines[victim] == nil {
 		return errors.Join(err, fmt.Errorf("the shop's pods are on %q", nodes))
 	}
 
-	fmt.Fprintf(s.out, "%s has %d of the shop's pods. Orders that go there are lost until the cluster notices.\n",
+	fmt.Fprintf(s.Out, "%s has %d of the shop's pods. Orders that go there are lost until the cluster notices.\n",
 		victim, strings.Count(nodes, victim))
 	return s.underLoad(ctx, true, func() error {
 		if err := s.cutPower(ctx, victim, "Lost"); err != nil {
 			return err
 		}
-		return s.enter(ctx, nil, awaitWeb, listPods, "orchestrator status")
+		return s.Enter(ctx, nil, awaitWeb, listPods, "orchestrator status")
 	})
 }

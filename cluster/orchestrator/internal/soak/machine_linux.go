@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/site"
 	"github.com/clusterparts/clusterparts/internal/box"
+	"github.com/clusterparts/clusterparts/internal/site"
 )
 
 const (

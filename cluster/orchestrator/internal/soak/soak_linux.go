@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/site"
+	"github.com/clusterparts/clusterparts/internal/site"
 )
 
 const stepsPerCheckpoint = 10

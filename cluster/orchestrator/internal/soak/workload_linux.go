@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"os"
 
-	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/imagefile"
 )
 
 var (
