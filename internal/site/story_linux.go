@@ -144,7 +144,7 @@ func (s *Story) Enter(ctx context.Context, in io.Reader, commands ...string) err
 		}
 
 		for line := range strings.Lines(said + "\n") {
-			if !strings.HasPrefix(line, "Waiting for") {
+			if said != "" && !strings.HasPrefix(line, "Waiting for") {
 				fmt.Fprint(s.Out, "    ", line)
 			}
 		}

@@ -1,0 +1,23 @@
+// Command sandbox is a service that hands out containers for code that is not trusted: an orchestrator with an HTTP
+// API. It runs on Linux, as root. See README.md.
+package main
+
+import (
+	"github.com/clusterparts/clusterparts/cluster/orchestrator"
+	"github.com/clusterparts/clusterparts/examples/sandbox/internal/demo"
+)
+
+func main() {
+	orchestrator.Main(options())
+}
+
+func options() orchestrator.Options {
+	s := defaultSettings()
+
+	return orchestrator.Options{
+		Name:     "sandbox",
+		Settings: s,
+		Serve:    s.serve,
+		Commands: []orchestrator.Command{keyCreate, keyList, keyRevoke, poolSet, poolList, poolRemove, demo.Command},
+	}
+}

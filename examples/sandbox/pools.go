@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/orchestrator"
+	"github.com/clusterparts/clusterparts/examples/sandbox/api"
+)
+
+var poolSet = orchestrator.Command{
+	Name:      "pool set",
+	Arguments: "NAME IMAGE",
+	Summary:   "create or replace a pool of ready sandboxes",
+	Flags: func(flags *flag.FlagSet) any {
+		pool := new(api.Pool)
+		flags.IntVar(&pool.Buffer, "buffer", 2, "the `number` of sandboxes to keep ready")
+		flags.Int64Var(&pool.CPU, "cpu", 1000, "the CPU of each sandbox, in `millicores`")
+		flags.Int64Var(&pool.Memory, "memory", 512, "its memory, in `MiB`")
+		flags.Int64Var(&pool.Disk, "disk", 1024, "what it may write to the disk, in `MiB`")
+		flags.Int64Var(&pool.PIDs, "pids", 256, "the `number` of its processes and threads")
+		flags.StringVar(&pool.RuntimeClass, "runtime-class", "", "a `name` from the setting containers.runtimeClasses")
+		flags.BoolVar(&pool.HostUsers, "host-users", false, "no user namespace, for a runtime that has its own kernel")
+		return pool
+	},
+	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
+		return serviceOf(node).SetPool(ctx, call.Args[0], call.Args[1], *call.Flags.(*api.Pool))
+	},
+}
+
+var poolList = orchestrator.Command{
+	Name:    "pool list",
+	Summary: "list the pools",
+	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
+		pools, err := serviceOf(node).Pools(ctx)
+		for _, pool := range pools {
+			fmt.Fprintf(call.Stdout, "%s: %s, %d ready\n", pool.Name, pool.Image, pool.Ready)
+		}
+		return err
+	},
+}
+
+var poolRemove = orchestrator.Command{
+	Name:      "pool remove",
+	Arguments: "NAME",
+	Summary:   "delete a pool; the sandboxes in use stay",
+	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
+		return serviceOf(node).RemovePool(ctx, call.Args[0])
+	},
+}

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/cluster/orchestrator"
+	"github.com/clusterparts/clusterparts/examples/sandbox/api"
+)
+
+func serviceOf(node *orchestrator.Node) *api.Service {
+	removeImage := func(ctx context.Context, name string) error {
+		err := node.Registry.Remove(ctx, registry.Host+"/"+name, registry.RemoveOptions{})
+		if errors.Is(err, image.ErrNotFound) {
+			return nil
+		}
+		return err
+	}
+
+	return api.New(node.Node, removeImage)
+}
+
+// serve runs the API on each server. All state is in the cluster's store, so a client may ask any of them.
+func (s *settings) serve(ctx context.Context, node *orchestrator.Node) error {
+	if node.IsWorker() {
+		return nil
+	}
+
+	service := serviceOf(node)
+	if err := service.Isolate(ctx, s.Closed); err != nil {
+		return err
+	}
+
+	server := &http.Server{
+		Addr:              s.Listen.String(),
+		Handler:           service.Handler(s.Ports),
+		ReadHeaderTimeout: 10 * time.Second,
+		ReadTimeout:       10 * time.Minute,
+		IdleTimeout:       2 * time.Minute,
+		ErrorLog:          slog.NewLogLogger(node.Config().Logger.Handler(), slog.LevelInfo),
+	}
+	defer server.Close()
+
+	failed := make(chan error, 1)
+	go func() { failed <- s.listen(server) }()
+
+	select {
+	case err := <-failed:
+		return fmt.Errorf("serving the sandboxes' API: %w", err)
+	case <-ctx.Done():
+	}
+
+	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	defer cancel()
+
+	_ = server.Shutdown(grace) // Close cuts off the clients that still follow a command's output
+	return nil
+}
+
+func (s *settings) listen(server *http.Server) error {
+	if s.Certificate == "" {
+		return server.ListenAndServe()
+	}
+	return server.ListenAndServeTLS(s.Certificate, s.Key)
+}
