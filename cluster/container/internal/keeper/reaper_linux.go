@@ -178,31 +178,3 @@ func adoptProcess(id processID) (*process, error) {
 
 	return p, nil
 }
-
-// killTree kills what a command has started, and then the command. In the other order they could not be found.
-func (p *process) killTree() {
-	p.signal(unix.SIGSTOP)
-	// With crun 1.8 the command has a session of its own without being its leader.
-	family, session := map[int]bool{p.pid: true}, procfs.ReadStat(p.pid).Session
-	if session == 0 || session == procfs.ReadStat(os.Getpid()).Session {
-		session = p.pid
-	}
-
-	for grown := true; grown; {
-		grown = false
-		for _, pid := range procfs.PIDs() {
-			if stat := procfs.ReadStat(pid); !family[pid] && (family[stat.Parent] || stat.Session == session) {
-				_ = unix.Kill(pid, unix.SIGSTOP) // it may have ended
-				family[pid], grown = true, true
-			}
-		}
-	}
-
-	for pid := range family {
-		if pid != p.pid {
-			_ = unix.Kill(pid, unix.SIGKILL)
-		}
-	}
-
-	p.signal(unix.SIGKILL)
-}
