@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -35,12 +36,13 @@ var errStopping = errors.New("the container is being stopped")
 
 // freezer is the part of a run for pauses and holds.
 type freezer struct {
+	isOver atomic.Bool // the run has been asked to stop
+
 	// Held across the runtime's pause and resume, and shared across the start of a command, which would be frozen
 	// halfway. A kill does without it.
 	mu       sync.RWMutex
 	isPaused bool
 	isFrozen bool
-	isOver   bool // the run has been asked to stop
 	holds    int
 	released chan struct{} // closed when holds is 0 again
 }
@@ -183,12 +185,18 @@ func (r *run) endHold() error {
 	if r.isEnding() {
 		return errStopping
 	}
-	return r.thawUnlessNeeded()
+
+	err := r.thawUnlessNeeded()
+	if err != nil { // unlike a resume, nobody would try again
+		r.forceThaw()
+	}
+
+	return err
 }
 
 // isEnding, like freeze, thawUnlessNeeded and forceThaw, is called with the freezer's lock.
 func (r *run) isEnding() bool {
-	return r.freezer.isOver || r.doomed.Err() != nil || chans.IsClosed(r.process.ended)
+	return r.freezer.isOver.Load() || r.doomed.Err() != nil || chans.IsClosed(r.process.ended)
 }
 
 // freeze leaves the run thawed if it fails.
@@ -204,6 +212,10 @@ func (r *run) freeze(ctx context.Context) error {
 
 	if err := os.WriteFile(r.path(frozenFile), nil, 0o600); err != nil {
 		return fmt.Errorf("recording that the container is frozen: %w", err)
+	}
+	if r.freezer.isOver.Load() { // thawForGood may have missed the file
+		_ = os.Remove(r.path(frozenFile))
+		return errStopping
 	}
 
 	r.server.reach("freezing")
@@ -290,10 +302,15 @@ func (r *run) adoptFreezer() {
 
 // thawForGood lets a run that is to stop handle its signal.
 func (r *run) thawForGood() {
+	// The start of a command has the lock, and can hang for runtimePatience. That must not use up the grace period.
+	r.freezer.isOver.Store(true)
+	if _, err := os.Lstat(r.path(frozenFile)); errors.Is(err, fs.ErrNotExist) {
+		return
+	}
+
 	r.freezer.mu.Lock()
 	defer r.freezer.mu.Unlock()
 
-	r.freezer.isOver = true
 	if r.freezer.isFrozen {
 		r.forceThaw()
 	}
