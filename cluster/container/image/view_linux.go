@@ -146,11 +146,16 @@ func (n *inode) readLink() (string, error) {
 	return string(target[:max(size, 0)]), err
 }
 
-// resolve returns the relative path without links that a path in the root v stands for.
+// resolve returns the relative path without links that a path in the root v stands for. The container chooses the
+// links, and each step costs as much as the path is deep. So resolve gives up after maxSteps, and returns name.
 func (v view) resolve(name string) string {
-	const maxLinks = 40
+	const maxSteps = 128
 	resolved, rest := "/", strings.Split(name, "/")
-	for links := 0; len(rest) > 0 && links < maxLinks; {
+	for steps := 0; len(rest) > 0; steps++ {
+		if steps == maxSteps {
+			return path.Join("/", name)[1:]
+		}
+
 		next := path.Join(resolved, rest[0])
 		rest = rest[1:]
 
@@ -160,7 +165,6 @@ func (v view) resolve(name string) string {
 			continue
 		}
 
-		links++
 		rest = append(strings.Split(target, "/"), rest...)
 		if path.IsAbs(target) {
 			resolved = "/"
