@@ -222,7 +222,7 @@ func (l *link) sendInput(ctx context.Context, input io.Reader, unread chan<- str
 		switch {
 		case n > 0 && l.send(kindStdin, buffer[:n]) != nil: // the command has ended
 			return
-		case errors.Is(err, io.EOF):
+		case err == io.EOF: // a wrapped one is a failure, as of an HTTP request whose server hangs up
 			_ = l.send(kindStdin, nil)
 			return
 		case err != nil:

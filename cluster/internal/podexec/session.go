@@ -2,6 +2,7 @@ package podexec
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -51,9 +52,21 @@ type call struct {
 
 // answer is what a method returns beside its error.
 type answer struct {
-	Next     int64                   `json:"next,omitempty"`
-	Commands []session.CommandStatus `json:"commands,omitempty"`
-	Image    string                  `json:"image,omitempty"`
+	Next     int64       `json:"next,omitempty"`
+	Commands commandList `json:"commands,omitempty"`
+	Image    string      `json:"image,omitempty"`
+}
+
+// commandList is bounded before it is decoded, since a compromised node can make a status of three bytes.
+type commandList []session.CommandStatus
+
+func (l *commandList) UnmarshalJSON(data []byte) error {
+	const maxBytes = session.MaxCommands << 10
+	if len(data) > maxBytes {
+		return fmt.Errorf("%w: the pod's node lists too many commands", session.ErrLimit)
+	}
+
+	return json.Unmarshal(data, (*[]session.CommandStatus)(l))
 }
 
 // Finder returns the session that a request is for. ended is closed when the container's run ends, and may be nil.
