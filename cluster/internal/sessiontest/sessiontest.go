@@ -49,10 +49,10 @@ func (c *checker) wantError(what string, err, want error) {
 	}
 }
 
-func (c *checker) wantExit(what string, err error, least, most int) {
+func (c *checker) wantExit(what string, err error, code int) {
 	c.t.Helper()
-	if exit, ok := errors.AsType[*state.ExitError](err); !ok || exit.Code < least || exit.Code > most {
-		c.t.Errorf("%s: %#v; want an exit code from %d to %d", what, err, least, most)
+	if exit, ok := errors.AsType[*state.ExitError](err); !ok || exit.Code != code {
+		c.t.Errorf("%s: %#v; want the exit code %d", what, err, code)
 	}
 }
 
@@ -146,9 +146,9 @@ func (c *checker) checkRun() {
 	}
 
 	nowhere := session.Command{Args: []string{"true"}, WorkDir: "/nowhere"}
-	c.wantExit("false", c.s.Run(c.ctx, commandOf("false"), session.Streams{}), 1, 1)
-	c.wantExit("a missing program", c.s.Run(c.ctx, commandOf("missing"), session.Streams{}), 126, 127)
-	c.wantExit("a missing directory", c.s.Run(c.ctx, nowhere, session.Streams{}), 126, 127)
+	c.wantExit("false", c.s.Run(c.ctx, commandOf("false"), session.Streams{}), 1)
+	c.wantExit("a missing program", c.s.Run(c.ctx, commandOf("missing"), session.Streams{}), 126)
+	c.wantExit("a missing directory", c.s.Run(c.ctx, nowhere, session.Streams{}), 126)
 }
 
 // cancelOnWrite leaves a call at its first output.
@@ -161,7 +161,7 @@ func (cancel cancelOnWrite) Write(p []byte) (int, error) {
 
 func (c *checker) checkStartedInput() {
 	cat := session.Command{Args: []string{"cat"}, OpenStdin: true}
-	c.wantExit("starting a missing program", c.s.Start(c.ctx, "cat", commandOf("missing")), 126, 127)
+	c.wantExit("starting a missing program", c.s.Start(c.ctx, "cat", commandOf("missing")), 126)
 	c.wantError("Start", c.s.Start(c.ctx, "cat", cat), nil)
 	c.wantError("the same again", c.s.Start(c.ctx, "cat", cat), nil)
 	c.wantError("another with that ID", c.s.Start(c.ctx, "cat", commandOf("true")), fs.ErrExist)
@@ -201,7 +201,7 @@ func (c *checker) checkSignals() {
 
 	c.wantError("Signal", c.s.Signal(c.ctx, "nap", 15), nil)
 	_, err = c.s.Attach(c.ctx, "nap", session.AttachOptions{})
-	c.wantExit("after the signal", err, 143, 143)
+	c.wantExit("after the signal", err, 143)
 	c.wantError("Signal after the end", c.s.Signal(c.ctx, "nap", 9), nil)
 	c.wantError("Signal for no command", c.s.Signal(c.ctx, "none", 9), session.ErrNoCommand)
 

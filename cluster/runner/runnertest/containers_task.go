@@ -62,7 +62,7 @@ func (c *container) startTaskLocked(command session.Command, streams session.Str
 	name := command.Args[0]
 	program := c.all.findProgram(name)
 	if program == nil {
-		return nil, fmt.Errorf("runnertest: Containers.Programs has no %.80q: %w", name, exitCode(127))
+		return nil, fmt.Errorf("runnertest: Containers.Programs has no %.80q: %w", name, exitCode(126))
 	}
 
 	p := c.describeProcess(command)
