@@ -145,5 +145,6 @@ func (t *target) findRights(root *os.File, who string) (r copier.Rights, _ error
 	}
 
 	r.UID, r.GID, r.Groups = ids[0], ids[1], ids[2:]
+	r.FirstID = int(plan.FirstID)
 	return r, nil
 }

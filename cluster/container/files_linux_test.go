@@ -10,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -197,6 +198,29 @@ func TestFilesHaveTheUsersRights(t *testing.T) {
 	}
 }
 
+func TestRootOfAUserNamespaceHasNoRightsToTheNodesFiles(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.useUserNamespaces(1)
+
+	// A ramfs cannot be ID-mapped, so its files stay those of the node's root.
+	dir := m.shared("node")
+	check(errors.Join(os.Mkdir(dir, 0o755), unix.Mount("ramfs", dir, "ramfs", 0, "mode=755")))
+	defer unix.Unmount(dir, unix.MNT_DETACH)
+
+	check(os.Mkdir(dir+"/closed", 0o700))
+	for name, mode := range map[string]fs.FileMode{"public": 0o644, "private": 0o600, "closed/f": 0o644} {
+		check(os.WriteFile(dir+"/"+name, []byte(name), mode))
+	}
+
+	f := m.startForFiles("", workload.Pod{Security: workload.Security{UserNamespace: true}})
+	m.equal("what a command reads", m.exec("a", "cd /shared/node; cat private closed/f public 2>&-; true"), "public")
+	m.equal("the public file", f.read("/shared/node/public"), "public")
+
+	f.refuses("a private file", f.readTo("/shared/node/private", io.Discard), fs.ErrPermission)
+	f.refuses("a closed directory", f.readTo("/shared/node/closed/f", io.Discard), fs.ErrPermission)
+	f.refuses("writing", f.write("/shared/node/public", "x"), fs.ErrPermission)
+}
+
 func TestFilesInMemoryCountInThePodsCgroup(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
@@ -244,6 +268,38 @@ func TestFilesOfABrokenCallAreTakenBack(t *testing.T) {
 			feed.Close()
 		}
 	})
+}
+
+func TestStalledDownloadKeepsNoMountOfItsPod(t *testing.T) {
+	m := newMachine(t, "crun")
+	f := m.startForFiles("truncate -s 500M /large", workload.Pod{})
+	mounts := strings.TrimSpace(m.exec("a", "readlink /proc/self/ns/mnt"))
+
+	content, to := io.Pipe()
+	result := make(chan error)
+	go func() { result <- f.readTo("/large", to) }()
+	must(content.Read(make([]byte, 1)))
+
+	// Only the copier holds them, and it ends with the pod.
+	for _, fd := range must(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", m.process.Process.Pid))) {
+		if target, _ := os.Readlink(fd); target == mounts {
+			m.Error("the node holds the container's mounts")
+		}
+	}
+
+	m.remove("a")
+	m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
+	content.Close()
+	m.equal("whether the call fails", <-result != nil, true)
+}
+
+func TestTooManyAccountsAreRefused(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.startForFiles("seq 60000 >>/etc/passwd", workload.Pod{})
+
+	err := podFiles{m, "0"}.write("/f", "x")
+	m.equal("whether the user is refused", errors.As(err, new(*clusterparts.FieldError)), true)
+	m.ok(nil, podFiles{machine: m}.write("/f", "x"))
 }
 
 // sampleTraps returns each step with each victim, or a few of those unless the run is a long one.

@@ -27,6 +27,10 @@ const (
 	moreIDsAdvice  = "the node's program runs as an ordinary user, who needs ranges in /etc/subuid and /etc/subgid, and newuidmap (package uidmap)"
 )
 
+// maxAccountEntries bounds the lines and the members of groups in files that a container may have written. The parser
+// takes about 100 bytes of the node's memory for a line, however short.
+const maxAccountEntries = 50_000
+
 // findUser follows Kubernetes: the pod's user replaces the image's with its group, and the image's files tell the
 // groups and the home.
 func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err error) {
@@ -64,6 +68,11 @@ func (t *target) resolveUser(root *os.File, who string) (u specs.User, home stri
 	passwd, groups, err := t.readPresentAccounts(root)
 	if err != nil {
 		return u, "", userError(who, err)
+	}
+
+	entries := bytes.Count(passwd, []byte("\n")) + bytes.Count(groups, []byte("\n")) + bytes.Count(groups, []byte(","))
+	if entries > maxAccountEntries {
+		return u, "", userError(who, fmt.Errorf("/etc/passwd and /etc/group have over %d entries", maxAccountEntries))
 	}
 
 	account, err := lookUpAccount(who, workload.Security{}, passwd, groups)

@@ -56,7 +56,7 @@ func (r result) Error() string { return r.Text }
 
 func (r result) Is(target error) bool { return r.Kind > 0 && kinds[r.Kind-1] == target }
 
-// Write is WriteFile or CopyIn below root. One Read of from may still be running when Write returns.
+// Write is WriteFile or CopyIn below root, which it closes. One Read of from may still be running when Write returns.
 func Write(ctx context.Context, root keeper.Root, q Request, from io.Reader) error {
 	q.Writes = true
 	c, err := start(root, q)
@@ -93,7 +93,7 @@ func (r watchedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Read is ReadFile or CopyOut below root.
+// Read is ReadFile or CopyOut below root, which it closes.
 func Read(ctx context.Context, root keeper.Root, q Request, to io.Writer) error {
 	c, err := start(root, q)
 	if err != nil {
@@ -119,7 +119,11 @@ type call struct {
 	control, data *os.File
 }
 
+// start closes root. A call can wait for its writer long after the copier has ended, and must not keep the volumes of a
+// deleted pod mounted.
 func start(root keeper.Root, q Request) (*call, error) {
+	defer root.Close()
+
 	control, theirControl, err := openSocketPair()
 	if err != nil {
 		return nil, err

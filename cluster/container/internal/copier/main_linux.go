@@ -61,7 +61,13 @@ func serve(control *json.Decoder, data *os.File) error {
 	}
 
 	reach("begun")
-	tree := &rootTree{root: os.NewFile(rootFD, "root"), memory: memoryAccount{group: q.Cgroup}, covered: q.Covered}
+	tree := &rootTree{
+		root:    os.NewFile(rootFD, "root"),
+		rights:  q.Rights,
+		memory:  memoryAccount{group: q.Cgroup},
+		covered: q.Covered,
+	}
+
 	write, read := filecopy.WriteFile, filecopy.ReadFile
 	if q.Archive {
 		write, read = filecopy.CopyIn, filecopy.CopyOut

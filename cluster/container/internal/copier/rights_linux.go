@@ -14,6 +14,7 @@ type Rights struct {
 	UID, GID     int
 	Groups       []int
 	Capabilities []string // such as "CAP_FOWNER"
+	FirstID      int      // of the container's user namespace; 0 without one
 }
 
 // fileCapabilities are the only ones that a copier keeps. CAP_SYS_RESOURCE, above all, would lift quotas.
@@ -40,6 +41,11 @@ func (r Rights) assume() error {
 		return fmt.Errorf("the node cannot act as %d:%d", r.UID, r.GID)
 	}
 
+	return r.useCapabilities()
+}
+
+// useCapabilities makes these the calling thread's only effective ones.
+func (r Rights) useCapabilities() error {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var sets [2]unix.CapUserData
 	if err := unix.Capget(&header, &sets[0]); err != nil {
@@ -52,6 +58,14 @@ func (r Rights) assume() error {
 	}
 
 	return os.NewSyscallError("capset", unix.Capset(&header, &sets[0]))
+}
+
+// hasOwnerOf reports whether the container's user namespace has the user and the group of a file.
+func (r Rights) hasOwnerOf(f *os.File) bool {
+	has := func(id uint32) bool { return id-uint32(r.FirstID) < userns.Size }
+
+	var stat unix.Stat_t
+	return unix.Fstat(int(f.Fd()), &stat) == nil && has(stat.Uid) && has(stat.Gid)
 }
 
 // withOwnRights calls f on another thread than the one that has assumed a user's rights. Go clones no thread from a

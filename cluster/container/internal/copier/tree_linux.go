@@ -21,6 +21,7 @@ import (
 // a directory gets that directory's descriptor and a single name, and follows no link.
 type rootTree struct {
 	root    *os.File
+	rights  Rights
 	memory  memoryAccount
 	covered []string // see Request
 }
@@ -49,7 +50,30 @@ func (p place) fd() int { return int(p.Fd()) }
 // pathOf names an open file, whatever has become of its name.
 func pathOf(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd())) }
 
+// find leaves the thread with the capabilities that the user has over the place. Those of a user namespace do not hold
+// for a file whose owner it lacks, as in a mount that cannot be ID-mapped, but the copier's would.
 func (t *rootTree) find(path string, flags uint64) (place, error) {
+	if t.rights.FirstID == 0 {
+		return t.openPlace(path, flags)
+	}
+	if err := t.rights.useCapabilities(); err != nil {
+		return place{}, err
+	}
+
+	p, err := t.openPlace(path, flags)
+	if err != nil || t.rights.hasOwnerOf(p.File) {
+		return p, err
+	}
+
+	p.Close() // the way there may have needed them too
+	if err := (Rights{}).useCapabilities(); err != nil {
+		return place{}, err
+	}
+
+	return t.openPlace(path, flags)
+}
+
+func (t *rootTree) openPlace(path string, flags uint64) (place, error) {
 	f, err := keeper.OpenAt(t.root, path, unix.O_PATH|flags, unix.RESOLVE_IN_ROOT)
 	if err != nil {
 		return place{}, err
