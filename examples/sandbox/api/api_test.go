@@ -168,7 +168,7 @@ func TestCommands(t *testing.T) {
 		c.do("PUT sandboxes/a", fromPool)
 		c.expect("POST sandboxes/a/run", `{"args": ["cat"], "stdin": "in"}`, 200, `"code":0,"stdout":"in"`)
 		c.expect("POST sandboxes/a/run", `{"args": ["env"], "env": {"A": "b"}}`, 200, "A=b")
-		c.expect("POST sandboxes/a/run", `{"args": ["missing"]}`, 200, `"code":127`)
+		c.expect("POST sandboxes/a/run", `{"args": ["missing"]}`, 200, `"code":126`)
 		c.expect("POST sandboxes/a/run", `{}`, 400, "Args")
 
 		result := decode[api.Result](c.do("POST sandboxes/a/run", `{"args": ["flood"]}`))
