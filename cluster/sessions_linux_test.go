@@ -12,7 +12,8 @@ import (
 
 func TestSessionOfAProcessRunsCommandsAndRefusesTheRest(t *testing.T) {
 	ctx := t.Context()
-	nodes := must(cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: cluster.Processes{}.Run}}))(t)
+	cfg := cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: cluster.Processes{}.Run}}
+	nodes := must(cluster.Local(ctx, cfg))(t)
 	defer nodes.Close()
 
 	n := nodes.Node("n1")

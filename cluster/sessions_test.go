@@ -110,7 +110,8 @@ func TestAttachGoesOnAtItsOffsetAfterTheWorkerRestarts(t *testing.T) {
 		s.close("w1")
 		s.start(s.worker)
 		s.within(time.Minute, "the command ends", func() bool {
-			next, err = box.Attach(s.ctx, "count", session.AttachOptions{Offset: next, Stdout: &stdout, Stderr: &stderr})
+			rest := session.AttachOptions{Offset: next, Stdout: &stdout, Stderr: &stderr}
+			next, err = box.Attach(s.ctx, "count", rest)
 			return err == nil
 		})
 

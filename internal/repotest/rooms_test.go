@@ -48,8 +48,9 @@ var rooms = map[string]string{
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
 		"internal/poddisk internal/procfs internal/summary internal/usage",
 	"internal/filecopy":  "session",
+	"internal/snapshots": "",
 	"internal/podfiles":  "workload runner internal/poddir",
-	"internal/podexec":   "session workload state internal/peer",
+	"internal/podexec":   "session workload state internal/peer internal/snapshots",
 	"internal/dataplane": "workload state internal/events internal/schema",
 
 	"internal/view":      "workload state",
@@ -69,8 +70,9 @@ var rooms = map[string]string{
 	"internal/conditions": "state internal/events",
 	"internal/drain":      "workload state internal/leader internal/view",
 	"internal/podstream": "session workload state runner internal/events internal/peer internal/podexec internal/podlog " +
-		"internal/schema internal/view",
-	"internal/clientapi": "session workload state internal/peer internal/podexec internal/relay internal/schema",
+		"internal/schema internal/view internal/snapshots",
+	"internal/clientapi": "session workload state internal/peer internal/podexec internal/relay internal/schema " +
+		"internal/snapshots",
 
 	"nodestats":            "",
 	"internal/kernelstats": "nodestats",

@@ -107,7 +107,8 @@ func (c *checker) checkFiles() {
 	c.wantFile("/work/a", "first")
 
 	var out strings.Builder
-	for path, want := range map[string]error{"/work/a": session.ErrLimit, "/no": fs.ErrNotExist, "/work": fs.ErrInvalid} {
+	refused := map[string]error{"/work/a": session.ErrLimit, "/no": fs.ErrNotExist, "/work": fs.ErrInvalid}
+	for path, want := range refused {
 		c.wantError("reading "+path, c.s.ReadFile(c.ctx, path, &out, session.ReadOptions{MaxBytes: 4}), want)
 	}
 	c.wantText("the output of refused reads", out.String(), "")
