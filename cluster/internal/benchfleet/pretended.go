@@ -238,5 +238,8 @@ func (p *pretendedWorker) advancePod(ctx context.Context, pod *workload.Pod, rev
 		next.Containers = describeRunningContainers(pod)
 	}
 
-	return p.uplink.Report(ctx, pod, func(s *workload.PodStatus) { *s = next })
+	return p.uplink.Report(ctx, pod, func(s *workload.PodStatus) {
+		next.Resize, next.Pause = s.Resize, s.Pause // the uplink reads their reports, which stay empty
+		*s = next
+	})
 }
