@@ -24,7 +24,7 @@ func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
 
 	for i, boot := range []func(context.Context, *kubernetes) (image string, _ error){
 		func(ctx context.Context, k *kubernetes) (string, error) { return k.bootOrchestrator(ctx, program) },
-		func(ctx context.Context, k *kubernetes) (string, error) { return podImage, k.boot(ctx) },
+		func(ctx context.Context, k *kubernetes) (string, error) { return podImage, k.boot(ctx, kubeFlags{}) },
 	} {
 		err := onNewMachine(ctx, func(ctx context.Context, k *kubernetes) error {
 			if err := writePodImage(k.dir + "/image.tar"); err != nil {

@@ -51,10 +51,11 @@ const kubePodManifest = `{"metadata": {"name": %q}, "spec": {"automountServiceAc
 // kube-proxy nor DNS, which our node includes. In ours, its API has TLS.
 type kubernetes struct {
 	*podMachine
-	peers  string
-	api    *http.Transport
-	token  string
-	accept string // default: anything
+	peers       string
+	api         *http.Transport
+	token       string
+	accept      string // default: anything
+	contentType string // default: JSON
 }
 
 func prepareKubernetes(ctx context.Context, m *podMachine) (_ *kubernetes, err error) {
@@ -83,17 +84,7 @@ func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) 
 		return nil, err
 	}
 
-	for _, program := range []string{
-		k.peers + "/kubernetes/bin/kubelet",
-		k.peers + "/containerd/usr/lib/cni/ptp",
-		"runc",
-	} {
-		if _, err := exec.LookPath(program); err != nil {
-			return nil, fmt.Errorf("%w: %w", errNoPeer, err)
-		}
-	}
-
-	if err := k.boot(ctx); err != nil {
+	if err := k.boot(ctx, kubeFlags{}); err != nil {
 		return nil, err
 	}
 
@@ -136,9 +127,10 @@ func (k *kubernetes) writeFiles() error {
 }
 
 const (
-	kubeClientFlags   = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
-	kubeWithoutLimits = " --enable-priority-and-fairness=false --max-requests-inflight 0 --max-mutating-requests-inflight 0"
-	kubeControllers   = "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"
+	kubeClientFlags     = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
+	kubeWithoutLimits   = " --enable-priority-and-fairness=false --max-requests-inflight 0 --max-mutating-requests-inflight 0"
+	kubeUnlimitedClient = " --kube-api-qps 100000 --kube-api-burst 100000"
+	kubeControllers     = "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"
 )
 
 // mountOwnDirectories keeps what a contender writes to its usual places off the real machine.
@@ -172,15 +164,33 @@ func (k *kubernetes) awaitReadiness(ctx context.Context, program string) error {
 	})
 }
 
-func (k *kubernetes) boot(ctx context.Context) error {
-	if err := k.startAPIServer(ctx, ""); err != nil {
+// findPrograms returns an error that wraps ifMissing, unless all programs exist.
+func findPrograms(ifMissing error, programs ...string) error {
+	for _, program := range programs {
+		if _, err := exec.LookPath(program); err != nil {
+			return fmt.Errorf("%w: %w", ifMissing, err)
+		}
+	}
+	return nil
+}
+
+// kubeFlags are further flags, each after a space. The clients are the scheduler, the controllers and kubelet.
+type kubeFlags struct{ apiServer, clients, kubelet string }
+
+func (k *kubernetes) boot(ctx context.Context, flags kubeFlags) error {
+	err := findPrograms(errNoPeer, k.peers+"/kubernetes/bin/kubelet", k.peers+"/containerd/usr/lib/cni/ptp", "runc")
+	if err != nil {
+		return err
+	}
+
+	if err := k.startAPIServer(ctx, flags.apiServer); err != nil {
 		return err
 	}
 	if err := k.startAll("containerd --config containerd.toml"); err != nil {
 		return err
 	}
 
-	err := k.await(ctx, "containerd", func() error {
+	err = k.await(ctx, "containerd", func() error {
 		_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images",
 			"import", k.dir+"/image.tar")
 		return err
@@ -190,8 +200,8 @@ func (k *kubernetes) boot(ctx context.Context) error {
 		return err
 	}
 
-	err = k.startAll("kube-scheduler"+kubeClientFlags, kubeControllers+kubeClientFlags,
-		"kubelet --config kubelet.json --kubeconfig kubeconfig --node-ip "+boxAddr)
+	err = k.startAll("kube-scheduler"+kubeClientFlags+flags.clients, kubeControllers+kubeClientFlags+flags.clients,
+		"kubelet --config kubelet.json --kubeconfig kubeconfig --node-ip "+boxAddr+flags.clients+flags.kubelet)
 	if err != nil {
 		return err
 	}
@@ -241,7 +251,7 @@ func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.Re
 
 	request.Header = http.Header{
 		"Authorization": {"Bearer " + k.token},
-		"Content-Type":  {"application/json"},
+		"Content-Type":  {cmp.Or(k.contentType, "application/json")},
 		"Accept":        {cmp.Or(k.accept, "*/*")},
 	}
 	if method == "PATCH" {

@@ -1,19 +1,14 @@
 package main
 
 import (
-	"archive/tar"
 	"bufio"
-	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
-	"runtime"
 	"strings"
-	"testing/fstest"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -180,37 +175,6 @@ func (m *podMachine) readMemory() (rss, pss float64, programs int) {
 	}
 
 	return rss, pss, programs
-}
-
-// writePodImage writes a static busybox as "docker save" would. Its own command is that of kubelet's sandbox.
-func writePodImage(path string) error {
-	program, err := exec.LookPath("busybox")
-	if err != nil {
-		return fmt.Errorf("%w: %w", errUnjudged, err)
-	}
-
-	busybox, err := os.ReadFile(program)
-	pack := func(files fstest.MapFS) []byte {
-		var out bytes.Buffer
-		w := tar.NewWriter(&out)
-		err = errors.Join(err, w.AddFS(files), w.Close())
-		return out.Bytes()
-	}
-
-	layer := pack(fstest.MapFS{
-		"bin/busybox":       {Data: busybox, Mode: 0o755},
-		"bin/" + podProgram: {Data: []byte("busybox"), Mode: os.ModeSymlink | 0o777},
-	})
-	archive := pack(fstest.MapFS{
-		"layer.tar": {Data: layer},
-		"manifest.json": {
-			Data: fmt.Appendf(nil, `[{"Config": "config.json", "RepoTags": [%q], "Layers": ["layer.tar"]}]`, podImage),
-		},
-		"config.json": {Data: fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": {"Env": ["PATH=/bin"], "Cmd": ["busybox", "sleep", "1000000"]},
-			"rootfs": {"type": "layers", "diff_ids": ["sha256:%x"]}}`, runtime.GOARCH, sha256.Sum256(layer))},
-	})
-
-	return errors.Join(err, os.WriteFile(path, archive, 0o600))
 }
 
 func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPodsFunc, error) {

@@ -88,7 +88,7 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 func (k *kubernetes) startPretendedFleet(
 	ctx context.Context, size fleetSize, ready *atomic.Int64, fail func(error),
 ) error {
-	const unlimited = kubeClientFlags + " --kube-api-qps 100000 --kube-api-burst 100000"
+	const unlimited = kubeClientFlags + kubeUnlimitedClient
 	if err := k.startAPIServer(ctx, kubeWithoutLimits); err != nil {
 		return err
 	}

@@ -17,6 +17,9 @@ import (
 	"time"
 )
 
+// fleetServer is where the pretended workers find our server, in the network of its box.
+const fleetServer = "127.0.0.1:7000"
+
 // runOurAdmittedFleet fills our server, measures its memory, and lets pods come and go if the cluster asks for that.
 func runOurAdmittedFleet(ctx context.Context, c *admittedCluster) (fleetFigures, error) {
 	server, err := buildProgram(ctx, "../cluster/apiserver/internal/benchapi/fleet")
@@ -36,7 +39,12 @@ func runOurAdmittedFleet(ctx context.Context, c *admittedCluster) (fleetFigures,
 			return err
 		}
 
-		stopWorkers, err := r.startOurWorkers(ctx, workers)
+		token, err := r.askProbe(ctx, "token")
+		if err != nil {
+			return err
+		}
+
+		stopWorkers, err := r.startOurWorkers(ctx, workers, string(token))
 		if err != nil {
 			return err
 		}
@@ -90,14 +98,9 @@ func (r *admittedRun) measureOurServer(ctx context.Context, got fleetFigures) er
 }
 
 // startOurWorkers starts benchfleet in the network of the box, and returns once all its workers have joined.
-func (r *admittedRun) startOurWorkers(ctx context.Context, program string) (stop func(), _ error) {
-	token, err := r.askProbe(ctx, "token")
-	if err != nil {
-		return nil, err
-	}
-
+func (r *admittedRun) startOurWorkers(ctx context.Context, program, token string) (stop func(), _ error) {
 	ctx, cancel := context.WithCancel(ctx)
-	cmd := exec.CommandContext(ctx, program, "-join=127.0.0.1:7000", "-token="+string(token),
+	cmd := exec.CommandContext(ctx, program, "-join="+fleetServer, "-token="+token,
 		fmt.Sprint("-workers=", r.Workers), fmt.Sprint("-pods=", r.Pods), "-worker-dir="+r.dir+"/workers")
 	cmd.Stderr = os.Stderr
 

@@ -55,3 +55,10 @@ func measureAPIServers(context.Context) (r [2]apiCosts, _ error)      { return r
 func measureOrchestrators(context.Context) (r [2]wholeCosts, _ error) { return r, errLinux }
 
 func dropFromPageCache(string) error { return errLinux }
+
+var measureKubeClaims = kernelAlone
+
+func measureOurTakes(int) measureFunc                                    { return kernelAlone }
+func measureKubeCommands(context.Context) ([]commandTimes, error)        { return nil, errLinux }
+func measureOurCommands(context.Context, string) ([]commandTimes, error) { return nil, errLinux }
+func measureSnapshots(context.Context) ([]snapshotTimes, error)          { return nil, errLinux }

@@ -36,12 +36,16 @@ var rows = slices.Concat(
 	clusterRows(),
 	gatewayRows(),
 	containerRows(),
+	poolRows(),
 	apiServerRows(), envtestRows(),
 	fleet.rows(), admittedFleet.rows(),
 )
 
-// quickRounds is the number of rounds with -quick.
-const quickRounds = 3
+// The number of rounds, without and with -quick.
+const (
+	fullRounds  = 7
+	quickRounds = 3
+)
 
 func main() {
 	args := os.Args[1:]
@@ -174,7 +178,7 @@ func chooseRows(all []row, areas []string, pattern string) ([]row, error) {
 
 // runBenchmarks runs the chosen rows and returns the exit status, in which the misses among recorded do not count.
 func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, asJSON, write bool) int {
-	rounds, limit := 7, time.Hour
+	rounds, limit := fullRounds, time.Hour
 	if quick {
 		rounds, limit = quickRounds, 25*time.Minute
 	}

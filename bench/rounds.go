@@ -15,6 +15,24 @@ type sharedRounds[T any] struct {
 	done    []T
 }
 
+// shareSeries is for a cluster that takes too long to start for each round. measure returns at least one round, and is
+// called again when its rounds are used up.
+func shareSeries[T any](measure func(context.Context) ([]T, error)) *sharedRounds[T] {
+	var unused []T
+	return &sharedRounds[T]{measure: func(ctx context.Context) (round T, _ error) {
+		if len(unused) == 0 {
+			series, err := measure(ctx)
+			if err != nil {
+				return round, err
+			}
+			unused = series
+		}
+
+		round, unused = unused[0], unused[1:]
+		return round, nil
+	}}
+}
+
 func (r *sharedRounds[T]) resultOfRound(ctx context.Context, i int) (T, error) {
 	for len(r.done) <= i {
 		m, err := r.measure(ctx)

@@ -88,6 +88,12 @@ var readmeClaims = []claim{
 		},
 	},
 	{
+		"pools and sessions",
+		"speed from a request to the first command's output, on crun",
+		"%s from a pool and %s with an empty pool, against a new pod and an exec on Kubernetes with runc",
+		[]quote{timesBetter("pool", "from a pool, on crun", ""), timesBetter("pool", "empty pool, on crun", "")},
+	},
+	{
 		"`cluster/apiserver`",
 		"objects created per second by 32 clients",
 		"%s kube-apiserver with etcd for ConfigMaps, %s for equal pods, %s for pods that all differ",
