@@ -201,7 +201,7 @@ func TestPauseRefusesWhatCannotAnswer(t *testing.T) {
 
 		server := l.Node("n1")
 		node := must(server.KV.Get(l.ctx, server.Nodes.Prefix()+"w1"))(t)
-		ofEarlierVersion := bytes.Replace(node.Value, []byte("hostPortsSession"), []byte("unknown"), 1)
+		ofEarlierVersion := bytes.Replace(node.Value, []byte("poolsSession"), []byte("unknown"), 1)
 		must(server.KV.Put(l.ctx, node.Key, ofEarlierVersion))(t)
 		l.refused(l.pause(), raftstore.ErrVersion)
 		l.expect("", true, 0)

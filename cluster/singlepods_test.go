@@ -211,7 +211,7 @@ func TestHostPortOfZeroAvoidsNodesOfEarlierVersions(t *testing.T) {
 		markSession := func(behind uint64) {
 			rows := table.New[cluster.NodeInfo](n.Store, n.Nodes.Prefix())
 			must(rows.Update(s.ctx, "n1", func(i *cluster.NodeInfo) error {
-				i.Status.HostPortsSession = i.Status.Session - behind
+				i.Status.PoolsSession = i.Status.Session - behind
 				return nil
 			}))(t)
 			time.Sleep(time.Second)

@@ -77,9 +77,9 @@ type NodeStatus struct {
 	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
 	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
 	RefusesImages bool `json:"refusesImages,omitempty"`
-	// HostPortsSession equals Session if the node's version chooses the host ports of 0. Such a version also pauses
-	// pods. A flag would not do, since an earlier version leaves the field in the row.
-	HostPortsSession uint64 `json:"hostPortsSession,omitempty"`
+	// PoolsSession equals Session if the node's version knows pools, the expiry and pausing of pods, and host ports of
+	// 0. A flag would not do, since an earlier version leaves the field in the row.
+	PoolsSession uint64 `json:"poolsSession,omitempty"`
 	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr
 	// is 0.
 	Worker bool `json:"worker,omitempty"`

@@ -72,19 +72,12 @@ func checkServersReadHostPortsTx(tx *raftstore.Tx, old, m *json.RawMessage) erro
 	}
 
 	for kv := range tx.Range(raftstore.Range{Prefix: schema.Nodes}) {
-		var node struct {
-			Name   string
-			Status struct {
-				State                     string
-				Worker                    bool
-				Session, HostPortsSession uint64
-			}
-		}
+		var node nodeRow
 		_ = json.Unmarshal(kv.Value, &node) // a damaged row is no running server's
 
-		if s := node.Status; !s.Worker && s.State != "Lost" && s.HostPortsSession != s.Session {
+		if node.isOldServer() {
 			return fmt.Errorf("workload: the server %s runs a version that ignores the annotation %s: %w",
-				node.Name, AnnotationHostPorts, raftstore.ErrVersion)
+				kv.Key[len(schema.Nodes):], AnnotationHostPorts, raftstore.ErrVersion)
 		}
 	}
 

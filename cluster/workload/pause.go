@@ -120,7 +120,7 @@ func (t *Pods) checkNodePauses(ctx context.Context, key string) error {
 	}
 
 	var node nodeRow
-	if json.Unmarshal(kv.Value, &node) != nil || node.Status.HostPortsSession != node.Status.Session {
+	if json.Unmarshal(kv.Value, &node) != nil || node.Status.PoolsSession != node.Status.Session {
 		return fmt.Errorf("node %s, or the server that it has joined through, is too old: %w", name, raftstore.ErrVersion)
 	}
 

@@ -462,9 +462,9 @@ type nodeRow struct {
 		State    string              `json:"state"`
 		Labels   clusterparts.Labels `json:"labels"`
 
-		Worker           bool   `json:"worker"`
-		Session          uint64 `json:"session"`
-		HostPortsSession uint64 `json:"hostPortsSession"`
+		Worker       bool   `json:"worker"`
+		Session      uint64 `json:"session"`
+		PoolsSession uint64 `json:"poolsSession"`
 	} `json:"status"`
 }
 

@@ -17,6 +17,8 @@ import (
 const (
 	// searchInterval is how often a set looks for moves. Room and budgets change without any change of the set.
 	searchInterval = 10 * time.Second
+	// maxSearchInterval is for a set that has long found no move, since each search delays the scheduler.
+	maxSearchInterval = 5 * time.Minute
 	// roundInterval is the least time between the starts of two rounds.
 	roundInterval = time.Second
 	// futileRoundPause follows a round after which each node has as many pods as before.
@@ -28,6 +30,8 @@ const (
 // rebalancing is what the controller remembers of a set with Rebalance.
 type rebalancing struct {
 	nextSearch time.Time
+	lastSearch time.Time
+	calmSince  time.Time // the last move, or change of a node or of the row
 	stuck      map[stuckPods]bool
 
 	before  map[string]int // the pods by node when the round began; nil between rounds
@@ -38,6 +42,12 @@ type rebalancing struct {
 	moves       int
 	nodeChanges int
 	row         raftstore.Revision
+}
+
+// isSearchDue spaces the searches by a quarter of the time for which nothing has happened.
+func (b *rebalancing) isSearchDue(now time.Time) bool {
+	calm := b.lastSearch.Sub(b.calmSince)
+	return now.Sub(b.lastSearch) >= min(calm/4, maxSearchInterval)
 }
 
 // isMovable reports whether a set may move the pod of its own accord. A pod that a node has turned away or evicted
@@ -101,6 +111,7 @@ func (c *ownerController) rebalanceSet(ctx context.Context, m *managedSet, chang
 	}
 
 	b.moves += moved
+	b.calmSince = time.Now()
 	b.before = m.planner.pods.countByNode()
 	b.nextSearch = time.Now().Add(roundInterval)
 	return time.Millisecond, nil
@@ -124,10 +135,12 @@ func (x *podIndex) countByNode() map[string]int {
 // beginRound returns how many pods have begun to move.
 func (c *ownerController) beginRound(ctx context.Context, m *managedSet, maySurge bool) (int, error) {
 	allowed := min(c.countAllowedMoves(m), max(maxBytesPerWrite/(m.podBytes+perPodOverhead), 1))
-	if allowed <= 0 {
+	b := m.rebalancing
+	if allowed <= 0 || !b.isSearchDue(time.Now()) {
 		return 0, nil
 	}
 
+	b.lastSearch = time.Now()
 	search, err := c.prepareSearch(ctx, m)
 	if search == nil {
 		return 0, err
@@ -143,7 +156,6 @@ func (c *ownerController) beginRound(ctx context.Context, m *managedSet, maySurg
 		return 0, nil
 	}
 
-	b := m.rebalancing
 	for _, p := range search.confirmMoves(moving[:min(surge, len(moving))], true) {
 		b.leaving = append(b.leaving, p.Name)
 	}
@@ -162,6 +174,7 @@ func (c *ownerController) countAllowedMoves(m *managedSet) int {
 	b := m.rebalancing
 	if b.nodeChanges != c.nodeHistory.changes || b.row != m.row.Mod {
 		b.moves, b.nodeChanges, b.row = 0, c.nodeHistory.changes, m.row.Mod
+		b.calmSince = time.Now()
 	}
 	return m.status.Replicas - b.moves
 }

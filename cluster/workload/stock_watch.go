@@ -214,11 +214,11 @@ func (n nodeRow) rankClosing() int {
 	return 0
 }
 
-// isOldServer reports whether the node may lead with a release that ignores Pod.Expires and Pod.Protected. These came
-// in one release with the host ports that a node chooses.
+// isOldServer reports whether the node may lead with a release that ignores Pod.Expires, Pod.Protected and
+// AnnotationHostPorts.
 func (n nodeRow) isOldServer() bool {
 	s := &n.Status
-	return !s.Worker && s.State != "Down" && s.State != "Lost" && s.HostPortsSession != s.Session
+	return !s.Worker && s.State != "Lost" && s.PoolsSession != s.Session
 }
 
 func (s *stock) observeNode(row raftstore.KV) {

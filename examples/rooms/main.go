@@ -19,6 +19,9 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
+// patience is how long a player and a room wait for each other.
+const patience = 30 * time.Second
+
 // Fleet is the application's own row. It knows nothing of pods.
 type Fleet struct {
 	Map      string
@@ -65,7 +68,7 @@ func hostRoom(ctx context.Context, pod cluster.Running) error {
 // servePlayer reads the name of the player's room. A player whose point was not stored gets no answer, and tries again.
 func servePlayer(ctx context.Context, pod cluster.Running, player net.Conn) {
 	defer player.Close()
-	_ = player.SetReadDeadline(time.Now().Add(5 * time.Second)) // if this fails, so does the read
+	_ = player.SetReadDeadline(time.Now().Add(patience)) // if this fails, so does the read
 
 	var room string
 	if _, err := fmt.Fscanf(player, "%64s\n", &room); err != nil {
@@ -130,6 +133,7 @@ func playThreeTimes(ctx context.Context, node *cluster.Node, room string) (host 
 	for points := 0; points < 3; time.Sleep(50 * time.Millisecond) {
 		pod, err := findRoom(ctx, pools, room)
 		if err != nil {
+			log.Printf("finding room %s: %v", room, err)
 			continue
 		}
 
@@ -145,11 +149,12 @@ func playThreeTimes(ctx context.Context, node *cluster.Node, room string) (host 
 
 // play connects to a room as a player outside the cluster does, and returns the room's answer.
 func play(pod workload.Pod, room string) (string, error) {
-	server, err := net.Dial("tcp", pod.HostAddr("game").String())
+	server, err := net.DialTimeout("tcp", pod.HostAddr("game").String(), patience)
 	if err != nil {
 		return "", err
 	}
 	defer server.Close()
+	_ = server.SetDeadline(time.Now().Add(patience)) // if this fails, so does the read
 
 	fmt.Fprintln(server, room)
 	return bufio.NewReader(server).ReadString('\n')

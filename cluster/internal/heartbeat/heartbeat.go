@@ -188,8 +188,7 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		RunsOnlyImages: h.cfg.RunsOnlyImages,
 		RefusesImages:  h.cfg.RefusesImages,
 		RestrictsDNS:   true,
-
-		ChoosesHostPorts: true,
+		KnowsPools:     true,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

@@ -46,8 +46,8 @@ type Registration struct {
 	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
 	RefusesImages  bool `json:"refusesImages,omitempty"`
 
-	// ChoosesHostPorts means that the node's version knows host ports of 0.
-	ChoosesHostPorts bool `json:"choosesHostPorts,omitempty"`
+	// KnowsPools sets state.NodeStatus.PoolsSession.
+	KnowsPools bool `json:"knowsPools,omitempty"`
 	// RestrictsDNS means that the node's version knows netpolicy.ClusterPolicy.RestrictDNS.
 	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
 }
@@ -169,8 +169,8 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		RefusesImages:  node.RefusesImages,
 	}
 
-	if node.ChoosesHostPorts {
-		s.HostPortsSession = s.Session
+	if node.KnowsPools {
+		s.PoolsSession = s.Session
 	}
 	if s.RunsImages {
 		noteImageNodeTx(tx)

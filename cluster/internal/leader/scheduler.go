@@ -137,7 +137,7 @@ func markIfClosed(i state.NodeInfo) scheduler.Node {
 		n.Labels[labelClosed] = "draining"
 	}
 
-	if i.Status.HostPortsSession != i.Status.Session {
+	if i.Status.PoolsSession != i.Status.Session {
 		n.Labels[labelNoHostPorts] = "true"
 	}
 
