@@ -42,7 +42,8 @@ type target struct {
 	ref     keeper.Ref
 	baseEnv map[string]string
 	group   cgroup.Path
-	copies  atomic.Int32 // the calls for files in progress
+	copies  atomic.Int32  // the calls for files in progress
+	saving  chan struct{} // full while a snapshot is made
 }
 
 func (t *target) measure() (u runner.Usage) {

@@ -28,6 +28,14 @@ func (t *target) sendSnapshot(ctx context.Context, _ string, opts session.Snapsh
 			errors.ErrUnsupported)
 	}
 
+	// One at a time, since each takes room on the node's disk that no limit of the pod counts.
+	select {
+	case t.saving <- struct{}{}:
+		defer func() { <-t.saving }()
+	case <-ctx.Done():
+		return "", fmt.Errorf("container: waiting for another snapshot of the container: %w", ctx.Err())
+	}
+
 	c, err := t.describeLayers()
 	if err != nil {
 		return "", err

@@ -81,7 +81,14 @@ func TestSnapshotGoesOnElsewhere(t *testing.T) {
 	_, err := c.Node("w1").Session("default/first").Snapshot(m.ctx(), "unasked:1", session.SnapshotOptions{})
 	m.equal("that a worker alone has no registry", errors.Is(err, errors.ErrUnsupported), true)
 
+	beside := make(chan error)
+	go func() {
+		_, err := n.Session("default/first").Snapshot(m.ctx(), "beside:1", session.SnapshotOptions{MaxBytes: 1})
+		beside <- err
+	}()
+
 	saved := must(n.Session("default/first").Snapshot(m.ctx(), "saved/alice:1", session.SnapshotOptions{}))
+	m.equal("that a call at the same time has had its turn", errors.Is(<-beside, session.ErrLimit), true)
 	m.remove("first")
 	check(c.Node("w1").Leave(m.ctx()))
 
