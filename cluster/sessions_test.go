@@ -108,6 +108,9 @@ func TestAttachGoesOnAtItsOffsetAfterTheWorkerRestarts(t *testing.T) {
 		}
 
 		s.close("w1")
+		_, err = box.Commands(s.ctx)
+		expectError(s.t, "while the worker is away", err, io.ErrUnexpectedEOF)
+
 		s.start(s.worker)
 		s.within(time.Minute, "the command ends", func() bool {
 			rest := session.AttachOptions{Offset: next, Stdout: &stdout, Stderr: &stderr}

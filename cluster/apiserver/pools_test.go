@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -147,5 +148,32 @@ func TestADeletionCostFromAClient(t *testing.T) {
 			c.Do("MERGE", set+"/scale", `{spec: {replicas: 1}}`)
 			wantAt(t, c.Await(pods, "items.#", "1"), "items.0.metadata.name", busy)
 		}
+	})
+}
+
+func TestAPoolOfAKindShowsItsTakenPods(t *testing.T) {
+	const path = "/apis/game.example/v1/namespaces/default/fleets"
+	type fleet struct{ Map string }
+	fleets := workload.Owner[fleet]{Prefix: "/fleets/", Set: func(fleet) (workload.Set, error) {
+		return workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: workload.Pod{Image: "room"}}, nil
+	}}
+
+	cfg := servertest.Config{Server: func(c *apiserver.Config) {
+		c.Kinds = []apiserver.Kind{apiserver.KindOf(fleets.Table(c.Node.Store), "game.example/v1", "Fleet")}
+	}}
+	cfg.Cluster.Node.Controllers = []workload.Controller{fleets}
+
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		pools := fleets.Table(c.Node("n1").Store)
+		_, err := pools.Put(ctx, "default/desert", fleet{})
+		failOn(t, err)
+		_, err = pools.Take(ctx, "default/desert", workload.TakeOptions{})
+		failOn(t, err)
+
+		c.Await(path+"/desert", "status.taken", "1")
+		wantAt(t, getAsTable(c, path), "columnDefinitions.5.name", "Taken", "rows.0.cells.5", "1")
 	})
 }

@@ -1,8 +1,10 @@
 package container_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -46,6 +48,40 @@ func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
 	m.awaitExec("a")
 	m.equal("what the init container has made", m.exec("a", "cat /m/made"), "made\n")
 	m.equal("its log", m.logWith("a", cluster.LogOptions{Container: "init"}), "made\nmade\n")
+}
+
+func TestRebootCountsAsAnExitOfAPodThatWasHandedOut(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.start()
+
+	template := workload.Pod{Image: busybox, Command: []string{"sleep", "3611"}, Restart: workload.Never}
+	m.ok(m.Sets.Put(m.ctx(), "default/pool", workload.Set{Pool: &workload.Pool{Max: 1}, Pod: template}))
+	taken := must(m.Sets.Take(m.ctx(), "default/pool", workload.TakeOptions{})).Name
+	m.put("again", "exec sleep 3612", workload.Pod{Restart: workload.Always, Grace: time.Millisecond, Protected: true})
+	m.awaitPod("again", isReady)
+	m.awaitProcess("sleep 3612")
+
+	m.stop(unix.SIGKILL) // no reboot yet
+	m.start()
+	m.awaitExec(taken)
+	m.awaitExec("again")
+
+	m.stop(unix.SIGKILL)
+	m.kill(m.keeper())
+	m.kill(findProcess("sleep 3611"))
+	m.kill(findProcess("sleep 3612"))
+	for _, plan := range m.glob("pods/*/*/plan.json") {
+		changeJSON(plan, "boot", "an earlier one")
+	}
+
+	m.start()
+	m.equal("the exit code", m.awaitPod(taken, hasFailed).Exit.Code, 255)
+	m.awaitPod("again", func(s workload.PodStatus) bool { return s.Ready && s.Restarts == 1 })
+
+	_, err := m.Session("default/" + taken).Commands(m.ctx())
+	if !errors.Is(err, cluster.ErrNotRunning) || !strings.Contains(err.Error(), "restart of its machine") {
+		m.Errorf("a call of the session: %v; want the reason", err)
+	}
 }
 
 // A runtime syncs none of its files, so a power cut may leave them with their names and without their bytes.

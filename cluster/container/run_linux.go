@@ -61,6 +61,10 @@ func (m *linuxMachine) runContainer(
 	}
 
 	err := c.resume(ctx)
+	if errors.Is(err, errAgain) && ctx.Err() == nil && c.wasInUse() {
+		return &exitError{255, "ContainerStatusUnknown", "it is gone with its files, as after a restart of its machine"}
+	}
+
 	for started := false; errors.Is(err, errAgain); started = true {
 		if started && r.AtMostOne { // either the lease comes back, or the node ends this run
 			retry.Sleep(ctx, min(r.Lease/6, 100*time.Millisecond))
@@ -78,6 +82,14 @@ func (m *linuxMachine) runContainer(
 	}
 
 	return err
+}
+
+// wasInUse reports whether the container of a pod that was handed out was running when the last node process ended. A
+// quiet new start would hide from the pod's user that its files are lost.
+func (c *containerRun) wasInUse() bool {
+	p := &c.whole
+	isHandedOut := p.Status.Taken != nil || p.Protected || !p.Expires.IsZero()
+	return isHandedOut && c.pod.Resumed && !p.Status.Started.IsZero()
 }
 
 func (m *linuxMachine) reach(step string) {

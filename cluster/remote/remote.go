@@ -220,8 +220,11 @@ func (c *Client) ask(
 		if errors.Is(err, peer.ErrUnknownRequest) {
 			return nil, fmt.Errorf("%w: %s does not know the request", raftstore.ErrVersion, server.Server)
 		}
-		if err == nil || time.Since(began) > 2*c.cfg.Timeout || !retry.Sleep(ctx, c.cfg.Timeout/10) {
-			return conn, err
+		if err == nil {
+			return conn, nil
+		}
+		if time.Since(began) > 2*c.cfg.Timeout || !retry.Sleep(ctx, c.cfg.Timeout/10) {
+			return nil, podexec.Unreachable(ctx, err)
 		}
 	}
 }

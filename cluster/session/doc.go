@@ -20,6 +20,7 @@
 //   - errors.ErrUnsupported if the pod's runner does not offer the call;
 //   - raftstore.ErrVersion if the pod's node, or the client's server, is too old for sessions;
 //   - raftstore.ErrDenied if a client may not write the pod's row;
-//   - io.ErrUnexpectedEOF if the connection breaks or is silent for 10 s. The call may have taken effect;
-//   - the errors of the store, and of connecting to the pod's node.
+//   - io.ErrUnexpectedEOF if the pod's node cannot be reached, or the connection breaks or is silent for 10 s. The
+//     call may have taken effect, and is worth another try;
+//   - the errors of the store.
 package session

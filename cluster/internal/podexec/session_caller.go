@@ -23,6 +23,15 @@ type Dialer struct {
 	Snapshots snapshots.Holder
 }
 
+// Unreachable marks a failure to connect like a connection that has broken, so that one test tells a caller to try
+// again. It leaves the error of a call whose ctx has ended as it is.
+func Unreachable(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return err
+	}
+	return fmt.Errorf("%w%.0w", err, io.ErrUnexpectedEOF) // only for errors.Is
+}
+
 // NewSession returns a session that sends each call through a connection of its own, to [ServeSession].
 func NewSession(d Dialer, podKey string) *session.Session {
 	return session.New(func(container string) session.Backend {

@@ -49,6 +49,9 @@ func (c *Client) findPlacedPod(ctx context.Context, key string) (*workload.Pod, 
 	}
 
 	pod := &row.Value
+	if exit := pod.Status.Exit; pod.Finished() && exit != nil && exit.Message != "" {
+		return nil, fmt.Errorf("%w: %s has ended: %s", state.ErrNotRunning, key, exit.Message)
+	}
 	if pod.Status.Node == "" || pod.Finished() {
 		return nil, fmt.Errorf("%w: %s", state.ErrNotRunning, key)
 	}

@@ -36,7 +36,7 @@ func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn
 		return nil, fmt.Errorf("%w: node %s is too old for sessions", raftstore.ErrVersion, pod.Status.Node)
 	}
 	if err != nil {
-		return nil, err
+		return nil, podexec.Unreachable(ctx, err)
 	}
 
 	return conn, nil

@@ -54,6 +54,13 @@ func (s scalar) valueIn(o *kube.Object) any {
 	return 0
 }
 
+func takenCell(o *kube.Object) string {
+	if taken := kube.Field[int64](o, "status", "taken"); taken > 0 {
+		return fmt.Sprint(taken)
+	}
+	return ""
+}
+
 func addColumns(t *kube.Type, rows Rows) {
 	scalars := scalarsOf(rows.Type)
 	hasPods := rows.StatusPrefix != ""
@@ -61,6 +68,7 @@ func addColumns(t *kube.Type, rows Rows) {
 	if hasPods {
 		t.Columns = append(t.Columns, metav1.TableColumnDefinition{Name: "Ready", Type: "string"},
 			metav1.TableColumnDefinition{Name: "State", Type: "string"})
+		t.ExtraColumns = []kube.ExtraColumn{{Name: "Taken", Cell: takenCell}}
 	}
 
 	for i, s := range scalars {

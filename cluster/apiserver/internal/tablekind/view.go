@@ -44,6 +44,7 @@ type status struct {
 	Available int    `json:"available"`
 	Succeeded int    `json:"succeeded,omitempty"`
 	Failed    int    `json:"failed,omitempty"`
+	Taken     int    `json:"taken,omitempty"`
 }
 
 type view struct {
@@ -182,7 +183,9 @@ func (v *view) readStatus(r kube.Reader, row raftstore.KV) (status, raftstore.Re
 	if s.Observed == 0 || s.Observed < row.Mod {
 		s.State, s.Message = workload.Progressing, ""
 	}
-	return status{string(s.State), s.Message, s.Replicas, s.Updated, s.Ready, s.Available, s.Succeeded, s.Failed}, rev
+	return status{
+		string(s.State), s.Message, s.Replicas, s.Updated, s.Ready, s.Available, s.Succeeded, s.Failed, s.Taken,
+	}, rev
 }
 
 func (v *view) findStatus(r kube.Reader, row raftstore.KV) (s workload.Status, _ raftstore.Revision) {
