@@ -274,6 +274,9 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if !c.updatePlanner(m) {
 		return 0, nil
 	}
+	if wait := m.paceRefill(); wait > 0 {
+		return wait, nil
+	}
 
 	if err := c.ownAdmittedClaims(ctx, m); err != nil {
 		return retryIfOutdated(0, err)

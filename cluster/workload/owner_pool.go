@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -25,6 +26,8 @@ type poolState struct {
 	podByID map[string]string
 	demands []table.Row[demand]
 	recent  recentTakes
+
+	refillAt time.Time // zero unless paceRefill holds the next plan back
 }
 
 // noteTakenPod gets each changed pod before the planner does, and from the same read, so that no plan counts a pod
@@ -52,6 +55,28 @@ func (m *managedSet) noteTakenPod(key string, p *Pod) {
 		}
 		s.idByPod[key], s.podByID[p.Status.Taken.ID] = p.Status.Taken.ID, key
 	}
+}
+
+// refillDelay lets a taker's first command run before the replacement starts, which would take its CPU.
+const refillDelay = 100 * time.Millisecond
+
+// paceRefill returns how long the plan after a take is to wait. A pool that is running low does not wait.
+func (m *managedSet) paceRefill() time.Duration {
+	s := &m.pool
+	justTaken := len(s.idByPod) - m.status.Taken
+	hasReserve := m.planner.pods.counts.Ready >= justTaken && len(s.demands) == 0
+
+	if justTaken > 0 && hasReserve && m.status.Observed == m.row.Mod {
+		if s.refillAt.IsZero() {
+			s.refillAt = time.Now().Add(refillDelay)
+		}
+		if wait := time.Until(s.refillAt); wait > 0 {
+			return wait
+		}
+	}
+
+	s.refillAt = time.Time{}
+	return 0
 }
 
 // readDemands comes before the pods are read. A take ends a demand and removes a pod at once, and a plan that saw only

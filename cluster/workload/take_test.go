@@ -441,6 +441,29 @@ func TestPoolStaysWithinItsBounds(t *testing.T) {
 	})
 }
 
+func TestPoolRefillsAfterAMomentUnlessItRunsLow(t *testing.T) {
+	inPoolLab(t, func(l *poolLab) {
+		expectPodsAfter := func(d time.Duration, want int) {
+			l.Helper()
+			time.Sleep(d)
+			if pods, err := l.Sets.Pods(l.Context(), labPool); len(pods) != want {
+				l.Errorf("the set has %d pods; want %d (%v)", len(pods), want, err)
+			}
+		}
+
+		l.rollOut(Set{Pool: &Pool{Buffer: 4}})
+		l.take(TakeOptions{})
+		expectPodsAfter(refillDelay/2, 3)
+		expectPodsAfter(refillDelay, 4)
+
+		l.expectCounts(4, 1)
+		for range 3 {
+			l.take(TakeOptions{})
+		}
+		expectPodsAfter(refillDelay/2, 4)
+	})
+}
+
 func TestTakePrefersTheNewestTemplate(t *testing.T) {
 	inPoolLab(t, func(l *poolLab) {
 		l.rollOut(Set{Replicas: 8})

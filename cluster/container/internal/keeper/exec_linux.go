@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -47,6 +48,8 @@ func (r *run) isInGVisor() bool { return IsGVisor(r.plan.Runtime) }
 func (r *run) execute(description string, tty bool, stdio files) (*execution, error) {
 	description = r.path(filepath.Base(description))
 	defer os.Remove(description) //nolint:errcheck // it goes with the run's directory
+
+	go cgroup.ExpectMove() // while the runtime starts
 
 	e := &execution{run: r, name: newSpawnName()}
 	args := []string{"exec", "--detach", "--process", description}
