@@ -60,11 +60,11 @@ type Node struct {
 	server   serverCalls
 	streams  podStreams
 
-	snapshotReceiver
+	snapshotReceiver //nolint:unused // package snapshots calls its method
 }
 
 // snapshotReceiver is where the addon of a registry says that it takes snapshots.
-type snapshotReceiver = snapshots.Slot
+type snapshotReceiver = snapshots.Slot //nolint:unused // see Node
 
 // Share reads the data that a node itself holds. A server holds everything, so its Share has the node's own tables. A
 // worker holds its row, its pods, the objects that its pods name, and the part of the network that concerns the

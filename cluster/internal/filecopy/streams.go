@@ -39,7 +39,7 @@ func (s *source) Read(p []byte) (int, error) {
 	switch {
 	case s.read > s.maxBytes:
 		return 0, streamError{tooLarge(s.maxBytes)}
-	case err == io.EOF:
+	case err == io.EOF: //nolint:errorlint // a wrapped EOF is a failure, and must not commit a part of a file
 		s.hasEnded = true
 	case err != nil:
 		return n, streamError{err}
