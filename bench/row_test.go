@@ -164,7 +164,7 @@ func TestRows(t *testing.T) {
 	want := []string{
 		"embed", "raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
 		"membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker",
-		"dns", "netpolicy", "cluster", "gateway", "container", "apiserver", "fleet", "fleet-admitted",
+		"dns", "netpolicy", "cluster", "gateway", "container", "pool", "apiserver", "fleet", "fleet-admitted",
 	}
 	if !slices.Equal(areaNames(rows), want) {
 		t.Errorf("areas %v, want %v", areaNames(rows), want)

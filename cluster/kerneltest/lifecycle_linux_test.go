@@ -153,7 +153,8 @@ func (s *site) awaitKernel(name string, want []string) {
 func TestRepair(t *testing.T) {
 	s := newSite(t, dualStack)
 	host := s.host("n2")
-	host.Route("10.244.255.0/24", s.machineAddrs(worldHost)[0].String())
+	const foreign = "10.244.254.0/23" // among the pods, and too wide to be the prefix that a node draws
+	host.Route(foreign, s.machineAddrs(worldHost)[0].String())
 	host.SetSysctl("net.ipv6.conf."+uplink+".keep_addr_on_down", "1")
 	s.startNodes("n1", "n2")
 	web, client := s.startPod("web", "n1", "web"), s.startPod("client", "n2", "client")
@@ -177,7 +178,7 @@ func TestRepair(t *testing.T) {
 		},
 		"uplink down and up": func() error {
 			return errors.Join(host.Down(uplink), host.Up(uplink),
-				host.AddRoute(netip.MustParsePrefix("10.244.255.0/24"), s.machineAddrs(worldHost)[0]))
+				host.AddRoute(netip.MustParsePrefix(foreign), s.machineAddrs(worldHost)[0]))
 		},
 		"pod's link down":     func() error { return host.Down(podLink) },
 		"pod's link deleted":  func() error { return host.RemoveLink(podLink) },

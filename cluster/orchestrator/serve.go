@@ -38,7 +38,7 @@ func (n *Node) startServing(ctx context.Context) (failed <-chan struct{}, stop f
 func (n *Node) callServe(ctx context.Context) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = fmt.Errorf("panic in Options.Serve: %v\n%s", cause, debug.Stack())
+			err = fmt.Errorf("panic in the program's service: %v\n%s", cause, debug.Stack())
 		}
 	}()
 

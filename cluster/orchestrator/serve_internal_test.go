@@ -25,7 +25,7 @@ func TestServeStopsTheNodeOnlyIfItFails(t *testing.T) {
 		"nothing to do":  {serve: func(context.Context) error { return nil }},
 		"until the stop": {serve: windDown},
 		"an error":       {func(context.Context) error { return errors.New("port in use") }, "port in use"},
-		"a panic":        {func(context.Context) error { panic("slip") }, "panic in Options.Serve: slip"},
+		"a panic":        {func(context.Context) error { panic("slip") }, "panic in the program's service: slip"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			hasReturned := false
