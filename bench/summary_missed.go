@@ -11,6 +11,7 @@ var knownLimits = []struct {
 	{selector{"apiserver", "^server: the same if no two", ""}, "Reading and validating each new spec. The rounds lie on both sides of the target."},
 	{selector{"apiserver", "^envtest: both servers", ""}, "Three quarters are pages of the programs, which parallel suites share."},
 	{selector{"apiserver", "^envtest: from", ""}, "envtest itself sleeps for 200 ms."},
+	{selector{"pool", "on crun$", ""}, "The start of crun, and on cgroup v1 a grace period of RCU."},
 	{selector{"pool", "^64 callers", ""}, "The caller encodes the pod, and each controller and the worker read it. All share two cores."},
 	{selector{"fleet", "^largest: the servers. CPU", ""}, "Garbage collection, and the leases of all workers while the pods start."},
 	{selector{"fleet", "^largest: all servers are killed", ""}, "Measured before the leader waited for returning workers. With that rule, the row with 30,000 pods has none harmed."},

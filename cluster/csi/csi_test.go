@@ -283,7 +283,7 @@ func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
 		simulate(t, func(a *array) {
 			a.fault = func(string) (codes.Code, bool) {
 				failures++
-				if failures%3 == 0 || random.IntN(3) == 0 {
+				if failures%6 < 2 || random.IntN(3) == 0 { // a start needs two successes in a row
 					return codes.OK, true
 				}
 				return codes.DeadlineExceeded, random.IntN(2) == 0

@@ -191,8 +191,8 @@ func exchange(ctx context.Context, c net.Conn, s start, o session.Streams) (answ
 	for {
 		kind, data, err := l.receive()
 		switch to := map[byte]io.Writer{kindStdout: o.Stdout, kindStderr: o.Stderr}[kind]; {
-		case err != nil:
-			return answer{}, cmp.Or(context.Cause(calling),
+		case err != nil: // the end of ctx may close the connection before it reaches calling
+			return answer{}, cmp.Or(context.Cause(calling), context.Cause(ctx),
 				fmt.Errorf("cluster: the connection to the pod broke off (%s): %w",
 					err.Error(), io.ErrUnexpectedEOF))
 		case kind == kindResult:
