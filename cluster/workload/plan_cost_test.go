@@ -43,9 +43,10 @@ func prepareOneChange(kind Kind, pods int) (step func()) {
 
 // BenchmarkPlanOneChange has the times.
 func TestOneChangeAllocatesTheSameInALargeSet(t *testing.T) {
+	const runs = 1000 // under the race detector, a sync.Pool drops its items at random
 	for _, kind := range []Kind{Deployment, StatefulSet, DaemonSet, Job} {
-		small := testing.AllocsPerRun(20, prepareOneChange(kind, 10))
-		large := testing.AllocsPerRun(20, prepareOneChange(kind, 2000))
+		small := testing.AllocsPerRun(runs, prepareOneChange(kind, 10))
+		large := testing.AllocsPerRun(runs, prepareOneChange(kind, 2000))
 		if large > small+5 {
 			t.Errorf("%s: %v allocations with 10 pods, %v with 2,000", kind, small, large)
 		}

@@ -9,9 +9,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
 )
 
-// Under any other name, the test binary is the program, and its container supervisor.
+// With a command as its argument, the test binary is the program, and its container supervisor.
 func TestMain(m *testing.M) {
-	if !strings.Contains(filepath.Base(os.Args[0]), ".test") {
+	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-test.") {
 		main()
 	}
 	os.Exit(m.Run())
