@@ -249,3 +249,25 @@ func TestPretendedProgramsListenLogWriteAndExit(t *testing.T) {
 		}
 	})
 }
+
+func TestRunnerHearsOnceThatItsPodIsTaken(t *testing.T) {
+	heard := make(chan string, 9)
+	run := func(ctx context.Context, r cluster.Running) error {
+		r.Agent.(interface{ OnTake(func()) }).OnTake(func() { heard <- r.Key() })
+		<-ctx.Done()
+		return nil
+	}
+
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: run}}, func(s *simulation) {
+		n := s.Node("n1")
+		s.rollOut(n, "default/pool", workload.Set{Replicas: 2})
+		pod := must(n.Sets.Take(s.ctx, "default/pool", workload.TakeOptions{}))(s.t)
+		time.Sleep(time.Second)
+		must(n.Pods.SetExpiry(s.ctx, pod.Key(), time.Now().Add(time.Hour)))(s.t)
+		time.Sleep(time.Second)
+
+		if calls := len(heard); calls != 1 || <-heard != pod.Key() {
+			s.t.Errorf("%d calls; want one, for %s", calls, pod.Key())
+		}
+	})
+}

@@ -409,6 +409,6 @@ func (c *containerRun) announce(session context.Context, started bool) {
 	c.pod.PauseWith(t.setPaused)
 	c.pod.MeasureWith(t.measure)
 	c.pod.Agent.AttachWith(t.attach)
-	c.pod.SessionWith(t.sessionBackend())
+	t.offerSession()
 	c.pod.Agent.Started(t.exec)
 }

@@ -1,6 +1,16 @@
 package container
 
-import "github.com/clusterparts/clusterparts/cluster/session"
+import (
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/session"
+)
+
+func (t *target) offerSession() {
+	t.pod.SessionWith(t.sessionBackend())
+	if agent, fromNode := t.pod.Agent.(interface{ OnTake(func()) }); fromNode {
+		agent.OnTake(cgroup.ExpectMove)
+	}
+}
 
 // sessionBackend returns what the container offers to sessions.
 func (t *target) sessionBackend() session.Backend {

@@ -125,6 +125,7 @@ func (rc *reconciler) reconsider() {
 	rc.changeStatus(func(*workload.PodStatus) {})
 	rc.followResize()
 	rc.followPause()
+	rc.followTake()
 }
 
 // whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or

@@ -28,3 +28,21 @@ func refuseCommands(b *session.Backend) {
 	b.Signal = func(context.Context, string, int) error { return session.ErrPaused }
 	b.Remove = func(context.Context, string) error { return session.ErrPaused }
 }
+
+// followTake is called when the pod's row has changed.
+func (rc *reconciler) followTake() {
+	row, here := rc.agent.pods.Get(rc.key)
+	if !here || row.Value.Status.Taken == nil {
+		return
+	}
+
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+
+	if rc.run == nil || rc.pod == nil { // otherwise the agent's group is not at zero
+		return
+	}
+	if prepare := rc.run.ClaimOnTake(); prepare != nil {
+		rc.agent.wg.Go(prepare)
+	}
+}

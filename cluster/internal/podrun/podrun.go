@@ -65,6 +65,7 @@ type Run struct {
 	output       atomic.Pointer[string]
 	identity     atomic.Pointer[runner.Identity]
 	backend      atomic.Pointer[session.Backend]
+	onTake       atomic.Pointer[func()]
 	probes       Probes
 	pausing      pausing
 

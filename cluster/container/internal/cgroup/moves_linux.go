@@ -8,7 +8,7 @@ import (
 )
 
 // ExpectMove shortens a move between cgroups that another process makes a few milliseconds later. The first move after
-// a quiet time waits for a grace period of RCU, about 10 ms, and those that follow it closely do not. So ExpectMove
+// a quiet time waits for a grace period of RCU, 10 to 20 ms, and those that follow it closely do not. So ExpectMove
 // moves this process to where it is, and takes that long. It does nothing in version 2, where a runtime can start a
 // process within its cgroup.
 func ExpectMove() {
