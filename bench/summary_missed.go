@@ -8,7 +8,7 @@ var knownLimits = []struct {
 	reason string
 }{
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
-	{selector{"apiserver", "^server: the same if no two", ""}, "Reading and validating each new spec. The rounds lie on both sides of the target."},
+	{selector{"apiserver", "^server: the same if no two", ""}, "Reading and validating each new spec."},
 	{selector{"apiserver", "^envtest: both servers", ""}, "Three quarters are pages of the programs, which parallel suites share."},
 	{selector{"apiserver", "^envtest: from", ""}, "envtest itself sleeps for 200 ms."},
 	{selector{"pool", "on crun$", ""}, "The start of crun, and on cgroup v1 a grace period of RCU."},
