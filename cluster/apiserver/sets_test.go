@@ -185,6 +185,21 @@ func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 	})
 }
 
+func TestSetThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
+	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
+		c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", setsSelected))
+		putGoSet(t, node, workload.Set{Pod: workload.Pod{Image: "a"}, Replicas: 2})
+		before := settledSet(c, setsApps+"deployments").At("metadata.resourceVersion")
+
+		c.Do("DELETE", setsWeb, "")
+		for _, kind := range []string{"deployments", "replicasets"} {
+			listed := settledSet(c, setsApps+kind).At("items.0.metadata.resourceVersion")
+			events := c.Watch(setsApps + kind + "?resourceVersion=" + before)
+			expectOfSet(t, events[len(events)-1], "object.metadata.resourceVersion="+listed)
+		}
+	})
+}
+
 func TestEachKindOfSetFromGoCanBeEdited(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		for path, s := range map[string]workload.Set{

@@ -24,7 +24,9 @@ func (w *wiring) wireWorkloads() error {
 		return fmt.Errorf("apiserver: making the views of sets: %w", err)
 	}
 
-	w.controllers["hidden sets"] = func(ctx context.Context) error { return views.ReportHidden(ctx, w.registry) }
+	w.controllers["hidden sets"] = func(ctx context.Context) error {
+		return views.ReportHidden(ctx, w.registry, w.node.Store)
+	}
 	w.controllers["revisions"] = func(ctx context.Context) error { return views.AdoptRevisions(ctx, w.registry) }
 	w.controllers["labels of claims"] = func(ctx context.Context) error { return views.LabelClaims(ctx, w.node.Store) }
 

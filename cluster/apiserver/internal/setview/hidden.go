@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -12,12 +13,13 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // ReportHidden writes an event for each Set and manifest that have one kind and name, of which only the older is shown.
-// It runs until ctx ends or it fails.
-func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
+// When one of the two is deleted, it renews the version of the other. It runs until ctx ends or it fails.
+func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry, store *raftstore.Store) error {
 	var prefixes []string
 	for _, k := range v.shared {
 		prefixes = append(prefixes, k.prefixesBelow("")...)
@@ -33,6 +35,14 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 	}
 
 	return r.Each(ctx, hidden, func(change storage.Event) {
+		if change.Old != nil {
+			name := kube.Name{Namespace: change.Old.Meta.Namespace, Name: change.Old.Meta.Name}
+			pause := retry.Backoff{First: 100 * time.Millisecond, Max: 5 * time.Second}
+			for v.renewVersions(ctx, store, name) != nil && ctx.Err() == nil {
+				retry.Sleep(ctx, pause.Next())
+			}
+		}
+
 		if event := kube.Typed[corev1.Event](change.New); event != nil {
 			event.Name = fmt.Sprintf("%s.hidden%x", event.Name, change.New.Version.Revision())
 			event.ResourceVersion = ""
@@ -41,6 +51,23 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
 			_, _ = r.Create(ctx, v.events, kube.From(event)) // like any event it may be lost, and each write also warns
 		}
 	})
+}
+
+// renewVersions puts the status of the sets with a name again, unchanged. A set that was hidden appears in a watch with
+// the version of the other's deletion, which none of its own rows has. Without a further change, each update that is
+// based on that event would be a conflict.
+func (v *Views) renewVersions(ctx context.Context, store *raftstore.Store, name kube.Name) error {
+	_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+		for _, k := range v.shared {
+			shown, _ := k.findRows(kube.TxReader{Tx: tx}, name)
+			if status, err := tx.Get(k.statusPrefix + shown.Key); err == nil { // a missing one is yet to be written
+				tx.Put(status.Key, status.Value)
+			}
+		}
+		return nil
+	})
+
+	return err
 }
 
 // readHidden returns the event, under the name of its object.
