@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -46,9 +47,10 @@ func (t *target) runCommand(ctx context.Context, c session.Command, streams sess
 	defer cancel(nil)
 
 	e := runner.Exec{TTY: c.TTY, Resize: streams.Resize}
-	e.Stdout, e.Stderr = cancellingWriter{streams.Stdout, cancel}, cancellingWriter{streams.Stderr, cancel}
+	e.Stdout = podpipe.CancellingWriter{To: streams.Stdout, Cancel: cancel}
+	e.Stderr = podpipe.CancellingWriter{To: streams.Stderr, Cancel: cancel}
 	if streams.Stdin != nil {
-		e.Stdin = cancellingReader{streams.Stdin, cancel}
+		e.Stdin = podpipe.CancellingReader{From: streams.Stdin, Cancel: cancel}
 	}
 
 	var exit keeper.Exit
@@ -376,32 +378,4 @@ func (t *target) acrossKeepers(ctx context.Context, call func() error) error {
 	}
 
 	return errNotRunning
-}
-
-// cancellingWriter ends a command whose output cannot be delivered.
-type cancellingWriter struct {
-	w      io.Writer
-	cancel context.CancelCauseFunc
-}
-
-func (w cancellingWriter) Write(p []byte) (int, error) {
-	n, err := w.w.Write(p)
-	if err != nil {
-		w.cancel(fmt.Errorf("writing its output: %w", err))
-	}
-	return n, err
-}
-
-// cancellingReader ends a command whose input breaks off, so that the call does not succeed on a part.
-type cancellingReader struct {
-	r      io.Reader
-	cancel context.CancelCauseFunc
-}
-
-func (r cancellingReader) Read(p []byte) (int, error) {
-	n, err := r.r.Read(p)
-	if err != nil && !errors.Is(err, io.EOF) {
-		r.cancel(fmt.Errorf("reading its input: %w", err))
-	}
-	return n, err
 }

@@ -81,13 +81,18 @@ func (t *target) copyFiles(
 	}
 	defer root.Close()
 
+	plan, found := keeper.ReadPlan(t.dir.Run(t.ref))
+	if !found {
+		return errNotRunning
+	}
+
 	var q copier.Request
-	q.Rights, err = t.findRights(root.Dir, user)
+	q.Rights, err = t.findRights(plan, root.Dir, user)
 	if err != nil {
 		return err
 	}
 
-	if plan, _ := keeper.ReadPlan(t.dir.Run(t.ref)); plan.HasGVisorFlags() {
+	if plan.HasGVisorFlags() {
 		q.Covered = gVisorsOwnDirs
 	}
 	if pod := t.podCgroup(t.ref.Pod); pod.Exists() && slices.Contains(pod.Controllers(), "memory") {
@@ -117,7 +122,7 @@ func (m *linuxMachine) awaitCopiers(ctx context.Context, id string) {
 }
 
 // findRights returns those that a command of the user would have.
-func (t *target) findRights(root *os.File, who string) (r copier.Rights, _ error) {
+func (t *target) findRights(plan keeper.Plan, root *os.File, who string) (r copier.Rights, _ error) {
 	user, _, err := t.resolveUser(root, who)
 	if err != nil {
 		return r, err
@@ -129,11 +134,6 @@ func (t *target) findRights(root *os.File, who string) (r copier.Rights, _ error
 	}
 	if user.UID == 0 && own.Capabilities != nil { // another user loses them when its program begins
 		r.Capabilities = own.Capabilities.Effective
-	}
-
-	plan, found := keeper.ReadPlan(t.dir.Run(t.ref))
-	if !found {
-		return r, errNotRunning
 	}
 
 	var ids []int

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/fstest"
 
@@ -291,6 +292,29 @@ func TestStalledDownloadKeepsNoMountOfItsPod(t *testing.T) {
 	m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
 	content.Close()
 	m.equal("whether the call fails", <-result != nil, true)
+}
+
+func TestContainerHasAtMost32CallsForFiles(t *testing.T) {
+	m := newMachine(t, "crun")
+	f := m.startForFiles("truncate -s 500M /large", workload.Pod{})
+
+	var downloads sync.WaitGroup
+	defer downloads.Wait()
+
+	var last io.Closer
+	for range 32 {
+		content, to := io.Pipe()
+		defer content.Close()
+
+		downloads.Go(func() { to.CloseWithError(f.readTo("/large", to)) })
+		m.ok(content.Read(make([]byte, 1)))
+		last = content
+	}
+
+	f.refuses("one more call", f.write("/f", "x"), session.ErrLimit)
+
+	last.Close()
+	m.await("room for a call", func() bool { return f.write("/f", "x") == nil })
 }
 
 func TestTooManyAccountsAreRefused(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/copier"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
@@ -232,7 +233,7 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 	if err := unix.Fstatfs(int(place.Fd()), &system); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if system.Type == unix.PROC_SUPER_MAGIC || system.Type == unix.SYSFS_MAGIC {
+	if copier.IsKernelFileSystem(system) {
 		return nil, fmt.Errorf("%s is a file of the kernel", path)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"unicode"
 
 	"github.com/clusterparts/clusterparts/cluster/mover/internal/filetree"
+	"github.com/clusterparts/clusterparts/internal/errorkind"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -35,24 +36,21 @@ var (
 )
 
 // errorKinds are the errors that keep their identity on their way to another node or into the store.
-var errorKinds = []struct {
-	name string
-	err  error
-}{
-	{"tryAgain", errTryAgain},
-	{"abandoned", ErrAbandoned},
-	{"unavailable", ErrUnavailable},
-	{"noRoom", ErrNoRoom},
-	{"noRoom", syscall.ENOSPC},
-	{"noTarget", ErrNoTarget},
-	{"noData", ErrNoData},
-	{"notEmpty", ErrNotEmpty},
-	{"inUse", ErrInUse},
-	{"inUse", filetree.ErrChanged},
-	{"damaged", ErrDamaged},
-	{"unsupported", errors.ErrUnsupported},
-	{"denied", raftstore.ErrDenied},
-	{"conflict", raftstore.ErrConflict},
+var errorKinds = errorkind.List{
+	{Name: "tryAgain", Err: errTryAgain},
+	{Name: "abandoned", Err: ErrAbandoned},
+	{Name: "unavailable", Err: ErrUnavailable},
+	{Name: "noRoom", Err: ErrNoRoom},
+	{Name: "noRoom", Err: syscall.ENOSPC},
+	{Name: "noTarget", Err: ErrNoTarget},
+	{Name: "noData", Err: ErrNoData},
+	{Name: "notEmpty", Err: ErrNotEmpty},
+	{Name: "inUse", Err: ErrInUse},
+	{Name: "inUse", Err: filetree.ErrChanged},
+	{Name: "damaged", Err: ErrDamaged},
+	{Name: "unsupported", Err: errors.ErrUnsupported},
+	{Name: "denied", Err: raftstore.ErrDenied},
+	{Name: "conflict", Err: raftstore.ErrConflict},
 }
 
 // failure is an error that a node has reported, or that has ended a transfer.
@@ -63,14 +61,7 @@ type failure struct {
 
 func (f *failure) Error() string { return f.Text }
 
-func (f *failure) Unwrap() error {
-	for _, kind := range errorKinds {
-		if kind.name == f.Kind {
-			return kind.err
-		}
-	}
-	return nil
-}
+func (f *failure) Unwrap() error { return errorKinds.Find(f.Kind) }
 
 // describeFailure returns nil for nil.
 func describeFailure(err error) *failure {
@@ -78,14 +69,7 @@ func describeFailure(err error) *failure {
 		return nil
 	}
 
-	f := &failure{Text: shorten(err.Error())}
-	for _, kind := range errorKinds {
-		if f.Kind == "" && errors.Is(err, kind.err) {
-			f.Kind = kind.name
-		}
-	}
-
-	return f
+	return &failure{Kind: errorKinds.NameOf(err), Text: shorten(err.Error())}
 }
 
 // shorten makes a text fit for a row and for a terminal. It may be a worker's.
@@ -100,5 +84,5 @@ func shorten(text string) string {
 
 // errorOf returns an error that matches kind, and has only its own text.
 func errorOf(kind error, format string, args ...any) error {
-	return fmt.Errorf("%s%.0w", fmt.Sprintf(format, args...), kind)
+	return errorkind.New(fmt.Sprintf(format, args...), kind)
 }

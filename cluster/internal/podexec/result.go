@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/errorkind"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -26,25 +27,22 @@ type result struct {
 
 // errorKinds are the errors that a caller can tell apart. The first that matches counts: the file system's come last,
 // since they are also the causes of others.
-var errorKinds = []struct {
-	name string
-	err  error
-}{
-	{"stopped", state.ErrNotRunning},
-	{"paused", session.ErrPaused},
-	{"limit", session.ErrLimit},
-	{"noCommand", session.ErrNoCommand},
-	{"dropped", session.ErrDropped},
-	{"unsupported", errors.ErrUnsupported},
-	{"denied", raftstore.ErrDenied},
-	{"cluster", raftstore.ErrCluster},
-	{"missing", raftstore.ErrNotFound},
-	{"version", raftstore.ErrVersion},
-	{"invalid", fs.ErrInvalid},
-	{"broken", io.ErrUnexpectedEOF},
-	{"noFile", fs.ErrNotExist},
-	{"exists", fs.ErrExist},
-	{"permission", fs.ErrPermission},
+var errorKinds = errorkind.List{
+	{Name: "stopped", Err: state.ErrNotRunning},
+	{Name: "paused", Err: session.ErrPaused},
+	{Name: "limit", Err: session.ErrLimit},
+	{Name: "noCommand", Err: session.ErrNoCommand},
+	{Name: "dropped", Err: session.ErrDropped},
+	{Name: "unsupported", Err: errors.ErrUnsupported},
+	{Name: "denied", Err: raftstore.ErrDenied},
+	{Name: "cluster", Err: raftstore.ErrCluster},
+	{Name: "missing", Err: raftstore.ErrNotFound},
+	{Name: "version", Err: raftstore.ErrVersion},
+	{Name: "invalid", Err: fs.ErrInvalid},
+	{Name: "broken", Err: io.ErrUnexpectedEOF},
+	{Name: "noFile", Err: fs.ErrNotExist},
+	{Name: "exists", Err: fs.ErrExist},
+	{Name: "permission", Err: fs.ErrPermission},
 }
 
 func describeResult(values answer, err error) result {
@@ -54,16 +52,10 @@ func describeResult(values answer, err error) result {
 	}
 
 	r.Error = cmp.Or(err.Error(), "it has failed")
+	r.Kind = errorKinds.NameOf(err)
 	r.Field, _ = errors.AsType[*clusterparts.FieldError](err)
 	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) {
 		r.Code = max(coded.ExitCode(), 0)
-	}
-
-	for _, kind := range errorKinds {
-		if errors.Is(err, kind.err) {
-			r.Kind = kind.name
-			break
-		}
 	}
 
 	return r
@@ -88,11 +80,5 @@ func (r *result) asError() error {
 		return r.Field
 	}
 
-	for _, kind := range errorKinds {
-		if kind.name == r.Kind {
-			return fmt.Errorf("%s%.0w", r.Error, kind.err) // only for errors.Is
-		}
-	}
-
-	return errors.New(r.Error)
+	return errorkind.New(r.Error, errorKinds.Find(r.Kind))
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/errorkind"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -51,21 +52,18 @@ type frame struct {
 }
 
 // kinds are the errors that a client can tell apart, the most telling first.
-var kinds = []struct {
-	name string
-	err  error
-}{
-	{"broken", io.ErrUnexpectedEOF},
-	{"moved", state.ErrPodMoved},
-	{"denied", raftstore.ErrDenied},
-	{"cluster", raftstore.ErrCluster},
-	{"missing", raftstore.ErrNotFound},
-	{"leaderless", raftstore.ErrNoLeader},
-	{"stopped", state.ErrNotRunning},
-	{"in use", state.ErrNodeInUse},
-	{"conflict", raftstore.ErrConflict},
-	{"version", raftstore.ErrVersion},
-	{"no majority", raftstore.ErrNoMajority},
+var kinds = errorkind.List{
+	{Name: "broken", Err: io.ErrUnexpectedEOF},
+	{Name: "moved", Err: state.ErrPodMoved},
+	{Name: "denied", Err: raftstore.ErrDenied},
+	{Name: "cluster", Err: raftstore.ErrCluster},
+	{Name: "missing", Err: raftstore.ErrNotFound},
+	{Name: "leaderless", Err: raftstore.ErrNoLeader},
+	{Name: "stopped", Err: state.ErrNotRunning},
+	{Name: "in use", Err: state.ErrNodeInUse},
+	{Name: "conflict", Err: raftstore.ErrConflict},
+	{Name: "version", Err: raftstore.ErrVersion},
+	{Name: "no majority", Err: raftstore.ErrNoMajority},
 }
 
 const kindEnd = "end"
@@ -110,14 +108,7 @@ func describeEnd(err error) frame {
 	}
 
 	text := err.Error()
-	f := frame{Error: text[:min(len(text), maxText)]}
-	for _, kind := range kinds {
-		if f.Kind == "" && errors.Is(err, kind.err) {
-			f.Kind = kind.name
-		}
-	}
-
-	return f
+	return frame{Error: text[:min(len(text), maxText)], Kind: kinds.NameOf(err)}
 }
 
 type sender struct {
@@ -189,10 +180,8 @@ func (s *stream) receiveFrame() {
 
 // knownError returns nil unless the frame has an error of one of the kinds.
 func (f frame) knownError() error {
-	for _, kind := range kinds {
-		if kind.name == f.Kind {
-			return fmt.Errorf("%s%.0w", f.Error, kind.err) // only for errors.Is
-		}
+	if kind := kinds.Find(f.Kind); kind != nil {
+		return errorkind.New(f.Error, kind)
 	}
 	return nil
 }

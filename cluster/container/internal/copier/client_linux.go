@@ -16,7 +16,9 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/errorkind"
 )
 
 // The copier reads a Request from its control socket, and answers there with a result. The content passes through its
@@ -47,14 +49,15 @@ type Request struct {
 // result is zero for a success.
 type result struct {
 	Text string
-	Kind int // 1 plus an index of kinds, or 0
+	Kind string // one of errorKinds, or empty
 }
 
-var kinds = []error{session.ErrLimit, fs.ErrNotExist, fs.ErrPermission, fs.ErrInvalid}
-
-func (r result) Error() string { return r.Text }
-
-func (r result) Is(target error) bool { return r.Kind > 0 && kinds[r.Kind-1] == target }
+var errorKinds = errorkind.List{
+	{Name: "limit", Err: session.ErrLimit},
+	{Name: "noFile", Err: fs.ErrNotExist},
+	{Name: "permission", Err: fs.ErrPermission},
+	{Name: "invalid", Err: fs.ErrInvalid},
+}
 
 // Write is WriteFile or CopyIn below root, which it closes. One Read of from may still be running when Write returns.
 func Write(ctx context.Context, root keeper.Root, q Request, from io.Reader) error {
@@ -68,29 +71,16 @@ func Write(ctx context.Context, root keeper.Root, q Request, from io.Reader) err
 	defer cancel(nil)
 	defer context.AfterFunc(ctx, c.abort)()
 
+	input := podpipe.CancellingReader{From: from, Cancel: cancel}
 	go func() {
 		// If a write fails, the copier has ended and says why.
-		if _, err := io.Copy(struct{ io.Writer }{c.data}, watchedReader{from, cancel}); err == nil {
+		if _, err := io.Copy(struct{ io.Writer }{c.data}, input); err == nil {
 			_ = json.NewEncoder(c.control).Encode(true)
 			c.data.Close()
 		}
 	}()
 
 	return c.awaitResult(ctx)
-}
-
-// watchedReader cancels the call when its input fails.
-type watchedReader struct {
-	from   io.Reader
-	cancel context.CancelCauseFunc
-}
-
-func (r watchedReader) Read(p []byte) (int, error) {
-	n, err := r.from.Read(p)
-	if err != nil && err != io.EOF {
-		r.cancel(fmt.Errorf("reading the input: %w", err))
-	}
-	return n, err
 }
 
 // Read is ReadFile or CopyOut below root, which it closes.
@@ -196,5 +186,5 @@ func (c *call) awaitResult(ctx context.Context) error {
 			c.cmd.ProcessState)
 	}
 
-	return r
+	return errorkind.New(r.Text, errorKinds.Find(r.Kind))
 }

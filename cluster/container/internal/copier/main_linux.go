@@ -4,13 +4,11 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/signal"
 	"runtime"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -32,8 +30,7 @@ func Main() {
 	control, data := os.NewFile(controlFD, "control"), os.NewFile(dataFD, "data")
 	var r result
 	if err := serve(json.NewDecoder(control), data); err != nil {
-		r.Text = err.Error()
-		r.Kind = 1 + slices.IndexFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
+		r = result{Text: err.Error(), Kind: errorKinds.NameOf(err)}
 	}
 
 	reach("done")

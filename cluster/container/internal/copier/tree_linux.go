@@ -39,6 +39,11 @@ var kernelFileSystems = []uint32{
 	0x6e667364, // nfsd
 }
 
+// IsKernelFileSystem reports whether the node must open no file there on behalf of a container.
+func IsKernelFileSystem(system unix.Statfs_t) bool {
+	return slices.Contains(kernelFileSystems, uint32(system.Type))
+}
+
 // place is an O_PATH descriptor, whose opening reaches no driver and never blocks on a FIFO.
 type place struct {
 	*os.File
@@ -81,7 +86,7 @@ func (t *rootTree) openPlace(path string, flags uint64) (place, error) {
 
 	var system unix.Statfs_t
 	err = unix.Fstatfs(int(f.Fd()), &system)
-	if slices.Contains(kernelFileSystems, uint32(system.Type)) || t.isCovered(f) {
+	if IsKernelFileSystem(system) || t.isCovered(f) {
 		err = filecopy.ErrSpecial
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/errorkind"
 )
 
 var (
@@ -15,17 +16,14 @@ var (
 )
 
 // causes are the errors that a client can match, with their names in Event.Cause. The first that fits is sent.
-var causes = []struct {
-	name string
-	err  error
-}{
-	{"paused", session.ErrPaused},
-	{"notStarted", ErrNotStarted},
-	{"notRunning", ErrNotRunning},
-	{"noCommand", session.ErrNoCommand},
-	{"dropped", session.ErrDropped},
-	{"limit", session.ErrLimit},
-	{"exists", fs.ErrExist},
+var causes = errorkind.List{
+	{Name: "paused", Err: session.ErrPaused},
+	{Name: "notStarted", Err: ErrNotStarted},
+	{Name: "notRunning", Err: ErrNotRunning},
+	{Name: "noCommand", Err: session.ErrNoCommand},
+	{Name: "dropped", Err: session.ErrDropped},
+	{Name: "limit", Err: session.ErrLimit},
+	{Name: "exists", Err: fs.ErrExist},
 }
 
 // lastEvent returns the answer that ends a call. err may be nil.
@@ -33,14 +31,7 @@ func lastEvent(err error) Event {
 	if err == nil {
 		return Event{}
 	}
-
-	for _, cause := range causes {
-		if errors.Is(err, cause.err) {
-			return Event{Error: err.Error(), Cause: cause.name}
-		}
-	}
-
-	return Event{Error: err.Error()}
+	return Event{Error: err.Error(), Cause: causes.NameOf(err)}
 }
 
 // err is the inverse of lastEvent.
@@ -48,20 +39,5 @@ func (e Event) err() error {
 	if e.Error == "" {
 		return nil
 	}
-
-	for _, cause := range causes {
-		if e.Cause == cause.name {
-			return answeredError{e.Error, cause.err}
-		}
-	}
-
-	return errors.New(e.Error)
+	return errorkind.New(e.Error, causes.Find(e.Cause))
 }
-
-type answeredError struct {
-	text  string
-	cause error
-}
-
-func (e answeredError) Error() string { return e.text }
-func (e answeredError) Unwrap() error { return e.cause }
