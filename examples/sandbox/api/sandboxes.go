@@ -86,7 +86,7 @@ func (a *account) findTx(tx *raftstore.Tx, name string) (sandbox, error) {
 		return sandbox{}, err
 	}
 
-	// The pool may have given the name of an expired pod to a new one.
+	// A pool uses no name twice, but an operator might.
 	if pod.Value.Owner != a.sandboxes.Prefix()+name || pod.Value.Status.Stop == workload.Delete {
 		return sandbox{}, raftstore.ErrNotFound
 	}
