@@ -195,11 +195,12 @@ func tryQuotas(m *machine) {
 	written := m.exec("a", fill+"rm /tmp/x/f; fill /d/x/f; rm /d/x/f; fill /f")
 	m.equal("what it can write afterwards", written, "2\n6\n")
 
-	// A session's files stay within the quotas too.
+	// A session's files stay within the quotas too. With a full layer, a write to the volume would get the pod evicted.
+	m.exec("a", "rm /f")
 	files := podFiles{machine: m}
-	for _, path := range []string{"/large", "/d/large"} {
-		files.refuses(path, files.write(path, strings.Repeat("x", 3<<20)), session.ErrLimit)
-	}
+	files.refuses("a file in the volume", files.write("/d/large", strings.Repeat("x", 3<<20)), session.ErrLimit)
+	files.refuses("a file in the layer", files.write("/large", strings.Repeat("x", 7<<20)), session.ErrLimit)
+	m.equal("the room that those have left", m.exec("a", fill+"fill /f"), "6\n")
 
 	// The count comes from the quota: it lacks a file that the machine has put into the volume, in another project.
 	outside := must(filepath.Glob(m.Dir + "/node/pods/default_a/pod.volumes/*/disk"))[0] + "/outside"
