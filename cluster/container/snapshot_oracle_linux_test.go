@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -81,12 +82,26 @@ func randomChanges(random *rand.Rand) string {
 // containerTree is /t of a container, as the machine sees it.
 type containerTree struct {
 	dir     string
+	upper   string // the same directory in the writable layer
 	firstID uint32
 }
 
 func openTree(pid int) containerTree {
 	root := fmt.Sprintf("/proc/%d/root/", pid)
-	return containerTree{root + "t", must(os.Stat(root)).Sys().(*syscall.Stat_t).Uid}
+	mounts := must(os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid)))
+	upper := regexp.MustCompile(`upperdir=([^,]+)`).FindSubmatch(mounts)[1]
+
+	return containerTree{root + "t", string(upper) + "/t", must(os.Stat(root)).Sys().(*syscall.Stat_t).Uid}
+}
+
+// inodeOf asks the writable layer first. An ordinary user's overlay may show two links of a file that it has copied up
+// with different inodes.
+func (c containerTree) inodeOf(name string) [2]uint64 {
+	var stat unix.Stat_t
+	if unix.Lstat(c.upper+name, &stat) != nil {
+		check(unix.Lstat(c.dir+name, &stat))
+	}
+	return [2]uint64{uint64(stat.Dev), stat.Ino}
 }
 
 // changeAttributes does what busybox has no commands for. It follows no link.
@@ -125,7 +140,7 @@ func (c containerTree) describe() (lines []string) {
 
 		name, stat := path[len(c.dir):], info.Sys().(*syscall.Stat_t)
 		content, _ := os.Readlink(path)
-		if key := [2]uint64{uint64(stat.Dev), stat.Ino}; info.Mode().IsRegular() {
+		if key := c.inodeOf(name); info.Mode().IsRegular() {
 			if firstNames[key] == "" {
 				firstNames[key] = name
 			}
