@@ -610,13 +610,19 @@ func TestStateOfLargeClusterIsBounded(t *testing.T) {
 			t.Errorf("the state has %d bytes", size)
 		}
 
+		omittedGroups := 7
+		if count > 10_000 {
+			omittedGroups = 0
+			expectServed(t, "who reaches whom", state.Reach.Unavailable, "The cluster has too many pods for a table.")
+		}
+
 		host := state.Nodes.Items[len(state.Nodes.Items)-1]
 		expectServed(t, "omitted pods, tiles, nodes, sets, services and groups",
 			[]int{
 				state.Pods.Omitted, host.Pods.Omitted, state.Nodes.Omitted, state.Sets.Omitted, state.Services.Omitted,
 				state.Reach.Omitted,
 			},
-			fmt.Sprint([]int{count + 1 - 200, count - 20, 12, 30, 30, 7}))
+			fmt.Sprint([]int{count + 1 - 200, count - 20, 12, 30, 30, omittedGroups}))
 
 		expectServed(t, "states", state.Pods.States, fmt.Sprintf("map[Failed:1 Pending:1 Ready:%d]", count-1))
 		for what, kept := range map[string]bool{
