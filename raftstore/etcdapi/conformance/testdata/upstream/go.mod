@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231191545-cc24593bd023
+	github.com/clusterparts/clusterparts v0.0.0-20261231215603-32b6022f7115
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231191557-c9c624676c18
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
