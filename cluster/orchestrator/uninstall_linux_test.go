@@ -82,7 +82,8 @@ func (m *machine) runPodWithData(node, class string) {
 			"command": ["sh", "-c", "echo rows >/data/table; exec busybox httpd -f -p 8080"]}]}}`)
 }
 
-const findPod = `grep -lsax 'http[d]' -z /proc/[0-9]*/cmdline`
+// findPod succeeds if the pod's process runs. Without -q, grep would fail whenever another process ends meanwhile.
+const findPod = `grep -qsax 'http[d]' -z /proc/[0-9]*/cmdline`
 
 func (m *machine) crash() {
 	m.t.Helper()

@@ -178,6 +178,6 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 	b.shell(curl + "-f -u admin:secret -X DELETE 127.0.0.1:5000/apps/shop")
 	for _, m := range []*machine{a, b} {
 		m.await(curl+"-H 'Host: shop.example.com' "+m.addr, "Not Found")
-		m.await("grep -lx busybox /proc/[0-9]*/comm || echo none", "none")
+		m.await("grep -qsx busybox /proc/[0-9]*/comm || echo none", "none")
 	}
 }
