@@ -200,6 +200,33 @@ func TestSetThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
 	})
 }
 
+func TestTemplateThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
+	for kind, other := range map[string]struct{ resource, members string }{
+		"Deployment": {"replicasets", "kind: ReplicaSet, spec: {replicas: 0, " +
+			strings.ReplaceAll(setsSelected, "app: web", "app: other") + "}"},
+		"StatefulSet": {"controllerrevisions", "kind: ControllerRevision, revision: 1, data: {}"},
+	} {
+		runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+			sets, templates := setsApps+strings.ToLower(kind)+"s", setsApps+other.resource
+
+			c.Do("POST", sets, setManifest("apps/v1", kind, setsSelected))
+			name := settledSet(c, templates).At("items.0.metadata.name")
+			c.Do("DELETE", sets+"/web", "")
+			settledSet(c, templates)
+
+			// Another object has the name that the template gets again.
+			c.Do("POST", templates, "{apiVersion: apps/v1, metadata: {name: "+name+"}, "+other.members+"}")
+			c.Do("POST", sets, setManifest("apps/v1", kind, setsSelected))
+			before := settledSet(c, templates).At("metadata.resourceVersion")
+
+			c.Do("DELETE", templates+"/"+name, "")
+			shown := settledSet(c, templates+"/"+name).At("metadata.resourceVersion")
+			events := c.Watch(templates + "?resourceVersion=" + before)
+			expectOfSet(t, events[len(events)-1], "object.metadata.resourceVersion="+shown)
+		})
+	}
+}
+
 func TestEachKindOfSetFromGoCanBeEdited(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		for path, s := range map[string]workload.Set{

@@ -25,7 +25,7 @@ func (w *wiring) wireWorkloads() error {
 	}
 
 	w.controllers["hidden sets"] = func(ctx context.Context) error {
-		return views.ReportHidden(ctx, w.registry, w.node.Store)
+		return views.ReportHidden(ctx, w.registry, w.node.Store, w.cfg.Logger)
 	}
 	w.controllers["revisions"] = func(ctx context.Context) error { return views.AdoptRevisions(ctx, w.registry) }
 	w.controllers["labels of claims"] = func(ctx context.Context) error { return views.LabelClaims(ctx, w.node.Store) }

@@ -3,6 +3,7 @@ package setview
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -19,7 +20,9 @@ import (
 
 // ReportHidden writes an event for each Set and manifest that have one kind and name, of which only the older is shown.
 // When one of the two is deleted, it renews the version of the other. It runs until ctx ends or it fails.
-func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry, store *raftstore.Store) error {
+func (v *Views) ReportHidden(
+	ctx context.Context, r *registry.Registry, store *raftstore.Store, log *slog.Logger,
+) error {
 	var prefixes []string
 	for _, k := range v.shared {
 		prefixes = append(prefixes, k.prefixesBelow("")...)
@@ -36,11 +39,7 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry, store *r
 
 	return r.Each(ctx, hidden, func(change storage.Event) {
 		if change.Old != nil {
-			name := kube.Name{Namespace: change.Old.Meta.Namespace, Name: change.Old.Meta.Name}
-			pause := retry.Backoff{First: 100 * time.Millisecond, Max: 5 * time.Second}
-			for v.renewVersions(ctx, store, name) != nil && ctx.Err() == nil {
-				retry.Sleep(ctx, pause.Next())
-			}
+			v.uncoverSets(ctx, store, kube.Name{Namespace: change.Old.Meta.Namespace, Name: change.Old.Meta.Name}, log)
 		}
 
 		if event := kube.Typed[corev1.Event](change.New); event != nil {
@@ -51,6 +50,18 @@ func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry, store *r
 			_, _ = r.Create(ctx, v.events, kube.From(event)) // like any event it may be lost, and each write also warns
 		}
 	})
+}
+
+// uncoverSets calls renewVersions until that succeeds or ctx ends. A new run of ReportHidden would not know the name.
+func (v *Views) uncoverSets(ctx context.Context, store *raftstore.Store, name kube.Name, log *slog.Logger) {
+	pause := retry.Backoff{First: 100 * time.Millisecond, Max: 5 * time.Second}
+	for {
+		err := v.renewVersions(ctx, store, name)
+		if err == nil || !retry.Sleep(ctx, pause.Next()) {
+			return
+		}
+		log.Warn("renewing the version of a set that was hidden has failed", "set", name.String(), "error", err)
+	}
 }
 
 // renewVersions puts the status of the sets with a name again, unchanged. A set that was hidden appears in a watch with

@@ -25,6 +25,9 @@ func (v templateView) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 
 	if e != nil || c.Old == nil {
 		v.skipRevision(tx, c)
+		if c.Remove {
+			v.uncoverTemplate(tx, c.Name)
+		}
 		return v.stored.Write(tx, c)
 	}
 
@@ -43,6 +46,15 @@ func (v templateView) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	return s.deleteTemplate(tx, c, t.TemplateStatus)
+}
+
+// uncoverTemplate gives a template the version of the transaction that removes the stored object with its name. A watch
+// shows the template with that version, so each update that is based on the event would otherwise be a conflict.
+func (v templateView) uncoverTemplate(tx *raftstore.Tx, name kube.Name) {
+	r := kube.TxReader{Tx: tx}
+	if _, t := v.findTemplate(r, name); t != nil {
+		storage.ReadSide(r, t.revision, name).PutTx(tx, t.revision.Key)
+	}
 }
 
 // putSide keeps the labels and annotations that a client has added, beside the template's revision.
