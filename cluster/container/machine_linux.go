@@ -53,6 +53,8 @@ type linuxMachine struct {
 	mapsUsers atomic.Bool // the machine has proved that it can give pods user namespaces
 	reserving sync.Mutex  // held while a pod's IDs are chosen and recorded, so that no other pod gets them
 
+	snapshotSlots chan struct{} // has an element for each snapshot that is being made
+
 	mu   sync.Mutex
 	pods map[string]*podUse
 }
@@ -77,6 +79,8 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 		lock:   lock,
 		cgroup: chooseCgroup(cfg),
 		pods:   map[string]*podUse{},
+
+		snapshotSlots: make(chan struct{}, maxSnapshots),
 	}
 
 	err = os.MkdirAll(m.dir.Pods(), 0o700)

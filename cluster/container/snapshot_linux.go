@@ -20,6 +20,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
+// maxSnapshots is how many snapshots a node makes at a time. Each takes room on its disk that no limit of a pod counts.
+const maxSnapshots = 4
+
 // sendSnapshot is session.Backend.Snapshot. It returns no name, since the caller's registry gives that.
 func (t *target) sendSnapshot(ctx context.Context, _ string, opts session.SnapshotOptions) (string, error) {
 	registry, hasRegistry := snapshots.LinkOf(ctx)
@@ -28,12 +31,19 @@ func (t *target) sendSnapshot(ctx context.Context, _ string, opts session.Snapsh
 			errors.ErrUnsupported)
 	}
 
-	// One at a time, since each takes room on the node's disk that no limit of the pod counts.
+	// The container's turn comes first, so that many calls for one container do not hold up other containers.
 	select {
 	case t.saving <- struct{}{}:
 		defer func() { <-t.saving }()
 	case <-ctx.Done():
 		return "", fmt.Errorf("container: waiting for another snapshot of the container: %w", ctx.Err())
+	}
+
+	select {
+	case t.snapshotSlots <- struct{}{}:
+		defer func() { <-t.snapshotSlots }()
+	case <-ctx.Done():
+		return "", fmt.Errorf("container: waiting for the node's %d other snapshots: %w", maxSnapshots, ctx.Err())
 	}
 
 	c, err := t.describeLayers()

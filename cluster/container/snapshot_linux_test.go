@@ -3,12 +3,14 @@ package container_test
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -194,6 +196,61 @@ func TestSnapshotIsOfOneMoment(t *testing.T) {
 		m.run("c", "wc -c </a", workload.Pod{Image: paused}, fmt.Sprintln(atPause))
 		m.equal("the count of the paused pod", must(os.Stat(counter)).Size(), atPause)
 	})
+}
+
+func TestNodeMakesAtMostFourSnapshotsAtATime(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.WithRegistry = true
+	m.start()
+
+	pods := []string{"a", "b", "c", "d", "e"}
+	for _, pod := range pods {
+		m.put(pod, idle, workload.Pod{})
+		m.awaitPod(pod, isReady)
+	}
+
+	var held []func() error
+	for _, pod := range pods[:4] {
+		held = append(held, m.holdSnapshot(pod))
+	}
+
+	ctx, cancel := context.WithTimeout(m.ctx(), time.Second)
+	defer cancel()
+
+	_, err := m.Session("default/e").Snapshot(ctx, "saved:e", session.SnapshotOptions{})
+	if !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("the fifth snapshot has not waited: %v", err)
+	}
+
+	for _, finish := range held {
+		m.ok(nil, finish())
+		m.snapshot("e", "saved:e")
+	}
+}
+
+// holdSnapshot begins a snapshot, which stays on the node's disk until finish is called.
+func (m *machine) holdSnapshot(pod string) (finish func() error) {
+	trap := filepath.Join(m.Dir, "traps", "node snapshot packed")
+	check(syscall.Mkfifo(trap, 0o600)) // the node reads a trap to its end
+
+	result := make(chan error, 1)
+	go func() {
+		_, err := m.Session("default/"+pod).Snapshot(m.ctx(), "saved:"+pod, session.SnapshotOptions{})
+		result <- err
+	}()
+
+	var writer *os.File
+	m.await("the snapshot of "+pod, func() bool {
+		writer, _ = os.OpenFile(trap, os.O_WRONLY|syscall.O_NONBLOCK, 0) // it fails until the node reads
+		return writer != nil
+	})
+	m.Cleanup(func() { writer.Close() })
+	check(os.Remove(trap))
+
+	return func() error {
+		writer.Close()
+		return <-result
+	}
 }
 
 func TestSnapshotKilledAtEachStep(t *testing.T) {

@@ -21,7 +21,8 @@ type SnapshotOptions struct {
 //
 // The container is frozen while its changes are copied, if its node can pause pods. A paused pod stays paused. The tag
 // is set last, so it never names a part of a snapshot. The Session must be that of a server with the registry's addon,
-// or of a client of such a server; the pod may be on any node.
+// or of a client of such a server; the pod may be on any node. The call waits while that node is making another
+// snapshot of the container, or four snapshots in all.
 //
 // Errors: [ErrLimit]; fs.ErrPermission for a private image; fs.ErrInvalid for a file that no image can have, such as
 // one whose name begins with ".wh."; errors.ErrUnsupported without a registry; raftstore.ErrDenied for a client that
