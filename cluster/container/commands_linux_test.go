@@ -205,6 +205,11 @@ func (p commandPod) checkUsers() {
 		p.wantRefused(err, "User")
 	}
 
+	p.wantRun(commandOf("ln -sf /proc/version /etc/passwd"), "")
+	if _, err := p.runFor(c); !strings.Contains(fmt.Sprint(err), "/etc/passwd is a file of the kernel") {
+		p.Errorf("with a link into /proc: %v", err)
+	}
+
 	p.launch("user", c) // a repetition needs no user
 }
 

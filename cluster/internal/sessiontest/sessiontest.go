@@ -42,6 +42,13 @@ type checker struct {
 
 func commandOf(args ...string) session.Command { return session.Command{Args: args} }
 
+// errHungUp is a failure, since only io.EOF itself is the end of an input.
+var errHungUp = fmt.Errorf("the source has hung up: %w", io.EOF)
+
+func cutInput() io.Reader {
+	return io.MultiReader(strings.NewReader("half"), iotest.ErrReader(errHungUp))
+}
+
 func (c *checker) wantError(what string, err, want error) {
 	c.t.Helper()
 	if !errors.Is(err, want) {
@@ -101,9 +108,7 @@ func (c *checker) checkFiles() {
 	err := c.s.WriteFile(c.ctx, "/work/a", strings.NewReader(large), session.WriteOptions{MaxBytes: 100_000})
 	c.wantError("writing too much", err, session.ErrLimit)
 
-	broken := errors.New("the source has failed")
-	half := io.MultiReader(strings.NewReader("half"), iotest.ErrReader(broken))
-	c.wantError("a source that fails", c.s.WriteFile(c.ctx, "/work/a", half, session.WriteOptions{}), broken)
+	c.wantError("a source that fails", c.s.WriteFile(c.ctx, "/work/a", cutInput(), session.WriteOptions{}), errHungUp)
 	c.wantFile("/work/a", "first")
 
 	var out strings.Builder
@@ -150,6 +155,7 @@ func (c *checker) checkRun() {
 	c.wantExit("false", c.s.Run(c.ctx, commandOf("false"), session.Streams{}), 1)
 	c.wantExit("a missing program", c.s.Run(c.ctx, commandOf("missing"), session.Streams{}), 126)
 	c.wantExit("a missing directory", c.s.Run(c.ctx, nowhere, session.Streams{}), 126)
+	c.wantError("an input that fails", c.s.Run(c.ctx, commandOf("cat"), session.Streams{Stdin: cutInput()}), errHungUp)
 }
 
 // cancelOnWrite leaves a call at its first output.
