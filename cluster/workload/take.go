@@ -81,8 +81,8 @@ func (t *Table[T]) Take(
 }
 
 // TakeTx is Take in a transaction, and never waits for a pod. The pod is the caller's only once the transaction has
-// committed, and each run of the transaction's function may get another pod. TakeTx may wait for its watches to catch up
-// with the store, for at most 30 s, even if the transaction's context has ended.
+// committed, and each run of the transaction's function may get another pod. TakeTx may wait for its watches to
+// catch up with the store, for at most 30 s, even if the transaction's context has ended.
 //
 //go:noinline
 func (t *Table[T]) TakeTx(tx *raftstore.Tx, key string, opts TakeOptions) (Pod, error) {
