@@ -165,6 +165,14 @@ func TestUserNamespaceInANetworkThatTheNodeHasMade(t *testing.T) {
 	})
 }
 
+// endIdleContainer waits for the script's sleep, since process 1 drops a signal that comes before the script's trap.
+func (m *machine) endIdleContainer(pod string) {
+	m.Helper()
+	m.awaitExec(pod)
+	m.exec(pod, "until pidof sleep; do sleep 0.02; done")
+	m.Exec(m.ctx(), "default/"+pod, cluster.ExecOptions{Command: []string{"kill", "1"}}) // it may end with process 1
+}
+
 func TestPodsKeepTheirOwnIDsUntilTheyAreGone(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.useUserNamespaces(2)
@@ -182,8 +190,7 @@ func TestPodsKeepTheirOwnIDsUntilTheyAreGone(t *testing.T) {
 		restarts := 0
 		restart := func() {
 			m.Helper()
-			m.awaitExec("a")
-			m.Exec(m.ctx(), "default/a", cluster.ExecOptions{Command: []string{"kill", "1"}}) // it may end with it
+			m.endIdleContainer("a")
 			restarts++
 			m.awaitPod("a", func(s workload.PodStatus) bool { return s.Restarts == restarts && s.Ready })
 			m.equal("the IDs after a restart", m.firstID("a"), a)
@@ -277,6 +284,7 @@ func TestUserNamespaceFollowsANewNetwork(t *testing.T) {
 		m.kill(process)
 		m.start()
 		m.awaitPod("a", func(s workload.PodStatus) bool { return s.Restarts > 0 && s.Ready })
+		m.awaitProcess("sleep 3600")
 		m.equal("the memory volume", m.exec("a", "ping -c 1 127.0.0.1 >/dev/null && cat /memory/runs"), "run\nrun\n")
 	})
 }
@@ -313,8 +321,7 @@ func TestWaivedPodStaysWithoutAUserNamespace(t *testing.T) {
 	m.kill(m.keeper())
 	m.env = nil
 	m.start()
-	m.awaitExec("a")
-	m.Exec(m.ctx(), "default/a", cluster.ExecOptions{Command: []string{"kill", "1"}}) // it may end with the container
+	m.endIdleContainer("a")
 	s := m.awaitPod("a", func(s workload.PodStatus) bool { return s.Restarts == 1 && s.Ready })
 	m.equal("what is not enforced", strings.Join(s.Unenforced, " "), "hostUsers")
 	m.equal("its IDs", strings.Fields(m.exec("a", "cat /proc/self/uid_map"))[1], "0")

@@ -6,7 +6,8 @@ import "testing"
 func TestDemoPassesAndLeavesNothing(t *testing.T) {
 	skipUnlessLong(t)
 	m := bootMachines(t, "host")[0]
-	const inventory = "cat /proc/mounts; sort /proc/[0-9]*/comm; " +
+	const inventory = "until grep -qsx cat /proc/[0-9]*/comm; do sleep 0.01; done; " + // the last step of the boot
+		"cat /proc/mounts; sort /proc/[0-9]*/comm; " +
 		"find . /var/lib /run /sys/fs/cgroup -type d; ls -A . /sys/class/net"
 	before := m.succeeds(inventory, "")
 	m.fails("PATH=/nowhere $(command -v orchestrator) demo", "install kubectl")

@@ -9,7 +9,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/site"
 )
 
-const inventory = "cat /proc/mounts; sort /proc/[0-9]*/comm; " +
+const inventory = "until grep -qsx cat /proc/[0-9]*/comm; do sleep 0.01; done; " + // the last step of the boot
+	"cat /proc/mounts; sort /proc/[0-9]*/comm; " +
 	"find . /var/lib /run /sys/fs/cgroup -type d; ls -A . /sys/class/net"
 
 func TestDemoPassesAndLeavesNothing(t *testing.T) {
