@@ -57,10 +57,12 @@ func (v *Views) uncoverSets(ctx context.Context, store *raftstore.Store, name ku
 	pause := retry.Backoff{First: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
 		err := v.renewVersions(ctx, store, name)
-		if err == nil || !retry.Sleep(ctx, pause.Next()) {
+		if err == nil || ctx.Err() != nil {
 			return
 		}
+
 		log.Warn("renewing the version of a set that was hidden has failed", "set", name.String(), "error", err)
+		retry.Sleep(ctx, pause.Next())
 	}
 }
 
