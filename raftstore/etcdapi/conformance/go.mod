@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/anishathalye/porcupine v1.3.1
-	github.com/clusterparts/clusterparts v0.0.0-20261231215603-32b6022f7115
+	github.com/clusterparts/clusterparts v0.0.0-20261231234609-723649b0752b
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231222345-55483722e5ae
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231215603-32b6022f7115
+	github.com/clusterparts/clusterparts v0.0.0-20261231234609-723649b0752b
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20261231222345-55483722e5ae
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
