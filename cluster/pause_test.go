@@ -88,6 +88,9 @@ func inPauseLab(t *testing.T, p workload.Pod, test func(*testing.T, pauseLab)) {
 	f := &freezingRunner{frozen: map[string]bool{}}
 	cfg := cluster.LocalConfig{Nodes: 1, Workers: 1}
 	cfg.Node.Run = func(ctx context.Context, r cluster.Running) error {
+		if r.Resumed && r.Image == "slow" {
+			time.Sleep(5 * time.Second)
+		}
 		return runner.RunContainers(ctx, r, f.runContainer)
 	}
 
@@ -157,6 +160,25 @@ func TestPausedPodFailsNoProbe(t *testing.T) {
 			check(t, errors.Join(l.resume(), l.resume()))
 			l.expect("", true, 0)
 			time.Sleep(5 * time.Second)
+			l.expect("", true, 0)
+		})
+	}
+}
+
+func TestPauseOutlastsARunnerThatIsSlowToFindThePodAgain(t *testing.T) {
+	for frozen, others := range map[string][]workload.Container{"main": nil, "main side": {{Name: "side"}}} {
+		inPauseLab(t, workload.Pod{Image: "slow", Containers: others}, func(t *testing.T, l pauseLab) {
+			check(t, l.pause())
+			check(t, l.Node("w1").Close())
+			must(l.Start("w1"))(t)
+			time.Sleep(10 * time.Second)
+			l.expect(frozen, false, 0)
+
+			// A resume that comes before the runner is done must reach the containers too.
+			check(t, l.Node("w1").Close())
+			must(l.Start("w1"))(t)
+			check(t, l.resume())
+			time.Sleep(10 * time.Second)
 			l.expect("", true, 0)
 		})
 	}

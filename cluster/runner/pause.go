@@ -11,7 +11,8 @@ type PauseFunc = func(ctx context.Context, paused bool) error
 // has returned. A later call replaces the function. Default: Pods.Pause returns errors.ErrUnsupported.
 //
 // Run must still stop a paused container when its context ends, and at Kill. A container that Run detaches from stays
-// paused, and the next node process says again which state it wants.
+// paused, and the next node process says again which state it wants. That process waits a minute for PauseWith, or
+// without a limit once Run has called [Agent.HoldProbes] or [RunContainers].
 func (r Running) PauseWith(pause PauseFunc) {
 	if agent, fromNode := r.Agent.(interface{ PauseWith(PauseFunc) }); fromNode {
 		agent.PauseWith(pause)

@@ -94,7 +94,7 @@ func (rc *reconciler) markIfPaused(run *podrun.Run) {
 	rc.mu.Unlock()
 
 	if mayBeFrozen(pause) {
-		run.MarkPaused(true)
+		run.BeginPaused()
 	}
 }
 

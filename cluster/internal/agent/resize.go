@@ -154,7 +154,7 @@ func (rc *reconciler) listSizedRuns(row *workload.Pod) (whole *podrun.Run, runs 
 		return nil, nil, errUnsettled
 	case whole == nil:
 		return nil, nil, nil
-	case restart == nil, g == nil && needsGroup(row) && whole.ContainerRunner() != nil: // it is only just beginning
+	case restart == nil, g == nil && needsGroup(row) && mayBeginGroup(whole): // it is only just beginning
 		return nil, nil, errUnsettled
 	case g == nil:
 		return whole, []sizedRun{{row.MainName(), whole, restart, mayRestart}}, nil
@@ -184,6 +184,12 @@ func (s sizedRun) needsRestart(has, next workload.ContainerSize) bool {
 
 func hasSameAmounts(a, b map[string]int64) bool {
 	return a["cpu"] == b["cpu"] && a["memory"] == b["memory"]
+}
+
+// mayBeginGroup reports whether the pod's runner has called RunContainers, or may still do so. That call also settles
+// the run, so in the other order both checks could miss it, and the run would be taken for that of a container.
+func mayBeginGroup(whole *podrun.Run) bool {
+	return !whole.IsSettled() || whole.ContainerRunner() != nil
 }
 
 // checkWantedSize returns why the runs could not take the size that the pod waits for.

@@ -23,6 +23,8 @@ type pausing struct {
 	thawed   chan struct{} // closed when holds is 0 again; nil while it is
 	since    time.Time     // when holds has left 0
 	total    time.Duration // of the earlier epochs
+
+	isInherited bool // an earlier program of the node may have frozen the container
 }
 
 func (p *pausing) hold() {
@@ -79,6 +81,25 @@ func (r *Run) MarkPaused(paused bool) {
 		r.pausing.release()
 	}
 	r.pausing.isPaused = paused
+}
+
+// BeginPaused is MarkPaused for a run whose runner has not been called yet.
+func (r *Run) BeginPaused() {
+	r.MarkPaused(true)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pausing.isInherited = r.running.Resumed
+}
+
+// frozenSettleTime is settleTime for a container that may be frozen already. If its runner were wrongly taken for one
+// that cannot pause, the pod would count as running, and nobody would thaw the container.
+const frozenSettleTime = time.Minute
+
+func (r *Run) awaitsPauseWith() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.pausing.isInherited && r.pausing.set == nil && time.Since(r.Since()) < frozenSettleTime
 }
 
 // IsPaused returns what MarkPaused was last given.

@@ -38,12 +38,16 @@ func (r *Run) CanResize() bool {
 // settleTime is how long a runner that never calls Started gets for its call of ResizeWith.
 const settleTime = 2 * time.Second
 
-// IsSettled reports whether the runner has had its chance to call ResizeWith.
+// IsSettled reports whether the runner has had its chance to call ResizeWith and PauseWith.
 func (r *Run) IsSettled() bool {
 	if chans.IsClosed(r.started) {
 		return true
 	}
-	return !r.IsStarting() && (r.CanResize() || time.Since(r.Since()) > settleTime)
+	if r.IsStarting() || r.awaitsPauseWith() {
+		return false
+	}
+
+	return r.CanResize() || time.Since(r.Since()) > settleTime
 }
 
 // Resize gives the run's own container the amounts of p.
