@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231234609-723649b0752b
+	github.com/clusterparts/clusterparts v0.0.0-20270101014132-bcc87c51838e
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/google/nftables v0.3.0
 	github.com/hashicorp/memberlist v0.7.0

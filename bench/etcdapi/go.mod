@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231234609-723649b0752b
+	github.com/clusterparts/clusterparts v0.0.0-20270101014132-bcc87c51838e
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270101011654-fb8b592a1ca7
 	go.etcd.io/etcd/api/v3 v3.7.3

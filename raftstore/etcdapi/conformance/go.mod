@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/anishathalye/porcupine v1.3.1
-	github.com/clusterparts/clusterparts v0.0.0-20261231234609-723649b0752b
+	github.com/clusterparts/clusterparts v0.0.0-20270101014132-bcc87c51838e
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270101011654-fb8b592a1ca7
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/v3 v3.7.3

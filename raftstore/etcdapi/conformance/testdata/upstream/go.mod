@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261231234609-723649b0752b
+	github.com/clusterparts/clusterparts v0.0.0-20270101014132-bcc87c51838e
 	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270101011654-fb8b592a1ca7
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
