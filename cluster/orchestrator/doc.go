@@ -20,6 +20,6 @@
 // settings there.
 //
 // https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/extending.md explains a whole program, and
-// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/manual.md has the built-in commands and
-// settings.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/manual.md has the built-in commands, and
+// leads to the settings.
 package orchestrator

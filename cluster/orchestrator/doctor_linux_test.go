@@ -160,8 +160,8 @@ func TestRunbookCheckAMachine(t *testing.T) {
 
 	server.succeeds("iptables -P FORWARD DROP", "")
 	server.start("orchestrator up")
-	openRunbook(t, "machines.md", "Check a machine", machines...).follow()
-	openRunbook(t, "machines.md", "Firewalls", machines...).follow()
+	openRunbook(t, "doctor.md", "Check a machine", machines...).follow()
+	openRunbook(t, "doctor.md", "Firewalls", machines...).follow()
 }
 
 func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
