@@ -114,7 +114,7 @@ func (m *Members) memberlistConfig(n *swimNode) *memberlist.Config {
 	mc.SuspicionMult = cfg.timing.suspicionMult
 	mc.PushPullInterval = cfg.timing.pushPull
 	mc.ProbeInterval, mc.ProbeTimeout, mc.GossipInterval = cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipInterval
-	mc.EnableCompression = false // packets are small, and the transport inspects them
+	mc.EnableCompression = false // packets are small, and the transport refuses compressed ones
 	mc.HandoffQueueDepth = 4096
 	mc.UDPBufferSize = 1400 - n.transport.env.Overhead()
 	mc.Delegate, mc.Events, mc.Ping, mc.Alive = in, in, in, in
@@ -186,7 +186,11 @@ func (n *swimNode) DialTimeout(addr string, timeout time.Duration) (net.Conn, er
 }
 
 func (n *swimNode) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	return n.transport.dialStream(n.ctx, a.Name, a.Addr, packet.KindGossip, false, timeout)
+	c, err := n.transport.dialStream(n.ctx, a.Name, a.Addr, packet.KindGossip, false, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return n.transport.screenStream(c), nil
 }
 
 func (n *swimNode) PacketCh() <-chan *memberlist.Packet { return n.packets }

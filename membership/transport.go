@@ -143,6 +143,11 @@ func (t *transport) receivePackets() {
 			continue
 		}
 
+		if packet.HasCompressedMessage(b) {
+			t.drops.countDrop(packet.Malformed, from)
+			continue
+		}
+
 		node := t.node.Load()
 		node.inbox.inspectReceived(b)
 		select {
@@ -191,7 +196,7 @@ func (t *transport) routeStream(c *trackedStream) {
 
 	if kind == packet.KindGossip {
 		select {
-		case node.streams <- s:
+		case node.streams <- t.screenStream(s):
 			return // memberlist closes it
 		case <-node.ctx.Done():
 		}
@@ -200,6 +205,11 @@ func (t *transport) routeStream(c *trackedStream) {
 	}
 
 	_ = s.Close()
+}
+
+// screenStream must wrap each stream that memberlist reads, whichever side has dialed.
+func (t *transport) screenStream(c net.Conn) net.Conn {
+	return packet.ScreenStream(c, func() { t.drops.countDrop(packet.Malformed, c.RemoteAddr()) })
 }
 
 // serverHandshake returns the plaintext side of an inbound stream, or tells the client why it is refused.

@@ -3,21 +3,25 @@ package packet
 import (
 	"encoding/binary"
 	"hash/crc32"
+	"iter"
 	"net/netip"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
 // The types of the memberlist messages that we read or create. Their numbers and fields are part of memberlist's
-// protocol. If they changed anyway, suspicions would no longer be reported, and Close would take as long as a probe.
+// protocol, so they are the same in each version of the module.
 const (
 	PingMsg     = 0
 	AckMsg      = 2
 	SuspectMsg  = 3
 	AliveMsg    = 4
 	DeadMsg     = 5
+	pushPullMsg = 6
 	compoundMsg = 7
+	compressMsg = 9
 	hasCRCMsg   = 12
+	errorMsg    = 13
 )
 
 // MemberlistMessage has the fields that we read from those messages.
@@ -46,18 +50,26 @@ func ForEachMessage(p []byte, want func(kind byte) bool, f func(kind byte, m Mem
 		return
 	}
 
-	if len(p) < 2 || len(p) < 2+2*int(p[1]) {
-		return
+	for part := range compoundParts(p) {
+		visitMessage(part, want, f)
 	}
+}
 
-	lens, parts := p[2:2+2*int(p[1])], p[2+2*int(p[1]):]
-	for ; len(lens) > 0; lens = lens[2:] {
-		n := int(binary.BigEndian.Uint16(lens))
-		if n > len(parts) {
+// compoundParts yields the parts of a compound message. As in memberlist, the parts before a truncated one count.
+func compoundParts(p []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		if len(p) < 2 || len(p) < 2+2*int(p[1]) {
 			return
 		}
-		visitMessage(parts[:n], want, f)
-		parts = parts[n:]
+
+		lens, parts := p[2:2+2*int(p[1])], p[2+2*int(p[1]):]
+		for ; len(lens) > 0; lens = lens[2:] {
+			n := int(binary.BigEndian.Uint16(lens))
+			if n > len(parts) || !yield(parts[:n]) {
+				return
+			}
+			parts = parts[n:]
+		}
 	}
 }
 
