@@ -20,6 +20,11 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
+const (
+	votedForKey     = "LastVoteCand" // Raft's key for the candidate of its last vote
+	hiddenCandidate = "\x00"         // no node's ID, and not nil, which would let Raft vote again
+)
+
 // errNotFound means that a key is missing. Raft recognizes it by its text.
 var errNotFound = errors.New("not found")
 
@@ -304,11 +309,19 @@ func (l *Store) Set(key, value []byte) error {
 	return nil
 }
 
-// Get returns a value.
+// Get returns a value, but hides whom this node last voted for.
+//
+// Raft stores a vote in two writes, first the term and then the candidate. A crash between them leaves the new term
+// with the candidate of an earlier vote. Raft would repeat that vote without comparing the logs, and could elect a node
+// that lacks committed entries. With the candidate hidden, Raft refuses every further request in the vote's term. That
+// delays no election, because a candidate asks only once in a term.
 func (l *Store) Get(key []byte) ([]byte, error) {
 	v, ok := l.wal.Stable(string(key))
 	if !ok {
 		return nil, errNotFound
+	}
+	if string(key) == votedForKey {
+		return []byte(hiddenCandidate), nil
 	}
 	return v, nil
 }
