@@ -184,7 +184,7 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	}
 
 	pm.changing = true // a later pass sees the result
-	const index = 0    // of the configuration to change: any, because raft 1.8 does not report it
+	const index = 0    // of the configuration to change: any, because Raft does not report it
 	id, addr, wait := raft.ServerID(step.ID), datadir.RaftAddress(step.Addr, step.ID), pm.node.cfg.HeartbeatTimeout
 	switch step.Kind {
 	case autopilot.AddLearner:

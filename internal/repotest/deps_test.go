@@ -25,11 +25,12 @@ import (
 
 const module = "github.com/clusterparts/clusterparts"
 
-// linked is the number of modules that each package may link, excluding this module.
+// linked is the number of modules that each package may link, excluding this module. go-metrics counts twice: at the
+// version in heldVersions, hashicorp/go-metrics forwards to armon/go-metrics.
 var linked = map[string]int{
 	"":                     1,
 	"raftstore":            14,
-	"membership":           15,
+	"membership":           16,
 	"scheduler":            1,
 	"scheduler/loop":       1,
 	"service":              1,
@@ -44,10 +45,10 @@ var linked = map[string]int{
 	"raftstore/client":     14,
 }
 
-const linkedTogether = 28
+const linkedTogether = 29
 
 // linkedAbove is the same for the packages above the parts.
-var linkedAbove = map[string]int{"cluster/workload": 14, "cluster": 29}
+var linkedAbove = map[string]int{"cluster/workload": 15, "cluster": 30}
 
 // parts are the packages that never import one another. Each includes its subpackages.
 var parts = []string{"raftstore", "membership", "scheduler", "service", "dns", "netpolicy"}

@@ -8,7 +8,7 @@ import (
 
 // SetHeartbeatHandler installs Raft's fast path for heartbeats, but only for those that change neither term nor role.
 //
-// Raft handles heartbeats on the connection's goroutine, so that a slow disk does not delay them. In raft 1.8 that can
+// Raft handles heartbeats on the connection's goroutine, so that a slow disk does not delay them. That can
 // change the term while the main loop still acts as leader and appends an entry, now under the new leader's term. Two
 // different entries then have the same index and term, and this node's state diverges for good. So a change of term or
 // role is left to the new leader's first request with entries, which the main loop handles.

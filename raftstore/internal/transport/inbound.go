@@ -16,7 +16,7 @@ var errSnapshotStalled = errors.New("transport: the leader has stopped sending i
 func (t *Transport) Consumer() <-chan raft.RPC { return t.inbound }
 
 // RunInbound passes the peers' requests, except heartbeats, to Raft in order. Call it after Attach; it returns when the
-// node stops. It makes up for four defects of a follower in raft 1.8:
+// node stops. It makes up for four defects of a follower in raft 1.7 and 1.8:
 //
 //   - It rejects a request that begins before its own log does, and is then sent a snapshot.
 //   - It installs a snapshot that it already has, and drops the entries after it, which it may have acknowledged.

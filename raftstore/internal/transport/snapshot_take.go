@@ -5,7 +5,7 @@ import "github.com/hashicorp/raft"
 // TakeSnapshot makes Raft take a snapshot and truncate its log, and waits for that. While the leader's snapshot is
 // being installed it returns raft.ErrNothingNewToSnapshot.
 //
-// Raft 1.8 lets the two overlap, and takes the one that finishes last for the newer. Its last index would then fall
+// Raft lets the two overlap, and takes the one that finishes last for the newer. Its last index would then fall
 // below what this node has acknowledged, as if the directory had been rolled back.
 func (t *Transport) TakeSnapshot() error {
 	select {

@@ -1,5 +1,5 @@
-// Package transport is the Raft transport of a store. It works around defects of raft 1.8 and pushes commits to
-// followers.
+// Package transport is the Raft transport of a store. It works around defects of raft 1.7 and 1.8, and pushes commits
+// to followers.
 package transport
 
 import (
@@ -49,7 +49,7 @@ type Config struct {
 
 // Transport is raft.NetworkTransport with these changes.
 //
-// It has no pipelines. In raft 1.8 a leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if
+// It has no pipelines. A leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if
 // the goroutine that reads the responses has ended. Entries are large, so a second request in flight gained nothing
 // measurable.
 //
@@ -57,7 +57,7 @@ type Config struct {
 // 10 s, and a peer that has returned would wait that long.
 //
 // It caps a request's commit index at the last entry that the request matches. Raft reads the commit index after
-// choosing the entries, and the follower applies it to its whole log (raft 1.8, appendEntries; the paper uses the index
+// choosing the entries, and the follower applies it to its whole log (in appendEntries; the paper uses the index
 // of the last new entry). A deposed leader would then commit entries that only it has, and acknowledge them.
 //
 // It reports a follower's acknowledgement only once the entries are on the leader's own disk: see [logstore.Store].
