@@ -16,7 +16,7 @@ type kubeDifference struct {
 }
 
 // explain returns the cause of a difference that is intended or a matter of chance, or "". The intended differences
-// are in docs/kubernetes/owners.md and workloads.md.
+// are in DESIGN.md, and in docs/kubernetes/owners.md and workloads.md.
 func (d kubeDifference) explain() string {
 	switch {
 	case d.meetsWaitingPod():
