@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	mdns "github.com/miekg/dns"
 )
 
@@ -121,7 +123,9 @@ func (f *zoneFile) parseEntry(entry string) error {
 	case directive == "$ORIGIN" || directive == "$TTL":
 		h, err := f.parseOwner(strings.TrimSpace(entry) + "\n@")
 		f.origin, f.ttl, f.fixedTTL = h.Name, h.Ttl, f.fixedTTL || directive == "$TTL"
-		return err
+		if err != nil {
+			return f.explainRefusal(strings.TrimSpace(entry)+"\n@ TXT x", err)
+		}
 	case directive == "$GENERATE" || directive == "$INCLUDE":
 		f.addEntry(entry)
 	case entry[0] != ' ' && entry[0] != '\t':
@@ -139,7 +143,8 @@ func (f *zoneFile) parseEntry(entry string) error {
 func (f *zoneFile) addOwnedEntry(owner, entry string) {
 	if strings.ContainsFunc(entry[:max(strings.IndexAny(entry, " \t"), 0)], isInvisible) {
 		f.owner = ""
-		f.skipRecord(fmt.Errorf("the name has an invisible character: %+.60q", entry))
+		cause := cmp.Or(pasted.Describe(entry), "remove it")
+		f.skipRecord(fmt.Errorf("the name has an invisible character: %+.60q: %s", entry, cause))
 		return
 	}
 
@@ -164,7 +169,7 @@ func isInvisible(r rune) bool { return r > unicode.MaxASCII && !unicode.IsPrint(
 func (f *zoneFile) addEntry(entry string) []mdns.RR {
 	rrs, err := f.parseRecords(entry)
 	if err != nil {
-		f.skipRecord(err)
+		f.skipRecord(f.explainRefusal(entry, err))
 	}
 
 	for _, rr := range rrs {
@@ -174,6 +179,19 @@ func (f *zoneFile) addEntry(entry string) []mdns.RR {
 	}
 
 	return rrs
+}
+
+// explainRefusal replaces an error of parseRecords whose cause is a code fence or an invisible character.
+func (f *zoneFile) explainRefusal(text string, err error) error {
+	cause := pasted.Blame(text, func(mended string) bool {
+		_, err := f.parseRecords(mended)
+		return err == nil
+	})
+	if cause == "" {
+		return err
+	}
+
+	return errors.New(cause)
 }
 
 // parseOwner returns the name and TTL that a record would have after text, which ends in its owner.

@@ -82,6 +82,8 @@ func TestLoadPartial(t *testing.T) {
 		"a TXT x\nb TXT (x":              "line 2",
 		"not a zone file":                "line 1",
 		"\xff\xfea\x00b":                 "UTF-16",
+		"www IN A\u00a0192.0.2.1":        "no-break space",
+		"```dns":                         "Markdown code fence",
 		"www\u00a0IN A 192.0.2.1":        "invisible",
 	} {
 		if _, err := z.LoadPartial(strings.NewReader(file)); !strings.Contains(fmt.Sprint(err), want) {

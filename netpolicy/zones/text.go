@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
@@ -182,6 +183,17 @@ func (p *parser) addLineFault(line int, field, reason string) {
 
 func (p *parser) parseLine(n int, line string) {
 	words := strings.Fields(line)
+	before := len(p.faults)
+	p.parseWords(n, words, line)
+
+	// Any Unicode space separates words, so only what is within a word can be to blame.
+	if cause := pasted.Describe(strings.Join(words, " ")); cause != "" {
+		p.faults = p.faults[:before]
+		p.addSyntaxFault(n, "", cause)
+	}
+}
+
+func (p *parser) parseWords(n int, words []string, line string) {
 	switch {
 	case slices.Equal(words, zoneHeader):
 		p.parseRow = p.parseZoneRow

@@ -244,3 +244,20 @@ func TestParseFilesAsEditorsSaveThem(t *testing.T) {
 		}
 	}
 }
+
+func TestPastedTextIsNamedWithItsLine(t *testing.T) {
+	for last, want := range map[string]string{
+		"\tname: a":           "line 5: a tab",
+		"\u00a0\u00a0name: a": "line 5: a no-break space",
+		"```":                 "line 5: a Markdown code fence",
+	} {
+		var got error
+		for _, err := range Parse("a.yaml", []byte("kind: Pod\n---\nkind: Secret\nmetadata:\n"+last)) {
+			got = err
+		}
+
+		if got == nil || !strings.Contains(got.Error(), want) {
+			t.Errorf("%q gives %v; want %s", last, got, want)
+		}
+	}
+}

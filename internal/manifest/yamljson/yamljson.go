@@ -1,5 +1,6 @@
-// Package yamljson converts YAML to JSON as kubectl does, but refuses duplicate keys, and aliases that would fill the
-// memory. It is apart from package manifest, so that those who read only JSON do not link it.
+// Package yamljson converts YAML to JSON as kubectl does, but refuses duplicate keys, invisible characters in the
+// structure, and aliases that would fill the memory. It is apart from package manifest, so that those who read only
+// JSON do not link it.
 package yamljson
 
 import (
@@ -11,6 +12,8 @@ import (
 
 	goyaml "go.yaml.in/yaml/v2"
 	"sigs.k8s.io/yaml"
+
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 const (
@@ -30,10 +33,16 @@ func NewConverter() func(document []byte) ([]byte, error) {
 			left, err := measure(document, room+len(document))
 			room = max(min(room, left), 0)
 			if err != nil {
-				return nil, err
+				return nil, pasted.CheckYAML(document, err)
 			}
 		}
-		return convert(document)
+
+		data, err := convert(document)
+		if err := pasted.CheckYAML(document, err); err != nil {
+			return nil, err
+		}
+
+		return data, nil
 	}
 }
 
