@@ -74,7 +74,7 @@ func TestPageInChromium(t *testing.T) {
 		"/ 8 GiB")
 	b.Await(`document.querySelectorAll(".node .tile.Ready").length === 4`)
 	b.AwaitText("#sets", "shop/web Deployment 3/3 ready ✓ Complete", "shop/db StatefulSet")
-	b.AwaitText("#pods", "ml/train", "Pending", "cpu", "shop/db-0 ● Ready", "127.")
+	b.AwaitText("#pods", "ml/train", "Pending", "CPUs; the largest node has 4.", "shop/db-0 ● Ready", "127.")
 	b.AwaitText("#services", "shop/web ClusterIP 127.96.", "8080/TCP", "3/3 ready")
 	b.AwaitText("#reach", "1 policy", "Checked in user space", "shop/web 3 pods 5432 ✓ all", "other addresses ✕")
 	b.AwaitText("#events", "Ready pod shop/db-0")
@@ -88,7 +88,10 @@ func TestPageInChromium(t *testing.T) {
 		Pod:  workload.Pod{Requests: map[string]int64{"memory": 1 << 40}},
 	}))(t)
 	b.AwaitText("#sets tbody tr", "z/huge Job 0/1 done · 1 pending", "memory", "In trouble")
-	b.AwaitText("#summary", "4 of 6 ready", "1 succeeded")
+	b.AwaitText("#summary", "4 of 6 ready", "1 succeeded", "Workloads", "1 in trouble")
+	for _, section := range []string{"#sets", "#pods", "#events"} {
+		b.AwaitText(section, "Needs 1024 GiB of memory; the largest node has 8 GiB.")
+	}
 
 	for _, key := range []string{"z/done", "z/huge"} {
 		must(n.Sets.Delete(ctx, key))(t)

@@ -99,10 +99,12 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 
 		grantInDefault(c, "tenant", `{apiGroups: ["*"], resources: ["*"], verbs: ["*"]}`)
 		for query, want := range map[string]string{
-			"default":                         "sets pods services routes volumes images events load services.endpoints",
-			"":                                "",
-			"default-2":                       "",
-			"default&view=pod/default/mine-0": "pods events load detail.pod",
+			"default":                           "sets pods services routes volumes images events load services.endpoints",
+			"":                                  "",
+			"default-2":                         "",
+			"default&view=pod/default/mine-0":   "pods events load detail.pod",
+			"default&view=set/default/mine":     "pods events load detail.set",
+			"default&view=set/default-2/theirs": "",
 			"default&view=set/StatefulSet/default/mine":     "pods events load detail.set",
 			"default&view=pod/default-2/theirs-0":           "",
 			"default&view=set/StatefulSet/default-2/theirs": "",
@@ -212,7 +214,7 @@ func TestConsoleInChromium(t *testing.T) {
 	b.Call("Page.navigate", nil, "url", serveOnLoopback(c.As())+"/ui")
 	b.Await(`!$("#login").hidden && !!($("#token").value = "wrong")`)
 	b.Click("#login button")
-	b.AwaitText("#login", "does not accept")
+	b.AwaitText("#login", "does not accept", "clusterparts", "orchestrator token login")
 	b.Problems = slices.DeleteFunc(b.Problems, func(p string) bool {
 		return strings.Contains(p, "status of 401") || strings.Contains(p, "favicon")
 	})

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -88,6 +89,8 @@ func errorOf(exit keeper.Exit, oomCause string) error {
 			exit.Code, "ContainerStatusUnknown",
 			"it has ended, and its exit status is lost because the keeper had died",
 		}
+	case exit.Code <= 128: // no signal has ended it
+		return &exitError{exit.Code, "", events.PlainExitMessage(exit.Code)}
 	}
 
 	return &exitError{exit.Code, "", describeCode(exit.Code) + "; its log has its output"}

@@ -56,7 +56,7 @@ var rooms = map[string]string{
 	"internal/view":      "workload state",
 	"internal/heartbeat": "state internal/schema internal/ipam internal/timing internal/trust",
 	"internal/leader":    "workload state internal/schema internal/timing internal/view",
-	"internal/page":      "workload state internal/usage internal/view",
+	"internal/page":      "workload state internal/events internal/usage internal/view",
 
 	"internal/link":      "",
 	"internal/feed":      "workload state internal/keyring internal/schema internal/trust",

@@ -151,6 +151,11 @@ const (
 	NewImageMessage = "its image was changed"
 )
 
+// PlainExitMessage is the message of a container's exit of which only the code is known.
+func PlainExitMessage(code int) string {
+	return fmt.Sprintf("exit status %d; its log has its output", code)
+}
+
 // IsPlannedRestart reports whether the message of a pod, a container or an exit is about a restart without a failure.
 func IsPlannedRestart(message string) bool {
 	return strings.HasSuffix(message, ResizedMessage) || strings.HasSuffix(message, NewImageMessage)

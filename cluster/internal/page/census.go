@@ -23,6 +23,8 @@ type census struct {
 	inView map[string]bool       // by the key of each pod that has an event; only for the view of one object
 	nodes  map[string]*nodePods  // only those that are shown
 	images map[string]*pageImage // nil unless they are shown
+
+	troubled map[string]podRef // by set: the first of its pods that wait or are not ready
 }
 
 // takeCensus also counts the pods of some nodes.
@@ -33,6 +35,7 @@ func (s *snapshot) takeCensus(q query, nodes []*pageNode) *census {
 		shown:    firstPods{limit: maxShownPods},
 		measured: firstPods{limit: maxMeasuredPods},
 		inView:   s.podsWithEvents(q),
+		troubled: map[string]podRef{},
 		nodes:    map[string]*nodePods{},
 	}
 	for _, node := range nodes {
@@ -79,6 +82,12 @@ func (c *census) addPod(key string, pod *workload.Pod) {
 	}
 	if _, hasEvents := c.inView[key]; hasEvents {
 		c.inView[key] = true
+	}
+
+	if p.set != "" && (p.state == podNotReady || p.state == podPending) {
+		if first, found := c.troubled[p.set]; !found || comparePods(p.podRef, first) < 0 {
+			c.troubled[p.set] = p.podRef
+		}
 	}
 
 	for _, word := range c.words {

@@ -45,6 +45,10 @@ type pageContainer struct {
 	Restarts int       `json:"restarts"`
 	Message  string    `json:"message,omitempty"`
 	Exit     *pageExit `json:"exit,omitempty"` // of its last run
+
+	// These are as in pagePod.
+	Problem     string `json:"problem,omitempty"`
+	Explanation string `json:"explanation,omitempty"`
 }
 
 type pageExit struct {
@@ -75,11 +79,12 @@ func (s *snapshot) describeDetail(q query, nodes []*pageNode, c *census) *pageDe
 	switch q.kind {
 	case "pod":
 		if p := s.findPod(q.name); p != nil && q.mayList(podResource) && q.covers(q.name) {
-			d.Pod, labels = p.describeWhole(q.hasLogin), p.pod.Labels
+			d.Pod, labels = p.describeWhole(s.describePod(q, p), q.hasLogin), p.pod.Labels
 		}
 	case "set":
 		if found := s.visibleSets(q); len(found) > 0 {
 			d.Set = found[0].describeWhole()
+			d.Set.Explanation = s.explainSet(q, &found[0], c)
 		}
 	case "node":
 		if len(nodes) > 0 {
@@ -91,11 +96,16 @@ func (s *snapshot) describeDetail(q query, nodes []*pageNode, c *census) *pageDe
 		}
 	}
 
+	noun := q.kind
+	if noun == "set" {
+		noun = "workload"
+	}
+
 	switch isMissing := d.Pod == nil && d.Set == nil && d.Node == nil; {
 	case isMissing && q.hasLogin:
-		d.Unavailable = "There is no such " + q.kind + " among those that your roles and the chosen namespace show."
+		d.Unavailable = "There is no such " + noun + " among those that your roles and the chosen namespace show."
 	case isMissing:
-		d.Unavailable = cmp.Or(s.unloaded, "This node knows no such "+q.kind+".")
+		d.Unavailable = cmp.Or(s.unloaded, "This node knows no such "+noun+".")
 	case q.hasLogin:
 		for _, key := range slices.Sorted(maps.Keys(labels))[:min(len(labels), maxShownInView)] {
 			d.Labels = append(d.Labels, clipText(key+"="+labels[key]))
@@ -113,10 +123,10 @@ func (set *pageSet) describeWhole() *setDetail {
 	return d
 }
 
-func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
+func (p *listedPod) describeWhole(summary pagePod, hasLogin bool) *podDetail {
 	pod := p.pod
 	d := &podDetail{
-		pagePod:    p.describe(),
+		pagePod:    summary,
 		ReadySince: pod.Status.ReadySince,
 		Claims:     clipDetails(pod.Claims, clipText),
 		Requests:   pageAmounts{pod.Requests["cpu"], pod.Requests["memory"]},
@@ -142,7 +152,10 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 			item.State = summarizeContainerState(s)
 			item.Restarts = s.Restarts
 			item.Message = clipText(s.Message)
+			item.Problem, item.Explanation = problemOf(s), explainContainer(s)
 			exit = s.Exit
+		} else {
+			item.Problem = summary.Problem
 		}
 
 		switch {

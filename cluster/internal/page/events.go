@@ -7,20 +7,27 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-func (s *snapshot) describeEvents(q query, c *census) pageList[state.Event] {
+type pageEvent struct {
+	state.Event
+	Explanation string `json:"explanation,omitempty"` // the page shows it in place of Message
+}
+
+func (s *snapshot) describeEvents(q query, c *census) pageList[pageEvent] {
 	if !q.mayList(eventResource) {
-		return forbiddenList[state.Event]()
+		return forbiddenList[pageEvent]()
 	}
 
 	all := keepIf(s.events, func(e *state.Event) bool { return c.hasInView(e.Object) && q.showsEvent(e) })
 	shown := all[max(len(all)-maxShownEvents, 0):]
 	slices.Reverse(shown)
 
-	for i := range shown {
-		shown[i].Message = clipText(shown[i].Message)
+	items := make([]pageEvent, len(shown))
+	for i, e := range shown {
+		items[i] = pageEvent{e, s.explainEvent(q, &e)}
+		items[i].Message = clipText(e.Message)
 	}
 
-	return newPageList(len(all), shown)
+	return newPageList(len(all), items)
 }
 
 // podsWithEvents returns the entries of census.inView, all false.

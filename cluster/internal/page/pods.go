@@ -20,6 +20,10 @@ type pagePod struct {
 	Created  time.Time    `json:"created,omitzero"`
 	Message  string       `json:"message,omitempty"`
 
+	// The page shows these in place of State and Message.
+	Problem     string `json:"problem,omitempty"`
+	Explanation string `json:"explanation,omitempty"`
+
 	Taken     bool      `json:"taken,omitempty"` // from Set
 	Protected bool      `json:"protected,omitempty"`
 	Expires   time.Time `json:"expires,omitzero"`
@@ -109,7 +113,7 @@ func (s *snapshot) describePods(q query, c *census) (pageList[pagePod], *pageLoa
 	var items []pagePod
 	for _, ref := range c.shown.sorted() {
 		if p := s.findPod(ref.key); p != nil {
-			items = append(items, p.describe())
+			items = append(items, s.describePod(q, p))
 		}
 	}
 
@@ -123,21 +127,25 @@ func (s *snapshot) describePods(q query, c *census) (pageList[pagePod], *pageLoa
 	return list, s.measureLoad(c, list.Items)
 }
 
-func (p *listedPod) describe() pagePod {
-	s := &p.pod.Status
+func (s *snapshot) describePod(q query, p *listedPod) pagePod {
+	status := &p.pod.Status
+	_, problem := p.findProblem()
+
 	return pagePod{
-		Key:        p.key,
-		Set:        p.set,
-		State:      p.state.String(),
-		Node:       p.node,
-		Addrs:      s.Addrs,
-		Restarts:   s.Restarts,
-		Created:    s.Created,
-		Message:    clipText(p.message()),
-		Taken:      s.Taken != nil,
-		Protected:  p.pod.Protected,
-		Expires:    p.pod.Expires,
-		Unenforced: clipDetails(s.Unenforced, clipText),
+		Key:         p.key,
+		Set:         p.set,
+		State:       p.state.String(),
+		Node:        p.node,
+		Addrs:       status.Addrs,
+		Restarts:    status.Restarts,
+		Created:     status.Created,
+		Message:     clipText(p.message()),
+		Problem:     problem,
+		Explanation: s.explainPod(q, p),
+		Taken:       status.Taken != nil,
+		Protected:   p.pod.Protected,
+		Expires:     p.pod.Expires,
+		Unenforced:  clipDetails(status.Unenforced, clipText),
 	}
 }
 
@@ -163,10 +171,12 @@ func (p *listedPod) matchesWord(word string) bool {
 	}
 
 	message := p.message()
+	_, problem := p.findProblem()
 	for _, text := range [...]string{
 		p.key,
 		p.node,
 		p.state.String(),
+		problem,
 		p.set,
 		message[:min(len(message), maxShownBytes)],
 	} {

@@ -24,9 +24,12 @@ type pageSet struct {
 	Unread    []string   `json:"unread,omitempty"`
 	Object    pageObject `json:"object,omitzero"` // none for an application's row
 
-	created   raftstore.Revision
-	started   time.Time
-	templates []workload.TemplateStatus
+	Explanation string `json:"explanation,omitempty"` // the page shows it in place of Message
+
+	hasOwnFailure bool // Message is not just about a pod
+	created       raftstore.Revision
+	started       time.Time
+	templates     []workload.TemplateStatus
 }
 
 // pageObject is what Kubernetes' API calls a set.
@@ -76,7 +79,7 @@ func (n *sources) explainMissingReplica(rows string) string {
 // listSets puts those in trouble first. It reads the local replica, since only the node that leads has a cache of the
 // statuses.
 func (n *sources) listSets() pageList[pageSet] {
-	if why := n.explainMissingReplica("sets"); why != "" {
+	if why := n.explainMissingReplica("workloads"); why != "" {
 		return unavailableList[pageSet](why)
 	}
 
@@ -104,6 +107,8 @@ func (n *sources) listSets() pageList[pageSet] {
 			created:   s.Created,
 			started:   s.Started,
 			templates: s.Templates,
+			hasOwnFailure: s.State == workload.Invalid || s.State == workload.JobFailed || s.Refusal != "" ||
+				s.Memory.Failure != "",
 		}
 		if len(s.Templates) > 0 {
 			set.Revision = s.Templates[len(s.Templates)-1].Number
@@ -136,6 +141,35 @@ func (s scope) showsSet(set *pageSet) bool {
 	return s.showsGlobal(anyResource)
 }
 
+// resolveSetName lets an address name any set as namespace/name, or as kind/namespace/name.
+func (s *snapshot) resolveSetName(q query) string {
+	kind, key, _ := strings.Cut(q.name, "/")
+
+	var workloads, autoscalers []string
+	for i := range s.sets.Items {
+		set := &s.sets.Items[i]
+		isMeant := set.Object.Key == q.name || set.Object.Key == key && strings.EqualFold(set.Object.Kind, kind)
+		switch {
+		case !q.showsSet(set):
+		case set.Name == q.name:
+			return set.Name
+		case isMeant && set.Object.Kind == "HorizontalPodAutoscaler": // it often has the name of its workload
+			autoscalers = append(autoscalers, set.Name)
+		case isMeant:
+			workloads = append(workloads, set.Name)
+		}
+	}
+
+	switch {
+	case len(workloads) > 0:
+		return slices.Min(workloads) // the order of the list changes with the sets' states
+	case len(autoscalers) > 0:
+		return autoscalers[0]
+	}
+
+	return q.name
+}
+
 func (s *snapshot) visibleSets(q query) []pageSet {
 	all := keepIf(s.sets.Items, func(set *pageSet) bool {
 		return (q.kind == "" || set.Name == q.name) && q.showsSet(set)
@@ -146,7 +180,7 @@ func (s *snapshot) visibleSets(q query) []pageSet {
 	return all
 }
 
-func (s *snapshot) describeSets(q query) pageList[pageSet] {
+func (s *snapshot) describeSets(q query, c *census) pageList[pageSet] {
 	if !q.mayListAny(setResources) {
 		return forbiddenList[pageSet]()
 	} else if s.sets.Unavailable != "" {
@@ -158,9 +192,16 @@ func (s *snapshot) describeSets(q query) pageList[pageSet] {
 		return s.Trouble || s.State != workload.Complete
 	}))
 
-	list.States = map[string]int{}
+	for i := range list.Items {
+		list.Items[i].Explanation = s.explainSet(q, &list.Items[i], c)
+	}
+
+	list.States, list.Troubled = map[string]int{}, map[string]int{}
 	for i := range all {
 		list.States[string(all[i].State)]++
+		if all[i].Trouble {
+			list.Troubled[string(all[i].State)]++
+		}
 	}
 
 	return list

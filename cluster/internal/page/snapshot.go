@@ -18,6 +18,7 @@ type snapshot struct {
 	unloaded string     // why there is no View, or ""
 
 	nodes    []*pageNode
+	largest  map[string]int64 // see largestOffers
 	sets     pageList[pageSet]
 	services []pageService
 	routes   pageList[pageRoute]
@@ -41,6 +42,7 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 	}
 
 	s.nodes = n.listNodes(v, peers)
+	s.largest = largestOffers(s.nodes)
 	if v == nil {
 		s.unloaded = n.explainMissingView()
 		s.sets, s.routes = unavailableList[pageSet](s.unloaded), unavailableList[pageRoute](s.unloaded)
@@ -65,6 +67,10 @@ func (s *snapshot) describeState(q query) pageState {
 		p.Store, p.Leader, p.Waiting, p.Restricted = nil, "", "", true
 	}
 
+	if q.kind == "set" {
+		q.name = s.resolveSetName(q)
+	}
+
 	nodes, matchingNodes := s.chooseNodes(q)
 	pods := s.takeCensus(q, nodes)
 
@@ -76,7 +82,7 @@ func (s *snapshot) describeState(q query) pageState {
 	}
 
 	p.Nodes = s.describeNodes(q, nodes, matchingNodes, pods)
-	p.Sets = s.describeSets(q)
+	p.Sets = s.describeSets(q, pods)
 	p.Services = s.describeServices(q)
 	p.Volumes = s.describeVolumes(q)
 	p.Images = describeImages(q, pods)

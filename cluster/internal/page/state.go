@@ -65,7 +65,7 @@ type pageState struct {
 	Pods     pageList[pagePod]     `json:"pods"`
 	Services pageList[pageService] `json:"services,omitzero"`
 	Reach    pageReach             `json:"reach,omitzero"`
-	Events   pageList[state.Event] `json:"events"` // the newest first
+	Events   pageList[pageEvent]   `json:"events"` // the newest first
 	Store    *pageStore            `json:"store,omitempty"`
 	Routes   pageList[pageRoute]   `json:"routes,omitzero"`
 	Volumes  pageList[pageVolume]  `json:"volumes,omitzero"`
@@ -78,7 +78,8 @@ type pageState struct {
 // pageList is the part of a list that is shown.
 type pageList[T any] struct {
 	Total       int            `json:"total"`
-	States      map[string]int `json:"states,omitempty"` // of the total
+	States      map[string]int `json:"states,omitempty"`   // of the total
+	Troubled    map[string]int `json:"troubled,omitempty"` // the sets among States that are in trouble
 	Filter      string         `json:"filter,omitempty"`
 	Omitted     int            `json:"omitted"`               // they pass the filter, but are not among the items
 	Unavailable string         `json:"unavailable,omitempty"` // why the list is unknown

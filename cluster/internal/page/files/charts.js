@@ -52,5 +52,5 @@ function drawCharts(state) {
     chart(state, "CPU", { cpu: "busy" }, formatCores, "cores", covered),
     chart(state, "Memory", { memory: "busy" }, formatBytes, "", covered),
     chart(state, "Requests through the gateway", { requests: "good", errors: "bad" }, formatDecimal, "a second",
-      traffic && (traffic.errors ? `${formatDecimal(traffic.errors)} fail` : "none fails")));
+      traffic && (traffic.errors ? `${formatDecimal(traffic.errors)} errors a second` : "no errors")));
 }

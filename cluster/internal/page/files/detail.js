@@ -2,13 +2,13 @@
 "use strict";
 
 function drawSubject({ cluster, detail: { pod, set, node, unavailable } }) {
-  const name = set?.object?.key ?? view.slice(view.indexOf("/") + 1), message = unavailable ?? (pod ?? set)?.message;
-  const kind = set ? set.object?.kind ?? set.kind : { pod: "Pod", set: "Set", node: "Node" }[view.split("/")[0]];
+  const name = set?.object?.key ?? view.slice(view.indexOf("/") + 1);
+  const kind = set ? set.object?.kind ?? set.kind : { pod: "Pod", set: "Workload", node: "Node" }[view.split("/")[0]];
   document.title = `${name} · ${cluster}`;
   draw("subject-title",
     element("p.muted", element("a", { href: "#" }, "Overview"), " › ", pod?.set && [viewLink("set", pod.set, pod.set), " › "], kind),
-    element("div.heading", element("h2", keyWithNamespace(name)), pod && badge(pod.state), set && setBadge(set), node?.state && badge(node.state)),
-    message && element("p.message", message));
+    element("div.heading", element("h2", keyWithNamespace(name)), pod && stateBadge(pod), set && setBadge(set), node?.state && badge(node.state)),
+    messageLine(pod ?? set ?? { message: unavailable }));
 }
 
 const factList = (facts) => element("dl", Object.entries(facts).map(([name, value]) => value && fact(name, value)));
@@ -30,7 +30,7 @@ function setFacts(state, set) {
   const [bar, words] = setProgress(state, set), count = (n) => bar && formatCount(n ?? 0);
   return [factList({
     "Wanted": count(set.replicas), "Ready": count(set.ready), "Available": count(set.available), "Up to date": count(set.updated),
-    "Taken": set.taken > 0 && count(set.taken), "Revision": set.revision, "Age": formatAge(state, set.started), "Not read": set.unread?.join(", "),
+    "Taken": set.taken > 0 && count(set.taken), "Revision": set.revision, "Age": formatAge(state, set.started), "Ignored fields": set.unread?.join(", "),
   }), element("div.inset", bar, element("p.detail", words.join(" · ")))];
 }
 
@@ -39,13 +39,14 @@ function drawFacts(state) {
   draw("facts", node ? nodeCard(state, node) : element("div.panel", pod ? podFacts(state, pod) : setFacts(state, set)));
 }
 
-function containerRow(state, { name, role, image, message, exit, restarts, state: word }) {
+function containerRow(state, container) {
+  const { name, role, image, exit, restarts } = container;
   return element("tr",
-    element("td.name", name, " ", role && role !== "main" && tag(role), image && element("p.address", image), message && element("p.message", message),
+    element("td.name", name, " ", role && role !== "main" && tag(role), image && element("p.address", image), messageLine(container),
       exit && element(exit.code ? "p.message" : "p.detail", `Ended ${formatAge(state, exit.time)} ago with code ${exit.code}`,
         exit.reason && ` (${exit.reason})`, exit.message && `: ${exit.message}`),
       exit?.output && element("p.address", exit.output)),
-    element("td", badge(word)), element("td.number", formatCount(restarts)));
+    element("td", stateBadge(container)), element("td.number", formatCount(restarts)));
 }
 
 function drawParts(state) {

@@ -6,7 +6,7 @@ const looks = {
   Ready: ["good", "●"], Up: ["good", "●"], alive: ["good", "●"], Complete: ["good", "✓"], Succeeded: ["quiet", "✓"],
   Served: ["good", "●"], Unserved: ["warn", "!"], Starting: ["busy", "◐"], Progressing: ["busy", "◐"],
   Pending: ["warn", "○"], NotReady: ["warn", "!"], suspect: ["warn", "!"], Paused: ["quiet", "‖"],
-  Bound: ["good", "●"], Stopping: ["quiet", "–"], Away: ["quiet", "–"],
+  InTrouble: ["warn", "!"], Bound: ["good", "●"], Stopping: ["quiet", "–"], Away: ["quiet", "–"],
   Failed: ["bad", "✕"], JobFailed: ["bad", "✕"], Stalled: ["bad", "!"], Invalid: ["bad", "✕"],
   Down: ["bad", "!"], Lost: ["bad", "✕"], failed: ["bad", "✕"],
 };
@@ -104,6 +104,11 @@ function badge(state, text = spellState(state)) {
   return element(`span.badge.${tone}`, element("span.sign", { "aria-hidden": true }, sign), text);
 }
 
+// The node's plain words come first. The stored message stays at hand as a tooltip.
+const stateBadge = ({ state, problem }) => badge(state, problem);
+const messageLine = ({ message, explanation }) =>
+  explanation ? element("p.message", { title: message }, explanation) : message && element("p.message", message);
+
 const tag = (text, tone = "quiet") => element(`span.tag.${tone}`, text);
 const meter = (...parts) => element("div.meter", { "aria-hidden": true },
   parts.map(([tone, share]) => element(`span.${tone}`, { share })));
@@ -135,7 +140,7 @@ function table(columns, rows) {
 }
 
 // listBody draws a list, or says why there is none, and says what the node has left out.
-function listBody(list, noun, drawItems, hint = "Those in trouble are kept.") {
+function listBody(list, noun, drawItems, hint = "Those in trouble come first.") {
   if (list.unavailable) return element("p.empty", list.unavailable);
   if (!list.items.length) return element("p.empty", list.filter ? `No ${noun} matches.` : `No ${noun}s.`);
   return [drawItems(list.items), list.omitted > 0 && element("p.note", `${countOf(list.omitted, `more ${noun}`)} not shown. ${hint}`)];

@@ -23,7 +23,8 @@ function drawSummary({ nodes, pods, sets, services, store, leader, node, restric
   draw("summary",
     share("Nodes", nodes, ["Up", "Starting", "Away", "Down", "Lost"]),
     share("Pods", pods, podStates),
-    share("Sets", sets, ["Complete", "Progressing", "Paused", "Stalled", "JobFailed", "Invalid"]),
+    share("Workloads", { ...sets, states: countShownStates(sets) },
+      ["Complete", "Progressing", "InTrouble", "Paused", "Stalled", "JobFailed", "Invalid"]),
     share("Services", services, ["Served", "Unserved"]),
     !restricted && element("div.panel.card", element("h2", "Leaders"),
       store ? [leaderLine("Controllers", leader), leaderLine("Store", store.leader)] : element("p.muted", "This node has no store.")));
@@ -43,7 +44,7 @@ function nodeCard(state, node) {
       node.store && tag(`store ${node.store}`, node.store === "leader" ? "busy" : "quiet"),
       node.state && node.gossip && tag(`gossip ${node.gossip}`, node.gossip === "alive" ? "quiet" : lookOf(node.gossip)[0]),
       node.draining ? tag("draining", "warn") : node.cordoned && tag("cordoned", "warn"),
-      node.braked && tag("braked", "bad"),
+      node.braked && tag("eviction delayed", "bad"),
       troubles.map((text) => tag(text, "warn")), node.taints?.map((text) => tag(text))),
     node.runsPods && element("div.resources", resources.items.map((r) => [
       muted(r.name), meter([r.requested > 0.9 * r.offered ? "warn" : "busy", r.requested / r.offered]),
@@ -55,7 +56,7 @@ function nodeCard(state, node) {
         return element(`a.${tileClass(pod.state)}`, { title: label, "aria-label": label, href: viewAddress("pod", pod.key), tabindex: -1 });
       }),
       pods.omitted > 0 && muted({ title: formatStates(pods.states, podStates) }, `+${formatCount(pods.omitted)}`),
-      !pods.total && !pods.forbidden && node.state && muted(node.runsPods ? "No pods" : "Takes no pods")),
+      !pods.total && !pods.forbidden && node.state && muted(node.runsPods ? "No pods" : "Does not run pods")),
     node.message && element("p.message", node.message));
 }
 
@@ -95,20 +96,32 @@ function setProgress(state, set) {
     available < ready ? [...words, `${formatCount(available)} available`] : words];
 }
 
+// A set in one of these states is shown as "In trouble" if its pods are, both in the list and in the summary.
+const hopefulStates = ["Progressing", "Complete"];
+
+function countShownStates({ states, troubled }) {
+  const counts = { ...states, InTrouble: 0 };
+  for (const state of hopefulStates.filter((s) => troubled?.[s])) {
+    counts[state] -= troubled[state];
+    counts.InTrouble += troubled[state];
+  }
+  return counts;
+}
+
 function setBadge({ kind, state, trouble }) {
-  if (trouble && (state === "Progressing" || state === "Complete")) return badge("NotReady", "In trouble");
+  if (trouble && hopefulStates.includes(state)) return badge("InTrouble");
   return kind === "CronJob" && state === "Complete" ? badge("Complete", "Scheduled") : badge(state);
 }
 
 function drawSets(state) {
-  draw("sets", heading("Sets", muted(formatCount(state.sets.total))), listBody(state.sets, "set", (sets) =>
-    table([["Set"], ["Rollout"], ["State"]], sets.map((set) => {
+  draw("sets", heading("Workloads", muted(formatCount(state.sets.total))), listBody(state.sets, "workload", (sets) =>
+    table([["Workload"], ["Rollout"], ["State"]], sets.map((set) => {
       const [bar, words] = setProgress(state, set);
       return element("tr",
         element("td.name", viewLink("set", set.name, keyWithNamespace(set.object?.key ?? set.name)),
           element("p.detail", set.object?.kind ?? set.kind, set.revision > 1 && ` · revision ${set.revision}`)),
-        element("td.progress", bar, element("p.detail", words.join(" · ")), set.message && element("p.message", set.message),
-          set.unread && element("p.detail", `Not read: ${set.unread.join(", ")}`)),
+        element("td.progress", bar, element("p.detail", words.join(" · ")), messageLine(set),
+          set.unread && element("p.detail", `Ignored fields: ${set.unread.join(", ")}`)),
         element("td", setBadge(set)));
     }))));
 }
@@ -126,9 +139,9 @@ function drawPods(state) {
     table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ...measured ? [["Cores", "number.wide"], ["Memory", "number.wide"]] : [],
       ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
       element("tr",
-        element("td.name", viewLink("pod", pod.key), podTerms(state, pod), pod.message && element("p.message", pod.message),
+        element("td.name", viewLink("pod", pod.key), podTerms(state, pod), messageLine(pod),
           pod.unenforced && element("p.detail", `Not enforced: ${pod.unenforced.join(", ")}`)),
-        element("td", badge(pod.state), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
+        element("td", stateBadge(pod), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
         element("td", pod.node ? viewLink("node", pod.node) : muted("–")),
         element("td.address.wide", pod.addrs?.map((addr) => element("p", addr))),
         measured && element("td.cpu.number.wide", pod.usage?.cpu === undefined ? muted("–") : formatDecimal(pod.usage.cpu / 1000)),
@@ -150,7 +163,7 @@ function drawServices({ services }) {
 }
 
 function reachCell(cell, from, to) {
-  const words = { all: "every port", none: "denied", some: cell.ports?.join(", ") }[cell.allows] ?? "not up to policies";
+  const words = { all: "every port", none: "denied", some: cell.ports?.join(", ") }[cell.allows] ?? "policies do not apply";
   const content = { all: "✓ all", none: "✕", some: cell.ports?.map((port) => element("p", port.replace(/\/TCP$/, ""))) }[cell.allows] ?? "·";
   const label = `${from.names.join(", ")} → ${to.names.join(", ")}: ${words}`;
   return element(`td.allows-${cell.allows || "nothing"}`, { title: label, "aria-label": words }, content);
@@ -190,8 +203,8 @@ function drawEvents({ events }) {
     element("ol.scroll", { tabindex: 0 }, items.map((e) => element("li",
       element("time.detail", { datetime: e.time }, formatClock(e.time)),
       element("div", element(e.warning ? "b.warning" : "b", e.warning && "! ", spellState(e.reason)), " ",
-        eventObject(e.object), " ", muted(e.message))))),
-  "The newest are kept."));
+        eventObject(e.object), " ", muted(e.explanation ?? e.message))))),
+  "The newest are shown."));
 }
 
 function drawStore({ store }) {
@@ -202,10 +215,10 @@ function drawStore({ store }) {
       fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)),
       fact("Revision", formatCount(store.revision)), fact("Keys", formatCount(store.keys)), fact("Leases", formatCount(store.leases)),
       fact("Size", [formatBytes(store.size), store.quota > 0 && muted(` of ${formatBytes(store.quota)}`)])),
-    store.advice && element("p.message", store.advice),
+    store.advice && element("p.message.inset", store.advice),
     listBody(store.peers, "peer", (peers) => table([["Peer"], ["Address"], ["Role"]], peers.map((p) => element("tr",
       element("td.name", p.name), element("td.address", p.addr), element("td", tag(p.role, p.role === "leader" ? "busy" : "quiet"))))),
-    "Voters are kept."));
+    "Voters come first."));
 }
 
 function drawRoutes({ routes }) {
@@ -215,7 +228,7 @@ function drawRoutes({ routes }) {
         element("td.name", keyWithNamespace(r.key), element("p.detail", r.kind), r.problems?.map((text) => element("p.message", text))),
         element("td", (r.hosts ?? ["*"]).map((host) => element("p.code", host)), r.services && element("p.detail", `→ ${r.services.join(", ")}`)),
         element("td.number.wide", r.traffic ? formatDecimal(r.traffic.requests) : muted("–"),
-          r.traffic?.errors > 0 && element("p.message", `${formatDecimal(r.traffic.errors)} fail`)),
+          r.traffic?.errors > 0 && element("p.message", `${formatDecimal(r.traffic.errors)} errors/s`)),
         element("td", badge(r.state)))))));
 }
 

@@ -56,7 +56,7 @@ function actionsOfNode({ name, cordoned, draining }) {
     drain: may("list", { resource: "pods" }) && may("create", { resource: "pods", subresource: "eviction" }) && {
       label: "Drain", question: `Drain ${name}?`, run: (signal) => cordon(true).then(() => evictPods(name, signal)),
       text: "It is cordoned, and all pods except those of DaemonSets are evicted within their budgets. Their emptyDir volumes are lost, " +
-        "and a pod without a set may not come back. The drain goes on while this dialog is open.",
+        "and a pod that belongs to no workload may not come back. The drain goes on while this dialog is open.",
     },
   };
 }
