@@ -24,8 +24,19 @@ var alsoBuilds = map[string][]string{
 	releasesDir + "/e26a5092/programs/commands":    {"examples/orchestrator"},
 	releasesDir + "/e26a5092/programs/directories": {"examples/orchestrator"},
 
+	releasesDir + "/00292731/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
+	releasesDir + "/00292731/programs/directories": {"examples/sandbox"},
+	releasesDir + "/00292731/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
+	releasesDir + "/00292731/programs/tools": {
+		"examples/gateway", "examples/quickstart", "examples/shards",
+		"cluster/container/examples/platform", "raftstore/etcdapi/etcdkv",
+	},
+
 	"cluster/apiserver/apitest/assets/kube-apiserver": {"cluster/apiserver/apitest/assets/*"},
 }
+
+// archiveTest measures the main module's archive, which a file of any kind can enlarge.
+const archiveTest = ".ci/gate/archive"
 
 // printPackages prints the folders that choose selects for the files in which the working tree differs from the commit
 // base. Without a base it prints all.
@@ -142,7 +153,8 @@ func (g graph) edited(changed []string) []string {
 
 // affected returns the packages whose code or tests may behave differently after a change to these files.
 func (g graph) affected(changed []string) []string {
-	code, tests := map[string]bool{}, map[string]bool{}
+	code := map[string]bool{}
+	tests := map[string]bool{archiveTest: len(changed) > 0}
 	markBelow := func(top string) {
 		for dir := range g {
 			if top == "." || strings.HasPrefix(dir+"/", top+"/") {
