@@ -88,6 +88,8 @@ func (s *Service) decodeOwner(f *manifest.Faults) {
 
 // annotationsWithOwner is the reverse of decodeOwner. A node of an earlier version keeps annotations when it rewrites a
 // service.
+//
+// compat: v0.2.0
 func (s *Service) annotationsWithOwner() map[string]string {
 	if s.Owner == "" {
 		return s.Annotations

@@ -96,6 +96,7 @@ func (w *worker) checkLeaderIsKnown(ctx context.Context) error {
 	defer cancel()
 
 	waiting, err := uplink.Call(ctx, w.uplink, workerapi.StoreWaiting, workerapi.None{})
+	// compat: v0.3.0
 	isOlderServer := errors.Is(err, raftstore.ErrVersion)
 	switch {
 	case isOlderServer && !w.heartbeat.LeaseEnd().IsZero():

@@ -169,6 +169,7 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 					found, err := m.callMember(ctx, "", e.addr, rpcRequest{method: methodGetName, wire: in.self})
 					if err == nil && string(found) == e.wire || errors.Is(err, ErrUnanswered) {
 						// An older member lacks the method.
+						// compat: v0.2.0
 						in.markPresent(seq)
 					}
 				})

@@ -128,6 +128,7 @@ func (c *clientCall) serveOnce(ctx context.Context) error {
 
 // ticketsSince returns the log index for new tickets, or 0 if the cluster takes none.
 func (c *clientCall) ticketsSince() uint64 {
+	// compat: v0.2.0
 	if v := c.store.node.fsm.View(); v.Version >= mvcc.TicketVersion {
 		return v.Applied
 	}

@@ -79,6 +79,7 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 	}
 
 	seats, err := pm.askForSeats(ctx, false)
+	// compat: v0.3.0
 	if errors.Is(err, ErrVersion) {
 		return true, nil
 	}
@@ -120,6 +121,7 @@ func (s *Store) CheckForget(ctx context.Context, name string) error {
 func (pm *peerManager) checkRemoval(ctx context.Context, id datadir.NodeID) error {
 	objection, err := pm.askLeader(ctx, rpc.KindCheckForget, []byte(id))
 	switch {
+	// compat: v0.3.0
 	case errors.Is(err, ErrVersion): // the decision is left to Forget
 		return nil
 	case err == nil && len(objection) > 0:
@@ -150,6 +152,7 @@ func (pm *peerManager) askLeader(ctx context.Context, kind byte, question []byte
 		answer, err := pm.askLeaderOnce(ctx, kind, question)
 
 		// An older leader denies a restricted node each call that it does not know.
+		// compat: v0.3.0
 		if rpc.IsRefusedCall(err) || kind == rpc.KindQuorum && errors.Is(err, ErrDenied) {
 			return nil, fmt.Errorf("%w: the leader runs an older version", ErrVersion)
 		}
@@ -259,6 +262,7 @@ func (pm *peerManager) answerAsLeader(
 		return autopilot.AppendSeats(nil, autopilot.Seats(view, from)), nil
 	case !autopilot.Removable(view, leaving):
 		// In the body, because older nodes answer an unknown call with rpc.Refused.
+		// compat: v0.3.0
 		return []byte("no majority would be left"), nil
 	}
 

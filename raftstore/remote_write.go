@@ -65,6 +65,7 @@ func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 	switch {
 	case since == 0 && w.isInDoubt:
 		return errElsewhere // the server is behind
+	// compat: v0.2.0
 	case since == 0: // the cluster has an older node
 		return exchange(ctx, s, changesStore, w.request, w.reply)
 	case !w.isInDoubt:

@@ -206,6 +206,7 @@ func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if err != nil {
 		return err
 	}
+	// compat: v0.2.0
 	if v.Version < mvcc.TicketVersion {
 		return fmt.Errorf("%w: AdvanceRevision needs all nodes to be upgraded", ErrVersion)
 	}

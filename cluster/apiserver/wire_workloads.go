@@ -48,6 +48,7 @@ func (w *wiring) wireWorkloads() error {
 	}
 
 	// A server of an earlier version may hold the election of the other controllers.
+	// compat: v0.3.0
 	w.loops["election of the admitter"] = func(ctx context.Context) error {
 		return w.lead(ctx, "admitter", func(ctx context.Context) { w.runLoops(ctx, admitting) })
 	}

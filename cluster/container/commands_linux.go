@@ -346,6 +346,7 @@ func nameCommand(id string, err error) error {
 // callForCommands is acrossKeepers for a call that needs keeper.FeatureCommands.
 func (t *target) callForCommands(ctx context.Context, call func() error) error {
 	return t.acrossKeepers(ctx, func() error {
+		// compat: v0.3.0
 		has, err := t.keeper.Has(keeper.FeatureCommands)
 		if err != nil {
 			return err

@@ -46,6 +46,7 @@ func (t *target) checkFreezer() error {
 		return fmt.Errorf("the node has no cgroup that can freeze the container: %w", errors.ErrUnsupported)
 	}
 
+	// compat: v0.3.0
 	has, err := t.keeper.Has(keeper.FeatureFreeze)
 	if err == nil && !has {
 		return fmt.Errorf("the node's container supervisor is of an earlier release: %w", errors.ErrUnsupported)

@@ -42,6 +42,7 @@ func (c *containerRun) fillImageVolumes(ctx context.Context, b *bundle) error {
 }
 
 func (c *containerRun) pinImage(ctx context.Context, v workload.Volume) (pinnedImage, error) {
+	// compat: v0.3.0
 	isKnown, err := c.keeper.Has(keeper.FeatureImageVolumes)
 	if err != nil {
 		return pinnedImage{}, err

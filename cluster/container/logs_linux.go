@@ -16,6 +16,7 @@ type loggingAgent interface {
 
 // openLog returns where the keeper is to put the container's output. The caller closes the File, which may be nil.
 func (c *containerRun) openLog() (log keeper.Log, err error) {
+	// compat: v0.3.0
 	writesRecords, err := c.keeper.Has(keeper.FeatureRecords)
 	if err != nil {
 		return log, err

@@ -40,6 +40,7 @@ func (m *linuxMachine) findUsersObstacle(r runner.Running) (string, error) {
 		return err.Error(), nil
 	}
 
+	// compat: v0.3.0
 	knowsUsers, err := m.keeper.Has(keeper.FeatureUsers)
 	if err != nil {
 		return "", err

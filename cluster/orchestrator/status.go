@@ -99,6 +99,7 @@ func checkQuorum(ctx context.Context, n *Node) (raftstore.Quorum, error) {
 	defer cancel()
 
 	quorum, err := n.Store.CheckQuorum(ctx)
+	// compat: v0.3.0
 	if errors.Is(err, raftstore.ErrVersion) {
 		return raftstore.Quorum{}, nil
 	}

@@ -60,6 +60,7 @@ func (f tableFactory) findOpenDNS(tx *raftstore.Tx) (string, error) {
 		return "", nil
 	}
 
+	// compat: v0.3.0
 	return fmt.Sprintf("upgrade or restart the nodes that run an earlier version, or have joined through one: %.200s",
 		strings.Join(nodes, ", ")), nil
 }

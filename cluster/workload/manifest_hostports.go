@@ -65,6 +65,8 @@ func (p *Pod) exportChosenHostPorts() string {
 
 // checkServersReadHostPortsTx refuses to add AnnotationHostPorts to a set while a server of an earlier version could
 // lead, and make the set's pods without those ports. Either manifest may be nil.
+//
+// compat: v0.3.0
 func checkServersReadHostPortsTx(tx *raftstore.Tx, old, m *json.RawMessage) error {
 	asks := func(m *json.RawMessage) bool { return m != nil && bytes.Contains(*m, []byte(AnnotationHostPorts)) }
 	if !asks(m) || asks(old) {

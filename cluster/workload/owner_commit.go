@@ -288,6 +288,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 
 		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be
 		// placed again and again.
+		// compat: v0.2.0
 		s := row.Value.Status
 		hasStarted := s.Node != "" && len(s.Addrs) > 0
 		if changes.Status.Memory.Failure != "" && hasStarted && !p.Finished() && s.Stop != Delete {

@@ -46,6 +46,7 @@ func (p Pod) Paused() bool {
 
 // currentPause ignores what a server of an earlier version leaves in the row when the pod moves.
 func (s *PodStatus) currentPause() PauseStatus {
+	// compat: v0.3.0
 	if s.Pause == nil || s.Pause.Placement != s.Placement {
 		return PauseStatus{Placement: s.Placement}
 	}
@@ -105,6 +106,8 @@ func (t *Pods) setPaused(ctx context.Context, key string, wanted bool) error {
 }
 
 // checkNodePauses refuses a request that a node of an earlier version would never answer.
+//
+// compat: v0.3.0
 func (t *Pods) checkNodePauses(ctx context.Context, key string) error {
 	row, err := t.raw.Get(ctx, key)
 	name := row.Value.Status.Node

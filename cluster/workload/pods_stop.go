@@ -142,6 +142,7 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 		return nil
 	}
 
+	// compat: v0.3.0
 	_, _ = tx.Get(disruptionsKey) // only for the conflict
 	tx.Put(disruptionsKey, []byte(p.Key()))
 

@@ -141,6 +141,7 @@ func (t *Pods) ResizeTx(tx *raftstore.Tx, key string, to Size) error {
 		r := *cmp.Or(p.Status.Resize, &ResizeStatus{Written: p.Size()})
 		if !p.fitsSize(r.Written) || !p.fitsSize(*cmp.Or(r.Wanted, r.present())) {
 			// A server of an earlier version has put another pod, and kept the status that it does not know.
+			// compat: v0.3.0
 			r = ResizeStatus{Generation: r.Generation, Written: p.Size()}
 			p.Status.Resize = nil
 		}

@@ -221,6 +221,7 @@ func (x *stockIndex) checkServers() error {
 		return nil
 	}
 
+	// compat: v0.3.0
 	names := strings.Join(slices.Sorted(maps.Keys(x.oldServers)), ", ")
 	return fmt.Errorf("a release without pools runs on %s: %w", names, raftstore.ErrVersion)
 }

@@ -216,6 +216,8 @@ func (n nodeRow) rankClosing() int {
 
 // isOldServer reports whether the node may lead with a release that ignores Pod.Expires, Pod.Protected and
 // AnnotationHostPorts.
+//
+// compat: v0.3.0
 func (n nodeRow) isOldServer() bool {
 	s := &n.Status
 	return !s.Worker && s.State != "Lost" && s.PoolsSession != s.Session

@@ -76,6 +76,8 @@ func deleteTakeRecordTx(tx *raftstore.Tx, podKey string) {
 }
 
 // sweepTakeRecords deletes the records whose pods were removed by an earlier release, or through the bare store.
+//
+// compat: v0.3.0
 func sweepTakeRecords(ctx context.Context, env *Env) error {
 	for record, err := range env.Store.Range(ctx, raftstore.Range{Prefix: takeRecordPrefix}, raftstore.Local()) {
 		if err != nil {

@@ -43,6 +43,7 @@ func (s *Set) nearMisses() []manifest.Fault {
 // change.
 func (s *Set) templateHash() string {
 	p := s.Pod
+	// compat: v0.2.0
 	if s.Manifest != nil { // it has the name, and leaders of earlier releases should find the same hash
 		p.Container = ""
 	}

@@ -174,6 +174,7 @@ func (s authService) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*
 	}
 
 	// This changes nothing, and fails exactly while the cluster has a node from before users and roles.
+	// compat: v0.2.0
 	if err := s.store.AdvanceRevision(ctx, 0); errors.Is(err, raftstore.ErrVersion) {
 		return nil, errOlderNodes
 	} else if err != nil {

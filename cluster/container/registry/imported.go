@@ -70,6 +70,7 @@ func (t serverTransport) findImported(ctx context.Context, name, tagOrDigest str
 
 	switch response.StatusCode {
 	case http.StatusOK:
+	// compat: v0.3.0
 	case http.StatusForbidden: // a server of a version without imports
 		return "", nil
 	default:

@@ -155,6 +155,7 @@ func (r *Registry) verifyCopies(
 		copies[id] = 0
 		for i, name := range names {
 			size, hasFile := sizes[i][id]
+			// compat: v0.3.0
 			isEarlierVersion := errors.Is(errs[i], errNoCopy) // it cannot list its files, so the row is believed
 			if slices.Contains(row.Holders, name) && (hasFile && size == row.Size || isEarlierVersion) {
 				copies[id]++

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
+// compat: v0.3.0
 var errHostPortsDropped = errors.New("cluster: the node's server has not stored the host ports that the node has " +
 	"chosen; a server of an earlier version does not")
 

@@ -120,6 +120,7 @@ func (rc *reconciler) reportStatus() {
 		p := rc.pod
 
 		// A server of an earlier version drops the fields that it does not know, so the row may lag for good.
+		// compat: v0.3.0
 		rc.reporting = alive && (wait > 0 || !rc.reported) && rc.rowLags()
 		rc.reported = true
 		lags := rc.reporting

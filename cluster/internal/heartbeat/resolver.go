@@ -11,6 +11,8 @@ import (
 
 // registerResolverTx notes that a node enforces netpolicy.ClusterPolicy.RestrictDNS. A worker of an earlier version
 // would ignore such a policy, and is refused while one exists.
+//
+// compat: v0.3.0
 func (r *Row) registerResolverTx(tx *raftstore.Tx, node Registration, lease raftstore.LeaseID) error {
 	if node.RestrictsDNS {
 		tx.Put(schema.RestrictingDNS+r.Node, nil, raftstore.OnLease(lease))

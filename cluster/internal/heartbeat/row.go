@@ -333,6 +333,7 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
 				r.moveResolverMarkTx(tx, lease.ID)
 			}
+			// compat: v0.3.0
 			if first && !i.Status.Worker { // or the server would count as one of an earlier version
 				tx.Put(schema.Admitting+r.Node, nil, raftstore.OnLease(lease.ID))
 			}

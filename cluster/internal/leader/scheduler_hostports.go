@@ -11,6 +11,8 @@ import (
 
 // These labels are only on the scheduler's copies. They keep a pod with a host port of 0 from the nodes of earlier
 // versions, which would run the pod without that port.
+//
+// compat: v0.3.0
 const (
 	labelNeedsHostPorts = "clusterparts.github.io/needs-host-ports"
 	labelNoHostPorts    = "clusterparts.github.io/no-host-ports"

@@ -37,6 +37,8 @@ type reply struct {
 }
 
 // refusal knows ErrUnknownRequest by its text, which is all that earlier versions send.
+//
+// compat: v0.3.0
 func (r reply) refusal() error {
 	if r.Error == ErrUnknownRequest.Error() {
 		return ErrUnknownRequest

@@ -18,6 +18,8 @@ import (
 
 // SessionRequest is the name of the request with a Target for one call of a session. The name differs from [Request]
 // so that an earlier version refuses the call, and does not run a command as another user than was asked for.
+//
+// compat: v0.3.0
 const SessionRequest = "session"
 
 // The methods of a session.

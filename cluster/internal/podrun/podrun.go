@@ -285,6 +285,8 @@ func (r *Run) OpenLog() (*os.File, error) {
 }
 
 // LogRotation is for a keeper of containers before v0.4.0, which rotates the file of OpenLog.
+//
+// compat: v0.3.0
 func (r *Run) LogRotation() podlog.Rotation { return r.log.Rotation() }
 
 // LogTarget returns where the keeper of containers is to log this run. That is below root, unless root is empty or

@@ -32,6 +32,7 @@ func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn
 
 	target := podexec.Target{Pod: podKey, Placement: pod.Status.Placement, Container: container.Name}
 	conn, err := c.cfg.Dial(ctx, pod.Status.Node, podexec.SessionRequest, target)
+	// compat: v0.3.0
 	if errors.Is(err, peer.ErrUnknownRequest) {
 		return nil, fmt.Errorf("%w: node %s is too old for sessions", raftstore.ErrVersion, pod.Status.Node)
 	}

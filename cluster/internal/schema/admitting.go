@@ -12,6 +12,8 @@ const Admitting = prefix + "admitting/"
 
 // ServersWithoutAdmissionTx returns the names of the running servers of an earlier version. As the leader, such a
 // server would create pods that nobody admits, and would delete the pods of a set that is meant to leave them.
+//
+// compat: v0.3.0
 func ServersWithoutAdmissionTx(tx *raftstore.Tx) (names []string) {
 	for row := range ServerRowsTx(tx) {
 		name := strings.TrimPrefix(row.Key, Nodes)

@@ -11,6 +11,8 @@ import (
 const RestrictingDNS = prefix + "restrictingdns/"
 
 // NodesWithOpenDNSTx returns the names of the running nodes of an earlier version, whose resolvers forward every name.
+//
+// compat: v0.3.0
 func NodesWithOpenDNSTx(tx *raftstore.Tx) (names []string) {
 	for lease := range tx.Range(raftstore.Range{Prefix: Leases}) {
 		name := strings.TrimPrefix(lease.Key, Leases)

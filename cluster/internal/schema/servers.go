@@ -80,6 +80,7 @@ func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState
 		if json.Unmarshal(own.Value, &s.Server) == nil && s.ID == row.Status.ID && s.Session == row.Status.Session {
 			s.Registered = own.Mod
 		} else {
+			// compat: v0.2.0
 			s.IsEarlier = true
 		}
 
@@ -114,6 +115,7 @@ func (EarlierServerError) Unwrap() error { return raftstore.ErrVersion }
 // barrier, in vain.
 func CheckVersions(servers []ServerState) error {
 	for _, s := range servers {
+		// compat: v0.2.0
 		if s.IsEarlier && s.State != "Lost" {
 			return EarlierServerError(s.Name)
 		}

@@ -136,6 +136,7 @@ func (v *Volumes) checkPodVolumes(p *workload.Pod, dirs map[string]string) error
 	for _, wanted := range p.EphemeralClaims() {
 		// A server of an earlier version places a pod with any claim of that name. Once the pod has run, a user may
 		// take the claim from the pod, to keep it.
+		// compat: v0.3.0
 		if c := v.cfg.ClaimOf(wanted.Key()); !p.OwnsClaim(c) && p.Status.Phase != workload.Running {
 			return schema.ForeignClaimError(wanted.Key(), c.Owner == wanted.Owner)
 		}

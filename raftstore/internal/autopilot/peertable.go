@@ -177,6 +177,8 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 
 // MarkNameTaken sets NameTaken in a peer's present and future statuses. A peer of an older version does not set it
 // itself.
+//
+// compat: v0.1.0
 func (t *PeerTable) MarkNameTaken(id datadir.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

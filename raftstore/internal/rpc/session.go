@@ -390,6 +390,7 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 		status.Addrs = append(status.Addrs, d.Text())
 	}
 
+	// compat: v0.2.0
 	if len(d.B) > 0 { // an older node ends here
 		status.TicketsSince = d.Uint()
 		s.AdvanceTickets(status.TicketsSince)

@@ -41,6 +41,7 @@ func (t *Transport) refuseRolledBack(id datadir.NodeID, durable, last uint64) er
 	}
 
 	// An older version cannot be stopped. As it goes on voting, it is safer with the entries than without.
+	// compat: v0.1.0
 	t.progress.withPeer(id, func(p *followerProgress) {
 		p.matchIndex, p.knownCommit, p.storedCommit, p.rolledBack = 0, 0, 0, false
 	})

@@ -180,6 +180,7 @@ func (s Sources) measureMachines(ctx context.Context, nodes []*kube.Entry) (map[
 		return machines, err
 	}
 
+	// compat: v0.3.0
 	pods, err := s.Usage(ctx, "")
 	sums := map[string]Machine{}
 	for _, u := range pods {

@@ -86,6 +86,7 @@ func findReport(p *workload.Pod, name string) workload.ContainerStatus {
 	}
 
 	// A node of an earlier version gives no time.
+	// compat: v0.2.0
 	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil
 	if name == p.MainName() {
 		c.Restarts = s.Restarts

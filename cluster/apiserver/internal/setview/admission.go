@@ -69,6 +69,8 @@ func AdmitsPods(tx *raftstore.Tx, c *kube.Change) bool {
 
 // MarkEarlierManifests turns admission on for the manifests that the API server of an earlier version has written, and
 // for the jobs of such CronJobs. It runs until ctx ends or it fails.
+//
+// compat: v0.3.0
 func (v *Views) MarkEarlierManifests(ctx context.Context, store *raftstore.Store) error {
 	for ev, err := range store.Watch(ctx, raftstore.Range{Prefix: manifestPrefix}, raftstore.Local()) {
 		if err != nil {

@@ -14,6 +14,8 @@ import (
 
 // MarkEarlierJobs turns admission on for the jobs that a leader of an earlier version starts for a CronJob with
 // admission. It runs until ctx ends or it fails.
+//
+// compat: v0.3.0
 func (v *Views) MarkEarlierJobs(ctx context.Context, store *raftstore.Store) error {
 	for ev, err := range store.Watch(ctx, raftstore.Range{Prefix: setPrefix}, raftstore.Local()) {
 		if err == nil && ev.Op == clusterparts.Put {

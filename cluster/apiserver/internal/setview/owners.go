@@ -137,6 +137,7 @@ func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Reti
 	}
 
 	if how == workload.ReleasePods {
+		// compat: v0.3.0
 		if earlier := keys.ServersWithoutAdmissionTx(tx); len(earlier) > 0 {
 			return c.Forbid("the server %s runs an earlier version, which would delete the pods; upgrade it first",
 				earlier[0])

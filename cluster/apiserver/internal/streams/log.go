@@ -74,6 +74,7 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 	}
 
 	// A node of an earlier version ignores Since, so copyLines looks at the times too.
+	// compat: v0.3.0
 	if !l.onlyNew {
 		l.Since = l.since
 	}

@@ -19,6 +19,7 @@ type Log struct {
 
 	// Without Records, the bytes of both streams go to File as they come. So it is between a keeper and a node's
 	// program of which one is older than v0.4.0.
+	// compat: v0.3.0
 	File     *os.File
 	Rotation podlog.Rotation // if it is zero, the keeper does not rotate File
 }
