@@ -165,7 +165,8 @@ func (m *podMachine) readMemory() (rss, pss float64, programs int) {
 			for line := range strings.Lines(string(rollup)) {
 				var name string
 				var kib float64
-				if _, _ = fmt.Sscan(line, &name, &kib); name == "Rss:" {
+				_, _ = fmt.Sscan(line, &name, &kib) // the first line has no number
+				if name == "Rss:" {
 					rss += kib * 1024 / 1e6
 				} else if name == "Pss:" {
 					pss += kib * 1024 / 1e6

@@ -37,10 +37,14 @@ func declaresOrAssignsErr(header ast.Stmt) bool {
 		return true
 	}
 
-	return !slices.ContainsFunc(assignment.Lhs, func(target ast.Expr) bool {
-		name := types.ExprString(target)
-		return name != "err" && name != "_"
-	})
+	var assigned []string
+	for _, target := range assignment.Lhs {
+		if name := types.ExprString(target); name != "_" {
+			assigned = append(assigned, name)
+		}
+	}
+
+	return slices.Equal(assigned, []string{"err"})
 }
 
 var (

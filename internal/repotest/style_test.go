@@ -105,6 +105,7 @@ func TestStyleRules(t *testing.T) {
 			refused: []string{
 				"if a = b; c {}", "if f(); c {}", "if n++; c {}", "if v, err = f(); err != nil {}",
 				"if a {} else if a = b; c {}", "switch f(); c {}", "switch f(); c.(type) {}",
+				"if _ = f(); c {}", "if _, _ = f(); c {}", "switch _ = f(); c {}", "switch _ = f(); c.(type) {}",
 			},
 			allowed: []string{"if c {}", "if v, ok := m[k]; ok {}", "if _, err = f(); err != nil {}"},
 		},

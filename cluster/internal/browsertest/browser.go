@@ -70,7 +70,9 @@ func Start(t testing.TB) *Browser {
 		commands.Close() // which ends it
 		replies.Close()
 		defer time.AfterFunc(30*time.Second, func() { _ = cmd.Process.Kill() }).Stop()
-		if _ = cmd.Wait(); t.Failed() {
+
+		_ = cmd.Wait()
+		if t.Failed() {
 			t.Logf("chromium: %s", output.Bytes()[max(output.Len()-1000, 0):])
 		}
 		_ = os.RemoveAll(dir)

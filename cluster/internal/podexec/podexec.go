@@ -326,7 +326,11 @@ func (l *link) passInput(queue <-chan []byte, input *io.PipeWriter, confirms boo
 	for data := range queue {
 		if len(data) == 0 {
 			input.Close()
-		} else if _, _ = input.Write(data); confirms { // the command may have ended
+			continue
+		}
+
+		_, _ = input.Write(data) // the command may have ended
+		if confirms {
 			_ = l.send(kindTaken, nil) // receiveInput notices a broken connection
 		}
 	}

@@ -57,7 +57,9 @@ func (l *podLog) addMark(log fs.FileInfo) error {
 
 	end, at := l.base+log.Size(), info.Size()-info.Size()%markBytes // a full disk may have torn the last
 	var b [markBytes]byte
-	if _, _ = f.ReadAt(b[:], at-markBytes); decodeMark(b[:]).end > end { // a process has truncated the log
+	_, _ = f.ReadAt(b[:], at-markBytes) // without a mark, b stays zero
+
+	if decodeMark(b[:]).end > end { // a process has truncated the log
 		at, err = 0, f.Truncate(0)
 	}
 

@@ -107,7 +107,9 @@ func (c *Client) openSession() error {
 		if err = send(conn, message{Op: opHello}); err == nil {
 			hello, err = receive(conn)
 		}
-		if _ = conn.SetDeadline(time.Time{}); err != nil {
+
+		_ = conn.SetDeadline(time.Time{})
+		if err != nil {
 			conn.Close()
 		}
 	}
