@@ -37,6 +37,8 @@ func (w *wiring) deriveKey(purpose string) []byte {
 // FetchNamespace waits until the worker's data planes have the services, or the attempt has failed; so repeat the call
 // from time to time. FetchNamespace returns at once on a server, on a worker that has fetched the namespace, and on a
 // worker without a server. The only error is ctx's.
+//
+// Deprecated: Only this project's addons need this method, and they fetch their namespaces themselves.
 func (n *Node) FetchNamespace(ctx context.Context, namespace string) error {
 	return n.wiring.fetchNamespace(ctx, namespace)
 }

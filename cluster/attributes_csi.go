@@ -10,6 +10,8 @@ import (
 
 // SetCSIDrivers replaces the CSI drivers that the node reports as registered with it. The node then updates its row.
 // The addon of package cluster/csi calls SetCSIDrivers. Errors: joined *clusterparts.FieldErrors.
+//
+// Deprecated: Use the addon of package cluster/csi, which reports its drivers itself.
 func (n *Node) SetCSIDrivers(drivers []state.NodeDriver) error {
 	return n.wiring.setCSIDrivers(drivers)
 }

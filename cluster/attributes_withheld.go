@@ -11,6 +11,8 @@ import (
 // SetWithheld says how much of a resource the node has beyond what it offers, such as its unhealthy devices: see
 // NodeAttributes.Withheld. The amount is in the units of workload.Pod.Requests, and 0 by default. The node then
 // updates its row. The error is a *clusterparts.FieldError.
+//
+// Deprecated: Only package cluster/container needs this method. Use [Node.SetAttributes] to say what a node offers.
 func (n *Node) SetWithheld(resource string, amount int64) error {
 	return n.wiring.setWithheld(resource, amount)
 }

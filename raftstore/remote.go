@@ -29,6 +29,8 @@ type Remote struct {
 }
 
 // NewRemote is for package client, which has the only source of sessions.
+//
+// Deprecated: Use Open of package raftstore/client.
 func NewRemote(sessions rpc.SessionSource, log *slog.Logger) *Remote {
 	return &Remote{sessions: sessions, life: newLifecycle(log, func() {})}
 }

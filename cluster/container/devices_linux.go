@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/assign"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -40,7 +41,14 @@ func (m *linuxMachine) devicePublisher(node *cluster.Node) func(context.Context)
 	if m.devices == nil {
 		return nil
 	}
-	return m.devices.Publisher(node)
+	return m.devices.Publisher(offeringNode{node})
+}
+
+// offeringNode is an assign.Node.
+type offeringNode struct{ *cluster.Node }
+
+func (n offeringNode) SetWithheld(resource string, amount int64) error {
+	return nodeplumbing.SetWithheld(n.Node, resource, amount)
 }
 
 // deviceLimits returns the container's limits that are numbers of devices.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -247,7 +248,7 @@ func (a *addon) setNodeDrivers(byName map[string]state.NodeDriver) error {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		drivers = append(drivers, byName[name])
 	}
-	return a.node.SetCSIDrivers(drivers)
+	return nodeplumbing.SetCSIDrivers(a.node, drivers)
 }
 
 // withoutPluginLabel leaves the driver's topology, as the kubelet does: the node is still where it was.

@@ -22,6 +22,8 @@ type ParsedManifest struct {
 
 // ParseManifest reads a JSON manifest as [FromManifest] or [PodFromManifest] does, and returns the same
 // errors.
+//
+// Deprecated: Use [FromManifest] or [PodFromManifest].
 func ParseManifest(data json.RawMessage) (*ParsedManifest, error) {
 	m := &ParsedManifest{data: slices.Clone(data)}
 

@@ -338,6 +338,8 @@ func encodeReplicaSet(name string, t TemplateStatus, deployment json.RawMessage,
 // template is its current template. The pods of other kinds stay.
 //
 // Errors: raftstore.ErrNotFound if the set has no such template; the errors of the store.
+//
+// Deprecated: Only the API server needs this function. Delete the ReplicaSet or ControllerRevision there.
 func DeleteRevisionTx(tx *raftstore.Tx, owner, hash string) error {
 	_, s := readStatusTx(tx, owner)
 	i := s.indexOfTemplate(hash)

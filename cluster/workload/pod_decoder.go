@@ -40,6 +40,8 @@ func newPodDecoder() *podDecoder { return &podDecoder{hasher: newTemplateHasher(
 // pods that are alike, several times as fast as package json. Such pods may share their maps and slices, so do not
 // modify the maps and slices. The function caches the templates of sets until the next garbage collection, and is safe
 // for concurrent use.
+//
+// Deprecated: Read pods through [Pods], or decode a row with package json.
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
 	var bare bareDecoder

@@ -23,6 +23,8 @@ func (t *Pods) ReleaseFromSet(
 }
 
 // ReleaseFromSetTx is ReleaseFromSet in a transaction.
+//
+// Deprecated: Use [Pods.ReleaseFromSet].
 func (t *Pods) ReleaseFromSetTx(tx *raftstore.Tx, key string) error {
 	return t.raw.UpdateTx(tx, key, func(p *Pod) error { return p.leaveSetTx(tx) })
 }
@@ -55,6 +57,8 @@ func (p *Pod) leaveSetTx(tx *raftstore.Tx) error {
 // WithoutSet returns the pod as it is after [Pods.ReleaseFromSet]: without Owner, Origin and [LabelSet]. The pod has
 // DeleteOnEviction, since nobody wants another copy of it. A pod that has no set is returned unchanged. WithoutSet does
 // not modify p's maps and slices.
+//
+// Deprecated: Use [Pods.ReleaseFromSet], and read the pod again.
 func (p Pod) WithoutSet() Pod {
 	if p.Origin.Kind == "" {
 		return p

@@ -42,6 +42,8 @@ func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration)
 // HoldTx sets whether a pod's row stays after the pod is deleted and has stopped, as Kubernetes' finalizers need. A pod
 // that is held in this way has finished, and uses no resources of its node. Delete ends the hold. Errors:
 // raftstore.ErrNotFound.
+//
+// Deprecated: Only the API server needs this method. Give the pod a finalizer there.
 func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 	isDeleted := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -101,6 +103,8 @@ const disruptionsKey = Prefix + "disruptions"
 // If a budget selects the pod, DisruptTx reads all pods of the namespace. The transaction conflicts with any eviction,
 // update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; ErrProtected;
 // raftstore.ErrNotFound; the errors of the store.
+//
+// Deprecated: Only the API server needs this method. Create an Eviction there.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {

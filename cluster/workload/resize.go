@@ -236,6 +236,8 @@ func (p *Pod) checkWantedSize() error {
 // GrantResize gives a pod the size that p waits for. The leader calls GrantResize once it has found room on the pod's
 // node. GrantResize does nothing if the pod is gone, has been placed or moved, or has asked for another size since p
 // was read. The only option that is allowed is raftstore.If.
+//
+// Deprecated: Only the leader needs this method. Use [Pods.Resize] to ask for a size.
 func (t *Pods) GrantResize(ctx context.Context, p *Pod, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	if p == nil {
 		return 0, fieldError("Size of", "", "p", "is nil")

@@ -109,6 +109,8 @@ func (c Container) WithSize(s ContainerSize) Container {
 }
 
 // AsWritten returns the pod with the size that it had before its first resize. The status stays as it is.
+//
+// Deprecated: Use [Pod.WithSize] with [ResizeStatus.Written].
 func (p Pod) AsWritten() Pod {
 	if r := p.Status.Resize; r != nil && r.Granted != nil {
 		return p.WithSize(r.Written)

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -70,7 +71,7 @@ func (cfg Config) Copy(ctx context.Context) error {
 		wake:   make(chan struct{}, 1),
 	}
 
-	c.decodePod = workload.NewPodDecoder()
+	c.decodePod = plumbing.NewPodDecoder()
 	for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: slicePrefix, KeysOnly: true}) {
 		if err != nil {
 			return err

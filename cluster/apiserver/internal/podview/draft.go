@@ -12,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -94,7 +95,7 @@ func (s shownSpec) newObject() *kube.Object {
 func (v *view) draftSpec(s *stored) shownSpec {
 	switch t := s.template; {
 	case t.isGone:
-		alone := s.WithoutSet()
+		alone := plumbing.WithoutSet(s.Pod)
 		alone.Gates = slices.DeleteFunc(slices.Clone(s.Gates), func(g string) bool {
 			return g == workload.GateAdmission
 		})
@@ -185,7 +186,7 @@ func (v *view) admitPod(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	if len(meta.Finalizers) > 0 {
-		if err := v.pods.HoldTx(tx, s.Key(), true); err != nil {
+		if err := plumbing.HoldTx(v.pods, tx, s.Key(), true); err != nil {
 			return err
 		}
 	}
@@ -211,9 +212,9 @@ func (v *view) mergeAdmitted(s *stored, o *kube.Object) admitted {
 		manifests[i] = kube.Encode(side.Object)
 	}
 
-	p, err := workload.ChangePodByManifest(*s.Pod, manifests[0], manifests[1])
+	p, err := plumbing.ChangePodByManifest(*s.Pod, manifests[0], manifests[1])
 	if err != nil { // either side may need stand-ins
-		p, err = workload.ChangePodByManifest(*s.Pod,
+		p, err = plumbing.ChangePodByManifest(*s.Pod,
 			kube.AskForStandIns(manifests[0]), kube.AskForStandIns(manifests[1]))
 	}
 

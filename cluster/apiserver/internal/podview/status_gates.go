@@ -10,6 +10,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -123,5 +124,5 @@ func (v *view) putGateConditions(tx *raftstore.Tx, p *workload.Pod, written []co
 		}
 	}
 
-	return v.pods.ReplaceConditionsTx(tx, p.Key(), conditions)
+	return plumbing.ReplaceConditionsTx(v.pods, tx, p.Key(), conditions)
 }

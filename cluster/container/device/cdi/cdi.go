@@ -23,6 +23,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/device"
+	"github.com/clusterparts/clusterparts/cluster/container/device/internal/plumbing"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -119,7 +120,9 @@ func openFollower(cfg Config, log *slog.Logger) (*follower, error) {
 		f.offers[name] = offer
 	}
 
-	cfg.Inventory.ExpandCDIWith(func(names []string) (device.Edits, error) { return readFiles(cfg.Dirs).expand(names) })
+	plumbing.ExpandCDIWith(cfg.Inventory, func(names []string) (device.Edits, error) {
+		return readFiles(cfg.Dirs).expand(names)
+	})
 	if len(cfg.Resources) > 0 {
 		f.update()
 	}
