@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -116,7 +117,7 @@ func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, di
 		if v.HostPath == "" { // the machine mounts nothing there
 			return "rprivate", ""
 		}
-		if tags := propagationOf(dir); !strings.Contains(tags, "shared:") && !strings.Contains(tags, "master:") {
+		if mount := findHostMount(dir); !mount.IsShared && !mount.HasMaster {
 			return "", v.HostPath + " is on a private mount; see mount --make-rshared"
 		}
 		return "rslave", ""
@@ -126,7 +127,7 @@ func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, di
 			return "", "the container is not privileged"
 		case v.HostPath == "" || userns.Current().Nested:
 			return "", "that needs a hostPath, and a node that is root"
-		case !strings.Contains(propagationOf(dir), "shared:"):
+		case !findHostMount(dir).IsShared:
 			return "", v.HostPath + " is not on a shared mount; see mount --make-rshared"
 		}
 		return "rshared", ""
@@ -135,22 +136,21 @@ func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, di
 	return "", "it must be HostToContainer or Bidirectional"
 }
 
-// propagationOf returns the optional fields, and some others, that mountinfo has for the mount of a file.
-func propagationOf(file string) string {
+// findHostMount returns the mount that has a file, or the zero value.
+func findHostMount(file string) mountinfo.Mount {
 	var stat unix.Statx_t
 	if unix.Statx(unix.AT_FDCWD, file, 0, unix.STATX_MNT_ID, &stat) != nil {
-		return ""
+		return mountinfo.Mount{}
 	}
 
-	text, _ := os.ReadFile("/proc/self/mountinfo") // then nothing is known to be shared
-	for line := range strings.Lines(string(text)) {
-		before, _, _ := strings.Cut(line, " - ")
-		if fields := strings.Fields(before); len(fields) > 5 && fields[0] == fmt.Sprint(stat.Mnt_id) {
-			return strings.Join(fields[5:], " ")
+	mounts, _ := mountinfo.ReadOwn() // then nothing is known to be shared
+	for _, m := range mounts {
+		if m.ID == stat.Mnt_id {
+			return m
 		}
 	}
 
-	return ""
+	return mountinfo.Mount{}
 }
 
 // openVolumes lets the container's user write to its claims and empty volumes. That is done once for each while the pod

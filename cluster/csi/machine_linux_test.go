@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"golang.org/x/sys/unix"
 )
@@ -25,10 +26,10 @@ func TestKubeletDirIsSharedOnceAndUninstalledWithoutItsData(t *testing.T) {
 
 		k := kubeletDir(filepath.Join(root, "the kubelet"))
 		check(k.claim(node), shareMounts(string(k)))
-		before, _ := listMounts()
+		before, _ := mountinfo.ReadOwn()
 		check(shareMounts(string(k))) // as at the node's next start
-		after, _ := listMounts()
-		if len(after) != len(before) || findMount(after, root).isShared {
+		after, _ := mountinfo.ReadOwn()
+		if len(after) != len(before) || findMount(after, root).IsShared {
 			t.Fatalf("the mounts are %v", after)
 		}
 

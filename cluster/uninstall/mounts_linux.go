@@ -2,32 +2,23 @@ package uninstall
 
 import (
 	"errors"
-	"os"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
-)
 
-var mountInfoEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
+)
 
 // listMounts returns the mounts below a directory, the oldest first.
 func listMounts(dir string) (mounts []mount, err error) {
-	text, err := os.ReadFile("/proc/self/mountinfo")
+	all, err := mountinfo.ReadOwn()
 	if err != nil {
 		return nil, err
 	}
 
-	for line := range strings.Lines(string(text)) {
-		const mountPointField = 4
-		fields := strings.Fields(line)
-		separator := slices.Index(fields, "-") // the type and the source follow it
-		if separator <= mountPointField || separator+2 >= len(fields) {
-			continue
-		}
-
-		if name, isBelow := strings.CutPrefix(mountInfoEscapes.Replace(fields[mountPointField]), dir+"/"); isBelow {
-			mounts = append(mounts, mount{name: name, source: fields[separator+2]})
+	for _, m := range all {
+		if name, isBelow := strings.CutPrefix(m.Point, dir+"/"); isBelow {
+			mounts = append(mounts, mount{name: name, source: m.Source})
 		}
 	}
 

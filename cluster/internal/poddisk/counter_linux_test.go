@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"golang.org/x/sys/unix"
 )
@@ -152,7 +153,7 @@ func TestMemoryOfACountIsBounded(t *testing.T) {
 	}
 }
 
-const mountinfo = `500 400 0:60 / / rw,relatime - overlay overlay rw,lowerdir=a,upperdir=b
+const containerMounts = `500 400 0:60 / / rw,relatime - overlay overlay rw,lowerdir=a,upperdir=b
 501 500 0:61 / /dev/shm rw - tmpfs shm rw
 502 500 8:1 /lib/node/pods/default_a/pod.volumes/RANDOM/cache/sub /cache rw - ext4 /dev/sda1 rw
 503 500 8:1 /lib/node/pods/default_a/pod.volumes/RANDOM/cache2 /other rw - ext4 /dev/sda1 rw
@@ -163,16 +164,16 @@ const mountinfo = `500 400 0:60 / / rw,relatime - overlay overlay rw,lowerdir=a,
 const cacheDir = "/var/lib/node/pods/default_a/pod.volumes/RANDOM/cache"
 
 func TestOnlyLayersAndOwnVolumesHaveDeletedFiles(t *testing.T) {
-	got := findPlaces(mountinfo, []string{cacheDir})
+	got := findPlaces(mountinfo.Parse(containerMounts), []string{cacheDir})
 	if !maps.Equal(got, map[uint64]string{500: "", 502: cacheDir}) {
 		t.Error(got)
 	}
 }
 
 func FuzzFindPlaces(f *testing.F) {
-	f.Add(mountinfo)
+	f.Add(containerMounts)
 	f.Fuzz(func(t *testing.T, text string) {
-		for id, volume := range findPlaces(text, []string{cacheDir}) {
+		for id, volume := range findPlaces(mountinfo.Parse(text), []string{cacheDir}) {
 			if volume != "" && volume != cacheDir {
 				t.Error(id, volume)
 			}

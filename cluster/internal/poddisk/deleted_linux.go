@@ -4,9 +4,9 @@ import (
 	"context"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"golang.org/x/sys/unix"
 )
@@ -27,8 +27,8 @@ func findDeleted(ctx context.Context, pids []int, volumes []string) (found []del
 			}
 
 			if places == nil {
-				mounts, _ := os.ReadFile(procfs.Path(pid, "mountinfo")) // the process may have ended
-				places = findPlaces(string(mounts), volumes)
+				mounts, _ := mountinfo.Read(pid) // the process may have ended
+				places = findPlaces(mounts, volumes)
 			}
 			if volume, isCounted := places[stat.Mnt_id]; isCounted {
 				found = append(found, deletedFile{f, volume})
@@ -65,34 +65,23 @@ func listDeleted(pid int) (links []string) {
 
 // findPlaces returns the volume of each mount that counts, or "" for the overlayfs that is the container's root, by the
 // mount's ID. Another overlayfs is not the pod's: on a node that runs in a container, it has claims and hostPaths.
-func findPlaces(mountinfo string, volumes []string) map[uint64]string {
+func findPlaces(mounts []mountinfo.Mount, volumes []string) map[uint64]string {
 	places := map[uint64]string{}
 	overlays, root := map[string][]uint64{}, "" // by device
-	for line := range strings.Lines(mountinfo) {
-		before, after, _ := strings.Cut(line, " - ")
-		fields := strings.Fields(before)
-		if len(fields) < 5 {
-			continue
+	for _, m := range mounts {
+		if m.Type == "overlay" {
+			overlays[m.Device] = append(overlays[m.Device], m.ID)
+		}
+		if m.Point == "/" {
+			root = m.Device
 		}
 
-		id, err := strconv.ParseUint(fields[0], 10, 64)
-		if err != nil {
-			continue
-		}
-
-		if strings.HasPrefix(after, "overlay ") {
-			overlays[fields[2]] = append(overlays[fields[2]], id)
-		}
-		if fields[4] == "/" {
-			root = fields[2]
-		}
-
-		// The line has the path from the top of the file system. Its end is enough, since a volume's parent has a
+		// Root is the path from the top of the file system. Its end is enough, since a volume's parent has a
 		// random name.
 		for _, dir := range volumes {
 			end := "/" + filepath.Base(filepath.Dir(dir)) + "/" + filepath.Base(dir) + "/"
-			if strings.Contains(fields[3]+"/", end) {
-				places[id] = dir
+			if strings.Contains(m.Root+"/", end) {
+				places[m.ID] = dir
 			}
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -161,21 +162,18 @@ func (d Dir) killRuns(ctx context.Context, plans map[Ref]Plan, parents []cgroup.
 	})
 }
 
-// mountOptionEscapes are those of package overlay, as /proc/PID/mountinfo escapes them again.
-var mountOptionEscapes = strings.NewReplacer(
-	`\`, `\134\134`, ",", `\134\054`, ":", `\134:`, " ", `\040`, "\t", `\011`, "\n", `\012`,
-)
-
 func (d Dir) findRunningByLayer() map[Ref][]int {
-	option := regexp.QuoteMeta(",upperdir=" + mountOptionEscapes.Replace(d.Pods()))
-	root := regexp.MustCompile(`(?m)^(?:\S+ ){4}/ .*` + option + `/([0-9a-f]{16})/([a-z0-9]+)/` + upperDir + ",")
+	pods := regexp.QuoteMeta(overlay.EscapePath(d.Pods()))
+	layerOfRun := regexp.MustCompile("^" + pods + "/([0-9a-f]{16})/([a-z0-9]+)/" + upperDir + "$")
 
 	running := map[Ref][]int{}
 	for _, pid := range procfs.PIDs() {
-		mounts, _ := os.ReadFile(procfs.Path(pid, "mountinfo")) // it may have ended
-		if found := root.FindSubmatch(mounts); found != nil {
-			ref := Ref{Pod: string(found[1]), Run: string(found[2])}
-			running[ref] = append(running[ref], pid)
+		for _, layer := range listRootLayers(pid) {
+			if found := layerOfRun.FindStringSubmatch(layer); found != nil {
+				ref := Ref{Pod: found[1], Run: found[2]}
+				running[ref] = append(running[ref], pid)
+				break
+			}
 		}
 	}
 

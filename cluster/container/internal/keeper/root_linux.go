@@ -6,11 +6,13 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
@@ -122,14 +124,18 @@ func (d Dir) openRoot(ref Ref) (root Root, err error) {
 
 // hasLayerAsRoot reports whether the root of a process is the writable layer of a run.
 func hasLayerAsRoot(pid int, ref Ref) bool {
-	layer := "/" + filepath.Join(ref.Pod, ref.Run, upperDir) + ","
-	mounts, _ := os.ReadFile(procfs.Path(pid, "mountinfo")) // it may have ended
+	end := "/" + filepath.Join(ref.Pod, ref.Run, upperDir)
+	return slices.ContainsFunc(listRootLayers(pid), func(layer string) bool { return strings.HasSuffix(layer, end) })
+}
 
-	for line := range strings.Lines(string(mounts)) {
-		if fields := strings.Fields(line); len(fields) > 4 && fields[4] == "/" && strings.Contains(line, layer) {
-			return true
+// listRootLayers returns the writable layer of each overlayfs at the root of a process, as overlay.EscapePath gives it.
+func listRootLayers(pid int) (layers []string) {
+	mounts, _ := mountinfo.Read(pid) // it may have ended
+	for _, m := range mounts {
+		if layer := m.Option("upperdir"); m.Point == "/" && layer != "" {
+			layers = append(layers, layer)
 		}
 	}
 
-	return false
+	return layers
 }

@@ -84,8 +84,7 @@ func (s Stack) mount(target string) error {
 		return &os.PathError{Op: "chdir", Path: base, Err: err}
 	}
 
-	escape := strings.NewReplacer(`\`, `\\`, ",", `\,`, ":", `\:`)
-	shorten := func(path string) string { return escape.Replace(strings.TrimPrefix(path, base+"/")) }
+	shorten := func(path string) string { return EscapePath(strings.TrimPrefix(path, base+"/")) }
 	var lower []string
 	for _, layer := range slices.Backward(s.Layers) {
 		lower = append(lower, shorten(layer))
@@ -110,3 +109,8 @@ func (s Stack) mount(target string) error {
 
 	return unix.Mount("overlay", target, "overlay", 0, options)
 }
+
+var pathEscapes = strings.NewReplacer(`\`, `\\`, ",", `\,`, ":", `\:`)
+
+// EscapePath returns a path as it stands in the options of an overlayfs.
+func EscapePath(path string) string { return pathEscapes.Replace(path) }
