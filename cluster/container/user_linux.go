@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/statfs"
 	"github.com/moby/sys/user"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -229,8 +230,8 @@ func readInRoot(root *os.File, path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is no regular file of at most 4 MiB", path)
 	}
 
-	var system unix.Statfs_t
-	if err := unix.Fstatfs(int(place.Fd()), &system); err != nil {
+	system, err := statfs.OfFile(place)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if copier.IsKernelFileSystem(system) {

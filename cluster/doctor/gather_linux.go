@@ -22,6 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 // programPatience is how long a program may take to answer. Only one that hangs needs so long.
@@ -128,8 +129,8 @@ func (f *facts) readSysctls() {
 }
 
 func isReadOnly(path string) bool {
-	var stat unix.Statfs_t
-	return unix.Statfs(path, &stat) == nil && stat.Flags&unix.ST_RDONLY != 0
+	system, err := statfs.OfPath(path)
+	return err == nil && system.IsReadOnly
 }
 
 func readCgroups() (c cgroupFacts) {
@@ -203,19 +204,20 @@ func describeFileSystem(dir string) (string, error) {
 		return "", err
 	}
 
-	var stat unix.Statfs_t
-	for err = unix.Statfs(dir, &stat); errors.Is(err, fs.ErrNotExist) && dir != "/"; err = unix.Statfs(dir, &stat) {
+	system, err := statfs.OfPath(dir)
+	for errors.Is(err, fs.ErrNotExist) && dir != "/" {
 		dir = filepath.Dir(dir)
+		system, err = statfs.OfPath(dir)
 	}
 
 	switch {
 	case err != nil:
 		return "", err
-	case stat.Flags&unix.ST_RDONLY != 0:
+	case system.IsReadOnly:
 		return "read-only", nil
-	case stat.Type == unix.OVERLAYFS_SUPER_MAGIC:
+	case system.Type == unix.OVERLAYFS_SUPER_MAGIC:
 		return "overlayfs", nil
-	case stat.Type == unix.NFS_SUPER_MAGIC:
+	case system.Type == unix.NFS_SUPER_MAGIC:
 		return "NFS", nil
 	}
 

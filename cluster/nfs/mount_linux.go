@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/statfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -207,8 +208,7 @@ func isMountPoint(path string) (bool, error) {
 
 // askServer returns when the server of a mount has answered a request, whatever the answer.
 func askServer(target string) {
-	var stat unix.Statfs_t
-	_ = unix.Statfs(target, &stat)
+	_, _ = statfs.OfPath(target)
 }
 
 // abortRequests fails the requests that a mount waits for. A forced unmount does that before it finds the mount busy.

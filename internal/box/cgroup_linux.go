@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 const (
@@ -32,8 +34,8 @@ func (c *cgroup) make() error {
 		return err
 	}
 
-	var stat unix.Statfs_t
-	if err := unix.Statfs(cgroupRoot, &stat); err != nil {
+	system, err := statfs.OfPath(cgroupRoot)
+	if err != nil {
 		return fmt.Errorf("reading the type of %s: %w", cgroupRoot, err)
 	}
 
@@ -41,7 +43,7 @@ func (c *cgroup) make() error {
 	for line := range strings.Lines(string(own)) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		names := fields[1]
-		if stat.Type == unix.CGROUP2_SUPER_MAGIC {
+		if system.Type == unix.CGROUP2_SUPER_MAGIC {
 			// The caller's own has processes, and so no controllers to give.
 			(*c)[""] = filepath.Join(cgroupRoot, name)
 		} else if names != "" {

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 // Root is where cgroups are mounted.
@@ -53,8 +55,8 @@ func (d Dir) Child(path string) Dir {
 
 // IsV2 reports whether the cgroup exists, and is of version 2.
 func (d Dir) IsV2() bool {
-	var info unix.Statfs_t
-	return unix.Statfs(string(d), &info) == nil && info.Type == unix.CGROUP2_SUPER_MAGIC
+	system, err := statfs.OfPath(string(d))
+	return err == nil && system.Type == unix.CGROUP2_SUPER_MAGIC
 }
 
 // IsRoot is for version 2.

@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 func readIDMaps() (idMaps, error) {
@@ -39,14 +41,14 @@ func hasXattr(path, name string) bool {
 func setXattr(path, name string) error { return unix.Setxattr(path, name, []byte("y"), 0) }
 
 func readDiskUsage(dir string) (diskUsage, error) {
-	var stat unix.Statfs_t
-	if err := unix.Statfs(dir, &stat); err != nil {
-		return diskUsage{}, &fs.PathError{Op: "statfs", Path: dir, Err: err}
+	disk, err := statfs.OfPath(dir)
+	if err != nil {
+		return diskUsage{}, err
 	}
-	if stat.Blocks == 0 { // it has no size
+	if disk.Size == 0 { // it has no limit
 		return diskUsage{1 << 60, 1 << 60}, nil
 	}
-	return diskUsage{int64(stat.Blocks) * int64(stat.Bsize), int64(stat.Bavail) * int64(stat.Bsize)}, nil
+	return diskUsage{disk.Size, disk.Available}, nil
 }
 
 func syncFileSystem(dir string) error {

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 // readShort is for a file that the kernel returns whole in one read. The result is nil for a file that cannot be read,
@@ -42,21 +43,24 @@ func (r *Reader) readFile(path string, isWholeAtOnce bool) []byte {
 // statFilesystem returns nil unless dir is a directory.
 func statFilesystem(dir string) *nodestats.Filesystem {
 	var file unix.Stat_t
-	var room unix.Statfs_t
-	if unix.Stat(dir, &file) != nil || file.Mode&unix.S_IFMT != unix.S_IFDIR || unix.Statfs(dir, &room) != nil {
+	if unix.Stat(dir, &file) != nil || file.Mode&unix.S_IFMT != unix.S_IFDIR {
 		return nil
 	}
 
-	block := int64(room.Frsize) //nolint:unconvert // the type differs between architectures
-	f := &nodestats.Filesystem{
-		Capacity:   int64(room.Blocks) * block,
-		Used:       int64(room.Blocks-room.Bfree) * block,
-		Available:  int64(room.Bavail) * block,
-		Inodes:     int64(room.Files),
-		FreeInodes: int64(room.Ffree),
+	disk, err := statfs.OfPath(dir)
+	if err != nil {
+		return nil
 	}
 
-	device := uint64(file.Dev) //nolint:unconvert // the same
+	f := &nodestats.Filesystem{
+		Capacity:   disk.Size,
+		Used:       disk.Used,
+		Available:  disk.Available,
+		Inodes:     disk.Inodes,
+		FreeInodes: disk.FreeInodes,
+	}
+
+	device := uint64(file.Dev) //nolint:unconvert // the type differs between architectures
 	names := Reader{devices: map[string]string{}}
 	name := names.nameDevice(fmt.Sprintf("%d:%d", unix.Major(device), unix.Minor(device)))
 	if strings.HasPrefix(name, "/") {

@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 // maxOpenDirs bounds the descriptors of a count. A pod can nest directories without end.
@@ -159,12 +161,12 @@ func isMount(stat *unix.Statx_t, hasOtherDevice bool) bool {
 func isLocal(dir string) bool {
 	const zfs = 0x2fc12fc1
 
-	var s unix.Statfs_t
-	if unix.Statfs(dir, &s) != nil {
+	system, err := statfs.OfPath(dir)
+	if err != nil {
 		return false
 	}
 
-	switch uint32(s.Type) { //nolint:unconvert // its type varies
+	switch system.Type {
 	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC,
 		unix.BCACHEFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.TMPFS_MAGIC, zfs:
 		return true

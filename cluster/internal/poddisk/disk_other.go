@@ -7,9 +7,6 @@ import (
 	"io/fs"
 )
 
-// MeasureDisk returns zeros on this system.
-func MeasureDisk(string) (size, free, used Amount) { return size, free, used }
-
 // describeFile tells files apart by their paths.
 func describeFile(path string, info fs.FileInfo) file {
 	hash := fnv.New64a()

@@ -15,6 +15,7 @@ import (
 	"unsafe"
 
 	"github.com/clusterparts/clusterparts/internal/rmtree"
+	"github.com/clusterparts/clusterparts/internal/statfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -33,9 +34,9 @@ func imageSize(size int64) int64 {
 
 // allocate takes the room now, since a file system that meets a full disk below it loses writes that it has accepted.
 func allocate(f *os.File, size int64) error {
-	var disk unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
-		return &fs.PathError{Op: "statfs", Path: f.Name(), Err: err}
+	disk, err := statfs.OfFile(f)
+	if err != nil {
+		return err
 	}
 
 	var file unix.Stat_t
@@ -44,7 +45,7 @@ func allocate(f *os.File, size int64) error {
 	}
 
 	// A call that fails keeps what it has got, and would fill the disk of the node's store.
-	if lacking := size - file.Blocks*512; lacking > 0 && uint64(lacking) > disk.Bavail*uint64(disk.Bsize) {
+	if lacking := size - file.Blocks*512; lacking > disk.Available {
 		return fmt.Errorf("allocating %d bytes: %w", size, unix.ENOSPC)
 	}
 

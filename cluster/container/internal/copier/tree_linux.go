@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 // rootTree is a filecopy.Tree in which the kernel resolves each path within the container's root. A call that changes
@@ -40,8 +41,8 @@ var kernelFileSystems = []uint32{
 }
 
 // IsKernelFileSystem reports whether the node must open no file there on behalf of a container.
-func IsKernelFileSystem(system unix.Statfs_t) bool {
-	return slices.Contains(kernelFileSystems, uint32(system.Type))
+func IsKernelFileSystem(system statfs.Info) bool {
+	return slices.Contains(kernelFileSystems, system.Type)
 }
 
 // place is an O_PATH descriptor, whose opening reaches no driver and never blocks on a FIFO.
@@ -84,8 +85,7 @@ func (t *rootTree) openPlace(path string, flags uint64) (place, error) {
 		return place{}, err
 	}
 
-	var system unix.Statfs_t
-	err = unix.Fstatfs(int(f.Fd()), &system)
+	system, err := statfs.OfFile(f)
 	if IsKernelFileSystem(system) || t.isCovered(f) {
 		err = filecopy.ErrSpecial
 	}

@@ -5,6 +5,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 // Lock does not wait.
@@ -30,6 +32,6 @@ func IsOurs(f *os.File) bool {
 
 // IsOverlay reports whether dir lies on an overlayfs, like the root of a container. No layer can be made there.
 func IsOverlay(dir string) bool {
-	var stat unix.Statfs_t
-	return unix.Statfs(dir, &stat) == nil && stat.Type == unix.OVERLAYFS_SUPER_MAGIC
+	system, err := statfs.OfPath(dir)
+	return err == nil && system.Type == unix.OVERLAYFS_SUPER_MAGIC
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
 //nolint:unconvert // the types vary
@@ -162,16 +164,15 @@ func punchHole(f *os.File, offset, length int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
 }
 
-//nolint:unconvert // the types vary
 func readDisk(f *os.File) (Disk, error) {
-	var s unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &s); err != nil {
-		return Disk{}, &fs.PathError{Op: "statfs", Path: f.Name(), Err: err}
+	disk, err := statfs.OfFile(f)
+	if err != nil {
+		return Disk{}, err
 	}
 
 	return Disk{
-		Total: Usage{Bytes: int64(s.Blocks) * int64(s.Bsize), Files: int64(s.Files)},
-		Free:  Usage{Bytes: int64(s.Bavail) * int64(s.Bsize), Files: int64(s.Ffree)},
+		Total: Usage{Bytes: disk.Size, Files: disk.Inodes},
+		Free:  Usage{Bytes: disk.Available, Files: disk.FreeInodes},
 	}, nil
 }
 
