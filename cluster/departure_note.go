@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // departureFile tells package uninstall that the server has left a cluster that goes on, so that nobody needs this copy
@@ -17,7 +17,7 @@ const departureFile = "store/left"
 
 // noteDeparture may fail, as on a full disk. Package uninstall then only asks for its Force.
 func (s *server) noteDeparture(onlyHere []string) {
-	err := keyring.WriteSynced(filepath.Join(s.cfg.Dir, departureFile), []byte(strings.Join(onlyHere, "\n")))
+	err := atomicfile.WriteSynced(filepath.Join(s.cfg.Dir, departureFile), []byte(strings.Join(onlyHere, "\n")))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // the store may be elsewhere
 		s.log.Warn("the node's directory does not show that the server has left", "error", err)
 	}

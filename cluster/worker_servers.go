@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // A worker learns the servers' addresses from its share. After a restore the share has to go, and the servers in
@@ -29,7 +29,7 @@ func (w *worker) saveFormerServers() error {
 		return nil
 	}
 
-	if err := keyring.WriteSynced(w.formerServersPath(), []byte(strings.Join(addrs, "\n")+"\n")); err != nil {
+	if err := atomicfile.WriteSynced(w.formerServersPath(), []byte(strings.Join(addrs, "\n")+"\n")); err != nil {
 		return fmt.Errorf("cluster: saving the addresses of the servers: %w", err)
 	}
 

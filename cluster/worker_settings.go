@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/feed"
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -122,7 +122,7 @@ func (w *worker) fetchSettings() {
 func (w *worker) saveSettings(welcome workerapi.Welcome) error {
 	next := &savedSettings{settingsVersion, welcome.Cluster, *welcome.Settings}
 	data, _ := json.Marshal(next) // plain fields
-	if err := keyring.WriteSynced(w.settingsPath(), data); err != nil {
+	if err := atomicfile.WriteSynced(w.settingsPath(), data); err != nil {
 		return fmt.Errorf("saving the settings of the servers: %w", err)
 	}
 

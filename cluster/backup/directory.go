@@ -13,9 +13,9 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // The entries of a node's directory.
@@ -99,8 +99,5 @@ func stage(
 
 // rename returns when the new name survives a power failure.
 func rename(dir, from, to string) error {
-	if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
-		return err
-	}
-	return wal.OS().SyncDir(dir)
+	return atomicfile.RenameSynced(filepath.Join(dir, from), filepath.Join(dir, to))
 }

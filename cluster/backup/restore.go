@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -117,7 +118,7 @@ func restoreInto(ctx context.Context, cfg cluster.Config, backup io.Reader, opts
 	}
 
 	if own == nil && opts.Key != nil {
-		if err := keyring.WriteSynced(filepath.Join(cfg.Dir, keyFile), opts.Key); err != nil {
+		if err := atomicfile.WriteSynced(filepath.Join(cfg.Dir, keyFile), opts.Key); err != nil {
 			return Restored{}, fmt.Errorf("saving the node's key: %w", err)
 		}
 	}

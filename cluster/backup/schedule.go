@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -215,16 +216,13 @@ func (s *saver) save(ctx context.Context, now time.Time) error {
 		return fmt.Errorf("creating a backup: %w", err)
 	}
 
-	_, err = s.node.Store.Backup(ctx, file)
-	if err == nil {
-		err = file.Sync()
-	}
-	if err := errors.Join(err, file.Close()); err != nil {
-		return errors.Join(fmt.Errorf("writing a backup: %w", err), os.Remove(file.Name()))
+	if _, err := s.node.Store.Backup(ctx, file); err != nil {
+		atomicfile.Discard(file)
+		return fmt.Errorf("writing a backup: %w", err)
 	}
 
-	if err := rename(s.Dir, partial, s.fileName(now)); err != nil {
-		return fmt.Errorf("naming a backup: %w", err)
+	if err := atomicfile.Commit(file, filepath.Join(s.Dir, s.fileName(now))); err != nil {
+		return fmt.Errorf("saving a backup: %w", err)
 	}
 
 	return nil

@@ -14,7 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/raftstore/wal"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 const (
@@ -157,34 +157,15 @@ func (f savedFile) save(s *snapshot) error {
 		return err
 	}
 
-	err = writeSynced(f.newPath(), data)
-	if err == nil {
-		err = os.Rename(f.newPath(), f.path)
-	}
-	if err != nil {
-		_ = os.Remove(f.newPath()) // it takes room on a full disk
+	if err := atomicfile.WriteSynced(f.path, data); err != nil {
 		return err
 	}
 
 	// The directory itself may be new.
-	return errors.Join(wal.OS().SyncDir(dir), wal.OS().SyncDir(filepath.Dir(dir)))
+	return atomicfile.SyncDir(filepath.Dir(dir))
 }
 
-func (f savedFile) newPath() string { return f.path + ".new" }
-
-func writeSynced(path string, data []byte) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = file.Write(data)
-	if err == nil {
-		err = file.Sync()
-	}
-
-	return errors.Join(err, file.Close())
-}
+func (f savedFile) newPath() string { return atomicfile.DraftOf(f.path) }
 
 func (f savedFile) remove() error {
 	return errors.Join(os.RemoveAll(f.path), os.RemoveAll(f.newPath()))

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 )
 
@@ -72,11 +73,8 @@ func (f savedFile) replace(data []byte) error {
 	if err := os.Mkdir(filepath.Dir(f.path), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if err := os.WriteFile(f.path+".new", data, 0o600); err != nil {
-		return err
-	}
 
-	return os.Rename(f.path+".new", f.path)
+	return atomicfile.Write(f.path, data)
 }
 
 func (f savedFile) remove() error { return os.RemoveAll(filepath.Dir(f.path)) }

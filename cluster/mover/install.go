@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/mover/internal/filetree"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // withCopy calls f with the stage's copy, once it is known that the rest of Need fits.
@@ -143,7 +144,7 @@ func (j job) replace(ctx context.Context, s stage) error {
 		if err := s.notePlace(j.Place); err != nil {
 			return err
 		}
-		return renameDurably(j.content(), s.replaced())
+		return atomicfile.RenameSynced(j.content(), s.replaced())
 	})
 }
 
@@ -189,7 +190,7 @@ func (j job) moveCopy(s stage, makeWay func() error) error {
 		return err
 	}
 
-	return renameDurably(j.Place.Content(s.copyDir()), j.content())
+	return atomicfile.RenameSynced(j.Place.Content(s.copyDir()), j.content())
 }
 
 // retire takes a copy out of use: the source's after a move, or the target's after a move that has failed late.
@@ -208,7 +209,7 @@ func (j job) retire(ctx context.Context, s stage) error {
 		if !mayExist(j.claimDir()) {
 			return nil
 		}
-		return renameDurably(j.claimDir(), s.retired())
+		return atomicfile.RenameSynced(j.claimDir(), s.retired())
 	})
 }
 
@@ -218,6 +219,6 @@ func (j job) reinstate(ctx context.Context, s stage) error {
 		if !mayExist(s.retired()) {
 			return nil
 		}
-		return renameDurably(s.retired(), j.claimDir())
+		return atomicfile.RenameSynced(s.retired(), j.claimDir())
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
@@ -74,13 +75,6 @@ func syncPaths(paths ...string) error {
 	return nil
 }
 
-func renameDurably(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
-		return err
-	}
-	return syncPaths(filepath.Dir(to), filepath.Dir(from))
-}
-
 func (s stage) notePlace(p volume.Place) error {
 	text, _ := json.Marshal(p) // plain fields
 	if err := os.WriteFile(s.placeFile(), text, 0o600); err != nil {
@@ -110,7 +104,7 @@ func (s stage) repair(nodeDir string) error {
 
 	content := p.Content(p.Dir(nodeDir))
 	if mayExist(p.Content(s.copyDir())) && !mayExist(content) && mayExist(filepath.Dir(content)) {
-		return renameDurably(s.replaced(), content)
+		return atomicfile.RenameSynced(s.replaced(), content)
 	}
 
 	return nil

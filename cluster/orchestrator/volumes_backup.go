@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/mover"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // standardStream is the FILE that stands for standard input or output.
@@ -50,7 +51,7 @@ func saveVolumeBackup(ctx context.Context, call *Call) error {
 	if err != nil {
 		return err
 	}
-	if err := renameWhenSynced(f, name); err != nil {
+	if err := atomicfile.Commit(f, name); err != nil {
 		return fmt.Errorf("saving the backup as %s: %w", name, err)
 	}
 
@@ -66,23 +67,6 @@ func verifyVolumeBackup(f *os.File) (mover.BackupInfo, error) {
 		return info, fmt.Errorf("verifying %s: %w", f.Name(), err)
 	}
 	return info, nil
-}
-
-func renameWhenSynced(f *os.File, name string) error {
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), name); err != nil {
-		return err
-	}
-
-	dir, err := os.Open(filepath.Dir(name))
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-
-	return dir.Sync()
 }
 
 func streamVolumeBackup(ctx context.Context, call *Call, n *Node) error {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -54,10 +55,7 @@ func (r *Registry) commitBlob(ctx context.Context, repository string, id digest.
 
 // addCopy is called with the blob's lock.
 func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Digest, path string, size int64) error {
-	if err := os.Rename(path, r.dir.blobPath(id)); err != nil {
-		return fmt.Errorf("storing blob %s: %w", id, err)
-	}
-	if err := storedir.Sync(r.dir.join(blobsDir)); err != nil {
+	if err := atomicfile.RenameSynced(path, r.dir.blobPath(id)); err != nil {
 		return fmt.Errorf("storing blob %s: %w", id, err)
 	}
 

@@ -114,11 +114,7 @@ func createSynced(file string) error {
 		return err
 	}
 
-	if dir, err := os.Open(filepath.Dir(file)); err == nil {
-		_ = errors.Join(dir.Sync(), dir.Close()) // not every system can sync a directory
-	}
-
-	return errors.Join(f.Sync(), f.Close())
+	return errors.Join(f.Sync(), f.Close(), atomicfile.SyncDir(filepath.Dir(file)))
 }
 
 func (rc *reconciler) debugRecord(container string) string {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -110,5 +111,5 @@ func saveAuthority(dir string, a *trust.Authority, grants trust.Grants) error {
 	if err := makeDir(dir); err != nil {
 		return err
 	}
-	return keyring.WriteSynced(filepath.Join(dir, authorityFile), encodeAuthority(a, grants))
+	return atomicfile.WriteSynced(filepath.Join(dir, authorityFile), encodeAuthority(a, grants))
 }

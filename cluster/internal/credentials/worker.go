@@ -14,8 +14,8 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -145,7 +145,7 @@ func (w *Worker) Remember(authority ed25519.PublicKey, cluster string) error {
 
 	next := savedWorker{fileVersion, w.cfg.Node, authority, cluster, w.ID()}
 	data, _ := json.Marshal(next) // plain fields
-	if err := keyring.WriteSynced(filepath.Join(w.cfg.Dir, workerFile), data); err != nil {
+	if err := atomicfile.WriteSynced(filepath.Join(w.cfg.Dir, workerFile), data); err != nil {
 		return fmt.Errorf("cluster: saving the node's credentials: %w", err)
 	}
 

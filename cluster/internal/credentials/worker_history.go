@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // A key proves too little once disks are copied: a restored cluster has the CA of the original, and a cloned worker has
@@ -62,7 +62,7 @@ func (w *Worker) leaveClusterFor(next string) error {
 	}
 
 	text := strings.Join(append(former, present), "\n") + "\n"
-	if err := keyring.WriteSynced(w.FormerClustersPath(), []byte(text)); err != nil {
+	if err := atomicfile.WriteSynced(w.FormerClustersPath(), []byte(text)); err != nil {
 		return fmt.Errorf("cluster: noting the cluster that the worker leaves: %w", err)
 	}
 
@@ -72,7 +72,7 @@ func (w *Worker) leaveClusterFor(next string) error {
 // MarkCloned keeps the directory from being opened again, and returns the error for the operator. Otherwise this
 // machine would take the worker's place, with stale data, as soon as the other machine restarts.
 func (w *Worker) MarkCloned(refusal error) error {
-	err := keyring.WriteSynced(filepath.Join(w.cfg.Dir, clonedFile), []byte(refusal.Error()+"\n"))
+	err := atomicfile.WriteSynced(filepath.Join(w.cfg.Dir, clonedFile), []byte(refusal.Error()+"\n"))
 	if err != nil {
 		err = fmt.Errorf("cluster: noting that the worker is refused: %w", err)
 	}

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -130,7 +130,7 @@ func (j *Journal) writeUpdate(u Update) {
 	line, _ := json.Marshal(j.header) // plain fields
 	j.room = max(2*len(data), 1<<20)
 
-	j.failure = keyring.WriteSynced(j.path, slices.Concat(line, []byte("\n"), data))
+	j.failure = atomicfile.WriteSynced(j.path, slices.Concat(line, []byte("\n"), data))
 	if j.failure != nil {
 		j.room = 0
 	}

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -82,8 +82,8 @@ func LoadSeed(path string) ([]byte, error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		seed = make([]byte, SeedSize)
-		_, _ = rand.Read(seed) // it never fails
-		err = WriteSynced(path, seed)
+		_, _ = rand.Read(seed)                   // it never fails
+		err = atomicfile.WriteSynced(path, seed) // on a cluster of one, all Secrets depend on this file
 	case err == nil && len(seed) != SeedSize:
 		err = fmt.Errorf("%s %w: it has %d bytes, not %d", path, ErrBadFile, len(seed), SeedSize)
 	}
@@ -93,27 +93,4 @@ func LoadSeed(path string) ([]byte, error) {
 	}
 
 	return seed, nil
-}
-
-// WriteSynced syncs the directory too: on a cluster of one, all Secrets depend on this file.
-func WriteSynced(path string, data []byte) error {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-
-	if dir, err := os.Open(filepath.Dir(path)); err == nil {
-		_ = dir.Sync() // Windows cannot
-		dir.Close()
-	}
-
-	return nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -67,10 +68,7 @@ func makeDurably(dir string) error {
 func syncParents(dir string) {
 	for range 2 {
 		dir = filepath.Dir(dir)
-		if parent, err := os.Open(dir); err == nil {
-			_ = parent.Sync() // not every system can
-			parent.Close()
-		}
+		_ = atomicfile.SyncDir(dir) // the change is made, and the callers cannot undo it
 	}
 }
 

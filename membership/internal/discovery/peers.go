@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // The peers file is a hint where to join after a restart, so a damaged one is not fatal. It is synced before it
@@ -103,17 +105,7 @@ func WritePeers(dir, cluster string, addrs []netip.AddrPort) error {
 		return fmt.Errorf("membership: writing peers: %w", err)
 	}
 
-	path := filepath.Join(dir, peersFile)
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("membership: writing peers: %w", err)
-	}
-
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("membership: writing peers: %w", err)
-	}
-	if err := os.Rename(path+".new", path); err != nil {
+	if err := atomicfile.WriteSynced(filepath.Join(dir, peersFile), b); err != nil {
 		return fmt.Errorf("membership: writing peers: %w", err)
 	}
 

@@ -2,13 +2,13 @@ package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
@@ -50,12 +50,13 @@ func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) 
 		}
 
 		info, err := store.Backup(ctx, file)
-		if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
-			err = os.Rename(file.Name(), *path)
+		if err != nil {
+			atomicfile.Discard(file)
+			return err
 		}
 
-		if err != nil {
-			return errors.Join(err, os.Remove(file.Name()))
+		if err := atomicfile.Commit(file, *path); err != nil {
+			return fmt.Errorf("saving the backup file: %w", err)
 		}
 
 		return printBackup(stdout, info)

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/container/device"
-	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -192,17 +192,5 @@ func readFile(path string, value any) error {
 // writeFile replaces a file so that a power cut leaves the old content or the new.
 func writeFile(path string, value any) error {
 	data, _ := json.Marshal(value) // plain fields
-	draft := path + ".new"
-	if err := os.WriteFile(draft, data, 0o600); err != nil {
-		return err
-	}
-	if err := storedir.Sync(draft); err != nil {
-		return err
-	}
-
-	if err := os.Rename(draft, path); err != nil {
-		return err
-	}
-
-	return storedir.Sync(filepath.Dir(path))
+	return atomicfile.WriteSynced(path, data)
 }

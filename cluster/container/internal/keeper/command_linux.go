@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"golang.org/x/sys/unix"
 )
@@ -220,7 +221,7 @@ func (c *command) discard() {
 
 		// What stays goes with the run's directory. A full disk leaves the second file.
 		_ = os.Remove(c.path(recordSuffix))
-		_ = os.Remove(c.path(recordSuffix + ".new"))
+		_ = os.Remove(atomicfile.DraftOf(c.path(recordSuffix)))
 		c.run.server.reach("command removed")
 		_ = os.Remove(c.path(outputSuffix))
 
