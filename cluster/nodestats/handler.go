@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts/internal/exposition"
+	"github.com/clusterparts/clusterparts/internal/httpcoding"
 )
 
 // Config configures [NewHandler].
@@ -116,7 +117,7 @@ func (h *handler) send(w http.ResponseWriter, r *http.Request, body []byte) {
 	const maxUncompressed = 16 << 10
 
 	w.Header().Set("Vary", "Accept-Encoding")
-	if len(body) <= maxUncompressed || !acceptsGzip(r.Header.Get("Accept-Encoding")) {
+	if len(body) <= maxUncompressed || !httpcoding.AcceptsGzip(r.Header) {
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 		_, _ = w.Write(body)
 		return
@@ -136,15 +137,4 @@ func (h *handler) send(w http.ResponseWriter, r *http.Request, body []byte) {
 	w.Header().Set("Content-Encoding", "gzip")
 	w.Header().Set("Content-Length", strconv.Itoa(packed.Len()))
 	_, _ = w.Write(packed.Bytes())
-}
-
-func acceptsGzip(header string) bool {
-	for clause := range strings.SplitSeq(header, ",") {
-		coding, weight, _ := strings.Cut(strings.ReplaceAll(clause, " ", ""), ";q=")
-		if strings.EqualFold(coding, "gzip") {
-			number, err := strconv.ParseFloat(weight, 64)
-			return err != nil || number > 0
-		}
-	}
-	return false
 }

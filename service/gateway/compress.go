@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/clusterparts/clusterparts/internal/httpcoding"
 )
 
 // Compression compresses responses with gzip for clients that accept gzip. A response is not compressed if it is
@@ -66,21 +68,10 @@ func (c *compression) coversType(contentType string) bool {
 	return !strings.HasPrefix(minor, "grpc") && slices.Contains([]string{"json", "xml", "javascript", "wasm"}, format)
 }
 
-func acceptsGzip(h http.Header) bool {
-	accepts := false
-	for offer := range headerElements(h["Accept-Encoding"]) {
-		name, weight, _ := strings.Cut(strings.ToLower(strings.ReplaceAll(offer, " ", "")), ";q=")
-		if name == "gzip" {
-			return !isZeroQuality(weight)
-		}
-		accepts = accepts || name == "*" && !isZeroQuality(weight)
-	}
-	return accepts
-}
-
 // maybeCompress puts a compressor in the way of the response, which decides when it sees the header.
 func (c *compression) maybeCompress(x *exchange) {
-	w := &compressWriter{ResponseWriter: x.out, exchange: x, compression: c, isAccepted: acceptsGzip(x.request.Header)}
+	isAccepted := httpcoding.AcceptsGzip(x.request.Header)
+	w := &compressWriter{ResponseWriter: x.out, exchange: x, compression: c, isAccepted: isAccepted}
 	x.out, x.encoders = w, append(x.encoders, w.endCompression)
 }
 

@@ -6,11 +6,11 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/httpcoding"
 )
 
 const (
@@ -29,7 +29,7 @@ type Compression struct {
 
 // Serve calls next, and compresses its answer if the client accepts gzip and the Content-Length is large.
 func (c *Compression) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {
-	if q.IsStream() || r.Method == http.MethodHead || !acceptsGzip(r.Header) {
+	if q.IsStream() || r.Method == http.MethodHead || !httpcoding.AcceptsGzip(r.Header) {
 		return next(w, r, q)
 	}
 
@@ -37,17 +37,6 @@ func (c *Compression) Serve(w http.ResponseWriter, r *http.Request, q *kube.Requ
 	defer answer.finish()
 
 	return next(answer, r, q)
-}
-
-func acceptsGzip(h http.Header) bool {
-	for clause := range strings.SplitSeq(strings.Join(h.Values("Accept-Encoding"), ","), ",") {
-		coding, parameter, _ := strings.Cut(strings.ToLower(strings.ReplaceAll(clause, " ", "")), ";")
-		if coding == "gzip" {
-			weight, err := strconv.ParseFloat(strings.TrimPrefix(parameter, "q="), 64)
-			return err != nil || weight > 0
-		}
-	}
-	return false
 }
 
 // takeCompressor returns nil if too many are in use.
