@@ -4,15 +4,16 @@
 package promtext
 
 import (
-	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/clusterparts/clusterparts/internal/exposition"
 )
 
 // ContentType is the media type of what [Encode] returns.
@@ -29,36 +30,46 @@ func Encode(prefix string, stats any) []byte {
 
 	e := metricsEncoder{prefix: prefix, families: map[string]*metricFamily{}}
 	e.addFields(v.Type(), v, metricField{})
-	e.addSample("info", "gauge", "What "+prefix+" says of itself.", e.infoLabels, 1)
+	e.addSample("info", exposition.Gauge, "What "+prefix+" says of itself.", e.infoLabels, 1)
 
-	var out bytes.Buffer
+	var out exposition.Text
 	for _, name := range slices.Sorted(maps.Keys(e.families)) {
 		f := e.families[name]
-		slices.Sort(f.samples)
-		fmt.Fprintf(&out, "# HELP %s %s\n# TYPE %[1]s %[3]s\n%s", name, f.help, f.kind, strings.Join(f.samples, ""))
+		slices.SortFunc(f.samples, func(a, b metricSample) int { return cmp.Compare(a.labels, b.labels) })
+
+		out.Begin(name, f.kind, f.help)
+		for _, s := range f.samples {
+			out.Add(s.labels, s.value)
+		}
 	}
 
-	return out.Bytes()
+	return out.Bytes
 }
 
 type metricsEncoder struct {
 	prefix     string
 	families   map[string]*metricFamily
-	infoLabels []string
+	infoLabels exposition.Labels
 	enclosing  []reflect.Type // the structs that are being walked
 }
 
 type metricFamily struct {
-	kind, help string
-	samples    []string // lines
+	kind    exposition.Kind
+	help    string
+	samples []metricSample
+}
+
+type metricSample struct {
+	labels exposition.Labels
+	value  float64
 }
 
 // metricField says where a value stands.
 type metricField struct {
-	name   string   // of the metric, without the prefix and the unit
-	goName string   // of the field
-	tag    []string // its options
-	labels []string // from the maps that it is in
+	name   string            // of the metric, without the prefix and the unit
+	goName string            // of the field
+	tag    []string          // its options
+	labels exposition.Labels // from the maps that it is in
 }
 
 // addFields also walks a struct that is nil, as an invalid v: its strings are labels all the same.
@@ -107,14 +118,14 @@ func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField
 		t != reflect.TypeFor[time.Duration]()
 	switch {
 	case t.Kind() == reflect.String || isEnum:
-		if len(f.labels) == 0 {
-			e.infoLabels = append(e.infoLabels, formatMetricLabel(f.name, v))
+		if f.labels == "" {
+			e.infoLabels = e.infoLabels.With(f.name, formatLabelValue(v))
 		}
 	case t.Kind() == reflect.Struct && t != reflect.TypeFor[time.Time]():
 		e.addFields(t, v, f)
 	case !v.IsValid():
 	case t.Kind() == reflect.Map:
-		label, outer := "key", slices.Clip(f.labels)
+		label, outer := "key", f.labels
 		for _, option := range f.tag {
 			if name, ok := strings.CutPrefix(option, "label="); ok {
 				label = name
@@ -122,7 +133,7 @@ func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField
 		}
 
 		for key, element := range v.Seq2() {
-			f.labels = append(outer, formatMetricLabel(label, key))
+			f.labels = outer.With(label, formatLabelValue(key))
 			e.addValue(t.Elem(), element, f)
 		}
 	default:
@@ -158,34 +169,31 @@ func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
 		number = 1
 	}
 
-	kind := "gauge"
+	kind := exposition.Gauge
 	if (isCounter || slices.Contains(f.tag, "counter")) && !slices.Contains(f.tag, "gauge") {
-		f.name, kind = f.name+"_total", "counter"
+		f.name, kind = f.name+"_total", exposition.Counter
 	}
 
 	e.addSample(f.name, kind, "Field "+f.goName+" of the Stats of "+e.prefix+".", f.labels, number)
 }
 
-func (e *metricsEncoder) addSample(name, kind, help string, labels []string, number float64) {
+func (e *metricsEncoder) addSample(
+	name string, kind exposition.Kind, help string, labels exposition.Labels, number float64,
+) {
 	name = e.prefix + "_" + name
 	if e.families[name] == nil {
 		e.families[name] = &metricFamily{kind: kind, help: help}
 	}
-	series, family := name, e.families[name]
-	if len(labels) > 0 {
-		series += "{" + strings.Join(labels, ",") + "}"
-	}
-	family.samples = append(family.samples, series+" "+strconv.FormatFloat(number, 'f', -1, 64)+"\n")
+
+	family := e.families[name]
+	family.samples = append(family.samples, metricSample{labels, number})
 }
 
-var metricLabelEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
-
-func formatMetricLabel(name string, v reflect.Value) string {
-	text := ""
-	if v.IsValid() {
-		text = strings.ToValidUTF8(fmt.Sprint(v.Interface()), "\uFFFD")
+func formatLabelValue(v reflect.Value) string {
+	if !v.IsValid() {
+		return ""
 	}
-	return name + `="` + metricLabelEscaper.Replace(text) + `"`
+	return fmt.Sprint(v.Interface())
 }
 
 // toSnakeCase turns TCPConns into tcp_conns.

@@ -65,6 +65,17 @@ func (t *Text) Begin(name string, kind Kind, help string) {
 	t.name, t.kind, t.help, t.hasHeader = name, kind, help, false
 }
 
+// Declare is [Text.Begin] for a metric whose name, kind and help are written even if it has no samples.
+func (t *Text) Declare(name string, kind Kind, help string) {
+	t.Begin(name, kind, help)
+	t.addHeader()
+}
+
+func (t *Text) addHeader() {
+	t.hasHeader = true
+	t.Bytes = append(t.Bytes, "# HELP "+t.name+" "+t.help+"\n# TYPE "+t.name+" "+string(t.kind)+"\n"...)
+}
+
 // Add writes a sample of the present metric.
 func (t *Text) Add(labels Labels, value float64) { t.addSample("", labels, value) }
 
@@ -93,13 +104,11 @@ func (t *Text) AddHistogram(labels Labels, bounds []float64, counts []uint64, su
 }
 
 func (t *Text) addSample(suffix string, labels Labels, value float64) {
-	b := t.Bytes
 	if !t.hasHeader {
-		t.hasHeader = true
-		b = append(b, "# HELP "+t.name+" "+t.help+"\n# TYPE "+t.name+" "+string(t.kind)+"\n"...)
+		t.addHeader()
 	}
 
-	b = append(b, t.name...)
+	b := append(t.Bytes, t.name...)
 	b = append(b, suffix...)
 	if labels != "" {
 		b = append(b, '{')

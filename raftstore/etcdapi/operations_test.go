@@ -95,7 +95,7 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 
 		if runtime.GOOS == "linux" {
 			wanted = append(wanted, `process_resident_memory_bytes [1-9].*`, `process_max_fds [1-9].*`,
-				`process_start_time_seconds 1\..*e\+09`)
+				`process_start_time_seconds 1\d{9}`)
 		}
 
 		page := l.expectAnswer(probes, "/metrics", "", "", `(?s)^200 (.*)`)[1]
