@@ -6,6 +6,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/bare"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/kindcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
 )
 
@@ -30,8 +31,9 @@ func (w *wiring) wireStoredKinds() {
 	bare.DeleteEndpointsWithServices(w.registry, w.types)
 	w.wireBarePlugins()
 
-	w.registry.RefusesDeletionByUpdate = true
+	w.registry.Bare = registry.BareSwitches{RefusesDeletionByUpdate: true, PacesAsKubernetes: true}
 	if !w.hasPodRows() {
+		w.registry.Bare.Graceful = w.types.Kind("", "Pod")
 		bare.WidenStatus(w.types)
 	}
 }

@@ -17,7 +17,6 @@ func (w *wiring) wirePods() error {
 		w.wirePodRows()
 	} else {
 		bare.StorePods(w.types)
-		w.registry.Graceful = w.types.Kind("", "Pod")
 	}
 
 	if w.runs.Pods {

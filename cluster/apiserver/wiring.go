@@ -103,9 +103,8 @@ func newWiring(cfg Config) *wiring {
 		Registry:  w.registry,
 		Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) },
 
-		MergeGroups:       w.mergeGroups,
-		IsForTests:        cfg.TestMode != TestMode{},
-		PacesAsKubernetes: w.mode.IsBare(),
+		MergeGroups: w.mergeGroups,
+		IsForTests:  cfg.TestMode != TestMode{},
 	}
 	w.routes = map[string]kube.Handler{
 		"api":     api.Serve,

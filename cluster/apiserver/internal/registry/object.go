@@ -39,7 +39,7 @@ func WrittenVersion(o *kube.Object) string {
 }
 
 func (r *Registry) checkDeletionFields(c *kube.Change) error {
-	if !r.RefusesDeletionByUpdate || c.Old == nil || c.Subresource != "" || c.Old.GetDeletionTimestamp() != nil {
+	if !r.Bare.RefusesDeletionByUpdate || c.Old == nil || c.Subresource != "" || c.Old.GetDeletionTimestamp() != nil {
 		return nil
 	}
 

@@ -28,12 +28,23 @@ type Registry struct {
 	Mutate, Validate []func(context.Context, *kube.Change) error
 	InTransaction    []func(*raftstore.Tx, *kube.Change) error
 
+	Bare BareSwitches
+}
+
+// BareSwitches has all that the registry and its REST server do differently on a bare server, which stands in for
+// envtest's kube-apiserver. A cluster's server has the zero value. Add no switch: a further difference belongs in a
+// view or a step of admission, in package bare.
+type BareSwitches struct {
 	// RefusesDeletionByUpdate refuses an update that sets the fields of a deletion, as Kubernetes does. Default: those
 	// fields are ignored.
 	RefusesDeletionByUpdate bool
 	// Graceful is a type whose objects are stored with their deletionTimestamp before they go, also if nothing holds
 	// them. Kubernetes deletes pods that way. It may be nil.
 	Graceful *kube.Type
+	// PacesAsKubernetes gives watches the timing that tests for envtest rely on. Events are not gathered, since a test
+	// reads its cache right after it has written. The initial events come after a pause, since a test expects that an
+	// informer which it has just started has not synced.
+	PacesAsKubernetes bool
 }
 
 // Get returns an object as the replica has it. Errors: NotFound.
@@ -192,7 +203,7 @@ func (r *Registry) Delete(
 			return current, nil
 		}
 
-		if t == r.Graceful && !c.DryRun && current.Meta.DeletionTimestamp == nil && !isHeld(t, c.New) {
+		if t == r.Bare.Graceful && !c.DryRun && current.Meta.DeletionTimestamp == nil && !isHeld(t, c.New) {
 			marked, err := r.announceDeletion(ctx, c)
 			if err != nil {
 				return nil, err
@@ -215,7 +226,7 @@ func (r *Registry) Delete(
 // which would delete the object again.
 func (r *Registry) repeatsDeletion(c *kube.Change) bool {
 	// The view of pods reads the grace period from the options, and shows a pod that moves as deleted.
-	isPodRow := c.Type.Kind == "Pod" && c.Type.Group == "" && c.Type != r.Graceful
+	isPodRow := c.Type.Kind == "Pod" && c.Type.Group == "" && c.Type != r.Bare.Graceful
 	return !isPodRow && isHeld(c.Type, c.New) && isUnchanged(c.Old, c.New)
 }
 

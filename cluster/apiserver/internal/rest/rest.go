@@ -25,10 +25,6 @@ type Server struct {
 	MergeGroups MergeGroups
 	// IsForTests is true of the servers of package apitest.
 	IsForTests bool
-	// PacesAsKubernetes gives watches the timing that tests for envtest rely on. Events are not gathered, since a test
-	// reads its cache right after it has written. The initial events come after a pause, since a test expects that an
-	// informer which it has just started has not synced.
-	PacesAsKubernetes bool
 }
 
 // call is one request for a resource.

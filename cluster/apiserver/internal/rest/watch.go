@@ -57,7 +57,7 @@ func (c *call) watchObjects(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(min(seconds, math.MaxInt32))*time.Second, maxWatch))
 	defer cancel()
 
-	if c.PacesAsKubernetes && c.q.Flag("sendInitialEvents") {
+	if c.Registry.Bare.PacesAsKubernetes && c.q.Flag("sendInitialEvents") {
 		retry.Sleep(ctx, initialPause)
 	}
 
@@ -158,7 +158,7 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 
 		if len(s.unsent) > 0 {
 			s.flushEvents()
-			if !s.PacesAsKubernetes {
+			if !s.Registry.Bare.PacesAsKubernetes {
 				retry.Sleep(ctx, flushInterval)
 			}
 		}
