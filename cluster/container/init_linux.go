@@ -2,7 +2,6 @@ package container
 
 import (
 	"debug/elf"
-	"encoding/binary"
 	"fmt"
 	"math"
 	"path"
@@ -10,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/initcode"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -59,11 +59,10 @@ func initProgram(arch, program, search string) ([]byte, error) {
 	texts = append(texts, message...)
 
 	if arch == "amd64" {
-		return staticExecutable(elf.EM_X86_64, nil, slices.Concat(initCodeAMD64, texts))
+		return staticExecutable(elf.EM_X86_64, nil, slices.Concat(initcode.AMD64, texts))
 	}
 
-	code, _ := binary.Append(nil, binary.LittleEndian, initCodeARM64) // their size is fixed
-	return staticExecutable(elf.EM_AARCH64, nil, slices.Concat(code, texts))
+	return staticExecutable(elf.EM_AARCH64, nil, slices.Concat(initcode.ARM64, texts))
 }
 
 // pathsOfProgram returns at least one path, and no empty one.
