@@ -134,6 +134,7 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	}
 
 	if v.NFS != nil {
+		// compat: v0.3.0
 		v.Other = kindNFS
 	}
 

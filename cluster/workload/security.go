@@ -124,9 +124,8 @@ func (s Security) Guards() []string {
 
 // MarshalJSON adds [GuardHostUsers] to Other if UserNamespace is set. A node of an earlier version does not know that
 // field, and would otherwise run the pod without its namespace.
-//
-// compat: v0.3.0
 func (s Security) MarshalJSON() ([]byte, error) {
+	// compat: v0.3.0
 	if s.UserNamespace && !slices.Contains(s.Other, GuardHostUsers) {
 		s.Other = append(slices.Clip(s.Other), GuardHostUsers)
 	}

@@ -45,6 +45,7 @@ func (v Volume) laterKind() string {
 // fields would otherwise give the pod an empty directory.
 func (v Volume) MarshalJSON() ([]byte, error) {
 	type fields Volume
+	// compat: v0.3.0
 	v.Other = cmp.Or(v.Other, v.laterKind())
 	return json.Marshal(fields(v))
 }
