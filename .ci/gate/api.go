@@ -44,7 +44,8 @@ func publicModules() ([]string, error) {
 	return dirs, nil
 }
 
-// checkAPI prints each change that would break a program written against a release, and fails if there is one.
+// checkAPI prints each change that would break a program written against a release, and fails if there is one. It then
+// checks the new names.
 func checkAPI(out io.Writer) error {
 	releases, err := readReleases()
 	if err != nil {
@@ -80,7 +81,7 @@ func checkAPI(out io.Writer) error {
 		return fmt.Errorf("%d incompatible changes", broken)
 	}
 
-	return nil
+	return checkGrowth(out, os.DirFS("."), current, releases)
 }
 
 // pinAPI adds the API of the packages in dirs, or of all public packages, to a release. It overwrites nothing.
