@@ -51,7 +51,7 @@ func TestStyle(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if slices.Contains(notOursToFormat, filepath.ToSlash(path)) {
+		if d.IsDir() && slices.Contains(notOursToFormat, filepath.ToSlash(path)) { // in a worktree, .git is a file
 			return fs.SkipDir
 		}
 		if d.IsDir() || filepath.Ext(path) != ".go" {
