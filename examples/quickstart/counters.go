@@ -53,3 +53,17 @@ func (s *story) reportCounters(ctx context.Context, n *cluster.Node) error {
 	s.dropped += c.Ingress.Denied.Packets
 	return nil
 }
+
+// hasDroppedPackets reports whether the policy has dropped a packet in any node's kernel.
+func (s *story) hasDroppedPackets(ctx context.Context) bool {
+	for _, n := range s.nodes {
+		if n.Enforcer == nil {
+			continue
+		}
+		if c, err := n.Enforcer.Counters(ctx); err == nil && c.Ingress.Denied.Packets > 0 {
+			return true
+		}
+	}
+
+	return false
+}

@@ -12,13 +12,23 @@ import (
 )
 
 func (s *story) stopLeader(ctx context.Context) error {
-	s.startLoad()
+	s.startLoad(s.connectTimeout())
 	if err := s.load.awaitSuccesses(ctx, 10); err != nil {
 		return err
 	}
 
+	err := eventually(ctx, func() error {
+		s.stopped = s.anyNode().Store.Stats().Leader
+		if s.nodes[s.stopped] == nil {
+			return raftstore.ErrNoLeader
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
 	_, _, _ = s.load.resetCounts()
-	s.stopped = s.anyNode().Store.Stats().Leader
 	from := time.Now()
 
 	s.stoppedID = s.nodes[s.stopped].Store.Stats().ID
@@ -27,7 +37,7 @@ func (s *story) stopLeader(ctx context.Context) error {
 	}
 
 	n := s.anyNode()
-	if _, err := n.Store.Put(ctx, "/story/leader", []byte(s.stopped)); err != nil {
+	if _, err := putKey(ctx, n, "/story/leader", s.stopped); err != nil {
 		return err
 	}
 
@@ -44,7 +54,7 @@ func (s *story) stopNode(ctx context.Context, name string) error {
 }
 
 func (s *story) rejoinLeader(ctx context.Context) error {
-	rev, err := s.anyNode().Store.Put(ctx, "/story/missed", []byte("while it was away"))
+	rev, err := putKey(ctx, s.anyNode(), "/story/missed", "while it was away")
 	if err != nil {
 		return err
 	}
@@ -78,9 +88,9 @@ func awaitCatchUp(ctx context.Context, n *cluster.Node, rev raftstore.Revision) 
 	return nil
 }
 
-// restartWorker restarts the client's own worker, whose rules the kernel keeps meanwhile. In user space the proxy is
-// part of the program, so there it is the other worker's turn.
-func (s *story) restartWorker(ctx context.Context) error {
+// restartNode restarts the client's own node, whose rules the kernel keeps meanwhile. In user space the proxy is
+// part of the program, so there it is the turn of n4.
+func (s *story) restartNode(ctx context.Context) error {
 	name := clientNode
 	if !s.kernel {
 		name = "n4"
@@ -103,7 +113,7 @@ func (s *story) restartWorker(ctx context.Context) error {
 	}
 
 	n := s.nodes[name]
-	rev, err := n.Store.Put(ctx, "/story/restarted", []byte(name))
+	rev, err := putKey(ctx, n, "/story/restarted", name)
 	if err != nil {
 		return err
 	}
@@ -124,7 +134,10 @@ func (s *story) restartWorker(ctx context.Context) error {
 	return s.checkNoConnectFailed(ctx)
 }
 
-func (s *story) killWorker(ctx context.Context) error {
+func (s *story) crashNode(ctx context.Context) error {
+	s.stopLoad()
+	s.startLoad(briefTimeout)
+
 	victim := s.nodes["n4"]
 	delete(s.nodes, "n4")
 	from := time.Now()
@@ -136,7 +149,8 @@ func (s *story) killWorker(ctx context.Context) error {
 		return fmt.Errorf("pulling the plug of n4: %w", err)
 	}
 
-	s.printf("n4 is gone, with its pods")
+	s.printf("n4 is gone, with its pods; it might only be slow, so the others wait for up to %v",
+		victim.Config().Failover)
 	err := s.awaitPods(ctx, func(pods map[string]workload.Pod) error {
 		for name, p := range pods {
 			if p.Status.Node == "n4" {

@@ -2,10 +2,13 @@ package main
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -67,4 +70,28 @@ func (s *story) listRuleHandles(m *machine) (string, error) {
 	}
 
 	return b.String(), nil
+}
+
+// runInNamespace runs this program again in a network namespace of its own. No browser could reach a port that is
+// opened there, so that process inherits the dashboard's listener, if there is one.
+func runInNamespace(dashboard net.Listener) (exitCode int, _ error) {
+	if dashboard == nil {
+		return netns.Reexec(insideEnv + "=1")
+	}
+
+	socket, err := dashboard.(*net.TCPListener).SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+
+	// Unlike the descriptors that Go opens, a duplicate stays open in a child.
+	var inherited int
+	var dupErr error
+	err = socket.Control(func(fd uintptr) { inherited, dupErr = unix.Dup(int(fd)) })
+	if err := errors.Join(err, dupErr); err != nil {
+		return 0, fmt.Errorf("passing on the dashboard's port: %w", err)
+	}
+	defer unix.Close(inherited)
+
+	return netns.Reexec(insideEnv+"=1", fmt.Sprintf("%s=%d", listenerEnv, inherited))
 }

@@ -22,7 +22,7 @@ type loadClient struct {
 	inARow       int // connects that succeeded since the last one that failed
 }
 
-func (s *story) startLoad() {
+func (s *story) startLoad(timeout time.Duration) {
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &loadClient{cancel: cancel}
 	from, to := s.process("client"), s.vip
@@ -31,7 +31,7 @@ func (s *story) startLoad() {
 		defer tick.Stop()
 
 		for {
-			_, err := from.fetchName(ctx, to)
+			_, err := from.fetchName(ctx, to, timeout)
 			if ctx.Err() != nil {
 				return
 			}
@@ -63,9 +63,12 @@ func (c *loadClient) recordResult(err error) {
 	}
 }
 
-func (c *loadClient) stop() {
-	c.cancel()
-	c.work.Wait()
+func (s *story) stopLoad() {
+	if s.load != nil {
+		s.load.cancel()
+		s.load.work.Wait()
+		s.load = nil
+	}
 }
 
 // resetCounts returns the counts and sets them to zero.

@@ -1,8 +1,8 @@
-// Quickstart is a cluster in one process: three nodes that vote and two workers, on package cluster, which has all six
-// parts of clusterparts. It needs no privileges, checks each step from outside, and exits with status 1 where one
-// fails.
+// Quickstart is a cluster in one process: three nodes that vote and two that run pods, on package cluster, which has
+// all six parts of clusterparts. It needs no privileges, checks each step from outside, and exits with status 1 where
+// one fails.
 //
-//	go run ./examples/quickstart [-json] [-mode auto|kernel|userspace] [-break step]
+//	go run ./examples/quickstart [-stay] [-json] [-mode auto|kernel|userspace] [-break step]
 package main
 
 import (
@@ -11,10 +11,12 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/signal"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
@@ -26,6 +28,7 @@ const insideEnv = "CLUSTERPARTS_QUICKSTART_INSIDE"
 
 type options struct {
 	json      bool
+	stay      bool
 	mode      string
 	breakStep string
 	limit     time.Duration
@@ -56,8 +59,9 @@ func parseFlags(args []string, usage io.Writer) (options, error) {
 	f.StringVar(&opt.mode, "mode", "auto",
 		"where packets go: kernel (nftables in a namespace of its own), userspace, or auto: kernel where permitted")
 	f.StringVar(&opt.breakStep, "break", "", "sabotage a step, which must then fail: "+strings.Join(stepNames(), ", "))
-	f.DurationVar(&opt.limit, "limit", 20*time.Second,
-		"how long a step may take; beyond 40s, nodes also get more time before they count as dead")
+	f.DurationVar(&opt.limit, "limit", 4*time.Minute,
+		"how long a step may take; a silent node counts as dead within an eighth of that, from 5s to 1m")
+	f.BoolVar(&opt.stay, "stay", false, "keep the cluster running until Ctrl-C, and print its dashboard's address")
 
 	f.Usage = func() {
 		fmt.Fprint(f.Output(), "usage: quickstart [flags]\n\n"+
@@ -93,9 +97,20 @@ func stepNames() []string {
 }
 
 func run(opt options) int {
+	var dashboard net.Listener
+	if opt.stay {
+		var err error
+		dashboard, err = listenForBrowser()
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "quickstart: opening the dashboard's port:", err)
+			return 1
+		}
+		defer dashboard.Close()
+	}
+
 	var refused error // why kernel mode is unavailable
 	if opt.mode != "userspace" && os.Getenv(insideEnv) == "" {
-		code, err := netns.Reexec(insideEnv + "=1")
+		code, err := runInNamespace(dashboard)
 		if err == nil {
 			return code
 		}
@@ -103,7 +118,8 @@ func run(opt options) int {
 	}
 
 	r := &report{out: os.Stdout, json: opt.json, began: time.Now()}
-	r.beginStep("start", "A cluster in one process: three voters, two workers, all six parts.")
+	r.beginStep("start", "A cluster in one process: five nodes, made of six parts.")
+	r.printf("the parts: membership, raftstore, scheduler, service, dns, netpolicy")
 	if opt.mode != "userspace" && refused == nil {
 		refused = errors.Join(netns.Loopback(), kernelUsable())
 	}
@@ -125,10 +141,10 @@ func run(opt options) int {
 	}
 
 	r.endStep(nil)
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 
-	s := &story{report: r, breakStep: opt.breakStep, limit: opt.limit, kernel: kernel}
+	s := &story{report: r, breakStep: opt.breakStep, limit: opt.limit, kernel: kernel, dashboard: dashboard}
 	if err := s.runSteps(ctx); err != nil {
 		if opt.json {
 			r.endStep(err)
@@ -139,7 +155,10 @@ func run(opt options) int {
 	}
 
 	if !opt.json {
-		fmt.Fprintf(os.Stdout, "\nAll %d steps held, in %.1f s.\n", len(steps), time.Since(r.began).Seconds())
+		fmt.Fprintf(os.Stdout, "\nAll %d steps held, in %.1f s.\n", len(steps), (time.Since(r.began) - s.stayed).Seconds())
+		if !opt.stay {
+			fmt.Fprintln(os.Stdout, "With -stay, the cluster keeps running, and you can open its dashboard.")
+		}
 	}
 
 	return 0

@@ -174,3 +174,18 @@ func TestApplicationImportsNothingInternal(t *testing.T) {
 		t.Error("node.go imports an internal package")
 	}
 }
+
+func TestTimeoutNamesTheFlag(t *testing.T) {
+	lines, status := runQuickstart(t, "-mode", "userspace", "-limit", "1ns")
+	if last := lines[len(lines)-1]; status != 1 || !strings.Contains(last.Error, "try -limit") {
+		t.Errorf("status %d: %+v", status, last)
+	}
+}
+
+func TestEachPartHasAStep(t *testing.T) {
+	for _, part := range []string{"raftstore", "membership", "scheduler", "service", "dns", "netpolicy"} {
+		if !slices.ContainsFunc(steps, func(s step) bool { return strings.HasPrefix(s.title, part+": ") }) {
+			t.Errorf("no step names %s", part)
+		}
+	}
+}

@@ -114,13 +114,13 @@ func (p *process) DialContext(ctx context.Context, network, address string) (net
 	return dialer.DialContext(ctx, network, address)
 }
 
-// connectTimeout is how long a client waits for its answer. It allows for one retransmission, which comes after a
-// second.
-const connectTimeout = 2 * time.Second
+// briefTimeout is how long a client waits for a pod that may be dead. It allows for one retransmission, which comes
+// after a second.
+const briefTimeout = 2 * time.Second
 
 // fetchName connects from the pod and returns the name of the pod that answered.
-func (p *process) fetchName(ctx context.Context, to netip.AddrPort) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+func (p *process) fetchName(ctx context.Context, to netip.AddrPort, timeout time.Duration) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	c, err := p.DialContext(ctx, "tcp", to.String())

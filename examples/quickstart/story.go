@@ -25,6 +25,7 @@ type story struct {
 	breakStep string        // the step that must fail
 	limit     time.Duration // for each step
 	kernel    bool
+	dashboard net.Listener // nil without -stay
 
 	dir       string
 	testbed   *testbed
@@ -36,6 +37,7 @@ type story struct {
 	stoppedID string // the ID of that node's store
 	dropped   uint64 // packets that policy dropped in the kernel
 	before    resources
+	stayed    time.Duration // how long the dashboard was served
 }
 
 type step struct {
@@ -44,17 +46,17 @@ type step struct {
 }
 
 var steps = []step{
-	{"gossip", "Five nodes find each other by gossip.", (*story).joinByGossip},
-	{"vote", "Three of them form a Raft cluster; the two workers join as learners.", (*story).awaitRaftCluster},
-	{"place", "Pods are stored, and placed on the workers.", (*story).placePods},
-	{"service", "A service gets a virtual IP and its endpoints.", (*story).createService},
-	{"name", "Its name resolves, by real DNS on a real socket of each node.", (*story).resolveNames},
-	{"reach", "A client reaches it by name.", (*story).reachService},
-	{"deny", "A policy lets the client in and keeps the stranger out.", (*story).applyPolicy},
-	{"failover", "The leader is stopped, under a client that connects all the time.", (*story).stopLeader},
-	{"rejoin", "The stopped node comes back from its own directory and catches up.", (*story).rejoinLeader},
-	{"restart", "A worker's program is restarted under its pods.", (*story).restartWorker},
-	{"worker", "A worker crashes.", (*story).killWorker},
+	{"gossip", "membership: Five nodes find each other by gossip.", (*story).joinByGossip},
+	{"vote", "raftstore: Three nodes vote in Raft; two learners only keep a copy.", (*story).awaitRaftCluster},
+	{"place", "scheduler: Pods are placed on n4 and n5, which offer CPU.", (*story).placePods},
+	{"service", "service: A service gets a virtual IP and its endpoints.", (*story).createService},
+	{"name", "dns: The service's name resolves, on a real socket of each node.", (*story).resolveNames},
+	{"reach", "dns and service: A client reaches the pods by name.", (*story).reachService},
+	{"deny", "netpolicy: A policy lets the client in and keeps the stranger out.", (*story).applyPolicy},
+	{"failover", "raftstore: The leader is stopped, under a client that connects all the time.", (*story).stopLeader},
+	{"rejoin", "raftstore: The stopped node comes back from its own directory and catches up.", (*story).rejoinLeader},
+	{"restart", "All parts: A node's program is restarted under its pods.", (*story).restartNode},
+	{"worker", "All parts: A node crashes, and its pods move.", (*story).crashNode},
 	{"close", "Everything is closed, and nothing is left behind.", (*story).closeCluster},
 }
 
@@ -80,6 +82,12 @@ func (s *story) runSteps(ctx context.Context) (err error) {
 	}
 
 	for _, st := range steps {
+		if st.name == "close" && s.dashboard != nil {
+			if err := s.serveDashboard(ctx); err != nil {
+				return errors.Join(err, s.cleanUp())
+			}
+		}
+
 		if st.name == s.breakStep {
 			st.run = sabotaged(st)
 		}
@@ -88,6 +96,12 @@ func (s *story) runSteps(ctx context.Context) (err error) {
 		stepCtx, cancel := withLimit(ctx, s.limit)
 		err := st.run(s, stepCtx)
 		cancel()
+
+		// A stall shows not only as a timeout, but also as a lost leader or a node that counts as dead.
+		if err != nil && ctx.Err() == nil && st.name != s.breakStep {
+			err = fmt.Errorf("%w (if this machine is slow or busy, try -limit %v)", err, max(2*s.limit, time.Minute))
+		}
+
 		s.endStep(err)
 		if err != nil {
 			return errors.Join(fmt.Errorf("step %s: %w", st.name, err), s.cleanUp())
@@ -99,10 +113,7 @@ func (s *story) runSteps(ctx context.Context) (err error) {
 
 // cleanUp closes everything that is open.
 func (s *story) cleanUp() (err error) {
-	if s.load != nil {
-		s.load.stop()
-		s.load = nil
-	}
+	s.stopLoad()
 
 	for name, n := range s.nodes {
 		delete(s.nodes, name)
@@ -141,7 +152,11 @@ func (s *story) startNode(name string) error {
 }
 
 // leastFailover grows with -limit: on a machine that needs a long one, nodes stall for longer without being dead.
+// The default limit gives cluster's default of 30 s. With much less, each stall of a busy machine costs an election.
 func (s *story) leastFailover() time.Duration { return min(s.limit/8, time.Minute) }
+
+// connectTimeout is how long a client waits for a pod that is alive.
+func (s *story) connectTimeout() time.Duration { return max(s.leastFailover(), briefTimeout) }
 
 func (s *story) eachNode(f func(*cluster.Node) error) (err error) {
 	for _, name := range sortedKeys(s.nodes) {
@@ -207,7 +222,7 @@ func (s *story) awaitRaftCluster(ctx context.Context) error {
 }
 
 func (s *story) placePods(ctx context.Context) error {
-	if err := putPods(ctx, s.nodes["n2"]); err != nil {
+	if err := retryWrite(ctx, func() error { return putPods(ctx, s.nodes["n2"]) }); err != nil {
 		return err
 	}
 
@@ -221,7 +236,7 @@ func (s *story) placePods(ctx context.Context) error {
 		}
 
 		if on["n4"] == 0 || on["n5"] == 0 {
-			return errors.Join(fmt.Errorf("not on both workers: %v", on), s.placeOneAgain(ctx, pods))
+			return errors.Join(fmt.Errorf("not on both nodes: %v", on), s.placeOneAgain(ctx, pods))
 		}
 
 		for _, name := range sortedKeys(pods) {
@@ -232,7 +247,7 @@ func (s *story) placePods(ctx context.Context) error {
 	})
 }
 
-// placeOneAgain deletes a web server. If this machine has stalled, a worker may have been Down just when they were
+// placeOneAgain deletes a web server. If this machine has stalled, a node may have been Down just when they were
 // placed, and nothing moves a pod that runs.
 func (s *story) placeOneAgain(ctx context.Context, pods map[string]workload.Pod) error {
 	for key, p := range pods {
@@ -270,7 +285,7 @@ func (s *story) awaitPods(ctx context.Context, holds func(map[string]workload.Po
 func (s *story) anyNode() *cluster.Node { return s.nodes[sortedKeys(s.nodes)[0]] }
 
 func (s *story) createService(ctx context.Context) error {
-	if err := putServices(ctx, s.nodes["n1"]); err != nil {
+	if err := retryWrite(ctx, func() error { return putServices(ctx, s.nodes["n1"]) }); err != nil {
 		return err
 	}
 
@@ -396,7 +411,7 @@ func (s *story) connectByName(ctx context.Context, pod string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return s.process(pod).fetchName(ctx, to)
+	return s.process(pod).fetchName(ctx, to, s.connectTimeout())
 }
 
 func (s *story) reachService(ctx context.Context) error {
@@ -425,7 +440,7 @@ func (s *story) reachService(ctx context.Context) error {
 }
 
 func (s *story) applyPolicy(ctx context.Context) error {
-	if err := putPolicy(ctx, s.nodes["n3"]); err != nil {
+	if err := retryWrite(ctx, func() error { return putPolicy(ctx, s.nodes["n3"]) }); err != nil {
 		return err
 	}
 
@@ -464,13 +479,22 @@ func (s *story) checkStrangerDenied(ctx context.Context) error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
-	defer cancel()
+	// On a busy machine, the time may be up before a packet has left.
+	for patience := 300 * time.Millisecond; ; patience *= 2 {
+		if err := s.connectAsStranger(ctx, to, patience); err != nil {
+			return err
+		}
+		if !s.kernel || patience > s.connectTimeout() || s.hasDroppedPackets(ctx) {
+			return nil
+		}
+	}
+}
 
+func (s *story) connectAsStranger(ctx context.Context, to netip.AddrPort, patience time.Duration) error {
 	var g errgroup.Group
 	for range 5 {
 		g.Go(func() error {
-			who, err := s.process("stranger").fetchName(ctx, to)
+			who, err := s.process("stranger").fetchName(ctx, to, patience)
 			if err == nil {
 				return fmt.Errorf("the stranger was answered by %s", who)
 			}

@@ -10,11 +10,15 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // eventually polls holds until it returns nil or ctx ends; then it returns the last error.
 func eventually(ctx context.Context, holds func() error) error {
-	tick := time.NewTicker(5 * time.Millisecond)
+	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 
 	for {
@@ -28,6 +32,26 @@ func eventually(ctx context.Context, holds func() error) error {
 			return fmt.Errorf("%w; last: %w", context.Cause(ctx), err)
 		}
 	}
+}
+
+// retryWrite repeats a write that a change of the leader has interrupted. Each write of the story may be done twice.
+func retryWrite(ctx context.Context, write func() error) error {
+	for {
+		err := write()
+		isInterrupted := errors.Is(err, raftstore.ErrUnknownOutcome) || errors.Is(err, raftstore.ErrNoLeader)
+		if !isInterrupted || !retry.Sleep(ctx, 100*time.Millisecond) {
+			return err
+		}
+	}
+}
+
+// putKey writes a key through a node.
+func putKey(ctx context.Context, n *cluster.Node, key, value string) (rev raftstore.Revision, err error) {
+	err = retryWrite(ctx, func() (err error) {
+		rev, err = n.Store.Put(ctx, key, []byte(value))
+		return err
+	})
+	return rev, err
 }
 
 // withLimit is context.WithTimeout with a cause that names the limit.
