@@ -13,16 +13,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
+
+	"golang.org/x/mod/modfile"
 )
 
 // lastCommitFile names the last release as long as no version is tagged.
 const lastCommitFile = releasesDir + "/last-commit"
-
-// ownRequirement matches a line of go.mod that requires one of this project's modules.
-var ownRequirement = regexp.MustCompile(`(?m)^(require )?\s*` + regexp.QuoteMeta(mainModule) + `(/\S+)? v.*$`)
 
 // checkNested type-checks the nested modules of the last release against the main module of the working tree. They
 // import its internal packages, and the go command lets a user upgrade the main module alone.
@@ -116,22 +114,14 @@ func extractNestedModules(release, dir string) ([]string, error) {
 
 // joinWithMainModule makes dir a workspace of the modules in it and the main module of the working tree.
 func joinWithMainModule(dir string, modules []string) error {
-	// The go command would fetch the go.mod of each required version, which may not be published.
 	for _, module := range modules {
-		file := filepath.Join(dir, module, "go.mod")
-
-		text, err := os.ReadFile(file)
+		err := adoptRequirements(filepath.Join(dir, module), module)
 		if err != nil {
-			return err
-		}
-
-		err = os.WriteFile(file, ownRequirement.ReplaceAll(text, nil), 0o600)
-		if err != nil {
-			return err
+			return fmt.Errorf("setting the requirements of %s: %w", module, err)
 		}
 	}
 
-	sums, err := os.ReadFile("go.work.sum")
+	sums, err := readAllSums()
 	if err != nil {
 		return err
 	}
@@ -149,6 +139,70 @@ func joinWithMainModule(dir string, modules []string) error {
 	_, err = output("go", append([]string{"-C", dir, "work", "init", root}, modules...)...)
 
 	return err
+}
+
+// adoptRequirements gives the module in the folder released the versions that the module in the folder current
+// requires, so that the two share their compiled dependencies. What only the released module requires stays.
+func adoptRequirements(released, current string) error {
+	releasedMod, err := readModFile(released)
+	if err != nil {
+		return err
+	}
+
+	currentMod, err := readModFile(current)
+	if err != nil {
+		return err
+	}
+
+	versions := map[string]string{}
+	for _, required := range slices.Concat(releasedMod.Require, currentMod.Require) {
+		versions[required.Mod.Path] = required.Mod.Version
+	}
+
+	edit := []string{"mod", "edit"}
+	for path, version := range versions {
+		// The go command would fetch the go.mod of this project's required versions, which may not be published.
+		if strings.HasPrefix(path+"/", mainModule+"/") {
+			edit = append(edit, "-droprequire="+path)
+		} else {
+			edit = append(edit, "-require="+path+"@"+version)
+		}
+	}
+
+	_, err = output("go", append(edit, "-fmt", filepath.Join(released, "go.mod"))...)
+
+	return err
+}
+
+func readModFile(dir string) (*modfile.File, error) {
+	file := filepath.Join(dir, "go.mod")
+
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+
+	return modfile.Parse(file, text, nil)
+}
+
+// readAllSums returns the checksums of the working tree's workspace and of all its modules.
+func readAllSums() ([]byte, error) {
+	files, err := gitFiles("ls-files", "-z", "go.work.sum", "*go.sum")
+	if err != nil {
+		return nil, err
+	}
+
+	var all []byte
+	for _, file := range files {
+		sums, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+
+		all = append(all, sums...)
+	}
+
+	return all, nil
 }
 
 // typeCheckModules checks the packages of these modules from source, which is much cheaper than to compile them. All

@@ -3,8 +3,10 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 )
 
 func TestNestedModulesOfTheLastRelease(t *testing.T) {
@@ -76,4 +78,38 @@ func TestNestedModulesOfTheLastRelease(t *testing.T) {
 
 	git("tag", "v0.10.0")
 	expect(true, "v0.10.0: ")
+}
+
+func TestReleasedModuleGetsTheCurrentDependencies(t *testing.T) {
+	t.Chdir(t.TempDir())
+
+	const head = "module " + mainModule + "/addon\nrequire " + mainModule + " v0.1.0\n"
+
+	err := os.CopyFS(".", fstest.MapFS{
+		"released/go.mod": {Data: []byte(head + "require a.test/dropped v1.0.0\nrequire a.test/lowered v1.8.0\n")},
+		"current/go.mod":  {Data: []byte(head + "require a.test/added v1.0.0\nrequire a.test/lowered v1.7.0\n")},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := adoptRequirements("released", "current"); err != nil {
+		t.Fatal(err)
+	}
+
+	mod, err := readModFile("released")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var got []string
+	for _, required := range mod.Require {
+		got = append(got, required.Mod.String())
+	}
+	slices.Sort(got)
+
+	want := []string{"a.test/added@v1.0.0", "a.test/dropped@v1.0.0", "a.test/lowered@v1.7.0"}
+	if !slices.Equal(got, want) {
+		t.Errorf("the released module requires %q, want %q", got, want)
+	}
 }
