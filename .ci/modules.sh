@@ -21,6 +21,12 @@ own_requirements() {
 	sed -nE "s,$own_module_line,\2 \4,p" "$1/go.mod"
 }
 
+# all_own_requirements: those lines for all public modules, each line once.
+all_own_requirements() {
+	local dir
+	for dir in $(public_modules); do own_requirements "$dir"; done | LC_ALL=C sort -u
+}
+
 # sort_sums: sorts the lines of a go.sum by module, as the go command does. Each module's lines keep their order.
 sort_sums() {
 	LC_ALL=C sort -s -k1,1
@@ -34,9 +40,7 @@ workspace_with_replacements() {
 	sed '/^replace/,$d' go.work
 
 	echo 'replace ('
-	for dir in $(public_modules); do
-		own_requirements "$dir"
-	done | LC_ALL=C sort -u | while read -r path version; do
+	all_own_requirements | while read -r path version; do
 		dir=${path#"$main_module"}
 		printf '\t%s %s => ./%s\n' "$path" "$version" "${dir#/}"
 	done
@@ -47,4 +51,25 @@ write_workspace() {
 	local text
 	text=$(workspace_with_replacements)
 	echo "$text" >go.work
+}
+
+# extract_commit COMMIT DIR: writes the files of an earlier commit into a new folder, to be built there. With
+# DEPENDENCIES=checkout, its modules get the go.mod and go.sum of the working tree, and so the same dependencies.
+extract_commit() {
+	local dir
+
+	if [[ ! ${DEPENDENCIES:-release} =~ ^(release|checkout)$ ]]; then
+		echo "DEPENDENCIES is \"$DEPENDENCIES\"; must be release or checkout" >&2
+		return 2
+	fi
+
+	mkdir -p "$2"
+	git archive "$1" | tar -x -C "$2"
+	[ "${DEPENDENCIES:-}" = checkout ] || return 0
+
+	cp go.work go.work.sum "$2/"
+	for dir in $(public_modules) prom/integration; do
+		mkdir -p "$2/$dir"
+		cp "$dir/go.mod" "$dir/go.sum" "$2/$dir/"
+	done
 }

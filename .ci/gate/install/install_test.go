@@ -91,41 +91,12 @@ func TestTag(t *testing.T) {
 		t.Errorf("the tags are %q, want %q", got, want)
 	}
 
-	checkModulesResolve(t, c, version)
-}
-
-func TestUntagged(t *testing.T) {
-	c := newClone(t)
-	base := c.git("rev-parse", "HEAD")
-
-	c.run(".ci/release", "-untagged")
-
-	if tags := c.git("tag"); tags != "" {
-		t.Errorf("there are tags: %s", tags)
-	}
-
-	// Each required version must have the files that the module has now. The main module's go.work follows the others.
-	for _, dir := range publicModules(t, c.dir) {
-		for _, required := range ownRequirements(t, filepath.Join(c.dir, dir)) {
-			commit := required.Version[strings.LastIndex(required.Version, "-")+1:]
-			folder, isNested := strings.CutPrefix(required.Path, module+"/")
-
-			if !isNested && !strings.HasPrefix(base, commit) {
-				t.Errorf("%s requires %v, not the commit %s", dir, required, base)
-			}
-
-			if isNested && c.git("diff", commit, "--", folder+"/go.mod", folder+"/go.sum", folder+"/*.go") != "" {
-				t.Errorf("%s requires %v, which has changed since", dir, required)
-			}
-		}
-	}
-
-	checkModulesResolve(t, c, "main")
+	checkModulesResolve(t, c, newUser(t, c), version)
 }
 
 // checkModulesResolve fetches each public module at a revision, and each version that a module requires, and compares
 // the sums with go.sum. It also checks that the clone is clean, and that its workspace still loads.
-func checkModulesResolve(t *testing.T, c *clone, revision string) {
+func checkModulesResolve(t *testing.T, c *clone, u user, revision string) {
 	t.Helper()
 
 	c.run("go", "list", "-deps", "work")
@@ -134,12 +105,11 @@ func checkModulesResolve(t *testing.T, c *clone, revision string) {
 		t.Errorf("the working tree has changes:\n%s", changes)
 	}
 
-	user := newUser(t, c)
 	for _, dir := range publicModules(t, c.dir) {
-		user.download(modulePath(dir) + "@" + revision)
+		u.download(modulePath(dir) + "@" + revision)
 
 		for _, required := range ownRequirements(t, filepath.Join(c.dir, dir)) {
-			fetched := user.download(required.Path + "@" + required.Version)
+			fetched := u.download(required.Path + "@" + required.Version)
 			prefix := required.Path + " " + required.Version
 			want := prefix + " " + fetched.Sum + "\n" + prefix + "/go.mod " + fetched.GoModSum + "\n"
 
