@@ -279,28 +279,53 @@ func (p *proposer) transferLeadership(to datadir.NodeID) error {
 		p.queue.Probe()
 	}()
 
+	// Raft must not be the one to wait for the successor. Its second wait for an unreachable voter ignores the timeout,
+	// and it then refuses all entries until that voter returns.
 	term := p.node.raft.CurrentTerm()
+	isDeposed := func() bool { return !p.node.IsLeaderInTerm(term) }
+	err := p.awaitTransferStep(func() bool { return isDeposed() || p.hasSuccessorCaughtUp(to, term) })
+	if err != nil || isDeposed() {
+		return err
+	}
+
 	if to == "" {
 		_ = p.node.raft.LeadershipTransfer() // the future may never complete if Raft stops
 	} else {
 		_ = p.node.raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))
 	}
 
+	return p.awaitTransferStep(isDeposed)
+}
+
+// hasSuccessorCaughtUp reports whether the voter to, or any other voter if to is "", has this leader's whole log.
+func (p *proposer) hasSuccessorCaughtUp(to datadir.NodeID, term uint64) bool {
+	last := p.node.raft.LastIndex()
+	for _, id := range p.node.Voters() {
+		isEligible := id != p.node.id && (to == "" || id == to)
+		if isEligible && p.node.transport.StoredIndex(id, term) >= last {
+			return true
+		}
+	}
+	return false
+}
+
+// awaitTransferStep polls isDone for up to two heartbeat timeouts.
+func (p *proposer) awaitTransferStep(isDone func() bool) error {
 	tick := time.NewTicker(max(p.node.cfg.HeartbeatTimeout/100, time.Millisecond))
 	defer tick.Stop()
 
 	end := time.Now().Add(2 * p.node.cfg.HeartbeatTimeout)
-	for {
+	for !isDone() {
+		if time.Now().After(end) {
+			return errors.New("raftstore: the leadership transfer timed out")
+		}
+
 		select {
-		case now := <-tick.C:
-			if !p.node.IsLeaderInTerm(term) {
-				return nil
-			}
-			if now.After(end) {
-				return errors.New("raftstore: the leadership transfer timed out")
-			}
+		case <-tick.C:
 		case <-p.life.stopping:
 			return p.life.stopReason()
 		}
 	}
+
+	return nil
 }

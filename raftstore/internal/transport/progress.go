@@ -89,6 +89,11 @@ func (a *progressTracker) recordAck(id datadir.NodeID, term, match, commit uint6
 	}
 }
 
+// StoredIndex returns the index up to which a follower is known to have the log of this node, which leads in term.
+func (t *Transport) StoredIndex(id datadir.NodeID, term uint64) uint64 {
+	return t.progress.durableIndex(id, term)
+}
+
 // recordRequest notes that a follower has callers that wait for the next commit.
 func (a *progressTracker) recordRequest(id datadir.NodeID, now time.Time) {
 	a.mu.Lock()
