@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/capability"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // The defaults of Docker and containerd, which images are made for.
@@ -193,7 +194,7 @@ func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error
 		err = errors.New("it has no defaultAction")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("seccomp profile %s: %w", name, err)
+		return nil, fmt.Errorf("seccomp profile %s: %w", name, pasted.ExplainJSON(text, err))
 	}
 
 	return profile, nil

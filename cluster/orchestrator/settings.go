@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 const (
@@ -123,7 +124,7 @@ func (p *program) loadSettings(flags commonFlags) (*settings, error) {
 // decodeSettings reports all unknown fields at once. custom is Options.Settings.
 func decodeSettings(text []byte, custom any) (*settings, error) {
 	data, err := yaml.YAMLToJSONStrict(text)
-	if err != nil {
+	if err := pasted.CheckYAML(text, err); err != nil {
 		return nil, err
 	}
 

@@ -14,6 +14,8 @@ import (
 
 	"github.com/moby/sys/atomicwriter"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // changeSetting writes nothing unless the whole file is valid afterwards.
@@ -70,8 +72,13 @@ func replaceFile(file string, text []byte) error {
 // replaceValue keeps the order and the comments of the file.
 func replaceValue(text []byte, name, value string) ([]byte, error) {
 	var document, parsed yaml.Node
-	if err := yaml.Unmarshal(text, &document); err != nil {
+	err := yaml.Unmarshal(text, &document)
+	if err := pasted.CheckYAML(text, err); err != nil {
 		return nil, err
+	}
+
+	if err := pasted.CheckYAML([]byte(value), nil); err != nil {
+		return nil, fmt.Errorf("the value of %s: %w", name, err)
 	}
 	if err := yaml.Unmarshal([]byte(value), &parsed); err != nil || len(parsed.Content) == 0 {
 		return nil, fmt.Errorf(`%s: %.80q is no value in YAML; "null" stands for the default`, name, value)

@@ -17,6 +17,8 @@ import (
 
 	"oras.land/oras-go/v2/registry/remote/auth"
 	"oras.land/oras-go/v2/registry/remote/credentials"
+
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // A Credential is a login for some images. Printed or logged, it shows no secret.
@@ -48,8 +50,13 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 		return nil, fieldError(object, "", "is larger than 1 MiB")
 	}
 
+	data = bytes.TrimPrefix(data, []byte("\ufeff"))
+	if line, cause := pasted.FindInJSON(data); cause != "" {
+		return nil, fieldError(object, "", fmt.Sprintf("line %d: %s", line, cause))
+	}
+
 	var entries map[string]json.RawMessage
-	err := json.Unmarshal(bytes.TrimPrefix(data, []byte("\ufeff")), &entries)
+	err := json.Unmarshal(data, &entries)
 	if auths, isNested := entries["auths"]; isNested {
 		entries = nil
 		err = json.Unmarshal(auths, &entries)

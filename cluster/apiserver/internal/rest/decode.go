@@ -21,6 +21,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // maxBodyBytes is Kubernetes' limit.
@@ -62,8 +63,12 @@ func decodeBody(
 	switch {
 	case media == "application/json":
 		o, complaints, err = decodeJSON(data)
+		err = pasted.ExplainJSON(data, err)
 	case media == "application/yaml":
 		o, complaints, err = decodeYAML(data)
+		if err != nil { // what Kubernetes accepts must pass
+			err = pasted.CheckYAML(data, err)
+		}
 	case media == runtime.ContentTypeProtobuf && newValue != nil:
 		o, err = decodeProtobuf(data, newValue())
 	default:

@@ -16,6 +16,7 @@ import (
 	"tags.cncf.io/container-device-interface/specs-go"
 
 	"github.com/clusterparts/clusterparts/cluster/container/device"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -44,13 +45,24 @@ func readFiles(dirs []string) files {
 		var faults []error
 		byFile := cache.GetErrors()
 		for _, file := range slices.Sorted(maps.Keys(byFile)) {
-			faults = append(faults, byFile[file]...)
+			faults = append(faults, explainFaults(file, byFile[file]))
 		}
 
 		return errors.Join(faults...)
 	})
 
 	return f
+}
+
+// explainFaults joins the library's errors about a file, unless pasted text is their cause.
+func explainFaults(file string, faults []error) error {
+	refusal := errors.Join(faults...)
+	text, _ := os.ReadFile(file) // then the refusal says why
+	if cause := pasted.CheckYAML(text, refusal); !errors.Is(cause, refusal) {
+		return fmt.Errorf("%s: %w", file, cause)
+	}
+
+	return refusal
 }
 
 // stampFiles returns a text that changes with the files, since parsing a vendor's file takes milliseconds. A file that
