@@ -2,6 +2,7 @@ package orchestrator
 
 import (
 	"context"
+	"flag"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/orchestrator/internal/demo"
@@ -10,26 +11,39 @@ import (
 
 // builtinCommands are in the order of the usage text. docs/orchestrator/manual.md describes each.
 func (p *program) builtinCommands() []Command {
-	commands := slices.Concat(
-		p.nodeCommands(),
-		tokenCommands(),
-		userCommands(),
-		imageCommands(),
-		storeCommands(),
-		removalCommands(),
-		machineCommands(),
+	return slices.Concat(
+		underHeading("Getting started", p.nodeCommands(), p.demoCommands()),
+		underHeading("Adding nodes", tokenCommands()),
+		underHeading("Users", userCommands()),
+		underHeading("Images", imageCommands()),
+		underHeading("Volumes", volumeCommands()),
+		underHeading("Backups and recovery", storeCommands()),
+		underHeading("Draining and removing nodes", removalCommands()),
+		underHeading("This machine", machineCommands()),
 	)
+}
 
+func underHeading(heading string, lists ...[]Command) []Command {
+	commands := slices.Concat(lists...)
+	for i := range commands {
+		commands[i].heading = heading
+	}
+	return commands
+}
+
+func (p *program) demoCommands() []Command {
 	// The demo types that name, and cannot know which settings another program requires.
-	if p.Name == defaultName {
-		commands = append(commands, Command{
-			Name:    "demo",
-			Summary: "show it all on five simulated machines",
-			Run:     runDemo,
-		})
+	if p.Name != defaultName {
+		return nil
 	}
 
-	return commands
+	return []Command{{
+		Name:            "demo",
+		Summary:         "show a cluster at work on five simulated machines; needs root, kubectl, and runc or crun",
+		Flags:           defineDemoFlags,
+		Run:             runDemo,
+		withoutSettings: true,
+	}}
 }
 
 func (p *program) nodeCommands() []Command {
@@ -43,7 +57,7 @@ func (p *program) nodeCommands() []Command {
 		{
 			Name:      "join",
 			Arguments: "SERVER...",
-			Summary:   "run it as a node of a cluster, with the token in $" + p.tokenVariable(),
+			Summary:   "run this machine's node in an existing cluster, with the token in $" + p.tokenVariable(),
 			Run:       runNode,
 		},
 		{
@@ -125,4 +139,14 @@ func printVersion(_ context.Context, call *Call) error {
 	return call.printf("%s %s\n", call.program.Name, buildversion.String())
 }
 
-func runDemo(ctx context.Context, call *Call) error { return demo.Run(ctx, call.Stdout) }
+type demoFlags struct{ stay bool }
+
+func defineDemoFlags(flags *flag.FlagSet) any {
+	f := new(demoFlags)
+	flags.BoolVar(&f.stay, "stay", false, "keep the cluster running until Ctrl-C, and print its dashboard's address")
+	return f
+}
+
+func runDemo(ctx context.Context, call *Call) error {
+	return demo.Run(ctx, call.Stdout, call.Flags.(*demoFlags).stay)
+}

@@ -24,7 +24,8 @@ type Command struct {
 	// arguments is checked before the command runs. Default: the command takes no arguments.
 	Arguments string
 
-	// Summary is the command's line in the list of commands, such as "list the rooms". Required.
+	// Summary is the command's line in the list of commands, such as "list the rooms". The command's own help
+	// shows it too. Required.
 	Summary string
 
 	// Flags defines the command's flags, and returns the value that receives them, which becomes Call.Flags. Flags is
@@ -46,6 +47,8 @@ type Command struct {
 	// OnWorkers allows Serve on a worker, whose Node has no Store and no API. Default: a worker tells the caller to run
 	// the command on a server.
 	OnWorkers bool
+
+	heading string // in the list of commands
 
 	withoutSettings bool // it must work whatever the settings file has
 	needsMajority   bool // Serve fails within 5 s without one
@@ -73,6 +76,7 @@ type Call struct {
 
 	program  *program
 	command  *Command // nil if the line names none
+	group    string   // without a command: the line's first words, if some commands begin with them
 	line     []string
 	common   commonFlags
 	settings *settings

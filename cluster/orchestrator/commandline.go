@@ -29,14 +29,18 @@ func isHelpWord(word string) bool {
 
 // parseCommandLine returns a call also with an error, for the usage of its command.
 func (p *program) parseCommandLine(line []string) (*Call, error) {
+	if len(line) > 0 && (line[0] == "--version" || line[0] == "-version") {
+		line = slices.Concat([]string{"version"}, line[1:])
+	}
+
 	call := &Call{program: p, line: line}
 	if len(line) == 0 || isHelpWord(line[0]) {
-		return call, flag.ErrHelp
+		return call, p.findHelpTopic(call)
 	}
 
 	command, rest := p.findCommand(line)
 	if command == nil {
-		return call, fmt.Errorf("there is no command %.40q", strings.Join(line[:min(len(line), 2)], " "))
+		return call, p.findGroup(call, line)
 	}
 	call.command = command
 
@@ -54,6 +58,42 @@ func (p *program) parseCommandLine(line []string) (*Call, error) {
 	call.Args = args
 
 	return call, validateValue(call.Flags)
+}
+
+// findHelpTopic notes the command or the group that follows "help". It returns flag.ErrHelp unless that is unknown.
+func (p *program) findHelpTopic(call *Call) error {
+	topic := slices.DeleteFunc(slices.Clone(call.line), isHelpWord)
+	if len(topic) == 0 || strings.HasPrefix(topic[0], "-") {
+		return flag.ErrHelp
+	}
+
+	call.command, _ = p.findCommand(topic)
+	if call.command == nil {
+		return p.findGroup(call, append(topic, "-h"))
+	}
+
+	return flag.ErrHelp
+}
+
+// findGroup is for a line that names no command. It notes the group that the line begins with, such as "token", and
+// returns what is wrong with the line, or flag.ErrHelp.
+func (p *program) findGroup(call *Call, line []string) error {
+	n := 0
+	for n < len(line) && len(p.commandsOfGroup(strings.Join(line[:n+1], " "))) > 0 {
+		n++
+	}
+	call.group = strings.Join(line[:n], " ")
+
+	switch rest := line[n:]; {
+	case n == 0 || call.group == builtinWord:
+		return fmt.Errorf("there is no command %.40q", strings.Join(line[:min(len(line), n+1)], " "))
+	case len(rest) > 0 && isHelpWord(rest[0]):
+		return flag.ErrHelp
+	case len(rest) == 0 || strings.HasPrefix(rest[0], "-"):
+		return fmt.Errorf("%q is a group of commands; choose one", call.group)
+	default:
+		return fmt.Errorf("there is no command %.40q", call.group+" "+rest[0])
+	}
 }
 
 // findCommand returns the command that a line begins with, or nil, and the rest of the line.

@@ -2,6 +2,7 @@ package orchestrator_test
 
 import (
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
@@ -18,6 +19,18 @@ func TestBadInputIsExplained(t *testing.T) {
 		{"", "", 0, "image push FILE NAME:TAG"},
 		{"kubeconfig -h", "", 0, "-group"},
 		{"version", "[", 0, "orchestrator devel (go"},
+		{"--version", "[", 0, "orchestrator devel (go"},
+		{"help", "", 0, "[flags]\n\nGetting started:\n  up "},
+		{"help up", "", 0, "usage: orchestrator up"},
+		{"up -h", "", 0, "Run this machine's node"},
+		{"help token login", "", 0, "Print a token for the dashboard"},
+		{"help stats", "", 2, `no command "stats"`},
+		{"demo -h", "", 0, "-stay"},
+		{"status", "", 1, `"orchestrator up" starts a new cluster`},
+		{"status", "api:\n\tlisten: x", 1, "config.yaml: line 3: a tab"},
+		{"status", "labels:\n \u00a0a: b", 1, "line 3: a no-break space"},
+		{"status", "```", 1, "line 2: a Markdown code fence"},
+		{"settings set name a", "api:\n\u00a0\u00a0listen: x", 1, "line 3: a no-break space"},
 		{"stats", "", 2, `no command "stats"`},
 		{"token", "", 2, "token worker"},
 		{"image push app.tar", "", 2, "NAME:TAG is missing"},
@@ -52,6 +65,18 @@ func TestBadInputIsExplained(t *testing.T) {
 
 		if left := must(os.ReadDir(".")); len(left) != 1 || readText("config.yaml") != config {
 			t.Fatalf("%q has changed the files: %v", c.line, left)
+		}
+	}
+}
+
+func TestNameOfAGroupListsOnlyThatGroup(t *testing.T) {
+	options := useSettings(t, "", printingCommand("room list", ""))
+
+	for group, member := range map[string]string{"token": "token login", "image": "image push", "room": "room list"} {
+		for line, exitCode := range map[string]int{group: 2, group + " typo -h": 2, group + " -h": 0, "help " + group: 0} {
+			if said := expectRun(t, options, line, exitCode, member); strings.Contains(said, "uninstall") {
+				t.Errorf("%q lists other commands too:\n%s", line, said)
+			}
 		}
 	}
 }

@@ -88,12 +88,13 @@ func (c *Call) dialNode(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// explainNoNode never advises a plain "up", which would start a new cluster in a mistyped directory.
+// explainNoNode asks to check the directory first, since a plain "up" would start a new cluster in a mistyped one.
 func (c *Call) explainNoNode(cause error) error {
 	s, name := c.settings, c.program.Name
 	if !s.hasStore() && !s.has(credentialsDir) && !s.has(workerDir) {
 		return fmt.Errorf(`%w in %s, and the directory holds none; check -dir and the setting dir. `+
-			`A machine that is in no cluster needs "%s join SERVER" first`, errNoNode, s.Dir, name)
+			`A machine that is in no cluster needs "%s join SERVER" first; "%[3]s up" starts a new cluster`,
+			errNoNode, s.Dir, name)
 	}
 
 	return fmt.Errorf(`%w in %s; start it with "systemctl start %s" or "%[3]s up -existing": %[4]w`,

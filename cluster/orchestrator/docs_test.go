@@ -19,7 +19,7 @@ func TestManualHasAllCommandsAndAValidConfiguration(t *testing.T) {
 	usage := expectRun(t, orchestrator.Options{}, "help", 0, "")
 
 	commands := regexp.MustCompile(`(?m)^  (\S.*?)   `).FindAllStringSubmatch(usage, -1)
-	if len(commands) != strings.Count(usage, "\n")-2 {
+	if len(commands) != strings.Count(usage, "\n  ") || len(commands) == 0 {
 		t.Fatalf("only %d commands are found in:\n%s", len(commands), usage)
 	}
 

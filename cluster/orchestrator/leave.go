@@ -17,7 +17,7 @@ import (
 )
 
 func removalCommands() []Command {
-	return append(volumeCommands(), []Command{
+	return []Command{
 		{
 			Name:          "drain",
 			Arguments:     "NODE",
@@ -49,7 +49,7 @@ func removalCommands() []Command {
 			Serve:         forgetNode,
 			needsMajority: true,
 		},
-	}...)
+	}
 }
 
 type leaveFlags struct {

@@ -56,12 +56,12 @@ func Run(ctx context.Context, options Options, args []string, stdin io.Reader, s
 
 	call, err := p.parseCommandLine(args)
 	if errors.Is(err, flag.ErrHelp) {
-		p.printUsage(stdout, call.command)
+		p.printUsage(stdout, call)
 		return 0
 	}
 	if err != nil {
 		fmt.Fprintf(stderr, "%s: %v\n\n", p.Name, err)
-		p.printUsage(stderr, call.command)
+		p.printUsage(stderr, call)
 		return exitUsage
 	}
 

@@ -23,7 +23,7 @@ func tokenCommands() []Command {
 		},
 		{
 			Name:          "token server",
-			Summary:       "the same for servers, which are trusted with everything",
+			Summary:       "print a token with which servers join; they are trusted with everything",
 			Flags:         defineJoinTokenFlags(cluster.ServerRole),
 			Serve:         createJoinToken,
 			needsMajority: true,
@@ -37,7 +37,7 @@ func tokenCommands() []Command {
 		{
 			Name:      "bootstrap",
 			Arguments: "SERVER...",
-			Summary:   "prepare this machine to found a cluster with others, from such a token",
+			Summary:   `prepare this machine to found a cluster with others, with a token from "token new"`,
 			Flags:     defineBootstrapFlags,
 			Run:       prepareBootstrap,
 		},
@@ -50,7 +50,7 @@ func tokenCommands() []Command {
 		{
 			Name:          "token revoke",
 			Arguments:     "ID",
-			Summary:       "end one of them",
+			Summary:       "revoke a token, or a node's key",
 			Flags:         defineRevokeFlags,
 			Serve:         revokeCredential,
 			needsMajority: true,

@@ -1,20 +1,33 @@
 package orchestrator
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
+	"unicode"
+	"unicode/utf8"
 )
 
-// printUsage describes a command, or lists all commands if the command is nil.
-func (p *program) printUsage(w io.Writer, command *Command) {
-	if command == nil {
+// printUsage describes the call's command, or lists its group, or all commands.
+func (p *program) printUsage(w io.Writer, call *Call) {
+	switch {
+	case call.command != nil:
+		p.describeCommand(w, call.command)
+	case call.group != "":
+		p.listGroup(w, call.group)
+	default:
 		p.listCommands(w)
-		return
 	}
+}
 
+func (p *program) describeCommand(w io.Writer, command *Command) {
 	fmt.Fprintf(w, "usage: %s %s [flags] %s\n\n", p.Name, p.typedName(command), command.Arguments)
+
+	first, size := utf8.DecodeRuneInString(command.Summary)
+	fmt.Fprintf(w, "%c%s.\n\n", unicode.ToUpper(first), strings.TrimSuffix(command.Summary[size:], "."))
 
 	flags, _ := command.ownFlags()
 	p.defineCommonFlags(flags, new(commonFlags))
@@ -23,17 +36,56 @@ func (p *program) printUsage(w io.Writer, command *Command) {
 }
 
 func (p *program) listCommands(w io.Writer) {
-	table := newTable(w)
-	fmt.Fprintf(table, "usage: %s COMMAND [flags]; -h after a command lists its flags\n\n", p.Name)
+	fmt.Fprintf(w, "usage: %s COMMAND [flags]\n", p.Name)
 
-	for _, commands := range [][]Command{p.Commands, p.builtins} {
-		for i := range commands {
-			command := &commands[i]
-			fmt.Fprintf(table, "  %s %s\t%s\n", p.typedName(command), command.Arguments, command.Summary)
+	table := newTable(w)
+	last := ""
+	for _, command := range p.allCommands() {
+		if heading := cmp.Or(command.heading, "Commands of "+p.Name); heading != last {
+			fmt.Fprintf(table, "\n%s:\n", heading)
+			last = heading
 		}
+		p.listCommand(table, command)
 	}
 
+	p.endList(table)
+}
+
+func (p *program) listGroup(w io.Writer, group string) {
+	fmt.Fprintf(w, "usage: %s %s COMMAND [flags]\n\n", p.Name, group)
+
+	table := newTable(w)
+	for _, command := range p.commandsOfGroup(group) {
+		p.listCommand(table, command)
+	}
+
+	p.endList(table)
+}
+
+func (p *program) listCommand(table io.Writer, command *Command) {
+	fmt.Fprintf(table, "  %s %s\t%s\n", p.typedName(command), command.Arguments, command.Summary)
+}
+
+func (p *program) endList(table *tabwriter.Writer) {
+	fmt.Fprintf(table, "\n\"%s help COMMAND\" describes a command and its flags.\n", p.Name)
 	_ = table.Flush() // there is nowhere else to report to
+}
+
+// allCommands has the program's own commands first.
+func (p *program) allCommands() (all []*Command) {
+	for _, commands := range [][]Command{p.Commands, p.builtins} {
+		for i := range commands {
+			all = append(all, &commands[i])
+		}
+	}
+	return all
+}
+
+// commandsOfGroup returns the commands whose names go on after the group's words.
+func (p *program) commandsOfGroup(group string) []*Command {
+	return slices.DeleteFunc(p.allCommands(), func(command *Command) bool {
+		return !strings.HasPrefix(p.typedName(command), group+" ")
+	})
 }
 
 // typedName returns the words that select a command.

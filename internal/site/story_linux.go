@@ -22,6 +22,9 @@ type Story struct {
 	Program Program // Tell sets its Path
 	Needs   []Need  // besides what each site needs
 
+	// Stay is optional. It runs after the last chapter, without a time limit, while the machines are still there.
+	Stay func(context.Context) error
+
 	Site     *Site               // set by Tell
 	Machines map[string]*Machine // those of Boot, by name
 	Desk     *Machine            // where Enter types
@@ -61,6 +64,11 @@ func (s *Story) Tell(ctx context.Context, chapters []Chapter) (err error) {
 	}
 
 	told := s.tellChapters(ctx, chapters, began)
+	took := time.Since(began)
+	if told == nil && s.Stay != nil {
+		told = s.Stay(ctx)
+	}
+
 	closed := s.Site.Close()
 	if err := errors.Join(told, closed); err != nil {
 		return err
@@ -68,7 +76,7 @@ func (s *Story) Tell(ctx context.Context, chapters []Chapter) (err error) {
 
 	fmt.Fprintf(s.Out,
 		"\nThe demo has passed in %.0f s, and has removed its machines. \"%s up\" starts a real cluster.\n",
-		time.Since(began).Seconds(), s.Site.program.Name)
+		took.Seconds(), s.Site.program.Name)
 	return nil
 }
 

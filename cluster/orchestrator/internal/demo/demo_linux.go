@@ -25,13 +25,17 @@ type story struct {
 	customer customer // uses the gateway of the Desk
 }
 
-// Run returns nil if all went as told. It leaves nothing on the machine, also if ctx ends.
-func Run(ctx context.Context, out io.Writer) error {
+// Run returns nil if all went as told. It leaves nothing on the machine, also if ctx ends. With stay, the cluster
+// runs on until ctx ends.
+func Run(ctx context.Context, out io.Writer, stay bool) error {
 	s := &story{Story: site.Story{
 		Out:     out,
 		Program: site.Program{Settings: "failover: " + failover.String()},
 		Needs:   []site.Need{{Package: "kubectl", Programs: []string{"kubectl"}}},
 	}}
+	if stay {
+		s.Stay = s.serveDashboard
+	}
 
 	return s.Tell(ctx, []site.Chapter{
 		{Title: "Three servers and two workers form a cluster", Tell: s.formCluster},

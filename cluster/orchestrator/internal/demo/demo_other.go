@@ -9,4 +9,4 @@ import (
 )
 
 // Run needs Linux.
-func Run(context.Context, io.Writer) error { return errors.New("it needs Linux, and root") }
+func Run(context.Context, io.Writer, bool) error { return errors.New("it needs Linux, and root") }
