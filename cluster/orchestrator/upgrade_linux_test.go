@@ -313,7 +313,7 @@ func TestRunbookUpgradeAndTheWayBack(t *testing.T) {
 	s1.awaits("orchestrator status", "1 server may fail.")
 
 	c.changeAll([]*machine{w1, s3, s2, s1}, *earlier, func(m *machine) {
-		// Of the runbook's two ways, s3 waits until its ports are no longer held, and the other servers free theirs.
+		// On s3 the release finds the gateway's ports still held. The other servers free theirs first.
 		if m == s1 || m == s2 {
 			book := openRunbook(t, gatewayPage, "Free the ports at once")
 			book.machines["s1"] = m
