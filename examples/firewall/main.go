@@ -36,16 +36,21 @@ func main() {
 
 const usage = `usage: firewall command [flags] [manifest…]
 
+Ask about flows:
   check     say whether a flow may pass, and which rule decides; without flags, answer JSON lines
-  explain   say so in words, or who reaches a pod, or whom it reaches
+  explain   say in words whether a flow may pass, or who reaches a pod, or whom it reaches
   matrix    say who may reach whom, on which ports
   diff      say which flows a change of the manifests opens and closes: firewall diff old new
+
+Find mistakes:
   lint      report likely mistakes in the policies
   validate  say what is wrong with each manifest
+
+Enforce:
   plan      print the nftables that enforce the policies
-  apply     enforce them until interrupted
+  apply     enforce the policies until interrupted
   watch     print denied flows as they come
-  zones     check a table of zones and rules between them, try it, or put it in force: firewall zones -h
+  zones     check a table of zones and rules between them, try it, or put it in force
 
 Manifests are files, folders, or standard input as - (the default), with policies, Pods, Namespaces and Nodes.
 "firewall command -h" has the flags. Exit status: 0 success; 1 failed; 2 wrong arguments; 3 a flow
@@ -134,7 +139,7 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 		if args[0] == "zones" {
 			what = "table"
 		}
-		fmt.Fprintf(f.Output(), "usage: firewall %s [flags] [%s]\n\n", args[0], what)
+		fmt.Fprintf(f.Output(), "usage: firewall %s [flags] [%s]\n\n%s\n\n", args[0], what, cli.Summary(usage, args[0]))
 		f.PrintDefaults()
 	}
 

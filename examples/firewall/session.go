@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
@@ -191,6 +192,9 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&l); err != nil {
+		if _, cause := pasted.FindInJSON(data); cause != "" {
+			return nil, errors.New(cause)
+		}
 		return nil, err
 	}
 

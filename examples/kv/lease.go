@@ -30,6 +30,11 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 
 	var c clientFlags
 	c.register(f, false)
+	if len(args) == 0 {
+		f.Usage()
+		return &exitError{exitUsage, "lease: choose grant, list, keep or revoke"}
+	}
+
 	if err := parseCommandArgs(f, args, 1, 2); err != nil {
 		return err
 	}

@@ -31,9 +31,11 @@ func main() {
 
 const usage = `usage: kv command [flags] [arguments]
 
+Getting started:
   serve                  run a node of the store
   certs FOLDER NAME...   make certificates for nodes and users
 
+Keys, leases and locks:
   put KEY VALUE          set a key; VALUE "-" is standard input
   get KEY                print a value
   del KEY                delete a key
@@ -43,6 +45,7 @@ const usage = `usage: kv command [flags] [arguments]
   lease ...              grant, list, keep alive and revoke leases
   lock NAME [COMMAND]    hold a lock while a command runs
 
+Maintenance:
   members                list the nodes, transfer leadership, remove a node
   status                 print a node's statistics as JSON
   hash                   print a hash of all keys

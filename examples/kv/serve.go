@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -192,7 +193,7 @@ func loadPermissions(file string) (p raftstore.Permissions, err error) {
 
 	p = raftstore.Permissions{}
 	if err := dec.Decode(&p); err != nil {
-		return nil, fmt.Errorf("%s: %w", file, err)
+		return nil, fmt.Errorf("%s: %w", file, pasted.ExplainJSON(b, err))
 	}
 
 	return p, nil

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -22,6 +23,10 @@ func readKeyFile(file string) ([][]byte, error) {
 	for i, line := range strings.Split(string(text), "\n") {
 		line, _, _ = strings.Cut(line, "#")
 		for word := range strings.FieldsSeq(line) {
+			if cause := pasted.Describe(word); cause != "" {
+				return nil, fmt.Errorf("line %d: %s", i+1, cause)
+			}
+
 			key, err := parseGossipKey(word)
 			if err != nil {
 				return nil, fmt.Errorf("line %d: key %d: %w", i+1, len(keys)+1, err)

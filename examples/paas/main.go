@@ -51,7 +51,7 @@ func parseFlags() (cfg cluster.Config, apiAddr string) {
 			return err
 		})
 
-	flag.Parse()
+	parseCommandLine()
 	return cfg, apiAddr
 }
 

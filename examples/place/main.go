@@ -98,7 +98,7 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 	}
 
 	f.Usage = func() {
-		fmt.Fprintf(f.Output(), "usage: place %s [flags] [argument…]\n\n", args[0])
+		fmt.Fprintf(f.Output(), "usage: place %s [flags] [argument…]\n\n%s\n\n", args[0], cli.Summary(usage, args[0]))
 		f.PrintDefaults()
 	}
 

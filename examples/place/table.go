@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // maxTitleLines is how many lines may stand above the header.
@@ -175,7 +176,7 @@ func (t *table) readRows(body []byte) {
 			cells[i] = strings.TrimSpace(cells[i])
 		}
 
-		if content := strings.Join(cells, ""); content != "" && content != "```" {
+		if content := strings.Join(cells, ""); strings.Trim(content, "`~") != "" {
 			line, _ := in.FieldPos(0)
 			t.rows = append(t.rows, tableRow{t, t.headerLine + line, cells})
 		}
@@ -255,10 +256,16 @@ func (r tableRow) numberCell(column string) int64 {
 	if !r.hasColumn(column) {
 		return 0
 	}
+
 	n, err := parseWholeNumber(r.textCell(column), r.separator)
 	if err != nil {
-		r.failAt(r.line, "%s: %v", column, err)
+		cause := pasted.Blame(r.textCell(column), func(cell string) bool {
+			_, err := parseWholeNumber(cell, r.separator)
+			return err == nil
+		})
+		r.failAt(r.line, "%s: %s", column, cmp.Or(cause, err.Error()))
 	}
+
 	return n
 }
 

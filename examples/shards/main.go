@@ -32,7 +32,7 @@ func main() {
 		cfg.Join = strings.Split(list, ",")
 		return nil
 	})
-	flag.Parse()
+	parseCommandLine()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := runCopy(ctx, cfg, os.Stdout)

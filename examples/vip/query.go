@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"maps"
 	"net/netip"
@@ -34,11 +35,20 @@ type choice struct {
 // for the endpoints that a node uses.
 var queries = []string{"slices", "choose"}
 
+var querySummaries = map[string]string{
+	"slices": "Prints the endpoint slices that the Pods give each service, as JSON lines.",
+	"choose": "Prints the endpoints that a node uses for each service, as JSON lines.",
+}
+
 // parseQueryFlags parses the name of a query and its arguments.
 func parseQueryFlags(args []string, stderr io.Writer) (options, error) {
 	opt := options{query: args[0]}
 	f := flag.NewFlagSet("vip "+opt.query, flag.ContinueOnError)
 	f.SetOutput(stderr)
+	f.Usage = func() {
+		fmt.Fprintf(f.Output(), "usage: vip %s [flags] [manifest…]\n\n%s\n\n", opt.query, querySummaries[opt.query])
+		f.PrintDefaults()
+	}
 
 	if opt.query == "choose" {
 		f.StringVar(&opt.proxy.Node, "node", "", "`name` of the node")

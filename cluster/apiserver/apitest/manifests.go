@@ -25,6 +25,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // manifest is an object of Config.Manifests or Config.Objects.
@@ -105,21 +106,29 @@ func listManifestFiles(path string) (files []string) {
 	return files
 }
 
-func readManifestFile(file string) (all []manifest, _ error) {
-	f, err := os.Open(file)
+func readManifestFile(file string) ([]manifest, error) {
+	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
 
-	withoutBOM := transform.NewReader(f, unicode.BOMOverride(transform.Nop))
+	all, err := decodeManifests(file, text)
+	if err := pasted.CheckYAML(text, err); err != nil {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+
+	return all, nil
+}
+
+func decodeManifests(file string, text []byte) (all []manifest, _ error) {
+	withoutBOM := transform.NewReader(bytes.NewReader(text), unicode.BOMOverride(transform.Nop))
 	documents := utilyaml.NewYAMLOrJSONDecoder(withoutBOM, 4096)
 	for {
 		var data json.RawMessage
 		if err := documents.Decode(&data); errors.Is(err, io.EOF) {
 			return all, nil
 		} else if err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
+			return nil, err
 		}
 
 		document, _ := kube.Decode(data) // what is no object has no kind

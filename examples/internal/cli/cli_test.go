@@ -91,3 +91,13 @@ func TestCompletionInBash(t *testing.T) {
 		}
 	}
 }
+
+func TestSummary(t *testing.T) {
+	const usage = "usage: echo\n\n  locks [NAME]  list the\n                locks\n  lock          hold one\n\nMore."
+
+	for command, want := range map[string]string{"locks": "List the locks.", "lock": "Hold one.", "list": ""} {
+		if got := Summary(usage, command); got != want {
+			t.Errorf("%s: got %q, want %q", command, got, want)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -108,4 +109,17 @@ func (t Tool) printVersion(args []string, w io.Writer) error {
 
 	_, err := fmt.Fprintln(w, t.Name, version, runtime.Version(), platform)
 	return err
+}
+
+// Summary returns, as a sentence, what the list of commands in a usage text says of one command. In that list, two or
+// more spaces precede each description, which may go on in lines that are indented further.
+func Summary(usage, command string) string {
+	entry := regexp.MustCompile(`(?m)^  ` + regexp.QuoteMeta(command) + `(?: \S+)*  +(\S.*(?:\n   .*)*)`)
+	match := entry.FindStringSubmatch(usage)
+	if match == nil {
+		return ""
+	}
+
+	text := strings.Join(strings.Fields(match[1]), " ")
+	return strings.ToUpper(text[:1]) + text[1:] + "."
 }

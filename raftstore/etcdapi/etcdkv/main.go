@@ -12,6 +12,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -33,6 +34,16 @@ Without a command it runs a node from etcd's flags and ETCD_* variables, as in "
 "etcdkv command -h" has the flags, and "etcdkv etcd -h" has etcd's.
 Exit status: 0 done; 1 failed; 2 wrong arguments; 3 the copy differs.
 `
+
+// summaries begin the help of each command.
+var summaries = map[string]string{
+	"serve":   "Runs a node of the store, and serves etcd's API, until it is interrupted.",
+	"copy":    "Copies keys and leases from a running etcd or etcdkv into another.",
+	"backup":  "Writes a backup of a running store to a file.",
+	"restore": "Creates the folder of a new cluster's first node from a backup or a snapshot.",
+	"etcd":    "Runs a node from etcd's flags and ETCD_* variables. The word etcd may be left out.",
+	"version": "Prints the version of this program, and of etcd's API that it serves.",
+}
 
 // command declares its flags, and returns what runs once they are parsed.
 type command func(*flag.FlagSet) func(ctx context.Context, stdout, stderr io.Writer) error
@@ -56,9 +67,15 @@ func main() {
 }
 
 func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	if len(args) == 1 && (args[0] == "help" || args[0] == "-h" || args[0] == "--help") {
-		fmt.Fprint(stdout, usage)
-		return 0
+	if len(args) > 0 && slices.Contains([]string{"help", "-h", "-help", "--help"}, args[0]) {
+		if len(args) == 1 || args[1] == "help" {
+			fmt.Fprint(stdout, usage)
+			return 0
+		}
+		if commands[args[1]] != nil {
+			stderr = stdout
+		}
+		args = []string{args[1], "-h"}
 	}
 
 	if len(args) > 0 && strings.HasPrefix(args[0], "-") || len(args) == 0 && hasEtcdSettings() {
@@ -66,12 +83,19 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	}
 
 	if len(args) == 0 || commands[args[0]] == nil {
+		if len(args) > 0 {
+			fmt.Fprintf(stderr, "etcdkv: there is no command %.40q\n\n", args[0])
+		}
 		fmt.Fprint(stderr, usage)
 		return 2
 	}
 
 	flags := flag.NewFlagSet("etcdkv "+args[0], flag.ContinueOnError)
 	flags.SetOutput(stderr)
+	flags.Usage = func() {
+		fmt.Fprintf(flags.Output(), "usage: %s [flags]\n\n%s\n\n", flags.Name(), summaries[args[0]])
+		flags.PrintDefaults()
+	}
 
 	run := commands[args[0]](flags)
 	err := flags.Parse(args[1:])

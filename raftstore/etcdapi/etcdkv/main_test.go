@@ -296,3 +296,12 @@ func TestPermitOpensThePortOfTheNodesToItsNames(t *testing.T) {
 		expectRun(t, "backup -file backup -server "+nodes+files, want)
 	}
 }
+
+func TestHelpSaysWhatEachCommandDoes(t *testing.T) {
+	for name := range commands {
+		for _, line := range []string{"help " + name, name + " -h"} {
+			expectRun(t, line, `^0 usage: etcdkv `+name+` \[flags]\n\n[A-Z].+\.\n`)
+		}
+	}
+	expectRun(t, "help typo", `^2 etcdkv: there is no command "typo"`)
+}

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
@@ -268,7 +269,7 @@ func loadPermissions(file string) (raftstore.Permissions, error) {
 	if err == nil {
 		decoder := json.NewDecoder(bytes.NewReader(text))
 		decoder.DisallowUnknownFields()
-		err = decoder.Decode(&permissions)
+		err = pasted.ExplainJSON(text, decoder.Decode(&permissions))
 	}
 
 	if err == nil && permissions == nil {

@@ -84,7 +84,7 @@ func main() {
 
 	api := flag.String("api", "127.0.0.1:5000",
 		"the address of the API and the registry, for the user admin with $PASSWORD")
-	flag.Parse()
+	parseCommandLine()
 	admin := registry.User{Name: "admin", Password: os.Getenv("PASSWORD")}
 	rt := must(container.Open(container.Config{Dir: cfg.Dir + "/containers", Logger: cfg.Logger}))
 	defer rt.Close()

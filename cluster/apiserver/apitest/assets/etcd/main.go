@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest/assets/internal/program"
+	"github.com/clusterparts/clusterparts/internal/buildversion"
 )
 
 var ignoredFlags = []string{
@@ -26,6 +27,11 @@ var ignoredFlags = []string{
 }
 
 func main() {
+	if program.IsAskedFor("version") {
+		fmt.Println("clusterparts' stand-in for etcd", buildversion.String())
+		return
+	}
+
 	if err := run(); err != nil {
 		program.Fail("etcd", err)
 	}

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 // openAudit opens the audit log for the life of the process. As in kube-apiserver, a log needs a path and a policy.
@@ -43,7 +45,8 @@ func checkAuditPolicy(file string) error {
 	}
 
 	var policy struct{ Rules []map[string]any }
-	if err := yaml.Unmarshal(data, &policy); err != nil {
+	err = yaml.Unmarshal(data, &policy)
+	if err := pasted.CheckYAML(data, err); err != nil {
 		return err
 	}
 

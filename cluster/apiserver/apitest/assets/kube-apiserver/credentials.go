@@ -22,6 +22,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
 func (o *options) loadCertificate() (err error) {
@@ -101,6 +102,9 @@ func (o *options) readTokenUsers(file string) error {
 
 	o.tokenUsers = map[string]*apiserver.User{}
 	for i, record := range records {
+		if cause := pasted.Describe(record[0]); cause != "" && len(record) < 3 {
+			return fmt.Errorf("record %d: %s", i+1, cause)
+		}
 		if len(record) < 3 || record[0] == "" {
 			return fmt.Errorf("record %d must have a token, a name and a UID", i+1)
 		}

@@ -17,7 +17,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -33,7 +32,7 @@ import (
 )
 
 func main() {
-	if slices.Contains(os.Args, "--version") {
+	if program.IsAskedFor("version") {
 		fmt.Println("Kubernetes", kube.Release)
 		return
 	}

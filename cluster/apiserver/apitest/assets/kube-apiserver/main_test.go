@@ -146,6 +146,12 @@ func TestRefusalsReachTheUser(t *testing.T) {
 		if err != nil || regexp.MustCompile(`(?m)^\s*--`).Match(out) {
 			t.Errorf("%s --help: %v: %s", name, err, out)
 		}
+
+		for _, word := range []string{"help", "version", "--version"} {
+			if out, err := exec.Command(assets+name, word).Output(); err != nil || len(out) == 0 {
+				t.Errorf("%s %s: %v: %s", name, word, err, out)
+			}
+		}
 	}
 }
 

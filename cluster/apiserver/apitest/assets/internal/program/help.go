@@ -18,8 +18,13 @@ The flags: https://github.com/clusterparts/clusterparts/blob/main/docs/kubernete
 // envtest waits for --help before each start. This package has few imports, so it answers before Kubernetes' libraries
 // are initialized, which takes most of the time to main.
 func init() {
-	if slices.Contains(os.Args, "--help") || slices.Contains(os.Args, "-h") {
+	if IsAskedFor("help") || slices.Contains(os.Args, "-h") {
 		fmt.Println(help)
 		os.Exit(0)
 	}
+}
+
+// IsAskedFor reports whether the command line begins with a word such as "version", or has it as a flag.
+func IsAskedFor(word string) bool {
+	return slices.Index(os.Args, word) == 1 || slices.Contains(os.Args, "--"+word) || slices.Contains(os.Args, "-"+word)
 }
