@@ -73,7 +73,8 @@ func TestNameOfAGroupListsOnlyThatGroup(t *testing.T) {
 	options := useSettings(t, "", printingCommand("room list", ""))
 
 	for group, member := range map[string]string{"token": "token login", "image": "image push", "room": "room list"} {
-		for line, exitCode := range map[string]int{group: 2, group + " typo -h": 2, group + " -h": 0, "help " + group: 0} {
+		exitCodes := map[string]int{group: 2, group + " typo -h": 2, group + " -h": 0, "help " + group: 0}
+		for line, exitCode := range exitCodes {
 			if said := expectRun(t, options, line, exitCode, member); strings.Contains(said, "uninstall") {
 				t.Errorf("%q lists other commands too:\n%s", line, said)
 			}

@@ -155,7 +155,8 @@ func run(opt options) int {
 	}
 
 	if !opt.json {
-		fmt.Fprintf(os.Stdout, "\nAll %d steps held, in %.1f s.\n", len(steps), (time.Since(r.began) - s.stayed).Seconds())
+		took := time.Since(r.began) - s.stayed
+		fmt.Fprintf(os.Stdout, "\nAll %d steps held, in %.1f s.\n", len(steps), took.Seconds())
 		if !opt.stay {
 			fmt.Fprintln(os.Stdout, "With -stay, the cluster keeps running, and you can open its dashboard.")
 		}

@@ -64,6 +64,8 @@ func runBusyPod(ctx context.Context, r cluster.Running) error {
 
 // TestScreenshots draws into the directory that CLUSTERPARTS_SCREENSHOTS names. Two of its pictures
 // are docs/orchestrator/dashboard.png and docs/orchestrator/dashboard-pod.png.
+//
+//	CLUSTERPARTS_SCREENSHOTS=DIR go test -tags screenshots ./cluster/apiserver/internal/console
 func TestScreenshots(t *testing.T) {
 	b, ctx := browsertest.Start(t), t.Context()
 	c := servertest.Start(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 5, Node: cluster.Config{

@@ -62,7 +62,8 @@ func (s *story) serveDashboard(ctx context.Context) error {
 }
 
 func (s *story) readAuthority(ctx context.Context) (*x509.CertPool, error) {
-	encoded, err := s.Desk.Run(ctx, nil, "kubectl config view --raw --minify -o jsonpath={..certificate-authority-data}")
+	encoded, err := s.Desk.Run(ctx, nil,
+		"kubectl config view --raw --minify -o jsonpath={..certificate-authority-data}")
 	if err != nil {
 		return nil, err
 	}
