@@ -25,6 +25,7 @@ func TestCausesInYAML(t *testing.T) {
 		"a:\n\tb: 1":               "line 2: a tab",
 		"a:\r\n  b: 1\r\n\tc: 1":   "line 3: a tab",
 		"a: 1\n  \tb: 1":           "line 2: a tab",
+		"a: 1 # b\n  \t# c":        "line 2: a tab",
 		"a:\n-\tb":                 "line 2: a tab",
 		"a: |\n\tb":                "line 2: a tab",
 		"a: |\n  b\n  \tc\n\td: 1": "line 4: a tab",

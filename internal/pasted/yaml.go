@@ -137,6 +137,7 @@ func (s *yamlScanner) scanTokens(line string, at int) string {
 			return tabCause
 		case c == ' ' || c == '\t':
 		case c == '#':
+			s.inPlain = false
 			return ""
 		case (c == '-' || c == '?') && endsWord(rest[1:]):
 			s.parent, node = at, -1

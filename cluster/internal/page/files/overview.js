@@ -204,7 +204,7 @@ function drawEvents({ events }) {
       element("time.detail", { datetime: e.time }, formatClock(e.time)),
       element("div", element(e.warning ? "b.warning" : "b", e.warning && "! ", spellState(e.reason)), " ",
         eventObject(e.object), " ", muted(e.explanation ?? e.message))))),
-  "The newest are shown."));
+  "The newest come first."));
 }
 
 function drawStore({ store }) {
