@@ -13,7 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/bench/contender"
 )
 
-const bareMemberlist, serfAgent = "memberlist 0.7.0", "serf 0.11.0"
+const bareMemberlist, serfAgent = "memberlist 0.6.0", "serf 0.10.4"
 
 // A hundred members in virtual time. All start at once with one seed, then events happen one at a time. All contenders
 // use the timings of our LAN preset. Virtual time is the same on every machine, so most targets against memberlist are

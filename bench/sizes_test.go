@@ -31,7 +31,7 @@ func TestWriteSizes(t *testing.T) {
 	}
 
 	for _, want := range []string{"A remark.\n", "| members | | 10 | 30 | 100 | 300 | 500 |\n",
-		"| join: time to converge, s | ours | 100 | 101 | 102 | 103 | 104 |\n|  | memberlist 0.7.0 | 110 |"} {
+		"| join: time to converge, s | ours | 100 | 101 | 102 | 103 | 104 |\n|  | memberlist 0.6.0 | 110 |"} {
 		if strings.Count(string(text), want) != 1 {
 			t.Errorf("not once %q in:\n%s", want, text)
 		}

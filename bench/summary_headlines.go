@@ -45,9 +45,9 @@ var headlineSpecs = []struct {
 	{"cluster", "from Put to a ready process", selector{"cluster", "from the Put", ""}},
 	{"cluster", "worst failover, if set to 2 s", selector{"cluster", "Failover 2s", ""}},
 	{"cluster", "restart of a node, 100,000 pods", selector{"cluster", "a node restarts", ""}},
-	{"pool", "first output, pool against new pod", selector{"pool", "from a pool, on crun", "Kubernetes"}},
-	{"pool", "first output, empty pool, on crun", selector{"pool", "empty pool, on crun", "Kubernetes"}},
-	{"pool", "one command in a pod, on crun", selector{"pool", "one command.*on crun", "Kubernetes"}},
+	{"pool", "first output, pool against new pod, on runc", selector{"pool", "from a pool, on runc", "Kubernetes"}},
+	{"pool", "first output, empty pool, on runc", selector{"pool", "empty pool, on runc", "Kubernetes"}},
+	{"pool", "one command in a pod, on runc", selector{"pool", "one command.*on runc", "Kubernetes"}},
 	{"pool", "takes, 64 callers", selector{"pool", "64 callers", "Kubernetes"}},
 }
 

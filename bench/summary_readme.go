@@ -1,6 +1,8 @@
 package main
 
-import "fmt"
+import (
+	"fmt"
+)
 
 // claim is a line of the README's table.
 type claim struct {
@@ -24,87 +26,57 @@ func timesBetter(area, work, peer string) quote {
 	}
 }
 
-func ourFigure(area, work string) quote {
-	return func(records []record) (string, error) {
-		r, err := selector{area: area, work: work}.findOne(records)
-		return r.ours, err
-	}
-}
-
+// readmeClaims name the strongest peer of each row, and compare only what does the same work with the same means.
 var readmeClaims = []claim{
 	{
 		"`raftstore`",
-		"puts per second from 512 clients, three nodes, fsync on",
-		"%s etcd over gRPC, %s etcd called in process",
+		"puts per second, three nodes, fsync on, both called in process",
+		"%s etcd with 512 clients, %s with one client",
 		[]quote{
-			timesBetter("raftstore", "put at the leader, 512", "gRPC"),
 			timesBetter("raftstore", "put at the leader, 512", "in process"),
+			timesBetter("raftstore", "put at the leader, 1 client", "in process"),
 		},
 	},
-	{"`raftstore/client`, `etcdapi`", "the same puts over loopback", "%s etcd with our client, %s with etcd's client",
-		[]quote{
-			timesBetter("raftstore-client", "put, 512", "etcd"),
-			timesBetter("raftstore-etcdapi", "put, 512", "etcd"),
-		}},
 	{
 		"`membership`",
 		"speed of convergence, 100 members in virtual time",
-		"%s serf after a partition, %s after a crash, %s after a join",
+		"%s memberlist after a crash, %s serf after a partition",
 		[]quote{
+			timesBetter("membership", "one crashes", "memberlist"),
 			timesBetter("membership-serf", "cut off", ""),
-			timesBetter("membership-serf", "one crashes", ""),
-			timesBetter("membership-serf", "one joins", ""),
-		},
-	},
-	{"`scheduler`", "mixed pods per second on 5,000 nodes", "%s kube-scheduler for decisions alone; " +
-		"[about 2 × behind a real API server](docs/benchmarks/scheduler.md#behind-a-real-api-server) (a prototype, single runs, 300 nodes)",
-		[]quote{timesBetter("scheduler", "1,000 classes", "")}},
-	{
-		"`service/proxy`",
-		"services programmed per second, 10,000 at once",
-		"%s kube-proxy in nftables mode, without an API server",
-		[]quote{timesBetter("service-kube", "10,000 services × 3: full", "")},
-	},
-	{"`service/gateway`", "small requests per second on one core, with routing and access log", "%s Caddy, %s nginx",
-		[]quote{
-			timesBetter("gateway", "32 clients, 100 B", "Caddy"),
-			timesBetter("gateway", "32 clients, 100 B", "nginx"),
-		}},
-	{"`dns`", "queries per CPU second", "%s CoreDNS for names of services, %s for cached answers",
-		[]quote{timesBetter("dns", "^A of", "CoreDNS"), timesBetter("dns", "cached upstream", "CoreDNS")}},
-	{
-		"`netpolicy`",
-		"policies loaded per second, 1,000 at once",
-		"%s our own baseline with a chain per policy; Calico was not measured",
-		[]quote{timesBetter("netpolicy", "load 1,000", "")},
-	},
-	{
-		"`cluster/container`",
-		"speed of starting 50 pods on one node",
-		"%s on crun and %s on runc, against Kubernetes with containerd and runc",
-		[]quote{
-			timesBetter("container", "50 pods to ready, on crun: time", ""),
-			timesBetter("container", "50 pods to ready, on runc: time", ""),
 		},
 	},
 	{
-		"pools and sessions",
-		"speed from a request to the first command's output, on crun",
-		"%s from a pool and %s with an empty pool, against a new pod and an exec on Kubernetes with runc",
-		[]quote{timesBetter("pool", "from a pool, on crun", ""), timesBetter("pool", "empty pool, on crun", "")},
+		"`scheduler`",
+		"mixed pods placed per second on 5,000 nodes, both without an API server",
+		"%s kube-scheduler; [far less behind an API server](docs/benchmarks/scheduler.md#behind-a-real-api-server)",
+		[]quote{timesBetter("scheduler", "1,000 classes", "")},
 	},
 	{
-		"`cluster/apiserver`",
-		"objects created per second by 32 clients",
-		"%s kube-apiserver with etcd for ConfigMaps, %s for equal pods, %s for pods that all differ",
+		"`service`",
+		"services programmed into nftables per second, both without an API server",
+		"%s kube-proxy for 1,000 services, %s for 10,000",
 		[]quote{
-			timesBetter("apiserver", "ConfigMaps", ""),
-			timesBetter("apiserver", "pods with one spec", ""),
-			timesBetter("apiserver", "no two", ""),
+			timesBetter("service-kube", "^1,000 services × 3: full", ""),
+			timesBetter("service-kube", "10,000 services × 3: full", ""),
 		},
 	},
-	{"`cluster`", "the job runner above", "a stripped binary of %s",
-		[]quote{ourFigure("embed", "stripped")}},
+	{
+		"`dns`",
+		"queries per CPU second from four clients, for the names of 10,000 services",
+		"%s Knot DNS, %s CoreDNS",
+		[]quote{timesBetter("dns", "^A of", "Knot"), timesBetter("dns", "^A of", "CoreDNS")},
+	},
+	{
+		"sandboxes",
+		"speed from one client's request to a command's output, both on runc",
+		"%s Kubernetes in a new pod, %s in a running pod; a pod from a pool, %s its new pod",
+		[]quote{
+			timesBetter("pool", "empty pool, on runc", ""),
+			timesBetter("pool", "one command.*on runc", ""),
+			timesBetter("pool", "from a pool, on runc", ""),
+		},
+	},
 }
 
 func formatClaims(claims []claim, records []record) (string, error) {

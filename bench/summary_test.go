@@ -42,7 +42,7 @@ func TestDescribeAdvantage(t *testing.T) {
 
 func TestClaimQuotesExactlyOneRow(t *testing.T) {
 	claims := []claim{
-		{"dns", "queries", "%s CoreDNS, in %s", []quote{timesBetter("dns", "^A ", "CoreDNS"), ourFigure("dns", "^A ")}},
+		{"dns", "queries", "%s CoreDNS", []quote{timesBetter("dns", "^A ", "CoreDNS")}},
 	}
 	a := record{
 		area:   "dns",
@@ -57,7 +57,7 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 	other.work, broken.ours = "AAAA query", ""
 
 	got, err := formatClaims(claims, []record{other, a})
-	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS, in 4.89 µs |\n") {
+	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS |\n") {
 		t.Errorf("got %q, %v", got, err)
 	}
 
