@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"net"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -12,15 +11,14 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
 // askService runs a script as a process on a node with a service my-web, whose pod answers with its name. That is POD
 // in want.
 func askService(t *testing.T, configure func(*cluster.Config), script, want string) {
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "bash")
 
 	run := func(ctx context.Context, r cluster.Running) error {
 		if len(r.Command) == 0 {

@@ -3,7 +3,6 @@ package cluster_test
 import (
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -12,16 +11,12 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
 func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
-	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
-		t.Skip(err)
-	}
-	if err := syscall.Access("/dev/loop-control", syscall.O_RDWR); err != nil {
-		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
-	}
+	need.LoopDisks(t)
 
 	nstest.WithOwnMounts(t, func() {
 		const mib = 1 << 20

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
@@ -47,11 +48,7 @@ func TestLookup(t *testing.T) {
 // Real stub resolvers find services and upstream names as they would in a pod: with a search list, ndots:5, both
 // families at once, and TCP for long answers. musl 1.2.3 and older have no TCP fallback.
 func TestClients(t *testing.T) {
-	for _, tool := range []string{"getent", "unshare", "mount", "musl-gcc"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			skipUnlessCI(t, tool+" is not installed")
-		}
-	}
+	need.Programs(t, "getent", "unshare", "mount", "musl-gcc")
 
 	dir := t.TempDir()
 	conf := filepath.Join(dir, "resolv.conf")
@@ -193,9 +190,7 @@ func TestCommandLineClients(t *testing.T) {
 	for client, args := range map[string][]string{
 		"dig": {"@127.0.0.1", "-p", port}, "kdig": {"@127.0.0.1", "-p", port}, "drill": {"-p", port, "@127.0.0.1"},
 	} {
-		if _, err := exec.LookPath(client); err != nil {
-			skipUnlessCI(t, client+" is not installed")
-		}
+		need.Programs(t, client)
 
 		for _, c := range []struct {
 			name, kind string
@@ -230,13 +225,4 @@ func TestCommandLineClients(t *testing.T) {
 			}
 		}
 	}
-}
-
-// skipUnlessCI skips the test, but fails it in CI.
-func skipUnlessCI(t *testing.T, why string) {
-	t.Helper()
-	if os.Getenv("CI") != "" {
-		t.Fatal(why)
-	}
-	t.Skip(why)
 }

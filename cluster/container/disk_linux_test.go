@@ -105,7 +105,7 @@ func (m *machine) hasEvicted(name, text string) bool {
 
 // mountOver mounts a file system until the end of the test.
 func (m *machine) mountOver(dir string, args ...string) {
-	need(m.T, "mount")
+	needIsolation(m.T, "mount")
 	check(os.MkdirAll(dir, 0o755))
 	m.command("mount", append(args, dir)...)
 	m.unmount = func() { unix.Unmount(dir, unix.MNT_DETACH) }
@@ -139,7 +139,7 @@ func TestWriteBeyondAQuotaFails(t *testing.T) {
 		"xfs":  {"mkfs.xfs", "-q"},
 	} {
 		t.Run(kind, func(t *testing.T) {
-			need(t, mkfs[0], "chattr")
+			needIsolation(t, mkfs[0], "chattr")
 			onEachRuntime(t, func(m *machine) {
 				m.require(!userns.Current().Nested, "root")
 				m.useQuotas(kind, mkfs)

@@ -31,6 +31,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
@@ -132,25 +133,17 @@ type machine struct {
 	unmount func() // of a disk in Dir, once the node has ended; may be nil
 }
 
-func need(t *testing.T, tools ...string) {
-	if isolationError != nil && os.Getenv("CI") != "" {
-		t.Fatal("CI must let tests make namespaces:", isolationError)
-	} else if isolationError != nil {
-		t.Skip("no namespace can be made here:", isolationError)
-	}
-
-	for _, tool := range tools {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skip(err)
-		}
-	}
+// needIsolation ends a test unless it runs in namespaces of its own, and has these programs.
+func needIsolation(t *testing.T, tools ...string) {
+	need.Namespaces(t, isolationError)
+	need.Programs(t, tools...)
 }
 
 // require ends a test that needs more than its user has. In CI that is allowed only for the users of TestOrdinaryUser.
 func (m *machine) require(has bool, what string) {
 	m.Helper()
-	if !has && os.Getenv("CI") != "" && os.Getenv(userEnv) == "" {
-		m.Fatal("CI must give tests", what)
+	if !has && os.Getenv(userEnv) == "" {
+		need.Missing(m.T, "%s", what)
 	} else if !has {
 		m.Skip("it needs", what)
 	}
@@ -174,7 +167,7 @@ func onRuntimes(t *testing.T, programs string, test func(m *machine)) {
 
 // newMachine checks at the test's end that nothing is left once the pods are deleted.
 func newMachine(t *testing.T, program string) *machine {
-	need(t, program, "busybox")
+	needIsolation(t, program, "busybox")
 	m := &machine{
 		T:            t,
 		nodeSettings: nodeSettings{Dir: must(os.MkdirTemp("", "")), Listen: "127.0.0.1:7000", Mode: cluster.Loopback},

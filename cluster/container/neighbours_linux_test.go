@@ -115,7 +115,7 @@ func TestBadNeighbours(t *testing.T) {
 
 // confine gives the node little room, and a small disk of its own. The node has not been started.
 func (m *machine) confine() {
-	need(m.T, "fallocate", "mkfs.ext4", "mount")
+	needIsolation(m.T, "fallocate", "mkfs.ext4", "mount")
 	m.leavePods(podsMemory, podsPIDs)
 	m.WatchesRoom = max(10*time.Second, 200**interval)
 	m.LogFileSize = 10 << 20 // of 100 files

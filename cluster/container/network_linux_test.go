@@ -89,7 +89,7 @@ func TestHostNetwork(t *testing.T) {
 			m.Mode = mode
 			if mode == cluster.Namespaces {
 				m.useNamespaces()
-				need(t, "ip")
+				needIsolation(t, "ip")
 				// Pods cannot reach 127.0.0.1.
 				m.ok(nil, exec.Command("ip", "address", "replace", "192.0.2.1/32", "dev", "lo").Run())
 				m.Listen = "192.0.2.1:7000"

@@ -124,7 +124,7 @@ func TestNodeWithoutAnNFSClientSaysSo(t *testing.T) {
 }
 
 func TestNFSVolumes(t *testing.T) {
-	need(t)
+	needIsolation(t)
 	dir := exportDirectory(t)
 	newRelay(t, "127.0.0.1")
 	check(os.Mkdir(dir+"/a,b", 0o755))
@@ -189,7 +189,7 @@ func TestNFSVolumes(t *testing.T) {
 }
 
 func TestNFSServerThatHangsHoldsUpNothingElse(t *testing.T) {
-	need(t)
+	needIsolation(t)
 	dir := exportDirectory(t)
 	server := newRelay(t, "127.0.0.1")
 

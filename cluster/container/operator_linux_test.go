@@ -192,7 +192,7 @@ func TestPodsStartAgainAfterAPowerCut(t *testing.T) {
 }
 
 func TestDirectoryOfTheNodeIsRefusedAndUnharmed(t *testing.T) {
-	need(t)
+	needIsolation(t)
 	dir := t.TempDir()
 	check(os.MkdirAll(dir+"/pods/default_a/work", 0o755))
 	rt := must(container.Open(container.Config{Dir: dir, Cgroup: os.Getenv(cgroupEnv)}))

@@ -31,7 +31,7 @@ func userOfClaim(claim string) workload.Pod {
 
 func TestClaimOfAnEnforcedSize(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
-		need(m.T, "mkfs.ext4")
+		needIsolation(m.T, "mkfs.ext4")
 		m.require(!userns.Current().Nested && unix.Access("/dev/loop-control", unix.W_OK) == nil,
 			"root and loop devices")
 		m.start()

@@ -38,7 +38,7 @@ var userTests = flag.String("user-tests",
 
 // TestOrdinaryUser runs other tests again without root.
 func TestOrdinaryUser(t *testing.T) {
-	need(t, "crun", "runc", "busybox")
+	needIsolation(t, "crun", "runc", "busybox")
 	if userns.Current().Nested {
 		t.Skip("all tests run as an ordinary user")
 	} else if scale.ForRace(false, true) {
@@ -48,7 +48,7 @@ func TestOrdinaryUser(t *testing.T) {
 	for _, kind := range []string{withRanges, withOneID} {
 		t.Run(kind, func(t *testing.T) {
 			if kind == withRanges {
-				need(t, "newuidmap")
+				needIsolation(t, "newuidmap")
 			}
 
 			t.Parallel()

@@ -26,16 +26,14 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // startPebble returns an authority that finds each host on this machine, and asks it at a port, and the URL of its
 // root.
 func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) {
-	program, err := exec.LookPath("pebble")
-	if err != nil {
-		t.Skip(err)
-	}
+	program := need.Program(t, "pebble")
 
 	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {

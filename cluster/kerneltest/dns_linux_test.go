@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/sitetest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 const (
@@ -180,9 +180,7 @@ func (s *site) expectOwnServerToTakeOver(pods []*pod, vip netip.Addr) {
 
 // Processes on a worker find a service by its short name if their dnsPolicy says so, and reach it.
 func TestDNSPoliciesOfProcesses(t *testing.T) {
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "bash")
 
 	s := sitetest.New(t, sitetest.IPv4, cluster.PodNetwork{VXLAN: cluster.VXLAN{Mode: cluster.VXLANAlways}}, "")
 	w1 := s.Machine("w1", s.Router, "")

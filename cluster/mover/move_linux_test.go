@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -61,12 +61,7 @@ func TestClaimsOfAPodMoveBetweenAllKindsOfNodes(t *testing.T) {
 }
 
 func TestSizedVolumeIsMovedBackedUpAndRestored(t *testing.T) {
-	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
-		t.Skip(err)
-	}
-	if err := unix.Access("/dev/loop-control", unix.W_OK); err != nil {
-		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
-	}
+	need.LoopDisks(t)
 
 	nstest.WithOwnMounts(t, func() {
 		atSite(t, cluster.LocalConfig{Nodes: 1, Workers: 1, Dir: t.TempDir()}, func(s *site) {

@@ -4,6 +4,8 @@ import (
 	"flag"
 	"os"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 var dockerPackages = flag.String("docker", "",
@@ -27,7 +29,7 @@ func TestRunbookPushWithDocker(t *testing.T) {
 	if *dockerPackages == "" {
 		t.Skip("it runs nightly, with -docker")
 	}
-	needTools(t, "skopeo", "kubectl")
+	need.Programs(t, "skopeo", "kubectl")
 
 	machines := bootMachines(t, "s1", "ci")
 	server, client := machines[0], machines[1]

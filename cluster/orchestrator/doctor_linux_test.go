@@ -3,25 +3,17 @@ package orchestrator_test
 import (
 	"flag"
 	"net/netip"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
 var firewallPackages = flag.String("firewalls", "",
 	"a `directory` into which Debian's packages of ufw and firewalld are unpacked, to test those too")
-
-func needTools(t *testing.T, tools ...string) {
-	for _, tool := range tools {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skip(err)
-		}
-	}
-}
 
 // useOwnSettings gives the machine a settings file that no other machine reads.
 func (m *machine) useOwnSettings(text string) {
@@ -113,7 +105,7 @@ func TestDoctorOpensFirewalls(t *testing.T) {
 				t.Skip("it runs nightly, with -firewalls")
 			}
 
-			needTools(t, wall.tools...)
+			need.Programs(t, wall.tools...)
 			testFirewall(t, wall)
 		})
 	}
@@ -154,7 +146,7 @@ func testFirewall(t *testing.T, wall firewall) {
 
 func TestRunbookCheckAMachine(t *testing.T) {
 	t.Parallel()
-	needTools(t, "iptables", "nft")
+	need.Programs(t, "iptables")
 	machines := bootMachines(t, "s1", "w1")
 	server := machines[0]
 
@@ -166,7 +158,7 @@ func TestRunbookCheckAMachine(t *testing.T) {
 
 func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
 	t.Parallel()
-	needTools(t, "iptables", "nft")
+	need.Programs(t, "iptables")
 	machines := bootMachines(t, "s1", "w1")
 	server, worker := machines[0], machines[1]
 	server.useOwnSettings("network: {pods: [10.200.0.0/16], vxlan: Always}")
@@ -184,7 +176,7 @@ func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
 
 func TestDoctorMendsAMachine(t *testing.T) {
 	t.Parallel()
-	needTools(t, "ip", "nft", "sysctl", "busybox")
+	need.Programs(t, "sysctl")
 	m := bootMachines(t, "a")[0]
 	m.useOwnSettings("")
 
@@ -221,7 +213,6 @@ func TestDoctorMendsAMachine(t *testing.T) {
 // Under Vagrant, each machine has its default route on a NAT, with the same address.
 func TestDoctorFindsTheWrongInterface(t *testing.T) {
 	t.Parallel()
-	needTools(t, "ip", "nft")
 	machines := bootMachines(t, "s1", "s2")
 	first, second := machines[0], machines[1]
 	for _, m := range machines {
@@ -242,7 +233,6 @@ func TestDoctorFindsTheWrongInterface(t *testing.T) {
 func TestDoctorMeasuresANarrowPath(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
-	needTools(t, "ip", "nft")
 	machines := bootMachines(t, "s1", "w1", "router")
 	server, worker, router := machines[0], machines[1], machines[2]
 	worker.useOwnSettings("")

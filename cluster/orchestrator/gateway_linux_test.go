@@ -8,11 +8,12 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // With these settings w1 has a gateway, and no machine is too slow for the holders.
@@ -112,9 +113,7 @@ exec /usr/lib/systemd/systemd --user --log-target=console --log-level=warning >>
 
 func TestARestartUnderSystemdFailsNoRequest(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("/usr/lib/systemd/systemd"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "/usr/lib/systemd/systemd")
 
 	machines := bootProgram(t, "orchestrator", gatewayOnW1, "s1", "client")
 	s1, client := machines[0], machines[1]
@@ -217,9 +216,7 @@ func TestAWorkerAnswersALoadBalancersAddressWithoutServers(t *testing.T) {
 
 func TestRunbookRunGatewaysOnWorkers(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("kubectl"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "kubectl")
 
 	sections := readSections(gatewayPage)
 	const gateways, addresses = "Run gateways on workers", "Let workers announce addresses"
@@ -256,9 +253,7 @@ func TestRunbookFreeThePortsAtOnce(t *testing.T) {
 // The CA has a certificate of its own, takes only bound accounts, and believes each challenge.
 func TestACMESettingsReachTheCA(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("pebble"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "pebble")
 
 	const macKey = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"
 	m := bootProgram(t, "orchestrator", `gateway: {acme: {directory: "https://127.0.0.1:14000/dir", ca: ca.pem,

@@ -12,13 +12,13 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // toolImage has busybox, these further programs, and a file with the text.
@@ -155,9 +155,7 @@ func TestOnlyCopyOfAnImageIsNotGivenUp(t *testing.T) {
 
 func TestRunbooksOfImages(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("skopeo"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "skopeo")
 
 	machines := bootMachines(t, "s1", "w1", "ci")
 	server, worker, client := machines[0], machines[1], machines[2]

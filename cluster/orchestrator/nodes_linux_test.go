@@ -1,23 +1,14 @@
 package orchestrator_test
 
 import (
-	"os/exec"
 	"testing"
 )
 
 const nodesPage = "nodes.md"
 
-// bootWithIP returns machines on which a runbook can change and list addresses.
-func bootWithIP(t *testing.T, names ...string) []*machine {
-	if _, err := exec.LookPath("ip"); err != nil {
-		t.Skip(err)
-	}
-	return bootForRunbook(t, names...)
-}
-
 func TestAWorkerTakesItsSettingsFromItsServers(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "w1")
+	machines := bootForRunbook(t, "s1", "w1")
 
 	// The default range would hide this network, and the cluster's does not.
 	machines[1].succeeds("ip route add 10.244.0.0/16 via 10.0.0.254", "")
@@ -26,7 +17,7 @@ func TestAWorkerTakesItsSettingsFromItsServers(t *testing.T) {
 
 func TestAWorkerTakesTheTunnelAndTheMTUThatItCanUse(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "w1", "w2", "w3")
+	machines := bootForRunbook(t, "s1", "w1", "w2", "w3")
 	server, bare, withVXLAN, withWireGuard := machines[0], machines[1], machines[2], machines[3]
 	server.succeeds("echo 'network: {mtu: 1450, wireguard: {enabled: true}}' >own.yaml", "")
 	server.start("orchestrator up -config own.yaml")
@@ -59,7 +50,7 @@ func TestAWorkerTakesTheTunnelAndTheMTUThatItCanUse(t *testing.T) {
 
 func TestAWorkerRefusesRangesOfItsServersThatHideANetwork(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "w1")
+	machines := bootForRunbook(t, "s1", "w1")
 	server, worker := machines[0], machines[1]
 	server.succeeds("echo 'network: {pods: [10.200.0.0/16]}' >own.yaml", "")
 	server.start("orchestrator up -config own.yaml")
@@ -73,7 +64,7 @@ func TestAWorkerRefusesRangesOfItsServersThatHideANetwork(t *testing.T) {
 
 func TestAJoiningServerRefusesRangesOfTheClusterThatHideANetwork(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "s2")
+	machines := bootForRunbook(t, "s1", "s2")
 	first, second := machines[0], machines[1]
 	for _, m := range machines {
 		m.succeeds("echo 'network: {pods: [10.200.0.0/16]}' >own.yaml", "")
@@ -91,7 +82,7 @@ func TestAJoiningServerRefusesRangesOfTheClusterThatHideANetwork(t *testing.T) {
 
 func TestAWorkerWarnsOfRangesThatHaveGrownOverANetwork(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "w1")
+	machines := bootForRunbook(t, "s1", "w1")
 	server, worker := machines[0], machines[1]
 	worker.succeeds("ip route add 10.97.0.0/16 via 10.0.0.254", "")
 	formCluster(server, worker)
@@ -106,9 +97,6 @@ func TestAWorkerWarnsOfRangesThatHaveGrownOverANetwork(t *testing.T) {
 
 func TestAWorkerTakesMasqueradeAndExternalIPsUnlessItHasItsOwn(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("nft"); err != nil {
-		t.Skip(err)
-	}
 
 	machines := bootForRunbook(t, "s1", "w1", "w2")
 	server, bare, own := machines[0], machines[1], machines[2]
@@ -131,14 +119,14 @@ func TestAWorkerTakesMasqueradeAndExternalIPsUnlessItHasItsOwn(t *testing.T) {
 
 func TestNodesFollowANewAddress(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "s2", "s3", "w1")
+	machines := bootForRunbook(t, "s1", "s2", "s3", "w1")
 	formCluster(machines[0], machines[1:]...)
 	openRunbook(t, nodesPage, "A new address", machines...).follow()
 }
 
 func TestAWorkerIsToldWhereItsOnlyServerHasMoved(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "w1")
+	machines := bootForRunbook(t, "s1", "w1")
 	formCluster(machines[0], machines[1:]...)
 	openRunbook(t, nodesPage, "Servers that have moved", machines...).follow()
 }
@@ -163,7 +151,7 @@ func (m *machine) addNATInterface() {
 
 func TestTheWrongOfTwoInterfacesIsNamed(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "w1")
+	machines := bootForRunbook(t, "s1", "w1")
 	server, worker := machines[0], machines[1]
 	server.addNATInterface()
 	worker.addNATInterface()
@@ -177,7 +165,7 @@ func TestTheWrongOfTwoInterfacesIsNamed(t *testing.T) {
 
 func TestTheFirstServerMovesToTheInterfaceOfTheSecond(t *testing.T) {
 	skipUnlessLong(t)
-	machines := bootWithIP(t, "s1", "s2")
+	machines := bootForRunbook(t, "s1", "s2")
 	for _, m := range machines {
 		m.addNATInterface()
 	}

@@ -2,12 +2,12 @@ package orchestrator_test
 
 import (
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 const runbooksPage = "runbooks.md"
@@ -191,9 +191,7 @@ func pushSleepImage(m *machine) {
 
 func TestRunbookStatefulSetOnASilentNode(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("kubectl"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "kubectl")
 
 	// The blocks are alternatives, so each gets a cluster.
 	const getPod = "kubectl get pod db-0 -o jsonpath='{.spec.nodeName} {.status.phase}'"

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -79,9 +78,6 @@ func TestDoctorNamesSettingsThatDoNotFitTheMachine(t *testing.T) {
 // pushBusybox gives the cluster the image registry.cluster.local/busybox:1.
 func (m *machine) pushBusybox() {
 	m.t.Helper()
-	if _, err := exec.LookPath("busybox"); err != nil {
-		m.t.Skip(err)
-	}
 
 	layer := imagefile.Layer{"bin/sh": {Link: "busybox"}}
 	m.check(layer.AddProgram("bin/busybox", "busybox"))

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"flag"
 	"os"
-	"os/exec"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/box"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/site"
 )
 
@@ -39,11 +39,8 @@ func bootMachines(t *testing.T, names ...string) []*machine {
 
 // bootProgram returns machines that have one of the programs of TestMain, with these settings.
 func bootProgram(t *testing.T, program, settings string, names ...string) (machines []*machine) {
-	if os.Geteuid() != 0 {
-		t.Skip("no network namespace can be made without root") // in these words it fails the gate in CI
-	} else if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip(err)
-	}
+	need.MachinesWithContainers(t)
+	need.Programs(t, "curl", "ip", "nft")
 
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute) // only a hang should need it
 	s := must(site.Open(t.TempDir(), site.Program{Name: program, Path: must(os.Executable()), Settings: settings}))

@@ -1,16 +1,15 @@
 package orchestrator_test
 
 import (
-	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 func TestRunbookShareAClusterBetweenTeams(t *testing.T) {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("kubectl"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "kubectl")
 
 	const page, setUp = "teams.md", "Set up the servers"
 	machines := bootMachines(t, "s1", "w1")

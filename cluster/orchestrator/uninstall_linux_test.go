@@ -2,7 +2,6 @@ package orchestrator_test
 
 import (
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"syscall"
@@ -27,11 +26,6 @@ cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' '\n' | grep -ax -e 'http[d]' -e '
 
 func (m *machine) describe() []string {
 	m.t.Helper()
-	for _, tool := range []string{"ip", "nft"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			m.t.Skip(err)
-		}
-	}
 
 	return strings.Split(m.succeeds(describeMachine, ""), "\n")
 }

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -293,9 +292,6 @@ func (m *machine) expectProgram(program string) {
 func TestRunbookUpgradeAndTheWayBack(t *testing.T) {
 	if *earlier == "" {
 		t.Skip("it runs nightly, with -earlier")
-	}
-	if _, err := exec.LookPath("busybox"); err != nil {
-		t.Skip(err)
 	}
 
 	c := startWebCluster(t, *earlier)

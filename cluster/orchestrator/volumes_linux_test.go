@@ -2,11 +2,11 @@ package orchestrator_test
 
 import (
 	"fmt"
-	"os/exec"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 const volumesPage = "volumes.md"
@@ -43,9 +43,7 @@ EOF`
 // bootWithDatabase returns s1, w1 and w2. The pod db-0 runs on w1, and has written to its claim.
 func bootWithDatabase(t *testing.T, class string) []*machine {
 	skipUnlessLong(t)
-	if _, err := exec.LookPath("kubectl"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "kubectl")
 
 	machines := bootForRunbook(t, "s1", "w1", "w2")
 	s1 := machines[0]

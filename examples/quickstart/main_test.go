@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -73,11 +74,7 @@ func needKernel(t *testing.T) {
 		}
 	}
 
-	if os.Getenv("CI") != "" {
-		t.Fatalf("no nftables here, and this is CI: %+v", lines)
-	}
-
-	t.Skipf("no nftables here: %+v", lines)
+	need.Missing(t, "nftables (%+v)", lines)
 }
 
 // stepLimit is generous, so that a busy machine fails no step.

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // upstream serves static records of one zone on loopback.
@@ -63,13 +63,7 @@ func TestUpstreams(t *testing.T) {
 		t.Errorf("who may not ask: status %d, %q", status, errs)
 	}
 
-	dig, err := exec.LookPath("dig")
-	if err != nil && os.Getenv("CI") != "" {
-		t.Fatal(err)
-	}
-	if err != nil {
-		t.Skip("dig is not installed")
-	}
+	dig := need.Program(t, "dig")
 
 	ctx, cancel := context.WithCancel(t.Context())
 	r, w := io.Pipe()

@@ -2,10 +2,10 @@ package main
 
 import (
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/site"
 )
 
@@ -30,14 +30,8 @@ func TestInterruptedDemoLeavesNothing(t *testing.T) {
 
 // expectNoTrace runs a script within a machine, whose processes, mounts and cgroups nobody else changes.
 func expectNoTrace(t *testing.T, script, want string) {
-	if os.Geteuid() != 0 {
-		t.Skip("no network namespace can be made without root") // in these words it fails the gate in CI
-	}
-	for _, program := range []string{"busybox", "runc"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip(err)
-		}
-	}
+	need.MachinesWithContainers(t)
+	need.Programs(t, "runc")
 	t.Parallel()
 
 	s := must(site.Open(t.TempDir(), site.Program{Name: "sandbox", Path: must(os.Executable())}))

@@ -1,27 +1,25 @@
 package box
 
 import (
-	"errors"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
 func TestBoxIsAMachineOfItsOwnAndLeavesNothing(t *testing.T) {
+	need.Machines(t)
+
 	net, err := netns.New()
-	if err != nil {
-		t.Skip(err)
-	}
+	check(t, err)
 	defer net.Close()
 
 	b, err := Open("one", net)
-	if errors.Is(err, os.ErrPermission) {
-		t.Skip(err)
-	} else if err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer b.Close()

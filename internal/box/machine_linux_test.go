@@ -2,7 +2,6 @@ package box
 
 import (
 	"context"
-	"errors"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -10,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -21,17 +21,14 @@ func check(t *testing.T, err error) {
 }
 
 func TestMachineLosesPowerAndBootsAgain(t *testing.T) {
+	need.Machines(t)
+
 	lan, err := NewSwitch()
-	if err != nil {
-		t.Skip(err)
-	}
+	check(t, err)
 	defer func() { check(t, lan.Close()) }()
 
 	addr := netip.MustParsePrefix("10.0.0.1/24")
 	m, err := lan.Boot("one", addr)
-	if errors.Is(err, os.ErrPermission) {
-		t.Skip(err)
-	}
 	check(t, err)
 
 	client, err := lan.Plug("client", netip.MustParsePrefix("10.0.0.2/24"))

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"golang.org/x/sys/unix"
 )
@@ -91,12 +92,7 @@ func child() int {
 
 func require(t *testing.T) {
 	t.Helper()
-	if err := netns.Permitted(); err != nil {
-		if os.Getenv("CI") != "" {
-			t.Fatal(err)
-		}
-		t.Skip(err)
-	}
+	need.Namespaces(t, netns.Permitted())
 }
 
 func newNS(t *testing.T) *netns.NS {
@@ -390,8 +386,8 @@ func TestReexec(t *testing.T) {
 			leak.Check(t)
 			// The host may forbid unprivileged namespaces, and the test does not change that setting. CI allows them.
 			out, err := program(t, uid, "exit 0\n", "-x", "a b").Output()
-			if code := exitCode(t, err); code == 99 && os.Getenv("CI") == "" {
-				t.Skipf("user %d may not make namespaces: %v", uid, err)
+			if code := exitCode(t, err); code == 99 {
+				need.Namespaces(t, fmt.Errorf("user %d: %w", uid, err))
 			} else if want := fmt.Sprintf("uid 0, args %q\n", []string{"-x", "a b"}); code != 0 || string(out) != want {
 				t.Errorf("exit code %d, output %q, want %q", code, out, want)
 			}

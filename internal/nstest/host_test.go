@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // spy is a test whose outcome the test at hand can see.
@@ -29,19 +30,25 @@ func (s *spy) end() string {
 }
 
 func TestRequire(t *testing.T) {
+	actual := namespaceError
+	defer func() { namespaceError = actual }()
+
 	refused := errors.New("not permitted")
 	for _, c := range []struct {
-		err  error
-		ci   bool
-		want string
+		err    error
+		strict string
+		want   string
 	}{
-		{nil, false, ""}, {nil, true, ""}, {refused, false, "skip: "}, {refused, true, "fatal: "},
+		{nil, "", ""}, {nil, "1", ""}, {refused, "", "skip: "}, {refused, "1", "fatal: "},
 	} {
 		s := &spy{TB: t}
-		skipOrFail(s, c.err, c.ci)
+		t.Setenv(need.StrictEnv, c.strict)
+		namespaceError = func() error { return c.err }
+		Require(s)
+
 		got, _, _ := strings.Cut(s.said, " ")
 		if got+" " != c.want && s.said != c.want || c.err != nil && !strings.Contains(s.said, "not permitted") {
-			t.Errorf("refusal %v, CI %v: %q, want %q", c.err, c.ci, s.said, c.want)
+			t.Errorf("refusal %v, strict %q: %q, want %q", c.err, c.strict, s.said, c.want)
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 const mountsEnv = "CLUSTERPARTS_NSTEST_MOUNTS"
@@ -27,9 +29,7 @@ func WithOwnMounts(t *testing.T, test func()) {
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), mountsEnv+"="+t.Name()), &out, &out
 
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Skip("no mount namespace can be made here:", err)
-	}
+	need.Namespaces(t, cmd.Start())
 
 	switch err := cmd.Wait(); {
 	case err != nil:

@@ -5,7 +5,7 @@
 //	func TestMain(m *testing.M) { nstest.Main(m) }
 //
 // Its tests then run where namespaces can be made: as root, or as root of a user namespace made for them. Where
-// neither is possible they are skipped, and say so; where the environment has CI set they fail.
+// neither is possible they are skipped, by the rules of package need.
 package nstest
 
 import (
@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -57,21 +58,10 @@ func Run(m *testing.M) int {
 	return leak.Run(m)
 }
 
-// Require skips t where namespaces cannot be made, and fails it where that happens in CI.
+// Require ends t where namespaces cannot be made. An ordinary user can make them only if TestMain calls Main.
 func Require(t testing.TB) {
 	t.Helper()
-	skipOrFail(t, namespaceError(), os.Getenv("CI") != "")
-}
-
-func skipOrFail(t testing.TB, err error, ci bool) {
-	t.Helper()
-	switch {
-	case err == nil:
-	case ci:
-		t.Fatalf("CI must let tests make network namespaces: %v", err)
-	default:
-		t.Skipf("no network namespace can be made here, neither as root nor in a user namespace (does TestMain call nstest.Main?): %v", err)
-	}
+	need.Namespaces(t, namespaceError())
 }
 
 // Net is a set of hosts, which ends with the test.

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // Ruleset returns the output of "nft list ruleset" on the host. It fails the test if nft cannot list the rules or
@@ -13,12 +15,7 @@ import (
 // in CI.
 func (h *Host) Ruleset() string {
 	h.net.t.Helper()
-	if _, err := exec.LookPath("nft"); err != nil {
-		if os.Getenv("CI") != "" {
-			h.net.t.Fatal("CI must have nft")
-		}
-		h.net.t.Skip("there is no nft here to list rules with")
-	}
+	need.Programs(h.net.t, "nft")
 
 	saved := h.runNft("", "list", "ruleset")
 	if intervalLookup.MatchString(saved) && h.hasL4ProtoBug() {

@@ -175,7 +175,7 @@ func TestPartsImportNoneOfEachOther(t *testing.T) {
 // forTests reports whether a package is used only by tests.
 func forTests(rel string) bool {
 	return strings.HasSuffix(rel, "test") || rel == "internal/leak" || rel == "internal/scale" ||
-		rel == "internal/memnet"
+		rel == "internal/memnet" || rel == "internal/need"
 }
 
 // source is one file of the module. Tests and nested modules are excluded.

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/websocket"
 )
@@ -26,15 +27,10 @@ import (
 // clientProgram returns a function that runs a program in a directory of its own, and returns all that it prints. The
 // test is skipped without the program, except in CI.
 func clientProgram(t *testing.T, name string) func(input string, args ...string) string {
-	program, err := exec.LookPath(name)
-	switch {
-	case testing.Short():
+	if testing.Short() {
 		t.Skip("other programs need real time")
-	case err != nil && os.Getenv("CI") != "":
-		t.Fatal(err)
-	case err != nil:
-		t.Skip(err)
 	}
+	program := need.Program(t, name)
 
 	dir := must(os.MkdirTemp("", name)) // the path of Chromium's socket in it must be short
 	t.Cleanup(func() { os.RemoveAll(dir) })

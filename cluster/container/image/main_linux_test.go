@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -75,11 +76,7 @@ func isUserNamespace() bool {
 // newDisk mounts a file system of that size.
 func newDisk(t testing.TB, size string) string {
 	t.Helper()
-	if isolationError != nil && os.Getenv("CI") != "" {
-		t.Fatal("CI must let tests make namespaces:", isolationError)
-	} else if isolationError != nil {
-		t.Skip("no namespace can be made here:", isolationError)
-	}
+	need.Namespaces(t, isolationError)
 
 	dir := t.TempDir()
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size))

@@ -22,6 +22,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -108,9 +109,8 @@ func TestPowerCutAfterAPull(t *testing.T) {
 		t.Skip("only the real root may mount ext4")
 	}
 
-	if _, err := os.Stat("/dev/loop-control"); err != nil {
-		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
-	}
+	need.LoopDisks(t)
+	need.Programs(t, "mount")
 
 	run := func(program string, args ...string) {
 		if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
@@ -142,11 +142,7 @@ func lookPath(t *testing.T, program string) string {
 	if testing.Short() {
 		t.Skip("it needs " + program)
 	}
-	path, err := exec.LookPath(program)
-	if err != nil {
-		t.Skip(err)
-	}
-	return path
+	return need.Program(t, program)
 }
 
 // startDockerRegistry returns the address of Docker's registry, which lets ann in, and its certificate.

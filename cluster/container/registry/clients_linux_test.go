@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/opencontainers/go-digest"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // listen returns the address of a load balancer that sends each request to the next node.
@@ -37,9 +39,7 @@ func runTool(t *testing.T, env []string, tool string, args ...string) (string, e
 }
 
 func TestSkopeo(t *testing.T) {
-	if _, err := exec.LookPath("skopeo"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "skopeo")
 
 	s, p, in, out := newSite(t, 3, nil), newPicture(3<<20), t.TempDir(), t.TempDir()
 	for name, data := range map[string][]byte{

@@ -29,6 +29,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -84,11 +85,7 @@ func check(err error) {
 
 func newDisk(t *testing.T, size string) string {
 	t.Helper()
-	if isolationError != nil && os.Getenv("CI") != "" {
-		t.Fatal("CI must let tests make namespaces:", isolationError)
-	} else if isolationError != nil {
-		t.Skip("no namespace can be made here:", isolationError)
-	}
+	need.Namespaces(t, isolationError)
 
 	dir := t.TempDir()
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size))

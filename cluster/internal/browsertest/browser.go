@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 const patience = 2 * time.Minute
@@ -31,17 +33,13 @@ type Browser struct {
 // Start returns a browser that reaches only 127.0.0.1, and ends with the test. It skips the test if there is no
 // Chromium.
 func Start(t testing.TB) *Browser {
-	program, err := exec.LookPath("chromium")
 	switch {
 	case testing.Short():
 		t.Skip("a browser needs real time")
 	case runtime.GOOS == "windows":
 		t.Skip("os/exec cannot pass further descriptors on Windows")
-	case err != nil && os.Getenv("CI") != "":
-		t.Fatal(err)
-	case err != nil:
-		t.Skip("install chromium to test the page: ", err)
 	}
+	program := need.Program(t, "chromium")
 
 	dir, err := os.MkdirTemp("", "chromium") // the path of a socket in it must be short
 	check(t, err)

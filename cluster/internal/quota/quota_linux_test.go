@@ -6,12 +6,15 @@ import (
 	"os/exec"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"golang.org/x/sys/unix"
 )
 
 // XFS stores projects also where the kernel has no quotas.
 func TestInheritedProjectIsAnothers(t *testing.T) {
+	need.Programs(t, "mkfs.xfs", "mount")
+
 	nstest.WithOwnMounts(t, func() {
 		t.Chdir(t.TempDir())
 		const mount = "mkdir disk && truncate -s 320M image && mkfs.xfs -q image && mount -o loop image disk"

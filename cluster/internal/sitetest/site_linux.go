@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/box"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
@@ -49,6 +50,7 @@ type Site struct {
 // New returns when the first server is ready. The machines have these families, and the nodes that network in
 // Namespaces mode.
 func New(t *testing.T, families []netip.Prefix, network cluster.PodNetwork, option string) *Site {
+	need.Programs(t, "mount", "umount")
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("there is no file to mount a pod's resolv.conf on:", err)
 	}

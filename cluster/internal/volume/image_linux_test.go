@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"golang.org/x/sys/unix"
 )
@@ -30,12 +31,7 @@ func check(t *testing.T, errs ...error) {
 }
 
 func withLoopDevices(t *testing.T, test func()) {
-	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
-		t.Skip(err)
-	}
-	if err := unix.Access(loopControl, unix.W_OK); err != nil {
-		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
-	}
+	need.LoopDisks(t)
 	nstest.WithOwnMounts(t, test)
 }
 

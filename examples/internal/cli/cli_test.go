@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // echoTool prints what it has parsed.
@@ -69,9 +71,7 @@ func TestCommandLines(t *testing.T) {
 }
 
 func TestCompletionInBash(t *testing.T) {
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, "bash")
 
 	var script strings.Builder
 	echoTool.Run(t.Context(), []string{"completion", "bash"}, nil, &script, io.Discard)

@@ -18,6 +18,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // expectOutput runs a program to its end, and returns the submatches of a pattern in what it has printed.
@@ -40,11 +42,7 @@ func expectOutput(t *testing.T, pattern, stdin, program string, args ...string) 
 }
 
 func findEtcdctl(t *testing.T) string {
-	path, err := exec.LookPath(filepath.Join(os.Getenv(toolsEnv), "etcdctl"))
-	if err != nil && os.Getenv("CI") == "" {
-		t.Skip(err)
-	}
-	return must(path, err)
+	return need.Program(t, filepath.Join(os.Getenv(toolsEnv), "etcdctl"))
 }
 
 func TestEtcdctl(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -37,11 +38,5 @@ func TestMain(m *testing.M) {
 // requireNamespace skips t where the process has no namespace of its own, and fails it where that happens in CI.
 func requireNamespace(t *testing.T) {
 	t.Helper()
-	switch {
-	case namespaceError == nil:
-	case os.Getenv("CI") != "":
-		t.Fatalf("CI must let tests make network namespaces: %v", namespaceError)
-	default:
-		t.Skipf("no network namespace can be made here, neither as root nor in a user namespace: %v", namespaceError)
-	}
+	need.Namespaces(t, namespaceError)
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/imagetest"
 	"github.com/clusterparts/clusterparts/internal/box"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -34,24 +35,16 @@ type machine struct {
 }
 
 func newMachines(t *testing.T) (a, b *machine) {
-	for _, tool := range []string{"runc", "busybox", "skopeo", "curl"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skip(err)
-		}
-	}
+	need.MachinesWithContainers(t)
+	need.Programs(t, "runc", "skopeo", "curl")
 
 	boot := func(name, addr string) (*machine, *netns.NS) {
 		dir := t.TempDir()
-		net, err := netns.New()
-		if err != nil {
-			t.Skip("no network namespace can be made:", err) // in these words it fails the gate in CI
-		}
+		net := must(netns.New())
 		t.Cleanup(func() { net.Close() })
 
 		b, err := box.Open(name, net)
-		if errors.Is(err, os.ErrPermission) && os.Getenv("CI") == "" {
-			t.Skip(err)
-		} else if err != nil {
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { b.Close() })

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 var update = flag.Bool("update", false, "write code.go from the sources")
@@ -20,8 +22,8 @@ package initcode
 `
 
 func TestCodeMatchesItsSource(t *testing.T) {
-	if _, err := exec.LookPath("llvm-mc"); err != nil && !*update {
-		t.Skip(err)
+	if !*update {
+		need.Programs(t, "llvm-mc")
 	}
 
 	amd64 := assemble(t, "amd64.asm", "x86_64-linux")

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
@@ -41,9 +42,7 @@ type pair struct {
 
 func newPair(t *testing.T, tool string) *pair {
 	nstest.Require(t)
-	if _, err := exec.LookPath(tool); err != nil {
-		t.Skip(err)
-	}
+	need.Programs(t, tool)
 
 	p := &pair{t, must(netns.New()), must(netns.New())}
 	t.Cleanup(func() { p.host.Close(); p.client.Close() })
