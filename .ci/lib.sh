@@ -3,6 +3,7 @@ set -euo pipefail
 shopt -s inherit_errexit
 . .ci/modules.sh
 export CI=${CI:-true}
+export CLUSTERPARTS_STRICT=1 # a test fails if it lacks a program or a right; see internal/need
 export PATH=$PATH:$(go env GOPATH)/bin
 # -trimpath lets all checkouts share the build cache. go test need not vet, since the gate has a step for that.
 export GOFLAGS='-buildvcs=false -trimpath -vet=off'
@@ -10,6 +11,7 @@ lint_version=v2.15.0
 actionlint_version=v1.7.12
 root=$PWD
 cores=$(nproc)
+cache_dir=${XDG_CACHE_HOME:-$HOME/.cache}/clusterparts
 
 # Steps
 
@@ -108,12 +110,23 @@ in_parallel() {
 
 # Tools and modules
 
+# with_more_memory COMMAND...: Go's compiler and linker take a fifth less CPU if they collect less garbage.
+with_more_memory() { GOGC=400 GOMEMLIMIT=6GiB "$@"; }
+
+# The optional programs that come from Debian, as PROGRAM:PACKAGE.
+debian_programs=(
+	busybox:busybox-static chattr:e2fsprogs chromium:chromium curl:curl dig:dnsutils drill:ldnsutils etcdctl:etcd-client ip:iproute2
+	iptables:iptables kdig:knot-dnsutils mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs musl-gcc:musl-tools newuidmap:uidmap nft:nftables
+	nghttp:nghttp2-client openssl:openssl pebble:pebble skopeo:skopeo sysctl:procps llvm-mc:llvm
+	bash:bash fallocate:util-linux getent:libc-bin ldd:libc-bin mount:mount tar:tar umount:mount unshare:util-linux
+)
+
+optional_programs() { printf '%s\n' "${debian_programs[@]%:*}" crun runc docker-registry; }
+
 install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
-		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
-			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo mkfs.ext4:e2fsprogs pebble:pebble \
-			busybox:busybox-static newuidmap:uidmap iptables:iptables sysctl:procps mkfs.xfs:xfsprogs; do
+		for bin in "${debian_programs[@]}"; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then
@@ -185,6 +198,25 @@ go_test() { command go test "$@" -json 2>&1 | gate report "$scratch/results/$ste
 
 test_package() { go_test -C "$1" . "${@:2}"; } # DIR FLAG...
 
+# readme_tests_with PROGRAM...: the README's test command as it stands, with a PATH that has only the basic programs and
+# these. Without the C compiler, Go would compile everything a second time.
+readme_tests_with() {
+	local line bin program
+	line=$(grep -m1 '^GOGC=[0-9]* go test ' README.md | sed 's/ *#.*//')
+	echo "$line"
+
+	# go test's cache knows a PATH by its name.
+	set -- $(grep -v '^#' .ci/basic-programs) go gcc as ld "$@"
+	bin=$cache_dir/path-$(echo "$@" | cksum | cut -d' ' -f1)
+	mkdir -p "$bin"
+	for program; do ln -sf "$(type -P "$program")" "$bin/"; done
+
+	PATH=$bin CLUSTERPARTS_STRICT= sh -c "$line -json" 2>&1 | gate report "$scratch/results/$step_name"
+}
+
+# With a scale, -short makes tests smaller, but scale.Gate skips none.
+short_without_skips=CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-0.1}
+
 as_nobody=(setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/tmp TMPDIR=/tmp)
 
 # ordinary_user DIR...: tests that want privileges, as an ordinary user, who has to make a user namespace for them.
@@ -197,8 +229,8 @@ ordinary_user() (
 	for dir; do
 		go test -C "$dir" -c -ldflags=-w -o "$copy/$dir/as-user.test" .
 		chmod -R a+rX "$copy"
-		go tool test2json -p "$dir" "${as_nobody[@]}" env -C "$copy/$dir" ./as-user.test -test.short -test.v=test2json |
-			gate report "$scratch/results/$step_name"
+		go tool test2json -p "$dir" "${as_nobody[@]}" env -C "$copy/$dir" "$short_without_skips" \
+			./as-user.test -test.short -test.v=test2json | gate report "$scratch/results/$step_name"
 		echo "$dir passed as an ordinary user"
 	done
 )

@@ -20,7 +20,7 @@ race() {
 
 	# One command compiles what the packages share. Several would each compile it.
 	dirs=$(printf '%s\n' "$@" | in_workspace | sed 's,^,./,')
-	[ -z "$dirs" ] || go list "${race_flags[@]}" -test -export $dirs >/dev/null
+	[ -z "$dirs" ] || with_more_memory go list "${race_flags[@]}" -test -export $dirs >/dev/null
 	in_parallel link_for_race "$@" || return 1
 
 	in_parallel race_shard $(find "$races" -name 'virtual-*' | sort) || status=1
@@ -34,7 +34,7 @@ race() {
 link_for_race() {
 	local folder=$races/${1//\//_}.d shards clock shard n=0
 	mkdir "$folder"
-	go test -C "$1" -c "${race_flags[@]}" -o "$folder/binary" . || return 1
+	with_more_memory go test -C "$1" -c "${race_flags[@]}" -o "$folder/binary" . || return 1
 	[ -f "$folder/binary" ] || return 0 # all its tests need a build tag
 
 	shards=$(gate shards "$1") || return 1
@@ -67,7 +67,7 @@ run_shard() {
 }
 
 # retry_foreign_race COMMAND...: two faults outside this project fail a run now and then: the detector's own crash
-# (above), and raft 1.8's unlocked read of a peer whose address changes (see race.suppressions). If the output shows
+# (above), and raft's unlocked read of a peer whose address changes (see race.suppressions). If the output shows
 # nothing else, the command runs again, at most twice, and must pass then.
 retry_foreign_race() {
 	local out try status

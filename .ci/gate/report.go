@@ -25,8 +25,7 @@ var (
 	logPrefix = regexp.MustCompile(`(?m)^\s+[\w.-]+\.go:\d+: `)
 	// crash begins what the runtime or the race detector has to say.
 	crash = regexp.MustCompile(`^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE)|ThreadSanitizer`)
-	// lacksTool matches exec.ErrNotFound, the same in a test's own words, and a machine on which no kernel test can
-	// run.
+	// lacksTool matches the skip of a test that has looked for a program or a right without package internal/need.
 	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w|no (network|mount) namespace can be made`)
 )
 
@@ -122,41 +121,39 @@ func appendResults(resultsFile string, events []event) error {
 	return errors.Join(err, file.Close())
 }
 
-// summarize counts a test once for each file, by its last result there. Failures come last, since a log may keep only
-// its end.
+// summarize counts a test once for each file, by its last result there. It lists the skipped tests that have passed in
+// no other file. Failures come last, since a log may keep only its end.
 func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
-	counts, skips := map[string]int{}, map[string]bool{} // whether the skip lacks a tool
+	counts, hasPassed := map[string]int{}, map[string]bool{}
+	skips := map[string]string{} // the reason, by test
 	var failures []string
+	var errs []error
+
 	for _, file := range resultsFiles {
-		results, err := os.ReadFile(file)
+		last, err := readLastResults(file)
 		if err != nil {
 			return err
 		}
 
-		last := map[string]event{}
-		for line := range bytes.Lines(results) {
-			var e event
-			if err := json.Unmarshal(line, &e); err != nil {
-				return fmt.Errorf("%s: %w", file, err)
-			}
-			last[strings.TrimPrefix(e.Package, mainModule+"/")+" "+e.Test] = e
-		}
-
 		for test, e := range last {
 			counts[e.Action]++
-			if e.Action == "skip" {
-				skips[test+": "+e.Output] = lacksTool.MatchString(e.Output)
-			} else if e.Action == "fail" || e.Output != "" {
+			switch {
+			case e.Action == "skip":
+				skips[test] = e.Output
+				if inCI && lacksTool.MatchString(e.Output) {
+					errs = append(errs, fmt.Errorf("%s must ask package internal/need: %s", test, e.Output))
+				}
+			case e.Action == "fail" || e.Output != "":
 				failures = append(failures, "failed "+test+"\n"+e.Output)
+			default:
+				hasPassed[test] = true
 			}
 		}
 	}
 
-	var errs []error
-	for _, skip := range slices.Sorted(maps.Keys(skips)) {
-		fmt.Fprintln(out, "skipped", skip)
-		if skips[skip] && inCI {
-			errs = append(errs, errors.New("CI lacks a right, or a tool that belongs in install_tools: "+skip))
+	for _, test := range slices.Sorted(maps.Keys(skips)) {
+		if !hasPassed[test] {
+			fmt.Fprintf(out, "skipped %s: %s\n", test, skips[test])
 		}
 	}
 
@@ -164,4 +161,23 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 	fmt.Fprint(out, strings.Join(failures, ""))
 	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", counts["pass"], counts["fail"], counts["skip"])
 	return errors.Join(errs...)
+}
+
+// readLastResults returns the last result of each test in a file of results.
+func readLastResults(file string) (map[string]event, error) {
+	results, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+
+	last := map[string]event{}
+	for line := range bytes.Lines(results) {
+		var e event
+		if err := json.Unmarshal(line, &e); err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		last[strings.TrimPrefix(e.Package, mainModule+"/")+" "+e.Test] = e
+	}
+
+	return last, nil
 }
