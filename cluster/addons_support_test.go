@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -28,6 +29,8 @@ func noteEnds(j *callLog) cluster.Addon {
 }
 
 func TestAnAddonDrainsAtEachShutdownAndIsRemovedOnlyWithItsNode(t *testing.T) {
+	scale.Gate(t)
+
 	var j callLog
 	local := cluster.LocalConfig{Workers: 2, Node: cluster.Config{Addons: []cluster.Addon{noteEnds(&j)}}}
 	simulate(t, local, func(s *simulation) {
@@ -51,6 +54,8 @@ func TestAnAddonDrainsAtEachShutdownAndIsRemovedOnlyWithItsNode(t *testing.T) {
 }
 
 func TestDeriveKeyDependsOnTheNodeAndThePurpose(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 2, Workers: 1}, func(s *simulation) {
 		key := s.Node("n1").DeriveKey("a")
 		if bytes.Equal(key, s.Node("n1").DeriveKey("b")) || bytes.Equal(key, s.Node("n2").DeriveKey("a")) {

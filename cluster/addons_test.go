@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func attach(name string, a cluster.Attachment) cluster.Addon {
@@ -184,6 +185,8 @@ func TestPodIsFinishedOnlyOnceItsStepsAreUndone(t *testing.T) {
 
 // As a volume that only one node may have.
 func TestStepIsUndoneBeforeThePodMoves(t *testing.T) {
+	scale.Gate(t)
+
 	var j callLog
 	volume := cluster.Addon{Name: "volume", Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		return cluster.Attachment{Steps: []runner.Step{{
@@ -345,6 +348,8 @@ func TestSlowStepIsNamedInTheStatus(t *testing.T) {
 
 // An upgrade brings a broken addon, and is rolled back.
 func TestShutdownKeepsADetachedPodThatCannotBePrepared(t *testing.T) {
+	scale.Gate(t)
+
 	var broken atomic.Bool
 	var j callLog
 	step := runner.Step{Name: "mount", Prepare: func(context.Context, *cluster.Running) error {
@@ -402,6 +407,8 @@ func TestFailingAddonClosesTheOthers(t *testing.T) {
 }
 
 func TestShutdownWithoutAMajorityWaitsForNoAddon(t *testing.T) {
+	scale.Gate(t)
+
 	waits := attach("waits", cluster.Attachment{
 		Shutdown: func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 	})

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -54,6 +55,8 @@ func finishJobsAndServe(ctx context.Context, r cluster.Running) error {
 }
 
 func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
+	scale.Gate(t)
+
 	shop := string(must(os.ReadFile("testdata/shop.yaml"))(t))
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: finishJobsAndServe}}, func(s *simulation) {
 		n := s.Nodes()[1]
@@ -188,6 +191,8 @@ spec:
 }
 
 func TestApplyWritesAllOrNothing(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
 		n, good := s.Nodes()[0], deploymentText("web", 1, "web:1")
 		const job = "{apiVersion: batch/v1, kind: Job, metadata: {name: j}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: %s}]}}}}"
@@ -253,6 +258,8 @@ func TestApplySkipsWhatAGivenControllerMakes(t *testing.T) {
 }
 
 func TestManifestRowsCheckTheirKeysAndRollBack(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
 		n, key := s.Nodes()[0], "Deployment/default/web"
 		s.applyText(n, deploymentText("web", 1, "web:1"))
@@ -286,6 +293,8 @@ func TestManifestRowsCheckTheirKeysAndRollBack(t *testing.T) {
 }
 
 func TestAutoscalerManifestScalesItsTarget(t *testing.T) {
+	scale.Gate(t)
+
 	const autoscaler = `{apiVersion: autoscaling/v1, kind: HorizontalPodAutoscaler, metadata: {name: any},
   spec: {scaleTargetRef: {kind: Deployment, name: web}, minReplicas: 2, maxReplicas: 9, targetCPUUtilizationPercentage: 50}}`
 	web := deploymentText("web", 1, "web:1")

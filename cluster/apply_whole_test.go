@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const configuredApplication = `
@@ -36,6 +37,8 @@ spec:
 `
 
 func TestUnreadFollowsTheRunner(t *testing.T) {
+	scale.Gate(t)
+
 	var log callLog
 	runContainer := func(ctx context.Context, r cluster.Running) error {
 		r.Agent.Started(nil)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // servers are pods whose listeners outlive the node process.
@@ -58,6 +59,8 @@ func (s *servers) kill(key string) {
 
 // The pods of a node that is away stay ready for as long as they live, and no longer.
 func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
+	scale.Gate(t)
+
 	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		runtime := &servers{listeners: map[string]net.Listener{}}
 		simulate(t, cluster.LocalConfig{

@@ -10,12 +10,15 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // The rows of d18717c name no cluster, so only the ID of the node's store tells a restore from a restart.
 func TestOnlyARestoreCallsOffADeletionUnderAnEarlierVersionsRow(t *testing.T) {
+	scale.Gate(t)
+
 	const claim = "default/data-later-0"
 	for name, restores := range map[string]bool{"restore": true, "restart": false} {
 		t.Run(name, func(t *testing.T) {
@@ -59,6 +62,8 @@ func TestOnlyARestoreCallsOffADeletionUnderAnEarlierVersionsRow(t *testing.T) {
 
 // Of 1001 notes only the oldest goes, whatever its name, and its directory becomes a claim again.
 func TestDirectoryWhoseNoteWasDroppedIsAdopted(t *testing.T) {
+	scale.Gate(t)
+
 	const kept = 1000
 	atSite(t, func(s *site) {
 		n, db := s.nodes["n1"], s.dbOn("n3")

@@ -6,10 +6,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // Pods and claims reach the scheduler through separate watches. With many claims, the pod's would be the faster.
 func TestPodIsNotSaidToLackTheClaimsThatCameWithIt(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
 		n, set := s.Node("n1"), workload.Set{Kind: workload.StatefulSet, Replicas: 12}
 		for i := range 8 {

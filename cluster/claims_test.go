@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -35,6 +36,8 @@ func (s *site) restoreOnFirstNode(backup io.Reader) {
 }
 
 func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		backup := s.backUp()
 		s.rollOut(s.nodes["n1"], "default/later", databaseOn("n3"))
@@ -98,6 +101,8 @@ func TestRunbookClaimsThatTheStoreLacks(t *testing.T) {
 }
 
 func TestRestoreDoesNotReplayTheDeletionOfAClaim(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n, claim := s.nodes["n1"], "default/data-later-0"
 		s.rollOut(n, "default/later", databaseOn("n3"))
@@ -133,6 +138,8 @@ func TestRestoreDoesNotReplayTheDeletionOfAClaim(t *testing.T) {
 }
 
 func TestRunbookClaimWithDirectoriesOnSeveralNodes(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		backup := s.backUp()
 		s.rollOut(s.nodes["n1"], "default/later", databaseOn("n3"))

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -43,6 +44,8 @@ func (s *simulation) storeOn(node string) map[string]string {
 }
 
 func TestWorkerMakesAndDeletesItsStorage(t *testing.T) {
+	scale.Gate(t)
+
 	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
 		dirs, v := s.storeOn("w1"), s.volumeOf(n, "kept-db-0")
 		c := must(n.Claims.Get(s.ctx, "default/data-db-0"))(s.t).Value
@@ -71,6 +74,8 @@ func TestWorkerMakesAndDeletesItsStorage(t *testing.T) {
 }
 
 func TestWorkerTakesNoStorage(t *testing.T) {
+	scale.Gate(t)
+
 	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
 		s.storeOn("w1")
 		own, other, v := s.Node("w1"), s.Node("w2"), s.volumeOf(n, "kept-db-0")
@@ -122,6 +127,8 @@ func (s *simulation) restoreUnderWorkers(backup *bytes.Buffer) *cluster.Node {
 }
 
 func TestWorkerBringsItsStorageToARestoredStore(t *testing.T) {
+	scale.Gate(t)
+
 	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
 		var backup bytes.Buffer
 		must(n.Store.Backup(s.ctx, &backup))(s.t)
@@ -140,6 +147,8 @@ func TestWorkerBringsItsStorageToARestoredStore(t *testing.T) {
 }
 
 func TestRestoreDoesNotReplayADeletionOnAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
 		const claim = "default/data-db-0"
 		s.storeOn("w1")
@@ -175,6 +184,8 @@ func TestRestoreDoesNotReplayADeletionOnAWorker(t *testing.T) {
 }
 
 func TestWorkerSetsAsideWhatWasDeletedWithoutIt(t *testing.T) {
+	scale.Gate(t)
+
 	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
 		dir := filepath.Join(s.Node("w1").Config().Dir, "claims")
 		check(s.t, errors.Join(s.Node("w1").Close(), os.MkdirAll(filepath.Join(dir, "default_c399"), 0o755)))

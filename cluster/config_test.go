@@ -21,6 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
@@ -129,6 +130,8 @@ func (c *recordingConn) Write(b []byte) (int, error) {
 // Three nodes on real sockets: one port each, TLS from one setting, real DNS and a real virtual IP, and nothing left
 // after Close.
 func TestRealNodesWithTLS(t *testing.T) {
+	scale.Gate(t)
+
 	for _, listen := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(listen, func(t *testing.T) {
 			leak.Check(t)
@@ -196,6 +199,8 @@ func TestRealNodesWithTLS(t *testing.T) {
 }
 
 func TestWaitReadyNamesWhatIsWrong(t *testing.T) {
+	scale.Gate(t)
+
 	for want, change := range map[string]func(*cluster.Config){
 		"PodNetwork":  func(c *cluster.Config) { c.PodNetwork.NodeBits = 9 },
 		"cluster":     func(c *cluster.Config) { c.Cluster, c.Dir = "other", t.TempDir() },
@@ -261,6 +266,8 @@ func TestNodeStopsWithItsStore(t *testing.T) {
 }
 
 func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
+	scale.Gate(t)
+
 	var own *raftstore.Store
 	configure := func(c *cluster.Config) {
 		c.Tune = func(p *cluster.Parts) {
@@ -323,6 +330,8 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 }
 
 func TestServicesGetAndKeepTheirAddresses(t *testing.T) {
+	scale.Gate(t)
+
 	network := cluster.PodNetwork{Services: prefixes("127.96.0.0/27", "fd00::/112")}
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{PodNetwork: network}}, func(s *simulation) {
 		var wg sync.WaitGroup

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // expectStarts waits for what a change may bring, and counts the runs so far.
@@ -24,6 +25,8 @@ func (s *simulation) expectStarts(after string, want int) {
 }
 
 func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 4, Configure: learnersOnly}, func(s *simulation) {
 		n := s.Node("n4")
 		putMap := func(key, value string) {

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // actContainers is a runner whose containers do what their Command says, for a second.
@@ -51,6 +52,8 @@ func actContainers(j *journal) func(context.Context, cluster.Running) error {
 }
 
 func TestContainersStartAndStopInOrder(t *testing.T) {
+	scale.Gate(t)
+
 	var j journal
 	simulate(t, cluster.LocalConfig{Nodes: 2, Node: cluster.Config{Run: actContainers(&j)}}, func(s *simulation) {
 		n := s.Node("n1")
@@ -121,6 +124,8 @@ func TestContainersStartAndStopInOrder(t *testing.T) {
 }
 
 func TestPodOfSeveralContainersFinishes(t *testing.T) {
+	scale.Gate(t)
+
 	var j journal
 	onOneNode(t, cluster.Config{Run: actContainers(&j)}, func(s *simulation, n *cluster.Node) {
 		work, fail := []string{"work"}, []string{"fail"}

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -37,6 +38,8 @@ func (s *simulation) expectNothingLeft(n *cluster.Node) {
 }
 
 func TestStalledRolloutIsRolledBack(t *testing.T) {
+	scale.Gate(t)
+
 	run := func(ctx context.Context, r cluster.Running) error {
 		if r.Image == "bad" {
 			return errors.New("no such image")
@@ -93,6 +96,8 @@ var rooms = workload.Owner[room]{Prefix: "/rooms/", Set: func(r room) (workload.
 }}
 
 func TestOwnerOfAnyTypeAndInvalidRows(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Controllers: []workload.Controller{rooms}}},
 		func(s *simulation) {
 			leader := s.Node("n1").Leader()
@@ -162,6 +167,8 @@ func TestGarbageIsCollectedByAnyOwner(t *testing.T) {
 }
 
 func TestJobSurvivesTheLossOfANodeAndOfItsPods(t *testing.T) {
+	scale.Gate(t)
+
 	var done journal
 	run := func(ctx context.Context, r cluster.Running) error {
 		if retry.Sleep(ctx, 10*time.Second) {
@@ -217,6 +224,8 @@ func TestJobOfTheSameNameRunsAgain(t *testing.T) {
 }
 
 func TestCronJobStartsEachTimeOnceAcrossLeaders(t *testing.T) {
+	scale.Gate(t)
+
 	var starts journal
 	run := func(ctx context.Context, _ cluster.Running) error { starts.note(""); return nil }
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: run}}, func(s *simulation) {
@@ -238,6 +247,8 @@ func TestCronJobStartsEachTimeOnceAcrossLeaders(t *testing.T) {
 }
 
 func TestAutoscalingByReportedNumbers(t *testing.T) {
+	scale.Gate(t)
+
 	var load, pods atomic.Int32
 	run := func(ctx context.Context, r cluster.Running) error {
 		pods.Add(1)

@@ -25,6 +25,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
@@ -243,6 +244,8 @@ func expectField(t *testing.T, err error, path string) {
 }
 
 func TestNodesJoinByTokenAndComeBackAfterTheirCertificatesEnd(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		s.expectLogsEverywhere(siteNodes...)
@@ -276,6 +279,8 @@ func TestNodesJoinByTokenAndComeBackAfterTheirCertificatesEnd(t *testing.T) {
 }
 
 func TestANodeWaitsForItsServerAndSaysWhy(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token, _ := s.createToken(s.open("n1", cluster.NewCluster), cluster.TokenOptions{Role: cluster.ServerRole})
 		s.open("stranger", cluster.NewCluster)
@@ -293,6 +298,8 @@ func TestANodeWaitsForItsServerAndSaysWhy(t *testing.T) {
 }
 
 func TestBadTokensAreRefusedByName(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		n1, server := s.open("n1", cluster.NewCluster), cluster.TokenOptions{Role: cluster.ServerRole}
 		good, _ := s.createToken(n1, server)
@@ -370,6 +377,8 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 }
 
 func TestForgetShutsANodeOutAtOnce(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		stolen := s.impersonate("n3", "n3")
@@ -399,6 +408,8 @@ func TestForgetShutsANodeOutAtOnce(t *testing.T) {
 }
 
 func TestANewDiskRevokesTheKeyOfTheOld(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		old := s.impersonate("n3", "n3")
@@ -425,6 +436,8 @@ func TestANewDiskRevokesTheKeyOfTheOld(t *testing.T) {
 }
 
 func TestRotationRefusesTheOldAuthorityAndLosesNobody(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		forClient, _ := s.createToken(s.nodes["n1"], cluster.TokenOptions{Role: cluster.ClientRole, Name: "ops"})
@@ -470,6 +483,8 @@ func TestRotationRefusesTheOldAuthorityAndLosesNobody(t *testing.T) {
 }
 
 func TestAClientIsShutOutWithItsToken(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		n1 := s.open("n1", cluster.NewCluster)
 		short, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ClientRole, Name: "short", TTL: time.Minute})
@@ -540,6 +555,8 @@ func (s *tokenSite) restore(backup []byte) {
 }
 
 func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
+	scale.Gate(t)
+
 	for _, hasKey := range []bool{true, false} {
 		atTokenSite(t, func(s *tokenSite) {
 			token := s.openThree()
@@ -591,6 +608,8 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 }
 
 func TestARestoreUndoesNeitherRevocationsNorRotations(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		n1 := s.nodes["n1"]
@@ -619,6 +638,8 @@ func TestARestoreUndoesNeitherRevocationsNorRotations(t *testing.T) {
 }
 
 func TestARestoreOnANewDiskTakesASurvivorsAuthority(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		backup := s.backUp()
@@ -642,6 +663,8 @@ func (s *tokenSite) copyAuthority(from, to string) {
 }
 
 func TestAClusterWithoutTokensGetsAnAuthority(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.open("n1", "")
 		s.reopen("n2", "n3")
@@ -662,6 +685,8 @@ func TestAClusterWithoutTokensGetsAnAuthority(t *testing.T) {
 }
 
 func TestLocalHasAnAuthorityOnRequest(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Token: cluster.NewCluster}}, func(s *simulation) {
 		s.rollOut(s.Node("n1"), "default/web", webSet(3, "1"))
 		if all := must(s.Node("n2").Credentials.List(s.ctx))(t); len(all) != 3 {

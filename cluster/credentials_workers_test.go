@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -122,6 +123,8 @@ func (s *joinSite) rotateOn(server string) {
 }
 
 func TestServersWithTLSTakeWorkers(t *testing.T) {
+	scale.Gate(t)
+
 	atTLSSite(t, func(s *joinSite) {
 		n1 := s.openVoters()
 		_, err := n1.Credentials.RotateAuthority(s.soon())
@@ -161,6 +164,8 @@ func TestServersWithTLSTakeWorkers(t *testing.T) {
 }
 
 func TestWorkersStayWhenServersChangeBetweenTLSAndTokens(t *testing.T) {
+	scale.Gate(t)
+
 	atTLSSite(t, func(s *joinSite) {
 		s.openVoters()
 		s.open("w1", s.workerToken(""), "n1")
@@ -182,6 +187,8 @@ func TestWorkersStayWhenServersChangeBetweenTLSAndTokens(t *testing.T) {
 }
 
 func TestAWorkerBecomesAServerAndAWorkerAgain(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		n1 := s.openServer("n1")
 		check(t, s.open("w1", s.workerToken(""), "n1").Shutdown(s.soon()))
@@ -206,6 +213,8 @@ func TestAWorkerBecomesAServerAndAWorkerAgain(t *testing.T) {
 }
 
 func TestWorkersAreRefusedWhileAServerKnowsNone(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		n1 := s.openVoters()
 		token := s.workerToken("")
@@ -237,6 +246,8 @@ func TestWorkersAreRefusedWhileAServerKnowsNone(t *testing.T) {
 }
 
 func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		n1, worker := s.openServer("n1"), cluster.TokenOptions{Role: cluster.WorkerRole}
 		good, revoked := s.workerToken(""), s.workerToken("")
@@ -279,6 +290,8 @@ func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
 }
 
 func TestOnlyANamedTokenTakesAWorkersName(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		n1 := s.openServer("n1")
 		token := s.workerToken("")
@@ -301,6 +314,8 @@ func TestOnlyANamedTokenTakesAWorkersName(t *testing.T) {
 }
 
 func TestATokenGivesItsWorkersLabelsAndTaints(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		const role = "node-role.kubernetes.io/edge" // a worker could not give itself that
 		n1 := s.open("n1", cluster.NewCluster)
@@ -340,6 +355,8 @@ func TestATokenGivesItsWorkersLabelsAndTaints(t *testing.T) {
 }
 
 func TestRevokeAndForgetShutARunningWorkerOut(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		n1 := s.openServer("n1")
 		token, names := s.workerToken(""), []string{"revoked", "forgotten", "off"}
@@ -368,6 +385,8 @@ func TestRevokeAndForgetShutARunningWorkerOut(t *testing.T) {
 }
 
 func TestAWorkerComesBackAfterAYearAndRotations(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(_ *testing.T, s *joinSite) {
 		s.openServer("n1")
 		token := s.workerToken("")
@@ -388,6 +407,8 @@ func TestAWorkerComesBackAfterAYearAndRotations(t *testing.T) {
 }
 
 func TestAWorkerRefusesTheAuthorityBeforeARotation(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		dir := s.openServer("n1").Config().Dir
 		token := s.workerToken("")
@@ -410,6 +431,8 @@ func TestAWorkerRefusesTheAuthorityBeforeARotation(t *testing.T) {
 }
 
 func TestWorkersAfterARestore(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		n1 := s.openServer("n1")
 		token, withdrawn := s.workerToken(""), s.workerToken("")
@@ -459,6 +482,8 @@ func TestWorkersAfterARestore(t *testing.T) {
 }
 
 func TestAServerThatRejoinsBringsBackAWorkersRevocation(t *testing.T) {
+	scale.Gate(t)
+
 	withTokensAndTLS(t, func(t *testing.T, s *joinSite) {
 		s.openVoters()
 		s.open("w1", s.workerToken(""), "n1")
@@ -482,6 +507,8 @@ func TestAServerThatRejoinsBringsBackAWorkersRevocation(t *testing.T) {
 }
 
 func TestServersWithTLSRestoreTheAuthorityOfWorkers(t *testing.T) {
+	scale.Gate(t)
+
 	for _, left := range []string{"a key", "a server", "nothing"} {
 		t.Run(left, func(t *testing.T) {
 			atTLSSite(t, func(s *joinSite) {

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // limitTime is how long a pod may be over a limit if the disk as a whole loses no room.
@@ -61,6 +62,8 @@ func writeAsTold(ctx context.Context, r cluster.Running) error {
 }
 
 func TestPodOverALimitOnDiskFails(t *testing.T) {
+	scale.Gate(t)
+
 	const ofContainer = "used 2 MiB (2 MiB in files, 0 KiB in its log), and has a limit of 1 MiB for ephemeral-storage"
 	logger := workload.Container{Name: "side", Command: []string{"log"}, Limits: limitedTo(1 << 20)}
 	pods := map[string]struct {
@@ -149,6 +152,8 @@ func TestWaivedLimitsOnDiskAreNamed(t *testing.T) {
 }
 
 func TestLimitOnDiskOutlastsTheProgramAndSparesThePodOfAnEarlierOne(t *testing.T) {
+	scale.Gate(t)
+
 	onOneNode(t, cluster.Config{Run: writeAsTold}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/earlier", workload.Pod{Limits: limitedTo(1 << 20)}))(t)
 		must(n.Pods.Put(s.ctx, "default/later", workload.Pod{Limits: limitedTo(1 << 20)}))(t)
@@ -183,6 +188,8 @@ func TestLimitOnDiskOutlastsTheProgramAndSparesThePodOfAnEarlierOne(t *testing.T
 }
 
 func TestDiskUsageIsTheLastCount(t *testing.T) {
+	scale.Gate(t)
+
 	onOneNode(t, cluster.Config{Run: writeAsTold}, func(s *simulation, n *cluster.Node) {
 		s.rollOut(n, "default/db", workload.Set{
 			Kind:     workload.StatefulSet,
@@ -324,6 +331,8 @@ func TestNodeFreesNoMoreResultsThanItHasTo(t *testing.T) {
 }
 
 func TestLogOfAnEvictedPodIsFreedWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		s.rollOut(n, "default/a", workload.Set{Replicas: 1})
 		r := s.runs()[0]

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -43,6 +44,8 @@ func (s *simulation) drainWithin(limit time.Duration, n *cluster.Node, node stri
 }
 
 func TestDrainStartsTheNewPodFirst(t *testing.T) {
+	scale.Gate(t)
+
 	for name, c := range map[string]struct {
 		replicas    int
 		surge       workload.Amount
@@ -85,6 +88,8 @@ func TestDrainStartsTheNewPodFirst(t *testing.T) {
 }
 
 func TestDrainEvictsWhereNoNewPodMayComeFirst(t *testing.T) {
+	scale.Gate(t)
+
 	for name, change := range map[string]func(*workload.Set){
 		"at most one": func(s *workload.Set) { s.Pod.AtMostOne = true },
 		"recreate":    func(s *workload.Set) { s.Strategy = workload.Recreate },
@@ -117,6 +122,8 @@ func TestDrainEvictsWhereNoNewPodMayComeFirst(t *testing.T) {
 }
 
 func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
+	scale.Gate(t)
+
 	var broken atomic.Bool
 	run := func(ctx context.Context, r cluster.Running) error {
 		if broken.Load() {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 var scratchVolume = []workload.Volume{{Name: "scratch"}}
@@ -60,6 +61,8 @@ func TestEmptyDirOutlastsRestartsAndGoesWhenThePodFinishes(t *testing.T) {
 }
 
 func TestEvictionFreesAnEmptyDirWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		s.rollOut(n, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{Volumes: scratchVolume}})
 		r := s.runs()[0]

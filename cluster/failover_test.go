@@ -25,6 +25,8 @@ import (
 // The worst case: the node that leads the store and the controllers is cut off with its pods. One unit is one cut;
 // bench has the same in real time.
 func TestPodsRunElsewhereWithinFailover(t *testing.T) {
+	scale.Gate(t)
+
 	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {
 			var worst time.Duration
@@ -106,6 +108,8 @@ func exclusiveSet(version int) workload.Set {
 // Links have latency, so a cut a moment after an update meets each step of a pod's life. The simulation counts the
 // copies. One unit is ten cuts: scale 5 makes 1,000.
 func TestAtMostOneNeverRunsTwice(t *testing.T) {
+	scale.Gate(t)
+
 	cutAtEachStep(t, cluster.LocalConfig{}, (*simulation).disturbNode)
 }
 
@@ -220,6 +224,8 @@ func TestFenceRefusesAReplacedCopy(t *testing.T) {
 }
 
 func TestWithoutMajorityPodsRunOnExceptAtMostOne(t *testing.T) {
+	scale.Gate(t)
+
 	crash := make(map[string]context.CancelFunc)
 	var mu sync.Mutex
 	run := func(ctx context.Context, r cluster.Running) error {
@@ -264,6 +270,8 @@ func TestWithoutMajorityPodsRunOnExceptAtMostOne(t *testing.T) {
 }
 
 func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 4, Node: cluster.Config{Failover: time.Minute}}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(4, "1"))
@@ -297,6 +305,8 @@ func learnersOnly(c *cluster.Config) {
 }
 
 func TestBrakeHoldsWhileMostNodesAreDown(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 7, Configure: learnersOnly}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(4, "1"))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestForgetSaysWhatToDoAboutAServerWithALease(t *testing.T) {
@@ -31,6 +32,8 @@ func TestForgetSaysWhatToDoAboutAServerWithALease(t *testing.T) {
 
 // An operator repeats the command until the cluster has missed the server, so some call meets the end of its lease.
 func TestForgetLooksAtThePodsOfAServerWhoseLeaseEndsMeanwhile(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		_, _, err := n.Apply(s.ctx, []byte(`{"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},

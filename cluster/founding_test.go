@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // startFounder starts one of any number of equal machines.
@@ -47,6 +48,8 @@ func (s *tokenSite) generations() int {
 }
 
 func TestEqualMachinesStartInAnyOrder(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		forServers, forWorkers := cluster.NewFoundingTokens()
 		s.start(s.config("w1", forWorkers, "n1", "n2", "n3"))
@@ -71,6 +74,8 @@ func TestEqualMachinesStartInAnyOrder(t *testing.T) {
 }
 
 func TestFounderWithANewDiskJoinsAndFoundsNothing(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token, _ := cluster.NewFoundingTokens()
 		s.found(token)
@@ -89,6 +94,8 @@ func TestFounderWithANewDiskJoinsAndFoundsNothing(t *testing.T) {
 }
 
 func TestFoundingTokensCanBeRevoked(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		forServers, forWorkers := cluster.NewFoundingTokens()
 		s.found(forServers)
@@ -121,6 +128,8 @@ func TestFoundingTokensCanBeRevoked(t *testing.T) {
 }
 
 func TestFoundersWithDifferentTokensFoundNothing(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token, _ := cluster.NewFoundingTokens()
 		other, _ := cluster.NewFoundingTokens()
@@ -157,6 +166,8 @@ func TestAFoundingTokenWithoutJoinFoundsNothing(t *testing.T) {
 }
 
 func TestRevokingAFoundingTokenWaitsForNoMissingFounder(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token, _ := cluster.NewFoundingTokens()
 		n1 := s.startFounder("n1", token)

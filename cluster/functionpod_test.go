@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
@@ -60,6 +61,8 @@ func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
 }
 
 func TestRunIsNotCalledForAnAtMostOnePodThatHasStopped(t *testing.T) {
+	scale.Gate(t)
+
 	var calls atomic.Int32
 	run := func(ctx context.Context, _ cluster.Running) error {
 		calls.Add(1)

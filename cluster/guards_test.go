@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const guardedJob = `{apiVersion: batch/v1, kind: Job, metadata: {name: a}, spec: {template: {spec: {restartPolicy: OnFailure,
@@ -49,6 +50,8 @@ func TestGuardThatIsNotEnforcedRefuses(t *testing.T) {
 }
 
 func TestPodStoredWithoutItsGuardsRestartsWithAWarning(t *testing.T) {
+	scale.Gate(t)
+
 	run := cluster.Goroutines{"": func(context.Context, cluster.Running) error { return exitCode(1) }}.Run
 	for _, text := range []string{
 		strings.Replace(guardedJob, "spec: {template", "spec: {backoffLimit: 100, template", 1),

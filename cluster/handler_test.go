@@ -180,6 +180,8 @@ func openShop(ctx context.Context, t *testing.T, n *cluster.Node) {
 }
 
 func TestHandlerServesState(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, shopConfig(), func(s *simulation) {
 		t, n := s.t, s.Node("n2")
 		openShop(s.ctx, t, n)
@@ -337,6 +339,8 @@ func TestHandlerRoutes(t *testing.T) {
 }
 
 func TestHandlerFollowsNodeLife(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, shopConfig(), func(s *simulation) {
 		t, n := s.t, s.Node("n3")
 		openShop(s.ctx, t, n)
@@ -381,6 +385,8 @@ func TestHandlerFollowsNodeLife(t *testing.T) {
 
 // A load balancer must hear of it while the pods still serve.
 func TestReadyzFailsWhenStopBegins(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		t, n := s.t, s.Node("n3")
 		slow := workload.Pod{
@@ -412,6 +418,8 @@ func TestReadyzFailsWhenStopBegins(t *testing.T) {
 }
 
 func TestHandlerWithPartsLeftOut(t *testing.T) {
+	scale.Gate(t)
+
 	tunes := map[string]func(*cluster.Parts){
 		"n4": func(p *cluster.Parts) { p.Store = nil },
 		"n5": func(p *cluster.Parts) { p.Gossip = nil },
@@ -601,6 +609,8 @@ func fillLargeCluster(ctx context.Context, t *testing.T, n *cluster.Node, pods i
 }
 
 func TestStateOfLargeClusterIsBounded(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, largeClusterConfig(), func(s *simulation) {
 		t, n, count := s.t, s.Node("n1"), min(max(scale.N(10_000), 1000), 100_000)
 		fillLargeCluster(s.ctx, t, n, count)

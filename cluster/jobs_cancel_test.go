@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -35,6 +36,8 @@ func (s *simulation) expectCancelled(n *cluster.Node, key string) workload.Statu
 }
 
 func TestCancelledJobKeepsItsStateAndLogs(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: buildUntilStopped}}, func(s *simulation) {
 		n := s.otherThan(s.makeOneNodeLeadAll())
 		job := workload.Set{Kind: workload.Job, Indexed: true, Completions: 9, Parallelism: 2, Retries: 5}
@@ -66,6 +69,8 @@ func TestCancelledJobKeepsItsStateAndLogs(t *testing.T) {
 }
 
 func TestCancelAtEachAgeOfAJob(t *testing.T) {
+	scale.Gate(t)
+
 	onOneNode(t, cluster.Config{Run: buildUntilStopped}, func(s *simulation, n *cluster.Node) {
 		for i := range 20 { // at first the controller has not seen it, and then it is writing the status
 			must(n.Sets.Put(s.ctx, "ci/build", workload.Set{Kind: workload.Job, Paused: i%5 == 4}))(t)

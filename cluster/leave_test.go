@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -47,6 +48,8 @@ func (s *tokenSite) expectRole(name string, want state.Role) {
 }
 
 func TestLeaveIsRefusedWhileAnotherVoterIsDead(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		s.rollOut(s.nodes["n1"], "default/web", workload.Set{Replicas: 6})
@@ -65,6 +68,8 @@ func TestLeaveIsRefusedWhileAnotherVoterIsDead(t *testing.T) {
 }
 
 func TestLeaveIsRefusedUntilAnotherServerVotes(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		n1 := s.open("n1", cluster.NewCluster)
 		token, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
@@ -81,6 +86,8 @@ func TestLeaveIsRefusedUntilAnotherServerVotes(t *testing.T) {
 }
 
 func TestOnlyServerLeavesAfterItsWorkers(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
 		server, worker := s.Node("n1"), s.Node("w1")
 
@@ -98,6 +105,8 @@ func TestOnlyServerLeavesAfterItsWorkers(t *testing.T) {
 }
 
 func TestLeaveEndsItsDrainIfAVoterDiesMeanwhile(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		n1 := s.nodes["n1"]
@@ -128,6 +137,8 @@ func TestLeaveEndsItsDrainIfAVoterDiesMeanwhile(t *testing.T) {
 }
 
 func TestServerThatKeepsItsVoteKeepsItsCredentials(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		s.close("n1")
@@ -156,6 +167,8 @@ func TestServerThatKeepsItsVoteKeepsItsCredentials(t *testing.T) {
 }
 
 func TestLeaveThatIsInterruptedAfterItsRemovalRevokesTheKey(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		s.openThree()
 		s.close("n3")
@@ -211,6 +224,8 @@ func TestDirRole(t *testing.T) {
 }
 
 func TestServersThatDepartTogetherLeaveTheLastOneRunning(t *testing.T) {
+	scale.Gate(t)
+
 	for name, depart := range map[string]func(*cluster.Node, context.Context) error{
 		"Leave":  (*cluster.Node).Leave,
 		"Demote": (*cluster.Node).Demote,

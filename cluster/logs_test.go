@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -51,6 +52,8 @@ func (s *simulation) readLog(n *cluster.Node, key string, opts cluster.LogOption
 }
 
 func TestLogsAcrossRotationAndRestarts(t *testing.T) {
+	scale.Gate(t)
+
 	const runs, lines, width = 3, 400, 41
 	count := func(_ context.Context, r cluster.Running) error {
 		for i := range lines {
@@ -99,6 +102,8 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 }
 
 func TestPreviousLogOutlastsARunThatCannotStart(t *testing.T) {
+	scale.Gate(t)
+
 	failThenWait := func(_ context.Context, r cluster.Running) error {
 		if r.Status.Restarts > 0 {
 			return runner.ErrWaiting
@@ -128,6 +133,8 @@ func greetInLog(ctx context.Context, r cluster.Running) error {
 }
 
 func TestFollowerTellsABreakFromTheEnd(t *testing.T) {
+	scale.Gate(t)
+
 	type follower struct {
 		*simulation
 		log    io.Closer

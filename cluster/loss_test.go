@@ -10,11 +10,14 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 func TestLeaveNamesTheClaimsThatItWouldStrand(t *testing.T) {
+	scale.Gate(t)
+
 	for _, name := range []string{"n2", "w1"} {
 		simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
 			n1, leaving := s.Node("n1"), s.Node(name)
@@ -43,6 +46,8 @@ func TestLeaveNamesTheClaimsThatItWouldStrand(t *testing.T) {
 }
 
 func TestLocalVolumeCountsAsDataOfItsNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
 		n1 := s.Node("n1")
 		for _, name := range []string{"n2", "w1"} {
@@ -71,6 +76,8 @@ func TestLocalVolumeCountsAsDataOfItsNode(t *testing.T) {
 }
 
 func TestLeaveLooksAgainAfterItsDrain(t *testing.T) {
+	scale.Gate(t)
+
 	for _, name := range []string{"n2", "w1"} {
 		simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
 			n1, leaving := s.Node("n1"), s.Node(name)
@@ -142,6 +149,8 @@ func (s *simulation) expectDatabaseStays(n *cluster.Node, why string) {
 }
 
 func TestStatefulSetOfAManifestNeverRunsTwiceUnforced(t *testing.T) {
+	scale.Gate(t)
+
 	withCutOffDatabase(t, "", func(s *simulation, n1 *cluster.Node) {
 		s.expectDatabaseStays(n1, "when its node is lost")
 		if message := s.pod(n1, databasePod).Status.Message; !strings.Contains(message, workload.TaintOutOfService) {
@@ -171,6 +180,8 @@ func TestStatefulSetOfAManifestNeverRunsTwiceUnforced(t *testing.T) {
 }
 
 func TestOperatorCanReplaceThePodOfASilentNode(t *testing.T) {
+	scale.Gate(t)
+
 	for name, force := range map[string]func(*simulation, *cluster.Node) error{
 		"forget": func(s *simulation, n *cluster.Node) error {
 			return n.ForgetWith(s.ctx, "w1", cluster.RemoveOptions{Force: true})

@@ -22,6 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
@@ -166,6 +167,8 @@ func (s *movingSite) expectPodUndisturbed() {
 }
 
 func TestNodesFollowTheirAddressesOneByOne(t *testing.T) {
+	scale.Gate(t)
+
 	atMovingSite(t, nil, func(s *movingSite) {
 		for _, name := range []string{"w1", "n1", "n2", "n3"} {
 			s.follow(name)
@@ -180,6 +183,8 @@ func TestNodesFollowTheirAddressesOneByOne(t *testing.T) {
 }
 
 func TestServersThatAllMoveAreFoundBehindTheirName(t *testing.T) {
+	scale.Gate(t)
+
 	atMovingSite(t, []string{serversName + ":7000"}, func(s *movingSite) {
 		s.close(siteNodes...)
 		for _, name := range siteNodes {
@@ -198,6 +203,8 @@ func TestServersThatAllMoveAreFoundBehindTheirName(t *testing.T) {
 }
 
 func TestANodeThatLosesAGivenAddressSaysSo(t *testing.T) {
+	scale.Gate(t)
+
 	atMovingSite(t, nil, func(s *movingSite) {
 		s.close("w1")
 		cfg := s.configs["w1"]
@@ -217,6 +224,8 @@ func TestANodeThatLosesAGivenAddressSaysSo(t *testing.T) {
 }
 
 func TestAJoinerNamesTheWrongAddressOfItsServer(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		cfg := s.config("n1", cluster.NewCluster)
 		cfg.Advertise = netip.MustParseAddrPort(s.addrsOf("nat")[0])
@@ -233,6 +242,8 @@ func TestAJoinerNamesTheWrongAddressOfItsServer(t *testing.T) {
 }
 
 func TestADirectoryKnowsItsName(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		n := s.open("n1", cluster.NewCluster)
 		for name, role := range map[string]state.Role{"n2": cluster.ServerRole, "w1": cluster.WorkerRole} {
@@ -255,6 +266,8 @@ func TestADirectoryKnowsItsName(t *testing.T) {
 }
 
 func TestAFailedDiskKeepsPodsAwayAndLetsThemGo(t *testing.T) {
+	scale.Gate(t)
+
 	var hasFailed atomic.Bool
 	var undone atomic.Int32
 	useDisk := func() error {

@@ -31,6 +31,8 @@ func servePath(n *cluster.Node, path string) string {
 }
 
 func TestServerWithANewDiskIsReadyOnlyWithItsVote(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		for _, name := range []string{"n3", "n2", "n1"} {
@@ -46,6 +48,8 @@ func TestServerWithANewDiskIsReadyOnlyWithItsVote(t *testing.T) {
 }
 
 func TestDeadVoterBesideAStandbyIsReported(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		s.close("n3")
@@ -69,6 +73,8 @@ func TestDeadVoterBesideAStandbyIsReported(t *testing.T) {
 }
 
 func TestNewServerTakesAWorkersNameOnlyWithItsDirectoryOrItsToken(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		n1 := s.open("n1", cluster.NewCluster)
 		forWorkers, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.WorkerRole})
@@ -97,6 +103,8 @@ func TestNewServerTakesAWorkersNameOnlyWithItsDirectoryOrItsToken(t *testing.T) 
 }
 
 func TestNewServerDoesNotStartThePodOfASilentNamesake(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		n1 := s.open("n1", cluster.NewCluster)
 		forAny, _ := s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
@@ -144,6 +152,8 @@ func TestNewServerDoesNotStartThePodOfASilentNamesake(t *testing.T) {
 }
 
 func TestCheckMajorityAnswersWithinFiveSeconds(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 3, Workers: 1}, func(s *simulation) {
 		check(s.t, s.Node("w1").CheckMajority(s.ctx))
 
@@ -160,6 +170,8 @@ func TestCheckMajorityAnswersWithinFiveSeconds(t *testing.T) {
 }
 
 func TestSecondServerWithOneNameIsRefused(t *testing.T) {
+	scale.Gate(t)
+
 	atTokenSite(t, func(s *tokenSite) {
 		token := s.openThree()
 		cfg := s.config("twin", token, "n1")
@@ -358,6 +370,8 @@ func (o *operator) expectWhole() {
 }
 
 func TestNoMaintenanceLosesTheCluster(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			atTokenSite(t, func(s *tokenSite) {

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -85,6 +86,8 @@ func (s *simulation) expectNoRestarts(n *cluster.Node) {
 }
 
 func TestAllNodesRestartUnderTheirPods(t *testing.T) {
+	scale.Gate(t)
+
 	runtime := &containers{}
 	cfg := cluster.Config{Run: runtime.Run, PodNetwork: cluster.PodNetwork{NodeBits: 3}} // five addresses a node
 	simulate(t, cluster.LocalConfig{Node: cfg}, func(s *simulation) {
@@ -117,6 +120,8 @@ func TestAllNodesRestartUnderTheirPods(t *testing.T) {
 }
 
 func TestPodsThatLeftMeanwhileAreStoppedAfterARestart(t *testing.T) {
+	scale.Gate(t)
+
 	runtime, dir := &containers{}, t.TempDir()
 	simulate(t, cluster.LocalConfig{Dir: dir, Node: cluster.Config{Run: runtime.Run}}, func(s *simulation) {
 		n := s.Node("n1")
@@ -138,6 +143,8 @@ func TestPodsThatLeftMeanwhileAreStoppedAfterARestart(t *testing.T) {
 }
 
 func TestShutdownKeepsPodsThatLiveOn(t *testing.T) {
+	scale.Gate(t)
+
 	runtime := &containers{}
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: runtime.Run}}, func(s *simulation) {
 		s.rollOut(s.Node("n1"), "default/a", workload.Set{Replicas: 3})
@@ -162,6 +169,8 @@ func TestShutdownKeepsPodsThatLiveOn(t *testing.T) {
 }
 
 func TestShutdownMovesPodsThatEndWithTheProgram(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(3, "1"))
@@ -184,6 +193,8 @@ func TestShutdownMovesPodsThatEndWithTheProgram(t *testing.T) {
 }
 
 func TestDrainObeysBudgets(t *testing.T) {
+	scale.Gate(t)
+
 	slowStart := func(ctx context.Context, r cluster.Running) error {
 		time.Sleep(time.Second)
 		return servePodName(ctx, r)
@@ -253,6 +264,8 @@ func (s *simulation) watchFewestHealthy(n *cluster.Node, selector *clusterparts.
 }
 
 func TestGossipAttributesReachTheScheduler(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 5}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/before", workload.Set{Replicas: 5})
@@ -278,6 +291,8 @@ func TestGossipAttributesReachTheScheduler(t *testing.T) {
 }
 
 func TestLeaveAndForget(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 5}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(5, "1"))
@@ -307,6 +322,8 @@ func TestLeaveAndForget(t *testing.T) {
 
 // A node that has lost its directory cannot be told from a second machine with the same name.
 func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := cluster.LocalConfig{Nodes: 4}
 	second := false
 	cfg.Configure = func(c *cluster.Config) {
@@ -330,6 +347,8 @@ func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
 }
 
 func TestDrainMovesAPodThatToleratesAllOnce(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(time.Second)}}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/a", workload.Set{
@@ -354,6 +373,8 @@ func TestDrainMovesAPodThatToleratesAllOnce(t *testing.T) {
 }
 
 func TestPodsLeaveANodeThatComesBackUnableToRunThem(t *testing.T) {
+	scale.Gate(t)
+
 	withDataPlane := func(wait func(context.Context, uint64) error) func(*cluster.Config) {
 		return func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.WaitRevision = wait } }
 	}
@@ -377,6 +398,8 @@ func TestPodsLeaveANodeThatComesBackUnableToRunThem(t *testing.T) {
 }
 
 func TestNodeWhoseRowWasDeletedStops(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n, removed := s.Node("n1"), s.Node("n3")
 		s.Partition("n3")
@@ -396,6 +419,8 @@ func TestNodeWhoseRowWasDeletedStops(t *testing.T) {
 }
 
 func TestShutdownGivesAGracePeriodLongerThanItsLease(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(90 * time.Second), Failover: 20 * time.Second}},
 		func(s *simulation) {
 			s.rollOut(s.Node("n1"), "default/a", workload.Set{
@@ -424,6 +449,8 @@ func TestForgetOfANodeThatComesBackChangesNothing(t *testing.T) {
 }
 
 func TestNoPodGoesToANodeAfterCordonHasReturned(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
 		n := s.Node("n1")
 		for i := range 50 {

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -136,6 +137,8 @@ func restlessProbe() *workload.Probe {
 }
 
 func TestPausedPodFailsNoProbe(t *testing.T) {
+	scale.Gate(t)
+
 	side := workload.Container{Name: "side", Liveness: restlessProbe()}
 	for frozen, others := range map[string][]workload.Container{"main": nil, "main side": {side}} {
 		p := workload.Pod{Liveness: restlessProbe(), Readiness: restlessProbe(), Containers: others}
@@ -166,6 +169,8 @@ func TestPausedPodFailsNoProbe(t *testing.T) {
 }
 
 func TestPauseOutlastsARunnerThatIsSlowToFindThePodAgain(t *testing.T) {
+	scale.Gate(t)
+
 	for frozen, others := range map[string][]workload.Container{"main": nil, "main side": {{Name: "side"}}} {
 		inPauseLab(t, workload.Pod{Image: "slow", Containers: others}, func(t *testing.T, l pauseLab) {
 			check(t, l.pause())
@@ -199,6 +204,8 @@ func TestPauseDoesNotCountAgainstAStartupProbe(t *testing.T) {
 }
 
 func TestPauseThatFailsIsTakenBack(t *testing.T) {
+	scale.Gate(t)
+
 	for image, want := range map[string]string{"rigid": "cannot pause", "stuck": "does not stop"} {
 		p := workload.Pod{Containers: []workload.Container{{Name: "side", Image: image}}}
 		inPauseLab(t, p, func(t *testing.T, l pauseLab) {
@@ -249,6 +256,8 @@ func TestPauseLastsAsLongAsThePlacement(t *testing.T) {
 
 // As after the restore of a backup from before the pause.
 func TestPauseEndsIfItsRowForgetsIt(t *testing.T) {
+	scale.Gate(t)
+
 	inPauseLab(t, workload.Pod{Liveness: restlessProbe()}, func(t *testing.T, l pauseLab) {
 		server := l.Node("n1")
 		before := must(server.KV.Get(l.ctx, server.Pods.Prefix()+pausedKey))(t)

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -58,6 +59,8 @@ func (c exitCode) Error() string { return fmt.Sprint("exit ", int(c)) }
 func (c exitCode) ExitCode() int { return int(c) }
 
 func TestRestartPoliciesAndExitStatus(t *testing.T) {
+	scale.Gate(t)
+
 	var flaky atomic.Int32
 	var crashes journal
 	run := cluster.Goroutines{
@@ -131,6 +134,8 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 }
 
 func TestStopGivesGraceAndThenKills(t *testing.T) {
+	scale.Gate(t)
+
 	var log journal
 	var dir atomic.Value
 	run := func(ctx context.Context, r cluster.Running) error {
@@ -164,6 +169,8 @@ func TestStopGivesGraceAndThenKills(t *testing.T) {
 }
 
 func TestProbes(t *testing.T) {
+	scale.Gate(t)
+
 	var started, ready, alive atomic.Bool
 	run := func(ctx context.Context, r cluster.Running) error {
 		l, err := r.Listen("http")
@@ -241,6 +248,8 @@ func TestPodSeesNoProbeOnItsOwnListener(t *testing.T) {
 // A node that hears late must have judged a pod's address before the pod sends, and must have let go of it before the
 // next pod has it.
 func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
+	scale.Gate(t)
+
 	var s *simulation
 	var checked atomic.Int32
 	run := func(ctx context.Context, r cluster.Running) error {
@@ -305,6 +314,8 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 }
 
 func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
+	scale.Gate(t)
+
 	var stuck atomic.Bool
 	cfg := cluster.LocalConfig{
 		Nodes: 4,
@@ -352,6 +363,8 @@ func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 }
 
 func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
+	scale.Gate(t)
+
 	var log journal
 	run := func(ctx context.Context, r cluster.Running) error {
 		if ctx.Err() == nil {

@@ -39,6 +39,8 @@ type podHold struct {
 const poolStormMax = 6
 
 func TestPoolsWithChangingLeadersAndLostAnswers(t *testing.T) {
+	scale.Gate(t)
+
 	takes := 0
 	for seed := range scale.Seeds(t, 50) {
 		w := &poolStorm{

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -57,6 +58,8 @@ func runUntilKilled(ctx context.Context, r cluster.Running) error {
 }
 
 func TestTakenPodsOutliveTheChangesOfTheirSet(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, poolKey, webSet(4, "1"))
@@ -87,6 +90,8 @@ func TestTakenPodsOutliveTheChangesOfTheirSet(t *testing.T) {
 }
 
 func TestTakeChoosesItsNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, poolKey, workload.Set{Pool: &workload.Pool{Buffer: 18, Max: 18}})
@@ -120,6 +125,8 @@ func TestTakeChoosesItsNode(t *testing.T) {
 }
 
 func TestOneIDGivesOnePodOnAllNodes(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		for _, buffer := range []workload.Amount{0, 9} {
 			s.rollOut(s.Node("n1"), poolKey, workload.Set{Pool: &workload.Pool{Buffer: buffer}})
@@ -144,6 +151,8 @@ func TestOneIDGivesOnePodOnAllNodes(t *testing.T) {
 }
 
 func TestDrainWaitsForAProtectedPodAndEndsTheOthers(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 2}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, poolKey, workload.Set{Replicas: 6})
@@ -191,6 +200,8 @@ func TestPreemptionAndTaintsSpareAProtectedPod(t *testing.T) {
 }
 
 func TestTakenPodEndsWithItsNodeAndExpiresUnderANewLeader(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: runUntilKilled}}, func(s *simulation) {
 		leader := s.Node("n1").Leader()
 		n := s.otherThan(leader)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -47,6 +48,8 @@ func TestEvictionFollowsPriorityUntilTheCauseTakesTheRoom(t *testing.T) {
 }
 
 func TestClaimThatGrowsOnAFullDiskStopsItsPod(t *testing.T) {
+	scale.Gate(t)
+
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, m *smallMachines) {
 		m.foreign.Store(smallDisk / 4)
 		s.rollOut(n, "default/db", workload.Set{

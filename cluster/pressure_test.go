@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -137,6 +138,8 @@ func hasEvent(n *cluster.Node, reason, text string) bool {
 }
 
 func TestPodThatFillsTheDiskIsEvictedAndHeldBack(t *testing.T) {
+	scale.Gate(t)
+
 	for image, says := range map[string]string{
 		"fills the disk":           "of the disk",
 		"fills the disk and fails": "of the disk",
@@ -203,6 +206,8 @@ func TestEvictedPodOfAJobFails(t *testing.T) {
 }
 
 func TestEvictionKeepsTheDataOfClaims(t *testing.T) {
+	scale.Gate(t)
+
 	for image, least := range map[string]int{
 		"fills the disk":          10,
 		"fills its claim":         smallDisk / 2,
@@ -228,6 +233,8 @@ func TestEvictionKeepsTheDataOfClaims(t *testing.T) {
 }
 
 func TestNodeWithAFullDiskTakesNoPodsAndEvictsNoBystander(t *testing.T) {
+	scale.Gate(t)
+
 	onSmallMachines(t, 3, func(s *simulation, n *cluster.Node, m *smallMachines) {
 		s.rollOut(n, "default/before", workload.Set{Replicas: 3})
 		m.foreign.Store(smallDisk)
@@ -294,6 +301,8 @@ func TestPodBeyondItsRequestIsEvictedForMemory(t *testing.T) {
 }
 
 func TestPodThatCannotStartGoesToAnotherNode(t *testing.T) {
+	scale.Gate(t)
+
 	broken := errors.New("it is broken here")
 	for name, breakNode := range map[string]func(*cluster.Config){
 		"a step fails": func(c *cluster.Config) {

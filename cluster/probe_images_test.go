@@ -9,9 +9,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestAnImageIsReadyWithOnePortOpen(t *testing.T) {
+	scale.Gate(t)
+
 	run := func(ctx context.Context, r cluster.Running) error {
 		if r.Name == "deaf" {
 			<-ctx.Done()

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // withProcess runs a script as a pod on one real node, and calls test once the script has reached its last command.
@@ -51,6 +52,8 @@ func withProcess(
 }
 
 func TestProcessesOfAnEmptiedDirectoryAreKilled(t *testing.T) {
+	scale.Gate(t)
+
 	for name, empty := range map[string]func(dir string) error{
 		"removed": os.RemoveAll,
 		"moved":   func(dir string) error { return os.Rename(dir, dir+".old") },
@@ -76,6 +79,8 @@ func TestProcessesOfAnEmptiedDirectoryAreKilled(t *testing.T) {
 }
 
 func TestProcessesAreMeasured(t *testing.T) {
+	scale.Gate(t)
+
 	for says, tc := range map[string]struct {
 		script string
 		room   cluster.Room

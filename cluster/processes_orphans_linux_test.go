@@ -11,9 +11,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
+	scale.Gate(t)
+
 	for name, empty := range map[string]func(dir string) error{
 		"removed": os.RemoveAll,
 		"moved":   func(dir string) error { return os.Rename(dir, dir+".old") },

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // askService runs a script as a process on a node with a service my-web, whose pod answers with its name. That is POD
@@ -69,11 +70,15 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 }
 
 func TestProcessFindsAServiceByItsVariables(t *testing.T) {
+	scale.Gate(t)
+
 	askService(t, func(*cluster.Config) {},
 		`cat </dev/tcp/$MY_WEB_SERVICE_HOST/$(MY_WEB_SERVICE_PORT_HTTP); echo " $MY_WEB_SERVICE_PORT$OTHER_SERVICE_HOST"`, "POD 8080\n")
 }
 
 func TestProcessFindsAServiceByDNS(t *testing.T) {
+	scale.Gate(t)
+
 	nstest.WithOwnMounts(t, func() { // where it may mount, it is root
 		outside := must(dns.NewZone(dns.ZoneConfig{Origin: "corp.test."}))(t)
 		check(t, outside.Set("api", dns.Record{Type: "A", Data: "192.0.2.7"}))

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // rememberedRefusal is the error of a runner that keeps the backoff of pulls itself.
@@ -19,6 +20,8 @@ type rememberedRefusal struct{ error }
 func (rememberedRefusal) BacksOff() {}
 
 func TestPodInPullBackoffTriesANewSecretAtOnce(t *testing.T) {
+	scale.Gate(t)
+
 	var attempts atomic.Int32
 	pull := func(ctx context.Context, r cluster.Running) error {
 		r.Agent.HoldProbes()

@@ -72,6 +72,8 @@ func (s *simulation) takeDownFor(d time.Duration, name string, crashes bool) {
 }
 
 func TestRebalanceAfterEachNodeHasRestarted(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		set := rebalancedSet("shard", workload.StatefulSet, 12)
 		set.Pod.AtMostOne = true
@@ -96,6 +98,8 @@ func TestRebalanceAfterEachNodeHasRestarted(t *testing.T) {
 
 // Each set has a namespace of its own, and begins with six pods on n1.
 func TestRebalanceMovesOnlyWhatMayMove(t *testing.T) {
+	scale.Gate(t)
+
 	const stateful, deployment = workload.StatefulSet, workload.Deployment
 	type set = workload.Set
 	even, unmoved := [3]int{2, 2, 2}, [3]int{6, 0, 0}
@@ -177,6 +181,8 @@ func TestRebalanceMovesOnlyWhatMayMove(t *testing.T) {
 }
 
 func TestRebalanceWaitsForAFlappingNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
 		set := rebalancedSet("shard", workload.StatefulSet, 4)
 		s.rollOutOn("n1", "default/shard", set)
@@ -191,6 +197,8 @@ func TestRebalanceWaitsForAFlappingNode(t *testing.T) {
 }
 
 func TestRebalanceLeavesTakenPodsAlone(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n, set := s.Node("n1"), rebalancedSet("ready", workload.Deployment, 0)
 		set.Pool = &workload.Pool{Buffer: 9, Max: 9} // so it has no room for a successor
@@ -212,6 +220,8 @@ func TestRebalanceLeavesTakenPodsAlone(t *testing.T) {
 }
 
 func TestRebalanceEndsAChase(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
 		putWithLiking := func(app, other string, weight int32) {
 			set := rebalancedSet(app, workload.StatefulSet, 1)
@@ -228,6 +238,8 @@ func TestRebalanceEndsAChase(t *testing.T) {
 }
 
 func TestRebalanceKeepsAPodWhoseSuccessorFails(t *testing.T) {
+	scale.Gate(t)
+
 	var attempts atomic.Int32
 	run := func(ctx context.Context, r cluster.Running) error {
 		if r.Status.Node == "n1" {
@@ -254,6 +266,8 @@ func TestRebalanceKeepsAPodWhoseSuccessorFails(t *testing.T) {
 
 // Nodes restart at random, and the leader crashes in the middle of a round.
 func TestRebalanceConverges(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			cfg := cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(time.Second)}}

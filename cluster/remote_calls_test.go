@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
@@ -142,6 +143,8 @@ func expectError(t *testing.T, what string, err, want error) {
 }
 
 func TestClientExecsAttachesAndDials(t *testing.T) {
+	scale.Gate(t)
+
 	withClients(t, func(s *site, admin, dev, viewer *remote.Client) {
 		t, ctx := s.t, s.ctx
 		var stdout, stderr strings.Builder
@@ -221,6 +224,8 @@ func TestClientExecsAttachesAndDials(t *testing.T) {
 }
 
 func TestClientOperatesTheCluster(t *testing.T) {
+	scale.Gate(t)
+
 	withClients(t, func(s *site, admin, dev, viewer *remote.Client) {
 		t, ctx := s.t, s.ctx
 		if all := must(viewer.Usage(ctx, "a/"))(t); len(all) != 1 || all[0].Memory != 42 || all[0].Node != "n2" {
@@ -285,6 +290,8 @@ func TestClientOperatesTheCluster(t *testing.T) {
 }
 
 func TestRunbookRestoreWithSecrets(t *testing.T) {
+	scale.Gate(t)
+
 	for name, c := range map[string]struct {
 		keysLost []string
 		readable bool
@@ -337,6 +344,8 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 }
 
 func TestClientForcesForget(t *testing.T) {
+	scale.Gate(t)
+
 	withClients(t, func(s *site, admin, dev, _ *remote.Client) {
 		t, ctx := s.t, s.ctx
 		_, _, err := admin.Apply(ctx, []byte(`{"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},

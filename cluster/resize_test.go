@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -147,6 +148,8 @@ func limitMemory(container string, bytes int64) workload.ContainerSize {
 }
 
 func TestResizeMakesRoomInThePodFirstAndTakesItBackLast(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		l.start("p", workload.Pod{
 			Limits:     amounts{"memory": 10},
@@ -170,6 +173,8 @@ func TestResizeMakesRoomInThePodFirstAndTakesItBackLast(t *testing.T) {
 }
 
 func TestAPodThatRestartsForAResizeDoesNotGetItsOldBoundBack(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		l.start("p", workload.Pod{Image: "slow", Limits: amounts{"memory": 20}, RestartOnResize: []string{"memory"}})
 		time.Sleep(time.Second)
@@ -183,6 +188,8 @@ func TestAPodThatRestartsForAResizeDoesNotGetItsOldBoundBack(t *testing.T) {
 }
 
 func TestAPodThatCannotShrinkKeepsItsRoomAcrossARestartOfItsNode(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		l.start("p", workload.Pod{Requests: amounts{"cpu": 900}, Limits: amounts{"memory": 100}})
 		l.runner.inUse.Store(80)
@@ -201,6 +208,8 @@ func TestAPodThatCannotShrinkKeepsItsRoomAcrossARestartOfItsNode(t *testing.T) {
 }
 
 func TestARunnerThatCannotResizeSaysSo(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		l.start("p", workload.Pod{Image: "rigid", Limits: amounts{"memory": 10}})
 		l.resize("p", requestCPU(100))
@@ -217,6 +226,8 @@ func TestARunnerThatCannotResizeSaysSo(t *testing.T) {
 }
 
 func TestAResizeWaitsForRoomAndKeepsIt(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		for _, name := range []string{"a", "b", "c"} {
 			l.start(name, workload.Pod{Requests: amounts{"cpu": 300}})
@@ -278,6 +289,8 @@ func TestAResizeDoesNotTakeTheRoomOfAPlacementUnderWay(t *testing.T) {
 
 // A node of an earlier version is as silent.
 func TestAResizeIsNotGrantedWithoutItsNodesConsent(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		l.start("p", workload.Pod{StayOnNode: true, Requests: amounts{"cpu": 100}})
 		check(t, l.Node("w1").Close())
@@ -291,6 +304,8 @@ func TestAResizeIsNotGrantedWithoutItsNodesConsent(t *testing.T) {
 }
 
 func TestAResizeStaysWithinTheQuota(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		must(l.server.Quotas.Put(l.ctx, "default/q", scheduler.Quota{Hard: scheduler.Resources{"cpu": 500}}))(t)
 		l.start("p", workload.Pod{Requests: amounts{"cpu": 100}})
@@ -302,6 +317,8 @@ func TestAResizeStaysWithinTheQuota(t *testing.T) {
 }
 
 func TestResizedPodsAreReplacedNeitherByTheirSetNorByApply(t *testing.T) {
+	scale.Gate(t)
+
 	const manifests = `
 apiVersion: apps/v1
 kind: StatefulSet
@@ -354,6 +371,8 @@ func TestEvictionGoesByTheResizedRequest(t *testing.T) {
 }
 
 func TestALaterResizeDoesNotInheritAFailure(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(l resizeLab) {
 		l.start("p", workload.Pod{Limits: amounts{"memory": 100}})
 		l.runner.inUse.Store(80)

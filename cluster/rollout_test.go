@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // startLoad connects to an address from a node every 2 ms. stop returns how many connections there were, and the
@@ -38,6 +39,8 @@ func (s *simulation) startLoad(from *cluster.Node, address string) (stop func() 
 // The client's node hears of each change late, so a pod that stopped as soon as its own node knew would still be
 // dialled. The Dialer would hide that by trying another endpoint, so retries count as failures.
 func TestRollingUpdateLosesNoRequest(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := cluster.LocalConfig{Nodes: 4, Configure: func(c *cluster.Config) {
 		if c.Name == "n4" {
 			c.Run = nil

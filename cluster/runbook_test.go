@@ -24,6 +24,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -254,6 +255,8 @@ func (s *site) restore(backup *bytes.Buffer) {
 }
 
 func TestRunbookBackupAndRestore(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		backup := s.backUp()
 		s.rollOut(s.nodes["n1"], "default/later", workload.Set{
@@ -283,6 +286,8 @@ func TestRunbookBackupAndRestore(t *testing.T) {
 
 // The rows of earlier versions do not name their cluster, so each node has to wait until its old self is Lost.
 func TestRunbookRestoreOfAnEarlierVersionsBackup(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		rows := table.New[cluster.NodeInfo](s.nodes["n1"].Store, schema.Nodes)
 		for _, name := range siteNodes {
@@ -295,6 +300,8 @@ func TestRunbookRestoreOfAnEarlierVersionsBackup(t *testing.T) {
 }
 
 func TestRunbookLostMajority(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		lost2, lost3 := s.dbOn("n2"), s.dbOn("n3")
 		s.powerOff("n2", "n3")
@@ -325,6 +332,8 @@ func TestRunbookLostMajority(t *testing.T) {
 }
 
 func TestRunbookEmptiedStore(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		db := s.dbOn("n3")
 		check(t, s.nodes["n3"].Close())
@@ -338,6 +347,8 @@ func TestRunbookEmptiedStore(t *testing.T) {
 }
 
 func TestRunbookEmptiedDirectory(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		db, saved := s.dbOn("n3"), s.path("saved")
 		check(t, os.Rename(s.claimDir("n3", db), saved))
@@ -400,6 +411,8 @@ func TestLostClaimOfAnEarlierVersionIsNotHandedOutEmpty(t *testing.T) {
 }
 
 func TestRunbookNewAddress(t *testing.T) {
+	scale.Gate(t)
+
 	for name, reboots := range map[string]bool{"under running pods": false, "after a reboot": true} {
 		t.Run(name, func(t *testing.T) {
 			atSite(t, func(s *site) {
@@ -448,6 +461,8 @@ func TestPodsKeepASecondAddressThatTheMachineStillHas(t *testing.T) {
 }
 
 func TestRunbookRestartRebootAndRemoval(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		for _, name := range siteNodes {
 			check(t, s.nodes[name].Shutdown(s.ctx))
@@ -475,6 +490,8 @@ func TestRunbookRestartRebootAndRemoval(t *testing.T) {
 }
 
 func TestRunbookExpiredCertificates(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n := s.nodes["n1"]
 		expectMetrics(t, n, `cluster_sets_wanted{set="default/web"} 3`, `cluster_sets_ready{set="default/db"} 3`,

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -28,6 +29,8 @@ func (s *simulation) readsPassword(n *cluster.Node) bool {
 }
 
 func TestSecretsAreEncryptedAndEveryNodeReadsThem(t *testing.T) {
+	scale.Gate(t)
+
 	dir := t.TempDir()
 	simulate(t, cluster.LocalConfig{Nodes: 3, Dir: dir}, func(s *simulation) {
 		n := s.Node("n1")

@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -84,6 +85,8 @@ func (s *sessionSite) startOn(node, key, image string) *session.Session {
 }
 
 func TestSessionsReachServersAndWorkersFromNodesAndClients(t *testing.T) {
+	scale.Gate(t)
+
 	atSessionSite(t, func(s *sessionSite) {
 		for _, node := range []string{"n1", "w1"} {
 			sessiontest.Check(s.ctx, s.t, s.startOn(node, "client/"+node, "base"))
@@ -189,6 +192,8 @@ func TestSessionSaysWhyItCannotReachAContainer(t *testing.T) {
 }
 
 func TestStalledUploadEndsWithItsPodOrItsClient(t *testing.T) {
+	scale.Gate(t)
+
 	atSessionSite(t, func(s *sessionSite) {
 		stalled, end := io.Pipe()
 		defer end.Close()

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -73,6 +74,8 @@ func TestWaitSaysWhyAPodIsNotReady(t *testing.T) {
 }
 
 func TestClientWaitsForAPodAndExposesIt(t *testing.T) {
+	scale.Gate(t)
+
 	withClients(t, func(s *site, admin, dev, viewer *remote.Client) {
 		must(dev.Pods.Put(s.ctx, "a/q", webSet(1, "1").Pod))(s.t)
 		if p := must(viewer.Pods.Wait(s.ctx, "a/q"))(s.t); !p.Status.Ready {
@@ -175,6 +178,8 @@ func TestLaterPodWithTheSameKeyInheritsNothing(t *testing.T) {
 }
 
 func TestHostPortOfZeroWithoutNamespaces(t *testing.T) {
+	scale.Gate(t)
+
 	restarting := func(ctx context.Context, r cluster.Running) error {
 		go servePodName(ctx, r)
 		select {

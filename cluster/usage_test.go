@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -44,6 +45,8 @@ func (l *sharedLoad) run(ctx context.Context, r cluster.Running) error {
 }
 
 func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
+	scale.Gate(t)
+
 	var load sharedLoad
 	load.millicores.Store(900)
 	load.bytes.Store(3 << 20)
@@ -112,6 +115,8 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 }
 
 func TestAutoscalingByUsage(t *testing.T) {
+	scale.Gate(t)
+
 	const deployment = `{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {selector: {matchLabels: {a: b}}, template: {
   metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: i, resources: {requests: {cpu: 200m, memory: 2Mi}}}]}}}}
 ---

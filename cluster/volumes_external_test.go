@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -49,6 +50,8 @@ func (s *simulation) planExternalVolume(n *cluster.Node, claim string) workload.
 }
 
 func TestExternalProvisionerIsToldWhereThePodFits(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		must(n.StorageClasses.Put(s.ctx, "ext", workload.StorageClass{Provisioner: externalName}))(s.t)
@@ -165,6 +168,8 @@ func TestLocalPathIsBuiltInUntilItsProgramIsInstalled(t *testing.T) {
 }
 
 func TestClaimsGoToTheFormInWhichNodesHaveTheirDriver(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		announce := func(node, form string) {
@@ -236,6 +241,8 @@ func TestExternalClaimLeavesANodeOfAnotherCluster(t *testing.T) {
 }
 
 func TestWorkerCannotClaimABuiltInDriver(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 1}, func(s *simulation) {
 		n := s.Node("n1")
 		must(n.StorageClasses.Put(s.ctx, "own", workload.StorageClass{Provisioner: workload.DirectoryDriver}))(s.t)

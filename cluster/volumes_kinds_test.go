@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -73,6 +74,8 @@ func TestEphemeralVolumeNeverUsesTheClaimOfAnother(t *testing.T) {
 }
 
 func TestPodOfASetLeavesItsEphemeralVolumeOnALostWorker(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Nodes: 1, Workers: 2}, func(s *simulation) {
 		n := s.Node("n1")
 		check(s.t, n.Cordon(s.ctx, "n1"))

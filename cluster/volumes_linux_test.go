@@ -13,9 +13,11 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestSizedClaimEnforcesItsSizeAndGrows(t *testing.T) {
+	scale.Gate(t)
 	need.LoopDisks(t)
 
 	nstest.WithOwnMounts(t, func() {

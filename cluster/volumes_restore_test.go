@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // putRetainingClass makes new claims get a volume with a row of its own.
@@ -38,6 +39,8 @@ func (s *site) updateVolume(name string, change func(*workload.PersistentVolume)
 }
 
 func TestRunbookVolumesThatTheStoreLacks(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		s.putRetainingClass()
 		backup, n := s.backUp(), s.nodes["n1"]
@@ -77,6 +80,8 @@ func TestRunbookVolumesThatTheStoreLacks(t *testing.T) {
 }
 
 func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n := s.nodes["n1"]
 		check(t, os.MkdirAll(s.path("n3", "volumes", "disk", "fs", "data"), 0o755))
@@ -111,6 +116,8 @@ func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
 }
 
 func TestRestoreDoesNotDeleteAVolumeThatWasSavedSince(t *testing.T) {
+	scale.Gate(t)
+
 	for _, isClaimGone := range []bool{false, true} { // by the time that the volume's node joins
 		atSite(t, func(s *site) {
 			s.putRetainingClass()

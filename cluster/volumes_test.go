@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -66,6 +67,8 @@ func expectFieldError(t *testing.T, err error, path string) {
 }
 
 func TestVolumeAndClaimFromManifests(t *testing.T) {
+	scale.Gate(t)
+
 	model := t.TempDir()
 	text := []byte(`
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: model.v1}, spec: {capacity: {storage: 1Gi}, accessModes: [ReadOnlyMany],
@@ -120,6 +123,8 @@ func TestVolumeAndClaimFromManifests(t *testing.T) {
 }
 
 func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
+	scale.Gate(t)
+
 	dir := t.TempDir()
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
@@ -242,6 +247,8 @@ func TestClaimThatCannotHaveWhatItAsksForGetsNoDirectory(t *testing.T) {
 }
 
 func TestRetainedVolumeKeepsItsDataForTheClaimThatItIsGivenTo(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
 		n := s.Node("n1")
 		must(n.StorageClasses.Put(s.ctx, "kept", workload.StorageClass{Retain: true}))(s.t)

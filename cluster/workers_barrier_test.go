@@ -28,6 +28,8 @@ func onlyFriends(t *testing.T) netpolicy.NetworkPolicy {
 // The pods come from a worker and a server, whose few addresses go from friends to strangers. The worker with the web
 // pod hears of everything late, and keeps losing its server.
 func TestNoFirstPacketMeetsAStalePolicyOnAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 20) {
 		var s *simulation
 		var web cluster.Running
@@ -108,6 +110,8 @@ func TestAPodWaitsForAWorkerThatHasLostItsServer(t *testing.T) {
 }
 
 func TestRollingUpdateLosesNoRequestOfAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, cluster.LocalConfig{Workers: 3, Node: cluster.Config{Failover: 30 * time.Second}}, func(s *simulation) {
 		n, client := s.Node("n1"), s.Node("w3")
 		check(t, n.Cordon(s.ctx, "w3"))
@@ -143,6 +147,8 @@ func stallDataPlane(stalled *atomic.Value) func(*cluster.Config) {
 }
 
 func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
+	scale.Gate(t)
+
 	var stalled atomic.Value
 	simulate(t, withWorkers(2, cluster.LocalConfig{Configure: stallDataPlane(&stalled)}), func(s *simulation) {
 		n, friend := s.Node("n1"), workload.Pod{Labels: clusterparts.Labels{"role": "friend"}}
@@ -192,6 +198,8 @@ func TestAStalledWorkerHoldsNoAddressThatWasFreedBefore(t *testing.T) {
 }
 
 func TestTheWorkersOfADeadServerAreGivenUp(t *testing.T) {
+	scale.Gate(t)
+
 	patient := func(c *cluster.Config) {
 		if c.Name == "w1" {
 			c.Failover = 5 * time.Minute

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // cloneSite has the worker w1, with the pod of a manifest's StatefulSet. The machine "copy" has a copy of its
@@ -94,6 +95,8 @@ func (s *cloneSite) preferServer(machine, nearest string) {
 }
 
 func TestACloneOfAWorkerIsRefused(t *testing.T) {
+	scale.Gate(t)
+
 	for _, serverOfClone := range []string{"n1", "n2"} {
 		atCloneSite(t, func(s *cloneSite) {
 			s.preferServer("w1", "n1")
@@ -135,6 +138,8 @@ func TestACloneOfAWorkerIsRefused(t *testing.T) {
 }
 
 func TestOneOfTwoClonesThatStartTogetherIsRefused(t *testing.T) {
+	scale.Gate(t)
+
 	for _, serverOfClone := range []string{"n1", "n2"} {
 		atCloneSite(t, func(s *cloneSite) {
 			s.preferServer("w1", "n1")
@@ -158,6 +163,8 @@ func TestOneOfTwoClonesThatStartTogetherIsRefused(t *testing.T) {
 }
 
 func TestACloneWithoutServersStartsNoPodOfAStatefulSet(t *testing.T) {
+	scale.Gate(t)
+
 	atCloneSite(t, func(s *cloneSite) {
 		check(s.t, s.startOn("w1").WaitReady(s.soon()))
 		s.network.Partition([]string{"copy"})
@@ -174,6 +181,8 @@ func TestACloneWithoutServersStartsNoPodOfAStatefulSet(t *testing.T) {
 }
 
 func TestAWorkerWithANewAddressRunsItsStatefulSetOnceItHasAServer(t *testing.T) {
+	scale.Gate(t)
+
 	atCloneSite(t, func(s *cloneSite) {
 		s.network.Partition([]string{"copy"})
 		moved := s.startOn("copy")
@@ -187,6 +196,8 @@ func TestAWorkerWithANewAddressRunsItsStatefulSetOnceItHasAServer(t *testing.T) 
 }
 
 func TestAWorkerIsNotTakenForItsOwnCloneAfterAPowerFailure(t *testing.T) {
+	scale.Gate(t)
+
 	atCloneSite(t, func(s *cloneSite) {
 		w := s.startOn("w1")
 		check(s.t, w.WaitReady(s.soon()))

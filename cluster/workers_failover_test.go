@@ -33,6 +33,8 @@ func (s *simulation) sessionsOfWorkers() (sessions uint64) {
 }
 
 func TestWorkersOutliveTheirServers(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 10) {
 		simulate(t, withWorkers(6, cluster.LocalConfig{}), func(s *simulation) {
 			s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
@@ -79,6 +81,8 @@ func TestWorkersOutliveTheirServers(t *testing.T) {
 }
 
 func TestPodsOfADeadWorkerRunElsewhereWithinFailover(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, withWorkers(3, cluster.LocalConfig{}), func(s *simulation) {
 		s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
 		time.Sleep(2 * failover)
@@ -96,6 +100,8 @@ func TestPodsOfADeadWorkerRunElsewhereWithinFailover(t *testing.T) {
 }
 
 func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
+	scale.Gate(t)
+
 	onlyFirst := func(c *cluster.Config) {
 		if c.Name == "w1" {
 			c.Join = c.Join[:1]
@@ -124,6 +130,8 @@ func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
 }
 
 func TestAWorkerRebootsWithoutServers(t *testing.T) {
+	scale.Gate(t)
+
 	for _, keepSecrets := range []bool{false, true} {
 		tune := func(p *cluster.Parts) { p.Worker.KeepSecrets = keepSecrets }
 		cfg := withWorkers(2, cluster.LocalConfig{
@@ -196,6 +204,8 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 }
 
 func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
+	scale.Gate(t)
+
 	var isWell atomic.Bool
 	probe := func(context.Context, cluster.Running) error {
 		return map[bool]error{false: errors.New("ill")}[isWell.Load()]
@@ -221,6 +231,8 @@ func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
 }
 
 func TestAWorkerLeavesAServerThatDoesNotGetUp(t *testing.T) {
+	scale.Gate(t)
+
 	var stalled atomic.Value
 	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: stallDataPlane(&stalled)}), func(s *simulation) {
 		first := s.serverOf("w1")

@@ -28,6 +28,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
@@ -217,6 +218,8 @@ func TestARogueWorkerGetsOnlyItsShareOfTheStore(t *testing.T) {
 }
 
 func TestARogueWorkerIsNobodyElse(t *testing.T) {
+	scale.Gate(t)
+
 	withRogue(t, func(r *rogue) {
 		for _, name := range []string{"w2", "n1", ""} {
 			if _, err := r.connectAs(name); !errors.Is(err, state.ErrUnknownCredential) {

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -123,6 +124,8 @@ func TestAWorkerThatStartsBeforeItsServersIsOpenedOnceMore(t *testing.T) {
 }
 
 func TestAWorkerFollowsAChangeOfTheServersOnce(t *testing.T) {
+	scale.Gate(t)
+
 	atSettingsSite(t, siteNodes, func(s *settingsSite) {
 		w := s.start(s.bareWorker("w1"))
 		check(t, w.WaitReady(s.soon()))
@@ -162,6 +165,8 @@ func TestAWorkerFollowsAChangeOfTheServersOnce(t *testing.T) {
 }
 
 func TestAWorkersOwnSettingsMustNotContradictItsServers(t *testing.T) {
+	scale.Gate(t)
+
 	atSettingsSite(t, siteNodes[:1], func(s *settingsSite) {
 		for _, c := range []struct {
 			name, field string
@@ -242,6 +247,8 @@ func TestCheckNetworkSeesTheRangesOfAServerThatAnswersLate(t *testing.T) {
 }
 
 func TestAWorkerInheritsExternalIPsOnlyIfItAsksAndHasNone(t *testing.T) {
+	scale.Gate(t)
+
 	atSettingsSite(t, siteNodes[:1], func(s *settingsSite) {
 		open := func(name string) *cluster.Node {
 			cfg := s.bareWorker(name)
@@ -277,6 +284,8 @@ func TestAWorkerInheritsExternalIPsOnlyIfItAsksAndHasNone(t *testing.T) {
 
 // The servers take three workers a second, so the last of them is back only after more than three Failovers.
 func TestNoWorkerIsHarmedWhileRestartedServersTakeThemBack(t *testing.T) {
+	scale.Gate(t)
+
 	const workers, shortFailover = 36, 3 * time.Second
 	rate := 0
 	node := cluster.Config{Failover: shortFailover, Tune: func(p *cluster.Parts) { p.Workers.ConnectRate = rate }}

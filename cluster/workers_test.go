@@ -23,6 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -49,6 +50,8 @@ func withWorkers(n int, cfg cluster.LocalConfig) cluster.LocalConfig {
 func (s *simulation) serverOf(worker string) string { return s.Node(worker).Stats().Worker.Server }
 
 func TestWorkersRunPodsBehindServices(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, withWorkers(3, cluster.LocalConfig{}), func(s *simulation) {
 		n, w := s.Node("n1"), s.Node("w1")
 		if !w.IsWorker() || n.IsWorker() || w.Store != nil || w.Members != nil || w.Addr().Port() != 0 ||
@@ -107,6 +110,8 @@ func (s *simulation) lookUp(n *cluster.Node, name string) []mdns.RR {
 }
 
 func TestEachServerReachesAWorkersPods(t *testing.T) {
+	scale.Gate(t)
+
 	run := func(ctx context.Context, r cluster.Running) error {
 		r.Agent.Started(func(_ context.Context, e runner.Exec) error {
 			_, err := io.Copy(e.Stdout, e.Stdin)
@@ -177,6 +182,8 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 }
 
 func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := withWorkers(4, cluster.LocalConfig{Configure: func(c *cluster.Config) {
 		if c.Name == "w4" {
 			c.Tune = func(p *cluster.Parts) { p.Worker.Namespaces = []string{"*"} }
@@ -218,6 +225,8 @@ func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
 }
 
 func TestAWorkersCallsHaveItsPermissions(t *testing.T) {
+	scale.Gate(t)
+
 	tune := func(p *cluster.Parts) {
 		p.Workers.Permissions = func(i cluster.NodeInfo) (read, write []string) {
 			if i.AllLabels()["trusted"] != "" {
@@ -288,6 +297,8 @@ func TestAWorkerKeepsItsTaintsAndGetsNoProtectedLabels(t *testing.T) {
 }
 
 func TestAWorkerIsPromotedAndDemotedUnderItsPods(t *testing.T) {
+	scale.Gate(t)
+
 	runtime, token := &containers{}, ""
 	configure := func(c *cluster.Config) { c.Token, c.Learner = cmp.Or(token, c.Token), false }
 	cfg := withWorkers(1, cluster.LocalConfig{

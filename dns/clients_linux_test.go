@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestMain(m *testing.M) { nstest.Main(m) }
@@ -48,6 +49,7 @@ func TestLookup(t *testing.T) {
 // Real stub resolvers find services and upstream names as they would in a pod: with a search list, ndots:5, both
 // families at once, and TCP for long answers. musl 1.2.3 and older have no TCP fallback.
 func TestClients(t *testing.T) {
+	scale.Gate(t)
 	need.Programs(t, "getent", "unshare", "mount", "musl-gcc")
 
 	dir := t.TempDir()
@@ -170,6 +172,8 @@ func TestClients(t *testing.T) {
 
 // dig, kdig and drill can parse the answers.
 func TestCommandLineClients(t *testing.T) {
+	scale.Gate(t)
+
 	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
 	if err := z.Apply([]clusterparts.Service{webService("10.0.0.1"), headlessService(200)}); err != nil {
 		t.Fatal(err)

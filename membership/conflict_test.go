@@ -11,6 +11,8 @@ import (
 // A restart under the same name is detected immediately, even if the address changed or the clock went back. The
 // previous boot never reappears.
 func TestRestart(t *testing.T) {
+	scale.Gate(t)
+
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
 		hosts := []string{nodeName(4), "other"}
 		for _, host := range scale.ForRace(hosts, hosts[seed%2:][:1]) {
@@ -81,6 +83,8 @@ func TestNameConflict(t *testing.T) {
 // Two nodes that start together with the same name, as with a copied configuration, do not keep taking it from each
 // other.
 func TestNameConflictAtStart(t *testing.T) {
+	scale.Gate(t)
+
 	isSampled := scale.RaceSample(t, 2)
 	for i, apart := range []time.Duration{0, 50 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
 		if !isSampled(i) {

@@ -64,6 +64,8 @@ func (c *cluster) enableTLS() authority {
 
 // Joins, updates, crashes and leaves work the same with identities enabled.
 func TestIdentity(t *testing.T) {
+	scale.Gate(t)
+
 	forEachSeed(t, 2, func(t *testing.T, seed uint64) {
 		simulate(t, seed, lan, func(c *cluster) {
 			c.enableTLS()
@@ -397,6 +399,8 @@ func TestBadCertificates(t *testing.T) {
 
 // New members see renewed certificates, long after the original ones have expired.
 func TestRenewedCertificates(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, 1, lan, func(c *cluster) {
 		ca := newAuthority(t)
 		c.edit = func(cfg *membership.Config) {

@@ -20,6 +20,8 @@ import (
 // A cold start converges without a long tail, in any start order. Every tenth seed also spreads the starts over 30 s,
 // and in the nightly run adds a cluster of 100.
 func TestColdStart(t *testing.T) {
+	scale.Gate(t)
+
 	forEachSeed(t, 10, func(t *testing.T, seed uint64) {
 		sizes := sized(scale.ForRace([]int{3, 5, 10}, []int{4}), []int{3, 5, 10, 30})
 		windows := []time.Duration{0, 5 * time.Second}

@@ -14,6 +14,8 @@ import (
 
 // Leave, Shutdown and failure are distinguished, and a graceful departure is never reported as a failure.
 func TestLeaveAndShutdown(t *testing.T) {
+	scale.Gate(t)
+
 	losses := []float64{0, 0.05}
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
 		for _, loss := range sized(losses[seed%2:][:1], losses) {
@@ -120,6 +122,8 @@ func TestForget(t *testing.T) {
 // One member forgets a failed third of a large cluster at once. No member resurrects any of them, not even one that was
 // partitioned at the time or joins later.
 func TestForgetMany(t *testing.T) {
+	scale.Gate(t)
+
 	n := sized(scale.ForRace(9, 6), 30)
 	if scale.Factor() >= nightlyScale {
 		n = 150

@@ -145,6 +145,8 @@ func TestLoss(t *testing.T) {
 
 // A flapping member is reported as down until it is stable.
 func TestFlapping(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, 1, lan, func(c *cluster) {
 		c.form(sized(scale.ForRace(5, 3), 6), 3, 0, 3*time.Second)
 		x := c.nodes[len(c.nodes)-1]

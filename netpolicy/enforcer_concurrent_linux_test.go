@@ -16,6 +16,7 @@ import (
 // After concurrent calls, some of them cancelled, the kernel holds exactly the last policies, the pinned pods and the
 // cached names.
 func TestConcurrentCalls(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for seed := range scale.Seeds(t, 2) {
 		ns := nstest.New(t).Host("node1").Path()

@@ -13,11 +13,13 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // An established flow that a new policy forbids survives by default. With Cut, both TCP ends are reset and UDP is
 // blocked.
 func TestCut(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for i := range 4 {
 		cut, inside := i%2 == 1, i/2 == 1
@@ -115,6 +117,7 @@ func TestCut(t *testing.T) {
 // For traffic to a VIP, policies see the chosen pod and the real client: they apply after DNAT and before masquerading.
 // A pod can reach itself through a service.
 func TestThroughVIP(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	vip := netip.MustParseAddr("10.96.0.1")

@@ -11,9 +11,11 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestCountersAndDenied(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	var e *Enforcer // bound to the namespace of the opening thread, not the caller's

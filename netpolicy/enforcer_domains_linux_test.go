@@ -28,6 +28,7 @@ func (s *site) listenOutside(port string) net.Listener {
 
 // Clients that connect the moment Resolved returns are never refused, while pods and policies change.
 func TestResolvedBeforeTheAnswer(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	l := s.listenOutside("443")
@@ -124,6 +125,7 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 // When an address expires, new connections are denied but established ones survive, even with Cut. They also survive a
 // policy change, and a restart, which loses the cached names. A policy that forbids the name does cut them.
 func TestNamesAgeInTheKernel(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for _, cut := range []bool{false, true} {
 		t.Run(fmt.Sprint("cut=", cut), func(t *testing.T) {

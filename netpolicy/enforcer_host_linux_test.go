@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestUnknownNode(t *testing.T) {
@@ -54,6 +55,7 @@ func TestStatsTellCoverageAndHost(t *testing.T) {
 }
 
 func TestFullSetsGrow(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1"})

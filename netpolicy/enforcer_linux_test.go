@@ -20,9 +20,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestRestart(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
@@ -86,6 +88,7 @@ func TestListing(t *testing.T) {
 
 // A restarted process starts empty, and must remove no rules before its tracker is synced.
 func TestNothingRemovedBeforeSynced(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
@@ -161,6 +164,7 @@ func TestNothingRemovedBeforeSynced(t *testing.T) {
 }
 
 func TestVerify(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	var log lockedBuffer
@@ -250,6 +254,7 @@ func TestVerify(t *testing.T) {
 
 // A flushed table is restored at once, not at the next periodic check.
 func TestFlushed(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	var log lockedBuffer
@@ -405,6 +410,7 @@ func TestOpenFaults(t *testing.T) {
 
 // A change too large for one send is built beside the old rules and then switched to.
 func TestGenerations(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})

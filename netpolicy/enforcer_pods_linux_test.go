@@ -13,10 +13,12 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // A pod's first packet is filtered by its policies, and unassigned addresses in PodPrefixes are dropped.
 func TestAdd(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove,
@@ -101,6 +103,7 @@ func TestAdd(t *testing.T) {
 // An address is reused before the policies know that its old pod is gone, as after a node's restart. The added pod is
 // still filtered by its own policies.
 func TestAddTakesAddress(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
@@ -136,6 +139,7 @@ func TestAddTakesAddress(t *testing.T) {
 // A pod that starts sending before its link is up leaks nothing if Add precedes the link, and its allowed packets
 // arrive. The run without Add must leak, which shows that the test can detect it.
 func TestSendsBeforeLinkIsUp(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for _, add := range []bool{true, false} {
 		t.Run(fmt.Sprint("add=", add), func(t *testing.T) {
@@ -229,6 +233,7 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 }
 
 func TestSetPodPrefixes(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // isolateBothWays isolates pods of app in both directions, except for ingress on port 80 from pods of from.
@@ -25,6 +26,7 @@ func isolateBothWays(t testing.TB, app, from string) NetworkPolicy {
 // In-pod enforcement allows only pod-local traffic until the policies include the pod. Addresses that the pod does not
 // own are always blocked.
 func TestInsideFailsClosed(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	web, ok := sitePod(0, "web"), sitePod(1, "ok")
@@ -118,6 +120,7 @@ func TestInsideFailsClosed(t *testing.T) {
 // Pods on one bridge bypass the node's rules, but are filtered inside. Neighbour discovery works, and link-local
 // addresses are blocked.
 func TestInsideOnBridge(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	n := nstest.New(t)
 
@@ -212,6 +215,7 @@ func TestInsideDenied(t *testing.T) {
 
 // Where a service's address is translated inside the pod, policy sees the pod that was chosen, and the pod itself too.
 func TestInsideThroughVIP(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	vips := map[netip.Addr]netip.Addr{

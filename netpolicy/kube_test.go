@@ -45,6 +45,8 @@ type kubePolicies struct {
 // which the generator goes around: NotIn does not match where the key is absent, and a label that must be empty may be
 // absent.
 func TestAsKube(t *testing.T) {
+	scale.Gate(t)
+
 	oneIn := scale.ForRace(1, 10)
 	sets, flows, refused, wrong := 0, 0, 0, 0
 	for k := range kubeLines(t, scale.RaceSample(t, oneIn)) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // flood starts n UDP flows, waits until each is either answered or counted as limited by e, and returns how many were
@@ -63,6 +64,7 @@ func maxWithinLimit(limit int, start time.Time) int {
 // New connections over a rule's limit, which both families share, are dropped, counted and logged as limited.
 // Established connections and other rules are unaffected.
 func TestLimit(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for _, inside := range []bool{false, true} {
 		t.Run(fmt.Sprint("inside=", inside), func(t *testing.T) {

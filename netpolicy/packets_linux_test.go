@@ -21,6 +21,7 @@ import (
 
 // Packets that spoof another pod's address reach neither pods nor the node, whether or not that pod has policies.
 func TestSpoofedSources(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	t.Run("this kernel", func(t *testing.T) { testSpoofedSources(t, nft.RunningKernel()) })
 	t.Run("rules for 5.10", func(t *testing.T) { testSpoofedSources(t, nft.KernelVersion{5, 10}) })
@@ -113,6 +114,7 @@ func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 
 // IPv6 neighbour discovery works even for fully isolated pods.
 func TestNeighbourDiscovery(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t) // the neighbour caches are empty
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
@@ -181,6 +183,7 @@ func TestErrorsOfAllowedFlows(t *testing.T) {
 
 // A dry run blocks and cuts nothing, but counts and logs what it would deny.
 func TestDryRun(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	s.addPod(3)
@@ -276,6 +279,7 @@ func TestDryRun(t *testing.T) {
 // TCP and UDP, IPv4 and IPv6. They are enforced on the node, where each world replaces the previous one, and inside
 // each pod. An iteration takes three seconds.
 func TestKernelAgainstEvaluator(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for _, inside := range []bool{false, true} {
 		t.Run(fmt.Sprint("inside=", inside), func(t *testing.T) {

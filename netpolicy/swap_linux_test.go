@@ -17,6 +17,7 @@ import (
 // New flows arrive continuously while policy sets are swapped that reach the same verdicts by different rules. The
 // first packet of an allowed flow always passes, and that of a denied flow never does.
 func TestSwapUnderFlood(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})

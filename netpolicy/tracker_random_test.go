@@ -18,6 +18,8 @@ import (
 // After incremental updates in any order, a Tracker matches what New builds from the final state: the same decisions
 // and plan, and no leaked internal state. Earlier snapshots are unchanged.
 func TestTrackerAgainstNew(t *testing.T) {
+	scale.Gate(t)
+
 	steps, rebased := 0, 0
 	for seed := range scale.Seeds(t, scale.ForRace(25, 10)) {
 		g := newGenerator(seed)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -161,6 +162,8 @@ func TestLeaseEndsLate(t *testing.T) {
 
 // The lease calls of etcd's API work on every node.
 func TestLeaseByID(t *testing.T) {
+	scale.Gate(t)
+
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		lead, other := c.Leader(), c.Follower()

@@ -18,6 +18,8 @@ import (
 
 // Under partitions and crashes a lock never has two holders, and a former holder's fence fails.
 func TestLockTakesTurns(t *testing.T) {
+	scale.Gate(t)
+
 	sum, first := 0, firstSeed(t)
 	for seed := first; seed-first < seedCount(6) || fullScale() && sum == 0 && seed-first < 50; seed++ {
 		inVirtualTime(t, func(t *testing.T, ctx context.Context) {

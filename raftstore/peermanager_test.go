@@ -145,6 +145,8 @@ func TestForget(t *testing.T) {
 
 // DeadAfter removes an unreachable voter, unless discovery vouches for it or fewer than three would remain.
 func TestDeadAfter(t *testing.T) {
+	scale.Gate(t)
+
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 5, raftstoretest.Configure(func(cfg *raftstore.Config) {
 			cfg.DeadAfter = time.Minute
@@ -460,6 +462,8 @@ func startWriteLoad(ctx context.Context, c *raftstoretest.Cluster) (stop func() 
 // Under load, leadership is transferred and nodes restart, lose their directories, join and leave. No acknowledged
 // write is lost, and a transfer does not wait for a timeout.
 func TestMembersUnderLoad(t *testing.T) {
+	scale.Gate(t)
+
 	inVirtualTime(t, func(t *testing.T, _ context.Context) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		defer cancel()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -170,6 +171,8 @@ func TestPermissionsOfLeases(t *testing.T) {
 
 // A restricted node cannot influence membership or elections.
 func TestPermissionsOfPeers(t *testing.T) {
+	scale.Gate(t)
+
 	withPermissionedCluster(t,
 		func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster, edge *raftstore.Store) {
 			go func() {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -47,6 +48,8 @@ func TestPutWaitsForNothing(t *testing.T) {
 
 // Leaders are lost in all ways while clients write through all nodes. Every acknowledged write is there, once.
 func TestLeaderLoss(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range seeds(t, 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, ctx context.Context) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -112,6 +113,8 @@ func TestRequestedPromotionIsQuickAndKeepsTheVotersOdd(t *testing.T) {
 }
 
 func TestRequestedPromotionWaitsUntilTheEarlierSelfIsGone(t *testing.T) {
+	scale.Gate(t)
+
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		for _, name := range c.Names() {
@@ -172,6 +175,8 @@ func TestStandbyThatHasJustStoppedGetsNoVote(t *testing.T) {
 }
 
 func TestVoterWithAWrongAddressStillHoldsTheMajority(t *testing.T) {
+	scale.Gate(t)
+
 	for _, mistake := range []string{"nobody's address", "another voter's address"} {
 		t.Run(mistake, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, ctx context.Context) {

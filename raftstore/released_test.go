@@ -53,6 +53,8 @@ type releasedLease struct {
 }
 
 func TestReleasedData(t *testing.T) {
+	scale.Gate(t)
+
 	dir := unpackArchive(t, "testdata/released/195f7f2.tar.gz")
 	for cluster, nodeDirs := range map[string][]string{"one": {"one"}, "three": {"three/n1", "three/n2", "three/n3"}} {
 		var want releasedContents

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -174,6 +175,8 @@ func TestAdvanceRevision(t *testing.T) {
 }
 
 func TestRaiseTxnLimit(t *testing.T) {
+	scale.Gate(t)
+
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 2)
 		s, value := c.Follower(), make([]byte, 5<<20) // more than an ordinary frame

@@ -17,6 +17,8 @@ import (
 
 // Over its quota a store refuses only puts, and deleting is enough to recover.
 func TestQuota(t *testing.T) {
+	scale.Gate(t)
+
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		const quota = 1 << 20
 		c := raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Quota = quota }))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -45,6 +46,8 @@ func tlsConfigFor(t testing.TB, a *certs.Authority, name string) *tls.Config {
 }
 
 func TestTLS(t *testing.T) {
+	scale.Gate(t)
+
 	leak.Check(t)
 	good, foreign := newAuthority(t), newAuthority(t)
 	ctx := timeoutContext(t, realTimeout)

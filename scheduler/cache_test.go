@@ -13,6 +13,8 @@ import (
 // Each pod is planned many times, so that first the best-fit index answers and then the tree of its class. Both must
 // find the same node after any change.
 func TestIndexAgreesWithTree(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 1) {
 		compareIndexWithTree(t, rand.New(rand.NewSource(int64(seed))))
 	}
@@ -231,6 +233,8 @@ func TestReusedSlotBreaksTiesByName(t *testing.T) {
 
 // A preference that no node meets changes no choice, but has each pod planned by the tree of its class.
 func TestSoftSpreadAgreesWithTree(t *testing.T) {
+	scale.Gate(t)
+
 	noNode := []PreferredNodes{
 		{Weight: 1, Term: NodeTerm{Labels: []clusterparts.Requirement{{Key: "none", Operator: clusterparts.OpExists}}}},
 	}

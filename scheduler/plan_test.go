@@ -48,6 +48,8 @@ func (w *oracle) checkPlan(fail func(string, ...any), s *State, order []PodRef) 
 // TestAgainstOracle changes nodes and pods at random and compares each plan's nodes and reasons with the oracle's.
 // Plans are committed late, after other changes, and must never overcommit a node.
 func TestAgainstOracle(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(1250, 125)) { // 100,000 steps
 		r := rand.New(rand.NewSource(int64(seed)))
 		w := &oracle{map[string]Node{}, map[string]Pod{}, map[string]clusterparts.Labels{}}

@@ -116,6 +116,8 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 
 // TestPreemptAgainstOracle compares the victims with the oracle's in changing clusters.
 func TestPreemptAgainstOracle(t *testing.T) {
+	scale.Gate(t)
+
 	preempted := 0
 	for seed := range scale.Seeds(t, 300) {
 		r := rand.New(rand.NewSource(int64(seed)))

@@ -265,6 +265,8 @@ func TestWakesOnlyAsManyAsFit(t *testing.T) {
 // TestNoPodIsStranded runs a State and a Queue through random changes: whenever the queue has nothing more to try,
 // no pod in it fits anywhere.
 func TestNoPodIsStranded(t *testing.T) {
+	scale.Gate(t)
+
 	woken, placed, evicted := uint64(0), uint64(0), 0
 	for seed := range scale.Seeds(t, 500) {
 		r := rand.New(rand.NewSource(int64(seed)))

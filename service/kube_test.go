@@ -43,6 +43,8 @@ type kubeWorld struct {
 // The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names. The package's comment says where we
 // differ.
 func TestAsKube(t *testing.T) {
+	scale.Gate(t)
+
 	worlds, services, uses, wrong := 0, 0, 0, 0
 	var ours, theirs float64
 	oneIn := scale.ForRace(1, 10)

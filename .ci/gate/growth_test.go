@@ -29,8 +29,8 @@ func TestANewNameNeedsACaller(t *testing.T) {
 	}{
 		{"examples/a/main.go", uses, nil},
 		{"p/example_test.go", uses, nil},
-		{"docs/parts/p.md", uses, nil},
-		{"docs/parts/p.md", "other.Function(); t.Methods(); a Field, a Constant", all},
+		{"docs/parts/store.md", uses, nil},
+		{"docs/parts/store.md", "other.Function(); t.Methods(); a Field, a Constant", all},
 		{"p/p_test.go", uses, all},
 		{"p/DESIGN.md", uses, all},
 		{"cluster/node.go", uses, all},

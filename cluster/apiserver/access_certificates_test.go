@@ -23,6 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -68,6 +69,8 @@ func (l accessLab) issuePodCertificate() {
 }
 
 func TestAPodWaitsForItsCertificateAndGetsANewOneInTime(t *testing.T) {
+	scale.Gate(t)
+
 	withPodTokens(t, cluster.LocalConfig{Nodes: 1, Workers: 1, Node: cluster.Config{Failover: time.Minute}},
 		func(t *testing.T, l accessLab, next func() tokenRun) {
 			pod := l.Do("POST", podsAt, certifiedPod)
@@ -124,6 +127,8 @@ func TestAPodWaitsForItsCertificateAndGetsANewOneInTime(t *testing.T) {
 }
 
 func TestAPodKeepsItsCertificateWhenItsNodesProgramRestarts(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		runs := make(chan tokenRun, 10)
 		local := cluster.LocalConfig{Nodes: 1, Workers: 1}
@@ -159,6 +164,8 @@ func TestAPodKeepsItsCertificateWhenItsNodesProgramRestarts(t *testing.T) {
 }
 
 func TestADeniedCertificateShowsInThePodsStatus(t *testing.T) {
+	scale.Gate(t)
+
 	withPodTokens(t, cluster.LocalConfig{Nodes: 1, Workers: 2}, func(t *testing.T, l accessLab, _ func() tokenRun) {
 		l.Do("POST", podsAt, certifiedPod)
 		at := l.awaitPodRequest()
@@ -208,6 +215,8 @@ func TestADeniedCertificateShowsInThePodsStatus(t *testing.T) {
 }
 
 func TestAPodCertificateRequestIsAnsweredOnceAndTruly(t *testing.T) {
+	scale.Gate(t)
+
 	withPodTokens(t, cluster.LocalConfig{Nodes: 1}, func(_ *testing.T, l accessLab, _ func() tokenRun) {
 		request := func(name string) string {
 			_, stub, _ := pki.NewStubRequest("ED25519")

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func threeQuietServers() cluster.LocalConfig {
@@ -17,6 +18,8 @@ func threeQuietServers() cluster.LocalConfig {
 }
 
 func TestCutOffServerStopsTrustingLogins(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, threeQuietServers(), func(t *testing.T, l accessLab) {
 		const stale = accessSecrets + "/db?resourceVersion=0"
 		l.Do("POST", accessSecrets, "{metadata: {name: db}, stringData: {a: hunter2}}")
@@ -71,6 +74,8 @@ func TestCutOffServerStopsTrustingLogins(t *testing.T) {
 }
 
 func TestCutOffServerEndsItsStreams(t *testing.T) {
+	scale.Gate(t)
+
 	const grace = 2 * time.Minute
 	configure := func(cfg *apiserver.Config) {
 		cfg.CutOffGrace = grace

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -61,6 +62,8 @@ func (p issuerProxy) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestOutsiderVerifiesTokensByOIDC(t *testing.T) {
+	scale.Gate(t)
+
 	const issuer = "https://id.example.com"
 	cfg := servertest.Config{Server: withIssuer(apiserver.Issuer{URL: issuer})}
 	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
@@ -100,6 +103,8 @@ func TestOutsiderVerifiesTokensByOIDC(t *testing.T) {
 }
 
 func TestTokensOutlastAChangeOfTheIssuer(t *testing.T) {
+	scale.Gate(t)
+
 	withPodTokens(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab, next func() tokenRun) {
 		const user = "system:serviceaccount:default:default"
 		l.Do("POST", coreNS+"pods", "{metadata: {name: p}, spec: {containers: [{name: c, image: i}]}}")

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // dialWatchWithTLS returns the status of the handshake.
@@ -37,6 +38,8 @@ func dialWatchWithTLS(c *servertest.Client) int {
 }
 
 func TestCertificateDoesNotCountForAnotherSite(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab) {
 		const other, agent = "https://other.example", "Mozilla/5.0 (X11; Linux x86_64)"
 		logins := l.logIn(apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)
@@ -65,6 +68,8 @@ func TestCertificateDoesNotCountForAnotherSite(t *testing.T) {
 }
 
 func TestPasswordDoesNotCountForAnotherSite(t *testing.T) {
+	scale.Gate(t)
+
 	configure := func(cfg *apiserver.Config) {
 		cfg.Handlers = []apiserver.PathHandler{{
 			Path: "/feed/", Group: "example.com", Resource: "feeds",

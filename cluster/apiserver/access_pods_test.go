@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -63,6 +64,8 @@ func withPodTokens(
 }
 
 func TestAccessOfPodsIsRenewed(t *testing.T) {
+	scale.Gate(t)
+
 	withPodTokens(t, cluster.LocalConfig{Node: cluster.Config{Failover: 30 * time.Second}},
 		func(t *testing.T, l accessLab, next func() tokenRun) {
 			const pods, user = "/api/v1/namespaces/default/pods", "system:serviceaccount:default:default"
@@ -116,6 +119,8 @@ func TestAccessOfPodsIsRenewed(t *testing.T) {
 }
 
 func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
+	scale.Gate(t)
+
 	withPodTokens(t, cluster.LocalConfig{Workers: 2}, func(t *testing.T, l accessLab, next func() tokenRun) {
 		const user = "system:serviceaccount:shop:default"
 		_, err := l.Node("n1").Pods.Put(t.Context(), "shop/p", workload.Pod{

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func bindingOf(user, role string) string {
@@ -28,6 +29,8 @@ func grantRules(c *servertest.Client, user, rules string) *servertest.Client {
 }
 
 func TestAccessToEachRouteNeedsARole(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Server: func(cfg *apiserver.Config) {
 		cfg.Limits = apiserver.Limits{Rate: -1, AnonymousRate: -1}
 	}}, func(t *testing.T, c *servertest.Cluster) {
@@ -97,6 +100,8 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 }
 
 func TestAccessFollowsRoles(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const bindings, secrets = accessRBAC + "namespaces/default/rolebindings", "/api/v1/namespaces/default/secrets"
 		c.Do("POST", bindings, bindingOf("ann", "view"))
@@ -154,6 +159,8 @@ func TestAccessFollowsRoles(t *testing.T) {
 }
 
 func TestAccessCannotBeEscalated(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(_ *testing.T, c *servertest.Cluster) {
 		const roles, bindings, refusal = accessRBAC + "namespaces/default/roles",
 			accessRBAC + "namespaces/default/rolebindings", "not currently held"

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -37,6 +38,8 @@ func loginOfSecret(c *servertest.Client, name string) *servertest.Client {
 }
 
 func TestTokenSecretIsFilled(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Refused(422, "kubernetes.io/service-account.name", "POST", accessSecrets, tokenSecret("ci", ""))
 
@@ -78,6 +81,8 @@ func TestTokenSecretIsFilled(t *testing.T) {
 }
 
 func TestTokenOfASecretEnds(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const path = accessSecrets + "/ci"
 		c.Do("POST", accessAccounts, "metadata: {name: robot}")
@@ -130,6 +135,8 @@ func storeTokenSecret(t *testing.T, node *cluster.Node, name, account, uid, toke
 }
 
 func TestTokenSecretsOfAnEarlierVersionLoseNothing(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", accessAccounts, "metadata: {name: robot}")
 		c.Server.Close()

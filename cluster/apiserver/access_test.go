@@ -29,6 +29,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	clusterschema "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -132,6 +133,8 @@ func expectStreamToLast(c *servertest.Client, least, most time.Duration, meanwhi
 }
 
 func TestAccessEndsWithItsCredential(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{Nodes: 3}, func(t *testing.T, l accessLab) {
 		ann := apiserver.User{Name: "ann", UID: "7", Groups: []string{"system:masters"}}
 		bob := l.logIn(apiserver.User{Name: "bob"}, time.Hour)
@@ -184,6 +187,8 @@ func TestAccessRefusesCredentialsOfAnotherCluster(t *testing.T) {
 }
 
 func TestAccessToHealthNeedsNoMajority(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{Nodes: 3}, func(t *testing.T, l accessLab) {
 		const endpoints = "/api/v1/namespaces/default/endpoints/kubernetes"
 		l.Await(endpoints, "subsets.0.addresses.#", "3")
@@ -269,6 +274,8 @@ func TestAccessByTokensOfAccounts(t *testing.T) {
 }
 
 func TestAccessBySigningRequest(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab) {
 		const requests, approval = "/apis/certificates.k8s.io/v1/certificatesigningrequests",
 			`status: {conditions: [{type: Approved, status: "True"}]}`
@@ -303,6 +310,8 @@ func TestAccessBySigningRequest(t *testing.T) {
 }
 
 func TestAccessIsLimitedAndRecorded(t *testing.T) {
+	scale.Gate(t)
+
 	var log bytes.Buffer
 	servertest.Run(t, servertest.Config{Server: func(cfg *apiserver.Config) {
 		cfg.Audit, cfg.Limits = &log, apiserver.Limits{Rate: 2, Streams: 1, AnonymousRate: 2}

@@ -63,6 +63,8 @@ func wantEvent(t *testing.T, c *servertest.Cluster, kind, reason, text string) {
 }
 
 func TestEachKindOfSetGetsItsSidecar(t *testing.T) {
+	scale.Gate(t)
+
 	var mu sync.Mutex
 	users := map[string]bool{}
 	cfg := admitWith("pods", func(a *apiserver.Admission) error {
@@ -105,6 +107,8 @@ func TestEachKindOfSetGetsItsSidecar(t *testing.T) {
 }
 
 func TestARefusedPodDoesNotExistAndShowsOnItsSet(t *testing.T) {
+	scale.Gate(t)
+
 	refusal := errors.New("not today")
 	var mu sync.Mutex
 	cfg := admitWith("pods", func(*apiserver.Admission) error {
@@ -144,6 +148,8 @@ func TestARefusedPodDoesNotExistAndShowsOnItsSet(t *testing.T) {
 }
 
 func TestAQuotaBoundsWhatAHugeSetCosts(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const limit = coreNS + "resourcequotas/q"
 		c.Do("POST", coreNS+"resourcequotas", "{metadata: {name: q}, spec: {hard: {pods: 2}}}")
@@ -173,6 +179,8 @@ func TestAQuotaBoundsWhatAHugeSetCosts(t *testing.T) {
 }
 
 func TestQuotasOnLimitsAndStorageBindSets(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const limit = coreNS + "resourcequotas/q"
 		c.Do("POST", coreNS+"resourcequotas",
@@ -199,6 +207,8 @@ func TestQuotasOnLimitsAndStorageBindSets(t *testing.T) {
 }
 
 func TestRetriesGiveRefusedPodsNoClaims(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", coreNS+"resourcequotas", "{metadata: {name: q}, spec: {hard: {pods: 2}}}")
 		c.Await(coreNS+"resourcequotas/q", "status.used.pods", "0")
@@ -219,6 +229,8 @@ func TestRetriesGiveRefusedPodsNoClaims(t *testing.T) {
 }
 
 func TestAHangingWebhookHoldsUpNoOtherNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	const hang = 30 * time.Second
 	cfg := admitWith("pods", func(a *apiserver.Admission) error {
 		if a.Namespace == "default" {
@@ -274,6 +286,8 @@ func TestThePriorityOfASetsPodIsThatOfItsClass(t *testing.T) {
 }
 
 func TestACronJobsJobsAreAdmitted(t *testing.T) {
+	scale.Gate(t)
+
 	refusal := errors.New("no jobs")
 	var mu sync.Mutex
 	cfg := admitWith("jobs", func(a *apiserver.Admission) error {
@@ -302,6 +316,8 @@ func TestACronJobsJobsAreAdmitted(t *testing.T) {
 }
 
 func TestSetsFromGoAreAdmittedOnlyIfTheyAsk(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := admitWith("pods", func(a *apiserver.Admission) error {
 		kube.SetField(&kube.Object{Object: a.Object}, "yes", "metadata", "annotations", "seen")
 		return nil
@@ -350,6 +366,8 @@ func writeAsEarlierRelease(t *testing.T, node *cluster.Node, rowKey string) {
 }
 
 func TestAnUpgradeAdmitsOnlyNewPods(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 0, ""))
@@ -421,6 +439,8 @@ func startJobAsEarlierRelease(t *testing.T, c *servertest.Cluster) string {
 }
 
 func TestAnUpgradeAdmitsTheNewPodsOfACronJobsJob(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		key := startJobAsEarlierRelease(t, c)
@@ -455,6 +475,8 @@ func TestAnUpgradeAdmitsTheNewPodsOfACronJobsJob(t *testing.T) {
 }
 
 func TestAJobThatLeavesItsCronJobStaysAdmitted(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		key := startJobAsEarlierRelease(t, c)
@@ -474,6 +496,8 @@ func TestAJobThatLeavesItsCronJobStaysAdmitted(t *testing.T) {
 }
 
 func TestAnEarlierServerKeepsTheOldRefusals(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 1, ""))
 		c.Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"))
@@ -492,6 +516,8 @@ func TestAnEarlierServerKeepsTheOldRefusals(t *testing.T) {
 }
 
 func TestAFailoverWaitsForNoWebhook(t *testing.T) {
+	scale.Gate(t)
+
 	var mu sync.Mutex
 	var refusal error
 	cfg := admitWith("pods", func(*apiserver.Admission) error {
@@ -576,6 +602,8 @@ func holderOf(t *testing.T, node *cluster.Node, election string) string {
 }
 
 func TestNoPodRunsThatAdmissionHasNotSeen(t *testing.T) {
+	scale.Gate(t)
+
 	const steps = 12 // of the store, from the set's creation until its last pod has a node
 	stride := 1
 	if scale.N(10) < 10 {

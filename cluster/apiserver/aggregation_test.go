@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestAPIServicesAreValidated(t *testing.T) {
@@ -62,6 +63,8 @@ func TestAPIServicesAreValidated(t *testing.T) {
 }
 
 func TestAnAPIServiceSaysWhyItIsUnavailable(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		c.Do("POST", apiServices, s.apiService("v1", "wardle.example"))
 		c.Await(wardleService, availabilityPath, "ServiceNotFound")
@@ -106,6 +109,8 @@ func otherBundle(t *testing.T) string {
 }
 
 func TestAnExtensionServerGetsTheUserAndNoCredentials(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		s.HandleFunc(wardleRoot+"/headers", func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Set-Cookie", "a=b")
@@ -168,6 +173,8 @@ func TestAnExtensionServerGetsTheUserAndNoCredentials(t *testing.T) {
 }
 
 func TestWatchesAndUpgradesOfAnExtensionServerLast(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		s.HandleFunc(wardleRoot+"/ticks", func(w http.ResponseWriter, r *http.Request) {
 			for i := 0; r.Context().Err() == nil; i++ {
@@ -216,6 +223,8 @@ func TestWatchesAndUpgradesOfAnExtensionServerLast(t *testing.T) {
 }
 
 func TestTheFrontProxyIsRotatedWithTheCA(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 3, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		s.install(c)
 		first := c.Get(extensionTrust)
@@ -250,6 +259,8 @@ func TestTheFrontProxyIsRotatedWithTheCA(t *testing.T) {
 }
 
 func TestDiscoveryNeverWaitsForAnExtensionServer(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		s.install(c)
 		aggregated := c.With("Accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList")
@@ -283,6 +294,8 @@ func TestDiscoveryNeverWaitsForAnExtensionServer(t *testing.T) {
 }
 
 func TestAMetricsServerReplacesTheBuiltInOne(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const nodes = "/apis/metrics.k8s.io/v1beta1/nodes"
 		s.answer(nodes, `{"kind": "FromTheExtension"}`)
@@ -314,6 +327,8 @@ func TestAMetricsServerReplacesTheBuiltInOne(t *testing.T) {
 }
 
 func TestTheOpenAPIOfAnExtensionServerIsServed(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		s.answer("/openapi/v3", `{"paths": {"apis/wardle.example/v1": {}}}`)
 		s.answer("/openapi/v3"+wardleRoot, `{"openapi": "of the extension"}`)
@@ -329,6 +344,8 @@ func TestTheOpenAPIOfAnExtensionServerIsServed(t *testing.T) {
 }
 
 func TestADeletedNamespaceLosesItsAggregatedObjects(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const namespaces, flunders = "/api/v1/namespaces/", wardleRoot + "/namespaces/a/flunders"
 		expectCondition := func(namespace, text string) {
@@ -372,6 +389,8 @@ func TestADeletedNamespaceLosesItsAggregatedObjects(t *testing.T) {
 }
 
 func TestDependentsFollowAnAggregatedOwner(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const configMaps = coreNS + "configmaps/"
 		ownedBy := func(name, owner, more string) string {

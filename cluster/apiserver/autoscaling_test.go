@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -59,6 +60,8 @@ func expectHPAEvent(t *testing.T, c *servertest.Cluster, reason, text string) {
 
 // The autoscaler is like one of KEDA, which also scales to zero and back by itself.
 func TestAnAutoscalerFollowsExternalMetrics(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const web, orders, mails = appsNS + "deployments/web", externalMetrics + "queue?labelSelector=q%3Dorders",
 			externalMetrics + "queue?labelSelector=q%3Dmails"
@@ -126,6 +129,8 @@ func TestAnAutoscalerFollowsExternalMetrics(t *testing.T) {
 
 // The autoscaler is like those in the documents of prometheus-adapter.
 func TestAnAutoscalerFollowsCustomMetrics(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const web = appsNS + "deployments/web"
 		s.install(c)
@@ -190,6 +195,8 @@ func TestAnAutoscalerFollowsOneContainer(t *testing.T) {
 }
 
 func TestAnAutoscalerScalesACustomResource(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const pools, target = "/apis/shop.example/v1/namespaces/default/pools/",
 			"apiVersion: shop.example/v1, kind: Pool, name: a"
@@ -254,6 +261,8 @@ func TestAnAutoscalerScalesACustomResource(t *testing.T) {
 }
 
 func TestAnAutoscalerScalesAnAggregatedKind(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 3, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		s.install(c)
 		s.registerMetrics(c, "v1beta1", "external.metrics.k8s.io")
@@ -283,6 +292,8 @@ func TestAnAutoscalerScalesAnAggregatedKind(t *testing.T) {
 
 // The selector a=b of a flunder's scale matches two ready pods of a set, and no pod of another namespace.
 func TestAnAutoscalerCountsOnlyItsTargetsPods(t *testing.T) {
+	scale.Gate(t)
+
 	runWithExtension(t, 1, func(t *testing.T, c *servertest.Cluster, s *extensionServer) {
 		const pod = `{metadata: {name: other, labels: {a: %s}}, spec: {containers: [{name: c, image: i}]}}`
 		s.install(c)

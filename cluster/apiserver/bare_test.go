@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -57,6 +58,8 @@ func (c bareCluster) createPod(name, more string) servertest.Answer {
 func (c bareCluster) exists(path string) bool { return c.Try("GET", path, "").Code == 200 }
 
 func TestEachControllerRunsByItself(t *testing.T) {
+	scale.Gate(t)
+
 	for bits := range 16 {
 		on := testmode.Controllers{
 			GarbageCollection: bits&1 != 0,
@@ -104,6 +107,8 @@ func (c bareCluster) findRunningControllers() testmode.Controllers {
 }
 
 func TestSetsFollowPodsThatTheTestPlays(t *testing.T) {
+	scale.Gate(t)
+
 	runBare(t, testmode.Controllers{Sets: true}, nil, func(c bareCluster) {
 		c.Do("POST", bareSets, bareSet)
 		pod := barePods + "/" + c.Await(barePods, "items.#", "3").At("items.0.metadata.name")

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -69,6 +70,8 @@ func TestAnOwnerMustBeInTheObjectsNamespace(t *testing.T) {
 }
 
 func TestARetainedVolumeStaysOutOfANamespaceThatIsMadeAgain(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const namespaces, claims = "/api/v1/namespaces", "/api/v1/namespaces/team/persistentvolumeclaims"
 		const source = "accessModes: [ReadWriteOnce], capacity: {storage: 2Gi}, hostPath: {path: /x}"
@@ -113,6 +116,8 @@ func TestARetainedVolumeStaysOutOfANamespaceThatIsMadeAgain(t *testing.T) {
 }
 
 func TestTheBuiltInClassesExplainAPendingClaim(t *testing.T) {
+	scale.Gate(t)
+
 	const isDefault = `"storageclass.kubernetes.io/is-default-class":"true"`
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const claims, directory = rowsCore + "persistentvolumeclaims", boundaryClasses + "/local-directory"
@@ -178,6 +183,8 @@ func TestTheGatewayAPIsKindsShowTheirDefaults(t *testing.T) {
 }
 
 func TestTheGatewayAPIsDefinitionsGiveWayToThoseOfAChart(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const version = `"gateway.networking.k8s.io/bundle-version":"v1.6.3"`
 		rowsWant(t, c.Get(crdPath), "items.#", "10")
@@ -213,6 +220,8 @@ func TestTheGatewayAPIsDefinitionsGiveWayToThoseOfAChart(t *testing.T) {
 }
 
 func TestAnIngressLearnsWhatIsNotServed(t *testing.T) {
+	scale.Gate(t)
+
 	node := cluster.Config{Addons: []cluster.Addon{ingress.Addon(ingress.Config{})}}
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Node: node}},
 		func(t *testing.T, c *servertest.Cluster) {
@@ -237,6 +246,8 @@ func TestAnIngressLearnsWhatIsNotServed(t *testing.T) {
 }
 
 func TestAnIngressIsWarnedOfAReservedHost(t *testing.T) {
+	scale.Gate(t)
+
 	var gateways ingress.Config
 	gateways.Boundary.Owners = map[string][]string{"*.a.test": {"a"}, "b.test": {"b"}, "*.own.a.test": {"default"}}
 

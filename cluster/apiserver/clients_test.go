@@ -14,9 +14,12 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestPatchesAreAsLenientAsKubernetes(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const service, web = coreNS + "services/web", appsNS + "deployments/web"
 		c.Do("POST", coreNS+"services", "{metadata: {name: web}, spec: {ports: [{port: 80}]}}")
@@ -46,6 +49,8 @@ func TestPatchesAreAsLenientAsKubernetes(t *testing.T) {
 }
 
 func TestJSONPatchesAreBounded(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const path = coreNS + "configmaps/a"
 		raw := c.With("Content-Type", "application/json")
@@ -64,6 +69,8 @@ func TestJSONPatchesAreBounded(t *testing.T) {
 }
 
 func TestLargeAnswersAreCompressed(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const list = coreNS + "configmaps"
 		noise := make([]byte, 400<<10) // compressed, it is still more than a connection buffers
@@ -118,6 +125,8 @@ func TestLargeAnswersAreCompressed(t *testing.T) {
 }
 
 func TestContinueTokenExpiresInAnIdleStore(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		for _, name := range []string{"a", "b", "c"} {
 			c.Do("POST", leasesNS, "metadata: {name: "+name+"}")
@@ -155,6 +164,8 @@ func TestContinueTokenExpiresInAnIdleStore(t *testing.T) {
 }
 
 func TestFirstListThatReadsAheadHasEachObjectOnce(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		var want, got []string
 		for i := range 200 {

@@ -152,6 +152,8 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 }
 
 func TestConsoleAnswersWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := consoleConfig(3)
 	cfg.Server = func(cfg *apiserver.Config) { cfg.CutOffGrace = time.Hour }
 

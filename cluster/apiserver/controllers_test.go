@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -66,6 +67,8 @@ func TestOwnersFromAnotherClusterDeleteNothing(t *testing.T) {
 }
 
 func TestForegroundOrphanAndCycle(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		create := func(name, more string) servertest.Answer {
 			return c.Do("POST", leasesNS, "metadata: {name: "+name+", "+more+"}")
@@ -99,6 +102,8 @@ func TestForegroundOrphanAndCycle(t *testing.T) {
 }
 
 func TestNamespaceGoesWithItsContentsAcrossLeaders(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, all *servertest.Cluster) {
 			const shop = "/api/v1/namespaces/shop"
@@ -138,6 +143,8 @@ func TestNamespaceGoesWithItsContentsAcrossLeaders(t *testing.T) {
 }
 
 func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			const limit = coreNS + "resourcequotas/q"
@@ -206,6 +213,8 @@ func TestAQuotaGetsNoMistypedKeyAndKeepsOneThatItHas(t *testing.T) {
 }
 
 func TestNamespaceWaitsForThePodsOfARowThatIsNotServed(t *testing.T) {
+	scale.Gate(t)
+
 	owner := workload.Owner[int]{
 		Prefix: "/own/",
 		Set:    func(n int) (workload.Set, error) { return workload.Set{Replicas: n}, nil },

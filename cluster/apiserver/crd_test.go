@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -89,6 +90,8 @@ func getAsTable(c *servertest.Cluster, path string) servertest.Answer {
 }
 
 func TestCustomResourceFollowsItsSchema(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			expectMembers(t, c.Clients[2].Do("POST", crdPath, gizmoDefinition), "status.conditions.1.type=Established",
@@ -136,6 +139,8 @@ func TestCustomResourceFollowsItsSchema(t *testing.T) {
 }
 
 func TestCustomDefinitionIsValidated(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		for _, bad := range [][3]string{
 			{"plural: gizmos", "plural: others", "metadata.name"},
@@ -180,6 +185,8 @@ func TestCustomDefinitionIsValidated(t *testing.T) {
 }
 
 func TestCustomDefinitionGoesWithItsObjects(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", crdPath, gizmoDefinition)
 		watch := c.Send("GET", gizmosV1+"?watch=1", "")

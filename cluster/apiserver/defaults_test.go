@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -68,6 +69,8 @@ func TestAContainerThatAWebhookAddsGetsTheDefaults(t *testing.T) {
 }
 
 func TestDefaultsHoldAtOnceOnEachServer(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			c.SetLatency("n2", 5*time.Millisecond) // whichever server leads, some follower is behind the writer

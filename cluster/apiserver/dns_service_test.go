@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestKubeDNSLeadsToTheResolverUntilAUserTakesIt(t *testing.T) {
@@ -39,6 +40,8 @@ func TestKubeDNSLeadsToTheResolverUntilAUserTakesIt(t *testing.T) {
 }
 
 func TestSliceOfTheAPIHasItsName(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{Nodes: 3}, func(t *testing.T, l accessLab) {
 		const ofAPI = endpointSlices + "?labelSelector=kubernetes.io/service-name=kubernetes"
 		l.Await(endpointSlices+"/kubernetes", "endpoints.#", "3")

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -87,6 +88,8 @@ func reportDisk(t *testing.T, c *servertest.Cluster, change func(*workload.Volum
 }
 
 func TestProvisionerFindsItsNodesAndClaims(t *testing.T) {
+	scale.Gate(t)
+
 	runWithDriver(t, func(t *testing.T, c *servertest.Cluster) {
 		wantAt(t, c.Get(storageAt+"csinodes/w1"), "spec.drivers.0.nodeID", "id")
 		wantAt(t, c.Get(storageAt+"csinodes/w1"), "spec.drivers.0.allocatable.count", "3")
@@ -128,6 +131,8 @@ func TestProvisionerFindsItsNodesAndClaims(t *testing.T) {
 }
 
 func TestVolumeAttachmentDecidesWhenANodeHasItsVolume(t *testing.T) {
+	scale.Gate(t)
+
 	runWithDriver(t, func(t *testing.T, c *servertest.Cluster) {
 		provisionDisk(c)
 		if _, err := c.Node("w1").PersistentVolumes.Attach(t.Context(), "made", "w1", "id"); err != nil {
@@ -168,6 +173,8 @@ func TestVolumeAttachmentDecidesWhenANodeHasItsVolume(t *testing.T) {
 }
 
 func TestResizerLeavesTheFileSystemToTheNode(t *testing.T) {
+	scale.Gate(t)
+
 	runWithDriver(t, func(t *testing.T, c *servertest.Cluster) {
 		provisionDisk(c)
 		c.Do("MERGE", diskClaimAt, "spec: {resources: {requests: {storage: 2Mi}}}")
@@ -193,6 +200,8 @@ func TestResizerLeavesTheFileSystemToTheNode(t *testing.T) {
 }
 
 func TestCSIDriverSkipsAttachmentsAndGetsTokens(t *testing.T) {
+	scale.Gate(t)
+
 	runWithDriver(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Refused(http.StatusUnprocessableEntity, "between 600 and", "POST", storageAt+"csidrivers",
 			"{metadata: {name: disks}, spec: {tokenRequests: [{audience: a, expirationSeconds: 5}]}}")

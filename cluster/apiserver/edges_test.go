@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
@@ -63,6 +64,8 @@ func stallGizmoWatch(c *servertest.Cluster) io.ReadCloser {
 }
 
 func TestSlowWatchPrunesNothingByAnEarlierSchema(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		stallGizmoWatch(c).Close()
 		events := c.Send("GET", gizmosV1+"?watch=1", "").Body // it stalls before it looks for changes
@@ -80,6 +83,8 @@ func TestSlowWatchPrunesNothingByAnEarlierSchema(t *testing.T) {
 }
 
 func TestSlowWatchSeesObjectsGoWithTheirDefinition(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		events := stallGizmoWatch(c)
 		defer events.Close()
@@ -94,6 +99,8 @@ func TestSlowWatchSeesObjectsGoWithTheirDefinition(t *testing.T) {
 }
 
 func TestCloseDoesNotWaitForStalledClients(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		defer stallGizmoWatch(c).Close()
 		defer c.Send("GET", gizmosV1, "").Body.Close()

@@ -10,11 +10,14 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const endpointSlices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 
 func TestEndpointsFollowTheSelectorOnEveryServer(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			const ofWeb, web = endpointSlices + "?labelSelector=kubernetes.io/service-name=my-web",
@@ -72,6 +75,8 @@ func TestEndpointsOfClientsAreMirrored(t *testing.T) {
 }
 
 func TestServiceChangesBetweenSelectorAndEndpoints(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const mirrors = endpointSlices +
 			"?labelSelector=kubernetes.io/service-name=db,endpointslice.kubernetes.io/managed-by=clusterparts-endpoints"
@@ -95,6 +100,8 @@ func TestServiceChangesBetweenSelectorAndEndpoints(t *testing.T) {
 
 // TestARestoredSliceGetsNoTraffic restores a selector's slice, as Velero does, with the address of a pod of the past.
 func TestARestoredSliceGetsNoTraffic(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const (
 			ofDB       = endpointSlices + "?labelSelector=kubernetes.io/service-name=db"

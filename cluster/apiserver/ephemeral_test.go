@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -48,6 +49,8 @@ func TestEphemeralClaimsAreAdmittedAndOwned(t *testing.T) {
 }
 
 func TestEphemeralClaimWithoutItsOwnerReferenceIsKept(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		c.Do("POST", podsAt, "{metadata: {name: bare}, spec: {"+ephemeralSpec+"}}")
 		c.Await(podsAt+"/bare", "status.phase", "Running")

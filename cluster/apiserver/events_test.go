@@ -15,10 +15,13 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func TestEventsOfTheClusterNameTheirObjects(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			const space = "/api/v1/namespaces/shop"
@@ -54,6 +57,8 @@ func TestEventsOfTheClusterNameTheirObjects(t *testing.T) {
 }
 
 func TestEventsAreBoundedAndExpire(t *testing.T) {
+	scale.Gate(t)
+
 	slow := cluster.LocalConfig{Node: cluster.Config{Failover: time.Minute}} // fewer heartbeats in the hour
 	servertest.Run(t, servertest.Config{Cluster: slow}, func(t *testing.T, c *servertest.Cluster) {
 		store := c.Nodes()[0].Store

@@ -30,6 +30,8 @@ import (
 // The tables are in every_field_tables_test.go. A new field of k8s.io/api needs no entry to be tested. Under the race
 // detector, each commit writes one in four members of each object, and the nightly run writes all.
 func TestEveryFieldIsHonouredRefusedOrWarnedOf(t *testing.T) {
+	scale.Gate(t)
+
 	const batchNS = "/apis/batch/v1/namespaces/default/"
 	enumerations := readEnumerations(t)
 
@@ -66,6 +68,8 @@ func TestEveryFieldIsHonouredRefusedOrWarnedOf(t *testing.T) {
 }
 
 func TestTemplatesPassOnTheirMetadata(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		const metadata = "labels: {a: b}, annotations: {c: d}"
 		c.Do("POST", setsApps+"statefulsets", setManifest("apps/v1", "StatefulSet",

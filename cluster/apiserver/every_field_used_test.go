@@ -26,6 +26,8 @@ var onlyConverts = regexp.MustCompile(`(^|/)(manifest|validate|template_|pod_exp
 // A field that reaches a row must be used by something. The test knows fields only by their names, so it cannot judge a
 // field with a common name.
 func TestEveryFieldOfTheRowsIsUsed(t *testing.T) {
+	scale.Gate(t)
+
 	used := map[string]bool{}
 	for _, file := range parseRepository(t, func(path string) bool {
 		return !strings.HasSuffix(path, "_test.go") && !onlyConverts.MatchString(path)

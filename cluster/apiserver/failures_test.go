@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // exitStatus is the error of a container that has failed.
@@ -97,6 +98,8 @@ func wantText(t *testing.T, a servertest.Answer, texts ...string) {
 }
 
 func TestPodsThatNoNodeCanStartStayAndSayWhy(t *testing.T) {
+	scale.Gate(t)
+
 	const (
 		fine          = "containers: [{name: c, image: fine}]"
 		configError   = "CreateContainerConfigError"
@@ -181,6 +184,8 @@ func TestAFaultOfTheNodeStillMovesAPod(t *testing.T) {
 }
 
 func TestUsualFailuresAreInKubernetesWords(t *testing.T) {
+	scale.Gate(t)
+
 	runFailingPods(t, func(t *testing.T, c *servertest.Cluster) {
 		const jobs, job = "/apis/batch/v1/namespaces/default/jobs", `{metadata: {name: %s}, spec: {%s,
   template: {spec: {restartPolicy: Never, containers: [{name: c, image: %s}]}}}}`
@@ -241,6 +246,8 @@ func TestUsualFailuresAreInKubernetesWords(t *testing.T) {
 
 // Kubernetes' conformance test "Should recreate evicted statefulset" asks the same.
 func TestASetsPodWhoseHostPortIsTakenFailsAndComesAnew(t *testing.T) {
+	scale.Gate(t)
+
 	runFailingPods(t, func(t *testing.T, c *servertest.Cluster) {
 		const withPort = "containers: [{name: c, image: fine, ports: [{containerPort: 21017, hostPort: 21017}]}]"
 		c.Do("POST", podsAt, "{metadata: {name: first}, spec: {nodeName: n1, "+withPort+"}}")

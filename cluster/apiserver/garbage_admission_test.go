@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const withDeadOwner = `ownerReferences: [{apiVersion: v1, kind: Namespace, name: gone, uid: "1"}]`
@@ -32,6 +33,8 @@ func (m *mentionCounter) Write(line []byte) (int, error) {
 }
 
 func TestARefusedDeletionHoldsUpNoOtherGarbage(t *testing.T) {
+	scale.Gate(t)
+
 	var refusals atomic.Int32
 	var isPermitted atomic.Bool
 	log := &mentionCounter{text: "it is precious"}
@@ -116,6 +119,8 @@ func statefulSetWithClaims(replicas int, retention string) string {
 const smallClaimSpec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}"
 
 func TestARetentionPolicyPassesNoGuardOnDeletion(t *testing.T) {
+	scale.Gate(t)
+
 	const claims, sets = coreNS + "persistentvolumeclaims", appsNS + "statefulsets"
 	var isGuarded atomic.Bool
 	isGuarded.Store(true)
@@ -161,6 +166,8 @@ func TestARetentionPolicyPassesNoGuardOnDeletion(t *testing.T) {
 }
 
 func TestChangingATrustBundleNeedsAttest(t *testing.T) {
+	scale.Gate(t)
+
 	const bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles"
 	const bundle = bundles + "/shop.example:web:a"
 	const onBundles = "{verbs: ['*'], apiGroups: [certificates.k8s.io], resources: [clustertrustbundles]}"

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const readReports = "{verbs: [read], apiGroups: [example.com], resources: [reports], resourceNames: [a, team/*]}"
@@ -120,6 +121,8 @@ func TestHandlerHasTheLoginsAndRolesOfTheAPI(t *testing.T) {
 }
 
 func TestHandlerTakesLongUploadsUntilTheRoleIsLost(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Server: func(cfg *apiserver.Config) {
 		cfg.Handlers = []apiserver.PathHandler{reportsHandler()}
 	}}, func(t *testing.T, c *servertest.Cluster) {
@@ -164,6 +167,8 @@ func TestHandlerTakesLongUploadsUntilTheRoleIsLost(t *testing.T) {
 }
 
 func TestInvalidHandlersAreRefused(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		for _, try := range []struct {
 			field  string

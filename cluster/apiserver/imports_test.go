@@ -4,10 +4,14 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // The large libraries of Kubernetes register themselves all over a process, and can end it.
 func TestHeavyLibrariesStayInTheirPackages(t *testing.T) {
+	scale.Gate(t)
+
 	for pkg, forbidden := range map[string][]string{
 		".":          {"k8s.io/apiserver/", "k8s.io/client-go/rest", "github.com/google/cel-go/"},
 		"./apitest":  {"k8s.io/apiserver/", "k8s.io/client-go/kubernetes", "github.com/google/cel-go/"},

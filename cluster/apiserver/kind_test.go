@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -98,6 +99,8 @@ func TestKindOfATable(t *testing.T) {
 }
 
 func TestKindOfAnOwner(t *testing.T) {
+	scale.Gate(t)
+
 	const path = "/apis/game.example/v1/namespaces/default/matches"
 	owner := workload.Owner[gameRoom]{
 		Prefix: "/matches/",

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // kindsPath takes "apps/v1 deployments/web".
@@ -34,6 +35,8 @@ func kindsExpect(t *testing.T, a servertest.Answer, pairs ...string) {
 }
 
 func TestKindsHaveDefaultsAndRules(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		web := c.Do("POST", kindsPath("apps/v1 deployments"), `{metadata: {name: a}, spec: {selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: a}},
 			spec: {containers: [{name: a, image: "host:5000/a", ports: [{containerPort: 80}]}, {name: b, image: "b:1"}]}}}}`)
@@ -103,6 +106,8 @@ func TestApplyTellsPortsApartByProtocol(t *testing.T) {
 }
 
 func TestOpenAPIFollowsDefinitions(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const definitions, document = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
 			"/openapi/v3/apis/game.example/v1"
@@ -136,6 +141,8 @@ func TestOpenAPIFollowsDefinitions(t *testing.T) {
 }
 
 func TestPagesGoOnInThePresentAfterFiveMinutes(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		path := kindsPath("coordination.k8s.io/v1 leases")
 		c.Do("POST", path, `{metadata: {name: a}}`)

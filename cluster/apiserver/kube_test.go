@@ -55,6 +55,8 @@ type kubeStep struct {
 // The generator's comments name the corners that it avoids. A history ends at a step that differs for one of the causes
 // that kubeDifference.explain knows.
 func TestAsKube(t *testing.T) {
+	scale.Gate(t)
+
 	histories, steps := 0, 0
 	ended := map[string]int{}
 	for _, history := range readKubeHistories(t) {

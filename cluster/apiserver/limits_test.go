@@ -23,9 +23,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestWatchesEndWithoutMajority(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{Nodes: 3}, func(t *testing.T, l accessLab) {
 		c := l.logIn(apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)[0]
 		expectStreamToLast(c, 3*time.Second, 8*time.Second, func() { l.Partition("n3") })
@@ -53,6 +56,8 @@ func TestWatchesEndWithoutMajority(t *testing.T) {
 }
 
 func TestConnectionsOfStrangersAreBounded(t *testing.T) {
+	scale.Gate(t)
+
 	inAccessLab(t, cluster.LocalConfig{}, func(t *testing.T, l accessLab) {
 		users := l.logIn(apiserver.User{Name: "ann", Groups: []string{"system:masters"}}, time.Hour)
 		expectStreamToLast(users[0], 100*time.Second, 101*time.Second, func() {
@@ -108,6 +113,8 @@ func TestBodiesWithTooManyItemsAreRefused(t *testing.T) {
 }
 
 func TestServerRestartsOverQuota(t *testing.T) {
+	scale.Gate(t)
+
 	quota := int64(0)
 	local := cluster.LocalConfig{Node: cluster.Config{Tune: func(p *cluster.Parts) { p.Store.Quota = quota }}}
 	servertest.Run(t, servertest.Config{Cluster: local}, func(t *testing.T, c *servertest.Cluster) {

@@ -33,6 +33,8 @@ import (
 // Writes come from Go and from the API on three servers. Each of client-go's informers has its watches cut after a few
 // events, and resumes on another server.
 func TestInformersEndEqualToAList(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 			func(t *testing.T, c *servertest.Cluster) {

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const statefulWithClaim = `{metadata: {name: db}, spec: {replicas: 2, serviceName: db, selector: {matchLabels: {app: db}},
@@ -42,6 +43,8 @@ func wantPodsAtRest(c *servertest.Cluster, after string, want []string, wantCont
 }
 
 func TestRelabellingAPodKeepsItsServiceUp(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 2, ""))
 		before, _ := describePodsAtRest(c)
@@ -80,6 +83,8 @@ func TestAPodWithoutItsTemplateHashLeavesItsDeployment(t *testing.T) {
 }
 
 func TestASetAdoptsAgainAPodThatLosesItsReference(t *testing.T) {
+	scale.Gate(t)
+
 	for at, object := range setsOfEachKind("containers: [{name: c, image: i}]") {
 		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 			c.Do("POST", at, strings.Replace(object, "* * * * *'", "* * * * *', concurrencyPolicy: Forbid", 1))
@@ -110,6 +115,8 @@ func TestASetFromGoReleasesAPodWithoutItsLabel(t *testing.T) {
 }
 
 func TestNoSetAdoptsThePodOfAnotherControllerOrOfGo(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		operator := c.Do("POST", coreNS+"configmaps", "metadata: {name: operator}")
 		c.Do("POST", podsAt, fmt.Sprintf(`{metadata: {name: taken, labels: {app: web}, ownerReferences: [{apiVersion: v1,
@@ -132,6 +139,8 @@ func TestNoSetAdoptsThePodOfAnotherControllerOrOfGo(t *testing.T) {
 }
 
 func TestAStatefulSetIsReplacedOverItsPods(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
 		before, _ := describePodsAtRest(c)
@@ -149,6 +158,8 @@ func TestAStatefulSetIsReplacedOverItsPods(t *testing.T) {
 }
 
 func TestAClaimShowsTheStatefulSetThatItGoesWith(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const claim = coreNS + "persistentvolumeclaims/data-db-0"
 		set := c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
@@ -166,6 +177,8 @@ func TestAClaimShowsTheStatefulSetThatItGoesWith(t *testing.T) {
 }
 
 func TestAStatefulSetLeavesTheClaimsOfPodsThatItNeverHad(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const claims = coreNS + "persistentvolumeclaims"
 		for _, name := range []string{"data-db-1", "data-db-2"} {
@@ -183,6 +196,8 @@ func TestAStatefulSetLeavesTheClaimsOfPodsThatItNeverHad(t *testing.T) {
 }
 
 func TestADeploymentLeavesItsReplicaSetsAndTakesThemBack(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", appsNS+"deployments", setManifest("apps/v1", "Deployment", "replicas: 2, "+setsSelected))
 		c.Await(setsWeb, "status.readyReplicas", "2")
@@ -219,6 +234,8 @@ func TestADeploymentLeavesItsReplicaSetsAndTakesThemBack(t *testing.T) {
 }
 
 func TestACronJobLeavesItsJobs(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", setsBatch+"cronjobs", setsOfEachKind("containers: [{name: c, image: i}]")[setsBatch+"cronjobs"])
 		c.Await(podsAt, "items.0.status.phase", "Running")
@@ -232,6 +249,8 @@ func TestACronJobLeavesItsJobs(t *testing.T) {
 
 // TestARestoreRunsEachPodOnce does what Velero does: it creates pods, ReplicaSets and sets without their owners.
 func TestARestoreRunsEachPodOnce(t *testing.T) {
+	scale.Gate(t)
+
 	collections := []string{
 		podsAt, appsNS + "replicasets", appsNS + "controllerrevisions", appsNS + "daemonsets", appsNS + "deployments",
 		appsNS + "statefulsets",
@@ -274,6 +293,8 @@ func TestARestoreRunsEachPodOnce(t *testing.T) {
 }
 
 func TestADeploymentContinuesTheRevisionsOfAReplicaSet(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const revision = `metadata.annotations`
 		old := c.Do("POST", appsNS+"replicasets", `{metadata: {name: old, labels: {app: web},
@@ -294,6 +315,8 @@ func TestADeploymentContinuesTheRevisionsOfAReplicaSet(t *testing.T) {
 }
 
 func TestAPodWithASecondOwnerSurvivesItsSet(t *testing.T) {
+	scale.Gate(t)
+
 	for _, policy := range []string{"Foreground", "Background"} {
 		onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 			other := c.Do("POST", coreNS+"configmaps", "metadata: {name: other}")
@@ -335,6 +358,8 @@ func TestAnOwnerWaitsForADeletedObjectWithASecondOwner(t *testing.T) {
 }
 
 func TestAnOwnerDoesNotWaitForThePodThatReplacedItsDependent(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		other := c.Do("POST", coreNS+"configmaps", "metadata: {name: other}")
 		c.Do("POST", appsNS+"statefulsets", fmt.Sprintf(statefulWithClaim, "1Gi"))
@@ -349,6 +374,8 @@ func TestAnOwnerDoesNotWaitForThePodThatReplacedItsDependent(t *testing.T) {
 }
 
 func TestAFinalizerHoldsThePodOfASet(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		held := strings.Replace(plainDeployment("web", 1, ""), "{app: web}}, spec",
 			"{app: web}, finalizers: [a.example/f]}, spec", 1)
@@ -367,6 +394,8 @@ func TestAFinalizerHoldsThePodOfASet(t *testing.T) {
 }
 
 func TestTheReplicaSetsOfADeploymentCanBeLabelledAndDeleted(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 2, ""))
 		c.Await(setsWeb, "status.readyReplicas", "2")
@@ -394,6 +423,8 @@ func TestTheReplicaSetsOfADeploymentCanBeLabelledAndDeleted(t *testing.T) {
 }
 
 func TestAClientsControllerRevisionTakesThePlaceOfTheSetsOwn(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const revisions = appsNS + "controllerrevisions"
 		c.Do("POST", appsNS+"daemonsets", setManifest("apps/v1", "DaemonSet", setsSelected))
@@ -418,6 +449,8 @@ func TestAClientsControllerRevisionTakesThePlaceOfTheSetsOwn(t *testing.T) {
 
 // TestARestoredSetHasItsHistory restores two ControllerRevisions and then their set, as Velero does.
 func TestARestoredSetHasItsHistory(t *testing.T) {
+	scale.Gate(t)
+
 	const revisions = appsNS + "controllerrevisions"
 	for _, kind := range []string{"StatefulSet", "DaemonSet"} {
 		sets := appsNS + strings.ToLower(kind) + "s"
@@ -460,6 +493,8 @@ func TestARestoredSetHasItsHistory(t *testing.T) {
 }
 
 func TestASetLeavesItsRevisionsAndTakesThemBack(t *testing.T) {
+	scale.Gate(t)
+
 	const revisions = appsNS + "controllerrevisions"
 	for kind, spec := range map[string]string{
 		"StatefulSet": "replicas: 3, updateStrategy: {rollingUpdate: {partition: 2}}, " + setsSelected,
@@ -511,6 +546,8 @@ func TestASetLeavesItsRevisionsAndTakesThemBack(t *testing.T) {
 
 // Kubernetes' getStatefulSetRevisions takes the set's template for the current one if the status names none.
 func TestANewStatefulSetUsesItsTemplateBelowThePartition(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(_ *testing.T, c *servertest.Cluster) {
 		const sets = appsNS + "statefulsets"
 		set := setManifest("apps/v1", "StatefulSet", "updateStrategy: {rollingUpdate: {partition: 1}}, "+setsSelected)
@@ -527,6 +564,8 @@ func TestANewStatefulSetUsesItsTemplateBelowThePartition(t *testing.T) {
 }
 
 func TestASetWithAHugeHistoryLeavesItsNewestRevisions(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const sets = appsNS + "statefulsets"
 		c.Do("POST", sets, setManifest("apps/v1", "StatefulSet", "replicas: 0, "+setsSelected))

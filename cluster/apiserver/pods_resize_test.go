@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -185,6 +186,8 @@ func TestResizeKeepsToQuotasAndLimitRanges(t *testing.T) {
 }
 
 func TestARestartForAResizeTakesTheNewLimitIntoItsVariables(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(t *testing.T, l resizeLab) {
 		const at = podsAt + "/db-0"
 		l.Do("POST", "/apis/apps/v1/namespaces/default/statefulsets", `{metadata: {name: db}, spec: {selector: {matchLabels: {a: b}},
@@ -208,6 +211,8 @@ func TestARestartForAResizeTakesTheNewLimitIntoItsVariables(t *testing.T) {
 }
 
 func TestResizesHaveEvents(t *testing.T) {
+	scale.Gate(t)
+
 	inResizeLab(t, func(t *testing.T, l resizeLab) {
 		const at = podsAt + "/p"
 		const events = "/api/v1/events?fieldSelector=involvedObject.name=p,reason="

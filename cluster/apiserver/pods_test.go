@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -71,6 +72,8 @@ func postReadyPod(c *servertest.Cluster, meta, spec string) servertest.Answer {
 }
 
 func TestPodStatusTellsOfEachContainer(t *testing.T) {
+	scale.Gate(t)
+
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		const main = "status.containerStatuses.0."
 		made := c.Do("POST", podsAt, `{metadata: {name: a}, spec: {restartPolicy: Never, containers: [{name: c, image: succeeds,
@@ -105,6 +108,8 @@ func TestPodStatusTellsOfEachContainer(t *testing.T) {
 }
 
 func TestPodChangesWhereItIs(t *testing.T) {
+	scale.Gate(t)
+
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		for name, others := range map[string]string{"one": "", "two": ", {name: d, image: waits}"} {
 			at := podsAt + "/" + name
@@ -141,6 +146,8 @@ func TestPodChangesWhereItIs(t *testing.T) {
 }
 
 func TestPodDeletion(t *testing.T) {
+	scale.Gate(t)
+
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		const at, spec = podsAt + "/p", "containers: [{name: c, image: stubborn}]"
 		postReadyPod(c, "name: p", spec)
@@ -174,6 +181,8 @@ func TestPodDeletion(t *testing.T) {
 }
 
 func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
+	scale.Gate(t)
+
 	runScriptedPods(t, 3, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		selector, _ := clusterparts.NewSelector(clusterparts.Labels{"a": "b"})

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -40,6 +41,8 @@ func objectsWithPod(spec string) map[string]string {
 }
 
 func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			const refusal = `violates PodSecurity "baseline:latest": `
@@ -90,6 +93,8 @@ func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 }
 
 func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		warns := func(method, at, body string, texts ...string) {
 			t.Helper()

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -25,6 +26,8 @@ func failOn(t *testing.T, err error) {
 }
 
 func TestAPoolFromAManifest(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		n := c.Node("n1")
 		c.Do("POST", appsNS+"deployments", plainDeployment("web", 1, ""))
@@ -76,6 +79,8 @@ func TestAPoolFromAManifest(t *testing.T) {
 }
 
 func TestWritesKeepAPoolFromGoAndItsTakenPod(t *testing.T) {
+	scale.Gate(t)
+
 	var cfg servertest.Config
 	cfg.Cluster.Node.Probe = func(context.Context, cluster.Running) error { return nil }
 	cfg.Cluster.Node.Run = func(ctx context.Context, r cluster.Running) error {
@@ -137,6 +142,8 @@ func TestWritesKeepAPoolFromGoAndItsTakenPod(t *testing.T) {
 }
 
 func TestADeletionCostFromAClient(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		for kind, name := range map[string]string{"Deployment": "deployments", "ReplicaSet": "replicasets"} {
 			set, pods := appsNS+name+"/"+name, coreNS+"pods?labelSelector=app="+name

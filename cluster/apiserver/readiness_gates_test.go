@@ -59,6 +59,8 @@ func runWithProbe(t *testing.T, test func(t *testing.T, c *servertest.Cluster, f
 }
 
 func TestReadinessGatesSurviveTheReportsOfNodes(t *testing.T) {
+	scale.Gate(t)
+
 	runWithProbe(t, func(t *testing.T, c *servertest.Cluster, fails *atomic.Bool) {
 		for _, node := range []string{"n1", "w1"} {
 			c.Do("POST", coreNS+"services",
@@ -106,6 +108,8 @@ func TestReadinessGatesSurviveTheReportsOfNodes(t *testing.T) {
 }
 
 func TestAnOpenGateMakesNoPodOfASilentNodeReady(t *testing.T) {
+	scale.Gate(t)
+
 	runWithProbe(t, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
 		c.Do("POST", podsAt, `{metadata: {name: a, annotations: {`+workload.AnnotationStayOnNode+`: 'true'}},
   spec: {nodeName: w1, readinessGates: [{conditionType: `+balancerGate+`}], containers: [{name: a}]}}`)
@@ -146,6 +150,8 @@ func TestReadinessGatesHoldARolloutAndABudget(t *testing.T) {
 }
 
 func TestLargeDeploymentsRunOnAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	runWithProbe(t, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
 		count := scale.ForRace(5000, 500)
 

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -39,6 +40,8 @@ func rowsMust[T any](value T, err error) T {
 }
 
 func TestAppliedRowsShowAndCanBeChanged(t *testing.T) {
+	scale.Gate(t)
+
 	const rbac, roleRef = "rbac.authorization.k8s.io/v1",
 		"roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: x}"
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
@@ -104,6 +107,8 @@ func TestAppliedRowsShowAndCanBeChanged(t *testing.T) {
 }
 
 func TestWritesKeepWhatOnlyTheOtherSideCanSay(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		n, ctx, claim := c.Nodes()[0], t.Context(), rowsCore+"persistentvolumeclaims/x"
 		rowsMust(n.Store.Put(ctx, "/app/x", nil))
@@ -165,6 +170,8 @@ func TestWritesKeepWhatOnlyTheOtherSideCanSay(t *testing.T) {
 }
 
 func TestSecretsOfTheAPIAreNeverStoredInClear(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const value = "open-sesame!"
 		n, encoded := c.Nodes()[0], base64.StdEncoding.EncodeToString([]byte(value))
@@ -204,6 +211,8 @@ func TestSecretsOfTheAPIAreNeverStoredInClear(t *testing.T) {
 }
 
 func TestServicesChangeTheirTypeAndTakeAStatus(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const web = rowsCore + "services/web"
 		row := func() clusterparts.Service {
@@ -239,6 +248,8 @@ func TestServicesChangeTheirTypeAndTakeAStatus(t *testing.T) {
 }
 
 func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const volumes, claims = "/api/v1/persistentvolumes", rowsCore + "persistentvolumeclaims"
 		made := c.Do("POST", volumes,

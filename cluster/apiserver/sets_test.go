@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -98,6 +99,8 @@ func undoRollout(c *servertest.Cluster, revision string) appsv1.ReplicaSet {
 }
 
 func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		made := c.Do("POST", setsApps+"deployments",
 			setManifest("apps/v1", "Deployment", "replicas: 2, progressDeadlineSeconds: 20, "+setsSelected))
@@ -136,6 +139,8 @@ func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 }
 
 func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		pod := workload.Pod{
 			Command:   []string{"web"},
@@ -186,6 +191,8 @@ func TestASetFromGoKeepsWhatAManifestCannotSay(t *testing.T) {
 }
 
 func TestSetThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", setsSelected))
 		putGoSet(t, node, workload.Set{Pod: workload.Pod{Image: "a"}, Replicas: 2})
@@ -201,6 +208,8 @@ func TestSetThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
 }
 
 func TestTemplateThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
+	scale.Gate(t)
+
 	for kind, other := range map[string]struct{ resource, members string }{
 		"Deployment": {"replicasets", "kind: ReplicaSet, spec: {replicas: 0, " +
 			strings.ReplaceAll(setsSelected, "app: web", "app: other") + "}"},
@@ -228,6 +237,8 @@ func TestTemplateThatWasHiddenHasOneVersionInWatchesAndLists(t *testing.T) {
 }
 
 func TestEachKindOfSetFromGoCanBeEdited(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		for path, s := range map[string]workload.Set{
 			setsApps + "deployments/web":  {Strategy: workload.Recreate, Pod: workload.Pod{Readiness: &workload.Probe{}}},
@@ -248,6 +259,8 @@ func TestEachKindOfSetFromGoCanBeEdited(t *testing.T) {
 }
 
 func TestScalingAnAppliedManifestReplacesNoPod(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		spec := strings.Replace(setsSelected, "containers:", "laterField: 1, containers:", 1)
 		if _, _, err := node.Apply(t.Context(), []byte(setManifest("apps/v1", "Deployment", spec))); err != nil {
@@ -260,6 +273,8 @@ func TestScalingAnAppliedManifestReplacesNoPod(t *testing.T) {
 }
 
 func TestSetsGoBackToAControllerRevision(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		const revisions = setsApps + "controllerrevisions"
 		for kind, ready := range map[string]string{
@@ -282,6 +297,8 @@ func TestSetsGoBackToAControllerRevision(t *testing.T) {
 }
 
 func TestTheClusterCorrectsASetsStatusAndKeepsOtherConditions(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		const path = "/api/v1/namespaces/default/replicationcontrollers"
 		c.Do("POST", path, setManifest("v1", "ReplicationController", setsTemplate))
@@ -294,6 +311,8 @@ func TestTheClusterCorrectsASetsStatusAndKeepsOtherConditions(t *testing.T) {
 }
 
 func TestASetThatIsBeingDeletedMakesNoPods(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		expectPods := func(n int) []workload.Pod {
 			t.Helper()
@@ -322,6 +341,8 @@ func TestASetThatIsBeingDeletedMakesNoPods(t *testing.T) {
 }
 
 func TestJobsEndAsTheirPoliciesSay(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		onExit := func(action string) string {
 			return "podFailurePolicy: {rules: [{action: " + action + ", onExitCodes: {operator: NotIn, values: [42]}}]}"
@@ -354,6 +375,8 @@ func TestJobsEndAsTheirPoliciesSay(t *testing.T) {
 }
 
 func TestACronJobOwnsItsJobs(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		c.Do("POST", setsBatch+"cronjobs", setManifest("batch/v1",
 			"CronJob", "schedule: '* * * * *', jobTemplate: {metadata: {labels: {a: b}}, spec: {"+setsJob+"}}"))
@@ -369,6 +392,8 @@ func TestACronJobOwnsItsJobs(t *testing.T) {
 }
 
 func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		const autoscalers, budgets = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers",
 			"/apis/policy/v1/namespaces/default/poddisruptionbudgets"
@@ -410,6 +435,8 @@ func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
 }
 
 func TestTheClaimsOfAStatefulSetKeepItsLabels(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		const claims = "/api/v1/namespaces/default/persistentvolumeclaims?labelSelector=app=web,a=b"
 		c.Do("POST", setsApps+"statefulsets", setManifest("apps/v1", "StatefulSet", "replicas: 2, "+setsSelected+

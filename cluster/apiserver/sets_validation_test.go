@@ -11,9 +11,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestOnlyAClusterOfContainersNeedsImages(t *testing.T) {
+	scale.Gate(t)
+
 	wait := func(ctx context.Context, _ cluster.Running) error {
 		<-ctx.Done()
 		return nil
@@ -45,6 +48,8 @@ func TestOnlyAClusterOfContainersNeedsImages(t *testing.T) {
 }
 
 func TestAStoredSetWithAFaultIsScaledAndGetsItsPods(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		faulty := strings.NewReplacer("containers:", "tolerations: [{key: 'a b'}], containers:",
 			"{name: web}", "{name: web, annotations: {"+workload.AnnotationAdmitPods+": 'true'}}")
@@ -96,6 +101,8 @@ func TestWritesThatWouldSilentlyDoLessAreRefused(t *testing.T) {
 }
 
 func TestSetsWithLongNames(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, node *cluster.Node) {
 		for _, kind := range []string{"Deployment", "DaemonSet"} {
 			for _, name := range []string{strings.Repeat("a", 100), strings.Repeat("a.", 126) + "a"} {

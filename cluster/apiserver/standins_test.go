@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // createWithStandIns expects a warning, and an object that does not show how it is stored.
@@ -31,6 +32,8 @@ func createWithStandIns(t *testing.T, c *servertest.Cluster, list, object string
 }
 
 func TestPodsWithStandIns(t *testing.T) {
+	scale.Gate(t)
+
 	volume := func(source string) string {
 		return "containers: [{name: a, image: a, volumeMounts: [{name: v, mountPath: /v, readOnly: true}]}], " +
 			"volumes: [{name: v, " + source + "}]"
@@ -92,6 +95,8 @@ func TestPodsWithStandIns(t *testing.T) {
 }
 
 func TestAnAutoscalerWithStandInsScalesNothing(t *testing.T) {
+	scale.Gate(t)
+
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		const list = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers"
 		c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", setsSelected))
@@ -108,6 +113,8 @@ func TestAnAutoscalerWithStandInsScalesNothing(t *testing.T) {
 }
 
 func TestVolumesWithStandIns(t *testing.T) {
+	scale.Gate(t)
+
 	const (
 		volumes = "/api/v1/persistentvolumes"
 		claims  = "/api/v1/namespaces/default/persistentvolumeclaims"
@@ -164,6 +171,8 @@ func TestWhatKubernetesLetsAClientLeaveEmpty(t *testing.T) {
 }
 
 func TestAdmissionChangesAJobWithStandIns(t *testing.T) {
+	scale.Gate(t)
+
 	addSidecar := func(_ context.Context, a *apiserver.Admission) error {
 		if a.Resource == "jobs" && a.Operation == "CREATE" {
 			spec := kube.Field[map[string]any](&kube.Object{Object: a.Object}, "spec", "template", "spec")

@@ -30,6 +30,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const talkerPath = "/api/v1/namespaces/default/pods/talker"
@@ -166,6 +167,8 @@ func expectMessages(t *testing.T, conn *websocket.Conn, want string) {
 }
 
 func TestStreamOfLog(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, new(talker).config(), func(t *testing.T, c *servertest.Cluster) {
 		startTalker(c)
 		for query, want := range map[string]string{
@@ -221,6 +224,8 @@ func TestStreamsOfOlderWebSockets(t *testing.T) {
 }
 
 func TestStreamsEndWithTheirClientOrServer(t *testing.T) {
+	scale.Gate(t)
+
 	var pod talker
 	servertest.Run(t, pod.config(), func(t *testing.T, c *servertest.Cluster) {
 		startTalker(c)
@@ -303,6 +308,8 @@ func TestStreamsAreGuarded(t *testing.T) {
 }
 
 func TestStreamThroughProxy(t *testing.T) {
+	scale.Gate(t)
+
 	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		cfg := new(talker).config()
 		cfg.Cluster.Node.PodNetwork.Mode = mode
@@ -383,6 +390,8 @@ func (s *oneTerminalSize) Next() *remotecommand.TerminalSize {
 }
 
 func TestStreamsWithClientGo(t *testing.T) {
+	scale.Gate(t)
+
 	c := servertest.Start(t, new(talker).config())
 	startTalker(c)
 

@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestWritesAreConditional(t *testing.T) {
@@ -172,6 +173,8 @@ func TestPagesAreOfOneRevisionOnAnyServer(t *testing.T) {
 }
 
 func TestWatchResumesWithinATransaction(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		from := c.Get(coreNS + "pods").GetResourceVersion()
 		c.Do("POST", appsNS+"deployments", plainDeployment("many", 20, ""))
@@ -189,6 +192,8 @@ func TestWatchResumesWithinATransaction(t *testing.T) {
 }
 
 func TestStalledWatchHoldsUpNobody(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const path = coreNS + "configmaps?labelSelector=big"
 		stalled := c.Send("GET", path+"&watch=1", "")
@@ -218,6 +223,8 @@ func TestStalledWatchHoldsUpNobody(t *testing.T) {
 }
 
 func TestServerWithoutMajorityServesOnlyWhatMayBeStale(t *testing.T) {
+	scale.Gate(t)
+
 	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}},
 		func(t *testing.T, c *servertest.Cluster) {
 			c.Do("POST", leasesNS, "metadata: {name: a}")

@@ -27,6 +27,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -213,6 +214,8 @@ func TestWebhookInAPodGuardsSubresources(t *testing.T) {
 }
 
 func TestWebhooksSeeTheDeletionsOfControllers(t *testing.T) {
+	scale.Gate(t)
+
 	const team, teamMaps = "/api/v1/namespaces/team", "/api/v1/namespaces/team/configmaps"
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
 		var users sync.Map
@@ -249,6 +252,8 @@ func TestWebhooksSeeTheDeletionsOfControllers(t *testing.T) {
 }
 
 func TestARefusedWriteOfTheGarbageCollectorIsAnEventOnceForEachReason(t *testing.T) {
+	scale.Gate(t)
+
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
 		onUpdates := strings.Replace(hookOnMaps, `["*"]`, "[UPDATE]", 1)
 		refuseUpdates := func(name string) {
@@ -278,6 +283,8 @@ func TestARefusedWriteOfTheGarbageCollectorIsAnEventOnceForEachReason(t *testing
 }
 
 func TestWebhookFailures(t *testing.T) {
+	scale.Gate(t)
+
 	runWithHooks(t, func(t *testing.T, c *servertest.Cluster, hooks *hookServer) {
 		hooks.answer("slow", func(servertest.Answer) hookAnswer {
 			time.Sleep(3 * time.Second)

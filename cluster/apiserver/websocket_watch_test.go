@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // dialWatch returns the status of the handshake, and a connection only with 101.
@@ -160,6 +161,8 @@ func TestWebSocketWatchIsGuarded(t *testing.T) {
 }
 
 func TestWebSocketWatchEndsWithEitherSide(t *testing.T) {
+	scale.Gate(t)
+
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const watch = coreNS + "configmaps?watch=true&labelSelector=big"
 		expectStreams := func(want int, when string) {

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -34,6 +35,8 @@ func (s *site) expectLocked(name string, saved, key []byte) {
 }
 
 func TestRestoreOnANewMachineTriesTheKeyFirst(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found()
 		token := s.token(n1, cluster.WorkerRole)
@@ -51,6 +54,8 @@ func TestRestoreOnANewMachineTriesTheKeyFirst(t *testing.T) {
 }
 
 func TestRestoreOnAMachineThatHadAClusterOfItsOwn(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found()
 		token := s.token(n1, cluster.WorkerRole)
@@ -99,6 +104,8 @@ func TestRestoreWithoutSecretsKeepsAllElse(t *testing.T) {
 }
 
 func TestRestoreRefusesBadInput(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found()
 		s.open("w1", s.token(n1, cluster.WorkerRole), "n1")
@@ -129,6 +136,8 @@ func TestRestoreRefusesBadInput(t *testing.T) {
 }
 
 func TestKeyOfAFormerServerOpensNoBackupAfterARotation(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found("n2", "n3")
 		stolen := s.keyOf("n3")
@@ -163,6 +172,8 @@ func (s *site) inspect(name string) backup.Recovered {
 }
 
 func TestRecoverMakesTheSurvivorTheOnlyServer(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found("n2", "n3")
 		worker := s.open("w1", s.token(n1, cluster.WorkerRole), "n1")
@@ -207,6 +218,8 @@ func TestRecoverMakesTheSurvivorTheOnlyServer(t *testing.T) {
 }
 
 func TestRecoverGoesOnAfterAnInterruption(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		s.found("n2")
 		s.close("n1", "n2")
@@ -230,6 +243,8 @@ func TestRecoverGoesOnAfterAnInterruption(t *testing.T) {
 }
 
 func TestBackupOfAStoppedServerRestores(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		s.found("n2")
 		s.close("n1", "n2")

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -36,6 +37,8 @@ func (s *site) expectFiles(want ...string) {
 }
 
 func TestScheduleKeepsTheNewestBackupsAcrossRestarts(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		// These are another server's, the operator's, and one from a clock that was wrong.
 		others := []string{"n1-20990101T000000Z.backup", "n1-a-19990101T000000Z.backup", "n1-mine.backup"}
@@ -71,6 +74,8 @@ func TestScheduleKeepsTheNewestBackupsAcrossRestarts(t *testing.T) {
 }
 
 func TestFailedBackupIsReportedAndRepeated(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		s.check(os.WriteFile(s.path("shared"), nil, 0o600))
 		s.addons = []cluster.Addon{backup.Addon(backup.Schedule{Dir: s.path("shared")})}

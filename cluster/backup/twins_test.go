@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -51,6 +52,8 @@ func (s *site) followRestore(join ...string) *cluster.Node {
 }
 
 func TestAWorkerStaysWhileAServerOfItsOwnClusterAnswers(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found("n2", "n3")
 		worker := s.open("w1", s.token(n1, cluster.WorkerRole), "n1")
@@ -89,6 +92,8 @@ func TestAWorkerStaysWhileAServerOfItsOwnClusterAnswers(t *testing.T) {
 }
 
 func TestAWorkerDoesNotReturnToAClusterThatItHasLeft(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		n1 := s.found("n2", "n3")
 		s.open("w1", s.token(n1, cluster.WorkerRole), "n1")

@@ -7,11 +7,14 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"golang.org/x/sys/unix"
 )
 
 func TestTerminationMessageAndSysctls(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", "cat /proc/sys/kernel/shm_rmid_forced > /dev/termination-log", workload.Pod{
@@ -24,6 +27,8 @@ func TestTerminationMessageAndSysctls(t *testing.T) {
 }
 
 func TestContainerForDebugging(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", idle, workload.Pod{})
@@ -43,6 +48,8 @@ func TestContainerForDebugging(t *testing.T) {
 }
 
 func TestDebugContainerRunsAtMostOnce(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", "exec sleep 3603", workload.Pod{Restart: workload.Always, Grace: time.Millisecond})

@@ -151,6 +151,8 @@ func (p commandPod) removeCommands() {
 }
 
 func TestCommandHasItsVariablesDirectoryAndUser(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{Env: map[string]string{"KEPT": "kept", "WORD": "old"}})
@@ -214,6 +216,8 @@ func (p commandPod) checkUsers() {
 }
 
 func TestContainersKeepTheRulesOfSessions(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		sessiontest.Check(m.ctx(), m.T, m.putCommandPod("a", workload.Pod{}).calls())
@@ -221,6 +225,8 @@ func TestContainersKeepTheRulesOfSessions(t *testing.T) {
 }
 
 func TestCommandsInAUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.useUserNamespaces(1)
 		m.start()
@@ -233,6 +239,8 @@ func TestCommandsInAUserNamespace(t *testing.T) {
 }
 
 func TestStartedCommands(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{})
@@ -343,6 +351,8 @@ func (p commandPod) checkSignals() {
 }
 
 func TestCommandsAndTheirOutputAreBounded(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{})
@@ -386,6 +396,8 @@ func TestCommandsOutputCountsForThePodsDisk(t *testing.T) {
 }
 
 func TestFullDiskBlocksNoCommand(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.require(!userns.Current().Nested, "root")
 	m.mountOver(m.Runtime.Dir, "-t", "tmpfs", "-o", "size=8m", "tmpfs")
@@ -405,6 +417,8 @@ func TestFullDiskBlocksNoCommand(t *testing.T) {
 }
 
 func TestOldKeeperRunsCommandsAndStartsNone(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.env = []string{oldKeeperEnv + "=1"}
 	m.start()
@@ -415,6 +429,8 @@ func TestOldKeeperRunsCommandsAndStartsNone(t *testing.T) {
 }
 
 func TestReapOrphans(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		guards := workload.Security{ReadOnlyRoot: true, NoNewPrivileges: true, DropCapabilities: []string{"ALL"}}

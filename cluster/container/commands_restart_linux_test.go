@@ -9,10 +9,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestCommandOutlivesTheNodesProgram(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{})
@@ -41,6 +44,8 @@ func TestCommandOutlivesTheNodesProgram(t *testing.T) {
 
 // With -pods it tries each trap, and otherwise some.
 func TestCommandKilledAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	ofRun := []string{"node command described", "runtime exec", "command spawned", "command started"}
 	ofStart := slices.Concat(ofRun, []string{
 		"command planned", "command recorded", "command followed", "command ended", "command concluded",
@@ -148,6 +153,8 @@ func (p commandPod) startThrough(at trap) {
 }
 
 func TestCommandsLeaveNoDescriptor(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.env = []string{"GOGC=off"} // or finalizers would close what is left
 		m.start()

@@ -11,9 +11,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/runner/runnertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestContract(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		rt := must(container.Open(m.Runtime))
 		m.Cleanup(func() { check(rt.Close()) })
@@ -33,6 +36,8 @@ func TestContract(t *testing.T) {
 }
 
 func TestPodsOnANode(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		m.ok(m.Secrets.Put(m.ctx(), "default/db", cluster.Secret{Data: map[string][]byte{"PW": []byte("hidden")}}))
@@ -119,6 +124,8 @@ func TestPodsOnANode(t *testing.T) {
 }
 
 func TestClaimKeepsItsFiles(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -74,6 +75,8 @@ func (m *machine) awaitAmount(resource string, want int64) {
 }
 
 func TestPodGetsItsDeviceAndNoOther(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.offerFuse()
 		m.start()
@@ -106,6 +109,8 @@ func TestPodGetsItsDeviceAndNoOther(t *testing.T) {
 }
 
 func TestDevicesOfAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.offerFuse()
 	m.Runtime.Devices = new(device.Inventory)
@@ -148,6 +153,8 @@ func TestDeviceInAUserNamespace(t *testing.T) {
 }
 
 func TestDevicesAreKeptAcrossRestarts(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.offerFuse()
 		m.start()
@@ -178,6 +185,8 @@ func TestDevicesAreKeptAcrossRestarts(t *testing.T) {
 }
 
 func TestDeviceFromACDIFile(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.offerFuse()
 		m.start()

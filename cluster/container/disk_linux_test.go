@@ -24,6 +24,8 @@ func isEvictedWith(text string) func(workload.PodStatus) bool {
 
 // TestBadNeighbours has the plain ways over a limit.
 func TestDeletedFilesCountAndHardLinksCountOnce(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits() && !userns.Current().Nested, "root and a cgroup")
 		m.start()
@@ -51,6 +53,8 @@ func TestDeletedFilesCountAndHardLinksCountOnce(t *testing.T) {
 }
 
 func TestCauseGoesWhenTheContainersHaveADiskOfTheirOwn(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root")
 		m.mountOver(m.Runtime.Dir, "-t", "tmpfs", "-o", "size=64m,nr_inodes=3000", "tmpfs")
@@ -78,6 +82,8 @@ func TestCauseGoesWhenTheContainersHaveADiskOfTheirOwn(t *testing.T) {
 }
 
 func TestPublishedLogCountsAndIsFreedOnItsOwnDisk(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root")
 		m.Runtime.LogDir = m.Dir + "/log"

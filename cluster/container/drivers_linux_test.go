@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -21,6 +22,8 @@ func (m *machine) mountShared(name string) (dir string, unmount func()) {
 }
 
 func TestPodOfADriverStarts(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root, whose containers alone share mounts with the machine")
 		mounts, unmount := m.mountShared("mounts")
@@ -62,6 +65,8 @@ func TestPodOfADriverStarts(t *testing.T) {
 }
 
 func TestBidirectionalDevGetsNoMountsOfTheContainer(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root, whose containers alone share mounts with the machine")
 		dev, unmount := m.mountShared("dev") // it stands for the machine's /dev
@@ -80,6 +85,8 @@ func TestBidirectionalDevGetsNoMountsOfTheContainer(t *testing.T) {
 }
 
 func TestUnsafeSysctlsThatTheNodeAllows(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useNamespaces()
 	m.Runtime.UnsafeSysctls = []string{"net.core.somaxconn", "kernel.msg*"}

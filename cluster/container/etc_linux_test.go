@@ -7,9 +7,12 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestServicesHaveNamesWithoutDNS(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	labels := clusterparts.Labels{"app": "web"}
@@ -26,6 +29,8 @@ func TestServicesHaveNamesWithoutDNS(t *testing.T) {
 }
 
 func TestDNSPoliciesOfContainers(t *testing.T) {
+	scale.Gate(t)
+
 	const (
 		ofMachine = "nameserver 192.0.2.53\nsearch corp.test\n"
 		ofCluster = "nameserver 169.254.53.53\n" +

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -68,6 +69,8 @@ func exitCode(err error) int {
 }
 
 func TestExec(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", idle, workload.Pod{
@@ -112,6 +115,8 @@ func TestExec(t *testing.T) {
 }
 
 func TestExecEndsWithItsProcess(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", idle, workload.Pod{})
@@ -164,6 +169,8 @@ func TestStdinOnceEndsWithTheFirstInput(t *testing.T) {
 }
 
 func TestAttach(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		const script = `while read word && [ $word != end ]; do echo "<$word>"; echo "[$word]" >&2; done; stty size; exit 5`
@@ -207,6 +214,8 @@ func TestAttach(t *testing.T) {
 
 // The node's next program reads the Secret anew, while the container has what it was started with.
 func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	set := func(value string) {
@@ -233,6 +242,8 @@ func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
 
 // It only compares inodes, so that a failure leaves the machine's null device as it is.
 func TestNoStreamIsTheMachinesNullDevice(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		var null unix.Stat_t
 		check(unix.Stat(os.DevNull, &null))

@@ -92,6 +92,8 @@ func withThreeVolumes(p workload.Pod) workload.Pod {
 }
 
 func TestFilesGoInAndOut(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		f := m.startForFiles("", withThreeVolumes(workload.Pod{}))
 		for _, dir := range []string{"/new/dir", "/disk", "/memory", "/dev/shm", "/shared"} {
@@ -124,6 +126,8 @@ func TestFilesGoInAndOut(t *testing.T) {
 }
 
 func TestFilesStayWithinTheContainer(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		outside := m.Dir + "/outside"
 		check(os.WriteFile(outside, []byte("the node's"), 0o666))
@@ -168,6 +172,8 @@ func TestFilesStayWithinTheContainer(t *testing.T) {
 }
 
 func TestFilesHaveTheUsersRights(t *testing.T) {
+	scale.Gate(t)
+
 	for _, mapsUsers := range []bool{false, true} {
 		t.Run(fmt.Sprint("userns=", mapsUsers), func(t *testing.T) {
 			m := newMachine(t, "crun")
@@ -200,6 +206,8 @@ func TestFilesHaveTheUsersRights(t *testing.T) {
 }
 
 func TestRootOfAUserNamespaceHasNoRightsToTheNodesFiles(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useUserNamespaces(1)
 
@@ -223,6 +231,8 @@ func TestRootOfAUserNamespaceHasNoRightsToTheNodesFiles(t *testing.T) {
 }
 
 func TestFilesInMemoryCountInThePodsCgroup(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		f := m.startForFiles("", withThreeVolumes(workload.Pod{Limits: map[string]int64{"memory": 32 << 20}}))
@@ -239,6 +249,8 @@ func TestFilesInMemoryCountInThePodsCgroup(t *testing.T) {
 }
 
 func TestFilesOfABrokenCallAreTakenBack(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.startForFiles("", workload.Pod{})
 		for _, victim := range []string{"call", "node", "container"} {
@@ -272,6 +284,8 @@ func TestFilesOfABrokenCallAreTakenBack(t *testing.T) {
 }
 
 func TestStalledDownloadKeepsNoMountOfItsPod(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	f := m.startForFiles("truncate -s 500M /large", workload.Pod{})
 	mounts := strings.TrimSpace(m.exec("a", "readlink /proc/self/ns/mnt"))
@@ -295,6 +309,8 @@ func TestStalledDownloadKeepsNoMountOfItsPod(t *testing.T) {
 }
 
 func TestContainerHasAtMost32CallsForFiles(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	f := m.startForFiles("truncate -s 500M /large", workload.Pod{})
 
@@ -364,6 +380,8 @@ func (m *machine) springTrap(at trap, call func(context.Context) error) error {
 }
 
 func TestCopyKilledAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root, whose next program and keeper can reach the container")
 		f := m.startForFiles("", workload.Pod{})

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // ticking is the beginning of a script that makes the file "ticks" grow for as long as it runs.
@@ -50,6 +51,8 @@ func (m *machine) wantThawed() {
 }
 
 func TestPauseFreezesEachCgroupOfThePod(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		f := m.startForFiles("trap 'touch /shared/stopped; exit' TERM;"+ticking(), workload.Pod{
@@ -90,6 +93,8 @@ func TestPauseFreezesEachCgroupOfThePod(t *testing.T) {
 }
 
 func TestPausedCgroupIsKilled(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		m.startForFiles(ticking(), workload.Pod{AtMostOne: true})
@@ -114,6 +119,8 @@ func TestPausedCgroupIsKilled(t *testing.T) {
 
 // Without cgroups, as for most ordinary users, the lack of a freezer is the first reason.
 func TestPauseIsRefusedUnderAnOldKeeper(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.env = []string{oldKeeperEnv + "=1"}
 	f := m.startForFiles(ticking(), workload.Pod{})
@@ -125,6 +132,8 @@ func TestPauseIsRefusedUnderAnOldKeeper(t *testing.T) {
 }
 
 func TestPauseKilledAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		m.startForFiles(ticking(), workload.Pod{})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -20,6 +21,8 @@ func mounting(v workload.Volume, mounts ...workload.Mount) workload.Pod {
 }
 
 func TestImageVolumeHasTheImagesFiles(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.load(archiveOf("model:1", "",
 			tarOf(map[string][]byte{"data/weights": []byte("heavy\n"), "data/old": nil}),
@@ -50,6 +53,8 @@ func TestImageVolumeHasTheImagesFiles(t *testing.T) {
 }
 
 func TestImageVolumeIsPrivateAndStaysWhileItsPodDoes(t *testing.T) {
+	scale.Gate(t)
+
 	m, o := newMachine(t, "crun"), newOrigin(t)
 	close(o.open)
 	m.start()
@@ -90,6 +95,8 @@ func TestEarlierKeeperRefusesAnImageVolume(t *testing.T) {
 }
 
 func TestReplicasOnANodeMakeOnePull(t *testing.T) {
+	scale.Gate(t)
+
 	m, o := newMachine(t, "crun"), newOrigin(t)
 	m.start()
 	p := workload.Pod{Image: o.host + "/app:1", PullSecrets: m.logIn(o)}
@@ -116,6 +123,8 @@ func TestReplicasOnANodeMakeOnePull(t *testing.T) {
 }
 
 func TestImageVolumeBelongsToTheRootOfAUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useUserNamespaces(1)
 	m.load(archiveOf("model:1", "", tarOf(map[string][]byte{"weights": nil})))

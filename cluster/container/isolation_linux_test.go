@@ -17,10 +17,13 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestHostIPCSharesTheNamespaceButNoFilesOrSysctls(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		check(os.WriteFile("/dev/shm/of-the-machine", nil, 0o644))
@@ -45,6 +48,8 @@ func TestHostIPCSharesTheNamespaceButNoFilesOrSysctls(t *testing.T) {
 }
 
 func TestContainerReachesNothingOfTheNode(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.ok(m.Secrets.Put(m.ctx(), "default/db", cluster.Secret{
@@ -111,6 +116,8 @@ func TestContainerReachesNothingOfTheNode(t *testing.T) {
 }
 
 func TestEachRunHasACleanRoot(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		var files syscall.Rlimit
 		check(syscall.Getrlimit(unix.RLIMIT_NOFILE, &files))
@@ -133,6 +140,8 @@ func TestEachRunHasACleanRoot(t *testing.T) {
 }
 
 func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		var layers [][]byte
 		for i := range 127 {
@@ -172,6 +181,8 @@ func TestImagesOf128LayersAndWithOddAccounts(t *testing.T) {
 }
 
 func TestOOMKilledComesFromTheCgroup(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()
@@ -203,6 +214,8 @@ func TestOOMKilledComesFromTheCgroup(t *testing.T) {
 }
 
 func TestLimitsHoldOrAreNamed(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", idle, workload.Pod{
@@ -228,6 +241,8 @@ func TestLimitsHoldOrAreNamed(t *testing.T) {
 }
 
 func TestUsageComesFromTheCgroup(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", "dd if=/dev/zero of=/dev/shm/held bs=1M count=16; touch /shared/holds; while :; do :; done",
@@ -290,6 +305,8 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 }
 
 func TestStatusNamesThePackageToInstall(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		program, bin := m.Runtime.Program, m.Dir+"/bin"
 		check(os.Mkdir(bin, 0o755))
@@ -308,6 +325,8 @@ func TestStatusNamesThePackageToInstall(t *testing.T) {
 }
 
 func TestFailedStartLeavesNothing(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.run("first", "true", workload.Pod{}, "")
@@ -327,6 +346,8 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 
 // A process that its tracer holds does not die, like one that waits for a disk.
 func TestStatusNamesAProcessThatStays(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", "exec sleep 3601", workload.Pod{Grace: 1})
@@ -352,6 +373,8 @@ func TestStatusNamesAProcessThatStays(t *testing.T) {
 }
 
 func TestStartErrorNamesATinyLimitAndNoRun(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root")
 		m.start()
@@ -368,6 +391,8 @@ func TestStartErrorNamesATinyLimitAndNoRun(t *testing.T) {
 
 // crun hangs like this if a container is killed at a certain moment of its start.
 func TestDeletionEndsAStartThatHangs(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	hanging := m.Dir + "/hanging"
 	script := fmt.Sprintf(`#!/bin/sh

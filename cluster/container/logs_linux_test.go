@@ -10,10 +10,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestFollowAndTailCrossRotations(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.LogFileSize = 16 << 10
 		m.start()
@@ -50,6 +53,8 @@ func (w stalledWriter) Write(p []byte) (int, error) {
 }
 
 func TestFullDiskAndSlowAttachBlockNoContainer(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		if pods := m.Dir + "/node/pods"; ownsNamespaces() {
 			check(os.MkdirAll(pods, 0o755))

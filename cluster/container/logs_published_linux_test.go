@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -61,6 +62,8 @@ func (m *machine) awaitNothingPublished() {
 }
 
 func TestEachRunIsPublishedUntilItsPodGoes(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachineWithLogDir(t)
 	m.start()
 	m.put("a", "[ -e /shared/end ] || { echo first >&2; await end; exit 1; }; echo second"+idle, workload.Pod{
@@ -101,6 +104,8 @@ func TestEachRunIsPublishedUntilItsPodGoes(t *testing.T) {
 }
 
 func TestStreamsDoNotMixAndAPromptIsFollowed(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", `printf '{"request":6'; await shown; echo '{"warning":2}' >&2; await warned; echo '47}'`, workload.Pod{})
@@ -120,6 +125,8 @@ func TestStreamsDoNotMixAndAPromptIsFollowed(t *testing.T) {
 }
 
 func TestLogOfAnEarlierKeeperStaysReadable(t *testing.T) {
+	scale.Gate(t)
+
 	const likeARecord = "2020-01-01T00:00:00.000000000Z stdout P old"
 	m := newMachineWithLogDir(t)
 	m.env = []string{oldKeeperEnv + "=1"}
@@ -140,6 +147,8 @@ func TestLogOfAnEarlierKeeperStaysReadable(t *testing.T) {
 }
 
 func TestPublishedLogsGoWhenTheNodesDirectoryIsWiped(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachineWithLogDir(t)
 	m.start()
 	m.run("a", "echo done", workload.Pod{Container: "app"}, "done\n")
@@ -152,6 +161,8 @@ func TestPublishedLogsGoWhenTheNodesDirectoryIsWiped(t *testing.T) {
 }
 
 func TestContainerRunsIfItsLogCannotBePublished(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachineWithLogDir(t)
 	check(os.WriteFile(m.Dir+"/var", nil, 0o600))
 	m.start()

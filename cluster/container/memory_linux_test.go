@@ -7,10 +7,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestInitContainersRefillMemoryAfterTheKeepersDeath(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		mounts := []workload.Mount{{Volume: "memory", Path: "/m"}}

@@ -5,10 +5,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // Charts put certificates, or a single file, within a ConfigMap's directory.
 func TestMountsWithinAConfigMap(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		configure := func(text string) {

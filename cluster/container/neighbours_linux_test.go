@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -105,6 +106,8 @@ func usesMostCPU(m *machine, _ workload.PodStatus) bool {
 }
 
 func TestBadNeighbours(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits() && !userns.Current().Nested, "root and a cgroup")
 		m.confine()

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -25,6 +26,8 @@ func (m *machine) useNamespaces() {
 }
 
 func TestNamespacesMode(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.useNamespaces()
 		m.start()
@@ -83,6 +86,8 @@ func (m *machine) awaitExec(name string) {
 }
 
 func TestHostNetwork(t *testing.T) {
+	scale.Gate(t)
+
 	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress, cluster.Namespaces} {
 		t.Run(string(mode), func(t *testing.T) {
 			m := newMachine(t, "crun")

@@ -13,10 +13,13 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestLogIsRotatedWithoutTheNodesProgram(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.LogFileSize = 16 << 10 // and 100 files
 	m.start()
@@ -50,6 +53,8 @@ func TestLogIsRotatedWithoutTheNodesProgram(t *testing.T) {
 }
 
 func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.WithoutAddon = true
 	m.start()
@@ -102,6 +107,8 @@ func TestProcessesRunOnWhenTheNodeGetsTheAddon(t *testing.T) {
 
 // Each of these leaves a keeper that the node's next program cannot use. No container may run twice, or be left over.
 func TestDirectoryChangesUnderAContainer(t *testing.T) {
+	scale.Gate(t)
+
 	cases := map[string]struct {
 		change func(m *machine)
 		runsOn bool
@@ -136,6 +143,8 @@ func TestDirectoryChangesUnderAContainer(t *testing.T) {
 }
 
 func TestContainerOfAnotherDirectoryIsNotStartedTwice(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.require(hasLimits(), "a cgroup")
 	m.start()
@@ -155,6 +164,8 @@ func TestContainerOfAnotherDirectoryIsNotStartedTwice(t *testing.T) {
 
 // The keeper and the containers die at once, the socket stays, and what was not synced is empty.
 func TestPodsStartAgainAfterAPowerCut(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		for i, name := range []string{"whole", "damaged"} {
@@ -215,6 +226,8 @@ func TestDirectoryOfTheNodeIsRefusedAndUnharmed(t *testing.T) {
 }
 
 func TestLinesHaveTheirTimesWithoutTheNodesProgram(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", "for i in 1 2 3; do await $i; echo $i; done"+idle, workload.Pod{})

@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -30,6 +31,8 @@ func userOfClaim(claim string) workload.Pod {
 }
 
 func TestClaimOfAnEnforcedSize(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		needIsolation(m.T, "mkfs.ext4")
 		m.require(!userns.Current().Nested && unix.Access("/dev/loop-control", unix.W_OK) == nil,
@@ -76,6 +79,8 @@ func hasLoopDevice(dir string) bool {
 
 // The test is the driver: it mounts a volume while the keeper runs, and must be able to unmount it after the pod.
 func TestVolumeThatADriverMountsLater(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(ownsNamespaces() && hasUsers(), "the right to mount, and further IDs of users")
 		m.start()
@@ -115,6 +120,8 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 }
 
 func TestFSGroupLeavesAPathAlone(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasUsers(), "further IDs of users")
 		m.start()

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // leavePods reserves all of the machine but so many bytes of memory and process IDs.
@@ -34,6 +35,8 @@ func holdMemory(name string, mebibytes int) string {
 }
 
 func TestMemoryVolumeCountsInThePodsCgroupAcrossRestarts(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()
@@ -54,6 +57,8 @@ func TestMemoryVolumeCountsInThePodsCgroupAcrossRestarts(t *testing.T) {
 }
 
 func TestContainersShareThePodsCgroup(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()
@@ -74,6 +79,8 @@ func TestContainersShareThePodsCgroup(t *testing.T) {
 }
 
 func TestCgroupOfAllPodsLeavesTheReserve(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.leavePods(160<<20, 200)
@@ -125,6 +132,8 @@ func TestCgroupOfAllPodsLeavesTheReserve(t *testing.T) {
 
 // systemd gives such limits to each user, and to each unit that does not lift them.
 func TestReserveIsTakenFromTheLimitsAboveThePods(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.require(hasLimits(), "a cgroup")
 
@@ -169,6 +178,8 @@ func TestReserveIsTakenFromTheLimitsAboveThePods(t *testing.T) {
 }
 
 func TestCommandsHaveTheOOMScoreOfTheirContainer(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		m.put("a", idle, workload.Pod{Env: map[string]string{"LARGER_THAN_A_PIPE": strings.Repeat("x", 70_000)}})
@@ -180,6 +191,8 @@ func TestCommandsHaveTheOOMScoreOfTheirContainer(t *testing.T) {
 
 // A program of an earlier release leaves the cgroup of each pod that it removes.
 func TestKillAllRemovesTheCgroupsOfPodsThatAreGone(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.require(hasLimits(), "a cgroup")
 	m.start()

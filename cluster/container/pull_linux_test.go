@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -90,6 +91,8 @@ func (m *machine) logIn(o *origin) (pullSecrets []string) {
 }
 
 func TestPullShowsProgressAndUsesSecrets(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		o := newOrigin(m.T)
 		m.start()
@@ -116,6 +119,8 @@ func TestPullShowsProgressAndUsesSecrets(t *testing.T) {
 }
 
 func TestDeletionCancelsPullsAndHooks(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		o := newOrigin(m.T)
 		m.start()
@@ -138,6 +143,8 @@ func TestDeletionCancelsPullsAndHooks(t *testing.T) {
 }
 
 func TestImageOfARunningPodIsKept(t *testing.T) {
+	scale.Gate(t)
+
 	m, o := newMachine(t, "crun"), newOrigin(t)
 	close(o.open)
 	m.start()

@@ -10,10 +10,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	mounts := []workload.Mount{{Volume: "memory", Path: "/m"}}
@@ -51,6 +54,8 @@ func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
 }
 
 func TestRebootCountsAsAnExitOfAPodThatWasHandedOut(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 
@@ -86,6 +91,8 @@ func TestRebootCountsAsAnExitOfAPodThatWasHandedOut(t *testing.T) {
 
 // A runtime syncs none of its files, so a power cut may leave them with their names and without their bytes.
 func TestContainersStartAfterAPowerCut(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", "exec sleep 3602", workload.Pod{

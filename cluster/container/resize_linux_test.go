@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // showLimits prints a container's quota of CPU and its limit of memory, on either version of cgroups.
@@ -28,6 +29,8 @@ func limitsOf(container string, millicores, mebibytes int64) workload.ContainerS
 }
 
 func TestResizeChangesTheCgroupsAndVolumesOfRunningContainers(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()

@@ -17,12 +17,15 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 	"golang.org/x/sys/unix"
 )
 
 func TestContainersOutliveTheNodesProgram(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("stays", "echo before; await dead; echo meanwhile; touch /shared/said; await back; echo after"+idle,
@@ -54,6 +57,8 @@ func TestContainersOutliveTheNodesProgram(t *testing.T) {
 }
 
 func TestKeepersDeath(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("stays", "echo before; await dead; echo meanwhile; touch /shared/said"+idle, workload.Pod{})
@@ -112,6 +117,8 @@ func TestKeeperLeavesTheNodesCgroup(t *testing.T) {
 // The pid of a container that has ended without a keeper may be another process's by the time that one looks. After a
 // reboot even the time of its start may be the same.
 func TestReusedPIDIsLeftAlone(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", "sleep 3601 & await end", workload.Pod{})
@@ -157,6 +164,8 @@ func changeJSON(path, field string, value any) {
 }
 
 func TestRecordOfALaterVersionIsRefused(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 	m.put("a", "echo once"+idle, workload.Pod{})
@@ -188,6 +197,8 @@ type trap struct {
 }
 
 func TestKilledAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	var traps []trap
 	for _, victim := range []string{"node", "keeper", "both"} {
 		for i, step := range slices.Concat(startSteps, stopSteps, stopSteps) {
@@ -317,6 +328,8 @@ func (m *machine) passThrough(name string, at trap, pids string, security worklo
 
 // A node and a keeper that live on hold no more after many pods than after the first.
 func TestNoDescriptorIsLeft(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		if ownsNamespaces() {
 			m.useNamespaces()

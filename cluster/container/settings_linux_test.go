@@ -7,10 +7,13 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // What a Dockerfile says takes effect as it does with containerd.
 func TestSettingsOfImages(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		const both = `"Entrypoint":["echo","entry"],"Cmd":["cmd"],`
 		readOnly := workload.Security{ReadOnlyRoot: true}
@@ -117,6 +120,8 @@ func TestSettingsOfImages(t *testing.T) {
 
 // Outside Namespaces mode a pod has the machine's network without having asked for it.
 func TestBorrowedNetworkCannotBeSniffedOrChanged(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.start()
 

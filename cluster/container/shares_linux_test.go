@@ -6,9 +6,12 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestEachContainerHasItsOwnWeight(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()

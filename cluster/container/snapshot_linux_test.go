@@ -43,6 +43,8 @@ func (m *machine) wantNoSnapshot(pod, name string, opts session.SnapshotOptions,
 
 // The base is imported on one worker only, and that worker is gone when the snapshot runs on another.
 func TestSnapshotGoesOnElsewhere(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	const base = "test.invalid/base:1"
 	m.load(archiveOf(base, `"WorkingDir":"/run","Volumes":{"/own":{}},`, tarOf(map[string][]byte{"run/old": nil},
@@ -116,6 +118,8 @@ func TestSnapshotGoesOnElsewhere(t *testing.T) {
 }
 
 func TestSnapshotRefusesWhatCannotBeSaved(t *testing.T) {
+	scale.Gate(t)
+
 	m, o := newMachine(t, "crun"), newOrigin(t)
 	close(o.open)
 	m.WithRegistry = true
@@ -150,6 +154,8 @@ func TestSnapshotRefusesWhatCannotBeSaved(t *testing.T) {
 
 // No store must refuse a snapshot, for its number of layers or for what it unpacks to.
 func TestSnapshotOf128LayersAndOfZerosRuns(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	var layers [][]byte
 	for i := range 127 {
@@ -177,6 +183,8 @@ func TestSnapshotOf128LayersAndOfZerosRuns(t *testing.T) {
 const counting = "head -c 4000000 /dev/urandom >/m; touch /shared/counting; while :; do echo >>/a; echo >>/z; done"
 
 func TestSnapshotIsOfOneMoment(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.WithRegistry = true
@@ -199,6 +207,8 @@ func TestSnapshotIsOfOneMoment(t *testing.T) {
 }
 
 func TestNodeMakesAtMostFourSnapshotsAtATime(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.WithRegistry = true
 	m.start()
@@ -254,6 +264,8 @@ func (m *machine) holdSnapshot(pod string) (finish func() error) {
 }
 
 func TestSnapshotKilledAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.WithRegistry = true

@@ -23,6 +23,8 @@ import (
 // The kernel is the oracle: what overlayfs shows in a container, it must show in one that runs the snapshot. Each
 // generation changes the last at random, and there are enough of them for the layers to be merged.
 func TestSnapshotHasTheContainersTree(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 10) {
 		onEachRuntime(t, func(m *machine) { m.compareGenerations(rand.New(rand.NewPCG(seed, 0)), 18) })
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // serveSummaries is in the node's program. It writes a summary to each connection.
@@ -62,6 +63,8 @@ func (m *machine) awaitSummary(containers int, check func(p nodestats.Pod) bool)
 }
 
 func TestSummaryHasTheKernelsFigures(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		m.useNamespaces()
@@ -103,6 +106,8 @@ func TestSummaryHasTheKernelsFigures(t *testing.T) {
 }
 
 func TestSummaryHasAPodThatWaitsToRestart(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		m.Summaries = m.Dir + "/summaries"
@@ -118,6 +123,8 @@ func TestSummaryHasAPodThatWaitsToRestart(t *testing.T) {
 }
 
 func TestSummaryCountsWhatAPodSends(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "cgroups")
 		m.useNamespaces()

@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -20,6 +21,8 @@ func (m *machine) debug(name string, c workload.Container) {
 func isDebugged(s workload.PodStatus) bool { return len(s.Debug) > 0 && s.Debug[0].Running }
 
 func TestDebugContainerSeesItsTarget(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		pods := map[string]workload.Security{"plain": {}}

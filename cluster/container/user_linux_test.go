@@ -38,6 +38,8 @@ var userTests = flag.String("user-tests",
 
 // TestOrdinaryUser runs other tests again without root.
 func TestOrdinaryUser(t *testing.T) {
+	scale.Gate(t)
+
 	needIsolation(t, "crun", "runc", "busybox")
 	if userns.Current().Nested {
 		t.Skip("all tests run as an ordinary user")

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -48,6 +49,8 @@ func ownerOf(path string) string {
 }
 
 func TestUserNamespaceShowsTheOwnersThatAPodExpects(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.useUserNamespaces(4)
 		m.load(archiveOf("test.invalid/volume:1", `"Volumes":{"/image/volume":{}},`))
@@ -112,6 +115,8 @@ func TestUserNamespaceShowsTheOwnersThatAPodExpects(t *testing.T) {
 }
 
 func TestUserNamespaceOwnsThePodsOtherNamespaces(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.useUserNamespaces(4)
 		m.useNamespaces()
@@ -155,6 +160,8 @@ func TestUserNamespaceOwnsThePodsOtherNamespaces(t *testing.T) {
 }
 
 func TestUserNamespaceInANetworkThatTheNodeHasMade(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.useUserNamespaces(1)
 		m.useNamespaces()
@@ -174,6 +181,8 @@ func (m *machine) endIdleContainer(pod string) {
 }
 
 func TestPodsKeepTheirOwnIDsUntilTheyAreGone(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.useUserNamespaces(2)
 		m.useNamespaces()
@@ -215,6 +224,8 @@ func TestPodsKeepTheirOwnIDsUntilTheyAreGone(t *testing.T) {
 
 // A pod that runs containers has SYS_ADMIN, with which it may change its own mounts.
 func TestReadOnlyVolumeStaysSoInAUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	onBothRuntimes(t, func(m *machine) {
 		m.useUserNamespaces(1)
 		m.start()
@@ -228,6 +239,8 @@ func TestReadOnlyVolumeStaysSoInAUserNamespace(t *testing.T) {
 
 // The kernel counts a pod's inotify instances, queued signals and the like for the owner of its user namespace too.
 func TestUserNamespaceBelongsToThePodsRoot(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useUserNamespaces(1)
 	m.start()
@@ -240,6 +253,8 @@ func TestUserNamespaceBelongsToThePodsRoot(t *testing.T) {
 }
 
 func TestPodGetsNoIDsOfAnotherUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useUserNamespaces(1)
 	m.start()
@@ -263,6 +278,8 @@ func TestPodGetsNoIDsOfAnotherUserNamespace(t *testing.T) {
 
 // The network, and the user namespace that owns it, end with the node's program if no container runs.
 func TestUserNamespaceFollowsANewNetwork(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.useUserNamespaces(1)
 		m.useNamespaces()
@@ -290,6 +307,8 @@ func TestUserNamespaceFollowsANewNetwork(t *testing.T) {
 }
 
 func TestOldKeeperStartsNoPodWithoutItsUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useUserNamespaces(1)
 	m.env = []string{oldKeeperEnv + "=1"}
@@ -310,6 +329,8 @@ func TestOldKeeperStartsNoPodWithoutItsUserNamespace(t *testing.T) {
 }
 
 func TestWaivedPodStaysWithoutAUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	m := newMachine(t, "crun")
 	m.useUserNamespaces(1)
 	m.env, m.Waive = []string{oldKeeperEnv + "=1"}, []string{workload.GuardHostUsers}

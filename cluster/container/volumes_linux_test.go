@@ -10,10 +10,13 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
 func TestSubPathIsResolvedAtEachStart(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		for name, target := range map[string]string{"absolute": m.Dir + "/node", "relative": "../../.."} {
@@ -28,6 +31,8 @@ func TestSubPathIsResolvedAtEachStart(t *testing.T) {
 }
 
 func TestConfigMapChangesInARunningContainer(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		set := func(text string) {
@@ -48,6 +53,8 @@ func TestConfigMapChangesInARunningContainer(t *testing.T) {
 }
 
 func TestFSGroupChangesOnlyWhatDiffers(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasUsers(), "further IDs of users")
 		m.start()
@@ -78,6 +85,8 @@ func TestFSGroupChangesOnlyWhatDiffers(t *testing.T) {
 }
 
 func TestMountsPropagateOnlyAsAsked(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(!userns.Current().Nested, "root, whose containers alone share mounts with the machine")
 		dir := m.Dir + "/mounts"

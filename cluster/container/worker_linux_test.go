@@ -13,9 +13,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/remote"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestContainersOnAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	m, o := newMachine(t, "crun"), newOrigin(t)
 	close(o.open)
 	rt, pushed := must(container.Open(m.Runtime)), must(image.Open(image.Config{Dir: m.Dir + "/pushed"}))

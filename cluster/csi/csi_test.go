@@ -244,6 +244,8 @@ func (l *lab) liveAWholeLife() {
 }
 
 func TestPodMovesWithItsData(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { a.secret = "open" }, func(l *lab) {
 		parameters := map[string]string{"type": "fast", "csi.storage.k8s.io/fstype": "xfs"}
 		for _, use := range []string{
@@ -277,6 +279,8 @@ func TestPodMovesWithItsData(t *testing.T) {
 }
 
 func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(40, 10)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		failures := 0
@@ -303,6 +307,8 @@ func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
 }
 
 func TestVolumeWhoseCreationSeemedToFailIsDeleted(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) {
 		a.fault = func(string) (codes.Code, bool) { return codes.Unavailable, true }
 	}, func(l *lab) {
@@ -324,6 +330,8 @@ func TestVolumeWhoseCreationSeemedToFailIsDeleted(t *testing.T) {
 }
 
 func TestVolumeIsTakenFromALostNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, nil, func(l *lab) {
 		l.putDatabase("n2")
 		l.awaitDatabase("n2")
@@ -341,6 +349,8 @@ func TestVolumeIsTakenFromALostNode(t *testing.T) {
 }
 
 func TestVolumeThatCannotBeTakenWaitsForItsNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { a.cannotAttach = true }, func(l *lab) {
 		l.putDatabase("n4")
 		l.awaitDatabase("n4")
@@ -357,6 +367,8 @@ func TestVolumeThatCannotBeTakenWaitsForItsNode(t *testing.T) {
 }
 
 func TestPodsShareAVolumeOnlyAsItsModeAllows(t *testing.T) {
+	scale.Gate(t)
+
 	for _, mode := range []workload.AccessModes{workload.ReadWriteOnce, workload.ReadWriteMany} {
 		simulate(t, nil, func(l *lab) {
 			time.Sleep(time.Second) // all drivers have answered
@@ -387,6 +399,8 @@ func TestPodsShareAVolumeOnlyAsItsModeAllows(t *testing.T) {
 }
 
 func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) {
 		a.zones = map[string]string{"n1": "a", "n2": "a", "n3": "b", "n4": "b"}
 	}, func(l *lab) {
@@ -418,6 +432,8 @@ func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
 }
 
 func TestImmediateClassOfADriverPerNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) {
 		a.perNode, a.growsOffline, a.zones = true, true, map[string]string{"n1": "1", "n2": "2", "n3": "3", "n4": "4"}
 	}, func(l *lab) {
@@ -443,6 +459,8 @@ func TestImmediateClassOfADriverPerNode(t *testing.T) {
 }
 
 func TestRestartedNodeKeepsItsMountsAndClearsThem(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, nil, func(l *lab) {
 		l.putDatabase("n4")
 		l.awaitDatabase("n4")

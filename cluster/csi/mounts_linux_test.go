@@ -10,9 +10,12 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/csi"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestRealSocketsAndMounts(t *testing.T) {
+	scale.Gate(t)
+
 	nstest.WithOwnMounts(t, func() {
 		before, _ := os.ReadFile("/proc/self/mountinfo")
 		a, dir := newArray(t), t.TempDir()

@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"google.golang.org/grpc/codes"
 )
 
@@ -23,6 +24,8 @@ func (l *lab) claimAtOnce(parameters map[string]string, claims int) workload.Per
 }
 
 func TestClassMayHaveAllSecretsOfTheProvisioner(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { a.secret = "open" }, func(l *lab) {
 		l.check(l.n.Secrets.Put(l.ctx, "default/keys", state.Secret{Data: map[string][]byte{"key": []byte("open")}}))
 		parameters := map[string]string{}
@@ -39,6 +42,8 @@ func TestClassMayHaveAllSecretsOfTheProvisioner(t *testing.T) {
 }
 
 func TestImmediateVolumesTakeTurnsAmongTheZones(t *testing.T) {
+	scale.Gate(t)
+
 	zones := map[string]string{"n1": "a", "n2": "b", "n3": "c", "n4": "c"}
 	simulate(t, func(a *array) { a.zones = zones }, func(l *lab) {
 		time.Sleep(5 * time.Second) // for all nodes' labels
@@ -57,6 +62,8 @@ func TestImmediateVolumesTakeTurnsAmongTheZones(t *testing.T) {
 }
 
 func TestVolumeWithoutItsSecretGoesUnlessTheDriverWasCalled(t *testing.T) {
+	scale.Gate(t)
+
 	const key = "csi.storage.k8s.io/provisioner-secret-name"
 	for _, wasCalled := range []bool{false, true} {
 		simulate(t, nil, func(l *lab) {

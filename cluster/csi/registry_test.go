@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/csi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 	spec "github.com/container-storage-interface/spec/lib/go/csi"
@@ -231,6 +232,8 @@ func (l *pluginLab) awaitMessage(pod, text string) {
 }
 
 func TestRegisteredDriverServesAPodThatMoves(t *testing.T) {
+	scale.Gate(t)
+
 	simulatePlugins(t, nil, func(l *pluginLab) {
 		l.check(workload.CSIDrivers(l.n.Store).Put(l.ctx, driverName, workload.CSIDriver{PodInfo: true}))
 		l.install("n1")
@@ -278,6 +281,8 @@ func TestRegisteredDriverServesAPodThatMoves(t *testing.T) {
 }
 
 func TestVolumeLeavesADeadNodeThatIsOutOfService(t *testing.T) {
+	scale.Gate(t)
+
 	simulatePlugins(t, nil, func(l *pluginLab) {
 		l.install("n1")
 		l.install("w1")
@@ -300,6 +305,8 @@ func TestVolumeLeavesADeadNodeThatIsOutOfService(t *testing.T) {
 }
 
 func TestRegistrationFollowsItsDriver(t *testing.T) {
+	scale.Gate(t)
+
 	simulatePlugins(t, nil, func(l *pluginLab) {
 		stop := l.startDriver("w1")
 		for _, c := range []struct {
@@ -342,6 +349,8 @@ func TestRegistrationFollowsItsDriver(t *testing.T) {
 }
 
 func TestInlineVolumeWaitsForItsDriverAndGetsTokens(t *testing.T) {
+	scale.Gate(t)
+
 	configure := func(_ *pluginLab, _ string, cfg *csi.Config) {
 		cfg.Tokens = func(_ context.Context, _ *cluster.Node, p workload.Pod, _ string) (string, error) {
 			return "of " + p.Name, nil
@@ -388,6 +397,8 @@ func TestInlineVolumeWaitsForItsDriverAndGetsTokens(t *testing.T) {
 }
 
 func TestDriverThatIsConfiguredTooStaysTheSockets(t *testing.T) {
+	scale.Gate(t)
+
 	configure := func(_ *pluginLab, node string, cfg *csi.Config) {
 		cfg.Drivers = []csi.Driver{{Socket: "/whole-" + node}}
 	}
@@ -431,6 +442,8 @@ func TestDirectoryOfAKubeletOrAnotherNodeIsLeftAlone(t *testing.T) {
 }
 
 func TestDriverThatAppliesTheGroupKeepsItsFilesWhileItIsAway(t *testing.T) {
+	scale.Gate(t)
+
 	simulatePlugins(t, nil, func(l *pluginLab) {
 		kept := make(chan []string, 8)
 		l.locked(func() {

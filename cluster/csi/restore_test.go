@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"google.golang.org/grpc/codes"
 )
@@ -75,6 +76,8 @@ func (l *lab) reboot(node string) {
 }
 
 func TestVolumeThatMovedAfterTheBackupIsNotMountedTwice(t *testing.T) {
+	scale.Gate(t)
+
 	for _, cannotAttach := range []bool{false, true} {
 		simulate(t, func(a *array) { a.cannotAttach, a.storesOnDisk = cannotAttach, true }, func(l *lab) {
 			l.putDatabase("n2")
@@ -99,6 +102,8 @@ func TestVolumeThatMovedAfterTheBackupIsNotMountedTwice(t *testing.T) {
 }
 
 func TestMountFromBeforeARebootIsNotTrustedAfterARestore(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { a.cannotAttach, a.storesOnDisk = true, true }, func(l *lab) {
 		l.putDatabase("n4")
 		l.awaitDatabase("n4")
@@ -118,6 +123,8 @@ func TestMountFromBeforeARebootIsNotTrustedAfterARestore(t *testing.T) {
 }
 
 func TestMountThatTheBackupHasStays(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { a.storesOnDisk = true }, func(l *lab) {
 		l.putDatabase("n2")
 		l.awaitDatabase("n2")
@@ -133,6 +140,8 @@ func TestMountThatTheBackupHasStays(t *testing.T) {
 }
 
 func TestMountedVolumeThatTheBackupLacksGoesToItsClaim(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { a.storesOnDisk = true }, func(l *lab) {
 		l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error {
 			c.Immediate = true
@@ -154,6 +163,8 @@ func TestMountedVolumeThatTheBackupLacksGoesToItsClaim(t *testing.T) {
 }
 
 func TestVolumeIsMountedAgainAfterAReboot(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, nil, func(l *lab) {
 		l.putDatabase("n4")
 		l.awaitDatabase("n4")
@@ -209,6 +220,8 @@ func failOnly(failing string) func(string) (codes.Code, bool) {
 
 // Each call takes effect, and the node that has made it is cut off before it can store that.
 func TestNewControllerGoesOnInTheMiddleOfEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	for _, step := range []string{
 		"CreateVolume", "ControllerPublishVolume", "ControllerExpandVolume", "ControllerUnpublishVolume",
 		"DeleteVolume",

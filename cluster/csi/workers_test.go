@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func withWorkers(a *array) { a.servers, a.workers = []string{"n1"}, []string{"w1", "w2"} }
@@ -31,6 +32,8 @@ func (l *lab) putSecrets() {
 }
 
 func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) {
 		withWorkers(a)
 		a.secret, a.called = "open", func(node, method string) {
@@ -69,6 +72,8 @@ func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
 }
 
 func TestDriverPerNodeOnWorkers(t *testing.T) {
+	scale.Gate(t)
+
 	for _, onlyOnWorkers := range []bool{false, true} {
 		simulate(t, func(a *array) {
 			withWorkers(a)
@@ -118,6 +123,8 @@ func TestWorkerMountsAgainAfterARebootWithoutServers(t *testing.T) {
 }
 
 func TestVolumeThatMovedAmongWorkersAfterTheBackupIsNotMountedTwice(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(a *array) { withWorkers(a); a.storesOnDisk = true }, func(l *lab) {
 		l.putDatabase("w1")
 		l.awaitDatabase("w1")

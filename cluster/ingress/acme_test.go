@@ -28,6 +28,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // startPebble returns an authority that finds each host on this machine, and asks it at a port, and the URL of its
@@ -109,6 +110,8 @@ func agedSecret(l *lab, authority *ingress.ACME, due time.Time, hosts ...string)
 }
 
 func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
+	scale.Gate(t)
+
 	if runtime.GOOS != "linux" {
 		t.Skip("the nodes need the whole loopback network")
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -46,6 +47,8 @@ func (l *lab) admits(from netip.Addr, to workload.Pod, port uint16) bool {
 }
 
 func TestExposeOpensOnePortToTheGatewaysAndGoesWithThePod(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{PolicyNamespace: "edge"}, func(l *lab) {
 		key := "default/" + strings.Repeat("long.", 45) + "box"
 		l.putBox(key, "mine")
@@ -103,6 +106,8 @@ func TestExposeOpensOnePortToTheGatewaysAndGoesWithThePod(t *testing.T) {
 }
 
 func TestExposeGivesAHostToOnePod(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		keys := []string{"a/box1", "a/box2", "b/box1", "b/box2"}
 		for _, key := range keys {

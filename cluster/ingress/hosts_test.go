@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
@@ -64,6 +65,8 @@ func (l *lab) settle() {
 }
 
 func TestAHostStaysWithTheNamespaceThatHadItFirst(t *testing.T) {
+	scale.Gate(t)
+
 	// Ten minutes of heartbeats would cost seconds.
 	local := cluster.LocalConfig{Node: cluster.Config{Failover: time.Minute}}
 	simulateWith(t, local, ingress.Config{}, func(l *lab) {
@@ -109,6 +112,8 @@ func TestAHostStaysWithTheNamespaceThatHadItFirst(t *testing.T) {
 }
 
 func TestTheOwnersOfHostsSurviveARestartAndARestore(t *testing.T) {
+	scale.Gate(t)
+
 	onDisk := cluster.Config{Tune: func(p *cluster.Parts) { p.Store.FS = nil }}
 	simulateWith(t, cluster.LocalConfig{Nodes: 1, Node: onDisk}, ingress.Config{}, func(l *lab) {
 		l.startTeams()
@@ -152,6 +157,8 @@ func TestTheOwnersOfHostsSurviveARestartAndARestore(t *testing.T) {
 }
 
 func TestAnUpgradeTakesNoHostFromItsUsers(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.startTeams()
 
@@ -189,6 +196,8 @@ func TestTheOperatorMakesHostsExclusiveAndAssignsThem(t *testing.T) {
 }
 
 func TestHandWrittenEndpointsStayInTheirNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.startTeams()
 		addrs := map[string]netip.Addr{}
@@ -225,6 +234,8 @@ func TestHandWrittenEndpointsStayInTheirNamespace(t *testing.T) {
 }
 
 func TestAWorkerKeepsToTheOwnersOfHosts(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.startTeams()
 		l.apply(ingressFor("b", "old", "b.test", "/"))

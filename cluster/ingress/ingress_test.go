@@ -16,9 +16,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.rollOut("1")
 		l.check(l.n.Store.Put(l.ctx, "/apps/shop", []byte("{}")))
@@ -53,9 +56,14 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 // The gateways hear of each change of endpoints later than the rest of their nodes. They would hide a stopped pod by
 // trying another, so retries count as failures. The network takes no time: a request that is on its way is a matter of
 // StopDelay, not of the barrier.
-func TestRollingUpdateFailsNoRequest(t *testing.T) { simulate(t, ingress.Config{}, rollUnderLoad) }
+func TestRollingUpdateFailsNoRequest(t *testing.T) {
+	scale.Gate(t)
+	simulate(t, ingress.Config{}, rollUnderLoad)
+}
 
 func TestRollingUpdateOnWorkersFailsNoRequest(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		defer time.Sleep(time.Minute) // the timers of raft and memberlist run out
 		run(t, cluster.LocalConfig{InMemory: true, Workers: 2}, ingress.Config{}, func(l *lab) {
@@ -146,6 +154,8 @@ func TestTheStatusOfAnIngressSaysWhyItDoesNotServe(t *testing.T) {
 }
 
 func TestAnInvalidRouteKeepsItsLastVersionAlsoOnANewGateway(t *testing.T) {
+	scale.Gate(t)
+
 	const route = `{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: web},
   spec: {parentRefs: [{name: public}], rules: [{matches: [{path: {type: %s, value: /}}], backendRefs: [{name: web, port: 8000}]}]}}`
 	simulate(t, ingress.Config{}, func(l *lab) {
@@ -174,6 +184,8 @@ func TestAnInvalidRouteKeepsItsLastVersionAlsoOnANewGateway(t *testing.T) {
 }
 
 func TestANodeThatLeavesWithdrawsItsGatewayFirst(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Service: "web"}))
 		countAddresses := func() int {
@@ -191,6 +203,8 @@ func TestANodeThatLeavesWithdrawsItsGatewayFirst(t *testing.T) {
 }
 
 func TestCloseDoesNotWaitForAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		nodes := l.Nodes()
 		leads := func(n *cluster.Node) bool { return n.Stats().Addons["ingress"].(ingress.Stats).Leads }
@@ -212,6 +226,8 @@ func TestCloseDoesNotWaitForAMajority(t *testing.T) {
 }
 
 func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{Service: "default/gateways"}, func(l *lab) {
 		shared := netip.MustParseAddr("192.0.2.1")
 		l.check(l.n.Services.Put(l.ctx, "default/gateways", clusterparts.Service{
@@ -250,6 +266,8 @@ func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
 }
 
 func TestTheStatusTellsALockedSecretFromAMissingOne(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.rollOut("1")
 		l.check(l.n.Secrets.Put(l.ctx, "default/keys", cluster.Secret{}))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestPageAddsUpTheRequestsOfAllGateways(t *testing.T) {
@@ -50,6 +51,8 @@ func TestPageAddsUpTheRequestsOfAllGateways(t *testing.T) {
 }
 
 func TestPageCountsTheRequestsThroughAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.openShop("n1")
 

@@ -9,9 +9,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestPoliciesNameTheGatewaysInTheLoopbackNetwork(t *testing.T) {
+	scale.Gate(t)
+
 	const (
 		policy = `{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: web},
   spec: {podSelector: {}, policyTypes: [Ingress], ingress: [%s]}}`
@@ -63,6 +66,8 @@ func (l *lab) isGatewayForPolicies(node string) bool {
 
 // Both workers give themselves the label that selects gateways.
 func TestOnlyASelectedWorkerIsAGatewayForPolicies(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.eventually("policies know the gateway of w1", func() bool { return l.isGatewayForPolicies("w1") })
 		time.Sleep(time.Second)

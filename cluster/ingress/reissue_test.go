@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // orderGreedily returns the times of the certificates that a month of orders gets, if each is placed as early as it
@@ -39,6 +41,8 @@ func TestDeletionsOrderAtMostFourCertificatesAWeek(t *testing.T) {
 }
 
 func TestRenewalsNeverWait(t *testing.T) {
+	scale.Gate(t)
+
 	times := orderGreedily(24*time.Hour, false)
 	if len(times) != 47 {
 		t.Errorf("a certificate that is due after 16 hours is issued %d times in 31 days", len(times))

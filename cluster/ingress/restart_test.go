@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -99,6 +100,8 @@ func (l *lab) startNodes(names ...string) {
 }
 
 func TestAGatewayServesItsSavedRoutesWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	simulateWith(t, cluster.LocalConfig{Workers: 1}, ingress.Config{}, func(l *lab) {
 		secret := l.openShop("w1")
 		l.closeNodes("n2", "n3", "n1")
@@ -122,6 +125,8 @@ func TestAGatewayServesItsSavedRoutesWithoutAMajority(t *testing.T) {
 }
 
 func TestDamagedRoutesStopNoNode(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.openShop("n1")
 		path := l.savedPath("n3")
@@ -141,6 +146,8 @@ func TestDamagedRoutesStopNoNode(t *testing.T) {
 
 // The file is that of another cluster, which had the route shop.test, the endpoint 127.9.9.9:8080 and a Secret.
 func TestRoutesOfFormat1AreServedUntilTheClusterAnswers(t *testing.T) {
+	scale.Gate(t)
+
 	saved, err := os.ReadFile("testdata/routes-v1")
 	if err != nil {
 		t.Fatal(err)
@@ -170,6 +177,8 @@ func TestRoutesOfFormat1AreServedUntilTheClusterAnswers(t *testing.T) {
 }
 
 func TestANodeThatLeavesDeletesItsRoutes(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.openShop("n1")
 		path := l.savedPath("n3")
@@ -209,6 +218,8 @@ func serveText(listener net.Listener, text string) (stop func()) {
 
 // A service without endpoints refuses connections, whereas they wait at the held ports of an endpoint.
 func TestTheLastGatewayStaysAnEndpointThroughItsShutdown(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := ingress.Config{Service: "default/gateways", HoldPorts: time.Minute}
 	local := cluster.LocalConfig{Configure: func(c *cluster.Config) {
 		if c.Name == "n1" {

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
@@ -67,6 +68,8 @@ func (l *lab) askAs(worker string) string {
 }
 
 func TestOnlyASelectedWorkerRunsAGateway(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		secret := l.openShop("w2")
 		got, host := l.get("w1", "https://shop.test/"), l.certifiedHost("w1")
@@ -97,6 +100,8 @@ func TestOnlyASelectedWorkerRunsAGateway(t *testing.T) {
 }
 
 func TestAWorkerGetsOnlyTheSecretsOfRoutes(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.check(l.n.Secrets.Put(l.ctx, "default/database", cluster.Secret{Data: map[string][]byte{"password": {1}}}))
 		l.check(l.n.ConfigMaps.Put(l.ctx, "default/database", cluster.ConfigMap{}))
@@ -130,6 +135,8 @@ func TestServersWithoutWorkersGiveNoWorkerAGateway(t *testing.T) {
 
 // A route, and so the challenge of a CA, is in no worker's share.
 func TestTheBarrierWaitsForTheGatewayOfAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.SetLatency("w1", 100*time.Millisecond)
 
@@ -150,6 +157,8 @@ func TestTheBarrierWaitsForTheGatewayOfAWorker(t *testing.T) {
 }
 
 func TestRollingUpdateFailsNoRequestThroughAWorker(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.check(nil, l.n.Cordon(l.ctx, "w1"))
 		rollUnderLoadThrough(l, "w1")
@@ -157,6 +166,8 @@ func TestRollingUpdateFailsNoRequestThroughAWorker(t *testing.T) {
 }
 
 func TestAWorkerThatMisbehavesStopsNoBarrier(t *testing.T) {
+	scale.Gate(t)
+
 	local := cluster.LocalConfig{Workers: 1, Configure: func(c *cluster.Config) {
 		if c.Name == "w1" { // the test is its gateway
 			c.Addons = nil
@@ -190,6 +201,8 @@ func TestAWorkerThatMisbehavesStopsNoBarrier(t *testing.T) {
 }
 
 func TestAWorkerThatStopsReadingLosesItsPlaceWithItsLabel(t *testing.T) {
+	scale.Gate(t)
+
 	selector, _ := clusterparts.NewSelector(edge)
 	local := cluster.LocalConfig{Workers: 1, Configure: func(c *cluster.Config) {
 		if c.Name == "w1" { // the test is its gateway
@@ -219,6 +232,8 @@ func TestAWorkerThatStopsReadingLosesItsPlaceWithItsLabel(t *testing.T) {
 
 // Without the service, the worker would have no route to the nodes of the new pods.
 func TestAWorkerKeepsTheBackendsWhenItsOwnPodsGo(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{}, func(l *lab) {
 		l.openShop("w1")
 
@@ -247,6 +262,8 @@ func TestAWorkerKeepsTheBackendsWhenItsOwnPodsGo(t *testing.T) {
 }
 
 func TestAWorkerStaysAnEndpointWhileItsServerRestarts(t *testing.T) {
+	scale.Gate(t)
+
 	simulateEdge(t, ingress.Config{Service: "default/gateways"}, func(l *lab) {
 		l.check(l.n.Services.Put(l.ctx, "default/gateways", clusterparts.Service{
 			Ports: []clusterparts.ServicePort{{Port: 80}},
@@ -289,6 +306,8 @@ func TestAWorkerStaysAnEndpointWhileItsServerRestarts(t *testing.T) {
 }
 
 func TestAWorkerServesItsSavedRoutesWithoutServers(t *testing.T) {
+	scale.Gate(t)
+
 	for keepSecrets, wantHost := range map[bool]string{false: "ingress.invalid", true: "shop.test"} {
 		simulateEdge(t, ingress.Config{KeepSecrets: keepSecrets}, func(l *lab) {
 			secret := l.openShop("w2")
@@ -306,6 +325,8 @@ func TestAWorkerServesItsSavedRoutesWithoutServers(t *testing.T) {
 // The snapshot and the statuses are made after the same changes. The translation for the statuses calls only
 // ExtendRoute. A controller with hooks translates after any change and calls both hooks, so those calls cancel out.
 func TestOnlyTheSecretsOfRoutesCostATranslation(t *testing.T) {
+	scale.Gate(t)
+
 	var translations atomic.Int64
 	var cfg ingress.Config
 	cfg.Options.ExtendRoute = func(kube.Object, string, *gateway.Route) error {

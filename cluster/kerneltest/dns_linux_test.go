@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -96,6 +97,8 @@ func (s *site) expectNoNames(what string, from dialer, server netip.Addr) {
 // Each of the usual rules lets the pods of a server and of a worker ask the node's resolver, directly and at the
 // addresses of kube-dns.
 func TestUsualRulesForDNS(t *testing.T) {
+	scale.Gate(t)
+
 	s, vips := newSiteWithDNS(t)
 	pods := []*pod{s.startPod("one", "n1", "client"), s.startPod("two", "n2", "client")}
 	servers := slices.Concat(vips, pods[0].DNS.Servers)

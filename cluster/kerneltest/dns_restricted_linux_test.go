@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	mdns "github.com/miekg/dns"
 )
@@ -119,6 +120,8 @@ func (s *site) expectRefusalBesideAnEarlierNode(name string) {
 }
 
 func TestRestrictedDNSForwardsOnlyAllowedNames(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	upstream := &mockUpstream{addr: s.machineAddrs(worldHost)[0]}
 	routes := map[string]dns.Source{".": dns.Custom(upstream)}

@@ -146,6 +146,7 @@ func (s *site) expectDenial(from dialer, to netip.AddrPort) {
 // The gateways of a server, a worker and a server without pods get the same answers from the policies, wherever the pod
 // runs.
 func TestPoliciesNameTheGateways(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	t.Run("routed", func(t *testing.T) { testPoliciesNameTheGateways(t, cluster.VXLAN{}) })
 	t.Run("VXLAN", func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -63,6 +64,8 @@ func (s *site) expectPodWaits(name, words string) {
 
 // Of eight ports, another program has one and a pod has fixed one. That leaves six, for three rooms.
 func TestWorkerChoosesHostPorts(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.configure = func(c *cluster.Config) { c.PodNetwork.Ports = [2]uint16{21000, 21007} }
 	s.startWithWorker()
@@ -110,6 +113,8 @@ func TestWorkerChoosesHostPorts(t *testing.T) {
 }
 
 func TestExposedPortAnswersAtOnceUnderADenyingPolicy(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.configure = func(c *cluster.Config) {
 		c.Addons = []cluster.Addon{ingress.Addon(ingress.Config{HTTPS: ingress.Off})}

@@ -18,12 +18,15 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
 // While a node process is restarted, its pods lose no packet, and its policies stay in force.
 func TestRestartUnderPods(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.startNodes("n1", "n2")
 	s.admitOnly("web", "client")
@@ -151,6 +154,8 @@ func (s *site) awaitKernel(name string, want []string) {
 
 // What another program removes is put back, and its own routes are left alone.
 func TestRepair(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	host := s.host("n2")
 	const foreign = "10.244.254.0/23" // among the pods, and too wide to be the prefix that a node draws
@@ -198,6 +203,8 @@ func TestRepair(t *testing.T) {
 // A node that leaves leaves nothing on its machine, and no route on the others: not even on one whose program was down
 // meanwhile.
 func TestLeave(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.configure = func(c *cluster.Config) { c.PodNetwork.Masquerade = true }
 	untouched := s.describeKernel("n3")
@@ -227,6 +234,8 @@ func TestLeave(t *testing.T) {
 
 // A node to whose pods there is no route is named once, however often the routes are checked.
 func TestUnroutableNodes(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	n1, n2, n3, router := s.host("n1"), s.host("n2"), s.host("n3"), s.host("world")
 	router.SetSysctl("net.ipv4.ip_forward", "1")
@@ -263,6 +272,8 @@ func TestUnroutableNodes(t *testing.T) {
 
 // A node that only watches reaches services too.
 func TestWatchOnly(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.configure = func(c *cluster.Config) {
 		if c.Name == "n2" {
@@ -278,6 +289,8 @@ func TestWatchOnly(t *testing.T) {
 }
 
 func TestOpenFails(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	before := s.describeKernel("n1")
 	for _, path := range []string{filepath.Join(s.dir, "missing"), s.dir} {

@@ -12,9 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestAnotherNodeTakesOverALoadBalancersAddress(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	pool := []netip.Prefix{netip.MustParsePrefix("192.168.0.240/29"), netip.MustParsePrefix("fd00:192:168::f0/125")}
 	s.configure = func(c *cluster.Config) {
@@ -73,6 +76,8 @@ func (s *site) forgetNeighbours(name string) {
 // The only voter has the addresses when it dies. No lease ends in this test; cluster/loadbalancer tests that in virtual
 // time.
 func TestALoadBalancersAddressIsAnsweredAfterARestartWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	pool := []netip.Prefix{netip.MustParsePrefix("192.168.0.240/29"), netip.MustParsePrefix("fd00:192:168::f0/125")}
 	s.configure = func(c *cluster.Config) {

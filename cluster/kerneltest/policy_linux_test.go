@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -48,6 +49,8 @@ func (s *site) admitAllBut(server, client string) {
 
 // The first packet of a new pod meets the right rules on another node, though that node hears late of every change.
 func TestFirstPacket(t *testing.T) {
+	scale.Gate(t)
+
 	const each = 40
 	s := newSite(t, dualStack)
 	delay := s.slowDown("n2")
@@ -96,6 +99,8 @@ func TestFirstPacket(t *testing.T) {
 
 // A pod that gets the address of a deleted one gets neither its permissions nor its flows.
 func TestAddressGivenAgain(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.configure = func(c *cluster.Config) { c.PodNetwork.NodeBits = 3 }
 	delay := s.slowDown("n2")
@@ -191,6 +196,8 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 
 // The rule that Kubernetes' documents give for DNS opens the node's resolver, and no other server of the machine.
 func TestPolicyForDNSPodsAdmitsTheResolver(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.startNodes("n1")
 	client := s.startPod("client", "n1", "client")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -42,6 +43,8 @@ func relayAnswers(service string) (status int) {
 // A process in a namespace reaches a service by its short name, and after a restart of the node process it is the same
 // process in the same namespace.
 func TestProcess(t *testing.T) {
+	scale.Gate(t)
+
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {
 		t.Skip("there is no file to mount the pod's resolv.conf on:", err)
 	}

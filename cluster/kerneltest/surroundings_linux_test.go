@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -53,6 +54,8 @@ func (s *site) answerAsMachine(name, address string) (stop func()) {
 }
 
 func TestNamesWhileTheNodeProcessIsAway(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.startNodes("n1", "n2")
 
@@ -78,6 +81,8 @@ func TestNamesWhileTheNodeProcessIsAway(t *testing.T) {
 }
 
 func TestHostPorts(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.startNodes("n1")
 	p := podOn("n1", "web")
@@ -173,6 +178,8 @@ func TestMachineBecomesNoRouter(t *testing.T) {
 }
 
 func TestANodeThatAnybodyMayJoinSaysSo(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.startNodes("n1")
 	s.awaitTrouble("n1", state.Unauthenticated, "set Config.Token")
@@ -180,6 +187,8 @@ func TestANodeThatAnybodyMayJoinSaysSo(t *testing.T) {
 }
 
 func TestFirewallOnInputIsReported(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.host("n1").Ruleset() // skips without nft
 	s.host("n1").Nft("table inet host { chain in { type filter hook input priority 0; policy drop; iif lo accept; }; }")
@@ -196,6 +205,8 @@ func TestFirewallOnInputIsReported(t *testing.T) {
 }
 
 func TestUnreachablePodsAreReported(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	n1, n3, router := s.host("n1"), s.host("n3"), s.host("world")
 	router.SetSysctl("net.ipv4.ip_forward", "1")
@@ -220,6 +231,8 @@ func TestUnreachablePodsAreReported(t *testing.T) {
 }
 
 func TestShadowedServiceIsReported(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.configure = func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{Mode: cluster.SharedAddress} }
 	stop := s.answerAsMachine("n1", ":8000")

@@ -24,6 +24,7 @@ import (
 
 // Pods reach each other, services and names across machines, and are seen with their own addresses.
 func TestTraffic(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for name, families := range map[string][]netip.Prefix{
 		"IPv4":       ipv4,
@@ -163,6 +164,8 @@ func (s *site) checkClusterNames(from *pod, family int, vips []netip.Addr) {
 // With Masquerade, pods reach a host that has no route to them. They resolve its name through the machine's resolver,
 // which nobody else may use.
 func TestLeavingTheCluster(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	world, outside := s.host("world"), s.machineAddrs(worldHost)
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "example.test."})
@@ -212,6 +215,8 @@ func TestLeavingTheCluster(t *testing.T) {
 
 // A machine with nothing but lo runs pods of both families.
 func TestMachineWithoutUplink(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	s.must(s.host("n1").RemoveLink(uplink))
 	s.configure = func(c *cluster.Config) { c.Listen = "" }
@@ -224,6 +229,8 @@ func TestMachineWithoutUplink(t *testing.T) {
 
 // Pods have the MTU of the uplink, and the machine still hears router advertisements once it forwards.
 func TestSettingsOfTheUplink(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	host := s.host("n1")
 	s.must(host.WithNetlink(func(h *netlink.Handle) error {
@@ -250,6 +257,8 @@ func TestSettingsOfTheUplink(t *testing.T) {
 
 // Pods that share their machine's address are reached from another machine by name, virtual IP and node port.
 func TestSharedAddress(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	s.configure = func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{} }
 	s.startNodes("n1", "n2")

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 	"github.com/vishvananda/netlink"
 )
@@ -131,6 +132,7 @@ func setMTU(h *nstest.Host, link string, mtu int) error {
 }
 
 func TestPodsAcrossSubnets(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		machines         []netip.Prefix
@@ -205,6 +207,8 @@ func tunnelled(mac net.HardwareAddr, from, to netip.Addr, text string) []byte {
 }
 
 func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, ipv4)
 	far := s.spanSubnets(func(c *cluster.Config) { c.PodNetwork.Masquerade = true })[0]
 	s.startNodes("n1", "n3")
@@ -267,6 +271,8 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 }
 
 func TestTheTunnelIsTurnedOnRepairedAndRemoved(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, dualStack)
 	vxlan := map[string]cluster.VXLAN{}
 	s.spanSubnets(func(c *cluster.Config) {

@@ -11,12 +11,15 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/sitetest"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
 // These run apart from the tests that reopen a node at once: a child that is being forked holds all ports of this
 // process.
 func TestWorkers(t *testing.T) {
+	scale.Gate(t)
+
 	t.Run("AcrossSubnets", testWorkersAcrossSubnets)
 	t.Run("BehindNAT", testWorkerBehindNAT)
 	t.Run("RebootWithoutServers", testWorkersRebootWithoutServers)

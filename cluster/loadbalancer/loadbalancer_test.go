@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -111,6 +112,8 @@ func TestOneNodeAtATimeAnnouncesAnAddress(t *testing.T) {
 }
 
 func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
+	scale.Gate(t)
+
 	var isBroken, exists atomic.Bool
 	provided := []netip.Addr{netip.MustParseAddr("198.51.100.7")}
 	provider := &loadbalancer.Provider{

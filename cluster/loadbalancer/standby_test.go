@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
 	"github.com/clusterparts/clusterparts/internal/bootid"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -133,6 +134,8 @@ func (l *standbyLab) savedPath(node string) string {
 }
 
 func TestNodesStandByWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	simulateStandby(t, func(l *standbyLab) {
 		for _, n := range l.Nodes() {
 			l.expectStandby(n.Name())
@@ -153,6 +156,8 @@ func TestNodesStandByWithoutAMajority(t *testing.T) {
 }
 
 func TestAnExcludedServerDoesNotStandBy(t *testing.T) {
+	scale.Gate(t)
+
 	simulateStandby(t, func(l *standbyLab) {
 		l.check(l.Node("n1").Nodes.Update(l.Context(), "n3", func(n *cluster.NodeInfo) error {
 			n.Labels = clusterparts.Labels{loadbalancer.LabelExclude: ""}
@@ -178,6 +183,8 @@ func TestANodeStandsByDuringItsShutdown(t *testing.T) {
 }
 
 func TestAWorkerStandsByAfterARestartWithoutServers(t *testing.T) {
+	scale.Gate(t)
+
 	simulateStandby(t, func(l *standbyLab) {
 		l.closeNodes("n1", "n2", "n3", "w1")
 		l.startNodes("w1", "n1")
@@ -198,6 +205,8 @@ func TestAWorkerStandsByAfterARestartWithoutServers(t *testing.T) {
 }
 
 func TestSavedAddressesCountOnlyInTheirBootAndFormat(t *testing.T) {
+	scale.Gate(t)
+
 	format1, err := os.ReadFile("testdata/addresses-v1")
 	if err != nil {
 		t.Fatal(err)
@@ -227,6 +236,8 @@ func TestSavedAddressesCountOnlyInTheirBootAndFormat(t *testing.T) {
 }
 
 func TestANodeThatLeavesDeletesItsAddresses(t *testing.T) {
+	scale.Gate(t)
+
 	simulateStandby(t, func(l *standbyLab) {
 		l.check(os.Stat(l.savedPath("n3")))
 		l.check(nil, l.Node("n3").Leave(l.Context()))

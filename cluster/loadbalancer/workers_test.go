@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/service"
@@ -71,6 +72,8 @@ func (l lab) labelEdge(worker, value string) {
 }
 
 func TestSelectedWorkersAnnounceTheirServices(t *testing.T) {
+	scale.Gate(t)
+
 	var announcers sync.Map
 	simulateWorkers(t, smallPool(func(node string, addrs []netip.Addr) {
 		announcers.Store(node, len(addrs) > 0)

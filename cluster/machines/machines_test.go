@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -246,6 +247,8 @@ func (c *cloud) awaitOnlyWorkers() {
 }
 
 func TestMachinesFollowThePods(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(c *cloud) {
 		c.scale(8)
 		c.awaitSize(8, 3)
@@ -312,6 +315,8 @@ func TestNextLeaderAsksForTheSameMachines(t *testing.T) {
 }
 
 func TestAnotherGroupStandsInForOneThatFails(t *testing.T) {
+	scale.Gate(t)
+
 	for name, fail := range map[string]func(appear func()) error{
 		"it never joins":               func(appear func()) error { appear(); return nil },
 		"a panic":                      func(func()) error { panic("sold out") },
@@ -339,6 +344,8 @@ func TestAnotherGroupStandsInForOneThatFails(t *testing.T) {
 }
 
 func TestGoneMachinesAreForgottenOnlyByAList(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(c *cloud) {
 		c.scale(6)
 		c.awaitSize(6, 2)
@@ -369,6 +376,8 @@ func TestGoneMachinesAreForgottenOnlyByAList(t *testing.T) {
 }
 
 func TestDataAndOthersNodesStay(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(c *cloud) {
 		ctx := c.Context()
 		c.check(c.node.Claims.Put(ctx, "default/data", workload.Claim{}))
@@ -410,6 +419,8 @@ func TestDataAndOthersNodesStay(t *testing.T) {
 }
 
 func TestMachineStaysUntilItIsBackFromARestore(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(c *cloud) {
 		c.scale(1)
 		c.awaitSize(1, 1)
@@ -433,6 +444,8 @@ func TestMachineStaysUntilItIsBackFromARestore(t *testing.T) {
 }
 
 func TestWorkerLosesItsTunnelsWithItsKey(t *testing.T) {
+	scale.Gate(t)
+
 	simulate(t, func(c *cloud) {
 		c.scale(6)
 		c.awaitSize(6, 2)

@@ -32,6 +32,8 @@ func (s *site) restore(claim string, saved *bytes.Buffer, opts RestoreOptions) {
 }
 
 func TestBackupIsRestoredIntoNewClaimsOfEachClass(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()
 		s.expectError(second(Backup(s.ctx, n, claim, io.Discard, BackupOptions{})), ErrInUse, "a pod uses")
@@ -59,6 +61,8 @@ func TestBackupIsRestoredIntoNewClaimsOfEachClass(t *testing.T) {
 }
 
 func TestRestoreDestroysNothingUnforcedOrFromABadBackup(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()
 		whole := s.backUp(claim, BackupOptions{Live: true}).Bytes()
@@ -97,6 +101,8 @@ func TestRestoreLooksAgainWhenThePodsHaveStopped(t *testing.T) {
 }
 
 func TestForcedRestoreSurvivesACrashAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	isSampled := scale.RaceSample(t, 5)
 	for i, c := range []struct {
 		at                     moment
@@ -149,6 +155,8 @@ func TestForcedRestoreSurvivesACrashAtEachStep(t *testing.T) {
 }
 
 func TestLiveBackupOfAClaimThatMovesAwayFails(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()
 		s.check(os.WriteFile(filepath.Join(s.dir, "w1/claims/default_data-db-0/a"), bytes.Repeat(bulk, 2), 0o600))

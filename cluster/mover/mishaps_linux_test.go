@@ -92,6 +92,8 @@ func (s *site) expectMoved() {
 }
 
 func TestMoveSurvivesACrashAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	for _, name := range []string{"w1", "w2"} {
 		t.Run(name, func(t *testing.T) {
 			atEachMoment(t, 1, func(s *site, at moment, _ string, release func()) {
@@ -113,6 +115,8 @@ func TestMoveSurvivesACrashAtEachStep(t *testing.T) {
 }
 
 func TestMoveSurvivesAChangeOfLeaderAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	atEachMoment(t, 3, func(s *site, _ moment, _ string, release func()) {
 		// The former leader does not know, and its request comes late.
 		leader := s.server().Leader()
@@ -126,6 +130,8 @@ func TestMoveSurvivesAChangeOfLeaderAtEachStep(t *testing.T) {
 }
 
 func TestMoveIsAbandonedAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	atEachMoment(t, 1, func(s *site, at moment, claim string, release func()) {
 		time.AfterFunc(5*time.Second, release)
 		end, err := Cancel(s.ctx, s.server(), claim)
@@ -144,6 +150,8 @@ func TestMoveIsAbandonedAtEachStep(t *testing.T) {
 }
 
 func TestDataSurvivesTheLossOfTheTargetUntilTheSourceIsRetired(t *testing.T) {
+	scale.Gate(t)
+
 	for name, mishap := range map[string]func(*site, string){
 		"forgotten": func(s *site, _ string) { s.check(s.server().Forget(s.ctx, "w2")) },
 		"cancelled": func(s *site, claim string) {
@@ -193,6 +201,8 @@ func TestRetiredCopyComesBackIfTheTargetIsLost(t *testing.T) {
 }
 
 func TestClaimIsDeletedAtEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	atEachMoment(t, 1, func(s *site, _ moment, claim string, release func()) {
 		n := s.server()
 		s.check(second(n.Sets.Delete(s.ctx, "default/db")), second(n.Claims.Delete(s.ctx, claim)))
@@ -228,6 +238,8 @@ func (s *site) restoreStore(backup *bytes.Buffer) {
 
 // The pod checks that it never starts on a copy that lacks a row.
 func TestStoreIsRestoredToEachStepOfAFinishedMove(t *testing.T) {
+	scale.Gate(t)
+
 	atEachMoment(t, 1, func(s *site, _ moment, claim string, release func()) {
 		var backup bytes.Buffer
 		s.check(second(s.server().Store.Backup(s.ctx, &backup)))
@@ -244,6 +256,8 @@ func TestStoreIsRestoredToEachStepOfAFinishedMove(t *testing.T) {
 }
 
 func TestStoreIsRestoredDuringEachStep(t *testing.T) {
+	scale.Gate(t)
+
 	atEachMoment(t, 1, func(s *site, at moment, claim string, release func()) {
 		var backup bytes.Buffer
 		s.check(second(s.server().Store.Backup(s.ctx, &backup)))

@@ -27,6 +27,8 @@ import (
 var smallCluster = cluster.LocalConfig{Nodes: 1, Workers: 2}
 
 func TestClaimsOfAPodMoveBetweenAllKindsOfNodes(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, cluster.LocalConfig{Nodes: 2, Workers: 2}, func(s *site) {
 		claim, from := s.deploy("db", "n1", "kept"), "n1"
 		for i, to := range []string{"n2", "w1", "w2", "n1"} {
@@ -61,6 +63,7 @@ func TestClaimsOfAPodMoveBetweenAllKindsOfNodes(t *testing.T) {
 }
 
 func TestSizedVolumeIsMovedBackedUpAndRestored(t *testing.T) {
+	scale.Gate(t)
 	need.LoopDisks(t)
 
 	nstest.WithOwnMounts(t, func() {
@@ -116,6 +119,8 @@ func (s *site) expectUntouched(name, node string) {
 }
 
 func TestRefusalsChangeNothing(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := cluster.LocalConfig{Nodes: 1, Workers: 4, Configure: func(cfg *cluster.Config) {
 		switch cfg.Name {
 		case "w2": // as an earlier release
@@ -179,6 +184,8 @@ func TestServerOfAnEarlierReleaseStopsAllTransfers(t *testing.T) {
 }
 
 func TestDrainMovesAllClaims(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		s.deploy("a", "w1", "kept")
 		s.deploy("b", "w1")
@@ -197,6 +204,8 @@ func TestDrainMovesAllClaims(t *testing.T) {
 }
 
 func TestFailedDrainTakesItsCordonBack(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()
 		trap, result := s.setTrap(moment{opReceive, false, "before"}), make(chan error)
@@ -212,6 +221,8 @@ func TestFailedDrainTakesItsCordonBack(t *testing.T) {
 }
 
 func TestLeaveMovesTheData(t *testing.T) {
+	scale.Gate(t)
+
 	isSampled := scale.RaceSample(t, 2)
 	for i, name := range []string{"w1", "n1"} {
 		if !isSampled(i) {
@@ -245,6 +256,8 @@ func TestLeaveMovesTheData(t *testing.T) {
 }
 
 func TestServerThatIsRefusedAfterItsMovesIsNotLeftCordoned(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, cluster.LocalConfig{Nodes: 3}, func(s *site) {
 		s.deploy("db", "n2")
 		n := s.Node("n1")
@@ -272,6 +285,8 @@ func TestServerThatIsRefusedAfterItsMovesIsNotLeftCordoned(t *testing.T) {
 }
 
 func TestMoveWaitsForABudgetAndSurvivesItsCaller(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()
 		_, _, err := n.Apply(s.ctx, []byte(`{"apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
@@ -292,6 +307,8 @@ func TestMoveWaitsForABudgetAndSurvivesItsCaller(t *testing.T) {
 }
 
 func TestHeldClaimGetsNoPod(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim, n := s.deploy("db", "w1"), s.server()
 		trap := s.setTrap(moment{opReceive, false, "after"})
@@ -325,6 +342,8 @@ func TestHeldClaimGetsNoPod(t *testing.T) {
 }
 
 func TestDirectoryInTheWayIsSetAside(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim := s.deploy("db", "w1")
 		s.check(os.MkdirAll(filepath.Join(s.dir, "w2/claims/default_data-db-0/precious"), 0o755))
@@ -338,6 +357,8 @@ func TestDirectoryInTheWayIsSetAside(t *testing.T) {
 }
 
 func TestWorkerGetsNothingByAsking(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, smallCluster, func(s *site) {
 		claim := s.deploy("db", "n1")
 		trap := s.setTrap(moment{opInstall, false, "before"})

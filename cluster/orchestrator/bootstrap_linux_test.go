@@ -1,6 +1,10 @@
 package orchestrator_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
+)
 
 func TestRunbookEqualMachines(t *testing.T) {
 	skipUnlessLong(t)
@@ -14,6 +18,7 @@ func TestRunbookEqualMachines(t *testing.T) {
 }
 
 func TestBootstrapIsAnOrderForOneDisk(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	const withToken = "ORCHESTRATOR_TOKEN=$(sed -n 's/^servers: //p' tokens) "

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 var firewallPackages = flag.String("firewalls", "",
@@ -94,6 +95,7 @@ touch /run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf || true
 mount -t tmpfs tmpfs /var/log`
 
 func TestDoctorOpensFirewalls(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for i, wall := range firewalls {
 		t.Run(wall.name, func(t *testing.T) {
@@ -145,6 +147,7 @@ func testFirewall(t *testing.T, wall firewall) {
 }
 
 func TestRunbookCheckAMachine(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	need.Programs(t, "iptables")
 	machines := bootMachines(t, "s1", "w1")
@@ -157,6 +160,7 @@ func TestRunbookCheckAMachine(t *testing.T) {
 }
 
 func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	need.Programs(t, "iptables")
 	machines := bootMachines(t, "s1", "w1")
@@ -175,6 +179,7 @@ func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {
 }
 
 func TestDoctorMendsAMachine(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	need.Programs(t, "sysctl")
 	m := bootMachines(t, "a")[0]
@@ -212,6 +217,7 @@ func TestDoctorMendsAMachine(t *testing.T) {
 
 // Under Vagrant, each machine has its default route on a NAT, with the same address.
 func TestDoctorFindsTheWrongInterface(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "s1", "s2")
 	first, second := machines[0], machines[1]

@@ -3,6 +3,8 @@ package orchestrator_test
 import (
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // curlAPI returns a command that asks the API of the machine's node. Further options may follow.
@@ -12,6 +14,7 @@ func curlAPI(token, path string) string {
 }
 
 func TestProgramOfTheDocs(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootProgram(t, "arcade", "custom: {image: registry.cluster.local/game:2}", "a")[0]
 	m.start("arcade up")
@@ -39,6 +42,7 @@ func TestProgramOfTheDocs(t *testing.T) {
 }
 
 func TestExtendedProgram(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootProgram(t, extendedName, "custom: {color: red}", "a", "b")
 	server, worker := machines[0], machines[1]

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // With these settings w1 has a gateway, and no machine is too slow for the holders.
@@ -43,6 +44,7 @@ func (m *machine) awaitClosedPort(port string) {
 }
 
 func TestGatewayPortsSurviveARestartAndGoWithTheNode(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootProgram(t, "orchestrator", "gateway: {holdPorts: 1h}", "a")[0]
 	m.start("orchestrator up")

@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // toolImage has busybox, these further programs, and a file with the text.
@@ -82,6 +83,7 @@ func (m *machine) saveImages(file string, images ...namedImage) {
 }
 
 func TestImagesCanBeManaged(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	m.start("orchestrator up")
@@ -186,6 +188,7 @@ func TestRunbooksOfImages(t *testing.T) {
 
 // The registries answer 404 to a node that has all the right settings.
 func TestSettingsOfRegistries(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	notFound := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // talkerPod ends its first run once the shipper has found its log. Its second run fills a file, when told to.
@@ -28,6 +30,7 @@ const shipperPod = `{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "sh
 		"volumeMounts": [{"name": "logs", "mountPath": "/var/log", "readOnly": true}]}]}}`
 
 func TestShipperFollowsRestartsAndRotations(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootProgram(t, "orchestrator", "logs: {fileSize: 64Ki}", "s1", "w1")
 	server, worker := machines[0], machines[1]

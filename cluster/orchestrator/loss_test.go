@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // w1 gets only a claim, and w2 only a StatefulSet's pod. w3 gets a persistent volume from Go, and w4 nothing.
@@ -144,6 +145,8 @@ func TestRevokingAKeyLooksFirst(t *testing.T) {
 }
 
 func TestForgettingARunningWorkerLooksFirst(t *testing.T) {
+	scale.Gate(t)
+
 	withDependentsOfWorkers(t, func(b commandBench) {
 		b.fails("forget w1", "w1 stays", "default/data", `"orchestrator leave -move-data"`, "-force")
 		b.fails("forget w2", "w2 stays", "default/db-0", "-force")

@@ -3,9 +3,12 @@ package orchestrator_test
 import (
 	"syscall"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestRunbookLostMajority(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "first", "second")
 	first, second := machines[0], machines[1]
@@ -36,6 +39,7 @@ func TestRunbookLostMajority(t *testing.T) {
 }
 
 func TestRunbookRotationAndLostKey(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "old", "new")
 	old, fresh := machines[0], machines[1]
@@ -56,6 +60,7 @@ func TestRunbookRotationAndLostKey(t *testing.T) {
 }
 
 func TestRangesThatContradictTheMachineOrTheClusterAreRefused(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	upWith := func(network string) string {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // linesThatNeedAMajority returns a command line for each such built-in command that a node serves.
@@ -53,6 +54,8 @@ func expectQuickFailures(t *testing.T, n *Node, want string) {
 
 // The other servers fall silent, as in a power cut. The commands come at that moment, and again much later.
 func TestCommandsFailWithinFiveSecondsWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	for _, survivor := range []string{"leader", "follower"} {
 		t.Run(survivor, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -90,6 +93,8 @@ func TestCommandsFailWithinFiveSecondsWithoutAMajority(t *testing.T) {
 }
 
 func TestCommandsOnAWorkerFailWithinFiveSecondsWithoutAMajority(t *testing.T) {
+	scale.Gate(t)
+
 	for name, side := range map[string][]string{"with a server": {"n1", "w1"}, "alone": {"w1"}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -27,6 +29,8 @@ var goNameInMessage = regexp.MustCompile(`\b([A-Za-z]+\.[A-Z][a-z]\w*)|[a-z,;:] 
 
 // TestNoMessageOfTheLibraryKeepsAGoName reads the source of all packages of the library that the program links.
 func TestNoMessageOfTheLibraryKeepsAGoName(t *testing.T) {
+	scale.Gate(t)
+
 	p, err := newProgram(Options{})
 	if err != nil {
 		t.Fatal(err)

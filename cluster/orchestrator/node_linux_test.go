@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func curlSecrets(token string) string { return curlAPI(token, "/api/v1/namespaces/default/secrets") }
@@ -16,6 +17,7 @@ const (
 )
 
 func TestRestoreOnANewMachine(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "old", "new")
 	old, fresh := machines[0], machines[1]
@@ -73,6 +75,7 @@ func TestRestoreInPlace(t *testing.T) {
 }
 
 func TestJoinRestartAndLeave(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "a", "b")
 	server, worker := machines[0], machines[1]
@@ -122,6 +125,7 @@ func TestJoinRestartAndLeave(t *testing.T) {
 }
 
 func TestRefusedLeaveChangesNothing(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootProgram(t, learnerName, "", "a", "b")
 	first, second := machines[0], machines[1]

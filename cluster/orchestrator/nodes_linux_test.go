@@ -2,6 +2,8 @@ package orchestrator_test
 
 import (
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const nodesPage = "nodes.md"
@@ -132,6 +134,7 @@ func TestAWorkerIsToldWhereItsOnlyServerHasMoved(t *testing.T) {
 }
 
 func TestANodeKeepsItsNameUnderANewHostName(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootForRunbook(t, "s1", "w1")
 	server := machines[0]

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const runbooksPage = "runbooks.md"
@@ -228,6 +229,7 @@ func restoreFromArchive(archive *machine) {
 }
 
 func TestRunbookBackUp(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "s1", "archive", "safe")
 	s1, archive := machines[0], machines[1]
@@ -255,6 +257,7 @@ func TestRunbookRecoverAndAfterwards(t *testing.T) {
 }
 
 func TestRunbookDamagedStore(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s1 := bootMachines(t, "s1")[0]
 	getSecrets := formCluster(s1)

@@ -13,9 +13,11 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestBadValuesAreRefusedByTheNode(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	for i, c := range []struct{ text, want string }{
@@ -62,6 +64,7 @@ func TestSettingsSetRefusesAReserveBeyondTheMachine(t *testing.T) {
 }
 
 func TestDoctorNamesSettingsThatDoNotFitTheMachine(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	writeText(t, filepath.Join(m.Home, "bad.yaml"),
@@ -149,6 +152,7 @@ func serveIdleDriver(t *testing.T) (socket string) {
 }
 
 func TestSettingsTakeEffect(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootProgram(t, "orchestrator", `
 network: {mtu: 1400, nodeBits: 6, externalIPs: [192.0.2.0/28], wireguard: {enabled: true, port: 51000}}
@@ -191,6 +195,7 @@ csi: {drivers: [{socket: `+serveIdleDriver(t)+`}]}`, "a", "b")
 }
 
 func TestLearnerHasNoVote(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "a", "b")
 	first, second := machines[0], machines[1]
@@ -203,6 +208,7 @@ func TestLearnerHasNoVote(t *testing.T) {
 }
 
 func TestRunbookChangeASetting(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "m1")[0]
 	m.start("orchestrator up")

@@ -6,9 +6,12 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestStatusWarnsOfServersWithoutAdmission(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		nodes, err := cluster.Local(t.Context(), cluster.LocalConfig{Nodes: 3, Workers: 1, InMemory: true})
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // describeMachine prints all that a node could leave behind. The kernel adds link-local addresses in its own time.
@@ -123,6 +124,7 @@ func TestUninstallLeavesTheMachineAsItWas(t *testing.T) {
 }
 
 func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	machines := bootMachines(t, "s1", "w1")
 	server, worker := machines[0], machines[1]
@@ -181,6 +183,7 @@ func TestServerNeedsNoForceAfterLeave(t *testing.T) {
 
 // The supervisor is dead too, so nothing but the kernel knows of the container.
 func TestUninstallWithoutTheDirectory(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	m := bootMachines(t, "a")[0]
 	before := m.prepareForUninstall()

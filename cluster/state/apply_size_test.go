@@ -8,10 +8,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func TestConfigMapsAndSecretsHoldOneMiB(t *testing.T) {
+	scale.Gate(t)
+
 	object := func(kind, field, value string) string {
 		return fmt.Sprintf(`{"apiVersion":"v1","kind":%q,"metadata":{"name":"a"},%q:{"k":%q}}`, kind, field, value)
 	}

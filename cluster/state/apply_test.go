@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -424,6 +425,8 @@ func TestWaitAndHistoryFollowTheLeadersWrites(t *testing.T) {
 }
 
 func TestOneTransactionHolds1300Objects(t *testing.T) {
+	scale.Gate(t)
+
 	onStoreAndClient(t, func(l *lab) {
 		var text strings.Builder
 		for i := range 1300 {

@@ -12,11 +12,14 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/sitetest"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // The tunnel carries a gateway's own address, and the answers to it.
 func TestPoliciesTellAGatewayFromItsMachine(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, sitetest.IPv4, cluster.PodNetwork{Pods: sitetest.Both})
 	w1 := s.Machine("w1", s.NAT("home"), "")
 	s.Join(w1)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
@@ -107,6 +108,8 @@ func (table peerTable) play(changes []wgtypes.PeerConfig) {
 
 // After any history each device is as after a fresh start, and the two ends of each pair agree on their way.
 func TestDevicesFollowTheNodes(t *testing.T) {
+	scale.Gate(t)
+
 	sites, random := []string{"", "a", "", "", "", "a", "a", "b"}, rand.New(rand.NewPCG(1, 2))
 	nodes, meshes, devices := map[int]cluster.TunnelNode{}, []*mesh{}, []peerTable{}
 	for i, site := range sites {

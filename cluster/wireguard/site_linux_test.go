@@ -22,6 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 var wantKernel = flag.Bool("kernel", false, "fail if the kernel has no WireGuard")
@@ -75,6 +76,7 @@ func expectNothingPlain(s *sitetest.Site) {
 
 // Both workers have the same private address, and the path to one is narrower than its own link.
 func TestWorkersBehindTwoNATs(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		machines []netip.Prefix
@@ -123,6 +125,8 @@ func TestWorkersBehindTwoNATs(t *testing.T) {
 }
 
 func TestWorkersOutliveTheirRelays(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, sitetest.IPv4, cluster.PodNetwork{})
 	shop := s.NAT("shop")
 	w1 := s.Machine("w1", shop, "site=shop")
@@ -163,6 +167,8 @@ func received(s *sitetest.Site, m *sitetest.Machine) (bytes int) {
 }
 
 func TestACopiedKeyCutsOnlyTheCopier(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, sitetest.IPv4, cluster.PodNetwork{})
 	w1, w2 := s.Machine("w1", s.NAT("shop"), ""), s.Machine("w2", s.Router, "")
 	s.Join(w1, w2)
@@ -188,6 +194,8 @@ func TestACopiedKeyCutsOnlyTheCopier(t *testing.T) {
 
 // The router knows the way to all pods, so only the nodes' rules stop plain packets.
 func TestNothingPassesInPlain(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, sitetest.Both, cluster.PodNetwork{Pods: sitetest.Both})
 	s2, s3, plain := s.Machine("s2", s.Router, ""), s.Machine("s3", s.Router, ""), s.Machine("s4", s.Router, "plain")
 	s.Join(s2, s3, plain)
@@ -240,6 +248,8 @@ func linksOf(s *sitetest.Site, m *sitetest.Machine) (names []string) {
 }
 
 func TestRestartRepairAndLeave(t *testing.T) {
+	scale.Gate(t)
+
 	s := newSite(t, sitetest.IPv4, cluster.PodNetwork{Pods: sitetest.Both})
 	s2, w1 := s.Machine("s2", s.Router, ""), s.Machine("w1", s.NAT("home"), "")
 	untouched := linksOf(s, w1)
@@ -353,6 +363,8 @@ func testNodes(count int) (nodes []cluster.TunnelNode) {
 
 // A relay has more prefixes than one message to the kernel holds.
 func TestTheDeviceHasWhatWasPlanned(t *testing.T) {
+	scale.Gate(t)
+
 	requireTUN(t)
 	a, nodes := openOnHost(t, 3), testNodes(1000)
 	mustApply(t, a, nodes, true)

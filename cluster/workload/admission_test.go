@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -141,6 +142,8 @@ func podsWith(pods []Pod, test func(*Pod) bool) []Pod {
 func isReady(p *Pod) bool { return p.Status.Ready }
 
 func TestRefusedPodsAreBoundedAndShowOnTheSet(t *testing.T) {
+	scale.Gate(t)
+
 	for kind, spec := range map[string]string{
 		"Deployment":  "replicas: 100000",
 		"ReplicaSet":  "replicas: 100000",
@@ -218,6 +221,8 @@ func TestAdmissionChangesOnlyNewPods(t *testing.T) {
 }
 
 func TestLargeAdmittedPodsCanBeDeleted(t *testing.T) {
+	scale.Gate(t)
+
 	inSetLab(t, "", func(l *setLab) {
 		l.judge = func(p *Pod) string {
 			p.Env = map[string]string{"CONFIG": strings.Repeat("x", 60<<10)}

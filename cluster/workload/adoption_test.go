@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -88,6 +89,8 @@ func TestAStatefulSetWaitsForItsReleasedPod(t *testing.T) {
 }
 
 func TestASuccessorTakesTheOrphansWithoutARestart(t *testing.T) {
+	scale.Gate(t)
+
 	for kind, spec := range map[string]string{
 		"Deployment":  "replicas: 300",
 		"ReplicaSet":  "replicas: 3",
@@ -210,6 +213,8 @@ func (l *setLab) putLargeSet(kind, name, image string) []Pod {
 }
 
 func TestADeploymentAdoptsALargeReplicaSet(t *testing.T) {
+	scale.Gate(t)
+
 	inSetLab(t, "", func(l *setLab) {
 		before := l.putLargeSet("ReplicaSet", "old", "v1")
 		l.judge = func(p *Pod) string { return map[string]string{"v2": "not yet"}[p.Image] }
@@ -224,6 +229,8 @@ func TestADeploymentAdoptsALargeReplicaSet(t *testing.T) {
 }
 
 func TestADeploymentTakesThePodsOfALargeReplicaSetWithItsTemplate(t *testing.T) {
+	scale.Gate(t)
+
 	inSetLab(t, "", func(l *setLab) {
 		l.putLargeSet("ReplicaSet", "a", "v1")
 		l.putLargeSet("ReplicaSet", "b", "v1")

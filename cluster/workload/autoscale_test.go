@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestPodsOwnNumbersNeverLeadToZero(t *testing.T) {
@@ -170,6 +172,8 @@ func TestAutoscalerWithoutATargetSaysSo(t *testing.T) {
 }
 
 func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
+	scale.Gate(t)
+
 	const other = "StatefulSet/default/other"
 	const plain = "podManagementPolicy: Parallel, " + claimTemplateText
 	const deleting = "persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " + plain

@@ -178,6 +178,8 @@ func (s storageState) findFault() string {
 }
 
 func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(100, 20)) {
 		inUpgradeLab(t, fmt.Sprint(seed), manifestPrefix, func(l *upgradeLab) {
 			w, ctx := storageWorld{l, rand.New(rand.NewPCG(seed, 0))}, l.Context()

@@ -37,6 +37,8 @@ const (
 )
 
 func TestEvictionsRolloutsAndDrainsSpendOneBudget(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		c := raftstoretest.New(t, 3)
 		for _, from := range c.Names() {

@@ -55,6 +55,8 @@ type kubeStep struct {
 // the corners that it avoids besides. A scenario also ends at a step that differs after noteIntended has seen the cause
 // of one of the other differences, or that stallsByEarlierTemplate explains.
 func TestAsKube(t *testing.T) {
+	scale.Gate(t)
+
 	steps, ended, wrong := map[Kind]int{}, map[string]int{}, 0
 	for _, scenario := range readKubeScenarios(t) {
 		k := &kubeReplay{

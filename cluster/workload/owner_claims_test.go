@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -66,6 +67,8 @@ func TestClaimsOfAStatefulSetCannotChange(t *testing.T) {
 }
 
 func TestClaimsStayOnceTheSetIsToLeaveThem(t *testing.T) {
+	scale.Gate(t)
+
 	for _, claims := range []int{2, 2*maxPodsPerWrite + 1} {
 		inUpgradeLab(t, fmt.Sprint(claims), manifestPrefix, func(l *upgradeLab) {
 			set := database(0)
@@ -131,6 +134,8 @@ func TestANewSetGetsNoClaimThatIsAboutToBeDeleted(t *testing.T) {
 }
 
 func TestSlipsThatWouldDeleteClaimsAreRefused(t *testing.T) {
+	scale.Gate(t)
+
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		l.leadWith(FromManifest)
 		set := database(0)

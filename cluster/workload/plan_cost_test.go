@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -43,6 +44,8 @@ func prepareOneChange(kind Kind, pods int) (step func()) {
 
 // BenchmarkPlanOneChange has the times.
 func TestOneChangeAllocatesTheSameInALargeSet(t *testing.T) {
+	scale.Gate(t)
+
 	const runs = 1000 // under the race detector, a sync.Pool drops its items at random
 	for _, kind := range []Kind{Deployment, StatefulSet, DaemonSet, Job} {
 		small := testing.AllocsPerRun(runs, prepareOneChange(kind, 10))

@@ -313,6 +313,8 @@ func (m *modelCluster) checkUpdateKeeps(c Changes, floor int) {
 }
 
 func TestDeploymentKeepsItsLimits(t *testing.T) {
+	scale.Gate(t)
+
 	eachModel(t, Deployment, func(m *modelCluster) {
 		replicas := 1 + m.rng.IntN(12)
 		m.changeSet(func(s *Set) {
@@ -354,6 +356,8 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 }
 
 func TestDeploymentSurvivesScalingAndPauses(t *testing.T) {
+	scale.Gate(t)
+
 	eachModel(t, Deployment, func(m *modelCluster) {
 		m.changeSet(func(s *Set) {
 			s.Replicas, s.Strategy, s.History = 5, []Strategy{"", Recreate}[m.rng.IntN(2)], m.rng.IntN(3)-1
@@ -398,6 +402,8 @@ func TestDeploymentSurvivesScalingAndPauses(t *testing.T) {
 }
 
 func TestStatefulSetKeepsItsOrder(t *testing.T) {
+	scale.Gate(t)
+
 	eachModel(t, StatefulSet, func(m *modelCluster) {
 		set := &m.in.Set
 		m.changeSet(func(s *Set) {
@@ -448,6 +454,8 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 }
 
 func TestDaemonSetFollowsTheNodes(t *testing.T) {
+	scale.Gate(t)
+
 	eachModel(t, DaemonSet, func(m *modelCluster) {
 		m.changeSet(func(s *Set) {
 			s.Pod.NodeSelector = (clusterparts.Labels{"edge": "yes"})
@@ -515,6 +523,8 @@ func TestDaemonSetFollowsTheNodes(t *testing.T) {
 }
 
 func TestJobDoesEachCompletionOnce(t *testing.T) {
+	scale.Gate(t)
+
 	eachModel(t, Job, func(m *modelCluster) {
 		set := &m.in.Set
 		m.changeSet(func(s *Set) {

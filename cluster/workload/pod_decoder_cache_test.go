@@ -10,6 +10,8 @@ import (
 	"time"
 	"unsafe"
 	"weak"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestDecoderKeepsATemplateOnlyWhileItHasPods(t *testing.T) {
@@ -45,6 +47,8 @@ func TestDecoderKeepsATemplateOnlyWhileItHasPods(t *testing.T) {
 }
 
 func TestDecoderSharesAnyNumberOfLargeTemplates(t *testing.T) {
+	scale.Gate(t)
+
 	d := newPodDecoder()
 	decode := func(set int) *packedPod {
 		row := fmt.Sprintf(`{"namespace":"a","name":"p","owner":"/%d","image":"%s","origin":{"kind":"Deployment"}%s}}`,

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -328,6 +329,8 @@ func TestAnySinglePodExpires(t *testing.T) {
 }
 
 func TestWaitingCallersAreDemand(t *testing.T) {
+	scale.Gate(t)
+
 	for _, buffer := range []int{0, 2} {
 		inPoolLab(t, func(l *poolLab) {
 			l.rollOut(Set{Pool: &Pool{Buffer: Amount(buffer)}})
@@ -481,6 +484,8 @@ func TestTakePrefersTheNewestTemplate(t *testing.T) {
 
 // With MinReady and callers that always wait, no pod of the new template is ever available.
 func TestRolloutOfABusyPoolStallsOnlyForABadTemplate(t *testing.T) {
+	scale.Gate(t)
+
 	for _, image := range []string{"good", "bad"} {
 		inPoolLab(t, func(l *poolLab) {
 			s := Set{Replicas: 3, MinReady: 2 * time.Second, ProgressDeadline: 10 * time.Second}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -232,6 +233,8 @@ func (l *upgradeLab) expectReplaced(after string, old []Pod) []Pod {
 }
 
 func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
+	scale.Gate(t)
+
 	for kind, spec := range map[string]string{
 		"Deployment":  "replicas: 2",
 		"StatefulSet": "replicas: 2, serviceName: db",
@@ -293,6 +296,8 @@ func TestAReaderThatUnderstandsMoreReplacesNoPod(t *testing.T) {
 }
 
 func TestWhatAnOwnerChangesAfterReadingReplacesPods(t *testing.T) {
+	scale.Gate(t)
+
 	for name, first := range map[string]readFunc{"released": readAsReleased, "present": FromManifest} {
 		for change, next := range map[string]readFunc{
 			"changed": editAfter(readMore(false), "B", "c"), "removed": readMore(false),

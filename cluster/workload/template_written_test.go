@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // readAsThird is like commit e26a5092, whose rows of Sets have no stamp.
@@ -45,6 +47,8 @@ func (l *upgradeLab) storedTemplateHash() string {
 }
 
 func TestALaterReaderReplacesNoPodOfSets(t *testing.T) {
+	scale.Gate(t)
+
 	for _, kind := range []string{"Deployment", "StatefulSet", "DaemonSet", "Job"} {
 		for name, readers := range map[string][]readFunc{
 			"d18717c":  {readFirstOnly, readNewField, readMore(true), FromManifest},

@@ -5,10 +5,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // The largest rows need the largest transactions: a revision has the row and its Set, and a pod or a job comes with it.
 func TestTheLargestSetsRun(t *testing.T) {
+	scale.Gate(t)
+
 	manifest := func(kind string, value, rest int) []byte {
 		text := manifestText(kind, "", "", "env: [{name: A, value: VALUE}]")
 		data := strings.Replace(string(yamlToJSON(t, text)), "VALUE", strings.Repeat("a", value), 1)

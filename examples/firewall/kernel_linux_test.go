@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const manifest = `
@@ -261,6 +262,7 @@ func TestKeep(t *testing.T) {
 
 // The firewall reloads changed files and ignores invalid ones.
 func TestApplyFollows(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	l := newLab(t)
 

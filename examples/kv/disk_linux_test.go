@@ -5,10 +5,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // A node stops serving when its disk refuses writes, and resumes in the same process when the disk recovers.
 func TestHealedDisk(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	p, url := startNode(t, "-dir", t.TempDir())
 	if out, code := kv(t, "", "put", "-server", url, "a", "1"); code != 0 {

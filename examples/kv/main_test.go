@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/porttest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // The test binary also runs as the kv program.
@@ -283,6 +284,8 @@ func TestArguments(t *testing.T) {
 
 // Three nodes with TLS and permissions: users are limited to their own permissions, and unknown clients are rejected.
 func TestCertificatesAndPermissions(t *testing.T) {
+	scale.Gate(t)
+
 	leak.Check(t)
 	dir, at := t.TempDir(), porttest.Addrs(t, 3)
 

@@ -81,6 +81,7 @@ func needKernel(t *testing.T) {
 const stepLimit = "2m"
 
 func TestStory(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for _, mode := range []string{"userspace", "kernel"} {
 		t.Run(mode, func(t *testing.T) {
@@ -116,6 +117,7 @@ func TestStory(t *testing.T) {
 // A sabotaged step is the one that fails, and the exit status says so. Steps that read the kernel's rules are sabotaged
 // in kernel mode too. One unit is one run of the story; at scale 1 all cases run.
 func TestBreak(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	cases := []string{"kernel/service", "kernel/deny", "kernel/restart", "kernel/close"}
 	for _, s := range steps {

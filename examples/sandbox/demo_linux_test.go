@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/internal/site"
 )
 
@@ -14,11 +15,15 @@ const inventory = "until grep -qsx cat /proc/[0-9]*/comm; do sleep 0.01; done; "
 	"find . /var/lib /run /sys/fs/cgroup -type d; ls -A . /sys/class/net"
 
 func TestDemoPassesAndLeavesNothing(t *testing.T) {
+	scale.Gate(t)
+
 	expectNoTrace(t, "sandbox demo", "The demo has passed")
 }
 
 // The signal goes to the whole process group, as a terminal sends it, while sandboxes run.
 func TestInterruptedDemoLeavesNothing(t *testing.T) {
+	scale.Gate(t)
+
 	expectNoTrace(t, `touch said
 		setsid sandbox demo >said 2>&1 &
 		until grep -q -e "^ok: " -e "^sandbox demo:" said; do sleep 0.1; done

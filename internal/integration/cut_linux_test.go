@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/netpolicy/zones"
 )
@@ -13,6 +14,8 @@ import (
 // A flow revoked by network policy stays revoked when the zone firewall, which allows it, re-evaluates all flows, and
 // vice versa.
 func TestCutApart(t *testing.T) {
+	scale.Gate(t)
+
 	leak.Check(t)
 	s := newTestNode(t)
 	server, err := s.hosts["web"].ListenPacket(t.Context(), "udp", ":81")

@@ -349,6 +349,8 @@ func (s *testNode) startPart(part string) *partProcess {
 // Proxy, policy and zones on one host, started, killed and removed in each order: a connection passes where all that
 // are in force allow it and nowhere else, at any moment, and none touches the objects of another.
 func TestOneHost(t *testing.T) {
+	scale.Gate(t)
+
 	if part := os.Getenv("TOGETHER"); part != "" {
 		c, err := parts[part](t.Context(), os.Getenv("TOGETHER_NETNS"))
 		if err != nil {

@@ -18,6 +18,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // These tests check the source tree against the rules that CONTRIBUTING.md explains: which imports are allowed, how
@@ -248,6 +250,8 @@ var forbidden = map[string][]string{
 }
 
 func TestLibraryLeavesItsHostAlone(t *testing.T) {
+	scale.Gate(t)
+
 	enterRoot(t)
 	fset, all := sources(t)
 	for _, s := range all {
@@ -460,6 +464,8 @@ func TestDependenciesAreExplained(t *testing.T) {
 
 // TestNoHalfMerge finds merge conflict markers. The compiler catches them only in Go files.
 func TestNoHalfMerge(t *testing.T) {
+	scale.Gate(t)
+
 	enterRoot(t)
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
 		switch {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 var (
@@ -122,6 +124,8 @@ func TestDocsNameExistingFiles(t *testing.T) {
 // TestDocsNamedInCodeExist looks for the files below docs/ that Go files and the scripts in .ci name, by path or by
 // their address on GitHub.
 func TestDocsNamedInCodeExist(t *testing.T) {
+	scale.Gate(t)
+
 	enterRoot(t)
 
 	found := 0

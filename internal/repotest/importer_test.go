@@ -26,6 +26,8 @@ func runGoTool(t *testing.T, args ...string) string {
 // The object file of a program of one line holds the generic code that cluster's API leads to, and its size is
 // proportional to the time that each edit takes to compile. The limit leaves room for a few more tables.
 func TestImporterCompilesLittle(t *testing.T) {
+	scale.Gate(t)
+
 	enterRoot(t)
 	const (
 		program = "package main\n\nimport \"" + module +

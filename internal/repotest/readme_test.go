@@ -7,11 +7,15 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // TestReadmeProgram builds the README's program in a module outside the repository, and compares its last line with the
 // README's.
 func TestReadmeProgram(t *testing.T) {
+	scale.Gate(t)
+
 	enterRoot(t)
 	readme, err := os.ReadFile("README.md")
 	if err != nil {

@@ -246,6 +246,7 @@ func TestKernelKilled(t *testing.T) {
 
 // Link-local ICMPv6 is not forwarded, even though it belongs to no connection.
 func TestKernelLinkLocalICMPv6(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", mustParse(t, tableA))
@@ -279,6 +280,7 @@ func TestKernelLinkLocalICMPv6(t *testing.T) {
 
 // Limits count new connections, and logs record one packet per connection.
 func TestKernelLimitAndLog(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	log, err := conntrack.OpenLog(conntrack.LogConfig{NetNS: s.hosts["a"].Path(), Group: nft.LogGroup})
@@ -323,6 +325,7 @@ func TestKernelLimitAndLog(t *testing.T) {
 // While rules, zones and pods keep changing, each first packet sees either the old or the new firewall: traffic that
 // both allow always passes, and traffic that both forbid never does.
 func TestKernelSwaps(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", nil)
@@ -405,6 +408,7 @@ func (s *site) probeOnce(to netip.AddrPort, timeout time.Duration) bool {
 
 // From the first Sync on, a pod belongs to the zone that selects it, which takes precedence over prefixes.
 func TestKernelPods(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", nil)
@@ -453,6 +457,7 @@ func TestKernelPods(t *testing.T) {
 
 // One Enforcer holds a table; the next finds it as it was left, and changes only what differs.
 func TestKernelAdopts(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	cfg := Config{NetNS: s.hosts["a"].Path(), VerifyEvery: -1}

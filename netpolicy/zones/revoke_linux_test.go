@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // dialEcho connects to a host's echo server.
@@ -72,6 +73,7 @@ func probeConns(conns map[string]net.Conn, udpTimeout time.Duration) map[string]
 // until the rules allow it again. The flows go through, to and from the gateway, with and without translation, and with
 // zones that are known by address or only by interface.
 func TestKernelCut(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for _, cut := range []bool{false, true} {
 		t.Run(fmt.Sprint("cut=", cut), func(t *testing.T) {

@@ -58,6 +58,7 @@ func (s *site) expected(
 
 // Real TCP, UDP and ICMP traffic between all hosts, over IPv4 and IPv6, matches the models.
 func TestKernelAllFlows(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	z := map[string]*Firewall{"a": mustParse(t, tableA), "b": mustParse(t, tableB)}
@@ -238,6 +239,7 @@ func parseWithRules(t testing.TB, table string, lines ...string) *Firewall {
 // A forward applies only to its source zone and allows nothing by itself. Nor does a port that another program
 // publishes.
 func TestKernelForward(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", mustParse(t, tableA))

@@ -194,6 +194,8 @@ func describeError(err error) string {
 }
 
 func TestClientAnswersAsTheStoreDoes(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 10) {
 		inLab(t, 1, func(l *lab) {
 			c, direct := l.connectTo("n0"), raftstoretest.New(l.T, 1).Any()

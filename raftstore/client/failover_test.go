@@ -33,6 +33,8 @@ var serverFaults = map[string]func(l *lab, server string){
 }
 
 func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
+	scale.Gate(t)
+
 	isSampled := scale.RaceSample(t, 2)
 	for i, name := range slices.Sorted(maps.Keys(serverFaults)) {
 		if !isSampled(i) {
@@ -349,6 +351,8 @@ func TestIdleClientCostsOneConnectionAndGoroutine(t *testing.T) {
 }
 
 func TestClientAtItsLimitStillMovesAndKeepsItsLock(t *testing.T) {
+	scale.Gate(t)
+
 	inLab(t, 3, func(l *lab) {
 		server := l.followerName()
 		c, value := l.connectTo(server), strings.Repeat("k", 1<<20)

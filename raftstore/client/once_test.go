@@ -103,6 +103,8 @@ func TestWriteThatCannotBeSettledHasAnUnknownOutcome(t *testing.T) {
 // Writers swap unique values into one key while nodes fail. The store's history must consist of exactly their writes,
 // each at the revision and after the value that its writer was told.
 func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
+	scale.Gate(t)
+
 	frequentSnapshots := raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.SnapshotBytes = 4 << 10 })
 	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		inLab(t, 3, func(l *lab) {

@@ -142,6 +142,8 @@ func TestEventsOfATransactionComeInItsOrder(t *testing.T) {
 }
 
 func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
+	scale.Gate(t)
+
 	for name, c := range map[string]struct{ streams, watches, puts, valueBytes int }{
 		"many streams": {4, 1, 6, 500_000}, "large values": {1, 10, 2, 500_000}, "many watches": {1, 100, 14, 5000},
 	} {

@@ -157,6 +157,8 @@ var requiredCrashPoints = []string{
 
 // TestPowerLostAtEveryCall cuts the power, or kills the process, at every system call of a script.
 func TestPowerLostAtEveryCall(t *testing.T) {
+	scale.Gate(t)
+
 	seeds := scale.N(4) // a unit costs about a second
 	met := map[string]int{}
 	isSampled := scale.RaceSample(t, 4)
@@ -223,6 +225,8 @@ func TestPowerLostAtEveryCall(t *testing.T) {
 // that the next Open shows must survive a power loss, although a failed sync can leave data readable that is not
 // durable.
 func TestErrorAtEveryCall(t *testing.T) {
+	scale.Gate(t)
+
 	modes := []disk.Fault{
 		{Err: syscall.EIO, Clean: true},
 		{Err: syscall.EIO, Bytes: 1 << 20},
@@ -299,6 +303,8 @@ var torn = []struct {
 // TestTornAtEveryByte tears the last write of each kind at every byte (every fifth at a commit's scale). It must be
 // atomic.
 func TestTornAtEveryByte(t *testing.T) {
+	scale.Gate(t)
+
 	each := int(max(1, 0.5/scale.Factor())) * scale.ForRace(1, 4) // all of them cost three seconds
 	for _, recycled := range []bool{false, true} {
 		for _, kind := range torn {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -135,6 +136,8 @@ func TestStreamsOfAConnectionAreBounded(t *testing.T) {
 }
 
 func TestRapidResetEndsTheConnection(t *testing.T) {
+	scale.Gate(t)
+
 	for pause, want := range map[time.Duration]int64{time.Millisecond: 50, 10 * time.Second: 100} {
 		inLab(t, func(l *lab) {
 			hanging, f := l.serveHangingBackend(gateway.Limits{Streams: 10}), l.dialFrames()

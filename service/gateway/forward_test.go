@@ -11,10 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
 func TestForwardsRequestAndResponse(t *testing.T) {
+	scale.Gate(t)
+
 	inEachVersion(t, func(l *lab, route routeMaker) {
 		all := route(gateway.Route{}, l.startBackend("echo", func(w http.ResponseWriter, r *http.Request) {
 			body := must(io.ReadAll(r.Body))

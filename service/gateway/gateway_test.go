@@ -154,6 +154,8 @@ func TestEndpointThatGoesFinishesWhatItHas(t *testing.T) {
 }
 
 func TestRollingChangeOfAllEndpointsAndRoutesFailsNoRequest(t *testing.T) {
+	scale.Gate(t)
+
 	inEachVersion(t, func(l *lab, route routeMaker) {
 		l.net.SetLinks(memnet.Link{Latency: time.Millisecond, Jitter: time.Millisecond})
 		var applied, answered atomic.Int64
@@ -415,6 +417,8 @@ func TestServeHTTPUnderTheApplicationsServer(t *testing.T) {
 }
 
 func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
+	scale.Gate(t)
+
 	inLab(t, func(l *lab) {
 		addr, server := l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/ws" {

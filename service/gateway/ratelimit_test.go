@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/service/gateway"
@@ -292,6 +293,8 @@ func TestCounterThatFailsRefusesUnlessTheQuotaFailsOpen(t *testing.T) {
 }
 
 func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		cluster := raftstoretest.New(t, 3)
 		routes := must(gateway.NewRoutes(gateway.Spec{

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/websocket"
 )
@@ -182,6 +183,8 @@ func TestWebSocketClientOverTLS(t *testing.T) {
 // A browser sends the requests for all hosts that a certificate covers over one connection, if they have the same
 // address.
 func TestChromiumSharesAConnectionAndRecoversFrom421(t *testing.T) {
+	scale.Gate(t)
+
 	chromium := clientProgram(t, "chromium")
 	server := newTestAuthority("ca").serverFor("*.shop.test")
 

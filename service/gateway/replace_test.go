@@ -96,6 +96,8 @@ func answerTo(g *gateway.Gateway, r *http.Request, header string) string {
 }
 
 func TestReplaceEqualsNewRoutes(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, 100) {
 		inLab(t, func(l *lab) {
 			random, bearer := rand.New(rand.NewPCG(seed, 0)), sharedKey.bearer(nil)

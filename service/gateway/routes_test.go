@@ -283,6 +283,8 @@ func fillAtRandom(r *rand.Rand, v reflect.Value, share float64) {
 }
 
 func TestNewRoutesNeverPanics(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(20_000, 3000)) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		var spec gateway.Spec

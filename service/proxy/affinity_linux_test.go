@@ -65,6 +65,8 @@ func (l *lab) endpointFor(client netip.Addr, network, addr string) string {
 }
 
 func TestKernelAffinity(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	clients, clients6 := l.addClientAddrs(20)
 	cfg := Config{
@@ -250,6 +252,8 @@ func TestKernelAffinityFull(t *testing.T) {
 
 // Source hashing pins each client to an endpoint without state, and a change moves only the changed endpoint's share.
 func TestKernelByClient(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	clients, clients6 := l.addClientAddrs(60)
 	p := l.open(Config{Extra: func(*clusterparts.Service) Extra { return Extra{ByClient: true} }})

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // countAnswers makes n connections and counts them by endpoint.
@@ -17,6 +18,8 @@ func (l *lab) countAnswers(addr string, n int) map[string]int {
 
 // Connections are distributed in proportion to endpoint weights.
 func TestKernelWeights(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	p := l.open(Config{})
 
@@ -42,6 +45,8 @@ func TestKernelWeights(t *testing.T) {
 
 // Clients reach the endpoints hinted for the proxy's node or zone, and fall back to others if there are none.
 func TestKernelHints(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	p := l.open(Config{Node: "here", Zone: "a"})
 	for _, c := range []struct {

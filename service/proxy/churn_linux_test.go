@@ -228,6 +228,8 @@ func (c *longConns) echoAll() {
 
 // A rolling replacement of all endpoints disturbs neither new connections, nor UDP clients, nor long-lived connections.
 func TestKernelRollout(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	p := l.open(Config{})
 	both := func(i int) []clusterparts.Endpoint { return []clusterparts.Endpoint{l.endpoints[i], l.endpoints6[i]} }
@@ -366,6 +368,8 @@ func TestKernelFullSize(t *testing.T) {
 
 // A frontend's counters survive endpoint changes and a restart.
 func TestKernelCountersSurviveChanges(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	p := l.open(Config{OnClose: Keep})
 	asked := uint64(0)

@@ -9,10 +9,13 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // Health check ports answer once they are free, and two services may exchange theirs.
 func TestKernelHealthPorts(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 1)
 	p := l.open(Config{NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1")}, Network: l.node})
 	of := func(name string, vip byte, port uint16) clusterparts.Service {

@@ -20,9 +20,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestKernelConnect(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	p := l.open(Config{})
 	l.apply(p, web(append(l.endpoints, l.endpoints6...)...))
@@ -226,6 +229,7 @@ func dropCapabilities(t *testing.T) {
 
 // Per-modulus chains are created and garbage-collected, and the table stays correct.
 func TestKernelModuli(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	l := &lab{t: t, node: nstest.New(t).Host("node")}
 	p := l.open(Config{})

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // answers connects many times and returns the source address that each endpoint saw.
@@ -27,6 +28,8 @@ func (l *lab) answers(from *nstest.Host, addr string) map[string]string {
 
 // TestUserspacePublished is TestKernelPublished in Userspace mode: the node owns the addresses and listens on them.
 func TestUserspacePublished(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	for i := range l.endpoints {
 		l.endpoints[i].Node = "there"
@@ -166,6 +169,8 @@ func TestUserspacePublished(t *testing.T) {
 // TestKernelPublished sends real packets to external and load-balancer addresses and to node ports: from outside, from
 // pods and from the node itself.
 func TestKernelPublished(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	cfg := Config{
 		Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16"), netip.MustParsePrefix("fd10::/16")},

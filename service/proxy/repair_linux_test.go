@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
@@ -60,6 +61,8 @@ func (l *lab) waitRepairs(p *Proxy, times uint64) {
 
 // A deleted table is restored long before the next periodic check, and flows started in the meantime recover.
 func TestKernelVerifyEvery(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 2)
 	l.open(Config{Table: "another"}) // so that the kernel tracks connections all the time
 	p := l.open(Config{VerifyEvery: time.Hour, OnClose: Keep})

@@ -75,6 +75,8 @@ func TestAdopt(t *testing.T) {
 
 // After a restart, Set takes effect before it returns, even for an adopted address or a very large change.
 func TestKernelSetAfterRestart(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	p := l.open(Config{OnClose: Keep})
 	other := web(l.endpoints[2])
@@ -130,6 +132,8 @@ func staticWatch(all ...clusterparts.Service) clusterparts.Watch[clusterparts.Se
 // A proxy restarts, cleanly or not, while a client connects continuously. No connection fails, and no rule or element
 // is removed and re-added.
 func TestKernelRestart(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 3)
 	s, other := web(append(l.endpoints, l.endpoints6...)...), web(l.endpoints...)
 	other.Name, other.VIPs = "other", []netip.Addr{netip.MustParseAddr("10.96.0.2")}
@@ -280,6 +284,8 @@ func TestKernelKilled(t *testing.T) {
 
 // An address that two services claim keeps its owner across a restart.
 func TestKernelRestartKeepsOwner(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 2)
 	a, b := web(l.endpoints[0]), web(l.endpoints[1])
 	a.Name, b.Name = "a", "b"

@@ -279,6 +279,8 @@ func (c *affinityClients) check(t *testing.T, seed uint64, p *nft.Plan, node, zo
 // After each random change the rules agree with Service.For, and the incrementally written elements match a freshly
 // built plan.
 func TestPlanAgainstFor(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(50, 10)) {
 		r := rand.New(rand.NewPCG(3, seed))
 		node, zone := []string{"node-9", "node-0"}[r.IntN(2)], []string{"", "zone-1"}[r.IntN(2)]

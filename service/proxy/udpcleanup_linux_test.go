@@ -10,10 +10,13 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/conntrack"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // A UDP client that reuses its source port moves to a live endpoint with its next packet.
 func TestKernelUDP(t *testing.T) {
+	scale.Gate(t)
+
 	l := newLab(t, 2)
 	p := l.open(Config{})
 	for f, es := range [][]clusterparts.Endpoint{l.endpoints, l.endpoints6} {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }
@@ -71,6 +72,8 @@ func deployment(name string) string {
 }
 
 func TestTenMinutesPassInABubble(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		env := apitest.Start(t, apitest.Config{
 			Nodes: 3,

@@ -17,9 +17,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/apitest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestEnvtestComparesTheItemsOfAList(t *testing.T) {
+	scale.Gate(t)
+
 	withAndWithoutControllers(t, func(c *servertest.Client) {
 		for at, object := range map[string]string{
 			coreAt + "configmaps": "{metadata: {name: a}, data: {apiVersion: inner, kind: inner}}",

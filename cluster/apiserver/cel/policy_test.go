@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/cel"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -147,6 +148,8 @@ func TestWhatExpressionsSee(t *testing.T) {
 }
 
 func TestWhichRequestsAPolicySelects(t *testing.T) {
+	scale.Gate(t)
+
 	rule := ruleFor("/v1/secrets")
 	withName := func(name string) string { return strings.Replace(rule, "{", "{resourceNames: ["+name+"], ", 1) }
 	inNamespaces := func(key, operator, values string) string {
@@ -460,6 +463,8 @@ func TestAPolicyCanAlwaysBeRemoved(t *testing.T) {
 }
 
 func TestAPolicyHoldsAtOnceOnEachServer(t *testing.T) {
+	scale.Gate(t)
+
 	cfg := servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}, Server: withRules.Server}
 	servertest.Run(t, cfg, func(_ *testing.T, c *servertest.Cluster) {
 		c.SetLatency("n2", 5*time.Millisecond) // whichever server leads, some follower is behind the writer

@@ -31,6 +31,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
@@ -141,6 +142,8 @@ func (s site) expect(code int, node, path, token string, certificates ...tls.Cer
 }
 
 func TestProxyReachesEveryNode(t *testing.T) {
+	scale.Gate(t)
+
 	onSite(t, 1, func(s site) {
 		for _, node := range []string{"n1", "w1", "w2"} {
 			proxy := "/api/v1/nodes/" + node + "/proxy"
@@ -180,6 +183,8 @@ func TestProxyReachesEveryNode(t *testing.T) {
 
 // Fluent Bit with Use_Kubelet asks for the labels of a short job after the job has ended.
 func TestPodsHasTheLatestFinishedPods(t *testing.T) {
+	scale.Gate(t)
+
 	const pods = "/api/v1/namespaces/default/pods"
 
 	onSite(t, 1, func(s site) {
@@ -240,6 +245,8 @@ spec:
 }
 
 func TestPortAsksTheRolesAsAKubeletDoes(t *testing.T) {
+	scale.Gate(t)
+
 	permitted := map[string][]string{
 		"metrics": {"/metrics", "/metrics/cadvisor", "/metrics/resource", "/metrics/probes"},
 		"stats":   {"/stats/summary"},
@@ -306,6 +313,8 @@ func TestPortTakesTheCertificatesOfTheAPIOnly(t *testing.T) {
 }
 
 func TestPortFollowsRevocationsAndANewAuthority(t *testing.T) {
+	scale.Gate(t)
+
 	onSite(t, 1, func(s site) {
 		token := s.grant("prometheus", onNodes("metrics"))
 		s.expect(200, "w1", "/metrics", token)

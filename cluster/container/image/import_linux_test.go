@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // layoutEntries is an OCI layout with a name for each draft. The index comes last, as it may in a stream.
@@ -50,6 +51,8 @@ func dockerArchive() []byte {
 }
 
 func TestImport(t *testing.T) {
+	scale.Gate(t)
+
 	layout := tarOf(layoutEntries(map[string]*draft{
 		"origin.test/app:1": saying("saved"),
 		"origin.test/app:2": saying("saved"),
@@ -104,6 +107,8 @@ func TestImportChoosesAmongPlatformsOfOneName(t *testing.T) {
 }
 
 func TestOddArchivesLeaveNothing(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "100m", func(w *world) {
 		s, broken := w.open(image.Config{}), errors.New("the pipe broke")
 		try := func(r io.Reader, name string) error {

@@ -85,6 +85,8 @@ func TestKilledAtAnyTime(t *testing.T) {
 }
 
 func TestSparseFileOfGNUTar(t *testing.T) {
+	scale.Gate(t)
+
 	program, disk := lookPath(t, "tar"), newDisk(t, "200m")
 	check(errors.Join(os.WriteFile(disk+"/text", []byte("x"), 0o644), os.Truncate(disk+"/text", 70*megabyte)))
 	layer := must(exec.Command(program, "-cS", "--format=gnu", "-C", disk, "text").Output())
@@ -104,6 +106,8 @@ func TestSparseFileOfGNUTar(t *testing.T) {
 
 // A copy of a mounted disk has what a power cut would have left.
 func TestPowerCutAfterAPull(t *testing.T) {
+	scale.Gate(t)
+
 	mkfs, disk := lookPath(t, "mkfs.ext4"), newDisk(t, "64m")
 	if isUserNamespace() {
 		t.Skip("only the real root may mount ext4")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestPullUnpacksEachCompression(t *testing.T) {
@@ -204,6 +205,8 @@ func TestHabitsOfRegistriesAndBuilders(t *testing.T) {
 const megabyte = 1 << 20
 
 func TestPullResumes(t *testing.T) {
+	scale.Gate(t)
+
 	text := noise(1, megabyte)
 	for name, intercept := range map[string]func(http.ResponseWriter, *http.Request) http.ResponseWriter{
 		"cut":     afterBytes(50_000, cut),
@@ -224,6 +227,8 @@ func TestPullResumes(t *testing.T) {
 }
 
 func TestPullGivesUpWithoutProgress(t *testing.T) {
+	scale.Gate(t)
+
 	for name, c := range map[string]struct {
 		intercept func(http.ResponseWriter, *http.Request) http.ResponseWriter
 		says      string
@@ -278,6 +283,8 @@ func TestPullGoesOnAfterClose(t *testing.T) {
 }
 
 func TestPullsShareADownloadAndOutliveEachOther(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "16m", func(w *world) {
 		base, s := tarOf(file("base", noise(1, megabyte))), w.open(image.Config{})
 		w.origin.setIntercept(slowly(32<<10, 100*time.Millisecond))
@@ -315,6 +322,8 @@ func TestPullsShareADownloadAndOutliveEachOther(t *testing.T) {
 }
 
 func TestStalledPullBlocksNoOther(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "16m", func(w *world) {
 		text, s, stalled := noise(1, megabyte), w.open(image.Config{}), w.addRegistry("stalled.test")
 		stalled.push("app:1", saying(text))

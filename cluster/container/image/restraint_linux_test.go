@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 type intercept = func(http.ResponseWriter, *http.Request) http.ResponseWriter
@@ -160,6 +161,8 @@ func TestBackoffDoublesUntilTheCredentialsChange(t *testing.T) {
 }
 
 func TestRegistryIsLeftAloneForAsLongAsItAsks(t *testing.T) {
+	scale.Gate(t)
+
 	const date = "Mon, 02 Jan 2006 15:0%d:00 GMT" // far from the store's clock
 	for name, c := range map[string]struct {
 		answer intercept
@@ -276,6 +279,8 @@ func TestRedirectToAHostThatWantsAnAnonymousToken(t *testing.T) {
 }
 
 func TestImageBehindARedirectStaysPrivate(t *testing.T) {
+	scale.Gate(t)
+
 	carl := image.Credential{Registry: "target.test", Username: "carl", Password: secret}
 	wrong := image.Credential{Registry: "target.test", Username: "carl", Password: "guess"}
 

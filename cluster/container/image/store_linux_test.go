@@ -157,6 +157,8 @@ func (w *world) pullMegabytes(s *image.Store, names ...string) {
 }
 
 func TestLongestUnusedImagesAreCollected(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "30m", func(w *world) {
 		s := w.open(image.Config{})
 		must(s.Import(w.Context(), layoutOf(saying("x"), "origin.test/imported:1"), image.ImportOptions{}))
@@ -187,6 +189,8 @@ func TestLongestUnusedImagesAreCollected(t *testing.T) {
 }
 
 func TestPullMakesRoom(t *testing.T) {
+	scale.Gate(t)
+
 	for name, text := range map[string]string{
 		"for what is packed":   noise(1, 2*megabyte),
 		"for what is unpacked": strings.Repeat("x", 4*megabyte-megabyte/4),
@@ -204,6 +208,8 @@ func TestPullMakesRoom(t *testing.T) {
 }
 
 func TestImageThatCannotFitCostsNoOther(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "8m", func(w *world) {
 		s := w.open(image.Config{CollectFrom: 100})
 		w.pullMegabytes(s, "a:1", "b:1")
@@ -219,6 +225,8 @@ func TestImageThatCannotFitCostsNoOther(t *testing.T) {
 }
 
 func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "1m", func(w *world) {
 		s := w.open(image.Config{})
 		w.origin.push("kept:1", saying("kept"))
@@ -251,6 +259,8 @@ func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 
 // What a crash of the machine or a hand may do to one file costs a pull at most.
 func TestDamageIsMended(t *testing.T) {
+	scale.Gate(t)
+
 	for name, damage := range map[string]func(path string) error{
 		"removed": os.RemoveAll,
 		"overwritten": func(path string) error {
@@ -296,6 +306,8 @@ func TestCopyWithoutAttributesIsUnpackedAgain(t *testing.T) {
 }
 
 func TestLeftoversGiveWayAtOnce(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "8m", func(w *world) {
 		s := w.open(image.Config{})
 		for seed := range byte(4) {
@@ -317,6 +329,8 @@ func TestLeftoversGoEvenIfTheProgramRunsBriefly(t *testing.T) {
 }
 
 func TestPullBesideRemove(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "16m", func(w *world) {
 		s, base := w.open(image.Config{}), tarOf(file("base", "x"))
 		var callers sync.WaitGroup
@@ -341,6 +355,8 @@ func TestPullBesideRemove(t *testing.T) {
 }
 
 func TestDamagedPartIsDownloadedAgain(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "16m", func(w *world) {
 		text, s := noise(1, megabyte), w.open(image.Config{})
 		w.origin.push("app:1", saying(text))

@@ -14,9 +14,12 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestSettingsForOneRegistry(t *testing.T) {
+	scale.Gate(t)
+
 	origin := &registry{}
 	origin.push("team/app:1", saying("private"))
 	origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {

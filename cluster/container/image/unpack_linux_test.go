@@ -31,6 +31,8 @@ func (w *world) unpack(s *image.Store, layers ...[]byte) image.Image {
 }
 
 func TestLayersStack(t *testing.T) {
+	scale.Gate(t)
+
 	base := []entry{dir("d", 0o750), file("d/old", "1"), file("f", "1")}
 	for name, c := range map[string]struct {
 		above [][]entry
@@ -113,6 +115,8 @@ func TestOwnersAndAttributes(t *testing.T) {
 }
 
 func Test128Layers(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "64m", func(w *world) {
 		var layers [][]byte
 		want := []string{"link -rw-r--r-- x"}
@@ -181,6 +185,8 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 
 // The oracle applies all layers to one directory, as containerd does without overlayfs.
 func TestOverlayEqualsLayersAppliedInTurn(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "256m", func(w *world) {
 		s := w.open(image.Config{})
 		for seed := range scale.Seeds(w, scale.ForRace(1000, 200)) {
@@ -204,6 +210,8 @@ func TestOverlayEqualsLayersAppliedInTurn(t *testing.T) {
 }
 
 func TestSymbolicLinksLeadNowhereOutside(t *testing.T) {
+	scale.Gate(t)
+
 	inWorld(t, "16m", func(w *world) {
 		outside, s := w.disk+"/outside", w.open(image.Config{})
 		check(errors.Join(os.Mkdir(outside, 0o755), os.WriteFile(outside+"/old", []byte("kept"), 0o600)))
@@ -233,6 +241,8 @@ func TestSymbolicLinksLeadNowhereOutside(t *testing.T) {
 }
 
 func TestOddImagesLeaveNothing(t *testing.T) {
+	scale.Gate(t)
+
 	good := tarOf(file("good", noise(1, 100_000)))
 	above := func(layer []byte) func(*registry) {
 		return func(r *registry) { r.push("app:1", newDraft(good, layer)) }

@@ -23,6 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // otherArchitecture is one that no test runs on.
@@ -102,6 +103,8 @@ func (m *member) pushArchive(to string, p picture) string {
 }
 
 func TestIndexKeepsItsPlatformsAndDigest(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, own, other := newSite(t, 2, nil), newPicture(1000), newPictureFor(otherArchitecture, 1000)
 		m := s.members["n1"]
@@ -183,6 +186,8 @@ func (n noNetwork) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 func TestImportedImagesNeedNoNetwork(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		outside := noNetwork{make(chan string, 100)}
 		s := newSiteWithWorkers(t, 2, 1, outside)

@@ -16,6 +16,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // listen returns the address of a load balancer that sends each request to the next node.
@@ -39,6 +40,7 @@ func runTool(t *testing.T, env []string, tool string, args ...string) (string, e
 }
 
 func TestSkopeo(t *testing.T) {
+	scale.Gate(t)
 	need.Programs(t, "skopeo")
 
 	s, p, in, out := newSite(t, 3, nil), newPicture(3<<20), t.TempDir(), t.TempDir()

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // collectionTime is enough for an unused image and its files to go.
@@ -61,6 +62,8 @@ func pinnedName(p picture) string {
 }
 
 func TestCollectionSparesWhatIsNamedByDigest(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, m := newCollectingSite(t, 1, 0)
 		node := s.Node("n1")
@@ -127,6 +130,8 @@ func TestCollectionSparesTheImageOfAVolume(t *testing.T) {
 }
 
 func TestCollectionSparesWhatAPodMayRunByAMovedTag(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, m := newCollectingSite(t, 1, 0)
 		first := m.pushArchive("app:1", newPicture(1))
@@ -152,6 +157,8 @@ func TestCollectionSparesWhatAPodMayRunByAMovedTag(t *testing.T) {
 }
 
 func TestPushesToOneTagLevelOff(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, m := newCollectingSite(t, 3, 1)
 		var pinned []string
@@ -174,6 +181,8 @@ func TestPushesToOneTagLevelOff(t *testing.T) {
 }
 
 func TestRemovalSparesAPushInProgress(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, m := newCollectingSite(t, 3, 0)
 		p, client := newPicture(1000), s.members["n2"]
@@ -199,6 +208,8 @@ func TestRemovalSparesAPushInProgress(t *testing.T) {
 }
 
 func TestPushesAndRemovalsOfTheSameBlobs(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := newCollectingSite(t, 3, 1)
 		p := newPicture(1000)
@@ -221,6 +232,8 @@ func TestPushesAndRemovalsOfTheSameBlobs(t *testing.T) {
 }
 
 func TestRemoveLooksFirst(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 2, nil), newPicture(1000)
 		m := s.members["n1"]
@@ -264,6 +277,8 @@ func TestRemoveLooksFirst(t *testing.T) {
 }
 
 func TestImagesOfEarlierVersionsStayUntilPrune(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, m := newCollectingSite(t, 1, 1)
 		store := s.Node("n1").Store
@@ -302,6 +317,8 @@ func TestImagesOfEarlierVersionsStayUntilPrune(t *testing.T) {
 }
 
 func TestImportByDigestAndSignaturesStay(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		_, m := newCollectingSite(t, 1, 0)
 		p := newPicture(1)

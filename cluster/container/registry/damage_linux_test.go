@@ -10,6 +10,7 @@ import (
 	"github.com/opencontainers/go-digest"
 
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // damageRow overwrites a row of the registry, such as "tags/app@/1".
@@ -49,6 +50,8 @@ func (m *member) expectPruned(want ...string) {
 }
 
 func TestDamagedRowIsRebuiltAndLosesNothing(t *testing.T) {
+	scale.Gate(t)
+
 	for _, value := range []string{`{"blobs": [`, `{}`} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newSite(t, 1, nil)
@@ -92,6 +95,8 @@ func TestDamagedImageKeepsTheLayersThatItShares(t *testing.T) {
 }
 
 func TestDamageThatCannotBeRebuiltHasAWayBack(t *testing.T) {
+	scale.Gate(t)
+
 	damages := map[string]func(*site, picture){
 		"tag": func(s *site, _ picture) { s.damageRow("tags/app@/1", "7") },
 		"manifest": func(s *site, p picture) {
@@ -131,6 +136,8 @@ func TestDamageThatCannotBeRebuiltHasAWayBack(t *testing.T) {
 }
 
 func TestServerLeavesInSpiteOfADamagedRow(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(1000)
 		s := newSlowlySweepingSite(t, p)

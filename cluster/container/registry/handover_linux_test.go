@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // newSlowlySweepingSite has three servers with the image app, and sweeps once a minute, as by default.
@@ -29,6 +30,8 @@ func (m *member) expectCopies(want int) {
 }
 
 func TestLeavingServerHandsOverItsImages(t *testing.T) {
+	scale.Gate(t)
+
 	for name, opts := range map[string]cluster.RemoveOptions{"unforced": {}, "forced": {Force: true}} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -49,6 +52,8 @@ func TestLeavingServerHandsOverItsImages(t *testing.T) {
 }
 
 func TestServerWithTheOnlyCopyOfAnImageStays(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(2 << 20)
 		s := newSlowlySweepingSite(t, p)
@@ -76,6 +81,8 @@ func TestLastServerLeavesWithItsImages(t *testing.T) {
 }
 
 func TestDisksCanBeReplacedInTurn(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(1000)
 		s := newSlowlySweepingSite(t, p)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func (m *member) expectRedundancy(want registry.Redundancy) {
@@ -31,6 +32,8 @@ func (s *site) loseAndFill(p picture, servers ...string) {
 }
 
 func TestCheckCopiesAsksTheServers(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(1000)
 		s := newSlowlySweepingSite(t, p)
@@ -59,6 +62,8 @@ func TestCheckCopiesAsksTheServers(t *testing.T) {
 }
 
 func TestForgetNamesTheOnlyCopyOfAnImage(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(2 << 20)
 		s := newSlowlySweepingSite(t, p)
@@ -88,6 +93,8 @@ func TestForgetNamesTheOnlyCopyOfAnImage(t *testing.T) {
 }
 
 func TestForcedForgetGivesUpAnImage(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		p := newPicture(2 << 20)
 		s := newSlowlySweepingSite(t, p)

@@ -18,11 +18,14 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const app = registry.Host + "/app:1"
 
 func TestPushSurvivesItsNode(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 5, nil), newPicture(1<<20)
 		s.members["n1"].push("1", p)
@@ -53,6 +56,8 @@ func TestPushSurvivesItsNode(t *testing.T) {
 }
 
 func TestPushWhileANodeIsCutOff(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 3, nil), newPicture(1000)
 		s.members["n1"].push("0", newPicture(1)) // so that there are connections
@@ -72,6 +77,8 @@ func TestPushWhileANodeIsCutOff(t *testing.T) {
 }
 
 func TestCollection(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, kept, deleted, late := newSite(t, 3, nil), newPicture(1000), newPicture(1000), newPicture(1000)
 		m := s.members["n2"]
@@ -128,6 +135,8 @@ func TestCredentials(t *testing.T) {
 }
 
 func TestBadPushesLeaveNothing(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		m, p := newSite(t, 1, nil).members["n1"], newPicture(1)
 		wrong := digest.FromString("other").String()
@@ -151,6 +160,8 @@ func TestBadPushesLeaveNothing(t *testing.T) {
 }
 
 func TestLargestManifest(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		m := newSite(t, 1, nil).members["n1"]
 		var parts, tags []string
@@ -173,6 +184,8 @@ func TestLargestManifest(t *testing.T) {
 }
 
 func TestFullDisk(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 3, nil), newPicture(2<<20)
 		full, m := s.members["n3"], s.members["n1"]
@@ -197,6 +210,8 @@ func TestFullDisk(t *testing.T) {
 }
 
 func TestPushFromGo(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 3, nil), newPicture(1000)
 		m := s.members["n1"]
@@ -246,6 +261,8 @@ func TestOpen(t *testing.T) {
 }
 
 func TestReadFromAnotherHolder(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 3, nil), newPicture(1<<20)
 		s.members["n1"].push("1", p)
@@ -263,6 +280,8 @@ func TestReadFromAnotherHolder(t *testing.T) {
 
 // After a restore on new machines the rows name holders whose disks are empty, until each has swept.
 func TestBlobThatEveryHolderLacks(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSite(t, 4, nil), newPicture(1000)
 		m, layer := s.members["n1"], digest.FromBytes(p.layer).String()

@@ -84,6 +84,8 @@ func (o *origin) expectSent(t *testing.T, atMost float64) {
 }
 
 func TestFiveNodesPullOnce(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		o := &origin{picture: newPicture(8 << 20)}
 		s := newSite(t, 5, o)
@@ -144,6 +146,8 @@ func TestTagIsResolvedAtTheOrigin(t *testing.T) {
 }
 
 func TestSharingObeysTheOriginsRetryAfter(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		o := &origin{picture: newPicture(1 << 20)}
 		s := newSite(t, 2, o)
@@ -167,6 +171,8 @@ func TestSharingObeysTheOriginsRetryAfter(t *testing.T) {
 }
 
 func TestDamagedPeerFallsBackToTheOrigin(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		o := &origin{picture: newPicture(1 << 20)}
 		s := newSite(t, 2, o)
@@ -181,6 +187,8 @@ func TestDamagedPeerFallsBackToTheOrigin(t *testing.T) {
 }
 
 func TestPrivateLayerNeedsTheOriginsConsent(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		o := &origin{picture: newPicture(1 << 20), isPrivate: true}
 		s, login := newSite(t, 2, o), image.Credential{Registry: "origin.test", Username: "a", Password: "secret"}

@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -63,6 +64,8 @@ func (s *site) snapshot(
 }
 
 func TestSnapshotsShareTheirBase(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, pushed, outside := newSite(t, 3, nil), newPicture(1000), newPicture(1000)
 		s.members["n1"].push("1", pushed)

@@ -18,9 +18,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestWorkerPullsOnlyWhatItsPodsName(t *testing.T) {
+	scale.Gate(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		s, p := newSiteWithWorkers(t, 2, 2, nil), newPicture(1<<20)
 		s.members["n1"].push("1", p)

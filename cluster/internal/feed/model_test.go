@@ -226,6 +226,8 @@ func (w *world) receive(f *Feed) (u Update, ok bool) {
 // After any history of changes, moves, lost updates and restarts, a share is what a new server makes of the store. And
 // that is all that its node needs, and nothing private of others.
 func TestAShareEqualsWhatAServerComputes(t *testing.T) {
+	scale.Gate(t)
+
 	for seed := range scale.Seeds(t, scale.ForRace(60, 20)) {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -53,6 +54,8 @@ func (d *countedDials) DialContext(ctx context.Context, _, addr string) (net.Con
 }
 
 func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
+	scale.Gate(t)
+
 	const nodes, podsPerNode = 20, 100
 	for _, delay := range []time.Duration{0, 2900 * time.Millisecond} {
 		// The timeout is 3 s, and a probe's wait for its turn must not count.

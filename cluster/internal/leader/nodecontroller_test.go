@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -194,6 +195,8 @@ func TestBrakeOfAZoneHoldsOnlyWorkersAndEnds(t *testing.T) {
 }
 
 func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
+	scale.Gate(t)
+
 	pretend(t, func(p *pretended) {
 		expectGrace := func(after string, want time.Duration, meanwhile func()) {
 			p.join("w", "1", "")
@@ -284,6 +287,8 @@ func (p *pretended) expectUp(when string, workers []string) {
 }
 
 func TestALeaderThatTakesWorkersBackCallsNoneDown(t *testing.T) {
+	scale.Gate(t)
+
 	pretend(t, func(p *pretended) {
 		workers := p.loseFleet(150)
 

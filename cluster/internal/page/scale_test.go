@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -145,6 +146,8 @@ func allViews() map[string]query {
 // Both clusters have more pods than are shown or measured. The views of a node and of a set have twice the pods of
 // their own in the larger one, and those cost what they cost anywhere.
 func TestTheCostOfAViewDoesNotGrowWithThePods(t *testing.T) {
+	scale.Gate(t)
+
 	const nodes, sets, pods = 150, 100, 2 * maxMeasuredPods
 	measure := func(pods int) map[string]int64 {
 		costs := map[string]int64{}

@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
 
@@ -182,6 +183,7 @@ func (h *crashTest) killVictim() {
 const noFailover = time.Hour
 
 func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})
 	defer h.removeAllPods()
@@ -249,6 +251,7 @@ func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
 
 // Wherever the node process dies, a job runs once, and its exit status arrives.
 func TestKillOfTheNodeAtEachStep(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})
 	defer h.removeAllPods()
@@ -333,6 +336,7 @@ func (h *realTime) awaitHolder(wanted func(node string) bool) (node string, pid 
 }
 
 func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	for name, signal := range map[string]syscall.Signal{"killed": syscall.SIGKILL, "stopped": syscall.SIGSTOP} {
 		t.Run(name, func(t *testing.T) {
@@ -373,6 +377,7 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 }
 
 func TestProcessesShareTheirNodesAddress(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	h := newRealTime(t)
 	h.openRealNodes(nodeProgram{
@@ -419,6 +424,7 @@ func TestProcessesShareTheirNodesAddress(t *testing.T) {
 
 // A subreaper gets orphans as process 1 does.
 func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover, Subreaper: true})
 	defer h.removeAllPods()

@@ -18,6 +18,7 @@ import (
 
 // One unit is one cut, which takes seconds.
 func TestAtMostOneProcessAcrossCuts(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{Nodes: 3, Node: cluster.Config{Failover: 3 * time.Second}})
 	h.putPod("only", lockingPod())
@@ -43,6 +44,8 @@ func TestAtMostOneProcessAcrossCuts(t *testing.T) {
 // One unit is one rolling update. From scale 1 on there are 500 requests a second. They are sent on schedule, whether
 // or not the earlier ones have been answered.
 func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
+	scale.Gate(t)
+
 	// Not in parallel: the longer it takes, the more requests it costs.
 	h := startLocalProcesses(t, cluster.LocalConfig{Nodes: 3})
 	h.rollOut("default/web", webProcesses(t, 3, "v0"))
@@ -103,6 +106,7 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) {
 
 // When root runs the tests, some of them run again as nobody.
 func TestProcessesAsOrdinaryUser(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	if !canChangeUser() {
 		t.Skip("the other tests run as an ordinary user already")

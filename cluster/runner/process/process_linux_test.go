@@ -18,9 +18,11 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestProcessExitStatus(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	h.touchShared("text")

@@ -175,6 +175,8 @@ func changes(revs []map[string]nkey, floor uint64) (out []string) {
 // TestReclaim writes, deletes and compacts at random, with long-lived views and snapshots, in memory that is unreadable
 // once freed. The views and snapshots must not change, and memory use must be bounded by the live data.
 func TestReclaim(t *testing.T) {
+	scale.Gate(t)
+
 	testReclaim(t, func(rng *rand.Rand, _ string, _ int) string {
 		size := rng.Intn(600)
 		if rng.Intn(50) == 0 {

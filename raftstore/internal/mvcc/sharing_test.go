@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"weak"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // newTemplate returns text that is as repetitive as a pod's list of variables, and that only its seed reproduces.
@@ -138,6 +140,8 @@ func (x *sharingStore) liveBytes() int {
 // TestSimilarValuesAreStoredOnce takes the pods of several sets through their lives. Apart from a few copies of each
 // template, a pod's memory must not depend on the size of its template.
 func TestSimilarValuesAreStoredOnce(t *testing.T) {
+	scale.Gate(t)
+
 	const sets, replicas, bytesPerPod, copiesPerTemplate = 3, 150, 400, 5
 
 	for _, size := range []int{3 << 10, 60 << 10} {
@@ -303,6 +307,8 @@ func TestReceiptsCountWholeValues(t *testing.T) {
 }
 
 func TestReclaimSharedValues(t *testing.T) {
+	scale.Gate(t)
+
 	testReclaim(t, func(rng *rand.Rand, key string, step int) string {
 		// Neighbours have the same template, which changes now and then.
 		seed := int(key[len(key)-1])/8 + step/100

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
@@ -44,6 +45,8 @@ func TestFrozen(t *testing.T) {
 
 // Any corruption of a stream is detected without a panic.
 func TestReadDamaged(t *testing.T) {
+	scale.Gate(t)
+
 	s := newTestState(t)
 	for i := range uint64(30) {
 		runOne(t, s, i+1, 1, i+1,

@@ -12,6 +12,8 @@ import (
 
 // TestCheckerFindsViolations injects each kind of violation into valid histories. The checker must find them all.
 func TestCheckerFindsViolations(t *testing.T) {
+	scale.Gate(t)
+
 	good := map[int64][]byte{}
 	goodHistory := func(seed int64) []byte {
 		if good[seed] != nil {

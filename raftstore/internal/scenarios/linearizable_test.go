@@ -311,6 +311,8 @@ func formatCounts(m map[string]int) string {
 
 // TestSavedHistory checks a history that was saved, without running anything.
 func TestSavedHistory(t *testing.T) {
+	scale.Gate(t)
+
 	path := os.Getenv("CLUSTERPARTS_HISTORY")
 	if path == "" { // check that a history survives saving
 		h := runScenario(t, 1, faultPlan(1))

@@ -58,6 +58,7 @@ func runLockCommand(ctx context.Context, s *raftstore.Store, c command, held *sy
 // TestStoppedHolder suspends a lock holder for longer than the TTL and makes it write as soon as it resumes, while it
 // may still believe that it holds the lock. The fence must reject the write, and the process must learn of the loss.
 func TestStoppedHolder(t *testing.T) {
+	scale.Gate(t)
 	t.Parallel()
 	c := startProcessCluster(t)
 	must := func(n *nodeProcess, cmd command) int {

@@ -117,6 +117,8 @@ func newMutator() func(t *testing.T, seed uint64) {
 }
 
 func TestNoManifestBreaksTheRoutes(t *testing.T) {
+	scale.Gate(t)
+
 	mutate := newMutator()
 	for seed := range scale.Seeds(t, scale.ForRace(4000, 500)) {
 		mutate(t, seed)

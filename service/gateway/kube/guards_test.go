@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -20,6 +21,8 @@ const loginURL = "auth-url=http://login.default.svc/check"
 // host, the same wildcard and any host. No request without credentials that the other controller gives to the guarded
 // path may be served.
 func TestNoRequestPassesAGuardUnchecked(t *testing.T) {
+	scale.Gate(t)
+
 	guards := [][]string{
 		{loginURL},
 		{"auth-url=http://elsewhere.example/"},

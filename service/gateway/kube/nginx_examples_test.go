@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -103,6 +104,8 @@ func TestPasswordIsCheckedByAHostOutsideTheCluster(t *testing.T) {
 }
 
 func TestKeyIsHashedToASubsetOfEndpoints(t *testing.T) {
+	scale.Gate(t)
+
 	b := newNginxTestbed(t, Options{})
 	b.startService("default/many", 10, nil)
 	b.apply(ingressOf("i", "shop Prefix / many",

@@ -502,6 +502,8 @@ func mixAnnotations(t *testing.T, secrets []Object, seed uint64) {
 }
 
 func TestNoAnnotationBreaksTheRoutes(t *testing.T) {
+	scale.Gate(t)
+
 	secrets := decodeAll(keyDocuments() + authorityDocument() + passwordDocument)
 	for seed := range scale.Seeds(t, scale.ForRace(4000, 500)) {
 		mixAnnotations(t, secrets, seed)

@@ -173,12 +173,16 @@ func (e editor) editWithin(boundary *Boundary) func(*Controller) {
 }
 
 func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
+	scale.Gate(t)
+
 	if share := compareWithWholeTranslations(t, "", nil); share < 0.5 {
 		t.Errorf("only %.2f of the changes needed no whole translation", share)
 	}
 }
 
 func TestChangesWithinABoundaryAreServedAsByAWholeTranslation(t *testing.T) {
+	scale.Gate(t)
+
 	more := gatewayDocument("gw", `listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}},
 		{name: name, port: 80, protocol: HTTP, hostname: d.y, allowedRoutes: {namespaces: {from: All}}},
 		{name: wild, port: 80, protocol: HTTP, hostname: "*.x", allowedRoutes: {namespaces: {from: All}}}]`) +

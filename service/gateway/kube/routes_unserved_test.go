@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -203,6 +204,8 @@ func damageEach(path string, value any, try func(slip string, isLossy bool)) {
 }
 
 func TestNoSlipOpensAGuardedRouteSilently(t *testing.T) {
+	scale.Gate(t)
+
 	const headers = "headers: [{type: RegularExpression, name: Role, value: 'a.*'}]"
 	for _, c := range []struct{ kind, open, match, path string }{
 		{kindHTTPRoute, "{path: {value: /api}}", "path: {type: PathPrefix, value: /api/admin}", "/api/admin/users"},

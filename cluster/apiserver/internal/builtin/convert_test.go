@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func newFiller(seed int64) *randfill.Filler {
@@ -28,6 +29,8 @@ func newFiller(seed int64) *randfill.Filler {
 }
 
 func TestFromAgreesWithKubernetesConverter(t *testing.T) {
+	scale.Gate(t)
+
 	for _, kind := range builtin.NewCatalog() {
 		for seed := range int64(3) {
 			typed := kind.New()

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/box"
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // The test binary is also the node and its keeper.
@@ -110,6 +111,8 @@ func (m *machine) push(version string) {
 }
 
 func TestPushDeployUpdateAndRestart(t *testing.T) {
+	scale.Gate(t)
+
 	a, b := newMachines(t)
 	a.token = "new"
 	a.startNode("-name", "a")

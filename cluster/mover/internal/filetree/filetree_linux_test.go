@@ -21,6 +21,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func check(t testing.TB, errs ...error) {
@@ -187,6 +189,8 @@ func copyTree(t *testing.T, from, to *os.Root, limit int, reserve int64) (sent i
 const noLimit = 1 << 30
 
 func TestCopyKeepsEverything(t *testing.T) {
+	scale.Gate(t)
+
 	from, to := newRoot(t), newRoot(t)
 	fill(t, from)
 	for i := range 2 * batchItems {
@@ -200,6 +204,8 @@ func TestCopyKeepsEverything(t *testing.T) {
 }
 
 func TestSecondCopySendsOnlyWhatDiffers(t *testing.T) {
+	scale.Gate(t)
+
 	from, to := newRoot(t), newRoot(t)
 	fill(t, from)
 	check(t, from.WriteFile("pair", []byte("same"), 0o644), from.Link("pair", "twin"))
@@ -230,6 +236,8 @@ func TestSecondCopySendsOnlyWhatDiffers(t *testing.T) {
 }
 
 func TestBrokenCopyIsResumed(t *testing.T) {
+	scale.Gate(t)
+
 	from, to := newRoot(t), newRoot(t)
 	fill(t, from)
 
@@ -380,6 +388,8 @@ func TestBadChunksAreRefused(t *testing.T) {
 }
 
 func TestArchiveKeepsEverything(t *testing.T) {
+	scale.Gate(t)
+
 	from, to := newRoot(t), newRoot(t)
 	fill(t, from)
 

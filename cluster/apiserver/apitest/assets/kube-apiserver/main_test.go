@@ -21,6 +21,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const (
@@ -31,6 +32,8 @@ const (
 )
 
 func TestDefaultsOfEnvtest(t *testing.T) {
+	scale.Gate(t)
+
 	p := newPlane(t)
 	admin := p.startServer()
 	admin.expect("GET", "/api/v1/nodes", "", `"items":[]`)
@@ -49,6 +52,8 @@ func TestDefaultsOfEnvtest(t *testing.T) {
 }
 
 func TestTokensHaveTheGivenKeyAndIssuer(t *testing.T) {
+	scale.Gate(t)
+
 	p := newPlane(t)
 	key := must(rsa.GenerateKey(rand.Reader, 2048)) // as in older versions of envtest
 	p.writePair("sa-signer", must(p.ca.Sign(x509.Certificate{}, certs.Forever(), key.Public())), key)
@@ -69,6 +74,8 @@ func TestTokensHaveTheGivenKeyAndIssuer(t *testing.T) {
 }
 
 func TestFlagsThatSuitesAdd(t *testing.T) {
+	scale.Gate(t)
+
 	p := newPlane(t)
 	admin := p.startServer("", "-v", "4", "--advertise-address=127.0.0.1", "--allow-privileged=false",
 		"--authorization-mode=AlwaysAllow", "--disable-admission-plugins=NamespaceLifecycle,NodeRestriction",
@@ -93,6 +100,8 @@ func TestFlagsThatSuitesAdd(t *testing.T) {
 }
 
 func TestRestartsKeepObjectsAndControllers(t *testing.T) {
+	scale.Gate(t)
+
 	const jobs = "/apis/batch/v1/namespaces/default/jobs"
 	p := newPlane(t)
 	p.env = []string{"APITEST_CONTROLLERS=GarbageCollection,namespaces, Sets,Pods"}
@@ -125,6 +134,8 @@ func TestRestartsKeepObjectsAndControllers(t *testing.T) {
 }
 
 func TestRefusalsReachTheUser(t *testing.T) {
+	scale.Gate(t)
+
 	p := newPlane(t)
 	admin := p.startServer("--oidc-client-id=web")
 	admin.expect("GET", "/api/v1/namespaces/default", "", "200 OK")
@@ -191,6 +202,8 @@ func TestKubectlHandsOver(t *testing.T) {
 
 // Of other modules, hashicorp/raft imports testing.
 func TestOwnPackagesDoNotImportTesting(t *testing.T) {
+	scale.Gate(t)
+
 	const format = `{{range .Imports}}{{if eq . "testing"}}{{$.ImportPath}}{{end}}{{end}}`
 	importers := must(exec.Command("go", "list", "-deps", "-f", format, "../...").Output())
 	if strings.Contains(string(importers), "clusterparts") {

@@ -1,4 +1,4 @@
-package requestcount_test
+package apiserver_test
 
 import (
 	"fmt"
