@@ -88,13 +88,18 @@ func (c *Call) dialNode(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// explainNoNode asks to check the directory first, since a plain "up" would start a new cluster in a mistyped one.
+// explainNoNode advises a plain "up" only for "status", which a newcomer tries first. Who runs another command has a
+// cluster, and "up" would start a second one in a mistyped directory.
 func (c *Call) explainNoNode(cause error) error {
 	s, name := c.settings, c.program.Name
 	if !s.hasStore() && !s.has(credentialsDir) && !s.has(workerDir) {
-		return fmt.Errorf(`%w in %s, and the directory holds none; check -dir and the setting dir. `+
-			`A machine that is in no cluster needs "%s join SERVER" first; "%[3]s up" starts a new cluster`,
-			errNoNode, s.Dir, name)
+		advice := fmt.Sprintf(`A machine that is in no cluster needs "%s join SERVER" first`, name)
+		if c.command != nil && c.command.Name == "status" {
+			advice += fmt.Sprintf(`; "%s up" starts a new cluster`, name)
+		}
+
+		return fmt.Errorf("%w in %s, and the directory holds none; check -dir and the setting dir. %s",
+			errNoNode, s.Dir, advice)
 	}
 
 	return fmt.Errorf(`%w in %s; start it with "systemctl start %s" or "%[3]s up -existing": %[4]w`,
