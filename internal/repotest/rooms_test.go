@@ -12,7 +12,7 @@ var rooms = map[string]string{
 	"workload":         "internal/schema internal/nfsoptions",
 	"internal/schema":  "",
 	"internal/ipam":    "internal/schema",
-	"state":            "workload internal/schema internal/ipam internal/keyring internal/trust",
+	"state":            "workload internal/schema internal/ipam internal/keyring internal/plumbing internal/trust",
 	"internal/keyring": "internal/schema",
 
 	"internal/trust":       "internal/schema internal/keyring",
@@ -42,7 +42,7 @@ var rooms = map[string]string{
 	"internal/volume":   "workload runner internal/mirror internal/poddir internal/schema",
 	"internal/ledger":   "workload state internal/schema internal/volume",
 	"internal/quota":    "workload",
-	"internal/poddisk":  "workload runner internal/poddir internal/podlog internal/podrun internal/procfs internal/quota",
+	"internal/poddisk":  "workload runner internal/mountinfo internal/poddir internal/podlog internal/podrun internal/procfs internal/quota",
 	"internal/pressure": "workload runner internal/poddisk",
 	"internal/agent": "session workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
@@ -55,8 +55,11 @@ var rooms = map[string]string{
 
 	"internal/view":      "workload state",
 	"internal/heartbeat": "state internal/schema internal/ipam internal/timing internal/trust",
-	"internal/leader":    "workload state internal/schema internal/timing internal/view",
+	"internal/leader":    "workload state internal/plumbing internal/schema internal/timing internal/view",
 	"internal/page":      "workload state internal/events internal/usage internal/view",
+
+	"internal/mountinfo": "",
+	"internal/plumbing":  "workload",
 
 	"internal/link":      "",
 	"internal/feed":      "workload state internal/keyring internal/schema internal/trust",
@@ -93,6 +96,9 @@ var addons = []string{
 	"nfs", "orchestrator", "uninstall", "wireguard",
 }
 
+// aboveNode are the internal packages that import cluster, for its addons and its tests.
+var aboveNode = []string{"internal/nodeplumbing", "internal/sitetest"}
+
 // benchProgram is no library. It is below cluster only to import the protocol of workers.
 const benchProgram = "cluster/internal/benchfleet"
 
@@ -122,7 +128,7 @@ func TestRoomsOfClusterImportDownwards(t *testing.T) {
 	for _, p := range golist(t, below+"...") {
 		room, isBelow := strings.CutPrefix(p.ImportPath, below)
 		first, _, _ := strings.Cut(room, "/")
-		if slices.Contains(addons, first) || "cluster/"+room == benchProgram || room == "internal/sitetest" {
+		if slices.Contains(addons, first) || "cluster/"+room == benchProgram || slices.Contains(aboveNode, room) {
 			continue
 		}
 
