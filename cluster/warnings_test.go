@@ -3,9 +3,13 @@ package cluster_test
 import (
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestSoundStartWithTLSGivesNoWarning(t *testing.T) {
+	scale.Gate(t)
+
 	atSite(t, func(s *site) {
 		time.Sleep(siteFailover)
 		for name, n := range s.nodes {

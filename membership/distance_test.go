@@ -25,6 +25,8 @@ func roundTripBetween(i, j int) time.Duration {
 // Members in three regions estimate distances despite 10 % packet loss, and a new member does so before it has probed
 // everyone.
 func TestNearest(t *testing.T) {
+	scale.Gate(t)
+
 	n := 30
 	if testing.Short() || scale.Factor() < 1 {
 		n = scale.ForRace(12, 6)

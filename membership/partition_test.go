@@ -13,6 +13,8 @@ import (
 
 // A partition of any duration heals, even if the seeds no longer exist.
 func TestPartition(t *testing.T) {
+	scale.Gate(t)
+
 	long := 10 * time.Minute
 	if testing.Short() {
 		long = time.Minute
@@ -117,6 +119,8 @@ func TestPartitionUntilForgotten(t *testing.T) {
 
 // 30 % packet loss causes no false failure.
 func TestLoss(t *testing.T) {
+	scale.Gate(t)
+
 	duration := sized(scale.ForRace(30*time.Second, 10*time.Second), 10*time.Minute)
 	if testing.Short() {
 		duration = min(duration, 2*time.Minute)

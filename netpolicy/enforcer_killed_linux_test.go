@@ -46,6 +46,8 @@ func largeStates(t *testing.T) (states [2]*Policies) {
 // A process that is killed during updates leaves either the complete old policies or the complete new ones, and the
 // next process adopts them. Traffic that both forbid never passes.
 func TestKilled(t *testing.T) {
+	scale.Gate(t)
+
 	states := largeStates(t)
 	if ns := os.Getenv("NETPOLICY_KILLED"); ns != "" {
 		e := openEnforcer(t, Config{NetNS: ns})

@@ -96,6 +96,8 @@ func TestSwapUnderFlood(t *testing.T) {
 // more packets than TestSwapUnderFlood sends, so these get no answer: their flow stays new, and each of them is
 // evaluated.
 func TestSwapOfIntervalsUnderFlood(t *testing.T) {
+	scale.Gate(t)
+
 	pods := []Peer{{Pods: mustSelector(t, "app=ok")}}
 	blocks := func(v4, v6 string) []Peer {
 		return []Peer{

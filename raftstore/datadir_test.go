@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
@@ -85,6 +86,8 @@ func TestUnknownIdentityVersion(t *testing.T) {
 
 // A damaged snapshot is reported as a CorruptError, although Raft only reports that it could not start.
 func TestCorruptSnapshot(t *testing.T) {
+	scale.Gate(t)
+
 	leak.Check(t)
 	dir := t.TempDir()
 	s := openStore(t, raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})

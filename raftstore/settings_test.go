@@ -252,6 +252,8 @@ func TestQuotaIsLeftByDeletingAll(t *testing.T) {
 // A cluster with two versions writes the older entry format. Once all nodes are upgraded it writes the newer one, and
 // refuses old nodes.
 func TestOlderVersion(t *testing.T) {
+	scale.Gate(t)
+
 	old := "n2"
 	raftstore.LimitEntryVersion(t, func(name string) uint16 {
 		if name == old {

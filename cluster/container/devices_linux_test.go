@@ -141,6 +141,8 @@ func TestDevicesOfAWorker(t *testing.T) {
 }
 
 func TestDeviceInAUserNamespace(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.offerFuse()
 		m.useUserNamespaces(1)

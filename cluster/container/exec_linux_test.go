@@ -149,6 +149,8 @@ func TestExecEndsWithItsProcess(t *testing.T) {
 }
 
 func TestStdinOnceEndsWithTheFirstInput(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.start()
 		m.put("a", "(while echo tick; do sleep 0.05; done) & cat; exit 5", workload.Pod{Stdin: true, StdinOnce: true})

@@ -79,6 +79,8 @@ func TestResizeChangesTheCgroupsAndVolumesOfRunningContainers(t *testing.T) {
 }
 
 func TestARestartForAResizeAlsoResizesTheMemoryVolumes(t *testing.T) {
+	scale.Gate(t)
+
 	onEachRuntime(t, func(m *machine) {
 		m.require(hasLimits(), "a cgroup")
 		m.start()

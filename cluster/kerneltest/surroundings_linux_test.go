@@ -143,6 +143,8 @@ func TestHostPorts(t *testing.T) {
 
 // A machine routes between its networks only if it did so before the node came.
 func TestMachineBecomesNoRouter(t *testing.T) {
+	scale.Gate(t)
+
 	for _, wasRouter := range []bool{false, true} {
 		t.Run(fmt.Sprint("router=", wasRouter), func(t *testing.T) {
 			s := newSite(t, ipv4)

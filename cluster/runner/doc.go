@@ -29,4 +29,6 @@
 //
 // [Goroutines] runs functions of the program, and package process runs commands, with nothing but this package. Package
 // runnertest tests any runner against these rules. A [Step] prepares pods for whichever runner the node has.
+//
+// The examples "Runner" and "Step" of package cluster run a small runner and a [Step] on a node.
 package runner

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // goFile is a parsed Go file.
@@ -44,6 +46,8 @@ var styleRules = []struct {
 }
 
 func TestStyle(t *testing.T) {
+	scale.Gate(t)
+
 	enterRoot(t)
 
 	checked := 0

@@ -141,6 +141,8 @@ func TestKernelRepairs(t *testing.T) {
 // A firewall survives when its process is killed, and the next process adopts it. Throughout, forbidden traffic is
 // blocked and allowed traffic passes.
 func TestKernelKilled(t *testing.T) {
+	scale.Gate(t)
+
 	if ns := os.Getenv("ZONES_CHILD"); ns != "" {
 		e, err := Open(Config{NetNS: ns, OnClose: Remove})
 		if err != nil {

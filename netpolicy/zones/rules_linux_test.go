@@ -141,6 +141,8 @@ func (s *site) compareAllFlows(z map[string]*Firewall) map[Action]int {
 
 // The kernel and the model agree on a sequence of random firewalls with pods.
 func TestKernelRandom(t *testing.T) {
+	scale.Gate(t)
+
 	t.Parallel()
 	s := newSite(t)
 	e := s.enforce("a", nil)

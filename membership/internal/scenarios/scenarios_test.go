@@ -68,6 +68,8 @@ func lossy(p float64) memnet.Link {
 }
 
 func TestScenarios(t *testing.T) {
+	scale.Gate(t)
+
 	n := 3
 	if testing.Short() {
 		n = 1

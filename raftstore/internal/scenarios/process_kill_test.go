@@ -137,6 +137,8 @@ func (c *processCluster) waitForWrite(what string) {
 // election. Acknowledged writes must be applied once, unknown ones at most once, and failed ones never. No read may be
 // stale, not even one that waited for a suspended node.
 func TestKilled(t *testing.T) {
+	scale.Gate(t)
+
 	t.Parallel()
 	rounds := scale.N(20) // a unit costs half a second
 	if testing.Short() {

@@ -10,7 +10,6 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // fillAtRandom leaves many members out, since what is missing makes code panic.
@@ -40,8 +39,6 @@ func fillAtRandom(r *rand.Rand, v reflect.Value) {
 }
 
 func TestAnyObjectOfAnyKind(t *testing.T) {
-	scale.Gate(t)
-
 	catalog, r := NewCatalog(), rand.New(rand.NewPCG(1, 2))
 	ShareViews(catalog)
 	for _, kind := range catalog {

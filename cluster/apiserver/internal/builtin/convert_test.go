@@ -14,7 +14,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func newFiller(seed int64) *randfill.Filler {
@@ -29,8 +28,6 @@ func newFiller(seed int64) *randfill.Filler {
 }
 
 func TestFromAgreesWithKubernetesConverter(t *testing.T) {
-	scale.Gate(t)
-
 	for _, kind := range builtin.NewCatalog() {
 		for seed := range int64(3) {
 			typed := kind.New()

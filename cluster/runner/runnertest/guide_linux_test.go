@@ -1,4 +1,4 @@
-package runner_test
+package runnertest_test
 
 import (
 	"cmp"
@@ -72,7 +72,7 @@ func TestRunCommand(t *testing.T) {
 }
 
 func TestGuideQuotesThisFile(t *testing.T) {
-	guide, err := os.ReadFile("../../docs/library/runner.md")
+	guide, err := os.ReadFile("../../../docs/library/runner.md")
 	source, _ := os.ReadFile("guide_linux_test.go")
 	_, code, _ := strings.Cut(string(guide), "```go\n")
 	code, _, _ = strings.Cut(code, "```")
