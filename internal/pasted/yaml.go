@@ -27,9 +27,15 @@ func CheckYAML(text []byte, parseErr error) error {
 	number := 0
 	for line := range strings.SplitSeq(string(text), "\n") {
 		number++
-		if cause := s.scanLine(line); cause != "" {
-			return errorAtLine(number, cause)
+		cause := s.scanLine(line)
+		if cause == "" {
+			continue
 		}
+
+		if parseErr == nil {
+			cause += ", or use quotes if it belongs to the text"
+		}
+		return errorAtLine(number, cause)
 	}
 
 	return parseErr

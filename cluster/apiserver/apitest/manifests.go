@@ -113,8 +113,8 @@ func readManifestFile(file string) ([]manifest, error) {
 	}
 
 	all, err := decodeManifests(file, text)
-	if err := pasted.CheckYAML(text, err); err != nil {
-		return nil, fmt.Errorf("%s: %w", file, err)
+	if err != nil { // what envtest accepts must pass
+		return nil, fmt.Errorf("%s: %w", file, pasted.CheckYAML(text, err))
 	}
 
 	return all, nil

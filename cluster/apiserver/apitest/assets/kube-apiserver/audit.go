@@ -46,8 +46,8 @@ func checkAuditPolicy(file string) error {
 
 	var policy struct{ Rules []map[string]any }
 	err = yaml.Unmarshal(data, &policy)
-	if err := pasted.CheckYAML(data, err); err != nil {
-		return err
+	if err != nil {
+		return pasted.CheckYAML(data, err)
 	}
 
 	// The first rule that matches decides.
