@@ -156,6 +156,11 @@ func PlainExitMessage(code int) string {
 	return fmt.Sprintf("exit status %d; its log has its output", code)
 }
 
+// PlainProcessExitMessage is PlainExitMessage for a pod that runs as a process.
+func PlainProcessExitMessage(code int) string {
+	return fmt.Sprintf("exit status %d; Node.Logs has its output", code)
+}
+
 // IsPlannedRestart reports whether the message of a pod, a container or an exit is about a restart without a failure.
 func IsPlannedRestart(message string) bool {
 	return strings.HasSuffix(message, ResizedMessage) || strings.HasSuffix(message, NewImageMessage)

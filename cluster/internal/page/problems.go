@@ -122,7 +122,8 @@ func explainEnd(s *workload.PodStatus) string {
 // isExplainedByLog reports whether an exit's message says no more than its code. Any other message has a cause that
 // must not be hidden, such as a function's error or a failed probe.
 func isExplainedByLog(exit *workload.Exit) bool {
-	return exit.Message == events.PlainExitMessage(exit.Code)
+	return exit.Message == events.PlainExitMessage(exit.Code) ||
+		exit.Message == events.PlainProcessExitMessage(exit.Code)
 }
 
 // largestOffers returns the most that any node has of each resource, or nil if no node runs pods.

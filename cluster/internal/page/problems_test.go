@@ -10,12 +10,14 @@ import (
 
 func TestProblemsFollowFromTheStatus(t *testing.T) {
 	type status = workload.PodStatus
+	process := &workload.Exit{Code: 2, Message: events.PlainProcessExitMessage(2)}
 	crash := &workload.Exit{Code: 1, Message: events.PlainExitMessage(1)}
 
 	for _, c := range []struct {
 		status               status
 		problem, explanation string
 	}{
+		{status{Exit: process, Restarts: 3}, "Crash loop", "Crashed with exit code 2, 3 times. See the log."},
 		{status{Exit: crash, Restarts: 13}, "Crash loop", "Crashed with exit code 1, 13 times. See the log."},
 		{status{Exit: &workload.Exit{Code: 1, Message: "why"}, Restarts: 1}, "Crash loop", "Crashed once: why"},
 		{status{Exit: crash, Restarts: 1, Started: time.Now()}, "", ""},

@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -33,7 +34,7 @@ func TestProcessExitStatus(t *testing.T) {
 		message string
 	}{
 		"success":    {shellPod("true"), 0, "success"},
-		"failure":    {shellPod("exit 42"), 42, "exit status 42; Node.Logs has its output"},
+		"failure":    {shellPod("exit 42"), 42, events.PlainProcessExitMessage(42)},
 		"signal":     {shellPod("kill -s SEGV $$"), 139, "exit status 139 (SIGSEGV)"},
 		"interrupt":  {shellPod("kill -s INT $$; exit 1"), 130, "SIGINT"},
 		"own-group":  {shellPod("trap '' TERM; kill 0; exit 7"), 7, "exit status 7"},
