@@ -105,10 +105,18 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	verbose := f.Bool("v", false, "log more to standard error")
 
 	f.Usage = func() {
-		fmt.Fprint(f.Output(),
-			"usage: vip [flags] [manifest…]\n       vip slices [manifest…]\n       vip choose [-node name] [-zone name] [manifest…]\n\nMakes the addresses of services work on this machine until it is interrupted, and shows them. Reads Services, EndpointSlices,\n"+
-				"Pods and Nodes from files, folders, or standard input as - (the default), and again when files change. slices prints the endpoint slices that it makes of\n"+
-				"Pods for the services, choose the endpoints that a node uses, as JSON lines.\n\n")
+		fmt.Fprint(f.Output(), `usage: vip [flags] [manifest…]
+       vip slices [manifest…]
+       vip choose [-node name] [-zone name] [manifest…]
+
+Makes the addresses of services work on this machine until it is interrupted, and shows them.
+Reads Services, EndpointSlices, Pods and Nodes from files, folders, or standard input as -
+(the default), and again when files change.
+
+"slices" only prints the endpoint slices that it makes of the Pods, as JSON lines.
+"choose" only prints the endpoints that a node uses.
+
+`)
 		f.PrintDefaults()
 	}
 
