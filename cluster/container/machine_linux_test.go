@@ -167,7 +167,8 @@ func onRuntimes(t *testing.T, programs string, test func(m *machine)) {
 
 // newMachine checks at the test's end that nothing is left once the pods are deleted.
 func newMachine(t *testing.T, program string) *machine {
-	needIsolation(t, program, "busybox")
+	needIsolation(t, program)
+	need.StaticBusybox(t)
 	m := &machine{
 		T:            t,
 		nodeSettings: nodeSettings{Dir: must(os.MkdirTemp("", "")), Listen: "127.0.0.1:7000", Mode: cluster.Loopback},

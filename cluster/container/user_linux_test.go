@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
@@ -40,7 +41,8 @@ var userTests = flag.String("user-tests",
 func TestOrdinaryUser(t *testing.T) {
 	scale.Gate(t)
 
-	needIsolation(t, "crun", "runc", "busybox")
+	needIsolation(t, "crun", "runc")
+	need.StaticBusybox(t)
 	if userns.Current().Nested {
 		t.Skip("all tests run as an ordinary user")
 	} else if scale.ForRace(false, true) {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
@@ -49,6 +50,7 @@ func TestReadme(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds kv and runs it many times")
 	}
+	need.Programs(t, "bash")
 
 	b, err := os.ReadFile("README.md")
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
@@ -88,6 +89,8 @@ func (s *shell) prints(lines ...string) {
 // TestReadme runs the README's commands with the test binary and a free port: first two members, then five, one of
 // which receives commands.
 func TestReadme(t *testing.T) {
+	need.Programs(t, "bash", "xxd")
+
 	t.Parallel() // TestMain checks for leaks
 	b, err := os.ReadFile("README.md")
 	if err != nil {

@@ -1,6 +1,7 @@
 package need
 
 import (
+	"debug/elf"
 	"os"
 	"os/exec"
 	"strings"
@@ -38,6 +39,23 @@ func MachinesWithContainers(t testing.TB) {
 	Machines(t)
 	Runtime(t)
 	Programs(t, "busybox", "ldd")
+}
+
+// StaticBusybox ends the test unless the machine's busybox runs in an image that has no libraries.
+func StaticBusybox(t testing.TB) {
+	t.Helper()
+
+	file, err := elf.Open(Program(t, "busybox"))
+	if err != nil {
+		Missing(t, "a static busybox (%v)", err)
+	}
+	defer file.Close()
+
+	for _, segment := range file.Progs {
+		if segment.Type == elf.PT_INTERP {
+			Missing(t, "a static busybox")
+		}
+	}
 }
 
 // LoopDisks ends the test unless it can make an ext4 file system in a file, and attach the file to a loop device.

@@ -37,6 +37,7 @@ type machine struct {
 
 func newMachines(t *testing.T) (a, b *machine) {
 	need.MachinesWithContainers(t)
+	need.StaticBusybox(t)
 	need.Programs(t, "runc", "skopeo", "curl")
 
 	boot := func(name, addr string) (*machine, *netns.NS) {
