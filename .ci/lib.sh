@@ -199,18 +199,26 @@ go_test() { command go test "$@" -json 2>&1 | gate report "$scratch/results/$ste
 
 test_package() { go_test -C "$1" . "${@:2}"; } # DIR FLAG...
 
+# readme_commands: the two lines of the README's first block.
+readme_commands() { grep -m1 -A2 '^```sh' README.md | sed '1d; s/ *#.*//'; }
+
+# link_programs DIR PROGRAM...: makes a folder for PATH with Go, the basic programs and these.
+link_programs() {
+	local program
+	mkdir -p "$1"
+	for program in go $(grep -v '^#' .ci/basic-programs) "${@:2}"; do ln -sf "$(type -P "$program")" "$1/"; done
+}
+
 # readme_tests_with PROGRAM...: the README's test command as it stands, with a PATH that has only the basic programs and
 # these. Without the C compiler, Go would compile everything a second time.
 readme_tests_with() {
-	local line bin program
-	line=$(grep -m1 '^GOGC=[0-9]* go test ' README.md | sed 's/ *#.*//')
+	local line bin
+	line=$(readme_commands | tail -n 1)
 	echo "$line"
 
 	# go test's cache knows a PATH by its name.
-	set -- $(grep -v '^#' .ci/basic-programs) go gcc as ld "$@"
-	bin=$cache_dir/path-$(echo "$@" | cksum | cut -d' ' -f1)
-	mkdir -p "$bin"
-	for program; do ln -sf "$(type -P "$program")" "$bin/"; done
+	bin=$cache_dir/path-$(cat .ci/basic-programs - <<<"$*" | cksum | cut -d' ' -f1)
+	link_programs "$bin" gcc as ld "$@"
 
 	PATH=$bin CLUSTERPARTS_STRICT= sh -c "$line -json" 2>&1 | gate report "$scratch/results/$step_name"
 }

@@ -1,18 +1,19 @@
 # Which nightly steps have passed when, and whose turn it is. Sourced after lib.sh.
 
 # A line for each step: its name, the commit at which it last passed, the time in UTC, and the seconds that it took.
+# A step that has only been stopped has dashes, and the seconds that were too few.
 passes=.ci/nightly-passes
 
-passed_commit() { awk -v name="$1" '$1 == name { print $2 }' "$passes"; }  # NAME
-passed_time() { awk -v name="$1" '$1 == name { print $3 }' "$passes"; }    # NAME
+passed_commit() { awk -v name="$1" '$1 == name && $2 != "-" { print $2 }' "$passes"; } # NAME
+passed_time() { awk -v name="$1" '$1 == name && $3 != "-" { print $3 }' "$passes"; } # NAME
 passed_seconds() { awk -v name="$1" '$1 == name { print $4 }' "$passes"; } # NAME
 
 # tested_commit: HEAD, if the working tree differs from it in nothing but the record of passes.
 tested_commit() { [ -n "$(git status --porcelain -- . ":!$passes")" ] || git rev-parse --short=8 HEAD; }
 
-record_pass() { # NAME COMMIT SECONDS
+write_record() { # NAME COMMIT TIME SECONDS
 	awk -v name="$1" '$1 != name' "$passes" >"$scratch/passes"
-	echo "$1 $2 $(date -u +%FT%RZ) $3" >>"$scratch/passes"
+	echo "$1 ${2:--} ${3:--} $4" >>"$scratch/passes"
 	LC_ALL=C sort -o "$passes" "$scratch/passes"
 }
 
@@ -56,7 +57,7 @@ recorded_step() {
 	if [ -e "$scratch/withheld" ]; then
 		echo "this pass is not recorded: $(<"$scratch/withheld")"
 	else
-		record_pass "$name" "$commit" $((SECONDS - began))
+		write_record "$name" "$commit" "$(date -u +%FT%RZ)" $((SECONDS - began))
 	fi
 }
 
@@ -70,9 +71,10 @@ run_oldest() {
 	done
 }
 
-# step_until DEADLINE NAME: a step that is stopped at the deadline has neither passed nor failed, and keeps its turn.
+# step_until DEADLINE NAME: a step that is stopped at the deadline has neither passed nor failed. It keeps its turn,
+# but waits for a run with more time.
 step_until() {
-	local deadline=$1 name=$2 group
+	local deadline=$1 name=$2 began=$SECONDS group
 
 	set -m
 	recorded_step "$name" </dev/null &
@@ -85,6 +87,7 @@ step_until() {
 	if kill -0 $group 2>/dev/null; then
 		kill -- -$group
 		wait $group 2>/dev/null || true
+		write_record "$name" "$(passed_commit "$name")" "$(passed_time "$name")" $((SECONDS - began + 1))
 		echo "== $name is stopped, since the time is up"
 	else
 		wait $group || echo "$name" >>"$scratch/failed"

@@ -43,6 +43,10 @@ func TestRotation(t *testing.T) {
 			`define slow '' sleep 9000; run_oldest 2 slow old >/dev/null; recorded; has_failed || echo fine`,
 			"\nfine\n",
 		},
+		"a step that was stopped does not take the same time again": {
+			`define slow '' sleep 9000; step_until $((SECONDS + 2)) slow >/dev/null; ran run_oldest 1 slow`,
+			"\n",
+		},
 		"a changed tree vouches for no commit": {
 			`touch file; ran recorded_step new; recorded`,
 			"new\n\n",
