@@ -42,7 +42,7 @@ var readmeClaims = []claim{
 		"speed of convergence, 100 members in virtual time",
 		"%s memberlist after a crash, %s serf after a partition",
 		[]quote{
-			timesBetter("membership", "one crashes", "memberlist"),
+			timesBetter("membership", "100 members: one crashes", "memberlist"),
 			timesBetter("membership-serf", "cut off", ""),
 		},
 	},
