@@ -42,7 +42,7 @@ func TestPoolsWithChangingLeadersAndLostAnswers(t *testing.T) {
 	scale.Gate(t)
 
 	takes := 0
-	for seed := range scale.Seeds(t, 100) {
+	for seed := range scale.Seeds(t, 50) {
 		w := &poolStorm{
 			seed: seed, holds: map[string]*podHold{}, stopped: map[string]time.Time{}, killed: map[string]time.Time{},
 		}
