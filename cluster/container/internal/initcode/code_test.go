@@ -63,7 +63,7 @@ func assemble(t *testing.T, file, target string) []byte {
 	if err != nil {
 		t.Fatalf("reading the object file of %s: %v", file, err)
 	}
-	if object.SectionByType(elf.SHT_RELA) != nil {
+	if object.SectionByType(elf.SHT_RELA) != nil { //nolint:misspell // ELF's name
 		t.Fatalf("%s needs a linker: it has an undefined name or an absolute address", file)
 	}
 
