@@ -40,10 +40,18 @@ func (r record) advantage() (float64, error) {
 	if err != nil || ratio <= 0 {
 		return 0, fmt.Errorf("row %q: invalid ratio %q", r.work, r.ratio)
 	}
-	if strings.HasPrefix(r.target, "≤") { // lower is better
+	if r.isLowerBetter() {
 		return 1 / ratio, nil
 	}
 	return ratio, nil
+}
+
+// isLowerBetter goes by the target. Without one, only a rate is better if it is higher.
+func (r record) isLowerBetter() bool {
+	if r.target == "" {
+		return !strings.HasSuffix(r.ours, "/s")
+	}
+	return strings.HasPrefix(r.target, "≤")
 }
 
 // renderSummaries returns the files that quote the raw tables, by path, as they follow from them.

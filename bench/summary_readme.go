@@ -70,7 +70,7 @@ var readmeClaims = []claim{
 	{
 		"sandboxes",
 		"speed from one client's request to a command's output, both on runc",
-		"%s Kubernetes in a new pod, %s in a running pod; a pod from a pool, %s its new pod",
+		"%s Kubernetes in a new pod, %s in a running pod; %s if ours comes from a pool and theirs is new",
 		[]quote{
 			timesBetter("pool", "empty pool, on runc", ""),
 			timesBetter("pool", "one command.*on runc", ""),

@@ -40,6 +40,15 @@ func TestDescribeAdvantage(t *testing.T) {
 	}
 }
 
+func TestAdvantageWithoutATarget(t *testing.T) {
+	for ours, want := range map[string]float64{"69.3 ms": 4, "3157 takes/s": 0.25} {
+		got, err := record{ours: ours, ratio: "0.25 ×"}.advantage()
+		if err != nil || got != want {
+			t.Errorf("%s: got %v, %v; want %v", ours, got, err, want)
+		}
+	}
+}
+
 func TestClaimQuotesExactlyOneRow(t *testing.T) {
 	claims := []claim{
 		{"dns", "queries", "%s CoreDNS", []quote{timesBetter("dns", "^A ", "CoreDNS")}},
