@@ -396,7 +396,10 @@ func TestWaiterThatDiesLeavesNothing(t *testing.T) {
 		l.Sets.Take(l.Context(), labPool, TakeOptions{NoWait: true}) // this opens a stock
 
 		c := l.openClient()
-		time.AfterFunc(time.Second, func() { c.Close() })
+		time.AfterFunc(time.Second, func() {
+			l.cluster.Partition([]string{"outside"}) // or the waiter might withdraw its demand while the client closes
+			c.Close()
+		})
 		_, err := NewTablesOn(c, nil).Sets.Take(l.Context(), labPool, TakeOptions{})
 		l.expectError(err, clusterparts.ErrClosed, "")
 		if hasStock(c) || !hasStock(l.store) {
