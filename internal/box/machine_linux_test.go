@@ -64,10 +64,10 @@ func TestMachineLosesPowerAndBootsAgain(t *testing.T) {
 }
 
 func TestBoxWithoutCgroupsHasItsOwnProcessesAndBootID(t *testing.T) {
+	need.Programs(t, "mount", "umount")
+
 	net, err := netns.New()
-	if err != nil {
-		t.Skip(err)
-	}
+	need.Namespaces(t, err)
 	defer net.Close()
 
 	b, err := OpenWithoutCgroups(net)
