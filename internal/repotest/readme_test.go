@@ -1,6 +1,7 @@
 package repotest
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +11,40 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
+
+// storeSnippetFrame supplies what the README's first code leaves to its reader.
+const storeSnippetFrame = `package snippet
+
+import (
+	"context"
+
+	"` + module + `/raftstore"
+)
+
+var sendBills func(context.Context, *raftstore.Store, raftstore.Cond) error
+
+func run(ctx context.Context) error {
+%s}
+`
+
+func TestReadmeSnippetCompiles(t *testing.T) {
+	scale.Gate(t)
+
+	enterRoot(t)
+	readme, err := os.ReadFile("README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, snippet, _ := strings.Cut(string(readme), "```go\n")
+	snippet, _, _ = strings.Cut(snippet, "```")
+
+	source := filepath.Join(t.TempDir(), "snippet.go")
+	if err := os.WriteFile(source, fmt.Appendf(nil, storeSnippetFrame, snippet), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	runGoTool(t, "build", source)
+}
 
 // TestReadmeProgram builds the README's program in a module outside the repository, and compares its last line with the
 // README's.
@@ -22,7 +57,7 @@ func TestReadmeProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	blocks := regexp.MustCompile("(?s)```go\n(.*?package main\n.*?)```.*?It prints .*?`(.*?)`").FindSubmatch(readme)
+	blocks := regexp.MustCompile("(?s)```go\n([^`]*package main\n.*?)```.*?It prints .*?`(.*?)`").FindSubmatch(readme)
 	if blocks == nil {
 		t.Fatal("README.md has no program with its output")
 	}
