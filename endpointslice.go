@@ -8,6 +8,7 @@ import "net/netip"
 // The JSON form of an EndpointSlice is Kubernetes' discovery.k8s.io/v1 EndpointSlice. Service and ManagedBy are encoded
 // as the labels [LabelServiceName] and [LabelManagedBy], which do not appear in Labels. Only the first address of an
 // endpoint is used. Kubernetes has no field for weights, so weights are encoded in the annotation [AnnotationWeights].
+// If endpoints share an address and differ in weight, the annotation has an entry for each of them, in their order.
 type EndpointSlice struct {
 	Namespace, Name string
 	Service         string // name of the service in the same namespace

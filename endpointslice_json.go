@@ -93,6 +93,7 @@ func decodeWeights(f *manifest.Faults, text string, es []Endpoint) {
 	}
 
 	path := fmt.Sprintf("metadata.annotations[%s]", AnnotationWeights)
+	weights := map[netip.Addr][]uint8{}
 	for part := range strings.SplitSeq(text, ",") {
 		name, number, _ := strings.Cut(strings.TrimSpace(part), "=")
 		a, addrErr := netip.ParseAddr(name)
@@ -102,28 +103,46 @@ func decodeWeights(f *manifest.Faults, text string, es []Endpoint) {
 			continue
 		}
 
-		for i := range es { // the weight of an address that is no longer in the slice is ignored
-			if es[i].Addr == a {
-				es[i].Weight = uint8(weight)
-			}
+		weights[a] = append(weights[a], uint8(weight))
+	}
+
+	// An address's last entry is for its last endpoint, and its first entry for all endpoints that have none left. The
+	// weight of an address that is no longer in the slice is ignored.
+	for i, e := range slices.Backward(es) {
+		if left := weights[e.Addr]; len(left) > 0 {
+			es[i].Weight = left[len(left)-1]
+			weights[e.Addr] = left[:max(len(left)-1, 1)]
 		}
 	}
 }
 
 func encodeWeights(es []Endpoint) map[string]string {
-	var parts []string
-	for _, e := range es {
-		if e.Weight != 0 {
-			parts = append(parts, fmt.Sprintf("%v=%d", e.Addr, e.Weight))
-		}
-	}
-
-	if parts == nil {
+	if !slices.ContainsFunc(es, func(e Endpoint) bool { return e.Weight != 0 }) {
 		return nil
 	}
 
-	slices.Sort(parts)
-	return map[string]string{AnnotationWeights: strings.Join(slices.Compact(parts), ",")}
+	weights := map[string][]uint8{} // by the beginning of their entries
+	for _, e := range es {
+		head := e.Addr.String() + "="
+		weights[head] = append(weights[head], e.Weight)
+	}
+
+	var entries []string
+	for _, head := range slices.Sorted(maps.Keys(weights)) {
+		list := weights[head]
+		if slices.Max(list) == 0 {
+			continue
+		}
+		if slices.Min(list) == slices.Max(list) {
+			list = list[:1]
+		}
+
+		for _, weight := range list {
+			entries = append(entries, head+strconv.Itoa(int(max(weight, 1))))
+		}
+	}
+
+	return map[string]string{AnnotationWeights: strings.Join(entries, ",")}
 }
 
 // MarshalJSON encodes a discovery.k8s.io/v1 EndpointSlice.

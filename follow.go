@@ -38,7 +38,8 @@ func In[T Keyed](watch Watch[T], set func(T) error, del func(key string) error) 
 // Follow delivers the events of the inputs' watches to a part. Follow calls sync once all inputs have sent Synced, and
 // again whenever the lowest revision among the inputs advances. Inputs without revisions do not count; the revision is
 // 0 if no input has revisions. Nothing is deleted before all inputs are synced, because the snapshot of one input may
-// make sense only together with the snapshot of another. Calls to set, delete and sync never overlap.
+// make sense only together with the snapshot of another. Calls to set, delete and sync never overlap. sync may be nil,
+// for a consumer that need not know when its inputs are complete.
 //
 // A [*FieldError] from set, delete or sync (or several, joined) only rejects a value: the part has counted and logged
 // the error, and Follow continues. Any other error stops Follow, as does a watch that ends. Follow returns nil if and

@@ -23,7 +23,8 @@ type Service struct {
 
 	Families []Family // primary family first; empty: the families of VIPs, or else of the pods
 	// FamilyPolicy is inferred from Families if it is empty. SingleStack without Families uses each pod's first
-	// address.
+	// address. Decoding JSON defaults to SingleStack as Kubernetes does, so give a stored service PreferDualStack if it
+	// has neither Families nor VIPs and should use both addresses of its pods.
 	FamilyPolicy FamilyPolicy
 
 	VIPs            []netip.Addr // cluster IPs, at most one per family

@@ -84,7 +84,8 @@ type Config struct {
 	Permissions Permissions
 	// Network is where the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network
-	// FS is the file system that Dir is on. Default: the operating system's file system.
+	// FS is the file system that Dir is on. Default: the operating system's file system, on which Open makes Dir
+	// absolute. Any other FS gets Dir as it is written.
 	FS wal.FS
 
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. Other timeouts are
@@ -136,6 +137,10 @@ func (c *Config) setDefaults() error {
 	if c.FS == nil {
 		c.FS = wal.OS()
 	}
+	if c.FS == wal.OS() {
+		faults.MakeAbsolute("Dir", &c.Dir)
+	}
+
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 
 	return faults.Err()

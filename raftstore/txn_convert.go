@@ -5,11 +5,10 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
-	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
 // MaxTxnLimit is the most that [Store.RaiseTxnLimit] accepts, in bytes.
-const MaxTxnLimit = rpc.MaxOperation
+const MaxTxnLimit = 16 << 20
 
 const (
 	defaultTxnLimit = 1 << 20 // bytes of one encoded operation

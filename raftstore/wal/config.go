@@ -10,7 +10,8 @@ import (
 type Config struct {
 	// Dir is the log's directory, created if missing. Required. Only one Log may have it open.
 	Dir string
-	// FS is the file system that Dir is on. Default: OS().
+	// FS is the file system that Dir is on. Default: OS(), on which Open makes Dir absolute. Any other FS gets Dir as
+	// it is written.
 	FS FS
 	// SegmentBytes is the size of a segment: 64 KiB to 1 GiB, default 64 MiB. After Open, segments start at 1 MiB and
 	// double up to this size, so that a small log stays small. A batch that does not fit gets a larger segment.
@@ -32,6 +33,10 @@ func (c *Config) setDefaults() error {
 	if c.FS == nil {
 		c.FS = OS()
 	}
+	if c.FS == OS() {
+		errs.MakeAbsolute("Dir", &c.Dir)
+	}
+
 	if c.ids == nil {
 		c.ids = randomFileID
 	}
