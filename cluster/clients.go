@@ -55,6 +55,10 @@ func (s *server) onlyForNodes(handle peer.Handler) peer.Handler {
 
 // hasJoined is for a node whose OwnStore has another name.
 func (s *server) hasJoined(node string) bool {
+	if !s.Store.Stats().Synced {
+		return false
+	}
+
 	row, _ := s.Nodes.Get(s.ctx, node, raftstore.Local()) // without a row it has not
 	return row.Value.Status.State != "" && !row.Value.Status.Worker
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as each does after a
+// checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as one may after a
 // restart, would permit too much, so it catches up first. Calls that work without a leader cannot; those that read keys
 // check again once they have read.
 func (c *clientCall) checkBeforeCall(ctx context.Context) error {

@@ -105,3 +105,6 @@ func SendSnapshot(
 		edit(q, data))
 	return r.Success, errors.Join(err, data.Close())
 }
+
+// TakeSnapshot takes a snapshot now.
+func TakeSnapshot(s *Store) error { return s.node.transport.TakeSnapshot() }

@@ -39,6 +39,7 @@ type raftNode struct {
 	logs      *logstore.Store
 	transport *transport.Transport
 	fsm       *fsm.FSM
+	replica   *replica
 	raft      *raft.Raft
 
 	space      *spaceGuard
@@ -159,6 +160,7 @@ func (n *raftNode) raftConfig() *raft.Config {
 func (n *raftNode) startRaft(machine *fsm.FSM) error {
 	cfg := n.raftConfig()
 	n.fsm = machine
+	n.replica = newReplica(n)
 	n.logs = logstore.New(n.dir.Log, n.FailStorage)
 	n.transport = transport.New(transport.Config{
 		Self:             n.id,
@@ -188,7 +190,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 			}
 		}()
 		n.logs.SkipCommands(true)
-		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots,
+		n.raft, err = raft.NewRaft(cfg, n.replica, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots,
 			scanEndingTransport{n.transport, n.logs})
 	}()
 
@@ -200,7 +202,8 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 
 	n.transport.Attach(n.raft)
 	n.logs.Attach(n.raft)
-	n.fsm.RaftStarted(n.raft.CommitIndex)
+	n.fsm.RaftStarted(n.replica.commitIndex)
+	n.replica.hasRaftStarted.Store(true)
 	n.space.armed.Store(true)
 	if n.cfg.Learner && slices.Contains(n.Voters(), n.id) {
 		return argumentError("Config", "Learner",
@@ -261,5 +264,10 @@ func (n *raftNode) closeConnectionsAndFiles() error {
 		return nil
 	}
 
-	return classifyStorageError(n.dir.Close())
+	var err error
+	if n.replica != nil && n.replica.isSynced() {
+		err = n.replica.recorder.recordStandstill()
+	}
+
+	return classifyStorageError(errors.Join(err, n.dir.Close()))
 }

@@ -35,14 +35,19 @@ func (f readOption) applyToRead(o *readOptions)   { f(o) }
 func (f readOption) applyToWatch(o *watchOptions) { o.read = append(o.read, f) }
 
 // Local reads the local replica without contacting the leader. The result may be stale, for as long as the node is
-// partitioned.
+// partitioned, but it is never older than what this node has shown before, even before a restart.
+//
+// Where the node cannot be sure of that, the read waits until the node has caught up with a leader once, and fails with
+// ErrNoLeader if ctx ends first. That is so on a node with an empty directory, and after a crash in the midst of
+// writes; [Stats.Synced] tells. To take whatever such a node has, use [AtRevision] with [Store.Revision].
 func Local() ReadOption { return readModeOption(local, 0) }
 
 // AtRevision reads the state at a revision, without contacting the leader if the local replica has it. Errors:
 // [CompactedError] if the revision was compacted, ErrFuture if it does not exist yet.
 func AtRevision(r Revision) ReadOption { return readModeOption(atRevision, r) }
 
-// MinRevision reads the local replica once it has reached a revision. Use it to see a write whose revision is known.
+// MinRevision is [Local], and also waits until the replica has reached a revision. Use it to see a write whose revision
+// is known.
 func MinRevision(r Revision) ReadOption { return readModeOption(minRevision, r) }
 
 func readModeOption(m readMode, r Revision) ReadOption {
@@ -80,6 +85,12 @@ func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View,
 	}
 	if s.life.isStopping() {
 		return nil, 0, s.life.stopReason()
+	}
+
+	if o.mode == local || o.mode == minRevision {
+		if err := s.node.replica.awaitSynced(ctx); err != nil {
+			return nil, 0, err
+		}
 	}
 
 	v := s.node.fsm.View()
@@ -142,8 +153,8 @@ func getFromView(v *mvcc.View, at Revision, key string, keysOnly bool) (KV, erro
 
 // Range yields the keys of a range in order, all at one revision. The last pair may be an error:
 // *clusterparts.FieldError, [CompactedError], ErrFuture, the reason why the store stopped, or ctx's error. ctx's error
-// is joined with ErrNoLeader unless the read needs no leader ([Local], [MinRevision], or [AtRevision] of a revision
-// that this node has).
+// is joined with ErrNoLeader unless the read needs no leader (as a rule [Local] and [MinRevision], and [AtRevision] of
+// a revision that this node has).
 func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq2[KV, error] {
 	return func(yield func(KV, error) bool) {
 		if err := r.validateForCall("Range"); err != nil {
@@ -260,11 +271,11 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 	return holds, nil
 }
 
-// Revision returns the revision of the local replica.
+// Revision returns the revision of the local replica. While [Local] reads wait, it may be lower than before a restart.
 func (s *Store) Revision() Revision { return s.node.fsm.View().Rev }
 
-// WaitRevision blocks until the local replica has reached a revision. Errors: ctx's error, or the reason why the store
-// stopped.
+// WaitRevision blocks until the local replica has reached a revision and serves [Local] reads; with 0, only until it
+// serves them. Errors: the reason why the store stopped, or ctx's error, with ErrNoLeader if it does not serve them.
 func (s *Store) WaitRevision(ctx context.Context, r Revision) error {
 	_, _, err := s.viewForRead(ctx, []ReadOption{MinRevision(r)})
 	return err

@@ -71,6 +71,7 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 		v, err := r.node.fsm.WaitApplied(ctx, r.life.stopping, round.index)
 		switch {
 		case err == nil:
+			r.node.replica.markSynced()
 			return v, nil
 		case r.life.isStopping():
 			return nil, r.life.stopReason()

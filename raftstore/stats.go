@@ -23,6 +23,7 @@ type Stats struct {
 	FailureTolerance int
 
 	DiskFull bool // writes fail with ErrDiskFull
+	Synced   bool // [Local] reads do not wait; it stays true until the node stops
 
 	Revision Revision
 	Oldest   Revision // the oldest revision that can be read
@@ -87,7 +88,8 @@ func (s *Store) Stats() Stats {
 		Leases:              v.LeaseCount(),
 		Watchers:            n.fsm.Hub.Count(),
 		Applied:             v.Applied,
-		Commit:              n.raft.CommitIndex(),
+		Commit:              max(n.raft.CommitIndex(), v.Applied),
+		Synced:              n.replica.isSynced(),
 		Entries:             m.Entries,
 		Operations:          m.Ops,
 		Proposed:            s.writes.proposed.Load(),

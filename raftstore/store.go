@@ -32,7 +32,8 @@ type Store struct {
 	options *OpenOptions // a pointer keeps Store comparable
 }
 
-// Open starts a node from its directory and returns once it listens. [Store.WaitReady] waits for the cluster.
+// Open starts a node from its directory and returns once it listens and has loaded its data. [Store.WaitReady] waits
+// for the cluster.
 //
 // Errors: joined *clusterparts.FieldErrors for the Config; ErrDirInUse, ErrForeignDir, ErrRecovering, ErrVersion or
 // ErrStorage for the directory, with a *wal.CorruptError if a file is damaged; ErrListen, possibly with ErrAddrInUse,
@@ -68,6 +69,7 @@ func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
 	}
 
 	s.startPartLoops()
+	_ = s.node.replica.awaitReplay() // the node already runs, so Done and Err report a fault
 	return s, nil
 }
 
@@ -102,6 +104,8 @@ func (s *Store) startPartLoops() {
 	n := s.node
 	n.rpc.Serve()
 	for _, loop := range []func(){
+		n.replica.replayLog,
+		s.syncAndRecord,
 		s.watchLeadership,
 		s.writes.runSendLoop,
 		s.writes.runAppendLoop,
@@ -121,6 +125,23 @@ func (s *Store) startPartLoops() {
 	if ms := n.raftServers(); len(ms) == 1 && datadir.NodeID(ms[0].ID) == n.id && ms[0].Suffrage == raft.Voter {
 		n.Campaign() // no other node could lead
 	}
+}
+
+// syncAndRecord catches up with the leader unless the replay has synced the replica, so that local reads work when the
+// leader is gone again. Then it keeps the record for the next start.
+func (s *Store) syncAndRecord() {
+	r := s.node.replica
+	if r.awaitReplay() != nil {
+		return
+	}
+
+	if !r.isSynced() {
+		if _, err := s.reads.linearizableView(s.life.ctx); err != nil {
+			return // the store stops
+		}
+	}
+
+	r.recorder.runRecordLoop()
 }
 
 // disconnectAndTearDown cuts the node off at once and does the rest in the background, because it may be called on a

@@ -187,10 +187,14 @@ func (w *wiring) listHosts(ctx context.Context) []string {
 		authn.ServiceName(w.node.Zone),
 	})
 
-	service, _ := w.node.Services.Get(ctx, "default/kubernetes", raftstore.Local())
-	node, _ := w.node.Nodes.Get(ctx, w.node.Name(), raftstore.Local())
 	own := []netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()}
-	for _, addr := range slices.Concat(own, node.Value.Status.Addrs, service.Value.VIPs) {
+	if w.node.Store.Stats().Synced {
+		service, _ := w.node.Services.Get(ctx, "default/kubernetes", raftstore.Local())
+		node, _ := w.node.Nodes.Get(ctx, w.node.Name(), raftstore.Local())
+		own = slices.Concat(own, node.Value.Status.Addrs, service.Value.VIPs)
+	}
+
+	for _, addr := range own {
 		if addr.IsValid() {
 			hosts = append(hosts, addr.String())
 		}

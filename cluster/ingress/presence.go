@@ -127,6 +127,9 @@ func (a *addon) staysEndpoint(ctx context.Context) bool {
 	if a.Service == "" || a.HoldPorts == 0 {
 		return false
 	}
+	if !a.node.Store.Stats().Synced { // it knows of no other gateway
+		return true
+	}
 
 	for row, err := range a.presences().All(ctx, raftstore.Local()) {
 		if err != nil || row.Key != a.node.Name() {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -173,13 +174,23 @@ func (s *standby) forget(ctx context.Context) {
 	s.change(ctx, func() { s.statuses, s.addrs, s.since = nil, nil, time.Time{} })
 }
 
+// readOwnRow does not wait for a replica that is not synced, since the standby must work without a majority.
+func (s *standby) readOwnRow(ctx context.Context) (_ cluster.NodeInfo, hasRow bool) {
+	if store := s.node.Store; store != nil && !store.Stats().Synced {
+		return cluster.NodeInfo{}, false
+	}
+
+	row, err := s.node.Share.Nodes.Get(ctx, s.node.Name(), raftstore.Local())
+	return row.Value, err == nil
+}
+
 // change calls f with mu, and then brings the announcer and the file in line.
 func (s *standby) change(ctx context.Context, f func()) {
 	if !chans.IsClosed(s.isUsed) {
 		return
 	}
 
-	row, rowErr := s.node.Share.Nodes.Get(ctx, s.node.Name(), raftstore.Local())
+	own, hasRow := s.readOwnRow(ctx)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -189,9 +200,9 @@ func (s *standby) change(ctx context.Context, f func()) {
 		s.since, s.until = time.Time{}, time.Time{}
 	}
 
-	if s.statuses != nil && s.serves != nil && rowErr == nil {
+	if s.statuses != nil && s.serves != nil && hasRow {
 		s.addrs = nil
-		if !s.isExcluded(row.Value) {
+		if !s.isExcluded(own) {
 			s.addrs = listServed(s.statuses, s.serves)
 		}
 	}

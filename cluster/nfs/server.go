@@ -85,6 +85,10 @@ func (a *addon) resolveMachine(ctx context.Context, name string) ([]netip.Addr, 
 		return addrs, nil
 	}
 
+	if store := a.node.Store; store != nil && !store.Stats().Synced { // the read would wait without limit
+		return nil, err
+	}
+
 	node, _ := a.node.Share.Nodes.Get(context.WithoutCancel(ctx), name, raftstore.Local()) // most names are no node's
 	if addr := node.Value.Status.Addr.Addr(); addr.IsValid() {
 		return []netip.Addr{addr}, nil

@@ -401,6 +401,7 @@ func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 		table.Index[*Pod]{Name: byTakenFrom, Keys: takenFromKeysOf},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
 	shared.Logger = t.Logger
+	shared.Local = t.Local
 	shared.Codec.DecodeBorrowed = newPodDecoder().decodePod
 	return table.OpenCache(ctx, shared)
 }

@@ -422,3 +422,15 @@ func TestHistoryNeverGoesBack(t *testing.T) {
 		}
 	})
 }
+
+func TestLocalReadsWaitForAServerThatHasNotJoined(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		must(l.Any().Put(l.ctx, "k", nil))
+		l.Partition([]string{"n0"})
+		c := l.openClient(client.Config{}, l.Add(nil))
+		l.expectError("from an empty server",
+			errorOf(c.Get(l.within(10*time.Second), "k", raftstore.Local())), context.DeadlineExceeded)
+		l.Heal()
+		must(c.Get(l.ctx, "k", raftstore.Local()))
+	})
+}

@@ -140,7 +140,8 @@ type policyCache struct {
 
 var accountsRange = raftstore.Range{From: accountsKey, To: accountsKey + "\x00", KeysOnly: true}
 
-// localPolicy is at least as new as anything that was read from the local replica before the call.
+// localPolicy is at least as new as anything that was read from the local replica before the call. It does not
+// wait for the replica to be synced, so that such a node still tells its status.
 func (s *Server) localPolicy() (*policy, error) {
 	cache, now := &s.policies, s.store.Revision()
 	if cache.checkedAt.Load() >= now {
@@ -148,7 +149,7 @@ func (s *Server) localPolicy() (*policy, error) {
 	}
 
 	var revision raftstore.Revision
-	for kv, err := range s.store.Range(s.ctx, accountsRange, raftstore.Local()) {
+	for kv, err := range s.store.Range(s.ctx, accountsRange, raftstore.AtRevision(now)) {
 		if errors.As(err, new(*raftstore.CompactedError)) {
 			return s.localPolicy()
 		} else if err != nil {
@@ -158,7 +159,9 @@ func (s *Server) localPolicy() (*policy, error) {
 	}
 
 	if p := cache.current.Load(); p == nil || p.revision != revision {
-		if err := s.loadPolicy(revision); err != nil {
+		if err := s.loadPolicy(revision); errors.As(err, new(*raftstore.CompactedError)) {
+			return s.localPolicy()
+		} else if err != nil {
 			return nil, err
 		}
 	}
@@ -175,7 +178,7 @@ func (s *Server) loadPolicy(wanted raftstore.Revision) error {
 		return nil
 	}
 
-	a, revision, err := readRow[accounts](s.ctx, s.store, accountsKey, raftstore.Local())
+	a, revision, err := readRow[accounts](s.ctx, s.store, accountsKey, raftstore.AtRevision(s.store.Revision()))
 	if err != nil {
 		return err
 	}

@@ -180,7 +180,7 @@ func (s *Server) authorizeInspection(ctx context.Context) error {
 	if s.hasLeader() {
 		return s.authorizeAdministrator(ctx)
 	}
-	if err := s.awaitJoined(ctx); err != nil {
+	if err := s.store.WaitRevision(ctx, 0); err != nil {
 		return err
 	}
 	return s.authorizeLocalAdministrator(ctx)

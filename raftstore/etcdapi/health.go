@@ -52,13 +52,8 @@ func (s *Server) checkServing(context.Context) error {
 		return errors.New("the server is stopping")
 	}
 
-	select {
-	case <-s.joined:
-		return nil
-	default:
-	}
-
-	if s.hasLeader() { // joined is about to be closed, or linearizable_read says why not
+	// With a leader the replica is about to be synced, or linearizable_read says why not.
+	if s.hasLeader() || s.store.Stats().Synced {
 		return nil
 	}
 

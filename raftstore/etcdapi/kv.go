@@ -153,7 +153,7 @@ func (s kvService) chooseRevision(
 ) ([]raftstore.ReadOption, raftstore.Revision, error) {
 	await := s.store.WaitReady
 	if r.Serializable {
-		await = s.awaitJoined
+		await = func(ctx context.Context) error { return s.store.WaitRevision(ctx, 0) }
 	}
 
 	if err := await(ctx); err != nil {

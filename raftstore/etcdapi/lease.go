@@ -28,7 +28,7 @@ func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
 
-	if err := s.awaitJoined(ctx); err != nil {
+	if err := s.store.WaitRevision(ctx, 0); err != nil {
 		return nil, err
 	}
 	if err := s.authorizeUser(ctx); err != nil {
@@ -124,7 +124,7 @@ func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 
-	if err := s.awaitJoined(ctx); err != nil {
+	if err := s.store.WaitRevision(ctx, 0); err != nil {
 		return nil, err
 	}
 	if err := s.authorizeLease(ctx, id, raftstore.DeleteKey); err != nil {
@@ -149,7 +149,7 @@ func (s leaseService) LeaseTimeToLive(
 	ctx context.Context, r *pb.LeaseTimeToLiveRequest,
 ) (*pb.LeaseTimeToLiveResponse, error) {
 	id := raftstore.LeaseID(r.ID)
-	if err := s.awaitJoined(ctx); err != nil {
+	if err := s.store.WaitRevision(ctx, 0); err != nil {
 		return nil, err
 	}
 	if err := s.authorizeUser(ctx); err != nil {

@@ -44,6 +44,10 @@ func (s *Server) isLearner() bool {
 }
 
 func (s *Server) localAnnouncements(ctx context.Context) announcements {
+	if !s.store.Stats().Synced {
+		return nil
+	}
+
 	announced, _, err := readRow[announcements](ctx, s.store, membersKey, raftstore.Local())
 	if err != nil { // the store's own members are still worth listing
 		return nil

@@ -47,7 +47,6 @@ type Server struct {
 
 	status atomic.Pointer[nodeStatus]
 	health *health.Server
-	joined chan struct{} // closed once the store has been ready
 
 	isDraining atomic.Bool
 	inFlight   atomic.Int64 // requests that are not streams
@@ -72,7 +71,7 @@ func Open(cfg Config) (*Server, error) {
 		health: health.NewServer(),
 	}
 
-	s.joined, s.hashingTurns = make(chan struct{}), make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
+	s.hashingTurns = make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
 	err := errors.Join(s.addServices(), cfg.Store.RaiseTxnLimit(cfg.MaxRequestBytes+encodingSlack))
 	if err == nil {
 		s.listeners, err = bindListeners(&cfg)
@@ -147,12 +146,6 @@ func (s *Server) serveUntilStopped() {
 	for _, listener := range s.listeners {
 		s.goroutines.Go(func() { s.acceptConnections(listener, forRPC, forWeb) })
 	}
-
-	s.goroutines.Go(func() {
-		if s.store.WaitReady(s.ctx) == nil {
-			close(s.joined)
-		}
-	})
 
 	s.followStore()
 	closeListeners(s.listeners)

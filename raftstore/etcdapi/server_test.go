@@ -152,6 +152,22 @@ func TestNodeThatHasNotJoinedServesNoKeys(t *testing.T) {
 	})
 }
 
+func TestRestartedNodeServesSerializableReadsAlone(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		name := l.Add(nil)
+		l.Ready()
+		must(l.Node(name).Put(l.ctx, "k", nil))
+		l.Stop(name)
+		l.Partition([]string{"n0"})
+		l.Restart(name)
+
+		local := &pb.RangeRequest{Key: []byte("k"), Serializable: true}
+		if got := must(l.connectTo(name).Range(l.ctx, local)); got.Count != 1 {
+			l.Error(got)
+		}
+	})
+}
+
 func TestLimitsOfTheStoreAreNamedAndApplyNothing(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c, deep := l.connectTo("n0"), putOp("deep")

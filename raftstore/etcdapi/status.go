@@ -112,26 +112,6 @@ func (s *Server) noteChanges(next *nodeStatus, stats raftstore.Stats) {
 	}
 }
 
-// awaitJoined comes before each use of the local replica. Until the node has caught up once, that may be empty, or
-// arbitrarily old.
-func (s *Server) awaitJoined(ctx context.Context) error {
-	select {
-	case <-s.joined:
-		return nil
-	default:
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
-	defer cancel()
-
-	select {
-	case <-s.joined:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // hasLeader never goes by the cache to say no.
 func (s *Server) hasLeader() bool { return s.status.Load().hasLeader || s.store.Stats().Leader != "" }
 

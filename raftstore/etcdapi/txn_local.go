@@ -20,7 +20,7 @@ func isSerializable(r *pb.TxnRequest) bool {
 
 // runLocalTxn answers a serializable transaction from one revision of the local replica.
 func (s kvService) runLocalTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnResult, error) {
-	if err := s.awaitJoined(ctx); err != nil {
+	if err := s.store.WaitRevision(ctx, 0); err != nil {
 		return raftstore.TxnResult{}, err
 	}
 

@@ -55,7 +55,10 @@ type watch struct {
 }
 
 func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]) error {
-	if err := s.awaitJoined(stream.Context()); err != nil {
+	limited, cancel := context.WithTimeout(stream.Context(), s.cfg.RequestTimeout)
+	defer cancel()
+
+	if err := s.store.WaitRevision(limited, 0); err != nil {
 		return err
 	}
 

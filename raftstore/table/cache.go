@@ -17,6 +17,7 @@ import (
 type Cache[T any] struct{ core cacheCore }
 
 // OpenCache returns a cache once it has loaded the whole table. ctx limits only that wait; the cache runs until Close.
+// Loading needs a majority of the voters, unless [Table.Local] is set.
 func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 	c := new(Cache[T])
 	if err := c.core.open(ctx, &t.core); err != nil {

@@ -93,8 +93,7 @@ func (c *cacheCore) open(ctx context.Context, t *tableCore) error {
 func (c *cacheCore) followTable(ctx context.Context) error {
 	var changes []change
 	inSnapshot := true
-	for ev, err := range c.table.store.Watch(ctx, raftstore.Range{Prefix: c.table.prefix},
-		raftstore.ProgressOn(c.progress)) {
+	for ev, err := range c.table.watchStore(ctx, raftstore.ProgressOn(c.progress)) {
 		if err != nil {
 			return err
 		}

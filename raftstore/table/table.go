@@ -72,7 +72,7 @@ func (e *DecodeError) Unwrap() error { return e.Err }
 // prefix. The methods are safe for concurrent use, and return the errors of the store's methods of the same name.
 type Table[T any] struct {
 	// Logger gets one warning for each version of a value that cannot be decoded, and one when an Index panics.
-	// Default: none. Set Logger, Codec and Admit before using the table.
+	// Default: none. Set all fields before using the table.
 	Logger *slog.Logger
 	// Codec encodes and decodes values. Default: JSON.
 	Codec Codec[T]
@@ -82,6 +82,10 @@ type Table[T any] struct {
 	// not modify the contents of the maps and slices in v, since the caller owns them. With Admit, Put and Delete read
 	// the row first. Default: none.
 	Admit func(tx *raftstore.Tx, key string, old, v *T) error
+	// Local makes Watch and [OpenCache] start from the local replica, as [raftstore.Local] describes. They then need no
+	// majority, so a node that restarts during an outage serves its own rows, but they may start without the latest
+	// writes. Get and All take that option for each call. Default: they start with all acknowledged writes.
+	Local bool
 
 	core tableCore
 }

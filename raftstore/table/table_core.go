@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"sync"
 
@@ -327,6 +328,16 @@ func (t *tableCore) watch(ctx context.Context, yield any) {
 	})
 }
 
+// watchStore watches the table's keys in the store.
+func (t *tableCore) watchStore(
+	ctx context.Context, opts ...raftstore.WatchOption,
+) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+	if t.values.settings().local {
+		opts = append(opts, raftstore.Local())
+	}
+	return t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}, opts...)
+}
+
 func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Event[any], error) bool) {
 	if t.err != nil {
 		yield(clusterparts.Event[any]{}, t.err)
@@ -335,7 +346,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 
 	good := map[string]Row[any]{}
 	var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
-	for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}) {
+	for ev, err := range t.watchStore(ctx) {
 		if err != nil {
 			yield(clusterparts.Event[any]{}, err)
 			return

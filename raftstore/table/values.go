@@ -32,13 +32,14 @@ type valueType interface {
 type settings struct {
 	logger                   *slog.Logger
 	encodes, decodes, admits bool // Codec.Encode, Codec.Decode and Admit are set
+	local                    bool
 }
 
 // valuesOf has the methods that a Table must not have, or each importer would compile them.
 type valuesOf[T any] Table[T]
 
 func (t *valuesOf[T]) settings() settings {
-	return settings{t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil}
+	return settings{t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil, t.Local}
 }
 
 func (t *valuesOf[T]) encode(v any) ([]byte, error) {

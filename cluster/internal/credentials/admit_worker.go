@@ -28,6 +28,9 @@ func (r Replica) SecureWorker(raw net.Conn) (_ net.Conn, keyID string, _ error) 
 	c, key, err := r.proveAuthority(raw)
 	keyID = trust.KeyID(key)
 	if err == nil && r.isRevoked(keyID) {
+		if !r.Store.Stats().Synced {
+			return c, keyID, trust.ErrRevoked
+		}
 		_, err = r.Store.Get(context.Background(), schema.Grants+keyID, raftstore.Local())
 	}
 	return c, keyID, err

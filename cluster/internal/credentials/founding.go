@@ -61,8 +61,12 @@ func (k *Keeper) isFounding() bool {
 	return k.authority.IsFounding()
 }
 
-// hasStoredAuthority asks only this server's replica.
+// hasStoredAuthority asks only this server's replica, and does not wait for it.
 func (r Replica) hasStoredAuthority(ctx context.Context) bool {
+	if !r.Store.Stats().Synced {
+		return false
+	}
+
 	_, err := r.Store.Get(ctx, schema.Authority, raftstore.Local())
 	return err == nil
 }

@@ -54,7 +54,7 @@ func (d *Dispatcher) concernsNobody(x *feed.Index, c feed.Change) bool {
 
 // HasWorkers reports whether the cluster has ever had one, as far as this server's replica knows.
 func (d *Dispatcher) HasWorkers() bool {
-	if !d.hasWorkers.Load() {
+	if !d.hasWorkers.Load() && d.cfg.Store.Stats().Synced {
 		if _, err := d.cfg.Store.Get(context.Background(), schema.HasWorkers, raftstore.Local()); err == nil {
 			d.hasWorkers.Store(true)
 		}

@@ -4,7 +4,6 @@ package view
 import (
 	"context"
 	"errors"
-	"iter"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -39,9 +38,10 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 	v = &View{}
 	pods := t.Pods
 
-	replica, isServer := store.(*raftstore.Store)
-	if isServer { // so that one core decodes the pods while another replays the log, or the store waits for a leader
-		pods = workload.NewTablesOn(localWatches{replica}, pods.Logger).Pods
+	_, isServer := store.(*raftstore.Store)
+	if isServer { // so that the pods are decoded while the store waits for a leader
+		pods = workload.NewTablesOn(store, pods.Logger).Pods
+		pods.Local = true
 	}
 
 	v.Pods, err = pods.OpenCache(ctx)
@@ -66,15 +66,6 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 	}
 
 	return v, nil
-}
-
-// localWatches begin with what the replica has, however old that is.
-type localWatches struct{ table.Store }
-
-func (s localWatches) Watch(
-	ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption,
-) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
-	return s.Store.Watch(ctx, r, append(opts, raftstore.Local())...)
 }
 
 func addCache[T any](ctx context.Context, v *View, into **table.Cache[T], t *table.Table[T]) (err error) {

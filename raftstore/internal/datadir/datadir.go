@@ -32,6 +32,7 @@ type Dir struct {
 	Identity  *IdentityFile
 	Log       *wal.Log
 	Snapshots *snapshots.Store
+	Applied   *AppliedFile
 
 	lock wal.Lock
 }
@@ -63,9 +64,21 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 		return err
 	}
 
-	d.Log, err = wal.Open(wal.Config{Dir: filepath.Join(dir, "wal"), FS: fsys, Logger: logger})
+	logDir := filepath.Join(dir, "wal")
+	d.Applied, err = openApplied(fsys, dir, logDir, d.Identity.Get().ID)
+	if err != nil {
+		return fmt.Errorf("opening the record of the applied entry: %w", err)
+	}
+
+	d.Log, err = wal.Open(wal.Config{Dir: logDir, FS: fsys, Logger: logger})
 	if err != nil {
 		return err
+	}
+
+	if d.Applied.AtOpen.Sealed { // opening the log has broken the seal, but nothing was applied
+		if err := d.Applied.Write(d.Applied.AtOpen, true); err != nil {
+			return err
+		}
 	}
 
 	d.Snapshots, err = snapshots.Open(fsys, filepath.Join(dir, "snapshots"), logger)
@@ -121,11 +134,14 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 // CheckInPlace returns an error if the directory or its log was deleted, moved or replaced while open.
 func (d *Dir) CheckInPlace() error { return errors.Join(d.lock.Check(), d.Log.Check()) }
 
-// Close closes the log and releases the lock.
+// Close closes the files and releases the lock.
 func (d *Dir) Close() error {
 	var errs []error
 	if d.Log != nil {
 		errs = append(errs, d.Log.Close())
+	}
+	if d.Applied != nil {
+		errs = append(errs, d.Applied.file.Close())
 	}
 	if d.lock != nil {
 		errs = append(errs, d.lock.Close())

@@ -12,7 +12,7 @@ import (
 
 var update = flag.Bool("update", false, "write testdata anew")
 
-// TestGolden pins the format of the identity file.
+// TestGolden pins the formats of the identity file and of the record of the applied entry.
 func TestGolden(t *testing.T) {
 	golden := func(name string, got []byte) []byte {
 		name = "testdata/" + name
@@ -40,6 +40,11 @@ func TestGolden(t *testing.T) {
 	file := golden("node.v1", i.encodeFile())
 	if got, err := decodeIdentity(file); err != nil || !reflect.DeepEqual(got, i) {
 		t.Errorf("%+v, %v", got, err)
+	}
+
+	record := appliedRecord{node: a, index: 7, term: 3, sealedIn: "0000000000000002.wal"}
+	if got := decodeApplied(golden("applied.v1", record.encodeFile())); got != record {
+		t.Errorf("%+v", got)
 	}
 
 	later := bytes.Clone(file)

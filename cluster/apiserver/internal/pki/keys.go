@@ -45,6 +45,10 @@ type openedAuthority struct {
 
 // Current returns that of the replica, so it needs no majority.
 func (k *Keys) Current(ctx context.Context) (*Authority, error) {
+	if k.last.Load() == nil && !k.Store.Stats().Synced { // a handshake for a health check must not wait
+		return nil, ErrNoAuthority
+	}
+
 	kv, err := k.Store.Get(ctx, StoreKey, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil, ErrNoAuthority
