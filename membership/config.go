@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
@@ -47,12 +48,15 @@ type Config struct {
 	// created if needed, and locked: a second Open with the same directory fails. Default: nothing is stored.
 	Dir string
 	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first key
-	// encrypts, and every key decrypts. [Plaintext] among the keys stands for unencrypted traffic. Default: no
-	// encryption.
+	// encrypts, and every key decrypts. [Plaintext] among the keys stands for unencrypted traffic. Keys must be empty
+	// if TLS comes from a shared secret. Default: the keys that follow from that secret, or else no encryption.
 	Keys [][]byte
 	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members
 	// sign their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for
 	// both server and client use, and have the member's name as its common name or as a DNS name.
+	//
+	// [LoadSecret] and [SecretTLS] make the value from one shared secret, with no CA. Packets are then encrypted too,
+	// but every holder of the secret can take any name.
 	//
 	// The same value can serve as raftstore's Config.TLS, except that ServerName must be empty here: a certificate that
 	// all members share is not an identity. GetConfigForClient is called before each connection and at least once a
@@ -148,15 +152,8 @@ func (c Config) resolveSettings() (*settings, error) {
 		}
 	}
 
-	if len(c.Keys) > maxKeys {
-		errs.Addf("Keys", "%d keys, more than %d", len(c.Keys), maxKeys)
-	}
-	for i, k := range c.Keys {
-		if packet.CheckKey(k) != nil {
-			errs.Addf(fmt.Sprintf("Keys[%d]", i), "%d bytes, must be 16, 24 or 32", len(k))
-		}
-	}
-
+	errs.MakeAbsolute("Dir", &s.Dir)
+	s.resolveKeys(&errs)
 	errs.Check("TLS", identity.CheckConfig(c.TLS, c.Name))
 	encodeErr := s.resolveAttributes(&errs)
 	s.resolveTimings(&errs)
@@ -169,13 +166,30 @@ func (c Config) resolveSettings() (*settings, error) {
 		return nil, errors.Join(append(joined.Unwrap(), encodeErr)...) // one flat list, which also matches ErrTooLarge
 	}
 
-	if len(c.Keys) == 0 {
-		c.Keys = [][]byte{Plaintext()}
+	var err error
+	s.keys, err = packet.NewKeyring(s.Keys)
+	return s, err
+}
+
+// resolveKeys checks Keys. If there are none, it fills in those of the shared secrets, or else Plaintext.
+func (s *settings) resolveKeys(errs *validation.FieldErrors) {
+	if len(s.Keys) > maxKeys {
+		errs.Addf("Keys", "%d keys, more than %d", len(s.Keys), maxKeys)
+	}
+	for i, k := range s.Keys {
+		if packet.CheckKey(k) != nil {
+			errs.Addf(fmt.Sprintf("Keys[%d]", i), "%d bytes, must be 16, 24 or 32", len(k))
+		}
 	}
 
-	var err error
-	s.keys, err = packet.NewKeyring(c.Keys)
-	return s, err
+	switch secrets := certs.CurrentSecrets(s.TLS); {
+	case secrets != nil && len(s.Keys) > 0:
+		errs.Add("Keys", "must be empty, since the keys follow from the shared secret in TLS")
+	case secrets != nil:
+		s.Keys = secrets.GossipKeys()
+	case len(s.Keys) == 0:
+		s.Keys = [][]byte{Plaintext()}
+	}
 }
 
 // resolveAttributes copies, checks and encodes the initial attributes. It adds every fault to errs, and also returns

@@ -149,3 +149,19 @@ func TestDirUnknownVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestRelativeDirOutlastsChdir(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		home := c.t.TempDir()
+		c.t.Chdir(home)
+		first := c.open(nodeName(0), nodeName(0), nil, func(cfg *membership.Config) { cfg.Dir = "gossip" })
+		c.t.Chdir(c.t.TempDir())
+
+		c.open("second", "second", c.seeds(1))
+		c.within(time.Second, "the join", c.converged)
+		first.close()
+
+		_, err := os.Stat(filepath.Join(home, "gossip", "peers.json"))
+		c.must(err)
+	})
+}

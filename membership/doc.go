@@ -45,6 +45,9 @@
 //
 // # Security
 //
+// The simplest protection is one secret that all members share: [LoadSecret] makes a [Config.TLS] of it, which encrypts
+// and authenticates all traffic.
+//
 // Traffic with another cluster name is dropped and counted. With [Config.Keys] all traffic is encrypted and
 // authenticated, but a recorded published message can still be replayed to members that started later. Any holder of a
 // key can impersonate any member, unless [Config.TLS] is set: then each member has a certificate, and only the member

@@ -52,8 +52,8 @@ func (d *dropCounter) dropsFor(reason packet.DropReason) uint64 {
 
 var dropMessages = [...]string{
 	packet.OtherCluster: "traffic of another cluster refused",
-	packet.BadKey:       "traffic refused: the keys differ, or only one side encrypts",
-	packet.NoIdentity:   "traffic refused: only one of the two members has an identity (Config.TLS)",
+	packet.BadKey:       "traffic refused: the keys or shared secrets differ, or only one side encrypts",
+	packet.NoIdentity:   "traffic refused: only one of the two members has a shared secret or certificate (Config.TLS)",
 	packet.Malformed:    "malformed traffic refused",
 	packet.Conflict:     "another live node has our name",
 	packet.NotAdmitted:  "a member was not admitted",

@@ -24,8 +24,8 @@ var (
 	ErrAlive = errors.New("membership: member is alive")
 	// ErrBehind means that too many messages are queued for gossip or for a subscriber.
 	ErrBehind = errors.New("membership: too many messages are queued")
-	// ErrCertificate means that a member's certificate is untrusted or belongs to another member. Query can return this
-	// error.
+	// ErrCertificate means that a member's certificate is untrusted or belongs to another member, or that the shared
+	// secrets differ. JoinError and Query can return this error.
 	ErrCertificate = identity.ErrCertificate
 	// ErrNotUp means that Send or QueryMembers named a member that is unknown or down.
 	ErrNotUp = errors.New("membership: member is unknown or down")

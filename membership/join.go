@@ -167,9 +167,10 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 }
 
 // JoinError returns the reason why this member has not met another member. The error wraps ErrOtherCluster, ErrKey,
-// ErrEncryption or ErrNoIdentity if a seed refused this member, is ErrAlone if the seeds lead only to this member, and
-// is otherwise the latest error of a look-up or connection. The error is nil after a join, before the first attempt has
-// ended, and if there is nothing to join. The member keeps trying to join, whatever the error is.
+// ErrEncryption, ErrNoIdentity or ErrCertificate if a seed and this member refuse each other, is ErrAlone if the seeds
+// lead only to this member, and is otherwise the latest error of a look-up or connection. The error is nil after a
+// join, before the first attempt has ended, and if there is nothing to join. The member keeps trying to join, whatever
+// the error is.
 func (m *Members) JoinError() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -202,7 +203,7 @@ func (m *Members) recordJoinFailure(err error) {
 	now := time.Now()
 	m.mu.Lock()
 
-	if errors.As(err, new(packet.Refusal)) {
+	if errors.As(err, new(packet.Refusal)) || errors.Is(err, ErrCertificate) {
 		m.joinErr, m.refusedAt = err, now
 	} else if now.Sub(m.refusedAt) > 2*m.cfg.RejoinInterval+m.cfg.timing.stream {
 		// A refusal says more than a dead seed.

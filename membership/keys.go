@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
@@ -55,7 +56,8 @@ func (e *MissingError) Unwrap() error { return e.Err }
 // step waits until this member has joined, and every member must confirm the step.
 //
 // Keys are not stored on disk. A member that starts later needs the new key in Config.Keys, and after UseKey as the
-// first key. [Plaintext] shows how to turn encryption on and off.
+// first key. [Plaintext] shows how to turn encryption on and off. With a shared secret ([LoadSecret]), each step fails
+// with ErrKey.
 //
 // Errors: ErrKey, ErrNoKeys, *MissingError, and ctx's error.
 func (m *Members) AddKey(ctx context.Context, key []byte) error {
@@ -77,6 +79,9 @@ func (m *Members) RemoveKey(ctx context.Context, key []byte) error {
 func (m *Members) changeKeys(
 	ctx context.Context, doing string, checks []packet.KeyOp, op packet.KeyOp, key []byte,
 ) error {
+	if certs.HasSecret(m.cfg.TLS) {
+		return fmt.Errorf("membership: %s: %w", doing, errKeysFromSecret)
+	}
 	if op == packet.UseKey && string(key) != packet.Plaintext && !m.cfg.keys.Decrypts() {
 		return fmt.Errorf("membership: %s: %w", doing, ErrNoKeys)
 	}
@@ -139,6 +144,10 @@ func (m *Members) handleKeyRequest(req rpcRequest) error {
 	if len(req.body) < 1 {
 		return errMalformedMessage
 	}
+	if certs.HasSecret(m.cfg.TLS) {
+		return errKeysFromSecret
+	}
+
 	op, key := packet.KeyOp(req.body[0]), req.body[1:]
 	if req.method == methodSecretKeyOp {
 		return m.cfg.keys.ApplyUntrusted(op, key)

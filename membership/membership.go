@@ -138,6 +138,7 @@ func Open(c Config) (*Members, error) {
 		m.markAlone()
 	}
 
+	m.wg.Go(m.followSecrets)
 	m.wg.Go(m.runEventLoop)
 	m.wg.Go(func() { m.runJoinLoop(saved) })
 	return m, nil

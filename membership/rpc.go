@@ -168,7 +168,7 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 
 	switch {
 	case err != nil:
-		return nil, errors.Join(identity.WrapCertificateError(err), ctx.Err())
+		return nil, errors.Join(err, ctx.Err())
 	case !opts.hasStatus:
 		return response, nil
 	case response[0] != statusOK:

@@ -287,13 +287,18 @@ func (t *transport) dialStream(
 func (t *transport) clientHandshake(
 	ctx context.Context, c net.Conn, name, addr string, kind byte, mustSeal bool,
 ) (net.Conn, error) {
-	s, err := t.node.Load().inbox.auth.ClientHandshake(ctx, c, name)
+	auth := t.node.Load().inbox.auth
+	s, err := auth.ClientHandshake(ctx, c, name)
 	if errors.As(err, new(tls.RecordHeaderError)) {
 		t.refusals.note(addr, packet.RefusedIdentity)
+	} else if errors.Is(err, ErrCertificate) {
+		t.refusals.note(addr, err)
 	}
 	if err != nil {
 		return nil, err
 	}
+
+	s = auth.DetectRejection(s, func(err error) { t.refusals.note(addr, err) })
 
 	env := t.env.Outgoing()
 	if mustSeal {

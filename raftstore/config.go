@@ -64,9 +64,12 @@ type Config struct {
 	// nodes.
 	DeadAfter time.Duration
 
-	// TLS enables mutual TLS 1.3 on all connections. Each side's certificate must be valid for both servers and clients
-	// (if it has an extended key usage), verify against RootCAs (on the server, ClientCAs if set), and have the node's
-	// name as its common name or one of its DNS names. ClientAuth, InsecureSkipVerify and addresses are ignored.
+	// TLS enables mutual TLS 1.3 on all connections. [LoadSecret] and [SecretTLS] make the value from one shared
+	// secret, and [LoadTLS] from the certificates of your own CA.
+	//
+	// In a value of your own, each side's certificate must be valid for both servers and clients (if it has an extended
+	// key usage), verify against RootCAs (on the server, ClientCAs if set), and have the node's name as its common name
+	// or one of its DNS names. ClientAuth, InsecureSkipVerify and addresses are ignored.
 	//
 	// Set ServerName if all nodes share one certificate. That certificate must then have that DNS name, and any node
 	// could impersonate another.
@@ -79,8 +82,8 @@ type Config struct {
 	// not loopback.
 	TLS *tls.Config
 	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions].
-	// Permissions requires TLS without ServerName. Use the same value on all nodes; a change takes a rolling restart.
-	// Default: every node may write everything.
+	// Permissions requires TLS from a CA, without ServerName. Use the same value on all nodes; a change takes a rolling
+	// restart. Default: every node may write everything.
 	Permissions Permissions
 	// Network is where the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network
@@ -204,6 +207,10 @@ func (c *Config) checkSecurity(faults *validation.FieldErrors) {
 	faults.Check("TLS", certs.Bad(c.TLS, c.Name))
 	if c.Permissions != nil && (c.TLS == nil || c.TLS.ServerName != "") {
 		faults.Add("Permissions", "need TLS, with a certificate for each node's name")
+	}
+	if c.Permissions != nil && certs.HasSecret(c.TLS) {
+		faults.Add("Permissions",
+			"cannot be enforced with a shared secret, whose holders can take any name; use LoadTLS")
 	}
 
 	rules := c.Permissions.compileRules()

@@ -81,7 +81,7 @@ var (
 	// ErrCluster means that a peer has another cluster ID or Config.Cluster.
 	ErrCluster = rpc.ErrCluster
 	// ErrCertificate means that this node's or a peer's certificate is untrusted, has expired or belongs to another
-	// node, or that only one of the two uses TLS.
+	// node, that their shared secrets differ, or that only one of the two uses TLS. The message says which.
 	ErrCertificate = rpc.ErrCertificate
 	// ErrNoMajority means that a peer was not removed, because too few of the other voters are reachable.
 	ErrNoMajority = errors.New("raftstore: no majority would be left")

@@ -122,7 +122,7 @@ func (n *raftNode) listenForPeers(
 
 	if a := n.rpc.Addr(); n.cfg.TLS == nil && a.IsValid() && !a.Addr().IsLoopback() {
 		n.log.Warn("listening without TLS: anyone who can reach this address can read and write everything",
-			"address", a.String())
+			"address", a.String(), "remedy", "set Config.TLS; raftstore.LoadSecret makes it from one shared secret")
 	}
 
 	return nil

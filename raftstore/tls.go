@@ -23,3 +23,38 @@ func LoadTLS(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	}
 	return c, nil
 }
+
+// LoadSecret builds a [Config.TLS] from a file with a secret that all nodes and clients share. The result gives mutual
+// TLS 1.3 with no CA to make, and also serves as the Config.TLS of packages client and membership. Pass the result
+// itself or a Clone. name is the node's Config.Name, or any name for a client. log may be nil.
+//
+// Make the secret with "openssl rand -base64 32" or crypto/rand.Text. The file may list up to 8 secrets, separated by
+// white space or commas: the first secret is presented to peers, and all are accepted. A change of the file takes
+// effect within about 3 s, and closes the connections that were made with a secret that is no longer listed. If the
+// changed file is unreadable or invalid, the error is logged and the previous secrets stay in use.
+//
+// To replace a secret without a stop, let the file list "old new", then "new old", then "new". Each step must reach all
+// nodes and clients, in any order, before the next step begins.
+//
+// Every holder of a secret can take any name, so Open refuses Config.Permissions. A peer with a wrong secret is refused
+// with [ErrCertificate].
+//
+// Errors: a *clusterparts.FieldError for a secret that is missing or weak, or for an invalid name, and the errors of
+// reading the file. No error or log line contains a secret.
+func LoadSecret(name, file string, log *slog.Logger) (*tls.Config, error) {
+	c, err := certs.LoadSecret(name, file, log)
+	if err != nil {
+		return nil, fmt.Errorf("raftstore: loading the shared secret: %w", err)
+	}
+	return c, nil
+}
+
+// SecretTLS is [LoadSecret] for a string, such as the value of an environment variable. secret is what the file would
+// contain. Each step of replacing the secret is a rolling restart.
+func SecretTLS(name, secret string) (*tls.Config, error) {
+	c, err := certs.FromSecret(name, secret)
+	if err != nil {
+		return nil, fmt.Errorf("raftstore: using the shared secret: %w", err)
+	}
+	return c, nil
+}

@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // maxDays keeps the CA's lifetime, which is ten times as long, within a time.Duration.
@@ -111,7 +113,17 @@ func writeKeyPair(dir, name string, cert, key []byte) error {
 	return nil
 }
 
-// loadCerts loads the CA in dir and the certificate for name.
-func loadCerts(dir, name string, load func(cert, key, ca string) (*tls.Config, error)) (*tls.Config, error) {
-	return load(filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key"), filepath.Join(dir, "ca.crt"))
+// loadCredentials returns the TLS of a node or user, from -secret-file or from -certs. With neither it returns nil.
+func loadCredentials(name, secretFile, certsDir string, log *slog.Logger) (*tls.Config, error) {
+	switch {
+	case secretFile != "" && certsDir != "":
+		return nil, &exitError{exitUsage, "give either -secret-file or -certs"}
+	case secretFile != "":
+		return raftstore.LoadSecret(name, secretFile, log)
+	case certsDir != "":
+		own := filepath.Join(certsDir, name)
+		return raftstore.LoadTLS(own+".crt", own+".key", filepath.Join(certsDir, "ca.crt"), log)
+	}
+
+	return nil, nil
 }

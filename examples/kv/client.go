@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
@@ -22,6 +23,7 @@ type clientFlags struct {
 	output
 	timeout                     time.Duration
 	servers, cluster, certs, as string
+	secretFile                  string
 	local                       bool
 	onlyGiven                   bool // the command is about a node, and not about the cluster
 }
@@ -29,6 +31,7 @@ type clientFlags struct {
 func (c *clientFlags) register(f *flag.FlagSet, reads bool) {
 	f.StringVar(&c.servers, "server", "127.0.0.1:8001", "`addresses` (-listen or -http) of any nodes, comma-separated")
 	f.StringVar(&c.cluster, "cluster", "", "`name` of the cluster, if it has one")
+	f.StringVar(&c.secretFile, "secret-file", "", "`file` with the secret of nodes that have -secret-file too")
 	f.StringVar(&c.certs, "certs", "",
 		"`folder` with ca.crt and this user's certificate, for nodes that have -certs too")
 	f.StringVar(&c.as, "as", "admin", "this user's `name`: -certs has NAME.crt and NAME.key")
@@ -117,13 +120,9 @@ func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
 			strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(server, "http://"), "https://"), "/"))
 	}
 
-	if c.certs != "" {
-		cfg.TLS, err = loadCerts(c.certs, c.as, func(cert, key, ca string) (*tls.Config, error) {
-			return raftstore.LoadTLS(cert, key, ca, nil)
-		})
-		if err != nil {
-			return fmt.Errorf("loading the certificate of user %s: %w", c.as, err)
-		}
+	cfg.TLS, err = loadCredentials(c.as, c.secretFile, c.certs, nil)
+	if err != nil {
+		return fmt.Errorf("loading the credentials of user %s: %w", c.as, err)
 	}
 
 	cfg.Network = httpLocator{given: cfg.Servers, tls: cfg.TLS}
@@ -162,7 +161,16 @@ func (l httpLocator) locateStore(ctx context.Context, addr string) string {
 		return addr
 	}
 
-	response, err := (&http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}).RoundTrip(request)
+	// A certificate from a secret has no address, so it is verified as the store's own client does it.
+	tlsConfig := l.tls
+	if certs.HasSecret(l.tls) {
+		tlsConfig, err = certs.Dialling(l.tls, nil, "")
+		if err != nil {
+			return addr
+		}
+	}
+
+	response, err := (&http.Transport{TLSClientConfig: tlsConfig, DisableKeepAlives: true}).RoundTrip(request)
 	if err != nil {
 		return addr
 	}

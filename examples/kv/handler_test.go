@@ -91,10 +91,7 @@ func TestHTTPProtocol(t *testing.T) {
 // checkPermissionsOverHTTP takes the cluster of TestCertificatesAndPermissions, and a lease with a key that app may not
 // write.
 func checkPermissionsOverHTTP(t *testing.T, certs, url, lease string) {
-	cfg, err := loadCerts(certs, "app", func(cert, key, ca string) (*tls.Config, error) {
-		return raftstore.LoadTLS(cert, key, ca, nil)
-	})
-
+	cfg, err := loadCredentials("app", "", certs, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -75,7 +75,9 @@ func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err err
 	f.BoolVar(&cfg.Learner, "learner", false, "never vote")
 
 	f.StringVar(&opt.httpAddr, "http", "127.0.0.1:8001",
-		"`address` to serve on; without -certs it has no access control")
+		"`address` to serve on; without -secret-file or -certs it has no access control")
+	secretFile := f.String("secret-file", "",
+		"`file` with a secret that all nodes and users share, in place of -certs; a replaced file is reloaded")
 	certs := f.String("certs", "",
 		"`folder` with ca.crt, NAME.crt and NAME.key, for nodes and users alike; replaced files are reloaded")
 	permit := f.String("permit", "",
@@ -97,13 +99,9 @@ func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err err
 		cfg.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
 
-	if *certs != "" {
-		cfg.TLS, err = loadCerts(*certs, cfg.Name, func(cert, key, ca string) (*tls.Config, error) {
-			return raftstore.LoadTLS(cert, key, ca, cfg.Logger)
-		})
-		if err != nil {
-			return opt, fmt.Errorf("loading the certificate of node %s: %w", cfg.Name, err)
-		}
+	cfg.TLS, err = loadCredentials(cfg.Name, *secretFile, *certs, cfg.Logger)
+	if err != nil {
+		return opt, fmt.Errorf("loading the credentials of node %s: %w", cfg.Name, err)
 	}
 
 	if *permit != "" {

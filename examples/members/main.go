@@ -110,6 +110,8 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	f.SetOutput(stderr)
 
 	declareConfigFlags(f, c)
+	secretFile := f.String("secret-file", "",
+		"`file` with a secret that all members share, in place of -keys; a replaced file is reloaded")
 	f.BoolVar(&opt.interactive, "i", false, "take commands from standard input: help lists them")
 	f.Func("topic", "print what is published under this `topic`; may be given several times", func(s string) error {
 		opt.topics = append(opt.topics, s)
@@ -145,6 +147,14 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 			return opt, fmt.Errorf("no -name, and no host name: %w", err)
 		}
 		c.Name = strings.ToLower(host)
+	}
+
+	if *secretFile != "" {
+		secured, err := membership.LoadSecret(c.Name, *secretFile, c.Logger)
+		if err != nil {
+			return opt, err
+		}
+		c.TLS = secured
 	}
 
 	return opt, nil
@@ -215,7 +225,7 @@ func printTroubles(ctx context.Context, members *membership.Members, out *printe
 
 		for _, kind := range []error{
 			errUDPBlocked, membership.ErrOtherCluster, membership.ErrKey, membership.ErrEncryption,
-			membership.ErrNoIdentity,
+			membership.ErrNoIdentity, membership.ErrCertificate,
 		} {
 			if errors.Is(err, kind) && !printed[kind] {
 				printed[kind] = true

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -145,20 +144,4 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 	}
 
 	return c, nil
-}
-
-// Opinion wraps err in refused if either side rejected the other's certificate, or if the peer does not speak TLS. It
-// returns other errors unchanged.
-func Opinion(refused, err error) error {
-	var bad *tls.CertificateVerificationError
-	var plain tls.RecordHeaderError
-	var alert *net.OpError
-	if errors.As(err, &plain) {
-		return fmt.Errorf("%w: the other side speaks no TLS, which this node does: %w", refused, err)
-	}
-	if errors.As(err, &bad) || errors.As(err, &alert) && alert.Op == "remote error" {
-		return fmt.Errorf("%w: %w", refused, err)
-	}
-
-	return err
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -41,7 +42,16 @@ func Load(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 		log = slog.New(slog.DiscardHandler)
 	}
 
-	f := &reloader{paths: [3]string{cert, key, ca}, log: log}
+	// The program may change its working directory later.
+	f := &reloader{log: log}
+	for i, file := range []string{cert, key, ca} {
+		path, err := filepath.Abs(file)
+		if err != nil {
+			return nil, fmt.Errorf("certs: finding %s: %w", file, err)
+		}
+		f.paths[i] = path
+	}
+
 	first, err := f.readPEMFiles(nil)
 	if err != nil {
 		return nil, err
@@ -128,7 +138,13 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 		return nil, fmt.Errorf("certs: %s: %w", f.paths[2], err)
 	}
 
-	c.tls = &tls.Config{
+	c.tls = newMutualConfig(pair, pool)
+	return c, nil
+}
+
+// newMutualConfig returns a configuration for both servers and clients.
+func newMutualConfig(pair tls.Certificate, pool *x509.CertPool) *tls.Config {
+	return &tls.Config{
 		Certificates:           []tls.Certificate{pair},
 		RootCAs:                pool,
 		ClientCAs:              pool,
@@ -136,8 +152,6 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true, // each handshake verifies anew
 	}
-
-	return c, nil
 }
 
 // parseCertPool is strict about every block, so that a partly written file is rejected.

@@ -27,10 +27,12 @@ type Config struct {
 	// the first cluster that it has reached.
 	Cluster string
 
-	// TLS is required if the nodes use TLS. The configuration needs RootCAs and a certificate for clients, whose names
-	// select the raftstore.Permissions. A node's certificate must have that node's name, or ServerName if ServerName is
-	// set; addresses are not checked. [raftstore.LoadTLS] makes a configuration that follows its files. Default: plain
-	// TCP.
+	// TLS is required if the nodes use TLS. [raftstore.LoadSecret] and [raftstore.SecretTLS] make the value from the
+	// nodes' shared secret, and [raftstore.LoadTLS] from certificates.
+	//
+	// A value of your own needs RootCAs and a certificate for clients, whose names select the raftstore.Permissions. A
+	// node's certificate must have that node's name, or ServerName if ServerName is set; addresses are not checked.
+	// Default: plain TCP.
 	TLS *tls.Config
 	// Network is where the client dials. Default: the operating system's network.
 	Network clusterparts.Network

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -82,8 +83,14 @@ type Listener struct {
 	MonitoringOnly bool
 }
 
-func lacksCertificate(c *tls.Config) bool {
-	return c != nil && c.GetConfigForClient == nil && len(c.Certificates) == 0 && c.GetCertificate == nil
+// checkTLS accepts nil, which is plain TCP.
+func checkTLS(path string, c *tls.Config, refuse refuseFunc) {
+	if c != nil && c.GetConfigForClient == nil && len(c.Certificates) == 0 && c.GetCertificate == nil {
+		refuse(path, "has no certificate")
+	}
+	if certs.HasSecret(c) {
+		refuse(path, "comes from a shared secret, whose holders could act as any user; use raftstore.LoadTLS")
+	}
 }
 
 // setDefaults fills in the defaults and reports all invalid fields.
@@ -127,9 +134,7 @@ func (c *Config) defaultAndCheckListeners(refuse refuseFunc) {
 		if _, _, err := net.SplitHostPort(l.Addr); err != nil {
 			refuse(fmt.Sprintf("Listeners[%d].Addr", i), "is %q; must be host:port", l.Addr)
 		}
-		if lacksCertificate(l.TLS) {
-			refuse(fmt.Sprintf("Listeners[%d].TLS", i), "has no certificate")
-		}
+		checkTLS(fmt.Sprintf("Listeners[%d].TLS", i), l.TLS, refuse)
 	}
 
 	c.ClientURLs = maps.Clone(c.ClientURLs)
@@ -142,9 +147,7 @@ func (c *Config) defaultAndCheckListeners(refuse refuseFunc) {
 }
 
 func (c *Config) defaultAndCheckSecurity(refuse refuseFunc) {
-	if lacksCertificate(c.TLS) {
-		refuse("TLS", "has no certificate")
-	}
+	checkTLS("TLS", c.TLS, refuse)
 
 	// Permissions trust the name in a client's certificate, so that certificate must be verified.
 	isChosenLater := c.TLS != nil && c.TLS.GetConfigForClient != nil

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"fmt"
-	"math/big"
 	"slices"
 	"time"
 
@@ -40,17 +39,10 @@ func (t Token) JoinToken(role Role) Token {
 	return Token{Role: role, Authority: t.Authority, Key: ed25519.NewKeyFromSeed(mac.Sum(nil))}
 }
 
-// FoundingAuthority returns the first generation that a founding token stands for. Lineages are compared byte by byte,
-// so nothing in the certificate is left to chance or to the defaults of a Go version.
+// FoundingAuthority returns the first generation that a founding token stands for.
 func (t Token) FoundingAuthority() (*Authority, error) {
-	id := KeyID(PublicKey(t.Key))
-	template := x509.Certificate{
-		SerialNumber: big.NewInt(1),
-		SubjectKeyId: []byte(id),
-		Subject:      pkix.Name{CommonName: "clusterparts authority " + id, OrganizationalUnit: []string{foundingUnit}},
-	}
-
-	ca, err := certs.NewCA(template, certs.Forever(), t.Key, nil)
+	template := x509.Certificate{Subject: pkix.Name{OrganizationalUnit: []string{foundingUnit}}}
+	ca, err := certs.FixedCA(template, t.Key)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: making the authority of a founding token: %w", err)
 	}

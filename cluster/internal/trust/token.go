@@ -5,14 +5,14 @@ package trust
 import (
 	"crypto/ed25519"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/base32"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/certs"
 )
 
 // Role is state.Role.
@@ -91,7 +91,4 @@ func ParseToken(text string) (Token, error) {
 func PublicKey(key ed25519.PrivateKey) ed25519.PublicKey { return key.Public().(ed25519.PublicKey) }
 
 // KeyID names a key in 26 lower-case letters and digits.
-func KeyID(key ed25519.PublicKey) string {
-	sum := sha256.Sum256(key)
-	return strings.ToLower(base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(sum[:16]))
-}
+func KeyID(key ed25519.PublicKey) string { return certs.KeyID(key) }

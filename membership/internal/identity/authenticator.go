@@ -170,8 +170,8 @@ func (r *Authenticator) renewProof() (bool, error) {
 	return true, nil
 }
 
-// followCertificate gossips a new proof if our certificate has changed.
-func (r *Authenticator) followCertificate() {
+// FollowCertificate gossips a new proof if our certificate has changed.
+func (r *Authenticator) FollowCertificate() {
 	if renewed, err := r.renewProof(); err != nil {
 		r.hooks.CountDrop(packet.BadIdentity, err) // the old proof stays in use
 	} else if renewed {
@@ -199,7 +199,7 @@ func (r *Authenticator) renewAndPrune(now time.Time) {
 		return
 	}
 
-	r.followCertificate()
+	r.FollowCertificate()
 	r.mu.Lock()
 
 	r.certCheckedAt = now
@@ -244,9 +244,7 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 
 	key, nth, err := verifyProof(cfg, r.cluster, wire, proof)
 	if err != nil {
-		// Members relay proofs that have expired since they verified them. That is not counted; we ask the owner
-		// instead.
-		if invalid := (x509.CertificateInvalidError{}); !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
+		if !r.isOutdated(err) {
 			r.hooks.CountDrop(packet.BadIdentity, err)
 		}
 		return false
@@ -276,6 +274,15 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 	}
 
 	return true
+}
+
+// isOutdated reports whether a proof was refused because its certificate has expired, or its secret was withdrawn.
+// Members relay such proofs, which were valid when they arrived. That is not counted; we ask the owner instead.
+func (r *Authenticator) isOutdated(err error) bool {
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok {
+		return invalid.Reason == x509.Expired
+	}
+	return certs.HasSecret(r.tls) && errors.As(err, new(x509.UnknownAuthorityError))
 }
 
 // dueProofRequests returns the addresses, by name, of the pending members whose proof should be requested now.

@@ -61,7 +61,7 @@ func (r *Authenticator) ServerHandshake(ctx context.Context, c net.Conn) (net.Co
 }
 
 func (r *Authenticator) runTLSHandshake(ctx context.Context, s *tls.Conn) (PeerNames, error) {
-	err := WrapCertificateError(s.HandshakeContext(ctx))
+	err := certs.Opinion(r.tls, ErrCertificate, s.HandshakeContext(ctx))
 	if err != nil {
 		if plain := (tls.RecordHeaderError{}); errors.As(err, &plain) {
 			r.hooks.CountDrop(packet.NoIdentity, err)
@@ -71,10 +71,35 @@ func (r *Authenticator) runTLSHandshake(ctx context.Context, s *tls.Conn) (PeerN
 		return nil, err
 	}
 
-	r.followCertificate() // a peer that has accepted a new one may refuse the proof of the old
+	r.FollowCertificate() // a peer that has accepted a new one may refuse the proof of the old
 	return append(PeerNames{}, certs.Names(s.ConnectionState().PeerCertificates[0])...), nil
 }
 
-// WrapCertificateError wraps err in ErrCertificate if either side rejected the other's certificate. In TLS 1.3 a client
-// learns that its certificate was rejected only at its first read.
-func WrapCertificateError(err error) error { return certs.Opinion(ErrCertificate, err) }
+// DetectRejection wraps a result of ClientHandshake. In TLS 1.3 a client learns that its certificate was rejected only
+// at its first Read, which then calls rejected and returns an ErrCertificate.
+func (r *Authenticator) DetectRejection(c net.Conn, rejected func(error)) net.Conn {
+	if r == nil {
+		return c
+	}
+	return &rejectableConn{Conn: c, tls: r.tls, rejected: rejected}
+}
+
+type rejectableConn struct {
+	net.Conn
+	tls      *tls.Config
+	rejected func(error)
+}
+
+func (c *rejectableConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err == nil {
+		return n, nil
+	}
+
+	err = certs.Opinion(c.tls, ErrCertificate, err)
+	if errors.Is(err, ErrCertificate) {
+		c.rejected(err)
+	}
+
+	return n, err
+}

@@ -87,6 +87,17 @@ func NewKeyring(keys [][]byte) (*Keyring, error) {
 	return k, nil
 }
 
+// Replace exchanges all keys at once. There must be at least one.
+func (k *Keyring) Replace(keys [][]byte) error {
+	next, err := NewKeyring(keys)
+	if err != nil {
+		return err
+	}
+
+	k.keys.Store(next.keys.Load())
+	return nil
+}
+
 // Encrypts reports whether outgoing traffic is encrypted. A nil ring holds Plaintext alone.
 func (k *Keyring) Encrypts() bool { return k != nil && (*k.keys.Load())[0].isCipher() }
 

@@ -39,7 +39,7 @@ var refusals = [...]struct {
 	RefusedKey:        {BadKey, ErrKey, "each side needs the other's first key in Config.Keys"},
 	RefusedPlaintext:  {BadKey, ErrEncryption, "the peer requires it, and this member sends plaintext"},
 	RefusedCiphertext: {BadKey, ErrEncryption, "this member encrypts, and the peer has no keys"},
-	RefusedIdentity:   {NoIdentity, ErrNoIdentity, "set Config.TLS on all members or on none"},
+	RefusedIdentity:   {NoIdentity, ErrNoIdentity, "set Config.TLS on all members or on none, from one shared secret or CA"},
 }
 
 func (r Refusal) Error() string { return refusals[r].err.Error() + ": " + refusals[r].detail }

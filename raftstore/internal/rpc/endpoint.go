@@ -5,11 +5,13 @@ package rpc
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -126,7 +128,10 @@ func (e *Endpoint) Addr() netip.AddrPort { return e.addr }
 func (e *Endpoint) Advertise() string { return e.cfg.Advertise }
 
 // Serve begins to accept connections.
-func (e *Endpoint) Serve() { e.goUnlessDisconnected(e.acceptConnections) }
+func (e *Endpoint) Serve() {
+	e.goUnlessDisconnected(e.acceptConnections)
+	e.goUnlessDisconnected(func() { certs.FollowSecrets(e.cfg.TLS, e.stop, e.closeWithdrawnConns) })
+}
 
 // Disconnect closes the listener and all connections without waiting for goroutines. After it returns, nothing is sent
 // or received.
@@ -204,6 +209,7 @@ type conn struct {
 	peer     datadir.NodeID // set on outbound connections
 	traffic  *Traffic       // nil before the hello, and for clients
 	isGuest  bool
+	peerCert atomic.Pointer[x509.Certificate] // nil until TLS has verified it
 	once     sync.Once
 	err      error
 }

@@ -118,7 +118,7 @@ func (e *Endpoint) mayBeNode(c *conn) bool {
 
 // exchangeHellos is the dialer's side. It returns the hello of the node that it has reached.
 func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *tls.Config) (peer hello, err error) {
-	if err := c.handshakeTLS(ctx); err != nil {
+	if err := c.handshakeTLS(ctx, cfg); err != nil {
 		return peer, err
 	}
 
@@ -134,7 +134,7 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 
 	var head [5]byte
 	if _, err := io.ReadFull(c, head[:]); err != nil {
-		return peer, certs.Opinion(ErrCertificate, err)
+		return peer, certs.Opinion(cfg, ErrCertificate, err)
 	}
 
 	n := binary.LittleEndian.Uint16(head[3:])
@@ -207,12 +207,15 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 // acceptTLS completes the TLS handshake, if c uses TLS. A caller that greets without TLS is told why it fails.
 func (e *Endpoint) acceptTLS(c *conn) error {
 	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
-	err := c.handshakeTLS(ctx)
+	err := c.handshakeTLS(ctx, e.cfg.TLS)
 	cancel()
 
 	var plain tls.RecordHeaderError
 	if errors.As(err, &plain) && plain.Conn != nil && string(plain.RecordHeader[1:]) == magic[:4] {
 		reason := e.cfg.Identity().ID.Name() + " speaks TLS, which the caller does not"
+		if certs.HasSecret(e.cfg.TLS) {
+			reason += "; the caller needs the shared secret"
+		}
 		_, _ = plain.Conn.Write(encodeHelloReply(helloCert, versionMax, reason))
 	}
 
@@ -235,7 +238,9 @@ func (e *Endpoint) readHelloFrame(c *conn) (helloFrame, error) {
 	if _, secured := c.Conn.(*tls.Conn); !secured && head[0] == 22 && head[1] == 3 { // a TLS record with a handshake
 		_, _ = io.CopyN(io.Discard, c, int64(min(binary.BigEndian.Uint16(head[3:]), maxHello))-int64(len(head)-5))
 		_, _ = c.Write(encodeHelloReply(helloCert, versionMax, "")) // the TLS client sees that this is not TLS
-		return helloFrame{}, fmt.Errorf("%w: the other side speaks TLS, which this node does not", ErrCertificate)
+		return helloFrame{}, fmt.Errorf(
+			"%w: the other side speaks TLS, and this node has no shared secret or certificate",
+			ErrCertificate)
 	}
 
 	purpose := head[0]

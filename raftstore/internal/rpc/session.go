@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -93,6 +94,7 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
 
 	s.writer = newBatchWriter(c, s.goUnlessEnded)
 	s.goroutines.Go(func() { s.readReplies(c) })
+	s.goroutines.Go(func() { certs.FollowSecrets(d.TLS, s.ended, c.closeIfWithdrawn) })
 	return s, nil
 }
 

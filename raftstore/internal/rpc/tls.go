@@ -21,12 +21,18 @@ var ErrCertificate = errors.New("raftstore: certificate refused")
 
 // handshakeTLS verifies the certificate chains. With TLS 1.3 a client learns only on its next read that the server
 // rejected its certificate.
-func (c *conn) handshakeTLS(ctx context.Context) error {
+func (c *conn) handshakeTLS(ctx context.Context, cfg *tls.Config) error {
 	t, ok := c.Conn.(*tls.Conn)
 	if !ok {
 		return nil
 	}
-	return certs.Opinion(ErrCertificate, t.HandshakeContext(ctx))
+
+	if err := t.HandshakeContext(ctx); err != nil {
+		return certs.Opinion(cfg, ErrCertificate, err)
+	}
+
+	c.peerCert.Store(t.ConnectionState().PeerCertificates[0])
+	return nil
 }
 
 // certificateNames returns the names in the peer's certificate, or nil without TLS.
