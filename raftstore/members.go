@@ -20,6 +20,16 @@ func (n *raftNode) raftServers() []raft.Server {
 	return f.Configuration().Servers
 }
 
+// autopilotServers is raftServers in the autopilot's terms.
+func (n *raftNode) autopilotServers() (servers []autopilot.Server) {
+	for _, m := range n.raftServers() {
+		servers = append(servers, autopilot.Server{
+			ID: datadir.NodeID(m.ID), Addr: datadir.NetworkAddress(m.Address), Voter: m.Suffrage == raft.Voter,
+		})
+	}
+	return servers
+}
+
 // awaitStableConfiguration waits up to a heartbeat timeout until no change of members is in progress, and reports
 // whether none is. Until a change is on disk, raftServers does not show it, and a decision would rest on the members
 // before it.
@@ -92,11 +102,6 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		c.NameTaken, c.Learner = true, true
 	}
 
-	var voters []string
-	for _, id := range n.Voters() {
-		voters = append(voters, id.Name())
-	}
-
-	n.peerTable.CompleteOwnStatus(&c, voters)
+	n.peerTable.CompleteOwnStatus(&c, n.autopilotServers())
 	return c
 }

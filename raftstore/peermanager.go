@@ -114,18 +114,13 @@ func (pm *peerManager) logWaiting() {
 // autopilotView returns the autopilot's input. ok is false unless this node is a ready leader.
 func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 	term, ok := pm.node.ReadyTerm()
-	f := pm.node.raft.GetConfiguration()
-	if !ok || f.Error() != nil {
+	servers := pm.node.autopilotServers()
+	if !ok || len(servers) == 0 {
 		return v, false
 	}
 
 	v = autopilot.View{Now: time.Now(), Term: term, Self: pm.node.OwnStatus(), Statuses: pm.bootstrapper.RecentPeers()}
-	for _, m := range f.Configuration().Servers {
-		v.Servers = append(v.Servers, autopilot.Server{
-			ID: datadir.NodeID(m.ID), Addr: datadir.NetworkAddress(m.Address), Voter: m.Suffrage == raft.Voter,
-		})
-	}
-
+	v.Servers = servers
 	v.Hints, v.Forgotten = pm.node.peerTable.HintsAndForgotten()
 	return v, true
 }
@@ -227,7 +222,7 @@ func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clus
 		case clusterparts.Put:
 			pm.recordPeerHint(ev.Value)
 		case clusterparts.Delete:
-			pm.node.peerTable.DeleteHint(ev.Key)
+			pm.node.peerTable.DeleteHint(ev.Key, pm.node.autopilotServers())
 			pm.node.peerTable.SetHintRefusal(ev.Key, "")
 		}
 
@@ -261,7 +256,7 @@ func (pm *peerManager) recordPeerHint(p Peer) {
 		Boot: p.Boot, State: autopilot.State(p.State), Learner: p.Learner, Gone: p.Gone || p.State == PeerLeft,
 		Degraded: p.Degraded, ViewAgrees: p.ViewAgrees, Zone: p.Zone, Addr: addr,
 	}
-	if pm.node.peerTable.SetHint(p.Name, h) {
+	if pm.node.peerTable.SetHint(p.Name, h, pm.node.autopilotServers()) {
 		pm.wakeup.wakeLoop()
 	}
 }
@@ -302,20 +297,19 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 	tick := time.NewTicker(pm.node.cfg.HeartbeatTimeout / 10)
 	defer tick.Stop()
 
+	// After a lost directory a name can have two IDs, which are removed one at a time. A node that joins during the
+	// call is not meant.
+	ids := slices.DeleteFunc(pm.node.Members(), func(id datadir.NodeID) bool { return id.Name() != name })
+
 	answer := make(chan error, 1)
 	asked := false
 	for {
-		var id datadir.NodeID
-		for _, m := range pm.node.raftServers() {
-			if n := datadir.NodeID(m.ID); n.Name() == name {
-				id = n // after a lost directory a name can have two IDs; remove one at a time
-			}
-		}
-
-		if id == "" {
+		ids = slices.DeleteFunc(ids, func(id datadir.NodeID) bool { return !pm.node.isClusterMember(id) })
+		if len(ids) == 0 {
 			return nil
 		}
 
+		id := ids[len(ids)-1]
 		if l := pm.node.leadership.Load(); !asked && l.leader != "" {
 			asked = true
 			if l.self {

@@ -12,7 +12,7 @@ type decision struct {
 	*Planner
 	View
 	reachable    map[datadir.NodeID]PeerStatus // including this node
-	gone         map[string]bool               // by name
+	reporters    []PeerStatus                  // the other reachable nodes that list any node as gone
 	leaving      map[datadir.NodeID]string     // the reason for each server's removal; "" if it stays
 	targetVoters int
 	recheckSoon  bool
@@ -27,10 +27,7 @@ func (p *Planner) newDecision(v View) *decision {
 	p.ReachabilityChanges = nil
 	d := &decision{
 		Planner: p, View: v, reachable: map[datadir.NodeID]PeerStatus{v.Self.ID: v.Self},
-		gone: map[string]bool{}, leaving: map[datadir.NodeID]string{},
-	}
-	for _, n := range v.Self.Gone {
-		d.gone[n] = true
+		leaving: map[datadir.NodeID]string{},
 	}
 
 	for _, c := range v.Statuses {
@@ -38,10 +35,8 @@ func (p *Planner) newDecision(v View) *decision {
 			continue
 		}
 		d.reachable[c.ID] = c
-		for _, n := range c.Gone {
-			if _, own := v.Hints[n]; !own { // local hints take precedence
-				d.gone[n] = true
-			}
+		if len(c.Gone) > 0 {
+			d.reporters = append(d.reporters, c)
 		}
 	}
 
@@ -89,7 +84,7 @@ const (
 func (d *decision) removalReason(m Server) string {
 	_, alive := d.reachable[m.ID]
 	switch {
-	case d.gone[m.ID.Name()] || d.Forgotten[m.ID]:
+	case d.isGone(m.ID):
 		return reasonGone
 	case alive:
 		return ""
@@ -130,14 +125,14 @@ func (d *decision) isVouchedFor(name string) bool {
 
 // mustBeLearner reports whether a node's configuration or a hint forbids it to vote.
 func (d *decision) mustBeLearner(c PeerStatus) bool {
-	return c.Learner || d.Hints[c.ID.Name()].Learner
+	return c.Learner || d.hintFor(c.ID).Learner
 }
 
 func (d *decision) zoneOfServer(id datadir.NodeID) string {
 	if c, alive := d.reachable[id]; alive && c.Zone != "" {
 		return c.Zone
 	}
-	return d.Hints[id.Name()].Zone
+	return d.hintFor(id).Zone
 }
 
 func (d *decision) currentVoters() (out []Server) {
@@ -182,7 +177,7 @@ func (d *decision) remainsVoter(m Server) bool {
 		return false
 	}
 	c, alive := d.reachable[m.ID]
-	return !(alive && c.Learner || d.Hints[m.ID.Name()].Learner)
+	return !(alive && c.Learner || d.hintFor(m.ID).Learner)
 }
 
 func (d *decision) countRemainingVoters() (n int) {

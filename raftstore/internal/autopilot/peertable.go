@@ -3,6 +3,7 @@ package autopilot
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -35,7 +36,15 @@ type Hint struct {
 	Degraded   bool // the source itself is unhealthy
 	ViewAgrees bool // other nodes share the source's view
 	Zone       string
+
+	// A hint that is Gone, or that its source has deleted, is bound to the nodes that had the name at that time. A later
+	// node with the name is another node.
+	isBound  bool
+	subjects []datadir.NodeID
 }
+
+// concerns reports whether the hint is about this node with the hint's name.
+func (h Hint) concerns(id datadir.NodeID) bool { return !h.isBound || slices.Contains(h.subjects, id) }
 
 // Vouches reports whether the peer must not be considered dead: it is up, it will return, or the source is unreliable.
 func (h Hint) Vouches() bool {
@@ -75,27 +84,27 @@ func NewPeerTable() *PeerTable {
 	}
 }
 
-// CompleteOwnStatus fills in the fields of this node's status that come from hints and Forget. voters are the names of
-// the current voters.
-func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, voters []string) {
+// CompleteOwnStatus fills in the fields of this node's status that come from hints and Forget.
+func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, servers []Server) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	me := c.ID.Name()
 	for name, h := range t.hints {
 		if h.Gone {
-			c.Gone = append(c.Gone, name)
+			c.Gone = appendGone(c.Gone, h.subjects, servers)
 		}
+
 		if name != me {
 			c.Degraded = c.Degraded || h.Degraded
-			continue
+		} else if h.concerns(c.ID) {
+			c.Learner = c.Learner || h.Learner && !h.Gone
+			c.Zone = h.Zone
 		}
-		c.Learner = c.Learner || h.Learner && !h.Gone
-		c.Zone = h.Zone
 	}
 
-	for _, name := range voters {
-		if t.hints[name].Vouches() {
+	for _, m := range servers {
+		if name := m.ID.Name(); m.Voter && t.hints[name].Vouches() {
 			c.Vouched = append(c.Vouched, name)
 		}
 	}
@@ -286,12 +295,20 @@ func (t *PeerTable) AnnounceTargets(addrs map[string]bool, except string) (out [
 }
 
 // SetHint stores a hint and reports whether it has changed.
-func (t *PeerTable) SetHint(name string, h Hint) (changed bool) {
+func (t *PeerTable) SetHint(name string, h Hint, servers []Server) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	old, had := t.hints[name]
+	switch {
+	case h.Gone && old.Gone && h.Boot == old.Boot && h.Addr == old.Addr: // the source repeats itself
+		h.isBound, h.subjects = true, old.subjects
+	case h.Gone:
+		h.isBound, h.subjects = true, t.findSubjects(name, h.Addr, servers)
+	}
+
 	t.hints[name] = h
-	return !had || old != h
+	return !had || !reflect.DeepEqual(old, h)
 }
 
 // HintedAddress returns a peer's address according to discovery, or "".
@@ -308,14 +325,23 @@ func (t *PeerTable) HintsAndForgotten() (hints map[string]Hint, forgotten map[da
 	return maps.Clone(t.hints), maps.Clone(t.forgotten)
 }
 
-// DeleteHint handles a peer that its source has deleted. The Gone and Learner flags remain in force.
-func (t *PeerTable) DeleteHint(name string) {
+// DeleteHint handles a peer that its source has deleted. The Gone and Learner flags remain in force for that node.
+func (t *PeerTable) DeleteHint(name string, servers []Server) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if h := t.hints[name]; h.Gone || h.Learner {
-		t.hints[name] = Hint{Addr: h.Addr, Gone: h.Gone, Learner: h.Learner}
-	} else {
+
+	h := t.hints[name]
+	if !h.Gone && !h.Learner {
 		delete(t.hints, name)
+		return
+	}
+
+	if !h.isBound {
+		h.subjects = t.listNamesakes(name, servers)
+	}
+
+	t.hints[name] = Hint{
+		Addr: h.Addr, Boot: h.Boot, Gone: h.Gone, Learner: h.Learner, isBound: true, subjects: h.subjects,
 	}
 }
 

@@ -49,8 +49,7 @@ func (d *decision) stepKeepingRole(m Server) Kind {
 func (d *decision) planNewLearner() Step {
 	for _, c := range d.Statuses {
 		_, ours := d.reachable[c.ID]
-		known := slices.ContainsFunc(d.Servers, func(m Server) bool { return m.ID == c.ID })
-		if ours && !known && !d.gone[c.ID.Name()] && !d.Forgotten[c.ID] {
+		if ours && !hasServer(d.Servers, c.ID) && !d.isGone(c.ID) {
 			return Step{AddLearner, c.ID, c.Addr, "new"}
 		}
 	}

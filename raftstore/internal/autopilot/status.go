@@ -22,7 +22,7 @@ type PeerStatus struct {
 	Boot            uint64 // new with each Open; 0 from an older version
 	Applied         uint64
 	Zone            string
-	Gone            []string // names of the nodes that it considers gone for good
+	Gone            []string // the nodes that it considers gone for good; see ReportsGone
 
 	Vouched   []string         // voters that are up or will return, according to its discovery source
 	Forgotten []datadir.NodeID // nodes that an operator has removed
@@ -114,7 +114,7 @@ func EncodeAnnouncement(c PeerStatus, members []string) []byte {
 
 		var first, rest []string
 		for _, n := range c.Gone {
-			if member[n] {
+			if member[datadir.NodeID(n).Name()] {
 				first = append(first, n)
 			} else {
 				rest = append(rest, n)

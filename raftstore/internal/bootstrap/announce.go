@@ -78,7 +78,7 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 	}
 
 	msg = codec.AppendString(codec.AppendString(msg, string(leader)), leaderAddr)
-	out := slices.Contains(me.Gone, c.ID.Name()) || slices.Contains(me.Forgotten, c.ID)
+	out := me.ReportsGone(c.ID) || slices.Contains(me.Forgotten, c.ID)
 	msg = codec.AppendBool(msg, leads && out && !slices.Contains(b.Node.Members(), c.ID))
 
 	known := b.RecentPeers()
