@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"strconv"
 
 	"github.com/hashicorp/raft"
 
@@ -69,6 +70,20 @@ func (n *raftNode) isClusterMember(id datadir.NodeID) bool {
 	return slices.ContainsFunc(n.raftServers(), func(m raft.Server) bool { return datadir.NodeID(m.ID) == id })
 }
 
+// hasVotingNamesake reports whether another node with this node's name is a voter.
+func (n *raftNode) hasVotingNamesake() bool {
+	isNamesake := func(id datadir.NodeID) bool { return id != n.id && id.Name() == n.id.Name() }
+	return slices.ContainsFunc(n.Voters(), isNamesake)
+}
+
+// LastEntry returns the term and index of the last entry in the log or a snapshot. It does not wait for the disk.
+func (n *raftNode) LastEntry() (term, index uint64) {
+	stats := n.raft.Stats()
+	inLog, _ := strconv.ParseUint(stats["last_log_term"], 10, 64)
+	inSnapshot, _ := strconv.ParseUint(stats["last_snapshot_term"], 10, 64)
+	return max(inLog, inSnapshot), n.raft.LastIndex()
+}
+
 // Addresses returns where a node may be: first according to Discover, then according to Raft's configuration. The
 // configuration comes last so that a cluster finds itself even if all its nodes have moved.
 func (n *raftNode) Addresses(id datadir.NodeID) []string {
@@ -96,7 +111,7 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		ID: n.id, Addr: n.rpc.Advertise(), Cluster: n.dir.Identity.Get().Cluster,
 		Expect: n.cfg.BootstrapExpect, Voters: n.cfg.Voters,
 		Learner: n.cfg.Learner, Applied: n.fsm.View().Applied, MaxEntryVersion: n.maxEntryVersion,
-		WantsVote: n.wantsVote.Load(), Boot: n.boot,
+		WantsVote: n.wantsVote.Load(), YieldsVote: n.yieldsVote.Load(), Boot: n.boot,
 	}
 	if n.dir.HasVerdict(datadir.NameTaken) {
 		c.NameTaken, c.Learner = true, true

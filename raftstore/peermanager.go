@@ -38,11 +38,15 @@ type peerManager struct {
 	changing bool           // Raft may still be working on the last step
 
 	loggedNeed, loggedWaiting string
+	loggedWayBack             string
 	loggedAt                  time.Time
 }
 
 // newPeerManager needs a node that already listens.
-func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator, wake wakeup) *peerManager {
+func newPeerManager(
+	n *raftNode, opts *OpenOptions, writes *proposer, settings *settingsReplicator, wake wakeup,
+) *peerManager {
+	survivor, _ := datadir.ParseSurvivor(opts.RecoverFrom) // zero without the option
 	return &peerManager{
 		node: n, life: n.life, writes: writes, settings: settings, wakeup: wake,
 		names:     &nameGuard{node: n, confirmedAt: map[datadir.NodeID]time.Time{}},
@@ -52,6 +56,8 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 			Node: n, Identity: n.dir.Identity, RPC: n.rpc, Peers: n.peerTable, Logger: n.log,
 			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop,
 			Timeout: n.rpcTimeout(), StatusTTL: 4 * n.cfg.HeartbeatTimeout, Stop: n.life.stopping,
+			OutageAfter:    10 * n.cfg.HeartbeatTimeout,
+			AwaitsAllSeeds: len(opts.Founders) > 0, Abandoned: survivor.Cluster,
 		},
 	}
 }
@@ -65,7 +71,9 @@ func (pm *peerManager) runPeerLoop() {
 
 	<-timer.C
 	for {
+		pm.bootstrapper.TrackOutage()
 		pm.logWaiting()
+		pm.logWayBack()
 		pm.settings.replicateSettings(time.Now())
 		pm.updateSeats()
 
@@ -109,6 +117,15 @@ func (pm *peerManager) logWaiting() {
 		pm.node.log.Info("waiting", "for", strings.TrimPrefix(w, "for "))
 	}
 	pm.loggedNeed, pm.loggedWaiting, pm.loggedAt = need, w, time.Now()
+}
+
+// logWayBack logs the advice for an outage when that changes.
+func (pm *peerManager) logWayBack() {
+	advice := pm.bootstrapper.DescribeWayBack()
+	if advice != "" && advice != pm.loggedWayBack {
+		pm.node.log.Warn("no majority", "advice", advice)
+	}
+	pm.loggedWayBack = advice
 }
 
 // autopilotView returns the autopilot's input. ok is false unless this node is a ready leader.
@@ -171,6 +188,9 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	if isPromotion && !pm.confirmCandidate(step.ID, v.Term) {
 		return true
 	}
+	if step.Kind == autopilot.Demote && !pm.confirmMajorityWithout(step.ID, v.Term) {
+		return true
+	}
 
 	if step != pm.lastStep {
 		pm.lastStep = step
@@ -210,6 +230,17 @@ func (pm *peerManager) confirmCandidate(id datadir.NodeID, term uint64) bool {
 
 	current, leads := pm.node.ReadyTerm()
 	return leads && current == term
+}
+
+// confirmMajorityWithout reports whether the other voters that answer a call are a majority, while this node still
+// leads in term. A demotion that counted on voters that have just stopped could not be undone without them.
+func (pm *peerManager) confirmMajorityWithout(id datadir.NodeID, term uint64) bool {
+	if pm.probeVoters(pm.life.ctx, id) != nil {
+		return false
+	}
+
+	view, leads := pm.autopilotView()
+	return leads && view.Term == term && autopilot.Removable(view, id)
 }
 
 func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clusterparts.Event[Peer], error]) error {

@@ -73,9 +73,8 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 
-	if voters := pm.node.Voters(); slices.Contains(voters, self) {
-		isPredecessor := func(id datadir.NodeID) bool { return id != self && id.Name() == self.Name() }
-		return !slices.ContainsFunc(voters, isPredecessor), nil
+	if slices.Contains(pm.node.Voters(), self) {
+		return !pm.node.hasVotingNamesake(), nil
 	}
 
 	seats, err := pm.askForSeats(ctx, false)

@@ -46,6 +46,7 @@ type raftNode struct {
 	peerTable  *autopilot.PeerTable
 	leadership atomic.Pointer[leadership] // cached by Store.watchLeadership
 	wantsVote  atomic.Bool                // see Store.RequestPromotion
+	yieldsVote atomic.Bool                // see Store.RequestDemotion
 }
 
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {

@@ -68,17 +68,22 @@ func recoverSoundDir(cfg Config, o RecoverOptions) (Copy, error) {
 		return Inspect(cfg)
 	}
 
-	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	return withStoppedNodeDir(cfg, "recovering", func(dir *datadir.Dir) (*datadir.Contents, error) {
-		c, err := dir.Replay()
-		if err != nil {
-			return nil, err
-		}
-		if o.AdvanceRevision {
-			advancePastLostRevisions(c.State)
-		}
-		return c, dir.Recover(c, addr)
+		return recoverOpenDir(dir, cfg, o)
 	})
+}
+
+func recoverOpenDir(dir *datadir.Dir, cfg Config, o RecoverOptions) (*datadir.Contents, error) {
+	c, err := dir.Replay()
+	if err != nil {
+		return nil, err
+	}
+	if o.AdvanceRevision {
+		advancePastLostRevisions(c.State)
+	}
+
+	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
+	return c, dir.Recover(c, addr)
 }
 
 // RecoverWith is [Recover] with options. If the call is interrupted, repeat it with the same options.

@@ -1,7 +1,6 @@
 package raftstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -40,23 +39,12 @@ type Store struct {
 // for the address. On error nothing stays open.
 func Open(cfg Config) (*Store, error) { return OpenWith(cfg, OpenOptions{}) }
 
-// OpenOptions are the options of [OpenWith].
-type OpenOptions struct {
-	// CheckClients lets the store's contents decide whether this node serves package client, in addition to
-	// Config.Permissions. If CheckClients returns an error, the client's call or watch fails with ErrDenied and the
-	// error's text. CheckClients should read with [Local], and be quick: it is called concurrently, several times for a
-	// call and once for each batch of a watch, and possibly before OpenWith returns.
-	//
-	// A client reads nothing that was written after the change that shuts it out, and no write is applied that the
-	// client begins after that change was acknowledged. For this the node asks the leader before each of a client's
-	// writes, which adds a round trip. Peers are not checked: Config.TLS and Config.Permissions decide which nodes may
-	// join. Default: no check.
-	CheckClients func(ctx context.Context, s *Store) error
-}
-
 // OpenWith is [Open] with options.
 func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
-	if err := cfg.setDefaults(); err != nil {
+	if err := opts.completeConfig(&cfg); err != nil {
+		return nil, err
+	}
+	if err := opts.recoverIfAsked(cfg); err != nil {
 		return nil, err
 	}
 
@@ -91,7 +79,7 @@ func (s *Store) assembleParts() error {
 
 	peerLoop := newWakeup()
 	s.settings = &settingsReplicator{node: n, queue: s.writes.queue, recheck: peerLoop}
-	s.peers = newPeerManager(n, s.writes, s.settings, peerLoop)
+	s.peers = newPeerManager(n, s.options, s.writes, s.settings, peerLoop)
 	s.checker = newConsistencyChecker(n)
 	return n.startRaft(fsm.New(fsm.Config{
 		Out: s.writes.queue, MaxVersion: n.maxEntryVersion, Stop: s.life.errIfStopping,

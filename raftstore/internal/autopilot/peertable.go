@@ -3,7 +3,6 @@ package autopilot
 import (
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -37,14 +36,15 @@ type Hint struct {
 	ViewAgrees bool // other nodes share the source's view
 	Zone       string
 
-	// A hint that is Gone, or that its source has deleted, is bound to the nodes that had the name at that time. A later
-	// node with the name is another node.
-	isBound  bool
-	subjects []datadir.NodeID
+	// A hint that is Gone, or that its source has deleted, is only about the nodes that had the name at that time.
+	// For other hints, subjects is nil.
+	subjects *[]datadir.NodeID
 }
 
 // concerns reports whether the hint is about this node with the hint's name.
-func (h Hint) concerns(id datadir.NodeID) bool { return !h.isBound || slices.Contains(h.subjects, id) }
+func (h Hint) concerns(id datadir.NodeID) bool {
+	return h.subjects == nil || slices.Contains(*h.subjects, id)
+}
 
 // Vouches reports whether the peer must not be considered dead: it is up, it will return, or the source is unreliable.
 func (h Hint) Vouches() bool {
@@ -92,7 +92,7 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, servers []Server) {
 	me := c.ID.Name()
 	for name, h := range t.hints {
 		if h.Gone {
-			c.Gone = appendGone(c.Gone, h.subjects, servers)
+			c.Gone = appendGone(c.Gone, *h.subjects, servers)
 		}
 
 		if name != me {
@@ -302,13 +302,13 @@ func (t *PeerTable) SetHint(name string, h Hint, servers []Server) (changed bool
 	old, had := t.hints[name]
 	switch {
 	case h.Gone && old.Gone && h.Boot == old.Boot && h.Addr == old.Addr: // the source repeats itself
-		h.isBound, h.subjects = true, old.subjects
+		h.subjects = old.subjects
 	case h.Gone:
-		h.isBound, h.subjects = true, t.findSubjects(name, h.Addr, servers)
+		h.subjects = new(t.findSubjects(name, h.Addr, servers))
 	}
 
 	t.hints[name] = h
-	return !had || !reflect.DeepEqual(old, h)
+	return !had || old != h
 }
 
 // HintedAddress returns a peer's address according to discovery, or "".
@@ -336,13 +336,11 @@ func (t *PeerTable) DeleteHint(name string, servers []Server) {
 		return
 	}
 
-	if !h.isBound {
-		h.subjects = t.listNamesakes(name, servers)
+	if h.subjects == nil {
+		h.subjects = new(t.listNamesakes(name, servers))
 	}
 
-	t.hints[name] = Hint{
-		Addr: h.Addr, Boot: h.Boot, Gone: h.Gone, Learner: h.Learner, isBound: true, subjects: h.subjects,
-	}
+	t.hints[name] = Hint{Addr: h.Addr, Boot: h.Boot, Gone: h.Gone, Learner: h.Learner, subjects: h.subjects}
 }
 
 // SetHintRefusal records why a discovery source's latest report of a peer is invalid. The reason "" clears that.

@@ -25,6 +25,7 @@ import (
 //     voter, reports that it is up or will return, or is itself unreliable.
 //   - Demotions end with an odd number of voters, at least MinVoters, so that one wrong hint cannot lower fault
 //     tolerance.
+//   - A voter that yields its vote is demoted if MinVoters remain, even to an even number: it is about to stop.
 //   - A leader that is leaving or degraded transfers leadership to a healthy voter that stays.
 
 // planAddressUpdate follows a server that has moved.
@@ -103,7 +104,7 @@ func (d *decision) needsVoter(voters, candidates int) bool {
 // mayBecomeVoter reports whether a server is a reachable learner that stays, and that nothing forbids to vote.
 func (d *decision) mayBecomeVoter(m Server) bool {
 	c, alive := d.reachable[m.ID]
-	return !m.Voter && alive && d.leaving[m.ID] == "" && !d.mustBeLearner(c)
+	return !m.Voter && alive && d.leaving[m.ID] == "" && !d.mustBeLearner(c) && !c.YieldsVote
 }
 
 // isCandidate reports whether a server only has to keep up in order to be eligible for a vote.
@@ -161,6 +162,8 @@ func (d *decision) planLeaderTransfer() Step {
 		why = d.leaving[d.Self.ID]
 	case !d.remainsVoter(d.Servers[me]) && d.canDemote(d.Servers[me]):
 		why = "to be a learner"
+	case d.canYield(d.Servers[me]):
+		why = reasonYields
 	case d.Self.Degraded && d.Now.Sub(d.termStart) >= d.Stabilization:
 		why = "unwell"
 	default:
@@ -173,7 +176,7 @@ func (d *decision) planLeaderTransfer() Step {
 		if m.ID == d.Self.ID || !alive || !d.remainsVoter(m) || c.Degraded || c.CaughtUpSince.IsZero() {
 			continue
 		}
-		if best.ID == "" || c.Applied > best.Applied {
+		if !c.YieldsVote && (best.ID == "" || c.Applied > best.Applied) {
 			best = c
 		}
 	}
@@ -185,12 +188,15 @@ func (d *decision) planLeaderTransfer() Step {
 	return Step{Kind: TransferLeadership, ID: best.ID, Reason: why}
 }
 
-// planDemotion demotes a voter that must be a learner, or a surplus voter.
+// planDemotion demotes a voter that must be a learner or yields its vote, or a surplus voter.
 func (d *decision) planDemotion() Step {
 	voters := d.currentVoters()
 	for _, m := range voters {
 		if m.ID != d.Self.ID && d.leaving[m.ID] == "" && !d.remainsVoter(m) && d.canDemote(m) {
 			return Step{Kind: Demote, ID: m.ID, Reason: "to be a learner"}
+		}
+		if m.ID != d.Self.ID && d.canYield(m) {
+			return Step{Kind: Demote, ID: m.ID, Reason: reasonYields}
 		}
 	}
 
@@ -230,6 +236,13 @@ func (d *decision) demotionScore(zones map[string]int, m Server) int {
 func (d *decision) canDemote(m Server) bool {
 	stay := d.countRemainingVoters()
 	return stay >= MinVoters && stay%2 == 1 && d.hasQuorumWithout(m.ID)
+}
+
+const reasonYields = "about to stop"
+
+// canYield reports whether a voter has asked for its demotion, and the cluster can do without its vote now.
+func (d *decision) canYield(m Server) bool {
+	return d.reachable[m.ID].YieldsVote && d.countRemainingVoters() > MinVoters && d.hasQuorumWithout(m.ID)
 }
 
 // planRemoval removes a server that is gone, replaced or dead.

@@ -19,6 +19,7 @@ type PeerStatus struct {
 	Degraded        bool   // its discovery source is unhealthy
 	NameTaken       bool   // it has run beside an earlier node with its name; implies Learner
 	WantsVote       bool   // it asks to be promoted as soon as it has caught up
+	YieldsVote      bool   // it is about to stop, and asks to be demoted
 	Boot            uint64 // new with each Open; 0 from an older version
 	Applied         uint64
 	Zone            string
@@ -27,6 +28,9 @@ type PeerStatus struct {
 	Vouched   []string         // voters that are up or will return, according to its discovery source
 	Forgotten []datadir.NodeID // nodes that an operator has removed
 	Seats     []Seat           // only from a leader
+
+	// The end of its log, only while it has long been without a majority.
+	LastTerm, LastIndex uint64
 
 	ReceivedAt    time.Time // set by the receiver
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags
@@ -44,7 +48,8 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0
+	hasStopFields := c.YieldsVote || c.LastIndex > 0
+	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0 || hasStopFields
 	if c.NameTaken || hasQuorumFields {
 		f = codec.AppendBool(f, c.NameTaken)
 	}
@@ -52,6 +57,11 @@ func (c *PeerStatus) Append(b []byte) []byte {
 		f = codec.AppendBool(f, c.WantsVote)
 		f = AppendSeats(f, c.Seats)
 		f = codec.AppendUint(f, c.Boot)
+	}
+
+	if hasStopFields {
+		f = codec.AppendBool(f, c.YieldsVote)
+		f = codec.AppendUint(codec.AppendUint(f, c.LastTerm), c.LastIndex)
 	}
 
 	return codec.AppendString(b, f)
@@ -94,6 +104,10 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 		c.WantsVote = f.Bool()
 		c.Seats = DecodeSeats(f)
 		c.Boot = f.Uint()
+	}
+	if len(f.B) > 0 {
+		c.YieldsVote = f.Bool()
+		c.LastTerm, c.LastIndex = f.Uint(), f.Uint()
 	}
 
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {

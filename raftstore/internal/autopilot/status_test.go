@@ -76,6 +76,14 @@ func TestGolden(t *testing.T) {
 		t.Errorf("with seats: %q", got)
 	}
 
+	more.YieldsVote, more.LastTerm, more.LastIndex = true, 2, 9
+	longest += "\x01\x02\x09"
+
+	whole = &codec.Decoder{B: more.Append(nil)}
+	if got := whole.Blob(); string(got) != longest {
+		t.Errorf("with the end of the log: %q", got)
+	}
+
 	d = &codec.Decoder{B: codec.AppendString(nil, longest+"more")}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, more) {
 		t.Errorf("more: %+v, %v", got, d.Err)

@@ -132,6 +132,10 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 
 // encodeOwnStatus encodes this node's status for an announcement or its reply.
 func (b *Bootstrapper) encodeOwnStatus(c autopilot.PeerStatus) []byte {
+	if b.lacksMajority() {
+		c.LastTerm, c.LastIndex = b.Node.LastEntry()
+	}
+
 	var names []string
 	for _, id := range b.Node.Members() {
 		names = append(names, id.Name())

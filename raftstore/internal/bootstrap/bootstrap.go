@@ -1,13 +1,14 @@
 // Package bootstrap discovers peers and forms a cluster exactly once.
 //
 // announce.go exchanges the status of nodes, rules.go has the decisions of the protocol without I/O, and protocol.go
-// sends and handles its messages.
+// sends and handles its messages. outage.go advises the operator of a node that finds no majority.
 package bootstrap
 
 import (
 	"fmt"
 	"log/slog"
-	"slices"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
@@ -23,6 +24,7 @@ type Node interface {
 	Voters() []datadir.NodeID
 	Addresses(datadir.NodeID) []string
 	IsDiskHanging() bool
+	LastEntry() (term, index uint64)
 
 	BootstrapRaft(*datadir.Proposal) // starts the log of a newly formed cluster
 	Campaign()                       // starts an election immediately
@@ -30,7 +32,7 @@ type Node interface {
 	FailStorage(error)               // stops the node after a storage fault
 }
 
-// Bootstrapper runs one node's side of the protocol. Its state is in Identity and Peers. It is safe for concurrent use.
+// Bootstrapper runs one node's side of the protocol. It is safe for concurrent use.
 type Bootstrapper struct {
 	Node     Node
 	Identity *datadir.IdentityFile
@@ -42,9 +44,15 @@ type Bootstrapper struct {
 	MayVote  func(name string) bool // only such nodes have a say in membership
 	OnChange func()                 // called when a peer's status or this node's cluster has changed
 
-	Timeout   time.Duration // for replies
-	StatusTTL time.Duration // how long an announcement stays valid
-	Stop      <-chan struct{}
+	AwaitsAllSeeds bool              // propose no cluster until every address in Join has answered
+	Abandoned      datadir.ClusterID // a cluster that was recovered from, and is never joined
+
+	OutageAfter time.Duration // without a leader
+	Timeout     time.Duration // for replies
+	StatusTTL   time.Duration // how long an announcement stays valid
+	Stop        <-chan struct{}
+
+	leaderKnownAt atomic.Pointer[time.Time] // or the node's start; see TrackOutage
 }
 
 // RecentPeers returns the statuses received within StatusTTL, sorted by ID.
@@ -79,8 +87,13 @@ func (b *Bootstrapper) DescribeNeed() string {
 
 	recent := b.RecentPeers()
 	if i := b.Identity.Get(); i.Cluster.IsZero() {
-		return waitingReason(i, b.Node.OwnStatus(), recent)
+		self := b.Node.OwnStatus()
+		if silent := b.listAwaitedSeeds(recent); len(silent) > 0 && initialMembers(self, recent) != nil {
+			return "for an answer from " + strings.Join(silent, ", ") + ", where a cluster may exist already"
+		}
+		return waitingReason(i, self, recent)
 	}
+
 	if leader, _ := b.Node.Leader(); leader != "" {
 		return ""
 	}
@@ -89,19 +102,12 @@ func (b *Bootstrapper) DescribeNeed() string {
 		return "for its disk: a write to the log has not finished"
 	}
 
-	heard, voters := 0, b.Node.Voters()
+	voters := b.Node.Voters()
 	if len(voters) == 0 {
 		return fmt.Sprintf("for a leader to add this node and to reach it at its advertised address, %s",
 			b.RPC.Advertise())
 	}
 
-	for _, id := range voters {
-		if id == b.Identity.Get().ID || slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool {
-			return c.ID == id
-		}) {
-			heard++
-		}
-	}
-
+	heard := len(voters) - len(b.listSilentVoters(recent))
 	return fmt.Sprintf("for a leader: %d of %d voters are reachable", heard, len(voters))
 }

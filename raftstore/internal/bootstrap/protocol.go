@@ -1,8 +1,10 @@
 package bootstrap
 
 import (
+	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
@@ -31,7 +33,7 @@ func (b *Bootstrapper) TryFormCluster() error {
 	}
 
 	p, existing := nextProposal(i, self, recent)
-	if p == nil {
+	if p == nil || !existing && len(b.listAwaitedSeeds(recent)) > 0 {
 		return nil
 	}
 
@@ -52,6 +54,24 @@ func (b *Bootstrapper) TryFormCluster() error {
 	}
 
 	return b.proposeCluster(p)
+}
+
+// listAwaitedSeeds returns the addresses in Join that have yet to answer before this node may propose a cluster.
+func (b *Bootstrapper) listAwaitedSeeds(recent []autopilot.PeerStatus) (silent []string) {
+	if !b.AwaitsAllSeeds {
+		return nil
+	}
+
+	for _, seed := range b.Join {
+		for _, addr := range b.RPC.ExpandSeed(seed) {
+			if addr != b.RPC.Advertise() && !b.isHeard(b.RPC.ClientAt(addr).Peer(), recent) {
+				silent = append(silent, addr)
+			}
+		}
+	}
+
+	slices.Sort(silent)
+	return silent
 }
 
 // proposeCluster asks the other members to accept p, and commits it when all have.
@@ -175,7 +195,7 @@ func (b *Bootstrapper) commitProposal(p *datadir.Proposal) error {
 // that proposal's cluster.
 func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 	i := b.Identity.Get()
-	if !i.Cluster.IsZero() {
+	if !i.Cluster.IsZero() || id == b.Abandoned {
 		return nil
 	}
 

@@ -1,0 +1,89 @@
+package bootstrap
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+)
+
+const seeRunbook = "see docs/operations/raftstore.md#a-lost-majority"
+
+// TrackOutage notes whether a leader is known. Call it periodically.
+func (b *Bootstrapper) TrackOutage() {
+	if leader, _ := b.Node.Leader(); leader != "" || b.leaderKnownAt.Load() == nil {
+		b.leaderKnownAt.Store(new(time.Now()))
+	}
+}
+
+// IsInOutage reports whether this node has been without a leader for longer than an election takes.
+func (b *Bootstrapper) IsInOutage() bool {
+	leader, _ := b.Node.Leader()
+	since := b.leaderKnownAt.Load()
+	return leader == "" && since != nil && time.Since(*since) >= b.OutageAfter
+}
+
+// lacksMajority reports whether this node is in an outage, knows the voters, and hears too few of them.
+func (b *Bootstrapper) lacksMajority() bool {
+	if !b.IsInOutage() {
+		return false
+	}
+
+	voters := len(b.Node.Voters())
+	return voters > 0 && 2*len(b.listSilentVoters(b.RecentPeers())) >= voters
+}
+
+func (b *Bootstrapper) isHeard(id datadir.NodeID, recent []autopilot.PeerStatus) bool {
+	return id == b.Identity.Get().ID ||
+		slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return c.ID == id })
+}
+
+func (b *Bootstrapper) listSilentVoters(recent []autopilot.PeerStatus) (names []string) {
+	for _, id := range b.Node.Voters() {
+		if !b.isHeard(id, recent) {
+			names = append(names, id.Name())
+		}
+	}
+	return names
+}
+
+// DescribeWayBack tells an operator how to end an outage. It returns "" if there is no outage, or if the outage has
+// another cause than missing voters.
+func (b *Bootstrapper) DescribeWayBack() string {
+	if !b.IsInOutage() {
+		return ""
+	}
+
+	self, recent := b.Node.OwnStatus(), b.RecentPeers()
+	if slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return len(c.Seats) > 0 }) {
+		return "" // a peer leads
+	}
+
+	missing := "the missing voters"
+	if b.lacksMajority() {
+		self.LastTerm, self.LastIndex = b.Node.LastEntry()
+		missing += " (" + strings.Join(b.listSilentVoters(recent), ", ") + ")"
+	}
+
+	// All nodes that hear each other name the same survivor.
+	best := slices.MaxFunc(append(recent, self), func(x, y autopilot.PeerStatus) int {
+		return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.LastIndex, y.LastIndex),
+			cmp.Compare(y.ID, x.ID))
+	})
+
+	switch {
+	case best.LastIndex > 0:
+		return fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
+			"restart all nodes with RecoverFrom %s, the reachable node with the newest data; %s",
+			missing, datadir.Survivor{Name: best.ID.Name(), Cluster: best.Cluster}, seeRunbook)
+	case len(b.Node.Voters()) == 0:
+		return "this node has no data; unless the cluster is new, start the nodes that still have their directories, " +
+			"so that it can recover, or else restore a backup; " + seeRunbook
+	}
+
+	return ""
+}
