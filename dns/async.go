@@ -31,6 +31,7 @@ type question struct {
 	qtype  uint16
 	do, cd bool // the DNSSEC OK and Checking Disabled bits
 	client netip.AddrPort
+	router *suffixTable[Source] // the routes that led to the source
 }
 
 func (q *query) asyncQuestion() question {
@@ -48,18 +49,20 @@ const maxPending = 10_000
 // pendingQuery is a request that is answered outside its batch.
 type pendingQuery struct {
 	query
-	s     *Server
-	from  netip.AddrPort
-	tcp   bool
-	limit int                // maximum size of the reply
-	send  func(reply []byte) // must not retain reply
+	s      *Server
+	router *suffixTable[Source] // the routes that the request took
+	from   netip.AddrPort
+	tcp    bool
+	limit  int                // maximum size of the reply
+	send   func(reply []byte) // must not retain reply
 }
 
 // deferReply arranges for w's last request to be answered later: after its fetch, when its source has replied or, if
 // reply is not nil, when the hook releases it.
 func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bool, send func(reply []byte)) {
 	l := &pendingQuery{query: *w.q, s: s, from: from, tcp: tcp, limit: w.replyLimit(w.q.size, tcp), send: send}
-	l.request, l.name = bytes.Clone(l.request[:l.end]), bytes.Clone(l.name)
+	l.request, l.name = bytes.Clone(l.request), bytes.Clone(l.name)
+	l.router = w.router
 
 	fetches := w.fetches
 	w.fetches = queryFetches{}
@@ -67,13 +70,20 @@ func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bo
 	case s.waiting.Add(1) > maxPending:
 		l.sendReply(nil)
 	case fetches.pending != nil:
-		l.deferUntilFetched(bytes.Clone(w.q.request), fetches)
+		l.deferUntilFetched(fetches)
 	case reply != nil:
 		s.hook.holdAnswer(l, reply)
 	default:
 		q := l.asyncQuestion()
-		q.client = from
-		w.pendingSource.resolveAsync(s, q, func(reply []byte) {
+		q.client, q.router = from, l.router
+
+		source := w.pendingSource
+		source.resolveAsync(s, q, func(reply []byte) {
+			if l.needsRerouting(source, reply) {
+				l.reroute()
+				return
+			}
+
 			reply = relayReply(&l.query, reply, l.limit, s.maxUDP)
 			if s.hook.appliesTo(&l.query, reply) {
 				s.hook.holdAnswer(l, reply)
@@ -82,6 +92,25 @@ func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bo
 			}
 		})
 	}
+}
+
+// parseAgain returns a new worker whose last request is that of l.
+func (l *pendingQuery) parseAgain() *worker {
+	w := l.s.newWorker(&l.s.deferredCounters)
+	w.q = &query{rerouteUntil: l.rerouteUntil}
+	w.parseRequest(w.q, l.request)
+	return w
+}
+
+// sendOrDeferAgain ends l with the reply that the worker of parseAgain has built.
+func (l *pendingQuery) sendOrDeferAgain(w *worker, reply []byte) {
+	if !w.mustDefer(reply) {
+		l.sendReply(reply)
+		return
+	}
+
+	l.s.waiting.Add(-1) // deferReply counts it again
+	l.s.deferReply(w, reply, l.from, l.tcp, l.send)
 }
 
 // sendReply sends reply, or SERVFAIL if it is nil.

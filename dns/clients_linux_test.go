@@ -230,3 +230,38 @@ func TestCommandLineClients(t *testing.T) {
 		}
 	}
 }
+
+func TestDigSeesHostsAndNewRoutes(t *testing.T) {
+	scale.Gate(t)
+	dig := need.Program(t, "dig")
+
+	up := serveZones(t, loadedZone(t, "* A 192.0.2.1"))
+	f, err := NewForwarder(ForwardConfig{Upstreams: up.Addrs(), ForceTCP: true})
+	mustSucceed(t, err)
+	defer f.Close()
+
+	srv, err := Open(Config{
+		Routes:    map[string]Source{"cluster.local": webZone(t)},
+		Hosts:     map[string][]Record{"git.corp.test": {{Type: "A", Data: "10.0.0.7"}}},
+		Recursion: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	})
+	mustSucceed(t, err)
+	defer srv.Close()
+
+	wantOutput := func(question, want string) {
+		t.Helper()
+		args := append([]string{"@127.0.0.1", "-p", fmt.Sprint(srv.Addr().Port())}, strings.Fields(question)...)
+		out, err := exec.CommandContext(t.Context(), dig, args...).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), want) {
+			t.Errorf("dig %s lacks %q: %v\n%s", question, want, err, out)
+		}
+	}
+
+	wantOutput("pages.git.corp.test", "status: REFUSED")
+	mustSucceed(t, srv.SetRoutes(map[string]Source{".": f}))
+
+	wantOutput("pages.git.corp.test", "192.0.2.1")
+	wantOutput("git.corp.test +tcp", "10.0.0.7")
+	wantOutput("git.corp.test AAAA", "qr aa rd; QUERY: 1, ANSWER: 0")
+	wantOutput("-x 10.0.0.7", "git.corp.test.")
+}

@@ -7,7 +7,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"reflect"
 	"strconv"
 	"time"
 
@@ -26,8 +25,16 @@ type Config struct {
 	FreeBind bool
 
 	// Routes maps domains to sources. A query goes to the longest domain that contains its name, and gets REFUSED if
-	// there is no such domain. At least one route is required.
+	// there is no such domain. At least one route is required. [Server.SetRoutes] changes the routes later.
 	Routes map[string]Source
+
+	// Hosts maps single names to static records that take precedence over Routes, as /etc/hosts does over DNS. The
+	// names below and above a host still take their routes. A host has only the listed records, so a query for another
+	// type gets an empty answer. All names are absolute, also in Record.Data; otherwise the rules of [Zone.Set] apply,
+	// without wildcards. Each address also gets a PTR record, unless the address is loopback or unspecified, or Hosts
+	// has its reverse name. All of Clients see the hosts, whatever Recursion and View say. [Server.SetHosts] changes
+	// the hosts later. Default none.
+	Hosts map[string][]Record
 
 	// Clients lists the networks that may send queries; others get REFUSED. Default all.
 	Clients []netip.Prefix
@@ -92,7 +99,6 @@ func newServer(cfg *Config) (*Server, error) {
 	cfg.defaultAndCheckListen(&errs)
 
 	s := &Server{
-		router:    newSuffixTable[Source](),
 		clients:   cfg.Clients,
 		recursion: cfg.Recursion,
 		view:      cfg.View,
@@ -108,7 +114,8 @@ func newServer(cfg *Config) (*Server, error) {
 		s.log = slog.New(slog.DiscardHandler)
 	}
 
-	s.configureRoutes(cfg, &errs)
+	s.router.Store(newRouter(cfg.Routes, &errs))
+	s.hosts.Store(newHostTable(cfg.Hosts, &errs))
 	s.configureAnswerHook(cfg, &errs)
 	s.configureLimits(cfg, &errs)
 
@@ -138,26 +145,6 @@ func (cfg *Config) defaultAndCheckListen(errs *validation.FieldErrors) {
 		} else if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 			errs.Addf(fmt.Sprintf("Listen[%d]", i), "%q must have a port from 0 to 65535", a)
 		}
-	}
-}
-
-func (s *Server) configureRoutes(cfg *Config, errs *validation.FieldErrors) {
-	if len(cfg.Routes) == 0 {
-		errs.Addf("Routes", "at least one is needed")
-	}
-
-	for name, source := range cfg.Routes {
-		if canonicalSuffix(name) == "" {
-			errs.Addf(fmt.Sprintf("Routes[%q]", name), invalidSuffixReason)
-		}
-		if v := reflect.ValueOf(source); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
-			errs.Addf(fmt.Sprintf("Routes[%q]", name), "nil")
-		}
-		if s.router.values[canonicalName(name)] != nil {
-			errs.Addf(fmt.Sprintf("Routes[%q]", name), "differs from another route only in case or the trailing dot")
-		}
-
-		s.router.addSuffix(canonicalName(name), source)
 	}
 }
 

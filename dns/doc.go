@@ -21,11 +21,14 @@
 // A zone also works without services. Set, Delete and Load manage static records; after Set, call Sync(0) to declare
 // the zone complete. To serve names for namespaces and pods as well, follow all three kinds with [clusterparts.Follow].
 //
-// A [Forwarder] forwards queries to upstream resolvers, in plain text or over TLS, and caches the answers. The
+// A [Forwarder] forwards queries to upstream resolvers, over UDP, TCP or TLS, and caches the answers. The
 // Forwarder takes the resolvers from a list or from a resolv.conf file. Each route can have its own Forwarder:
 //
 //	Routes: map[string]dns.Source{"cluster.local.": zone, "corp.test.": corp, ".": world},
 //	Recursion: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods; by default no client is allowed
+//
+// Config.Hosts overrides single names, and leaves the names below them to their routes. [Server.SetRoutes] and
+// [Server.SetHosts] change both while the server runs.
 //
 // [Custom] routes queries to the application's own code, and [Server.Resolve] answers queries that arrive over another
 // transport, such as HTTPS. Package adapter does both for github.com/miekg/dns.

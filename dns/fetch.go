@@ -42,8 +42,8 @@ func (f *queryFetches) fetchLacking(c client) {
 	*f = queryFetches{asked: append(f.asked, n), pending: n.zone.fetch(n.name), client: c}
 }
 
-// deferUntilFetched answers l afresh once its fetches have ended. Unlike l.request, request is the whole message.
-func (l *pendingQuery) deferUntilFetched(request []byte, f queryFetches) {
+// deferUntilFetched answers l afresh once its fetches have ended.
+func (l *pendingQuery) deferUntilFetched(f queryFetches) {
 	s := l.s
 	if s.fetching.Add(1) > maxFetching || !s.tryAddWork() {
 		s.fetching.Add(-1)
@@ -58,9 +58,8 @@ func (l *pendingQuery) deferUntilFetched(request []byte, f queryFetches) {
 		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
 		defer cancel()
 
-		w := s.newWorker(&s.deferredCounters)
-		w.q, w.fetches = new(query), f
-		w.parseRequest(w.q, request)
+		w := l.parseAgain()
+		w.fetches = f
 
 		var out []byte
 		for w.fetches.pending != nil {
@@ -73,12 +72,6 @@ func (l *pendingQuery) deferUntilFetched(request []byte, f queryFetches) {
 			}
 		}
 
-		if w.pendingSource != nil || w.external && s.hook.appliesTo(w.q, out) {
-			s.waiting.Add(-1) // deferReply counts it again
-			s.deferReply(w, out, l.from, l.tcp, l.send)
-			return
-		}
-
-		l.sendReply(out)
+		l.sendOrDeferAgain(w, out)
 	}()
 }

@@ -19,12 +19,17 @@ type ForwardConfig struct {
 	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are added to Upstreams. An address
 	// may have a port; the default is 53, or 853 with TLS. Search domains and options are left to clients, and invalid
 	// lines are logged and skipped. The file is read every 2 s. If the file is unreadable or leaves no upstream,
-	// NewForwarder fails, and a running Forwarder keeps its upstreams. Default none.
+	// NewForwarder fails, and a running Forwarder keeps its upstreams. A relative path is resolved once, by
+	// NewForwarder. Default none.
 	ResolvConf string
 
 	// TLS makes all queries use DNS over TLS (RFC 7858), never plain text. Without a ServerName, a certificate must be
 	// valid for its upstream's address. The configuration must not be modified afterwards. Default none.
 	TLS *tls.Config
+
+	// ForceTCP makes all queries use plain TCP, on up to eight connections for each upstream. ForceTCP has no effect
+	// with TLS. Default false: UDP, and TCP for long answers.
+	ForceTCP bool
 
 	// Timeout limits the time for one query, which clients' retries share. After 1.8 s a query ends early if there is a
 	// stale answer, if no upstream can be reached, or if more than 2,048 queries wait. Default 10 s (RFC 8767, section
@@ -78,6 +83,7 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 		MaxStale:       cfg.MaxStale,
 		ResolvConf:     cfg.ResolvConf,
 		TLS:            cfg.TLS,
+		ForceTCP:       cfg.ForceTCP,
 		Logger:         cfg.Logger,
 	})
 	if err != nil {
@@ -89,6 +95,7 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 
 // Close answers all pending queries with SERVFAIL. No goroutine or socket is left when it returns. Servers that still
 // route to the Forwarder answer from its cache, and with SERVFAIL on a miss. Close may be called any number of times.
+// To replace a Forwarder without failing a query, call [Server.SetRoutes] first.
 func (f *Forwarder) Close() error { return f.f.Close() }
 
 // ForwardStats are a forwarder's statistics since it was created.
@@ -158,9 +165,11 @@ func (f *Forwarder) lookupCached(dst []byte, q question) ([]byte, bool) {
 	return f.f.Lookup(dst, q.forward(name[:0]))
 }
 
-func (f *Forwarder) resolveAsync(s *Server, q question, done func([]byte)) {
+func (f *Forwarder) resolveAsync(_ *Server, q question, done func([]byte)) {
 	asked := q.forward(nil)
-	if reply := s.answerSpecialUse(asked.Name, asked.Type); reply != nil { // never cached, so cache hits need no check
+
+	// These answers are never cached, so cache hits need no check.
+	if reply := answerSpecialUse(q.router, asked.Name, asked.Type); reply != nil {
 		done(reply)
 		return
 	}

@@ -18,6 +18,13 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
+func mustSucceed(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func newZone(t testing.TB, cfg ZoneConfig) *Zone {
 	t.Helper()
 	if cfg.Origin == "" {

@@ -2,6 +2,7 @@ package dns
 
 import (
 	"encoding/binary"
+	"time"
 
 	mdns "github.com/miekg/dns"
 )
@@ -51,6 +52,8 @@ type query struct {
 
 	alias  *mdns.Msg // the answer so far, if it ends in a CNAME whose target belongs to an asyncSource
 	target []byte    // that target in wire format
+
+	rerouteUntil time.Time // zero unless the query was rerouted
 
 	text   [maxName]byte // buffer for name
 	name   []byte        // the query name as lower-case text

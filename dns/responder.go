@@ -41,6 +41,7 @@ func (r *responder) mayUseSource(w asyncSource, c client) bool {
 type responder struct {
 	server    *Server // for its addresses; may be nil
 	router    *suffixTable[Source]
+	hosts     hostTable
 	recursion []netip.Prefix
 	maxUDP    int
 
@@ -56,9 +57,16 @@ func (r *responder) parseRequest(q *query, request []byte) {
 	q.request, q.source, q.alias, q.edns = request, nil, nil, false
 	q.valid = len(request) >= headerLen && request[2]&(flagResponse>>8) == 0
 	q.ordinary = q.valid && q.parseOrdinary()
-	if q.ordinary {
-		q.source = r.router.matchLabels(q.name, q.starts[:q.labels+1])
+	if !q.ordinary {
+		return
 	}
+
+	if len(r.hosts) > 0 && r.hosts[string(q.name)] != nil {
+		q.source = r.hosts[string(q.name)]
+		return
+	}
+
+	q.source = r.router.matchLabels(q.name, q.starts[:q.labels+1])
 }
 
 // buildReply answers a request in buf, and allocates only if that is too small or the slow path is needed. It returns
@@ -84,7 +92,7 @@ func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 		if !source.answerFast(&r.p) {
 			return r.replySlow(q, c)
 		}
-	case searchSource:
+	case searchSource, *hostSource:
 		return r.replySlow(q, c)
 	case asyncSource:
 		if !r.mayUseSource(source, c) {
@@ -174,6 +182,7 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 		reply := slowReply{
 			Msg:        m,
 			view:       c.view,
+			hosts:      r.hosts,
 			maxRecords: 100 + r.replyLimit(size, c.tcp)/16,
 			self:       nameServer{r.server, c.addr},
 			fetches:    &r.fetches,
@@ -231,8 +240,8 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 		return
 	}
 
-	switch source := r.router.matchName(name).(type) {
-	case *Zone:
+	switch source := r.sourceFor(name).(type) {
+	case localSource:
 		if q.Qtype != mdns.TypeANY {
 			source.answerSlow(m, name, q.Qtype)
 			r.fallThroughReverse(m, source, name, c)
@@ -264,9 +273,11 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 	}
 }
 
-// fallThroughReverse sets pendingSource if m denies a reverse name that z leaves to the closest asyncSource above it.
-func (r *responder) fallThroughReverse(m *slowReply, z *Zone, name string, c client) {
-	if !z.fallThrough || m.Rcode != mdns.RcodeNameError || len(m.Answer) > 0 || z.apexOf(name) == z.origin {
+// fallThroughReverse sets pendingSource if m denies a reverse name that its zone leaves to the closest asyncSource
+// above it.
+func (r *responder) fallThroughReverse(m *slowReply, from localSource, name string, c client) {
+	z, isZone := from.(*Zone)
+	if !isZone || !z.fallThrough || m.Rcode != mdns.RcodeNameError || len(m.Answer) > 0 || z.apexOf(name) == z.origin {
 		return
 	}
 
@@ -281,8 +292,8 @@ func (r *responder) fallThroughReverse(m *slowReply, z *Zone, name string, c cli
 }
 
 // followExternalCNAME continues if m ends in a CNAME whose target belongs to another source, because stub resolvers do
-// not. It completes m from zones, and sets pendingSource if a forwarder is needed. A client that may not use the
-// forwarder gets only the CNAMEs.
+// not. It completes m from zones and hosts, and sets pendingSource if a forwarder is needed. A client that may not use
+// the forwarder gets only the CNAMEs.
 func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 	for n := 0; m.target != ""; n++ {
 		if n == maxCNAMEChain {
@@ -291,16 +302,9 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 		}
 
 		name := canonicalName(m.target)
-		switch source := r.router.matchName(name).(type) {
-		case *Zone:
-			next := slowReply{
-				Msg:        new(mdns.Msg).SetQuestion(m.target, q.qtype),
-				view:       m.view,
-				maxRecords: m.maxRecords,
-				self:       m.self,
-			}
-
-			next.Id, next.fetches = m.Id, m.fetches
+		switch source := r.sourceFor(name).(type) {
+		case localSource:
+			next := m.subquery(m.target, q.qtype)
 			source.answerSlow(&next, name, q.qtype)
 			m.Answer, m.Ns, m.Extra, m.Rcode = append(m.Answer, next.Answer...), next.Ns, next.Extra, next.Rcode
 			m.target, m.static = next.target, m.static || next.static
@@ -393,26 +397,37 @@ type worker struct {
 }
 
 func (s *Server) newWorker(c *counters) *worker {
-	return &worker{
+	w := &worker{
 		s:         s,
-		responder: responder{server: s, router: s.router, recursion: s.recursion, maxUDP: s.maxUDP},
+		responder: responder{server: s, recursion: s.recursion, maxUDP: s.maxUDP},
 		counters:  c,
 	}
+	w.loadRoutes()
+	return w
+}
+
+// identifyClient applies Config.Clients and Config.View to the sender of a request.
+func (s *Server) identifyClient(addr netip.Addr, tcp bool) client {
+	c := client{addr: addr, tcp: tcp}
+	c.refused = len(s.clients) > 0 && !inAnyPrefix(s.clients, addr)
+	if s.view != nil && !c.refused {
+		c.view = s.view(addr)
+	}
+	return c
+}
+
+// mustDefer reports whether the last request must wait for a source, a fetch or the hook. out is its reply so far.
+func (w *worker) mustDefer(out []byte) bool {
+	return w.pendingSource != nil || w.fetches.pending != nil || w.external && w.s.hook.appliesTo(w.q, out)
 }
 
 // answerAndCount answers a request and updates the counters. A nil result means no response. If it sets w.deferred,
 // nothing may be sent yet.
 func (w *worker) answerAndCount(q *query, from netip.AddrPort, buf []byte, tcp bool) []byte {
 	w.counters.requests.Add(1)
-	c := client{addr: from.Addr(), tcp: tcp}
 
-	c.refused = len(w.s.clients) > 0 && !inAnyPrefix(w.s.clients, c.addr)
-	if w.s.view != nil && !c.refused {
-		c.view = w.s.view(c.addr)
-	}
-
-	out := w.buildReply(q, buf, c)
-	w.deferred = w.pendingSource != nil || w.fetches.pending != nil || w.external && w.s.hook.appliesTo(q, out)
+	out := w.buildReply(q, buf, w.s.identifyClient(from.Addr(), tcp))
+	w.deferred = w.mustDefer(out)
 	switch {
 	case w.deferred:
 	case out != nil:

@@ -10,7 +10,9 @@ import (
 const searchDomain = "ap.k8s.io."
 
 // searchSource answers the names under searchDomain.
-type searchSource struct{ *Zone }
+type searchSource struct{ zone *Zone }
+
+func (s searchSource) isReady() bool { return s.zone.isReady() }
 
 // Search returns a route, such as "cluster.local.ap.k8s.io.", and a source for it that walks a pod's search list on the
 // server. If the only search domain in /etc/resolv.conf is "search.shop.cluster.local.ap.k8s.io", pods in the namespace
@@ -20,7 +22,7 @@ func (z *Zone) Search() (string, Source) { return z.origin + searchDomain, searc
 
 // answerSearch fills in a CNAME to the first name of the search list that exists, followed by that name's records.
 func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
-	list, _ := strings.CutSuffix(name, "."+s.origin+searchDomain)
+	list, _ := strings.CutSuffix(name, "."+s.zone.origin+searchDomain)
 	at := strings.LastIndex(list, ".search.")
 	if at < 0 {
 		m.Rcode = mdns.RcodeNameError
@@ -29,24 +31,22 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 
 	short, namespace := list[:at+1], list[at+len(".search."):]
 	for _, full := range []string{
-		short + namespace + ".svc." + s.origin,
-		short + "svc." + s.origin,
-		short + s.origin,
+		short + namespace + ".svc." + s.zone.origin,
+		short + "svc." + s.zone.origin,
+		short + s.zone.origin,
 		short,
 	} {
-		if _, ok := mdns.IsDomainName(full); !ok || !mdns.IsSubDomain(s.origin, full) {
+		if _, ok := mdns.IsDomainName(full); !ok || !mdns.IsSubDomain(s.zone.origin, full) {
 			continue
 		}
 
-		found := slowReply{
-			Msg:        new(mdns.Msg).SetQuestion(full, qtype),
-			view:       m.view,
-			maxRecords: m.maxRecords,
-			self:       m.self,
+		if m.hosts[full] != nil {
+			m.Answer, m.target = []mdns.RR{s.cnameTo(m, full)}, full
+			return
 		}
 
-		found.Id, found.fetches = m.Id, m.fetches
-		s.Zone.answerSlow(&found, full, qtype)
+		found := m.subquery(full, qtype)
+		s.zone.answerSlow(&found, full, qtype)
 		if found.Rcode != mdns.RcodeNameError {
 			m.Rcode, m.Ns, m.Extra, m.static, m.target = found.Rcode, found.Ns, found.Extra, found.static, found.target
 			m.Answer = append([]mdns.RR{s.cnameTo(m, full)}, found.Answer...)
@@ -59,5 +59,5 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 }
 
 func (s searchSource) cnameTo(m *slowReply, target string) mdns.RR {
-	return &mdns.CNAME{Hdr: s.rrHeader(m.Question[0].Name, mdns.TypeCNAME), Target: target}
+	return &mdns.CNAME{Hdr: s.zone.rrHeader(m.Question[0].Name, mdns.TypeCNAME), Target: target}
 }

@@ -29,7 +29,10 @@ var ErrAddrInUse = errors.New("dns: address already in use")
 
 // Server answers DNS queries over UDP and TCP. All methods are safe for concurrent use.
 type Server struct {
-	router        *suffixTable[Source]
+	// These are no atomic.Pointers, whose methods each importer would compile.
+	router atomic.Value // *suffixTable[Source]
+	hosts  atomic.Value // hostTable
+
 	clients       []netip.Prefix
 	recursion     []netip.Prefix
 	view          func(netip.Addr) *View
@@ -223,7 +226,7 @@ func (s *Server) Ready() bool {
 		return false
 	}
 
-	for _, source := range s.router.values {
+	for _, source := range s.currentRouter().values {
 		if !source.isReady() {
 			return false
 		}

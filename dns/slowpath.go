@@ -21,15 +21,37 @@ const (
 // maxCNAMEChain limits how many CNAMEs one answer follows.
 const maxCNAMEChain = 8
 
+// localSource is a source that has its records at hand: a zone or a host.
+type localSource interface {
+	Source
+	answerSlow(reply *slowReply, name string, qtype uint16)
+}
+
 // slowReply is a reply that the slow path is building.
 type slowReply struct {
 	*mdns.Msg
 	view       *View
+	hosts      hostTable
 	self       nameServer
 	fetches    *queryFetches // nil: nothing is fetched
 	static     bool          // it contains static records
 	target     string        // the last CNAME's target, if that is outside the zone
 	maxRecords int           // more records than can fit in the reply; 0: no limit
+}
+
+// subquery returns an empty reply for another name that the same request leads to.
+func (m *slowReply) subquery(name string, qtype uint16) slowReply {
+	question := new(mdns.Msg).SetQuestion(name, qtype)
+	question.Id = m.Id
+
+	return slowReply{
+		Msg:        question,
+		view:       m.view,
+		hosts:      m.hosts,
+		self:       m.self,
+		fetches:    m.fetches,
+		maxRecords: m.maxRecords,
+	}
 }
 
 // answerSlow fills in reply, which holds the question. name is the query name in lower case. Owner names in the answer
@@ -74,7 +96,7 @@ type nameStatus uint8
 const (
 	nameMissing   nameStatus = iota // does not exist, as far as the zone knows
 	nameExists                      // exists, with or without records of the query type
-	nameOutOfZone                   // belongs to another zone
+	nameOutOfZone                   // belongs to another source
 )
 
 // zoneLookup is the state of one query on the slow path.
@@ -90,7 +112,7 @@ type zoneLookup struct {
 // lower-case form.
 func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 	z := l.zone
-	if depth > 0 && !mdns.IsSubDomain(z.origin, name) {
+	if depth > 0 && (!mdns.IsSubDomain(z.origin, name) || l.reply.hosts[name] != nil) {
 		return nameOutOfZone
 	}
 
@@ -110,7 +132,7 @@ func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 	case node.rrs != nil:
 		return l.answerStatic(owner, node.rrs, depth)
 	case name == l.apex:
-		return nameExists
+		return l.statusOfEmptyName()
 	}
 
 	if s := l.answerGenerated(owner, name, depth); s != nameMissing {
@@ -118,10 +140,28 @@ func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 	}
 
 	if node.below > 0 {
-		return nameExists
+		return l.statusOfEmptyName()
 	}
 
 	return l.answerWildcard(owner, name, depth)
+}
+
+// statusOfEmptyName is the result for an origin or a parent of static records that has no records itself. Until the
+// zone is synced they may still come, and clients would cache an empty answer as they cache NXDOMAIN.
+func (l *zoneLookup) statusOfEmptyName() nameStatus {
+	if !l.zone.synced.Load() {
+		return nameMissing
+	}
+	return nameExists
+}
+
+// awaitsGenerated reports whether a service or pod that has not arrived yet may have name.
+func (l *zoneLookup) awaitsGenerated(name string) bool {
+	z := l.zone
+	if z.synced.Load() || !z.expectsServices {
+		return false
+	}
+	return l.apex != z.origin || mdns.IsSubDomain("svc."+z.origin, name) || mdns.IsSubDomain("pod."+z.origin, name)
 }
 
 // relativeLabels returns the labels of name that precede the origin.
@@ -142,7 +182,7 @@ func (l *zoneLookup) hiddenByView(name string) bool {
 // answerWildcard answers from the wildcard below the closest encloser, if there is one (RFC 4592).
 func (l *zoneLookup) answerWildcard(owner, name string, depth int) nameStatus {
 	z := l.zone
-	if z.wildcardCount.Load() == 0 {
+	if z.wildcardCount.Load() == 0 || l.awaitsGenerated(name) {
 		return nameMissing
 	}
 

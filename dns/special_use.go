@@ -13,7 +13,7 @@ const specialUseTTL = 3600
 // answerSpecialUse returns the reply for a name that must not be forwarded, or nil. Names under localhost have the
 // loopback addresses (RFC 6761, section 6.3), and those under onion do not exist (RFC 7686, section 2). wire is in
 // lower case.
-func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
+func answerSpecialUse(router *suffixTable[Source], wire []byte, qtype uint16) []byte {
 	var apex string
 	switch {
 	case bytes.HasSuffix(wire, []byte("\x09localhost\x00")):
@@ -25,7 +25,7 @@ func (s *Server) answerSpecialUse(wire []byte, qtype uint16) []byte {
 	}
 
 	name, _, err := mdns.UnpackDomainName(wire, 0)
-	if err != nil || !mdns.IsSubDomain(apex, name) || s.router.matchesBelowRoot(name) {
+	if err != nil || !mdns.IsSubDomain(apex, name) || hasRouteBelowRoot(router, name) {
 		// A route to Tor's resolver, say.
 		return nil
 	}

@@ -17,7 +17,7 @@ const maxTTL = 1<<31 - 1
 // Record is a static resource record.
 type Record struct {
 	Type string        // "A", "AAAA", "CNAME", "MX", "TXT" …: any type with a name and a text form
-	TTL  time.Duration // 0: the zone's; whole seconds, below 2³¹, or [ZeroTTL]
+	TTL  time.Duration // 0: the zone's, or 5 s for a host; whole seconds, below 2³¹, or [ZeroTTL]
 	Data string        // as in a zone file: "10.0.0.7", "10 mail.corp.test."
 }
 
@@ -38,11 +38,11 @@ func (z *Zone) Set(name string, records ...Record) error {
 
 	var rrs []mdns.RR
 	for i, r := range records {
-		rr, err := z.parseStaticRecord(owner, r)
+		rr, err := parseStaticRecord(owner, r, z.origin, z.ttl)
 		if err != nil {
 			return recordError(owner, fmt.Sprintf("[%d]", i), err)
 		}
-		if err := z.validateRecord(rr, rrs); err != nil {
+		if err := validateRecord(rr, rrs, z.apexOf(owner)); err != nil {
 			return recordError(owner, "", err)
 		}
 		rrs = append(rrs, rr)
@@ -105,8 +105,8 @@ func (z *Zone) ownerName(name string) (string, error) {
 	return full, nil
 }
 
-func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
-	ttl := z.ttl
+// parseStaticRecord converts r. origin completes its relative names, and ttl is the default in seconds.
+func parseStaticRecord(owner string, r Record, origin string, ttl uint32) (mdns.RR, error) {
 	if r.TTL != 0 {
 		if r.TTL < 0 || r.TTL > maxTTL*time.Second || r.TTL%time.Second != 0 && r.TTL != ZeroTTL {
 			return nil, fmt.Errorf("TTL %v is not between 0 and %d s in whole seconds", r.TTL, maxTTL)
@@ -126,7 +126,7 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 		return nil, errors.New("data spans lines")
 	}
 
-	p := mdns.NewZoneParser(strings.NewReader(fmt.Sprintf("%s %d IN %s %s\n", owner, ttl, typ, r.Data)), z.origin, "")
+	p := mdns.NewZoneParser(strings.NewReader(fmt.Sprintf("%s %d IN %s %s\n", owner, ttl, typ, r.Data)), origin, "")
 	rr, ok := p.Next()
 	switch {
 	case p.Err() != nil:
@@ -138,9 +138,9 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 	return rr, nil
 }
 
-// validateRecord rejects a record that cannot be served beside the others of its name.
-func (z *Zone) validateRecord(rr mdns.RR, others []mdns.RR) error {
-	if h := rr.Header(); h.Rrtype == mdns.TypeDNAME || h.Rrtype == mdns.TypeNS && h.Name != z.apexOf(h.Name) {
+// validateRecord rejects a record that cannot be served beside the others of its name. Only apex may have NS records.
+func validateRecord(rr mdns.RR, others []mdns.RR, apex string) error {
+	if h := rr.Header(); h.Rrtype == mdns.TypeDNAME || h.Rrtype == mdns.TypeNS && h.Name != apex {
 		return errors.New("delegation (NS, DNAME) is not supported: route the name to a Forwarder")
 	}
 	if _, err := (&mdns.Msg{Answer: []mdns.RR{rr}}).Pack(); err != nil { // the parser does not check base64 and hex

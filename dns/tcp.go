@@ -60,6 +60,7 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 		}
 
 		c.markBusy()
+		w.loadRoutes()
 		w.responder.parseRequest(&q, buf[:n])
 
 		out := w.answerAndCount(&q, from, nil, true)

@@ -60,6 +60,7 @@ func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 		}
 
 		faults, w.now = 0, time.Now()
+		w.loadRoutes()
 		w.parseAndPrefetch(messages)
 		for i := range messages {
 			m := &messages[i]

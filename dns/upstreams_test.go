@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	mdns "github.com/miekg/dns"
 )
 
 // serveForwarder serves routes on a host, and forwards all other names for the hosts client, server and peer.
@@ -224,5 +226,87 @@ func TestForwardOverTLS(t *testing.T) {
 		if st.Failed != 1 || !st.Upstreams[up.Addr()].TLSFailed || up.Stats().UDP != 0 || up.Stats().TCP != 100 {
 			t.Errorf("with a wrong certificate: %+v, %+v", st, up.Stats())
 		}
+	})
+}
+
+func TestRelativeResolvConf(t *testing.T) {
+	t.Chdir(t.TempDir())
+	elsewhere := t.TempDir()
+
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		mustSucceed(t, os.WriteFile("resolv.conf", fmt.Append(nil, "nameserver ", n.Host("up").Addr()), 0o600))
+		f := serveForwarder(t, n, "server", ForwardConfig{ResolvConf: "resolv.conf"}, map[string]Source{})
+
+		t.Chdir(elsewhere)
+		time.Sleep(5 * time.Second)
+		if f.Stats().ResolvConfFailed {
+			t.Error("the file is lost after a change of directory")
+		}
+	})
+}
+
+// stalledResolver answers no query.
+type stalledResolver struct{}
+
+func (stalledResolver) Resolve(ctx context.Context, _ netip.AddrPort, _ []byte) ([]byte, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// No query uses UDP, and slow names delay no others at an upstream that answers each connection in order.
+func TestForceTCP(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		up, err := Open(Config{
+			Network: n.Host("up"),
+			Listen:  []string{":53"},
+			Routes:  map[string]Source{".": loadedZone(t, "* A 192.0.2.1"), "slow.": Custom(stalledResolver{})},
+		})
+		mustSucceed(t, err)
+		defer up.Close()
+
+		f := serveForwarder(t, n, "server", ForwardConfig{Upstreams: up.Addrs(), ForceTCP: true}, map[string]Source{})
+		var clients sync.WaitGroup
+		for i := range 4 {
+			clients.Go(func() { askFrom(t, n, "client", questionA(fmt.Sprint(i, ".slow."))) })
+		}
+		clients.Wait()
+
+		for i := range 50 {
+			clients.Go(func() { wantAnswer(t, n, "client", fmt.Sprint(i, ".corp.test. A"), "NOERROR 192.0.2.1") })
+		}
+		clients.Wait()
+
+		if st := up.Stats(); st.UDP != 0 || st.TCPConns > 8 || f.Stats().Upstreams[up.Addr()].RTT == 0 {
+			t.Errorf("%+v, %+v", st, f.Stats())
+		}
+	})
+}
+
+func TestForceTCPWithOneAnswerPerConnection(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		l, err := n.Host("up").Listen(t.Context(), "tcp", ":53")
+		mustSucceed(t, err)
+		defer l.Close()
+
+		go func() {
+			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+				conn := &mdns.Conn{Conn: c}
+				if q, err := conn.ReadMsg(); err == nil {
+					conn.WriteMsg(new(mdns.Msg).SetRcode(q, mdns.RcodeNameError))
+				}
+				time.Sleep(2 * time.Millisecond) // further queries arrive
+				c.Close()
+			}
+		}()
+
+		serveForwarder(t, n, "server", ForwardConfig{Upstreams: upstreamAt(n, "up"), ForceTCP: true},
+			map[string]Source{})
+
+		var clients sync.WaitGroup
+		for i := range 80 {
+			clients.Go(func() { wantAnswer(t, n, "client", fmt.Sprint(i, ".test. A"), "NXDOMAIN") })
+		}
+		clients.Wait()
+		time.Sleep(time.Second) // for the upstream's last connection
 	})
 }

@@ -37,6 +37,10 @@ type ZoneConfig struct {
 	// or the client may not use it, these names are NXDOMAIN, as they are by default.
 	ReverseFallthrough bool
 
+	// ExpectServices keeps the zone unsynced until [Zone.Sync] or [Zone.Apply], even if a zone file is loaded first.
+	// Set it for a zone that has both. Default false: [Zone.Load] syncs a zone that has not heard of services yet.
+	ExpectServices bool
+
 	// Namespaces limits the zone to these namespaces. Default all.
 	Namespaces []string
 
@@ -66,6 +70,9 @@ type ZoneConfig struct {
 	// also gets the parts of a zone file that are not served as written. Default none.
 	Logger *slog.Logger
 }
+
+// defaultTTL is the TTL of zones and hosts that set none, in seconds.
+const defaultTTL = 5
 
 // ZeroTTL stands for a TTL of 0, which forbids caching, in ZoneConfig.TTL and Record.TTL, where 0 selects the default.
 const ZeroTTL = time.Nanosecond
@@ -166,6 +173,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		nodeZone:    cfg.NodeZone,
 	}
 
+	z.expectsServices = cfg.ExpectServices
 	z.serial.Store(1)
 	z.rejections = validation.NewRejections(z.log, "dns: service rejected")
 
@@ -193,7 +201,7 @@ func (z *Zone) configure(cfg *ZoneConfig) error {
 
 	switch {
 	case cfg.TTL == 0:
-		z.ttl = 5
+		z.ttl = defaultTTL
 	case cfg.TTL == ZeroTTL:
 	case cfg.TTL < time.Second || cfg.TTL > 24*time.Hour || cfg.TTL%time.Second != 0:
 		errs.Addf("TTL", "%v is not between 1s and 24h in whole seconds", cfg.TTL)

@@ -15,8 +15,9 @@ import (
 )
 
 // Load replaces all static records with the records of a zone file (RFC 1035, section 5). Load syncs the zone, unless
-// the zone also receives services; such a zone waits for the services. $INCLUDE is rejected, and the zone generates its
-// own SOA record. The DNSSEC records of a signed file are served only to queries for their types.
+// the zone also receives services or has ZoneConfig.ExpectServices; such a zone waits for the services. $INCLUDE is
+// rejected, and the zone generates its own SOA record. The DNSSEC records of a signed file are served only to queries
+// for their types.
 //
 // If the file has errors nothing is changed, and the error joins a [*clusterparts.FieldError] for each error, with the
 // line number.
@@ -239,7 +240,7 @@ func (f *zoneFile) addRecord(rr mdns.RR) error {
 	}
 
 	h.Name = owner
-	if err := f.zone.validateRecord(rr, f.records[owner]); err != nil {
+	if err := validateRecord(rr, f.records[owner], f.zone.apexOf(owner)); err != nil {
 		return recordError(owner, "", err)
 	}
 

@@ -42,6 +42,7 @@ type options struct {
 	zone         dns.ZoneConfig
 	listen       []string
 	forward      map[string]dns.ForwardConfig // by domain
+	hosts        map[string][]dns.Record      // by name
 	recursion    []netip.Prefix               // clients that may use the upstreams
 	zoneFile     string
 	skipInvalid  bool
@@ -77,7 +78,12 @@ func parseAndServe(ctx context.Context, args []string, stdin io.Reader, stdout, 
 }
 
 func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
-	opt := options{pollInterval: time.Second / 2, forward: map[string]dns.ForwardConfig{}}
+	opt := options{
+		pollInterval: time.Second / 2,
+		forward:      map[string]dns.ForwardConfig{},
+		hosts:        map[string][]dns.Record{},
+	}
+
 	f := flag.NewFlagSet("resolve", flag.ContinueOnError)
 	f.SetOutput(stderr)
 
@@ -161,7 +167,7 @@ func declareZoneFlags(f *flag.FlagSet, zone *dns.ZoneConfig) {
 
 func declareUpstreamFlags(f *flag.FlagSet, opt *options) {
 	f.Func("upstream",
-		"`resolver` for all other names: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable",
+		"`resolver` for all other names: [tcp://]ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable",
 		func(s string) error {
 			return opt.addUpstream(".", s)
 		})
@@ -170,6 +176,8 @@ func declareUpstreamFlags(f *flag.FlagSet, opt *options) {
 		domain, address, _ := strings.Cut(s, "=")
 		return opt.addUpstream(domain, address)
 	})
+
+	f.Func("host", "`name=address` that overrides one name, and not the names below it; repeatable", opt.addHost)
 
 	f.Func("recursion", "`prefix` of the clients that may use -upstream and -stub; repeatable (default: loopback)",
 		func(s string) error {
@@ -187,6 +195,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 
 	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 	opt.zone.Logger = log
+	opt.zone.ExpectServices = true
 
 	zone, err := dns.NewZone(opt.zone)
 	if err != nil {
@@ -210,7 +219,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 		routes[domain], forwarders[domain] = f, f
 	}
 
-	srv, err := dns.Open(dns.Config{Listen: opt.listen, Routes: routes, Recursion: opt.recursion})
+	srv, err := dns.Open(dns.Config{Listen: opt.listen, Routes: routes, Hosts: opt.hosts, Recursion: opt.recursion})
 	if err != nil {
 		return err
 	}

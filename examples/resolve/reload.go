@@ -44,8 +44,7 @@ func newZoneLoader(zone *dns.Zone, opt options, stdin io.Reader, stderr io.Write
 	return l, err
 }
 
-// loadZone reads all files. The zone file comes last: alone in the zone, it would sync it, and services would be
-// denied.
+// loadZone reads all files, and then syncs the zone.
 func (l *zoneLoader) loadZone(ctx context.Context) error {
 	defer debug.FreeOSMemory() // serving allocates too little for the files' text to be collected soon
 	if err := errors.Join(l.loadManifests(ctx), l.loadZoneFile()); err != nil || l.opt.unsynced {

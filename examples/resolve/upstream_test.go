@@ -107,6 +107,28 @@ func TestUpstreamsFromFile(t *testing.T) {
 	}
 }
 
+func TestHostsBeforeAnUpstreamOverTCP(t *testing.T) {
+	world := "tcp://" + upstream(t, "test.", "*", "192.0.2.1").String()
+	flags := []string{"-upstream", world, "-host", "git.test=10.0.0.7", "-host", "Git.test.=fd00::7"}
+
+	for name, want := range map[string]string{
+		"git.test":       "10.0.0.7\nfd00::7\n",
+		"pages.git.test": "192.0.2.1\n",
+		"fd00::7":        "git.test.\n",
+	} {
+		status, out, errs := resolve(t, "", append(flags, "-query", name, "testdata")...)
+		if status != 0 || out != want || errs != "" {
+			t.Errorf("%s: status %d, %q, %q", name, status, out, errs)
+		}
+	}
+
+	for _, invalid := range []string{"-host=git.test", "-upstream=127.0.0.1:1"} {
+		if status, _, errs := resolve(t, "", append(flags, invalid, "-query", "git.test", "testdata")...); status != 2 {
+			t.Errorf("%s: status %d, %q", invalid, status, errs)
+		}
+	}
+}
+
 type tlsNetwork struct {
 	clusterparts.SystemNetwork
 	cert tls.Certificate

@@ -14,12 +14,19 @@ import (
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
 
-// addUpstream adds a resolver for a domain: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like resolv.conf.
+// addUpstream adds a resolver for a domain: [tcp://]ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like
+// resolv.conf.
 func (opt *options) addUpstream(domain, upstream string) error {
 	domain = strings.ToLower(strings.TrimSuffix(domain, ".")) + "."
 	cfg, known := opt.forward[domain]
 
-	address, encrypted := strings.CutPrefix(upstream, "tls://")
+	address, overTCP := strings.CutPrefix(upstream, "tcp://")
+	if known && overTCP != cfg.ForceTCP {
+		return errors.New("either all upstreams of a domain begin with tcp://, or none")
+	}
+	cfg.ForceTCP = overTCP
+
+	address, encrypted := strings.CutPrefix(address, "tls://")
 	port, serverName := uint16(53), ""
 	if encrypted {
 		port = 853
@@ -61,6 +68,24 @@ func addAddressOrFile(cfg *dns.ForwardConfig, address string, defaultPort uint16
 	}
 
 	cfg.ResolvConf = address
+	return nil
+}
+
+// addHost adds an address to a name that overrides the zone and the upstreams: NAME=ADDRESS.
+func (opt *options) addHost(host string) error {
+	name, address, _ := strings.Cut(host, "=")
+	addr, err := netip.ParseAddr(address)
+	if err != nil {
+		return fmt.Errorf("not NAME=ADDRESS: %w", err)
+	}
+
+	record := dns.Record{Type: "A", Data: address}
+	if addr.Is6() {
+		record.Type = "AAAA"
+	}
+
+	name = strings.ToLower(strings.TrimSuffix(name, "."))
+	opt.hosts[name] = append(opt.hosts[name], record)
 	return nil
 }
 

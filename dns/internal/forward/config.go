@@ -21,6 +21,7 @@ type Config struct {
 	Upstreams  []netip.AddrPort     // up to 16 resolvers that serve the same names
 	ResolvConf string               // a file that names further upstreams, and is followed
 	TLS        *tls.Config          // not nil: all queries go over TLS
+	ForceTCP   bool                 // all queries go over TCP
 	Logger     *slog.Logger         // nil: none
 	Network    clusterparts.Network // nil: the operating system's
 	Sockets    int                  // UDP sockets per upstream, each with its own port and goroutine; 0: 4; at most 64
@@ -37,6 +38,9 @@ type Config struct {
 	// Hits after which an answer is refreshed in the last tenth of its TTL; 0: 3; negative: never.
 	Prefetch int
 }
+
+// onlyTCP reports whether no query goes over UDP.
+func (c *Config) onlyTCP() bool { return c.ForceTCP || c.TLS != nil }
 
 // defaultAndValidate checks every field and fills in the defaults.
 func (c *Config) defaultAndValidate() error {
@@ -60,6 +64,8 @@ func (c *Config) defaultAndValidate() error {
 
 		c.Upstreams[i] = u
 	}
+
+	errs.MakeAbsolute("ResolvConf", &c.ResolvConf)
 
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {

@@ -10,18 +10,18 @@ import (
 
 // exchange is one query to one upstream. The Forwarder's lock guards its mutable fields.
 type exchange struct {
-	flight    *flight
-	to        *upstream
-	overTCP   bool
-	tcp       *tcpClient // that carries it, if overTCP
-	noEDNS    bool       // the query has no OPT record
-	avoidEDNS bool       // its reply showed that further tries at this upstream should have none
-	sent      time.Duration
-	query     []byte // changes only before it is sent
-	id        uint16
-	conn      *upstreamConn // nil until it is registered on a connection
-	resent    bool          // its first TCP connection closed before the reply
-	done      bool          // answered, failed or abandoned
+	flight      *flight
+	to          *upstream
+	overTCP     bool
+	tcp         *tcpClient // that carries it, if overTCP
+	firstInLine bool       // tcp had no other exchange when it got this one
+	noEDNS      bool       // the query has no OPT record
+	avoidEDNS   bool       // its reply showed that further tries at this upstream should have none
+	sent        time.Duration
+	query       []byte // changes only before it is sent
+	id          uint16
+	conn        *upstreamConn // nil until it is registered on a connection
+	done        bool          // answered, failed or abandoned
 }
 
 // upstreamConn is a TCP connection or a connected UDP socket, which receives packets only from its upstream.

@@ -23,7 +23,7 @@ type flight struct {
 	tries          []*exchange
 	outstanding    int // number of tries that are not done
 	state          flightState
-	useTCP         bool   // for TLS, or because a UDP reply was truncated
+	useTCP         bool   // by configuration, or because a UDP reply was truncated
 	truncatedReply []byte // that reply, as a fallback if TCP is blocked
 	loopProbed     bool   // probeForLoops has looked at it
 	rcode          byte   // of the last error reply; 0: none
@@ -51,7 +51,7 @@ type effects struct {
 // startFlight queries the best upstream. An upstream that is due for a probe is queried in parallel, so that no caller
 // waits for one that may be dead.
 func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
-	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.TLS != nil}
+	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.onlyTCP()}
 	f.flights[string(key)] = fl
 	f.running++
 	f.stats.Asked++
@@ -102,10 +102,14 @@ func (fl *flight) unansweredTries(u *upstream) int {
 
 // startExchange adds an exchange with u, and schedules the next try.
 func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) effects {
-	x := &exchange{flight: fl, to: u, overTCP: fl.useTCP, tcp: u.tcp, sent: now, noEDNS: fl.omitsEDNS(u, now)}
+	x := &exchange{flight: fl, to: u, sent: now, noEDNS: fl.omitsEDNS(u, now)}
+	if fl.useTCP {
+		x.assignTCP(u.pickTCPClient(fl))
+	}
+
 	// A reply that is too long for UDP looks like silence where fragments are dropped.
 	if !fl.useTCP && fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries {
-		x.overTCP, x.tcp = true, u.spareTCP
+		x.assignTCP(u.spareTCP)
 	}
 
 	x.query = buildUpstreamQuery(fl.key, x.noEDNS, f.cfg.RandomCase)
@@ -294,6 +298,10 @@ func (f *Forwarder) closeExchange(x *exchange) {
 	}
 	x.done = true
 	x.flight.outstanding--
+
+	if x.overTCP {
+		x.tcp.outstanding--
+	}
 	if x.conn != nil {
 		delete(x.conn.pending, x.id)
 	}

@@ -195,7 +195,7 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
-	if !x.overTCP || f.cfg.TLS != nil {
+	if !x.overTCP || f.cfg.onlyTCP() {
 		x.to.observeRTT(now - x.sent)
 	}
 

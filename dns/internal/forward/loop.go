@@ -42,7 +42,7 @@ func (f *Forwarder) probeForLoops(fl *flight, now time.Duration) (send []*exchan
 		f.loopProbes[string(firstLabel(key))] = loopProbe{fl, u}
 
 		// As a flight that only lingers, it is neither repeated nor cached.
-		probe := &flight{key: key, start: now, index: -1, useTCP: f.cfg.TLS != nil, state: flightAnswered}
+		probe := &flight{key: key, start: now, index: -1, useTCP: f.cfg.onlyTCP(), state: flightAnswered}
 		f.running++
 		send = append(send, f.startExchange(probe, u, now).send...)
 		f.timeline.scheduleFlight(probe, now+staleDelay)

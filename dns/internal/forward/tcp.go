@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
+	"slices"
 	"time"
 )
 
@@ -12,14 +13,46 @@ import (
 // established.
 const tcpIdleTimeout = 5 * time.Second
 
-// tcpClient manages one TCP connection to an upstream, for TLS and for answers that are too long for UDP. It connects
-// on demand, pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
+// forcedTCPClients is the most connections to one upstream with Config.ForceTCP. Many servers answer the queries of a
+// connection in order, so on a single connection one slow name would delay all others.
+const forcedTCPClients = 8
+
+// tcpClient manages one TCP connection to an upstream. It connects on demand, pipelines queries (RFC 7766, section
+// 6.2.1), and has a writer and a reader goroutine.
 type tcpClient struct {
 	f     *Forwarder
 	up    *upstream
 	queue chan *exchange
 	conns chan *upstreamConn // passes new connections from the writer to the reader
 	tls   *tlsClient         // nil: plain TCP
+
+	outstanding int // number of its exchanges that are not done; the Forwarder's lock guards it
+}
+
+// pickTCPClient returns the least busy client for the next try of fl. But if a try is late although it waits behind no
+// other, the name itself is slow, and stays on the connection that it blocks already. The caller holds the lock.
+func (u *upstream) pickTCPClient(fl *flight) *tcpClient {
+	for _, x := range fl.tries {
+		if x.firstInLine && !x.done && slices.Contains(u.tcp, x.tcp) {
+			return x.tcp
+		}
+	}
+
+	best := u.tcp[0]
+	for _, s := range u.tcp[1:] {
+		if s.outstanding < best.outstanding {
+			best = s
+		}
+	}
+
+	return best
+}
+
+// assignTCP makes s carry x. The caller holds the lock.
+func (x *exchange) assignTCP(s *tcpClient) {
+	x.overTCP, x.tcp = true, s
+	x.firstInLine = s.outstanding == 0
+	s.outstanding++
 }
 
 func (f *Forwarder) startTCPClient(u *upstream) *tcpClient {
@@ -148,13 +181,12 @@ func (s *tcpClient) readTCPReplies(uc *upstreamConn) {
 	}
 }
 
-// resendOrFail retries once on a new connection, because an upstream may close a connection as idle while a query is in
-// transit.
+// resendOrFail retries on a new connection if the last one has carried a reply. An upstream may close a connection as
+// idle while a query is in transit, or after a fixed number of queries.
 func (s *tcpClient) resendOrFail(x *exchange) {
 	s.f.mu.Lock()
-	again := !x.resent && !x.done && x.conn.replied
+	again := !x.done && x.conn.replied
 	if again {
-		x.resent = true
 		delete(x.conn.pending, x.id)
 	}
 	s.f.mu.Unlock()

@@ -24,7 +24,7 @@ const (
 type upstream struct {
 	addr    netip.AddrPort
 	sockets []*udpSlot
-	tcp     *tcpClient
+	tcp     []*tcpClient // several only with Config.ForceTCP
 	// For names that UDP left unanswered, which would block tcp at a server that replies in order.
 	spareTCP *tcpClient
 	ctx      context.Context // ends when it is removed, or with Close
@@ -51,8 +51,15 @@ func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 	u := &upstream{addr: addr}
 	u.ctx, u.stop = context.WithCancel(f.ctx)
 
-	u.tcp = f.startTCPClient(u)
-	if f.cfg.TLS != nil {
+	clients := 1
+	if f.cfg.ForceTCP && f.cfg.TLS == nil {
+		clients = forcedTCPClients
+	}
+	for range clients {
+		u.tcp = append(u.tcp, f.startTCPClient(u))
+	}
+
+	if f.cfg.onlyTCP() {
 		return u
 	}
 
