@@ -65,7 +65,8 @@ type Parts struct {
 	// 127.0.0.1. With [Namespaces] or PodNetwork.DNS, the server listens where pods find it.
 	DNS *dns.Config
 	// Forward says where DNS sends the queries for other names. Forward is set only if pods use DNS, and then names the
-	// machine's resolvers. If Open finds no resolver, Open logs a warning, and such queries are refused.
+	// machine's resolvers. If Open finds no resolver, Open logs a warning, and such queries are refused until the
+	// machine has one.
 	Forward *dns.ForwardConfig
 	// Proxy serves the virtual IPs and node ports. The node fills in NodeAddrs and, in user space, Admit, if they are
 	// nil.

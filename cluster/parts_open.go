@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/proxy"
@@ -132,6 +133,7 @@ func (w *wiring) openServices(fetch fetchFunc) error {
 	var zoneErr, trackerErr, dialerErr error
 	if p.Zone != nil {
 		zone := *p.Zone
+		zone.ExpectServices = true
 		if zone.Fetch == nil {
 			zone.Fetch = fetch
 		}
@@ -230,10 +232,9 @@ func (w *wiring) openDNSRoutes() (map[string]dns.Source, error) {
 			w.closers = append(w.closers, forwarder.Close)
 			routes["."] = forwarder
 		case fault != nil && fault.Path == "ResolvConf" && len(w.parts.Forward.Upstreams) == 0:
-			w.log.Warn(
-				"the machine has no resolver, so pods resolve only the cluster's names until the node is opened again",
-				"error", err,
-			)
+			w.lacksResolver = true
+			w.log.Warn("the machine has no resolver, so pods resolve only the cluster's names until it gets one",
+				"error", err)
 		default:
 			return nil, fmt.Errorf("cluster: Parts.Forward: %w", err)
 		}
@@ -241,6 +242,35 @@ func (w *wiring) openDNSRoutes() (map[string]dns.Source, error) {
 
 	maps.Copy(routes, w.parts.DNS.Routes)
 	return routes, nil
+}
+
+// resolverInterval is how often a node that has found no resolver looks again.
+const resolverInterval = 2 * time.Second
+
+// forwardOncePossible adds the forwarder when the machine gets a resolver, as from a late DHCP lease. It returns when
+// the node stops.
+func (w *wiring) forwardOncePossible() {
+	for retry.Sleep(w.ctx, resolverInterval) {
+		if forwarder, err := dns.NewForwarder(*w.parts.Forward); err == nil {
+			w.forwardUntilStopped(forwarder)
+			return
+		}
+	}
+}
+
+func (w *wiring) forwardUntilStopped(forwarder *dns.Forwarder) {
+	defer forwarder.Close()
+
+	routes := w.DNS.Routes()
+	if routes["."] != nil { // the application's own
+		return
+	}
+
+	routes["."] = forwarder
+	if w.DNS.SetRoutes(routes) == nil { // else the server has stopped
+		w.log.Info("the machine has a resolver now, so pods resolve all names")
+		<-w.ctx.Done()
+	}
 }
 
 // admitResolved opens the firewall for the addresses of a name, before a pod learns them.

@@ -43,6 +43,7 @@ type wiring struct {
 	addons  atomic.Pointer[[]attachedAddon]
 
 	runsOnlyImages bool // cfg cannot tell, since its Run includes the runner of images
+	lacksResolver  bool // Parts.Forward named no resolver when the DNS server was opened
 
 	page     http.Handler // see handler
 	pageOnce sync.Once
@@ -207,6 +208,10 @@ func (w *wiring) beginSession(clusterID string, session heartbeat.Session) {
 func (w *wiring) startLoops() {
 	w.role.start()
 	w.startAddons()
+	if w.lacksResolver {
+		w.loops.Go(w.forwardOncePossible)
+	}
+
 	if w.KV == nil {
 		return
 	}

@@ -76,7 +76,7 @@ func newPhrases(programName string) *strings.Replacer {
 		"listening, as Config.HTTP and HTTPS say", "listening on gateway.http and gateway.https",
 		"cluster: PodNetwork.Mode Namespaces", "opening the network of the pods",
 		"only with PodNetwork.VXLAN", "only with network.vxlan or network.wireguard",
-		"until the node is opened again", "until network.resolvers names one, or the node restarts",
+		"names until it gets one", "names until it gets one, or network.resolvers names one",
 		"dns.ForwardConfig: ResolvConf: ", "",
 		"cluster: Parts.Forward: ", "",
 		": is no pool: service.PoolConfig: Prefixes", "",
