@@ -1,6 +1,7 @@
 package etcdapi_test
 
 import (
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -48,6 +49,18 @@ func TestOpenNamesEachBadField(t *testing.T) {
 			!strings.Contains(err.Error(), "etcdapi.Config: "+path+": ") {
 			t.Errorf("%s is not named in %v", path, err)
 		}
+	}
+}
+
+func TestOpenRefusesASharedSecret(t *testing.T) {
+	secure, err := raftstore.SecretTLS("n0", rand.Text())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, err = etcdapi.Open(etcdapi.Config{TLS: secure, Listeners: []etcdapi.Listener{{TLS: secure}}})
+	if strings.Count(fmt.Sprint(err), "TLS: comes from a shared secret") != 2 {
+		t.Errorf("the error does not name both fields: %v", err)
 	}
 }
 
