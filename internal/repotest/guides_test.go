@@ -29,6 +29,17 @@ var guides = []guide{
 		given:    "tracker *service.Tracker",
 	},
 	{
+		page:     "docs/parts/membership.md",
+		standard: []string{"fmt", "log/slog", "net/netip", "testing", "testing/synctest"},
+		ours:     []string{"", "/membership", "/membership/membershiptest"},
+		given:    "t *testing.T",
+	},
+	{
+		page:     "docs/parts/secret.md",
+		standard: []string{"log/slog", "os"},
+		ours:     []string{"/membership", "/raftstore", "/raftstore/client"},
+	},
+	{
 		page:     "docs/parts/service.md",
 		standard: []string{"net/http", "net/netip"},
 		ours:     []string{"", "/raftstore", "/raftstore/table", "/service", "/service/announce", "/service/proxy"},

@@ -87,6 +87,13 @@ func TestSecretIsReplacedUnderWrites(t *testing.T) {
 			}
 
 			for _, step := range rotationSteps {
+				// Open connections would hide that two steps do not fit together.
+				ahead := l.openClient(client.Config{TLS: must(raftstore.SecretTLS("ahead", step))}, "n0")
+				if err := ahead.WaitReady(l.ctx); err != nil {
+					l.Errorf("a client that is one step ahead: %v", err)
+				}
+				ahead.Close()
+
 				for i := range hosts {
 					files.write(hosts[(first+i)%len(hosts)], step)
 					time.Sleep(time.Duration(first) * 700 * time.Millisecond)
@@ -101,9 +108,6 @@ func TestSecretIsReplacedUnderWrites(t *testing.T) {
 					l.Errorf("%s: term %d became %d, %d refusals", s.Name, term, s.Term, s.RefusedCertificates)
 				}
 			}
-
-			late := l.openClient(client.Config{TLS: must(raftstore.SecretTLS("late", newSecret))}, "n0")
-			l.check(late.WaitReady(l.ctx))
 		}, files.forNodes(oldSecret))
 	}
 }

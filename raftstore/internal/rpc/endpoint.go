@@ -5,7 +5,6 @@ package rpc
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"net"
@@ -209,7 +208,7 @@ type conn struct {
 	peer     datadir.NodeID // set on outbound connections
 	traffic  *Traffic       // nil before the hello, and for clients
 	isGuest  bool
-	peerCert atomic.Pointer[x509.Certificate] // nil until TLS has verified it
+	isSecure atomic.Bool // the TLS handshake has succeeded
 	once     sync.Once
 	err      error
 }

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"crypto/tls"
 	"maps"
 	"slices"
 
@@ -23,7 +24,12 @@ func (e *Endpoint) closeWithdrawnConns(secrets *certs.Secrets) {
 }
 
 func (c *conn) closeIfWithdrawn(secrets *certs.Secrets) {
-	if peer := c.peerCert.Load(); peer != nil && !secrets.StillAccept(peer) {
+	t, ok := c.Conn.(*tls.Conn)
+	if !ok || !c.isSecure.Load() { // ConnectionState would wait for the handshake
+		return
+	}
+
+	if !secrets.StillAccept(t.ConnectionState().PeerCertificates[0]) {
 		c.closeAbruptly()
 	}
 }

@@ -31,7 +31,7 @@ func (c *conn) handshakeTLS(ctx context.Context, cfg *tls.Config) error {
 		return certs.Opinion(cfg, ErrCertificate, err)
 	}
 
-	c.peerCert.Store(t.ConnectionState().PeerCertificates[0])
+	c.isSecure.Store(true)
 	return nil
 }
 
