@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
@@ -52,7 +52,8 @@ type Bootstrapper struct {
 	StatusTTL   time.Duration // how long an announcement stays valid
 	Stop        <-chan struct{}
 
-	leaderKnownAt atomic.Pointer[time.Time] // or the node's start; see TrackOutage
+	mu            sync.Mutex
+	leaderKnownAt time.Time // or the node's start; see TrackOutage
 }
 
 // RecentPeers returns the statuses received within StatusTTL, sorted by ID.

@@ -15,16 +15,22 @@ const seeRunbook = "see docs/operations/raftstore.md#a-lost-majority"
 
 // TrackOutage notes whether a leader is known. Call it periodically.
 func (b *Bootstrapper) TrackOutage() {
-	if leader, _ := b.Node.Leader(); leader != "" || b.leaderKnownAt.Load() == nil {
-		b.leaderKnownAt.Store(new(time.Now()))
+	leader, _ := b.Node.Leader()
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if leader != "" || b.leaderKnownAt.IsZero() {
+		b.leaderKnownAt = time.Now()
 	}
 }
 
 // IsInOutage reports whether this node has been without a leader for longer than an election takes.
 func (b *Bootstrapper) IsInOutage() bool {
 	leader, _ := b.Node.Leader()
-	since := b.leaderKnownAt.Load()
-	return leader == "" && since != nil && time.Since(*since) >= b.OutageAfter
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return leader == "" && !b.leaderKnownAt.IsZero() && time.Since(b.leaderKnownAt) >= b.OutageAfter
 }
 
 // lacksMajority reports whether this node is in an outage, knows the voters, and hears too few of them.
