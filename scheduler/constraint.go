@@ -29,7 +29,8 @@ type PreferredNodes struct {
 }
 
 // PodTerm is a term of pod affinity or anti-affinity (PodAffinityTerm). Two pods are co-located if their nodes have the
-// same value for the label TopologyKey.
+// same value for the label TopologyKey. As in Kubernetes, a node without that label meets no affinity, and violates no
+// anti-affinity. Every [Node] has clusterparts.LabelHostname.
 type PodTerm struct {
 	Selector          *clusterparts.Selector // nil selects no pod
 	Namespaces        []string               // namespaces of the selected pods

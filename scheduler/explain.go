@@ -15,24 +15,24 @@ type Filter string
 
 // The filters, in the order in which they run, which is kube-scheduler's.
 const (
-	FilterCordon    Filter = engine.FilterCordon       // the node is unschedulable
-	FilterTaint     Filter = engine.FilterTaint        // the pod does not tolerate a taint
-	FilterSelector  Filter = engine.FilterSelector     // the node selector or node affinity does not match
-	FilterCustom    Filter = engine.FilterCustom       // Config.Filter refuses the node
-	FilterPorts     Filter = engine.FilterPorts        // a host port is in use
-	FilterCapacity  Filter = engine.FilterCapacity     // a request exceeds the node's allocatable amount
-	FilterResources Filter = engine.FilterResources    // a request exceeds the node's free amount
-	FilterInUse     Filter = engine.FilterInUse        // another pod uses a ReadWriteOncePod claim
-	FilterAttach    Filter = engine.FilterAttach       // the node's volume attach limit is reached
-	FilterClaim     Filter = engine.FilterClaim        // a claim does not exist
-	FilterVolume    Filter = engine.FilterVolume       // a volume is missing or unreachable, or a claim cannot be bound
-	FilterZone      Filter = engine.FilterZone         // a volume is in another zone
-	FilterSpread    Filter = engine.FilterSpread       // a topology spread would exceed its MaxSkew
-	FilterAffinity  Filter = engine.FilterAffinity     // required pod affinity is not met
-	FilterAnti      Filter = engine.FilterAntiAffinity // anti-affinity, of this pod or an existing one, is violated
-	FilterQuota     Filter = engine.FilterQuota        // the namespace's quota is exhausted
-	FilterGang      Filter = engine.FilterGang         // the pod's gang cannot be placed
-	FilterBudget    Filter = engine.FilterBudget       // a disruption budget or MoveOptions forbids the move
+	FilterCordon    Filter = "cordon"        // the node is unschedulable
+	FilterTaint     Filter = "taint"         // the pod does not tolerate a taint
+	FilterSelector  Filter = "selector"      // the node selector or node affinity does not match
+	FilterCustom    Filter = "own"           // Config.Filter refuses the node
+	FilterPorts     Filter = "ports"         // a host port is in use
+	FilterCapacity  Filter = "capacity"      // a request exceeds the node's allocatable amount
+	FilterResources Filter = "resources"     // a request exceeds the node's free amount
+	FilterInUse     Filter = "in-use"        // another pod uses a ReadWriteOncePod claim
+	FilterAttach    Filter = "attach-limit"  // the node's volume attach limit is reached
+	FilterClaim     Filter = "claim"         // a claim does not exist
+	FilterVolume    Filter = "volume"        // a volume is missing or unreachable, or a claim cannot be bound
+	FilterZone      Filter = "volume-zone"   // a volume is in another zone
+	FilterSpread    Filter = "spread"        // a topology spread would exceed its MaxSkew, or the node lacks its label
+	FilterAffinity  Filter = "affinity"      // required pod affinity is not met
+	FilterAnti      Filter = "anti-affinity" // anti-affinity, of this pod or an existing one, is violated
+	FilterQuota     Filter = "quota"         // the namespace's quota is exhausted
+	FilterGang      Filter = "gang"          // the pod's gang cannot be placed
+	FilterBudget    Filter = "budget"        // a disruption budget or MoveOptions forbids the move
 )
 
 // FilterOwn is the former name of FilterCustom.
@@ -43,7 +43,9 @@ const FilterOwn = FilterCustom
 // Refusal is the reason why a pod does not fit on a node. The zero value means that it fits.
 type Refusal struct {
 	Filter Filter
-	Detail string // for example the label, taint or resource
+	// Detail is for example the label, taint or resource. For FilterSpread and FilterAffinity it is the topology key,
+	// after a "!" if the node lacks that label.
+	Detail string
 }
 
 // Diagnosis explains why a pod is unschedulable. Each node is counted once, under the first filter that refuses it.
@@ -87,7 +89,10 @@ func (d Diagnosis) String() string {
 
 // MarshalText encodes the filter and the detail, separated by a space.
 func (r Refusal) MarshalText() ([]byte, error) {
-	return []byte(strings.TrimSpace(string(r.Filter) + " " + r.Detail)), nil
+	if r.Detail == "" {
+		return []byte(r.Filter), nil
+	}
+	return []byte(string(r.Filter) + " " + r.Detail), nil
 }
 
 // UnmarshalText is the inverse of MarshalText.

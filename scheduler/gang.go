@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
@@ -100,10 +101,7 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 				return
 			}
 
-			why = "that has no room together"
-			if len(g.Within) > 0 && len(s.gangDomains(g.Within[0], nil, running)) == maxGangDomains {
-				why = fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
-			}
+			why = s.explainUnfitGang(g, running)
 
 			waits := slices.ContainsFunc(todo, func(p *engine.Pod) bool { return p.Nominated != "" })
 			if savepoint, evictions := s.savepoint(), len(plan.Evict); opts.Preempt != "" && !waits {
@@ -120,6 +118,26 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 	for _, p := range todo {
 		plan.Unplaced[podRefOf(p)] = s.gangDiagnosis(key, why)
 	}
+}
+
+// explainUnfitGang is for a gang that has enough pods and could not be placed.
+func (s *sharedState) explainUnfitGang(g *Gang, running []*engine.Pod) string {
+	switch {
+	case g.Required && !slices.ContainsFunc(g.Within, s.anyNodeHasLabel):
+		return "that needs nodes with the label " + strings.Join(g.Within, " or ")
+	case len(g.Within) > 0 && len(s.gangDomains(g.Within[0], nil, running)) == maxGangDomains:
+		return fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
+	}
+	return "that has no room together"
+}
+
+func (s *sharedState) anyNodeHasLabel(key string) bool {
+	for _, n := range s.nodes {
+		if _, has := n.Labels[key]; has {
+			return true
+		}
+	}
+	return false
 }
 
 // gangDiagnosis explains why a gang is not placed. Its state is nil, so that a Queue retries the gang after any change.

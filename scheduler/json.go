@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -110,8 +111,13 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		})
 	}
 
+	resource, milli := cutAnnotatedShare(&k)
 	v.Requests, v.DaemonSet = k.EffectiveRequests(&l), k.OwningDaemonSet(&l)
-	if resource, milli := k.Spec.DeviceShare(&l); milli > 0 {
+	if milli == 0 {
+		resource, milli = k.Spec.DeviceShare(&l)
+	}
+
+	if milli > 0 {
 		v.Share = Share{Resource: resource, Milli: int32(min(milli, math.MaxInt32))}
 		if n, ok := k.Metadata.Annotations[annotationDevice]; ok && v.Node != "" {
 			device, err := strconv.ParseInt(n, 10, 32)
@@ -208,13 +214,39 @@ func encodeShare(k *kube.Pod, sh Share) {
 		Resources: kube.Resources{Requests: kube.Quantities{sh.Resource: fraction}},
 	})
 
+	k.Metadata.Annotations = map[string]string{}
 	if sh.Device > 0 {
-		k.Metadata.Annotations = map[string]string{annotationDevice: strconv.Itoa(int(sh.Device))}
+		k.Metadata.Annotations[annotationDevice] = strconv.Itoa(int(sh.Device))
+	}
+	if !strings.Contains(sh.Resource, "/") {
+		k.Metadata.Annotations[annotationShare] = sh.Resource
 	}
 }
 
-// annotationDevice holds Share.Device of a bound pod.
-const annotationDevice = "clusterparts/device"
+// cutAnnotatedShare removes the container that encodeShare has added together with annotationShare, and returns the
+// container's request. Any other pod stays as it is.
+func cutAnnotatedShare(k *kube.Pod) (resource string, milli int64) {
+	resource, containers := k.Metadata.Annotations[annotationShare], k.Spec.Containers
+	if resource == "" || len(containers) != 2 || containers[1].Name != "share" {
+		return "", 0
+	}
+
+	requests := containers[1].Resources.Requests
+	milli, err := ParseQuantity("cpu", strings.Trim(string(requests[resource]), `"`))
+	if err != nil || milli <= 0 || len(requests) > 1 {
+		return "", 0
+	}
+
+	k.Spec.Containers = containers[:1]
+	return resource, milli
+}
+
+const (
+	// annotationDevice holds Share.Device of a bound pod.
+	annotationDevice = "clusterparts/device"
+	// annotationShare holds a Share.Resource without a domain, such as "gpu", whose request would be rounded up.
+	annotationShare = "clusterparts/share"
+)
 
 // labelsOrNil returns m, or nil if it is empty.
 func labelsOrNil(m map[string]string) clusterparts.Labels {
@@ -238,5 +270,47 @@ func (b *Budget) UnmarshalJSON(data []byte) error {
 	}
 
 	*b = v
+	return nil
+}
+
+// MarshalJSON encodes a policy/v1 PodDisruptionBudget with its status. The times in disruptedPods are meaningless.
+func (b Budget) MarshalJSON() ([]byte, error) {
+	k := kube.Budget{
+		TypeMeta: manifest.TypeMeta{APIVersion: "policy/v1", Kind: "PodDisruptionBudget"},
+		Metadata: manifest.Meta{Namespace: b.Namespace, Name: b.Name},
+		Spec:     kube.BudgetSpec{Selector: b.Selector},
+		Status:   kube.BudgetStatus{DisruptionsAllowed: b.Allowed, DisruptedPods: map[string]time.Time{}},
+	}
+	for _, name := range b.Disrupted {
+		k.Status.DisruptedPods[name] = time.Time{}
+	}
+
+	return json.Marshal(k)
+}
+
+// objectionJSON has no embedded Refusal, whose text would stand for the whole value.
+type objectionJSON struct {
+	Refusal    Refusal
+	Need, Have int64
+}
+
+// MarshalJSON encodes an object with the three fields, or only the text of the Refusal if there are no amounts.
+func (o Objection) MarshalJSON() ([]byte, error) {
+	if o.Need == 0 && o.Have == 0 {
+		return json.Marshal(o.Refusal)
+	}
+	return json.Marshal(objectionJSON{o.Refusal, o.Need, o.Have})
+}
+
+// UnmarshalJSON is the inverse of MarshalJSON.
+func (o *Objection) UnmarshalJSON(data []byte) error {
+	var j objectionJSON
+	if json.Unmarshal(data, &j.Refusal) != nil {
+		if err := json.Unmarshal(data, &j); err != nil {
+			return err
+		}
+	}
+
+	*o = Objection{j.Refusal, j.Need, j.Have}
 	return nil
 }

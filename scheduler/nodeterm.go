@@ -1,6 +1,9 @@
 package scheduler
 
-import "github.com/clusterparts/clusterparts"
+import (
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
 
 // Validate returns nil, or an error that joins a [*clusterparts.FieldError] for each invalid field.
 func (t NodeTerm) Validate() error {
@@ -9,8 +12,8 @@ func (t NodeTerm) Validate() error {
 	return c.Err()
 }
 
-// Matches reports whether the term selects a node. An invalid term selects none.
+// Matches reports whether the term selects a node, with the default label of a [Node]. An invalid term selects none.
 func (t NodeTerm) Matches(name string, labels clusterparts.Labels) bool {
 	m, err := t.compileMatcher()
-	return err == nil && m.Matches(name, labels)
+	return err == nil && m.Matches(name, validation.DefaultHostname(name, labels))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/sorting"
+	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -175,6 +176,7 @@ func (s *State) SetNode(new Node) error {
 		return err
 	}
 
+	new.Labels = validation.DefaultHostname(new.Name, new.Labels)
 	if n := s.nodes[new.Name]; n == nil || !n.sameAttributes(&new) {
 		new = new.clone()
 		i := slices.IndexFunc(s.recentAllocatable[:], func(r Resources) bool { return maps.Equal(r, new.Allocatable) })
@@ -215,8 +217,9 @@ func (s *State) SetNamespace(new clusterparts.Namespace) error {
 		return err
 	}
 
-	labels := clusterparts.Labels{clusterparts.LabelNamespaceName: new.Name}
+	labels := clusterparts.Labels{}
 	maps.Copy(labels, new.Labels)
+	labels[clusterparts.LabelNamespaceName] = new.Name
 	if !maps.Equal(s.eng.NamespaceLabels(new.Name), labels) {
 		s.applyMutation(namespaceMutation(new.Name, labels))
 	}
@@ -307,10 +310,18 @@ func (s *State) Pod(ref PodRef) (Pod, bool) {
 func (s *State) Node(name string) (Node, bool) {
 	s.lockForRead()
 	defer s.mu.Unlock()
-	if n := s.nodes[name]; n != nil {
-		return n.clone(), true
+
+	if s.nodes[name] == nil {
+		return Node{}, false
 	}
-	return Node{}, false
+
+	// A name can be longer than a label's value may be, and the copy must be valid.
+	n := s.nodes[name].clone()
+	if manifest.LabelValue(n.Labels[clusterparts.LabelHostname]) != "" {
+		delete(n.Labels, clusterparts.LabelHostname)
+	}
+
+	return n, true
 }
 
 // Profiles returns the keys of Config.Profiles, sorted.

@@ -20,7 +20,8 @@ const ResourcePods = "pods"
 // DefaultSchedulerName is the name that an empty Pod.Profile stands for.
 const DefaultSchedulerName = "default-scheduler"
 
-// Node is a machine as the scheduler sees it.
+// Node is a machine as the scheduler sees it. A [State] gives a node without the label clusterparts.LabelHostname that
+// label, with the node's name, as a kubelet would. All other labels, such as the zone, are the caller's to set.
 type Node struct {
 	Name          string
 	Labels        clusterparts.Labels
@@ -91,7 +92,12 @@ type PodRef struct{ Namespace, Name string }
 func (r PodRef) String() string { return r.Namespace + "/" + r.Name }
 
 // MarshalText encodes namespace/name.
-func (r PodRef) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
+func (r PodRef) MarshalText() ([]byte, error) {
+	if strings.Contains(r.Namespace, "/") {
+		return nil, fmt.Errorf("pod %q: its namespace %q has a slash", r.Name, r.Namespace)
+	}
+	return []byte(r.String()), nil
+}
 
 // UnmarshalText decodes namespace/name.
 func (r *PodRef) UnmarshalText(text []byte) error {

@@ -56,7 +56,7 @@ const ReadWriteOncePod = "ReadWriteOncePod"
 const OncePod = ReadWriteOncePod
 
 // AttachLimit, followed by a CSI driver's name, is the node resource that limits the driver's attached volumes.
-const AttachLimit = engine.AttachLimitPrefix
+const AttachLimit = "attachable-volumes-csi-"
 
 // VolumeChoice is the binding chosen for a claim when its first pod is placed. The State assumes the binding as long as
 // a bound pod uses the claim, or until the claim itself names a volume.

@@ -52,7 +52,7 @@ func (e *Engine) runFilters(sp *Spec, c *equivalenceClass, n *Node) Refusal {
 	}
 
 	if r := e.violatedConstraint(&c.topologyState, n); r != nil {
-		return r.toRefusal()
+		return r.toRefusal(n)
 	}
 
 	return Refusal{}
@@ -232,7 +232,7 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 		r := &c.counts[i]
 		_, ok := r.checkDomain(&c.topologyState, n.domains[r.topology])
 		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(&c.topologyState, n) {
-			all = append(all, FilterFailure{Refusal: r.toRefusal()})
+			all = append(all, FilterFailure{Refusal: r.toRefusal(n)})
 		}
 	}
 

@@ -5,7 +5,7 @@ import "strings"
 // Refusal is the reason why a pod does not fit on a node. The zero value means that it fits.
 type Refusal struct{ Filter, Detail string }
 
-// The filter names. Package scheduler exports and documents them.
+// The filter names. Package scheduler repeats them, so that its documentation shows the values.
 const (
 	FilterCordon       = "cordon"
 	FilterTaint        = "taint"
@@ -30,8 +30,16 @@ const (
 // AttachLimitPrefix, followed by a CSI driver's name, is the node resource that limits the driver's attached volumes.
 const AttachLimitPrefix = "attachable-volumes-csi-"
 
+// lacksLabel precedes a topology key in a Detail if the node lacks that label, as in a selector.
+const lacksLabel = "!"
+
 // String returns a human-readable reason.
 func (r Refusal) String() string {
+	key, isMissing := strings.CutPrefix(r.Detail, lacksLabel)
+	if isMissing && (r.Filter == FilterSpread || r.Filter == FilterAffinity) {
+		return "without label " + key + ", which the pod's " + r.Filter + " needs"
+	}
+
 	switch r.Filter {
 	case FilterCordon:
 		return "cordoned"

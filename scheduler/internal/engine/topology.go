@@ -291,14 +291,19 @@ func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	return ok
 }
 
-func (r *domainCounts) toRefusal() Refusal {
+func (r *domainCounts) toRefusal(n *Node) Refusal {
+	detail := r.topologyKey
+	if n.domains[r.topology] < 0 {
+		detail = lacksLabel + detail
+	}
+
 	switch r.kind {
 	case hardSpread:
-		return Refusal{FilterSpread, r.topologyKey}
+		return Refusal{FilterSpread, detail}
 	case requiredAffinity:
-		return Refusal{FilterAffinity, r.topologyKey}
+		return Refusal{FilterAffinity, detail}
 	default:
-		return Refusal{FilterAntiAffinity, r.topologyKey}
+		return Refusal{FilterAntiAffinity, detail}
 	}
 }
 

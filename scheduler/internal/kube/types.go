@@ -202,9 +202,10 @@ func (s *PodSpec) ClaimNames(pod string, l *[]manifest.Fault) (names []string) {
 // SetClaims adds one volume for each claim.
 func (s *PodSpec) SetClaims(names []string) {
 	for i, name := range names {
+		claim, _ := json.Marshal(map[string]string{"claimName": name}) // plain fields
 		s.Volumes = append(s.Volumes, Volume{
 			"name":                  fmt.Appendf(nil, `"claim-%d"`, i),
-			"persistentVolumeClaim": fmt.Appendf(nil, `{"claimName":%q}`, name),
+			"persistentVolumeClaim": claim,
 		})
 	}
 }
