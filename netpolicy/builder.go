@@ -94,7 +94,7 @@ const namespaceNameLabel = "kubernetes.io/metadata.name"
 
 // putNamespace stores a namespace, or deletes it if known is false. It reports whether that changed anything.
 func (b *snapshotBuilder) putNamespace(ns string, labels clusterparts.Labels, known bool) bool {
-	if labels[namespaceNameLabel] == "" && known { // Kubernetes sets it on every namespace
+	if labels[namespaceNameLabel] != ns && known { // Kubernetes sets it on every namespace
 		labels = maps.Clone(labels)
 		if labels == nil {
 			labels = clusterparts.Labels{}

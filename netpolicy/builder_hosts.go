@@ -7,10 +7,12 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
 // putNode stores a node, and reports whether that changed anything.
 func (b *snapshotBuilder) putNode(n clusterparts.Node) bool {
+	n.Labels = validation.DefaultHostname(n.Name, n.Labels)
 	n.Addrs = slices.Clone(n.Addrs)
 	for i, a := range n.Addrs {
 		n.Addrs[i] = canonicalAddr(a)

@@ -2,7 +2,6 @@ package netpolicy
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -233,7 +232,8 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 	return p
 }
 
-// MarshalJSON writes the policy as Kubernetes does.
+// MarshalJSON writes the policy as Kubernetes does. If the policy is invalid and its JSON would be read as a valid
+// policy, MarshalJSON returns the error of Validate.
 func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 	j := clusterPolicyJSON{
 		TypeMeta: manifest.TypeMeta{APIVersion: clusterAPIVersion, Kind: kindClusterPolicy},
@@ -253,7 +253,7 @@ func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 		j.Spec.Egress = append(j.Spec.Egress, clusterEgressJSON(r.toJSON()))
 	}
 
-	return json.Marshal(j)
+	return marshalPolicy(j, p.Validate(), new(ClusterPolicy))
 }
 
 func (r *ClusterRule) toJSON() clusterRuleJSON {

@@ -84,6 +84,16 @@ func checkListType(data []byte) []manifest.Fault {
 	return nil
 }
 
+// marshalPolicy encodes the manifest of a policy whose Validate has returned invalid. A manifest cannot express some
+// faults, such as a missing selector, and the defaults that take their place allow more. reader finds those cases.
+func marshalPolicy(document any, invalid error, reader json.Unmarshaler) ([]byte, error) {
+	data, err := json.Marshal(document)
+	if err == nil && invalid != nil && reader.UnmarshalJSON(data) == nil {
+		return nil, invalid
+	}
+	return data, err
+}
+
 func unmarshalPolicy[T any](
 	to *T, data []byte, apiVersion, kind string, decode func([]byte, manifest.TypeMeta, string, bool) (T, error),
 ) error {

@@ -2,7 +2,6 @@ package netpolicy
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 
 	"github.com/clusterparts/clusterparts"
@@ -197,7 +196,8 @@ func (f *validator) decodePolicyPort(path string, j portJSON) Port {
 	return p
 }
 
-// MarshalJSON writes the policy as Kubernetes does.
+// MarshalJSON writes the policy as Kubernetes does. If the policy is invalid and its JSON would be read as a valid
+// policy, MarshalJSON returns the error of Validate.
 func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 	ports := func(ps []Port) []portJSON {
 		var js []portJSON
@@ -254,5 +254,6 @@ func (p NetworkPolicy) MarshalJSON() ([]byte, error) {
 		j.Spec.Egress = append(j.Spec.Egress, egressJSON{ports(r.Ports), peers(r.Peers)})
 	}
 
-	return json.Marshal(j)
+	p.Namespace = cmp.Or(p.Namespace, "default") // a manifest may leave its namespace to whoever applies it
+	return marshalPolicy(j, p.Validate(), new(NetworkPolicy))
 }

@@ -13,6 +13,9 @@ import (
 // matches the pod, not even an empty selector. If several pods claim an address, a pod that is not terminating wins,
 // and then the first by key.
 //
+// As in Kubernetes, a namespace has its name in the label clusterparts.LabelNamespaceName. A node without the label
+// clusterparts.LabelHostname has its name there.
+//
 // Names only have to be non-empty and free of slashes. This rule is laxer than Validate in the root package, because a
 // rejected pod would run without any policy.
 type World struct {

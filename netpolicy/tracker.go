@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,7 +20,7 @@ import (
 // TrackerConfig is the configuration of a Tracker. The zero value works.
 type TrackerConfig struct {
 	// Logger receives a line for each object that is rejected or has Unread fields, and another if the reason changes.
-	// Default: none.
+	// After the first Sync, it also gets a line for each namespace that has pods and is not set. Default: none.
 	Logger *slog.Logger
 }
 
@@ -31,6 +32,7 @@ type TrackerStats struct {
 	Classes                           int    // distinct sets of policies that apply to a pod in one direction and tier
 	Refused                           uint64 // values rejected since NewTracker
 	Unread                            int    // pods and nodes that count without their Unread fields
+	WithoutNamespace                  int    // pods whose namespace is not set; see Tracker.SetNamespace
 }
 
 // Tracker maintains Policies incrementally as objects change. Changing a pod recomputes that pod, changing a policy
@@ -51,6 +53,7 @@ type Tracker struct {
 	names      domainCache
 	rejections *validation.Rejections
 	unread     *validation.Rejections
+	unset      *validation.Rejections // the namespaces that have pods and are not set
 	rev        uint64
 	synced     bool
 	cached     *Policies     // nil after a change
@@ -69,10 +72,13 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 		rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
 		deferred:   &deferredPods{byNamespace: map[string]map[string]*deferredPod{}},
 		unread:     validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object"),
+		unset:      validation.NewRejections(log, "netpolicy: policies miss the pods of a namespace that is not set"),
 	}, nil
 }
 
-// SetNamespace adds or updates a namespace. No namespaceSelector matches the pods of a namespace that is not set.
+// SetNamespace adds or updates a namespace. No namespaceSelector matches the pods of a namespace that is not set, so no
+// ClusterPolicy applies to these pods, not even one that denies everything. The tracker logs such a namespace, and
+// counts its pods in TrackerStats.WithoutNamespace.
 func (t *Tracker) SetNamespace(n clusterparts.Namespace) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -82,12 +88,15 @@ func (t *Tracker) SetNamespace(n clusterparts.Namespace) error {
 	if builderOf(t).putNamespace(n.Name, n.Labels, true) {
 		t.invalidatePolicies()
 	}
+
+	t.logIfUnset(n.Name)
 	return nil
 }
 
 // DeleteNamespace removes a namespace; its pods and policies stay until they are deleted.
 func (t *Tracker) DeleteNamespace(key string) error {
 	return t.deleteObject("Namespace "+key, func() bool {
+		defer t.logIfUnset(key)
 		return builderOf(t).putNamespace(key, nil, false)
 	})
 }
@@ -136,12 +145,16 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 		t.invalidatePolicies()
 	}
 
+	t.logIfUnset(p.Namespace)
 	return nil
 }
 
 // DeletePod removes a pod.
 func (t *Tracker) DeletePod(key string) error {
 	return t.deleteObject("Pod "+key, func() bool {
+		namespace, _, _ := strings.Cut(key, "/")
+		defer t.logIfUnset(namespace)
+
 		if t.deferred != nil {
 			t.deferred.dropKey(key)
 		}
@@ -245,10 +258,15 @@ func (t *Tracker) Sync(rev uint64) error {
 		t.synced, t.rev = true, max(t.rev, rev)
 		t.invalidatePolicies()
 	}
+
 	if isFirst {
 		t.noteRestrictions()
+		for namespace := range t.namespacesInUse() {
+			t.logIfUnset(namespace)
+		}
 	}
 	t.mu.Unlock()
+
 	t.reached.Set(rev)
 	return nil
 }
@@ -350,6 +368,11 @@ func (t *Tracker) Stats() TrackerStats {
 	if d := t.deferred; d != nil { // without policies all addresses are alike
 		c.Pods, c.Identities = c.Pods+d.count, max(c.Identities, min(d.addressed, 1))
 	}
+
+	for namespace := range t.namespacesInUse() {
+		c.WithoutNamespace += t.countPodsIfUnset(namespace)
+	}
+
 	c.Refused, c.Unread = t.rejections.Total(), t.unread.Len()
 	return c
 }
