@@ -83,6 +83,7 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 			"can be SharedAddress only with InMemory, since the nodes have no real addresses")
 	}
 
+	errs.MakeAbsolute("Dir", &cfg.Dir)
 	if err := errs.Err(); err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // TunnelLink is the name of the link of a [Tunnel].
-const TunnelLink = podnet.CarrierLink
+const TunnelLink = "cpnode-tun"
 
 // Tunnel lets an addon, such as cluster/wireguard, carry all packets between the pods of different nodes. A Tunnel
 // needs [Namespaces], and excludes PodNetwork.VXLAN, Parts.WatchOnly and a second Tunnel.

@@ -64,8 +64,13 @@ func Addon(schedule Schedule) cluster.Addon {
 			return cluster.Attachment{}, err
 		}
 
+		dir, err := filepath.Abs(cmp.Or(schedule.Dir, filepath.Join(node.Config().Dir, "backups")))
+		if err != nil {
+			return cluster.Attachment{}, fmt.Errorf("backup: resolving Schedule.Dir %s: %w", schedule.Dir, err)
+		}
+
 		s := &saver{node: node, Schedule: Schedule{
-			Dir:   cmp.Or(schedule.Dir, filepath.Join(node.Config().Dir, "backups")),
+			Dir:   dir,
 			Every: cmp.Or(schedule.Every, 12*time.Hour),
 			Keep:  cmp.Or(schedule.Keep, 5),
 		}}

@@ -141,3 +141,24 @@ func (c Config) Validate() error {
 // the pods nothing. They are joined *clusterparts.FieldError values. CheckMachine changes nothing, and needs no [Main].
 // The default of Cgroup is that of the calling process.
 func (c Config) CheckMachine() error { return checkMachine(c) }
+
+func (c *Config) makePathsAbsolute() error {
+	errs := validation.FieldErrors{Object: "container.Config"}
+	errs.MakeAbsolute("Dir", &c.Dir)
+	errs.MakeAbsolute("SeccompDir", &c.SeccompDir)
+
+	resolveProgram := func(field, program string) string {
+		if strings.Contains(program, "/") { // a bare name is searched in PATH
+			errs.MakeAbsolute(field, &program)
+		}
+		return program
+	}
+
+	c.Program = resolveProgram("Program", c.Program)
+	c.RuntimeClasses = maps.Clone(c.RuntimeClasses)
+	for class, program := range c.RuntimeClasses {
+		c.RuntimeClasses[class] = resolveProgram("RuntimeClasses["+class+"]", program)
+	}
+
+	return errs.Err()
+}

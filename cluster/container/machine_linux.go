@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -70,7 +69,6 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 		return nil, nil, err
 	}
 
-	cfg.RuntimeClasses = maps.Clone(cfg.RuntimeClasses)
 	cfg.UnsafeSysctls = slices.Clone(cfg.UnsafeSysctls)
 	m := &linuxMachine{
 		cfg:    cfg,

@@ -93,6 +93,10 @@ func Open(cfg Config) (*Runtime, error) {
 		return nil, err
 	}
 
+	if err := cfg.makePathsAbsolute(); err != nil {
+		return nil, err
+	}
+
 	if obstacle := afterMain.Load(); obstacle == nil {
 		return nil, ErrNoMain
 	} else if *obstacle != nil {

@@ -11,6 +11,7 @@ import (
 	"net"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -96,13 +97,30 @@ func (c *Config) defaultAndValidate() error {
 	if c.Timeout < time.Second || c.Timeout > time.Hour {
 		errs.Addf("Timeout", "is %v; must be 1s to 1h", c.Timeout)
 	}
-	if c.Dial == nil {
+
+	if c.Dial == nil { // to another Dial, a socket's name need not be a path
+		for i := range c.Drivers {
+			resolveSocket(&errs, fmt.Sprintf("Drivers[%d].Socket", i), &c.Drivers[i].Socket)
+			resolveSocket(&errs, fmt.Sprintf("Drivers[%d].ControllerSocket", i), &c.Drivers[i].ControllerSocket)
+		}
+
 		c.Dial = func(ctx context.Context, socket string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		}
 	}
 
 	return errs.Err()
+}
+
+// resolveSocket makes the path of a socket absolute, unless the socket is abstract or could then not be dialed.
+func resolveSocket(errs *validation.FieldErrors, field string, socket *string) {
+	const maxSocketPath = 103 // bytes, on macOS; Linux has a few more
+
+	absolute := *socket
+	errs.MakeAbsolute(field, &absolute)
+	if !strings.HasPrefix(*socket, "@") && len(absolute) <= maxSocketPath {
+		*socket = absolute
+	}
 }
 
 func isDriverName(name string) bool {

@@ -105,6 +105,10 @@ func (c *Config) defaultAndValidate() error {
 	if c.Provider == nil {
 		errs.Add("Provider", "is required")
 	}
+	if p, ok := c.Provider.(Processes); ok {
+		c.Provider = p.withAbsolutePaths(&errs)
+	}
+
 	if len(c.Groups) == 0 {
 		errs.Add("Groups", "is required")
 	}

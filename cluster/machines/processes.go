@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -50,6 +51,16 @@ func (p Processes) validate(names ...string) error {
 	}
 
 	return errs.Err()
+}
+
+// withAbsolutePaths is for the addon, which would take all machines for gone if the working directory changed.
+func (p Processes) withAbsolutePaths(errs *validation.FieldErrors) Processes {
+	errs.MakeAbsolute("Provider.Dir", &p.Dir)
+	if len(p.Command) > 0 && filepath.Base(p.Command[0]) != p.Command[0] { // a bare name is searched in PATH
+		p.Command = slices.Clone(p.Command)
+		errs.MakeAbsolute("Provider.Command[0]", &p.Command[0])
+	}
+	return p
 }
 
 // List returns the machines whose process runs.

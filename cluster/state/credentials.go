@@ -31,12 +31,12 @@ type Role string
 const (
 	// ServerRole is for a node with a replica of the store. A server gets the key of the CA, and is trusted with
 	// everything.
-	ServerRole Role = Role(trust.Server)
+	ServerRole Role = "server"
 	// WorkerRole is for a node without a replica. A worker reads and writes only its share of the store.
-	WorkerRole Role = Role(trust.Worker)
+	WorkerRole Role = "worker"
 	// ClientRole is for remote.OpenWithToken. A client may do everything, unless the servers have
 	// raftstore.Permissions.
-	ClientRole Role = Role(trust.Client)
+	ClientRole Role = "client"
 )
 
 // The reasons why a token, or the key that a node has joined with, is refused.

@@ -123,6 +123,8 @@ func (p *PodNetwork) completeRouting(errs *validation.FieldErrors) {
 		errs.Addf("Mode", "is %s; Masquerade, VXLAN, MTU and NetNS need Namespaces", p.Mode)
 	}
 
+	errs.MakeAbsolute("NetNS", &p.NetNS)
+
 	if v := &p.VXLAN; v.Mode == VXLANCrossSubnet || v.Mode == VXLANAlways {
 		v.Port = cmp.Or(v.Port, 4789)
 	} else if *v != (VXLAN{}) {

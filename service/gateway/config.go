@@ -180,6 +180,8 @@ func checkConfig(cfg *Config) (Limits, error) {
 	}
 
 	checkHeaderSpellings(faults, cfg.HeaderSpellings)
+	faults.MakeAbsolute("TempDir", &cfg.TempDir)
+
 	l := cfg.Limits
 	defaultLimit(faults, "Connections", &l.Connections, 20_000)
 	defaultLimit(faults, "Requests", &l.Requests, 2*min(max(l.Connections, 1), 1<<29))

@@ -72,6 +72,8 @@ func (c Config) check() (Config, error) {
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
 	}
+	errs.MakeAbsolute("Dir", &c.Dir)
+
 	if c.MaxBlobBytes < 0 || c.MaxBlobBytes > 1<<50 {
 		errs.Add("MaxBlobBytes", "must be 0 to 2^50")
 	}

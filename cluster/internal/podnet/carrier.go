@@ -3,6 +3,7 @@ package podnet
 import "net/netip"
 
 // CarrierLink is the link of a Carrier.
+// cluster.TunnelLink repeats the value.
 const CarrierLink = "cpnode-tun"
 
 // Carrier is the tunnel of an addon. cluster.Tunnel describes its fields.
