@@ -9,7 +9,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // reconcileClaims makes the store and the node's directories of claims and volumes agree, before the node first joins.
@@ -22,7 +21,7 @@ func (w *wiring) reconcileClaims(ctx context.Context, store volume.Ledger) error
 
 // markProvisioned does nothing if the row has changed, since the volumes then look at it again.
 func (w *wiring) markProvisioned(ctx context.Context, key string, rev uint64) error {
-	claims := table.NewOn[workload.Claim](w.KV, schema.Claims) // without Admit
+	claims := schema.Unchecked[workload.Claim](w.KV, schema.Claims) // without Admit
 	unchanged := raftstore.If(raftstore.Cond{Key: schema.Claims + key, Number: rev})
 	mark := func(c *workload.Claim) error {
 		c.Status.Provisioned = true

@@ -39,7 +39,7 @@ type Attributes struct {
 	// Addrs are further addresses of the machine. If both Addrs and Config.Network are nil, Open adds the address of
 	// the other IP family from the network interface that has Member.Addr, and keeps it current until Set changes
 	// Addrs.
-	Addrs []netip.Addr `json:"addrs,omitempty"`
+	Addrs []netip.Addr `json:"addrs,omitzero"`
 }
 
 // Clone returns a copy that shares nothing with a.

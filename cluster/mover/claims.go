@@ -10,13 +10,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/mover/internal/filetree"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // claimRows and volumeRows have no Admit, which would keep the status and the node. They serve only transactions.
 var (
-	claimRows  = table.NewOn[workload.Claim](nil, schema.Claims)
-	volumeRows = table.NewOn[workload.PersistentVolume](nil, schema.Volumes)
+	claimRows  = schema.Unchecked[workload.Claim](nil, schema.Claims)
+	volumeRows = schema.Unchecked[workload.PersistentVolume](nil, schema.Volumes)
 )
 
 // part is a claim of a transfer.

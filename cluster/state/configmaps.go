@@ -90,7 +90,7 @@ func admitConfigMap(_ *raftstore.Tx, key string, old, c *ConfigMap) error {
 		return errImmutable("ConfigMap", key)
 	}
 
-	return c.Validate()
+	return nil
 }
 
 func errImmutable(kind, key string) error {

@@ -68,13 +68,13 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("v1", "Service", namespaced, f.deriveServices(&t.Services)),
 		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced,
 			deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
-				admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) {
+				admitNamed("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) {
 					return &s.Namespace, &s.Name
 				}))),
 		f.newKind("v1", "Endpoints", namespaced, t.mirrorEndpoints(f)),
 		f.newKind("v1", "Namespace", global,
 			deriveInto(f, &t.Namespaces, "namespaces/", decodeKnown[clusterparts.Namespace],
-				admitValid("Namespace", func(n *clusterparts.Namespace) (*string, *string) { return nil, &n.Name }))),
+				admitNamed("Namespace", func(n *clusterparts.Namespace) (*string, *string) { return nil, &n.Name }))),
 
 		// A policy without one of its fields could allow what its author forbids.
 		f.newKind("networking.k8s.io/v1", "NetworkPolicy", namespaced,

@@ -92,10 +92,10 @@ func NewTables(cfg Config) Tables {
 		Nodes:       newTable(f, schema.Nodes, admitNode),
 		Credentials: &Credentials{store, keyring.FromSeed(cfg.SecretKey)},
 
-		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) {
+		Quotas: newTable(f, workload.Prefix+"quotas/", admitNamed("Quota", func(q *scheduler.Quota) (*string, *string) {
 			return &q.Namespace, &q.Name
 		})),
-		Gangs: newTable(f, workload.Prefix+"gangs/", admitValid("Gang", func(g *scheduler.Gang) (*string, *string) {
+		Gangs: newTable(f, workload.Prefix+"gangs/", admitNamed("Gang", func(g *scheduler.Gang) (*string, *string) {
 			return &g.Namespace, &g.Name
 		})),
 	}
@@ -126,8 +126,8 @@ func newTable[T any](
 	return t
 }
 
-// admitValid returns an Admit that fills in the names of a value and validates it.
-func admitValid[T interface{ Validate() error }](
+// admitNamed returns an Admit that fills in the names of a value from its key. The table then validates the value.
+func admitNamed[T any](
 	kind string, names func(*T) (namespace, name *string),
 ) func(*raftstore.Tx, string, *T, *T) error {
 	return func(_ *raftstore.Tx, key string, _, v *T) error {
@@ -135,18 +135,15 @@ func admitValid[T interface{ Validate() error }](
 			return nil
 		}
 		namespace, name := names(v)
-		if err := validation.NameFromKey(kind, key, namespace, name); err != nil {
-			return err
-		}
-		return (*v).Validate()
+		return validation.NameFromKey(kind, key, namespace, name)
 	}
 }
 
-// admitPolicy is admitValid in a cluster that can enforce policies.
-func admitPolicy[T interface{ Validate() error }](
+// admitPolicy is admitNamed in a cluster that can enforce policies.
+func admitPolicy[T any](
 	f tableFactory, kind string, names func(*T) (namespace, name *string),
 ) func(*raftstore.Tx, string, *T, *T) error {
-	admit := admitValid(kind, names)
+	admit := admitNamed(kind, names)
 	return func(tx *raftstore.Tx, key string, old, v *T) error {
 		if v != nil {
 			if err := f.checkEnforceable(tx, key); err != nil {

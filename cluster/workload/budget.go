@@ -59,10 +59,7 @@ func admitBudget(_ *raftstore.Tx, key string, _, b *Budget) error {
 	if b == nil {
 		return nil
 	}
-	if err := validation.NameFromKey("Budget", key, &b.Namespace, &b.Name); err != nil {
-		return err
-	}
-	return b.Validate()
+	return validation.NameFromKey("Budget", key, &b.Namespace, &b.Name)
 }
 
 // budgetLedger counts the healthy pods of each budget. It knows nothing of writes that are under way: see

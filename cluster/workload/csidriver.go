@@ -91,10 +91,7 @@ func CSIDrivers(store table.Store) *table.Table[CSIDriver] {
 		if d == nil {
 			return nil
 		}
-		if err := validation.NameFromKey("CSIDriver", key, nil, &d.Name); err != nil {
-			return err
-		}
-		return d.Validate()
+		return validation.NameFromKey("CSIDriver", key, nil, &d.Name)
 	}
 
 	return t

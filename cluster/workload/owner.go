@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -136,7 +137,7 @@ func (o Owner[T]) TableOn(store table.Store) *Table[T] {
 		Table: rows,
 		owned: &ownedRows{
 			store: store, prefix: o.Prefix, decode: o.decodeRow, rollBackRow: rollBack,
-			pods: table.NewOn[Pod](store, podPrefix),
+			pods: schema.Unchecked[Pod](store, podPrefix),
 		},
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 const digits = "0123456789"
@@ -180,7 +180,7 @@ func (c *ownerController) mayOwnClaimsOf(m *managedSet, podKey string) bool {
 // whether that was all of them.
 func disownClaimsTx(tx *raftstore.Tx, prefix, key string) (all bool, err error) {
 	// the transaction has the store
-	claims := table.NewOn[Claim](nil, claimPrefix)
+	claims := schema.Unchecked[Claim](nil, claimPrefix)
 	done := 0
 	for kv := range tx.Range(raftstore.Range{Prefix: claimPrefix + path.Dir(splitSetKey(key)) + "/"}) {
 		var c Claim

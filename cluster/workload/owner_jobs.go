@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -160,7 +161,7 @@ func (c *ownerController) writeJobsTx(tx *raftstore.Tx, m *managedSet, changes *
 	}
 
 	for _, name := range changes.ReleaseJobs {
-		err := table.New[Set](c.Store, setPrefix).UpdateTx(tx, namespace+name, func(job *Set) error {
+		err := schema.Unchecked[Set](c.Store, setPrefix).UpdateTx(tx, namespace+name, func(job *Set) error {
 			job.Owner, job.OwnerCreated = "", 0
 			return nil
 		})

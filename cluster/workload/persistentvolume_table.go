@@ -36,9 +36,9 @@ type PersistentVolumes struct {
 }
 
 func newPersistentVolumes(store table.Store, log *slog.Logger) *PersistentVolumes {
-	checked := table.NewOn[PersistentVolume](store, volumePrefix)
+	checked := schema.Unchecked[PersistentVolume](store, volumePrefix)
 	checked.Admit, checked.Logger = admitVolume, log
-	return &PersistentVolumes{store, checked, table.NewOn[PersistentVolume](store, volumePrefix)}
+	return &PersistentVolumes{store, checked, schema.Unchecked[PersistentVolume](store, volumePrefix)}
 }
 
 // checkedVolumes returns the table with Admit.

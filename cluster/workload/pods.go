@@ -38,9 +38,9 @@ type Pods struct {
 
 func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
 	t := &Pods{
-		Table:  table.NewOn[Pod](store, podPrefix),
+		Table:  schema.Unchecked[Pod](store, podPrefix),
 		store:  store,
-		raw:    table.NewOn[Pod](store, podPrefix),
+		raw:    schema.Unchecked[Pod](store, podPrefix),
 		claims: claims,
 		decode: new(NewPodDecoder()),
 	}

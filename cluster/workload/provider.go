@@ -9,8 +9,8 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -152,7 +152,7 @@ func (b *binder) watchLocalPathRoles(ctx context.Context, due func(string)) erro
 
 // noteProvidersOfClasses keeps StorageClass.Status true.
 func (b *binder) noteProvidersOfClasses(ctx context.Context) (err error) {
-	rows := table.New[StorageClass](b.Store, classPrefix) // without Admit, which keeps the status
+	rows := schema.Unchecked[StorageClass](b.Store, classPrefix) // without Admit, which keeps the status
 	for _, row := range b.classes.All() {
 		c := row.Value
 		if c.Provisioner != localPathProvisioner && b.providerOfClass(c) == c.Status.Provider {

@@ -186,5 +186,5 @@ func admitRoute(_ *raftstore.Tx, key string, old, r *Route) error {
 	before, _ := json.Marshal(old) // as JSON, an empty list equals none
 	after, _ := json.Marshal(r)
 	schema.AdvanceGeneration(&r.Created, &r.Generation, !bytes.Equal(before, after))
-	return r.Validate()
+	return nil
 }

@@ -160,5 +160,5 @@ func admitStorageClass(tx *raftstore.Tx, key string, old, c *StorageClass) error
 		c.Status = old.Status
 	}
 
-	return c.Validate()
+	return nil
 }

@@ -61,9 +61,9 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 	}
 
 	claims := &Claims{
-		Table: table.NewOn[Claim](store, claimPrefix),
+		Table: schema.Unchecked[Claim](store, claimPrefix),
 		store: store,
-		raw:   table.NewOn[Claim](store, claimPrefix),
+		raw:   schema.Unchecked[Claim](store, claimPrefix),
 	}
 
 	claims.volumes = newPersistentVolumes(store, log)
@@ -78,6 +78,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 		Routes:            table.NewOn[Route](store, routePrefix),
 	}
 
+	t.Sets.SkipValidation = true // Admit validates a set together with its key
 	admitSet := t.Sets.Admit
 	t.Sets.Admit = func(tx *raftstore.Tx, key string, old, s *Set) error {
 		keepWrittenTemplate(old, s)

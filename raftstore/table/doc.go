@@ -34,4 +34,22 @@
 // A value that cannot be decoded, perhaps from a newer program, affects only its own row. Get returns a [DecodeError].
 // All, Watch and Cache skip the row or retain its last decodable value, and count it in Stats. A table refuses to write
 // such a value ([ErrUndecodable]), and Update keeps the JSON members that its type does not know.
+//
+// # Validation
+//
+// If T or *T has a method Validate() error, each write calls the method after Admit, and returns its error. Reads do
+// not validate, so an invalid row that is already stored can be read, corrected or deleted. An Update that changes such
+// a row must make it valid, unless the table has [Table.SkipValidation].
+//
+// A value of one of the parts comes back with its meaning, also from within a type of your own, or else the write
+// fails. So a table refuses these values, at any depth:
+//
+//   - an invalid service, pod, node, policy or other object whose JSON is a manifest of Kubernetes;
+//   - in a value of a part, text that is not UTF-8, a function, a handler, an error or a private key;
+//   - a clusterparts.Service with Slices, and a clusterparts.Selector that JSON would not reach through a pointer.
+//
+// With Codec.Encode only the first rule applies. An object with a manifest comes back with Kubernetes' defaults filled
+// in, and without its list Unread. What ties a result to its maker is not stored: a scheduler.Plan from a table cannot
+// be committed, and a netpolicy.Decision does not name its rules. A Status of service/gateway/kube is stored without
+// the name of its object, so put it under its Key.
 package table

@@ -52,7 +52,7 @@ type Codec[T any] struct {
 }
 
 // ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps
-// the decoder's error. A table whose Codec has only Encode is not checked.
+// the error of validation, or else of the decoder. A table whose Codec has only Encode is not checked.
 var ErrUndecodable = errors.New("table: the value would not decode")
 
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
@@ -86,6 +86,9 @@ type Table[T any] struct {
 	// majority, so a node that restarts during an outage serves its own rows, but they may start without the latest
 	// writes. Get and All take that option for each call. Default: they start with all acknowledged writes.
 	Local bool
+	// SkipValidation lets writes store the values that validation refuses: see the package's documentation. It is for a
+	// controller that must write the status of rows that were stored under laxer rules. Default: writes are validated.
+	SkipValidation bool
 
 	core tableCore
 }
@@ -152,8 +155,8 @@ func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.Wr
 //go:noinline
 func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error { return t.core.deleteTx(tx, key) }
 
-// Put creates or replaces a row. With raftstore.IfAbsent, Put only creates. Errors: ErrUndecodable, and the errors of
-// the store.
+// Put creates or replaces a row. With raftstore.IfAbsent, Put only creates. Errors: the error of the value's Validate
+// method, a *clusterparts.FieldError, ErrUndecodable, and the errors of the store.
 //
 //go:noinline
 func (t *Table[T]) Put(

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"reflect"
 	"strings"
 	"sync"
 
@@ -65,7 +66,25 @@ func (t *tableCore) checkRowKey(key string) error {
 	return t.err
 }
 
+// encodeValue returns the bytes to store, or why v is refused.
 func (t *tableCore) encodeValue(key string, v any) ([]byte, error) {
+	invalid := t.validateValue(key, v)
+	if invalid == nil {
+		return t.encodeDecodable(key, v)
+	}
+
+	// The decoders of the parts validate too, so callers know many invalid values by ErrUndecodable.
+	if !t.values.settings().encodes {
+		err := retry.CatchPanic(func() (err error) { _, err = t.encodeDecodable(key, v); return err })
+		if errors.Is(err, ErrUndecodable) {
+			return nil, undecodableError{invalid}
+		}
+	}
+
+	return nil, invalid
+}
+
+func (t *tableCore) encodeDecodable(key string, v any) ([]byte, error) {
 	b, err := t.values.encode(v)
 	if err != nil {
 		return nil, fmt.Errorf("table: encoding %q: %w", t.prefix+key, err)
@@ -264,11 +283,19 @@ func (t *tableCore) modifyValue(kv raftstore.KV, f func(any) error) ([]byte, err
 	}
 
 	updated, err := t.encodeValue(row.Key, row.Value)
+	if err != nil && t.decodesTo(kv.Value, row.Value) {
+		return kv.Value, nil // a stored row that is invalid may stay as it is
+	}
 	if err != nil || known == nil {
 		return updated, err
 	}
 
 	return t.keepUnknownMembers(kv.Value, known, updated)
+}
+
+func (t *tableCore) decodesTo(b []byte, v any) bool {
+	stored, err := t.decodeValue(bytes.Clone(b))
+	return err == nil && reflect.DeepEqual(stored, v)
 }
 
 func (t *tableCore) delete(ctx context.Context, key string, opts []raftstore.WriteOption) (raftstore.Revision, error) {

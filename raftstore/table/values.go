@@ -33,18 +33,19 @@ type settings struct {
 	logger                   *slog.Logger
 	encodes, decodes, admits bool // Codec.Encode, Codec.Decode and Admit are set
 	local                    bool
+	skipsValidation          bool
 }
 
 // valuesOf has the methods that a Table must not have, or each importer would compile them.
 type valuesOf[T any] Table[T]
 
 func (t *valuesOf[T]) settings() settings {
-	return settings{t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil, t.Local}
+	return settings{t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil, t.Local, t.SkipValidation}
 }
 
 func (t *valuesOf[T]) encode(v any) ([]byte, error) {
 	if t.Codec.Encode == nil {
-		return json.Marshal(*v.(*T)) // through the pointer, the methods of *T would change the stored form
+		return json.Marshal(jsonOperand(v))
 	}
 	return t.Codec.Encode(*v.(*T))
 }

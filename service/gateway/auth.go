@@ -40,7 +40,8 @@ type Auth struct {
 
 	// Authorize makes the final decision, for example by asking another service. Authorize gets the request without its
 	// body, and must not change the request. An error gives 503. Authorize is called concurrently.
-	Authorize func(r *http.Request, who Identity) (Decision, error)
+	// An Auth with Authorize cannot be encoded as JSON.
+	Authorize func(r *http.Request, who Identity) (Decision, error) `json:",omitzero"`
 }
 
 // Identity describes the sender of a request.

@@ -28,11 +28,11 @@ type Ledger struct {
 
 // claimRows and volumeRows have no Admit.
 func (l Ledger) claimRows() *table.Table[workload.Claim] {
-	return table.New[workload.Claim](l.Store, schema.Claims)
+	return schema.Unchecked[workload.Claim](l.Store, schema.Claims)
 }
 
 func (l Ledger) volumeRows() *table.Table[workload.PersistentVolume] {
-	return table.New[workload.PersistentVolume](l.Store, schema.Volumes)
+	return schema.Unchecked[workload.PersistentVolume](l.Store, schema.Volumes)
 }
 
 // isRowFromBackupTx reports whether the node has yet to join since a restore. In an earlier version's row only the

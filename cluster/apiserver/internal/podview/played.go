@@ -9,13 +9,12 @@ import (
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // BelieveClients makes the sets go by the statuses that clients write to their pods. It is for a cluster without nodes,
 // where a test plays the kubelet. Call it before the view is used.
 func (p *Pods) BelieveClients(store *raftstore.Store) {
-	p.view.played = table.NewOn[workload.Pod](store, keys.Pods)
+	p.view.played = keys.Unchecked[workload.Pod](store, keys.Pods)
 }
 
 // putPlayedStatus reports a client's status to the row, as a node would, and writes the side row.
