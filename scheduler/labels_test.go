@@ -12,7 +12,8 @@ import (
 // planOnBareNodes plans three copies of a pod on three nodes without labels. Two names are too long for a label.
 func planOnBareNodes(t *testing.T, p Pod) Plan {
 	st, err := New(Config{})
-	err = errors.Join(err, st.SetGang(Gang{Namespace: "a", Name: "g", Min: 3, Within: []string{"rack"}, Required: true}))
+	gang := Gang{Namespace: "a", Name: "g", Min: 3, Within: []string{"rack"}, Required: true}
+	err = errors.Join(err, st.SetGang(gang))
 
 	for _, name := range []string{"n", strings.Repeat("n.", 40) + "1", strings.Repeat("n.", 40) + "2"} {
 		p.Namespace, p.Name = "a", name
@@ -47,9 +48,9 @@ func TestNodesGetTheirHostnameLabel(t *testing.T) {
 func TestMissingTopologyLabelsAreNamed(t *testing.T) {
 	all := mustParseSelector(t, "!other")
 	for want, p := range map[string]Pod{
-		"without label rack, which the pod's spread needs":   {Spread: []Spread{{MaxSkew: 1, TopologyKey: "rack"}}},
-		"without label rack, which the pod's affinity needs": {PodAffinity: []PodTerm{{Selector: all, TopologyKey: "rack"}}},
-		"of a gang that needs nodes with the label rack":     {Gang: "g"},
+		"without label rack for the pod's spread":        {Spread: []Spread{{MaxSkew: 1, TopologyKey: "rack"}}},
+		"without label rack for the pod's affinity":      {PodAffinity: []PodTerm{{Selector: all, TopologyKey: "rack"}}},
+		"of a gang that needs nodes with the label rack": {Gang: "g"},
 	} {
 		if got := planOnBareNodes(t, p).Unplaced[ParseRef("a/n")].String(); got != "0/3 nodes: 3 "+want {
 			t.Errorf("got %q, want %q", got, want)

@@ -262,7 +262,10 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 		if c.Selector.Matches(p.Labels) {
 			n++
 		}
-		if !has || n > int(c.MaxSkew) {
+		if !has {
+			return "without label " + c.TopologyKey + " for the pod's spread"
+		}
+		if n > int(c.MaxSkew) {
 			return "too many in one " + c.TopologyKey
 		}
 	}
@@ -285,7 +288,11 @@ func (w *oracle) interPodRefusal(p Pod, node string, plus []Placement) string {
 	}
 
 	for _, t := range p.PodAffinity {
-		if n, has := w.countInDomain(node, t.TopologyKey, plus, all); !has || n == 0 && (anywhere > 0 || !all(p)) {
+		n, has := w.countInDomain(node, t.TopologyKey, plus, all)
+		if !has {
+			return "without label " + t.TopologyKey + " for the pod's affinity"
+		}
+		if n == 0 && (anywhere > 0 || !all(p)) {
 			return "no pod to be near to by " + t.TopologyKey
 		}
 	}

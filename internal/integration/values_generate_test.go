@@ -94,8 +94,8 @@ var leaves = groupByType(
 
 var (
 	texts = []string{
-		"", "a", "b", "cpu", "memory", "a.example", "a.example/gpu", "1", "A.Example.", " a ", "<é\x00\"\ufffd", "a\xff",
-		strings.Repeat("a", 64),
+		"", "a", "b", "cpu", "memory", "a.example", "a.example/gpu", "1", "A.Example.", " a ", "<é\x00\"\ufffd",
+		"a\xff", strings.Repeat("a", 64),
 	}
 	// constants are for the named types of strings.
 	constants = strings.Fields(`TCP UDP SCTP tcp IPv4 IPv6 NodePort LoadBalancer Local PreferClose PreferSameNode

@@ -37,7 +37,7 @@ const lacksLabel = "!"
 func (r Refusal) String() string {
 	key, isMissing := strings.CutPrefix(r.Detail, lacksLabel)
 	if isMissing && (r.Filter == FilterSpread || r.Filter == FilterAffinity) {
-		return "without label " + key + ", which the pod's " + r.Filter + " needs"
+		return "without label " + key + " for the pod's " + r.Filter
 	}
 
 	switch r.Filter {

@@ -17,6 +17,8 @@ func TestMessage(t *testing.T) {
 		{"it has ended and is restarted: exit status 3; Node.Logs has its output", "back-off restarting failed container: exit status 3; kubectl logs has its output"},
 		{"it is not ready: GET /cluster/health: 503", "Readiness probe failed: GET /cluster/health: 503"},
 		{"0/13 nodes: 10 too little cpu, 2 taint a=b:NoSchedule, 1 too little pods", "0/13 nodes are available: 10 Insufficient cpu, 2 node(s) had untolerated taint {a=b:NoSchedule}, 1 Too many pods"},
+		{"0/1 nodes: 1 without label a for the pod's spread", "0/1 nodes are available: 1 node(s) didn't match pod topology spread constraints (missing required label a)"},
+		{"0/1 nodes: 1 without label a for the pod's affinity", "0/1 nodes are available: 1 node(s) didn't match pod affinity rules (missing required label a)"},
 		{"0/2 nodes: 1 cordoned, 1 without label a=b", "0/2 nodes are available: 1 node(s) were unschedulable, 1 node(s) didn't match Pod's node affinity/selector (a=b)"},
 		{"1 pod failed, and Retries is 0; pod ns/p: exit status 3", "Job has reached the specified backoff limit: 1 pod failed, and backoffLimit is 0; pod ns/p: exit status 3"},
 		{"it ran longer than its Deadline of 5s; pod p: waits", "Job was active longer than specified deadline (5s); pod p: waits"},
