@@ -4,13 +4,11 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/taintkey"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -198,32 +196,11 @@ func (i NodeInfo) ForScheduler() scheduler.Node {
 
 	taints := slices.Concat(i.Taints, i.Status.Taints)
 	for _, name := range conditions {
-		taints = append(taints, scheduler.Taint{Key: conditionTaintKey(name), Effect: scheduler.NoSchedule})
+		taints = append(taints, scheduler.Taint{Key: taintkey.OfCondition(name), Effect: scheduler.NoSchedule})
 	}
 
 	n.Taints = schema.AddTaints(nil, taints)
 	return n
-}
-
-// conditionTaintKey turns DiskPressure into node.kubernetes.io/disk-pressure, and PIDPressure into …/pid-pressure.
-func conditionTaintKey(condition string) string {
-	var key strings.Builder
-	key.WriteString("node.kubernetes.io/")
-
-	letters := []rune(condition)
-	for i, c := range letters {
-		if i > 0 && unicode.IsUpper(c) &&
-			(unicode.IsLower(letters[i-1]) || i+1 < len(letters) && unicode.IsLower(letters[i+1])) {
-			key.WriteByte('-')
-		}
-		key.WriteRune(unicode.ToLower(c))
-	}
-
-	if manifest.LabelKey(key.String()) != "" {
-		return "node.kubernetes.io/condition"
-	}
-
-	return key.String()
 }
 
 // ForNetwork returns the node as packages service and netpolicy see it.
