@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
@@ -139,7 +140,7 @@ func (w *wiring) acceptsConnections(hostPort string) bool {
 func (s *server) checkOtherServers() {
 	advertised := func() (addrs []string) {
 		for _, m := range s.Members.All() {
-			if offer, hasStore := m.Attributes.Offers[storeOffer]; hasStore && m.Name != s.name {
+			if offer, hasStore := m.Attributes.Offers[storeoffer.Name]; hasStore && m.Name != s.name {
 				addrs = append(addrs, offer.String())
 			}
 		}

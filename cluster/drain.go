@@ -134,7 +134,7 @@ func (s *server) forget(ctx context.Context, name string, opts RemoveOptions) er
 		return fmt.Errorf("cluster: withdrawing the directories of %s from their claims: %w", name, err)
 	}
 
-	if s.parts.Store != nil { // before gossip: see memberAsPeer
+	if s.parts.Store != nil {
 		if err := s.Store.Forget(ctx, name); err != nil {
 			return fmt.Errorf("cluster: removing %s from the store's peers: %w", name, err)
 		}

@@ -3,17 +3,13 @@ package cluster
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 
-	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
-
-// storeOffer is the name under which a server gossips the address of its store.
-const storeOffer = "store"
 
 // openGossip also settles the node's advertised address, which gossip finds for a wildcard.
 func (s *server) openGossip() (err error) {
@@ -73,10 +69,7 @@ func (s *server) openStore() (err error) {
 // Config that it lacks.
 func (s *server) offerStore(a *membership.Attributes) {
 	if offer := s.Store.Advertised(); offer.IsValid() {
-		offers := map[string]netip.AddrPort{}
-		maps.Copy(offers, a.Offers)
-		offers[storeOffer] = offer
-		a.Offers = offers
+		storeoffer.Add(a, offer)
 	}
 
 	if s.parts.OwnGossip == nil {
@@ -93,26 +86,6 @@ func (s *server) offerStore(a *membership.Attributes) {
 	if len(a.Taints) == 0 {
 		a.Taints = initial.Taints
 	}
-}
-
-// memberAsPeer returns a member as the store's discovery sees it. A member that has left is of no interest once the
-// store has removed it: the store would refuse a new node of that name, which may reach it sooner than gossip.
-func (s *server) memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
-	if m.State == membership.Left && !s.isPeer(m.Name) {
-		return raftstore.Peer{}, false
-	}
-
-	addr, hasStore := m.Attributes.Offers[storeOffer]
-	return raftstore.Peer{
-		Name:       m.Name,
-		Boot:       m.Boot,
-		Addr:       addr,
-		Gone:       m.State == membership.Left,
-		State:      raftstore.PeerState(m.State),
-		Degraded:   m.Degraded,
-		ViewAgrees: m.Agreed,
-		Zone:       m.Attributes.Labels[clusterparts.LabelZone],
-	}, hasStore
 }
 
 func (s *server) isPeer(name string) bool {

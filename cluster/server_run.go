@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -36,7 +37,7 @@ func (s *server) start() {
 
 	if s.Members != nil && s.parts.Store != nil {
 		s.keepRunning("discovery", func(ctx context.Context) error {
-			return s.Store.Discover(ctx, clusterparts.Map(s.Members.Watch, s.memberAsPeer))
+			return s.Store.Discover(ctx, clusterparts.Map(s.Members.Watch, storeoffer.MemberToPeer))
 		})
 	}
 

@@ -30,7 +30,9 @@ type Allocator struct {
 // otherwise. Only the first of these calls has an effect, so Rollback can be deferred.
 //
 // If several allocators share a store, write Service, create the claims in Taken and delete the claims in Released in
-// one transaction, which must fail if a claim in Taken exists.
+// one transaction, which must fail if a claim in Taken exists. If the outcome of that transaction is unknown, call
+// Rollback: should the transaction be applied, the pools learn of its claims by following the store. For a raftstore,
+// Pool.AdmitService of package cluster/glue takes care of all this.
 type Allocation struct {
 	Service  clusterparts.Service // the completed service, without Slices
 	Taken    []Claim              // newly allocated

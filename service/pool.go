@@ -27,6 +27,7 @@ type PoolStats struct {
 // caller commits it with a write that succeeds only if the key is absent. Every pool follows the store through SetClaim
 // and DeleteClaim, and a committed claim replaces a conflicting proposal. A caller that deletes a claim from the store
 // must also call FreeClaim: a watch may skip a short-lived claim, and the pool would then keep the proposal forever.
+// For a raftstore, use the Pool of package cluster/glue, which needs none of these steps.
 type Pool struct {
 	mu         sync.Mutex
 	rng        *rand.Rand

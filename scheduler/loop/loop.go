@@ -1,5 +1,6 @@
 // Package loop runs a scheduler as a control loop. The loop feeds watches of nodes and pods into a [scheduler.State]
-// and a [scheduler.Queue], and calls the user's functions to bind and evict pods.
+// and a [scheduler.Queue], and calls the user's functions to bind and evict pods. For pods in a table of a
+// raftstore, Schedule of package cluster/glue supplies those functions.
 package loop
 
 import (

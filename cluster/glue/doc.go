@@ -1,0 +1,19 @@
+// Package glue joins the six parts, for a program that builds its own cluster without package cluster. The parts do
+// not import each other, and this package has what lies between them. Use any piece alone:
+//
+//   - [Advertise] and [Discover] let a store find its peers by gossip.
+//   - [SchedulerNodes] and [NetworkNodes] turn the members of gossip into the nodes of the other parts.
+//   - A [Pool] keeps addresses and prefixes in the store, and gives services their virtual IPs and node ports.
+//   - [Schedule] runs the scheduler's loop on a table of your own type, under a leader's fence.
+//
+// A program opens and closes each part itself. Nothing in this package runs beyond the call that started it:
+//
+//	members, err := membership.Open(membership.Config{Name: "n1", Cluster: "prod", Listen: ":7946", Seeds: seeds})
+//	defer members.Close()
+//	store, err := raftstore.Open(raftstore.Config{Name: "n1", Dir: "/var/lib/app", BootstrapExpect: 3,
+//		Listen: ":7000", Advertise: glue.Advertise(members)})
+//	defer store.Close()
+//	group.Go(func() error { return glue.Discover(ctx, store, members) })
+//
+// The guide docs/parts/together.md builds a small orchestrator this way, and examples/mini is the result.
+package glue
