@@ -174,6 +174,20 @@ func TestPartsImportNoneOfEachOther(t *testing.T) {
 	}
 }
 
+// TestGlueLinksNoNode keeps cluster's node out of the programs that join the parts themselves.
+func TestGlueLinksNoNode(t *testing.T) {
+	enterRoot(t)
+	allowed := []string{"/cluster/glue", "/cluster/internal/claimstore", "/cluster/internal/storeoffer"}
+
+	for _, p := range golist(t, "./cluster/glue", "./examples/mini") {
+		for _, dep := range p.Deps {
+			if isAboveParts(dep) && !slices.Contains(allowed, strings.TrimPrefix(dep, module)) {
+				t.Errorf("%s links %s", p.ImportPath, dep)
+			}
+		}
+	}
+}
+
 // forTests reports whether a package is used only by tests.
 func forTests(rel string) bool {
 	return strings.HasSuffix(rel, "test") || rel == "internal/leak" || rel == "internal/scale" ||

@@ -1,0 +1,87 @@
+package demo
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/box"
+)
+
+var taskNames = []string{"web-1", "web-2", "web-3", "client", "stranger"}
+
+// A machine has room for three tasks, so two machines are needed, and are enough.
+const (
+	taskCPU         = 600
+	tasksPerMachine = 3
+)
+
+// bootAll starts or restarts all machines, with n1 as their seed.
+func (s *site) bootAll(context.Context) error {
+	if err := s.switchAllOff(os.Kill); err != nil {
+		return err
+	}
+
+	seed := s.lastAddr.Next()
+	for _, name := range machineNames {
+		if err := s.boot(name, seed); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *site) createTasks(ctx context.Context) error {
+	for _, name := range taskNames {
+		app, _, _ := strings.Cut(name, "-")
+		row := fmt.Sprintf(`{"Name": %q, "Labels": {"app": %q}, "CPU": %d}`, name, app, taskCPU)
+		if err := s.anyMachine().put(ctx, "/tasks", row); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *site) createService(ctx context.Context) error {
+	return s.anyMachine().put(ctx, "/services",
+		`{"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}`)
+}
+
+func (s *site) createPolicy(ctx context.Context) error {
+	return s.anyMachine().put(ctx, "/policies", `{"metadata": {"name": "web"}, "spec": {
+		"podSelector": {"matchLabels": {"app": "web"}},
+		"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}]}}`)
+}
+
+func (s *site) killLeader(ctx context.Context) error {
+	return repeatUntilNil(ctx, func(ctx context.Context) error {
+		leader, err := s.findLeader(ctx)
+		if err != nil {
+			return err
+		}
+		return s.switchOff(leader, os.Kill)
+	})
+}
+
+// restartAlone stops the nodes cleanly, since a node that is killed amid writes waits for a majority.
+func (s *site) restartAlone(context.Context) error {
+	first := slices.Sorted(maps.Keys(s.running))[0]
+	if err := s.switchAllOff(os.Interrupt); err != nil {
+		return err
+	}
+	return s.boot(first, s.lastAddr)
+}
+
+// renumberOne changes the address of n3, as a DHCP client would.
+func (s *site) renumberOne(context.Context) error {
+	m := s.running["n3"]
+	if err := m.net.RemoveAddr(box.Interface, m.addr); err != nil {
+		return err
+	}
+
+	m.addr = s.newAddr()
+	return m.net.AddAddr(box.Interface, m.addr)
+}

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/glue"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/service"
+)
+
+type settings struct {
+	name, dir, secretFile string
+	seeds                 []string
+}
+
+// node is what the loops of one machine share.
+type node struct {
+	settings
+	log     *slog.Logger
+	members *membership.Members
+	store   *raftstore.Store
+
+	tasks    *table.Table[Task]
+	services *table.Table[clusterparts.Service]
+	policies *table.Table[netpolicy.NetworkPolicy]
+	prefixes *table.Table[service.Claim] // the nodes' pod networks
+}
+
+// run runs the node until ctx ends or a part fails.
+func (n *node) run(ctx context.Context) error {
+	tlsConfig, err := raftstore.LoadSecret(n.name, n.secretFile, n.log)
+	if err != nil {
+		return fmt.Errorf("loading the secret: %w", err)
+	}
+
+	n.members, err = membership.Open(membership.Config{
+		Name: n.name, Cluster: "mini", Dir: filepath.Join(n.dir, "gossip"),
+		Listen: "0.0.0.0:7946", Seeds: n.seeds, TLS: tlsConfig, Logger: n.log,
+		Attributes: membership.Attributes{Resources: map[string]int64{"cpu": 2000}},
+	})
+	if err != nil {
+		return fmt.Errorf("opening gossip: %w", err)
+	}
+	defer n.members.Close()
+
+	n.store, err = raftstore.Open(raftstore.Config{
+		Name: n.name, Dir: filepath.Join(n.dir, "store"), BootstrapExpect: 3,
+		Listen: ":7000", Advertise: glue.Advertise(n.members), TLS: tlsConfig, Logger: n.log,
+	})
+	if err != nil {
+		return fmt.Errorf("opening the store: %w", err)
+	}
+	defer n.store.Close()
+
+	if err := n.defineTables(); err != nil {
+		return err
+	}
+
+	err = n.runLoops(ctx)
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
+}
+
+// runLoops does not wait for the store to be ready, so that a node serves what it knows while there is no majority.
+func (n *node) runLoops(ctx context.Context) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return glue.Discover(ctx, n.store, n.members) })
+	group.Go(func() error { return n.store.Lead(ctx, "scheduler", []byte(n.name), n.schedule) })
+	group.Go(func() error { return n.serveServices(ctx) })
+	group.Go(func() error { return n.hostTasks(ctx) })
+	group.Go(func() error { return n.followRoutes(ctx) })
+	group.Go(func() error { return n.serveAPI(ctx) })
+	return group.Wait()
+}

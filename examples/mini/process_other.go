@@ -1,0 +1,10 @@
+//go:build !linux
+
+package main
+
+import (
+	"errors"
+	"os/exec"
+)
+
+func startInOwnNetwork(*exec.Cmd) error { return errors.ErrUnsupported }

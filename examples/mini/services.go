@@ -1,0 +1,59 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/glue"
+	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/service"
+	"github.com/clusterparts/clusterparts/service/proxy"
+)
+
+// serveServices leads the virtual IPs to the tasks, and answers for the services' names.
+func (n *node) serveServices(ctx context.Context) error {
+	endpoints, err := service.NewTracker(service.TrackerConfig{Logger: n.log})
+	if err != nil {
+		return fmt.Errorf("making the tracker of endpoints: %w", err)
+	}
+
+	vips, err := proxy.Open(proxy.Config{
+		Mode: proxy.NFTables, Node: n.name, NodeAddrs: n.members.Self().Addrs(),
+		VIPs: vipRanges, Inside: podRanges, OnClose: proxy.Keep, Logger: n.log,
+	})
+	if err != nil {
+		return fmt.Errorf("opening the proxy: %w", err)
+	}
+	defer vips.Close()
+
+	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "cluster.local.", Logger: n.log})
+	if err != nil {
+		return fmt.Errorf("making the DNS zone: %w", err)
+	}
+
+	names, err := dns.Open(dns.Config{Listen: []string{":53"}, Routes: map[string]dns.Source{"cluster.local.": zone}})
+	if err != nil {
+		return fmt.Errorf("opening the DNS server: %w", err)
+	}
+	defer names.Close()
+
+	pods := clusterparts.Map(n.tasks.Watch, Task.forNetwork)
+	nodes := glue.NetworkNodes(n.members.Watch)
+
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return vips.Follow(ctx, endpoints.Watch) })
+	group.Go(func() error { return zone.Follow(ctx, endpoints.Watch) })
+	group.Go(func() error {
+		return clusterparts.Follow(ctx, endpoints.Sync,
+			clusterparts.In(n.services.Watch, endpoints.SetService, endpoints.DeleteService),
+			clusterparts.In(pods, endpoints.SetPod, endpoints.DeletePod))
+	})
+	// The nodes only add zones, so a node that is alone does not wait for them.
+	group.Go(func() error {
+		return clusterparts.Follow(ctx, nil, clusterparts.In(nodes, endpoints.SetNode, endpoints.DeleteNode))
+	})
+	return group.Wait()
+}
