@@ -22,6 +22,7 @@ func (n *node) schedule(ctx context.Context, held *raftstore.Held) error {
 
 	return glue.Schedule(ctx, held, tasks, loop.Config{
 		Nodes:     glue.SchedulerNodes(n.members.Watch),
+		Scheduler: scheduler.Config{Objective: scheduler.LeastAllocated},
 		LostAfter: 10 * time.Second,
 		Logger:    n.log,
 	})
