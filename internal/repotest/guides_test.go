@@ -35,6 +35,18 @@ var guides = []guide{
 		given:    "t *testing.T",
 	},
 	{
+		page:     "docs/parts/netpolicy.md",
+		standard: []string{"fmt", "log/slog", "net/netip"},
+		ours:     []string{"", "/netpolicy", "/raftstore", "/raftstore/table"},
+		given:    "store *raftstore.Store",
+	},
+	{
+		page:     "docs/parts/scheduler.md",
+		standard: []string{"fmt"},
+		ours:     []string{"", "/raftstore", "/raftstore/table", "/scheduler", "/scheduler/loop"},
+		given:    "store *raftstore.Store",
+	},
+	{
 		page:     "docs/parts/secret.md",
 		standard: []string{"log/slog", "os"},
 		ours:     []string{"/membership", "/raftstore", "/raftstore/client"},
