@@ -1,6 +1,9 @@
 package mvcc
 
-import "slices"
+import (
+	"math/bits"
+	"slices"
+)
 
 // ref locates a record: the chunk index in the upper half, the offset in the lower. 0 means none.
 type ref uint64
@@ -21,9 +24,25 @@ func (t chunkTable) versionAt(r ref) Version {
 
 // chunkUsage is the accounting of one chunk.
 type chunkUsage struct {
-	size, used, live int    // bytes: capacity, allocated, still needed
-	newest           uint64 // highest Mod of its records
-	moved            bool   // all movable records have been moved out
+	size, used, live int      // bytes: capacity, allocated, still needed
+	newest           uint64   // highest Mod of its records
+	moved            bool     // all movable records have been moved out
+	freed            []uint64 // a bit for each freedUnit bytes, set where a freed record begins; nil if none is freed
+}
+
+const freedUnit = atKey // bytes; no record is smaller
+
+func (u *chunkUsage) markFreed(offset int) {
+	if u.freed == nil {
+		u.freed = make([]uint64, u.size/freedUnit/64+1)
+	}
+	bit := offset / freedUnit
+	u.freed[bit/64] |= 1 << (bit % 64)
+}
+
+func (u *chunkUsage) isFreed(offset int) bool {
+	bit := offset / freedUnit
+	return u.freed != nil && u.freed[bit/64]&(1<<(bit%64)) != 0
 }
 
 // arena is the append-only memory for records. Space is freed a chunk at a time, once no record in it is needed.
@@ -69,9 +88,10 @@ func (a *arena) allocRecord(kind, n int, mod uint64) (ref, []byte) {
 	return ref(i)<<32 | ref(at), a.table[i].mem[at : at+n : at+n]
 }
 
-// openChunk starts a new chunk. Chunk sizes grow with the state.
+// openChunk starts a new chunk. Chunk sizes grow with the state, in powers of two so that a freed chunk fits again.
 func (a *arena) openChunk(kind, n int) int {
-	size := max(n, min(max(a.size/4, a.mem.smallest), a.mem.largest))
+	share := 1 << bits.Len(uint(a.size/8)) // an eighth to a quarter
+	size := max(n, min(max(share, a.mem.smallest), a.mem.largest))
 	size = (size + 4095) &^ 4095
 	old := a.open[kind]
 
@@ -100,6 +120,7 @@ func (a *arena) openChunk(kind, n int) int {
 // freeRecord marks a record of n bytes as no longer needed.
 func (a *arena) freeRecord(r ref, n int) {
 	i := r.chunkIndex()
+	a.use[i].markFreed(int(uint32(r)))
 	a.use[i].live -= n
 	a.live -= n
 	if a.use[i].live == 0 && i != a.open[newRecords] && i != a.open[movedRecords] {

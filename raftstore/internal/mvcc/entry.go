@@ -189,7 +189,7 @@ type operation struct {
 }
 
 // decodeOperation decodes an operation from an entry of the given version.
-func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error) {
+func decodeOperation(b []byte, version uint16, buf *decodeBuffer) (operation, error) {
 	d := &codec.Decoder{B: b}
 	o := operation{kind: Type(d.Byte())}
 	if o.kind == Once && version >= TicketVersion {
@@ -302,6 +302,8 @@ func CheckGroup(b []byte, version uint16, visit func(i int, o Request)) error {
 
 // DecodeEntry calls f with each group of an entry. It refuses versions above highest.
 func DecodeEntry(b []byte, highest uint16, f func(Group) error) error {
+	prefetchEntry(b)
+
 	d := &codec.Decoder{B: b}
 	version := d.Uint16()
 	if d.Err == nil && (version < FirstVersion || version > highest) {

@@ -2,4 +2,4 @@
 
 package mvcc
 
-func defaultMemory() memory { return mapped }
+func defaultMemory() memory { return mapped.withSpare() }

@@ -8,7 +8,7 @@ import "runtime"
 
 const (
 	prefetchBatch   = 32
-	prefetchMinKeys = 1 << 14 // a smaller index stays in the CPU's cache
+	prefetchMinKeys = 1 << 10 // a smaller index and its records stay in the CPU's cache
 )
 
 // prefetcher runs ahead of a group's puts.
@@ -82,11 +82,23 @@ func (t *tree) prefetchRanks(table chunkTable, ranks []uint64) {
 func prefetchNodes(nodes []*treeNode) (sum uint64) {
 	for i := 0; i < fanout; i += ranksPerLine {
 		for _, n := range nodes {
-			sum += n.ranks[i]
+			sum += n.ranks.at[i]
 		}
 	}
 	for _, n := range nodes {
 		sum += uint64(n.refs[0])
+	}
+	return sum
+}
+
+// prefetchEntry loads the start of a log entry, which has left the CPU's cache on its way to the disk. The decoder
+// would wait for one operation after the other, since each length leads to the next.
+//
+//go:noinline
+func prefetchEntry(entry []byte) (sum byte) { //nolint:unparam // without a result the compiler drops the loads
+	const cacheLine, most = 64, 256 << 10
+	for i := 0; i < min(len(entry), most); i += cacheLine {
+		sum += entry[i]
 	}
 	return sum
 }

@@ -80,7 +80,9 @@ func (s *State) defragmentChunks(budget int) {
 		for a.table[w.n] == w.chunk && w.at < used && budget > 0 {
 			v, r := Version{c: w.chunk, at: uint32(w.at)}, ref(w.n)<<32|ref(w.at)
 			n := v.arenaSize()
-			s.relocateRecord(v, r, n)
+			if !a.use[w.n].isFreed(w.at) { // most are freed, and need no search in the index
+				s.relocateRecord(v, r, n)
+			}
 			w.at += n
 			budget -= n
 		}

@@ -60,11 +60,11 @@ type State struct {
 	hashCheck      *Frozen // the state at the last HashCheck, until TakeHashCheck
 	hashCheckIndex uint64
 
-	defrag     defragCursor // not replicated: see defragmentChunks
-	sharer     sharer
-	prefetch   prefetcher
-	decoded    []operation // a buffer for ApplyGroup
-	decodedOps opBuffer    // the Ops of decoded
+	defrag      defragCursor // not replicated: see defragmentChunks
+	sharer      sharer
+	prefetch    prefetcher
+	decoded     []operation  // a buffer for ApplyGroup
+	decodedTxns decodeBuffer // the transactions of decoded
 }
 
 // New returns an empty state, at revision 1.
@@ -169,10 +169,10 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 
 	s.sessions[id] = session{seq, index}
 	s.decoded = s.decoded[:0]
-	defer s.decodedOps.releaseOps()
+	defer s.decodedTxns.release()
 
 	for _, b := range g.Ops {
-		op, err := decodeOperation(b, g.Version, &s.decodedOps)
+		op, err := decodeOperation(b, g.Version, &s.decodedTxns)
 		if err != nil {
 			return 0, err
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	fanout       = 62 // a node then fills an allocation of 1 KiB
+	fanout       = 60 // a node and its ranks then each fill an allocation of 512 bytes
 	ranksPerLine = 8  // of the CPU's cache
 )
 
@@ -33,10 +33,28 @@ type tree struct {
 // treeNode is never empty. An inner node's items are the first items of its children, so none refers to a freed record.
 type treeNode struct {
 	children   *[fanout]*treeNode // nil in a leaf
+	ranks      *rankBlock         // apart from refs, so that overwriting a key copies only half as much
 	generation uint64
 	len        int
-	ranks      [fanout]uint64
 	refs       [fanout]ref
+}
+
+func newTreeNode(generation uint64) *treeNode {
+	return &treeNode{ranks: &rankBlock{generation: generation}, generation: generation}
+}
+
+// rankBlock has the ranks of a node. The copies of the node share it until a rank changes.
+type rankBlock struct {
+	at         [fanout]uint64
+	generation uint64
+}
+
+// unshareRanks returns the ranks of an unshared node, after replacing them with a copy if a clone may have them.
+func (n *treeNode) unshareRanks() *[fanout]uint64 {
+	if n.ranks.generation != n.generation {
+		n.ranks = &rankBlock{at: n.ranks.at, generation: n.generation}
+	}
+	return &n.ranks.at
 }
 
 // clone returns a read-only copy in O(1).
@@ -45,13 +63,19 @@ func (t *tree) clone() tree {
 	return *t
 }
 
-func (n *treeNode) itemAt(i int) item      { return item{n.ranks[i], n.refs[i]} }
-func (n *treeNode) putItem(i int, it item) { n.ranks[i], n.refs[i] = it.rank, it.ref }
+func (n *treeNode) itemAt(i int) item { return item{n.ranks.at[i], n.refs[i]} }
+
+func (n *treeNode) putItem(i int, it item) {
+	n.refs[i] = it.ref
+	if n.ranks.at[i] != it.rank {
+		n.unshareRanks()[i] = it.rank
+	}
+}
 
 // countRanksBelow first finds the cache line and then the place in it. Unlike those of a binary search, its loads do
 // not depend on each other, so a cold node costs one memory latency.
 func (n *treeNode) countRanksBelow(rank uint64) int {
-	ranks, count := n.ranks[:n.len], 0
+	ranks, count := n.ranks.at[:n.len], 0
 	for i := ranksPerLine - 1; i < len(ranks); i += ranksPerLine {
 		_, below := bits.Sub64(ranks[i], rank, 0)
 		count += int(below) * ranksPerLine
@@ -69,7 +93,7 @@ func (n *treeNode) countRanksBelow(rank uint64) int {
 func (n *treeNode) findFloor(k *searchKey) (i int, exact bool) {
 	lo := n.countRanksBelow(k.rank)
 	hi := lo
-	for hi < n.len && n.ranks[hi] == k.rank {
+	for hi < n.len && n.ranks.at[hi] == k.rank {
 		hi++
 	}
 
@@ -168,7 +192,7 @@ func (t *tree) unshareNode(link **treeNode) *treeNode {
 // setRef inserts or replaces the record at k.
 func (t *tree) setRef(k searchKey, r ref) {
 	if t.root == nil {
-		t.root = &treeNode{generation: t.generation}
+		t.root = newTreeNode(t.generation)
 	}
 	if right := t.setBelow(t.unshareNode(&t.root), &k, r); right != nil {
 		t.root = t.newParent(t.root, right)
@@ -201,7 +225,7 @@ func (t *tree) setBelow(n *treeNode, k *searchKey, r ref) *treeNode {
 func (n *treeNode) insertItem(i int, it item, child *treeNode) (right *treeNode) {
 	if n.len == fanout {
 		keep := min(max(i, fanout/2), fanout*7/8) // ascending keys leave nearly full nodes behind
-		right = &treeNode{generation: n.generation}
+		right = newTreeNode(n.generation)
 		if n.children != nil {
 			right.children = new([fanout]*treeNode)
 		}
@@ -224,8 +248,8 @@ func (n *treeNode) insertItem(i int, it item, child *treeNode) (right *treeNode)
 
 // replaceTail replaces n's items from position to on with those of src, which may be n, from position from on.
 func (n *treeNode) replaceTail(to int, src *treeNode, from int) {
-	end := src.len
-	n.len = to + copy(n.ranks[to:], src.ranks[from:end])
+	end, ranks := src.len, n.unshareRanks()
+	n.len = to + copy(ranks[to:], src.ranks.at[from:end])
 	copy(n.refs[to:], src.refs[from:end])
 	if n.children != nil {
 		copy(n.children[to:], src.children[from:end])
@@ -282,7 +306,8 @@ func (t *tree) mergeIfSparse(n *treeNode, i int) {
 }
 
 func (t *tree) newParent(children ...*treeNode) *treeNode {
-	n := &treeNode{children: new([fanout]*treeNode), generation: t.generation, len: len(children)}
+	n := newTreeNode(t.generation)
+	n.children, n.len = new([fanout]*treeNode), len(children)
 	for i, child := range children {
 		n.children[i] = child
 		n.putItem(i, child.itemAt(0))
@@ -295,9 +320,10 @@ func buildTree(sorted []ref, fillRanks func(refs []ref, ranks []uint64)) tree {
 	t := tree{len: len(sorted)}
 	var level []*treeNode
 	for refs := range slices.Chunk(sorted, fanout) {
-		leaf := &treeNode{len: len(refs)}
+		leaf := newTreeNode(t.generation)
+		leaf.len = len(refs)
 		copy(leaf.refs[:], refs)
-		fillRanks(refs, leaf.ranks[:])
+		fillRanks(refs, leaf.ranks.at[:])
 		level = append(level, leaf)
 	}
 

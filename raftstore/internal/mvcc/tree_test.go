@@ -135,7 +135,7 @@ func TestTreeWritesLeaveClonesAlone(t *testing.T) {
 }
 
 func TestPutsWithPrefetching(t *testing.T) {
-	const keys = prefetchMinKeys + 1024
+	const keys = prefetchMinKeys + 1<<14
 	s := &bench{State: New()}
 	if _, err := s.ApplyGroup(1, 1, Group{Seq: 1}, nil); err != nil {
 		t.Fatal(err)

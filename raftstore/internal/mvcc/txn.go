@@ -171,32 +171,48 @@ func appendOps(b []byte, ops []Op) []byte {
 	return b
 }
 
-// opBuffer lends the memory for decoded Ops, which would otherwise be most of the garbage of applying a log. A nil one
-// allocates.
-type opBuffer []Op
+// decodeBuffer lends the memory for decoded transactions, which would otherwise be most of the garbage of applying a
+// log. The memory is valid until release. A nil decodeBuffer allocates.
+type decodeBuffer struct {
+	txns []Txn
+	ops  []Op
+}
 
-const maxBufferedOps = 4096
+const maxBuffered = 4096 // elements of each kind
 
-// takeOps returns an empty slice with room for n, at most maxBufferedOps. It is valid until releaseOps.
-func (b *opBuffer) takeOps(n int) []Op {
+func (b *decodeBuffer) takeTxn() *Txn {
+	if b == nil {
+		return &Txn{}
+	}
+	return &takeElements(&b.txns, 1)[0]
+}
+
+// takeOps returns an empty slice with room for n, at most maxBuffered.
+func (b *decodeBuffer) takeOps(n int) []Op {
 	if b == nil {
 		return make([]Op, 0, n)
 	}
-	if len(*b)+n > cap(*b) {
-		*b = make([]Op, 0, min(2*cap(*b)+n, maxBufferedOps))
+	return takeElements(&b.ops, n)[:0]
+}
+
+// takeElements returns n zero elements from the spare capacity of buf, after replacing a full buf with a larger one.
+func takeElements[T any](buf *[]T, n int) []T {
+	if len(*buf)+n > cap(*buf) {
+		*buf = make([]T, 0, min(2*cap(*buf)+n, maxBuffered))
 	}
-	at := len(*b)
-	*b = (*b)[:at+n]
-	return (*b)[at : at : at+n]
+	at := len(*buf)
+	*buf = (*buf)[:at+n]
+	return (*buf)[at : at+n : at+n]
 }
 
-func (b *opBuffer) releaseOps() {
-	clear(*b) // they refer to the entry's memory
-	*b = (*b)[:0]
+func (b *decodeBuffer) release() {
+	clear(b.txns) // they refer to the entry's memory
+	clear(b.ops)
+	b.txns, b.ops = b.txns[:0], b.ops[:0]
 }
 
-func decodeTxn(d *codec.Decoder, depth int, buf *opBuffer) *Txn {
-	t := &Txn{}
+func decodeTxn(d *codec.Decoder, depth int, buf *decodeBuffer) *Txn {
+	t := buf.takeTxn()
 	if depth > MaxDepth {
 		d.Fail()
 		return t
@@ -228,7 +244,7 @@ func decodeTxn(d *codec.Decoder, depth int, buf *opBuffer) *Txn {
 	return t
 }
 
-func decodeOps(d *codec.Decoder, depth int, buf *opBuffer) []Op {
+func decodeOps(d *codec.Decoder, depth int, buf *decodeBuffer) []Op {
 	n := d.Count()
 	if n == 0 {
 		return nil

@@ -20,7 +20,7 @@ type Version struct {
 // A record is the immutable form of a version in a chunk:
 //
 //	uint64 ref of the previous version | uint64 mod, create | uint48 count | uint16 run | int64 lease |
-//	uint32 length of the key, of the value | key | value | zeros up to a multiple of 8
+//	uint32 length of the key, of the value | key | value | padding up to a multiple of 8
 //
 // The previous version exists while this one is above the state's floor. After that the link must not be followed.
 //
