@@ -27,6 +27,10 @@ var (
 // termKey is the first stable key that Raft writes.
 const termKey = "CurrentTerm"
 
+// logCacheBytes covers the entries that are being replicated and applied. A follower that lags further is served from
+// the log's files.
+const logCacheBytes = 4 << 20
+
 // Dir is an open data directory. It is locked until Close.
 type Dir struct {
 	Identity  *IdentityFile
@@ -70,7 +74,7 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 		return fmt.Errorf("opening the record of the applied entry: %w", err)
 	}
 
-	d.Log, err = wal.Open(wal.Config{Dir: logDir, FS: fsys, Logger: logger})
+	d.Log, err = wal.Open(wal.Config{Dir: logDir, FS: fsys, CacheBytes: logCacheBytes, Logger: logger})
 	if err != nil {
 		return err
 	}
