@@ -17,32 +17,9 @@ const logHeadroom = 16 << 10
 // spaceGuard keeps a cluster's only voter running while its disk is full: Raft's append waits for space instead of
 // failing, and reads do not depend on it. One of several voters stops instead, so that the others take over.
 type spaceGuard struct {
-	node     *raftNode
-	armed    atomic.Bool                   // node.raft is set
-	shortage atomic.Pointer[spaceShortage] // the current or the next one
-}
-
-// spaceShortage is one period in which the log cannot grow.
-type spaceShortage struct {
-	begun chan struct{}
-	err   error // valid once begun is closed
-}
-
-func newSpaceGuard(n *raftNode) *spaceGuard {
-	g := &spaceGuard{node: n}
-	g.admitWrites()
-	return g
-}
-
-func (g *spaceGuard) admitWrites() { g.shortage.Store(&spaceShortage{begun: make(chan struct{})}) }
-
-func (s *spaceShortage) hasBegun() bool {
-	select {
-	case <-s.begun:
-		return true
-	default:
-		return false
-	}
+	node   *raftNode
+	armed  atomic.Bool // node.raft is set
+	isFull atomic.Bool // the log cannot grow at present
 }
 
 // awaitLogSpace returns once the log has room for the entries, or with an error if the store stops first. It leaves
@@ -82,11 +59,16 @@ func (g *spaceGuard) awaitLogSpace(entries []*raft.Log) error {
 }
 
 func (g *spaceGuard) refuseWrites(cause error) {
-	s := g.shortage.Load()
-	s.err = wrapErrors(ErrDiskFull, cause)
-	close(s.begun)
+	err := wrapErrors(ErrDiskFull, cause)
+	g.isFull.Store(true)
+	g.node.fsm.Out.RefuseAwaited(err)
 	g.node.log.Error("the disk is full: serving only reads until there is space", "error", cause)
-	g.node.notices.Send(Notice{Kind: NoticeDiskSpace, Err: s.err})
+	g.node.notices.Send(Notice{Kind: NoticeDiskSpace, Err: err})
+}
+
+func (g *spaceGuard) admitWrites() {
+	g.node.fsm.Out.AdmitAwaited()
+	g.isFull.Store(false)
 }
 
 func (n *raftNode) leadsAsOnlyVoter() bool {

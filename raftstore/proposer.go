@@ -73,21 +73,16 @@ func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byt
 		op = mvcc.EncodeOnce(ticket, op)
 	}
 
-	shortage := p.node.space.shortage.Load()
-	if shortage.hasBegun() {
-		return mvcc.Outcome{}, shortage.err
-	}
-
 	c := proposals.NewCall(op)
-	if err := p.queue.Add(c); err != nil {
+	if err := p.queue.AddAwaited(c); err != nil {
 		return mvcc.Outcome{}, err
 	}
+	defer p.queue.EndWait(c)
 
 	select {
 	case <-c.Done():
 		return callOutcome(c)
 	case <-ctx.Done():
-	case <-shortage.begun:
 	}
 
 	inFlight := p.queue.Abandon(c)
@@ -95,13 +90,6 @@ func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byt
 	case <-c.Done(): // completed in the meantime
 		return callOutcome(c)
 	default:
-	}
-
-	switch full := shortage.hasBegun(); {
-	case full && inFlight:
-		return mvcc.Outcome{}, wrapErrors(ErrUnknownOutcome, shortage.err)
-	case full:
-		return mvcc.Outcome{}, shortage.err
 	}
 
 	if inFlight {
@@ -169,7 +157,10 @@ func (p *proposer) runSendLoop() {
 				break // watchLeadership wakes this loop
 			}
 
-			p.queue.YieldToCallers()
+			if p.queue.IsGathering(!l.self) {
+				break
+			}
+
 			seq, group, ok := p.queue.NextGroup(time.Now(), !l.self)
 			if !ok {
 				break

@@ -62,7 +62,7 @@ func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 	}
 
 	n.leadership.Store(&leadership{})
-	n.space = newSpaceGuard(n)
+	n.space = &spaceGuard{node: n}
 	return n
 }
 

@@ -120,7 +120,7 @@ func (s *Store) Stats() Stats {
 	st.HealthyVoters = quorum.HealthyVoters()
 	st.FailureTolerance = quorum.FailureTolerance()
 
-	st.DiskFull = n.space.shortage.Load().hasBegun()
+	st.DiskFull = n.space.isFull.Load()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()
 	st.Rounds, st.RoundsServed = s.reads.rounds.roundCounts()
 	st.NameConflicts, st.NameTaken = s.peers.names.countConflicts(), n.dir.HasVerdict(datadir.NameTaken)

@@ -76,7 +76,14 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 // Put sets a key and returns the new revision. Errors: ErrConflict, ErrNoLease, ErrTooLarge, ErrQuota, and the errors
 // of [Store.Txn].
 func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...WriteOption) (Revision, error) {
-	return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
+	if len(opts) > 0 || mvcc.CheckKey(key) != "" || len(value) > defaultTxnLimit {
+		return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
+	}
+
+	// Nothing is left to validate, and building and converting a Txn would cost more than the rest of the call.
+	put := mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key, Value: value}}}
+	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(&put))
+	return out.Rev, err
 }
 
 // Delete deletes a key and returns the store's revision afterwards. Deleting a missing key changes nothing and is not

@@ -16,6 +16,7 @@ func (q *Queue) requeueLostGroups(bs []*sentGroup) {
 			c.inFlight = false
 			if !c.abandoned {
 				again = append(again, c)
+				q.waitingBytes += len(c.op)
 				q.retried++
 			}
 		}
@@ -134,6 +135,7 @@ func (q *Queue) Applied(session, seq uint64, ops [][]byte, outs []mvcc.Outcome) 
 	lost := q.inFlight[:n]
 	if got != nil {
 		lost = lost[:n-1]
+		q.expectCallers(got)
 	}
 
 	q.requeueLostGroups(lost)
@@ -194,6 +196,39 @@ func (q *Queue) SnapshotRestored(last uint64, known bool) {
 	}
 
 	q.Wake()
+}
+
+// RefuseAwaited fails the calls of AddAwaited with err, both the current ones and those until AdmitAwaited. Calls in
+// flight also get ErrUnknownOutcome; the others will never be applied.
+func (q *Queue) RefuseAwaited(err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	q.refusal = err
+	for _, c := range q.waiting {
+		if c.awaited && !c.abandoned {
+			c.abandoned = true
+			q.abandoned++
+			c.setOutcome(mvcc.Outcome{}, err)
+		}
+	}
+
+	for _, b := range q.inFlight {
+		for _, c := range b.calls {
+			if c.awaited && !c.abandoned {
+				c.abandoned = true
+				q.unknown++
+				c.setOutcome(mvcc.Outcome{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, err))
+			}
+		}
+	}
+}
+
+// AdmitAwaited ends RefuseAwaited.
+func (q *Queue) AdmitAwaited() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.refusal = nil
 }
 
 // Close fails all current and future calls with err. Calls in flight also get ErrUnknownOutcome.

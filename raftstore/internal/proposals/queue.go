@@ -6,9 +6,9 @@ import (
 	"errors"
 	"math/bits"
 	"math/rand/v2"
-	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -20,14 +20,17 @@ var ErrUnknownOutcome = errors.New("raftstore: outcome unknown")
 
 // Call is one operation of a caller on this node.
 type Call struct {
-	op   []byte
-	done chan struct{}
-	out  mvcc.Outcome // valid once done is closed
-	err  error
+	op    []byte
+	done  chan struct{}
+	out   mvcc.Outcome // valid once done is closed
+	err   error
+	ended atomic.Bool
 
 	// Guarded by Queue.mu.
 	inFlight  bool // part of a group that was sent
 	abandoned bool // the caller no longer waits
+	awaited   bool // EndWait will be called
+	resuming  bool // counted in Queue.resuming
 }
 
 // NewCall returns a call for an encoded operation.
@@ -39,7 +42,11 @@ func (c *Call) Done() <-chan struct{} { return c.done }
 // Outcome returns the result. Call it only after Done is closed.
 func (c *Call) Outcome() (mvcc.Outcome, error) { return c.out, c.err }
 
+// setOutcome keeps the first outcome. A call that RefuseAwaited has failed may get a second one from the log.
 func (c *Call) setOutcome(out mvcc.Outcome, err error) {
+	if c.ended.Swap(true) {
+		return
+	}
 	c.out, c.err = out, err
 	close(c.done)
 }
@@ -60,7 +67,7 @@ func (b *sentGroup) matchesOps(ops [][]byte) bool {
 }
 
 const (
-	// maxInFlight is the number of groups in flight; further calls accumulate for the next group. The leader can write
+	// maxInFlight limits the groups in flight; further calls accumulate for the next group. The leader can write
 	// one group while another travels to the followers. More groups would only be smaller and cost more CPU per put. A
 	// follower has an extra round trip, so it may send one more group while fewer than extraGroupMaxCalls calls are in
 	// flight.
@@ -88,11 +95,14 @@ type Queue struct {
 	sessionRequestedAt time.Time
 	seq                uint64
 	waiting            []*Call
+	waitingBytes       int // about the size of their operations; it decides only when a group is sent
+	resuming           int // number of callers that were woken and have not run yet
 	inFlight           []*sentGroup
 	abandoned          int  // number of abandoned calls in waiting
 	needsProbe         bool // send an empty group next
 	probedAt           time.Time
 	closed             error
+	refusal            error // see RefuseAwaited
 	retried            uint64
 	unknown            uint64
 }
@@ -124,22 +134,36 @@ func (q *Queue) Stats() (queued int, retried, unknown uint64) {
 func (q *Queue) Add(c *Call) error {
 	q.mu.Lock()
 	err := q.closed
-	if err == nil {
-		q.waiting = append(q.waiting, c)
+	if err == nil && c.awaited {
+		err = q.refusal
 	}
+	if err != nil {
+		q.mu.Unlock()
+		return err
+	}
+
+	q.waiting = append(q.waiting, c)
+	q.waitingBytes += len(c.op)
+
+	// Otherwise earlier calls are waiting, and whatever holds them back signals Ready when it ends.
+	isDue := len(q.waiting) == 1 || q.hasLargeGroup() && len(q.inFlight) < maxInFlight
 	q.mu.Unlock()
 
-	if err == nil {
+	if isDue {
 		q.Wake()
 	}
 
-	return err
+	return nil
 }
 
 // Abandon notes that the caller no longer waits, and reports whether the call may still be applied.
 func (q *Queue) Abandon(c *Call) (inFlight bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	if c.abandoned { // by RefuseAwaited
+		return c.inFlight
+	}
 
 	c.abandoned = true
 	if c.inFlight {
@@ -155,20 +179,6 @@ func (q *Queue) Abandon(c *Call) (inFlight bool) {
 	}
 
 	return false
-}
-
-// YieldToCallers yields the processor while the queue grows, a bounded number of times. The callers of a completed
-// group often call again at once, and would otherwise just miss the next group.
-func (q *Queue) YieldToCallers() {
-	last := -1
-	for range 8 {
-		n, _, _ := q.Stats()
-		if n <= last {
-			return
-		}
-		last = n
-		runtime.Gosched()
-	}
 }
 
 // NextGroup returns the next encoded group to send, if there is one. remoteLeader means that another node leads.
@@ -196,7 +206,7 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 		return 0, nil, false
 	}
 
-	b := &sentGroup{sent: now}
+	b := &sentGroup{sent: now, calls: make([]*Call, 0, min(len(q.waiting), 1024))}
 	size, n := 0, 0
 	for _, c := range q.waiting {
 		if !c.abandoned && len(b.calls) > 0 && size+len(c.op) > MaxGroupBytes {
@@ -214,8 +224,9 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	clear(q.waiting[:n])
 
 	q.waiting = q.waiting[n:]
+	q.waitingBytes -= size
 	if len(q.waiting) == 0 {
-		q.waiting = nil
+		q.waiting, q.waitingBytes = nil, 0
 	}
 	if len(b.calls) == 0 {
 		return 0, nil, false
@@ -238,9 +249,13 @@ func (q *Queue) hasWindowSpace(remoteLeader bool) bool {
 	if !remoteLeader || len(q.inFlight) != maxInFlight {
 		return len(q.inFlight) < maxInFlight
 	}
-	calls := 0
+	return q.callsInFlight() < extraGroupMaxCalls
+}
+
+// callsInFlight counts the calls of all groups in flight. The caller holds mu.
+func (q *Queue) callsInFlight() (calls int) {
 	for _, b := range q.inFlight {
 		calls += len(b.calls)
 	}
-	return calls < extraGroupMaxCalls
+	return calls
 }

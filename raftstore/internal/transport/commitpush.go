@@ -12,11 +12,11 @@ import (
 // RunCommitPush sends the commit index to each follower as soon as the leader has applied the entry and the follower
 // has it. Raft's heartbeats carry no commit index, and its next request may be far off. It returns when the node stops.
 //
-// If entries follow each other closely, as from a client that puts key after key, the next request will carry the
-// index, and pushing to two followers would cost a fifth of each put's time. The push is then deferred briefly for
-// followers without waiting callers.
+// If entries follow each other closely, as from many callers or from one that puts key after key, the next request will
+// carry the index, and pushing to two followers would cost a fifth of each entry's time. The push is then deferred
+// briefly for followers without waiting callers.
 func (t *Transport) RunCommitPush() {
-	const soon = time.Millisecond
+	const soon, delay = 2 * time.Millisecond, time.Millisecond / 2
 	later := time.NewTimer(0)
 	defer later.Stop()
 
@@ -30,7 +30,7 @@ func (t *Transport) RunCommitPush() {
 		if v.Applied != index {
 			now := time.Now()
 			idleAfter = 0
-			if now.Sub(since) < soon {
+			if now.Sub(since) < soon || t.cfg.FSM.Out.IsBusy() {
 				idleAfter = t.cfg.HeartbeatTimeout
 			}
 			index, since = v.Applied, now
@@ -48,7 +48,7 @@ func (t *Transport) RunCommitPush() {
 			}
 
 			if deferred {
-				later.Reset(soon / 2)
+				later.Reset(delay)
 			}
 		}
 

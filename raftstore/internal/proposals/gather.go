@@ -1,0 +1,68 @@
+package proposals
+
+// A log entry costs as much CPU as dozens of puts, and the leader sends a follower one request at a time. So a group
+// that leaves too early makes the calls that just miss it wait for a whole round. This file decides when a group is
+// worth sending. It uses no timer, so a single caller never waits.
+
+// largeGroupCalls is the size from which a group takes so long to apply that the next should be replicated meanwhile.
+const largeGroupCalls = 128
+
+// AddAwaited is Add for a caller that waits for the call. Unless there is an error, the caller must call EndWait as
+// soon as it stops waiting: the next group may be held back until then.
+func (q *Queue) AddAwaited(c *Call) error {
+	c.awaited = true
+	return q.Add(c)
+}
+
+// EndWait notes that the caller of AddAwaited runs again.
+func (q *Queue) EndWait(c *Call) {
+	q.mu.Lock()
+	wasLast := c.resuming && q.resuming == 1
+	if c.resuming {
+		q.resuming--
+	}
+	c.awaited, c.resuming = false, false
+	isDue := wasLast && len(q.waiting) > 0
+	q.mu.Unlock()
+
+	if isDue {
+		q.Wake()
+	}
+}
+
+// expectCallers notes the callers that a group's outcome is about to wake. They often call again at once. The caller
+// holds mu.
+func (q *Queue) expectCallers(g *sentGroup) {
+	for _, c := range g.calls {
+		if c.awaited {
+			c.resuming = true
+			q.resuming++
+		}
+	}
+}
+
+// IsGathering reports whether the next group should wait for more calls. If so, Ready is signaled when the wait ends.
+// remoteLeader means that another node leads; a group then travels to the leader while the last one is replicated.
+func (q *Queue) IsGathering(remoteLeader bool) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if q.session == 0 || q.needsProbe || q.hasLargeGroup() {
+		return false
+	}
+	return q.resuming > 0 || !remoteLeader && len(q.inFlight) > 0
+}
+
+// IsBusy reports whether several calls are in progress, so that another group is likely to follow soon.
+func (q *Queue) IsBusy() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.waiting)+q.resuming+q.callsInFlight() > 1
+}
+
+// hasLargeGroup reports whether the waiting calls fill a group, or are many and about half of all calls. Two groups of
+// the same size overlap best. The caller holds mu.
+func (q *Queue) hasLargeGroup() bool {
+	others := q.resuming + q.callsInFlight()
+	return q.waitingBytes >= MaxGroupBytes || len(q.waiting) >= max(largeGroupCalls, others*7/8)
+}
