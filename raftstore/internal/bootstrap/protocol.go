@@ -1,10 +1,8 @@
 package bootstrap
 
 import (
-	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
@@ -54,24 +52,6 @@ func (b *Bootstrapper) TryFormCluster() error {
 	}
 
 	return b.proposeCluster(p)
-}
-
-// listAwaitedSeeds returns the addresses in Join that have yet to answer before this node may propose a cluster.
-func (b *Bootstrapper) listAwaitedSeeds(recent []autopilot.PeerStatus) (silent []string) {
-	if !b.AwaitsAllSeeds {
-		return nil
-	}
-
-	for _, seed := range b.Join {
-		for _, addr := range b.RPC.ExpandSeed(seed) {
-			if addr != b.RPC.Advertise() && !b.isHeard(b.RPC.ClientAt(addr).Peer(), recent) {
-				silent = append(silent, addr)
-			}
-		}
-	}
-
-	slices.Sort(silent)
-	return silent
 }
 
 // proposeCluster asks the other members to accept p, and commits it when all have.
