@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"net/netip"
 	"testing"
 	"time"
 
@@ -117,6 +118,32 @@ func TestLateGoneSparesReplacement(t *testing.T) {
 
 			reportPeer(t, clusterparts.Put, gone, c.Stores()...)
 			wantThirdVoter(t, c, "n2")
+		})
+	}
+}
+
+// A source may know a machine by another of its addresses.
+func TestGoneAtTheAddressThatTheSourceKnows(t *testing.T) {
+	for _, hasReplaced := range []bool{false, true} {
+		inVirtualTime(t, func(t *testing.T, _ context.Context) {
+			c := raftstoretest.New(t, 3)
+			others := c.Stores()[:2]
+			peer := raftstore.Peer{Name: "n2", Addr: netip.AddrPortFrom(c.Node("n2").Addr().Addr(), 9)}
+			reportPeer(t, clusterparts.Put, peer, others...)
+			time.Sleep(time.Second)
+
+			if hasReplaced {
+				replaceNode(c, "n2")
+				wantThirdVoter(t, c, "n2")
+			}
+
+			peer.Gone = true
+			reportPeer(t, clusterparts.Put, peer, others...)
+			if hasReplaced {
+				wantThirdVoter(t, c, "n2")
+			} else {
+				c.Until("the node is removed", func() bool { return len(others[0].Peers()) == 2 })
+			}
 		})
 	}
 }

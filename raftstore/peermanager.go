@@ -76,6 +76,7 @@ func (pm *peerManager) runPeerLoop() {
 		pm.logWayBack()
 		pm.settings.replicateSettings(time.Now())
 		pm.updateSeats()
+		pm.node.peerTable.NoteBearers(pm.node.autopilotServers())
 
 		wait := slow
 		if l := pm.node.leadership.Load(); l.self {

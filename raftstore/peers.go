@@ -66,10 +66,11 @@ func (s *Store) Peers() []Peer {
 // that is missing or deleted in the watch is not removed from the cluster. A peer with an invalid name or address is
 // ignored, logged and counted in Stats.PeersRefused.
 //
-// Gone applies to the member that has the name when the report arrives, unless the report gives another IP address or
-// port than the member has. A later node with that name and an empty directory can join at once. To report that node as
-// Gone too, give another Boot or address, or report the node as present in between. Likewise, a Learner that the watch
-// deletes stays a learner, but a later node with its name may vote.
+// Gone applies to the member that has the name when the report arrives. If the report gives an IP address and port,
+// they must be the member's own, or those at which the watch has last reported that member; otherwise the report is
+// taken to be about an earlier node. A later node with that name and an empty directory can join at once. To report
+// that node as Gone too, give another Boot or address, or report the node as present in between. Likewise, a Learner
+// that the watch deletes stays a learner, but a later node with its name may vote.
 //
 // Discover returns nil when ctx ends. Otherwise Discover returns the watch's error, the reason why the store stopped,
 // or a *clusterparts.FieldError for a nil watch.

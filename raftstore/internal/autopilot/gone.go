@@ -28,12 +28,29 @@ func (t *PeerTable) listNamesakes(name string, servers []Server) []datadir.NodeI
 	return append(removed, members...)
 }
 
+// NoteBearers remembers which member each report of a present peer is about. A source may know a member by another
+// address than the member advertises, so the address in a later report of Gone would not tell. Call it periodically.
+func (t *PeerTable) NoteBearers(servers []Server) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	for _, m := range servers {
+		if h, ok := t.hints[m.ID.Name()]; ok && h.subjects == nil && h.bearer == "" {
+			h.bearer = m.ID
+			t.hints[m.ID.Name()] = h
+		}
+	}
+}
+
 // findSubjects returns the nodes that a report of Gone is about: the first member with the name that may have been at
-// addr, and its predecessors. A later member is a replacement that was quicker than the report. t.mu is held.
-func (t *PeerTable) findSubjects(name, addr string, servers []Server) []datadir.NodeID {
+// h.Addr, and its predecessors. A later member is a replacement that was quicker than the report. t.mu is held.
+func (t *PeerTable) findSubjects(name string, h Hint, servers []Server) []datadir.NodeID {
 	namesakes := t.listNamesakes(name, servers)
 	for _, m := range servers {
-		if m.ID.Name() == name && (mayBeSameAddress(addr, m.Addr) || addr == t.statuses[m.ID].Addr) {
+		if m.ID.Name() != name {
+			continue
+		}
+		if m.ID == h.bearer || mayBeSameAddress(h.Addr, m.Addr) || h.Addr == t.statuses[m.ID].Addr {
 			return namesakes[:slices.Index(namesakes, m.ID)+1]
 		}
 	}

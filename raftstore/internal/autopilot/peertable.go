@@ -39,6 +39,8 @@ type Hint struct {
 	// A hint that is Gone, or that its source has deleted, is only about the nodes that had the name at that time.
 	// For other hints, subjects is nil.
 	subjects *[]datadir.NodeID
+	// bearer is the first member that had the name while the source reported it as present at Addr, or "".
+	bearer datadir.NodeID
 }
 
 // concerns reports whether the hint is about this node with the hint's name.
@@ -296,15 +298,21 @@ func (t *PeerTable) AnnounceTargets(addrs map[string]bool, except string) (out [
 
 // SetHint stores a hint and reports whether it has changed.
 func (t *PeerTable) SetHint(name string, h Hint, servers []Server) (changed bool) {
+	t.NoteBearers(servers)
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	old, had := t.hints[name]
+	if !old.Gone && h.Boot == old.Boot && h.Addr == old.Addr {
+		h.bearer = old.bearer
+	}
+
 	switch {
 	case h.Gone && old.Gone && h.Boot == old.Boot && h.Addr == old.Addr: // the source repeats itself
 		h.subjects = old.subjects
 	case h.Gone:
-		h.subjects = new(t.findSubjects(name, h.Addr, servers))
+		h.subjects = new(t.findSubjects(name, h, servers))
 	}
 
 	t.hints[name] = h
