@@ -45,8 +45,8 @@ func LoadSecret(name, file string, log *slog.Logger) (*tls.Config, error) {
 	}
 
 	list, err := readSecrets(path)
-	if errors.Is(err, fs.ErrNotExist) && looksLikeSecret(file) {
-		return nil, fmt.Errorf("%w; its name is not shown, since it looks like a secret", fs.ErrNotExist)
+	if failure, ok := errors.AsType[*fs.PathError](err); ok && looksLikeSecret(file) {
+		return nil, fmt.Errorf("%w; the file's name is not shown, since it looks like a secret", failure.Err)
 	}
 	if err != nil {
 		return nil, err

@@ -27,6 +27,10 @@ const (
 	// fillers are the usual parts of placeholders.
 	fillers = "password passw0rd p@ssw0rd secret s3cr3t changeme example quickbrownfoxjumpsoverthelazydog"
 
+	// pathStarts are more than a slash, with which base64 may begin too.
+	pathStarts    = "./ ../ ~/ /etc/ /run/ /var/ /tmp/ /mnt/ /opt/ /srv/ /usr/ /data/ /home/ /root/ /Users/"
+	variableChars = "${}()_ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+
 	// commonPairs are the pairs of letters that make up most English words.
 	commonPairs = "ab ac ad ag ai al am an ap ar as at av ay ba be bl bo bu ca ce ch ci ck cl co cr ct cu da de di " +
 		"do du ea ec ed ee ef el em en ep er es et ev ex ey fa fe fi fo fr ga ge gh go gr ha he hi ho ia ic id ie " +
@@ -48,6 +52,8 @@ func findWeakness(secret string) string {
 		return "it is mostly repetitions, sequences or placeholders"
 	case !hasGeneratedForm(secret) && readsAsWords(secret):
 		return "it is made of words, like a password, a placeholder or a path"
+	case !hasGeneratedForm(secret) && isReference(secret):
+		return "it is a path, or a variable that was not expanded"
 	case encodesWeakText(secret):
 		return "it is the base64 of a text that could be guessed"
 	}
@@ -114,6 +120,17 @@ func readsAsWords(s string) bool {
 	}
 
 	return common >= minCommonPairs && 5*common >= 3*pairs
+}
+
+// isReference recognizes a text that says where the secret is. All nodes would agree on it, so nobody would notice.
+func isReference(s string) bool {
+	for start := range strings.FieldsSeq(pathStarts) {
+		if strings.HasPrefix(s, start) {
+			return true
+		}
+	}
+
+	return strings.HasPrefix(s, "$") && consistsOf(s, variableChars)
 }
 
 // encodesWeakText recognizes a password that went through base64, as for a Secret of Kubernetes.

@@ -111,6 +111,10 @@ func TestWeakSecretsAreRefused(t *testing.T) {
 		"not text":      {"\xff\xfea"},
 		"larger":        {oldSecret + strings.Repeat("\n", maxSecretText)},
 		"at most 8":     {nine},
+		"not expanded": {
+			"/etc/k8s/myapp/tls/raft-psk.txt", "./cfg/kv/psk-2026-q3.b64.txt", "/tmp/tmp.Xq3vB9zKw1/secret",
+			"$(MYAPP_K8S_RAFT_PSK_B64)", "${MYAPP_K8S_RAFT_PSK_B64}",
+		},
 		"too weak": {
 			strings.Repeat("a", 64), strings.Repeat("x7Kq", 16), strings.Repeat("changeme", 4),
 			strings.Repeat("deadbeef", 8), strings.Repeat("0123456789abcdef", 2), strings.Repeat("A", 43) + "=",
@@ -166,6 +170,11 @@ func TestSecretWithWrongArguments(t *testing.T) {
 		if !errors.Is(err, fs.ErrNotExist) || strings.Contains(err.Error(), file) != isShown {
 			t.Errorf("the file %q: %v", file, err)
 		}
+	}
+
+	tooLongForAName := strings.Repeat(oldSecret+",", 8)
+	if _, err := LoadSecret("n1", tooLongForAName, nil); err == nil || strings.Contains(err.Error(), oldSecret) {
+		t.Errorf("a list in place of the file: %v", err)
 	}
 
 	for _, file := range []string{"", "."} {
