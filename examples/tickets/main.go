@@ -32,7 +32,7 @@ var (
 )
 
 func main() {
-	flag.Parse()
+	parseCommandLine()
 	log := slog.Default()
 	if err := run(log); err != nil {
 		log.Error("cannot go on", "error", err)
