@@ -97,6 +97,8 @@ func newPhrases(programName string) *strings.Replacer {
 		"or Forget them", "or remove them with "+command("forget"),
 		"upgrade it, or Forget it", "upgrade it, or remove it with "+command("forget"),
 		"use Recover if", "use "+command("recover")+" if",
+		"restart all nodes with RecoverFrom", "use "+command("recover")+" on",
+		"docs/operations/raftstore.md#a-lost-majority", "docs/orchestrator/runbooks.md#the-majority-is-lost-for-good",
 		"it needs an empty Dir", "it needs "+command("leave")+" and "+command("uninstall")+" first",
 		"empty the directory and let the node rejoin", `move the subdirectory "store" away and let the node join again`,
 		"empty this node's directory", `move the subdirectories "store" and "credentials" away`,

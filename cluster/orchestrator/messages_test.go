@@ -25,7 +25,7 @@ const (
 // goNameInMessage matches a qualified name and, within a sentence, the fields and methods that look like words.
 var goNameInMessage = regexp.MustCompile(`\b([A-Za-z]+\.[A-Z][a-z]\w*)|[a-z,;:] ((?:` +
 	`Advertise|BootstrapExpect|Config|Demote|Dir|Failover|Force|Forget|Join|Learner|Leave|Listen|NodeBits|Parts|` +
-	`PodNetwork|Recover|Restore|RotateAuthority|RotateKeys?|Shutdown|Token)(?:\.[A-Z]\w*)?)\b`)
+	`PodNetwork|Recover|RecoverFrom|Restore|RotateAuthority|RotateKeys?|Shutdown|Token)(?:\.[A-Z]\w*)?)\b`)
 
 // TestNoMessageOfTheLibraryKeepsAGoName reads the source of all packages of the library that the program links.
 func TestNoMessageOfTheLibraryKeepsAGoName(t *testing.T) {
