@@ -69,7 +69,8 @@ type Config struct {
 	Token string
 	// TLS secures the nodes as Token does, but with your own CA, and excludes Token: see raftstore.Config.TLS and
 	// raftstore.LoadTLS. Each server needs a certificate for its Name. The workers of such servers have a token and no
-	// TLS. To promote a worker, replace its token with TLS.
+	// TLS. To promote a worker, replace its token with TLS. A result of raftstore.LoadSecret serves too, and then every
+	// holder of the secret can act as any server.
 	TLS *tls.Config
 	// Network is the network on which the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network

@@ -141,6 +141,11 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 		return
 	}
 
+	if secure, ok := c.Conn.(*tls.Conn); ok && certs.HasSecret(e.TLS) {
+		stop := e.closeOnWithdrawal(secure)
+		defer stop()
+	}
+
 	var accepted reply
 	serve, err := e.acceptRequest(c, request, handlers, &accepted)
 	if err != nil {
@@ -148,6 +153,27 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 	} else if c.SendLine(accepted) == nil {
 		_ = c.SetDeadline(time.Time{})
 		_ = retry.CatchPanic(func() error { return serve(ctx, c) }) // the client sees the connection end
+	}
+}
+
+// closeOnWithdrawal closes c, whose handshake has succeeded, if the caller's shared secret is withdrawn before stop.
+// A request such as a shell in a pod can last for days.
+func (e *Endpoint) closeOnWithdrawal(c *tls.Conn) (stop func()) {
+	caller := c.ConnectionState().PeerCertificates[0]
+	stopped := make(chan struct{})
+
+	var follower sync.WaitGroup
+	follower.Go(func() {
+		certs.FollowSecrets(e.TLS, stopped, func(secrets *certs.Secrets) {
+			if !secrets.StillAccept(caller) {
+				c.NetConn().Close()
+			}
+		})
+	})
+
+	return func() {
+		close(stopped)
+		follower.Wait()
 	}
 }
 
