@@ -61,6 +61,10 @@
 // ([NoticeNameConflict]), and the later node never votes. To replace a node, stop it first, and then start its
 // successor with an empty directory.
 //
+// Nodes that all have the same settings, like the pods of a StatefulSet, use [OpenOptions.Founders] to form their
+// cluster, [Store.CheckReady] as their readiness probe, [Store.RequestDemotion] before they stop, and
+// [OpenOptions.RecoverFrom] after their majority is lost for good.
+//
 // A node with [Config.Learner] is a read replica. A learner serves all calls, but does not vote or count toward the
 // majority. A cluster can have many learners. A learner that is unreachable for 10 min is removed until it returns.
 //
@@ -80,11 +84,13 @@
 //
 // # Security
 //
-// With [Config.TLS], both sides of each connection present a certificate for their node name. [LoadTLS] loads
-// certificates from files and reloads them when they change. Peers with a bad certificate, from another cluster or
-// without a common version are refused: [Store.WaitReady] returns [ErrCertificate], [ErrCluster] or [ErrVersion], and
-// [Store.Stats] counts the refusals. [Permissions] restrict the keys that nodes may write, and that clients may read
-// and write.
+// With [Config.TLS], both sides of each connection present a certificate for their node name. [LoadSecret] and
+// [SecretTLS] derive the certificates from one shared secret. [LoadTLS] loads those of your own CA from files, and
+// reloads them when they change. With a CA, [Permissions] restrict the keys that nodes may write, and that clients may
+// read and write.
+//
+// Peers with a wrong secret or a bad certificate, from another cluster or without a common version are refused:
+// [Store.WaitReady] returns [ErrCertificate], [ErrCluster] or [ErrVersion], and [Store.Stats] counts the refusals.
 //
 // # Limits
 //
