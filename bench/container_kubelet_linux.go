@@ -26,7 +26,8 @@ import (
 // kubeFiles leave the defaults, but for what a machine without systemd, iptables and a way out needs. $DIR and $PEERS
 // are replaced.
 var kubeFiles = map[string]string{
-	"net.d/pods.conflist": `{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}]}`,
+	"net.d/pods.conflist": `{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.0.0/24",
+	"routes": [{"dst": "0.0.0.0/0"}]}}]}`,
 	"containerd.toml": `version = 2
 disabled_plugins = ["io.containerd.internal.v1.opt"]
 [plugins."io.containerd.grpc.v1.cri"]
@@ -190,12 +191,7 @@ func (k *kubernetes) boot(ctx context.Context, flags kubeFlags) error {
 		return err
 	}
 
-	err = k.await(ctx, "containerd", func() error {
-		_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images",
-			"import", k.dir+"/image.tar")
-		return err
-	})
-
+	err = k.await(ctx, "containerd", func() error { return k.importImage(k.dir + "/image.tar") })
 	if err != nil {
 		return err
 	}
@@ -214,6 +210,11 @@ func (k *kubernetes) boot(ctx context.Context, flags kubeFlags) error {
 		_, missing := k.fetch(ctx, "GET", "api/v1/namespaces/default/serviceaccounts/default", "")
 		return errors.Join(err, missing)
 	})
+}
+
+func (k *kubernetes) importImage(archive string) error {
+	_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images", "import", archive)
+	return err
 }
 
 func (k *kubernetes) startAll(commands ...string) error {

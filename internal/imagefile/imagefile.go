@@ -86,10 +86,11 @@ func (l Layer) writeTar(w io.Writer) error {
 type Image struct {
 	Entrypoint, Cmd, Env []string
 	User                 string
-	Layers               []Layer `json:"-"`
+	Layers               []Layer  `json:"-"`
+	Names                []string `json:"-"` // optional, such as docker.io/library/app:1
 }
 
-// Archive returns the image as "docker save" writes it, without a name.
+// Archive returns the image as "docker save" writes it.
 func (i Image) Archive() (*bytes.Buffer, error) {
 	files := Layer{}
 	var names, digests []string
@@ -104,7 +105,7 @@ func (i Image) Archive() (*bytes.Buffer, error) {
 
 	type object = map[string]any
 	for name, value := range (object{
-		"manifest.json": []object{{"Config": "config.json", "Layers": names}},
+		"manifest.json": []object{{"Config": "config.json", "Layers": names, "RepoTags": i.Names}},
 		"config.json": object{
 			"os":           "linux",
 			"architecture": runtime.GOARCH,
