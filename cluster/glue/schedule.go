@@ -19,7 +19,8 @@ import (
 // PodTable tells [Schedule] how the rows of a table stand for pods. The functions are called concurrently, and perhaps
 // several times for one change, so they must have no effect beyond the row.
 type PodTable[T any] struct {
-	// Table has the rows, under any keys. Required.
+	// Table has the rows, under any keys. Required. To bind and evict also the rows that were stored under laxer rules
+	// than T's Validate has now, pass a table with SkipValidation.
 	Table *table.Table[T]
 	// Pod returns a row as the scheduler sees it, or false to leave the row out. Each row's pod needs a Namespace and
 	// Name of its own. Pod must not modify the row's maps and slices. Required.

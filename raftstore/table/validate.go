@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
+	"sync"
 	"unicode/utf8"
 
 	"github.com/clusterparts/clusterparts"
@@ -78,6 +79,47 @@ func isOfPart(t reflect.Type) bool {
 
 var rootPackage = reflect.TypeFor[clusterparts.Labels]().PkgPath()
 
+// holdsPartValue has the result of mayHoldPartValue for each reflect.Type.
+var holdsPartValue sync.Map
+
+// mayHoldPartValue spares a program's plain data the walk.
+func mayHoldPartValue(t reflect.Type) bool {
+	holds, isKnown := holdsPartValue.Load(t)
+	if !isKnown {
+		holds = leadsToPart(t, map[reflect.Type]bool{})
+		holdsPartValue.Store(t, holds)
+	}
+	return holds.(bool)
+}
+
+func leadsToPart(t reflect.Type, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+
+	if isOfPart(t) {
+		return true
+	}
+
+	switch t.Kind() {
+	case reflect.Interface:
+		return true
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		return leadsToPart(t.Elem(), seen)
+	case reflect.Map:
+		return leadsToPart(t.Key(), seen) || leadsToPart(t.Elem(), seen)
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if leadsToPart(t.Field(i).Type, seen) {
+				return true
+			}
+		}
+	}
+
+	return false
+}
+
 // valueWalk searches a row for a value of a part that would come back with another meaning. The walk leaves a
 // program's own types alone: one of their fields may be a template that is invalid by itself, or text that was cut.
 type valueWalk struct {
@@ -99,7 +141,10 @@ type reference struct {
 
 // visit checks v and all that it contains. inPart says that v lies within a value of a part.
 func (w *valueWalk) visit(v reflect.Value, inPart bool) error {
-	if !v.IsValid() || v.IsZero() || !w.markSeen(v, inPart) {
+	if !v.IsValid() || !inPart && !mayHoldPartValue(v.Type()) {
+		return nil
+	}
+	if v.IsZero() || !w.markSeen(v, inPart) {
 		return nil
 	}
 

@@ -121,3 +121,26 @@ func TestWritesCheckNestedValuesOfTheParts(t *testing.T) {
 		t.Errorf("a value that is invalid and does not decode: %v", err)
 	}
 }
+
+func TestValidationSkipsPlainData(t *testing.T) {
+	type row struct {
+		Counts map[int][]int
+		Next   *row
+		Extra  any
+	}
+
+	rows, large := NewOn[row](nil, "/t/"), row{Counts: map[int][]int{}}
+	for i := range 1000 {
+		large.Counts[i] = []int{i}
+	}
+
+	var err error
+	if n := testing.AllocsPerRun(5, func() { err = rows.core.validateValue("k", &large) }); err != nil || n > 100 {
+		t.Errorf("%v, with %v allocations", err, n)
+	}
+
+	large.Next = &row{Extra: [1]clusterparts.Labels{{"\xff": ""}}}
+	if rows.core.validateValue("k", &large) == nil {
+		t.Error("a part's value in an interface is not checked")
+	}
+}
