@@ -318,6 +318,39 @@ func TestDefaults(t *testing.T) {
 	}
 }
 
+// With the default SingleStack, these services would lose the addresses of their second family.
+func TestEmptyFamilyPolicySurvivesJSON(t *testing.T) {
+	for _, s := range []cp.Service{
+		{Selector: cp.Labels{"app": "db"}},
+		{Selector: cp.Labels{"app": "db"}, Headless: true, Owner: "/a", Annotations: map[string]string{"a": "b"}},
+		{Type: cp.TypeLoadBalancer},
+	} {
+		s.Namespace, s.Name, s.Ports = "a", "b", []cp.ServicePort{{Port: 80}}
+		data, err := json.Marshal(s)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for added, want := range map[string]cp.FamilyPolicy{
+			``:                                    "",
+			`"ipFamilies":["IPv6"],`:              cp.SingleStack,
+			`"ipFamilyPolicy":"PreferDualStack",`: cp.PreferDualStack,
+		} {
+			var back cp.Service
+			text := strings.Replace(string(data), `"spec":{`, `"spec":{`+added, 1)
+			err := json.Unmarshal([]byte(text), &back)
+			if err != nil || back.FamilyPolicy != want || !reflect.DeepEqual(back.Annotations, s.Annotations) {
+				t.Errorf("%s is read as %+v, %v", text, back, err)
+			}
+		}
+
+		s.Annotations = map[string]string{"clusterparts.github.io/any-family": "true"}
+		if s.Validate() == nil {
+			t.Error("an annotation that decoding would remove is valid")
+		}
+	}
+}
+
 // The API server drops sessionAffinityConfig if affinity is off.
 func TestNoAffinityIsConfigured(t *testing.T) {
 	s := cp.Service{Affinity: time.Hour}

@@ -23,8 +23,8 @@ type Service struct {
 
 	Families []Family // primary family first; empty: the families of VIPs, or else of the pods
 	// FamilyPolicy is inferred from Families if it is empty. SingleStack without Families uses each pod's first
-	// address. Decoding JSON defaults to SingleStack as Kubernetes does, so give a stored service PreferDualStack if it
-	// has neither Families nor VIPs and should use both addresses of its pods.
+	// address. A service without a policy, Families and VIPs uses all addresses. Kubernetes has no such policy, so in
+	// JSON it is the annotation clusterparts.github.io/any-family: "true", which does not appear in Annotations.
 	FamilyPolicy FamilyPolicy
 
 	VIPs            []netip.Addr // cluster IPs, at most one per family

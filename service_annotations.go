@@ -24,6 +24,9 @@ const (
 	AnnotationOwnerCreated = "clusterparts.github.io/owner-created"
 )
 
+// annotationAnyFamily keeps decoding from giving a service the default policy SingleStack: see usesAnyFamily.
+const annotationAnyFamily = "clusterparts.github.io/any-family"
+
 // EffectiveSourceRanges returns SourceRanges or, if that field is empty, the prefixes in [AnnotationSourceRanges]. The
 // error joins a [*FieldError] for each prefix of the annotation that cannot be parsed.
 func (s *Service) EffectiveSourceRanges() ([]netip.Prefix, error) {
@@ -56,6 +59,10 @@ func (s *Service) parseAnnotatedRanges(f *manifest.Faults) (ranges []netip.Prefi
 
 func (s *Service) validateKnownAnnotations(f *manifest.Faults) {
 	s.validateOwner(f)
+	if _, has := s.Annotations[annotationAnyFamily]; has {
+		f.Add(annotationPath(annotationAnyFamily), "must not be among Annotations; leave FamilyPolicy empty")
+	}
+
 	mode, hasMode := s.Annotations[AnnotationTopologyMode]
 	if hints, hasHints := s.Annotations[AnnotationTopologyHints]; hasMode && hasHints && mode != hints {
 		f.Addf(annotationPath(AnnotationTopologyMode), "is %q, must equal %s, which is %q",
@@ -86,20 +93,44 @@ func (s *Service) decodeOwner(f *manifest.Faults) {
 	s.Annotations = nilIfEmpty(s.Annotations)
 }
 
-// annotationsWithOwner is the reverse of decodeOwner. A node of an earlier version keeps annotations when it rewrites a
-// service.
+// usesAnyFamily reports whether the service's families are those of its pods, or of the load-balancer addresses that it
+// asks for. With SingleStack, such a service would lose the addresses of the second family.
+func (s *Service) usesAnyFamily() bool {
+	if s.FamilyPolicy != "" || len(s.Families) > 0 || len(s.VIPs) > 0 || s.ExternalName != "" {
+		return false
+	}
+	return len(s.Selector) > 0 || s.EffectiveType() == TypeLoadBalancer
+}
+
+// decodeAnyFamily removes annotationAnyFamily, and reports whether it applies. A policy, a family or a cluster IP in
+// the manifest overrules the annotation.
+func (s *Service) decodeAnyFamily() bool {
+	isAnnotated := s.Annotations[annotationAnyFamily] == "true"
+	delete(s.Annotations, annotationAnyFamily)
+	s.Annotations = nilIfEmpty(s.Annotations)
+
+	return isAnnotated && s.usesAnyFamily()
+}
+
+// encodeAnnotations is the reverse of decodeOwner and decodeAnyFamily. A node of an earlier version keeps annotations
+// when it rewrites a service.
 //
 // compat: v0.2.0
-func (s *Service) annotationsWithOwner() map[string]string {
-	if s.Owner == "" {
-		return s.Annotations
+func (s *Service) encodeAnnotations() map[string]string {
+	all := map[string]string{}
+	if s.usesAnyFamily() {
+		all[annotationAnyFamily] = "true"
 	}
-	all := map[string]string{AnnotationOwner: s.Owner}
+
+	if s.Owner != "" {
+		all[AnnotationOwner] = s.Owner
+		if s.OwnerCreated != 0 {
+			all[AnnotationOwnerCreated] = strconv.FormatUint(s.OwnerCreated, 10)
+		}
+	}
+
 	maps.Copy(all, s.Annotations)
-	if s.OwnerCreated != 0 {
-		all[AnnotationOwnerCreated] = strconv.FormatUint(s.OwnerCreated, 10)
-	}
-	return all
+	return nilIfEmpty(all)
 }
 
 func (s *Service) validateOwner(f *manifest.Faults) {

@@ -72,7 +72,9 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 
 	s.decodeOwner(f)
 	k.decodeClusterIPs(f, &s)
-	if s.Type != TypeExternalName {
+
+	keepsAnyFamily := s.decodeAnyFamily()
+	if s.Type != TypeExternalName && !keepsAnyFamily {
 		s.defaultFamilies()
 	}
 
@@ -217,7 +219,7 @@ func (s Service) MarshalJSON() ([]byte, error) {
 			Namespace:   s.Namespace,
 			Name:        s.Name,
 			Labels:      s.Labels,
-			Annotations: s.annotationsWithOwner(),
+			Annotations: s.encodeAnnotations(),
 		},
 		Spec: kubeServiceSpec{
 			Type:                     string(s.EffectiveType()),

@@ -120,6 +120,11 @@ func canonical(value any) any {
 // canonicalService has the defaults of Kubernetes' API server.
 func canonicalService(s clusterparts.Service) clusterparts.Service {
 	s.Type = s.EffectiveType()
+	followsAddrs := len(s.Selector) > 0 || s.Type == clusterparts.TypeLoadBalancer
+	if followsAddrs && s.FamilyPolicy == "" && len(s.VIPs)+len(s.Families) == 0 {
+		return s // it uses both families, unlike SingleStack
+	}
+
 	s.Families = slices.Clone(s.Families)
 	isManual := s.Headless && len(s.Selector) == 0
 
