@@ -46,14 +46,14 @@ mount --make-rshared /
 
 // bootScriptWithoutCgroups only does what the root of a user namespace may do too. It hides the cgroups, since a power
 // cut would leave behind those that the programs make. A user who may not hide them cannot make any. The file of the
-// boot ID is on a tmpfs that covers /tmp only for a moment.
+// boot ID is on a tmpfs that covers /proc/fs for a moment: unlike /tmp, that hides no program of PATH.
 const bootScriptWithoutCgroups = `set -e
 mount -t proc -o nosuid,nodev,noexec proc /proc
 umount -l /sys/fs/cgroup 2>/dev/null || true
-mount -t tmpfs tmpfs /tmp
-cat /proc/sys/kernel/random/uuid >/tmp/boot_id
-mount --bind /tmp/boot_id /proc/sys/kernel/random/boot_id
-umount /tmp
+mount -t tmpfs tmpfs /proc/fs
+cat /proc/sys/kernel/random/uuid >/proc/fs/boot_id
+mount --bind /proc/fs/boot_id /proc/sys/kernel/random/boot_id
+umount /proc/fs
 ` + stayUpScript
 
 // stayUpScript reports that the box is up, and reaps orphans until its input ends.

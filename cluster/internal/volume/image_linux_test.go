@@ -247,6 +247,8 @@ func TestImageThatGrewHalfWayHasTheSizeThatIsNoted(t *testing.T) {
 }
 
 func TestImageOnAFullDisk(t *testing.T) {
+	need.Program(t, "fallocate")
+
 	withLoopDevices(t, func() {
 		n := node(t.TempDir())
 		l, filler := n.volume(), filepath.Join(string(n), "filler")
