@@ -26,7 +26,8 @@ type Input struct{ state *inputState }
 
 // In creates an Input from a watch and the set and delete functions of the part that follows it. Either function may be
 // nil. del receives the Key of the value that was passed to set, which may differ from the key in the watch. If two
-// keys of the watch carry values with the same Key, the latest one wins.
+// keys of the watch carry values with the same Key, the latest one wins. When the winner goes, Follow starts the watch
+// again, and so passes the other value to set.
 func In[T Keyed](watch Watch[T], set func(T) error, del func(key string) error) Input {
 	in := newInputState(del)
 	if watch != nil {
@@ -99,11 +100,8 @@ func (f *follower) runInputs(parent context.Context) error {
 		<-ctx.Done()
 	}
 
-	for i, in := range f.inputs {
-		in.state.beginSnapshot()
-		wg.Go(func() {
-			cancel(fmt.Errorf("clusterparts: follow: input %d: %w", i, in.state.source.consumeWatch(ctx, f, i)))
-		})
+	for i := range f.inputs {
+		wg.Go(func() { cancel(fmt.Errorf("clusterparts: follow: input %d: %w", i, f.runInput(ctx, i))) })
 	}
 
 	wg.Wait()
@@ -112,6 +110,21 @@ func (f *follower) runInputs(parent context.Context) error {
 	}
 
 	return context.Cause(ctx)
+}
+
+// errValueUncovered ends a watch whose snapshot is needed again: an Input keeps no values, so it cannot repeat one that
+// another value with the same Key has hidden.
+var errValueUncovered = errors.New("clusterparts: a hidden value applies again")
+
+// runInput consumes the watch of input i until that fails.
+func (f *follower) runInput(ctx context.Context, i int) error {
+	in := f.inputs[i].state
+	for {
+		in.beginSnapshot()
+		if err := in.source.consumeWatch(ctx, f, i); !errors.Is(err, errValueUncovered) {
+			return err
+		}
+	}
 }
 
 // allSynced reports whether every input has sent Synced.
@@ -234,6 +247,9 @@ type inputState struct {
 	// A value's Key is nearly always the watch's key. These have the others.
 	carried map[string]string // from the watch's key to its value's Key
 	owner   map[string]string // from a value's Key to the watch's key that carries it
+	copies  map[string]int    // how often each Key is among the values of carried
+
+	uncovered map[string]bool // Keys whose latest value has gone, and that another key of the watch still carries
 }
 
 type delivery struct {
@@ -249,6 +265,8 @@ func newInputState(del func(key string) error) *inputState {
 		carried:   map[string]string{},
 		owner:     map[string]string{},
 		stale:     map[string]bool{},
+		copies:    map[string]int{},
+		uncovered: map[string]bool{},
 	}
 }
 
@@ -268,6 +286,17 @@ func (in *inputState) deliverEvent(ctx context.Context, f *follower, i int, ev E
 		return err
 	}
 
+	if err := in.applyEvent(f, i, ev); err != nil {
+		return err
+	}
+	if len(in.uncovered) > 0 && !in.inSnapshot {
+		return errValueUncovered
+	}
+
+	return nil
+}
+
+func (in *inputState) applyEvent(f *follower, i int, ev Event[struct{}]) error {
 	switch ev.Op {
 	case Put:
 		return in.deliverPut(ev, f.allSynced())
@@ -288,6 +317,9 @@ func (in *inputState) deliverEvent(ctx context.Context, f *follower, i int, ev E
 
 		if err := in.deleteStaleIf(f.allSynced()); err != nil {
 			return err
+		}
+		if len(in.uncovered) > 0 { // the next snapshot syncs the input
+			return nil
 		}
 
 		return f.markInputSynced(i, ev.Revision)
@@ -312,6 +344,9 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 	in.delivered[ev.Key] = delivery{in.snapshotID, key == ev.Key}
 	delete(in.owner, key)
 	if key != ev.Key {
+		if !isOther || old != key {
+			in.copies[key]++
+		}
 		in.carried[ev.Key], in.owner[key] = key, ev.Key
 		if d := in.delivered[key]; d.ownsItsKey {
 			in.delivered[key] = delivery{snapshotID: d.snapshotID}
@@ -319,6 +354,7 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 	}
 
 	delete(in.stale, key)
+	delete(in.uncovered, key)
 	if err := in.source.setValue(); err != nil && !onlyFieldErrors(err) {
 		return fmt.Errorf("setting %q: %w", key, err)
 	}
@@ -326,16 +362,42 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 	return nil
 }
 
-// forgetKey forgets a key of the watch. Its value becomes stale, unless another key of the watch now carries it.
+// forgetKey forgets a key of the watch. Its value's Key becomes stale, unless another key of the watch carries it.
 func (in *inputState) forgetKey(key string) {
-	if carried, isOther := in.carried[key]; isOther && in.owner[carried] == key {
-		delete(in.owner, carried)
-		in.stale[carried] = true
-	} else if in.delivered[key].ownsItsKey {
-		in.stale[key] = true
+	d, isKnown := in.delivered[key]
+	if !isKnown {
+		return
 	}
 	delete(in.delivered, key)
-	delete(in.carried, key)
+
+	valueKey, wasLatest := key, d.ownsItsKey
+	if carried, isOther := in.carried[key]; isOther {
+		valueKey, wasLatest = carried, in.owner[carried] == key
+		delete(in.carried, key)
+		in.copies[valueKey]--
+	}
+
+	if in.copies[valueKey] == 0 {
+		delete(in.copies, valueKey)
+	}
+	if wasLatest {
+		delete(in.owner, valueKey)
+	}
+
+	switch {
+	case !in.isCarried(valueKey):
+		in.stale[valueKey] = true
+		delete(in.uncovered, valueKey)
+	case wasLatest:
+		in.uncovered[valueKey] = true
+	}
+}
+
+// isCarried reports whether any key of the watch has a value with this Key.
+func (in *inputState) isCarried(valueKey string) bool {
+	_, isDelivered := in.delivered[valueKey]
+	_, carriesOther := in.carried[valueKey]
+	return isDelivered && !carriesOther || in.copies[valueKey] > 0
 }
 
 func (in *inputState) deleteStaleIf(allSynced bool) error {

@@ -153,6 +153,53 @@ func TestFollowCalls(t *testing.T) {
 	}
 }
 
+// A policy must not lapse because a copy of it under another key is deleted.
+func TestFollowReturnsToAHiddenValue(t *testing.T) {
+	type events = []cp.Event[word]
+	for name, c := range map[string]struct {
+		first, second events
+		want          string
+	}{
+		"the copy goes": {
+			events{put("x", "x:1"), synced, put("b", "x:2"), del("b")}, events{put("x", "x:1"), synced, del("x")},
+			"+x:1 sync@0 +x:2 +x:1 -x",
+		},
+		"the original goes": {
+			events{put("b", "x:2"), put("b", "x:2"), put("x", "x:1"), synced, del("x")},
+			events{put("b", "x:2"), synced, del("b")},
+			"+x:2 +x:2 +x:1 sync@0 +x:2 -x",
+		},
+		"the copy is renamed": {
+			events{put("a", "x:1"), put("b", "x:2"), synced, put("b", "y")}, events{put("a", "x:1"), put("b", "y"), synced},
+			"+x:1 +x:2 sync@0 +y +x:1 +y",
+		},
+		"within the snapshot": {
+			events{put("a", "x:1"), put("b", "x:2"), del("b"), synced}, events{put("a", "x:1"), synced},
+			"+x:1 +x:2 +x:1 sync@0",
+		},
+		"both go meanwhile": {
+			events{put("a", "x:1"), put("b", "x:2"), synced, del("b")}, events{synced},
+			"+x:1 +x:2 sync@0 -x",
+		},
+		"both go in a reset": {
+			events{put("a", "x:1"), put("b", "x:2"), synced, resetting, synced}, events{put("unwanted", "unwanted")},
+			"+x:1 +x:2 sync@0 -x",
+		},
+	} {
+		scripts := []events{c.first, c.second}
+		watch := func(ctx context.Context) iter.Seq2[cp.Event[word], error] {
+			script := scripts[0]
+			scripts = scripts[1:]
+			return scriptedWatch(nil, script...)(ctx)
+		}
+
+		got := runFollow(t, func(calls *callRecorder) []cp.Input { return []cp.Input{calls.in(watch)} })
+		if got != c.want {
+			t.Errorf("%s:\ngot  %s\nwant %s", name, got, c.want)
+		}
+	}
+}
+
 // The revision is the lowest that all inputs have reached; those without one do not count.
 func TestFollowRevision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
