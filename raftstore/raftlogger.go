@@ -29,7 +29,7 @@ type raftLogger struct {
 // level, because the store reports an unreachable peer itself, once.
 var routineRaftMessages = []string{
 	"failed to heartbeat to", "failed to appendEntries to", "failed to contact", "failed to make requestVote RPC",
-	"failed to decode incoming command", "failed to flush response",
+	"failed to decode incoming command", "failed to flush response", "Election timeout reached, restarting election",
 }
 
 func (s *raftLogger) toSlogLevel(level hclog.Level, msg string) slog.Level {

@@ -144,8 +144,15 @@ func TestSetRecoversFromLostVolumes(t *testing.T) {
 		set.start(lost...)
 		set.wantOutage("start the nodes that still have their directories")
 
-		// The pods get the setting one by one, and meet those that still lack it.
-		set.start(survivor)
+		set.options.RecoverFrom = "p0@5f0c1d7e9a3b48c6b2e4d8a17c90f365"
+		set.terminate(lost...)
+		set.start(order...)
+		set.wantOutage("it is for another cluster, 5f0c")
+
+		// The pods get the right setting one by one, and meet those that still lack it.
+		set.options.RecoverFrom = ""
+		set.terminate(order...)
+		set.start(order...)
 		set.options.RecoverFrom = set.wantOutage(survivorValue)
 		for _, i := range set.rng.Perm(3) {
 			set.terminate(i)

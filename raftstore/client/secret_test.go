@@ -191,6 +191,33 @@ func TestWrongSecretIsNamedOnBothSides(t *testing.T) {
 	}
 }
 
+func TestVoterWithAWrongSecretWarnsAgainstRecovery(t *testing.T) {
+	scale.Gate(t)
+
+	file := filepath.Join(t.TempDir(), "secret")
+	setSecret := func(secret string) {
+		if err := os.WriteFile(file, []byte(secret), 0o600); err != nil {
+			t.Error(err)
+		}
+	}
+
+	setSecret(oldSecret)
+	inLab(t, 3, func(l *lab) {
+		setSecret(newSecret)
+		time.Sleep(20 * time.Second)
+
+		err := l.Node("n2").WaitReady(l.within(time.Second))
+		if !strings.Contains(fmt.Sprint(err), "do not recover") {
+			l.Errorf("the node says: %v", err)
+		}
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) {
+		cfg.TLS = must(raftstore.SecretTLS(cfg.Name, oldSecret))
+		if cfg.Name == "n2" {
+			cfg.TLS = must(raftstore.LoadSecret(cfg.Name, file, nil))
+		}
+	}))
+}
+
 func TestSecretExcludesPermissions(t *testing.T) {
 	store, err := raftstore.Open(raftstore.Config{
 		Name: "n0", Dir: t.TempDir(), BootstrapExpect: 1,

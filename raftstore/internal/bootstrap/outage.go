@@ -83,12 +83,27 @@ func (b *Bootstrapper) DescribeWayBack() string {
 
 	switch {
 	case best.LastIndex > 0:
-		return fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
+		return b.describeObstacle(best.Cluster) + fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
 			"restart all nodes with RecoverFrom %s, the reachable node with the newest data; %s",
 			missing, datadir.Survivor{Name: best.ID.Name(), Cluster: best.Cluster}, seeRunbook)
 	case len(b.Node.Voters()) == 0:
 		return "this node has no data; unless the cluster is new, start the nodes that still have their directories, " +
 			"so that it can recover, or else restore a backup; " + seeRunbook
+	}
+
+	return ""
+}
+
+// describeObstacle begins the advice with what the operator should look at first, or returns "". A refusal does not
+// replace the advice, since a stranger may have the address of a voter that is lost.
+func (b *Bootstrapper) describeObstacle(cluster datadir.ClusterID) string {
+	if refusal := b.RPC.RecentRefusal(); refusal != nil {
+		return fmt.Sprintf("do not recover if the node at this address is a voter, but correct this: %v; otherwise ",
+			refusal)
+	}
+
+	if !b.Abandoned.IsZero() && b.Abandoned != cluster {
+		return fmt.Sprintf("the recovery that is set has no effect, since it is for another cluster, %s; ", b.Abandoned)
 	}
 
 	return ""

@@ -107,7 +107,7 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 
 	ms := initialMembers(self, recent)
 	if ms == nil {
-		return fmt.Sprintf("for %d nodes that expect %d: met, besides this one, %s",
+		return fmt.Sprintf("for %d nodes that expect %d; other nodes found: %s",
 			self.Expect, self.Expect, describePeersMet(self, recent))
 	}
 	if ms[0].ID != self.ID {

@@ -228,7 +228,7 @@ func TestWaitingReasons(t *testing.T) {
 		judge string
 		waits string
 	}{
-		{a, []autopilot.PeerStatus{b}, datadir.Identity{}, false, "", "for 3 nodes that expect 3: met, besides this one, b"},
+		{a, []autopilot.PeerStatus{b}, datadir.Identity{}, false, "", "for 3 nodes that expect 3; other nodes found: b"},
 		{a, []autopilot.PeerStatus{b, c}, datadir.Identity{}, true, "", "for b, c to accept a cluster"},
 		{b, []autopilot.PeerStatus{a, c}, datadir.Identity{}, false, "", "for a to propose a cluster"},
 		{b, []autopilot.PeerStatus{a, c}, datadir.Identity{Proposal: p}, false, "", "for a to complete the cluster that it has proposed"},
