@@ -216,7 +216,8 @@ func (s *ticketsSet) loseTwoVolumes() {
 
 var recoveryAdvice = regexp.MustCompile(`RecoverFrom ([\w-]+@\w+)`)
 
-// awaitAdvice waits until the log of each pod names the way back.
+// awaitAdvice waits until the log of each pod names the way back. Only the latest advice counts, since the pod may
+// have lived through an earlier outage.
 func (s *ticketsSet) awaitAdvice(source string) {
 	s.awaitPods(3, "the way back", func(pods []corev1.Pod) error {
 		for _, pod := range pods {
@@ -225,7 +226,8 @@ func (s *ticketsSet) awaitAdvice(source string) {
 				return err
 			}
 
-			if advice := recoveryAdvice.FindStringSubmatch(log); advice == nil || advice[1] != source {
+			advice := recoveryAdvice.FindAllStringSubmatch(log, -1)
+			if len(advice) == 0 || advice[len(advice)-1][1] != source {
 				return fmt.Errorf("%s advises %q, want %s", pod.Name, advice, source)
 			}
 		}
