@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -27,16 +28,39 @@ func (n *node) serveAPI(ctx context.Context) error {
 	}
 
 	mux := http.NewServeMux()
-	handleTable(mux, "/tasks", n.tasks)
-	handleTable(mux, "/services", n.services)
-	handleTable(mux, "/policies", n.policies)
+	handleTable(mux, "/tasks", n.tasks, n.putTask)
+	handleTable(mux, "/services", n.services, replaceIn(n.services))
+	handleTable(mux, "/policies", n.policies, replaceIn(n.policies))
 	handle(mux, "GET /store", func(*http.Request) (any, error) { return n.store.Stats(), nil })
 	handle(mux, "GET /leader", n.findLeader)
 	return serveHTTP(ctx, listener, http.MaxBytesHandler(mux, maxBodyBytes))
 }
 
+// putFunc stores a row that a client has sent.
+type putFunc[T any] func(context.Context, T) (raftstore.Revision, error)
+
+func replaceIn[T clusterparts.Keyed](rows *table.Table[T]) putFunc[T] {
+	return func(ctx context.Context, row T) (raftstore.Revision, error) { return rows.Put(ctx, row.Key(), row) }
+}
+
+// putTask creates or changes a task. A plain Put would clear the Node and Addr of a task that runs.
+func (n *node) putTask(ctx context.Context, task Task) (raftstore.Revision, error) {
+	revision, err := n.tasks.Put(ctx, task.Key(), task, raftstore.IfAbsent())
+	if !errors.Is(err, raftstore.ErrConflict) {
+		return revision, err
+	}
+
+	return n.tasks.Update(ctx, task.Key(), func(stored *Task) error {
+		if task.CPU > stored.CPU { // it may no longer fit its node
+			stored.Node, stored.Addr = "", netip.Addr{}
+		}
+		stored.Labels, stored.CPU = task.Labels, task.CPU
+		return nil
+	})
+}
+
 // handleTable lets clients list, write and delete the rows of a table.
-func handleTable[T clusterparts.Keyed](mux *http.ServeMux, path string, rows *table.Table[T]) {
+func handleTable[T clusterparts.Keyed](mux *http.ServeMux, path string, rows *table.Table[T], put putFunc[T]) {
 	handle(mux, "GET "+path, func(r *http.Request) (any, error) {
 		return clusterparts.Collect(r.Context(), rows.Watch)
 	})
@@ -46,7 +70,7 @@ func handleTable[T clusterparts.Keyed](mux *http.ServeMux, path string, rows *ta
 		if err := json.NewDecoder(r.Body).Decode(&row); err != nil {
 			return nil, &clusterparts.FieldError{Object: "the request", Path: "body", Reason: err.Error()}
 		}
-		return rows.Put(r.Context(), row.Key(), row)
+		return put(r.Context(), row)
 	})
 
 	handle(mux, "DELETE "+path+"/{key...}", func(r *http.Request) (any, error) {

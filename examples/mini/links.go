@@ -15,11 +15,16 @@ import (
 
 // The parts do not connect pods. This file does, for machines on one link, with the program ip.
 
-// addGateway makes the machine the router of its tasks, at the given address.
-func addGateway(gateway netip.Addr) error {
+// enableForwarding must precede proxy.Open, which warns if the machine does not forward.
+func enableForwarding() error {
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0); err != nil {
 		return fmt.Errorf("turning forwarding on: %w", err)
 	}
+	return nil
+}
+
+// addGateway gives the machine the address at which its tasks reach it.
+func addGateway(gateway netip.Addr) error {
 	return runIP("addr replace %s/32 dev lo", gateway)
 }
 

@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -65,9 +67,13 @@ func (n *node) run(ctx context.Context) error {
 		return err
 	}
 
+	if err := enableForwarding(); err != nil {
+		return err
+	}
+
 	err = n.runLoops(ctx)
 	if ctx.Err() != nil {
-		return nil
+		return n.shutdown()
 	}
 	return err
 }
@@ -82,4 +88,14 @@ func (n *node) runLoops(ctx context.Context) error {
 	group.Go(func() error { return n.followRoutes(ctx) })
 	group.Go(func() error { return n.serveAPI(ctx) })
 	return group.Wait()
+}
+
+// shutdown spares the other nodes the wait for a failure to be detected, and for an election.
+func (n *node) shutdown() error {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+
+	gossipErr := n.members.Shutdown(ctx)
+	storeErr := n.store.Shutdown(ctx)
+	return errors.Join(gossipErr, storeErr)
 }

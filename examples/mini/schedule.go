@@ -25,5 +25,8 @@ func (n *node) schedule(ctx context.Context, held *raftstore.Held) error {
 		Scheduler: scheduler.Config{Objective: scheduler.LeastAllocated},
 		LostAfter: 10 * time.Second,
 		Logger:    n.log,
+		Pending: func(task scheduler.PodRef, why scheduler.Diagnosis) {
+			n.log.Info("task stays pending", "task", task.String(), "reason", why.String())
+		},
 	})
 }

@@ -20,14 +20,14 @@ func (n *node) serveServices(ctx context.Context) error {
 		return fmt.Errorf("making the tracker of endpoints: %w", err)
 	}
 
-	vips, err := proxy.Open(proxy.Config{
+	balancer, err := proxy.Open(proxy.Config{
 		Mode: proxy.NFTables, Node: n.name, NodeAddrs: n.members.Self().Addrs(),
 		VIPs: vipRanges, Inside: podRanges, OnClose: proxy.Keep, Logger: n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("opening the proxy: %w", err)
 	}
-	defer vips.Close()
+	defer balancer.Close()
 
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "cluster.local.", Logger: n.log})
 	if err != nil {
@@ -44,7 +44,7 @@ func (n *node) serveServices(ctx context.Context) error {
 	nodes := glue.NetworkNodes(n.members.Watch)
 
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return vips.Follow(ctx, endpoints.Watch) })
+	group.Go(func() error { return balancer.Follow(ctx, endpoints.Watch) })
 	group.Go(func() error { return zone.Follow(ctx, endpoints.Watch) })
 	group.Go(func() error {
 		return clusterparts.Follow(ctx, endpoints.Sync,
