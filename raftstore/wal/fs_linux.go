@@ -50,6 +50,11 @@ func writeSync(fd int, p []byte, off int64) error {
 	return nil
 }
 
+// reserveSpace extends an empty file to size bytes that read as zeros, without writing them.
+func (f osFile) reserveSpace(size int64) error {
+	return os.NewSyscallError("fallocate", unix.Fallocate(int(f.Fd()), 0, 0, size))
+}
+
 // StartSync starts writeback of a range without waiting. It makes nothing durable, but spreads the I/O and shortens a
 // later Sync.
 func (f osFile) StartSync(off, n int64) error {

@@ -69,6 +69,7 @@ type Log struct {
 	sum             uint32 // of its last record
 	marked          int64  // value of end when the last mark was written
 	buf             []byte
+	usualBatchSize  int64 // a moving average, in bytes
 	nextSegmentSize int64 // the size of the next segment
 	// Delivers the spare segment's size when it is ready, or 0 on failure; nil if none is being prepared.
 	spareReady chan int64

@@ -55,6 +55,7 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 		return l.failPermanently(doing, err)
 	}
 
+	l.usualBatchSize += (int64(len(b.buf)) - l.usualBatchSize) / 16
 	l.end += int64(len(b.buf))
 	l.sum = b.sum
 	l.mu.Lock()

@@ -67,10 +67,15 @@ func (l *Log) waitForSpare() (size int64) {
 // prepareSpare preallocates the next segment in the background, so that the writer need not wait for it and a full disk
 // is noticed early.
 func (l *Log) prepareSpare() {
-	size := l.nextSegmentSize
+	size, hasLargeBatches := l.nextSegmentSize, l.usualBatchSize >= largeBatch
 	pending := make(chan int64, 1)
 	l.spareReady = pending
 	l.wg.Go(func() {
+		if hasLargeBatches && reserveSpare(l.fs, l.cfg.Dir, size) {
+			pending <- size
+			return
+		}
+
 		if err := makeSpare(l.fs, l.cfg.Dir, size, l.closing); err != nil {
 			size = 0 // rotateSegment retries, and fails the log if that fails too
 			if !errors.Is(err, errClosing) {
@@ -83,6 +88,21 @@ func (l *Log) prepareSpare() {
 
 		pending <- size
 	})
+}
+
+// largeBatch is the size in bytes from which writing zeros ahead of a batch costs more than it saves.
+const largeBatch = 32 << 10
+
+// reserveSpare creates a spare whose space is only reserved, and reports whether the file system could do that.
+func reserveSpare(fs FS, dir string, size int64) bool {
+	f, err := fs.Create(filepath.Join(dir, spareName))
+	if err != nil {
+		return false
+	}
+
+	r, canReserve := f.(interface{ reserveSpace(size int64) error })
+	isReady := canReserve && r.reserveSpace(size) == nil && f.Sync() == nil
+	return f.Close() == nil && isReady
 }
 
 var errClosing = errors.New("wal: closing")

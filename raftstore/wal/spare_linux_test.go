@@ -1,0 +1,42 @@
+package wal
+
+import (
+	"bytes"
+	"testing"
+)
+
+// Large batches go into segments whose space is only reserved, which no simulated disk offers.
+func TestReservedSegmentsOpenWhole(t *testing.T) {
+	if !reserveSpare(OS(), t.TempDir(), pageSize) {
+		t.Skip("the file system cannot reserve space")
+	}
+
+	const records = 16
+	dataOf := func(index uint64) []byte { return bytes.Repeat([]byte{byte(index)}, 8*largeBatch) }
+	cfg := Config{Dir: t.TempDir()}
+	l, err := Open(cfg)
+	for i := uint64(1); i <= records && err == nil; i++ {
+		err = l.Append([]Record{{Index: i, Data: dataOf(i)}})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if s := l.Stats(); s.Segments < 3 || s.SpareFailures > 0 || l.usualBatchSize < largeBatch {
+		t.Errorf("batches of %d bytes give %+v", l.usualBatchSize, s)
+	}
+	if err := l.Close(); err != nil {
+		t.Fatal(err)
+	}
+
+	l, err = Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+
+	for i := uint64(1); i <= records; i++ {
+		if r, err := l.Get(i); err != nil || !bytes.Equal(r.Data, dataOf(i)) {
+			t.Errorf("record %d differs: %v", i, err)
+		}
+	}
+}
