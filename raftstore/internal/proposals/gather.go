@@ -4,9 +4,6 @@ package proposals
 // that leaves too early makes the calls that just miss it wait for a whole round. This file decides when a group is
 // worth sending. It uses no timer, so a single caller never waits.
 
-// largeGroupCalls is the size from which a group takes so long to apply that the next should be replicated meanwhile.
-const largeGroupCalls = 128
-
 // AddAwaited is Add for a caller that waits for the call. Unless there is an error, the caller must call EndWait as
 // soon as it stops waiting: the next group may be held back until then.
 func (q *Queue) AddAwaited(c *Call) error {
@@ -47,7 +44,7 @@ func (q *Queue) IsGathering(remoteLeader bool) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	if q.session == 0 || q.needsProbe || q.hasLargeGroup() {
+	if q.session == 0 || q.needsProbe || q.hasFullGroup() {
 		return false
 	}
 	return q.resuming > 0 || !remoteLeader && len(q.inFlight) > 0
@@ -60,9 +57,5 @@ func (q *Queue) IsBusy() bool {
 	return len(q.waiting)+q.resuming+q.callsInFlight() > 1
 }
 
-// hasLargeGroup reports whether the waiting calls fill a group, or are many and about half of all calls. Two groups of
-// the same size overlap best. The caller holds mu.
-func (q *Queue) hasLargeGroup() bool {
-	others := q.resuming + q.callsInFlight()
-	return q.waitingBytes >= MaxGroupBytes || len(q.waiting) >= max(largeGroupCalls, others*7/8)
-}
+// hasFullGroup reports whether the waiting calls fill a group. The caller holds mu.
+func (q *Queue) hasFullGroup() bool { return q.waitingBytes >= MaxGroupBytes }

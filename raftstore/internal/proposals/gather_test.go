@@ -88,10 +88,10 @@ func TestSecondGroupInFlight(t *testing.T) {
 	}
 
 	s := start()
-	s.addCalls(largeGroupCalls - 1)
-	s.expectGroup(0, "few calls")
-	s.addCalls(1)
-	s.expectGroup(largeGroupCalls, "many calls")
+	addOpOfSize(t, s.Queue, MaxGroupBytes/2)
+	s.expectGroup(0, "half a group")
+	addOpOfSize(t, s.Queue, MaxGroupBytes/2)
+	s.expectGroup(2, "a full group")
 
 	s = start()
 	addOpOfSize(t, s.Queue, MaxGroupBytes)

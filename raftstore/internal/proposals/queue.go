@@ -146,7 +146,7 @@ func (q *Queue) Add(c *Call) error {
 	q.waitingBytes += len(c.op)
 
 	// Otherwise earlier calls are waiting, and whatever holds them back signals Ready when it ends.
-	isDue := len(q.waiting) == 1 || q.hasLargeGroup() && len(q.inFlight) < maxInFlight
+	isDue := len(q.waiting) == 1 || q.hasFullGroup() && len(q.inFlight) < maxInFlight
 	q.mu.Unlock()
 
 	if isDue {
