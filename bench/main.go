@@ -27,6 +27,7 @@ import (
 // rows are all comparisons, by area.
 var rows = slices.Concat(
 	embedRows,
+	embeddedStoreRows(),
 	raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows,
 	membershipRows, virtualRows,
 	schedulerRows,

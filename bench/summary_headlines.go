@@ -14,6 +14,8 @@ var headlineSpecs = []struct {
 }{
 	{"embed", "start 3 nodes, first write", selector{"embed", "ready: from", "etcd"}},
 	{"embed", "size of the README's program", selector{"embed", "stripped", "etcd"}},
+	{"raftstore", "puts, 512 clients", selector{embeddedArea, "put, 512", "with Pebble"}},
+	{"raftstore", "puts, 64 clients", selector{embeddedArea, "put, 64", "with Tan"}},
 	{"raftstore", "puts, 512 clients", selector{"raftstore", "put at the leader, 512", "gRPC"}},
 	{"raftstore", "puts, 512 clients", selector{"raftstore", "put at the leader, 512", "in process"}},
 	{"raftstore", "puts, 1 client", selector{"raftstore", "put at the leader, 1 client", "in process"}},

@@ -7,6 +7,8 @@ var knownLimits = []struct {
 	selector
 	reason string
 }{
+	{selector{embeddedArea, "^put, (64|512)", "dragonboat"}, "Three replicas with an ordered index and a history share two cores and one disk."},
+	{selector{embeddedArea, "^put, 1 ", ""}, "Three syncs on one disk, and the hand-offs between Raft's goroutines."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
 	{selector{"apiserver", "^server: the same if no two", ""}, "Reading and validating each new spec."},
 	{selector{"apiserver", "^envtest: both servers", ""}, "Three quarters are pages of the programs, which parallel suites share."},

@@ -2,6 +2,8 @@ package main
 
 import (
 	"fmt"
+	"math"
+	"strings"
 )
 
 // claim is a line of the README's table.
@@ -26,14 +28,42 @@ func timesBetter(area, work, peer string) quote {
 	}
 }
 
+// timesStrongest quotes the least advantage among the rows of one workload, and the first word of that row's peer.
+func timesStrongest(area, work string) quote {
+	return func(records []record) (string, error) {
+		least, peer := math.Inf(1), ""
+		for _, r := range records {
+			if r.area != area || r.work != work {
+				continue
+			}
+
+			advantage, err := r.advantage()
+			if err != nil {
+				return "", err
+			}
+			if advantage < least {
+				least, peer = advantage, r.peer
+			}
+		}
+
+		if peer == "" {
+			return "", fmt.Errorf("%s has no row %q", area, work)
+		}
+		name, _, _ := strings.Cut(peer, " ")
+		return formatRatio(roundToDigits(least, 2)) + " " + name, nil
+	}
+}
+
 // readmeClaims name the strongest peer of each row, and compare only what does the same work with the same means.
 var readmeClaims = []claim{
 	{
 		"`raftstore`",
-		"puts per second, three nodes, fsync on, both called in process",
-		"%s etcd with 512 clients, %s with one client",
+		"puts per second, three nodes, fsync on, all called in process",
+		"%s with 512 callers, %s with 64; with one, %s and %s etcd",
 		[]quote{
-			timesBetter("raftstore", "put at the leader, 512", "in process"),
+			timesStrongest(embeddedArea, "put, 512 callers"),
+			timesStrongest(embeddedArea, "put, 64 callers"),
+			timesStrongest(embeddedArea, "put, 1 caller"),
 			timesBetter("raftstore", "put at the leader, 1 client", "in process"),
 		},
 	},

@@ -77,6 +77,20 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 	}
 }
 
+func TestClaimNamesTheStrongestPeer(t *testing.T) {
+	records := []record{
+		{area: "a", work: "put", peer: "slow 1.0", ratio: "9 ×", target: "≥ 2 ×"},
+		{area: "a", work: "put", peer: "fast 2.0", ratio: "2.14 ×", target: "≥ 2 ×"},
+		{area: "a", work: "get", peer: "slow 1.0", ratio: "1 ×", target: "≥ 2 ×"},
+	}
+	if got, err := timesStrongest("a", "put")(records); err != nil || got != "2.1 × fast" {
+		t.Errorf("got %q, %v", got, err)
+	}
+	if _, err := timesStrongest("a", "delete")(records); err == nil {
+		t.Error("no error for a workload without rows")
+	}
+}
+
 func TestMissedListsMissesAndFailures(t *testing.T) {
 	got := formatMissed([]record{
 		{area: "a", work: "fast", verdict: "met"},

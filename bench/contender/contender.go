@@ -24,7 +24,8 @@ type Figures struct {
 	Goroutines int     `json:"goroutines"` // while up
 	Left       int     `json:"left"`       // goroutines left as Close returned
 
-	State State `json:"state"`
+	State  State  `json:"state"`
+	Series Series `json:"series"`
 
 	Gossip map[string]float64 `json:"gossip,omitempty"` // convergence time in milliseconds, by event
 

@@ -19,31 +19,33 @@ func main() {
 	contender.Main(map[string]contender.Work{
 		"embed": func(ctx context.Context, _ []string) (contender.Figures, error) {
 			return contender.Embed(func(dir string) (func() error, error) {
-				c, err := start(dir)
+				c, err := start(dir, 0)
 				if err != nil {
 					return nil, err
 				}
 				return c.Close, c.Put(ctx, "key", make([]byte, 256))
 			})
 		},
-		"puts":                contender.Puts(clusterStarter(leader)),
-		"gets":                contender.Gets(clusterStarter(leader)),
-		"puts-follower":       contender.Puts(clusterStarter(follower)),
-		"gets-follower":       contender.Gets(clusterStarter(follower)),
-		"keepalives":          contender.KeepAlives(leaserStarter(leader)),
-		"keepalives-follower": contender.KeepAlives(leaserStarter(follower)),
-		"watch-one":           contender.WatchOne(100, startWatched),
-		"watch-many":          contender.WatchMany(1000, startWatched),
-		"watch-rate":          contender.WatchRate(startWatched),
-		"seen-p50":            contender.Seen(0.5, startObserved),
-		"seen-p99":            contender.Seen(0.99, startObserved),
-		"puts-client":         contender.Puts(fromOutside),
-		"gets-client":         contender.Gets(fromOutside),
-		"watch-rate-client":   contender.WatchRate(watchedFromOutside),
-		"killed":              contender.Killed,
-		"node":                contender.OneNode(startSingleNode),
-		"fill":                contender.Fill(startLargeStore),
-		"state":               contender.OfState(startLargeStore),
+		"series":               contender.RunSeries(clusterStarter(leader)),
+		"series-least-history": contender.RunSeries(startWithLeastHistory),
+		"puts":                 contender.Puts(clusterStarter(leader)),
+		"gets":                 contender.Gets(clusterStarter(leader)),
+		"puts-follower":        contender.Puts(clusterStarter(follower)),
+		"gets-follower":        contender.Gets(clusterStarter(follower)),
+		"keepalives":           contender.KeepAlives(leaserStarter(leader)),
+		"keepalives-follower":  contender.KeepAlives(leaserStarter(follower)),
+		"watch-one":            contender.WatchOne(100, startWatched),
+		"watch-many":           contender.WatchMany(1000, startWatched),
+		"watch-rate":           contender.WatchRate(startWatched),
+		"seen-p50":             contender.Seen(0.5, startObserved),
+		"seen-p99":             contender.Seen(0.99, startObserved),
+		"puts-client":          contender.Puts(fromOutside),
+		"gets-client":          contender.Gets(fromOutside),
+		"watch-rate-client":    contender.WatchRate(watchedFromOutside),
+		"killed":               contender.Killed,
+		"node":                 contender.OneNode(startSingleNode),
+		"fill":                 contender.Fill(startLargeStore),
+		"state":                contender.OfState(startLargeStore),
 	})
 }
 
@@ -83,12 +85,24 @@ func startWatched(ctx context.Context, dir string) (contender.Watched, error) {
 	return startAndAwaitLeader(ctx, dir, leader)
 }
 
-func startAndAwaitLeader(ctx context.Context, dir string, lead bool) (*cluster, error) {
-	c, err := start(dir)
+func startWithLeastHistory(ctx context.Context, dir string) (contender.Cluster, error) {
+	c, err := start(dir, 64<<10)
 	if err != nil {
 		return nil, err
 	}
+	return c, c.chooseNodes(ctx, leader)
+}
 
+func startAndAwaitLeader(ctx context.Context, dir string, lead bool) (*cluster, error) {
+	c, err := start(dir, 0)
+	if err != nil {
+		return nil, err
+	}
+	return c, c.chooseNodes(ctx, lead)
+}
+
+// chooseNodes sets call and other once there is a leader. If that fails, it closes the cluster.
+func (c *cluster) chooseNodes(ctx context.Context, lead bool) error {
 	tick := time.NewTicker(10 * time.Millisecond) // the leader may have changed while we looked
 	defer tick.Stop()
 
@@ -96,7 +110,7 @@ func startAndAwaitLeader(ctx context.Context, dir string, lead bool) (*cluster, 
 		c.call, c.other = nil, nil
 		for _, s := range c.stores {
 			if err := s.WaitReady(ctx); err != nil {
-				return nil, errors.Join(err, c.Close())
+				return errors.Join(err, c.Close())
 			}
 			if s.Stats().Leading == lead {
 				c.call = s
@@ -108,7 +122,7 @@ func startAndAwaitLeader(ctx context.Context, dir string, lead bool) (*cluster, 
 		<-tick.C
 	}
 
-	return c, nil
+	return nil
 }
 
 // See watches another node than the one that is called.
@@ -187,14 +201,14 @@ func (c *cluster) Close() (err error) {
 }
 
 // start opens three nodes in one process. The lines between the markers are counted as the user's setup code.
-func start(dir string) (*cluster, error) {
+func start(dir string, historyBytes int64) (*cluster, error) {
 	var stores []*raftstore.Store
 	var join []string
 
 	// SETUP
 	for i := range 3 {
 		store, err := raftstore.Open(raftstore.Config{Name: fmt.Sprint("n", i), Dir: filepath.Join(dir, fmt.Sprint(i)),
-			Cluster: "c", BootstrapExpect: 3, Join: join})
+			Cluster: "c", BootstrapExpect: 3, Join: join, HistoryBytes: historyBytes})
 		if err != nil {
 			return nil, err
 		}
