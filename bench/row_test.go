@@ -162,7 +162,8 @@ func testTimeLimit(t *testing.T) {
 // Every area has rows, and every target can be met, can be missed, and means the same on another machine.
 func TestRows(t *testing.T) {
 	want := []string{
-		"embed", "raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
+		"embed", "raftstore-embedded",
+		"raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
 		"membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker",
 		"dns", "netpolicy", "cluster", "gateway", "container", "pool", "apiserver", "fleet", "fleet-admitted",
 	}
