@@ -11,9 +11,13 @@ import (
 var rooms = map[string]string{
 	"workload":         "internal/schema internal/nfsoptions",
 	"internal/schema":  "",
-	"internal/ipam":    "internal/schema",
+	"internal/ipam":    "internal/claimstore internal/schema",
 	"state":            "workload internal/schema internal/ipam internal/keyring internal/plumbing internal/trust",
 	"internal/keyring": "internal/schema",
+
+	"glue":                "internal/claimstore internal/storeoffer",
+	"internal/claimstore": "",
+	"internal/storeoffer": "",
 
 	"internal/trust":       "internal/schema internal/keyring",
 	"internal/credentials": "state internal/schema internal/keyring internal/trust",
