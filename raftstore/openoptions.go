@@ -124,8 +124,8 @@ func (o *OpenOptions) recoverIfAsked(cfg Config) error {
 func leaveLostCluster(dir *datadir.Dir) error {
 	_, err := dir.Replay()
 	if err == nil {
-		return fmt.Errorf("%w: the directory has data of the lost cluster; empty it once the new cluster works",
-			ErrCluster)
+		return fmt.Errorf("%w: this node has data of the lost cluster; once the new cluster works, "+
+			"empty the directory and let the node rejoin", ErrCluster)
 	}
 	if !errors.Is(err, ErrNoStore) {
 		return classifyStorageError(err)
