@@ -44,7 +44,7 @@ func (q *Queue) IsGathering(remoteLeader bool) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	if q.session == 0 || q.needsProbe || q.hasFullGroup() {
+	if q.session == 0 || q.needsProbe || q.isUrgent || q.hasFullGroup() {
 		return false
 	}
 	return q.resuming > 0 || !remoteLeader && len(q.inFlight) > 0

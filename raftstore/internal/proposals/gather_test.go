@@ -135,3 +135,34 @@ func TestRefuseAwaited(t *testing.T) {
 	s.addCalls(1)
 	s.expectGroup(2, "afterwards, without the refused call")
 }
+
+func TestOwnCallWaitsForNoCaller(t *testing.T) {
+	s := sender{Queue: newQueueWithSession(t), t: t}
+	s.addCalls(2)
+	s.expectGroup(2, "when idle")
+	s.applyOldestGroup()
+	s.addCalls(1)
+	s.expectGroup(0, "before the callers have run")
+
+	if err := s.Add(NewCall([]byte{1, 'x'})); err != nil {
+		t.Fatal(err)
+	}
+	s.expectGroup(2, "with a call of the store's own")
+
+	s.addCalls(1)
+	s.expectGroup(0, "after that call")
+}
+
+func TestRejectedProbeIsRepeated(t *testing.T) {
+	s := sender{Queue: newQueueWithSession(t), t: t}
+	s.addCalls(1)
+	s.expectGroup(1, "when idle")
+
+	s.Probe()
+	probe, _, _ := s.NextGroup(time.Now(), false)
+	s.Rejected(probe)
+
+	if again, _, ok := s.NextGroup(time.Now(), false); !ok || again <= probe {
+		t.Errorf("after probe %d comes group %d, %v", probe, again, ok)
+	}
+}

@@ -44,6 +44,9 @@ func (q *Queue) Rejected(seq uint64) {
 			return
 		}
 	}
+
+	// It was a probe, and the groups before it are still in doubt.
+	q.needsProbe = q.needsProbe || len(q.inFlight) > 0
 }
 
 // Denied handles a group that the leader refused because of permissions. The calls whose positions are in why fail with

@@ -95,8 +95,9 @@ type Queue struct {
 	sessionRequestedAt time.Time
 	seq                uint64
 	waiting            []*Call
-	waitingBytes       int // about the size of their operations; it decides only when a group is sent
-	resuming           int // number of callers that were woken and have not run yet
+	waitingBytes       int  // about the size of their operations; it decides only when a group is sent
+	resuming           int  // number of callers that were woken and have not run yet
+	isUrgent           bool // a call of the store's own may be waiting, such as the expiry of leases
 	inFlight           []*sentGroup
 	abandoned          int  // number of abandoned calls in waiting
 	needsProbe         bool // send an empty group next
@@ -144,9 +145,10 @@ func (q *Queue) Add(c *Call) error {
 
 	q.waiting = append(q.waiting, c)
 	q.waitingBytes += len(c.op)
+	q.isUrgent = q.isUrgent || !c.awaited
 
 	// Otherwise earlier calls are waiting, and whatever holds them back signals Ready when it ends.
-	isDue := len(q.waiting) == 1 || q.hasFullGroup() && len(q.inFlight) < maxInFlight
+	isDue := len(q.waiting) == 1 || !c.awaited || q.hasFullGroup() && len(q.inFlight) < maxInFlight
 	q.mu.Unlock()
 
 	if isDue {
@@ -224,6 +226,7 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	clear(q.waiting[:n])
 
 	q.waiting = q.waiting[n:]
+	q.isUrgent = q.isUrgent && len(q.waiting) > 0
 	q.waitingBytes -= size
 	if len(q.waiting) == 0 {
 		q.waiting, q.waitingBytes = nil, 0
