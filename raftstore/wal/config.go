@@ -16,8 +16,8 @@ type Config struct {
 	// SegmentBytes is the size of a segment: 64 KiB to 1 GiB, default 64 MiB. After Open, segments start at 1 MiB and
 	// double up to this size, so that a small log stays small. A batch that does not fit gets a larger segment.
 	SegmentBytes int64
-	// CacheBytes limits the cache of recent records that Get uses: at most 1 GiB, default 16 MiB. A negative value
-	// disables it.
+	// CacheBytes limits the cache of recent records that Get uses: at most 1 GiB, default 16 MiB. The newest record
+	// stays in the cache even if it is larger. A negative value disables the cache.
 	CacheBytes int64
 	// Logger gets warnings about torn writes found by Open and about failures to preallocate a segment. Default: none.
 	Logger *slog.Logger

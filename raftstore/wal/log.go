@@ -69,8 +69,8 @@ type Log struct {
 	sum             uint32 // of its last record
 	marked          int64  // value of end when the last mark was written
 	buf             []byte
-	usualBatchSize  int64 // a moving average, in bytes
-	nextSegmentSize int64 // the size of the next segment
+	usualBatchSize  atomic.Int64 // a moving average, in bytes; the maker of a spare reads it without the token
+	nextSegmentSize int64        // the size of the next segment
 	// Delivers the spare segment's size when it is ready, or 0 on failure; nil if none is being prepared.
 	spareReady chan int64
 	recycled   bool // the spare is an old segment, not zeros
@@ -361,8 +361,15 @@ func (l *Log) cacheRecords(records []Record) {
 	}
 
 	l.cache = append(l.cache, records...)
+
+	// An idle leader reads its last record several times a second, however large that is.
+	evictable := len(l.cache)
+	if l.cfg.CacheBytes > 0 {
+		evictable--
+	}
+
 	drop := 0
-	for ; drop < len(l.cache) && l.cached > l.cfg.CacheBytes; drop++ {
+	for ; drop < evictable && l.cached > l.cfg.CacheBytes; drop++ {
 		l.cached -= l.cache[drop].encodedSize()
 		l.cache[drop] = Record{}
 	}

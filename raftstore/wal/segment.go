@@ -55,7 +55,7 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 		return l.failPermanently(doing, err)
 	}
 
-	l.usualBatchSize += (int64(len(b.buf)) - l.usualBatchSize) / 16
+	l.noteBatchSize(int64(len(b.buf)))
 	l.end += int64(len(b.buf))
 	l.sum = b.sum
 	l.mu.Lock()
@@ -158,12 +158,12 @@ func (l *Log) claimSpare(batchSize int64) (size int64, recycled bool, err error)
 		return have, recycled, nil
 	}
 
-	err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
+	err = l.makeSpare(size)
 	if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize {
 		// A small segment may still fit.
 		l.nextSegmentSize = firstSegmentSize
 		size = l.segmentSizeFor(batchSize)
-		err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
+		err = l.makeSpare(size)
 	}
 	if err != nil {
 		return 0, false, err

@@ -43,7 +43,7 @@ func (l *Log) ensureSpare(size int64) error {
 	have := l.waitForSpare()
 	if have < size {
 		l.recycled = false
-		if err := makeSpare(l.fs, l.cfg.Dir, size, l.closing); err != nil {
+		if err := l.makeSpare(size); err != nil {
 			_ = l.fs.Remove(filepath.Join(l.cfg.Dir, spareName)) // it would only take the disk's last space from others
 			return fmt.Errorf("wal: reserving %d bytes: %w", size, err)
 		}
@@ -67,16 +67,11 @@ func (l *Log) waitForSpare() (size int64) {
 // prepareSpare preallocates the next segment in the background, so that the writer need not wait for it and a full disk
 // is noticed early.
 func (l *Log) prepareSpare() {
-	size, hasLargeBatches := l.nextSegmentSize, l.usualBatchSize >= largeBatch
+	size := l.nextSegmentSize
 	pending := make(chan int64, 1)
 	l.spareReady = pending
 	l.wg.Go(func() {
-		if hasLargeBatches && reserveSpare(l.fs, l.cfg.Dir, size) {
-			pending <- size
-			return
-		}
-
-		if err := makeSpare(l.fs, l.cfg.Dir, size, l.closing); err != nil {
+		if err := l.makeSpare(size); err != nil {
 			size = 0 // rotateSegment retries, and fails the log if that fails too
 			if !errors.Is(err, errClosing) {
 				l.mu.Lock()
@@ -93,16 +88,16 @@ func (l *Log) prepareSpare() {
 // largeBatch is the size in bytes from which writing zeros ahead of a batch costs more than it saves.
 const largeBatch = 32 << 10
 
-// reserveSpare creates a spare whose space is only reserved, and reports whether the file system could do that.
-func reserveSpare(fs FS, dir string, size int64) bool {
-	f, err := fs.Create(filepath.Join(dir, spareName))
-	if err != nil {
-		return false
-	}
+// noteBatchSize updates the moving average. One huge batch among small ones counts for little.
+func (l *Log) noteBatchSize(size int64) {
+	usual := l.usualBatchSize.Load()
+	l.usualBatchSize.Store(usual + (min(size, 4*largeBatch)-usual)/16)
+}
 
+// tryReserve extends f to size with space that is only reserved, and reports whether the file system could do that.
+func tryReserve(f File, size int64) bool {
 	r, canReserve := f.(interface{ reserveSpace(size int64) error })
-	isReady := canReserve && r.reserveSpace(size) == nil && f.Sync() == nil
-	return f.Close() == nil && isReady
+	return canReserve && r.reserveSpace(size) == nil
 }
 
 var errClosing = errors.New("wal: closing")
@@ -115,9 +110,9 @@ var zeros [256 << 10]byte
 
 // makeSpare creates a file of zeros. Writes into it change no metadata, which makes a sync 20 to 50 % faster; the first
 // write into space that is only reserved would. Each piece is synced separately, so that the log's writes never wait
-// for the whole file.
-func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
-	f, err := fs.Create(filepath.Join(dir, spareName))
+// for the whole file. As soon as batches are large, the rest is only reserved.
+func (l *Log) makeSpare(size int64) error {
+	f, err := l.fs.Create(filepath.Join(l.cfg.Dir, spareName))
 	if err != nil {
 		return err
 	}
@@ -128,8 +123,12 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 
 	<-pause.C
 	for off := int64(0); off < size && err == nil; off += int64(len(zero)) {
+		if l.usualBatchSize.Load() >= largeBatch && tryReserve(f, size) {
+			break
+		}
+
 		select {
-		case <-closing:
+		case <-l.closing:
 			err = errClosing
 		default:
 			_, err = f.WriteAt(zero[:min(int64(len(zero)), size-off)], off)
@@ -141,7 +140,7 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 			pause.Reset(time.Since(began))
 			select {
 			case <-pause.C:
-			case <-closing:
+			case <-l.closing:
 			}
 		}
 	}

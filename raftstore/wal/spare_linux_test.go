@@ -7,7 +7,13 @@ import (
 
 // Large batches go into segments whose space is only reserved, which no simulated disk offers.
 func TestReservedSegmentsOpenWhole(t *testing.T) {
-	if !reserveSpare(OS(), t.TempDir(), pageSize) {
+	probe, err := OS().Create(t.TempDir() + "/probe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer probe.Close()
+
+	if !tryReserve(probe, pageSize) {
 		t.Skip("the file system cannot reserve space")
 	}
 
@@ -21,8 +27,8 @@ func TestReservedSegmentsOpenWhole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s := l.Stats(); s.Segments < 3 || s.SpareFailures > 0 || l.usualBatchSize < largeBatch {
-		t.Errorf("batches of %d bytes give %+v", l.usualBatchSize, s)
+	if s := l.Stats(); s.Segments < 3 || s.SpareFailures > 0 || l.usualBatchSize.Load() < largeBatch {
+		t.Errorf("batches of %d bytes give %+v", l.usualBatchSize.Load(), s)
 	}
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
