@@ -14,12 +14,17 @@ var mapped = memory{smallest: 64 << 10, largest: 8 << 20, get: func(n int) ([]by
 }}
 
 // guarded is for tests. Freed memory stays mapped but unreadable, so every use after free faults. Chunks are small, so
-// many are freed.
+// many are freed, and are not zeroed, like those that are used again.
 var guarded = memory{smallest: 4 << 10, largest: 16 << 10, get: func(n int) ([]byte, func()) {
-	return mmap(n, func(b []byte) {
+	mem, free := mmap(n, func(b []byte) {
 		_ = unix.Madvise(b, unix.MADV_DONTNEED)
 		_ = unix.Mprotect(b, unix.PROT_NONE)
 	})
+
+	for i := range mem {
+		mem[i] = 0xa5
+	}
+	return mem, free
 }}
 
 const hugePages = 14 // MADV_HUGEPAGE, which package unix has for Linux only
