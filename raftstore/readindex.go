@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -30,7 +31,12 @@ type readIndexer struct {
 	node   *raftNode
 	life   *lifecycle
 	rounds *readRounds
+
+	quickest []datadir.NodeID // the voters that confirmed the last round; only runReadLoop uses it
 }
+
+// askAllAfter is how long a round waits for the quickest voters before it asks the others too.
+const askAllAfter = time.Millisecond
 
 var errUnconfirmed = errors.New("raftstore: leadership not confirmed")
 
@@ -195,31 +201,59 @@ func (r *readIndexer) confirmTermWithQuorum(term uint64, timeout <-chan time.Tim
 		return nil
 	}
 
-	terms := make(chan uint64, len(others))
-	for _, id := range others {
-		r.node.rpc.ClientFor(id).Call(rpc.KindTerm, nil, func(b []byte, err error) {
-			d := codec.Decoder{B: b}
-			t := d.Uint64()
-			if err != nil || d.Err != nil {
-				t = 0
-			}
-			terms <- t
-		})
+	return r.collectTerms(others, need, term, timeout)
+}
+
+// termReply is a voter's term, or 0 if the request has failed.
+type termReply struct {
+	from datadir.NodeID
+	term uint64
+}
+
+// collectTerms returns nil once need of the voters have reported term. The messages are most of a round's cost, so at
+// first it asks only the voters that sufficed last time.
+func (r *readIndexer) collectTerms(voters []datadir.NodeID, need int, term uint64, timeout <-chan time.Time) error {
+	replies := make(chan termReply, len(voters))
+	var unasked []datadir.NodeID
+	for _, id := range voters {
+		if slices.Contains(r.quickest, id) {
+			r.requestTerm(id, replies)
+		} else {
+			unasked = append(unasked, id)
+		}
+	}
+	r.quickest = r.quickest[:0]
+
+	askAll := func() {
+		for _, id := range unasked {
+			r.requestTerm(id, replies)
+		}
+		unasked = nil
 	}
 
-	for left := len(others); need > 0; left-- {
+	late := time.NewTimer(askAllAfter)
+	defer late.Stop()
+
+	for left := len(voters); need > 0; {
 		if left < need {
 			return errUnconfirmed
 		}
+		if left-len(unasked) < need {
+			askAll()
+		}
 
 		select {
-		case t := <-terms:
-			if t > term {
+		case got := <-replies:
+			left--
+			if got.term > term {
 				return errUnconfirmed
 			}
-			if t == term {
+			if got.term == term {
 				need--
+				r.quickest = append(r.quickest, got.from)
 			}
+		case <-late.C:
+			askAll()
 		case <-timeout:
 			return errUnconfirmed
 		case <-r.life.stopping:
@@ -228,4 +262,15 @@ func (r *readIndexer) confirmTermWithQuorum(term uint64, timeout <-chan time.Tim
 	}
 
 	return nil
+}
+
+func (r *readIndexer) requestTerm(id datadir.NodeID, replies chan<- termReply) {
+	r.node.rpc.ClientFor(id).Call(rpc.KindTerm, nil, func(b []byte, err error) {
+		d := codec.Decoder{B: b}
+		term := d.Uint64()
+		if err != nil || d.Err != nil {
+			term = 0
+		}
+		replies <- termReply{id, term}
+	})
 }
