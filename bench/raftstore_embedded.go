@@ -79,8 +79,9 @@ func embeddedStoreRows() (all []row) {
 			return r.series[ourDefaultStore].Gets, r.series[s].Gets
 		})
 	}
-	gets("linearizable get, 64 callers", dragonboatPebble, ratioAtLeast(5))
-	gets("linearizable get, 64 callers", dragonboatTan, ratioAtLeast(5))
+	for _, s := range []embeddedStore{dragonboatPebble, dragonboatTiny, dragonboatTan} {
+		gets("linearizable get, 64 callers", s, ratioAtLeast(5.2))
+	}
 	gets("get, 64 callers; only ours is linearizable", hashicorpWithBolt, target{})
 	gets("get, 64 callers; only ours is linearizable", natsSyncAlways, target{})
 

@@ -34,6 +34,29 @@ func (s selector) findOne(records []record) (record, error) {
 	return found[0], nil
 }
 
+// findStrongest returns the matching record in which our advantage is the least.
+func (s selector) findStrongest(records []record) (strongest record, least float64, _ error) {
+	for _, r := range records {
+		if !s.matches(r.area, r.work, r.peer) {
+			continue
+		}
+
+		advantage, err := r.advantage()
+		if err != nil {
+			return record{}, 0, err
+		}
+		if least == 0 || advantage < least {
+			strongest, least = r, advantage
+		}
+	}
+
+	if least == 0 {
+		return record{}, 0, fmt.Errorf("%q matches no row", s)
+	}
+
+	return strongest, least, nil
+}
+
 // advantage returns the record's ratio or its inverse, so that above 1 is in our favour.
 func (r record) advantage() (float64, error) {
 	ratio, err := parseRatio(r.ratio)

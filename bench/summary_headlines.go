@@ -14,8 +14,8 @@ var headlineSpecs = []struct {
 }{
 	{"embed", "start 3 nodes, first write", selector{"embed", "ready: from", "etcd"}},
 	{"embed", "size of the README's program", selector{"embed", "stripped", "etcd"}},
-	{"raftstore", "puts, 512 clients", selector{embeddedArea, "put, 512", "with Pebble"}},
-	{"raftstore", "puts, 64 clients", selector{embeddedArea, "put, 64", "with Tan"}},
+	{"raftstore", "puts, 512 clients", selector{embeddedArea, "put, 512", "dragonboat"}},
+	{"raftstore", "puts, 64 clients", selector{embeddedArea, "put, 64", "dragonboat"}},
 	{"raftstore", "puts, 512 clients", selector{"raftstore", "put at the leader, 512", "gRPC"}},
 	{"raftstore", "puts, 512 clients", selector{"raftstore", "put at the leader, 512", "in process"}},
 	{"raftstore", "puts, 1 client", selector{"raftstore", "put at the leader, 1 client", "in process"}},
@@ -66,6 +66,9 @@ type headline struct {
 func findHeadlines(records []record) (all []headline, err error) {
 	for _, spec := range headlineSpecs {
 		r, err := spec.findOne(records)
+		if spec.area == embeddedArea { // where a peer runs in several configurations
+			r, _, err = spec.findStrongest(records)
+		}
 		if err != nil {
 			return nil, err
 		}

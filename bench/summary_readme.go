@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"strings"
 )
 
@@ -31,25 +30,12 @@ func timesBetter(area, work, peer string) quote {
 // timesStrongest quotes the least advantage among the rows of one workload, and the first word of that row's peer.
 func timesStrongest(area, work string) quote {
 	return func(records []record) (string, error) {
-		least, peer := math.Inf(1), ""
-		for _, r := range records {
-			if r.area != area || r.work != work {
-				continue
-			}
-
-			advantage, err := r.advantage()
-			if err != nil {
-				return "", err
-			}
-			if advantage < least {
-				least, peer = advantage, r.peer
-			}
+		r, least, err := selector{area, "^" + work + "$", ""}.findStrongest(records)
+		if err != nil {
+			return "", err
 		}
 
-		if peer == "" {
-			return "", fmt.Errorf("%s has no row %q", area, work)
-		}
-		name, _, _ := strings.Cut(peer, " ")
+		name, _, _ := strings.Cut(r.peer, " ")
 		return formatRatio(roundToDigits(least, 2)) + " " + name, nil
 	}
 }
