@@ -50,11 +50,17 @@ func (q *Queue) IsGathering(remoteLeader bool) bool {
 	return q.resuming > 0 || !remoteLeader && len(q.inFlight) > 0
 }
 
-// IsBusy reports whether several calls are in progress, so that another group is likely to follow soon.
-func (q *Queue) IsBusy() bool {
+// manyCalls is the number from which callers need about half a millisecond to come back.
+const manyCalls = 128
+
+// ExpectsGroupSoon reports whether another group is likely to follow at once: several calls are in progress, but not
+// many. While many callers come back, the followers do better to apply the last group.
+func (q *Queue) ExpectsGroupSoon() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.waiting)+q.resuming+q.callsInFlight() > 1
+
+	calls := len(q.waiting) + q.resuming + q.callsInFlight()
+	return calls > 1 && calls < manyCalls
 }
 
 // hasFullGroup reports whether the waiting calls fill a group. The caller holds mu.

@@ -12,7 +12,7 @@ import (
 // RunCommitPush sends the commit index to each follower as soon as the leader has applied the entry and the follower
 // has it. Raft's heartbeats carry no commit index, and its next request may be far off. It returns when the node stops.
 //
-// If entries follow each other closely, as from many callers or from one that puts key after key, the next request will
+// If entries follow each other closely, as from some callers or from one that puts key after key, the next request will
 // carry the index, and pushing to two followers would cost a fifth of each entry's time. The push is then deferred
 // briefly for followers without waiting callers.
 func (t *Transport) RunCommitPush() {
@@ -30,7 +30,7 @@ func (t *Transport) RunCommitPush() {
 		if v.Applied != index {
 			now := time.Now()
 			idleAfter = 0
-			if now.Sub(since) < soon || t.cfg.FSM.Out.IsBusy() {
+			if now.Sub(since) < soon || t.cfg.FSM.Out.ExpectsGroupSoon() {
 				idleAfter = t.cfg.HeartbeatTimeout
 			}
 			index, since = v.Applied, now
