@@ -170,7 +170,8 @@ func TestFollowReturnsToAHiddenValue(t *testing.T) {
 			"+x:2 +x:2 +x:1 sync@0 +x:2 -x",
 		},
 		"the copy is renamed": {
-			events{put("a", "x:1"), put("b", "x:2"), synced, put("b", "y")}, events{put("a", "x:1"), put("b", "y"), synced},
+			events{put("a", "x:1"), put("b", "x:2"), synced, put("b", "y")},
+			events{put("a", "x:1"), put("b", "y"), synced},
 			"+x:1 +x:2 sync@0 +y +x:1 +y",
 		},
 		"within the snapshot": {

@@ -83,9 +83,10 @@ func (b *Bootstrapper) DescribeWayBack() string {
 
 	switch {
 	case best.LastIndex > 0:
-		return b.describeObstacle(best.Cluster) + fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
+		advice := fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
 			"restart all nodes with RecoverFrom %s, the reachable node with the newest data; %s",
 			missing, datadir.Survivor{Name: best.ID.Name(), Cluster: best.Cluster}, seeRunbook)
+		return b.describeObstacle(best.Cluster) + advice
 	case len(b.Node.Voters()) == 0:
 		return "this node has no data; unless the cluster is new, start the nodes that still have their directories, " +
 			"so that it can recover, or else restore a backup; " + seeRunbook
