@@ -39,7 +39,8 @@ func startHashicorp(ctx context.Context, dir string) (contender.Cluster, error) 
 	}
 	var servers []raft.Server
 	for i, a := range addrs {
-		servers = append(servers, raft.Server{ID: raft.ServerID(fmt.Sprint(i)), Address: raft.ServerAddress(a.String())})
+		server := raft.Server{ID: raft.ServerID(fmt.Sprint(i)), Address: raft.ServerAddress(a.String())}
+		servers = append(servers, server)
 	}
 
 	c := &hashicorpCluster{}
