@@ -27,6 +27,13 @@ func (s sender) addCalls(n int) (calls []*Call) {
 	return calls
 }
 
+func (s sender) addCallOfSize(bytes int) {
+	s.t.Helper()
+	if err := s.AddAwaited(NewCall(make([]byte, bytes))); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
 // expectGroup checks the number of calls that are sent now.
 func (s sender) expectGroup(want int, when string) {
 	s.t.Helper()
@@ -88,13 +95,13 @@ func TestSecondGroupInFlight(t *testing.T) {
 	}
 
 	s := start()
-	addOpOfSize(t, s.Queue, MaxGroupBytes/2)
+	s.addCallOfSize(MaxGroupBytes/2)
 	s.expectGroup(0, "half a group")
-	addOpOfSize(t, s.Queue, MaxGroupBytes/2)
+	s.addCallOfSize(MaxGroupBytes/2)
 	s.expectGroup(2, "a full group")
 
 	s = start()
-	addOpOfSize(t, s.Queue, MaxGroupBytes)
+	s.addCallOfSize(MaxGroupBytes)
 	s.expectGroup(1, "a large call")
 
 	s = start()
