@@ -95,9 +95,9 @@ func TestSecondGroupInFlight(t *testing.T) {
 	}
 
 	s := start()
-	s.addCallOfSize(MaxGroupBytes/2)
+	s.addCallOfSize(MaxGroupBytes / 2)
 	s.expectGroup(0, "half a group")
-	s.addCallOfSize(MaxGroupBytes/2)
+	s.addCallOfSize(MaxGroupBytes / 2)
 	s.expectGroup(2, "a full group")
 
 	s = start()
