@@ -12,8 +12,7 @@ import (
 type exchange struct {
 	flight      *flight
 	to          *upstream
-	overTCP     bool
-	tcp         *tcpClient // that carries it, if overTCP
+	tcp         *tcpClient // that carries it; nil over UDP
 	firstInLine bool       // tcp had no other exchange when it got this one
 	noEDNS      bool       // the query has no OPT record
 	avoidEDNS   bool       // its reply showed that further tries at this upstream should have none

@@ -118,7 +118,7 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	u.noteQuery(now)
 
 	wait := u.hedgeDelay()
-	if x.overTCP {
+	if x.tcp != nil {
 		wait *= 2 // connecting takes another round trip
 	} else if uc := u.pickSocket(); uc != nil {
 		uc.registerExchange(x)
@@ -157,7 +157,7 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 		}
 		return f.acceptAnswer(fl, r, now)
 	case fl.state == flightFailed:
-	case r.truncated && !x.overTCP:
+	case r.truncated && x.tcp == nil:
 		fl.useTCP = true
 		if r.partial {
 			copy(r.question, fl.key)
@@ -299,7 +299,7 @@ func (f *Forwarder) closeExchange(x *exchange) {
 	x.done = true
 	x.flight.outstanding--
 
-	if x.overTCP {
+	if x.tcp != nil {
 		x.tcp.outstanding--
 	}
 	if x.conn != nil {

@@ -162,7 +162,7 @@ func (f *Forwarder) runEffects(e effects) {
 
 func (f *Forwarder) sendExchange(x *exchange) {
 	sent := false
-	if x.overTCP {
+	if x.tcp != nil {
 		sent = x.tcp.enqueueQuery(x)
 	} else if x.conn != nil {
 		sent = x.conn.sendPacket(x.query)
@@ -189,13 +189,13 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 		return
 	}
 
-	if f.cfg.RandomCase && !x.overTCP && !echoesQuestion(r.question, x.query, true) {
+	if f.cfg.RandomCase && x.tcp == nil && !echoesQuestion(r.question, x.query, true) {
 		r.truncated, r.partial = true, false // possibly spoofed: retry over TCP
 	}
 
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
-	if !x.overTCP || f.cfg.onlyTCP() {
+	if x.tcp == nil || f.cfg.onlyTCP() {
 		x.to.observeRTT(now - x.sent)
 	}
 

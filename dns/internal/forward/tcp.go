@@ -50,7 +50,7 @@ func (u *upstream) pickTCPClient(fl *flight) *tcpClient {
 
 // assignTCP makes s carry x. The caller holds the lock.
 func (x *exchange) assignTCP(s *tcpClient) {
-	x.overTCP, x.tcp = true, s
+	x.tcp = s
 	x.firstInLine = s.outstanding == 0
 	s.outstanding++
 }
