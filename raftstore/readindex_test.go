@@ -165,3 +165,28 @@ func TestNewLeaderKnowsAllThatWasAcknowledged(t *testing.T) {
 		t.Errorf("of %d runs only %d met the scenario", runs, met)
 	}
 }
+
+// A round first asks only the voter that confirmed the last round. Each follower is that voter in one of the turns.
+func TestReadDoesNotWaitForASlowVoter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := raftstoretest.New(t, 3)
+		leader := c.Leader()
+		name := leader.Stats().Name
+
+		for _, slow := range append(c.Names(), c.Names()...) {
+			if slow == name {
+				continue
+			}
+
+			c.Delay(slow, name, 200*time.Millisecond)
+			began := time.Now()
+			err := leader.WaitReady(t.Context())
+			if took := time.Since(began); err != nil || took > 20*time.Millisecond {
+				t.Errorf("while %s is slow, a read takes %v: %v", slow, took, err)
+			}
+
+			c.Delay(slow, name, 0)
+			time.Sleep(time.Second)
+		}
+	})
+}

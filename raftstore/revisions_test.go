@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
@@ -255,4 +256,11 @@ func TestNodeOfTheLastReleaseHoldsBackOnlyWhatIsNew(t *testing.T) {
 			t.Errorf("two puts have left version %d, %v", kv.Version, err)
 		}
 	})
+}
+
+// The constant repeats the value, so that its documentation shows it.
+func TestLargestTxnCanBeForwarded(t *testing.T) {
+	if raftstore.MaxTxnLimit != rpc.MaxOperation {
+		t.Errorf("MaxTxnLimit is %d, but a node forwards %d bytes", raftstore.MaxTxnLimit, rpc.MaxOperation)
+	}
 }

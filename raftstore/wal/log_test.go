@@ -158,6 +158,27 @@ func TestRefusesAndCloses(t *testing.T) {
 	}
 }
 
+func TestCacheKeepsOnlyTheNewestOversizedRecord(t *testing.T) {
+	for cacheBytes, want := range map[int64]int{1000: 1, -1: 0} {
+		cfg := config(disk.New())
+		cfg.CacheBytes = cacheBytes
+		l := open(t, cfg)
+
+		large := make([]byte, 2000)
+		if err := l.Append([]wal.Record{{Index: 1, Data: large}, {Index: 2, Data: large}}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := l.Get(2); err != nil {
+			t.Fatal(err)
+		}
+
+		if st := l.Stats(); st.CachedRecords != want || st.CacheHits != uint64(want) {
+			t.Errorf("with a cache of %d bytes: %+v", cacheBytes, st)
+		}
+		closeLog(t, l)
+	}
+}
+
 func TestCache(t *testing.T) {
 	d := disk.New()
 	cfg := config(d)

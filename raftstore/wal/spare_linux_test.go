@@ -3,6 +3,8 @@ package wal
 import (
 	"bytes"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 // Large batches go into segments whose space is only reserved, which no simulated disk offers.
@@ -14,7 +16,7 @@ func TestReservedSegmentsOpenWhole(t *testing.T) {
 	defer probe.Close()
 
 	if !tryReserve(probe, pageSize) {
-		t.Skip("the file system cannot reserve space")
+		need.Missing(t, "a file system that can reserve space")
 	}
 
 	const records = 16
