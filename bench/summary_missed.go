@@ -7,8 +7,7 @@ var knownLimits = []struct {
 	selector
 	reason string
 }{
-	{selector{embeddedArea, "^put, (64|512)", "dragonboat"}, "Three replicas with an ordered index and a history share two cores and one disk."},
-	{selector{embeddedArea, "^put, 1 ", ""}, "Three syncs on one disk, and the hand-offs between Raft's goroutines."},
+	{selector{embeddedArea, "^put, 512", "dragonboat"}, "Three replicas with an ordered index and a history share two cores and one disk."},
 	{selector{embeddedArea, "^linearizable get", ""}, "Parking and waking each caller, and a round trip for about half of them at a time."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
 	{selector{"apiserver", "^server: the same if no two", ""}, "Reading and validating each new spec."},

@@ -210,7 +210,7 @@ type termReply struct {
 	term uint64
 }
 
-// collectTerms returns nil once need of the voters have reported term. The messages are most of a round's cost, so at
+// collectTerms returns nil once need of the voters have reported term. Each request costs CPU on two nodes, so at
 // first it asks only the voters that sufficed last time.
 func (r *readIndexer) collectTerms(voters []datadir.NodeID, need int, term uint64, timeout <-chan time.Time) error {
 	replies := make(chan termReply, len(voters))

@@ -50,7 +50,7 @@ func writeSync(fd int, p []byte, off int64) error {
 	return nil
 }
 
-// reserveSpace extends an empty file to size bytes that read as zeros, without writing them.
+// reserveSpace extends a file to size bytes. The new bytes read as zeros, but are not written.
 func (f osFile) reserveSpace(size int64) error {
 	return os.NewSyscallError("fallocate", unix.Fallocate(int(f.Fd()), 0, 0, size))
 }

@@ -50,7 +50,7 @@ func (q *Queue) IsGathering(remoteLeader bool) bool {
 	return q.resuming > 0 || !remoteLeader && len(q.inFlight) > 0
 }
 
-// manyCalls is the number from which callers need about half a millisecond to come back.
+// manyCalls is the number from which the next group is not worth deferring a commit for. The value is an estimate.
 const manyCalls = 128
 
 // ExpectsGroupSoon reports whether another group is likely to follow at once: several calls are in progress, but not
