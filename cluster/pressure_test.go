@@ -84,6 +84,9 @@ func (m *smallMachines) run(ctx context.Context, r cluster.Running) (err error) 
 		_ = os.Symlink(dir, filepath.Join(r.Dir, "data")) // an eviction must not follow it
 	}
 
+	// Pods often start at the very instant of virtual time at which the node measures. Either might then come first.
+	time.Sleep(time.Microsecond)
+
 	switch r.Image {
 	case "fills the disk":
 		fill(r.Dir, "cache", smallDisk*3/4)
@@ -198,9 +201,11 @@ func TestEvictedPodOfAJobFails(t *testing.T) {
 			Restart: workload.Never,
 		}))(t)
 		time.Sleep(2 * failover)
-		if stats := n.Stats(); stats.Room.DiskFreeBytes < smallDisk*9/10 || stats.Troubles["DiskPressure"] ||
-			s.pod(n, "default/ended").Status.Exit.Code != 1 {
+		if stats := n.Stats(); stats.Room.DiskFreeBytes < smallDisk*9/10 || stats.Troubles["DiskPressure"] {
 			t.Errorf("%+v, %v", stats.Room, stats.Troubles)
+		}
+		if exit := s.pod(n, "default/ended").Status.Exit; exit.Code != 1 {
+			t.Errorf("the pod that has failed by itself has the exit %+v", exit)
 		}
 	})
 }
