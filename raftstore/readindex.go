@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -65,12 +66,11 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 		select {
 		case <-round.done:
 		case <-ctx.Done():
-			return nil, wrapErrors(ErrNoLeader, ctx.Err())
 		case <-r.life.stopping:
-			return nil, r.life.stopReason()
 		}
+		round.endWait()
 
-		if round.err != nil {
+		if !chans.IsClosed(round.done) || round.err != nil {
 			continue
 		}
 

@@ -12,6 +12,7 @@ type readRound struct {
 	index     uint64
 	err       error
 	callbacks []func(uint64, error)
+	waiters   sync.WaitGroup // the readers without a callback, until they call endWait
 }
 
 func newReadRound() *readRound { return &readRound{done: make(chan struct{})} }
@@ -23,6 +24,9 @@ func (r *readRound) complete(index uint64, err error) {
 		f(index, err)
 	}
 }
+
+// endWait notes that a reader no longer waits for done.
+func (r *readRound) endWait() { r.waiters.Done() }
 
 // readRounds batches readers into rounds and runs one round at a time. It is safe for concurrent use.
 type readRounds struct {
@@ -41,11 +45,14 @@ func newReadRounds(fetchIndex func() (uint64, error)) *readRounds {
 }
 
 // joinNext returns a round that has not begun yet. If callback is not nil, it is called with the round's result.
+// Otherwise the caller must call endWait as soon as it stops waiting, because later rounds are held back until then.
 func (r *readRounds) joinNext(callback func(uint64, error)) *readRound {
 	r.mu.Lock()
 	round := r.next
 	if callback != nil {
 		round.callbacks = append(round.callbacks, callback)
+	} else {
+		round.waiters.Add(1)
 	}
 
 	first := !r.nextHasReaders
@@ -105,6 +112,10 @@ func (r *readRounds) serve(retryDelay time.Duration, stop <-chan struct{}) {
 		for round := r.beginNext(); round != nil; round = r.beginNext() {
 			index, err := r.fetchIndex()
 			round.complete(index, err)
+
+			// Readers often call again at once. A round that began before they have all run would leave half behind.
+			round.waiters.Wait()
+
 			if err != nil {
 				// The readers rejoin at once, so pause instead of spinning while there is no leader.
 				pause.Reset(retryDelay)

@@ -39,6 +39,7 @@ func TestReadRounds(t *testing.T) {
 
 				n := r.joinNext(nil)
 				<-n.done
+				n.endWait()
 				if n.err != nil || n.index < least {
 					t.Errorf("%d: %d, %v", least, n.index, n.err)
 				}
@@ -66,11 +67,37 @@ func TestReadRounds(t *testing.T) {
 		time.Sleep(time.Second)
 		r.retryNow()
 		<-n.done
+		n.endWait()
 		if d := time.Since(begin); n.err != nil || d != 2*time.Second {
 			t.Errorf("after %v: %v", d, n.err)
 		}
 
 		close(stop)
 		wg.Wait()
+	})
+}
+
+func TestNextReadRoundWaitsForTheWokenReaders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newReadRounds(func() (uint64, error) { return 1, nil })
+		first := r.joinNext(nil) // a quick reader
+		r.joinNext(nil)          // a slow one
+
+		stop := make(chan struct{})
+		defer close(stop)
+		go r.serve(time.Minute, stop)
+		<-first.done
+
+		first.endWait()
+		second := r.joinNext(nil)
+		defer second.endWait()
+
+		synctest.Wait()
+		if rounds, _ := r.roundCounts(); rounds != 1 {
+			t.Errorf("%d rounds have begun before the slow reader ran", rounds)
+		}
+
+		first.endWait()
+		<-second.done
 	})
 }
