@@ -63,3 +63,18 @@ func (l *Log) End() int64 {
 	defer l.releaseWriter()
 	return l.end
 }
+
+// ReservingFS makes the new files of a simulated disk able to reserve space, by growing without a write.
+type ReservingFS struct{ FS }
+
+func (r ReservingFS) Create(name string) (File, error) {
+	f, err := r.FS.Create(name)
+	if err != nil {
+		return nil, err
+	}
+	return reservingFile{f}, nil
+}
+
+type reservingFile struct{ File }
+
+func (f reservingFile) reserveSpace(size int64) error { return f.Truncate(size) }

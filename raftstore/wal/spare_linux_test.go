@@ -7,7 +7,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/need"
 )
 
-// Large batches go into segments whose space is only reserved, which no simulated disk offers.
+// Large batches go into segments whose space is only reserved. This test has the real file system.
 func TestReservedSegmentsOpenWhole(t *testing.T) {
 	probe, err := OS().Create(t.TempDir() + "/probe")
 	if err != nil {
