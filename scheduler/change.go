@@ -11,6 +11,7 @@ import (
 type Change struct {
 	nodes          []improvedNode
 	readyNominated []PodRef // pods that now fit on their nominated node
+	lowestNominee  int32    // the lowest priority of a nominated pod; math.MaxInt32 if there is none
 	epoch          uint64   // the engine's AntiAffinityEpoch
 	state          *State   // consulted for pods that depend on other pods; nil: nothing changed
 }
@@ -48,8 +49,9 @@ func (s *State) Changed() Change {
 		return Change{}
 	}
 
-	c := Change{state: s, epoch: s.eng.AntiAffinityEpoch()}
+	c := Change{state: s, epoch: s.eng.AntiAffinityEpoch(), lowestNominee: math.MaxInt32}
 	for _, p := range s.nominatedBelow(math.MaxInt64) {
+		c.lowestNominee = min(c.lowestNominee, p.Spec.Priority)
 		if _, better := s.events.ImprovedNodes[p.Nominated]; better || s.eng.DependsOnOtherPods(p.Template) {
 			if n := s.eng.Node(p.Nominated); n != nil && n.Known && s.eng.FilterNodeForPod(p, n) == (engine.Refusal{}) {
 				c.readyNominated = append(c.readyNominated, podRefOf(p))
@@ -69,10 +71,32 @@ func (s *State) Changed() Change {
 }
 
 // countPlaceable returns how many more pods of a template fit in the cluster, up to limit.
-func (s *State) countPlaceable(tmpl engine.Template, limit int) (n int) {
+func (s *State) countPlaceable(tmpl engine.Template, limit int) int {
 	s.lockForSimulation()
 	defer s.endSimulation()
 
+	return s.assumeCopies(tmpl, limit)
+}
+
+// countOutranking is countPlaceable for pods that may also take the room that is reserved for nominated pods below
+// their priority. It returns 0 if there is no such room.
+func (s *State) countOutranking(tmpl engine.Template, priority int32, limit int) int {
+	s.lockForSimulation()
+	defer s.endSimulation()
+
+	outranked := s.nominatedBelow(int64(priority))
+	if len(outranked) == 0 {
+		return 0
+	}
+
+	for _, p := range outranked {
+		s.assumeNotNominated(p)
+	}
+	return s.assumeCopies(tmpl, limit)
+}
+
+// assumeCopies tentatively places up to limit pods of a template, and returns their number.
+func (s *State) assumeCopies(tmpl engine.Template, limit int) (n int) {
 	for tmpl = s.refreshTemplate(tmpl); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
 		to, device := s.eng.SelectNode(tmpl)
 		if to == nil {

@@ -270,7 +270,8 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	})
 
 	if !missed && why.state != nil {
-		missed = why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0
+		missed = why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0 ||
+			why.state.countOutranking(why.template, e.priority, 1) > 0
 	}
 	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
 		q.passWakeupOn(e)
@@ -340,6 +341,9 @@ func (q *Queue) Event(c Change) {
 			}
 			if n < len(g.pods.items) {
 				n = max(n, c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, len(g.pods.items)))
+			}
+			if highest := g.pods.items[0].priority; n < len(g.pods.items) && highest > c.lowestNominee {
+				n = max(n, c.state.countOutranking(g.diagnosis.template, highest, len(g.pods.items)))
 			}
 		}
 

@@ -262,6 +262,42 @@ func TestWakesOnlyAsManyAsFit(t *testing.T) {
 	}
 }
 
+func TestRoomOfANominatedPodWakesAHigherPriority(t *testing.T) {
+	for _, isInFlight := range []bool{false, true} {
+		s, q := newTestState(t), newTestQueue(t)
+		all := Resources{"cpu": 1}
+		victim := Pod{Namespace: "d", Name: "victim", Requests: all, Node: "n"}
+		nominated := Pod{Namespace: "d", Name: "nominated", Requests: all, Priority: 1, Nominated: "n"}
+		urgent := Pod{Namespace: "d", Name: "urgent", Requests: all, Priority: 2}
+
+		must(t, s.SetNode(Node{Name: "n", Allocatable: all}))
+		for _, p := range []Pod{victim, nominated, urgent} {
+			must(t, s.SetPod(p))
+		}
+		q.Event(s.Changed())
+
+		q.Add(urgent.Ref(), urgent.Priority, false)
+		ref, _ := q.Next(start)
+		why, isUnplaced := s.Plan([]PodRef{ref}, PlanOptions{}).Unplaced[ref]
+		if !isUnplaced {
+			t.Fatal("the pod fits beside the victim")
+		}
+
+		if !isInFlight {
+			q.Failed(ref, why, start)
+		}
+		must(t, s.DeletePod(victim.Ref().String()))
+		q.Event(s.Changed())
+		if isInFlight {
+			q.Failed(ref, why, start)
+		}
+
+		if _, isWoken := q.Next(start.Add(time.Hour)); !isWoken {
+			t.Errorf("the pod still waits; it was in flight: %v", isInFlight)
+		}
+	}
+}
+
 // TestNoPodIsStranded runs a State and a Queue through random changes: whenever the queue has nothing more to try,
 // no pod in it fits anywhere.
 func TestNoPodIsStranded(t *testing.T) {
