@@ -303,9 +303,14 @@ func crashReplicaAt(t *testing.T, ctx context.Context, step int32, seed int, byS
 		raftstore.SnapshotAndEmptyLog(t, leader)
 	}
 
+	// Only the disk loses power here. A node outlives a snapshot that it cannot store, so the test stops waiting for it.
+	powered, cutPower := context.WithCancel(ctx)
+	defer cutPower()
+
 	var changes atomic.Int32
 	c.Disk(name).Intercept(func(op disk.Op) disk.Fault {
 		if op.Kind.Changes() && changes.Add(1) == step {
+			cutPower()
 			return disk.Fault{Err: disk.ErrPowerLost}
 		}
 		return disk.Fault{}
@@ -315,12 +320,12 @@ func crashReplicaAt(t *testing.T, ctx context.Context, step int32, seed int, byS
 	cfg := dirOf(c, name)
 	cfg.Network, cfg.Listen = c.Network(name), c.Addr(name)
 	if s, err := raftstore.Open(cfg); err == nil { // Restart would replace the interceptor
-		_ = s.WaitReady(ctx) // it may crash first
+		_ = s.WaitReady(powered) // it may crash first
 		for i := range 3 {
 			time.Sleep(time.Duration(rng.IntN(700)) * time.Millisecond)
 			mustPut(t, ctx, leader, "k", strconv.Itoa(i))
 		}
-		_ = s.WaitReady(ctx)
+		_ = s.WaitReady(powered)
 		_ = s.Close()
 		shown = max(shown, s.Revision())
 	}
