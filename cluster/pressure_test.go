@@ -84,9 +84,6 @@ func (m *smallMachines) run(ctx context.Context, r cluster.Running) (err error) 
 		_ = os.Symlink(dir, filepath.Join(r.Dir, "data")) // an eviction must not follow it
 	}
 
-	// Pods often start at the very instant of virtual time at which the node measures. Either might then come first.
-	time.Sleep(time.Microsecond)
-
 	switch r.Image {
 	case "fills the disk":
 		fill(r.Dir, "cache", smallDisk*3/4)
@@ -122,8 +119,13 @@ func (m *smallMachines) run(ctx context.Context, r cluster.Running) (err error) 
 func onSmallMachines(t *testing.T, nodes int, test func(*simulation, *cluster.Node, *smallMachines)) {
 	t.Helper()
 	m := &smallMachines{}
-	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Run: m.run}, Configure: m.configure},
-		func(s *simulation) { test(s, s.Node("n1"), m) })
+	cfg := cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Run: m.run}, Configure: m.configure}
+
+	simulate(t, cfg, func(s *simulation) {
+		// Otherwise the test would act at the very instants at which the nodes measure, and either might come first.
+		time.Sleep(time.Microsecond)
+		test(s, s.Node("n1"), m)
+	})
 }
 
 func (s *simulation) evictions() (count uint64) {
