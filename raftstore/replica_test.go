@@ -303,7 +303,7 @@ func crashReplicaAt(t *testing.T, ctx context.Context, step int32, seed int, byS
 		raftstore.SnapshotAndEmptyLog(t, leader)
 	}
 
-	// Only the disk loses power here. A node outlives a snapshot that it cannot store, so the test stops waiting for it.
+	// Only the disk loses power here. A node outlives a snapshot that it cannot store, so stop waiting for it.
 	powered, cutPower := context.WithCancel(ctx)
 	defer cutPower()
 
