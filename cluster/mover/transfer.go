@@ -185,8 +185,7 @@ const pollInterval = 100 * time.Millisecond
 func (s server) await(ctx context.Context, r record) (Transfer, error) {
 	for !r.HasEnded() {
 		if !retry.Sleep(ctx, pollInterval) {
-			waiting := strings.TrimSuffix(string(r.Phase)+": "+r.Message, ": ")
-			return r.Transfer, fmt.Errorf("the transfer goes on (%s): %w", waiting, context.Cause(ctx))
+			return r.Transfer, unfinishedError(ctx, r)
 		}
 
 		row, err := s.records().Get(ctx, r.ID, raftstore.Local())
@@ -196,6 +195,9 @@ func (s server) await(ctx context.Context, r record) (Transfer, error) {
 
 		if errors.Is(err, raftstore.ErrNotFound) {
 			return r.Transfer, errorOf(raftstore.ErrConflict, "the transfer has ended, and another has begun")
+		}
+		if err != nil && ctx.Err() != nil {
+			return r.Transfer, unfinishedError(ctx, r)
 		}
 		if err != nil {
 			return r.Transfer, fmt.Errorf("reading the transfer: %w", err)
@@ -209,6 +211,12 @@ func (s server) await(ctx context.Context, r record) (Transfer, error) {
 	}
 
 	return r.Transfer, nil
+}
+
+// unfinishedError tells a caller whose context has ended what the transfer waits for.
+func unfinishedError(ctx context.Context, r record) error {
+	waiting := strings.TrimSuffix(string(r.Phase)+": "+r.Message, ": ")
+	return fmt.Errorf("the transfer goes on (%s): %w", waiting, context.Cause(ctx))
 }
 
 // List returns the transfers that are under way or have recently ended, in no particular order.
