@@ -28,6 +28,10 @@ func limitedTo(bytes int64) map[string]int64 { return map[string]int64{"ephemera
 func writeAsTold(ctx context.Context, r cluster.Running) error {
 	return runner.RunContainers(ctx, r, func(ctx context.Context, r cluster.Running) error {
 		errs := []error{r.Agent.Enforces(nil, nil)}
+
+		// The node counts a pod's files at the instant of its start, and could see half of one.
+		time.Sleep(time.Microsecond)
+
 		data := make([]byte, 2<<20)
 		for _, place := range r.Command {
 			if ctx.Err() != nil { // a call that only stops the pod has no volumes

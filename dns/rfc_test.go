@@ -404,6 +404,9 @@ func TestRFCsOnCaching(t *testing.T) {
 					if m != nil {
 						break
 					}
+
+					// The forwarder gives up after whole seconds. At the client's deadline, its answer may be too late.
+					time.Sleep(time.Millisecond)
 				}
 
 				if m == nil {
