@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -241,6 +242,24 @@ func TestLeadPanics(t *testing.T) {
 		err := s.Lead(ctx, "other", nil, func(ctx context.Context, h *raftstore.Held) error { return h.Release(ctx) })
 		if err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// A node can see that the lock is gone before it has the answer to its release, which ends the context of f.
+func TestReleaseDoesNotCancelItself(t *testing.T) {
+	scale.Gate(t)
+
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		release := func(ctx context.Context, h *raftstore.Held) error { return h.Release(ctx) }
+
+		for _, name := range c.Names() {
+			for range 100 {
+				if err := c.Node(name).Lead(ctx, "boss", nil, release); err != nil {
+					t.Fatalf("on %s: %v", name, err)
+				}
+			}
 		}
 	})
 }

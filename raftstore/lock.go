@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 )
 
@@ -53,9 +54,17 @@ func (h *Held) endOwnership(err error) {
 func (h *Held) Release(ctx context.Context) error {
 	h.releasing.Store(true)
 	err := h.lease.Revoke(ctx)
+
+	// The holder can see the lock go before the answer comes. That cancels a context such as the one from Lead.
+	sawItGo := chans.IsClosed(h.Done()) && h.Err() == nil
 	h.endOwnership(nil)
-	if err != nil {
-		h.lease.revokeInBackground()
+	if err == nil {
+		return nil
+	}
+
+	h.lease.revokeInBackground()
+	if sawItGo && errors.Is(ctx.Err(), context.Canceled) {
+		return nil
 	}
 	return err
 }
