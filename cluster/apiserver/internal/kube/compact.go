@@ -2,23 +2,8 @@ package kube
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 )
-
-// CutObjects returns data with "{}" in place of each object that is the value of a member with one of the names, and
-// returns those objects in their order. The objects are slices of data. CutObjects spares package json the large values
-// that a caller only passes on, which package json would scan twice and several times as slowly.
-//
-// ok is false unless data is valid JSON without spaces between its tokens, such as [Encode] returns.
-func CutObjects(data []byte, names ...string) (remainder []byte, objects [][]byte, ok bool) {
-	s := compactScanner{data: data, names: names}
-	if !s.skipValue(0) || s.at != len(data) {
-		return nil, nil, false
-	}
-
-	return append(s.remainder, data[s.copied:]...), s.objects, true
-}
 
 // isCompact reports whether data is valid JSON without spaces between its tokens.
 func isCompact(data []byte) bool {
@@ -30,11 +15,6 @@ func isCompact(data []byte) bool {
 type compactScanner struct {
 	data []byte
 	at   int
-
-	names     []string // of the members to cut out
-	objects   [][]byte
-	remainder []byte
-	copied    int // the part of data that remainder stands for
 }
 
 func (s *compactScanner) skipByte(c byte) bool {
@@ -85,27 +65,7 @@ func (s *compactScanner) skipSequence(end byte, depth int, skipElement func(*com
 }
 
 func (s *compactScanner) skipMember(depth int) bool {
-	nameAt := s.at
-	if !s.skipString() || !s.skipByte(':') {
-		return false
-	}
-
-	valueAt := s.at
-	name := s.data[nameAt+len(`"`) : valueAt-len(`":`)]
-	isObject := valueAt < len(s.data) && s.data[valueAt] == '{'
-	if !isObject || !slices.ContainsFunc(s.names, func(wanted string) bool { return wanted == string(name) }) {
-		return s.skipValue(depth)
-	}
-
-	names := s.names
-	s.names = nil // nothing is cut out of an object that is cut out
-	isValid := s.skipValue(depth)
-	s.names = names
-
-	s.objects = append(s.objects, s.data[valueAt:s.at:s.at])
-	s.remainder = append(append(s.remainder, s.data[s.copied:valueAt]...), "{}"...)
-	s.copied = s.at
-	return isValid
+	return s.skipString() && s.skipByte(':') && s.skipValue(depth)
 }
 
 func (s *compactScanner) skipString() bool {

@@ -3,28 +3,12 @@ package kube
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"testing"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-func TestCutObjects(t *testing.T) {
-	for data, want := range map[string]string{
-		`{"a":{"b":1},"c":[{"a":{"a":{}}}]}`: `{"a":{},"c":[{"a":{}}]} [{"b":1} {"a":{}}] true`,
-		`{"a":"{}","b":{"a":[{}]},"aa":{}}`:  `{"a":"{}","b":{"a":[{}]},"aa":{}} [] true`,
-		`{"b":"\"a\":{}"}`:                   `{"b":"\"a\":{}"} [] true`,
-		`{"a":{"b":}}`:                       ` [] false`,
-		`{"a": {}}`:                          ` [] false`,
-	} {
-		remainder, objects, ok := CutObjects([]byte(data), "a")
-		if got := fmt.Sprintf("%s %s %v", remainder, objects, ok); got != want {
-			t.Errorf("%s: got %s, want %s", data, got, want)
-		}
-	}
-}
-
-func FuzzCutObjects(f *testing.F) {
+func FuzzIsCompact(f *testing.F) {
 	for _, seed := range []string{
 		`{"a":{"b":[1,-2.5e+3,true,false,null,"\u00e9\n\\"]},"c":{}}`, `[]`, `""`, ``, `{`, `[1,]`, `{"a"}`, `{"a":`,
 		`{"a":1,}`, `01`, `1.`, `nul`, `"\x"`, `"\u12g4"`, `"\u12`, `"\`, "\"\n\"", `{}{}`, `[1 ]`, `{1:2}`, `[}`,
@@ -36,9 +20,8 @@ func FuzzCutObjects(f *testing.F) {
 		var compacted bytes.Buffer
 		want := json.Compact(&compacted, data) == nil && bytes.Equal(compacted.Bytes(), data)
 
-		remainder, _, ok := CutObjects(data, "a")
-		if ok != want && len(data) < 2*MaxDepth || ok && !json.Valid(remainder) {
-			t.Errorf("%q: got %q and %v", data, remainder, ok)
+		if got := isCompact(data); got != want && len(data) < 2*MaxDepth {
+			t.Errorf("%q: got %v", data, got)
 		}
 	})
 }

@@ -13,21 +13,28 @@ import (
 var encodeBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // Encode returns the JSON of a value that is known to have one: that of package json, without its escapes for HTML.
-func Encode(value any) []byte {
+func Encode(value any) []byte { return encodeAfter("", value, 0) }
+
+// encodeAfter returns a prefix and the JSON of a value, with room for so many further bytes.
+func encodeAfter(prefix string, value any, room int) []byte {
 	b := encodeBuffers.Get().(*bytes.Buffer)
 	defer encodeBuffers.Put(b)
+
 	b.Reset()
+	b.WriteString(prefix)
 	writeValue(b, value)
-	return bytes.Clone(b.Bytes())
+	return append(make([]byte, 0, b.Len()+room), b.Bytes()...)
 }
 
 // writeValue walks decoded JSON itself, since package json allocates for each member of a map.
 func writeValue(b *bytes.Buffer, value any) {
 	switch v := value.(type) {
 	case map[string]any:
-		writeMembers(b, v)
+		writeMembers(b, v, writeValue)
+	case map[string]string:
+		writeMembers(b, v, writeString)
 	case []any:
-		writeItems(b, v)
+		writeItems(b, v, writeValue)
 	case string:
 		writeString(b, v)
 	case int64:
@@ -38,14 +45,20 @@ func writeValue(b *bytes.Buffer, value any) {
 		writeEncoded(b, v)
 	case *metav1.ObjectMeta:
 		writeMeta(b, v)
+	case *metav1.Time:
+		writeTime(b, v)
 	default:
 		writeByReflection(b, v)
 	}
 }
 
-func writeMembers(b *bytes.Buffer, members map[string]any) {
+func writeMembers[T any](b *bytes.Buffer, members map[string]T, write func(*bytes.Buffer, T)) {
 	if members == nil {
 		b.WriteString("null")
+		return
+	}
+	if len(members) == 0 { // as most of the managed fields are
+		b.WriteString("{}")
 		return
 	}
 
@@ -56,19 +69,25 @@ func writeMembers(b *bytes.Buffer, members map[string]any) {
 
 	slices.Sort(names)
 	b.WriteByte('{')
-	for i, name := range names {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		writeString(b, name)
-		b.WriteByte(':')
-		writeValue(b, members[name])
+	for _, name := range names {
+		writeName(b, name)
+		write(b, members[name])
 	}
 
 	b.WriteByte('}')
 }
 
-func writeItems(b *bytes.Buffer, items []any) {
+// writeName begins a member of the object that is being written.
+func writeName(b *bytes.Buffer, name string) {
+	if isFirst := b.Bytes()[b.Len()-1] == '{'; !isFirst {
+		b.WriteByte(',')
+	}
+
+	writeString(b, name)
+	b.WriteByte(':')
+}
+
+func writeItems[T any](b *bytes.Buffer, items []T, write func(*bytes.Buffer, T)) {
 	if items == nil {
 		b.WriteString("null")
 		return
@@ -79,7 +98,7 @@ func writeItems(b *bytes.Buffer, items []any) {
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		writeValue(b, item)
+		write(b, item)
 	}
 
 	b.WriteByte(']')
@@ -104,55 +123,6 @@ func writeEncoded(b *bytes.Buffer, encoded json.RawMessage) {
 		b.Write(encoded)
 	} else {
 		writeByReflection(b, encoded)
-	}
-}
-
-// writeMeta writes the managed fields itself. They are the last member of the metadata, and most of its bytes.
-func writeMeta(b *bytes.Buffer, meta *metav1.ObjectMeta) {
-	isUnusual := func(entry metav1.ManagedFieldsEntry) bool { return !isCompact(entry.FieldsV1.GetRawBytes()) }
-	if meta == nil || len(meta.ManagedFields) == 0 || slices.ContainsFunc(meta.ManagedFields, isUnusual) {
-		writeByReflection(b, meta)
-		return
-	}
-
-	others := *meta
-	others.ManagedFields = nil
-	writeByReflection(b, &others)
-	reopenObject(b)
-
-	b.WriteString(`"managedFields":[`)
-	for i, entry := range meta.ManagedFields {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		writeManagedFields(b, entry)
-	}
-
-	b.WriteString("]}")
-}
-
-func writeManagedFields(b *bytes.Buffer, entry metav1.ManagedFieldsEntry) {
-	first := entry
-	first.FieldsV1 = nil
-	first.Subresource = ""
-	writeByReflection(b, &first)
-	reopenObject(b)
-
-	b.WriteString(`"fieldsV1":`)
-	b.Write(entry.FieldsV1.GetRawBytes())
-	if entry.Subresource != "" {
-		b.WriteString(`,"subresource":`)
-		writeString(b, entry.Subresource)
-	}
-
-	b.WriteByte('}')
-}
-
-// reopenObject lets another member follow in the object that has just been written.
-func reopenObject(b *bytes.Buffer) {
-	b.Truncate(b.Len() - len("}"))
-	if !bytes.HasSuffix(b.Bytes(), []byte("{")) {
-		b.WriteByte(',')
 	}
 }
 

@@ -66,7 +66,7 @@ type Entry struct {
 	// Outdated means that even an update that changes nothing is written, since the row has an earlier form.
 	Outdated bool
 	// Fields has those of Type.Fields, if the view has them at hand.
-	Fields map[string]string
+	Fields interface{ Get(path string) string }
 
 	// The JSON is own, with shared before the last ownTail bytes.
 	own, shared []byte
@@ -145,9 +145,9 @@ func (e *Entry) encodeMeta(meta *metav1.ObjectMeta, v Version, room int) {
 	if v.Revision() > 0 {
 		meta.ResourceVersion = v.String()
 	}
-	encoded := Encode(meta)
-	e.metaEnd = len(metaStart) + len(encoded)
-	e.own = append(append(make([]byte, 0, e.metaEnd+room), metaStart...), encoded...)
+
+	e.own = encodeAfter(metaStart, meta, room)
+	e.metaEnd = len(e.own)
 }
 
 // At returns the entry with another version.

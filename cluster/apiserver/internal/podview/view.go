@@ -79,20 +79,6 @@ func Attach(
 	return &Pods{v}
 }
 
-// written is the Rest of a pod's side row.
-type written struct {
-	Spec   shownSpec `json:"spec,omitzero"`
-	SpecOf string    `json:"specOf,omitempty"` // hashSpec of the row
-	// HasAllLabels means that the row has the labels and annotations that the pod's set gives it in Kubernetes, as far
-	// as no client has removed them.
-	HasAllLabels bool `json:"allLabels,omitempty"`
-	// Sizes are those of resizes. Spec keeps the size that the pod was created with.
-	Sizes []writtenSize `json:"sizes,omitempty"`
-
-	Status   *corev1.PodStatus `json:"status,omitempty"`   // of a client
-	StatusOf string            `json:"statusOf,omitempty"` // markStatus of the row
-}
-
 // stored is all that the store has of a pod.
 type stored struct {
 	*workload.Pod
@@ -136,15 +122,12 @@ func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
 
 // decodeWritten leaves the spec as it is encoded, and shares its bytes with the other pods that have the same spec.
 func (v *view) decodeWritten(rest []byte) (w written) {
-	remainder, objects, ok := kube.CutObjects(rest, "json")
-	if ok && len(objects) == 1 && json.Unmarshal(remainder, &w) == nil && string(w.Spec.JSON) == "{}" {
-		w.Spec.JSON = v.shareSpec(objects[0])
-		return w
+	if len(rest) == 0 || kube.DecodeRow(rest, &w, (*written).readMember) != nil {
+		return written{}
 	}
 
-	w = written{}
-	if json.Unmarshal(rest, &w) != nil {
-		return written{}
+	if w.Spec.JSON != nil {
+		w.Spec.JSON = v.shareSpec(w.Spec.JSON)
 	}
 	return w
 }
@@ -213,18 +196,49 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 
 	node := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node)
 	e := kube.NewSharingEntry(meta, rev, bodyStart, spec.JSON[:len(spec.JSON)-1], encodeBodyEnd(node, status))
-	e.Fields = map[string]string{
-		"spec.nodeName":            node,
-		"spec.restartPolicy":       string(cmp.Or(s.Restart, workload.Always)),
-		"spec.hostNetwork":         strconv.FormatBool(s.HostNetwork),
-		"spec.schedulerName":       spec.Scheduler,
-		"spec.serviceAccountName":  cmp.Or(s.ServiceAccount, "default"),
-		"status.phase":             string(status.Phase),
-		"status.podIP":             status.PodIP,
-		"status.nominatedNodeName": status.NominatedNodeName,
+	e.Fields = &selectable{
+		node:          node,
+		restart:       cmp.Or(s.Restart, workload.Always),
+		hostNetwork:   s.HostNetwork,
+		scheduler:     spec.Scheduler,
+		account:       cmp.Or(s.ServiceAccount, "default"),
+		phase:         status.Phase,
+		ip:            status.PodIP,
+		nominatedNode: status.NominatedNodeName,
 	}
 
 	return e
+}
+
+// selectable has the fields by which pods can be selected. A map would take three times the memory, for each pod.
+type selectable struct {
+	node, scheduler, account, ip, nominatedNode string
+
+	restart     workload.Restart
+	phase       corev1.PodPhase
+	hostNetwork bool
+}
+
+func (s *selectable) Get(path string) string {
+	switch path {
+	case "spec.nodeName":
+		return s.node
+	case "spec.restartPolicy":
+		return string(s.restart)
+	case "spec.hostNetwork":
+		return strconv.FormatBool(s.hostNetwork)
+	case "spec.schedulerName":
+		return s.scheduler
+	case "spec.serviceAccountName":
+		return s.account
+	case "status.phase":
+		return string(s.phase)
+	case "status.podIP":
+		return s.ip
+	case "status.nominatedNodeName":
+		return s.nominatedNode
+	}
+	return ""
 }
 
 // A pod's JSON has its spec in the middle. Many pods share the spec, up to the node's name and the closing brace.

@@ -115,7 +115,7 @@ func putSide(tx *raftstore.Tx, meta metav1.ObjectMeta, w written) {
 		meta.Annotations = map[string]string{corev1.LastAppliedConfigAnnotation: applied}
 	}
 
-	storage.Side{Metadata: meta, Rest: kube.Encode(w)}.PutTx(tx, keys.Pods+kube.NameOf(&meta).String())
+	storage.Side{Metadata: meta, Rest: w.encode()}.PutTx(tx, keys.Pods+kube.NameOf(&meta).String())
 }
 
 func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev1.Pod) (err error) {

@@ -308,9 +308,9 @@ func (s *selector) matchesFields(e *kube.Entry) bool {
 			value = e.Meta.Namespace
 		} else if term.Field != "metadata.name" {
 			if others == nil {
-				others = s.t.Fields(e.Object())
+				others = fields.Set(s.t.Fields(e.Object()))
 			}
-			value = others[term.Field]
+			value = others.Get(term.Field)
 		}
 
 		if (value == term.Value) == (term.Operator == selection.NotEquals) {

@@ -24,6 +24,17 @@ type wholeRow struct {
 	Object   json.RawMessage    `json:"object"` // its other members
 }
 
+func (r *wholeRow) readMember(d *kube.Decoder, name []byte) bool {
+	switch string(name) {
+	case "metadata":
+		r.Metadata = new(metav1.ObjectMeta)
+		return d.Meta(r.Metadata)
+	case "object":
+		return d.Raw(&r.Object)
+	}
+	return false
+}
+
 // Whole returns the view of a resource that the cluster has no rows for.
 func Whole(resource schema.GroupResource) *kube.View { return newWholeView(resource, false) }
 
@@ -41,7 +52,7 @@ func newWholeView(resource schema.GroupResource, storesUID bool) *kube.View {
 			}
 
 			var row wholeRow
-			err := json.Unmarshal(kv.Value, &row)
+			err := kube.DecodeRow(kv.Value, &row, (*wholeRow).readMember)
 			if err != nil || row.Metadata == nil || !bytes.HasPrefix(row.Object, []byte("{")) {
 				return nil, nil //nolint:nilerr // one row must not fail the lists
 			}
@@ -134,34 +145,18 @@ func IsBeingDeleted(row, side raftstore.KV) bool {
 	return s.decode(side.Value) == nil && s.Metadata.DeletionTimestamp != nil
 }
 
-// decode takes the managed fields and Rest as they are. They are most of a side row, and stay encoded.
-func (s *Side) decode(row []byte) error {
-	remainder, objects, ok := kube.CutObjects(row, "fieldsV1", "rest")
-	if ok && json.Unmarshal(remainder, s) == nil && s.putBack(objects) {
-		return nil
+func (s *Side) decode(row []byte) error { return kube.DecodeRow(row, s, (*Side).readMember) }
+
+func (s *Side) readMember(d *kube.Decoder, name []byte) bool {
+	switch string(name) {
+	case "metadata":
+		return d.Meta(&s.Metadata)
+	case "puts":
+		return d.Value(&s.Puts)
+	case "rest":
+		return d.Raw(&s.Rest)
 	}
-
-	*s = Side{}
-	return json.Unmarshal(row, s)
-}
-
-// putBack reports whether the objects that were cut out of the row are those that PutTx writes.
-func (s *Side) putBack(objects [][]byte) bool {
-	entries := s.Metadata.ManagedFields
-	if string(s.Rest) == "{}" && len(objects) > 0 {
-		s.Rest = objects[len(objects)-1]
-		objects = objects[:len(objects)-1]
-	}
-
-	if len(objects) != len(entries) {
-		return false
-	}
-
-	for i, fields := range objects {
-		entries[i].FieldsV1 = metav1.NewFieldsV1(string(fields))
-	}
-
-	return true
+	return false
 }
 
 // PutTx stores the side row beside a row.
