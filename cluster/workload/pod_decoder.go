@@ -28,7 +28,7 @@ type podDecoder struct {
 	last      *Pod   // the template of key, or nil
 
 	latest weakPodMap[podFamily] // the last template or bare pod that was decoded
-	taken  bareTemplate          // of the last taken pod
+	bare   bareTemplate          // of the last pod that was taken, or never had a set
 }
 
 // podFamily names the pods that are likely to have much in common, even if no two have the same template.
@@ -75,6 +75,9 @@ func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err
 		return k.unpack, nil
 	}
 	if p := d.decodeTakenPod(data); p != nil {
+		return func(*any) *Pod { return p }, nil
+	}
+	if p := d.decodeBarePod(data); p != nil {
 		return func(*any) *Pod { return p }, nil
 	}
 

@@ -15,32 +15,79 @@ type bareTemplate struct {
 	pod     *Pod
 }
 
-// decode returns nil unless row is a pod without a set, as this version of the program writes it.
-func (d *bareDecoder) decode(row []byte) *Pod {
+// bareRow is the row of a pod without a set, of which all but the template is decoded.
+type bareRow struct {
+	namespace, name string
+	members         []byte
+	status          PodStatus
+}
+
+// read reports whether row is laid out as this version of the program writes it.
+func (r *bareRow) read(row []byte) bool {
 	c := jsonCursor{rest: row}
-	namespace := c.readString(`{"namespace":`)
-	name := c.readString(`,"name":`)
-	if namespace == "" || name == "" {
+	r.namespace = c.readString(`{"namespace":`)
+	r.name = c.readString(`,"name":`)
+	if r.namespace == "" || r.name == "" {
+		return false
+	}
+
+	head, hasStatus := cutStatus(c.rest, &r.status)
+	r.members = bytes.TrimSuffix(head, []byte(`,"status":`))
+	return hasStatus && bytes.HasPrefix(r.members, []byte(`,"`))
+}
+
+// join returns the pod, or nil without a template.
+func (r *bareRow) join(template *Pod) *Pod {
+	if template == nil {
 		return nil
 	}
 
-	var status PodStatus
-	head, hasStatus := cutStatus(c.rest, &status)
-	members := bytes.TrimSuffix(head, []byte(`,"status":`))
-	if !hasStatus || !bytes.HasPrefix(members, []byte(`,"`)) {
+	p := *template
+	p.Namespace, p.Name, p.Status = r.namespace, r.name, r.status
+	return &p
+}
+
+// decode returns nil unless row is a pod without a set, as this version of the program writes it.
+func (d *bareDecoder) decode(row []byte) *Pod {
+	var r bareRow
+	if !r.read(row) {
 		return nil
 	}
 
 	like := d.last.Load()
-	if like == nil || !bytes.Equal(like.members, members) {
-		like = &bareTemplate{bytes.Clone(members), decodeTemplate(members[1:])}
+	if like == nil || !bytes.Equal(like.members, r.members) {
+		like = &bareTemplate{bytes.Clone(r.members), decodeTemplate(r.members[1:])}
 		d.last.Store(like)
 	}
-	if like.pod == nil {
+
+	return r.join(like.pod)
+}
+
+// decodeBarePod is bareDecoder.decode for pods that stay in a cache, and so share what they can with their family.
+func (d *podDecoder) decodeBarePod(row []byte) *Pod {
+	var r bareRow
+	if !r.read(row) {
 		return nil
 	}
 
-	p := *like.pod
-	p.Namespace, p.Name, p.Status = namespace, name, status
-	return &p
+	p := r.join(d.findBareTemplate(r.namespace, r.members))
+	if p != nil {
+		d.latest.put(podFamily{p.Namespace, p.Owner}, p) // it outlives its template
+	}
+	return p
+}
+
+func (d *podDecoder) findBareTemplate(namespace string, members []byte) *Pod {
+	if !bytes.Equal(d.bare.members, members) {
+		p := decodeTemplate(members[1:])
+		if p == nil {
+			return nil
+		}
+
+		p.Namespace = namespace
+		d.shareWithFamily(p)
+		d.bare = bareTemplate{bytes.Clone(members), p}
+	}
+
+	return d.bare.pod
 }

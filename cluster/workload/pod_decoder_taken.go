@@ -29,7 +29,7 @@ func (d *podDecoder) decodeTakenPod(row []byte) *Pod {
 		return nil
 	}
 
-	like := d.findTakenTemplate(namespace, members)
+	like := d.findBareTemplate(namespace, members)
 	if like == nil || like.Owner != "" || !like.Expires.IsZero() {
 		return nil
 	}
@@ -38,21 +38,6 @@ func (d *podDecoder) decodeTakenPod(row []byte) *Pod {
 	p.Namespace, p.Name, p.Owner, p.Status = namespace, name, owner, *status
 	p.Expires, p.Protected = expires, p.Protected || isProtected
 	return &p
-}
-
-func (d *podDecoder) findTakenTemplate(namespace string, members []byte) *Pod {
-	if !bytes.Equal(d.taken.members, members) {
-		p := decodeTemplate(members[1:])
-		if p == nil {
-			return nil
-		}
-
-		p.Namespace = namespace
-		d.shareWithFamily(p)
-		d.taken = bareTemplate{bytes.Clone(members), p}
-	}
-
-	return d.taken.pod
 }
 
 const takenMember = `"taken":{`

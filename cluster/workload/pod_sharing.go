@@ -71,8 +71,10 @@ func (h *templateHasher) fingerprint(text []byte) templateFingerprint {
 // whether both are equal. The value of v stays the same. v must be addressable, and not shared with anything yet.
 func shareEqualParts(v, like reflect.Value) (isEqual bool) {
 	switch {
-	case v.IsZero() || like.IsZero():
-		return v.IsZero() && like.IsZero()
+	case v.IsZero():
+		return like.IsZero()
+	case like.IsZero():
+		return false
 	case !v.CanSet(): // an unexported field
 		return false
 	case v.Kind() == reflect.Struct:

@@ -137,7 +137,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	v.checkChosenHostPorts(prefix, &p)
 	v.checkReadinessGates(prefix+"readinessGates", p.ReadinessGates)
 	v.checkProbes(prefix, p.mainContainer(), p.Ports)
-	v.checkSize(strings.TrimSuffix(prefix, "."), p, maxPodBytes)
+	v.checkSize(strings.TrimSuffix(prefix, "."), &p, maxPodBytes)
 }
 
 func (v *validator) checkPorts(prefix string, ports []clusterparts.PodPort) {
