@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"sync"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
@@ -28,6 +29,25 @@ func decompress(r io.Reader) (io.ReadCloser, error) {
 	}
 
 	return io.NopCloser(buffered), nil
+}
+
+// readAhead reads r in a goroutine of its own, one buffer ahead of the caller. After stop, r is not read any more.
+func readAhead(r io.Reader) (_ io.Reader, stop func()) {
+	const bufferBytes = 1 << 20
+	out, in := io.Pipe()
+
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		buffered := bufio.NewWriterSize(in, bufferBytes)
+		_, err := buffered.ReadFrom(r)
+		_ = buffered.Flush() // it fails only after stop
+		in.CloseWithError(err)
+	})
+
+	return bufio.NewReaderSize(out, bufferBytes), func() {
+		out.Close()
+		reading.Wait()
+	}
 }
 
 // contextReader lives for one call.

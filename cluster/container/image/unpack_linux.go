@@ -133,9 +133,14 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 	}
 	defer plain.Close()
 
+	// Decompressing and hashing take as long as making the files, so they get another core.
+	digester := u.diffID.Algorithm().Digester()
+	hashed, stop := readAhead(io.TeeReader(plain, digester.Hash()))
+	defer stop()
+
 	// The stream has an allowance of its own, for what is no entry: padding, and whatever follows the end.
-	digester, streamLeft := u.diffID.Algorithm().Digester(), u.left
-	stream := contextReader{ctx, io.TeeReader(plain, io.MultiWriter(&streamLeft, digester.Hash()))}
+	streamLeft := u.left
+	stream := contextReader{ctx, io.TeeReader(hashed, &streamLeft)}
 
 	// The library would warn the program's global logger of attributes that it drops.
 	quiet := log.WithLogger(ctx, logrus.NewEntry(&logrus.Logger{Level: logrus.PanicLevel}))
