@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -56,7 +57,7 @@ func (a *Agent) checkRoom(p *workload.Pod) error {
 		return nil
 	}
 
-	resources := [...]string{"cpu", "memory", workload.LimitEphemeralStorage}
+	resources := [...]string{"cpu", "memory", poddisk.Resource}
 	var taken [len(resources)]int64
 	for _, row := range a.pods.All() {
 		other := row.Value
