@@ -147,6 +147,21 @@ func TestTheBuiltInClassesExplainAPendingClaim(t *testing.T) {
 	})
 }
 
+func TestAProblemThatAroseWithoutAServerGetsOneEvent(t *testing.T) {
+	scale.Gate(t)
+
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		waiting := c.Do("POST", rowsCore+"persistentvolumeclaims", boundaryClaim("late", ""))
+
+		for range 2 { // the first server closes before it has stored the event
+			c.Server.Close()
+			c.Client = servertest.Serve(t, c.Nodes()[0], nil)
+			time.Sleep(time.Minute)
+			rowsWant(t, awaitEventOf(c, waiting, "WaitForFirstConsumer"), "items.#", "1")
+		}
+	})
+}
+
 func TestTheGatewayAPIsKindsShowTheirDefaults(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		const routes = boundaryGateway + "/namespaces/default/httproutes"

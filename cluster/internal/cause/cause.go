@@ -17,6 +17,9 @@ const (
 // OtherScheduler is the cause of a placement that the cluster's own scheduler has not made.
 const OtherScheduler = "OtherScheduler"
 
+// Resized is the cause of each step of a resize.
+const Resized = "Resized"
+
 // The causes of a pod or a container that has not started.
 const (
 	Waiting      = "Waiting" // for something that takes its time, such as a pull; nothing has failed

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -49,7 +50,7 @@ func recordResize(record func(state.Event), before resizeState, r *workload.Resi
 
 	add := func(reason string, generation uint64, isWarning bool, detail string) {
 		message := Shorten(fmt.Sprintf("resize %d %s", generation, detail))
-		record(state.Event{Reason: reason, Message: message, Warning: isWarning})
+		record(state.Event{Reason: reason, Cause: cause.Resized, Message: message, Warning: isWarning})
 	}
 
 	if now.started > before.started {

@@ -145,15 +145,19 @@ func translatePodEvent(key string, seen state.Event) record {
 		About:   referToPod(key, seen.UID),
 		Time:    seen.Time,
 		Reason:  seen.Reason,
-		Message: events.Shorten(wording.Stored(seen.Cause, seen.Message)),
 		Warning: seen.Warning,
 		Source:  fromKubelet(seen.Node),
 	}
 
-	switch code := cause.OrEarlier(seen.Cause, seen.Message); {
-	case seen.Reason == "Placed": // programs look for these words
+	if seen.Reason == "Placed" { // programs look for these words
 		e.Source, e.Reason = fromScheduler, "Scheduled"
 		e.Message = "Successfully assigned " + key + " to " + seen.Node
+		return e
+	}
+
+	e.Message = events.Shorten(wording.Stored(seen.Cause, seen.Message))
+
+	switch code := cause.OrEarlier(seen.Cause, seen.Message); {
 	case seen.Reason == "Unschedulable":
 		e.Source, e.Reason = fromScheduler, "FailedScheduling"
 	case seen.Reason == "Stopping" && code == cause.Preempted:

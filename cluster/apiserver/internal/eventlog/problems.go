@@ -3,7 +3,9 @@ package eventlog
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -80,7 +82,12 @@ type rowProblem struct {
 func followProblems(
 	ctx context.Context, store *raftstore.Store, prefix string, list func(raftstore.KV) []record, due chan<- rowProblem,
 ) error {
-	for batch, err := range store.History(ctx, raftstore.Range{Prefix: prefix}, store.Revision()+1, raftstore.Prev()) {
+	began := store.Revision()
+	if err := queueUntold(ctx, store, raftstore.Range{Prefix: prefix}, began, list, due); err != nil {
+		return fmt.Errorf("looking for earlier problems below %s: %w", prefix, err)
+	}
+
+	for batch, err := range store.History(ctx, raftstore.Range{Prefix: prefix}, began+1, raftstore.Prev()) {
 		if err != nil {
 			return err
 		}
@@ -103,6 +110,53 @@ func followProblems(
 	}
 
 	return clusterparts.ErrWatchEnded
+}
+
+// queueUntold queues the problems that rows have at a revision, and that have no event. They may have arisen while no
+// server was recording, as between two leaders.
+func queueUntold(
+	ctx context.Context, store *raftstore.Store, rows raftstore.Range, rev raftstore.Revision,
+	list func(raftstore.KV) []record, due chan<- rowProblem,
+) error {
+	readOnce := sync.OnceValues(func() (map[record]bool, error) { return readTold(ctx, store) })
+
+	for row, err := range store.Range(ctx, rows, raftstore.AtRevision(rev)) {
+		if err != nil {
+			return err
+		}
+
+		for _, e := range list(row) {
+			isTold, err := readOnce()
+			if err != nil || len(due) == cap(due) {
+				return err
+			}
+			if !isTold[e] {
+				due <- rowProblem{row.Key, e}
+			}
+		}
+	}
+
+	return nil
+}
+
+// readTold returns the records in the batches, without their times.
+func readTold(ctx context.Context, store *raftstore.Store) (map[record]bool, error) {
+	isTold := map[record]bool{}
+	for row, err := range store.Range(ctx, raftstore.Range{Prefix: batchPrefix}) {
+		if err != nil {
+			return nil, err
+		}
+
+		for _, data := range eventsIn(row.Value) {
+			var e record
+			if json.Unmarshal(data, &e) == nil {
+				e.Time = time.Time{}
+				isTold[e] = true
+			}
+		}
+	}
+
+	return isTold, nil
 }
 
 // storeLasting stores those problems that their rows still have.
