@@ -33,13 +33,12 @@ func envtestRows() []row {
 }
 
 func startOurEnvtest(ctx context.Context) (c envtestCosts, _ error) {
-	const asReleased = "CGO_ENABLED=0"
-	etcd, err := buildProgram(ctx, apitestDir+"/assets/etcd", asReleased)
+	etcd, err := buildProgram(ctx, apitestDir+"/assets/etcd", asReleased...)
 	if err != nil {
 		return c, err
 	}
 
-	server, err := buildProgram(ctx, apitestDir+"/assets/kube-apiserver", asReleased)
+	server, err := buildProgram(ctx, apitestDir+"/assets/kube-apiserver", asReleased...)
 	if err != nil {
 		return c, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,14 +15,38 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// measureOrchestrators starts each on an empty machine, gives it an image and a pod, and waits until that is ready.
-// Ours runs on crun, and includes a proxy, DNS, a gateway and a registry, which the peer lacks.
+// hasReadOrchestrators is true once both sides' programs have been read from the disk. The rounds do not overlap.
+var hasReadOrchestrators bool
+
+// measureOrchestrators begins with a start that does not count, for the reason that startEnvtest gives.
 func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
-	program, err := buildProgram(ctx, "../examples/orchestrator")
+	program, err := buildProgram(ctx, "../examples/orchestrator", asReleased...)
 	if err != nil {
 		return r, err
 	}
+	if hasReadOrchestrators {
+		return startOrchestrators(ctx, program)
+	}
 
+	ofKubernetes, _ := filepath.Glob(peerPath("kubernetes/bin/*")) // the patterns are valid
+	ofContainerd, _ := filepath.Glob(peerPath("containerd/usr/bin/*"))
+	for _, file := range slices.Concat([]string{program}, ofKubernetes, ofContainerd) {
+		if err := dropFromPageCache(file); err != nil {
+			return r, err
+		}
+	}
+
+	if _, err := startOrchestrators(ctx, program); err != nil {
+		return r, err
+	}
+
+	hasReadOrchestrators = true
+	return startOrchestrators(ctx, program)
+}
+
+// startOrchestrators starts each on an empty machine, gives it an image and a pod, and waits until that is ready.
+// Ours runs on crun, and includes a proxy, DNS, a gateway and a registry, which the peer lacks.
+func startOrchestrators(ctx context.Context, program string) (r [2]wholeCosts, _ error) {
 	for i, boot := range []func(context.Context, *kubernetes) (image string, _ error){
 		func(ctx context.Context, k *kubernetes) (string, error) { return k.bootOrchestrator(ctx, program) },
 		func(ctx context.Context, k *kubernetes) (string, error) { return podImage, k.boot(ctx, kubeFlags{}) },

@@ -166,6 +166,9 @@ var built = struct {
 	paths map[string]string
 }{paths: map[string]string{}}
 
+// asReleased is the environment in which buildProgram builds as .ci/release does.
+var asReleased = []string{"CGO_ENABLED=0", "GOFLAGS=-buildvcs=false -tags=grpcnotrace"}
+
 func buildProgram(ctx context.Context, pkg string, env ...string) (string, error) {
 	built.Lock()
 	defer built.Unlock()
