@@ -168,7 +168,7 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 	if len(t.buf)+batchEndBytes > c.maxSend {
 		return c.switchGeneration(ctx, fullPlan())
 	}
-	if cap(t.buf) <= 1<<20 {
+	if cap(t.buf) <= 64<<10 {
 		c.sendBuf = t.buf
 	}
 

@@ -31,7 +31,6 @@ type Conn struct {
 	maxSend int // bytes of one send
 
 	mu            sync.Mutex
-	recvBuf       []byte
 	sendBuf       []byte // reused between transactions
 	layoutKnown   bool   // gen, unversioned and the leftovers match the kernel
 	gen           uint8
@@ -86,7 +85,7 @@ func dialConn(cfg Config, netns int) (*Conn, error) {
 		return nil, wrapErrno("opening a socket", err)
 	}
 
-	c := &Conn{cfg: cfg, lib: lib, nl: nl, recvBuf: make([]byte, 1<<16), epoch: rand.Uint32()}
+	c := &Conn{cfg: cfg, lib: lib, nl: nl, epoch: rand.Uint32()}
 	if err := c.configureSocket(); err != nil {
 		nl.Close()
 		return nil, wrapErrno("setting up a socket", err)
@@ -223,13 +222,21 @@ func (c *Conn) writeSocket(b []byte) error {
 	return cmp.Or(werr, err)
 }
 
-// receiveMessages passes messages to f until f returns false.
+type receiveBuffer [1 << 16]byte
+
+// receiveBuffers are shared, since a node has a dozen sockets that are mostly idle.
+var receiveBuffers = sync.Pool{New: func() any { return new(receiveBuffer) }}
+
+// receiveMessages passes messages to f until f returns false. f must not keep the body.
 func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte) (more bool)) error {
+	buffer := receiveBuffers.Get().(*receiveBuffer)
+	defer receiveBuffers.Put(buffer)
+
 	for more := true; more; {
 		var n int
 		var err error
 		rerr := c.raw.Read(func(fd uintptr) bool {
-			n, _, err = unix.Recvfrom(int(fd), c.recvBuf, unix.MSG_DONTWAIT)
+			n, _, err = unix.Recvfrom(int(fd), buffer[:], unix.MSG_DONTWAIT)
 			return !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR)
 		})
 
@@ -237,7 +244,7 @@ func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte
 			return wrapErrno("receiving", err)
 		}
 
-		for b := c.recvBuf[:n]; len(b) >= 16 && more; {
+		for b := buffer[:n]; len(b) >= 16 && more; {
 			l := int(binary.NativeEndian.Uint32(b))
 			if l < 16 || l > len(b) {
 				return errTruncated
@@ -253,8 +260,9 @@ func (c *Conn) receiveMessages(f func(typ, flags uint16, seq uint32, body []byte
 
 // drainSocket discards the answers that remain after an error.
 func (c *Conn) drainSocket() {
+	var first [1]byte // the kernel drops the rest of a datagram
 	for err := error(nil); err == nil; {
-		cerr := c.raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), c.recvBuf, unix.MSG_DONTWAIT) })
+		cerr := c.raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), first[:], unix.MSG_DONTWAIT) })
 		if cerr != nil {
 			return
 		}
