@@ -1,6 +1,7 @@
 package kube
 
 import (
+	"encoding/json"
 	"reflect"
 	"slices"
 	"strings"
@@ -55,15 +56,14 @@ func newLayout(t reflect.Type, begun map[reflect.Type]*layout) *layout {
 	begun[t] = l
 
 	kind := t.Kind()
-	entry := value.TypeReflectEntryOf(t)
-	isCustom := entry.CanConvertToUnstructured() || entry.CanConvertFromUnstructured()
 	isCovered := false
 
 	switch {
 	case kind == reflect.Pointer:
 		l.element = newLayout(t.Elem(), begun)
 		isCovered = true
-	case isCustom:
+	case hasOwnJSON(t):
+		entry := value.TypeReflectEntryOf(t)
 		l.custom = entry
 		l.isQuantity = t == reflect.TypeFor[resource.Quantity]()
 		isCovered = kind == reflect.Struct && entry.CanConvertToUnstructured() && entry.CanConvertFromUnstructured()
@@ -82,6 +82,13 @@ func newLayout(t reflect.Type, begun map[reflect.Type]*layout) *layout {
 	}
 
 	return l
+}
+
+// hasOwnJSON does not ask package value, which copies its whole cache for each new type.
+func hasOwnJSON(t reflect.Type) bool {
+	pointer := reflect.PointerTo(t)
+	return pointer.Implements(reflect.TypeFor[json.Marshaler]()) ||
+		pointer.Implements(reflect.TypeFor[json.Unmarshaler]())
 }
 
 // addMembers reports whether all fields of a struct are covered. outer is the index of a struct that is embedded.
