@@ -9,6 +9,8 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zstd"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // decompress goes by the first bytes, because media types are often wrong, and an archive has none.
@@ -39,7 +41,11 @@ func readAhead(r io.Reader) (_ io.Reader, stop func()) {
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		buffered := bufio.NewWriterSize(in, bufferBytes)
-		_, err := buffered.ReadFrom(r)
+		err := retry.CatchPanic(func() error { // r decodes a stranger's bytes
+			_, err := buffered.ReadFrom(r)
+			return err
+		})
+
 		_ = buffered.Flush() // it fails only after stop
 		in.CloseWithError(err)
 	})
