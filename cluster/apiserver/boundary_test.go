@@ -1,6 +1,7 @@
 package apiserver_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -151,7 +152,11 @@ func TestAProblemThatAroseWithoutAServerGetsOneEvent(t *testing.T) {
 	scale.Gate(t)
 
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
-		waiting := c.Do("POST", rowsCore+"persistentvolumeclaims", boundaryClaim("late", ""))
+		const claims = rowsCore + "persistentvolumeclaims"
+		for i := range 150 { // more than one write holds
+			c.Do("POST", claims, boundaryClaim(fmt.Sprint("earlier", i), ""))
+		}
+		waiting := c.Do("POST", claims, boundaryClaim("late", ""))
 
 		for range 2 { // the first server closes before it has stored the event
 			c.Server.Close()

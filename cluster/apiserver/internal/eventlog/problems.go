@@ -1,11 +1,11 @@
 package eventlog
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -43,13 +44,18 @@ func recordProblems(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	began := store.Revision()
 	due, ended := make(chan rowProblem, maxPerWrite), make(chan error, 1)
 	go func() {
 		defer close(due)
-		ended <- followProblems(ctx, store, prefix, list, due)
+		ended <- followProblems(ctx, store, prefix, began, list, due)
 	}()
 
-	var err error
+	err := storeUntold(ctx, store, prefix, began, list)
+	if err != nil {
+		cancel()
+	}
+
 	for first := range due {
 		if err != nil || !retry.Sleep(ctx, problemInterval) {
 			continue // until the follower has ended
@@ -74,19 +80,16 @@ func recordProblems(
 
 // rowProblem is a record without its time.
 type rowProblem struct {
-	key string
+	key     string
+	changed raftstore.Revision
 	record
 }
 
 // followProblems drops what due has no room for.
 func followProblems(
-	ctx context.Context, store *raftstore.Store, prefix string, list func(raftstore.KV) []record, due chan<- rowProblem,
+	ctx context.Context, store *raftstore.Store, prefix string, began raftstore.Revision,
+	list func(raftstore.KV) []record, due chan<- rowProblem,
 ) error {
-	began := store.Revision()
-	if err := queueUntold(ctx, store, raftstore.Range{Prefix: prefix}, began, list, due); err != nil {
-		return fmt.Errorf("looking for earlier problems below %s: %w", prefix, err)
-	}
-
 	for batch, err := range store.History(ctx, raftstore.Range{Prefix: prefix}, began+1, raftstore.Prev()) {
 		if err != nil {
 			return err
@@ -104,7 +107,7 @@ func followProblems(
 			}
 
 			for _, e := range found[:min(len(found), cap(due)-len(due))] {
-				due <- rowProblem{change.KV.Key, e}
+				due <- rowProblem{change.KV.Key, change.KV.Mod, e}
 			}
 		}
 	}
@@ -112,31 +115,34 @@ func followProblems(
 	return clusterparts.ErrWatchEnded
 }
 
-// queueUntold queues the problems that rows have at a revision, and that have no event. They may have arisen while no
-// server was recording, as between two leaders.
-func queueUntold(
-	ctx context.Context, store *raftstore.Store, rows raftstore.Range, rev raftstore.Revision,
-	list func(raftstore.KV) []record, due chan<- rowProblem,
+// storeUntold stores the newest problems that rows have at a revision, unless they have an event. They may have arisen
+// while no server was recording, as between two leaders.
+func storeUntold(
+	ctx context.Context, store *raftstore.Store, prefix string, rev raftstore.Revision,
+	list func(raftstore.KV) []record,
 ) error {
-	readOnce := sync.OnceValues(func() (map[record]bool, error) { return readTold(ctx, store) })
-
-	for row, err := range store.Range(ctx, rows, raftstore.AtRevision(rev)) {
+	var found []rowProblem
+	for row, err := range store.Range(ctx, raftstore.Range{Prefix: prefix}, raftstore.AtRevision(rev)) {
 		if err != nil {
-			return err
+			return fmt.Errorf("looking for earlier problems below %s: %w", prefix, err)
 		}
-
 		for _, e := range list(row) {
-			isTold, err := readOnce()
-			if err != nil || len(due) == cap(due) {
-				return err
-			}
-			if !isTold[e] {
-				due <- rowProblem{row.Key, e}
-			}
+			found = append(found, rowProblem{row.Key, row.Mod, e})
 		}
 	}
 
-	return nil
+	if len(found) == 0 || !retry.Sleep(ctx, problemInterval) {
+		return nil
+	}
+
+	isTold, err := readTold(ctx, store)
+	if err != nil {
+		return fmt.Errorf("reading the earlier events: %w", err)
+	}
+
+	found = slices.DeleteFunc(found, func(p rowProblem) bool { return isTold[p.record] })
+	sorting.Stable(found, func(a, b rowProblem) int { return cmp.Compare(b.changed, a.changed) })
+	return storeLasting(ctx, store, found[:min(len(found), maxPerWrite)], list)
 }
 
 // readTold returns the records in the batches, without their times.

@@ -21,6 +21,10 @@ func (d *Decoder) Meta(meta *metav1.ObjectMeta) bool {
 			return d.Value(&meta.Generation)
 		case "creationTimestamp":
 			return d.readTime(&meta.CreationTimestamp)
+		case "deletionTimestamp":
+			return d.Value(&meta.DeletionTimestamp)
+		case "deletionGracePeriodSeconds":
+			return d.Value(&meta.DeletionGracePeriodSeconds)
 		case "labels":
 			return d.Value(&meta.Labels)
 		case "annotations":
