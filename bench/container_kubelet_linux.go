@@ -233,7 +233,11 @@ func (k *kubernetes) startAll(commands ...string) error {
 }
 
 func (k *kubernetes) await(ctx context.Context, program string, check func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	return k.awaitWithin(ctx, 2*time.Minute, program, check)
+}
+
+func (k *kubernetes) awaitWithin(ctx context.Context, limit time.Duration, program string, check func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for began, err := time.Now(), check(); err != nil; err = check() {
 		if !retry.Sleep(ctx, min(10*time.Millisecond+time.Since(began)/20, 500*time.Millisecond)) {

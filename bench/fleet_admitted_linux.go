@@ -143,7 +143,8 @@ func (r *admittedRun) awaitPolicy(ctx context.Context, namespace string) error {
 
 // awaitQuotaUsage waits until a quota counts that many pods, each with the CPU that the LimitRange has completed.
 func (r *admittedRun) awaitQuotaUsage(ctx context.Context, namespace string, pods int) error {
-	return r.await(ctx, "the quota of "+namespace, func() error {
+	// Kubernetes can count too few pods until its next recount, which comes every five minutes.
+	return r.awaitWithin(ctx, 7*time.Minute, "the quota of "+namespace, func() error {
 		text, err := r.fetch(ctx, "GET", "api/v1/namespaces/"+namespace+"/resourcequotas/team", "")
 		if err != nil {
 			return err
