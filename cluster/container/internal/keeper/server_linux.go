@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -85,9 +84,6 @@ func serve(dir Dir) (err error) {
 	if err := s.reaper.start(); err != nil {
 		return err
 	}
-
-	// The program's packages have left garbage at their start, and a keeper allocates too little to reuse it.
-	go debug.FreeOSMemory()
 
 	go s.keepCheckingSocket()
 	l, err := net.FileListener(s.listener)
