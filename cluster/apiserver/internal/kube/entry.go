@@ -219,3 +219,11 @@ func Typed[T any](e *Entry) *T {
 	_ = kjson.UnmarshalCaseSensitivePreserveInts(e.JSON(), typed) // it skips a field of another type
 	return typed
 }
+
+// TypedBody is [Typed] with empty metadata. The managed fields are most of a small object.
+func TypedBody[T any](e *Entry) *T {
+	typed := new(T)
+	body := slices.Concat([]byte(metaStart+"{}"), e.JSON()[e.metaEnd:])
+	_ = kjson.UnmarshalCaseSensitivePreserveInts(body, typed) // as in Typed
+	return typed
+}

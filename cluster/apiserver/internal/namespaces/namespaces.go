@@ -142,22 +142,25 @@ func (n *Namespaces) CreateImplied(ctx context.Context, store *raftstore.Store, 
 			return nil, fmt.Errorf("listing the namespaces: %w", err)
 		}
 
-		missing := map[string]bool{}
+		names := map[string]bool{}
 		for _, name := range permanent {
-			missing[name] = true
+			names[name] = true
+		}
+		for _, e := range known { // so that none of their rows is read
+			names[e.Meta.Name] = true
 		}
 
 		for _, prefix := range prefixes {
-			if err := addNamespaces(ctx, store, prefix, missing); err != nil {
+			if err := addNamespaces(ctx, store, prefix, names); err != nil {
 				return nil, fmt.Errorf("finding the namespaces of the rows below %s: %w", prefix, err)
 			}
 		}
 
 		for _, e := range known {
-			delete(missing, e.Meta.Name)
+			delete(names, e.Meta.Name)
 		}
 
-		return views, n.createMissing(ctx, slices.Collect(maps.Keys(missing)))
+		return views, n.createMissing(ctx, slices.Collect(maps.Keys(names)))
 	})
 }
 
@@ -173,17 +176,24 @@ func addNamespaces(ctx context.Context, store *raftstore.Store, prefix string, i
 				return err
 			}
 
-			side, err := store.Get(ctx, storage.SidePrefix+kv.Key, snapshot)
-			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-				return err
-			}
-
 			from = kv.Key + "\x00"
 			name, _, found := strings.Cut(kv.Key[len(prefix):], "/")
-			if found && (into[name] || !storage.IsBeingDeleted(kv, side)) {
-				into[name] = true
-				from = prefix + name + "0" // which follows "/"
+			if !found {
+				continue
 			}
+
+			if !into[name] {
+				side, err := store.Get(ctx, storage.SidePrefix+kv.Key, snapshot)
+				if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+					return err
+				}
+				if storage.IsBeingDeleted(kv, side) {
+					continue
+				}
+			}
+
+			into[name] = true
+			from = prefix + name + "0" // which follows "/"
 		}
 	}
 

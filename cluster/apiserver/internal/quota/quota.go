@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -109,7 +110,9 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 			return c.Forbid("the quota %s cannot be read", kv.Key)
 		}
 
-		quota := kube.Typed[corev1.ResourceQuota](e)
+		quota := kube.TypedBody[corev1.ResourceQuota](e)
+		quota.Namespace, quota.Name = e.Meta.Namespace, e.Meta.Name
+
 		before := usage{}
 		if c.Old != nil {
 			before = measureObject(plural, func() *kube.Object { return c.Old }).under(quota)
@@ -119,9 +122,9 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 			return measureObject(plural, func() *kube.Object { return c.New })
 		})
 
-		storage := q.readStorage(r, plural, quota)
-		before = before.withEffectiveClass(storage)
-		after = after.withEffectiveClass(storage)
+		classes := q.readStorage(r, plural, quota)
+		before = before.withEffectiveClass(classes)
+		after = after.withEffectiveClass(classes)
 
 		limits := *quota // it shares Status.Used
 		if q.isUncounted {
@@ -132,12 +135,8 @@ func (q *Quotas) chargeChange(tx *raftstore.Tx, c *kube.Change) error {
 		if err != nil {
 			return err
 		}
-		if !isCharged {
-			continue
-		}
-
-		if err := view.Write(tx, &kube.Change{Name: kube.NameOf(quota), New: kube.From(quota)}); err != nil {
-			return err
+		if isCharged {
+			storage.PutBodyTx(tx, kv.Key, e, kube.From(quota))
 		}
 	}
 

@@ -77,10 +77,19 @@ func newWholeView(resource schema.GroupResource, storesUID bool) *kube.View {
 				meta.UID = c.New.GetUID()
 			}
 
-			tx.Put(key, kube.Encode(wholeRow{meta, kube.Encode(kube.Without(c.New, "metadata"))}))
+			tx.Put(key, encodeWhole(meta, c.New))
 			return nil
 		},
 	}
+}
+
+func encodeWhole(meta *metav1.ObjectMeta, o *kube.Object) []byte {
+	return kube.Encode(map[string]any{"metadata": meta, "object": kube.Without(o, "metadata")})
+}
+
+// PutBodyTx stores an object in the row of a [Whole] view, with the metadata of the entry that was read from that row.
+func PutBodyTx(tx *raftstore.Tx, rowKey string, read *kube.Entry, o *kube.Object) {
+	tx.Put(rowKey, encodeWhole(withoutIdentity(*read.Meta), o))
 }
 
 // Links has an object for each one that the API has given owners, or that waits for its dependents. So the garbage
