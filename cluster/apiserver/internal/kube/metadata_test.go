@@ -41,7 +41,9 @@ func FuzzMetadataIsCodedAsByPackageJSON(f *testing.F) {
 	}
 
 	type row struct{ Metadata metav1.ObjectMeta }
-	readMember := func(r *row, d *Decoder, name []byte) bool { return string(name) == "metadata" && d.Meta(&r.Metadata) }
+	readMember := func(r *row, d *Decoder, name []byte) bool {
+		return string(name) == "metadata" && d.Meta(&r.Metadata)
+	}
 
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var got, want row
