@@ -28,6 +28,8 @@ type admittedRun struct {
 	contender string
 	ready     atomic.Int64 // pods, as the pretended nodes count them
 	fail      func(error)  // ends the run
+
+	recount time.Duration // for so long, the contender's quotas may count too few pods
 }
 
 // runOnNewMachine gives work a box. The pretended nodes and the client are outside, so their CPU does not count.
@@ -63,6 +65,8 @@ func (c *admittedCluster) runOnNewMachine(
 // runKubeAdmittedFleet has the advantages and disadvantages of fillKubernetes.
 func runKubeAdmittedFleet(ctx context.Context, c *admittedCluster) (got fleetFigures, err error) {
 	err = c.runOnNewMachine(ctx, "Kubernetes", func(ctx context.Context, r *admittedRun) error {
+		r.recount = 5 * time.Minute // the default of --resource-quota-sync-period
+
 		if err := r.startPretendedFleet(ctx, c.fleetSize, &r.ready, r.fail); err != nil {
 			return err
 		}
@@ -143,8 +147,7 @@ func (r *admittedRun) awaitPolicy(ctx context.Context, namespace string) error {
 
 // awaitQuotaUsage waits until a quota counts that many pods, each with the CPU that the LimitRange has completed.
 func (r *admittedRun) awaitQuotaUsage(ctx context.Context, namespace string, pods int) error {
-	// Kubernetes can count too few pods until its next recount, which comes every five minutes.
-	return r.awaitWithin(ctx, 7*time.Minute, "the quota of "+namespace, func() error {
+	return r.awaitWithin(ctx, 2*time.Minute+r.recount, "the quota of "+namespace, func() error {
 		text, err := r.fetch(ctx, "GET", "api/v1/namespaces/"+namespace+"/resourcequotas/team", "")
 		if err != nil {
 			return err
