@@ -133,7 +133,7 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 	}
 	defer plain.Close()
 
-	// Decompressing and hashing take as long as making the files, so they get another core.
+	// Decompressing and hashing run on another core, while this one makes the files.
 	digester := u.diffID.Algorithm().Digester()
 	hashed, stop := readAhead(io.TeeReader(plain, digester.Hash()))
 	defer stop()

@@ -210,7 +210,7 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	return e
 }
 
-// selectable has the fields by which pods can be selected. A map would take three times the memory, for each pod.
+// selectable has the fields by which pods can be selected. A map would take more memory, for each pod.
 type selectable struct {
 	node, scheduler, account, ip, nominatedNode string
 
