@@ -58,15 +58,8 @@ func (n *raftNode) ReadyTerm() (term uint64, ok bool) {
 	return l.term, l.self && n.appliedLeaderTerm() == l.term
 }
 
-// Campaign starts an election immediately, by sending TimeoutNow to this node.
-func (n *raftNode) Campaign() {
-	n.life.goUnlessStopping(func() {
-		me := []byte(n.id)
-		_ = n.transport.TimeoutNow(raft.ServerID(n.id), raft.ServerAddress(n.id), &raft.TimeoutNowRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: me, Addr: me},
-		}, &raft.TimeoutNowResponse{})
-	})
-}
+// Campaign starts an election immediately.
+func (n *raftNode) Campaign() { n.life.goUnlessStopping(n.transport.Campaign) }
 
 // watchLeadership keeps the cached leadership current and informs the store's parts of each change. It also runs the
 // periodic timeouts. It uses an observer because Raft's leader channel keeps only its last value.

@@ -63,6 +63,12 @@ func (t *Transport) askRaft(command any, data io.Reader) raft.RPCResponse {
 	}
 }
 
+// Campaign makes this node start an election. A TimeoutNow over the network would leave a connection to the node
+// itself, with half a megabyte of buffers.
+func (t *Transport) Campaign() {
+	t.askRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}, nil)
+}
+
 // appendLocally passes q to Raft and reports whether it was accepted.
 func (t *Transport) appendLocally(q *raft.AppendEntriesRequest) bool {
 	r, ok := t.askRaft(q, nil).Response.(*raft.AppendEntriesResponse)
