@@ -35,9 +35,9 @@ func (s *compactScanner) skipValue(depth int) bool {
 	case '"':
 		return s.skipString()
 	case '{':
-		return s.skipSequence('}', depth, (*compactScanner).skipMember)
+		return s.sequence('{', '}', func() bool { return s.skipMember(depth + 1) })
 	case '[':
-		return s.skipSequence(']', depth, (*compactScanner).skipValue)
+		return s.sequence('[', ']', func() bool { return s.skipValue(depth + 1) })
 	}
 
 	began := s.at
@@ -48,14 +48,16 @@ func (s *compactScanner) skipValue(depth int) bool {
 	return json.Valid(s.data[began:s.at])
 }
 
-// skipSequence begins at the opening bracket of an object or a list.
-func (s *compactScanner) skipSequence(end byte, depth int, skipElement func(*compactScanner, int) bool) bool {
-	s.at++
+// sequence passes an object or a list, and calls element to pass each of its elements.
+func (s *compactScanner) sequence(begin, end byte, element func() bool) bool {
+	if !s.skipByte(begin) {
+		return false
+	}
 	if s.skipByte(end) {
 		return true
 	}
 
-	for skipElement(s, depth+1) {
+	for element() {
 		if !s.skipByte(',') {
 			return s.skipByte(end)
 		}

@@ -34,23 +34,6 @@ func (d *Decoder) Object(member func(name []byte) bool) bool {
 	})
 }
 
-func (d *Decoder) sequence(begin, end byte, element func() bool) bool {
-	if !d.skipByte(begin) {
-		return false
-	}
-	if d.skipByte(end) {
-		return true
-	}
-
-	for element() {
-		if !d.skipByte(',') {
-			return d.skipByte(end)
-		}
-	}
-
-	return false
-}
-
 // Raw leaves a value encoded, as a slice of the row.
 func (d *Decoder) Raw(into *json.RawMessage) bool {
 	from := d.at
