@@ -57,6 +57,13 @@ func (a *arguments) checkCommand(c Command) {
 		a.checkPath("WorkDir", c.WorkDir)
 	}
 
+	if c.Size.Width != 0 || c.Size.Height != 0 {
+		a.checkSize("Size", c.Size)
+		if !c.TTY {
+			a.Add("Size", "needs TTY")
+		}
+	}
+
 	if c.MaxOutput != 0 && (c.MaxOutput < minMaxOutput || c.MaxOutput > maxMaxOutput) {
 		a.Addf("MaxOutput", "is %d; must be from %d to %d", c.MaxOutput, minMaxOutput, maxMaxOutput)
 	}

@@ -29,9 +29,11 @@ type Command struct {
 	User string `json:"user,omitempty"`
 	// TTY runs the command in a terminal, whose whole output counts as standard output.
 	TTY bool `json:"tty,omitempty"`
+	// Size is the size that the terminal has when the program starts, and needs TTY. Default: 80 columns and 24 rows.
+	Size workload.TerminalSize `json:"size,omitzero"`
 
-	// OpenStdin keeps the input of a started command open for [Session.Attach]. A command with TTY always has input.
-	// Run ignores OpenStdin. Default: the command reads the end of its input at once.
+	// OpenStdin keeps the input of a started command open for [Session.Send] and [Session.Attach]. A command with TTY
+	// always has input. Run ignores OpenStdin. Default: the command reads the end of its input at once.
 	OpenStdin bool `json:"openStdin,omitempty"`
 	// MaxOutput is how many of the latest bytes of a started command's output the node keeps, from 4 KiB to 256 MiB.
 	// Run ignores MaxOutput. Default 4 MiB.
@@ -57,7 +59,8 @@ type AttachOptions struct {
 	// NoWait returns after the output that exists, with a nil error if the command still runs. NoWait excludes Stdin.
 	NoWait bool
 
-	// Stdin, Stdout, Stderr and Resize are as in [Streams]. Stdin needs a command with OpenStdin or TTY.
+	// Stdin, Stdout, Stderr and Resize are as in [Streams]. Stdin needs a command with OpenStdin or TTY. If the call
+	// ends early, input that it has read may be lost; [Session.Send] says what has arrived.
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 	Resize         <-chan workload.TerminalSize
@@ -71,15 +74,21 @@ type CommandStatus struct {
 	ID      string    `json:"id"`
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended,omitzero"` // zero while the command runs
+	// PID is the number of the command's process within the container. PID is 0 if the runner does not know the number,
+	// as for a command that has ended at once.
+	PID int `json:"pid,omitempty"`
 	// Code is the exit code of a command that has ended: 128 plus the signal if a signal ended the command.
 	Code int `json:"code"`
+	// Reason says why the command was killed, as state.ExitError.Reason does.
+	Reason string `json:"reason,omitempty"`
 	// Written is how many bytes of output the command has written, and Dropped is how many of the first are gone.
 	Written int64 `json:"written"`
 	Dropped int64 `json:"dropped"`
 }
 
 // Run runs a command, and returns when the command has ended. No output is dropped: a slow writer holds the command
-// back. The end of ctx kills the command, and so does the end of the connection or of the node's program.
+// back. The end of ctx kills the command with all its descendants, and so does the end of the connection or of the
+// node's program. If the command ends by itself, its descendants run on, and their further output is dropped.
 //
 // An error of a stream kills the command too, and Run returns that error.
 //
@@ -151,7 +160,10 @@ func (s *Session) Attach(ctx context.Context, id string, opts AttachOptions) (ne
 }
 
 // Signal sends a signal to the process group of a started command. The signal has Linux's number, from 1 to 64: 2
-// interrupts, 15 asks to stop, and 9 kills. Signal does nothing to a command that has ended.
+// interrupts, 15 asks to stop, and 9 kills.
+//
+// Signal 9 ends all descendants of the command, also after the command has ended, and returns when they are gone. Other
+// signals do nothing to a command that has ended.
 //
 // Errors: [ErrNoCommand]; [ErrPaused].
 func (s *Session) Signal(ctx context.Context, id string, signal int) error {
@@ -172,8 +184,9 @@ func (s *Session) Signal(ctx context.Context, id string, signal int) error {
 	return send(ctx, id, signal)
 }
 
-// Remove kills a started command if it runs, deletes its output, and frees its id. Removing a missing command is not an
-// error.
+// Remove deletes the output of a started command, and frees its id. If the command runs, or has failed after a call of
+// [Session.Signal], Remove first kills the command and all its descendants. Those of any other command run on. Removing
+// a missing command is not an error.
 //
 // Errors: [ErrPaused].
 func (s *Session) Remove(ctx context.Context, id string) error {
@@ -199,6 +212,24 @@ func (s *Session) Commands(ctx context.Context) ([]CommandStatus, error) {
 	}
 
 	return list(ctx)
+}
+
+// Describe returns what [Session.Start] was given for a command, with the default of MaxOutput. Env may have secrets.
+//
+// Errors: [ErrNoCommand].
+func (s *Session) Describe(ctx context.Context, id string) (Command, error) {
+	args := argumentsOf("Describe")
+	args.checkID(id)
+	if err := args.Err(); err != nil {
+		return Command{}, err
+	}
+
+	describe := s.backend().Describe
+	if describe == nil {
+		return Command{}, unsupported("Describe")
+	}
+
+	return describe(ctx, id)
 }
 
 func orDiscard(w io.Writer) io.Writer {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 var (
@@ -44,9 +46,9 @@ func (s *Session) backend() Backend {
 // Backend does the work of a [Session] in one container. A runner gives its Backend to runner.Running.SessionWith.
 //
 // Each function keeps the contract of the method with its name. The arguments are valid, limits have their defaults,
-// and no writer is nil. The error for a command that has failed has a method ExitCode() int. A function writes nothing
-// after it has returned, but need not wait for a Read. Calls are concurrent. For a function that is nil, the method
-// returns errors.ErrUnsupported.
+// and no writer is nil. The error for a command that has failed has a method ExitCode() int, and may have ExitReason()
+// string. A function writes nothing after it has returned, but need not wait for a Read. Calls are concurrent. For a
+// function that is nil, the method returns errors.ErrUnsupported.
 type Backend struct {
 	Run      func(ctx context.Context, c Command, streams Streams) error
 	Start    func(ctx context.Context, id string, c Command) error
@@ -54,6 +56,9 @@ type Backend struct {
 	Signal   func(ctx context.Context, id string, signal int) error
 	Remove   func(ctx context.Context, id string) error
 	Commands func(ctx context.Context) ([]CommandStatus, error)
+	Describe func(ctx context.Context, id string) (Command, error)
+	Send     func(ctx context.Context, id string, data []byte, end bool) (n int, err error)
+	Resize   func(ctx context.Context, id string, size workload.TerminalSize) error
 
 	WriteFile func(ctx context.Context, path string, content io.Reader, opts WriteOptions) error
 	ReadFile  func(ctx context.Context, path string, to io.Writer, opts ReadOptions) error

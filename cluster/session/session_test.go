@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 func errorOf[T any](_ T, err error) error { return err }
@@ -38,6 +39,11 @@ func TestBadArgumentsNameTheirFieldAndReachNoBackend(t *testing.T) {
 		{"id", s.Start(ctx, "a/../b", session.Command{Args: ls})},
 		{"id", s.Remove(ctx, "")},
 		{"signal", s.Signal(ctx, "a", 0)},
+		{"Size", run(session.Command{Args: ls, Size: workload.TerminalSize{Width: 1, Height: 1}})},
+		{"Size", run(session.Command{Args: ls, TTY: true, Size: workload.TerminalSize{Width: 1}})},
+		{"size", s.Resize(ctx, "a", workload.TerminalSize{})},
+		{"id", errorOf(s.Send(ctx, "", nil, true))},
+		{"id", errorOf(s.Describe(ctx, "../a"))},
 		{"Offset", attach(session.AttachOptions{Offset: -1})},
 		{"NoWait", attach(session.AttachOptions{NoWait: true, Stdin: input})},
 		{"CloseStdin", attach(session.AttachOptions{CloseStdin: true})},
@@ -64,6 +70,9 @@ func TestRunnerThatOffersNothingRefusesEachCall(t *testing.T) {
 		s.Run(ctx, ls, session.Streams{}),
 		s.Start(ctx, "a", ls),
 		errorOf(s.Attach(ctx, "a", session.AttachOptions{})),
+		errorOf(s.Send(ctx, "a", nil, true)),
+		errorOf(s.Describe(ctx, "a")),
+		s.Resize(ctx, "a", workload.TerminalSize{Width: 1, Height: 1}),
 		s.Signal(ctx, "a", 9),
 		s.Remove(ctx, "a"),
 		errorOf(s.Commands(ctx)),

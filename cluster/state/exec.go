@@ -33,6 +33,9 @@ type ExecOptions struct {
 type ExitError struct {
 	Code    int // 128 plus the signal if one ended it; 126 or 127 if it could not be started
 	Message string
+	// Reason says why a command with the code 137 was killed: "OOMKilled" for lack of memory, "ContainerEnded", or
+	// "SupervisorDied". Reason is empty if a caller or a process has sent the signal, or if the runner does not know.
+	Reason string
 }
 
 func (e *ExitError) Error() string { return e.Message }

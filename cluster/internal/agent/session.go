@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // Session returns what the runner of a container offers to sessions, and a channel that is closed when the run ends.
@@ -25,6 +26,8 @@ func (a *Agent) Session(key string, placement uint64, container string) (session
 func refuseCommands(b *session.Backend) {
 	b.Run = func(context.Context, session.Command, session.Streams) error { return session.ErrPaused }
 	b.Start = func(context.Context, string, session.Command) error { return session.ErrPaused }
+	b.Send = func(context.Context, string, []byte, bool) (int, error) { return 0, session.ErrPaused }
+	b.Resize = func(context.Context, string, workload.TerminalSize) error { return session.ErrPaused }
 	b.Signal = func(context.Context, string, int) error { return session.ErrPaused }
 	b.Remove = func(context.Context, string) error { return session.ErrPaused }
 }

@@ -17,10 +17,11 @@ import (
 
 // result is the last frame of an exchange.
 type result struct {
-	Error string                   `json:"error,omitempty"`
-	Code  int                      `json:"code,omitempty"`
-	Kind  string                   `json:"kind,omitempty"`
-	Field *clusterparts.FieldError `json:"field,omitempty"`
+	Error  string                   `json:"error,omitempty"`
+	Code   int                      `json:"code,omitempty"`
+	Reason string                   `json:"reason,omitempty"` // of Code
+	Kind   string                   `json:"kind,omitempty"`
+	Field  *clusterparts.FieldError `json:"field,omitempty"`
 
 	Answer answer `json:"answer,omitzero"`
 }
@@ -32,6 +33,9 @@ var errorKinds = errorkind.List{
 	{Name: "paused", Err: session.ErrPaused},
 	{Name: "limit", Err: session.ErrLimit},
 	{Name: "noCommand", Err: session.ErrNoCommand},
+	{Name: "commandEnded", Err: session.ErrEnded},
+	{Name: "noInput", Err: session.ErrNoInput},
+	{Name: "inputFull", Err: session.ErrInputFull},
 	{Name: "dropped", Err: session.ErrDropped},
 	{Name: "unsupported", Err: errors.ErrUnsupported},
 	{Name: "denied", Err: raftstore.ErrDenied},
@@ -58,6 +62,12 @@ func describeResult(values answer, err error) result {
 		r.Code = max(coded.ExitCode(), 0)
 	}
 
+	if relayed, ok := errors.AsType[*state.ExitError](err); ok {
+		r.Reason = relayed.Reason
+	} else if explained := interface{ ExitReason() string }(nil); errors.As(err, &explained) {
+		r.Reason = explained.ExitReason()
+	}
+
 	return r
 }
 
@@ -75,7 +85,7 @@ func (r *result) asError() error {
 	case r.Error == "":
 		return nil
 	case r.Code != 0:
-		return &state.ExitError{Code: r.Code, Message: r.Error}
+		return &state.ExitError{Code: r.Code, Message: r.Error, Reason: r.Reason}
 	case r.Field != nil:
 		return r.Field
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -27,6 +28,9 @@ const (
 	methodRun       = "run"
 	methodStart     = "start"
 	methodAttach    = "attach"
+	methodDescribe  = "describe"
+	methodSend      = "send"
+	methodResize    = "resize"
 	methodSignal    = "signal"
 	methodRemove    = "remove"
 	methodCommands  = "commands"
@@ -37,6 +41,11 @@ const (
 	methodSnapshot  = "snapshot"
 )
 
+// sizedSuffix follows the method of a command with a Size, which an earlier version must refuse and not ignore.
+//
+// compat: v0.4.0
+const sizedSuffix = "Sized"
+
 // call is a method of a session with its arguments. Files travel as standard input and output.
 type call struct {
 	Method string `json:"method"`
@@ -44,6 +53,8 @@ type call struct {
 
 	Command    session.Command         `json:"command,omitzero"`
 	Signal     int                     `json:"signal,omitempty"`
+	Input      []byte                  `json:"input,omitempty"`
+	Size       workload.TerminalSize   `json:"size,omitzero"`
 	Offset     int64                   `json:"offset,omitempty"`
 	NoWait     bool                    `json:"noWait,omitempty"`
 	CloseStdin bool                    `json:"closeStdin,omitempty"`
@@ -54,9 +65,11 @@ type call struct {
 
 // answer is what a method returns beside its error.
 type answer struct {
-	Next     int64       `json:"next,omitempty"`
-	Commands commandList `json:"commands,omitempty"`
-	Image    string      `json:"image,omitempty"`
+	Next     int64           `json:"next,omitempty"`
+	Sent     int             `json:"sent,omitempty"`
+	Command  session.Command `json:"command,omitzero"`
+	Commands commandList     `json:"commands,omitempty"`
+	Image    string          `json:"image,omitempty"`
 }
 
 // commandList is bounded before it is decoded, since a compromised node can make a status of three bytes.
@@ -124,9 +137,9 @@ func (c *call) invokeUntil(
 
 func (c *call) invoke(ctx context.Context, s *session.Session, streams session.Streams) (a answer, err error) {
 	switch c.Method {
-	case methodRun:
+	case methodRun, methodRun + sizedSuffix:
 		err = s.Run(ctx, c.Command, streams)
-	case methodStart:
+	case methodStart, methodStart + sizedSuffix:
 		err = s.Start(ctx, c.Name, c.Command)
 	case methodAttach:
 		a.Next, err = s.Attach(ctx, c.Name, session.AttachOptions{
@@ -138,6 +151,12 @@ func (c *call) invoke(ctx context.Context, s *session.Session, streams session.S
 			Resize:     streams.Resize,
 			CloseStdin: c.CloseStdin,
 		})
+	case methodDescribe:
+		a.Command, err = s.Describe(ctx, c.Name)
+	case methodSend:
+		a.Sent, err = s.Send(ctx, c.Name, c.Input, c.CloseStdin)
+	case methodResize:
+		err = s.Resize(ctx, c.Name, c.Size)
 	case methodSignal:
 		err = s.Signal(ctx, c.Name, c.Signal)
 	case methodRemove:

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -40,6 +41,9 @@ func NewSession(d Dialer, podKey string) *session.Session {
 			Run:       c.runCommand,
 			Start:     c.startCommand,
 			Attach:    c.attachCommand,
+			Describe:  c.describeCommand,
+			Send:      c.sendInput,
+			Resize:    c.resizeTerminal,
 			Signal:    c.signalCommand,
 			Remove:    c.removeCommand,
 			Commands:  c.listCommands,
@@ -76,6 +80,10 @@ func (c *caller) sendCall(ctx context.Context, q call, streams session.Streams) 
 		return answer{}, err
 	}
 
+	if q.Command.Size != (workload.TerminalSize{}) {
+		q.Method += sizedSuffix
+	}
+
 	return exchange(ctx, conn, start{Call: &q, TTY: q.Command.TTY}, streams)
 }
 
@@ -105,6 +113,22 @@ func (c *caller) attachCommand(ctx context.Context, id string, opts session.Atta
 	}
 
 	return next, err
+}
+
+func (c *caller) describeCommand(ctx context.Context, id string) (session.Command, error) {
+	a, err := c.sendCall(ctx, call{Method: methodDescribe, Name: id}, session.Streams{})
+	return a.Command, err
+}
+
+// sendInput bounds the count, since the caller may slice by it, and the pod's node may be compromised.
+func (c *caller) sendInput(ctx context.Context, id string, data []byte, end bool) (int, error) {
+	a, err := c.sendCall(ctx, call{Method: methodSend, Name: id, Input: data, CloseStdin: end}, session.Streams{})
+	return min(max(a.Sent, 0), len(data)), err
+}
+
+func (c *caller) resizeTerminal(ctx context.Context, id string, size workload.TerminalSize) error {
+	_, err := c.sendCall(ctx, call{Method: methodResize, Name: id, Size: size}, session.Streams{})
+	return err
 }
 
 func (c *caller) signalCommand(ctx context.Context, id string, signal int) error {

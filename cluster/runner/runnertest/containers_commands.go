@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -17,9 +18,10 @@ import (
 // startedCommand is a command with an ID.
 type startedCommand struct {
 	*task
-	encoded   string // the session.Command, for comparing
+	given     session.Command
+	encoded   string // given, for comparing
 	startTime time.Time
-	input     *io.PipeWriter // nil if it takes none
+	input     *inputPipe
 	output    *keptOutput
 }
 
@@ -37,10 +39,16 @@ func (c *container) startCommand(_ context.Context, id string, command session.C
 		return fmt.Errorf("%w: the container has %d commands", session.ErrLimit, session.MaxCommands)
 	}
 
-	s := &startedCommand{encoded: string(encoded), startTime: time.Now(), output: newKeptOutput(command.MaxOutput)}
-	streams := session.Streams{Stdout: s.output.writer(false), Stderr: s.output.writer(true)}
-	if command.OpenStdin || command.TTY {
-		streams.Stdin, s.input = io.Pipe()
+	s := &startedCommand{
+		given:     command,
+		encoded:   string(encoded),
+		startTime: time.Now(),
+		input:     newInputPipe(),
+		output:    newKeptOutput(command.MaxOutput),
+	}
+	streams := session.Streams{Stdin: s.input, Stdout: s.output.writer(false), Stderr: s.output.writer(true)}
+	if !command.OpenStdin && !command.TTY {
+		s.input.close()
 	}
 
 	var err error
@@ -49,12 +57,10 @@ func (c *container) startCommand(_ context.Context, id string, command session.C
 		return err
 	}
 
-	if s.input != nil {
-		c.tasks.Go(func() {
-			<-s.ended
-			s.input.Close()
-		})
-	}
+	c.tasks.Go(func() {
+		<-s.ended
+		s.input.close()
+	})
 
 	c.commands[id] = s
 	return nil
@@ -70,6 +76,14 @@ func (c *container) findCommand(id string) (*startedCommand, error) {
 	return c.commands[id], nil
 }
 
+func (c *container) describeCommand(_ context.Context, id string) (session.Command, error) {
+	s, err := c.findCommand(id)
+	if err != nil {
+		return session.Command{}, err
+	}
+	return s.given, nil
+}
+
 func (c *container) attachCommand(ctx context.Context, id string, opts session.AttachOptions) (int64, error) {
 	s, err := c.findCommand(id)
 	if err != nil {
@@ -80,7 +94,7 @@ func (c *container) attachCommand(ctx context.Context, id string, opts session.A
 	}
 
 	if opts.Stdin != nil {
-		go s.passInput(opts.Stdin, opts.CloseStdin) // it ends with the next Read
+		go s.passInput(ctx, opts.Stdin, opts.CloseStdin) // it ends with the next Read
 	}
 
 	for next := opts.Offset; ; {
@@ -113,17 +127,18 @@ func (s *startedCommand) checkAttach(opts session.AttachOptions) error {
 		reason := fmt.Sprintf("is %d; the command has written %d bytes", opts.Offset, written)
 		return &clusterparts.FieldError{Object: object, Path: "Offset", Reason: reason}
 	}
-	if opts.Stdin != nil && s.input == nil {
+	if opts.Stdin != nil && !s.given.OpenStdin && !s.given.TTY {
 		return &clusterparts.FieldError{Object: object, Path: "Stdin", Reason: "needs a command with OpenStdin or TTY"}
 	}
 
 	return nil
 }
 
-func (s *startedCommand) passInput(from io.Reader, thenClose bool) {
-	_, err := io.Copy(s.input, from)
+func (s *startedCommand) passInput(ctx context.Context, from io.Reader, thenClose bool) {
+	write := func(data []byte) (int, error) { return s.input.write(ctx, data, math.MaxInt64) }
+	_, err := io.Copy(writerFunc(write), from)
 	if err == nil && thenClose {
-		s.input.Close()
+		s.input.close()
 	}
 }
 
@@ -159,7 +174,7 @@ func (c *container) listCommands(context.Context) (all []session.CommandStatus, 
 		s := c.commands[id]
 		status := session.CommandStatus{ID: id, Started: s.startTime}
 		if s.hasEnded() {
-			status.Ended, status.Code = s.endTime, s.code
+			status.Ended, status.Code, status.Reason = s.endTime, s.code, s.reason
 		}
 
 		status.Dropped, status.Written = s.output.bounds()
