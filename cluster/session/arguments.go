@@ -2,8 +2,6 @@ package session
 
 import (
 	"fmt"
-	"io"
-	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -52,9 +50,12 @@ func (a *arguments) checkCommand(c Command) {
 	}
 
 	a.checkEnv(c.Env)
-	a.checkUser(c.User)
+	a.checkUser("User", c.User)
 	if c.WorkDir != "" {
 		a.checkPath("WorkDir", c.WorkDir)
+	}
+	if !utf8.ValidString(c.WorkDir) {
+		a.Add("WorkDir", "must be UTF-8")
 	}
 
 	if c.Size.Width != 0 || c.Size.Height != 0 {
@@ -95,25 +96,14 @@ func (a *arguments) checkEnv(env map[string]string) {
 	}
 }
 
-func (a *arguments) checkUser(user string) {
+func (a *arguments) checkUser(field, user string) {
 	if user == "" {
 		return
 	}
 
 	parts := strings.SplitN(user, ":", 3)
 	if len(user) > maxName || len(parts) > 2 || slices.Contains(parts, "") || !isText(user) {
-		a.Addf("User", `is %.80q; must be "user" or "user:group"`, user)
-	}
-}
-
-func (a *arguments) checkPath(field, path string) {
-	switch {
-	case len(path) > maxPath:
-		a.Addf(field, "has %d bytes; must have at most %d", len(path), maxPath)
-	case !strings.HasPrefix(path, "/"):
-		a.Addf(field, `is %.80q; must begin with "/"`, path)
-	case !isText(path):
-		a.Add(field, "must be UTF-8 without NUL")
+		a.Addf(field, `is %.80q; must be "user" or "user:group"`, user)
 	}
 }
 
@@ -127,21 +117,6 @@ func (a *arguments) checkAttach(opts AttachOptions) {
 	if opts.CloseStdin && opts.Stdin == nil {
 		a.Add("CloseStdin", "needs Stdin")
 	}
-}
-
-func (a *arguments) checkWrite(opts WriteOptions) {
-	a.checkUser(opts.User)
-	a.checkMaxBytes(opts.MaxBytes)
-	if opts.Mode&^fs.ModePerm != 0 {
-		a.Addf("Mode", "is %#o; must have only permission bits", uint32(opts.Mode))
-	}
-}
-
-func (a *arguments) checkRead(path string, to io.Writer, opts ReadOptions) {
-	a.checkPath("path", path)
-	a.checkPresent("to", to)
-	a.checkUser(opts.User)
-	a.checkMaxBytes(opts.MaxBytes)
 }
 
 func (a *arguments) checkMaxBytes(limit int64) {

@@ -18,9 +18,10 @@
 //   - raftstore.ErrNotFound if there is no such pod;
 //   - state.ErrNotRunning if the container does not run, and for a moment while the program of its node restarts;
 //   - errors.ErrUnsupported if the pod's runner does not offer the call;
-//   - raftstore.ErrVersion if the pod's node, or the client's server, is too old for sessions;
+//   - raftstore.ErrVersion if the pod's node, or the client's server, is too old for the call;
 //   - raftstore.ErrDenied if a client may not write the pod's row;
 //   - io.ErrUnexpectedEOF if the pod's node cannot be reached, or the connection breaks or is silent for 10 s. The
 //     call may have taken effect, and is worth another try;
+//   - [ErrLimit] if the call has to wait behind many of its kind, and none of those ends for a minute;
 //   - the errors of the store.
 package session

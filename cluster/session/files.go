@@ -14,6 +14,12 @@ type WriteOptions struct {
 	// User is the one with whose rights the call writes, and owns what the call creates. User is written like
 	// Command.User. Default: the container's user.
 	User string `json:"user,omitempty"`
+	// Owner replaces the IDs of User, whose capabilities stay. So with root as User, the call may write wherever root's
+	// capabilities allow, and Owner owns what it creates. Owner is written like User. Default: User.
+	Owner string `json:"owner,omitempty"`
+	// Attributes are the extended attributes of WriteFile's file. Their names begin with "user.". Names and values are
+	// UTF-8, and have at most 4,000 bytes together. Default: none, whatever the replaced file had.
+	Attributes *map[string]string `json:"attributes,omitempty"`
 	// Mode has the permission bits of WriteFile's file. CopyIn takes the bits from the archive instead. Default: the
 	// bits of the file that is replaced, or else 0o644.
 	Mode fs.FileMode `json:"mode,omitempty"`
@@ -39,11 +45,11 @@ type ReadOptions struct {
 // Like all calls for files, WriteFile needs no program in the image, and works while the pod is paused. The path is
 // absolute, and means what it means to the container: it reaches the container's volumes, and neither ".." nor a link
 // leads out of the container. The call has the rights of a command of its User. Devices, FIFOs, sockets and the files
-// of the kernel, as in /proc and /sys, do not count as regular files. A container has at most 32 such calls at a time.
+// of the kernel, as in /proc and /sys, do not count as regular files. A path need not be UTF-8.
 //
-// Errors: [ErrLimit] beyond MaxBytes or those 32 calls, or if the disk, a quota or the pod's memory is full;
+// Errors: [ErrLimit] beyond MaxBytes, or if the disk, a quota or the pod's memory is full;
 // fs.ErrPermission, also for a read-only place and for a file that is a mount of its own, such as /etc/hosts;
-// fs.ErrInvalid if the path names no regular file.
+// fs.ErrInvalid if the path names no regular file; errors.ErrUnsupported if the file system has no Attributes.
 func (s *Session) WriteFile(ctx context.Context, path string, content io.Reader, opts WriteOptions) error {
 	args := argumentsOf("WriteFile")
 	args.checkPath("path", path)

@@ -12,11 +12,13 @@ import (
 var (
 	// ErrPaused means that the call needs the container's processes, and the pod is paused.
 	ErrPaused = errors.New("session: the pod is paused")
-	// ErrLimit means that files or a snapshot are larger than the call allows, or that the container has [MaxCommands].
+	// ErrLimit means that files or a snapshot are larger than the call allows, that the container has [MaxCommands],
+	// or that a call has waited for its turn in vain.
 	ErrLimit = errors.New("session: a limit is exceeded")
 	// ErrNoCommand means that the present run of the container has no command with the ID.
 	ErrNoCommand = errors.New("session: there is no such command")
-	// ErrDropped means that the output at an offset has been dropped to stay within Command.MaxOutput.
+	// ErrDropped means that the output at an offset has been dropped to stay within Command.MaxOutput, or that a
+	// watch has lost changes.
 	ErrDropped = errors.New("session: that part of the output has been dropped")
 )
 
@@ -64,6 +66,14 @@ type Backend struct {
 	ReadFile  func(ctx context.Context, path string, to io.Writer, opts ReadOptions) error
 	CopyIn    func(ctx context.Context, dir string, archive io.Reader, opts WriteOptions) error
 	CopyOut   func(ctx context.Context, path string, to io.Writer, opts ReadOptions) error
+
+	// ReadDir and Watch call each on the calling goroutine, and stop at its first error.
+	Stat      func(ctx context.Context, path string, opts FileOptions) (FileInfo, error)
+	ReadDir   func(ctx context.Context, dir string, opts FileOptions, each func(FileInfo) error) error
+	Watch     func(ctx context.Context, dir string, opts FileOptions, each func(FileEvent) error) error
+	Mkdir     func(ctx context.Context, dir string, opts FileOptions) error
+	Rename    func(ctx context.Context, from, to string, opts FileOptions) error
+	RemoveAll func(ctx context.Context, path string, opts FileOptions) error
 
 	Snapshot func(ctx context.Context, name string, opts SnapshotOptions) (image string, err error)
 }

@@ -53,6 +53,11 @@ func TestBadArgumentsNameTheirFieldAndReachNoBackend(t *testing.T) {
 		{"path", s.ReadFile(ctx, "/a\x00", io.Discard, session.ReadOptions{})},
 		{"to", s.CopyOut(ctx, "/", nil, session.ReadOptions{})},
 		{"MaxBytes", s.CopyOut(ctx, "/", io.Discard, session.ReadOptions{MaxBytes: -1})},
+		{"Attributes", s.WriteFile(ctx, "/a", input, session.WriteOptions{Attributes: &map[string]string{"trusted.a": ""}})},
+		{"Depth", errorOf(s.Stat(ctx, "/", session.FileOptions{Depth: -1}))},
+		{"Owner", s.Mkdir(ctx, "/a", session.FileOptions{Owner: ":"})},
+		{"to", s.Rename(ctx, "/a", "b", session.FileOptions{})},
+		{"path", s.RemoveAll(ctx, "", session.FileOptions{})},
 		{"name", errorOf(s.Snapshot(ctx, "", session.SnapshotOptions{}))},
 	} {
 		field, ok := errors.AsType[*clusterparts.FieldError](c.err)

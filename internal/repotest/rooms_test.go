@@ -54,10 +54,11 @@ var rooms = map[string]string{
 	"internal/agent": "session workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podevents internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema " +
 		"internal/evictions internal/poddisk internal/probing internal/procfs internal/summary internal/usage",
+	"internal/filecall":  "session",
 	"internal/filecopy":  "session",
 	"internal/snapshots": "",
 	"internal/podfiles":  "workload runner internal/poddir",
-	"internal/podexec":   "session workload state internal/peer internal/snapshots",
+	"internal/podexec":   "session workload state internal/filecall internal/peer internal/snapshots",
 	"internal/dataplane": "workload state internal/events internal/schema",
 
 	"internal/view":      "workload state",

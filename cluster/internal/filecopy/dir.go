@@ -2,6 +2,7 @@ package filecopy
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -17,7 +18,8 @@ import (
 // directory, and ".." ends there. The tree has this process's rights.
 func Dir(root *os.Root) Tree { return dirTree{root} }
 
-// dirTree follows links itself, only to give them that meaning. It is os.Root that keeps each call inside.
+// dirTree follows links itself, only to give them that meaning. It is os.Root that keeps each call inside, except
+// for extended attributes, which it lacks.
 type dirTree struct{ root *os.Root }
 
 // resolve returns a path for os.Root without links. The file must exist.
@@ -126,6 +128,31 @@ func (t dirTree) Open(name string) (*os.File, error) {
 	return t.root.Open(resolved)
 }
 
+// Describe gives each file to root.
+func (t dirTree) Describe(name string, followsLink bool) (e Entry, err error) {
+	if followsLink {
+		e.FileInfo, err = t.Stat(name)
+	} else {
+		e.FileInfo, err = t.Lstat(name)
+	}
+	if err != nil {
+		return e, err
+	}
+
+	if e.Mode().Type() == fs.ModeSymlink {
+		e.Target, err = t.Readlink(name)
+		return e, err
+	}
+
+	resolved, err := t.resolve(name)
+	if err != nil {
+		return e, err
+	}
+
+	e.Extended = ReadExtended(filepath.Join(t.root.Name(), resolved))
+	return e, nil
+}
+
 func (t dirTree) Create(name string, content io.Reader, with Attributes) error {
 	return t.at(name, func(name string) error {
 		f, err := t.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -154,9 +181,33 @@ func (t dirTree) Link(existing, name string) error { return t.atBoth(existing, n
 
 func (t dirTree) CheckReplace(string) error { return nil }
 
-func (t dirTree) Rename(from, to string) error { return t.atBoth(from, to, t.root.Rename) }
+// Rename treats a directory at the new path as Linux does. Package os would refuse each.
+func (t dirTree) Rename(from, to string) error {
+	return t.atBoth(from, to, func(from, to string) error {
+		moved, err := t.root.Lstat(from)
+		if err != nil || from == to {
+			return err
+		}
+
+		switch replaced, err := t.root.Lstat(to); {
+		case err != nil || !replaced.IsDir():
+		case !moved.IsDir():
+			return syscall.EISDIR
+		case strings.HasPrefix(to, from+"/"):
+			return syscall.EINVAL
+		default:
+			_ = t.root.Remove(to) // if it is not empty, Rename says so
+		}
+
+		return t.root.Rename(from, to)
+	})
+}
 
 func (t dirTree) Remove(name string) error { return t.at(name, t.root.Remove) }
+
+func (t dirTree) CheckRemove(string) error { return nil }
+
+func (t dirTree) RemoveAll(_ context.Context, name string) error { return t.at(name, t.root.RemoveAll) }
 
 func (t dirTree) SetAttributes(name string, to Attributes) error {
 	resolved, err := t.resolve(name)
@@ -168,6 +219,9 @@ func (t dirTree) SetAttributes(name string, to Attributes) error {
 
 func (t dirTree) apply(resolved string, a Attributes) error {
 	if err := t.root.Chtimes(resolved, time.Time{}, a.Modified); err != nil {
+		return err
+	}
+	if err := WriteExtended(filepath.Join(t.root.Name(), resolved), a.Extended); err != nil {
 		return err
 	}
 	return t.root.Chmod(resolved, a.Mode)

@@ -1,15 +1,17 @@
 // Package filecopy has the rules of a session's calls for files: what an archive may hold, the limits, and how a write
 // takes effect as a whole. A [Tree] keeps each path within the container, so nothing here has to.
 //
-// WriteFile, ReadFile, CopyIn and CopyOut keep the contracts of session.Backend, except that they ignore User.
+// [Offer] has all calls.
 package filecopy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -17,10 +19,10 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
-// The bounds of one archive. They bound the memory of a call too, which keeps names and never contents.
+// The bounds of one archive, listing or watch. They bound the memory of a call too, which keeps only names.
 const (
-	maxEntries   = 100_000
-	maxNameBytes = 16 << 20 // of all paths together
+	MaxEntries   = 100_000
+	MaxNameBytes = 16 << 20 // of all paths together
 	maxDepth     = 128
 )
 
@@ -35,6 +37,10 @@ type Tree interface {
 	Readlink(path string) (string, error)
 	// Open opens a regular file or a directory for reading, and returns ErrSpecial for anything else.
 	Open(path string) (*os.File, error)
+	// Describe works for each entry of a directory that Open can open.
+	Describe(path string, followsLink bool) (Entry, error)
+	// Watch keeps the contract of session.Backend.Watch. It leaves out the names for which IsTemporary holds.
+	Watch(ctx context.Context, dir string, depth int, each func(session.FileEvent) error) error
 
 	// Create makes a file that does not exist. After an error a part of the file may exist.
 	Create(path string, content io.Reader, with Attributes) error
@@ -46,6 +52,10 @@ type Tree interface {
 	Rename(from, to string) error
 	// Remove removes a file, a link or an empty directory.
 	Remove(path string) error
+	// CheckRemove returns why a file cannot leave its directory, as far as that is known beforehand.
+	CheckRemove(path string) error
+	// RemoveAll keeps the contract of session.Backend.RemoveAll. The path ends with a plain name.
+	RemoveAll(ctx context.Context, path string) error
 	// SetAttributes is for directories.
 	SetAttributes(path string, to Attributes) error
 }
@@ -54,6 +64,19 @@ type Tree interface {
 type Attributes struct {
 	Mode     fs.FileMode // only permission bits
 	Modified time.Time   // zero: as it is
+	Owner    *Owner      // nil, or one that the user may not give: as it is
+	Extended map[string]string
+}
+
+// Owner has IDs as the container sees them.
+type Owner struct{ UID, GID int }
+
+// Entry is all that a Tree knows of a file.
+type Entry struct {
+	fs.FileInfo
+	Owner    Owner
+	Target   string // of a link
+	Extended map[string]string
 }
 
 // ErrSpecial is a Tree's error for a device, a FIFO, a socket, and a file of a file system such as /proc.
@@ -92,6 +115,9 @@ func Split(path string) (dir, name string) {
 	return "/" + strings.Trim(path[:at+1], "/"), path[at+1:]
 }
 
+// IsPlainName reports whether an element of a path names an entry of its directory.
+func IsPlainName(name string) bool { return name != "" && name != "." && name != ".." }
+
 func join(dir, name string) string { return strings.TrimRight(dir, "/") + "/" + name }
 
 // followLink returns where a link in dir leads.
@@ -110,17 +136,51 @@ func (b *nameBudget) take(path string) error {
 	b.bytes += len(path)
 
 	switch {
-	case b.entries > maxEntries:
-		return fmt.Errorf("there are more than %d entries: %w", maxEntries, session.ErrLimit)
-	case b.bytes > maxNameBytes:
-		return fmt.Errorf("the paths have more than %d bytes together: %w", maxNameBytes, session.ErrLimit)
+	case b.entries > MaxEntries:
+		return fmt.Errorf("there are more than %d entries: %w", MaxEntries, session.ErrLimit)
+	case b.bytes > MaxNameBytes:
+		return fmt.Errorf("the paths have more than %d bytes together: %w", MaxNameBytes, session.ErrLimit)
 	}
 
 	return nil
 }
 
-func checkDepth(name string) error {
-	if strings.Count(name, "/") >= maxDepth {
+// listPlace is listSorted for a directory that is not open.
+func (b *nameBudget) listPlace(tree Tree, place string) ([]string, error) {
+	dir, err := tree.Open(place)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+
+	return b.listSorted(dir, place)
+}
+
+func (b *nameBudget) listSorted(dir *os.File, place string) (names []string, _ error) {
+	for {
+		more, err := dir.Readdirnames(1024)
+		if errors.Is(err, io.EOF) {
+			slices.Sort(names)
+			return names, nil
+		} else if err != nil {
+			return nil, err
+		}
+
+		for _, name := range more {
+			if err := b.take(join(place, name)); err != nil {
+				return nil, err
+			}
+		}
+		names = append(names, more...)
+	}
+}
+
+// Level returns how many elements a clean, relative path has.
+func Level(name string) int { return strings.Count(name, "/") + 1 }
+
+// CheckDepth refuses a relative path with too many levels.
+func CheckDepth(name string) error {
+	if Level(name) > maxDepth {
 		return fmt.Errorf("it is more than %d levels deep: %w", maxDepth, session.ErrLimit)
 	}
 	return nil

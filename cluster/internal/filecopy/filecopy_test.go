@@ -282,8 +282,8 @@ func TestReadsAreBounded(t *testing.T) {
 		"a file":      ReadFile(t.Context(), tree, "/work/old", &out, readLimit),
 		"a directory": CopyOut(t.Context(), tree, "/work", &out, readLimit),
 		"a deep tree": CopyOut(t.Context(), tree, "/d", io.Discard, session.ReadOptions{MaxBytes: 1 << 30}),
-		"many names":  (&nameBudget{entries: maxEntries}).take("/f"),
-		"long names":  (&nameBudget{bytes: maxNameBytes}).take("/f"),
+		"many names":  (&nameBudget{entries: MaxEntries}).take("/f"),
+		"long names":  (&nameBudget{bytes: MaxNameBytes}).take("/f"),
 	} {
 		if !errors.Is(err, session.ErrLimit) || out.Len() > 0 {
 			t.Errorf("%s: %v, after %d bytes", what, err, out.Len())

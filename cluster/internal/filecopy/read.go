@@ -2,13 +2,13 @@ package filecopy
 
 import (
 	"archive/tar"
+	"bufio"
 	"context"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
 	"path"
-	"slices"
 	"syscall"
 	"time"
 
@@ -73,7 +73,8 @@ func CopyOut(ctx context.Context, tree Tree, place string, to io.Writer, opts se
 		_, name = Split(place)
 	}
 
-	out := &sink{to: to, cancelled: ctx.Err, maxBytes: opts.MaxBytes}
+	buffered := bufio.NewWriterSize(to, 32<<10)
+	out := &sink{to: buffered, cancelled: ctx.Err, maxBytes: opts.MaxBytes}
 	p := &packer{tree: tree, sink: out, archive: tar.NewWriter(out)}
 	children, err := p.packOpened(place, name)
 	if err != nil {
@@ -84,7 +85,11 @@ func CopyOut(ctx context.Context, tree Tree, place string, to io.Writer, opts se
 		return err
 	}
 
-	return fileError("ending the archive of", place, p.archive.Close())
+	if err := p.archive.Close(); err != nil {
+		return fileError("ending the archive of", place, err)
+	}
+
+	return buffered.Flush()
 }
 
 // packer writes an archive. In its methods, place is a path in the tree, and name is the same in the archive.
@@ -116,7 +121,7 @@ func (p *packer) packChildren(dirPlace, dirName string, children []string) error
 
 // packEntry returns the names within a directory.
 func (p *packer) packEntry(place, name string) (children []string, _ error) {
-	if err := checkDepth(name); err != nil {
+	if err := CheckDepth(name); err != nil {
 		return nil, err
 	}
 
@@ -155,7 +160,7 @@ func (p *packer) packOpened(place, name string) (children []string, _ error) {
 		}
 	}
 
-	return p.listSorted(f, place)
+	return p.names.listSorted(f, place)
 }
 
 func (p *packer) packFile(f *os.File, name string, info fs.FileInfo) error {
@@ -170,25 +175,6 @@ func (p *packer) packFile(f *os.File, name string, info fs.FileInfo) error {
 	}
 
 	return copyContent(p.archive, f, header.Size)
-}
-
-func (p *packer) listSorted(dir *os.File, place string) (names []string, _ error) {
-	for {
-		more, err := dir.Readdirnames(1024)
-		if errors.Is(err, io.EOF) {
-			slices.Sort(names)
-			return names, nil
-		} else if err != nil {
-			return nil, err
-		}
-
-		for _, name := range more {
-			if err := p.names.take(join(place, name)); err != nil {
-				return nil, err
-			}
-		}
-		names = append(names, more...)
-	}
 }
 
 // headerOf has no owner and no setuid bit, since whoever unpacks the archive may be root.

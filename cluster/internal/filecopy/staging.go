@@ -6,11 +6,17 @@ import (
 	"errors"
 	"io/fs"
 	"slices"
+	"strings"
 	"syscall"
 )
 
 // temporaryPrefix begins the name of a file that waits for the end of its call.
 const temporaryPrefix = ".clusterparts-"
+
+func temporaryName() string { return temporaryPrefix + rand.Text()[:16] }
+
+// IsTemporary reports whether a name in a directory is that of an unfinished write.
+func IsTemporary(name string) bool { return strings.HasPrefix(name, temporaryPrefix) }
 
 // staging is a write that can still be taken back. Each file waits under a temporary name beside its place, and so in
 // the right volume. Directories are made in place, so that calls which need the same one do not collide.
@@ -110,7 +116,7 @@ func (s *staging) addFile(path string, isSymlink bool, create func(temporary str
 		return err
 	}
 
-	f := &stagedFile{path: path, temporary: temporaryPrefix + rand.Text()[:16], isSymlink: isSymlink}
+	f := &stagedFile{path: path, temporary: temporaryName(), isSymlink: isSymlink}
 	s.files = append(s.files, f)
 	if err := create(f.temporaryPath()); err != nil {
 		return err

@@ -12,13 +12,17 @@ func (e streamError) Unwrap() error { return e.error }
 
 // source is the caller's input, within a limit.
 type source struct {
-	pipe           *io.PipeReader
+	from           io.Reader
 	read, maxBytes int64
 	hasEnded       bool
 }
 
-// openSource reads in another goroutine, so that the end of ctx ends a Read that blocks.
+// openSource reads in another goroutine if ctx can end, so that its end ends a Read that blocks.
 func openSource(ctx context.Context, from io.Reader, maxBytes int64) (_ *source, release func()) {
+	if ctx.Done() == nil {
+		return &source{from: from, maxBytes: maxBytes}, func() {}
+	}
+
 	r, w := io.Pipe()
 	go func() {
 		_, err := io.Copy(w, struct{ io.Reader }{from})
@@ -26,14 +30,14 @@ func openSource(ctx context.Context, from io.Reader, maxBytes int64) (_ *source,
 	}()
 
 	stop := context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })
-	return &source{pipe: r, maxBytes: maxBytes}, func() {
+	return &source{from: r, maxBytes: maxBytes}, func() {
 		stop()
 		r.Close()
 	}
 }
 
 func (s *source) Read(p []byte) (int, error) {
-	n, err := s.pipe.Read(p)
+	n, err := s.from.Read(p)
 	s.read += int64(n)
 
 	switch {

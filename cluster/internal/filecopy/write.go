@@ -2,6 +2,7 @@ package filecopy
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,14 +22,16 @@ func WriteFile(ctx context.Context, tree Tree, name string, content io.Reader, o
 	if err != nil {
 		return fileError("writing", name, err)
 	}
-	if opts.Mode != 0 {
-		mode = opts.Mode.Perm()
+
+	attributes := Attributes{Mode: cmp.Or(opts.Mode.Perm(), mode)}
+	if opts.Attributes != nil {
+		attributes.Extended = *opts.Attributes
 	}
 
 	in, release := openSource(ctx, content, opts.MaxBytes)
 	defer release()
 
-	create := func(temporary string) error { return tree.Create(temporary, in, Attributes{Mode: mode}) }
+	create := func(temporary string) error { return tree.Create(temporary, in, attributes) }
 	return writeWhole(ctx, tree, func(s *staging) error {
 		return fileError("writing", name, s.addFile(place, false, create))
 	})
@@ -38,7 +41,7 @@ func WriteFile(ctx context.Context, tree Tree, name string, content io.Reader, o
 func findPlace(tree Tree, place string) (string, fs.FileMode, error) {
 	for range maxLinks {
 		dir, name := Split(place)
-		if name == "" || name == "." || name == ".." {
+		if !IsPlainName(name) {
 			return "", 0, syscall.EISDIR
 		}
 
@@ -159,7 +162,7 @@ func (u *unpacker) unpackEntry(header *tar.Header) error {
 
 func (u *unpacker) placeOf(name string) (string, error) {
 	clean := path.Clean(name)
-	if err := checkDepth(clean); err != nil {
+	if err := CheckDepth(clean); err != nil {
 		return "", err
 	}
 	if name == "" || path.IsAbs(name) || slices.Contains(strings.Split(name, "/"), "..") {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/filecall"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -25,20 +26,17 @@ const SessionRequest = "session"
 
 // The methods of a session.
 const (
-	methodRun       = "run"
-	methodStart     = "start"
-	methodAttach    = "attach"
-	methodDescribe  = "describe"
-	methodSend      = "send"
-	methodResize    = "resize"
-	methodSignal    = "signal"
-	methodRemove    = "remove"
-	methodCommands  = "commands"
-	methodWriteFile = "writeFile"
-	methodReadFile  = "readFile"
-	methodCopyIn    = "copyIn"
-	methodCopyOut   = "copyOut"
-	methodSnapshot  = "snapshot"
+	methodRun      = "run"
+	methodStart    = "start"
+	methodAttach   = "attach"
+	methodDescribe = "describe"
+	methodSend     = "send"
+	methodResize   = "resize"
+	methodSignal   = "signal"
+	methodRemove   = "remove"
+	methodCommands = "commands"
+	methodFile     = "file"
+	methodSnapshot = "snapshot"
 )
 
 // sizedSuffix follows the method of a command with a Size, which an earlier version must refuse and not ignore.
@@ -58,6 +56,7 @@ type call struct {
 	Offset     int64                   `json:"offset,omitempty"`
 	NoWait     bool                    `json:"noWait,omitempty"`
 	CloseStdin bool                    `json:"closeStdin,omitempty"`
+	File       filecall.Call           `json:"file,omitzero"`
 	Write      session.WriteOptions    `json:"write,omitzero"`
 	Read       session.ReadOptions     `json:"read,omitzero"`
 	Snapshot   session.SnapshotOptions `json:"snapshot,omitzero"`
@@ -163,14 +162,8 @@ func (c *call) invoke(ctx context.Context, s *session.Session, streams session.S
 		err = s.Remove(ctx, c.Name)
 	case methodCommands:
 		a.Commands, err = s.Commands(ctx)
-	case methodWriteFile:
-		err = s.WriteFile(ctx, c.Name, streams.Stdin, c.Write)
-	case methodReadFile:
-		err = s.ReadFile(ctx, c.Name, streams.Stdout, c.Read)
-	case methodCopyIn:
-		err = s.CopyIn(ctx, c.Name, streams.Stdin, c.Write)
-	case methodCopyOut:
-		err = s.CopyOut(ctx, c.Name, streams.Stdout, c.Read)
+	case methodFile, filecall.WriteFile, filecall.ReadFile, filecall.CopyIn, filecall.CopyOut:
+		err = c.invokeFileCall(ctx, s, streams)
 	case methodSnapshot:
 		if streams.Stdin != nil {
 			ctx = snapshots.WithLink(ctx, snapshots.Link{Reader: streams.Stdin, Writer: streams.Stdout})

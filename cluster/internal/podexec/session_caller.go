@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/filecall"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -37,22 +38,21 @@ func Unreachable(ctx context.Context, err error) error {
 func NewSession(d Dialer, podKey string) *session.Session {
 	return session.New(func(container string) session.Backend {
 		c := &caller{dialer: d, podKey: podKey, container: container}
-		return session.Backend{
-			Run:       c.runCommand,
-			Start:     c.startCommand,
-			Attach:    c.attachCommand,
-			Describe:  c.describeCommand,
-			Send:      c.sendInput,
-			Resize:    c.resizeTerminal,
-			Signal:    c.signalCommand,
-			Remove:    c.removeCommand,
-			Commands:  c.listCommands,
-			WriteFile: c.uploader(methodWriteFile),
-			CopyIn:    c.uploader(methodCopyIn),
-			ReadFile:  c.downloader(methodReadFile),
-			CopyOut:   c.downloader(methodCopyOut),
-			Snapshot:  c.takeSnapshot,
+		backend := session.Backend{
+			Run:      c.runCommand,
+			Start:    c.startCommand,
+			Attach:   c.attachCommand,
+			Describe: c.describeCommand,
+			Send:     c.sendInput,
+			Resize:   c.resizeTerminal,
+			Signal:   c.signalCommand,
+			Remove:   c.removeCommand,
+			Commands: c.listCommands,
+			Snapshot: c.takeSnapshot,
 		}
+
+		filecall.Sender(c.sendFileCall).Offer(&backend)
+		return backend
 	})
 }
 
@@ -146,22 +146,6 @@ func (c *caller) listCommands(ctx context.Context) ([]session.CommandStatus, err
 	return a.Commands, err
 }
 
-func (c *caller) uploader(method string) func(context.Context, string, io.Reader, session.WriteOptions) error {
-	return func(ctx context.Context, path string, from io.Reader, opts session.WriteOptions) error {
-		_, err := c.sendCall(ctx, call{Method: method, Name: path, Write: opts}, session.Streams{Stdin: from})
-		return err
-	}
-}
-
-// downloader keeps to the limit here too, since the pod's node may be compromised.
-func (c *caller) downloader(method string) func(context.Context, string, io.Writer, session.ReadOptions) error {
-	return func(ctx context.Context, path string, to io.Writer, opts session.ReadOptions) error {
-		limited := &limitedWriter{to: to, left: opts.MaxBytes}
-		_, err := c.sendCall(ctx, call{Method: method, Name: path, Read: opts}, session.Streams{Stdout: limited})
-		return err
-	}
-}
-
 // takeSnapshot lets the node's registry, if there is one, talk with the runner through the call's streams.
 func (c *caller) takeSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
 	send := func(ctx context.Context, link snapshots.Link) (string, error) {
@@ -194,18 +178,4 @@ func (w offsetWriter) Write(p []byte) (int, error) {
 	n, err := w.to.Write(p)
 	*w.offset += int64(n)
 	return n, err
-}
-
-type limitedWriter struct {
-	to   io.Writer
-	left int64
-}
-
-func (w *limitedWriter) Write(p []byte) (int, error) {
-	w.left -= int64(len(p))
-	if w.left < 0 {
-		return 0, fmt.Errorf("%w: the pod's node sends more than MaxBytes", session.ErrLimit)
-	}
-
-	return w.to.Write(p)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"io"
 	"math"
 	"os"
 	"path"
@@ -65,7 +64,7 @@ func (cs *Containers) unpackImage(ctx context.Context, image string, root *os.Ro
 // takeSnapshot counts all files against the limit, since a pretended image has no layers.
 func (c *container) takeSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
 	var archive bytes.Buffer
-	if err := c.copyOut(ctx, "/", &archive, session.ReadOptions{MaxBytes: opts.MaxBytes}); err != nil {
+	if err := filecopy.CopyOut(ctx, c.tree(), "/", &archive, session.ReadOptions{MaxBytes: opts.MaxBytes}); err != nil {
 		return "", err
 	}
 
@@ -89,18 +88,4 @@ func (cs *Containers) keepSnapshot(archive []byte, names ...string) {
 	}
 }
 
-func (c *container) writeFile(ctx context.Context, name string, content io.Reader, opts session.WriteOptions) error {
-	return filecopy.WriteFile(ctx, filecopy.Dir(c.root), name, content, opts)
-}
-
-func (c *container) readFile(ctx context.Context, name string, to io.Writer, opts session.ReadOptions) error {
-	return filecopy.ReadFile(ctx, filecopy.Dir(c.root), name, to, opts)
-}
-
-func (c *container) copyIn(ctx context.Context, dir string, archive io.Reader, opts session.WriteOptions) error {
-	return filecopy.CopyIn(ctx, filecopy.Dir(c.root), dir, archive, opts)
-}
-
-func (c *container) copyOut(ctx context.Context, name string, to io.Writer, opts session.ReadOptions) error {
-	return filecopy.CopyOut(ctx, filecopy.Dir(c.root), name, to, opts)
-}
+func (c *container) tree() filecopy.Tree { return filecopy.Dir(c.root) }

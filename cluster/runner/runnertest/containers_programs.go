@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -49,7 +50,8 @@ func (p *Process) ReadFile(ctx context.Context, name string) ([]byte, error) {
 	p.container.awaitResume(ctx)
 
 	var content bytes.Buffer
-	err := p.container.readFile(ctx, p.absolute(name), &content, session.ReadOptions{MaxBytes: math.MaxInt64})
+	opts := session.ReadOptions{MaxBytes: math.MaxInt64}
+	err := filecopy.ReadFile(ctx, p.container.tree(), p.absolute(name), &content, opts)
 	return content.Bytes(), err
 }
 
@@ -59,7 +61,7 @@ func (p *Process) WriteFile(ctx context.Context, name string, content []byte) er
 	p.container.awaitResume(ctx)
 
 	opts := session.WriteOptions{MaxBytes: math.MaxInt64}
-	return p.container.writeFile(ctx, p.absolute(name), bytes.NewReader(content), opts)
+	return filecopy.WriteFile(ctx, p.container.tree(), p.absolute(name), bytes.NewReader(content), opts)
 }
 
 // Listen listens on one of the pod's TCP ports, as runner.Running.Listen does. The listener belongs to the node, so the

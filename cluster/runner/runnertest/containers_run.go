@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -210,22 +211,21 @@ func (c *container) runCommand(ctx context.Context, command session.Command, str
 }
 
 func (c *container) sessionBackend() session.Backend {
-	return session.Backend{
-		Run:       c.runCommand,
-		Start:     c.startCommand,
-		Attach:    c.attachCommand,
-		Describe:  c.describeCommand,
-		Send:      c.sendInput,
-		Resize:    c.resizeTerminal,
-		Signal:    c.signalCommand,
-		Remove:    c.removeCommand,
-		Commands:  c.listCommands,
-		WriteFile: c.writeFile,
-		ReadFile:  c.readFile,
-		CopyIn:    c.copyIn,
-		CopyOut:   c.copyOut,
-		Snapshot:  c.takeSnapshot,
+	backend := session.Backend{
+		Run:      c.runCommand,
+		Start:    c.startCommand,
+		Attach:   c.attachCommand,
+		Describe: c.describeCommand,
+		Send:     c.sendInput,
+		Resize:   c.resizeTerminal,
+		Signal:   c.signalCommand,
+		Remove:   c.removeCommand,
+		Commands: c.listCommands,
+		Snapshot: c.takeSnapshot,
 	}
+
+	filecopy.Offer(&backend, c.tree())
+	return backend
 }
 
 type writerFunc func([]byte) (int, error)

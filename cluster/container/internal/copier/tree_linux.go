@@ -21,6 +21,8 @@ import (
 // rootTree is a filecopy.Tree in which the kernel resolves each path within the container's root. A call that changes
 // a directory gets that directory's descriptor and a single name, and follows no link.
 type rootTree struct {
+	filecopy.Tree // for the calls that a copier does not offer
+
 	root    *os.File
 	rights  Rights
 	memory  memoryAccount
