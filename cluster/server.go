@@ -22,6 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -291,6 +292,7 @@ func (s *server) wireElection() {
 		PodNetwork:  s.cfg.PodNetwork.Network,
 		Services:    s.Services,
 		Usage:       s.usage.Fetch,
+		Session:     func(podKey string) *session.Session { return s.streams.Session(podKey) },
 		Scheduler:   s.parts.Scheduler,
 		Quotas:      s.Quotas.Watch,
 		Gangs:       s.Gangs.Watch,

@@ -243,6 +243,7 @@ func (l *leader) observeNode(m *machine) {
 	m.node, m.nodeRevision, m.pods = row.Value, row.Revision, nil
 	m.hasData = len(l.claims.By(byNode, m.name))+len(l.volumes.By(byNode, m.name)) > 0
 	for _, row := range l.env.PodCache.By(workload.ByNode, m.name) {
+		m.hasData = m.hasData || row.Value.HoldsFiles()
 		if p := row.Value; p.Origin.Kind != workload.DaemonSet && !p.Finished() {
 			m.pods = append(m.pods, p)
 		}

@@ -62,7 +62,7 @@ func (e *exposure) displaceRouteTx(tx *raftstore.Tx, other workload.Route) error
 	// An error of the store also fails the transaction.
 	stored, _ := tx.Get(other.Owner)
 	row, _ := e.tables.Pods.GetTx(tx, holder)
-	isSpent := row.Value.Status.Taken != nil && row.Value.Finished() // any other pod can be run again
+	isSpent := row.Value.Status.Taken != nil && row.Value.Finished() && !row.Value.KeepFiles // others can run again
 
 	switch {
 	case stored.Create != other.OwnerCreated || row.Value.Status.Stop == workload.Delete || isSpent:

@@ -39,7 +39,7 @@ const (
 	Up       NodeState = "Up"
 	Away     NodeState = "Away" // it has called Shutdown, and is expected back; its pods stay ready
 	Down     NodeState = "Down" // its lease has ended: its pods are not ready, and will be evicted
-	Lost     NodeState = "Lost" // its pods are evicted, except with StayOnNode or WaitsForNode, or of DaemonSets
+	Lost     NodeState = "Lost" // its pods are evicted, except those that wait for it, or of DaemonSets
 )
 
 // HasLease reports whether a node in this state has a live lease, and so still owns its pods.
@@ -78,6 +78,8 @@ type NodeStatus struct {
 	// PoolsSession equals Session if the node's version knows pools, the expiry and pausing of pods, and host ports of
 	// 0. A flag would not do, since an earlier version leaves the field in the row.
 	PoolsSession uint64 `json:"poolsSession,omitempty"`
+	// KeepFilesSession is like PoolsSession, for KeepFiles, Idle and SingleProcessOOMKill of workload.Pod.
+	KeepFilesSession uint64 `json:"keepFilesSession,omitempty"`
 	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr
 	// is 0.
 	Worker bool `json:"worker,omitempty"`

@@ -103,7 +103,7 @@ func hasLeftItsJob(p *Pod) bool {
 // isOrphan reports whether a set may adopt the pod. In a set, a pod with the gate would be admitted as the template.
 func (p *Pod) isOrphan() bool {
 	isFree := p.Adoptable && p.Owner == "" && p.Origin.Kind == ""
-	isSpokenFor := p.Status.Taken != nil || p.Protected || !p.Expires.IsZero()
+	isSpokenFor := p.Status.Taken != nil || p.Protected || p.KeepFiles || !p.Expires.IsZero()
 	return isFree && !isSpokenFor && p.Status.Stop != Delete && !slices.Contains(p.Gates, GateAdmission)
 }
 

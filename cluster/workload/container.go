@@ -232,6 +232,10 @@ func (p *Pod) mainRequests() map[string]int64 {
 
 // Only returns a copy of the pod whose main and only container is c.
 func (p Pod) Only(c Container) Pod {
+	if c.Name != p.MainName() {
+		p.Idle, p.KeepFiles = false, false
+	}
+
 	p.Init = nil
 	p.Containers = nil
 	p.Debug = nil

@@ -19,7 +19,7 @@ import (
 // succeeded, the previous expiry has no effect. An expired pod has only Config.ExpiryGrace to stop. The only option
 // that is allowed is raftstore.If.
 //
-// Errors: raftstore.ErrNotFound; raftstore.ErrConflict if the pod is being deleted, as after its expiry; a
+// Errors: raftstore.ErrNotFound; raftstore.ErrConflict if the pod is being deleted or saved, as after its expiry; a
 // *clusterparts.FieldError for a pod of a set, and for a year beyond 9999; the errors of the store.
 func (t *Pods) SetExpiry(
 	ctx context.Context, key string, expires time.Time, opts ...raftstore.WriteOption,
@@ -29,17 +29,24 @@ func (t *Pods) SetExpiry(
 			if p.Status.Stop == Delete {
 				return fmt.Errorf("workload: pod %s is being deleted: %w", key, raftstore.ErrConflict)
 			}
+			if p.Status.Stop == Save || p.Saved() {
+				return fmt.Errorf("workload: pod %s is saved, or about to be: %w", key, raftstore.ErrConflict)
+			}
 
-			p.Expires = expires.UTC()
-
-			v := newValidator("Pod", key)
-			v.checkLifetime("", p, p.Origin.Kind != "")
-			return v.Err()
+			return p.setExpires(expires)
 		})
 	}, opts...)
 }
 
-// checkLifetime checks Expires and Protected.
+func (p *Pod) setExpires(expires time.Time) error {
+	p.Expires = expires.UTC()
+
+	v := newValidator("Pod", p.Key())
+	v.checkLifetime("", p, p.Origin.Kind != "")
+	return v.Err()
+}
+
+// checkLifetime checks Expires, Protected and SaveAtExpiry.
 func (v *validator) checkLifetime(prefix string, p *Pod, isOfSet bool) {
 	const onlySingle = "applies only to a pod without a set; see TakeOptions"
 	if isOfSet && p.Protected {
@@ -47,6 +54,13 @@ func (v *validator) checkLifetime(prefix string, p *Pod, isOfSet bool) {
 	}
 	if isOfSet && !p.Expires.IsZero() {
 		v.Add(prefix+"expires", onlySingle)
+	}
+	if isOfSet && p.SaveAtExpiry {
+		v.Add(prefix+"saveAtExpiry", onlySingle)
+	}
+
+	if p.SaveAtExpiry {
+		v.checkSavable(prefix, p)
 	}
 	if year := p.Expires.Year(); year < 0 || year > 9999 {
 		v.Addf(prefix+"expires", "is in the year %d; must be in 0 to 9999", year)
@@ -85,7 +99,7 @@ func enforceExpiries(ctx context.Context, env *Env) error {
 	})
 }
 
-func (p *Pod) isSpent() bool { return p.Status.Taken != nil && p.Finished() }
+func (p *Pod) isSpent() bool { return p.Status.Taken != nil && p.Finished() && !p.KeepFiles }
 
 func (c *expiryController) watchExpiringPods(ctx context.Context, due func(string)) error {
 	expiring := map[string]bool{}
@@ -161,7 +175,12 @@ func (c *expiryController) expirePod(ctx context.Context, key string) (time.Dura
 		if left > 0 {
 			return nil
 		}
-		return c.Pods.expireTx(tx, key, cmp.Or(c.ExpiryGrace, time.Second))
+
+		grace := cmp.Or(c.ExpiryGrace, time.Second)
+		if stored.Value.outlivesExpiry() {
+			return c.Pods.saveExpiredTx(tx, key, grace)
+		}
+		return c.Pods.expireTx(tx, key, grace)
 	}, c.Fenced())
 
 	return max(left, 0), err
@@ -177,6 +196,19 @@ func (c *expiryController) timeLeftOf(p *Pod) time.Duration {
 		left = min(left, finishedRetention-c.ageOf(podPrefix+p.Key(), p.Status.Serial))
 	}
 	return left
+}
+
+// outlivesExpiry also holds for a saved pod to which an Update has given an expiry.
+func (p *Pod) outlivesExpiry() bool {
+	return p.isKept() && (p.SaveAtExpiry || p.Status.Stop == Save || p.Saved())
+}
+
+func (t *Pods) saveExpiredTx(tx *raftstore.Tx, key string, grace time.Duration) error {
+	return t.raw.UpdateTx(tx, key, func(p *Pod) error {
+		p.Status.Grace = min(grace, p.GracePeriod())
+		p.askToSave("it has expired, and is being saved")
+		return nil
+	})
 }
 
 // expireTx deletes a pod within at most the given grace period, also if the pod is already stopping.

@@ -49,7 +49,7 @@ func (m *managedSet) noteTakenPod(key string, p *Pod) {
 		s.recent.outdated++
 	}
 
-	if p.isTakenFrom(m.owner) {
+	if p.countsForPool(m.owner) {
 		if s.idByPod == nil {
 			s.idByPod, s.podByID = map[string]string{}, map[string]string{}
 		}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -102,7 +101,7 @@ func (t *Pods) setPaused(ctx context.Context, key string, wanted bool) error {
 		return err
 	}
 
-	return t.awaitPauseReport(ctx, key, request)
+	return t.awaitRow(ctx, key, func(p *Pod) (bool, error) { return p.judgePause(request) })
 }
 
 // checkNodePauses refuses a request that a node of an earlier version would never answer.
@@ -149,32 +148,6 @@ func (p *Pod) requestPause(wanted bool) (PauseStatus, error) {
 }
 
 func (p *Pod) staysOnNode() bool { return p.Status.Node != "" && p.Status.Stop == "" && !p.Finished() }
-
-func (t *Pods) awaitPauseReport(ctx context.Context, key string, request PauseStatus) error {
-	exists := false
-	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: podPrefix + key, To: podPrefix + key + "\x00"}) {
-		switch {
-		case err != nil:
-			return fmt.Errorf("waiting for its node: %w", err)
-		case ev.Op == clusterparts.Put:
-			exists = true
-
-			var p Pod
-			if err := json.Unmarshal(ev.Value.Value, &p); err != nil {
-				return fmt.Errorf("decoding its row: %w", err)
-			}
-			if isOver, err := p.judgePause(request); isOver {
-				return err
-			}
-		case ev.Op == clusterparts.Reset:
-			exists = false
-		case ev.Op == clusterparts.Delete || !exists:
-			return raftstore.ErrNotFound
-		}
-	}
-
-	return clusterparts.ErrWatchEnded
-}
 
 // judgePause returns the outcome of a request, if the request has one yet.
 func (p *Pod) judgePause(request PauseStatus) (isOver bool, _ error) {

@@ -468,15 +468,18 @@ type nodeRow struct {
 		State    string              `json:"state"`
 		Labels   clusterparts.Labels `json:"labels"`
 
-		Worker       bool   `json:"worker"`
-		Session      uint64 `json:"session"`
-		PoolsSession uint64 `json:"poolsSession"`
+		Worker           bool   `json:"worker"`
+		Session          uint64 `json:"session"`
+		PoolsSession     uint64 `json:"poolsSession"`
+		KeepFilesSession uint64 `json:"keepFilesSession"`
 	} `json:"status"`
 }
 
+func (n nodeRow) isSilent() bool { return n.Status.State == "Down" || n.Status.State == "Lost" }
+
 func (n nodeRow) isOutOfService() bool {
-	isSilent := n.Status.State == "Down" || n.Status.State == "Lost"
-	return isSilent && slices.ContainsFunc(n.Taints, func(t scheduler.Taint) bool { return t.Key == TaintOutOfService })
+	return n.isSilent() &&
+		slices.ContainsFunc(n.Taints, func(t scheduler.Taint) bool { return t.Key == TaintOutOfService })
 }
 
 func readNodeTx(tx *raftstore.Tx, name string) (row nodeRow, exists bool) {

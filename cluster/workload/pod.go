@@ -150,6 +150,20 @@ type Pod struct {
 	// does not reap names [GuardReapOrphans] in PodStatus.Unenforced, and a node of an earlier version ignores
 	// ReapOrphans. A manifest sets this field with [AnnotationReapOrphans]. Default: the program is process 1.
 	ReapOrphans bool `json:"reapOrphans,omitempty"`
+	// Idle keeps the main container running without a program: its first process is the init of ReapOrphans, which no
+	// signal from inside ends. The image's own command does not run. Idle counts as the guard "idle". Default: the
+	// container ends with its program.
+	Idle bool `json:"idle,omitempty"`
+	// SingleProcessOOMKill kills only the largest process of a container that reaches its limit of memory. A runner
+	// that cannot do so names "singleProcessOOMKill" in PodStatus.Unenforced. Default: on cgroup v2, all processes of
+	// the container are killed.
+	SingleProcessOOMKill bool `json:"singleProcessOOMKill,omitempty"`
+	// KeepFiles keeps the main container's files, the pod's row and its room on its node until the pod is deleted,
+	// expires or is saved. The pod waits for a silent node, is not preempted, and fails in place if it is evicted. A
+	// session reaches the files of a finished pod, and [Pods.Restart] starts the pod on them. Among sets, only one with
+	// a Pool can have such pods, and replaces them as usual until they are taken. KeepFiles counts as the guard
+	// "keepFiles". Default: the files go when the container ends.
+	KeepFiles bool `json:"keepFiles,omitempty"`
 	// Resolver changes how the pod resolves names, in the network mode Namespaces or if PodNetwork.DNS is set.
 	// Default: the pod uses the cluster's DNS, or with HostNetwork the machine's.
 	Resolver Resolver `json:"resolver,omitzero"`
@@ -235,6 +249,10 @@ type Pod struct {
 	// Protected spares the pod from drains, which wait until the pod has ended, and from preemption. Default: the pod
 	// is evicted like any other.
 	Protected bool `json:"protected,omitempty"`
+	// SaveAtExpiry does what [Pods.Save] does when the pod expires, or has ended on a drained node. The pod needs
+	// KeepFiles and an Image, and can have neither PullSecrets nor a set. A change restarts nothing. Default: an
+	// expired pod is deleted.
+	SaveAtExpiry bool `json:"saveAtExpiry,omitempty"`
 
 	// Origin and Status are written by the cluster. Put and Update leave both unchanged.
 	Origin Origin    `json:"origin,omitzero"`
@@ -270,7 +288,7 @@ type PodStatus struct {
 	Held      bool          `json:"held,omitempty"`    // see [Pods.HoldTx]
 	Evicted   bool          `json:"evicted,omitempty"` // it stops, or has failed, for an eviction
 	Stop      Stop          `json:"stop,omitempty"`
-	Stopping  time.Time     `json:"stopping,omitzero"` // since when it has Delete or Move, to the second
+	Stopping  time.Time     `json:"stopping,omitzero"` // since when it has Delete, Move or Save, to the second
 	Grace     time.Duration `json:"grace,omitempty"`   // of its deletion, in place of Pod.Grace
 	Phase     Phase         `json:"phase,omitempty"`
 
@@ -398,7 +416,8 @@ type Stop string
 const (
 	Delete Stop = "Delete" // its row is removed
 	Move   Stop = "Move"   // it is rescheduled
-	Fail   Stop = "Fail"   // its Job has failed: it stays as Failed, with its log, if it has run
+	Fail   Stop = "Fail"   // it stays as Failed: its Job has failed after it has run, or it has KeepFiles
+	Save   Stop = "Save"   // it is saved, and leaves its node: see [Pods.Save]
 )
 
 // Phase is the stage that a pod has reached in its life cycle.
@@ -490,7 +509,7 @@ func (p Pod) UID() string {
 	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:]
 }
 
-// Finished reports whether the pod has succeeded or failed, and will not run again.
+// Finished reports whether the pod has succeeded or failed, and will not run again without [Pods.Restart].
 func (p Pod) Finished() bool { return p.Status.Phase == Succeeded || p.Status.Phase == Failed }
 
 // GracePeriod returns Grace, or its default.
@@ -541,8 +560,8 @@ func (p Pod) ForScheduler() scheduler.Pod {
 		Claims:          p.Claims,
 		PreferNodes:     p.PreferNodes,
 		PreferPods:      p.PreferPods,
-		Terminating:     p.Status.Stop != "",
-		Finished:        p.Finished(),
+		Terminating:     p.Status.Stop != "" && !p.HoldsFiles(),
+		Finished:        p.Finished() && !p.HoldsFiles(),
 	}
 
 	if out.Node == "" {

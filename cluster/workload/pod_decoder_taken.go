@@ -25,6 +25,7 @@ func (d *podDecoder) decodeTakenPod(row []byte) *Pod {
 
 	expires := tail.readTime(`,"expires":`)
 	isProtected := tail.skipText(`,"protected":true`)
+	isSaved := tail.skipText(`,"saveAtExpiry":true`)
 	if tail.failed || len(tail.rest) > 0 || !bytes.HasPrefix(members, []byte(`,"`)) {
 		return nil
 	}
@@ -36,7 +37,7 @@ func (d *podDecoder) decodeTakenPod(row []byte) *Pod {
 
 	p := *like
 	p.Namespace, p.Name, p.Owner, p.Status = namespace, name, owner, *status
-	p.Expires, p.Protected = expires, p.Protected || isProtected
+	p.Expires, p.Protected, p.SaveAtExpiry = expires, p.Protected || isProtected, p.SaveAtExpiry || isSaved
 	return &p
 }
 

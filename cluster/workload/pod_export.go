@@ -15,8 +15,8 @@ import (
 
 // PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest]
 // reads the result back, except for the settings that Kubernetes cannot express: Owner, Data, Backoff,
-// DeleteOnEviction, a probe without a check, the guards of Security.Other, and fractions of seconds, which are rounded
-// up.
+// DeleteOnEviction, Idle, SingleProcessOOMKill, KeepFiles, a probe without a check, the guards of Security.Other, and
+// fractions of seconds, which are rounded up.
 func PodToManifest(p Pod) json.RawMessage {
 	annotations := p.Annotations
 	if p.StayOnNode {

@@ -24,8 +24,8 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 //
 // Put and Update change the labels, annotations, owner, expiry and protection of a pod in place, and also the gates of
 // a pod that has no node. Any other change stops and reschedules the pod, or runs a finished pod again. For a pod of a
-// set and a taken pod, any other change is refused. For a pod that is being deleted, Put and Update fail with
-// raftstore.ErrConflict. [Pods.Resize] changes the requests and limits of any pod in place.
+// set, a taken pod and one with KeepFiles, any other change is refused. For a pod that is being deleted, Put and Update
+// fail with raftstore.ErrConflict. [Pods.Resize] changes the requests and limits of any pod in place.
 //
 // Bind and Evict are for schedulers. Report and Release are for programs that run pods. These four methods and Delete
 // allow only the option raftstore.If.
@@ -72,6 +72,9 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	}
 
 	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil {
+		return err
+	}
+	if err := checkServersKeepFilesTx(tx, old, p); err != nil {
 		return err
 	}
 
@@ -121,6 +124,9 @@ func admitPodChange(tx *raftstore.Tx, key string, old, p *Pod) error {
 	case changed && old.Status.Taken != nil:
 		return fieldError("Pod", key, "",
 			"is taken; only its labels, annotations, owner, expiry and protection can change")
+	case changed && (old.KeepFiles || p.KeepFiles):
+		return fieldError("Pod", key, "keepFiles",
+			"cannot change, and lets only the pod's labels, annotations, owner, expiry and protection change")
 	case changed && p.Finished():
 		tx.Delete(placementPrefix + key)
 		p.Status = PodStatus{Created: p.Status.Created, Serial: tx.Revision(), Held: p.Status.Held}
@@ -139,7 +145,7 @@ func encodeImmutablePart(p Pod) []byte {
 	p.Annotations = nil
 	p.Owner = ""
 	p.Adoptable, p.SurvivesSet = false, false
-	p.Expires, p.Protected = time.Time{}, false
+	p.Expires, p.Protected, p.SaveAtExpiry = time.Time{}, false, false
 	data, _ := json.Marshal(p) // it was decoded or validated
 	return data
 }
@@ -226,7 +232,7 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	var placement uint64
 	key := to.Pod.String()
 	err := t.updateStatusTx(tx, key, func(s *PodStatus, itsClaims []string) error {
-		if s.Node != "" || s.Stop != "" {
+		if s.Node != "" || s.Stop != "" || s.Phase == Succeeded || s.Phase == Failed {
 			return nil
 		}
 		if err := t.nominateTx(tx, to, s, itsClaims); err != nil {
@@ -265,9 +271,9 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	return nil
 }
 
-// Evict stops a pod gracefully. The pod is then rescheduled, unless it has DeleteOnEviction. The argument why becomes
-// the pod's message. Evict ignores disruption budgets and Pod.Protected; [Env.Evict] respects them. Evict does nothing
-// if the pod is not running or is already stopping.
+// Evict stops a pod gracefully. The pod is then rescheduled, unless it has DeleteOnEviction or KeepFiles. The argument
+// why becomes the pod's message. Evict ignores disruption budgets and Pod.Protected; [Env.Evict] respects them. Evict
+// does nothing if the pod is not running or is already stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return ignoreNotFound(t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -324,7 +330,7 @@ func (s *PodStatus) noteEndOfReadiness(before PodStatus) {
 
 // Release ends the placement of p, whose pod is no longer running. A pod that is being deleted is removed, and a
 // finished pod stays. Any other pod is rescheduled, with why as its message, unless the pod already has a message about
-// its move. If the placement has already ended, Release does nothing.
+// its move. If the placement has already ended, Release does nothing. A pod that [Pod.HoldsFiles] stays, and fails.
 func (t *Pods) Release(
 	ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
@@ -336,7 +342,7 @@ func (t *Pods) Release(
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
 			isPlaced := s.Node != "" && s.Placement == p.Status.Placement
 			isEnding := s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed
-			staysPut := p.DeleteOnEviction || s.Taken != nil // p may be from before the take
+			staysPut := p.DeleteOnEviction || p.KeepFiles || s.Taken != nil // p may be from before the take
 			if staysPut || !isPlaced || isEnding || mayHaveDebug {
 				return errUnusual
 			}
@@ -353,6 +359,13 @@ func (t *Pods) Release(
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
 			return ignoreNotFound(err)
 		}
+		if row.Value.HoldsFiles() {
+			return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
+				stored.endInPlace(why)
+				return nil
+			})
+		}
+
 		if s.Stop == Delete || (s.Stop == Fail || s.Stop == "" && row.Value.DeleteOnEviction) && !row.Value.Finished() {
 			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool {
 				if p.Status.Stop == "" { // its node is lost, or has shut down

@@ -11,7 +11,7 @@ import (
 // AmendTx changes a pod in place, even if the pod belongs to a set or is being deleted. The function change may modify
 // Labels, Annotations, Adoptable, SurvivesSet, Deadline and the images of the containers, and may add Tolerations and
 // Debug containers. While the pod has no node, change may also modify Gates, NodeSelector, NodeAffinity and
-// PreferNodes. A container whose image changes is restarted, whatever Restart says.
+// PreferNodes. A container whose image changes is restarted, whatever Restart says. With KeepFiles, Image stays.
 //
 // Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for an invalid value, and for any other change.
 func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
@@ -39,9 +39,12 @@ func encodeUnamendablePart(p Pod, old *Pod) []byte {
 	p.Annotations = nil
 	p.Adoptable, p.SurvivesSet = false, false
 	p.Deadline = 0
-	p.Image = ""
 	p.Tolerations = p.Tolerations[:min(len(p.Tolerations), len(old.Tolerations))]
 	p.Debug = p.Debug[:min(len(p.Debug), len(old.Debug))]
+
+	if !old.KeepFiles { // its files lie on its image
+		p.Image = ""
+	}
 
 	p.Init = slices.Clone(p.Init)
 	p.Containers = slices.Clone(p.Containers)

@@ -18,10 +18,14 @@ func (s *PodStatus) askToStop(how Stop) {
 func (p *Pod) markEvictedTx(tx *raftstore.Tx, code, why string) {
 	p.Status.Evicted = true
 	p.Status.Cause, p.Status.Message = code, why
-	if p.DeleteOnEviction {
+
+	switch {
+	case p.HoldsFiles():
+		p.Status.Stop = Fail
+	case p.DeleteOnEviction:
 		p.markAbortedTx(tx)
 		p.Status.askToStop(Delete)
-	} else {
+	default:
 		p.Status.askToStop(Move)
 	}
 }
@@ -117,7 +121,7 @@ const disruptionsKey = Prefix + "disruptions"
 
 // DisruptTx evicts a pod within its disruption budgets, and works on any server. A pod that belongs to a set, has
 // DeleteOnEviction, or is not running is deleted as by [Pods.DeleteWithinTx]. Any other pod is rescheduled. The
-// argument why becomes the pod's message.
+// argument why becomes the pod's message. A pod with KeepFiles is only stopped, unless it belongs to a set.
 //
 // If a budget selects the pod, DisruptTx reads all pods of the namespace. The transaction conflicts with any eviction,
 // update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; ErrProtected;
@@ -125,11 +129,11 @@ const disruptionsKey = Prefix + "disruptions"
 //
 // Deprecated: Only the API server needs this method. Create an Eviction there.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
-	moves := false
+	stays := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		runs := p.Status.Node != "" && !p.Finished()
-		moves = runs && p.Origin.Kind == "" && !p.DeleteOnEviction
-		if p.Status.Node == "" && p.Status.Stop == "" { // a Job's rules ask for this
+		stays = p.isKept() || runs && p.Origin.Kind == "" && !p.DeleteOnEviction
+		if p.Status.Node == "" && p.Status.Stop == "" && !stays { // a Job's rules ask for this
 			p.Status.Evicted = true
 		}
 		if !runs || p.Status.Stop != "" {
@@ -143,14 +147,14 @@ func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string,
 		err := t.checkBudgetsTx(ctx, tx, p)
 		p.Status.Evicted = true
 		p.Status.Cause, p.Status.Message = cause.EvictedByAPI, why
-		if moves {
-			p.Status.askToStop(Move)
+		if stays {
+			p.markEvictedTx(tx, cause.EvictedByAPI, why)
 		}
 
 		return err
 	})
 
-	if err != nil || moves {
+	if err != nil || stays {
 		return err
 	}
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -20,6 +21,8 @@ func (e *PodEndedError) Error() string {
 	switch {
 	case e.Status.Stop == Delete:
 		how = "is being deleted"
+	case e.Status.Stop == Save || e.Status.Cause == cause.Saved:
+		return "workload: pod " + e.Key + " does not run: " + e.Status.Message
 	case e.Status.Phase == Succeeded:
 		how = "has succeeded"
 	}
@@ -65,6 +68,33 @@ func (t *Pods) Wait(ctx context.Context, key string) (Pod, error) {
 	return p, clusterparts.ErrWatchEnded
 }
 
+// awaitRow gives judge each version of a pod's row, and returns judge's error once the wait is over.
+func (t *Pods) awaitRow(ctx context.Context, key string, judge func(*Pod) (isOver bool, _ error)) error {
+	exists := false
+	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: podPrefix + key, To: podPrefix + key + "\x00"}) {
+		switch {
+		case err != nil:
+			return fmt.Errorf("waiting for its node: %w", err)
+		case ev.Op == clusterparts.Put:
+			exists = true
+
+			var p Pod
+			if err := json.Unmarshal(ev.Value.Value, &p); err != nil {
+				return fmt.Errorf("decoding its row: %w", err)
+			}
+			if isOver, err := judge(&p); isOver {
+				return err
+			}
+		case ev.Op == clusterparts.Reset:
+			exists = false
+		case ev.Op == clusterparts.Delete || !exists:
+			return raftstore.ErrNotFound
+		}
+	}
+
+	return clusterparts.ErrWatchEnded
+}
+
 // decodeAwaitedPod also fails for a pod that cannot become ready.
 func decodeAwaitedPod(key string, row raftstore.KV) (p Pod, _ error) {
 	if err := json.Unmarshal(row.Value, &p); err != nil {
@@ -72,7 +102,7 @@ func decodeAwaitedPod(key string, row raftstore.KV) (p Pod, _ error) {
 	}
 
 	runsAgain := p.Status.Stop == Move && p.Origin.Kind == "" // even if it has finished: see Release
-	if !p.isActive() && !runsAgain {
+	if !p.isActive() && !runsAgain || p.Status.Stop == Save {
 		return p, &PodEndedError{Key: key, Status: p.Status}
 	}
 
@@ -92,9 +122,9 @@ func (s *PodStatus) describeWait() string {
 
 // describeCauses returns "", or a text that continues a sentence about the pod.
 func (s *PodStatus) describeCauses() (text string) {
-	for _, cause := range []string{s.Reason, s.Message} {
-		if cause != "" {
-			text += ": " + cause
+	for _, part := range []string{s.Reason, s.Message} {
+		if part != "" {
+			text += ": " + part
 		}
 	}
 

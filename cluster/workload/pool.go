@@ -13,7 +13,7 @@ type Pool struct {
 	// rounded up. Default 0: a pod is started when a caller waits for it.
 	Buffer Amount `json:"buffer,omitempty"`
 	// Min and Max bound the set's pods and the taken pods together, 0 to 1,000,000. Lowering Max stops no taken pod.
-	// Default: no bounds.
+	// A saved pod does not count, and can be restarted beyond Max. Default: no bounds.
 	Min int `json:"min,omitempty"`
 	Max int `json:"max,omitempty"`
 }
@@ -35,8 +35,11 @@ func (p *Pod) isOnOffer(owner string) bool {
 
 // isTakenFrom reports whether the pod counts as a taken pod of the set with the given store key.
 func (p *Pod) isTakenFrom(owner string) bool {
-	return p.Status.Taken != nil && p.Status.Taken.Set == owner && p.isActive()
+	return p.Status.Taken != nil && p.Status.Taken.Set == owner && (p.isActive() || p.isKept())
 }
+
+// countsForPool is isTakenFrom without the pods that take no room.
+func (p *Pod) countsForPool(owner string) bool { return p.isTakenFrom(owner) && !p.hasLeftNode() }
 
 func (v *validator) checkPool(s *Set) {
 	if s.effectiveKind() != Deployment || s.isReplicaSet() {

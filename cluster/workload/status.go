@@ -54,7 +54,7 @@ type Status struct {
 	Replicas int `json:"replicas"` // wanted: after autoscaling; the nodes of a DaemonSet; the completions of a Job
 	PodCounts
 	// Taken counts the pods that [Table.Take] has taken from the set, and that are neither finished nor being deleted.
-	// PodCounts does not include these pods.
+	// A finished pod counts while it holds files. PodCounts does not include these pods.
 	Taken int `json:"taken,omitempty"`
 
 	Started     time.Time `json:"started,omitzero"`     // when it was first seen; for a Job, last resumed

@@ -122,6 +122,9 @@ func (r *podRequest) acceptsNode(n *stockNode) bool {
 	if n.isDraining && !r.opts.Protected { // the drain would delete the pod as soon as it has left its set
 		return false
 	}
+	if slices.Contains(r.opts.AvoidNodes, n.name) {
+		return false
+	}
 
 	for key, want := range r.opts.NodeSelector {
 		if value, has := n.labels[key]; !has || value != want {
@@ -235,7 +238,7 @@ func (x *stockIndex) describeLack(pool *Pool, opts *TakeOptions) string {
 	switch taken := len(x.takenIDs); {
 	case hasFree && best.node.isDraining && !opts.Protected:
 		return "its ready pods are on nodes that are drained"
-	case hasFree && (opts.Selector != nil || len(opts.NodeSelector) > 0):
+	case hasFree && (opts.Selector != nil || len(opts.NodeSelector)+len(opts.AvoidNodes) > 0):
 		return "none of its ready pods matches the selectors"
 	case pool != nil && pool.Max > 0 && taken >= pool.Max:
 		return fmt.Sprintf("the pool has reached its Max of %d, with %s taken", pool.Max, pluralize(taken, "pod"))

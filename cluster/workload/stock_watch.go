@@ -271,7 +271,8 @@ func (s *stock) observePod(row raftstore.KV) {
 	var p *Pod
 	if status := decodeTakenStatus(row.Value); status != nil {
 		p = &Pod{Status: *status}
-	} else if row.Value != nil {
+	}
+	if row.Value != nil && (p == nil || !p.isActive() && mayHaveMember(row.Value, "keepFiles")) {
 		p, _ = s.decode(row.Value) // a damaged row counts as a missing one
 	}
 
@@ -281,7 +282,7 @@ func (s *stock) observePod(row raftstore.KV) {
 	switch {
 	case p != nil && p.isOnOffer(s.owner):
 		s.listReadyPod(key, p, row)
-	case p != nil && p.isTakenFrom(s.owner):
+	case p != nil && p.countsForPool(s.owner):
 		s.listTakenPod(key, &p.Status)
 	default:
 		s.unlistPod(key)

@@ -27,14 +27,16 @@ var ErrNoPod = errors.New("workload: no pod is ready to be taken")
 // TakeOptions say which pod [Table.Take] takes, and what becomes of the pod. The zero value is valid.
 type TakeOptions struct {
 	// ID makes the call safe to repeat. All calls for one set with the same ID return the same pod, as it is by then,
-	// whatever their other options are. The ID is free again once its pod has finished or is being deleted. An ID is
-	// text of at most 253 bytes. Default: each call takes another pod.
+	// whatever their other options are. The ID is free again once its pod is being deleted, or has finished
+	// without KeepFiles. An ID is text of at most 253 bytes. Default: each call takes another pod.
 	ID string
 	// NoWait returns ErrNoPod at once if no pod is ready. Default: Take waits until its context ends.
 	NoWait bool
 	// Selector must match the labels of the pod, and NodeSelector those of the pod's node. Default: any pod.
 	Selector     *clusterparts.Selector
 	NodeSelector clusterparts.Labels
+	// AvoidNodes names nodes whose pods are not taken, such as one that has just failed to answer. Default: none.
+	AvoidNodes []string
 	// Spread prefers the node that has the fewest of the set's taken pods. Default: the node that has the most, so
 	// that other nodes can be drained.
 	Spread bool
@@ -43,6 +45,11 @@ type TakeOptions struct {
 	TTL time.Duration
 	// Protected sets Pod.Protected.
 	Protected bool
+	// StayOnNode sets Pod.StayOnNode, so the pod waits for a silent node, as one with KeepFiles does anyway. Default:
+	// as in the set's template.
+	StayOnNode bool
+	// SaveAtExpiry sets Pod.SaveAtExpiry. The set's template needs KeepFiles.
+	SaveAtExpiry bool
 	// Labels and Annotations are added to those of the pod, and replace any with the same keys.
 	Labels      clusterparts.Labels
 	Annotations map[string]string
@@ -59,7 +66,7 @@ const (
 // Take takes a ready pod out of a row's Deployment, and returns the pod. No pod is given to two callers. The set makes
 // another pod, and leaves the taken one alone, even when the set is deleted. The pod runs until it is deleted, expires,
 // is evicted or loses its node, and never moves. Its row is what [Pod.WithoutSet] describes, with Status.Taken and
-// [LabelTakenFrom].
+// [LabelTakenFrom]. With Pod.KeepFiles it outlives an eviction and waits for its node.
 //
 // Take prefers a node that is Up and neither cordoned nor drained, and then the newest template. It takes from a
 // node that it knows to be drained only with Protected. While Take waits, a set with a [Pool] starts one more pod. The
@@ -90,7 +97,7 @@ func (t *Table[T]) TakeTx(tx *raftstore.Tx, key string, opts TakeOptions) (Pod, 
 }
 
 // Taken returns the pods that were taken from a row and are neither finished nor being deleted, sorted by key. The row
-// need not exist any more. Taken reads as much as [Table.Pods].
+// need not exist any more. A finished pod with KeepFiles is among them. Taken reads as much as [Table.Pods].
 //
 //go:noinline
 func (t *Table[T]) Taken(ctx context.Context, key string) ([]Pod, error) {
@@ -405,7 +412,9 @@ func (t *taker) handOverTx(tx *raftstore.Tx, p *Pod) error {
 		p.Expires = now.Add(t.opts.TTL)
 	}
 
-	if len(t.opts.Labels)+len(t.opts.Annotations) == 0 {
+	p.StayOnNode = p.StayOnNode || t.opts.StayOnNode
+	p.SaveAtExpiry = t.opts.SaveAtExpiry
+	if len(t.opts.Labels)+len(t.opts.Annotations) == 0 && !p.SaveAtExpiry {
 		return nil
 	}
 
@@ -414,6 +423,7 @@ func (t *taker) handOverTx(tx *raftstore.Tx, p *Pod) error {
 
 	v := newValidator("Pod", p.Key())
 	v.checkSize("", p, maxPodBytes)
+	v.checkLifetime("", p, false)
 	return v.Err()
 }
 

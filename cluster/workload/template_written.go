@@ -67,7 +67,7 @@ func keepWrittenPart(p Pod) Pod {
 	p.Annotations = nil
 	p.Adoptable = false
 	p.SurvivesSet = false
-	p.Expires, p.Protected = time.Time{}, false
+	p.Expires, p.Protected, p.SaveAtExpiry = time.Time{}, false, false
 	p.Origin = Origin{}
 	p.Status = PodStatus{}
 	return p
@@ -108,7 +108,7 @@ func keepWrittenPod(stored, p *Pod) (written string) {
 		kept.Owner = p.Owner
 		kept.Adoptable = p.Adoptable
 		kept.SurvivesSet = p.SurvivesSet
-		kept.Expires, kept.Protected = p.Expires, p.Protected
+		kept.Expires, kept.Protected, kept.SaveAtExpiry = p.Expires, p.Protected, p.SaveAtExpiry
 		*p = kept
 	}
 

@@ -115,6 +115,10 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 		v.Check(prefix+"hostname", manifest.DNSLabel(p.Hostname))
 	}
 
+	if p.Idle && (p.SharePID || p.HostPID) { // only the first process of a namespace is safe from signals
+		v.Add(prefix+"idle", "excludes sharePID and hostPID")
+	}
+
 	v.checkEnv(prefix, p.Env)
 	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
 		if limit := p.Limits[name]; limit < 0 || limit < p.Requests[name] && len(p.Init)+len(p.Containers) == 0 {
@@ -305,6 +309,8 @@ func (v *validator) checkSet(s *Set) {
 
 	if s.Pool != nil {
 		v.checkPool(s)
+	} else if s.Pod.KeepFiles {
+		v.Add("pod.keepFiles", "needs a pool, or a pod without a set")
 	}
 	if s.Autoscale != nil {
 		v.checkAutoscale(s.Autoscale)

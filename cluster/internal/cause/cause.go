@@ -61,6 +61,14 @@ const (
 	Failed = "Failed" // the message says more
 )
 
+// The causes of a pod that keeps its files.
+const (
+	Saving     = "Saving"
+	SaveFailed = "SaveFailed" // the files stay on the node, and the leader tries again
+	Saved      = "Saved"
+	FilesLost  = "FilesLost" // with their node, or its disk
+)
+
 // The causes of the problems of a route.
 const (
 	NoCertificate   = "NoCertificate"   // ordering one has failed, or takes its time

@@ -193,6 +193,7 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		RefusesImages:  h.cfg.RefusesImages,
 		RestrictsDNS:   true,
 		KnowsPools:     true,
+		KnowsKeepFiles: true,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

@@ -48,6 +48,8 @@ type Registration struct {
 
 	// KnowsPools sets state.NodeStatus.PoolsSession.
 	KnowsPools bool `json:"knowsPools,omitempty"`
+	// KnowsKeepFiles sets state.NodeStatus.KeepFilesSession.
+	KnowsKeepFiles bool `json:"knowsKeepFiles,omitempty"`
 	// RestrictsDNS means that the node's version knows netpolicy.ClusterPolicy.RestrictDNS.
 	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
 
@@ -174,6 +176,9 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 
 	if node.KnowsPools {
 		s.PoolsSession = s.Session
+	}
+	if node.KnowsKeepFiles {
+		s.KeepFilesSession = s.Session
 	}
 	if s.RunsImages {
 		noteImageNodeTx(tx)

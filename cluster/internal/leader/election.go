@@ -1,6 +1,7 @@
 // Package leader has the election of the node that schedules and runs the controllers, and what that node does beside
 // package workload's controllers: it places pods (scheduler.go), and looks after nodes that are down or drained
-// (nodecontroller.go) or away (away.go). recovery.go says when a worker without a lease counts as down.
+// (nodecontroller.go) or away (away.go). recovery.go says when a worker without a lease counts as down. keeping.go
+// and saver.go are for the pods that keep their files.
 package leader
 
 import (
@@ -15,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -40,6 +42,7 @@ type Config struct {
 	Gangs       clusterparts.Watch[scheduler.Gang]
 	Services    *table.Table[clusterparts.Service]
 	Usage       func(context.Context, []*workload.Pod) []workload.Usage
+	Session     func(podKey string) *session.Session
 	// Network reaches the nodes, and PodNetwork the pods.
 	Network, PodNetwork clusterparts.Network
 	// KeepsWorkersWaiting reports whether this server is too busy to take all workers that ask. It may be nil.
@@ -151,6 +154,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		&nodeController{e.cfg.Timings.Failover, v, e.cfg.KeepsWorkersWaiting, e.cfg.LastConditions},
 		&awayController{&e.cfg, v, newProber()},
 		resizeController{e, v},
+		saver{e.cfg.Session, v},
 	}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})

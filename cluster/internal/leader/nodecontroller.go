@@ -206,15 +206,17 @@ func (r *nodeReconciler) watchLiveNode(
 	after, message := time.Duration(0), ""
 	if row.Value.IsDraining() {
 		for _, pod := range r.view.Pods.By(workload.ByNode, name) {
-			if !LeavesOnDrain(pod.Value) || pod.Value.Status.Stop != "" {
+			if !LeavesOnDrain(pod.Value) {
 				continue
 			}
-			switch err := r.env.Drain(ctx, pod.Key, "node "+name+" is drained"); {
+			switch err := r.drainPod(ctx, pod.Value); {
 			case errors.Is(err, workload.ErrBudget), errors.Is(err, workload.ErrReplacing),
 				errors.Is(err, workload.ErrProtected):
 				after, message = drainRetry, "the drain waits: "+err.Error()
 			case err != nil:
 				return 0, err
+			case pod.Value.Status.Cause == cause.SaveFailed:
+				after, message = drainRetry, "the drain waits for pod "+pod.Key+": "+pod.Value.Status.Message
 			}
 		}
 	}
@@ -261,7 +263,7 @@ func (r *nodeReconciler) graceOfWorker(ctx context.Context, row table.Row[state.
 }
 
 // endDowntime is for a node that has its lease. If it is another one with the same name, the pods that have waited are
-// placed anew.
+// placed anew. Only the node can tell whether it still has a pod's files, since a worker's ID changes with its key.
 func (r *nodeReconciler) endDowntime(
 	ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption,
 ) (err error) {
@@ -272,7 +274,7 @@ func (r *nodeReconciler) endDowntime(
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
 			hasWaited := p.StayOnNode || p.WaitsForNode()
-			if hasWaited && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
+			if hasWaited && !p.HoldsFiles() && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
 				_, err = r.env.Pods.Evict(ctx, p.Key(), "node "+row.Key+" was replaced", unchanged,
 					raftstore.If(p.PlacementFence()))
 			}
@@ -292,7 +294,10 @@ func isOutOfService(node *state.NodeInfo) bool {
 }
 
 // LeavesOnDrain reports whether a drain waits for the pod.
-func LeavesOnDrain(p *workload.Pod) bool { return p.Origin.Kind != workload.DaemonSet && !p.Finished() }
+func LeavesOnDrain(p *workload.Pod) bool {
+	isToBeSaved := p.HoldsFiles() && (p.SaveAtExpiry || p.Status.Stop == workload.Save)
+	return isToBeSaved || p.Origin.Kind != workload.DaemonSet && !p.Finished()
+}
 
 // awaitLoss takes the pods of a node that is down out of their services, and calls the node lost when it has stayed
 // down.
@@ -324,7 +329,8 @@ func (r *nodeReconciler) awaitLoss(
 	})
 
 	err := r.eachPodOn(name, func(p *workload.Pod) error {
-		if !p.Status.ContainersReady() {
+		waitsUnready := (p.HoldsFiles() || p.StayOnNode && p.Status.Taken != nil) && !p.Finished() // as when paused
+		if !p.Status.ContainersReady() && (!waitsUnready || p.Status.Cause == cause.NodeNotReady) {
 			return nil
 		}
 		_, err := r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) {
@@ -356,6 +362,9 @@ func (r *nodeReconciler) awaitLoss(
 // nowhere else to go.
 func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unchanged raftstore.WriteOption) error {
 	return r.eachPodOn(node, func(p *workload.Pod) (err error) {
+		if p.HoldsFiles() {
+			return r.settleKeptPod(ctx, p, "node "+node+" "+why, unchanged)
+		}
 		if LeavesOnDrain(p) || p.Status.Stop != "" {
 			_, err = r.env.Pods.Release(ctx, p, "node "+node+" "+why, unchanged)
 		}
@@ -373,6 +382,8 @@ func (r *nodeReconciler) releaseFromLostNode(
 	return r.eachPodOn(node.Name, func(p *workload.Pod) (err error) {
 		stays := p.StayOnNode && !node.IsDraining()
 		switch {
+		case p.HoldsFiles():
+			err = r.settleKeptPod(ctx, p, "node "+node.Name+" does not answer", unchanged)
 		case p.WaitsForNode() && p.Status.Message != waiting:
 			_, err = r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) {
 				s.Cause, s.Message = cause.NodeNotReady, waiting

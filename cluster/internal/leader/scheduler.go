@@ -145,6 +145,9 @@ func markIfClosed(i state.NodeInfo) scheduler.Node {
 	if i.Status.PoolsSession != i.Status.Session {
 		n.Labels[labelNoHostPorts] = "true"
 	}
+	if i.Status.KeepFilesSession != i.Status.Session {
+		n.Labels[labelNoKeepFiles] = "true"
+	}
 
 	return n
 }
@@ -156,6 +159,8 @@ func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*
 			return "node(s) were " + why
 		case lacksHostPorts(p, n):
 			return "node(s) ran an earlier version, or had joined through one, and cannot choose a host port"
+		case lacksKeepFiles(p, n):
+			return "node(s) ran a version without keepFiles, idle and singleProcessOOMKill"
 		case next != nil:
 			return next(p, n)
 		}
@@ -249,7 +254,14 @@ func podForScheduler(p *workload.Pod) scheduler.Pod {
 		out.NodeAffinity = requireImageNode(out.NodeAffinity)
 	}
 
-	markIfNeedsHostPorts(p, &out)
+	markNeededVersion(p, &out)
+	if p.HoldsFiles() { // preempting it would free no room, and a taint can only stop it
+		out.Priority = math.MaxInt32
+		if p.Finished() || p.Status.Stop != "" {
+			out.Tolerations = []scheduler.Toleration{{Operator: scheduler.OpExists}}
+		}
+	}
+
 	if p.Protected && p.Status.Node != "" { // no pod can preempt it, and no taint drive it away
 		out.Priority = math.MaxInt32
 		out.Tolerations = []scheduler.Toleration{{Operator: scheduler.OpExists}}
@@ -390,7 +402,9 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 func (c schedulerController) explainPending(ctx context.Context, env *workload.Env, pod scheduler.PodRef, why string) {
 	if row, ok := c.view.Pods.Get(pod.String()); ok && row.Value.Status.Node == "" && row.Value.Status.Message != why {
 		_, _ = env.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) {
-			s.Cause, s.Message = cause.Unschedulable, why
+			if s.Phase == workload.Pending { // it may just have been saved
+				s.Cause, s.Message = cause.Unschedulable, why
+			}
 		}, env.Fenced())
 	}
 }
@@ -462,7 +476,7 @@ func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[sche
 				out := clusterparts.Event[scheduler.Pod]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
 				switch before, known := sent[ev.Key]; {
 				case err != nil:
-				case ev.Op == clusterparts.Put && !ev.Value.Finished():
+				case ev.Op == clusterparts.Put && takesRoom(ev.Value):
 					now := hashPlacement(seed, ev.Value)
 					if now != 0 && now == before {
 						continue
@@ -484,9 +498,12 @@ func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[sche
 	}
 }
 
-// hashPlacement returns 0 for a pod that waits or stops.
+// takesRoom holds for a finished pod with files, so that the pod can always start again on them.
+func takesRoom(p *workload.Pod) bool { return !p.Finished() || p.HoldsFiles() }
+
+// hashPlacement returns 0 for a pod that waits, stops or has finished.
 func hashPlacement(seed maphash.Seed, p *workload.Pod) uint64 {
-	if p.Status.Node == "" || p.Status.Stop != "" {
+	if p.Status.Node == "" || p.Status.Stop != "" || p.Finished() {
 		return 0
 	}
 	sum := p.Status.Placement + maphash.String(seed, p.Status.Node) + maphash.Comparable(seed, len(p.Tolerations))

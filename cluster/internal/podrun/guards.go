@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -26,11 +27,7 @@ func (r *Run) Enforces(guards, limits []string) error {
 		return err
 	}
 
-	asked := r.Pod().Security.Guards()
-	if r.Pod().RuntimeClass != "" && !slices.Contains(asked, workload.GuardRuntimeClass) {
-		asked = append(asked, workload.GuardRuntimeClass)
-		slices.Sort(asked)
-	}
+	asked := listGuards(r.Pod())
 
 	var refused, unenforced []string
 	for _, name := range asked {
@@ -56,6 +53,9 @@ func (r *Run) Enforces(guards, limits []string) error {
 	if r.Pod().ReapOrphans && !slices.Contains(guards, workload.GuardReapOrphans) {
 		unenforced = append(unenforced, workload.GuardReapOrphans)
 	}
+	if r.Pod().SingleProcessOOMKill && !slices.Contains(guards, schema.GuardSingleProcessOOMKill) {
+		unenforced = append(unenforced, schema.GuardSingleProcessOOMKill)
+	}
 
 	for name, limit := range r.Pod().Limits {
 		if limit > 0 && !slices.Contains(limits, name) && !r.nodeHolds("limits."+name) {
@@ -79,6 +79,23 @@ func (r *Run) Enforces(guards, limits []string) error {
 	}
 
 	return nil
+}
+
+// listGuards returns the sorted guards without which a pod does not start.
+func listGuards(p *workload.Pod) []string {
+	names := p.Security.Guards()
+	if p.RuntimeClass != "" {
+		names = append(names, workload.GuardRuntimeClass)
+	}
+	if p.Idle {
+		names = append(names, schema.GuardIdle)
+	}
+	if p.KeepFiles {
+		names = append(names, schema.GuardKeepFiles)
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // warnOfUnreadGuards returns the guards that a pod's row lacks because an earlier version of the program has stored it.

@@ -1,0 +1,152 @@
+package leader
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const (
+	saveTimeout = 30 * time.Minute // of one attempt
+	savePoll    = time.Second      // how often a save looks at its node and its pod
+)
+
+// saver takes a snapshot of each pod that has stopped for workload.Save, and then takes the pod from its node. The
+// files stay there until the write that gives the pod its new image.
+type saver struct {
+	session func(podKey string) *session.Session
+	view    *view.View
+}
+
+// Run has the keys of pods in its queue. The names of the nodes come there too, and match no pod.
+func (c saver) Run(ctx context.Context, env *workload.Env) error {
+	savePod := func(ctx context.Context, key string) (time.Duration, error) { return c.savePod(ctx, env, key) }
+	return table.Reconcile(ctx, c.view.Nodes, savePod, table.ReconcileConfig{
+		Held: env.Held, Workers: 32, MinBackoff: time.Second, MaxBackoff: 5 * time.Minute, Logger: env.Logger,
+		Also: []func(context.Context, func(string)) error{c.watchRequests},
+	})
+}
+
+// watchRequests skips the rows that tell of a failure, which would cut its backoff short.
+func (c saver) watchRequests(ctx context.Context, due func(string)) error {
+	isSynced := false
+	for ev, err := range table.WatchBorrowed(c.view.Pods)(ctx) {
+		switch {
+		case err != nil:
+			return err
+		case ev.Op == clusterparts.Synced:
+			isSynced = true
+		case ev.Op != clusterparts.Put || ev.Value.Status.Stop != workload.Save:
+		case !isSynced || ev.Value.Status.Cause != cause.SaveFailed:
+			due(ev.Key)
+		}
+	}
+
+	return clusterparts.ErrWatchEnded
+}
+
+func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time.Duration, error) {
+	if err := c.view.Pods.WaitRevision(ctx, env.Store.Revision()); err != nil { // it may lack the last attempt
+		return 0, err
+	}
+
+	row, found := c.view.Pods.Get(key)
+	if !found || row.Value.Status.Stop != workload.Save {
+		return 0, nil
+	}
+
+	p, s := row.Value, &row.Value.Status
+	change := func(f func(*workload.Pod)) error { return changeKeptPod(ctx, env, p, env.Fenced(), f) }
+	explain := func(code, why string) error {
+		if s.Cause == code && s.Message == why {
+			return nil
+		}
+		return change(func(p *workload.Pod) { p.Status.Cause, p.Status.Message = code, why })
+	}
+
+	switch {
+	case p.Finished() && s.Exit != nil && s.Exit.Cause == cause.FilesLost:
+		return 0, change(markFilesLost)
+	case s.Node == "" || p.Finished() && !hasRun(s): // its image has all its files
+		return 0, change(markSaved)
+	case !c.isUp(s.Node):
+		return savePoll, explain(cause.NodeNotReady, "it will be saved when node "+s.Node+" answers")
+	case s.Cause == cause.NodeNotReady:
+		return savePoll, explain(cause.Saving, "it is being saved")
+	case !p.Finished():
+		return savePoll, nil
+	}
+
+	image, err := c.takeSnapshot(ctx, p)
+	if err != nil {
+		why := events.Shorten("it is not saved, and its files stay on node " + s.Node + ": " + cause.Describe(err))
+		return 0, errors.Join(fmt.Errorf("saving pod %s: %w", key, err), explain(cause.SaveFailed, why))
+	}
+
+	return 0, change(func(p *workload.Pod) {
+		p.Image, p.PullPolicy = image, workload.PullIfNotPresent
+		markSaved(p)
+	})
+}
+
+// hasRun reports whether a finished pod has any sign that its main container has started on its node.
+func hasRun(s *workload.PodStatus) bool {
+	return s.Restarts > 0 || s.ImageID != "" || !s.ReadySince.IsZero() || s.Exit == nil || !s.Exit.Started.IsZero() ||
+		len(s.Containers) > 0
+}
+
+func (c saver) isUp(node string) bool {
+	row, _ := c.view.Nodes.Get(node)
+	return row.Value.Status.State == state.Up
+}
+
+// takeSnapshot gives up when the save is called off or the node goes down.
+func (c saver) takeSnapshot(ctx context.Context, p *workload.Pod) (image string, _ error) {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+
+	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
+	defer cancel()
+
+	watching.Go(func() {
+		for retry.Sleep(ctx, savePoll) {
+			row, found := c.view.Pods.Get(p.Key())
+			if !found || row.Value.Status.Placement != p.Status.Placement || !c.isUp(p.Status.Node) {
+				cancel()
+			}
+		}
+	})
+
+	name := schema.SaveName(p.Key(), p.Status.Created, p.Status.Placement)
+	image, err := c.session(p.Key()).Snapshot(ctx, name, session.SnapshotOptions{MaxBytes: maxSavedBytes(p)})
+	if err == nil && image == "" {
+		return "", errors.New("its runner has named no image")
+	}
+
+	return image, err
+}
+
+// maxSavedBytes leaves room for a pod that was evicted for passing its limit, and for what a snapshot counts beyond
+// the blocks on disk. Without a limit, only those of the node's images and of the registry hold.
+func maxSavedBytes(p *workload.Pod) int64 {
+	const slack, most = 1 << 30, 1 << 40
+
+	limit := p.TotalLimit("ephemeral-storage")
+	if limit <= 0 || limit > most/4 {
+		return most
+	}
+	return 2*limit + slack
+}

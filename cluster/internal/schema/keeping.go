@@ -1,0 +1,24 @@
+package schema
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"time"
+)
+
+// The names by which a runner says that it enforces the fields of workload.Pod with the same names.
+const (
+	GuardIdle                 = "idle"
+	GuardKeepFiles            = "keepFiles"
+	GuardSingleProcessOOMKill = "singleProcessOOMKill"
+)
+
+// SavedPods begins the repositories of saved pods. The registry removes each image there that no pod needs.
+const SavedPods = "clusterparts-saved/"
+
+// SaveName returns the repository and the tag for the save of one placement of a pod. Each pod has a repository of its
+// own, since a worker can pull all images of a repository. A late save cannot take the tag of a later placement.
+func SaveName(podKey string, created time.Time, placement uint64) string {
+	sum := sha256.Sum256(fmt.Append(nil, podKey, " ", created.UnixNano()))
+	return fmt.Sprintf("%s%x:%d", SavedPods, sum[:16], placement)
+}

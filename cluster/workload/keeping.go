@@ -1,0 +1,75 @@
+package workload
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// isKept reports whether the cluster has promised to keep the pod's files. Those of a pool's own pods are nobody's.
+func (p *Pod) isKept() bool { return p.KeepFiles && p.Origin.Kind == "" && p.Status.Stop != Delete }
+
+// HoldsFiles reports whether the pod's node keeps the pod's files, whether the pod runs or has finished: see KeepFiles.
+func (p *Pod) HoldsFiles() bool { return p.isKept() && p.Status.Node != "" }
+
+// Saved reports whether the pod has left its node, and its files are in its Image: see [Pods.Save].
+func (p Pod) Saved() bool { return p.hasLeftNode() && p.Status.Phase == Succeeded }
+
+// hasLeftNode reports whether a kept pod is saved, or has lost its files.
+func (p *Pod) hasLeftNode() bool { return p.isKept() && p.Status.Node == "" && p.Finished() }
+
+// endInPlace is what becomes of a kept pod that its node has stopped and released.
+func (p *Pod) endInPlace(why string) {
+	s := &p.Status
+	if s.Stop != "" {
+		why = s.Message
+	}
+
+	if !p.Finished() {
+		s.Exit = &Exit{Code: 137, Cause: cause.Evicted, Message: why, Started: s.Started, Time: time.Now().UTC()}
+		s.Phase, s.Ready, s.Started = Failed, false, time.Time{}
+	}
+
+	if s.Stop != Save {
+		s.Stop, s.Cause, s.Message = "", "", ""
+	}
+}
+
+// checkSavable checks what a pod needs for SaveAtExpiry and for [Pods.Save].
+func (v *validator) checkSavable(prefix string, p *Pod) {
+	if !p.KeepFiles {
+		v.Add(prefix+"keepFiles", "must be set in a pod that is to be saved")
+	}
+	if p.Image == "" {
+		v.Add(prefix+"image", "must be set in a pod that is to be saved")
+	}
+	if len(p.PullSecrets) > 0 {
+		v.Add(prefix+"pullSecrets", "must be empty in a pod that is to be saved, since any pod could run the result")
+	}
+}
+
+// checkServersKeepFilesTx refuses the fields that a server would ignore if it came to lead. old may be nil.
+//
+// compat: v0.4.0
+func checkServersKeepFilesTx(tx *raftstore.Tx, old, p *Pod) error {
+	hasFields := func(p *Pod) bool { return p != nil && (p.KeepFiles || p.Idle || p.SingleProcessOOMKill) }
+	if !hasFields(p) || hasFields(old) {
+		return nil
+	}
+
+	for row := range schema.ServerRowsTx(tx) {
+		var node nodeRow
+		_ = json.Unmarshal(row.Value, &node) // a damaged row is no running server's
+
+		if s := &node.Status; !s.Worker && s.State != "Lost" && s.KeepFilesSession != s.Session {
+			return fmt.Errorf("workload: the server %s runs a version without KeepFiles, Idle and "+
+				"SingleProcessOOMKill: %w", row.Key[len(schema.Nodes):], raftstore.ErrVersion)
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,113 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+var errStillStopping = errors.New("workload: the pod has not stopped yet")
+
+// Restart starts a pod with KeepFiles again, and sets its Expires; the zero time means never. Use [Pods.Wait] to wait
+// for the start. The only option that is allowed is raftstore.If.
+//
+// A pod that has finished starts on its files, in the room that its node has kept for it, and a save that is under way
+// is called off. A pod that is saved or has lost its files starts from its Image, once any node has room. Either may
+// get other addresses. Restart waits for a pod that is stopping. Of a pod that runs, it only sets the expiry.
+//
+// Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for a pod without KeepFiles or of a set, and for a year
+// beyond 9999; raftstore.ErrConflict if the pod is being deleted, or the node with its files is silent or drained; the
+// errors of the store.
+func (t *Pods) Restart(
+	ctx context.Context, key string, expires time.Time, opts ...raftstore.WriteOption,
+) (raftstore.Revision, error) {
+	for {
+		rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
+			return t.raw.UpdateTx(tx, key, func(p *Pod) error { return t.restartTx(tx, p, expires) })
+		}, opts...)
+		if err == nil {
+			return rev, nil
+		}
+
+		if errors.Is(err, errStillStopping) {
+			err = t.awaitRow(ctx, key, (*Pod).judgeStop)
+		}
+		if err != nil {
+			return 0, fmt.Errorf("workload: restarting pod %s: %w", key, err)
+		}
+	}
+}
+
+// judgeStop ends the wait for a pod that stops.
+func (p *Pod) judgeStop() (isOver bool, _ error) {
+	switch s := &p.Status; {
+	case p.Finished() || s.Stop == "" || s.Stop == Delete:
+		return true, nil
+	case s.Cause == cause.NodeNotReady:
+		return true, fmt.Errorf("%s: %w", s.Message, raftstore.ErrConflict)
+	}
+	return false, nil
+}
+
+func (t *Pods) restartTx(tx *raftstore.Tx, p *Pod, expires time.Time) error {
+	if err := p.checkKept(); err != nil {
+		return err
+	}
+	if err := p.setExpires(expires); err != nil {
+		return err
+	}
+
+	before := p.Status
+	if !p.Finished() && before.Stop == "" {
+		return nil
+	}
+	if !p.Finished() {
+		return errStillStopping
+	}
+
+	p.Debug = nil // they would run again
+	p.Status = PodStatus{
+		Created: before.Created,
+		Serial:  tx.Revision(),
+		Held:    before.Held,
+		Resize:  before.Resize.afterMove(),
+		Written: before.Written,
+		Taken:   before.Taken,
+	}
+	if before.Node == "" {
+		return nil
+	}
+
+	return t.placeOnFilesTx(tx, p, &before)
+}
+
+// placeOnFilesTx keeps the Serial, by which the node knows the files. The new Placement fences the earlier life.
+func (t *Pods) placeOnFilesTx(tx *raftstore.Tx, p *Pod, before *PodStatus) error {
+	switch node, _ := readNodeTx(tx, before.Node); {
+	case node.isSilent():
+		return fmt.Errorf("node %s has its files, and does not answer: %w", before.Node, raftstore.ErrConflict)
+	case node.isDraining():
+		return fmt.Errorf("node %s has its files, and is drained; save the pod first: %w",
+			before.Node, raftstore.ErrConflict)
+	}
+
+	s := &p.Status
+	s.Serial, s.Node, s.Device = before.Serial, before.Node, before.Device
+	s.Placement = tx.Revision()
+	s.Waited = max(time.Since(s.Created), 0).Truncate(time.Second)
+	s.Restarts = before.Restarts + 1
+
+	for _, name := range p.Claims {
+		if err := t.claims.BindTx(tx, p.Namespace+"/"+name, s.Node); err != nil {
+			return err
+		}
+	}
+
+	fence := p.PlacementFence()
+	tx.Put(fence.Key, fence.Bytes)
+	return nil
+}
