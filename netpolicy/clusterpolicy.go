@@ -52,6 +52,11 @@ type ClusterPolicy struct {
 	// resolver enforces that, and no Enforcer does. In JSON the field is [AnnotationRestrictDNS]. Default: a pod that
 	// reaches a resolver can send it any name.
 	RestrictDNS bool
+	// PublicDNS, with RestrictDNS, is for pods that may see the internet but not the cluster. Such a pod resolves all
+	// public names if a rule of any of its policies accepts 0.0.0.0/0 or ::/0, and its own namespace is hidden like any
+	// other. Reverse names, single labels and names in domains such as .local and .internal are not public. In JSON the
+	// field is the annotation clusterparts.github.io/public-names. Default: a rule for networks allows no name.
+	PublicDNS bool
 
 	// Owner is as in [NetworkPolicy]. If Owner is a pod's key and Subject is zero, the cluster's table makes exactly
 	// that pod the subject.
@@ -111,9 +116,7 @@ func (p *ClusterPolicy) hasValidScope() bool {
 
 func (p *ClusterPolicy) validate(f *validator) {
 	f.validateMetadata(p.Name, p.Labels, p.Annotations)
-	if text, has := p.Annotations[AnnotationRestrictDNS]; has && text != "true" && text != "false" {
-		f.addFault("metadata.annotations["+AnnotationRestrictDNS+"]", `%.40q is neither "true" nor "false"`, text)
-	}
+	p.validateDNSFields(f)
 	if p.Tier != Admin && p.Tier != Baseline {
 		f.addFault("spec.tier", "%q is neither Admin nor Baseline", p.Tier)
 	}

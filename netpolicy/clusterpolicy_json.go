@@ -121,7 +121,7 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
 	p.Owner, p.Annotations = decodeOwner(p.Annotations)
-	p.decodeRestrictDNS()
+	p.decodeDNSFields()
 	f.endPhase()
 	p.validate(f)
 
@@ -240,7 +240,7 @@ func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 		Metadata: manifest.Meta{
 			Name:        p.Name,
 			Labels:      p.Labels,
-			Annotations: encodeLimits(encodeOwner(p.Owner, p.encodeRestrictDNS()), p.limitFields()),
+			Annotations: encodeLimits(encodeOwner(p.Owner, p.encodeDNSFields()), p.limitFields()),
 		},
 		Spec: clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
 	}

@@ -71,6 +71,7 @@ func (p ClusterPolicy) compile() *compiledPolicy {
 		source:   p,
 
 		restrictsDNS: p.restrictsDNS(),
+		publicDNS:    p.restrictsDNS() && p.hasPublicDNS(),
 	}
 
 	for d, name := range directions {

@@ -87,6 +87,7 @@ type compiledPolicy struct {
 	groups    []*peerGroup // of all rules, without duplicates; set by linkGroups
 
 	restrictsDNS bool
+	publicDNS    bool
 }
 
 // appendRule adds r as the last rule of direction d.

@@ -19,30 +19,55 @@ func (p *ClusterPolicy) restrictsDNS() bool {
 	return p.RestrictDNS || has && text != "false"
 }
 
-// decodeRestrictDNS moves the annotation into the field. An invalid annotation stays, for validation to report.
-func (p *ClusterPolicy) decodeRestrictDNS() {
-	p.RestrictDNS = p.restrictsDNS()
-	if p.Annotations[AnnotationRestrictDNS] != "true" {
-		return
-	}
+// dnsFields returns the fields that are annotations in JSON, by their keys.
+func (p *ClusterPolicy) dnsFields() map[string]bool {
+	return map[string]bool{AnnotationRestrictDNS: p.RestrictDNS, annotationPublicDNS: p.PublicDNS}
+}
 
-	p.Annotations = maps.Clone(p.Annotations)
-	delete(p.Annotations, AnnotationRestrictDNS)
-	if len(p.Annotations) == 0 {
-		p.Annotations = nil
+// decodeDNSFields moves the annotations into the fields. An invalid annotation stays, for validation to report.
+func (p *ClusterPolicy) decodeDNSFields() {
+	p.RestrictDNS, p.PublicDNS = p.restrictsDNS(), p.hasPublicDNS()
+
+	for key := range p.dnsFields() {
+		if p.Annotations[key] != "true" {
+			continue
+		}
+
+		p.Annotations = maps.Clone(p.Annotations)
+		delete(p.Annotations, key)
+		if len(p.Annotations) == 0 {
+			p.Annotations = nil
+		}
 	}
 }
 
-// encodeRestrictDNS returns the policy's annotations, with AnnotationRestrictDNS if the field is set.
-func (p *ClusterPolicy) encodeRestrictDNS() clusterparts.Labels {
-	if !p.RestrictDNS {
+// encodeDNSFields returns the policy's annotations, with one for each field that is set.
+func (p *ClusterPolicy) encodeDNSFields() clusterparts.Labels {
+	if !p.RestrictDNS && !p.PublicDNS {
 		return p.Annotations
 	}
 
 	all := clusterparts.Labels{}
 	maps.Copy(all, p.Annotations)
-	all[AnnotationRestrictDNS] = "true"
+	for key, isSet := range p.dnsFields() {
+		if isSet {
+			all[key] = "true"
+		}
+	}
+
 	return all
+}
+
+func (p *ClusterPolicy) validateDNSFields(f *validator) {
+	for _, key := range []string{AnnotationRestrictDNS, annotationPublicDNS} {
+		if text, has := p.Annotations[key]; has && text != "true" && text != "false" {
+			f.addFault("metadata.annotations["+key+"]", `%.40q is neither "true" nor "false"`, text)
+		}
+	}
+
+	if p.hasPublicDNS() && !p.restrictsDNS() {
+		f.addFault("metadata.annotations["+annotationPublicDNS+"]", "needs %s", AnnotationRestrictDNS)
+	}
 }
 
 // Names are the names that one pod may resolve under a ClusterPolicy with RestrictDNS. All egress policies of the pod
@@ -119,15 +144,23 @@ func (s *snapshot) egressPolicies(pod *podInfo, tier tierIndex) []*compiledPolic
 // not count behind one that denies or passes all addresses, or in the Baseline tier of a pod that a NetworkPolicy
 // isolates. Case and a trailing dot are ignored. A name with a backslash is never allowed, since an escaped dot would
 // look like the end of a label.
+//
+// With ClusterPolicy.PublicDNS, a rule that accepts 0.0.0.0/0 or ::/0 counts as naming each public name.
 func (n *Names) Allows(name string) bool {
 	if n.pod == nil || strings.Contains(name, `\`) {
 		return false
 	}
 
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
-	return n.isAccepted(
-		func(q peerSelection) bool { return q.domain != "" && domainMatches(q.domain, name) },
-		func(r *compiledRule) bool { return r.coversFamiliesOf(n.pod.claimed) })
+	isPublic := n.pod.publicDNS && isPublicName(name)
+	hasName := func(q peerSelection) bool {
+		if q.block != nil {
+			return isPublic && q.block.CIDR.Bits() == 0
+		}
+		return q.domain != "" && domainMatches(q.domain, name)
+	}
+
+	return n.isAccepted(hasName, func(r *compiledRule) bool { return r.coversFamiliesOf(n.pod.claimed) })
 }
 
 // coversFamiliesOf reports whether r matches all addresses of each family among addrs.
@@ -151,13 +184,13 @@ type namespaceReach struct {
 }
 
 // AllowsNamespace reports whether the pod may resolve the services of a namespace. That holds for the pod's own
-// namespace, and for a namespace with a pod that an accepting egress rule selects by labels. A rule does not count
-// behind one that denies or passes all ports of that pod.
+// namespace, except with ClusterPolicy.PublicDNS, and for a namespace with a pod that an accepting egress rule selects
+// by labels. A rule does not count behind one that denies or passes all ports of that pod.
 func (n *Names) AllowsNamespace(namespace string) bool {
 	if n.pod == nil {
 		return false
 	}
-	if namespace == n.pod.pod.Namespace {
+	if namespace == n.pod.pod.Namespace && !n.pod.publicDNS {
 		return true
 	}
 

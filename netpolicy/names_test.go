@@ -157,3 +157,49 @@ func TestRestrictDNSInJSON(t *testing.T) {
 		t.Errorf("%+v, %v", read, err)
 	}
 }
+
+func TestPublicNamesNeedARuleForAllAddresses(t *testing.T) {
+	rule := func(action Action, network string) ClusterRule {
+		peer := ClusterPeer{Networks: []netip.Prefix{netip.MustParsePrefix(network)}}
+		return ClusterRule{Action: action, Peers: []ClusterPeer{peer}}
+	}
+
+	tracker, fence := newNamesTracker(t), sandboxPolicy("fence", Admin, rule(Deny, "10.0.0.0/8"))
+	fence.PublicDNS = true
+	if fence.Validate() == nil {
+		t.Error("PublicDNS is valid without RestrictDNS")
+	}
+
+	fence.RestrictDNS = true
+	data, _ := json.Marshal(fence)
+	var read ClusterPolicy
+	if err := json.Unmarshal(data, &read); err != nil || read.Annotations != nil {
+		t.Fatalf("%+v, %v", read, err)
+	}
+	if err := errors.Join(tracker.SetClusterPolicy(read), tracker.Sync(1)); err != nil {
+		t.Fatal(err)
+	}
+
+	expect := func(want bool, rules ...ClusterRule) {
+		t.Helper()
+		if err := tracker.SetClusterPolicy(sandboxPolicy("list", Admin, rules...)); err != nil {
+			t.Fatal(err)
+		}
+
+		names := tracker.Names(sandboxAddr, sandboxRange)
+		if names.Allows("_srv.Example.COM.") != want || names.AllowsNamespace("sandbox") {
+			t.Errorf("want %v for a public name, and the namespace hidden", want)
+		}
+		for _, name := range []string{".", "node.", "a.INTERNAL.", "1.0.0.10.in-addr.arpa.", "*.bank.svc.example.com"} {
+			if names.Allows(name) {
+				t.Errorf("%s is allowed", name)
+			}
+		}
+	}
+
+	expect(false)
+	expect(true, rule(Accept, "0.0.0.0/0"))
+	expect(true, rule(Deny, "192.0.2.0/24"), rule(Accept, "::/0"))
+	expect(false, rule(Accept, "128.0.0.0/1"))
+	expect(false, rule(Deny, "0.0.0.0/0"), rule(Accept, "0.0.0.0/0"))
+}

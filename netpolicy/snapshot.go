@@ -59,6 +59,7 @@ type podInfo struct {
 	pinOrder int // see putPinnedPod
 
 	restrictsDNS bool // a policy with RestrictDNS selects the pod, whether or not its rules count
+	publicDNS    bool // and such a policy has PublicDNS
 }
 
 // hasPolicies reports whether any policy applies to the pod in direction d.
