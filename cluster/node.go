@@ -82,6 +82,7 @@ type (
 	nodeWiring interface {
 		waitReady(context.Context) error
 		waitRevision(context.Context, raftstore.Revision) error
+		waitNodeRevision(ctx context.Context, node string, rev raftstore.Revision) error
 		cause() error
 		close() error
 		shutdown(context.Context) error
@@ -177,7 +178,7 @@ func (n *Node) WaitReady(ctx context.Context) error { return n.wiring.waitReady(
 
 // WaitRevision waits until the names, proxies and policies of this node and of all nodes that are Up have reached a
 // revision, such as the revision that a Put returned. WaitRevision does not wait for a worker that has made no progress
-// for 0.8 × Config.Failover.
+// for 0.8 × Config.Failover. [WaitNodeRevision] waits for a single node.
 //
 // Errors: ctx's error, and the reason why the node stopped.
 func (n *Node) WaitRevision(ctx context.Context, rev raftstore.Revision) error {

@@ -160,7 +160,8 @@ func (w *wiring) newPlanes() *dataplane.Planes {
 		Events:    &w.events,
 		SeeNode:   w.observeOwnRow,
 
-		SeeGateway: w.network.SetGatewayAddrs,
+		SeeGateway:        w.network.SetGatewayAddrs,
+		SeeLocalhostPorts: w.network.SetLocalhostPorts,
 	}
 	if w.Enforcer != nil {
 		planes.PodPrefixes = w.parts.Enforcer.PodPrefixes
@@ -253,5 +254,6 @@ func (w *wiring) nodeRequests() map[string]peer.Handler {
 	requests[usage.MachineRequest] = usage.NewMachineMeter(w.name, w.measureMachine).Accept
 	requests[usage.TrafficRequest] = usage.TrafficHandler(w.ingressStats)
 	requests[addonRequest] = w.acceptForAddon
+	requests[revisionRequest] = w.acceptRevision
 	return requests
 }

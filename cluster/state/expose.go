@@ -28,6 +28,11 @@ type ExposeOptions struct {
 	// Port is the name or number of a TCP port on which the pod serves HTTP. The pod need not have declared the number,
 	// except in the network mode SharedAddress. Default: the pod's first TCP port.
 	Port string
+	// Localhost lets the gateways, and nobody else, also reach a server that has Port only on the pod's 127.0.0.1 or
+	// ::1. The program of the pod's node relays up to 1,024 such connections, which end with that program. Localhost
+	// needs the network mode Namespaces, a pod without HostNetwork and RuntimeClass, gateways that policies take for
+	// pods, and nodes newer than v0.4.0. Default: the server must listen on the pod's address.
+	Localhost bool
 
 	// Secret, ACME and Annotations are as in workload.Route.
 	Secret      string
@@ -45,8 +50,9 @@ type ExposeOptions struct {
 // A pod may have any number of hosts. A second call for the same pod and host replaces the options of the first. Expose
 // reads all routes of the cluster, to find out whether the host is free.
 //
-// Errors: a *clusterparts.FieldError for an invalid option; ErrHostTaken; the errors of workload.Pods.Wait and of
-// [Tables.WaitServing]. After an error of WaitServing the rows stay: call Expose again, or [Tables.Unexpose].
+// Errors: a *clusterparts.FieldError for an invalid option; errors.ErrUnsupported if Localhost lacks what it needs;
+// ErrHostTaken; the errors of workload.Pods.Wait and of [Tables.WaitServing]. After an error of WaitServing the rows
+// stay: call Expose again, or [Tables.Unexpose].
 func (t *Tables) Expose(ctx context.Context, pod string, opts ExposeOptions) (workload.RouteStatus, error) {
 	e, err := t.prepareExposure(ctx, pod, opts)
 	if err != nil {
@@ -65,6 +71,9 @@ func (t *Tables) Expose(ctx context.Context, pod string, opts ExposeOptions) (wo
 
 		// The first gateway may have started only now.
 		e.gateway, err = t.findGatewayPod(ctx)
+		if err == nil && e.gateway == nil && e.localhost {
+			return workload.RouteStatus{}, e.withdrawLocalhost(ctx)
+		}
 		if err != nil || e.gateway == nil {
 			return status, err
 		}
@@ -113,11 +122,12 @@ const labelGateways = "clusterparts.github.io/gateways"
 
 // exposure is one call of Expose.
 type exposure struct {
-	tables  *Tables
-	pod     string
-	port    uint16
-	route   workload.Route
-	gateway *GatewayPod // nil if policies know no gateways
+	tables    *Tables
+	pod       string
+	port      uint16
+	localhost bool
+	route     workload.Route
+	gateway   *GatewayPod // nil if policies know no gateways
 }
 
 // prepareExposure checks the options, and waits for the pod.
@@ -142,7 +152,7 @@ func (t *Tables) prepareExposure(ctx context.Context, pod string, opts ExposeOpt
 	}
 
 	name := exposureName(opts.Host)
-	e := &exposure{tables: t, pod: pod, port: port, route: workload.Route{
+	e := &exposure{tables: t, pod: pod, port: port, localhost: opts.Localhost, route: workload.Route{
 		Namespace: p.Namespace, Name: name, Owner: stored.Key, OwnerCreated: stored.Create,
 		Hosts: []string{opts.Host}, Service: name, Port: strconv.Itoa(int(port)),
 		Secret: opts.Secret, ACME: opts.ACME, Annotations: opts.Annotations,
@@ -151,8 +161,14 @@ func (t *Tables) prepareExposure(ctx context.Context, pod string, opts ExposeOpt
 		return nil, err
 	}
 
-	if _, err := t.Pods.Wait(ctx, pod); err != nil {
+	ready, err := t.Pods.Wait(ctx, pod)
+	if err != nil {
 		return nil, err
+	}
+	if opts.Localhost {
+		if err := t.checkNodesKnowLocalhost(ctx, ready.Status.Node); err != nil {
+			return nil, fmt.Errorf("cluster: exposing pod %s: %w", pod, err)
+		}
 	}
 
 	e.gateway, err = t.findGatewayPod(ctx)
@@ -229,6 +245,10 @@ func (e *exposure) putTx(ctx context.Context, tx *raftstore.Tx) error {
 
 	if e.gateway != nil {
 		route.Labels = clusterparts.Labels{labelGateways: hashText(fmt.Sprint(*e.gateway))}
+		if e.localhost { // for the same reason as labelGateways
+			route.Labels[schema.AnnotationLocalhost] = "true"
+		}
+
 		if err := e.admitGatewaysTx(tx); err != nil {
 			return err
 		}
@@ -248,6 +268,10 @@ func (e *exposure) checkPodTx(tx *raftstore.Tx) error {
 	}
 	if row.Value.Status.Stop == workload.Delete {
 		return &workload.PodEndedError{Key: e.pod, Status: row.Value.Status}
+	}
+
+	if e.localhost {
+		return e.checkLocalhostTx(tx, &row.Value)
 	}
 
 	isExposed := func(port clusterparts.PodPort) bool { return port.Port == e.port && isTCP(port) }
@@ -274,9 +298,14 @@ func (e *exposure) admitGatewaysTx(tx *raftstore.Tx) error {
 		return err
 	}
 
+	var annotations clusterparts.Labels
+	if e.localhost {
+		annotations = clusterparts.Labels{schema.AnnotationLocalhost: e.route.Port}
+	}
+
 	const lastPriority = 1000
 	return e.tables.ClusterPolicies.PutTx(tx, e.route.Name, netpolicy.ClusterPolicy{
-		Owner: e.route.Owner, Tier: netpolicy.Admin, Priority: lastPriority,
+		Owner: e.route.Owner, Tier: netpolicy.Admin, Priority: lastPriority, Annotations: annotations,
 		Ingress: []netpolicy.ClusterRule{{
 			Name:   "gateways",
 			Action: netpolicy.Accept,

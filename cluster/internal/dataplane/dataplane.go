@@ -62,6 +62,9 @@ type Planes struct {
 	SeeNode func(name string, s state.NodeStatus)
 	// SeeGateway gets the addresses under which Policy has the node's own gateway, if any, after each Sync of Policy.
 	SeeGateway func([]netip.Addr)
+	// SeeLocalhostPorts gets the ports of this node's pods that are exposed with state.ExposeOptions.Localhost, and the
+	// sorted addresses of all gateways, before WaitRevision counts the revision that has changed them. It may be nil.
+	SeeLocalhostPorts func(ports map[netip.AddrPort]bool, gateways []netip.Addr)
 
 	tablesFed watch.Revision // the tracker of endpoints, and the routes
 	policyFed watch.Revision // the tracker of policies

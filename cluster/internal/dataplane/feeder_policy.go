@@ -24,6 +24,7 @@ type policyFeeder struct {
 
 	gateways        map[string]knownGateway // by node
 	gatewaysChanged bool                    // since the last revision
+	localhost       localhostPorts
 
 	// The policies with egress rules or IP blocks are kept as they were written, since the labels of the resolver's
 	// namespace may change, and so may the gateways.
@@ -39,6 +40,7 @@ func newPolicyFeeder(p *Planes, podCount int) *policyFeeder {
 		podsIn:          map[string]int{},
 		namespaces:      map[string]clusterparts.Namespace{},
 		gateways:        map[string]knownGateway{},
+		localhost:       localhostPorts{pods: map[string]identifiedPod{}, exposures: map[string]localhostExposure{}},
 		resolver:        resolverStandIn(p.Resolvers),
 		policies:        map[string]netpolicy.NetworkPolicy{},
 		clusterPolicies: map[string]netpolicy.ClusterPolicy{},
@@ -56,6 +58,8 @@ func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterpart
 }
 
 func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
+	f.localhost.setPod(key, p, f.Node)
+
 	hadAddrs, had := f.hasAddrs[key]
 	f.hasAddrs[key] = len(p.Status.Addrs) > 0
 	if !had {
@@ -73,6 +77,8 @@ func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
 }
 
 func (f *policyFeeder) withdrawPod(key string) error {
+	f.localhost.deletePod(key)
+
 	err := f.Policy.DeletePod(key)
 	if _, had := f.hasAddrs[key]; !had {
 		return err
@@ -157,6 +163,8 @@ func (f *policyFeeder) withdrawPolicy(key string) error {
 }
 
 func (f *policyFeeder) feedClusterPolicy(p netpolicy.ClusterPolicy) error {
+	f.localhost.setPolicy(p)
+
 	if len(p.Egress) == 0 {
 		delete(f.clusterPolicies, p.Key())
 		return f.Policy.SetClusterPolicy(p)
@@ -167,6 +175,7 @@ func (f *policyFeeder) feedClusterPolicy(p netpolicy.ClusterPolicy) error {
 }
 
 func (f *policyFeeder) withdrawClusterPolicy(key string) error {
+	f.localhost.deletePolicy(key)
 	delete(f.clusterPolicies, key)
 	return f.Policy.DeleteClusterPolicy(key)
 }
@@ -185,6 +194,7 @@ func (f *policyFeeder) withdrawNode(name string) error {
 func (f *policyFeeder) syncPolicies(rev uint64) error {
 	defer f.policyFed.Set(rev)
 
+	f.reportLocalhostPorts()
 	err := errors.Join(f.extendBlocksToGateways(), f.Policy.Sync(rev))
 	f.SeeGateway(f.gateways[f.Node].pod.Addrs)
 	return err

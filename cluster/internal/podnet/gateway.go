@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -124,10 +125,14 @@ func (g *gatewayDialer) dialEndpoint(ctx context.Context, network, address strin
 		needsOwnAddr = g.isGuardedElsewhere(flow.to.Addr()) && !g.admitsMachine(ctx, flow)
 	}
 
+	if !needsOwnAddr {
+		c, err = n.cfg.Network.DialContext(ctx, network, address)
+
+		// A port on the pod's localhost may be exposed, which refuses all but the gateways' own addresses.
+		needsOwnAddr = errors.Is(err, syscall.ECONNREFUSED) && g.admitsOwnAddr(ctx, flow)
+	}
 	if needsOwnAddr {
 		c, err = n.namespaces.dialAsGateway(ctx, network, flow.to)
-	} else {
-		c, err = n.cfg.Network.DialContext(ctx, network, address)
 	}
 
 	if err != nil {
@@ -151,12 +156,23 @@ func (g *gatewayDialer) awaitPolicies(ctx context.Context) bool {
 	return g.policies.Wait(ctx, 0) == nil
 }
 
+// ownAddr returns the gateway's address in the family of a flow, or zero.
+func (g *gatewayDialer) ownAddr(flow gatewayFlow) netip.Addr {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	return addrInFamily(g.addrs, flow.to.Addr().Is4())
+}
+
+// admitsOwnAddr reports whether the gateway can connect from an address of its own.
+func (g *gatewayDialer) admitsOwnAddr(ctx context.Context, flow gatewayFlow) bool {
+	own := g.ownAddr(flow)
+	return g.pods.namespaces != nil && own.IsValid() && g.findDenial(ctx, own, flow) == nil
+}
+
 // checkFlow returns nil if the gateway may connect. It needs the policies.
 func (g *gatewayDialer) checkFlow(ctx context.Context, flow gatewayFlow) error {
-	g.mu.Lock()
-	own := addrInFamily(g.addrs, flow.to.Addr().Is4())
-	g.mu.Unlock()
-
+	own := g.ownAddr(flow)
 	if !own.IsValid() { // the gateway counts as its node
 		return nil
 	}

@@ -1,7 +1,8 @@
 // Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets
 // (sockets.go), their resolver (resolver.go, resolvconf.go) and, for Namespaces, their links (links_linux.go) and the
 // way to other nodes' pods (routes_linux.go, nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps
-// traffic from them, and gateway.go makes the connections of the node's gateway.
+// traffic from them, and gateway.go makes the connections of the node's gateway, which localhost*.go leads on to a
+// pod's localhost.
 package podnet
 
 import (
@@ -63,6 +64,7 @@ type Network struct {
 	dialService func(ctx context.Context, network, address string) (net.Conn, error)
 	admit       func(ctx context.Context, from, to netip.AddrPort, protocol clusterparts.Protocol) error
 	gateway     gatewayDialer
+	localhost   *localhostRelays
 
 	mu      sync.Mutex
 	nodes   map[string]knownNode
@@ -92,7 +94,7 @@ func (k knownNode) sameWay(o knownNode) bool {
 
 // Open prepares the machine for pods.
 func Open(cfg Config) (_ *Network, err error) {
-	n := &Network{cfg: cfg, nodes: map[string]knownNode{}}
+	n := &Network{cfg: cfg, nodes: map[string]knownNode{}, localhost: newLocalhostRelays(cfg.Logger)}
 	n.gateway.pods, n.gateway.opened = n, time.Now()
 
 	if cfg.Mode != state.Namespaces {
@@ -123,6 +125,8 @@ func Open(cfg Config) (_ *Network, err error) {
 // Close leaves the kernel as it is, unless no node has ever got as far as to use it.
 func (n *Network) Close() error {
 	n.gateway.close()
+	n.localhost.close()
+
 	if n.namespaces == nil {
 		return nil
 	}
@@ -160,7 +164,10 @@ func (n *Network) Connect(addrs []netip.Addr, mayRun bool, supply Supplier) (*ne
 	if !n.hasNamespace(addrs) {
 		return nil, nil
 	}
-	return n.namespaces.attachPod(addrs, mayRun, supply)
+
+	ns, err := n.namespaces.attachPod(addrs, mayRun, supply)
+	n.localhost.setNamespace(addrs, ns)
+	return ns, err
 }
 
 // Disconnect removes the link and the flows of a pod that has stopped.
@@ -168,6 +175,8 @@ func (n *Network) Disconnect(addrs []netip.Addr) error {
 	if !n.hasNamespace(addrs) {
 		return nil
 	}
+
+	n.localhost.setNamespace(addrs, nil)
 	return n.namespaces.detachPod(addrs)
 }
 
