@@ -93,6 +93,7 @@ func TestSessionsReachServersAndWorkersFromNodesAndClients(t *testing.T) {
 
 			s.startOn(node, "node/"+node, "base")
 			sessiontest.Check(s.ctx, s.t, s.nodes["n1"].Session("node/"+node))
+			sessiontest.CheckInput(s.ctx, s.t, s.startOn(node, "input/"+node, "base"))
 		}
 	})
 }

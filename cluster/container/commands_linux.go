@@ -8,11 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -28,15 +30,37 @@ import (
 // adoptionTries is how often a call is tried while a new keeper takes over its container, which comes to about 30 s.
 const adoptionTries = 300
 
+// maxStarts is how many commands of sessions one container starts at a time. The node pays for most of a start, and
+// runc's threads count against the container's limits meanwhile.
+const maxStarts = 4
+
+var defaultTerminalSize = runner.TerminalSize{Width: 80, Height: 24}
+
 var errKeeperLacksCommands = fmt.Errorf(
 	"the node's container supervisor is of an earlier release, and keeps no commands; "+
 		"drain the node: %w", raftstore.ErrVersion)
 
+// awaitTurnToStart returns a function that ends the turn, and may be called again.
+func (t *target) awaitTurnToStart(ctx context.Context) (endTurn func(), _ error) {
+	if t.isPaused() {
+		return nil, session.ErrPaused
+	}
+
+	select {
+	case t.starts <- struct{}{}:
+		return sync.OnceFunc(func() { <-t.starts }), nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
 // runCommand is session.Backend.Run. A keeper of any release can do it.
 func (t *target) runCommand(ctx context.Context, c session.Command, streams session.Streams) error {
-	if t.isPaused() {
-		return session.ErrPaused
+	endTurn, err := t.awaitTurnToStart(ctx)
+	if err != nil {
+		return err
 	}
+	defer endTurn()
 
 	process, hide, err := t.describeCommand(c)
 	if err != nil {
@@ -53,9 +77,11 @@ func (t *target) runCommand(ctx context.Context, c session.Command, streams sess
 		e.Stdin = podpipe.CancellingReader{From: streams.Stdin, Cancel: cancel}
 	}
 
+	opts := keeper.ExecOptions{Command: keeper.Command{Size: firstSize(c), Mark: t.addMark(&process)}, Drains: true}
+
 	var exit keeper.Exit
 	err = t.acrossKeepers(ctx, func() (err error) {
-		exit, err = t.runProcess(ctx, process, e)
+		exit, err = t.runProcess(ctx, process, e, opts, endTurn)
 		if errors.Is(err, keeper.ErrGone) { // it must not run twice
 			exit, err = keeper.LostExit, nil
 		}
@@ -67,16 +93,20 @@ func (t *target) runCommand(ctx context.Context, c session.Command, streams sess
 		return fmt.Errorf("%.256s: %w", hide(c.Args[0]), context.Cause(ctx))
 	case err != nil:
 		return t.explainFailedStart(err, hide)
+	case exit == keeper.Exit{Code: keeper.LostExit.Code} && t.session.Err() != nil: // the node's program has killed it
+		return errNotRunning
 	}
 
-	return commandResult(hide(c.Args[0]), exit)
+	return t.commandResult(hide(c.Args[0]), exit)
 }
 
 // startCommand is session.Backend.Start.
 func (t *target) startCommand(ctx context.Context, id string, c session.Command) error {
-	if t.isPaused() {
-		return session.ErrPaused
+	endTurn, err := t.awaitTurnToStart(ctx)
+	if err != nil {
+		return err
 	}
+	defer endTurn()
 
 	text, _ := json.Marshal(c) // plain fields
 	digest := fmt.Sprintf("%x", sha256.Sum256(text))
@@ -95,12 +125,17 @@ func (t *target) startCommand(ctx context.Context, id string, c session.Command)
 		return unlessStarted(err)
 	}
 
+	command.Size, command.Mark = firstSize(c), t.addMark(&process)
 	err = t.callForCommands(ctx, func() error {
 		file, err := t.writeProcess(process, c.TTY)
+		if err == nil {
+			defer os.Remove(file)                      //nolint:errcheck // it goes with the run's directory
+			defer os.Remove(file + keeper.GivenSuffix) //nolint:errcheck // the keeper has usually taken it
+			err = os.WriteFile(file+keeper.GivenSuffix, text, 0o600)
+		}
 		if err != nil {
 			return unlessStarted(fmt.Errorf("%w: %w", keeper.ErrNotStarted, err))
 		}
-		defer os.Remove(file) //nolint:errcheck // it goes with the run's directory
 
 		return t.keeper.StartCommand(ctx, t.ref, command, filepath.Base(file))
 	})
@@ -109,6 +144,42 @@ func (t *target) startCommand(ctx context.Context, id string, c session.Command)
 	}
 
 	return nameCommand(id, err)
+}
+
+// firstSize is zero without a terminal.
+func firstSize(c session.Command) runner.TerminalSize {
+	if !c.TTY {
+		return runner.TerminalSize{}
+	}
+	return cmp.Or(c.Size, defaultTerminalSize)
+}
+
+// addMark adds none in gVisor, whose processes the keeper does not see.
+func (t *target) addMark(p *specs.Process) keeper.Mark {
+	if t.runsInGVisor(t.pod) {
+		return 0
+	}
+	return keeper.AddMark(p)
+}
+
+// recallCommand is session.Backend.Describe.
+func (t *target) recallCommand(ctx context.Context, id string) (c session.Command, _ error) {
+	text, readErr := t.dir.ReadGiven(t.ref, id)
+	all, err := t.listCommands(ctx)
+	switch {
+	case err != nil:
+		return c, err
+	case !slices.ContainsFunc(all, func(s session.CommandStatus) bool { return s.ID == id }):
+		err = session.ErrNoCommand
+	case errors.Is(readErr, fs.ErrNotExist): // compat: v0.4.0
+		err = fmt.Errorf("an earlier release has started it, and has kept no arguments: %w", raftstore.ErrVersion)
+	case readErr != nil:
+		err = fmt.Errorf("reading its arguments: %w", readErr)
+	default:
+		err = json.Unmarshal(text, &c)
+	}
+
+	return c, nameCommand(id, err)
 }
 
 // describeCommand returns the container's own process with the command's settings. hide takes the variables of both
@@ -128,6 +199,9 @@ func (t *target) describeCommand(c session.Command) (p specs.Process, hide func(
 	p.Args = c.Args
 	p.Cwd = cmp.Or(c.WorkDir, p.Cwd)
 	p.Env = withVariables(p.Env, c.Env)
+	if size := firstSize(c); c.TTY {
+		p.ConsoleSize = &specs.Box{Width: uint(size.Width), Height: uint(size.Height)}
+	}
 
 	added := t.pod
 	added.Env, added.Sourced = nil, c.Env
@@ -185,17 +259,29 @@ func (t *target) explainFailedStart(err error, hide func(string) string) error {
 	return &exitError{code: 126, text: hide(err.Error())}
 }
 
-func commandResult(name string, exit keeper.Exit) error {
+func (t *target) commandResult(name string, exit keeper.Exit) error {
 	if exit.Code == 0 {
 		return nil
 	}
+	return t.explainExit(name, exit)
+}
 
-	text := describeCode(exit.Code)
-	if exit.Lost {
-		text = "its result is lost, because the container supervisor has died"
+// explainExit has the reasons of state.ExitError.
+func (t *target) explainExit(name string, exit keeper.Exit) *exitError {
+	reason, text := "", describeCode(exit.Code)
+	switch {
+	case exit.Lost:
+		reason, text = "SupervisorDied", "its result is lost, because the container supervisor has died"
+	case exit.OOMKilled:
+		reason, text = "OOMKilled", text+": it ran out of memory"
+		if limit := t.group.MemoryLimit(); limit > 0 {
+			text += fmt.Sprintf("; the container's limit is %d bytes", limit)
+		}
+	case exit.WithContainer:
+		reason, text = "ContainerEnded", text+": its container has ended"
 	}
 
-	return &exitError{code: exit.Code, text: fmt.Sprintf("%.256s: %s", name, text)}
+	return &exitError{exit.Code, reason, fmt.Sprintf("%.256s: %s", name, text)}
 }
 
 // attachCommand is session.Backend.Attach.
@@ -209,7 +295,7 @@ func (t *target) attachCommand(ctx context.Context, id string, opts session.Atta
 		return opts.Offset, nameCommand(id, err)
 	}
 
-	return opts.Offset, commandResult("command "+id, exit)
+	return opts.Offset, t.commandResult("command "+id, exit)
 }
 
 // followCommand is an attachment through one keeper. exit is zero for a command that runs.
@@ -280,7 +366,7 @@ func keepResizing(ctx context.Context, terminal *os.File, sizes <-chan runner.Te
 			if !more {
 				return
 			}
-			resize(terminal, size)
+			keeper.ResizeTerminal(terminal, size)
 		case <-ctx.Done():
 			return
 		}
@@ -328,6 +414,8 @@ func (t *target) listCommands(ctx context.Context) (list []session.CommandStatus
 			Started: s.Started,
 			Ended:   s.Ended,
 			Code:    s.Exit.Code,
+			Reason:  t.explainExit(s.ID, s.Exit).reason,
+			PID:     s.PID,
 			Written: s.Written,
 			Dropped: s.Dropped,
 		})

@@ -22,7 +22,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/opencontainers/runtime-spec/specs-go"
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -44,6 +43,7 @@ type target struct {
 	group   cgroup.Path
 	copies  atomic.Int32  // the calls for files in progress
 	saving  chan struct{} // full while a snapshot is made
+	starts  chan struct{} // an element for each command of a session that is being started
 }
 
 func (t *target) measure() (u runner.Usage) {
@@ -76,7 +76,7 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 		e.Stdout, e.Stderr = &head, &head
 	}
 
-	exit, err := t.runProcess(ctx, process, e)
+	exit, err := t.runProcess(ctx, process, e, keeper.ExecOptions{}, nil)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", e.Command[0], ctx.Err())
@@ -88,12 +88,12 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 		return nil
 	}
 
-	text := e.Command[0] + ": " + describeCode(exit.Code)
+	failure := t.explainExit(e.Command[0], exit)
 	if output := head.Excerpt(func(text string) string { return env.Hide(text) }); output != "" {
-		text += ": " + output
+		failure.text += ": " + output
 	}
 
-	return &exitError{code: exit.Code, text: text}
+	return failure
 }
 
 // readProcess returns the container's own process, and the variables that it was started with. Those of the pod may be
@@ -122,16 +122,28 @@ func (t *target) readProcess() (p specs.Process, env runner.Environment, err err
 	return spec.Process, env, err
 }
 
-// runProcess runs p in the container, with the streams of e.
-func (t *target) runProcess(ctx context.Context, p specs.Process, e runner.Exec) (keeper.Exit, error) {
+// runProcess runs p in the container, with the streams of e. It adds those to o. It calls started, unless that is nil,
+// when the runtime has ended.
+func (t *target) runProcess(
+	ctx context.Context, p specs.Process, e runner.Exec, o keeper.ExecOptions, started func(),
+) (keeper.Exit, error) {
 	file, err := t.writeProcess(p, e.TTY)
 	if err != nil {
 		return keeper.Exit{}, err
 	}
 	defer os.Remove(file) //nolint:errcheck // it goes with the run's directory
 
-	return t.connect(ctx, e, true, func(stdin, stdout, stderr *os.File) (*keeper.Call, error) {
-		return t.keeper.Exec(ctx, t.ref, filepath.Base(file), e.TTY, stdin, stdout, stderr)
+	return t.connect(ctx, e, true, func(stdin, stdout, stderr *os.File, sources []*os.File) (*keeper.Call, error) {
+		if started != nil {
+			defer started()
+		}
+
+		o.Command.TTY, o.Stdin, o.Stdout, o.Stderr = e.TTY, stdin, stdout, stderr
+		if !e.TTY {
+			o.StdoutSource, o.StderrSource = sources[0], sources[1]
+		}
+
+		return t.keeper.Exec(ctx, t.ref, filepath.Base(file), o)
 	})
 }
 
@@ -173,7 +185,7 @@ func (t *target) attach(ctx context.Context, e runner.Exec) error {
 		return errors.New("container: it takes no input, since its pod does not set Stdin")
 	}
 
-	_, err := t.connect(ctx, e, false, func(_, stdout, stderr *os.File) (*keeper.Call, error) {
+	_, err := t.connect(ctx, e, false, func(_, stdout, stderr *os.File, _ []*os.File) (*keeper.Call, error) {
 		return t.keeper.Attach(ctx, t.ref, e.Stdin != nil, stdout, stderr)
 	})
 
@@ -181,9 +193,10 @@ func (t *target) attach(ctx context.Context, e runner.Exec) error {
 }
 
 // connect copies the streams of e to and from the process of a call, until that or ctx ends. own says that the call
-// starts the process.
+// starts the process. dial also gets the ends that connect reads.
 func (t *target) connect(
-	ctx context.Context, e runner.Exec, own bool, dial func(stdin, stdout, stderr *os.File) (*keeper.Call, error),
+	ctx context.Context, e runner.Exec, own bool,
+	dial func(stdin, stdout, stderr *os.File, sources []*os.File) (*keeper.Call, error),
 ) (keeper.Exit, error) {
 	var p plumbing
 	defer p.close()
@@ -208,7 +221,7 @@ func (t *target) connect(
 		input.Close() // so the command reads the end of its input at once
 	}
 
-	call, err := dial(stdin, stdout, stderr)
+	call, err := dial(stdin, stdout, stderr, p.sources)
 	p.closeTheirs()
 	if err != nil {
 		return keeper.Exit{}, err
@@ -231,11 +244,11 @@ func (t *target) connect(
 		}()
 	}
 
-	return t.awaitExit(ctx, call, e.Resize)
+	return t.awaitExit(ctx, call, &p, e.Resize)
 }
 
 func (t *target) awaitExit(
-	ctx context.Context, call *keeper.Call, sizes <-chan runner.TerminalSize,
+	ctx context.Context, call *keeper.Call, p *plumbing, sizes <-chan runner.TerminalSize,
 ) (keeper.Exit, error) {
 	var cause error
 	var patience <-chan time.Time
@@ -243,6 +256,7 @@ func (t *target) awaitExit(
 		select {
 		case event, alive := <-call.Events:
 			if event.Exit != nil {
+				p.isQuiet = event.IsQuiet
 				return *event.Exit, cause
 			} else if !alive {
 				return keeper.Exit{}, cmp.Or(cause, keeper.ErrGone)
@@ -252,7 +266,7 @@ func (t *target) awaitExit(
 			if !more {
 				sizes = nil
 			} else if call.IsTerminal {
-				resize(call.Input, size)
+				keeper.ResizeTerminal(call.Input, size)
 			}
 			continue
 		case <-patience:
@@ -267,18 +281,11 @@ func (t *target) awaitExit(
 	}
 }
 
-func resize(terminal *os.File, size runner.TerminalSize) {
-	if raw, err := terminal.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_ = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: size.Width, Row: size.Height})
-		})
-	}
-}
-
 // plumbing has the pipes to one process.
 type plumbing struct {
 	err                   error
 	ours, theirs, sources []*os.File
+	isQuiet               bool // the sources have the whole output
 	copying               sync.WaitGroup
 	writing               sync.Mutex // held across writes, since Stdout and Stderr may be one
 }
@@ -318,7 +325,12 @@ func (p *plumbing) closeTheirs() {
 }
 
 func (p *plumbing) drain() {
-	podpipe.Finish(p.sources...)
+	if p.isQuiet {
+		podpipe.FinishNow(p.sources...)
+	} else {
+		podpipe.Finish(p.sources...)
+	}
+
 	p.copying.Wait()
 }
 

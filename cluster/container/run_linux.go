@@ -410,6 +410,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 
 	t := &target{linuxMachine: c.linuxMachine, session: session, pod: c.pod, ref: c.record.Ref, baseEnv: c.record.Env}
 	t.saving = make(chan struct{}, 1)
+	t.starts = make(chan struct{}, maxStarts)
 
 	if plan, found := keeper.ReadPlan(c.dir.Run(t.ref)); found {
 		if _, named := c.cfg.RuntimeClasses[c.pod.RuntimeClass]; started && !named {

@@ -26,6 +26,9 @@ func (t *target) sessionBackend() session.Backend {
 		Signal:   t.signalCommand,
 		Remove:   t.removeCommand,
 		Commands: t.listCommands,
+		Describe: t.recallCommand,
+		Send:     t.sendInput,
+		Resize:   t.resizeTerminal,
 
 		Snapshot: t.sendSnapshot,
 	}

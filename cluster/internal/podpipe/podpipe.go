@@ -71,8 +71,12 @@ func CopyLocking(dst io.Writer, src *os.File, lock sync.Locker) {
 }
 
 // Finish ends the copies from sources within a second. Call it when their process has ended.
-func Finish(sources ...*os.File) {
-	deadline := time.Now().Add(patience)
+func Finish(sources ...*os.File) { finishAt(time.Now().Add(patience), sources) }
+
+// FinishNow ends the copies from sources after what is waiting in them.
+func FinishNow(sources ...*os.File) { finishAt(time.Now(), sources) }
+
+func finishAt(deadline time.Time, sources []*os.File) {
 	for _, source := range sources {
 		_ = source.SetReadDeadline(deadline) // the source may be closed already
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 )
 
@@ -21,13 +22,13 @@ func (c *Client) StartCommand(ctx context.Context, ref Ref, command Command, pro
 	return err
 }
 
-// SignalCommand sends a signal to the process group of a command.
+// SignalCommand sends a signal to the process group of a command, or SIGKILL to all its descendants.
 func (c *Client) SignalCommand(ctx context.Context, ref Ref, id string, signal int) error {
 	_, err := c.askAboutCommands(ctx, message{Op: opSignalCommand, Ref: ref, Command: Command{ID: id}, Signal: signal})
 	return err
 }
 
-// RemoveCommand kills a command, and deletes its files.
+// RemoveCommand kills a command unless it has ended by itself, and deletes its files.
 func (c *Client) RemoveCommand(ctx context.Context, ref Ref, id string) error {
 	_, err := c.askAboutCommands(ctx, message{Op: opRemoveCommand, Ref: ref, Command: Command{ID: id}})
 	return err
@@ -36,6 +37,11 @@ func (c *Client) RemoveCommand(ctx context.Context, ref Ref, id string) error {
 // ListCommands returns the commands of a run, sorted by ID.
 func (c *Client) ListCommands(ctx context.Context, ref Ref) ([]CommandState, error) {
 	return c.askAboutCommands(ctx, message{Op: opListCommands, Ref: ref})
+}
+
+// ReadGiven returns the file with GivenSuffix of a command. It needs no keeper.
+func (d Dir) ReadGiven(ref Ref, id string) ([]byte, error) {
+	return os.ReadFile(filepath.Join(d.Run(ref), commandPrefix+id+GivenSuffix))
 }
 
 func (c *Client) askAboutCommands(ctx context.Context, m message) ([]CommandState, error) {
@@ -156,6 +162,21 @@ func (f *Follower) Copy(ctx context.Context, stdout, stderr io.Writer) (count in
 	}
 
 	return count, err
+}
+
+// WatchInput takes the place of Copy for a follower that skips all output. It closes Input and then the channel when
+// the input, the command or the connection has ended.
+func (f *Follower) WatchInput() <-chan struct{} {
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+
+		frames := frameReader{source: f.frames}
+		frames.next()
+		f.Input.Close()
+	}()
+
+	return ended
 }
 
 // CloseInput ends the input of a command without a terminal, for all followers. It may be called during Copy.

@@ -334,17 +334,29 @@ func (c *Client) Watch(ctx context.Context, ref Ref, deadline Deadline, log Log)
 	})
 }
 
-// Exec starts the process that a file in the run's directory describes. The files may be nil. With tty, Input has its
-// output too.
-func (c *Client) Exec(
-	ctx context.Context, ref Ref, process string, tty bool, stdin, stdout, stderr *os.File,
-) (*Call, error) {
+// ExecOptions are for [Client.Exec]. The files may be nil, and stay the caller's.
+type ExecOptions struct {
+	Command               Command // only TTY, Size and Mark count. With TTY, Call.Input has the output too.
+	Stdin, Stdout, Stderr *os.File
+
+	// Drains lets the command's descendants go on writing after the call. It needs TTY, or the other ends of the pipes.
+	Drains                     bool
+	StdoutSource, StderrSource *os.File
+}
+
+// Exec starts the process that a file in the run's directory describes.
+func (c *Client) Exec(ctx context.Context, ref Ref, process string, o ExecOptions) (*Call, error) {
+	handed := files{fileStdin: o.Stdin, fileStdout: o.Stdout, fileStderr: o.Stderr}
+	handed[fileStdoutSource], handed[fileStderrSource] = o.StdoutSource, o.StderrSource
+
 	return c.call(ctx, message{
 		Op:      opExec,
 		Ref:     ref,
 		Process: process,
-		TTY:     tty,
-		files:   files{fileStdin: stdin, fileStdout: stdout, fileStderr: stderr},
+		Command: o.Command,
+		TTY:     o.Command.TTY,
+		Drains:  o.Drains,
+		files:   handed,
 	})
 }
 

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podpipe"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"golang.org/x/sys/unix"
@@ -18,6 +20,9 @@ const (
 	commandPrefix = "command-"
 	recordSuffix  = ".json" // a CommandState, written before the start and after the end
 	outputSuffix  = ".out"  // a ring
+
+	// GivenSuffix is that of a file which only the client reads. Before the start, it follows the description's name.
+	GivenSuffix = ".given"
 )
 
 // Command describes a command that outlives the call that starts it.
@@ -27,6 +32,10 @@ type Command struct {
 	TTY       bool   `json:"tty,omitempty"`
 	OpenStdin bool   `json:"openStdin,omitempty"`
 	MaxOutput int64  `json:"maxOutput,omitempty"` // bytes
+
+	// The description of the process has these too.
+	Size workload.TerminalSize `json:"size,omitzero"`
+	Mark Mark                  `json:"mark,omitempty"`
 }
 
 // CommandState is what has become of a Command.
@@ -37,6 +46,9 @@ type CommandState struct {
 	Exit    Exit      `json:"exit,omitzero"`
 	Written int64     `json:"written,omitempty"`
 	Dropped int64     `json:"dropped,omitempty"`
+
+	PID          int  `json:"pid,omitempty"`          // within the container
+	WasSignalled bool `json:"wasSignalled,omitempty"` // by a client, while it ran
 }
 
 // command is a started command, until it is removed.
@@ -76,6 +88,9 @@ func (c *command) start(description string) (err error) {
 		return fmt.Errorf("making the file for the command's output: %w", err)
 	}
 
+	// compat: v0.4.0 writes no such file.
+	_ = os.Rename(c.run.path(filepath.Base(description)+GivenSuffix), c.path(GivenSuffix))
+
 	c.run.server.reach("command planned")
 	if err := writeJSON(c.path(recordSuffix), c.state); err != nil {
 		return fmt.Errorf("recording the command: %w", err)
@@ -95,11 +110,12 @@ func (c *command) start(description string) (err error) {
 		}
 	}
 
-	c.execution, err = c.run.execute(description, c.TTY, theirs)
+	c.execution, err = c.run.execute(description, c.Command, theirs)
 	if err != nil {
 		return err
 	}
 
+	c.state.PID = c.execution.readInnerPID()
 	if c.OpenStdin {
 		c.input = ours.take(fileStdin)
 	}
@@ -139,22 +155,24 @@ func (c *command) live() {
 		copying.Go(func() { podpipe.CopyLocking(commandWriter{c, frameKind(i)}, source, s.output.RLocker()) })
 	}
 
-	<-c.execution.ended
+	exit := c.execution.awaitExit()
 	s.busy.RLock()
 	defer s.busy.RUnlock()
 	defer close(c.over)
 
 	ended := time.Now()
-	podpipe.Finish(c.sources...)
+	c.closeInput()
+	c.execution.awaitQuiet(c.sources)
+	podpipe.FinishNow(c.sources...)
 	copying.Wait()
 
 	c.run.server.reach("command ended")
-	c.closeInput()
-	c.conclude(ended, c.execution.exit)
+	c.conclude(ended, exit)
 	c.run.server.reach("command concluded")
-	c.execution.close()
+
+	c.execution.removeFiles()
 	for _, source := range c.sources {
-		source.Close()
+		c.run.commands.drain.add(source)
 	}
 }
 
@@ -203,13 +221,59 @@ func (c *command) report() CommandState {
 	return state
 }
 
-// kill returns when the command is over, or names the process that stays.
-func (c *command) kill() error {
+func (c *command) signal(signal unix.Signal) error {
+	if signal == unix.SIGKILL {
+		return c.killUnlessPaused()
+	}
 	if chans.IsClosed(c.over) {
 		return nil
 	}
 
-	c.execution.kill()
+	c.change(func() { c.state.WasSignalled = true })
+	return c.execution.signalGroup(signal)
+}
+
+// remove spares the descendants of a command that has ended by itself, such as a server.
+func (c *command) remove() error {
+	if state := c.report(); state.Ended.IsZero() || state.WasSignalled && state.Exit.Code != 0 {
+		if err := c.killUnlessPaused(); err != nil {
+			return err
+		}
+	}
+
+	<-c.over
+	c.run.server.reach("command killed")
+	c.discard()
+	return nil
+}
+
+// killUnlessPaused waits for the end of holds, since with cgroup v1 a frozen process cannot end. It cannot keep the
+// freezer's lock, because the kill may need a hold of its own.
+func (c *command) killUnlessPaused() error {
+	awaitThaw := func() error { return c.run.whileThawed(func() error { return nil }) }
+	if err := awaitThaw(); err != nil {
+		return err
+	}
+	if c.kill() == nil {
+		return nil
+	}
+
+	if err := awaitThaw(); err != nil { // the run may have been frozen meanwhile
+		return err
+	}
+	return c.kill()
+}
+
+// kill returns when the command is over and its descendants have ended, or names the process that stays.
+func (c *command) kill() error {
+	if chans.IsClosed(c.over) {
+		return c.run.killMarked(c.Mark)
+	}
+
+	if err := c.execution.kill(); err != nil {
+		return err
+	}
+
 	select {
 	case <-c.execution.ended:
 	case <-time.After(killPatience):
@@ -232,6 +296,7 @@ func (c *command) discard() {
 		_ = os.Remove(atomicfile.DraftOf(c.path(recordSuffix)))
 		c.run.server.reach("command removed")
 		_ = os.Remove(c.path(outputSuffix))
+		_ = os.Remove(c.path(GivenSuffix))
 
 		c.removed = true
 		c.run.commands.forget(c.ID)

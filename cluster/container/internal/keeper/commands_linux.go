@@ -15,8 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// commandTable has the started commands of a run. The zero value works.
+// commandTable has the started commands of a run, and what they share with its other commands. The zero value works.
 type commandTable struct {
+	drain drain
+	ooms  oomLedger
+
 	mu     sync.Mutex
 	byID   map[string]*command
 	closed bool
@@ -89,6 +92,7 @@ func (t *commandTable) close() {
 	for _, c := range t.list() {
 		_ = c.kill() // the run's removal reports a process that stays
 	}
+	t.drain.close()
 }
 
 // adoptCommands takes over the records and the output that a dead keeper has left. It follows killLostExecutions.
@@ -100,7 +104,7 @@ func (r *run) adoptCommands() {
 
 		if suffix := "." + extension; isRecorded && suffix == recordSuffix {
 			r.adoptCommand(state)
-		} else if !isRecorded || suffix != outputSuffix {
+		} else if !isRecorded || suffix != outputSuffix && suffix != GivenSuffix {
 			_ = os.Remove(r.path(file)) // it goes with the run's directory
 		}
 	}
@@ -147,17 +151,9 @@ func (s *server) serveCommand(conn *net.UnixConn, m message) error {
 	case opFollowCommand:
 		return c.serveFollower(conn, m.Follow, m.files.take(fileFrames))
 	case opSignalCommand:
-		if c.execution == nil {
-			return nil
-		}
-		return c.execution.signalGroup(unix.Signal(m.Signal))
+		return c.signal(unix.Signal(m.Signal))
 	case opRemoveCommand:
-		if err := r.whileThawed(c.kill); err != nil { // with cgroup v1 a frozen process cannot end
-			return err
-		}
-		s.reach("command killed")
-		c.discard()
-		return nil
+		return c.remove()
 	}
 
 	return fmt.Errorf("the keeper knows no call %q", m.Op)

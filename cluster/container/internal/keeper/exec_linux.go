@@ -6,11 +6,13 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
@@ -26,7 +28,7 @@ const (
 	spawnPrefix    = "spawn-"
 	pidSuffix      = ".pid"   // the runtime writes it
 	innerPIDSuffix = ".inner" // gVisor writes the pid that the command has in its kernel
-	idSuffix       = ".id"    // of a command: empty before the runtime is called, and then a processID
+	idSuffix       = ".id"    // of a command: empty before the runtime is called, and then an executionID
 
 	runtimeLogPrefix = "runtime-"
 )
@@ -39,23 +41,97 @@ type execution struct {
 	run      *run
 	name     string   // of its files
 	terminal *os.File // may be nil
+	mark     Mark
+
+	earlierOOMKills int64       // of the run, before the command
+	wasKilled       atomic.Bool // by the keeper
+}
+
+type executionID struct {
+	processID
+	Mark Mark `json:"mark,omitempty"`
+}
+
+// serveExec runs a command that is killed when its client sends a message or hangs up.
+func (s *server) serveExec(c *net.UnixConn, m message) error {
+	r, err := s.running(m.Ref)
+	if err != nil {
+		return err
+	}
+
+	ctx := whileConnected(c)
+	stdio := files{}
+	for _, name := range []string{fileStdin, fileStdout, fileStderr} {
+		stdio[name] = m.files.take(name)
+	}
+
+	m.Command.TTY = m.TTY // compat: v0.4.0
+	e, err := r.execute(m.Process, m.Command, stdio)
+	stdio.close()
+	if err != nil {
+		return err
+	}
+
+	m.files[fileTerminal] = e.terminal // it is closed with the message's files
+	_ = send(c, message{Event: Event{PID: e.pid}, files: files{fileTerminal: e.terminal}})
+
+	var sources []*os.File
+	for name, source := range m.files {
+		if m.Drains && source != nil {
+			sources = append(sources, m.files.take(name))
+		}
+	}
+
+	exit := e.superviseUntil(ctx, sources)
+	s.reach("command ended")
+	answer(c, Event{Exit: &exit, IsQuiet: m.Drains})
+	e.removeFiles()
+
+	// The client reads the rest of the output before it hangs up. Its first message may have been a kill.
+	<-ctx.Done()
+	<-whileConnected(c).Done()
+	for _, source := range sources {
+		r.commands.drain.add(source)
+	}
+
+	return nil
+}
+
+// superviseUntil returns when sources have the command's whole output. It kills the command if ctx ends before that.
+func (e *execution) superviseUntil(ctx context.Context, sources []*os.File) Exit {
+	killed := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(killed)
+		_ = e.kill() // what stays ends with the container
+	})
+
+	exit := e.awaitExit()
+	e.awaitQuiet(sources)
+	if !stop() {
+		<-killed
+	}
+
+	return exit
 }
 
 // isInGVisor reports whether the processes that the keeper sees only stand for those of the run.
 func (r *run) isInGVisor() bool { return IsGVisor(r.plan.Runtime) }
 
-// execute starts the process that a file in the run's directory describes, and removes that file.
-func (r *run) execute(description string, tty bool, stdio files) (*execution, error) {
+// execute starts the process that a file in the run's directory describes, and removes that file. The caller closes
+// the terminal.
+func (r *run) execute(description string, c Command, stdio files) (*execution, error) {
 	description = r.path(filepath.Base(description))
 	defer os.Remove(description) //nolint:errcheck // it goes with the run's directory
 
 	go cgroup.ExpectMove() // while the runtime starts
 
-	e := &execution{run: r, name: newSpawnName()}
+	e := &execution{run: r, name: newSpawnName(), mark: c.Mark, earlierOOMKills: r.plan.Cgroup.OOMKills()}
+	r.commands.ooms.noteSurvivors(e.earlierOOMKills)
+
 	args := []string{"exec", "--detach", "--process", description}
 	if r.isInGVisor() {
 		args = append(args, "--internal-pid-file", e.path(innerPIDSuffix))
-	} else if tty {
+	} else if c.TTY {
 		args = append(args, "--tty")
 	}
 
@@ -68,26 +144,39 @@ func (r *run) execute(description string, tty bool, stdio files) (*execution, er
 	// The runtime is not cut short, or it could leave a process that nobody knows.
 	err = r.whileThawed(func() error {
 		return r.withRunDir(func() (err error) {
-			e.process, e.terminal, err = r.spawn(context.Background(), e.name, stdio, tty, args...)
+			e.process, e.terminal, err = r.spawn(context.Background(), e.name, stdio, c.TTY, args...)
 			return err
 		})
 	})
 	if err != nil {
-		e.close()
+		e.removeFiles()
 		return nil, err
+	}
+
+	if c.TTY && r.isInGVisor() { // runsc does not take the size from the description
+		ResizeTerminal(e.terminal, c.Size)
 	}
 
 	r.server.reach("command spawned")
 	// On a full disk, the next keeper has the runtime's file.
-	_ = json.NewEncoder(id).Encode(processID{e.pid, procfs.ReadStat(e.pid).Start})
+	_ = json.NewEncoder(id).Encode(executionID{processID{e.pid, procfs.ReadStat(e.pid).Start}, e.mark})
 	r.server.reach("command started")
 	return e, nil
 }
 
 func (e *execution) path(suffix string) string { return e.run.path(e.name + suffix) }
 
-func (e *execution) close() {
-	e.terminal.Close()
+// readInnerPID returns the pid that the command has in its container, or 0.
+func (e *execution) readInnerPID() int {
+	if e.run.isInGVisor() {
+		return readPID(e.path(innerPIDSuffix))
+	}
+
+	pid, _ := strconv.Atoi(readStatus(e.pid, "NSpid")) // it may have ended
+	return pid
+}
+
+func (e *execution) removeFiles() {
 	for _, suffix := range []string{pidSuffix, innerPIDSuffix, idSuffix} {
 		_ = unix.Unlink(e.path(suffix)) // it goes with the run's directory
 	}
@@ -114,14 +203,17 @@ func (e *execution) signalGroup(signal unix.Signal) error {
 	return nil
 }
 
-// kill ends a command that runs, with what it has started. It does not wait.
-func (e *execution) kill() {
+// kill ends a command with its descendants. It waits only for those that have its mark.
+func (e *execution) kill() error {
+	e.wasKilled.Store(true)
 	if e.run.isInGVisor() {
 		_ = e.signalGroup(unix.SIGKILL) // it fails if the sandbox has ended
 		e.signal(unix.SIGKILL)
 	} else if !chans.IsClosed(e.ended) {
 		e.killTree()
 	}
+
+	return e.run.killMarked(e.mark)
 }
 
 // readPID returns 0 unless the file names a process other than the first.
@@ -138,9 +230,9 @@ func (r *run) killLostExecutions() {
 	for _, file := range r.listFiles(spawnPrefix) {
 		if name, isCommand := strings.CutSuffix(file, idSuffix); isCommand {
 			e := &execution{run: r, name: name}
-			e.process = e.findLostProcess()
+			e.process, e.mark = e.findLostProcess()
 			if e.process != nil {
-				e.kill()
+				_ = e.kill() // what stays ends with the container
 			}
 		}
 	}
@@ -151,23 +243,23 @@ func (r *run) killLostExecutions() {
 }
 
 // findLostProcess returns nil if the command has no process.
-func (e *execution) findLostProcess() *process {
-	var id processID
+func (e *execution) findLostProcess() (*process, Mark) {
+	var id executionID
 	if !readJSON(e.path(idSuffix), &id) {
 		e.awaitLostRuntime()
 		id.PID = readPID(e.path(pidSuffix))
 		id.Start = procfs.ReadStat(id.PID).Start
 		if !e.run.hasInMountNS(id.PID) && !e.isRuntime(id.PID) { // the pid may be another's by now
-			return nil
+			return nil, 0
 		}
 	}
 
 	if id.PID <= 1 || id.Start == "" {
-		return nil
+		return nil, 0
 	}
 
-	p, _ := adoptProcess(id) // then it ends with its container
-	return p
+	p, _ := adoptProcess(id.processID) // then it ends with its container
+	return p, id.Mark
 }
 
 // awaitLostRuntime waits for a runtime that was starting the command when its keeper died.

@@ -170,6 +170,8 @@ type Exit struct {
 	BelowLimit bool `json:"belowLimit,omitempty"`
 	Lost       bool `json:"lost,omitempty"`    // its keeper had died, so nobody got the code
 	Expired    bool `json:"expired,omitempty"` // it was killed because it is Tethered
+	// Of a command: it was killed as its container ended.
+	WithContainer bool `json:"withContainer,omitempty"`
 }
 
 // LostExit is the end of a process whose keeper has died.

@@ -49,6 +49,7 @@ type passedRun struct {
 	Rotation podlog.Rotation       `json:"rotation"`
 
 	Commands []passedCommand `json:"commands"`
+	Drained  []passedFile    `json:"drained,omitempty"`
 }
 
 type passedCommand struct {
@@ -171,6 +172,7 @@ func (r *run) pass(passed *passedFiles) passedRun {
 		Records:  r.streams.log.Records,
 		Log:      passed.add(r.streams.log.File),
 		Rotation: r.streams.log.Rotation,
+		Drained:  r.commands.drain.pass(passed),
 	}
 
 	for _, c := range r.commands.list() {
@@ -272,6 +274,9 @@ func (r *run) takeOver(p passedRun) (err error) {
 		r.streams.copyFrom(name, source)
 	}
 
+	for _, source := range p.Drained {
+		r.commands.drain.add(source.open())
+	}
 	for _, passed := range p.Commands {
 		if err := r.newCommand(passed.State.Command).takeOver(passed); err != nil {
 			return fmt.Errorf("command %s: %w", passed.State.ID, err)
@@ -305,7 +310,8 @@ func (c *command) takeOver(p passedCommand) error {
 		return err
 	}
 
-	c.execution, c.input = &execution{process: child, run: c.run, name: p.Name}, p.Input.open()
+	c.execution, c.input = &execution{process: child, run: c.run, name: p.Name, mark: c.Mark}, p.Input.open()
+	c.execution.earlierOOMKills = c.run.plan.Cgroup.OOMKills()
 	for _, source := range p.Sources {
 		c.sources = append(c.sources, source.open())
 	}

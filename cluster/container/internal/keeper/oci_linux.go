@@ -60,7 +60,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		attributes.Files = append(attributes.Files, uintptr(descriptor(cmp.Or(stdio[name], nothing))))
 	}
 
-	started := func(pid int) {}
+	started := func(*process) {}
 	if args[0] == "exec" && filepath.Base(r.plan.Runtime) == "crun" {
 		held, err := holdCommand(args)
 		if err != nil {
@@ -81,7 +81,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	}
 	defer context.AfterFunc(ctx, func() { p.signal(unix.SIGKILL) })()
 
-	started(p.pid)
+	started(p)
 	r.server.reach("runtime " + args[0])
 	<-p.ended
 	if p.exit.Code == 0 {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/opencontainers/runtime-spec/specs-go"
 )
 
 // heldCommand is the description of a command, which crun waits for on descriptor 3. crun ignores the OOM score in that
@@ -31,11 +32,14 @@ func holdCommand(args []string) (h heldCommand, err error) {
 	return h, err
 }
 
-// release lets the runtime with that pid go on. If a step fails, the runtime has ended, and says why.
-func (h heldCommand) release(pid int) {
-	var process struct{ OOMScoreAdj *int }
-	if json.Unmarshal(h.description, &process) == nil && process.OOMScoreAdj != nil {
-		_ = os.WriteFile(procfs.Path(pid, "oom_score_adj"), []byte(strconv.Itoa(*process.OOMScoreAdj)), 0)
+// release lets the runtime go on. If a step fails, the runtime has ended, and says why.
+func (h heldCommand) release(crun *process) {
+	var command specs.Process
+	if json.Unmarshal(h.description, &command) == nil && command.OOMScoreAdj != nil {
+		_ = os.WriteFile(procfs.Path(crun.pid, "oom_score_adj"), []byte(strconv.Itoa(*command.OOMScoreAdj)), 0)
+	}
+	if command.ConsoleSize != nil {
+		delayProgram(crun)
 	}
 
 	h.reader.Close() // or the write could outlast the runtime

@@ -49,6 +49,9 @@ const (
 	fileStdin, fileStdout, fileStderr = "stdin", "stdout", "stderr"
 	fileTerminal                      = "terminal"
 	fileFrames                        = "frames"
+
+	// Of exec: the ends that the client reads. The keeper drains them after the call.
+	fileStdoutSource, fileStderrSource = "stdoutSource", "stderrSource"
 )
 
 // Event is an answer of the keeper.
@@ -63,6 +66,9 @@ type Event struct {
 	ByRuntime  bool   `json:"byRuntime,omitempty"`
 	Cause      string `json:"cause,omitempty"` // of Error: one of causes
 
+	// With the Exit of exec: the pipes or the terminal have the whole output, so the client need not wait for more.
+	IsQuiet bool `json:"isQuiet,omitempty"`
+
 	Command *CommandState `json:"command,omitempty"`
 
 	Features []string `json:"features,omitempty"` // in the answer to a hello
@@ -75,6 +81,7 @@ type message struct {
 	Deadline Deadline        `json:"deadline,omitempty"`
 	Process  string          `json:"process,omitempty"` // of exec: the name of its description in the run's directory
 	TTY      bool            `json:"tty,omitempty"`
+	Drains   bool            `json:"drains,omitempty"`  // of exec: see ExecOptions
 	Writes   bool            `json:"writes,omitempty"`  // of attach: the client has input
 	Rotation podlog.Rotation `json:"rotation,omitzero"` // of fileLog
 	Records  crilog.Target   `json:"records,omitzero"`  // in place of fileLog

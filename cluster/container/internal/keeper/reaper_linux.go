@@ -20,15 +20,27 @@ type reaper struct {
 	launches map[*launch]bool
 }
 
-// launch has the codes of the unknown children that have ended since it began.
-type launch struct{ codes map[int]int }
+// launch has the statuses of the unknown children that have ended since it began.
+type launch struct{ statuses map[int]unix.WaitStatus }
 
 // process is a child, or one that an earlier keeper has left.
 type process struct {
 	pid    int
 	signal func(unix.Signal) // does nothing once it has ended
 	ended  chan struct{}
-	exit   Exit // once ended is closed
+
+	// These are set once ended is closed.
+	exit         Exit
+	diedOfSignal bool
+}
+
+func (p *process) end(status unix.WaitStatus) {
+	p.exit.Code, p.diedOfSignal = status.ExitStatus(), status.Signaled()
+	if p.diedOfSignal {
+		p.exit.Code = 128 + int(status.Signal())
+	}
+
+	close(p.ended)
 }
 
 func newReaper() *reaper { return &reaper{children: map[int]*process{}, launches: map[*launch]bool{}} }
@@ -59,28 +71,25 @@ func (r *reaper) reap() {
 		if pid <= 0 {
 			return
 		}
-
-		code := status.ExitStatus()
-		if status.Signaled() {
-			code = 128 + int(status.Signal())
+		if status.Stopped() { // see delayProgram
+			continue
 		}
 
 		if p := r.children[pid]; p != nil {
 			delete(r.children, pid)
-			p.exit.Code = code
-			close(p.ended)
+			p.end(status)
 			continue
 		}
 
 		for l := range r.launches {
-			l.codes[pid] = code
+			l.statuses[pid] = status
 		}
 	}
 }
 
 // track returns the child that start makes, directly or through a runtime.
 func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
-	l := &launch{codes: map[int]int{}}
+	l := &launch{statuses: map[int]unix.WaitStatus{}}
 	r.mu.Lock()
 	r.launches[l] = true
 	r.mu.Unlock()
@@ -103,9 +112,8 @@ func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
 		}
 	}
 
-	if code, hasEnded := l.codes[pid]; hasEnded {
-		p.exit.Code = code
-		close(p.ended)
+	if status, hasEnded := l.statuses[pid]; hasEnded {
+		p.end(status)
 	} else {
 		r.children[pid] = p
 	}

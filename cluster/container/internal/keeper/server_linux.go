@@ -316,34 +316,6 @@ func whileConnected(c *net.UnixConn) context.Context {
 	return ctx
 }
 
-func (s *server) serveExec(c *net.UnixConn, m message) error {
-	r, err := s.running(m.Ref)
-	if err != nil {
-		return err
-	}
-
-	ctx := whileConnected(c)
-	p, err := r.execute(m.Process, m.TTY, m.files)
-	m.files.close()
-	if err != nil {
-		return err
-	}
-
-	_ = send(c, message{Event: Event{PID: p.pid}, files: files{fileTerminal: p.terminal}})
-	defer p.close()
-
-	select {
-	case <-p.ended:
-	case <-ctx.Done():
-		p.kill()
-		<-p.ended
-	}
-
-	s.reach("command ended")
-	answer(c, Event{Exit: &p.exit})
-	return nil
-}
-
 func (s *server) serveAttach(c *net.UnixConn, m message) error {
 	r, err := s.running(m.Ref)
 	if err != nil {
