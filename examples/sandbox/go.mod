@@ -7,6 +7,7 @@ require (
 	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270102084131-f2a6655db104
 	github.com/clusterparts/clusterparts/cluster/orchestrator v0.0.0-20270102084131-f2a6655db104
 	github.com/miekg/dns v1.1.73
+	golang.org/x/time v0.16.0
 )
 
 require (
@@ -120,7 +121,6 @@ require (
 	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/sys v0.50.0 // indirect
 	golang.org/x/text v0.43.0 // indirect
-	golang.org/x/time v0.16.0 // indirect
 	google.golang.org/genproto/googleapis/api v0.0.0-20260825221802-da73d73af1c5 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260825221802-da73d73af1c5 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect

@@ -18,6 +18,8 @@ func options() orchestrator.Options {
 		Name:     "sandbox",
 		Settings: s,
 		Serve:    s.serve,
-		Commands: []orchestrator.Command{keyCreate, keyList, keyRevoke, poolSet, poolList, poolRemove, demo.Command},
+		Commands: []orchestrator.Command{
+			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, demo.Command,
+		},
 	}
 }

@@ -22,6 +22,7 @@ var poolSet = orchestrator.Command{
 		flags.Int64Var(&pool.PIDs, "pids", 256, "the `number` of its processes and threads")
 		flags.StringVar(&pool.RuntimeClass, "runtime-class", "", "a `name` from the setting containers.runtimeClasses")
 		flags.BoolVar(&pool.HostUsers, "host-users", false, "no user namespace, for a runtime that has its own kernel")
+		flags.StringVar(&pool.Start, "start", "", "a `script` for /bin/sh that runs whenever a sandbox starts")
 		return pool
 	},
 	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
@@ -36,6 +37,9 @@ var poolList = orchestrator.Command{
 		pools, err := serviceOf(node).Pools(ctx)
 		for _, pool := range pools {
 			fmt.Fprintf(call.Stdout, "%s: %s, %d ready\n", pool.Name, pool.Image, pool.Ready)
+			if pool.Problem != "" {
+				fmt.Fprintf(call.Stdout, "  a sandbox does not get ready: %s\n", pool.Problem)
+			}
 		}
 		return err
 	},

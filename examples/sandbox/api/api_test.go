@@ -18,7 +18,7 @@ func TestKeySeesOnlyItsOwn(t *testing.T) {
 	withService(t, func(f *fixture) {
 		const command = `{"args": ["true"]}`
 		f.alice.do("PUT sandboxes/a", fromPool)
-		_, secret, _ := strings.Cut(f.alice.token, ".")
+		secret := f.alice.token[4:44]
 
 		for _, r := range [][2]string{
 			{"GET sandboxes/a"},
@@ -42,7 +42,7 @@ func TestKeySeesOnlyItsOwn(t *testing.T) {
 			{"DELETE snapshots/s"},
 			{"DELETE sandboxes/a"},
 		} {
-			for _, token := range []string{"", "alice", "alice.", "bob." + secret, "nobody." + secret} {
+			for _, token := range []string{"", "e2b_", "alice.", "alice." + secret, "e2b_" + secret + "626f62"} {
 				client{f, token}.expect(r[0], r[1], 401, "valid key")
 			}
 

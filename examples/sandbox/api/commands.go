@@ -3,114 +3,54 @@ package api
 import (
 	"context"
 	"errors"
-	"strings"
+	"maps"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
-	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
-const (
-	maxResult = 1 << 20 // of each stream in a Result
-	sigkill   = 9
-)
+// command adds the sandbox's variables. The pod cannot have them, since it started before the sandbox was created.
+func (b sandbox) command(c session.Command) session.Command {
+	env := map[string]string{}
+	maps.Copy(env, b.Spec.Env)
+	maps.Copy(env, c.Env)
 
-// command has the fields of a session.Command that a client may set. MaxOutput is none, since the node pays for it.
-type command struct {
-	Args    []string          `json:"args"`
-	Env     map[string]string `json:"env"`
-	WorkDir string            `json:"workDir"`
-	User    string            `json:"user"`
+	c.Env = env
+	return c
 }
 
-func (c command) forSession() session.Command {
-	return session.Command{Args: c.Args, Env: c.Env, WorkDir: c.WorkDir, User: c.User}
-}
+// startMakingRoom is for clients that never remove a command. It forgets the commands that ended first.
+func (b sandbox) startMakingRoom(ctx context.Context, id string, c session.Command) (refusal error) {
+	const atOnce = 8 // so that most starts find room
 
-// Result is how a command has ended.
-type Result struct {
-	Code      int    `json:"code"`
-	Message   string `json:"message,omitempty"`
-	Stdout    string `json:"stdout"`
-	Stderr    string `json:"stderr"`
-	Truncated bool   `json:"truncated,omitempty"`
-}
+	// Another request may take the room that this one has made.
+	for range session.MaxCommands {
+		refusal = b.session.Start(ctx, id, b.command(c))
+		if !errors.Is(refusal, session.ErrLimit) {
+			break
+		}
 
-// head keeps the first maxResult bytes of a stream.
-type head struct {
-	data  []byte
-	isCut bool
-}
+		all, err := b.session.Commands(ctx)
+		if err != nil {
+			return err
+		}
+		if len(all) < session.MaxCommands {
+			continue
+		}
 
-func (h *head) Write(data []byte) (int, error) {
-	kept := min(len(data), maxResult-len(h.data))
-	h.data = append(h.data, data[:kept]...)
-	h.isCut = h.isCut || kept < len(data)
-	return len(data), nil
-}
+		ended := slices.DeleteFunc(all, func(c session.CommandStatus) bool { return c.Ended.IsZero() })
+		if len(ended) == 0 {
+			break
+		}
 
-func runCommand(ctx context.Context, r *request, box sandbox) error {
-	var body struct {
-		command
-		Stdin string `json:"stdin"`
-	}
-	if err := r.decode(&body); err != nil {
-		return err
+		// The latest stay if they can, since their clients may not have read the end yet.
+		slices.SortFunc(ended, func(a, b session.CommandStatus) int { return a.Ended.Compare(b.Ended) })
+		for _, old := range ended[:min(atOnce, (len(ended)+1)/2)] {
+			if err := b.session.Remove(ctx, old.ID); err != nil {
+				return err
+			}
+		}
 	}
 
-	var stdout, stderr head
-	streams := session.Streams{Stdin: strings.NewReader(body.Stdin), Stdout: &stdout, Stderr: &stderr}
-	err := box.session.Run(ctx, body.forSession(), streams)
-
-	result := Result{Stdout: string(stdout.data), Stderr: string(stderr.data), Truncated: stdout.isCut || stderr.isCut}
-	if exit, hasFailed := errors.AsType[*state.ExitError](err); hasFailed {
-		result.Code, result.Message = exit.Code, exit.Message
-	} else if err != nil {
-		return err
-	}
-
-	return r.reply(result)
-}
-
-func startCommand(ctx context.Context, r *request, box sandbox) error {
-	var body command
-	if err := r.decode(&body); err != nil {
-		return err
-	}
-	return box.session.Start(ctx, r.in.PathValue("id"), body.forSession())
-}
-
-// followCommand merges the two streams, so a client's next offset is the number of bytes that it has got.
-func followCommand(ctx context.Context, r *request, box sandbox) error {
-	offset, err := r.number("offset", 0)
-	if err != nil {
-		return err
-	}
-
-	opts := session.AttachOptions{Offset: offset, NoWait: r.in.URL.Query().Has("nowait"), Stdout: r, Stderr: r}
-	_, err = box.session.Attach(ctx, r.in.PathValue("id"), opts)
-	if errors.As(err, new(*state.ExitError)) { // the output is complete, and the list of commands has the code
-		return nil
-	}
-
-	return err
-}
-
-func listCommands(ctx context.Context, r *request, box sandbox) error {
-	commands, err := box.session.Commands(ctx)
-	if err != nil {
-		return err
-	}
-	return r.reply(append([]session.CommandStatus{}, commands...))
-}
-
-func killCommand(ctx context.Context, r *request, box sandbox) error {
-	signal, err := r.number("signal", sigkill)
-	if err != nil {
-		return err
-	}
-	return box.session.Signal(ctx, r.in.PathValue("id"), int(signal))
-}
-
-func removeCommand(ctx context.Context, r *request, box sandbox) error {
-	return box.session.Remove(ctx, r.in.PathValue("id"))
+	return refusal
 }

@@ -1,26 +1,37 @@
 package api
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+// maxPairBytes bounds the variables of a sandbox, and its labels. Each request reads them.
+const maxPairBytes = 32 << 10
+
 // spec is what a client asks for.
 type spec struct {
-	Pool     string   `json:"pool,omitempty"`
-	Snapshot string   `json:"snapshot,omitempty"`
-	TTL      int64    `json:"ttl"` // in seconds
-	Allow    []string `json:"allow,omitempty"`
+	Pool     string            `json:"pool,omitempty"`
+	Snapshot string            `json:"snapshot,omitempty"`
+	TTL      int64             `json:"ttl"` // in seconds
+	Allow    []string          `json:"allow,omitempty"`
+	Env      map[string]string `json:"env,omitempty"`
+	Labels   map[string]string `json:"labels,omitempty"` // never the pod's, since those select policies
+	Sleep    bool              `json:"sleep,omitempty"`  // at its expiry
 }
 
 func (s spec) check() error {
-	if err := checkTTL(s.TTL, maxLife); err != nil {
+	err := errors.Join(checkTTL(s.TTL, maxLife), checkPairs("env", s.Env), checkPairs("labels", s.Labels))
+	if err != nil {
 		return err
 	}
 
@@ -34,128 +45,158 @@ func (s spec) check() error {
 	return checkName("snapshot", s.Snapshot)
 }
 
-func (s spec) equals(other spec) bool {
-	return s.Pool == other.Pool && s.Snapshot == other.Snapshot && s.TTL == other.TTL &&
-		slices.Equal(s.Allow, other.Allow)
+// checkPairs quotes no value, which may be a secret.
+func checkPairs(field string, pairs map[string]string) error {
+	size := 0
+	for name, value := range pairs {
+		if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(value, "\x00") {
+			return invalid(field, `must have no NUL, and no name that is empty or contains "="`)
+		}
+		size += len(name) + len(value) + 2
+	}
+
+	if size > maxPairBytes {
+		return invalid(field, "has %d bytes; must have at most %d", size, maxPairBytes)
+	}
+
+	return nil
 }
 
-// createSandbox can be repeated by a client that has lost the answer, since the client chooses the name.
-func createSandbox(ctx context.Context, r *request) error {
-	name, want := r.in.PathValue("sandbox"), spec{TTL: defaultTTL}
-	if err := r.decode(&want); err != nil {
-		return err
+// equals compares the stored forms, in which an empty list is the same as none.
+func (s spec) equals(other spec) bool {
+	mine, myErr := json.Marshal(s)
+	theirs, theirErr := json.Marshal(other)
+	return myErr == nil && theirErr == nil && bytes.Equal(mine, theirs)
+}
+
+// create returns a sandbox once it runs. The same name and spec give the same sandbox. Without a name the call cannot
+// be repeated, so a sandbox that does not start is then deleted.
+func (a *account) create(ctx context.Context, name string, want spec) (sandbox, error) {
+	box, rev, err := a.findOrAdd(ctx, cmp.Or(name, newName()), want)
+	if err != nil {
+		return sandbox{}, err
 	}
+
+	started, err := box.awaitCreation(ctx, rev)
+	if err != nil && name == "" {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), troublePatience)
+		defer cancel()
+
+		_ = box.delete(ctx) // otherwise it expires
+	}
+
+	return started, err
+}
+
+// findOrAdd checks the quota and writes the rows, the pod and the policy in one transaction, so nothing is ever undone.
+func (a *account) findOrAdd(ctx context.Context, name string, want spec) (sandbox, raftstore.Revision, error) {
 	if err := errors.Join(checkName("name", name), want.check()); err != nil {
-		return err
+		return sandbox{}, 0, err
+	}
+
+	pods := &taker{Service: a.Service, opts: workload.TakeOptions{
+		Owner:        a.sandboxes.Prefix() + name,
+		TTL:          time.Duration(want.TTL) * time.Second,
+		SaveAtExpiry: want.Sleep,
+		Protected:    true,
+		Spread:       true,
+	}}
+
+	for {
+		var box sandbox
+		rev, err := a.update(ctx, func(tx *raftstore.Tx) (err error) {
+			box, err = a.findTx(tx, name)
+			if errors.Is(err, raftstore.ErrNotFound) {
+				box, err = a.addTx(ctx, tx, name, want, pods)
+			}
+			return err
+		})
+
+		if err == nil && !box.Spec.equals(want) {
+			return sandbox{}, 0, fmt.Errorf("sandbox %s has other options: %w", name, errInUse)
+		}
+		if !errors.Is(err, errSilentNode) {
+			return box, rev, err
+		}
+	}
+}
+
+func (b sandbox) awaitCreation(ctx context.Context, rev raftstore.Revision) (sandbox, error) {
+	b, err := b.awaitStart(ctx)
+	if err != nil || len(b.Spec.Allow) == 0 {
+		return b, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
-	// One transaction checks the quota and writes the row, the pod and the policy, so there is nothing to undo.
-	var box sandbox
-	rev, err := r.update(ctx, func(tx *raftstore.Tx) (err error) {
-		box, err = r.findTx(tx, name)
-		if errors.Is(err, raftstore.ErrNotFound) {
-			box.record, err = r.createTx(tx, name, want)
-		}
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("creating sandbox %s: %w", name, err)
-	}
-	if !box.Spec.equals(want) {
-		return fmt.Errorf("sandbox %s has other options: %w", name, errInUse)
-	}
-
-	if !box.pod.Paused() {
-		box.pod, err = r.node.Pods.Wait(ctx, box.PodKey)
-		if err != nil {
-			return fmt.Errorf("starting sandbox %s: %w", name, err)
-		}
-	}
-
-	if len(want.Allow) > 0 {
-		if err := r.node.WaitRevision(ctx, rev); err != nil {
-			return fmt.Errorf("waiting for the allow list of sandbox %s: %w", name, err)
-		}
-	}
-
-	return r.reply(box.status())
+	return b, b.owner.node.WaitRevision(ctx, rev)
 }
 
-func (a *account) createTx(tx *raftstore.Tx, name string, want spec) (record, error) {
-	if err := a.makeRoomTx(tx); err != nil {
-		return record{}, err
+func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, name string, want spec, pods *taker) (sandbox, error) {
+	if err := a.makeRoomTx(tx, name); err != nil {
+		return sandbox{}, err
 	}
 
 	from := snapshot{Pool: want.Pool}
 	if want.Snapshot != "" {
 		row, err := a.snapshots.GetTx(tx, want.Snapshot)
 		if err != nil {
-			return record{}, fmt.Errorf("reading the snapshot: %w", err)
+			return sandbox{}, orMissing(err, "snapshot", want.Snapshot)
 		}
 		if row.Value.Image == "" {
-			return record{}, invalid("snapshot", "is not complete")
+			return sandbox{}, invalid("snapshot", "is not complete")
 		}
 		from = row.Value
 	}
 
-	pod, err := a.obtainPodTx(tx, from.Pool, from.Image, workload.TakeOptions{
-		Owner:     a.sandboxes.Prefix() + name,
-		TTL:       time.Duration(want.TTL) * time.Second,
-		Protected: true,
-		Spread:    true,
-	})
+	pod, err := pods.obtainPodTx(ctx, tx, from.Pool, from.Image)
 	if err != nil {
-		return record{}, err
+		return sandbox{}, err
 	}
 
 	if err := a.allowTx(tx, pod, want.Allow); err != nil {
-		return record{}, err
+		return sandbox{}, err
 	}
 
-	row := record{Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: randomName(), Created: time.Now()}
-	return row, a.sandboxes.PutTx(tx, name, row)
+	now := time.Now()
+	row := record{
+		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: randomName(), Token: randomName(),
+		Created: now, Started: now, Expires: pod.Expires,
+	}
+	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name}); err != nil {
+		return sandbox{}, err
+	}
+
+	return sandbox{record: row, owner: a}, a.sandboxes.PutTx(tx, name, row)
 }
 
-// obtainPodTx takes a ready pod from a pool. For a snapshot's image, or if no pod is ready, it makes one like them.
-func (s *Service) obtainPodTx(tx *raftstore.Tx, pool, image string, opts workload.TakeOptions) (workload.Pod, error) {
-	set, err := s.node.Sets.GetTx(tx, poolKey(pool))
-	if err != nil {
-		return workload.Pod{}, fmt.Errorf("reading pool %s: %w", pool, err)
+// makeRoomTx enforces the quota. The row of an expired sandbox stays until its name or its place is needed.
+func (a *account) makeRoomTx(tx *raftstore.Tx, freeName string) error {
+	if err := a.deleteTx(tx, freeName); err != nil {
+		return err
 	}
 
-	pod := set.Value.Pod
-	if image != "" {
-		pod.Image = image
-	} else if taken, err := s.node.Sets.TakeTx(tx, set.Key, opts); !errors.Is(err, workload.ErrNoPod) {
-		return taken, err
-	}
-
-	pod.Namespace, pod.Name = namespace, pool+"-"+randomName()
-	pod.Owner = opts.Owner
-	pod.Protected = opts.Protected
-	pod.Expires = time.Now().Add(opts.TTL)
-	return pod, s.node.Pods.PutTx(tx, pod.Key(), pod)
-}
-
-// makeRoomTx enforces the quota. The row of an expired sandbox stays until its place is needed.
-func (a *account) makeRoomTx(tx *raftstore.Tx) error {
-	names, quota := namesTx(tx, a.sandboxes.Prefix()), a.key.Value.Quota.Sandboxes
-	if len(names) < quota {
-		return nil
-	}
-
+	names := slices.DeleteFunc(namesTx(tx, a.sandboxes.Prefix()), func(name string) bool { return name == freeName })
+	used, quota := len(names), a.key.Quota.Sandboxes
 	for _, name := range names {
+		if used < quota {
+			break
+		}
+
 		_, err := a.findTx(tx, name)
 		if errors.Is(err, raftstore.ErrNotFound) {
-			return a.sandboxes.DeleteTx(tx, name)
+			used--
+			err = a.deleteTx(tx, name)
 		}
 		if err != nil {
 			return err
 		}
 	}
 
-	return fmt.Errorf("the key may have %d sandboxes: %w", quota, errQuota)
+	if used >= quota {
+		return fmt.Errorf("the key may have %d sandboxes, with those that sleep or have ended: %w", quota, errQuota)
+	}
+
+	return nil
 }

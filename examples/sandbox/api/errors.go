@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,15 +11,36 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 var (
-	errKey   = errors.New(`the request needs a valid key, as in "Authorization: Bearer KEY"`)
+	errKey   = errors.New("the request needs a valid key")
+	errRate  = errors.New("too many requests")
 	errQuota = errors.New("the quota is used up")
+	errLate  = errors.New("gave up waiting")
 	errInUse = errors.New("the name is in use")
 )
+
+// missingError says that the caller has no such thing.
+type missingError struct {
+	kind, name string
+	fate       string // what has become of the thing, if that is known
+}
+
+func (e *missingError) Error() string {
+	return fmt.Sprintf("%s %.64s %s", e.kind, e.name, cmp.Or(e.fate, "does not exist"))
+}
+
+func (e *missingError) Unwrap() error { return raftstore.ErrNotFound }
+
+// orMissing replaces the store's error for a missing row, and returns any other error as it is.
+func orMissing(err error, kind, name string) error {
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return &missingError{kind: kind, name: name}
+	}
+	return err
+}
 
 var statuses = []struct {
 	err    error
@@ -26,6 +48,8 @@ var statuses = []struct {
 }{
 	{errKey, http.StatusUnauthorized},
 	{errQuota, http.StatusTooManyRequests},
+	{errRate, http.StatusTooManyRequests},
+	{errLate, http.StatusGatewayTimeout},
 	{errInUse, http.StatusConflict},
 	{raftstore.ErrNotFound, http.StatusNotFound},
 	{raftstore.ErrConflict, http.StatusConflict},
@@ -39,6 +63,7 @@ var statuses = []struct {
 	{fs.ErrPermission, http.StatusForbidden},
 	{fs.ErrInvalid, http.StatusBadRequest},
 	{errors.ErrUnsupported, http.StatusNotImplemented},
+	{raftstore.ErrVersion, http.StatusNotImplemented},
 	{context.DeadlineExceeded, http.StatusGatewayTimeout},
 }
 
@@ -47,11 +72,8 @@ func invalid(field, format string, args ...any) error {
 }
 
 func statusOf(err error) int {
-	switch {
-	case errors.As(err, new(*clusterparts.FieldError)), errors.As(err, new(*state.ExitError)):
+	if errors.As(err, new(*clusterparts.FieldError)) || errors.As(err, new(*state.ExitError)) {
 		return http.StatusBadRequest
-	case errors.As(err, new(*workload.PodEndedError)):
-		return http.StatusConflict
 	}
 
 	for _, known := range statuses {
@@ -60,22 +82,35 @@ func statusOf(err error) int {
 		}
 	}
 
+	if refusal, isForState := errors.AsType[*stateError](err); isForState && refusal.State != stateUnreachable {
+		return http.StatusConflict
+	}
+
 	return http.StatusServiceUnavailable
 }
 
-func (s *Service) fail(r *request, err error) {
-	status, message := statusOf(err), err.Error()
-	if status == http.StatusServiceUnavailable && r.in.Context().Err() == nil {
-		s.log.Warn("a request has failed", "method", r.in.Method, "path", r.in.URL.Path, "error", err)
+// describeError returns the status and the words for a client, and sets the headers that go with them. The cluster's
+// own errors may name its addresses and the keys of its store, so only the log gets their text.
+func (s *Service) describeError(out http.ResponseWriter, in *http.Request, err error) (status int, message string) {
+	if errors.Is(err, errRate) {
+		out.Header().Set("Retry-After", "1")
 	}
-	if status == http.StatusServiceUnavailable { // the error may name the cluster's addresses
+
+	status = statusOf(err)
+	switch {
+	case errors.As(err, new(*stateError)), errors.As(err, new(*missingError)):
+		return status, err.Error()
+	case errors.Is(err, raftstore.ErrConflict), errors.Is(err, raftstore.ErrNotFound):
+		message = "another request has come between"
+	case status == http.StatusServiceUnavailable, status == http.StatusGatewayTimeout:
 		message = "the cluster could not finish the request, which may have taken effect"
+	default:
+		return status, err.Error()
 	}
 
-	// It is too late for a status. A broken connection keeps the client from taking a part for the whole.
-	if r.hasAnswered {
-		panic(http.ErrAbortHandler)
+	if in.Context().Err() == nil {
+		s.log.Warn("a request has failed", "method", in.Method, "path", in.URL.Path, "error", err)
 	}
 
-	_ = r.replyWith(status, map[string]string{"error": message}) // the client may have gone
+	return status, message
 }

@@ -1,52 +1,107 @@
 package api
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
+	"encoding/hex"
 	"errors"
 	"fmt"
-	"net/http"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// maxQuota keeps all sandboxes of a key within one transaction.
-const maxQuota = 200
+const (
+	// maxQuota keeps all sandboxes of a key within one transaction.
+	maxQuota    = 200
+	maxRequests = 1_000_000
 
-// Key is the row of an API key. The client has the token, which is the key's name, a dot and a secret.
+	// A token is tokenPrefix and then, in hexadecimal, a secret and the key's name. E2B's clients insist on that form.
+	tokenPrefix = "e2b_"
+	secretBytes = 20
+)
+
+// Key is the row of an API key. Only the client has the key's token.
 type Key struct {
 	Name  string `json:"name"`
 	Hash  []byte `json:"hash"` // of the token; nil while the key is being revoked
 	Quota Quota  `json:"quota"`
 }
 
+// is tells a key from a later key with the same name.
+func (k Key) is(other Key) bool { return bytes.Equal(k.Hash, other.Hash) }
+
 // Quota is how much a key may have at once.
 type Quota struct {
-	Sandboxes int `json:"sandboxes"`
+	Sandboxes int `json:"sandboxes"` // in any state, also asleep
 	Snapshots int `json:"snapshots"`
+	// Rate is how many requests a second each server takes from the key, after a burst of ten times as many. Default
+	// 200.
+	Rate int `json:"rate,omitempty"`
+	// Requests is how many requests of the key may be open on each server. Default 500.
+	Requests int `json:"requests,omitempty"`
+}
+
+func (q Quota) withDefaults() Quota {
+	q.Rate = cmp.Or(q.Rate, 200)
+	q.Requests = cmp.Or(q.Requests, 500)
+	return q
+}
+
+func (q Quota) check() error {
+	if min(q.Sandboxes, q.Snapshots) < 0 || max(q.Sandboxes, q.Snapshots) > maxQuota {
+		return invalid("quota", "sandboxes and snapshots must be from 0 to %d", maxQuota)
+	}
+	if min(q.Rate, q.Requests) < 0 || max(q.Rate, q.Requests) > maxRequests {
+		return invalid("quota", "rate and requests must be from 1 to %d", maxRequests)
+	}
+
+	return nil
 }
 
 // account is the service as one key sees it. Each key has tables of its own, so no name leads to another key's rows.
 type account struct {
 	*Service
-	key       table.Row[Key]
+	key       Key
 	sandboxes *table.Table[record]
 	snapshots *table.Table[snapshot]
 }
 
-func (s *Service) accountOf(key table.Row[Key]) *account {
+func (s *Service) accountOf(key Key) *account {
 	return &account{
 		Service:   s,
 		key:       key,
-		sandboxes: table.New[record](s.node.Store, "/sandbox/sandboxes/"+key.Key+"/"),
-		snapshots: table.New[snapshot](s.node.Store, "/sandbox/snapshots/"+key.Key+"/"),
+		sandboxes: table.New[record](s.node.Store, sandboxPrefix+key.Name+"/"),
+		snapshots: table.New[snapshot](s.node.Store, "/sandbox/snapshots/"+key.Name+"/"),
 	}
 }
 
-// hashToken needs neither salt nor a slow hash, since the secret has 128 random bits.
+func newToken(name string) string {
+	secret := make([]byte, secretBytes)
+	rand.Read(secret)
+	return fmt.Sprintf("%s%x%x", tokenPrefix, secret, name)
+}
+
+// nameInToken returns the name of the key that a token claims to be for.
+func nameInToken(token string) string {
+	if name, _, isOld := strings.Cut(token, "."); isOld { // compat: v0.4.0
+		return name
+	}
+
+	data, err := hex.DecodeString(strings.TrimPrefix(token, tokenPrefix))
+	if err != nil || len(data) < secretBytes {
+		return ""
+	}
+
+	return string(data[secretBytes:])
+}
+
+// hashToken needs neither salt nor a slow hash, since the secret has at least 128 random bits.
 func hashToken(token string) []byte {
 	sum := sha256.Sum256([]byte(token))
 	return sum[:]
@@ -54,14 +109,11 @@ func hashToken(token string) []byte {
 
 // CreateKey returns the token of a new key. The token is not stored.
 func (s *Service) CreateKey(ctx context.Context, name string, quota Quota) (token string, err error) {
-	if err := checkName("name", name); err != nil {
+	if err := errors.Join(checkName("name", name), quota.check()); err != nil {
 		return "", err
 	}
-	if min(quota.Sandboxes, quota.Snapshots) < 0 || max(quota.Sandboxes, quota.Snapshots) > maxQuota {
-		return "", invalid("quota", "must be from 0 to %d", maxQuota)
-	}
 
-	token = name + "." + randomName()
+	token = newToken(name)
 	_, err = s.keys.Put(ctx, name, Key{Name: name, Hash: hashToken(token), Quota: quota}, raftstore.IfAbsent())
 	if errors.Is(err, raftstore.ErrConflict) {
 		err = errInUse
@@ -73,24 +125,48 @@ func (s *Service) CreateKey(ctx context.Context, name string, quota Quota) (toke
 	return token, nil
 }
 
-// Keys returns all keys.
-func (s *Service) Keys(ctx context.Context) ([]Key, error) { return values(ctx, s.keys) }
+// SetQuota replaces the quota of a key. What the key has beyond the new quota stays.
+func (s *Service) SetQuota(ctx context.Context, name string, quota Quota) error {
+	if err := errors.Join(checkName("name", name), quota.check()); err != nil {
+		return err
+	}
+
+	_, err := s.keys.Update(ctx, name, func(key *Key) error {
+		key.Quota = quota
+		return nil
+	})
+
+	return orMissing(err, "key", name)
+}
+
+// Keys returns all keys, with the defaults of their quotas filled in.
+func (s *Service) Keys(ctx context.Context) ([]Key, error) {
+	keys, err := values(ctx, s.keys)
+	for i := range keys {
+		keys[i].Quota = keys[i].Quota.withDefaults()
+	}
+	return keys, err
+}
 
 // RevokeKey deletes a key with all that it has. The key's row goes last, so a call that has failed can be repeated.
 func (s *Service) RevokeKey(ctx context.Context, name string) error {
 	key, err := s.keys.Get(ctx, name)
 	if err != nil {
-		return fmt.Errorf("reading key %s: %w", name, err)
+		return orMissing(err, "key", name)
 	}
 
 	if _, err := s.keys.Put(ctx, name, Key{Name: name}); err != nil {
 		return fmt.Errorf("disabling key %s: %w", name, err)
 	}
 
-	// The rows own the pods, which own their routes and policies.
-	a := s.accountOf(key)
-	if _, _, err := s.node.Store.DeleteRange(ctx, raftstore.Range{Prefix: a.sandboxes.Prefix()}); err != nil {
-		return fmt.Errorf("deleting the sandboxes of key %s: %w", name, err)
+	a := s.accountOf(key.Value)
+	for row, err := range a.sandboxes.All(ctx) {
+		if err == nil {
+			_, err = s.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return a.deleteTx(tx, row.Key) })
+		}
+		if err != nil {
+			return fmt.Errorf("deleting the sandboxes of key %s: %w", name, err)
+		}
 	}
 
 	for row, err := range a.snapshots.All(ctx) {
@@ -106,14 +182,13 @@ func (s *Service) RevokeKey(ctx context.Context, name string) error {
 	return err
 }
 
-func (s *Service) authenticate(r *http.Request) (*account, error) {
-	token, isBearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-	name, _, _ := strings.Cut(token, ".")
-	if !isBearer || !validName.MatchString(name) {
+func (s *Service) authenticate(ctx context.Context, token string) (*account, error) {
+	name := nameInToken(token)
+	if !validName.MatchString(name) {
 		return nil, errKey
 	}
 
-	key, err := s.keys.Get(r.Context(), name)
+	key, err := s.keys.Get(ctx, name)
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return nil, fmt.Errorf("reading the key: %w", err)
 	}
@@ -121,17 +196,17 @@ func (s *Service) authenticate(r *http.Request) (*account, error) {
 		return nil, errKey
 	}
 
-	return s.accountOf(key), nil
+	return s.accountOf(key.Value), nil
 }
 
 // update runs a transaction, unless the key has been revoked since the request began.
 func (a *account) update(ctx context.Context, change func(*raftstore.Tx) error) (raftstore.Revision, error) {
 	return a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		key, err := a.keys.GetTx(tx, a.key.Key)
+		key, err := a.keys.GetTx(tx, a.key.Name)
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err
 		}
-		if key.Revision != a.key.Revision {
+		if !a.key.is(key.Value) {
 			return errKey
 		}
 

@@ -2,13 +2,18 @@ package api
 
 import (
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
+
+// versionLabel tells the pods of a pool's present template from earlier ones.
+const versionLabel = "sandbox-template"
 
 // Pool describes the sandboxes of one image. The four limits are required.
 type Pool struct {
@@ -18,27 +23,30 @@ type Pool struct {
 	PIDs         int64
 	RuntimeClass string // default: the node's usual runtime
 	HostUsers    bool   // default: each sandbox has a user namespace
+	// Start is a script for /bin/sh that runs at each start of a sandbox, so also before the sandbox is handed out. The
+	// sandbox outlives the script. Default: nothing runs.
+	Start string
 }
 
 // PoolStatus is what the API shows of a pool.
 type PoolStatus struct {
-	Name   string              `json:"name"`
-	Image  string              `json:"image"`
-	Limits scheduler.Resources `json:"limits"`
-	Ready  int                 `json:"ready"`
+	Name    string              `json:"name"`
+	Image   string              `json:"image"`
+	Limits  scheduler.Resources `json:"limits"`
+	Ready   int                 `json:"ready"`
+	Problem string              `json:"problem,omitempty"` // why one of its sandboxes does not get ready
 }
 
 // template is the pod of each sandbox. docs/library/sandboxes.md has the reasons for its guards.
 func (p Pool) template(image string) workload.Pod {
 	memory, disk := p.Memory<<20, p.Disk<<20
 
-	return workload.Pod{
+	pod := workload.Pod{
 		Image:       image,
-		Command:     []string{"sleep", "infinity"},
 		ReapOrphans: true,
 		Grace:       time.Millisecond,
 
-		// A second run would lack the files of the first, so the sandbox ends instead.
+		// A client must learn that its processes are gone, so the sandbox stays ended until the client starts it.
 		Restart:          workload.Never,
 		DeleteOnEviction: true,
 
@@ -56,6 +64,21 @@ func (p Pool) template(image string) workload.Pod {
 			DropCapabilities: []string{"NET_RAW", "MKNOD"},
 		},
 	}
+	if p.Start != "" {
+		pod.Command = []string{"/bin/sh", "-c", p.Start}
+	}
+
+	p.Buffer = 0 // it changes no pod
+	return keepingWork(pod, fmt.Sprintf("%.8x", sha256.Sum256(fmt.Append(nil, image, p))))
+}
+
+// keepingWork makes a template whose pods no command can end, and whose files stay until they are deleted.
+func keepingWork(pod workload.Pod, version string) workload.Pod {
+	pod.Idle = true
+	pod.SingleProcessOOMKill = true
+	pod.KeepFiles = true
+	pod.Labels = map[string]string{versionLabel: version}
+	return pod
 }
 
 func poolKey(name string) string { return namespace + "/" + name }
@@ -83,7 +106,7 @@ func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error
 // RemovePool deletes a pool with its ready sandboxes. The sandboxes in use stay.
 func (s *Service) RemovePool(ctx context.Context, name string) error {
 	if _, err := s.node.Sets.Get(ctx, poolKey(name)); err != nil {
-		return fmt.Errorf("reading pool %s: %w", name, err)
+		return orMissing(err, "pool", name)
 	}
 
 	_, err := s.node.Sets.Delete(ctx, poolKey(name))
@@ -103,22 +126,43 @@ func (s *Service) Pools(ctx context.Context) ([]PoolStatus, error) {
 			continue
 		}
 
-		status, err := s.node.Sets.Status(ctx, row.Key)
+		pods, err := s.node.Sets.Pods(ctx, row.Key)
 		if err != nil {
-			return nil, fmt.Errorf("reading the status of pool %s: %w", name, err)
+			return nil, fmt.Errorf("reading the pods of pool %s: %w", name, err)
 		}
 
-		pod := row.Value.Pod
-		pools = append(pools, PoolStatus{Name: name, Image: pod.Image, Limits: pod.Limits, Ready: status.Ready})
+		pools = append(pools, describePool(name, row.Value.Pod, pods))
 	}
 
 	return pools, nil
 }
 
-func listPools(ctx context.Context, r *request) error {
-	pools, err := r.Pools(ctx)
-	if err != nil {
-		return err
+// describePool leaves out the pods of an earlier template, since no sandbox gets them.
+func describePool(name string, template workload.Pod, pods []workload.Pod) PoolStatus {
+	pool := PoolStatus{Name: name, Image: template.Image, Limits: template.Limits}
+	for _, pod := range pods {
+		switch {
+		case pod.Labels[versionLabel] != template.Labels[versionLabel] || pod.Status.Stop != "":
+		case pod.Status.Ready:
+			pool.Ready++
+		case isFailure(pod.Status.Cause):
+			pool.Problem = pod.Status.Message
+		}
 	}
-	return r.reply(pools)
+
+	return pool
+}
+
+// templateTx returns the pod that a pool makes.
+func (s *Service) templateTx(tx *raftstore.Tx, pool string) (workload.Pod, error) {
+	set, err := s.node.Sets.GetTx(tx, poolKey(pool))
+	if err != nil {
+		return workload.Pod{}, orMissing(err, "pool", pool)
+	}
+
+	if !set.Value.Pod.KeepFiles {
+		return s.upgradePoolTx(tx, pool, set.Value)
+	}
+
+	return set.Value.Pod, nil
 }

@@ -3,17 +3,16 @@ package api
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 )
 
-const (
-	maxJSON = 1 << 20
-	// patience bounds a wait for the cluster, such as for a pod to start.
-	patience = 2 * time.Minute
-)
+const maxJSON = 1 << 20
 
 // A handler that returns nil without an answer gives the status 200 and no body.
 type handler func(ctx context.Context, r *request) error
@@ -30,16 +29,47 @@ func (s *Service) serve(handle handler) http.HandlerFunc {
 	return func(out http.ResponseWriter, in *http.Request) {
 		out.Header().Set("Content-Type", "application/octet-stream")
 
-		caller, err := s.authenticate(in)
-		r := &request{account: caller, in: in, out: out}
-		if err == nil {
-			err = handle(in.Context(), r)
-		}
-
-		if err != nil {
+		r := &request{in: in, out: out}
+		if err := s.admitAndHandle(r, handle); err != nil {
 			s.fail(r, err)
 		}
 	}
+}
+
+func (s *Service) admitAndHandle(r *request, handle handler) (err error) {
+	token, isBearer := strings.CutPrefix(r.in.Header.Get("Authorization"), "Bearer ")
+	if !isBearer {
+		return fmt.Errorf(`%w, as in "Authorization: Bearer KEY"`, errKey)
+	}
+
+	r.account, err = s.authenticate(r.in.Context(), token)
+	if err != nil {
+		return err
+	}
+
+	done, err := r.admit()
+	if err != nil {
+		return err
+	}
+	defer done()
+
+	return handle(r.in.Context(), r)
+}
+
+func (s *Service) fail(r *request, err error) {
+	status, message := s.describeError(r.out, r.in, err)
+
+	// It is too late for a status. A broken connection keeps the client from taking a part for the whole.
+	if r.hasAnswered {
+		panic(http.ErrAbortHandler)
+	}
+
+	body := map[string]string{"error": message}
+	if refusal, isForState := errors.AsType[*stateError](err); isForState {
+		body["state"] = refusal.State
+	}
+
+	_ = r.replyWith(status, body) // the client may have gone
 }
 
 func (r *request) decode(v any) error {

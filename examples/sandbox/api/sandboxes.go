@@ -2,20 +2,20 @@ package api
 
 import (
 	"context"
+	"crypto/subtle"
 	"errors"
 	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-const (
-	defaultTTL = 15 * 60 // seconds
-	// maxLife bounds how long a sandbox can hold up the drain of its node.
-	maxLife = 24 * time.Hour
-)
+// sandboxPrefix is followed by the name of a key, a slash, and the name of a sandbox.
+const sandboxPrefix = "/sandbox/sandboxes/"
 
 // record is the row of a sandbox, which owns the sandbox's pod.
 type record struct {
@@ -23,75 +23,75 @@ type record struct {
 	Spec    spec      `json:"spec"`
 	Pool    string    `json:"pool"`
 	PodKey  string    `json:"pod"`
-	ID      string    `json:"id"` // random, for its host names
+	ID      string    `json:"id"`              // random; part of its host names
+	Token   string    `json:"token,omitempty"` // stands in for the key, for this sandbox's commands and files
 	Created time.Time `json:"created"`
-	Ports   []uint16  `json:"ports,omitempty"` // all that have had a host name
+	Started time.Time `json:"started,omitzero"` // the last time
+	Expires time.Time `json:"expires,omitzero"` // a copy of the pod's, which tells later why the pod is gone
+	Ports   []uint16  `json:"ports,omitempty"`  // all that have had a host name
 }
 
+// location is the row that leads from an ID to a sandbox. The sandboxes of v0.4.0 have none.
+type location struct {
+	Key  string `json:"key"`
+	Name string `json:"name"`
+}
+
+// sandbox is what the store had of a sandbox when it was found.
 type sandbox struct {
 	record
-	pod     workload.Pod
-	session *session.Session
+	owner     *account
+	pod       workload.Pod
+	nodeState state.NodeState // empty without a node
+	session   *session.Session
 }
 
-// Status is what the API shows of a sandbox.
-type Status struct {
-	Name    string    `json:"name"`
-	Pool    string    `json:"pool"`
-	State   string    `json:"state"`            // starting, running, paused or ended
-	Reason  string    `json:"reason,omitempty"` // why it has ended, such as OOMKilled
-	Message string    `json:"message,omitempty"`
-	Node    string    `json:"node,omitempty"`
-	Expires time.Time `json:"expires"`
-	// Unenforced names the limits and guards that the node waives, or cannot enforce.
-	Unenforced []string `json:"unenforced,omitempty"`
+func (b sandbox) diskLimit() int64 { return b.pod.Limits["ephemeral-storage"] }
+
+func (b sandbox) hasToken(token string) bool {
+	return token != "" && subtle.ConstantTimeCompare([]byte(token), []byte(b.Token)) == 1
 }
 
-func (b sandbox) status() Status {
-	s := Status{
-		Name:       b.Name,
-		Pool:       b.Pool,
-		State:      "starting",
-		Message:    b.pod.Status.Message,
-		Node:       b.pod.Status.Node,
-		Expires:    b.pod.Expires,
-		Unenforced: b.pod.Status.Unenforced,
-	}
-
-	switch {
-	case b.pod.Finished():
-		s.State = "ended"
-	case b.pod.Paused():
-		s.State = "paused"
-	case b.pod.Status.Phase == workload.Running:
-		s.State = "running"
-	}
-
-	if exit := b.pod.Status.Exit; exit != nil {
-		s.Reason, s.Message = exit.Reason, exit.Message
-	}
-
-	return s
-}
-
-// findTx returns raftstore.ErrNotFound also for a row whose pod has expired.
+// findTx returns a *missingError also for a row whose pod is gone, as after its expiry.
 func (a *account) findTx(tx *raftstore.Tx, name string) (sandbox, error) {
 	row, err := a.sandboxes.GetTx(tx, name)
 	if err != nil {
-		return sandbox{}, err
+		return sandbox{}, orMissing(err, "sandbox", name)
 	}
 
 	pod, err := a.node.Pods.GetTx(tx, row.Value.PodKey)
-	if err != nil {
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return sandbox{}, err
 	}
 
 	// A pool uses no name twice, but an operator might.
 	if pod.Value.Owner != a.sandboxes.Prefix()+name || pod.Value.Status.Stop == workload.Delete {
-		return sandbox{}, raftstore.ErrNotFound
+		return sandbox{}, &missingError{kind: "sandbox", name: name, fate: row.Value.describeLoss()}
 	}
 
-	return sandbox{record: row.Value, pod: pod.Value, session: a.node.Session(pod.Key)}, nil
+	box := sandbox{record: row.Value, owner: a, pod: pod.Value, session: a.node.Session(pod.Key)}
+	if box.pod.Status.Node == "" {
+		return box, nil
+	}
+
+	node, err := a.node.Nodes.GetTx(tx, box.pod.Status.Node)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return sandbox{}, err
+	}
+
+	box.nodeState = node.Value.Status.State
+	return box, nil
+}
+
+func (r record) describeLoss() string {
+	switch {
+	case r.Token == "": // compat: v0.4.0
+		return "has expired or ended"
+	case time.Until(r.Expires) < time.Second: // the leader's clock may be a little ahead
+		return "expired at " + r.Expires.UTC().Format(time.RFC3339)
+	}
+
+	return "is gone: its pod or its node was removed from the cluster"
 }
 
 func (a *account) find(ctx context.Context, name string) (box sandbox, err error) {
@@ -103,88 +103,104 @@ func (a *account) find(ctx context.Context, name string) (box sandbox, err error
 		box, err = a.findTx(tx, name)
 		return err
 	})
+
+	return box, err
+}
+
+var validID = regexp.MustCompile(`^[a-z0-9]{1,64}$`)
+
+// locate finds a sandbox of any key. The caller must check who asks, so the error tells nothing about the sandbox.
+func (s *Service) locate(ctx context.Context, id string) (box sandbox, err error) {
+	if !validID.MatchString(id) {
+		return sandbox{}, &missingError{kind: "sandbox", name: id}
+	}
+
+	_, err = s.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		at, err := s.locations.GetTx(tx, id)
+		if err != nil {
+			return err
+		}
+
+		key, err := s.keys.GetTx(tx, at.Value.Key)
+		if err != nil {
+			return err
+		}
+
+		box, err = s.accountOf(key.Value).findTx(tx, at.Value.Name)
+		if err == nil && (box.ID != id || key.Value.Hash == nil) {
+			return raftstore.ErrNotFound
+		}
+
+		return err
+	})
 	if err != nil {
-		return sandbox{}, fmt.Errorf("finding sandbox %s: %w", name, err)
+		return sandbox{}, orMissing(err, "sandbox", id)
 	}
 
 	return box, nil
 }
 
-// inSandbox gives a handler the caller's sandbox that the path names.
-func inSandbox(handle func(context.Context, *request, sandbox) error) handler {
-	return func(ctx context.Context, r *request) error {
-		box, err := r.find(ctx, r.in.PathValue("sandbox"))
-		if err != nil {
-			return err
-		}
-		return handle(ctx, r, box)
+// findByID answers for another key's sandbox as for one that does not exist.
+func (a *account) findByID(ctx context.Context, id string) (sandbox, error) {
+	box, err := a.locate(ctx, id)
+	if err == nil && !a.key.is(box.owner.key) {
+		return sandbox{}, &missingError{kind: "sandbox", name: id}
 	}
+	return box, err
 }
 
-func showSandbox(_ context.Context, r *request, box sandbox) error { return r.reply(box.status()) }
-
-func listSandboxes(ctx context.Context, r *request) error {
-	rows, err := values(ctx, r.sandboxes)
-	if err != nil {
-		return err
-	}
-
-	list := []Status{}
-	for _, row := range rows {
-		box, err := r.find(ctx, row.Name)
-		if err == nil {
-			list = append(list, box.status())
-		} else if !errors.Is(err, raftstore.ErrNotFound) {
-			return err
+// list returns the key's sandboxes, sorted by name.
+func (a *account) list(ctx context.Context) (boxes []sandbox, err error) {
+	_, err = a.update(ctx, func(tx *raftstore.Tx) error {
+		boxes = nil
+		for _, name := range namesTx(tx, a.sandboxes.Prefix()) {
+			box, err := a.findTx(tx, name)
+			if err == nil {
+				boxes = append(boxes, box)
+			} else if !errors.Is(err, raftstore.ErrNotFound) {
+				return fmt.Errorf("reading sandbox %s: %w", name, err)
+			}
 		}
-	}
 
-	return r.reply(list)
-}
-
-// deleteSandbox deletes the pod itself, since a new row with the same name would keep the pod alive.
-func deleteSandbox(ctx context.Context, r *request) error {
-	_, err := r.update(ctx, func(tx *raftstore.Tx) error {
-		box, err := r.findTx(tx, r.in.PathValue("sandbox"))
-		if err != nil {
-			return err
-		}
-		return errors.Join(r.node.Pods.DeleteTx(tx, box.PodKey), r.sandboxes.DeleteTx(tx, box.Name))
+		return nil
 	})
 
-	return err
+	return boxes, err
 }
 
-func checkTTL(seconds int64, left time.Duration) error {
-	if most := int64(left.Seconds()); seconds < 1 || seconds > most {
-		return invalid("ttl", "is %d; must be from 1 to %d seconds", seconds, most)
+// rereadTx never returns a later sandbox with the same name.
+func (b sandbox) rereadTx(tx *raftstore.Tx) (sandbox, error) {
+	row, err := b.owner.sandboxes.GetTx(tx, b.Name)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return sandbox{}, err
 	}
-	return nil
+	if row.Value.ID != b.ID {
+		return sandbox{}, &missingError{kind: "sandbox", name: b.Name, fate: "has been deleted"}
+	}
+
+	return b.owner.findTx(tx, b.Name)
 }
 
-func moveExpiry(ctx context.Context, r *request, box sandbox) error {
-	var body struct {
-		TTL int64 `json:"ttl"`
-	}
-	if err := r.decode(&body); err != nil {
+func (b sandbox) reread(ctx context.Context) (now sandbox, err error) {
+	_, err = b.owner.update(ctx, func(tx *raftstore.Tx) (err error) {
+		now, err = b.rereadTx(tx)
 		return err
-	}
-	if err := checkTTL(body.TTL, maxLife-time.Since(box.Created)); err != nil {
-		return err
-	}
+	})
 
-	box.pod.Expires = time.Now().Add(time.Duration(body.TTL) * time.Second)
-	if _, err := r.node.Pods.SetExpiry(ctx, box.PodKey, box.pod.Expires); err != nil {
-		return err
-	}
-
-	return r.reply(box.status())
+	return now, err
 }
 
-func pause(ctx context.Context, r *request, box sandbox) error {
-	return r.node.Pods.Pause(ctx, box.PodKey)
-}
+// update runs a transaction on the sandbox as it is now, and stores its record.
+func (b sandbox) update(ctx context.Context, change func(*raftstore.Tx, *sandbox) error) (raftstore.Revision, error) {
+	return b.owner.update(ctx, func(tx *raftstore.Tx) error {
+		now, err := b.rereadTx(tx)
+		if err != nil {
+			return err
+		}
+		if err := change(tx, &now); err != nil {
+			return err
+		}
 
-func resume(ctx context.Context, r *request, box sandbox) error {
-	return r.node.Pods.Resume(ctx, box.PodKey)
+		return b.owner.sandboxes.PutTx(tx, now.Name, now.record)
+	})
 }

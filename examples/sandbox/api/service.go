@@ -1,5 +1,6 @@
-// Package api is the sandbox service: its keys and pools, and the HTTP API that ../README.md describes. It needs only a
-// cluster.Node, so its tests run on cluster.Local, without root.
+// Package api is the sandbox service. Its core keeps keys, pools, sandboxes and snapshots. Two sets of routes call the
+// core: the files v1*.go serve ../API.md, and the files e2b*.go serve ../E2B.md. The package needs only a cluster.Node,
+// so its tests run on cluster.Local, without root.
 package api
 
 import (
@@ -24,6 +25,8 @@ type Service struct {
 	node        *cluster.Node
 	log         *slog.Logger
 	keys        *table.Table[Key]
+	locations   *table.Table[location] // by the IDs of sandboxes
+	limiter     *limiter
 	removeImage func(ctx context.Context, name string) error
 }
 
@@ -33,48 +36,16 @@ func New(node *cluster.Node, removeImage func(ctx context.Context, name string) 
 		node:        node,
 		log:         node.Config().Logger,
 		keys:        table.New[Key](node.Store, "/sandbox/keys/"),
+		locations:   table.New[location](node.Store, "/sandbox/ids/"),
+		limiter:     newLimiter(),
 		removeImage: removeImage,
 	}
 }
 
 // Handler returns the HTTP API. Call [Service.Isolate] first.
 func (s *Service) Handler(ports Ports) http.Handler {
-	const box = "/v1/sandboxes/{sandbox}"
-
 	mux := http.NewServeMux()
-	for pattern, handle := range map[string]handler{
-		"GET /v1/pools":     listPools,
-		"GET /v1/sandboxes": listSandboxes,
-
-		"PUT " + box:              createSandbox,
-		"GET " + box:              inSandbox(showSandbox),
-		"DELETE " + box:           deleteSandbox,
-		"PUT " + box + "/expiry":  inSandbox(moveExpiry),
-		"POST " + box + "/pause":  inSandbox(pause),
-		"POST " + box + "/resume": inSandbox(resume),
-
-		"POST " + box + "/run":                 inSandbox(runCommand),
-		"GET " + box + "/commands":             inSandbox(listCommands),
-		"PUT " + box + "/commands/{id}":        inSandbox(startCommand),
-		"GET " + box + "/commands/{id}/output": inSandbox(followCommand),
-		"POST " + box + "/commands/{id}/kill":  inSandbox(killCommand),
-		"DELETE " + box + "/commands/{id}":     inSandbox(removeCommand),
-
-		"PUT " + box + "/files/{path...}":       inSandbox(writeFile),
-		"GET " + box + "/files/{path...}":       inSandbox(readFile),
-		"PUT " + box + "/directories/{path...}": inSandbox(copyIn),
-		"GET " + box + "/directories/{path...}": inSandbox(copyOut),
-
-		"PUT " + box + "/ports/{port}":    inSandbox(ports.expose),
-		"DELETE " + box + "/ports/{port}": inSandbox(ports.unexpose),
-
-		"GET /v1/snapshots":               listSnapshots,
-		"PUT /v1/snapshots/{snapshot}":    createSnapshot,
-		"DELETE /v1/snapshots/{snapshot}": deleteSnapshot,
-	} {
-		mux.HandleFunc(pattern, s.serve(handle))
-	}
-
+	s.routeV1(mux, ports)
 	return mux
 }
 
@@ -91,6 +62,9 @@ func checkName(field, name string) error {
 
 // randomName returns 26 letters and digits that nobody can guess.
 func randomName() string { return strings.ToLower(rand.Text()) }
+
+// newName makes up a valid name.
+func newName() string { return "x" + randomName() }
 
 // namesTx returns the keys of the rows with a prefix. The transaction is repeated if a row is added meanwhile.
 func namesTx(tx *raftstore.Tx, prefix string) (names []string) {

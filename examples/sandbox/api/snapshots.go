@@ -15,56 +15,57 @@ import (
 // snapshot is the row of a snapshot. A client never names an image, since any pod could run any image of the registry.
 type snapshot struct {
 	Name    string    `json:"name"`
-	Pool    string    `json:"pool"` // whose limits and guards its sandboxes get
+	Pool    string    `json:"pool"`             // whose limits and guards its sandboxes get
+	Source  string    `json:"source,omitempty"` // the ID of the sandbox
 	Created time.Time `json:"created"`
 	Tag     string    `json:"tag"`             // its name in the registry
 	Image   string    `json:"image,omitempty"` // empty until the snapshot is complete
 }
 
-func createSnapshot(ctx context.Context, r *request) error {
-	var body struct {
-		Sandbox string `json:"sandbox"`
-	}
-	name := r.in.PathValue("snapshot")
-	if err := errors.Join(checkName("name", name), r.decode(&body)); err != nil {
-		return err
+// saveSnapshot fills in and stores a snapshot that has a valid name.
+func (b sandbox) saveSnapshot(ctx context.Context, saved snapshot) (snapshot, error) {
+	if err := b.require(withFiles...); err != nil {
+		return snapshot{}, err
 	}
 
-	box, err := r.find(ctx, body.Sandbox)
-	if err != nil {
-		return err
-	}
+	saved.Pool, saved.Source = b.Pool, b.ID
+	saved.Created = time.Now()
+	saved.Tag = "snapshots/" + randomName() + ":1"
 
 	// The row comes first, so that it counts for the quota, and names the image even if this server fails.
-	saved := snapshot{Name: name, Pool: box.Pool, Created: time.Now(), Tag: "snapshots/" + randomName() + ":1"}
-	rev, err := r.update(ctx, func(tx *raftstore.Tx) error { return r.reserveSnapshotTx(tx, saved) })
+	a := b.owner
+	rev, err := a.update(ctx, func(tx *raftstore.Tx) error { return a.reserveSnapshotTx(tx, saved) })
 	if err != nil {
-		return fmt.Errorf("creating snapshot %s: %w", name, err)
+		return snapshot{}, fmt.Errorf("creating snapshot %s: %w", saved.Name, err)
 	}
 
-	saved.Image, err = box.session.Snapshot(ctx, saved.Tag, session.SnapshotOptions{MaxBytes: box.diskLimit()})
+	saved.Image, err = b.session.Snapshot(ctx, saved.Tag, session.SnapshotOptions{MaxBytes: b.diskLimit()})
 
 	// The row is completed or removed also if the client has gone.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
 	defer cancel()
 
 	if err != nil {
-		return errors.Join(err, r.removeSnapshot(ctx, table.Row[snapshot]{Key: name, Value: saved, Revision: rev}))
+		if err := a.removeSnapshot(ctx, table.Row[snapshot]{Key: saved.Name, Value: saved, Revision: rev}); err != nil {
+			a.log.Warn("a snapshot that has failed is not removed", "key", a.key.Name, "error", err)
+		}
+		return snapshot{}, b.explain(ctx, err)
 	}
 
-	_, err = r.snapshots.Put(ctx, name, saved, raftstore.IfRevision(rev))
-	if errors.Is(err, raftstore.ErrConflict) { // it has been deleted meanwhile
-		err = errors.Join(raftstore.ErrNotFound, r.removeImage(ctx, saved.Tag))
-	}
-	if err != nil {
-		return fmt.Errorf("completing snapshot %s: %w", name, err)
+	_, err = a.snapshots.Put(ctx, saved.Name, saved, raftstore.IfRevision(rev))
+	if !errors.Is(err, raftstore.ErrConflict) {
+		return saved, err
 	}
 
-	return r.reply(saved)
+	if err := a.removeImage(ctx, saved.Tag); err != nil {
+		return snapshot{}, fmt.Errorf("removing the image of snapshot %s: %w", saved.Name, err)
+	}
+
+	return snapshot{}, &missingError{kind: "snapshot", name: saved.Name, fate: "has been deleted"}
 }
 
 func (a *account) reserveSnapshotTx(tx *raftstore.Tx, s snapshot) error {
-	names, quota := namesTx(tx, a.snapshots.Prefix()), a.key.Value.Quota.Snapshots
+	names, quota := namesTx(tx, a.snapshots.Prefix()), a.key.Quota.Snapshots
 	if slices.Contains(names, s.Name) {
 		return errInUse
 	}
@@ -75,20 +76,12 @@ func (a *account) reserveSnapshotTx(tx *raftstore.Tx, s snapshot) error {
 	return a.snapshots.PutTx(tx, s.Name, s)
 }
 
-func listSnapshots(ctx context.Context, r *request) error {
-	all, err := values(ctx, r.snapshots)
+func (a *account) deleteSnapshot(ctx context.Context, name string) error {
+	row, err := a.snapshots.Get(ctx, name)
 	if err != nil {
-		return err
+		return orMissing(err, "snapshot", name)
 	}
-	return r.reply(all)
-}
-
-func deleteSnapshot(ctx context.Context, r *request) error {
-	row, err := r.snapshots.Get(ctx, r.in.PathValue("snapshot"))
-	if err != nil {
-		return err
-	}
-	return r.removeSnapshot(ctx, row)
+	return a.removeSnapshot(ctx, row)
 }
 
 // removeSnapshot harms no sandbox: the registry keeps an image for as long as a pod names its digest.

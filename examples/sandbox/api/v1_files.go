@@ -9,8 +9,6 @@ import (
 // path needs no check, since the session keeps each path and each link within the container.
 func (r *request) path() string { return "/" + r.in.PathValue("path") }
 
-func (b sandbox) diskLimit() int64 { return b.pod.Limits["ephemeral-storage"] }
-
 func writeFile(ctx context.Context, r *request, box sandbox) error {
 	return box.session.WriteFile(ctx, r.path(), r.in.Body, session.WriteOptions{MaxBytes: box.diskLimit()})
 }

@@ -1,0 +1,144 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+const (
+	stateStarting    = "starting"
+	stateRunning     = "running"
+	statePaused      = "paused"
+	stateUnreachable = "unreachable" // its node is silent
+	stateEnded       = "ended"       // its processes are gone, and its files stay on its node
+	stateSaving      = "saving"
+	stateAsleep      = "asleep" // its files are in the registry, and it has no node
+)
+
+var (
+	withProcesses = []string{stateRunning, statePaused}
+	withFiles     = []string{stateRunning, statePaused, stateEnded}
+)
+
+// Status is what the API shows of a sandbox.
+type Status struct {
+	Name    string    `json:"name"`
+	Pool    string    `json:"pool"`
+	State   string    `json:"state"`            // starting, running, paused, unreachable, ended, saving or asleep
+	Reason  string    `json:"reason,omitempty"` // one word for why it does not run, such as Evicted
+	Message string    `json:"message,omitempty"`
+	Node    string    `json:"node,omitempty"`
+	Expires time.Time `json:"expires,omitzero"` // zero while it is asleep
+	// Unenforced names the limits and guards that the node waives, or cannot enforce.
+	Unenforced []string          `json:"unenforced,omitempty"`
+	Labels     map[string]string `json:"labels,omitempty"`
+	Sleep      bool              `json:"sleep,omitempty"` // at its expiry it is saved, and not deleted
+}
+
+func (b sandbox) state() string {
+	switch pod := b.pod; {
+	case pod.Saved():
+		return stateAsleep
+	case pod.Status.Node != "" && b.nodeState != state.Up:
+		return stateUnreachable
+	case pod.Status.Stop == workload.Save:
+		return stateSaving
+	case pod.Finished(), pod.Status.Stop == workload.Fail:
+		return stateEnded
+	case pod.Paused():
+		return statePaused
+	case pod.Status.Phase == workload.Running && !pod.Status.Started.IsZero():
+		return stateRunning
+	}
+
+	return stateStarting
+}
+
+func (b sandbox) status() Status {
+	pod := b.pod.Status
+	s := Status{
+		Name:       b.Name,
+		Pool:       b.Pool,
+		State:      b.state(),
+		Node:       pod.Node,
+		Expires:    b.pod.Expires,
+		Unenforced: pod.Unenforced,
+		Labels:     b.Spec.Labels,
+		Sleep:      b.pod.SaveAtExpiry,
+	}
+
+	switch {
+	case s.State == stateUnreachable:
+		s.Reason, s.Message = "NodeNotReady", "its node does not answer"
+	case s.State == stateEnded && pod.Exit != nil && pod.Node != "":
+		s.Reason, s.Message = cmp.Or(pod.Exit.Reason, pod.Exit.Cause), pod.Exit.Message
+	case s.State != stateRunning:
+		s.Reason, s.Message = pod.Cause, pod.Message
+	}
+
+	return s
+}
+
+// stateError says that the state of a sandbox does not allow a request.
+type stateError struct{ Status }
+
+func (e *stateError) Error() string {
+	text := fmt.Sprintf("sandbox %s is %s", e.Name, e.State)
+	if e.State == stateEnded {
+		text = fmt.Sprintf("sandbox %s has ended", e.Name)
+	}
+
+	if e.Message != "" && e.State != statePaused {
+		text += ": " + e.Message
+	}
+
+	return text
+}
+
+// require returns a *stateError if states are given, and the sandbox is in none of them.
+func (b sandbox) require(states ...string) error {
+	if len(states) > 0 && !slices.Contains(states, b.state()) {
+		return &stateError{b.status()}
+	}
+	return nil
+}
+
+// signsOfChange are the library's errors for a pod that is no longer as it was found.
+var signsOfChange = []error{
+	state.ErrNotRunning, session.ErrPaused, io.ErrUnexpectedEOF, raftstore.ErrNotFound, raftstore.ErrConflict,
+}
+
+// explain replaces the error of a call with what has happened to the sandbox, if that is the cause.
+func (b sandbox) explain(ctx context.Context, failure error) error {
+	matches := func(sign error) bool { return errors.Is(failure, sign) }
+	if !slices.ContainsFunc(signsOfChange, matches) && !errors.As(failure, new(*workload.PodEndedError)) {
+		return failure
+	}
+
+	now, err := b.reread(ctx)
+	if err != nil {
+		return err
+	}
+
+	status := now.status()
+	switch {
+	case status.State == b.state() && matches(io.ErrUnexpectedEOF): // the cluster has yet to miss the node
+		status.State, status.Message = stateUnreachable, "its node does not answer; the request may have taken effect"
+	case status.State == stateRunning && matches(state.ErrNotRunning):
+		return fmt.Errorf("sandbox %s has just ended, or its node's program restarts: %w", b.Name, state.ErrNotRunning)
+	case status.State == stateRunning:
+		return failure
+	}
+
+	return &stateError{status}
+}

@@ -1,0 +1,61 @@
+package api
+
+import (
+	"context"
+	"net/http"
+)
+
+// routeV1 adds the routes that ../API.md describes.
+func (s *Service) routeV1(mux *http.ServeMux, ports Ports) {
+	const box = "/v1/sandboxes/{sandbox}"
+
+	for pattern, handle := range map[string]handler{
+		"GET /v1/pools":     listPools,
+		"GET /v1/sandboxes": listSandboxes,
+
+		"PUT " + box:              createSandbox,
+		"GET " + box:              inSandbox(showSandbox),
+		"DELETE " + box:           inSandbox(deleteSandbox),
+		"PUT " + box + "/expiry":  inSandbox(moveExpiry),
+		"POST " + box + "/pause":  inSandbox(pauseSandbox),
+		"POST " + box + "/resume": inSandbox(resumeSandbox),
+		"POST " + box + "/sleep":  inSandbox(putToSleep),
+		"POST " + box + "/start":  inSandbox(startSandbox),
+
+		"POST " + box + "/run":                 inSandbox(runCommand, stateRunning),
+		"GET " + box + "/commands":             inSandbox(listCommands, withProcesses...),
+		"PUT " + box + "/commands/{id}":        inSandbox(startCommand, stateRunning),
+		"GET " + box + "/commands/{id}/output": inSandbox(followCommand, withProcesses...),
+		"POST " + box + "/commands/{id}/kill":  inSandbox(killCommand, stateRunning),
+		"DELETE " + box + "/commands/{id}":     inSandbox(removeCommand, withProcesses...),
+
+		"PUT " + box + "/files/{path...}":       inSandbox(writeFile, withFiles...),
+		"GET " + box + "/files/{path...}":       inSandbox(readFile, withFiles...),
+		"PUT " + box + "/directories/{path...}": inSandbox(copyIn, withFiles...),
+		"GET " + box + "/directories/{path...}": inSandbox(copyOut, withFiles...),
+
+		"PUT " + box + "/ports/{port}":    inSandbox(ports.expose, stateRunning),
+		"DELETE " + box + "/ports/{port}": inSandbox(ports.unexpose),
+
+		"GET /v1/snapshots":               listSnapshots,
+		"PUT /v1/snapshots/{snapshot}":    createSnapshot,
+		"DELETE /v1/snapshots/{snapshot}": deleteSnapshot,
+	} {
+		mux.HandleFunc(pattern, s.serve(handle))
+	}
+}
+
+// inSandbox gives a handler the caller's sandbox that the path names. If states are given, it must be in one of them.
+func inSandbox(handle func(context.Context, *request, sandbox) error, states ...string) handler {
+	return func(ctx context.Context, r *request) error {
+		box, err := r.find(ctx, r.in.PathValue("sandbox"))
+		if err != nil {
+			return err
+		}
+		if err := box.require(states...); err != nil {
+			return err
+		}
+
+		return box.explain(ctx, handle(ctx, r, box))
+	}
+}
