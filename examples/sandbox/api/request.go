@@ -12,7 +12,10 @@ import (
 	"time"
 )
 
-const maxJSON = 1 << 20
+const (
+	maxJSON   = 1 << 20
+	jsonLines = "application/x-ndjson"
+)
 
 // A handler that returns nil without an answer gives the status 200 and no body.
 type handler func(ctx context.Context, r *request) error
@@ -59,17 +62,21 @@ func (s *Service) admitAndHandle(r *request, handle handler) (err error) {
 func (s *Service) fail(r *request, err error) {
 	status, message := s.describeError(r.out, r.in, err)
 
-	// It is too late for a status. A broken connection keeps the client from taking a part for the whole.
-	if r.hasAnswered {
-		panic(http.ErrAbortHandler)
-	}
-
 	body := map[string]string{"error": message}
 	if refusal, isForState := errors.AsType[*stateError](err); isForState {
 		body["state"] = refusal.State
 	}
 
-	_ = r.replyWith(status, body) // the client may have gone
+	if !r.hasAnswered {
+		_ = r.replyWith(status, body) // the client may have gone
+		return
+	}
+
+	// It is too late for a status. A broken connection keeps the client from taking a part for the whole.
+	if r.out.Header().Get("Content-Type") == jsonLines {
+		_ = r.sendLine(body)
+	}
+	panic(http.ErrAbortHandler)
 }
 
 func (r *request) decode(v any) error {
@@ -108,6 +115,12 @@ func (r *request) replyWith(status int, v any) error {
 	r.out.Header().Set("Content-Type", "application/json")
 	r.out.WriteHeader(status)
 	return json.NewEncoder(r.out).Encode(v)
+}
+
+// sendLine streams one line of JSON.
+func (r *request) sendLine(v any) error {
+	r.out.Header().Set("Content-Type", jsonLines)
+	return json.NewEncoder(r).Encode(v)
 }
 
 // Write gives up on a client that has stopped reading.

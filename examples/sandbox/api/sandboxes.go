@@ -48,6 +48,9 @@ type sandbox struct {
 
 func (b sandbox) diskLimit() int64 { return b.pod.Limits["ephemeral-storage"] }
 
+// readLimit leaves room for the image's files, and for what a sandbox has written beyond its limit before it ended.
+func (b sandbox) readLimit() int64 { return 2*b.diskLimit() + 1<<30 }
+
 func (b sandbox) hasToken(token string) bool {
 	return token != "" && subtle.ConstantTimeCompare([]byte(token), []byte(b.Token)) == 1
 }

@@ -39,7 +39,11 @@ func (b sandbox) saveSnapshot(ctx context.Context, saved snapshot) (snapshot, er
 		return snapshot{}, fmt.Errorf("creating snapshot %s: %w", saved.Name, err)
 	}
 
-	saved.Image, err = b.session.Snapshot(ctx, saved.Tag, session.SnapshotOptions{MaxBytes: b.diskLimit()})
+	opts := session.SnapshotOptions{MaxBytes: b.diskLimit()}
+	if b.state() == stateEnded { // perhaps for passing that limit
+		opts.MaxBytes = b.readLimit()
+	}
+	saved.Image, err = b.session.Snapshot(ctx, saved.Tag, opts)
 
 	// The row is completed or removed also if the client has gone.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)

@@ -3,15 +3,19 @@ package api
 import (
 	"context"
 	"errors"
+	"io"
+	"net/http"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 const (
-	maxResult = 1 << 20 // of each stream in a Result
-	sigkill   = 9
+	maxHead = 1 << 20 // of each stream in a Result
+	maxTail = 64 << 10
+	sigkill = 9
 )
 
 // command has the fields of a session.Command that a client may set. MaxOutput is none, since the node pays for it.
@@ -20,31 +24,50 @@ type command struct {
 	Env     map[string]string `json:"env"`
 	WorkDir string            `json:"workDir"`
 	User    string            `json:"user"`
+
+	OpenStdin bool         `json:"openStdin"`
+	TTY       bool         `json:"tty"`
+	Size      terminalSize `json:"size"`
+}
+
+type terminalSize struct {
+	Rows    uint16 `json:"rows"`
+	Columns uint16 `json:"columns"`
+}
+
+func (s terminalSize) forSession() workload.TerminalSize {
+	return workload.TerminalSize{Width: s.Columns, Height: s.Rows}
 }
 
 func (c command) forSession() session.Command {
-	return session.Command{Args: c.Args, Env: c.Env, WorkDir: c.WorkDir, User: c.User}
+	return session.Command{
+		Args: c.Args, Env: c.Env, WorkDir: c.WorkDir, User: c.User,
+		OpenStdin: c.OpenStdin, TTY: c.TTY, Size: c.Size.forSession(),
+	}
 }
 
 // Result is how a command has ended.
 type Result struct {
-	Code      int    `json:"code"`
-	Message   string `json:"message,omitempty"`
-	Stdout    string `json:"stdout"`
-	Stderr    string `json:"stderr"`
-	Truncated bool   `json:"truncated,omitempty"`
+	Code    int    `json:"code"`
+	Reason  string `json:"reason,omitempty"` // why it was killed, such as OOMKilled
+	Message string `json:"message,omitempty"`
+	Stdout  string `json:"stdout"`
+	Stderr  string `json:"stderr"`
+	// Truncated means that Stdout or Stderr is only the start of its stream. The tail then has the end.
+	Truncated  bool   `json:"truncated,omitempty"`
+	StdoutTail string `json:"stdoutTail,omitempty"`
+	StderrTail string `json:"stderrTail,omitempty"`
 }
 
-// head keeps the first maxResult bytes of a stream.
-type head struct {
-	data  []byte
-	isCut bool
-}
+// excerpt keeps the first maxHead bytes of a stream, and the last maxTail bytes of the rest.
+type excerpt struct{ head, tail []byte }
 
-func (h *head) Write(data []byte) (int, error) {
-	kept := min(len(data), maxResult-len(h.data))
-	h.data = append(h.data, data[:kept]...)
-	h.isCut = h.isCut || kept < len(data)
+func (e *excerpt) Write(data []byte) (int, error) {
+	kept := min(len(data), maxHead-len(e.head))
+	e.head = append(e.head, data[:kept]...)
+
+	e.tail = append(e.tail, data[kept:]...)
+	e.tail = e.tail[max(0, len(e.tail)-maxTail):]
 	return len(data), nil
 }
 
@@ -57,13 +80,17 @@ func runCommand(ctx context.Context, r *request, box sandbox) error {
 		return err
 	}
 
-	var stdout, stderr head
+	var stdout, stderr excerpt
 	streams := session.Streams{Stdin: strings.NewReader(body.Stdin), Stdout: &stdout, Stderr: &stderr}
 	err := box.session.Run(ctx, box.command(body.forSession()), streams)
 
-	result := Result{Stdout: string(stdout.data), Stderr: string(stderr.data), Truncated: stdout.isCut || stderr.isCut}
+	result := Result{
+		Stdout: string(stdout.head), StdoutTail: string(stdout.tail),
+		Stderr: string(stderr.head), StderrTail: string(stderr.tail),
+		Truncated: len(stdout.tail)+len(stderr.tail) > 0,
+	}
 	if exit, hasFailed := errors.AsType[*state.ExitError](err); hasFailed {
-		result.Code, result.Message = exit.Code, exit.Message
+		result.Code, result.Reason, result.Message = exit.Code, exit.Reason, exit.Message
 	} else if err != nil {
 		return err
 	}
@@ -93,6 +120,60 @@ func followCommand(ctx context.Context, r *request, box sandbox) error {
 	}
 
 	return err
+}
+
+// followEvents keeps the two streams apart, and ends with the command's exit.
+func followEvents(ctx context.Context, r *request, box sandbox) error {
+	offset, err := r.number("offset", 0)
+	if err != nil {
+		return err
+	}
+
+	_, err = box.session.Attach(ctx, r.in.PathValue("id"), session.AttachOptions{
+		Offset: offset,
+		Stdout: eventWriter{to: r, stream: "stdout", next: &offset},
+		Stderr: eventWriter{to: r, stream: "stderr", next: &offset},
+	})
+
+	exit := &state.ExitError{}
+	if err != nil && !errors.As(err, &exit) {
+		return err
+	}
+
+	return r.sendLine(map[string]any{"code": exit.Code, "reason": exit.Reason, "message": exit.Message})
+}
+
+type eventWriter struct {
+	to     *request
+	stream string
+	next   *int64 // the offset, which counts both streams
+}
+
+func (w eventWriter) Write(data []byte) (int, error) {
+	*w.next += int64(len(data))
+	return len(data), w.to.sendLine(map[string]any{w.stream: data, "next": *w.next})
+}
+
+func sendInput(ctx context.Context, r *request, box sandbox) error {
+	data, err := io.ReadAll(http.MaxBytesReader(r.out, r.in.Body, maxJSON))
+	if err != nil {
+		return invalid("body", "%v", err)
+	}
+
+	n, err := box.session.Send(ctx, r.in.PathValue("id"), data, r.in.URL.Query().Has("end"))
+	if errors.Is(err, session.ErrInputFull) {
+		return r.replyWith(http.StatusConflict, map[string]any{"error": err.Error(), "sent": n})
+	}
+
+	return err
+}
+
+func resizeTerminal(ctx context.Context, r *request, box sandbox) error {
+	var size terminalSize
+	if err := r.decode(&size); err != nil {
+		return err
+	}
+	return box.session.Resize(ctx, r.in.PathValue("id"), size.forSession())
 }
 
 func listCommands(ctx context.Context, r *request, box sandbox) error {
