@@ -3,11 +3,14 @@ package api_test
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"testing/synctest"
 	"time"
 
@@ -24,6 +27,7 @@ var smallPool = api.Pool{Buffer: 1, CPU: 100, Memory: 16, Disk: 1, PIDs: 16}
 
 type fixture struct {
 	*testing.T
+	nodes      *cluster.LocalCluster
 	node       *cluster.Node
 	service    *api.Service
 	handler    http.Handler
@@ -32,18 +36,35 @@ type fixture struct {
 	alice, bob client
 }
 
-// withService runs a test in virtual time, on pretended containers.
-func withService(t *testing.T, test func(*fixture)) {
+// withService runs a test in virtual time, on one server with pretended containers.
+func withService(t *testing.T, test func(*fixture)) { withWorkers(t, 0, test) }
+
+// withWorkers is like withService. If there are workers, only they run sandboxes.
+func withWorkers(t *testing.T, workers int, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		containers := &runnertest.Containers{Programs: map[string]runnertest.Program{"flood": flood}}
-		nodes := must(cluster.Local(t.Context(), cluster.LocalConfig{Nodes: 1, InMemory: true, Node: cluster.Config{
+		containers := &runnertest.Containers{
+			Programs: map[string]runnertest.Program{"flood": flood, "mixed": mixed},
+			Images:   map[string]fs.FS{"shell:1": fstest.MapFS{}},
+		}
+		cfg := cluster.LocalConfig{Nodes: 1, Workers: workers, InMemory: true, Node: cluster.Config{
 			Run:       containers.Run,
+			Failover:  30 * time.Second,
 			Resources: map[string]int64{"cpu": 1000, "memory": 1 << 30, "pids": 1000, "ephemeral-storage": 1 << 30},
-			Addons:    []cluster.Addon{ingress.Addon(ingress.Config{})},
-		}}))
+		}}
+		cfg.Configure = func(node *cluster.Config) {
+			if node.Name == "n1" {
+				node.Addons = []cluster.Addon{ingress.Addon(ingress.Config{})}
+			}
+		}
+
+		nodes := must(cluster.Local(t.Context(), cfg))
 		defer nodes.Close()
 
-		f := &fixture{T: t, node: nodes.Node("n1")}
+		f := &fixture{T: t, nodes: nodes, node: nodes.Node("n1")}
+		if workers > 0 {
+			f.check(f.node.Cordon(t.Context(), "n1"))
+		}
+
 		f.service = api.New(f.node, func(_ context.Context, name string) error {
 			f.removed = append(f.removed, name)
 			return f.removalErr
@@ -62,6 +83,13 @@ func withService(t *testing.T, test func(*fixture)) {
 func flood(_ context.Context, p *runnertest.Process) error {
 	_, err := io.WriteString(p.Stdout, strings.Repeat("x", 5<<20))
 	return err
+}
+
+// mixed writes 3 MiB and a last word to its standard error, and fails.
+func mixed(_ context.Context, p *runnertest.Process) error {
+	fmt.Fprint(p.Stdout, "out")
+	fmt.Fprint(p.Stderr, strings.Repeat("x", 3<<20), "last")
+	return io.EOF
 }
 
 func must[T any](v T, err error) T {
@@ -125,6 +153,10 @@ func (c client) expect(request, body string, wantStatus int, wantPart string) st
 	if status != wantStatus || !strings.Contains(answer, wantPart) {
 		c.Errorf("%s %.200s: got %d %.400s; want %d with %q", request, body, status, answer, wantStatus, wantPart)
 	}
+	if strings.Contains(answer, "raftstore") || strings.Contains(answer, "/cluster/") {
+		c.Errorf("%s: the answer tells of the store: %.400s", request, answer)
+	}
+
 	return answer
 }
 
