@@ -179,7 +179,12 @@ func (g *lifeGenerator) stop(grace int64, puppets ...*puppet) (code int) {
 		if waitsForTurn(p) {
 			g.expect(p, noteSIGTERM)
 		}
+
+		// During a backoff a kubelet forgets that a probe has failed, and goes by the code. We always restart.
 		code = g.drawExitCode()
+		if code == 0 && p.failedProbe && p.runs > 1 && g.pod.Spec.RestartPolicy == "OnFailure" {
+			code = 1
+		}
 		g.exit(p, code)
 	}
 

@@ -48,6 +48,7 @@ type puppet struct {
 
 	runs                      int
 	running, started, unready bool
+	failedProbe               bool // a probe has ended one of its runs
 }
 
 // lifeGenerator knows just enough of a kubelet to say what each step waits for. Where it errs, the life gets stuck on
@@ -220,7 +221,9 @@ func (g *lifeGenerator) start(puppets ...*puppet) {
 
 		if p.running && p.hooks.PostStart != nil {
 			g.expect(p, "postStart")
-			if len(puppets) == 1 && g.drawMishap(3) {
+
+			// A kubelet reports nothing from a probe's kill until the next hook is over, and so would skip an exit.
+			if len(puppets) == 1 && !p.failedProbe && g.drawMishap(3) {
 				g.answer(p, "postStart", 1)
 				g.followExit(p, g.stop(g.podGrace(), p) != 0)
 				return
@@ -256,6 +259,7 @@ func (g *lifeGenerator) answerProbe(p *puppet, call string, probe *corev1.Probe,
 	}
 
 	g.answer(p, call, 1)
+	p.failedProbe = true
 	g.stop(*cmp.Or(probe.TerminationGracePeriodSeconds, new(g.podGrace())), p)
 	g.followExit(p, true)
 }
