@@ -123,6 +123,11 @@ func (c *container) pauseRuns(pause time.Duration) {
 	reason := c.status.Reason
 	c.group.mu.Unlock()
 
+	if c.Name == c.group.r.MainName() {
+		withdraw := c.group.reconciler.offerFiles(&c.group.r.Pod)
+		defer withdraw()
+	}
+
 	sleep := func(d time.Duration) bool {
 		began := time.Now()
 		return sleepUnless(c.ctx, d, c.amended) && time.Since(began) >= d

@@ -95,7 +95,7 @@ func (a *Agent) beginEviction(key string, e *eviction) bool {
 	}
 
 	rc.mu.Lock()
-	isNew := rc.pod != nil && rc.pod.Status.Placement == e.placement && !rc.isEvicted(rc.pod)
+	isNew := rc.pod != nil && rc.pod.Status.Placement == e.placement && !rc.pod.Finished() && !rc.isEvicted(rc.pod)
 	if isNew {
 		rc.eviction.Store(e)
 	}
@@ -141,9 +141,9 @@ func (rc *reconciler) forgetEviction() {
 
 // failsPod is true of a pod that is never to run again, so that a Job counts it. A pod that is over its limit would be
 // so on any node, so it fails too, unless its set has to keep it running. So does a pod that Kubernetes would
-// keep as Evicted. Any other pod moves.
+// keep as Evicted, and one that keeps its files. Any other pod moves.
 func (e *eviction) failsPod(p *workload.Pod, hasBegun bool) bool {
-	if endsWithPlacement(p) {
+	if endsWithPlacement(p) || p.KeepFiles {
 		return true
 	}
 	return hasBegun && (p.Restart == workload.Never || e.isForLimit && !isKeptRunning(p))
@@ -156,8 +156,11 @@ func (rc *reconciler) obeyEviction(p *workload.Pod) {
 		return
 	}
 
-	rc.removeVolumes()
-	rc.agent.removeFiles(rc.key, rc.agent.cfg.Dirs.Work(rc.key))
+	if !p.KeepFiles {
+		rc.removeVolumes()
+		rc.agent.removeFiles(rc.key, rc.agent.cfg.Dirs.Work(rc.key))
+	}
+
 	e.markFreed()
 	if !e.failsPod(p, rc.record != nil) {
 		ctx, cancel := rc.whileVerdict(p, evicted)

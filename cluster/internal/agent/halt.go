@@ -125,7 +125,7 @@ func (rc *reconciler) showHalt(p *workload.Pod, status workload.PodStatus) workl
 
 // IsHandedOut reports whether a pod has a user who counts on the files in its containers.
 func IsHandedOut(p *workload.Pod) bool {
-	return p.Status.Taken != nil || p.Protected || !p.Expires.IsZero()
+	return p.Status.Taken != nil || p.Protected || p.KeepFiles || !p.Expires.IsZero()
 }
 
 // ForgetBoot is for a closed node whose pods have lost their namespaces. Their init containers and postStart hooks then

@@ -30,6 +30,7 @@ type reconciler struct {
 	changed chan struct{} // the row or the lease
 	done    chan struct{}
 	resumed chan struct{} // closed when no pod of an earlier node process is waiting for its call of Run
+	holding chan struct{} // signalled when the pod has finished, and the reconciler stays only for its files
 
 	// Only the reconciler's own goroutine uses these, until done is closed.
 	record       *workload.Pod // what is in the pod's directory; nil: there is none
@@ -41,6 +42,7 @@ type reconciler struct {
 	eviction  atomic.Pointer[eviction]  // set under mu
 	rejection atomic.Pointer[rejection] // of the present placement
 	sighting  atomic.Pointer[sighting]
+	filesRun  atomic.Pointer[podrun.Run] // see offerFiles
 
 	mu         sync.Mutex
 	pod        *workload.Pod      // the placement that is being worked on; nil between two
@@ -66,6 +68,7 @@ func newReconciler(a *Agent, key string, record *workload.Pod) *reconciler {
 		changed:  make(chan struct{}, 1),
 		done:     make(chan struct{}),
 		resumed:  make(chan struct{}),
+		holding:  make(chan struct{}, 1),
 		record:   record,
 		leftover: record,
 		mayRun:   record != nil && !record.Finished(),
@@ -178,7 +181,7 @@ func (rc *reconciler) endsWithNode() bool {
 	rc.mu.Unlock()
 
 	switch {
-	case rc.agent.halted.has(p): // it waits for the next node process
+	case rc.agent.halted.has(p), rc.keepsFiles(rc.currentPod()): // it waits for the next node process
 		return false
 	case p == nil || p.AtMostOne || p.Status.Stop != "":
 		return true
@@ -204,15 +207,17 @@ func (rc *reconciler) hasWork() bool {
 		return false
 	}
 
-	return !p.Finished() || p.Status.Stop == workload.Move ||
+	return !p.Finished() || rc.keepsFiles(rc.record) || p.Status.Stop == workload.Move ||
 		p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
 }
 
 // begin is work for a new reconciler. A pod that has finished under an earlier version of the program still has its
 // volumes.
 func (rc *reconciler) begin() {
+	rc.awaitPresentRow()
+
 	row, here := rc.agent.pods.Get(rc.key)
-	if here && row.Value.Finished() && rc.record != nil && rc.record.Finished() {
+	if here && row.Value.Finished() && rc.record != nil && rc.record.Finished() && !rc.record.KeepFiles {
 		rc.removeVolumes()
 	}
 
@@ -222,12 +227,18 @@ func (rc *reconciler) begin() {
 func (rc *reconciler) work() {
 	for !rc.agent.retireReconciler(rc) {
 		row, here := rc.agent.pods.Get(rc.key)
+		isOver := rc.record != nil && (!here || rc.record.Status.Placement != row.Value.Status.Placement)
 		switch {
-		case rc.record != nil && (!here || rc.record.Status.Placement != row.Value.Status.Placement):
+		case isOver && !rc.keepsFiles(rc.record):
 			rc.beginPlacement(rc.record)
 			rc.clearPlacement(rc.record)
 		case here:
+			if isOver && !rc.passFilesOn() {
+				break
+			}
+
 			rc.beginPlacement(row.Value)
+			rc.failIfFilesLost(row.Value)
 			rc.followResize()
 			rc.followPause()
 			if rc.followPlacement(row.Value) {
@@ -275,12 +286,15 @@ func (rc *reconciler) followPlacement(p *workload.Pod) (handedOver bool) {
 		case v == stopMoved:
 			rc.clearPlacement(p)
 			return false
+		case rc.hasFinished(p) && p.KeepFiles:
+			rc.holdFiles(p)
+			return false
 		case rc.hasFinished(p):
 			rc.finishPlacement(p)
 			return false
 		case v == stopInOrder:
 			rc.stopLeftover(p)
-			if rc.recordFailure() {
+			if rc.recordKeptStop(p) || rc.recordFailure() {
 				continue
 			}
 			rc.releasePlacement(p)
@@ -377,6 +391,10 @@ func (rc *reconciler) backOff(ctx context.Context, p *workload.Pod, attemptBegan
 	if time.Since(attemptBegan) > forgetRestartsAfter {
 		rc.attempts.backoff.Reset()
 	}
+
+	withdraw := rc.offerFiles(p)
+	defer withdraw()
+
 	rc.pauseOrMove(ctx, p, nextPause(&rc.attempts.backoff, rc.attempts.backsOff))
 }
 
@@ -461,24 +479,30 @@ func (rc *reconciler) finishPlacement(p *workload.Pod) {
 		}
 
 		rc.removeVolumes()
-
-		end := rc.record.Status
-		rc.changeStatus(func(s *workload.PodStatus) {
-			s.Phase, s.Ready, s.Exit, s.Message, s.Started, s.Reason = end.Phase, false, end.Exit, "", time.Time{}, ""
-			s.Evicted, s.AwaitsStartup = end.Evicted, false
-		})
-
-		finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
-		if _, err := rc.awaitRow(rc.agent.ctx, finished); err != nil {
+		if !rc.reportEnd(p) {
 			return
 		}
-
-		rc.undo(p, whenFinished)
 	}
 
 	if rc.judgePlacement(p) == stopInOrder {
 		rc.releasePlacement(p)
 	}
+}
+
+// reportEnd gives the row the recorded end, and then frees the pod's addresses. It fails only when the agent stops.
+func (rc *reconciler) reportEnd(p *workload.Pod) bool {
+	end := rc.record.Status
+	rc.changeStatus(func(s *workload.PodStatus) {
+		s.Phase, s.Ready, s.Exit, s.Message, s.Started, s.Reason = end.Phase, false, end.Exit, "", time.Time{}, ""
+		s.Evicted, s.AwaitsStartup = end.Evicted, false
+	})
+
+	finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
+	if _, err := rc.awaitRow(rc.agent.ctx, finished); err != nil {
+		return false
+	}
+
+	return rc.undo(p, whenFinished)
 }
 
 // maxOutcomeAttempts keeps a status that the store refuses, as a full one may, from holding up the release of its pod.
@@ -520,6 +544,11 @@ func (rc *reconciler) releasePlacement(p *workload.Pod) {
 
 // clearPlacement removes all that the node has of a placement that is over.
 func (rc *reconciler) clearPlacement(p *workload.Pod) {
+	if rc.keepsFiles(p) { // the record leads work to passFilesOn
+		rc.record = cmp.Or(rc.record, p)
+		return
+	}
+
 	rc.stopLeftover(p)
 	if !rc.mayRun {
 		rc.undo(p, whenGone)

@@ -43,6 +43,10 @@ func decideRestart(
 		return restartOne
 	}
 
+	if exit.Cause == cause.FilesLost { // only its user may start it without them
+		return stayEnded
+	}
+
 	at := slices.IndexFunc(c.RestartRules, func(rule workload.RestartRule) bool {
 		return slices.Contains(rule.Codes, exit.Code) != rule.Except
 	})

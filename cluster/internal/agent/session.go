@@ -2,13 +2,21 @@ package agent
 
 import (
 	"context"
+	"fmt"
+	"io"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // Session returns what the runner of a container offers to sessions, and a channel that is closed when the run ends.
 func (a *Agent) Session(key string, placement uint64, container string) (session.Backend, <-chan struct{}, error) {
+	if run := a.findFilesRun(key, placement, container); run != nil {
+		return a.restrictToFiles(run), run.Ended(), nil
+	}
+
 	run, err := a.findContainerRun(key, placement, container)
 	if err != nil {
 		return session.Backend{}, nil, err
@@ -30,6 +38,53 @@ func refuseCommands(b *session.Backend) {
 	b.Resize = func(context.Context, string, workload.TerminalSize) error { return session.ErrPaused }
 	b.Signal = func(context.Context, string, int) error { return session.ErrPaused }
 	b.Remove = func(context.Context, string) error { return session.ErrPaused }
+}
+
+// restrictToFiles returns the backend of a container that has ended. No limit would bound a write.
+func (a *Agent) restrictToFiles(run *podrun.Run) session.Backend {
+	p := run.Pod()
+	err := fmt.Errorf("%w: %s", schema.ErrNotRunning, p.Key())
+	if p.Finished() && p.Status.Exit != nil {
+		err = fmt.Errorf("%w has ended: %s", err, p.Status.Exit.Message)
+	}
+
+	all := run.SessionBackend()
+	b := refuseChanges(err)
+	b.ReadFile, b.CopyOut = all.ReadFile, all.CopyOut
+	b.Stat, b.ReadDir = all.Stat, all.ReadDir
+	b.Snapshot = all.Snapshot
+
+	// The image that is being saved might still have the file.
+	if row, here := a.pods.Get(p.Key()); here && row.Value.Status.Stop != workload.Save {
+		b.RemoveAll = all.RemoveAll
+	}
+
+	return b
+}
+
+// refuseChanges fails the calls that need a process, or change files.
+func refuseChanges(err error) session.Backend {
+	write := func(context.Context, string, io.Reader, session.WriteOptions) error { return err }
+	change := func(context.Context, string, session.FileOptions) error { return err }
+
+	return session.Backend{
+		Run:      func(context.Context, session.Command, session.Streams) error { return err },
+		Start:    func(context.Context, string, session.Command) error { return err },
+		Attach:   func(_ context.Context, _ string, o session.AttachOptions) (int64, error) { return o.Offset, err },
+		Signal:   func(context.Context, string, int) error { return err },
+		Remove:   func(context.Context, string) error { return err },
+		Commands: func(context.Context) ([]session.CommandStatus, error) { return nil, err },
+		Describe: func(context.Context, string) (session.Command, error) { return session.Command{}, err },
+		Send:     func(context.Context, string, []byte, bool) (int, error) { return 0, err },
+		Resize:   func(context.Context, string, workload.TerminalSize) error { return err },
+
+		WriteFile: write,
+		CopyIn:    write,
+		Mkdir:     change,
+		RemoveAll: change,
+		Rename:    func(context.Context, string, string, session.FileOptions) error { return err },
+		Watch:     func(context.Context, string, session.FileOptions, func(session.FileEvent) error) error { return err },
+	}
 }
 
 // followTake is called when the pod's row has changed.

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -62,7 +63,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 // keepsWhileIdle reports whether a pod waits for the next node process even if none of its containers runs, as during a
 // pull or a backoff. An eviction would delete it, which a Job counts as a failure.
 func (a *Agent) keepsWhileIdle(p *workload.Pod) bool {
-	return a.cfg.RunsImages && endsWithPlacement(p) && !p.AtMostOne
+	return p.KeepFiles || a.cfg.RunsImages && endsWithPlacement(p) && !p.AtMostOne
 }
 
 // awaitResumedPods gives the pods of an earlier node process the time to reach Run. Only then is it known which of them
@@ -89,7 +90,7 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool) er
 	var g errgroup.Group
 	for _, rc := range a.listReconcilers() {
 		row, here := a.pods.Get(rc.key)
-		if !here || !chosen(rc) {
+		if !here || !chosen(rc) || row.Value.Finished() && rc.keepsFiles(row.Value) {
 			continue
 		}
 
@@ -108,6 +109,8 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool) er
 
 			select {
 			case <-rc.done:
+				return nil
+			case <-rc.holding:
 				return nil
 			case <-ctx.Done():
 				return fmt.Errorf("cluster: stopping pod %s: %w", rc.key, ctx.Err())
@@ -137,15 +140,16 @@ func (a *Agent) Clear() error {
 	records, err := a.cfg.Dirs.Load(a.cfg.Logger)
 	for key, p := range records {
 		var undoErr error
+		ctx := podrun.ForUndo(context.Background(), p.KeepFiles)
 		for _, s := range slices.Backward(a.added) {
 			if s.Undo != nil && undoErr == nil {
-				undoErr = retry.CatchPanic(func() error { return s.Undo(context.Background(), *p) })
+				undoErr = retry.CatchPanic(func() error { return s.Undo(ctx, *p) })
 			}
 		}
 
 		if undoErr != nil {
 			err = errors.Join(err, fmt.Errorf("cluster: undoing a step of pod %s: %w", key, undoErr))
-		} else if killed[key] != nil && !p.Finished() {
+		} else if killed[key] != nil && !p.Finished() && !p.KeepFiles {
 			_ = a.cfg.Dirs.Remove(key) // if it stays, the next node finds the pod gone
 		}
 	}

@@ -50,6 +50,7 @@ func ownSteps() []step {
 		{prepare: (*reconciler).connect, undo: (*reconciler).disconnect, when: whenFinished},
 		{prepare: (*reconciler).makeFiles, undo: (*reconciler).releaseFiles},
 		{prepare: (*reconciler).openAccount, undo: (*reconciler).forgetAccount},
+		{prepare: (*reconciler).checkKeptFiles},
 	}
 }
 
@@ -96,6 +97,10 @@ func (rc *reconciler) noteFailedStep(err error, image string) {
 
 // undo reports whether all steps that are due are undone.
 func (rc *reconciler) undo(p *workload.Pod, now undoTime) bool {
+	if p.KeepFiles && !rc.keepsFiles(p) { // an earlier call may have left them
+		rc.undoneBefore = whenStopped
+	}
+
 	for _, s := range slices.Backward(rc.agent.steps) {
 		if s.undo != nil && rc.undoneBefore <= s.when && s.when <= now && s.undo(rc, p) != nil {
 			return false

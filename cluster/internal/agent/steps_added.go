@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -71,8 +72,10 @@ func (rc *reconciler) sayIfSlow(message string) (done func()) {
 func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 	rc.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = rc.currentStatus()
+	ctx := podrun.ForUndo(rc.agent.open, rc.keepsFiles(&p))
+
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
-		err := rc.callStep(s, func() error { return s.Undo(rc.agent.open, p) })
+		err := rc.callStep(s, func() error { return s.Undo(ctx, p) })
 		if err == nil || rc.agent.open.Err() != nil {
 			return err
 		}

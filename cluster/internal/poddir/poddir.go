@@ -19,7 +19,7 @@ import (
 )
 
 // record is needed because the pod's row may be gone or have moved when the node process comes back, and the pod would
-// then run for ever. The file is not synced: what loses it, a crash of the machine, ends the pod too.
+// then run for ever. The file is synced only with KeepFiles: a crash of the machine leaves nothing of another pod.
 type record struct {
 	Version int          `json:"version"`
 	Pod     workload.Pod `json:"pod"` // with its placement and addresses; finished once its last run has ended
@@ -29,6 +29,7 @@ const (
 	recordFile    = "pod.json"
 	recordVersion = 1
 	stoppedFile   = "pod.stopped"
+	keptFile      = "pod.kept"
 )
 
 // ContainersDir has, within a pod's directory, the Running.StateDir of each container but the main one.
@@ -60,7 +61,11 @@ func (r Root) Record(p *workload.Pod) error {
 		return fmt.Errorf("making the directory of pod %s: %w", p.Key(), err)
 	}
 
-	if err := atomicfile.Write(filepath.Join(r.Of(p.Key()), recordFile), data); err != nil {
+	write := atomicfile.Write
+	if p.KeepFiles {
+		write = atomicfile.WriteSynced
+	}
+	if err := write(filepath.Join(r.Of(p.Key()), recordFile), data); err != nil {
 		return fmt.Errorf("writing the record of pod %s: %w", p.Key(), err)
 	}
 
@@ -81,6 +86,28 @@ func (r Root) MarkStopped(key string, stopped bool) {
 func (r Root) HasStopped(key string) bool {
 	_, err := os.Lstat(filepath.Join(r.Of(key), stoppedFile))
 	return err == nil
+}
+
+// MarkKept notes in a pod's directory that its runner keeps its files. The directory then survives a power cut.
+func MarkKept(dir string) error {
+	err := os.WriteFile(filepath.Join(dir, keptFile), nil, 0o600)
+	if err == nil {
+		err = errors.Join(atomicfile.SyncDir(dir), atomicfile.SyncDir(filepath.Dir(dir)))
+	}
+	if err != nil {
+		return fmt.Errorf("recording that the pod's files are kept: %w", err)
+	}
+
+	return nil
+}
+
+// UnmarkKept is for a runner that has lost the files.
+func UnmarkKept(dir string) error { return os.Remove(filepath.Join(dir, keptFile)) }
+
+// IsKept reports whether a pod's directory has that mark. A mark that cannot be looked at counts.
+func IsKept(dir string) bool {
+	_, err := os.Lstat(filepath.Join(dir, keptFile))
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // Remove removes a pod's directory with all that is in it, except mounts, and the pod's published logs.

@@ -57,7 +57,8 @@ type Accounts struct {
 	spare    map[uint64]Amount   // by device; see Bound
 }
 
-// Account is that of one placement of a pod, from before its first run until it has stopped for good.
+// Account is that of one placement of a pod, from before its first run until it has stopped for good. A pod
+// that keeps its files then gets another.
 type Account struct {
 	all        *Accounts
 	key        string
@@ -149,7 +150,7 @@ func (all *Accounts) Open(r *runner.Running, isIsolated bool, runs func() []*pod
 	defer all.mu.Unlock()
 
 	all.open[key] = a
-	if a.hasLimits() {
+	if a.hasLimits() && !r.Finished() {
 		all.limited[key] = a
 		chans.Signal(all.wake)
 	}

@@ -216,6 +216,23 @@ func (a *Account) Excess(count *Count) (why *evictions.Reason) {
 	return why
 }
 
+// ExcessBeforeStart counts the files that a pod has kept, and is otherwise like Excess. Large logs are removed if the
+// pod is over a limit, since its user could not remove them.
+func (a *Account) ExcessBeforeStart(ctx context.Context, p *workload.Pod) *evictions.Reason {
+	if !a.hasLimits() {
+		return nil
+	}
+
+	count := a.countFiles(ctx, NewCounter())
+	for device := range count.ByDevice {
+		if a.Excess(count) != nil && a.all.RemoveLargeLogs(p, device) {
+			count = a.countFiles(ctx, NewCounter())
+		}
+	}
+
+	return a.Excess(count)
+}
+
 // judge returns how far the pod is from its nearest limit, or which limit it is over.
 func (a *Account) judge(count *Count) (headroom int64, why *evictions.Reason) {
 	headroom = math.MaxInt64

@@ -104,6 +104,21 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 	return f.SetVariables(ctx, r)
 }
 
+// DiskVolumeDirs returns the part of Running.VolumeDirs that is the pod's own, and on disk: its emptyDirs.
+func (f *Files) DiskVolumeDirs(p *workload.Pod) map[string]string {
+	dirs := map[string]string{}
+	for _, v := range p.Volumes {
+		if v.HostPath != "" || v.Memory || len(v.Files) > 0 {
+			continue
+		}
+		if dir, err := f.makeVolume(p, v); err == nil && dir != "" { // one that cannot be made has no files
+			dirs[v.Name] = dir
+		}
+	}
+
+	return dirs
+}
+
 // SetVariables sets r.Sourced for its main container, as Prepare does.
 func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error) {
 	r.Sourced = nil

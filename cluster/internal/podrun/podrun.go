@@ -45,6 +45,8 @@ type Run struct {
 	OnEnforces func(unenforced []string)
 	// OnWaits gets why the pod has not started, and "" once it has. It may be set before the runner is called.
 	OnWaits func(message string)
+	// OnlyFiles is behind WantsOnlyFiles. It may be set before the runner is called.
+	OnlyFiles bool
 
 	// Containers is behind runner.RunContainers. Without it that runs the main container alone. It may be set before
 	// the runner is called.

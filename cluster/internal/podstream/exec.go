@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -40,6 +41,11 @@ func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions
 }
 
 func (c *Client) findPlacedPod(ctx context.Context, key string) (*workload.Pod, error) {
+	return c.findPod(ctx, key, false)
+}
+
+// findPod returns a pod that may be running. With forFiles, one will also do whose node has kept its files.
+func (c *Client) findPod(ctx context.Context, key string, forFiles bool) (*workload.Pod, error) {
 	row, err := c.cfg.ReadPod(ctx, key)
 	if errors.Is(err, schema.ErrNoStore) {
 		return nil, err
@@ -49,6 +55,9 @@ func (c *Client) findPlacedPod(ctx context.Context, key string) (*workload.Pod, 
 	}
 
 	pod := &row.Value
+	if forFiles && pod.HoldsFiles() && (pod.Status.Exit == nil || pod.Status.Exit.Cause != cause.FilesLost) {
+		return pod, nil
+	}
 	if exit := pod.Status.Exit; pod.Finished() && exit != nil && exit.Message != "" {
 		return nil, fmt.Errorf("%w: %s has ended: %s", state.ErrNotRunning, key, exit.Message)
 	}

@@ -20,7 +20,7 @@ func (c *Client) Session(podKey string) *session.Session {
 }
 
 func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn, error) {
-	pod, err := c.findPlacedPod(ctx, podKey)
+	pod, err := c.findPod(ctx, podKey, true)
 	if err != nil {
 		return nil, err
 	}

@@ -235,14 +235,18 @@ func (s *diskSearch) chooseCause(causes []*cause) *cause {
 	return causes[0]
 }
 
-// findPod returns one of the candidates whose eviction frees room. grower may be nil.
+// findPod returns one of the candidates whose eviction frees room, or stops the grower. grower may be nil.
 func (s *diskSearch) findPod(grower *holder, isCandidate func(*holder) bool) *cause {
 	var pods []Pod
 	byKey := map[string]*holder{}
 	unexplained := s.unit.Of(s.disk.used)
 	for _, h := range s.holders {
 		unexplained -= h.used
-		if !h.isClaim() && isCandidate(h) && !s.isBystander(h) {
+		if h.isClaim() || h.pods[0].KeepFiles && h != grower {
+			continue
+		}
+
+		if isCandidate(h) && !s.isBystander(h) {
 			pods = append(pods, h.pods[0])
 			byKey[h.pods[0].Key()] = h
 		}

@@ -3,9 +3,13 @@ package runnertest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
+	"os"
+	"path/filepath"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 )
 
@@ -20,6 +24,7 @@ import (
 // their node. Give the same Containers to all nodes, so that they share the snapshots.
 //
 // Containers takes every pod, enforces no guard and no limit, and mounts no volume. Files have no owners.
+// Pod.Idle and Pod.KeepFiles work.
 //
 // The zero value is ready. Set the fields before the first call of Run, which is safe for concurrent use.
 type Containers struct {
@@ -59,6 +64,10 @@ func (cs *Containers) Close() error {
 }
 
 func (cs *Containers) runContainer(ctx context.Context, r runner.Running) error {
+	if podrun.WantsOnlyFiles(r) {
+		return cs.serveKeptFiles(r)
+	}
+
 	c := cs.findResumed(r)
 	if c != nil {
 		return c.supervise(ctx, r)
@@ -72,8 +81,26 @@ func (cs *Containers) runContainer(ctx context.Context, r runner.Running) error 
 		return err
 	}
 
-	cs.remember(r.StateDir, c)
+	if last := cs.remember(r.StateDir, c); last != nil { // it still runs if the node has lost the pod's directory
+		last.release()
+	}
+
 	return c.supervise(ctx, r)
+}
+
+// serveKeptFiles offers the files of a container that has ended.
+func (cs *Containers) serveKeptFiles(r runner.Running) error {
+	root, err := os.OpenRoot(filepath.Join(r.StateDir, rootDir))
+	if err != nil {
+		return fmt.Errorf("runnertest: opening the container's root: %w", err)
+	}
+
+	c := &container{all: cs, pod: r.Pod, root: root}
+	c.life, c.killAll = context.WithCancelCause(context.Background())
+	defer c.release()
+
+	podrun.ServeFiles(c.life, r, c.sessionBackend())
+	return nil
 }
 
 // findResumed returns the container that an earlier node has left for this run, or nil.
@@ -94,12 +121,15 @@ func (cs *Containers) findResumed(r runner.Running) *container {
 	return c
 }
 
-func (cs *Containers) remember(stateDir string, c *container) {
+func (cs *Containers) remember(stateDir string, c *container) (last *container) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 
 	if cs.latest == nil {
 		cs.latest = map[string]*container{}
 	}
+
+	last = cs.latest[stateDir]
 	cs.latest[stateDir] = c
+	return last
 }

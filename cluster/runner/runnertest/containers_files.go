@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
@@ -20,9 +21,17 @@ import (
 // registryPrefix begins the name of an image in the cluster's registry.
 const registryPrefix = "registry.cluster.local/"
 
-// makeRoot returns a new directory with the files of the pod's image, and with its working directory.
+// rootDir has a container's files, within Running.StateDir.
+const rootDir = "root"
+
+// makeRoot returns a new directory with the files of the pod's image, and with its working directory; or the directory
+// that the pod has kept.
 func (cs *Containers) makeRoot(ctx context.Context, r runner.Running) (*os.Root, error) {
-	dir := filepath.Join(r.StateDir, "root")
+	dir := filepath.Join(r.StateDir, rootDir)
+	if r.KeepFiles && poddir.IsKept(r.StateDir) {
+		return os.OpenRoot(dir)
+	}
+
 	if err := rmtree.Remove(dir); err != nil {
 		return nil, fmt.Errorf("runnertest: removing the files of the last run: %w", err)
 	}
@@ -38,6 +47,13 @@ func (cs *Containers) makeRoot(ctx context.Context, r runner.Running) (*os.Root,
 	if err := cs.unpackImage(ctx, r.Image, root); err != nil {
 		root.Close()
 		return nil, &runner.PodError{Reason: "ErrImagePull", Err: err}
+	}
+
+	if r.KeepFiles {
+		if err := poddir.MarkKept(r.StateDir); err != nil {
+			root.Close()
+			return nil, fmt.Errorf("runnertest: %w", err)
+		}
 	}
 
 	return root, nil

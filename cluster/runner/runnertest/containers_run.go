@@ -64,13 +64,36 @@ func (cs *Containers) startContainer(ctx context.Context, r runner.Running) (*co
 	c.endsWithNode.Store(r.AtMostOne)
 
 	log := writerFunc(c.writeLog)
-	c.main, err = c.startTask(session.Command{Args: args}, session.Streams{Stdout: log, Stderr: log})
+	output := session.Streams{Stdout: log, Stderr: log}
+	if r.Idle {
+		c.main = c.startIdling()
+		if len(r.Command) > 0 {
+			_, err = c.startTask(session.Command{Args: args}, output)
+		}
+		if err != nil {
+			fmt.Fprintln(log, err)
+		}
+		return c, nil
+	}
+
+	c.main, err = c.startTask(session.Command{Args: args}, output)
 	if err != nil {
 		c.release()
 		return nil, &runner.PodError{Reason: "StartError", Err: err}
 	}
 
 	return c, nil
+}
+
+// startIdling returns the first process of a pod with Idle, which only the container's end kills.
+func (c *container) startIdling() *task {
+	t := &task{name: "init", signal: func(error) {}, ended: make(chan struct{}), code: 128 + int(signalKill)}
+	c.tasks.Go(func() {
+		<-c.life.Done()
+		close(t.ended)
+	})
+
+	return t
 }
 
 // supervise returns when the container has ended, or runs on without its node.

@@ -1,0 +1,43 @@
+package podrun
+
+import (
+	"context"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/session"
+)
+
+// What the node and our own runners tell each other about a pod with workload.Pod.KeepFiles. The runner first calls
+// poddir.MarkKept. While such a pod does not run, the node calls the runner once more, only for the files. The context
+// of that call has ended, so a runner that knows nothing of this starts nothing.
+
+// WantsOnlyFiles reports whether r is such a call. A runner that has the files then calls ServeFiles.
+func WantsOnlyFiles(r runner.Running) bool {
+	run, fromNode := r.Agent.(*Run)
+	return fromNode && run.OnlyFiles
+}
+
+// ServeFiles offers a backend to sessions, until the node has no more use for the backend, or ctx ends. The node lets
+// only those calls through that read, save or remove files.
+func ServeFiles(ctx context.Context, r runner.Running, backend session.Backend) {
+	r.SessionWith(backend)
+	r.Agent.Started(nil)
+
+	select {
+	case <-r.Kill:
+	case <-ctx.Done():
+	}
+}
+
+type keepsFilesKey struct{}
+
+// ForUndo returns a context for runner.Step.Undo that says whether the pod's files are to stay.
+func ForUndo(ctx context.Context, keepsFiles bool) context.Context {
+	return context.WithValue(ctx, keepsFilesKey{}, keepsFiles)
+}
+
+// KeepsFiles returns what ForUndo was given. If it is true, the step is undone once more when the files are to go.
+func KeepsFiles(ctx context.Context) bool {
+	keeps, _ := ctx.Value(keepsFilesKey{}).(bool)
+	return keeps
+}
