@@ -7,59 +7,23 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/site"
 )
 
 // inGuest is true in a virtual machine of .ci, where a test may start the system's systemd.
 var inGuest = os.Getenv("CLUSTERPARTS_GUEST") != ""
 
-// systemdScript makes systemd the first process of a part of the machine, with no units but the orchestrator's.
-// There is no journal: systemd writes to the console, and the node's log is copied there too.
-const systemdScript = `cd /etc/systemd/system
-for name in sysinit basic network network-online multi-user shutdown; do
-	printf '[Unit]\nDefaultDependencies=no\n' >$name.target
-done
-mkdir orchestrator.service.d
-cat >orchestrator.service.d/test.conf <<END
-[Service]
-Environment=ORCHESTRATOR_CONFIG=$ORCHESTRATOR_CONFIG PATH=$PATH
-StandardOutput=append:$HOME.log
-END
-
-# systemd would give each machine the real machine's name.
-cat /proc/sys/kernel/hostname >/run/hostname
-[ ! -e /etc/hostname ] || mount --bind /run/hostname /etc/hostname
-
-touch $HOME.log
-tail -f $HOME.log | while read -r line; do printf '%s| %s\n' "${HOME##*/}" "$line"; done &
-
-echo +cpu +memory +pids >/sys/fs/cgroup/cgroup.subtree_control
-mkdir /sys/fs/cgroup/system
-cat >/run/init <<'END'
-umount /sys/fs/cgroup
-mount -t cgroup2 cgroup2 /sys/fs/cgroup
-export container=box SYSTEMD_GENERATOR_PATH=/none
-export SYSTEMD_UNIT_PATH=/run/systemd/transient:/run/systemd/system:/etc/systemd/system
-exec /usr/lib/systemd/systemd --unit=basic.target --log-target=console --log-level=warning --show-status=no
-END
-exec unshare --pid --fork --mount-proc sh -ec \
-	'echo 0 >/sys/fs/cgroup/system/cgroup.procs; exec unshare --cgroup sh -e /run/init'`
-
-// enterSystemd comes before a command that is to see the processes, mounts and cgroups of the machine's systemd.
-const enterSystemd = `nsenter --mount --pid --cgroup ` +
-	`--target "$(head -n 1 /sys/fs/cgroup/system/init.scope/cgroup.procs)" `
-
 // underSystemd returns a command that runs the script as an operator of a machine with systemd does.
 func underSystemd(script string) string {
-	return enterSystemd + "sh -e <<'END'\n" + script + "\nEND"
+	return site.EnterSystemd + "sh -e <<'END'\n" + script + "\nEND"
 }
 
 func (m *machine) startSystemd() {
 	m.t.Helper()
-	_, err := m.Start(m.ctx, nil, os.Stderr, "sh", "-ec", systemdScript)
-	m.check(err)
+	m.check(m.StartSystemd(m.ctx, os.Stderr))
 
-	m.systemctl = enterSystemd + "systemctl"
-	m.awaits(m.systemctl+" is-active basic.target | grep -x active", "active")
+	m.systemctl = site.EnterSystemd + "systemctl"
 	m.t.Logf("%s has a systemd", m.Name)
 }
 

@@ -125,7 +125,8 @@ func (s *story) pushImage(ctx context.Context) error {
 
 func (s *story) openForBusiness(ctx context.Context) error {
 	s.check(s.pushImage(ctx))
-	s.operate(ctx, "sandbox pool set shell registry.cluster.local/shell:1 -cpu 250 -memory 64 -disk 16 -pids 64")
+	s.operate(ctx, "sandbox pool set shell registry.cluster.local/shell:1 -cpu 250 -memory 64 -disk 16 -pids 64 "+
+		`-start "exec /bin/sleep 1d"`)
 	s.alice = s.addUser(ctx, "alice")
 	s.bob = s.addUser(ctx, "bob")
 	s.operate(ctx, "sandbox key list")

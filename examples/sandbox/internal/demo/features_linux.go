@@ -143,6 +143,17 @@ func (s *story) restoreSnapshot(ctx context.Context) error {
 	return s.err
 }
 
+func (s *story) sleep(ctx context.Context) error {
+	alice := s.alice
+	url := alice.publish(ctx, "again")
+	s.expectText(alice.show(ctx, "POST sandboxes/again/sleep", ""), `"state":"asleep"`)
+	s.confirm(alice.status(ctx, "again").Node == "", "it has left its node")
+
+	alice.show(ctx, "POST sandboxes/again/start", "")
+	s.confirm(alice.publish(ctx, "again") == url, "it is back, with its files and its host name")
+	return s.err
+}
+
 func (s *story) end(ctx context.Context) error {
 	alice := s.alice
 	url := alice.publish(ctx, "again")
@@ -169,7 +180,7 @@ func (s *story) end(ctx context.Context) error {
 	return s.err
 }
 
-// countSandboxes counts their first processes on the workers.
+// countSandboxes counts their start commands on the workers.
 func (s *story) countSandboxes(ctx context.Context) (n int) {
 	for name := range s.workers {
 		n += strings.Count(s.onMachine(ctx, name, "busybox ps -o comm"), "sleep")

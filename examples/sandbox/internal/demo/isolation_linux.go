@@ -179,14 +179,12 @@ func (u user) useMemory(ctx context.Context) {
 	const allocate = "dd if=/dev/zero of=/dev/null count=1 bs="
 	u.run(ctx, "greedy", allocate+"16M")
 
-	// The kernel may kill the whole sandbox, and the command's status goes with it.
-	u.call(ctx, "PUT sandboxes/greedy/commands/large", shell("sleep 0.2; "+allocate+"128M"))
-	u.eventually(ctx, func() {
-		if u.status(ctx, "greedy").Reason != "OOMKilled" {
-			u.expectText(u.call(ctx, "GET sandboxes/greedy/commands", ""), `"code":137`)
-		}
-	})
-	u.passed("with 64 MiB of memory, a program gets 16 MiB, and is killed for 128 MiB")
+	u.call(ctx, "PUT sandboxes/greedy/commands/small", `{"args": ["sleep", "600"]}`)
+	u.confirm(u.try(ctx, "greedy", allocate+"128M").Reason == "OOMKilled",
+		"with 64 MiB of memory, a program gets 16 MiB, and is killed for 128 MiB")
+
+	u.run(ctx, "greedy", "ps | grep sleep.60[0]")
+	u.passed("the sandbox and its other command run on")
 }
 
 func (u user) usePIDs(ctx context.Context) {
@@ -203,9 +201,12 @@ func (u user) useDisk(ctx context.Context) {
 	// With quotas the write fails. Otherwise the node ends the sandbox.
 	u.call(ctx, "PUT sandboxes/greedy/commands/large", shell("sleep 0.2; "+write+"32"))
 	u.eventually(ctx, func() {
-		if !strings.Contains(u.status(ctx, "greedy").Message, "ephemeral-storage") {
+		if u.status(ctx, "greedy").Reason != "Evicted" {
 			u.expectText(u.call(ctx, "GET sandboxes/greedy/commands", ""), `"code":1,`)
 		}
 	})
 	u.passed("with 16 MiB of disk, a program writes 4 MiB, and is stopped for 32 MiB")
+
+	u.call(ctx, "GET sandboxes/greedy/stat/large", "")
+	u.passed("its files are still there")
 }

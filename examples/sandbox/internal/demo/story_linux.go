@@ -42,6 +42,7 @@ func run(ctx context.Context, call *orchestrator.Call) error {
 		{Title: "Its limits hold", Tell: s.tryLimits},
 		{Title: "A paused sandbox stands still", Tell: s.pause},
 		{Title: "A snapshot goes on on another machine", Tell: s.restoreSnapshot},
+		{Title: "A sandbox sleeps, and wakes", Tell: s.sleep},
 		{Title: "Sandboxes end at their expiry, and with their key", Tell: s.end},
 	})
 }
