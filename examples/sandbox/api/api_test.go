@@ -244,6 +244,8 @@ func TestRevokingCanBeRepeatedAndLeavesNothing(t *testing.T) {
 		f.alice.do("PUT sandboxes/a", fromPool)
 		f.alice.do("PUT snapshots/s", `{"sandbox": "a"}`)
 
+		f.alice.do("POST sandboxes/a/sleep", "")
+
 		f.removalErr = errors.New("the registry is down")
 		if err := f.service.RevokeKey(f.Context(), "alice"); !errors.Is(err, f.removalErr) {
 			f.Errorf("got %v", err)
@@ -256,6 +258,12 @@ func TestRevokingCanBeRepeatedAndLeavesNothing(t *testing.T) {
 		f.removalErr = nil
 		f.check(f.service.RevokeKey(f.Context(), "alice"))
 		f.expectPods(1)
+		for row := range f.node.Store.Range(f.Context(), raftstore.Range{}) {
+			if strings.Contains(row.Key+string(row.Value), "alice") {
+				f.Errorf("%s is left", row.Key)
+			}
+		}
+
 		f.bob.expect("GET sandboxes/a", "", 200, "running")
 		f.newClient("alice").expect("GET snapshots", "", 200, "[]")
 		f.alice.expect("GET sandboxes", "", 401, "")

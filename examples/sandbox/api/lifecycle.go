@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -115,8 +116,16 @@ func (b sandbox) askNode(ctx context.Context, call func(context.Context, string)
 	return b.explain(ctx, call(bounded, b.PodKey))
 }
 
-// start runs a sandbox again that has ended or sleeps, and waits for it. It changes nothing about any other sandbox.
+// start runs a sandbox again that has ended or sleeps, and waits for it. It leaves one alone that has processes. It
+// refuses one whose files are lost, since its client would go on as if they were there.
 func (b sandbox) start(ctx context.Context, ttl int64) (sandbox, error) {
+	if status := b.status(); status.Reason == "FilesLost" {
+		return sandbox{}, &stateError{status}
+	}
+	return b.startWithWhatIsLeft(ctx, ttl)
+}
+
+func (b sandbox) startWithWhatIsLeft(ctx context.Context, ttl int64) (sandbox, error) {
 	if err := checkTTL(ttl, maxLife); err != nil {
 		return sandbox{}, err
 	}
@@ -190,8 +199,10 @@ func (b sandbox) awaitStart(ctx context.Context) (sandbox, error) {
 	}
 }
 
-// isFailure judges the cause for which a pod has not started.
-func isFailure(cause string) bool { return cause != "" && cause != "Waiting" }
+// isFailure judges the cause for which a pod has not started. The cluster soon overcomes the listed ones.
+func isFailure(cause string) bool {
+	return !slices.Contains([]string{"", "Waiting", "NodeNotReady", "Evicted"}, cause)
+}
 
 func (b sandbox) delete(ctx context.Context) error {
 	_, err := b.owner.update(ctx, func(tx *raftstore.Tx) error {

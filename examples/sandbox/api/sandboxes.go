@@ -5,6 +5,7 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"time"
 
@@ -53,6 +54,16 @@ func (b sandbox) readLimit() int64 { return 2*b.diskLimit() + 1<<30 }
 
 func (b sandbox) hasToken(token string) bool {
 	return token != "" && subtle.ConstantTimeCompare([]byte(token), []byte(b.Token)) == 1
+}
+
+// command adds the sandbox's variables. The pod cannot have them, since it started before the sandbox was created.
+func (b sandbox) command(c session.Command) session.Command {
+	env := map[string]string{}
+	maps.Copy(env, b.Spec.Env)
+	maps.Copy(env, c.Env)
+
+	c.Env = env
+	return c
 }
 
 // findTx returns a *missingError also for a row whose pod is gone, as after its expiry.

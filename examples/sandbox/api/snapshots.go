@@ -40,7 +40,7 @@ func (b sandbox) saveSnapshot(ctx context.Context, saved snapshot) (snapshot, er
 	}
 
 	opts := session.SnapshotOptions{MaxBytes: b.diskLimit()}
-	if b.state() == stateEnded { // perhaps for passing that limit
+	if b.pod.Finished() { // perhaps for passing that limit
 		opts.MaxBytes = b.readLimit()
 	}
 	saved.Image, err = b.session.Snapshot(ctx, saved.Tag, opts)

@@ -27,7 +27,7 @@ const (
 
 var (
 	withProcesses = []string{stateRunning, statePaused}
-	withFiles     = []string{stateRunning, statePaused, stateEnded}
+	withFiles     = []string{stateRunning, statePaused, stateEnded, stateSaving}
 )
 
 // Status is what the API shows of a sandbox.
@@ -49,6 +49,8 @@ func (b sandbox) state() string {
 	switch pod := b.pod; {
 	case pod.Saved():
 		return stateAsleep
+	case pod.Status.Phase == workload.Pending && pod.Status.Restarts == 0 && pod.Status.Stop == "":
+		return stateStarting // it has no files on a node yet, so the cluster moves it away from a silent one
 	case pod.Status.Node != "" && b.nodeState != state.Up:
 		return stateUnreachable
 	case pod.Status.Stop == workload.Save:
@@ -80,7 +82,7 @@ func (b sandbox) status() Status {
 	switch {
 	case s.State == stateUnreachable:
 		s.Reason, s.Message = "NodeNotReady", "its node does not answer"
-	case s.State == stateEnded && pod.Exit != nil && pod.Node != "":
+	case s.State == stateEnded && pod.Exit != nil:
 		s.Reason, s.Message = cmp.Or(pod.Exit.Reason, pod.Exit.Cause), pod.Exit.Message
 	case s.State != stateRunning:
 		s.Reason, s.Message = pod.Cause, pod.Message

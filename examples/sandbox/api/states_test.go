@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
 )
@@ -147,6 +148,25 @@ func TestEndedSandboxStartsAgainAlsoIfItsNodeIsDrained(t *testing.T) {
 		if now := decode[api.Status](c.do("POST sandboxes/a/start", "")); now.Node == first || now.Sleep {
 			f.Errorf("it was on %s, and is %+v", first, now)
 		}
+		c.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
+	})
+}
+
+func TestSandboxWhoseNodeIsForgottenStartsOnlyByForce(t *testing.T) {
+	withWorkers(t, 2, func(f *fixture) {
+		c := f.alice
+		c.beginWork(fromPool)
+		c.do("POST sandboxes/a/sleep", "")
+		node := decode[api.Status](c.do("POST sandboxes/a/start", "")).Node
+
+		f.nodes.Partition(node)
+		time.Sleep(time.Minute)
+		f.check(f.node.ForgetWith(f.Context(), node, cluster.RemoveOptions{Force: true}))
+		time.Sleep(time.Second)
+
+		c.expect("GET sandboxes/a/files/work", "", 409, "its files were lost")
+		c.expect("POST sandboxes/a/start", "", 409, "its files were lost")
+		c.do("POST sandboxes/a/start?force", "")
 		c.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
 	})
 }

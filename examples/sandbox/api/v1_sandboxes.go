@@ -105,6 +105,10 @@ func startSandbox(ctx context.Context, r *request, box sandbox) error {
 		}
 	}
 
+	if r.in.URL.Query().Has("force") {
+		return r.replyStatus(box.startWithWhatIsLeft(ctx, body.TTL))
+	}
+
 	return r.replyStatus(box.start(ctx, body.TTL))
 }
 
