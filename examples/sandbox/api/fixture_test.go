@@ -41,6 +41,10 @@ func withService(t *testing.T, test func(*fixture)) { withWorkers(t, 0, test) }
 
 // withWorkers is like withService. If there are workers, only they run sandboxes.
 func withWorkers(t *testing.T, workers int, test func(*fixture)) {
+	if workers > 0 {
+		skipIfShort(t)
+	}
+
 	synctest.Test(t, func(t *testing.T) {
 		containers := &runnertest.Containers{
 			Programs: map[string]runnertest.Program{"flood": flood, "mixed": mixed},
@@ -77,6 +81,12 @@ func withWorkers(t *testing.T, workers int, test func(*fixture)) {
 
 		test(f)
 	})
+}
+
+func skipIfShort(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a costly test; it runs without -short")
+	}
 }
 
 // flood prints 5 MiB.

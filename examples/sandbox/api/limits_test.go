@@ -11,6 +11,8 @@ import (
 )
 
 func TestDefaultLimitsLetAProjectBeUploaded(t *testing.T) {
+	skipIfShort(t)
+
 	withService(t, func(f *fixture) {
 		f.alice.do("PUT sandboxes/a", fromPool)
 

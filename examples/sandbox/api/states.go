@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"slices"
 	"time"
 
@@ -115,15 +116,15 @@ func (b sandbox) require(states ...string) error {
 	return nil
 }
 
-// signsOfChange are the library's errors for a pod that is no longer as it was found.
-var signsOfChange = []error{
-	state.ErrNotRunning, session.ErrPaused, io.ErrUnexpectedEOF, raftstore.ErrNotFound, raftstore.ErrConflict,
-}
-
 // explain replaces the error of a call with what has happened to the sandbox, if that is the cause.
 func (b sandbox) explain(ctx context.Context, failure error) error {
-	matches := func(sign error) bool { return errors.Is(failure, sign) }
-	if !slices.ContainsFunc(signsOfChange, matches) && !errors.As(failure, new(*workload.PodEndedError)) {
+	if failure == nil || errors.As(failure, new(*stateError)) {
+		return failure
+	}
+
+	isRefused := errors.Is(failure, state.ErrNotRunning) || errors.Is(failure, session.ErrPaused)
+	isOvertaken := errors.Is(failure, raftstore.ErrNotFound) || errors.Is(failure, raftstore.ErrConflict)
+	if !isRefused && !isOvertaken && statusOf(failure) != http.StatusServiceUnavailable {
 		return failure
 	}
 
@@ -132,15 +133,15 @@ func (b sandbox) explain(ctx context.Context, failure error) error {
 		return err
 	}
 
-	status := now.status()
-	switch {
-	case status.State == b.state() && matches(io.ErrUnexpectedEOF): // the cluster has yet to miss the node
+	switch status := now.status(); {
+	case status.State != stateRunning && (isRefused || status.State != b.state()):
+		return &stateError{status}
+	case errors.Is(failure, io.ErrUnexpectedEOF): // the cluster has yet to miss the node
 		status.State, status.Message = stateUnreachable, "its node does not answer; the request may have taken effect"
-	case status.State == stateRunning && matches(state.ErrNotRunning):
+		return &stateError{status}
+	case errors.Is(failure, state.ErrNotRunning):
 		return fmt.Errorf("sandbox %s has just ended, or its node's program restarts: %w", b.Name, state.ErrNotRunning)
-	case status.State == stateRunning:
-		return failure
 	}
 
-	return &stateError{status}
+	return failure
 }
