@@ -56,6 +56,7 @@ func TestSandboxKeepsItsFileThroughEachEvent(t *testing.T) {
 		{"a command kills all", s.killAll},
 		{"the disk is used up", s.useUpDisk},
 		{"the machine reboots", s.reboot},
+		{"a save fails", s.failToSave},
 		{"the sandbox expires", s.expire},
 	} {
 		t.Log(time.Now().Format(time.TimeOnly), event.name)
@@ -136,6 +137,16 @@ func (s *trial) reboot() {
 	s.await("GET /files/work", "", "reboots")
 	s.await("POST /start", "", `"node":"worker"`)
 	s.awaitVisit()
+}
+
+func (s *trial) failToSave() {
+	s.expect("PUT /files/.wh.name", "no image can have this file", "")
+	s.expect("PUT /expiry", `{"ttl": 1}`, "")
+	s.await("GET", "", `"state":"saving","reason":"SaveFailed"`)
+
+	s.await("GET /files/work", "", "a save fails")
+	s.await("POST /start", "", `"node":"worker"`)
+	s.expect("DELETE /files/.wh.name", "", "")
 }
 
 func (s *trial) expire() {
