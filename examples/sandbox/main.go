@@ -3,6 +3,7 @@
 package main
 
 import (
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
 	"github.com/clusterparts/clusterparts/examples/sandbox/internal/demo"
 )
@@ -15,11 +16,23 @@ func options() orchestrator.Options {
 	s := defaultSettings()
 
 	return orchestrator.Options{
-		Name:     "sandbox",
-		Settings: s,
-		Serve:    s.serve,
+		Name:      "sandbox",
+		Settings:  s,
+		Serve:     s.serve,
+		Configure: cutForbiddenConnections,
 		Commands: []orchestrator.Command{
 			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, demo.Command,
 		},
 	}
+}
+
+// cutForbiddenConnections makes a narrower allow list hold for the connections that are open.
+func cutForbiddenConnections(setup *orchestrator.Setup) error {
+	setup.Cluster.Tune = func(parts *cluster.Parts) {
+		if parts.Enforcer != nil {
+			parts.Enforcer.Cut = true
+		}
+	}
+
+	return nil
 }

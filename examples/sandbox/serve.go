@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"sync"
+	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
@@ -47,7 +49,19 @@ func (s *settings) serve(ctx context.Context, node *orchestrator.Node) error {
 	}
 	defer server.Close()
 
-	failed := make(chan error, 1)
+	// The gateway's listener must be closed before a node that is opened again calls serve.
+	var gateway sync.WaitGroup
+	defer gateway.Wait()
+
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+
+	failed := make(chan error, 2)
+	gateway.Go(func() {
+		if err := service.ServeGateway(ctx, s.Ports, server.Handler); ctx.Err() == nil {
+			failed <- err
+		}
+	})
 	go func() { failed <- s.listen(server) }()
 
 	select {
@@ -67,5 +81,11 @@ func (s *settings) listen(server *http.Server) error {
 	if s.Certificate == "" {
 		return server.ListenAndServe()
 	}
-	return server.ListenAndServeTLS(s.Certificate, s.Key)
+
+	err := server.ListenAndServeTLS(s.Certificate, s.Key)
+	if errors.Is(err, syscall.EADDRINUSE) && s.Listen.Port() == 443 {
+		return fmt.Errorf(`%w; the gateway has that port, unless the settings say gateway: {https: "off"}`, err)
+	}
+
+	return err
 }

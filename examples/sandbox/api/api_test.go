@@ -35,6 +35,8 @@ func TestKeySeesOnlyItsOwn(t *testing.T) {
 			{"GET sandboxes/a/files/d/f"},
 			{"PUT sandboxes/a/directories/d", strings.Repeat("\x00", 1024)},
 			{"GET sandboxes/a/directories/d"},
+			{"PUT sandboxes/a/allow", `{"allow": ["*"]}`},
+			{"GET sandboxes/a/allow"},
 			{"PUT sandboxes/a/ports/80"},
 			{"DELETE sandboxes/a/ports/80"},
 			{"PUT snapshots/s", `{"sandbox": "a"}`},
@@ -147,7 +149,7 @@ func TestBadCreationTakesNoPod(t *testing.T) {
 
 			allowing + `"192.0.2.1"]}`:            "192.0.2.1/32",
 			allowing + `"*.svc.Cluster.LOCAL."]}`: ".local",
-			allowing + `"*"]}`:                    "allow: ",
+			allowing + `"*.*"]}`:                  "allow: ",
 			allowing + `"http://a.example"]}`:     "not a domain name",
 
 			allowing + strings.Repeat(`"a.example",`, 25) + `"b.example"]}`: "at most 25",

@@ -24,13 +24,15 @@ type spec struct {
 	Snapshot string            `json:"snapshot,omitempty"`
 	TTL      int64             `json:"ttl"` // in seconds
 	Allow    []string          `json:"allow,omitempty"`
+	Deny     []string          `json:"deny,omitempty"`
+	Visits   visits            `json:"visits,omitzero"`
 	Env      map[string]string `json:"env,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"` // never the pod's, since those select policies
 	Sleep    bool              `json:"sleep,omitempty"`  // at its expiry
 }
 
 func (s spec) check() error {
-	err := errors.Join(checkTTL(s.TTL, maxLife), checkPairs("env", s.Env), checkPairs("labels", s.Labels))
+	err := errors.Join(checkTTL(s.TTL, maxLife), checkPairs("env", s.Env), checkPairs("labels", s.Labels), s.Visits.check())
 	if err != nil {
 		return err
 	}
@@ -130,7 +132,7 @@ func (b sandbox) awaitCreation(ctx context.Context, rev raftstore.Revision) (san
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
-	return b, b.owner.node.WaitRevision(ctx, rev)
+	return b, b.awaitFirstNetwork(ctx, rev)
 }
 
 func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, name string, want spec, pods *taker) (sandbox, error) {
@@ -155,13 +157,13 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, name string, want
 		return sandbox{}, err
 	}
 
-	if err := a.allowTx(tx, pod, want.Allow); err != nil {
+	if err := a.allowTx(tx, pod, want.network()); err != nil {
 		return sandbox{}, err
 	}
 
 	now := time.Now()
 	row := record{
-		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: randomName(), Token: randomName(),
+		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: want.Visits.newID(), Token: randomName(),
 		Created: now, Started: now, Expires: pod.Expires,
 	}
 	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name}); err != nil {

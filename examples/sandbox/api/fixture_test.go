@@ -51,7 +51,7 @@ func withWorkers(t *testing.T, workers int, test func(*fixture)) {
 			Images:   map[string]fs.FS{"shell:1": fstest.MapFS{}},
 		}
 		cfg := cluster.LocalConfig{Nodes: 1, Workers: workers, InMemory: true, Node: cluster.Config{
-			Run:       containers.Run,
+			Run:       withWebServer(containers.Run),
 			Failover:  30 * time.Second,
 			Resources: map[string]int64{"cpu": 1000, "memory": 1 << 30, "pids": 1000, "ephemeral-storage": 1 << 30},
 		}}
@@ -60,6 +60,8 @@ func withWorkers(t *testing.T, workers int, test func(*fixture)) {
 				node.Addons = []cluster.Addon{ingress.Addon(ingress.Config{})}
 			}
 		}
+
+		defer containers.Close()
 
 		nodes := must(cluster.Local(t.Context(), cfg))
 		defer nodes.Close()

@@ -6,11 +6,9 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -18,7 +16,7 @@ import (
 // Three policies judge a sandbox's connection, and the first with a matching rule decides:
 //
 //  1. The fence denies the cluster and the closed networks. It judges addresses, so no name leads there either.
-//  2. The sandbox's allow list accepts.
+//  2. The sandbox's allow list accepts: see allow.go.
 //  3. A NetworkPolicy denies the rest, also all that comes in. Expose makes an exception for the gateways.
 const (
 	fencePriority = 10
@@ -47,20 +45,31 @@ func ValidateClosed(closed []netip.Prefix) error {
 // Isolate cuts all sandboxes off, and returns when each node enforces that. It keeps trying while the cluster cannot
 // write. closed are further networks that no allow list opens.
 func (s *Service) Isolate(ctx context.Context, closed []netip.Prefix) error {
+	isolate := func(tx *raftstore.Tx) error { return s.isolateTx(tx, closed) }
+	rev, err := s.keepTrying(ctx, "isolating the sandboxes", isolate)
+	if err != nil {
+		return err
+	}
+
+	return s.node.WaitRevision(ctx, rev)
+}
+
+// keepTrying repeats a transaction of the service's start, unless what it writes is invalid.
+func (s *Service) keepTrying(ctx context.Context, step string, write func(*raftstore.Tx) error) (uint64, error) {
 	for {
-		rev, err := s.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return s.isolateTx(tx, closed) })
+		rev, err := s.node.Store.Update(ctx, write)
 		if err == nil {
-			return s.node.WaitRevision(ctx, rev)
+			return rev, nil
 		}
 		if errors.As(err, new(*clusterparts.FieldError)) {
-			return fmt.Errorf("isolating the sandboxes: %w", err)
+			return 0, fmt.Errorf("%s: %w", step, err)
 		}
 
-		s.log.Warn("the sandboxes are not isolated yet", "error", err)
+		s.log.Warn("the sandbox service has not started yet", "step", step, "error", err)
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
-			return ctx.Err()
+			return 0, ctx.Err()
 		}
 	}
 }
@@ -94,58 +103,12 @@ func (s *Service) fence(closed []netip.Prefix) netpolicy.ClusterPolicy {
 		Priority:    fencePriority,
 		Subject:     netpolicy.ClusterPeer{Namespaces: selector("kubernetes.io/metadata.name=" + namespace)},
 		RestrictDNS: true,
+		PublicDNS:   true,
 		Egress: []netpolicy.ClusterRule{
 			{Action: netpolicy.Accept, Peers: []netpolicy.ClusterPeer{resolver}, Ports: dns},
 			{Action: netpolicy.Deny, Peers: denied},
 		},
 	}
-}
-
-// allowTx gives a pod its allow list. The policy has no subject, so it applies to the pod that owns it.
-func (s *Service) allowTx(tx *raftstore.Tx, pod workload.Pod, allow []string) error {
-	peers, err := parseAllowList(allow)
-	if err != nil || len(peers) == 0 {
-		return err
-	}
-
-	err = s.node.ClusterPolicies.PutTx(tx, namespace+"-"+pod.Name, netpolicy.ClusterPolicy{
-		Owner:    pod.OwnerKey(),
-		Tier:     netpolicy.Admin,
-		Priority: allowPriority,
-		Egress:   []netpolicy.ClusterRule{{Action: netpolicy.Accept, Peers: peers}},
-	})
-	if field, isInvalid := errors.AsType[*clusterparts.FieldError](err); isInvalid {
-		return invalid("allow", "%s", field.Reason)
-	}
-
-	return err
-}
-
-// parseAllowList leaves the syntax of names to the policy's validation.
-func parseAllowList(allow []string) (peers []netpolicy.ClusterPeer, _ error) {
-	if len(allow) > maxListed {
-		return nil, invalid("allow", "has %d entries; must have at most %d", len(allow), maxListed)
-	}
-
-	for _, entry := range allow {
-		if network, err := netip.ParsePrefix(entry); err == nil {
-			peers = append(peers, netpolicy.ClusterPeer{Networks: []netip.Prefix{network.Masked()}})
-			continue
-		}
-		if addr, err := netip.ParseAddr(entry); err == nil {
-			return nil, invalid("allow", "has an address; write it as %s", netip.PrefixFrom(addr, addr.BitLen()))
-		}
-
-		// Such names would let a sandbox list the cluster's services.
-		name := strings.ToLower(strings.TrimSuffix(entry, "."))
-		if strings.HasSuffix(name, ".local") || strings.HasSuffix(name, ".arpa") {
-			return nil, invalid("allow", "has %.80q; must have no name in .local or .arpa", entry)
-		}
-
-		peers = append(peers, netpolicy.ClusterPeer{DomainNames: []string{name}})
-	}
-
-	return peers, nil
 }
 
 func prefixes(constants ...string) (all []netip.Prefix) {

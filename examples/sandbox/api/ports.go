@@ -2,13 +2,16 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 const maxPorts = 8 // of one sandbox
@@ -23,7 +26,7 @@ type Ports struct {
 
 // Validate checks that the fields give valid routes.
 func (p Ports) Validate() error {
-	host := p.host(randomName(), 65535)
+	host := p.host(newName(), 65535)
 	route := workload.Route{Namespace: namespace, Name: "any", Service: "any", Hosts: []string{host}, Secret: p.Secret}
 	if err := route.Validate(); err != nil {
 		return fmt.Errorf("domain or domainSecret: %w", err)
@@ -37,38 +40,70 @@ func (p Ports) host(id string, port uint16) string {
 	return fmt.Sprintf("%d-%s.%s", port, id, p.Domain)
 }
 
-func (r *request) port() (uint16, error) {
-	port, err := strconv.ParseUint(r.in.PathValue("port"), 10, 16)
-	if err != nil || port == 0 {
-		return 0, invalid("port", "must be from 1 to 65535")
+var hostLabel = regexp.MustCompile(`^([0-9]+)-([a-z0-9]+)$`)
+
+// parseHost reads the header Host. Other names in the domain, such as api.DOMAIN, are no sandbox's.
+func (p Ports) parseHost(host string) (id, port string, isOfSandbox bool) {
+	host, _, _ = strings.Cut(strings.ToLower(host), ":")
+	label, domain, _ := strings.Cut(strings.TrimSuffix(host, "."), ".")
+
+	parts := hostLabel.FindStringSubmatch(label)
+	if parts == nil || domain != p.Domain {
+		return "", "", false
 	}
-	return uint16(port), nil
+
+	return parts[2], parts[1], true
+}
+
+var errPort = invalid("port", "must be from 1 to 65535")
+
+// parsePort returns 0 for anything but a port.
+func parsePort(text string) uint16 {
+	port, err := strconv.ParseUint(text, 10, 16)
+	if err != nil {
+		return 0
+	}
+	return uint16(port)
 }
 
 func (p Ports) expose(ctx context.Context, r *request, box sandbox) error {
-	port, err := r.port()
-	if err != nil {
-		return err
+	port := parsePort(r.in.PathValue("port"))
+	if port == 0 {
+		return errPort
 	}
 
-	if box.pod.Paused() { // Expose would wait until the pod is ready
-		return session.ErrPaused
+	answer := struct {
+		Host    string `json:"host"`
+		Warning string `json:"warning,omitempty"`
+	}{Host: p.host(box.ID, port)}
+	if box.Spec.Visits.AllPorts { // a route of its own would lead past the sandbox's token
+		return r.reply(answer)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
-	_, err = r.sandboxes.Update(ctx, box.Name, func(row *record) error { return row.countPort(port) })
+	_, err := box.update(ctx, func(_ *raftstore.Tx, now *sandbox) error { return now.countPort(port) })
 	if err != nil {
 		return err
 	}
 
-	opts := state.ExposeOptions{Host: p.host(box.ID, port), Port: fmt.Sprint(port), Secret: p.Secret}
-	if _, err := r.node.Expose(ctx, box.PodKey, opts); err != nil {
+	opts := state.ExposeOptions{Host: answer.Host, Port: fmt.Sprint(port), Secret: p.Secret, Localhost: true}
+	if box.Token != "" { // compat: v0.4.0, whose sandboxes the service does not find by their IDs
+		opts.Annotations = explainingAnnotations()
+	}
+
+	_, err = r.node.Expose(ctx, box.PodKey, opts)
+	if errors.Is(err, errors.ErrUnsupported) {
+		answer.Warning = "the localhost of this sandbox cannot be exposed, so its server must listen on all addresses"
+		opts.Localhost = false
+		_, err = r.node.Expose(ctx, box.PodKey, opts)
+	}
+	if err != nil {
 		return err
 	}
 
-	return r.reply(map[string]string{"host": opts.Host})
+	return r.reply(answer)
 }
 
 // countPort is never undone: otherwise a client could pass the limit by closing ports while they are being opened.
@@ -85,11 +120,14 @@ func (r *record) countPort(port uint16) error {
 }
 
 func (p Ports) unexpose(ctx context.Context, r *request, box sandbox) error {
-	port, err := r.port()
-	if err != nil {
-		return err
+	port := parsePort(r.in.PathValue("port"))
+	if port == 0 {
+		return errPort
+	}
+	if box.Spec.Visits.AllPorts {
+		return invalid("port", "cannot be closed, since the sandbox serves all its ports")
 	}
 
-	_, err = r.node.Unexpose(ctx, box.PodKey, p.host(box.ID, port))
+	_, err := r.node.Unexpose(ctx, box.PodKey, p.host(box.ID, port))
 	return err
 }

@@ -27,9 +27,10 @@ type record struct {
 	ID      string    `json:"id"`              // random; part of its host names
 	Token   string    `json:"token,omitempty"` // stands in for the key, for this sandbox's commands and files
 	Created time.Time `json:"created"`
-	Started time.Time `json:"started,omitzero"` // the last time
-	Expires time.Time `json:"expires,omitzero"` // a copy of the pod's, which tells later why the pod is gone
-	Ports   []uint16  `json:"ports,omitempty"`  // all that have had a host name
+	Started time.Time `json:"started,omitzero"`  // the last time
+	Expires time.Time `json:"expires,omitzero"`  // a copy of the pod's, which tells later why the pod is gone
+	Ports   []uint16  `json:"ports,omitempty"`   // all that have had a host name
+	Network *network  `json:"network,omitempty"` // nil: as in Spec
 }
 
 // location is the row that leads from an ID to a sandbox. The sandboxes of v0.4.0 have none.

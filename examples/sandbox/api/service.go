@@ -27,6 +27,7 @@ type Service struct {
 	keys        *table.Table[Key]
 	locations   *table.Table[location] // by the IDs of sandboxes
 	limiter     *limiter
+	turns       visitTurns
 	removeImage func(ctx context.Context, name string) error
 }
 
@@ -42,11 +43,11 @@ func New(node *cluster.Node, removeImage func(ctx context.Context, name string) 
 	}
 }
 
-// Handler returns the HTTP API. Call [Service.Isolate] first.
+// Handler returns the HTTP API, which also serves visitors of sandboxes' ports. Call [Service.Isolate] first.
 func (s *Service) Handler(ports Ports) http.Handler {
 	mux := http.NewServeMux()
 	s.routeV1(mux, ports)
-	return mux
+	return s.withVisitors(ports, mux)
 }
 
 var validName = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,30}[a-z0-9])?$`)

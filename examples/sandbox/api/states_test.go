@@ -35,6 +35,7 @@ var routes = []struct{ request, body, worksIf string }{
 	{"GET sandboxes/a/stat/work", "", "paused ended"},
 	{"GET sandboxes/a/list/", "", "paused ended"},
 	{"PUT snapshots/s", `{"sandbox": "a"}`, "paused ended"},
+	{"PUT sandboxes/a/allow", `{"allow": ["*"]}`, "starting paused ended asleep"},
 	{"PUT sandboxes/a/ports/80", "", ""},
 	{"DELETE sandboxes/a/ports/80", "", "starting paused unreachable ended asleep"},
 	{"POST sandboxes/a/pause", "", "paused"},

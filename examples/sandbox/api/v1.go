@@ -43,6 +43,8 @@ func (s *Service) routeV1(mux *http.ServeMux, ports Ports) {
 		"GET " + box + "/list/{path...}":         inSandbox(listFiles, withFiles...),
 		"GET " + box + "/watch/{path...}":        inSandbox(watchFiles, withProcesses...),
 
+		"GET " + box + "/allow":           inSandbox(showAllowList),
+		"PUT " + box + "/allow":           inSandbox(replaceAllowList),
 		"PUT " + box + "/ports/{port}":    inSandbox(ports.expose, stateRunning),
 		"DELETE " + box + "/ports/{port}": inSandbox(ports.unexpose),
 

@@ -95,6 +95,8 @@ func (s *story) exposePort(ctx context.Context) error {
 	s.eventually(ctx, func() { s.visit(ctx, http.StatusNotFound, url) })
 	s.passed("the host name is gone")
 
+	s.exposeLocalhost(ctx)
+
 	// The next chapter shows that this opens the port to no other sandbox.
 	s.alice.call(ctx, "PUT sandboxes/work/ports/8080", "")
 	return s.err

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"strings"
 	"sync"
 	"time"
 
@@ -49,7 +50,14 @@ func (i *internet) open(ctx context.Context, host *netns.NS) error {
 		return err
 	}
 
-	greet := func(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "this is", r.Host) }
+	greet := func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintln(w, "this is", r.Host)
+		for r.URL.Path == "/endless" && http.NewResponseController(w).Flush() == nil {
+			time.Sleep(50 * time.Millisecond)
+			fmt.Fprintln(w, strings.Repeat("more ", 100))
+		}
+	}
+
 	web := &http.Server{Handler: http.HandlerFunc(greet), ReadHeaderTimeout: time.Minute}
 	i.closers = append(i.closers, web)
 	go func() { _ = web.Serve(listener) }() // until close

@@ -43,7 +43,7 @@ func (s *story) tryNetwork(ctx context.Context) error {
 	hers := target{"Alice's sandbox", herAddr + " 8080", s.alice.status(ctx, "work").Node}
 
 	// Bob's sandboxes ask for everything. One is on the node of Alice's, and the other is not.
-	const everything = `{"pool": "shell", "allow": ["0.0.0.0/0", "::/0", "other.example"]}`
+	const everything = `{"pool": "shell", "allow": ["*"]}`
 	far := s.bob.create(ctx, "far", everything)
 	for s.err == nil && far.Node == hers.from {
 		s.bob.call(ctx, "DELETE sandboxes/far", "")
@@ -83,6 +83,8 @@ func (s *story) tryNetwork(ctx context.Context) error {
 		target{"a closed network", closedAddr + " 80", node},
 	)
 
+	s.tryInnerNames(ctx, herAddr)
+	s.changeAllowList(ctx)
 	s.tryMachine(ctx)
 	return s.err
 }

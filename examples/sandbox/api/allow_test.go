@@ -1,0 +1,62 @@
+package api_test
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/examples/sandbox/api"
+	"github.com/clusterparts/clusterparts/netpolicy"
+)
+
+func TestOnlyItsOwnNodeHoldsUpAnAllowList(t *testing.T) {
+	withWorkers(t, 2, func(f *fixture) {
+		const list = "sandboxes/a/allow"
+
+		c := f.alice
+		own := decode[api.Status](c.do("PUT sandboxes/a", fromPool)).Node
+		f.nodes.Partition(map[string]string{"w1": "w2", "w2": "w1"}[own])
+
+		began := time.Now()
+		c.do("PUT "+list, `{"allow": []}`)
+		c.do("PUT "+list, `{"allow": ["*"]}`)
+		if took := time.Since(began); took > time.Second {
+			f.Errorf("beside a silent node, the changes took %v", took)
+		}
+
+		for _, body := range []string{`{}`, `{"allow": ["*", "*"]}`, `{"allow": ["a b"]}`} {
+			c.expect("PUT "+list, body, 400, "allow")
+		}
+
+		f.nodes.Partition(own)
+		c.expect("PUT "+list, `{"allow": []}`, 503, "unreachable")
+		c.expect("GET "+list, "", 200, `["*"]`)
+	})
+}
+
+func TestDenyListCutsOnlyIntoTheWholeInternet(t *testing.T) {
+	withService(t, func(f *fixture) {
+		must(f.node.Policies.Put(f.Context(), "sandboxes/deny", netpolicy.NetworkPolicy{
+			PodSelector: new(clusterparts.Selector), Types: []netpolicy.Direction{netpolicy.Egress},
+		}))
+
+		for deny, reaches := range map[string]map[string]bool{
+			"192.0.2.0/24": {"192.0.2.1:80": true, "192.0.2.2:80": false, "203.0.113.1:80": true},
+			"0.0.0.0/0":    {"192.0.2.1:80": true, "203.0.113.1:80": false, "[2001:db8::1]:80": false},
+		} {
+			lists := api.Network{Allow: []string{"*", "192.0.2.1/32"}, Deny: []string{deny}}
+			must(f.service.CreateForVisitors(f.Context(), f.alice.token, "a", api.Visits{}, lists))
+
+			from := netip.AddrPortFrom(f.expectPods(1)[0].Status.Addrs[0], 0)
+			for to, want := range reaches {
+				err := f.node.Policy.Admit(f.Context(), from, netip.MustParseAddrPort(to), clusterparts.TCP)
+				if (err == nil) != want {
+					f.Errorf("with %s denied, %s gives %v", deny, to, err)
+				}
+			}
+
+			f.alice.do("DELETE sandboxes/a", "")
+		}
+	})
+}
