@@ -15,6 +15,7 @@ type commandTimes struct {
 	pooled  float64 // until the first output in a pod from a pool; the peer has no pools
 	created float64 // the same in a pod that is started for the request
 	running float64 // a whole command in a pod that the caller has already
+	bare    float64 // the same by the runtime alone, in our container
 }
 
 // snapshotTimes are in ms, by the size of the image.
@@ -30,7 +31,7 @@ func poolRows() []row {
 
 	return slices.Concat(
 		commandRows("crun", peer, ratioAtMost(0.03), ratioAtMost(0.15), ratioAtMost(0.3)),
-		commandRows("runc", peer, target{}, target{}, target{}),
+		commandRows("runc", peer, ratioAtMost(0.05), target{}, ratioAtMost(0.5)),
 		[]row{
 			{
 				area:   "pool",
@@ -84,6 +85,13 @@ func commandRows(ociRuntime string, peer *sharedRounds[commandTimes], fromPool, 
 		newRow("request to first output, from a pool", fromPool, pooled, created),
 		newRow("request to first output, with an empty pool", fromEmpty, created, created),
 		newRow("one command in a running pod on a worker", inRunning, running, running),
+		{
+			area: "pool",
+			work: "the same command beside its limit, on " + ociRuntime,
+			unit: "ms",
+			peer: "a bare " + ociRuntime + " exec in the same container",
+			both: rounds.both(func(t commandTimes) (float64, float64) { return t.running, t.bare }),
+		},
 	}
 }
 

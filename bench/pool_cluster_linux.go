@@ -26,10 +26,14 @@ const (
 type poolCluster struct {
 	ociRuntime string
 	images     map[string]int // for the registry, by name: the bytes beside BusyBox
+
+	// run sets these for its work.
+	program string
+	worker  *kubernetes
 }
 
 // run gives work a client that reaches only the server.
-func (p poolCluster) run(ctx context.Context, work func(context.Context, *remote.Client) error) error {
+func (p *poolCluster) run(ctx context.Context, work func(context.Context, *remote.Client) error) error {
 	if err := findPrograms(errUnjudged, p.ociRuntime); err != nil {
 		return err
 	}
@@ -51,12 +55,13 @@ func (p poolCluster) run(ctx context.Context, work func(context.Context, *remote
 			}
 			defer c.Close()
 
+			p.program, p.worker = program, worker
 			return work(ctx, c)
 		})
 	})
 }
 
-func (p poolCluster) boot(ctx context.Context, program string, server, worker *kubernetes) error {
+func (p *poolCluster) boot(ctx context.Context, program string, server, worker *kubernetes) error {
 	err := errors.Join(netns.Veth(server.net, "eth1", worker.net, "eth1"),
 		server.net.AddAddr("eth1", netip.MustParsePrefix(poolServerHost+"/24")),
 		worker.net.AddAddr("eth1", netip.MustParsePrefix(poolWorkerHost+"/24")))

@@ -28,6 +28,7 @@ type commandCaller struct {
 	takePod   getPodFunc // nil without a pool
 	createPod getPodFunc
 	run       func(ctx context.Context, pod string, args []string, stdout io.Writer) error
+	timeBare  func(ctx context.Context, pod string) (float64, error) // nil for the peer
 
 	given map[string]bool // the pods so far
 }
@@ -48,6 +49,9 @@ func measureOurCommands(ctx context.Context, ociRuntime string) (rounds []comman
 			createPod: takeFrom(c, empty),
 			run: func(ctx context.Context, pod string, args []string, stdout io.Writer) error {
 				return c.Session(pod).Run(ctx, session.Command{Args: args}, session.Streams{Stdout: stdout})
+			},
+			timeBare: func(ctx context.Context, pod string) (float64, error) {
+				return cluster.timeBareExec(ctx, c.Session(pod))
 			},
 		}
 
@@ -90,6 +94,13 @@ func (c *commandCaller) measureRounds(ctx context.Context) ([]commandTimes, erro
 		rounds[i].running, err = c.timeCommands(ctx, first)
 		if err != nil {
 			return nil, err
+		}
+
+		if c.timeBare != nil {
+			rounds[i].bare, err = c.timeBare(ctx, first)
+			if err != nil {
+				return nil, err
+			}
 		}
 	}
 

@@ -156,7 +156,7 @@ func TestCommandHasItsVariablesDirectoryAndUser(t *testing.T) {
 	onBothRuntimes(t, func(m *machine) {
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{Env: map[string]string{"KEPT": "kept", "WORD": "old"}})
-		c := commandOf(`echo $KEPT $(env | grep WORD) $(pwd)`)
+		c := commandOf(`echo $KEPT $(env | grep -e WORD -e ^GO) $(pwd)`)
 		c.Env, c.WorkDir = map[string]string{"WORD": "$(KEPT)", "LISTEN_FDS": "9"}, "/etc"
 		p.wantRun(c, "kept WORD=$(KEPT) /etc\n")
 

@@ -178,7 +178,7 @@ func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error
 	case choice == "Unconfined" || isUnnamed && c.pod.Security.Privileged:
 		return nil, nil
 	case choice == "RuntimeDefault" || isUnnamed:
-		return seccomp.GetDefaultProfile(spec)
+		return defaultSeccomp(spec)
 	case !isLocal || !filepath.IsLocal(name):
 		return nil, c.podError("seccompProfile",
 			`is %q; must be "RuntimeDefault", "Unconfined", or "Localhost/" and a relative path`, choice)

@@ -3,6 +3,7 @@
 //	benchpool server ADDRESS [ARCHIVE…]      a server with a registry that has these images
 //	benchpool worker SERVER TOKEN RUNTIME    a worker that runs containers
 //	benchpool fleet ADDRESS                  a server for the pretended workers of cluster/internal/benchfleet
+//	benchpool time COUNT PROGRAM ARG…        no node: it prints how long each run of a program takes
 //
 // A server writes the files worker.token and client.token. Each node creates the file "ready" last.
 package main
@@ -14,6 +15,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strconv"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
@@ -33,8 +35,12 @@ func main() {
 		node = openWorker(ctx, args[1], args[2], args[3])
 	case len(args) == 2 && args[0] == "fleet":
 		node = openFleetServer(ctx, args[1])
+	case len(args) > 3 && args[0] == "time":
+		printTimes(must(strconv.Atoi(args[1])), args[2:])
+		return
 	default:
-		log.Fatal("usage: benchpool server ADDRESS [ARCHIVE…] | worker SERVER TOKEN RUNTIME | fleet ADDRESS")
+		log.Fatal("usage: benchpool server ADDRESS [ARCHIVE…] | worker SERVER TOKEN RUNTIME | fleet ADDRESS | " +
+			"time COUNT PROGRAM ARG…")
 	}
 
 	must(0, os.WriteFile("ready", nil, 0o600))

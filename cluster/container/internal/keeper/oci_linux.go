@@ -46,6 +46,11 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		attributes.Sys.Pdeathsig = unix.SIGKILL
 	}
 
+	if args[0] == "exec" && filepath.Base(r.plan.Runtime) == "runc" {
+		// It lives too briefly to gain from more threads or a collection. The command gets neither variable.
+		attributes.Env = append(attributes.Env, "GOMAXPROCS=1", "GOGC=off")
+	}
+
 	nothing := r.server.null
 	if r.plan.FirstID != 0 && (args[0] == "create" || args[0] == "exec") {
 		pipe, err := openEmptyPipe()
