@@ -16,7 +16,7 @@ func (c *Client) Session(podKey string) *session.Session {
 	return podexec.NewSession(podexec.Dialer{UntilClosed: c.untilClosed, Dial: c.askForSession}, podKey)
 }
 
-func (c *Client) askForSession(ctx context.Context, podKey, container string) (net.Conn, error) {
+func (c *Client) askForSession(ctx context.Context, podKey, container, _ string) (net.Conn, error) {
 	conn, err := c.askAboutPod(ctx, podKey, podexec.SessionRequest, func(cluster string) any {
 		return podexec.Target{Cluster: cluster, Pod: podKey, Container: container}
 	})

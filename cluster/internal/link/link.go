@@ -74,6 +74,7 @@ type Link struct {
 	lastID                   uint32 // odd at the dialer
 	calls                    map[uint32]chan []byte
 	streams                  map[uint32]*stream
+	senders                  []*stream // that wait for room in out, in the order of their turns
 	servedCalls, servedBytes int
 	servedStreams            int
 }
@@ -186,11 +187,7 @@ func (l *Link) writeFrames() {
 		frames := l.out
 
 		l.out, l.isWriting = nil, len(frames) > 0
-		if len(frames) >= streamsYieldAt {
-			for _, s := range l.streams {
-				s.wakeWaiters()
-			}
-		}
+		l.wakeNextSender()
 		l.mu.Unlock()
 
 		if len(frames) == 0 {

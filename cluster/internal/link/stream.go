@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"time"
 )
 
@@ -126,11 +127,7 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	defer l.mu.Unlock()
 
 	for written < len(b) {
-		err := s.awaitReadiness(&s.writeBy, func() bool {
-			return s.credit > 0 && len(l.out) < streamsYieldAt && l.ctx.Err() == nil
-		})
-
-		if err != nil {
+		if err := s.awaitTurn(); err != nil {
 			return written, err
 		} else if s.closedThere {
 			return written, io.ErrClosedPipe
@@ -142,6 +139,32 @@ func (s *stream) Write(b []byte) (written int, err error) {
 	}
 
 	return written, nil
+}
+
+// awaitTurn needs mu, and lets go of it while it waits. The streams send a frame each in turn, so that many transfers
+// cannot keep a worker's feed from its share of the connection.
+func (s *stream) awaitTurn() error {
+	l := s.link
+	if err := s.awaitReadiness(&s.writeBy, func() bool { return s.credit > 0 }); err != nil {
+		return err
+	}
+
+	l.senders = append(l.senders, s)
+	err := s.awaitReadiness(&s.writeBy, func() bool {
+		return l.senders[0] == s && len(l.out) < streamsYieldAt && l.ctx.Err() == nil
+	})
+
+	at := slices.Index(l.senders, s)
+	l.senders = slices.Delete(l.senders, at, at+1)
+	l.wakeNextSender()
+	return err
+}
+
+// wakeNextSender needs mu.
+func (l *Link) wakeNextSender() {
+	if len(l.senders) > 0 {
+		l.senders[0].wakeWaiters()
+	}
 }
 
 // Close lets the other end read what has been written.

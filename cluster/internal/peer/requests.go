@@ -67,6 +67,12 @@ func (c *Conn) Close() error {
 	return nil
 }
 
+// AfterClose makes each Close call f too. It comes before any concurrent use.
+func (c *Conn) AfterClose(f func()) {
+	closeRaw := c.close
+	c.close = func() { closeRaw(); f() }
+}
+
 // SendLine writes a value as a line of JSON.
 func (c *Conn) SendLine(v any) error { return json.NewEncoder(c.Conn).Encode(v) }
 
@@ -268,8 +274,7 @@ func (e *Endpoint) DialWithin(
 		return nil, err
 	}
 
-	closeRaw := c.close
-	c.close = func() { closeRaw(); end() }
+	c.AfterClose(end)
 	return c, nil
 }
 

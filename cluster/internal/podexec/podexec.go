@@ -69,6 +69,14 @@ type start struct {
 	Call      *call    `json:"call,omitempty"`   // for a session, in place of Container and Command
 }
 
+// queueLength is how many frames of input the serving side holds. Only a command can have a resize behind them.
+func (s *start) queueLength() int {
+	if s.Call != nil && len(s.Call.Command.Args) == 0 && s.Call.Method != methodAttach {
+		return 2
+	}
+	return window + 1 // and the end
+}
+
 // Validate checks what a user gives.
 func Validate(podKey string, o state.ExecOptions) error {
 	errs, size := validation.FieldErrors{Object: "Exec"}, 0
@@ -302,7 +310,7 @@ func serve(ctx context.Context, c net.Conn, run func(context.Context, start, ses
 
 	gone := make(chan struct{})
 	beside.Go(func() { l.keepAlive(ctx); cancel() }) // it notices the end while the input is not read
-	queue := make(chan []byte, window+1)             // and the end
+	queue := make(chan []byte, s.queueLength())
 	beside.Go(func() { l.passInput(queue, toInput, s.TTY) })
 
 	beside.Go(func() {

@@ -1,6 +1,7 @@
 package podexec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,20 +20,23 @@ import (
 type Dialer struct {
 	// UntilClosed returns a context that also ends when the node or the client is closed.
 	UntilClosed func(context.Context) (context.Context, context.CancelFunc)
-	// Dial sends a [SessionRequest], and returns its connection.
-	Dial func(ctx context.Context, podKey, container string) (net.Conn, error)
+	// Dial sends a [SessionRequest], and returns its connection. method names the kind of the call.
+	Dial func(ctx context.Context, podKey, container, method string) (net.Conn, error)
 	// Snapshots leads to the registry of the calling node.
 	Snapshots snapshots.Holder
 }
 
 // Unreachable marks a failure to connect like a connection that has broken, so that one test tells a caller to try
-// again. It leaves the error of a call whose ctx has ended as it is.
+// again. It leaves the error as it is if ctx has ended, or the call has not got its turn.
 func Unreachable(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
+	if ctx.Err() != nil || errors.Is(err, session.ErrLimit) {
 		return err
 	}
 	return fmt.Errorf("%w%.0w", err, io.ErrUnexpectedEOF) // only for errors.Is
 }
+
+// FollowsCommand reports whether the calls of a method last as long as a command does.
+func FollowsCommand(method string) bool { return method == methodRun || method == methodAttach }
 
 // NewSession returns a session that sends each call through a connection of its own, to [ServeSession].
 func NewSession(d Dialer, podKey string) *session.Session {
@@ -75,7 +79,7 @@ func (c *caller) sendCall(ctx context.Context, q call, streams session.Streams) 
 	ctx, release := c.dialer.UntilClosed(ctx)
 	defer release()
 
-	conn, err := c.dialer.Dial(ctx, c.podKey, c.container)
+	conn, err := c.dialer.Dial(ctx, c.podKey, c.container, cmp.Or(q.File.Method, q.Method))
 	if err != nil {
 		return answer{}, err
 	}

@@ -74,9 +74,19 @@ func (c *Client) openLog(ctx context.Context, query podlog.Query, release func()
 	query.Placement = pod.Status.Placement
 	query.Revision = rev
 
-	log, err := podlog.Read(ctx, c.cfg.Peers, pod.Status.Node, node.Value.Status.Addr, query, c.cfg.Patience, release)
-	if err != nil || !query.Follow {
-		return log, err
+	var log io.ReadCloser
+	key := lineKey{pod.Status.Node, podlog.Request}
+	leave, err := c.admission.open(ctx, key, query.Pod, streamQuota, func() (err error) {
+		log, err = podlog.Read(ctx, c.cfg.Peers, key.node, node.Value.Status.Addr, query, c.cfg.Patience, release)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	context.AfterFunc(ctx, leave) // release ends ctx
+	if !query.Follow {
+		return log, nil
 	}
 
 	return followedLog{log, sync.OnceValue(func() error { return c.explainEndOfLog(ctx, pod) })}, nil

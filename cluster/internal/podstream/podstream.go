@@ -40,10 +40,32 @@ type Config struct {
 }
 
 // Client is the caller's side of the streams. It is safe for concurrent use.
-type Client struct{ cfg Config }
+type Client struct {
+	cfg       Config
+	admission admission
+}
 
 // NewClient returns a Client.
 func NewClient(cfg Config) *Client { return &Client{cfg: cfg} }
+
+// dialInTurn sends a request to a pod's node, once the pod may have another call of that kind.
+func (c *Client) dialInTurn(
+	ctx context.Context, pod *workload.Pod, kind string, q quota, request string, args any,
+) (conn *peer.Conn, _ error) {
+	waiting, cancel := c.cfg.UntilStopped(ctx)
+	defer cancel()
+
+	release, err := c.admission.open(waiting, lineKey{pod.Status.Node, kind}, pod.Key(), q, func() (err error) {
+		conn, err = c.cfg.Dial(ctx, pod.Status.Node, request, args)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	conn.AfterClose(release)
+	return conn, nil
+}
 
 func findContainer(p *workload.Pod, name string) (workload.Container, error) {
 	c, found := p.FindContainer(name)

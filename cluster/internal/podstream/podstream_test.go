@@ -36,6 +36,7 @@ func clientOf(t *testing.T, pod workload.Pod, readErr error, pods Pods) *Client 
 	}
 
 	return NewClient(Config{
+		UntilStopped: context.WithCancel,
 		ReadPod: func(context.Context, string) (table.Row[workload.Pod], error) {
 			return table.Row[workload.Pod]{Value: pod}, readErr
 		},

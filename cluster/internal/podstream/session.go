@@ -19,7 +19,7 @@ func (c *Client) Session(podKey string) *session.Session {
 	return podexec.NewSession(dialer, podKey)
 }
 
-func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn, error) {
+func (c *Client) dialSession(ctx context.Context, podKey, name, method string) (net.Conn, error) {
 	pod, err := c.findPod(ctx, podKey, true)
 	if err != nil {
 		return nil, err
@@ -30,8 +30,13 @@ func (c *Client) dialSession(ctx context.Context, podKey, name string) (net.Conn
 		return nil, err
 	}
 
+	q := callQuota
+	if podexec.FollowsCommand(method) {
+		q = streamQuota
+	}
+
 	target := podexec.Target{Pod: podKey, Placement: pod.Status.Placement, Container: container.Name}
-	conn, err := c.cfg.Dial(ctx, pod.Status.Node, podexec.SessionRequest, target)
+	conn, err := c.dialInTurn(ctx, pod, method, q, podexec.SessionRequest, target)
 	// compat: v0.3.0
 	if errors.Is(err, peer.ErrUnknownRequest) {
 		return nil, fmt.Errorf("%w: node %s is too old for sessions", raftstore.ErrVersion, pod.Status.Node)

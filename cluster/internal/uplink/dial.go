@@ -21,6 +21,9 @@ import (
 
 const (
 	maxDialed = 8 // servers whose distance is compared
+	// maxStreams is only a last resort, which would refuse calls of all kinds alike. Each server keeps to the quotas of
+	// package podstream.
+	maxStreams = 1 << 16
 	// equallyNear keeps the workers of one network from all choosing the server that happens to be least busy at that
 	// moment.
 	equallyNear = 5 * time.Millisecond
@@ -104,7 +107,8 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 		}
 	}
 
-	c.Link = link.New(secure, link.Config{Dialer: true, Idle: u.timings.Restart, Accept: accept, MaxStreams: 1024})
+	cfg := link.Config{Dialer: true, Idle: u.timings.Restart, Accept: accept, MaxStreams: maxStreams}
+	c.Link = link.New(secure, cfg)
 	return c, nil
 }
 
