@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
@@ -41,7 +40,7 @@ type target struct {
 	ref     keeper.Ref
 	baseEnv map[string]string
 	group   cgroup.Path
-	copies  atomic.Int32  // the calls for files in progress
+	files   fileSetup
 	saving  chan struct{} // full while a snapshot is made
 	starts  chan struct{} // an element for each command of a session that is being started
 }

@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"testing/fstest"
 
@@ -228,6 +227,10 @@ func TestRootOfAUserNamespaceHasNoRightsToTheNodesFiles(t *testing.T) {
 	f.refuses("a private file", f.readTo("/shared/node/private", io.Discard), fs.ErrPermission)
 	f.refuses("a closed directory", f.readTo("/shared/node/closed/f", io.Discard), fs.ErrPermission)
 	f.refuses("writing", f.write("/shared/node/public", "x"), fs.ErrPermission)
+	f.refuses("removing", f.removeAll("/shared/node/closed"), fs.ErrPermission)
+
+	check(errors.Join(os.Mkdir(dir+"/open", 0o700), os.Chmod(dir+"/open", 0o777)))
+	f.refuses("moving into its own directory", f.move("/shared/node/public", "/shared/node/open/own/f"), fs.ErrPermission)
 }
 
 func TestFilesInMemoryCountInThePodsCgroup(t *testing.T) {
@@ -275,7 +278,7 @@ func TestFilesOfABrokenCallAreTakenBack(t *testing.T) {
 			}
 
 			m.equal("whether the call fails with its "+victim, <-result != nil, true)
-			m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
+			m.awaitIdleCopiers()
 			m.equal("the volume after the end of the "+victim, fmt.Sprint(must(os.ReadDir(m.shared("")))), "[- begun]")
 			cancel()
 			feed.Close()
@@ -295,7 +298,7 @@ func TestStalledDownloadKeepsNoMountOfItsPod(t *testing.T) {
 	go func() { result <- f.readTo("/large", to) }()
 	must(content.Read(make([]byte, 1)))
 
-	// Only the copier holds them, and it ends with the pod.
+	// Only the copier holds them, and only until the pod ends.
 	for _, fd := range must(filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", m.process.Process.Pid))) {
 		if target, _ := os.Readlink(fd); target == mounts {
 			m.Error("the node holds the container's mounts")
@@ -303,34 +306,9 @@ func TestStalledDownloadKeepsNoMountOfItsPod(t *testing.T) {
 	}
 
 	m.remove("a")
-	m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
+	m.awaitIdleCopiers()
 	content.Close()
 	m.equal("whether the call fails", <-result != nil, true)
-}
-
-func TestContainerHasAtMost32CallsForFiles(t *testing.T) {
-	scale.Gate(t)
-
-	m := newMachine(t, "crun")
-	f := m.startForFiles("truncate -s 500M /large", workload.Pod{})
-
-	var downloads sync.WaitGroup
-	defer downloads.Wait()
-
-	var last io.Closer
-	for range 32 {
-		content, to := io.Pipe()
-		defer content.Close()
-
-		downloads.Go(func() { to.CloseWithError(f.readTo("/large", to)) })
-		m.ok(content.Read(make([]byte, 1)))
-		last = content
-	}
-
-	f.refuses("one more call", f.write("/f", "x"), session.ErrLimit)
-
-	last.Close()
-	m.await("room for a call", func() bool { return f.write("/f", "x") == nil })
 }
 
 func TestTooManyAccountsAreRefused(t *testing.T) {
@@ -396,7 +374,7 @@ func TestCopyKilledAtEachStep(t *testing.T) {
 
 			err := m.springTrap(at, func(context.Context) error { return f.unpack("/work", archive) })
 			m.equal("whether the call succeeds", err == nil, at.victim == "keeper")
-			m.await("the end of the copier", func() bool { return findProcess("clusterparts-copier files") == 0 })
+			m.awaitIdleCopiers()
 			m.awaitExec("a")
 
 			want := "old\n.\n./a\n"

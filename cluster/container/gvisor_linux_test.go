@@ -181,6 +181,13 @@ func TestGVisorSharesItsFiles(t *testing.T) {
 		}
 	}
 
+	f := podFiles{machine: m}
+	until := f.watch("/tmp", 1)
+	m.exec("a", "mkdir /tmp/seen")
+	m.ok(until("seen"))
+	m.ok(nil, errors.Join(f.move("/tmp/seen", "/v/seen"), f.removeAll("/v/seen")))
+	f.refuses("removing gVisor's own directory", f.removeAll("/dev"), fs.ErrInvalid)
+
 	saved := m.snapshot("a", "saved:1")
 	for name, class := range map[string]string{"b": "gvisor", "c": ""} {
 		m.run(name, "cat /etc/note /tmp/note /copy/note; [ ! -e /bin/vi -a ! -e /v ]",

@@ -38,6 +38,7 @@ type linuxMachine struct {
 	dir        keeper.Dir
 	lock       *os.File // dir
 	keeper     *keeper.Client
+	copiers    *copier.Pool
 	cgroup     cgroup.Path
 	bounds     bounds
 	devices    *assign.Assigner // nil without Config.Devices
@@ -116,6 +117,7 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 
 	m.keeper = keeper.NewClient(m.dir, lock, m.cgroup.Child("keeper"), cfg.Logger)
 	m.upgradeKeeper()
+	m.copiers = copier.OpenPool(m.allPodsCgroup().Child(keeper.CopiersCgroup))
 	m.sweeping.Go(m.keepSweeping)
 	return m, m.cfg.Images, nil
 }
@@ -183,6 +185,7 @@ func claimDir(dir *os.File) error {
 
 func (m *linuxMachine) close() (err error) {
 	m.sweeping.Wait()
+	m.copiers.Close()
 	m.keeper.Close()
 	m.allPodsCgroup().RemoveIfEmpty()
 	m.cgroup.RemoveIfEmpty()

@@ -127,7 +127,7 @@ func (m *linuxMachine) limitPod(id string, p workload.Pod) error {
 
 // removePodCgroup follows the removal of the pod's runs. The kernel may take a moment to let go of their processes.
 func (m *linuxMachine) removePodCgroup(ctx context.Context, id string) error {
-	m.awaitCopiers(ctx, id)
+	m.copiers.Recall(ctx, id)
 
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

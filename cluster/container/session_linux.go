@@ -2,6 +2,7 @@ package container
 
 import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/internal/filecall"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
@@ -14,12 +15,7 @@ func (t *target) offerSession() {
 
 // sessionBackend returns what the container offers to sessions.
 func (t *target) sessionBackend() session.Backend {
-	return session.Backend{
-		WriteFile: t.writeFile,
-		ReadFile:  t.readFile,
-		CopyIn:    t.copyIn,
-		CopyOut:   t.copyOut,
-
+	backend := session.Backend{
 		Run:      t.runCommand,
 		Start:    t.startCommand,
 		Attach:   t.attachCommand,
@@ -32,4 +28,7 @@ func (t *target) sessionBackend() session.Backend {
 
 		Snapshot: t.sendSnapshot,
 	}
+
+	filecall.Sender(t.sendFileCall).Offer(&backend)
+	return backend
 }

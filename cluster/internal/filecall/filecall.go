@@ -48,6 +48,9 @@ func (c *Call) User() string { return cmp.Or(c.Write.User, c.Read.User, c.Option
 // Owner returns the Owner of the method's options.
 func (c *Call) Owner() string { return cmp.Or(c.Write.Owner, c.Options.Owner) }
 
+// HasInput reports whether the call is an upload.
+func (c *Call) HasInput() bool { return c.Method == WriteFile || c.Method == CopyIn }
+
 // Invoke is the other end of a [Sender]. The session checks the arguments again.
 func (c *Call) Invoke(ctx context.Context, s *session.Session, in io.Reader, out io.Writer) error {
 	switch path := string(c.Path); c.Method {

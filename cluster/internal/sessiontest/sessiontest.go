@@ -27,6 +27,9 @@ func Check(ctx context.Context, t *testing.T, s *session.Session) {
 
 	c.checkFiles()
 	c.checkArchives()
+	c.checkListings()
+	c.checkArranging()
+	c.checkWatch()
 	c.checkRun()
 	c.checkStartedInput()
 	c.checkSignals()

@@ -1,36 +1,56 @@
 package cgroup
 
 import (
-	"errors"
-	"io/fs"
-	"math"
 	"os"
 	"path"
+	"slices"
 )
 
-// MemoryRoom returns how many more bytes the cgroup can use within its own limit and those above it. The cgroup need
-// not exist.
-func (p Path) MemoryRoom() int64 {
-	room := int64(math.MaxInt64)
+// HasRoom reports whether a process that Charge has moved can take more bytes of memory and more threads, within the
+// cgroup's own limits and those above it. The cgroup need not exist.
+func (p Path) HasRoom(memory, threads int64) bool {
 	for ; len(p) > 1; p = Path(path.Dir(string(p))) {
-		if limit := p.MemoryLimit(); limit > 0 {
-			room = min(room, limit-p.Memory())
+		if !p.hasMemoryLeft(memory) {
+			return false
+		}
+
+		if Unified() && threads > 0 {
+			if limit := p.in("pids").Sum("pids.max"); limit > 0 && limit-p.Processes() < threads {
+				return false
+			}
 		}
 	}
-	return room
+
+	return true
 }
 
-// ChargeMemoryOf makes the memory that a process takes from here on count for the cgroup. It makes the cgroup, but not
-// its parent. On version 1 the process stays where it is in the other hierarchies. The empty Path does nothing.
-func (p Path) ChargeMemoryOf(pid int) error {
-	if p == "" {
-		return nil
+// hasMemoryLeft subtracts the cached files only if it has to, since the kernel takes long to count them.
+func (p Path) hasMemoryLeft(bytes int64) bool {
+	withCache := "memory.usage_in_bytes"
+	if Unified() {
+		withCache = "memory.current"
 	}
 
-	dir := p.in("memory")
-	if err := os.Mkdir(string(dir), 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
+	limit := p.MemoryLimit()
+	return limit == 0 || limit-p.in("memory").Sum(withCache) >= bytes || limit-p.Memory() >= bytes
+}
+
+// Charge makes the CPU and the memory that a process takes from here on count for the cgroup, which it makes if
+// necessary. On version 1 the process stays where it is in the other hierarchies. The empty Path does nothing.
+func (p Path) Charge(pid int) error {
+	for _, controller := range []string{"memory", "cpu", "cpuacct"} {
+		dir := p.in(controller)
+		if p == "" || !Path("/").Has(controller, "cgroup.procs") || slices.Contains(dir.PIDs(), pid) {
+			continue
+		}
+
+		if err := os.MkdirAll(string(dir), 0o755); err != nil {
+			return err
+		}
+		if err := dir.Add(pid); err != nil {
+			return err
+		}
 	}
 
-	return dir.Add(pid)
+	return nil
 }

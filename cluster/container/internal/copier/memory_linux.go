@@ -1,9 +1,13 @@
 package copier
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
+	"runtime"
+	"runtime/debug"
+	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -18,38 +22,40 @@ const (
 	entryCost = 6 << 10
 )
 
-// memoryAccount makes what is written to a tmpfs count against the pod. The kernel charges a page to the cgroup of the
-// process that first writes it. A move between cgroups takes milliseconds, so a copy to a disk does without.
+// writtenToMemory counts the bytes of all calls, since those use up the same room.
+var writtenToMemory atomic.Int64
+
+// memoryAccount makes what a call writes to a tmpfs count against the pod, even if the copier began outside the pod's
+// cgroup. The kernel charges a page to the cgroup of the process that first writes it.
 type memoryAccount struct {
+	turn      *turn
 	group     cgroup.Path
 	hasJoined bool
-	credit    int64
+	credit    int64 // what writtenToMemory may reach
 }
 
 // charge comes before a write of at most memoryStep.
 func (a *memoryAccount) charge(bytes int64) (err error) {
-	if a.credit < bytes {
-		withOwnRights(func() { err = a.renewCredit() })
+	if writtenToMemory.Add(bytes) > a.credit {
+		a.turn.without(func() { err = a.renewCredit() })
 	}
-
-	a.credit -= bytes
-	return err
+	return cmp.Or(a.turn.err, err)
 }
 
 func (a *memoryAccount) renewCredit() error {
-	if a.group.MemoryRoom() < memoryStep+memoryMargin {
+	if !a.group.HasRoom(memoryStep+memoryMargin, 0) {
 		return fmt.Errorf("the place is in memory, and the pod has too little left: %w", session.ErrLimit)
 	}
 
 	if !a.hasJoined {
 		// If the pod runs out all the same, the copy is to end rather than a container.
-		_ = os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0)
-		if err := a.group.ChargeMemoryOf(os.Getpid()); err != nil {
+		setOOMScore(os.Getpid(), killedFirst)
+		if err := a.group.Charge(os.Getpid()); err != nil {
 			return fmt.Errorf("joining the pod's cgroup: %s", err.Error()) // its errno says nothing of the user's file
 		}
 	}
 
-	a.hasJoined, a.credit = true, memoryStep
+	a.hasJoined, a.credit = true, writtenToMemory.Load()+memoryStep
 	return nil
 }
 
@@ -64,4 +70,20 @@ func (w chargedWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	return w.to.Write(p)
+}
+
+// heap is the copier's own memory. A page stays charged to the pod for which it was first used, until it is given back.
+type heap struct{ allocatedAtShrink atomic.Uint64 }
+
+// shrink lets a little garbage stay, since a collection costs more than a small call.
+func (h *heap) shrink() {
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	if stats.TotalAlloc-h.allocatedAtShrink.Load() < 512<<10 {
+		return
+	}
+
+	h.allocatedAtShrink.Store(stats.TotalAlloc)
+	runtime.GC() // the buffers of a sync.Pool outlast one collection
+	debug.FreeOSMemory()
 }

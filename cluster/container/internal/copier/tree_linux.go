@@ -21,10 +21,8 @@ import (
 // rootTree is a filecopy.Tree in which the kernel resolves each path within the container's root. A call that changes
 // a directory gets that directory's descriptor and a single name, and follows no link.
 type rootTree struct {
-	filecopy.Tree // for the calls that a copier does not offer
-
 	root    *os.File
-	rights  Rights
+	turn    *turn
 	memory  memoryAccount
 	covered []string // see Request
 }
@@ -61,20 +59,17 @@ func pathOf(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd
 // find leaves the thread with the capabilities that the user has over the place. Those of a user namespace do not hold
 // for a file whose owner it lacks, as in a mount that cannot be ID-mapped, but the copier's would.
 func (t *rootTree) find(path string, flags uint64) (place, error) {
-	if t.rights.FirstID == 0 {
-		return t.openPlace(path, flags)
-	}
-	if err := t.rights.useCapabilities(); err != nil {
+	if err := t.turn.proceed(true); err != nil {
 		return place{}, err
 	}
 
 	p, err := t.openPlace(path, flags)
-	if err != nil || t.rights.hasOwnerOf(p.File) {
+	if err != nil || t.turn.rights.hasOwnerOf(p.File) {
 		return p, err
 	}
 
 	p.Close() // the way there may have needed them too
-	if err := (Rights{}).useCapabilities(); err != nil {
+	if err := t.turn.proceed(false); err != nil {
 		return place{}, err
 	}
 
@@ -111,6 +106,12 @@ func (t *rootTree) isCovered(f *os.File) bool {
 	return rootErr != nil || err != nil || slices.ContainsFunc(t.covered, isAbove)
 }
 
+func (t *rootTree) reach(step string) {
+	if keeper.AfterStep != nil {
+		t.turn.without(func() { reach(step) })
+	}
+}
+
 func (t *rootTree) inParent(path string, use func(dir place, name string) error) error {
 	parent, name := filecopy.Split(path)
 	dir, err := t.find(parent, unix.O_DIRECTORY)
@@ -134,11 +135,11 @@ func (t *rootTree) addEntry(path string, add func(dir place, name string) error)
 	})
 }
 
-func (t *rootTree) Stat(path string) (fs.FileInfo, error) { return t.describe(path, 0) }
+func (t *rootTree) Stat(path string) (fs.FileInfo, error) { return t.statPlace(path, 0) }
 
-func (t *rootTree) Lstat(path string) (fs.FileInfo, error) { return t.describe(path, unix.O_NOFOLLOW) }
+func (t *rootTree) Lstat(path string) (fs.FileInfo, error) { return t.statPlace(path, unix.O_NOFOLLOW) }
 
-func (t *rootTree) describe(path string, flags uint64) (fs.FileInfo, error) {
+func (t *rootTree) statPlace(path string, flags uint64) (fs.FileInfo, error) {
 	p, err := t.find(path, flags)
 	if err != nil {
 		return nil, err
@@ -150,9 +151,7 @@ func (t *rootTree) describe(path string, flags uint64) (fs.FileInfo, error) {
 
 func (t *rootTree) Readlink(path string) (target string, err error) {
 	err = t.inParent(path, func(dir place, name string) error {
-		buffer := make([]byte, unix.PathMax)
-		n, err := unix.Readlinkat(dir.fd(), name, buffer)
-		target = string(buffer[:max(n, 0)])
+		target, err = readLinkAt(dir, name)
 		return err
 	})
 	return target, err
@@ -184,16 +183,16 @@ func (t *rootTree) Create(path string, content io.Reader, with filecopy.Attribut
 		}
 		defer f.Close()
 
-		reach("created")
-		var to io.Writer = struct{ io.Writer }{f}
+		t.reach("created")
+		var to io.Writer = f
 		if dir.isInMemory {
 			to = chargedWriter{f, &t.memory}
 		}
-		if _, err := io.Copy(to, content); err != nil {
+		if err := copyStream(to, content); err != nil {
 			return err
 		}
 
-		if err := applyAttributes(f, with); err != nil {
+		if err := t.applyAttributes(f, with); err != nil {
 			return err
 		}
 
@@ -203,7 +202,7 @@ func (t *rootTree) Create(path string, content io.Reader, with filecopy.Attribut
 			}
 		}
 
-		reach("staged")
+		t.reach("staged")
 		return f.Close() // NFS reports a full disk only here
 	})
 }
@@ -225,11 +224,21 @@ func createIn(dir place, name string) (_ *os.File, hasName bool, _ error) {
 	return os.NewFile(uintptr(fd), name), hasName, nil
 }
 
-func applyAttributes(f *os.File, a filecopy.Attributes) error {
+func (t *rootTree) applyAttributes(f *os.File, a filecopy.Attributes) error {
+	if err := filecopy.WriteExtended(pathOf(f), a.Extended); err != nil {
+		return err
+	}
 	if err := os.Chtimes(pathOf(f), time.Time{}, a.Modified); err != nil {
 		return err
 	}
-	return os.Chmod(pathOf(f), a.Mode)
+	if err := os.Chmod(pathOf(f), a.Mode); err != nil {
+		return err
+	}
+
+	if first := t.turn.rights.FirstID; a.Owner != nil {
+		_ = os.Chown(pathOf(f), first+a.Owner.UID, first+a.Owner.GID) // only as far as the user may
+	}
+	return nil
 }
 
 func (t *rootTree) Mkdir(path string, mode fs.FileMode) error {
@@ -248,52 +257,68 @@ func (t *rootTree) Link(existing, path string) error {
 	})
 }
 
-// CheckReplace refuses a file that is a mount of its own, such as /etc/hosts. The kernel does so only within the
-// container's mount namespace. From outside, a rename would succeed and take the mount away, also a read-only one.
 func (t *rootTree) CheckReplace(path string) error {
-	return t.inParent(path, checkNoMount)
+	return t.inParent(path, func(dir place, name string) error {
+		_, err := t.inspectEntry(dir, name)
+		return err
+	})
 }
 
-func checkNoMount(dir place, name string) error {
-	f, err := keeper.OpenAt(dir.File, name, unix.O_PATH|unix.O_NOFOLLOW, unix.RESOLVE_NO_XDEV|unix.RESOLVE_BENEATH)
-	switch {
-	case errors.Is(err, unix.EXDEV):
-		return fmt.Errorf("it is a mount of its own, and cannot be replaced: %w", fs.ErrPermission)
-	case errors.Is(err, unix.ENOENT):
-		return nil
-	case err != nil:
-		return err
+// openEntry refuses a mount, such as /etc/hosts. The kernel protects a mount only within the container's mount
+// namespace. From outside, a rename or a removal would succeed and take the mount away, also a read-only one.
+func openEntry(dir place, name string, flags uint64) (*os.File, error) {
+	f, err := keeper.OpenAt(dir.File, name, flags|unix.O_NOFOLLOW, unix.RESOLVE_NO_XDEV|unix.RESOLVE_BENEATH)
+	if errors.Is(err, unix.EXDEV) {
+		return nil, fmt.Errorf("%q is a mount of its own: %w", name, fs.ErrPermission)
+	}
+	return f, err
+}
+
+// inspectEntry comes before an entry, which may be missing, is replaced, moved or removed. It refuses a mount, and
+// reports whether the user's capabilities hold for the directory and the entry.
+func (t *rootTree) inspectEntry(dir place, name string) (isOwn bool, _ error) {
+	isOwn = t.turn.rights.hasOwnerOf(dir.File)
+	if err := t.turn.proceed(isOwn); err != nil {
+		return false, err
 	}
 
-	return f.Close()
+	f, err := openEntry(dir, name, unix.O_PATH)
+	if errors.Is(err, unix.ENOENT) {
+		return isOwn, nil
+	} else if err != nil {
+		return false, err
+	}
+	defer f.Close()
+
+	return isOwn && t.turn.rights.hasOwnerOf(f), nil
 }
 
 func (t *rootTree) Rename(existing, path string) error {
-	defer reach("renamed")
+	defer t.reach("renamed")
 
 	return t.inParent(existing, func(from place, old string) error {
-		return t.inParent(path, func(to place, name string) error {
-			if err := checkNoMount(to, name); err != nil { // the path may lead elsewhere by now
-				return err
-			}
-			return unix.Renameat(from.fd(), old, to.fd(), name)
-		})
+		return t.inParent(path, func(to place, name string) error { return t.renameEntry(from, old, to, name) })
 	})
 }
 
-func (t *rootTree) Remove(path string) error {
-	return t.inParent(path, func(dir place, name string) error {
-		if err := checkNoMount(dir, name); err != nil {
-			return err
-		}
-
-		err := unix.Unlinkat(dir.fd(), name, 0)
-		if errors.Is(err, unix.EISDIR) {
-			return unix.Unlinkat(dir.fd(), name, unix.AT_REMOVEDIR)
-		}
+func (t *rootTree) renameEntry(from place, old string, to place, name string) error {
+	ownsOld, err := t.inspectEntry(from, old)
+	if err != nil {
 		return err
-	})
+	}
+
+	ownsNew, err := t.inspectEntry(to, name)
+	if err != nil {
+		return err
+	}
+
+	if err := t.turn.proceed(ownsOld && ownsNew); err != nil {
+		return err
+	}
+	return unix.Renameat(from.fd(), old, to.fd(), name)
 }
+
+func (t *rootTree) Remove(path string) error { return t.inParent(path, t.unlink) }
 
 func (t *rootTree) SetAttributes(path string, to filecopy.Attributes) error {
 	dir, err := t.find(path, unix.O_DIRECTORY)
@@ -308,5 +333,5 @@ func (t *rootTree) SetAttributes(path string, to filecopy.Attributes) error {
 	}
 
 	to.Mode |= info.Mode() & fs.ModeSetgid // which it has from a volume with FSGroup
-	return applyAttributes(dir.File, to)
+	return t.applyAttributes(dir.File, to)
 }

@@ -26,6 +26,10 @@ const cgroupName = "keeper"
 // of the pod's runs. The runs that an earlier release has started have their cgroups beside PodsCgroup.
 const PodsCgroup = "pods"
 
+// CopiersCgroup is the name of the cgroup within PodsCgroup for the copiers that are in no pod's. They end with their
+// node.
+const CopiersCgroup = "copiers"
+
 // ownCgroupName matches Ref.Pod and Ref.ID.
 var ownCgroupName = regexp.MustCompile(`^[0-9a-f]{16}(-[a-z0-9]+)?$`)
 
@@ -57,6 +61,7 @@ func (d Dir) KillAll(ctx context.Context, parents []cgroup.Path) error {
 			removeEmptyCgroups(parent.Child(PodsCgroup))
 		}
 
+		parent.Child(PodsCgroup).Child(CopiersCgroup).RemoveIfEmpty()
 		parent.Child(PodsCgroup).RemoveIfEmpty()
 		parent.RemoveIfEmpty()
 	}
