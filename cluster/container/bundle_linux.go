@@ -69,7 +69,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	}
 
 	var err error
-	c.usersObstacle, err = c.findUsersObstacle(c.pod)
+	c.usersObstacle, err = c.findUsersObstacle(c.id, c.pod)
 	if err != nil {
 		return nil, err
 	}
@@ -90,14 +90,16 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	if err := c.use.inTurn(ctx, c.settleUsers); err != nil {
 		return nil, err
 	}
-	if err := c.use.inTurn(ctx, func() error { return c.registerPod(c.id, c.pod) }); err != nil {
+
+	register := func() error { return c.registerPod(c.id, c.pod.PodStateDir, c.whole.KeepFiles) }
+	if err := c.use.inTurn(ctx, register); err != nil {
 		return nil, fmt.Errorf("making the directory of the pod's containers: %w", err)
 	}
 
 	c.reach("registered")
-	img, err := c.pull(ctx, c.pod.Image, c.pod.PullPolicy)
+	img, err := c.findImage(ctx)
 	if err != nil {
-		return nil, classifyPullError(err, image.Policy(c.pod.PullPolicy))
+		return nil, err
 	}
 
 	if err := c.fillImageVolumes(ctx, b); err != nil {
@@ -240,7 +242,8 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 		return err
 	}
 
-	if len(c.pod.Command) == 0 {
+	runsNothing := c.pod.Idle && len(args) == 0
+	if len(c.pod.Command) == 0 && !runsNothing {
 		if len(args) == 0 {
 			args = img.Cmd
 		}
@@ -249,7 +252,7 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 		}
 	}
 
-	if len(args) == 0 {
+	if len(args) == 0 && (!runsNothing || !hasInitProgram) {
 		return c.podError("command", "is required, since the image has none")
 	}
 
@@ -326,7 +329,7 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		return err
 	}
 
-	if err := os.Mkdir(dir, 0o700); err != nil {
+	if err := os.Mkdir(dir, 0o700); err != nil && (!ref.IsKept() || !errors.Is(err, fs.ErrExist)) {
 		return err
 	}
 
@@ -342,9 +345,9 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode))
 	}
 
-	if err = errors.Join(err, os.WriteFile(locate(keeper.SpecFile), data, 0o600)); err != nil {
+	if err = errors.Join(err, ref.WriteFile(locate(keeper.SpecFile), data)); err != nil {
 		return err
 	}
 
-	return plan.Write(dir)
+	return plan.Write(m.dir, ref)
 }

@@ -17,11 +17,20 @@ import (
 // empty. The run's other files stay outside the quota: a container with a full layer must still take commands.
 func (c *containerRun) makeLayer() error {
 	for _, dir := range c.dir.Writable(c.record.Ref) {
+		if _, err := os.Lstat(dir); err == nil { // it was kept
+			continue
+		}
+
 		// The mode is that of the container's root, whatever the umask.
 		if err := errors.Join(os.Mkdir(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
 			return err
 		}
 	}
+
+	if c.pod.KeepFiles {
+		return c.commitKeptLayer()
+	}
+
 	return nil
 }
 
@@ -90,8 +99,8 @@ func allowIoctlsBut(refused []uint64, prefix uint64, bits int) []specs.LinuxSysc
 	return append(allowIoctlsBut(refused, prefix, bits+1), allowIoctlsBut(refused, prefix|next, bits+1)...)
 }
 
-// reclaim is behind cluster.Attachment.Reclaim. The layer of a container goes when its run ends, so only those of pods
-// that have gone without a word can be left.
+// reclaim is behind cluster.Attachment.Reclaim. The layer of a container goes when its run ends, or is kept on
+// purpose. So only those of pods that have gone without a word can be freed.
 func (m *linuxMachine) reclaim(ctx context.Context, dir string) (freed bool, err error) {
 	if dir == m.cfg.Images.Dir() {
 		return m.cfg.Images.Reclaim(ctx)

@@ -154,6 +154,7 @@ func TestWriteBeyondAQuotaFails(t *testing.T) {
 				m.require(!userns.Current().Nested, "root")
 				m.useQuotas(kind, mkfs)
 				m.start()
+				tryFullQuotaOfKeptPod(m)
 				tryQuotas(m)
 			})
 		})
@@ -174,11 +175,16 @@ func (m *machine) useQuotas(kind string, mkfs []string) {
 		m.Skipf("the kernel has no project quotas for %s: %s", kind, out)
 	}
 
+	m.moveTo(disk)
+	m.WatchesRoom = max(10*time.Second, 200**interval)
+}
+
+// moveTo puts the directories of a node that has not started yet on a mounted disk.
+func (m *machine) moveTo(disk string) {
 	m.unmount = func() { unix.Unmount(disk, unix.MNT_DETACH) }
 	m.command("mv", m.Runtime.Dir, disk+"/containers")
 	m.command("mkdir", disk+"/node")
 	m.command("ln", "-s", disk+"/node", disk+"/containers", m.Dir)
-	m.WatchesRoom = max(10*time.Second, 200**interval)
 }
 
 func tryQuotas(m *machine) {

@@ -36,6 +36,7 @@ var errNotRunning = fmt.Errorf("the container does not run: %w", state.ErrNotRun
 type target struct {
 	*linuxMachine
 	session context.Context // ends when the runner stops following it
+	ended   *endedRoot      // nil unless only its files are left
 	pod     runner.Running
 	ref     keeper.Ref
 	baseEnv map[string]string

@@ -21,6 +21,10 @@ func (t *target) openFileSystem() (keeper.Root, error) {
 	if t.session.Err() != nil {
 		return keeper.Root{}, errNotRunning
 	}
+	if t.ended != nil {
+		return t.openEndedRoot()
+	}
+
 	return t.keeper.OpenRoot(t.ref)
 }
 

@@ -33,25 +33,37 @@ func TestInitProgram(t *testing.T) {
 		}
 
 		for _, c := range cases {
-			file := filepath.Join(t.TempDir(), initFile)
-			program, err := initProgram(arch, c.args[0], "/missing::/usr/bin:/bin")
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := os.WriteFile(file, program, 0o700); err != nil {
-				t.Fatal(err)
-			}
-
-			cmd := exec.Command(file, c.args...)
-			if arch != runtime.GOARCH {
-				cmd = exec.Command(emulator, cmd.Args...)
-			}
-
+			cmd := initCommand(t, arch, emulator, c.args, false)
 			cmd.Env = append(os.Environ(), "WORD=value")
 			output, err := cmd.CombinedOutput()
 			if string(output) != c.output || cmd.ProcessState.ExitCode() != c.code {
 				t.Errorf("%s: %s gives %q, %v", arch, strings.Join(c.args, " "), output, err)
 			}
 		}
+
+		// An orphan kills it once it has reaped its child. Had it passed SIGTERM on, or exited, the code would differ.
+		const script = "kill $PPID; (while [ -e /proc/$$ ]; do sleep 0.01; done; kill -9 $PPID) & echo ran; exit 3"
+		cmd := initCommand(t, arch, emulator, []string{"sh", "-c", script}, true)
+		if output, err := cmd.CombinedOutput(); string(output) != "ran\n" || cmd.ProcessState.Exited() {
+			t.Errorf("%s: an idle init gives %q, %v", arch, output, err)
+		}
 	}
+}
+
+func initCommand(t *testing.T, arch, emulator string, args []string, idles bool) *exec.Cmd {
+	file := filepath.Join(t.TempDir(), initFile)
+	program, err := initProgram(arch, args, "/missing::/usr/bin:/bin", idles)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(file, program, 0o700); err != nil {
+		t.Fatal(err)
+	}
+
+	cmd := exec.Command(file, args...)
+	if arch != runtime.GOARCH {
+		return exec.Command(emulator, cmd.Args...)
+	}
+
+	return cmd
 }

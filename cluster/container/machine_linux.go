@@ -47,6 +47,7 @@ type linuxMachine struct {
 
 	proven                        atomic.Pointer[string] // the runtime from PATH that has started a container
 	keeperOutdated                atomic.Bool
+	hasRelinked                   atomic.Bool // see relinkKeptPods
 	warnedOfReserve               atomic.Bool
 	running                       atomic.Int64
 	starts, failedStarts, oomKill atomic.Uint64

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -29,9 +29,14 @@ const (
 	sweepPatience = 30 * time.Second
 )
 
-// podID names one stay of a pod on a node.
+// podID names one stay of a pod on a node. With KeepFiles, that lasts through several placements. p is the whole pod.
 func podID(p workload.Pod) string {
-	sum := sha256.Sum256(fmt.Appendln(nil, p.Key(), p.Status.Node, p.Status.Placement, p.Status.Created.UnixNano()))
+	stay := p.Status.Placement
+	if p.KeepFiles {
+		stay = p.Status.Serial
+	}
+
+	sum := sha256.Sum256(fmt.Appendln(nil, p.Key(), p.Status.Node, stay, p.Status.Created.UnixNano()))
 	return fmt.Sprintf("%x", sum[:8])
 }
 
@@ -80,8 +85,8 @@ func (u *podUse) inTurn(ctx context.Context, f func() error) error {
 }
 
 // registerPod precedes all else that is made for a pod, so that a sweep finds it.
-func (m *linuxMachine) registerPod(id string, r runner.Running) error {
-	owner, err := filepath.Abs(filepath.Join(r.PodStateDir, ownerFile))
+func (m *linuxMachine) registerPod(id, podStateDir string, keepsFiles bool) error {
+	owner, err := filepath.Abs(filepath.Join(podStateDir, ownerFile))
 	if err != nil {
 		return err
 	}
@@ -91,8 +96,13 @@ func (m *linuxMachine) registerPod(id string, r runner.Running) error {
 		return nil
 	}
 
+	write := atomicfile.Write
+	if keepsFiles { // a sweep would take them after a power cut
+		write = atomicfile.WriteSynced
+	}
+
 	// Its volumes are open to any user of a container, and so must be out of reach of the machine's.
-	err = errors.Join(os.Chmod(r.PodStateDir, 0o700), atomicfile.Write(owner, []byte(id)),
+	err = errors.Join(os.Chmod(podStateDir, 0o700), write(owner, []byte(id)),
 		os.MkdirAll(m.dir.Pod(id), 0o700), os.RemoveAll(link))
 	if err != nil {
 		return err
@@ -119,6 +129,7 @@ func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
 	return nil
 }
 
+// removePod frees only what the pod has in memory if podrun.KeepsFiles says so.
 func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	if _, err := os.Lstat(m.dir.Pod(id)); errors.Is(err, fs.ErrNotExist) {
 		// The cgroup and the store may have outlived the directory.
@@ -129,7 +140,7 @@ func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	}
 
 	m.reach("released")
-	if err := m.removePodCgroup(ctx, id); err != nil {
+	if err := m.removePodCgroup(ctx, id); err != nil || podrun.KeepsFiles(ctx) {
 		return err
 	}
 	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {
@@ -162,7 +173,7 @@ func (m *linuxMachine) sweep() {
 		use, alone, done := m.usePod(id)
 		if alone {
 			err := use.inTurn(ctx, func() error {
-				if m.isOwned(id) {
+				if m.awaitsRelink(id) || m.isOwned(id) {
 					return nil
 				}
 				return m.removePod(ctx, id)

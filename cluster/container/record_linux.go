@@ -15,15 +15,14 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
-	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 const recordFile = "container.json" // in Running.StateDir
 
 // record is how the next node process finds a container. It is written before the start, and stays after the end,
-// because the node process may die before it has noted that. It is not synced: a crash of the machine ends the
-// container too.
+// because the node process may die before it has noted that. It is synced only with KeepFiles: a crash of the machine
+// leaves nothing of another container.
 type record struct {
 	Version  int               `json:"version"`
 	Ref      keeper.Ref        `json:"ref"`
@@ -34,6 +33,8 @@ type record struct {
 	Output   string            `json:"output,omitempty"`   // its termination message
 	OOMCause string            `json:"oomCause,omitempty"` // with Exit.OOMKilled: whose memory had run out
 	ImageID  string            `json:"imageID,omitempty"`
+	// Placement tells apart those that share a directory, with KeepFiles.
+	Placement uint64 `json:"placement,omitempty"`
 	// KeepsProject is that of runner.Layer.
 	KeepsProject bool `json:"keepsProject,omitempty"`
 }
@@ -41,7 +42,7 @@ type record struct {
 func (r record) write(dir string) error {
 	r.Version = keeper.Version
 	data, _ := json.Marshal(r) // plain fields
-	return atomicfile.Write(filepath.Join(dir, recordFile), data)
+	return r.Ref.WriteFile(filepath.Join(dir, recordFile), data)
 }
 
 // readRecord takes a damaged record, which a crash of the machine has left, for none.

@@ -71,6 +71,7 @@ func (c *containerRun) offerResize(group cgroup.Path) {
 		}
 
 		limits := cgroup.Limits{Memory: p.Limits["memory"], Millicores: p.Limits["cpu"], Weight: cpuWeightOf(p)}
+		limits.SingleProcessOOMKill = p.SingleProcessOOMKill
 		if shared := p.SharedLimits["cpu"]; shared > 0 { // version 1 refuses a pod less than one of its containers has
 			limits.Millicores = min(limits.Millicores, shared)
 		}

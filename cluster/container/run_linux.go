@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -50,10 +51,16 @@ type outcome struct {
 func (m *linuxMachine) runContainer(
 	ctx context.Context, whole *sizedPod, r runner.Running, admit func(keeperID string) error,
 ) error {
-	c := &containerRun{linuxMachine: m, pod: r, whole: *whole.Load(), sized: whole, id: podID(r.Pod), admit: admit}
+	c := &containerRun{linuxMachine: m, pod: r, whole: *whole.Load(), sized: whole, admit: admit}
+	c.id = podID(c.whole)
+
 	var done func()
 	c.use, _, done = m.usePod(c.id)
 	defer done()
+
+	if podrun.WantsOnlyFiles(r) {
+		return c.serveKeptFiles()
+	}
 
 	ctx, cancel := m.untilClose(ctx)
 	defer cancel()
@@ -63,8 +70,13 @@ func (m *linuxMachine) runContainer(
 	}
 
 	err := c.resume(ctx)
-	if errors.Is(err, errAgain) && ctx.Err() == nil && (c.wasInUse() || agent.MustNotRepeat(&c.whole, &c.pod.Pod)) {
-		return &exitError{255, "ContainerStatusUnknown", "it is gone with its files, as after a restart of its machine"}
+	if errors.Is(err, errAgain) && ctx.Err() == nil {
+		if lost := c.reportLostLayer(); lost != nil {
+			return lost
+		}
+		if c.wasInUse() || agent.MustNotRepeat(&c.whole, &c.pod.Pod) {
+			return c.explainAbsence()
+		}
 	}
 
 	for started := false; errors.Is(err, errAgain); started = true {
@@ -87,7 +99,7 @@ func (m *linuxMachine) runContainer(
 }
 
 // wasInUse reports whether the container of a pod that was handed out was running when the last node process ended. A
-// quiet new start would hide from the pod's user that its files are lost.
+// quiet new start would hide from the pod's user that its processes or its files are lost.
 func (c *containerRun) wasInUse() bool {
 	return agent.IsHandedOut(&c.whole) && c.pod.Resumed && !c.whole.Status.Started.IsZero()
 }
@@ -107,6 +119,10 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 		return waiting(fmt.Errorf("container: %w", err))
 	} else if !found {
 		return errAgain
+	}
+
+	if c.whole.KeepFiles && c.record.Placement != c.pod.Status.Placement { // the pod has been restarted since
+		c.record.Over, c.record.Exit = true, nil
 	}
 
 	c.record.Over = c.record.Over || c.dir.WasStopped(c.record.Ref) // by a StopAll that was interrupted
@@ -135,6 +151,10 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 	}
 
 	c.pod.Agent.SetTerminationMessage(c.record.Output)
+	if exit := c.record.Exit; exit.Code > 128 && !exit.OOMKilled && c.isKeptFromEarlierBoot() {
+		return c.explainAbsence() // the signal came from the machine's shutdown
+	}
+
 	return errorOf(*c.record.Exit, c.record.OOMCause)
 }
 
@@ -153,7 +173,14 @@ func (c *containerRun) start(ctx context.Context) error {
 	isPodsFault := false
 	for _, program := range b.programs {
 		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
-		c.record = record{Ref: ref, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
+		if c.pod.KeepFiles {
+			ref = keptRef(c.id)
+			if err := c.clearKeptRun(); err != nil {
+				return waiting(err)
+			}
+		}
+
+		c.record = record{Ref: ref, Placement: c.pod.Status.Placement, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
 		c.record.KeepsProject = keepsProject
 		c.record.ImageID = b.imageID
 		if err := c.record.write(c.pod.StateDir); err != nil {
@@ -376,6 +403,7 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		case event.PID != 0 && !o.seen:
 			o.seen = true
 			c.offerExitDetection(event.PID)
+			c.spareInit(ctx, event.PID)
 			running()
 		case event.Exit != nil || event.Error != "":
 			o.Event = event
@@ -408,10 +436,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 		c.starts.Add(1)
 	}
 
-	t := &target{linuxMachine: c.linuxMachine, session: session, pod: c.pod, ref: c.record.Ref, baseEnv: c.record.Env}
-	t.saving = make(chan struct{}, 1)
-	t.starts = make(chan struct{}, maxStarts)
-
+	t := c.newTarget(session)
 	if plan, found := keeper.ReadPlan(c.dir.Run(t.ref)); found {
 		if _, named := c.cfg.RuntimeClasses[c.pod.RuntimeClass]; started && !named {
 			c.proven.Store(&plan.Runtime)
@@ -430,4 +455,11 @@ func (c *containerRun) announce(session context.Context, started bool) {
 	c.pod.Agent.AttachWith(t.attach)
 	t.offerSession()
 	c.pod.Agent.Started(t.exec)
+}
+
+func (c *containerRun) newTarget(session context.Context) *target {
+	t := &target{linuxMachine: c.linuxMachine, session: session, pod: c.pod, ref: c.record.Ref, baseEnv: c.record.Env}
+	t.saving = make(chan struct{}, 1)
+	t.starts = make(chan struct{}, maxStarts)
+	return t
 }

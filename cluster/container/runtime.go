@@ -73,6 +73,7 @@ type machine interface {
 	measurePod(p workload.Pod) runner.Usage
 	reclaim(ctx context.Context, dir string) (freed bool, err error)
 	checkNodeDir(dir string) error
+	relinkKeptPods(nodeDir string) error
 	backgroundWork(node *cluster.Node) func(context.Context) error
 	stats() Stats
 	close() error
@@ -164,6 +165,9 @@ func (rt *Runtime) Addon() cluster.Addon {
 			if err := rt.machine.checkNodeDir(node.Config().Dir); err != nil {
 				return cluster.Attachment{}, err
 			}
+			if err := rt.machine.relinkKeptPods(node.Config().Dir); err != nil {
+				return cluster.Attachment{}, err
+			}
 
 			memory, podsCgroup := rt.machine.size()
 			if err := offerRoom(node, rt.machine.room(), memory); err != nil {
@@ -199,8 +203,10 @@ func (rt *Runtime) Addon() cluster.Addon {
 // NET_ADMIN has no effect in it.
 //
 // The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is
-// "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty. A
-// container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what. The
+// "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty; with
+// KeepFiles also "Rebooted" or "Terminated" (with 255, if its machine or its node was stopped).
+//
+// A container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what. The
 // error has a *runner.PodError if the fault is the pod's own.
 func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {

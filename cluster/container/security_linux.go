@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/capability"
@@ -48,7 +49,10 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
 	judge(workload.GuardHostUsers, c.usersObstacle == "", c.usersObstacle)
 	judge(workload.GuardReapOrphans, hasInitProgram, "")
-	judge(workload.GuardSELinux, c.pod.Security.Privileged, "") // in Kubernetes too, it is unconfined whatever it asks
+	judge(schema.GuardIdle, hasInitProgram, "the init process needs amd64 or arm64")
+	judge(schema.GuardKeepFiles, true, "")
+	judge(schema.GuardSingleProcessOOMKill, !c.runsInGVisor(c.pod), "") // to the kernel, a sandbox is one program
+	judge(workload.GuardSELinux, c.pod.Security.Privileged, "")         // in Kubernetes too, it is unconfined whatever it asks
 
 	if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")

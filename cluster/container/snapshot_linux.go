@@ -96,6 +96,9 @@ func (t *target) describeLayers() (c blobshare.Container, err error) {
 		Layers: plan.Layers,
 		Upper:  t.dir.Writable(t.ref)[0],
 	}
+	if t.ended != nil {
+		c.Layers = t.ended.plan.Layers
+	}
 	if plan.FirstID != 0 {
 		c.FirstID, c.IDs = plan.FirstID, idsPerPod
 	}
@@ -109,6 +112,14 @@ func (t *target) describeLayers() (c blobshare.Container, err error) {
 
 // readFrozen reads a container that cannot be frozen while it runs.
 func (t *target) readFrozen(ctx context.Context, read func(context.Context) error) error {
+	if t.ended != nil {
+		err := read(ctx)
+		if t.session.Err() != nil { // it may have been started or removed meanwhile
+			return errNotRunning
+		}
+		return err
+	}
+
 	wasFrozen := false
 	err := t.whileFrozen(ctx, func(ctx context.Context) error {
 		wasFrozen = true

@@ -123,7 +123,7 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 		add("proc", "/proc", "noexec", "nodev")
 	}
 
-	add("tmpfs", "/dev", "strictatime", "mode=755", "size=65536k")
+	add("tmpfs", "/dev", "strictatime", "mode=755", c.devSizeOption())
 	add("devpts", "/dev/pts", terminals...)
 	if !ids.Nested || !c.pod.HostIPC { // the queues work without it, and only the namespace's owner may mount it
 		add("mqueue", "/dev/mqueue", "noexec", "nodev")
@@ -146,7 +146,19 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 	}
 
 	// Also with HostIPC, since the machine's has the Secrets and keys of all pods.
-	b.bindSource(keeper.Source{Name: ".shm", Tmpfs: "mode=1777,size=65536k"}, "/dev/shm", "nosuid", "noexec", "nodev")
+	shm := keeper.Source{Name: ".shm", Tmpfs: "mode=1777," + c.devSizeOption()}
+	b.bindSource(shm, "/dev/shm", "nosuid", "noexec", "nodev")
+}
+
+// devSizeOption bounds /dev and /dev/shm. No kill frees their files, so they must leave an idle pod room for the
+// command that removes them.
+func (c *containerRun) devSizeOption() string {
+	size := int64(64 << 20)
+	if limit := cmp.Or(c.whole.Limits["memory"], c.whole.TotalLimit("memory")); c.whole.Idle && limit > 0 {
+		size = min(size, max(limit/4, 64<<10))
+	}
+
+	return "size=" + strconv.FormatInt(size>>10, 10) + "k"
 }
 
 // bind adds a mount in place of any other at its destination.
@@ -210,7 +222,7 @@ func (c *containerRun) addLimits(b *bundle) {
 		if cgroup.Unified() || cgroup.Path("/").Has("memory", "memory.memsw.limit_in_bytes") {
 			resources.Memory.Swap = &bytes // both together, so no swap
 		}
-		if cgroup.Unified() { // a container that has lost one of its processes is not whole
+		if cgroup.Unified() && !c.pod.SingleProcessOOMKill { // a container that has lost one of its processes is not whole
 			resources.Unified = map[string]string{"memory.oom.group": "1"}
 		}
 	}

@@ -26,7 +26,7 @@ func asksForUsers(r runner.Running) bool {
 }
 
 // findUsersObstacle returns why a pod that asks for a user namespace cannot have one, or "".
-func (m *linuxMachine) findUsersObstacle(r runner.Running) (string, error) {
+func (m *linuxMachine) findUsersObstacle(id string, r runner.Running) (string, error) {
 	if !asksForUsers(r) {
 		return "", nil
 	}
@@ -49,7 +49,6 @@ func (m *linuxMachine) findUsersObstacle(r runner.Running) (string, error) {
 		return "the node's container supervisor is of an earlier version; drain the node", nil
 	}
 
-	id := podID(r.Pod)
 	isRegistered := m.isOwned(id) // before the IDs are read, since those are reserved first
 	first, err := m.firstIDOf(id)
 	if err == nil && isRegistered && first == 0 {
@@ -75,11 +74,11 @@ func (m *linuxMachine) probeUsers() error {
 // newNetNS returns a network namespace that belongs to a new user namespace with the pod's IDs, or nil for a pod that
 // is not to have one. The keeper finds the user namespace through the network, which the node keeps for the pod.
 func (m *linuxMachine) newNetNS(ctx context.Context, r runner.Running) (*os.File, error) {
-	if obstacle, err := m.findUsersObstacle(r); !asksForUsers(r) || obstacle != "" || err != nil {
+	id := podID(r.Pod)
+	if obstacle, err := m.findUsersObstacle(id, r); !asksForUsers(r) || obstacle != "" || err != nil {
 		return nil, err // the runner reports an obstacle, unless the node waives the guard
 	}
 
-	id := podID(r.Pod)
 	use, _, done := m.usePod(id)
 	defer done()
 
@@ -87,7 +86,7 @@ func (m *linuxMachine) newNetNS(ctx context.Context, r runner.Running) (*os.File
 		if err := m.reserveIDs(id); err != nil {
 			return err
 		}
-		return m.registerPod(id, r)
+		return m.registerPod(id, r.PodStateDir, r.KeepFiles)
 	})
 	if err != nil {
 		return nil, err

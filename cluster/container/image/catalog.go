@@ -301,7 +301,7 @@ func (c *catalog) removeChosen(choose func() *record) ([]string, error) {
 }
 
 // use notes that an image is used, whose files the caller holds, and adds it to a lease unless that is empty. A lease
-// is not synced: what it protects does not outlive the kernel.
+// is synced only by KeepLayers: all else that it protects does not outlive the kernel.
 func (c *catalog) use(r *record, lease string) (Image, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

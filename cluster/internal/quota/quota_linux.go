@@ -219,6 +219,33 @@ func (p Project) Limit(most Amount) error {
 	}))
 }
 
+// Suspend calls f while the project of dir, if it has one, has no limit. If the process dies meanwhile, that lasts until
+// the next call of Limit.
+func Suspend(dir string, f func() error) error {
+	p, exists := Find(dir)
+	if !exists || !IsEnforced(dir) {
+		return f()
+	}
+
+	opened, err := openDir(dir)
+	if err != nil {
+		return err
+	}
+	defer opened.Close()
+
+	before, err := readRecord(opened, p.ID)
+	if err != nil {
+		return err
+	}
+	if err := p.Limit(Amount{}); err != nil {
+		return err
+	}
+
+	err = f()
+	before.valid = bothLimits
+	return errors.Join(err, control(opened, setQuota, p.ID, unsafe.Pointer(&before)))
+}
+
 func openDir(dir string) (*os.File, error) {
 	return os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 }

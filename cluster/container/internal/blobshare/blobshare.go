@@ -54,6 +54,9 @@ type Store interface {
 	// ReadArchive takes an archive apart in a temporary directory, and calls use, after which the files are removed.
 	// Nothing is unpacked, and no platform is left out.
 	ReadArchive(ctx context.Context, archive io.Reader, use func(context.Context, Archive)) error
+	// KeepLayers returns the present Layers of the image with that ID in a lease, whatever has become of its name. It
+	// makes the lease survive a crash of the machine.
+	KeepLayers(ctx context.Context, lease, id string) ([]string, error)
 	// SendSnapshot makes an image of a container, and sends it to a registry: see [Offer]. The store keeps nothing.
 	SendSnapshot(ctx context.Context, c Container, registry io.ReadWriter) error
 }

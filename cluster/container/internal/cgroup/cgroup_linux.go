@@ -103,9 +103,6 @@ func (p Path) Vacate() error {
 	return p.in("").Vacate()
 }
 
-// WasOOMKilled reports whether the kernel has killed one of the cgroup's processes for lack of memory.
-func (p Path) WasOOMKilled() bool { return p.in("memory").WasOOMKilled() }
-
 // Memory returns the bytes of memory without cached files.
 func (p Path) Memory() int64 {
 	dir := p.in("memory")

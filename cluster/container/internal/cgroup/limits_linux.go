@@ -24,6 +24,8 @@ type Limits struct {
 	Weight int64
 	// MaySwap lets the cgroup have swapped memory beyond Memory.
 	MaySwap bool
+	// SingleProcessOOMKill keeps Resize from making the kernel kill all of the cgroup's processes together.
+	SingleProcessOOMKill bool
 }
 
 // Limit makes the cgroup if it is missing, and sets those limits for which the machine has a controller. On version 1,

@@ -3,6 +3,7 @@
 
 .intel_syntax noprefix
 
+.equ NO_PID, 0x7fffffff
 .equ SIGCHLD, 17
 .equ SIG_SETMASK, 2
 .equ TIOCSPGRP, 0x5410
@@ -25,6 +26,8 @@
 	mov r12, rsp
 	push 0
 	call setMask
+	cmp dword ptr [rbp], 1
+	je idle
 	mov edi, SIGCHLD
 	xor esi, esi
 	mov eax, SYS_clone
@@ -34,6 +37,11 @@
 	jz child
 	mov edi, 126
 	js exit
+	cmp byte ptr [rip+texts], 0
+	je await
+
+idle:
+	mov ebx, NO_PID
 
 await:
 	mov rdi, r12
@@ -89,7 +97,7 @@ child:
 	mov rax, [rbp]
 	lea rsi, [rbp+16]
 	lea rdx, [rsi+8*rax]
-	lea rdi, [rip+texts]
+	lea rdi, [rip+texts+1]
 
 try:
 	mov eax, SYS_execve

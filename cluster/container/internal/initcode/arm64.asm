@@ -1,6 +1,7 @@
 // The init process for arm64, in the syntax of llvm-mc. See doc.go.
 // [sp+16] is argc, [sp+8] a set of signals, [sp] a scratch word, and x19 the child or the path.
 
+.equ NO_PID, 0x7fffffff
 .equ SIGCHLD, 17
 .equ SIG_SETMASK, 2
 .equ TIOCSPGRP, 0x5410
@@ -21,6 +22,9 @@
 	mov x0, -1
 	stp xzr, x0, [sp, -16]!
 	bl setMask
+	ldr x0, [sp, 16]
+	cmp x0, 1
+	b.eq idle
 	mov x0, SIGCHLD
 	mov x1, 0
 	mov x8, SYS_clone
@@ -29,6 +33,12 @@
 	mov x19, x0
 	mov x0, 126
 	tbnz x19, 63, exit
+	adr x0, texts
+	ldrb w0, [x0]
+	cbz w0, await
+
+idle:
+	mov x19, NO_PID
 
 await:
 	add x0, sp, 8
@@ -82,7 +92,7 @@ child:
 	ldr x0, [sp, 16]
 	add x1, sp, 32
 	add x2, x1, x0, lsl 3
-	adr x19, texts
+	adr x19, texts+1
 
 try:
 	mov x0, x19

@@ -9,6 +9,7 @@ const (
 	FeatureFreeze       = "freeze"       // SetPaused and WhileFrozen
 
 	FeatureUsers   = "users"   // Plan.FirstID
+	FeatureKept    = "kept"    // KeptRun
 	FeatureRecords = "records" // Log.Records
 
 	FeatureCommands = "commands" // Client.StartCommand, and the calls for such a command
@@ -20,6 +21,7 @@ var Features = []string{
 	FeatureImageVolumes,
 	FeatureFreeze,
 	FeatureUsers,
+	FeatureKept,
 	FeatureRecords,
 	FeatureCommands,
 	FeatureUpgrade,

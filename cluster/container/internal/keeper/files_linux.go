@@ -157,9 +157,10 @@ type Image struct {
 }
 
 // Write puts the plan into the directory of a run.
-func (p Plan) Write(dir string) error {
+func (p Plan) Write(d Dir, ref Ref) error {
 	p.Boot = bootid.Read()
-	return writeJSON(filepath.Join(dir, planFile), p)
+	data, _ := json.Marshal(p) // plain fields
+	return ref.WriteFile(filepath.Join(d.Run(ref), planFile), data)
 }
 
 // Exit is how a process has ended.

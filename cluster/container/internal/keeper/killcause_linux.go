@@ -92,6 +92,9 @@ func (e *execution) awaitExit() Exit {
 		exit.OOMKilled = ledger.assign(earlier, group.OOMKills())
 		exit.WithContainer = e.run.doomed.Err() != nil || e.run.process.isDying()
 	}
+	if exit.OOMKilled {
+		e.run.noteSurvival(group.OOMKills())
+	}
 
 	return exit
 }

@@ -49,7 +49,7 @@ type run struct {
 	process  *process
 	startErr error
 	adopted  bool
-	mountNS  *os.File // to find its processes by, if nothing else holds them together
+	mountNS  *os.File // see holdMountNS; may be nil
 
 	over chan struct{} // nothing runs, and exit is set unless startErr is
 	exit Exit
@@ -96,7 +96,7 @@ func (r *run) live() {
 
 	if r.startErr == nil && !readJSON(r.path(exitFile), &r.exit) {
 		r.exit = r.process.exit
-		r.exit.OOMKilled = r.exit.Code != 0 && r.plan.Cgroup.WasOOMKilled()
+		r.exit.OOMKilled = r.hasEndedForMemory(r.exit.Code)
 		r.exit.BelowLimit = r.exit.OOMKilled && r.plan.Cgroup.LimitHits() == 0
 		r.exit.Expired = r.exit.Code == killedCode && errors.Is(context.Cause(r.doomed), errExpired)
 		_ = writeJSON(r.path(exitFile), r.exit) // on a full disk only this keeper knows it
@@ -295,8 +295,10 @@ func (r *run) adopt() (err error) {
 // isLoose reports whether neither a cgroup nor a PID namespace holds the run's processes together.
 func (r *run) isLoose() bool { return r.plan.Cgroup == "" && r.plan.SharesPIDs }
 
+// holdMountNS lets the keeper find the processes of a loose run. It is also for a kept layer, whose last unmount syncs
+// the whole disk: a process that did so as it ends would seem to be stuck.
 func (r *run) holdMountNS() {
-	if r.isLoose() {
+	if r.isLoose() || r.ref.IsKept() {
 		r.mountNS, _ = os.Open(procfs.Path(r.process.pid, "ns/mnt")) // it may have ended
 	}
 }
@@ -404,7 +406,7 @@ func (r *run) killRemains() (err error) {
 }
 
 func (r *run) killByMountNS() (err error) {
-	if _, err := r.mountNS.Stat(); err != nil { // it has none, or none any more
+	if _, err := r.mountNS.Stat(); err != nil || !r.isLoose() { // it has none, or none any more
 		return nil
 	}
 	for _, pid := range procfs.PIDs() {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
+	"github.com/clusterparts/clusterparts/cluster/internal/quota"
 	"golang.org/x/sys/unix"
 )
 
@@ -43,15 +44,8 @@ func openSandbox(scratch string, plan Plan, netNS *os.File) (files, error) {
 		if err := mount("tmpfs", scratch, "tmpfs", 0, "mode=700"); err != nil {
 			return err
 		}
-		if err := os.Chdir(scratch); err != nil {
-			return err
-		}
 
-		if err := unix.PivotRoot(".", "."); err != nil {
-			return os.NewSyscallError("pivot_root", err)
-		}
-
-		return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
+		return pivotRoot(scratch)
 	})
 
 	if err != nil {
@@ -60,6 +54,18 @@ func openSandbox(scratch string, plan Plan, netNS *os.File) (files, error) {
 	}
 
 	return sandbox, nil
+}
+
+// pivotRoot leaves the thread's mount namespace only the mounts at and below dir.
+func pivotRoot(dir string) error {
+	if err := os.Chdir(dir); err != nil {
+		return err
+	}
+	if err := unix.PivotRoot(".", "."); err != nil {
+		return os.NewSyscallError("pivot_root", err)
+	}
+
+	return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
 }
 
 // enterSandbox moves the calling thread into the sandbox's mount, IPC and UTS namespaces. It makes those that the
@@ -185,11 +191,16 @@ func (r *run) mountRoot() error {
 		Layers:     r.plan.Layers,
 		Upper:      r.path(upperDir),
 		Work:       r.path(workDir),
-		Volatile:   true,
+		Volatile:   !r.ref.IsKept(),
 		UserXattrs: r.plan.UserXattrs,
 	}
 
-	return stack.Mount(r.path(RootDir))
+	if stack.Volatile {
+		return stack.Mount(r.path(RootDir))
+	}
+
+	// overlayfs makes a directory at each mount. With a full quota it would go on read-only, and nobody could make room.
+	return quota.Suspend(stack.Upper, func() error { return stack.Mount(r.path(RootDir)) })
 }
 
 func (r *run) fillMountsDir(trees, namespaces files) error {

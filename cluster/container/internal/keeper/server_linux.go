@@ -86,6 +86,8 @@ func serve(dir Dir) (err error) {
 	}
 
 	go s.keepCheckingSocket()
+	go s.keepNotingSurvivals()
+
 	l, err := net.FileListener(s.listener)
 	if err != nil {
 		return fmt.Errorf("listening on its socket: %w", err)
@@ -364,7 +366,7 @@ func (s *server) remove(ref Ref) error {
 	}
 
 	s.reach("destroyed")
-	if err := os.RemoveAll(r.dir); err != nil { // no mount is below it here
+	if err := s.dir.removeRun(ref); err != nil { // no mount is below it here
 		return fmt.Errorf("removing the container's directory: %w", err)
 	}
 

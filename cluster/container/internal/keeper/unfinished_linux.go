@@ -183,7 +183,7 @@ func (d Dir) RemoveStopped() (err error) {
 			_ = os.Remove(filepath.Join(d.Run(ref), exitFile))
 
 			state := filepath.Join(d.runtimes(), filepath.Base(plan.Runtime), ref.ID())
-			err = errors.Join(err, os.RemoveAll(state), os.RemoveAll(d.Run(ref)))
+			err = errors.Join(err, os.RemoveAll(state), d.removeRun(ref))
 		}
 	}
 	return err

@@ -1,0 +1,97 @@
+package container
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+)
+
+// endedRoot is the file system of a container that has ended, and has kept its files. It is mounted at its first use.
+type endedRoot struct {
+	plan   keeper.Plan // with the present paths, and only the volumes that are kept
+	points []string    // where those are mounted
+
+	mu   sync.Mutex // held across the mount, since a layer must have only one
+	root keeper.Root
+}
+
+// serveKeptFiles answers a call for which podrun.WantsOnlyFiles is true.
+func (c *containerRun) serveKeptFiles() error {
+	c.record, _, _ = readRecord(c.pod.StateDir) // without it, the layer is only slower to count
+	c.record.Ref = keptRef(c.id)
+	if !c.hasKeptLayer(c.id) || c.dir.Lives(c.record.Ref) {
+		return nil
+	}
+
+	c.countLayer()
+	ended, err := c.planEndedRoot()
+	if err != nil {
+		return err
+	}
+	defer ended.close()
+
+	session, end := context.WithCancel(c.life)
+	defer end()
+
+	t := c.newTarget(session)
+	t.ended = ended
+	podrun.ServeFiles(session, c.pod, t.sessionBackend())
+	return nil
+}
+
+func (c *containerRun) planEndedRoot() (*endedRoot, error) {
+	base, err := c.readBase(c.life, c.id)
+	if err != nil {
+		return nil, err
+	}
+
+	last, _ := keeper.ReadPlan(c.dir.Run(c.record.Ref)) // it is synced before the layer is made
+	e := &endedRoot{plan: keeper.Plan{Layers: base.Layers, UserXattrs: last.UserXattrs, FirstID: last.FirstID}}
+
+	for _, mount := range readSpec(c.dir, c.record.Ref).Mounts {
+		for i, source := range last.Sources {
+			source.Path = c.pod.VolumeDirs[source.Name]
+			if source.Path != "" && strings.HasSuffix(mount.Source, fmt.Sprint("/", keeper.MountsDir, "/", i)) {
+				e.plan.Sources = append(e.plan.Sources, source)
+				e.points = append(e.points, mount.Destination)
+			}
+		}
+	}
+
+	return e, nil
+}
+
+// openEndedRoot is openFileSystem for a container that has ended.
+func (t *target) openEndedRoot() (_ keeper.Root, err error) {
+	e := t.ended
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	if t.session.Err() != nil {
+		return keeper.Root{}, errNotRunning
+	}
+
+	if e.root.Dir == nil {
+		if err := t.limitPod(t.ref.Pod, t.pod.Pod); err != nil { // the pod goes on paying for the calls
+			return keeper.Root{}, fmt.Errorf("container: %w", err)
+		}
+
+		e.root, err = t.dir.MountKept(t.ref, e.plan, e.points, t.pod.Security.ReadOnlyRoot)
+		if err != nil {
+			return keeper.Root{}, fmt.Errorf("container: mounting the pod's kept files: %w", err)
+		}
+	}
+
+	return e.root.Reopen()
+}
+
+// close follows the end of the target's session.
+func (e *endedRoot) close() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.root.Close()
+}

@@ -1,0 +1,160 @@
+package container
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/bootid"
+)
+
+// baseFile, in the directory of a pod with KeepFiles, has the image.Image under its writable layer. A layer holds only
+// differences, so it fits no other image.
+const baseFile = "base.json"
+
+func keptRef(id string) keeper.Ref { return keeper.Ref{Pod: id, Run: keeper.KeptRun} }
+
+// hasKeptLayer takes a layer that cannot be looked at for one that is there.
+func (m *linuxMachine) hasKeptLayer(id string) bool {
+	_, err := os.Lstat(m.dir.Writable(keptRef(id))[0])
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// findImage pulls the container's image, unless the container has a kept layer.
+func (c *containerRun) findImage(ctx context.Context) (image.Image, error) {
+	if c.pod.KeepFiles && c.hasKeptLayer(c.id) {
+		return c.readBase(ctx, c.id)
+	}
+
+	img, err := c.pull(ctx, c.pod.Image, c.pod.PullPolicy)
+	if err != nil {
+		return img, classifyPullError(err, image.Policy(c.pod.PullPolicy))
+	}
+	if !c.pod.KeepFiles {
+		return img, nil
+	}
+
+	data, _ := json.Marshal(img) // plain fields
+	if err := atomicfile.WriteSynced(filepath.Join(c.dir.Pod(c.id), baseFile), data); err != nil {
+		return img, fmt.Errorf("recording the image of the pod's files: %w", err)
+	}
+
+	return c.readBase(ctx, c.id)
+}
+
+// readBase asks the store for the layers, since its directory may have been moved.
+func (m *linuxMachine) readBase(ctx context.Context, id string) (img image.Image, err error) {
+	data, err := os.ReadFile(filepath.Join(m.dir.Pod(id), baseFile))
+	if err == nil {
+		err = json.Unmarshal(data, &img)
+	}
+	if err == nil {
+		img.Layers, err = blobshare.Of(m.cfg.Images).KeepLayers(ctx, leaseOf(id), img.ID)
+	}
+	if err != nil {
+		return img, fmt.Errorf("finding the image of the pod's files: %w", err)
+	}
+
+	return img, nil
+}
+
+// clearKeptRun precedes each start of a kept container, which has the name of its last run.
+func (c *containerRun) clearKeptRun() error {
+	// compat: v0.4.0
+	isKnown, err := c.keeper.Has(keeper.FeatureKept)
+	if err != nil {
+		return err
+	}
+	if !isKnown {
+		return errors.New("the node's container supervisor is of an earlier version, which cannot keep files; " +
+			"drain the node")
+	}
+
+	if err := c.keeper.Remove(c.life, keptRef(c.id)); err != nil {
+		return fmt.Errorf("removing the container's last run: %w", err)
+	}
+
+	return nil
+}
+
+// commitKeptLayer makes the way to the layer survive a crash of the machine, and then tells the node of the layer.
+func (c *containerRun) commitKeptLayer() error {
+	for _, dir := range []string{c.dir.Run(c.record.Ref), c.dir.Pod(c.id), c.dir.Pods()} {
+		if err := atomicfile.SyncDir(dir); err != nil {
+			return err
+		}
+	}
+
+	return poddir.MarkKept(c.pod.StateDir)
+}
+
+// reportLostLayer returns an exit, once, for a container whose kept layer is gone, as with Config.Dir.
+func (c *containerRun) reportLostLayer() error {
+	if !c.pod.KeepFiles || !poddir.IsKept(c.pod.StateDir) || c.hasKeptLayer(c.id) {
+		return nil
+	}
+	if err := poddir.UnmarkKept(c.pod.StateDir); err != nil {
+		return waiting(err)
+	}
+
+	return cause.Errorf(cause.FilesLost, "%w", &exitError{255, "ContainerStatusUnknown", "its node has lost its files"})
+}
+
+// explainAbsence returns the exit of a container that was running, and has ended without a code of its own.
+func (c *containerRun) explainAbsence() error {
+	switch {
+	case !c.pod.KeepFiles:
+		return &exitError{255, "ContainerStatusUnknown", "it is gone with its files, as after a restart of its machine"}
+	case c.isKeptFromEarlierBoot():
+		return &exitError{255, "Rebooted", "it has ended with a restart of its machine"}
+	}
+
+	return &exitError{255, "Terminated", "it has ended because its node was stopped"}
+}
+
+func (c *containerRun) isKeptFromEarlierBoot() bool {
+	plan, found := keeper.ReadPlan(c.dir.Run(keptRef(c.id)))
+	return c.pod.KeepFiles && found && plan.Boot != bootid.Read()
+}
+
+// relinkKeptPods gives a node its pods with kept layers back after its directory has been moved.
+func (m *linuxMachine) relinkKeptPods(nodeDir string) error {
+	entries, _ := os.ReadDir(filepath.Join(nodeDir, "pods")) // it may have none
+	for _, entry := range entries {
+		dir := filepath.Join(nodeDir, "pods", entry.Name())
+		text, _ := os.ReadFile(filepath.Join(dir, ownerFile)) // the pod may be another runner's
+
+		if id := string(text); isPodID(id) && m.hasKeptLayer(id) {
+			if err := m.registerPod(id, dir, true); err != nil {
+				return fmt.Errorf("container: linking the kept files to %s: %w", dir, err)
+			}
+		}
+	}
+
+	m.hasRelinked.Store(true)
+	return nil
+}
+
+// awaitsRelink reports whether a pod has a kept layer, and its node may be about to open in another directory.
+func (m *linuxMachine) awaitsRelink(id string) bool {
+	if m.hasRelinked.Load() || !m.hasKeptLayer(id) {
+		return false
+	}
+
+	owner, err := os.Readlink(filepath.Join(m.dir.Pod(id), ownerLink))
+	if err == nil {
+		_, err = os.Stat(filepath.Dir(filepath.Dir(owner)))
+	}
+
+	return err != nil
+}
