@@ -53,11 +53,15 @@ func atKeptSite(t *testing.T, p workload.Pod, test func(s keptSite)) {
 
 		p.Image, p.KeepFiles = "base", true
 		p.NodeSelector = map[string]string{"kubernetes.io/hostname": "w1"}
-		s.ok(s.Pods.Put(ctx, keptKey, p))
-		s.ok(s.Pods.Wait(ctx, keptKey))
-		s.ok(nil, s.box.WriteFile(ctx, "/work", strings.NewReader("hours"), session.WriteOptions{}))
+		s.putWork(p)
 		test(s)
 	})
+}
+
+func (s keptSite) putWork(p workload.Pod) {
+	s.ok(s.Pods.Put(s.ctx, keptKey, p))
+	s.ok(s.Pods.Wait(s.ctx, keptKey))
+	s.ok(nil, s.box.WriteFile(s.ctx, "/work", strings.NewReader("hours"), session.WriteOptions{}))
 }
 
 func (s keptSite) ok(_ any, err error) {
@@ -172,5 +176,30 @@ func TestKeptPodDoesNotStartWithoutItsFiles(t *testing.T) {
 
 		s.ok(s.Pods.Restart(s.ctx, keptKey, time.Time{}))
 		s.want(workload.Running)
+	})
+}
+
+// After a power cut, a worker may start from rows that are older than its pods.
+func TestKeptFilesOutliveOlderRows(t *testing.T) {
+	atKeptSite(t, workload.Pod{Idle: true}, func(s keptSite) {
+		row, err := s.Pods.Get(s.ctx, keptKey)
+		s.ok(nil, err)
+		s.ok(s.Pods.Delete(s.ctx, keptKey))
+		s.wantNoDirectory()
+
+		dir, older := s.nodes.Node("w1").Config().Dir, s.TempDir()
+		s.withoutWorker(func() { s.ok(nil, os.CopyFS(older, os.DirFS(dir))) })
+		s.putWork(row.Value)
+
+		s.withoutWorker(func() {
+			s.ok(nil, os.Rename(s.dir, filepath.Join(older, "pods", filepath.Base(s.dir))))
+			s.ok(nil, os.RemoveAll(dir))
+			s.ok(nil, os.Rename(older, dir))
+			s.nodes.Partition("w1")
+		})
+
+		time.Sleep(time.Minute)
+		s.nodes.Heal()
+		s.wantWork(workload.Running)
 	})
 }
