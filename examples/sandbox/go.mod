@@ -3,6 +3,7 @@ module github.com/clusterparts/clusterparts/examples/sandbox
 go 1.26.6
 
 require (
+	connectrpc.com/connect v1.17.0
 	github.com/clusterparts/clusterparts v0.0.0-20270102084131-f2a6655db104
 	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270102084131-f2a6655db104
 	github.com/clusterparts/clusterparts/cluster/orchestrator v0.0.0-20270102084131-f2a6655db104

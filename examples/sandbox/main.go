@@ -6,6 +6,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
 	"github.com/clusterparts/clusterparts/examples/sandbox/internal/demo"
+	"github.com/clusterparts/clusterparts/examples/sandbox/internal/envd"
 )
 
 func main() {
@@ -19,6 +20,7 @@ func options() orchestrator.Options {
 		Name:      "sandbox",
 		Settings:  s,
 		Serve:     s.serve,
+		Addons:    []cluster.Addon{envd.Addon()},
 		Configure: cutForbiddenConnections,
 		Commands: []orchestrator.Command{
 			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, demo.Command,

@@ -39,12 +39,16 @@ func (s *Service) serve(handle handler) http.HandlerFunc {
 	}
 }
 
-func (s *Service) admitAndHandle(r *request, handle handler) (err error) {
+func (s *Service) admitAndHandle(r *request, handle handler) error {
 	token, isBearer := strings.CutPrefix(r.in.Header.Get("Authorization"), "Bearer ")
 	if !isBearer {
 		return fmt.Errorf(`%w, as in "Authorization: Bearer KEY"`, errKey)
 	}
 
+	return s.handleWithKey(r, token, handle)
+}
+
+func (s *Service) handleWithKey(r *request, token string, handle handler) (err error) {
 	r.account, err = s.authenticate(r.in.Context(), token)
 	if err != nil {
 		return err

@@ -47,7 +47,7 @@ func New(node *cluster.Node, removeImage func(ctx context.Context, name string) 
 func (s *Service) Handler(ports Ports) http.Handler {
 	mux := http.NewServeMux()
 	s.routeV1(mux, ports)
-	return s.withVisitors(ports, mux)
+	return s.withVisitors(ports, s.withE2B(ports, mux))
 }
 
 var validName = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,30}[a-z0-9])?$`)

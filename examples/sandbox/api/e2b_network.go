@@ -1,0 +1,75 @@
+package api
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+)
+
+// e2bEgress says what a sandbox may reach. All of the internet is open unless it is denied, and allowing wins.
+type e2bEgress struct {
+	Allow []string       `json:"allowOut,omitempty"`
+	Deny  []string       `json:"denyOut,omitempty"`
+	Rules map[string]any `json:"rules,omitempty"`
+	Proxy any            `json:"egressProxy,omitempty"`
+}
+
+type e2bNetwork struct {
+	e2bEgress
+	Public     bool     `json:"allowPublicTraffic"`
+	Host       string   `json:"maskRequestHost,omitempty"`
+	HTTPSPorts []uint16 `json:"httpsPorts,omitempty"`
+}
+
+func (e e2bEgress) convert(hasInternet bool) (network, error) {
+	if len(e.Rules) > 0 || e.Proxy != nil {
+		return network{}, notServed("network.rules or network.egressProxy", "a sandbox's traffic passes no proxy")
+	}
+
+	converted := network{Allow: addPrefixLengths(e.Allow), Deny: addPrefixLengths(e.Deny)}
+	if hasInternet {
+		converted.Allow = append(converted.Allow, wholeInternet)
+	}
+
+	return converted, nil
+}
+
+// addPrefixLengths writes each bare address as a network.
+func addPrefixLengths(entries []string) (converted []string) {
+	for _, entry := range entries {
+		if addr, err := netip.ParseAddr(entry); err == nil {
+			entry = netip.PrefixFrom(addr, addr.BitLen()).String()
+		}
+		converted = append(converted, entry)
+	}
+
+	return converted
+}
+
+func (e *e2b) describeNetwork(box sandbox) (shown e2bNetwork, hasInternet bool) {
+	now, rules := box.network(), box.Spec.Visits
+
+	shown = e2bNetwork{Public: rules.Token == "", Host: rules.Host, HTTPSPorts: rules.HTTPS}
+	shown.Allow = slices.DeleteFunc(slices.Clone(now.Allow), func(entry string) bool { return entry == wholeInternet })
+	shown.Deny = now.Deny
+
+	return shown, slices.Contains(now.Allow, wholeInternet)
+}
+
+// updateNetwork replaces all rules, so a field that is left out gets its default.
+func (e *e2b) updateNetwork(ctx context.Context, r *request, box sandbox) error {
+	body := struct {
+		e2bEgress
+		Internet bool `json:"allow_internet_access"`
+	}{Internet: true}
+	if err := r.decode(&body); err != nil {
+		return err
+	}
+
+	egress, err := body.convert(body.Internet)
+	if err != nil {
+		return err
+	}
+
+	return r.acknowledge(box.setNetwork(ctx, egress))
+}
