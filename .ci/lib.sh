@@ -119,6 +119,7 @@ debian_programs=(
 	iptables:iptables kdig:knot-dnsutils mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs musl-gcc:musl-tools newuidmap:uidmap nft:nftables
 	nghttp:nghttp2-client openssl:openssl pebble:pebble skopeo:skopeo sysctl:procps llvm-mc:llvm xxd:xxd mkfs.btrfs:btrfs-progs
 	bash:bash fallocate:util-linux getent:libc-bin ldd:libc-bin mount:mount tar:tar umount:mount unshare:util-linux
+	node:nodejs npm:npm
 )
 
 optional_programs() { printf '%s\n' "${debian_programs[@]%:*}" crun runc docker-registry; }

@@ -1,0 +1,103 @@
+// What a user of E2B's SDK does, on an image with neither bash nor /etc/passwd. TestE2BClient runs this file.
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { Sandbox, FileNotFoundError, SandboxNotFoundError, TimeoutError } from 'e2b'
+
+// Without these, the SDK would turn to the public service.
+assert.match(process.env.E2B_API_URL, /^http:\/\/127\.0\.0\.1:/)
+assert.equal(process.env.E2B_SANDBOX_URL, process.env.E2B_API_URL)
+
+const box = await Sandbox.create({ envs: { WHO: 'alice' }, timeoutMs: 3_600_000 })
+const run = async (line, options) => (await box.commands.run(line, { timeoutMs: 0, ...options })).stdout
+const start = (line, options) => box.commands.run(line, { background: true, timeoutMs: 0, ...options })
+
+async function until(holds) {
+  while (!(await holds())) await sleep(100)
+}
+
+// The Go test does what is asked, and answers with a line.
+async function askOperator(what) {
+  console.log(what)
+  await once(process.stdin, 'data')
+}
+
+async function commands() {
+  assert.equal(await run('echo $WHO $USER'), 'alice root\n')
+  await assert.rejects(run('echo no >&2; exit 3'), { exitCode: 3, stderr: 'no\n' })
+  await assert.rejects(run('true', { user: 'user' }), /has no user "user"/)
+  await assert.rejects(run('true', { cwd: '/nowhere' }), /nowhere/)
+  await assert.rejects(run('dd if=/dev/zero of=/dev/null count=1 bs=200M'), /memory/)
+  assert.equal((await run('head -c 1000000 /dev/zero')).length, 1_000_000)
+
+  const cat = await start('echo $$; cat', { stdin: true })
+  await cat.sendStdin('input')
+  await cat.closeStdin()
+  assert.equal((await cat.wait()).stdout, `${cat.pid}\ninput`)
+
+  await assert.rejects(run('sleep 9999', { timeoutMs: 1000 }), TimeoutError)
+  await until(async () => (await box.commands.list()).length === 0)
+}
+
+async function terminal() {
+  let screen = ''
+  const shell = await box.pty.create({ cols: 91, rows: 17, onData: (data) => (screen += Buffer.from(data)) })
+  await box.pty.sendInput(shell.pid, Buffer.from('stty size; exit\n'))
+  await shell.wait()
+  assert.match(screen, /17 91/)
+}
+
+async function files() {
+  await box.files.write([{ path: '/work/notes', data: 'a day of work' }, { path: '/work/"日本" #1', data: '' }])
+  assert.deepEqual((await box.files.list('/work')).map((entry) => entry.name), ['"日本" #1', 'notes'])
+  assert.equal(await box.files.exists('/work/notes/x'), false)
+  await assert.rejects(box.files.read('/work/notes/x'), FileNotFoundError)
+
+  const answer = await fetch(await box.downloadUrl('/work/notes'))
+  assert.equal(await answer.text(), 'a day of work')
+}
+
+async function restartOfTheWorker() {
+  const changed = new Set()
+  const watch = await box.files.watchDir('/work', (event) => changed.add(event.name), { timeoutMs: 0 })
+  const counter = await start('i=0; until [ -e /work/stop ]; do echo $((i++)); sleep 0.05; done')
+
+  await askOperator('restart the worker')
+  await run('touch /work/stop')
+
+  const lines = (await counter.wait()).stdout.trim().split('\n')
+  assert.deepEqual(lines.map(Number), [...lines.keys()])
+  await until(() => changed.has('stop'))
+  await watch.stop()
+}
+
+async function reboot() {
+  await askOperator('reboot the worker')
+  await until(async () => (await box.getInfo()).state === 'paused')
+  await assert.rejects(run('true'), /has ended.*connect/)
+
+  await box.connect()
+  assert.equal(await run('cat /work/notes'), 'a day of work')
+}
+
+async function sleepOfAFork() {
+  const [fork] = await box.fork()
+  await fork.pause({ keepMemory: false })
+  assert.equal(await fork.isRunning(), false)
+
+  await fork.connect()
+  assert.equal((await fork.commands.run('echo $WHO; cat /work/notes')).stdout, 'alice\na day of work')
+}
+
+async function end() {
+  const waiting = await start('sleep 9999')
+  assert.equal(await box.kill(), true)
+  await assert.rejects(waiting.wait(), TimeoutError)
+  await assert.rejects(box.connect(), SandboxNotFoundError)
+}
+
+for (const step of [commands, terminal, files, restartOfTheWorker, reboot, sleepOfAFork, end]) {
+  await step()
+  console.log('ok:', step.name)
+}
+process.exit()
