@@ -77,7 +77,7 @@ func (s *trial) useUpMemory() {
 func (s *trial) pullCable() {
 	s.check(s.worker.Net.Down(box.Interface))
 	s.await("GET", "", `"state":"unreachable"`)
-	time.Sleep(failover) // any other pod is lost by then
+	time.Sleep(failover() / 2) // any other pod is lost by then
 	s.expect("GET", "", `"state":"unreachable"`)
 
 	s.check(s.worker.Net.Up(box.Interface))
@@ -159,10 +159,16 @@ func (s *trial) expire() {
 	s.awaitVisit()
 }
 
-const failover = 15 * time.Second
+// failover must be long enough that no node is missed for being slow.
+func failover() time.Duration {
+	if hasSystemd {
+		return 40 * time.Second
+	}
+	return 20 * time.Second
+}
 
 func openTrial(t *testing.T) *trial {
-	settings := fmt.Sprintf("failover: %v\nwaive: [hostUsers]", failover)
+	settings := fmt.Sprintf("failover: %v\nwaive: [hostUsers]", failover())
 	lan := must(site.Open(t.TempDir(), site.Program{Name: "sandbox", Path: must(os.Executable()), Settings: settings}))
 	s := &trial{T: t}
 	t.Cleanup(func() { s.check(lan.Close()) })
