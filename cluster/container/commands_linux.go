@@ -77,7 +77,7 @@ func (t *target) runCommand(ctx context.Context, c session.Command, streams sess
 		e.Stdin = podpipe.CancellingReader{From: streams.Stdin, Cancel: cancel}
 	}
 
-	opts := keeper.ExecOptions{Command: keeper.Command{Size: firstSize(c), Mark: t.addMark(&process)}, Drains: true}
+	opts := keeper.ExecOptions{Command: keeper.Command{Size: firstSize(c)}, Descendants: true}
 
 	var exit keeper.Exit
 	err = t.acrossKeepers(ctx, func() (err error) {
@@ -111,6 +111,7 @@ func (t *target) startCommand(ctx context.Context, id string, c session.Command)
 	text, _ := json.Marshal(c) // plain fields
 	digest := fmt.Sprintf("%x", sha256.Sum256(text))
 	command := keeper.Command{ID: id, Digest: digest, TTY: c.TTY, OpenStdin: c.OpenStdin, MaxOutput: c.MaxOutput}
+	command.Size = firstSize(c)
 
 	// A repeated call succeeds even if the command has deleted its user since, or has filled the disk.
 	unlessStarted := func(err error) error {
@@ -125,7 +126,6 @@ func (t *target) startCommand(ctx context.Context, id string, c session.Command)
 		return unlessStarted(err)
 	}
 
-	command.Size, command.Mark = firstSize(c), t.addMark(&process)
 	err = t.callForCommands(ctx, func() error {
 		file, err := t.writeProcess(process, c.TTY)
 		if err == nil {
@@ -152,14 +152,6 @@ func firstSize(c session.Command) runner.TerminalSize {
 		return runner.TerminalSize{}
 	}
 	return cmp.Or(c.Size, defaultTerminalSize)
-}
-
-// addMark adds none in gVisor, whose processes the keeper does not see.
-func (t *target) addMark(p *specs.Process) keeper.Mark {
-	if t.runsInGVisor(t.pod) {
-		return 0
-	}
-	return keeper.AddMark(p)
 }
 
 // recallCommand is session.Backend.Describe.

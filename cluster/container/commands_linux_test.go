@@ -227,7 +227,7 @@ func TestContainersKeepTheRulesOfSessions(t *testing.T) {
 func TestCommandsInAUserNamespace(t *testing.T) {
 	scale.Gate(t)
 
-	onEachRuntime(t, func(m *machine) {
+	onBothRuntimes(t, func(m *machine) {
 		m.useUserNamespaces(1)
 		m.start()
 		p := m.putCommandPod("a", workload.Pod{Security: ownUsers, ReapOrphans: true})
@@ -340,7 +340,7 @@ func (p commandPod) checkSignals() {
 	p.equal("the exit code", p.awaitEnd("group").Code, 5)
 	p.ok(nil, p.calls().Signal(p.ctx(), "group", 9))
 
-	p.launch("tree", commandOf("setsid sleep 3601 & wait"))
+	p.launch("tree", commandOf("(setsid sleep 3601 &); sleep 3602"))
 	p.awaitProcess("sleep 3601")
 	p.removeCommands()
 

@@ -117,7 +117,8 @@ func TestGVisorRunsCommands(t *testing.T) {
 	m.equal("the output", out.String(), "1000\n/etc\nb\ninput")
 
 	out.Reset()
-	onTerminal := session.Command{Args: script("[ -t 1 ] && echo terminal"), TTY: true}
+	const awaitSize = `until [ "$(stty size 2>&-)" = "24 80" ]; do sleep 0.1; done; echo terminal`
+	onTerminal := session.Command{Args: script(awaitSize), TTY: true}
 	m.ok(nil, s.Run(m.ctx(), onTerminal, session.Streams{Stdout: &out}))
 	m.equal("the output", out.String(), "terminal\r\n")
 

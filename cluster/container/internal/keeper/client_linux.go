@@ -336,11 +336,12 @@ func (c *Client) Watch(ctx context.Context, ref Ref, deadline Deadline, log Log)
 
 // ExecOptions are for [Client.Exec]. The files may be nil, and stay the caller's.
 type ExecOptions struct {
-	Command               Command // only TTY, Size and Mark count. With TTY, Call.Input has the output too.
+	Command               Command // only TTY and Size count. With TTY, Call.Input has the output too.
 	Stdin, Stdout, Stderr *os.File
 
-	// Drains lets the command's descendants go on writing after the call. It needs TTY, or the other ends of the pipes.
-	Drains                     bool
+	// Descendants lets a kill find all descendants of the command, and lets them go on writing after the call.
+	// It needs TTY, or the other ends of the pipes.
+	Descendants                bool
 	StdoutSource, StderrSource *os.File
 }
 
@@ -350,13 +351,13 @@ func (c *Client) Exec(ctx context.Context, ref Ref, process string, o ExecOption
 	handed[fileStdoutSource], handed[fileStderrSource] = o.StdoutSource, o.StderrSource
 
 	return c.call(ctx, message{
-		Op:      opExec,
-		Ref:     ref,
-		Process: process,
-		Command: o.Command,
-		TTY:     o.Command.TTY,
-		Drains:  o.Drains,
-		files:   handed,
+		Op:          opExec,
+		Ref:         ref,
+		Process:     process,
+		Command:     o.Command,
+		TTY:         o.Command.TTY,
+		Descendants: o.Descendants,
+		files:       handed,
 	})
 }
 

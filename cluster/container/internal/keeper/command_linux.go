@@ -33,9 +33,8 @@ type Command struct {
 	OpenStdin bool   `json:"openStdin,omitempty"`
 	MaxOutput int64  `json:"maxOutput,omitempty"` // bytes
 
-	// The description of the process has these too.
-	Size workload.TerminalSize `json:"size,omitzero"`
-	Mark Mark                  `json:"mark,omitempty"`
+	Size workload.TerminalSize `json:"size,omitzero"`  // as in the description of the process
+	Mark Mark                  `json:"mark,omitempty"` // the keeper chooses it
 }
 
 // CommandState is what has become of a Command.

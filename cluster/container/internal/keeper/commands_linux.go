@@ -160,6 +160,7 @@ func (s *server) serveCommand(conn *net.UnixConn, m message) error {
 }
 
 func (r *run) startCommand(described Command, description string) (err error) {
+	described.Mark = r.newMark()
 	c := r.newCommand(described)
 	defer close(c.begun)
 

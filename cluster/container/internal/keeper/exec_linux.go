@@ -66,6 +66,10 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 	}
 
 	m.Command.TTY = m.TTY // compat: v0.4.0
+	if m.Descendants {
+		m.Command.Mark = r.newMark()
+	}
+
 	e, err := r.execute(m.Process, m.Command, stdio)
 	stdio.close()
 	if err != nil {
@@ -77,14 +81,14 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 
 	var sources []*os.File
 	for name, source := range m.files {
-		if m.Drains && source != nil {
+		if m.Descendants && source != nil {
 			sources = append(sources, m.files.take(name))
 		}
 	}
 
 	exit := e.superviseUntil(ctx, sources)
 	s.reach("command ended")
-	answer(c, Event{Exit: &exit, IsQuiet: m.Drains})
+	answer(c, Event{Exit: &exit, IsQuiet: m.Descendants})
 	e.removeFiles()
 
 	// The client reads the rest of the output before it hangs up. Its first message may have been a kill.
@@ -144,7 +148,7 @@ func (r *run) execute(description string, c Command, stdio files) (*execution, e
 	// The runtime is not cut short, or it could leave a process that nobody knows.
 	err = r.whileThawed(func() error {
 		return r.withRunDir(func() (err error) {
-			e.process, e.terminal, err = r.spawn(context.Background(), e.name, stdio, c.TTY, args...)
+			e.process, e.terminal, err = r.spawn(context.Background(), e.name, e.mark, stdio, c.TTY, args...)
 			return err
 		})
 	})

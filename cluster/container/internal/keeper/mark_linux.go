@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
@@ -27,16 +26,21 @@ const (
 	sweepPatience = 10 * time.Second
 )
 
-// AddMark gives a new mark to the description of a command, unless the node's own limit is too low for that.
-func AddMark(p *specs.Process) Mark {
-	var own unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_LOCKS, &own); err != nil || own.Max < 2*leastMark {
+// newMark returns none in gVisor, whose processes the keeper does not see.
+func (r *run) newMark() Mark {
+	if r.isInGVisor() {
 		return 0
 	}
+	return leastMark + rand.N[Mark](leastMark)
+}
 
-	limit := leastMark + rand.Uint64N(leastMark)
-	p.Rlimits = append(p.Rlimits, specs.POSIXRlimit{Type: "RLIMIT_LOCKS", Soft: limit, Hard: limit})
-	return Mark(limit)
+// setOn marks the runtime, from which the command inherits the mark. In a user namespace, runc could not set a limit
+// without CAP_SYS_RESOURCE.
+func (m Mark) setOn(runtime *process) {
+	if m != 0 {
+		limit := unix.Rlimit{Cur: uint64(m), Max: uint64(m)}
+		_ = unix.Prlimit(runtime.pid, unix.RLIMIT_LOCKS, &limit, nil) // then a kill finds only the command's family
+	}
 }
 
 // readMark reads /proc, since prlimit needs a capability for the process of another user.

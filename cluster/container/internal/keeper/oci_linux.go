@@ -33,6 +33,10 @@ func (r *run) stateDir() string {
 
 // callRuntime runs a command of the runtime to its end. Of stdio, what is missing is the null device.
 func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) error {
+	return r.callMarkedRuntime(ctx, 0, stdio, args...)
+}
+
+func (r *run) callMarkedRuntime(ctx context.Context, mark Mark, stdio files, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, runtimePatience)
 	defer cancel()
 
@@ -46,7 +50,8 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		attributes.Sys.Pdeathsig = unix.SIGKILL
 	}
 
-	if args[0] == "exec" && filepath.Base(r.plan.Runtime) == "runc" {
+	program := filepath.Base(r.plan.Runtime)
+	if args[0] == "exec" && program == "runc" {
 		// It lives too briefly to gain from more threads or a collection. The command gets neither variable.
 		attributes.Env = append(attributes.Env, "GOMAXPROCS=1", "GOGC=off")
 	}
@@ -66,7 +71,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	}
 
 	started := func(*process) {}
-	if args[0] == "exec" && filepath.Base(r.plan.Runtime) == "crun" {
+	if args[0] == "exec" && (program == "crun" || program == "runc") {
 		held, err := holdCommand(args)
 		if err != nil {
 			return err
@@ -74,7 +79,12 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		defer held.close()
 
 		attributes.Files = append(attributes.Files, uintptr(descriptor(held.reader)))
-		started = held.release
+		started = func(p *process) {
+			if program == "crun" {
+				held.prepareCrun(p)
+			}
+			held.release()
+		}
 	}
 
 	argv := slices.Concat([]string{r.plan.Runtime, "--root", r.stateDir(), "--log", log, "--log-format", "json"},
@@ -86,6 +96,7 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 	}
 	defer context.AfterFunc(ctx, func() { p.signal(unix.SIGKILL) })()
 
+	mark.setOn(p)
 	started(p)
 	r.server.reach("runtime " + args[0])
 	<-p.ended
@@ -93,11 +104,10 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		return nil
 	}
 	if ctx.Err() != nil {
-		return fmt.Errorf("%s %s: %w", filepath.Base(r.plan.Runtime), args[0], context.Cause(ctx))
+		return fmt.Errorf("%s %s: %w", program, args[0], context.Cause(ctx))
 	}
 
-	return runtimeError(filepath.Base(r.plan.Runtime) + ": " +
-		cmp.Or(lastError(log), fmt.Sprint(args[0], " ended with status ", p.exit.Code)))
+	return runtimeError(program + ": " + cmp.Or(lastError(log), fmt.Sprint(args[0], " ended with status ", p.exit.Code)))
 }
 
 func lastError(log string) (text string) {
@@ -114,7 +124,7 @@ func lastError(log string) (text string) {
 // spawn runs the runtime's create or exec, which leave a process behind. With tty it also returns that one's terminal.
 // name is from newSpawnName, and the caller removes the file with pidSuffix.
 func (r *run) spawn(
-	ctx context.Context, name string, stdio files, tty bool, args ...string,
+	ctx context.Context, name string, mark Mark, stdio files, tty bool, args ...string,
 ) (p *process, terminal *os.File, err error) {
 	pidFile := r.path(name + pidSuffix)
 	args = append(args, "--pid-file", pidFile)
@@ -136,7 +146,7 @@ func (r *run) spawn(
 	}
 
 	p, err = r.server.reaper.track(func() (int, error) {
-		if err := r.callRuntime(ctx, stdio, append(args, r.ref.ID())...); err != nil {
+		if err := r.callMarkedRuntime(ctx, mark, stdio, append(args, r.ref.ID())...); err != nil {
 			return 0, err
 		}
 		if pid := readPID(pidFile); pid != 0 {

@@ -75,23 +75,23 @@ type Event struct {
 }
 
 type message struct {
-	Version  int             `json:"version"`
-	Op       string          `json:"op,omitempty"`
-	Ref      Ref             `json:"ref,omitzero"`
-	Deadline Deadline        `json:"deadline,omitempty"`
-	Process  string          `json:"process,omitempty"` // of exec: the name of its description in the run's directory
-	TTY      bool            `json:"tty,omitempty"`
-	Drains   bool            `json:"drains,omitempty"`  // of exec: see ExecOptions
-	Writes   bool            `json:"writes,omitempty"`  // of attach: the client has input
-	Rotation podlog.Rotation `json:"rotation,omitzero"` // of fileLog
-	Records  crilog.Target   `json:"records,omitzero"`  // in place of fileLog
-	Tmpfs    string          `json:"tmpfs,omitempty"`
-	Bytes    int64           `json:"bytes,omitempty"`
-	Command  Command         `json:"command,omitzero"`
-	Follow   Follow          `json:"follow,omitzero"`
-	Signal   int             `json:"signal,omitempty"`
-	Event    Event           `json:"event,omitzero"`
-	Names    []string        `json:"files,omitempty"`
+	Version     int             `json:"version"`
+	Op          string          `json:"op,omitempty"`
+	Ref         Ref             `json:"ref,omitzero"`
+	Deadline    Deadline        `json:"deadline,omitempty"`
+	Process     string          `json:"process,omitempty"` // of exec: the name of its description in the run's directory
+	TTY         bool            `json:"tty,omitempty"`
+	Descendants bool            `json:"descendants,omitempty"` // of exec: see ExecOptions
+	Writes      bool            `json:"writes,omitempty"`      // of attach: the client has input
+	Rotation    podlog.Rotation `json:"rotation,omitzero"`     // of fileLog
+	Records     crilog.Target   `json:"records,omitzero"`      // in place of fileLog
+	Tmpfs       string          `json:"tmpfs,omitempty"`
+	Bytes       int64           `json:"bytes,omitempty"`
+	Command     Command         `json:"command,omitzero"`
+	Follow      Follow          `json:"follow,omitzero"`
+	Signal      int             `json:"signal,omitempty"`
+	Event       Event           `json:"event,omitzero"`
+	Names       []string        `json:"files,omitempty"`
 
 	files files
 }

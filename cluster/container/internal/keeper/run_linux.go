@@ -197,7 +197,7 @@ func (r *run) create() (err error) {
 	defer os.Remove(r.path(name + pidSuffix)) //nolint:errcheck // it goes with the run's directory
 
 	var terminal *os.File
-	r.process, terminal, err = r.spawn(r.doomed, name, stdio, r.plan.TTY, "create", "--bundle", r.dir)
+	r.process, terminal, err = r.spawn(r.doomed, name, 0, stdio, r.plan.TTY, "create", "--bundle", r.dir)
 	if terminal != nil {
 		r.streams.setInput(fileTerminal, terminal)
 		r.streams.copyFrom(fileStdout, terminal)

@@ -11,9 +11,10 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 )
 
-// heldCommand is the description of a command, which crun waits for on descriptor 3. crun ignores the OOM score in that
-// description, so the command would have the keeper's, and the kernel would kill all other pods first. To set the score
-// once the command runs would miss its first children. So crun gets the score before it can start anything.
+// heldCommand is the description of a command, which crun or runc waits for on descriptor 3. Meanwhile the runtime gets
+// what the command is to inherit; to set that once the command runs would miss its first children. That is the Mark,
+// and the OOM score, which crun ignores in a description. With the keeper's score, the kernel would kill all other
+// pods first.
 type heldCommand struct {
 	description    []byte
 	reader, writer *os.File
@@ -32,8 +33,8 @@ func holdCommand(args []string) (h heldCommand, err error) {
 	return h, err
 }
 
-// release lets the runtime go on. If a step fails, the runtime has ended, and says why.
-func (h heldCommand) release(crun *process) {
+// prepareCrun does what runc does by itself.
+func (h heldCommand) prepareCrun(crun *process) {
 	var command specs.Process
 	if json.Unmarshal(h.description, &command) == nil && command.OOMScoreAdj != nil {
 		_ = os.WriteFile(procfs.Path(crun.pid, "oom_score_adj"), []byte(strconv.Itoa(*command.OOMScoreAdj)), 0)
@@ -41,7 +42,10 @@ func (h heldCommand) release(crun *process) {
 	if command.ConsoleSize != nil {
 		delayProgram(crun)
 	}
+}
 
+// release lets the runtime go on. If a step fails, the runtime has ended, and says why.
+func (h heldCommand) release() {
 	h.reader.Close() // or the write could outlast the runtime
 	_, _ = h.writer.Write(h.description)
 	h.writer.Close()
