@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -152,9 +153,9 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			Close())
 
 		// The node checks that itself, also if the client calls itself a node.
+		dial := func() (net.Conn, error) { return outside.DialContext(ctx, "tcp", addrOf("n1")) }
 		ask := func(q relay.LogQuery) error {
-			conn := must(peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS,
-				relay.Logs, q))(t)
+			conn := must(new(peer.ClientConns).Ask(ctx, "n1", dial, toolTLS, relay.Logs, q))(t)
 			defer conn.Close()
 			_, err := relay.Receive(ctx, conn, func() {})
 			return err
@@ -163,8 +164,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		expect("past the client's check",
 			ask(relay.LogQuery{Cluster: c.Store.Stats().Cluster, Pod: "b/secret"}), raftstore.ErrDenied)
 		expect("for another cluster", ask(relay.LogQuery{Cluster: "other", Pod: "a/p"}), raftstore.ErrCluster)
-		_, err = peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS,
-			"later", json.RawMessage("{}"))
+		_, err = new(peer.ClientConns).Ask(ctx, "n1", dial, toolTLS, "later", json.RawMessage("{}"))
 		expect("an unknown request", err, peer.ErrUnknownRequest)
 		port := must(peer.Listen(outside, outside.Addr().String()+":7000", nil))(t)
 		defer port.Close()

@@ -43,6 +43,7 @@ type Client struct {
 	Store *client.Client
 
 	cfg    client.Config
+	conns  *peer.ClientConns
 	ctx    context.Context // ends at Close
 	cancel context.CancelFunc
 }
@@ -115,6 +116,7 @@ func open(cfg client.Config, certificate *credentials.Client) (*Client, error) {
 		Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}),
 		Store:  store,
 		cfg:    cfg,
+		conns:  new(peer.ClientConns),
 		ctx:    ctx,
 		cancel: cancel,
 	}, nil
@@ -123,6 +125,7 @@ func open(cfg client.Config, certificate *credentials.Client) (*Client, error) {
 // Close ends all calls and logs with clusterparts.ErrClosed. The error is always nil.
 func (c *Client) Close() error {
 	c.cancel()
+	c.conns.Close()
 	return c.Store.Close()
 }
 
@@ -235,13 +238,11 @@ func (c *Client) askServer(ctx context.Context, addr, request string, args any) 
 		return nil, errors.New("the server was lost")
 	}
 
-	dialing, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
-	defer cancel()
-
-	raw, err := c.cfg.Network.DialContext(dialing, "tcp", addr)
-	if err != nil {
-		return nil, err
+	dial := func() (net.Conn, error) {
+		dialing, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
+		defer cancel()
+		return c.cfg.Network.DialContext(dialing, "tcp", addr)
 	}
 
-	return peer.AskAsClient(ctx, raw, c.cfg.TLS, request, args)
+	return c.conns.Ask(ctx, addr, dial, c.cfg.TLS, request, args)
 }

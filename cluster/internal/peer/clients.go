@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
-	"net"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
 )
@@ -36,16 +35,18 @@ func (e *Endpoint) acceptClient(
 	return nil, ErrUnknownRequest
 }
 
-// AskAsClient sends a request to a ClientHandler, on a new connection to a node's port. It closes that on an error, and
-// when ctx ends.
-func AskAsClient(ctx context.Context, raw net.Conn, secure *tls.Config, name string, args any) (*Conn, error) {
-	stop := context.AfterFunc(ctx, func() { raw.Close() })
-	c, e := newConn(raw, func() { stop(); raw.Close() }), Endpoint{TLS: secure}
+func clientRequest(name string, args any) any {
+	return map[string]any{"client": map[string]any{name: args}}
+}
+
+// greetAsClient sends the first request on a new connection, which it closes on an error.
+func greetAsClient(c *Conn, secure *tls.Config, name string, args any) (*Conn, error) {
+	e := Endpoint{TLS: secure}
 	var answer reply
 
-	_, err := raw.Write([]byte{byte(Requests)})
+	_, err := c.Write([]byte{byte(Requests)})
 	if err == nil {
-		answer, err = e.greet(c, "", map[string]any{"client": map[string]any{name: args}})
+		answer, err = e.greet(c, "", clientRequest(name, args))
 	}
 
 	switch conn, _ := c.Conn.(*tls.Conn); {

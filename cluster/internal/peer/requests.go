@@ -53,21 +53,23 @@ type Conn struct {
 	net.Conn
 	reader *bufio.Reader
 	close  func()
+	reuse  func()    // may be nil
+	end    sync.Once // calls one of the two
 }
 
 func newConn(c net.Conn, closeRaw func()) *Conn {
-	return &Conn{c, bufio.NewReaderSize(c, maxLineBytes), closeRaw}
+	return &Conn{Conn: c, reader: bufio.NewReaderSize(c, maxLineBytes), close: closeRaw}
 }
 
 func (c *Conn) Read(b []byte) (int, error) { return c.reader.Read(b) }
 
 // Close does not wait to say goodbye in TLS, and never fails.
 func (c *Conn) Close() error {
-	c.close()
+	c.end.Do(c.close)
 	return nil
 }
 
-// AfterClose makes each Close call f too. It comes before any concurrent use.
+// AfterClose makes Close call f too. It comes before any concurrent use.
 func (c *Conn) AfterClose(f func()) {
 	closeRaw := c.close
 	c.close = func() { closeRaw(); f() }
@@ -130,7 +132,7 @@ func (e *Endpoint) Serve(ctx context.Context, handlers map[string]Handler) {
 	}
 }
 
-// ServeConnection answers one request, and closes the connection.
+// ServeConnection answers one request, or more if they call [Conn.Reuse], and closes the connection.
 func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers map[string]Handler) {
 	closeRaw := func() { raw.Close() }
 	defer closeRaw()
@@ -141,9 +143,8 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 		c = newConn(tls.Server(raw, certs.Mutual(e.TLS)), closeRaw)
 	}
 
-	var request json.RawMessage
-	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
-	if c.ReceiveLine(&request) != nil {
+	request, err := c.receiveRequest()
+	if err != nil {
 		return
 	}
 
@@ -151,6 +152,23 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 		stop := e.closeOnWithdrawal(secure)
 		defer stop()
 	}
+
+	for err == nil && e.answerRequest(ctx, c, request, handlers) {
+		c = c.successor(closeRaw)
+		request, err = c.receiveRequest()
+	}
+}
+
+func (c *Conn) receiveRequest() (request json.RawMessage, _ error) {
+	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
+	err := c.ReceiveLine(&request)
+	return request, err
+}
+
+func (e *Endpoint) answerRequest(
+	ctx context.Context, c *Conn, request []byte, handlers map[string]Handler,
+) (isReused bool) {
+	c.reuse = func() { isReused = true }
 
 	var accepted reply
 	serve, err := e.acceptRequest(c, request, handlers, &accepted)
@@ -160,6 +178,9 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 		_ = c.SetDeadline(time.Time{})
 		_ = retry.CatchPanic(func() error { return serve(ctx, c) }) // the client sees the connection end
 	}
+
+	c.Close()
+	return isReused
 }
 
 // closeOnWithdrawal closes c, whose handshake has succeeded, if the caller's shared secret is withdrawn before stop.

@@ -16,8 +16,10 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -47,6 +49,7 @@ const (
 	kindStderr
 	kindResult
 	kindTaken // the command has read a frame of a terminal's input
+	kindReuse // the caller's last frame, after a result with Reusable
 )
 
 const (
@@ -107,11 +110,19 @@ func checkPodKey(errs *validation.FieldErrors, key string) {
 type link struct {
 	conn net.Conn
 	mu   sync.Mutex // held across a write, so that frames do not mix
+
+	hasSentLast atomic.Bool
 }
 
 func (l *link) send(kind byte, data []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	if l.hasSentLast.Load() { // the connection may be another request's by now
+		return net.ErrClosed
+	}
+	l.hasSentLast.Store(kind == kindResult || kind == kindReuse)
+
 	_, err := l.conn.Write(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(len(data))), data...))
 	return err
 }
@@ -206,13 +217,34 @@ func exchange(ctx context.Context, c net.Conn, s start, o session.Streams) (answ
 				fmt.Errorf("cluster: the connection to the pod broke off (%s): %w",
 					err.Error(), io.ErrUnexpectedEOF))
 		case kind == kindResult:
-			return decodeResult(data)
+			a, err := decodeResult(data)
+			if a.Reusable {
+				l.offerForReuse()
+			}
+			return a, err
 		case kind == kindTaken && len(unread) > 0:
 			<-unread
 		case to != nil:
 			if _, err := to.Write(data); err != nil {
 				return answer{}, fmt.Errorf("cluster: writing the output: %w", err)
 			}
+		}
+	}
+}
+
+// reusable returns the connection if this end could use it for another request, and otherwise nil.
+func (l *link) reusable() *peer.Conn {
+	if c, ok := l.conn.(*peer.Conn); ok && c.CanReuse() {
+		return c
+	}
+	return nil
+}
+
+func (l *link) offerForReuse() {
+	if c := l.reusable(); c != nil {
+		_ = c.SetWriteDeadline(time.Now().Add(keepAlive)) // input may be on its way
+		if l.send(kindReuse, nil) == nil {
+			c.Reuse()
 		}
 	}
 }
@@ -324,6 +356,7 @@ func serve(ctx context.Context, c net.Conn, run func(context.Context, start, ses
 
 	values, err := run(ctx, s, streams)
 	input.Close()
+	values.Reusable = s.Call != nil && l.reusable() != nil
 	err = l.sendJSON(kindResult, describeResult(values, err))
 
 	select { // to close with input unread would reset the connection, and could lose the result
@@ -354,6 +387,9 @@ func (l *link) receiveInput(input chan<- []byte, sizes chan workload.TerminalSiz
 		var size workload.TerminalSize
 		switch kind, data, err := l.receive(); {
 		case err != nil || kind == kindStdin && len(data) > chunk:
+			return
+		case kind == kindReuse && l.hasSentLast.Load() && l.reusable() != nil:
+			l.reusable().Reuse()
 			return
 		case kind == kindStdin:
 			input <- data

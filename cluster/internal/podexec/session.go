@@ -69,6 +69,9 @@ type answer struct {
 	Command  session.Command `json:"command,omitzero"`
 	Commands commandList     `json:"commands,omitempty"`
 	Image    string          `json:"image,omitempty"`
+
+	// Reusable says that the connection can carry another request.
+	Reusable bool `json:"reusable,omitempty"`
 }
 
 // commandList is bounded before it is decoded, since a compromised node can make a status of three bytes.

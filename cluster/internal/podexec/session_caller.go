@@ -38,7 +38,7 @@ func Unreachable(ctx context.Context, err error) error {
 // FollowsCommand reports whether the calls of a method last as long as a command does.
 func FollowsCommand(method string) bool { return method == methodRun || method == methodAttach }
 
-// NewSession returns a session that sends each call through a connection of its own, to [ServeSession].
+// NewSession returns a session that sends each call as a request of its own to [ServeSession].
 func NewSession(d Dialer, podKey string) *session.Session {
 	return session.New(func(container string) session.Backend {
 		c := &caller{dialer: d, podKey: podKey, container: container}
