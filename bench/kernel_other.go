@@ -56,9 +56,11 @@ func measureOrchestrators(context.Context) (r [2]wholeCosts, _ error) { return r
 
 func dropFromPageCache(string) error { return errLinux }
 
-var measureKubeClaims = kernelAlone
+var measureKubeClaims, measureFileBurst = kernelAlone, kernelAlone
 
 func measureOurTakes(int) measureFunc                                    { return kernelAlone }
 func measureKubeCommands(context.Context) ([]commandTimes, error)        { return nil, errLinux }
 func measureOurCommands(context.Context, string) ([]commandTimes, error) { return nil, errLinux }
+func measureOurWrites(context.Context) ([]float64, error)                { return nil, errLinux }
+func measureKubeWrites(context.Context) ([]float64, error)               { return nil, errLinux }
 func measureSnapshots(context.Context) ([]snapshotTimes, error)          { return nil, errLinux }

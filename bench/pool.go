@@ -32,6 +32,7 @@ func poolRows() []row {
 	return slices.Concat(
 		commandRows("crun", peer, ratioAtMost(0.03), ratioAtMost(0.15), ratioAtMost(0.3)),
 		commandRows("runc", peer, ratioAtMost(0.05), target{}, ratioAtMost(0.5)),
+		fileRows(),
 		[]row{
 			{
 				area:   "pool",
@@ -91,6 +92,29 @@ func commandRows(ociRuntime string, peer *sharedRounds[commandTimes], fromPool, 
 			unit: "ms",
 			peer: "a bare " + ociRuntime + " exec in the same container",
 			both: rounds.both(func(t commandTimes) (float64, float64) { return t.running, t.bare }),
+		},
+	}
+}
+
+func fileRows() []row {
+	cpu := func(millis float64) float64 { return millis }
+	return []row{
+		{
+			area:   "pool",
+			work:   "writing a file of 1 KB in a running pod on a worker: CPU, on runc",
+			unit:   "ms",
+			peer:   kubelet,
+			target: ratioAtMost(0.1),
+			ours:   shareSeries(measureOurWrites).side(cpu),
+			theirs: shareSeries(measureKubeWrites).side(cpu),
+		},
+		{
+			area:   "pool",
+			work:   "1,000 small files, 50 at once, on busy CPUs: failed files and lapsed leases",
+			unit:   "failures",
+			target: figureAtMost(0),
+			ours:   measureFileBurst,
+			once:   true,
 		},
 	}
 }

@@ -28,8 +28,8 @@ type poolCluster struct {
 	images     map[string]int // for the registry, by name: the bytes beside BusyBox
 
 	// run sets these for its work.
-	program string
-	worker  *kubernetes
+	program        string
+	server, worker *kubernetes
 }
 
 // run gives work a client that reaches only the server.
@@ -55,7 +55,7 @@ func (p *poolCluster) run(ctx context.Context, work func(context.Context, *remot
 			}
 			defer c.Close()
 
-			p.program, p.worker = program, worker
+			p.program, p.server, p.worker = program, server, worker
 			return work(ctx, c)
 		})
 	})

@@ -20,15 +20,22 @@ var kubeExecFlags = kubeFlags{
 }
 
 // The protocol of exec. The first byte of each message is its channel. Version 5, which kubectl speaks, costs the peer
-// more CPU.
+// more CPU, but only it can end an input.
 const (
 	kubeExecProtocol  = "v4.channel.k8s.io"
+	kubeInputProtocol = "v5.channel.k8s.io"
+	kubeStdinChannel  = 0
 	kubeStdoutChannel = 1
 	kubeStatusChannel = 3
+	kubeCloseChannel  = 255
 )
 
-func measureKubeCommands(ctx context.Context) (rounds []commandTimes, err error) {
-	err = onNewMachine(ctx, func(ctx context.Context, k *kubernetes) error {
+// startPodFunc returns when a new pod is ready.
+type startPodFunc func(ctx context.Context, name string) error
+
+// withKubeExec gives work a Kubernetes that can run commands in its pods.
+func withKubeExec(ctx context.Context, work func(context.Context, *kubernetes, startPodFunc) error) error {
+	return onNewMachine(ctx, func(ctx context.Context, k *kubernetes) error {
 		if err := writePodImage(k.dir + "/image.tar"); err != nil {
 			return err
 		}
@@ -41,10 +48,16 @@ func measureKubeCommands(ctx context.Context) (rounds []commandTimes, err error)
 			return err
 		}
 
+		return work(ctx, k, func(ctx context.Context, name string) error { return startPods(ctx, []string{name}) })
+	})
+}
+
+func measureKubeCommands(ctx context.Context) (rounds []commandTimes, err error) {
+	err = withKubeExec(ctx, func(ctx context.Context, k *kubernetes, startPod startPodFunc) error {
 		caller := commandCaller{run: k.execInPod}
 		caller.createPod = func(ctx context.Context) (string, error) {
 			name := fmt.Sprint("pod-", len(caller.given))
-			return name, startPods(ctx, []string{name})
+			return name, startPod(ctx, name)
 		}
 
 		rounds, err = caller.measureRounds(ctx)
@@ -54,16 +67,30 @@ func measureKubeCommands(ctx context.Context) (rounds []commandTimes, err error)
 	return rounds, err
 }
 
-// execInPod needs a new connection for each command, as Kubernetes' own client does.
 func (k *kubernetes) execInPod(ctx context.Context, pod string, args []string, stdout io.Writer) error {
+	return k.execWithInput(ctx, pod, args, "", stdout)
+}
+
+// execWithInput needs a new connection for each command, as Kubernetes' own client does.
+func (k *kubernetes) execWithInput(
+	ctx context.Context, pod string, args []string, input string, stdout io.Writer,
+) error {
 	const server = "127.0.0.1:6443"
 	query := url.Values{"command": args, "stdout": {"true"}, "stderr": {"true"}}
+	protocol := kubeExecProtocol
+	var messages [][]byte
+	if input != "" {
+		query.Set("stdin", "true")
+		protocol = kubeInputProtocol
+		messages = [][]byte{append([]byte{kubeStdinChannel}, input...), {kubeCloseChannel, kubeStdinChannel}}
+	}
+
 	config, err := websocket.NewConfig("wss://"+server+"/"+apiPods+"/"+pod+"/exec?"+query.Encode(), "https://"+server)
 	if err != nil {
 		return err
 	}
 
-	config.Protocol = []string{kubeExecProtocol}
+	config.Protocol = []string{protocol}
 	config.Header.Set("Authorization", "Bearer "+k.token)
 
 	conn, err := k.net.DialContext(ctx, "tcp", server)
@@ -78,6 +105,12 @@ func (k *kubernetes) execInPod(ctx context.Context, pod string, args []string, s
 	stream, err := websocket.NewClient(config, tls.Client(conn, k.api.TLSClientConfig))
 	if err != nil {
 		return fmt.Errorf("opening the WebSocket: %w", err)
+	}
+
+	for _, message := range messages {
+		if err := websocket.Message.Send(stream, message); err != nil {
+			return fmt.Errorf("sending the input: %w", err)
+		}
 	}
 
 	return copyExecOutput(stream, stdout)
