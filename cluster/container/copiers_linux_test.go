@@ -53,6 +53,7 @@ func TestOneCopierWorksAtEachPodsCostInTurn(t *testing.T) {
 	first, pods := m.copier(), cgroup.Path(m.Runtime.Cgroup).Child("pods")
 	m.await("the copier to leave the pod", func() bool { return slices.Contains(pods.Child("copiers").PIDs(), first) })
 	m.remove("a")
+	m.await("the end of its directory", func() bool { return len(m.glob("pods/*")) == 0 })
 
 	m.put("a", idle, workload.Pod{})
 	m.awaitPod("a", isReady)

@@ -34,7 +34,7 @@ const (
 )
 
 var userTests = flag.String("user-tests",
-	"FilesGoInAndOut/crun|PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|GetsItsDevice/crun|TestKilledAtEachStep",
+	"FilesGoInAndOut/crun|AroundMounts|WatchFollows|PodsOnANode/crun|Namespaces|NewUserNamespace|CannotHold|CannotBeMade|GetsItsDevice/crun|TestKilledAtEachStep",
 	"the tests that TestOrdinaryUser runs")
 
 // TestOrdinaryUser runs other tests again without root.

@@ -67,24 +67,27 @@ type call struct {
 	control, data *os.File
 }
 
-// beginCall tries a second copier, since an idle one may just have been killed for memory.
-func (p *Pool) beginCall(ctx context.Context, root keeper.Root, q Request) (*call, error) {
-	for isFirst := true; ; isFirst = false {
-		copier, err := p.acquire(ctx, q)
-		if err == nil {
-			c := &call{copier: copier}
-			if err = c.connect(root); err == nil {
-				return c, nil
-			}
+// beginCall may try each copier and a new one, since the kernel kills idle copiers first when memory runs out.
+func (p *Pool) beginCall(ctx context.Context, root keeper.Root, q Request) (c *call, err error) {
+	p.mu.Lock()
+	tries := len(p.copiers) + 1
+	p.mu.Unlock()
 
-			c.close()
-			p.release(copier)
+	for range tries {
+		c = new(call)
+		c.copier, err = p.acquire(ctx, q)
+		if err != nil {
+			continue
+		}
+		if err = c.connect(root); err == nil {
+			return c, nil
 		}
 
-		if !isFirst {
-			return nil, err
-		}
+		c.close()
+		p.release(c.copier)
 	}
+
+	return nil, err
 }
 
 func (c *call) connect(root keeper.Root) error {
