@@ -27,7 +27,6 @@ type Service struct {
 	keys        *table.Table[Key]
 	locations   *table.Table[location] // by the IDs of sandboxes
 	limiter     *limiter
-	turns       visitTurns
 	removeImage func(ctx context.Context, name string) error
 }
 

@@ -14,20 +14,19 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
-// visitPatience bounds a visitor's wait for a turn, and again for a connection.
+// visitPatience bounds the wait for a server that starts, and for its handshake.
 const visitPatience = 10 * time.Second
 
 // forward passes the request to the sandbox, on a connection of its own: an idle one would hold a stream of the node.
 func (v *visit) forward(ctx context.Context, box sandbox) (failure error) {
-	leave, err := v.turns.await(ctx, box.pod.Status.Node, box.ID)
-	if err != nil {
-		return err
-	}
-	defer leave()
-
 	conn, err := v.connect(ctx, box)
+	if errors.Is(err, session.ErrLimit) {
+		return &visitError{http.StatusTooManyRequests, "The sandbox has too many open connections"}
+	}
 	if err != nil {
 		return v.explainSilence(ctx, box)
 	}
@@ -55,12 +54,13 @@ func (v *visit) forward(ctx context.Context, box sandbox) (failure error) {
 
 // connect gives the start command of a sandbox that has just woken the time to listen.
 func (v *visit) connect(ctx context.Context, box sandbox) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, visitPatience)
+	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
+	began := time.Now()
 	for {
 		conn, err := v.node.DialPod(ctx, box.PodKey, v.port)
-		if err == nil || !v.hasWoken || ctx.Err() != nil {
+		if err == nil || !v.hasWoken || ctx.Err() != nil || time.Since(began) > visitPatience {
 			return conn, err
 		}
 		time.Sleep(200 * time.Millisecond)

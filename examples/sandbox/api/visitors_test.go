@@ -24,7 +24,7 @@ type runFunc = func(context.Context, cluster.Running) error
 // withWebServer gives each pod that declares a port a server there.
 func withWebServer(run runFunc) runFunc {
 	return func(ctx context.Context, r cluster.Running) error {
-		if len(r.Ports) > 0 {
+		if len(r.Ports) > 0 && ctx.Err() == nil { // the runner is also called for the files of an ended pod
 			listener := must(r.Network.Listen(ctx, "tcp", r.Addr("").String()))
 			defer listener.Close()
 
@@ -216,7 +216,7 @@ func TestVisitorsOfOneSandboxLeaveRoomForOthers(t *testing.T) {
 		_, other := f.openAllPorts("b", api.Visits{})
 
 		var last io.Closer
-		for range 96 {
+		for range 1024 {
 			last = f.visit(busy + "/events").Body
 			defer last.Close()
 		}

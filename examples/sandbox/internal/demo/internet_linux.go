@@ -50,14 +50,6 @@ func (i *internet) open(ctx context.Context, host *netns.NS) error {
 		return err
 	}
 
-	greet := func(w http.ResponseWriter, r *http.Request) {
-		fmt.Fprintln(w, "this is", r.Host)
-		for r.URL.Path == "/endless" && http.NewResponseController(w).Flush() == nil {
-			time.Sleep(50 * time.Millisecond)
-			fmt.Fprintln(w, strings.Repeat("more ", 100))
-		}
-	}
-
 	web := &http.Server{Handler: http.HandlerFunc(greet), ReadHeaderTimeout: time.Minute}
 	i.closers = append(i.closers, web)
 	go func() { _ = web.Serve(listener) }() // until close
@@ -70,6 +62,27 @@ func (i *internet) open(ctx context.Context, host *netns.NS) error {
 	i.closers = append(i.closers, socket)
 	go func() { _ = dns.ActivateAndServe(nil, socket, i) }() // until close
 	return nil
+}
+
+// greet answers the path /endless until the connection is reset.
+func greet(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path != "/endless" {
+		fmt.Fprintln(w, "this is", r.Host)
+		return
+	}
+
+	// The server would write once more after the reset, and SIGPIPE interrupts the demo.
+	conn, _, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+
+	_, err = io.WriteString(conn, "HTTP/1.0 200 OK\r\n\r\n")
+	for err == nil {
+		time.Sleep(50 * time.Millisecond)
+		_, err = io.WriteString(conn, strings.Repeat("more ", 100))
+	}
 }
 
 func (i *internet) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
