@@ -105,15 +105,23 @@ func (b sandbox) askNode(ctx context.Context, call func(context.Context, string)
 		return err
 	}
 
-	// A node that has just fallen silent would keep the client waiting, and act on the request much later.
-	if _, err := b.session.Commands(ctx); errors.Is(err, io.ErrUnexpectedEOF) {
-		return b.explain(ctx, err)
+	if err := b.ping(ctx); err != nil {
+		return err
 	}
 
 	bounded, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
 	return b.explain(ctx, call(bounded, b.PodKey))
+}
+
+// ping comes before a write that waits for the node. A node that has just fallen silent would keep the client waiting,
+// and act on the write much later.
+func (b sandbox) ping(ctx context.Context) error {
+	if _, err := b.session.Commands(ctx); errors.Is(err, io.ErrUnexpectedEOF) {
+		return b.explain(ctx, err)
+	}
+	return nil
 }
 
 // start runs a sandbox again that has ended or sleeps, and waits for it. It leaves one alone that has processes. It
@@ -147,7 +155,8 @@ func (b sandbox) restartPod(ctx context.Context, ttl int64) error {
 		return errOldKind
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	// The record follows the pod also if the client has gone.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
 	defer cancel()
 
 	pods := b.owner.node.Pods

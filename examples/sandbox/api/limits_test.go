@@ -28,6 +28,25 @@ func TestDefaultLimitsLetAProjectBeUploaded(t *testing.T) {
 	})
 }
 
+func TestManySandboxesAreCreatedAtOnce(t *testing.T) {
+	withWorkers(t, 2, func(f *fixture) {
+		pool := smallPool
+		pool.Buffer = 20
+		f.check(f.service.SetPool(f.Context(), "shell", "shell:1", pool))
+		f.check(f.service.SetQuota(f.Context(), "alice", api.Quota{Sandboxes: 60}))
+		f.nodes.SetLatency("w1", 5*time.Millisecond)
+		time.Sleep(time.Second)
+
+		var requests sync.WaitGroup
+		for i := range 60 {
+			requests.Go(func() { f.alice.do(fmt.Sprint("PUT sandboxes/s", i), fromPool) })
+		}
+		requests.Wait()
+
+		f.expectPods(60)
+	})
+}
+
 func TestRateIsLimitedForEachKey(t *testing.T) {
 	withService(t, func(f *fixture) {
 		f.alice.do("GET pools", "")

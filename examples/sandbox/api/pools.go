@@ -68,17 +68,24 @@ func (p Pool) template(image string) workload.Pod {
 		pod.Command = []string{"/bin/sh", "-c", p.Start}
 	}
 
-	p.Buffer = 0 // it changes no pod
-	return keepingWork(pod, fmt.Sprintf("%.8x", sha256.Sum256(fmt.Append(nil, image, p))))
+	return pod
 }
 
-// keepingWork makes a template whose pods no command can end, and whose files stay until they are deleted.
-func keepingWork(pod workload.Pod, version string) workload.Pod {
-	pod.Idle = true
-	pod.SingleProcessOOMKill = true
-	pod.KeepFiles = true
-	pod.Labels = map[string]string{versionLabel: version}
-	return pod
+// completePool gives a pool pods that no command can end, and whose files stay until the pods are deleted.
+func completePool(set workload.Set, version string) workload.Set {
+	set.Pod.Idle = true
+	set.Pod.SingleProcessOOMKill = true
+	set.Pod.KeepFiles = true
+
+	// No sandbox gets a pod of an earlier version, so those pods make room at once.
+	set.Pod.Labels = map[string]string{versionLabel: version}
+	set.MaxUnavailable = workload.Percent(100)
+	return set
+}
+
+func (p Pool) version(image string) string {
+	p.Buffer = 0 // it changes no pod
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Append(nil, image, p)))
 }
 
 func poolKey(name string) string { return namespace + "/" + name }
@@ -99,7 +106,7 @@ func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error
 	}
 
 	set := workload.Set{Pool: &workload.Pool{Buffer: workload.Amount(p.Buffer)}, Pod: p.template(image)}
-	_, err := s.node.Sets.Put(ctx, poolKey(name), set)
+	_, err := s.node.Sets.Put(ctx, poolKey(name), completePool(set, p.version(image)))
 	return err
 }
 

@@ -80,6 +80,10 @@ func (p Ports) expose(ctx context.Context, r *request, box sandbox) error {
 		return r.reply(answer)
 	}
 
+	if err := box.ping(ctx); err != nil {
+		return err
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 

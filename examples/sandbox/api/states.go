@@ -124,7 +124,7 @@ func (b sandbox) explain(ctx context.Context, failure error) error {
 
 	isRefused := errors.Is(failure, state.ErrNotRunning) || errors.Is(failure, session.ErrPaused)
 	isOvertaken := errors.Is(failure, raftstore.ErrNotFound) || errors.Is(failure, raftstore.ErrConflict)
-	if !isRefused && !isOvertaken && statusOf(failure) != http.StatusServiceUnavailable {
+	if !isRefused && !isOvertaken && statusOf(failure) < http.StatusServiceUnavailable {
 		return failure
 	}
 

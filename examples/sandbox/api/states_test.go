@@ -36,6 +36,7 @@ var routes = []struct{ request, body, worksIf string }{
 	{"GET sandboxes/a/list/", "", "paused ended"},
 	{"PUT snapshots/s", `{"sandbox": "a"}`, "paused ended"},
 	{"PUT sandboxes/a/allow", `{"allow": ["*"]}`, "starting paused ended asleep"},
+	{"PUT sandboxes/a/allow", `{"allow": ["192.0.2.0/24"]}`, "starting paused ended asleep"},
 	{"PUT sandboxes/a/ports/80", "", ""},
 	{"DELETE sandboxes/a/ports/80", "", "starting paused unreachable ended asleep"},
 	{"POST sandboxes/a/pause", "", "paused"},
@@ -103,6 +104,31 @@ func TestEachRouteAnswersAtOnceInEachState(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The cluster takes up to Failover to miss a node.
+func TestEachRouteNamesANodeThatHasJustFallenSilent(t *testing.T) {
+	withWorkers(t, 1, func(f *fixture) {
+		f.alice.beginWork(`{"pool": "shell", "ttl": 7200}`)
+
+		for _, route := range routes {
+			if strings.Contains(route.worksIf, "unreachable") {
+				continue
+			}
+
+			f.nodes.Partition("w1")
+			began := time.Now()
+			f.alice.expect(route.request, route.body, 503, "its node does not answer")
+			if took := time.Since(began); took > 15*time.Second {
+				f.Errorf("%s took %v", route.request, took)
+			}
+
+			f.nodes.Heal()
+			time.Sleep(30 * time.Second)
+		}
+
+		f.alice.expect("GET sandboxes/a", "", 200, `"state":"running"`)
+	})
 }
 
 func TestSandboxIsSavedOnceItsSilentNodeIsBack(t *testing.T) {
@@ -203,6 +229,22 @@ func TestPoolWithAMissingImageSaysSo(t *testing.T) {
 		}
 
 		f.alice.expect("GET pools", "", 200, `"ready":0,"problem":`)
+	})
+}
+
+func TestChangedPoolGivesSandboxesOnAFullNode(t *testing.T) {
+	withService(t, func(f *fixture) {
+		for _, memory := range []int64{500, 501} {
+			pool := smallPool
+			pool.Buffer, pool.Memory = 2, memory
+			f.check(f.service.SetPool(f.Context(), "shell", "shell:1", pool))
+			time.Sleep(5 * time.Second)
+		}
+
+		f.alice.do("PUT sandboxes/a", fromPool)
+		if limit := f.expectPods(1)[0].Limits["memory"]; limit != 501<<20 {
+			f.Errorf("the sandbox has %d bytes of memory", limit)
+		}
 	})
 }
 

@@ -22,6 +22,6 @@ func (s *Service) upgradePoolTx(tx *raftstore.Tx, name string, set workload.Set)
 		}
 	}
 
-	set.Pod = keepingWork(set.Pod, "upgraded")
+	set = completePool(set, "upgraded")
 	return set.Pod, s.node.Sets.PutTx(tx, poolKey(name), set)
 }
