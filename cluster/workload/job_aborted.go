@@ -68,6 +68,7 @@ func (r *plan) countAbortedPods() {
 		case !r.deletePod(p):
 			return false
 		case !r.status.Memory.CountsAborted:
+		case awaitsEnd && r.status.isDecided() && r.status.Memory.Failure == "": // Kubernetes counts no later end
 		case awaitsEnd && p.Status.Phase == Succeeded:
 			r.rememberSuccess(p.Pod)
 		default:

@@ -46,7 +46,7 @@ type kubeStep struct {
 //		gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
 //
 // The default scale takes the first 80, and kube-1.37.0-pinned.jsonl.gz, which has the scenario of seed 143002418, and
-// twelve with Jobs whose pods are deleted and evicted. The nightly run makes fresh ones, in the file
+// thirteen with Jobs whose pods are deleted and evicted. The nightly run makes fresh ones, in the file
 // that CLUSTERPARTS_KUBE names.
 //
 // The intended differences are kept out. A StatefulSet's
