@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
@@ -24,7 +25,7 @@ import (
 const maxSnapshots = 4
 
 // sendSnapshot is session.Backend.Snapshot. It returns no name, since the caller's registry gives that.
-func (t *target) sendSnapshot(ctx context.Context, _ string, opts session.SnapshotOptions) (string, error) {
+func (t *target) sendSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
 	registry, hasRegistry := snapshots.LinkOf(ctx)
 	if !hasRegistry {
 		return "", fmt.Errorf("container: a snapshot must be asked of a server that has the registry's addon: %w",
@@ -52,6 +53,7 @@ func (t *target) sendSnapshot(ctx context.Context, _ string, opts session.Snapsh
 	}
 
 	c.MaxBytes = opts.MaxBytes
+	c.IsSave = strings.HasPrefix(name, schema.SavedPods)
 	c.MustBePublic = len(t.pod.PullSecrets)+len(t.pod.PullConfigs) > 0 && !opts.SharePrivateImage
 	c.Freeze = t.readFrozen
 	c.Reach = func(step string) { t.reach("snapshot " + step) }

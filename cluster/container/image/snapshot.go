@@ -22,8 +22,9 @@ import (
 )
 
 const (
-	// snapshotAnnotation marks the layers that snapshots have added to an image.
+	// snapshotAnnotation marks the layers that snapshots have added to an image. Its value is ofSave or "true".
 	snapshotAnnotation = "io.github.clusterparts.snapshot"
+	ofSave             = "save"
 	// maxSnapshotLayers is how many of those an image may have. Each slows lookups, and keeps files that were replaced.
 	maxSnapshotLayers = 16
 	// maxSnapshotExpansion keeps a layer within the default of Config.MaxExpansion, also where a small file takes a
@@ -47,6 +48,7 @@ type snapshot struct {
 	*spool
 	container blobshare.Container
 	base      *contents
+	below     []layer // those of the base that the changes do not include
 }
 
 func (s sharedStore) SendSnapshot(ctx context.Context, c blobshare.Container, registry io.ReadWriter) error {
@@ -58,7 +60,11 @@ func (s sharedStore) SendSnapshot(ctx context.Context, c blobshare.Container, re
 		defer release()
 
 		return s.withSpool(func(sp *spool) error {
-			snap := &snapshot{spool: sp, container: c, base: base}
+			snap := &snapshot{spool: sp, container: c, base: base, below: base.layers}
+			if c.IsSave {
+				snap.below = withoutLastSave(base.layers)
+			}
+
 			offer, err := snap.build(ctx)
 			if err != nil {
 				return err
@@ -68,6 +74,13 @@ func (s sharedStore) SendSnapshot(ctx context.Context, c blobshare.Container, re
 			return snap.send(ctx, offer, registry)
 		})
 	})
+}
+
+func withoutLastSave(layers []layer) []layer {
+	if n := len(layers); n > 0 && layers[n-1].blob.Annotations[snapshotAnnotation] == ofSave {
+		return layers[:n-1]
+	}
+	return layers
 }
 
 // findBase returns the image that a container runs, whose name may have moved on, and holds its files.
@@ -115,11 +128,13 @@ func (s *snapshot) build(ctx context.Context) (offer blobshare.Offer, err error)
 	if err != nil {
 		return offer, err
 	}
+	if s.container.IsSave {
+		top.blob.Annotations[snapshotAnnotation] = ofSave
+	}
 
-	kept := countKeptLayers(s.base.layers)
-	layers := slices.Clone(s.base.layers[:kept])
-	isMerged := kept < len(s.base.layers)
-	if isMerged {
+	kept := countKeptLayers(s.below)
+	layers := slices.Clone(s.below[:kept])
+	if kept < len(s.below) {
 		merged, err := s.mergeLayersFrom(ctx, kept)
 		if err != nil {
 			return offer, fmt.Errorf("merging the image's highest layers: %w", err)
@@ -133,7 +148,7 @@ func (s *snapshot) build(ctx context.Context) (offer blobshare.Offer, err error)
 		rootFS.DiffIDs = append(rootFS.DiffIDs, l.diffID)
 	}
 
-	offer.Config, err = s.addConfig(rootFS, isMerged)
+	offer.Config, err = s.addConfig(rootFS, kept < len(s.base.layers))
 	if err != nil {
 		return offer, fmt.Errorf("writing the configuration: %w", err)
 	}
@@ -146,10 +161,10 @@ func (s *snapshot) containerChanges() changes {
 	limit := allowance{c.MaxBytes, tooLargef("the container's changes have more than MaxBytes, %d", c.MaxBytes)}
 
 	// The layer will be on the disk packed and unpacked, where a name may take twice what it counts here.
-	room := s.store.cfg.MaxImageBytes - s.base.packedBytes()
-	for _, l := range s.base.layers {
+	room := s.store.cfg.MaxImageBytes
+	for _, l := range s.below {
 		state, _ := s.store.catalog.layer(l.dir)
-		room -= state.bytes
+		room -= l.blob.Size + state.bytes
 	}
 	if room/3 < limit.bytes {
 		limit = allowance{room / 3, tooLargef("this node might not pull so large an image; %s", raiseBytes)}
@@ -162,8 +177,8 @@ func (s *snapshot) containerChanges() changes {
 	}
 
 	return changes{
-		layers:      []string{c.Upper},
-		base:        c.Layers,
+		layers:      append(slices.Clone(c.Layers[len(s.below):]), c.Upper),
+		base:        c.Layers[:len(s.below)],
 		owners:      s.store.cfg.owners,
 		limit:       limit,
 		mountPoints: mountPoints,
@@ -188,7 +203,7 @@ func countKeptLayers(layers []layer) int {
 
 func (s *snapshot) mergeLayersFrom(ctx context.Context, first int) (layer, error) {
 	c := changes{
-		layers: s.container.Layers[first:],
+		layers: s.container.Layers[first:len(s.below)],
 		base:   s.container.Layers[:first],
 		owners: s.store.cfg.owners,
 		limit:  allowance{s.store.cfg.MaxImageBytes, tooLargef("%s", raiseBytes)},

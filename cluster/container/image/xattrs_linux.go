@@ -17,9 +17,10 @@ const (
 )
 
 // innerID returns a user or group as the container sees it. One that it lacks is the runtime's, and counts as root.
+// The files of a saved layer have the container's own IDs already.
 func (c changes) innerID(id uint32) uint32 {
 	switch {
-	case c.ids == 0:
+	case c.ids == 0 || id < c.ids:
 		return id
 	case id < c.firstID || id-c.firstID >= c.ids:
 		return 0

@@ -94,7 +94,7 @@ func (s *sweeper) sweep(ctx context.Context) error {
 		return err
 	}
 
-	return errors.Join(err, s.rebuildDamagedRows(ctx, all), s.collectImages(ctx))
+	return errors.Join(err, s.rebuildDamagedRows(ctx, all), s.collectImages(ctx), s.collectSaves(ctx, all))
 }
 
 func (s *sweeper) collectRows(

@@ -65,7 +65,7 @@ func (r *Registry) findUses(ctx context.Context, repositories ...string) (map[st
 				return nil, fmt.Errorf("finding the users of images: %w", err)
 			}
 
-			names := s.findNames(kv.Value)
+			names := append(s.findNames(kv.Value), s.findPendingSave(kv.Value)...)
 			if len(names) == 0 {
 				continue
 			}
@@ -132,7 +132,7 @@ func (s usesSearch) addPod(names []imageName, u imageUser, kv raftstore.KV) {
 		containers = append(containers, workload.Container{Image: v.Image, PullPolicy: v.PullPolicy})
 	}
 
-	u.isFinished = isDecoded && pod.Finished()
+	u.isFinished = isDecoded && pod.Finished() && !pod.KeepFiles
 	u.isActive = !u.isFinished
 	u.created = kv.Create
 

@@ -28,6 +28,9 @@ type Container struct {
 	// FirstID and IDs are the machine's IDs that the container's user namespace has. Both are 0 without one.
 	FirstID, IDs uint32
 	MaxBytes     int64
+	// IsSave means that the pod will go on from the snapshot. The changes then include those of the pod's last save,
+	// and replace its layer. So MaxBytes bounds all that the pod has ever written and kept.
+	IsSave bool
 
 	// Freeze calls read while the container changes no file.
 	Freeze func(ctx context.Context, read func(context.Context) error) error
