@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/cluster/runner/runnertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -182,5 +183,34 @@ func TestAPoolOfAKindShowsItsTakenPods(t *testing.T) {
 
 		c.Await(path+"/desert", "status.taken", "1")
 		wantAt(t, getAsTable(c, path), "columnDefinitions.5.name", "Taken", "rows.0.cells.5", "1")
+	})
+}
+
+func TestEvictionSavesAKeptPodAndKubectlSaysSo(t *testing.T) {
+	scale.Gate(t)
+
+	var cfg servertest.Config
+	cfg.Cluster.Node.Run = new(runnertest.Containers).Run
+
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		n, ctx, path := c.Node("n1"), t.Context(), coreNS+"pods/box"
+		evict := func(status string) {
+			c.Do("POST", path+"/eviction", `{apiVersion: policy/v1, kind: Eviction, metadata: {name: box}}`)
+			time.Sleep(5 * time.Second)
+			wantAt(t, getAsTable(c, path), "rows.0.cells.2", status)
+		}
+
+		pod := workload.Pod{Image: "room", KeepFiles: true}
+		_, err := n.Pods.Put(ctx, "default/box", pod)
+		failOn(t, err)
+		c.Await(path, "status.phase", "Running")
+		evict("Evicted")
+
+		pod.SaveAtExpiry = true
+		_, err = n.Pods.Put(ctx, "default/box", pod)
+		failOn(t, err)
+		evict("Saved")
+		evict("Saved")
+		wantAt(t, c.Get(path), "status.conditions.#", "1") // none calls it unschedulable
 	})
 }

@@ -223,6 +223,9 @@ func describeChange(before PodState, p *workload.Pod) state.Event {
 	s := &p.Status
 	e := state.Event{Cause: s.Cause, Message: s.Message}
 	switch {
+	case s.Cause != before.Cause && slices.Contains([]string{cause.Saved, cause.SaveFailed, cause.FilesLost}, s.Cause):
+		e.Reason, e.Warning = s.Cause, s.Cause != cause.Saved
+	case before.endsIn(p) && s.Stop == workload.Save && before.Stop == workload.Save: // that is no failure
 	case before.endsIn(p):
 		e.Cause, e.Message = s.Exit.Cause, s.Exit.Message
 		e.Reason, e.Warning = string(s.Phase), s.Phase == workload.Failed

@@ -224,7 +224,7 @@ func newNodePods(maxTiles int) *nodePods {
 func (n *nodePods) addPod(p *listedPod) {
 	n.states[p.state]++
 	n.tiles.offer(p.podRef)
-	if p.state == podFailed || p.state == podSucceeded {
+	if (p.state == podFailed || p.state == podSucceeded) && !p.pod.HoldsFiles() {
 		return
 	}
 

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -44,16 +45,23 @@ const (
 	podPaused
 	podReady
 	podSucceeded
+	podSaved
 )
 
 var podStateNames = [...]string{
-	"Failed", "NotReady", "Pending", "Starting", "Stopping", "Paused", "Ready", "Succeeded",
+	"Failed", "NotReady", "Pending", "Starting", "Stopping", "Paused", "Ready", "Succeeded", "Saved",
 }
 
 func (s podState) String() string { return podStateNames[s] }
 
 func summarizePodState(p *workload.Pod) podState {
 	switch s := &p.Status; {
+	case p.KeepFiles && p.Saved():
+		return podSaved
+	case s.Stop == workload.Save && s.Cause == cause.Saving:
+		return podStopping
+	case s.Stop == workload.Save: // it has failed, or waits for its node
+		return podNotReady
 	case s.Phase == workload.Failed:
 		return podFailed
 	case s.Phase == workload.Succeeded:
@@ -62,7 +70,7 @@ func summarizePodState(p *workload.Pod) podState {
 		return podStopping
 	case s.Node == "":
 		return podPending
-	case p.Paused():
+	case p.Paused() && s.Cause != cause.NodeNotReady:
 		return podPaused
 	case s.Ready:
 		return podReady

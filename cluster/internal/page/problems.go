@@ -53,7 +53,7 @@ func problemOf(c *workload.ContainerStatus) string {
 // findProblem returns the first container that has a problem. A pod's only container has no name here.
 func (p *listedPod) findProblem() (c workload.ContainerStatus, problem string) {
 	s := &p.pod.Status
-	if p.state != podNotReady {
+	if p.state != podNotReady || s.Stop == workload.Save {
 		return c, ""
 	}
 

@@ -88,3 +88,24 @@ func TestSetIsFoundWithAndWithoutItsKind(t *testing.T) {
 		}
 	}
 }
+
+func TestStatesOfAPodThatKeepsItsFiles(t *testing.T) {
+	paused := &workload.PauseStatus{Report: workload.PauseReport{Paused: true}}
+	for _, c := range []struct {
+		status workload.PodStatus
+		want   string
+	}{
+		{workload.PodStatus{Node: "n1", Pause: paused, Cause: cause.NodeNotReady}, "NotReady"},
+		{workload.PodStatus{Node: "n1", Phase: workload.Failed, Stop: workload.Save, Cause: cause.Saving}, "Stopping"},
+		{workload.PodStatus{Node: "n1", Phase: workload.Failed, Stop: workload.Save, Cause: cause.SaveFailed}, "NotReady"},
+		{workload.PodStatus{Phase: workload.Succeeded, Cause: cause.Saved}, "Saved"},
+	} {
+		c.status.Message, c.status.Exit = "why", &workload.Exit{Code: 137, Message: "earlier"}
+		p := listPod("shop/box", &workload.Pod{KeepFiles: true, Status: c.status})
+
+		got := new(snapshot).describePod(query{}, &p)
+		if got.State != c.want || got.Message != "why" || got.Problem != "" {
+			t.Errorf("with %s the page has %+v; want %s", c.status.Cause, got, c.want)
+		}
+	}
+}

@@ -52,6 +52,9 @@ func podStatus(pod *kube.Object) string {
 	if len(itemsAt(pod, "status.conditions.*", "reason", "SchedulingGated")) > 0 {
 		return "SchedulingGated"
 	}
+	if valueAt(pod, "status.reason") != nil && conditionOf(pod, kube.ConditionKeepsFiles) == "True" {
+		return firstAt(pod, "status.reason")
+	}
 
 	if step := initStep(pod); step != "" && conditionOf(pod, "Initialized") != "True" {
 		return "Init:" + step

@@ -8,6 +8,7 @@ const (
 	ConditionExpires     = "clusterparts.github.io/Expires" // in RFC 3339
 	ConditionProtected   = "clusterparts.github.io/Protected"
 	ConditionPaused      = "clusterparts.github.io/Paused"
+	ConditionKeepsFiles  = "clusterparts.github.io/KeepsFiles"
 	ConditionHostAddress = "clusterparts.github.io/HostAddress" // addresses with ports, separated by commas
 )
 

@@ -43,7 +43,7 @@ func hashRow(p workload.Pod) string {
 	p.Labels = nil
 	p.Annotations = nil
 	p.Owner = ""
-	p.Expires, p.Protected = time.Time{}, false
+	p.Expires, p.Protected, p.SaveAtExpiry = time.Time{}, false, false
 	p.Status = workload.PodStatus{}
 	sum := sha256.Sum256(kube.Encode(&p))
 	return hex.EncodeToString(sum[:12])

@@ -119,7 +119,7 @@ func describeUnplaced(p *workload.Pod, out *corev1.PodStatus) {
 	}
 
 	out.NominatedNodeName = p.Status.Nomination.Node
-	if c.Message != "" && out.NominatedNodeName == "" { // or autoscalers would add a node for the pod
+	if c.Message != "" && out.NominatedNodeName == "" && !p.Finished() { // or autoscalers would add a node for the pod
 		out.Conditions = []corev1.PodCondition{c}
 	}
 

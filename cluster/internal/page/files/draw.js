@@ -8,10 +8,10 @@ const looks = {
   Pending: ["warn", "○"], NotReady: ["warn", "!"], suspect: ["warn", "!"], Paused: ["quiet", "‖"],
   InTrouble: ["warn", "!"], Bound: ["good", "●"], Stopping: ["quiet", "–"], Away: ["quiet", "–"],
   Failed: ["bad", "✕"], JobFailed: ["bad", "✕"], Stalled: ["bad", "!"], Invalid: ["bad", "✕"],
-  Down: ["bad", "!"], Lost: ["bad", "✕"], failed: ["bad", "✕"],
+  Down: ["bad", "!"], Lost: ["bad", "✕"], failed: ["bad", "✕"], Saved: ["quiet", "✓"],
 };
 const lookOf = (state) => Object.hasOwn(looks, state) ? looks[state] : ["quiet", "○"];
-const podStates = ["Ready", "Starting", "NotReady", "Pending", "Paused", "Stopping", "Failed", "Succeeded"];
+const podStates = ["Ready", "Starting", "NotReady", "Pending", "Paused", "Stopping", "Failed", "Succeeded", "Saved"];
 
 // Elements
 

@@ -11,7 +11,7 @@ function drawSummary({ nodes, pods, sets, services, store, leader, node, restric
     element("div.panel.card", element("h2", title), element("p.figure", figure, " ", muted(unit)), rest);
   // The first of the states is the good one. What has succeeded is named, but is not expected to be in that state.
   const share = (title, list, states) => {
-    const counts = states.map((s) => s === "Succeeded" ? 0 : list.states?.[s] ?? 0), total = counts.reduce((a, b) => a + b);
+    const counts = states.map((s) => s === "Succeeded" || s === "Saved" ? 0 : list.states?.[s] ?? 0), total = counts.reduce((a, b) => a + b);
     if (list.forbidden) return false;
     if (list.unavailable) return card(title, "–", "unknown");
     const others = element("p.muted", formatStates(list.states ?? {}, states.slice(1)));
