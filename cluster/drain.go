@@ -43,7 +43,8 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 // cluster/mover has a drain that moves the claims too. Draining a node that is Down overrides the eviction pause, but
 // the pod of a manifest's StatefulSet waits for its node even then.
 //
-// The drain waits until each pod with workload.Pod.Protected has ended.
+// The drain waits until each pod with workload.Pod.Protected has ended. A pod with KeepFiles ends on the node, and the
+// drain saves it if it has SaveAtExpiry.
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon].
 //
@@ -75,8 +76,8 @@ func (s *server) drain(ctx context.Context, name string) error {
 // Forget first checks what it can, and changes nothing if a check fails.
 //
 // Errors: a *[LossError] if the node has a pod that must not run twice (see workload.Pod.WaitsForNode), or the only
-// copy of an addon's data (see Attachment.FindOnlyCopies); [ErrNodeInUse] if a server is not Down or Lost, or if a new
-// node is taking the name; [ErrNoStore] on a worker; the errors of raftstore.Store.Forget.
+// copy of a pod's kept files or of an addon's data (see Attachment.FindOnlyCopies); [ErrNodeInUse] if a server is not
+// Down or Lost, or if a new node is taking the name; [ErrNoStore] on a worker; the errors of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error {
 	return n.server.forget(ctx, name, RemoveOptions{})
 }

@@ -24,7 +24,7 @@ type (
 // lossOrNil sorts the lists, and returns nil if nothing would be lost.
 func lossOrNil(e *LossError) error {
 	isEmpty := true
-	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers, e.AddonData} {
+	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers, e.AddonData, e.PodFiles} {
 		slices.Sort(names)
 		isEmpty = isEmpty && len(names) == 0
 	}
@@ -35,9 +35,9 @@ func lossOrNil(e *LossError) error {
 	return e
 }
 
-// CheckLoss returns a *[LossError] if the named node has the only copy of a claim or of a persistent volume, or a pod
-// that no other node would replace (see workload.Pod.WaitsForNode). CheckLoss changes nothing, and an unknown name is
-// no error.
+// CheckLoss returns a *[LossError] if the named node has the only copy of a claim, of a persistent volume or of a
+// pod's kept files, or a pod that no other node would replace (see workload.Pod.WaitsForNode). CheckLoss changes
+// nothing, and an unknown name is no error.
 //
 // [Node.Forget] and Credentials.Revoke shut a node out whatever claims and volumes it has, since they are the answer to
 // a failure or a theft. Call CheckLoss first where a person may have mistaken the node.
@@ -64,15 +64,15 @@ func (s *server) checkLoss(ctx context.Context, name string) error {
 		return err
 	}
 
-	loss.Pods, err = s.findWaitingPods(ctx, name)
-	if err != nil {
+	if err := s.addPods(ctx, loss); err != nil {
 		return err
 	}
 
 	return lossOrNil(loss)
 }
 
-// findData lists the data that would leave the cluster with a node, as of a revision or later.
+// findData lists the data that would leave the cluster with a node, as of a revision or later. It leaves out the
+// pods that a drain would save.
 func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revision) (*LossError, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
@@ -85,8 +85,17 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 	if err := v.Volumes.WaitRevision(ctx, rev); err != nil {
 		return nil, fmt.Errorf("cluster: looking for the volumes of %s: %w", name, err)
 	}
+	if err := v.Pods.WaitRevision(ctx, rev); err != nil {
+		return nil, fmt.Errorf("cluster: looking for the pods of %s: %w", name, err)
+	}
 
 	loss := &LossError{Node: name}
+	for _, row := range v.Pods.By(workload.ByNode, name) {
+		if row.Value.HoldsFiles() && !row.Value.SaveAtExpiry {
+			loss.PodFiles = append(loss.PodFiles, row.Key)
+		}
+	}
+
 	for _, row := range v.Claims.All() {
 		if status := row.Value.Status; status.Node == name && !status.Deleting && row.Value.PodUID == "" {
 			loss.Claims = append(loss.Claims, row.Key)
@@ -107,7 +116,22 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 }
 
 // findWaitingPods lists the pods of a node that no other node replaces without that node's word.
-func (s *server) findWaitingPods(ctx context.Context, name string) (pods []string, _ error) {
+func (s *server) findWaitingPods(ctx context.Context, name string) ([]string, error) {
+	return s.findPods(ctx, name, (*workload.Pod).WaitsForNode)
+}
+
+// addPods adds the pods that wait for a node, and all pods whose files it keeps.
+func (s *server) addPods(ctx context.Context, loss *LossError) (err error) {
+	loss.Pods, err = s.findWaitingPods(ctx, loss.Node)
+	if err != nil {
+		return err
+	}
+
+	loss.PodFiles, err = s.findPods(ctx, loss.Node, (*workload.Pod).HoldsFiles)
+	return err
+}
+
+func (s *server) findPods(ctx context.Context, name string, chosen func(*workload.Pod) bool) (pods []string, _ error) {
 	v, err := s.awaitCaches(ctx)
 	if err != nil {
 		return nil, err
@@ -118,7 +142,7 @@ func (s *server) findWaitingPods(ctx context.Context, name string) (pods []strin
 	}
 
 	for _, row := range v.Pods.By(workload.ByNode, name) {
-		if row.Value.WaitsForNode() {
+		if chosen(row.Value) {
 			pods = append(pods, row.Key)
 		}
 	}
@@ -237,11 +261,10 @@ func (s *server) checkNothingDependsOn(ctx context.Context, name string) error {
 		return err
 	}
 
-	pods, err := s.findWaitingPods(ctx, name)
-	if err != nil {
+	loss := &LossError{Node: name}
+	if err := s.addPods(ctx, loss); err != nil {
 		return err
 	}
-	loss := &LossError{Node: name, Pods: pods}
 
 	v, err := s.awaitCaches(ctx)
 	if err != nil {

@@ -148,14 +148,19 @@ func (w *poolStorm) removeLeader(random *rand.Rand) {
 		leader = "n1"
 	}
 
+	w.silenceNode(leader, poolFailover*4/5, random)
+}
+
+// silenceNode cuts a node off for a while, or stops its program.
+func (w *poolStorm) silenceNode(name string, d time.Duration, random *rand.Rand) {
 	if random.IntN(3) > 0 {
-		w.Partition(leader)
-		time.Sleep(poolFailover * 4 / 5)
+		w.Partition(name)
+		time.Sleep(d)
 		w.Heal()
 	} else {
-		w.Node(leader).Close()
-		time.Sleep(poolFailover * 4 / 5)
-		must(w.Start(leader))(w.t)
+		w.Node(name).Close()
+		time.Sleep(d)
+		must(w.Start(name))(w.t)
 	}
 }
 

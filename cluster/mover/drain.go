@@ -218,6 +218,8 @@ func (s server) evacuateAndLeave(ctx context.Context, opts cluster.RemoveOptions
 // withoutMovable returns nil if moving the claims leaves nothing to lose.
 func withoutMovable(ctx context.Context, n *cluster.Node, loss *cluster.LossError) *cluster.LossError {
 	rest := &cluster.LossError{Node: loss.Node, Workers: loss.Workers, AddonData: loss.AddonData}
+	rest.PodFiles = loss.PodFiles
+
 	for _, name := range loss.Volumes {
 		row, _ := n.Share.PersistentVolumes.Get(ctx, name) // one that cannot be read counts as lost
 		if !isBuiltIn(row.Value) || row.Value.Status.Phase != workload.VolumeBound {
@@ -225,7 +227,7 @@ func withoutMovable(ctx context.Context, n *cluster.Node, loss *cluster.LossErro
 		}
 	}
 
-	if len(rest.Volumes)+len(rest.Workers)+len(rest.AddonData) == 0 {
+	if len(rest.Volumes)+len(rest.Workers)+len(rest.AddonData)+len(rest.PodFiles) == 0 {
 		return nil
 	}
 

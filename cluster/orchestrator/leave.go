@@ -173,5 +173,8 @@ func adviseOnForget(loss *cluster.LossError) string {
 	if len(loss.AddonData) > 0 {
 		return "Bring the server back, or push the images again. If its machine is switched off for good, use -force"
 	}
+	if len(loss.PodFiles) > 0 {
+		return "Save or delete those pods first or, if the machine is gone for good, use -force"
+	}
 	return "Drain the node first or, if its machine is switched off, use -force"
 }

@@ -82,10 +82,12 @@ func (n *Node) checkNothingNeedsKeyOf(ctx context.Context, name string) error {
 
 // onlyData leaves the pods out, since they stay with the data and so cannot run twice.
 func onlyData(loss *cluster.LossError) error {
-	return &cluster.LossError{Node: loss.Node, Claims: loss.Claims, Volumes: loss.Volumes}
+	return &cluster.LossError{Node: loss.Node, Claims: loss.Claims, Volumes: loss.Volumes, PodFiles: loss.PodFiles}
 }
 
-func hasData(loss *cluster.LossError) bool { return len(loss.Claims)+len(loss.Volumes) > 0 }
+func hasData(loss *cluster.LossError) bool {
+	return len(loss.Claims)+len(loss.Volumes)+len(loss.PodFiles) > 0
+}
 
 // describeStrandedClaims is for a node that has been forgotten, and returns "" if the node had no claim.
 func (n *Node) describeStrandedClaims(ctx context.Context, name string) string {

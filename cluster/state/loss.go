@@ -23,6 +23,8 @@ type LossError struct {
 
 	// AddonData describes the data of addons, such as images, that no other running server has or takes.
 	AddonData []string
+	// PodFiles has namespace/name of the pods whose files the node keeps: see workload.Pod.KeepFiles.
+	PodFiles []string
 }
 
 func (e *LossError) Error() string {
@@ -33,6 +35,7 @@ func (e *LossError) Error() string {
 	}{
 		{"it has the only copy of the claims %s", e.Claims},
 		{"it has the only copy of the persistent volumes %s", e.Volumes},
+		{"it has the only copy of the files of the pods %s", e.PodFiles},
 		{"it has the only copy of %s", e.AddonData},
 		{"it may still run the pods %s, which would then run twice", e.Pods},
 		{"it is the only server of the workers %s", e.Workers},

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/state"
 )
 
@@ -23,7 +24,8 @@ type LossError struct {
 	Backups []string // the names of the files in the subdirectory "backups"
 	Entries []string // other entries that have files, such as those of Config.DataEntries
 
-	// AddonData describes the data of addons, such as images, that a forced leave could not copy to another server.
+	// AddonData describes the data of addons, such as images, that a forced leave could not copy to another server,
+	// and the files that the node keeps for pods.
 	AddonData []string
 }
 
@@ -85,6 +87,12 @@ func (d *directory) checkNothingIsLost(role state.Role, cfg Config) error {
 			loss.Claims = append(loss.Claims, namespace+"/"+claim)
 		} else if name != "ephemeral" { // that has only marks, unlike the directories that a node has set aside
 			loss.Entries = append(loss.Entries, filepath.Join(claimsDir, name))
+		}
+	}
+
+	for _, name := range d.listWithFiles(podsDir) {
+		if pod, _ := poddir.ReadRecord(filepath.Join(d.join(podsDir), name)); pod.KeepFiles {
+			loss.AddonData = append(loss.AddonData, "the files of pod "+pod.Key())
 		}
 	}
 

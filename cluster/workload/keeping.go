@@ -14,7 +14,16 @@ import (
 func (p *Pod) isKept() bool { return p.KeepFiles && p.Origin.Kind == "" && p.Status.Stop != Delete }
 
 // HoldsFiles reports whether the pod's node keeps the pod's files, whether the pod runs or has finished: see KeepFiles.
-func (p *Pod) HoldsFiles() bool { return p.isKept() && p.Status.Node != "" }
+// A pod that has finished without ever starting there has none.
+func (p *Pod) HoldsFiles() bool {
+	return p.isKept() && p.Status.Node != "" && (!p.Finished() || p.Status.hasRun())
+}
+
+// hasRun reports whether a finished pod has any sign that its main container has started on its node.
+func (s *PodStatus) hasRun() bool {
+	return s.Restarts > 0 || s.ImageID != "" || !s.ReadySince.IsZero() || s.Exit == nil || !s.Exit.Started.IsZero() ||
+		len(s.Containers) > 0
+}
 
 // Saved reports whether the pod has left its node, and its files are in its Image: see [Pods.Save].
 func (p Pod) Saved() bool { return p.hasLeftNode() && p.Status.Phase == Succeeded }

@@ -151,7 +151,8 @@ type Pod struct {
 	// ReapOrphans. A manifest sets this field with [AnnotationReapOrphans]. Default: the program is process 1.
 	ReapOrphans bool `json:"reapOrphans,omitempty"`
 	// Idle keeps the main container running without a program: its first process is the init of ReapOrphans, which no
-	// signal from inside ends. The image's own command does not run. Idle counts as the guard "idle". Default: the
+	// signal from inside ends. The image's own command does not run. A Command is started once in each run; its end
+	// does not end the container, and a stop kills it without grace. Idle counts as the guard "idle". Default: the
 	// container ends with its program.
 	Idle bool `json:"idle,omitempty"`
 	// SingleProcessOOMKill kills only the largest process of a container that reaches its limit of memory. A runner

@@ -359,7 +359,7 @@ func (t *Pods) Release(
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
 			return ignoreNotFound(err)
 		}
-		if row.Value.HoldsFiles() {
+		if row.Value.isKept() {
 			return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
 				stored.endInPlace(why)
 				return nil

@@ -16,8 +16,8 @@ var errStillStopping = errors.New("workload: the pod has not stopped yet")
 // for the start. The only option that is allowed is raftstore.If.
 //
 // A pod that has finished starts on its files, in the room that its node has kept for it, and a save that is under way
-// is called off. A pod that is saved or has lost its files starts from its Image, once any node has room. Either may
-// get other addresses. Restart waits for a pod that is stopping. Of a pod that runs, it only sets the expiry.
+// is called off. A pod that holds no files, such as a saved one, starts from its Image once any node has room. Either
+// may get other addresses. Restart waits for a pod that is stopping. Of a pod that runs, it only sets the expiry.
 //
 // Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for a pod without KeepFiles or of a set, and for a year
 // beyond 9999; raftstore.ErrConflict if the pod is being deleted, or the node with its files is silent or drained; the
@@ -61,7 +61,7 @@ func (t *Pods) restartTx(tx *raftstore.Tx, p *Pod, expires time.Time) error {
 		return err
 	}
 
-	before := p.Status
+	before, holdsFiles := p.Status, p.HoldsFiles()
 	if !p.Finished() && before.Stop == "" {
 		return nil
 	}
@@ -78,7 +78,8 @@ func (t *Pods) restartTx(tx *raftstore.Tx, p *Pod, expires time.Time) error {
 		Written: before.Written,
 		Taken:   before.Taken,
 	}
-	if before.Node == "" {
+	if !holdsFiles {
+		tx.Delete(placementPrefix + p.Key())
 		return nil
 	}
 

@@ -121,7 +121,7 @@ const disruptionsKey = Prefix + "disruptions"
 
 // DisruptTx evicts a pod within its disruption budgets, and works on any server. A pod that belongs to a set, has
 // DeleteOnEviction, or is not running is deleted as by [Pods.DeleteWithinTx]. Any other pod is rescheduled. The
-// argument why becomes the pod's message. A pod with KeepFiles is only stopped, unless it belongs to a set.
+// argument why becomes the pod's message. A pod with KeepFiles and no set is only stopped or saved.
 //
 // If a budget selects the pod, DisruptTx reads all pods of the namespace. The transaction conflicts with any eviction,
 // update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; ErrProtected;
@@ -129,8 +129,9 @@ const disruptionsKey = Prefix + "disruptions"
 //
 // Deprecated: Only the API server needs this method. Create an Eviction there.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
-	stays := false
+	var stays, isToBeSaved bool
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
+		isToBeSaved = p.HoldsFiles() && p.SaveAtExpiry
 		runs := p.Status.Node != "" && !p.Finished()
 		stays = p.isKept() || runs && p.Origin.Kind == "" && !p.DeleteOnEviction
 		if p.Status.Node == "" && p.Status.Stop == "" && !stays { // a Job's rules ask for this
@@ -154,6 +155,12 @@ func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string,
 		return err
 	})
 
+	if err == nil && isToBeSaved {
+		return t.raw.UpdateTx(tx, key, func(p *Pod) error {
+			p.askToSave(why)
+			return nil
+		})
+	}
 	if err != nil || stays {
 		return err
 	}

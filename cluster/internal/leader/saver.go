@@ -80,7 +80,7 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 	switch {
 	case p.Finished() && s.Exit != nil && s.Exit.Cause == cause.FilesLost:
 		return 0, change(markFilesLost)
-	case s.Node == "" || p.Finished() && !hasRun(s): // its image has all its files
+	case !p.HoldsFiles(): // its image has all its files
 		return 0, change(markSaved)
 	case !c.isUp(s.Node):
 		return savePoll, explain(cause.NodeNotReady, "it will be saved when node "+s.Node+" answers")
@@ -100,12 +100,6 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 		p.Image, p.PullPolicy = image, workload.PullIfNotPresent
 		markSaved(p)
 	})
-}
-
-// hasRun reports whether a finished pod has any sign that its main container has started on its node.
-func hasRun(s *workload.PodStatus) bool {
-	return s.Restarts > 0 || s.ImageID != "" || !s.ReadySince.IsZero() || s.Exit == nil || !s.Exit.Started.IsZero() ||
-		len(s.Containers) > 0
 }
 
 func (c saver) isUp(node string) bool {
