@@ -11,8 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// DiskUsage returns the bytes and inodes of the pods on this node that have not finished, sorted by key. It is the
-// count by which the node enforces limits and evicts.
+// DiskUsage returns the bytes and inodes of the pods on this node that have not finished, or keep their files, sorted
+// by key. It is the count by which the node enforces limits and evicts.
 //
 // DiskUsage returns the last counts, so it can be called for each scrape. The call renews in the background those that
 // are older than a minute, or than a hundred times what they took. It waits for the first count of a pod for at most a

@@ -3,8 +3,11 @@ package container
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
@@ -75,6 +78,12 @@ func (t *target) openEndedRoot() (_ keeper.Root, err error) {
 		return keeper.Root{}, errNotRunning
 	}
 
+	// On a disk without a free block, overlayfs falls back to reading. There may be one by now.
+	if e.root.Dir != nil && !t.pod.Security.ReadOnlyRoot && isOnReadOnlyMount(e.root.Dir) {
+		e.root.Close()
+		e.root = keeper.Root{}
+	}
+
 	if e.root.Dir == nil {
 		if err := t.limitPod(t.ref.Pod, t.pod.Pod); err != nil { // the pod goes on paying for the calls
 			return keeper.Root{}, fmt.Errorf("container: %w", err)
@@ -87,6 +96,11 @@ func (t *target) openEndedRoot() (_ keeper.Root, err error) {
 	}
 
 	return e.root.Reopen()
+}
+
+func isOnReadOnlyMount(f *os.File) bool {
+	var stat unix.Statfs_t
+	return unix.Fstatfs(int(f.Fd()), &stat) == nil && stat.Flags&unix.ST_RDONLY != 0
 }
 
 // close follows the end of the target's session.

@@ -255,14 +255,14 @@ func TestKeptPodRunsItsOtherContainersAnew(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.start()
 	p := m.putKeptPod("a", workload.Pod{Init: []workload.Container{
-		{Name: "init", Image: busybox, Command: shell("echo ran >>/f; cat /f >>/shared/init")},
+		{Name: "init", Image: busybox, Command: shell("echo ran >>/f; cat /f")},
 		{Name: "side", Image: busybox, Command: shell(idle), Sidecar: true},
 	}})
 
 	m.awaitProcess("sleep 3600")
 	p.evict()
 	p.restart()
-	m.equal("the runs of the init container", m.exec("a", "cat /shared/init"), "ran\nran\n")
+	m.equal("the runs of the init container", m.logWith("a", cluster.LogOptions{Container: "init"}), "ran\nran\n")
 	m.awaitProcess("sleep 3600")
 }
 
@@ -322,7 +322,7 @@ func TestKeptPodKilledAtEachStep(t *testing.T) {
 
 func TestGVisorKeepsAnIdlePodsFiles(t *testing.T) {
 	m := startWithGVisor(t)
-	p := m.putKeptPod("a", workload.Pod{RuntimeClass: "gvisor"})
+	p := m.putKeptPod("a", workload.Pod{RuntimeClass: "gvisor", HostNetwork: true})
 	m.equal("what is not enforced", strings.Join(m.awaitPod("a", isReady).Unenforced, " "), "singleProcessOOMKill")
 
 	p.survives("kill -9 -1", "kill -TERM 1; kill -TSTP 1")

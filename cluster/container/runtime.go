@@ -206,8 +206,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 // "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty; with
 // KeepFiles also "Rebooted" or "Terminated" (with 255, if its machine or its node was stopped).
 //
-// A container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what. The
-// error has a *runner.PodError if the fault is the pod's own.
+// A container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what.
+// The error has a *runner.PodError if the fault is the pod's own.
 func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}

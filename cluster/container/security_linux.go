@@ -51,7 +51,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	judge(workload.GuardReapOrphans, hasInitProgram, "")
 	judge(schema.GuardIdle, hasInitProgram, "the init process needs amd64 or arm64")
 	judge(schema.GuardKeepFiles, true, "")
-	judge(schema.GuardSingleProcessOOMKill, !c.runsInGVisor(c.pod), "") // to the kernel, a sandbox is one program
+	judge(schema.GuardSingleProcessOOMKill, !c.runsInGVisor(c.pod), "") // to the kernel, it is one program
 	judge(workload.GuardSELinux, c.pod.Security.Privileged, "")         // in Kubernetes too, it is unconfined whatever it asks
 
 	if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {

@@ -222,7 +222,9 @@ func (c *containerRun) addLimits(b *bundle) {
 		if cgroup.Unified() || cgroup.Path("/").Has("memory", "memory.memsw.limit_in_bytes") {
 			resources.Memory.Swap = &bytes // both together, so no swap
 		}
-		if cgroup.Unified() && !c.pod.SingleProcessOOMKill { // a container that has lost one of its processes is not whole
+
+		// Most containers are not whole once they have lost one of their processes.
+		if cgroup.Unified() && !c.pod.SingleProcessOOMKill {
 			resources.Unified = map[string]string{"memory.oom.group": "1"}
 		}
 	}

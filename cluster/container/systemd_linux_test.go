@@ -87,6 +87,10 @@ func testUnit(m *machine) {
 	m.equal("what is not enforced", len(m.awaitPod("lasting", isReady).Unenforced), 0)
 
 	keeper, pid := m.keeper(), m.awaitProcess("sleep 3601")
+
+	// By default, systemd stops a unit in which the kernel has killed a process.
+	m.putKeptPod("idle", limited).survives(useUpMemory)
+
 	for _, command := range [][]string{{"restart", "clusterparts"}, {"kill", "--signal=KILL", "clusterparts"}} {
 		m.systemctl("daemon-reload")
 		m.systemctl(command...)

@@ -83,7 +83,8 @@ func refuseChanges(err error) session.Backend {
 		Mkdir:     change,
 		RemoveAll: change,
 		Rename:    func(context.Context, string, string, session.FileOptions) error { return err },
-		Watch:     func(context.Context, string, session.FileOptions, func(session.FileEvent) error) error { return err },
+
+		Watch: func(context.Context, string, session.FileOptions, func(session.FileEvent) error) error { return err },
 	}
 }
 

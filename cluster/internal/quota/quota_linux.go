@@ -219,8 +219,8 @@ func (p Project) Limit(most Amount) error {
 	}))
 }
 
-// Suspend calls f while the project of dir, if it has one, has no limit. If the process dies meanwhile, that lasts until
-// the next call of Limit.
+// Suspend calls f while the project of dir, if it has one, has no limit. If the process dies meanwhile, that lasts
+// until the next call of Limit.
 func Suspend(dir string, f func() error) error {
 	p, exists := Find(dir)
 	if !exists || !IsEnforced(dir) {

@@ -64,7 +64,7 @@ func (p Path) resizeMemory(l Limits) error {
 
 	dir := p.in("memory")
 	err := limitMemory(dir, l)
-	if err == nil && dir.Has("memory.oom.group") && !l.SingleProcessOOMKill { // as for a container that starts with a limit
+	if err == nil && dir.Has("memory.oom.group") && !l.SingleProcessOOMKill { // as at a start with a limit
 		err = dir.Write("memory.oom.group", "1")
 	}
 	if err != nil {

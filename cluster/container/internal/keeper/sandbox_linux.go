@@ -199,7 +199,7 @@ func (r *run) mountRoot() error {
 		return stack.Mount(r.path(RootDir))
 	}
 
-	// overlayfs makes a directory at each mount. With a full quota it would go on read-only, and nobody could make room.
+	// overlayfs makes a directory at each mount. With a full quota it would be read-only, and nobody could make room.
 	return quota.Suspend(stack.Upper, func() error { return stack.Mount(r.path(RootDir)) })
 }
 
