@@ -219,7 +219,7 @@ func TestInputAndSizeAreCallsWithAnAnswer(t *testing.T) {
 	})
 }
 
-// The limit of processes has room for a few of runc's starts, and the burst lets crun lose its race for the size.
+// The limit of processes has room for only a few of runc's starts.
 func TestEachCommandOfABurstHasItsTerminalsSize(t *testing.T) {
 	scale.Gate(t)
 

@@ -20,7 +20,7 @@ const (
 	quietPatience = time.Second
 
 	// drainInterval is the least time between two reads of 32 KiB that are dropped for one container.
-	drainInterval = 2 * time.Millisecond
+	drainInterval = 5 * time.Millisecond
 )
 
 // awaitQuiet follows the end of a command's process, and returns when sources have the command's whole output. A child
