@@ -2,7 +2,6 @@ package api
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -74,7 +73,13 @@ func (s spec) equals(other spec) bool {
 // create returns a sandbox once it runs. The same name and spec give the same sandbox. Without a name the call cannot
 // be repeated, so a sandbox that does not start is then deleted.
 func (a *account) create(ctx context.Context, name string, want spec) (sandbox, error) {
-	box, rev, err := a.findOrAdd(ctx, cmp.Or(name, newName()), want)
+	draft := record{Name: name, ID: want.Visits.newID(), Spec: want}
+	if name == "" { // messages have the name, and such a client knows only the ID
+		draft.ID = newName()
+		draft.Name = draft.ID
+	}
+
+	box, rev, err := a.findOrAdd(ctx, draft)
 	if err != nil {
 		return sandbox{}, err
 	}
@@ -91,7 +96,8 @@ func (a *account) create(ctx context.Context, name string, want spec) (sandbox, 
 }
 
 // findOrAdd checks the quota and writes the rows, the pod and the policy in one transaction, so nothing is ever undone.
-func (a *account) findOrAdd(ctx context.Context, name string, want spec) (sandbox, raftstore.Revision, error) {
+func (a *account) findOrAdd(ctx context.Context, draft record) (sandbox, raftstore.Revision, error) {
+	name, want := draft.Name, draft.Spec
 	if err := errors.Join(checkName("name", name), want.check()); err != nil {
 		return sandbox{}, 0, err
 	}
@@ -109,7 +115,7 @@ func (a *account) findOrAdd(ctx context.Context, name string, want spec) (sandbo
 		rev, err := a.update(ctx, func(tx *raftstore.Tx) (err error) {
 			box, err = a.findTx(tx, name)
 			if errors.Is(err, raftstore.ErrNotFound) {
-				box, err = a.addTx(ctx, tx, name, want, pods)
+				box, err = a.addTx(ctx, tx, draft, pods)
 			}
 			return err
 		})
@@ -135,7 +141,8 @@ func (b sandbox) awaitCreation(ctx context.Context, rev raftstore.Revision) (san
 	return b, b.awaitFirstNetwork(ctx, rev)
 }
 
-func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, name string, want spec, pods *taker) (sandbox, error) {
+func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pods *taker) (sandbox, error) {
+	name, want := draft.Name, draft.Spec
 	if err := a.makeRoomTx(tx, name); err != nil {
 		return sandbox{}, err
 	}
@@ -163,7 +170,7 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, name string, want
 
 	now := time.Now()
 	row := record{
-		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: want.Visits.newID(), Token: randomName(),
+		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: draft.ID, Token: randomName(),
 		Created: now, Started: now, Expires: pod.Expires,
 	}
 	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name}); err != nil {

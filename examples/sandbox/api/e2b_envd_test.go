@@ -158,6 +158,7 @@ func TestE2BBadCalls(t *testing.T) {
 
 		box.expect(fileCall+"Stat", `{"path": "\u0000"}`, 400, "path")
 		box.expect(fileCall+"Stat", `{} {}`, 400, "one JSON object")
+		box.with("Content-Type", "application/proto").expect(fileCall+"Stat", "x", 400, "send JSON")
 		box.expect(fileCall+"Remove", `{}`, 400, "path")
 		box.expect(fileCall+"Move", `{"destination": "x"}`, 400, "source")
 		box.expect(fileCall+"ListDir", `{"depth": -1}`, 400, "Depth")

@@ -174,7 +174,7 @@ func TestE2BPausedSandboxOutlastsItsTimeout(t *testing.T) {
 			f.alice.expect("POST "+box.path+"/pause", "", 409, "")
 			f.alice.expect("GET "+box.path, "", 200, `"state":"paused"`)
 			box.expect("GET /health", "", 502, "")
-			box.run("true", "connect makes it run")
+			box.run("true", box.id, "connect makes it run")
 
 			f.alice.expect("POST /v2"+box.path+"/connect", `{"timeout": 10}`, 201, `"state":"running"`)
 			box.expect("GET /files?path=work", "", 200, "kept")

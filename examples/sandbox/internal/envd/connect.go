@@ -31,7 +31,11 @@ func (c jsonCodec) Name() string { return c.name }
 
 func (jsonCodec) Marshal(message any) ([]byte, error) { return json.Marshal(message) }
 
-func (jsonCodec) Unmarshal(data []byte, message any) error {
+func (c jsonCodec) Unmarshal(data []byte, message any) error {
+	if c.name == "proto" {
+		return errors.New("binary messages are not served; send JSON")
+	}
+
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(message); err != nil {
@@ -48,6 +52,7 @@ func (jsonCodec) Unmarshal(data []byte, message any) error {
 var handlerOptions = connect.WithHandlerOptions(
 	connect.WithCodec(jsonCodec{"json"}),
 	connect.WithCodec(jsonCodec{"json; charset=utf-8"}),
+	connect.WithCodec(jsonCodec{"proto"}),
 	connect.WithReadMaxBytes(maxMessage),
 	connect.WithCompression("gzip", nil, nil),
 )

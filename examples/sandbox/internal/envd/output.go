@@ -3,6 +3,7 @@ package envd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -71,16 +72,42 @@ func (s *stream) followCommand(ctx context.Context, status session.CommandStatus
 	return err
 }
 
+var reasons = map[string]string{
+	"OOMKilled":      "the command was killed, since the sandbox ran out of memory",
+	"ContainerEnded": "the sandbox has ended",
+	"SupervisorDied": "the command was killed, since the node's container supervisor died",
+}
+
 func (s *stream) sendFailure(ctx context.Context, exit *state.ExitError) error {
 	// The sandbox's end says more than the signal by which it has ended the command.
 	if exit.Reason == "ContainerEnded" {
-		if cause, isKnown := errors.AsType[*Error](s.Explain(ctx, state.ErrNotRunning)); isKnown {
-			return cause
+		if err := s.explainEnd(ctx); err != nil {
+			return err
 		}
 	}
 
-	end := processEnd{Code: exit.Code, Exited: exit.Code <= 128, Status: exit.Message, Error: exit.Message}
+	// The session's message has the command's ID, which means nothing to a client.
+	status := fmt.Sprintf("exit status %d", exit.Code)
+	if words := reasons[exit.Reason]; words != "" {
+		status += ": " + words
+	}
+
+	end := processEnd{Code: exit.Code, Exited: exit.Code <= 128, Status: status, Error: status}
 	return s.send(processEvent("end", end))
+}
+
+// explainEnd gives the sandbox's node some seconds to report why the sandbox has ended.
+func (t target) explainEnd(ctx context.Context) error {
+	for range 20 {
+		if cause, isKnown := errors.AsType[*Error](t.Explain(ctx, state.ErrNotRunning)); isKnown {
+			return cause
+		}
+		if !t.wait(ctx, retryInterval) {
+			break
+		}
+	}
+
+	return nil
 }
 
 // output turns what a command writes into events.

@@ -71,7 +71,10 @@ func (c *call) findUser(ctx context.Context, name string) (u user, err error) {
 func (t target) readUser(ctx context.Context, name string) (user, error) {
 	var passwd strings.Builder
 	err := t.session.ReadFile(ctx, "/etc/passwd", &passwd, session.ReadOptions{User: root, MaxBytes: maxPasswdBytes})
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+
+	// Somebody must be able to mend the file.
+	isWaived := name == "root" && (errors.Is(err, fs.ErrInvalid) || errors.Is(err, session.ErrLimit))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !isWaived {
 		return user{}, fmt.Errorf("reading the sandbox's users: %w", err)
 	}
 

@@ -57,6 +57,10 @@ async function files() {
   assert.equal(await answer.text(), 'a day of work')
 }
 
+async function metrics() {
+  await until(async () => (await box.getMetrics())[0]?.diskUsed > 0)
+}
+
 async function restartOfTheWorker() {
   const changed = new Set()
   const watch = await box.files.watchDir('/work', (event) => changed.add(event.name), { timeoutMs: 0 })
@@ -96,7 +100,7 @@ async function end() {
   await assert.rejects(box.connect(), SandboxNotFoundError)
 }
 
-for (const step of [commands, terminal, files, restartOfTheWorker, reboot, sleepOfAFork, end]) {
+for (const step of [commands, terminal, files, metrics, restartOfTheWorker, reboot, sleepOfAFork, end]) {
   await step()
   console.log('ok:', step.name)
 }
