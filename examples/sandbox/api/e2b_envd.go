@@ -50,8 +50,10 @@ func (e *e2b) serveEnvd(out http.ResponseWriter, in *http.Request) error {
 	env := map[string]string{"E2B_SANDBOX": "true", "E2B_SANDBOX_ID": box.ID, "E2B_TEMPLATE_ID": box.Pool}
 	maps.Copy(env, box.Spec.Env)
 
-	explain := func(ctx context.Context, err error) error { return forEnvd(box.explain(ctx, err)) }
-	e.envd.Serve(out, in, envd.Sandbox{ID: box.ID, PodKey: box.PodKey, Env: env, Disk: box.diskLimit(), Explain: explain})
+	target := envd.Sandbox{ID: box.ID, PodKey: box.PodKey, Env: env, Disk: box.diskLimit()}
+	target.Explain = func(ctx context.Context, err error) error { return forEnvd(box.explain(ctx, err)) }
+
+	e.envd.Serve(out, in, target)
 	return nil
 }
 

@@ -202,7 +202,9 @@ func TestE2BForkHasTheFilesAndTheNetwork(t *testing.T) {
 	withE2B(t, func(f *e2bFixture) {
 		box := f.alice.create(fromBase)
 		box.write("work", "kept")
-		f.alice.expect("PUT "+box.path+"/network", `{"allow_internet_access": false, "allowOut": ["192.0.2.1"]}`, 204, "")
+
+		const narrow = `{"allow_internet_access": false, "allowOut": ["192.0.2.1"]}`
+		f.alice.expect("PUT "+box.path+"/network", narrow, 204, "")
 
 		results := f.alice.expect("POST "+box.path+"/fork", `{"count": 3}`, 201, `"code":429`)
 		if strings.Count(results, `"allowInternetAccess":false,"network":{"allowOut":["192.0.2.1/32"]`) != 2 {

@@ -62,6 +62,8 @@ func (b sandbox) state() string {
 		return statePaused
 	case pod.Status.Phase == workload.Running && !pod.Status.Started.IsZero():
 		return stateRunning
+	case pod.Status.Phase == workload.Running && pod.Status.Exit != nil:
+		return stateRunning // its node has stopped it, and is about to report why; calls say that it has just ended
 	}
 
 	return stateStarting

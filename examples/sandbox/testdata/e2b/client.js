@@ -84,6 +84,16 @@ async function reboot() {
   assert.equal(await run('cat /work/notes'), 'a day of work')
 }
 
+async function fullDisk() {
+  // With quotas the write fails, and without them the sandbox ends.
+  const failure = await run('dd if=/dev/zero of=/big bs=1M count=80 && sleep 9999').catch((error) => error)
+  assert.match(failure.message + failure.stderr, /has ended|quota|space/)
+
+  await box.files.remove('/big')
+  await box.connect()
+  assert.equal(await run('cat /work/notes'), 'a day of work')
+}
+
 async function sleepOfAFork() {
   const [fork] = await box.fork()
   await fork.pause({ keepMemory: false })
@@ -100,7 +110,7 @@ async function end() {
   await assert.rejects(box.connect(), SandboxNotFoundError)
 }
 
-for (const step of [commands, terminal, files, metrics, restartOfTheWorker, reboot, sleepOfAFork, end]) {
+for (const step of [commands, terminal, files, metrics, restartOfTheWorker, reboot, fullDisk, sleepOfAFork, end]) {
   await step()
   console.log('ok:', step.name)
 }
