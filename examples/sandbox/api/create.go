@@ -31,7 +31,9 @@ type spec struct {
 }
 
 func (s spec) check() error {
-	err := errors.Join(checkTTL(s.TTL, maxLife), checkPairs("env", s.Env), checkPairs("labels", s.Labels), s.Visits.check())
+	err := errors.Join(
+		checkTTL(s.TTL, maxLife), checkPairs("env", s.Env), checkPairs("labels", s.Labels), s.Visits.check(),
+	)
 	if err != nil {
 		return err
 	}

@@ -183,7 +183,9 @@ func TestOnlyAVisitorWithTheTokenWakesASandbox(t *testing.T) {
 
 			var visitors sync.WaitGroup
 			for range 8 {
-				visitors.Go(func() { f.expectPage(host, 200, "page localhost:80/", "E2b-Traffic-Access-Token: secret") })
+				visitors.Go(func() {
+					f.expectPage(host, 200, "page localhost:80/", "E2b-Traffic-Access-Token: secret")
+				})
 			}
 			visitors.Wait()
 		}
@@ -200,7 +202,8 @@ func TestPagesGetNeitherTheKeyNorTheOriginOfTheAPI(t *testing.T) {
 		byHost := f.expectPage(host, 200, "page", keys...)
 
 		byHeader := httptest.NewRecorder()
-		f.handler.ServeHTTP(byHeader, f.newVisit("api/", append(keys, "E2b-Sandbox-Id: "+id, "E2b-Sandbox-Port: 80")...))
+		request := f.newVisit("api/", append(keys, "E2b-Sandbox-Id: "+id, "E2b-Sandbox-Port: 80")...)
+		f.handler.ServeHTTP(byHeader, request)
 		if pages := byHost + byHeader.Body.String(); byHeader.Code != 200 || strings.Contains(pages, "e2b_") {
 			f.Errorf("the sandbox has seen %s", pages)
 		}
