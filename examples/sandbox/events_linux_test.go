@@ -39,10 +39,8 @@ func TestSandboxKeepsItsFileThroughEachEvent(t *testing.T) {
 
 	s := openTrial(t)
 	s.await("PUT", `{"pool": "shell", "ttl": 7200, "sleep": true}`, `"node":"worker"`)
-	s.expect("PUT /files/work", "a day of work\n", "")
 	s.host = strings.Split(s.expect("PUT /ports/8080", "", "host"), `"`)[3]
 
-	work := "a day of work\n"
 	for _, event := range []struct {
 		name   string
 		happen func()
@@ -60,8 +58,8 @@ func TestSandboxKeepsItsFileThroughEachEvent(t *testing.T) {
 		{"the sandbox expires", s.expire},
 	} {
 		t.Log(time.Now().Format(time.TimeOnly), event.name)
-		s.await("POST /run", script("echo "+event.name+" >>/work"), `"code":0`)
-		work += event.name + "\n"
+		work := "a day of work, before " + event.name
+		s.await("POST /run", script("echo "+work+" >/work"), `"code":0`)
 
 		event.happen()
 		s.await("POST /run", script("true"), `"code":0`)
@@ -118,8 +116,9 @@ func (s *trial) killAll() {
 }
 
 func (s *trial) useUpDisk() {
-	result, _ := s.send("POST /run", script("dd if=/dev/zero of=/large bs=1M count=24")) // it may be cut off
-	if !strings.Contains(result, `"code":1,`) {                                          // without quotas, the node ends the sandbox
+	// With quotas the write fails. Otherwise the node ends the sandbox, perhaps before the answer.
+	result, _ := s.send("POST /run", script("dd if=/dev/zero of=/large bs=1M count=24"))
+	if !strings.Contains(result, `"code":1,`) {
 		s.await("GET", "", `"state":"ended","reason":"Evicted"`)
 	}
 

@@ -75,7 +75,8 @@ func TestWatchEndsWithWhatHasHappened(t *testing.T) {
 		r.Header.Set("Authorization", "Bearer "+f.alice.token)
 		defer func() {
 			end, lines := recover(), w.Body.String()
-			if end != any(http.ErrAbortHandler) || !strings.Contains(lines, `"new"`) || !strings.Contains(lines, "expired") {
+			isWhole := strings.Contains(lines, `"new"`) && strings.Contains(lines, "expired")
+			if end != any(http.ErrAbortHandler) || !isWhole {
 				f.Errorf("got %s and then %v", lines, end)
 			}
 		}()
