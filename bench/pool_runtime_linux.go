@@ -15,7 +15,8 @@ import (
 func (p *poolCluster) timeBareExec(ctx context.Context, s *session.Session) (float64, error) {
 	// The container is the one whose writable layer has this file.
 	word := rand.Text()
-	if err := s.Run(ctx, session.Command{Args: []string{"busybox", "touch", "/" + word}}, session.Streams{}); err != nil {
+	touch := session.Command{Args: []string{"busybox", "touch", "/" + word}}
+	if err := s.Run(ctx, touch, session.Streams{}); err != nil {
 		return 0, fmt.Errorf("marking the container: %w", err)
 	}
 

@@ -102,7 +102,7 @@ var rooms = map[string]string{
 	"kerneltest":           "",
 	"internal/upgradetest": "",
 	"internal/browsertest": "",
-	"internal/sessiontest": "state session",
+	"internal/sessiontest": "state session workload",
 }
 
 // addons are the folders of cluster that stand above it, and import it.

@@ -174,7 +174,7 @@ func (c *container) listCommands(context.Context) (all []session.CommandStatus, 
 		s := c.commands[id]
 		status := session.CommandStatus{ID: id, Started: s.startTime}
 		if s.hasEnded() {
-			status.Ended, status.Code, status.Reason = s.endTime, s.code, s.reason
+			status.Ended, status.Code = s.endTime, s.code
 		}
 
 		status.Dropped, status.Written = s.output.bounds()

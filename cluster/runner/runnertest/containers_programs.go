@@ -24,8 +24,7 @@ import (
 // output or access to a file, and at its end.
 //
 // The exit code is 0 for nil, 128 plus the signal for ctx's error, and the code of an error with a method ExitCode()
-// int, such as *state.ExitError, whose Reason a command keeps too. Any other error is printed to Stderr, and the
-// code is 1.
+// int, such as *state.ExitError. Any other error is printed to Stderr, and the code is 1.
 type Program func(ctx context.Context, p *Process) error
 
 // Process is what a [Program] knows of itself. Only [Containers] makes a Process, whose methods are safe for concurrent

@@ -13,7 +13,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/session"
-	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -36,7 +35,6 @@ type task struct {
 
 	// These are set before ended is closed.
 	code    int
-	reason  string
 	endTime time.Time
 }
 
@@ -46,9 +44,6 @@ func (t *task) hasEnded() bool { return chans.IsClosed(t.ended) }
 func (t *task) result() error {
 	if t.code == 0 {
 		return nil
-	}
-	if t.reason != "" {
-		return &state.ExitError{Code: t.code, Message: t.name + ": " + t.reason, Reason: t.reason}
 	}
 	return fmt.Errorf("%s: %w", t.name, exitCode(t.code))
 }
@@ -92,9 +87,6 @@ func (c *container) startTaskLocked(command session.Command, streams session.Str
 		err := retry.CatchPanic(func() error { return program(ctx, p) })
 		c.awaitResume(ctx)
 		t.code, t.endTime = p.conclude(ctx, err), time.Now()
-		if exit, ok := errors.AsType[*state.ExitError](err); ok {
-			t.reason = exit.Reason
-		}
 	})
 
 	return t, nil

@@ -107,7 +107,8 @@ func (r *run) callMarkedRuntime(ctx context.Context, mark Mark, stdio files, arg
 		return fmt.Errorf("%s %s: %w", program, args[0], context.Cause(ctx))
 	}
 
-	return runtimeError(program + ": " + cmp.Or(lastError(log), fmt.Sprint(args[0], " ended with status ", p.exit.Code)))
+	status := fmt.Sprint(args[0], " ended with status ", p.exit.Code)
+	return runtimeError(program + ": " + cmp.Or(lastError(log), status))
 }
 
 func lastError(log string) (text string) {

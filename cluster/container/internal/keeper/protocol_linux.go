@@ -79,7 +79,7 @@ type message struct {
 	Op          string          `json:"op,omitempty"`
 	Ref         Ref             `json:"ref,omitzero"`
 	Deadline    Deadline        `json:"deadline,omitempty"`
-	Process     string          `json:"process,omitempty"` // of exec: the name of its description in the run's directory
+	Process     string          `json:"process,omitempty"` // of exec: its description's name in the run's directory
 	TTY         bool            `json:"tty,omitempty"`
 	Descendants bool            `json:"descendants,omitempty"` // of exec: see ExecOptions
 	Writes      bool            `json:"writes,omitempty"`      // of attach: the client has input
