@@ -66,7 +66,8 @@ func TestOneCopierWorksAtEachPodsCostInTurn(t *testing.T) {
 	m.ok(until("f"))
 
 	_, after := pod.Usage()
-	m.equal("whether the paused pod pays for the first copier", after > before && slices.Contains(pod.PIDs(), first), true)
+	m.equal("whether the paused pod pays", after > before, true)
+	m.equal("whether it has the first copier", slices.Contains(pod.PIDs(), first), true)
 
 	check(unix.Kill(first, unix.SIGKILL))
 	f.refuses("the watch of a killed copier", failureOf(until("never")), session.ErrLimit)

@@ -34,7 +34,8 @@ func (f podFiles) removeAll(path string) error {
 
 // list returns each name after a space.
 func (f podFiles) list(dir string, depth int) (names string, _ error) {
-	for info, err := range f.Session("default/a").ReadDir(f.ctx(), dir, session.FileOptions{User: f.user, Depth: depth}) {
+	opts := session.FileOptions{User: f.user, Depth: depth}
+	for info, err := range f.Session("default/a").ReadDir(f.ctx(), dir, opts) {
 		if err != nil {
 			return names, err
 		}
@@ -113,7 +114,8 @@ func TestDirectoryCallsStayWithinTheContainer(t *testing.T) {
 	f.refuses("removing through /proc", f.removeAll("/proc/self/root"+outside), fs.ErrInvalid)
 
 	names := must(f.list("/..", 2))
-	m.equal("whether /proc is listed, and empty", strings.Contains(names, " proc ") && !strings.Contains(names, " proc/"), true)
+	m.equal("whether /proc is listed", strings.Contains(names, " proc "), true)
+	m.equal("whether its content is", strings.Contains(names, " proc/"), false)
 
 	// A directory and a link change places during its removal.
 	for range 20 {
@@ -150,7 +152,8 @@ func TestDirectoryCallsHaveTheUsersRightsAndShowOwners(t *testing.T) {
 			m.ok(nil, root.move("/hers", "/disk/hers"))
 
 			info, err := ann.stat("/disk/hers/f")
-			m.equal("her file", fmt.Sprintln(info.Owner, info.Group, info.Attributes, err), "ann 77 map[user.a:b] <nil>\n")
+			m.equal("her file", fmt.Sprintln(info.Owner, info.Group, info.Attributes, err),
+				"ann 77 map[user.a:b] <nil>\n")
 			m.ok(nil, ann.removeAll("/disk/hers"))
 
 			m.equal("what she sees", must(ann.list("/r", 9)), " closed")

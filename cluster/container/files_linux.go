@@ -25,7 +25,7 @@ func (t *target) openFileSystem() (keeper.Root, error) {
 		return t.openEndedRoot()
 	}
 
-	return t.keeper.OpenRoot(t.ref)
+	return t.keeper.OpenRoot(t.ref, &t.files.root)
 }
 
 // openRoot is openFileSystem for a short look. It returns an O_PATH descriptor.
@@ -37,6 +37,8 @@ func (t *target) openRoot() (*os.File, error) {
 
 // fileSetup is what all calls for files need to know of a run. To read it costs more than the rest of a small call.
 type fileSetup struct {
+	root keeper.RootMemo
+
 	// mu is held while a call is prepared, so that a container with large account files gets only one of the node's
 	// threads for reading them.
 	mu      sync.Mutex

@@ -230,7 +230,7 @@ func TestRootOfAUserNamespaceHasNoRightsToTheNodesFiles(t *testing.T) {
 	f.refuses("removing", f.removeAll("/shared/node/closed"), fs.ErrPermission)
 
 	check(errors.Join(os.Mkdir(dir+"/open", 0o700), os.Chmod(dir+"/open", 0o777)))
-	f.refuses("moving into its own directory", f.move("/shared/node/public", "/shared/node/open/own/f"), fs.ErrPermission)
+	f.refuses("moving", f.move("/shared/node/public", "/shared/node/open/own/f"), fs.ErrPermission)
 }
 
 func TestFilesInMemoryCountInThePodsCgroup(t *testing.T) {

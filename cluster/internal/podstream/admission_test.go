@@ -29,7 +29,8 @@ func TestGreedyPodsShutOutNoPodAndNoKind(t *testing.T) {
 		}
 
 		for pod, want := range []int{128, 64, 32, 16, 16, 16} {
-			if reads, writes := openAll("read", fmt.Sprint(pod)), openAll("write", fmt.Sprint(pod)); reads != want || writes != want {
+			reads, writes := openAll("read", fmt.Sprint(pod)), openAll("write", fmt.Sprint(pod))
+			if reads != want || writes != want {
 				t.Errorf("pod %d gets %d reads and %d writes; want %d", pod, reads, writes, want)
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,11 +36,20 @@ func (r Root) Close() {
 	r.MountNS.Close()
 }
 
+// RootMemo remembers where the root of one run was found, since the search costs as much as a small call for files.
+// It holds nothing open. The zero value is ready, and is safe for concurrent use.
+type RootMemo struct{ found atomic.Pointer[foundRoot] }
+
+type foundRoot struct {
+	process processID
+	dir     os.FileInfo
+}
+
 // OpenRoot opens the root of a run.
 //
 // Errors: state.ErrNotRunning; errors.ErrUnsupported if the run's process has another root, as a sandbox's has.
-func (c *Client) OpenRoot(ref Ref) (Root, error) {
-	root, err := c.dir.openRoot(ref)
+func (c *Client) OpenRoot(ref Ref, memo *RootMemo) (Root, error) {
+	root, err := c.dir.openRoot(ref, memo)
 	if !errors.Is(err, os.ErrPermission) {
 		return root, err
 	}
@@ -77,7 +87,7 @@ func (c *Client) askForRoot(ref Ref) (Root, error) {
 }
 
 func (s *server) serveRoot(c *net.UnixConn, ref Ref) error {
-	root, err := s.dir.openRoot(ref)
+	root, err := s.dir.openRoot(ref, new(RootMemo))
 	if err != nil {
 		return err
 	}
@@ -102,17 +112,24 @@ func (d Dir) findRootProcess(ref Ref) (id processID, found bool) {
 	return id, true
 }
 
-func (d Dir) openRoot(ref Ref) (root Root, err error) {
-	id, found := d.findRootProcess(ref)
-	if !found {
-		return Root{}, schema.ErrNotRunning
+func (d Dir) openRoot(ref Ref, memo *RootMemo) (root Root, err error) {
+	earlier := memo.found.Load()
+	if earlier == nil {
+		id, found := d.findRootProcess(ref)
+		if !found {
+			return Root{}, schema.ErrNotRunning
+		}
+		earlier = &foundRoot{process: id}
 	}
 
+	id := earlier.process
 	root.Dir, err = os.OpenFile(procfs.Path(id.PID, "root"), unix.O_PATH|unix.O_DIRECTORY, 0)
 	if err == nil {
 		root.MountNS, err = os.Open(procfs.Path(id.PID, "ns/mnt"))
 	}
-	isOwn := hasLayerAsRoot(id.PID, ref)
+
+	dir, _ := root.Dir.Stat() // nil is the same as no file
+	isOwn := os.SameFile(dir, earlier.dir) || hasLayerAsRoot(id.PID, ref)
 
 	// Last: a process that still has the pid has had it all the time.
 	switch {
@@ -123,6 +140,7 @@ func (d Dir) openRoot(ref Ref) (root Root, err error) {
 	case !isOwn:
 		err = fmt.Errorf("the container's first process is in a sandbox or a chroot: %w", errors.ErrUnsupported)
 	default:
+		memo.found.Store(&foundRoot{id, dir})
 		return root, nil
 	}
 

@@ -81,7 +81,7 @@ func (u Unfinished) Mounts() []mountinfo.Mount {
 
 // ResolveMountPoint follows the links in a path of the container, such as /var/run. It returns "" if it cannot.
 func (u Unfinished) ResolveMountPoint(path string) string {
-	root, err := u.dir.openRoot(u.Ref)
+	root, err := u.dir.openRoot(u.Ref, new(RootMemo))
 	if err != nil {
 		return ""
 	}
