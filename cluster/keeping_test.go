@@ -92,7 +92,7 @@ func (s *keptSite) awaitCause(code string) workload.Pod {
 
 func (s *keptSite) awaitHome(want cluster.NodeState) {
 	s.t.Helper()
-	s.within(10*time.Minute, "its node is "+string(want), func() bool { return s.nodeStatus(s.n, s.home).State == want })
+	s.within(10*time.Minute, string(want), func() bool { return s.nodeStatus(s.n, s.home).State == want })
 	time.Sleep(time.Second)
 }
 
@@ -311,7 +311,8 @@ func TestNodeWithKeptFilesGoesOnlyByForce(t *testing.T) {
 		s.writeWork("days")
 
 		for _, err := range []error{s.Node(s.home).Leave(s.ctx), s.n.Forget(s.ctx, s.home)} {
-			if loss, _ := errors.AsType[*cluster.LossError](err); loss == nil || !slices.Contains(loss.PodFiles, s.key) {
+			loss, _ := errors.AsType[*cluster.LossError](err)
+			if loss == nil || !slices.Contains(loss.PodFiles, s.key) {
 				s.t.Fatal(err)
 			}
 		}

@@ -1,7 +1,6 @@
 package registry
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,12 +18,14 @@ import (
 
 // findPendingSave returns the tag under which the pod of a row is being saved, if the tag's repository is wanted.
 func (s usesSearch) findPendingSave(row []byte) []imageName {
-	if !bytes.Contains(row, []byte(`"stop":"`+workload.Save+`"`)) {
+	if !schema.MayMention(row, string(workload.Save)) {
 		return nil
 	}
 
 	var p workload.Pod
-	_ = json.Unmarshal(row, &p) // the leader does not save a damaged row
+	if json.Unmarshal(row, &p) != nil || p.Status.Stop != workload.Save {
+		return nil
+	}
 
 	name, _ := parseTarget(schema.SaveName(p.Key(), p.Status.Created, p.Status.Placement)) // it is valid
 	if _, isWanted := s.byRepository[name.repository]; !isWanted {
