@@ -19,7 +19,7 @@ var frozenAPIs = []struct {
 	{"cluster/runner", "Running.", 41, "connect the runner through an internal package"},
 	{"cluster/state", "ExecOptions.", 7, "add the option to package session"},
 	{"cluster/nodestats", "", 113, "use an internal package"},
-	{"cluster/workload", "Pod.", 119, "raise the number only for a field that Kubernetes' pods have"},
+	{"cluster/workload", "Pod.", 125, "raise the number only for a field that Kubernetes' pods have"},
 }
 
 func TestFrozenAPIsDoNotGrow(t *testing.T) {

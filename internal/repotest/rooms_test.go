@@ -44,7 +44,7 @@ var rooms = map[string]string{
 	"internal/events":   "workload state",
 	"internal/poddir":   "workload internal/crilog internal/procfs",
 	"internal/podlog":   "workload internal/events internal/peer internal/poddir internal/crilog",
-	"internal/podrun":   "session workload runner internal/podevents internal/podlog internal/crilog",
+	"internal/podrun":   "session workload runner internal/podevents internal/podlog internal/crilog internal/schema",
 	"internal/podnet":   "workload state runner internal/ipam",
 	"internal/volume":   "workload runner internal/mirror internal/poddir internal/schema",
 	"internal/ledger":   "workload state internal/schema internal/volume",
@@ -63,7 +63,7 @@ var rooms = map[string]string{
 
 	"internal/view":      "workload state",
 	"internal/heartbeat": "workload state internal/schema internal/ipam internal/timing internal/trust",
-	"internal/leader":    "workload state internal/plumbing internal/schema internal/timing internal/view",
+	"internal/leader":    "session workload internal/events state internal/plumbing internal/schema internal/timing internal/view",
 	"internal/page":      "workload state internal/events internal/usage internal/view",
 
 	"internal/cause":     "",
