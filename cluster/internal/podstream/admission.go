@@ -6,10 +6,12 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
@@ -39,6 +41,15 @@ var (
 	}
 )
 
+// quotaOfStreams is for Exec, Logs and DialPod. It bounds only the pods that are made for strangers' use, since an
+// ordinary pod's connections may be many and may last for days.
+func quotaOfStreams(pod *workload.Pod) quota {
+	if pod.Status.Taken != nil || pod.KeepFiles {
+		return streamQuota
+	}
+	return quota{own: math.MaxInt}
+}
+
 // lineKey names a line. Each kind of call has its own, since the calls of one kind may be waiting for those of another,
 // as a download that is piped into an upload does.
 type lineKey struct{ node, kind string }
@@ -50,12 +61,12 @@ type admission struct {
 }
 
 type line struct {
-	quota
 	total int
 	pods  map[string]*podCalls // those with an active call; no other has a waiting one
 }
 
 type podCalls struct {
+	quota
 	active  int
 	waiting list.List // of chan struct{}, which is closed at the call's turn
 	moved   time.Time
@@ -89,7 +100,9 @@ func (a *admission) enter(ctx context.Context, key lineKey, pod string, q quota)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	l, calls := a.findOrAdd(key, pod, q)
+	l, calls := a.findOrAdd(key, pod)
+	calls.quota = q // it changes when the pod is taken
+
 	turn := make(chan struct{})
 	place := calls.waiting.PushBack(turn)
 	l.admitWaiting(calls)
@@ -113,12 +126,12 @@ func (a *admission) enter(ctx context.Context, key lineKey, pod string, q quota)
 }
 
 // findOrAdd needs mu.
-func (a *admission) findOrAdd(key lineKey, pod string, q quota) (*line, *podCalls) {
+func (a *admission) findOrAdd(key lineKey, pod string) (*line, *podCalls) {
 	if a.lines == nil {
 		a.lines = map[lineKey]*line{}
 	}
 	if a.lines[key] == nil {
-		a.lines[key] = &line{quota: q, pods: map[string]*podCalls{}}
+		a.lines[key] = &line{pods: map[string]*podCalls{}}
 	}
 
 	l := a.lines[key]
@@ -156,7 +169,7 @@ func (a *admission) leave(key lineKey, pod string, isProgress bool) {
 
 // admitWaiting needs mu.
 func (l *line) admitWaiting(calls *podCalls) {
-	for calls.waiting.Len() > 0 && calls.active < max(l.own, l.shared-l.total) {
+	for calls.waiting.Len() > 0 && calls.active < max(calls.own, calls.shared-l.total) {
 		close(calls.waiting.Remove(calls.waiting.Front()).(chan struct{}))
 		calls.active++
 		l.total++

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 func TestGreedyPodsShutOutNoPodAndNoKind(t *testing.T) {
@@ -109,4 +110,26 @@ func TestSilentNodeGetsFewRequestsAndFailsTheRestSoon(t *testing.T) {
 			t.Errorf("%d requests in %v", len(dialed), took)
 		}
 	})
+}
+
+func TestOrdinaryPodHasNoBoundOnConnections(t *testing.T) {
+	const tries = 1100
+
+	for want, taken := range map[int]*workload.Taken{tries: nil, 1024: {}} {
+		synctest.Test(t, func(t *testing.T) {
+			client := clientOf(t, podWith(workload.PodStatus{Node: "n1", Placement: 7, Taken: taken}), nil, greeter{})
+
+			open := 0
+			for range tries {
+				if conn, err := client.DialPod(t.Context(), "default/a", 80); err == nil {
+					defer conn.Close()
+					open++
+				}
+			}
+
+			if open != want {
+				t.Errorf("a pod with Taken %v has %d connections; want %d", taken, open, want)
+			}
+		})
+	}
 }

@@ -31,7 +31,7 @@ func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions
 	}
 
 	target := podexec.Target{Pod: podKey, Placement: pod.Status.Placement}
-	conn, err := c.dialInTurn(ctx, pod, podexec.Request, streamQuota, podexec.Request, target)
+	conn, err := c.dialInTurn(ctx, pod, podexec.Request, quotaOfStreams(pod), podexec.Request, target)
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (c *Client) DialPod(ctx context.Context, podKey string, port uint16) (net.C
 	}
 
 	target := dialTarget{Target: podexec.Target{Pod: podKey, Placement: pod.Status.Placement}, Port: port}
-	conn, err := c.dialInTurn(ctx, pod, dialRequest, streamQuota, dialRequest, target)
+	conn, err := c.dialInTurn(ctx, pod, dialRequest, quotaOfStreams(pod), dialRequest, target)
 	if err != nil {
 		return nil, err
 	}

@@ -76,7 +76,7 @@ func (c *Client) openLog(ctx context.Context, query podlog.Query, release func()
 
 	var log io.ReadCloser
 	key := lineKey{pod.Status.Node, podlog.Request}
-	leave, err := c.admission.open(ctx, key, query.Pod, streamQuota, func() (err error) {
+	leave, err := c.admission.open(ctx, key, query.Pod, quotaOfStreams(pod), func() (err error) {
 		log, err = podlog.Read(ctx, c.cfg.Peers, key.node, node.Value.Status.Addr, query, c.cfg.Patience, release)
 		return err
 	})
