@@ -153,7 +153,8 @@ func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers m
 		defer stop()
 	}
 
-	for err == nil && e.answerRequest(ctx, c, request, handlers) {
+	verified := time.Now()
+	for err == nil && e.answerRequest(ctx, c, request, handlers) && time.Since(verified) < reuseTime {
 		c = c.successor(closeRaw)
 		request, err = c.receiveRequest()
 	}

@@ -11,6 +11,10 @@ import (
 const (
 	maxIdleConns = 16
 	idleTime     = greetingTimeout / 2 // the node waits twice as long for the next request
+
+	// reuseTime is how long a node reuses a connection. Only a handshake checks the client's certificate, which may
+	// expire or lose its authority.
+	reuseTime = time.Minute
 )
 
 // CanReuse reports whether [Conn.Reuse] may be called.

@@ -62,5 +62,12 @@ func TestCallsOfAClientShareAConnection(t *testing.T) {
 		call(2)
 		time.Sleep(time.Minute)
 		call(3)
+
+		// A client that is never idle must show its certificate again too.
+		for range 15 {
+			time.Sleep(4 * time.Second)
+			call(3)
+		}
+		call(4)
 	})
 }
