@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -16,6 +17,7 @@ func CheckInput(ctx context.Context, t *testing.T, s *session.Session) {
 	c := &checker{t: t, ctx: ctx, s: s}
 
 	c.checkSend()
+	c.checkConcurrentSends()
 	c.checkRefusedInput()
 	c.checkResizeAndDescribe()
 }
@@ -45,6 +47,29 @@ func (c *checker) checkSend() {
 	c.wantText("the output", out.String(), "0123456789"+large)
 
 	c.wantSend("cat", "x", false, session.ErrEnded)
+	c.wantError("Remove", c.s.Remove(c.ctx, "cat"), nil)
+}
+
+func (c *checker) checkConcurrentSends() {
+	const letters, page = "abcdefghijklmnopqrstuvwxyz", 4 << 10
+	c.wantError("Start", c.s.Start(c.ctx, "cat", session.Command{Args: []string{"cat"}, OpenStdin: true}), nil)
+
+	var senders sync.WaitGroup
+	for letter := range strings.SplitSeq(letters, "") {
+		senders.Go(func() { c.wantSend("cat", strings.Repeat(letter, page), false, nil) })
+	}
+	senders.Wait()
+	c.wantSend("cat", "", true, nil)
+
+	var out strings.Builder
+	_, err := c.s.Attach(c.ctx, "cat", session.AttachOptions{Stdout: &out})
+	c.wantError("Attach", err, nil)
+	for letter := range strings.SplitSeq(letters, "") {
+		if !strings.Contains(out.String(), strings.Repeat(letter, page)) {
+			c.t.Errorf("the input of %q is mixed with another", letter)
+		}
+	}
+
 	c.wantError("Remove", c.s.Remove(c.ctx, "cat"), nil)
 }
 

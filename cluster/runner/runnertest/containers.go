@@ -37,7 +37,7 @@ type Containers struct {
 
 	mu        sync.Mutex
 	latest    map[string]*container // by Running.StateDir
-	snapshots map[string][]byte     // tar archives, by the image's name
+	snapshots map[string]*snapshot  // by the image's name
 }
 
 // Run is the runner, for cluster.Config.Run or cluster.Addon.RunImage.

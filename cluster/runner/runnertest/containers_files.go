@@ -1,25 +1,17 @@
 package runnertest
 
 import (
-	"bytes"
 	"context"
-	"crypto/sha256"
 	"fmt"
-	"math"
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/filecopy"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
-
-// registryPrefix begins the name of an image in the cluster's registry.
-const registryPrefix = "registry.cluster.local/"
 
 // rootDir has a container's files, within Running.StateDir.
 const rootDir = "root"
@@ -61,13 +53,12 @@ func (cs *Containers) makeRoot(ctx context.Context, r runner.Running) (*os.Root,
 
 func (cs *Containers) unpackImage(ctx context.Context, image string, root *os.Root) error {
 	cs.mu.Lock()
-	snapshot := cs.snapshots[image]
+	saved := cs.snapshots[image]
 	cs.mu.Unlock()
 
 	switch {
-	case snapshot != nil:
-		opts := session.WriteOptions{MaxBytes: math.MaxInt64}
-		return filecopy.CopyIn(ctx, filecopy.Dir(root), "/", bytes.NewReader(snapshot), opts)
+	case saved != nil:
+		return saved.unpack(ctx, filecopy.Dir(root))
 	case cs.Images[image] != nil:
 		return os.CopyFS(root.Name(), cs.Images[image])
 	case cs.Images != nil && image != "":
@@ -75,33 +66,6 @@ func (cs *Containers) unpackImage(ctx context.Context, image string, root *os.Ro
 	}
 
 	return nil
-}
-
-// takeSnapshot counts all files against the limit, since a pretended image has no layers.
-func (c *container) takeSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
-	var archive bytes.Buffer
-	if err := filecopy.CopyOut(ctx, c.tree(), "/", &archive, session.ReadOptions{MaxBytes: opts.MaxBytes}); err != nil {
-		return "", err
-	}
-
-	tagged := registryPrefix + strings.TrimPrefix(name, registryPrefix)
-	repository, _, _ := strings.Cut(tagged, ":")
-	pinned := fmt.Sprintf("%s@sha256:%x", repository, sha256.Sum256(archive.Bytes()))
-
-	c.all.keepSnapshot(archive.Bytes(), tagged, pinned)
-	return pinned, nil
-}
-
-func (cs *Containers) keepSnapshot(archive []byte, names ...string) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-
-	if cs.snapshots == nil {
-		cs.snapshots = map[string][]byte{}
-	}
-	for _, name := range names {
-		cs.snapshots[name] = archive
-	}
 }
 
 func (c *container) tree() filecopy.Tree { return filecopy.Dir(c.root) }

@@ -1,75 +1,93 @@
 package runnertest
 
 import (
+	"bytes"
 	"context"
-	"io"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 const (
 	inputBytes    = 32 << 10 // readUntil holds as much again
+	inputPage     = 4 << 10  // so much goes in at once or not at all
 	inputPatience = 5 * time.Second
 )
 
 // inputPipe is the input of a started command. Like the kernel's pipes, it takes some bytes that nobody reads.
 type inputPipe struct {
-	bytes  chan byte
-	closed chan struct{}
-	close  func()
+	mu       sync.Mutex
+	unread   bytes.Buffer
+	isClosed bool
+	changed  chan struct{} // closed and replaced at each change
 }
 
-func newInputPipe() *inputPipe {
-	p := &inputPipe{bytes: make(chan byte, inputBytes), closed: make(chan struct{})}
-	p.close = sync.OnceFunc(func() { close(p.closed) })
-	return p
+func newInputPipe() *inputPipe { return &inputPipe{changed: make(chan struct{})} }
+
+func (p *inputPipe) Read(buffer []byte) (int, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for p.unread.Len() == 0 && !p.isClosed {
+		_ = p.awaitChange(context.Background(), math.MaxInt64) // neither ends
+	}
+
+	p.noteChange()
+	return p.unread.Read(buffer)
 }
 
-// Read has one caller, whose buffer is not empty.
-func (p *inputPipe) Read(buffer []byte) (n int, err error) {
+func (p *inputPipe) write(ctx context.Context, data []byte, patience time.Duration) (n int, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for n < len(data) && err == nil {
+		switch page := data[n:min(n+inputPage, len(data))]; {
+		case p.isClosed:
+			err = session.ErrNoInput
+		case p.unread.Len()+len(page) > inputBytes:
+			err = p.awaitChange(ctx, patience)
+		default:
+			p.unread.Write(page)
+			n += len(page)
+			p.noteChange()
+		}
+	}
+
+	return n, err
+}
+
+func (p *inputPipe) close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.isClosed = true
+	p.noteChange()
+}
+
+// noteChange needs mu.
+func (p *inputPipe) noteChange() {
+	close(p.changed)
+	p.changed = make(chan struct{})
+}
+
+// awaitChange needs mu, and lets go of it while it waits.
+func (p *inputPipe) awaitChange(ctx context.Context, patience time.Duration) error {
+	changed := p.changed
+	p.mu.Unlock()
+	defer p.mu.Lock()
+
 	select {
-	case buffer[0] = <-p.bytes:
-		n++
-	case <-p.closed:
+	case <-changed:
+		return nil
+	case <-time.After(patience):
+		return session.ErrInputFull
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-
-	for ; n < len(buffer) && len(p.bytes) > 0; n++ {
-		buffer[n] = <-p.bytes
-	}
-
-	if n == 0 {
-		return 0, io.EOF
-	}
-	return n, nil
-}
-
-func (p *inputPipe) write(ctx context.Context, data []byte, patience time.Duration) (int, error) {
-	stalled := time.NewTimer(patience)
-	defer stalled.Stop()
-
-	for n, b := range data {
-		if chans.IsClosed(p.closed) {
-			return n, session.ErrNoInput
-		}
-
-		select {
-		case p.bytes <- b:
-			stalled.Reset(patience)
-		case <-p.closed:
-			return n, session.ErrNoInput
-		case <-stalled.C:
-			return n, session.ErrInputFull
-		case <-ctx.Done():
-			return n, ctx.Err()
-		}
-	}
-
-	return len(data), nil
 }
 
 func (c *container) sendInput(ctx context.Context, id string, data []byte, end bool) (int, error) {
