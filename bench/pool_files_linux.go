@@ -22,6 +22,8 @@ const (
 	writesPerRound = 30
 
 	burstFiles, burstCallers = 1000, 50
+	// burstTime exceeds the default Failover, since no lease could lapse during a shorter load.
+	burstTime = 35 * time.Second
 
 	filesPod    = "default/files"
 	workerLease = workload.Prefix + "leases/worker"
@@ -154,7 +156,7 @@ func measureFileBurst(ctx context.Context) (float64, error) {
 
 		var callers errgroup.Group
 		callers.SetLimit(burstCallers)
-		for i := range burstFiles {
+		for i, began := 0, time.Now(); i < burstFiles || time.Since(began) < burstTime; i++ {
 			callers.Go(func() error {
 				path, content := fmt.Sprint("/burst/", i), smallFile()
 				if caller.write(path, content) != nil || caller.checkFile(path, content) != nil {
