@@ -86,6 +86,29 @@ func TestKillEndsAllDescendants(t *testing.T) {
 	})
 }
 
+func TestKillFreesAContainerWithoutPIDs(t *testing.T) {
+	scale.Gate(t)
+
+	onBothRuntimes(t, func(m *machine) {
+		m.require(hasLimits(), "cgroups")
+		m.start()
+		pod := limitedTo("pids", 48)
+		pod.ReapOrphans = true
+		p := m.putCommandPod("a", pod)
+
+		p.launch("greedy", commandOf("while :; do sleep 3601 & done")) // until a fork fails
+		p.awaitEnd("greedy")
+
+		// A real program starts or not by the runtime's luck.
+		_, err := p.runFor(session.Command{Args: []string{"missing"}})
+		m.equal("whether a failed start names the limit", strings.Contains(fmt.Sprint(err), "limit of processes"), true)
+
+		m.ok(nil, p.calls().Signal(m.ctx(), "greedy", 9))
+		m.equal("a child that is left", findProcess("sleep 3601"), 0)
+		m.awaitExec("a")
+	})
+}
+
 func TestBackgroundProcessesGoOnWriting(t *testing.T) {
 	scale.Gate(t)
 
@@ -94,7 +117,7 @@ func TestBackgroundProcessesGoOnWriting(t *testing.T) {
 		p := m.putCommandPod("a", workload.Pod{ReapOrphans: true})
 
 		// In each round a server writes more than a pipe holds.
-		const server = `trap "" HUP; set -e; for round in 1 2 3; do
+		const server = `trap "" HUP; set -e; for round in 1 2 3 4; do
 			await $round; head -c 200000 /dev/zero; echo >&2; touch /shared/$NAME-$round; done & printf started`
 		names := []string{"run", "run-tty", "start", "start-tty"}
 		for _, name := range names {
@@ -132,6 +155,12 @@ func TestBackgroundProcessesGoOnWriting(t *testing.T) {
 
 		m.ok(nil, p.calls().Signal(m.ctx(), "kept", 9))
 		m.equal("the child from before the upgrade", findProcess("sleep 3601"), 0)
+
+		// A terminal ends with its keeper.
+		names = []string{"run", "start"}
+		m.kill(m.keeper())
+		m.awaitExec("a")
+		wantRound("4")
 	})
 }
 

@@ -34,6 +34,9 @@ const adoptionTries = 300
 // runc's threads count against the container's limits meanwhile.
 const maxStarts = 4
 
+// pidsOfAStart is about how many threads runc has in a container before the command runs.
+const pidsOfAStart = 8
+
 var defaultTerminalSize = runner.TerminalSize{Width: 80, Height: 24}
 
 var errKeeperLacksCommands = fmt.Errorf(
@@ -246,6 +249,8 @@ func (t *target) explainFailedStart(err error, hide func(string) string) error {
 		return errNotRunning
 	case errors.Is(err, session.ErrPaused):
 		return session.ErrPaused
+	case !t.group.HasPIDsLeft(pidsOfAStart): // runc then crashes, and gives no reason
+		err = fmt.Errorf("the container is at or near its limit of processes: %w", err)
 	}
 
 	return &exitError{code: 126, text: hide(err.Error())}

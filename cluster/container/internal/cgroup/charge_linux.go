@@ -9,18 +9,26 @@ import (
 // HasRoom reports whether a process that Charge has moved can take more bytes of memory and more threads, within the
 // cgroup's own limits and those above it. The cgroup need not exist.
 func (p Path) HasRoom(memory, threads int64) bool {
+	if Unified() && threads > 0 && !p.HasPIDsLeft(threads) {
+		return false
+	}
+
 	for ; len(p) > 1; p = Path(path.Dir(string(p))) {
 		if !p.hasMemoryLeft(memory) {
 			return false
 		}
-
-		if Unified() && threads > 0 {
-			if limit := p.in("pids").Sum("pids.max"); limit > 0 && limit-p.Processes() < threads {
-				return false
-			}
-		}
 	}
 
+	return true
+}
+
+// HasPIDsLeft reports whether so many more threads fit into the cgroup's own limit and those above it.
+func (p Path) HasPIDsLeft(count int64) bool {
+	for ; len(p) > 1; p = Path(path.Dir(string(p))) {
+		if limit := p.in("pids").Sum("pids.max"); limit > 0 && limit-p.Processes() < count {
+			return false
+		}
+	}
 	return true
 }
 

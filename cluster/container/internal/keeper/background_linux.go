@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -56,7 +57,7 @@ func isBusy(pid int) bool {
 	})
 }
 
-// awaitHangUp reports whether the last writer has closed a pipe or a terminal.
+// awaitHangUp reports whether the last writer has closed a pipe or a terminal, or the last reader its end.
 func awaitHangUp(source *os.File, patience time.Duration) bool {
 	n, _ := unix.Poll([]unix.PollFd{{Fd: int32(descriptor(source))}}, int(patience.Milliseconds()))
 	return n > 0
@@ -133,4 +134,49 @@ func (d *drain) close() {
 		source.Close()
 	}
 	clear(d.sources)
+}
+
+// adoptBackgroundOutput gives a reader again to the pipes that a dead keeper was draining.
+func (r *run) adoptBackgroundOutput() {
+	for _, pid := range r.listPIDs() {
+		if mark, _ := readMark(pid); mark == 0 {
+			continue
+		}
+
+		for _, stream := range []string{"fd/1", "fd/2"} {
+			if source := reopenLostPipe(procfs.Path(pid, stream)); source != nil {
+				r.commands.drain.add(source)
+			}
+		}
+	}
+}
+
+// reopenLostPipe returns nil unless a process's descriptor is from Pipe, and has no reader.
+func reopenLostPipe(path string) *os.File {
+	// The container chooses the file, so nothing may reach its driver or file system before it is known.
+	pipe, err := os.OpenFile(path, unix.O_PATH, 0)
+	if err != nil {
+		return nil
+	}
+	defer pipe.Close()
+
+	if name, _ := os.Readlink(fdPath(pipe)); !strings.HasPrefix(name, "pipe:") {
+		return nil
+	}
+	if info, err := pipe.Stat(); err != nil || info.Mode().Perm() != pipeMode {
+		return nil
+	}
+
+	writer, err := os.OpenFile(fdPath(pipe), os.O_WRONLY|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return nil
+	}
+	defer writer.Close()
+
+	if !awaitHangUp(writer, 0) {
+		return nil
+	}
+
+	reader, _ := os.OpenFile(fdPath(pipe), os.O_RDONLY|unix.O_NONBLOCK, 0) // then it stays lost
+	return reader
 }

@@ -128,6 +128,9 @@ func (c *command) start(description string) (err error) {
 	return nil
 }
 
+// pipeMode lets any user open a pipe as /dev/stdout. The pipes that programs make have 0o600.
+const pipeMode = 0o666
+
 // Pipe returns one end of a pipe for this process, by its index, and one that blocks for a command.
 func Pipe(end int) (ours, theirs *os.File, err error) {
 	var fds [2]int
@@ -135,8 +138,7 @@ func Pipe(end int) (ours, theirs *os.File, err error) {
 		return nil, nil, os.NewSyscallError("pipe", err)
 	}
 
-	// Any user may open it as /dev/stdout.
-	if err := errors.Join(unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], 0o666)); err != nil {
+	if err := errors.Join(unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], pipeMode)); err != nil {
 		unix.Close(fds[0])
 		unix.Close(fds[1])
 		return nil, nil, err

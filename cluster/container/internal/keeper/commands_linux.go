@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/errorkind"
 	"golang.org/x/sys/unix"
 )
 
@@ -169,7 +170,7 @@ func (r *run) startCommand(described Command, description string) (err error) {
 		case other != nil && other.Digest == c.Digest:
 			return nil
 		case other != nil:
-			return fmt.Errorf("another command has the ID: %w", fs.ErrExist)
+			return errorkind.New("another command has the ID", fs.ErrExist)
 		case description == "":
 			return session.ErrNoCommand
 		}

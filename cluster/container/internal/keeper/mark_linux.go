@@ -53,15 +53,17 @@ func readMark(pid int) (mark Mark, exists bool) {
 	return mark, exists
 }
 
+func (r *run) listPIDs() []int {
+	if r.plan.Cgroup == "" {
+		return slices.DeleteFunc(procfs.PIDs(), func(pid int) bool { return !r.hasInMountNS(pid) })
+	}
+	return r.plan.Cgroup.PIDs()
+}
+
 // findMarked returns the run's processes with a mark, and those that have ended before their mark could be read. The
 // latter may have left children that are in neither list.
 func (r *run) findMarked(mark Mark) (marked, unread []int) {
-	pids := r.plan.Cgroup.PIDs()
-	if r.plan.Cgroup == "" {
-		pids = slices.DeleteFunc(procfs.PIDs(), func(pid int) bool { return !r.hasInMountNS(pid) })
-	}
-
-	for _, pid := range pids {
+	for _, pid := range r.listPIDs() {
 		if found, exists := readMark(pid); !exists {
 			unread = append(unread, pid)
 		} else if found == mark {

@@ -282,6 +282,7 @@ func (r *run) adopt() (err error) {
 	}
 
 	r.adopted = true
+	r.adoptBackgroundOutput()
 	r.adoptFreezer()
 	r.holdMountNS()
 	_ = r.openFIFOs() // it may have closed its input

@@ -26,6 +26,11 @@ func ResizeTerminal(terminal *os.File, size workload.TerminalSize) {
 //
 // crun must not fork before delayProgram returns. If the machine forbids tracing, the size may come a moment late.
 func delayProgram(crun *process) {
+	// A filter such as systemd's SystemCallFilter could kill the keeper for the attempt.
+	if mode, _ := unix.PrctlRetInt(unix.PR_GET_SECCOMP, 0, 0, 0, 0); mode != 0 {
+		return
+	}
+
 	seized := make(chan struct{}, 2)
 	go func() {
 		_ = overlay.OnThread(func() error { // the thread's end lets the traced process go
