@@ -28,6 +28,7 @@ tail -f $HOME.log | while read -r line; do printf '%s| %s\n' "${HOME##*/}" "$lin
 echo +cpu +memory +pids >/sys/fs/cgroup/cgroup.subtree_control
 mkdir /sys/fs/cgroup/system
 cat >/run/init <<'END'
+mount --bind /run/boot_id /proc/sys/kernel/random/boot_id # the new /proc has that of the real machine
 umount /sys/fs/cgroup
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 export container=box SYSTEMD_GENERATOR_PATH=/none
