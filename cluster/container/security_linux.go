@@ -52,7 +52,9 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	judge(schema.GuardIdle, hasInitProgram, "the init process needs amd64 or arm64")
 	judge(schema.GuardKeepFiles, true, "")
 	judge(schema.GuardSingleProcessOOMKill, !c.runsInGVisor(c.pod), "") // to the kernel, it is one program
-	judge(workload.GuardSELinux, c.pod.Security.Privileged, "")         // in Kubernetes too, it is unconfined whatever it asks
+
+	// In Kubernetes too, a privileged container is unconfined whatever it asks.
+	judge(workload.GuardSELinux, c.pod.Security.Privileged, "")
 
 	if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")

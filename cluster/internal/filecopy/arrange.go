@@ -108,7 +108,7 @@ func (c calls) isSameFile(a, b string) bool {
 
 // mover copies what the kernel cannot rename.
 type mover struct {
-	tree  Tree
+	tree  FullTree
 	names nameBudget
 	bytes int64
 }

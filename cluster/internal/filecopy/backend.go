@@ -9,7 +9,7 @@ import (
 
 // Offer sets all functions for files in a backend. They ignore User and Owner, and use the tree only on the calling
 // goroutine.
-func Offer(b *session.Backend, tree Tree) {
+func Offer(b *session.Backend, tree FullTree) {
 	c := calls{tree}
 	b.WriteFile, b.ReadFile, b.CopyIn, b.CopyOut = c.writeFile, c.readFile, c.copyIn, c.copyOut
 	b.Stat, b.ReadDir, b.Watch = c.stat, c.readDir, c.watch
@@ -17,7 +17,7 @@ func Offer(b *session.Backend, tree Tree) {
 }
 
 // calls has the functions of a session.Backend.
-type calls struct{ tree Tree }
+type calls struct{ tree FullTree }
 
 func (c calls) writeFile(ctx context.Context, path string, content io.Reader, opts session.WriteOptions) error {
 	return WriteFile(ctx, c.tree, path, content, opts)

@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// Dir returns the Tree of a plain directory, on any system. As in a container, an absolute link begins at that
+// Dir returns the tree of a plain directory, on any system. As in a container, an absolute link begins at that
 // directory, and ".." ends there. The tree has this process's rights.
-func Dir(root *os.Root) Tree { return dirTree{root} }
+func Dir(root *os.Root) FullTree { return dirTree{root} }
 
 // dirTree follows links itself, only to give them that meaning. It is os.Root that keeps each call inside, except
 // for extended attributes, which it lacks.

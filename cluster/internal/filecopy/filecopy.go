@@ -37,10 +37,6 @@ type Tree interface {
 	Readlink(path string) (string, error)
 	// Open opens a regular file or a directory for reading, and returns ErrSpecial for anything else.
 	Open(path string) (*os.File, error)
-	// Describe works for each entry of a directory that Open can open.
-	Describe(path string, followsLink bool) (Entry, error)
-	// Watch keeps the contract of session.Backend.Watch. It leaves out the names for which IsTemporary holds.
-	Watch(ctx context.Context, dir string, depth int, each func(session.FileEvent) error) error
 
 	// Create makes a file that does not exist. After an error a part of the file may exist.
 	Create(path string, content io.Reader, with Attributes) error
@@ -52,12 +48,22 @@ type Tree interface {
 	Rename(from, to string) error
 	// Remove removes a file, a link or an empty directory.
 	Remove(path string) error
+	// SetAttributes is for directories.
+	SetAttributes(path string, to Attributes) error
+}
+
+// FullTree has what the calls need that do more than copy. Tree cannot grow, since released modules implement it.
+type FullTree interface {
+	Tree
+
+	// Describe works for each entry of a directory that Open can open.
+	Describe(path string, followsLink bool) (Entry, error)
+	// Watch keeps the contract of session.Backend.Watch. It leaves out the names for which IsTemporary holds.
+	Watch(ctx context.Context, dir string, depth int, each func(session.FileEvent) error) error
 	// CheckRemove returns why a file cannot leave its directory, as far as that is known beforehand.
 	CheckRemove(path string) error
 	// RemoveAll keeps the contract of session.Backend.RemoveAll. The path ends with a plain name.
 	RemoveAll(ctx context.Context, path string) error
-	// SetAttributes is for directories.
-	SetAttributes(path string, to Attributes) error
 }
 
 // Attributes are what a copy keeps of a file besides its content.

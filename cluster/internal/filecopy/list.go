@@ -67,13 +67,13 @@ func IsOutOfReach(err error) bool {
 
 // lister describes files. In its methods, place is a path in the tree, and name is the same in the listing.
 type lister struct {
-	tree          Tree
+	tree          FullTree
 	opts          session.FileOptions
 	users, groups map[string]string
 	names         nameBudget
 }
 
-func newLister(tree Tree, opts session.FileOptions) *lister {
+func newLister(tree FullTree, opts session.FileOptions) *lister {
 	return &lister{
 		tree:   tree,
 		opts:   opts,

@@ -68,4 +68,4 @@ func (cs *Containers) unpackImage(ctx context.Context, image string, root *os.Ro
 	return nil
 }
 
-func (c *container) tree() filecopy.Tree { return filecopy.Dir(c.root) }
+func (c *container) tree() filecopy.FullTree { return filecopy.Dir(c.root) }
