@@ -185,6 +185,7 @@ func (w *wiring) heartbeatConfig() heartbeat.Config {
 		RunsImages:        w.cfg.runtime().Containers,
 		RunsOnlyImages:    w.runsOnlyImages,
 		RefusesImages:     w.cfg.refusesImages(),
+		RefusesLocalhost:  w.network.RefusesLocalhost(),
 		VXLAN:             w.cfg.PodNetwork.VXLAN,
 		Timings:           w.timings,
 		InitialTaints:     w.cfg.InitialTaints,

@@ -147,6 +147,7 @@ func testExposedLocalhost(s *site, vxlan cluster.VXLAN) {
 	s.expectStreamsOutliveIsolation(pods)
 	s.expectLocalhostAfterRestarts(pods[1])
 	s.expectNoLocalhostOfTheMachine()
+	s.expectNoLocalhostWithoutTheModules()
 	s.expectNoLocalhostBesideAnEarlierNode()
 }
 
@@ -206,12 +207,25 @@ func (s *site) expectNoLocalhostOfTheMachine() {
 	}
 }
 
-func (s *site) expectNoLocalhostBesideAnEarlierNode() {
+func (s *site) changeStatus(node string, change func(*state.NodeStatus)) {
 	rows := table.New[cluster.NodeInfo](s.nodes["n1"].Store, s.nodes["n1"].Nodes.Prefix())
-	s.stored(rows.Update(s.ctx, "n2", func(i *cluster.NodeInfo) error {
-		i.Status.KeepFilesSession = 0
+	s.stored(rows.Update(s.ctx, node, func(i *cluster.NodeInfo) error {
+		change(&i.Status)
 		return nil
 	}))
+}
+
+func (s *site) expectNoLocalhostWithoutTheModules() {
+	s.changeStatus("n2", func(status *state.NodeStatus) { status.RefusesLocalhost = true })
+
+	s.must(s.expose("one", true))
+	if err := s.expose("two", true); !errors.Is(err, errors.ErrUnsupported) {
+		s.Errorf("on a kernel without the modules: %v", err)
+	}
+}
+
+func (s *site) expectNoLocalhostBesideAnEarlierNode() {
+	s.changeStatus("n2", func(status *state.NodeStatus) { status.RefusesLocalhost, status.KeepFilesSession = false, 0 })
 
 	for _, name := range []string{"one", "two"} {
 		if err := s.expose(name, true); !errors.Is(err, errors.ErrUnsupported) {

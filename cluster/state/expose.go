@@ -31,7 +31,8 @@ type ExposeOptions struct {
 	// Localhost lets the gateways, and nobody else, also reach a server that has Port only on the pod's 127.0.0.1 or
 	// ::1. The program of the pod's node relays up to 1,024 such connections, which end with that program. Localhost
 	// needs the network mode Namespaces, a pod without HostNetwork and RuntimeClass, gateways that policies take for
-	// pods, and nodes newer than v0.4.0. Default: the server must listen on the pod's address.
+	// pods, nodes newer than v0.4.0, and the kernel's nft_socket and nft_tproxy on the pod's node. Default: the
+	// server must listen on the pod's address.
 	Localhost bool
 
 	// Secret, ACME and Annotations are as in workload.Route.
@@ -166,7 +167,7 @@ func (t *Tables) prepareExposure(ctx context.Context, pod string, opts ExposeOpt
 		return nil, err
 	}
 	if opts.Localhost {
-		if err := t.checkNodesKnowLocalhost(ctx, ready.Status.Node); err != nil {
+		if err := t.checkNodesForLocalhost(ctx, ready.Status.Node); err != nil {
 			return nil, fmt.Errorf("cluster: exposing pod %s: %w", pod, err)
 		}
 	}

@@ -75,6 +75,8 @@ type NodeStatus struct {
 	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
 	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
 	RefusesImages bool `json:"refusesImages,omitempty"`
+	// RefusesLocalhost means that the node's kernel lacks what ExposeOptions.Localhost needs.
+	RefusesLocalhost bool `json:"refusesLocalhost,omitempty"`
 	// PoolsSession equals Session if the node's version knows pools, the expiry and pausing of pods, and host ports of
 	// 0. A flag would not do, since an earlier version leaves the field in the row.
 	PoolsSession uint64 `json:"poolsSession,omitempty"`

@@ -39,7 +39,7 @@ type Config struct {
 	Timings  timing.Timings
 	Renewals int // how many there are in the life of a lease
 
-	RunsImages, RunsOnlyImages, RefusesImages bool // as in state.NodeStatus
+	RunsImages, RunsOnlyImages, RefusesImages, RefusesLocalhost bool // as in state.NodeStatus
 
 	InitialTaints []scheduler.Taint
 
@@ -194,6 +194,8 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		RestrictsDNS:   true,
 		KnowsPools:     true,
 		KnowsKeepFiles: true,
+
+		RefusesLocalhost: h.cfg.RefusesLocalhost,
 	})
 
 	_, contradicts := errors.AsType[*clusterparts.FieldError](err)

@@ -42,9 +42,10 @@ type Registration struct {
 	Rejoins    bool                 `json:"rejoins"` // this node process has had a session before
 
 	// These are as in state.NodeStatus. A node of an earlier version states none of them.
-	RunsImages     bool `json:"runsImages,omitempty"`
-	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
-	RefusesImages  bool `json:"refusesImages,omitempty"`
+	RunsImages       bool `json:"runsImages,omitempty"`
+	RunsOnlyImages   bool `json:"runsOnlyImages,omitempty"`
+	RefusesImages    bool `json:"refusesImages,omitempty"`
+	RefusesLocalhost bool `json:"refusesLocalhost,omitempty"`
 
 	// KnowsPools sets state.NodeStatus.PoolsSession.
 	KnowsPools bool `json:"knowsPools,omitempty"`
@@ -169,9 +170,10 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		Worker:     r.Server != "",
 		Gateway:    old.Gateway,
 
-		RunsImages:     node.RunsImages,
-		RunsOnlyImages: node.RunsOnlyImages,
-		RefusesImages:  node.RefusesImages,
+		RunsImages:       node.RunsImages,
+		RunsOnlyImages:   node.RunsOnlyImages,
+		RefusesImages:    node.RefusesImages,
+		RefusesLocalhost: node.RefusesLocalhost,
 	}
 
 	if node.KnowsPools {

@@ -1,6 +1,7 @@
 package podnet
 
 import (
+	"errors"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -27,6 +28,11 @@ func newLocalhostRelays(log *slog.Logger) *localhostRelays {
 		namespaces: map[netip.Addr]*netns.NS{},
 		open:       map[netip.AddrPort]*localhostRelay{},
 	}
+}
+
+// RefusesLocalhost asks the kernel whether it lacks what the relays need.
+func (n *Network) RefusesLocalhost() bool {
+	return n.namespaces != nil && errors.Is(n.namespaces.tryDiversion(), errors.ErrUnsupported)
 }
 
 // SetLocalhostPorts names the ports of this node's pods at which the gateways, whose addresses are sorted, also reach a
@@ -75,8 +81,7 @@ func (l *localhostRelays) reconcile() {
 
 	for port := range l.wanted {
 		if err := l.ensureRelay(port); err != nil {
-			l.log.Warn("the gateways do not reach a pod's localhost, for which Linux needs nft_socket and nft_tproxy",
-				"port", port, "error", err)
+			l.log.Warn("the gateways do not reach a pod's localhost", "port", port, "error", err)
 		}
 	}
 }

@@ -96,8 +96,9 @@ func (r *localhostRelay) withTable(change func(*nft.Conn) error) error {
 }
 
 func (r *localhostRelay) divertGateways(gateways []netip.Addr) error {
+	listener := r.listener.Addr().(*net.TCPAddr).AddrPort()
 	err := r.withTable(func(c *nft.Conn) error {
-		_, err := c.Sync(context.Background(), r.planDiversion(gateways))
+		_, err := c.Sync(context.Background(), r.planDiversion(gateways, listener))
 		return err
 	})
 	if err != nil {
@@ -108,8 +109,15 @@ func (r *localhostRelay) divertGateways(gateways []netip.Addr) error {
 	return nil
 }
 
-func (r *localhostRelay) planDiversion(gateways []netip.Addr) *nft.Plan {
-	f, listener := nft.FamilyOf(r.port.Addr()), r.listener.Addr().(*net.TCPAddr).AddrPort()
+// tryDiversion has the kernel check a relay's rules, and changes nothing.
+func (p *podNamespaces) tryDiversion() error {
+	anywhere := netip.AddrPortFrom(ResolverAddr(p.nodeAddr), 1)
+	r := localhostRelay{port: anywhere}
+	return nft.TryPlan(p.machine.Path(), r.planDiversion(nil, anywhere))
+}
+
+func (r *localhostRelay) planDiversion(gateways []netip.Addr, listener netip.AddrPort) *nft.Plan {
+	f := nft.FamilyOf(r.port.Addr())
 
 	var addrs addrSet
 	addrs.count(gateways, +1)

@@ -20,3 +20,5 @@ func openLocalhostRelay(*netns.NS, netip.AddrPort) (*localhostRelay, error) {
 
 func (*localhostRelay) divertGateways([]netip.Addr) error { return errNeedsLinux }
 func (*localhostRelay) close()                            {}
+
+func (*podNamespaces) tryDiversion() error { return errNeedsLinux }
