@@ -19,7 +19,7 @@ import (
 const wholeInternet = "*"
 
 // compat: v0.4.0
-var errOldNetwork = fmt.Errorf("the sandbox's node is too old for * and for changes: %w", errors.ErrUnsupported)
+var errOldNetwork = fmt.Errorf("nodes of v0.4.0 can neither allow * nor change a list: %w", errors.ErrUnsupported)
 
 // network says where a sandbox may connect to.
 type network struct {
@@ -151,19 +151,10 @@ func (b sandbox) awaitNode(ctx context.Context, rev raftstore.Revision) error {
 	return b.explain(ctx, err)
 }
 
-// awaitFirstNetwork waits for the lists with which the sandbox was created.
-func (b sandbox) awaitFirstNetwork(ctx context.Context, rev raftstore.Revision) error {
-	err := b.awaitNode(ctx, rev)
-	if errors.Is(err, errOldNetwork) && !slices.Contains(b.Spec.Allow, wholeInternet) { // compat: v0.4.0
-		return b.owner.node.WaitRevision(ctx, rev)
-	}
-	return err
-}
-
 // setNetwork replaces the lists, and returns when they are enforced, also for the connections that are open.
 func (b sandbox) setNetwork(ctx context.Context, lists network) error {
-	if b.state() == stateUnreachable {
-		return &stateError{b.status()}
+	if err := b.requireReachable(); err != nil {
+		return err
 	}
 	if err := b.awaitNode(ctx, 0); err != nil { // nothing is stored that the node could not enforce
 		return err

@@ -6,8 +6,11 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
 	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 func TestOnlyItsOwnNodeHoldsUpAnAllowList(t *testing.T) {
@@ -45,8 +48,7 @@ func TestDenyListCutsOnlyIntoTheWholeInternet(t *testing.T) {
 			"192.0.2.0/24": {"192.0.2.1:80": true, "192.0.2.2:80": false, "203.0.113.1:80": true},
 			"0.0.0.0/0":    {"192.0.2.1:80": true, "203.0.113.1:80": false, "[2001:db8::1]:80": false},
 		} {
-			lists := api.Network{Allow: []string{"*", "192.0.2.1/32"}, Deny: []string{deny}}
-			must(f.service.CreateForVisitors(f.Context(), f.alice.token, "a", api.Visits{}, lists))
+			box, _ := f.openAllPorts(`, "network": {"allowOut": ["192.0.2.1"], "denyOut": ["` + deny + `"]}`)
 
 			from := netip.AddrPortFrom(f.expectPods(1)[0].Status.Addrs[0], 0)
 			for to, want := range reaches {
@@ -56,7 +58,24 @@ func TestDenyListCutsOnlyIntoTheWholeInternet(t *testing.T) {
 				}
 			}
 
-			f.alice.do("DELETE sandboxes/a", "")
+			f.alice.do("DELETE sandboxes/"+box.id, "")
 		}
+	})
+}
+
+func TestInternetBesideAnEarlierNodeTakesNoPod(t *testing.T) {
+	withWorkers(t, 1, func(f *fixture) {
+		pod := workload.Pod{Image: "shell:1", Command: []string{"sleep", "infinity"}, Restart: workload.Never}
+		must(f.node.Sets.Put(f.Context(), "sandboxes/old", workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: pod}))
+
+		rows := table.New[cluster.NodeInfo](f.node.Store, f.node.Nodes.Prefix())
+		must(rows.Update(f.Context(), "w1", func(node *cluster.NodeInfo) error {
+			node.Status.KeepFilesSession = 0
+			return nil
+		}))
+
+		f.alice.expect("PUT sandboxes/a", `{"pool": "old", "allow": ["*"]}`, 501, "v0.4.0")
+		f.expectPods(0)
+		f.alice.do("PUT sandboxes/a", `{"pool": "old", "allow": ["192.0.2.0/24"]}`)
 	})
 }

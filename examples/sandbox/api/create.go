@@ -75,7 +75,7 @@ func (s spec) equals(other spec) bool {
 // create returns a sandbox once it runs. The same name and spec give the same sandbox. Without a name the call cannot
 // be repeated, so a sandbox that does not start is then deleted.
 func (a *account) create(ctx context.Context, name string, want spec) (sandbox, error) {
-	draft := record{Name: name, ID: want.Visits.newID(), Spec: want}
+	draft := record{Name: name, ID: randomName(), Spec: want}
 	if name == "" { // messages have the name, and such a client knows only the ID
 		draft.ID = newName()
 		draft.Name = draft.ID
@@ -88,7 +88,7 @@ func (a *account) create(ctx context.Context, name string, want spec) (sandbox, 
 
 	started, err := box.awaitCreation(ctx, rev)
 	if err != nil && name == "" {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), troublePatience)
+		ctx, cancel := outlastClient(ctx)
 		defer cancel()
 
 		_ = box.delete(ctx) // otherwise it expires
@@ -140,7 +140,12 @@ func (b sandbox) awaitCreation(ctx context.Context, rev raftstore.Revision) (san
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
-	return b, b.awaitFirstNetwork(ctx, rev)
+	err = b.awaitNode(ctx, rev)
+	if errors.Is(err, errOldNetwork) { // compat: v0.4.0
+		err = b.owner.node.WaitRevision(ctx, rev)
+	}
+
+	return b, err
 }
 
 func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pods *taker) (sandbox, error) {
@@ -166,6 +171,9 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pod
 		return sandbox{}, err
 	}
 
+	if !pod.KeepFiles && slices.Contains(want.Allow, wholeInternet) { // compat: v0.4.0, whose nodes run only such pods
+		return sandbox{}, errOldNetwork
+	}
 	if err := a.allowTx(tx, pod, want.network()); err != nil {
 		return sandbox{}, err
 	}
@@ -175,7 +183,7 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pod
 		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: draft.ID, Token: randomName(),
 		Created: now, Started: now, Expires: pod.Expires,
 	}
-	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name}); err != nil {
+	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name, Token: row.Token}); err != nil {
 		return sandbox{}, err
 	}
 

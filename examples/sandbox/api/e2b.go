@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/examples/sandbox/internal/envd"
 )
@@ -24,16 +25,20 @@ func (s *Service) withE2B(ports Ports, next http.Handler) http.Handler {
 	e := &e2b{Service: s, domain: ports.Domain, envd: envd.NewServer(s.node), searching: make(chan struct{}, 1)}
 
 	mux := http.NewServeMux()
-	mux.Handle("/v1/", next)
 	for pattern, handle := range e.routes() {
 		mux.Handle(pattern, e.serveControl(handle))
 	}
 
 	return http.HandlerFunc(func(out http.ResponseWriter, in *http.Request) {
-		if in.Header.Get(visitIDHeader) == "" && in.Header.Get(visitPortHeader) == "" && in.URL.Path != "/files" {
+		switch {
+		case in.Header.Get(visitIDHeader) != "", in.Header.Get(visitPortHeader) != "", in.URL.Path == "/files":
+			if err := e.serveEnvd(out, in); err != nil {
+				e.replyError(out, in, forEnvd(err))
+			}
+		case strings.HasPrefix(in.URL.Path, "/v1/"):
+			next.ServeHTTP(out, in)
+		default:
 			mux.ServeHTTP(out, in)
-		} else if err := e.serveEnvd(out, in); err != nil {
-			e.replyError(out, in, forEnvd(err))
 		}
 	})
 }
@@ -109,14 +114,6 @@ func (e *e2b) convertError(out http.ResponseWriter, in *http.Request, err error)
 	}
 
 	return &envd.Error{Status: status, Message: message}
-}
-
-// decodeIfAny leaves v as it is if the request has no body.
-func (r *request) decodeIfAny(v any) error {
-	if r.in.ContentLength == 0 {
-		return nil
-	}
-	return r.decode(v)
 }
 
 // acknowledge answers without content, unless the request has failed.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -41,6 +40,8 @@ func (o e2bOptions) check() error {
 		return notServed("volumeMounts", "this service has no volumes")
 	case len(o.IAM) > 0:
 		return notServed("iam", "this service issues no identities")
+	case o.AutoResume.Enabled && !o.AutoPause: // a visitor would wake a paused sandbox, which would then be deleted
+		return invalid("autoResume", "needs autoPause")
 	case o.AutoPause && o.AutoPauseMemory:
 		return notServed("keeping the memory at a timeout", "only the files are saved, so set keepMemory to false")
 	}
@@ -76,7 +77,7 @@ func (e *e2b) createSandbox(ctx context.Context, r *request) error {
 		want.Visits.Token = randomName()
 	}
 	if opts.AutoResume.Enabled {
-		want.Visits.WakeFor = time.Duration(max(opts.Timeout, e2bTimeout)) * time.Second
+		want.Visits.WakeFor = max(opts.Timeout, e2bTimeout)
 	}
 
 	box, err := r.create(ctx, "", want)

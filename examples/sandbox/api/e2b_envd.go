@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/examples/sandbox/internal/envd"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 var errAccess = &envd.Error{
@@ -30,16 +30,17 @@ func (e *e2b) serveEnvd(out http.ResponseWriter, in *http.Request) error {
 	}
 	defer done()
 
-	// The question whether a sandbox runs must not wake it.
-	asksHealth := in.URL.Path == "/health"
-	if !asksHealth && box.Spec.Visits.WakeFor > 0 && box.state() != stateRunning {
-		box, err = box.wakeForVisitor(in.Context())
+	// The question whether a sandbox runs must not wake it. One that has ended may need a removal before it can start.
+	asksHealth, states := in.URL.Path == "/health", statesForEnvd(in)
+	isRescue := box.state() == stateEnded && slices.Contains(states, stateEnded)
+	if ttl := box.Spec.Visits.WakeFor; ttl > 0 && box.state() != stateRunning && !asksHealth && !isRescue {
+		box, err = box.wake(in.Context(), ttl)
 		if err != nil {
 			return err
 		}
 	}
 
-	err = box.require(statesForEnvd(in)...)
+	err = box.require(states...)
 	if err != nil && asksHealth && box.state() != stateUnreachable {
 		return &envd.Error{Status: envd.StatusGone, Message: err.Error()}
 	}
@@ -50,7 +51,7 @@ func (e *e2b) serveEnvd(out http.ResponseWriter, in *http.Request) error {
 	env := map[string]string{"E2B_SANDBOX": "true", "E2B_SANDBOX_ID": box.ID, "E2B_TEMPLATE_ID": box.Pool}
 	maps.Copy(env, box.Spec.Env)
 
-	target := envd.Sandbox{ID: box.ID, PodKey: box.PodKey, Env: env, Disk: box.diskLimit()}
+	target := envd.Sandbox{ID: box.ID, PodKey: box.PodKey, Env: env, Disk: box.diskLimit(), MaxRead: box.readLimit()}
 	target.Explain = func(ctx context.Context, err error) error { return forEnvd(box.explain(ctx, err)) }
 
 	e.envd.Serve(out, in, target)
@@ -75,10 +76,21 @@ func forEnvd(err error) error {
 	case isForState && refusal.State == stateUnreachable:
 		return &envd.Error{Status: http.StatusServiceUnavailable, Message: err.Error()}
 	case isForState:
-		return &envd.Error{Status: envd.StatusStopped, Message: err.Error() + "; connect makes it run"}
+		return &envd.Error{Status: envd.StatusStopped, Message: err.Error() + "; " + adviseOn(refusal.Status)}
 	}
 
 	return err
+}
+
+func adviseOn(stopped Status) string {
+	switch stopped.Reason {
+	case reasonFilesLost:
+		return "kill it, and create another"
+	case "Evicted":
+		return "if its disk is full, remove files; then connect makes it run"
+	}
+
+	return "connect makes it run"
 }
 
 // authorize returns the sandbox whose token or signature a request has. No option of a sandbox waives that.
@@ -103,7 +115,7 @@ func (e *e2b) authorize(in *http.Request) (box sandbox, err error) {
 	if err != nil {
 		return sandbox{}, err
 	}
-	if !box.hasToken(in.Header.Get("X-Access-Token")) && !signature.IsMadeWith(box.Token) {
+	if !isSameToken(in.Header.Get("X-Access-Token"), box.Token) && !signature.IsMadeWith(box.Token) {
 		return sandbox{}, errAccess
 	}
 
@@ -120,12 +132,12 @@ func (e *e2b) findSigner(ctx context.Context, signature envd.Signature) (id stri
 		return "", ctx.Err()
 	}
 
-	for row, err := range table.New[record](e.node.Store, sandboxPrefix).All(ctx) {
+	for row, err := range e.locations.All(ctx) {
 		if err != nil {
 			return "", fmt.Errorf("reading the sandboxes: %w", err)
 		}
 		if signature.IsMadeWith(row.Value.Token) {
-			return row.Value.ID, nil
+			return row.Key, nil
 		}
 	}
 

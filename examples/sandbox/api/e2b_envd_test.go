@@ -44,7 +44,6 @@ func TestE2BProcesses(t *testing.T) {
 			"A=box", "B=own", "USER=user", success)
 		box.run("pwd", "/home/user")
 		box.run("false", `"exitCode":1`)
-		box.run("flood", "data_loss", "output was lost")
 
 		first := meanwhile(func() { box.run("cat", "oneTWO", "keepalive", success) })
 		cat := box.selectProcess()
@@ -70,6 +69,17 @@ func TestE2BProcesses(t *testing.T) {
 		bare := f.alice.create(`{"templateID": "empty"}`)
 		bare.run("env", "USER=root", "HOME=/\n")
 		bare.run("/bin/bash", "neither bash nor /bin/sh")
+	})
+}
+
+func TestE2BOutputGoesOnAfterAGap(t *testing.T) {
+	withE2B(t, func(f *e2bFixture) {
+		box := f.alice.create(fromBase)
+
+		// The sandbox keeps 64 KiB.
+		box.run("flood", "data_loss", "has succeeded", "bytes of output were lost")
+		box.run("mixed", "bytes of output were lost", "xlast", `"exitCode":1`)
+		box.expectStream(processCall+"Start", `{"process": {"cmd": "flood"}, "pty": {}}`, "were lost", success)
 	})
 }
 

@@ -20,6 +20,8 @@ import (
 )
 
 const (
+	autoResume = `, "autoPause": true, "autoResume": {"enabled": true}`
+
 	processCall = "POST /process.Process/"
 	fileCall    = "POST /filesystem.Filesystem/"
 )
@@ -53,7 +55,7 @@ func countSeconds(_ context.Context, p *runnertest.Process) error {
 
 func withE2B(t *testing.T, test func(*e2bFixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		programs := map[string]runnertest.Program{"flood": flood, "count": countSeconds}
+		programs := map[string]runnertest.Program{"flood": flood, "mixed": mixed, "count": countSeconds}
 		containers := &runnertest.Containers{Programs: programs, Images: e2bImages}
 		nodes := must(cluster.Local(t.Context(), cluster.LocalConfig{
 			Nodes: 2, Workers: 1, InMemory: true,
@@ -93,6 +95,13 @@ func (f *e2bFixture) newClient(name string, rate int) e2bClient {
 	return f.stranger().with("X-API-Key", key)
 }
 
+// throughE2B returns a client with the same key.
+func (c client) throughE2B() e2bClient {
+	f := &e2bFixture{T: c.T, handlers: make(chan http.Handler, 1)}
+	f.handlers <- c.handler
+	return f.stranger().with("X-API-Key", c.token)
+}
+
 func (c e2bClient) with(name, value string) e2bClient {
 	c.header = c.header.Clone()
 	c.header.Set(name, value)
@@ -127,11 +136,12 @@ func (c e2bClient) expect(request, body string, wantStatus int, wantPart string)
 // e2bBox is the client of one sandbox.
 type e2bBox struct {
 	e2bClient
-	id, token string
-	path      string // in the control API
+	id, token    string
+	trafficToken string
+	path         string // in the control API
 }
 
-type e2bIdentity struct{ SandboxID, EnvdAccessToken string }
+type e2bIdentity struct{ SandboxID, EnvdAccessToken, TrafficAccessToken string }
 
 func (c e2bClient) create(options string) e2bBox {
 	c.Helper()
@@ -141,7 +151,7 @@ func (c e2bClient) create(options string) e2bBox {
 func (f *e2bFixture) enter(box e2bIdentity) e2bBox {
 	id, token := box.SandboxID, box.EnvdAccessToken
 	client := f.stranger().with("E2b-Sandbox-Id", id).with("E2b-Sandbox-Port", "49983").with("X-Access-Token", token)
-	return e2bBox{e2bClient: client, id: id, token: token, path: "/sandboxes/" + id}
+	return e2bBox{e2bClient: client, id: id, token: token, trafficToken: box.TrafficAccessToken, path: "/sandboxes/" + id}
 }
 
 func (c e2bClient) raw() e2bClient { return c.with("Content-Type", "application/octet-stream") }
@@ -162,9 +172,9 @@ func (c e2bClient) expectStream(request, message string, wantParts ...string) {
 	for frames.Len() >= 5 {
 		text := string(frames.Next(int(binary.BigEndian.Uint32(frames.Next(5)[1:]))))
 
-		type data struct{ Stdout []byte }
+		type data struct{ Stdout, Stderr, Pty []byte }
 		if output := decode[struct{ Event struct{ Data *data } }](text).Event.Data; output != nil {
-			text = string(output.Stdout)
+			text = string(output.Stdout) + string(output.Stderr) + string(output.Pty)
 		}
 		got.WriteString(text)
 	}

@@ -43,8 +43,8 @@ type e2bLifecycle struct {
 
 // e2bState is one of the two states that clients know. A sandbox is paused if it takes a connect to make it run.
 func (b sandbox) e2bState() string {
-	switch b.state() {
-	case statePaused, stateEnded, stateSaving, stateAsleep:
+	isWaking := b.state() == stateStarting && b.Started.After(b.Created)
+	if isWaking || b.pod.Paused() || b.pod.Finished() || b.pod.Status.Stop != "" {
 		return statePaused
 	}
 	return stateRunning
@@ -112,24 +112,25 @@ func (e *e2b) pauseSandbox(ctx context.Context, r *request, box sandbox) error {
 	}
 
 	state := box.state()
-	switch {
-	case state == stateAsleep, state == statePaused && body.Memory && box.pod.SaveAtExpiry:
+	if state == stateAsleep || state == statePaused && body.Memory && box.pod.SaveAtExpiry {
 		return &envd.Error{Status: http.StatusConflict, Message: "the sandbox is paused already"}
-	case state == stateEnded, state == stateSaving, !body.Memory:
+	}
+
+	// The client wants its work to outlast the timeout, also if the node does not answer now.
+	if err := box.saveAtExpiry(ctx); err != nil {
+		return err
+	}
+
+	if state == stateEnded || state == stateSaving || !body.Memory {
 		_, err := box.sleep(ctx)
 		return r.acknowledge(err)
 	}
 
-	if err := box.require(withProcesses...); err != nil {
+	if err := box.pause(ctx); err != nil {
 		return err
 	}
 
-	// Clients count on a paused sandbox to outlast its timeout.
-	if err := box.sleepAtExpiry(ctx, true); err != nil {
-		return err
-	}
-
-	return r.acknowledge(box.pause(ctx))
+	return r.acknowledge(box.saveAtExpiry(ctx)) // a connect may have come before the pause, and undone the first call
 }
 
 // connectSandbox makes a sandbox run, whatever has stopped it, for at least the timeout.
@@ -150,19 +151,11 @@ func (e *e2b) connectSandbox(ctx context.Context, r *request, box sandbox) (err 
 		status = http.StatusCreated
 	}
 
-	// The timeout is mostly a default, which must not lock a client out near the end of the sandbox's life.
-	ttl := min(body.Timeout, int64((maxLife-time.Since(box.Started)).Seconds())-1)
-
-	switch {
-	case box.state() == statePaused && !body.Memory:
+	if box.state() == statePaused && !body.Memory {
 		box, err = box.sleep(ctx)
-	case box.state() == statePaused:
-		body.Timeout = ttl
-	case box.e2bState() == stateRunning && fromNow(ttl).After(box.pod.Expires):
-		box, err = box.setExpiry(ctx, ttl)
-	}
-	if err != nil {
-		return err
+		if err != nil {
+			return err
+		}
 	}
 
 	box, err = box.wake(ctx, body.Timeout)
@@ -187,6 +180,10 @@ type e2bMetric struct {
 
 // showMetrics returns one sample at most, since the cluster keeps no history.
 func (e *e2b) showMetrics(ctx context.Context, r *request, box sandbox) error {
+	if err := box.requireReachable(); err != nil {
+		return err
+	}
+
 	start, err := r.number("start", 0)
 	if err != nil {
 		return err

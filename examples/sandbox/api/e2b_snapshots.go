@@ -108,7 +108,7 @@ func (b sandbox) specOfFork(saved snapshot, ttl int64) spec {
 
 // discardSnapshot works also if the client has gone.
 func (a *account) discardSnapshot(ctx context.Context, saved snapshot) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	ctx, cancel := outlastClient(ctx)
 	defer cancel()
 
 	if err := a.deleteSnapshot(ctx, saved.Name); err != nil {

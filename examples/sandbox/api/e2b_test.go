@@ -119,6 +119,7 @@ func TestE2BRefusesWhatItWouldNotHonour(t *testing.T) {
 			`"network": {"denyOut": ["example.com"]}`:    400,
 			`"network": {"allowOut": ["a b"]}`:           400,
 			`"network": {"future": 1}`:                   400,
+			`"autoResume": {"enabled": true}`:            400,
 			`"future": 1`:                                400,
 			`"timeout": -1`:                              400,
 			`"timeout": 9223372036854775807`:             400,

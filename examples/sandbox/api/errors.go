@@ -15,11 +15,12 @@ import (
 )
 
 var (
-	errKey   = errors.New("the request needs a valid key")
-	errRate  = errors.New("too many requests")
-	errQuota = errors.New("the quota is used up")
-	errLate  = errors.New("gave up waiting")
-	errInUse = errors.New("the name is in use")
+	errKey    = errors.New("the request needs a valid key")
+	errRate   = errors.New("too many requests")
+	errQuota  = errors.New("the quota is used up")
+	errLate   = errors.New("gave up waiting")
+	errInUse  = errors.New("the name is in use")
+	errMethod = errors.New("the route lacks that method")
 )
 
 // missingError says that the caller has no such thing.
@@ -50,6 +51,7 @@ var statuses = []struct {
 	{errQuota, http.StatusTooManyRequests},
 	{errRate, http.StatusTooManyRequests},
 	{errLate, http.StatusGatewayTimeout},
+	{errMethod, http.StatusMethodNotAllowed},
 	{errInUse, http.StatusConflict},
 	{raftstore.ErrNotFound, http.StatusNotFound},
 	{raftstore.ErrConflict, http.StatusConflict},

@@ -76,7 +76,7 @@ func (s *Service) accountOf(key Key) *account {
 	return &account{
 		Service:   s,
 		key:       key,
-		sandboxes: table.New[record](s.node.Store, sandboxPrefix+key.Name+"/"),
+		sandboxes: table.New[record](s.node.Store, "/sandbox/sandboxes/"+key.Name+"/"),
 		snapshots: table.New[snapshot](s.node.Store, "/sandbox/snapshots/"+key.Name+"/"),
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -36,38 +35,57 @@ func fromNow(seconds int64) time.Time {
 	return time.Now().Add(time.Duration(seconds) * time.Second).UTC()
 }
 
+// outlastClient is for a step that must not end when the client leaves.
+func outlastClient(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), patience)
+}
+
+func (r record) endOfLife() time.Time { return cmp.Or(r.Started, r.Created).Add(maxLife).UTC() }
+
+// cappedExpiry is for a TTL that is mostly a default, and must not lock a client out near the end of the life.
+func (r record) cappedExpiry(ttl int64) time.Time {
+	if expires := fromNow(ttl); expires.Before(r.endOfLife()) {
+		return expires
+	}
+	return r.endOfLife()
+}
+
 // setExpiry also works while the node is silent, so that a client can go on waiting for its files.
 func (b sandbox) setExpiry(ctx context.Context, ttl int64) (sandbox, error) {
 	expires := fromNow(ttl)
 	_, err := b.update(ctx, func(tx *raftstore.Tx, now *sandbox) error {
-		if now.pod.Saved() || now.pod.Status.Stop == workload.Save {
-			return &stateError{now.status()}
-		}
-		if err := checkTTL(ttl, maxLife-time.Since(cmp.Or(now.Started, now.Created))); err != nil {
+		if err := checkTTL(ttl, time.Until(now.endOfLife())); err != nil && !now.sleeps() {
 			return err
 		}
-
-		now.Expires, now.pod.Expires = expires, expires
-		return now.putPodTx(tx)
+		return now.putExpiryTx(tx, expires)
 	})
 
 	b.Expires, b.pod.Expires = expires, expires
 	return b, err
 }
 
-func (b sandbox) putPodTx(tx *raftstore.Tx) error {
+// putExpiryTx stores the pod, within [sandbox.update].
+func (b *sandbox) putExpiryTx(tx *raftstore.Tx, expires time.Time) error {
+	if b.sleeps() {
+		return &stateError{b.status()}
+	}
+
+	b.Expires, b.pod.Expires = expires, expires
 	return b.owner.node.Pods.PutTx(tx, b.PodKey, b.pod)
 }
 
-// sleepAtExpiry chooses whether the sandbox is saved or deleted at its expiry.
-func (b sandbox) sleepAtExpiry(ctx context.Context, sleeps bool) error {
-	if sleeps && !b.pod.KeepFiles {
+// sleeps also holds on the way to sleep, which may wait for a silent node.
+func (b sandbox) sleeps() bool { return b.pod.Saved() || b.pod.Status.Stop == workload.Save }
+
+// saveAtExpiry holds until confirmStart.
+func (b sandbox) saveAtExpiry(ctx context.Context) error {
+	if !b.pod.KeepFiles {
 		return errOldKind
 	}
 
 	_, err := b.update(ctx, func(tx *raftstore.Tx, now *sandbox) error {
-		now.pod.SaveAtExpiry = sleeps
-		return now.putPodTx(tx)
+		now.pod.SaveAtExpiry = true
+		return b.owner.node.Pods.PutTx(tx, now.PodKey, now.pod)
 	})
 
 	return err
@@ -122,95 +140,6 @@ func (b sandbox) ping(ctx context.Context) error {
 		return b.explain(ctx, err)
 	}
 	return nil
-}
-
-// start runs a sandbox again that has ended or sleeps, and waits for it. It leaves one alone that has processes. It
-// refuses one whose files are lost, since its client would go on as if they were there.
-func (b sandbox) start(ctx context.Context, ttl int64) (sandbox, error) {
-	if status := b.status(); status.Reason == "FilesLost" {
-		return sandbox{}, &stateError{status}
-	}
-	return b.startWithWhatIsLeft(ctx, ttl)
-}
-
-func (b sandbox) startWithWhatIsLeft(ctx context.Context, ttl int64) (sandbox, error) {
-	if err := checkTTL(ttl, maxLife); err != nil {
-		return sandbox{}, err
-	}
-
-	switch b.state() {
-	case stateUnreachable:
-		return sandbox{}, &stateError{b.status()}
-	case stateEnded, stateSaving, stateAsleep:
-		if err := b.restartPod(ctx, ttl); err != nil {
-			return sandbox{}, b.explain(ctx, err)
-		}
-	}
-
-	return b.awaitStart(ctx)
-}
-
-func (b sandbox) restartPod(ctx context.Context, ttl int64) error {
-	if !b.pod.KeepFiles {
-		return errOldKind
-	}
-
-	// The record follows the pod also if the client has gone.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
-	defer cancel()
-
-	pods := b.owner.node.Pods
-	_, err := pods.Restart(ctx, b.PodKey, fromNow(ttl))
-	if errors.Is(err, raftstore.ErrConflict) { // its node is drained, so it goes to another by way of the registry
-		if _, err := b.sleep(ctx); err != nil {
-			return err
-		}
-		_, err = pods.Restart(ctx, b.PodKey, fromNow(ttl))
-	}
-	if err != nil {
-		return err
-	}
-
-	_, err = b.update(ctx, func(tx *raftstore.Tx, now *sandbox) error {
-		now.Started, now.Expires = time.Now(), now.pod.Expires
-		now.pod.SaveAtExpiry = now.Spec.Sleep
-		return now.putPodTx(tx)
-	})
-
-	return err
-}
-
-// awaitStart gives up early on a start that fails, unlike Pods.Wait. The cluster keeps trying.
-func (b sandbox) awaitStart(ctx context.Context) (sandbox, error) {
-	began := time.Now()
-	var troubled time.Time
-
-	for delay := 2 * time.Millisecond; ; delay = min(delay*3/2, 200*time.Millisecond) {
-		now, err := b.reread(ctx)
-		if err != nil {
-			return sandbox{}, err
-		}
-
-		status := now.status()
-		if status.State != stateStarting {
-			return now, now.require(withProcesses...)
-		}
-
-		fails := isFailure(status.Reason)
-		if fails && troubled.IsZero() {
-			troubled = time.Now()
-		}
-		if fails && time.Since(troubled) > troublePatience || time.Since(began) > patience {
-			return sandbox{}, fmt.Errorf("%w: %w", errLate, &stateError{status})
-		}
-
-		time.Sleep(delay) // reread notices the end of ctx
-	}
-}
-
-// isFailure judges the cause for which a pod has not started. The cluster soon overcomes the listed ones.
-func isFailure(cause string) bool {
-	return !slices.Contains([]string{"", "Waiting", "NodeNotReady", "Evicted"}, cause)
 }
 
 func (b sandbox) delete(ctx context.Context) error {

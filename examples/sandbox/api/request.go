@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -86,7 +87,11 @@ func (s *Service) fail(r *request, err error) {
 func (r *request) decode(v any) error {
 	decoder := json.NewDecoder(http.MaxBytesReader(r.out, r.in.Body, maxJSON))
 	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(v); err != nil {
+
+	err := decoder.Decode(v)
+	if mismatch, isMismatch := errors.AsType[*json.UnmarshalTypeError](err); isMismatch {
+		return invalid(cmp.Or(mismatch.Field, "body"), "cannot take this %.40s", mismatch.Value)
+	} else if err != nil {
 		return invalid("body", "%v", err)
 	}
 
@@ -95,6 +100,14 @@ func (r *request) decode(v any) error {
 	}
 
 	return nil
+}
+
+// decodeIfAny leaves v as it is if the request has no body.
+func (r *request) decodeIfAny(v any) error {
+	if r.in.ContentLength == 0 {
+		return nil
+	}
+	return r.decode(v)
 }
 
 // number returns a parameter of the query.

@@ -15,9 +15,6 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// sandboxPrefix is followed by the name of a key, a slash, and the name of a sandbox.
-const sandboxPrefix = "/sandbox/sandboxes/"
-
 // record is the row of a sandbox, which owns the sandbox's pod.
 type record struct {
 	Name    string    `json:"name"`
@@ -37,6 +34,8 @@ type record struct {
 type location struct {
 	Key  string `json:"key"`
 	Name string `json:"name"`
+	// Token is a copy of the record's. A search for a signer reads it here, since a client can make records large.
+	Token string `json:"token"`
 }
 
 // sandbox is what the store had of a sandbox when it was found.
@@ -53,8 +52,8 @@ func (b sandbox) diskLimit() int64 { return b.pod.Limits["ephemeral-storage"] }
 // readLimit leaves room for the image's files, and for what a sandbox has written beyond its limit before it ended.
 func (b sandbox) readLimit() int64 { return 2*b.diskLimit() + 1<<30 }
 
-func (b sandbox) hasToken(token string) bool {
-	return token != "" && subtle.ConstantTimeCompare([]byte(token), []byte(b.Token)) == 1
+func isSameToken(given, want string) bool {
+	return want != "" && subtle.ConstantTimeCompare([]byte(given), []byte(want)) == 1
 }
 
 // command adds the sandbox's variables. The pod cannot have them, since it started before the sandbox was created.

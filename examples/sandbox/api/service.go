@@ -44,9 +44,7 @@ func New(node *cluster.Node, removeImage func(ctx context.Context, name string) 
 
 // Handler returns the HTTP API, which also serves visitors of sandboxes' ports. Call [Service.Isolate] first.
 func (s *Service) Handler(ports Ports) http.Handler {
-	mux := http.NewServeMux()
-	s.routeV1(mux, ports)
-	return s.withVisitors(ports, s.withE2B(ports, mux))
+	return s.withVisitors(ports, s.withE2B(ports, s.serveV1(ports)))
 }
 
 var validName = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,30}[a-z0-9])?$`)

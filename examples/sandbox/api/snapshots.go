@@ -46,7 +46,7 @@ func (b sandbox) saveSnapshot(ctx context.Context, saved snapshot) (snapshot, er
 	saved.Image, err = b.session.Snapshot(ctx, saved.Tag, opts)
 
 	// The row is completed or removed also if the client has gone.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	ctx, cancel := outlastClient(ctx)
 	defer cancel()
 
 	if err != nil {

@@ -26,6 +26,9 @@ const (
 	stateAsleep      = "asleep" // its files are in the registry, and it has no node
 )
 
+// reasonFilesLost is the reason of a sandbox that has ended with its node or its disk.
+const reasonFilesLost = "FilesLost"
+
 var (
 	withProcesses = []string{stateRunning, statePaused}
 	withFiles     = []string{stateRunning, statePaused, stateEnded, stateSaving}
@@ -85,6 +88,9 @@ func (b sandbox) status() Status {
 	switch {
 	case s.State == stateUnreachable:
 		s.Reason, s.Message = "NodeNotReady", "its node does not answer"
+		if b.sleeps() {
+			s.Message += "; the sandbox goes to sleep when the node is back"
+		}
 	case s.State == stateEnded && pod.Exit != nil:
 		s.Reason, s.Message = cmp.Or(pod.Exit.Reason, pod.Exit.Cause), pod.Exit.Message
 	case s.State != stateRunning:
@@ -113,6 +119,13 @@ func (e *stateError) Error() string {
 // require returns a *stateError if states are given, and the sandbox is in none of them.
 func (b sandbox) require(states ...string) error {
 	if len(states) > 0 && !slices.Contains(states, b.state()) {
+		return &stateError{b.status()}
+	}
+	return nil
+}
+
+func (b sandbox) requireReachable() error {
+	if b.state() == stateUnreachable {
 		return &stateError{b.status()}
 	}
 	return nil

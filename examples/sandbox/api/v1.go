@@ -3,13 +3,17 @@ package api
 import (
 	"context"
 	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
 )
 
-// routeV1 adds the routes that ../API.md describes.
-func (s *Service) routeV1(mux *http.ServeMux, ports Ports) {
+// v1Routes are those that ../API.md describes.
+func v1Routes(ports Ports) map[string]handler {
 	const box = "/v1/sandboxes/{sandbox}"
 
-	for pattern, handle := range map[string]handler{
+	return map[string]handler{
 		"GET /v1/pools":     listPools,
 		"GET /v1/sandboxes": listSandboxes,
 
@@ -51,9 +55,51 @@ func (s *Service) routeV1(mux *http.ServeMux, ports Ports) {
 		"GET /v1/snapshots":               listSnapshots,
 		"PUT /v1/snapshots/{snapshot}":    createSnapshot,
 		"DELETE /v1/snapshots/{snapshot}": deleteSnapshot,
-	} {
-		mux.HandleFunc(pattern, s.serve(handle))
 	}
+}
+
+// serveV1 words the mux's own answers too: a client would take its redirect of an upload for a success.
+func (s *Service) serveV1(ports Ports) http.HandlerFunc {
+	mux, methods := http.NewServeMux(), map[string][]string{}
+	for pattern, handle := range v1Routes(ports) {
+		mux.Handle(pattern, s.serve(handle))
+
+		method, path, _ := strings.Cut(pattern, " ")
+		methods[path] = append(methods[path], method)
+	}
+
+	for path, allowed := range methods {
+		slices.Sort(allowed)
+		mux.HandleFunc(path, func(out http.ResponseWriter, in *http.Request) {
+			out.Header().Set("Allow", strings.Join(allowed, ", "))
+			s.fail(&request{in: in, out: out}, errMethod)
+		})
+	}
+	mux.HandleFunc("/", func(out http.ResponseWriter, in *http.Request) {
+		s.fail(&request{in: in, out: out}, &missingError{kind: "route", name: in.URL.Path})
+	})
+
+	return func(out http.ResponseWriter, in *http.Request) {
+		if err := cleanPath(in.URL); err != nil {
+			s.fail(&request{in: in, out: out}, err)
+			return
+		}
+		mux.ServeHTTP(out, in)
+	}
+}
+
+var emptyElements = regexp.MustCompile(`/(\.?/)*(\.$)?`)
+
+// cleanPath lets a client append an absolute path to a route. With "..", DELETE of a file could reach its sandbox.
+func cleanPath(u *url.URL) (err error) {
+	escaped := u.EscapedPath()
+	if strings.Contains(escaped+"/", "/../") {
+		return invalid("path", `must have no ".."`)
+	}
+
+	u.RawPath = emptyElements.ReplaceAllString(escaped, "/")
+	u.Path, err = url.PathUnescape(u.RawPath)
+	return err
 }
 
 // inSandbox gives a handler the caller's sandbox that the path names. If states are given, it must be in one of them.

@@ -99,10 +99,8 @@ func moveExpiry(ctx context.Context, r *request, box sandbox) error {
 
 func startSandbox(ctx context.Context, r *request, box sandbox) error {
 	body := lifetime{TTL: box.Spec.TTL}
-	if r.in.ContentLength != 0 {
-		if err := r.decode(&body); err != nil {
-			return err
-		}
+	if err := r.decodeIfAny(&body); err != nil {
+		return err
 	}
 
 	if r.in.URL.Query().Has("force") {

@@ -84,3 +84,17 @@ func TestWatchEndsWithWhatHasHappened(t *testing.T) {
 		f.handler.ServeHTTP(w, r)
 	})
 }
+
+func TestOddRequestsGetNoRedirectAndNoPlainText(t *testing.T) {
+	withService(t, func(f *fixture) {
+		c := f.alice
+		c.do("PUT sandboxes/a", fromPool)
+		c.do("PUT sandboxes/a/files//app/./.x%25", "text")
+		c.expect("GET sandboxes/a/list/app/.", "", 200, `"name":".x%"`)
+		c.expect("DELETE sandboxes/a/files/..", "", 400, "path")
+
+		c.expect("GET nothing", "", 404, `{"error"`)
+		c.expect("POST sandboxes/a", "", 405, `{"error"`)
+		c.expect("PUT sandboxes/a/expiry", `{"ttl": "1h"}`, 400, "ttl: cannot take this string")
+	})
+}

@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"crypto/subtle"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // A visitor is a client of a port in a sandbox, and has no key. The gateways lead visitors straight to the ports that
@@ -25,17 +23,18 @@ const (
 
 	// daemonPort is where E2B's clients ask for commands and files. The service answers there itself.
 	daemonPort = 49983
-	// v1IDLength is the length of a randomName. The ID of a sandbox with AllPorts is longer.
+	// v1IDLength is the length of a randomName. The IDs from E2B's API are longer, so a visitor gets the right
+	// answer even when the sandbox is gone.
 	v1IDLength = 26
 )
 
 // visits says how a sandbox receives visitors. The other fields count only with AllPorts.
 type visits struct {
-	AllPorts bool          `json:"allPorts,omitempty"` // no port needs a call that exposes it
-	Token    string        `json:"token,omitempty"`    // that visitors need
-	Host     string        `json:"host,omitempty"`     // replaces the visitor's Host, and may have ${PORT}
-	HTTPS    []uint16      `json:"https,omitempty"`    // the ports that speak TLS
-	WakeFor  time.Duration `json:"wakeFor,omitempty"`  // the TTL with which a visitor wakes it; 0: none does
+	AllPorts bool     `json:"allPorts,omitempty"` // no port needs a call that exposes it
+	Token    string   `json:"token,omitempty"`    // that visitors need
+	Host     string   `json:"host,omitempty"`     // replaces the visitor's Host, and may have ${PORT}
+	HTTPS    []uint16 `json:"https,omitempty"`    // the ports that speak TLS
+	WakeFor  int64    `json:"wakeFor,omitempty"`  // the TTL with which a visitor wakes it; 0: none does
 }
 
 func (v visits) check() error {
@@ -52,14 +51,6 @@ func (v visits) check() error {
 
 func (v visits) hostFor(port uint16) string {
 	return strings.ReplaceAll(v.Host, "${PORT}", strconv.Itoa(int(port)))
-}
-
-// newID returns an ID by which a visitor gets the right answer even when the sandbox is gone.
-func (v visits) newID() string {
-	if v.AllPorts {
-		return newName()
-	}
-	return randomName()
 }
 
 // visit is one request of a visitor.
@@ -113,14 +104,13 @@ func (v *visit) serve(ctx context.Context) error {
 		return v.explainGateway(box)
 	}
 
-	token := v.in.Header.Get(visitTokenHeader)
-	if rules.Token != "" && subtle.ConstantTimeCompare([]byte(token), []byte(rules.Token)) != 1 {
+	if rules.Token != "" && !isSameToken(v.in.Header.Get(visitTokenHeader), rules.Token) {
 		return &visitError{http.StatusForbidden, "The sandbox needs its token in the header " + visitTokenHeader}
 	}
 
 	if rules.WakeFor > 0 && box.state() != stateRunning {
 		v.hasWoken = true
-		box, err = box.wakeForVisitor(ctx)
+		box, err = box.wake(ctx, rules.WakeFor)
 		if err != nil {
 			return err
 		}
@@ -131,33 +121,6 @@ func (v *visit) serve(ctx context.Context) error {
 	}
 
 	return v.forward(ctx, box)
-}
-
-// wakeForVisitor goes on if the visitor leaves, so that the sandbox does not stay half awake.
-func (b sandbox) wakeForVisitor(ctx context.Context) (sandbox, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
-	defer cancel()
-
-	return b.wake(ctx, int64(b.Spec.Visits.WakeFor.Seconds()))
-}
-
-// wake makes a sandbox run, whether it is paused, sleeps or has ended. Such a sandbox gets a new TTL.
-func (b sandbox) wake(ctx context.Context, ttl int64) (sandbox, error) {
-	if b.state() != statePaused {
-		return b.start(ctx, ttl)
-	}
-
-	if _, err := b.setExpiry(ctx, ttl); err != nil {
-		return sandbox{}, err
-	}
-	if err := b.resume(ctx); err != nil {
-		return sandbox{}, err
-	}
-	if err := b.sleepAtExpiry(ctx, b.Spec.Sleep); err != nil {
-		return sandbox{}, err
-	}
-
-	return b.reread(ctx)
 }
 
 // explainGateway says why no gateway has led the visitor to a port of a sandbox from /v1.

@@ -6,7 +6,6 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"errors"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -77,11 +76,8 @@ func (v *visit) explainSilence(ctx context.Context, box sandbox) error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, troublePatience)
-	defer cancel()
-
-	if _, err := box.session.Commands(ctx); errors.Is(err, io.ErrUnexpectedEOF) || ctx.Err() != nil {
-		return &stateError{Status{State: stateUnreachable}}
+	if err := box.ping(ctx); err != nil {
+		return err
 	}
 
 	return v.noAnswer()

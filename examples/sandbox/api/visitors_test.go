@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -21,12 +22,19 @@ import (
 
 type runFunc = func(context.Context, cluster.Running) error
 
-// withWebServer gives each pod that declares a port a server there.
+// withWebServer gives each pod that declares ports a server on 80, and with TLS on 443.
 func withWebServer(run runFunc) runFunc {
 	return func(ctx context.Context, r cluster.Running) error {
 		if len(r.Ports) > 0 && ctx.Err() == nil { // the runner is also called for the files of an ended pod
 			listener := must(r.Network.Listen(ctx, "tcp", r.Addr("").String()))
 			defer listener.Close()
+
+			secure := &httptest.Server{
+				Listener: must(r.Network.Listen(ctx, "tcp", r.Addr("443").String())),
+				Config:   &http.Server{Handler: http.HandlerFunc(servePage), ErrorLog: log.New(io.Discard, "", 0)},
+			}
+			secure.StartTLS()
+			defer secure.Close()
 
 			server := &http.Server{Handler: http.HandlerFunc(servePage)}
 			defer server.Close()
@@ -62,7 +70,7 @@ func servePage(w http.ResponseWriter, r *http.Request) {
 func withVisitors(t *testing.T, test func(*fixture)) {
 	withWorkers(t, 1, func(f *fixture) {
 		must(f.node.Sets.Update(f.Context(), "sandboxes/shell", func(set *workload.Set) error {
-			set.Pod.Ports = []clusterparts.PodPort{{Port: 80}}
+			set.Pod.Ports = []clusterparts.PodPort{{Port: 80}, {Port: 443}}
 			return nil
 		}))
 
@@ -72,11 +80,10 @@ func withVisitors(t *testing.T, test func(*fixture)) {
 	})
 }
 
-// openAllPorts returns the host name of port 80.
-func (f *fixture) openAllPorts(name string, visits api.Visits) (id, host string) {
-	visits.AllPorts = true
-	id = must(f.service.CreateForVisitors(f.Context(), f.alice.token, name, visits, api.Network{}))
-	return id, "80-" + id + ".example.net"
+// openAllPorts creates a sandbox through E2B's API, and also returns the host name of its port 80.
+func (f *fixture) openAllPorts(options string) (box e2bBox, host string) {
+	box = f.alice.throughE2B().create(`{"templateID": "shell", "timeout": 3600` + options + `}`)
+	return box, "80-" + box.id + ".example.net"
 }
 
 func (f *fixture) newVisit(url string, headers ...string) *http.Request {
@@ -128,7 +135,7 @@ func (f *fixture) expectStreams(host string) {
 func TestVisitorsAreToldWhatHasHappened(t *testing.T) {
 	withVisitors(t, func(f *fixture) {
 		c := f.alice
-		_, open := f.openAllPorts("a", api.Visits{})
+		a, open := f.openAllPorts("")
 		c.do("PUT sandboxes/b", fromPool)
 		exposed := decode[struct{ Host string }](c.do("PUT sandboxes/b/ports/80", "")).Host
 		c.do("PUT sandboxes/b/ports/180", "")
@@ -137,7 +144,7 @@ func TestVisitorsAreToldWhatHasHappened(t *testing.T) {
 		f.expectPage("api.example.net/v1/pools", 404, "PORT-ID", "Authorization: Bearer "+c.token)
 		f.expectPage("999"+open, 400, "port")
 
-		for name, host := range map[string]string{"a": open, "b": exposed} {
+		for name, host := range map[string]string{a.id: open, "b": exposed} {
 			for range 10 {
 				f.expectPage("1"+host, 502, "Nothing answers on port 180")
 			}
@@ -163,7 +170,7 @@ func TestVisitorsAreToldWhatHasHappened(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 
-		c.do("DELETE sandboxes/a", "")
+		c.do("DELETE sandboxes/"+a.id, "")
 		c.do("DELETE sandboxes/b", "")
 		f.expectPage(open, 502, `"message":"The sandbox was not found"`)
 		f.expectPage(exposed, 404, "was not found")
@@ -172,19 +179,20 @@ func TestVisitorsAreToldWhatHasHappened(t *testing.T) {
 
 func TestOnlyAVisitorWithTheTokenWakesASandbox(t *testing.T) {
 	withVisitors(t, func(f *fixture) {
-		_, host := f.openAllPorts("a", api.Visits{Token: "secret", Host: "localhost:${PORT}", WakeFor: time.Hour})
-		f.alice.expect("PUT sandboxes/a/ports/80", "", 200, host)
+		a, host := f.openAllPorts(autoResume +
+			`, "network": {"allowPublicTraffic": false, "maskRequestHost": "localhost:${PORT}"}`)
+		f.alice.expect("PUT sandboxes/"+a.id+"/ports/80", "", 200, host)
 
 		for action, state := range map[string]string{"pause": "paused", "sleep": "asleep"} {
-			f.alice.do("POST sandboxes/a/"+action, "")
+			f.alice.do("POST sandboxes/"+a.id+"/"+action, "")
 			f.expectPage(host, 403, "token")
 			f.expectPage(host, 403, "token", "E2b-Traffic-Access-Token: wrong")
-			f.alice.expect("GET sandboxes/a", "", 200, state)
+			f.alice.expect("GET sandboxes/"+a.id, "", 200, state)
 
 			var visitors sync.WaitGroup
 			for range 8 {
 				visitors.Go(func() {
-					f.expectPage(host, 200, "page localhost:80/", "E2b-Traffic-Access-Token: secret")
+					f.expectPage(host, 200, "page localhost:80/", "E2b-Traffic-Access-Token: "+a.trafficToken)
 				})
 			}
 			visitors.Wait()
@@ -194,7 +202,7 @@ func TestOnlyAVisitorWithTheTokenWakesASandbox(t *testing.T) {
 
 func TestPagesGetNeitherTheKeyNorTheOriginOfTheAPI(t *testing.T) {
 	withVisitors(t, func(f *fixture) {
-		id, host := f.openAllPorts("a", api.Visits{})
+		a, host := f.openAllPorts("")
 		keys := []string{"Authorization: Bearer " + f.alice.token, "X-API-Key: " + f.bob.token}
 
 		f.expectPage(strings.ToUpper(host)+".:80", 200, "Bearer own", "Authorization: Bearer own")
@@ -202,7 +210,7 @@ func TestPagesGetNeitherTheKeyNorTheOriginOfTheAPI(t *testing.T) {
 		byHost := f.expectPage(host, 200, "page", keys...)
 
 		byHeader := httptest.NewRecorder()
-		request := f.newVisit("api/", append(keys, "E2b-Sandbox-Id: "+id, "E2b-Sandbox-Port: 80")...)
+		request := f.newVisit("api/", append(keys, "E2b-Sandbox-Id: "+a.id, "E2b-Sandbox-Port: 80")...)
 		f.handler.ServeHTTP(byHeader, request)
 		if pages := byHost + byHeader.Body.String(); byHeader.Code != 200 || strings.Contains(pages, "e2b_") {
 			f.Errorf("the sandbox has seen %s", pages)
@@ -215,8 +223,8 @@ func TestPagesGetNeitherTheKeyNorTheOriginOfTheAPI(t *testing.T) {
 
 func TestVisitorsOfOneSandboxLeaveRoomForOthers(t *testing.T) {
 	withVisitors(t, func(f *fixture) {
-		_, busy := f.openAllPorts("a", api.Visits{})
-		_, other := f.openAllPorts("b", api.Visits{})
+		a, busy := f.openAllPorts("")
+		_, other := f.openAllPorts("")
 
 		var last io.Closer
 		for range 1024 {
@@ -226,9 +234,23 @@ func TestVisitorsOfOneSandboxLeaveRoomForOthers(t *testing.T) {
 
 		f.expectPage(busy, 429, "too many")
 		f.expectPage(other, 200, "page")
-		f.alice.do("POST sandboxes/a/run", `{"args": ["true"]}`)
+		f.alice.do("POST sandboxes/"+a.id+"/run", `{"args": ["true"]}`)
 
 		time.AfterFunc(time.Second, func() { last.Close() })
 		f.expectPage(busy, 200, "page")
+	})
+}
+
+func TestVisitorsReachAPortThatSpeaksTLS(t *testing.T) {
+	withVisitors(t, func(f *fixture) {
+		box, plain := f.openAllPorts(`, "network": {"httpsPorts": [443]}`)
+		secure := "443-" + box.id + ".example.net"
+
+		f.expectPage(plain, 200, "page")
+		f.expectPage(secure, 200, "page "+secure)
+		f.expectStreams(secure)
+
+		_, mistaken := f.openAllPorts(`, "network": {"httpsPorts": [80]}`)
+		f.expectPage(mistaken, 502, "Nothing answers")
 	})
 }

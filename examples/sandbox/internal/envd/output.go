@@ -48,28 +48,56 @@ func (s *stream) followCommand(ctx context.Context, status session.CommandStatus
 		return err
 	}
 
-	opts := session.AttachOptions{Offset: offset, Stdout: output{s, "stdout"}, Stderr: output{s, "stderr"}}
-	if tty {
-		opts.Stdout = output{s, "pty"}
-	}
-
-	err = s.rideOut(ctx, func() (err error) {
-		opts.Offset, err = s.session.Attach(ctx, status.ID, opts)
-		return err
-	})
+	lost, err := s.copyOutput(ctx, status.ID, offset, tty)
 
 	exit, hasFailed := errors.AsType[*state.ExitError](err)
 	switch {
-	case err == nil:
-		return s.send(processEvent("end", processEnd{Exited: true, Status: "exit status 0"}))
 	case hasFailed:
 		return s.sendFailure(ctx, exit)
-	case errors.Is(err, session.ErrDropped):
-		return errorf(http.StatusGone,
-			"output was lost, since process %d wrote faster than it was read; write it to a file", pidOf(status))
+	case err != nil:
+		return err
+	case lost > 0 && !tty: // a program must not take a part for the whole
+		return errorf(http.StatusGone, "the command has succeeded, but "+lossNotice+"; write the output to a file", lost)
 	}
 
-	return err
+	return s.send(processEvent("end", processEnd{Exited: true, Status: "exit status 0"}))
+}
+
+const lossNotice = "%d bytes of output were lost, since they came faster than they were read"
+
+// copyOutput goes on after a gap, since the end of the output has a build's error, and a terminal must survive a flood.
+func (s *stream) copyOutput(ctx context.Context, id string, offset int64, tty bool) (lost int64, _ error) {
+	stdout, stderr := output{s, "stdout", &offset}, output{s, "stderr", &offset}
+	if tty {
+		stdout.name, stderr.name = "pty", "pty"
+	}
+
+	attach := func() error {
+		_, err := s.session.Attach(ctx, id, session.AttachOptions{Offset: offset, Stdout: stdout, Stderr: stderr})
+		return err
+	}
+
+	for {
+		if err := s.rideOut(ctx, attach); !errors.Is(err, session.ErrDropped) {
+			return lost, err
+		}
+
+		status, err := s.findCommand(ctx, id)
+		if err != nil {
+			return lost, err
+		}
+
+		next := status.Dropped
+		if isRunning(status) { // its oldest byte would be gone again
+			next = (status.Dropped + status.Written) / 2
+		}
+
+		gap := next - offset
+		if err := stderr.send(fmt.Appendf(nil, "\r\n["+lossNotice+"]\r\n", gap)); err != nil {
+			return lost, err
+		}
+		lost, offset = lost+gap, next
+	}
 }
 
 var reasons = map[string]string{
@@ -114,11 +142,18 @@ func (t target) explainEnd(ctx context.Context) error {
 type output struct {
 	stream *stream
 	name   string
+	offset *int64 // of the next byte, in both streams together
 }
 
 func (o output) Write(data []byte) (int, error) {
-	if err := o.stream.send(processEvent("data", map[string][]byte{o.name: data})); err != nil {
+	if err := o.send(data); err != nil {
 		return 0, err
 	}
+
+	*o.offset += int64(len(data))
 	return len(data), nil
+}
+
+func (o output) send(data []byte) error {
+	return o.stream.send(processEvent("data", map[string][]byte{o.name: data}))
 }

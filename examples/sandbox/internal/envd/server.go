@@ -27,10 +27,11 @@ const (
 
 // Sandbox is the target of a request.
 type Sandbox struct {
-	ID     string
-	PodKey string
-	Env    map[string]string `json:"-"` // of each command
-	Disk   int64             // the limit, in bytes
+	ID      string
+	PodKey  string
+	Env     map[string]string `json:"-"` // of each command
+	Disk    int64             // the limit, in bytes
+	MaxRead int64             // the largest download, in bytes
 
 	// Explain returns an [*Error] if the sandbox's state is the cause of a session's error, or else that error.
 	Explain func(context.Context, error) error `json:"-"`

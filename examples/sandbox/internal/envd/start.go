@@ -7,12 +7,15 @@ import (
 	"io/fs"
 	"maps"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
 const (
+	// commandPrefix tells this package's commands from those whose output a client of /v1 may still want.
+	commandPrefix = "e2b-"
 	// linger lets the other readers of a command finish before the command's output is removed.
 	linger = time.Second
 	// tendInterval is how often a command without its first reader is looked at.
@@ -38,7 +41,7 @@ func startProcess(ctx context.Context, s *stream, request *startRequest) error {
 		return err
 	}
 
-	id := "e2b-" + rand.Text()
+	id := commandPrefix + rand.Text()
 	if err := s.runCommand(ctx, id, command); err != nil {
 		// The command may run on, even if the answer to its start is lost.
 		deadline, _ := ctx.Deadline()
@@ -141,7 +144,7 @@ func (t target) removeLeftovers(ctx context.Context) error {
 	}
 
 	for _, status := range all {
-		if isRunning(status) || time.Since(status.Ended) < patience/2 {
+		if !strings.HasPrefix(status.ID, commandPrefix) || isRunning(status) || time.Since(status.Ended) < patience/2 {
 			continue
 		}
 		if err := t.session.Remove(ctx, status.ID); err != nil {

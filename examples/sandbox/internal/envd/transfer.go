@@ -49,7 +49,7 @@ func downloadFile(ctx context.Context, c *call, u user, name string) error {
 	header.Set("Content-Disposition", mime.FormatMediaType("inline", map[string]string{"filename": path.Base(name)}))
 
 	to := &download{call: c}
-	err := c.session.ReadFile(ctx, name, to, session.ReadOptions{User: root, MaxBytes: max(c.Disk, 1<<30)})
+	err := c.session.ReadFile(ctx, name, to, session.ReadOptions{User: root, MaxBytes: c.MaxRead})
 
 	// It is too late for a status. A broken connection keeps the client from taking a part for the whole.
 	if err != nil && to.hasBegun {

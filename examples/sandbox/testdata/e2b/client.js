@@ -29,6 +29,7 @@ async function commands() {
   await assert.rejects(run('true', { cwd: '/nowhere' }), /nowhere/)
   await assert.rejects(run('dd if=/dev/zero of=/dev/null count=1 bs=200M'), /memory/)
   assert.equal((await run('head -c 1000000 /dev/zero')).length, 1_000_000)
+  await assert.rejects(run('head -c 20000000 /dev/zero; echo end; exit 2'), (e) => e.stdout.endsWith('end\n'))
 
   const cat = await start('echo $$; cat', { stdin: true })
   await cat.sendStdin('input')
@@ -55,6 +56,35 @@ async function files() {
 
   const answer = await fetch(await box.downloadUrl('/work/notes'))
   assert.equal(await answer.text(), 'a day of work')
+}
+
+// The requests of /v1 have only the rights of their user.
+async function rightsOfUsers() {
+  const headers = { Authorization: `Bearer ${process.env.E2B_API_KEY}` }
+  const ask = (method, path, body) =>
+    fetch(`${process.env.E2B_API_URL}/v1/sandboxes/${box.sandboxId}/${path}?user=7:8`, { method, headers, body })
+
+  await run('mkdir -m 700 /closed && touch /closed/f')
+  for (const request of [
+    ['GET', 'files/closed/f'], ['PUT', 'files/closed/f'], ['DELETE', 'files/closed/f'], ['GET', 'stat/closed/f'],
+    ['GET', 'list/closed'], ['GET', 'watch/closed'], ['POST', 'move/closed/f', '{"to": "/tmp/f"}'],
+    ['GET', 'directories/closed'], ['POST', 'directories/closed/d'], ['PUT', 'directories/closed/d', '\0'.repeat(1024)],
+  ]) {
+    assert.equal((await ask(...request)).status, 403, `${request[0]} ${request[1]}`)
+  }
+
+  await ask('PUT', 'files/tmp/own', 'text')
+  assert.equal(await run('stat -c %u:%g /tmp/own'), '7:8\n')
+}
+
+// A server in gVisor is reached like the second one: from outside, at the pod's address.
+async function ports() {
+  await run('httpd -h /work -p 127.0.0.1:81 && httpd -h /work -p $(hostname -i):82')
+  for (const port of [81, 82]) {
+    const headers = { 'E2b-Sandbox-Id': box.sandboxId, 'E2b-Sandbox-Port': port }
+    const answer = await fetch(`${process.env.E2B_SANDBOX_URL}/notes`, { headers })
+    assert.equal(await answer.text(), 'a day of work')
+  }
 }
 
 async function metrics() {
@@ -96,6 +126,7 @@ async function fullDisk() {
 
 async function sleepOfAFork() {
   const [fork] = await box.fork()
+  assert.deepEqual(await Sandbox.listSnapshots().nextItems(), [])
   await fork.pause({ keepMemory: false })
   assert.equal(await fork.isRunning(), false)
 
@@ -110,7 +141,9 @@ async function end() {
   await assert.rejects(box.connect(), SandboxNotFoundError)
 }
 
-for (const step of [commands, terminal, files, metrics, restartOfTheWorker, reboot, fullDisk, sleepOfAFork, end]) {
+for (const step of [
+  commands, terminal, files, rightsOfUsers, ports, metrics, restartOfTheWorker, reboot, fullDisk, sleepOfAFork, end,
+]) {
   await step()
   console.log('ok:', step.name)
 }

@@ -1,0 +1,149 @@
+package api_test
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/examples/sandbox/api"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+func TestWakingThatFailsLosesNothing(t *testing.T) {
+	withWorkers(t, 1, func(f *fixture) {
+		c := f.alice
+		c.beginWork(`{"pool": "shell", "ttl": 20}`)
+		c.do("POST sandboxes/a/sleep", "")
+
+		f.check(f.node.Cordon(f.Context(), "w1"))
+		c.expect("POST sandboxes/a/start", "", 504, "starting")
+		c.throughE2B().expect("GET /v2/sandboxes", "", 200, `"state":"paused"`)
+		time.Sleep(time.Minute)
+		c.expect("GET sandboxes/a", "", 200, "asleep")
+
+		// This start succeeds when the client has given up.
+		c.expect("POST sandboxes/a/start", "", 504, "starting")
+		f.check(f.node.Uncordon(f.Context(), "w1"))
+		time.Sleep(time.Minute)
+
+		c.do("POST sandboxes/a/start", "")
+		c.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
+		time.Sleep(time.Minute)
+		c.expect("GET sandboxes/a", "", 404, "expired")
+	})
+}
+
+func TestSnapshotAndSleeperStartBesideANodeThatHasJustFallenSilent(t *testing.T) {
+	for _, silent := range []string{"w1", "w2"} {
+		for name, start := range map[string][2]string{
+			"a": {"POST sandboxes/a/start"},
+			"b": {"PUT sandboxes/b", `{"snapshot": "s", "allow": ["*"]}`},
+		} {
+			withWorkers(t, 2, func(f *fixture) {
+				c := f.alice
+				c.beginWork(fromPool)
+				c.do("PUT snapshots/s", `{"sandbox": "a"}`)
+				c.do("POST sandboxes/a/sleep", "")
+
+				f.nodes.Partition(silent)
+				began := time.Now()
+				status := decode[api.Status](c.do(start[0], start[1]))
+				if took := time.Since(began); status.Node == silent || took > 45*time.Second { // SDKs wait 60 s
+					f.Errorf("%s gives %+v after %v", start[0], status, took)
+				}
+
+				c.expect("GET sandboxes/"+name+"/files/work", "", 200, "a day of work")
+			})
+		}
+	}
+}
+
+func TestE2BPauseBesideASilentNodeKeepsTheWork(t *testing.T) {
+	withWorkers(t, 1, func(f *fixture) {
+		const options = `{"templateID": "shell", "timeout": 90}`
+
+		c := f.alice.throughE2B()
+		early, late := c.create(options), c.create(options)
+		early.write("work", "kept")
+		late.write("work", "kept")
+
+		c.expect("POST "+early.path+"/pause", "", 204, "")
+		f.nodes.Partition("w1")
+		c.expect("POST "+early.path+"/connect", `{"timeout": 90}`, 503, "does not answer")
+
+		time.Sleep(time.Minute)
+		c.expect("GET "+early.path, "", 200, `"state":"paused"`)
+		c.expect("POST "+late.path+"/pause", "", 503, "does not answer")
+
+		time.Sleep(time.Minute)
+		c.expect("GET "+late.path+"/metrics", "", 503, "does not answer")
+		f.alice.expect("GET sandboxes/"+late.id, "", 200, "goes to sleep")
+		f.nodes.Heal()
+		time.Sleep(time.Minute)
+
+		for _, box := range []e2bBox{early, late} {
+			c.expect("POST "+box.path+"/connect", "", 201, "")
+			box.expect("GET /files?path=work", "", 200, "kept")
+		}
+	})
+}
+
+func TestE2BPauseThatRacesWithAConnectHolds(t *testing.T) {
+	withWorkers(t, 1, func(f *fixture) {
+		c := f.alice.throughE2B()
+		box, _ := f.openAllPorts("")
+		f.nodes.SetLatency("w1", 5*time.Millisecond)
+
+		for delay := range 10 {
+			c.expect("POST "+box.path+"/pause", "", 204, "")
+			f.alice.do("POST sandboxes/"+box.id+"/resume", "")
+
+			var pausing sync.WaitGroup
+			pausing.Go(func() { c.send("POST "+box.path+"/pause", "") })
+			time.Sleep(time.Duration(delay) * 3 * time.Millisecond)
+			c.send("POST "+box.path+"/connect", "")
+			pausing.Wait()
+
+			if status := f.alice.status(box.id); status.State == "paused" && !status.Sleep {
+				f.Error("the paused sandbox would be deleted")
+			}
+			c.send("POST "+box.path+"/connect", "")
+		}
+	})
+}
+
+func TestE2BSandboxThatIsResumedLateInItsLifeIsSaved(t *testing.T) {
+	withService(t, func(f *fixture) {
+		c := f.alice.throughE2B()
+		connected, _ := f.openAllPorts("")
+		visited, _ := f.openAllPorts(autoResume)
+
+		records := table.New[map[string]any](f.node.Store, "/sandbox/sandboxes/alice/")
+		for _, box := range []e2bBox{connected, visited} {
+			c.expect("POST "+box.path+"/pause", "", 204, "")
+			must(records.Update(f.Context(), box.id, func(record *map[string]any) error {
+				(*record)["started"] = time.Now().Add(10*time.Second - 24*time.Hour)
+				return nil
+			}))
+		}
+
+		visited.write("work", "kept")
+		c.expect("POST "+connected.path+"/connect", "", 201, "")
+		time.Sleep(20 * time.Second)
+		c.expect("GET "+connected.path, "", 200, `"state":"paused"`)
+	})
+}
+
+// A sandbox beyond its limit on disk would end again at once.
+func TestE2BRescueOfFilesWakesNoSandbox(t *testing.T) {
+	withService(t, func(f *fixture) {
+		box, _ := f.openAllPorts(autoResume)
+		box.write("large", "content")
+		f.endSandbox()
+
+		box.expect("GET /files?path=large", "", 200, "content")
+		box.expect(fileCall+"Remove", `{"path": "large"}`, 200, "")
+		box.expect("GET /health", "", 502, "has ended")
+		box.run("true", success)
+	})
+}
