@@ -23,7 +23,7 @@ func options() orchestrator.Options {
 		Addons:    []cluster.Addon{envd.Addon()},
 		Configure: cutForbiddenConnections,
 		Commands: []orchestrator.Command{
-			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, demo.Command,
+			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, sleepNode, demo.Command,
 		},
 	}
 }

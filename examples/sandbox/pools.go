@@ -21,7 +21,7 @@ var poolSet = orchestrator.Command{
 		flags.Int64Var(&pool.Disk, "disk", 1024, "what it may write to the disk, in `MiB`")
 		flags.Int64Var(&pool.PIDs, "pids", 256, "the `number` of its processes and threads")
 		flags.StringVar(&pool.RuntimeClass, "runtime-class", "", "a `name` from the setting containers.runtimeClasses")
-		flags.BoolVar(&pool.HostUsers, "host-users", false, "no user namespace, for a runtime that has its own kernel")
+		flags.BoolVar(&pool.HostUsers, "host-users", false, "no user namespace, for gVisor or Linux before 6.3")
 		flags.StringVar(&pool.Start, "start", "", "a `script` for /bin/sh that runs whenever a sandbox starts")
 		return pool
 	},

@@ -151,7 +151,7 @@ func (c e2bClient) create(options string) e2bBox {
 func (f *e2bFixture) enter(box e2bIdentity) e2bBox {
 	id, token := box.SandboxID, box.EnvdAccessToken
 	client := f.stranger().with("E2b-Sandbox-Id", id).with("E2b-Sandbox-Port", "49983").with("X-Access-Token", token)
-	return e2bBox{e2bClient: client, id: id, token: token, trafficToken: box.TrafficAccessToken, path: "/sandboxes/" + id}
+	return e2bBox{client, id, token, box.TrafficAccessToken, "/sandboxes/" + id}
 }
 
 func (c e2bClient) raw() e2bClient { return c.with("Content-Type", "application/octet-stream") }

@@ -105,6 +105,10 @@ func (b sandbox) sleep(ctx context.Context) (sandbox, error) {
 		return sandbox{}, errOldKind
 	}
 
+	if b.hasLostFiles() {
+		return sandbox{}, &stateError{b.status()}
+	}
+
 	err := b.askNode(ctx, b.owner.node.Pods.Save, stateRunning, statePaused, stateEnded, stateSaving, stateAsleep)
 	now, readErr := b.reread(ctx)
 	if readErr != nil {
@@ -115,6 +119,41 @@ func (b sandbox) sleep(ctx context.Context) (sandbox, error) {
 	}
 
 	return now, err
+}
+
+// SleepAllOn puts the sandboxes of a node to sleep, one by one, and calls report after each. It goes on after a sandbox
+// that fails, and returns the errors of all such sandboxes.
+func (s *Service) SleepAllOn(ctx context.Context, node string, report func(key, sandbox string)) error {
+	if _, err := s.node.Nodes.Get(ctx, node); err != nil {
+		return orMissing(err, "node", node)
+	}
+
+	keys, err := values(ctx, s.keys)
+	if err != nil {
+		return err
+	}
+
+	var failures []error
+	for _, key := range keys {
+		boxes, err := s.accountOf(key).list(ctx)
+		if err != nil {
+			failures = append(failures, fmt.Errorf("listing the sandboxes of key %s: %w", key.Name, err))
+		}
+
+		for _, box := range boxes {
+			if box.pod.Status.Node != node {
+				continue
+			}
+
+			if _, err := box.sleep(ctx); err == nil {
+				report(key.Name, box.Name)
+			} else if !errors.As(err, new(*missingError)) {
+				failures = append(failures, fmt.Errorf("saving sandbox %s of key %s: %w", box.Name, key.Name, err))
+			}
+		}
+	}
+
+	return errors.Join(failures...)
 }
 
 // askNode makes a call that leaves a request in the pod's row, and waits until the node has carried it out.

@@ -110,6 +110,13 @@ func (r *request) decodeIfAny(v any) error {
 	return r.decode(v)
 }
 
+// flag reports whether the query has a parameter without a value, or with one that means true.
+func (r *request) flag(name string) bool {
+	query := r.in.URL.Query()
+	isTrue, _ := strconv.ParseBool(cmp.Or(query.Get(name), "true")) // any other text is false
+	return query.Has(name) && isTrue
+}
+
 // number returns a parameter of the query.
 func (r *request) number(name string, byDefault int64) (int64, error) {
 	text := r.in.URL.Query().Get(name)

@@ -50,8 +50,8 @@ func (b sandbox) prolongAndResume(ctx context.Context, ttl int64) error {
 // start runs a sandbox again that has ended or sleeps, and waits for it. It leaves one alone that has processes. It
 // refuses one whose files are lost, since its client would go on as if they were there.
 func (b sandbox) start(ctx context.Context, ttl int64) (sandbox, error) {
-	if status := b.status(); status.Reason == reasonFilesLost {
-		return sandbox{}, &stateError{status}
+	if b.hasLostFiles() {
+		return sandbox{}, &stateError{b.status()}
 	}
 	return b.startWithWhatIsLeft(ctx, ttl)
 }

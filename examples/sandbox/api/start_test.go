@@ -1,10 +1,12 @@
 package api_test
 
 import (
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -145,5 +147,48 @@ func TestE2BRescueOfFilesWakesNoSandbox(t *testing.T) {
 		box.expect(fileCall+"Remove", `{"path": "large"}`, 200, "")
 		box.expect("GET /health", "", 502, "has ended")
 		box.run("true", success)
+	})
+}
+
+func TestSandboxWhoseDiskWasReplacedDoesNotStartEmpty(t *testing.T) {
+	withService(t, func(f *fixture) {
+		box, _ := f.openAllPorts(autoResume)
+		f.endSandbox()
+
+		rows := table.New[workload.Pod](f.node.Store, f.node.Pods.Prefix())
+		must(rows.Update(f.Context(), f.expectPods(1)[0].Key(), func(pod *workload.Pod) error {
+			pod.Status.Exit.Reason, pod.Status.Exit.Cause = "ContainerStatusUnknown", "FilesLost"
+			return nil
+		}))
+
+		box.run("true", "create another")
+		f.alice.throughE2B().expect("POST "+box.path+"/connect", "", 412, "has ended")
+		f.alice.expect("POST sandboxes/"+box.id+"/start", "", 409, "force")
+		f.alice.expect("GET sandboxes/"+box.id, "", 200, "FilesLost")
+	})
+}
+
+func TestOperatorEmptiesANode(t *testing.T) {
+	withWorkers(t, 2, func(f *fixture) {
+		f.alice.beginWork(fromPool)
+		node := f.alice.status("a").Node
+
+		f.check(f.node.Cordon(f.Context(), node))
+		f.alice.do("PUT snapshots/s", `{"sandbox": "a"}`)
+		f.alice.do("PUT sandboxes/elsewhere", `{"snapshot": "s"}`)
+
+		var asleep []string
+		report := func(key, name string) { asleep = append(asleep, key+"/"+name) }
+		f.check(f.service.SleepAllOn(f.Context(), node, report))
+		if !slices.Equal(asleep, []string{"alice/a"}) {
+			f.Errorf("%q are asleep", asleep)
+		}
+		if f.service.SleepAllOn(f.Context(), "typo", report) == nil {
+			f.Error("a missing node is no error")
+		}
+
+		f.check(f.node.Drain(f.Context(), node))
+		f.alice.do("POST sandboxes/a/start", "")
+		f.alice.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
 	})
 }

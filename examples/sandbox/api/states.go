@@ -72,6 +72,11 @@ func (b sandbox) state() string {
 	return stateStarting
 }
 
+func (b sandbox) hasLostFiles() bool {
+	exit := b.pod.Status.Exit
+	return b.pod.Finished() && exit != nil && exit.Cause == reasonFilesLost
+}
+
 func (b sandbox) status() Status {
 	pod := b.pod.Status
 	s := Status{
@@ -91,6 +96,8 @@ func (b sandbox) status() Status {
 		if b.sleeps() {
 			s.Message += "; the sandbox goes to sleep when the node is back"
 		}
+	case b.hasLostFiles():
+		s.Reason, s.Message = reasonFilesLost, pod.Exit.Message
 	case s.State == stateEnded && pod.Exit != nil:
 		s.Reason, s.Message = cmp.Or(pod.Exit.Reason, pod.Exit.Cause), pod.Exit.Message
 	case s.State != stateRunning:

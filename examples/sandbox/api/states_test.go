@@ -192,7 +192,9 @@ func TestSandboxWhoseNodeIsForgottenStartsOnlyByForce(t *testing.T) {
 		time.Sleep(time.Second)
 
 		c.expect("GET sandboxes/a/files/work", "", 409, "its files were lost")
-		c.expect("POST sandboxes/a/start", "", 409, "its files were lost")
+		for _, action := range []string{"start", "start?force=false", "sleep"} {
+			c.expect("POST sandboxes/a/"+action, "", 409, "its files were lost")
+		}
 		c.do("POST sandboxes/a/start?force", "")
 		c.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
 	})

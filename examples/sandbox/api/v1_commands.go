@@ -160,7 +160,7 @@ func sendInput(ctx context.Context, r *request, box sandbox) error {
 		return invalid("body", "%v", err)
 	}
 
-	n, err := box.session.Send(ctx, r.in.PathValue("id"), data, r.in.URL.Query().Has("end"))
+	n, err := box.session.Send(ctx, r.in.PathValue("id"), data, r.flag("end"))
 	if errors.Is(err, session.ErrInputFull) {
 		return r.replyWith(http.StatusConflict, map[string]any{"error": err.Error(), "sent": n})
 	}

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 )
 
@@ -103,11 +104,16 @@ func startSandbox(ctx context.Context, r *request, box sandbox) error {
 		return err
 	}
 
-	if r.in.URL.Query().Has("force") {
+	if r.flag("force") {
 		return r.replyStatus(box.startWithWhatIsLeft(ctx, body.TTL))
 	}
 
-	return r.replyStatus(box.start(ctx, body.TTL))
+	started, err := box.start(ctx, body.TTL)
+	if err != nil && box.hasLostFiles() {
+		return fmt.Errorf("%w; start?force starts it with the files of its last sleep, or of its image", err)
+	}
+
+	return r.replyStatus(started, err)
 }
 
 func createSnapshot(ctx context.Context, r *request) error {

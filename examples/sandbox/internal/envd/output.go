@@ -57,7 +57,7 @@ func (s *stream) followCommand(ctx context.Context, status session.CommandStatus
 	case err != nil:
 		return err
 	case lost > 0 && !tty: // a program must not take a part for the whole
-		return errorf(http.StatusGone, "the command has succeeded, but "+lossNotice+"; write the output to a file", lost)
+		return errorf(http.StatusGone, "the command has succeeded, but "+lossNotice+"; write them to a file", lost)
 	}
 
 	return s.send(processEvent("end", processEnd{Exited: true, Status: "exit status 0"}))
