@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -283,6 +285,13 @@ func TestPodThatNeverStartedNeedsNoSnapshot(t *testing.T) {
 		must(s.n.Pods.Restart(s.ctx, s.key, time.Time{}))(s.t)
 		s.awaitCause(cause.PullFailed)
 		check(s.t, s.n.Pods.Save(s.ctx, s.key))
+
+		// Here only the node knows that.
+		s.key = "default/side"
+		side := []workload.Container{{Name: "side", Image: "base"}}
+		must(s.n.Pods.Put(s.ctx, s.key, workload.Pod{Image: "typo", KeepFiles: true, Containers: side}))(s.t)
+		s.awaitCause(cause.PullFailed)
+		check(s.t, s.n.Pods.Save(s.ctx, s.key))
 	})
 }
 
@@ -397,4 +406,54 @@ func TestPoolSaysWhyItsNewTemplateFails(t *testing.T) {
 			s.t.Errorf("%+v", status)
 		}
 	})
+}
+
+func TestFileThatFailsASaveCanBeRemovedOnADrainedNode(t *testing.T) {
+	atKeptSite(t, workload.TakeOptions{SaveAtExpiry: true}, func(s *keptSite) {
+		box := s.n.Session(s.key)
+		check(s.t, box.Mkdir(s.ctx, "/odd", session.FileOptions{}))
+		s.afterSnapshots(func() error {
+			if _, err := box.Stat(s.ctx, "/odd", session.FileOptions{}); err == nil {
+				return fs.ErrInvalid
+			}
+			return nil
+		})
+
+		draining, cancel := context.WithTimeout(s.ctx, time.Minute)
+		defer cancel()
+		if s.n.Drain(draining, s.home) == nil {
+			s.t.Fatal("the drain has not waited")
+		}
+
+		check(s.t, box.RemoveAll(s.ctx, "/odd", session.FileOptions{}))
+		check(s.t, s.n.Pods.Save(s.ctx, s.key))
+		s.restart()
+		s.expectWork("hours")
+	})
+}
+
+func TestPodWithoutItsFilesFreesItsNodeAtItsExpiry(t *testing.T) {
+	for _, hasEnded := range []bool{false, true} {
+		atKeptSite(t, workload.TakeOptions{SaveAtExpiry: true}, func(s *keptSite) {
+			check(s.t, s.n.Pods.Save(s.ctx, s.key))
+			s.home = s.restart().Status.Node
+			must(s.n.Pods.Evict(s.ctx, s.key, "a test"))(s.t)
+			s.await("has ended", workload.Pod.Finished)
+
+			home := s.Node(s.home)
+			check(s.t, errors.Join(home.Close(), os.RemoveAll(filepath.Join(home.Config().Dir, "pods"))))
+			check(s.t, must(s.Start(s.home))(s.t).WaitReady(s.ctx))
+			if !hasEnded {
+				must(s.n.Pods.Restart(s.ctx, s.key, time.Time{}))(s.t)
+			}
+
+			must(s.n.Pods.SetExpiry(s.ctx, s.key, time.Now().Add(time.Second)))(s.t)
+			if p := s.awaitCause(cause.FilesLost); p.Status.Node != "" || p.Saved() {
+				s.t.Fatalf("%+v", p.Status)
+			}
+
+			s.restart()
+			s.expectWork("hours")
+		})
+	}
 }

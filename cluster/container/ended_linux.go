@@ -2,6 +2,7 @@ package container
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
 
 // endedRoot is the file system of a container that has ended, and has kept its files. It is mounted at its first use.
@@ -26,8 +28,11 @@ type endedRoot struct {
 func (c *containerRun) serveKeptFiles() error {
 	c.record, _, _ = readRecord(c.pod.StateDir) // without it, the layer is only slower to count
 	c.record.Ref = keptRef(c.id)
-	if !c.hasKeptLayer(c.id) || c.dir.Lives(c.record.Ref) {
-		return nil
+	if !c.hasKeptLayer(c.id) {
+		return schema.ErrFilesLost
+	}
+	if c.dir.Lives(c.record.Ref) {
+		return errors.New("container: the container's process has not ended")
 	}
 
 	c.countLayer()

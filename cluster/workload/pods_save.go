@@ -53,10 +53,13 @@ func (p *Pod) checkKept() error {
 	return nil
 }
 
-// askToSave leaves the work to the pod's node, which stops the pod, and then to the leader.
+// askToSave leaves the work to the pod's node, which stops the pod, and then to the leader. After a failed
+// attempt, the leader makes the next at once.
 func (p *Pod) askToSave(why string) {
 	p.Expires = time.Time{}
-	if p.Status.Stop != Save && !p.hasLeftNode() {
+
+	isUnderWay := p.Status.Stop == Save && p.Status.Cause != cause.SaveFailed
+	if !isUnderWay && !p.hasLeftNode() {
 		p.Status.askToStop(Save)
 		p.Status.Cause, p.Status.Message = cause.Saving, why
 	}

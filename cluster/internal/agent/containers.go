@@ -96,6 +96,10 @@ func loadGroupRecord(r *runner.Running, outer *podrun.Run) groupRecord {
 	data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile))
 	if err != nil || json.Unmarshal(data, &saved) != nil {
 		saved = groupRecord{Boot: "unknown", Containers: map[string]containerRecord{}}
+		if r.KeepFiles { // after Pods.Restart, only this count tells the cluster that the pod has files
+			saved.Containers[r.MainName()] = containerRecord{Restarts: r.Status.Restarts}
+		}
+
 		for _, s := range r.Status.Containers { // a crash of the machine has damaged it
 			isDone := runsOnce(&r.Pod) && s.Exit != nil && isFinal(s.Exit) && s.Started.IsZero()
 			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit, Done: isDone}

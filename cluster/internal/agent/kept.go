@@ -3,13 +3,18 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -92,54 +97,102 @@ func (rc *reconciler) offerFiles(p *workload.Pod) (withdraw func()) {
 		return func() {}
 	}
 
-	r, call := bindRunner(a.cfg.Run, *a.describe(p))
-	withdrawn := make(chan struct{})
-	r.Resumed, r.Kill = true, withdrawn
+	r := a.describe(p)
+	offer, endOffer := context.WithCancel(context.Background())
+	r.Resumed, r.Kill = true, offer.Done()
 	r.VolumeDirs = a.cfg.Files.DiskVolumeDirs(p)
 	a.disk.Open(r, a.cfg.RunsImages, rc.listRuns)
 
-	ended, end := context.WithCancel(context.Background())
-	end()
-	run := a.runs.Begin(ended, r, a.cfg.Logs.Writer(p))
-	run.OnlyFiles = true
-
-	serving, stopServing := context.WithCancel(context.Background())
-	go func() {
-		defer stopServing()
-		defer run.End()
-
-		if err := call(ended); err != nil {
-			rc.log.Warn("the kept files of a pod cannot be read", "pod", rc.key, "error", err)
-		}
-	}()
-
-	if run.AwaitStart(serving) {
-		rc.filesRun.Store(run)
+	var serving sync.WaitGroup
+	rc.serveFiles(&serving, r)
+	if rc.filesRun.Load() == nil {
+		serving.Go(func() {
+			wait := retry.Backoff{First: time.Second, Max: time.Minute}
+			for rc.filesRun.Load() == nil && retry.Sleep(offer, wait.Next()) {
+				rc.serveFiles(&serving, r)
+			}
+		})
 	}
 
 	return func() {
+		endOffer()
+		serving.Wait()
 		rc.filesRun.Store(nil)
-		close(withdrawn)
-		<-serving.Done()
+		rc.filesErr.Store(nil)
 	}
 }
 
-// findFilesRun returns the call of offerFiles for a container, or nil.
-func (a *Agent) findFilesRun(key string, placement uint64, container string) *podrun.Run {
+// serveFiles calls the runner only for the files. It returns when the runner serves them, or has failed.
+func (rc *reconciler) serveFiles(serving *sync.WaitGroup, offered *runner.Running) {
+	a := rc.agent
+	r, call := bindRunner(a.cfg.Run, *offered)
+
+	ended, end := context.WithCancel(context.Background())
+	end()
+	run := a.runs.Begin(ended, r, a.cfg.Logs.Writer(&r.Pod))
+	run.OnlyFiles = true
+
+	calling, endCall := context.WithCancel(context.Background())
+	serving.Go(func() {
+		defer endCall()
+		defer run.End()
+
+		if err := call(ended); err != nil && rc.filesErr.Swap(&err) == nil {
+			rc.log.Warn("the kept files of a pod cannot be read", "pod", rc.key, "error", err)
+		}
+	})
+
+	if run.AwaitStart(calling) {
+		rc.filesRun.Store(run)
+	}
+}
+
+// findFilesRun returns the call of serveFiles for a container. Without one, it fails if the pod has finished and
+// waiting would not help.
+func (a *Agent) findFilesRun(key string, placement uint64, container string) (*podrun.Run, error) {
+	row, here := a.pods.Get(key)
+	p := row.Value
+	if !here || !p.KeepFiles || p.Status.Placement != placement || p.MainName() != container {
+		return nil, nil
+	}
+
 	a.mu.Lock()
 	rc := a.reconcilers[key]
 	a.mu.Unlock()
 
-	if rc == nil {
-		return nil
+	var run *podrun.Run
+	var failure *error
+	if rc != nil {
+		run, failure = rc.filesRun.Load(), rc.filesErr.Load()
 	}
 
-	run := rc.filesRun.Load()
-	if run == nil || run.Pod().Status.Placement != placement || run.Pod().MainName() != container {
-		return nil
+	switch {
+	case run != nil && run.Pod().Status.Placement == placement:
+		return run, nil
+	case !p.Finished():
+		return nil, nil
+	case failure != nil:
+		return nil, *failure
 	}
 
-	return run
+	return nil, a.explainMissingFiles(p)
+}
+
+// explainMissingFiles returns nil if the node has the files of a finished pod.
+func (a *Agent) explainMissingFiles(p *workload.Pod) error {
+	dir := a.cfg.Dirs.Of(p.Key())
+	_, isRecorded := poddir.ReadRecord(dir)
+
+	switch {
+	case poddir.IsKept(dir):
+		return nil
+	case slices.Contains(a.cfg.Guards.Waived, schema.GuardKeepFiles):
+		return fmt.Errorf("cluster: node %s waives %s: %w", a.cfg.Node, schema.GuardKeepFiles, errors.ErrUnsupported)
+	case isRecorded && p.Status.ReadySince.IsZero():
+		return schema.ErrNeverStarted
+	}
+
+	return schema.ErrFilesLost
 }
 
 // passFilesOn ends the recorded placement, and leaves its directory to the next. It fails only when the agent stops.

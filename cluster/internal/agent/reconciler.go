@@ -43,6 +43,7 @@ type reconciler struct {
 	rejection atomic.Pointer[rejection] // of the present placement
 	sighting  atomic.Pointer[sighting]
 	filesRun  atomic.Pointer[podrun.Run] // see offerFiles
+	filesErr  atomic.Pointer[error]      // why there is no filesRun, while files are on offer
 
 	mu         sync.Mutex
 	pod        *workload.Pod      // the placement that is being worked on; nil between two

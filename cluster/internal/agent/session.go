@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -13,11 +14,15 @@ import (
 
 // Session returns what the runner of a container offers to sessions, and a channel that is closed when the run ends.
 func (a *Agent) Session(key string, placement uint64, container string) (session.Backend, <-chan struct{}, error) {
-	if run := a.findFilesRun(key, placement, container); run != nil {
+	run, err := a.findFilesRun(key, placement, container)
+	if err != nil {
+		return session.Backend{}, nil, err
+	}
+	if run != nil {
 		return a.restrictToFiles(run), run.Ended(), nil
 	}
 
-	run, err := a.findContainerRun(key, placement, container)
+	run, err = a.findContainerRun(key, placement, container)
 	if err != nil {
 		return session.Backend{}, nil, err
 	}
@@ -54,8 +59,9 @@ func (a *Agent) restrictToFiles(run *podrun.Run) session.Backend {
 	b.Stat, b.ReadDir = all.Stat, all.ReadDir
 	b.Snapshot = all.Snapshot
 
-	// The image that is being saved might still have the file.
-	if row, here := a.pods.Get(p.Key()); here && row.Value.Status.Stop != workload.Save {
+	// The image that is being saved might still have the file. But a save may fail until that file is gone.
+	row, here := a.pods.Get(p.Key())
+	if here && (row.Value.Status.Stop != workload.Save || row.Value.Status.Cause == cause.SaveFailed) {
 		b.RemoveAll = all.RemoveAll
 	}
 

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -11,7 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// A pod that holds files leaves its node in three ways: it is saved, its node is removed, or it has never begun there.
+// A pod that holds files leaves its node in three ways: it is saved, its files are lost, or it has never begun there.
 
 // changeKeptPod changes the row of p, unless the pod has another placement by now or is being deleted. It ends the
 // placement if change takes the node away.
@@ -66,6 +67,7 @@ func markFilesLost(p *workload.Pod) {
 	s := &p.Status
 	leaveNode(s, cause.FilesLost, "its files were lost with node "+s.Node)
 	s.Phase = workload.Failed
+	s.Stopping = cmp.Or(s.Stopping, time.Now().UTC().Truncate(time.Second))
 	s.Exit = &workload.Exit{Code: 137, Reason: s.Cause, Cause: s.Cause, Message: s.Message, Time: time.Now().UTC()}
 }
 

@@ -1,9 +1,11 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,9 +33,15 @@ type saver struct {
 	view    *view.View
 }
 
-// Run has the keys of pods in its queue. The names of the nodes come there too, and match no pod.
+// Run has the keys of pods in its queue. The names of the nodes come there too.
 func (c saver) Run(ctx context.Context, env *workload.Env) error {
-	savePod := func(ctx context.Context, key string) (time.Duration, error) { return c.savePod(ctx, env, key) }
+	savePod := func(ctx context.Context, key string) (time.Duration, error) {
+		if !strings.Contains(key, "/") {
+			return 0, nil
+		}
+		return c.savePod(ctx, env, key)
+	}
+
 	return table.Reconcile(ctx, c.view.Nodes, savePod, table.ReconcileConfig{
 		Held: env.Held, Workers: 32, MinBackoff: time.Second, MaxBackoff: 5 * time.Minute, Logger: env.Logger,
 		Also: []func(context.Context, func(string)) error{c.watchRequests},
@@ -91,7 +99,14 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 	}
 
 	image, err := c.takeSnapshot(ctx, p)
-	if err != nil {
+	switch {
+	case errors.Is(err, schema.ErrFilesLost):
+		return 0, change(markFilesLost)
+	case errors.Is(err, schema.ErrNeverStarted):
+		return 0, change(markSaved)
+	case errors.Is(err, schema.ErrNotRunning): // as just after the start of the node's program
+		return savePoll, explain(cause.Saving, "it will be saved when node "+s.Node+" has found its files")
+	case err != nil:
 		why := events.Shorten("it is not saved, and its files stay on node " + s.Node + ": " + cause.Describe(err))
 		return 0, errors.Join(fmt.Errorf("saving pod %s: %w", key, err), explain(cause.SaveFailed, why))
 	}
@@ -138,7 +153,7 @@ func (c saver) takeSnapshot(ctx context.Context, p *workload.Pod) (image string,
 func maxSavedBytes(p *workload.Pod) int64 {
 	const slack, most = 1 << 30, 1 << 40
 
-	limit := p.TotalLimit("ephemeral-storage")
+	limit := cmp.Or(p.Limits["ephemeral-storage"], p.TotalLimit("ephemeral-storage"))
 	if limit <= 0 || limit > most/4 {
 		return most
 	}

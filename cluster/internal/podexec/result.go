@@ -9,6 +9,7 @@ import (
 	"io/fs"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/errorkind"
@@ -29,6 +30,8 @@ type result struct {
 // errorKinds are the errors that a caller can tell apart. The first that matches counts: the file system's come last,
 // since they are also the causes of others.
 var errorKinds = errorkind.List{
+	{Name: "filesLost", Err: schema.ErrFilesLost},
+	{Name: "neverStarted", Err: schema.ErrNeverStarted},
 	{Name: "stopped", Err: state.ErrNotRunning},
 	{Name: "paused", Err: session.ErrPaused},
 	{Name: "limit", Err: session.ErrLimit},

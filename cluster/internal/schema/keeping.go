@@ -13,6 +13,12 @@ const (
 	GuardSingleProcessOOMKill = "singleProcessOOMKill"
 )
 
+// These are a node's answers for a finished pod whose files it does not have. Both match ErrNotRunning.
+var (
+	ErrFilesLost    = fmt.Errorf("%w, and its node has lost its files", ErrNotRunning)
+	ErrNeverStarted = fmt.Errorf("%w, and has no files since it never started", ErrNotRunning)
+)
+
 // SavedPods begins the repositories of saved pods. The registry removes each image there that no pod needs.
 const SavedPods = "clusterparts-saved/"
 

@@ -203,3 +203,27 @@ func TestKeptFilesOutliveOlderRows(t *testing.T) {
 		s.wantWork(workload.Running)
 	})
 }
+
+func TestKeptFilesAreOfferedAgainAfterAFailure(t *testing.T) {
+	atKeptSite(t, workload.Pod{Idle: true}, func(s keptSite) {
+		root := filepath.Join(s.dir, "root")
+		s.ok(nil, os.Rename(root, root+"-away"))
+		if err := s.Pods.Save(s.ctx, keptKey); err == nil || !strings.Contains(err.Error(), "opening") {
+			s.Errorf("Save: %v; want the runner's error", err)
+		}
+
+		s.ok(nil, os.Rename(root+"-away", root))
+		s.want(workload.Succeeded)
+	})
+}
+
+// The containers of a pod with a hook count their own restarts.
+func TestRestartedPodWithAHookStillCountsAsHavingFiles(t *testing.T) {
+	atKeptSite(t, workload.Pod{Idle: true, PreStop: &workload.Hook{Sleep: time.Second}}, func(s keptSite) {
+		s.ok(s.Pods.Evict(s.ctx, keptKey, "for a test"))
+		s.ok(s.Pods.Restart(s.ctx, keptKey, time.Time{}))
+		if restarts := s.want(workload.Running).Restarts; restarts != 1 {
+			s.Errorf("the pod has %d restarts; want 1", restarts)
+		}
+	})
+}
