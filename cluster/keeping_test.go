@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io/fs"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	backups "github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
@@ -456,4 +458,47 @@ func TestPodWithoutItsFilesFreesItsNodeAtItsExpiry(t *testing.T) {
 			s.expectWork("hours")
 		})
 	}
+}
+
+func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
+	atKeptSite(t, workload.TakeOptions{TTL: 20 * time.Second}, func(s *keptSite) {
+		s.rollOut(s.n, poolKey, workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: keptPod()})
+		var saved bytes.Buffer
+		must(s.n.Store.Backup(s.ctx, &saved))(s.t)
+
+		// The backup has one pod as expired and one as free, and lacks the third.
+		first := s.key
+		must(s.n.Pods.SetExpiry(s.ctx, first, time.Time{}))(s.t)
+		for range 2 {
+			s.key = s.take(s.n, workload.TakeOptions{}).Key()
+			s.writeWork("days")
+		}
+		time.Sleep(20 * time.Second)
+
+		cfg := s.n.Config()
+		check(s.t, errors.Join(s.Node("w1").Close(), s.Node("w2").Close(), s.n.Close()))
+		check(s.t, os.RemoveAll(filepath.Join(cfg.Dir, "store")))
+		must(backups.Restore(s.ctx, cfg, &saved, backups.RestoreOptions{}))(s.t)
+		s.n = must(s.Start("n1"))(s.t)
+		for _, name := range []string{"w1", "w2"} {
+			<-must(s.Start(name))(s.t).Done()
+			check(s.t, must(s.Start(name))(s.t).WaitReady(s.ctx))
+		}
+		time.Sleep(failover)
+
+		next := s.n.Session(s.take(s.n, workload.TakeOptions{}).Key())
+		if _, err := next.Stat(s.ctx, "/work", session.FileOptions{}); !errors.Is(err, fs.ErrNotExist) {
+			s.t.Errorf("the file in the next pod: %v; want none", err)
+		}
+
+		s.key = first
+		s.expectWork("hours")
+		must(s.n.Pods.Delete(s.ctx, first))(s.t)
+		time.Sleep(failover)
+
+		aside := must(filepath.Glob(filepath.Join(cfg.Dir, "..", "w?", "set-aside", "*", "root", "work")))(s.t)
+		if len(aside) != 2 {
+			s.t.Errorf("the files %q are set aside; want two", aside)
+		}
+	})
 }

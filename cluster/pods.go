@@ -142,6 +142,7 @@ func (w *wiring) startAgent(clusterID string, prefixes []netip.Prefix) {
 	if w.agent != nil {
 		w.volumes.Start(clusterID)
 		w.notePrefixes(prefixes)
+		w.agent.SetCluster(clusterID)
 		w.agent.Start(prefixes)
 	}
 }

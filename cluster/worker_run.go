@@ -123,6 +123,7 @@ func (w *worker) startWithoutServers(saved *NodeStatus) {
 func (w *worker) startSavedPods(saved *NodeStatus) {
 	w.volumes.Start(w.uplink.Cluster())
 	w.notePrefixes(saved.Prefixes)
+	w.agent.SetCluster(w.uplink.Cluster())
 
 	if saved.Addr.Addr() == w.addr.Addr() {
 		w.agent.Start(saved.Prefixes)

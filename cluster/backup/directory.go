@@ -93,6 +93,9 @@ func stage(
 	if err == nil {
 		err = prepare(store)
 	}
+	if err == nil {
+		err = correctKeptPods(ctx, store)
+	}
 
 	return info, errors.Join(err, store.Close())
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -274,6 +275,19 @@ func TestKeptPodSaysThatItsLayerIsLost(t *testing.T) {
 	m.putKeptPod("a", workload.Pod{Restart: workload.Always})
 	m.reboot(func() { check(os.RemoveAll(m.Runtime.Dir + "/pods")) })
 	m.equal("the cause", m.awaitPod("a", hasFailed).Exit.Cause, "FilesLost")
+}
+
+func TestKeptLayerIsSetAsideIfAnotherStoreLacksItsPod(t *testing.T) {
+	scale.Gate(t)
+
+	m := newMachine(t, "crun")
+	m.start()
+	m.putKeptPod("a", workload.Pod{})
+
+	owner := must(os.Readlink(m.glob("pods/*/owner")[0]))
+	check(os.WriteFile(filepath.Join(filepath.Dir(owner), "pod.cluster"), []byte("before the restore"), 0o600))
+	m.remove("a")
+	m.equal("the files that are set aside", len(m.glob("set-aside/default_a.*/work")), 1)
 }
 
 func TestKeptPodWaitsUnderAnOldKeeper(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -123,13 +124,20 @@ func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
 	id := podID(p)
 	use, _, done := m.usePod(id)
 	defer done()
+
+	if podrun.FateOf(ctx) == podrun.SetFilesAside && m.hasKeptLayer(id) {
+		if _, err := poddir.SetAside(m.dir.Writable(keptRef(id))[0], string(m.dir), &p); err != nil {
+			return fmt.Errorf("container: %w", err)
+		}
+	}
+
 	if err := use.inTurn(ctx, func() error { return m.removePod(ctx, id) }); err != nil {
 		return fmt.Errorf("container: %w", err)
 	}
 	return nil
 }
 
-// removePod frees only what the pod has in memory if podrun.KeepsFiles says so.
+// removePod frees only what the pod has in memory if podrun.FateOf says so.
 func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	if _, err := os.Lstat(m.dir.Pod(id)); errors.Is(err, fs.ErrNotExist) {
 		// The cgroup and the store may have outlived the directory.
@@ -140,7 +148,7 @@ func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	}
 
 	m.reach("released")
-	if err := m.removePodCgroup(ctx, id); err != nil || podrun.KeepsFiles(ctx) {
+	if err := m.removePodCgroup(ctx, id); err != nil || podrun.FateOf(ctx) == podrun.KeepFiles {
 		return err
 	}
 	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -37,7 +38,7 @@ const (
 var nodeEntries = []string{
 	podsDir, claimsDir, volumesDir, "csi", "ingress", "reserve", resolverFile, "apiserver.pem", "wireguard.key",
 	backupsDir, "gossip", keyFile, "credentials", "store.restoring", previousDir, storeDir, workerDir,
-	"loadbalancer", "nfs", "backup-notes",
+	"loadbalancer", "nfs", "backup-notes", poddir.AsideDir,
 	"disk-check", // a crash can leave it
 }
 

@@ -96,7 +96,7 @@ func (d *directory) checkNothingIsLost(role state.Role, cfg Config) error {
 		}
 	}
 
-	for _, name := range append([]string{previousDir}, cfg.DataEntries...) {
+	for _, name := range append([]string{previousDir, poddir.AsideDir}, cfg.DataEntries...) {
 		if d.hasFiles(name) {
 			loss.Entries = append(loss.Entries, name)
 		}

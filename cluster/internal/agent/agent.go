@@ -101,7 +101,8 @@ type Agent struct {
 
 	restarts  atomic.Uint64
 	evictions evictions.Counts
-	mayBeCopy atomic.Bool // see StartAsPossibleCopy
+	mayBeCopy atomic.Bool            // see StartAsPossibleCopy
+	cluster   atomic.Pointer[string] // see SetCluster
 
 	unready, halted podChoice // see Halt
 

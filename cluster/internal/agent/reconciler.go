@@ -216,6 +216,7 @@ func (rc *reconciler) hasWork() bool {
 // volumes.
 func (rc *reconciler) begin() {
 	rc.awaitPresentRow()
+	rc.noteCluster()
 
 	row, here := rc.agent.pods.Get(rc.key)
 	if here && row.Value.Finished() && rc.record != nil && rc.record.Finished() && !rc.record.KeepFiles {

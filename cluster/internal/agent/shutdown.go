@@ -139,8 +139,12 @@ func (a *Agent) Clear() error {
 
 	records, err := a.cfg.Dirs.Load(a.cfg.Logger)
 	for key, p := range records {
+		ctx := context.Background()
+		if p.KeepFiles {
+			ctx = podrun.ForUndo(ctx, podrun.KeepFiles)
+		}
+
 		var undoErr error
-		ctx := podrun.ForUndo(context.Background(), p.KeepFiles)
 		for _, s := range slices.Backward(a.added) {
 			if s.Undo != nil && undoErr == nil {
 				undoErr = retry.CatchPanic(func() error { return s.Undo(ctx, *p) })

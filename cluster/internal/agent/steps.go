@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -184,11 +185,17 @@ func (rc *reconciler) writeRecord(_ context.Context, r *runner.Running) error {
 	if err := rc.agent.cfg.Dirs.Record(&started); err != nil {
 		return err
 	}
+
 	rc.record = &started
+	rc.noteCluster()
 	return nil
 }
 
-func (rc *reconciler) removeDirectory(*workload.Pod) error {
+func (rc *reconciler) removeDirectory(p *workload.Pod) error {
+	if rc.judgeFiles(p) == podrun.SetFilesAside {
+		rc.setDirectoryAside(p)
+	}
+
 	if err := rc.agent.cfg.Dirs.Remove(rc.key); err != nil {
 		rc.log.Warn("the directory of a pod is not removed", "pod", rc.key, "error", err)
 	}

@@ -72,7 +72,7 @@ func (rc *reconciler) sayIfSlow(message string) (done func()) {
 func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 	rc.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = rc.currentStatus()
-	ctx := podrun.ForUndo(rc.agent.open, rc.keepsFiles(&p))
+	ctx := podrun.ForUndo(rc.agent.open, rc.judgeFiles(&p))
 
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
 		err := rc.callStep(s, func() error { return s.Undo(ctx, p) })

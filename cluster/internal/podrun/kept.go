@@ -29,15 +29,25 @@ func ServeFiles(ctx context.Context, r runner.Running, backend session.Backend) 
 	}
 }
 
-type keepsFilesKey struct{}
+// Fate is what runner.Step.Undo is to do with a pod's files.
+type Fate int
 
-// ForUndo returns a context for runner.Step.Undo that says whether the pod's files are to stay.
-func ForUndo(ctx context.Context, keepsFiles bool) context.Context {
-	return context.WithValue(ctx, keepsFilesKey{}, keepsFiles)
+// The fates of files.
+const (
+	RemoveFiles   Fate = iota
+	KeepFiles          // the step is undone once more when they are to go
+	SetFilesAside      // with poddir.SetAside
+)
+
+type fateKey struct{}
+
+// ForUndo returns a context for runner.Step.Undo.
+func ForUndo(ctx context.Context, fate Fate) context.Context {
+	return context.WithValue(ctx, fateKey{}, fate)
 }
 
-// KeepsFiles returns what ForUndo was given. If it is true, the step is undone once more when the files are to go.
-func KeepsFiles(ctx context.Context) bool {
-	keeps, _ := ctx.Value(keepsFilesKey{}).(bool)
-	return keeps
+// FateOf returns what ForUndo was given, or RemoveFiles.
+func FateOf(ctx context.Context) Fate {
+	fate, _ := ctx.Value(fateKey{}).(Fate)
+	return fate
 }
