@@ -214,3 +214,28 @@ func TestEvictionSavesAKeptPodAndKubectlSaysSo(t *testing.T) {
 		wantAt(t, c.Get(path), "status.conditions.#", "1") // none calls it unschedulable
 	})
 }
+
+func TestLostNodeWithKeptFilesIsNotDeleted(t *testing.T) {
+	scale.Gate(t)
+
+	var cfg servertest.Config
+	cfg.Cluster.Workers = 1
+	cfg.Cluster.Node.Run = new(runnertest.Containers).Run
+
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		const node = "/api/v1/nodes/w1"
+		pod := workload.Pod{Image: "room", KeepFiles: true, Command: []string{"true"}, Restart: workload.Never}
+		pod.NodeSelector = map[string]string{"kubernetes.io/hostname": "w1"}
+		_, err := c.Node("n1").Pods.Put(t.Context(), "default/box", pod)
+		failOn(t, err)
+		c.Await(coreNS+"pods/box", "status.phase", "Succeeded")
+
+		failOn(t, c.Node("w1").Close())
+		time.Sleep(2 * time.Minute)
+		wantAt(t, c.Do("DELETE", node, ""), "reason", "Forbidden")
+
+		c.Do("DELETE", coreNS+"pods/box", "")
+		c.Do("DELETE", node, "")
+		wantAt(t, c.Do("GET", node, ""), "reason", "NotFound")
+	})
+}

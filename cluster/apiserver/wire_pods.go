@@ -20,7 +20,7 @@ func (w *wiring) wirePods() error {
 	}
 
 	if w.runs.Pods {
-		w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
+		w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes, w.node.CheckLoss)
 	} else {
 		bare.ServeBindings(w.registry, w.types)
 	}

@@ -3,6 +3,7 @@ package nodeview
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"hash/crc32"
 	"slices"
@@ -18,11 +19,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-type view struct{ nodes *table.Table[state.NodeInfo] }
+type view struct {
+	nodes     *table.Table[state.NodeInfo]
+	checkLoss func(context.Context, string) error
+}
 
-// New returns the view of a table.
-func New(nodes *table.Table[state.NodeInfo]) *kube.View {
-	v := view{nodes}
+// New returns the view of a table. checkLoss is cluster.Node.CheckLoss.
+func New(nodes *table.Table[state.NodeInfo], checkLoss func(context.Context, string) error) *kube.View {
+	v := view{nodes, checkLoss}
 	prefixes := []string{nodes.Prefix(), storage.SidePrefix + nodes.Prefix()}
 	return &kube.View{
 		Name:     nodes.Prefix(),

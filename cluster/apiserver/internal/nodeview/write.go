@@ -2,8 +2,11 @@ package nodeview
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
@@ -27,6 +30,10 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 			now,
 		)
 	case c.Remove:
+		if err := v.checkKeepsNoFiles(c); err != nil {
+			return err
+		}
+
 		tx.Delete(storage.SidePrefix + v.nodes.Prefix() + name)
 		if now != "" {
 			c.Warnings.Addf("node %s keeps its key, and its vote if it has one, until you tell a server to forget it",
@@ -68,6 +75,24 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		}
 		return e.putResources(i, "allocatable", old.Status.Allocatable, node.Status.Allocatable)
 	})
+}
+
+// checkKeepsNoFiles protects a node that is only cut off. Without its row, it would remove the files when it is back.
+func (v view) checkKeepsNoFiles(c *kube.Change) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+
+	err := v.checkLoss(ctx, c.Name.Name)
+	loss, isLoss := errors.AsType[*state.LossError](err)
+	if !isLoss {
+		return err
+	}
+	if len(loss.PodFiles) == 0 {
+		return nil
+	}
+
+	return c.Forbid("it keeps the only copy of the files of pods, such as %s: delete those pods, "+
+		"or force a server to forget it", loss.PodFiles[0])
 }
 
 // edit puts the difference of two objects into the operator's part of a row.
