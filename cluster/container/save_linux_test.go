@@ -51,3 +51,23 @@ func TestRepeatedSavesKeepTheTreeInOneLayer(t *testing.T) {
 
 	m.equal("that the layers do not grow", slices.Max(layers), layers[0])
 }
+
+func TestSaveKeepsHoles(t *testing.T) {
+	scale.Gate(t)
+
+	m := newMachine(t, "crun")
+	m.WithRegistry = true
+	m.start()
+	p := m.putKeptPod("a", limitedTo("ephemeral-storage", 4<<20))
+
+	const describe = "md5sum /f; stat -c %y /f"
+	want := m.exec("a", "echo a >/f; echo b | dd of=/f bs=1000000 seek=9 2>/dev/null; "+describe)
+	for range 2 {
+		m.ok(nil, m.Pods.Save(m.ctx(), p.key))
+		m.ok(m.Pods.Restart(m.ctx(), p.key, time.Time{}))
+		m.awaitPod("a", isReady)
+	}
+
+	m.equal("the file", m.exec("a", describe), want)
+	m.equal("its blocks", m.exec("a", "echo c >>/f; [ $(stat -c %b /f) -lt 2000 ] && echo few"), "few\n")
+}

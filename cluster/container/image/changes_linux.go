@@ -206,6 +206,10 @@ func (w *changeWalker) describe(n *inode, name string) (h *tar.Header, err error
 		h.Typeflag = tar.TypeFifo
 	}
 
+	if n.isSparse() && h.PAXRecords != nil {
+		h.PAXRecords[commentRecord] = hasHoles
+	}
+
 	// A hard link keeps its attributes, since unpacking it sets the file's owner again, which drops capabilities.
 	key := [2]uint64{uint64(n.stat.Dev), n.stat.Ino}
 	if first, isSeen := w.firstNames[key]; isSeen {

@@ -22,13 +22,15 @@ const (
 type entryFilter struct {
 	owners       idMaps
 	disk, memory allowance
-	lastParent   string // of the entry before
+	lastParent   string           // of the entry before
+	sparse       map[string]int64 // the sizes of the files for punchHoles
 }
 
 func newEntryFilter(owners idMaps, disk allowance) *entryFilter {
 	return &entryFilter{
 		owners: owners,
 		disk:   disk,
+		sparse: map[string]int64{},
 		memory: allowance{maxHeaderBytes, tooLargef("it has too many files, or too long names")},
 	}
 }
@@ -64,6 +66,10 @@ func (f *entryFilter) admit(h *tar.Header) (bool, error) {
 
 	if h.Typeflag == tar.TypeGNUSparse { // the reader fills its holes
 		h.Typeflag = tar.TypeReg
+	}
+
+	if h.Size >= holeBytes && h.PAXRecords[commentRecord] == hasHoles {
+		f.sparse[strings.Clone(h.Name)] = h.Size
 	}
 
 	// The library keeps headers, and any string of one may be part of a megabyte of records.

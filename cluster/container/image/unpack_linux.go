@@ -144,10 +144,13 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 
 	// The library would warn the program's global logger of attributes that it drops.
 	quiet := log.WithLogger(ctx, logrus.NewEntry(&logrus.Logger{Level: logrus.PanicLevel}))
-	_, err = archive.Apply(quiet, root, stream,
-		append(options, archive.WithFilter(newEntryFilter(u.owners, u.left).admit))...)
-	if err != nil {
+	filter := newEntryFilter(u.owners, u.left)
+	if _, err := archive.Apply(quiet, root, stream, append(options, archive.WithFilter(filter.admit))...); err != nil {
 		return err
+	}
+
+	for name, size := range filter.sparse {
+		punchHoles(ctx, root, name, size)
 	}
 
 	if _, err := io.Copy(io.Discard, stream); err != nil {
