@@ -44,7 +44,7 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 // the pod of a manifest's StatefulSet waits for its node even then.
 //
 // The drain waits until each pod with workload.Pod.Protected has ended. A pod with KeepFiles ends on the node, and the
-// drain saves it if it has SaveAtExpiry.
+// drain saves it if it has SaveAtExpiry. Otherwise its files stay there, and [Node.CheckLoss] names the pod.
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon].
 //

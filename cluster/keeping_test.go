@@ -53,12 +53,17 @@ func onWorkers(servers int, run func(context.Context, cluster.Running) error) cl
 	return cfg
 }
 
-func atKeptSite(t *testing.T, opts workload.TakeOptions, test func(*keptSite)) {
+func atKeptSite(t *testing.T, opts workload.TakeOptions, test func(*keptSite), tunes ...func(*cluster.Config)) {
 	t.Helper()
 	scale.Gate(t)
 
 	containers := &runnertest.Containers{Images: map[string]fs.FS{"": fstest.MapFS{}, "base": fstest.MapFS{}}}
-	simulate(t, onWorkers(1, containers.Run), func(sim *simulation) {
+	cfg := onWorkers(1, containers.Run)
+	for _, tune := range tunes {
+		tune(&cfg.Node)
+	}
+
+	simulate(t, cfg, func(sim *simulation) {
 		s, pod := &keptSite{simulation: sim, n: sim.Node("n1")}, keptPod()
 		pod.Requests = map[string]int64{"slot": 1}
 		s.rollOut(s.n, poolKey, workload.Set{Pool: &workload.Pool{}, Pod: pod})
@@ -461,6 +466,14 @@ func TestPodWithoutItsFilesFreesItsNodeAtItsExpiry(t *testing.T) {
 }
 
 func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
+	onDisk := func(c *cluster.Config) {
+		c.Tune = func(p *cluster.Parts) {
+			if p.Store != nil {
+				p.Store.FS = nil
+			}
+		}
+	}
+
 	atKeptSite(t, workload.TakeOptions{TTL: 20 * time.Second}, func(s *keptSite) {
 		s.rollOut(s.n, poolKey, workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: keptPod()})
 		var saved bytes.Buffer
@@ -480,9 +493,13 @@ func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
 		check(s.t, os.RemoveAll(filepath.Join(cfg.Dir, "store")))
 		must(backups.Restore(s.ctx, cfg, &saved, backups.RestoreOptions{}))(s.t)
 		s.n = must(s.Start("n1"))(s.t)
+		check(s.t, s.n.WaitReady(s.ctx))
+
 		for _, name := range []string{"w1", "w2"} {
-			<-must(s.Start(name))(s.t).Done()
-			check(s.t, must(s.Start(name))(s.t).WaitReady(s.ctx))
+			if worker := must(s.Start(name))(s.t); worker.WaitReady(s.ctx) != nil { // its saved rows are void
+				<-worker.Done()
+				must(s.Start(name))(s.t)
+			}
 		}
 		time.Sleep(failover)
 
@@ -500,5 +517,5 @@ func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
 		if len(aside) != 2 {
 			s.t.Errorf("the files %q are set aside; want two", aside)
 		}
-	})
+	}, onDisk)
 }

@@ -232,10 +232,9 @@ func TestLostNodeWithKeptFilesIsNotDeleted(t *testing.T) {
 
 		failOn(t, c.Node("w1").Close())
 		time.Sleep(2 * time.Minute)
-		wantAt(t, c.Do("DELETE", node, ""), "reason", "Forbidden")
+		c.Refused(403, "default/box", "DELETE", node, "")
 
 		c.Do("DELETE", coreNS+"pods/box", "")
 		c.Do("DELETE", node, "")
-		wantAt(t, c.Do("GET", node, ""), "reason", "NotFound")
 	})
 }

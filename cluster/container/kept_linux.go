@@ -107,7 +107,7 @@ func (c *containerRun) reportLostLayer() error {
 		return waiting(err)
 	}
 
-	return cause.Errorf(cause.FilesLost, "%w", &exitError{255, "ContainerStatusUnknown", "its node has lost its files"})
+	return cause.Errorf(cause.FilesLost, "%w", &exitError{255, cause.FilesLost, "its node has lost its files"})
 }
 
 // explainAbsence returns the exit of a container that was running, and has ended without a code of its own.

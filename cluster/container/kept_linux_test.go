@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/need"
@@ -273,8 +274,15 @@ func TestKeptPodSaysThatItsLayerIsLost(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.start()
 	m.putKeptPod("a", workload.Pod{Restart: workload.Always})
+	ended := m.putKeptPod("ended", workload.Pod{})
+	ended.evict()
+
 	m.reboot(func() { check(os.RemoveAll(m.Runtime.Dir + "/pods")) })
-	m.equal("the cause", m.awaitPod("a", hasFailed).Exit.Cause, "FilesLost")
+	exit := m.awaitPod("a", hasFailed).Exit
+	m.equal("the cause and the reason", exit.Cause+" "+exit.Reason, "FilesLost FilesLost")
+	m.await("the same of the ended pod", func() bool {
+		return errors.Is(ended.readTo("/work", io.Discard), schema.ErrFilesLost)
+	})
 }
 
 func TestKeptLayerIsSetAsideIfAnotherStoreLacksItsPod(t *testing.T) {

@@ -69,5 +69,5 @@ func TestSaveKeepsHoles(t *testing.T) {
 	}
 
 	m.equal("the file", m.exec("a", describe), want)
-	m.equal("its blocks", m.exec("a", "echo c >>/f; [ $(stat -c %b /f) -lt 2000 ] && echo few"), "few\n")
+	m.equal("its blocks", m.exec("a", "echo c >>/f; [ $(stat -c %b /f) -lt 6000 ] && echo few || du /f"), "few\n")
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/mover"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -49,12 +50,15 @@ func drainNode(ctx context.Context, call *Call, n *Node) error {
 		return err
 	}
 
+	text := name + " is drained."
 	if left := n.listClaimsOn(ctx, name); len(left) > 0 && !flags.moveData {
-		return call.printf("%s is drained. It still has the claims %s, whose pods wait; -move-data moves them.\n",
-			name, strings.Join(left, ", "))
+		text += " It still has the claims " + strings.Join(left, ", ") + ", whose pods wait; -move-data moves them."
+	}
+	if loss, _ := errors.AsType[*cluster.LossError](n.CheckLoss(ctx, name)); loss != nil && len(loss.PodFiles) > 0 {
+		text += " It still has the only copy of the files of the ended pods " + strings.Join(loss.PodFiles, ", ") + "."
 	}
 
-	return call.printf("%s is drained.\n", name)
+	return call.printf("%s\n", text)
 }
 
 // listClaimsOn is only for a hint, so it returns what it could read.

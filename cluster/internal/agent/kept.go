@@ -222,7 +222,7 @@ func (rc *reconciler) failIfFilesLost(p *workload.Pod) {
 	}
 
 	if _, isRecorded := poddir.ReadRecord(rc.agent.cfg.Dirs.Of(rc.key)); !isRecorded && rc.record == nil {
-		rc.failStopped(p, cause.FilesLost, reasonUnknown, "node "+rc.agent.cfg.Node+" no longer has its files")
+		rc.failStopped(p, cause.FilesLost, cause.FilesLost, "node "+rc.agent.cfg.Node+" no longer has its files")
 	}
 }
 

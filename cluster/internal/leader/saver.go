@@ -144,6 +144,9 @@ func (c saver) takeSnapshot(ctx context.Context, p *workload.Pod) (image string,
 	if err == nil && image == "" {
 		return "", errors.New("its runner has named no image")
 	}
+	if errors.Is(err, session.ErrLimit) {
+		return "", fmt.Errorf("remove some files: %w", err)
+	}
 
 	return image, err
 }

@@ -170,7 +170,7 @@ func TestKeptFilesAreReadDuringABackoff(t *testing.T) {
 func TestKeptPodDoesNotStartWithoutItsFiles(t *testing.T) {
 	atKeptSite(t, workload.Pod{Idle: true}, func(s keptSite) {
 		s.withoutWorker(func() { s.ok(nil, os.RemoveAll(s.dir)) })
-		if exit := s.want(workload.Failed).Exit; exit.Cause != "FilesLost" {
+		if exit := s.want(workload.Failed).Exit; exit.Cause != "FilesLost" || exit.Reason != exit.Cause {
 			s.Errorf("the pod has ended with %+v", *exit)
 		}
 
