@@ -58,7 +58,7 @@ var rooms = map[string]string{
 	"internal/filecopy":  "session",
 	"internal/snapshots": "",
 	"internal/podfiles":  "workload runner internal/poddir",
-	"internal/podexec":   "session workload state internal/filecall internal/peer internal/snapshots",
+	"internal/podexec":   "session workload state internal/filecall internal/peer internal/schema internal/snapshots",
 	"internal/dataplane": "workload state internal/events internal/schema",
 
 	"internal/view":      "workload state",

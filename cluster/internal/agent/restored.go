@@ -1,10 +1,6 @@
 package agent
 
 import (
-	"path/filepath"
-
-	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -45,10 +41,7 @@ func (rc *reconciler) judgeFiles(p *workload.Pod) podrun.Fate {
 
 // setDirectoryAside saves the pod's record and its volumes.
 func (rc *reconciler) setDirectoryAside(p *workload.Pod) {
-	dirs := rc.agent.cfg.Dirs
-	_ = crilog.Unpublish(dirs.Of(rc.key)) // crilog.Sweep finds what stays
-
-	to, err := poddir.SetAside(dirs.Of(rc.key), filepath.Dir(string(dirs)), p)
+	to, err := rc.agent.cfg.Dirs.SetAside(p)
 	if err != nil {
 		rc.log.Warn("the restored store lacks a pod, and its volumes are lost", "pod", rc.key, "error", err)
 		return

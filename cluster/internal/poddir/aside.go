@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -27,6 +28,12 @@ func (r Root) NoteCluster(key, id string) error {
 func (r Root) ClusterOf(key string) string {
 	id, _ := os.ReadFile(filepath.Join(r.Of(key), clusterFile)) // then it is unknown
 	return string(id)
+}
+
+// SetAside moves a pod's directory into the AsideDir of its node, and returns the new path.
+func (r Root) SetAside(p *workload.Pod) (string, error) {
+	_ = crilog.Unpublish(r.Of(p.Key())) // crilog.Sweep finds what stays
+	return SetAside(r.Of(p.Key()), filepath.Dir(string(r)), p)
 }
 
 // SetAside moves a directory of a pod into the AsideDir of top, and returns its new path.
