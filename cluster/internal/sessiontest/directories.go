@@ -50,7 +50,10 @@ func (c *checker) checkListings() {
 	c.wantNames("/one/", oneLevel, "src up")
 	c.wantNames("/one", session.FileOptions{Depth: 9, Follow: true}, "src src/main.c up")
 	c.wantNames("/one/up", oneLevel, "a deep empty")
-	for range c.s.ReadDir(c.ctx, "/one", allLevels) {
+	for _, err := range c.s.ReadDir(c.ctx, "/one", allLevels) {
+		if err != nil {
+			c.t.Errorf("a listing that is broken off: %v", err)
+		}
 		break
 	}
 

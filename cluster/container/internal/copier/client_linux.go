@@ -53,7 +53,7 @@ func (p *Pool) Call(ctx context.Context, root keeper.Root, q Request, in io.Read
 	if out != nil {
 		if err := copyStream(out, c.data); err != nil {
 			cancel(fmt.Errorf("writing the output: %w", err))
-			<-ended // the copier may have written all, and so know of no failure
+			<-ended //nolint:errcheck // the copier may have written all, and so know of no failure
 			return context.Cause(ctx)
 		}
 	}
