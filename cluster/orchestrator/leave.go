@@ -122,6 +122,9 @@ func (n *Node) noteIfLeft() {
 }
 
 func (f *leaveFlags) adviseOn(loss *cluster.LossError) string {
+	if len(loss.PodFiles) > 0 {
+		return "Save or delete those pods first. To leave all the same, use -force"
+	}
 	if len(loss.Claims)+len(loss.Volumes) > 0 && !f.moveData {
 		return "To move the data to other nodes first, use -move-data. To leave all the same, use -force"
 	}

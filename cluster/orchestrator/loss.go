@@ -30,8 +30,20 @@ func (n *Node) checkMayForget(ctx context.Context, node cluster.NodeInfo) error 
 		return nil
 	}
 
-	return fmt.Errorf(`%w. Run "%s leave -move-data" on %s or, if its machine has just failed, repeat this when `+
-		`it is Down. To forget it all the same, use -force`, onlyData(loss), n.program.Name, node.Name)
+	advice := adviseToLeave(n.program.Name, loss)
+	if len(loss.PodFiles) == 0 { // for those, Forget refuses a node that is Down too
+		advice += " or, if its machine has just failed, repeat this when it is Down"
+	}
+
+	return fmt.Errorf("%w. %s. To forget it all the same, use -force", onlyData(loss), advice)
+}
+
+func adviseToLeave(program string, loss *cluster.LossError) string {
+	leave := fmt.Sprintf(`"%s leave -move-data" on %s`, program, loss.Node)
+	if len(loss.PodFiles) > 0 {
+		return "Save or delete those pods, whose files cannot be moved. Then run " + leave
+	}
+	return "Run " + leave
 }
 
 // checkMayRevoke refuses the key of a node that has data, or pods that no other node would replace.
@@ -70,8 +82,7 @@ func (n *Node) checkNothingNeedsKeyOf(ctx context.Context, name string) error {
 		return err
 	}
 
-	advice := fmt.Sprintf(`To remove the node, run "%s leave -move-data" on it. If its key is stolen, use -force`,
-		n.program.Name)
+	advice := adviseToLeave(n.program.Name, loss) + " to remove the node. If its key is stolen, use -force"
 	if hasData(loss) {
 		return fmt.Errorf("%w. %s", onlyData(loss), advice)
 	}

@@ -168,3 +168,13 @@ func TestForgettingARunningWorkerLooksFirst(t *testing.T) {
 		}
 	})
 }
+
+func TestAdviceForKeptFilesIsToSaveThem(t *testing.T) {
+	loss := &cluster.LossError{Node: "w1", Claims: []string{"default/data"}, PodFiles: []string{"default/a"}}
+
+	for _, advice := range []string{adviseToLeave("p", loss), new(leaveFlags).adviseOn(loss), adviseOnForget(loss)} {
+		if !strings.HasPrefix(advice, "Save or delete those pods") {
+			t.Errorf("the advice is %q", advice)
+		}
+	}
+}
