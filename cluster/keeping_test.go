@@ -373,6 +373,25 @@ func TestWhatWouldLoseKeptFilesIsRefused(t *testing.T) {
 	})
 }
 
+func TestSaveThatWouldLoseAVolumeIsRefused(t *testing.T) {
+	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
+		p := keptPod()
+		p.Volumes = []workload.Volume{{Name: "memory", Memory: true}, {Name: "disk"}}
+		must(s.n.Pods.Put(s.ctx, "default/a", p))(s.t)
+		s.rollOut(s.n, "default/disks", workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: p})
+
+		p.SaveAtExpiry = true
+		_, ofPut := s.n.Pods.Put(s.ctx, "default/a", p)
+		_, ofTake := s.n.Sets.Take(s.ctx, "default/disks", workload.TakeOptions{SaveAtExpiry: true})
+
+		for i, err := range []error{ofPut, ofTake, s.n.Pods.Save(s.ctx, "default/a")} {
+			if fault, _ := errors.AsType[*clusterparts.FieldError](err); fault == nil || fault.Path != "volumes[1]" {
+				s.t.Errorf("call %d: %v", i, err)
+			}
+		}
+	})
+}
+
 func TestEarlierVersionsGetNoKeptPod(t *testing.T) {
 	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
 		makeOld := func(node string) {

@@ -58,13 +58,17 @@ func TestSaveKeepsHoles(t *testing.T) {
 	m := newMachine(t, "crun")
 	m.WithRegistry = true
 	m.start()
-	p := m.putKeptPod("a", limitedTo("ephemeral-storage", 4<<20))
+
+	p := limitedTo("ephemeral-storage", 4<<20)
+	p.Idle, p.KeepFiles = true, true
+	m.put("a", "", p)
+	m.awaitPod("a", isReady)
 
 	const describe = "md5sum /f; stat -c %y /f"
 	want := m.exec("a", "echo a >/f; echo b | dd of=/f bs=1000000 seek=9 2>/dev/null; "+describe)
 	for range 2 {
-		m.ok(nil, m.Pods.Save(m.ctx(), p.key))
-		m.ok(m.Pods.Restart(m.ctx(), p.key, time.Time{}))
+		m.ok(nil, m.Pods.Save(m.ctx(), "default/a"))
+		m.ok(m.Pods.Restart(m.ctx(), "default/a", time.Time{}))
 		m.awaitPod("a", isReady)
 	}
 

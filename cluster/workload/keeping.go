@@ -59,6 +59,19 @@ func (v *validator) checkSavable(prefix string, p *Pod) {
 	if len(p.PullSecrets) > 0 {
 		v.Add(prefix+"pullSecrets", "must be empty in a pod that is to be saved, since any pod could run the result")
 	}
+
+	for i, volume := range p.Volumes {
+		if volume.isLostBySave() {
+			v.Add(fmt.Sprintf("%svolumes[%d]", prefix, i),
+				"must be neither an emptyDir on disk nor ephemeral in a pod that is to be saved, which would lose it")
+		}
+	}
+}
+
+// isLostBySave is true of a volume whose data outlasts a kept pod's end, but not its leaving the node.
+func (v Volume) isLostBySave() bool {
+	isEmptyDir := v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == "" && v.laterKind() == ""
+	return isEmptyDir && !v.Memory || v.Ephemeral != nil
 }
 
 // checkServersKeepFilesTx refuses the fields that a server would ignore if it came to lead. old may be nil.

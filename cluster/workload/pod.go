@@ -163,7 +163,7 @@ type Pod struct {
 	// expires or is saved. The pod waits for a silent node, is not preempted, and fails in place if it is evicted. A
 	// session reaches the files of a finished pod, and [Pods.Restart] starts the pod on them. Among sets, only one with
 	// a Pool can have such pods, and replaces them as usual until they are taken. KeepFiles counts as the guard
-	// "keepFiles". Default: the files go when the container ends.
+	// "keepFiles": see [Security]. Default: the files go when the container ends.
 	KeepFiles bool `json:"keepFiles,omitempty"`
 	// Resolver changes how the pod resolves names, in the network mode Namespaces or if PodNetwork.DNS is set.
 	// Default: the pod uses the cluster's DNS, or with HostNetwork the machine's.
@@ -251,8 +251,8 @@ type Pod struct {
 	// is evicted like any other.
 	Protected bool `json:"protected,omitempty"`
 	// SaveAtExpiry does what [Pods.Save] does when the pod expires, or has ended on a drained node. The pod needs
-	// KeepFiles and an Image, and can have neither PullSecrets nor a set. A change restarts nothing. Default: an
-	// expired pod is deleted.
+	// KeepFiles and an Image, and can have no PullSecrets, set, empty volume on disk or Ephemeral volume. A change
+	// restarts nothing. Default: an expired pod is deleted.
 	SaveAtExpiry bool `json:"saveAtExpiry,omitempty"`
 
 	// Origin and Status are written by the cluster. Put and Update leave both unchanged.
