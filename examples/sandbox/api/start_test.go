@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -188,6 +189,30 @@ func TestOperatorEmptiesANode(t *testing.T) {
 		}
 
 		f.check(f.node.Drain(f.Context(), node))
+		f.alice.do("POST sandboxes/a/start", "")
+		f.alice.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
+	})
+}
+
+func TestWakingSaysThatReadyPodsFillTheCluster(t *testing.T) {
+	withService(t, func(f *fixture) {
+		pool := smallPool
+		pool.Memory = 600
+		f.check(f.service.SetPool(f.Context(), "shell", "shell:1", pool))
+		time.Sleep(5 * time.Second)
+
+		f.alice.beginWork(fromPool)
+		f.alice.do("POST sandboxes/a/sleep", "")
+		must(f.node.Sets.Wait(f.Context(), "sandboxes/shell"))
+
+		began := time.Now()
+		answer := f.alice.expect("POST sandboxes/a/start", "", 504, "ready sandboxes")
+		if took := time.Since(began); took > 6*time.Second || !strings.Contains(answer, "memory") {
+			f.Errorf("after %v the answer is %s", took, answer)
+		}
+
+		pool.Buffer = 0
+		f.check(f.service.SetPool(f.Context(), "shell", "shell:1", pool))
 		f.alice.do("POST sandboxes/a/start", "")
 		f.alice.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
 	})
