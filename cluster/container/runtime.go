@@ -74,6 +74,7 @@ type machine interface {
 	reclaim(ctx context.Context, dir string) (freed bool, err error)
 	checkNodeDir(dir string) error
 	relinkKeptPods(nodeDir string) error
+	labelIfKeeperIsOld(node *cluster.Node) error
 	backgroundWork(node *cluster.Node) func(context.Context) error
 	stats() Stats
 	close() error
@@ -167,6 +168,9 @@ func (rt *Runtime) Addon() cluster.Addon {
 			}
 			if err := rt.machine.relinkKeptPods(node.Config().Dir); err != nil {
 				return cluster.Attachment{}, err
+			}
+			if err := rt.machine.labelIfKeeperIsOld(node); err != nil {
+				return cluster.Attachment{}, fmt.Errorf("container: labelling the node: %w", err)
 			}
 
 			memory, podsCgroup := rt.machine.size()

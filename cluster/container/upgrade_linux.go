@@ -13,7 +13,13 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/membership"
 )
+
+// labelNoKeepFiles is on a node whose keeper cannot keep files. The leader places no pod with KeepFiles there.
+//
+// compat: v0.4.0
+const labelNoKeepFiles = "clusterparts.github.io/no-keep-files"
 
 // upgradeKeeper precedes all other calls of the keeper.
 func (m *linuxMachine) upgradeKeeper() {
@@ -28,10 +34,27 @@ func (m *linuxMachine) isKeeperOutdated() bool {
 	return m.keeperOutdated.Load() && m.keeper.Started() == 0
 }
 
+// labelIfKeeperIsOld is called before the node joins, so that its row never promises too much.
+func (m *linuxMachine) labelIfKeeperIsOld(node *cluster.Node) error {
+	if !m.isKeeperOutdated() {
+		return nil
+	}
+	if keepsFiles, _ := m.keeper.Has(keeper.FeatureKept); keepsFiles { // a silent one starts no pod either
+		return nil
+	}
+
+	return node.SetAttributes(func(a *membership.Attributes) {
+		if a.Labels == nil {
+			a.Labels = map[string]string{}
+		}
+		a.Labels[labelNoKeepFiles] = "true"
+	})
+}
+
 // backgroundWork returns the addon's Run, which may be nil.
 func (m *linuxMachine) backgroundWork(node *cluster.Node) func(context.Context) error {
 	publishDevices := m.devicePublisher(node)
-	if !m.isKeeperOutdated() {
+	if !m.keeperOutdated.Load() { // if it has just died, the node still has its label
 		return publishDevices
 	}
 
@@ -57,6 +80,13 @@ func (m *linuxMachine) replaceKeeperWhenDrained(ctx context.Context, node *clust
 		}
 		if err := m.replaceKeeper(ctx, node); err != nil {
 			return fmt.Errorf("replacing the container supervisor: %w", err)
+		}
+	}
+
+	if !m.isKeeperOutdated() {
+		err := node.SetAttributes(func(a *membership.Attributes) { delete(a.Labels, labelNoKeepFiles) })
+		if err != nil {
+			return fmt.Errorf("removing the label of the outdated container supervisor: %w", err)
 		}
 	}
 

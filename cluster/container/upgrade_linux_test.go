@@ -221,6 +221,14 @@ func TestDrainReplacesAKeeperThatCannotUpgrade(t *testing.T) {
 	m.stop(unix.SIGTERM)
 	m.env = nil
 	m.start()
+
+	isLabelled := func() bool {
+		return must(m.Nodes.Get(m.ctx(), "n1")).Value.Status.Labels["clusterparts.github.io/no-keep-files"] != ""
+	}
+	m.await("the label", isLabelled)
+	m.ok(m.Pods.Put(m.ctx(), "default/kept", workload.Pod{Image: busybox, Idle: true, KeepFiles: true}))
+	m.awaitPod("kept", says("supervisor without keepFiles"))
+
 	m.awaitNil(func() error {
 		row := must(m.Nodes.Get(m.ctx(), "n1"))
 		row.Value.Cordoned = true
@@ -235,6 +243,7 @@ func TestDrainReplacesAKeeperThatCannotUpgrade(t *testing.T) {
 	m.remove("ordinary")
 	m.awaitShared("daemon", "ran\nhook\nran\n")
 	m.equal("the old keeper", listProcesses()[old], "")
+	m.await("the label's removal", func() bool { return !isLabelled() })
 	m.ok(m.Sets.Delete(m.ctx(), "default/daemon"))
 }
 

@@ -160,7 +160,7 @@ func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*
 		case lacksHostPorts(p, n):
 			return "node(s) ran an earlier version, or had joined through one, and cannot choose a host port"
 		case lacksKeepFiles(p, n):
-			return "node(s) ran a version without keepFiles, idle and singleProcessOOMKill"
+			return "node(s) ran a version or a container supervisor without keepFiles, idle and singleProcessOOMKill"
 		case next != nil:
 			return next(p, n)
 		}

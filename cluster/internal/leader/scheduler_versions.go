@@ -18,7 +18,8 @@ const (
 	labelNoHostPorts    = "clusterparts.github.io/no-host-ports"
 )
 
-// These do the same for KeepFiles, Idle and SingleProcessOOMKill.
+// These do the same for KeepFiles, Idle and SingleProcessOOMKill. A node whose container supervisor is too old gives
+// itself labelNoKeepFiles.
 //
 // compat: v0.4.0
 const (

@@ -71,13 +71,16 @@ func (p Pool) template(image string) workload.Pod {
 	return pod
 }
 
-// completePool gives a pool pods that no command can end, and whose files stay until the pods are deleted.
-func completePool(set workload.Set, version string) workload.Set {
+// withKeptFiles gives a pool pods that no command can end, and whose files stay until the pods are deleted.
+func withKeptFiles(set workload.Set) workload.Set {
 	set.Pod.Idle = true
 	set.Pod.SingleProcessOOMKill = true
 	set.Pod.KeepFiles = true
+	return set
+}
 
-	// No sandbox gets a pod of an earlier version, so those pods make room at once.
+// withVersion lets the pods of an earlier version make room at once, since no sandbox gets them.
+func withVersion(set workload.Set, version string) workload.Set {
 	set.Pod.Labels = map[string]string{versionLabel: version}
 	set.MaxUnavailable = workload.Percent(100)
 	return set
@@ -106,7 +109,14 @@ func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error
 	}
 
 	set := workload.Set{Pool: &workload.Pool{Buffer: workload.Amount(p.Buffer)}, Pod: p.template(image)}
-	_, err := s.node.Sets.Put(ctx, poolKey(name), completePool(set, p.version(image)))
+	_, err := s.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		chosen, err := s.chooseKindTx(tx, name, set)
+		if err != nil {
+			return err
+		}
+		return s.node.Sets.PutTx(tx, poolKey(name), withVersion(chosen, p.version(image)))
+	})
+
 	return err
 }
 

@@ -1,27 +1,67 @@
 package api
 
 import (
+	"fmt"
+
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
+
+// oldSupervisorLabel is on an upgraded node until a drain has replaced its container supervisor.
+//
+// compat: v0.4.0
+const oldSupervisorLabel = "clusterparts.github.io/no-keep-files"
+
+// findOldNodeTx returns the name of a node that cannot run the present kind of sandbox, or "".
+func (s *Service) findOldNodeTx(tx *raftstore.Tx) (string, error) {
+	for _, name := range namesTx(tx, s.node.Nodes.Prefix()) {
+		node, err := s.node.Nodes.GetTx(tx, name)
+		if err != nil {
+			return "", err
+		}
+
+		status := node.Value.Status
+		isOld := status.KeepFilesSession != status.Session || status.Labels[oldSupervisorLabel] != ""
+		if isOld && (status.State.HasLease() || !status.Worker) {
+			return name, nil
+		}
+	}
+
+	return "", nil
+}
 
 // upgradePoolTx gives a pool of v0.4.0 the present kind of sandbox, once all nodes can run that kind, and returns the
 // pool's template. The sleep that was the main program becomes the start command.
 //
 // compat: v0.4.0
 func (s *Service) upgradePoolTx(tx *raftstore.Tx, name string, set workload.Set) (workload.Pod, error) {
-	for _, nodeName := range namesTx(tx, s.node.Nodes.Prefix()) {
-		node, err := s.node.Nodes.GetTx(tx, nodeName)
-		if err != nil {
-			return workload.Pod{}, err
-		}
-
-		status := node.Value.Status
-		if status.KeepFilesSession != status.Session && (status.State.HasLease() || !status.Worker) {
-			return set.Pod, nil
-		}
+	if oldNode, err := s.findOldNodeTx(tx); err != nil || oldNode != "" {
+		return set.Pod, err
 	}
 
-	set = completePool(set, "upgraded")
+	set = withVersion(withKeptFiles(set), "upgraded")
 	return set.Pod, s.node.Sets.PutTx(tx, poolKey(name), set)
+}
+
+// chooseKindTx gives a pool the sandboxes of v0.4.0 while a node can run no others. No pool goes back to those, since
+// its clients count on their files.
+//
+// compat: v0.4.0
+func (s *Service) chooseKindTx(tx *raftstore.Tx, name string, set workload.Set) (workload.Set, error) {
+	if stored, err := s.node.Sets.GetTx(tx, poolKey(name)); err == nil && stored.Value.Pod.KeepFiles {
+		return withKeptFiles(set), nil
+	}
+
+	oldNode, err := s.findOldNodeTx(tx)
+	switch {
+	case err != nil:
+		return set, err
+	case oldNode == "":
+		return withKeptFiles(set), nil
+	case len(set.Pod.Command) > 0:
+		return set, fmt.Errorf("a start command needs node %s upgraded and drained: %w", oldNode, raftstore.ErrVersion)
+	}
+
+	set.Pod.Command = []string{"sleep", "infinity"}
+	return set, nil
 }
