@@ -1,0 +1,7 @@
+//go:build !linux
+
+package main
+
+import "log"
+
+func printTimes(int, []string) { log.Fatal("timing a container runtime needs Linux") }
