@@ -183,6 +183,25 @@ func TestAloneWarning(t *testing.T) {
 	})
 }
 
+// A read that comes between the election and the leader's first entry must not wait for a timer.
+func TestFirstReadFollowsTheElectionAtOnce(t *testing.T) {
+	for range 10 {
+		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+			c := raftstoretest.Empty(t)
+			began := time.Now()
+			c.Add(func(cfg *raftstore.Config) {
+				cfg.BootstrapExpect, cfg.Join = 1, nil
+				cfg.HeartbeatTimeout = time.Minute
+			})
+
+			_, err := c.Stores()[0].Get(ctx, "/missing")
+			if took := time.Since(began); !errors.Is(err, raftstore.ErrNotFound) || took >= time.Second {
+				t.Errorf("the read took %v: %v", took, err)
+			}
+		})
+	}
+}
+
 func withBootstrapExpect(n int) func(*raftstore.Config) {
 	return func(cfg *raftstore.Config) { cfg.BootstrapExpect = n }
 }

@@ -82,6 +82,7 @@ func (s *Store) watchLeadership() {
 	defer n.leadership.Store(&leadership{}) // a stopped node has no leader
 
 	var proposedTerm uint64 // the term whose first entry was proposed
+	var termBegun <-chan struct{}
 	var slowDiskWarnedAt time.Time
 	for {
 		now := n.queryLeadership()
@@ -101,11 +102,14 @@ func (s *Store) watchLeadership() {
 
 		if now.self && proposedTerm != now.term && n.appliedLeaderTerm() != now.term {
 			proposedTerm = now.term
-			s.settings.beginTerm()
+			termBegun = s.settings.beginTerm()
 		}
 
 		select {
 		case <-observed:
+		case <-termBegun: // until now, reads have failed
+			termBegun = nil
+			s.reads.rounds.retryNow()
 		case t := <-tick.C:
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			n.rpc.PruneClients(t)

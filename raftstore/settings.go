@@ -76,12 +76,12 @@ func (r *settingsReplicator) logRaise(version uint16) {
 
 // beginTerm proposes a leader's first entry. The version is raised before it, so that a new cluster has all features
 // once it is ready.
-func (r *settingsReplicator) beginTerm() {
+func (r *settingsReplicator) beginTerm() (applied <-chan struct{}) {
 	if common := r.commonVersion(); common > r.node.fsm.View().Version {
 		r.logRaise(common)
 		r.proposeAndRecheck(mvcc.EncodeRaiseVersion(common))
 	}
-	r.proposeAndRecheck(mvcc.EncodeBeginTerm())
+	return r.proposeAndRecheck(mvcc.EncodeBeginTerm())
 }
 
 // proposeAndRecheck proposes an operation without waiting. Once it is applied, replicateSettings runs again.
