@@ -13,6 +13,7 @@ var knownLimits = []struct {
 	{selector{"apiserver", "^orchestrator: idle", ""}, "Two thirds are pages of the program, which the kernel can reclaim."},
 	{selector{"apiserver", "^envtest: both servers", ""}, "Three quarters are pages of the programs, which parallel suites share."},
 	{selector{"apiserver", "^envtest: from", ""}, "envtest itself sleeps for 200 ms."},
+	{selector{"pool", "on runc$", ""}, "The start of runc, which compiles the seccomp filter for each command; see the row beside its limit."},
 	{selector{"pool", "on crun$", ""}, "The start of crun, and on cgroup v1 a grace period of RCU."},
 	{selector{"pool", "^64 callers", ""}, "The caller encodes the pod, and each controller and the worker read it. All share two cores."},
 	{selector{"fleet", "^largest: the servers. CPU", ""}, "Garbage collection, and the leases of all workers while the pods start."},
