@@ -189,6 +189,10 @@ func (d *dial) sendSYN() {
 
 // sendHandshakeSegment sends a segment and calls arrive if and when it arrives.
 func (d *dial) sendHandshakeSegment(l *link, arrive func()) {
+	if d.host.paused {
+		d.afterResume(func() { d.sendHandshakeSegment(l, arrive) })
+		return
+	}
 	if !l.isOpen() {
 		return
 	}
@@ -201,11 +205,25 @@ func (d *dial) sendHandshakeSegment(l *link, arrive func()) {
 	default:
 		n := l.from.net
 		n.scheduleEvent(n.elapsed()+delay, func() {
-			if !d.ended && !l.isSevered() && !l.to.paused {
+			switch {
+			case d.ended || l.isSevered():
+			case !l.to.paused:
 				arrive()
+			case l.to == d.host:
+				d.afterResume(arrive)
 			}
 		})
 	}
+}
+
+// afterResume puts off a step of a paused host's own dial. If its segment were lost, the shortest pause would cost a
+// retransmission.
+func (d *dial) afterResume(step func()) {
+	d.host.out = d.host.queueUntilResume(d.host.out, func() {
+		if !d.ended {
+			step()
+		}
+	})
 }
 
 // receiveSYN is the peer's side: it accepts, refuses, or is too busy to do either.

@@ -432,6 +432,24 @@ func TestPause(t *testing.T) {
 	})
 }
 
+func TestDialContinuesAfterAPause(t *testing.T) {
+	const latency, pause = 10 * time.Millisecond, 100 * time.Millisecond
+
+	// The pause begins before the SYN, while it is under way, and while the answer is.
+	for _, begin := range []time.Duration{0, latency / 2, 3 * latency / 2} {
+		bubble(t, memnet.Config{Link: memnet.Link{Latency: latency}}, func(t *testing.T, n *memnet.Net) {
+			a := n.Host("a")
+			time.AfterFunc(begin, a.Pause)
+			time.AfterFunc(pause, a.Resume)
+			time.Sleep(time.Millisecond)
+
+			if d := took(func() { connect(t, a, n.Host("b")) }); d > pause+2*latency {
+				t.Errorf("paused from %v to %v, the dial took %v", begin, pause, d)
+			}
+		})
+	}
+}
+
 func TestDial(t *testing.T) {
 	bubble(t, memnet.Config{Backlog: 1}, func(t *testing.T, n *memnet.Net) {
 		a, b := n.Host("a"), n.Host("b")
