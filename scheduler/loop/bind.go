@@ -157,6 +157,11 @@ func (l *loop) bindPod(ctx context.Context, b binding) {
 
 	delete(l.assumed, b.Pod)
 	l.state.Unbind(b.Placement)
+	if _, isVictim := l.victims[b.Pod]; isVictim { // its place is free without an eviction
+		delete(l.victims, b.Pod)
+		_ = l.state.SetPod(l.seen[b.Pod]) // this value has been accepted before
+	}
+
 	l.queue.Retry(b.Pod, now)
 	l.queue.Event(l.state.Changed())
 }
@@ -183,6 +188,7 @@ func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) 
 			continue
 		}
 		delete(l.assumed, ref)
+		delete(l.victims, ref)
 		expired = append(expired, scheduler.Placement{Pod: ref, Node: a.node})
 		_ = l.storeObservedPod(l.seen[ref], true, false) // this value has been accepted before
 	}

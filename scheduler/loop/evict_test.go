@@ -346,3 +346,55 @@ func TestPreemptorFindsAnotherVictimIfThePriorityOfTheFirstHasRisen(t *testing.T
 		})
 	})
 }
+
+// A pod can become a victim while its own Bind is under way.
+func TestPreemptsAPodThatIsBeingBound(t *testing.T) {
+	vip := scheduler.Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: scheduler.Resources{"cpu": 1}}
+
+	for outcome, wantEvictions := range map[string]int{"bound": 1, "updated": 1, "refused": 0, "unconfirmed": 0} {
+		t.Run(outcome, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := &fakeCluster{}
+				c.putNode("n1", 2)
+				c.putPod("old", 2)
+				c.markSynced()
+
+				var hasBegun atomic.Bool
+				cfg := c.config()
+				cfg.Preempt, cfg.ConfirmWithin = scheduler.PreemptLower, time.Second
+				cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
+					if hasBegun.Swap(true) {
+						return c.doBind(ctx, to)
+					}
+
+					c.pods.Put(vip.Key(), vip, 0)
+					time.Sleep(100 * time.Millisecond)
+
+					switch outcome {
+					case "refused":
+						return errors.New("refused")
+					case "unconfirmed":
+						return nil
+					case "updated":
+						c.putPod("old", 2)
+						time.Sleep(100 * time.Millisecond)
+					}
+					return c.doBind(ctx, to)
+				}
+
+				runLoop(t, cfg, func() {
+					advanceTime(3 * time.Second)
+					if c.nodeOf("vip") != "n1" {
+						t.Errorf("vip waits, and old is on %q", c.nodeOf("old"))
+					}
+
+					c.pods.Delete("d/vip", 0)
+					advanceTime(time.Minute)
+					if c.nodeOf("old") != "n1" || len(c.evicted()) != wantEvictions {
+						t.Errorf("old is on %q, evicted %q", c.nodeOf("old"), c.evicted())
+					}
+				})
+			})
+		})
+	}
+}

@@ -136,10 +136,12 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	}
 
 	retry := had && p.Node == "" && !p.SameDemand(&old)
+	_, isVictim := l.victims[ref]
 	a, assumed := l.assumed[ref]
 	if assumed && p.Node == "" && p.Validate() == nil { // a stale value, or an update of another field
 		now := p
 		now.Node = a.node
+		now.Terminating = p.Terminating || isVictim
 		if err := l.state.SetPod(now); err != nil {
 			return err
 		}
@@ -147,8 +149,12 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 		return nil
 	}
 
+	if assumed { // the confirmation is no move, so a victim stays one
+		old.Node = a.node
+	}
+
 	stored := p
-	if _, isVictim := l.victims[ref]; isVictim && p.Node != "" && p.Node == old.Node {
+	if isVictim && p.Node != "" && p.Node == old.Node {
 		stored.Terminating = true // as Commit has left it; Evict may tell victims by that
 	}
 
