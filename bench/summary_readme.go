@@ -45,7 +45,7 @@ var readmeClaims = []claim{
 	{
 		"`raftstore`",
 		"puts per second, three nodes, fsync on, all called in process",
-		"%s with 512 callers, %s with 64; with one, %s and %s etcd",
+		"%s with 512 callers, %s with 64; with one caller, %s and %s etcd",
 		[]quote{
 			timesStrongest(embeddedArea, "put, 512 callers"),
 			timesStrongest(embeddedArea, "put, 64 callers"),
@@ -86,7 +86,7 @@ var readmeClaims = []claim{
 	{
 		"sandboxes",
 		"speed from one client's request to a command's output, both on runc",
-		"%s Kubernetes in a new pod, %s in a running pod; %s if ours comes from a pool and theirs is new",
+		"%s Kubernetes in a new pod, %s in a running pod; %s with a pod from our pool against a new pod of Kubernetes",
 		[]quote{
 			timesBetter("pool", "empty pool, on runc", ""),
 			timesBetter("pool", "one command.*on runc", ""),

@@ -114,7 +114,7 @@ type revokeFlags struct{ force bool }
 func defineRevokeFlags(flags *flag.FlagSet) any {
 	f := new(revokeFlags)
 	flags.BoolVar(&f.force, "force", false,
-		"revoke a node's key although the node has data of volumes, or pods of a StatefulSet")
+		"revoke a node's key although the node has data of volumes, kept files of pods, or pods of a StatefulSet")
 	return f
 }
 

@@ -34,7 +34,8 @@ type uninstallFlags struct{ force, dryRun bool }
 
 func defineUninstallFlags(flags *flag.FlagSet) any {
 	f := new(uninstallFlags)
-	flags.BoolVar(&f.force, "force", false, "also delete the data of volumes, a server's store, and backups")
+	flags.BoolVar(&f.force, "force", false,
+		"also delete the data of volumes, the kept files of pods, a server's store, and backups")
 	flags.BoolVar(&f.dryRun, "dry-run", false, "only check whether the node can be removed")
 	return f
 }

@@ -136,7 +136,7 @@ type Route struct {
 	MaxRequestBody, MaxResponseBody int64
 
 	// BufferRequestBody is for backends that take a body without Content-Length to be empty, as CGI, WSGI and PHP-FPM
-	// do. Such a body is gathered up to this many bytes, and sent with its length and without trailers; a longer body
+	// do. Such a body is buffered up to this many bytes, and sent with its length and without trailers; a longer body
 	// gets 411. The part that exceeds Limits.ReplayBytes waits in Config.TempDir. Bodies that have a length, and gRPC,
 	// are streamed. Default: all bodies are streamed.
 	BufferRequestBody int64

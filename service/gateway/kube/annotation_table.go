@@ -52,7 +52,7 @@ var nginxAnnotations = []annotationRow{
 	{honoured, "upstream-vhost x-forwarded-prefix custom-headers", ""},
 	{honoured, "proxy-read-timeout proxy-send-timeout", "the longer of the two holds for both directions"},
 	{honoured, "proxy-body-size", ""},
-	{honoured, "proxy-request-buffering", "only a body without a length is gathered"},
+	{honoured, "proxy-request-buffering", "only a body without a length is buffered"},
 	{honoured, "proxy-next-upstream proxy-next-upstream-tries", ""},
 	{honoured, "affinity", "the cookies of ingress-nginx are not read, so each session moves once"},
 	{
