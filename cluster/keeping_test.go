@@ -253,6 +253,25 @@ func TestPodIsSavedAtItsExpiryAndComesBackElsewhere(t *testing.T) {
 	})
 }
 
+func TestReadyPodsOfAPoolMakeRoomForASavedPod(t *testing.T) {
+	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
+		check(t, s.n.Pods.Save(s.ctx, s.key))
+
+		pod := keptPod()
+		pod.Requests = map[string]int64{"slot": 1}
+		s.rollOut(s.n, poolKey, workload.Set{Pool: &workload.Pool{Buffer: 4}, Pod: pod})
+
+		must(s.n.Pods.Restart(s.ctx, s.key, time.Time{}))(t)
+		must(s.n.Pods.Wait(s.ctx, s.key))(t)
+		s.expectWork("hours")
+
+		time.Sleep(time.Minute)
+		if status := must(s.n.Sets.Status(s.ctx, poolKey))(t); status.Ready != 3 {
+			t.Errorf("%d pods of the pool are ready; want 3", status.Ready)
+		}
+	})
+}
+
 func TestFailedSaveLosesNothingAndSaysWhy(t *testing.T) {
 	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
 		var attempts atomic.Int64

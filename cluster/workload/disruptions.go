@@ -191,6 +191,9 @@ func (e *Env) commitEviction(ctx context.Context, p *Pod, why string, guard func
 			if err := stored.checkUnprotected(); err != nil {
 				return err
 			}
+			if stored.isKept() && cause.OfEviction(ctx) == cause.Preempted { // planned before the pod was taken
+				return fmt.Errorf("%w: %s, which keeps its files", ErrProtected, p.Key())
+			}
 
 			stored.markEvictedTx(tx, cause.OfEviction(ctx), why)
 			return guard(tx)

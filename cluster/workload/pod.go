@@ -162,8 +162,8 @@ type Pod struct {
 	// KeepFiles keeps the main container's files, the pod's row and its room on its node until the pod is deleted,
 	// expires or is saved. The pod waits for a silent node, is not preempted, and fails in place if it is evicted. A
 	// session reaches the files of a finished pod, and [Pods.Restart] starts the pod on them. Among sets, only one with
-	// a Pool can have such pods, and replaces them as usual until they are taken. KeepFiles counts as the guard
-	// "keepFiles": see [Security]. Default: the files go when the container ends.
+	// a Pool can have such pods. Until they are taken, it replaces them as usual, and their Priority counts one less.
+	// KeepFiles counts as the guard "keepFiles": see [Security]. Default: the files go when the container ends.
 	KeepFiles bool `json:"keepFiles,omitempty"`
 	// Resolver changes how the pod resolves names, in the network mode Namespaces or if PodNetwork.DNS is set.
 	// Default: the pod uses the cluster's DNS, or with HostNetwork the machine's.

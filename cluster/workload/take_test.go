@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -294,6 +295,20 @@ func TestLeaderWithAnOutdatedCacheStopsNoTakenPod(t *testing.T) {
 
 		time.Sleep(7 * time.Second)
 		l.expectCounts(1, 1)
+	})
+}
+
+func TestPreemptionThatWasPlannedBeforeTheTakeSparesAKeptPod(t *testing.T) {
+	inPoolLab(t, func(l *poolLab) {
+		l.rollOut(Set{Pool: &Pool{Buffer: 1}, Pod: Pod{Image: "base", KeepFiles: true}})
+
+		l.slow.isHeld.Store(true)
+		defer l.slow.isHeld.Store(false)
+		kept := l.take(TakeOptions{})
+
+		ctx := cause.ForEviction(l.Context(), cause.Preempted)
+		l.expectError(l.env.Evict(ctx, kept.Key(), ""), ErrProtected, kept.Key())
+		l.expectError(l.env.ForceEvict(ctx, kept.Key(), ""), ErrProtected, kept.Key())
 	})
 }
 

@@ -255,6 +255,12 @@ func podForScheduler(p *workload.Pod) scheduler.Pod {
 	}
 
 	markNeededVersion(p, &out)
+
+	// A pool refills into the room that a saved pod has freed, and would keep that pod from coming back.
+	if p.KeepFiles && p.Origin.Kind != "" && out.Priority > math.MinInt32 {
+		out.Priority--
+	}
+
 	if p.HoldsFiles() { // preempting it would free no room, and a taint can only stop it
 		out.Priority = math.MaxInt32
 		if p.Finished() || p.Status.Stop != "" {

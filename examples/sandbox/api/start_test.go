@@ -2,7 +2,6 @@ package api_test
 
 import (
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -194,7 +193,7 @@ func TestOperatorEmptiesANode(t *testing.T) {
 	})
 }
 
-func TestWakingSaysThatReadyPodsFillTheCluster(t *testing.T) {
+func TestWakingDisplacesOnlySandboxesThatNobodyUses(t *testing.T) {
 	withService(t, func(f *fixture) {
 		pool := smallPool
 		pool.Memory = 600
@@ -205,14 +204,18 @@ func TestWakingSaysThatReadyPodsFillTheCluster(t *testing.T) {
 		f.alice.do("POST sandboxes/a/sleep", "")
 		must(f.node.Sets.Wait(f.Context(), "sandboxes/shell"))
 
+		f.alice.do("POST sandboxes/a/start", "")
+		f.alice.do("POST sandboxes/a/sleep", "")
+		f.bob.beginWork(fromPool)
+
 		began := time.Now()
-		answer := f.alice.expect("POST sandboxes/a/start", "", 504, "ready sandboxes")
-		if took := time.Since(began); took > 6*time.Second || !strings.Contains(answer, "memory") {
-			f.Errorf("after %v the answer is %s", took, answer)
+		f.alice.expect("POST sandboxes/a/start", "", 504, "memory")
+		if took := time.Since(began); took > 6*time.Second {
+			f.Errorf("the answer came after %v", took)
 		}
 
-		pool.Buffer = 0
-		f.check(f.service.SetPool(f.Context(), "shell", "shell:1", pool))
+		f.bob.expect("GET sandboxes/a", "", 200, `"running"`)
+		f.bob.do("POST sandboxes/a/sleep", "")
 		f.alice.do("POST sandboxes/a/start", "")
 		f.alice.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
 	})

@@ -100,8 +100,6 @@ func (b sandbox) status() Status {
 		s.Reason, s.Message = reasonFilesLost, pod.Exit.Message
 	case s.State == stateEnded && pod.Exit != nil:
 		s.Reason, s.Message = cmp.Or(pod.Exit.Reason, pod.Exit.Cause), pod.Exit.Message
-	case s.State == stateStarting && pod.Cause == "Unschedulable":
-		s.Reason, s.Message = pod.Cause, pod.Message+" (the pools' ready sandboxes take up room too, and keep it)"
 	case s.State != stateRunning:
 		s.Reason, s.Message = pod.Cause, pod.Message
 	}
