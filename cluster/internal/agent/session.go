@@ -59,13 +59,30 @@ func (a *Agent) restrictToFiles(run *podrun.Run) session.Backend {
 	b.Stat, b.ReadDir = all.Stat, all.ReadDir
 	b.Snapshot = all.Snapshot
 
-	// The image that is being saved might still have the file. But a save may fail until that file is gone.
-	row, here := a.pods.Get(p.Key())
-	if here && (row.Value.Status.Stop != workload.Save || row.Value.Status.Cause == cause.SaveFailed) {
-		b.RemoveAll = all.RemoveAll
+	b.RemoveAll = func(ctx context.Context, path string, opts session.FileOptions) error {
+		if !a.mayRemoveFiles(ctx, p.Key()) {
+			return err
+		}
+		return all.RemoveAll(ctx, path, opts)
 	}
 
 	return b
+}
+
+// mayRemoveFiles is false during a save, whose image might still have the files. It is true after a failed attempt,
+// since a save may fail until a file is gone.
+func (a *Agent) mayRemoveFiles(ctx context.Context, key string) bool {
+	rowAllows := func() bool {
+		row, here := a.pods.Get(key)
+		return here && (row.Value.Status.Stop != workload.Save || row.Value.Status.Cause == cause.SaveFailed)
+	}
+	if rowAllows() {
+		return true
+	}
+
+	// The caller may have learned of the failure before this node.
+	err := a.pods.CatchUp(ctx, 0)
+	return err == nil && rowAllows()
 }
 
 // refuseChanges fails the calls that need a process, or change files.
