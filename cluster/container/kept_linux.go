@@ -8,12 +8,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 )
@@ -66,6 +68,16 @@ func (m *linuxMachine) readBase(ctx context.Context, id string) (img image.Image
 	}
 
 	return img, nil
+}
+
+// layersBelowSave returns the layers of the image that a kept pod began with. Its user is looked up in those, so that
+// no change of /etc/passwd keeps a saved pod from starting.
+func (c *containerRun) layersBelowSave(img image.Image) []string {
+	_, repository, _ := strings.Cut(c.pod.Image, "/")
+	if c.pod.KeepFiles && strings.HasPrefix(repository, schema.SavedPods) && len(img.Layers) > 1 {
+		return img.Layers[:len(img.Layers)-1]
+	}
+	return img.Layers
 }
 
 // clearKeptRun precedes each start of a kept container, which has the name of its last run.

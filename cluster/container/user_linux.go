@@ -36,7 +36,7 @@ const maxAccountEntries = 50_000
 // findUser follows Kubernetes: the pod's user replaces the image's with its group, and the image's files tell the
 // groups and the home.
 func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err error) {
-	passwd, groups, err := c.readAccounts(img.Layers, img.UserXattr)
+	passwd, groups, err := c.readAccounts(c.layersBelowSave(img), img.UserXattr)
 	if err != nil {
 		return u, "", fmt.Errorf("reading the users of %s: %w", c.pod.Image, err)
 	}
