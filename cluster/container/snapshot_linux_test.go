@@ -137,7 +137,7 @@ func TestSnapshotRefusesWhatCannotBeSaved(t *testing.T) {
 		{"truncate -s 1000G sparse", "MaxBytes", session.ErrLimit},
 		{"touch `seq 200`", "MaxBytes", session.ErrLimit},
 		{"mkdir -p " + strings.Repeat(strings.Repeat("x", 250)+"/", 14), "the path has", session.ErrLimit},
-		{"touch .wh.bin", "/t/.wh.bin", fs.ErrInvalid},
+		{"touch .wh.f .clusterparts.wh.21c661bc418c4812bb31b51ad2c52216", "/t/.wh.f", fs.ErrInvalid},
 	} {
 		m.exec("a", "rm -rf /t; mkdir /t; cd /t; "+c.script)
 		m.wantNoSnapshot("a", "saved:1", small, c.want, c.text)

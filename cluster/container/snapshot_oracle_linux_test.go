@@ -67,7 +67,7 @@ func randomChanges(random *rand.Rand) string {
 	}
 	path := func() (name string) {
 		for range []int{1, 2, 2, 2, 3, 3, 3}[random.IntN(7)] {
-			name = filepath.Join(name, string(rune('a'+random.IntN(3))))
+			name = filepath.Join(name, []string{"a", "b", ".wh.a"}[random.IntN(3)])
 		}
 		return name
 	}

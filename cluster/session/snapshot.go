@@ -25,7 +25,7 @@ type SnapshotOptions struct {
 // snapshot of the container, or four snapshots in all.
 //
 // Errors: [ErrLimit]; fs.ErrPermission for a private image; fs.ErrInvalid for a file that no image can have, such as
-// one whose name begins with ".wh."; errors.ErrUnsupported without a registry; raftstore.ErrDenied for a client that
+// one with "=" in an attribute's name; errors.ErrUnsupported without a registry; raftstore.ErrDenied for a client that
 // may not write the tag.
 func (s *Session) Snapshot(ctx context.Context, name string, opts SnapshotOptions) (image string, err error) {
 	args := argumentsOf("Snapshot")

@@ -139,13 +139,13 @@ func (s *trial) reboot() {
 }
 
 func (s *trial) failToSave() {
-	s.expect("PUT /files/.wh.name", "no image can have this file", "")
+	s.expect("POST /run", script("truncate -s 100G /huge"), `"code":0`)
 	s.expect("PUT /expiry", `{"ttl": 1}`, "")
 	s.await("GET", "", `"state":"saving","reason":"SaveFailed"`)
 
 	s.await("GET /files/work", "", "a save fails")
 	s.await("POST /start", "", `"node":"worker"`)
-	s.expect("DELETE /files/.wh.name", "", "")
+	s.expect("DELETE /files/huge", "", "")
 }
 
 func (s *trial) expire() {

@@ -4,13 +4,11 @@ import (
 	"archive/tar"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -120,25 +118,31 @@ func (w *changeWalker) addEntry(ctx context.Context, top, base view, name string
 		return err
 	}
 
+	if err := checkStandInIsFree(top, leaf); err != nil {
+		return err
+	}
+
 	// A layer has no sockets and devices, but they hide what the base has, as a whiteout does.
 	isAbsent := n.kind() == unix.S_IFCHR || n.kind() == unix.S_IFBLK || n.kind() == unix.S_IFSOCK
 	switch {
 	case isAbsent && isInBase:
-		return w.addHeader(&tar.Header{Typeflag: tar.TypeReg, Name: dir + whiteoutPrefix + leaf})
+		h := &tar.Header{Typeflag: tar.TypeReg, Name: withStandIns(dir) + whiteoutPrefix + withStandIns(leaf)}
+		recordRealName(h, leaf)
+		return w.addHeader(h)
 	case isAbsent || !isInBase && w.isMadeForMounts(top, name):
 		return nil
-	case strings.HasPrefix(leaf, whiteoutPrefix):
-		return fmt.Errorf("%w: no image can have a name that begins with %s", fs.ErrInvalid, whiteoutPrefix)
-	case len(name) > maxPathBytes:
+	case max(len(name), len(withStandIns(name))) > maxPathBytes:
 		return tooLargef("the path has more than %d bytes", maxPathBytes)
 	}
 
-	h, err := w.describe(n, name)
+	h, err := w.describe(n, withStandIns(name))
 	if err != nil {
 		return err
 	}
+
+	recordRealName(h, leaf)
 	if h.Typeflag == tar.TypeDir {
-		return w.addDirectory(ctx, top, base, h)
+		return w.addDirectory(ctx, top, base, name, h)
 	}
 
 	if err := w.addHeader(h); err != nil {
@@ -206,9 +210,7 @@ func (w *changeWalker) describe(n *inode, name string) (h *tar.Header, err error
 		h.Typeflag = tar.TypeFifo
 	}
 
-	if n.isSparse() && h.PAXRecords != nil {
-		h.PAXRecords[commentRecord] = hasHoles
-	}
+	recordHoles(h, n)
 
 	// A hard link keeps its attributes, since unpacking it sets the file's owner again, which drops capabilities.
 	key := [2]uint64{uint64(n.stat.Dev), n.stat.Ino}
@@ -221,14 +223,21 @@ func (w *changeWalker) describe(n *inode, name string) (h *tar.Header, err error
 	return h, err
 }
 
-func (w *changeWalker) addDirectory(ctx context.Context, parent, parentInBase view, h *tar.Header) error {
-	top, err := parent.enter(path.Base(h.Name))
+func setRecord(h *tar.Header, key, value string) {
+	if h.PAXRecords == nil {
+		h.PAXRecords = map[string]string{}
+	}
+	h.PAXRecords[key] = value
+}
+
+func (w *changeWalker) addDirectory(ctx context.Context, parent, parentInBase view, name string, h *tar.Header) error {
+	top, err := parent.enter(path.Base(name))
 	if err != nil {
 		return err
 	}
 	defer top.close()
 
-	base, err := parentInBase.enter(path.Base(h.Name))
+	base, err := parentInBase.enter(path.Base(name))
 	if err != nil {
 		return err
 	}
@@ -248,7 +257,7 @@ func (w *changeWalker) addDirectory(ctx context.Context, parent, parentInBase vi
 		}
 	}
 
-	if err := w.addChildren(ctx, top, base, h.Name); err != nil || !hasDefaultACL {
+	if err := w.addChildren(ctx, top, base, name); err != nil || !hasDefaultACL {
 		return err
 	}
 

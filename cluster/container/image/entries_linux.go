@@ -24,14 +24,16 @@ type entryFilter struct {
 	disk, memory allowance
 	lastParent   string           // of the entry before
 	sparse       map[string]int64 // the sizes of the files for punchHoles
+	realNames    realNames
 }
 
 func newEntryFilter(owners idMaps, disk allowance) *entryFilter {
 	return &entryFilter{
-		owners: owners,
-		disk:   disk,
-		sparse: map[string]int64{},
-		memory: allowance{maxHeaderBytes, tooLargef("it has too many files, or too long names")},
+		owners:    owners,
+		disk:      disk,
+		sparse:    map[string]int64{},
+		realNames: realNames{},
+		memory:    allowance{maxHeaderBytes, tooLargef("it has too many files, or too long names")},
 	}
 }
 
@@ -70,6 +72,9 @@ func (f *entryFilter) admit(h *tar.Header) (bool, error) {
 
 	if h.Size >= holeBytes && h.PAXRecords[commentRecord] == hasHoles {
 		f.sparse[strings.Clone(h.Name)] = h.Size
+	}
+	if err := f.realNames.note(h); err != nil {
+		return false, err
 	}
 
 	// The library keeps headers, and any string of one may be part of a megabyte of records.

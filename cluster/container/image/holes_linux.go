@@ -1,6 +1,7 @@
 package image
 
 import (
+	"archive/tar"
 	"bytes"
 	"context"
 	"os"
@@ -17,9 +18,12 @@ const (
 	holeBytes     = 64 << 10
 )
 
-// isSparse leaves out programs, since a punch would take their capabilities.
-func (n *inode) isSparse() bool {
-	return n.kind() == unix.S_IFREG && n.stat.Mode&0o6111 == 0 && n.stat.Size-n.stat.Blocks*512 >= holeBytes
+// recordHoles leaves out a file with privileges, since a punch would take them.
+func recordHoles(h *tar.Header, n *inode) {
+	isPrivileged := h.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 || h.PAXRecords[xattrPrefix+capabilityXattr] != ""
+	if !isPrivileged && h.Size-n.stat.Blocks*512 >= holeBytes {
+		setRecord(h, commentRecord, hasHoles)
+	}
 }
 
 // punchHoles frees the runs of zeros in a file below root. After any failure they only take room.

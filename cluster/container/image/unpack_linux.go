@@ -30,6 +30,8 @@ type unpacker struct {
 	lower    []string // lowest first
 	owners   idMaps
 	left     allowance
+
+	realNames realNames // set by apply
 }
 
 // unpackLayer unpacks the last of the layers, and returns the room that it takes. After an error its directory is half
@@ -61,6 +63,9 @@ func unpackLayer(
 
 	if err == nil {
 		err = left.take(bytes)
+	}
+	if err == nil {
+		err = u.realNames.restore(ctx, u.root)
 	}
 
 	return bytes, err
@@ -149,6 +154,7 @@ func (u *unpacker) apply(ctx context.Context, root string, options ...archive.Ap
 		return err
 	}
 
+	u.realNames = filter.realNames
 	for name, size := range filter.sparse {
 		punchHoles(ctx, root, name, size)
 	}

@@ -81,6 +81,33 @@ func TestLayersStack(t *testing.T) {
 	}
 }
 
+// standIn is what a snapshot calls ".wh.f". Stored layers have this name, and the records in the next test.
+const standIn = ".clusterparts.wh.21c661bc418c4812bb31b51ad2c52216"
+
+func withRecord(e entry, key, value string) entry {
+	e.PAXRecords = map[string]string{key: value}
+	return e
+}
+
+func standingFor(name string, e entry) entry { return withRecord(e, "CLUSTERPARTS.name", name) }
+
+func TestRecordsOfStoredSnapshots(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		s, base := w.open(image.Config{}), tarOf(file("f", "1"))
+		added := tarOf(standingFor(".wh.f", file(standIn, "2")))
+		removed := tarOf(standingFor(".wh.f", file(".wh."+standIn, "")))
+		wantTree(w, w.unpack(s, base, added), ".wh.f -rw-r--r-- 2", "f -rw-r--r-- 1")
+		wantTree(w, w.unpack(s, base, added, removed), "f -rw-r--r-- 1")
+
+		img := w.unpack(s, tarOf(withRecord(file("f", strings.Repeat("\x00", 1<<20)), "comment", "sparse")))
+		var stat unix.Stat_t
+		check(unix.Stat(img.Layers[0]+"/f", &stat))
+		if stat.Blocks != 0 {
+			w.Errorf("a hole takes %d blocks", stat.Blocks)
+		}
+	})
+}
+
 func TestImageWithoutLayersCanBeMounted(t *testing.T) {
 	inWorld(t, "16m", func(w *world) { wantTree(w, w.unpack(w.open(image.Config{}))) })
 }
@@ -215,12 +242,13 @@ func TestSymbolicLinksLeadNowhereOutside(t *testing.T) {
 	inWorld(t, "16m", func(w *world) {
 		outside, s := w.disk+"/outside", w.open(image.Config{})
 		check(errors.Join(os.Mkdir(outside, 0o755), os.WriteFile(outside+"/old", []byte("kept"), 0o600)))
+		check(os.WriteFile(outside+"/"+standIn, nil, 0o600))
 
 		before := listTree(outside)
 		for _, target := range []string{outside, "../../../../outside"} {
 			for _, e := range []entry{
 				file("up/new", "x"), file("up/old", "x"), file("up/.wh.old", ""), file("up/.wh..wh..opq", ""),
-				dir("up/old", 0o777), hardLink("in", "up/old"),
+				dir("up/old", 0o777), hardLink("in", "up/old"), standingFor(".wh.f", file("up/"+standIn, "")),
 			} {
 				for _, layers := range [][][]byte{
 					{tarOf(file("f", "")), tarOf(symlink("up", target), e)},
@@ -272,6 +300,17 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 		"no tar file":               {above([]byte(noise(2, 2000))), image.ErrInvalid, "invalid tar header"},
 		"half a tar file":           {above(good[:50_000]), image.ErrInvalid, "unexpected EOF"},
 		"half a gzip stream":        {changed(func(d *draft) { d.addLayer(good, gzipped(good)[:50_000]) }), image.ErrInvalid, "unexpected EOF"},
+
+		"stand-in for another name": {above(tarOf(standingFor("good", file(standIn, "")))), image.ErrInvalid, "does not stand for"},
+		"stand-in for a path":       {above(tarOf(standingFor(".wh.f/../../x", file(standIn, "")))), image.ErrInvalid, "does not stand for"},
+		"stand-in below a FIFO": {
+			above(tarOf(
+				standingFor(".wh.f", file("d/"+standIn, "")),
+				entry{Header: tar.Header{Typeflag: tar.TypeFifo, Name: "d"}},
+			)),
+			image.ErrInvalid,
+			"not a directory",
+		},
 
 		"zeros":               {bomb(func() []byte { return tarOf(file("z", strings.Repeat("\x00", 80*megabyte))) }), image.ErrTooLarge, "maxExpansion"},
 		"zeros after the end": {bomb(func() []byte { return make([]byte, 80*megabyte) }), image.ErrTooLarge, "maxExpansion"},
