@@ -128,7 +128,7 @@ func (c *containerRun) explainAbsence() error {
 	case !c.pod.KeepFiles:
 		return &exitError{255, "ContainerStatusUnknown", "it is gone with its files, as after a restart of its machine"}
 	case c.isKeptFromEarlierBoot():
-		return &exitError{255, "Rebooted", "it has ended with a restart of its machine"}
+		return &exitError{255, "Rebooted", "it was stopped by a restart of its machine"}
 	}
 
 	return &exitError{255, "Terminated", "it has ended because its node was stopped"}
