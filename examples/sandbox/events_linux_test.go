@@ -55,6 +55,7 @@ func TestSandboxKeepsItsFileThroughEachEvent(t *testing.T) {
 		{"the disk is used up", s.useUpDisk},
 		{"the machine reboots", s.reboot},
 		{"a save fails", s.failToSave},
+		{"the operator puts it to sleep", s.sleepByCommand},
 		{"the sandbox expires", s.expire},
 	} {
 		t.Log(time.Now().Format(time.TimeOnly), event.name)
@@ -116,8 +117,11 @@ func (s *trial) killAll() {
 }
 
 func (s *trial) useUpDisk() {
-	// With quotas the write fails. Otherwise the node ends the sandbox, perhaps before the answer.
-	result, _ := s.send("POST /run", script("dd if=/dev/zero of=/large bs=1M count=24"))
+	// With quotas the write fails. Otherwise the node ends the sandbox under the command.
+	result, _ := s.send("POST /run", script("dd if=/dev/zero of=/large bs=1M count=24 && sleep 600"))
+	if strings.Contains(result, "ContainerEnded") && !strings.Contains(result, "ephemeral-storage") {
+		s.Errorf("the command's result does not name the disk: %s", result)
+	}
 	if !strings.Contains(result, `"code":1,`) {
 		s.await("GET", "", `"state":"ended","reason":"Evicted"`)
 	}
@@ -146,6 +150,23 @@ func (s *trial) failToSave() {
 	s.await("GET /files/work", "", "a save fails")
 	s.await("POST /start", "", `"node":"worker"`)
 	s.expect("DELETE /files/huge", "", "")
+}
+
+func (s *trial) sleepByCommand() {
+	for _, c := range []struct{ node, want string }{
+		{"typo", "sandbox sleep: node typo does not exist\nfailed"},
+		{"server", ""},
+		{"worker", "sandbox box of key alice is asleep"},
+		{"worker", ""},
+	} {
+		if said := s.operate(s.server, "sandbox sleep "+c.node+" 2>&1 || echo failed"); said != c.want {
+			s.Errorf("sleep %s says %q; want %q", c.node, said, c.want)
+		}
+	}
+
+	s.expect("GET", "", `"state":"asleep"`)
+	s.await("POST /start", "", `"state":"running"`)
+	s.awaitVisit()
 }
 
 func (s *trial) expire() {
@@ -187,7 +208,7 @@ func openTrial(t *testing.T) *trial {
 
 	files := imagefile.Layer{}
 	s.check(files.AddProgram("bin/busybox", "busybox"))
-	for _, tool := range []string{"sh", "dd", "httpd", "pidof", "seq"} {
+	for _, tool := range []string{"sh", "dd", "httpd", "pidof", "seq", "sleep"} {
 		files["bin/"+tool] = imagefile.File{Link: "busybox"}
 	}
 

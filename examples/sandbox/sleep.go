@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
 )
@@ -12,8 +14,13 @@ var sleepNode = orchestrator.Command{
 	Arguments: "NODE",
 	Summary:   "end the processes of a node's sandboxes, and save their files",
 	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
-		return serviceOf(node).SleepAllOn(ctx, call.Args[0], func(key, sandbox string) {
+		err := serviceOf(node).SleepAllOn(ctx, call.Args[0], func(key, sandbox string) {
 			fmt.Fprintf(call.Stdout, "sandbox %s of key %s is asleep\n", sandbox, key)
 		})
+		if err != nil { // the operator gets the error as one line
+			return errors.New(strings.ReplaceAll(err.Error(), "\n", "; "))
+		}
+
+		return nil
 	},
 }

@@ -18,9 +18,6 @@ import (
 // wholeInternet is the entry of an allow list for all addresses outside the fence, and all public names.
 const wholeInternet = "*"
 
-// compat: v0.4.0
-var errOldNetwork = fmt.Errorf("nodes of v0.4.0 can neither allow * nor change a list: %w", errors.ErrUnsupported)
-
 // network says where a sandbox may connect to.
 type network struct {
 	Allow []string `json:"allow,omitempty"` // names, networks and wholeInternet
@@ -144,10 +141,6 @@ func (b sandbox) awaitNode(ctx context.Context, rev raftstore.Revision) error {
 	}
 
 	err := cluster.WaitNodeRevision(ctx, b.owner.node, b.pod.Status.Node, rev)
-	if errors.Is(err, raftstore.ErrVersion) {
-		return errOldNetwork
-	}
-
 	return b.explain(ctx, err)
 }
 
@@ -188,9 +181,19 @@ func replaceAllowList(ctx context.Context, r *request, box sandbox) error {
 		return invalid("allow", "is required; [] allows nothing")
 	}
 
+	fence, err := r.node.ClusterPolicies.Get(ctx, namespace)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return fmt.Errorf("reading the closed networks: %w", err)
+	}
+
 	if err := box.setNetwork(ctx, network{Allow: body.Allow}); err != nil {
 		return err
 	}
 
-	return r.reply(body)
+	answer := map[string]any{"allow": body.Allow}
+	if closed := findClosedEntries(fence.Value, body.Allow); len(closed) > 0 {
+		answer["warning"] = "these networks stay closed to all sandboxes: " + strings.Join(closed, ", ")
+	}
+
+	return r.reply(answer)
 }

@@ -79,3 +79,20 @@ func TestInternetBesideAnEarlierNodeTakesNoPod(t *testing.T) {
 		f.alice.do("PUT sandboxes/a", `{"pool": "old", "allow": ["192.0.2.0/24"]}`)
 	})
 }
+
+func TestAllowListWarnsOfClosedNetworks(t *testing.T) {
+	withService(t, func(f *fixture) {
+		// Isolate needs a real network, so the test writes a part of its fence.
+		closed := []netpolicy.ClusterPeer{{Networks: api.PrivateNetworks()}}
+		must(f.node.ClusterPolicies.Put(f.Context(), "sandboxes", netpolicy.ClusterPolicy{
+			Tier:    netpolicy.Admin,
+			Subject: netpolicy.ClusterPeer{Namespaces: new(clusterparts.Selector)},
+			Egress:  []netpolicy.ClusterRule{{Action: netpolicy.Deny, Peers: closed}},
+		}))
+		f.alice.do("PUT sandboxes/a", fromPool)
+
+		f.alice.expect("PUT sandboxes/a/allow", `{"allow": ["10.0.0.254/32", "10.0.0.0/7", "fc00::/7", "*"]}`,
+			200, `closed to all sandboxes: 10.0.0.254/32, fc00::/7"`)
+		f.alice.expect("PUT sandboxes/a/allow", `{"allow": ["0.0.0.0/0"]}`, 200, `{"allow":["0.0.0.0/0"]}`)
+	})
+}

@@ -104,7 +104,7 @@ func (a *account) findOrAdd(ctx context.Context, draft record) (sandbox, raftsto
 		return sandbox{}, 0, err
 	}
 
-	pods := &taker{Service: a.Service, opts: workload.TakeOptions{
+	pods := &taker{Service: a.Service, needsNewKind: want.needsNewKind(), opts: workload.TakeOptions{
 		Owner:        a.sandboxes.Prefix() + name,
 		TTL:          time.Duration(want.TTL) * time.Second,
 		SaveAtExpiry: want.Sleep,
@@ -125,7 +125,7 @@ func (a *account) findOrAdd(ctx context.Context, draft record) (sandbox, raftsto
 		if err == nil && !box.Spec.equals(want) {
 			return sandbox{}, 0, fmt.Errorf("sandbox %s has other options: %w", name, errInUse)
 		}
-		if !errors.Is(err, errSilentNode) {
+		if !errors.Is(err, errUnfitNode) {
 			return box, rev, err
 		}
 	}
@@ -141,7 +141,7 @@ func (b sandbox) awaitCreation(ctx context.Context, rev raftstore.Revision) (san
 	defer cancel()
 
 	err = b.awaitNode(ctx, rev)
-	if errors.Is(err, errOldNetwork) { // compat: v0.4.0
+	if errors.Is(err, errOldNode) { // compat: v0.4.0
 		err = b.owner.node.WaitRevision(ctx, rev)
 	}
 
@@ -171,9 +171,6 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pod
 		return sandbox{}, err
 	}
 
-	if !pod.KeepFiles && slices.Contains(want.Allow, wholeInternet) { // compat: v0.4.0, whose nodes run only such pods
-		return sandbox{}, errOldNetwork
-	}
 	if err := a.allowTx(tx, pod, want.network()); err != nil {
 		return sandbox{}, err
 	}
@@ -181,7 +178,7 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pod
 	now := time.Now()
 	row := record{
 		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: draft.ID, Token: randomName(),
-		Created: now, Started: now, Expires: pod.Expires,
+		Created: now, Started: now, Expires: pod.Expires, IsOldKind: !pod.KeepFiles,
 	}
 	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name, Token: row.Token}); err != nil {
 		return sandbox{}, err

@@ -21,9 +21,6 @@ const (
 	troublePatience = 5 * time.Second
 )
 
-// compat: v0.4.0
-var errOldKind = fmt.Errorf("a sandbox of v0.4.0 can neither sleep nor start again: %w", errors.ErrUnsupported)
-
 func checkTTL(seconds int64, left time.Duration) error {
 	if most := int64(left.Seconds()); seconds < 1 || seconds > most {
 		return invalid("ttl", "is %d; must be from 1 to %d seconds", seconds, most)

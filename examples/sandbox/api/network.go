@@ -111,6 +111,29 @@ func (s *Service) fence(closed []netip.Prefix) netpolicy.ClusterPolicy {
 	}
 }
 
+// findClosedEntries returns the entries of an allow list that lie wholly in a network that the fence denies.
+func findClosedEntries(fence netpolicy.ClusterPolicy, allow []string) (closed []string) {
+	var denied []netip.Prefix
+	for _, rule := range fence.Egress {
+		if rule.Action != netpolicy.Deny {
+			continue
+		}
+		for _, peer := range rule.Peers {
+			denied = append(denied, peer.Networks...)
+		}
+	}
+
+	for _, entry := range allow {
+		inner, err := netip.ParsePrefix(entry)
+		covers := func(outer netip.Prefix) bool { return outer.Bits() <= inner.Bits() && outer.Overlaps(inner) }
+		if err == nil && slices.ContainsFunc(denied, covers) {
+			closed = append(closed, entry)
+		}
+	}
+
+	return closed
+}
+
 func prefixes(constants ...string) (all []netip.Prefix) {
 	for _, text := range constants {
 		all = append(all, netip.MustParsePrefix(text))

@@ -15,8 +15,9 @@ import (
 // snapshot is the row of a snapshot. A client never names an image, since any pod could run any image of the registry.
 type snapshot struct {
 	Name    string    `json:"name"`
-	Pool    string    `json:"pool"`             // whose limits and guards its sandboxes get
-	Source  string    `json:"source,omitempty"` // the ID of the sandbox
+	Pool    string    `json:"pool"`              // whose limits and guards its sandboxes get
+	Sandbox string    `json:"sandbox,omitempty"` // the name of the sandbox that it was made of
+	Source  string    `json:"source,omitempty"`  // the ID of that sandbox
 	Created time.Time `json:"created"`
 	Tag     string    `json:"tag"`             // its name in the registry
 	Image   string    `json:"image,omitempty"` // empty until the snapshot is complete
@@ -28,7 +29,7 @@ func (b sandbox) saveSnapshot(ctx context.Context, saved snapshot) (snapshot, er
 		return snapshot{}, err
 	}
 
-	saved.Pool, saved.Source = b.Pool, b.ID
+	saved.Pool, saved.Sandbox, saved.Source = b.Pool, b.Name, b.ID
 	saved.Created = time.Now()
 	saved.Tag = "snapshots/" + randomName() + ":1"
 

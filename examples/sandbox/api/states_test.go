@@ -262,3 +262,15 @@ func TestPoolOfTheReleaseGivesSandboxesThatKeepTheirFiles(t *testing.T) {
 		f.alice.expect("GET sandboxes/a/files/work", "", 200, "a day of work")
 	})
 }
+
+func TestCordonedNodeGetsNoNewSandbox(t *testing.T) {
+	withWorkers(t, 2, func(f *fixture) {
+		node := must(f.node.Sets.Pods(f.Context(), "sandboxes/shell"))[0].Status.Node
+		f.check(f.node.Cordon(f.Context(), node))
+
+		f.alice.do("PUT sandboxes/a", fromPool)
+		if f.alice.status("a").Node == node {
+			f.Error("the sandbox is on the cordoned node")
+		}
+	})
+}

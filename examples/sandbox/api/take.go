@@ -16,24 +16,26 @@ import (
 // probeTimeout is how long the node of a ready pod may take to answer.
 const probeTimeout = 2 * time.Second
 
-var errSilentNode = errors.New("the pod's node does not answer")
+var errUnfitNode = errors.New("the pod's node is cordoned, or does not answer")
 
 // taker obtains the pod of one sandbox, and remembers the nodes that it has tried.
 type taker struct {
 	*Service
 	opts     workload.TakeOptions
 	answered []string
+
+	needsNewKind bool // compat: v0.4.0
 }
 
 // obtainPodTx takes a ready pod from a pool. For a snapshot's image, or if no pod is ready, it makes one like them.
-// After errSilentNode, another transaction gets another node.
+// After errUnfitNode, another transaction gets another node.
 func (t *taker) obtainPodTx(ctx context.Context, tx *raftstore.Tx, pool, image string) (workload.Pod, error) {
 	template, err := t.templateTx(tx, pool)
 	if err != nil {
 		return workload.Pod{}, err
 	}
-	if t.opts.SaveAtExpiry && !template.KeepFiles {
-		return workload.Pod{}, errOldKind
+	if t.needsNewKind && !template.KeepFiles {
+		return workload.Pod{}, t.refuseOldPoolTx(tx, pool)
 	}
 
 	if image != "" {
@@ -54,7 +56,26 @@ func (t *taker) obtainPodTx(ctx context.Context, tx *raftstore.Tx, pool, image s
 		return workload.Pod{}, err
 	}
 
+	if err := t.checkCordonTx(tx, pod.Status.Node); err != nil {
+		return workload.Pod{}, err
+	}
+
 	return pod, t.probeNode(ctx, pod)
+}
+
+// checkCordonTx is needed since a take only prefers the other nodes. A sandbox could hold up the drain for a day.
+func (t *taker) checkCordonTx(tx *raftstore.Tx, name string) error {
+	row, err := t.node.Nodes.GetTx(tx, name)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return fmt.Errorf("reading node %s: %w", name, err)
+	}
+
+	if node := row.Value; node.Cordoned || node.Status.Cordoned || node.IsDraining() {
+		t.opts.AvoidNodes = append(t.opts.AvoidNodes, name)
+		return errUnfitNode
+	}
+
+	return nil
 }
 
 // probeNode is needed since a pod counts as ready until the cluster misses its node. The take is not committed yet, so
@@ -70,7 +91,7 @@ func (t *taker) probeNode(ctx context.Context, pod workload.Pod) error {
 
 	if _, err := t.node.Session(pod.Key()).Commands(ctx); err != nil {
 		t.opts.AvoidNodes = append(t.opts.AvoidNodes, node)
-		return errSilentNode
+		return errUnfitNode
 	}
 
 	t.answered = append(t.answered, node)
@@ -84,9 +105,9 @@ func (t *taker) makePodTx(tx *raftstore.Tx, pool string, pod workload.Pod) (work
 	pod.Expires = time.Now().Add(t.opts.TTL)
 	pod.SaveAtExpiry = t.opts.SaveAtExpiry
 
-	if silent := t.opts.AvoidNodes; len(silent) > 0 {
+	if unfit := t.opts.AvoidNodes; len(unfit) > 0 {
 		others := []clusterparts.Requirement{
-			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpNotIn, Values: silent},
+			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpNotIn, Values: unfit},
 		}
 		pod.PreferNodes = []scheduler.PreferredNodes{{Weight: 100, Term: scheduler.NodeTerm{Labels: others}}}
 	}

@@ -1,7 +1,9 @@
 package api
 
 import (
+	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -11,6 +13,33 @@ import (
 //
 // compat: v0.4.0
 const oldSupervisorLabel = "clusterparts.github.io/no-keep-files"
+
+// compat: v0.4.0
+var (
+	errOldKind = fmt.Errorf("the sandbox is of the kind of v0.4.0, so only a snapshot can save its files: %w",
+		errors.ErrUnsupported)
+	errOldNode = fmt.Errorf("the sandbox's node or its container supervisor is too old: %w", errors.ErrUnsupported)
+)
+
+// needsNewKind is true of all that E2B's clients ask for, since those could run no command on a node of v0.4.0.
+//
+// compat: v0.4.0
+func (s spec) needsNewKind() bool {
+	return s.Sleep || s.Visits.AllPorts || slices.Contains(s.Allow, wholeInternet)
+}
+
+// refuseOldPoolTx returns an error that names the node for which a pool's upgrade waits.
+//
+// compat: v0.4.0
+func (s *Service) refuseOldPoolTx(tx *raftstore.Tx, pool string) error {
+	oldNode, err := s.findOldNodeTx(tx)
+	if err != nil {
+		return err
+	}
+
+	return fmt.Errorf("until node %s is upgraded and drained, pool %s has the sandboxes of v0.4.0, "+
+		"which cannot sleep, allow *, or serve E2B's clients: %w", oldNode, pool, errors.ErrUnsupported)
+}
 
 // findOldNodeTx returns the name of a node that cannot run the present kind of sandbox, or "".
 func (s *Service) findOldNodeTx(tx *raftstore.Tx) (string, error) {

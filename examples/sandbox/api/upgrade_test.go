@@ -21,6 +21,16 @@ func TestPoolKeepsTheOldKindUntilTheSupervisorIsReplaced(t *testing.T) {
 		f.alice.beginWork(`{"pool": "old"}`)
 		f.alice.expect("POST sandboxes/a/sleep", "", 501, "v0.4.0")
 
+		const advice = "until node w1 is upgraded and drained"
+		f.alice.expect("PUT sandboxes/b", `{"pool": "old", "sleep": true}`, 501, advice)
+		f.alice.expect("PUT sandboxes/b", `{"pool": "old", "allow": ["*"]}`, 501, advice)
+
+		f.alice.expect("PUT snapshots/s", `{"sandbox": "a"}`, 200, `"sandbox":"a"`)
+		for _, body := range []string{`{"templateID": "s"}`, `{"templateID": "old", "allow_internet_access": false}`} {
+			f.alice.throughE2B().expect("POST /v2/sandboxes", body, 501, advice)
+		}
+		f.expectPods(1)
+
 		scripted := smallPool
 		scripted.Start = "true"
 		if err := f.service.SetPool(f.Context(), "old", "shell:1", scripted); !errors.Is(err, raftstore.ErrVersion) {
@@ -35,5 +45,13 @@ func TestPoolKeepsTheOldKindUntilTheSupervisorIsReplaced(t *testing.T) {
 		setLabels(nil)
 		f.alice.do("PUT sandboxes/b", `{"pool": "old"}`)
 		f.alice.do("POST sandboxes/b/sleep", "")
+
+		f.alice.do("PUT sandboxes/c", `{"snapshot": "s", "sleep": true}`)
+		f.alice.expect("GET sandboxes/c/files/work", "", 200, "a day of work")
+
+		f.nodes.Partition("w1")
+		time.Sleep(3 * time.Minute)
+		f.alice.expect("GET sandboxes/a", "", 404, "has lost its node")
+		f.alice.expect("GET sandboxes/c", "", 200, "unreachable")
 	})
 }

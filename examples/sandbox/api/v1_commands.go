@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -16,6 +17,9 @@ const (
 	maxHead = 1 << 20 // of each stream in a Result
 	maxTail = 64 << 10
 	sigkill = 9
+
+	// reportPatience bounds the wait for a node to report why a sandbox has ended.
+	reportPatience = 30 * time.Second
 )
 
 // command has the fields of a session.Command that a client may set. MaxOutput is none, since the node pays for it.
@@ -90,12 +94,35 @@ func runCommand(ctx context.Context, r *request, box sandbox) error {
 		Truncated: len(stdout.tail)+len(stderr.tail) > 0,
 	}
 	if exit, hasFailed := errors.AsType[*state.ExitError](err); hasFailed {
-		result.Code, result.Reason, result.Message = exit.Code, exit.Reason, exit.Message
+		result.Code, result.Reason, result.Message = exit.Code, exit.Reason, box.describeExit(ctx, exit)
 	} else if err != nil {
 		return err
 	}
 
 	return r.reply(result)
+}
+
+// describeExit says what has become of a sandbox that has ended under a command. The node reports that a moment after
+// the exit, so the wait also keeps the client's next request from finding the sandbox running.
+func (b sandbox) describeExit(ctx context.Context, exit *state.ExitError) string {
+	if exit.Reason != "ContainerEnded" {
+		return exit.Message
+	}
+
+	for began := time.Now(); time.Since(began) < reportPatience; time.Sleep(50 * time.Millisecond) {
+		now, err := b.reread(ctx)
+		if errors.As(err, new(*missingError)) {
+			return err.Error()
+		}
+		if err != nil || !now.Started.Equal(b.Started) { // a new start hides the cause
+			break
+		}
+		if err := now.require(withProcesses...); err != nil {
+			return err.Error()
+		}
+	}
+
+	return exit.Message
 }
 
 func startCommand(ctx context.Context, r *request, box sandbox) error {
@@ -140,7 +167,7 @@ func followEvents(ctx context.Context, r *request, box sandbox) error {
 		return err
 	}
 
-	return r.sendLine(map[string]any{"code": exit.Code, "reason": exit.Reason, "message": exit.Message})
+	return r.sendLine(map[string]any{"code": exit.Code, "reason": exit.Reason, "message": box.describeExit(ctx, exit)})
 }
 
 type eventWriter struct {
