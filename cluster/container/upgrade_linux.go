@@ -11,15 +11,11 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
 )
-
-// labelNoKeepFiles is on a node whose keeper cannot keep files. The leader places no pod with KeepFiles there.
-//
-// compat: v0.4.0
-const labelNoKeepFiles = "clusterparts.github.io/no-keep-files"
 
 // upgradeKeeper precedes all other calls of the keeper.
 func (m *linuxMachine) upgradeKeeper() {
@@ -47,7 +43,7 @@ func (m *linuxMachine) labelIfKeeperIsOld(node *cluster.Node) error {
 		if a.Labels == nil {
 			a.Labels = map[string]string{}
 		}
-		a.Labels[labelNoKeepFiles] = "true"
+		a.Labels[schema.LabelNoKeepFiles] = "true"
 	})
 }
 
@@ -84,7 +80,7 @@ func (m *linuxMachine) replaceKeeperWhenDrained(ctx context.Context, node *clust
 	}
 
 	if !m.isKeeperOutdated() {
-		err := node.SetAttributes(func(a *membership.Attributes) { delete(a.Labels, labelNoKeepFiles) })
+		err := node.SetAttributes(func(a *membership.Attributes) { delete(a.Labels, schema.LabelNoKeepFiles) })
 		if err != nil {
 			return fmt.Errorf("removing the label of the outdated container supervisor: %w", err)
 		}

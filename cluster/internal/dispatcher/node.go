@@ -166,7 +166,7 @@ func (d *Dispatcher) isProtected(key string) bool {
 
 	describes := slices.Contains(describingLabels, key) || isUnder("node.kubernetes.io", "kubelet.kubernetes.io") ||
 		strings.HasPrefix(key, workload.LabelCSIDriver) ||
-		key == "clusterparts.github.io/no-keep-files" // compat: v0.4.0, whose container supervisor a worker may have
+		key == schema.LabelNoKeepFiles // compat: v0.4.0, whose container supervisor a worker may have
 	return isUnder("kubernetes.io", "k8s.io", "clusterparts.github.io") && !describes ||
 		slices.ContainsFunc(d.cfg.ProtectedLabels, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }

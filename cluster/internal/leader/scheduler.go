@@ -146,7 +146,7 @@ func markIfClosed(i state.NodeInfo) scheduler.Node {
 		n.Labels[labelNoHostPorts] = "true"
 	}
 	if i.Status.KeepFilesSession != i.Status.Session {
-		n.Labels[labelNoKeepFiles] = "true"
+		n.Labels[schema.LabelNoKeepFiles] = "true"
 	}
 
 	return n

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -18,14 +19,10 @@ const (
 	labelNoHostPorts    = "clusterparts.github.io/no-host-ports"
 )
 
-// These do the same for KeepFiles, Idle and SingleProcessOOMKill. A node whose container supervisor is too old gives
-// itself labelNoKeepFiles.
+// labelNeedsKeepFiles and schema.LabelNoKeepFiles do the same for KeepFiles, Idle and SingleProcessOOMKill.
 //
 // compat: v0.4.0
-const (
-	labelNeedsKeepFiles = "clusterparts.github.io/needs-keep-files"
-	labelNoKeepFiles    = "clusterparts.github.io/no-keep-files"
-)
+const labelNeedsKeepFiles = "clusterparts.github.io/needs-keep-files"
 
 func markNeededVersion(p *workload.Pod, out *scheduler.Pod) {
 	mark := func(label string) {
@@ -48,5 +45,5 @@ func lacksHostPorts(p *scheduler.Pod, n *scheduler.Node) bool {
 }
 
 func lacksKeepFiles(p *scheduler.Pod, n *scheduler.Node) bool {
-	return p.Labels[labelNeedsKeepFiles] != "" && n.Labels[labelNoKeepFiles] != ""
+	return p.Labels[labelNeedsKeepFiles] != "" && n.Labels[schema.LabelNoKeepFiles] != ""
 }
