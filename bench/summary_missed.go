@@ -10,6 +10,7 @@ var knownLimits = []struct {
 	{selector{embeddedArea, "^put, 512", "dragonboat"}, "Three replicas with an ordered index and a history share two cores and one disk."},
 	{selector{embeddedArea, "^linearizable get", ""}, "Parking and waking each caller, and the round trip that they share."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
+	{selector{"embed", "^stripped", ""}, "The code of all six parts and of cluster. The largest package, workload, has a tenth of it."},
 	{selector{"apiserver", "^orchestrator: idle", ""}, "Two thirds are pages of the program, which the kernel can reclaim."},
 	{selector{"apiserver", "^envtest: both servers", ""}, "Three quarters are pages of the programs, which parallel suites share."},
 	{selector{"apiserver", "^envtest: from", ""}, "envtest itself sleeps for 200 ms."},
