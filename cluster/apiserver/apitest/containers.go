@@ -48,6 +48,7 @@ func Pretend(ctx context.Context, c Container) error {
 // Exit is an error that Config.Run returns to make a container exit with that code. Any other error means the code 1.
 type Exit int
 
+// Error returns a text such as "exit status 2".
 func (e Exit) Error() string { return fmt.Sprint("exit status ", int(e)) }
 
 // ExitCode returns the container's exit code.
