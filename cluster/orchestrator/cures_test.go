@@ -208,7 +208,7 @@ func archiveWithComment(t *testing.T, comment string) string {
 }
 
 func TestBackupReplacesOnlyABackupOfItsKind(t *testing.T) {
-	ofStore, err := os.ReadFile("../apiserver/testdata/format1.backup")
+	ofStore, err := os.ReadFile("../apiserver/internal/scenarios/testdata/format1.backup")
 	if err != nil {
 		t.Fatal(err)
 	}

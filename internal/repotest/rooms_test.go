@@ -112,7 +112,7 @@ var addons = []string{
 }
 
 // aboveNode are the internal packages that import cluster, for its addons and its tests.
-var aboveNode = []string{"internal/nodeplumbing", "internal/sitetest"}
+var aboveNode = []string{"internal/nodeplumbing", "internal/scenarios", "internal/sitetest"}
 
 // benchProgram is no library. It is below cluster only to import the protocol of workers.
 const benchProgram = "cluster/internal/benchfleet"

@@ -16,7 +16,7 @@
 //
 // What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, what policies prints
 // in netpolicy/testdata, what workloads prints in cluster/workload/testdata, and what owners prints in
-// cluster/apiserver/testdata; their tests give the commands.
+// cluster/apiserver/internal/scenarios/testdata; their tests give the commands.
 package main
 
 import (

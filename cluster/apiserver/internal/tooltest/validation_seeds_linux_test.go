@@ -29,7 +29,7 @@ var repositoryManifests = []string{
 	"cluster/apiserver/internal/tooltest/testdata/kinds.yaml",
 	"cluster/apiserver/internal/tooltest/testdata/web.yaml",
 	"cluster/container/sitetest/testdata",
-	"cluster/testdata/shop.yaml",
+	"cluster/internal/scenarios/testdata/shop.yaml",
 	"examples",
 	"testdata/manifests",
 }

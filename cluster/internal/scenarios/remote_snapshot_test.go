@@ -1,0 +1,25 @@
+package scenarios
+
+import (
+	"context"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
+	"github.com/clusterparts/clusterparts/cluster/remote"
+	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func TestRegistryLearnsWhatAClientMayWrite(t *testing.T) {
+	withClients(t, func(s *site, admin, dev, viewer *remote.Client) {
+		snapshots.SetReceiver(s.nodes["n1"], func(ctx context.Context, q snapshots.Request) (string, error) {
+			return q.Name, snapshots.AuthorizePut(ctx, "/tags/"+q.Name)
+		})
+
+		results := map[*remote.Client]error{admin: nil, dev: raftstore.ErrDenied, viewer: raftstore.ErrDenied}
+		for client, want := range results {
+			_, err := client.Session("a/p").Snapshot(s.ctx, "saved:1", session.SnapshotOptions{})
+			expectError(s.t, "a snapshot", err, want)
+		}
+	})
+}
