@@ -18,7 +18,7 @@ type Agent interface {
 	// HoldProbes keeps the pod from being probed until Started. A runner that takes time to start a pod, or can fail
 	// to, calls it first of all: otherwise a pod without ports is ready while its image is pulled or its program is
 	// missing. After the first millisecond of a run, or 3 s for an addon that runs images, the pod may have been ready
-	// until the call.
+	// until the call. Exec and sessions then wait for Started, for up to 30 s.
 	HoldProbes()
 	// Started says that the pod runs, also one that was found again, and how to run the Command of a probe in it. With
 	// nil, such probes fail. A later call replaces the function.

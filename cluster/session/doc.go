@@ -17,7 +17,8 @@
 //   - a *clusterparts.FieldError for an invalid argument, key of a pod or name of a container;
 //   - raftstore.ErrNotFound if there is no such pod;
 //   - state.ErrNotRunning if the container does not run, and for a moment while the program of its node restarts;
-//   - errors.ErrUnsupported if the pod's runner does not offer the call;
+//   - errors.ErrUnsupported if the pod's runner does not offer the call. A runner that has offered nothing yet gets
+//     up to 2 s from the beginning of the run to do so;
 //   - raftstore.ErrVersion if the pod's node, or the client's server, is too old for the call;
 //   - raftstore.ErrDenied if a client may not write the pod's row;
 //   - io.ErrUnexpectedEOF if the pod's node cannot be reached, or the connection breaks or is silent for 10 s. The

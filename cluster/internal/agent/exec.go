@@ -53,7 +53,7 @@ func (a *Agent) findContainerRun(key string, placement uint64, container string)
 	if group != nil {
 		run = group.runOf(container)
 	}
-	if run == nil || run.IsStarting() || run.Pod().MainName() != container {
+	if run == nil || run.IsStarting() || run.HasContainerRuns() || run.Pod().MainName() != container {
 		return nil, fmt.Errorf("%w: container %s of %s", schema.ErrNotRunning, container, key)
 	}
 
@@ -62,6 +62,10 @@ func (a *Agent) findContainerRun(key string, placement uint64, container string)
 
 // Exec runs a command in a container, or attaches to it if there is none.
 func (a *Agent) Exec(ctx context.Context, key string, placement uint64, container string, e runner.Exec) error {
+	if err := a.awaitLateStart(ctx, key, placement, container); err != nil {
+		return err
+	}
+
 	run, err := a.findContainerRun(key, placement, container)
 	if err != nil {
 		return err

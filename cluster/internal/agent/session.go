@@ -13,7 +13,13 @@ import (
 )
 
 // Session returns what the runner of a container offers to sessions, and a channel that is closed when the run ends.
-func (a *Agent) Session(key string, placement uint64, container string) (session.Backend, <-chan struct{}, error) {
+func (a *Agent) Session(
+	ctx context.Context, key string, placement uint64, container string,
+) (session.Backend, <-chan struct{}, error) {
+	if err := a.awaitLateStart(ctx, key, placement, container); err != nil {
+		return session.Backend{}, nil, err
+	}
+
 	run, err := a.findFilesRun(key, placement, container)
 	if err != nil {
 		return session.Backend{}, nil, err

@@ -116,7 +116,7 @@ func (s *server) serveSession(ctx context.Context, c *peer.Conn, names []string,
 		return s.cfg.Authorize(to.Cluster, names, onKey(raftstore.PutKey, key))
 	})
 
-	return podexec.ServeSession(ctx, c, func() (*session.Session, <-chan struct{}, error) {
+	return podexec.ServeSession(ctx, c, func(context.Context) (*session.Session, <-chan struct{}, error) {
 		found, err := s.findSession(names, args)
 		return found, nil, err
 	})

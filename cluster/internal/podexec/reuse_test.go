@@ -21,7 +21,9 @@ func TestCallsOfAClientShareAConnection(t *testing.T) {
 		refuse := func(context.Context, string, io.Reader, session.WriteOptions) error { return fs.ErrPermission }
 		served := session.New(func(string) session.Backend { return session.Backend{WriteFile: refuse} })
 		handle := func(ctx context.Context, c *peer.Conn, _ []string, _ json.RawMessage) error {
-			return ServeSession(ctx, c, func() (*session.Session, <-chan struct{}, error) { return served, nil, nil })
+			return ServeSession(ctx, c, func(context.Context) (*session.Session, <-chan struct{}, error) {
+				return served, nil, nil
+			})
 		}
 		node := &peer.Endpoint{Clients: map[string]peer.ClientHandler{SessionRequest: handle}}
 

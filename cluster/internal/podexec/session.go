@@ -87,7 +87,7 @@ func (l *commandList) UnmarshalJSON(data []byte) error {
 }
 
 // Finder returns the session that a request is for. ended is closed when the container's run ends, and may be nil.
-type Finder func() (s *session.Session, ended <-chan struct{}, err error)
+type Finder func(context.Context) (s *session.Session, ended <-chan struct{}, err error)
 
 // ServeSession answers one call of a session that [NewSession] has made, and closes the connection. The call goes to
 // the session that find returns, which checks the arguments again.
@@ -97,7 +97,7 @@ func ServeSession(ctx context.Context, c net.Conn, find Finder) error {
 			return answer{}, errors.New("the first frame has no call")
 		}
 
-		s, ended, err := find()
+		s, ended, err := find(ctx)
 		if err != nil {
 			return answer{}, err
 		}

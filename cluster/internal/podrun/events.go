@@ -47,6 +47,9 @@ func (r *Run) TellStart() {
 	r.Tell(podevents.Started, "Container started")
 }
 
+// IsReportedStarted reports whether TellStart was called. A probe that passes before HoldProbes leads to that too.
+func (r *Run) IsReportedStarted() bool { return r.hasRun.Load() }
+
 // TellStop tells that the container is being stopped, if it has started. The format gets the container's name.
 func (r *Run) TellStop(format string) {
 	if r.hasRun.Load() {

@@ -149,6 +149,9 @@ func (r *Run) ContainerRunner() func(context.Context, runner.Running) error {
 	return r.runContainer
 }
 
+// HasContainerRuns reports whether each container gets a run of its own, so that this run stands for none of them.
+func (r *Run) HasContainerRuns() bool { return r.ContainerRunner() != nil && r.Containers != nil }
+
 // Since returns the second of Started, or else that of the call of the runner.
 func (r *Run) Since() time.Time { return time.Unix(r.since.Load(), 0).UTC() }
 
@@ -228,6 +231,15 @@ func (r *Run) OnHold(f func()) {
 
 // Held is closed once the runner has called HoldProbes.
 func (r *Run) Held() <-chan struct{} { return r.held }
+
+// MayYetHoldProbes reports whether the run is new, and its runner has neither held the probes nor offered any call.
+func (r *Run) MayYetHoldProbes() bool {
+	r.mu.Lock()
+	offersCalls := r.attach != nil || r.backend.Load() != nil
+	r.mu.Unlock()
+
+	return !offersCalls && !chans.IsClosed(r.held) && !r.IsSettled()
+}
 
 // IsStarting reports whether the runner has held the probes back, and has not said since that the pod runs.
 func (r *Run) IsStarting() bool { return chans.IsClosed(r.held) && !chans.IsClosed(r.started) }

@@ -21,7 +21,9 @@ import (
 type Pods interface {
 	Exec(ctx context.Context, key string, placement uint64, container string, e runner.Exec) error
 	DialPod(ctx context.Context, key string, placement uint64, port uint16) (net.Conn, error)
-	Session(key string, placement uint64, container string) (_ session.Backend, ended <-chan struct{}, _ error)
+	Session(
+		ctx context.Context, key string, placement uint64, container string,
+	) (_ session.Backend, ended <-chan struct{}, _ error)
 }
 
 // Server is the side of the streams on a pod's node. Set the fields before calling Handlers.

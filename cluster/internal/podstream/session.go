@@ -54,8 +54,8 @@ func (s *Server) acceptSession(_ string, args json.RawMessage) (func(context.Con
 		return nil, err
 	}
 
-	find := func() (*session.Session, <-chan struct{}, error) {
-		backend, ended, err := s.Pods.Session(to.Pod, to.Placement, to.Container)
+	find := func(ctx context.Context) (*session.Session, <-chan struct{}, error) {
+		backend, ended, err := s.Pods.Session(ctx, to.Pod, to.Placement, to.Container)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -55,7 +55,7 @@ func TestEarlierNodeRefusesASession(t *testing.T) {
 // floodingPods answer each read with bytes that never end.
 type floodingPods struct{ Pods }
 
-func (floodingPods) Session(string, uint64, string) (session.Backend, <-chan struct{}, error) {
+func (floodingPods) Session(context.Context, string, uint64, string) (session.Backend, <-chan struct{}, error) {
 	flood := func(_ context.Context, _ string, to io.Writer, _ session.ReadOptions) error {
 		for {
 			if _, err := io.WriteString(to, "more"); err != nil {
@@ -84,7 +84,7 @@ type podsWith struct {
 	backend session.Backend
 }
 
-func (p podsWith) Session(string, uint64, string) (session.Backend, <-chan struct{}, error) {
+func (p podsWith) Session(context.Context, string, uint64, string) (session.Backend, <-chan struct{}, error) {
 	return p.backend, nil, nil
 }
 
