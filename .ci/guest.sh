@@ -1,11 +1,13 @@
 # What the scripts that boot a guest in QEMU share. Sourced after lib.sh. They need root on Debian for amd64.
+need_debian_root
+[ "$(uname -m)" = x86_64 ] || not_run "the guest runs this machine's programs, and needs amd64"
 kernels=$root/.cache/kernels
 
 # fetch_kernel 5.10|debian: that of Debian 11, or that of this machine's Debian. It sets release.
 fetch_kernel() {
 	local package deb
 	if ! command -v qemu-system-x86_64 depmod busybox mkfs.ext4 | wc -l | grep -qx 4; then
-		DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends qemu-system-x86 busybox-static kmod e2fsprogs >/dev/null
+		install_packages qemu-system-x86 busybox-static kmod e2fsprogs
 	fi
 	case $1 in
 	5.10) package=linux-image-5.10.0-46-amd64 ;;
@@ -32,7 +34,7 @@ fetch_kernel() {
 # It is not installed, since it refuses a machine that has both versions of cgroups.
 guest_crun=$root/.cache/crun/usr/bin/crun
 fetch_crun() {
-	dpkg -s libyajl2 >/dev/null 2>&1 || DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends libyajl2 >/dev/null
+	dpkg -s libyajl2 >/dev/null 2>&1 || install_packages libyajl2
 	[ ! -x "$guest_crun" ] || return 0
 	mkdir -p "$root/.cache/crun"
 	(cd "$root/.cache/crun" && apt-get download -q crun >/dev/null 2>&1 && dpkg -x crun_*.deb .)

@@ -2,6 +2,7 @@
 set -euo pipefail
 shopt -s inherit_errexit
 . .ci/modules.sh
+. .ci/verdicts.sh
 export CI=${CI:-true}
 export CLUSTERPARTS_STRICT=1 # a test fails if it lacks a program or a right; see internal/need
 export PATH=$PATH:$(go env GOPATH)/bin
@@ -20,7 +21,7 @@ prepare() {
 	scratch=$(mktemp -d)
 	declare -gA background=()
 	trap 'for group in "${background[@]}"; do kill -- "-$group" 2>/dev/null || true; done; rm -rf "$scratch"' EXIT
-	mkdir "$scratch/results"
+	mkdir "$scratch"/{results,patterns,reasons}
 	go build -C .ci/gate -o "$scratch/gate" .
 }
 
@@ -30,6 +31,7 @@ gate() { "$scratch/gate" "$@"; }
 step_names=()
 declare -A step_descriptions step_commands
 define() {
+	[[ $(printf %s "${@:3}") != *' '* ]] || fail "a word of the step $1 has a space"
 	step_names+=("$1")
 	step_descriptions[$1]=$2
 	step_commands[$1]=${*:3}
@@ -37,24 +39,31 @@ define() {
 
 list_steps() {
 	local name
-	for name in "${step_names[@]}"; do printf '%-26s %s\n' "$name" "${step_descriptions[$name]}"; done
+	for name in "${step_names[@]}"; do printf '%-28s %s\n' "$name" "${step_descriptions[$name]}"; done
 }
 
 check_step_names() { # NAME...
 	local name
-	for name; do [ -n "${step_commands[$name]:-}" ] || { echo "there is no step $name; see $0 -list" >&2 && exit 2; }; done
+	for name; do [ -n "${step_commands[$name]:-}" ] || usage_error "there is no step $name; see $0 -list"; done
 }
 
-# step NAME: runs it, and notes a failure for finish. Never call it in a condition: bash would ignore set -e within.
+# step NAME: runs it, and notes its verdict for finish. Never call it in a condition: bash would ignore set -e within.
 step() {
-	local step_name=$1 from=$SECONDS status
+	local file=${1//\//-} from=$SECONDS status
+	local results=$scratch/results/$file patterns=$scratch/patterns/$file
+	local -x NOT_RUN_FILE=$scratch/reasons/$file
 	printf '\n== %s: %s\n' "$1" "${step_descriptions[$1]}"
+
 	set +e
 	(set -e && ${step_commands[$1]})
+	(judge_step $?)
 	status=$?
 	set -e
+
 	if [ $status = 0 ]; then
 		printf '== %s: %ss\n' "$1" $((SECONDS - from))
+	elif [ $status = $not_run_status ] && [ -s "$NOT_RUN_FILE" ]; then
+		printf '== %s NOT RUN: %s\n' "$1" "$(<"$NOT_RUN_FILE")" | tee -a "$scratch/not-run"
 	else
 		printf '== %s FAILED after %ss\n' "$1" $((SECONDS - from))
 		echo "$1" >>"$scratch/failed"
@@ -80,7 +89,7 @@ await() { # NAME
 
 has_failed() { [ -e "$scratch/failed" ]; }
 
-# finish: lists the skipped and the failed tests, and ends the script if a step has failed.
+# finish: lists the skipped and the failed tests, and ends the script unless each step has passed.
 finish() {
 	local results
 	echo
@@ -89,23 +98,28 @@ finish() {
 		echo skips >>"$scratch/failed"
 		go clean -testcache # it would repeat the skip when the tool is there
 	fi
+
+	[ ! -e "$scratch/not-run" ] || cat "$scratch/not-run"
 	if has_failed; then
 		echo "$0 FAILED after ${SECONDS}s: $(xargs <"$scratch/failed")"
 		exit 1
 	fi
+	[ ! -e "$scratch/not-run" ] || not_run "$(cut -d' ' -f2 "$scratch/not-run" | xargs); nothing else failed in ${SECONDS}s"
 	echo "$0 passed in ${SECONDS}s"
 }
 
-# in_parallel COMMAND ITEM...: the command for each item, $cores at a time, even after one has failed.
+# in_parallel COMMAND ITEM...: the command for each item, $cores at a time, even after one has failed. It counts
+# the passes, since a job that is killed reports nothing.
 in_parallel() {
-	local item failures
-	failures=$(mktemp -p "$scratch")
+	local item passes
+	[ $# -gt 1 ] || fail "$1 has nothing to check"
+	passes=$(mktemp -p "$scratch")
 	for item in "${@:2}"; do
 		while [ "$(jobs -rp | wc -l)" -ge "$cores" ]; do sleep 0.1; done
-		{ "$1" "$item" || echo "$item" >>"$failures"; } &
+		{ "$1" "$item" && echo "$item" >>"$passes"; } &
 	done
 	wait
-	[ ! -s "$failures" ]
+	[ "$(wc -l <"$passes")" = $(($# - 1)) ]
 }
 
 # Tools and modules
@@ -144,9 +158,24 @@ install_tools() {
 install_runtimes() {
 	local dir
 	dir=$(go env GOPATH)
-	command -v micromamba >/dev/null || { echo "install crun and runc, or micromamba" && return 1; }
+	command -v micromamba >/dev/null || not_run "install crun and runc, or micromamba"
 	micromamba create -q -y -p "$dir/runtimes" -c conda-forge crun runc >/dev/null
 	mkdir -p "$dir/bin" && ln -sf "$dir/runtimes/bin/"{crun,runc} "$dir/bin/"
+}
+
+install_packages() { # PACKAGE...
+	need_debian_root
+	apt-get update -q >/dev/null
+	DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
+}
+
+# The packages that Debian recommends would register the emulators with the kernel.
+install_emulators() { command -v qemu-aarch64 >/dev/null || install_packages qemu-user; }
+
+install_kubernetes() {
+	need_debian_root
+	need_programs micromamba
+	bench/peers/build kubernetes containerd kube-addons
 }
 
 # extract_program NAME: takes the program from Debian's package of that name, whose installation would start a server.
@@ -166,6 +195,7 @@ each_module() { in_folders "$(modules)" "$@"; } # COMMAND...
 
 in_folders() { # FOLDERS COMMAND...
 	local dir status=0
+	[ -n "$1" ] || fail "there is no folder for ${*:2}"
 	for dir in $1; do (cd "$dir" && "${@:2}") || { echo "failed in $dir" && status=1; }; done
 	return $status
 }
@@ -195,13 +225,27 @@ outside_workspace() { matching -x "($(other_modules | paste -sd'|'))(/.*)?"; }
 
 # Tests
 
-# go_test ARG...: go test, whose results also go to finish.
-go_test() { command go test "$@" -json 2>&1 | gate report "$scratch/results/$step_name"; }
+# go_test ARG...: go test, whose results and -run pattern go into the verdict of the step.
+go_test() {
+	local arg previous=
+	for arg; do
+		if [[ $previous = -run || $arg = -run=* ]]; then expect_tests "${arg#-run=}"; fi
+		previous=$arg
+	done
+
+	command go test "$@" -json 2>&1 | gate report "$results"
+}
 
 test_package() { go_test -C "$1" . "${@:2}"; } # DIR FLAG...
 
 # readme_commands: the two lines of the README's first block.
 readme_commands() { grep -m1 -A2 '^```sh' README.md | sed '1d; s/ *#.*//'; }
+
+# readme_all_modules: the README's command for the tests of all modules.
+readme_all_modules() {
+	paste -sd' ' README.md | grep -oE 'go test -short( -[^ ]+)* work' | sed -n 1p ||
+		fail "the README has no command that tests all modules"
+}
 
 # link_programs DIR PROGRAM...: makes a folder for PATH with Go, the basic programs and these.
 link_programs() {
@@ -210,29 +254,32 @@ link_programs() {
 	for program in go $(grep -v '^#' .ci/basic-programs) "${@:2}"; do ln -sf "$(type -P "$program")" "$1/"; done
 }
 
-# readme_tests_with PROGRAM...: the README's test command as it stands, with a PATH that has only the basic programs and
-# these. Without the C compiler, Go would compile everything a second time.
-readme_tests_with() {
-	local line bin
-	line=$(readme_commands | tail -n 1)
-	echo "$line"
+# readme_tests: the README's two test commands as they stand, with a PATH that has only the basic programs. Without the C
+# compiler, Go would compile everything a second time. Both commands get the same environment, so the second one finds
+# its results in go test's cache.
+readme_tests() {
+	local all main line bin
+	all=$(readme_all_modules)
+	main=$(readme_commands | tail -n 1 | grep 'go test ') || fail "the README's second command is not go test"
 
 	# go test's cache knows a PATH by its name.
-	bin=$cache_dir/path-$(cat .ci/basic-programs - <<<"$*" | cksum | cut -d' ' -f1)
-	link_programs "$bin" gcc as ld "$@"
+	bin=$cache_dir/path-$(cksum <.ci/basic-programs | cut -d' ' -f1)
+	link_programs "$bin" gcc as ld
 
-	PATH=$bin CLUSTERPARTS_STRICT= sh -c "$line -json" 2>&1 | gate report "$scratch/results/$step_name"
+	for line in "$all" "$main"; do
+		echo "$line"
+		PATH=$bin CLUSTERPARTS_STRICT= GOGC=400 sh -c "$line -json" 2>&1 | gate report "$results"
+	done
 }
 
 # With a scale, -short makes tests smaller, but scale.Gate skips none.
 short_without_skips=CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-0.1}
 
-as_nobody=(setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/tmp TMPDIR=/tmp)
+as_nobody=()
+[ "$(id -u)" != 0 ] || as_nobody=(setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/tmp TMPDIR=/tmp)
 
 # ordinary_user DIR...: tests that want privileges, as an ordinary user, who has to make a user namespace for them.
 ordinary_user() (
-	[ "$(id -u)" = 0 ] || { echo "all of this ran as an ordinary user" && exit; }
-	[ $# -gt 0 ] || exit 0
 	copy=$(mktemp -d)
 	trap 'rm -rf "$copy"' EXIT
 	git ls-files -z | tar -c --null --ignore-failed-read -T - | tar -x -C "$copy"
@@ -240,7 +287,8 @@ ordinary_user() (
 		go test -C "$dir" -c -ldflags=-w -o "$copy/$dir/as-user.test" .
 		chmod -R a+rX "$copy"
 		go tool test2json -p "$dir" "${as_nobody[@]}" env -C "$copy/$dir" "$short_without_skips" \
-			./as-user.test -test.short -test.v=test2json | gate report "$scratch/results/$step_name"
+			./as-user.test -test.short -test.v=test2json | tee "$copy/events" | gate report "$results"
+		check_tests_ran "$copy/events"
 		echo "$dir passed as an ordinary user"
 	done
 )

@@ -14,8 +14,7 @@ for package in "${arithmetic[@]}"; do race_flags+=("-gcflags=$package=-dwarf=fal
 # on the real clock come last, one shard at a time: under the detector a few nodes need a whole core to keep their
 # leases.
 race() {
-	local dirs status=0
-	[ $# -gt 0 ] || { echo "no package" && return; }
+	local dirs virtual real status=0
 	races=$(mktemp -d -p "$scratch")
 
 	# One command compiles what the packages share. Several would each compile it.
@@ -23,8 +22,12 @@ race() {
 	[ -z "$dirs" ] || with_more_memory go list "${race_flags[@]}" -test -export $dirs >/dev/null
 	in_parallel link_for_race "$@" || return 1
 
-	in_parallel race_shard $(find "$races" -name 'virtual-*' | sort) || status=1
-	cores=1 in_parallel race_shard $(find "$races" -name 'real-*' | sort) || status=1
+	virtual=$(find "$races" -name 'virtual-*' | sort)
+	real=$(find "$races" -name 'real-*' | sort)
+	[ -n "$virtual$real" ] || fail "these packages have no test: $*"
+
+	[ -z "$virtual" ] || in_parallel race_shard $virtual || status=1
+	[ -z "$real" ] || cores=1 in_parallel race_shard $real || status=1
 
 	rm -rf "$races"
 	return $status
@@ -60,7 +63,7 @@ run_shard() {
 	local binary=(env --default-signal=INT,QUIT "${1%/*}/binary")
 
 	(cd "$dir" && go tool test2json -p "$dir" "${binary[@]}" "${flags[@]}" "-test.run=$pattern") 2>&1 |
-		gate report "$scratch/results/$step_name" || status=1
+		gate report "$results" || status=1
 
 	echo "$([ $status = 0 ] && echo ok || echo FAIL) $dir, ${1##*/}: $((SECONDS - began))s"
 	return $status

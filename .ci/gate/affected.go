@@ -170,7 +170,6 @@ func (g graph) affected(changed []string) []string {
 		}
 
 		switch name := path.Base(file); {
-		case file == ".ci/nightly-passes": // only a record
 		case strings.HasPrefix(file, ".ci/"), strings.HasPrefix(file, releasesDir+"/"):
 			markBelow(".")
 		case slices.Contains([]string{"go.mod", "go.sum", "go.work", "go.work.sum"}, name):

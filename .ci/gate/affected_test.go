@@ -52,7 +52,6 @@ func TestAffected(t *testing.T) {
 		"mid/testdata/faults/a.patch":      "",
 		"mid/go.mod":                       "mid top",
 		"mid/DESIGN.md DESIGN.md":          "",
-		".ci/nightly-passes":               "",
 		"README.md":                        "bench",
 		"docs/benchmarks/dns.md":           "bench",
 		"docs/parts/parts.svg":             "",

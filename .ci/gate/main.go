@@ -9,6 +9,8 @@
 //	gate vet OS/ARCH PACKAGE...     go vet for another system, without compiling for it
 //	gate report FILE                prints the output of go test -json as go test would, and adds the results to FILE
 //	gate summary FILE...            counts the results in such files, and lists the skipped and the failed tests
+//	gate ran FILE [PATTERN...]      checks that a test has passed for each alternative of these -run patterns
+//	gate lacks FILE                 prints what the machine lacks, if no test has failed for another reason
 package main
 
 import (
@@ -19,7 +21,13 @@ import (
 )
 
 func main() {
-	if err := run(os.Args[1:]); err != nil {
+	err := run(os.Args[1:])
+	if errors.Is(err, errSkipped) {
+		fmt.Println(err)
+		os.Exit(notRunStatus)
+	}
+
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "gate:", err)
 		os.Exit(1)
 	}
@@ -49,6 +57,10 @@ func run(args []string) error {
 		return vetFor(os.Stdout, ".", args[0], args[1:])
 	case command == "report" && len(args) == 1:
 		return report(os.Stdout, os.Stdin, args[0])
+	case command == "ran" && len(args) >= 1:
+		return checkRan(args[0], args[1:])
+	case command == "lacks" && len(args) == 1:
+		return printLacks(os.Stdout, args[0])
 	case command == "summary":
 		return summarize(os.Stdout, args, os.Getenv("CI") != "")
 	}

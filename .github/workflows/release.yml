@@ -32,7 +32,7 @@ jobs:
       - uses: ./.github/actions/prepare
 
       - name: Test the release script, the installation and the arm64 programs
-        run: .ci/nightly release
+        run: .ci/nightly release build
 
       - name: Build the programs
         run: .ci/release -build "$GITHUB_REF_NAME"

@@ -28,7 +28,7 @@ var runsc = flag.String("runsc", "", "the path of gVisor's runtime; default: its
 // startWithGVisor has the class "disguised" for a gVisor that the node does not know as such.
 func startWithGVisor(t *testing.T) *machine {
 	if *runsc == "" {
-		t.Skip("it needs -runsc; see the nightly step container-gvisor")
+		t.Skip("it needs -runsc; see .ci/nightly containers gvisor")
 	}
 
 	m := newMachine(t, "crun")

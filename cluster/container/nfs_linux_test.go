@@ -33,7 +33,7 @@ func exportDirectory(t *testing.T) string {
 		if os.Getenv("CLUSTERPARTS_GUEST") != "" {
 			t.Fatal("the guest's kernel has no NFS")
 		}
-		t.Skip("this needs root, and a kernel with NFS; see the nightly step container-nfs")
+		t.Skip("this needs root, and a kernel with NFS; see .ci/nightly containers nfs")
 	}
 
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=1777"))

@@ -19,7 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/site"
 )
 
-// hasSystemd is true in the virtual machine of ".ci/nightly sandbox-systemd", which has cgroup v2.
+// hasSystemd is true in the virtual machine of ".ci/nightly kernels sandbox", which has cgroup v2.
 var hasSystemd = os.Getenv("CLUSTERPARTS_GUEST") != ""
 
 // trial is a server, a worker, and one sandbox.

@@ -7,6 +7,9 @@ inputs:
   cache:
     description: The name of the job's build cache. Without a name the job has no cache.
     default: ""
+  save:
+    description: Whether the job also writes that cache.
+    default: "true"
 runs:
   using: composite
   steps:
@@ -35,7 +38,16 @@ runs:
         ln -s /opt/runc/bin/runc /usr/local/bin/
 
     - uses: actions/cache@v4
-      if: inputs.cache != ''
+      if: inputs.cache != '' && inputs.save == 'true'
+      with:
+        path: |
+          /go/pkg/mod
+          ~/.cache/go-build
+        key: go-${{ inputs.cache }}-${{ hashFiles('**/go.sum') }}
+        restore-keys: go-${{ inputs.cache }}-
+
+    - uses: actions/cache/restore@v4
+      if: inputs.cache != '' && inputs.save != 'true'
       with:
         path: |
           /go/pkg/mod

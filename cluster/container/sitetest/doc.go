@@ -3,5 +3,5 @@
 //
 //	testdata/download DIR && CLUSTERPARTS_DEBIAN_PACKAGES=DIR go test -v .
 //
-// ".ci/nightly applications" does that.
+// ".ci/nightly containers applications" does that.
 package sitetest

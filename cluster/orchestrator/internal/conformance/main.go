@@ -74,6 +74,9 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 		}
 		return o.passing && t.listed != passes || o.failing && t.listed == passes
 	})
+	if len(chosen) == 0 {
+		return errors.New("the flags and arguments select no test")
+	}
 
 	r := &run{options: o}
 	r.images, err = prepareImages(ctx, o)

@@ -64,7 +64,7 @@ var clockSteps = []time.Duration{20 * time.Second, 20 * time.Minute, 2 * time.Ho
 func (s *soak) stepClock(_ context.Context, m *machine) error {
 	// The first machine has founded the cluster, and so has read its clock.
 	if s.machines[0].clock.Latest.Load() == 0 {
-		return errors.New("-program was built without internal/site/testdata/clock.go; .ci/nightly shows how to add it")
+		return errors.New("-program was built without internal/site/testdata/clock.go; see .ci/suites/soak.sh")
 	}
 
 	offset := clockSteps[s.random.IntN(len(clockSteps))]

@@ -1,0 +1,23 @@
+# The six parts and the shared packages, with many fresh seeds.
+for area in $part_areas; do define "$area" 'all tests, at scale 10' many_seeds "$area"; done
+define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quorum_seeds
+define arena 'freed memory cannot be read' guarded_memory
+define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
+define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordinary_user
+
+quorum_seeds() {
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-10} test_package raftstore/internal/scenarios -timeout=55m -run TestFailureToleranceHolds
+}
+
+guarded_memory() { CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-1} GOGC=10 go_test -tags arenaguard -timeout=55m ./raftstore/...; }
+
+# The ordinary user may be unable to read the module cache, and gets a copy of the CRDs.
+gateway_suite_as_ordinary_user() (
+	dir=$(mktemp -d)
+	trap 'rm -rf "$dir"' EXIT
+	go test -C "$gateway_suite" -c -ldflags=-w -o "$dir/as-user.test" .
+	cp "$(go list -C "$gateway_suite" -m -f '{{.Dir}}' sigs.k8s.io/gateway-api)"/config/crd/experimental/*.yaml "$dir"
+	chmod -R a+rX "$dir"
+	go tool test2json -p "$gateway_suite" "${as_nobody[@]}" env -C "$dir" ./as-user.test -test.v=test2json -crds . |
+		gate report "$results"
+)
