@@ -5,14 +5,14 @@ import (
 	"fmt"
 )
 
-// checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as one may after a
+// checkBeforeCall applies Config.CheckClients to a call that begins. A replica that lags, as one may after a
 // restart, would permit too much, so it catches up first. Calls that work without a leader cannot; those that read keys
 // check again once they have read.
 func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 	if c.guest != nil {
 		return c.admitGuestCall()
 	}
-	if c.store.options.CheckClients == nil {
+	if c.store.node.cfg.CheckClients == nil {
 		return nil
 	}
 
@@ -35,11 +35,11 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 
 // checkByReplica goes by a state that is at least as new as all that the call has read.
 func (c *clientCall) checkByReplica(ctx context.Context) error {
-	if c.store.options.CheckClients == nil || c.guest != nil {
+	if c.store.node.cfg.CheckClients == nil || c.guest != nil {
 		return nil
 	}
 
-	err := c.store.options.CheckClients(ctx, c.store)
+	err := c.store.node.cfg.CheckClients(ctx, c.store)
 	switch {
 	case err == nil:
 		return nil

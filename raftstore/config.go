@@ -2,8 +2,11 @@ package raftstore
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"time"
 
@@ -15,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// Config configures a node. Name and Dir are required. To form a cluster, set BootstrapExpect. To find peers, set Join
-// or call [Store.Discover].
+// Config configures a node. Name and Dir are required. To form a cluster, set BootstrapExpect or Founders. To find
+// peers, set Join or call [Store.Discover].
 type Config struct {
 	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. Required. A node
 	// that joins while another with its name runs never votes: see [NoticeNameConflict].
@@ -42,6 +45,14 @@ type Config struct {
 	// The value 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes),
 	// so do not use it on a node that should join. 0 to 9; default 0, which only joins.
 	BootstrapExpect int
+	// Founders names the nodes that form the cluster, in place of BootstrapExpect. Any number of nodes can share
+	// the setting, as the pods of a StatefulSet do: the others only join. The founders form a cluster once they have
+	// found each other, every address in Join has answered, and none of these nodes has a cluster. For a DNS
+	// name with both IPv4 and IPv6 addresses, all those of one family are enough.
+	//
+	// Founders that have all lost their directories, and know of no other node, cannot tell that from a first start. So
+	// clear Founders once the cluster exists. Up to 9 different names. Default: none.
+	Founders []string
 	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
 	// all its addresses, and is looked up again while no leader is known. (With a custom Network, the lookup needs a
 	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.)
@@ -49,6 +60,19 @@ type Config struct {
 	// Learner makes this node a read replica that never votes. A learner serves reads and forwards writes. Open fails
 	// if the node is already a voter. If Learner is cleared later, the node can become a voter.
 	Learner bool
+	// RecoverFrom replaces a cluster whose majority is lost for good, where all nodes share their settings. The value
+	// is a surviving node's name, '@', and the lost cluster's ID ([Stats.Cluster]). A node without a majority suggests
+	// the value in its log and in the error of [Store.WaitReady]. Restart all nodes with the same value:
+	//
+	//   - The named node runs [RecoverWith] with AdvanceRevision, and becomes the only voter of a new cluster. Writes
+	//     that this node had not received are lost.
+	//   - Nodes without data join the new cluster. No node forms another, whatever Founders and BootstrapExpect say.
+	//   - Other nodes with data of the lost cluster keep their data, and fail to open with ErrCluster, so that the lost
+	//     cluster cannot return. Empty their directories once the new cluster works.
+	//
+	// The value does nothing to the new cluster, so it may stay set. An interrupted recovery is completed at the next
+	// start. Open fails with ErrNoStore on the named node if that node has joined but has no data. Default: none.
+	RecoverFrom string
 
 	// Voters is the maximum number of voters. Further eligible nodes stand by as learners and replace voters that are
 	// removed. A cluster always starts with BootstrapExpect voters, but stays that large only if Voters allows it. 1,
@@ -85,6 +109,16 @@ type Config struct {
 	// Permissions requires TLS from a CA, without ServerName. Use the same value on all nodes; a change takes a rolling
 	// restart. Default: every node may write everything.
 	Permissions Permissions
+	// CheckClients lets the store's contents decide whether this node serves package client, in addition to
+	// Permissions. If CheckClients returns an error, the client's call or watch fails with ErrDenied and the
+	// error's text. CheckClients should read with [Local], and be quick: it is called concurrently, several times for a
+	// call and once for each batch of a watch, and possibly before Open returns.
+	//
+	// A client reads nothing that was written after the change that shuts it out, and no write is applied that the
+	// client begins after that change was acknowledged. For this the node asks the leader before each of a client's
+	// writes, which adds a round trip. Peers are not checked: TLS and Permissions decide which nodes may
+	// join. Default: no check.
+	CheckClients func(ctx context.Context, s *Store) error
 	// Network is where the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network
 	// FS is the file system that Dir is on. Default: the operating system's file system, on which Open makes Dir
@@ -131,6 +165,7 @@ func (c *Config) setDefaults() error {
 	}
 
 	c.defaultAndCheckFormation(&faults)
+	c.checkFoundersAndRecovery(&faults)
 	c.defaultAndCheckLimits(&faults)
 	c.checkSecurity(&faults)
 
@@ -164,11 +199,43 @@ func (c *Config) defaultAndCheckFormation(faults *validation.FieldErrors) {
 	}
 	if c.Learner && c.BootstrapExpect > 0 {
 		faults.Add("Learner", "cannot form a cluster; leave BootstrapExpect 0")
+	} else if c.Learner && slices.Contains(c.Founders, c.Name) {
+		faults.Add("Learner", "cannot form a cluster; leave this node out of Founders")
 	}
 
 	for i, a := range c.Join {
 		faults.Check("Join["+strconv.Itoa(i)+"]", rpc.CheckHostPort(a))
 	}
+}
+
+func (c *Config) checkFoundersAndRecovery(faults *validation.FieldErrors) {
+	if len(c.Founders) > datadir.MaxVoters {
+		faults.Addf("Founders", "has %d names; must have at most %d", len(c.Founders), datadir.MaxVoters)
+	}
+	if len(c.Founders) > 0 && c.BootstrapExpect != 0 {
+		faults.Add("Founders", "cannot be combined with Config.BootstrapExpect")
+	}
+
+	for i, name := range c.Founders {
+		path := fmt.Sprintf("Founders[%d]", i)
+		faults.Check(path, datadir.CheckNodeName(name))
+		if slices.Contains(c.Founders[:i], name) {
+			faults.Addf(path, "repeats %q", name)
+		}
+	}
+
+	if _, ok := datadir.ParseSurvivor(c.RecoverFrom); !ok && c.RecoverFrom != "" {
+		faults.Addf("RecoverFrom", "is %q; must be a node's name, '@' and the 32 digits of a cluster's ID",
+			c.RecoverFrom)
+	}
+}
+
+// foundingSize is how many nodes form a cluster with this one, or 0 if this node only joins.
+func (c *Config) foundingSize() int {
+	if slices.Contains(c.Founders, c.Name) {
+		return len(c.Founders)
+	}
+	return c.BootstrapExpect
 }
 
 // defaultAndCheckLimits covers the timeouts, the sizes and the number of voters.
@@ -192,7 +259,7 @@ func (c *Config) defaultAndCheckLimits(faults *validation.FieldErrors) {
 		faults.Addf("SnapshotBytes", "is %d; must be 4 KiB to 1 TiB", c.SnapshotBytes)
 	}
 
-	c.Voters = cmp.Or(c.Voters, min(max(5, c.BootstrapExpect|1), datadir.MaxVoters))
+	c.Voters = cmp.Or(c.Voters, min(max(5, c.foundingSize()|1), datadir.MaxVoters))
 	if c.Voters < 1 || c.Voters > datadir.MaxVoters || c.Voters%2 == 0 {
 		faults.Addf("Voters", "is %d; must be 1, 3, 5, 7 or 9", c.Voters)
 	}

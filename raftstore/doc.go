@@ -61,9 +61,9 @@
 // ([NoticeNameConflict]), and the later node never votes. To replace a node, stop it first, and then start its
 // successor with an empty directory.
 //
-// Nodes that all have the same settings, like the pods of a StatefulSet, use [OpenOptions.Founders] to form their
+// Nodes that all have the same settings, like the pods of a StatefulSet, use [Config.Founders] to form their
 // cluster, [Store.CheckReady] as their readiness probe, [Store.RequestDemotion] before they stop, and
-// [OpenOptions.RecoverFrom] after their majority is lost for good.
+// [Config.RecoverFrom] after their majority is lost for good.
 //
 // A node with [Config.Learner] is a read replica. A learner serves all calls, but does not vote or count toward the
 // majority. A cluster can have many learners. A learner that is unreachable for 10 min is removed until it returns.

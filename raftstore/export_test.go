@@ -114,3 +114,5 @@ func StallApply(s *Store) (resume func()) {
 	s.node.replica.recorder.turn <- struct{}{}
 	return s.node.replica.recorder.endChange
 }
+
+func (s *Store) EffectiveConfig() Config { return s.node.cfg }

@@ -42,7 +42,7 @@ const (
 // ServeGuest serves one client of package client on c, until ctx ends, the connection ends or the store stops.
 // ServeGuest closes c, and returns when the client's calls have ended. The client is opened without TLS, with
 // OnlyServers, and with a Network that leads here. Guest.Check takes the place of Config.TLS, Config.Permissions and
-// OpenOptions.CheckClients.
+// Config.CheckClients.
 //
 // A guest reads, watches and writes keys, and uses its own leases, whose IDs the store chooses. Every other call fails
 // with ErrDenied. A guest's writes leave no receipts, which would displace the receipts of other clients. So a write

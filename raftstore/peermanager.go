@@ -46,10 +46,8 @@ type peerManager struct {
 }
 
 // newPeerManager needs a node that already listens.
-func newPeerManager(
-	n *raftNode, opts *OpenOptions, writes *proposer, settings *settingsReplicator, wake wakeup,
-) *peerManager {
-	survivor, _ := datadir.ParseSurvivor(opts.RecoverFrom) // zero without the option
+func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator, wake wakeup) *peerManager {
+	survivor, _ := datadir.ParseSurvivor(n.cfg.RecoverFrom) // zero without the option
 	prober := newProber(n)
 	return &peerManager{
 		node: n, life: n.life, writes: writes, settings: settings, wakeup: wake, prober: prober,
@@ -62,7 +60,7 @@ func newPeerManager(
 			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop,
 			Timeout: n.rpcTimeout(), StatusTTL: 4 * n.cfg.HeartbeatTimeout, Stop: n.life.stopping,
 			OutageAfter:    10 * n.cfg.HeartbeatTimeout,
-			AwaitsAllSeeds: len(opts.Founders) > 0, Abandoned: survivor.Cluster,
+			AwaitsAllSeeds: len(n.cfg.Founders) > 0, Abandoned: survivor.Cluster,
 		},
 	}
 }

@@ -25,7 +25,7 @@ type statefulSet struct {
 	t       *testing.T
 	rng     *rand.Rand
 	net     *memnet.Net
-	options raftstore.OpenOptions
+	options raftstore.Config // only Founders and RecoverFrom
 	pods    [7]setPod
 	hosts   int // that were handed out
 
@@ -137,11 +137,12 @@ func (s *statefulSet) tryStart(i int) (err error) {
 	p := &s.pods[i]
 	p.log = &lockedBuffer{}
 
-	p.store, err = raftstore.OpenWith(raftstore.Config{
+	p.store, err = raftstore.Open(raftstore.Config{
 		Name: fmt.Sprint("p", i), Dir: "data", FS: p.volume, Network: podNetwork{p.host, s},
 		Listen: fmt.Sprint(p.host.Addr(), ":7000"), Join: []string{"peers:7000"}, DeadAfter: time.Minute,
-		Logger: slog.New(slog.NewTextHandler(p.log, nil)),
-	}, s.options)
+		Logger:   slog.New(slog.NewTextHandler(p.log, nil)),
+		Founders: s.options.Founders, RecoverFrom: s.options.RecoverFrom,
+	})
 	if err == nil {
 		p.stopWriting = s.writeOnceReady(p.store, fmt.Sprint(s.rng.Int63()))
 	}

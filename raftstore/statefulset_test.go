@@ -3,7 +3,6 @@ package raftstore_test
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -257,27 +256,5 @@ func TestSetFoundsNoSecondCluster(t *testing.T) {
 			set.scaleTo(0)
 			set.scaleTo(4)
 		})
-	}
-}
-
-func TestInvalidOpenOptions(t *testing.T) {
-	for _, x := range []struct {
-		options raftstore.OpenOptions
-		expect  int
-		path    string
-	}{
-		{raftstore.OpenOptions{Founders: []string{"a"}}, 1, "Founders"},
-		{raftstore.OpenOptions{Founders: strings.Split("abcdefghij", "")}, 0, "Founders"},
-		{raftstore.OpenOptions{Founders: []string{"a", "a"}}, 0, "Founders[1]"},
-		{raftstore.OpenOptions{Founders: []string{"b:7000"}}, 0, "Founders[0]"},
-		{raftstore.OpenOptions{RecoverFrom: "a"}, 0, "RecoverFrom"},
-		{raftstore.OpenOptions{RecoverFrom: "a@" + strings.Repeat("0", 32)}, 0, "RecoverFrom"},
-		{raftstore.OpenOptions{RecoverFrom: "@" + strings.Repeat("1", 32)}, 0, "RecoverFrom"},
-	} {
-		cfg := raftstore.Config{Name: "a", Dir: t.TempDir(), BootstrapExpect: x.expect}
-		_, err := raftstore.OpenWith(cfg, x.options)
-		if !slices.Equal(fieldErrorPaths(err), []string{x.path}) {
-			t.Errorf("%+v: %v", x.options, err)
-		}
 	}
 }

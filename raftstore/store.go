@@ -27,8 +27,6 @@ type Store struct {
 	failover  *fastFailover
 	snapshots *snapshotter
 	checker   *consistency.Checker
-
-	options *OpenOptions // a pointer keeps Store comparable
 }
 
 // Open starts a node from its directory and returns once it listens and has loaded its data. [Store.WaitReady] waits
@@ -37,18 +35,20 @@ type Store struct {
 // Errors: joined *clusterparts.FieldErrors for the Config; ErrDirInUse, ErrForeignDir, ErrRecovering, ErrVersion or
 // ErrStorage for the directory, with a *wal.CorruptError if a file is damaged; ErrListen, possibly with ErrAddrInUse,
 // for the address. On error nothing stays open.
-func Open(cfg Config) (*Store, error) { return OpenWith(cfg, OpenOptions{}) }
-
-// OpenWith is [Open] with options.
-func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
-	if err := opts.completeConfig(&cfg); err != nil {
-		return nil, err
-	}
-	if err := opts.recoverIfAsked(cfg); err != nil {
+func Open(cfg Config) (*Store, error) {
+	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
 
-	s := &Store{done: make(chan struct{}), options: &opts}
+	cfg.BootstrapExpect = cfg.foundingSize()
+	if cfg.RecoverFrom != "" {
+		cfg.BootstrapExpect = 0
+	}
+	if err := recoverIfAsked(cfg); err != nil {
+		return nil, err
+	}
+
+	s := &Store{done: make(chan struct{})}
 	s.life = newLifecycle(cfg.Logger.With("node", cfg.Name), s.disconnectAndTearDown)
 	s.node = newRaftNode(cfg, s.life)
 	if err := s.assembleParts(); err != nil {
@@ -79,7 +79,7 @@ func (s *Store) assembleParts() error {
 
 	peerLoop := newWakeup()
 	s.settings = &settingsReplicator{node: n, queue: s.writes.queue, recheck: peerLoop}
-	s.peers = newPeerManager(n, s.options, s.writes, s.settings, peerLoop)
+	s.peers = newPeerManager(n, s.writes, s.settings, peerLoop)
 	s.checker = newConsistencyChecker(n)
 	return n.startRaft(fsm.New(fsm.Config{
 		Out: s.writes.queue, MaxVersion: n.maxEntryVersion, Stop: s.life.errIfStopping,

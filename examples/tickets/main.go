@@ -72,15 +72,17 @@ func openStore(log *slog.Logger) (*raftstore.Store, error) {
 		return nil, err
 	}
 
-	return raftstore.OpenWith(raftstore.Config{
-		Name:      *name,
-		Dir:       *dir,
-		Listen:    *listen,
-		Join:      splitList(*join),
-		TLS:       tlsConfig,
-		DeadAfter: time.Minute, // for copies that go without a handover
-		Logger:    log,
-	}, raftstore.OpenOptions{Founders: splitList(*founders), RecoverFrom: *recoverFrom})
+	return raftstore.Open(raftstore.Config{
+		Name:        *name,
+		Dir:         *dir,
+		Listen:      *listen,
+		Join:        splitList(*join),
+		Founders:    splitList(*founders),
+		RecoverFrom: *recoverFrom,
+		TLS:         tlsConfig,
+		DeadAfter:   time.Minute, // for copies that go without a handover
+		Logger:      log,
+	})
 }
 
 // stopStore hands over this copy's vote and Raft's leadership. If the vote is needed because others are down, the

@@ -25,15 +25,16 @@ func refuseWhileClosed(ctx context.Context, s *raftstore.Store) error {
 func TestCheckHoldsOnANodeThatLags(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		const addr = "10.77.0.2:7000" // of the second host
-		node := must(raftstore.OpenWith(raftstore.Config{
-			Name:    "checked",
-			Dir:     "data",
-			FS:      disk.New(),
-			Network: l.Network("checked"),
-			Listen:  addr,
-			Join:    []string{l.Addr("n0")},
-			Learner: true,
-		}, raftstore.OpenOptions{CheckClients: refuseWhileClosed}))
+		node := must(raftstore.Open(raftstore.Config{
+			Name:         "checked",
+			Dir:          "data",
+			FS:           disk.New(),
+			Network:      l.Network("checked"),
+			Listen:       addr,
+			Join:         []string{l.Addr("n0")},
+			Learner:      true,
+			CheckClients: refuseWhileClosed,
+		}))
 		defer node.Close()
 
 		l.Cut("app", "n0")

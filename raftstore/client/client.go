@@ -11,7 +11,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/internal/plumbing"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
@@ -60,7 +59,7 @@ func Open(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	servers := startServerPicker(cfg)
-	return &Client{Remote: plumbing.NewRemote(servers, cfg.Logger), servers: servers}, nil
+	return &Client{Remote: raftstore.NewRemote(servers, cfg.Logger), servers: servers}, nil
 }
 
 func (c *Config) setDefaults() error {

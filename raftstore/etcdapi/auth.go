@@ -244,7 +244,7 @@ var errStoreIsGuarded = errors.New(
 	"etcd's authentication is enabled, so only etcd's API serves keys; for a backup use etcdctl snapshot save",
 )
 
-// CheckStoreClients is a function for [raftstore.OpenOptions.CheckClients]. While authentication is enabled, the
+// CheckStoreClients is a function for [raftstore.Config.CheckClients]. While authentication is enabled, the
 // function refuses package client at the store's own port, because that port does not check roles. Set the function on
 // every node. CheckStoreClients works without a Server.
 func CheckStoreClients(ctx context.Context, store *raftstore.Store) error {

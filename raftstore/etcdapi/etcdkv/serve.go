@@ -197,12 +197,11 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 		}
 	}
 
-	var guard raftstore.OpenOptions
 	if node.Permissions == nil { // or else the operator has said who may do what on that port
-		guard.CheckClients = etcdapi.CheckStoreClients
+		node.CheckClients = etcdapi.CheckStoreClients
 	}
 
-	api.Store, err = raftstore.OpenWith(node, guard)
+	api.Store, err = raftstore.Open(node)
 	if err != nil {
 		return err
 	}
