@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/addonhost"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -106,3 +107,6 @@ func (a attachedAddon) remove() error {
 	}
 	return nil
 }
+
+// Internals is for this project's own addons. What it returns may change in any release.
+func (n *Node) Internals() *addonhost.Host { return n.internals }

@@ -18,7 +18,7 @@ func (s *server) clientRequests() map[string]peer.ClientHandler {
 		DialTimeout:  2 * s.cfg.Failover, // the pod's node gives up earlier, and knows why
 		Logs:         s.streams.Logs,
 		Exec:         s.streams.Exec,
-		Session:      s.streams.Session,
+		Session:      s.streams.ClientSession,
 		DialPod:      s.streams.DialPod,
 		Usage:        s.podUsage,
 		Events:       s.events.Latest,

@@ -7,7 +7,6 @@ import (
 	"net"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 )
 
 // addonRequest is the request between nodes behind DialAddon. Its argument is the addon's name.
@@ -64,7 +63,7 @@ func (w *wiring) acceptForAddon(from string, args json.RawMessage) (func(context
 	for _, a := range w.attachedAddons() {
 		if a.name == name && a.Serve != nil {
 			return func(ctx context.Context, c *peer.Conn) error {
-				a.Serve(volume.NewContext(ctx, w.volumes), from, c)
+				a.Serve(ctx, from, c)
 				return nil
 			}, nil
 		}

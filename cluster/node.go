@@ -10,8 +10,8 @@ import (
 	"net/netip"
 	"path/filepath"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/addonhost"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -52,19 +52,15 @@ type Node struct {
 	Policy    *netpolicy.Tracker // the policies in force
 	Enforcer  *netpolicy.Enforcer
 
-	name     string
-	addr     netip.AddrPort // advertised
-	done     chan struct{}
-	outdated chan struct{}
-	wiring   nodeWiring
-	server   serverCalls
-	streams  podStreams
-
-	snapshotReceiver //nolint:unused // package snapshots calls its method
+	name      string
+	addr      netip.AddrPort // advertised
+	done      chan struct{}
+	outdated  chan struct{}
+	wiring    nodeWiring
+	server    serverCalls
+	streams   podStreams
+	internals *addonhost.Host
 }
-
-// snapshotReceiver is where the addon of a registry says that it takes snapshots.
-type snapshotReceiver = snapshots.Slot //nolint:unused // see Node
 
 // Share reads the data that a node itself holds. A server holds everything, so its Share has the node's own tables. A
 // worker holds its row, its pods, the objects that its pods name, and the part of the network that concerns the
@@ -106,12 +102,14 @@ type (
 		latestEvents() []Event
 		followEvents(context.Context, func(Event) bool) error
 		handler() http.Handler
+		haltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error)
 		clearPods() error
 	}
 
 	// podStreams is a *podstream.Client.
 	podStreams interface {
 		Session(podKey string) *session.Session
+		ClientSession(podKey string, mayPut func(key string) error) *session.Session
 		Logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
 		Exec(ctx context.Context, podKey string, opts ExecOptions) error
 		DialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)

@@ -61,7 +61,7 @@ func (w *wiring) wirePods(access podAccess) (err error) {
 		return err
 	}
 
-	w.closers = append(w.closers, w.agent.Register(w.Node))
+	w.internals.Files, w.internals.Volumes = w.files, w.volumes
 	w.agent.AddStep(w.volumes.Step())
 	return nil
 }
@@ -185,4 +185,52 @@ func (w *wiring) clearPodsIfRemoved() error {
 		return nil
 	}
 	return w.clearPods()
+}
+
+// HaltPods stops pods of this node with their hooks and grace periods, for maintenance of the machine, and returns when
+// they have exited. It needs no quorum. The pods keep their placements and their files, and start again when resume is
+// called or the node is opened again. A Job's pod with Restart Never must not run twice, and fails instead.
+//
+// chosen selects the pods, also among those that arrive before resume; nil selects all. It is called concurrently, and
+// must not block, modify the pod or call the node. A panic in chosen is logged, and selects nothing. resume may be
+// called any number of times.
+//
+// Errors: ctx's error, and the reason why the node stopped. After an error, no pod stays halted.
+func (n *Node) HaltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error) {
+	return n.wiring.haltPods(ctx, chosen)
+}
+
+func (w *wiring) haltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error) {
+	switch {
+	case w.ctx.Err() != nil:
+		return nil, w.cause()
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	case w.agent == nil:
+		return func() {}, nil
+	}
+
+	filter := func(p *workload.Pod) bool {
+		defer func() {
+			if value := recover(); value != nil {
+				w.log.Error("the filter of pods to halt has panicked", "pod", p.Key(), "panic", value)
+			}
+		}()
+		return chosen == nil || chosen(p)
+	}
+
+	// The halt must outlast the node's context, or the pods could start while the node closes.
+	halted, resume := context.WithCancel(context.Background())
+	detach := context.AfterFunc(ctx, resume)
+
+	err = w.agent.Halt(halted, filter)
+	if !detach() {
+		err = ctx.Err()
+	}
+	if err != nil {
+		resume()
+		return nil, err
+	}
+
+	return resume, nil
 }

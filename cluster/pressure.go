@@ -112,13 +112,6 @@ func (w *wiring) wirePressure() error {
 	return nil
 }
 
-// reportEvictions answers a caller of Summary who has asked with evictions.Collect.
-func (w *wiring) reportEvictions(ctx context.Context) {
-	if w.agent != nil {
-		w.agent.Evictions().Report(ctx)
-	}
-}
-
 func (w *wiring) watchDisk() {
 	check := pressure.DiskCheck{
 		Check:    w.parts.Pressure.CheckDisk,

@@ -91,6 +91,6 @@ func (w *wiring) wireStreams() {
 		Peers:        w.peers,
 		Dial:         w.dialNode,
 		Patience:     w.cfg.Failover,
-		Snapshots:    w.Node,
+		Registry:     w.internals.SnapshotReceiver,
 	})
 }

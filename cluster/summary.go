@@ -36,10 +36,13 @@ func (w *wiring) summarize(ctx context.Context, parts nodestats.Parts) (*nodesta
 		}
 	})
 
-	w.reportEvictions(ctx)
 	s := w.summary.Read(ctx, parts)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
+	}
+
+	if w.agent != nil {
+		s.Evictions = w.agent.Evictions().ByName()
 	}
 
 	return s, nil

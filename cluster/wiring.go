@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/addonhost"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
@@ -108,7 +109,13 @@ func newWiring(cfg Config) *wiring {
 		ready:             make(chan struct{}),
 	}
 
-	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), outdated: make(chan struct{}), wiring: w}
+	w.Node = &Node{
+		name:      cfg.Name,
+		done:      make(chan struct{}),
+		outdated:  make(chan struct{}),
+		wiring:    w,
+		internals: &addonhost.Host{},
+	}
 	w.log = w.events.Logger(cfg.Logger)
 	w.markReady = sync.OnceFunc(func() { close(w.ready) })
 	w.ctx, w.cancel = context.WithCancelCause(context.Background())

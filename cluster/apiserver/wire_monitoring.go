@@ -16,9 +16,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/metrics"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodegate"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/streams"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
 	"github.com/clusterparts/clusterparts/internal/exposition"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -50,7 +50,7 @@ func (w *wiring) wireMonitoring() error {
 			return err
 		}
 
-		defer nodelink.Offer(w.node, w.whileOpen(gate.Answer))()
+		defer w.node.Internals().OfferAPIServer(w.whileOpen(gate.Answer))()
 		<-ctx.Done()
 		return nil
 	}

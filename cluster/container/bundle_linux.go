@@ -16,14 +16,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/container/internal/pulltrace"
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
 	"github.com/clusterparts/clusterparts/cluster/internal/podhost"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -166,13 +164,14 @@ func (c *containerRun) pull(ctx context.Context, name string, policy workload.Pu
 		}
 	}
 
+	o.Started = tellPulling
 	o.Progress = func(p image.Progress) {
 		slow.Stop()
 		tellPulling() // it may be waiting for another pod's pull
 		report("pulling %s: %s", name, p)
 	}
 
-	img, err := c.cfg.Images.Pull(pulltrace.NewContext(ctx, tellPulling), name, o)
+	img, err := c.cfg.Images.Pull(ctx, name, o)
 	if err == nil {
 		podevents.Tell(c.pod.Agent, podevents.Pulled, describePull(name, img, began))
 	}

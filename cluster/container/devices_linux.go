@@ -10,14 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/assign"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -48,7 +46,7 @@ func (m *linuxMachine) devicePublisher(node *cluster.Node) func(context.Context)
 type offeringNode struct{ *cluster.Node }
 
 func (n offeringNode) SetWithheld(resource string, amount int64) error {
-	return nodeplumbing.SetWithheld(n.Node, resource, amount)
+	return n.Node.SetWithheld(resource, amount)
 }
 
 // deviceLimits returns the container's limits that are numbers of devices.

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
-	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
@@ -61,7 +60,7 @@ func (m *linuxMachine) readBase(ctx context.Context, id string) (img image.Image
 		err = json.Unmarshal(data, &img)
 	}
 	if err == nil {
-		img.Layers, err = blobshare.Of(m.cfg.Images).KeepLayers(ctx, leaseOf(id), img.ID)
+		img.Layers, err = m.cfg.Images.Internals().KeepLayers(ctx, leaseOf(id), img.ID)
 	}
 	if err != nil {
 		return img, fmt.Errorf("finding the image of the pod's files: %w", err)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/membership"
 )
@@ -33,5 +32,5 @@ func offerRoom(node *cluster.Node, room cluster.Room, machineMemory int64) error
 		return fmt.Errorf("container: taking the reserve from what the node offers: %w", err)
 	}
 
-	return nodeplumbing.SetWithheld(node, "memory", withheld)
+	return node.SetWithheld("memory", withheld)
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
-	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -119,42 +119,52 @@ func (m *linuxMachine) isOwned(id string) bool {
 }
 
 func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
+	return m.inTurnOf(ctx, p, m.removeContainers)
+}
+
+func (m *linuxMachine) removePodFiles(ctx context.Context, p workload.Pod, how runner.Removal) error {
+	return m.inTurnOf(ctx, p, func(_ context.Context, id string) error {
+		if how.SetAside && m.hasKeptLayer(id) {
+			if _, err := poddir.SetAside(m.dir.Writable(keptRef(id))[0], string(m.dir), &p); err != nil {
+				return err
+			}
+		}
+		return m.removeLayers(id)
+	})
+}
+
+// inTurnOf calls work with the pod's ID, while nothing else changes the pod.
+func (m *linuxMachine) inTurnOf(ctx context.Context, p workload.Pod, work func(context.Context, string) error) error {
 	ctx, cancel := m.untilClose(ctx)
 	defer cancel()
 	id := podID(p)
 	use, _, done := m.usePod(id)
 	defer done()
 
-	if podrun.FateOf(ctx) == podrun.SetFilesAside && m.hasKeptLayer(id) {
-		if _, err := poddir.SetAside(m.dir.Writable(keptRef(id))[0], string(m.dir), &p); err != nil {
-			return fmt.Errorf("container: %w", err)
-		}
-	}
-
-	if err := use.inTurn(ctx, func() error { return m.removePod(ctx, id) }); err != nil {
+	if err := use.inTurn(ctx, func() error { return work(ctx, id) }); err != nil {
 		return fmt.Errorf("container: %w", err)
 	}
 	return nil
 }
 
-// removePod frees only what the pod has in memory if podrun.FateOf says so.
-func (m *linuxMachine) removePod(ctx context.Context, id string) error {
+// removeContainers frees what a pod has in memory, and leaves its files.
+func (m *linuxMachine) removeContainers(ctx context.Context, id string) error {
 	if _, err := os.Lstat(m.dir.Pod(id)); errors.Is(err, fs.ErrNotExist) {
-		// The cgroup and the store may have outlived the directory.
-		return errors.Join(m.removePodCgroup(ctx, id), m.cfg.Images.Release(leaseOf(id)))
+		return m.removePodCgroup(ctx, id) // it may have outlived the directory
 	}
 	if err := m.keeper.Release(ctx, id); err != nil {
 		return fmt.Errorf("removing the pod's containers: %w", err)
 	}
 
 	m.reach("released")
-	if err := m.removePodCgroup(ctx, id); err != nil || podrun.FateOf(ctx) == podrun.KeepFiles {
-		return err
-	}
+	return m.removePodCgroup(ctx, id)
+}
+
+// removeLayers follows removeContainers, which unmounts the layers.
+func (m *linuxMachine) removeLayers(id string) error {
 	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {
 		return err
 	}
-
 	return rmtree.Remove(m.dir.Pod(id))
 }
 
@@ -184,7 +194,10 @@ func (m *linuxMachine) sweep() {
 				if m.awaitsRelink(id) || m.isOwned(id) {
 					return nil
 				}
-				return m.removePod(ctx, id)
+				if err := m.removeContainers(ctx, id); err != nil {
+					return err
+				}
+				return m.removeLayers(id)
 			})
 
 			if err != nil {

@@ -68,6 +68,7 @@ type machine interface {
 	resizePod(ctx context.Context, whole *sizedPod, p workload.Pod) error
 	newNetNS(ctx context.Context, r runner.Running) (*os.File, error)
 	releasePod(ctx context.Context, p workload.Pod) error
+	removePodFiles(ctx context.Context, p workload.Pod, how runner.Removal) error
 	room() cluster.Room
 	size() (memory int64, podsCgroup string)
 	measurePod(p workload.Pod) runner.Usage
@@ -180,16 +181,9 @@ func (rt *Runtime) Addon() cluster.Addon {
 
 			rt.prepareLogDir(node)
 
-			release := func(ctx context.Context, p workload.Pod) error {
-				if p.Image == "" {
-					return nil
-				}
-				return rt.whileOpen(func() error { return rt.machine.releasePod(ctx, p) })
-			}
-
 			return cluster.Attachment{
 				Run:        rt.machine.backgroundWork(node),
-				Steps:      []runner.Step{{Name: "containers", Undo: release}},
+				Steps:      []runner.Step{{Name: "containers", Undo: rt.releasePod, RemoveFiles: rt.removePodFiles}},
 				Stats:      func() any { return rt.Stats() },
 				Room:       rt.machine.room,
 				Cgroup:     podsCgroup,
@@ -307,3 +301,17 @@ func waiting(err error) error { return waitError{err} }
 type waitError struct{ error }
 
 func (e waitError) Unwrap() []error { return []error{e.error, runner.ErrWaiting} }
+
+func (rt *Runtime) releasePod(ctx context.Context, p workload.Pod) error {
+	if p.Image == "" {
+		return nil
+	}
+	return rt.whileOpen(func() error { return rt.machine.releasePod(ctx, p) })
+}
+
+func (rt *Runtime) removePodFiles(ctx context.Context, p workload.Pod, how runner.Removal) error {
+	if p.Image == "" {
+		return nil
+	}
+	return rt.whileOpen(func() error { return rt.machine.removePodFiles(ctx, p, how) })
+}

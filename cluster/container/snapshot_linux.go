@@ -11,13 +11,11 @@ import (
 	"strings"
 
 	"github.com/opencontainers/go-digest"
-	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
 
@@ -26,8 +24,7 @@ const maxSnapshots = 4
 
 // sendSnapshot is session.Backend.Snapshot. It returns no name, since the caller's registry gives that.
 func (t *target) sendSnapshot(ctx context.Context, name string, opts session.SnapshotOptions) (string, error) {
-	registry, hasRegistry := snapshots.LinkOf(ctx)
-	if !hasRegistry {
+	if opts.Registry == nil {
 		return "", fmt.Errorf("container: a snapshot must be asked of a server that has the registry's addon: %w",
 			errors.ErrUnsupported)
 	}
@@ -58,7 +55,7 @@ func (t *target) sendSnapshot(ctx context.Context, name string, opts session.Sna
 	c.Freeze = t.readFrozen
 	c.Reach = func(step string) { t.reach("snapshot " + step) }
 
-	switch err := blobshare.Of(t.cfg.Images).SendSnapshot(ctx, c, registry); {
+	switch err := t.cfg.Images.Internals().SendSnapshot(ctx, c, opts.Registry); {
 	case errors.Is(err, image.ErrTooLarge):
 		return "", fmt.Errorf("%w: %w", session.ErrLimit, err)
 	case errors.Is(err, blobshare.ErrPrivate):

@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -111,12 +110,12 @@ func (m *linuxMachine) hasOnlyResidents(node *cluster.Node) bool {
 
 // replaceKeeper restarts the resident pods, since they would lose their exit codes and terminals with the keeper.
 func (m *linuxMachine) replaceKeeper(ctx context.Context, node *cluster.Node) error {
-	ctx, restartPods := context.WithCancel(ctx)
-	defer restartPods()
-
-	if err := nodeplumbing.HaltPods(ctx, node, isResident); err != nil {
+	resume, err := node.HaltPods(ctx, isResident)
+	if err != nil {
 		return err
 	}
+	defer resume()
+
 	if !m.hasOnlyResidents(node) { // it has been uncordoned meanwhile
 		return nil
 	}

@@ -14,14 +14,14 @@ import (
 	"sync"
 	"time"
 
+	spec "github.com/container-storage-interface/spec/lib/go/csi"
+
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/scheduler"
-	spec "github.com/container-storage-interface/spec/lib/go/csi"
 )
 
 const (
@@ -248,7 +248,7 @@ func (a *addon) setNodeDrivers(byName map[string]state.NodeDriver) error {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		drivers = append(drivers, byName[name])
 	}
-	return nodeplumbing.SetCSIDrivers(a.node, drivers)
+	return a.node.SetCSIDrivers(drivers)
 }
 
 // withoutPluginLabel leaves the driver's topology, as the kubelet does: the node is still where it was.

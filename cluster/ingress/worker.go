@@ -15,7 +15,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/watch"
@@ -237,7 +236,7 @@ func (w *worker) fetchNamespaces(ctx context.Context, s *snapshot) {
 	for _, service := range s.rows.listServices() {
 		if namespace, _, _ := strings.Cut(service, "/"); !isFetched[namespace] {
 			isFetched[namespace] = true
-			_ = nodeplumbing.FetchNamespace(ctx, w.node, namespace) // it fails only with ctx
+			_ = w.node.FetchNamespace(ctx, namespace) // it fails only with ctx
 		}
 	}
 }

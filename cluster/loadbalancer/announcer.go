@@ -13,7 +13,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -149,7 +148,7 @@ func (a *addon) startFetching(ctx context.Context, services *atomic.Pointer[[]st
 func (a *addon) fetchNamespaces(ctx context.Context, services []string) {
 	for _, service := range services {
 		namespace, _, _ := strings.Cut(service, "/")
-		_ = nodeplumbing.FetchNamespace(ctx, a.node, namespace) // the fetch goes on after ctx has ended
+		_ = a.node.FetchNamespace(ctx, namespace) // the fetch goes on after ctx has ended
 	}
 }
 

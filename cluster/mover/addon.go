@@ -33,6 +33,7 @@ func Addon(cfg Config) cluster.Addon {
 
 		a := &agent{
 			dir:     n.Config().Dir,
+			volumes: n.Internals().Volumes,
 			reserve: cfg.Reserve,
 			lookUp:  lookUpFrom(n),
 			log:     n.Config().Logger,

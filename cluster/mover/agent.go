@@ -21,7 +21,8 @@ import (
 // agent is a node's side of the transfers. It works on the node's disk when a server asks.
 type agent struct {
 	dir     string
-	reserve int64 // 0: the default
+	volumes *volume.Volumes // nil on a node that runs no pods
+	reserve int64           // 0: the default
 	lookUp  func(ctx context.Context, transfer string) (progress, error)
 	log     *slog.Logger
 
@@ -32,8 +33,7 @@ type agent struct {
 type job struct {
 	*agent
 	request
-	volumes *volume.Volumes
-	data    io.ReadWriter
+	data io.ReadWriter
 }
 
 func (a *agent) serve(ctx context.Context, _ string, conn net.Conn) {
@@ -45,7 +45,7 @@ func (a *agent) handle(ctx context.Context, q request, data io.ReadWriter) (answ
 		return answer{}, nil
 	}
 
-	j := job{agent: a, request: q, volumes: volume.FromContext(ctx), data: data}
+	j := job{agent: a, request: q, data: data}
 	if j.volumes == nil {
 		return answer{}, errorOf(ErrUnavailable, "it runs no pods")
 	}

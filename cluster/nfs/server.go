@@ -17,7 +17,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -152,7 +151,7 @@ func (a *addon) readService(ctx context.Context, key string) (clusterparts.Servi
 		return clusterparts.Service{}, errors.New("this node knows no services")
 	}
 
-	if err := nodeplumbing.FetchNamespace(ctx, a.node, path.Dir(key)); err != nil {
+	if err := a.node.FetchNamespace(ctx, path.Dir(key)); err != nil {
 		return clusterparts.Service{}, fmt.Errorf("fetching the service %s for this worker: %w", key, err)
 	}
 

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/evictions"
 	"github.com/clusterparts/clusterparts/internal/exposition"
 	"github.com/clusterparts/clusterparts/internal/httpcoding"
 )
@@ -34,9 +33,8 @@ type handler struct {
 	buffers     sync.Pool // of *[]byte
 	compressors sync.Pool // of *gzip.Writer
 
-	turn      chan struct{} // a mutex that a request can stop waiting for
-	rates     cpuRates
-	evictions evictions.Counts // as of the last summary
+	turn  chan struct{} // a mutex that a request can stop waiting for
+	rates cpuRates
 }
 
 // format is what one path serves.
@@ -105,7 +103,7 @@ func (h *handler) measure(ctx context.Context, f format, into *exposition.Text) 
 		return context.Cause(ctx)
 	}
 
-	s, err := h.cfg.Summary(evictions.Collect(ctx, &h.evictions), f.parts)
+	s, err := h.cfg.Summary(ctx, f.parts)
 	if err != nil {
 		return err
 	}

@@ -23,9 +23,8 @@ func (h *handler) writeNodeMetrics(t *exposition.Text, s *Summary) {
 
 	// Each series is there from the start, or a rate would miss the first eviction.
 	t.Begin("kubelet_evictions", counter, "Pods that the node has evicted, by what was short or over its limit.")
-	for signal := range &h.evictions {
-		labels := exposition.NewLabels("eviction_signal", evictions.Signal(signal).String())
-		t.Add(labels, float64(h.evictions[signal].Load()))
+	for _, signal := range evictions.Names() {
+		t.Add(exposition.NewLabels("eviction_signal", signal), float64(s.Evictions[signal]))
 	}
 
 	writeClaims(t, s)

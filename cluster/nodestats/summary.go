@@ -22,6 +22,10 @@ type Summary struct {
 	Time    time.Time
 	Machine Machine
 	Pods    []Pod // that are placed on the node and have not finished, sorted by namespace and name
+
+	// Evictions counts the pods that the node has evicted since it was opened, by a kubelet's name for the signal, such
+	// as "memory.available". It is nil on a node that runs no pods.
+	Evictions map[string]uint64
 }
 
 // Machine is all that runs on the node's machine, including other programs. If the machine is itself a container with a

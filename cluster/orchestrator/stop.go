@@ -12,9 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/uninstall"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
@@ -170,7 +168,9 @@ func holdPodsHalted(ctx context.Context, call *Call, n *Node) error {
 	halted := make(chan struct{})
 	go func() {
 		defer close(halted)
-		_ = nodeplumbing.HaltPods(ctx, n.Node, func(*workload.Pod) bool { return true }) // the loop sees why it fails
+		if resume, err := n.HaltPods(ctx, nil); err == nil { // the loop sees why it fails
+			context.AfterFunc(ctx, resume)
+		}
 	}()
 
 	for {

@@ -10,7 +10,7 @@ import (
 // through cluster.Config.Addons. Added steps follow the node's own steps, so the pod has its addresses, directories and
 // network.
 //
-// Prepare and Undo must be idempotent, and may be nil. Calls for different pods are concurrent; calls for one key are
+// The functions must be idempotent, and may be nil. Calls for different pods are concurrent; calls for one key are
 // not. A panic counts as an error.
 type Step struct {
 	// Name says in messages which step has failed. Required.
@@ -34,4 +34,15 @@ type Step struct {
 	// After an error, which the pod's status and the node's log have, Undo is called again with backoff, and after the
 	// next Open.
 	Undo func(ctx context.Context, p workload.Pod) error
+	// RemoveFiles deletes the files that the step holds for a pod. It is called right after Undo has succeeded, by the
+	// same rules, except while a stopped pod keeps its files (workload.Pod.KeepFiles). When those are to go, both Undo
+	// and RemoveFiles are called. So Undo should free only what Prepare can make again.
+	RemoveFiles func(ctx context.Context, p workload.Pod, how Removal) error
+}
+
+// Removal says how [Step.RemoveFiles] is to treat a pod's files.
+type Removal struct {
+	// SetAside asks to move the files where an operator finds them, instead of deleting them. The cluster was restored
+	// from a backup that lacks the pod, so nobody has asked for their deletion.
+	SetAside bool
 }

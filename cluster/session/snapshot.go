@@ -3,6 +3,7 @@ package session
 import (
 	"cmp"
 	"context"
+	"io"
 )
 
 // SnapshotOptions are for [Session.Snapshot].
@@ -13,6 +14,10 @@ type SnapshotOptions struct {
 	// SharePrivateImage allows a snapshot of a container whose image was pulled with its pod's PullSecrets. Any pod of
 	// the cluster can run the snapshot, and so read that image. Default: such a snapshot is refused.
 	SharePrivateImage bool `json:"sharePrivateImage,omitempty"`
+
+	// Registry is for a [Backend], not for callers. The pod's node sets it to the stream on which the caller's registry
+	// takes the image, or to nil if the caller has no registry.
+	Registry io.ReadWriter `json:"-"`
 }
 
 // Snapshot makes an image of the container's files in the cluster's registry, under a name such as "saved/alice:1". The

@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -142,7 +141,7 @@ func (t *Tables) prepareExposure(ctx context.Context, pod string, opts ExposeOpt
 		return nil, fmt.Errorf("cluster: exposing pod %s: %w", pod, err)
 	}
 
-	p, err := plumbing.NewPodDecoder()(stored.Value)
+	p, err := workload.NewPodDecoder()(stored.Value)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: decoding pod %s: %w", pod, err)
 	}

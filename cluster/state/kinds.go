@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -224,7 +223,7 @@ func deriveInto[T any](
 // storeSets is storeAsWritten for the kinds of workload.FromManifest.
 func (f tableFactory) storeSets(t workload.Tables) kindRows {
 	return kindRows{table: t.Manifests, asWritten: true, read: func(data json.RawMessage) (rowWrite, []string, error) {
-		m, err := plumbing.ParseManifest(data)
+		m, err := workload.ParseManifest(data)
 		return func(tx *raftstore.Tx, _ string) ([]string, error) {
 			return f.listUnread(tx, m), m.PutTx(tx, t, nil)
 		}, nil, err
@@ -234,7 +233,7 @@ func (f tableFactory) storeSets(t workload.Tables) kindRows {
 // derivePods passes on the manifest that a pod was made from, so that applying it again replaces nothing.
 func (f tableFactory) derivePods(t workload.Tables) kindRows {
 	return kindRows{table: t.Pods, read: func(data json.RawMessage) (rowWrite, []string, error) {
-		m, err := plumbing.ParseManifest(data)
+		m, err := workload.ParseManifest(data)
 		return func(tx *raftstore.Tx, key string) ([]string, error) {
 			_, previous, err := readRowAndObject(tx, t.Pods.Prefix()+key)
 			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -220,7 +219,7 @@ func undoResize(row []byte) []byte {
 		return row
 	}
 
-	written, _ := json.Marshal(plumbing.AsWritten(&p)) // it was decoded
+	written, _ := json.Marshal(p.AsWritten()) // it was decoded
 	return written
 }
 

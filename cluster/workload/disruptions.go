@@ -125,6 +125,23 @@ func (p *Pod) checkUnprotected() error {
 // Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key; ErrProtected; the
 // errors of the store.
 func (e *Env) Evict(ctx context.Context, key, why string) error {
+	return e.evict(ctx, key, eviction{cause.Evicted, why})
+}
+
+// Preempt evicts a pod to make room for one of higher priority: like [Env.Evict] if withinBudgets is set, and otherwise
+// like [Env.ForceEvict], with the same errors. The pod's status names preemption as the cause. A pod that keeps files
+// is spared, with ErrProtected.
+func (e *Env) Preempt(ctx context.Context, key, why string, withinBudgets bool) error {
+	if withinBudgets {
+		return e.evict(ctx, key, eviction{cause.Preempted, why})
+	}
+	return e.forceEvict(ctx, key, eviction{cause.Preempted, why})
+}
+
+// eviction is what the status of an evicted pod says.
+type eviction struct{ cause, message string }
+
+func (e *Env) evict(ctx context.Context, key string, why eviction) error {
 	for {
 		if err := e.evictWithinBudgets(ctx, key, why); !errors.Is(err, errOutdated) {
 			return err
@@ -132,7 +149,7 @@ func (e *Env) Evict(ctx context.Context, key, why string) error {
 	}
 }
 
-func (e *Env) evictWithinBudgets(ctx context.Context, key, why string) error {
+func (e *Env) evictWithinBudgets(ctx context.Context, key string, why eviction) error {
 	p, err := e.findPlacedPod(ctx, key)
 	if p == nil {
 		return err
@@ -154,6 +171,10 @@ func (e *Env) evictWithinBudgets(ctx context.Context, key, why string) error {
 // ForceEvict makes the evictions and updates that are under way count the pod. Errors: ErrProtected, and the errors
 // of the store.
 func (e *Env) ForceEvict(ctx context.Context, key, why string) error {
+	return e.forceEvict(ctx, key, eviction{cause.Evicted, why})
+}
+
+func (e *Env) forceEvict(ctx context.Context, key string, why eviction) error {
 	p, err := e.findPlacedPod(ctx, key)
 	if p == nil {
 		return err
@@ -182,7 +203,7 @@ func (e *Env) findPlacedPod(ctx context.Context, key string) (*Pod, error) {
 }
 
 // commitEviction evicts one placement of a pod, and calls guard in the same transaction.
-func (e *Env) commitEviction(ctx context.Context, p *Pod, why string, guard func(*raftstore.Tx) error) error {
+func (e *Env) commitEviction(ctx context.Context, p *Pod, why eviction, guard func(*raftstore.Tx) error) error {
 	_, err := e.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		return ignoreNotFound(e.Pods.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
 			if stored.Status.Node == "" || stored.Status.Stop != "" || stored.Finished() {
@@ -191,11 +212,11 @@ func (e *Env) commitEviction(ctx context.Context, p *Pod, why string, guard func
 			if err := stored.checkUnprotected(); err != nil {
 				return err
 			}
-			if stored.isKept() && cause.OfEviction(ctx) == cause.Preempted { // planned before the pod was taken
+			if stored.isKept() && why.cause == cause.Preempted { // planned before the pod was taken
 				return fmt.Errorf("%w: %s, which keeps its files", ErrProtected, p.Key())
 			}
 
-			stored.markEvictedTx(tx, cause.OfEviction(ctx), why)
+			stored.markEvictedTx(tx, why.cause, why.message)
 			return guard(tx)
 		}))
 	}, e.Fenced(), raftstore.If(p.PlacementFence()))

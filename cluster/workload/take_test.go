@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -306,9 +305,8 @@ func TestPreemptionThatWasPlannedBeforeTheTakeSparesAKeptPod(t *testing.T) {
 		defer l.slow.isHeld.Store(false)
 		kept := l.take(TakeOptions{})
 
-		ctx := cause.ForEviction(l.Context(), cause.Preempted)
-		l.expectError(l.env.Evict(ctx, kept.Key(), ""), ErrProtected, kept.Key())
-		l.expectError(l.env.ForceEvict(ctx, kept.Key(), ""), ErrProtected, kept.Key())
+		l.expectError(l.env.Preempt(l.Context(), kept.Key(), "", true), ErrProtected, kept.Key())
+		l.expectError(l.env.Preempt(l.Context(), kept.Key(), "", false), ErrProtected, kept.Key())
 	})
 }
 

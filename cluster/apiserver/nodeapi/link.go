@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodelink"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -22,7 +22,7 @@ func (e *endpoints) serveServer(ctx context.Context, _ string, c net.Conn) {
 		if q.Get != nil {
 			return e.answerProxy(ctx, q.Get)
 		}
-		if answer := nodelink.FindGate(e.node); answer != nil {
+		if answer := e.node.Internals().APIServer(); answer != nil {
 			return answer(ctx, q)
 		}
 		return noAPI
@@ -61,7 +61,7 @@ func (e *endpoints) askAPI(ctx context.Context, q nodelink.Question) nodelink.An
 
 // askAsServer asks the node's own API server, or else the first that answers among those of the other servers.
 func (e *endpoints) askAsServer(ctx context.Context, q nodelink.Question) nodelink.Answer {
-	if answer := nodelink.FindGate(e.node); answer != nil {
+	if answer := e.node.Internals().APIServer(); answer != nil {
 		return answer(ctx, q)
 	}
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
 )
 
 // The bounds on each client's address.

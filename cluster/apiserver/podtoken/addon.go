@@ -27,6 +27,7 @@ const Volume = "kube-api-access"
 func Addon() cluster.Addon {
 	return cluster.Addon{Name: schema.TokenAddon, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		k := &keeper{
+			files:        n.Internals().Files,
 			logger:       n.Config().Logger,
 			pods:         map[string]*heldGrant{},
 			certificates: map[string]*heldCertificates{},

@@ -86,7 +86,7 @@ func (k *keeper) awaitCertificates(ctx context.Context, r *runner.Running) error
 		return nil //nolint:nilerr // it was started without the addon
 	}
 
-	held, err := k.holdCertificates(ctx, r)
+	held, err := k.holdCertificates(r)
 	if err != nil {
 		return err
 	}
@@ -111,12 +111,12 @@ func (k *keeper) awaitCertificates(ctx context.Context, r *runner.Running) error
 	}
 }
 
-func (k *keeper) holdCertificates(ctx context.Context, r *runner.Running) (*heldCertificates, error) {
+func (k *keeper) holdCertificates(r *runner.Running) (*heldCertificates, error) {
 	if held := k.findCertificates(r); held != nil {
 		return held, nil
 	}
 
-	dir, err := podfiles.SecretDir(ctx, r)
+	dir, err := k.files.SecretDir(r)
 	if err != nil {
 		return nil, fmt.Errorf("making a directory for its keys: %w", err)
 	}
@@ -272,19 +272,19 @@ func (h *heldCertificates) listFiles() []podfiles.Supplied {
 	return files
 }
 
-// supply is podfiles.Supply for the files of a grant, with the certificates added to each write. h may be nil.
+// supply is to.Supply for the files of a grant, with the certificates added to each write. h may be nil.
 func (h *heldCertificates) supply(
-	ctx context.Context, r *runner.Running, files []podfiles.Supplied,
+	ctx context.Context, to *podfiles.Files, r *runner.Running, files []podfiles.Supplied,
 ) (writeFiles, error) {
 	if h == nil {
-		return podfiles.Supply(ctx, r, files)
+		return to.Supply(ctx, r, files)
 	}
 
 	h.takeTurn()
 	defer h.endTurn()
 
 	h.others = files
-	update, err := podfiles.Supply(ctx, r, h.listFiles())
+	update, err := to.Supply(ctx, r, h.listFiles())
 	if err != nil {
 		return nil, err
 	}

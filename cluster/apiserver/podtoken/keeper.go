@@ -26,6 +26,7 @@ import (
 
 // keeper is each node's side.
 type keeper struct {
+	files  *podfiles.Files
 	ask    func(context.Context, request) (grant, error)
 	logger *slog.Logger
 
@@ -81,7 +82,7 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 
 	certificates := k.findCertificates(r)
 	if files := slices.Concat(g.Files, g.Tokens); len(files) > 0 || certificates != nil {
-		held.update, err = certificates.supply(ctx, r, files)
+		held.update, err = certificates.supply(ctx, k.files, r, files)
 		if err != nil {
 			return fmt.Errorf("writing the pod's tokens and certificates: %w", err)
 		}

@@ -17,7 +17,8 @@ import (
 
 const followInterval = 20 * time.Millisecond // between two looks at a download that a peer follows
 
-type registryAccess = blobshare.Access
+// Internals is for this project's registry and runner. What it returns may change in any release.
+func (s *Store) Internals() blobshare.Store { return sharedStore{s} }
 
 // sharedStore is a blobshare.Store.
 type sharedStore struct{ *Store }

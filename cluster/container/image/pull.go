@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
-	"github.com/clusterparts/clusterparts/cluster/container/internal/pulltrace"
-	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"oras.land/oras-go/v2/registry/remote/auth"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
 // Policy says when a registry is asked. The values are the same as for Kubernetes' imagePullPolicy.
@@ -43,6 +43,9 @@ type PullOptions struct {
 	// further failure. The registry of the store's own cluster is exempt. Default: each call asks.
 	Backoff bool
 
+	// Started is called before the first request to a registry or mirror, on the goroutine of Pull. It is not called
+	// for a pull that needs no request.
+	Started func()
 	// Progress is called twice a second while layers are fetched or unpacked, on the goroutine of Pull.
 	Progress func(Progress)
 }
@@ -187,7 +190,10 @@ func (p *pull) askUnlessBackingOff(ctx context.Context, endpoints []endpoint) (I
 		return Image{}, err
 	}
 
-	pulltrace.Asks(ctx)
+	if p.Started != nil {
+		p.Started()
+	}
+
 	p.pulls.Add(1)
 	img, err := p.askInTurn(ctx, endpoints)
 	if err == nil {

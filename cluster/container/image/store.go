@@ -17,7 +17,6 @@ import (
 
 // Store has the images of one machine. All methods are safe for concurrent use.
 type Store struct {
-	registryAccess
 	cfg         settings
 	dir         directory
 	lock        *os.File
@@ -80,7 +79,6 @@ func Open(config Config) (*Store, error) {
 	}
 
 	s.transports = newHostTransports(&cfg.Config)
-	s.registryAccess = blobshare.To(sharedStore{s})
 	s.life, s.stop = context.WithCancelCause(context.Background())
 	s.calls.Go(s.collectRegularly)
 	return s, nil

@@ -217,7 +217,7 @@ func (r *Registry) callWithImages(
 		return &clusterparts.FieldError{Object: "registry.Config", Path: "Images", Reason: "is required for " + doing}
 	}
 
-	err := r.call(ctx, func(ctx context.Context) error { return body(ctx, blobshare.Of(r.cfg.Images)) })
+	err := r.call(ctx, func(ctx context.Context) error { return body(ctx, r.cfg.Images.Internals()) })
 	if storedir.IsDiskFull(err) && !errors.Is(err, image.ErrDiskFull) {
 		err = fmt.Errorf("%w: %w", image.ErrDiskFull, err)
 	}

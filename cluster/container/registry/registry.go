@@ -12,7 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
-	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
@@ -102,7 +101,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 		r.isAttached.Store(true)
 		if r.cfg.Images != nil {
 			server := serverTransport{r.peers}
-			blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{
+			r.cfg.Images.Internals().SetPeers(&blobshare.Peers{
 				Registry:     Host,
 				Transport:    server,
 				FindImported: server.findImported,
@@ -114,9 +113,9 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	r.node, r.tables, r.peers = node, newTables(node.Store), newPeers(node, r.peerHandler())
 	r.calls.Go(r.peers.serve)
 	r.isAttached.Store(true)
-	snapshots.SetReceiver(node, r.receiveSnapshot)
+	node.Internals().SetSnapshotReceiver(r.receiveSnapshot)
 	if r.cfg.Images != nil {
-		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{
+		r.cfg.Images.Internals().SetPeers(&blobshare.Peers{
 			Registry:     Host,
 			Transport:    r.peers.to(node.Name()),
 			FindImported: r.findImported,
@@ -146,7 +145,7 @@ func (r *Registry) Close() error {
 
 		if r.isAttached.Load() {
 			if r.cfg.Images != nil {
-				blobshare.Of(r.cfg.Images).SetPeers(nil)
+				r.cfg.Images.Internals().SetPeers(nil)
 			}
 			r.peers.close()
 		}

@@ -87,7 +87,7 @@ func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects boo
 		var b blobshare.Blob
 		b.Digest, b.Host, _ = strings.Cut(row.Key, "@")
 		isGone := func(name string) bool {
-			return name == r.node.Name() && (r.cfg.Images == nil || !blobshare.Of(r.cfg.Images).HasBlob(b))
+			return name == r.node.Name() && (r.cfg.Images == nil || !r.cfg.Images.Internals().HasBlob(b))
 		}
 
 		if slices.ContainsFunc(row.Value.Nodes, isGone) || collects && len(nodes.keeping(row.Value.Nodes)) == 0 {
@@ -107,9 +107,9 @@ func (r *Registry) openLayer(ctx context.Context, node string, b blobshare.Blob,
 
 func (r *Registry) getLayer(w http.ResponseWriter, req *http.Request) error {
 	b := blobshare.Blob{Host: req.PathValue("host"), Digest: req.PathValue("digest")}
-	if r.cfg.Images == nil || !blobshare.Of(r.cfg.Images).HasBlob(b) {
+	if r.cfg.Images == nil || !r.cfg.Images.Internals().HasBlob(b) {
 		return refuse(http.StatusNotFound, "BLOB_UNKNOWN", "this node lacks the layer")
 	}
-	_ = blobshare.Of(r.cfg.Images).CopyBlob(req.Context(), w, b, askedOffset(req)) // the reader knows the size
+	_ = r.cfg.Images.Internals().CopyBlob(req.Context(), w, b, askedOffset(req)) // the reader knows the size
 	return nil
 }

@@ -11,7 +11,6 @@ import (
 	"sync"
 
 	"github.com/opencontainers/go-digest"
-	"github.com/opencontainers/image-spec/specs-go"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 
 	"github.com/clusterparts/clusterparts"
@@ -47,7 +46,7 @@ func (r *Registry) receiveSnapshot(ctx context.Context, q snapshots.Request) (pi
 		return "", &clusterparts.FieldError{Object: "Snapshot", Path: "name", Reason: reason}
 	}
 
-	if err := snapshots.AuthorizePut(ctx, r.tags.Prefix()+tagKey(target.repository, target.tag)); err != nil {
+	if err := q.MayPut(r.tags.Prefix() + tagKey(target.repository, target.tag)); err != nil {
 		return "", err
 	}
 

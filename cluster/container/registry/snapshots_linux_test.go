@@ -58,9 +58,18 @@ func (n *podsNode) answer(_ context.Context, link snapshots.Link) (string, error
 func (s *site) snapshot(
 	ctx context.Context, from, to string, call func(context.Context, snapshots.Link) (string, error),
 ) (string, error) {
+	return s.snapshotAs(ctx, func(string) error { return nil }, from, to, call)
+}
+
+func (s *site) snapshotAs(
+	ctx context.Context, mayPut func(key string) error, from, to string,
+	call func(context.Context, snapshots.Link) (string, error),
+) (string, error) {
 	key := "default/" + digest.FromString(from).Encoded()[:8]
 	must(s.Node("n1").Pods.Put(ctx, key, workload.Pod{Image: from}))
-	return snapshots.ReceiverOf(s.Node("n1"))(ctx, snapshots.Request{Pod: key, Name: to, MaxBytes: 1 << 20, Call: call})
+
+	receive := s.Node("n1").Internals().SnapshotReceiver()
+	return receive(ctx, snapshots.Request{Pod: key, Name: to, MaxBytes: 1 << 20, MayPut: mayPut, Call: call})
 }
 
 func TestSnapshotsShareTheirBase(t *testing.T) {
@@ -136,15 +145,15 @@ func TestRefusedSnapshotLeavesNothing(t *testing.T) {
 			t.Errorf("a node can pass %s off as the snapshot", got)
 		}
 
-		client := snapshots.ForClient(t.Context(), func(key string) error {
+		client := func(key string) error {
 			if !strings.HasPrefix(key, "/registry.cluster.local/1/tags/saved/") {
 				return raftstore.ErrDenied
 			}
 			return nil
-		})
-		must(s.snapshot(client, app, "saved/alice:1", newPodsNode(base.layer).answer))
-		if _, err := s.snapshot(client, app, "app:1", newPodsNode(base.layer).answer); !errors.Is(err,
-			raftstore.ErrDenied) {
+		}
+		must(s.snapshotAs(t.Context(), client, app, "saved/alice:1", newPodsNode(base.layer).answer))
+		_, err := s.snapshotAs(t.Context(), client, app, "app:1", newPodsNode(base.layer).answer)
+		if !errors.Is(err, raftstore.ErrDenied) {
 			t.Errorf("a client moves a tag that it may not write: %v", err)
 		}
 	})

@@ -21,25 +21,6 @@ import (
 // cluster's answer would need a majority.
 const haltNotice = time.Second
 
-// byNode is how package nodeplumbing gets from an open *cluster.Node to its agent, which is not for users.
-var byNode sync.Map
-
-// Register lets OfNode find the agent, until the node calls the result.
-func (a *Agent) Register(node any) (unregister func() error) {
-	byNode.Store(node, a)
-	return func() error {
-		byNode.Delete(node)
-		return nil
-	}
-}
-
-// OfNode returns nil for a node that is closed, or takes no pods.
-func OfNode(node any) *Agent {
-	found, _ := byNode.Load(node)
-	a, _ := found.(*Agent)
-	return a
-}
-
 // podFilter chooses pods. It is called with locks held.
 type podFilter = func(*workload.Pod) bool
 

@@ -139,15 +139,15 @@ func (a *Agent) Clear() error {
 
 	records, err := a.cfg.Dirs.Load(a.cfg.Logger)
 	for key, p := range records {
-		ctx := context.Background()
+		fate := podrun.RemoveFiles
 		if p.KeepFiles {
-			ctx = podrun.ForUndo(ctx, podrun.KeepFiles)
+			fate = podrun.KeepFiles
 		}
 
 		var undoErr error
 		for _, s := range slices.Backward(a.added) {
-			if s.Undo != nil && undoErr == nil {
-				undoErr = retry.CatchPanic(func() error { return s.Undo(ctx, *p) })
+			if undoErr == nil {
+				undoErr = retry.CatchPanic(func() error { return podrun.Undo(context.Background(), s, *p, fate) })
 			}
 		}
 

@@ -24,7 +24,7 @@ func (a *Agent) AddStep(s runner.Step) {
 			return rc.prepareAdded(ctx, s, r)
 		}
 	}
-	if s.Undo != nil {
+	if s.Undo != nil || s.RemoveFiles != nil {
 		added.undo = func(rc *reconciler, p *workload.Pod) error { return rc.undoAdded(s, *p) }
 	}
 
@@ -72,10 +72,10 @@ func (rc *reconciler) sayIfSlow(message string) (done func()) {
 func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 	rc.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = rc.currentStatus()
-	ctx := podrun.ForUndo(rc.agent.open, rc.judgeFiles(&p))
+	fate := rc.judgeFiles(&p)
 
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
-		err := rc.callStep(s, func() error { return s.Undo(ctx, p) })
+		err := rc.callStep(s, func() error { return podrun.Undo(rc.agent.open, s, p, fate) })
 		if err == nil || rc.agent.open.Err() != nil {
 			return err
 		}

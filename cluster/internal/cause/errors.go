@@ -38,19 +38,3 @@ func OfStep[T any](code string, step func(context.Context, T) error) func(contex
 		return err
 	}
 }
-
-type evictionKey struct{}
-
-// ForEviction returns a context that takes a code through workload.Env's evictions, whose signatures have only a
-// message.
-func ForEviction(ctx context.Context, code string) context.Context {
-	return context.WithValue(ctx, evictionKey{}, code)
-}
-
-// OfEviction returns the code that was given to [ForEviction], or Evicted.
-func OfEviction(ctx context.Context) string {
-	if code, isSet := ctx.Value(evictionKey{}).(string); isSet {
-		return code
-	}
-	return Evicted
-}

@@ -19,7 +19,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -34,11 +33,12 @@ type Config struct {
 	Authorize func(clusterID string, names []string, ops ...raftstore.Op) error
 	// DialTimeout limits DialPod.
 	DialTimeout time.Duration
+	// Session is podstream.Client.ClientSession.
+	Session func(podKey string, mayPut func(key string) error) *session.Session
 
 	// These are the node's methods of the same names.
 	Logs         func(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error)
 	Exec         func(ctx context.Context, podKey string, opts state.ExecOptions) error
-	Session      func(podKey string) *session.Session
 	DialPod      func(ctx context.Context, podKey string, port uint16) (net.Conn, error)
 	Usage        func(ctx context.Context, prefix string) ([]workload.Usage, error)
 	Events       func() []state.Event
@@ -108,14 +108,6 @@ func (s *server) exec(ctx context.Context, names []string, args json.RawMessage,
 }
 
 func (s *server) serveSession(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
-	ctx = snapshots.ForClient(ctx, func(key string) error {
-		var to podexec.Target
-		if err := json.Unmarshal(args, &to); err != nil {
-			return err
-		}
-		return s.cfg.Authorize(to.Cluster, names, onKey(raftstore.PutKey, key))
-	})
-
 	return podexec.ServeSession(ctx, c, func(context.Context) (*session.Session, <-chan struct{}, error) {
 		found, err := s.findSession(names, args)
 		return found, nil, err
@@ -129,11 +121,12 @@ func (s *server) findSession(names []string, args json.RawMessage) (*session.Ses
 		return nil, err
 	}
 
-	if err := s.cfg.Authorize(to.Cluster, names, onKey(raftstore.PutKey, schema.Pods+to.Pod)); err != nil {
+	mayPut := func(key string) error { return s.cfg.Authorize(to.Cluster, names, onKey(raftstore.PutKey, key)) }
+	if err := mayPut(schema.Pods + to.Pod); err != nil {
 		return nil, err
 	}
 
-	return s.cfg.Session(to.Pod).Container(to.Container), nil
+	return s.cfg.Session(to.Pod, mayPut).Container(to.Container), nil
 }
 
 func (s *server) serveDial(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {

@@ -2,7 +2,7 @@
 package evictions
 
 import (
-	"context"
+	"slices"
 	"sync/atomic"
 )
 
@@ -54,19 +54,14 @@ func (c *Counts) Total() (sum uint64) {
 	return sum
 }
 
-type collectorKey struct{}
-
-// Collect returns a context for cluster.Node.Summary, which then copies the node's counts. That is how the counts reach
-// package nodestats without being part of its API.
-func Collect(ctx context.Context, into *Counts) context.Context {
-	return context.WithValue(ctx, collectorKey{}, into)
-}
-
-// Report copies the counts if ctx comes from [Collect].
-func (c *Counts) Report(ctx context.Context) {
-	if into, isAsked := ctx.Value(collectorKey{}).(*Counts); isAsked {
-		for signal := range c {
-			into[signal].Store(c[signal].Load())
-		}
+// ByName returns a copy of the counts, by the names of the signals.
+func (c *Counts) ByName() map[string]uint64 {
+	counts := make(map[string]uint64, len(c))
+	for signal, name := range names {
+		counts[name] = c[signal].Load()
 	}
+	return counts
 }
+
+// Names returns the names of all signals.
+func Names() []string { return slices.Clone(names[:]) }

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -292,7 +291,7 @@ func (j *resizeJudge) grantUnplaced(ctx context.Context, row podRow) error {
 // yet take effect, so it is repeated until its outcome is known.
 func (j *resizeJudge) grant(ctx context.Context, p *workload.Pod) error {
 	for {
-		rev, err := plumbing.GrantResize(ctx, j.env.Pods, p, j.env.Fenced())
+		rev, err := j.env.Pods.GrantResize(ctx, p, j.env.Fenced())
 		if err == nil {
 			return j.view.Pods.WaitRevision(ctx, max(rev, j.env.Store.Revision()))
 		}

@@ -113,10 +113,11 @@ func (c schedulerController) fillWrites(
 
 	if cfg.Evict == nil {
 		cfg.Evict = func(ctx context.Context, pod scheduler.PodRef, why string) error {
+			code := cause.Evicted
 			if victim, _ := cfg.State.Pod(pod); victim.Terminating { // otherwise a taint drives it away
-				ctx, why = cause.ForEviction(ctx, cause.Preempted), "Preempted: "+why
+				code, why = cause.Preempted, "Preempted: "+why
 			}
-			return c.evictFromLiveNode(ctx, env, pod.String(), why, needsBudget(cfg, pod))
+			return c.evictFromLiveNode(ctx, env, pod.String(), code, why, needsBudget(cfg, pod))
 		}
 	}
 
@@ -221,7 +222,7 @@ func needsBudget(cfg *loop.Config, pod scheduler.PodRef) bool {
 }
 
 func (c schedulerController) evictFromLiveNode(
-	ctx context.Context, env *workload.Env, key, why string, withinBudgets bool,
+	ctx context.Context, env *workload.Env, key, code, why string, withinBudgets bool,
 ) error {
 	row, ok := c.view.Pods.Get(key)
 	if !ok {
@@ -230,7 +231,7 @@ func (c schedulerController) evictFromLiveNode(
 	if s := row.Value.Status; s.Node == "" && s.Nomination.Node != "" { // it only has to give up its room
 		_, err := env.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) {
 			s.Nomination = workload.Nomination{}
-			s.Cause, s.Message = cause.OfEviction(ctx), why
+			s.Cause, s.Message = code, why
 		}, env.Fenced())
 		return err
 	}
@@ -239,8 +240,8 @@ func (c schedulerController) evictFromLiveNode(
 		return nil
 	}
 
-	if withinBudgets {
-		return env.Evict(ctx, key, why)
+	if code == cause.Preempted {
+		return env.Preempt(ctx, key, why, withinBudgets)
 	}
 
 	return env.ForceEvict(ctx, key, why)

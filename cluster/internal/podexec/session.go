@@ -169,7 +169,9 @@ func (c *call) invoke(ctx context.Context, s *session.Session, streams session.S
 		err = c.invokeFileCall(ctx, s, streams)
 	case methodSnapshot:
 		if streams.Stdin != nil {
-			ctx = snapshots.WithLink(ctx, snapshots.Link{Reader: streams.Stdin, Writer: streams.Stdout})
+			link := snapshots.Link{Reader: streams.Stdin, Writer: streams.Stdout}
+			c.Snapshot.Registry = link
+			ctx = snapshots.WithLink(ctx, link) // compat: v0.5.0
 		}
 		a.Image, err = s.Snapshot(ctx, c.Name, c.Snapshot)
 	default:

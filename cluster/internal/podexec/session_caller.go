@@ -16,14 +16,15 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Dialer is how the calls of a session reach a pod. Only Snapshots is optional.
+// Dialer is how the calls of a session reach a pod. A client sets only UntilClosed and Dial.
 type Dialer struct {
 	// UntilClosed returns a context that also ends when the node or the client is closed.
 	UntilClosed func(context.Context) (context.Context, context.CancelFunc)
 	// Dial sends a [SessionRequest], and returns its connection. method names the kind of the call.
 	Dial func(ctx context.Context, podKey, container, method string) (net.Conn, error)
-	// Snapshots leads to the registry of the calling node.
-	Snapshots snapshots.Holder
+	// Registry returns that of the calling node, or nil. MayPut becomes snapshots.Request.MayPut.
+	Registry func() snapshots.Receiver
+	MayPut   func(key string) error
 }
 
 // Unreachable marks a failure to connect like a connection that has broken, so that one test tells a caller to try
@@ -158,7 +159,10 @@ func (c *caller) takeSnapshot(ctx context.Context, name string, opts session.Sna
 		return a.Image, err
 	}
 
-	receive := snapshots.ReceiverOf(c.dialer.Snapshots)
+	var receive snapshots.Receiver
+	if c.dialer.Registry != nil {
+		receive = c.dialer.Registry()
+	}
 	if receive == nil {
 		return send(ctx, snapshots.Link{})
 	}
@@ -168,6 +172,7 @@ func (c *caller) takeSnapshot(ctx context.Context, name string, opts session.Sna
 		Container: c.container,
 		Name:      name,
 		MaxBytes:  opts.MaxBytes,
+		MayPut:    c.dialer.MayPut,
 		Call:      send,
 	})
 }

@@ -2,7 +2,6 @@ package podfiles
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"os"
 	"path"
@@ -31,23 +30,11 @@ type suppliedVolume struct {
 	files map[string]file
 }
 
-type contextKey struct{}
-
-// NewContext is for a runner.Step of this repository's addons.
-func NewContext(ctx context.Context, f *Files) context.Context {
-	return context.WithValue(ctx, contextKey{}, f)
-}
-
-// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. ctx is that
-// of a step. update takes the same files with other data, and does nothing after the pod's Release.
-func Supply(
+// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. Call it in a
+// step. update takes the same files with other data, and does nothing after the pod's Release.
+func (f *Files) Supply(
 	ctx context.Context, r *runner.Running, all []Supplied,
 ) (update func(context.Context, []Supplied) error, _ error) {
-	f, isStep := ctx.Value(contextKey{}).(*Files)
-	if !isStep {
-		return nil, errors.New("files can be supplied only in a step of a node")
-	}
-
 	p := new(r.Pod)
 	root, err := f.privateDir(p, true)
 	if err != nil {
@@ -81,12 +68,8 @@ func Supply(
 }
 
 // SecretDir returns a directory for what an addon must keep of a pod as Secrets are kept. The names of its files need
-// a dot, which no volume has. ctx is that of a step.
-func SecretDir(ctx context.Context, r *runner.Running) (string, error) {
-	f, isStep := ctx.Value(contextKey{}).(*Files)
-	if !isStep {
-		return "", errors.New("a pod has a directory for secrets only in a step of a node")
-	}
+// a dot, which no volume has.
+func (f *Files) SecretDir(r *runner.Running) (string, error) {
 	return f.privateDir(&r.Pod, true)
 }
 

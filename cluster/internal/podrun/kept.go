@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // What the node and our own runners tell each other about a pod with workload.Pod.KeepFiles. The runner first calls
@@ -29,7 +30,7 @@ func ServeFiles(ctx context.Context, r runner.Running, backend session.Backend) 
 	}
 }
 
-// Fate is what runner.Step.Undo is to do with a pod's files.
+// Fate is what becomes of the files of a pod that has stopped.
 type Fate int
 
 // The fates of files.
@@ -39,15 +40,16 @@ const (
 	SetFilesAside      // with poddir.SetAside
 )
 
-type fateKey struct{}
+// Undo undoes a step for a pod that has stopped.
+func Undo(ctx context.Context, s runner.Step, p workload.Pod, fate Fate) error {
+	if s.Undo != nil {
+		if err := s.Undo(ForUndo(ctx, fate), p); err != nil {
+			return err
+		}
+	}
 
-// ForUndo returns a context for runner.Step.Undo.
-func ForUndo(ctx context.Context, fate Fate) context.Context {
-	return context.WithValue(ctx, fateKey{}, fate)
-}
-
-// FateOf returns what ForUndo was given, or RemoveFiles.
-func FateOf(ctx context.Context) Fate {
-	fate, _ := ctx.Value(fateKey{}).(Fate)
-	return fate
+	if s.RemoveFiles == nil || fate == KeepFiles {
+		return nil
+	}
+	return s.RemoveFiles(ctx, p, runner.Removal{SetAside: fate == SetFilesAside})
 }

@@ -35,8 +35,8 @@ type Config struct {
 	Dial func(ctx context.Context, node, request string, args any) (*peer.Conn, error)
 	// Patience is how long the node of a pod may be silent before the pod's log breaks off.
 	Patience time.Duration
-	// Snapshots leads to the node's registry, if it has one.
-	Snapshots snapshots.Holder
+	// Registry returns the node's registry, or nil.
+	Registry func() snapshots.Receiver
 }
 
 // Client is the caller's side of the streams. It is safe for concurrent use.

@@ -15,7 +15,17 @@ import (
 
 // Session implements Node.Session.
 func (c *Client) Session(podKey string) *session.Session {
-	dialer := podexec.Dialer{UntilClosed: c.cfg.UntilStopped, Dial: c.dialSession, Snapshots: c.cfg.Snapshots}
+	return c.ClientSession(podKey, func(string) error { return nil })
+}
+
+// ClientSession is Session on behalf of a client. mayPut returns nil if the client may write a key of the store.
+func (c *Client) ClientSession(podKey string, mayPut func(key string) error) *session.Session {
+	dialer := podexec.Dialer{
+		UntilClosed: c.cfg.UntilStopped,
+		Dial:        c.dialSession,
+		Registry:    c.cfg.Registry,
+		MayPut:      mayPut,
+	}
 	return podexec.NewSession(dialer, podKey)
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/runner/runnertest"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -113,7 +114,7 @@ func (s *keptSite) restart() workload.Pod {
 
 // afterSnapshots stands in for the registry.
 func (s *keptSite) afterSnapshots(store func() error) {
-	snapshots.SetReceiver(s.n, func(ctx context.Context, q snapshots.Request) (string, error) {
+	s.n.Internals().SetSnapshotReceiver(func(ctx context.Context, q snapshots.Request) (string, error) {
 		image, err := q.Call(ctx, snapshots.Link{})
 		return image, errors.Join(err, store())
 	})
@@ -556,4 +557,40 @@ func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
 			s.t.Errorf("the files %q are set aside; want two", aside)
 		}
 	}, onDisk)
+}
+
+func TestStepRemovesKeptFilesOnlyWithThePod(t *testing.T) {
+	var undone, removed atomic.Int32
+	step := runner.Step{
+		Name: "files",
+		Undo: func(context.Context, workload.Pod) error {
+			undone.Add(1)
+			return nil
+		},
+		RemoveFiles: func(_ context.Context, _ workload.Pod, how runner.Removal) error {
+			if how.SetAside {
+				t.Error("the files of a deleted pod are set aside")
+			}
+			if removed.Add(1) == 1 {
+				return errors.New("busy")
+			}
+			return nil
+		},
+	}
+	withStep := func(c *cluster.Config) {
+		c.Addons = []cluster.Addon{{Name: "files", Open: func(*cluster.Node) (cluster.Attachment, error) {
+			return cluster.Attachment{Steps: []runner.Step{step}}, nil
+		}}}
+	}
+
+	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
+		STOP
+		s.await("has finished", func(p workload.Pod) bool { return p.Finished() })
+		if undone.Load() == 0 || removed.Load() != 0 {
+			s.t.Fatalf("a stopped pod has %d calls of Undo and %d of RemoveFiles", undone.Load(), removed.Load())
+		}
+
+		must(s.n.Pods.Delete(s.ctx, s.key))(s.t)
+		s.within(time.Minute, "the failed removal is repeated", func() bool { return removed.Load() >= 2 })
+	}, withStep)
 }

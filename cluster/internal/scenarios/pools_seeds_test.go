@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -240,7 +239,7 @@ func (w *poolStorm) judgeHistory(since raftstore.Revision) {
 	ctx, cancel := context.WithTimeout(w.ctx, 10*time.Millisecond)
 	defer cancel()
 
-	decode := plumbing.NewPodDecoder()
+	decode := workload.NewPodDecoder()
 	active := map[string]string{} // by pod: its ID, if it is taken
 	for batch, err := range store.History(ctx, raftstore.Range{Prefix: workload.Prefix + "pods/"}, since) {
 		if err != nil && ctx.Err() == nil {

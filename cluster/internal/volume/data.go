@@ -226,16 +226,3 @@ func (v *Volumes) SetAside(p Place, suffix string) error {
 	v.cfg.Logger.Warn("an earlier directory of a claim that moves here is set aside", "claim", p.Claim, "dir", aside)
 	return nil
 }
-
-type contextKey struct{}
-
-// NewContext returns a context through which an addon reaches the node's volumes, which may be nil.
-func NewContext(ctx context.Context, v *Volumes) context.Context {
-	return context.WithValue(ctx, contextKey{}, v)
-}
-
-// FromContext returns nil on a node that runs no pods.
-func FromContext(ctx context.Context) *Volumes {
-	v, _ := ctx.Value(contextKey{}).(*Volumes)
-	return v
-}

@@ -16,7 +16,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -89,7 +88,7 @@ func (a *admitter) watchPuts(ctx context.Context, keys raftstore.Range, note fun
 }
 
 func (a *admitter) watchPods(ctx context.Context) error {
-	decode := plumbing.NewPodDecoder()
+	decode := workload.NewPodDecoder()
 	return a.watchPuts(ctx, raftstore.Range{Prefix: keys.Pods}, func(row raftstore.KV) {
 		if !keys.MayMention(row.Value, workload.GateAdmission) {
 			return

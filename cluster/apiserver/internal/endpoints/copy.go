@@ -18,7 +18,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -71,7 +70,7 @@ func (cfg Config) Copy(ctx context.Context) error {
 		wake:   make(chan struct{}, 1),
 	}
 
-	c.decodePod = plumbing.NewPodDecoder()
+	c.decodePod = workload.NewPodDecoder()
 	for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: slicePrefix, KeysOnly: true}) {
 		if err != nil {
 			return err

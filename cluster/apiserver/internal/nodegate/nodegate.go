@@ -15,9 +15,9 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"

@@ -14,7 +14,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -39,7 +38,7 @@ func (a *actions) evictPod(
 	opts.DryRun = opts.DryRun || len(how.DryRun) > 0
 	done, err := a.actOnPod(ctx, q, opts, *cmp.Or(how.Preconditions, &metav1.Preconditions{}),
 		func(tx *raftstore.Tx, p *workload.Pod) error {
-			return plumbing.DisruptTx(ctx, a.pods, tx, p.Key(), evictedByClient, graceOf(p, how))
+			return a.pods.DisruptTx(ctx, tx, p.Key(), evictedByClient, graceOf(p, how))
 		})
 
 	var exhausted interface{ BudgetKey() string }

@@ -12,7 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/podcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -66,7 +65,7 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	if len(meta.Finalizers) > 0 {
-		if err := plumbing.HoldTx(v.pods, tx, p.Key(), true); err != nil {
+		if err := v.pods.HoldTx(tx, p.Key(), true); err != nil {
 			return err
 		}
 	}

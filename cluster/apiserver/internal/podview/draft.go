@@ -12,7 +12,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -100,7 +99,7 @@ func (s shownSpec) newObject() *kube.Object {
 func (v *view) draftSpec(s *stored) shownSpec {
 	switch t := s.template; {
 	case t.isGone:
-		alone := plumbing.WithoutSet(s.Pod)
+		alone := s.Pod.WithoutSet()
 		alone.Gates = slices.DeleteFunc(slices.Clone(s.Gates), func(g string) bool {
 			return g == workload.GateAdmission
 		})
@@ -198,7 +197,7 @@ func (v *view) admitPod(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	if len(meta.Finalizers) > 0 {
-		if err := plumbing.HoldTx(v.pods, tx, s.Key(), true); err != nil {
+		if err := v.pods.HoldTx(tx, s.Key(), true); err != nil {
 			return err
 		}
 	}
@@ -224,9 +223,9 @@ func (v *view) mergeAdmitted(s *stored, o *kube.Object) admitted {
 		manifests[i] = kube.Encode(side.Object)
 	}
 
-	p, err := plumbing.ChangePodByManifest(*s.Pod, manifests[0], manifests[1])
+	p, err := workload.ChangePodByManifest(*s.Pod, manifests[0], manifests[1])
 	if err != nil { // either side may need stand-ins
-		p, err = plumbing.ChangePodByManifest(*s.Pod,
+		p, err = workload.ChangePodByManifest(*s.Pod,
 			kube.AskForStandIns(manifests[0]), kube.AskForStandIns(manifests[1]))
 	}
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin/podcheck"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -33,11 +32,11 @@ func showSpec(spec corev1.PodSpec) shownSpec {
 
 // hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must
 // never change. It is the same after a pod is released, taken, adopted or resized.
-func hashSpec(p workload.Pod) string { return hashRow(plumbing.WithoutSet(&p)) }
+func hashSpec(p workload.Pod) string { return hashRow(p.WithoutSet()) }
 
 // hashRow is what the releases without adoption have stored also for the pod of a set.
 func hashRow(p workload.Pod) string {
-	p = plumbing.AsWritten(&p)
+	p = p.AsWritten()
 	p.Adoptable = false
 	p.SurvivesSet = false
 	p.Labels = nil
@@ -89,7 +88,7 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 		kept.Object = nil
 	}
 
-	shown = showSpec(v.completeSpec(kept.Object, new(plumbing.AsWritten(s.Pod))))
+	shown = showSpec(v.completeSpec(kept.Object, new(s.Pod.AsWritten())))
 	if len(s.NodeAffinity) == 0 { // that of another cluster
 		shown.Node = ""
 	}

@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -135,5 +134,5 @@ func (v *view) putGateConditions(tx *raftstore.Tx, p *workload.Pod, written []co
 		}
 	}
 
-	return plumbing.ReplaceConditionsTx(v.pods, tx, p.Key(), conditions)
+	return v.pods.ReplaceConditionsTx(tx, p.Key(), conditions)
 }

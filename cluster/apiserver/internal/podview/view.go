@@ -19,7 +19,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -54,7 +53,7 @@ func Attach(
 	owners map[string]schema.GroupVersionKind,
 ) *Pods {
 	t := types.Kind("", "Pod")
-	v := &view{kind: t, pods: pods, owners: owners, decode: plumbing.NewPodDecoder()}
+	v := &view{kind: t, pods: pods, owners: owners, decode: workload.NewPodDecoder()}
 	prefixes := []string{keys.Pods, storage.SidePrefix + keys.Pods, keys.ObjectKey(keys.Pods)}
 	t.View = &kube.View{
 		Name:     keys.Pods,

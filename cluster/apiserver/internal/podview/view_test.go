@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -42,7 +41,7 @@ func BenchmarkReadPodOfSet(b *testing.B) {
 	}
 
 	rows["/cluster/pods/"+p.Key()] = kube.Encode(p)
-	v := &view{kind: kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Pod{}, nil), decode: plumbing.NewPodDecoder()}
+	v := &view{kind: kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Pod{}, nil), decode: workload.NewPodDecoder()}
 	b.ReportAllocs()
 
 	for b.Loop() {

@@ -17,7 +17,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/unsupported"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -44,7 +43,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	}
 
 	if held := len(pod.Finalizers) > 0; held != s.Status.Held {
-		if err := plumbing.HoldTx(v.pods, tx, c.Name.String(), held); err != nil {
+		if err := v.pods.HoldTx(tx, c.Name.String(), held); err != nil {
 			return err
 		}
 	}
@@ -136,7 +135,7 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 	}
 
 	if s.leavesSet(&pod.ObjectMeta) {
-		if err := plumbing.ReleaseFromSetTx(v.pods, tx, s.Key()); err != nil {
+		if err := v.pods.ReleaseFromSetTx(tx, s.Key()); err != nil {
 			return err
 		}
 		if _, err := tx.Get(s.row.Key); errors.Is(err, raftstore.ErrNotFound) { // only its Job had kept it

@@ -13,7 +13,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
-	"github.com/clusterparts/clusterparts/cluster/internal/nodeplumbing"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -36,7 +35,7 @@ func runWithDriver(t *testing.T, test func(*testing.T, *servertest.Cluster)) {
 		w := c.Node("w1")
 		driver := state.NodeDriver{Name: "disks", NodeID: "id", TopologyKeys: []string{"a"}, MaxVolumes: 3}
 		err := errors.Join(
-			nodeplumbing.SetCSIDrivers(w, []state.NodeDriver{driver}),
+			w.SetCSIDrivers([]state.NodeDriver{driver}),
 			w.SetAttributes(func(a *membership.Attributes) {
 				a.Labels = map[string]string{workload.LabelCSIDriver + "disks": string(workload.PluginProvider)}
 			}))

@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/plumbing"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -112,7 +111,7 @@ func (s *source) deleteTemplate(tx *raftstore.Tx, c *kube.Change, t workload.Tem
 			s.name.Name)
 	}
 
-	err := plumbing.DeleteRevisionTx(tx, s.row.Key, t.Hash)
+	err := workload.DeleteRevisionTx(tx, s.row.Key, t.Hash)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	}

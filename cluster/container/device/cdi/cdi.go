@@ -23,7 +23,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/device"
-	"github.com/clusterparts/clusterparts/cluster/container/device/internal/plumbing"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -120,7 +119,7 @@ func openFollower(cfg Config, log *slog.Logger) (*follower, error) {
 		f.offers[name] = offer
 	}
 
-	plumbing.ExpandCDIWith(cfg.Inventory, func(names []string) (device.Edits, error) {
+	cfg.Inventory.ExpandCDIWith(func(names []string) (device.Edits, error) {
 		return readFiles(cfg.Dirs).expand(names)
 	})
 	if len(cfg.Resources) > 0 {

@@ -73,14 +73,3 @@ type ArchiveImage struct {
 	Name     string // "" if the archive has no full name for the image
 	Manifest oci.Descriptor
 }
-
-// Access is embedded in a type to give it a Store without an exported field or method.
-type Access struct{ store Store }
-
-// To returns the Access that leads to a store.
-func To(s Store) Access { return Access{s} }
-
-func (a *Access) open() Store { return a.store }
-
-// Of returns the Store of a value that embeds an Access.
-func Of(holder interface{ open() Store }) Store { return holder.open() }

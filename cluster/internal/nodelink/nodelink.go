@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"sync"
 	"time"
 )
 
@@ -151,22 +150,4 @@ func Serve(ctx context.Context, c net.Conn, answer AnswerFunc) {
 	if json.NewEncoder(c).Encode(a) == nil && a.Size > 0 {
 		_, _ = c.Write(a.Body)
 	}
-}
-
-// gates has an *AnswerFunc for each node that has an API server. An addon is opened before that server, and the two
-// share nothing but the node.
-var gates sync.Map
-
-// Offer makes an API server the one that answers the questions which reach a *cluster.Node, until withdraw is called.
-func Offer(node any, answer AnswerFunc) (withdraw func()) {
-	gates.Store(node, &answer)
-	return func() { gates.CompareAndDelete(node, &answer) }
-}
-
-// FindGate returns what was offered for a *cluster.Node, or nil.
-func FindGate(node any) AnswerFunc {
-	if answer, found := gates.Load(node); found {
-		return *answer.(*AnswerFunc)
-	}
-	return nil
 }
