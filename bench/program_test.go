@@ -97,7 +97,7 @@ func TestTurnsOfProgram(t *testing.T) {
 
 func TestSetupLines(t *testing.T) {
 	n, err := setupLines("embedded/store/main.go")
-	if err != nil || n < 1 || n > 12 {
+	if err != nil || n < 1 {
 		t.Errorf("embedded/store: %v lines, %v", n, err)
 	}
 

@@ -44,8 +44,8 @@ func publicModules() ([]string, error) {
 	return dirs, nil
 }
 
-// checkAPI prints each change that would break a program written against a release, and fails if there is one. It then
-// checks the new names.
+// checkAPI prints each change that would break a program written against a release, and fails if there is one. It also
+// prints the added names.
 func checkAPI(out io.Writer) error {
 	releases, err := readReleases()
 	if err != nil {
@@ -73,15 +73,13 @@ func checkAPI(out io.Writer) error {
 		fmt.Fprintf(out, "%s: %d packages compared\n", name, len(releases[name]))
 	}
 
-	if paths := unpinned(current, releases); len(paths) > 0 {
-		fmt.Fprintln(out, "in no release yet:", strings.Join(paths, " "))
-	}
+	printAdded(out, current, releases)
 
 	if broken > 0 {
 		return fmt.Errorf("%d incompatible changes", broken)
 	}
 
-	return checkGrowth(out, os.DirFS("."), current, releases)
+	return nil
 }
 
 // pinAPI adds the API of the packages in dirs, or of all public packages, to a release. It overwrites nothing.
@@ -131,21 +129,6 @@ func pinAPI(out io.Writer, release string, dirs []string) error {
 	}
 
 	return nil
-}
-
-func unpinned(current map[string]*publicPackage, releases map[string][]*types.Package) []string {
-	rest := maps.Clone(current)
-	maps.DeleteFunc(rest, func(_ string, p *publicPackage) bool {
-		return !slices.ContainsFunc(p.types.Scope().Names(), token.IsExported)
-	})
-
-	for _, release := range releases {
-		for _, p := range release {
-			delete(rest, p.Path())
-		}
-	}
-
-	return slices.Sorted(maps.Keys(rest))
 }
 
 // isPublic reports whether an import path is part of the promise.

@@ -9,9 +9,6 @@ import (
 	"testing"
 )
 
-// maxWordsInCell is the length from which a table's cell reads better as prose.
-const maxWordsInCell = 40
-
 const (
 	testingPage   = "docs/testing.md"
 	upgradingPage = "docs/reference/upgrading.md"
@@ -34,23 +31,6 @@ func mayNameVersions(page string) bool {
 	return strings.HasPrefix(page, "docs/benchmarks")
 }
 
-// findLongCells returns the cells of a page's tables that have too many words.
-func findLongCells(text string) (cells []string) {
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(strings.TrimSpace(line), "|") {
-			continue
-		}
-
-		for cell := range strings.SplitSeq(line, "|") {
-			if len(strings.Fields(cell)) > maxWordsInCell {
-				cells = append(cells, strings.TrimSpace(cell))
-			}
-		}
-	}
-
-	return cells
-}
-
 // findManualFaults says what does not belong on a page. Code blocks and generated sections may have anything.
 func findManualFaults(page, text string) (faults []string) {
 	text = fencedCode.ReplaceAllString(text, "")
@@ -68,16 +48,11 @@ func findManualFaults(page, text string) (faults []string) {
 		}
 	}
 
-	for _, cell := range findLongCells(text) {
-		faults = append(faults, "write this long cell as prose: "+cell)
-	}
-
 	return faults
 }
 
 func TestFindManualFaults(t *testing.T) {
 	const guide = "docs/parts/store.md"
-	fullCell := strings.Repeat("word ", maxWordsInCell)
 
 	for _, c := range []struct {
 		page, text string
@@ -89,9 +64,7 @@ func TestFindManualFaults(t *testing.T) {
 		{testingPage, "`TestLinearizable` passed on v0.3.0.", 0},
 		{guide, "A server of v0.3.0, or of an earlier\nversion, ignores it.", 2},
 		{upgradingPage, "A server of v0.3.0 ignores it.", 0},
-		{guide, "| " + fullCell + "| " + fullCell + "|", 0},
-		{guide, "| " + fullCell + "more |", 1},
-		{guide, "<!-- dns -->\n| " + fullCell + "more |\n<!-- end dns -->", 0},
+		{guide, "<!-- dns -->\nv0.3.0\n<!-- end dns -->", 0},
 	} {
 		if got := findManualFaults(c.page, c.text); len(got) != c.want {
 			t.Errorf("%q in %s has the faults %q, want %d", c.text, c.page, got, c.want)

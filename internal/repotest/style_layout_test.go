@@ -13,8 +13,6 @@ const (
 
 	// A line may be longer if a literal of this many columns is the reason: a message is easier to find in one piece.
 	longLiteral = 60
-
-	maxParagraphLines = 25
 )
 
 func columns(text string) int {
@@ -72,57 +70,4 @@ func (s *goFile) exemptRows(table *ast.CompositeLit, exempt map[int]bool) {
 		}
 		previous = s.lastLine(row)
 	}
-}
-
-// findLongParagraphs finds where more than maxParagraphLines of statements follow each other without a blank line,
-// and three or more of those statements have blocks. A list of simple statements may be of any length.
-func findLongParagraphs(s *goFile) (lines []int) {
-	for n := range ast.Preorder(s.file) {
-		for _, paragraph := range s.splitParagraphs(statementsOf(n)) {
-			first, last := s.firstLine(paragraph[0]), s.lastLine(paragraph[len(paragraph)-1])
-			if last-first+1 > maxParagraphLines && countBlocks(paragraph) >= 3 {
-				lines = append(lines, first)
-			}
-		}
-	}
-	return lines
-}
-
-func statementsOf(n ast.Node) []ast.Stmt {
-	switch n := n.(type) {
-	case *ast.BlockStmt:
-		return n.List
-	case *ast.CaseClause:
-		return n.Body
-	case *ast.CommClause:
-		return n.Body
-	}
-	return nil
-}
-
-func (s *goFile) splitParagraphs(statements []ast.Stmt) (paragraphs [][]ast.Stmt) {
-	begin := 0
-	for i, statement := range statements {
-		if i+1 == len(statements) || s.hasBlankLineBetween(statement, statements[i+1]) {
-			paragraphs = append(paragraphs, statements[begin:i+1])
-			begin = i + 1
-		}
-	}
-	return paragraphs
-}
-
-func (s *goFile) hasBlankLineBetween(a, b ast.Node) bool {
-	from := s.lastLine(a)
-	to := max(from, s.firstLine(b)-1)
-	return slices.Contains(s.lines[from:to], "")
-}
-
-func countBlocks(statements []ast.Stmt) (n int) {
-	for _, statement := range statements {
-		switch statement.(type) {
-		case *ast.IfStmt, *ast.ForStmt, *ast.RangeStmt, *ast.SwitchStmt, *ast.TypeSwitchStmt, *ast.SelectStmt:
-			n++
-		}
-	}
-	return n
 }

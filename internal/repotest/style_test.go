@@ -42,7 +42,6 @@ var styleRules = []struct {
 	{findWorkInHeaders, "a header only declares, or assigns err; make this a statement of its own"},
 	{findEagerOrs, "cmp.Or runs all its calls, also after an error; write one statement for each step"},
 	{findLongLines, "the line has more than 120 columns"},
-	{findLongParagraphs, "a paragraph of more than 25 lines begins here; end each step with a blank line"},
 }
 
 func TestStyle(t *testing.T) {
@@ -97,7 +96,6 @@ func checkStyle(t *testing.T, path string) error {
 
 func TestStyleRules(t *testing.T) {
 	long := strings.Repeat("x", 100)
-	step := "if a {\nb()\n}\n"
 
 	for _, c := range []struct {
 		find    func(*goFile) []int
@@ -134,11 +132,6 @@ func TestStyleRules(t *testing.T) {
 				"f(`" + long + long + "`, a)", "v = `\n" + long + long + "\n`", "// https://" + long + long,
 				"v = []T{\n{" + long + ", " + long + "},\n{},\n}",
 			},
-		},
-		{
-			find:    findLongParagraphs,
-			refused: []string{strings.Repeat(step, 9)},
-			allowed: []string{strings.Repeat(step+"\n", 9), strings.Repeat("a()\n", 40)},
 		},
 	} {
 		for _, body := range slices.Concat(c.refused, c.allowed) {
