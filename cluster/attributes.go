@@ -8,7 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
-	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/membership"
@@ -123,4 +123,77 @@ func (w *wiring) machineAddrs() []netip.Addr {
 		addrs = append(addrs, others[i])
 	}
 	return addrs
+}
+
+// SetCSIDrivers replaces the CSI drivers that the node reports as registered with it. The node then updates its row.
+// The addon of package cluster/csi calls SetCSIDrivers. Errors: joined *clusterparts.FieldErrors.
+//
+// Deprecated: Use the addon of package cluster/csi, which reports its drivers itself.
+func (n *Node) SetCSIDrivers(drivers []state.NodeDriver) error {
+	return n.wiring.setCSIDrivers(drivers)
+}
+
+func (w *wiring) setCSIDrivers(drivers []state.NodeDriver) error {
+	a := w.currentAttributes()
+	a.CSIDrivers = slices.Clone(drivers)
+	for i, d := range a.CSIDrivers {
+		a.CSIDrivers[i].TopologyKeys = slices.Clone(d.TopologyKeys)
+	}
+
+	if err := a.ValidateCSIDrivers(); err != nil {
+		return err
+	}
+	if w.IsWorker() { // or its server would refuse all its attributes
+		if err := workerapi.CheckAttributes(a); err != nil {
+			return err
+		}
+	}
+
+	w.csiDrivers.Store(&a.CSIDrivers)
+	chans.Signal(w.attributesChanged)
+	return nil
+}
+
+// SetWithheld says how much of a resource the node has beyond what it offers, such as its unhealthy devices: see
+// NodeAttributes.Withheld. The amount is in the units of workload.Pod.Requests, and 0 by default. The node then
+// updates its row. The error is a *clusterparts.FieldError.
+//
+// Deprecated: Only package cluster/container needs this method. Use [Node.SetAttributes] to say what a node offers.
+func (n *Node) SetWithheld(resource string, amount int64) error {
+	return n.wiring.setWithheld(resource, amount)
+}
+
+func (w *wiring) setWithheld(resource string, amount int64) error {
+	if amount < 0 {
+		return &clusterparts.FieldError{Object: "SetWithheld", Path: "amount", Reason: "is negative"}
+	}
+
+	for {
+		old := w.withheld.Load()
+		all := map[string]int64{}
+		if old != nil {
+			maps.Copy(all, *old)
+		}
+		if all[resource] == amount {
+			return nil
+		}
+
+		all[resource] = amount
+		if amount == 0 {
+			delete(all, resource)
+		}
+
+		if w.IsWorker() { // or its server would refuse all its attributes
+			a := w.currentAttributes()
+			a.Withheld = all
+			if err := workerapi.CheckAttributes(a); err != nil {
+				return err
+			}
+		}
+
+		if w.withheld.CompareAndSwap(old, &all) {
+			chans.Signal(w.attributesChanged)
+			return nil
+		}
+	}
 }

@@ -6,9 +6,9 @@ import (
 	"net"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 

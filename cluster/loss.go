@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"

@@ -12,8 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
-	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
-	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
@@ -22,6 +20,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -8,12 +8,12 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
-	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"

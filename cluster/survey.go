@@ -9,8 +9,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
-	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
-	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 )
 
 // ErrCloned stops a worker whose key is in use on another machine, as after a disk was copied. The machine that has the

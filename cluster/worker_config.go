@@ -9,9 +9,9 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
-	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
-	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )

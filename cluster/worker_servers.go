@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 

@@ -14,10 +14,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
-	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
-	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"

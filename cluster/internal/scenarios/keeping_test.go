@@ -584,7 +584,7 @@ func TestStepRemovesKeptFilesOnlyWithThePod(t *testing.T) {
 	}
 
 	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
-		STOP
+		must(s.n.Pods.Evict(s.ctx, s.key, "a test"))(s.t)
 		s.await("has finished", func(p workload.Pod) bool { return p.Finished() })
 		if undone.Load() == 0 || removed.Load() != 0 {
 			s.t.Fatalf("a stopped pod has %d calls of Undo and %d of RemoveFiles", undone.Load(), removed.Load())

@@ -1,0 +1,211 @@
+// Package dispatcher is a server's side of its workers. Whatever a worker sends is input: each call is checked against
+// the name that its key has in the store, and is limited in size and rate. ../feed/DESIGN.md has the reasons.
+package dispatcher
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/link"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// Config is what the dispatcher needs of its server.
+type Config struct {
+	Server   string
+	Store    *raftstore.Store
+	Tables   *state.Tables
+	Timings  timing.Timings
+	Settings schema.Agreed
+	Network  state.PodNetwork
+	Peers    *peer.Endpoint
+	Events   *podevents.Outbox
+	Barrier  *barrier.Client // of the servers
+	// Secure makes the handshake, and returns the ID of the worker's key.
+	Secure func(net.Conn) (net.Conn, string, error)
+	// IsUp reports whether the server has its own lease. Otherwise the others do not ask it for its workers' progress.
+	IsUp func() bool
+	// WorkerSettings returns what the server tells its workers.
+	WorkerSettings func() workerapi.Settings
+	// JudgeClock answers workerapi.JudgeClock.
+	JudgeClock func(worker string, shown time.Time) string
+	// FindAddon returns what serves workers under that name, or nil.
+	FindAddon func(name string) func(ctx context.Context, worker string, c net.Conn)
+
+	// These are as in cluster.WorkerRules.
+	Permissions     func(state.NodeInfo) (read, write []string)
+	ProtectedLabels []string
+	ConnectRate     int
+
+	Logger *slog.Logger
+}
+
+// Dispatcher is safe for concurrent use.
+type Dispatcher struct {
+	cfg             Config
+	opened          time.Time
+	handlers        workerapi.Handlers[*session]
+	handshakes      pacer
+	entrance        turnstile
+	index           chans.Latest[*feed.Index]
+	policiesSettled watch.Revision // all nodes have the policies of that revision
+	hasWorkers      atomic.Bool
+	otherServers    serverLinks
+	lastTurnedAway  atomic.Pointer[time.Time] // a worker, for lack of time
+
+	mu       sync.Mutex
+	sessions map[string]*session
+	accounts map[string]*account
+}
+
+// New returns a dispatcher that serves until ctx ends.
+func New(ctx context.Context, cfg Config) *Dispatcher {
+	awaitRound := func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, cfg.Timings.Heartbeat)
+		defer cancel()
+		_, _ = cfg.Store.Get(ctx, schema.Settings) // without a majority a few get in, and are told so
+	}
+
+	return &Dispatcher{
+		cfg:      cfg,
+		opened:   time.Now(),
+		handlers: newHandlers(),
+		sessions: map[string]*session{},
+		accounts: map[string]*account{},
+		handshakes: pacer{
+			interval: time.Second / time.Duration(cfg.ConnectRate),
+			burst:    time.Second / 10,
+			patience: cfg.Timings.Lease / 4,
+		},
+		entrance: turnstile{awaitRound: awaitRound, patience: cfg.Timings.Lease / 2, turn: make(chan struct{}, 1)},
+		otherServers: serverLinks{
+			life:  ctx,
+			peers: cfg.Peers,
+			idle:  2 * cfg.Timings.Failover,
+			links: map[string]*link.Link{},
+		},
+	}
+}
+
+// Serve takes workers. It returns when the listener is closed and ctx has ended.
+func (d *Dispatcher) Serve(ctx context.Context, l net.Listener) {
+	var wg sync.WaitGroup
+	defer d.otherServers.awaitEnd()
+	defer wg.Wait()
+
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return
+		}
+
+		wg.Go(func() {
+			defer c.Close()
+			if err := retry.CatchPanic(func() error { return d.serveWorker(ctx, c) }); ctx.Err() == nil {
+				d.cfg.Logger.Debug("the connection of a worker has ended", "from", c.RemoteAddr(), "error", err)
+			}
+		})
+	}
+}
+
+// FollowStore keeps the index from when the cluster first has a worker, so that one without pays nothing.
+func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workload.Pod]) error {
+	for ev, err := range d.cfg.Store.Watch(ctx, raftstore.Range{Prefix: schema.HasWorkers}, raftstore.Local()) {
+		if err != nil {
+			return err
+		} else if ev.Op == clusterparts.Put {
+			break
+		}
+	}
+
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return d.followKeys(ctx) })
+	g.Go(func() error {
+		defer d.index.Set(nil)
+		cfg := feed.Config{
+			Server:  d.cfg.Server,
+			Mode:    d.cfg.Network.Mode,
+			Store:   d.cfg.Store,
+			Pods:    pods,
+			Secrets: d.cfg.Tables.Secrets,
+		}
+
+		// A dead worker has lost its lease by then, even across an election.
+		cfg.Patience = d.cfg.Timings.WorkerLease() + d.cfg.Timings.Lease
+		return retry.CatchPanic(func() error { return feed.Follow(ctx, cfg, d.index.Set) })
+	})
+
+	return g.Wait()
+}
+
+// followKeys ends the connection of a worker that has lost its key.
+func (d *Dispatcher) followKeys(ctx context.Context) error {
+	for ev, err := range d.cfg.Store.Watch(ctx, raftstore.Range{Prefix: schema.WorkerKeys, KeysOnly: true},
+		raftstore.Local()) {
+		if err != nil {
+			return err
+		}
+
+		name := strings.TrimPrefix(ev.Key, schema.WorkerKeys)
+		d.mu.Lock()
+		s := d.sessions[name]
+		if ev.Op == clusterparts.Delete {
+			delete(d.accounts, name)
+		}
+		d.mu.Unlock()
+
+		if s != nil {
+			_ = s.checkKey(ctx) // it ends the session
+		}
+	}
+
+	return nil
+}
+
+// KeepsWorkersWaiting reports whether the server has lately turned a worker away for lack of time, or is behind with
+// the shares. It waits for at most a heartbeat of the store.
+func (d *Dispatcher) KeepsWorkersWaiting(ctx context.Context) bool {
+	if !d.HasWorkers() {
+		return false
+	}
+	if at := d.lastTurnedAway.Load(); at != nil && time.Since(*at) < d.cfg.Timings.Lease {
+		return true
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, d.cfg.Timings.Heartbeat)
+	defer cancel()
+
+	_, err := d.awaitIndex(ctx, d.cfg.Store.Revision())
+	return err != nil
+}
+
+// Counts returns how many workers are connected, and how many are too far behind to be waited for.
+func (d *Dispatcher) Counts() (connected, lagging int) {
+	if x := d.index.Get(); x != nil {
+		lagging = x.Lagging()
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return len(d.sessions), lagging
+}

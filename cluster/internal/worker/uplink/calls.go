@@ -1,0 +1,125 @@
+package uplink
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/link"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// Call calls a method of the worker's server.
+func Call[Args, Result any](
+	ctx context.Context, u *Uplink, m workerapi.Method[Args, Result], args Args,
+) (r Result, _ error) {
+	select {
+	case u.slots <- struct{}{}:
+		defer func() { <-u.slots }()
+	case <-ctx.Done():
+		return r, context.Cause(ctx)
+	}
+	return callWithin(ctx, u, 0, m, args)
+}
+
+// callWithin leaves a server that has not answered within patience, unless that is 0.
+func callWithin[Args, Result any](
+	ctx context.Context, u *Uplink, patience time.Duration, m workerapi.Method[Args, Result], args Args,
+) (r Result, _ error) {
+	err := u.repeatCall(ctx, func(c *connection) (err error) {
+		defer c.leaveIfSilent(patience)()
+		r, err = m.Call(ctx, c.Call, args)
+		return err
+	})
+	return r, err
+}
+
+func (u *Uplink) repeatCall(ctx context.Context, call func(*connection) error) error {
+	for pause := (retry.Backoff{
+		First: 5 * time.Millisecond,
+		Max:   u.timings.Heartbeat / 2,
+	}); ; retry.Sleep(ctx, pause.Next()) {
+		c, err := u.awaitConnection(ctx)
+		if err != nil {
+			return err
+		}
+		err = call(c)
+		if !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) &&
+			!errors.Is(err, workerapi.ErrUnavailable) {
+			return err
+		}
+	}
+}
+
+// leaveIfSilent stays with a server whose updates keep coming, for up to three times the patience. That one has a
+// majority, and is only busy, or the worker is: new connections would make it worse.
+func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) {
+	if patience == 0 {
+		return func() {}
+	}
+
+	answered, answer := context.WithCancel(context.Background())
+	silence := time.AfterFunc(patience, func() {
+		for limit := time.Now().Add(2 * patience); ; {
+			left := min(patience-time.Since(*cmp.Or(c.fedAt.Load(), new(time.Time))), time.Until(limit))
+			if left <= 0 {
+				c.End(errSilent)
+			}
+			if left <= 0 || !retry.Sleep(answered, left) {
+				return
+			}
+		}
+	})
+
+	return func() { silence.Stop(); answer() }
+}
+
+var errSilent = errors.New("the server does not answer, or has no majority")
+
+func (u *Uplink) awaitConnection(ctx context.Context) (*connection, error) {
+	if c := u.current.Get(); c != nil {
+		return c, context.Cause(ctx)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(u.life, func() { cancel(context.Cause(u.life)) })()
+	return u.current.Await(ctx)
+}
+
+// DialAddon connects to an addon of the worker's server.
+func (u *Uplink) DialAddon(ctx context.Context, addon string) (stream net.Conn, _ error) {
+	err := u.repeatCall(ctx, func(c *connection) error {
+		s := c.Open(workerapi.Addon + addon[:min(len(addon), 64)])
+		stop := context.AfterFunc(ctx, func() { s.Close() })
+
+		var refusal *workerapi.Failure
+		err := workerapi.Receive(s, &refusal)
+		switch {
+		case !stop():
+			err = context.Cause(ctx)
+		case errors.Is(err, io.EOF):
+			err = link.ErrBusy
+		case refusal != nil:
+			err = refusal
+		case err == nil:
+			stream = s
+			return nil
+		}
+
+		s.Close()
+		return err
+	})
+
+	return stream, err
+}
+
+// Settle waits until the other nodes that a change concerns know of it.
+func (u *Uplink) Settle(ctx context.Context, c feed.Change) error {
+	_, err := Call(ctx, u, workerapi.Settle, c)
+	return err
+}

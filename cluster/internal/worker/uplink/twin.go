@@ -1,0 +1,150 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// A twin is a cluster with the CA of the worker's cluster and another ID. A restore or a recovery makes one, and the
+// worker is to follow it only if its own cluster is gone.
+
+const twinCure = "stop that server, move its subdirectory store away, and let it join again"
+
+// twinNotice is the server of a twin that the worker has last refused. It is safe for concurrent use.
+type twinNotice struct {
+	report func(reason string) // it may be nil
+
+	mu   sync.Mutex
+	addr string // "" if there is none
+}
+
+func (n *twinNotice) begin(addr, reason string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	n.addr = addr
+	if n.report != nil {
+		n.report(reason)
+	}
+}
+
+func (n *twinNotice) currentAddr() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.addr
+}
+
+// end leaves the notice of another server in place.
+func (n *twinNotice) end(addr string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	if n.addr == addr && n.report != nil {
+		n.addr = ""
+		n.report("")
+	}
+}
+
+// checkCluster fails if the worker must not believe the server that has sent a Welcome, not even its refusal.
+func (u *Uplink) checkCluster(ctx context.Context, addr string, welcome *workerapi.Welcome) error {
+	key := u.cfg.Credentials
+	if welcome.Cluster == "" || welcome.Cluster == key.Cluster() {
+		return nil
+	}
+
+	err := key.CheckNotLeft(welcome.Cluster)
+	if errors.Is(err, credentials.ErrFormerCluster) {
+		return u.refuseTwin(addr, fmt.Sprintf("the server %s runs a cluster that this worker has left; %s. "+
+			"If that cluster is the right one, stop the other one, and remove %s on this worker",
+			welcome.Server, twinCure, key.FormerClustersPath()))
+	}
+	if err != nil {
+		return err
+	}
+
+	if own := u.findOwnServer(ctx, addr); own != "" {
+		return u.refuseTwin(addr, fmt.Sprintf("the server %s runs another cluster than %s, as after a restore or a "+
+			"recovery; %s. If that cluster is the right one, do so on %[2]s and its peers instead",
+			welcome.Server, own, twinCure))
+	}
+
+	return context.Cause(ctx) // the search may have been cut short
+}
+
+func (u *Uplink) refuseTwin(addr, reason string) error {
+	u.twin.begin(addr, reason)
+	return errors.New(reason)
+}
+
+// findOwnServer returns the name of a server of the worker's cluster that answers, or "". That server needs no
+// majority, since it loses that for a moment in each election.
+func (u *Uplink) findOwnServer(ctx context.Context, except string) string {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	addrs := u.listServers(ctx)
+	found := make(chan string, len(addrs))
+
+	var asking sync.WaitGroup
+	for _, addr := range addrs {
+		if addr == except {
+			continue
+		}
+
+		asking.Go(func() {
+			if welcome := u.identifyServer(ctx, addr); welcome.Cluster == u.cfg.Credentials.Cluster() {
+				found <- welcome.Server
+				cancel()
+			}
+		})
+	}
+
+	asking.Wait()
+	close(found)
+	return <-found
+}
+
+// identifyServer returns the zero value if the server does not answer. The Hello has no name, so that the server
+// refuses it, and ends no session for it.
+func (u *Uplink) identifyServer(ctx context.Context, addr string) workerapi.Welcome {
+	dialing, cancel := context.WithTimeout(ctx, u.dialTimeout())
+	defer cancel()
+
+	raw, err := u.cfg.Network.DialContext(dialing, "tcp", addr)
+	if err != nil {
+		return workerapi.Welcome{}
+	}
+	defer raw.Close()
+	defer context.AfterFunc(ctx, func() { raw.Close() })()
+
+	_ = raw.SetDeadline(time.Now().Add(u.timings.Lease))
+	var welcome workerapi.Welcome
+	if _, err := u.exchangeGreetings(raw, workerapi.Hello{Version: workerapi.Version}, &welcome); err != nil {
+		return workerapi.Welcome{}
+	}
+
+	return welcome
+}
+
+// WatchTwin calls Config.FoundTwin with "" once the twin's server is stopped or has joined. It returns when ctx ends.
+func (u *Uplink) WatchTwin(ctx context.Context) {
+	for retry.Sleep(ctx, u.timings.Restart) {
+		addr := u.twin.currentAddr()
+		if addr == "" {
+			continue
+		}
+
+		cluster := u.identifyServer(ctx, addr).Cluster
+		isOver := cluster == "" || cluster == u.cfg.Credentials.Cluster()
+		if isOver && ctx.Err() == nil {
+			u.twin.end(addr)
+		}
+	}
+}
