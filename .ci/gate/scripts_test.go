@@ -107,6 +107,16 @@ func TestCheckThatChecksNothingDoesNotPass(t *testing.T) {
 	wantExit(t, dir, "ROUNDS=0 .ci/nightly fixture check", 2, "ROUNDS")
 }
 
+func TestReadmeCommandsShareTheirResults(t *testing.T) {
+	const readme = "```sh\ngo run .\ngo test -short ./... # a comment\n```\nFor all modules, `go test -short\nwork`.\n"
+
+	dir := newFixture(t, fstest.MapFS{"README.md": {Data: []byte(readme)}})
+	script := `. .ci/lib.sh; cache_dir=$PWD/.git results=; gate() { cat; }
+		echo 'package m; import ("os"; "testing"); func TestPath(*testing.T) { os.Getenv("PATH") }' >m_test.go
+		echo "from the cache: $(readme_tests | grep -cF '(cached)')"`
+	wantExit(t, dir, script, 0, "from the cache: 1\n")
+}
+
 func TestMutationIsDetectedOnlyByATestThatItBreaks(t *testing.T) {
 	const patch = "# Red: %s\n--- a/m.go\n+++ b/m.go\n@@ -1,2 +1,2 @@\n package m\n" +
 		"-var state = \"right\"\n+var state = %s\n"
