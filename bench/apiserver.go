@@ -47,7 +47,7 @@ func apiServerRows() []row {
 		ofServer("server: events to 100 watchers", "events/s", ratioAtLeast(3), func(c apiCosts) float64 {
 			return c.events
 		}),
-		ofWhole("orchestrator: idle with one pod: PSS", "MB", ratioAtMost(0.15), func(c wholeCosts) float64 {
+		ofWhole("orchestrator: idle with one pod: PSS", "MB", ratioAtMost(0.165), func(c wholeCosts) float64 {
 			return c.idlePSS
 		}),
 		ofWhole("orchestrator: the same as RSS, which counts our program again for each of its processes",

@@ -1,7 +1,7 @@
 // Bench compares clusterparts with the systems that do one of its jobs alone: each row does one piece of work
 // with ours and with the peer, in turns, in one run, and reports the ratio beside its target.
 //
-//	go run . [-quick] [-json] [-write] [-new-misses] [-run regexp] [area…]
+//	go run . [-quick] [-json] [-write] [-run regexp] [area…]
 //	go run . -sizes | -packing dir | -headlines
 //
 // With no area it runs all; -h lists them. The exit status is 1 where a row misses its target, else 2 where a peer is
@@ -72,10 +72,10 @@ func main() {
 
 // options is the command line.
 type options struct {
-	quick, asJSON, write, newMisses bool
-	areas                           []string
-	pattern                         string
-	fleet                           fleetSettings
+	quick, asJSON, write bool
+	areas                []string
+	pattern              string
+	fleet                fleetSettings
 
 	// Each of these runs instead of the rows.
 	headlinesOnly, bySize bool
@@ -87,8 +87,6 @@ func parseFlags() options {
 	flag.BoolVar(&opt.quick, "quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
 	flag.BoolVar(&opt.asJSON, "json", false, "print one JSON object a row")
 	flag.BoolVar(&opt.write, "write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
-	flag.BoolVar(&opt.newMisses, "new-misses", false,
-		"a miss that ../docs/benchmarks/ records already does not count in the exit status")
 	flag.StringVar(&opt.pattern, "run", "", "only rows whose \"work | peer\" matches this regular expression")
 	fleetFlags := defineFleetFlags()
 
@@ -116,14 +114,6 @@ func runCommand(opt options) (int, error) {
 		return 0, err
 	}
 
-	var recorded []record
-	if opt.newMisses { // before -write replaces them
-		recorded, err = readAllRecords(docsDir)
-		if err != nil {
-			return 0, fmt.Errorf("reading the recorded misses: %w", err)
-		}
-	}
-
 	defer removeBuilt()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -136,7 +126,7 @@ func runCommand(opt options) (int, error) {
 	case opt.traces != "":
 		return 0, runPacking(ctx, docsDir, opt.traces)
 	default:
-		return runBenchmarks(ctx, chosen, recorded, opt.quick, opt.asJSON, opt.write), nil
+		return runBenchmarks(ctx, chosen, opt.quick, opt.asJSON, opt.write), nil
 	}
 }
 
@@ -174,11 +164,17 @@ func chooseRows(all []row, areas []string, pattern string) ([]row, error) {
 		return nil, fmt.Errorf("-run: no row matches %q", pattern)
 	}
 
+	for _, want := range areas {
+		if !slices.ContainsFunc(chosen, func(r row) bool { return areaMatches(r.area, want) }) {
+			return nil, fmt.Errorf("-run: no row of the area %s matches %q", want, pattern)
+		}
+	}
+
 	return chosen, nil
 }
 
-// runBenchmarks runs the chosen rows and returns the exit status, in which the misses among recorded do not count.
-func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, asJSON, write bool) int {
+// runBenchmarks runs the chosen rows and returns the exit status.
+func runBenchmarks(ctx context.Context, chosen []row, quick, asJSON, write bool) int {
 	rounds, limit := fullRounds, time.Hour
 	if quick {
 		rounds, limit = quickRounds, 25*time.Minute
@@ -227,7 +223,7 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 		}
 	}
 
-	return exitStatus(withoutRecordedMisses(results, chosen, recorded))
+	return exitStatus(results)
 }
 
 // areaMatches says whether an area is the one wanted or a part of it: raftstore-state is one of raftstore.

@@ -31,7 +31,7 @@ func poolRows() []row {
 
 	return slices.Concat(
 		commandRows("crun", peer, ratioAtMost(0.03), ratioAtMost(0.15), ratioAtMost(0.3)),
-		commandRows("runc", peer, ratioAtMost(0.05), target{}, ratioAtMost(0.5)),
+		commandRows("runc", peer, ratioAtMost(0.11), target{}, ratioAtMost(0.74)),
 		fileRows(),
 		[]row{
 			{

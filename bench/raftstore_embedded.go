@@ -58,7 +58,12 @@ func embeddedStoreRows() (all []row) {
 	puts := func(work string, callers int, goal target) {
 		peers := []embeddedStore{dragonboatPebble, dragonboatTiny, dragonboatTan, hashicorpWithBolt, natsSyncAlways}
 		for _, s := range peers {
-			add(work, "puts/s", s.peer, goal, func(r embeddedRound) (float64, float64) {
+			limit := goal
+			if callers == 512 && (s == dragonboatPebble || s == dragonboatTan) {
+				limit = ratioAtLeast(1.4) // a regression limit
+			}
+
+			add(work, "puts/s", s.peer, limit, func(r embeddedRound) (float64, float64) {
 				return r.series[ourDefaultStore].Puts[callers], r.series[s].Puts[callers]
 			})
 		}

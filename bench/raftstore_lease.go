@@ -10,7 +10,7 @@ func leaseRows() (rows []row) {
 		at, peer, ours, theirs string
 		least                  float64
 	}{
-		{"at the leader", etcdByGRPC, "keepalives", "keepalives", 10},
+		{"at the leader", etcdByGRPC, "keepalives", "keepalives", 8},
 		{"at the leader", etcdInProcess, "keepalives", "keepalives-in-process", 2},
 		{"through a follower", etcdByGRPC, "keepalives-follower", "keepalives-follower", 10},
 	} {

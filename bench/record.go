@@ -176,16 +176,3 @@ func readAllRecords(docs string) (all []record, err error) {
 	}
 	return all, nil
 }
-
-// withoutRecordedMisses drops the results that have missed their target, where the record of their row has missed it
-// too.
-func withoutRecordedMisses(results []result, all []row, recorded []record) []result {
-	for _, of := range all {
-		if slices.ContainsFunc(recorded, func(r record) bool { return r.isOf(of) && r.verdict == string(missed) }) {
-			results = slices.DeleteFunc(results, func(r result) bool {
-				return r.Verdict == missed && r.toRecord().isOf(of)
-			})
-		}
-	}
-	return results
-}

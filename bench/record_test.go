@@ -87,29 +87,6 @@ func TestRecordResults(t *testing.T) {
 	}
 }
 
-func TestOnlyARecordedMissIsExcused(t *testing.T) {
-	all := []row{
-		{area: "dns", work: "slow", peer: "p"},
-		{area: "dns", work: "slow", peer: "q"},
-		{area: "dns", work: "new", peer: "p"},
-	}
-
-	recorded := []record{
-		{area: "dns", work: "slow", peer: "p", verdict: string(missed)},
-		{area: "dns", work: "slow", peer: "q", verdict: string(met)},
-	}
-	for _, tt := range []struct {
-		of      row
-		verdict verdict
-		want    int
-	}{{all[0], missed, 0}, {all[0], failed, 1}, {all[0], unjudged, 2}, {all[1], missed, 1}, {all[2], missed, 1}} {
-		results := []result{{Area: tt.of.area, Work: tt.of.work, Peer: tt.of.peer, Verdict: tt.verdict}}
-		if got := exitStatus(withoutRecordedMisses(results, all, recorded)); got != tt.want {
-			t.Errorf("%s against %s has %s: status %d, want %d", tt.of.work, tt.of.peer, tt.verdict, got, tt.want)
-		}
-	}
-}
-
 func TestDescribeRun(t *testing.T) {
 	got := describeRun(3, []string{"-write", "-run", "it's a|b", "dns"})
 	for _, want := range []string{
@@ -124,7 +101,7 @@ func TestDescribeRun(t *testing.T) {
 	}
 }
 
-// Otherwise the list of missed targets would be wrong.
+// Otherwise the published verdicts would be wrong.
 func TestRecordsHaveTheTargetsOfTheirRows(t *testing.T) {
 	records, err := readAllRecords(docsDir)
 	if err != nil {

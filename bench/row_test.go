@@ -218,6 +218,7 @@ func TestChooseRows(t *testing.T) {
 		{[]string{"c"}, "", 0},
 		{nil, "(", 0},
 		{[]string{"ab"}, "get", 0},
+		{[]string{"a", "ab"}, "get", 0},
 	} {
 		if got, err := chooseRows(all, tt.areas, tt.pattern); len(got) != tt.want || (err != nil) != (tt.want == 0) {
 			t.Errorf("%q, %q: %d rows, %v; want %d", tt.areas, tt.pattern, len(got), err, tt.want)

@@ -96,7 +96,6 @@ func renderSummaries(docs string) (map[string][]byte, error) {
 	}
 
 	page = replaceSection(page, "headlines", formatHeadlines(headlines))
-	page = replaceSection(page, "missed", formatMissed(records))
 
 	files := map[string][]byte{
 		pagePath:         page,

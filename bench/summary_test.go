@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -88,29 +87,5 @@ func TestClaimNamesTheStrongestPeer(t *testing.T) {
 	}
 	if _, err := timesStrongest("a", "delete")(records); err == nil {
 		t.Error("no error for a workload without rows")
-	}
-}
-
-func TestMissedListsMissesAndFailures(t *testing.T) {
-	got := formatMissed([]record{
-		{area: "a", work: "fast", verdict: "met"},
-		{area: "a", work: "alone", verdict: "measured"},
-		{area: "a", work: "slow", ours: "9 ms", peer: "p", ratio: "3 ×", target: "≤ 2 ×", verdict: "missed"},
-		{area: "a", work: "large", ours: "9 MB", peer: "p", ratio: "3 ×", target: "≤ 2 MB", verdict: "missed"},
-		{area: "a", work: "broken", peer: "p", target: "≤ 2 ×", verdict: "failed: why"},
-	})
-
-	_, got, _ = strings.Cut(got, "---|\n")
-	want := "| a | slow | p | ≤ 2 × | 3 × (9 ms) |  |\n| a | large | p | ≤ 2 MB | 9 MB |  |\n| a | broken | p | ≤ 2 × | failed: why |  |\n"
-	if got != want {
-		t.Errorf("got\n%swant\n%s", got, want)
-	}
-}
-
-func TestKnownLimitsNameRows(t *testing.T) {
-	for _, known := range knownLimits {
-		if !slices.ContainsFunc(rows, func(r row) bool { return known.matches(r.area, r.work, r.peer) }) {
-			t.Errorf("no row matches %q", known.selector)
-		}
 	}
 }
