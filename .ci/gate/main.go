@@ -3,6 +3,7 @@
 //	gate api                        compares the exported API with that of each release in testdata/released
 //	gate pin RELEASE [PACKAGE...]   records the API of these packages, or of all
 //	gate nested                     type-checks the last release's nested modules against the main module
+//	gate nested-tests               runs some tests of those modules against the main module
 //	gate affected [BASE]            lists the packages that the changes since a commit can affect, or all
 //	gate edited [BASE]              lists the packages whose Go files have changed since a commit, or all
 //	gate shards DIR                 divides the tests of a package into runs under the race detector
@@ -47,6 +48,8 @@ func run(args []string) error {
 		return pinAPI(os.Stdout, args[0], args[1:])
 	case command == "nested" && len(args) == 0:
 		return checkNested(os.Stdout)
+	case command == "nested-tests" && len(args) == 0:
+		return testNested(os.Stdout)
 	case command == "affected" && len(args) <= 1:
 		return printPackages(os.Stdout, strings.Join(args, ""), graph.affected)
 	case command == "edited" && len(args) <= 1:

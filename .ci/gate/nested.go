@@ -22,9 +22,9 @@ import (
 // lastCommitFile names the last release as long as no version is tagged.
 const lastCommitFile = releasesDir + "/last-commit"
 
-// checkNested type-checks the nested modules of the last release against the main module of the working tree. They
-// import its internal packages, and the go command lets a user upgrade the main module alone.
-func checkNested(out io.Writer) error {
+// inNestedWorkspace calls check with a temporary workspace, which has the nested modules of the last release and the
+// main module of the working tree. Those import its internal packages, and a user may upgrade the main module alone.
+func inNestedWorkspace(check func(release, workspace string, modules []string) error) error {
 	release, err := lastRelease()
 	if err != nil {
 		return err
@@ -46,6 +46,17 @@ func checkNested(out io.Writer) error {
 		return fmt.Errorf("making a workspace for the nested modules of %s: %w", release, err)
 	}
 
+	return check(release, workspace, modules)
+}
+
+// checkNested type-checks the nested modules of the last release against the main module of the working tree.
+func checkNested(out io.Writer) error {
+	return inNestedWorkspace(func(release, workspace string, modules []string) error {
+		return reportTypeErrors(out, release, workspace, modules)
+	})
+}
+
+func reportTypeErrors(out io.Writer, release, workspace string, modules []string) error {
 	checked, problems, err := typeCheckModules(workspace, modules)
 	if err != nil {
 		return fmt.Errorf("loading the nested modules of %s: %w", release, err)

@@ -45,12 +45,13 @@ func TestNestedModulesOfTheLastRelease(t *testing.T) {
 		git("commit", "-m", function)
 	}
 
+	check := checkNested
 	expect := func(passes bool, want string) {
 		t.Helper()
 
 		var out strings.Builder
 
-		err := checkNested(&out)
+		err := check(&out)
 		if (err == nil) != passes || !strings.Contains(out.String(), want) {
 			t.Fatalf("got the error %v and the output %q; want passes = %v and %q", err, &out, passes, want)
 		}
@@ -78,6 +79,30 @@ func TestNestedModulesOfTheLastRelease(t *testing.T) {
 
 	git("tag", "v0.10.0")
 	expect(true, "v0.10.0: ")
+
+	// The release's tests run, whatever has become of them in the working tree.
+	check = testNested
+	write("addon/addon_test.go", "package addon\nimport (\"testing\"; \""+mainModule+"/internal/part\")\n"+
+		"func TestCalls(*testing.T) { part.Fourth() }\n"+
+		"func TestSkips(t *testing.T) { t.Run(`sub`, (*testing.T).SkipNow) }\n")
+	commitCalling("Fourth")
+	git("tag", "v0.11.0")
+	git("rm", "addon/addon_test.go")
+
+	write(nestedTestsFile, "# no test\n")
+	expect(false, "")
+
+	write(nestedTestsFile, "addon TestCalls\naddon TestSkips\n")
+	expect(false, "--- SKIP: TestSkips/sub")
+
+	write(nestedTestsFile, "addon TestCalls\naddon TestIsMissing\n")
+	expect(false, "--- PASS: TestCalls")
+
+	write(nestedTestsFile, "addon TestCalls # a comment\n")
+	expect(true, "1 tests of addon pass")
+
+	write("internal/part/part.go", "package part\nfunc Fourth() { panic(`changed`) }\n")
+	expect(false, "--- FAIL: TestCalls")
 }
 
 func TestReleasedModuleGetsTheCurrentDependencies(t *testing.T) {
