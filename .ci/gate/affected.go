@@ -32,6 +32,13 @@ var alsoBuilds = map[string][]string{
 		"cluster/container/examples/platform", "raftstore/etcdapi/etcdkv",
 	},
 
+	releasesDir + "/c5a7b2cf/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
+	releasesDir + "/c5a7b2cf/programs/directories": {"examples/sandbox"},
+	releasesDir + "/c5a7b2cf/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
+	releasesDir + "/c5a7b2cf/programs/tools": {
+		"examples/*", "cluster/container/examples/platform", "raftstore/etcdapi/etcdkv",
+	},
+
 	"cluster/apiserver/apitest/assets/kube-apiserver": {"cluster/apiserver/apitest/assets/*"},
 }
 

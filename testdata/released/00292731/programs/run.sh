@@ -4,38 +4,12 @@
 # Exits 0 if all did; the last line counts. Nothing is written but to a temporary folder and Go's caches.
 set -u
 checkout=$(cd "${1:?usage: run.sh CHECKOUT [PROGRAM...]}" && pwd) || exit 2
-shift
-tmp=$(mktemp -d) || exit 2
-trap 'rm -rf "$tmp"' EXIT
-cd "$(dirname "${BASH_SOURCE[0]}")" || exit 2
-. ../../workspace.sh && enter_workspace "$checkout" "$tmp" || exit 2
+cd "$(dirname "${BASH_SOURCE[0]}")" && . ../../workspace.sh || exit 2
 
-[ $# -gt 0 ] || set -- commands directories envtest tools
-needed=()
-for p; do
-  case $p in
-  commands) needed+=(./examples/{orchestrator,sandbox}) ;;
-  directories) needed+=(./examples/sandbox) ;;
-  envtest) needed+=(./cluster/apiserver/apitest/assets/{etcd,kube-apiserver,kubectl}) ;;
-  tools) needed+=(./examples/{gateway,quickstart,shards} ./cluster/container/examples/platform ./raftstore/etcdapi/etcdkv) ;;
-  esac
-done
-
-export RELEASED=${PWD%/*} BIN=$tmp/bin
-go build -C "$checkout" -ldflags="-s -w" -o "$BIN/" "${needed[@]}" || exit 1
-
-failed=
-began=$SECONDS
-for p; do
-  go build -C "$tmp/programs" -ldflags="-s -w" -o "$tmp/$p" "./$p" || exit 1
-
-  if TMPDIR=$tmp "$tmp/$p" > "$tmp/$p.log" 2>&1; then
-    sed -n "s/^left out/$p: &/p" "$tmp/$p.log"
-  else
-    echo "$p has failed:"
-    tail -n 60 "$tmp/$p.log" | cut -c1-700
-    failed="$failed $p"
-  fi
-done
-echo "programs of 00292731: $#, run in $((SECONDS - began)) s, failed:${failed:- none}"
-[ -z "$failed" ]
+declare -A needs=(
+  [commands]=$(echo ./examples/{orchestrator,sandbox})
+  [directories]=./examples/sandbox
+  [envtest]=$(echo ./cluster/apiserver/apitest/assets/{etcd,kube-apiserver,kubectl})
+  [tools]=$(echo ./examples/{gateway,quickstart,shards} ./cluster/container/examples/platform ./raftstore/etcdapi/etcdkv)
+)
+run_programs "$checkout" "${@:2}"

@@ -10,7 +10,7 @@ tmp=$(mktemp -d) || exit 2
 trap 'rm -rf "$tmp"' EXIT
 mkdir "$tmp/bin" "$tmp/log" "$tmp/tools" "$tmp/tmp"
 cd "$(dirname "${BASH_SOURCE[0]}")" || exit 2
-export RELEASED=${PWD%/*} TOOLS=$tmp/tools
+export RELEASED=${PWD%/*} TOOLS=${RELEASED_BIN:-$tmp/tools}
 . ../../workspace.sh && enter_workspace "$checkout" "$tmp" || exit 2
 
 failed=""; n=0; tests=""; mains=""

@@ -10,7 +10,7 @@ trap 'rm -rf "$tmp"' EXIT
 cd "$(dirname "${BASH_SOURCE[0]}")" || exit 2
 . ../../workspace.sh && enter_workspace "$checkout" "$tmp" || exit 2
 
-export RELEASED=${PWD%/*} ORCHESTRATOR=$tmp/orchestrator
+export RELEASED=${PWD%/*} ORCHESTRATOR=${RELEASED_BIN:-$tmp}/orchestrator
 go build -C "$checkout" -ldflags="-s -w" -o "$ORCHESTRATOR" ./examples/orchestrator || exit 1
 
 [ $# -gt 0 ] || set -- commands directories
