@@ -12,11 +12,24 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // Probe makes one check of a probe. fallback is that of a probe that names none.
 func (r *Run) Probe(
+	ctx context.Context, pod *runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error,
+) error {
+	wasHeld := chans.IsClosed(r.held)
+	err := r.check(ctx, pod, p, fallback)
+	if err != nil && !wasHeld && chans.IsClosed(r.held) { // HoldProbes came late, and the start has used up the timeout
+		return r.check(ctx, pod, p, fallback)
+	}
+
+	return err
+}
+
+func (r *Run) check(
 	ctx context.Context, pod *runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error,
 ) error {
 	if r.IsStarting() && !r.AwaitStart(ctx) {

@@ -24,15 +24,30 @@ func withLateRunner(run func(context.Context, cluster.Running) error) cluster.Lo
 	return cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: late}}
 }
 
-func TestCallsSucceedOnceAPodIsReportedReady(t *testing.T) {
+func slowContainers() func(context.Context, cluster.Running) error {
 	containers := new(runnertest.Containers)
-	run := func(ctx context.Context, r cluster.Running) error {
+	return func(ctx context.Context, r cluster.Running) error {
 		r.Agent.HoldProbes()
 		time.Sleep(3 * time.Second)
 		return containers.Run(ctx, r)
 	}
+}
 
-	simulate(t, withLateRunner(run), func(s *simulation) {
+func TestALateStartFailsNoProbe(t *testing.T) {
+	simulate(t, withLateRunner(slowContainers()), func(s *simulation) {
+		n := s.Node("n1")
+		probe := &workload.Probe{Command: []string{"true"}, Delay: time.Millisecond, Failures: 1}
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Image: "box", Liveness: probe}))(s.t)
+
+		time.Sleep(5 * time.Second)
+		if status := s.pod(n, "default/p").Status; !status.Ready || status.Restarts > 0 {
+			s.t.Errorf("%+v", status)
+		}
+	})
+}
+
+func TestCallsSucceedOnceAPodIsReportedReady(t *testing.T) {
+	simulate(t, withLateRunner(slowContainers()), func(s *simulation) {
 		t, n, args := s.t, s.Node("n1"), []string{"true"}
 		calls := map[string]func(key string) error{
 			"exec":  func(key string) error { return n.Exec(s.ctx, key, cluster.ExecOptions{Command: args}) },

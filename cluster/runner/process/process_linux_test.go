@@ -156,8 +156,10 @@ func TestProcessLeavesNothingBehind(t *testing.T) {
 	expectGone("ends")
 
 	// Its child must not get the signal: it is the pod's own business how that stops.
+	// On a busy machine the child may still wait for a core, on its way to sleep or to die.
 	obeys := shellPod(
-		`trap 'sleep 0.05; cut -d" " -f3 /proc/$(head -n1 $SHARED/obeys)/stat >$SHARED/child; exit' TERM;` +
+		`state() { sleep 0.05; cut -d" " -f3 /proc/$(head -n1 $SHARED/obeys)/stat >$SHARED/child; };` +
+			`trap 'state; while grep -q "[RD]" $SHARED/child; do state; done; exit' TERM;` +
 			stragglers + "wait",
 	)
 	obeys.Grace = time.Hour
