@@ -148,6 +148,9 @@ func webService() clusterparts.Service {
 	}
 }
 
+// must is not inlined, since each of its thousand calls would compile a closure of its own.
+//
+//go:noinline
 func must[T any](v T, err error) func(testing.TB) T {
 	return func(t testing.TB) T {
 		t.Helper()
