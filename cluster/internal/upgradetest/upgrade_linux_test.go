@@ -38,14 +38,39 @@ func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
 
 func TestAClusterWithTokensIsUpgradedAndTakesWorkers(t *testing.T) {
 	s := newSite(t, 3)
-	s.startNode("n1", "5bb15836", config{"Token": "new", "Join": nil})
-	s.awaitReady("n1")
-	for _, name := range servers[1:] {
-		s.startNode(name, "5bb15836", config{"Token": s.mustCall("n1", "token?server")})
-	}
-	s.awaitReady(servers...)
+	s.foundClusterWithTokens("5bb15836")
 	s.upgradeServers("the server n3 has last run a version without workers")
 	s.addWorkers()
+}
+
+func TestServersAndWorkersOfAReleaseAreUpgraded(t *testing.T) {
+	for i, version := range []string{"oldest-peer", "last-release"} {
+		t.Run(version, func(t *testing.T) {
+			s := newSite(t, 4+i)
+			s.foundClusterWithTokens(version)
+			s.await("three nodes vote", func() bool { return s.mustCall("n1", "voters") == "3" })
+			s.startWorkers(version)
+			s.mustCall("n1", "scale?15")
+			s.startLoad()
+
+			nodes := slices.Concat(servers, workers)
+			for _, name := range nodes {
+				s.upgradeNode(name)
+				s.expectPods(15, nodes)
+			}
+
+			s.expectNothingLost()
+		})
+	}
+}
+
+func (s *site) foundClusterWithTokens(version string) {
+	s.startNode("n1", version, config{"Token": "new", "Join": nil})
+	s.awaitReady("n1")
+	for _, name := range servers[1:] {
+		s.startNode(name, version, config{"Token": s.mustCall("n1", "token?server")})
+	}
+	s.awaitReady(servers...)
 }
 
 func (s *site) foundCluster(version string) {
@@ -70,21 +95,29 @@ func (s *site) upgradeServers(refusal string) {
 			}
 		}
 
-		s.shutDownNode(name)
-		s.awaitLoad()
-		s.startNode(name, "current", nil)
-		s.awaitReady(name)
+		s.upgradeNode(name)
 	}
 
 	s.expectPods(6, servers)
 }
 
-func (s *site) addWorkers() {
+func (s *site) upgradeNode(name string) {
+	s.shutDownNode(name)
+	s.awaitLoad()
+	s.startNode(name, "current", nil)
+	s.awaitReady(name)
+}
+
+func (s *site) startWorkers(version string) {
 	token := s.mustCall("n2", "token?worker")
 	for _, name := range workers {
-		s.startNode(name, "current", config{"Token": token})
+		s.startNode(name, version, config{"Token": token})
 	}
 	s.awaitReady(workers...)
+}
+
+func (s *site) addWorkers() {
+	s.startWorkers("current")
 	s.mustCall("n3", "scale?15")
 	s.expectPods(15, slices.Concat(servers, workers))
 	s.expectNothingLost()
