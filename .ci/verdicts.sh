@@ -52,10 +52,49 @@ check_tests_ran() {
 	[ $status = 0 ] || exit 1
 }
 
+# lacks_in FILE: what "gate lacks" prints, for the plain output of go test. It fails if a test has failed for another reason.
+lacks_in() {
+	awk '
+		/^(panic|fatal error|signal): |\[(build|setup) failed\]|WARNING: DATA RACE/ { crashed = 1 }
+		$1 == "---" && $2 == "FAIL:" {
+			name = $3
+			failed[name]++
+			while (sub(/\/[^\/]*$/, "", name)) parents[name]
+		}
+		sub(/, and CLUSTERPARTS_STRICT allows no skip.*/, "") && match($0, /this machine lacks /) {
+			print substr($0, RSTART)
+			lacking++
+		}
+		END {
+			for (name in failed) if (!(name in parents)) failures += failed[name]
+			exit (crashed || !lacking || lacking != failures)
+		}' "$1" | sort -u | paste -sd';'
+	return "${PIPESTATUS[0]}"
+}
+
+# exit_after_failed_tests FILE: exits with the verdict for the plain output of a go test that has failed.
+exit_after_failed_tests() {
+	local lacks
+	if lacks=$(lacks_in "$1"); then not_run "$lacks"; fi
+	exit 1
+}
+
+# logged_tests FILE COMMAND...: runs a command that prints the plain output of go test, and exits if the command fails.
+logged_tests() {
+	local status
+	set +e
+	(set -e && "${@:2}") | tee "$1"
+	status=$?
+	set -e
+
+	[ $status != $not_run_status ] || exit $status
+	[ $status = 0 ] || exit_after_failed_tests "$1"
+}
+
 # verbose_tests PATTERN COMMAND...: runs a command that prints the output of go test -v, and checks that the tests ran.
 verbose_tests() {
 	local log
 	log=$(mktemp -p "$scratch")
-	"${@:2}" | tee "$log"
+	logged_tests "$log" "${@:2}"
 	check_tests_ran "$log" "$1"
 }

@@ -16,6 +16,7 @@ func TestPasses(t *testing.T) {}
 func TestSkips(t *testing.T) { t.Skip("no quotas") }
 func TestFails(t *testing.T) { t.Fail() }
 func TestLacks(t *testing.T) { t.Fatal("this machine lacks nft, and CLUSTERPARTS_STRICT allows no skip") }
+func TestParent(t *testing.T) { t.Run("a", TestLacks) }
 func TestState(t *testing.T) {
 	switch state {
 	case "wrong": t.Fail()
@@ -86,6 +87,10 @@ func TestCheckThatChecksNothingDoesNotPass(t *testing.T) {
 		{`test_package . -run "Lacks|Fails"`, 1, "FAILED"},
 		{`verbose_tests . echo PASS`, 1, "no test has passed"},
 		{`f() { echo "--- PASS: TestA (0s)"; false; true; }; verbose_tests . f`, 1, "FAILED"},
+		{`verbose_tests . go test -v -run "Lacks|Parent"`, notRunStatus, "NOT RUN: this machine lacks nft"},
+		{`verbose_tests . go test -v -run "Parent|Fails"`, 1, "FAILED"},
+		{`verbose_tests . not_run why`, notRunStatus, "NOT RUN: why"},
+		{`expect_tests Skips; test_package . -skip "Fails|Lacks|Parent"`, notRunStatus, "no quotas"},
 		{`exit 77`, 1, "FAILED"},
 		{`id() { echo 1000; }; soak`, notRunStatus, "NOT RUN: it needs root"},
 		{`bash -c ". .ci/lib.sh; need_programs no-such-tool"`, notRunStatus, "NOT RUN: it needs the program"},
@@ -132,6 +137,7 @@ func TestMutationIsDetectedOnlyByATestThatItBreaks(t *testing.T) {
 		{"TestState", `"kill"`, 1, "were killed"},
 		{"TestState", `undefined`, 1, "did not build"},
 		{"TestFails", `"wrong"`, 1, "also fail without it"},
+		{"TestLacks", `"wrong"`, notRunStatus, "not run: this machine lacks nft"},
 	} {
 		dir := newFixture(t, fstest.MapFS{"testdata/faults/a.patch": {Data: fmt.Appendf(nil, patch, c.test, c.state)}})
 		wantExit(t, dir, ".ci/faults", c.status, c.text)

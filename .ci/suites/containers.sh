@@ -73,5 +73,6 @@ csi_sanity() {
 real_applications() {
 	need_debian_root
 	cluster/container/sitetest/testdata/download "$scratch/packages"
+	expect_tests TestShop
 	CLUSTERPARTS_DEBIAN_PACKAGES=$scratch/packages test_package cluster/container/sitetest -timeout=30m
 }

@@ -13,7 +13,9 @@ cgroups_on_old_kernel() {
 	RUN='Cgroup|Unenforced' .ci/old-kernel $dirs
 }
 
-wireguard_on_old_kernel() { FLAGS='-kernel -test.parallel 1' .ci/old-kernel cluster/wireguard; }
+wireguard_on_old_kernel() {
+	FLAGS='-kernel -test.parallel 1' verbose_tests 'BehindTwoNATs|NothingPassesInPlain' .ci/old-kernel cluster/wireguard
+}
 
 sandbox_under_systemd() {
 	command -v systemd-run >/dev/null || install_packages systemd

@@ -26,6 +26,9 @@ kubernetes_tools() {
 	micromamba create -q -y -p "$scratch/tools" --override-channels -c conda-forge kubernetes-{server,client}=1.34.3 etcd=3.4.16 \
 		kubernetes-helm=4.2.0 k9s=0.50.18 >/dev/null
 	command -v tmux >/dev/null || install_packages tmux
+
+	expect_tests 'TestAsKubernetes|TestScripts|TestSetFromGo|TestPoolWithKubectl'
+	[ -z "${CLUSTERPARTS_CHARTS:-}" ] || expect_tests TestCharts
 	test_package cluster/apiserver/internal/tooltest -timeout=50m -skip TestValidation -tools="$scratch/tools/bin" \
 		-charts="${CLUSTERPARTS_CHARTS:-}"
 }
@@ -42,6 +45,7 @@ published_openapi() {
 	local source
 	GOWORK=off go mod download -C bench/peers/kube k8s.io/kubernetes
 	source=$(GOWORK=off go list -C bench/peers/kube -m -f '{{.Dir}}' k8s.io/kubernetes)
+	expect_tests TestAsPublished
 	test_package cluster/apiserver/internal/openapi -published="$source/api/openapi-spec/v3"
 }
 

@@ -15,6 +15,10 @@ orchestrator_stories() {
 	tools=$(.ci/conformance -build-tools)
 	unpack_firewalls "$scratch/firewalls"
 	unpack_docker "$scratch/docker"
+
+	# Tests that skip without -long, -docker and -firewalls.
+	expect_tests 'TestTutorial|TestDemoPasses|TestRunbookRestoreABackup|TestRunbookPushWithDocker'
+	expect_tests 'TestDoctorOpensFirewalls/(ufw|firewalld)'
 	PATH=$tools:$PATH test_package cluster/orchestrator -timeout=55m -skip ServerMemoryLevelsOff \
 		-long -firewalls "$scratch/firewalls" -docker "$scratch/docker"
 }

@@ -28,7 +28,7 @@ var (
 
 func TestWholeRelease(t *testing.T) {
 	if !*build {
-		t.Skip("it runs nightly, with -build")
+		t.Skip("it runs weekly, with -build")
 	}
 
 	for architecture := range machines {
