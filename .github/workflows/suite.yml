@@ -39,6 +39,14 @@ jobs:
           cache: ${{ (inputs.suite == 'race' || inputs.suite == 'fuzz') && inputs.suite || 'tests' }}
           save: ${{ inputs.suite == 'fuzz' }}
 
+      - name: Keep the fuzz corpus from run to run
+        if: inputs.suite == 'fuzz'
+        uses: actions/cache@v4
+        with:
+          path: ~/.cache/clusterparts/fuzz
+          key: corpus-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: corpus-
+
       - name: Fetch E2B's tests, at the commit that examples/sandbox/E2B.md names
         if: inputs.suite == 'soak'
         run: |

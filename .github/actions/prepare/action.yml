@@ -37,13 +37,18 @@ runs:
         micromamba create -q -y -p /opt/runc --override-channels -c conda-forge runc
         ln -s /opt/runc/bin/runc /usr/local/bin/
 
+    # A cache is saved only under a new key. A key for each commit would soon use up the repository's 10 GB.
+    - id: date
+      shell: bash
+      run: date -u +week=%G-%V >>"$GITHUB_OUTPUT"
+
     - uses: actions/cache@v4
       if: inputs.cache != '' && inputs.save == 'true'
       with:
         path: |
           /go/pkg/mod
           ~/.cache/go-build
-        key: go-${{ inputs.cache }}-${{ hashFiles('**/go.sum') }}
+        key: go-${{ inputs.cache }}-${{ hashFiles('**/go.sum') }}-${{ steps.date.outputs.week }}
         restore-keys: go-${{ inputs.cache }}-
 
     - uses: actions/cache/restore@v4
@@ -52,5 +57,5 @@ runs:
         path: |
           /go/pkg/mod
           ~/.cache/go-build
-        key: go-${{ inputs.cache }}-${{ hashFiles('**/go.sum') }}
+        key: go-${{ inputs.cache }}-${{ hashFiles('**/go.sum') }}-${{ steps.date.outputs.week }}
         restore-keys: go-${{ inputs.cache }}-
