@@ -135,10 +135,12 @@ func (m *Members) isOwnAddr(a netip.AddrPort) bool {
 // resolveSeeds returns the addresses of all seeds that resolve.
 func (m *Members) resolveSeeds() []netip.AddrPort {
 	seeds := slices.Clone(m.cfg.Seeds)
+	isComplete := true
 	if m.cfg.SeedsFunc != nil {
 		more, err := m.cfg.SeedsFunc(m.ctx)
 		if err != nil {
 			m.recordJoinFailure(err)
+			isComplete = false
 		}
 		seeds = append(seeds, more...)
 	}
@@ -148,7 +150,8 @@ func (m *Members) resolveSeeds() []netip.AddrPort {
 		m.recordJoinFailure(err)
 	}
 
-	return addrs
+	m.recordSeeds(seeds, addrs, isComplete)
+	return slices.Concat(addrs...)
 }
 
 // joinAddrs runs a push/pull with each address concurrently, and waits for all of them.
@@ -157,7 +160,9 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 	for _, a := range addrs {
 		wg.Go(func() {
 			err := m.transport.captureRefusal(a.String(), func() error { return m.node.Load().pushPull(a.String()) })
-			if err != nil && m.ctx.Err() == nil {
+			if err == nil {
+				m.recordResponse(a)
+			} else if m.ctx.Err() == nil {
 				m.recordJoinFailure(err)
 			}
 		})

@@ -74,6 +74,7 @@ type Members struct {
 	claimedAt       time.Time
 	joined          bool
 	isAlone         bool
+	seeds           seedLookup
 	fetching        map[string]bool
 	repairedAt      time.Time
 	joinLoggedAt    time.Time

@@ -48,7 +48,8 @@ type Config struct {
 	// Founders names the nodes that form the cluster, in place of BootstrapExpect. Any number of nodes can share
 	// the setting, as the pods of a StatefulSet do: the others only join. The founders form a cluster once they have
 	// found each other, every address in Join has answered, and none of these nodes has a cluster. For a DNS
-	// name with both IPv4 and IPv6 addresses, all those of one family are enough.
+	// name with both IPv4 and IPv6 addresses, all those of one family are enough. They also wait for the peers that
+	// [Store.Discover] reports as alive, and for [DiscoveryStatus.SilentSeeds].
 	//
 	// Founders that have all lost their directories, and know of no other node, cannot tell that from a first start. So
 	// clear Founders once the cluster exists. Up to 9 different names. Default: none.

@@ -38,6 +38,8 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		s.peers.handleForget(c.Body, reply)
 	case rpc.KindCheckForget, rpc.KindQuorum:
 		s.peers.handleQuestion(c, reply)
+	case rpc.KindMayStop:
+		reply(rpc.OK, codec.AppendBool(nil, s.peers.mayStop(c.From)))
 	case rpc.KindProbe:
 		s.peers.prober.handleProbeRequest(c.Body, reply)
 	case rpc.KindPadding:

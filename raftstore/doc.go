@@ -54,15 +54,15 @@
 // and [Store.Discover] find the cluster. A new node joins as a learner and becomes a voter after keeping up for 10 s,
 // if [Config.Voters] allows; otherwise it stands by. A node may change its address. A node that lost its directory
 // rejoins as a learner, and once it votes, the unreachable node that it replaces is removed. Otherwise a voter is
-// removed only if Discover reports it as Gone, by [Store.Forget], or after [Config.DeadAfter]. No removal costs the
-// cluster its majority.
+// removed only if Discover reports it as Gone, by [Store.Retire] or [Store.Forget], or after [Config.DeadAfter]. No
+// removal costs the cluster its majority.
 //
 // A node that joins while another with its name is running is not a replacement. Both nodes report the conflict
 // ([NoticeNameConflict]), and the later node never votes. To replace a node, stop it first, and then start its
 // successor with an empty directory.
 //
 // Nodes that all have the same settings, like the pods of a StatefulSet, use [Config.Founders] to form their
-// cluster, [Store.CheckReady] as their readiness probe, [Store.RequestDemotion] before they stop, and
+// cluster, [Store.CheckReady] as their readiness probe, [Store.GracefulStop] to stop, and
 // [Config.RecoverFrom] after their majority is lost for good.
 //
 // A node with [Config.Learner] is a read replica. A learner serves all calls, but does not vote or count toward the

@@ -54,8 +54,10 @@ func observeLeader(ctx context.Context, s host, name string) iter.Seq2[Leader, e
 }
 
 // Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing
-// leadership Lead campaigns again. If f returns on its own, Lead resigns and returns f's error. When ctx ends, Lead
-// waits for f and returns nil.
+// leadership Lead campaigns again. It also does if f fails for a lost lock or quorum before the context ends: with
+// ErrNoLeader or ErrUnknownOutcome after a timeout, or because [Held.Fence] no longer holds. If f returns anything
+// else, Lead resigns and returns that. When ctx ends, Lead waits for f and returns nil. [Store.Shutdown] cancels f too,
+// and Lead then returns clusterparts.ErrClosed.
 //
 // Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. Lead
 // retries after all other errors, including ErrQuota, and logs a warning, which is not repeated until the error changes
@@ -76,11 +78,10 @@ func leadUntilDone(
 
 	logged := ""
 	for {
-		h, err := acquireLock(ctx, s, "Campaign", name, value, true, opts)
-		led := err == nil
+		h, err := leadOnce(ctx, s, name, value, f, opts)
+		led := h != nil
 		if led {
 			logged = ""
-			err = h.runWhileHeld(ctx, f)
 		}
 
 		switch {
@@ -88,7 +89,12 @@ func leadUntilDone(
 			return nil
 		case life.isStopping():
 			return life.stopReason()
-		case led && h.Err() != nil: // lost
+		case errors.Is(err, errShuttingDown): // a retirement may still fail
+			_ = life.sleepUnlessStopped(ctx, s.retryPause())
+		case led && (h.Err() != nil || errors.Is(err, errFenced)): // lost
+		case led && isQuorumTimeout(err):
+			life.log.Warn("the leader's work has found no quorum; campaigning again", "name", name, "error", err)
+			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied),
 			errors.Is(err, ErrCluster):
 			return err
@@ -102,7 +108,68 @@ func leadUntilDone(
 	}
 }
 
-// runWhileHeld runs f and then releases the lock.
+// These results of leadOnce never reach the caller of Lead.
+var (
+	errShuttingDown = errors.New("the store is shutting down")
+	errFenced       = errors.New("the leader's key is gone")
+)
+
+// leadOnce campaigns, runs f and resigns. It returns no Held if it has not led.
+func leadOnce(
+	ctx context.Context, s host, name string, value []byte, f func(context.Context, *Held) error, opts []HoldOption,
+) (h *Held, err error) {
+	ctx, end := s.lifecycle().lockCalls.begin(ctx)
+	defer end()
+
+	h, err = acquireLock(ctx, s, "Campaign", name, value, true, opts)
+	if err == nil {
+		defer h.resign(end) // also if f panics
+		err = h.runWhileHeld(ctx, f)
+	}
+
+	switch {
+	case ctx.Err() != nil:
+		return h, errShuttingDown
+	case h != nil && (errors.Is(err, ErrConflict) || errors.Is(err, ErrLost)) && h.isKeyGone(ctx):
+		return h, errFenced
+	}
+	return h, err
+}
+
+// isKeyGone asks the cluster, since a write can learn of the loss before the holder's watch does.
+func (h *Held) isKeyGone(ctx context.Context) bool {
+	if h.releasing.Load() || h.Err() != nil {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, h.lease.ttl)
+	defer cancel()
+
+	own, err := h.lease.host.Get(ctx, h.contender.Key)
+	return errors.Is(err, ErrNotFound) || err == nil && own.Lease != h.lease.id
+}
+
+func isQuorumTimeout(err error) bool {
+	if errors.Is(err, context.Canceled) || errors.Is(err, ErrDiskFull) || errors.As(err, new(notStartedError)) {
+		return false
+	}
+	return errors.Is(err, ErrNoLeader) || errors.Is(err, ErrUnknownOutcome)
+}
+
+// resign calls requested once a shutdown would wait for the release.
+func (h *Held) resign(requested func()) {
+	h.lease.renewer.revoking.Add(1)
+	defer h.lease.renewer.revoking.Add(-1)
+	requested()
+
+	ctx, cancel := context.WithTimeout(h.lease.host.lifecycle().ctx, h.lease.ttl) // the caller's has probably ended
+	defer cancel()
+
+	if h.Err() == nil {
+		_ = h.Release(ctx) // on failure the lease expires
+	}
+}
+
 func (h *Held) runWhileHeld(ctx context.Context, f func(context.Context, *Held) error) error {
 	run, cancel := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
@@ -118,11 +185,6 @@ func (h *Held) runWhileHeld(ctx context.Context, f func(context.Context, *Held) 
 	defer func() { // also if f panics
 		cancel(nil)
 		<-watched
-		resign, done := context.WithTimeout(h.lease.host.lifecycle().ctx, h.lease.ttl) // ctx has probably ended
-		defer done()
-		if h.Err() == nil {
-			_ = h.Release(resign) // on failure the lease expires
-		}
 	}()
 
 	return f(run, h)

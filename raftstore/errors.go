@@ -110,6 +110,13 @@ var errClosed = fmt.Errorf("raftstore: %w", clusterparts.ErrClosed)
 // wrapErrors returns an error that matches both kind and cause.
 func wrapErrors(kind, cause error) error { return fmt.Errorf("%w: %w", kind, cause) }
 
+// notStartedError is for a call whose context had ended before the call. It matches ErrNoLeader, by which callers know
+// that nothing was written, but its message does not blame the cluster.
+type notStartedError struct{ cause error }
+
+func (e notStartedError) Error() string   { return "raftstore: " + e.cause.Error() }
+func (e notStartedError) Unwrap() []error { return []error{ErrNoLeader, e.cause} }
+
 // classifyStorageError wraps an error from the data directory in the matching exported error.
 func classifyStorageError(err error) error {
 	switch {

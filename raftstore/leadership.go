@@ -84,8 +84,10 @@ func (s *Store) watchLeadership() {
 	var proposedTerm uint64 // the term whose first entry was proposed
 	var termBegun <-chan struct{}
 	var slowDiskWarnedAt time.Time
+	tuner := electionTuner{node: n}
 	for {
 		now := n.queryLeadership()
+		tuner.adjustTimeouts(now, time.Now())
 		if was := n.leadership.Swap(&now); *was != now {
 			s.writes.queue.Probe()
 			s.reads.rounds.retryNow()
@@ -112,7 +114,7 @@ func (s *Store) watchLeadership() {
 			s.reads.rounds.retryNow()
 		case t := <-tick.C:
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
-			n.rpc.PruneClients(t)
+			n.rpc.PruneClients(t.Add(-3 * n.linkSlack(n.Voters()...))) // a call may wait for a round of probes
 			s.leases.stall.checkProgress(t)
 
 			took := n.logs.CurrentWriteDuration(t)
@@ -122,7 +124,7 @@ func (s *Store) watchLeadership() {
 				n.notices.Send(Notice{Kind: NoticeSlowDisk, Took: took})
 			}
 
-			if now.self && n.appliedLeaderTerm() != now.term {
+			if now.self && termBegun == nil && n.appliedLeaderTerm() != now.term {
 				proposedTerm = 0 // propose it again: it may have gone to another leader
 			}
 		case <-s.life.stopping:

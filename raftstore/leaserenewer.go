@@ -16,7 +16,7 @@ type leaseRenewer struct {
 
 	leases     lease.Renewer // of *Lease
 	leaseAdded wakeup
-	revoking   atomic.Int64 // leases that were given up, and are being revoked in the background
+	revoking   atomic.Int64 // leases that were given up, and are being revoked
 }
 
 // sendLeasesFunc sends requests to the leader without blocking, and calls done with a response for each, or with an

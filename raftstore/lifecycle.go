@@ -18,6 +18,7 @@ type lifecycle struct {
 	cancel     context.CancelFunc
 	stopping   chan struct{} // closed when the store begins to stop
 	goroutines sync.WaitGroup
+	lockCalls  lockCalls
 
 	mu     sync.Mutex
 	reason error // nil while the store runs
@@ -123,6 +124,15 @@ func (l *lifecycle) sleepUnlessStopped(ctx context.Context, d time.Duration) err
 		return ctx.Err()
 	case <-l.stopping:
 		return l.stopReason()
+	}
+}
+
+// pollFor waits until isDone returns true, the limit has passed, ctx ends or the store stops.
+func (l *lifecycle) pollFor(ctx context.Context, limit time.Duration, isDone func() bool) {
+	for began := time.Now(); !isDone() && time.Since(began) < limit; {
+		if l.sleepUnlessStopped(ctx, time.Millisecond+time.Since(began)/100) != nil {
+			return
+		}
 	}
 }
 

@@ -52,6 +52,9 @@ func (h *Held) endOwnership(err error) {
 // Release gives up the lock. The caller no longer holds the lock even if Release fails: the store stops renewing the
 // lease and keeps trying to revoke the lease, and waiters proceed when the revocation succeeds or the lease expires.
 func (h *Held) Release(ctx context.Context) error {
+	h.lease.renewer.revoking.Add(1)
+	defer h.lease.renewer.revoking.Add(-1)
+
 	h.releasing.Store(true)
 	err := h.lease.Revoke(ctx)
 
@@ -111,6 +114,19 @@ func acquireLock(
 		o.applyToLock(&ttl)
 	}
 
+	untilShutdown, end := s.lifecycle().lockCalls.begin(ctx)
+	defer end()
+
+	h, err := contendForLock(untilShutdown, s, name, value, wait, ttl)
+	if err != nil && ctx.Err() == nil && untilShutdown.Err() != nil {
+		return nil, errClosed
+	}
+	return h, err
+}
+
+func contendForLock(
+	ctx context.Context, s host, name string, value []byte, wait bool, ttl time.Duration,
+) (*Held, error) {
 	if !wait { // a read is enough to find that the lock is held
 		if isHeld, err := s.hasContenders(ctx, name); err != nil {
 			return nil, err

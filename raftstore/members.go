@@ -111,7 +111,7 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		ID: n.id, Addr: n.rpc.Advertise(), Cluster: n.dir.Identity.Get().Cluster,
 		Expect: n.cfg.BootstrapExpect, Voters: n.cfg.Voters,
 		Learner: n.cfg.Learner, Applied: n.fsm.View().Applied, MaxEntryVersion: n.maxEntryVersion,
-		WantsVote: n.wantsVote.Load(), YieldsVote: n.yieldsVote.Load(), Boot: n.boot,
+		WantsVote: n.wantsVote.Load(), YieldsVote: n.yieldsVote.Load() || n.retiring.Load() > 0, Boot: n.boot,
 	}
 	if n.dir.HasVerdict(datadir.NameTaken) {
 		c.NameTaken, c.Learner = true, true

@@ -23,33 +23,37 @@ import (
 
 // peerManager drives cluster membership: packages bootstrap and autopilot decide, and it carries out their decisions.
 type peerManager struct {
-	node         *raftNode
-	life         *lifecycle
-	writes       *proposer
-	settings     *settingsReplicator
-	bootstrapper *bootstrap.Bootstrapper
-	names        *nameGuard
-	addresses    *addressGuard
-	prober       *prober
-	monitor      *quorumMonitor
-	wakeup       wakeup // for runPeerLoop
-	invalidHints atomic.Uint64
+	node            *raftNode
+	life            *lifecycle
+	writes          *proposer
+	settings        *settingsReplicator
+	bootstrapper    *bootstrap.Bootstrapper
+	names           *nameGuard
+	addresses       *addressGuard
+	prober          *prober
+	monitor         *quorumMonitor
+	wakeup          wakeup // for runPeerLoop
+	invalidHints    atomic.Uint64
+	discoveryStatus atomic.Pointer[func() DiscoveryStatus]
+
+	changing   atomic.Bool // Raft may still be working on the last step
+	handedOver atomic.Pointer[handedOver]
 
 	// Used only by runPeerLoop.
 	planner  autopilot.Planner
 	lastStep autopilot.Step // a repeated step is logged once
-	changing bool           // Raft may still be working on the last step
 
 	loggedNeed, loggedWaiting string
 	loggedWayBack             string
 	loggedAt                  time.Time
+	rejectionLoggedAt         time.Time
 }
 
 // newPeerManager needs a node that already listens.
 func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator, wake wakeup) *peerManager {
 	survivor, _ := datadir.ParseSurvivor(n.cfg.RecoverFrom) // zero without the option
 	prober := newProber(n)
-	return &peerManager{
+	pm := &peerManager{
 		node: n, life: n.life, writes: writes, settings: settings, wakeup: wake, prober: prober,
 		monitor:   &quorumMonitor{node: n, prober: prober, writes: writes, wakeup: newWakeup(), peerLoop: wake},
 		names:     &nameGuard{node: n, confirmedAt: map[datadir.NodeID]time.Time{}},
@@ -63,6 +67,15 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 			AwaitsAllSeeds: len(n.cfg.Founders) > 0, Abandoned: survivor.Cluster,
 		},
 	}
+
+	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
+	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
+	return pm
+}
+
+func (pm *peerManager) areMembersCommitted() bool {
+	_, isReady := pm.node.ReadyTerm()
+	return isReady && !pm.changing.Load()
 }
 
 // runPeerLoop forms or finds the cluster. After that it announces this node to the leader or, on the leader, maintains
@@ -144,6 +157,12 @@ func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 	v = autopilot.View{Now: time.Now(), Term: term, Self: pm.node.OwnStatus(), Statuses: pm.bootstrapper.RecentPeers()}
 	v.Servers, v.Proof = servers, pm.monitor.currentProof()
 	v.Hints, v.Forgotten = pm.node.peerTable.HintsAndForgotten()
+
+	v.LastStatuses = make(map[datadir.NodeID]autopilot.PeerStatus, len(servers))
+	for _, m := range servers {
+		v.LastStatuses[m.ID] = pm.node.peerTable.StatusOf(m.ID)
+	}
+
 	return v, true
 }
 
@@ -158,11 +177,11 @@ func (pm *peerManager) updateQuorum() {
 
 // reconcileMembers makes at most one change to the configuration, and reports whether to check again soon.
 func (pm *peerManager) reconcileMembers() (more bool) {
-	if pm.changing && !pm.node.awaitStableConfiguration() {
+	if pm.changing.Load() && !pm.node.awaitStableConfiguration() {
 		return true
 	}
 
-	pm.changing = false
+	pm.changing.Store(false)
 	v, ok := pm.autopilotView()
 	if !ok || pm.writes.transferring.Load() {
 		return true
@@ -170,6 +189,7 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 
 	pm.addresses.hideUnconfirmed(&v)
 	step, soon := pm.planner.NextStep(v)
+	pm.handedOver.Store(&handedOver{term: v.Term, nodes: pm.planner.HandedOver})
 	for _, c := range pm.planner.NameConflicts {
 		pm.names.confirmConflict(c)
 	}
@@ -193,7 +213,9 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	if isPromotion && !pm.confirmCandidate(step.ID, v.Term) {
 		return true
 	}
-	if step.Kind == autopilot.Demote && !pm.confirmMajorityWithout(step.ID, v.Term) {
+	isRetirement := step.Kind == autopilot.Remove && v.LastStatuses[step.ID].YieldsVote &&
+		slices.Contains(pm.node.Voters(), step.ID)
+	if (step.Kind == autopilot.Demote || isRetirement) && !pm.confirmMajorityWithout(step.ID, v.Term) {
 		return true
 	}
 
@@ -203,8 +225,8 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 			"change", step.Kind.String(), "peer", string(step.ID), "reason", step.Reason)
 	}
 
-	pm.changing = true // a later pass sees the result
-	const index = 0    // of the configuration to change: any, because Raft does not report it
+	pm.changing.Store(true) // a later pass sees the result
+	const index = 0         // of the configuration to change: any, because Raft does not report it
 	id, addr, wait := raft.ServerID(step.ID), datadir.RaftAddress(step.Addr, step.ID), pm.node.cfg.HeartbeatTimeout
 	switch step.Kind {
 	case autopilot.AddLearner:
@@ -225,9 +247,15 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 // confirmCandidate reports whether a learner passes the probes while this node still leads in term. A status outlives
 // its node by seconds, and a vote for a node that has just stopped can cost the majority, if a voter is down too.
 func (pm *peerManager) confirmCandidate(id datadir.NodeID, term uint64) bool {
-	round := pm.prober.runRound(pm.life.ctx, []datadir.NodeID{pm.node.id, id}, pm.node.probeTimeout())
+	round := pm.prober.runRound(pm.life.ctx, []datadir.NodeID{pm.node.id, id})
 	hasFault := slices.ContainsFunc(round.Faults(), func(f proof.Finding) bool { return f.Concerns(id) })
 	if hasFault || !round.HasReport(id) {
+		if time.Since(pm.rejectionLoggedAt) >= time.Minute {
+			pm.rejectionLoggedAt = time.Now()
+			pm.node.log.Warn("a learner gets no vote, because it fails the probes",
+				"peer", string(id), "problems", newQuorumProblems(round.Faults()))
+		}
+
 		pm.node.peerTable.ExpireStatus(id, time.Now(), pm.bootstrapper.StatusTTL)
 		return false
 	}
@@ -340,12 +368,15 @@ func (pm *peerManager) handleForget(body []byte, reply rpc.ReplyFunc) {
 
 // forgetByName asks the leader to remove the named peer, until the local configuration no longer has it.
 func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
-	tick := time.NewTicker(pm.node.cfg.HeartbeatTimeout / 10)
-	defer tick.Stop()
-
 	// After a lost directory a name can have two IDs, which are removed one at a time. A node that joins during the
 	// call is not meant.
 	ids := slices.DeleteFunc(pm.node.Members(), func(id datadir.NodeID) bool { return id.Name() != name })
+	return pm.forgetNodes(ctx, ids)
+}
+
+func (pm *peerManager) forgetNodes(ctx context.Context, ids []datadir.NodeID) error {
+	tick := time.NewTicker(pm.node.cfg.HeartbeatTimeout / 10)
+	defer tick.Stop()
 
 	answer := make(chan error, 1)
 	asked := false

@@ -96,11 +96,36 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 	return err
 }
 
+// DiscoveryStatus is what a discovery source knows beyond its watch of peers.
+type DiscoveryStatus struct {
+	// SilentSeeds name, for messages, what the source was told to contact and has not reached. A cluster may exist
+	// there, so [Config.Founders] wait for them.
+	SilentSeeds []string
+	// HasLeft means that the source has told the others that this node is gone for good. [Store.Shutdown] then retires
+	// the node.
+	HasLeft bool
+}
+
+// SetDiscoveryStatus gives the store a function that asks its discovery source; nil removes the function. Call it
+// before [Store.Discover], as Discover of package cluster/glue does. status is called concurrently until the store is
+// closed, also after Discover has returned, and must not block or call the store. Founders that need no discovery to
+// form their cluster, such as a single one, may do so before this call.
+func (s *Store) SetDiscoveryStatus(status func() DiscoveryStatus) {
+	s.peers.discoveryStatus.Store(&status)
+}
+
+func (pm *peerManager) askDiscovery() DiscoveryStatus {
+	if status := pm.discoveryStatus.Load(); status != nil && *status != nil {
+		return (*status)()
+	}
+	return DiscoveryStatus{}
+}
+
 // Forget removes the named peer for good, and returns once this node sees the removal. Forget works on any node, and
-// returns nil if there is no such peer. Forget is meant for lost nodes; a running node is removed too, and stops with
-// ErrRemoved. A node with the same name and an empty directory can join again.
+// returns nil if there is no such peer. Forget is meant for lost nodes, and [Store.Retire] for running ones; those stop
+// with ErrRemoved. A node with the same name and an empty directory can join again.
 //
-// Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority, within 3 s, if too few other voters are
+// Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority if too few other voters are
 // healthy; ErrDenied; ctx's error joined with ErrNoLeader, in which case the removal may still happen; or the reason
 // why the store stopped.
 func (s *Store) Forget(ctx context.Context, name string) error {

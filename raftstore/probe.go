@@ -164,12 +164,9 @@ func (n *raftNode) awaitProgress(ctx context.Context, target uint64, index func(
 // pollUntil reports whether isDone has returned true before ctx ended or the store stopped.
 func (n *raftNode) pollUntil(ctx context.Context, isDone func() bool) bool {
 	for !isDone() {
-		if n.life.sleepUnlessStopped(ctx, n.probeTimeout()/20) != nil {
+		if n.life.sleepUnlessStopped(ctx, min(n.rpcTimeout(), 2*time.Second)/20) != nil {
 			return false
 		}
 	}
 	return true
 }
-
-// probeTimeout is the patience of probes for which a caller waits.
-func (n *raftNode) probeTimeout() time.Duration { return min(n.rpcTimeout(), 2*time.Second) }

@@ -19,11 +19,12 @@ type probeRound struct {
 	silent    []datadir.NodeID // they have neither answered nor announced themselves
 }
 
-// runRound makes nodes probe themselves and each other. It returns within one and a half times patience.
+// runRound makes nodes probe themselves and each other. It returns within one and a half times probeTimeout.
 //
 // The requests use the connections that this node has opened, so a leader learns that nobody can call it.
-func (p *prober) runRound(ctx context.Context, nodes []datadir.NodeID, patience time.Duration) probeRound {
+func (p *prober) runRound(ctx context.Context, nodes []datadir.NodeID) probeRound {
 	n := p.node
+	patience := n.probeTimeout(nodes)
 	round := probeRound{began: time.Now(), under: *n.leadership.Load(), lastIndex: n.raft.LastIndex()}
 	q := proof.Request{Nodes: nodes, Patience: patience}
 	if round.under.leader != "" { // without one, nobody can catch up
@@ -115,5 +116,5 @@ func (p *prober) observeOlderNode(ctx context.Context, id datadir.NodeID, q proo
 
 // isOverdue reports whether a follower of this node has missed an announcement.
 func (n *raftNode) isOverdue(id datadir.NodeID) bool {
-	return id != n.id && time.Since(n.peerTable.StatusOf(id).ReceivedAt) > n.rpcTimeout()
+	return id != n.id && time.Since(n.peerTable.StatusOf(id).ReceivedAt) > n.rpcTimeout()+n.linkSlack(id)
 }

@@ -63,7 +63,7 @@ func checkSize(size, limit int) error {
 // proposeOnce is proposeAndWait for an operation that may have a client's ticket.
 func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byte) (mvcc.Outcome, error) {
 	if err := ctx.Err(); err != nil {
-		return mvcc.Outcome{}, wrapErrors(ErrNoLeader, err)
+		return mvcc.Outcome{}, notStartedError{err}
 	}
 	if err := checkSize(len(op), p.opLimit()); err != nil {
 		return mvcc.Outcome{}, err
@@ -300,12 +300,12 @@ func (p *proposer) hasSuccessorCaughtUp(to datadir.NodeID, term uint64) bool {
 	return false
 }
 
-// awaitTransferStep polls isDone for up to two heartbeat timeouts.
+// awaitTransferStep polls isDone for up to two heartbeat timeouts, and longer on slow links.
 func (p *proposer) awaitTransferStep(isDone func() bool) error {
 	tick := time.NewTicker(max(p.node.cfg.HeartbeatTimeout/100, time.Millisecond))
 	defer tick.Stop()
 
-	end := time.Now().Add(2 * p.node.cfg.HeartbeatTimeout)
+	end := time.Now().Add(2*p.node.cfg.HeartbeatTimeout + p.node.linkSlack(p.node.Voters()...))
 	for !isDone() {
 		if time.Now().After(end) {
 			return errors.New("raftstore: the leadership transfer timed out")

@@ -34,7 +34,7 @@ func (s *Store) Quorum() Quorum {
 
 // CheckQuorum is like [Store.Quorum], but makes all voters probe their disks and each other first. So the result shows
 // each fault that began before the call. A call costs each voter one synced write, and one new connection to each other
-// voter. The leader waits up to 3 s for the voters' answers.
+// voter. The leader waits three heartbeat timeouts for the voters' responses, and longer on slow links.
 //
 // Errors: ErrVersion if the leader runs a version before v0.4.0; ctx's error joined with ErrNoLeader; or the reason why
 // the store stopped.
@@ -153,7 +153,7 @@ func (pm *peerManager) askForQuorum(ctx context.Context, probe bool) (autopilot.
 	// compat: v0.4.0
 	q := autopilot.Quorum{Seats: seats, Findings: findings}
 	if n := pm.node; probe && !leaderProbes && n.acl.CanWriteAll(n.id.Name()) {
-		q.ApplyProof(pm.prober.runRound(ctx, n.Voters(), n.probeTimeout()).Proof)
+		q.ApplyProof(pm.prober.runRound(ctx, n.Voters()).Proof)
 		if ctx.Err() != nil {
 			return autopilot.Quorum{}, wrapErrors(ErrNoLeader, ctx.Err())
 		}
@@ -191,7 +191,7 @@ func (pm *peerManager) askLeaderOnce(ctx context.Context, kind byte, question []
 		return nil, ErrNoLeader
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, pm.node.probeTimeout()+pm.node.rpcTimeout()) // the leader may have changed
+	ctx, cancel := context.WithTimeout(ctx, 2*pm.node.probeTimeout(pm.node.Voters())) // the leader may have changed
 	defer cancel()
 
 	return pm.node.callPeer(ctx, leader, kind, question)
@@ -290,7 +290,7 @@ func (pm *peerManager) answerAsLeader(
 // nothing is heard counts as unreachable until it announces itself again.
 func (pm *peerManager) probeVoters(ctx context.Context, except datadir.NodeID) (autopilot.View, error) {
 	voters := slices.DeleteFunc(pm.node.Voters(), func(id datadir.NodeID) bool { return id == except })
-	round := pm.prober.runRound(ctx, voters, pm.node.probeTimeout())
+	round := pm.prober.runRound(ctx, voters)
 	if err := ctx.Err(); err != nil {
 		return autopilot.View{}, err
 	}

@@ -47,7 +47,8 @@ func (m *quorumMonitor) currentProof() proof.Proof {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if m.latest.under != *m.node.leadership.Load() || time.Since(m.latest.began) > maxProofAge*m.node.rpcTimeout() {
+	maxAge := maxProofAge * m.node.probeTimeout(m.node.Voters())
+	if m.latest.under != *m.node.leadership.Load() || time.Since(m.latest.began) > maxAge {
 		return proof.Proof{}
 	}
 	return m.latest.Proof
@@ -107,7 +108,7 @@ func (m *quorumMonitor) probeWithoutLeader() {
 	}
 
 	m.nextRoundAt = time.Now().Add(roundInterval * n.rpcTimeout())
-	m.publishRound(m.prober.runRound(n.life.ctx, voters, n.rpcTimeout()))
+	m.publishRound(m.prober.runRound(n.life.ctx, voters))
 }
 
 // probeAsLeader runs a round if one is due, or if a voter has come, gone, restarted, or stopped calling.
@@ -124,7 +125,7 @@ func (m *quorumMonitor) probeAsLeader() {
 		return
 	}
 
-	round := m.prober.runRound(n.life.ctx, voters, n.rpcTimeout())
+	round := m.prober.runRound(n.life.ctx, voters)
 	if n.life.isStopping() || *n.leadership.Load() != m.under {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -41,12 +42,14 @@ type raftNode struct {
 	fsm       *fsm.FSM
 	replica   *replica
 	raft      *raft.Raft
+	reloadMu  sync.Mutex // held from reading Raft's settings until they are replaced
 
 	space      *spaceGuard
 	peerTable  *autopilot.PeerTable
 	leadership atomic.Pointer[leadership] // cached by Store.watchLeadership
 	wantsVote  atomic.Bool                // see Store.RequestPromotion
 	yieldsVote atomic.Bool                // see Store.RequestDemotion
+	retiring   atomic.Int32               // calls of Store.Retire, during which the node also yields its vote
 }
 
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {

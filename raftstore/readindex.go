@@ -53,6 +53,10 @@ func (r *readIndexer) runReadLoop() {
 
 // linearizableView returns a view that includes every write acknowledged before the call.
 func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, notStartedError{err}
+	}
+
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, wrapErrors(ErrNoLeader, err)

@@ -41,11 +41,7 @@ func (r *Remote) Close() error {
 	// A program that gives up waiting for a lock often exits at once. Its place in the queue should not stay until it
 	// expires.
 	if renewer := r.renewer.Load(); renewer != nil {
-		for end := time.Now().Add(cancelGrace); renewer.revoking.Load() > 0 && time.Now().Before(end); {
-			if r.life.sleepUnlessStopped(r.life.ctx, time.Millisecond) != nil {
-				break
-			}
-		}
+		r.life.pollFor(r.life.ctx, cancelGrace, func() bool { return renewer.revoking.Load() == 0 })
 	}
 
 	r.life.beginStop(errClosed)

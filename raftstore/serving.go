@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 )
@@ -36,26 +35,6 @@ func (s *Store) WaitReady(ctx context.Context) error {
 	}
 
 	return err
-}
-
-// Shutdown sends the node's clients to other nodes, transfers leadership if this node leads and there is another voter,
-// and then closes the store. If ctx ends first, Shutdown closes the store immediately. The node remains a member and is
-// expected to return; if it may not, call [Store.RequestDemotion] first.
-func (s *Store) Shutdown(ctx context.Context) error {
-	patience := s.node.rpcTimeout()
-	if deadline, ok := ctx.Deadline(); ok {
-		patience = min(patience, time.Until(deadline)/2) // a silent client must leave time for the transfer
-	}
-
-	dismissal, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-
-	s.node.rpc.DismissClients(dismissal)
-	if _, isSelf := s.node.Leader(); isSelf && len(s.node.Voters()) > 1 {
-		_ = s.TransferLeadership(ctx, "") // on failure an election finds the next leader
-	}
-
-	return s.Close()
 }
 
 // CheckReady is for a readiness probe, by which a rolling update decides that it may stop the next node. CheckReady
@@ -90,6 +69,10 @@ func (s *Store) CheckReady(ctx context.Context) error {
 	q := newQuorum(view)
 	isStandby := slices.Contains(view.Seats, autopilot.Seat{ID: self.ID, Standing: autopilot.Standby})
 	if !isStandby || len(q.Standby) > 1 && len(q.Voters) < self.Voters {
+		if self.Degraded {
+			return errors.New("raftstore: not ready: this node gets no vote while its discovery source is unhealthy; " +
+				"with gossip, check that UDP reaches the other nodes")
+		}
 		return errors.New("raftstore: not ready: this node has yet to get its vote")
 	}
 
@@ -99,34 +82,4 @@ func (s *Store) CheckReady(ctx context.Context) error {
 	}
 
 	return nil
-}
-
-// RequestDemotion gives up this node's vote, provided that three voters remain. Call it before [Store.Shutdown] in a
-// program that cannot tell a restart from a scale-down. When five nodes become three, the cluster then has three voters
-// at once, and still survives a failure. The node remains a member and goes on serving. The request holds until the
-// store is closed; after the next Open, the node gets a vote as any learner does.
-//
-// RequestDemotion returns nil when the node does not vote, or there are at most three voters. It waits while the other
-// voters that are up would be no majority, and while the leader runs v0.4.0 or older. After an error the node can be
-// stopped all the same, and may remain a voter.
-//
-// Errors: ErrNoLeader after ten heartbeat timeouts without a leader; ctx's error joined with ErrNoLeader; or the reason
-// why the store stopped.
-func (s *Store) RequestDemotion(ctx context.Context) error {
-	s.node.yieldsVote.Store(true)
-	for {
-		s.peers.wakeup.wakeLoop() // it tells the leader
-
-		voters := s.node.Voters()
-		if len(voters) <= autopilot.MinVoters || !slices.Contains(voters, s.node.id) {
-			return nil
-		}
-		if s.peers.bootstrapper.IsInOutage() {
-			return fmt.Errorf("raftstore: giving up the vote: %w", ErrNoLeader)
-		}
-
-		if err := s.peers.pause(ctx); err != nil {
-			return fmt.Errorf("raftstore: giving up the vote: %w", err)
-		}
-	}
 }

@@ -68,11 +68,7 @@ func (s *snapshotter) snapshotIfDue() {
 		return
 	}
 
-	rc := n.raft.ReloadableConfig()
-	rc.TrailingLogs = stats.TrailingLogs(s.minLogBytes.Load())
-	if err := n.raft.ReloadConfig(rc); err != nil {
-		n.log.Warn("could not set the number of trailing log entries", "error", err)
-	}
+	n.reloadRaft(func(c *raft.ReloadableConfig) { c.TrailingLogs = stats.TrailingLogs(s.minLogBytes.Load()) })
 
 	start := time.Now()
 	switch err := n.transport.TakeSnapshot(); {

@@ -32,15 +32,18 @@ func Advertise(members *membership.Members) string {
 // Discover offers the store's address by gossip, as Attributes.Offers["store"], and passes the members with such an
 // offer to [raftstore.Store.Discover]. The store then needs no Join, finds peers that restart at other addresses,
 // spreads its voters by [clusterparts.LabelZone], and removes a peer whose member has Left. A member that has failed or
-// stopped remains a peer. A member can offer only one store.
+// stopped remains a peer. A member can offer only one store. The store's Founders wait for gossip's seeds, and
+// its Shutdown after Members.Leave retires it.
 //
 // Discover returns nil when ctx ends. Otherwise Discover returns [ErrAddrChanged], the reason why the store or the
 // member stopped, or an error of Members.Set. The error has a *clusterparts.FieldError if the store and the member have
 // different names, or if the store advertises a host name, which gossip cannot carry.
 func Discover(ctx context.Context, store *raftstore.Store, members *membership.Members) error {
-	if err := checkSameNode(store, members); err != nil {
+	if err := checkSameNode("glue.Discover", store, members); err != nil {
 		return err
 	}
+
+	store.SetDiscoveryStatus(func() raftstore.DiscoveryStatus { return discoveryStatus(members) })
 	if err := offerStore(store, members); err != nil {
 		return err
 	}
@@ -56,8 +59,16 @@ func Discover(ctx context.Context, store *raftstore.Store, members *membership.M
 	return err
 }
 
-func checkSameNode(store *raftstore.Store, members *membership.Members) error {
-	errs := validation.FieldErrors{Object: "glue.Discover"}
+func discoveryStatus(members *membership.Members) raftstore.DiscoveryStatus {
+	silent, isComplete := members.SilentSeeds()
+	if !isComplete {
+		silent = append(silent, "the seeds that gossip has yet to look up")
+	}
+	return raftstore.DiscoveryStatus{SilentSeeds: silent, HasLeft: members.Self().State == membership.Left}
+}
+
+func checkSameNode(call string, store *raftstore.Store, members *membership.Members) error {
+	errs := validation.FieldErrors{Object: call}
 	switch {
 	case store == nil:
 		errs.Add("store", "is nil")

@@ -91,11 +91,12 @@ func stopStore(store *raftstore.Store, log *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 90*time.Second)
 	defer cancel()
 
-	if err := store.RequestDemotion(ctx); err != nil {
-		log.Warn("stopping as a voter", "error", err)
+	err := store.GracefulStop(ctx)
+	if err != nil && !errors.Is(err, raftstore.ErrStorage) {
+		log.Warn("stopped as a voter", "error", err)
+		return nil
 	}
-
-	return store.Shutdown(ctx)
+	return err
 }
 
 func splitList(list string) []string {

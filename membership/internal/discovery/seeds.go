@@ -35,15 +35,15 @@ func CheckSeed(seed string) error {
 	return nil
 }
 
-// ResolveSeeds resolves all seeds concurrently. It returns the addresses found and an error for each seed that failed.
-func ResolveSeeds(ctx context.Context, seeds []string) (addrs []netip.AddrPort, errs []error) {
+// ResolveSeeds resolves all seeds concurrently. It returns the addresses of each, and an error for each that failed.
+func ResolveSeeds(ctx context.Context, seeds []string) (bySeed [][]netip.AddrPort, errs []error) {
 	found, why := make([][]netip.AddrPort, len(seeds)), make([]error, len(seeds))
 	var wg sync.WaitGroup
 	for i, s := range seeds {
 		wg.Go(func() { found[i], why[i] = resolveSeed(ctx, s) })
 	}
 	wg.Wait()
-	return slices.Concat(found...), slices.DeleteFunc(why, func(err error) bool { return err == nil })
+	return found, slices.DeleteFunc(why, func(err error) bool { return err == nil })
 }
 
 // resolveSeed returns a seed's addresses. It can return some together with an error.

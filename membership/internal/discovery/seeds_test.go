@@ -85,7 +85,8 @@ func TestResolve(t *testing.T) {
 		{[]string{"_gossip._tcp.test"}, []string{"10.0.0.1:7003", "10.0.0.2:7003", "10.0.0.3:7001", "[fd00::1]:7003"}, 1},
 		{[]string{"none.test:1", "up.test:2", "nonsense", "_none._tcp.test"}, []string{"10.0.0.3:2"}, 3},
 	} {
-		addrs, errs := ResolveSeeds(t.Context(), c.seeds)
+		bySeed, errs := ResolveSeeds(t.Context(), c.seeds)
+		addrs := slices.Concat(bySeed...)
 		var got []string
 		for _, a := range addrs {
 			got = append(got, a.String())
@@ -102,7 +103,8 @@ func TestResolve(t *testing.T) {
 	for _, limit := range []time.Duration{300 * time.Millisecond, time.Second, 3 * time.Second} {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		began := time.Now()
-		addrs, errs = ResolveSeeds(ctx, []string{"silent.test:1", "silent.test:2", "up.test:3"})
+		bySeed, failures := ResolveSeeds(ctx, []string{"silent.test:1", "silent.test:2", "up.test:3"})
+		addrs, errs = slices.Concat(bySeed...), failures
 		cancel()
 		if time.Since(began) > limit+3*time.Second {
 			t.Errorf("with a limit of %v it took %v", limit, time.Since(began))

@@ -166,7 +166,7 @@ func (d *decision) hasQuorumWithout(without datadir.NodeID) bool {
 func (d *decision) votersPerZone() map[string]int {
 	n := map[string]int{}
 	for _, m := range d.currentVoters() {
-		if z := d.zoneOfServer(m.ID); z != "" && d.remainsVoter(m) {
+		if z := d.zoneOfServer(m.ID); z != "" && d.remainsVoter(m) && !d.yields(m.ID) {
 			n[z]++
 		}
 	}

@@ -155,8 +155,8 @@ func (t *PeerTable) ExpireStatus(id datadir.NodeID, now time.Time, ttl time.Dura
 	}
 }
 
-// RecordStatus stores a peer's status, and reports whether the peer is new, has returned, or has another address or
-// cluster. applied is this node's applied index, and ttl is how long a status stays valid.
+// RecordStatus stores a peer's status, and reports whether the peer is new, has returned, is about to stop, or has
+// another address or cluster. applied is this node's applied index, and ttl is how long a status is valid.
 func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, ttl time.Duration) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -188,7 +188,8 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 	}
 
 	t.statuses[c.ID] = c
-	return !known || old.Cluster != c.Cluster || old.Addr != c.Addr || now.Sub(old.ReceivedAt) > ttl
+	return !known || old.Cluster != c.Cluster || old.Addr != c.Addr || old.YieldsVote != c.YieldsVote ||
+		now.Sub(old.ReceivedAt) > ttl
 }
 
 // MarkNameTaken sets NameTaken in a peer's present and future statuses. A peer of an older version does not set it

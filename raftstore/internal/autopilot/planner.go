@@ -22,13 +22,14 @@ type Timing struct {
 	LearnerTimeout   time.Duration // silence after which a learner is removed; it is added again when it returns
 	RemovalWindow    time.Duration
 	UnreachableAfter time.Duration // time after its status expires until a server is reported as unreachable
+	StandbyGrace     time.Duration // silence after which a departing voter no longer waits for a learner
 }
 
-// TimingFor derives the durations from the heartbeat timeout: 10 s, 10 min, 10 s and 1 s for 500 ms.
+// TimingFor derives the durations from the heartbeat timeout: 10 s, 10 min, 10 s, 1 s and 3 s for 500 ms.
 func TimingFor(heartbeat, dead time.Duration) Timing {
 	return Timing{
 		Stabilization: 20 * heartbeat, DeadAfter: dead, LearnerTimeout: 1200 * heartbeat,
-		RemovalWindow: 20 * heartbeat, UnreachableAfter: 2 * heartbeat,
+		RemovalWindow: 20 * heartbeat, UnreachableAfter: 2 * heartbeat, StandbyGrace: 6 * heartbeat,
 	}
 }
 
@@ -49,6 +50,8 @@ type View struct {
 	Hints     map[string]Hint
 	Forgotten map[datadir.NodeID]bool
 	Proof     proof.Proof // zero if there is no recent one
+
+	LastStatuses map[datadir.NodeID]PeerStatus // of the Servers, however old
 }
 
 // Kind is what a step does.
@@ -87,20 +90,27 @@ type Planner struct {
 	Timing
 	ReachabilityChanges []ReachabilityChange // found by the last call of NextStep
 	NameConflicts       []NameConflict       // likewise
+	HandedOver          []datadir.NodeID     // likewise: the servers that are about to stop, and may
 
-	term         uint64
-	termStart    time.Time                    // time of the term's first decision
-	lastSeen     map[datadir.NodeID]time.Time // never before termStart
-	unreachable  map[datadir.NodeID]bool      // servers that were reported as unreachable
-	windowEnd    time.Time                    // of the current RemovalWindow
-	removalsLeft int                          // voters that may still be removed in that window
+	term           uint64
+	termStart      time.Time                    // time of the term's first decision
+	lastSeen       map[datadir.NodeID]time.Time // never before termStart
+	unreachable    map[datadir.NodeID]bool      // servers that were reported as unreachable
+	handoverBegan  time.Time                    // zero unless a standby is awaited
+	handoverVoters []Server                     // at that time
+	windowEnd      time.Time                    // of the current RemovalWindow
+	removalsLeft   int                          // voters that may still be removed in that window
 }
 
 // NextStep returns the change that is due, and whether another may be due soon. Only the leader calls it.
 func (p *Planner) NextStep(v View) (step Step, soon bool) {
 	d := p.newDecision(v)
+	d.trackHandover()
+	p.HandedOver = d.listHandedOver()
+
 	for _, f := range []func() Step{
-		d.planAddressUpdate, d.planNewLearner, d.planPromotion, d.planLeaderTransfer, d.planDemotion, d.planRemoval,
+		d.planAddressUpdate, d.planNewLearner, d.planPromotion, d.planHandover,
+		d.planLeaderTransfer, d.planDemotion, d.planRemoval,
 	} {
 		step = f()
 		if step.Kind != None {

@@ -25,7 +25,7 @@ import (
 //     voter, reports that it is up or will return, or is itself unreliable.
 //   - Demotions end with an odd number of voters, at least MinVoters, so that one wrong hint cannot lower fault
 //     tolerance.
-//   - A voter that yields its vote is demoted if MinVoters remain, even to an even number: it is about to stop.
+//   - handover.go has the rules for a voter that is about to stop.
 //   - A leader that is leaving or degraded transfers leadership to a healthy voter that stays.
 
 // planAddressUpdate follows a server that has moved.
@@ -77,9 +77,7 @@ func (d *decision) planPromotion() Step {
 	}
 
 	zones := d.votersPerZone()
-	sorting.Stable(eligible, func(a, b Server) int {
-		return cmp.Or(cmp.Compare(d.votersInZoneOf(zones, a), d.votersInZoneOf(zones, b)), cmp.Compare(a.ID, b.ID))
-	})
+	d.sortByZone(eligible)
 
 	best := eligible[0]
 	switch {
@@ -94,6 +92,14 @@ func (d *decision) planPromotion() Step {
 	}
 
 	return Step{}
+}
+
+// sortByZone puts the learners first whose zones have the fewest voters.
+func (d *decision) sortByZone(learners []Server) {
+	zones := d.votersPerZone()
+	sorting.Stable(learners, func(a, b Server) int {
+		return cmp.Or(cmp.Compare(d.votersInZoneOf(zones, a), d.votersInZoneOf(zones, b)), cmp.Compare(a.ID, b.ID))
+	})
 }
 
 // needsVoter reports whether one of so many candidates is to join so many voters.
@@ -173,13 +179,16 @@ func (d *decision) planLeaderTransfer() Step {
 	var best PeerStatus
 	for _, m := range d.currentVoters() {
 		c, alive := d.reachable[m.ID]
-		if m.ID == d.Self.ID || !alive || !d.remainsVoter(m) || c.Degraded || c.CaughtUpSince.IsZero() {
+		if m.ID == d.Self.ID || !alive || !d.remainsVoter(m) || c.CaughtUpSince.IsZero() {
+			continue
+		}
+		if c.Degraded && !d.Self.YieldsVote || c.YieldsVote && d.leaving[d.Self.ID] == "" {
 			continue
 		}
 
 		reach := d.Proof.Reach(m.ID)
 		isBetter := cmp.Or(cmp.Compare(reach, d.Proof.Reach(best.ID)), cmp.Compare(c.Applied, best.Applied)) > 0
-		if !c.YieldsVote && reach >= leastReach && (best.ID == "" || isBetter) {
+		if reach >= leastReach && (best.ID == "" || isBetter) {
 			best = c
 		}
 	}
@@ -198,12 +207,9 @@ func (d *decision) planDemotion() Step {
 		if m.ID != d.Self.ID && d.leaving[m.ID] == "" && !d.remainsVoter(m) && d.canDemote(m) {
 			return Step{Kind: Demote, ID: m.ID, Reason: "to be a learner"}
 		}
-		if m.ID != d.Self.ID && d.canYield(m) {
-			return Step{Kind: Demote, ID: m.ID, Reason: reasonYields}
-		}
 	}
 
-	if d.countRemainingVoters()-1 < max(d.targetVoters, MinVoters) ||
+	if d.countStayingVoters()-1 < max(d.targetVoters, MinVoters) ||
 		slices.ContainsFunc(voters, func(m Server) bool { return d.leaving[m.ID] != "" }) {
 		return Step{} // a pending removal reduces the voters anyway
 	}
@@ -239,13 +245,6 @@ func (d *decision) demotionScore(zones map[string]int, m Server) int {
 func (d *decision) canDemote(m Server) bool {
 	stay := d.countRemainingVoters()
 	return stay >= MinVoters && stay%2 == 1 && d.hasQuorumWithout(m.ID)
-}
-
-const reasonYields = "about to stop"
-
-// canYield reports whether a voter has asked for its demotion, and the cluster can do without its vote now.
-func (d *decision) canYield(m Server) bool {
-	return d.reachable[m.ID].YieldsVote && d.countRemainingVoters() > MinVoters && d.hasQuorumWithout(m.ID)
 }
 
 // planRemoval removes a server that is gone, replaced or dead.
@@ -284,10 +283,14 @@ func (d *decision) reserveVoterRemoval(m Server, why string) bool {
 	switch {
 	case !d.hasQuorumWithout(m.ID):
 		return false
+	case d.departs(m) && d.delaysRemoval():
+		return false
+	case d.reachable[m.ID].YieldsVote: // it asks itself, so no wrong hint is behind this
+		return true
 	case why == reasonDead && len(voters)-1 < MinVoters:
 		return false
-	case why == reasonReplaced && !slices.ContainsFunc(voters, func(o Server) bool { return d.isReplacement(o, m) }):
-		return false // its successor does not vote yet
+	case why == reasonReplaced && !d.isVoteTakenOver(m):
+		return false
 	}
 
 	if !d.Now.Before(d.windowEnd) {
@@ -299,4 +302,12 @@ func (d *decision) reserveVoterRemoval(m Server, why string) bool {
 
 	d.removalsLeft--
 	return true
+}
+
+// isVoteTakenOver reports whether the successor of a replaced voter votes, or a standby has come before it.
+func (d *decision) isVoteTakenOver(old Server) bool {
+	hasEnoughVoters := !d.needsVoter(d.countRemainingVoters(), 1)
+	return slices.ContainsFunc(d.Servers, func(m Server) bool {
+		return d.isReplacement(m, old) && (m.Voter || hasEnoughVoters && d.isStable(d.reachable[m.ID]))
+	})
 }

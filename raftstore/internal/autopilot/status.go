@@ -31,11 +31,20 @@ type PeerStatus struct {
 	Seats     []Seat           // only from a leader
 	Findings  []proof.Finding  // likewise
 
-	// The end of its log, only while it has long been without a majority.
+	// The end of its log, only while it has no leader.
+	Log LogEnd
+	// The same, only while it has long been without a quorum. An older node takes these as a reason to advise recovery.
+	// compat: v0.5.0
 	LastTerm, LastIndex uint64
 
 	ReceivedAt    time.Time // set by the receiver
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags
+}
+
+// LogEnd is the last entry of a log, and the voters as of that entry.
+type LogEnd struct {
+	Term, Index uint64
+	Voters      []datadir.NodeID
 }
 
 // Append encodes the status. It has a length prefix, so that later versions can add fields.
@@ -50,7 +59,7 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	hasStopFields := c.YieldsVote || c.LastIndex > 0 || len(c.Findings) > 0
+	hasStopFields := c.YieldsVote || c.LastIndex > 0 || len(c.Findings) > 0 || c.Log.Index > 0
 	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0 || hasStopFields
 	if c.NameTaken || hasQuorumFields {
 		f = codec.AppendBool(f, c.NameTaken)
@@ -65,8 +74,12 @@ func (c *PeerStatus) Append(b []byte) []byte {
 		f = codec.AppendBool(f, c.YieldsVote)
 		f = codec.AppendUint(codec.AppendUint(f, c.LastTerm), c.LastIndex)
 	}
-	if len(c.Findings) > 0 {
+	if len(c.Findings) > 0 || c.Log.Index > 0 {
 		f = proof.AppendFindings(f, c.Findings)
+	}
+	if c.Log.Index > 0 {
+		f = codec.AppendUint(codec.AppendUint(f, c.Log.Term), c.Log.Index)
+		f = appendStringList(f, c.Log.Voters)
 	}
 
 	return codec.AppendString(b, f)
@@ -113,7 +126,12 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	if len(f.B) > 0 {
 		c.YieldsVote = f.Bool()
 		c.LastTerm, c.LastIndex = f.Uint(), f.Uint()
-		c.Findings, _ = proof.DecodeFindings(f)
+
+		findings, hasFindings := proof.DecodeFindings(f)
+		c.Findings = findings
+		if hasFindings && len(f.B) > 0 {
+			c.Log = LogEnd{f.Uint(), f.Uint(), decodeStringList[datadir.NodeID](f)}
+		}
 	}
 
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {

@@ -19,7 +19,7 @@ func (b *Bootstrapper) Announce() {
 		peer, start := l.Peer(), time.Now()
 		l.Call(rpc.KindAnnounce, msg, func(reply []byte, err error) {
 			if err == nil && peer != "" { // else the time includes the dial
-				b.RPC.TrafficWith(peer).RoundTrips.Add(time.Since(start))
+				b.RPC.TrafficWith(peer).RecordRoundTrip(time.Since(start))
 			}
 			if err == nil {
 				b.handleAnnounceReply(l.Peer(), reply)
@@ -47,6 +47,17 @@ func (b *Bootstrapper) Announce() {
 
 	for _, a := range b.Peers.AnnounceTargets(addrs, b.RPC.Advertise()) {
 		send(b.RPC.ClientAt(a))
+	}
+}
+
+// AnnounceToVoters sends this node's status to the other voters, and waits for no response.
+func (b *Bootstrapper) AnnounceToVoters() {
+	self := b.Node.OwnStatus()
+	msg := b.encodeOwnStatus(self)
+	for _, id := range b.Node.Voters() {
+		if id != self.ID {
+			b.RPC.ClientFor(id).Call(rpc.KindAnnounce, msg, func([]byte, error) {})
+		}
 	}
 }
 
@@ -79,7 +90,7 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 
 	msg = codec.AppendString(codec.AppendString(msg, string(leader)), leaderAddr)
 	out := me.ReportsGone(c.ID) || slices.Contains(me.Forgotten, c.ID)
-	msg = codec.AppendBool(msg, leads && out && !slices.Contains(b.Node.Members(), c.ID))
+	msg = codec.AppendBool(msg, leads && out && !slices.Contains(b.Node.Members(), c.ID) && b.AreMembersCommitted())
 
 	known := b.RecentPeers()
 	msg = codec.AppendUint(msg, uint64(len(known)))
@@ -132,8 +143,11 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 
 // encodeOwnStatus encodes this node's status for an announcement or its reply.
 func (b *Bootstrapper) encodeOwnStatus(c autopilot.PeerStatus) []byte {
-	if b.lacksMajority() {
-		c.LastTerm, c.LastIndex = b.Node.LastEntry()
+	if leader, _ := b.Node.Leader(); leader == "" {
+		c.Log = b.ownLogEnd()
+	}
+	if b.IsInOutage() && b.LacksQuorum() {
+		c.LastTerm, c.LastIndex = c.Log.Term, c.Log.Index
 	}
 
 	var names []string

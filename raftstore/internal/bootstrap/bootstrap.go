@@ -7,6 +7,7 @@ package bootstrap
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -44,7 +45,12 @@ type Bootstrapper struct {
 	MayVote  func(name string) bool // only such nodes have a say in membership
 	OnChange func()                 // called when a peer's status or this node's cluster has changed
 
-	AwaitsAllSeeds bool              // propose no cluster until every address in Join has answered
+	// AreMembersCommitted is asked on a leader. Until then, a removed node may be needed in an election.
+	AreMembersCommitted func() bool
+	// SilentSeeds returns the seeds of the discovery source that have not responded.
+	SilentSeeds func() []string
+
+	AwaitsAllSeeds bool              // propose no cluster until all seeds and all live peers have responded
 	Abandoned      datadir.ClusterID // a cluster that was recovered from, and is never joined
 
 	OutageAfter time.Duration // without a leader
@@ -54,6 +60,7 @@ type Bootstrapper struct {
 
 	mu            sync.Mutex
 	leaderKnownAt time.Time // or the node's start; see TrackOutage
+	seedsSilentAt time.Time // when SilentSeeds last returned any
 }
 
 // RecentPeers returns the statuses received within StatusTTL, sorted by ID.
@@ -90,7 +97,8 @@ func (b *Bootstrapper) DescribeNeed() string {
 	if i := b.Identity.Get(); i.Cluster.IsZero() {
 		self := b.Node.OwnStatus()
 		if silent := b.listAwaitedSeeds(recent); len(silent) > 0 && initialMembers(self, recent) != nil {
-			return "for an answer from " + strings.Join(silent, ", ") + ", where a cluster may exist already"
+			return "for an answer from " + strings.Join(silent, ", ") + ", where a cluster may exist already; " +
+				"start those nodes, or remove their addresses if they are gone for good"
 		}
 		return waitingReason(i, self, recent)
 	}
@@ -109,6 +117,10 @@ func (b *Bootstrapper) DescribeNeed() string {
 			b.RPC.Advertise())
 	}
 
-	heard := len(voters) - len(b.listSilentVoters(recent))
+	// A status outlives its node by seconds.
+	recent = slices.DeleteFunc(recent, func(c autopilot.PeerStatus) bool {
+		return b.RPC.HasFailedSince(c.Addr, c.ReceivedAt)
+	})
+	heard := len(voters) - len(b.listSilent(voters, recent))
 	return fmt.Sprintf("for a leader: %d of %d voters are reachable", heard, len(voters))
 }

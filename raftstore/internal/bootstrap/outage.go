@@ -25,22 +25,25 @@ func (b *Bootstrapper) TrackOutage() {
 }
 
 // IsInOutage reports whether this node has been without a leader for longer than an election takes.
-func (b *Bootstrapper) IsInOutage() bool {
+func (b *Bootstrapper) IsInOutage() bool { return b.isLeaderlessFor(b.OutageAfter) }
+
+// LacksQuorum reports whether this node has no leader, has had the time to ask all voters, and hears too few of them.
+func (b *Bootstrapper) LacksQuorum() bool {
+	voters := b.Node.Voters()
+	return b.isLeaderlessFor(b.StatusTTL) && 2*len(b.listSilent(voters, b.RecentPeers())) >= len(voters)
+}
+
+func (b *Bootstrapper) isLeaderlessFor(d time.Duration) bool {
 	leader, _ := b.Node.Leader()
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return leader == "" && !b.leaderKnownAt.IsZero() && time.Since(b.leaderKnownAt) >= b.OutageAfter
+	return leader == "" && !b.leaderKnownAt.IsZero() && time.Since(b.leaderKnownAt) >= d
 }
 
-// lacksMajority reports whether this node is in an outage, knows the voters, and hears too few of them.
-func (b *Bootstrapper) lacksMajority() bool {
-	if !b.IsInOutage() {
-		return false
-	}
-
-	voters := len(b.Node.Voters())
-	return voters > 0 && 2*len(b.listSilentVoters(b.RecentPeers())) >= voters
+func (b *Bootstrapper) ownLogEnd() autopilot.LogEnd {
+	term, index := b.Node.LastEntry()
+	return autopilot.LogEnd{Term: term, Index: index, Voters: b.Node.Voters()}
 }
 
 func (b *Bootstrapper) isHeard(id datadir.NodeID, recent []autopilot.PeerStatus) bool {
@@ -48,8 +51,8 @@ func (b *Bootstrapper) isHeard(id datadir.NodeID, recent []autopilot.PeerStatus)
 		slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return c.ID == id })
 }
 
-func (b *Bootstrapper) listSilentVoters(recent []autopilot.PeerStatus) (names []string) {
-	for _, id := range b.Node.Voters() {
+func (b *Bootstrapper) listSilent(voters []datadir.NodeID, recent []autopilot.PeerStatus) (names []string) {
+	for _, id := range voters {
 		if !b.isHeard(id, recent) {
 			names = append(names, id.Name())
 		}
@@ -69,20 +72,35 @@ func (b *Bootstrapper) DescribeWayBack() string {
 		return "" // a peer leads
 	}
 
-	missing := "the missing voters"
-	if b.lacksMajority() {
-		self.LastTerm, self.LastIndex = b.Node.LastEntry()
-		missing += " (" + strings.Join(b.listSilentVoters(recent), ", ") + ")"
+	self.Log = b.ownLogEnd()
+	for i, c := range recent {
+		if c.Log.Index == 0 { // compat: v0.5.0
+			recent[i].Log = autopilot.LogEnd{Term: c.LastTerm, Index: c.LastIndex}
+		}
+		if recent[i].Log.Index == 0 && c.Applied > 0 {
+			return "" // its log is unknown, and may be the newest
+		}
 	}
 
 	// All nodes that hear each other name the same survivor.
 	best := slices.MaxFunc(append(recent, self), func(x, y autopilot.PeerStatus) int {
-		return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.LastIndex, y.LastIndex),
+		return cmp.Or(cmp.Compare(x.Log.Term, y.Log.Term), cmp.Compare(x.Log.Index, y.Log.Index),
 			cmp.Compare(y.ID, x.ID))
 	})
 
+	// The newest log has the newest voters. An older version omits them, and reports its log only without a quorum.
+	// compat: v0.5.0
+	missing := "the missing voters"
+	if len(best.Log.Voters) > 0 {
+		silent := b.listSilent(best.Log.Voters, recent)
+		if 2*len(silent) < len(best.Log.Voters) {
+			return ""
+		}
+		missing += " (" + strings.Join(silent, ", ") + ")"
+	}
+
 	switch {
-	case best.LastIndex > 0:
+	case best.Log.Index > 0:
 		advice := fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
 			"recover from %s, the reachable node with the newest data "+
 			"(in Go: restart all nodes with RecoverFrom %[2]s); %[3]s",

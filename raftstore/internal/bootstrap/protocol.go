@@ -82,7 +82,7 @@ func (b *Bootstrapper) proposeCluster(p *datadir.Proposal) error {
 
 // awaitAllReplies waits for n replies and reports whether all succeeded.
 func (b *Bootstrapper) awaitAllReplies(replies chan error, n int) bool {
-	timeout := time.NewTimer(b.Timeout)
+	timeout := time.NewTimer(2 * b.Timeout) // a reply follows two syncs
 	defer timeout.Stop()
 
 	good := true

@@ -1,13 +1,14 @@
 package bootstrap
 
 import (
-	"net/netip"
 	"slices"
+	"time"
 
+	"github.com/clusterparts/clusterparts/internal/seedwait"
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 )
 
-// listAwaitedSeeds returns the addresses in Join that have yet to answer before this node may propose a cluster.
+// listAwaitedSeeds returns the addresses and peers that have yet to answer before this node may propose a cluster.
 func (b *Bootstrapper) listAwaitedSeeds(recent []autopilot.PeerStatus) (silent []string) {
 	if !b.AwaitsAllSeeds {
 		return nil
@@ -16,34 +17,35 @@ func (b *Bootstrapper) listAwaitedSeeds(recent []autopilot.PeerStatus) (silent [
 	own := b.RPC.Advertise()
 	hasAnswered := func(addr string) bool { return addr == own || b.isHeard(b.RPC.ClientAt(addr).Peer(), recent) }
 	for _, seed := range b.Join {
-		silent = append(silent, listAwaitedAddrs(b.RPC.ExpandSeed(seed), b.RPC.Addr(), hasAnswered)...)
+		silent = append(silent, seedwait.Silent(b.RPC.ExpandSeed(seed), b.RPC.Addr(), hasAnswered)...)
 	}
 
+	silent = append(silent, b.listAwaitedByDiscovery(recent)...)
 	slices.Sort(silent)
 	return silent
 }
 
-// listAwaitedAddrs is listAwaitedSeeds for the addresses of one seed. A name such as localhost has an address of each
-// IP family for a node that listens on only one, so it is enough that all addresses of one family have answered.
-func listAwaitedAddrs(addrs []string, listening netip.AddrPort, hasAnswered func(string) bool) (silent []string) {
-	byFamily := map[bool][]string{}
-	for _, addr := range addrs {
-		parsed, _ := netip.ParseAddrPort(addr) // zero for a name that is not resolved yet
-		ip := parsed.Addr().Unmap()
+func (b *Bootstrapper) listAwaitedByDiscovery(recent []autopilot.PeerStatus) []string {
+	silent := slices.Clone(b.SilentSeeds())
 
-		// Many machines resolve their own name to a loopback address.
-		isOwnName := ip.IsLoopback() && !listening.Addr().IsLoopback() && parsed.Port() == listening.Port()
-		if !isOwnName {
-			byFamily[ip.Is4()] = append(byFamily[ip.Is4()], addr)
-		}
+	b.mu.Lock()
+	if len(silent) > 0 {
+		b.seedsSilentAt = time.Now()
+	} else if time.Since(b.seedsSilentAt) < b.Timeout { // the source has yet to report what its last seed knows
+		silent = []string{"the peers of the seeds"}
+	}
+	b.mu.Unlock()
+
+	hints, _ := b.Peers.HintsAndForgotten()
+	delete(hints, b.Identity.Get().ID.Name())
+	for _, c := range recent {
+		delete(hints, c.ID.Name())
 	}
 
-	for _, family := range byFamily {
-		awaited := slices.DeleteFunc(family, hasAnswered)
-		if len(awaited) == 0 {
-			return nil
+	for name, h := range hints {
+		if !h.Gone && (h.State == autopilot.Alive || h.State == autopilot.Suspect) {
+			silent = append(silent, name)
 		}
-		silent = append(silent, awaited...)
 	}
 
 	return silent

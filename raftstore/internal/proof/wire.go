@@ -66,7 +66,7 @@ type Request struct {
 // These bound the work that a request can cause.
 const (
 	maxNodes    = 2 * datadir.MaxVoters // each voter may have a successor with its name
-	maxPatience = 2 * time.Minute
+	MaxPatience = 2 * time.Minute
 )
 
 // Encode encodes the request.
@@ -83,7 +83,7 @@ func (q Request) Encode() []byte {
 // DecodeRequest decodes a request, and ignores what later versions append.
 func DecodeRequest(b []byte) (Request, error) {
 	d := &codec.Decoder{B: b}
-	q := Request{Applied: d.Uint(), Patience: time.Duration(min(d.Uint(), uint64(maxPatience)))}
+	q := Request{Applied: d.Uint(), Patience: time.Duration(min(d.Uint(), uint64(MaxPatience)))}
 	for range d.Count() {
 		q.Nodes = append(q.Nodes, datadir.NodeID(d.Text()))
 	}

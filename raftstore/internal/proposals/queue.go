@@ -3,6 +3,7 @@ package proposals
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"math/bits"
 	"math/rand/v2"
@@ -192,8 +193,11 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 		if q.nonce != 0 && !q.needsProbe {
 			return 0, nil, false
 		}
-		// If an earlier request for a session is applied late, that session stays unused.
-		q.nonce, q.sessionRequestedAt, q.needsProbe = rand.Uint64()|1, now, false
+
+		// A repeated request keeps its nonce, or a slow cluster would always apply an outdated one. The sessions that
+		// the repetitions open stay unused.
+		q.nonce = cmp.Or(q.nonce, rand.Uint64()|1)
+		q.sessionRequestedAt, q.needsProbe = now, false
 		return 0, mvcc.AppendGroup(nil, 0, q.nonce, 0), true
 	}
 

@@ -80,7 +80,9 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 		return nil, err
 	}
 
+	began := time.Now()
 	nc, err := e.cfg.Network.DialContext(ctx, "tcp", addr)
+	roundTrip := time.Since(began)
 	if err != nil {
 		e.recordConnOutcome("to "+addr, err)
 		return nil, err
@@ -96,7 +98,14 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 		return nil, errClosed
 	}
 
+	// The peer is up. TLS and the hello take two round trips, and more after a lost packet.
 	end, _ := ctx.Deadline()
+	if needed := time.Now().Add(5 * min(roundTrip, e.cfg.Timeout/2)); needed.After(end) {
+		extended, cancel := context.WithDeadline(e.ctx, needed)
+		defer cancel()
+		ctx, end = extended, needed
+	}
+
 	_ = c.SetDeadline(end)
 	peer, err := e.sendHello(ctx, c, purpose, to)
 	e.updateDialBackoff(key, err)
@@ -111,6 +120,7 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 	_ = c.SetDeadline(time.Time{})
 	e.SetPeerAddress(peer.id, peer.addr)
 	c.peer, c.traffic = peer.id, e.TrafficWith(peer.id)
+	c.traffic.recordLatency(roundTrip)
 	return c, nil
 }
 

@@ -69,3 +69,10 @@ func (e *Endpoint) DescribeFailures() string {
 
 	return strings.Join(all, "; ")
 }
+
+// HasFailedSince reports whether the last connection to an address has failed, and later than a time.
+func (e *Endpoint) HasFailedSince(addr string, since time.Time) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.failures["to "+addr].at.After(since)
+}

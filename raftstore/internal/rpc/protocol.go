@@ -24,6 +24,7 @@ const (
 	KindQuorum       = 14 // whether to probe the voters first; returns the leader's autopilot.Quorum
 	KindProbe        = 15 // a proof.Request; returns a proof.Report
 	KindPadding      = 16 // bytes without meaning, which try out a link
+	KindMayStop      = 17 // returns whether the sender, which yields its vote, has nothing left to hand over
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.

@@ -121,6 +121,13 @@ func (e *Endpoint) DismissClients(ctx context.Context) {
 	}
 }
 
+// ReadmitClients undoes DismissClients.
+func (e *Endpoint) ReadmitClients() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.isDismissing = false
+}
+
 func (s *serverSession) readRequests(c *conn) {
 	r := bufio.NewReaderSize(c, sessionBuffer)
 	for {

@@ -1,7 +1,10 @@
 package rpc
 
 import (
+	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/latency"
@@ -12,6 +15,46 @@ type Traffic struct {
 	Sent, Received atomic.Uint64 // bytes after the hello, without those of TLS
 	Failures       atomic.Uint64
 	RoundTrips     latency.Histogram
+
+	mu     sync.Mutex
+	recent []time.Duration // the last round trips, including those of dials
+}
+
+// RecordRoundTrip takes the time of a request that needs no disk.
+func (t *Traffic) RecordRoundTrip(took time.Duration) {
+	t.RoundTrips.Add(took)
+	t.recordLatency(took)
+}
+
+func (t *Traffic) recordLatency(took time.Duration) {
+	const samples = 3
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if len(t.recent) == samples {
+		t.recent = slices.Delete(t.recent, 0, 1)
+	}
+	t.recent = append(t.recent, took)
+}
+
+// SlowRoundTrip returns the longest round trip to any of some nodes, by which timeouts grow. It is 0 if the plain
+// timeouts suit all links, as on a LAN, and at most half of Config.Timeout. A link's round trip is the shortest of its
+// last few, so that a pause or a lost packet delays no failover.
+func (e *Endpoint) SlowRoundTrip(to ...datadir.NodeID) (longest time.Duration) {
+	for _, id := range to {
+		t := e.TrafficWith(id)
+		t.mu.Lock()
+		if len(t.recent) > 0 {
+			longest = max(longest, slices.Min(t.recent))
+		}
+		t.mu.Unlock()
+	}
+
+	if longest < e.cfg.Timeout/10 {
+		return 0
+	}
+	return min(longest, e.cfg.Timeout/2)
 }
 
 // TrafficWith returns the counters for a node's name, so that they go on when it has lost its directory.

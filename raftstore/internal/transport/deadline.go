@@ -5,6 +5,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
 const (
@@ -19,31 +22,41 @@ func timeForBytes(n int64, timeout time.Duration) time.Duration {
 
 // sizedStream dials connections whose deadlines follow the size of a request. Raft gives a batch of many megabytes the
 // time of a heartbeat, and on a slow link would send it again for ever.
-type sizedStream struct{ raft.StreamLayer }
+type sizedStream struct {
+	raft.StreamLayer
+	endpoint *rpc.Endpoint
+}
 
 func (s sizedStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	c, err := s.StreamLayer.Dial(to, timeout)
 	if err != nil {
 		return nil, err
 	}
-	return &sizedConn{Conn: c, timeout: timeout}, nil
+
+	slack := func() time.Duration { return LossRoundTrips * s.endpoint.SlowRoundTrip(datadir.NodeID(to)) }
+	return &sizedConn{Conn: c, timeout: timeout, slack: slack}, nil
 }
 
 // sizedConn carries one request at a time, which begins with SetDeadline.
 type sizedConn struct {
 	net.Conn
 	timeout time.Duration
-	written int64 // of the current request
+	slack   func() time.Duration // for a slow link
+	written int64                // of the current request
 }
 
 func (c *sizedConn) SetDeadline(t time.Time) error {
 	c.written = 0
+	if !t.IsZero() {
+		t = t.Add(c.slack())
+	}
 	return c.Conn.SetDeadline(t)
 }
 
 func (c *sizedConn) Write(b []byte) (int, error) {
 	c.written += int64(len(b))
 	if extra := timeForBytes(min(c.written, maxBuffered), c.timeout); extra > 0 {
+		extra += c.slack()
 		_ = c.Conn.SetDeadline(time.Now().Add(c.timeout + extra)) // if the connection is broken, Write says so
 	}
 	return c.Conn.Write(b)

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"errors"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -47,5 +48,20 @@ func (t *Transport) RequestVote(
 	if self := t.raft.Load(); self != nil && self.CurrentTerm() != q.Term {
 		return errTermRegressed
 	}
-	return t.NetworkTransport.RequestVote(id, to, q, r)
+
+	// A vote takes three syncs. Raft grants the same request again without any.
+	for {
+		began := time.Now()
+		err := t.NetworkTransport.RequestVote(id, to, q, r)
+
+		hasTimedOut := err != nil && time.Since(began) >= t.cfg.RPCTimeout
+		if !hasTimedOut || !t.isCandidateInTerm(q.Term) {
+			return err
+		}
+	}
+}
+
+func (t *Transport) isCandidateInTerm(term uint64) bool {
+	self := t.raft.Load()
+	return self != nil && self.State() == raft.Candidate && self.CurrentTerm() == term
 }

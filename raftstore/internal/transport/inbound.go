@@ -35,6 +35,10 @@ func (t *Transport) RunInbound() {
 				t.progress.recordLeaderCommit(datadir.NodeID(q.ID), q.LeaderCommitIndex)
 				t.correctLastEntry(q.RPCHeader, q.Term)
 				t.skipCompacted(q)
+			case *raft.RequestPreVoteRequest:
+				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)
+			case *raft.RequestVoteRequest:
+				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)
 			}
 
 			t.passToRaft(call)

@@ -36,10 +36,11 @@ type followerProgress struct {
 	hasSender   bool      // runCommitSender was started for it
 
 	// These outlast the term.
-	storedCommit uint64    // a committed index that the peer has had on its disk
-	rolledBack   bool      // it was found to have lost entries
-	writing      int       // unanswered requests that need its disk
-	troubleAt    time.Time // when a request last failed or was slow
+	storedCommit uint64         // a committed index that the peer has had on its disk
+	rolledBack   bool           // it was found to have lost entries
+	writing      int            // unanswered requests that need its disk
+	troubleAt    time.Time      // when a request last failed or was slow
+	heartbeat    *slowHeartbeat // the last one, if the link is slow
 }
 
 // progressLocked returns a follower's progress in a term, or nil if the term is over. The caller holds mu.

@@ -30,7 +30,7 @@ func (t *Transport) InstallSnapshot(
 	data io.Reader,
 ) error {
 	peer := datadir.NodeID(id)
-	err := t.retryWhileLeader(id, q.Term, true, func() error { return t.callPeer(peer, rpc.KindTerm, nil) })
+	err := t.retryWhileLeader(id, q.Term, func() error { return t.callPeer(peer, rpc.KindTerm, nil) })
 	if err != nil {
 		return err
 	}

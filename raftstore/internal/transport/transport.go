@@ -27,6 +27,8 @@ type Node interface {
 	OtherMembers() []datadir.NodeID
 	// Voters returns the members that vote.
 	Voters() []datadir.NodeID
+	// LastEntry returns the end of the log.
+	LastEntry() (term, index uint64)
 	// ReportRollback is called once for a follower whose log ends at last, although it had stored the entry at durable.
 	ReportRollback(id datadir.NodeID, durable, last uint64)
 }
@@ -68,6 +70,10 @@ type Config struct {
 //
 // It falls silent on a leader that resigns (resign.go), and refuses a follower that has lost entries (rollback.go).
 //
+// It keeps a change of the voters from blocking an election (election.go).
+//
+// It keeps a leader in office on a slow link (slowlink.go).
+//
 // It gives a request the time that its size and progress call for (deadline.go, snapshot_send.go).
 //
 // It keeps Raft's picture of the log right around a snapshot: see [Transport.RunInbound] and [Transport.TakeSnapshot].
@@ -94,7 +100,7 @@ type Transport struct {
 func New(cfg Config) *Transport {
 	stream := cfg.RPC.RaftStreamLayer()
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:                sizedStream{stream},
+		Stream:                sizedStream{stream, cfg.RPC},
 		ServerAddressProvider: stream,
 		MaxPool:               3,
 		Timeout:               cfg.RPCTimeout,
@@ -115,16 +121,24 @@ func (t *Transport) Attach(r *raft.Raft) { t.raft.Store(r) }
 func (t *Transport) AppendEntries(
 	id raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse,
 ) error {
+	if err := t.holdBackDemotion(datadir.NodeID(id), q); err != nil {
+		return err
+	}
+
 	heartbeat := q.PrevLogEntry == 0 && len(q.Entries) == 0 && q.LeaderCommitIndex == 0
+	if heartbeat {
+		return t.sendHeartbeat(datadir.NodeID(id), q, r)
+	}
+
 	q.LeaderCommitIndex = min(q.LeaderCommitIndex, lastMatchedIndex(q))
-	err := t.retryWhileLeader(id, q.Term, !heartbeat, func() error {
-		return t.sendAppend(datadir.NodeID(id), q, r, heartbeat)
+	err := t.retryWhileLeader(id, q.Term, func() error {
+		return t.sendAppend(datadir.NodeID(id), q, r, false)
 	})
 
 	if err == nil && len(q.Entries) > 0 {
 		err = t.cfg.Log.WaitDurable(lastMatchedIndex(q)) // Raft already counts this node's copy
 	}
-	if err == nil && !heartbeat && r.Success {
+	if err == nil && r.Success {
 		t.recordAppended(id, q)
 	}
 
@@ -162,7 +176,7 @@ func (t *Transport) sendAndCount(
 	if err != nil {
 		t.cfg.RPC.TrafficWith(id).Failures.Add(1)
 	} else if heartbeat {
-		t.cfg.RPC.TrafficWith(id).RoundTrips.Add(time.Since(start))
+		t.cfg.RPC.TrafficWith(id).RecordRoundTrip(time.Since(start))
 	}
 	return err
 }
@@ -179,11 +193,10 @@ func (t *Transport) callPeer(id datadir.NodeID, kind byte, body []byte) error {
 	}
 }
 
-// retryWhileLeader calls f. With retry, it repeats f until it succeeds, this node no longer leads in term, or the peer
-// is removed.
-func (t *Transport) retryWhileLeader(id raft.ServerID, term uint64, retry bool, f func() error) error {
+// retryWhileLeader calls f until it succeeds, this node no longer leads in term, or the peer is removed.
+func (t *Transport) retryWhileLeader(id raft.ServerID, term uint64, f func() error) error {
 	err := f()
-	if err == nil || !retry {
+	if err == nil {
 		return err
 	}
 

@@ -1,4 +1,4 @@
-package bootstrap
+package seedwait
 
 import (
 	"net/netip"
@@ -20,7 +20,7 @@ func TestAwaitedAddrs(t *testing.T) {
 		hasAnswered := func(addr string) bool { return slices.Contains(strings.Fields(x.answering), addr) }
 		addrs := strings.Fields(x.answering + " " + x.silent)
 
-		got := listAwaitedAddrs(addrs, netip.MustParseAddrPort(x.listening), hasAnswered)
+		got := Silent(addrs, netip.MustParseAddrPort(x.listening), hasAnswered)
 		slices.Sort(got)
 		if strings.Join(got, " ") != x.want {
 			t.Errorf("%s: got %q, want %q", name, got, x.want)

@@ -1,0 +1,129 @@
+package autopilot
+
+import (
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+)
+
+// A voter departs if it yields its vote because it is about to stop, or is being removed while it runs.
+//
+//   - A standby takes its vote first. The standby need not wait for Stabilization, and may be degraded.
+//   - A voter that yields is then demoted if MinVoters remain, even to an even number. So is one of two voters.
+//   - Without a standby it keeps its vote, and is replaced by the next standby that comes.
+
+const reasonYields = "about to stop"
+
+// yields reports whether a server is about to stop, or has stopped after saying so.
+func (d *decision) yields(id datadir.NodeID) bool {
+	if c, alive := d.reachable[id]; alive {
+		return c.YieldsVote
+	}
+	return d.LastStatuses[id].YieldsVote && d.unreachable[id]
+}
+
+func (d *decision) departs(m Server) bool {
+	_, alive := d.reachable[m.ID]
+	return m.Voter && (d.yields(m.ID) || alive && d.leaving[m.ID] != "")
+}
+
+func (d *decision) countStayingVoters() (n int) {
+	for _, m := range d.currentVoters() {
+		if d.remainsVoter(m) && !d.yields(m.ID) {
+			n++
+		}
+	}
+	return n
+}
+
+// listStandbys returns the learners that may take a vote. A new leader has not heard from all of them yet.
+func (d *decision) listStandbys() (standbys []Server) {
+	for _, m := range d.Servers {
+		_, alive := d.reachable[m.ID]
+		last := d.LastStatuses[m.ID]
+		mayStillCall := !m.Voter && !alive && d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace &&
+			d.leaving[m.ID] == "" && !last.Learner && !last.YieldsVote
+		if mayStillCall || d.mayBecomeVoter(m) && !d.isDuplicate(m.ID) {
+			standbys = append(standbys, m)
+		}
+	}
+	return standbys
+}
+
+// awaitsStandby reports whether a standby has yet to take the vote of a departing voter.
+func (d *decision) awaitsStandby() bool {
+	if !slices.ContainsFunc(d.Servers, d.departs) {
+		return false
+	}
+
+	standbys := d.listStandbys()
+	return len(standbys) > 0 && d.needsVoter(d.countStayingVoters(), len(standbys))
+}
+
+func (d *decision) trackHandover() {
+	switch voters := d.currentVoters(); {
+	case !d.awaitsStandby():
+		d.handoverBegan = time.Time{}
+	case d.handoverBegan.Before(d.termStart) || !slices.Equal(voters, d.handoverVoters):
+		d.handoverBegan, d.handoverVoters = d.Now, voters
+	}
+}
+
+// delaysRemoval is awaitsStandby with a limit, since a standby may never catch up or pass the probes.
+func (d *decision) delaysRemoval() bool {
+	return d.awaitsStandby() && d.Now.Sub(d.handoverBegan) < d.Stabilization
+}
+
+// planHandover promotes a standby or demotes a voter that yields. The two alternate, so that the quorum stays small.
+func (d *decision) planHandover() Step {
+	demotion := d.planYield()
+	if !d.awaitsStandby() || demotion.Kind != None && len(d.currentVoters()) > d.targetVoters {
+		return demotion
+	}
+
+	d.recheckSoon = true
+	ready := slices.DeleteFunc(d.listStandbys(), func(m Server) bool {
+		c := d.reachable[m.ID]
+		return c.CaughtUpSince.IsZero() || c.Applied == 0
+	})
+	if len(ready) == 0 {
+		return demotion
+	}
+
+	d.sortByZone(ready)
+	best := ready[max(0, slices.IndexFunc(ready, d.isCandidate))] // a degraded standby is the last resort
+	return Step{AddVoter, best.ID, best.Addr, "takes over"}
+}
+
+func (d *decision) planYield() Step {
+	for _, m := range d.currentVoters() {
+		if m.ID != d.Self.ID && d.canYield(m) {
+			return Step{Kind: Demote, ID: m.ID, Reason: reasonYields}
+		}
+	}
+	return Step{}
+}
+
+// canYield reports whether a voter has asked for its demotion, and the cluster can do without its vote now.
+func (d *decision) canYield(m Server) bool {
+	return d.yields(m.ID) && d.hasSpareVote() && d.hasQuorumWithout(m.ID)
+}
+
+// hasSpareVote is true of two voters because they tolerate no failure, and the one that stays has all writes.
+func (d *decision) hasSpareVote() bool {
+	return d.countRemainingVoters() > MinVoters || len(d.currentVoters()) == 2 && d.countStayingVoters() == 1
+}
+
+// listHandedOver returns the servers that yield, and have nothing left to hand over.
+func (d *decision) listHandedOver() (ids []datadir.NodeID) {
+	isLeaving := func(m Server) bool { return d.departs(m) && d.leaving[m.ID] != "" }
+	areVotersFinal := !d.hasSpareVote() && !d.awaitsStandby() && !slices.ContainsFunc(d.Servers, isLeaving)
+
+	for _, m := range d.Servers {
+		if d.reachable[m.ID].YieldsVote && (!m.Voter || areVotersFinal) {
+			ids = append(ids, m.ID)
+		}
+	}
+	return ids
+}

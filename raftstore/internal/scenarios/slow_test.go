@@ -1,0 +1,123 @@
+package scenarios
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
+)
+
+// With default settings, a cluster forms, grows, reports its failure tolerance, and survives as many failures.
+func TestSlowIsNotBroken(t *testing.T) {
+	scale.Gate(t)
+
+	const ms = time.Millisecond
+	for name, site := range map[string]slowSite{
+		"links":        {link: memnet.Link{Latency: 200 * ms, Loss: 0.01}},
+		"disks":        {link: memnet.Link{Latency: ms}, sync: 400 * ms},
+		"both":         {link: memnet.Link{Latency: 200 * ms, Loss: 0.01}, sync: 400 * ms},
+		"slower links": {link: memnet.Link{Latency: 800 * ms, Loss: 0.01}, heartbeat: 2000 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range scale.Seeds(t, 10) {
+				synctest.Test(t, func(t *testing.T) { site.run(t, seed) })
+			}
+		})
+	}
+}
+
+type slowSite struct {
+	link            memnet.Link
+	sync, heartbeat time.Duration
+}
+
+func (s slowSite) open(t *testing.T, network *memnet.Net, name string) *raftstore.Store {
+	volume := disk.New()
+	volume.Intercept(func(op disk.Op) disk.Fault {
+		if op.Kind == disk.WriteSync || op.Kind == disk.Sync {
+			time.Sleep(s.sync)
+		}
+		return disk.Fault{}
+	})
+
+	secret, err := raftstore.SecretTLS(name, "7f3a9c1e5b8d2046af71c93e0b5d8246")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	host := network.Host(name)
+	store, err := raftstore.Open(raftstore.Config{
+		Name: name, Dir: "data", FS: volume, Network: host, TLS: secret, HeartbeatTimeout: s.heartbeat,
+		Listen: fmt.Sprint(host.Addr(), ":7100"), Join: []string{fmt.Sprint(network.Host("a").Addr(), ":7100")},
+		Founders: []string{"a", "b", "c"}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	t.Cleanup(func() { store.Close() })
+	return store
+}
+
+func (s slowSite) run(t *testing.T, seed uint64) {
+	network := memnet.New(memnet.Config{Seed: seed, Link: s.link})
+	t.Cleanup(func() { network.Close() })
+
+	unit := 2 * cmp.Or(s.heartbeat, 500*time.Millisecond)
+	stores := map[string]*raftstore.Store{}
+	writeOnAll := func(when string) (last raftstore.Stats) {
+		began := time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), 60*unit)
+		defer cancel()
+
+		for name, store := range stores {
+			if _, err := store.Put(ctx, "k", nil); err != nil {
+				t.Fatalf("%s, on %s: %v", when, name, err)
+			}
+			last = store.Stats()
+		}
+
+		t.Logf("%s: %v, term %d", when, time.Since(began), last.Term)
+		return last
+	}
+
+	for _, name := range []string{"a", "b", "c", "d", "e"} {
+		stores[name] = s.open(t, network, name)
+	}
+	formed := writeOnAll("at the start")
+	time.Sleep(40 * unit)
+
+	// Several lost packets in one probe look like a broken link.
+	var tolerances []int
+	for range 5 {
+		quorum, err := stores["e"].CheckQuorum(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		tolerances = append(tolerances, quorum.FailureTolerance())
+	}
+	if slices.Sorted(slices.Values(tolerances))[1] != 2 {
+		t.Errorf("five voters have the tolerances %v", tolerances)
+	}
+
+	now := writeOnAll("after the growth")
+	if now.Term != formed.Term {
+		t.Errorf("the term has risen from %d to %d without a failure", formed.Term, now.Term)
+	}
+
+	for range 2 {
+		network.Host(now.Leader).Crash(memnet.Silent)
+		stores[now.Leader].Close()
+		delete(stores, now.Leader)
+		now = writeOnAll("after the leader's crash")
+	}
+}

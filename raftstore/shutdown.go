@@ -1,0 +1,156 @@
+package raftstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+)
+
+// GracefulStop is [Store.RequestDemotion] and then [Store.Shutdown]. Call it at SIGTERM in a program that cannot tell a
+// restart from a scale-down or a replacement. The store is closed afterwards, whatever the result. nil means that all
+// that could be handed over has been.
+//
+// Errors: those of RequestDemotion and Shutdown.
+func (s *Store) GracefulStop(ctx context.Context) error {
+	demotion, cancel := s.leaveTimeForTransfer(ctx)
+	defer cancel()
+
+	err := s.RequestDemotion(demotion)
+	return errors.Join(err, s.Shutdown(ctx))
+}
+
+// Shutdown stops the node for a restart, and changes no voter. It cancels the functions of [Store.Lead], and releases
+// their locks once they have returned. Calls that wait for a lock leave its queue, and fail with
+// clusterparts.ErrClosed. Other held locks expire, since their callers may still be working. Shutdown then sends the
+// node's clients to other nodes, transfers leadership, and closes the store.
+//
+// If ctx ends first, Shutdown closes the store immediately. Without a deadline, it waits 60 heartbeat timeouts for the
+// functions of Lead, so do not call it from one. If the node may not return, call [Store.GracefulStop] instead.
+//
+// A node whose discovery source has left ([DiscoveryStatus.HasLeft]) is retired first, unless it is the last one or a
+// [Config.Learner]. Shutdown then also returns the errors of [Store.Retire].
+func (s *Store) Shutdown(ctx context.Context) error {
+	preparation, cancel := s.leaveTimeForTransfer(ctx)
+	defer cancel()
+
+	s.life.lockCalls.pause()
+	s.awaitLockCalls(preparation)
+	err := s.retireIfLeft(preparation)
+	s.dismissClients(ctx)
+
+	if _, isSelf := s.node.Leader(); isSelf && len(s.node.Voters()) > 1 {
+		_ = s.TransferLeadership(ctx, "") // on failure an election finds the next leader
+	}
+
+	return errors.Join(err, s.Close())
+}
+
+func (s *Store) retireIfLeft(ctx context.Context) error {
+	n := s.node
+	if n.cfg.Learner || s.life.isStopping() || len(n.OtherMembers()) == 0 || !s.peers.askDiscovery().HasLeft {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, s.timeLeft(ctx))
+	defer cancel()
+
+	err := s.Retire(ctx)
+	if len(n.OtherMembers()) == 0 { // they have retired meanwhile
+		return nil
+	}
+	return err
+}
+
+// Retire removes this node from its cluster for good, and closes the store. It returns nil only when the node can be
+// switched off: a standby has its vote if there was one, and the removal is committed. Locks and clients are treated as
+// by [Store.Shutdown]. Any number of nodes may retire at once, down to the last one. To join again, a node needs an
+// empty directory. The store stops with ErrRemoved. Upgrade all voters first: a leader of v0.5.0 waits for no standby,
+// and reports the removal before it is committed.
+//
+// After an error the store stays open, because the cluster may need its vote. Call Retire again; the removal may also
+// still happen by itself. Lead campaigns again, but other calls for a lock may have failed as at a shutdown.
+//
+// Errors: ErrNoMajority if this is the last node that can vote, or too few other voters are healthy; ErrDenied; ctx's
+// error joined with ErrNoLeader; or the reason why the store stopped.
+func (s *Store) Retire(ctx context.Context) error {
+	if err := s.removeSelf(ctx); err != nil && !errors.Is(s.life.errIfStopping(), ErrRemoved) {
+		return fmt.Errorf("raftstore: retiring %s: %w", s.node.cfg.Name, err)
+	}
+	return s.Close()
+}
+
+func (s *Store) removeSelf(ctx context.Context) error {
+	n := s.node
+	n.retiring.Add(1)
+	defer n.retiring.Add(-1)
+
+	// A new node must see its own addition before it can see its removal.
+	if err := s.WaitReady(ctx); err != nil {
+		return err
+	}
+
+	// A leader cannot be removed while it is the only voter.
+	if len(n.Voters()) == 1 {
+		if err := s.awaitHandover(ctx); err != nil {
+			return err
+		}
+	}
+	if err := s.peers.checkRemoval(ctx, n.id); err != nil {
+		return err
+	}
+
+	// A removed node can no longer write.
+	resume := s.life.lockCalls.pause()
+	defer resume()
+	s.awaitLockCalls(ctx)
+	s.dismissClients(ctx)
+
+	if err := s.peers.forgetNodes(ctx, []datadir.NodeID{n.id}); err != nil {
+		n.rpc.ReadmitClients()
+		return err
+	}
+
+	s.life.beginStop(ErrRemoved) // before the calls for locks resume
+	return nil
+}
+
+// leaveTimeForTransfer returns a context that ends a little before ctx's deadline.
+func (s *Store) leaveTimeForTransfer(ctx context.Context) (context.Context, context.CancelFunc) {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		return context.WithCancel(ctx)
+	}
+
+	reserve := min(s.node.rpcTimeout(), time.Until(deadline)/2)
+	return context.WithDeadline(ctx, deadline.Add(-reserve))
+}
+
+// timeLeft is the time until ctx's deadline, or else handoverLimit, so that a shutdown always ends.
+func (s *Store) timeLeft(ctx context.Context) time.Duration {
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
+		return time.Until(deadline)
+	}
+	return handoverLimit * s.node.cfg.HeartbeatTimeout
+}
+
+// awaitLockCalls waits until the paused calls have returned, and then briefly for their keys to be deleted.
+func (s *Store) awaitLockCalls(ctx context.Context) {
+	s.life.pollFor(ctx, s.timeLeft(ctx), s.life.lockCalls.isIdle)
+	s.life.pollFor(ctx, 3*s.node.rpcTimeout(), func() bool {
+		return s.leases.renewer.revoking.Load() == 0 || s.peers.bootstrapper.LacksQuorum()
+	})
+}
+
+func (s *Store) dismissClients(ctx context.Context) {
+	timeout := s.node.rpcTimeout()
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2) // a silent client must leave time for the transfer
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	s.node.rpc.DismissClients(ctx)
+}

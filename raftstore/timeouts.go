@@ -1,0 +1,76 @@
+package raftstore
+
+import (
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/proof"
+	"github.com/clusterparts/clusterparts/raftstore/internal/transport"
+)
+
+// maxElectionBackoff is how often the election timeout may double.
+const maxElectionBackoff = 4
+
+// electionTuner raises Raft's timeouts on slow links and after failed elections. On a LAN, the first two elections
+// after a failure have the configured timeout. Only Store.watchLeadership uses it.
+type electionTuner struct {
+	node *raftNode
+
+	term      uint64
+	termAt    time.Time // when it was first seen
+	elections int       // in a row that have given no leader yet
+}
+
+func (e *electionTuner) adjustTimeouts(l leadership, now time.Time) {
+	n := e.node
+	base := n.cfg.HeartbeatTimeout
+	current := n.raft.ReloadableConfig()
+
+	// Without a quorum the pre-votes fail, and the term stays. A longer timeout would only delay the recovery.
+	switch {
+	case l.leader != "", l.term == e.term && now.Sub(e.termAt) > 2*current.ElectionTimeout+4*n.rpcTimeout():
+		e.elections = 0
+	case l.term != e.term && !e.termAt.IsZero():
+		e.elections++
+	}
+	if l.term != e.term {
+		e.term, e.termAt = l.term, now
+	}
+
+	backoff := min(max(e.elections-1, 0), maxElectionBackoff)
+	election := base<<backoff + n.linkSlack(n.Voters()...)
+
+	heartbeat := election
+	if l.self {
+		heartbeat = base // it sets the pace of the heartbeats
+	} else if l.leader != "" {
+		heartbeat = min(election, base+n.linkSlack(l.leader))
+	}
+
+	if heartbeat != current.HeartbeatTimeout || election != current.ElectionTimeout {
+		n.reloadRaft(func(c *raft.ReloadableConfig) { c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election })
+	}
+}
+
+// linkSlack is what a request to any of some nodes may take beyond its timeout. It is 0 on a LAN.
+func (n *raftNode) linkSlack(to ...datadir.NodeID) time.Duration {
+	return transport.LossRoundTrips * n.rpc.SlowRoundTrip(to...)
+}
+
+// probeTimeout is the time for the probes among some nodes. A probe of a link opens a connection, and makes a request.
+func (n *raftNode) probeTimeout(nodes []datadir.NodeID) time.Duration {
+	return min(n.rpcTimeout()+2*n.linkSlack(nodes...), proof.MaxPatience)
+}
+
+func (n *raftNode) reloadRaft(change func(*raft.ReloadableConfig)) {
+	n.reloadMu.Lock()
+	defer n.reloadMu.Unlock()
+
+	cfg := n.raft.ReloadableConfig()
+	change(&cfg)
+	if err := n.raft.ReloadConfig(cfg); err != nil {
+		n.log.Warn("could not change Raft's settings", "error", err)
+	}
+}
