@@ -249,6 +249,10 @@ func (p *Parts) settleForServer(c *Config) error {
 		errs.Add("Store", "and Gossip are both left out; a node needs one of them")
 	case !p.hasStore() && c.Run != nil:
 		errs.Add("Store", "is left out; Config.Run needs a store")
+	case p.Store != nil && len(p.Store.Founders) > 0:
+		errs.Add("Store.Founders", "must be empty: the node founds its cluster itself")
+	case p.Store != nil && p.Store.RecoverFrom != "":
+		errs.Add("Store.RecoverFrom", "must be empty: recover a node with package backup")
 	case p.WatchOnly && c.Run != nil:
 		errs.Add("WatchOnly", "excludes Config.Run")
 	case p.WatchOnly && c.PodNetwork.VXLAN.Mode != "":

@@ -40,14 +40,7 @@ func (m *linuxMachine) devicePublisher(node *cluster.Node) func(context.Context)
 	if m.devices == nil {
 		return nil
 	}
-	return m.devices.Publisher(offeringNode{node})
-}
-
-// offeringNode is an assign.Node.
-type offeringNode struct{ *cluster.Node }
-
-func (n offeringNode) SetWithheld(resource string, amount int64) error {
-	return n.Node.SetWithheld(resource, amount)
+	return m.devices.Publisher(node)
 }
 
 // deviceLimits returns the container's limits that are numbers of devices.

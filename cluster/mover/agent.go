@@ -21,8 +21,8 @@ import (
 // agent is a node's side of the transfers. It works on the node's disk when a server asks.
 type agent struct {
 	dir     string
-	volumes *volume.Volumes // nil on a node that runs no pods
-	reserve int64           // 0: the default
+	volumes volume.Access // nil on a node that runs no pods
+	reserve int64         // 0: the default
 	lookUp  func(ctx context.Context, transfer string) (progress, error)
 	log     *slog.Logger
 

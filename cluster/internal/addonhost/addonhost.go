@@ -14,7 +14,7 @@ import (
 type Host struct {
 	// Files and Volumes are set before the addons are opened. They are nil on a node that runs no pods.
 	Files   *podfiles.Files
-	Volumes *volume.Volumes
+	Volumes volume.Access
 
 	mu        sync.Mutex
 	receiver  snapshots.Receiver

@@ -38,7 +38,8 @@ func (rc *reconciler) prepareAdded(ctx context.Context, s runner.Step, r *runner
 		defer rc.sayIfSlow("it waits for: " + s.Name)()
 	}
 
-	err := rc.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, rc.agent.cfg.Files), r) })
+	ctx = podfiles.NewContext(ctx, rc.agent.cfg.Files) // compat: v0.5.0
+	err := rc.callStep(s, func() error { return s.Prepare(ctx, r) })
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.Name, err)
 	}

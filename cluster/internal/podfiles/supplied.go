@@ -30,8 +30,8 @@ type suppliedVolume struct {
 	files map[string]file
 }
 
-// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. Call it in a
-// step. update takes the same files with other data, and does nothing after the pod's Release.
+// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. Call it in
+// a step. update takes the same files with other data, and does nothing after the pod's Release.
 func (f *Files) Supply(
 	ctx context.Context, r *runner.Running, all []Supplied,
 ) (update func(context.Context, []Supplied) error, _ error) {

@@ -20,6 +20,7 @@ type podSockets struct {
 	base  clusterparts.Network // the pod's namespace, or the network of all pods
 }
 
+// dialingPodKey crosses proxy.Dialer, whose DialContext has the standard signature. Only this package uses the key.
 type dialingPodKey struct{}
 
 func (s *podSockets) Listen(ctx context.Context, network, address string) (net.Listener, error) {

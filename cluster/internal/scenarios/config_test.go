@@ -69,6 +69,9 @@ func TestInvalidConfigNamesTheFieldAndLeavesNothing(t *testing.T) {
 		"Store":     func(c *cluster.Config) { c.Run, c.Tune = idle, func(p *cluster.Parts) { p.Store = nil } },
 		"MaxUDP":    func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.DNS.MaxUDP = 1 } }, // of the last part to open
 		"Batch":     func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.Scheduler.Batch = -1 } },
+
+		"Store.Founders":    func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.Store.Founders = []string{"n1"} } },
+		"Store.RecoverFrom": func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.Store.RecoverFrom = "n1" } },
 	} {
 		cfg := cluster.Config{Name: "n1", Dir: t.TempDir()}
 		change(&cfg)

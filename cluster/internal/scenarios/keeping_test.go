@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	backups "github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -563,6 +564,10 @@ func TestStepRemovesKeptFilesOnlyWithThePod(t *testing.T) {
 	var undone, removed atomic.Int32
 	step := runner.Step{
 		Name: "files",
+		Prepare: func(ctx context.Context, r *runner.Running) error {
+			_, err := podfiles.SecretDir(ctx, r) // compat: v0.5.0
+			return err
+		},
 		Undo: func(context.Context, workload.Pod) error {
 			undone.Add(1)
 			return nil

@@ -226,3 +226,13 @@ func (v *Volumes) SetAside(p Place, suffix string) error {
 	v.cfg.Logger.Warn("an earlier directory of a claim that moves here is set aside", "claim", p.Claim, "dir", aside)
 	return nil
 }
+
+// Access is what an addon that moves claims needs of [Volumes].
+type Access interface {
+	CatchUp(ctx context.Context, rev uint64) error
+	Exclusively(ctx context.Context, p Place, f func() error) error
+	IsUsed(ctx context.Context, p Place) bool
+	OpenData(ctx context.Context, p Place) (root *os.Root, err error)
+	Owns(p Place) bool
+	SetAside(p Place, suffix string) error
+}
