@@ -539,6 +539,25 @@ func TestZoneAgainstModel(t *testing.T) {
 	})
 }
 
+// An endpoint whose hostname spells another address is named after its own address.
+func TestHostnameThatLooksLikeAnAddress(t *testing.T) {
+	s := headlessService(2)
+	s.Name = "10-0-0-1"
+	s.Slices[0].Endpoints[1].Hostname = "10-0-0-1"
+
+	z := newZone(t, ZoneConfig{})
+	if err := errors.Join(z.SetService(s), z.Apply([]clusterparts.Service{s})); err != nil {
+		t.Fatal(err)
+	}
+
+	for host, want := range map[string]string{"10-1-0-1": "NOERROR 10.1.0.1", "10-0-0-1": "NXDOMAIN"} {
+		got := queryZone(t, z, host+".10-0-0-1.shop.svc.cluster.local.", "A")
+		if got != want {
+			t.Errorf("%s: %s, want %s", host, got, want)
+		}
+	}
+}
+
 // If a service has an address twice, for example as VIP and as endpoint, removing one use keeps the PTR record.
 func TestSharedAddressKeepsItsName(t *testing.T) {
 	z := newZone(t, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
