@@ -1,13 +1,9 @@
 package netpolicy
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"encoding/json"
-	"errors"
-	"io"
 	"net/netip"
 	"os"
 	"regexp"
@@ -16,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/oracletest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -197,42 +194,6 @@ func isConsequenceOf(path string, f *clusterparts.FieldError) bool {
 }
 
 func kubeLines(t *testing.T, isSampled func(index int) bool) func(func(kubePolicies) bool) {
-	return func(yield func(kubePolicies) bool) {
-		name := os.Getenv("CLUSTERPARTS_KUBE")
-		f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer f.Close() //nolint:errcheck // it was read only
-
-		var in io.Reader = f
-		if name == "" {
-			in, err = gzip.NewReader(f)
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-
-		lines := bufio.NewReader(in)
-		for index := 0; ; index++ {
-			line, err := lines.ReadBytes('\n')
-			if errors.Is(err, io.EOF) && len(line) == 0 {
-				return
-			}
-			if err == nil && !isSampled(index) {
-				continue
-			}
-
-			var k kubePolicies
-			if err == nil {
-				err = json.Unmarshal(line, &k)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			if !yield(k) {
-				return
-			}
-		}
-	}
+	file := cmp.Or(os.Getenv("CLUSTERPARTS_KUBE"), "testdata/kube-1.37.0.jsonl.gz")
+	return oracletest.Sample[kubePolicies](t, file, isSampled)
 }

@@ -1,13 +1,9 @@
 package service_test
 
 import (
-	"bufio"
 	"cmp"
-	"compress/gzip"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/netip"
 	"os"
@@ -17,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/oracletest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service"
 )
@@ -129,44 +126,8 @@ func TestAsKube(t *testing.T) {
 }
 
 func kubeWorlds(t *testing.T, isSampled func(index int) bool) func(func(kubeWorld) bool) {
-	return func(yield func(kubeWorld) bool) {
-		name := os.Getenv("CLUSTERPARTS_KUBE")
-		f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer f.Close() //nolint:errcheck // it was read only
-
-		var in io.Reader = f
-		if name == "" {
-			in, err = gzip.NewReader(f)
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-
-		lines := bufio.NewReader(in)
-		for index := 0; ; index++ {
-			line, err := lines.ReadBytes('\n')
-			if errors.Is(err, io.EOF) && len(line) == 0 {
-				return
-			}
-			if err == nil && !isSampled(index) {
-				continue
-			}
-
-			var k kubeWorld
-			if err == nil {
-				err = json.Unmarshal(line, &k)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			if !yield(k) {
-				return
-			}
-		}
-	}
+	file := cmp.Or(os.Getenv("CLUSTERPARTS_KUBE"), "testdata/kube-1.37.0.jsonl.gz")
+	return oracletest.Sample[kubeWorld](t, file, isSampled)
 }
 
 func set(t *service.Tracker, manifest []byte, zones map[string]string) error {

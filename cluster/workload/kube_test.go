@@ -2,10 +2,8 @@ package workload
 
 import (
 	"cmp"
-	"compress/gzip"
 	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"os"
@@ -17,6 +15,7 @@ import (
 	_ "time/tzdata" // the scenarios name a zone
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/oracletest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -98,37 +97,11 @@ func TestAsKube(t *testing.T) {
 
 func readKubeScenarios(t *testing.T) []kubeScenario {
 	if name := os.Getenv("CLUSTERPARTS_KUBE"); name != "" {
-		return readScenarioFile(t, name, math.MaxInt)
+		return oracletest.First[kubeScenario](t, name, math.MaxInt)
 	}
 
-	recorded := readScenarioFile(t, "testdata/kube-1.37.0.jsonl.gz", scale.N(scale.ForRace(800, 100)))
-	return append(recorded, readScenarioFile(t, "testdata/kube-1.37.0-pinned.jsonl.gz", math.MaxInt)...)
-}
-
-func readScenarioFile(t *testing.T, name string, limit int) (all []kubeScenario) {
-	f, err := os.Open(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-
-	var in io.Reader = f
-	if strings.HasSuffix(name, ".gz") {
-		in, err = gzip.NewReader(f)
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	for lines := json.NewDecoder(in); lines.More() && len(all) < limit; {
-		var scenario kubeScenario
-		if err := lines.Decode(&scenario); err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, scenario)
-	}
-
-	return all
+	recorded := oracletest.First[kubeScenario](t, "testdata/kube-1.37.0.jsonl.gz", scale.N(scale.ForRace(800, 100)))
+	return append(recorded, oracletest.First[kubeScenario](t, "testdata/kube-1.37.0-pinned.jsonl.gz", math.MaxInt)...)
 }
 
 // kubeReplay stands in for the store and the nodes.

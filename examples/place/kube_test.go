@@ -1,18 +1,15 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
-	"compress/gzip"
 	"encoding/json"
-	"errors"
-	"io"
 	"maps"
 	"os"
 	"slices"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/oracletest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -35,20 +32,6 @@ type kubeCase struct {
 // CLUSTERPARTS_KUBE=file has others, not compressed.
 func TestAsKube(t *testing.T) {
 	name := os.Getenv("CLUSTERPARTS_KUBE")
-	f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close() //nolint:errcheck // it was read only
-
-	var in io.Reader = f
-	if name == "" {
-		in, err = gzip.NewReader(f)
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
 	clusters, nodes, preempts, wrong := 0, 0, 0, 0
 	// Below scale 1, compare a random sample of the recorded cases.
 	const recorded = 2000
@@ -57,24 +40,8 @@ func TestAsKube(t *testing.T) {
 		sample[seed%recorded] = true
 	}
 
-	lines := bufio.NewReader(in)
-	for index := uint64(0); ; index++ {
-		line, err := lines.ReadBytes('\n')
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err == nil && name == "" && !sample[index] {
-			continue
-		}
-
-		var k kubeCase
-		if err == nil {
-			err = json.Unmarshal(line, &k)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-
+	isSampled := func(index int) bool { return name != "" || sample[uint64(index)] }
+	for k := range oracletest.Sample[kubeCase](t, cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"), isSampled) {
 		clusters++
 		fail := func(format string, args ...any) {
 			wrong++

@@ -1,35 +1,13 @@
 package nft
 
 import (
-	"flag"
 	"net/netip"
-	"os"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
-var update = flag.Bool("update", false, "write golden files")
-
 func TestMain(m *testing.M) { nstest.Main(m) }
-
-// compareGolden compares got with a file, or writes it.
-func compareGolden(t *testing.T, file, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("%s differs (go test -update writes it):\n%s", file, got)
-	}
-}
 
 func serviceKey(a string, port uint16) string {
 	return string(Bytes(nil).Addr(netip.MustParseAddr(a)).Proto(6).Port(port))

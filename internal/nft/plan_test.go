@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 )
 
 func TestString(t *testing.T) {
@@ -15,8 +16,8 @@ func TestString(t *testing.T) {
 	if err := p.Validate(); err != nil {
 		t.Fatal(err)
 	}
-	compareGolden(t, "testdata/sample.golden", p.String())
-	compareGolden(t, "testdata/sample-new.golden", Diff(nil, p).String())
+	goldentest.Text(t, "testdata/sample.golden", p.String())
+	goldentest.Text(t, "testdata/sample-new.golden", Diff(nil, p).String())
 }
 
 func TestValidate(t *testing.T) {

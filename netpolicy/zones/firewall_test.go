@@ -3,17 +3,14 @@ package zones
 import (
 	"encoding/json"
 	"errors"
-	"flag"
 	"net/netip"
-	"os"
 	"reflect"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 )
-
-var update = flag.Bool("update", false, "write golden files")
 
 const sample = `zone       trust  members
 external   0      eth0
@@ -244,20 +241,7 @@ func TestPlan(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if *update {
-		if err := os.WriteFile(file, []byte(p.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	if got := p.String(); got != string(want) {
-		t.Errorf("%s differs (go test -update writes it):\n%s", file, got)
-	}
+	goldentest.Text(t, file, p.String())
 
 	small := mustParse(t, "zone trust members\na 0 eth0").Compile("")
 	if a, b := len(small.table.Chains), len(p.table.Chains); b-a != 4+1 {

@@ -70,8 +70,8 @@ func replay(t *testing.T, b []byte) {
 
 // FuzzReplay replays arbitrary bytes.
 func FuzzReplay(f *testing.F) {
-	f.Add(golden())
-	f.Add(golden()[:300])
+	f.Add(goldenLog())
+	f.Add(goldenLog()[:300])
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) { replay(t, append([]byte{}, b...)) })
 }

@@ -3,7 +3,6 @@ package wal_test
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand"
 	"os"
@@ -15,11 +14,10 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
-
-var update = flag.Bool("update", false, "write testdata anew")
 
 // TestRealDisk does the script on the operating system's file system.
 func TestRealDisk(t *testing.T) {
@@ -405,8 +403,8 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// golden is a segment with a record of every kind.
-func golden() []byte {
+// goldenLog is a segment with a record of every kind.
+func goldenLog() []byte {
 	return wal.BuildSegment(
 		[]wal.Rec{
 			{Kind: wal.KindHead, A: make([]byte, 8)},
@@ -429,19 +427,7 @@ func golden() []byte {
 // TestGolden reads a version 1.0 log and checks that the same bytes are written today.
 func TestGolden(t *testing.T) {
 	const name = "testdata/v1.wal"
-	if *update {
-		if err := os.WriteFile(name, golden(), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(golden(), want) {
-		t.Errorf("the format changed:\n%x\n%x", golden(), want)
-	}
+	want := goldentest.Format(t, name, goldenLog())
 
 	d := disk.New()
 	d.WriteFile(wal.SegmentPath("data/log", 1), want)
@@ -456,7 +442,7 @@ func TestGolden(t *testing.T) {
 }
 
 func TestUnknownVersion(t *testing.T) {
-	newer := golden()
+	newer := goldenLog()
 	newer[8] = 2
 	must := wal.BuildSegment([]wal.Rec{{Kind: wal.KindHead, A: make([]byte, 8)}, {Kind: 77}})
 	for want, b := range map[string][]byte{"version 2.0": newer, "kind 77": must} {

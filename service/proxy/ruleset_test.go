@@ -1,43 +1,23 @@
 package proxy
 
 import (
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"reflect"
 	"slices"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
-var update = flag.Bool("update", false, "write golden files")
-
-func golden(t *testing.T, file, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("%s differs (go test -update writes it):\n%s", file, got)
-	}
-}
-
 func TestPlan(t *testing.T) {
-	golden(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, nil).String())
+	goldentest.Text(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, nil).String())
 	a, b, c := endpoint("10.0.0.1"), endpoint("10.0.0.2"), endpoint("fd00::1")
 	a.Weight, b.Weight, a.Node, b.Node, c.Node = 10, 20, "here", "there", "here"
 	p := buildRuleset(nft.ProxyTable, addrRanges{inside: podNetworks}, mustFrontends(t, "here", "", web(a, b, c)),
@@ -45,7 +25,7 @@ func TestPlan(t *testing.T) {
 	if err := p.Validate(); err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "testdata/web.golden", p.String())
+	goldentest.Text(t, "testdata/web.golden", p.String())
 }
 
 // checkVIPs runs a plan's rules in the interpreter and compares the results with Service.For.

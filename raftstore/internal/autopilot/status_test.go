@@ -1,40 +1,16 @@
 package autopilot
 
 import (
-	"bytes"
-	"errors"
-	"flag"
-	"os"
 	"reflect"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-var update = flag.Bool("update", false, "write testdata anew")
-
 // TestGolden pins the encoding of announcements.
 func TestGolden(t *testing.T) {
-	golden := func(name string, got []byte) []byte {
-		name = "testdata/" + name
-		if *update {
-			if err := errors.Join(os.MkdirAll("testdata", 0o755), os.WriteFile(name, got, 0o644)); err != nil {
-				t.Fatal(err)
-			}
-		}
-
-		want, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !bytes.Equal(got, want) {
-			t.Errorf("%s has changed", name)
-		}
-
-		return want
-	}
-
 	a, b := datadir.NodeID("a#0123456789abcdef"), datadir.NodeID("b#fedcba9876543210")
 	c := PeerStatus{
 		ID:              a,
@@ -52,7 +28,7 @@ func TestGolden(t *testing.T) {
 		Forgotten:       []datadir.NodeID{b},
 	}
 
-	d := &codec.Decoder{B: golden("contact.v1", c.Append(nil))}
+	d := &codec.Decoder{B: goldentest.Format(t, "testdata/contact.v1", c.Append(nil))}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, c) {
 		t.Errorf("%+v, %v", got, d.Err)
 	}

@@ -3,47 +3,26 @@ package datadir
 import (
 	"bytes"
 	"errors"
-	"flag"
-	"os"
 	"reflect"
 	"strings"
 	"testing"
-)
 
-var update = flag.Bool("update", false, "write testdata anew")
+	"github.com/clusterparts/clusterparts/internal/goldentest"
+)
 
 // TestGolden pins the formats of the identity file and of the record of the applied entry.
 func TestGolden(t *testing.T) {
-	golden := func(name string, got []byte) []byte {
-		name = "testdata/" + name
-		if *update {
-			if err := errors.Join(os.MkdirAll("testdata", 0o755), os.WriteFile(name, got, 0o644)); err != nil {
-				t.Fatal(err)
-			}
-		}
-
-		want, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !bytes.Equal(got, want) {
-			t.Errorf("%s has changed", name)
-		}
-
-		return want
-	}
-
 	a, b := NodeID("a#0123456789abcdef"), NodeID("b#fedcba9876543210")
 	p := &Proposal{Ballot: 3, Cluster: ClusterID{1, 15: 2}, Members: []Member{{a, "10.0.0.1:7000"}, {b, "host:7001"}}}
 	i := Identity{ID: a, ClusterName: "cluster", Cluster: ClusterID{9}, Proposal: p, LogStarted: true, Recovering: true}
 
-	file := golden("node.v1", i.encodeFile())
+	file := goldentest.Format(t, "testdata/node.v1", i.encodeFile())
 	if got, err := decodeIdentity(file); err != nil || !reflect.DeepEqual(got, i) {
 		t.Errorf("%+v, %v", got, err)
 	}
 
 	record := appliedRecord{node: a, index: 7, term: 3, sealedIn: "0000000000000002.wal"}
-	if got := decodeApplied(golden("applied.v1", record.encodeFile())); got != record {
+	if got := decodeApplied(goldentest.Format(t, "testdata/applied.v1", record.encodeFile())); got != record {
 		t.Errorf("%+v", got)
 	}
 

@@ -3,39 +3,15 @@ package mvcc
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"hash/crc32"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
-
-var update = flag.Bool("update", false, "write testdata anew")
-
-// golden compares bytes with a file in testdata, which -update writes.
-func golden(t *testing.T, name string, got []byte) []byte {
-	t.Helper()
-	name = "testdata/" + name
-	if *update {
-		if err := os.WriteFile(name, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, want) {
-		t.Errorf("%s is written in another way: raise the version, and keep reading this one", name)
-	}
-
-	return want
-}
 
 // everyOp returns entries of the given version with operations of every type and shape.
 func everyOp(version uint16) [][]byte {
@@ -115,7 +91,8 @@ func TestGolden(t *testing.T) {
 
 		s := newTestState(t)
 		var statuses []Status
-		err := DecodeEntry(golden(t, fmt.Sprintf("entry.v%d", version), entry), EntryVersion, func(g Group) error {
+		stored := goldentest.Format(t, fmt.Sprintf("testdata/entry.v%d", version), entry)
+		err := DecodeEntry(stored, EntryVersion, func(g Group) error {
 			_, err := s.ApplyGroup(5, 1, g, func(_ int, o Outcome) { statuses = append(statuses, o.Status) })
 			return err
 		})
@@ -131,7 +108,7 @@ func TestGolden(t *testing.T) {
 		}
 
 		s.SetApplied(5, 1)
-		stream := golden(t, fmt.Sprintf("state.v%d", version), dump(t, s))
+		stream := goldentest.Format(t, fmt.Sprintf("testdata/state.v%d", version), dump(t, s))
 
 		again, err := Read(bytes.NewReader(stream), func() error { return nil })
 		if err != nil {

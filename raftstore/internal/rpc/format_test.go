@@ -1,16 +1,11 @@
 package rpc
 
 import (
-	"bytes"
-	"errors"
-	"flag"
-	"os"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
-
-var update = flag.Bool("update", false, "write testdata anew")
 
 // TestGolden pins the encoding of the hello and of frames.
 func TestGolden(t *testing.T) {
@@ -27,19 +22,7 @@ func TestGolden(t *testing.T) {
 	got = append(got, encodeFrame(kindReply, 77, []byte{byte(Refused)}, []byte("why"))...)
 
 	const name = "testdata/wire.v1"
-	if *update {
-		if err := errors.Join(os.MkdirAll("testdata", 0o755), os.WriteFile(name, got, 0o644)); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, want) {
-		t.Error("nodes talk in another way: raise the version, and keep talking this one")
-	}
+	goldentest.Format(t, name, got)
 
 	if back, err := decodeHello(h.encodeBody(), true); err != nil || back != h {
 		t.Errorf("%+v, %v", back, err)

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"io"
 	"math/rand"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
 
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -134,19 +134,7 @@ func TestBackupIOErrors(t *testing.T) {
 func TestBackupGolden(t *testing.T) {
 	const name = "testdata/v1.backup"
 	b := encodeBackup(t, []byte("state"))
-	if *update {
-		if err := os.WriteFile(name, b, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(b, want) {
-		t.Error("the format has changed: raise its version, and keep reading this one")
-	}
+	want := goldentest.Format(t, name, b)
 
 	if m, data, err := decodeBackup(want); err != nil || m != testBackupMeta || string(data) != "state" {
 		t.Errorf("%+v, %q, %v", m, data, err)

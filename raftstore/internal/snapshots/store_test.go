@@ -3,7 +3,6 @@ package snapshots
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"io/fs"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/goldentest"
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
@@ -27,9 +27,8 @@ import (
 func TestMain(m *testing.M) { leak.Main(m) }
 
 var (
-	_      raft.SnapshotStore = (*Store)(nil)
-	update                    = flag.Bool("update", false, "write testdata anew")
-	quiet                     = slog.New(slog.DiscardHandler)
+	_     raft.SnapshotStore = (*Store)(nil)
+	quiet                    = slog.New(slog.DiscardHandler)
 )
 
 const dir = "data/snapshots"
@@ -431,7 +430,7 @@ func TestSnapshotAfterCorruption(t *testing.T) {
 
 // TestGolden reads a version 1.0 snapshot and checks that the same bytes are written today.
 func TestGolden(t *testing.T) {
-	const golden = "testdata/v1.snap"
+	const file = "testdata/v1.snap"
 	d := disk.New()
 	conf := raft.Configuration{
 		Servers: []raft.Server{
@@ -456,19 +455,7 @@ func TestGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if *update {
-		if err := os.WriteFile(golden, got, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	want, err := os.ReadFile(golden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !bytes.Equal(got, want) {
-		t.Errorf("the format changed:\n%q\n%q", got, want)
-	}
+	want := goldentest.Format(t, file, got)
 
 	d.WriteFile(d.Names()[0], want)
 	m, state, err := load(open(t, d), k.ID())

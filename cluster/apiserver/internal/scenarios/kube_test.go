@@ -2,12 +2,10 @@ package scenarios
 
 import (
 	"cmp"
-	"compress/gzip"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"os"
@@ -21,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	"github.com/clusterparts/clusterparts/internal/oracletest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -82,37 +81,11 @@ func TestAsKube(t *testing.T) {
 
 func readKubeHistories(t *testing.T) []kubeHistory {
 	if name := os.Getenv("CLUSTERPARTS_KUBE"); name != "" {
-		return readHistoryFile(t, name, math.MaxInt)
+		return oracletest.First[kubeHistory](t, name, math.MaxInt)
 	}
 
-	recorded := readHistoryFile(t, "testdata/kube-1.37.0.jsonl.gz", scale.N(scale.ForRace(100, 20)))
-	return append(recorded, readHistoryFile(t, "testdata/kube-1.37.0-pinned.jsonl.gz", math.MaxInt)...)
-}
-
-func readHistoryFile(t *testing.T, name string, limit int) (all []kubeHistory) {
-	f, err := os.Open(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-
-	var in io.Reader = f
-	if strings.HasSuffix(name, ".gz") {
-		in, err = gzip.NewReader(f)
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	for lines := json.NewDecoder(in); lines.More() && len(all) < limit; {
-		var history kubeHistory
-		if err := lines.Decode(&history); err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, history)
-	}
-
-	return all
+	recorded := oracletest.First[kubeHistory](t, "testdata/kube-1.37.0.jsonl.gz", scale.N(scale.ForRace(100, 20)))
+	return append(recorded, oracletest.First[kubeHistory](t, "testdata/kube-1.37.0-pinned.jsonl.gz", math.MaxInt)...)
 }
 
 // kubeReplay takes one cluster through one history.
