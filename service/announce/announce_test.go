@@ -63,6 +63,8 @@ func (f *fakeTransport) joinGroup(g netip.Addr, l int) error {
 
 func (f *fakeTransport) leaveGroup(g netip.Addr, l int) { delete(f.members, linkAddr{g, l}) }
 
+func (f *fakeTransport) forgetNeighbour(netip.Addr, int) {}
+
 func (f *fakeTransport) sendPacket(p packet) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -56,6 +56,9 @@
 //
 // # Requirements and limits
 //
+// On a machine that routes IPv6, give the process CAP_NET_ADMIN, so that it can clear the kernel's neighbour cache.
+// Otherwise the kernel may redirect clients to the former holder of an address.
+//
 // The package needs Linux, CAP_NET_RAW in the network namespace, and Ethernet, which includes bridges, bonds, VLANs and
 // veth. An Announcer follows interfaces as they appear, disappear, or change their MAC or subnets, and announces again
 // after a loss of carrier.

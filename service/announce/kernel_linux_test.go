@@ -2,6 +2,7 @@ package announce
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -589,6 +590,31 @@ func TestKernelMove(t *testing.T) {
 	}
 
 	t.Logf("%d connects over %d moves, %d broken while an address moved", connects.Load(), n, broken.Load())
+}
+
+// A router that gets a packet for a neighbour redirects the sender, with the MAC from its own cache.
+func TestKernelRedirectsNobodyToTheFormerNode(t *testing.T) {
+	l := newLab(t)
+	vip := netip.MustParseAddr("fd09::100")
+	former, present := l.open(l.nodes[0], Config{}), l.open(l.nodes[1], Config{})
+
+	l.set(former, vip)
+	asNode := *l
+	asNode.client = l.nodes[1]
+	asNode.waitResolved(vip, l.mac(l.nodes[0]))
+
+	l.set(former)
+	l.nodes[0].SetSysctl("net.ipv6.conf.all.forwarding", "0") // as if it were down; it would redirect the client back
+	l.set(present, vip)
+
+	// Nothing serves the address, so the node forwards the SYN.
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	l.client.DialContext(ctx, "tcp", netip.AddrPortFrom(vip, 80).String())
+
+	if ofClient, ofNode := l.cachedMAC(vip), asNode.cachedMAC(vip); ofClient == l.mac(l.nodes[0]) || ofNode != "" {
+		t.Errorf("the client has %q, and the node %q; the former node is %s", ofClient, ofNode, l.mac(l.nodes[0]))
+	}
 }
 
 func slice(addr string) *clusterparts.EndpointSlice {

@@ -51,6 +51,7 @@ type linkLayer interface {
 	listLinks() ([]link, error)
 	joinGroup(group netip.Addr, link int) error
 	leaveGroup(group netip.Addr, link int)
+	forgetNeighbour(addr netip.Addr, link int)
 	sendPacket(packet) error
 }
 
@@ -285,6 +286,8 @@ func (s *speaker) sendDueRepeats(now time.Time) {
 func (s *speaker) sendAnnouncement(a announcement) {
 	from := s.bindings[a.linkAddr]
 	if a.addr.Is6() {
+		// This machine does not hear itself. If it routes, its redirects would spread the former holder's MAC.
+		s.linkLayer.forgetNeighbour(a.addr, a.link)
 		s.sendPacket(packet{
 			a.link,
 			multicastMAC(allNodes),

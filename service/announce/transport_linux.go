@@ -188,6 +188,11 @@ func (s *socketTransport) leaveGroup(group netip.Addr, link int) {
 	_ = s.setMembership(unix.IPV6_LEAVE_GROUP, group, link)
 }
 
+// forgetNeighbour ignores errors: there is usually no entry, and CAP_NET_ADMIN is optional.
+func (s *socketTransport) forgetNeighbour(addr netip.Addr, link int) {
+	_ = s.rtnl.DeleteNeighbour(uint32(link), addr)
+}
+
 func (s *socketTransport) setMembership(opt int, group netip.Addr, link int) error {
 	if s.groups == nil {
 		return fmt.Errorf("no IPv6 in the kernel: %w", errors.ErrUnsupported)
