@@ -84,7 +84,7 @@ type ownRow struct {
 
 // notValues are the types with exported fields that hold a running part or a callback, or refer to a snapshot.
 var notValues = strings.Fields(`clusterparts.Event dns.View raftstore.Guest service.Allocator
-	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows`)
+	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus`)
 
 type storedType struct {
 	reflect.Type
