@@ -15,9 +15,14 @@ func TestMirrorsGetTheirShares(t *testing.T) {
 		route := saying("web")
 		route.Mirrors = []gateway.Mirror{{Backend: to(all.addr)[0]}, {Backend: to(some.addr)[0], Share: 0.2}}
 		l.serve(route)
+
+		// count waits for the copy. Copies that pile up would be dropped at Limits.Mirrors.
 		const n = 500
-		expect(l, "answers", l.tallyVerdicts(n, "/")["web"], n)
-		expect(l, "copies by default", all.count(), n)
+		for i := range n {
+			expect(l, "answer", l.get("/").verdict(), "web")
+			expect(l, "copies by default", all.count(), i+1)
+		}
+
 		expectShare(l, "copies", some.count(), n, 0.2)
 		expect(l, "Mirrored", l.gateway.Stats().Mirrored, uint64(n+some.count()))
 	})
