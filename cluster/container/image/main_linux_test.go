@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,47 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/imagetest"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-const isolatedEnv = "CLUSTERPARTS_IMAGE_TEST"
-
-var isolationError error
-
-// TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user
-// namespace.
-func TestMain(m *testing.M) {
-	if os.Getenv(isolatedEnv) == "" {
-		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-		cmd.Args[0] = os.Args[0]
-		cmd.Env = append(os.Environ(), isolatedEnv+"=1")
-		cmd.Stdout = os.Stdout
-
-		cmd.Stderr = os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{
-			Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET,
-			Pdeathsig:    unix.SIGKILL,
-		}
-		if os.Geteuid() != 0 {
-			cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWUSER
-			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
-			cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
-		}
-
-		isolationError = cmd.Start()
-		if isolationError == nil {
-			cmd.Wait()
-			os.Exit(cmd.ProcessState.ExitCode())
-		}
-	} else {
-		isolationError = netns.Loopback()
-	}
-
-	leak.Main(m)
-}
+func TestMain(m *testing.M) { imagetest.Main(m) }
 
 func must[T any](v T, err error) T {
 	check(err)
@@ -76,7 +39,7 @@ func isUserNamespace() bool {
 // newDisk mounts a file system of that size.
 func newDisk(t testing.TB, size string) string {
 	t.Helper()
-	need.Namespaces(t, isolationError)
+	imagetest.RequireIsolation(t)
 
 	dir := t.TempDir()
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size))

@@ -11,12 +11,10 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -27,49 +25,14 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/imagetest"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
-	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/need"
-	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-const isolatedEnv = "CLUSTERPARTS_REGISTRY_TEST"
-
-var isolationError error
-
-// TestMain runs the tests with mounts and a network of their own; for an ordinary user, as the root of a user
-// namespace.
 func TestMain(m *testing.M) {
 	scale.RelaxCollector()
-
-	if os.Getenv(isolatedEnv) == "" {
-		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-		cmd.Args[0] = os.Args[0]
-		cmd.Env = append(os.Environ(), isolatedEnv+"=1")
-		cmd.Stdout = os.Stdout
-
-		cmd.Stderr = os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{
-			Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET,
-			Pdeathsig:    unix.SIGKILL,
-		}
-		if os.Geteuid() != 0 {
-			cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWUSER
-			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
-			cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
-		}
-
-		isolationError = cmd.Start()
-		if isolationError == nil {
-			cmd.Wait()
-			os.Exit(cmd.ProcessState.ExitCode())
-		}
-	} else {
-		isolationError = netns.Loopback()
-	}
-
-	leak.Main(m)
+	imagetest.Main(m)
 }
 
 func must[T any](v T, err error) T {
@@ -85,7 +48,7 @@ func check(err error) {
 
 func newDisk(t *testing.T, size string) string {
 	t.Helper()
-	need.Namespaces(t, isolationError)
+	imagetest.RequireIsolation(t)
 
 	dir := t.TempDir()
 	check(unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size))

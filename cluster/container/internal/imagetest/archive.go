@@ -1,4 +1,4 @@
-// Package imagetest makes the images that tests push.
+// Package imagetest makes the images that tests push, and isolates the tests that mount them.
 package imagetest
 
 import (
