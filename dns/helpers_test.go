@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	mdns "github.com/miekg/dns"
+
+	"github.com/clusterparts/clusterparts/internal/logtest"
 )
 
 func mustSucceed(t testing.TB, err error) {
@@ -260,26 +261,15 @@ func wantAnswer(t *testing.T, n *memnet.Net, host, question, want string) *mdns.
 }
 
 // logBuffer collects log lines.
-type logBuffer struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (l *logBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
+type logBuffer struct{ logtest.Buffer }
 
 func (l *logBuffer) newLogger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
 func (l *logBuffer) wantOnce(t *testing.T, phrases ...string) {
 	t.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	for _, p := range phrases {
-		if n := strings.Count(l.text.String(), p); n != 1 {
-			t.Errorf("%q is logged %d times:\n%s", p, n, &l.text)
+		if n := strings.Count(l.String(), p); n != 1 {
+			t.Errorf("%q is logged %d times:\n%s", p, n, l)
 		}
 	}
 }

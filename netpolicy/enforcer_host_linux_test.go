@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -87,7 +88,7 @@ func TestFullSetsGrow(t *testing.T) {
 
 func TestUnreadLabelsAreReported(t *testing.T) {
 	t.Parallel()
-	var log lockedBuffer
+	var log logtest.Buffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
 	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Logger: logger})
 	tr := newTracker(t, TrackerConfig{Logger: logger})

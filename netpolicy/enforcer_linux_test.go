@@ -18,6 +18,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -167,7 +168,7 @@ func TestVerify(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
-	var log lockedBuffer
+	var log logtest.Buffer
 
 	e := openEnforcer(t, Config{
 		NetNS:   s.router.Path(),
@@ -257,7 +258,7 @@ func TestFlushed(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
-	var log lockedBuffer
+	var log logtest.Buffer
 	e := openEnforcer(t, Config{
 		NetNS:       s.router.Path(),
 		OnClose:     Remove,
@@ -283,24 +284,6 @@ func TestFlushed(t *testing.T) {
 	if !strings.Contains(log.String(), "level=WARN") {
 		t.Errorf("log: %q", log.String())
 	}
-}
-
-// lockedBuffer is a buffer for several goroutines.
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  strings.Builder
-}
-
-func (l *lockedBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(p)
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
 }
 
 // A second Enforcer for the same table is rejected until the first is closed or its process is killed.

@@ -19,25 +19,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 )
-
-// output can be read while the program writes it.
-type output struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (o *output) Write(p []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.Write(p)
-}
-
-func (o *output) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.String()
-}
 
 // waitForMatch returns the last group of the pattern, once the text has it.
 func waitForMatch(t *testing.T, text func() string, pattern string) string {
@@ -55,7 +38,7 @@ func waitForMatch(t *testing.T, text func() string, pattern string) string {
 
 type runningGateway struct {
 	dir            string
-	stdout, stderr output
+	stdout, stderr logtest.Buffer
 	interrupt      func()
 	wait           func() (code int)
 }

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -119,22 +120,11 @@ func (w *witness) last(t testing.TB) witnessed {
 }
 
 // logBook keeps the records of a logger as JSON.
-type logBook struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (b *logBook) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
+type logBook struct{ logtest.Buffer }
 
 func (b *logBook) String() string {
 	synctest.Wait()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
+	return b.Buffer.String()
 }
 
 func (b *logBook) newLogger() *slog.Logger { return slog.New(slog.NewJSONHandler(b, nil)) }

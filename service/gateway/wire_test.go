@@ -12,7 +12,6 @@ import (
 	"net"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,6 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/clusterparts/clusterparts/internal/logtest"
 )
 
 // inEachVersion runs a test for each pair of HTTP versions of client and backend. route leads to addrs by the backend's
@@ -310,22 +311,7 @@ func (a testAuthority) issueFor(name string, more ...string) tls.Certificate {
 }
 
 // lockedText is a log that a test can read.
-type lockedText struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (t *lockedText) Write(p []byte) (int, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.text.Write(p)
-}
-
-func (t *lockedText) String() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.text.String()
-}
+type lockedText struct{ logtest.Buffer }
 
 func (t *lockedText) asLogger() *slog.Logger { return slog.New(slog.NewTextHandler(t, nil)) }
 
