@@ -159,14 +159,6 @@ func PlainExitMessage(code int) string {
 	return fmt.Sprintf("exit status %d; its log has its output", code)
 }
 
-// IsPlannedRestart reports whether a message without a cause is about a restart without a failure. The API server of
-// the last release calls it.
-//
-// compat: v0.4.0
-func IsPlannedRestart(message string) bool {
-	return cause.OrEarlier("", message) == cause.PlannedRestart
-}
-
 // RecordPod records that a pod was placed, has started, is resized or is evicted by its node, and the most telling
 // other difference between two of its versions. before is zero for a new one, and p nil for one that is gone.
 func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {

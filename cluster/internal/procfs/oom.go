@@ -41,12 +41,3 @@ func OwnOOMScore() int {
 	score, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 	return score
 }
-
-// PodOOMScore is called only by the container module of the last release. See OOMScore.
-func PodOOMScore(request int64) int {
-	const highest = 1000
-	if request <= 0 {
-		return highest
-	}
-	return min(max(OwnOOMScore(), 0)+900, highest)
-}
