@@ -77,9 +77,7 @@ func (m *Members) startSwimNode(boot string, advertise netip.AddrPort) (_ *swimN
 		return nil, fmt.Errorf("membership: starting: %w", err)
 	}
 
-	m.wg.Go(func() {
-		in.auth.Run(func() bool { return m.sleepUnlessClosed(m.cfg.GossipInterval) && n.ctx.Err() == nil })
-	})
+	m.wg.Go(func() { in.auth.Run(n.ctx, m.cfg.GossipInterval) })
 
 	return n, nil
 }

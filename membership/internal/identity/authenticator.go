@@ -2,6 +2,7 @@ package identity
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/sha256"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -53,6 +55,7 @@ type Authenticator struct {
 	tls, server   *tls.Config
 	key           ed25519.PrivateKey
 	hooks         Hooks
+	pendingAdded  chan struct{} // wakes Run
 
 	mu                       sync.Mutex
 	proof                    []byte // our own
@@ -100,6 +103,7 @@ func NewAuthenticator(cfg *tls.Config, cluster, wire string, hooks Hooks) (*Auth
 		server:        certs.Mutual(cfg),
 		key:           key,
 		hooks:         hooks,
+		pendingAdded:  make(chan struct{}, 1),
 		certCheckedAt: time.Now(),
 		known:         map[string]*verifiedBoot{},
 		pending:       map[string]*pendingBoot{},
@@ -179,13 +183,32 @@ func (r *Authenticator) FollowCertificate() {
 	}
 }
 
-// Run requests missing proofs and renews our own, until sleep returns false. sleep should wait one gossip interval.
-func (r *Authenticator) Run(sleep func() bool) {
-	for r != nil && sleep() {
+// Run requests missing proofs and renews our own, until ctx ends.
+func (r *Authenticator) Run(ctx context.Context, gossipInterval time.Duration) {
+	for r != nil && retry.Sleep(ctx, gossipInterval) {
 		r.renewAndPrune(time.Now())
 		if members := r.dueProofRequests(time.Now()); members != nil {
 			r.hooks.RequestProofs(members, func(_ string, proof []byte) { r.FilterMessage(proof) })
 		}
+
+		r.awaitWork(ctx)
+	}
+}
+
+// awaitWork returns once a proof is missing, the certificate is due for a check, or ctx has ended.
+func (r *Authenticator) awaitWork(ctx context.Context) {
+	r.mu.Lock()
+	hasPending, checkAt := len(r.pending) > 0, r.certCheckedAt.Add(renewInterval)
+	r.mu.Unlock()
+
+	if hasPending {
+		return
+	}
+
+	select {
+	case <-r.pendingAdded:
+	case <-time.After(time.Until(checkAt)):
+	case <-ctx.Done():
 	}
 }
 
@@ -420,6 +443,7 @@ func (r *Authenticator) VerifyAnnouncement(wire string, ip []byte, port uint16, 
 		}
 		d = &pendingBoot{}
 		r.pending[wire] = d
+		chans.Signal(r.pendingAdded)
 	}
 
 	d.addr, d.heardAt, d.announcement = addr, time.Now(), packet.EncodeAlive(wire, ip, port, meta, vsn)
