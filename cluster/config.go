@@ -119,6 +119,10 @@ type Config struct {
 	// machine. The range is 2 s to 1 h, and all servers need the same value. A worker may have a different value, of at
 	// most 5 min or the servers' Failover, whichever is longer. Default 30 s; on a worker, the servers' Failover.
 	Failover time.Duration
+	// ProbeInterval is how often the node tests its idle disk with a write. Checks that write nothing run every few
+	// seconds. A short interval finds a failed device sooner, and wears flash memory: see
+	// [raftstore.Config.ProbeInterval]. 1 s to 24 h, default 5 min.
+	ProbeInterval time.Duration
 	// Controllers run on the node that leads, in addition to the built-in controllers. Give the same Controllers to all
 	// servers that are not learners.
 	Controllers []workload.Controller
@@ -168,6 +172,7 @@ func (c *Config) setDefaults(isWorker bool) {
 	c.Cluster = cmp.Or(c.Cluster, "cluster")
 	c.Listen = cmp.Or(c.Listen, c.defaultListen(isWorker))
 	c.Failover = cmp.Or(c.Failover, 30*time.Second)
+	c.ProbeInterval = cmp.Or(c.ProbeInterval, 5*time.Minute)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 
 	if c.Network == nil {
@@ -224,6 +229,9 @@ func (c *Config) validateMembership(errs *validation.FieldErrors) {
 	}
 	if !isValidFailover(c.Failover) {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
+	}
+	if c.ProbeInterval < time.Second || c.ProbeInterval > 24*time.Hour {
+		errs.Addf("ProbeInterval", "is %v; must be 1s to 24h", c.ProbeInterval)
 	}
 }
 

@@ -114,6 +114,7 @@ func (w *wiring) deriveParts(secure *tls.Config) Parts {
 			Learner:          c.Learner,
 			TLS:              secure,
 			HeartbeatTimeout: w.timings.Heartbeat,
+			ProbeInterval:    c.ProbeInterval,
 			Logger:           w.log,
 		},
 		Gossip: &membership.Config{

@@ -46,8 +46,9 @@ type PressureConfig struct {
 	Measure func() Room
 	// CheckDisk is called every 5 s, and returns an error while the disk of Config.Dir has failed. The node then has
 	// the condition DiskFailure, which keeps new pods away. So it has while a call takes longer than Config.Failover,
-	// or 30 s if that is longer. The error's text should not change from call to call. Default: the node writes and
-	// removes a small file, which it syncs once a minute; a read-only file system and an I/O error count as a failure.
+	// or 30 s if that is longer. The error's text should not change from call to call. Default: the node opens a small
+	// file for writing, and writes it once in Config.ProbeInterval; a read-only file system and an I/O error count as a
+	// failure.
 	CheckDisk func() error
 }
 
@@ -120,7 +121,7 @@ func (w *wiring) watchDisk() {
 		Report:   func(reason string) { w.conditions.Report(conditions.DiskFailure, reason) },
 	}
 	if check.Check == nil {
-		check.Check = pressure.CheckByWriting(w.cfg.Dir)
+		check.Check = pressure.CheckByWriting(w.cfg.Dir, w.cfg.ProbeInterval)
 	}
 
 	check.Run(w.ctx)

@@ -130,6 +130,12 @@ type Config struct {
 	// derived from HeartbeatTimeout. Raise the timeout if nodes pause for longer, for example for lack of CPU;
 	// otherwise the cluster keeps losing its leader. 20 ms to 1 min, default 500 ms. Use the same value on all nodes.
 	HeartbeatTimeout time.Duration
+	// ProbeInterval is how long a voter's disk may go without a write before the voter tests the disk with one. For so
+	// long, [Store.Quorum] and [Store.Stats] can miss a fault that only a write shows; [Store.CheckQuorum] never does.
+	// The voters also test new connections to each other at this interval, and at least every 60 heartbeat timeouts.
+	// With 10 heartbeat timeouts or less, each round of probes does both, which writes some 500 MB a day to the device.
+	// 1 s to 24 h, default 5 min. Use the same value on all nodes.
+	ProbeInterval time.Duration
 	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of
 	// the state is larger, that size applies instead. SnapshotBytes determines how much log a restart replays, and how
 	// far a follower may lag before it needs a snapshot. 4 KiB to 1 TiB, default 64 MiB.
@@ -244,6 +250,11 @@ func (c *Config) defaultAndCheckLimits(faults *validation.FieldErrors) {
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	if c.HeartbeatTimeout < 20*time.Millisecond || c.HeartbeatTimeout > time.Minute {
 		faults.Addf("HeartbeatTimeout", "is %v; must be 20ms to 1m", c.HeartbeatTimeout)
+	}
+
+	c.ProbeInterval = cmp.Or(c.ProbeInterval, 5*time.Minute)
+	if c.ProbeInterval < time.Second || c.ProbeInterval > 24*time.Hour {
+		faults.Addf("ProbeInterval", "is %v; must be 1s to 24h", c.ProbeInterval)
 	}
 
 	if c.Quota < 0 || c.Quota > 1<<50 {

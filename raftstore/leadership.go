@@ -77,7 +77,8 @@ func (s *Store) watchLeadership() {
 	n.raft.RegisterObserver(o)
 	defer n.raft.DeregisterObserver(o)
 
-	tick := time.NewTicker(n.cfg.HeartbeatTimeout / 4)
+	period := n.cfg.HeartbeatTimeout / 4
+	tick := time.NewTimer(n.life.cadence.UntilTick(period))
 	defer tick.Stop()
 	defer n.leadership.Store(&leadership{}) // a stopped node has no leader
 
@@ -113,6 +114,7 @@ func (s *Store) watchLeadership() {
 			termBegun = nil
 			s.reads.rounds.retryNow()
 		case t := <-tick.C:
+			tick.Reset(n.life.cadence.UntilTick(period))
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			n.rpc.PruneClients(t.Add(-3 * n.linkSlack(n.Voters()...))) // a call may wait for a round of probes
 			s.leases.stall.checkProgress(t)

@@ -45,12 +45,14 @@ func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *l
 // runExpiryLoop expires and checkpoints the cluster's leases while this node leads. With many leases that takes a
 // while, so it does not share a goroutine with the renewals.
 func (m *leaseManager) runExpiryLoop() {
-	tick := time.NewTicker(m.node.cfg.HeartbeatTimeout / 4)
+	period := m.node.cfg.HeartbeatTimeout / 4
+	tick := time.NewTimer(m.life.cadence.UntilTick(period))
 	defer tick.Stop()
 
 	for {
 		select {
 		case <-tick.C:
+			tick.Reset(m.life.cadence.UntilTick(period))
 		case <-m.expiryDue:
 		case <-m.life.stopping:
 			return

@@ -41,7 +41,8 @@ func (r *leaseRenewer) stopRenewing(id LeaseID) { r.leases.Remove(int64(id)) }
 
 // runRenewalLoop renews the leases, and ends those that may have expired.
 func (r *leaseRenewer) runRenewalLoop() {
-	tick := time.NewTicker(r.heartbeat / 4)
+	period := r.heartbeat / 4
+	tick := time.NewTimer(r.life.cadence.UntilTick(period))
 	defer tick.Stop()
 
 	end := time.NewTimer(0) // fires when the first lease expires
@@ -50,6 +51,7 @@ func (r *leaseRenewer) runRenewalLoop() {
 	for {
 		select {
 		case now := <-tick.C:
+			tick.Reset(r.life.cadence.UntilTick(period))
 			r.endOverdueLeases(end)
 			r.renewDueLeases(now)
 		case <-end.C:

@@ -7,10 +7,13 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/raftstore/internal/cadence"
 )
 
 // lifecycle tracks a store's goroutines and the reason why it stops. All parts of a store share it.
 type lifecycle struct {
+	cadence cadence.Clock // for all periodic work
+
 	log    *slog.Logger
 	onStop func() // called once, by the first beginStop
 
@@ -25,7 +28,7 @@ type lifecycle struct {
 }
 
 func newLifecycle(log *slog.Logger, onStop func()) *lifecycle {
-	l := &lifecycle{log: log, onStop: onStop, stopping: make(chan struct{})}
+	l := &lifecycle{cadence: cadence.Start(), log: log, onStop: onStop, stopping: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
 }

@@ -113,6 +113,10 @@ func (pm *peerManager) runPeerLoop() {
 			}
 		}
 
+		if wait == slow {
+			wait = pm.life.cadence.UntilTick(slow)
+		}
+
 		timer.Reset(wait)
 		select {
 		case <-timer.C:
@@ -213,8 +217,8 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	if isPromotion && !pm.confirmCandidate(step.ID, v.Term) {
 		return true
 	}
-	isRetirement := step.Kind == autopilot.Remove && v.LastStatuses[step.ID].YieldsVote &&
-		slices.Contains(pm.node.Voters(), step.ID)
+	isRetirement := step.Kind == autopilot.Remove && slices.Contains(pm.node.Voters(), step.ID) &&
+		(v.LastStatuses[step.ID].YieldsVote || !pm.node.isOverdue(step.ID))
 	if (step.Kind == autopilot.Demote || isRetirement) && !pm.confirmMajorityWithout(step.ID, v.Term) {
 		return true
 	}
@@ -333,10 +337,12 @@ func (pm *peerManager) forgetAsLeader(ctx context.Context, id datadir.NodeID) er
 		return ErrNotLeader
 	}
 
-	// The last round may have missed a voter that is back, so only a new one is a reason to refuse.
+	// The last round may have missed a voter that is back, or the fault of an idle disk.
 	unproven := view
 	unproven.Proof = proof.Proof{}
-	if !autopilot.Removable(view, id) && autopilot.Removable(unproven, id) {
+	isNewLoss := slices.Contains(pm.node.Voters(), id) && !slices.Contains(view.Self.Forgotten, id)
+	needsProbes := isNewLoss || !autopilot.Removable(view, id)
+	if needsProbes && autopilot.Removable(unproven, id) {
 		probed, err := pm.probeVoters(ctx, id)
 		if err != nil {
 			return err

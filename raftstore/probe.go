@@ -18,9 +18,8 @@ type prober struct {
 	node *raftNode
 
 	// diskTurn is held while the disk is probed, so that a hung disk holds only one goroutine.
-	diskTurn      chan struct{}
-	diskWorkedAt  time.Time // when the last successful probe began
-	isDiskFailing bool      // and that was logged
+	diskTurn chan struct{}
+	disk     diskHistory
 }
 
 func newProber(n *raftNode) *prober { return &prober{node: n, diskTurn: make(chan struct{}, 1)} }
@@ -44,7 +43,7 @@ func (p *prober) makeReport(ctx context.Context, q proof.Request) proof.Report {
 	var probes sync.WaitGroup
 	links := make([]error, len(q.Nodes))
 	for i, id := range q.Nodes {
-		if id != n.id {
+		if id != n.id && q.Depth != proof.Light {
 			probes.Go(func() { links[i] = p.probeLink(ctx, id) })
 		}
 	}
@@ -54,7 +53,7 @@ func (p *prober) makeReport(ctx context.Context, q proof.Request) proof.Report {
 
 	// The only voter has no failure to prepare for, so its disk may rest.
 	isAlone := len(q.Nodes) == 1 && len(n.Voters()) == 1
-	writes := !n.space.isFull.Load() && !n.IsDiskHanging() && (isAlone || p.probeDisk(ctx) == nil)
+	writes := !n.space.isFull.Load() && !n.IsDiskHanging() && (isAlone || p.probeDisk(ctx, q) == nil)
 	probes.Wait()
 
 	var findings []proof.Finding
@@ -105,39 +104,6 @@ func (p *prober) probeLink(ctx context.Context, id datadir.NodeID) error {
 			return err
 		}
 	}
-}
-
-// probeDisk does not stop the node on its own error, since nothing is lost yet. It does if the log has failed while it
-// was idle: only a restart mends that, and the next entry would stop the node anyway.
-func (p *prober) probeDisk(ctx context.Context) error {
-	askedAt := time.Now()
-	return p.runDetached(ctx, func() error {
-		select {
-		case p.diskTurn <- struct{}{}:
-			defer func() { <-p.diskTurn }()
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-
-		if p.diskWorkedAt.After(askedAt) { // callers that have waited together share a probe
-			return nil
-		}
-
-		began := time.Now()
-		err := p.node.dir.ProbeDisk()
-		if broken := p.node.dir.Log.Err(); broken != nil {
-			p.node.FailStorage(broken)
-		}
-
-		if err == nil {
-			p.diskWorkedAt = began
-		} else if !p.isDiskFailing {
-			p.node.log.Warn("the disk takes no writes", "error", err)
-		}
-
-		p.isDiskFailing = err != nil
-		return err
-	})
 }
 
 // runDetached returns the result of probe, or leaves probe running when ctx ends.

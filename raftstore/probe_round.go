@@ -13,6 +13,7 @@ import (
 // probeRound is a proof with its circumstances.
 type probeRound struct {
 	proof.Proof
+	depth     proof.Depth
 	began     time.Time
 	under     leadership       // when the round began
 	lastIndex uint64           // of the log, likewise
@@ -23,10 +24,15 @@ type probeRound struct {
 //
 // The requests use the connections that this node has opened, so a leader learns that nobody can call it.
 func (p *prober) runRound(ctx context.Context, nodes []datadir.NodeID) probeRound {
+	return p.runRoundAtDepth(ctx, nodes, proof.Full)
+}
+
+// runRoundAtDepth is for the periodic rounds. A decision about a voter needs runRound.
+func (p *prober) runRoundAtDepth(ctx context.Context, nodes []datadir.NodeID, depth proof.Depth) probeRound {
 	n := p.node
 	patience := n.probeTimeout(nodes)
-	round := probeRound{began: time.Now(), under: *n.leadership.Load(), lastIndex: n.raft.LastIndex()}
-	q := proof.Request{Nodes: nodes, Patience: patience}
+	round := probeRound{depth: depth, began: time.Now(), under: *n.leadership.Load(), lastIndex: n.raft.LastIndex()}
+	q := proof.Request{Nodes: nodes, Patience: patience, Depth: depth}
 	if round.under.leader != "" { // without one, nobody can catch up
 		q.Applied = p.findHighestApplied(nodes)
 	}

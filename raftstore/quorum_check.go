@@ -16,8 +16,8 @@ import (
 )
 
 // Quorum returns the view that the leader has last sent to this node, without waiting. The view may show a voter as
-// healthy for about six heartbeat timeouts after it has stopped, and for up to 24 (2.4 s, if that is longer) after any
-// other fault. So call [Store.CheckQuorum] before you stop a voter.
+// healthy for about six heartbeat timeouts after it has stopped, and for minutes after a fault of its idle disk: see
+// [Config.ProbeInterval]. So call [Store.CheckQuorum] before you stop a voter.
 //
 // The voters are unknown while this node has no leader; a voter then lists the Problems that it finds itself. They are
 // also unknown while the leader runs a version before v0.4.0. A leader of v0.4.0 sends a view without probes.

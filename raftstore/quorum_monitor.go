@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"sync"
@@ -13,6 +14,7 @@ import (
 // These times are multiples of raftNode.rpcTimeout.
 const (
 	roundInterval = 5   // between the starts of two rounds while all is well
+	dialInterval  = 30  // between two rounds that open connections, likewise
 	maxProofAge   = 9   // roundInterval, a round that finds a fault, and the round that confirms it
 	handoverDelay = 10  // while only new connections fail
 	handoverPause = 10  // after a handover has failed
@@ -32,6 +34,8 @@ type quorumMonitor struct {
 	under         leadership
 	boots         map[datadir.NodeID]uint64 // of the voters before the last round; 0 for one that was overdue
 	nextRoundAt   time.Time
+	dialedAt      time.Time // when the last round with new connections began; zero after a change of leadership
+	failures      uint64    // of Raft's requests to the voters, before the last round
 	isInDoubt     bool      // the last round found a new fault, and was held back
 	advisedSince  time.Time // zero unless the last round advised a handover
 	failedAt      time.Time
@@ -54,12 +58,17 @@ func (m *quorumMonitor) currentProof() proof.Proof {
 	return m.latest.Proof
 }
 
-// publishRound makes a round among all voters the current proof, unless a later round is.
+// publishRound makes a round among all voters the current proof, unless a later round is. A light round says
+// nothing about the links, so it never hides what a deeper one has found meanwhile.
 func (m *quorumMonitor) publishRound(round probeRound) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if !round.began.Before(m.latest.began) {
+	if round.depth == proof.Light && !m.latest.IsFlawless() {
+		return
+	}
+
+	if !round.began.Before(m.latest.began) || m.latest.depth == proof.Light {
 		m.latest = round
 		m.peerLoop.wakeLoop()
 	}
@@ -91,12 +100,12 @@ func (m *quorumMonitor) runMonitorLoop() {
 			m.probeWithoutLeader()
 		}
 
-		timer.Reset(wait)
+		timer.Reset(n.life.cadence.UntilTick(wait))
 	}
 }
 
 func (m *quorumMonitor) noteLeadership(l leadership) {
-	m.under, m.boots, m.advisedSince = l, nil, time.Time{}
+	m.under, m.boots, m.advisedSince, m.dialedAt = l, nil, time.Time{}, time.Time{}
 	m.nextRoundAt = time.Now().Add(2 * m.node.rpcTimeout()) // an ordinary election needs no explanation
 }
 
@@ -108,7 +117,33 @@ func (m *quorumMonitor) probeWithoutLeader() {
 	}
 
 	m.nextRoundAt = time.Now().Add(roundInterval * n.rpcTimeout())
-	m.publishRound(m.prober.runRound(n.life.ctx, voters))
+	m.publishRound(m.runPeriodicRound(n.life.ctx, voters, m.dialedAt.IsZero()))
+}
+
+// runPeriodicRound goes only as deep as there is reason to. While a fault lasts, the healthy disks still rest.
+func (m *quorumMonitor) runPeriodicRound(ctx context.Context, voters []datadir.NodeID, needsFull bool) probeRound {
+	n := m.node
+
+	var failures uint64
+	for _, id := range voters {
+		failures += n.rpc.TrafficWith(id).Failures.Load()
+	}
+
+	isCalm := m.under.self && failures == m.failures && m.currentProof().IsFlawless()
+	m.failures = failures
+
+	depth := proof.Links
+	switch {
+	case needsFull || n.cfg.ProbeInterval <= roundInterval*n.rpcTimeout():
+		depth = proof.Full
+	case isCalm && time.Since(m.dialedAt) < min(dialInterval*n.rpcTimeout(), n.cfg.ProbeInterval):
+		depth = proof.Light
+	}
+
+	if depth != proof.Light {
+		m.dialedAt = time.Now()
+	}
+	return m.prober.runRoundAtDepth(ctx, voters, depth)
 }
 
 // probeAsLeader runs a round if one is due, or if a voter has come, gone, restarted, or stopped calling.
@@ -125,8 +160,17 @@ func (m *quorumMonitor) probeAsLeader() {
 		return
 	}
 
-	round := m.prober.runRound(n.life.ctx, voters)
-	if n.life.isStopping() || *n.leadership.Load() != m.under {
+	// A round that waits for a removed voter would leave its successor unproven.
+	ctx, abandon := context.WithCancel(n.life.ctx)
+	defer abandon()
+
+	n.life.goUnlessStopping(func() {
+		defer abandon()
+		n.pollUntil(ctx, func() bool { return !slices.Equal(n.Voters(), voters) })
+	})
+
+	round := m.runPeriodicRound(ctx, voters, hasChanged || m.isInDoubt || !m.advisedSince.IsZero())
+	if ctx.Err() != nil || n.life.isStopping() || *n.leadership.Load() != m.under {
 		return
 	}
 	m.boots, m.nextRoundAt = boots, round.began.Add(roundInterval*n.rpcTimeout())

@@ -148,7 +148,7 @@ func (n *raftNode) raftConfig() *raft.Config {
 
 	// Nothing relies on the leader's lease, so on a slow machine the leader may be as patient as its followers.
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t
-	// The fallback if a commit push fails; an idle leader sends it for ever.
+	// The fallback if a commit push fails; the transport skips needless repeats.
 	cfg.CommitTimeout = min(250*time.Millisecond, t/4)
 	cfg.MaxAppendEntries = 32 // each has up to 256 KiB, or one operation
 	cfg.BatchApplyCh = true
@@ -174,6 +174,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 		FSM:              n.fsm,
 		Logger:           cfg.Logger,
 		HeartbeatTimeout: n.cfg.HeartbeatTimeout,
+		Cadence:          n.life.cadence,
 		RPCTimeout:       n.rpcTimeout(),
 		Go:               n.life.goUnlessStopping,
 		Stop:             n.life.stopping,

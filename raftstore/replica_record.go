@@ -58,12 +58,14 @@ func (r *appliedRecorder) endChange() { <-r.turn }
 // and a sync would only compete with those of the log.
 func (r *appliedRecorder) runRecordLoop() {
 	n := r.node
-	tick := time.NewTicker(n.cfg.HeartbeatTimeout / 2)
+	period := n.cfg.HeartbeatTimeout / 2
+	tick := time.NewTimer(n.life.cadence.UntilTick(period))
 	defer tick.Stop()
 
 	for {
 		select {
 		case <-tick.C:
+			tick.Reset(n.life.cadence.UntilTick(period))
 		case <-n.life.stopping:
 			return
 		}

@@ -33,13 +33,15 @@ func newSnapshotter(n *raftNode) *snapshotter {
 
 func (s *snapshotter) runSnapshotLoop() {
 	n := s.node
-	tick := time.NewTicker(n.cfg.HeartbeatTimeout)
+	period := n.cfg.HeartbeatTimeout
+	tick := time.NewTimer(n.life.cadence.UntilTick(period))
 	defer tick.Stop()
 
 	dirCheckedAt := time.Now()
 	for {
 		select {
 		case now := <-tick.C:
+			tick.Reset(n.life.cadence.UntilTick(period))
 			if now.Sub(dirCheckedAt) >= dirCheckInterval {
 				dirCheckedAt = now
 				if err := n.dir.CheckInPlace(); err != nil {

@@ -42,6 +42,7 @@ type settings struct {
 	Metrics   string              `json:"metrics"`
 
 	InitialTaints []string          `json:"initialTaints"`
+	ProbeInterval duration          `json:"probeInterval"`
 	KubeletDir    kubeletDirSetting `json:"kubeletDir" fills:"csi.Config.KubeletDir"`
 
 	API        apiSettings       `json:"api" fills:"apiserver.Config"`

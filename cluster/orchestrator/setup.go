@@ -143,6 +143,7 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 		InitialTaints: initialTaints,
 		Waive:         s.Waive,
 		Failover:      failover,
+		ProbeInterval: time.Duration(s.ProbeInterval),
 		PodNetwork:    s.Network.podNetwork(),
 		// As in Kubernetes, a pod without a probe is ready once it runs.
 		Probe: func(context.Context, cluster.Running) error { return nil },

@@ -39,7 +39,7 @@ var nodeEntries = []string{
 	podsDir, claimsDir, volumesDir, "csi", "ingress", "reserve", resolverFile, "apiserver.pem", "wireguard.key",
 	backupsDir, "gossip", keyFile, "credentials", "store.restoring", previousDir, storeDir, workerDir,
 	"loadbalancer", "nfs", "backup-notes", poddir.AsideDir,
-	"disk-check", // a crash can leave it
+	"disk-check",
 }
 
 // nodeMarks are patterns of files that only a node's directory has.

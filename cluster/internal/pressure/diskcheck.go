@@ -13,9 +13,7 @@ import (
 
 const (
 	checkPeriod = 5 * time.Second
-	// A file system that has given up refuses any write. Only a sync reaches the device, and wears it.
-	checksPerSync = 12
-	checkFile     = "disk-check"
+	checkFile   = "disk-check"
 )
 
 // DiskCheck finds out whether a disk has failed.
@@ -50,38 +48,47 @@ func (c DiskCheck) Run(ctx context.Context) {
 	}
 }
 
-// CheckByWriting returns a Check that writes a small file in dir, and removes it. A full disk has not failed. Calls
-// must not overlap.
-func CheckByWriting(dir string) func() error {
-	var checks int
-	var failure error
+// CheckByWriting returns a Check that opens a small file in dir for writing, which a file system that has given up
+// rejects. Any change of a file wears the device, even without a sync. So the Check writes only once in an interval,
+// and after a failed or slow call. A full disk has not failed. Calls must not overlap.
+func CheckByWriting(dir string, interval time.Duration) func() error {
+	var nextWrite time.Time
 
 	return func() error {
-		checks++
-		err := writeAndRemove(filepath.Join(dir, checkFile), failure != nil || checks%checksPerSync == 0)
+		began := time.Now()
+		isDue := !began.Before(nextWrite)
+		err := probeFile(filepath.Join(dir, checkFile), isDue)
 
-		failure = nil
+		var failure error
 		for _, fault := range []error{syscall.EROFS, syscall.EIO, syscall.ENXIO, syscall.ENODEV, syscall.ESTALE} {
 			if errors.Is(err, fault) {
 				failure = fault // without the step, since each new reason is a write to the store
 			}
 		}
 
+		if failure != nil || time.Since(began) > checkPeriod {
+			nextWrite = began
+		} else if isDue {
+			nextWrite = began.Add(interval)
+		}
+
 		return failure
 	}
 }
 
-func writeAndRemove(path string, sync bool) error {
+// probeFile leaves the file in place, since creating and removing it would write several blocks of metadata.
+func probeFile(path string, write bool) (err error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, f.Close()) }()
 
-	_, err = f.WriteString("ok\n")
-	if err == nil && sync {
-		err = f.Sync()
+	if !write {
+		return nil
 	}
-
-	closeErr := f.Close()
-	return errors.Join(err, closeErr, os.Remove(path))
+	if _, err := f.WriteString("ok\n"); err != nil {
+		return err
+	}
+	return f.Sync()
 }

@@ -46,19 +46,36 @@ func TestADiskThatFailsOrHangsIsReportedUntilItIsBack(t *testing.T) {
 	})
 }
 
-func TestCheckByWritingLeavesNothingAndBlamesOnlyTheDisk(t *testing.T) {
-	dir := t.TempDir()
-	check := CheckByWriting(dir)
-	for range checksPerSync {
-		if err := check(); err != nil {
-			t.Fatal(err)
-		}
-	}
+func TestCheckByWritingWritesOnceInAnInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for interval, want := range map[time.Duration]int{5 * time.Minute: 1, 30 * time.Second: 2, checkPeriod: 12} {
+			dir := t.TempDir()
+			check, path := CheckByWriting(dir, interval), filepath.Join(dir, checkFile)
 
-	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
-		t.Errorf("it has left %v, %v", entries, err)
-	}
-	if err := CheckByWriting(filepath.Join(dir, "missing"))(); err != nil {
+			writes := 0
+			for range time.Minute / checkPeriod {
+				if err := os.WriteFile(path, nil, 0o600); err != nil {
+					t.Fatal(err)
+				}
+				if err := check(); err != nil {
+					t.Fatal(err)
+				}
+
+				if text, err := os.ReadFile(path); err != nil || len(text) > 0 {
+					writes++
+				}
+				time.Sleep(checkPeriod)
+			}
+
+			if writes != want {
+				t.Errorf("%d writes in a minute at an interval of %v, want %d", writes, interval, want)
+			}
+		}
+	})
+}
+
+func TestCheckByWritingBlamesOnlyTheDisk(t *testing.T) {
+	if err := CheckByWriting(filepath.Join(t.TempDir(), "missing"), time.Minute)(); err != nil {
 		t.Errorf("a missing directory counts as a failed disk: %v", err)
 	}
 }

@@ -45,6 +45,7 @@ func TestInvalidConfigNamesTheFieldAndLeavesNothing(t *testing.T) {
 		"Listen":                func(c *cluster.Config) { c.Listen = "7000" },
 		"Join[1]":               func(c *cluster.Config) { c.Join = []string{"127.0.0.1:1", "host"} },
 		"BootstrapExpect":       func(c *cluster.Config) { c.BootstrapExpect, c.Learner = 3, true },
+		"ProbeInterval":         func(c *cluster.Config) { c.ProbeInterval = 10 },
 		"Failover":              func(c *cluster.Config) { c.Failover = 10 },
 		"TLS":                   func(c *cluster.Config) { c.TLS = &tls.Config{} },
 		"spec.taints[0].effect": func(c *cluster.Config) { c.Taints = []scheduler.Taint{{Key: "k"}} },

@@ -56,11 +56,22 @@ func DecodeFindings(d *codec.Decoder) (findings []Finding, ok bool) {
 	return findings, true
 }
 
+// Depth says how much a round may cost. The numbers are part of the wire protocol.
+type Depth byte
+
+// The depths. A node of v0.5.0 knows only Full.
+const (
+	Full  Depth = 0 // writes to the disk, and dials each link
+	Links Depth = 1 // dials each link; writes only to a disk that is in doubt, or was not written for long
+	Light Depth = 2 // like Links, but dials nothing
+)
+
 // Request asks a node to probe its disk, and its links to the other Nodes.
 type Request struct {
 	Nodes    []datadir.NodeID
 	Applied  uint64        // a log index that the node should have applied, or be on its way to
 	Patience time.Duration // for all probes, which run side by side
+	Depth    Depth
 }
 
 // These bound the work that a request can cause.
@@ -77,6 +88,10 @@ func (q Request) Encode() []byte {
 	for _, id := range q.Nodes {
 		b = codec.AppendString(b, string(id))
 	}
+
+	if q.Depth != Full {
+		b = append(b, byte(q.Depth))
+	}
 	return b
 }
 
@@ -86,6 +101,10 @@ func DecodeRequest(b []byte) (Request, error) {
 	q := Request{Applied: d.Uint(), Patience: time.Duration(min(d.Uint(), uint64(MaxPatience)))}
 	for range d.Count() {
 		q.Nodes = append(q.Nodes, datadir.NodeID(d.Text()))
+	}
+
+	if len(d.B) > 0 && Depth(d.B[0]) <= Light {
+		q.Depth = Depth(d.Byte())
 	}
 
 	if len(q.Nodes) > maxNodes {

@@ -26,8 +26,10 @@ import (
 
 const (
 	heartbeat = 500 * time.Millisecond
-	// proofAge is for how long Store.Quorum may overlook a fault, by its documentation.
+	// proofAge is for how long Store.Quorum may overlook a fault, by its documentation, with eachRound.
 	proofAge = 24 * heartbeat
+	// eachRound is the ProbeInterval with which each round writes and dials.
+	eachRound = 10 * heartbeat
 )
 
 // partialFault lets a server fail in part. A fault of a single link lies between the server and peer.
@@ -105,11 +107,17 @@ type fleet struct {
 	t         *testing.T
 	authority *certs.Authority // nil without TLS
 	machines  map[string]*machine
+
+	probeInterval time.Duration
 }
 
 // newFleet returns once all voters are healthy.
 func newFleet(t *testing.T, voters int, seed int64, hasTLS bool) *fleet {
-	f := &fleet{t: t, machines: map[string]*machine{}}
+	return newFleetProbing(t, 0, voters, seed, hasTLS)
+}
+
+func newFleetProbing(t *testing.T, interval time.Duration, voters int, seed int64, hasTLS bool) *fleet {
+	f := &fleet{t: t, probeInterval: interval, machines: map[string]*machine{}}
 	if hasTLS {
 		f.authority = f.newAuthority()
 	}
@@ -128,7 +136,7 @@ func newFleet(t *testing.T, voters int, seed int64, hasTLS bool) *fleet {
 func (f *fleet) addMachine(cfg *raftstore.Config) {
 	m := &machine{Network: cfg.Network, releaseDisk: func() {}}
 	f.machines[cfg.Name] = m
-	cfg.Network, cfg.HeartbeatTimeout = m, heartbeat
+	cfg.Network, cfg.HeartbeatTimeout, cfg.ProbeInterval = m, heartbeat, f.probeInterval
 	if os.Getenv("CLUSTERPARTS_LOG") != "" {
 		cfg.Logger = slog.New(slog.NewTextHandler(f.t.Output(), nil))
 	}

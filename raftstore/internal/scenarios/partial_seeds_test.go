@@ -33,7 +33,7 @@ func runPartialFaults(t *testing.T, seed int64) {
 	// The last step tries the tolerance that returns after a repair.
 	steps := [][]partialFault{{draw()}, {draw(), draw()}, nil}
 	hasTLS := slices.ContainsFunc(slices.Concat(steps...), partialFault.needsTLS)
-	f := newFleet(t, []int{3, 3, 5}[rng.Intn(3)], seed, hasTLS)
+	f := newFleetProbing(t, eachRound, []int{3, 3, 5}[rng.Intn(3)], seed, hasTLS)
 
 	for _, faults := range steps {
 		f.repair()

@@ -19,8 +19,13 @@ import (
 // withThree runs a test on three idle voters, of which a and b follow.
 func withThree(t *testing.T, hasTLS bool, test func(f *fleet, leader, a, b string)) {
 	t.Helper()
+	withThreeProbing(t, 0, hasTLS, test)
+}
+
+func withThreeProbing(t *testing.T, interval time.Duration, hasTLS bool, test func(f *fleet, leader, a, b string)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := newFleet(t, 3, 1, hasTLS)
+		f := newFleetProbing(t, interval, 3, 1, hasTLS)
 		time.Sleep(2 * heartbeat)
 
 		leader := f.Leader().Stats().Name
@@ -51,7 +56,7 @@ func TestPartialFaultOfAFollowerIsNamed(t *testing.T) {
 
 	for _, fault := range partialFaults {
 		t.Run(fault.name, func(t *testing.T) {
-			withThree(t, fault.needsTLS(), func(f *fleet, leader, a, b string) {
+			withThreeProbing(t, eachRound, fault.needsTLS(), func(f *fleet, leader, a, b string) {
 				term := f.Node(leader).Stats().Term
 				fault.inject(f, a, b)
 				time.Sleep(proofAge)
@@ -80,7 +85,7 @@ func TestPartlyFailedLeaderGivesWayOnce(t *testing.T) {
 
 	for _, fault := range partialFaults {
 		t.Run(fault.name, func(t *testing.T) {
-			withThree(t, fault.needsTLS(), func(f *fleet, leader, a, b string) {
+			withThreeProbing(t, eachRound, fault.needsTLS(), func(f *fleet, leader, a, b string) {
 				fault.inject(f, leader, a)
 				time.Sleep(proofAge)
 				f.mustWrite(10*heartbeat, a, b)
@@ -114,7 +119,7 @@ func TestLeaderThatCannotReplicateResigns(t *testing.T) {
 }
 
 func TestLeaderStaysIfAllHaveTheFault(t *testing.T) {
-	withThree(t, false, func(f *fleet, leader, _, _ string) {
+	withThreeProbing(t, eachRound, false, func(f *fleet, leader, _, _ string) {
 		term := f.Node(leader).Stats().Term
 		for _, name := range f.Names() {
 			failingPort(dropsNew)(f, name, "")
@@ -153,7 +158,7 @@ func TestToleranceReturnsSoonAfterAnElection(t *testing.T) {
 }
 
 func TestBusyVoterStaysHealthy(t *testing.T) {
-	withThree(t, false, func(f *fleet, leader, a, b string) {
+	withThreeProbing(t, eachRound, false, func(f *fleet, leader, a, b string) {
 		f.Delay(a, b, heartbeat/4)
 
 		var syncs atomic.Int64
@@ -174,7 +179,7 @@ func TestBusyVoterStaysHealthy(t *testing.T) {
 }
 
 func TestProbesCostWhatIsStated(t *testing.T) {
-	withThree(t, false, func(f *fleet, _, a, _ string) {
+	withThreeProbing(t, eachRound, false, func(f *fleet, _, a, _ string) {
 		var syncs atomic.Int64
 		f.Disk(a).Intercept(func(op disk.Op) disk.Fault {
 			if op.Kind == disk.Sync || op.Kind == disk.WriteSync {

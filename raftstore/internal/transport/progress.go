@@ -41,6 +41,7 @@ type followerProgress struct {
 	writing      int            // unanswered requests that need its disk
 	troubleAt    time.Time      // when a request last failed or was slow
 	heartbeat    *slowHeartbeat // the last one, if the link is slow
+	idle         idleLink       // if it is not
 }
 
 // progressLocked returns a follower's progress in a term, or nil if the term is over. The caller holds mu.

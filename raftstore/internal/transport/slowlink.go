@@ -30,7 +30,7 @@ func (t *Transport) sendHeartbeat(
 ) error {
 	roundTrip := t.cfg.RPC.SlowRoundTrip(to)
 	if roundTrip == 0 {
-		return t.sendAppend(to, q, r, true)
+		return t.sendPacedHeartbeat(to, q, r)
 	}
 
 	beat := t.joinHeartbeat(to, *q, LossRoundTrips*roundTrip)

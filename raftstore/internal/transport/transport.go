@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/cadence"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
 	"github.com/clusterparts/clusterparts/raftstore/internal/logstore"
@@ -44,6 +45,7 @@ type Config struct {
 
 	HeartbeatTimeout time.Duration
 	RPCTimeout       time.Duration
+	Cadence          cadence.Clock
 
 	Go   func(func()) bool // starts a goroutine that the node waits for, unless it is stopping
 	Stop <-chan struct{}   // closed when the node begins to stop
@@ -73,6 +75,8 @@ type Config struct {
 // It keeps a change of the voters from blocking an election (election.go).
 //
 // It keeps a leader in office on a slow link (slowlink.go).
+//
+// It sends an idle follower fewer requests (idle.go).
 //
 // It gives a request the time that its size and progress call for (deadline.go, snapshot_send.go).
 //
@@ -132,6 +136,9 @@ func (t *Transport) AppendEntries(
 
 	q.LeaderCommitIndex = min(q.LeaderCommitIndex, lastMatchedIndex(q))
 	err := t.retryWhileLeader(id, q.Term, func() error {
+		if len(q.Entries) == 0 {
+			return t.sendCommitNotice(datadir.NodeID(id), q, r)
+		}
 		return t.sendAppend(datadir.NodeID(id), q, r, false)
 	})
 
