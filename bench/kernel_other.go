@@ -64,3 +64,8 @@ func measureOurCommands(context.Context, string) ([]commandTimes, error) { retur
 func measureOurWrites(context.Context) ([]float64, error)                { return nil, errLinux }
 func measureKubeWrites(context.Context) ([]float64, error)               { return nil, errLinux }
 func measureSnapshots(context.Context) ([]snapshotTimes, error)          { return nil, errLinux }
+
+var measureLeadAfterKill = kernelBoth
+
+func measureIdleTraffic(context.Context) (r [2]idleTraffic, _ error) { return r, errLinux }
+func measureIdleWrites(context.Context) (idleWrites, error)          { return idleWrites{}, errLinux }
