@@ -12,7 +12,7 @@ import (
 
 // lifecycle tracks a store's goroutines and the reason why it stops. All parts of a store share it.
 type lifecycle struct {
-	cadence cadence.Clock // for all periodic work
+	cadence cadence.Grid // for all periodic work
 
 	log    *slog.Logger
 	onStop func() // called once, by the first beginStop

@@ -45,7 +45,7 @@ type Config struct {
 
 	HeartbeatTimeout time.Duration
 	RPCTimeout       time.Duration
-	Cadence          cadence.Clock
+	Cadence          cadence.Grid
 
 	Go   func(func()) bool // starts a goroutine that the node waits for, unless it is stopping
 	Stop <-chan struct{}   // closed when the node begins to stop
