@@ -194,6 +194,7 @@ func (m *Members) runHousekeeping() {
 	m.checkReachability(now)
 	health := m.currentHealth()
 	degraded, agreed := health >= 4, m.inbox().agreedWithin(m.cfg.agreementWindow())
+	agreedOverTCP := m.isAgreedOverTCP(now)
 	m.inbox().expireSuspicions(m.cfg.suspicionLimit(m.inbox().countUpMembers()))
 	m.mu.Lock()
 	if m.pendingAttrs != nil && now.Sub(m.announcedAt) >= minorChangeDelay {
@@ -212,8 +213,8 @@ func (m *Members) runHousekeeping() {
 		names[n] = true
 	}
 
-	if degraded != m.view.degraded || agreed != m.view.agreed {
-		m.view.degraded, m.view.agreed = degraded, agreed
+	if degraded != m.view.degraded || agreed != m.view.agreed || agreedOverTCP != m.view.agreedOverTCP {
+		m.view.degraded, m.view.agreed, m.view.agreedOverTCP = degraded, agreed, agreedOverTCP
 		for n := range m.view.members {
 			names[n] = true
 		}

@@ -43,6 +43,9 @@ func (s State) String() string {
 
 // Member is a node as gossip sees it. A Member is a value; the maps and slices of its Attributes are shared with others
 // and must not be changed (Clone them first).
+//
+// An observer without UDP sets Degraded. It clears Degraded and sets Agreed for a Failed member while its probes over
+// TCP work, and another member confirms its view over TCP.
 type Member struct {
 	Name        string
 	Boot        string         // identifies one start of the member at one address

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,7 @@ type reachability struct {
 	latest    diagnosis
 	repeats   int // of latest
 	confirmed diagnosis
+	agreedAt  time.Time // when another member last reported the same live members over TCP
 }
 
 // agreementWindow is how long an ack counts as recent.
@@ -152,7 +154,30 @@ func (m *Members) recordDiagnosis(d diagnosis, peer *Member, begun time.Time) {
 	r.repeats++
 	if d == udpBlocked && r.confirmed != unreachable {
 		m.startPushPull(peer.Addr.String(), begun)
+		m.wg.Go(func() { m.compareViews(peer) })
 	}
+}
+
+// compareViews asks over TCP for the hash that an ack would carry.
+func (m *Members) compareViews(peer *Member) {
+	hash, err := m.callMember(m.ctx, peer.Name, peer.Addr, rpcRequest{method: methodNamesHash, wire: m.ownWireName()})
+	if err != nil || !bytes.Equal(hash, m.inbox().encodeNamesHash()) {
+		return
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reach.agreedAt = time.Now()
+}
+
+// isAgreedOverTCP reports whether this member lacks only UDP: its probes over TCP succeed, and another member shares
+// its view. A failure in that view has the same evidence as in a healthy one.
+func (m *Members) isAgreedOverTCP(now time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return m.reach.confirmed == udpBlocked && now.Sub(m.reach.agreedAt) < m.cfg.agreementWindow() &&
+		m.node.Load().memberlist.GetHealthScore() < 4
 }
 
 // confirmDiagnosis reports a changed diagnosis. m.mu must be held.

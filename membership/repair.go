@@ -59,6 +59,12 @@ func (in *inbox) agreedWithin(window time.Duration) bool {
 	return time.Since(in.agreedAt) < window
 }
 
+func (in *inbox) encodeNamesHash() []byte {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return binary.BigEndian.AppendUint64(nil, in.namesHash)
+}
+
 // setIntentsHash stores the hash of the intents that every member should know.
 func (in *inbox) setIntentsHash(h uint64) {
 	in.mu.Lock()

@@ -36,6 +36,7 @@ const (
 	// Nothing → why the callee cannot reach the caller; empty if it can.
 	methodDialBack    rpcMethod = packet.KindRequest<<8 | 6
 	methodGetName     rpcMethod = packet.KindRequest<<8 | 7           // nothing → the callee's wire name
+	methodNamesHash   rpcMethod = packet.KindRequest<<8 | 8           // nothing → the hash of its live members
 	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp where one side may have no key
 	methodFetch       rpcMethod = packet.KindFetch<<8 | msgAttributes // lowest revision wanted → an attributeRecord
 )
@@ -224,6 +225,8 @@ func (m *Members) dispatchRequest(ctx context.Context, req rpcRequest) ([]byte, 
 		return m.handleDialBack(ctx, req)
 	case methodGetName:
 		return []byte(m.ownWireName()), nil
+	case methodNamesHash:
+		return m.inbox().encodeNamesHash(), nil
 	case methodKeyOp, methodSecretKeyOp:
 		return nil, m.handleKeyRequest(req)
 	case methodGetProof:

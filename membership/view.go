@@ -104,6 +104,7 @@ type view struct {
 	reapAfter     time.Duration
 	degraded      bool
 	agreed        bool
+	agreedOverTCP bool                 // see Members.isAgreedOverTCP
 	unreachable   bool                 // the others cannot reach us
 	decodeCache   [8]decodedAttributes // most recent first
 	unknownBoots  int                  // number of boots that are not visible
@@ -309,6 +310,9 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 		Revision:    b.rev,
 		Attributes:  was.Attributes,
 		Unreachable: v.unreachable && b.wire == v.self,
+	}
+	if v.agreedOverTCP && m.State == Failed {
+		m.Degraded, m.Agreed = false, true
 	}
 	if m.Boot != was.Boot || m.Revision != was.Revision {
 		m.Attributes = v.decodeShared(b)
