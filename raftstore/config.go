@@ -54,6 +54,10 @@ type Config struct {
 	// Founders that have all lost their directories, and know of no other node, cannot tell that from a first start. So
 	// clear Founders once the cluster exists. Up to 9 different names. Default: none.
 	Founders []string
+	// AwaitDiscovery makes Founders form no cluster until [Store.Discover] has received its first complete list of
+	// peers. Set it if the program calls Discover. Default: they wait one HeartbeatTimeout after Open for that list,
+	// or for a call of [Store.SetDiscoveryStatus], which has the effect of this setting.
+	AwaitDiscovery bool
 	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
 	// all its addresses, and is looked up again while no leader is known. (With a custom Network, the lookup needs a
 	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.)

@@ -32,7 +32,7 @@ func (s *Store) RequestDemotion(ctx context.Context) error {
 }
 
 func (s *Store) awaitHandover(ctx context.Context) error {
-	s.peers.bootstrapper.AnnounceToVoters() // any of them may lead when the next standby comes
+	s.peers.bootstrapper.AnnounceToMembers() // any of them may lead once this node has stopped
 
 	voters, changedAt := s.node.Voters(), time.Now()
 	for {

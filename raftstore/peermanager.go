@@ -35,6 +35,8 @@ type peerManager struct {
 	wakeup          wakeup // for runPeerLoop
 	invalidHints    atomic.Uint64
 	discoveryStatus atomic.Pointer[func() DiscoveryStatus]
+	hasDiscovered   atomic.Bool // a watch of peers has synced
+	startedAt       atomic.Pointer[time.Time]
 
 	changing   atomic.Bool // Raft may still be working on the last step
 	handedOver atomic.Pointer[handedOver]
@@ -70,6 +72,8 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 
 	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
 	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
+	pm.bootstrapper.IsDiscoveryPending = pm.isDiscoveryPending
+	pm.startedAt.Store(new(time.Now()))
 	return pm
 }
 
@@ -81,6 +85,13 @@ func (pm *peerManager) areMembersCommitted() bool {
 // runPeerLoop forms or finds the cluster. After that it announces this node to the leader or, on the leader, maintains
 // the cluster's members and settings.
 func (pm *peerManager) runPeerLoop() {
+	if pm.node.dir.HasVerdict(datadir.Removed) {
+		pm.node.FailRemoved()
+		return
+	}
+
+	pm.startedAt.Store(new(time.Now())) // on a slow disk, Raft takes seconds to start
+
 	quick, slow := pm.node.cfg.HeartbeatTimeout/10, pm.node.cfg.HeartbeatTimeout
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -199,10 +210,13 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 	}
 
 	for _, t := range pm.planner.ReachabilityChanges {
-		if t.Unreachable {
+		switch {
+		case t.Unreachable && v.LastStatuses[t.ID].YieldsVote && !slices.Contains(pm.node.Voters(), t.ID):
+			pm.node.log.Info("a peer has stopped", "peer", string(t.ID))
+		case t.Unreachable:
 			pm.node.log.Warn("a peer is unreachable", "peer", string(t.ID))
 			pm.node.notices.Send(Notice{Kind: NoticeUnreachable, Peer: t.ID.Name()})
-		} else {
+		default:
 			pm.node.log.Info("a peer is reachable again", "peer", string(t.ID))
 			pm.node.notices.Send(Notice{Kind: NoticeReachable, Peer: t.ID.Name()})
 		}
@@ -287,6 +301,8 @@ func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clus
 		case clusterparts.Delete:
 			pm.node.peerTable.DeleteHint(ev.Key, pm.node.autopilotServers())
 			pm.node.peerTable.SetHintRefusal(ev.Key, "")
+		case clusterparts.Synced:
+			pm.hasDiscovered.Store(true)
 		}
 
 		if ctx.Err() != nil {

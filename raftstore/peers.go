@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -25,7 +26,7 @@ type Peer struct {
 	Gone    bool           // the peer has left for good and may be removed
 	State   PeerState
 	// Degraded means that the source itself is unhealthy, as in package membership. The source's reports of PeerFailed
-	// are then not trusted, and the local node is not promoted and gives up leadership if another node can take over.
+	// are then not trusted, and the local node neither gets a vote nor keeps leadership if another node can.
 	Degraded bool
 	// ViewAgrees means that other nodes share the source's view. If ViewAgrees is false, PeerFailed is not trusted.
 	ViewAgrees bool
@@ -108,8 +109,8 @@ type DiscoveryStatus struct {
 
 // SetDiscoveryStatus gives the store a function that asks its discovery source; nil removes the function. Call it
 // before [Store.Discover], as Discover of package cluster/glue does. status is called concurrently until the store is
-// closed, also after Discover has returned, and must not block or call the store. Founders that need no discovery to
-// form their cluster, such as a single one, may do so before this call.
+// closed, also after Discover has returned, and must not block or call the store. [Config.AwaitDiscovery] holds
+// the founders back until then.
 func (s *Store) SetDiscoveryStatus(status func() DiscoveryStatus) {
 	s.peers.discoveryStatus.Store(&status)
 }
@@ -119,6 +120,13 @@ func (pm *peerManager) askDiscovery() DiscoveryStatus {
 		return (*status)()
 	}
 	return DiscoveryStatus{}
+}
+
+func (pm *peerManager) isDiscoveryPending() bool {
+	cfg, status := &pm.node.cfg, pm.discoveryStatus.Load()
+	hasSource := cfg.AwaitDiscovery || status != nil && *status != nil
+	mayGetSource := time.Since(*pm.startedAt.Load()) < cfg.HeartbeatTimeout
+	return (hasSource || mayGetSource) && !pm.hasDiscovered.Load()
 }
 
 // Forget removes the named peer for good, and returns once this node sees the removal. Forget works on any node, and

@@ -20,7 +20,8 @@ type Quorum struct {
 	// voter that is forgotten.
 	Standby []string
 	// Problems says why voters are not healthy, except for a voter that is about to be removed. A problem with
-	// [CauseOtherCluster] can also appear while all voters are healthy, and while the voters are unknown.
+	// [CauseOtherCluster] can also appear while all voters are healthy, and while the voters are unknown. One with
+	// [CauseDiscovery] makes no voter unhealthy.
 	Problems []QuorumProblem
 }
 

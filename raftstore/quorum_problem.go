@@ -6,7 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/proof"
 )
 
-// QuorumProblem is a reason why a voter is not healthy, or a sign of a second cluster with this cluster's name.
+// QuorumProblem is a reason why a voter is not healthy, a sign of a second cluster with this cluster's name, or a
+// fault of a node's discovery source.
 type QuorumProblem struct {
 	Cause QuorumCause
 	Node  string // the name of the node that has the problem, or that was called
@@ -38,6 +39,9 @@ const (
 	// CauseOtherCluster means that a node of another cluster answers From at the address of Node, or has called From
 	// under the name Node. The caller need not be a member. That happens when lost nodes return after [Recover].
 	CauseOtherCluster QuorumCause = "OtherCluster"
+	// CauseDiscovery means that the discovery source of Node reports [Peer.Degraded], as gossip does without UDP. Node
+	// may be a learner or a healthy voter.
+	CauseDiscovery QuorumCause = "Discovery"
 )
 
 // advise returns "" for a node that is down, where the advice depends on the other nodes.
@@ -56,6 +60,8 @@ func (p QuorumProblem) advise() string {
 		return fmt.Sprintf("Set the clock of %s: it is so far off that certificates are refused.", p.Node)
 	case CauseOtherCluster:
 		return fmt.Sprintf("%s belongs to another cluster: stop the nodes of the cluster that is not to stay.", p.Node)
+	case CauseDiscovery:
+		return fmt.Sprintf("Check the gossip of %s: its port is closed for UDP, or the node is overloaded.", p.Node)
 	case CauseUnreachable:
 		if p.From != "" {
 			return fmt.Sprintf("Check the network: %s cannot connect to the port of %s.", p.From, p.Node)

@@ -270,6 +270,8 @@ func (n *raftNode) closeConnectionsAndFiles() error {
 		return nil
 	}
 
+	n.recordRemoval()
+
 	var err error
 	if n.replica != nil && n.replica.isSynced() {
 		err = n.replica.recorder.recordStandstill()

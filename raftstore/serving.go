@@ -70,7 +70,7 @@ func (s *Store) CheckReady(ctx context.Context) error {
 	isStandby := slices.Contains(view.Seats, autopilot.Seat{ID: self.ID, Standing: autopilot.Standby})
 	if !isStandby || len(q.Standby) > 1 && len(q.Voters) < self.Voters {
 		if self.Degraded {
-			return errors.New("raftstore: not ready: this node gets no vote while its discovery source is unhealthy; " +
+			return errors.New("raftstore: not ready: this node has no vote yet, and its discovery is degraded; " +
 				"with gossip, check that UDP reaches the other nodes")
 		}
 		return errors.New("raftstore: not ready: this node has yet to get its vote")

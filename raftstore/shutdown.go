@@ -76,16 +76,17 @@ func (s *Store) retireIfLeft(ctx context.Context) error {
 // Errors: ErrNoMajority if this is the last node that can vote, or too few other voters are healthy; ErrDenied; ctx's
 // error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) Retire(ctx context.Context) error {
+	s.node.retiring.Add(1)
+	defer s.node.retiring.Add(-1)
+
 	if err := s.removeSelf(ctx); err != nil && !errors.Is(s.life.errIfStopping(), ErrRemoved) {
-		return fmt.Errorf("raftstore: retiring %s: %w", s.node.cfg.Name, err)
+		return fmt.Errorf("raftstore: retiring %s: %w", s.node.cfg.Name, s.explainRetirement(ctx, err))
 	}
 	return s.Close()
 }
 
 func (s *Store) removeSelf(ctx context.Context) error {
 	n := s.node
-	n.retiring.Add(1)
-	defer n.retiring.Add(-1)
 
 	// A new node must see its own addition before it can see its removal.
 	if err := s.WaitReady(ctx); err != nil {

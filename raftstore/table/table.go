@@ -123,6 +123,9 @@ func NewOn[T any](s Store, prefix string, indexes ...Index[T]) *Table[T] {
 // Prefix returns the prefix of the table's keys in the store.
 func (t *Table[T]) Prefix() string { return t.core.prefix }
 
+// Store returns the store that the table was made with.
+func (t *Table[T]) Store() Store { return t.core.store }
+
 // Stats returns a copy of the table's counters.
 func (t *Table[T]) Stats() Stats { return t.core.stats() }
 

@@ -15,6 +15,7 @@ type decision struct {
 	reporters    []PeerStatus                  // the other reachable nodes that list any node as gone
 	leaving      map[datadir.NodeID]string     // the reason for each server's removal; "" if it stays
 	targetVoters int
+	unheard      int // learners of which this node has no status at all
 	recheckSoon  bool
 }
 
@@ -54,6 +55,9 @@ func (p *Planner) newDecision(v View) *decision {
 			p.ReachabilityChanges = append(p.ReachabilityChanges, ReachabilityChange{m.ID, silent})
 		}
 
+		if d.isUnheardLearner(m) {
+			d.unheard++
+		}
 		if alive && m.Voter {
 			d.targetVoters = max(d.targetVoters, c.Voters) // while the settings differ, no server loses its vote
 		}
@@ -78,6 +82,7 @@ func (p *Planner) newDecision(v View) *decision {
 const (
 	reasonGone     = "gone"
 	reasonReplaced = "replaced"
+	reasonStopped  = "stopped"
 	reasonDead     = "silent for too long"
 )
 
@@ -90,15 +95,31 @@ func (d *decision) removalReason(m Server) string {
 		return ""
 	case slices.ContainsFunc(d.Servers, func(o Server) bool { return d.isReplacement(o, m) }):
 		return reasonReplaced
+	case !m.Voter && d.yields(m.ID):
+		return reasonStopped
 	}
 
 	silent := d.Now.Sub(d.lastSeen[m.ID])
-	if !m.Voter && silent >= d.LearnerTimeout ||
+	if !m.Voter && silent >= d.timeoutOfLearner(m) ||
 		m.Voter && d.DeadAfter > 0 && silent >= d.DeadAfter && !d.isVouchedFor(m.ID.Name()) {
 		return reasonDead
 	}
 
 	return ""
+}
+
+func (d *decision) isUnheardLearner(m Server) bool {
+	_, alive := d.reachable[m.ID]
+	return !m.Voter && !alive && d.LastStatuses[m.ID].ID == "" && d.hintFor(m.ID).State != Alive
+}
+
+// timeoutOfLearner bounds the learners that earlier leaders have left behind. Each leader counts their silence afresh,
+// and during frequent rollouts none leads for a whole LearnerTimeout.
+func (d *decision) timeoutOfLearner(m Server) time.Duration {
+	if d.unheard > datadir.MaxVoters && d.isUnheardLearner(m) {
+		return d.Stabilization
+	}
+	return d.LearnerTimeout
 }
 
 // isReplacement reports whether o takes, or will take, the place of old, a server with the same name whose directory

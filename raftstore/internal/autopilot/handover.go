@@ -12,6 +12,7 @@ import (
 //   - A standby takes its vote first. The standby need not wait for Stabilization, and may be degraded.
 //   - A voter that yields is then demoted if MinVoters remain, even to an even number. So is one of two voters.
 //   - Without a standby it keeps its vote, and is replaced by the next standby that comes.
+//   - Once it has stopped without a vote, it is removed. It is added again if it returns.
 
 const reasonYields = "about to stop"
 
@@ -62,7 +63,13 @@ func (d *decision) awaitsStandby() bool {
 }
 
 func (d *decision) trackHandover() {
-	switch voters := d.currentVoters(); {
+	voters := d.currentVoters()
+	if len(voters) < d.voters {
+		d.shrunkAt = d.Now
+	}
+	d.voters = len(voters)
+
+	switch {
 	case !d.awaitsStandby():
 		d.handoverBegan = time.Time{}
 	case d.handoverBegan.Before(d.termStart) || !slices.Equal(voters, d.handoverVoters):
@@ -91,8 +98,8 @@ func (d *decision) planHandover() Step {
 		return demotion
 	}
 
-	d.sortByZone(ready)
-	best := ready[max(0, slices.IndexFunc(ready, d.isCandidate))] // a degraded standby is the last resort
+	d.sortByPreference(ready)
+	best := ready[0]
 	return Step{AddVoter, best.ID, best.Addr, "takes over"}
 }
 
@@ -118,10 +125,14 @@ func (d *decision) hasSpareVote() bool {
 // listHandedOver returns the servers that yield, and have nothing left to hand over.
 func (d *decision) listHandedOver() (ids []datadir.NodeID) {
 	isLeaving := func(m Server) bool { return d.departs(m) && d.leaving[m.ID] != "" }
-	areVotersFinal := !d.hasSpareVote() && !d.awaitsStandby() && !slices.ContainsFunc(d.Servers, isLeaving)
+	areVotersFinal := !d.hasSpareVote() && !d.awaitsStandby() && !slices.ContainsFunc(d.Servers, isLeaving) &&
+		d.planNewLearner().Kind == None
+
+	// A slow node can learn of its demotion only while the last voters run.
+	isDemotionKnown := d.Now.Sub(d.shrunkAt) >= d.UnreachableAfter
 
 	for _, m := range d.Servers {
-		if d.reachable[m.ID].YieldsVote && (!m.Voter || areVotersFinal) {
+		if d.reachable[m.ID].YieldsVote && (!m.Voter || areVotersFinal && isDemotionKnown) {
 			ids = append(ids, m.ID)
 		}
 	}

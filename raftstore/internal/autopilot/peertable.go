@@ -225,6 +225,13 @@ func (t *PeerTable) Forget(id datadir.NodeID) {
 	t.markForgotten(id)
 }
 
+// IsForgotten reports whether this node or a peer has marked a node ID with Forget.
+func (t *PeerTable) IsForgotten(id datadir.NodeID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.forgotten[id]
+}
+
 func (t *PeerTable) markForgotten(id datadir.NodeID) {
 	if !id.Valid() || t.forgotten[id] {
 		return
@@ -280,17 +287,25 @@ func (t *PeerTable) AnnounceTargets(addrs map[string]bool, except string) (out [
 	defer t.mu.Unlock()
 
 	for _, h := range t.hints {
-		if h.Addr != "" && !h.Gone {
+		if h.Addr != "" && !h.Gone && h.State != Stopped {
 			addrs[h.Addr] = true
 		}
 	}
 
+	// A node that has stopped on purpose calls when it is back. Until then its address would only fill the errors.
+	hasStopped := map[string]bool{}
 	for _, c := range t.statuses {
-		addrs[c.Addr] = true
+		if c.YieldsVote {
+			hasStopped[c.Addr] = true
+		} else {
+			addrs[c.Addr] = true
+		}
 	}
 
 	for a := range t.indirectAddrs {
-		addrs[a] = true
+		if !hasStopped[a] {
+			addrs[a] = true
+		}
 	}
 
 	for a := range addrs {
@@ -339,13 +354,15 @@ func (t *PeerTable) HintsAndForgotten() (hints map[string]Hint, forgotten map[da
 	return maps.Clone(t.hints), maps.Clone(t.forgotten)
 }
 
-// DeleteHint handles a peer that its source has deleted. The Gone and Learner flags remain in force for that node.
+// DeleteHint handles a peer that its source has deleted. The Gone and Learner flags remain in force for that node;
+// for a former member, only while the table has room.
 func (t *PeerTable) DeleteHint(name string, servers []Server) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	h := t.hints[name]
-	if !h.Gone && !h.Learner {
+	isMember := slices.ContainsFunc(servers, func(m Server) bool { return m.ID.Name() == name })
+	if !h.Gone && !h.Learner || !isMember && len(t.hints) > maxPeers {
 		delete(t.hints, name)
 		return
 	}

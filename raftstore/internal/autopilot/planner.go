@@ -98,6 +98,8 @@ type Planner struct {
 	unreachable    map[datadir.NodeID]bool      // servers that were reported as unreachable
 	handoverBegan  time.Time                    // zero unless a standby is awaited
 	handoverVoters []Server                     // at that time
+	voters         int                          // at the last decision
+	shrunkAt       time.Time                    // when that number last fell
 	windowEnd      time.Time                    // of the current RemovalWindow
 	removalsLeft   int                          // voters that may still be removed in that window
 }

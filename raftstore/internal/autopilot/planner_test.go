@@ -536,7 +536,8 @@ func TestRules(t *testing.T) {
 			c.CaughtUpSince = c.CaughtUpSince.Add(59 * time.Minute).Add(51 * time.Second)
 		})},
 		{name: "behind", voters: "ab", others: "c", tweak: set("c", func(c *PeerStatus) { c.CaughtUpSince = time.Time{} })},
-		{name: "unwell", voters: "ab", others: "c", tweak: set("c", func(c *PeerStatus) { c.Degraded = true })},
+		{name: "degraded, and the last resort", voters: "ab", others: "c", tweak: set("c", func(c *PeerStatus) { c.Degraded = true }), want: AddVoter, who: "c"},
+		{name: "degraded beside another", voters: "ab", others: "cd", tweak: set("c", func(c *PeerStatus) { c.Degraded = true }), want: AddVoter, who: "d"},
 		{name: "a learner by its own word", voters: "ab", others: "c", tweak: set("c", func(c *PeerStatus) { c.Learner = true })},
 		{name: "a learner by hint", voters: "ab", others: "c", tweak: hint("c", Hint{Learner: true})},
 		{name: "another cluster's", voters: "ab", tweak: func(v *View, _ *Planner) {

@@ -49,6 +49,12 @@ func AssessQuorum(v View, include datadir.NodeID) Quorum {
 		}
 	}
 
+	for _, seat := range q.Seats {
+		if d.reachable[seat.ID].Degraded {
+			q.Findings = append(q.Findings, proof.Finding{Cause: proof.Discovery, Node: seat.ID})
+		}
+	}
+
 	q.Findings = proof.Sort(q.Findings)
 	return q
 }

@@ -2,6 +2,7 @@ package autopilot
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/sorting"
@@ -11,9 +12,10 @@ import (
 // set.
 //
 //   - One change at a time, based on the newest configuration.
-//   - A new node joins as a learner. It is promoted once it has kept up for Stabilization, is not degraded, and a voter
-//     is needed. Odd numbers of voters are preferred, because an even number tolerates no more failures. Among several
-//     candidates, one from the zone with the fewest voters wins.
+//   - A new node joins as a learner. It is promoted once it has kept up for Stabilization, and a voter is needed. Odd
+//     numbers of voters are preferred, because an even number tolerates no more failures. Among several candidates, one
+//     from the zone with the fewest voters wins.
+//   - A degraded learner is the last resort. Voting needs no discovery, and the probes show whether the learner works.
 //   - A learner that has asked for its vote need not wait for Stabilization, unless it is only to spread the zones.
 //   - A node that runs beside an earlier one with its name is not promoted, and does not replace it later.
 //   - Promotions come before demotions, and those before removals. Servers that have left (gone, forgotten, or replaced
@@ -77,13 +79,13 @@ func (d *decision) planPromotion() Step {
 	}
 
 	zones := d.votersPerZone()
-	d.sortByZone(eligible)
+	d.sortByPreference(eligible)
 
 	best := eligible[0]
 	switch {
 	case d.needsVoter(stay, len(eligible)):
 		return Step{AddVoter, best.ID, best.Addr, "kept up"}
-	case stay == d.targetVoters && len(voters) == stay && d.allReachable(voters):
+	case stay == d.targetVoters && len(voters) == stay && d.allReachable(voters) && !d.reachable[best.ID].Degraded:
 		// Add an extra voter if that spreads the voters better. A voter of the largest zone is demoted next, which
 		// might be impossible while any voter is unreachable.
 		if z := d.zoneOfServer(best.ID); z != "" && zones[z]+2 <= d.largestZoneSize(zones) {
@@ -94,11 +96,18 @@ func (d *decision) planPromotion() Step {
 	return Step{}
 }
 
-// sortByZone puts the learners first whose zones have the fewest voters.
-func (d *decision) sortByZone(learners []Server) {
+// sortByPreference puts the learners first whose zones have the fewest voters, and the degraded ones last.
+func (d *decision) sortByPreference(learners []Server) {
 	zones := d.votersPerZone()
+	rank := func(m Server) int {
+		if d.reachable[m.ID].Degraded {
+			return math.MaxInt
+		}
+		return d.votersInZoneOf(zones, m)
+	}
+
 	sorting.Stable(learners, func(a, b Server) int {
-		return cmp.Or(cmp.Compare(d.votersInZoneOf(zones, a), d.votersInZoneOf(zones, b)), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
 	})
 }
 
@@ -115,7 +124,8 @@ func (d *decision) mayBecomeVoter(m Server) bool {
 
 // isCandidate reports whether a server only has to keep up in order to be eligible for a vote.
 func (d *decision) isCandidate(m Server) bool {
-	return d.mayBecomeVoter(m) && !d.reachable[m.ID].Degraded && !d.isDuplicate(m.ID)
+	c := d.reachable[m.ID]
+	return d.mayBecomeVoter(m) && (!c.Degraded || d.isStable(c)) && !d.isDuplicate(m.ID)
 }
 
 // listFitLearners returns the candidates that have caught up. In a young cluster an empty log is within MaxLag too,

@@ -50,11 +50,11 @@ func (b *Bootstrapper) Announce() {
 	}
 }
 
-// AnnounceToVoters sends this node's status to the other voters, and waits for no response.
-func (b *Bootstrapper) AnnounceToVoters() {
+// AnnounceToMembers sends this node's status to the other members, and waits for no response.
+func (b *Bootstrapper) AnnounceToMembers() {
 	self := b.Node.OwnStatus()
 	msg := b.encodeOwnStatus(self)
-	for _, id := range b.Node.Voters() {
+	for _, id := range b.Node.Members() {
 		if id != self.ID {
 			b.RPC.ClientFor(id).Call(rpc.KindAnnounce, msg, func([]byte, error) {})
 		}

@@ -49,6 +49,8 @@ type Bootstrapper struct {
 	AreMembersCommitted func() bool
 	// SilentSeeds returns the seeds of the discovery source that have not responded.
 	SilentSeeds func() []string
+	// IsDiscoveryPending reports whether a discovery source has yet to list the peers that it knows.
+	IsDiscoveryPending func() bool
 
 	AwaitsAllSeeds bool              // propose no cluster until all seeds and all live peers have responded
 	Abandoned      datadir.ClusterID // a cluster that was recovered from, and is never joined
@@ -99,6 +101,9 @@ func (b *Bootstrapper) DescribeNeed() string {
 		if silent := b.listAwaitedSeeds(recent); len(silent) > 0 && initialMembers(self, recent) != nil {
 			return "for an answer from " + strings.Join(silent, ", ") + ", where a cluster may exist already; " +
 				"start those nodes, or remove their addresses if they are gone for good"
+		}
+		if b.awaitsDiscovery() && initialMembers(self, recent) != nil {
+			return "for discovery to start and list its peers, which may have a cluster already"
 		}
 		return waitingReason(i, self, recent)
 	}

@@ -31,7 +31,7 @@ func (b *Bootstrapper) TryFormCluster() error {
 	}
 
 	p, existing := nextProposal(i, self, recent)
-	if p == nil || !existing && len(b.listAwaitedSeeds(recent)) > 0 {
+	if p == nil || !existing && (b.awaitsDiscovery() || len(b.listAwaitedSeeds(recent)) > 0) {
 		return nil
 	}
 

@@ -50,3 +50,5 @@ func (b *Bootstrapper) listAwaitedByDiscovery(recent []autopilot.PeerStatus) []s
 
 	return silent
 }
+
+func (b *Bootstrapper) awaitsDiscovery() bool { return b.AwaitsAllSeeds && b.IsDiscoveryPending() }

@@ -8,6 +8,7 @@ type Verdict string
 const (
 	RolledBack Verdict = "RolledBack" // the directory lacks entries that the node had stored
 	NameTaken  Verdict = "NameTaken"  // the node has run beside an earlier one with its name
+	Removed    Verdict = "Removed"    // the node has retired, or has learned that it was forgotten
 )
 
 // HasVerdict reports whether v is recorded. It does not wait for the disk.

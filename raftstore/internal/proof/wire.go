@@ -19,6 +19,7 @@ const (
 	Certificate  Cause = "Certificate"
 	Clock        Cause = "Clock"
 	OtherCluster Cause = "OtherCluster"
+	Discovery    Cause = "Discovery" // from announcements, and never part of a Proof
 )
 
 // Finding is a fault of Node or, if From is set, of the link between the two.
