@@ -1,12 +1,17 @@
 # The six parts and the shared packages, with many fresh seeds.
 for area in $part_areas; do define "$area" 'all tests, at scale 10' many_seeds "$area"; done
 define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quorum_seeds
+define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
 define arena 'freed memory cannot be read' guarded_memory
 define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
 define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordinary_user
 
 quorum_seeds() {
 	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-10} test_package raftstore/internal/scenarios -timeout=55m -run TestFailureToleranceHolds
+}
+
+operation_seeds() {
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-40} test_package cluster/glue -timeout=55m -run TestOperationsKeepTheQuorum
 }
 
 guarded_memory() { CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-1} GOGC=10 go_test -tags arenaguard -timeout=55m ./raftstore/...; }

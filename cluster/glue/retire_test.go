@@ -61,8 +61,12 @@ func (s *site) startEmpty(i int) {
 }
 
 func (m machine) kill() {
-	m.store.Close()
-	m.members.Close()
+	if m.store != nil {
+		m.store.Close()
+	}
+	if m.members != nil {
+		m.members.Close()
+	}
 }
 
 func (s *site) expectOnlyVoters(m machine, want int) {
@@ -100,7 +104,8 @@ func TestMachinesRetireTogether(t *testing.T) {
 func TestForgetAMachineThatGossipHasReaped(t *testing.T) {
 	atSite(t, 4, func(s *site) {
 		m := s.machines[0]
-		if err := glue.Forget(s.t.Context(), m.store, m.members, "m2"); !errors.Is(err, membership.ErrAlive) {
+		err := glue.Forget(within(s.t, 5*time.Second), m.store, m.members, "m2")
+		if !errors.Is(err, membership.ErrAlive) {
 			s.t.Errorf("forgetting a running machine: %v", err)
 		}
 

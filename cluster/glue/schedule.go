@@ -39,6 +39,10 @@ type PodTable[T any] struct {
 // former leader that has not noticed its loss changes nothing. The loop never revives a deleted row, and never binds a
 // pod that another writer has bound.
 //
+// If the table is on a store that runs [Discover], and this machine's gossip stays degraded for LostAfter and ten more
+// seconds while that of another voter is not, Schedule passes the lock to a waiting candidate. The lock then ends with
+// raftstore.ErrLost, so Lead campaigns again.
+//
 // Schedule returns nil when ctx ends. Otherwise Schedule returns Held.Err (nil after Release), the error of a watch, or
 // joined *clusterparts.FieldErrors for the arguments.
 func Schedule[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T], cfg loop.Config) error {
@@ -49,6 +53,9 @@ func Schedule[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T]
 	s := &tableScheduler[T]{pods: pods, held: held, rows: newRowIndex()}
 	group, running := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.runLoop(running, cfg) })
+	if store, isReplica := pods.Table.Store().(*raftstore.Store); isReplica && cfg.LostAfter != loop.Never {
+		group.Go(func() error { return yieldIfDegraded(running, store, held, cfg) })
+	}
 	group.Go(func() error {
 		select {
 		case <-held.Done():
