@@ -47,6 +47,7 @@ func (m *Members) Close() error {
 	}
 
 	m.feed.Close(m.memberClosedError())
+	m.forgotten.endSubscriptions(m.memberClosedError())
 	m.subscriptions.endSubscriptions(m.memberClosedError())
 	m.logs.flushAndStop()
 	m.unlockDir()

@@ -3,6 +3,7 @@ package membership
 import (
 	"context"
 	"fmt"
+	"iter"
 	"sync"
 	"time"
 )
@@ -106,7 +107,28 @@ func (m *Members) Forget(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("membership: forgetting %s: %w", name, err)
 	}
+	if err := m.markLeft(name); err != nil {
+		return err
+	}
 
+	m.forgotten.deliverToTopic(Message{Data: []byte(name)})
+	return nil
+}
+
+// Forgotten yields the name in each successful call of [Members.Forget] on this member, from when the iteration starts.
+// That includes the names that gossip no longer knows, which Watch cannot report, so use it if you keep state about
+// members for longer than gossip does. The last pair is an error, as for [Members.Subscribe].
+func (m *Members) Forgotten(ctx context.Context) iter.Seq2[string, error] {
+	return func(yield func(string, error) bool) {
+		for message, err := range m.forgotten.subscribeToTopic(ctx, "") {
+			if !yield(string(message.Data), err) {
+				return
+			}
+		}
+	}
+}
+
+func (m *Members) markLeft(name string) error {
 	now := time.Now()
 	m.mu.Lock()
 

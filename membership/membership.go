@@ -35,6 +35,7 @@ type Members struct {
 	}
 	traffic       trafficCounters
 	subscriptions subscriptionSet
+	forgotten     subscriptionSet // of Forgotten; each message has a name as its data, and no topic
 
 	handlersMu sync.Mutex
 	handlers   map[string]*Handler // by topic

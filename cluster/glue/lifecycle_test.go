@@ -142,6 +142,20 @@ func TestForgetRightAfterACrash(t *testing.T) {
 	})
 }
 
+func TestGossipForgetsAPeerThatOnlyTheStoreKnows(t *testing.T) {
+	withThree(t, func(f *fleet, a, b, c *replica) {
+		f.crash(a, b, c)
+		f.start(a, b)
+		f.eventually("restarting", f.checkReady)
+
+		f.check("forgetting", b.members.Forget(f.t.Context(), c.name))
+		time.Sleep(10 * time.Second)
+		if peers := a.store.Peers(); len(peers) != 2 {
+			f.t.Errorf("the peers are %v", peers)
+		}
+	})
+}
+
 func TestStoppedReplicasDoNotPileUp(t *testing.T) {
 	withThree(t, func(f *fleet, _, _, _ *replica) {
 		for range 4 {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net/netip"
 
 	"golang.org/x/sync/errgroup"
@@ -33,7 +34,7 @@ func Advertise(members *membership.Members) string {
 // offer to [raftstore.Store.Discover]. The store then needs no Join, finds peers that restart at other addresses,
 // spreads its voters by [clusterparts.LabelZone], and removes a peer whose member has Left. A member that has failed or
 // stopped remains a peer. A member can offer only one store. The store's Founders wait for gossip's seeds, and
-// its Shutdown after Members.Leave retires it.
+// its Shutdown after Members.Leave retires it. Members.Forget removes a peer even if gossip no longer knows it.
 //
 // Discover returns nil when ctx ends. Otherwise Discover returns [ErrAddrChanged], the reason why the store or the
 // member stopped, or an error of Members.Set. The error has a *clusterparts.FieldError if the store and the member have
@@ -50,6 +51,7 @@ func Discover(ctx context.Context, store *raftstore.Store, members *membership.M
 
 	group, running := errgroup.WithContext(ctx)
 	group.Go(func() error { return store.Discover(running, clusterparts.Map(members.Watch, storeoffer.MemberToPeer)) })
+	group.Go(func() error { return store.Discover(running, watchForgotten(members)) })
 	group.Go(func() error { return watchOwnOffer(running, store, members) })
 
 	err := group.Wait()
@@ -57,6 +59,27 @@ func Discover(ctx context.Context, store *raftstore.Store, members *membership.M
 		return nil
 	}
 	return err
+}
+
+// watchForgotten reports the forgotten peers that the watch of members lacks. It is no full list, so it never syncs.
+func watchForgotten(members *membership.Members) clusterparts.Watch[raftstore.Peer] {
+	type event = clusterparts.Event[raftstore.Peer]
+
+	return func(ctx context.Context) iter.Seq2[event, error] {
+		return func(yield func(event, error) bool) {
+			for name, err := range members.Forgotten(ctx) {
+				member, _ := members.Member(name)
+				if _, isReported := storeoffer.MemberToPeer(member); isReported {
+					continue
+				}
+
+				gone := event{Op: clusterparts.Put, Key: name, Value: raftstore.Peer{Name: name, Gone: true}}
+				if !yield(gone, err) {
+					return
+				}
+			}
+		}
+	}
 }
 
 func discoveryStatus(members *membership.Members) raftstore.DiscoveryStatus {
