@@ -116,6 +116,14 @@ func TestForgetAMachineThatGossipHasReaped(t *testing.T) {
 		}
 
 		check(glue.Forget(within(s.t, 20*time.Second), m.store, m.members, "m2"))
+		if peers := m.store.Peers(); len(peers) != 3 {
+			s.t.Errorf("Forget has returned, and the peers are %v", peers)
+		}
+
+		// A lost packet can fail the standby's probe, and then its vote comes after the removal.
+		for began := time.Now(); m.store.Stats().Voters < 3 && time.Since(began) < time.Minute; {
+			time.Sleep(time.Second)
+		}
 		s.expectOnlyVoters(m, 3)
 	})
 }
