@@ -66,7 +66,7 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 	addrs := p.knownAddresses()
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	addrs = addrs[:min(len(addrs), maxProbes)]
-	probing, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
+	probing, cancel := context.WithCancel(ctx)
 	defer cancel()
 
 	type probe struct {
@@ -114,12 +114,19 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 	return best
 }
 
+// probeServer limits the dial and the requests separately, since each takes three round trips.
 func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server, err error) {
+	dialing, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
+	defer cancel()
+
 	s := &server{roundTrip: p.cfg.Timeout}
-	s.Session, err = p.dialer.Dial(ctx, addr)
+	s.Session, err = p.dialer.Dial(dialing, addr)
 	if err != nil {
 		return nil, err
 	}
+
+	ctx, cancel = context.WithTimeout(ctx, p.cfg.Timeout)
+	defer cancel()
 
 	for i := 0; i < 2 && err == nil; i++ {
 		sent := time.Now()
