@@ -1,4 +1,5 @@
 # Upgrades from earlier releases, under load.
+define tickets 'examples/tickets of the last release is upgraded node by node, and no request fails' tickets
 define nodes 'processes of earlier commits are upgraded under load, and take workers' verbose_tests . cluster/internal/upgradetest/testdata/run
 define runbook 'orchestrators of the last release and of v0.4.0 are upgraded under load, and go back' runbook
 define systemd 'the same under systemd with cgroup v2, in QEMU' runbook -systemd
@@ -6,4 +7,10 @@ define systemd 'the same under systemd with cgroup v2, in QEMU' runbook -systemd
 runbook() {
 	need_root
 	verbose_tests RunbookUpgrade .ci/upgrade "$@"
+}
+
+tickets() {
+	extract_commit "$(last_release)" "$scratch/release"
+	go build -C "$scratch/release" -trimpath -ldflags=-w -o "$scratch/tickets" ./examples/tickets
+	test_package internal/ticketstest -v -timeout=30m -run TestUpgrade -earlier "$scratch/tickets"
 }

@@ -9,8 +9,6 @@ import (
 	"net"
 	"net/http"
 	"time"
-
-	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
 // ErrRefused means that a request had no effect: it was never sent, or the service says so. After any other error,
@@ -20,6 +18,11 @@ var ErrRefused = errors.New("refused")
 // requestTimeout is well above the service's own timeout.
 const requestTimeout = 20 * time.Second
 
+// Dialer is where a client is: a *netns.NS, or a *net.Dialer.
+type Dialer interface {
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
 // Client talks to one address of the service, and never repeats a write. Its methods are safe for concurrent use.
 type Client struct {
 	addr string
@@ -27,9 +30,9 @@ type Client struct {
 }
 
 // NewClient returns a client that makes a new connection for each request.
-func NewClient(from *netns.NS, addr string) *Client { return newClient(from, addr, false) }
+func NewClient(from Dialer, addr string) *Client { return newClient(from, addr, false) }
 
-func newClient(from *netns.NS, addr string, keepAlive bool) *Client {
+func newClient(from Dialer, addr string, keepAlive bool) *Client {
 	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout/2)
 		defer cancel()
@@ -85,6 +88,10 @@ func (c *Client) Last(ctx context.Context, queue string) (number int, err error)
 	return number, err
 }
 
+func (c *Client) checkReady(ctx context.Context) error {
+	return c.call(ctx, http.MethodGet, "/readyz", nil)
+}
+
 // Status is what the trials need of raftstore.Stats.
 type Status struct {
 	Cluster, Leader, Waiting string
@@ -102,7 +109,7 @@ func (c *Client) Status(ctx context.Context) (status Status, err error) {
 func CheckWhole(ctx context.Context, copies []*Client) (leader Status, _ error) {
 	clusters := map[string]bool{}
 	for _, c := range copies {
-		if err := c.call(ctx, http.MethodGet, "/readyz", nil); err != nil {
+		if err := c.checkReady(ctx); err != nil {
 			return Status{}, err
 		}
 

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -37,7 +36,7 @@ type Load struct {
 
 // StartLoad starts three callers for each address: a writer that connects for each request, a writer that keeps its
 // connection, and a reader. Each waits for up to maxPause between its calls. The load ends with the test at the latest.
-func StartLoad(t testing.TB, from *netns.NS, maxPause time.Duration, addrs ...string) *Load {
+func StartLoad(t testing.TB, from Dialer, maxPause time.Duration, addrs ...string) *Load {
 	ctx, cancel := context.WithCancel(t.Context())
 	l := &Load{cancel: cancel}
 	t.Cleanup(l.Stop)
