@@ -174,9 +174,13 @@ func serveStore(
 	defer cancel()
 
 	end()
-	err = errors.Join(err, srv.Shutdown(bye), store.Shutdown(bye))
+	err = errors.Join(err, srv.Shutdown(bye))
 	wg.Wait()
-	return true, err
+
+	handover, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+
+	return true, errors.Join(err, store.GracefulStop(handover))
 }
 
 // loadPermissions reads a permissions file and rejects unknown fields.

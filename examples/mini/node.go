@@ -90,12 +90,12 @@ func (n *node) runLoops(ctx context.Context) error {
 	return group.Wait()
 }
 
-// shutdown spares the other nodes the wait for a failure to be detected, and for an election.
+// shutdown hands over the vote, and spares the other nodes the wait for a failure to be detected.
 func (n *node) shutdown() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 
+	storeErr := n.store.GracefulStop(ctx)
 	gossipErr := n.members.Shutdown(ctx)
-	storeErr := n.store.Shutdown(ctx)
-	return errors.Join(gossipErr, storeErr)
+	return errors.Join(storeErr, gossipErr)
 }

@@ -55,10 +55,10 @@ func runCopy(ctx context.Context, cfg raftstore.Config, out io.Writer) error {
 	s.work = s.countInShard
 	err = s.run(ctx)
 
-	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseTTL)
+	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
 
-	return errors.Join(err, store.Shutdown(leaving))
+	return errors.Join(err, store.GracefulStop(leaving))
 }
 
 // countInShard stands for real work. It keeps the shard's count in memory, which is right only for a single writer.
