@@ -238,13 +238,7 @@ func (s *server) giveUpVote(ctx context.Context) error {
 		return nil
 	}
 
-	// Forget alone would take a voter that has failed a moment ago for a healthy one.
-	if err := s.checkMajorityRemains(ctx); err != nil {
-		return err
-	}
-
-	err := s.Store.Forget(ctx, s.cfg.Name)
-	if err != nil && !errors.Is(err, raftstore.ErrRemoved) {
+	if err := s.Store.Retire(ctx); err != nil {
 		return fmt.Errorf("cluster: giving up the vote of %s: %w", s.name, err)
 	}
 

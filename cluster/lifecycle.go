@@ -115,14 +115,14 @@ func (w *wiring) close() error {
 	return w.closeErr
 }
 
-func (w *wiring) shutdown(ctx context.Context) error {
+func (w *wiring) shutdown(ctx context.Context, intent stopIntent) error {
 	// The lease would end while such a node waited for an answer.
 	isCutOff := w.conditions.Has(conditions.AddressLost) || w.isRefused.Load()
 	if w.ctx.Err() != nil || isCutOff {
 		return w.Close()
 	}
 
-	stopErr := w.role.stopInOrder(ctx)
+	stopErr := w.role.stopInOrder(ctx, intent)
 	drainErr := w.drainAddonConnections(ctx) // last, since the steps before may wait long for the cluster
 	return errors.Join(stopErr, drainErr, w.Close())
 }

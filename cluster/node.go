@@ -81,7 +81,7 @@ type (
 		waitNodeRevision(ctx context.Context, node string, rev raftstore.Revision) error
 		cause() error
 		close() error
-		shutdown(context.Context) error
+		shutdown(context.Context, stopIntent) error
 		leave(context.Context, RemoveOptions) error
 		checkMajority(context.Context) error
 		setAttributes(func(*membership.Attributes)) error
@@ -213,9 +213,10 @@ func (n *Node) Close() error { return n.wiring.close() }
 // Shutdown stops the node gracefully for a restart, and closes the node. The node gets no new pods, and hands over any
 // leadership. Pods that can survive the node process stay on the node for at least a minute, or for Config.Failover if
 // that is longer. The other pods are taken out of their services, stopped within their grace period, and rescheduled.
-// Shutdown ignores disruption budgets, so call [Node.Drain] first if they matter.
+// Shutdown ignores disruption budgets, so call [Node.Drain] first if they matter. A server keeps its vote; if it may
+// not return, call [Node.GracefulStop].
 //
 // If ctx ends, or the cluster has had no majority for 0.6 × Config.Failover, Shutdown closes the node at once and
 // returns the reason. The last nodes of a cluster stop in this way. A node whose machine has lost the node's address,
 // and a worker whose outdated settings are refused, close at once too, and return no error for that.
-func (n *Node) Shutdown(ctx context.Context) error { return n.wiring.shutdown(ctx) }
+func (n *Node) Shutdown(ctx context.Context) error { return n.wiring.shutdown(ctx, willReturn) }

@@ -27,8 +27,8 @@ type role interface {
 	// reachAddon implements Node.DialAddon.
 	reachAddon(ctx context.Context, node, addon string) (net.Conn, error)
 
-	// stopInOrder is Node.Shutdown without the final Close.
-	stopInOrder(context.Context) error
+	// stopInOrder is Node.Shutdown or Node.GracefulStop without the final Close.
+	stopInOrder(context.Context, stopIntent) error
 	// checkNothingIsLost returns the *LossError of Node.Leave, and leaveCluster does the rest.
 	checkNothingIsLost(context.Context) error
 	leaveCluster(context.Context, RemoveOptions) error

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -37,6 +38,9 @@ func (s *server) start() {
 	}
 
 	if s.Members != nil && s.parts.Store != nil {
+		s.Store.SetDiscoveryStatus(func() raftstore.DiscoveryStatus {
+			return raftstore.DiscoveryStatus{HasLeft: s.Members.Self().State == membership.Left}
+		})
 		s.keepRunning("discovery", func(ctx context.Context) error {
 			return s.Store.Discover(ctx, clusterparts.Map(s.Members.Watch, storeoffer.MemberToPeer))
 		})
@@ -178,8 +182,13 @@ func (s *server) reachAddon(ctx context.Context, node, addon string) (net.Conn, 
 	return s.dialAddonOnNode(ctx, node, addon)
 }
 
-func (s *server) stopInOrder(ctx context.Context) error {
-	errs, err := s.stepDown(ctx)
+func (s *server) stopInOrder(ctx context.Context, intent stopIntent) error {
+	stepDown := s.stepDown
+	if intent == mayNotReturn {
+		stepDown = s.stepDownWithVote
+	}
+
+	errs, err := stepDown(ctx)
 	if err != nil {
 		return err
 	}

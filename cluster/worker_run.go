@@ -170,7 +170,7 @@ func (w *worker) reachAddon(ctx context.Context, node, addon string) (net.Conn, 
 	return w.dialAddonOnNode(ctx, node, addon)
 }
 
-func (w *worker) stopInOrder(ctx context.Context) error {
+func (w *worker) stopInOrder(ctx context.Context, _ stopIntent) error {
 	errs, err := w.stepAside(ctx, w.uplink.WaitServer)
 	return errors.Join(append(errs, err)...)
 }

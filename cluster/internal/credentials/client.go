@@ -17,6 +17,8 @@ import (
 type Client struct {
 	asker  asker
 	latest atomic.Pointer[clientCertificate]
+
+	renewalTime atomic.Int64 // how long the last renewal took, in nanoseconds
 }
 
 type clientCertificate struct {
@@ -58,11 +60,13 @@ func (c *Client) acceptAnswer(reply answer) error {
 // why a token is refused.
 func (c *Client) TLS(ctx context.Context) *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if have := c.latest.Load(); hello.Conn != nil && time.Since(have.at) >= time.Second {
+		if have := c.latest.Load(); hello.Conn != nil && time.Since(have.at) >= c.reuseTime() {
 			a := c.asker
 			a.authority = have.authority
+			began := time.Now()
 			reply, err := a.ask(ctx, hello.Conn.RemoteAddr().String())
 			if err == nil {
+				c.renewalTime.Store(int64(time.Since(began)))
 				err = c.acceptAnswer(reply)
 			}
 			if err != nil {
@@ -72,4 +76,10 @@ func (c *Client) TLS(ctx context.Context) *tls.Config {
 
 		return c.latest.Load().config, nil
 	}}
+}
+
+// reuseTime is for how long a certificate counts as new. On a slow link, the renewal uses up the time of its dial, so
+// the next attempt must do without one.
+func (c *Client) reuseTime() time.Duration {
+	return time.Second + 5*time.Duration(c.renewalTime.Load())
 }

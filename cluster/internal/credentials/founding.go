@@ -1,12 +1,15 @@
 package credentials
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
@@ -124,6 +127,61 @@ func (r Replica) replaceFoundingAuthorityTx(tx *raftstore.Tx) error {
 
 	trust.PutAuthorityTx(tx, next, r.SecretKey, nil)
 	return nil
+}
+
+// lookForCluster lets a founder dial unless one of the servers has replaced the founding authority. The store cannot
+// hear of such a cluster, which rejects the founder's certificate, so founders with new disks would form a second one.
+// The asker is a copy.
+func (r Replica) lookForCluster(ctx context.Context, a asker, servers func(context.Context) []string) {
+	current, grants := r.snapshot()
+	isAdmitted := grants[r.id].JoinedWith != ""
+	if !current.IsFounding() || isAdmitted || r.Store.Stats().Cluster != "" {
+		r.allowDials()
+		return
+	}
+
+	a.authority = trust.PublicKey(current.Key)
+	addrs := slices.Compact(slices.Sorted(slices.Values(servers(ctx))))
+	found := make([]string, len(addrs))
+
+	var handshakes sync.WaitGroup
+	for i, addr := range addrs {
+		handshakes.Go(func() {
+			if a.hasLaterAuthority(ctx, addr) {
+				found[i] = addr
+			}
+		})
+	}
+	handshakes.Wait()
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	r.foundAt = cmp.Or(found...)
+	if r.foundAt == "" && ctx.Err() == nil {
+		r.allowDials()
+	}
+}
+
+// hasLaterAuthority reports whether a server proves a successor of the asker's authority. That needs no quorum.
+func (a asker) hasLaterAuthority(ctx context.Context, addr string) bool {
+	ctx, cancel := context.WithTimeout(ctx, a.patience)
+	defer cancel()
+
+	raw, err := a.dial(ctx, addr)
+	if err != nil {
+		return false
+	}
+	defer raw.Close()
+	defer context.AfterFunc(ctx, func() { raw.Close() })()
+
+	c, err := a.proveKey(raw)
+	if err != nil {
+		return false
+	}
+
+	issuer := c.ConnectionState().PeerCertificates[1] // verifyServer has seen at least one
+	return !a.authority.Equal(issuer.PublicKey)
 }
 
 // joinLate presents a token for a founder that finds the cluster founded without it. The asker is a copy.

@@ -37,6 +37,8 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 	}
 
 	a.key = r.key
+	r.lookForCluster(ctx, a, servers)
+
 	for refusedBefore := uint64(0); ; {
 		store := r.Store.Stats()
 		r.mu.Lock()

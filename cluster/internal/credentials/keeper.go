@@ -47,11 +47,15 @@ type Keeper struct {
 	ask     chan struct{} // for the progress of the store's watch
 	reached watch.Revision
 
+	mayDial    chan struct{} // see AwaitMayDial
+	allowDials func()        // closes mayDial, once
+
 	mu          sync.Mutex
 	authority   *trust.Authority // nil until the node has joined
 	grants      trust.Grants
-	isBehind    bool  // the store has a later authority, and no copy for this node
-	refusal     error // why the other servers did not help when they were last asked
+	isBehind    bool   // the store has a later authority, and no copy for this node
+	refusal     error  // why the other servers did not help when they were last asked
+	foundAt     string // the address at which a founder has found its cluster to exist already
 	issued      issuedCertificate
 	connections map[connectionKey]*trackedConn
 }
@@ -66,7 +70,9 @@ func Open(cfg Config) (*Keeper, error) {
 		ask:         make(chan struct{}, 1),
 		grants:      trust.Grants{},
 		connections: map[connectionKey]*trackedConn{},
+		mayDial:     make(chan struct{}),
 	}
+	k.allowDials = sync.OnceFunc(func() { close(k.mayDial) })
 
 	a, grants, err := loadAuthority(cfg.Dir)
 	if err == nil {
@@ -124,7 +130,22 @@ func (k *Keeper) Found() error {
 	return err
 }
 
-// AwaitJoined keeps the node's parts from dialling with a certificate that nobody would accept.
+// AwaitMayDial keeps the node's parts from dialling with a certificate that nobody would accept, or only other founders
+// of a cluster that may exist already.
+func (k *Keeper) AwaitMayDial(ctx context.Context) error {
+	if err := k.AwaitJoined(ctx); err != nil {
+		return err
+	}
+
+	select {
+	case <-k.mayDial:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("the cluster of the founding token may exist already: %w", ctx.Err())
+	}
+}
+
+// AwaitJoined waits until the node has an authority.
 func (k *Keeper) AwaitJoined(ctx context.Context) error {
 	select {
 	case <-k.joined:
@@ -141,6 +162,9 @@ func (k *Keeper) DescribeWait() string {
 	switch {
 	case k.refusal != nil:
 		return "no server has given it credentials: " + k.refusal.Error()
+	case k.foundAt != "" && k.authority.IsFounding():
+		return "its cluster exists already at " + k.foundAt + ", and admits servers only while it has a quorum; " +
+			"if that is lost for good, recover a surviving server, or make new founding tokens for an empty cluster"
 	case k.authority == nil && !k.cfg.OnlyWorkers:
 		return "it is presenting its token"
 	}
@@ -159,6 +183,10 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 		} else if !a.Lineage.Extends(old.Lineage) { // a backup has brought another one
 			clear(k.grants)
 		}
+	}
+
+	if k.authority != nil && !k.authority.IsFounding() {
+		k.allowDials()
 	}
 
 	now := time.Now()

@@ -1,0 +1,224 @@
+package scenarios
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+type stopCall func(*cluster.Node, context.Context) error
+
+func (s *tokenSite) stopTogether(stop stopCall, names ...string) {
+	s.t.Helper()
+	ctx := s.limited(5 * time.Minute)
+
+	var calls sync.WaitGroup
+	errs := make([]error, len(names))
+	for i, name := range names {
+		calls.Go(func() { errs[i] = stop(s.nodes[name], ctx) })
+	}
+
+	calls.Wait()
+	check(s.t, errors.Join(errs...))
+}
+
+func (s *tokenSite) startTogether(token string, names ...string) {
+	s.t.Helper()
+	for _, name := range names {
+		s.start(s.config(name, token, "n1"))
+	}
+	s.awaitReady(names...)
+}
+
+// leaveGossipFirst is what a program does that runs gossip itself. Either call may find its part closed already.
+var leaveGossipFirst stopCall = func(n *cluster.Node, ctx context.Context) error {
+	_ = n.Members.Leave(ctx)
+	_ = n.Shutdown(ctx)
+	return nil
+}
+
+func TestServersAreReplacedBlueGreen(t *testing.T) {
+	scale.Gate(t)
+
+	blue, green := []string{"n1", "n2", "n3", "n4", "n5"}, []string{"m1", "m2", "m3"}
+	for i, c := range []struct {
+		name   string
+		stop   stopCall
+		atOnce int
+	}{
+		{"GracefulStop", (*cluster.Node).GracefulStop, 5},
+		{"GracefulStop", (*cluster.Node).GracefulStop, 1},
+		{"Leave", (*cluster.Node).Leave, 5},
+		{"Members.Leave", leaveGossipFirst, 5},
+	} {
+		t.Run(fmt.Sprint(c.name, " of ", c.atOnce), func(t *testing.T) {
+			if i > 0 {
+				scale.Nightly(t)
+			}
+
+			atTokenSite(t, func(s *tokenSite) {
+				token := s.openThree()
+				s.startTogether(token, "n4", "n5")
+				s.within(time.Minute, "five vote", func() bool { return s.nodes["n1"].Store.Stats().Voters == 5 })
+				s.rollOut(s.nodes["n1"], "default/web", workload.Set{Replicas: 3})
+
+				s.startTogether(token, green...)
+				for names := range slices.Chunk(blue, c.atOnce) {
+					s.stopTogether(c.stop, names...)
+				}
+
+				m1 := s.nodes["m1"]
+				must(m1.Sets.Get(s.soon(), "default/web"))(t)
+
+				time.Sleep(90 * time.Second) // no server is Away any more
+				for _, name := range blue {
+					check(t, m1.Forget(s.limited(time.Minute), name))
+				}
+
+				s.rollOut(m1, "default/web", workload.Set{Replicas: 4})
+				if q := s.quorumOf("m1"); len(q.Voters) != 3 || q.FailureTolerance() != 1 {
+					t.Errorf("the quorum is %+v", q)
+				}
+			})
+		})
+	}
+}
+
+func TestWholeClusterStopsGracefullyAndStartsWithoutOneServer(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		s.startTogether(s.openThree(), "n4")
+
+		for _, name := range []string{"n1", "n2", "n3", "n4"} {
+			began := time.Now()
+			_ = s.nodes[name].GracefulStop(s.limited(time.Minute)) // the last one has no quorum
+			if took := time.Since(began); took > failover {
+				t.Errorf("%s has stopped after %v", name, took)
+			}
+		}
+
+		s.reopen("n1", "n2", "n3")
+	})
+}
+
+func TestServerIsForgottenAfterTheOthersHaveRestarted(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		s.startTogether(s.openThree(), "n4")
+		s.close("n1", "n2", "n3", "n4")
+		s.reopen("n1", "n2", "n4")
+		time.Sleep(2 * failover)
+
+		n4 := s.nodes["n4"]
+		check(t, n4.Forget(s.soon(), "n3"))
+		s.within(failover, "n4 votes", func() bool { return n4.Store.Stats().FailureTolerance == 1 })
+	})
+}
+
+func TestFoundersWithNewDisksWaitForTheSurvivors(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+		s.found(token)
+		s.startTogether(token, "n4", "n5")
+		s.close(siteNodes...)
+
+		survivor := s.network.Host("n4")
+		survivor.Pause()
+		time.AfterFunc(900*time.Millisecond, survivor.Resume)
+
+		for _, name := range siteNodes {
+			s.remove(name)
+			cfg := s.config(name, token, "n1", "n2", "n3", "n4")
+			cfg.BootstrapExpect = 3
+			s.start(cfg)
+		}
+
+		err := s.nodes["n1"].WaitReady(s.limited(4 * failover))
+		if err == nil || !strings.Contains(err.Error(), "exists already at "+s.addrsOf("n4")[0]) {
+			t.Errorf("WaitReady returns %v", err)
+		}
+
+		s.close("n4", "n5") // as for a recovery
+		time.Sleep(4 * failover)
+		if id := s.nodes["n1"].Store.Stats().Cluster; id != "" {
+			t.Errorf("cluster %s has formed", id)
+		}
+	})
+}
+
+// withoutUDP is a machine whose firewall lets only TCP through.
+type withoutUDP struct{ *memnet.Host }
+
+func (h withoutUDP) ListenPacket(ctx context.Context, network, addr string) (net.PacketConn, error) {
+	conn, err := h.Host.ListenPacket(ctx, network, addr)
+	return droppingConn{conn}, err
+}
+
+type droppingConn struct{ net.PacketConn }
+
+func (droppingConn) WriteTo(p []byte, _ net.Addr) (int, error) { return len(p), nil }
+
+func TestServersFailAndLeaveWithoutUDP(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+		for _, name := range siteNodes {
+			cfg := s.config(name, token, siteNodes...)
+			cfg.BootstrapExpect, cfg.Network = 3, withoutUDP{s.network.Host(name)}
+			s.start(cfg)
+		}
+
+		s.awaitReady(siteNodes...)
+		stays, leaves := s.nodes["n1"], s.nodes["n2"]
+		s.rollOut(stays, "default/web", workload.Set{Replicas: 3})
+		time.Sleep(time.Minute)
+
+		s.close("n3")
+		s.within(2*failover, "the pods move", func() bool {
+			return stays.Stats().LocalPods+leaves.Stats().LocalPods == 3
+		})
+		check(t, stays.Forget(s.limited(time.Minute), "n3"))
+
+		// The leader has to hand over to a voter that gossip has doubts about.
+		if stays.Store.Stats().Leading {
+			stays, leaves = leaves, stays
+		}
+		check(t, leaves.Leave(s.limited(2*time.Minute)))
+		s.rollOut(stays, "default/web", workload.Set{Replicas: 4})
+	})
+}
+
+func TestLeaveReleasesTheLocksOfLead(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		leads := make(chan struct{})
+		go s.nodes["n3"].Store.Lead(s.ctx, "job", nil, func(ctx context.Context, _ *raftstore.Held) error {
+			close(leads)
+			<-ctx.Done()
+			return nil
+		}, raftstore.HoldTTL(time.Hour))
+		<-leads
+
+		check(t, s.nodes["n3"].Leave(s.limited(time.Minute)))
+		must(s.nodes["n1"].Store.Lock(s.soon(), "job"))(t)
+	})
+}
