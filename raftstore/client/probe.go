@@ -116,6 +116,7 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 
 // probeServer limits the dial and the requests separately, since each takes three round trips.
 func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server, err error) {
+	began := time.Now()
 	dialing, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
 
@@ -125,7 +126,8 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 		return nil, err
 	}
 
-	ctx, cancel = context.WithTimeout(ctx, p.cfg.Timeout)
+	// A follower adds two round trips for its read index. The dial has shown how slow the link is.
+	ctx, cancel = context.WithTimeout(ctx, p.cfg.Timeout+2*time.Since(began))
 	defer cancel()
 
 	for i := 0; i < 2 && err == nil; i++ {

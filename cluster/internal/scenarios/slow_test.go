@@ -72,11 +72,17 @@ func (s slowSite) run() {
 	s.rollOut(n4, "default/web", workload.Set{Replicas: 5})
 	check(s.t, s.nodes["w1"].CheckMajority(ctx))
 
+	token := must(n4.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.ClientRole, Name: "admin"}))(s.t)
+	outside := client.Config{Servers: s.addrsOf("n4"), Network: s.network.Host("outside")}
+	c := must(remote.OpenWithToken(s.limited(time.Minute), outside, token))(s.t)
+	defer c.Close()
+
 	dead := n4.Store.Stats().Leader
 	s.network.Host(dead).Crash(memnet.Silent)
 	s.close(dead)
 	time.Sleep(time.Minute)
-	check(s.t, n4.Forget(s.limited(time.Minute), dead))
+	must(c.Nodes.Get(s.limited(time.Minute), dead))(s.t)
+	check(s.t, c.Forget(s.limited(time.Minute), dead))
 	s.rollOut(n4, "default/web", workload.Set{Replicas: 6})
 
 	others := slices.DeleteFunc(slices.Clone(siteNodes), func(name string) bool { return name == dead })
