@@ -14,7 +14,6 @@ type host interface {
 	Get(ctx context.Context, key string, opts ...ReadOption) (KV, error)
 	Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error]
 	Revoke(ctx context.Context, id LeaseID) error
-	Grant(ctx context.Context, ttl time.Duration) (*Lease, error)
 
 	lifecycle() *lifecycle
 	// retryPause is how long to wait before a failed call is tried again.
@@ -24,6 +23,8 @@ type host interface {
 	// beginReads returns one revision to read at, which includes all writes that were acknowledged before the call.
 	beginReads(ctx context.Context) (revisionReader, error)
 
+	// grantForLock is Grant for the lease of one contender.
+	grantForLock(ctx context.Context, ttl time.Duration) (*Lease, error)
 	// hasContenders reports whether anyone holds a lock or waits for it.
 	hasContenders(ctx context.Context, name string) (bool, error)
 	// awaitTurn returns the revision at which a contender is the oldest. Errors: ErrLost, ErrHeld unless wait is set,

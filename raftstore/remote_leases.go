@@ -35,6 +35,10 @@ func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	return r.renewer.Load().startRenewing(r, g.LeaseInfo, from)
 }
 
+func (r *Remote) grantForLock(ctx context.Context, ttl time.Duration) (*Lease, error) {
+	return r.Grant(ctx, ttl)
+}
+
 // GrantLease is [Store.GrantLease].
 func (r *Remote) GrantLease(ctx context.Context, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
 	g, err := r.requestGrant(ctx, id, ttl)

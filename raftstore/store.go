@@ -22,6 +22,7 @@ type Store struct {
 	writes    *proposer
 	reads     *readIndexer
 	leases    *leaseManager
+	run       *lockRun
 	peers     *peerManager
 	settings  *settingsReplicator
 	failover  *fastFailover
@@ -77,6 +78,8 @@ func (s *Store) assembleParts() error {
 		return err
 	}
 
+	s.run = beginLockRun(n)
+
 	peerLoop := newWakeup()
 	s.settings = &settingsReplicator{node: n, queue: s.writes.queue, recheck: peerLoop}
 	s.peers = newPeerManager(n, s.writes, s.settings, peerLoop)
@@ -98,6 +101,7 @@ func (s *Store) startPartLoops() {
 	for _, loop := range []func(){
 		n.replica.replayLog,
 		s.syncAndRecord,
+		s.releaseCrashedLocks,
 		s.watchLeadership,
 		s.writes.runSendLoop,
 		s.writes.runAppendLoop,
@@ -151,6 +155,9 @@ func (s *Store) tearDownParts() {
 	s.node.shutdownRaft()
 	s.writes.queue.Close(s.life.stopReason())
 	s.life.goroutines.Wait()
+	if s.run != nil {
+		endLockRun(s.node)
+	}
 	if err := s.node.closeConnectionsAndFiles(); err != nil {
 		s.life.recordCloseError(err)
 	}
