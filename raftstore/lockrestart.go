@@ -8,10 +8,9 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -86,15 +85,21 @@ func (s *Store) releaseCrashedLocks() {
 		return // the store stops
 	}
 
-	var revocations errgroup.Group
-	revocations.SetLimit(concurrentRevocations)
+	var crashed []LeaseID
 	v.Leases(func(l mvcc.Lease) bool {
 		if l.Owner == s.node.cfg.Name && s.run.isOfCrashedRun(l.ID) && hasLockKey(v, l.ID) {
-			revocations.Go(func() error { return s.Revoke(s.life.ctx, LeaseID(l.ID)) })
+			crashed = append(crashed, LeaseID(l.ID))
 		}
 		return true
 	})
-	_ = revocations.Wait() // a lease that is left expires
+
+	for batch := range slices.Chunk(crashed, concurrentRevocations) {
+		var revocations sync.WaitGroup
+		for _, id := range batch {
+			revocations.Go(func() { _ = s.Revoke(s.life.ctx, id) }) // on failure the lease expires
+		}
+		revocations.Wait()
+	}
 }
 
 // hasLockKey tells the lease of a lock from another lease whose ID happens to lie in a run's range.
