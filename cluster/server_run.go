@@ -133,7 +133,7 @@ func (s *server) explainWait() string {
 	waiting := s.Store.Stats().Waiting
 	if waiting == "" {
 		if s.awaitsVote.Load() && !chans.IsClosed(s.ready) {
-			return s.explainMissingVote()
+			return "it waits for its vote in the store"
 		}
 		return ""
 	}
@@ -151,13 +151,6 @@ func (s *server) explainWait() string {
 	}
 
 	return "store: " + waiting
-}
-
-func (s *server) explainMissingVote() string {
-	if s.Members != nil && s.Members.Self().Degraded {
-		return "it gets its vote in the store only when its gossip is healthy; check that UDP reaches the other servers"
-	}
-	return "it waits for its vote in the store"
 }
 
 func (s *server) addStats(stats *Stats) {
