@@ -137,7 +137,7 @@ type Config struct {
 	// ProbeInterval is how long a voter's disk may go without a write before the voter tests the disk with one. For so
 	// long, [Store.Quorum] and [Store.Stats] can miss a fault that only a write shows; [Store.CheckQuorum] never does.
 	// The voters also test new connections to each other at this interval, and at least every 60 heartbeat timeouts.
-	// With 10 heartbeat timeouts or less, each round of probes does both, which writes some 500 MB a day to the device.
+	// With 10 heartbeat timeouts or less, each round of probes does both, which wears out flash memory.
 	// 1 s to 24 h, default 5 min. Use the same value on all nodes.
 	ProbeInterval time.Duration
 	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of
