@@ -13,10 +13,9 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	mdns "github.com/miekg/dns"
-
-	"github.com/clusterparts/clusterparts/internal/logtest"
 )
 
 func mustSucceed(t testing.TB, err error) {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
@@ -106,14 +107,7 @@ func (d *deployment) startProcess(program string, in *instance, flags []string) 
 	in.cmd, in.exited = cmd, exited
 }
 
-func (in *instance) hasExited() bool {
-	select {
-	case <-in.exited:
-		return true
-	default:
-		return false
-	}
-}
+func (in *instance) hasExited() bool { return chans.IsClosed(in.exited) }
 
 // stop sends SIGTERM to the instances together, and expects each to hand over and exit.
 func (d *deployment) stop(instances ...*instance) {

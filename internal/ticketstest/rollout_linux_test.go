@@ -36,7 +36,7 @@ func (d *deployment) replaceOneByOne(program string) {
 // Each round replaces all replicas, and waits for nothing but readiness probes and exits.
 func TestReplacements(t *testing.T) {
 	if !*runsTrials {
-		t.Skip("it runs nightly, with -tickets")
+		t.Skip("it runs weekly, with -tickets")
 	}
 
 	program := buildUnchanged(t)
@@ -59,7 +59,7 @@ func TestReplacements(t *testing.T) {
 // An old leader gets new followers, or the other way round. The upgraded cluster must then survive its replacement.
 func TestUpgrade(t *testing.T) {
 	if *earlierProgram == "" {
-		t.Skip("it runs nightly, with -earlier")
+		t.Skip("it runs weekly, with -earlier")
 	}
 
 	program := buildUnchanged(t)

@@ -17,10 +17,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/http2/hpack"
-
-	"github.com/clusterparts/clusterparts/internal/logtest"
 )
 
 // inEachVersion runs a test for each pair of HTTP versions of client and backend. route leads to addrs by the backend's
