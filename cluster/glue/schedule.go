@@ -53,7 +53,7 @@ func Schedule[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T]
 	s := &tableScheduler[T]{pods: pods, held: held, rows: newRowIndex()}
 	group, running := errgroup.WithContext(ctx)
 	group.Go(func() error { return s.runLoop(running, cfg) })
-	if store, isReplica := pods.Table.Store().(*raftstore.Store); isReplica && cfg.LostAfter != loop.Never {
+	if store, isReplica := table.StoreOf(pods.Table).(*raftstore.Store); isReplica && cfg.LostAfter != loop.Never {
 		group.Go(func() error { return yieldIfDegraded(running, store, held, cfg) })
 	}
 	group.Go(func() error {

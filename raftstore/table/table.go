@@ -123,8 +123,8 @@ func NewOn[T any](s Store, prefix string, indexes ...Index[T]) *Table[T] {
 // Prefix returns the prefix of the table's keys in the store.
 func (t *Table[T]) Prefix() string { return t.core.prefix }
 
-// Store returns the store that the table was made with.
-func (t *Table[T]) Store() Store { return t.core.store }
+// StoreOf returns the store that a table was made with. As a method, each importer would compile it for each table.
+func StoreOf[T any](t *Table[T]) Store { return t.core.store }
 
 // Stats returns a copy of the table's counters.
 func (t *Table[T]) Stats() Stats { return t.core.stats() }
