@@ -274,7 +274,7 @@ func (p *proposer) transferLeadership(to datadir.NodeID) error {
 	// and it then refuses all entries until that voter returns.
 	term := p.node.raft.CurrentTerm()
 	isDeposed := func() bool { return !p.node.IsLeaderInTerm(term) }
-	err := p.awaitTransferStep(func() bool { return isDeposed() || p.hasSuccessorCaughtUp(to, term) })
+	err := p.awaitTransferStep(term, func() bool { return isDeposed() || p.hasSuccessorCaughtUp(to, term) })
 	if err != nil || isDeposed() {
 		return err
 	}
@@ -285,7 +285,7 @@ func (p *proposer) transferLeadership(to datadir.NodeID) error {
 		_ = p.node.raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to))
 	}
 
-	return p.awaitTransferStep(isDeposed)
+	return p.awaitTransferStep(term, isDeposed)
 }
 
 // hasSuccessorCaughtUp reports whether the voter to, or any other voter if to is "", has this leader's whole log.
@@ -300,14 +300,14 @@ func (p *proposer) hasSuccessorCaughtUp(to datadir.NodeID, term uint64) bool {
 	return false
 }
 
-// awaitTransferStep polls isDone for up to two heartbeat timeouts, and longer on slow links.
-func (p *proposer) awaitTransferStep(isDone func() bool) error {
+// awaitTransferStep polls isDone for up to two heartbeat timeouts, and longer on slow links and disks.
+func (p *proposer) awaitTransferStep(term uint64, isDone func() bool) error {
 	tick := time.NewTicker(max(p.node.cfg.HeartbeatTimeout/100, time.Millisecond))
 	defer tick.Stop()
 
 	end := time.Now().Add(2*p.node.cfg.HeartbeatTimeout + p.node.linkSlack(p.node.Voters()...))
 	for !isDone() {
-		if time.Now().After(end) {
+		if time.Now().After(end) && !p.node.transport.AwaitsSuccessor(term) {
 			return errors.New("raftstore: the leadership transfer timed out")
 		}
 

@@ -42,7 +42,9 @@ type raftNode struct {
 	fsm       *fsm.FSM
 	replica   *replica
 	raft      *raft.Raft
-	reloadMu  sync.Mutex // held from reading Raft's settings until they are replaced
+
+	reloadMu      sync.Mutex // held from reading Raft's settings until they are replaced
+	succeedsUntil time.Time  // see PrepareSuccession; guarded by reloadMu
 
 	space      *spaceGuard
 	peerTable  *autopilot.PeerTable

@@ -50,8 +50,23 @@ func (e *electionTuner) adjustTimeouts(l leadership, now time.Time) {
 	}
 
 	if heartbeat != current.HeartbeatTimeout || election != current.ElectionTimeout {
-		n.reloadRaft(func(c *raft.ReloadableConfig) { c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election })
+		n.reloadRaft(func(c *raft.ReloadableConfig) {
+			if !l.self && now.Before(n.succeedsUntil) {
+				election = max(election, c.ElectionTimeout)
+			}
+			c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election
+		})
 	}
+}
+
+// PrepareSuccession gives the next election time for slow disks, on which each vote takes three syncs. A successor has
+// no rival, so a long timeout costs nothing. It cannot back off instead: the old leader may win a second election.
+func (n *raftNode) PrepareSuccession() {
+	timeout := 4*n.cfg.HeartbeatTimeout + n.linkSlack(n.Voters()...)
+	n.reloadRaft(func(c *raft.ReloadableConfig) {
+		n.succeedsUntil = time.Now().Add(timeout)
+		c.ElectionTimeout = max(c.ElectionTimeout, timeout)
+	})
 }
 
 // linkSlack is what a request to any of some nodes may take beyond its timeout. It is 0 on a LAN.

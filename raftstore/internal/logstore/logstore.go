@@ -45,6 +45,7 @@ type Store struct {
 	setStart         atomic.Pointer[time.Time] // the same for Set
 	placeholder      atomic.Uint64             // see SetPlaceholder
 	skipCommands     atomic.Bool               // see SkipCommands
+	isVoteWhole      atomic.Bool               // the last call of Set stored a candidate; see Get
 
 	mu      sync.RWMutex
 	pending *pendingBatch // the batch that is being written or has failed; nil if there is none
@@ -289,6 +290,12 @@ func (l *Store) DeleteRange(lo, hi uint64) error {
 
 // Set stores a value.
 func (l *Store) Set(key, value []byte) error {
+	err := l.setDurably(key, value)
+	l.isVoteWhole.Store(err == nil && string(key) == votedForKey)
+	return err
+}
+
+func (l *Store) setDurably(key, value []byte) error {
 	if old, ok := l.wal.Stable(string(key)); ok && bytes.Equal(old, value) {
 		return nil
 	}
@@ -309,18 +316,18 @@ func (l *Store) Set(key, value []byte) error {
 	return nil
 }
 
-// Get returns a value, but hides whom this node last voted for.
+// Get returns a value, but hides whom this node voted for before its restart.
 //
 // Raft stores a vote in two writes, first the term and then the candidate. A crash between them leaves the new term
 // with the candidate of an earlier vote. Raft would repeat that vote without comparing the logs, and could elect a node
-// that lacks committed entries. With the candidate hidden, Raft refuses every further request in the vote's term. That
-// delays no election, because a candidate asks only once in a term.
+// that lacks committed entries. With the candidate hidden, Raft refuses every further request in the vote's term. A
+// later vote is whole, and must be repeated: a candidate asks again if a slow disk has made its request time out.
 func (l *Store) Get(key []byte) ([]byte, error) {
 	v, ok := l.wal.Stable(string(key))
 	if !ok {
 		return nil, errNotFound
 	}
-	if string(key) == votedForKey {
+	if string(key) == votedForKey && !l.isVoteWhole.Load() {
 		return []byte(hiddenCandidate), nil
 	}
 	return v, nil

@@ -35,6 +35,7 @@ func TestHalfStoredVoteElectsNobody(t *testing.T) {
 			{"the vote may have been given", "other", 5, 9, false},
 			{"the term is new", "old", 6, 9, true},
 			{"the vote has been given", "other", 6, 9, false},
+			{"it has the vote, and asks again", "old", 6, 9, true},
 		} {
 			request := raft.RequestVoteRequest{
 				RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, Addr: []byte(c.candidate)},

@@ -121,3 +121,38 @@ func (s slowSite) run(t *testing.T, seed uint64) {
 		now = writeOnAll("after the leader's crash")
 	}
 }
+
+// The successor has one election. If that times out, the old leader has the longest log, and may win again and again.
+func TestTransferOnSlowDisksTakesOneElection(t *testing.T) {
+	scale.Gate(t)
+
+	const slow = 400 * time.Millisecond
+	for name, syncs := range map[string][]time.Duration{"all": {slow, slow, slow}, "all but one": {0, slow, slow}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				network := memnet.New(memnet.Config{Link: memnet.Link{Latency: time.Millisecond}})
+				t.Cleanup(func() { network.Close() })
+
+				names := []string{"a", "b", "c"}
+				stores := map[string]*raftstore.Store{}
+				for i, name := range names {
+					stores[name] = slowSite{sync: syncs[i]}.open(t, network, name)
+				}
+				time.Sleep(time.Minute)
+
+				for range 6 {
+					before := stores["a"].Stats()
+					next := names[(slices.Index(names, before.Leader)+1)%len(names)]
+					if err := stores[before.Leader].TransferLeadership(t.Context(), next); err != nil {
+						t.Fatal(err)
+					}
+
+					time.Sleep(10 * time.Second)
+					if now := stores["a"].Stats(); now.Leader != next || now.Term != before.Term+1 {
+						t.Fatalf("%q leads in term %d, want %s in term %d", now.Leader, now.Term, next, before.Term+1)
+					}
+				}
+			})
+		})
+	}
+}

@@ -39,6 +39,8 @@ func (t *Transport) RunInbound() {
 				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)
 			case *raft.RequestVoteRequest:
 				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)
+			case *raft.TimeoutNowRequest:
+				t.cfg.Node.PrepareSuccession()
 			}
 
 			t.passToRaft(call)

@@ -21,11 +21,39 @@ func (t *Transport) Resign(term uint64) {
 	t.resignedTerm.Store(term)
 }
 
-// RequestPreVote fails for a while after Resign.
+// transfer is a leadership transfer that the successor has accepted.
+type transfer struct {
+	term uint64
+	at   time.Time
+}
+
+// TimeoutNow asks the successor to start an election.
+func (t *Transport) TimeoutNow(
+	id raft.ServerID, to raft.ServerAddress, q *raft.TimeoutNowRequest, r *raft.TimeoutNowResponse,
+) error {
+	term, _ := t.cfg.Node.LastEntry()
+	err := t.NetworkTransport.TimeoutNow(id, to, q, r)
+	if err == nil {
+		t.lastTransfer.Store(transfer{term, time.Now()})
+	}
+	return err
+}
+
+// AwaitsSuccessor reports whether this node has transferred the leadership of a term so recently that a successor with
+// a slow disk may still be campaigning.
+func (t *Transport) AwaitsSuccessor(term uint64) bool {
+	last, _ := t.lastTransfer.Load().(transfer)
+	return last.term == term && time.Since(last.at) < 3*t.cfg.RPCTimeout
+}
+
+// RequestPreVote fails for a while after Resign, and after a transfer until the successor's first entry has arrived.
 func (t *Transport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, r *raft.RequestPreVoteResponse,
 ) error {
 	if at := t.resignedAt.Load(); at != nil && time.Since(*at) < abstention*t.cfg.RPCTimeout {
+		return errResigned
+	}
+	if t.AwaitsSuccessor(q.LastLogTerm) {
 		return errResigned
 	}
 	return t.NetworkTransport.RequestPreVote(id, to, q, r)

@@ -30,6 +30,8 @@ type Node interface {
 	Voters() []datadir.NodeID
 	// LastEntry returns the end of the log.
 	LastEntry() (term, index uint64)
+	// PrepareSuccession is called before Raft learns that the leader transfers leadership to this node.
+	PrepareSuccession()
 	// ReportRollback is called once for a follower whose log ends at last, although it had stored the entry at durable.
 	ReportRollback(id datadir.NodeID, durable, last uint64)
 }
@@ -93,6 +95,7 @@ type Transport struct {
 
 	resignedTerm   atomic.Uint64             // the last term in which this node resigned
 	resignedAt     atomic.Pointer[time.Time] // the last call of Resign
+	lastTransfer   atomic.Value              // a transfer
 	snapshotSentAt atomic.Pointer[time.Time] // when a snapshot was last on its way to a follower
 	snapshotTurn   chan struct{}             // full while a snapshot is taken or installed
 
