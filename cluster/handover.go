@@ -10,8 +10,8 @@ import (
 
 // GracefulStop is [Node.Shutdown] for a program that cannot tell a restart from the replacement of its machine. A
 // server also hands its vote to a standby, which is a running server that could vote and does not. So old servers may
-// stop in any order, or all at once, if three new ones are ready. Without a standby, no voter changes. Call
-// [Node.Forget] for each server that does not return: until then it may count as a failed voter.
+// stop in any order, or all at once, if three new ones are ready. Without a standby, only one of two voters gives up
+// its vote. Call [Node.Forget] for each server that does not return: until then it may count as a failed voter.
 //
 // Errors: those of Shutdown, and those of raftstore.Store.RequestDemotion, which gets up to 2 × Config.Failover. The
 // node is closed in any case.
@@ -45,7 +45,12 @@ func (s *server) stepDownWithVote(ctx context.Context) (errs []error, err error)
 // standby calls it too, so that it gets no vote while it stops.
 func (s *server) handVoteToStandby(ctx context.Context) error {
 	isLearner := func(p raftstore.Peer) bool { return p.Learner }
-	if !s.hasOtherPeers() || s.cfg.Learner || !slices.ContainsFunc(s.Store.Peers(), isLearner) {
+	switch {
+	case !s.hasOtherPeers() || s.cfg.Learner:
+		return nil
+	case s.Store.Stats().Voters == 2: // the other would have no quorum
+		return s.Store.RequestDemotion(ctx)
+	case !slices.ContainsFunc(s.Store.Peers(), isLearner):
 		return nil
 	}
 

@@ -21,8 +21,9 @@ const handoverLimit = 60
 // next Open, the node gets a vote as any learner does. Most programs call [Store.GracefulStop] instead.
 //
 // RequestDemotion returns nil when the node has no vote, or nobody can take the vote. It waits while the other voters
-// that are up would be no quorum. A leader of v0.5.0 promotes no standby for it, and an older one does not demote
-// either. After an error the node may remain a voter.
+// that are up would be no quorum. If the quorum depends on a standby that has fallen silent, that standby counts for 30
+// more heartbeat timeouts. A leader of v0.5.0 promotes no standby, and an older one does not demote either.
+// After an error the node may remain a voter.
 //
 // Errors: ErrNoLeader if there is a vote to hand over, but no quorum; ErrNoMajority if a standby has not taken the
 // vote within 60 heartbeat timeouts; ctx's error joined with ErrNoLeader; or the reason why the store stopped.

@@ -160,6 +160,7 @@ func isQuorumTimeout(err error) bool {
 func (h *Held) resign(requested func()) {
 	h.lease.renewer.revoking.Add(1)
 	defer h.lease.renewer.revoking.Add(-1)
+	h.endWork()
 	requested()
 
 	ctx, cancel := context.WithTimeout(h.lease.host.lifecycle().ctx, h.lease.ttl) // the caller's has probably ended

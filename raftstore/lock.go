@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,7 @@ type Held struct {
 	lifetime *lock.Lifetime
 
 	releasing atomic.Bool // the key's deletion is intended, not a loss
+	endWork   func()      // stops counting the holder in lockCalls.holders; may be repeated
 }
 
 // Token is a fencing token that increases from holder to holder. Other systems can reject tokens below the highest they
@@ -55,6 +57,7 @@ func (h *Held) Release(ctx context.Context) error {
 	h.lease.renewer.revoking.Add(1)
 	defer h.lease.renewer.revoking.Add(-1)
 
+	h.endWork()
 	h.releasing.Store(true)
 	err := h.lease.Revoke(ctx)
 
@@ -152,6 +155,10 @@ func contendForLock(
 		lease.revokeInBackground()
 		return nil, err
 	}
+
+	holders := &s.lifecycle().lockCalls.holders
+	holders.Add(1)
+	h.endWork = sync.OnceFunc(func() { holders.Add(-1) })
 
 	if !s.lifecycle().goUnlessStopping(h.watchForLoss) {
 		return nil, s.lifecycle().stopReason()

@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 )
 
 // lockCalls tracks the calls that wait for a lock or run a function of Lead, so that a shutdown can end them while the
@@ -11,6 +12,8 @@ type lockCalls struct {
 	mu      sync.Mutex
 	pauses  int
 	running map[*context.CancelCauseFunc]struct{}
+
+	holders atomic.Int64 // of locks, who have not said that they are done
 }
 
 // begin returns a context that pause cancels, with the cause errClosed. The caller must call end.

@@ -42,8 +42,13 @@ func beginLockRun(n *raftNode) *lockRun {
 	return &lockRun{base: base, crashed: crashed}
 }
 
-// endLockRun leaves the run's locks to expire, since their holders may still be working.
-func endLockRun(n *raftNode) {
+// endLockRun leaves the run's locks to expire, if a holder may still be working. Otherwise the next run removes what
+// this one could not, such as the lock of the last node of a cluster to stop.
+func endLockRun(n *raftNode, run *lockRun) {
+	if run.issued.Load() > 0 && n.life.lockCalls.holders.Load() == 0 {
+		return
+	}
+
 	if err := n.dir.EndRun(); err != nil {
 		n.log.Warn("the next Open will release this node's locks, as after a crash", "error", err)
 	}

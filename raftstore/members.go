@@ -117,6 +117,10 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		c.NameTaken, c.Learner = true, true
 	}
 
+	if n.asksForRemoval.Load() {
+		c.Gone = []string{string(n.id)}
+	}
+
 	n.peerTable.CompleteOwnStatus(&c, n.autopilotServers())
 	return c
 }

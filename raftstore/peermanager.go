@@ -86,7 +86,7 @@ func (pm *peerManager) areMembersCommitted() bool {
 // the cluster's members and settings.
 func (pm *peerManager) runPeerLoop() {
 	if pm.node.dir.HasVerdict(datadir.Removed) {
-		pm.node.FailRemoved()
+		pm.life.stopOnFault(ErrRemoved)
 		return
 	}
 
@@ -275,6 +275,7 @@ func (pm *peerManager) confirmCandidate(id datadir.NodeID, term uint64) bool {
 		}
 
 		pm.node.peerTable.ExpireStatus(id, time.Now(), pm.bootstrapper.StatusTTL)
+		pm.planner.RecordRejection(id, time.Now())
 		return false
 	}
 
@@ -388,14 +389,7 @@ func (pm *peerManager) handleForget(body []byte, reply rpc.ReplyFunc) {
 	})
 }
 
-// forgetByName asks the leader to remove the named peer, until the local configuration no longer has it.
-func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
-	// After a lost directory a name can have two IDs, which are removed one at a time. A node that joins during the
-	// call is not meant.
-	ids := slices.DeleteFunc(pm.node.Members(), func(id datadir.NodeID) bool { return id.Name() != name })
-	return pm.forgetNodes(ctx, ids)
-}
-
+// forgetNodes asks the leader to remove the nodes one at a time, until the local configuration no longer has them.
 func (pm *peerManager) forgetNodes(ctx context.Context, ids []datadir.NodeID) error {
 	tick := time.NewTicker(pm.node.cfg.HeartbeatTimeout / 10)
 	defer tick.Stop()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -140,11 +141,29 @@ func (s *Store) Forget(ctx context.Context, name string) error {
 	if bad := datadir.CheckNodeName(name); bad != "" {
 		return argumentError("Forget", "name", bad)
 	}
-	err := s.peers.forgetByName(ctx, name)
+
+	ids, err := s.findMembers(ctx, name) // a node that joins later is not meant
+	if err == nil {
+		err = s.peers.forgetNodes(ctx, ids)
+	}
 	if name == s.node.cfg.Name && errors.Is(err, ErrRemoved) { // it may stop before it sees its own removal
 		return nil
 	}
 	return err
+}
+
+// findMembers returns the IDs of a name, which has two after a lost directory. It catches up before it reports none,
+// since a node that has just started may not know all members.
+func (s *Store) findMembers(ctx context.Context, name string) ([]datadir.NodeID, error) {
+	hasOtherName := func(id datadir.NodeID) bool { return id.Name() != name }
+	if ids := slices.DeleteFunc(s.node.Members(), hasOtherName); len(ids) > 0 {
+		return ids, nil
+	}
+
+	if err := s.WaitReady(ctx); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(s.node.Members(), hasOtherName), nil
 }
 
 // TransferLeadership makes the named voter the leader. If to is "", it picks the voter that works with the most others,

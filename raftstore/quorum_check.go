@@ -109,12 +109,12 @@ func (s *Store) CheckForget(ctx context.Context, name string) error {
 		return argumentError("CheckForget", "name", bad)
 	}
 
-	// After a lost directory a name can have two IDs.
-	for _, id := range s.node.Members() {
-		if id.Name() != name {
-			continue
-		}
+	ids, err := s.findMembers(ctx, name)
+	if err != nil {
+		return fmt.Errorf("raftstore: looking for %s: %w", name, err)
+	}
 
+	for _, id := range ids {
 		if err := s.peers.checkRemoval(ctx, id); err != nil {
 			return fmt.Errorf("raftstore: checking the removal of %s: %w", name, err)
 		}

@@ -35,6 +35,7 @@ type raftNode struct {
 
 	id        datadir.NodeID
 	boot      uint64 // tells this Open from the earlier ones
+	openedAt  time.Time
 	dir       *datadir.Dir
 	rpc       *rpc.Endpoint
 	logs      *logstore.Store
@@ -46,18 +47,21 @@ type raftNode struct {
 	reloadMu      sync.Mutex // held from reading Raft's settings until they are replaced
 	succeedsUntil time.Time  // see PrepareSuccession; guarded by reloadMu
 
-	space      *spaceGuard
-	peerTable  *autopilot.PeerTable
-	leadership atomic.Pointer[leadership] // cached by Store.watchLeadership
-	wantsVote  atomic.Bool                // see Store.RequestPromotion
-	yieldsVote atomic.Bool                // see Store.RequestDemotion
-	retiring   atomic.Int32               // calls of Store.Retire, during which the node also yields its vote
+	space          *spaceGuard
+	peerTable      *autopilot.PeerTable
+	leadership     atomic.Pointer[leadership] // cached by Store.watchLeadership
+	wantsVote      atomic.Bool                // see Store.RequestPromotion
+	yieldsVote     atomic.Bool                // see Store.RequestDemotion
+	retiring       atomic.Int32               // calls of Store.Retire, during which the node also yields its vote
+	hasLeft        atomic.Bool                // the retirement only follows discovery, so the node may return
+	asksForRemoval atomic.Bool                // it has left, and released its locks
 }
 
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 	n := &raftNode{
 		cfg:             cfg,
 		boot:            rand.Uint64() | 1<<63, // never 0, and always of one length
+		openedAt:        time.Now(),
 		log:             life.log,
 		life:            life,
 		notices:         watch.NewNotifier(cfg.Notify, 64),
@@ -245,9 +249,6 @@ func (n *raftNode) BootstrapRaft(p *datadir.Proposal) {
 
 // FailStorage stops the node after a storage fault, and disconnects it before it returns.
 func (n *raftNode) FailStorage(err error) { n.life.stopOnFault(classifyStorageError(err)) }
-
-// FailRemoved stops a node that its cluster has removed.
-func (n *raftNode) FailRemoved() { n.life.stopOnFault(ErrRemoved) }
 
 // shutdownRaft stops Raft and its transport, if Open got as far as starting them.
 func (n *raftNode) shutdownRaft() {

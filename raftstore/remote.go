@@ -40,8 +40,11 @@ func NewRemote(sessions rpc.SessionSource, log *slog.Logger) *Remote {
 func (r *Remote) Close() error {
 	// A program that gives up waiting for a lock often exits at once. Its place in the queue should not stay until it
 	// expires.
+	r.life.lockCalls.pause()
 	if renewer := r.renewer.Load(); renewer != nil {
-		r.life.pollFor(r.life.ctx, cancelGrace, func() bool { return renewer.revoking.Load() == 0 })
+		r.life.pollFor(r.life.ctx, cancelGrace, func() bool {
+			return r.life.lockCalls.isIdle() && renewer.revoking.Load() == 0
+		})
 	}
 
 	r.life.beginStop(errClosed)
@@ -113,6 +116,7 @@ var errServerLost = errors.New("the server was lost")
 
 // repeatCall runs try until it has an outcome.
 func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session) error) error {
+	hadEnded := ctx.Err() != nil
 	for {
 		s, err := r.sessions.Current(ctx)
 		if err == nil {
@@ -138,6 +142,8 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 			return r.life.stopReason()
 		case e == waitsOnReplica:
 			return err
+		case hadEnded:
+			return notStartedError{ctx.Err()}
 		}
 
 		return wrapErrors(ErrNoLeader, err)

@@ -5,14 +5,28 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
+// FailRemoved stops a node of which the leader says that it was removed.
+func (n *raftNode) FailRemoved() {
+	// After a restart, the leader's discovery source takes a moment to learn that the node is back.
+	mayBeOutdated := !n.peerTable.IsForgotten(n.id) && time.Since(n.openedAt) < 10*n.cfg.HeartbeatTimeout
+
+	switch {
+	case n.retiring.Load() > 0:
+		n.life.beginStop(ErrRemoved)
+	case !mayBeOutdated:
+		n.life.stopOnFault(ErrRemoved)
+	}
+}
+
 // recordRemoval keeps a node that has stopped as retired or forgotten from joining again, since its peers remember that
 // only until they restart. A mere report of discovery may be wrong, and is not recorded.
 func (n *raftNode) recordRemoval() {
-	wasRequested := n.retiring.Load() > 0 || n.peerTable.IsForgotten(n.id)
+	wasRequested := n.retiring.Load() > 0 && !n.hasLeft.Load() || n.peerTable.IsForgotten(n.id)
 	if !wasRequested || !errors.Is(n.life.stopReason(), ErrRemoved) {
 		return
 	}

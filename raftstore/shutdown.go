@@ -18,6 +18,7 @@ func (s *Store) GracefulStop(ctx context.Context) error {
 	demotion, cancel := s.leaveTimeForTransfer(ctx)
 	defer cancel()
 
+	s.life.lockCalls.pause() // a long handover would leave the functions of Lead no time to return
 	err := s.RequestDemotion(demotion)
 	return errors.Join(err, s.Shutdown(ctx))
 }
@@ -31,7 +32,8 @@ func (s *Store) GracefulStop(ctx context.Context) error {
 // functions of Lead, so do not call it from one. If the node may not return, call [Store.GracefulStop] instead.
 //
 // A node whose discovery source has left ([DiscoveryStatus.HasLeft]) is retired first, unless it is the last one or a
-// [Config.Learner]. Shutdown then also returns the errors of [Store.Retire].
+// [Config.Learner]. Shutdown then also returns the errors of [Store.Retire]. Such a node can join again with its
+// directory.
 func (s *Store) Shutdown(ctx context.Context) error {
 	preparation, cancel := s.leaveTimeForTransfer(ctx)
 	defer cancel()
@@ -57,6 +59,7 @@ func (s *Store) retireIfLeft(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeLeft(ctx))
 	defer cancel()
 
+	n.hasLeft.Store(true)
 	err := s.Retire(ctx)
 	if len(n.OtherMembers()) == 0 { // they have retired meanwhile
 		return nil
@@ -109,12 +112,33 @@ func (s *Store) removeSelf(ctx context.Context) error {
 	s.awaitLockCalls(ctx)
 	s.dismissClients(ctx)
 
-	if err := s.peers.forgetNodes(ctx, []datadir.NodeID{n.id}); err != nil {
+	if err := s.awaitOwnRemoval(ctx); err != nil {
 		n.rpc.ReadmitClients()
 		return err
 	}
 
 	s.life.beginStop(ErrRemoved) // before the calls for locks resume
+	return nil
+}
+
+func (s *Store) awaitOwnRemoval(ctx context.Context) error {
+	n := s.node
+	if !n.hasLeft.Load() {
+		return s.peers.forgetNodes(ctx, []datadir.NodeID{n.id})
+	}
+
+	n.asksForRemoval.Store(true)
+	for n.isClusterMember(n.id) {
+		voters := n.Voters()
+		if len(voters) == 1 && voters[0] == n.id && !s.peers.hearsStandby(voters) {
+			return ErrNoMajority
+		}
+
+		s.peers.wakeup.wakeLoop() // it tells the leader
+		if err := s.peers.pause(ctx); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -156,7 +156,7 @@ func (s *Store) tearDownParts() {
 	s.writes.queue.Close(s.life.stopReason())
 	s.life.goroutines.Wait()
 	if s.run != nil {
-		endLockRun(s.node)
+		endLockRun(s.node, s.run)
 	}
 	if err := s.node.closeConnectionsAndFiles(); err != nil {
 		s.life.recordCloseError(err)

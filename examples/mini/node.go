@@ -92,7 +92,7 @@ func (n *node) runLoops(ctx context.Context) error {
 
 // shutdown hands over the vote, and spares the other nodes the wait for a failure to be detected.
 func (n *node) shutdown() error {
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 90*time.Second)
 	defer cancel()
 
 	storeErr := n.store.GracefulStop(ctx)

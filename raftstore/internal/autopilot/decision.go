@@ -1,6 +1,7 @@
 package autopilot
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -23,7 +24,12 @@ func (p *Planner) newDecision(v View) *decision {
 	if p.lastSeen == nil || p.term != v.Term {
 		p.term, p.termStart, p.lastSeen, p.unreachable =
 			v.Term, v.Now, map[datadir.NodeID]time.Time{}, map[datadir.NodeID]bool{}
+		p.rejectedAt = map[datadir.NodeID]time.Time{}
 	}
+
+	maps.DeleteFunc(p.rejectedAt, func(_ datadir.NodeID, at time.Time) bool {
+		return v.Now.Sub(at) > 6*p.Stabilization
+	})
 
 	p.ReachabilityChanges = nil
 	d := &decision{

@@ -96,9 +96,14 @@ func (c *PeerStatus) ReportsGone(id datadir.NodeID) bool {
 	return slices.Contains(c.Gone, name) && !slices.ContainsFunc(c.Gone, isNamesake)
 }
 
+// HasLeft reports whether the peer asks for its own removal. The leader's discovery source may have left too, and then
+// does not hear of that.
+func (c *PeerStatus) HasLeft() bool { return c.YieldsVote && slices.Contains(c.Gone, string(c.ID)) }
+
 // isGone reports whether a node was forgotten, or is gone according to a discovery source.
 func (d *decision) isGone(id datadir.NodeID) bool {
-	if d.Forgotten[id] || d.Self.ReportsGone(id) {
+	status := d.reachable[id]
+	if d.Forgotten[id] || d.Self.ReportsGone(id) || status.HasLeft() {
 		return true
 	}
 	if _, own := d.Hints[id.Name()]; own { // local hints take precedence

@@ -11,7 +11,8 @@ import (
 //
 //   - A standby takes its vote first. The standby need not wait for Stabilization, and may be degraded.
 //   - A voter that yields is then demoted if MinVoters remain, even to an even number. So is one of two voters.
-//   - Without a standby it keeps its vote, and is replaced by the next standby that comes.
+//   - Without a standby it keeps its vote, and is replaced by the next standby that comes. Once it is dead, it is
+//     removed even below MinVoters.
 //   - Once it has stopped without a vote, it is removed. It is added again if it returns.
 
 const reasonYields = "about to stop"
@@ -40,11 +41,15 @@ func (d *decision) countStayingVoters() (n int) {
 
 // listStandbys returns the learners that may take a vote. A new leader has not heard from all of them yet.
 func (d *decision) listStandbys() (standbys []Server) {
+	isQuorumAtStake := d.countStayingVoters() <= len(d.currentVoters())/2
+
 	for _, m := range d.Servers {
 		_, alive := d.reachable[m.ID]
 		last := d.LastStatuses[m.ID]
-		mayStillCall := !m.Voter && !alive && d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace &&
-			d.leaving[m.ID] == "" && !last.Learner && !last.YieldsVote
+		isAwaited := d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace ||
+			isQuorumAtStake && d.Now.Sub(last.ReceivedAt) < d.QuorumGrace && d.hintFor(m.ID).State != Stopped
+
+		mayStillCall := !m.Voter && !alive && isAwaited && d.leaving[m.ID] == "" && !last.Learner && !last.YieldsVote
 		if mayStillCall || d.mayBecomeVoter(m) && !d.isDuplicate(m.ID) {
 			standbys = append(standbys, m)
 		}
@@ -58,8 +63,10 @@ func (d *decision) awaitsStandby() bool {
 		return false
 	}
 
-	standbys := d.listStandbys()
-	return len(standbys) > 0 && d.needsVoter(d.countStayingVoters(), len(standbys))
+	// Three voters do not shrink by themselves, even if the target is lower.
+	standbys, staying := d.listStandbys(), d.countStayingVoters()
+	keepsVote := d.countRemainingVoters() >= MinVoters && staying < MinVoters
+	return len(standbys) > 0 && (keepsVote || d.needsVoter(staying, len(standbys)))
 }
 
 func (d *decision) trackHandover() {

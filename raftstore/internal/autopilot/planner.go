@@ -23,13 +23,15 @@ type Timing struct {
 	RemovalWindow    time.Duration
 	UnreachableAfter time.Duration // time after its status expires until a server is reported as unreachable
 	StandbyGrace     time.Duration // silence after which a departing voter no longer waits for a learner
+	QuorumGrace      time.Duration // the same if the voters that stay are no quorum
 }
 
-// TimingFor derives the durations from the heartbeat timeout: 10 s, 10 min, 10 s, 1 s and 3 s for 500 ms.
+// TimingFor derives the durations from the heartbeat timeout: 10 s, 10 min, 10 s, 1 s, 3 s and 15 s for 500 ms.
 func TimingFor(heartbeat, dead time.Duration) Timing {
 	return Timing{
 		Stabilization: 20 * heartbeat, DeadAfter: dead, LearnerTimeout: 1200 * heartbeat,
 		RemovalWindow: 20 * heartbeat, UnreachableAfter: 2 * heartbeat, StandbyGrace: 6 * heartbeat,
+		QuorumGrace: 30 * heartbeat,
 	}
 }
 
@@ -96,6 +98,7 @@ type Planner struct {
 	termStart      time.Time                    // time of the term's first decision
 	lastSeen       map[datadir.NodeID]time.Time // never before termStart
 	unreachable    map[datadir.NodeID]bool      // servers that were reported as unreachable
+	rejectedAt     map[datadir.NodeID]time.Time // learners that have recently failed the probes
 	handoverBegan  time.Time                    // zero unless a standby is awaited
 	handoverVoters []Server                     // at that time
 	voters         int                          // at the last decision
@@ -122,6 +125,9 @@ func (p *Planner) NextStep(v View) (step Step, soon bool) {
 
 	return Step{}, d.recheckSoon
 }
+
+// RecordRejection lets the other learners go before one that has failed the probes. Call it after NextStep.
+func (p *Planner) RecordRejection(id datadir.NodeID, now time.Time) { p.rejectedAt[id] = now }
 
 // Removable reports whether a working majority would remain without the peer.
 func Removable(v View, id datadir.NodeID) bool {

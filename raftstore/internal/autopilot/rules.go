@@ -96,7 +96,8 @@ func (d *decision) planPromotion() Step {
 	return Step{}
 }
 
-// sortByPreference puts the learners first whose zones have the fewest voters, and the degraded ones last.
+// sortByPreference puts the learners first whose zones have the fewest voters, and the degraded ones last. Those
+// that have failed the probes come after all others, and take turns.
 func (d *decision) sortByPreference(learners []Server) {
 	zones := d.votersPerZone()
 	rank := func(m Server) int {
@@ -107,7 +108,8 @@ func (d *decision) sortByPreference(learners []Server) {
 	}
 
 	sorting.Stable(learners, func(a, b Server) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
+		byRejection := d.rejectedAt[a.ID].Compare(d.rejectedAt[b.ID])
+		return cmp.Or(byRejection, cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
 	})
 }
 
@@ -297,7 +299,7 @@ func (d *decision) reserveVoterRemoval(m Server, why string) bool {
 		return false
 	case d.reachable[m.ID].YieldsVote: // it asks itself, so no wrong hint is behind this
 		return true
-	case why == reasonDead && len(voters)-1 < MinVoters:
+	case why == reasonDead && len(voters)-1 < MinVoters && !d.yields(m.ID):
 		return false
 	case why == reasonReplaced && !d.isVoteTakenOver(m):
 		return false

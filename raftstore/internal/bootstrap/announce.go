@@ -89,7 +89,7 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 	}
 
 	msg = codec.AppendString(codec.AppendString(msg, string(leader)), leaderAddr)
-	out := me.ReportsGone(c.ID) || slices.Contains(me.Forgotten, c.ID)
+	out := c.HasLeft() || me.ReportsGone(c.ID) || slices.Contains(me.Forgotten, c.ID)
 	msg = codec.AppendBool(msg, leads && out && !slices.Contains(b.Node.Members(), c.ID) && b.AreMembersCommitted())
 
 	known := b.RecentPeers()

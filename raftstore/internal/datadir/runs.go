@@ -23,8 +23,8 @@ const (
 )
 
 // BeginRun records a run, and returns the earlier runs that crashed: they lost the directory's lock without EndRun, so
-// their process has exited. That is not known of a copy of the directory, so runs on another host or at another path do
-// not count. The result is valid even if the run could not be recorded.
+// none of their locks is in use. That is not known of a copy of the directory, so runs on another host or at another
+// path do not count. The result is valid even if the run could not be recorded.
 func (d *Dir) BeginRun(run uint64, host string) (crashed []uint64, err error) {
 	path, err := filepath.Abs(d.path)
 	if err != nil {

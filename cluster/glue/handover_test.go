@@ -1,0 +1,152 @@
+package glue_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
+)
+
+// withVoters runs a test on as many ready replicas as there are to be voters.
+func withVoters(t *testing.T, voters int, test func(f *fleet, founders []*replica)) {
+	scale.Gate(t)
+
+	withFleet(t, 1, func(f *fleet) {
+		f.config.Voters, f.config.DeadAfter = voters, time.Minute
+		f.startAsFounders(f.provision(voters)...)
+		f.eventually("forming", f.checkReady)
+		test(f, f.running())
+	})
+}
+
+func (f *fleet) addReady(n int) []*replica {
+	added := f.provision(n)
+	f.start(added...)
+	f.eventually("growing", f.checkReady)
+	return added
+}
+
+func TestHandoverOutlastsAShortPartition(t *testing.T) {
+	withVoters(t, 3, func(f *fleet, old []*replica) {
+		f.network.Partition(namesOf(f.addReady(3)))
+		time.AfterFunc(12*time.Second, f.network.Heal)
+
+		f.stop(gracefully, old...)
+		f.eventually("serving", f.checkReady)
+	})
+}
+
+func TestHandoverPassesOverBrokenStandbys(t *testing.T) {
+	withVoters(t, 3, func(f *fleet, old []*replica) {
+		broken := f.addReady(5)[:2]
+		for _, r := range broken {
+			r.syncTime.Store(int64(3 * time.Second))
+		}
+
+		f.stop(gracefully, old...)
+		f.crash(broken...)
+		f.eventually("serving", f.checkReady)
+	})
+}
+
+func TestHandoverWithOneVoter(t *testing.T) {
+	for _, delay := range []time.Duration{time.Millisecond, 20 * time.Millisecond, 60 * time.Millisecond} {
+		withVoters(t, 1, func(f *fleet, old []*replica) {
+			successor := f.addReady(4)[0]
+			time.Sleep(3 * time.Second)
+
+			f.stop(func(ctx context.Context, m machine) error {
+				if m.store.Stats().Name == successor.name {
+					time.Sleep(delay)
+				}
+				return gracefully(ctx, m)
+			}, old[0], successor)
+			f.eventually("serving", f.checkReady)
+		})
+	}
+}
+
+func TestScalingFromThreeToOneWithDeadAfter(t *testing.T) {
+	withVoters(t, 3, func(f *fleet, all []*replica) {
+		f.stop(gracefully, all[0])
+		time.Sleep(f.config.DeadAfter + 10*time.Second)
+
+		f.stop(gracefully, all[1])
+		f.eventually("serving", f.checkReady)
+	})
+}
+
+func TestMachinesThatLeftReturnWithTheirDirectories(t *testing.T) {
+	for _, n := range []int{1, 3} {
+		withThree(t, func(f *fleet, _, _, _ *replica) {
+			f.stop(byLeaving, f.replicas[:n]...)
+			f.start(f.replicas[:n]...)
+			f.eventually("serving", f.checkReady)
+		})
+	}
+}
+
+func TestForgetOnANodeThatHasJustStarted(t *testing.T) {
+	withVoters(t, 3, func(f *fleet, all []*replica) {
+		lost, replacement := all[0], f.provision(1)[0]
+		f.crash(lost)
+		time.Sleep(5 * time.Second)
+
+		f.start(replacement)
+		f.check("forgetting", replacement.store.Forget(within(f.t, 30*time.Second), lost.name))
+		time.Sleep(time.Second)
+
+		if slices.ContainsFunc(all[1].store.Peers(), func(p raftstore.Peer) bool { return p.Name == lost.name }) {
+			f.t.Errorf("%v is still a peer", lost)
+		}
+	})
+}
+
+func leadIdly(ctx context.Context, _ *raftstore.Held) error {
+	<-ctx.Done()
+	return nil
+}
+
+func (f *fleet) expectFreeLock(name string) {
+	f.t.Helper()
+	_, err := f.running()[0].store.Lock(within(f.t, time.Second), name)
+	f.check("taking the lock", err)
+}
+
+func TestClosedClientLeavesTheElection(t *testing.T) {
+	withVoters(t, 1, func(f *fleet, all []*replica) {
+		c := must(client.Open(client.Config{Servers: addrsOf(all, ":7000"), Network: f.network.Host("client")}))
+		held := must(all[0].store.Lock(f.t.Context(), "job"))
+		go c.Lead(f.t.Context(), "job", nil, leadIdly, raftstore.HoldTTL(time.Minute))
+		time.Sleep(time.Second)
+
+		_, err := c.Get(within(f.t, 0), "k")
+		if got := fmt.Sprint(err); got != "raftstore: context deadline exceeded" {
+			f.t.Errorf("a call with an ended context: %s", got)
+		}
+
+		c.Close()
+		f.check("releasing", held.Release(f.t.Context()))
+		f.expectFreeLock("job")
+	})
+}
+
+func TestStoppedClusterLeavesNoLockBehind(t *testing.T) {
+	withVoters(t, 3, func(f *fleet, all []*replica) {
+		go all[2].store.Lead(f.t.Context(), "job", nil, leadIdly, raftstore.HoldTTL(time.Minute))
+		time.Sleep(time.Second)
+
+		f.stop(gracefully, all[:2]...)
+		f.check("stopping without a quorum", all[2].store.GracefulStop(f.t.Context()))
+		all[2].cancel()
+
+		f.start(all...)
+		f.eventually("serving", f.checkReady)
+		f.expectFreeLock("job")
+	})
+}
