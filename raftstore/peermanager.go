@@ -86,7 +86,7 @@ func (pm *peerManager) areMembersCommitted() bool {
 // the cluster's members and settings.
 func (pm *peerManager) runPeerLoop() {
 	if pm.node.dir.HasVerdict(datadir.Removed) {
-		pm.life.stopOnFault(ErrRemoved)
+		pm.life.stopOnFault(fmt.Errorf("%w; to let this node join again, %s", ErrRemoved, emptyDirectory))
 		return
 	}
 
@@ -112,6 +112,9 @@ func (pm *peerManager) runPeerLoop() {
 				wait = quick
 			}
 		} else {
+			now := time.Now()
+			pm.planner.FollowLeader(pm.node.peerTable.QuorumFrom(l.leader, now, pm.bootstrapper.StatusTTL), now)
+
 			pm.bootstrapper.Announce()
 			if pm.node.dir.Identity.Get().Cluster.IsZero() {
 				if err := pm.bootstrapper.TryFormCluster(); err != nil {

@@ -38,7 +38,7 @@ func (n *raftNode) recordRemoval() {
 
 // explainRetirement adds the cause and the next step to the error of a retirement.
 func (s *Store) explainRetirement(ctx context.Context, err error) error {
-	const retry = "Keep this node running, and retire it again afterwards"
+	const retry = "Keep this node running, and retire it again afterwards, unless it has been removed by then"
 
 	// The last view may be older than the fault for which the leader has rejected the removal.
 	q := s.Quorum()

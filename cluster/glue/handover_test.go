@@ -81,6 +81,22 @@ func TestScalingFromThreeToOneWithDeadAfter(t *testing.T) {
 	})
 }
 
+func TestDeadAfterOutlastsChangesOfTheLeader(t *testing.T) {
+	withVoters(t, 5, func(f *fleet, all []*replica) {
+		f.crash(all[0])
+
+		time.Sleep(f.config.DeadAfter * 3 / 4)
+		leader := f.named(all[1].store.Stats().Leader)
+		f.check("transferring", leader.store.TransferLeadership(f.t.Context(), ""))
+
+		before := all[1].store.Stats().Voters
+		time.Sleep(f.config.DeadAfter / 2)
+		if after := all[1].store.Stats().Voters; before != 5 || after != 4 {
+			f.t.Errorf("there are %d voters before DeadAfter, and %d after", before, after)
+		}
+	})
+}
+
 func TestMachinesThatLeftReturnWithTheirDirectories(t *testing.T) {
 	for _, n := range []int{1, 3} {
 		withThree(t, func(f *fleet, _, _, _ *replica) {

@@ -25,6 +25,9 @@ func (p *Planner) newDecision(v View) *decision {
 		p.term, p.termStart, p.lastSeen, p.unreachable =
 			v.Term, v.Now, map[datadir.NodeID]time.Time{}, map[datadir.NodeID]bool{}
 		p.rejectedAt = map[datadir.NodeID]time.Time{}
+		if v.Now.Sub(p.followedAt) > p.Stabilization {
+			p.silentSince = nil
+		}
 	}
 
 	maps.DeleteFunc(p.rejectedAt, func(_ datadir.NodeID, at time.Time) bool {
@@ -54,6 +57,9 @@ func (p *Planner) newDecision(v View) *decision {
 		c, alive := d.reachable[m.ID]
 		if _, known := p.lastSeen[m.ID]; alive || !known {
 			p.lastSeen[m.ID] = v.Now
+		}
+		if alive {
+			delete(p.silentSince, m.ID)
 		}
 
 		if silent := !alive && v.Now.Sub(p.lastSeen[m.ID]) >= p.UnreachableAfter; silent != p.unreachable[m.ID] {
@@ -106,6 +112,9 @@ func (d *decision) removalReason(m Server) string {
 	}
 
 	silent := d.Now.Sub(d.lastSeen[m.ID])
+	if since, ok := d.silentSince[m.ID]; ok && silent >= d.Stabilization { // it has had time to find this leader
+		silent = d.Now.Sub(since)
+	}
 	if !m.Voter && silent >= d.timeoutOfLearner(m) ||
 		m.Voter && d.DeadAfter > 0 && silent >= d.DeadAfter && !d.isVouchedFor(m.ID.Name()) {
 		return reasonDead

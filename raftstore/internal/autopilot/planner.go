@@ -2,6 +2,7 @@
 package autopilot
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -98,6 +99,8 @@ type Planner struct {
 	termStart      time.Time                    // time of the term's first decision
 	lastSeen       map[datadir.NodeID]time.Time // never before termStart
 	unreachable    map[datadir.NodeID]bool      // servers that were reported as unreachable
+	silentSince    map[datadir.NodeID]time.Time // voters that earlier leaders could not reach either
+	followedAt     time.Time                    // when silentSince was last confirmed
 	rejectedAt     map[datadir.NodeID]time.Time // learners that have recently failed the probes
 	handoverBegan  time.Time                    // zero unless a standby is awaited
 	handoverVoters []Server                     // at that time
@@ -124,6 +127,28 @@ func (p *Planner) NextStep(v View) (step Step, soon bool) {
 	}
 
 	return Step{}, d.recheckSoon
+}
+
+// FollowLeader notes which voters another leader cannot reach. Otherwise each rollout would start DeadAfter afresh.
+// Call it periodically while this node does not lead.
+func (p *Planner) FollowLeader(q Quorum, now time.Time) {
+	if len(q.Seats) == 0 { // during an election
+		return
+	}
+
+	// After a gap, the voter may have been back meanwhile.
+	earlier := p.silentSince
+	if now.Sub(p.followedAt) > p.Stabilization {
+		earlier = nil
+	}
+
+	p.silentSince, p.followedAt = map[datadir.NodeID]time.Time{}, now
+	for _, f := range q.Findings {
+		since, wasSilent := earlier[f.Node]
+		if f.Cause == proof.Unreachable || f.Cause == proof.Unproven && wasSilent {
+			p.silentSince[f.Node] = cmp.Or(since, now)
+		}
+	}
 }
 
 // RecordRejection lets the other learners go before one that has failed the probes. Call it after NextStep.

@@ -293,6 +293,8 @@ func (e *Endpoint) checkCaller(c *conn, purpose byte, peer, me hello) *RefusedEr
 	case peer.clusterName != me.clusterName:
 		return refusalf(helloCluster, "%s belongs to cluster %q, and %s to %q",
 			peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)
+	case me.cluster.IsZero() && peer.to != "" && peer.to != me.id: // after a lost directory; nothing to correct
+		return refusalf(helloWrongNode, "expected node %s, but this is %s", peer.to, me.id)
 	case purpose == purposeRaft && me.cluster.IsZero():
 		return refusalf(helloCluster, "%s has no cluster yet", me.id.Name())
 	case peer.cluster != me.cluster && (purpose == purposeRaft || !peer.cluster.IsZero() && !me.cluster.IsZero()):
