@@ -69,6 +69,12 @@ func readText(t *testing.T, file string) string {
 	return string(text)
 }
 
+// requireClonesVersions gives the reader's module the versions that this test was built with. The clone's workspace
+// selects some newer ones than the main go.mod, and only those are sure to be in the module cache.
+const requireClonesVersions = `go mod edit $(go list -C ../clusterparts -deps \
+	-f '{{with .Module}}{{if not .Main}}-require={{.Path}}@{{.Version}}{{end}}{{end}}' ./examples/tickets)
+`
+
 // runBesideClone runs a script in a new directory that has this repository as "clusterparts".
 func runBesideClone(t *testing.T, script string) string {
 	root, err := filepath.Abs("../..")
@@ -110,6 +116,9 @@ func TestTutorial(t *testing.T) {
 	// The reader's program must take the manifest's arguments.
 	steps = append(steps, step{"./tickets $(sed -n 's/^ *- -/-/p' tickets.yaml) -h\n", "Usage of …"})
 	for _, s := range steps {
+		if s.command == "go mod tidy\n" {
+			script += requireClonesVersions
+		}
 		script += s.command + "echo ===\n"
 	}
 
