@@ -50,6 +50,10 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 		return c.serveStatus(ctx)
 	}
 
+	if call := c.Kind &^ callWantsExpiry; call != c.Kind && returnsKeys(call) {
+		c.Kind, c.reply.sendsExpiry = call, true
+	}
+
 	c.reply.out = append(make([]byte, 0, 32), 0) // no error
 	err := c.checkBeforeCall(ctx)
 	if err == nil {
@@ -197,9 +201,10 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 		Cluster:      n.dir.Identity.Get().Cluster,
 		Leader:       leader.Name(),
 		TicketsSince: c.ticketsSince(),
+		KnowsExpiry:  true,
 	}
 	if c.guest != nil {
-		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster}).AppendTo(nil)
+		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster, KnowsExpiry: true}).AppendTo(nil)
 	}
 
 	for _, m := range n.raftServers() {
@@ -222,8 +227,10 @@ func (c *clientCall) takeReadOptions() []ReadOption {
 }
 
 // openView begins the reply with the revision that is read.
-func (c *clientCall) openView(ctx context.Context, opts []ReadOption) (v *mvcc.View, at Revision, err error) {
-	v, at, err = c.store.viewForRead(ctx, opts)
+func (c *clientCall) openView(
+	ctx context.Context, opts []ReadOption, reads keySelection,
+) (v *mvcc.View, at Revision, err error) {
+	v, at, err = c.store.viewOfKeys(ctx, opts, reads)
 	if err == nil {
 		err = c.checkByReplica(ctx)
 	}
@@ -237,7 +244,7 @@ func (c *clientCall) serveRevision(ctx context.Context) error {
 	opts := c.takeReadOptions()
 	err := c.authorize()
 	if err == nil {
-		_, _, err = c.openView(ctx, opts)
+		_, _, err = c.openView(ctx, opts, keySelection{})
 	}
 	return err
 }
@@ -252,7 +259,7 @@ func (c *clientCall) serveGet(ctx context.Context) error {
 		return err
 	}
 
-	v, at, err := c.openView(ctx, opts)
+	v, at, err := c.openView(ctx, opts, keySelection{key: key})
 	if err != nil {
 		return err
 	}
@@ -277,7 +284,7 @@ func (c *clientCall) serveRange(ctx context.Context) error {
 		return err
 	}
 
-	v, at, err := c.openView(ctx, opts)
+	v, at, err := c.openView(ctx, opts, keySelection{keys: &r})
 	if err != nil {
 		return err
 	}
@@ -389,8 +396,8 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 		return argumentError("Txn", "Then", "must have one operation")
 	}
 
-	outcome, err := summarizeWrite(c.store.proposeTxn(ctx, c.ticket, &t))
-	c.reply.writeOutcome(&outcome)
+	outcome, err := c.store.commitOnce(ctx, c.ticket, &t)
+	c.reply.commitResponse(&outcome)
 	return err
 }
 
@@ -404,7 +411,7 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 
 	h.filter.OpOrder = c.Kind == callHistoryInOpOrder
 	options := watchOption(func(o *watchOptions) { o.progressRequests, o.filter = c.Nudges(), h.filter })
-	var message wire
+	message := wire{sendsExpiry: c.reply.sendsExpiry}
 	for batch, err := range c.store.History(ctx, h.keys, from, options) {
 		if err == nil {
 			err = c.checkByReplica(ctx)

@@ -7,6 +7,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 	"github.com/clusterparts/clusterparts/raftstore/internal/watch"
 )
 
@@ -44,6 +45,23 @@ const (
 	callAdvance          = 26 // revision, ""
 )
 
+// These bits extend the layouts, between clients and nodes that both know TTLs.
+// compat: v0.5.0
+const (
+	callWantsExpiry  = 0x80    // in the number of a call: KVs in the reply may have an expiry
+	kindHasExtras    = 0x80    // in Op.Kind: the TTL and the delta follow
+	versionHasExpiry = 1 << 62 // in KV.Version: the expiry follows
+)
+
+// returnsKeys reports whether the reply to a call can have KVs.
+func returnsKeys(call byte) bool {
+	switch call {
+	case callGet, callRange, callQuery, callTxn, callOnce, callHistory, callHistoryInOpOrder:
+		return true
+	}
+	return false
+}
+
 // wire carries the values of a call in either direction: it either writes or reads them. So each type's
 // layout is written down once.
 type wire struct {
@@ -51,6 +69,9 @@ type wire struct {
 	in        codec.Decoder
 	isReading bool
 	parts     int // conditions and operations read
+
+	sendsExpiry bool // the client has set callWantsExpiry
+	hasExtras   bool // an operation with kindHasExtras was written
 }
 
 func newRequest(call byte) *wire { return &wire{out: append(make([]byte, 0, 128), call)} }
@@ -132,8 +153,20 @@ func (w *wire) keyValue(kv *KV) {
 	w.bytes(&kv.Value)
 	wireNumber(w, &kv.Create)
 	wireNumber(w, &kv.Mod)
-	wireNumber(w, &kv.Version)
+
+	version, expiry := kv.Version, wallclock.FromTime(kv.Expires)
+	if w.sendsExpiry && expiry != 0 {
+		version |= versionHasExpiry
+	}
+	wireNumber(w, &version)
 	wireNumber(w, &kv.Lease)
+	if version&versionHasExpiry != 0 {
+		wireNumber(w, &expiry)
+	}
+
+	if w.isReading {
+		kv.Version, kv.Expires = version&^versionHasExpiry, wallclock.ToTime(expiry)
+	}
 }
 
 func (w *wire) keyRange(r *Range) {
@@ -190,7 +223,7 @@ func (w *wire) transaction(t *Txn) {
 
 func (w *wire) operation(o *Op) {
 	w.countPart()
-	wireNumber(w, &o.Kind)
+	w.kindAndExtras(o)
 	w.text(&o.Key)
 	wireOptional(w, &o.Range, (*wire).keyRange)
 	wireOptional(w, &o.Query, (*wire).query)
@@ -202,6 +235,26 @@ func (w *wire) operation(o *Op) {
 	wireNumber(w, &o.At)
 	if o.Kind == Nested {
 		wireOptional(w, &o.Txn, (*wire).transaction)
+	}
+}
+
+func (w *wire) kindAndExtras(o *Op) {
+	kind := o.Kind
+	if kind == AddKey || o.Delta != 0 || o.lifetime().mentionsTTL() {
+		kind |= kindHasExtras
+		w.hasExtras = true
+	}
+
+	wireNumber(w, &kind)
+	if w.isReading {
+		o.Kind = kind &^ kindHasExtras
+	}
+
+	if kind&kindHasExtras != 0 {
+		wireNumber(w, &o.Delta)
+		wireNumber(w, &o.TTL)
+		w.flag(&o.KeepTTL)
+		w.flag(&o.NoTTL)
 	}
 }
 
@@ -226,6 +279,14 @@ func (w *wire) writeOutcome(o *writeOutcome) {
 	wireNumber(w, &o.rev)
 	wireNumber(w, &o.deleted)
 	wireNumber(w, &o.failedCond)
+}
+
+// commitResponse is the whole response to a write. Only an add has a sum.
+func (w *wire) commitResponse(o *writeOutcome) {
+	w.writeOutcome(o)
+	if o.sum != 0 || w.isReading && len(w.in.B) > 0 {
+		wireNumber(w, &o.sum)
+	}
 }
 
 func (w *wire) ticket(t *mvcc.Ticket) {

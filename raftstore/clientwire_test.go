@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -40,7 +41,7 @@ func (s *wireSample) transfer(w *wire) *wire {
 }
 
 func newWireSample() *wireSample {
-	kv, keys := KV{"k", []byte("v"), 1, 2, 3, -4}, Range{"p", "f", "t", 5, true, false}
+	kv, keys := KV{"k", []byte("v"), 1, 2, 3, -4, time.Time{}}, Range{"p", "f", "t", 5, true, false}
 	s := &wireSample{
 		txn: Txn{
 			If: []Cond{{"c", &keys, Version, Less, 6, []byte{}, true}},
@@ -57,6 +58,7 @@ func newWireSample() *wireSample {
 					true,
 					12,
 					nil,
+					0, 0, false, false,
 				},
 			},
 			Else: []Op{{Kind: Nested, Txn: &Txn{}}},
@@ -64,7 +66,7 @@ func newWireSample() *wireSample {
 		result: TxnResult{true, 13, []OpResult{{[]KV{kv}, 14, true, &TxnResult{Results: []OpResult{}}}}},
 		page:   Page{[]KV{kv}, 15, true, 16}, batch: Batch{17, []Change{{clusterparts.Delete, kv, &kv}}},
 		read: readOptions{mode: minRevision, rev: 18}, from: 19, grant: grant{LeaseInfo{20, 21, 22}, 23},
-		lock: lockWait{name: "l", wait: true}, outcome: writeOutcome{24, 25, 26},
+		lock: lockWait{name: "l", wait: true}, outcome: writeOutcome{24, 25, 0, 26},
 		err: &CompactedError{27},
 	}
 
@@ -93,6 +95,28 @@ func TestClientWireFormat(t *testing.T) {
 	}
 }
 
+func newWireSampleWithTTLs() *wireSample {
+	s := newWireSample()
+	s.txn.Else = []Op{{Kind: AddKey, Key: "n", Delta: -1, TTL: 2}, {Kind: PutKey, KeepTTL: true, NoTTL: true}}
+	s.page.KVs[0].Expires = time.UnixMicro(3)
+	return s
+}
+
+func TestClientWireCarriesExpiriesOnlyOnRequest(t *testing.T) {
+	for _, isRequested := range []bool{true, false} {
+		want := newWireSampleWithTTLs()
+		encoded := want.transfer(&wire{sendsExpiry: isRequested}).out
+		if !isRequested {
+			want.page.KVs[0].Expires = time.Time{}
+		}
+
+		var back wireSample
+		if err := back.transfer(readWire(encoded)).in.End(); err != nil || !reflect.DeepEqual(&back, want) {
+			t.Errorf("%v: %+v", err, back)
+		}
+	}
+}
+
 func TestErrorsKeepTheirKindOnTheWire(t *testing.T) {
 	for _, sentinel := range wireSentinels {
 		for _, sent := range []error{sentinel, fmt.Errorf("doing x: %w", sentinel)} {
@@ -109,13 +133,14 @@ func TestErrorsKeepTheirKindOnTheWire(t *testing.T) {
 
 func FuzzClientWire(f *testing.F) {
 	f.Add(newWireSample().transfer(&wire{}).out)
+	f.Add(newWireSampleWithTTLs().transfer(&wire{sendsExpiry: true}).out)
 	f.Fuzz(func(t *testing.T, input []byte) {
 		var first, second wireSample
 		if first.transfer(readWire(input)).in.Err != nil {
 			return
 		}
 		first.err = nil // it is not passed on
-		err := second.transfer(readWire(first.transfer(&wire{}).out)).in.End()
+		err := second.transfer(readWire(first.transfer(&wire{sendsExpiry: true}).out)).in.End()
 		if err != nil || !reflect.DeepEqual(first, second) {
 			t.Errorf("%v: %+v became %+v", err, first, second)
 		}

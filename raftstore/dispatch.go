@@ -10,7 +10,8 @@ import (
 // dispatchRequest passes a peer's request to the part that handles it. It runs on the connection's goroutine.
 func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 	switch c.Kind {
-	case rpc.KindTerm, rpc.KindReadIndex, rpc.KindForward, rpc.KindAnnounce, rpc.KindLeases, rpc.KindQuorum:
+	case rpc.KindTerm, rpc.KindReadIndex, rpc.KindForward, rpc.KindAnnounce, rpc.KindLeases, rpc.KindQuorum,
+		rpc.KindQuorumClock, rpc.KindUpgrade:
 		// These are open to restricted nodes.
 	default:
 		if !s.node.acl.CanWriteAll(c.From.Name()) {
@@ -46,6 +47,12 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		reply(rpc.OK, nil)
 	case rpc.KindLeases:
 		s.leases.handleLeaseRequests(c, reply)
+	case rpc.KindClock:
+		s.expirer.clock.handleClock(reply)
+	case rpc.KindQuorumClock:
+		s.expirer.clock.handleQuorumClock(reply)
+	case rpc.KindUpgrade:
+		s.settings.handleUpgrade(reply)
 	case rpc.KindRolledBack:
 		s.node.handleRolledBack(c.Body, reply)
 	case rpc.KindNameConflict:

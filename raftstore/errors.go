@@ -34,6 +34,10 @@ var (
 	ErrLost = errors.New("raftstore: no longer held")
 	// ErrHeld means that another caller holds the lock or is waiting for it.
 	ErrHeld = errors.New("raftstore: held by another")
+	// ErrNotNumber means that the value of a counter is no decimal int64. Nothing was written.
+	ErrNotNumber = errors.New("raftstore: the value is not a number")
+	// ErrOverflow means that the result of an add does not fit an int64. Nothing was written.
+	ErrOverflow = errors.New("raftstore: the counter would overflow")
 	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or the limit that [Store.RaiseTxnLimit] allows.
 	ErrTooLarge = errors.New("raftstore: too large")
 	// ErrQuota means that a put was refused because the store exceeds [Config.Quota]. Deletions still work, and free
@@ -42,7 +46,7 @@ var (
 	// ErrDiskFull means that this node is its cluster's only voter and its log cannot grow. The node serves reads, and
 	// accepts writes again as soon as there is space. The writes that failed on the full disk also match
 	// ErrUnknownOutcome: these writes are applied once there is space, unless the node stops first. Deleting keys is a
-	// write too, so the space must come from elsewhere.
+	// write too, so the space must come from elsewhere, and a linearizable read of a key that has just expired fails.
 	ErrDiskFull = errors.New("raftstore: disk full")
 	// ErrFuture means that the requested revision does not exist yet.
 	ErrFuture = errors.New("raftstore: future revision")

@@ -24,7 +24,8 @@ type Guest struct {
 	// t is valid. A read or a watch is passed as a transaction that only reads, even if it reads an earlier revision,
 	// and a call without keys as an empty transaction. A prefix may be passed as From and To. The reads of
 	// [Remote.Update] are passed as conditions that Mod is Less than a revision. Check must examine the conditions,
-	// both branches, nested transactions and Op.Query, as [Permissions.Check] does.
+	// both branches, nested transactions and Op.Query, as [Permissions.Check] does. An add is passed as a nested
+	// transaction that reads and puts its key, and a write with a TTL as one that puts or deletes its key.
 	Check func(ctx context.Context, t Txn) error
 	// Leases is how many leases the guest may own; a lock takes one. Grants that are under way on other nodes, or whose
 	// outcome is unknown, are not counted yet. Default: none.
@@ -160,13 +161,33 @@ func (u *guestUses) survey(t Txn) Txn {
 				ops[i] = Op{Kind: Nested, Txn: new(u.survey(*o.Txn))}
 			case o.Query != nil:
 				u.countRange(&o.Query.Range)
-			case o.Kind == PutKey && o.Lease != 0:
-				u.leases = append(u.leases, int64(o.Lease))
+			case o.Kind == PutKey || o.Kind == AddKey:
+				ops[i] = spellOutWrite(o)
+				if o.Lease != 0 {
+					u.leases = append(u.leases, int64(o.Lease))
+				}
 			}
 		}
 	}
 
 	return t
+}
+
+// spellOutWrite shows all that a put or an add can do, so that a Guest.Check that knows neither TTLs nor adds fails
+// closed.
+func spellOutWrite(o Op) Op {
+	if o.Kind == PutKey && o.TTL == 0 {
+		return o
+	}
+
+	effects := Txn{Then: []Op{o}}
+	if o.Kind == AddKey {
+		effects.Then = []Op{{Kind: GetKey, Key: o.Key}, {Kind: PutKey, Key: o.Key, Lease: o.Lease, TTL: o.TTL}}
+	}
+	if o.TTL != 0 {
+		effects.Else = []Op{{Kind: DeleteKey, Key: o.Key}}
+	}
+	return Op{Kind: Nested, Txn: &effects}
 }
 
 func (u *guestUses) countRange(r *Range) {

@@ -38,7 +38,8 @@ type host interface {
 type writeOutcome struct {
 	rev        Revision // also with a conflict
 	deleted    int
-	failedCond int // in a nested transaction, counted from 1; 0 if none has failed
+	sum        int64 // of an add
+	failedCond int   // in a nested transaction, counted from 1; 0 if none has failed
 }
 
 // revisionReader reads one revision. After an error it reads nothing.

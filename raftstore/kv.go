@@ -1,8 +1,11 @@
 package raftstore
 
 import (
+	"time"
+
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
 // Revision counts the transactions that have changed the store. An empty store is at revision 1.
@@ -19,6 +22,9 @@ type KV struct {
 	Mod     Revision // of the last put
 	Version uint64   // number of puts since creation, starting at 1
 	Lease   LeaseID  // the key is deleted when this lease ends; 0 for none
+
+	// Expires is when the key's [TTL] is over; zero if it has none.
+	Expires time.Time `json:",omitzero"`
 }
 
 // Range selects the keys with a prefix, or the keys in [From, To). The zero Range selects all keys, and {From: k, To: k
@@ -118,6 +124,7 @@ func copyKeyValue(v mvcc.Version, keysOnly bool) (kv KV) {
 // copyFrom fills a zero KV from a version whose key the caller has copied already.
 func (kv *KV) copyFrom(key string, v mvcc.Version, keysOnly bool) {
 	kv.Key, kv.Create, kv.Mod, kv.Version, kv.Lease = key, v.Create(), v.Mod(), v.Count(), LeaseID(v.Lease())
+	kv.Expires = wallclock.ToTime(v.Expiry())
 	if !keysOnly {
 		kv.Value = v.Value()
 	}

@@ -116,6 +116,10 @@ func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
 		return out, ErrLeaseTaken
 	case mvcc.NoKey:
 		return out, &NotFoundError{out.Key}
+	case mvcc.NotNumber:
+		return out, counterError(ErrNotNumber, out.Key)
+	case mvcc.Overflow:
+		return out, counterError(ErrOverflow, out.Key)
 	case mvcc.OverQuota:
 		return out, ErrQuota
 	case mvcc.Future:

@@ -35,7 +35,8 @@ func (f readOption) applyToRead(o *readOptions)   { f(o) }
 func (f readOption) applyToWatch(o *watchOptions) { o.read = append(o.read, f) }
 
 // Local reads the local replica without contacting the leader. The result may be stale, for as long as the node is
-// partitioned, but it is never older than what this node has shown before, even before a restart.
+// partitioned, but it is never older than what this node has shown before, even before a restart. A stale
+// result includes keys whose [TTL] is over.
 //
 // Where the node cannot be sure of that, the read waits until the node has caught up with a leader once, and fails with
 // ErrNoLeader if ctx ends first. That is so on a node with an empty directory, and after a crash in the midst of
@@ -133,7 +134,7 @@ func (s *Store) Get(ctx context.Context, key string, opts ...ReadOption) (KV, er
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return KV{}, argumentError("Get", "key", bad)
 	}
-	v, at, err := s.viewForRead(ctx, opts)
+	v, at, err := s.viewOfKeys(ctx, opts, keySelection{key: key})
 	if err != nil {
 		return KV{}, err
 	}
@@ -162,7 +163,7 @@ func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq
 			return
 		}
 
-		v, at, err := s.viewForRead(ctx, opts)
+		v, at, err := s.viewOfKeys(ctx, opts, keySelection{keys: &r})
 		if err != nil {
 			yield(KV{}, err)
 			return
@@ -214,7 +215,7 @@ func (s *Store) runQuery(ctx context.Context, q *Query, opts []ReadOption) (mvcc
 		return mvcc.QueryResult{}, 0, err
 	}
 
-	v, at, err := s.viewForRead(ctx, opts)
+	v, at, err := s.viewOfKeys(ctx, opts, keySelection{keys: &q.Range})
 	if err != nil {
 		return mvcc.QueryResult{}, 0, err
 	}
@@ -228,7 +229,7 @@ func (s *Store) Count(ctx context.Context, r Range, opts ...ReadOption) (int, er
 		return 0, err
 	}
 
-	v, at, err := s.viewForRead(ctx, opts)
+	v, at, err := s.viewOfKeys(ctx, opts, keySelection{keys: &r})
 	if err != nil {
 		return 0, err
 	}
@@ -251,7 +252,7 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 		return false, err
 	}
 
-	v, at, err := s.viewForRead(ctx, opts)
+	v, at, err := s.viewOfKeys(ctx, opts, keySelection{txn: e})
 	if err != nil {
 		return false, err
 	}

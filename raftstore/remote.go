@@ -109,6 +109,11 @@ func startCall(s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
 	if err := checkSize(len(request.out), rpc.MaxRequest); err != nil {
 		return nil, err
 	}
+
+	request.out[0] &^= callWantsExpiry // of the attempt on another server
+	if s.KnowsExpiry() && returnsKeys(request.out[0]) {
+		request.out[0] |= callWantsExpiry
+	}
 	return s.Start(request.out, e == changesStore)
 }
 

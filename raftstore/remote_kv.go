@@ -230,7 +230,7 @@ func (r *Remote) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 
 func (r *Remote) commitWrite(ctx context.Context, t *Txn) (outcome writeOutcome, err error) {
 	reply, err := r.sendTxn(ctx, callWrite, t)
-	reply.writeOutcome(&outcome)
+	reply.commitResponse(&outcome)
 	r.noteRevision(outcome.rev)
 	return outcome, reply.finishReply(err)
 }

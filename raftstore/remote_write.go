@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -63,6 +64,9 @@ func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
 func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 	since := s.TicketsSince()
 	switch {
+	// compat: v0.5.0
+	case w.request.hasExtras && !s.KnowsExpiry():
+		return fmt.Errorf("%w: TTLs and adds need all nodes to be upgraded", ErrVersion)
 	case since == 0 && w.isInDoubt:
 		return errElsewhere // the server is behind
 	// compat: v0.2.0
@@ -75,7 +79,8 @@ func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 
 	request := wire{out: append(make([]byte, 0, 48+len(w.request.out)), callOnce)}
 	request.ticket(&w.ticket)
-	request.out = append(request.out, w.request.out...)
+	request.out = append(request.out, w.request.out[0]&^callWantsExpiry)
+	request.out = append(request.out, w.request.out[1:]...)
 
 	err := exchange(ctx, s, changesStore, &request, w.reply)
 	switch {
@@ -99,9 +104,10 @@ func isOutcome(err error) bool {
 		return true
 	}
 	isStatus := func(status error) bool { return errors.Is(err, status) }
-	return slices.ContainsFunc([]error{ErrConflict, ErrNoLease, ErrLeaseTaken, ErrNotFound, ErrQuota, ErrFuture},
-		isStatus) ||
-		errors.As(err, new(*CompactedError))
+	statuses := []error{
+		ErrConflict, ErrNoLease, ErrLeaseTaken, ErrNotFound, ErrQuota, ErrFuture, ErrNotNumber, ErrOverflow,
+	}
+	return slices.ContainsFunc(statuses, isStatus) || errors.As(err, new(*CompactedError))
 }
 
 // settleWrite finds out what the server knows of a write whose reply has not come.

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -20,6 +21,8 @@ type settingsReplicator struct {
 	node    *raftNode
 	queue   *proposals.Queue
 	recheck wakeup // wakes the loop that calls replicateSettings
+
+	wantsExpiry atomic.Bool // a call waits for mvcc.ExpiryVersion
 
 	// Used only by replicateSettings.
 	lastHashCheck time.Time
@@ -61,11 +64,15 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 	}
 }
 
-// commonVersion returns the highest version of log entries that all members are known to support.
+// commonVersion returns the highest version of log entries that all members are known to support, and that is
+// wanted.
 func (r *settingsReplicator) commonVersion() uint16 {
 	common := r.node.maxEntryVersion
 	if others := r.node.OtherMembers(); len(others) > 0 {
 		common = min(common, r.node.peerTable.CommonEntryVersion(others))
+	}
+	if !r.wantsExpiry.Load() {
+		common = min(common, mvcc.ExpiryVersion-1)
 	}
 	return common
 }

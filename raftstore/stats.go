@@ -28,6 +28,7 @@ type Stats struct {
 	Revision Revision
 	Oldest   Revision // the oldest revision that can be read
 	Keys     int
+	Expiring int   // keys with a TTL
 	Bytes    int64 // of live keys and values
 	Memory   int   // off-heap bytes for keys, values and history; what similar values share is on the heap
 	Size     int64 // bytes that count against Config.Quota
@@ -81,6 +82,7 @@ func (s *Store) Stats() Stats {
 		Revision:            v.Rev,
 		Oldest:              v.Floor,
 		Keys:                v.Keys,
+		Expiring:            v.ExpiringKeys(),
 		Bytes:               v.Bytes,
 		Memory:              v.Memory,
 		Size:                v.Size,

@@ -25,6 +25,7 @@ type Store struct {
 	run       *lockRun
 	peers     *peerManager
 	settings  *settingsReplicator
+	expirer   *keyExpirer
 	failover  *fastFailover
 	snapshots *snapshotter
 	checker   *consistency.Checker
@@ -68,6 +69,7 @@ func (s *Store) assembleParts() error {
 	s.writes = newProposer(n)
 	s.reads = newReadIndexer(n)
 	s.leases = newLeaseManager(n, s.writes.queue, s.reads)
+	s.expirer = newKeyExpirer(n, s.writes.queue)
 	s.failover = newFastFailover(n)
 	s.snapshots = newSnapshotter(n)
 	if err := n.openDataDir(); err != nil {
@@ -111,6 +113,7 @@ func (s *Store) startPartLoops() {
 		s.peers.monitor.runMonitorLoop,
 		s.leases.renewer.runRenewalLoop,
 		s.leases.runExpiryLoop,
+		s.expirer.runLoop,
 		s.snapshots.runSnapshotLoop,
 		s.checker.Run,
 		func() { n.fsm.Hub.Run(n.fsm.TakeViews, n.fsm.WatchSignal, s.life.stopping) },

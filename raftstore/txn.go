@@ -1,5 +1,7 @@
 package raftstore
 
+import "time"
+
 // Field is the property of a key that a [Cond] compares.
 type Field uint8
 
@@ -48,9 +50,10 @@ type Kind uint8
 // The kinds of operations.
 const (
 	GetKey    Kind = 1 + iota // Key, or Range
-	PutKey                    // Key, Value, Lease
+	PutKey                    // Key, Value, and Lease or TTL
 	DeleteKey                 // Key, or Range
 	Nested                    // Txn
+	AddKey                    // Key, Delta, and Lease or TTL; see [Store.Add]
 )
 
 // Op is one operation of a [Txn].
@@ -68,6 +71,11 @@ type Op struct {
 	// earlier writes.
 	At  Revision
 	Txn *Txn // Nested
+
+	Delta   int64         // AddKey
+	TTL     time.Duration // PutKey, AddKey: see [TTL]; 0 for none
+	KeepTTL bool          // PutKey: see [KeepTTL]; the default with Keep, KeepLease, or a condition on the key
+	NoTTL   bool          // PutKey: see [NoTTL]
 }
 
 // Txn is an atomic transaction: Then runs if all conditions hold, and Else otherwise. All conditions, including nested
@@ -88,7 +96,7 @@ type TxnResult struct {
 
 // OpResult is the result of one operation of a transaction.
 type OpResult struct {
-	KVs   []KV       // GetKey: the keys read; with Op.Prev: the previous keys and values
+	KVs   []KV       // GetKey: the keys read; AddKey: the new counter; with Op.Prev: the previous keys and values
 	Count int        // GetKey: all keys in the range, before filters and limit; DeleteKey: keys deleted
 	More  bool       // GetKey: the limit truncated the result
 	Txn   *TxnResult // Nested

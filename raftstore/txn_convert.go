@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
 // MaxTxnLimit is the most that [Store.RaiseTxnLimit] accepts, in bytes.
@@ -120,7 +121,9 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 	out := make([]mvcc.Op, len(ops))
 	for i := range ops {
 		o, at := &ops[i], func(field string) string { return path + "[" + strconv.Itoa(i) + "]." + field }
-		e := mvcc.Op{Kind: mvcc.Kind(o.Kind), Key: o.Key, Value: o.Value, Lease: int64(o.Lease)}
+		e := mvcc.Op{Kind: mvcc.Kind(o.Kind), Key: o.Key, Value: o.Value, Lease: int64(o.Lease), Delta: o.Delta}
+		e.Expiry = wallclock.Add(0, max(o.TTL, 0)) // until mvcc.Txn.StartExpiries
+		o.checkTTLAndDelta(at, bad)
 
 		r := o.Range
 		shape := bad // reports faults of r, unless they were reported as part of the query
@@ -138,8 +141,8 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 			bad(at("Txn"), "is nil")
 		case o.Kind == Nested:
 			e.Txn = o.Txn.convertAtDepth(at("Txn."), depth+1, bad)
-		case o.Kind == 0 || o.Kind > Nested: // reported by mvcc.Txn.Check
-		case o.Kind == PutKey && r != nil:
+		case o.Kind == 0 || o.Kind > AddKey: // reported by mvcc.Txn.Check
+		case (o.Kind == PutKey || o.Kind == AddKey) && r != nil:
 			bad(at("Range"), "cannot be put")
 		default:
 			e.Span = keyOrRangeSpan(o.Key, r, o.Kind == GetKey, at, shape)
@@ -164,6 +167,8 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 		set(o.Prev, mvcc.Prev)
 		set(o.Keep, mvcc.Keep)
 		set(o.KeepLease, mvcc.KeepLease)
+		set(o.KeepTTL, mvcc.KeepExpiry)
+		set(o.NoTTL, mvcc.ClearExpiry)
 
 		if r != nil {
 			set(r.Reverse, mvcc.Reverse)
@@ -174,6 +179,22 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 	}
 
 	return out
+}
+
+func (o *Op) checkTTLAndDelta(at func(string) string, bad func(path, reason string)) {
+	if reason := o.lifetime().checkTTL(o.Kind); reason != "" {
+		bad(at("TTL"), reason)
+	}
+	if o.TTL != 0 && o.KeepLease {
+		bad(at("TTL"), "cannot be combined with KeepLease")
+	}
+
+	if o.Kind != AddKey && o.Delta != 0 {
+		bad(at("Delta"), "is only for adding")
+	}
+	if o.Kind == AddKey && (len(o.Value) > 0 || o.Prev || o.Keep || o.KeepLease) {
+		bad(at("Kind"), "an add cannot be combined with Value, Prev, Keep or KeepLease")
+	}
 }
 
 // convertResult copies the transaction's result out of the store's memory.

@@ -148,7 +148,7 @@ func (t *Tx) DeleteIf(key string, opts ...WriteOption) {
 
 func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 	key := op.Key
-	o, err := collectWriteOptions("Tx", key, op.Kind == PutKey, opts)
+	o, err := collectWriteOptions("Tx", key, op.Kind, opts)
 	n := len(o.conds)
 	if err == nil && len(o.ifRevisions) == 1 {
 		n--
@@ -167,7 +167,10 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 		t.addToReadSet(mvcc.Span{Lo: key}, c)
 	}
 
-	op.Lease = o.lease
+	if op.Kind == PutKey && o.keyLifetime == (keyLifetime{}) {
+		o.keyLifetime = t.impliedLifetime(key)
+	}
+	op.setLifetime(o.keyLifetime)
 	t.addToWriteSet(op)
 }
 
@@ -182,15 +185,15 @@ func (t *Tx) addToWriteSet(o Op) {
 // times, and then returns ErrConflict, so f must have no side effects outside the Tx. All reads use one revision, which
 // includes every write acknowledged before Update began. If f returns an error, nothing is written.
 //
-// An If option is checked at commit, and fails with ErrConflict without a retry. OnLease applies to all puts that have
-// no lease of their own. Other options are refused. Errors: the same as for [Store.Put]; ErrConflict joined with ctx's
-// error if ctx ends between two attempts.
+// An If option is checked at commit, and fails with ErrConflict without a retry. OnLease, TTL, KeepTTL and NoTTL apply
+// to all puts that have none of them. Other options are refused. Errors: the same as for [Store.Put]; ErrConflict
+// joined with ctx's error if ctx ends between two attempts.
 func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOption) (Revision, error) {
 	return runUpdate(ctx, s, f, opts)
 }
 
 func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOption) (Revision, error) {
-	o, err := collectWriteOptions("Update", "", true, opts)
+	o, err := collectWriteOptions("Update", "", PutKey, opts)
 	if f == nil {
 		err = errors.Join(err, argumentError("Update", "f", "is nil"))
 	}
@@ -198,10 +201,11 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		return 0, err
 	}
 
+	began := time.Now()
 	var conflict error
 	for try := range updateTries {
 		var rev Revision
-		rev, conflict, err = tryUpdate(ctx, h, f, &o)
+		rev, conflict, err = tryUpdate(ctx, h, f, &o, began)
 		if conflict == nil {
 			return rev, err
 		}
@@ -219,12 +223,15 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 }
 
 // tryUpdate runs f once. A conflict is worth another try, and an error is not.
-func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) (_ Revision, conflict, err error) {
+func tryUpdate(
+	ctx context.Context, h host, f func(*Tx) error, o *writeOptions, began time.Time,
+) (_ Revision, conflict, err error) {
 	reader, err := h.beginReads(ctx)
 	if err != nil {
 		return 0, nil, err
 	}
 
+	reader = &unexpiredReader{revisionReader: reader, host: h, ctx: ctx, began: began}
 	tx := &Tx{reader: reader, writes: map[string]Op{}, readSet: map[mvcc.Span]bool{}}
 	err = f(tx)
 	err = cmp.Or(err, tx.err)
@@ -236,7 +243,7 @@ func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) 
 	}
 
 	switch failed := reader.readError(); { // f may have taken a failed read for an empty one
-	case errors.As(failed, new(*CompactedError)):
+	case errors.As(failed, new(*CompactedError)), errors.Is(failed, errExpiredMeanwhile):
 		return 0, wrapErrors(ErrConflict, failed), nil
 	case failed != nil:
 		return 0, nil, failed
@@ -248,8 +255,8 @@ func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) 
 	inner := Txn{If: tx.conds}
 	for _, k := range tx.order {
 		w := tx.writes[k]
-		if w.Kind == PutKey && w.Lease == 0 {
-			w.Lease = o.lease
+		if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
+			w.setLifetime(o.keyLifetime)
 		}
 		inner.Then = append(inner.Then, w)
 	}

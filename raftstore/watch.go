@@ -115,7 +115,7 @@ func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Se
 		o, err := checkWatchArguments(r, opts)
 		if err == nil {
 			err = watch.StreamEvents(ctx, s.newSubscription(r, o),
-				func() (*mvcc.View, Revision, error) { return s.viewForRead(ctx, o.read) },
+				func() (*mvcc.View, Revision, error) { return s.viewOfKeys(ctx, o.read, keySelection{keys: &r}) },
 				func(kv *KV, key string, ver mvcc.Version) int {
 					kv.copyFrom(key, ver, r.KeysOnly)
 					return len(kv.Value)

@@ -8,12 +8,13 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
-// WriteOption adds a condition or a lease to a write.
+// WriteOption adds a condition, a TTL or a lease to a write.
 type WriteOption interface{ applyToWrite(*writeOptions) }
 
 type writeOptions struct {
+	keyLifetime
+	hasTTL      bool // tells TTL(0) from no option
 	conds       []Cond
-	lease       LeaseID
 	ifRevisions []Revision // from IfRevision and IfAbsent
 }
 
@@ -28,7 +29,7 @@ func If(conds ...Cond) WriteOption {
 }
 
 // IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put],
-// [Store.Delete], [Tx.Put] and [Tx.DeleteIf] accept this option, and only once.
+// [Store.Delete] and the other writes of a single key accept this option, and only once.
 func IfRevision(r Revision) WriteOption {
 	return writeOption(func(o *writeOptions) { o.ifRevisions = append(o.ifRevisions, r) })
 }
@@ -42,7 +43,7 @@ func OnLease(id LeaseID) WriteOption { return writeOption(func(o *writeOptions) 
 
 // collectWriteOptions applies the options of a call. key is "" unless the call writes exactly one key. Options that do
 // not apply are refused, because ignoring them would write more than the caller intended.
-func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (writeOptions, error) {
+func collectWriteOptions(call, key string, kind Kind, opts []WriteOption) (writeOptions, error) {
 	if len(opts) == 0 {
 		return writeOptions{}, nil // without an allocation
 	}
@@ -66,8 +67,14 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 		o.conds = append(o.conds, Cond{Key: key, Field: Mod, Number: o.ifRevisions[0]})
 	}
 
-	if o.lease != 0 && !puts {
+	if o.lease != 0 && kind == DeleteKey {
 		err = errors.Join(err, argumentError(call, "WriteOption", "OnLease needs a put"))
+	}
+	if o.hasTTL && o.ttl == 0 {
+		err = errors.Join(err, argumentError(call, "TTL", "is 0s; must be positive"))
+	}
+	if reason := o.checkTTL(kind); reason != "" {
+		err = errors.Join(err, argumentError(call, "TTL", reason))
 	}
 
 	return o, err
@@ -96,15 +103,26 @@ func (s *Store) Delete(ctx context.Context, key string, opts ...WriteOption) (Re
 func writeSingleKey(
 	ctx context.Context, h host, call string, kind Kind, key string, value []byte, opts []WriteOption,
 ) (Revision, error) {
-	if bad := mvcc.CheckKey(key); bad != "" {
-		return 0, argumentError(call, "key", bad)
-	}
-	o, err := collectWriteOptions(call, key, kind == PutKey, opts)
+	t, err := singleKeyTxn(call, Op{Kind: kind, Key: key, Value: value}, opts)
 	if err != nil {
 		return 0, err
 	}
-	out, err := h.commitWrite(ctx, &Txn{If: o.conds, Then: []Op{{Kind: kind, Key: key, Value: value, Lease: o.lease}}})
+	out, err := h.commitWrite(ctx, t)
 	return out.rev, err
+}
+
+// singleKeyTxn returns the transaction that runs op with the options of a call.
+func singleKeyTxn(call string, op Op, opts []WriteOption) (*Txn, error) {
+	if bad := mvcc.CheckKey(op.Key); bad != "" {
+		return nil, argumentError(call, "key", bad)
+	}
+	o, err := collectWriteOptions(call, op.Key, op.Kind, opts)
+	if err != nil {
+		return nil, err
+	}
+
+	op.setLifetime(o.keyLifetime)
+	return &Txn{If: o.conds, Then: []Op{op}}, nil
 }
 
 // DeleteRange deletes the keys of a range in one revision and returns their number. DeleteRange refuses a Limit, and
@@ -114,7 +132,7 @@ func (s *Store) DeleteRange(ctx context.Context, r Range, opts ...WriteOption) (
 }
 
 func deleteRange(ctx context.Context, h host, r Range, opts []WriteOption) (int, Revision, error) {
-	o, err := collectWriteOptions("DeleteRange", "", false, opts)
+	o, err := collectWriteOptions("DeleteRange", "", DeleteKey, opts)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -123,14 +141,19 @@ func deleteRange(ctx context.Context, h host, r Range, opts []WriteOption) (int,
 }
 
 func (s *Store) commitWrite(ctx context.Context, t *Txn) (writeOutcome, error) {
-	return summarizeWrite(s.proposeTxn(ctx, mvcc.Ticket{}, t))
+	return s.commitOnce(ctx, mvcc.Ticket{}, t)
 }
 
-func summarizeWrite(out mvcc.Outcome, err error) (writeOutcome, error) {
+// commitOnce is commitWrite for a transaction that may have a client's ticket.
+func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (writeOutcome, error) {
+	out, err := s.proposeTxn(ctx, ticket, t)
 	w := writeOutcome{rev: out.Rev}
 	if err == nil {
 		only := &out.Res.Ops[0]
 		w.deleted = only.Count
+		if t.Then[0].Kind == AddKey && len(only.Read) == 1 {
+			w.sum, _ = mvcc.ParseNumber(only.Read[0].Value())
+		}
 		if only.Txn != nil && !only.Txn.Succeeded {
 			w.failedCond = only.Txn.FailedCond + 1
 		}
@@ -141,10 +164,10 @@ func summarizeWrite(out mvcc.Outcome, err error) (writeOutcome, error) {
 // Txn runs a transaction. A failed condition is reported in Succeeded, not as an error.
 //
 // These errors mean that nothing was applied: *clusterparts.FieldError, ErrNoLease, ErrNotFound (Op.Keep,
-// Op.KeepLease), ErrFuture and *CompactedError (Op.At), ErrTooLarge and ErrQuota. If ctx ends first, its error is
-// joined with ErrUnknownOutcome if the transaction may still be applied, and with ErrNoLeader if not. If the store
-// stops first, the error is the reason, joined with ErrUnknownOutcome if the transaction may still be applied; likewise
-// ErrDiskFull.
+// Op.KeepLease), ErrFuture and *CompactedError (Op.At), ErrNotNumber and ErrOverflow (AddKey), ErrVersion (see [TTL]),
+// ErrTooLarge and ErrQuota. If ctx ends first, its error is joined with ErrUnknownOutcome if the transaction may still
+// be applied, and with ErrNoLeader if not. If the store stops first, the error is the reason, joined with
+// ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	out, err := s.proposeTxn(ctx, mvcc.Ticket{}, &t)
 	if errors.Is(err, ErrConflict) {
@@ -160,6 +183,9 @@ func (s *Store) proposeTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn) (mvc
 	e, err := t.validateAndConvert()
 	if err == nil {
 		err = checkSize(t.measure().valueBytes, s.writes.opLimit())
+	}
+	if err == nil {
+		err = s.prepareExpiries(ctx, e)
 	}
 	if err != nil {
 		return mvcc.Outcome{}, err

@@ -12,7 +12,8 @@ import (
 )
 
 // Changing the host's clock does not affect a running store or member, because these packages use only monotonic time.
-// There are five exceptions: a backup records its creation time; a member's boot ID is derived from the wall clock
+// There are six exceptions: keys with a TTL expire by the clocks of a quorum; a backup records its creation time;
+// a member's boot ID is derived from the wall clock
 // (membership's scenario "clock jumps" covers the consequences); a restore, before the store runs, chooses its revision
 // by it; a token of etcdapi carries the time of its issue to other nodes, where a wrong clock changes how long it stays
 // valid unused; and a voter reports its time, which only names the cause of a refused certificate.
@@ -20,7 +21,7 @@ func TestPartsReadNoWallClock(t *testing.T) {
 	enterRoot(t)
 	for part, allowed := range map[string][]string{
 		"membership": {"newBoot: UnixMilli"},
-		"raftstore":  {"newBackupInfo: Unix", "writeBackup: UnixNano", "advancePastLostRevisions: UnixMicro", "newToken: UnixMilli", "verifyToken: UnixMilli", "makeReport: Unix"},
+		"raftstore":  {"newBackupInfo: Unix", "writeBackup: UnixNano", "advancePastLostRevisions: UnixMicro", "newToken: UnixMilli", "verifyToken: UnixMilli", "Of: UnixMicro", "ToTime: UnixMicro", "FromTime: UnixMicro", "makeReport: Unix"},
 	} {
 		found, files, err := wallClockReads(part)
 		found = slices.DeleteFunc(found, func(f string) bool {

@@ -45,6 +45,7 @@ type member struct {
 	store    *raftstore.Store // nil: down
 	port     int
 	slow     time.Duration // delay of each synced write
+	skew     time.Duration // of its wall clock
 	fail     error         // returned by each write
 	resumed  chan struct{} // closed by Resume; nil unless the node is paused
 }
@@ -421,6 +422,29 @@ func (c *Cluster) SlowDisk(name string, d time.Duration) {
 	c.mu.Unlock()
 }
 
+// SkewClock sets a node's wall clock ahead by d, or behind if d is negative. That affects only the TTLs of keys. The
+// skew outlasts restarts; 0 corrects the clock.
+func (c *Cluster) SkewClock(name string, d time.Duration) {
+	m := c.memberNamed(name)
+	c.mu.Lock()
+	m.skew = d
+	c.mu.Unlock()
+}
+
+// skewedClock returns a node's Config.Now.
+func (c *Cluster) skewedClock(m *member, now func() time.Time) func() time.Time {
+	if now == nil {
+		now = time.Now
+	}
+
+	return func() time.Time {
+		c.mu.Lock()
+		skew := m.skew
+		c.mu.Unlock()
+		return now().Add(skew)
+	}
+}
+
 // FailDisk makes each write of a node fail with err. nil repairs the disk for the next Restart.
 func (c *Cluster) FailDisk(name string, err error) {
 	m := c.memberNamed(name)
@@ -460,6 +484,7 @@ func (c *Cluster) TryRestart(name string) error {
 
 	c.mu.Lock()
 	cfg := m.cfg
+	cfg.Now = c.skewedClock(m, cfg.Now)
 	if m.realDisk != nil {
 		m.realDisk.Intercept(fault)
 		cfg.FS = m.realDisk

@@ -152,7 +152,7 @@ func (a access) findDenial(t *mvcc.Txn, reads bool) string {
 		for i := range ops {
 			o, why := &ops[i], ""
 			switch o.Kind {
-			case mvcc.PutKey:
+			case mvcc.PutKey, mvcc.AddKey:
 				why = may("write", mvcc.KeySpan(o.Key), a.write)
 			case mvcc.DeleteKey:
 				why = may("delete", o.Span, a.write)

@@ -23,6 +23,7 @@ type FSM struct {
 	Hub          *watch.Hub    // the registered watchers
 	WatchSignal  chan struct{} // signals a new view to Hub.Run
 	CommitSignal chan struct{} // signals a new view to the goroutine that sends commits to followers
+	ExpirySignal chan struct{} // signals that the earliest expiry or the leader's term has changed
 
 	st      *mvcc.State
 	view    atomic.Pointer[mvcc.View]
@@ -63,7 +64,10 @@ type Config struct {
 
 // New returns an FSM with an empty state.
 func New(c Config) *FSM {
-	m := &FSM{Config: c, st: mvcc.New(), WatchSignal: make(chan struct{}, 1), CommitSignal: make(chan struct{}, 1)}
+	m := &FSM{
+		Config: c, st: mvcc.New(),
+		WatchSignal: make(chan struct{}, 1), CommitSignal: make(chan struct{}, 1), ExpirySignal: make(chan struct{}, 1),
+	}
 	m.view.Store(m.st.View())
 	m.Hub = watch.New(m.View().Rev)
 	return m
@@ -103,7 +107,8 @@ func (m *FSM) publishView() {
 	m.unpublished = 0
 	v := m.st.View()
 	m.retainedMu.Lock()
-	if old := m.view.Swap(v); old.Floor < v.Floor && m.Hub.Seen() < old.Rev && len(m.retained) < maxRetainedViews {
+	old := m.view.Swap(v)
+	if old.Floor < v.Floor && m.Hub.Seen() < old.Rev && len(m.retained) < maxRetainedViews {
 		m.retained = append(m.retained, old)
 	}
 	m.retainedMu.Unlock()
@@ -112,6 +117,9 @@ func (m *FSM) publishView() {
 	m.revs.Reached(v.Rev)
 	for _, ch := range []chan struct{}{m.WatchSignal, m.CommitSignal} {
 		chans.Signal(ch)
+	}
+	if v.NextExpiry() != old.NextExpiry() || v.LeaderTerm != old.LeaderTerm {
+		chans.Signal(m.ExpirySignal)
 	}
 }
 

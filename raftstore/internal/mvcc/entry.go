@@ -31,7 +31,8 @@ const (
 	FirstVersion    = 1
 	SettingsVersion = 2             // adds Configure and HashCheck
 	TicketVersion   = 3             // adds Once and Advance, and groups of more than 4 MiB
-	EntryVersion    = TicketVersion // the highest supported
+	ExpiryVersion   = 4             // adds expiries, ExpireKeys and AddKey; a cluster switches only when it first needs them
+	EntryVersion    = ExpiryVersion // the highest supported
 )
 
 // ErrVersion means that an entry or a state has an unknown version or contains an unknown type.
@@ -54,6 +55,7 @@ const (
 	HashCheck         // freezes the state, so that the nodes can compare hashes
 	Once              // a Ticket, and then the type and body of a client's operation
 	Advance           // raises the revision, and compacts all before it
+	ExpireKeys        // deletes keys that are due; ignored outside the proposing leader's term
 )
 
 // minEntryVersion returns the entry version that introduced t.
@@ -63,6 +65,8 @@ func (t Type) minEntryVersion() uint16 {
 		return SettingsVersion
 	case Once, Advance:
 		return TicketVersion
+	case ExpireKeys:
+		return ExpiryVersion
 	}
 	return FirstVersion
 }
@@ -134,6 +138,11 @@ func appendLeaseRefs(term uint64, refs []LeaseRef) []byte {
 	return b
 }
 
+// EncodeExpireKeys encodes the deletion, by the leader of term, of up to limit keys that are due at now.
+func EncodeExpireKeys(term uint64, now Time, limit uint64) []byte {
+	return encodeOp(ExpireKeys, codec.AppendUint(codec.AppendUint(codec.AppendUint(nil, term), uint64(now)), limit))
+}
+
 // EncodeCompact encodes the compaction of the history below rev.
 func EncodeCompact(rev uint64) []byte { return encodeOp(Compact, codec.AppendUint(nil, rev)) }
 
@@ -183,6 +192,8 @@ type operation struct {
 	term      uint64
 	leaseRefs []LeaseRef
 	rev       uint64
+	now       Time
+	limit     uint64
 
 	version  uint64
 	settings Settings
@@ -206,6 +217,9 @@ func decodeOperation(b []byte, version uint16, buf *decodeBuffer) (operation, er
 	switch o.kind {
 	case Transaction:
 		o.txn = decodeTxn(d, 0, buf)
+		if version < ExpiryVersion && o.txn.NeedsExpiryVersion() {
+			return o, fmt.Errorf("%w: an expiry or an add in an entry of version %d", ErrVersion, version)
+		}
 	case BeginTerm:
 	case Grant:
 		o.lease, o.ttl, o.owner = int64(d.Uint()), d.Uint(), d.Text()
@@ -221,6 +235,8 @@ func decodeOperation(b []byte, version uint16, buf *decodeBuffer) (operation, er
 				break
 			}
 		}
+	case ExpireKeys:
+		o.term, o.now, o.limit = d.Uint(), Time(d.Uint()), d.Uint()
 	case Compact:
 		o.rev = d.Uint()
 	case Advance:
@@ -340,7 +356,7 @@ func AppendWrittenKeys(keys []string, entry []byte) []string {
 func (t *Txn) appendWrittenKeys(keys []string) []string {
 	for _, o := range slices.Concat(t.Then, t.Else) {
 		switch o.Kind {
-		case PutKey:
+		case PutKey, AddKey:
 			keys = append(keys, o.Key)
 		case DeleteKey:
 			keys = append(keys, o.Span.Lo)

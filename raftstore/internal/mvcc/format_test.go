@@ -76,6 +76,21 @@ func everyOp(version uint16) [][]byte {
 			}})))
 	}
 
+	if version >= 4 {
+		ops = append(ops,
+			EncodeTxn(&Txn{Then: []Op{
+				{Kind: PutKey, Key: "t/due", Expiry: 10},
+				{Kind: PutKey, Key: "t/kept", Expiry: 20},
+				{Kind: PutKey, Key: "t/cleared", Expiry: 30},
+			}}),
+			EncodeOnce(Ticket{Client: 1, Seq: 1}, EncodeTxn(&Txn{Then: []Op{
+				{Kind: AddKey, Key: "t/counter", Delta: -5, Expiry: 1 << 50},
+				{Kind: PutKey, Key: "t/kept", Flags: KeepExpiry | Prev},
+				{Kind: PutKey, Key: "t/cleared", Flags: Keep | ClearExpiry},
+			}})),
+			EncodeExpireKeys(1, 15, 100))
+	}
+
 	return append(ops, EncodeRaiseVersion(version))
 }
 
@@ -124,7 +139,11 @@ func TestGolden(t *testing.T) {
 		}
 
 		if version < EntryVersion {
-			next := map[uint16][]byte{1: EncodeHashCheck(), 2: EncodeOnce(Ticket{Seq: 1}, EncodeCompact(1))}[version]
+			next := map[uint16][]byte{
+				1: EncodeHashCheck(),
+				2: EncodeOnce(Ticket{Seq: 1}, EncodeCompact(1)),
+				3: EncodeTxn(&Txn{Else: []Op{{Kind: PutKey, Key: "a", Expiry: 1}}}),
+			}[version]
 			later := append(AppendGroup(AppendEntry(nil, version), 1, 1, 1), next...)
 			err := DecodeEntry(later, EntryVersion, func(g Group) error {
 				_, err := newTestState(t).ApplyGroup(5, 1, g, nil)

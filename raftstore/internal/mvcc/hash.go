@@ -21,8 +21,8 @@ func (f *Frozen) Sum(stop func() error) (sum [32]byte, err error) {
 	return sum, err
 }
 
-// Hash hashes the keys at a readable revision, in key order: each key with its value, revisions, count and lease. stop
-// is polled; an error from it aborts the work.
+// Hash hashes the keys at a readable revision, in key order: each key with its value, revisions, count, lease and
+// expiry. stop is polled; an error from it aborts the work.
 func (v *View) Hash(rev uint64, stop func() error) (uint64, error) {
 	h := sha256.New()
 	var err error
@@ -47,6 +47,9 @@ func hashVersion(h hash.Hash, b []byte, v Version) []byte {
 		b = codec.AppendUint64(b, n)
 	}
 	b = codec.AppendString(b, v.Value())
+	if v.hasExpiry() {
+		b = codec.AppendUint64(b, uint64(v.Expiry()))
+	}
 	_, _ = h.Write(b) // never fails
 	return b
 }

@@ -112,6 +112,9 @@ func (s *State) relocateRecord(v Version, r ref, size int) {
 	if id := v.Lease(); id != 0 {
 		s.attached.tree.setRef(leasePosition(s.arena.table, id, k.key), to)
 	}
+	if expiry := v.Expiry(); expiry != 0 {
+		s.expiring.setRef(expiryPosition(s.arena.table, expiry, k.key), to)
+	}
 
 	s.arena.freeRecord(r, size) // the copy uses the base from now on
 }

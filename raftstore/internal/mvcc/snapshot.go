@@ -37,6 +37,7 @@ const (
 	recEnd      = 5
 	recSettings = 6 // entry version and settings; omitted at FirstVersion, which has no settings
 	recReceipts = 7 // omitted while there are none, as before TicketVersion
+	recExpiries = 8 // Version.Expiry of the versions in the recKey before it, from new to old; omitted if all are 0
 	recSkip     = 0x80
 	// Version.Run of the versions in the recKey before it, from new to old; omitted if all are 0.
 	recRuns = recSkip | 1
@@ -209,6 +210,9 @@ func (f *Frozen) writeKeys(w *recordWriter, withRuns bool, stop func() error) (e
 		}
 
 		w.body, err = writeKey(w.Writer, w.body, chain)
+		if err == nil {
+			err = w.writeExpiries(chain)
+		}
 		if err != nil {
 			return false
 		}
@@ -226,6 +230,18 @@ func (f *Frozen) writeKeys(w *recordWriter, withRuns bool, stop func() error) (e
 
 	runtime.KeepAlive(f.table)
 	return err
+}
+
+func (w *recordWriter) writeExpiries(chain []Version) error {
+	if !slices.ContainsFunc(chain, Version.hasExpiry) {
+		return nil
+	}
+
+	w.body = w.body[:0]
+	for _, v := range chain {
+		w.body = codec.AppendUint(w.body, uint64(v.Expiry()))
+	}
+	return w.writeRecord(recExpiries)
 }
 
 func (f *Frozen) writeLeases(w *recordWriter) (err error) {
@@ -431,6 +447,8 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			}
 		case kind == recKey:
 			sorted = s.readKey(&body, sorted)
+		case kind == recExpiries:
+			s.readExpiries(d, sorted)
 		case kind == recRuns:
 			s.readRuns(d, sorted)
 		case kind == recReceipts:
@@ -566,6 +584,31 @@ func (s *State) readRuns(d *codec.Decoder, sorted []ref) {
 	}
 	for at := sorted[len(sorted)-1]; at != 0; at = s.versionAt(at).previousRef() {
 		s.versionAt(at).setRun(uint16(d.Uint()))
+	}
+}
+
+// readExpiries completes the versions of the last key in sorted.
+func (s *State) readExpiries(d *codec.Decoder, sorted []ref) {
+	if len(sorted) == 0 {
+		d.Fail()
+		return
+	}
+
+	newest := sorted[len(sorted)-1]
+	for at := newest; at != 0; at = s.versionAt(at).previousRef() {
+		v, expiry := s.versionAt(at), Time(d.Uint())
+		if expiry == 0 {
+			continue
+		}
+		if expiry > MaxTime || !v.Exists() || v.Lease() != 0 || v.hasExpiry() {
+			d.Fail()
+			return
+		}
+
+		v.setExpiry(expiry)
+		if at == newest {
+			s.expiring.setRef(expiryPosition(s.arena.table, expiry, v.Key()), at)
+		}
 	}
 }
 

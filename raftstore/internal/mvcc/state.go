@@ -34,6 +34,7 @@ type State struct {
 	bases    baseTable
 	keys     index // each key's newest version, including tombstones until they are purged
 	attached index // the keys that have a lease, by lease and key
+	expiring tree  // the keys that have an expiry, by expiry and key
 	leases   leaseTree
 	sessions map[uint64]session
 	receipts receiptTable
@@ -63,6 +64,7 @@ type State struct {
 	defrag      defragCursor // not replicated: see defragmentChunks
 	sharer      sharer
 	prefetch    prefetcher
+	digits      []byte       // a buffer for addToKey
 	decoded     []operation  // a buffer for ApplyGroup
 	decodedTxns decodeBuffer // the transactions of decoded
 }
@@ -121,6 +123,8 @@ const (
 	OverQuota          // a put was refused by the quota; nothing was done
 	StaleTicket        // the receipt of an earlier copy may have been dropped; this copy was not applied
 	ResultLost         // an earlier copy was applied, and its result was too large for a receipt
+	NotNumber          // an add found a value that is no number; nothing was done
+	Overflow           // an add would overflow; nothing was done
 )
 
 // Outcome is what an operation did.
@@ -128,7 +132,7 @@ type Outcome struct {
 	Status Status
 	Rev    uint64  // the store's revision afterwards; for Compacted, the oldest readable one
 	Res    *Result // a transaction's result, if requested
-	Key    string  // for NoKey
+	Key    string  // for NoKey, NotNumber and Overflow
 }
 
 // Result is what a transaction did.
@@ -141,7 +145,7 @@ type Result struct {
 
 // OpResult is what an operation of a transaction did.
 type OpResult struct {
-	Read  []Version // the keys read, or the previous versions
+	Read  []Version // the keys read, the previous versions, or the result of an add
 	Count int       // of all keys in a span
 	More  bool      // the limit cut the result short
 	Txn   *Result
@@ -255,6 +259,10 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 					s.leases.Set(l)
 				}
 			}
+		}
+	case ExpireKeys:
+		if o.term == term { // otherwise its time may come from clocks that have been corrected since
+			s.expireKeys(o.now, o.limit)
 		}
 	case Compact:
 		if o.rev > s.rev {

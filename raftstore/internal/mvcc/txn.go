@@ -1,6 +1,10 @@
 package mvcc
 
-import "github.com/clusterparts/clusterparts/raftstore/internal/codec"
+import (
+	"slices"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
+)
 
 // Field is the property of a key that a condition tests.
 type Field uint8
@@ -37,6 +41,7 @@ const (
 	PutKey
 	DeleteKey
 	Nested
+	AddKey
 )
 
 // Flags of an operation of a transaction.
@@ -46,6 +51,9 @@ const (
 	Reverse
 	hasQuery // a Query follows; used only in the encoding
 	KeepLease
+	hasExpiry // an Expiry follows; used only in the encoding
+	KeepExpiry
+	ClearExpiry
 )
 
 // MaxDepth limits the nesting of transactions, and MaxKey the length of a key in bytes.
@@ -75,15 +83,67 @@ type Cond struct {
 
 // Op is an operation of a transaction.
 type Op struct {
-	Kind  Kind
-	Flags byte
-	Span  Span   // GetKey, DeleteKey
-	Key   string // PutKey
-	Value []byte // shares the entry's memory
-	Lease int64
-	Limit int
-	Query *Query // GetKey; nil: the zero Query
-	Txn   *Txn
+	Kind   Kind
+	Flags  byte
+	Span   Span   // GetKey, DeleteKey
+	Key    string // PutKey, AddKey
+	Value  []byte // shares the entry's memory
+	Lease  int64
+	Expiry Time  // PutKey, AddKey
+	Delta  int64 // AddKey
+	Limit  int
+	Query  *Query // GetKey; nil: the zero Query
+	Txn    *Txn
+}
+
+// NeedsExpiryVersion reports whether t uses something that ExpiryVersion has added.
+func (t *Txn) NeedsExpiryVersion() bool {
+	return t.anyOp(func(o *Op) bool {
+		return o.Kind == AddKey || o.Expiry != 0 || o.Flags&(hasExpiry|KeepExpiry|ClearExpiry) != 0
+	})
+}
+
+// anyOp reports whether f is true for an operation of either branch, at any depth.
+func (t *Txn) anyOp(f func(*Op) bool) bool {
+	for _, ops := range [...][]Op{t.Then, t.Else} {
+		for i := range ops {
+			if o := &ops[i]; f(o) || o.Kind == Nested && o.Txn.anyOp(f) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// HasExpiry reports whether t sets an expiry.
+func (t *Txn) HasExpiry() bool { return t.anyOp(func(o *Op) bool { return o.Expiry != 0 }) }
+
+// StartExpiries turns the expiries of t, which count from 0 until then, into times.
+func (t *Txn) StartExpiries(now Time) {
+	t.anyOp(func(o *Op) bool {
+		if o.Expiry != 0 {
+			o.Expiry += now
+		}
+		return false
+	})
+}
+
+// DependsOn reports whether f is true for a span whose keys can affect the outcome of t.
+func (t *Txn) DependsOn(f func(Span) bool) bool {
+	tests := func(t *Txn) bool { return slices.ContainsFunc(t.Conds, func(c Cond) bool { return f(c.Span) }) }
+
+	return tests(t) || t.anyOp(func(o *Op) bool {
+		switch o.Kind {
+		case Nested:
+			return tests(o.Txn)
+		case PutKey:
+			return o.Flags&(Prev|Keep|KeepLease|KeepExpiry) != 0 && f(KeySpan(o.Key))
+		case AddKey:
+			return f(KeySpan(o.Key))
+		default:
+			return f(o.Span)
+		}
+	})
 }
 
 func appendSpan(b []byte, s Span) []byte {
@@ -147,9 +207,12 @@ func appendOps(b []byte, ops []Op) []byte {
 	b = codec.AppendUint(b, uint64(len(ops)))
 	for i := range ops {
 		o := &ops[i]
-		flags := o.Flags &^ hasQuery
+		flags := o.Flags &^ (hasQuery | hasExpiry)
 		if o.Kind == GetKey && o.Query != nil {
 			flags |= hasQuery
+		}
+		if o.Expiry != 0 {
+			flags |= hasExpiry
 		}
 
 		b = append(b, byte(o.Kind), flags)
@@ -165,6 +228,12 @@ func appendOps(b []byte, ops []Op) []byte {
 			b = appendSpan(b, o.Span)
 		case Nested:
 			b = appendTxn(b, o.Txn)
+		case AddKey:
+			b = codec.AppendUint(codec.AppendUint(codec.AppendString(b, o.Key), uint64(o.Delta)), uint64(o.Lease))
+		}
+
+		if o.Expiry != 0 {
+			b = codec.AppendUint(b, uint64(o.Expiry))
 		}
 	}
 
@@ -265,8 +334,14 @@ func decodeOps(d *codec.Decoder, depth int, buf *decodeBuffer) []Op {
 			o.Span = decodeSpan(d)
 		case Nested:
 			o.Txn = decodeTxn(d, depth+1, buf)
+		case AddKey:
+			o.Key, o.Delta, o.Lease = d.Text(), int64(d.Uint()), int64(d.Uint())
 		default:
 			d.Fail()
+		}
+
+		if o.Flags&hasExpiry != 0 {
+			o.Expiry = min(Time(d.Uint()), MaxTime)
 		}
 
 		if d.Err != nil {

@@ -24,7 +24,7 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 		return Outcome{Status: status, Rev: rev, Key: key}
 	}
 
-	w, before := txnWriter{s: s, rev: s.rev + 1}, len(s.log)
+	w, before := txnWriter{s: s, txn: t, rev: s.rev + 1}, len(s.log)
 	var res *Result
 	if wantResult {
 		res = &Result{}
@@ -86,11 +86,11 @@ func (t *Txn) chosenBranch() []Op {
 // containsPut reports whether the chosen branch puts a key.
 func (t *Txn) containsPut() bool {
 	return slices.ContainsFunc(t.chosenBranch(), func(o Op) bool {
-		return o.Kind == PutKey || o.Kind == Nested && o.Txn.containsPut()
+		return o.Kind == PutKey || o.Kind == AddKey || o.Kind == Nested && o.Txn.containsPut()
 	})
 }
 
-// checkApplicable returns the status of the first chosen operation that cannot be applied, or OK. key is set for NoKey.
+// checkApplicable returns the status of the first chosen operation that cannot be applied, or OK. key is as in Outcome.
 func (s *State) checkApplicable(t *Txn) (_ Status, key string) {
 	for i := range t.chosenBranch() {
 		o := &t.chosenBranch()[i]
@@ -101,6 +101,13 @@ func (s *State) checkApplicable(t *Txn) (_ Status, key string) {
 			}
 			if o.Flags&(Keep|KeepLease) != 0 && !s.liveVersion(o.Key).Exists() {
 				return NoKey, o.Key
+			}
+		case AddKey:
+			if o.Lease != 0 && !s.leaseExists(o.Lease) {
+				return NoLease, ""
+			}
+			if _, status := addToVersion(s.liveVersion(o.Key), o.Delta); status != OK {
+				return status, o.Key
 			}
 		case GetKey:
 			switch {
@@ -214,6 +221,7 @@ func (c *Cond) matchesVersion(v Version) bool {
 // txnWriter applies one transaction. All its writes share one revision; without writes, the revision does not advance.
 type txnWriter struct {
 	s     *State
+	txn   *Txn // nil if the writer only deletes
 	rev   uint64
 	wrote bool
 }
@@ -262,15 +270,14 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 			return // deleted by this transaction, which Check would have refused
 		}
 
-		value, lease := o.Value, o.Lease
+		value := o.Value
 		if o.Flags&Keep != 0 {
 			value = old.Value()
 		}
-		if o.Flags&KeepLease != 0 {
-			lease = old.Lease()
-		}
 
-		w.putKey(o.Key, value, lease, old, at)
+		w.putKey(o.Key, value, w.lifetimeAfter(o, old), old, at)
+	case AddKey:
+		w.addToKey(o, r)
 	case DeleteKey:
 		var gone []Version
 		w.s.liveKeyspace().walkSpan(o.Span, ^uint64(0), false, func(v Version) bool {
@@ -315,8 +322,8 @@ func (w *txnWriter) readRange(o *Op) QueryResult {
 }
 
 // appendVersion writes a new version of key. old is the previous version, if any, and at is its location.
-func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64, lease int64, old Version, at ref) {
-	s, before := w.s, at
+func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64, life lifetime, old Version, at ref) {
+	s, before, lease := w.s, at, life.lease
 	if old.Mod() == w.rev { // a second write in one transaction, which the API refuses, replaces the first
 		before = old.previousRef()
 		i := slices.Index(s.log, at)
@@ -334,6 +341,14 @@ func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64
 		s.attached.tree.setRef(leasePosition(s.arena.table, lease, key), r)
 	}
 
+	if expiry := old.Expiry(); expiry != 0 && expiry != life.expiry {
+		s.expiring.deleteRef(expiryPosition(s.arena.table, expiry, key))
+	}
+	if life.expiry != 0 {
+		s.versionAt(r).setExpiry(life.expiry)
+		s.expiring.setRef(expiryPosition(s.arena.table, life.expiry, key), r)
+	}
+
 	s.keys.tree.setRef(s.keys.positionOf(s.arena.table, key), r)
 	if s.keys.needsRerank() {
 		s.keys.rerankKeys(s.arena.table)
@@ -345,7 +360,7 @@ func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64
 }
 
 // putKey sets a key whose newest version is old.
-func (w *txnWriter) putKey(key string, value []byte, lease int64, old Version, at ref) {
+func (w *txnWriter) putKey(key string, value []byte, life lifetime, old Version, at ref) {
 	s := w.s
 	create, count := w.rev, uint64(1)
 	if old.Exists() {
@@ -357,7 +372,7 @@ func (w *txnWriter) putKey(key string, value []byte, lease int64, old Version, a
 	}
 
 	s.bytes += int64(len(value))
-	w.appendVersion(key, value, create, count, lease, old, at)
+	w.appendVersion(key, value, create, count, life, old, at)
 }
 
 func (w *txnWriter) deleteKey(key string) {
@@ -368,5 +383,5 @@ func (w *txnWriter) deleteKey(key string) {
 	}
 	s.live--
 	s.bytes -= int64(old.keyLen() + old.valueLen())
-	w.appendVersion(key, nil, 0, 0, 0, old, before)
+	w.appendVersion(key, nil, 0, 0, lifetime{}, old, before)
 }

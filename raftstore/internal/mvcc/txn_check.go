@@ -71,7 +71,7 @@ func checkOps(ops []Op, path string, isNested bool, parts *int, bad func(path, r
 			if q := o.Query; q != nil && q.Order > lastOrder {
 				bad(at("Query.Order"), "is unknown")
 			}
-		case PutKey:
+		case PutKey, AddKey:
 			if len(o.Key) > MaxKey {
 				bad(at("Key"), "is longer than "+strconv.Itoa(MaxKey)+" bytes")
 			}

@@ -24,6 +24,8 @@ type Version struct {
 //
 // The previous version exists while this one is above the state's floor. After that the link must not be followed.
 //
+// If the length of the key has the bit expiryFlag, the record has an expiry in place of the lease.
+//
 // The length of a shared value has the bit sharedFlag, and in place of the value the record has:
 //
 //	uint32 number of the base, length of the whole value | delta
@@ -41,6 +43,7 @@ const (
 	atRun    = atCount + 6
 	maxCount = 1<<48 - 1
 
+	expiryFlag     = 1 << 31
 	sharedFlag     = 1 << 31
 	sharedHeadSize = 8
 )
@@ -146,7 +149,30 @@ func (v Version) setRun(run uint16) {
 }
 
 // Lease returns the lease that the key is attached to, or 0.
-func (v Version) Lease() int64 { return int64(v.headerField(atLease)) }
+func (v Version) Lease() int64 {
+	if v.hasExpiry() {
+		return 0
+	}
+	return int64(v.headerField(atLease))
+}
+
+// Expiry returns when the key is due to be deleted, or 0.
+func (v Version) Expiry() Time {
+	if !v.hasExpiry() {
+		return 0
+	}
+	return Time(v.headerField(atLease))
+}
+
+func (v Version) hasExpiry() bool { return v.headerField(atLengths)&expiryFlag != 0 }
+
+// setExpiry must be called before a view has the version, which must have no lease.
+func (v Version) setExpiry(expiry Time) {
+	b := v.c.mem[v.at:]
+	le.PutUint64(b[atLease:], uint64(expiry))
+	le.PutUint32(b[atLengths:], le.Uint32(b[atLengths:])|expiryFlag)
+	runtime.KeepAlive(v.c)
+}
 
 // rawKey, storedBytes and rawValue alias the chunk's memory. The caller must keep v.c alive while it uses them.
 func (v Version) rawKey() []byte {
@@ -154,7 +180,7 @@ func (v Version) rawKey() []byte {
 		return nil
 	}
 	b := v.c.mem[v.at:]
-	n := atKey + uint64(le.Uint32(b[atLengths:]))
+	n := atKey + uint64(le.Uint32(b[atLengths:])&^expiryFlag)
 	return b[atKey:n:n]
 }
 
@@ -164,7 +190,7 @@ func (v Version) storedBytes() []byte {
 		return nil
 	}
 	b := v.c.mem[v.at:]
-	from := atKey + uint64(le.Uint32(b[atLengths:]))
+	from := atKey + uint64(le.Uint32(b[atLengths:])&^expiryFlag)
 	n := from + uint64(le.Uint32(b[atLengths+4:])&^sharedFlag)
 	return b[from:n:n]
 }
@@ -198,7 +224,7 @@ func (v Version) valueLen() int {
 }
 
 func (v Version) previousRef() ref     { return ref(v.headerField(atPrevious)) }
-func (v Version) keyLen() int          { return int(uint32(v.headerField(atLengths))) }
+func (v Version) keyLen() int          { return int(uint32(v.headerField(atLengths)) &^ expiryFlag) }
 func (v Version) storedLen() int       { return int(v.headerField(atLengths) >> 32 &^ sharedFlag) }
 func (v Version) accountedSize() int64 { return int64(v.keyLen()) + int64(v.valueLen()) + 128 }
 
@@ -236,9 +262,17 @@ func (v Version) compareValueOf(o Version) int {
 	return n
 }
 
+// detachedExpiryFlag, in the count of a detached version, means that an expiry follows in place of the lease.
+const detachedExpiryFlag = maxCount + 1
+
 // appendDetached encodes a version, for decodeDetached.
 func (v Version) appendDetached(b []byte) []byte {
-	for _, n := range [...]uint64{v.Mod(), v.Create(), v.Count(), uint64(v.Lease())} {
+	count := v.Count()
+	if v.hasExpiry() {
+		count |= detachedExpiryFlag
+	}
+
+	for _, n := range [...]uint64{v.Mod(), v.Create(), count, v.headerField(atLease)} {
 		b = codec.AppendUint(b, n)
 	}
 	b = codec.AppendString(codec.AppendString(b, v.rawKey()), v.rawValue())
@@ -250,6 +284,11 @@ func (v Version) appendDetached(b []byte) []byte {
 func decodeDetached(d *codec.Decoder) Version {
 	mod, create, count, lease, key, value := d.Uint(), d.Uint(), d.Uint(), int64(d.Uint()), d.Blob(), d.Blob()
 	c := &chunk{make([]byte, recordSize(len(key), len(value)))}
-	putRecord(c.mem, 0, mod, create, count, lease, key, value)
-	return Version{c: c}
+	putRecord(c.mem, 0, mod, create, count&maxCount, lease, key, value)
+
+	v := Version{c: c}
+	if count&detachedExpiryFlag != 0 {
+		v.setExpiry(Time(lease))
+	}
+	return v
 }

@@ -21,6 +21,7 @@ type View struct {
 
 	keyspace
 	attached index
+	expiring tree
 	leases   leaseTree
 	history  []ref
 }
@@ -33,7 +34,7 @@ func (s *State) View() *View {
 		Version: s.format, Settings: s.currentSettings(),
 		Applied: s.applied, Term: s.term, LeaderTerm: s.leaderTerm,
 		keyspace: s.cloneKeyspace(), attached: s.attached.clone(), leases: s.leases.Copy(),
-		history: s.historyRefs(),
+		expiring: s.expiring.clone(), history: s.historyRefs(),
 	}
 }
 

@@ -227,6 +227,13 @@ func (q *Queue) RefuseAwaited(err error) {
 	}
 }
 
+// Refusal returns the error of RefuseAwaited while that is in effect.
+func (q *Queue) Refusal() error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.refusal
+}
+
 // AdmitAwaited ends RefuseAwaited.
 func (q *Queue) AdmitAwaited() {
 	q.mu.Lock()

@@ -25,6 +25,9 @@ const (
 	KindProbe        = 15 // a proof.Request; returns a proof.Report
 	KindPadding      = 16 // bytes without meaning, which try out a link
 	KindMayStop      = 17 // returns whether the sender, which yields its vote, has nothing left to hand over
+	KindClock        = 18 // returns the receiver's time of day, as wallclock.Bounds
+	KindQuorumClock  = 19 // the same by a quorum of the voters, from the leader
+	KindUpgrade      = 20 // asks the leader to switch to mvcc.ExpiryVersion; returns the member that prevents it
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.

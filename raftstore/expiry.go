@@ -1,0 +1,204 @@
+package raftstore
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
+)
+
+// keyExpirer deletes keys when their TTL is over. The leader does that by log entries, so expiry is as linearizable as
+// any deletion. A call that meets a key that is due waits for the deletion.
+type keyExpirer struct {
+	node  *raftNode
+	life  *lifecycle
+	queue *proposals.Queue
+	clock *quorumClock
+}
+
+const (
+	// keysPerExpiry bounds how long one entry delays the other writes.
+	keysPerExpiry = 2048
+	// expiryInterval lets keys that are due in quick succession share an entry.
+	expiryInterval = 20 * time.Millisecond
+	// clockCheckInterval is how often an idle leader with expiring keys looks for clocks that have jumped ahead.
+	clockCheckInterval = 10 * time.Second
+)
+
+func newKeyExpirer(n *raftNode, queue *proposals.Queue) *keyExpirer {
+	clock := &quorumClock{node: n, life: n.life, updated: newWakeup()}
+	return &keyExpirer{node: n, life: n.life, queue: queue, clock: clock}
+}
+
+// runLoop sleeps unless this node leads and a key has an expiry.
+func (e *keyExpirer) runLoop() {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+
+	for {
+		select {
+		case <-timer.C:
+		case <-e.node.fsm.ExpirySignal:
+		case <-e.clock.updated:
+		case <-e.life.stopping:
+			return
+		}
+
+		term, isLeader := e.node.ReadyTerm()
+		if next := e.node.fsm.View().NextExpiry(); isLeader && next != 0 {
+			timer.Reset(e.expireIfDue(term, next))
+		}
+	}
+}
+
+// expireIfDue returns the time until it must be called again.
+func (e *keyExpirer) expireIfDue(term uint64, next mvcc.Time) time.Duration {
+	// Reading the clocks ahead of the expiry keeps their round trip from delaying it.
+	lead := e.node.cfg.HeartbeatTimeout
+	now, age, ok := e.clock.estimate()
+	wait := wallclock.Until(now.Earliest, next, clockCheckInterval+lead)
+	if ok && age < clockCheckInterval && wait > lead {
+		return min(wait-lead, clockCheckInterval-age)
+	}
+
+	ctx, cancel := context.WithTimeout(e.life.ctx, e.node.rpcTimeout())
+	defer cancel()
+
+	now, err := e.clock.read(ctx)
+	if err != nil {
+		return 0
+	}
+	if now.Earliest < next {
+		return wallclock.Until(now.Earliest, next, lead)
+	}
+
+	e.deleteDueKeys(term, now.Earliest)
+	return 0
+}
+
+func (e *keyExpirer) deleteDueKeys(term uint64, now mvcc.Time) {
+	call := proposals.NewCall(mvcc.EncodeExpireKeys(term, now, keysPerExpiry))
+	if e.queue.Add(call) != nil {
+		return // the store stops
+	}
+	<-call.Done()
+
+	if hasBacklog := e.node.fsm.View().HasDueKey(mvcc.Span{Inf: true}, now); !hasBacklog {
+		_ = e.life.sleepUnlessStopped(e.life.ctx, expiryInterval)
+	}
+}
+
+// keySelection names the keys that a call reads, by at most one field.
+type keySelection struct {
+	key  string
+	keys *Range
+	txn  *mvcc.Txn
+}
+
+func (k keySelection) hasDueKey(v *mvcc.View, now mvcc.Time) bool {
+	switch {
+	case v.NextExpiry() > now:
+		return false
+	case k.txn != nil:
+		return k.txn.DependsOn(func(sp mvcc.Span) bool { return v.HasDueKey(sp, now) })
+	case k.keys != nil:
+		return v.HasDueKey(k.keys.toKeySpan(), now)
+	}
+	return k.key != "" && v.HasDueKey(mvcc.KeySpan(k.key), now)
+}
+
+// awaitDeletions returns v, or a later view, in which the call reads no key that was due when it began.
+func (e *keyExpirer) awaitDeletions(ctx context.Context, v *mvcc.View, reads keySelection) (*mvcc.View, error) {
+	cutoff := mvcc.MaxTime
+	if now, _, ok := e.clock.estimate(); ok {
+		cutoff = now.Latest
+	}
+
+	for reads.hasDueKey(v, cutoff) {
+		// The clocks are read in each round, since the leader deletes nothing once they are set back.
+		now, err := e.clock.read(ctx)
+		if err != nil {
+			return nil, err
+		}
+		cutoff = min(cutoff, now.Earliest)
+		if !reads.hasDueKey(v, cutoff) {
+			break
+		}
+
+		v, err = e.awaitNextView(ctx, v)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return v, nil
+}
+
+// awaitNextView waits for at most a heartbeat timeout.
+func (e *keyExpirer) awaitNextView(ctx context.Context, v *mvcc.View) (*mvcc.View, error) {
+	if err := e.queue.Refusal(); err != nil {
+		return nil, fmt.Errorf("raftstore: deleting an expired key: %w", err)
+	}
+
+	briefly, cancel := context.WithTimeout(ctx, e.node.cfg.HeartbeatTimeout)
+	defer cancel()
+
+	v, _ = e.node.fsm.WaitRevision(briefly, e.life.stopping, v.Rev+1)
+	return v, e.node.interruption(ctx)
+}
+
+// viewOfKeys is viewForRead for a call that reads keys. A linearizable read finds no key that is due.
+func (s *Store) viewOfKeys(ctx context.Context, opts []ReadOption, reads keySelection) (*mvcc.View, Revision, error) {
+	v, at, err := s.viewForRead(ctx, opts)
+	if err != nil || len(opts) > 0 || v.ExpiringKeys() == 0 {
+		return v, at, err
+	}
+
+	v, err = s.expirer.awaitDeletions(ctx, v, reads)
+	if err != nil {
+		return nil, 0, err
+	}
+	return v, v.Rev, nil
+}
+
+// prepareExpiries waits until t can be proposed and finds no key that is due. Then it starts t's TTLs.
+func (s *Store) prepareExpiries(ctx context.Context, t *mvcc.Txn) error {
+	if err := ctx.Err(); err != nil {
+		return notStartedError{err}
+	}
+
+	if t.NeedsExpiryVersion() {
+		if err := s.settings.requireExpiryVersion(ctx); err != nil {
+			return err
+		}
+	}
+
+	v, err := s.viewBeforeWrite(ctx)
+	if err == nil && v.ExpiringKeys() > 0 {
+		_, err = s.expirer.awaitDeletions(ctx, v, keySelection{txn: t})
+	}
+	if err != nil || !t.HasExpiry() {
+		return err
+	}
+
+	now, err := s.expirer.clock.read(ctx)
+	if err != nil {
+		return err
+	}
+	t.StartExpiries(now.Latest)
+	return nil
+}
+
+// viewBeforeWrite returns the local view. After an outage it first catches up, since the replica may lack keys that
+// have become due meanwhile.
+func (s *Store) viewBeforeWrite(ctx context.Context) (*mvcc.View, error) {
+	v, l := s.node.fsm.View(), s.node.leadership.Load()
+	hasCurrentTerm := l.leader != "" && v.LeaderTerm == l.term
+	neverHadTTLs := v.Version < mvcc.ExpiryVersion && s.node.replica.isSynced()
+	if hasCurrentTerm || neverHadTTLs || s.writes.queue.Refusal() != nil {
+		return v, nil
+	}
+	return s.reads.linearizableView(ctx)
+}

@@ -1,0 +1,89 @@
+package raftstore
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// TTL makes a key expire after d, which must be positive. It needs no lease, and cannot be combined with one.
+// [KV.Expires] has the resulting time, which holds across elections, restarts and restores. From then on no
+// linearizable read and no condition finds the key, and watchers see a deletion. A [Local] read finds the key until its
+// replica has applied the deletion, so without a quorum it keeps finding it.
+//
+// A later put keeps the expiry if it depends on the key: if it has a condition on the key, such as [IfRevision], or
+// comes from an Update that has read the key. Any other put clears the expiry. [KeepTTL] and [NoTTL] override both.
+//
+// TTLs go by the wall clocks of the voters. While most of those are right, no key expires early. A wrong clock delays
+// the expiry, by its error, only while it is needed for a quorum. A single voter trusts its own clock.
+//
+// Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. After the first
+// such write, v0.5.0 can no longer open the store.
+func TTL(d time.Duration) WriteOption {
+	return writeOption(func(o *writeOptions) { o.ttl, o.hasTTL = d, true })
+}
+
+// KeepTTL makes a put keep the key's expiry, if it has one. See [TTL].
+func KeepTTL() WriteOption { return writeOption(func(o *writeOptions) { o.keepTTL = true }) }
+
+// NoTTL makes a put clear the key's expiry. See [TTL].
+func NoTTL() WriteOption { return writeOption(func(o *writeOptions) { o.noTTL = true }) }
+
+// Touch sets a key's expiry by [TTL], which detaches it from any lease, or clears it by [NoTTL]. The value stays, and
+// watchers see a put. Errors: ErrNotFound, and the errors of [Store.Put].
+func (s *Store) Touch(ctx context.Context, key string, opts ...WriteOption) (Revision, error) {
+	return touchKey(ctx, s, key, opts)
+}
+
+// Touch is [Store.Touch].
+func (r *Remote) Touch(ctx context.Context, key string, opts ...WriteOption) (Revision, error) {
+	return touchKey(ctx, r, key, opts)
+}
+
+func touchKey(ctx context.Context, h host, key string, opts []WriteOption) (Revision, error) {
+	t, err := singleKeyTxn("Touch", Op{Kind: PutKey, Key: key, Keep: true}, opts)
+	if err != nil {
+		return 0, err
+	}
+
+	put := &t.Then[0]
+	if put.TTL == 0 && !put.NoTTL {
+		return 0, argumentError("Touch", "WriteOption", "TTL or NoTTL is required")
+	}
+	put.KeepLease = put.NoTTL
+
+	out, err := h.commitWrite(ctx, t)
+	return out.rev, err
+}
+
+// keyLifetime is what a write says about the lease and the expiry of its key.
+type keyLifetime struct {
+	lease          LeaseID
+	ttl            time.Duration
+	keepTTL, noTTL bool
+}
+
+func (o *Op) lifetime() keyLifetime { return keyLifetime{o.Lease, o.TTL, o.KeepTTL, o.NoTTL} }
+
+func (o *Op) setLifetime(l keyLifetime) {
+	o.Lease, o.TTL, o.KeepTTL, o.NoTTL = l.lease, l.ttl, l.keepTTL, l.noTTL
+}
+
+func (l keyLifetime) mentionsTTL() bool { return l.ttl != 0 || l.keepTTL || l.noTTL }
+
+// checkTTL returns what is wrong with the TTL of an operation of that kind, or "".
+func (l keyLifetime) checkTTL(kind Kind) string {
+	switch {
+	case !l.mentionsTTL():
+		return ""
+	case kind != PutKey && (kind != AddKey || l.ttl == 0):
+		return "needs a put; an add takes TTL, but neither KeepTTL nor NoTTL"
+	case l.ttl < 0:
+		return fmt.Sprintf("is %v; must be positive", l.ttl)
+	case l.keepTTL && l.noTTL, l.ttl != 0 && (l.keepTTL || l.noTTL):
+		return "TTL, KeepTTL and NoTTL exclude each other"
+	case l.lease != 0:
+		return "cannot be combined with a lease"
+	}
+	return ""
+}

@@ -1,0 +1,56 @@
+package raftstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+)
+
+// errExpiredMeanwhile makes Update run its function again, at a later revision.
+var errExpiredMeanwhile = errors.New("raftstore: a key has expired since the transaction's revision")
+
+// unexpiredReader hides the keys from Update that are due, but that its revision still has. The local clock only
+// selects the keys to check; a linearizable read decides.
+type unexpiredReader struct {
+	revisionReader
+	host  host
+	ctx   context.Context // of the call of Update
+	began time.Time       // likewise, so that keys that keep expiring cannot starve it
+	err   error
+}
+
+func (r *unexpiredReader) readError() error { return cmp.Or(r.err, r.revisionReader.readError()) }
+
+func (r *unexpiredReader) readKey(key string, keysOnly bool) KV {
+	if kv := r.revisionReader.readKey(key, keysOnly); r.admit(&kv) {
+		return kv
+	}
+	return KV{}
+}
+
+func (r *unexpiredReader) walkRange(keys Range, visit func(KV) bool) {
+	r.revisionReader.walkRange(keys, func(kv KV) bool { return r.admit(&kv) && visit(kv) })
+}
+
+func (r *unexpiredReader) admit(kv *KV) bool {
+	if r.err != nil || kv.Expires.IsZero() || kv.Expires.After(r.began) {
+		return r.err == nil
+	}
+
+	current, err := r.host.Get(r.ctx, kv.Key)
+	if errors.Is(err, ErrNotFound) || err == nil && !current.Expires.Equal(kv.Expires) {
+		err = errExpiredMeanwhile
+	}
+	r.err = err
+	return err == nil
+}
+
+// impliedLifetime returns the lifetime of a put without options that replaces an earlier write of the transaction.
+func (t *Tx) impliedLifetime(key string) keyLifetime {
+	earlier := t.writes[key]
+	if earlier.Kind == DeleteKey {
+		return keyLifetime{noTTL: !t.reader.readKey(key, true).Expires.IsZero()}
+	}
+	return keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL}
+}
