@@ -42,8 +42,9 @@ type peerManager struct {
 	handedOver atomic.Pointer[handedOver]
 
 	// Used only by runPeerLoop.
-	planner  autopilot.Planner
-	lastStep autopilot.Step // a repeated step is logged once
+	forgotten forgottenRecorder
+	planner   autopilot.Planner
+	lastStep  autopilot.Step // a repeated step is logged once
 
 	loggedNeed, loggedWaiting string
 	loggedWayBack             string
@@ -74,6 +75,9 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
 	pm.bootstrapper.IsDiscoveryPending = pm.isDiscoveryPending
 	pm.startedAt.Store(new(time.Now()))
+
+	pm.forgotten.node = n
+	pm.forgotten.load()
 	return pm
 }
 
@@ -103,6 +107,7 @@ func (pm *peerManager) runPeerLoop() {
 		pm.logWayBack()
 		pm.settings.replicateSettings(time.Now())
 		pm.updateQuorum()
+		pm.forgotten.saveChanges()
 		pm.node.peerTable.NoteBearers(pm.node.autopilotServers())
 
 		wait := slow

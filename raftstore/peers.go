@@ -132,7 +132,8 @@ func (pm *peerManager) isDiscoveryPending() bool {
 
 // Forget removes the named peer for good, and returns once this node sees the removal. Forget works on any node, and
 // returns nil if there is no such peer. Forget is meant for lost nodes, and [Store.Retire] for running ones; those stop
-// with ErrRemoved. A node with the same name and an empty directory can join again.
+// with ErrRemoved, and so does a lost node that returns. A node with the same name and an empty directory can join
+// again. The nodes remember the last 800 removals; an earlier node would join as a learner, like a new one.
 //
 // Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority if too few other voters are
 // healthy; ErrDenied; ctx's error joined with ErrNoLeader, in which case the removal may still happen; or the reason

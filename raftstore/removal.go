@@ -23,8 +23,8 @@ func (n *raftNode) FailRemoved() {
 	}
 }
 
-// recordRemoval keeps a node that has stopped as retired or forgotten from joining again, since its peers remember that
-// only until they restart. A mere report of discovery may be wrong, and is not recorded.
+// recordRemoval keeps a node that has stopped as retired or forgotten from joining again, even among peers that have
+// no record of it. A mere report of discovery may be wrong, and is not recorded.
 func (n *raftNode) recordRemoval() {
 	wasRequested := n.retiring.Load() > 0 && !n.hasLeft.Load() || n.peerTable.IsForgotten(n.id)
 	if !wasRequested || !errors.Is(n.life.stopReason(), ErrRemoved) {

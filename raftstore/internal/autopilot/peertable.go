@@ -112,7 +112,7 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, servers []Server) {
 	}
 
 	slices.Sort(c.Gone)
-	c.Forgotten = slices.Sorted(maps.Keys(t.forgotten))
+	c.Forgotten = t.listNewlyForgotten(servers)
 	c.Seats, c.Findings = t.ownQuorum.Seats, t.ownQuorum.Findings
 }
 
@@ -230,6 +230,25 @@ func (t *PeerTable) IsForgotten(id datadir.NodeID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.forgotten[id]
+}
+
+// Forgotten returns all marked IDs, oldest first. Callers must not modify the slice.
+func (t *PeerTable) Forgotten() []datadir.NodeID {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clip(t.forgottenOrder)
+}
+
+// listNewlyForgotten returns the marks that each status repeats: those that the leader has yet to act on, and the last
+// few, since a removal can be over between two announcements. t.mu is held.
+func (t *PeerTable) listNewlyForgotten(servers []Server) (ids []datadir.NodeID) {
+	latest := t.forgottenOrder[max(0, len(t.forgottenOrder)-datadir.MaxVoters):]
+	for _, m := range servers {
+		if t.forgotten[m.ID] && !slices.Contains(latest, m.ID) {
+			ids = append(ids, m.ID)
+		}
+	}
+	return append(ids, latest...)
 }
 
 func (t *PeerTable) markForgotten(id datadir.NodeID) {

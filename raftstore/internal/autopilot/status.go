@@ -27,7 +27,7 @@ type PeerStatus struct {
 	Gone            []string // the nodes that it considers gone for good; see ReportsGone
 
 	Vouched   []string         // voters that are up or will return, according to its discovery source
-	Forgotten []datadir.NodeID // nodes that an operator has removed
+	Forgotten []datadir.NodeID // nodes that an operator has removed; usually only the latest
 	Seats     []Seat           // only from a leader
 	Findings  []proof.Finding  // likewise
 

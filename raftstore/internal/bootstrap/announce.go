@@ -78,8 +78,15 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 	}
 
 	leader, leads := b.Node.Leader()
-	if c.ID != me.ID && b.recordPeerStatus(c, me) && (leads || me.Cluster.IsZero()) {
+	isNews := c.ID != me.ID && b.recordPeerStatus(c, me)
+	if isNews && (leads || me.Cluster.IsZero()) {
 		b.OnChange() // only on change, or two nodes that wait for a third would wake each other for ever
+	}
+
+	// A node that joins or returns may lead one day, and must then keep out those that were forgotten without it.
+	isMember := slices.Contains(b.Node.Members(), c.ID)
+	if isNews || !isMember {
+		me.Forgotten = b.Peers.Forgotten()
 	}
 
 	msg := b.encodeOwnStatus(me)
@@ -90,7 +97,7 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 
 	msg = codec.AppendString(codec.AppendString(msg, string(leader)), leaderAddr)
 	out := c.HasLeft() || me.ReportsGone(c.ID) || slices.Contains(me.Forgotten, c.ID)
-	msg = codec.AppendBool(msg, leads && out && !slices.Contains(b.Node.Members(), c.ID) && b.AreMembersCommitted())
+	msg = codec.AppendBool(msg, leads && out && !isMember && b.AreMembersCommitted())
 
 	known := b.RecentPeers()
 	msg = codec.AppendUint(msg, uint64(len(known)))
