@@ -3,6 +3,7 @@ package membership
 import (
 	"net"
 	"sync"
+	"sync/atomic"
 )
 
 // streamSet tracks the transport's open streams, to close them with it and to limit inbound ones. At the limit, the
@@ -25,6 +26,8 @@ type trackedStream struct {
 	inbound  bool
 	verified bool
 	number   uint64
+
+	hasGap atomic.Bool // a write has failed
 }
 
 // newStreamSet returns an empty set that counts its streams' bytes in traffic.
@@ -103,8 +106,18 @@ func (c *trackedStream) Close() error {
 	return c.Conn.Close()
 }
 
+// Write sends nothing after a failed write. When TLS closes, it extends the deadline and sends an alert. After a record
+// that has timed out, the peer cannot decrypt that alert, and would report a corrupt stream.
 func (c *trackedStream) Write(b []byte) (int, error) {
+	if c.hasGap.Load() {
+		return 0, net.ErrClosed
+	}
+
 	n, err := c.Conn.Write(b)
+	if err != nil {
+		c.hasGap.Store(true)
+	}
+
 	c.set.traffic.bytesOut.Add(uint64(n))
 	return n, err
 }

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"io"
 	"net"
 	"testing"
 	"time"
@@ -41,5 +42,22 @@ func TestStreamSetEvictsUnverified(t *testing.T) {
 	s.closeStreams()
 	if !closed(third) || open() != nil {
 		t.Error("streams outlive Close")
+	}
+}
+
+func TestStreamSendsNothingAfterAFailedWrite(t *testing.T) {
+	near, far := net.Pipe()
+	stream := newStreamSet(1, &trafficCounters{}).trackStream(near, false)
+	go func() {
+		defer stream.Close()
+
+		_ = stream.SetDeadline(time.Unix(1, 0))
+		_, _ = stream.Write([]byte("record"))
+		_ = stream.SetDeadline(time.Time{})
+		_, _ = stream.Write([]byte("alert"))
+	}()
+
+	if got, err := io.ReadAll(far); len(got) > 0 || err != nil {
+		t.Errorf("the peer reads %q, %v", got, err)
 	}
 }
