@@ -115,15 +115,29 @@ func TestForgetAMachineThatGossipHasReaped(t *testing.T) {
 			s.t.Fatal("gossip still knows m2")
 		}
 
+		// A lost SYN is sent again after a second, which can be too late for the standby's probe.
+		s.network.SetLinks(memnet.Link{Latency: time.Millisecond})
 		check(glue.Forget(within(s.t, 20*time.Second), m.store, m.members, "m2"))
-		if peers := m.store.Peers(); len(peers) != 3 {
-			s.t.Errorf("Forget has returned, and the peers are %v", peers)
+		s.expectOnlyVoters(m, 3)
+	})
+}
+
+// A dead voter adds nothing to the quorum, so its removal does not wait for a standby.
+func TestForgetWhileTheStandbyFailsItsProbe(t *testing.T) {
+	atSite(t, 4, func(s *site) {
+		m := s.machines[0]
+		s.network.SetLinks(memnet.Link{Latency: time.Millisecond})
+		s.machines[2].kill()
+		time.Sleep(20 * time.Second)
+
+		s.network.Partition([]string{"m3"})
+		check(glue.Forget(within(s.t, 20*time.Second), m.store, m.members, "m2"))
+		if voters := m.store.Stats().Voters; voters != 2 {
+			s.t.Errorf("%d voters while the standby is cut off", voters)
 		}
 
-		// A lost packet can fail the standby's probe, and then its vote comes after the removal.
-		for began := time.Now(); m.store.Stats().Voters < 3 && time.Since(began) < time.Minute; {
-			time.Sleep(time.Second)
-		}
+		s.network.Heal()
+		time.Sleep(20 * time.Second)
 		s.expectOnlyVoters(m, 3)
 	})
 }
