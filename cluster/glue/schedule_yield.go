@@ -12,15 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler/loop"
 )
 
-const (
-	gossipCheckInterval = 5 * time.Second
-	defaultLostAfter    = 40 * time.Second // of loop.Config
-)
+const gossipCheckInterval = 5 * time.Second
 
 // yieldIfDegraded gives up the scheduler's lock if another machine may see the nodes better. It returns ctx's error.
 func yieldIfDegraded(ctx context.Context, store *raftstore.Store, held *raftstore.Held, cfg loop.Config) error {
 	// Each holder counts LostAfter afresh, so the lock must not circle faster if all candidates are degraded.
-	patience := cmp.Or(cfg.LostAfter, defaultLostAfter) + 2*gossipCheckInterval
+	patience := cmp.Or(cfg.LostAfter, loop.DefaultLostAfter) + 2*gossipCheckInterval
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	name, key := store.Stats().Name, held.Fence().Key
 

@@ -85,6 +85,9 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// DefaultLostAfter is the default of Config.LostAfter.
+const DefaultLostAfter = 40 * time.Second
+
 // Never, as Config.LostAfter, leaves the pods of missing nodes to the caller.
 const Never time.Duration = 1<<63 - 1
 
@@ -112,7 +115,7 @@ func (cfg *Config) defaultAndValidate() error {
 		errs.Add("Provide", "required with StorageClasses")
 	}
 	if cfg.LostAfter == 0 {
-		cfg.LostAfter = 40 * time.Second
+		cfg.LostAfter = DefaultLostAfter
 	}
 	if cfg.LostAfter < time.Millisecond || cfg.LostAfter > 24*time.Hour && cfg.LostAfter != Never {
 		errs.Addf("LostAfter", "%v is not between 1ms and 24h", cfg.LostAfter)
