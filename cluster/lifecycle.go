@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
+	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"
@@ -20,8 +21,7 @@ func (w *wiring) keepRunning(name string, loop func(context.Context) error) {
 
 func (w *wiring) repeatLoop(ctx context.Context, name string, loop func(context.Context) error) {
 	retry.Forever(ctx, w.timings.Lease, loop, func(err error) {
-		quiet := errors.Is(err, errQuietRetry) || errors.Is(err, clusterparts.ErrClosed) ||
-			errors.Is(err, netpolicy.ErrUnknownNode)
+		quiet := errors.Is(err, errQuietRetry) || duty.IsNodeStopping(err) || errors.Is(err, netpolicy.ErrUnknownNode)
 		if !quiet && (w.Store == nil || w.Store.Err() == nil) {
 			w.log.Warn("loop failed and is started again", "loop", name, "error", err)
 		}

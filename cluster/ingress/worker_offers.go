@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -46,7 +47,7 @@ func (a *addon) offerWorkers(ctx context.Context) {
 	}
 
 	retry.Forever(ctx, a.ttl, loop, func(err error) {
-		if !errors.Is(err, clusterparts.ErrClosed) {
+		if !duty.IsNodeStopping(err) {
 			a.log.Warn("loop failed and is started again", "loop", "offering the gateways of workers", "error", err)
 		}
 	})

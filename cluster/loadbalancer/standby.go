@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -64,7 +65,9 @@ func (s *standby) run(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() {
 		retry.Forever(ctx, s.ttl, s.followServices, func(err error) {
-			s.log.Warn("loop failed and is started again", "loop", "following services", "error", err)
+			if !duty.IsNodeStopping(err) {
+				s.log.Warn("loop failed and is started again", "loop", "following services", "error", err)
+			}
 		})
 	})
 

@@ -42,10 +42,15 @@ func (d *Duty) Run(
 	}
 
 	retry.Forever(ctx, maxWait, loop, func(err error) {
-		if !errors.Is(err, clusterparts.ErrClosed) {
+		if !IsNodeStopping(err) {
 			log.Warn("loop failed and is started again", "loop", what, "error", err)
 		}
 	})
+}
+
+// IsNodeStopping reports whether a loop has ended only because its node closes or has left the cluster.
+func IsNodeStopping(err error) bool {
+	return errors.Is(err, clusterparts.ErrClosed) || errors.Is(err, raftstore.ErrRemoved)
 }
 
 // End ends the loop for good, and waits for it. The error is ctx's.
