@@ -54,6 +54,9 @@ type Config struct {
 	// BootstrapExpect is the number of nodes with the same setting that must meet to form a new cluster: 1 to 9,
 	// usually 3. A node that has data ignores BootstrapExpect. Default: 1 without Join, so that the first node starts a
 	// cluster; with Join, the node only joins an existing cluster.
+	//
+	// With a value above 1, the nodes also wait until a server has responded at each address in Join, since a cluster
+	// may exist there already. The error of [Node.WaitReady] names the addresses.
 	BootstrapExpect int
 	// Learner keeps the node from voting in the store and from running the controllers. By default, up to five nodes
 	// vote.

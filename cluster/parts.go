@@ -101,6 +101,9 @@ type Parts struct {
 	PretendChecks bool
 }
 
+const recoverySteps = "stop all servers, call backup.Recover on that one, and let the others join it without their " +
+	"stores; see docs/operations/runbooks.md#the-majority-is-lost-for-good"
+
 // deriveParts returns the parts that Tune sees. secure is the TLS between servers, or nil.
 func (w *wiring) deriveParts(secure *tls.Config) Parts {
 	c := &w.cfg
@@ -111,6 +114,8 @@ func (w *wiring) deriveParts(secure *tls.Config) Parts {
 			Dir:              filepath.Join(c.Dir, "store"),
 			Join:             c.Join,
 			BootstrapExpect:  c.BootstrapExpect,
+			AwaitDiscovery:   c.BootstrapExpect > 1,
+			RecoverySteps:    recoverySteps,
 			Learner:          c.Learner,
 			TLS:              secure,
 			HeartbeatTimeout: w.timings.Heartbeat,

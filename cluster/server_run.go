@@ -6,16 +6,13 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/storeoffer"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
 	"github.com/clusterparts/clusterparts/internal/chans"
-	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -37,13 +34,8 @@ func (s *server) start() {
 		return
 	}
 
-	if s.Members != nil && s.parts.Store != nil {
-		s.Store.SetDiscoveryStatus(func() raftstore.DiscoveryStatus {
-			return raftstore.DiscoveryStatus{HasLeft: s.Members.Self().State == membership.Left}
-		})
-		s.keepRunning("discovery", func(ctx context.Context) error {
-			return s.Store.Discover(ctx, clusterparts.Map(s.Members.Watch, storeoffer.MemberToPeer))
-		})
+	if s.parts.Store != nil {
+		s.startDiscovery()
 	}
 
 	s.loops.Go(s.withdrawDeparture)

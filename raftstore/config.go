@@ -57,6 +57,8 @@ type Config struct {
 	// AwaitDiscovery makes Founders form no cluster until [Store.Discover] has received its first complete list of
 	// peers. Set it if the program calls Discover. Default: they wait one HeartbeatTimeout after Open for that list,
 	// or for a call of [Store.SetDiscoveryStatus], which has the effect of this setting.
+	//
+	// With BootstrapExpect, even of 1, AwaitDiscovery makes the node wait for all that Founders wait for.
 	AwaitDiscovery bool
 	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
 	// all its addresses, and is looked up again while no leader is known. (With a custom Network, the lookup needs a
@@ -78,6 +80,9 @@ type Config struct {
 	// The value does nothing to the new cluster, so it may stay set. An interrupted recovery is completed at the next
 	// start. Open fails with ErrNoStore on the named node if that node has joined but has no data. Default: none.
 	RecoverFrom string
+	// RecoverySteps is for a program that recovers in another way than by RecoverFrom. The text ends the advice of a node
+	// without a majority, after the name of the node to recover from. Default: the advice names RecoverFrom.
+	RecoverySteps string
 
 	// Voters is the maximum number of voters. Further eligible nodes stand by as learners and replace voters that are
 	// removed. A cluster always starts with BootstrapExpect voters, but stays that large only if Voters allows it. 1,

@@ -64,15 +64,16 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 		planner:   autopilot.Planner{Timing: autopilot.TimingFor(n.cfg.HeartbeatTimeout, n.cfg.DeadAfter)},
 		bootstrapper: &bootstrap.Bootstrapper{
 			Node: n, Identity: n.dir.Identity, RPC: n.rpc, Peers: n.peerTable, Logger: n.log,
-			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop,
+			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop, RecoverySteps: n.cfg.RecoverySteps,
 			Timeout: n.rpcTimeout(), StatusTTL: 4 * n.cfg.HeartbeatTimeout, Stop: n.life.stopping,
 			OutageAfter:    10 * n.cfg.HeartbeatTimeout,
-			AwaitsAllSeeds: len(n.cfg.Founders) > 0, Abandoned: survivor.Cluster,
+			AwaitsAllSeeds: len(n.cfg.Founders) > 0 || n.cfg.AwaitDiscovery, Abandoned: survivor.Cluster,
 		},
 	}
 
 	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
 	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
+	pm.bootstrapper.EmptySeeds = func() []string { return pm.askDiscovery().EmptySeeds }
 	pm.bootstrapper.IsDiscoveryPending = pm.isDiscoveryPending
 	pm.startedAt.Store(new(time.Now()))
 

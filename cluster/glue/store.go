@@ -44,7 +44,7 @@ func Discover(ctx context.Context, store *raftstore.Store, members *membership.M
 		return err
 	}
 
-	store.SetDiscoveryStatus(func() raftstore.DiscoveryStatus { return discoveryStatus(members) })
+	store.SetDiscoveryStatus(func() raftstore.DiscoveryStatus { return storeoffer.DiscoveryStatus(members) })
 	if err := offerStore(store, members); err != nil {
 		return err
 	}
@@ -80,14 +80,6 @@ func watchForgotten(members *membership.Members) clusterparts.Watch[raftstore.Pe
 			}
 		}
 	}
-}
-
-func discoveryStatus(members *membership.Members) raftstore.DiscoveryStatus {
-	silent, isComplete := members.SilentSeeds()
-	if !isComplete {
-		silent = append(silent, "the seeds that gossip has yet to look up")
-	}
-	return raftstore.DiscoveryStatus{SilentSeeds: silent, HasLeft: members.Self().State == membership.Left}
 }
 
 func checkSameNode(call string, store *raftstore.Store, members *membership.Members) error {

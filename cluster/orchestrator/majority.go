@@ -64,6 +64,12 @@ func (p *program) adviseWithoutMajority(store raftstore.Stats, problems []raftst
 		`restart this node. If they are lost for good, stop this node and run "%s recover"`, p.Name)
 }
 
+// describeRecovery ends the store's advice, which has named the server to recover from.
+func (p *program) describeRecovery() string {
+	return fmt.Sprintf(`stop all servers, run "%s recover" on that one, and let the others join it without their `+
+		`stores; see docs/orchestrator/runbooks.md#the-majority-is-lost-for-good`, p.Name)
+}
+
 func isSilent(p raftstore.QuorumProblem) bool {
 	return p.Cause == raftstore.CauseUnreachable && p.From == ""
 }

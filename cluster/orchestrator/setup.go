@@ -72,7 +72,7 @@ func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*S
 	}
 
 	setup.Cluster.Logger = cmp.Or(setup.Cluster.Logger, slog.New(slog.DiscardHandler))
-	setup.Cluster.Tune = s.tuneBefore(setup.Cluster.Tune)
+	setup.Cluster.Tune = p.tuneBefore(s, setup.Cluster.Tune)
 
 	return setup, nil
 }
@@ -151,13 +151,16 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 }
 
 // tuneBefore returns the orchestrator's tuning, followed by the program's, which may be nil.
-func (s *settings) tuneBefore(next func(*cluster.Parts)) func(*cluster.Parts) {
+func (p *program) tuneBefore(s *settings, next func(*cluster.Parts)) func(*cluster.Parts) {
 	return func(parts *cluster.Parts) {
 		parts.Scheduler.Scheduler.Score = scoreByUse
 		s.Network.tune(parts)
 		s.Logs.tune(parts)
 		s.Pressure.tune(parts)
 		s.Workers.tune(parts)
+		if parts.Store != nil {
+			parts.Store.RecoverySteps = p.describeRecovery()
+		}
 
 		if next != nil {
 			next(parts)

@@ -76,7 +76,12 @@ func (a asker) proveKey(raw net.Conn) (*tls.Conn, error) {
 		MinVersion: tls.VersionTLS13, GetClientCertificate: signOwn,
 		InsecureSkipVerify: true, VerifyConnection: a.verifyServer, // by the authority, and not by a host name
 	})
-	return c, c.Handshake()
+
+	err := c.Handshake()
+	if plain, _ := errors.AsType[tls.RecordHeaderError](err); string(plain.RecordHeader[:]) == notJoined {
+		return c, errNotJoined
+	}
+	return c, err
 }
 
 // verifyServer ignores the clock, which may be what is wrong with this machine. A server's certificate is always new.

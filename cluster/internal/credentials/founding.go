@@ -21,6 +21,12 @@ import (
 // tokens that follow from the founding token.
 var errFounding = errors.New("the cluster is still being founded")
 
+// notJoined is what a server without credentials and data sends in place of the header of its first TLS record. Merely
+// closing would not do: so does a proxy in front of a server that is down.
+const notJoined = "EMPTY"
+
+var errNotJoined = errors.New("it has not joined a cluster yet")
+
 // SaveFounding gives a server's directory the authority of a founding token, with which the founders trust each other
 // before they have a store.
 func SaveFounding(dir string, token trust.Token) error {
@@ -129,26 +135,28 @@ func (r Replica) replaceFoundingAuthorityTx(tx *raftstore.Tx) error {
 	return nil
 }
 
-// lookForCluster lets a founder dial unless one of the servers has replaced the founding authority. The store cannot
-// hear of such a cluster, which rejects the founder's certificate, so founders with new disks would form a second one.
-// The asker is a copy.
-func (r Replica) lookForCluster(ctx context.Context, a asker, servers func(context.Context) []string) {
-	current, grants := r.snapshot()
-	isAdmitted := grants[r.id].JoinedWith != ""
-	if !current.IsFounding() || isAdmitted || r.Store.Stats().Cluster != "" {
-		r.allowDials()
-		return
-	}
+// FoundServers returns what a founder has learned from the servers that its store cannot talk to: an address at which
+// the cluster exists already, or "", and those of servers that have yet to join one. Callers must not modify the slice.
+func (k *Keeper) FoundServers() (clusterAt string, emptyAt []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.foundAt, k.emptyAt
+}
 
-	a.authority = trust.PublicKey(current.Key)
-	addrs := slices.Compact(slices.Sorted(slices.Values(servers(ctx))))
-	found := make([]string, len(addrs))
+// lookForCluster updates FoundServers on a founder that has no cluster yet. The asker is a copy.
+func (r Replica) lookForCluster(ctx context.Context, a asker, founding *trust.Authority, servers []string) {
+	a.authority = trust.PublicKey(founding.Key)
+	addrs := slices.Compact(slices.Sorted(slices.Values(servers)))
+	found, empty := make([]string, len(addrs)), make([]string, len(addrs))
 
 	var handshakes sync.WaitGroup
 	for i, addr := range addrs {
 		handshakes.Go(func() {
-			if a.hasLaterAuthority(ctx, addr) {
+			switch isLater, err := a.hasLaterAuthority(ctx, addr); {
+			case isLater:
 				found[i] = addr
+			case errors.Is(err, errNotJoined):
+				empty[i] = addr
 			}
 		})
 	}
@@ -157,31 +165,29 @@ func (r Replica) lookForCluster(ctx context.Context, a asker, servers func(conte
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.foundAt = cmp.Or(found...)
-	if r.foundAt == "" && ctx.Err() == nil {
-		r.allowDials()
-	}
+	r.foundAt = cmp.Or(r.foundAt, cmp.Or(found...))
+	r.emptyAt = slices.DeleteFunc(empty, func(addr string) bool { return addr == "" })
 }
 
 // hasLaterAuthority reports whether a server proves a successor of the asker's authority. That needs no quorum.
-func (a asker) hasLaterAuthority(ctx context.Context, addr string) bool {
+func (a asker) hasLaterAuthority(ctx context.Context, addr string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.patience)
 	defer cancel()
 
 	raw, err := a.dial(ctx, addr)
 	if err != nil {
-		return false
+		return false, err
 	}
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
 
 	c, err := a.proveKey(raw)
 	if err != nil {
-		return false
+		return false, err
 	}
 
 	issuer := c.ConnectionState().PeerCertificates[1] // verifyServer has seen at least one
-	return !a.authority.Equal(issuer.PublicKey)
+	return !a.authority.Equal(issuer.PublicKey), nil
 }
 
 // joinLate presents a token for a founder that finds the cluster founded without it. The asker is a copy.

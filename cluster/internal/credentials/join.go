@@ -37,13 +37,15 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 	}
 
 	a.key = r.key
-	r.lookForCluster(ctx, a, servers)
-
 	for refusedBefore := uint64(0); ; {
 		store := r.Store.Stats()
 		r.mu.Lock()
 		current, isBehind := r.authority, r.isBehind
 		r.mu.Unlock()
+
+		if current.IsFounding() && store.Cluster == "" {
+			r.lookForCluster(ctx, a, current, servers(ctx))
+		}
 
 		var err error
 		if isBehind || store.Waiting != "" || store.RefusedCertificates > refusedBefore {

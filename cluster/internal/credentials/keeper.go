@@ -47,15 +47,13 @@ type Keeper struct {
 	ask     chan struct{} // for the progress of the store's watch
 	reached watch.Revision
 
-	mayDial    chan struct{} // see AwaitMayDial
-	allowDials func()        // closes mayDial, once
-
 	mu          sync.Mutex
 	authority   *trust.Authority // nil until the node has joined
 	grants      trust.Grants
-	isBehind    bool   // the store has a later authority, and no copy for this node
-	refusal     error  // why the other servers did not help when they were last asked
-	foundAt     string // the address at which a founder has found its cluster to exist already
+	isBehind    bool     // the store has a later authority, and no copy for this node
+	refusal     error    // why the other servers did not help when they were last asked
+	foundAt     string   // the address at which a founder has found its cluster to exist already
+	emptyAt     []string // the addresses at which it has last found servers that have yet to join
 	issued      issuedCertificate
 	connections map[connectionKey]*trackedConn
 }
@@ -70,9 +68,7 @@ func Open(cfg Config) (*Keeper, error) {
 		ask:         make(chan struct{}, 1),
 		grants:      trust.Grants{},
 		connections: map[connectionKey]*trackedConn{},
-		mayDial:     make(chan struct{}),
 	}
-	k.allowDials = sync.OnceFunc(func() { close(k.mayDial) })
 
 	a, grants, err := loadAuthority(cfg.Dir)
 	if err == nil {
@@ -130,22 +126,7 @@ func (k *Keeper) Found() error {
 	return err
 }
 
-// AwaitMayDial keeps the node's parts from dialling with a certificate that nobody would accept, or only other founders
-// of a cluster that may exist already.
-func (k *Keeper) AwaitMayDial(ctx context.Context) error {
-	if err := k.AwaitJoined(ctx); err != nil {
-		return err
-	}
-
-	select {
-	case <-k.mayDial:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("the cluster of the founding token may exist already: %w", ctx.Err())
-	}
-}
-
-// AwaitJoined waits until the node has an authority.
+// AwaitJoined keeps the node's parts from dialling with a certificate that nobody would accept.
 func (k *Keeper) AwaitJoined(ctx context.Context) error {
 	select {
 	case <-k.joined:
@@ -183,10 +164,6 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 		} else if !a.Lineage.Extends(old.Lineage) { // a backup has brought another one
 			clear(k.grants)
 		}
-	}
-
-	if k.authority != nil && !k.authority.IsFounding() {
-		k.allowDials()
 	}
 
 	now := time.Now()

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"slices"
@@ -39,6 +40,12 @@ func (r Replica) serveConnection(ctx context.Context, raw net.Conn) {
 	defer cancel()
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
+
+	if !r.HasJoined() && r.Store.Stats().Cluster == "" {
+		_, _ = io.WriteString(raw, notJoined)
+		_, _ = io.Copy(io.Discard, raw) // closing with unread data would reset the connection
+		return
+	}
 
 	var q request
 	c, key, err := r.proveAuthority(raw)

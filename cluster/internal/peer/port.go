@@ -36,8 +36,8 @@ const (
 
 // Guard decides about the connections of a port.
 type Guard interface {
-	// AwaitMayDial is called before each dial through a Network of the port.
-	AwaitMayDial(context.Context) error
+	// AwaitJoined is called before each dial through a Network of the port.
+	AwaitJoined(context.Context) error
 	// Track returns the connection to use in the place of a new one.
 	Track(net.Conn) net.Conn
 }
@@ -248,7 +248,7 @@ func (n protocolNetwork) DialContext(ctx context.Context, network, address strin
 		return Dial(ctx, n.port.network, n.proto, address)
 	}
 
-	if err := guard.AwaitMayDial(ctx); err != nil {
+	if err := guard.AwaitJoined(ctx); err != nil {
 		return nil, err
 	}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -140,7 +142,7 @@ func TestFoundersWithNewDisksWaitForTheSurvivors(t *testing.T) {
 
 		survivor := s.network.Host("n4")
 		survivor.Pause()
-		time.AfterFunc(900*time.Millisecond, survivor.Resume)
+		time.AfterFunc(30*time.Second, survivor.Resume)
 
 		for _, name := range siteNodes {
 			s.remove(name)
@@ -149,15 +151,117 @@ func TestFoundersWithNewDisksWaitForTheSurvivors(t *testing.T) {
 			s.start(cfg)
 		}
 
-		err := s.nodes["n1"].WaitReady(s.limited(4 * failover))
-		if err == nil || !strings.Contains(err.Error(), "exists already at "+s.addrsOf("n4")[0]) {
-			t.Errorf("WaitReady returns %v", err)
-		}
+		s.expectToWait("n1", "for an answer from "+s.addrsOf("n4")[0])
+		s.expectToWait("n1", "exists already at "+s.addrsOf("n4")[0])
 
 		s.close("n4", "n5") // as for a recovery
 		time.Sleep(4 * failover)
 		if id := s.nodes["n1"].Store.Stats().Cluster; id != "" {
 			t.Errorf("cluster %s has formed", id)
+		}
+	})
+}
+
+// expectToWait takes 20 s.
+func (s *tokenSite) expectToWait(name, reason string) {
+	s.t.Helper()
+	if err := s.nodes[name].WaitReady(s.limited(20 * time.Second)); !strings.Contains(fmt.Sprint(err), reason) {
+		s.t.Fatalf("WaitReady of %s returns %v; want %q", name, err, reason)
+	}
+}
+
+func TestBootstrapExpectWaitsForALateSurvivor(t *testing.T) {
+	scale.Gate(t)
+
+	for name, tune := range map[string]func(*cluster.Parts){
+		"in Join":          func(*cluster.Parts) {},
+		"without gossip":   func(p *cluster.Parts) { p.Gossip = nil },
+		"a seed of gossip": func(p *cluster.Parts) { p.Store.Join = nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			atTokenSite(t, func(s *tokenSite) {
+				start := func(name string, expect int) {
+					cfg := s.config(name, "", "n1", "n2", "n3")
+					cfg.BootstrapExpect = expect
+					cfg.Tune = func(p *cluster.Parts) {
+						p.Proxy, p.DNS, p.Pressure = nil, nil, nil
+						tune(p)
+					}
+					s.start(cfg)
+				}
+
+				start("n1", 2)
+				start("n2", 2)
+				start("n3", 0)
+				s.awaitReady(siteNodes...)
+
+				s.close("n1", "n2")
+				s.network.Partition([]string{"n3"})
+				for _, name := range []string{"n1", "n2"} {
+					s.remove(name)
+					start(name, 2)
+				}
+				s.expectToWait("n1", "for an answer from "+s.addrsOf("n3")[0]+", where")
+
+				s.network.Heal()
+				s.within(time.Minute, "the founders find the cluster", func() bool {
+					return s.nodes["n1"].Store.Stats().Cluster == s.nodes["n3"].Store.Stats().Cluster
+				})
+			})
+		})
+	}
+}
+
+// Such a server has no certificate until the cluster exists, so neither the store nor gossip hears from it.
+func TestFoundersListAServerThatOnlyJoins(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+
+		// n1 proposes the cluster, and only n2 knows of n3.
+		for name, join := range map[string][]string{"n1": {"n2"}, "n2": siteNodes} {
+			cfg := s.config(name, token, join...)
+			cfg.BootstrapExpect = 2
+			s.start(cfg)
+		}
+		s.expectToWait("n2", "remove their addresses")
+
+		s.start(s.config("n3", token, siteNodes...))
+		s.awaitReady(siteNodes...)
+	})
+}
+
+func TestRecoveryAdviceNamesTheStepsOfANode(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		s.close("n2", "n3")
+		time.Sleep(failover)
+
+		advice := fmt.Sprint(s.nodes["n1"].Store.WaitReady(s.limited(30 * time.Second)))
+		if !strings.Contains(advice, "recover from n1, ") || !strings.Contains(advice, "backup.Recover") ||
+			strings.Contains(advice, "RecoverFrom") {
+			t.Errorf("the advice is: %s", advice)
+		}
+	})
+}
+
+func TestLeaveLogsNoFailure(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		var log logtest.Buffer
+		cfg := s.config("n4", s.openThree(), "n1")
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		n4 := s.start(cfg)
+		s.awaitReady("n4")
+
+		s.network.SetLinks(memnet.Link{Latency: 5 * time.Millisecond})
+		check(t, n4.Leave(s.limited(time.Minute)))
+		if strings.Contains(log.String(), "loop failed") {
+			t.Error(log.String())
 		}
 	})
 }

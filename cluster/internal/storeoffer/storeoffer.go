@@ -35,3 +35,12 @@ func MemberToPeer(m membership.Member) (raftstore.Peer, bool) {
 		Zone:       m.Attributes.Labels[clusterparts.LabelZone],
 	}, hasStore
 }
+
+// DiscoveryStatus returns what gossip knows beyond its members.
+func DiscoveryStatus(members *membership.Members) raftstore.DiscoveryStatus {
+	silent, isComplete := members.SilentSeeds()
+	if !isComplete {
+		silent = append(silent, "the seeds that gossip has yet to look up")
+	}
+	return raftstore.DiscoveryStatus{SilentSeeds: silent, HasLeft: members.Self().State == membership.Left}
+}

@@ -49,11 +49,14 @@ type Bootstrapper struct {
 	AreMembersCommitted func() bool
 	// SilentSeeds returns the seeds of the discovery source that have not responded.
 	SilentSeeds func() []string
+	// EmptySeeds returns the addresses that need not respond, since the discovery source has found no cluster there.
+	EmptySeeds func() []string
 	// IsDiscoveryPending reports whether a discovery source has yet to list the peers that it knows.
 	IsDiscoveryPending func() bool
 
-	AwaitsAllSeeds bool              // propose no cluster until all seeds and all live peers have responded
+	AwaitsAllSeeds bool              // form no cluster until all seeds and all live peers have responded
 	Abandoned      datadir.ClusterID // a cluster that was recovered from, and is never joined
+	RecoverySteps  string            // for the advice; "" for those of the store itself
 
 	OutageAfter time.Duration // without a leader
 	Timeout     time.Duration // for replies

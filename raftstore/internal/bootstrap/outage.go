@@ -101,17 +101,27 @@ func (b *Bootstrapper) DescribeWayBack() string {
 
 	switch {
 	case best.Log.Index > 0:
-		advice := fmt.Sprintf("start %s with their old directories; if those are lost for good, "+
-			"recover from %s, the reachable node with the newest data "+
-			"(in Go: restart all nodes with RecoverFrom %[2]s); %[3]s",
-			missing, datadir.Survivor{Name: best.ID.Name(), Cluster: best.Cluster}, seeRunbook)
+		advice := fmt.Sprintf("start %s with their old directories; if those are lost for good, %s",
+			missing, b.describeRecovery(datadir.Survivor{Name: best.ID.Name(), Cluster: best.Cluster}))
 		return b.describeObstacle(best.Cluster) + advice
 	case len(b.Node.Voters()) == 0:
-		return "this node has no data; unless the cluster is new, start the nodes that still have their directories, " +
-			"so that it can recover, or else restore a backup; " + seeRunbook
+		advice := "this node has no data; unless the cluster is new, start the nodes that still have their " +
+			"directories, so that it can recover, or else restore a backup"
+		if b.RecoverySteps == "" {
+			advice += "; " + seeRunbook
+		}
+		return advice
 	}
 
 	return ""
+}
+
+func (b *Bootstrapper) describeRecovery(from datadir.Survivor) string {
+	const choice = "recover from %s, the reachable node with the newest data"
+	if b.RecoverySteps != "" {
+		return fmt.Sprintf(choice+": %s", from.Name, b.RecoverySteps)
+	}
+	return fmt.Sprintf(choice+" (in Go: restart all nodes with RecoverFrom %[1]s); %s", from, seeRunbook)
 }
 
 // describeObstacle begins the advice with what the operator should look at first, or returns "". A refusal does not

@@ -31,7 +31,7 @@ func (b *Bootstrapper) TryFormCluster() error {
 	}
 
 	p, existing := nextProposal(i, self, recent)
-	if p == nil || !existing && (b.awaitsDiscovery() || len(b.listAwaitedSeeds(recent)) > 0) {
+	if p == nil || !existing && b.mayMissCluster(recent) {
 		return nil
 	}
 
@@ -110,6 +110,13 @@ func (b *Bootstrapper) HandleAccept(body []byte, reply rpc.ReplyFunc) {
 	}
 
 	self, recent := b.Node.OwnStatus(), b.RecentPeers()
+
+	// The proposer may have other seeds. It asks again on its next tick.
+	if i := b.Identity.Get(); i.Cluster.IsZero() && i.Proposal == nil && b.mayMissCluster(recent) {
+		reply(rpc.Refused, []byte("waits for its seeds"))
+		return
+	}
+
 	refusal := ""
 	err := b.Identity.Update(func(i *datadir.Identity) {
 		refusal = refusalReason(*i, p, self, recent)

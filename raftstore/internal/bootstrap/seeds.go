@@ -14,15 +14,17 @@ func (b *Bootstrapper) listAwaitedSeeds(recent []autopilot.PeerStatus) (silent [
 		return nil
 	}
 
-	own := b.RPC.Advertise()
-	hasAnswered := func(addr string) bool { return addr == own || b.isHeard(b.RPC.ClientAt(addr).Peer(), recent) }
+	own, empty := b.RPC.Advertise(), b.EmptySeeds()
+	hasAnswered := func(addr string) bool {
+		return addr == own || slices.Contains(empty, addr) || b.isHeard(b.RPC.ClientAt(addr).Peer(), recent)
+	}
 	for _, seed := range b.Join {
 		silent = append(silent, seedwait.Silent(b.RPC.ExpandSeed(seed), b.RPC.Addr(), hasAnswered)...)
 	}
 
 	silent = append(silent, b.listAwaitedByDiscovery(recent)...)
 	slices.Sort(silent)
-	return silent
+	return slices.Compact(silent)
 }
 
 func (b *Bootstrapper) listAwaitedByDiscovery(recent []autopilot.PeerStatus) []string {
@@ -52,3 +54,8 @@ func (b *Bootstrapper) listAwaitedByDiscovery(recent []autopilot.PeerStatus) []s
 }
 
 func (b *Bootstrapper) awaitsDiscovery() bool { return b.AwaitsAllSeeds && b.IsDiscoveryPending() }
+
+// mayMissCluster reports whether a cluster may exist where this node has yet to look.
+func (b *Bootstrapper) mayMissCluster(recent []autopilot.PeerStatus) bool {
+	return b.awaitsDiscovery() || len(b.listAwaitedSeeds(recent)) > 0
+}
