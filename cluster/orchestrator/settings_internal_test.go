@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler/loop"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
@@ -63,6 +64,7 @@ pressure: {memory: 1Gi, reserve: 0}
 workers: {keepSecrets: true, protectedLabels: [example.com/], connectRate: 7}`, new(bytes.Buffer))
 
 	parts := cluster.Parts{
+		Store:       &raftstore.Config{},
 		Scheduler:   &loop.Config{},
 		Proxy:       &proxy.Config{},
 		Forward:     &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf"},
@@ -86,6 +88,7 @@ workers: {keepSecrets: true, protectedLabels: [example.com/], connectRate: 7}`, 
 		"workers.keepSecrets":     parts.Worker.KeepSecrets,
 		"workers.protectedLabels": slices.Equal(parts.Workers.ProtectedLabels, []string{"example.com/"}),
 		"workers.connectRate":     parts.Workers.ConnectRate == 7,
+		"the advice to recover":   strings.Contains(parts.Store.RecoverySteps, `"tool recover"`),
 		"the defaults of logs":    parts.LogFileSize == 10<<20 && parts.LogFiles == 5,
 	} {
 		if !holds {
