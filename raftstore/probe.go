@@ -96,12 +96,35 @@ func (p *prober) readCertificateClock() time.Time {
 // voter's address yet.
 func (p *prober) probeLink(ctx context.Context, id datadir.NodeID) error {
 	for pause := p.node.rpcTimeout() / 20; ; pause *= 2 {
-		// Reading the certificate may hang with the disk.
-		err := p.runDetached(ctx, func() error { return p.node.rpc.ProbeLink(ctx, id) })
+		err := p.probeLinkHedged(ctx, id)
 
 		isRefused := errors.Is(err, rpc.ErrCertificate) || errors.As(err, new(*rpc.RefusedError))
 		if err == nil || isRefused || !retry.Sleep(ctx, pause) {
 			return err
+		}
+	}
+}
+
+// probeLinkHedged starts a second attempt if the first has used half of the time, and returns the earlier result. TCP
+// sends a lost SYN again only after a second, which is all the time that a probe has on a LAN.
+func (p *prober) probeLinkHedged(ctx context.Context, id datadir.NodeID) error {
+	deadline, _ := ctx.Deadline()
+	hedge := time.NewTimer(time.Until(deadline) / 2)
+	defer hedge.Stop()
+
+	results := make(chan error, 2)
+	for {
+		// Reading the certificate may hang with the disk.
+		if !p.node.life.goUnlessStopping(func() { results <- p.node.rpc.ProbeLink(ctx, id) }) {
+			return p.node.life.stopReason()
+		}
+
+		select {
+		case err := <-results:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-hedge.C:
 		}
 	}
 }

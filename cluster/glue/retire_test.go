@@ -115,7 +115,7 @@ func TestForgetAMachineThatGossipHasReaped(t *testing.T) {
 			s.t.Fatal("gossip still knows m2")
 		}
 
-		// A lost SYN is sent again after a second, which can be too late for the standby's probe.
+		// Several lost packets in a row would fail the standby's probe, as in the next test.
 		s.network.SetLinks(memnet.Link{Latency: time.Millisecond})
 		check(glue.Forget(within(s.t, 20*time.Second), m.store, m.members, "m2"))
 		s.expectOnlyVoters(m, 3)
