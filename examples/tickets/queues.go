@@ -7,36 +7,39 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// A queue is a key. The store counts the puts of each key in its Version, which is the queue's last number. So callers
-// never conflict, however many take from one queue.
+// A queue is a counter with its last number. Adds never conflict, however many callers take from one queue.
 const queuePrefix = "queues/"
 
-func takeTicket(ctx context.Context, store *raftstore.Store, queue string) (uint64, error) {
-	result, err := store.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
-		{Kind: raftstore.PutKey, Key: queuePrefix + queue},
-		{Kind: raftstore.GetKey, Key: queuePrefix + queue},
-	}})
+func takeTicket(ctx context.Context, store *raftstore.Store, queue string) (int64, error) {
+	number, err := store.Add(ctx, queuePrefix+queue, 1)
 	if err != nil {
-		return 0, err
+		return takeLegacyTicket(ctx, store, queue, err)
 	}
-
-	return result.Results[1].KVs[0].Version, nil
+	return number, nil
 }
 
-func lastTicket(ctx context.Context, store *raftstore.Store, queue string) (uint64, error) {
+func lastTicket(ctx context.Context, store *raftstore.Store, queue string) (int64, error) {
 	kv, err := store.Get(ctx, queuePrefix+queue)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return 0, nil
 	}
-	return kv.Version, err
+	if err != nil {
+		return 0, err
+	}
+	return lastNumber(kv)
 }
 
-func countTickets(ctx context.Context, store *raftstore.Store) (total uint64, _ error) {
+func countTickets(ctx context.Context, store *raftstore.Store) (total int64, _ error) {
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: queuePrefix}) {
 		if err != nil {
 			return 0, err
 		}
-		total += kv.Version
+
+		last, err := lastNumber(kv)
+		if err != nil {
+			return 0, err
+		}
+		total += last
 	}
 	return total, nil
 }

@@ -16,7 +16,7 @@ const reportPrefix = "reports/"
 type report struct {
 	Leader  string `json:"leader"`
 	Token   uint64 `json:"token"`   // the fencing number, which rises from leader to leader
-	Tickets uint64 `json:"tickets"` // of all queues
+	Tickets int64  `json:"tickets"` // of all queues
 
 	// The revisions of the leader's first and last write, which listReports fills in.
 	First raftstore.Revision `json:"first,omitempty"`
