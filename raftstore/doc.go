@@ -15,7 +15,8 @@
 //	rev, err := s.Put(ctx, "greeting", []byte("hello"))
 //	kv, err := s.Get(ctx, "greeting")
 //
-// Programs that are not nodes use package client, or etcd's API through package etcdapi.
+// Programs that are not nodes use package client, or etcd's API through package etcdapi. For sessions, rate limits,
+// work queues and cron jobs, see the Examples of [github.com/clusterparts/clusterparts/examples/recipes].
 //
 // # Data model
 //
@@ -26,7 +27,9 @@
 //   - [Store.Get], [Store.Range], [Store.Count] and [Store.Query] (etcd's Range) read. [Local], [AtRevision] and
 //     [MinRevision] select the consistency.
 //   - [Store.Put], [Store.Delete] and [Store.DeleteRange] write. [If], [IfRevision] and [IfAbsent] add conditions.
-//   - [Store.Txn] runs several operations atomically. [Store.Update] is a serializable read-modify-write.
+//   - [TTL] makes a key expire, and [Store.Touch] extends or clears its expiry. [Store.Add] increments a counter.
+//   - [Store.Txn] runs several operations atomically. [Store.Update] is a serializable read-modify-write, whose
+//     conflicting callers take turns.
 //   - [Store.Watch] mirrors a range, like every watch in clusterparts. [Store.History] reports each change since a
 //     revision.
 //   - [Store.Grant] creates a lease that the store renews, and [Store.GrantLease] a lease that the caller renews.
@@ -39,7 +42,8 @@
 // write is on the disks of a majority. No write is applied twice: the store sends a write again only once the first
 // attempt is known to be lost. If ctx ends or the store stops before the outcome is known, the error is
 // [ErrUnknownOutcome] joined with the reason. Any other error means that the write was not, and will not be, applied. A
-// lease expires late rather than early.
+// lease expires late rather than early. A key's [TTL] holds across elections and restarts, and assumes that the wall
+// clocks of most voters are right.
 //
 // Everything except local reads and running watches needs a majority of the voters. A node whose disk fails stops with
 // [ErrStorage] (see [Store.Done]), while its process and the other nodes keep running. After the disk is repaired, Open

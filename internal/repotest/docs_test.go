@@ -27,6 +27,11 @@ var (
 // specificationOfDNS is a page of Kubernetes' repository dns, not of this repository.
 const specificationOfDNS = "docs/specification.md"
 
+// movedPages has the pages that remain only as pointers, each with the anchor that released programs print.
+var movedPages = map[string]string{
+	"docs/operations/raftstore.md": "a-lost-majority", // compat: v0.5.0
+}
+
 // readDocs returns the text of each Markdown file by its path, and the base names of all files.
 func readDocs(t *testing.T) (pages map[string]string, fileNames map[string]bool) {
 	t.Helper()
@@ -108,6 +113,16 @@ func TestDocsLinksResolve(t *testing.T) {
 	}
 }
 
+func TestDocsKeepPrintedAddresses(t *testing.T) {
+	enterRoot(t)
+	pages, _ := readDocs(t)
+	for page, anchor := range movedPages {
+		if !slices.Contains(anchorsOf(pages[filepath.FromSlash(page)]), anchor) {
+			t.Errorf("released programs print %s#%s, which does not exist", page, anchor)
+		}
+	}
+}
+
 // TestDocsNameExistingFiles looks for the Go files that Markdown files name.
 func TestDocsNameExistingFiles(t *testing.T) {
 	enterRoot(t)
@@ -173,6 +188,10 @@ func TestDocsAreReachableFromTheIndex(t *testing.T) {
 	enterRoot(t)
 	pages, _ := readDocs(t)
 	maps.DeleteFunc(pages, func(path, _ string) bool { return !strings.HasPrefix(filepath.ToSlash(path), "docs/") })
+
+	for page := range movedPages {
+		delete(pages, filepath.FromSlash(page))
+	}
 
 	// A page is deleted from pages when it is reached.
 	queue := []string{filepath.Join("docs", "README.md")}

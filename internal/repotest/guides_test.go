@@ -41,6 +41,12 @@ var guides = []guide{
 		given:    "store *raftstore.Store",
 	},
 	{
+		page:     "docs/parts/raftstore.md",
+		standard: []string{"fmt", "log/slog", "testing", "testing/synctest", "time"},
+		ours:     []string{"", "/raftstore", "/raftstore/client", "/raftstore/raftstoretest", "/raftstore/table"},
+		given:    "t *testing.T",
+	},
+	{
 		page:     "docs/parts/scheduler.md",
 		standard: []string{"fmt"},
 		ours:     []string{"", "/raftstore", "/raftstore/table", "/scheduler", "/scheduler/loop"},

@@ -52,7 +52,7 @@ func findManualFaults(page, text string) (faults []string) {
 }
 
 func TestFindManualFaults(t *testing.T) {
-	const guide = "docs/parts/store.md"
+	const guide = "docs/parts/raftstore.md"
 
 	for _, c := range []struct {
 		page, text string

@@ -11,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-const seeRunbook = "see docs/operations/raftstore.md#a-lost-majority"
+const seeRunbook = "see docs/parts/raftstore.md#recover-from-a-lost-quorum"
 
 // TrackOutage notes whether a leader is known. Call it periodically.
 func (b *Bootstrapper) TrackOutage() {

@@ -1,0 +1,55 @@
+package recipes_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// runEvery calls job for the slots that this replica claims, until ctx is canceled. Run it on every replica.
+func runEvery(ctx context.Context, store *raftstore.Store, name string, period time.Duration, job func(time.Time)) {
+	for {
+		slot := time.Now().Truncate(period).Add(period)
+		select {
+		case <-time.After(time.Until(slot)):
+		case <-ctx.Done():
+			return
+		}
+
+		err := claimSlot(ctx, store, name, slot, period)
+		if err == nil {
+			job(slot)
+		} else if !errors.Is(err, raftstore.ErrConflict) {
+			log.Printf("claiming %s for %v: %v", name, slot, err)
+		}
+	}
+}
+
+// claimSlot returns ErrConflict if another replica was first.
+func claimSlot(ctx context.Context, store *raftstore.Store, name string, slot time.Time, period time.Duration) error {
+	ctx, cancel := context.WithDeadline(ctx, slot.Add(period))
+	defer cancel()
+
+	// The claim outlasts the slot, so that a replica with a late clock still finds it.
+	key := fmt.Sprintf("cron/%s/%d", name, slot.UnixNano())
+	_, err := store.Put(ctx, key, nil, raftstore.IfAbsent(), raftstore.TTL(period+24*time.Hour))
+	return err
+}
+
+// The job starts at most once for each time slot, while the replicas' clocks differ by less than a day.
+func Example_cronJob() {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	store, stop := openStore(raftstore.Config{})
+	defer stop()
+
+	runEvery(ctx, store, "report", time.Second, func(time.Time) {
+		fmt.Println("writing the report")
+		cancel()
+	})
+	// Output: writing the report
+}
