@@ -396,6 +396,7 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 		return argumentError("Txn", "Then", "must have one operation")
 	}
 
+	c.awaitRivals(ctx, &t)
 	outcome, err := c.store.commitOnce(ctx, c.ticket, &t)
 	c.reply.commitResponse(&outcome)
 	return err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore/internal/contention"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 )
 
@@ -20,8 +21,11 @@ type host interface {
 	retryPause() time.Duration
 	// commitWrite runs a transaction whose Then has one operation. A failed condition is a ConflictError.
 	commitWrite(ctx context.Context, t *Txn) (writeOutcome, error)
-	// beginReads returns one revision to read at, which includes all writes that were acknowledged before the call.
-	beginReads(ctx context.Context) (revisionReader, error)
+	// beginReads returns one revision to read at, which includes all writes that were acknowledged before the first
+	// attempt.
+	beginReads(ctx context.Context, isRetry bool) (revisionReader, error)
+	// rivalAhead returns a node or client for which an attempt of Update should wait.
+	rivalAhead(f contention.Footprint) (_ contention.Rival, found bool)
 
 	// grantForLock is Grant for the lease of one contender.
 	grantForLock(ctx context.Context, ttl time.Duration) (*Lease, error)
@@ -47,7 +51,7 @@ type revisionReader interface {
 	readRevision() Revision
 	// readKey returns a KV without Key if there is none.
 	readKey(key string, keysOnly bool) KV
-	// walkRange ignores Limit.
+	// walkRange may go beyond Limit.
 	walkRange(r Range, visit func(KV) bool)
 	readError() error
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/cadence"
+	"github.com/clusterparts/clusterparts/raftstore/internal/contention"
 )
 
 // lifecycle tracks a store's goroutines and the reason why it stops. All parts of a store share it.
@@ -22,6 +23,7 @@ type lifecycle struct {
 	stopping   chan struct{} // closed when the store begins to stop
 	goroutines sync.WaitGroup
 	lockCalls  lockCalls
+	updates    contention.Queue
 
 	mu     sync.Mutex
 	reason error // nil while the store runs

@@ -253,7 +253,7 @@ func (r *Remote) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpt
 	return runUpdate(ctx, r, f, opts)
 }
 
-func (r *Remote) beginReads(ctx context.Context) (revisionReader, error) {
+func (r *Remote) beginReads(ctx context.Context, _ bool) (revisionReader, error) {
 	return &remoteReader{remote: r, ctx: ctx}, nil
 }
 
@@ -294,7 +294,6 @@ func (r *remoteReader) readKey(key string, keysOnly bool) KV {
 }
 
 func (r *remoteReader) walkRange(keys Range, visit func(KV) bool) {
-	keys.Limit = 0
 	if r.readRevision() == 0 || r.err != nil {
 		return
 	}

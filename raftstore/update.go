@@ -1,28 +1,22 @@
 package raftstore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"iter"
-	"math/rand/v2"
 	"strings"
-	"time"
 
-	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
-// updateTries bounds how often Update runs its function.
-const updateTries = 32
-
 // Tx is the optimistic transaction that [Store.Update] passes to its function. A Tx is not safe for concurrent use.
 type Tx struct {
 	reader  revisionReader
-	conds   []Cond             // true while nothing that was read has changed
-	readSet map[mvcc.Span]bool // the spans in conds; a single key has only Lo
-	fences  []Cond             // from the If options of Put
+	conds   []Cond          // true while nothing that was read has changed
+	readSet map[string]bool // the single keys in conds
+	scans   map[scan]*Range // the ranges in conds
+	fences  []Cond          // from the If options of Put
 	writes  map[string]Op
 	order   []string
 	err     error // from Put or Range; returned by Update
@@ -51,23 +45,52 @@ func (t *Tx) Get(key string) (KV, error) {
 	}
 
 	if found.Key == "" {
-		t.addToReadSet(mvcc.Span{Lo: key}, Absent(key))
+		t.addToReadSet(Absent(key))
 		return KV{}, &NotFoundError{key}
 	}
 
-	t.addToReadSet(mvcc.Span{Lo: key}, Cond{Key: key, Number: found.Mod})
+	t.addToReadSet(Cond{Key: key, Number: found.Mod})
 	return found, nil
 }
 
-// addToReadSet adds the condition that guards a read. One per span is enough, because all reads use the same revision.
-func (t *Tx) addToReadSet(sp mvcc.Span, c Cond) {
-	if !t.readSet[sp] {
-		t.readSet[sp], t.conds = true, append(t.conds, c)
+// addToReadSet adds the condition that guards a read. One per key is enough, because all reads use the same revision.
+func (t *Tx) addToReadSet(c Cond) {
+	if !t.readSet[c.Key] {
+		t.readSet[c.Key], t.conds = true, append(t.conds, c)
+	}
+}
+
+// scan is a range that a transaction reads from one end.
+type scan struct {
+	span    mvcc.Span
+	reverse bool
+}
+
+// through returns the part of the range up to and including a key.
+func (s scan) through(key string) Range {
+	if s.reverse {
+		return Range{From: key, To: s.span.Hi}
+	}
+	return Range{From: s.span.Lo, To: key + "\x00"}
+}
+
+// guardScan extends the guard of a scan to a part that has been read.
+func (t *Tx) guardScan(s scan, part Range) {
+	guard := t.scans[s]
+	if guard == nil {
+		guard = new(part)
+		t.scans[s], t.conds = guard, append(t.conds, Cond{Range: guard, unchanged: true, Number: t.Revision()})
+	}
+
+	guard.From = min(guard.From, part.From)
+	if part.To == "" || guard.To != "" && part.To > guard.To {
+		guard.To = part.To
 	}
 }
 
 // Range yields the keys of a range as of the transaction's revision, merged with the writes that it made before the
-// loop (see [Tx.Get]). Any concurrent change in the range, including a new key, is a conflict. An invalid range yields
+// loop (see [Tx.Get]). Any concurrent change in the part that was read, including a new key, is a conflict. If the
+// Limit is reached or the loop ends early, that part ends with the last key yielded. An invalid range yields
 // nothing, and Update returns the error.
 func (t *Tx) Range(r Range) iter.Seq[KV] {
 	return func(yield func(KV) bool) {
@@ -77,7 +100,7 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 		}
 
 		sp := r.toKeySpan()
-		t.addToReadSet(sp, Cond{Range: &Range{From: sp.Lo, To: sp.Hi}, unchanged: true, Number: t.Revision()})
+		read := scan{sp, r.Reverse}
 
 		order := strings.Compare
 		if r.Reverse {
@@ -95,6 +118,7 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 		n, more := 0, true
 		give := func(kv KV) {
 			n++
+			t.guardScan(read, read.through(kv.Key))
 			more = yield(kv) && (r.Limit <= 0 || n < r.Limit)
 		}
 
@@ -105,7 +129,12 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			own = own[1:]
 		}
 
-		t.reader.walkRange(r, func(was KV) bool {
+		stored := r
+		if r.Limit > 0 { // each own write can hide a key
+			stored.Limit = max(r.Limit+len(own), 0)
+		}
+
+		t.reader.walkRange(stored, func(was KV) bool {
 			hidden := false
 			for more && len(own) > 0 && order(own[0].Key, was.Key) <= 0 {
 				hidden = own[0].Key == was.Key
@@ -119,6 +148,9 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 
 		for more && len(own) > 0 {
 			giveOwn()
+		}
+		if more {
+			t.guardScan(read, Range{From: sp.Lo, To: sp.Hi})
 		}
 	}
 }
@@ -164,7 +196,7 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 
 	t.fences = append(t.fences, o.conds[:n]...)
 	for _, c := range o.conds[n:] {
-		t.addToReadSet(mvcc.Span{Lo: key}, c)
+		t.addToReadSet(c)
 	}
 
 	if op.Kind == PutKey && o.keyLifetime == (keyLifetime{}) {
@@ -181,9 +213,14 @@ func (t *Tx) addToWriteSet(o Op) {
 	t.writes[o.Key] = o
 }
 
-// Update runs f and commits its writes if nothing that f read has changed. Otherwise Update runs f again, up to 32
-// times, and then returns ErrConflict, so f must have no side effects outside the Tx. All reads use one revision, which
-// includes every write acknowledged before Update began. If f returns an error, nothing is written.
+// Update runs f and commits its writes if nothing that f read has changed. Otherwise Update runs f again, so f must
+// have no side effects outside the Tx. All reads use one revision, which includes every write acknowledged before
+// Update began. If f returns an error, nothing is written.
+//
+// Updates that conflict take turns, within a node and among nodes and clients. Contention alone never fails a call.
+// Others wait up to a second for one run of f, and writes other than Update never wait, so give ctx a deadline. If f
+// itself changes what it has read, outside the Tx, Update returns ErrConflict after about 32 runs. For a counter,
+// [Store.Add] is much faster.
 //
 // An If option is checked at commit, and fails with ErrConflict without a retry. OnLease, TTL, KeepTTL and NoTTL apply
 // to all puts that have none of them. Other options are refused. Errors: the same as for [Store.Put]; ErrConflict
@@ -192,84 +229,26 @@ func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpti
 	return runUpdate(ctx, s, f, opts)
 }
 
-func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOption) (Revision, error) {
-	o, err := collectWriteOptions("Update", "", PutKey, opts)
-	if f == nil {
-		err = errors.Join(err, argumentError("Update", "f", "is nil"))
-	}
-	if err != nil {
-		return 0, err
-	}
-
-	began := time.Now()
-	var conflict error
-	for try := range updateTries {
-		var rev Revision
-		rev, conflict, err = tryUpdate(ctx, h, f, &o, began)
-		if conflict == nil {
-			return rev, err
-		}
-
-		switch err := h.lifecycle().sleepUnlessStopped(ctx,
-			rand.N(retry.Delay(time.Millisecond, 256*time.Millisecond, try))); {
-		case err != nil && h.lifecycle().isStopping():
-			return 0, err
-		case err != nil:
-			return 0, wrapErrors(conflict, err)
-		}
-	}
-
-	return 0, conflict
-}
-
-// tryUpdate runs f once. A conflict is worth another try, and an error is not.
-func tryUpdate(
-	ctx context.Context, h host, f func(*Tx) error, o *writeOptions, began time.Time,
-) (_ Revision, conflict, err error) {
-	reader, err := h.beginReads(ctx)
-	if err != nil {
-		return 0, nil, err
-	}
-
-	reader = &unexpiredReader{revisionReader: reader, host: h, ctx: ctx, began: began}
-	tx := &Tx{reader: reader, writes: map[string]Op{}, readSet: map[mvcc.Span]bool{}}
-	err = f(tx)
-	err = cmp.Or(err, tx.err)
-	var rev Revision
-
-	isReadOnly := len(tx.writes) == 0 && len(o.conds) == 0
-	if isReadOnly && err == nil {
-		rev = tx.Revision()
-	}
-
-	switch failed := reader.readError(); { // f may have taken a failed read for an empty one
-	case errors.As(failed, new(*CompactedError)), errors.Is(failed, errExpiredMeanwhile):
-		return 0, wrapErrors(ErrConflict, failed), nil
-	case failed != nil:
-		return 0, nil, failed
-	case err != nil || isReadOnly:
-		return rev, nil, err
-	}
-
-	// Nesting separates failed fences (outer, final) from a changed read set (inner, retried).
-	inner := Txn{If: tx.conds}
-	for _, k := range tx.order {
-		w := tx.writes[k]
+// buildCommit nests the transaction, which separates failed fences (outer, final) from a changed read set (inner,
+// retried).
+func (t *Tx) buildCommit(o *writeOptions) *Txn {
+	inner := Txn{If: t.conds}
+	for _, k := range t.order {
+		w := t.writes[k]
 		if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
 			w.setLifetime(o.keyLifetime)
 		}
 		inner.Then = append(inner.Then, w)
 	}
 
-	out, err := h.commitWrite(ctx, &Txn{If: append(tx.fences, o.conds...), Then: []Op{{Kind: Nested, Txn: &inner}}})
-	if err == nil && out.failedCond > 0 && out.failedCond <= len(inner.If) {
-		return 0, &ConflictError{inner.If[out.failedCond-1]}, nil
-	}
-
-	return out.rev, nil, err
+	return &Txn{If: append(t.fences, o.conds...), Then: []Op{{Kind: Nested, Txn: &inner}}}
 }
 
-func (s *Store) beginReads(ctx context.Context) (revisionReader, error) {
+func (s *Store) beginReads(ctx context.Context, isRetry bool) (revisionReader, error) {
+	if isRetry { // the replica has caught up for the first attempt
+		return viewReader{s.node.fsm.View()}, nil
+	}
+
 	v, err := s.reads.linearizableView(ctx)
 	return viewReader{v}, err
 }

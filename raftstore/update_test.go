@@ -101,7 +101,7 @@ func TestUpdateIsSerializable(t *testing.T) {
 	})
 }
 
-// Under heavy contention on one key, nearly every Update still succeeds.
+// Under heavy contention on one key, every Update succeeds.
 func TestUpdateOfOneKey(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		callers, each := fullOrQuick(256, 100), fullOrQuick(3, 2)
@@ -133,7 +133,7 @@ func TestUpdateOfOneKey(t *testing.T) {
 
 		wg.Wait()
 		n := int(conflicts.Load())
-		if kv, err := c.Any().Get(ctx, "n"); err != nil || len(kv.Value) != callers*each-n || n > callers*each/100 {
+		if kv, err := c.Any().Get(ctx, "n"); err != nil || len(kv.Value) != callers*each || n > 0 {
 			t.Errorf("%d, and %d conflicts: %v", len(kv.Value), n, err)
 		}
 	})

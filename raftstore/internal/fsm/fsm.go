@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/raftstore/internal/contention"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 	"github.com/clusterparts/clusterparts/raftstore/internal/watch"
@@ -24,6 +25,8 @@ type FSM struct {
 	WatchSignal  chan struct{} // signals a new view to Hub.Run
 	CommitSignal chan struct{} // signals a new view to the goroutine that sends commits to followers
 	ExpirySignal chan struct{} // signals that the earliest expiry or the leader's term has changed
+
+	Rivals contention.Rivals // the nodes and clients whose optimistic transactions keep failing
 
 	st      *mvcc.State
 	view    atomic.Pointer[mvcc.View]
@@ -139,6 +142,7 @@ func (m *FSM) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0] }
 // writes.
 func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var notifications []func()
+	var attempts []mvcc.Attempt
 	session, nonce := m.Out.Session()
 	bytes := int64(0)
 
@@ -170,7 +174,9 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 			bytes += int64(len(l.Data))
 			err := mvcc.DecodeEntry(l.Data, m.MaxVersion, func(g mvcc.Group) error {
 				m.ops.Add(uint64(len(g.Ops)))
-				return applyGroup(l, g)
+				err := applyGroup(l, g)
+				attempts = append(attempts, m.st.Attempts()...)
+				return err
 			})
 			if err == nil {
 				err = m.checkEntryVersion(m.st)
@@ -197,6 +203,7 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 		}
 	}
 
+	m.Rivals.Record(attempts) // a caller whose turn comes must find the new view
 	for _, f := range notifications {
 		f()
 	}

@@ -22,6 +22,9 @@ func KeySpan(key string) Span { return Span{Lo: key, Hi: key + "\x00"} }
 // Contains reports whether key is in the span.
 func (s Span) Contains(key string) bool { return key >= s.Lo && (s.Inf || key < s.Hi) }
 
+// Overlaps reports whether two spans that are not empty have a key in common.
+func (s Span) Overlaps(o Span) bool { return s.Contains(o.Lo) || o.Contains(s.Lo) }
+
 // SingleKey returns the span's key and true if the span contains exactly one.
 func (s Span) SingleKey() (string, bool) {
 	n := len(s.Lo)

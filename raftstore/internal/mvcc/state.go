@@ -64,6 +64,7 @@ type State struct {
 	defrag      defragCursor // not replicated: see defragmentChunks
 	sharer      sharer
 	prefetch    prefetcher
+	attempts    []Attempt    // of the last group
 	digits      []byte       // a buffer for addToKey
 	decoded     []operation  // a buffer for ApplyGroup
 	decodedTxns decodeBuffer // the transactions of decoded
@@ -160,6 +161,7 @@ type OpResult struct {
 // leader or overtaken. A node that sees one of its groups applied knows that its earlier pending ones never will be
 // (Raft thesis, 6.3).
 func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outcome)) (uint64, error) {
+	s.attempts = s.attempts[:0]
 	id, seq := g.Session, g.Seq
 	if id == 0 {
 		if len(s.sessions) >= maxSessions {
@@ -192,6 +194,7 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 		} else {
 			out = s.applyOperation(index, term, o, done != nil)
 		}
+		s.noteAttempt(index, id, &s.decoded[i])
 		if done != nil {
 			done(i, out)
 		}

@@ -1,0 +1,76 @@
+package raftstore
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/contention"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+)
+
+func (c *Cond) span() mvcc.Span {
+	if c.Range != nil {
+		return c.Range.toKeySpan()
+	}
+	return mvcc.KeySpan(c.Key)
+}
+
+// footprintOf describes the nested transaction of an Update.
+func footprintOf(t *Txn) (f contention.Footprint) {
+	for i := range t.Then {
+		f.Writes = append(f.Writes, mvcc.KeySpan(t.Then[i].Key))
+	}
+
+	keys := f.Writes
+	for i := range t.If {
+		read := t.If[i].span()
+		f.Reads = append(f.Reads, read)
+
+		// The consumer of a queue takes another key of the range each time.
+		if t.If[i].Range != nil && slices.ContainsFunc(keys, read.Overlaps) {
+			f.Writes = append(f.Writes, read)
+		}
+	}
+	return f
+}
+
+func (s *Store) rivalAhead(f contention.Footprint) (contention.Rival, bool) {
+	session, _ := s.writes.queue.Session()
+	return s.node.fsm.Rivals.Ahead(contention.Proposer{Session: session}, f)
+}
+
+// rivalAhead finds none, since a client does not see the log. Its node makes it wait: see clientCall.awaitRivals.
+func (r *Remote) rivalAhead(contention.Footprint) (contention.Rival, bool) {
+	return contention.Rival{}, false
+}
+
+// awaitRivals holds back a client's commit if it comes from Update.
+func (c *clientCall) awaitRivals(ctx context.Context, t *Txn) {
+	inner := t.Then[0].Txn
+	if inner == nil || c.ticket.Client == 0 {
+		return
+	}
+
+	self, f := contention.Proposer{Client: c.ticket.Client}, footprintOf(inner)
+	c.store.life.awaitRivals(ctx, func() (contention.Rival, bool) { return c.store.node.fsm.Rivals.Ahead(self, f) })
+}
+
+// awaitRivals returns when no rival is ahead, after contention.MaxWait, when ctx ends, or when the host stops.
+func (l *lifecycle) awaitRivals(ctx context.Context, ahead func() (contention.Rival, bool)) {
+	for end := time.Now().Add(contention.MaxWait); time.Now().Before(end); {
+		rival, found := ahead()
+		if !found {
+			return
+		}
+
+		select {
+		case <-rival.Won:
+		case <-time.After(min(time.Until(rival.Until), time.Until(end))):
+		case <-ctx.Done():
+			return
+		case <-l.stopping:
+			return
+		}
+	}
+}
