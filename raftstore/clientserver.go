@@ -284,7 +284,7 @@ func (c *clientCall) serveRange(ctx context.Context) error {
 		return err
 	}
 
-	v, at, err := c.openView(ctx, opts, keySelection{keys: &r})
+	v, at, err := c.openView(ctx, opts, keySelection{page: &r})
 	if err != nil {
 		return err
 	}

@@ -18,8 +18,11 @@ type quorumClock struct {
 	life    *lifecycle
 	updated wakeup // signals a new reading
 
-	last     atomic.Value // a *clockReading
-	warnedAt time.Time    // only the running fetch uses it
+	last atomic.Value // a *clockReading
+
+	// Only the running fetch uses these.
+	warnedAt    time.Time
+	uncertainty time.Duration // of the last reading
 
 	mu         sync.Mutex
 	isFetching bool
@@ -84,6 +87,18 @@ func (c *quorumClock) read(ctx context.Context) (wallclock.Bounds, error) {
 	}
 }
 
+// readForTTL is read for the start of a TTL. It does not reuse a reading that is behind this node's clock: if the other
+// clocks have been corrected since, the key would expire early.
+func (c *quorumClock) readForTTL(ctx context.Context) (wallclock.Bounds, error) {
+	now, err := c.read(ctx)
+	if err != nil || wallclock.Of(c.node.cfg.Now()).Earliest <= wallclock.Add(now.Latest, maxClockSkew) {
+		return now, err
+	}
+
+	c.awaitFetch(ctx)
+	return c.read(ctx)
+}
+
 // awaitFetch reports whether it has got a new reading.
 func (c *quorumClock) awaitFetch(ctx context.Context) bool {
 	fetched := make(chan bool, 1)
@@ -114,7 +129,7 @@ func (c *quorumClock) fetch(then func(*clockReading)) {
 func (c *quorumClock) runFetch() {
 	var result *clockReading
 	own := c.readOwnClock()
-	if reading, err := c.askCluster(); err == nil {
+	if reading, err := c.takeReading(); err == nil {
 		result = &clockReading{reading, own}
 		c.last.Store(result)
 		c.updated.wakeLoop()
@@ -128,6 +143,20 @@ func (c *quorumClock) runFetch() {
 	for _, then := range waiting {
 		then(result)
 	}
+}
+
+// takeReading asks a second time if a reading is far less certain than the last one. Otherwise a message that was held
+// up would extend all TTLs that start by that reading.
+func (c *quorumClock) takeReading() (wallclock.Reading, error) {
+	reading, err := c.askCluster()
+	if err == nil && reading.Uncertainty() > 2*c.uncertainty+c.node.cfg.HeartbeatTimeout/10 {
+		reading, err = c.askCluster()
+	}
+
+	if err == nil {
+		c.uncertainty = reading.Uncertainty()
+	}
+	return reading, err
 }
 
 func (c *quorumClock) askCluster() (wallclock.Reading, error) {

@@ -1,8 +1,11 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -27,6 +30,10 @@ const (
 	// clockCheckInterval is how often an idle leader with expiring keys looks for clocks that have jumped ahead.
 	clockCheckInterval = 10 * time.Second
 )
+
+// errKeyDue means that a write was not applied, because it met a key that may be due and that its node did not have
+// yet. The node has that key by now.
+var errKeyDue = errors.New("raftstore: a key may have expired")
 
 func newKeyExpirer(n *raftNode, queue *proposals.Queue) *keyExpirer {
 	clock := &quorumClock{node: n, life: n.life, updated: newWakeup()}
@@ -94,34 +101,44 @@ func (e *keyExpirer) deleteDueKeys(term uint64, now mvcc.Time) {
 // keySelection names the keys that a call reads, by at most one field.
 type keySelection struct {
 	key  string
-	keys *Range
+	keys *Range // all of them, whatever the limit
+	page *Range // up to the limit
 	txn  *mvcc.Txn
 }
 
 func (k keySelection) hasDueKey(v *mvcc.View, now mvcc.Time) bool {
 	switch {
-	case v.NextExpiry() > now:
+	case v.ExpiringKeys() == 0 || v.NextExpiry() > now:
 		return false
 	case k.txn != nil:
-		return k.txn.DependsOn(func(sp mvcc.Span) bool { return v.HasDueKey(sp, now) })
+		return v.DependsOnDueKey(k.txn, now)
+	case k.page != nil:
+		return v.PageHasDueKey(k.page.toKeySpan(), k.page.Reverse, cmp.Or(k.page.Limit, math.MaxInt), now)
 	case k.keys != nil:
 		return v.HasDueKey(k.keys.toKeySpan(), now)
 	}
 	return k.key != "" && v.HasDueKey(mvcc.KeySpan(k.key), now)
 }
 
-// awaitDeletions returns v, or a later view, in which the call reads no key that was due when it began.
-func (e *keyExpirer) awaitDeletions(ctx context.Context, v *mvcc.View, reads keySelection) (*mvcc.View, error) {
-	cutoff := mvcc.MaxTime
-	if now, _, ok := e.clock.estimate(); ok {
-		cutoff = now.Latest
+// awaitDeletions returns v, or a later view, in which the call reads no key that was due when it began. Keys that
+// expire after cutoff were not due then.
+func (e *keyExpirer) awaitDeletions(
+	ctx context.Context, v *mvcc.View, reads keySelection,
+) (_ *mvcc.View, cutoff mvcc.Time, err error) {
+	cutoff = mvcc.MaxTime
+	estimate, age, ok := e.clock.estimate()
+	if ok {
+		cutoff = estimate.Latest
+	}
+	if v.ExpiringKeys() > 0 && (!ok || age > clockCheckInterval) {
+		e.clock.fetch(nil) // or calls for plain keys would keep searching through all expiring ones
 	}
 
 	for reads.hasDueKey(v, cutoff) {
 		// The clocks are read in each round, since the leader deletes nothing once they are set back.
 		now, err := e.clock.read(ctx)
 		if err != nil {
-			return nil, err
+			return nil, 0, err
 		}
 		cutoff = min(cutoff, now.Earliest)
 		if !reads.hasDueKey(v, cutoff) {
@@ -130,10 +147,10 @@ func (e *keyExpirer) awaitDeletions(ctx context.Context, v *mvcc.View, reads key
 
 		v, err = e.awaitNextView(ctx, v)
 		if err != nil {
-			return nil, err
+			return nil, 0, err
 		}
 	}
-	return v, nil
+	return v, cutoff, nil
 }
 
 // awaitNextView waits for at most a heartbeat timeout.
@@ -156,48 +173,60 @@ func (s *Store) viewOfKeys(ctx context.Context, opts []ReadOption, reads keySele
 		return v, at, err
 	}
 
-	v, err = s.expirer.awaitDeletions(ctx, v, reads)
+	v, _, err = s.expirer.awaitDeletions(ctx, v, reads)
 	if err != nil {
 		return nil, 0, err
 	}
 	return v, v.Rev, nil
 }
 
-// prepareExpiries waits until t can be proposed and finds no key that is due. Then it starts t's TTLs.
-func (s *Store) prepareExpiries(ctx context.Context, t *mvcc.Txn) error {
+// prepareExpiries waits until t can be proposed and finds no key that is due. Then it starts t's TTLs. This replica
+// may lag, so the state machine must check t's keys again, at cutoff unless that is 0.
+func (s *Store) prepareExpiries(ctx context.Context, t *mvcc.Txn) (cutoff mvcc.Time, err error) {
 	if err := ctx.Err(); err != nil {
-		return notStartedError{err}
+		return 0, notStartedError{err}
 	}
 
 	if t.NeedsExpiryVersion() {
 		if err := s.settings.requireExpiryVersion(ctx); err != nil {
-			return err
+			return 0, err
 		}
 	}
 
-	v, err := s.viewBeforeWrite(ctx)
-	if err == nil && v.ExpiringKeys() > 0 {
-		_, err = s.expirer.awaitDeletions(ctx, v, keySelection{txn: t})
-	}
+	cutoff, err = s.awaitDeletionsBeforeWrite(ctx, t)
 	if err != nil || !t.HasExpiry() {
-		return err
+		return cutoff, err
 	}
 
-	now, err := s.expirer.clock.read(ctx)
+	now, err := s.expirer.clock.readForTTL(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	t.StartExpiries(now.Latest)
-	return nil
+	return cutoff, nil
 }
 
-// viewBeforeWrite returns the local view. After an outage it first catches up, since the replica may lack keys that
-// have become due meanwhile.
+func (s *Store) awaitDeletionsBeforeWrite(ctx context.Context, t *mvcc.Txn) (cutoff mvcc.Time, err error) {
+	if readsKeys := t.DependsOn(func(mvcc.Span) bool { return true }); !readsKeys {
+		return 0, nil
+	}
+
+	v, err := s.viewBeforeWrite(ctx)
+	if err != nil || v.Version < mvcc.ExpiryVersion {
+		return 0, err
+	}
+
+	_, cutoff, err = s.expirer.awaitDeletions(ctx, v, keySelection{txn: t})
+	return cutoff, err
+}
+
+// viewBeforeWrite returns the local view. A replica that is still replaying its log first catches up, unless it knows
+// already that the store has TTLs.
 func (s *Store) viewBeforeWrite(ctx context.Context) (*mvcc.View, error) {
 	v, l := s.node.fsm.View(), s.node.leadership.Load()
 	hasCurrentTerm := l.leader != "" && v.LeaderTerm == l.term
-	neverHadTTLs := v.Version < mvcc.ExpiryVersion && s.node.replica.isSynced()
-	if hasCurrentTerm || neverHadTTLs || s.writes.queue.Refusal() != nil {
+	knowsVersion := v.Version >= mvcc.ExpiryVersion || hasCurrentTerm || s.node.replica.isSynced()
+	if knowsVersion || s.writes.queue.Refusal() != nil {
 		return v, nil
 	}
 	return s.reads.linearizableView(ctx)

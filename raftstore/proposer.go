@@ -120,6 +120,8 @@ func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
 		return out, counterError(ErrNotNumber, out.Key)
 	case mvcc.Overflow:
 		return out, counterError(ErrOverflow, out.Key)
+	case mvcc.KeyDue:
+		return out, errKeyDue
 	case mvcc.OverQuota:
 		return out, ErrQuota
 	case mvcc.Future:

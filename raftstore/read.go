@@ -163,7 +163,7 @@ func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq
 			return
 		}
 
-		v, at, err := s.viewOfKeys(ctx, opts, keySelection{keys: &r})
+		v, at, err := s.viewOfKeys(ctx, opts, keySelection{page: &r})
 		if err != nil {
 			yield(KV{}, err)
 			return

@@ -20,6 +20,15 @@ type upgradeBlocker struct {
 	isOld bool   // otherwise the leader does not know its version
 }
 
+func (b upgradeBlocker) encode() []byte {
+	return codec.AppendBool(codec.AppendString(nil, b.name), b.isOld)
+}
+
+func decodeUpgradeBlocker(response []byte) upgradeBlocker {
+	d := codec.Decoder{B: response}
+	return upgradeBlocker{name: d.Text(), isOld: d.Bool()}
+}
+
 // requireExpiryVersion returns once this replica has applied the switch. Errors: ErrVersion, ErrDiskFull, ctx's error
 // joined with ErrNoLeader, or the reason why the store stopped.
 func (r *settingsReplicator) requireExpiryVersion(ctx context.Context) error {
@@ -63,8 +72,7 @@ func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker 
 		return upgradeBlocker{}
 	}
 
-	d := codec.Decoder{B: response}
-	return upgradeBlocker{name: d.Text(), isOld: d.Bool()}
+	return decodeUpgradeBlocker(response)
 }
 
 func (r *settingsReplicator) handleUpgrade(reply rpc.ReplyFunc) {
@@ -73,8 +81,7 @@ func (r *settingsReplicator) handleUpgrade(reply rpc.ReplyFunc) {
 		return
 	}
 
-	blocker := r.beginUpgrade()
-	reply(rpc.OK, codec.AppendBool(codec.AppendString(nil, blocker.name), blocker.isOld))
+	reply(rpc.OK, r.beginUpgrade().encode())
 }
 
 // beginUpgrade runs on the leader, and starts the switch unless it returns a blocker.

@@ -15,7 +15,9 @@ import (
 // comes from an Update that has read the key. Any other put clears the expiry. [KeepTTL] and [NoTTL] override both.
 //
 // TTLs go by the wall clocks of the voters. While most of those are right, no key expires early. A wrong clock delays
-// the expiry, by its error, only while it is needed for a quorum. A single voter trusts its own clock.
+// the expiry, by its error, only if it is needed for a quorum when the key is written or due. A single voter trusts
+// its own clock. Slow links delay the expiry by up to two round trips. A TTL starts during the call, so a write that
+// has to wait for an election may use up a part of it.
 //
 // Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. After the first
 // such write, v0.5.0 can no longer open the store.

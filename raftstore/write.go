@@ -180,18 +180,32 @@ func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 }
 
 func (s *Store) proposeTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn) (mvcc.Outcome, error) {
+	out, err := s.attemptTxn(ctx, ticket, t, false)
+	if errors.Is(err, errKeyDue) {
+		return s.attemptTxn(ctx, ticket, t, true)
+	}
+	return out, err
+}
+
+// attemptTxn may fail with errKeyDue, unless this replica is known to have caught up since the call began.
+func (s *Store) attemptTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn, hasCaughtUp bool) (mvcc.Outcome, error) {
 	e, err := t.validateAndConvert()
 	if err == nil {
 		err = checkSize(t.measure().valueBytes, s.writes.opLimit())
-	}
-	if err == nil {
-		err = s.prepareExpiries(ctx, e)
 	}
 	if err != nil {
 		return mvcc.Outcome{}, err
 	}
 
-	out, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeTxn(e))
+	cutoff, err := s.prepareExpiries(ctx, e)
+	if err != nil {
+		return mvcc.Outcome{}, err
+	}
+	if hasCaughtUp {
+		cutoff = 0
+	}
+
+	out, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeTxnUnlessDue(e, cutoff))
 	if out.Status == mvcc.Conflict {
 		err = &ConflictError{t.If[out.Res.FailedCond]}
 	}

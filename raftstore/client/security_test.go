@@ -133,6 +133,9 @@ func TestWhoIsRefused(t *testing.T) {
 	})
 }
 
+// addWithTTL is an encoded transaction that adds 1 to the key k, with a TTL.
+const addWithTTL = "\x00\x01\x85\x01\x01\x7f\x00\x00\x01k\x00\x00\x00\x00\x00\x00\x00\x00\x00"
+
 // FuzzRequest sends a node any request. It must answer, and go on serving.
 func FuzzRequest(f *testing.F) {
 	store := must(raftstore.Open(raftstore.Config{Name: "n", Dir: "data", FS: disk.New(), BootstrapExpect: 1}))
@@ -148,6 +151,8 @@ func FuzzRequest(f *testing.F) {
 	}
 
 	f.Add([]byte("\x07\x00\x01\x02\x01k\x00\x00\x01\x01v\x00\x00\x00\x00\x00\x00"))
+	f.Add([]byte("\x07" + addWithTTL))
+	f.Add([]byte("\x86" + addWithTTL))
 	f.Fuzz(func(t *testing.T, request []byte) {
 		if len(request) == 0 {
 			return

@@ -49,6 +49,7 @@ func checkArenaAccounting(t *testing.T, s *State) {
 	})
 
 	checkBaseAccounting(t, s, baseUsers)
+	checkExpiryIndex(t, s)
 
 	size, sum := 0, 0
 	for i, u := range s.arena.use {
@@ -124,7 +125,7 @@ func (h *pinnedView) check(t *testing.T, rng *rand.Rand) {
 		n := 0
 		check := func(x Version) bool {
 			n++
-			got := nkey{string(x.Value()), x.Create(), x.Mod(), x.Count(), x.Lease()}
+			got := nkeyOf(x)
 			if got != m[x.Key()] {
 				t.Fatalf("a view of %d: %q at %d is %.40v, want %.40v", v.Rev, x.Key(), rev, got, m[x.Key()])
 			}
@@ -225,16 +226,16 @@ func testReclaim(t *testing.T, newValue func(rng *rand.Rand, key string, step in
 					continue
 				}
 
-				v := nkey{newValue(rng, k, step), rev, rev, 1, int64(rng.Intn(6))}
+				v := nkey{newValue(rng, k, step), rev, rev, 1, int64(rng.Intn(6)), 0}
 				if v.lease > 3 {
-					v.lease = 0
+					v.lease, v.expiry = 0, Time(1+step%maxTestTime)
 				}
 				if there {
 					v.create, v.count = old.create, old.count+1
 				}
 
 				m[k] = v
-				ops = append(ops, Op{Kind: PutKey, Key: k, Value: []byte(v.value), Lease: v.lease})
+				ops = append(ops, Op{Kind: PutKey, Key: k, Value: []byte(v.value), Lease: v.lease, Expiry: v.expiry})
 			}
 
 			chunks := s.arena.table

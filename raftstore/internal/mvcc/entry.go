@@ -87,9 +87,17 @@ func encodeOp(t Type, body []byte) []byte {
 }
 
 // EncodeTxn encodes a transaction as an operation.
-func EncodeTxn(t *Txn) []byte {
+func EncodeTxn(t *Txn) []byte { return EncodeTxnUnlessDue(t, 0) }
+
+// EncodeTxnUnlessDue encodes a transaction that ends in KeyDue if it depends on a key that is due at now. Unless now
+// is 0, it needs ExpiryVersion.
+func EncodeTxnUnlessDue(t *Txn, now Time) []byte {
 	b := scratch.Get().(*[]byte) //nolint:errcheck // nothing else is in it
 	*b = appendTxn((*b)[:0], t)
+	if now != 0 {
+		*b = codec.AppendUint(*b, uint64(now))
+	}
+
 	op := encodeOp(Transaction, *b)
 	if cap(*b) <= 64<<10 {
 		scratch.Put(b)
@@ -219,6 +227,9 @@ func decodeOperation(b []byte, version uint16, buf *decodeBuffer) (operation, er
 		o.txn = decodeTxn(d, 0, buf)
 		if version < ExpiryVersion && o.txn.NeedsExpiryVersion() {
 			return o, fmt.Errorf("%w: an expiry or an add in an entry of version %d", ErrVersion, version)
+		}
+		if version >= ExpiryVersion && len(d.B) > 0 {
+			o.now = Time(d.Uint())
 		}
 	case BeginTerm:
 	case Grant:

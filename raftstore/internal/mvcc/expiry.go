@@ -67,6 +67,18 @@ func (s *State) expireKeys(now Time, limit uint64) {
 	s.rev = w.currentRevision()
 }
 
+func (s *State) dependsOnDueKey(t *Txn, now Time) bool {
+	live := View{Rev: s.rev, keyspace: s.liveKeyspace(), expiring: s.expiring}
+	return live.DependsOnDueKey(t, now)
+}
+
+// DependsOnDueKey reports whether a key that is due at now can affect the outcome of t.
+func (v *View) DependsOnDueKey(t *Txn, now Time) bool {
+	return v.hasBacklog(now) && t.DependsOn(func(sp Span) bool { return v.HasDueKey(sp, now) })
+}
+
+func (v *View) hasBacklog(now Time) bool { return v.expiring.len > 0 && v.NextExpiry() <= now }
+
 // ExpiringKeys returns the number of keys that have an expiry.
 func (v *View) ExpiringKeys() int { return v.expiring.len }
 
@@ -79,24 +91,27 @@ func (v *View) NextExpiry() Time {
 }
 
 // HasDueKey reports whether a key of the span is due at now.
-func (v *View) HasDueKey(sp Span, now Time) bool {
-	if next := v.NextExpiry(); next == 0 || next > now {
+func (v *View) HasDueKey(sp Span, now Time) bool { return v.PageHasDueKey(sp, false, math.MaxInt, now) }
+
+// PageHasDueKey is HasDueKey for the first limit keys of the span, or with reverse the last ones.
+func (v *View) PageHasDueKey(sp Span, reverse bool, limit int, now Time) bool {
+	if !v.hasBacklog(now) {
 		return false
 	}
 
 	// The span or the backlog of due keys can be huge. Searching both in growing steps costs about the smaller one.
 	for steps := 16; ; steps *= 4 {
-		if found, isSure := v.searchSpan(sp, now, steps); isSure {
+		if found, isSure := v.searchSpan(sp, reverse, now, min(steps, limit)); isSure || steps >= limit {
 			return found
 		}
-		if found, isSure := v.searchBacklog(sp, now, steps); isSure {
+		if found, isSure := v.searchBacklog(sp, now, steps); isSure && (!found || limit >= v.keys.tree.len) {
 			return found
 		}
 	}
 }
 
-func (v *View) searchSpan(sp Span, now Time, steps int) (found, isSure bool) {
-	v.Walk(sp, v.Rev, false, func(key Version) bool {
+func (v *View) searchSpan(sp Span, reverse bool, now Time, steps int) (found, isSure bool) {
+	v.Walk(sp, v.Rev, reverse, func(key Version) bool {
 		steps--
 		found = key.Expiry() != 0 && key.Expiry() <= now
 		return !found && steps > 0

@@ -19,6 +19,11 @@ type nkey struct {
 	value              string
 	create, mod, count uint64
 	lease              int64
+	expiry             Time
+}
+
+func nkeyOf(v Version) nkey {
+	return nkey{string(v.Value()), v.Create(), v.Mod(), v.Count(), v.Lease(), v.Expiry()}
 }
 
 func newNaive() *naive { return &naive{revs: []map[string]nkey{{}}, leases: map[int64]Lease{}} }
@@ -93,10 +98,11 @@ func (n *naive) cond(c Cond) bool {
 }
 
 type ntxn struct {
-	n     *naive
-	cur   map[string]nkey
-	wrote bool
-	out   []string
+	n      *naive
+	cur    map[string]nkey
+	tested []Span // by the conditions of the transactions that run
+	wrote  bool
+	out    []string
 }
 
 func (x *ntxn) rev() uint64 {
@@ -116,8 +122,12 @@ func (n *naive) possible(t *Txn, floor uint64) Status {
 	for _, o := range ops {
 		_, there := n.now()[o.Key]
 		switch {
-		case o.Kind == PutKey && o.Lease != 0 && !n.lease(o.Lease):
+		case o.Lease != 0 && !n.lease(o.Lease):
 			return NoLease
+		case o.Kind == AddKey:
+			if _, status := n.sum(o); status != OK {
+				return status
+			}
 		case o.Kind == PutKey && o.Flags&(Keep|KeepLease) != 0 && !there:
 			return NoKey
 		case o.Kind == GetKey && o.Query != nil && o.Query.At > n.rev():
@@ -229,7 +239,7 @@ func (x *ntxn) run(t *Txn) {
 				show(o.Key)
 			}
 
-			v := nkey{string(o.Value), x.n.rev() + 1, x.n.rev() + 1, 1, o.Lease}
+			v := nkey{string(o.Value), x.n.rev() + 1, x.n.rev() + 1, 1, o.Lease, o.Expiry}
 			if there {
 				v.create, v.count = old.create, old.count+1
 			}
@@ -239,8 +249,14 @@ func (x *ntxn) run(t *Txn) {
 			if o.Flags&KeepLease != 0 {
 				v.lease = old.lease
 			}
+			if x.keepsExpiry(o) {
+				v.expiry = old.expiry
+			}
 
 			x.cur[o.Key], x.wrote = v, true
+		case AddKey:
+			x.add(o)
+			show(o.Key)
 		case DeleteKey:
 			ks := x.n.keys(x.cur, o.Span)
 			for _, k := range ks {
@@ -279,7 +295,7 @@ func flattenResult(t *Txn, r *Result, out []string) []string {
 		}
 
 		for _, v := range r.Ops[i].Read {
-			out = append(out, fmt.Sprint(v.Key(), nkey{string(v.Value()), v.Create(), v.Mod(), v.Count(), v.Lease()}))
+			out = append(out, fmt.Sprint(v.Key(), nkeyOf(v)))
 		}
 
 		if o.Kind == DeleteKey {
@@ -302,9 +318,12 @@ type script struct {
 	template []byte // of the values; nil makes them small
 }
 
-// value returns one of three values.
+// value returns one of a few values.
 func (s *script) value() []byte {
 	name := fmt.Sprint(s.rng.Intn(3))
+	if s.template == nil && s.rng.Intn(6) == 0 {
+		return []byte(oddNumbers[s.rng.Intn(len(oddNumbers))])
+	}
 	if s.template == nil {
 		return []byte(name)
 	}
@@ -354,9 +373,9 @@ func (s *script) txn(depth int, puts map[string]bool, dels *[]Span) *Txn {
 
 func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 	for range s.rng.Intn(4) {
-		o := Op{Kind: Kind(1 + s.rng.Intn(4)), Flags: byte(s.rng.Intn(4)) & Prev}
+		o := Op{Kind: Kind(1 + s.rng.Intn(int(AddKey))), Flags: byte(s.rng.Intn(4)) & Prev}
 		switch o.Kind {
-		case PutKey:
+		case PutKey, AddKey:
 			o.Key, o.Value = s.key(), s.value()
 			if s.rng.Intn(3) == 0 {
 				o.Lease = int64(s.rng.Intn(4))
@@ -370,6 +389,8 @@ func (s *script) ops(depth int, puts map[string]bool, dels *[]Span) (ops []Op) {
 			case 3:
 				o.Flags, o.Lease, o.Value = o.Flags|KeepLease|Keep, 0, nil
 			}
+
+			s.completeWrite(&o)
 
 			clash := puts[o.Key]
 			for _, d := range *dels {

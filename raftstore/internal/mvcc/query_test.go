@@ -43,7 +43,7 @@ func TestQueryAgainstNaive(t *testing.T) {
 				next[k] = v
 			}
 
-			v := nkey{string(value), n.rev() + 1, n.rev() + 1, 1, 0}
+			v := nkey{string(value), n.rev() + 1, n.rev() + 1, 1, 0, 0}
 			if old, ok := next[key]; ok {
 				v.create, v.count = old.create, old.count+1
 			}
@@ -88,9 +88,7 @@ func TestQueryAgainstNaive(t *testing.T) {
 			show := func(read []Version, count int, more bool) string {
 				var out []string
 				for _, v := range read {
-					out = append(out, fmt.Sprint(v.Key(), nkey{
-						string(v.Value()), v.Create(), v.Mod(), v.Count(), v.Lease(),
-					}))
+					out = append(out, fmt.Sprint(v.Key(), nkeyOf(v)))
 				}
 				return fmt.Sprint(count, more, out)
 			}

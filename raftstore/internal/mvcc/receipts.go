@@ -67,6 +67,10 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 	}
 
 	out := s.applyOperation(index, term, o, true)
+	if out.Status == KeyDue {
+		return out
+	}
+
 	c.receipts = slices.Insert(c.receipts, at, receipt{seq: t.Seq})
 	before := c.bytes
 	c.confirm(t.Oldest, &at)

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"hash/crc32"
 	"io"
+	"os"
 	"runtime"
 	"slices"
 	"testing"
@@ -80,8 +82,26 @@ func FuzzRead(f *testing.F) {
 	fr := s.Freeze()
 	_ = fr.Write(&b, func() error { return nil })
 	f.Add(b.Bytes())
+
+	for version := FirstVersion; version <= EntryVersion; version++ {
+		golden, err := os.ReadFile(fmt.Sprint("testdata/state.v", version))
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(golden)
+	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
-		_, _ = Read(bytes.NewReader(b), func() error { return nil })
+		// With a valid checksum, a mutation also reaches the code after the last record.
+		const endSize = 6
+		records := slices.Clone(b[:max(len(b)-endSize, 0)])
+		sealed := le.AppendUint32(append(records, recEnd, 4), crc32.Checksum(records, castagnoli))
+
+		for _, stream := range [][]byte{b, sealed} {
+			if s, err := Read(bytes.NewReader(stream), func() error { return nil }); err == nil {
+				checkExpiryIndex(t, s)
+			}
+		}
 	})
 }
 

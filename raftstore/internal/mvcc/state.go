@@ -126,6 +126,7 @@ const (
 	ResultLost         // an earlier copy was applied, and its result was too large for a receipt
 	NotNumber          // an add found a value that is no number; nothing was done
 	Overflow           // an add would overflow; nothing was done
+	KeyDue             // see EncodeTxnUnlessDue; nothing was done, and a ticket stays unused
 )
 
 // Outcome is what an operation did.
@@ -231,6 +232,9 @@ func (s *State) TakeHashCheck() (*Frozen, uint64) {
 func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool) Outcome {
 	switch o.kind {
 	case Transaction:
+		if o.now != 0 && s.dependsOnDueKey(o.txn, o.now) {
+			return Outcome{Status: KeyDue, Rev: s.rev}
+		}
 		return s.applyTxn(o.txn, wantResult)
 	case BeginTerm:
 		s.leaderTerm = term

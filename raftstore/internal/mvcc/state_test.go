@@ -34,13 +34,13 @@ func TestAgainstNaive(t *testing.T) {
 		floor, index := uint64(0), uint64(0)
 		for step := range 60 {
 			index++
-			seq := uint64(step + 1)
+			seq := uint64(2*step + 1)
 			var op []byte
 			var want []string
 
 			status := OK
 			term := uint64(1)
-			switch k := rng.Intn(12); {
+			switch k := rng.Intn(13); {
 			case k == 0:
 				id, owner := int64(1+rng.Intn(3)), []string{"x", "y"}[rng.Intn(2)]
 				op = EncodeGrant(id, uint64(time.Second), owner)
@@ -95,11 +95,25 @@ func TestAgainstNaive(t *testing.T) {
 				default:
 					floor = r
 				}
+			case k == 4:
+				now, limit := sc.time(), rng.Intn(4)
+				op = EncodeExpireKeys(1, now, uint64(limit))
+				if rng.Intn(4) == 0 {
+					term = 2
+				} else {
+					n.expireKeys(now, limit)
+				}
 			default:
 				var dels []Span
 				tx := sc.txn(0, map[string]bool{}, &dels)
 				fixUnchanged(tx, floor)
-				op = EncodeTxn(tx)
+				cutoff := sc.time() * Time(rng.Intn(3)/2)
+				op = EncodeTxnUnlessDue(tx, cutoff)
+
+				hasTicket := rng.Intn(8) == 0
+				if hasTicket {
+					op = EncodeOnce(Ticket{Client: 1, Seq: seq}, op)
+				}
 
 				tx.Check(1<<20, func(path, reason string) {
 					t.Fatalf("seed %d step %d: %s %s", seed, step, path, reason)
@@ -107,6 +121,9 @@ func TestAgainstNaive(t *testing.T) {
 
 				rev := n.rev()
 				status = n.possible(tx, floor)
+				if n.meetsDueKey(tx, cutoff) {
+					status = KeyDue
+				}
 				if status == Compacted {
 					rev = floor
 				}
@@ -116,7 +133,7 @@ func TestAgainstNaive(t *testing.T) {
 						status = Conflict
 					}
 
-					x := &ntxn{n: n, cur: map[string]nkey{}}
+					x := &ntxn{n: n, cur: map[string]nkey{}, tested: n.testedSpans(tx)}
 					for k, v := range n.now() {
 						x.cur[k] = v
 					}
@@ -129,6 +146,10 @@ func TestAgainstNaive(t *testing.T) {
 				}
 
 				got := runOne(t, s, index, term, seq, op)
+				if hasTicket { // a copy gets the same outcome from the receipt, also on a restored state
+					s = throughSnapshot(t, s)
+					got = runOne(t, s, index, term, seq+1, op)
+				}
 				if status == OK || status == Conflict {
 					rev = n.rev()
 				}
@@ -153,6 +174,7 @@ func TestAgainstNaive(t *testing.T) {
 			}
 
 			compareWithNaive(t, seed, s, n, max(floor, 1))
+			checkExpiryIndex(t, s)
 		}
 
 		copied := throughSnapshot(t, s)
@@ -241,7 +263,7 @@ func compareWithNaive(t *testing.T, seed uint64, s *State, n *naive, floor uint6
 	for r := floor; r <= n.rev(); r++ {
 		var got, want []string
 		v.Walk(Span{Inf: true}, r, false, func(x Version) bool {
-			got = append(got, fmt.Sprint(x.Key(), nkey{string(x.Value()), x.Create(), x.Mod(), x.Count(), x.Lease()}))
+			got = append(got, fmt.Sprint(x.Key(), nkeyOf(x)))
 			return true
 		})
 
@@ -469,6 +491,10 @@ func FuzzEntry(f *testing.F) {
 		f.Add(append(AppendGroup(AppendEntry(nil, version), 1, 1, len(ops)), slices.Concat(ops...)...))
 	}
 
+	add := &Txn{Then: []Op{{Kind: AddKey, Key: "n", Delta: 1, Expiry: 5}}}
+	f.Add(slices.Concat(AppendGroup(AppendEntry(nil, EntryVersion), 1, 1, 3),
+		EncodeTxn(add), EncodeTxnUnlessDue(add, 5), EncodeExpireKeys(1, 4, 1)))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s := newTestStateIn(t, defaultMemory()) // testMemory is never released
 		_ = DecodeEntry(b, EntryVersion, func(g Group) error {
@@ -479,6 +505,8 @@ func FuzzEntry(f *testing.F) {
 		if err != nil || out.rev != s.rev {
 			t.Fatalf("a state that an entry has led to does not survive a snapshot: %v", err)
 		}
+		checkExpiryIndex(t, s)
+		checkExpiryIndex(t, out)
 	})
 }
 

@@ -64,6 +64,12 @@ func (r *Reading) At(now time.Time) Bounds {
 	}
 }
 
+// Uncertainty returns the distance between the bounds that At returns, up to an hour.
+func (r *Reading) Uncertainty() time.Duration {
+	b := r.At(r.Received)
+	return Until(b.Earliest, b.Latest, time.Hour)
+}
+
 // Combine returns the latest time that a quorum of the clocks has reached, and the earliest time that a quorum has not
 // passed. Each quorum has a correct clock, so the true time lies between the two. Combine needs at least quorum
 // readings, and quorum must be a majority of them.
