@@ -13,6 +13,9 @@
 //
 //	CLUSTERPARTS_SEED=17 CLUSTERPARTS_SCALE=0.001 go test -run TestLinearizable ./raftstore/internal/scenarios
 //
+// TestTTLsAndAddsAreLinearizable adds jumping clocks to those faults. Its model knows the true time: no key may expire
+// early or come back, and with correct clocks and a sound network none may be found late.
+//
 // TestFailureToleranceHolds lets disks, clocks, certificates, ports and links fail. One faulty server must not stop the
 // others, and writes must go on after as many servers have stopped as the quorum allowed. To run 1,000 seeds:
 //
