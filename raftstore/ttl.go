@@ -21,8 +21,19 @@ import (
 //
 // Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. After the first
 // such write, v0.5.0 can no longer open the store.
-func TTL(d time.Duration) WriteOption {
-	return writeOption(func(o *writeOptions) { o.ttl, o.hasTTL = d, true })
+func TTL(d time.Duration) WriteOption { return ttlOption(d) }
+
+type ttlOption time.Duration
+
+func (d ttlOption) applyToWrite(o *writeOptions) { o.ttl, o.hasTTL = time.Duration(d), true }
+
+// atMostTTL reports whether opts is empty or a single valid TTL, and returns that TTL.
+func atMostTTL(opts []WriteOption) (time.Duration, bool) {
+	if len(opts) != 1 {
+		return 0, len(opts) == 0
+	}
+	d, isTTL := opts[0].(ttlOption)
+	return time.Duration(d), isTTL && d > 0
 }
 
 // KeepTTL makes a put keep the key's expiry, if it has one. See [TTL].

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
 // WriteOption adds a condition, a TTL or a lease to a write.
@@ -83,12 +85,27 @@ func collectWriteOptions(call, key string, kind Kind, opts []WriteOption) (write
 // Put sets a key and returns the new revision. Errors: ErrConflict, ErrNoLease, ErrTooLarge, ErrQuota, and the errors
 // of [Store.Txn].
 func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...WriteOption) (Revision, error) {
-	if len(opts) > 0 || mvcc.CheckKey(key) != "" || len(value) > defaultTxnLimit {
+	ttl, isSimple := atMostTTL(opts)
+	if !isSimple || mvcc.CheckKey(key) != "" || len(value) > defaultTxnLimit {
 		return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
 	}
 
 	// Nothing is left to validate, and building and converting a Txn would cost more than the rest of the call.
+	if ttl != 0 {
+		return s.putWithTTL(ctx, key, value, ttl)
+	}
 	put := mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key, Value: value}}}
+	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(&put))
+	return out.Rev, err
+}
+
+// putWithTTL needs valid arguments. It is apart from Put because its transaction escapes to the heap.
+func (s *Store) putWithTTL(ctx context.Context, key string, value []byte, ttl time.Duration) (Revision, error) {
+	put := mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key, Value: value, Expiry: wallclock.Add(0, ttl)}}}
+	if err := s.prepareExpiries(ctx, &put); err != nil {
+		return 0, err
+	}
+
 	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(&put))
 	return out.Rev, err
 }
