@@ -65,7 +65,7 @@ func (m *leaseManager) proposeExpiriesAndCheckpoints() {
 	term := m.leadingTerm()
 	w := m.router.Leader.Tick(term, time.Now())
 	if len(w.Expired) > 0 {
-		_ = m.queue.Add(proposals.NewCall(mvcc.EncodeExpire(term, w.Expired)))
+		m.proposeExpiries(term, w)
 	}
 	if len(w.Checkpoints) == 0 {
 		return
@@ -80,6 +80,20 @@ func (m *leaseManager) proposeExpiriesAndCheckpoints() {
 	if m.queue.Add(c) != nil || !m.life.goUnlessStopping(func() { <-c.Done(); checkpointDone() }) {
 		checkpointDone()
 	}
+}
+
+// proposeExpiries lets a backlog continue as soon as this entry is applied, since a dead holder's lock may be at its
+// end. Other writes get their turn between two entries.
+func (m *leaseManager) proposeExpiries(term uint64, w lease.Work) {
+	c := proposals.NewCall(mvcc.EncodeExpire(term, w.Expired))
+	if err := m.queue.Add(c); err != nil || !w.HasBacklog {
+		return
+	}
+
+	m.life.goUnlessStopping(func() {
+		<-c.Done()
+		m.expiryDue.wakeLoop()
+	})
 }
 
 // leadingTerm returns the term in which this node leads and has applied its first entry, or 0.

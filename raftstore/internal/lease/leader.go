@@ -102,6 +102,7 @@ func (l *Leader) Respond(term uint64, now time.Time, q *Batch) (kick bool) {
 // Work is what a leader has to propose.
 type Work struct {
 	Expired     []mvcc.LeaseRef // leases to expire
+	HasBacklog  bool            // more leases are due than fit into Expired
 	Checkpoints []mvcc.LeaseRef // remaining TTLs to record; [Leader.CheckpointDone] must follow
 	waiting     []*Batch        // batches that wait for this checkpoint
 }
@@ -141,6 +142,8 @@ func (l *Leader) Tick(term uint64, now time.Time) (w Work) {
 			v.Attached(id, func(string) bool { n++; return n <= budget })
 			return n
 		})
+	_, next, hasLeases := l.clock.expiries.First()
+	w.HasBacklog = hasLeases && now.After(next)
 
 	if l.checkpointing { // one at a time, so that checkpoints cannot be reordered
 		return w
