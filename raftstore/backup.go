@@ -106,8 +106,9 @@ func readBackup(r io.Reader) (BackupInfo, *mvcc.State, error) {
 
 // Restore initializes Config.Dir, which must be empty or missing, as the first node of a new cluster with the contents
 // of a backup. Then [Open] the node and let the others join with empty directories. The whole backup is verified before
-// anything is written. The cluster gets a new ID, leases restart with their full TTL, and operations that were in
-// flight are dropped. Restore uses the fields Name, Dir, Cluster, Listen, Advertise, FS and Logger.
+// anything is written. The cluster gets a new ID, leases restart with their full TTL, keys with a [TTL] keep their time
+// of expiry, and operations that were in flight are dropped. Restore uses the fields Name, Dir, Cluster, Listen,
+// Advertise, FS and Logger.
 //
 // Restore returns the errors of [VerifyBackup], the errors of [Open] for the Config and the directory, and
 // *clusterparts.FieldError if the directory is not empty. After an interrupted Restore, Open fails with ErrRecovering;

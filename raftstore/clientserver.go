@@ -79,6 +79,10 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 		return c.serveQuery(ctx)
 	case callCount:
 		return c.serveCount(ctx)
+	case callChildren:
+		return c.serveChildren(ctx)
+	case callLeader:
+		return c.serveLeader(ctx)
 	case callRevision:
 		return c.serveRevision(ctx)
 	case callWrite, callTxn:

@@ -43,7 +43,14 @@ const (
 	callOnce             = 24
 	callHistoryInOpOrder = 25 // as callHistory
 	callAdvance          = 26 // revision, ""
+	callLeader           = 27 // read, leaderQuery → revision read, KV
+	callChildren         = 28 // read, childCursor → revision read, children; earlier messages have the same
 )
+
+// lacksSeekingCalls reports whether a server predates callLeader and callChildren, which came with TTLs. Trying a call
+// would not tell a guest, who gets ErrDenied for an unknown one.
+// compat: v0.5.0
+func lacksSeekingCalls(s *rpc.Session) bool { return !s.KnowsExpiry() }
 
 // These bits extend the layouts, between clients and nodes that both know TTLs.
 // compat: v0.5.0

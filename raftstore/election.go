@@ -3,10 +3,8 @@ package raftstore
 import (
 	"context"
 	"errors"
-	"iter"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 )
 
 // Campaign blocks until the caller wins the named election. Campaign is Lock with a value that [Store.Observe]
@@ -29,28 +27,6 @@ func (h *Held) Proclaim(ctx context.Context, value []byte) error {
 type Leader struct {
 	Token uint64 // see [Held.Token]; 0 if there is no leader
 	Value []byte // set by [Store.Campaign] or [Held.Proclaim]
-}
-
-// Observe yields the leader of the named election: first from a linearizable read, then whenever the leader or its
-// value changes in the local replica. Brief intermediate states may be skipped, but never the latest. The zero Leader
-// means that there is no leader. Tokens never decrease. The last pair is an error: ctx's error, or an error of
-// [Store.Watch].
-func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
-	return observeLeader(ctx, s, name)
-}
-
-func observeLeader(ctx context.Context, s host, name string) iter.Seq2[Leader, error] {
-	return func(yield func(Leader, error) bool) {
-		if name == "" {
-			yield(Leader{}, argumentError("Observe", "name", "is required"))
-			return
-		}
-		place := func(kv KV) (lease int64, token uint64, value []byte) { return int64(kv.Lease), kv.Create, kv.Value }
-		lock.Observe(name, s.Watch(ctx, Range{Prefix: lock.Prefix(name)}), place,
-			func(token uint64, value []byte, err error) bool {
-				return yield(Leader{token, value}, err)
-			})
-	}
 }
 
 // Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing

@@ -99,8 +99,9 @@ func (c *clientCall) admitGuestCall() error {
 	switch c.Kind {
 	case callWrite, callTxn:
 		return nil
-	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder,
-		callGrant, callLeaseRequests, callRevoke, callLeaseKeys, callHasContenders, callAwaitTurn, callAwaitDeparture:
+	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callChildren,
+		callGrant, callLeaseRequests, callRevoke, callLeaseKeys,
+		callHasContenders, callAwaitTurn, callAwaitDeparture, callLeader:
 		return checkSize(len(c.Body), maxGuestArguments)
 	}
 	return fmt.Errorf("%w: a guest has only keys and its own leases", ErrDenied)

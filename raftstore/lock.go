@@ -32,6 +32,10 @@ func (h *Held) Token() uint64 { return h.contender.Token }
 // earlier holders.
 func (h *Held) Since() Revision { return h.since }
 
+// Lease identifies the lock's lease. Keys that are put with [OnLease] of it are deleted when the lock is released or
+// expires, in the same revision.
+func (h *Held) Lease() LeaseID { return h.lease.id }
+
 // Fence returns a condition that is true while this holder has the lock. A write with If(h.Fence()) fails once the lock
 // is lost, even if the holder has not noticed yet.
 func (h *Held) Fence() Cond {

@@ -8,7 +8,7 @@ import (
 
 func (s *Store) hasContenders(ctx context.Context, name string) (bool, error) {
 	v, err := s.reads.linearizableView(ctx)
-	return err == nil && len(lock.Predecessors(v, name, v.Rev+1)) > 0, err
+	return err == nil && lock.Holder(v, v.Rev, name).Exists(), err
 }
 
 // awaitTurn watches only the contender's own key and the youngest older one, so that a release wakes a single waiter.

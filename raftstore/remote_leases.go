@@ -3,7 +3,6 @@ package raftstore
 import (
 	"context"
 	"errors"
-	"iter"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
@@ -149,11 +148,6 @@ func (r *Remote) Lead(
 	ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption,
 ) error {
 	return leadUntilDone(ctx, r, name, value, f, opts)
-}
-
-// Observe is [Store.Observe].
-func (r *Remote) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
-	return observeLeader(ctx, r, name)
 }
 
 func (r *Remote) callLockWait(ctx context.Context, e effect, call byte, l lockWait) (*wire, error) {

@@ -200,7 +200,7 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 	}
 
 	if op.Kind == PutKey && o.keyLifetime == (keyLifetime{}) {
-		o.keyLifetime = t.impliedLifetime(key)
+		o.keyLifetime = t.impliedLifetime(key, o.conds)
 	}
 	op.setLifetime(o.keyLifetime)
 	t.addToWriteSet(op)

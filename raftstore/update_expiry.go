@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -46,10 +47,13 @@ func (r *unexpiredReader) admit(kv *KV) bool {
 	return err == nil
 }
 
-// impliedLifetime returns the lifetime of a put without options that replaces an earlier write of the transaction.
-func (t *Tx) impliedLifetime(key string) keyLifetime {
+// impliedLifetime returns the lifetime of a put that names none, and replaces an earlier write of the transaction.
+// After a deletion, only the put's own conditions make it depend on the key, as in [Store.Put].
+func (t *Tx) impliedLifetime(key string, conds []Cond) keyLifetime {
+	testsKey := func(c Cond) bool { return c.Key == key || c.Range != nil && c.Range.toKeySpan().Contains(key) }
+
 	earlier := t.writes[key]
-	if earlier.Kind == DeleteKey {
+	if earlier.Kind == DeleteKey && !slices.ContainsFunc(conds, testsKey) {
 		return keyLifetime{noTTL: !t.reader.readKey(key, true).Expires.IsZero()}
 	}
 	return keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL}

@@ -80,6 +80,13 @@ func TestGuestIsCheckedForEachCall(t *testing.T) {
 			"a branch":    errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: "k"}}})),
 			"Lock":        errorOf(g.Lock(l.ctx, "l")),
 			"TryLock":     errorOf(g.TryLock(l.ctx, "l")),
+			"LeaderOf":    errorOf(g.LeaderOf(l.ctx, "l")),
+			"Add":         errorOf(g.Add(l.ctx, "k", 1)),
+			"Touch":       errorOf(g.Touch(l.ctx, "k", raftstore.TTL(time.Hour))),
+		}
+
+		for _, denied["Children"] = range g.Children(l.ctx, "") {
+			break
 		}
 
 		for _, denied["Range"] = range g.Range(l.ctx, all) {
@@ -130,6 +137,7 @@ func TestGuestHasOnlyKeysAndItsOwnLeases(t *testing.T) {
 				"LeaseKeys":  errorOf(g.LeaseKeys(l.ctx, foreign)),
 				"Leases":     errorOf(g.Leases(l.ctx)),
 				"OnLease":    errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.Nested, Txn: attach}}})),
+				"Add":        errorOf(g.Add(l.ctx, "n", 1, raftstore.OnLease(foreign))),
 				"Compact":    g.Compact(l.ctx, 1),
 				"Backup":     errorOf(g.Backup(l.ctx, io.Discard)),
 				"Forget":     g.Forget(l.ctx, "n0"),
@@ -296,5 +304,63 @@ func FuzzGuest(f *testing.F) {
 				l.Error("it has written")
 			}
 		})
+	})
+}
+
+func hasOp(t raftstore.Txn, kind raftstore.Kind) bool {
+	return slices.ContainsFunc(slices.Concat(t.Then, t.Else), func(o raftstore.Op) bool {
+		return o.Kind == kind || o.Kind == raftstore.Nested && hasOp(*o.Txn, kind)
+	})
+}
+
+func TestCheckThatKnowsNoTTLsOrAddsFailsClosed(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		without := func(kind raftstore.Kind) *client.Client {
+			return l.openGuest(raftstore.Guest{Name: "g", Check: func(_ context.Context, t raftstore.Txn) error {
+				if hasOp(t, kind) {
+					return raftstore.ErrDenied
+				}
+				return nil
+			}})
+		}
+
+		ttl, noDeletes := raftstore.TTL(time.Hour), without(raftstore.DeleteKey)
+		must(noDeletes.Add(l.ctx, "k", 1))
+		must(l.openGuest(raftstore.Guest{Name: "g", Check: allowOwn}).Add(l.ctx, "own/k", 1, ttl))
+		for call, err := range map[string]error{
+			"Add without puts":  errorOf(without(raftstore.PutKey).Add(l.ctx, "k", 1)),
+			"Add without reads": errorOf(without(raftstore.GetKey).Add(l.ctx, "k", 0)),
+			"Add with a TTL":    errorOf(noDeletes.Add(l.ctx, "k", 1, ttl)),
+			"Put with a TTL":    errorOf(noDeletes.Put(l.ctx, "k", nil, ttl)),
+			"Touch":             errorOf(noDeletes.Touch(l.ctx, "k", ttl)),
+		} {
+			l.expectError(call, err, raftstore.ErrDenied)
+		}
+	})
+}
+
+func TestGuestThatIsShutOutObservesNoFurtherLeader(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		var isShutOut atomic.Bool
+		g := l.openGuest(raftstore.Guest{Name: "g", Check: func(context.Context, raftstore.Txn) error {
+			if isShutOut.Load() {
+				return raftstore.ErrDenied
+			}
+			return nil
+		}})
+
+		var electing sync.WaitGroup
+		defer electing.Wait()
+		electing.Go(func() {
+			time.Sleep(time.Second)
+			isShutOut.Store(true)
+			must(l.Any().Lock(l.ctx, "l"))
+		})
+
+		for leader, err := range g.Observe(l.ctx, "l") {
+			if leader.Token != 0 || errors.Is(err, raftstore.ErrDenied) != isShutOut.Load() {
+				l.Fatal(leader, err)
+			}
+		}
 	})
 }

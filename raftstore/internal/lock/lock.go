@@ -14,7 +14,10 @@ import (
 )
 
 // Key returns the key of the contender with the given lease.
-func Key(name string, lease int64) string { return fmt.Sprintf("%s/%016x", name, uint64(lease)) }
+func Key(name string, lease int64) string {
+	digits := digitsOf(uint64(lease))
+	return name + "/" + string(digits[:])
+}
 
 // CheckName returns why name is not a valid lock name, or "" if it is valid.
 func CheckName(name string) string {
@@ -46,11 +49,10 @@ func (p Contender) ExistsIn(v *mvcc.View) bool {
 // Predecessors returns the contenders created before token, oldest first. Revisions only grow, so the list can only
 // shrink later, unless a client attaches an existing key to a lease, which Lock never does.
 func Predecessors(v *mvcc.View, name string, token uint64) (contenders []Contender) {
-	v.Walk(mvcc.PrefixSpan(Prefix(name)), v.Rev, false, func(k mvcc.Version) bool {
-		if k.Create() < token && k.Key() == Key(name, k.Lease()) {
+	walkContenders(v, v.Rev, name, func(k mvcc.Version) {
+		if k.Create() < token {
 			contenders = append(contenders, Contender{k.Key(), k.Create(), k.Lease()})
 		}
-		return true
 	})
 	sorting.Func(contenders, func(a, b Contender) int { return cmp.Compare(a.Token, b.Token) })
 	return contenders

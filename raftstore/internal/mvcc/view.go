@@ -90,6 +90,16 @@ func (v *View) Leases(f func(Lease) bool) { v.leases.Scan(f) }
 // Attached calls f with each key of a lease, in order, until f returns false.
 func (v *View) Attached(id int64, f func(key string) bool) { v.attached.walkLeaseKeys(v.table, id, f) }
 
+// FirstLeaseWithKeys returns the lowest lease, from an ID on, that has a key. It compares IDs as unsigned numbers.
+func (v *View) FirstLeaseWithKeys(from int64) (id int64, ok bool) {
+	first := leasePosition(v.table, from, "")
+	v.attached.tree.root.ascendFrom(&first, func(it item) bool {
+		id, ok = int64(it.rank), true
+		return false
+	})
+	return id, ok
+}
+
 // LeaseCount returns the number of leases.
 func (v *View) LeaseCount() int { return v.leases.Len() }
 
