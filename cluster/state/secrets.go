@@ -196,7 +196,7 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 	var packed []byte
 	err := json.Unmarshal(kv.Value, &row)
 	if err == nil && row.Opened != nil {
-		return table.Row[Secret]{Key: key, Value: *row.Opened, Revision: kv.Mod}, nil
+		return table.Row[Secret]{Key: key, Value: *row.Opened, Revision: kv.Mod, Expires: kv.Expires}, nil
 	}
 	if err == nil {
 		packed, err = t.unseal(ring, key, row.sealedSecret)
@@ -219,7 +219,7 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 	s.Annotations = row.Annotations
 	s.Type = row.Type
 	s.Immutable = row.Immutable
-	return table.Row[Secret]{Key: key, Value: s, Revision: kv.Mod}, nil
+	return table.Row[Secret]{Key: key, Value: s, Revision: kv.Mod, Expires: kv.Expires}, nil
 }
 
 // Get returns a Secret. Errors: raftstore.ErrNotFound, [ErrSecretLocked], a *table.DecodeError.

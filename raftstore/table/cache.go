@@ -31,7 +31,7 @@ func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
 	e := c.core.get(key)
 	if e != nil { // not through typedRow, which would copy the value once more
 		row.Key, row.Revision = e.Key, e.Revision
-		unpackValue(e.Value, &row.Value, nil)
+		unpackValue(e.open(&row.Expires), &row.Value, nil)
 	}
 	return row, e != nil
 }
@@ -44,10 +44,10 @@ func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 		return row, false
 	}
 
-	row.Value, ok = e.Value.(func() T)
+	row.Value, ok = e.open(&row.Expires).(func() T)
 	if !ok {
 		row.Value = func() (v T) {
-			unpackValue(e.Value, &v, nil)
+			unpackValue(e.value(), &v, nil)
 			return v
 		}
 	}
@@ -99,7 +99,7 @@ func Scan[T any](c *Cache[T]) iter.Seq2[string, T] {
 		var value T
 		var scratch any
 		c.core.scan(func(e *entry) bool {
-			unpackValue(e.Value, &value, &scratch)
+			unpackValue(e.value(), &value, &scratch)
 			return yield(e.Key, value)
 		})
 	}

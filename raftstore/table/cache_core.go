@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -36,13 +37,34 @@ type cacheCore struct {
 	err     error
 }
 
-// entry is a row of the cache. Its Row is immutable once it is applied.
+// entry is a row of the cache. Its first three fields are immutable once it is applied.
 type entry struct {
-	Row[any]
+	Key      string
+	Revision raftstore.Revision
+	content  any // the value, or an *expiringValue, so that rows without a TTL pay nothing for it
+
 	listings []listing // guarded by the cache's mu
 	sum      uint64    // of the stored value
 	seen     uint64    // the cache's resets when a snapshot last had the key
 }
+
+type expiringValue struct {
+	value   any
+	expires time.Time
+}
+
+// open returns the row's value, and sets *expires if the row has a TTL.
+//
+//go:noinline
+func (e *entry) open(expires *time.Time) any {
+	if v, ok := e.content.(*expiringValue); ok {
+		*expires = v.expires
+		return v.value
+	}
+	return e.content
+}
+
+func (e *entry) value() any { return e.open(new(time.Time)) }
 
 var sumSeed = maphash.MakeSeed()
 
@@ -62,7 +84,7 @@ type listing struct {
 	at     int
 }
 
-// change is a row that waits for the end of its revision. One without a Value was deleted.
+// change is a row that waits for the end of its revision. One without content was deleted.
 type change struct {
 	*entry
 	indexValues []indexValue
@@ -98,10 +120,11 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 			return err
 		}
 
+		ev.Op = c.table.rowOp(&ev)
 		switch key := strings.TrimPrefix(ev.Key, c.table.prefix); ev.Op {
 		case clusterparts.Put:
 			sum := maphash.Bytes(sumSeed, ev.Value.Value)
-			if inSnapshot && c.markSeen(key, ev.Value.Mod, sum) {
+			if inSnapshot && c.markSeen(key, &ev.Value, sum) {
 				continue
 			}
 			if row, err := c.table.decodeRowWith(valueType.decodeForCache, ev.Value); err == nil {
@@ -109,7 +132,7 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 			}
 		case clusterparts.Delete:
 			if inSnapshot {
-				c.markSeen(key, 0, 0)
+				c.markSeen(key, &raftstore.KV{}, 0)
 			}
 			c.table.recordDecodeResult(ev.Key, ev.Revision, nil)
 			changes = append(changes, deletionOf(key, ev.Revision))
@@ -132,13 +155,16 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 
 // markSeen keeps a cached row at the end of a snapshot, also if its new value does not decode. Revisions alone do not
 // tell whether it is unchanged: a restored backup may have another value at the same one.
-func (c *cacheCore) markSeen(key string, rev raftstore.Revision, sum uint64) (unchanged bool) {
+func (c *cacheCore) markSeen(key string, kv *raftstore.KV, sum uint64) (unchanged bool) {
 	e := c.get(key)
 	if e == nil || e.seen == c.resets { // a change of it may be pending
 		return false
 	}
 	e.seen = c.resets
-	return e.Revision == rev && e.sum == sum
+
+	var expires time.Time
+	e.open(&expires)
+	return e.Revision == kv.Mod && e.sum == sum && expires.Equal(kv.Expires)
 }
 
 // indexRow runs the user's code, so mu is not held.
@@ -154,11 +180,15 @@ func (c *cacheCore) indexRow(row Row[any], sum uint64) change {
 		}
 	}
 
-	return change{&entry{Row: row, sum: sum}, c.values[first:]}
+	e := &entry{Key: row.Key, Revision: row.Revision, content: row.Value, sum: sum}
+	if !row.Expires.IsZero() {
+		e.content = &expiringValue{row.Value, row.Expires}
+	}
+	return change{e, c.values[first:]}
 }
 
 func deletionOf(key string, rev raftstore.Revision) change {
-	return change{entry: &entry{Row: Row[any]{Key: key, Revision: rev}}}
+	return change{entry: &entry{Key: key, Revision: rev}}
 }
 
 // appendVanished adds the deletion of each cached row that a snapshot lacks.
@@ -184,7 +214,7 @@ func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 			e.Key = old.Key // the feed and its watchers have that copy
 		}
 
-		if e.Value == nil {
+		if e.content == nil {
 			delete(c.rows, e.Key)
 			continue
 		}
@@ -195,10 +225,10 @@ func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 	c.mu.Unlock()
 
 	for _, e := range changes {
-		if e.Value == nil {
+		if e.content == nil {
 			c.feed.Delete(e.Key, e.Revision)
 		} else {
-			c.feed.Put(e.Key, e.Value, e.Revision)
+			c.feed.Put(e.Key, e.value(), e.Revision)
 		}
 	}
 

@@ -36,7 +36,11 @@ func TestNewSnapshotDecodesOnlyWhatDiffers(t *testing.T) {
 		})
 
 		synctest.Wait()
-		want := []Row[string]{{"restored", "other", 3}, {"rewritten", "rewritten", 6}, {"same", "same", 5}}
+		want := []Row[string]{
+			{Key: "restored", Value: "other", Revision: 3},
+			{Key: "rewritten", Value: "rewritten", Revision: 6},
+			{Key: "same", Value: "same", Revision: 5},
+		}
 		if !slices.Equal(cache.All(), want) || !slices.Equal(decoded, []string{"other", "rewritten"}) {
 			t.Errorf("it has %v, and has decoded %q", cache.All(), decoded)
 		}

@@ -35,6 +35,17 @@
 // All, Watch and Cache skip the row or retain its last decodable value, and count it in Stats. A table refuses to write
 // such a value ([ErrUndecodable]), and Update keeps the JSON members that its type does not know.
 //
+// # Expiry
+//
+// Writes take [raftstore.TTL], KeepTTL and NoTTL, and [Row.Expires] has the result. Without these options, Update and a
+// Put with a condition on its row keep the expiry, and any other Put clears it. A row on a lease takes these options in
+// Update only together with OnLease(0), which detaches it.
+//
+//	_, err := sessions.Put(ctx, id, session, raftstore.TTL(time.Hour))
+//
+// Watch, Cache and Reconcile see an expiry as a deletion. So while a cache is cut off from the quorum, it keeps rows
+// whose time is over; check Expires where that matters.
+//
 // # Validation
 //
 // If T or *T has a method Validate() error, each write calls the method after Admit, and returns its error. Reads do

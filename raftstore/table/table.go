@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -28,6 +29,9 @@ type Row[T any] struct {
 	Key      string
 	Value    T
 	Revision raftstore.Revision
+
+	// Expires is when the row's [raftstore.TTL] is over; zero if it has none.
+	Expires time.Time `json:",omitzero"`
 }
 
 // Index is a secondary index of a [Cache]. Keys returns the zero or more strings under which a value is indexed, and
@@ -89,6 +93,10 @@ type Table[T any] struct {
 	// SkipValidation lets writes store the values that validation refuses: see the package's documentation. It is for a
 	// controller that must write the status of rows that were stored under laxer rules. Default: writes are validated.
 	SkipValidation bool
+	// IncludeLocks makes All, Watch and caches treat the keys of locks and elections as rows. Such a key ends in '/'
+	// and the ID of its own lease, in 16 hexadecimal digits. Set it if your rows are named so. Default: they are
+	// left out.
+	IncludeLocks bool
 
 	core tableCore
 }
@@ -138,7 +146,7 @@ func (t *Table[T]) Get(ctx context.Context, key string, opts ...raftstore.ReadOp
 }
 
 // GetTx is Get within Store.Update, whose transaction may span several tables. GetTx returns the row as of the start of
-// the transaction, or as the transaction has written it (then without a revision).
+// the transaction, or as the transaction has written it (then without Revision and Expires).
 //
 //go:noinline
 func (t *Table[T]) GetTx(tx *raftstore.Tx, key string) (Row[T], error) {
@@ -146,7 +154,8 @@ func (t *Table[T]) GetTx(tx *raftstore.Tx, key string) (Row[T], error) {
 	return typedRow[T](row), err
 }
 
-// PutTx is Put in a transaction: the row is set when the transaction is committed.
+// PutTx is Put in a transaction: the row is set when the transaction is committed. The row keeps its expiry if the
+// transaction has read it, which it always does with Admit.
 //
 //go:noinline
 func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.WriteOption) error {
@@ -170,7 +179,7 @@ func (t *Table[T]) Put(
 
 // Update modifies an existing row: Update calls f with the row's value and stores the result. If the row changed
 // meanwhile, Update starts over, so f may run several times. Nothing is written if f returns an error, which Update
-// returns, or leaves the value unchanged. The row keeps its lease.
+// returns, or leaves the value unchanged. The row keeps its lease or its expiry.
 //
 // Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth,
 // as long as the object that has them stays. An element of an array is recognized by its contents, else by its member

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 )
 
 // tableCore does the work of a [Table] of any T. Each value of type any is a *T.
@@ -123,7 +124,20 @@ func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), k
 		return Row[any]{}, err
 	}
 
-	return Row[any]{Key: strings.TrimPrefix(kv.Key, t.prefix), Value: v, Revision: kv.Mod}, nil
+	return Row[any]{Key: strings.TrimPrefix(kv.Key, t.prefix), Value: v, Revision: kv.Mod, Expires: kv.Expires}, nil
+}
+
+// isHiddenLock reports whether a key belongs to a lock or an election below the table's prefix, and is no row.
+func (t *tableCore) isHiddenLock(kv *raftstore.KV) bool {
+	return lock.IsKey(kv.Key, int64(kv.Lease)) && !t.values.settings().includesLocks
+}
+
+// rowOp returns what an event of the store does to the rows. A lock's key may have been a row before.
+func (t *tableCore) rowOp(ev *clusterparts.Event[raftstore.KV]) clusterparts.Op {
+	if ev.Op == clusterparts.Put && t.isHiddenLock(&ev.Value) {
+		return clusterparts.Delete
+	}
+	return ev.Op
 }
 
 // indexValuesOf returns the strings under which ix indexes a row.
@@ -183,15 +197,22 @@ func (t *tableCore) admitWrite(tx *raftstore.Tx, key string, v any) error {
 		return nil
 	}
 
+	_, err := t.readAndAdmit(tx, key, v)
+	return err
+}
+
+// readAndAdmit returns the stored key, or the zero KV.
+func (t *tableCore) readAndAdmit(tx *raftstore.Tx, key string, v any) (raftstore.KV, error) {
 	var old Row[any]
-	switch kv, err := tx.Get(t.prefix + key); {
+	kv, err := tx.Get(t.prefix + key)
+	switch {
 	case err == nil:
 		old, _ = t.decodeRow(kv) // a value that does not decode counts as none
 	case !errors.Is(err, raftstore.ErrNotFound):
-		return err
+		return kv, err
 	}
 
-	return t.values.admit(tx, key, old.Value, v)
+	return kv, t.values.admit(tx, key, old.Value, v)
 }
 
 func (t *tableCore) put(
@@ -202,7 +223,9 @@ func (t *tableCore) put(
 	}
 
 	if t.values.settings().admits { // Admit may change the value, so each attempt gets a copy
-		return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.putTx(tx, key, t.values.copy(v), opts) })
+		return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+			return t.putAdmitted(tx, key, t.values.copy(v), opts)
+		})
 	}
 
 	b, err := t.encodeValue(key, v)
@@ -211,6 +234,25 @@ func (t *tableCore) put(
 	}
 
 	return t.store.Put(ctx, t.prefix+key, b, opts...)
+}
+
+// putAdmitted is [Table.Put] with Admit.
+func (t *tableCore) putAdmitted(tx *raftstore.Tx, key string, v any, opts []raftstore.WriteOption) error {
+	stored, err := t.readAndAdmit(tx, key, v)
+	if err != nil {
+		return err
+	}
+	b, err := t.encodeValue(key, v)
+	if err != nil {
+		return err
+	}
+
+	// The read for Admit would keep the expiry. After a deletion, which the put replaces, only the options decide.
+	if !stored.Expires.IsZero() {
+		tx.Delete(stored.Key)
+	}
+	tx.Put(t.prefix+key, b, opts...)
+	return nil
 }
 
 func (t *tableCore) putTx(tx *raftstore.Tx, key string, v any, opts []raftstore.WriteOption) error {
@@ -339,6 +381,10 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 			t.values.yieldRow(yield, Row[any]{}, err)
 			return
 		}
+		if t.isHiddenLock(&kv) {
+			continue
+		}
+
 		row, err := t.decodeRow(kv)
 		if err == nil && !t.values.yieldRow(yield, row, nil) {
 			return
@@ -365,13 +411,19 @@ func (t *tableCore) watchStore(
 	return t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}, opts...)
 }
 
+// watchedRow is what a watch retains of a row.
+type watchedRow struct {
+	value    any
+	revision raftstore.Revision
+}
+
 func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Event[any], error) bool) {
 	if t.err != nil {
 		yield(clusterparts.Event[any]{}, t.err)
 		return
 	}
 
-	good := map[string]Row[any]{}
+	good := map[string]watchedRow{}
 	var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
 	for ev, err := range t.watchStore(ctx) {
 		if err != nil {
@@ -379,6 +431,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 			return
 		}
 
+		ev.Op = t.rowOp(&ev)
 		out := clusterparts.Event[any]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, t.prefix), Revision: ev.Revision}
 		switch ev.Op {
 		case clusterparts.Put:
@@ -389,10 +442,10 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 				if !had || seen == nil {
 					continue
 				}
-				row = last
+				row.Value, row.Revision = last.value, last.revision
 			}
 
-			good[out.Key] = row
+			good[out.Key] = watchedRow{row.Value, row.Revision}
 			out.Value, out.Revision = row.Value, row.Revision
 			if seen != nil {
 				seen[out.Key] = true

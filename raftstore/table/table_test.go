@@ -61,7 +61,8 @@ func TestTable(t *testing.T) {
 
 	r := rev(pods.Put(ctx, "ns/a", pod{Image: "x"}))
 	got, err := pods.Get(ctx, "ns/a")
-	if want := (Row[pod]{"ns/a", pod{Image: "x"}, r}); err != nil || !reflect.DeepEqual(got, want) {
+	if want := (Row[pod]{Key: "ns/a", Value: pod{Image: "x"}, Revision: r}); err != nil ||
+		!reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 

@@ -34,13 +34,17 @@ type settings struct {
 	encodes, decodes, admits bool // Codec.Encode, Codec.Decode and Admit are set
 	local                    bool
 	skipsValidation          bool
+	includesLocks            bool
 }
 
 // valuesOf has the methods that a Table must not have, or each importer would compile them.
 type valuesOf[T any] Table[T]
 
 func (t *valuesOf[T]) settings() settings {
-	return settings{t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil, t.Local, t.SkipValidation}
+	return settings{
+		t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil, t.Local, t.SkipValidation,
+		t.IncludeLocks,
+	}
 }
 
 func (t *valuesOf[T]) encode(v any) ([]byte, error) {
@@ -135,7 +139,7 @@ func (f indexKeys[T]) of(v any, scratch *any) []string {
 //
 //go:noinline
 func typedRow[T any](r Row[any]) (row Row[T]) {
-	row.Key, row.Revision = r.Key, r.Revision
+	row.Key, row.Revision, row.Expires = r.Key, r.Revision, r.Expires
 	if v, ok := r.Value.(*T); ok {
 		row.Value = *v
 	}
@@ -152,7 +156,7 @@ func typedEntries[T any](entries []*entry) []Row[T] {
 	for i, e := range entries {
 		row := &rows[i]
 		row.Key, row.Revision = e.Key, e.Revision
-		unpackValue(e.Value, &row.Value, nil)
+		unpackValue(e.open(&row.Expires), &row.Value, nil)
 	}
 
 	return rows
