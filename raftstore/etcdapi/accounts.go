@@ -84,9 +84,11 @@ func (r *rights) mayRun(t *raftstore.Txn) bool {
 			return !r.mayRun(op.Txn)
 		case raftstore.GetKey:
 			return !r.mayRead(keys)
+		case raftstore.PutKey, raftstore.DeleteKey:
+			return !r.mayWrite(keys) || op.Prev && !r.mayRead(keys)
 		}
 
-		return !r.mayWrite(keys) || op.Prev && !r.mayRead(keys)
+		return true // etcd has no other operation
 	}
 
 	return !slices.ContainsFunc(t.If, func(c raftstore.Cond) bool { return !r.mayRead(*c.Range) }) &&

@@ -17,6 +17,11 @@
 // As in etcd, a node serves no keys before it has reached a leader once, and the response to a range or transaction is
 // built in memory, however large it is.
 //
+// A key that a Go program has given a [raftstore.TTL] appears without a lease, and its expiry as a deletion. A put
+// without a lease keeps the expiry if it has ignore_lease or ignore_value, or if its transaction compares the key. Any
+// other put clears it. Snapshots include expiries, but a copy of the keys through this API never expires. A counter of
+// [raftstore.Store.Add] is a decimal value.
+//
 // The package is a module of its own, so that gRPC stays out of the programs that do not need it.
 //
 // # Differences from etcd 3.7

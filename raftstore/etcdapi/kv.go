@@ -154,6 +154,8 @@ func (s kvService) chooseRevision(
 	await := s.store.WaitReady
 	if r.Serializable {
 		await = func(ctx context.Context) error { return s.store.WaitRevision(ctx, 0) }
+	} else if r.Revision <= 0 {
+		await = func(ctx context.Context) error { return s.catchUpWithRange(ctx, toRange(r.Key, r.RangeEnd)) }
 	}
 
 	if err := await(ctx); err != nil {
@@ -169,6 +171,16 @@ func (s kvService) chooseRevision(
 	}
 
 	return []raftstore.ReadOption{raftstore.Local()}, now, nil
+}
+
+// catchUpWithRange brings the replica up to date. Only a read of the keys also waits for the deletion of those whose
+// TTL is over.
+func (s kvService) catchUpWithRange(ctx context.Context, keys raftstore.Range) error {
+	keys.KeysOnly = true
+	for _, err := range s.store.Range(ctx, keys) {
+		return err
+	}
+	return nil
 }
 
 // streamChunkBytes is the size from which a part of a range is sent.
