@@ -199,6 +199,8 @@ func TestWorkerWritesOnlyItsOffer(t *testing.T) {
 		const offer = "/cluster/loadbalancer/announcers/w1"
 		l.check(c.Put(l.Context(), offer, []byte("{}"), raftstore.OnLease(lease.ID())))
 		expectDenial(c.Put(l.Context(), offer, []byte("{}")))
+		expectDenial(c.Put(l.Context(), offer, []byte("{}"), raftstore.TTL(time.Minute)))
+		expectDenial(c.Add(l.Context(), offer, 1, raftstore.OnLease(lease.ID())))
 		expectDenial(c.Put(l.Context(), offer+"0", []byte("{}"), raftstore.OnLease(lease.ID())))
 		expectDenial(loadbalancer.Statuses(c).Put(l.Context(), "default/web", loadbalancer.Status{Node: "w1"}))
 		expectDenial(c.Get(l.Context(), "/cluster/nodes/n1"))

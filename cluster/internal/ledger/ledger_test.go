@@ -101,6 +101,20 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 				t.Errorf("%s, of the manifest: %v", name, err)
 			}
 
+			for _, op := range []raftstore.Op{
+				{Kind: w.Op.Kind, TTL: 1},
+				{Kind: w.Op.Kind, KeepTTL: true},
+				{Kind: w.Op.Kind, NoTTL: true},
+				{Kind: raftstore.AddKey},
+			} {
+				other := w
+				other.Op = op
+				other.Op.Key, other.Op.Value = w.Op.Key, w.Op.Value
+				if l.CheckWrite(t.Context(), other) == nil {
+					t.Errorf("%s is allowed as %+v", name, op)
+				}
+			}
+
 			for _, cond := range []raftstore.Cond{
 				{Key: "k", Number: rev},
 				{Key: c.key},

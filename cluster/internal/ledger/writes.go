@@ -49,7 +49,7 @@ func (l Ledger) judgeWrite(ctx context.Context, w Write) error {
 	key, isManifest := strings.CutPrefix(w.Op.Key, schema.Objects)
 	isClaim, isDeletion := strings.HasPrefix(key, schema.Claims), w.Op.Kind == raftstore.DeleteKey
 	if !isClaim && !strings.HasPrefix(key, schema.Volumes) || isManifest && !isDeletion || w.Op.Lease != 0 ||
-		w.Op.Keep {
+		w.Op.Keep || w.Op.TTL != 0 || w.Op.KeepTTL || w.Op.NoTTL {
 		return errNotOwn
 	}
 
