@@ -14,12 +14,27 @@ import (
 )
 
 func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("backup", " FILE",
-		"Backs up the running store. FILE appears only after the backup has been verified.", stderr)
+	f := newCommandFlags("backup", " FILE", `Backs up the running store, or with -dir a stopped node.
+FILE appears only after the backup has been verified.`, stderr)
 	var c clientFlags
 	c.register(f, false)
+	dir := f.String("dir", "", "a stopped node's `folder`, which lacks the writes that the node had not received")
+	name := f.String("name", "n1", "that node's `name`")
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
+	}
+
+	write := func(file *os.File) error { return c.downloadBackup(ctx, file) }
+	switch hasDir := isFlagGiven(f, "dir"); {
+	case hasDir && isFlagGiven(f, "server"):
+		return &exitError{exitUsage, "backup: -dir and -server exclude each other"}
+	case hasDir:
+		write = func(file *os.File) error {
+			_, err := raftstore.BackupDir(raftstore.Config{Name: *name, Dir: *dir, Cluster: c.cluster}, file)
+			return err
+		}
+	case isFlagGiven(f, "name"):
+		return &exitError{exitUsage, "backup: -name needs -dir"}
 	}
 
 	part := f.Arg(0) + ".part"
@@ -28,7 +43,7 @@ func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 		return fmt.Errorf("creating the backup: %w", err)
 	}
 
-	info, err := c.downloadBackup(ctx, file)
+	info, err := saveBackup(file, write)
 	err = errors.Join(err, file.Close())
 	if err != nil {
 		return errors.Join(err, os.Remove(part))
@@ -41,15 +56,18 @@ func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	return c.printBackup(stdout, info)
 }
 
-// downloadBackup writes a backup to file, verifies it, and syncs it to the disk.
-func (c *clientFlags) downloadBackup(ctx context.Context, file *os.File) (info raftstore.BackupInfo, err error) {
-	err = c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
+func (c *clientFlags) downloadBackup(ctx context.Context, file *os.File) error {
+	return c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
 		if _, err := store.Backup(ctx, progress.writerTo(file)); err != nil {
 			return fmt.Errorf("downloading the backup to %s: %w", file.Name(), err)
 		}
 		return nil
 	})
-	if err != nil {
+}
+
+// saveBackup writes a backup to file, verifies it, and syncs it to the disk.
+func saveBackup(file *os.File, write func(*os.File) error) (info raftstore.BackupInfo, err error) {
+	if err := write(file); err != nil {
 		return info, err
 	}
 

@@ -37,6 +37,7 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 		"GET /kv":       v.handleGet,
 		"PUT /kv":       v.handlePut,
 		"DELETE /kv":    v.handleDelete,
+		"POST /add":     v.handleAdd,
 		"GET /list":     v.handleList,
 		"POST /txn":     v.handleTxn,
 		"POST /lease":   v.handleGrant,
@@ -118,6 +119,10 @@ func (v *server) handleGet(ctx context.Context, w http.ResponseWriter, r *http.R
 
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Revision", strconv.FormatUint(kv.Mod, 10))
+	if !kv.Expires.IsZero() {
+		w.Header().Set("Key-Expires", formatExpiry(kv.Expires)) // Expires would let proxies cache the value
+	}
+
 	_, err = w.Write(kv.Value)
 	return err
 }
@@ -140,6 +145,29 @@ func (v *server) handlePut(ctx context.Context, w http.ResponseWriter, r *http.R
 
 	rev, err := v.store.Put(ctx, key, value, opts...)
 	return writeRevision(w, rev, err)
+}
+
+func (v *server) handleAdd(ctx context.Context, w http.ResponseWriter, r *http.Request) error {
+	key := r.URL.Query().Get("key")
+	opts, err := parseWriteOptions(r)
+	if err != nil {
+		return err
+	}
+	delta, err := strconv.ParseInt(cmp.Or(r.URL.Query().Get("by"), "1"), 10, 64)
+	if err != nil {
+		return &badRequest{fmt.Errorf("by: %w", err)}
+	}
+
+	if err := v.authorizeOps(r, raftstore.Op{Kind: raftstore.AddKey, Key: key}); err != nil {
+		return err
+	}
+
+	sum, err := v.store.Add(ctx, key, delta, opts...)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(w, sum)
+	return err
 }
 
 func (v *server) handleDelete(ctx context.Context, w http.ResponseWriter, r *http.Request) error {
@@ -179,7 +207,7 @@ func (v *server) handleList(ctx context.Context, w http.ResponseWriter, r *http.
 		if err != nil {
 			return err
 		}
-		all = append(all, changeOf("put", kv.Key, kv.Value, kv.Mod))
+		all = append(all, changeOf("put", kv))
 	}
 
 	enc := json.NewEncoder(w)
@@ -392,16 +420,30 @@ type change struct {
 	Value    string `json:"value,omitempty"`
 	Bytes    []byte `json:"bytes,omitempty"` // instead of Value, where that is not UTF-8
 	Revision uint64 `json:"revision,omitempty"`
+	Expires  string `json:"expires,omitempty"` // in RFC 3339, if the key has a TTL
 }
 
-func changeOf(op, key string, value []byte, rev uint64) change {
-	c := change{Op: op, Key: key, Revision: rev}
-	if utf8.Valid(value) {
-		c.Value = string(value)
+func changeOf(op string, kv raftstore.KV) change {
+	c := change{Op: op, Key: kv.Key, Revision: kv.Mod}
+	if !kv.Expires.IsZero() {
+		c.Expires = formatExpiry(kv.Expires)
+	}
+
+	if utf8.Valid(kv.Value) {
+		c.Value = string(kv.Value)
 	} else {
-		c.Bytes = value
+		c.Bytes = kv.Value
 	}
 	return c
+}
+
+func formatExpiry(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
+
+func (c change) expiryColumn() string {
+	if c.Expires == "" {
+		return ""
+	}
+	return "\texpires " + c.Expires
 }
 
 func (c change) valueText() string {
@@ -450,6 +492,14 @@ func parseWriteOptions(r *http.Request) (opts []raftstore.WriteOption, err error
 		opts = append(opts, raftstore.OnLease(n))
 	}
 
+	if q.Has("ttl") {
+		ttl, err := time.ParseDuration(q.Get("ttl"))
+		if err != nil {
+			return nil, &badRequest{fmt.Errorf("ttl: %w", err)}
+		}
+		opts = append(opts, raftstore.TTL(ttl))
+	}
+
 	if q.Get("if-absent") != "" {
 		opts = append(opts, raftstore.IfAbsent())
 	}
@@ -494,7 +544,8 @@ func httpStatusFor(err error) int {
 		return http.StatusForbidden
 	case errors.Is(err, raftstore.ErrNotFound), errors.Is(err, raftstore.ErrNoLease):
 		return http.StatusNotFound
-	case errors.Is(err, raftstore.ErrConflict):
+	case errors.Is(err, raftstore.ErrConflict), errors.Is(err, raftstore.ErrNotNumber),
+		errors.Is(err, raftstore.ErrOverflow):
 		return http.StatusConflict
 	case errors.Is(err, raftstore.ErrUnknownOutcome):
 		return http.StatusGatewayTimeout

@@ -57,6 +57,10 @@ func TestHTTPProtocol(t *testing.T) {
 		{"POST /forget?name=nobody", "", 200, "^$"},
 		{"POST /lead?name=nobody", "", 400, "not one of the other voters"},
 		{"GET /status", "", 200, `"Oldest": 3`},
+		{"POST /add?key=n&by=-2&ttl=1h", "", 200, `^-2\n$`},
+		{"POST /add?key=a", "", 409, "not a number"},
+		{"PUT /kv?key=n&ttl=soon", "", 400, "ttl"},
+		{"GET /list?prefix=n", "", 200, `"expires":"2`},
 	} {
 		response := sendHTTP(t, nil, url, strings.Replace(c.request, "LEASE", lease, 1), c.body)
 		text, _ := io.ReadAll(response.Body)
@@ -103,7 +107,7 @@ func checkPermissionsOverHTTP(t *testing.T, certs, url, lease string) {
 			"GET /watch?prefix=config", "POST /lock?name=l",
 			"GET /lease", "PUT /lease?id=" + lease, "DELETE /lease?id=" + lease, "POST /compact?revision=2",
 			"GET /hash?revision=0", "GET /backup",
-			"POST /forget?name=n1", "POST /lead?name=n1",
+			"POST /forget?name=n1", "POST /lead?name=n1", "POST /add?key=config/n",
 		},
 	} {
 		for _, request := range requests {

@@ -28,12 +28,24 @@ func addConditionFlags(f *flag.FlagSet) func() ([]raftstore.WriteOption, error) 
 	}
 }
 
+// addTTLFlag leaves it to the store to reject a TTL that is not positive.
+func addTTLFlag(f *flag.FlagSet, usage string) func() []raftstore.WriteOption {
+	ttl := f.Duration("ttl", 0, usage)
+	return func() []raftstore.WriteOption {
+		if !isFlagGiven(f, "ttl") {
+			return nil
+		}
+		return []raftstore.WriteOption{raftstore.TTL(*ttl)}
+	}
+}
+
 func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("put", " KEY VALUE", "Sets a key, and prints the new revision. VALUE \"-\" is standard input.",
 		stderr)
 	var c clientFlags
 	c.register(f, false)
 	only := addConditionFlags(f)
+	ttl := addTTLFlag(f, "let the key expire after this `time`")
 	lease := f.Int64("lease", 0, "attach the key to the lease with this `ID`, whose end deletes it")
 	if err := parseCommandArgs(f, args, 2, 2); err != nil {
 		return err
@@ -43,6 +55,7 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	if err != nil {
 		return err
 	}
+	opts = append(opts, ttl()...)
 
 	value := []byte(f.Arg(1))
 	if f.Arg(1) == "-" {
@@ -55,6 +68,26 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
 		revision, err := store.Put(ctx, f.Arg(0), value, append(opts, raftstore.OnLease(raftstore.LeaseID(*lease)))...)
 		return c.printRevision(stdout, revision, err)
+	})
+}
+
+func addCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
+	f := newCommandFlags("add", " KEY", "Adds to a counter, and prints its new value. A missing key counts as 0.",
+		stderr)
+	var c clientFlags
+	c.register(f, false)
+	delta := f.Int64("by", 1, "the `number` to add, which may be negative")
+	ttl := addTTLFlag(f, "if the key is new, let it expire after this `time`")
+	if err := parseCommandArgs(f, args, 1, 1); err != nil {
+		return err
+	}
+
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		sum, err := store.Add(ctx, f.Arg(0), *delta, ttl()...)
+		if err != nil {
+			return err
+		}
+		return c.printResult(stdout, fields{"value": sum}, "%d\n", sum)
 	})
 }
 
@@ -71,7 +104,7 @@ func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr 
 		if err != nil {
 			return err
 		}
-		return c.printResult(stdout, changeOf("put", kv.Key, kv.Value, kv.Mod), "%s", kv.Value)
+		return c.printResult(stdout, changeOf("put", kv), "%s", kv.Value)
 	})
 }
 
@@ -115,7 +148,7 @@ func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 	return c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
 		for kv, err := range store.Range(ctx, keys, c.readOptions()...) {
 			if err == nil {
-				err = printChange(progress.writerTo(stdout), changeOf("put", kv.Key, kv.Value, kv.Mod), true, c.asJSON)
+				err = printChange(progress.writerTo(stdout), changeOf("put", kv), true, c.asJSON)
 			}
 			if err != nil {
 				return err
@@ -164,7 +197,8 @@ func forEachChange(events iter.Seq2[clusterparts.Event[raftstore.KV], error], us
 
 	for event, err := range events {
 		if name, isKnown := names[event.Op]; err == nil && isKnown {
-			err = use(changeOf(name, event.Key, event.Value.Value, event.Revision))
+			event.Value.Key, event.Value.Mod = event.Key, event.Revision // only a put has a Value
+			err = use(changeOf(name, event.Value))
 		}
 		if err != nil {
 			return err
@@ -179,9 +213,9 @@ func printChange(w io.Writer, ch change, list, asJSON bool) (err error) {
 	case asJSON:
 		err = json.NewEncoder(w).Encode(ch)
 	case list:
-		_, err = fmt.Fprintf(w, "%d\t%s\t%s\n", ch.Revision, ch.Key, ch.valueText())
+		_, err = fmt.Fprintf(w, "%d\t%s\t%s%s\n", ch.Revision, ch.Key, ch.valueText(), ch.expiryColumn())
 	case ch.Op == "put":
-		_, err = fmt.Fprintf(w, "%d\tput\t%s\t%s\n", ch.Revision, ch.Key, ch.valueText())
+		_, err = fmt.Fprintf(w, "%d\tput\t%s\t%s%s\n", ch.Revision, ch.Key, ch.valueText(), ch.expiryColumn())
 	case ch.Op == "delete":
 		_, err = fmt.Fprintf(w, "%d\tdelete\t%s\n", ch.Revision, ch.Key)
 	case ch.Op == "synced":

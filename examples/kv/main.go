@@ -37,6 +37,7 @@ Getting started:
 
 Keys, leases and locks:
   put KEY VALUE          set a key; VALUE "-" is standard input
+  add KEY                add to a counter
   get KEY                print a value
   del KEY                delete a key
   list [PREFIX]          print the keys with a prefix or in a range, with their values
@@ -50,7 +51,7 @@ Maintenance:
   status                 print a node's statistics as JSON
   hash                   print a hash of all keys
   compact REVISION       discard old history
-  backup FILE            back up the store to a file
+  backup FILE            back up the store, or a stopped node's folder, to a file
   restore FILE           create a node's folder from a backup
   recover                form a new cluster from one survivor or a damaged log, as the last resort
 
@@ -80,7 +81,7 @@ func (e *exitError) Error() string { return e.text }
 var commands = map[string]func(context.Context, []string, io.Reader, io.Writer, io.Writer) error{
 	"serve": serveCommand, "certs": certsCommand,
 	"put": putCommand, "get": getCommand, "del": deleteCommand, "list": listCommand, "watch": watchCommand,
-	"txn": txnCommand, "lease": leaseCommand, "lock": lockCommand,
+	"add": addCommand, "txn": txnCommand, "lease": leaseCommand, "lock": lockCommand,
 	"members": membersCommand, "status": statusCommand, "hash": hashCommand, "compact": compactCommand,
 	"backup": backupCommand, "restore": restoreCommand, "recover": recoverCommand,
 }

@@ -81,8 +81,9 @@ func TestReadme(t *testing.T) {
 	_, port, _ := strings.Cut(free[3], ":")
 	for i, s := range all {
 		c := strings.ReplaceAll(s.command, "./kv serve -dir one", "./kv serve -http 127.0.0.1:"+port+" -dir one")
-		c = regexp.MustCompile(`^((?:until )?\./kv (?:put|get)) greeting`).ReplaceAllString(c,
-			"$1 -server 127.0.0.1:"+port+" greeting")
+		if !strings.Contains(c, "$all") && !strings.Contains(c, "-server") {
+			c = regexp.MustCompile(`\./kv (put|get|add|list) `).ReplaceAllString(c, "${0}-server 127.0.0.1:"+port+" ")
+		}
 		c = strings.ReplaceAll(c, "go build", "go -C "+root+" build -o $PWD/kv "+"./examples/kv #")
 		fmt.Fprintf(&script, "%s\nprintf '\\n=== %d %%s\\n' $?\n", c, i)
 	}

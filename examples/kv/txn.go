@@ -67,7 +67,7 @@ func newTxnResponse(result raftstore.TxnResult) txnResponse {
 	out := txnResponse{Succeeded: result.Succeeded, Revision: result.Revision}
 	for _, r := range result.Results {
 		for _, kv := range r.KVs {
-			out.KVs = append(out.KVs, changeOf("put", kv.Key, kv.Value, kv.Mod))
+			out.KVs = append(out.KVs, changeOf("put", kv))
 		}
 	}
 	return out

@@ -1,0 +1,28 @@
+package main
+
+import (
+	"path/filepath"
+	"testing"
+)
+
+func TestTTLsAndCountersSurviveABackupOfAStoppedNode(t *testing.T) {
+	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "backup")
+	s, url := serveInProcess(t, dir)
+	expectKV(t, exitOK, "2", "put -ttl 1h session alice -server", url)
+	expectKV(t, exitUsage, "must be positive", "put -ttl 0 session bob -server", url)
+	expectKV(t, exitOK, "-3", "add -by -3 -ttl 1h hits -server", url)
+	expectKV(t, exitOK, `{"value":-2}`, "add -o json hits -server", url)
+	expectKV(t, exitOK, `"expires"`, "get -o json hits -server", url)
+	expectKV(t, exitFailure, "not a number", "add session -server", url)
+	listed := expectKV(t, exitOK, "alice\texpires ", "list -server", url)
+
+	expectKV(t, exitFailure, "backing up", "backup -dir", dir, file) // the node still runs
+	expectKV(t, exitUsage, "exclude", "backup -dir", dir, "-server", url, file)
+	s.Close()
+	expectKV(t, exitOK, "2 keys", "backup -dir", dir, file)
+
+	restored := t.TempDir()
+	expectKV(t, exitOK, "2 keys", "restore -dir", restored, file)
+	_, url = serveInProcess(t, restored)
+	expectKV(t, exitOK, listed, "list -server", url)
+}
