@@ -102,7 +102,7 @@ func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...Write
 // putWithTTL needs valid arguments. It is apart from Put because its transaction escapes to the heap.
 func (s *Store) putWithTTL(ctx context.Context, key string, value []byte, ttl time.Duration) (Revision, error) {
 	put := mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key, Value: value, Expiry: wallclock.Add(0, ttl)}}}
-	if err := s.prepareExpiries(ctx, &put); err != nil {
+	if _, err := s.prepareExpiries(ctx, &put); err != nil { // the put reads no key, so it has no cutoff
 		return 0, err
 	}
 
