@@ -77,7 +77,7 @@ func (d *deployment) start(program string, instances []*instance, flags ...strin
 			return in.client.checkReady(d.t.Context())
 		})
 
-		in.load = StartLoad(d.t, &net.Dialer{}, 600*time.Millisecond, in.client.addr)
+		in.load = StartLoad(d.t, &net.Dialer{}, 150*time.Millisecond, in.client.addr)
 		d.loads = append(d.loads, in.load)
 	}
 }

@@ -2,6 +2,8 @@ package ticketstest
 
 import (
 	"flag"
+	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -33,6 +35,24 @@ func (d *deployment) replaceOneByOne(program string) {
 	}
 }
 
+// awaitRemovals waits until the replaced instances have left the store's configuration, since each member costs the
+// leader connection attempts and log lines.
+func (d *deployment) awaitRemovals() {
+	const maxLeftOver = 9 // a new leader keeps so many silent learners for ten minutes
+
+	Await(d.t, "the removal of the replaced instances", func() error {
+		var peers []struct{ Name string }
+		if err := d.running[0].client.call(d.t.Context(), http.MethodGet, "/peers", &peers); err != nil {
+			return err
+		}
+
+		if len(peers) > len(d.running)+maxLeftOver {
+			return fmt.Errorf("%d instances run, and the store has %d members", len(d.running), len(peers))
+		}
+		return nil
+	})
+}
+
 // Each round replaces all replicas, and waits for nothing but readiness probes and exits.
 func TestReplacements(t *testing.T) {
 	if !*runsTrials {
@@ -54,6 +74,7 @@ func TestReplacements(t *testing.T) {
 	}
 
 	d.finish()
+	d.awaitRemovals()
 }
 
 // An old leader gets new followers, or the other way round. The upgraded cluster must then survive its replacement.
