@@ -73,6 +73,9 @@ func CountConfigurations(s *Store) (n int) {
 	return n
 }
 
+// SetTransferring puts a leader into the first step of a transfer, in which it waits for its successor, or ends that.
+func SetTransferring(s *Store, on bool) { s.writes.transferring.Store(on) }
+
 // AppendBarrier makes a leader append an entry without effect.
 func AppendBarrier(s *Store) { s.node.raft.Barrier(0) }
 

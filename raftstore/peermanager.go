@@ -246,6 +246,11 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 		return true
 	}
 
+	// A transfer may have begun during the probes, and its successor must keep the vote.
+	if pm.writes.transferring.Load() {
+		return true
+	}
+
 	if step != pm.lastStep {
 		pm.lastStep = step
 		pm.node.log.Info("changing the configuration",
