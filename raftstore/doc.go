@@ -25,7 +25,7 @@
 // compacted, which happens automatically.
 //
 //   - [Store.Get], [Store.Range], [Store.Count] and [Store.Query] (etcd's Range) read. [Local], [AtRevision] and
-//     [MinRevision] select the consistency.
+//     [MinRevision] select the consistency. [Store.Children] lists a prefix like a directory.
 //   - [Store.Put], [Store.Delete] and [Store.DeleteRange] write. [If], [IfRevision] and [IfAbsent] add conditions.
 //   - [TTL] makes a key expire, and [Store.Touch] extends or clears its expiry. [Store.Add] increments a counter.
 //   - [Store.Txn] runs several operations atomically. [Store.Update] is a serializable read-modify-write, whose
@@ -34,7 +34,8 @@
 //     revision.
 //   - [Store.Grant] creates a lease that the store renews, and [Store.GrantLease] a lease that the caller renews.
 //   - [Store.Lock], [Store.TryLock], [Store.Campaign] and [Store.Lead] provide locks and elections. [Held.Fence] guards
-//     the holder's writes, and [Store.Observe] reports the holder.
+//     the holder's writes, and [Held.Lease] ties keys to the lock. [Store.LeaderOf] reports the holder, and
+//     [Store.Observe] follows it.
 //
 // # Guarantees
 //

@@ -43,11 +43,7 @@ func (h *leaderHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	// The header keeps a request from circling while the leadership moves.
-	var leader raftstore.Leader
-	var err error
-	for leader, err = range h.store.Observe(ctx, "leaders/http") {
-		break
-	}
+	leader, err := h.store.LeaderOf(ctx, "leaders/http")
 	if err != nil || leader.Token == 0 || r.Header.Get("Forwarded-To-Leader") != "" {
 		http.Error(w, "no leader; try again", http.StatusServiceUnavailable)
 		return
