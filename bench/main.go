@@ -29,7 +29,7 @@ var rows = slices.Concat(
 	embedRows,
 	embeddedStoreRows(),
 	raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows,
-	idleRows(), leadRows,
+	counterRows(), idleRows(), leadRows,
 	membershipRows, virtualRows,
 	schedulerRows,
 	serviceRows, eventRows(), podConnectRows(), kubeProxyRows(), trackerRows(),

@@ -164,6 +164,7 @@ func TestRows(t *testing.T) {
 	want := []string{
 		"embed", "raftstore-embedded",
 		"raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
+		"raftstore-counter",
 		"raftstore-idle", "raftstore-lead",
 		"membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker",
 		"dns", "netpolicy", "cluster", "gateway", "container", "pool", "apiserver", "fleet", "fleet-admitted",

@@ -27,6 +27,9 @@ type Figures struct {
 	State  State  `json:"state"`
 	Series Series `json:"series"`
 
+	Contention Contention `json:"contention"`
+	KeyBytes   float64    `json:"key_bytes"` // of one node's memory, for each key
+
 	Gossip map[string]float64 `json:"gossip,omitempty"` // convergence time in milliseconds, by event
 
 	DataPlane DataPlane `json:"data_plane"`

@@ -91,6 +91,20 @@ func OneNode(start func(ctx context.Context, dir string, index int, peers, clien
 	}
 }
 
+// StartNodes runs the workload "node" in three child processes, and returns the leader's peer address.
+func StartNodes(ctx context.Context, dir string) (leader string, stop func() error, _ error) {
+	k := &failoverCluster{}
+	if err := k.start(ctx, dir); err != nil {
+		return "", nil, errors.Join(err, k.close())
+	}
+
+	lead, err := k.awaitLeader(ctx)
+	if err != nil {
+		return "", nil, errors.Join(err, k.close())
+	}
+	return k.addrs[lead], k.close, nil
+}
+
 // failoverCluster has three processes.
 type failoverCluster struct {
 	dir   string
@@ -165,7 +179,8 @@ func (k *failoverCluster) waitReady() error {
 	return nil
 }
 
-func (k *failoverCluster) timeFailover(ctx context.Context) (float64, error) {
+// awaitLeader returns the index of the node that leads.
+func (k *failoverCluster) awaitLeader(ctx context.Context) (int, error) {
 	lead := -1
 	for lead < 0 {
 		for i, p := range k.procs {
@@ -179,6 +194,15 @@ func (k *failoverCluster) timeFailover(ctx context.Context) (float64, error) {
 		if err := sleepContext(ctx, 20*time.Millisecond); err != nil {
 			return 0, err
 		}
+	}
+
+	return lead, nil
+}
+
+func (k *failoverCluster) timeFailover(ctx context.Context) (float64, error) {
+	lead, err := k.awaitLeader(ctx)
+	if err != nil {
+		return 0, err
 	}
 
 	// Let the cluster settle, and kill at a random point of the heartbeat interval.

@@ -50,6 +50,7 @@ func main() {
 		"seen-p50":              contender.Seen(0.5, seer),
 		"seen-p99":              contender.Seen(0.99, seer),
 		"apiserver":             apiserver.TimeStart(startServers),
+		"increments":            contender.Increments(startCounter),
 		"killed":                contender.Killed,
 		"node":                  contender.OneNode(one),
 		"fill":                  contender.Fill(big),

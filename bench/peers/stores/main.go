@@ -29,6 +29,8 @@ func main() {
 		"tan":         contender.RunSeries(dragonboatStarter(config.GetDefaultLogDBConfig(), tan.Factory)),
 		"hashicorp":   contender.RunSeries(startHashicorp),
 		"nats":        contender.RunSeries(startNATS),
+
+		"nats-increments": contender.Increments(startNATSCounter),
 	})
 }
 
