@@ -8,6 +8,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore/internal/contention"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
 // host is a [Store] or a [Remote]. Single writes, Update, leases, locks and elections are written once, on top of it.
@@ -19,6 +20,10 @@ type host interface {
 	lifecycle() *lifecycle
 	// retryPause is how long to wait before a failed call is tried again.
 	retryPause() time.Duration
+	// lacksLeader reports whether the host knows that it has no leader.
+	lacksLeader() bool
+	// timeOfDay is the host's best guess of the time by which keys expire. It does not wait.
+	timeOfDay() time.Time
 	// commitWrite runs a transaction whose Then has one operation. A failed condition is a ConflictError.
 	commitWrite(ctx context.Context, t *Txn) (writeOutcome, error)
 	// beginReads returns one revision to read at, which includes all writes that were acknowledged before the first
@@ -58,3 +63,12 @@ type revisionReader interface {
 
 func (s *Store) lifecycle() *lifecycle     { return s.life }
 func (s *Store) retryPause() time.Duration { return s.node.cfg.HeartbeatTimeout }
+
+func (s *Store) lacksLeader() bool { return s.node.leadership.Load().leader == "" }
+
+func (s *Store) timeOfDay() time.Time {
+	if now, _, ok := s.expirer.clock.estimate(); ok {
+		return wallclock.ToTime(now.Latest)
+	}
+	return s.node.cfg.Now()
+}

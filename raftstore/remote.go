@@ -54,6 +54,8 @@ func (r *Remote) Close() error {
 
 func (r *Remote) lifecycle() *lifecycle     { return r.life }
 func (r *Remote) retryPause() time.Duration { return 500 * time.Millisecond }
+func (r *Remote) lacksLeader() bool         { return false }
+func (r *Remote) timeOfDay() time.Time      { return time.Now() }
 
 // Revision returns the highest revision that this client has seen, or 0.
 func (r *Remote) Revision() Revision { return r.seen.Load() }

@@ -128,6 +128,13 @@ func TestWhichPutsKeepAnExpiry(t *testing.T) {
 				tx.Delete("k")
 				tx.Put("k", nil)
 			}), cleared},
+			"Tx.Delete, Put, with a TTL for all": {func() error {
+				return onlyError(s.Update(ctx, func(tx *raftstore.Tx) error {
+					tx.Delete("k")
+					tx.Put("k", nil)
+					return nil
+				}, minute))
+			}, time.Minute},
 			"Tx.Range, Put": {update(func(tx *raftstore.Tx) {
 				for kv := range tx.Range(raftstore.Range{}) {
 					tx.Put(kv.Key, nil)

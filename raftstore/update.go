@@ -20,6 +20,8 @@ type Tx struct {
 	writes  map[string]Op
 	order   []string
 	err     error // from Put or Range; returned by Update
+
+	lifetime keyLifetime // from the options of Update
 }
 
 // Revision is the revision that the transaction reads at.
@@ -217,10 +219,10 @@ func (t *Tx) addToWriteSet(o Op) {
 // have no side effects outside the Tx. All reads use one revision, which includes every write acknowledged before
 // Update began. If f returns an error, nothing is written.
 //
-// Updates that conflict take turns, within a node and among nodes and clients. Contention alone never fails a call.
-// Others wait up to a second for one run of f, and writes other than Update never wait, so give ctx a deadline. If f
-// itself changes what it has read, outside the Tx, Update returns ErrConflict after about 32 runs. For a counter,
-// [Store.Add] is much faster.
+// Updates that conflict take turns, within a node and among nodes and clients. So they do not fail or starve each
+// other, as long as a run of f and its commit take under 3 s. Other writes never wait for an Update: while they keep
+// changing what f reads, Update tries until ctx's deadline, or 512 times without one. If only f itself does that,
+// outside the Tx, Update returns ErrConflict after 32 runs. For a counter, [Store.Add] is much faster.
 //
 // An If option is checked at commit, and fails with ErrConflict without a retry. OnLease, TTL, KeepTTL and NoTTL apply
 // to all puts that have none of them. Other options are refused. Errors: the same as for [Store.Put]; ErrConflict
@@ -231,17 +233,17 @@ func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpti
 
 // buildCommit nests the transaction, which separates failed fences (outer, final) from a changed read set (inner,
 // retried).
-func (t *Tx) buildCommit(o *writeOptions) *Txn {
+func (t *Tx) buildCommit(fences []Cond) *Txn {
 	inner := Txn{If: t.conds}
 	for _, k := range t.order {
 		w := t.writes[k]
 		if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
-			w.setLifetime(o.keyLifetime)
+			w.setLifetime(t.lifetime)
 		}
 		inner.Then = append(inner.Then, w)
 	}
 
-	return &Txn{If: append(t.fences, o.conds...), Then: []Op{{Kind: Nested, Txn: &inner}}}
+	return &Txn{If: append(t.fences, fences...), Then: []Op{{Kind: Nested, Txn: &inner}}}
 }
 
 func (s *Store) beginReads(ctx context.Context, isRetry bool) (revisionReader, error) {

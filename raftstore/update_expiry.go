@@ -53,7 +53,7 @@ func (t *Tx) impliedLifetime(key string, conds []Cond) keyLifetime {
 	testsKey := func(c Cond) bool { return c.Key == key || c.Range != nil && c.Range.toKeySpan().Contains(key) }
 
 	earlier := t.writes[key]
-	if earlier.Kind == DeleteKey && !slices.ContainsFunc(conds, testsKey) {
+	if earlier.Kind == DeleteKey && t.lifetime == (keyLifetime{}) && !slices.ContainsFunc(conds, testsKey) {
 		return keyLifetime{noTTL: !t.reader.readKey(key, true).Expires.IsZero()}
 	}
 	return keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL}

@@ -152,6 +152,52 @@ func TestSlowUpdateGetsItsTurn(t *testing.T) {
 	})
 }
 
+func TestUpdateOfManyHotKeysGetsItsTurn(t *testing.T) {
+	acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
+		const keys = 12
+		leader := c.Leader()
+		for i := range keys {
+			defer inBackground(func() {
+				leader.Update(ctx, func(tx *raftstore.Tx) error { return onlyError(tx.Add(fmt.Sprint(i), 1)) })
+			})()
+		}
+
+		for _, s := range []*raftstore.Store{leader, c.Follower()} {
+			_, err := s.Update(timeoutContext(t, 200*time.Millisecond), func(tx *raftstore.Tx) error {
+				time.Sleep(10 * time.Millisecond)
+				for i := range keys {
+					tx.Add(fmt.Sprint(i), 1)
+				}
+				return nil
+			})
+			wantError(t, "Update", err, nil)
+		}
+	})
+}
+
+func TestLosersThatGiveUpDelayNobody(t *testing.T) {
+	acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
+		for round := range int64(10) {
+			var claims sync.WaitGroup
+			for _, s := range c.Stores() {
+				claims.Go(func() {
+					s.Update(ctx, func(tx *raftstore.Tx) error {
+						if n, _ := tx.Add("counter", 1); n != 2*round+1 {
+							return raftstore.ErrHeld
+						}
+						return nil
+					})
+				})
+			}
+			claims.Wait()
+
+			_, err := c.Leader().Update(timeoutContext(t, 10*time.Millisecond), incrementCounter)
+			wantError(t, "Update", err, nil)
+			time.Sleep(time.Second)
+		}
+	})
+}
+
 func TestUpdateOutlastsPlainWrites(t *testing.T) {
 	acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
 		leader := c.Leader()

@@ -9,16 +9,21 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/contention"
-	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
+// A call has priority for the first priorityAttempts of each attemptCycle, and normally succeeds in them. Otherwise it
+// loses to plain writes or to itself, and holding up other calls does not help.
 const (
-	// quickRetries is how many conflicts a call has before it looks for their cause. Its turn normally comes earlier.
-	quickRetries = 8
-	// maxFutileRetries ends a call whose conflicts have another cause than other writers.
-	maxFutileRetries = 24
+	priorityAttempts = 8
+	attemptCycle     = 64
 
-	maxFirstPause = 50 * time.Millisecond
+	// maxFutileAttempts ends a call whose conflicts have another cause than other writers.
+	maxFutileAttempts = 24
+	// maxAttempts ends a call without a deadline. While others keep writing, a futile attempt looks like any other.
+	maxAttempts = 8 * attemptCycle
+
+	// retrySlack is the scale of a call's pauses, and how much longer than before its function may run.
+	retrySlack = 40 * time.Millisecond
 )
 
 // errDeferred is the conflict of a first attempt that was not sent, since it would have overtaken older calls.
@@ -33,16 +38,15 @@ type updateCall struct {
 	queue   *contention.Queue
 	place   contention.Place
 
-	attempts    int
-	losses      int // attempts that were sent, and failed
-	futile      int
-	quickestRun time.Duration // of f
+	attempts int
+	losses   int // attempts that were sent, and failed
+	futile   int
 
 	// These describe the last attempt.
-	footprint contention.Footprint
-	contended mvcc.Span
-	lostAt    Revision // 0 unless it was sent
-	lostOn    Range    // the key that has changed, or the whole range of which a part has
+	tx                  *Tx
+	footprint           contention.Footprint
+	runTime, commitTime time.Duration
+	lostAt              Revision // 0 unless it was sent
 }
 
 func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOption) (Revision, error) {
@@ -54,25 +58,30 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		return 0, err
 	}
 
-	u := &updateCall{host: h, f: f, options: o, began: time.Now(), queue: &h.lifecycle().updates}
+	u := &updateCall{host: h, f: f, options: o, began: h.timeOfDay(), queue: &h.lifecycle().updates}
 	defer u.queue.Leave(&u.place)
 
+	_, hasDeadline := ctx.Deadline()
 	for {
-		started := time.Now()
 		rev, conflict, err := u.attempt(ctx)
 		switch {
 		case conflict == nil:
 			return rev, err
-		case u.futile == maxFutileRetries:
+		case u.futile == maxFutileAttempts, u.attempts == maxAttempts && !hasDeadline:
 			return 0, conflict
+		case u.hasPriority():
+			u.awaitTurn(ctx)
+		default:
+			u.pauseAndCheckCause(ctx, conflict)
 		}
 
-		u.prepareRetry(ctx, time.Since(started))
-		if err := h.lifecycle().errIfStopping(); err != nil {
-			return 0, err
-		}
-		if ctx.Err() != nil { // the calls ahead may be waiting for a leader
-			return 0, fmt.Errorf("%w%.0w", wrapErrors(conflict, ctx.Err()), ErrNoLeader)
+		switch {
+		case h.lifecycle().isStopping():
+			return 0, h.lifecycle().stopReason()
+		case ctx.Err() != nil && h.lacksLeader(): // for which the calls ahead have waited
+			return 0, wrapErrors(ErrNoLeader, wrapErrors(conflict, ctx.Err()))
+		case ctx.Err() != nil:
+			return 0, wrapErrors(conflict, ctx.Err())
 		}
 	}
 }
@@ -88,7 +97,10 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 	}
 
 	reader = &unexpiredReader{revisionReader: reader, host: u.host, ctx: ctx, began: u.began}
-	tx := &Tx{reader: reader, writes: map[string]Op{}, readSet: map[string]bool{}, scans: map[scan]*Range{}}
+	tx := &Tx{
+		reader: reader, lifetime: u.options.keyLifetime,
+		writes: map[string]Op{}, readSet: map[string]bool{}, scans: map[scan]*Range{},
+	}
 	err = u.runFunction(tx)
 	err = cmp.Or(err, tx.err)
 
@@ -114,80 +126,68 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 // that is queued behind this one.
 func (u *updateCall) runFunction(tx *Tx) error {
 	if u.attempts > 1 {
-		limit := 2*u.quickestRun + time.Duration(8+u.attempts)*5*time.Millisecond
-		overdue := time.AfterFunc(min(limit, contention.MaxWait), func() { u.queue.Leave(&u.place) })
+		limit := min(u.runTime*5/4+retrySlack, contention.MaxWait)
+		overdue := time.AfterFunc(limit, func() { u.queue.Leave(&u.place) })
 		defer overdue.Stop()
 	}
 
 	started := time.Now()
 	err := u.f(tx)
-	if took := time.Since(started); u.attempts == 1 || took < u.quickestRun {
-		u.quickestRun = took
-	}
+	u.tx, u.runTime = tx, time.Since(started)
 	return err
 }
 
-func (u *updateCall) commit(ctx context.Context, tx *Tx) (_ Revision, conflict, err error) {
-	t := tx.buildCommit(&u.options)
-	u.footprint = footprintOf(t.Then[0].Txn)
+// hasPriority is about the next attempt.
+func (u *updateCall) hasPriority() bool {
+	return u.attempts%attemptCycle < priorityAttempts && u.runTime < contention.MaxWait
+}
 
-	if u.attempts == 1 {
-		if span, found := u.findOlderClaim(); found {
-			u.contended = span
-			return 0, errDeferred, nil
-		}
+func (u *updateCall) commit(ctx context.Context, tx *Tx) (_ Revision, conflict, err error) {
+	t := tx.buildCommit(u.options.conds)
+	u.footprint = footprintOf(t.Then[0].Txn)
+	if u.attempts == 1 && u.wouldOvertake() {
+		return 0, errDeferred, nil
 	}
 
+	// After a single conflict, many functions have nothing left to do. A client's commit may have waited for rivals, so
+	// its duration counts only as the losses add up.
+	if u.losses > 0 && u.hasPriority() {
+		commitTime := min(u.commitTime, 4*time.Millisecond<<(2*min(u.losses, priorityAttempts)))
+		askForPriority(t, u.runTime*5/4+3*commitTime)
+	}
+
+	started := time.Now()
 	out, err := u.host.commitWrite(ctx, t)
 	if err != nil || out.failedCond <= 0 || out.failedCond > len(tx.conds) {
 		return out.rev, nil, err
 	}
 
 	u.losses++
-	failed := tx.conds[out.failedCond-1]
-	u.contended = failed.span()
-	u.lostAt, u.lostOn = out.rev, tx.wholeRangeOf(failed)
-	return 0, &ConflictError{failed}, nil
+	u.lostAt, u.commitTime = out.rev, time.Since(started)
+	return 0, &ConflictError{tx.conds[out.failedCond-1]}, nil
 }
 
-// wholeRangeOf returns all keys that the read behind a guard could have reached.
-func (t *Tx) wholeRangeOf(guard Cond) Range {
-	whole := guard.span()
-	for s, part := range t.scans {
-		if part == guard.Range {
-			whole = s.span
-		}
-	}
-	return Range{From: whole.Lo, To: whole.Hi}
+func (u *updateCall) wouldOvertake() bool {
+	_, hasRival := u.host.rivalAhead(u.footprint)
+	return hasRival || u.queue.Blocker(&u.place, u.footprint.Writes) != nil
 }
 
-func (u *updateCall) findOlderClaim() (_ mvcc.Span, found bool) {
-	if span, found := u.queue.FindClaim(u.footprint); found {
-		return span, true
-	}
-
-	rival, found := u.host.rivalAhead(u.footprint)
-	return rival.Span, found
-}
-
-// prepareRetry waits for the call's turn. It returns early if ctx ends or the host stops.
-func (u *updateCall) prepareRetry(ctx context.Context, lastAttempt time.Duration) {
+// awaitTurn returns early if ctx ends or the host stops.
+func (u *updateCall) awaitTurn(ctx context.Context) {
 	life := u.host.lifecycle()
 
-	if u.attempts >= quickRetries {
-		u.pauseAndCheckCause(ctx, lastAttempt)
-		u.queue.Leave(&u.place) // a call that cannot succeed must let the others pass
+	if u.losses > priorityAttempts/2 { // its turn has not helped so far, so the waiting calls may pass
+		u.queue.Leave(&u.place)
 	}
-
-	u.queue.Join(&u.place, u.footprint, u.contended)
+	u.queue.Join(&u.place, u.footprint.Reads)
 
 	// The next loss makes the winner wait. Passing the turn costs several entries, so let the winner use it first.
 	if u.losses == 1 {
-		_ = life.sleepUnlessStopped(ctx, min(3*lastAttempt, maxFirstPause))
+		_ = life.sleepUnlessStopped(ctx, min(3*u.commitTime, retrySlack))
 	}
 
 	for {
-		blocker := u.queue.Blocker(&u.place, u.footprint)
+		blocker := u.queue.Blocker(&u.place, u.footprint.Writes)
 		if blocker == nil {
 			break
 		}
@@ -206,25 +206,28 @@ func (u *updateCall) prepareRetry(ctx context.Context, lastAttempt time.Duration
 
 // pauseAndCheckCause tells contention from a function that conflicts with itself: only other writers go on while f does
 // not run. If they leave a gap as long as an attempt, the next attempt is as likely to fall into one.
-func (u *updateCall) pauseAndCheckCause(ctx context.Context, lastAttempt time.Duration) {
-	jitter := 32 * time.Millisecond
-	if !contention.HasPriority(u.attempts) || lastAttempt > contention.MaxWait {
-		u.queue.Leave(&u.place)
-		jitter = 256 * time.Millisecond
-	}
-
-	if u.lostAt == 0 { // its revision was compacted
-		u.futile++
-		_ = u.host.lifecycle().sleepUnlessStopped(ctx, rand.N(jitter))
-		return
-	}
-	if u.host.lifecycle().sleepUnlessStopped(ctx, lastAttempt+rand.N(jitter)) != nil {
+func (u *updateCall) pauseAndCheckCause(ctx context.Context, conflict error) {
+	u.queue.Leave(&u.place)
+	if u.host.lifecycle().sleepUnlessStopped(ctx, u.runTime+u.commitTime+rand.N(retrySlack)) != nil {
 		return
 	}
 
-	isUntouched := Cond{Range: &u.lostOn, unchanged: true, Number: u.lostAt}
-	_, err := u.host.commitWrite(ctx, &Txn{If: []Cond{isUntouched}, Then: []Op{{Kind: Nested, Txn: &Txn{}}}})
-	if !errors.Is(err, ErrConflict) {
+	if errors.As(conflict, new(*CompactedError)) || u.lostAt != 0 && !u.haveReadsChanged(ctx) {
 		u.futile++
 	}
+}
+
+// haveReadsChanged looks at whole ranges, since the next attempt may read another part of them.
+func (u *updateCall) haveReadsChanged(ctx context.Context) bool {
+	check := Txn{Then: []Op{{Kind: Nested, Txn: &Txn{}}}}
+	for key := range u.tx.readSet {
+		check.If = append(check.If, Cond{Key: key, unchanged: true, Number: u.lostAt})
+	}
+	for s := range u.tx.scans {
+		whole := &Range{From: s.span.Lo, To: s.span.Hi}
+		check.If = append(check.If, Cond{Range: whole, unchanged: true, Number: u.lostAt})
+	}
+
+	_, err := u.host.commitWrite(ctx, &check)
+	return errors.Is(err, ErrConflict)
 }

@@ -17,22 +17,33 @@ func (c *Cond) span() mvcc.Span {
 }
 
 // footprintOf describes the nested transaction of an Update.
-func footprintOf(t *Txn) (f contention.Footprint) {
+func footprintOf(t *Txn) contention.Footprint {
+	var reads, writes, consumed []mvcc.Span
 	for i := range t.Then {
-		f.Writes = append(f.Writes, mvcc.KeySpan(t.Then[i].Key))
+		writes = append(writes, mvcc.KeySpan(t.Then[i].Key))
 	}
+	keys := contention.NewKeySet(writes)
 
-	keys := f.Writes
 	for i := range t.If {
 		read := t.If[i].span()
-		f.Reads = append(f.Reads, read)
+		reads = append(reads, read)
 
 		// The consumer of a queue takes another key of the range each time.
-		if t.If[i].Range != nil && slices.ContainsFunc(keys, read.Overlaps) {
-			f.Writes = append(f.Writes, read)
+		if t.If[i].Range != nil && keys.Overlaps(contention.KeySet{read}) {
+			consumed = append(consumed, read)
 		}
 	}
-	return f
+
+	return contention.Footprint{
+		Reads:  contention.NewKeySet(reads),
+		Writes: contention.NewKeySet(append(keys, consumed...)),
+	}
+}
+
+// askForPriority makes other nodes and clients wait up to d for the next attempt, if t is lost: see mvcc.Attempt.
+func askForPriority(t *Txn, d time.Duration) {
+	level := min(contention.LevelFor(d), max(maxTxnParts-t.measure().parts, 0))
+	t.Else = slices.Repeat([]Op{{Kind: Nested, Txn: &Txn{}}}, level)
 }
 
 func (s *Store) rivalAhead(f contention.Footprint) (contention.Rival, bool) {

@@ -1,6 +1,7 @@
 package contention
 
 import (
+	"math/bits"
 	"slices"
 	"sync"
 	"time"
@@ -8,21 +9,24 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
-// MaxWait is how long an attempt waits for rivals, and how long the function of a queued caller holds up the others.
-const MaxWait = time.Second
-
 const (
-	minLosses   = 2 // in a row, before others wait; after a single conflict, many functions have nothing left to do
-	minWait     = 10 * time.Millisecond
-	forgetAfter = 3 * MaxWait
-	maxRivals   = 256
+	// levelUnit is doubled for each level of an attempt.
+	levelUnit = 4 * time.Millisecond
+	maxRivals = 256
 )
+
+// LevelFor returns the mvcc.Attempt.Level by which a lost attempt asks others to wait at least d for the next one.
+func LevelFor(d time.Duration) int { return max(bits.Len64(uint64(min(d, MaxWait)/levelUnit)), 1) }
+
+func timeoutOf(level int) time.Duration {
+	return min(levelUnit<<min(level, LevelFor(MaxWait)), MaxWait)
+}
 
 // Proposer is a client, or else a node.
 type Proposer struct{ Client, Session uint64 }
 
-// Rivals has the proposers whose last attempt was lost, in the order of their first loss. All nodes derive that order
-// from the log, so it needs no message. The zero value is ready, and it is safe for concurrent use.
+// Rivals has the proposers that have asked for priority and have yet to win, the oldest first. All nodes derive that
+// order from the log, so it needs no message. The zero value is ready, and it is safe for concurrent use.
 type Rivals struct {
 	mu     sync.Mutex
 	losers []*loser
@@ -30,107 +34,77 @@ type Rivals struct {
 
 type loser struct {
 	Proposer
-	span    mvcc.Span // on which it has last lost
-	index   uint64    // of that attempt
-	losses  int
-	since   time.Time     // its last loss, or the start of its turn
+	reads   KeySet
+	since   time.Time     // its last attempt, or that of a rival ahead of it
 	timeout time.Duration // for its next attempt, since it may have given up
-	gone    chan struct{}
+	won     chan struct{}
 }
 
 // Record notes attempts that have just been applied.
 func (r *Rivals) Record(attempts []mvcc.Attempt) {
-	if len(attempts) == 0 {
-		return
+	for _, a := range attempts {
+		r.record(a, time.Now())
+	}
+}
+
+func (r *Rivals) record(a mvcc.Attempt, now time.Time) {
+	by, reads := Proposer{Client: a.Client}, NewKeySet(a.Reads)
+	if a.Client == 0 {
+		by.Session = a.Session
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	now := time.Now()
-	r.losers = slices.DeleteFunc(r.losers, func(l *loser) bool { return now.Sub(l.since) > forgetAfter })
-
-	for _, a := range attempts {
-		by := Proposer{Client: a.Client}
-		if a.Client == 0 {
-			by.Session = a.Session
-		}
-
-		if a.IsLost {
-			r.recordLoss(by, a, now)
-		} else {
-			r.recordWin(by, a, now)
-		}
-	}
-}
-
-func (r *Rivals) find(by Proposer, f Footprint) int {
-	return slices.IndexFunc(r.losers, func(l *loser) bool { return l.Proposer == by && f.reads(l.span) })
-}
-
-func (r *Rivals) recordLoss(by Proposer, a mvcc.Attempt, now time.Time) {
-	i := r.find(by, Footprint{Reads: a.Reads})
-	if i < 0 {
-		first := &loser{Proposer: by, span: a.Reads[0], index: a.Index, losses: 1, since: now, gone: make(chan struct{})}
-		r.losers = append(r.losers[max(len(r.losers)+1-maxRivals, 0):], first)
+	r.losers = slices.DeleteFunc(r.losers, func(l *loser) bool { return now.Sub(l.since) > MaxWait })
+	i := r.positionOf(by, reads)
+	if i == maxRivals {
 		return
 	}
-
-	l := r.losers[i]
-	if l.index == a.Index { // concurrent callers, and no retry
-		return
+	if i == len(r.losers) {
+		r.losers = append(r.losers, &loser{Proposer: by, won: make(chan struct{})})
 	}
 
-	// The time between two losses is how long an attempt takes, unless they belong to different calls.
-	l.losses++
-	l.timeout = min(minWait+2*now.Sub(l.since), minWait<<min(l.losses, 8), MaxWait)
-	l.span, l.index, l.since = a.Reads[0], a.Index, now
-}
+	self := r.losers[i]
+	self.reads, self.since, self.timeout = reads, now, timeoutOf(a.Level)
+	for _, waiting := range r.losers[i+1:] {
+		if waiting.reads.Overlaps(reads) {
+			waiting.since = now
+		}
+	}
 
-func (r *Rivals) recordWin(by Proposer, a mvcc.Attempt, now time.Time) {
-	f := Footprint{Reads: a.Reads}
-	for i := r.find(by, f); i >= 0; i = r.find(by, f) {
-		winner := r.losers[i]
-		close(winner.gone)
+	if !a.IsLost {
+		close(self.won)
 		r.losers = slices.Delete(r.losers, i, i+1)
+	}
+}
 
-		for _, next := range r.losers[i:] {
-			if next.span.Overlaps(winner.span) {
-				next.since = now
-			}
+// positionOf returns the end of the list for a proposer that is not in it.
+func (r *Rivals) positionOf(by Proposer, reads KeySet) int {
+	for i, l := range r.losers {
+		if l.Proposer == by && l.reads.Overlaps(reads) {
+			return i
 		}
 	}
+	return len(r.losers)
 }
 
 // Rival is a proposer that goes first.
 type Rival struct {
-	Span  mvcc.Span       // which it needs unchanged
 	Won   <-chan struct{} // closed when it has succeeded
-	Until time.Time       // when it counts as having given up, unless it loses again
+	Until time.Time       // when it counts as having given up, unless it tries again
 }
 
-// Ahead returns the last rival that has been losing for longer than self, on a span that f would overwrite.
-func (r *Rivals) Ahead(self Proposer, f Footprint) (last Rival, found bool) {
+// Ahead returns the last rival that has asked before self, and whose reads f would overwrite.
+func (r *Rivals) Ahead(self Proposer, f Footprint) (_ Rival, found bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	ahead := r.losers
-	if i := r.find(self, f); i >= 0 {
-		ahead = ahead[:i]
-	}
-
-	for _, l := range ahead {
-		if l.Proposer == self || l.losses < minLosses || !HasPriority(l.losses) || !f.writes(l.span) {
-			continue
+	for _, l := range slices.Backward(r.losers[:r.positionOf(self, f.Reads)]) {
+		until := l.since.Add(l.timeout)
+		if l.Proposer != self && l.reads.Overlaps(f.Writes) && time.Now().Before(until) {
+			return Rival{l.won, until}, true
 		}
-
-		// It may be waiting too.
-		begins := l.since
-		if last.Until.After(begins) {
-			begins = last.Until
-		}
-		last = Rival{Span: l.span, Won: l.gone, Until: begins.Add(l.timeout)}
 	}
-
-	return last, last.Won != nil && time.Now().Before(last.Until)
+	return Rival{}, false
 }

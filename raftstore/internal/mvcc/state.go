@@ -195,7 +195,7 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 		} else {
 			out = s.applyOperation(index, term, o, done != nil)
 		}
-		s.noteAttempt(index, id, &s.decoded[i])
+		s.noteAttempt(id, &s.decoded[i])
 		if done != nil {
 			done(i, out)
 		}
