@@ -324,3 +324,16 @@ func TestSharedPortServesThroughACrash(t *testing.T) {
 		}
 	}, onOnePort)
 }
+
+func TestQueueDrainsAtTheQuota(t *testing.T) {
+	withReplicas(t, func(t *testing.T, c replicas) {
+		store := c.Any()
+		for !errors.Is(enqueue(t.Context(), store, make([]byte, 10_000)), raftstore.ErrQuota) {
+			time.Sleep(10 * time.Millisecond)
+		}
+
+		discard := func(context.Context, string, []byte) error { return nil }
+		c.run(store, func(ctx context.Context) { work(ctx, store, discard) })
+		c.Until("the queue is empty", func() bool { return store.Stats().Keys == 0 })
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Quota = 100_000 }))
+}

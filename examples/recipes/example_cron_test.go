@@ -31,7 +31,7 @@ func runEvery(ctx context.Context, store *raftstore.Store, name string, period t
 
 // claimSlot returns ErrConflict if another replica was first.
 func claimSlot(ctx context.Context, store *raftstore.Store, name string, slot time.Time, period time.Duration) error {
-	ctx, cancel := context.WithDeadline(ctx, slot.Add(period))
+	ctx, cancel := context.WithDeadline(ctx, slot.Add(period/10*9)) // in time for the next slot
 	defer cancel()
 
 	// The claim outlasts the slot, so that a replica with a late clock still finds it.

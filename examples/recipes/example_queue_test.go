@@ -3,6 +3,7 @@ package recipes_test
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log"
 	"path"
@@ -25,17 +26,24 @@ func enqueue(ctx context.Context, store *raftstore.Store, payload []byte) error 
 
 // claim hides the first due job from other workers, by moving it into the future. The key is "" if no job is due.
 func claim(ctx context.Context, store *raftstore.Store) (key string, payload []byte, err error) {
+	var dueKey string
 	_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
 		key, payload = "", nil // this function runs again after a conflict
 		now := time.Now()
 
 		for job := range tx.Range(raftstore.Range{From: "jobs/", To: jobKey(now, ""), Limit: 1}) {
 			key, payload = jobKey(now.Add(visibilityTimeout), path.Base(job.Key)), job.Value
-			tx.Delete(job.Key)
+			dueKey = job.Key
+			tx.Delete(dueKey)
 			tx.Put(key, payload)
 		}
 		return nil
 	})
+
+	// A full store accepts only deletions. The queue must still drain, even if several workers get the same job.
+	if errors.Is(err, raftstore.ErrQuota) {
+		return dueKey, payload, nil
+	}
 	return key, payload, err
 }
 
