@@ -154,7 +154,7 @@ type Config struct {
 	SnapshotBytes int64
 
 	// Quota limits the store's size in bytes: live keys and values, and the history after the oldest revision, plus 128
-	// bytes per key and per change. Above the quota, puts fail with ErrQuota and all other operations still work.
+	// bytes per key and per change. Above the quota, any call that puts, touches or adds to a key fails with ErrQuota.
 	// History is compacted before a put is refused, so deleting keys is enough to recover.
 	//
 	// The leader's value applies, so use the same value on all nodes. The quota takes effect a few log entries after an

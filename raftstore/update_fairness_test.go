@@ -198,10 +198,23 @@ func TestLosersThatGiveUpDelayNobody(t *testing.T) {
 	})
 }
 
-func TestUpdateOutlastsPlainWrites(t *testing.T) {
+func TestPutsAndAddsStarveNoUpdate(t *testing.T) {
 	acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
 		leader := c.Leader()
-		time.AfterFunc(3*time.Second, inBackground(func() { leader.Add(ctx, "counter", 1) }))
+		defer inBackground(func() { leader.Add(ctx, "counter", 1) })()
+		defer inBackground(func() { leader.Put(ctx, "counter", []byte("0")) })()
+
+		for _, s := range c.Stores() {
+			wantError(t, "Update", onlyError(s.Update(timeoutContext(t, 200*time.Millisecond), incrementCounter)), nil)
+		}
+	})
+}
+
+func TestUpdateOutlastsTransactions(t *testing.T) {
+	acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
+		leader := c.Leader()
+		add := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.AddKey, Key: "counter", Delta: 1}}}
+		time.AfterFunc(3*time.Second, inBackground(func() { leader.Txn(ctx, add) }))
 
 		runs := 0
 		_, err := c.Follower().Update(ctx, func(tx *raftstore.Tx) error {

@@ -12,7 +12,7 @@ import (
 )
 
 // A call has priority for the first priorityAttempts of each attemptCycle, and normally succeeds in them. Otherwise it
-// loses to plain writes or to itself, and holding up other calls does not help.
+// loses to writes that do not wait, or to itself, and holding up other calls does not help.
 const (
 	priorityAttempts = 8
 	attemptCycle     = 64
@@ -201,7 +201,7 @@ func (u *updateCall) awaitTurn(ctx context.Context) {
 		}
 	}
 
-	life.awaitRivals(ctx, func() (contention.Rival, bool) { return u.host.rivalAhead(u.footprint) })
+	life.awaitRivals(ctx, contention.MaxWait, func() (contention.Rival, bool) { return u.host.rivalAhead(u.footprint) })
 }
 
 // pauseAndCheckCause tells contention from a function that conflicts with itself: only other writers go on while f does

@@ -22,21 +22,21 @@ func footprintOf(t *Txn) contention.Footprint {
 	for i := range t.Then {
 		writes = append(writes, mvcc.KeySpan(t.Then[i].Key))
 	}
-	keys := contention.NewKeySet(writes)
+	keys := mvcc.NewKeySet(writes)
 
 	for i := range t.If {
 		read := t.If[i].span()
 		reads = append(reads, read)
 
 		// The consumer of a queue takes another key of the range each time.
-		if t.If[i].Range != nil && keys.Overlaps(contention.KeySet{read}) {
+		if t.If[i].Range != nil && keys.Overlaps(mvcc.KeySet{read}) {
 			consumed = append(consumed, read)
 		}
 	}
 
 	return contention.Footprint{
-		Reads:  contention.NewKeySet(reads),
-		Writes: contention.NewKeySet(append(keys, consumed...)),
+		Reads:  mvcc.NewKeySet(reads),
+		Writes: mvcc.NewKeySet(append(keys, consumed...)),
 	}
 }
 
@@ -64,12 +64,25 @@ func (c *clientCall) awaitRivals(ctx context.Context, t *Txn) {
 	}
 
 	self, f := contention.Proposer{Client: c.ticket.Client}, footprintOf(inner)
-	c.store.life.awaitRivals(ctx, func() (contention.Rival, bool) { return c.store.node.fsm.Rivals.Ahead(self, f) })
+	c.store.life.awaitRivals(ctx, contention.MaxWait, func() (contention.Rival, bool) {
+		return c.store.node.fsm.Rivals.Ahead(self, f)
+	})
 }
 
-// awaitRivals returns when no rival is ahead, after contention.MaxWait, when ctx ends, or when the host stops.
-func (l *lifecycle) awaitRivals(ctx context.Context, ahead func() (contention.Rival, bool)) {
-	for end := time.Now().Add(contention.MaxWait); time.Now().Before(end); {
+// maxYield is how long a write of one key waits for an Update. It is short, since locks are such writes too.
+const maxYield = 250 * time.Millisecond
+
+// yieldToStarved keeps a stream of puts, adds or deletions of a key from starving an Update.
+func (s *Store) yieldToStarved(ctx context.Context, key string) {
+	starved := func() (contention.Rival, bool) { return s.node.fsm.Rivals.StarvedBy(key) }
+	if _, found := starved(); found {
+		s.life.awaitRivals(ctx, maxYield, starved)
+	}
+}
+
+// awaitRivals returns when no rival is ahead, after the limit, when ctx ends, or when the host stops.
+func (l *lifecycle) awaitRivals(ctx context.Context, limit time.Duration, ahead func() (contention.Rival, bool)) {
+	for end := time.Now().Add(limit); time.Now().Before(end); {
 		rival, found := ahead()
 		if !found {
 			return

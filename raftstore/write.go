@@ -90,6 +90,8 @@ func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...Write
 		return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
 	}
 
+	s.yieldToStarved(ctx, key)
+
 	// Nothing is left to validate, and building and converting a Txn would cost more than the rest of the call.
 	if ttl != 0 {
 		return s.putWithTTL(ctx, key, value, ttl)
@@ -163,6 +165,10 @@ func (s *Store) commitWrite(ctx context.Context, t *Txn) (writeOutcome, error) {
 
 // commitOnce is commitWrite for a transaction that may have a client's ticket.
 func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (writeOutcome, error) {
+	if key := t.Then[0].Key; key != "" {
+		s.yieldToStarved(ctx, key)
+	}
+
 	out, err := s.proposeTxn(ctx, ticket, t)
 	w := writeOutcome{rev: out.Rev}
 	if err == nil {

@@ -3,6 +3,8 @@ package contention
 import (
 	"slices"
 	"sync"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
 // Queue has the callers that have met a conflict, the oldest first. A caller waits for the older ones whose reads it
@@ -14,12 +16,12 @@ type Queue struct {
 
 // Place is a caller's place in a Queue. The zero Place is in no queue. The queue's mutex guards it.
 type Place struct {
-	reads KeySet
+	reads mvcc.KeySet
 	left  chan struct{} // nil unless the place is in the queue
 }
 
 // Join puts p at the back, unless it is queued already.
-func (q *Queue) Join(p *Place, reads KeySet) {
+func (q *Queue) Join(p *Place, reads mvcc.KeySet) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -32,7 +34,7 @@ func (q *Queue) Join(p *Place, reads KeySet) {
 
 // Blocker returns a channel that is closed when a caller ahead of p has left, or nil if p may write. If p is not
 // queued, all others are ahead.
-func (q *Queue) Blocker(p *Place, writes KeySet) <-chan struct{} {
+func (q *Queue) Blocker(p *Place, writes mvcc.KeySet) <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 

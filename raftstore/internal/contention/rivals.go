@@ -4,6 +4,7 @@ import (
 	"math/bits"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -13,6 +14,9 @@ const (
 	// levelUnit is doubled for each level of an attempt.
 	levelUnit = 4 * time.Millisecond
 	maxRivals = 256
+
+	// starvingAfter is how many attempts with priority a rival loses before plain writes wait for it too.
+	starvingAfter = 3
 )
 
 // LevelFor returns the mvcc.Attempt.Level by which a lost attempt asks others to wait at least d for the next one.
@@ -30,11 +34,14 @@ type Proposer struct{ Client, Session uint64 }
 type Rivals struct {
 	mu     sync.Mutex
 	losers []*loser
+
+	mayStarve atomic.Bool // spares plain writes the mutex
 }
 
 type loser struct {
 	Proposer
-	reads   KeySet
+	reads   mvcc.KeySet
+	losses  int
 	since   time.Time     // its last attempt, or that of a rival ahead of it
 	timeout time.Duration // for its next attempt, since it may have given up
 	won     chan struct{}
@@ -48,7 +55,7 @@ func (r *Rivals) Record(attempts []mvcc.Attempt) {
 }
 
 func (r *Rivals) record(a mvcc.Attempt, now time.Time) {
-	by, reads := Proposer{Client: a.Client}, NewKeySet(a.Reads)
+	by, reads := Proposer{Client: a.Client}, mvcc.NewKeySet(a.Reads)
 	if a.Client == 0 {
 		by.Session = a.Session
 	}
@@ -76,11 +83,17 @@ func (r *Rivals) record(a mvcc.Attempt, now time.Time) {
 	if !a.IsLost {
 		close(self.won)
 		r.losers = slices.Delete(r.losers, i, i+1)
+		return
+	}
+
+	self.losses++
+	if self.losses >= starvingAfter {
+		r.mayStarve.Store(true)
 	}
 }
 
 // positionOf returns the end of the list for a proposer that is not in it.
-func (r *Rivals) positionOf(by Proposer, reads KeySet) int {
+func (r *Rivals) positionOf(by Proposer, reads mvcc.KeySet) int {
 	for i, l := range r.losers {
 		if l.Proposer == by && l.reads.Overlaps(reads) {
 			return i
@@ -106,5 +119,31 @@ func (r *Rivals) Ahead(self Proposer, f Footprint) (_ Rival, found bool) {
 			return Rival{l.won, until}, true
 		}
 	}
+	return Rival{}, false
+}
+
+// StarvedBy returns a rival that loses despite its priority, and has read a key.
+func (r *Rivals) StarvedBy(key string) (_ Rival, found bool) {
+	if !r.mayStarve.Load() {
+		return Rival{}, false
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	isAnyStarving := false
+	for _, l := range r.losers {
+		until := l.since.Add(l.timeout)
+		if l.losses < starvingAfter || !time.Now().Before(until) {
+			continue
+		}
+
+		isAnyStarving = true
+		if l.reads.Overlaps(mvcc.KeySet{mvcc.KeySpan(key)}) {
+			return Rival{l.won, until}, true
+		}
+	}
+
+	r.mayStarve.Store(isAnyStarving)
 	return Rival{}, false
 }

@@ -35,17 +35,31 @@ func (w *txnWriter) lifetimeAfter(o *Op, old Version) lifetime {
 		return previous
 	case o.Lease != 0 || previous.expiry == 0 || o.Flags&ClearExpiry != 0:
 		return lifetime{lease: o.Lease}
-	case o.Flags&(Keep|KeepLease|KeepExpiry) != 0 || w.txn.testsKey(o.Key):
+	case o.Flags&(Keep|KeepLease|KeepExpiry) != 0 || w.testsKey(o.Key):
 		// Deciding this here also protects the read-modify-writes of older clients, and of etcd's.
 		return previous
 	}
 	return lifetime{}
 }
 
-// testsKey reports whether t, or a nested transaction that runs, has a condition on key.
-func (t *Txn) testsKey(key string) bool {
-	return slices.ContainsFunc(t.Conds, func(c Cond) bool { return c.Span.Contains(key) }) ||
-		slices.ContainsFunc(t.chosenBranch(), func(o Op) bool { return o.Kind == Nested && o.Txn.testsKey(key) })
+// testsKey reports whether the transaction, or a nested one that runs, has a condition on key.
+func (w *txnWriter) testsKey(key string) bool {
+	if w.tested == nil { // a search for each put would be quadratic
+		w.tested = NewKeySet(w.txn.appendTestedSpans([]Span{}))
+	}
+	return w.tested.Overlaps(KeySet{KeySpan(key)})
+}
+
+func (t *Txn) appendTestedSpans(spans []Span) []Span {
+	for i := range t.Conds {
+		spans = append(spans, t.Conds[i].Span)
+	}
+	for _, o := range t.chosenBranch() {
+		if o.Kind == Nested {
+			spans = o.Txn.appendTestedSpans(spans)
+		}
+	}
+	return spans
 }
 
 // expireKeys deletes up to limit keys that are due at now, the earliest first, in one revision.

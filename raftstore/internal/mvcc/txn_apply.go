@@ -220,10 +220,11 @@ func (c *Cond) matchesVersion(v Version) bool {
 
 // txnWriter applies one transaction. All its writes share one revision; without writes, the revision does not advance.
 type txnWriter struct {
-	s     *State
-	txn   *Txn // nil if the writer only deletes
-	rev   uint64
-	wrote bool
+	s      *State
+	txn    *Txn   // nil if the writer only deletes
+	tested KeySet // see testsKey
+	rev    uint64
+	wrote  bool
 }
 
 // currentRevision returns the store's revision, including the writes so far.

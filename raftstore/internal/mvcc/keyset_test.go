@@ -1,10 +1,8 @@
-package contention
+package mvcc
 
 import (
 	"math/rand/v2"
 	"testing"
-
-	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
 func TestKeySetsAgainstBitmaps(t *testing.T) {
@@ -13,10 +11,10 @@ func TestKeySetsAgainstBitmaps(t *testing.T) {
 	key := func(i int) string { return string(rune('A' + i)) }
 
 	draw := func() (_ KeySet, bitmap uint32) {
-		var spans []mvcc.Span
+		var spans []Span
 		for range rng.IntN(5) {
 			lo := rng.IntN(keys)
-			sp := mvcc.Span{Lo: key(lo), Hi: key(lo + rng.IntN(6) - 1), Inf: rng.IntN(20) == 0}
+			sp := Span{Lo: key(lo), Hi: key(lo + rng.IntN(6) - 1), Inf: rng.IntN(20) == 0}
 			spans = append(spans, sp)
 
 			for i := range keys {
