@@ -98,6 +98,7 @@ func (r *ttlRun) record(t *testing.T, seed int64) {
 	}
 
 	n.sleepBetween(50, 400)
+	r.loseResponses(n)
 	for range 3 {
 		r.injectWithClocks(n, allFaults[rng.Intn(len(allFaults))])
 		n.sleepBetween(50, 800)
@@ -107,6 +108,16 @@ func (r *ttlRun) record(t *testing.T, seed int64) {
 	c.Ready()
 	r.compareReplicas(t)
 	r.markExcuses(allClocksJump)
+}
+
+// loseResponses makes an outsider repeat writes that have been applied.
+func (r *ttlRun) loseResponses(n *nemesis) {
+	for _, name := range r.c.Names() {
+		r.c.Delay(name, roamingOutsider, 2*time.Second)
+	}
+	n.sleepBetween(100, 200)
+	r.c.Heal()
+	n.sleepBetween(600, 800)
 }
 
 // injectWithClocks lets the bad clocks jump during half of the faults.
@@ -197,7 +208,7 @@ func (r *ttlRun) callUntilStopped(rng *rand.Rand) {
 
 		// The keys in use change over time, since each unknown outcome doubles the search for its key.
 		key := fmt.Sprint("t", int(time.Since(r.start)/time.Second)+rng.Intn(3))
-		r.recordCall(s, key, o, time.Duration(100+rng.Intn(700))*time.Millisecond)
+		r.recordCall(s, key, o, time.Duration(100+rng.Intn(400<<rng.Intn(4)))*time.Millisecond)
 	}
 }
 

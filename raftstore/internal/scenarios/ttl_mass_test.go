@@ -29,7 +29,9 @@ func TestManyKeysExpireTogether(t *testing.T) {
 
 func TestMillionKeysExpireTogether(t *testing.T) {
 	scale.Nightly(t)
-	testMassExpiry(t, scale.ForRace(1_000_000, 400_000), 10*time.Millisecond)
+
+	tenths := min(scale.N(1), 10) // the race detector runs at scale 1, where a million would take too long
+	testMassExpiry(t, tenths*100_000, 100*time.Millisecond/time.Duration(tenths))
 }
 
 // In virtual time only the disks make the expiry last. BenchmarkMillionKeysExpireTogether shows the cost in CPU.

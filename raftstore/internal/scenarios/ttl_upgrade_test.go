@@ -61,7 +61,7 @@ type mixedSite struct {
 
 func newMixedSite(t *testing.T) *mixedSite {
 	if *oldProgram == "" {
-		t.Skip("the suite upgrade runs it, with -oldnode")
+		t.Skip("it runs weekly, with -oldnode")
 	}
 
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
