@@ -30,7 +30,7 @@ type host interface {
 	// attempt.
 	beginReads(ctx context.Context, isRetry bool) (revisionReader, error)
 	// rivalAhead returns a node or client for which an attempt of Update should wait.
-	rivalAhead(f contention.Footprint) (_ contention.Rival, found bool)
+	rivalAhead(f contention.Footprint, began time.Time) (_ contention.Rival, found bool)
 
 	// grantForLock is Grant for the lease of one contender.
 	grantForLock(ctx context.Context, ttl time.Duration) (*Lease, error)

@@ -117,7 +117,7 @@ func TestContendedUpdatesAreFairAndKeepTheirRate(t *testing.T) {
 			clients = append(clients, remote)
 		}
 		wantFairShares(t, "clients", contend(t, time.Second, 24, incrementCounter, clients...))
-		wantFairShares(t, "both", contend(t, time.Second, 24, incrementCounter, append(nodes, clients...)...))
+		wantFairShares(t, "both", contend(t, 3*time.Second, 24, incrementCounter, append(nodes, clients...)...))
 	})
 }
 

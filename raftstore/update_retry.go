@@ -149,26 +149,31 @@ func (u *updateCall) commit(ctx context.Context, tx *Tx) (_ Revision, conflict, 
 		return 0, errDeferred, nil
 	}
 
-	// After a single conflict, many functions have nothing left to do. A client's commit may have waited for rivals, so
-	// its duration counts only as the losses add up.
-	if u.losses > 0 && u.hasPriority() {
-		commitTime := min(u.commitTime, 4*time.Millisecond<<(2*min(u.losses, priorityAttempts)))
-		askForPriority(t, u.runTime*5/4+3*commitTime)
+	// Nobody waits after a first loss, since many functions then have nothing left to do.
+	var heir *contention.Place
+	turn := u.queue.SwapTurn(&u.place, contention.Turn{})
+	if (u.losses > 0 || turn.Wins > 0) && u.hasPriority() {
+		heir = u.askForPriority(t, turn)
 	}
 
 	started := time.Now()
 	out, err := u.host.commitWrite(ctx, t)
+	u.commitTime = time.Since(started)
+
 	if err != nil || out.failedCond <= 0 || out.failedCond > len(tx.conds) {
+		if heir != nil {
+			u.queue.SwapTurn(heir, contention.Turn{Wins: turn.Wins + 1, CommitTime: u.commitTime})
+		}
 		return out.rev, nil, err
 	}
 
 	u.losses++
-	u.lostAt, u.commitTime = out.rev, time.Since(started)
+	u.lostAt = out.rev
 	return 0, &ConflictError{tx.conds[out.failedCond-1]}, nil
 }
 
 func (u *updateCall) wouldOvertake() bool {
-	_, hasRival := u.host.rivalAhead(u.footprint)
+	_, hasRival := u.host.rivalAhead(u.footprint, time.Now())
 	return hasRival || u.queue.Blocker(&u.place, u.footprint.Writes) != nil
 }
 
@@ -181,9 +186,14 @@ func (u *updateCall) awaitTurn(ctx context.Context) {
 	}
 	u.queue.Join(&u.place, u.footprint.Reads)
 
-	// The next loss makes the winner wait. Passing the turn costs several entries, so let the winner use it first.
+	// The next loss makes the winner wait. Passing the turn costs several entries, so let the winner use it first, and
+	// for longer if this host is going to take a whole turn.
 	if u.losses == 1 {
-		_ = life.sleepUnlessStopped(ctx, min(3*u.commitTime, retrySlack))
+		pause := u.commitTime
+		if u.queue.NextAfter(&u.place, u.footprint.Writes) != nil {
+			pause *= winsPerTurn
+		}
+		_ = life.sleepUnlessStopped(ctx, min(pause, retrySlack))
 	}
 
 	for {
@@ -201,7 +211,10 @@ func (u *updateCall) awaitTurn(ctx context.Context) {
 		}
 	}
 
-	life.awaitRivals(ctx, contention.MaxWait, func() (contention.Rival, bool) { return u.host.rivalAhead(u.footprint) })
+	began := time.Now()
+	life.awaitRivals(ctx, contention.MaxWait, func() (contention.Rival, bool) {
+		return u.host.rivalAhead(u.footprint, began)
+	})
 }
 
 // pauseAndCheckCause tells contention from a function that conflicts with itself: only other writers go on while f does

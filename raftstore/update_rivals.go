@@ -40,19 +40,33 @@ func footprintOf(t *Txn) contention.Footprint {
 	}
 }
 
-// askForPriority makes other nodes and clients wait up to d for the next attempt, if t is lost: see mvcc.Attempt.
-func askForPriority(t *Txn, d time.Duration) {
-	level := min(contention.LevelFor(d), max(maxTxnParts-t.measure().parts, 0))
-	t.Else = slices.Repeat([]Op{{Kind: Nested, Txn: &Txn{}}}, level)
+// winsPerTurn is how many queued calls of one node or client commit before the next rival does.
+const winsPerTurn = 16
+
+// askForPriority adds a request to t: see mvcc.Attempt. It returns the call that is to continue the turn, or nil.
+func (u *updateCall) askForPriority(t *Txn, turn contention.Turn) (heir *contention.Place) {
+	// A client's commit may have waited for rivals, so its duration counts only as the losses add up.
+	commitTime := min(max(u.commitTime, turn.CommitTime), 4*time.Millisecond<<(2*min(u.losses+turn.Wins, 8)))
+	timeout := u.runTime*5/4 + 3*commitTime
+
+	if turn.Wins+1 < winsPerTurn && timeout < contention.MaxWait/winsPerTurn {
+		heir = u.queue.NextAfter(&u.place, u.footprint.Writes)
+	}
+
+	request := contention.Request{Timeout: timeout, KeepsTurn: heir != nil}.Encode()
+	if t.measure().parts+request <= maxTxnParts {
+		t.Else = slices.Repeat([]Op{{Kind: Nested, Txn: &Txn{}}}, request)
+	}
+	return heir
 }
 
-func (s *Store) rivalAhead(f contention.Footprint) (contention.Rival, bool) {
+func (s *Store) rivalAhead(f contention.Footprint, began time.Time) (contention.Rival, bool) {
 	session, _ := s.writes.queue.Session()
-	return s.node.fsm.Rivals.Ahead(contention.Proposer{Session: session}, f)
+	return s.node.fsm.Rivals.Ahead(contention.Proposer{Session: session}, f, began)
 }
 
 // rivalAhead finds none, since a client does not see the log. Its node makes it wait: see clientCall.awaitRivals.
-func (r *Remote) rivalAhead(contention.Footprint) (contention.Rival, bool) {
+func (r *Remote) rivalAhead(contention.Footprint, time.Time) (contention.Rival, bool) {
 	return contention.Rival{}, false
 }
 
@@ -64,8 +78,9 @@ func (c *clientCall) awaitRivals(ctx context.Context, t *Txn) {
 	}
 
 	self, f := contention.Proposer{Client: c.ticket.Client}, footprintOf(inner)
+	began := time.Now()
 	c.store.life.awaitRivals(ctx, contention.MaxWait, func() (contention.Rival, bool) {
-		return c.store.node.fsm.Rivals.Ahead(self, f)
+		return c.store.node.fsm.Rivals.Ahead(self, f, began)
 	})
 }
 

@@ -3,6 +3,7 @@ package contention
 import (
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
@@ -18,6 +19,13 @@ type Queue struct {
 type Place struct {
 	reads mvcc.KeySet
 	left  chan struct{} // nil unless the place is in the queue
+	turn  Turn
+}
+
+// Turn is a priority among Rivals that the callers of a queue pass on, since getting it costs several log entries.
+type Turn struct {
+	Wins       int           // so far; 0 if there is no turn
+	CommitTime time.Duration // of the last win
 }
 
 // Join puts p at the back, unless it is queued already.
@@ -50,6 +58,28 @@ func (q *Queue) Blocker(p *Place, writes mvcc.KeySet) <-chan struct{} {
 		}
 	}
 	return nil
+}
+
+// NextAfter returns the first caller behind p that has read any of its writes, or nil.
+func (q *Queue) NextAfter(p *Place, writes mvcc.KeySet) *Place {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	for _, other := range q.places[slices.Index(q.places, p)+1:] {
+		if other.reads.Overlaps(writes) {
+			return other
+		}
+	}
+	return nil
+}
+
+// SwapTurn gives a turn to p, and returns the one that p had.
+func (q *Queue) SwapTurn(p *Place, turn Turn) (old Turn) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	old, p.turn = p.turn, turn
+	return old
 }
 
 // Leave removes p, if it is queued.

@@ -11,19 +11,35 @@ import (
 )
 
 const (
-	// levelUnit is doubled for each level of an attempt.
-	levelUnit = 4 * time.Millisecond
-	maxRivals = 256
+	timeoutUnit = 4 * time.Millisecond
+	maxRivals   = 256
 
 	// starvingAfter is how many attempts with priority a rival loses before plain writes wait for it too.
 	starvingAfter = 3
 )
 
-// LevelFor returns the mvcc.Attempt.Level by which a lost attempt asks others to wait at least d for the next one.
-func LevelFor(d time.Duration) int { return max(bits.Len64(uint64(min(d, MaxWait)/levelUnit)), 1) }
+// Request asks others to wait for a proposer's next attempt, if this attempt is lost.
+type Request struct {
+	Timeout   time.Duration // rounded up, to at most MaxWait
+	KeepsTurn bool          // also if this attempt wins, since another caller is queued behind it
+}
 
-func timeoutOf(level int) time.Duration {
-	return min(levelUnit<<min(level, LevelFor(MaxWait)), MaxWait)
+// Encode returns a small positive number, for mvcc.Attempt.Request.
+func (r Request) Encode() int {
+	n := 2 * doublingsFor(r.Timeout)
+	if r.KeepsTurn {
+		n++
+	}
+	return n
+}
+
+func decodeRequest(n int) Request {
+	timeout := timeoutUnit << min(n/2, doublingsFor(MaxWait))
+	return Request{Timeout: min(timeout, MaxWait), KeepsTurn: n%2 == 1}
+}
+
+func doublingsFor(d time.Duration) int {
+	return max(bits.Len64(uint64(min(d, MaxWait)/timeoutUnit)), 1)
 }
 
 // Proposer is a client, or else a node.
@@ -40,6 +56,7 @@ type Rivals struct {
 
 type loser struct {
 	Proposer
+	joined  time.Time
 	reads   mvcc.KeySet
 	losses  int
 	since   time.Time     // its last attempt, or that of a rival ahead of it
@@ -69,24 +86,27 @@ func (r *Rivals) record(a mvcc.Attempt, now time.Time) {
 		return
 	}
 	if i == len(r.losers) {
-		r.losers = append(r.losers, &loser{Proposer: by, won: make(chan struct{})})
+		r.losers = append(r.losers, &loser{Proposer: by, joined: now, won: make(chan struct{})})
 	}
 
-	self := r.losers[i]
-	self.reads, self.since, self.timeout = reads, now, timeoutOf(a.Level)
+	self, request := r.losers[i], decodeRequest(a.Request)
+	self.reads, self.since, self.timeout = reads, now, request.Timeout
 	for _, waiting := range r.losers[i+1:] {
 		if waiting.reads.Overlaps(reads) {
 			waiting.since = now
 		}
 	}
 
-	if !a.IsLost {
+	switch {
+	case a.IsLost:
+		self.losses++
+	case request.KeepsTurn:
+		self.losses = 0
+	default:
 		close(self.won)
 		r.losers = slices.Delete(r.losers, i, i+1)
-		return
 	}
 
-	self.losses++
 	if self.losses >= starvingAfter {
 		r.mayStarve.Store(true)
 	}
@@ -104,18 +124,19 @@ func (r *Rivals) positionOf(by Proposer, reads mvcc.KeySet) int {
 
 // Rival is a proposer that goes first.
 type Rival struct {
-	Won   <-chan struct{} // closed when it has succeeded
+	Won   <-chan struct{} // closed when its turn is over
 	Until time.Time       // when it counts as having given up, unless it tries again
 }
 
-// Ahead returns the last rival that has asked before self, and whose reads f would overwrite.
-func (r *Rivals) Ahead(self Proposer, f Footprint) (_ Rival, found bool) {
+// Ahead returns the last rival that has asked before self, and whose reads f would overwrite. Rivals that came
+// after self began to wait do not count, or some could take turns for ever.
+func (r *Rivals) Ahead(self Proposer, f Footprint, began time.Time) (_ Rival, found bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	for _, l := range slices.Backward(r.losers[:r.positionOf(self, f.Reads)]) {
 		until := l.since.Add(l.timeout)
-		if l.Proposer != self && l.reads.Overlaps(f.Writes) && time.Now().Before(until) {
+		if l.Proposer != self && !l.joined.After(began) && l.reads.Overlaps(f.Writes) && time.Now().Before(until) {
 			return Rival{l.won, until}, true
 		}
 	}

@@ -8,7 +8,7 @@ import "slices"
 type Attempt struct {
 	Session uint64
 	Client  uint64 // of its Ticket, or 0
-	Level   int    // the number of empty transactions
+	Request int    // the number of empty transactions
 	IsLost  bool   // something that it had read has changed
 	Reads   []Span
 }
@@ -24,7 +24,7 @@ func (s *State) noteAttempt(session uint64, o *operation) {
 
 	inner := o.txn.Then[0].Txn
 	a := Attempt{
-		Session: session, Client: o.ticket.Client, Level: len(o.txn.Else),
+		Session: session, Client: o.ticket.Client, Request: len(o.txn.Else),
 		IsLost: o.txn.succeeded && !inner.succeeded,
 	}
 	for i := range inner.Conds {
