@@ -58,6 +58,12 @@ func (n *raftNode) ReadyTerm() (term uint64, ok bool) {
 	return l.term, l.self && n.appliedLeaderTerm() == l.term
 }
 
+// isNewLeader reports whether some voters may have yet to report to this leader, or to finish storing their votes.
+func (n *raftNode) isNewLeader() bool {
+	electedAt, _ := n.electedAt.Load().(time.Time)
+	return len(n.Voters()) > 1 && time.Since(electedAt) < 5*n.probeTimeout(n.Voters())
+}
+
 // Campaign starts an election immediately.
 func (n *raftNode) Campaign() { n.life.goUnlessStopping(n.transport.Campaign) }
 
@@ -89,6 +95,9 @@ func (s *Store) watchLeadership() {
 	for {
 		now := n.queryLeadership()
 		tuner.adjustTimeouts(now, time.Now())
+		if now.self && *n.leadership.Load() != now {
+			n.electedAt.Store(time.Now())
+		}
 		if was := n.leadership.Swap(&now); *was != now {
 			s.writes.queue.Probe()
 			s.reads.rounds.retryNow()

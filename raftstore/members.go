@@ -117,6 +117,13 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		c.NameTaken, c.Learner = true, true
 	}
 
+	// A follower reports only its own links, or an outdated value would circle between it and its leader.
+	if _, leads := n.Leader(); leads {
+		c.SlowRoundTrip = n.slowRoundTripAmong(n.Voters())
+	} else {
+		c.SlowRoundTrip = n.rpc.SlowRoundTrip(n.Voters()...)
+	}
+
 	if n.asksForRemoval.Load() {
 		c.Gone = []string{string(n.id)}
 	}

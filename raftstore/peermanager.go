@@ -382,6 +382,9 @@ func (pm *peerManager) forgetAsLeader(ctx context.Context, id datadir.NodeID) er
 	}
 
 	if !autopilot.Removable(view, id) {
+		if pm.node.isNewLeader() { // the caller asks again
+			return ErrNotLeader
+		}
 		return ErrNoMajority
 	}
 

@@ -278,6 +278,10 @@ func (pm *peerManager) answerAsLeader(
 		q := autopilot.AssessQuorum(view, from)
 		return proof.AppendFindings(autopilot.AppendSeats(nil, q.Seats), q.Findings), nil
 	case !autopilot.Removable(view, leaving):
+		if pm.node.isNewLeader() { // the caller asks again
+			return nil, ErrNotLeader
+		}
+
 		// In the body, because older nodes answer an unknown call with rpc.Refused.
 		// compat: v0.3.0
 		return []byte("no majority would be left"), nil

@@ -50,6 +50,7 @@ type raftNode struct {
 	space          *spaceGuard
 	peerTable      *autopilot.PeerTable
 	leadership     atomic.Pointer[leadership] // cached by Store.watchLeadership
+	electedAt      atomic.Value               // a time.Time: when this node last became the leader
 	wantsVote      atomic.Bool                // see Store.RequestPromotion
 	yieldsVote     atomic.Bool                // see Store.RequestDemotion
 	retiring       atomic.Int32               // calls of Store.Retire, during which the node also yields its vote

@@ -76,7 +76,18 @@ func (n *raftNode) linkSlack(to ...datadir.NodeID) time.Duration {
 
 // probeTimeout is the time for the probes among some nodes. A probe of a link opens a connection, and makes a request.
 func (n *raftNode) probeTimeout(nodes []datadir.NodeID) time.Duration {
-	return min(n.rpcTimeout()+2*n.linkSlack(nodes...), proof.MaxPatience)
+	return min(n.rpcTimeout()+2*transport.LossRoundTrips*n.slowRoundTripAmong(nodes), proof.MaxPatience)
+}
+
+// slowRoundTripAmong includes the links between the other nodes, as far as those have lately announced them.
+func (n *raftNode) slowRoundTripAmong(nodes []datadir.NodeID) time.Duration {
+	longest := n.rpc.SlowRoundTrip(nodes...)
+	for _, id := range nodes {
+		if status := n.peerTable.StatusOf(id); time.Since(status.ReceivedAt) < 2*n.rpcTimeout() {
+			longest = max(longest, status.SlowRoundTrip)
+		}
+	}
+	return longest
 }
 
 func (n *raftNode) reloadRaft(change func(*raft.ReloadableConfig)) {

@@ -245,12 +245,20 @@ func (f *fleet) eventually(step string, attempt func(context.Context) error) {
 }
 
 func (f *fleet) checkReady(ctx context.Context) error {
-	for _, r := range f.running() {
-		if err := r.store.CheckReady(ctx); err != nil {
-			return fmt.Errorf("%v: %w", r, err)
-		}
+	all := f.running()
+	errs := make([]error, len(all))
+
+	var probes sync.WaitGroup // on slow links, nine in a row would not fit the deadline
+	for i, r := range all {
+		probes.Go(func() {
+			if err := r.store.CheckReady(ctx); err != nil {
+				errs[i] = fmt.Errorf("%v: %w", r, err)
+			}
+		})
 	}
-	return nil
+
+	probes.Wait()
+	return errors.Join(errs...)
 }
 
 // firewall can drop the packets that a machine sends.

@@ -54,6 +54,16 @@ func TestHandoverPassesOverBrokenStandbys(t *testing.T) {
 	})
 }
 
+func TestLeaderRetiresBesideASlowDisk(t *testing.T) {
+	for slow := range 3 {
+		withVoters(t, 3, func(f *fleet, all []*replica) {
+			time.Sleep(5 * time.Second)
+			all[slow].syncTime.Store(int64(400 * time.Millisecond))
+			f.stop(forGood, f.named(all[0].store.Stats().Leader))
+		})
+	}
+}
+
 func TestHandoverWithOneVoter(t *testing.T) {
 	for _, delay := range []time.Duration{time.Millisecond, 20 * time.Millisecond, 60 * time.Millisecond} {
 		withVoters(t, 1, func(f *fleet, old []*replica) {

@@ -37,6 +37,9 @@ type PeerStatus struct {
 	// compat: v0.5.0
 	LastTerm, LastIndex uint64
 
+	// Its longest round trip to a voter, or from a leader the longest between any two; 0 on a LAN.
+	SlowRoundTrip time.Duration
+
 	ReceivedAt    time.Time // set by the receiver
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags
 }
@@ -59,7 +62,8 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	hasStopFields := c.YieldsVote || c.LastIndex > 0 || len(c.Findings) > 0 || c.Log.Index > 0
+	hasLog := c.Log.Index > 0 || c.SlowRoundTrip > 0
+	hasStopFields := c.YieldsVote || c.LastIndex > 0 || len(c.Findings) > 0 || hasLog
 	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0 || hasStopFields
 	if c.NameTaken || hasQuorumFields {
 		f = codec.AppendBool(f, c.NameTaken)
@@ -74,12 +78,15 @@ func (c *PeerStatus) Append(b []byte) []byte {
 		f = codec.AppendBool(f, c.YieldsVote)
 		f = codec.AppendUint(codec.AppendUint(f, c.LastTerm), c.LastIndex)
 	}
-	if len(c.Findings) > 0 || c.Log.Index > 0 {
+	if len(c.Findings) > 0 || hasLog {
 		f = proof.AppendFindings(f, c.Findings)
 	}
-	if c.Log.Index > 0 {
+	if hasLog {
 		f = codec.AppendUint(codec.AppendUint(f, c.Log.Term), c.Log.Index)
 		f = appendStringList(f, c.Log.Voters)
+	}
+	if c.SlowRoundTrip > 0 {
+		f = codec.AppendUint(f, uint64(c.SlowRoundTrip))
 	}
 
 	return codec.AppendString(b, f)
@@ -131,6 +138,9 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 		c.Findings = findings
 		if hasFindings && len(f.B) > 0 {
 			c.Log = LogEnd{f.Uint(), f.Uint(), decodeStringList[datadir.NodeID](f)}
+		}
+		if hasFindings && len(f.B) > 0 {
+			c.SlowRoundTrip = time.Duration(min(f.Uint(), uint64(proof.MaxPatience)))
 		}
 	}
 

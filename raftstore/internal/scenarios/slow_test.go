@@ -156,3 +156,30 @@ func TestTransferOnSlowDisksTakesOneElection(t *testing.T) {
 		})
 	}
 }
+
+func TestSlowLinkBetweenFollowersIsNotBroken(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New(memnet.Config{Link: memnet.Link{Latency: time.Millisecond}})
+		t.Cleanup(func() { network.Close() })
+
+		names := []string{"a", "b", "c"}
+		stores := map[string]*raftstore.Store{}
+		for _, name := range names {
+			stores[name] = slowSite{}.open(t, network, name)
+		}
+		time.Sleep(5 * time.Second)
+
+		followers := slices.DeleteFunc(names, func(name string) bool { return stores[name].Stats().Leading })
+		network.SetLink(followers[0], followers[1], memnet.Link{Latency: 200 * time.Millisecond})
+		network.SetLink(followers[1], followers[0], memnet.Link{Latency: 200 * time.Millisecond})
+		time.Sleep(time.Minute)
+
+		for name, store := range stores {
+			if quorum, err := store.CheckQuorum(t.Context()); err != nil || quorum.FailureTolerance() != 1 {
+				t.Errorf("on %s: %s %v", name, quorum.Advice(), err)
+			}
+		}
+	})
+}
