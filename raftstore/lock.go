@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,8 +19,8 @@ type Held struct {
 
 	lifetime *lock.Lifetime
 
-	releasing atomic.Bool // the key's deletion is intended, not a loss
-	endWork   func()      // stops counting the holder in lockCalls.holders; may be repeated
+	releasing  atomic.Bool // the key's deletion is intended, not a loss
+	isFinished atomic.Bool // see endWork
 }
 
 // Token is a fencing token that increases from holder to holder. Other systems can reject tokens below the highest they
@@ -53,6 +52,13 @@ func (h *Held) endOwnership(err error) {
 		err = nil
 	}
 	h.lifetime.End(err)
+}
+
+// endWork notes that the holder no longer relies on the lock. It may be repeated.
+func (h *Held) endWork() {
+	if !h.isFinished.Swap(true) {
+		h.lease.host.lifecycle().lockCalls.holders.Add(-1)
+	}
 }
 
 // Release gives up the lock. The caller no longer holds the lock even if Release fails: the store stops renewing the
@@ -160,10 +166,7 @@ func contendForLock(
 		return nil, err
 	}
 
-	holders := &s.lifecycle().lockCalls.holders
-	holders.Add(1)
-	h.endWork = sync.OnceFunc(func() { holders.Add(-1) })
-
+	s.lifecycle().lockCalls.holders.Add(1)
 	if !s.lifecycle().goUnlessStopping(h.watchForLoss) {
 		return nil, s.lifecycle().stopReason()
 	}
