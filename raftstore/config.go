@@ -80,8 +80,8 @@ type Config struct {
 	// The value does nothing to the new cluster, so it may stay set. An interrupted recovery is completed at the next
 	// start. Open fails with ErrNoStore on the named node if that node has joined but has no data. Default: none.
 	RecoverFrom string
-	// RecoverySteps is for a program that recovers in another way than by RecoverFrom. The text ends the advice of a node
-	// without a majority, after the name of the node to recover from. Default: the advice names RecoverFrom.
+	// RecoverySteps is for a program that recovers in another way than by RecoverFrom. The text ends the advice of a
+	// node without a majority, after the name of the node to recover from. Default: the advice names RecoverFrom.
 	RecoverySteps string
 
 	// Voters is the maximum number of voters. Further eligible nodes stand by as learners and replace voters that are

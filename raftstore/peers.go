@@ -103,8 +103,9 @@ type DiscoveryStatus struct {
 	// SilentSeeds name, for messages, what the source was told to contact and has not reached. A cluster may exist
 	// there, so [Config.Founders] wait for them.
 	SilentSeeds []string
-	// EmptySeeds are addresses of [Config.Join], after the lookup of names, at which the source has found a node without
-	// data. Founders do not wait for them. Use it for nodes that get their certificates only once the cluster exists.
+	// EmptySeeds are addresses of [Config.Join], after the lookup of names, at which the source has found a node
+	// without data. Founders do not wait for them. Use it for nodes that get their certificates only once the cluster
+	// exists.
 	EmptySeeds []string
 	// HasLeft means that the source has told the others that this node is gone for good. [Store.Shutdown] then retires
 	// the node.

@@ -111,7 +111,8 @@ func TestContendedUpdatesAreFairAndKeepTheirRate(t *testing.T) {
 
 		var clients []keyStore
 		for i, name := range c.Names() {
-			remote, err := client.Open(client.Config{Servers: []string{c.Addr(name)}, Network: c.Network(fmt.Sprint("c", i))})
+			network := c.Network(fmt.Sprint("c", i))
+			remote, err := client.Open(client.Config{Servers: []string{c.Addr(name)}, Network: network})
 			wantError(t, "Open", err, nil)
 			defer remote.Close()
 			clients = append(clients, remote)

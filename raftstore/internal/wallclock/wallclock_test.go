@@ -24,7 +24,8 @@ func TestBoundsContainTheTimeDespiteAMinority(t *testing.T) {
 			}
 
 			var err error
-			readings[i], err = DecodeResponse(EncodeResponse(Of(shown), held), start, readAt.Add(upTo(time.Millisecond)))
+			received := readAt.Add(upTo(time.Millisecond))
+			readings[i], err = DecodeResponse(EncodeResponse(Of(shown), held), start, received)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -48,7 +49,8 @@ func FuzzDecodeResponse(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, response []byte) {
 		r, err := DecodeResponse(response, sent, sent.Add(time.Second))
-		if later := r.At(sent.Add(time.Hour)); err == nil && (later.Earliest > later.Latest || later.Latest < r.Latest) {
+		later := r.At(sent.Add(time.Hour))
+		if err == nil && (later.Earliest > later.Latest || later.Latest < r.Latest) {
 			t.Errorf("%+v becomes %+v", r, later)
 		}
 	})
