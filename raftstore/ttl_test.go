@@ -170,6 +170,24 @@ func TestNoCallFindsAKeyThatIsDue(t *testing.T) {
 	})
 }
 
+func TestUpdateJudgesExpiryByTheClocksOfTheStore(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		for _, name := range c.Names() {
+			c.SkewClock(name, time.Hour)
+		}
+		mustPut(t, ctx, c.Leader(), "k", "v", raftstore.TTL(time.Second))
+
+		for _, name := range c.Names() {
+			c.SlowDisk(name, 200*time.Millisecond) // delays the deletion
+		}
+		time.Sleep(1050 * time.Millisecond)
+		if !absenceChecks(ctx)["Update"](c.Leader()) {
+			t.Error("Update found the key")
+		}
+	})
+}
+
 // absenceChecks returns calls that report whether the key k is absent.
 func absenceChecks(ctx context.Context) map[string]func(keyStore) bool {
 	return map[string]func(keyStore) bool{

@@ -50,7 +50,7 @@ func (r *unexpiredReader) admit(kv *KV) bool {
 // impliedLifetime returns the lifetime of a put that names none, and replaces an earlier write of the transaction.
 // After a deletion, only the put's own conditions make it depend on the key, as in [Store.Put].
 func (t *Tx) impliedLifetime(key string, conds []Cond) keyLifetime {
-	testsKey := func(c Cond) bool { return c.Key == key || c.Range != nil && c.Range.toKeySpan().Contains(key) }
+	testsKey := func(c Cond) bool { return c.span().Contains(key) }
 
 	earlier := t.writes[key]
 	if earlier.Kind == DeleteKey && t.lifetime == (keyLifetime{}) && !slices.ContainsFunc(conds, testsKey) {

@@ -88,7 +88,11 @@ func TestContendedUpdatesAreFairAndKeepTheirRate(t *testing.T) {
 		alone := contend(t, time.Second, 1, incrementCounter, c.Leader())[0]
 
 		wantFairShares(t, "3 callers", contend(t, time.Second, 3, incrementCounter, nodes...))
-		total := wantFairShares(t, "64 callers", contend(t, 2*time.Second, 64, incrementCounter, nodes...))
+		rates := contend(t, 2*time.Second, 64, incrementCounter, nodes...)
+		total := wantFairShares(t, "64 callers", rates)
+		if slices.Max(rates) > total*2/3 {
+			t.Errorf("the followers' queued callers share no turn: the calls a second are %v", rates)
+		}
 		if total < alone*9/10 {
 			t.Errorf("64 callers make %d calls a second, and one makes %d", total, alone)
 		}
@@ -225,6 +229,34 @@ func TestUpdateOutlastsTransactions(t *testing.T) {
 		})
 		if err != nil || runs <= 32 {
 			t.Errorf("after %d runs: %v", runs, err)
+		}
+	})
+}
+
+func TestUpdateWithoutADeadlineEndsBesideOtherWriters(t *testing.T) {
+	scale.Gate(t)
+
+	withSingleNode(t, func(t *testing.T, _ context.Context, s *raftstore.Store) {
+		ctx := t.Context()
+		add := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.AddKey, Key: "counter", Delta: 1}}}
+		defer inBackground(func() {
+			s.Txn(ctx, add)
+			time.Sleep(20 * time.Millisecond)
+		})()
+
+		runs := 0
+		_, err := s.Update(ctx, func(tx *raftstore.Tx) error {
+			runs++
+			if runs > 512 {
+				return fmt.Errorf("run %d", runs)
+			}
+			time.Sleep(30 * time.Millisecond)
+			return incrementCounter(tx)
+		})
+
+		wantError(t, "Update", err, raftstore.ErrConflict)
+		if runs != 512 {
+			t.Errorf("%d runs", runs)
 		}
 	})
 }

@@ -26,8 +26,6 @@ func TestUpdateIsSerializable(t *testing.T) {
 		}
 
 		var wg sync.WaitGroup
-		var mu sync.Mutex
-		conflicts := 0
 		for i, s := range append(c.Stores(), c.Stores()...) {
 			wg.Go(func() {
 				for n := range 30 {
@@ -51,11 +49,7 @@ func TestUpdateIsSerializable(t *testing.T) {
 						return nil
 					})
 
-					if errors.Is(err, raftstore.ErrConflict) {
-						mu.Lock()
-						conflicts++
-						mu.Unlock()
-					} else if err != nil {
+					if err != nil {
 						t.Error(err)
 						return
 					}
@@ -79,7 +73,6 @@ func TestUpdateIsSerializable(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		t.Logf("%d of 180 gave up", conflicts)
 		mine := errors.New("mine")
 		before := c.Leader().Revision()
 		if _, err := c.Leader().Update(ctx, func(tx *raftstore.Tx) error {
