@@ -34,7 +34,7 @@ func (c *cluster) firstSuspicion(victims []*node, after time.Duration) time.Dura
 	return first
 }
 
-// The formula of docs/guarantees/membership.md, from the first suspicion on. The wait before it is random.
+// The formula of docs/parts/membership.md, from the first suspicion on. The wait before it is random.
 func TestCrashTimeFormula(t *testing.T) {
 	const interval, gossip = 500 * time.Millisecond, 100 * time.Millisecond
 	cases := []struct{ members, restarts, crashes int }{

@@ -29,6 +29,12 @@ var guides = []guide{
 		given:    "tracker *service.Tracker",
 	},
 	{
+		page:     "docs/parts/gateway.md",
+		standard: []string{"crypto/tls", "fmt", "net/http/httptest", "time"},
+		ours:     []string{"/service", "/service/gateway"},
+		given:    "tracker *service.Tracker",
+	},
+	{
 		page:     "docs/parts/membership.md",
 		standard: []string{"fmt", "log/slog", "net/netip", "testing", "testing/synctest"},
 		ours:     []string{"", "/membership", "/membership/membershiptest"},
@@ -37,7 +43,7 @@ var guides = []guide{
 	{
 		page:     "docs/parts/netpolicy.md",
 		standard: []string{"fmt", "log/slog", "net/netip"},
-		ours:     []string{"", "/netpolicy", "/raftstore", "/raftstore/table"},
+		ours:     []string{"", "/netpolicy", "/netpolicy/zones", "/raftstore", "/raftstore/table"},
 		given:    "store *raftstore.Store",
 	},
 	{
