@@ -194,6 +194,7 @@ type conn struct {
 	data, credits flow // to the peer
 	inflight      int  // written, and not known to be read
 
+	resets   bool  // Close sends a reset
 	ended    bool  // fin or rst has been sent
 	wasReset bool  // rst has been sent
 	closed   bool  // by its owner, or by a crash
@@ -388,7 +389,7 @@ func (c *conn) Close() error {
 	c.buf = nil
 	switch {
 	case c.err != nil:
-	case unread:
+	case unread || c.resets:
 		c.sendRST()
 	case !c.ended:
 		c.ended = true
@@ -396,6 +397,21 @@ func (c *conn) Close() error {
 	}
 
 	return nil
+}
+
+// SetLinger with 0 makes Close send a reset, and with any other value an orderly end.
+func (c *conn) SetLinger(seconds int) error {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	c.resets = seconds == 0
+	return nil
+}
+
+// IsPeerReachable reports whether the peer's host would acknowledge a keep-alive probe.
+func (c *conn) IsPeerReachable() bool {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	return !c.pair.cutOff
 }
 
 func (c *conn) LocalAddr() net.Addr  { return net.TCPAddrFromAddrPort(c.local) }

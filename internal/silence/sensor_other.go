@@ -1,0 +1,7 @@
+//go:build !linux
+
+package silence
+
+import "net"
+
+func newKernelSensor(net.Conn) sensor { return nil }
