@@ -70,7 +70,7 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 	a, keys := &aggregate{maxBytes: min(cmp.Or(spec.MaxBytes, 1<<20), math.MaxInt64-1)}, map[string]bool{}
 	for i := range spec.Parts {
 		p, faults := &spec.Parts[i], len(c.Faults)
-		b := c.compileBackend(&p.Backend, matches, false)
+		b := c.compileBackend(&p.Backend, matches, streamKind{})
 		if p.Backend.ResponseHeaders != nil {
 			c.Add("ResponseHeaders", "has no effect: the headers of a part's response are not passed on")
 		}

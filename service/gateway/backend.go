@@ -114,6 +114,8 @@ type comparableSettings struct {
 	balance  Balance
 	check    HealthCheck // Interval 0: none
 	ejection Ejection
+
+	checkProxyProtocol int // the version of the PROXY header for checks; 0: none
 }
 
 // upstreamSettings is shared by all plain backends.
@@ -168,7 +170,7 @@ func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.Servi
 }
 
 func (c *compiler) compileBackends(specs []Backend, matches []Match) backendSet {
-	return c.compileBackendList(specs, func(spec *Backend) backend { return c.compileBackend(spec, matches, false) })
+	return c.compileBackendList(specs, func(spec *Backend) backend { return c.compileBackend(spec, matches, streamKind{}) })
 }
 
 func (c *compiler) compileFallback(spec *Route) *backend {
@@ -176,10 +178,16 @@ func (c *compiler) compileFallback(spec *Route) *backend {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Fallback", noIndex)
-	return new(c.compileBackend(spec.Fallback, spec.Matches, false))
+	return new(c.compileBackend(spec.Fallback, spec.Matches, streamKind{}))
 }
 
-func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet {
+// streamKind is what a StreamRoute says of the connections to its backends. The zero value is for HTTP routes too.
+type streamKind struct {
+	isUDP         bool
+	proxyProtocol int
+}
+
+func (c *compiler) compileStreamBackends(specs []Backend, kind streamKind) backendSet {
 	return c.compileBackendList(specs, func(spec *Backend) backend {
 		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" ||
 			spec.FastCGI != nil {
@@ -191,11 +199,11 @@ func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet
 			b.HashBy.Template != "") {
 			c.Add("Balance.HashBy", "a stream has only an Address")
 		}
-		if isUDP && (spec.TLS != nil || spec.Check != nil && spec.Check.Port == 0) {
+		if kind.isUDP && (spec.TLS != nil || spec.Check != nil && spec.Check.Port == 0) {
 			c.Add("", "a UDP backend has no TLS, and its Check needs a TCP Port")
 		}
 
-		return c.compileBackend(spec, nil, isUDP)
+		return c.compileBackend(spec, nil, kind)
 	})
 }
 
@@ -220,7 +228,7 @@ func (c *compiler) compileBackendList(specs []Backend, compile func(*Backend) ba
 	return set
 }
 
-func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) backend {
+func (c *compiler) compileBackend(spec *Backend, matches []Match, kind streamKind) backend {
 	if spec.Weight < 0 || spec.Weight > 1_000_000 {
 		c.Add("Weight", "must be 0 to 1,000,000")
 	}
@@ -231,16 +239,17 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 		b.changes.fastCGI = c.compileFastCGI(spec)
 	}
 
-	if len(c.Faults) > 0 || isUDP || c.lastBackend == nil || !spec.hasSameUpstream(c.lastBackend) {
+	isSpecial := kind != streamKind{}
+	if len(c.Faults) > 0 || isSpecial || c.lastBackend == nil || !spec.hasSameUpstream(c.lastBackend) {
 		c.checkBackendTarget(spec)
 		settings := c.plainSettings
-		if !spec.isPlain() || isUDP {
-			settings = c.compileSettings(spec, isUDP)
+		if !spec.isPlain() || kind.isUDP {
+			settings = c.compileSettings(spec, kind)
 		}
 
 		c.lastBackend, c.lastUpstream = spec, c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port},
 			settings)
-		if isUDP {
+		if isSpecial {
 			c.lastBackend = nil
 		}
 	}
@@ -263,7 +272,7 @@ func (b *Backend) isPlain() bool {
 		b.Check == nil && b.Ejection == nil
 }
 
-func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings {
+func (c *compiler) compileSettings(spec *Backend, kind streamKind) *upstreamSettings {
 	if spec.Protocol != "" && spec.Protocol != HTTP1 && spec.Protocol != HTTP2 {
 		c.Addf("Protocol", "must be %q or %q", HTTP1, HTTP2)
 	}
@@ -272,7 +281,7 @@ func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings 
 		comparableSettings: comparableSettings{
 			addrs:    strings.Join(spec.Addrs, " "),
 			invalid:  spec.Invalid,
-			isUDP:    isUDP,
+			isUDP:    kind.isUDP,
 			protocol: spec.Protocol,
 			balance:  c.compileBalance(spec.Balance),
 			check:    c.compileHealthCheck(spec.Check),
@@ -282,6 +291,9 @@ func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings 
 	}
 	if s.tls != nil {
 		s.tlsID = s.tls.id
+	}
+	if spec.Check != nil {
+		s.checkProxyProtocol = kind.proxyProtocol
 	}
 
 	if len(c.Faults) == 0 { // a NaN would never be found again, and so never be freed

@@ -91,6 +91,7 @@ func (c *compiler) compileBalance(spec *Balance) Balance {
 type endpointSet struct {
 	tiers   []tier // a later one is used only when the earlier ones have nothing to offer
 	byToken func() map[string]*endpoint
+	silent  []*endpoint // those of the last tier that do not respond
 }
 
 var noEndpoints = &endpointSet{byToken: func() map[string]*endpoint { return nil }}
@@ -109,17 +110,23 @@ type member struct {
 	since time.Time
 }
 
-// publishUsable rebuilds the set after a change of endpoints or health. It needs u.mu. Ejected endpoints are the last
-// resort, since a request that has failed everywhere else loses nothing by trying them.
+// publishUsable rebuilds the set after a change of endpoints or health. It needs u.mu. Ejected endpoints, and after
+// them silent ones, are the last resort, since a request that has failed everywhere else loses nothing by trying them.
 func (u *upstream) publishUsable() {
-	const near, healthy, ejected = 0, 1, 2
-	var groups [3][]member
+	const near, healthy, ejected, silent = 0, 1, 2, 3
+	set := &endpointSet{}
+	var groups [4][]member
 	var forSessions []member // ejected, and still there for those whom they know
 	for _, e := range u.endpoints {
+		e.isOutOfUse.Store(e.weight == 0 || e.isUnhealthy)
+
 		group := healthy
 		switch {
-		case e.weight == 0 || e.isUnhealthy:
+		case e.isOutOfUse.Load():
 			continue
+		case e.isSilent:
+			group = silent
+			set.silent = append(set.silent, e)
 		case e.isEjected:
 			group = ejected
 			if e.keepsSessions() {
@@ -132,7 +139,6 @@ func (u *upstream) publishUsable() {
 		groups[group] = append(groups[group], member{endpoint: e, share: uint64(e.weight), since: e.usableSince})
 	}
 
-	set := &endpointSet{}
 	for _, members := range groups {
 		if len(members) > 0 {
 			set.tiers = append(set.tiers, newTier(members))
@@ -176,6 +182,10 @@ func greatestCommonDivisor(a, b uint64) uint64 {
 // ConsistentHash, or 0.
 func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *refusal) {
 	set := u.usable.Load()
+	for _, e := range set.silent { // only requests cause probes, so that an idle gateway sends nothing
+		e.monitor.Check()
+	}
+
 	for i := range set.tiers {
 		t := &set.tiers[i]
 		if e := u.chooseIn(t, key, tried); e != nil && !slices.Contains(tried, e) && e.tryAcquire() {

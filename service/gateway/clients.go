@@ -43,6 +43,12 @@ func clientConnOf(conn net.Conn) *clientConn {
 	return conn.(*clientConn)
 }
 
+// currentRoutes goes by the socket's own peer, whatever a PROXY header has said.
+func (c *clientConn) currentRoutes() (*snapshot, *port) {
+	peer, _ := c.Conn.RemoteAddr().(*net.TCPAddr)
+	return c.socket.currentRoutes(peer.AddrPort().Addr())
+}
+
 func (c *clientConn) RemoteAddr() net.Addr { return c.remote }
 func (c *clientConn) LocalAddr() net.Addr  { return c.local }
 func (c *clientConn) CloseWrite() error    { return closeWrite(c.Conn) }

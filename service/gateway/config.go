@@ -48,6 +48,12 @@ type Config struct {
 	// names. Default: none.
 	HeaderSpellings []string
 
+	// ResetRemoved resets the TCP, TLS and upgraded connections to an endpoint, and its requests in flight, as soon as
+	// the endpoint is removed from its service or no route leads to it. Such a request is retried as after any broken
+	// connection. An endpoint that is only terminating or not ready keeps what it has. Default: requests finish, and
+	// connections stay for Limits.Drain.
+	ResetRemoved bool
+
 	Limits Limits
 
 	// TempDir holds the files for Route.BufferRequestBody. The files have no names in that directory, except on
@@ -126,8 +132,8 @@ type Limits struct {
 	// connections have no pings, and TCP keep-alive finds dead peers.
 	TunnelIdle time.Duration
 
-	// Drain is how long an upgraded, TLS or TCP connection or a gRPC call stays open after its route or endpoint has
-	// gone. Default 5 min, so that most connections end by themselves and no connection holds an old version for ever.
+	// Drain is how long an upgraded, TLS or TCP connection stays open after its route or endpoint has gone. Default
+	// 5 min, so that most connections end by themselves and no connection holds an old version for ever.
 	Drain time.Duration
 
 	// UDPSessions is the number of client addresses for each UDP listener; each session has a socket. At the limit, a

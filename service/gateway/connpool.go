@@ -15,7 +15,8 @@ import (
 // connPool holds the connections to one endpoint.
 type connPool struct {
 	endpoint *endpoint
-	isProbe  bool // the pool serves one health check
+	isProbe  bool   // the pool serves one health check
+	greeting []byte // is sent first on each connection
 
 	mu     sync.Mutex
 	idle   []*http1Conn // the most recently used last
@@ -57,7 +58,7 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 		}
 	}
 
-	socket, secured, err := p.endpoint.dial(ctx, nil, "http/1.1")
+	socket, secured, err := p.dial(ctx, "http/1.1")
 	if err != nil {
 		return nil, notSent, err
 	}
@@ -65,31 +66,67 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 	return newHTTP1Conn(p, socket, secured).roundTrip(ctx, req)
 }
 
-// dial returns a connection, and the same with TLS if the backend has it. greeting is sent before anything else, and
-// protocols are offered by ALPN.
-func (e *endpoint) dial(
-	ctx context.Context, greeting []byte, protocols ...string,
-) (socket, secured net.Conn, err error) {
-	u := e.upstream
-	ctx, cancel := context.WithTimeout(ctx, u.gateway.limits.Connect)
+// dial returns a connection for requests, and the same with TLS if the backend has it. protocols are offered by ALPN.
+func (p *connPool) dial(ctx context.Context, protocols ...string) (socket, secured net.Conn, err error) {
+	e := p.endpoint
+	g := e.upstream.gateway
+	ctx, cancel := context.WithTimeout(ctx, g.limits.Connect)
 	defer cancel()
 
-	network := "tcp"
-	if u.isUDP {
-		network = "udp"
+	dial := func() (net.Conn, error) { return g.dial(ctx, "tcp", e.addr) }
+	if p.isProbe {
+		socket, err = dial()
+	} else {
+		socket, err = e.monitor.DialWatched(dial)
 	}
-
-	socket, err = u.gateway.dial(ctx, network, e.addr)
 	if err != nil {
 		return nil, nil, err
 	}
-	if greeting != nil {
-		if _, err := socket.Write(greeting); err != nil {
-			socket.Close()
-			return nil, nil, err
-		}
+
+	if !p.isProbe && e.removed.Err() != nil { // the reset has missed this connection
+		socket.Close()
+		return nil, nil, errRemoved
 	}
 
+	return e.shakeHands(ctx, socket, p.greeting, protocols)
+}
+
+// dialStream is connPool.dial for a stream, which is not aborted when the endpoint is silent.
+func (e *endpoint) dialStream(ctx context.Context, greeting []byte) (socket, secured net.Conn, err error) {
+	g := e.upstream.gateway
+	ctx, cancel := context.WithTimeout(ctx, g.limits.Connect)
+	defer cancel()
+
+	if e.upstream.isUDP {
+		socket, err = g.dial(ctx, "udp", e.addr)
+	} else {
+		socket, err = e.monitor.Dial(func() (net.Conn, error) { return g.dial(ctx, "tcp", e.addr) })
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+
+	return e.shakeHands(ctx, socket, greeting, nil)
+}
+
+func sendGreeting(conn net.Conn, greeting []byte) error {
+	if greeting == nil {
+		return nil
+	}
+	_, err := conn.Write(greeting)
+	return err
+}
+
+// shakeHands sends the greeting, and then begins TLS if the backend has it. It closes the socket after an error.
+func (e *endpoint) shakeHands(
+	ctx context.Context, socket net.Conn, greeting []byte, protocols []string,
+) (same, secured net.Conn, err error) {
+	if err := sendGreeting(socket, greeting); err != nil {
+		socket.Close()
+		return nil, nil, err
+	}
+
+	u := e.upstream
 	if u.tls == nil {
 		return socket, socket, nil
 	}
@@ -162,7 +199,7 @@ func (p *connPool) closeIdleConns(since time.Time) {
 	}
 }
 
-// closeUnused is called when the endpoint is gone, and again whenever its last request ends.
+// closeUnused closes the connections that have no request.
 func (p *connPool) closeUnused() {
 	p.closeIdleConns(time.Now().Add(time.Hour))
 	p.mu.Lock()

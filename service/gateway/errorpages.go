@@ -62,7 +62,7 @@ func (c *compiler) compileErrorPages(spec *ErrorPages) *errorPages {
 			rewrite.Path = cmp.Or(rewrite.Path, "/")
 		}
 
-		pages.backend = new(c.compileBackend(&service, nil, false))
+		pages.backend = new(c.compileBackend(&service, nil, streamKind{}))
 	}
 
 	return pages

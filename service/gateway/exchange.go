@@ -89,6 +89,12 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 	}
 
 	x.record()
+	if x.isBroken && conn != nil && !r.ProtoAtLeast(1, 1) {
+		// The body may have no length, and then only a reset tells the client that it is incomplete. The server would
+		// end TLS in order first.
+		setResetOnClose(conn, true)
+		conn.Close()
+	}
 	if x.isBroken && r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler) // the only way to tell the client that the response is incomplete
 	}
@@ -192,7 +198,7 @@ func (x *exchange) findMatcher() (*matcher, *refusal) {
 func (x *exchange) findListener() (*listener, *refusal) {
 	p := x.snapshot.portByKey[portKey{}]
 	if x.conn != nil {
-		x.snapshot, p = x.conn.socket.currentRoutes()
+		x.snapshot, p = x.conn.currentRoutes()
 	}
 
 	var l *listener

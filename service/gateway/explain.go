@@ -206,7 +206,7 @@ func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.Addr
 
 	bestScore := -1
 	for _, p := range rs.ports {
-		if p.protocol != protocol && p.key.addr != "" {
+		if p.protocol != protocol && p.key.addr != "" || !p.family.admits(local.Addr()) {
 			continue
 		}
 

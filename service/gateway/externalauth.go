@@ -50,7 +50,7 @@ func (c *compiler) compileExternalAuth(spec *ExternalAuth) *externalAuth {
 	}
 
 	e := &externalAuth{
-		backend: c.compileBackend(&service, nil, false),
+		backend: c.compileBackend(&service, nil, streamKind{}),
 		method:  cmp.Or(spec.Method, http.MethodGet),
 		signIn:  spec.SignIn,
 	}

@@ -107,7 +107,7 @@ var errCGILength = &refusal{http.StatusLengthRequired, "FastCGI needs the length
 
 // roundTripFastCGI sends the whole request before it reads, as nginx does. The caller closes the response's body.
 func (e *endpoint) roundTripFastCGI(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
-	socket, conn, err := e.dial(ctx, nil)
+	socket, conn, err := e.conns.dial(ctx)
 	if err != nil {
 		return nil, notSent, err
 	}

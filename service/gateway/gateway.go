@@ -26,6 +26,7 @@ type Gateway struct {
 	node, zone     string
 	trustedProxies []netip.Prefix
 	forwardedOnly  bool
+	resetRemoved   bool
 	tempDir        string
 	spellings      headerSpellings
 	getCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
@@ -41,6 +42,7 @@ type Gateway struct {
 	snapshot    atomic.Pointer[snapshot]
 	clients     clientSet
 	handover    stateHandover
+	targets     targetTable
 	limitTables limitTables
 	keySets     keySets
 	passwords   *passwordChecker
@@ -98,6 +100,7 @@ func Open(cfg Config) (*Gateway, error) {
 		zone:           cfg.Zone,
 		trustedProxies: slices.Clone(cfg.TrustedProxies),
 		forwardedOnly:  cfg.ForwardedOnly,
+		resetRemoved:   cfg.ResetRemoved,
 		tempDir:        cfg.TempDir,
 		spellings:      newHeaderSpellings(cfg.HeaderSpellings),
 		getCertificate: cfg.GetCertificate,
@@ -152,7 +155,8 @@ func Open(cfg Config) (*Gateway, error) {
 
 // SetRoutes replaces all routes at once. When SetRoutes returns nil, every new request and connection uses the new
 // routes. Sockets whose address stays are not touched. Requests in progress finish under the old routes. Upgraded
-// connections and streams stay open, but only for Limits.Drain if their route or endpoint is gone.
+// connections and streams stay open, but only for Limits.Drain if their route or endpoint is gone; see also
+// Config.ResetRemoved.
 //
 // After an error the old routes are still served. The error joins a [*ListenError] for each address that cannot be
 // bound and a [*clusterparts.FieldError] for each listener that needs something that Config lacks, or wraps

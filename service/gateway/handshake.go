@@ -17,7 +17,7 @@ import (
 // serveClient takes a connection through the PROXY protocol and TLS, and hands it to the HTTP server or relays it.
 func (c *clientConn) serveClient() {
 	g := c.socket.gateway
-	routes, p := c.socket.currentRoutes()
+	routes, p := c.currentRoutes()
 
 	var l *listener
 	var conn net.Conn

@@ -15,7 +15,8 @@ import (
 )
 
 // HealthCheck asks each endpoint of a backend regularly whether the endpoint works. An endpoint that fails the check
-// gets no new requests. A new endpoint counts as healthy, and is checked at once.
+// gets no new requests. A new endpoint counts as healthy, and is checked at once. Under a [StreamRoute] with
+// ProxyProtocol, a check of the endpoint's own port begins with a PROXY header that names no client.
 type HealthCheck struct {
 	// Path is requested with GET, over the backend's protocol and TLS, and must answer with a status from 200 to 399.
 	// Default: the check only opens a TCP connection.
@@ -103,8 +104,9 @@ func (c *compiler) compileEjection(spec *Ejection) Ejection {
 // endpointHealth is what checks and requests have shown of an endpoint.
 type endpointHealth struct {
 	isUnhealthy, isEjected bool
-	ejections              int // since the last success
-	outages                int // the failures since then that count against sessions
+	isSilent               bool // as its monitor has last reported
+	ejections              int  // since the last success
+	outages                int  // the failures since then that count against sessions
 	readmission            *time.Timer
 	lastError              string
 }
@@ -164,7 +166,7 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 func (u *upstream) mayEjectAnother() bool {
 	all, ejected := 0, 0
 	for _, e := range u.endpoints {
-		if e.weight > 0 && !e.isUnhealthy {
+		if e.weight > 0 && !e.isUnhealthy && !e.isSilent {
 			all++
 			if e.isEjected {
 				ejected++
@@ -217,6 +219,12 @@ func (e *endpoint) runHealthChecks() {
 	}
 }
 
+// localProxyHeaders are the PROXY headers, by version, for a connection of the gateway's own.
+var localProxyHeaders = [...][]byte{
+	1: []byte("PROXY UNKNOWN\r\n"),
+	2: []byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"), // the command LOCAL, without addresses
+}
+
 // checkHealth uses a new connection, since an old one says nothing of whether the endpoint takes new ones.
 func (e *endpoint) checkHealth() error {
 	u := e.upstream
@@ -229,12 +237,19 @@ func (e *endpoint) checkHealth() error {
 		probe.addr = net.JoinHostPort(host, strconv.Itoa(int(u.check.Port)))
 	}
 
+	// Another port is usually another server, which expects no PROXY header.
+	if probe.addr == e.addr {
+		probe.conns.greeting = localProxyHeaders[u.checkProxyProtocol]
+	}
+
 	if u.check.Path == "" {
 		conn, err := u.gateway.dial(ctx, "tcp", probe.addr)
-		if err == nil {
-			conn.Close()
+		if err != nil {
+			return err
 		}
-		return err
+		defer conn.Close()
+
+		return sendGreeting(conn, probe.conns.greeting)
 	}
 
 	if u.isUDP { // its check is over TCP all the same

@@ -39,7 +39,7 @@ func newHTTP1Conn(p *connPool, socket, conn net.Conn) *http1Conn {
 		socket:  socket,
 		conn:    conn,
 		limited: io.LimitedReader{R: conn},
-		peeker:  newSocketPeeker(socket),
+		peeker:  newSocketPeeker(bareSocket(socket)),
 	}
 	c.reader, c.expires = bufio.NewReader(&c.limited), p.expiryOfNewConn()
 	return c
@@ -119,7 +119,7 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	switch {
 	case isSwitched:
 		body.stopAbort(c)
-		response.Body = &upgradedConn{c.conn, c.socket, bufferedBytes(c.reader)}
+		response.Body = &upgradedConn{Conn: c.conn, socket: c.socket, unread: bufferedBytes(c.reader)}
 	case response.Body == http.NoBody:
 		body.releaseConn(true)
 	default:

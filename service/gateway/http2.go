@@ -59,7 +59,7 @@ func newHTTP2Pool(e *endpoint) *http2Pool {
 }
 
 func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error) {
-	socket, conn, err := p.endpoint.dial(p.ctx, nil, "h2")
+	socket, conn, err := p.endpoint.conns.dial(p.ctx, "h2")
 	if err != nil {
 		return nil, err
 	}

@@ -26,6 +26,67 @@ type port struct {
 	proxyProtocol bool
 	listeners     []*listener
 	byHost        hostIndex[*listener]
+
+	// Listeners on both 0.0.0.0 and [::] share a socket for both families, so that adding one of them binds nothing.
+	// Routes.portByKey then has the port that was listed first.
+	family family
+	twin   *port // of the other family; nil with anyFamily
+}
+
+// family is the clients that a port is for.
+type family uint8
+
+const (
+	anyFamily family = iota
+	onlyIPv4
+	onlyIPv6
+)
+
+// admits is true for the zero address, which stands for an unknown one.
+func (f family) admits(addr netip.Addr) bool {
+	return f == anyFamily || !addr.IsValid() || addr.Unmap().Is4() == (f == onlyIPv4)
+}
+
+func (p *port) forFamilyOf(peer netip.Addr) *port {
+	if p.family.admits(peer) {
+		return p
+	}
+	return p.twin
+}
+
+// familyOfWildcard returns the family that an address names if it is 0.0.0.0 or [::].
+func familyOfWildcard(addr string) family {
+	parsed, err := netip.ParseAddrPort(addr)
+	switch ip := parsed.Addr().Unmap(); {
+	case err != nil || !ip.IsUnspecified():
+		return anyFamily
+	case ip.Is4():
+		return onlyIPv4
+	}
+
+	return onlyIPv6
+}
+
+// listenerFamilies returns the family of each listener. A wildcard address is for both families, unless its port has
+// listeners on 0.0.0.0 and on [::], and none without a host.
+func listenerFamilies(specs []Listener) []family {
+	keys := make([]portKey, len(specs))
+	written := map[portKey][3]bool{} // by family
+	for i := range specs {
+		keys[i], _, _ = portKeyOf(&specs[i])
+		forms := written[keys[i]]
+		forms[familyOfWildcard(specs[i].Addr)] = true
+		written[keys[i]] = forms
+	}
+
+	families := make([]family, len(specs))
+	for i, key := range keys {
+		if written[key] == [3]bool{onlyIPv4: true, onlyIPv6: true} {
+			families[i] = familyOfWildcard(specs[i].Addr)
+		}
+	}
+
+	return families
 }
 
 // portKey identifies a socket from one Routes to the next. The zero value stands for Gateway.ServeHTTP.
@@ -48,20 +109,14 @@ func (c *compiler) compileListeners(specs []Listener) {
 		specs = []Listener{{}}
 	}
 	c.routes.listeners, c.routes.portByKey = map[string]*listener{}, map[portKey]*port{}
-	for i := range specs {
-		c.compileListener(i, &specs[i])
+	for i, f := range listenerFamilies(specs) {
+		c.compileListener(i, &specs[i], f)
 	}
 }
 
-func (c *compiler) compileListener(i int, spec *Listener) {
+func (c *compiler) compileListener(i int, spec *Listener, f family) {
 	defer c.prefixFaults(len(c.Faults), "Listeners", i)
-	l := &listener{name: cmp.Or(spec.Name, spec.Addr), protocol: spec.Protocol, publicPort: spec.PublicPort}
-	if l.protocol == "" {
-		l.protocol = HTTP
-		if spec.TLS != nil {
-			l.protocol = HTTPS
-		}
-	}
+	l := &listener{name: cmp.Or(spec.Name, spec.Addr), protocol: protocolOf(spec), publicPort: spec.PublicPort}
 
 	c.checkListenerProtocol(spec, l.protocol)
 	l.tls = c.compileServerTLS(spec.TLS, l.protocol)
@@ -76,7 +131,7 @@ func (c *compiler) compileListener(i int, spec *Listener) {
 		c.httpListeners = append(c.httpListeners, l)
 	}
 
-	c.joinPort(l, spec)
+	c.joinPort(l, spec, f)
 }
 
 func (c *compiler) checkListenerProtocol(spec *Listener, protocol Protocol) {
@@ -105,35 +160,69 @@ func (c *compiler) checkListenerProtocol(spec *Listener, protocol Protocol) {
 	}
 }
 
+func protocolOf(spec *Listener) Protocol {
+	if spec.TLS != nil {
+		return cmp.Or(spec.Protocol, HTTPS)
+	}
+	return cmp.Or(spec.Protocol, HTTP)
+}
+
+// socketProtocolOf returns what listeners must have in common to share a port.
+func socketProtocolOf(spec *Listener) Protocol {
+	if protocol := protocolOf(spec); protocol != HTTPS {
+		return protocol
+	}
+	return TLS
+}
+
+// portKeyOf returns the key of a listener's socket, and the number of its port.
+func portKeyOf(spec *Listener) (key portKey, number uint16, ok bool) {
+	protocol := socketProtocolOf(spec)
+	key.isUDP = protocol == UDP
+	if spec.Addr == "" {
+		return key, 0, true
+	}
+
+	key.addr, number, ok = parseListenAddr(spec.Addr)
+	if number == 0 {
+		key.owner = string(protocol)
+		if protocol == TCP || protocol == UDP {
+			key.owner += " " + cmp.Or(spec.Name, spec.Addr)
+		}
+	}
+
+	return key, number, ok
+}
+
+// findOrAddPort returns the port that has the key and the family of wanted, which it adds if there is none.
+func (c *compiler) findOrAddPort(wanted *port) *port {
+	first := c.routes.portByKey[wanted.key]
+	switch {
+	case first == nil:
+		c.routes.portByKey[wanted.key] = wanted
+	case first.family == wanted.family:
+		return first
+	case first.twin != nil:
+		return first.twin
+	default:
+		first.twin, wanted.twin = wanted, first
+	}
+
+	c.routes.ports = append(c.routes.ports, wanted)
+	return wanted
+}
+
 // joinPort adds a listener to those that share its socket.
-func (c *compiler) joinPort(l *listener, spec *Listener) {
-	protocol := l.protocol
-	if protocol == HTTPS {
-		protocol = TLS
+func (c *compiler) joinPort(l *listener, spec *Listener, f family) {
+	key, number, ok := portKeyOf(spec)
+	if !ok {
+		c.Add("Addr", `must be "ip:port" or ":port"`)
+		return
 	}
 
-	key := portKey{isUDP: protocol == UDP}
-	if spec.Addr != "" {
-		addr, number, ok := parseListenAddr(spec.Addr)
-		if !ok {
-			c.Add("Addr", `must be "ip:port" or ":port"`)
-			return
-		}
-
-		key.addr, l.publicPort = addr, cmp.Or(l.publicPort, number)
-		if number == 0 {
-			key.owner = string(protocol)
-			if protocol == TCP || protocol == UDP {
-				key.owner += " " + l.name
-			}
-		}
-	}
-
-	p := c.routes.portByKey[key]
-	if p == nil {
-		p = &port{key: key, protocol: protocol, proxyProtocol: spec.ProxyProtocol}
-		c.routes.portByKey[key], c.routes.ports = p, append(c.routes.ports, p)
-	}
+	l.publicPort = cmp.Or(l.publicPort, number)
+	protocol := socketProtocolOf(spec)
+	p := c.findOrAddPort(&port{key: key, protocol: protocol, proxyProtocol: spec.ProxyProtocol, family: f})
 
 	host := ""
 	if spec.Host != "" {

@@ -121,7 +121,7 @@ func (x *exchange) offerLogin(c *call) {
 	}
 
 	c.login = &x.conn.login
-	if e := c.login.endpoint(); e != nil && c.preferred == nil {
+	if e := c.login.endpoint(); e != nil && c.preferred == nil && !e.monitor.IsSilent() {
 		for _, t := range c.upstream.usable.Load().tiers {
 			if slices.ContainsFunc(t.members, func(m member) bool { return m.endpoint == e }) {
 				c.preferred = e

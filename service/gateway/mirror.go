@@ -27,7 +27,7 @@ type mirror struct {
 func (c *compiler) compileMirrors(specs []Mirror, matches []Match) (all []mirror) {
 	for i := range specs {
 		faults := len(c.Faults)
-		b := c.compileBackend(&specs[i].Backend, matches, false)
+		b := c.compileBackend(&specs[i].Backend, matches, streamKind{})
 		c.prefixFaults(faults, "Backend", noIndex)
 		all = append(all, mirror{b, c.checkShare("Share", specs[i].Share)})
 		c.prefixFaults(faults, "Mirrors", i)

@@ -36,3 +36,18 @@ func (p *socketPeeker) sendIfQuiet(send func() (awaitAnswer bool)) (isSent bool)
 
 	return isSent
 }
+
+// isDisconnected reports whether a socket has been reset, or has ended in both directions.
+func isDisconnected(conn net.Conn) (is bool) {
+	p := newSocketPeeker(conn)
+	if p == nil {
+		return false
+	}
+
+	p.raw.Control(func(fd uintptr) { //nolint:errcheck // then the tunnel is closed already
+		_, err := syscall.Getpeername(int(fd))
+		is = err == syscall.ENOTCONN //nolint:errorlint // a bare Errno
+	})
+
+	return is
+}

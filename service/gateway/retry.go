@@ -208,6 +208,10 @@ func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
 		c.tried = append(c.tried, failed.endpoint)
 	}
 
+	if failed.isSilent {
+		c.tried = c.upstream.withSilent(c.tried)
+	}
+
 	if !failed.delivery.mayBeApplied() || c.retry == nil {
 		e, _ := c.acquireUntriedEndpoint()
 		return e

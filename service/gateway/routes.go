@@ -168,7 +168,7 @@ func newCompiler(object string, routes int) *compiler {
 	}
 
 	c.routes.matchers.appendItem(matcher{})
-	c.plainSettings = c.compileSettings(&Backend{}, false)
+	c.plainSettings = c.compileSettings(&Backend{}, streamKind{})
 	return c
 }
 
@@ -433,7 +433,7 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 		}
 	}
 
-	c.finishRoute(&r, c.compileStreamBackends(spec.Backends, isUDP), p)
+	c.finishRoute(&r, c.compileStreamBackends(spec.Backends, streamKind{isUDP, spec.ProxyProtocol}), p)
 }
 
 // attachRoute notes that a route belongs to the named listeners, and returns them if it is a stream route.

@@ -47,15 +47,15 @@ type socket struct {
 	retired  chan struct{} // closed when the server takes no more of them
 }
 
-// currentRoutes returns the routes for a new request. One that was on its way when the socket closed gets those that it
-// had last.
-func (s *socket) currentRoutes() (*snapshot, *port) {
+// currentRoutes returns the routes for a new request from a peer. One that was on its way when the socket closed gets
+// those that it had last.
+func (s *socket) currentRoutes(peer netip.Addr) (*snapshot, *port) {
 	current := s.gateway.snapshot.Load()
 	if p := current.portByKey[s.key]; p != nil {
-		return current, p
+		return current, p.forFamilyOf(peer)
 	}
 	last := s.last.Load()
-	return last, last.portByKey[s.key]
+	return last, last.portByKey[s.key].forFamilyOf(peer)
 }
 
 // bindSockets returns sockets for the ports of routes that have none yet. After an error all is as it was. It needs
@@ -65,7 +65,7 @@ func (g *Gateway) bindSockets(routes *Routes) ([]*socket, error) {
 	var free, taken []*port
 	var inTheWay []*socket
 	for _, p := range routes.ports {
-		if p.key.addr == "" || g.sockets[p.key] != nil {
+		if p.key.addr == "" || g.sockets[p.key] != nil || routes.portByKey[p.key] != p {
 			continue
 		}
 
@@ -244,7 +244,7 @@ func (s *socket) acceptClients() {
 			continue
 		}
 
-		if _, p := s.currentRoutes(); p.protocol == HTTP && !p.proxyProtocol {
+		if _, p := c.currentRoutes(); p.protocol == HTTP && !p.proxyProtocol {
 			s.passToServer(c)
 		} else {
 			g.work.Go(c.serveClient)

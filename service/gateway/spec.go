@@ -35,6 +35,7 @@ type Listener struct {
 
 	// Addr is "ip:port" or ":port". Port 0 takes a free port, which [Gateway.Addrs] reports. An HTTP listener without
 	// Addr has no socket, and gets the requests that the application passes to [Gateway.ServeHTTP].
+	// "0.0.0.0:port" and "[::]:port" each take both families, unless both are listed; then each takes its own.
 	Addr string
 
 	Protocol Protocol // default: HTTPS if TLS is set, else HTTP

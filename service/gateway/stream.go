@@ -56,9 +56,14 @@ func (s *stream) connect(
 		}
 
 		s.endpoint, s.tries, tried = e.addr, s.tries+1, append(tried, e)
-		socket, conn, err := e.dial(s.gateway.ctx, greeting(r))
+		began := time.Now()
+		socket, conn, err := e.dialStream(s.gateway.ctx, greeting(r))
 		if err == nil {
 			return r, e, &upgradedConn{Conn: conn, socket: socket}, nil
+		}
+
+		if e.hasWaitedInSilence(began) {
+			tried = s.backend.withSilent(tried)
 		}
 
 		failure = errUnreachable.withCause(err)
@@ -89,6 +94,7 @@ func (g *Gateway) relayStream(routes *snapshot, l *listener, c *clientConn, conn
 	})
 
 	if refused != nil {
+		setResetOnClose(c, true) // or the client would take it for an empty response
 		c.Close()
 		s.record(outcome{failed: true}, refused.reason)
 		g.requests.leave()

@@ -49,6 +49,7 @@ type tryResult struct {
 	answer   *answer
 	refused  *refusal
 	delivery delivery
+	isSilent bool // it has waited for an endpoint that does not respond
 }
 
 // answer is a backend's response. It counts as in flight for its endpoint until it is closed.
@@ -65,6 +66,9 @@ type answer struct {
 
 // tryEndpoint sends the request once, to an endpoint that has been acquired for it. Several may run at once.
 func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
+	began := time.Now()
+	e.monitor.Begin()
+
 	a := &answer{endpoint: e, ctx: ctx, deadline: c.deadline}
 	if c.timeout > 0 {
 		a.ctx, a.cancel = context.WithTimeoutCause(ctx, c.timeout, errBackendTimeout)
@@ -95,6 +99,11 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		return tryResult{endpoint: e, answer: a, delivery: sent}
 	}
 
+	isSilent := e.hasWaitedInSilence(began)
+	if isSilent && delivered == sentOnOldConn {
+		delivered = sent // the age of the connection is not the cause
+	}
+
 	refused := a.refusalOfError(err)
 	// Clients must not be able to eject endpoints: by stalling an upload, or by asking for a protocol that these never
 	// had.
@@ -105,7 +114,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	}
 
 	a.Close()
-	return tryResult{endpoint: e, refused: refused, delivery: delivered}
+	return tryResult{endpoint: e, refused: refused, delivery: delivered, isSilent: isSilent}
 }
 
 // mayReplaceSilentEndpoint reports whether the idle timeout ends only the try. That is granted once, because a request
@@ -237,5 +246,6 @@ func (a *answer) Close() {
 		a.cancel()
 	}
 
+	a.endpoint.monitor.End()
 	a.endpoint.release()
 }

@@ -6,7 +6,10 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/silence"
 )
 
 // tunnel copies bytes between a client and a backend until both have finished.
@@ -33,9 +36,34 @@ type upgradedConn struct {
 	net.Conn
 	socket net.Conn // beneath any TLS; closing it never waits for the peer
 	unread []byte   // has come with the handshake
+
+	isWriteDone atomic.Bool // all that the other end has sent is written
 }
 
 func (c *upgradedConn) Close() error { return c.socket.Close() }
+
+// bareSocket returns the connection that was accepted or dialed, without the gateway's wrapper.
+func bareSocket(socket net.Conn) net.Conn {
+	switch wrapper := socket.(type) {
+	case *silence.Conn:
+		return wrapper.Conn
+	case *clientConn:
+		return wrapper.Conn
+	}
+	return socket
+}
+
+// setResetOnClose chooses whether closing a socket sends a TCP reset or an orderly end.
+func setResetOnClose(socket net.Conn, resets bool) {
+	seconds := -1
+	if resets {
+		seconds = 0
+	}
+
+	if tcp, ok := bareSocket(socket).(interface{ SetLinger(int) error }); ok {
+		_ = tcp.SetLinger(seconds) // it fails only on a closed connection
+	}
+}
 
 // startTunnel returns at once. The tunnel is closed Limits.Drain after its endpoint has gone or one of owners has
 // ended. ended is called last, with the reason if the gateway has closed it.
@@ -44,18 +72,23 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	// Until a peer has got all that was meant for it, any close is a reset, so that half a transfer never looks whole.
+	setResetOnClose(t.client.socket, true)
+	setResetOnClose(t.backend.socket, true)
+
 	t.start, t.idleTimer = time.Now(), time.AfterFunc(t.idle, t.closeIfIdle)
 	if c, ok := t.client.socket.(*clientConn); ok {
 		c.tunnel.Store(t)
 	}
 
 	t.stops = append(t.stops, context.AfterFunc(g.ctx, func() { t.close(errShuttingDown.reason) }))
+	t.stops = append(t.stops, context.AfterFunc(t.endpoint.removed, func() { t.close(errRemoved.Error()) }))
 	for _, owner := range append(owners, t.endpoint.gone, g.draining) {
 		t.stops = append(t.stops, context.AfterFunc(owner, func() { t.closeAfterDrain(g.limits.Drain) }))
 	}
 
 	relay := func(to, from *upgradedConn, count *atomic.Int64) {
-		if t.copyDirection(to, from, count) != nil || closeWrite(to.Conn) != nil {
+		if t.copyDirection(to, from, count) != nil || passEnd(to, from) != nil {
 			t.close("")
 		}
 		if t.directions.Add(1) == 2 {
@@ -68,6 +101,18 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 
 	g.work.Go(func() { relay(t.backend, t.client, &t.received) })
 	g.work.Go(func() { relay(t.client, t.backend, &t.sent) })
+}
+
+// passEnd passes on that from has ended.
+func passEnd(to, from *upgradedConn) error {
+	// The kernel reports a reset only once. If a write has got that error, the read sees an ordinary end.
+	if isDisconnected(bareSocket(from.socket)) && !from.isWriteDone.Load() {
+		return syscall.ECONNRESET
+	}
+
+	to.isWriteDone.Store(true)
+	setResetOnClose(to.socket, false)
+	return closeWrite(to.Conn)
 }
 
 // idleBufferSize is what a direction holds while it waits. Most tunnels are idle most of the time.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,9 +21,9 @@ type udpSessions struct {
 	byClient map[netip.AddrPort]*udpSession
 }
 
-// udpSession keeps one client address with one endpoint. Unlike a connection it ends as soon as its route or endpoint
-// has gone, or the endpoint refuses a datagram, because the client would never notice. Its next datagram then starts a
-// new one.
+// udpSession keeps one client address with one endpoint. Unlike a connection it ends when its route no longer leads to
+// the endpoint, or the endpoint is not ready or refuses a datagram, because the client would never notice. Its next
+// datagram then starts a new one.
 type udpSession struct {
 	stream
 	ctx            context.Context
@@ -30,6 +31,8 @@ type udpSession struct {
 	replyTo        udpbatch.ReturnPath
 	lastActive     atomic.Int64 // as a time.Duration since start
 	received, sent atomic.Int64
+	target         atomic.Pointer[endpoint] // nil until it is connected
+	checked        *snapshot                // the last one that led to target; guarded by udpSessions.mu
 
 	mu      sync.Mutex // held across a write, which keeps the datagrams in order
 	conn    *upgradedConn
@@ -62,8 +65,14 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	defer all.mu.Unlock()
 
 	g, client := s.gateway, m.From
-	if session := all.byClient[client]; session != nil && session.ctx.Err() == nil {
-		return session
+	routes, p := s.currentRoutes(client.Addr())
+	l := p.listeners[0]
+	if session := all.byClient[client]; session != nil {
+		if session.isCurrent(routes, l) {
+			return session
+		}
+		session.end()
+		delete(all.byClient, client)
 	}
 
 	if len(all.byClient) >= g.limits.UDPSessions {
@@ -71,11 +80,10 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 		g.clients.dropped.Add(1)
 	}
 
-	routes, p := s.currentRoutes()
-	l := p.listeners[0]
 	session := &udpSession{
 		stream:  stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()},
 		replyTo: m.ReturnPath(),
+		checked: routes,
 	}
 
 	session.ctx, session.end = context.WithCancel(s.closed)
@@ -91,6 +99,23 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	})
 
 	return session
+}
+
+// isCurrent reports whether the session may carry another datagram. It needs udpSessions.mu.
+func (u *udpSession) isCurrent(routes *snapshot, l *listener) bool {
+	e := u.target.Load()
+	switch {
+	case u.ctx.Err() != nil || e != nil && e.isOutOfUse.Load():
+		return false
+	case e == nil || routes == u.checked:
+		return true
+	}
+
+	u.checked = routes
+	m := l.table.findRoute(nil, "", "")
+	return m != nil && slices.ContainsFunc(m.route.backends, func(b backend) bool {
+		return routes.upstreams[b.upstream] == e.upstream
+	})
 }
 
 func (all *udpSessions) evictLongSilent() {
@@ -144,6 +169,8 @@ func (u *udpSession) run(s *socket, routes *snapshot, l *listener) {
 	defer context.AfterFunc(e.gone, u.end)()
 	defer context.AfterFunc(u.state.gone, u.end)()
 	defer context.AfterFunc(u.ctx, func() { conn.Close() })()
+
+	u.target.Store(e)
 
 	var err error
 	u.mu.Lock()

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/silence"
 )
 
 // requestedUpgrade returns the protocols that a request asks for and may get. Not among them are those that would carry
@@ -52,14 +54,25 @@ func (x *exchange) switchProtocols(a *answer) *refusal {
 	x.gateway.spellings.writeHeader(head, h)
 	head.WriteString("\r\n")
 	backend := a.Body.(*upgradedConn)
+	stopMonitoring(a.endpoint, backend)
 	backend.unread = append(head.Bytes(), backend.unread...)
 	conn.SetDeadline(time.Time{}) //nolint:errcheck // the first read fails too
 	x.tunnel = &tunnel{
-		client: &upgradedConn{conn, socketOf(conn), bufferedBytes(buffers.Reader)}, backend: backend,
-		endpoint: a.endpoint, idle: x.gateway.tunnelIdle(x.route),
+		client:   &upgradedConn{Conn: conn, socket: socketOf(conn), unread: bufferedBytes(buffers.Reader)},
+		backend:  backend,
+		endpoint: a.endpoint,
+		idle:     x.gateway.tunnelIdle(x.route),
 	}
 	x.tunnel.sent.Store(-int64(head.Len()))
 	return nil
+}
+
+// stopMonitoring is for a request that has become a tunnel, which outlasts a silence as any TCP connection does.
+func stopMonitoring(e *endpoint, backend *upgradedConn) {
+	e.monitor.End()
+	if watched, ok := backend.socket.(*silence.Conn); ok {
+		watched.Unwatch()
+	}
 }
 
 func socketOf(conn net.Conn) net.Conn {

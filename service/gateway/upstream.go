@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/silence"
 )
 
 // upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has
@@ -39,11 +40,16 @@ type endpoint struct {
 	gone     context.Context // ends when the endpoint is no longer part of the gateway
 	remove   context.CancelFunc
 	conns    connPool
+	monitor  silence.Monitor
+
+	removed   context.Context // with Config.ResetRemoved, it ends when the address has been removed; else never
+	stopReset func() bool     // nil without Config.ResetRemoved
 
 	inFlight         atomic.Int64
 	requests, failed atomic.Uint64
 	speaksBoth       atomic.Bool // it has answered in the version of HTTP that its backend does not use by default
 	failuresInARow   atomic.Int64
+	isOutOfUse       atomic.Bool // it is not ready, or not healthy
 
 	// Guarded by upstream.mu.
 	endpointTarget
@@ -55,6 +61,7 @@ type endpoint struct {
 type endpointTarget struct {
 	weight     uint32 // 0: it is terminating or not ready, and gets no new requests
 	isSameZone bool
+	node       string // empty: unknown
 }
 
 // newUpstream needs g.mu.
@@ -113,7 +120,11 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 	targets := make(map[string]endpointTarget, len(chosen))
 	for _, t := range chosen {
 		addr := netip.AddrPortFrom(t.Addr, t.Port).String()
-		targets[addr] = endpointTarget{weight: uint32(max(1, t.Weight)), isSameZone: g.zone != "" && t.Zone == g.zone}
+		targets[addr] = endpointTarget{
+			weight:     uint32(max(1, t.Weight)),
+			isSameZone: g.zone != "" && t.Zone == g.zone,
+			node:       t.Node,
+		}
 	}
 
 	u.setEndpoints(targets, sync.OnceValue(func() map[string]bool { return listedAddrs(s, port.Name) }))
@@ -174,9 +185,13 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 }
 
 func (u *upstream) addEndpoint(addr string) *endpoint {
-	e := &endpoint{upstream: u, addr: addr, hash: hashText(addr)}
-	e.conns.endpoint = e
+	e := &endpoint{upstream: u, addr: addr, hash: hashText(addr), removed: context.Background()}
+	e.conns.endpoint, e.monitor.Owner = e, silenceOwner{e}
 	e.gone, e.remove = context.WithCancel(context.Background())
+	if u.gateway.resetRemoved {
+		e.resetWhenRemoved()
+	}
+
 	if u.endpoints == nil {
 		u.endpoints = map[string]*endpoint{}
 	}
@@ -204,7 +219,20 @@ func (e *endpoint) retire() {
 	if e.readmission != nil {
 		e.readmission.Stop()
 	}
+	if e.upstream.gateway.resetRemoved {
+		e.upstream.gateway.targets.dropEndpoint(e.targetKey())
+	}
+
+	e.freeUnused()
+}
+
+// freeUnused is called when the endpoint is gone, and again whenever its last request ends.
+func (e *endpoint) freeUnused() {
 	e.conns.closeUnused()
+	e.monitor.Pause()
+	if e.stopReset != nil && e.inFlight.Load() == 0 {
+		e.stopReset()
+	}
 }
 
 // tryAcquire counts a request, unless the endpoint is at its limit. It must be followed by release if it returns true.
@@ -225,7 +253,7 @@ func (e *endpoint) tryAcquire() bool {
 func (e *endpoint) release() {
 	e.upstream.inFlight.Add(-1)
 	if e.inFlight.Add(-1) == 0 && e.gone.Err() != nil {
-		e.conns.closeUnused()
+		e.freeUnused()
 	}
 }
 
@@ -238,6 +266,7 @@ type EndpointState struct {
 	Draining  bool // it is terminating or not ready, and finishes what it has
 	Unhealthy bool // by its [HealthCheck]
 	Ejected   bool // by its [Ejection]
+	Silent    bool // its machine acknowledges no packets; it is the last resort until it responds again
 
 	InFlight           int
 	Requests, Failures uint64 // tries and connections, since it became an endpoint
@@ -262,6 +291,7 @@ func (g *Gateway) Endpoints() []EndpointState {
 				Draining:  e.weight == 0,
 				Unhealthy: e.isUnhealthy,
 				Ejected:   e.isEjected,
+				Silent:    e.isSilent,
 				InFlight:  int(e.inFlight.Load()),
 				Requests:  e.requests.Load(),
 				Failures:  e.failed.Load(),
