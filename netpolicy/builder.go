@@ -94,7 +94,7 @@ const namespaceNameLabel = "kubernetes.io/metadata.name"
 
 // putNamespace stores a namespace, or deletes it if known is false. It reports whether that changed anything.
 func (b *snapshotBuilder) putNamespace(ns string, labels clusterparts.Labels, known bool) bool {
-	if labels[namespaceNameLabel] != ns && known { // Kubernetes sets it on every namespace
+	if known { // Kubernetes sets the label on every namespace
 		labels = maps.Clone(labels)
 		if labels == nil {
 			labels = clusterparts.Labels{}

@@ -12,8 +12,8 @@ import (
 
 // putNode stores a node, and reports whether that changed anything.
 func (b *snapshotBuilder) putNode(n clusterparts.Node) bool {
-	n.Labels = validation.DefaultHostname(n.Name, n.Labels)
-	n.Addrs = slices.Clone(n.Addrs)
+	n.Labels = maps.Clone(validation.DefaultHostname(n.Name, n.Labels))
+	n.Addrs, n.Unread = slices.Clone(n.Addrs), slices.Clone(n.Unread)
 	for i, a := range n.Addrs {
 		n.Addrs[i] = canonicalAddr(a)
 	}

@@ -36,7 +36,7 @@ const (
 // ClusterPolicy is a ClusterNetworkPolicy of policy.networking.k8s.io/v1alpha2: rules set by a cluster's administrator.
 // The first rule that matches a flow decides. A flow that no rule matches goes on to the next tier, so a policy without
 // rules has no effect. Policies of equal tier and priority are ordered by name. The JSON form is the same as in
-// Kubernetes. Do not modify a ClusterPolicy after passing it to this package.
+// Kubernetes.
 type ClusterPolicy struct {
 	Name        string
 	Labels      clusterparts.Labels

@@ -5,6 +5,7 @@ var directions = [...]Direction{dirIngress: Ingress, dirEgress: Egress}
 
 // compile translates p, which must be valid.
 func (p NetworkPolicy) compile() *compiledPolicy {
+	p = p.clone()
 	c := &compiledPolicy{
 		key:     p.Key(),
 		tier:    standardTier,
@@ -63,6 +64,7 @@ var tierIndexes = map[Tier]tierIndex{Admin: adminTier, Baseline: baselineTier}
 // compile translates p, whose tier and subject must be valid. Invalid rules fail closed, as the API requires: an
 // Accept rule matches nothing, and any other rule denies everything.
 func (p ClusterPolicy) compile() *compiledPolicy {
+	p = p.clone()
 	c := &compiledPolicy{
 		key:      clusterPolicyKey(p.Key()),
 		tier:     tierIndexes[p.Tier],

@@ -39,6 +39,7 @@ func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 		return err
 	}
 
+	p = clonePod(p)
 	if p.Node == "" {
 		p.Node = e.cfg.Node
 	}

@@ -22,8 +22,7 @@ const (
 )
 
 // NetworkPolicy is a NetworkPolicy of networking.k8s.io/v1. The policy isolates the pods that it selects in the
-// directions of Types, except for the flows that its rules allow. The JSON form is the same as in Kubernetes. Do not
-// modify a NetworkPolicy after passing it to this package.
+// directions of Types, except for the flows that its rules allow. The JSON form is the same as in Kubernetes.
 type NetworkPolicy struct {
 	Namespace, Name string
 	Labels          clusterparts.Labels

@@ -34,8 +34,8 @@ type Policies struct {
 	reached memo // of namespaceReach to bool; nil: nothing is remembered
 }
 
-// New compiles policies for a fixed world; use a Tracker for a world that changes. If any object is invalid, New fails
-// with a joined *clusterparts.FieldError for every invalid field of every object.
+// New compiles policies for a fixed world; use a Tracker for a world that changes. New copies what it keeps. If any
+// object is invalid, New fails with a joined *clusterparts.FieldError for every invalid field of every object.
 func New(w World, o Objects) (*Policies, error) {
 	b := newSnapshotBuilder(snapshot{})
 
@@ -80,7 +80,7 @@ func New(w World, o Objects) (*Policies, error) {
 
 	for _, p := range w.Pods {
 		if accept("Pod", p.Key(), podFaults(p).Err()) {
-			b.putPod(p)
+			b.putPod(clonePod(p))
 		}
 	}
 

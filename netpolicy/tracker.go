@@ -39,9 +39,9 @@ type TrackerStats struct {
 // recomputes the pods that it selects, and each distinct selector is compiled once. The work is deferred until the next
 // read, so a batch of changes recomputes each pod only once.
 //
-// A Tracker has no goroutine, clock or I/O, and is safe for concurrent use. A Tracker retains the labels, addresses and
-// rules passed to it, so do not modify them. The tracker's content may be incomplete before the first Sync; Watch,
-// Admit and [Enforcer.Follow] wait for the first Sync.
+// A Tracker has no goroutine, clock or I/O, and is safe for concurrent use. A Tracker copies the objects passed to it,
+// so the caller may edit an object and set it again. The tracker's content may be incomplete before the first Sync;
+// Watch, Admit and [Enforcer.Follow] wait for the first Sync.
 type Tracker struct {
 	reached watch.Revision
 	// allNames is true while the tracker is synced and no policy has RestrictDNS, so that a query takes no lock.
@@ -134,6 +134,8 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 	}
 
 	_ = t.unread.Record(object, unreadError(p.Unread))
+
+	p = clonePod(p)
 	var changed bool
 	if t.deferred != nil && t.deferred.putPod(&p) {
 		changed = builderOf(t).deletePod(object[len("Pod "):])

@@ -59,6 +59,9 @@ func (m *definition) canonicalCopy() definition {
 	for i := range c.Zones {
 		z := &c.Zones[i]
 		z.Interfaces, z.Prefixes, z.Within = cloneOrNil(z.Interfaces), cloneOrNil(z.Prefixes), cloneOrNil(z.Within)
+		if z.Pods != nil {
+			z.Pods = new(*z.Pods)
+		}
 	}
 
 	for i := range c.Rules {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/aliastest"
 	"github.com/clusterparts/clusterparts/internal/goldentest"
 )
 
@@ -281,4 +282,23 @@ func FuzzParse(f *testing.F) {
 
 		_ = fw.Explain(Packet{In: "eth0", Out: "lan", Src: netip.MustParseAddr("10.0.0.1")})
 	})
+}
+
+func TestInputIsCopied(t *testing.T) {
+	sample := mustParse(t, "zone trust members\nwan 0 eth0\nshop 50 10.0.0.0/8 within:wan pods:app=shop\n\n"+
+		"from to action what\nwan shop accept tcp/80")
+	zones, rules := sample.Zones(), sample.Rules()
+	fw, err := New(zones, rules)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	pod := aliastest.Fill(clusterparts.Pod{Namespace: "a", Name: "b"}, 1, clusterparts.Pod.Validate)
+	pods := newPodIndex()
+	pods.indexPod(pod)
+
+	kept := []any{sample, fw.With(pod), pods}
+	if paths := aliastest.Shared(kept, []any{zones, rules, pod}); len(paths) > 0 {
+		t.Errorf("shared with the caller: %v", paths)
+	}
 }

@@ -1,6 +1,7 @@
 package zones
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -38,7 +39,7 @@ func (r *podIndex) indexPod(p clusterparts.Pod) {
 		}
 	}
 
-	p.Addrs = addrs
+	p = clusterparts.Pod{Namespace: p.Namespace, Name: p.Name, Labels: maps.Clone(p.Labels), Addrs: addrs}
 	for _, a := range had {
 		if r.owners[a] == key && !slices.Contains(addrs, a) {
 			delete(r.owners, a)
