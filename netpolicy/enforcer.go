@@ -55,7 +55,8 @@ type Config struct {
 	// DryRun lets denied packets pass, but counts and (with LogDenied) logs them as if they were dropped. This applies
 	// to the first packet of each connection. Stats.Cut counts the flows that Cut would terminate.
 	DryRun bool
-	// NameGrace extends the TTL passed to Resolved, for clients that cache addresses too long. Default: 0.
+	// NameGrace extends the TTL passed to Resolved, for clients that cache addresses longer, as Java does. A negative
+	// value means none. Default: 1 minute.
 	NameGrace time.Duration
 	// OnClose determines what Close does with the table. Default: Keep, because removing the rules would leave every
 	// pod open during each restart and upgrade. (A service proxy protects nothing, so it removes its rules by default.)
@@ -153,7 +154,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		Component:     "netpolicy",
 		NetNS:         cfg.NetNS,
 		Table:         cfg.Table,
-		Conntrack:     cfg.Cut,
+		Conntrack:     true,
 		RemoveOnClose: cfg.OnClose == Remove,
 		VerifyEvery:   cfg.VerifyEvery,
 		Logger:        cfg.Logger,
@@ -162,11 +163,14 @@ func Open(cfg Config) (*Enforcer, error) {
 		return nil, err
 	}
 
+	cfg.NameGrace = max(cmp.Or(cfg.NameGrace, defaultNameGrace), 0)
+	cfg.Pods, cfg.PodPrefixes = slices.Clone(cfg.Pods), slices.Clone(cfg.PodPrefixes)
+
 	target := Target{
 		Node:        cfg.Node,
-		Pods:        slices.Clone(cfg.Pods),
+		Pods:        cfg.Pods,
 		Table:       cfg.Table,
-		PodPrefixes: slices.Clone(cfg.PodPrefixes),
+		PodPrefixes: cfg.PodPrefixes,
 		LogDenied:   cfg.LogDenied,
 		DryRun:      cfg.DryRun,
 	}
@@ -221,9 +225,6 @@ func (cfg *Config) validate(owner *nft.OwnerConfig) error {
 
 	if cfg.OnClose > Remove {
 		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
-	}
-	if cfg.NameGrace < 0 {
-		f.addFault("NameGrace", "%v is below 0", cfg.NameGrace)
 	}
 
 	return f.Err()

@@ -44,7 +44,7 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show
 	// in d.
 	e.cutPending = e.cutPending || err == nil && inputsChanged && (expired || !d.Empty())
-	if err == nil && e.cutPending && e.owner.Conntrack != nil {
+	if err == nil && e.cutPending && e.cfg.Cut {
 		if err = e.cutForbiddenFlows(ctx, p); err == nil {
 			e.cutPending = false
 		}
@@ -123,6 +123,10 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 		plan, e.elements = snapshotOf(p).compileUnsorted(rules.Target(e.target), e.sourceCheck)
 		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
 		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() {
+			if elementsOf(e).coverage.pods > 0 {
+				e.owner.AdoptConnections(ctx)
+			}
+
 			// Only a comparison needs the order.
 			d = nft.Diff(nil, plan)
 		}

@@ -179,3 +179,58 @@ func TestThroughVIP(t *testing.T) {
 		t.Error("a pod reaches itself through the VIP, though a policy of the cluster denies it")
 	}
 }
+
+// A table that allows a flow does not revive it after another table has cut it.
+func TestTwoEnforcersWithCut(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"))
+	strict := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true})
+	lax := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true, Table: "other"})
+	s.must(strict.Apply(t.Context(), mustNew(t, w)))
+
+	udp, err := s.hosts[addrs4[17]].DialContext(t.Context(), "udp", "10.0.0.16:53")
+	s.must(err)
+	defer udp.Close()
+
+	client, server := s.connectPods(1, 0)
+	if !udpEchoes(udp, true) {
+		t.Fatal("UDP does not pass at first")
+	}
+
+	s.must(strict.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "web", "no"))))
+	s.must(lax.Apply(t.Context(), mustNew(t, w)))
+	if udpEchoes(udp, false) || deliversByte(server, client, false) {
+		t.Error("a flow that was cut passes")
+	}
+}
+
+// The first table of a node takes no established connection for a new one, whichever end sends next.
+func TestFirstApplyKeepsConnections(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	client, server := s.connectPods(1, 0)
+
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true})
+	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), onlyFrom(t, "ok", "no"))))
+	if !deliversByte(server, client, true) || !deliversByte(client, server, true) {
+		t.Error("the connection stalls")
+	}
+}
+
+// connectPods returns both ends of a connection between two pods.
+func (s *site) connectPods(from, to int) (client, server net.Conn) {
+	s.t.Helper()
+	at := netip.AddrPortFrom(addrs4[16+to], 7000)
+	l, err := s.hosts[at.Addr()].Listen(s.t.Context(), "tcp", at.String())
+	s.must(err)
+	s.t.Cleanup(func() { l.Close() })
+
+	client, err = s.hosts[addrs4[16+from]].DialContext(s.t.Context(), "tcp", at.String())
+	s.must(err)
+	server, err = l.Accept()
+	s.must(err)
+
+	s.t.Cleanup(func() { client.Close(); server.Close() })
+	return client, server
+}

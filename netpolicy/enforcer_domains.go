@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// defaultNameGrace covers Java, which caches an address for 30 s whatever its TTL.
+const defaultNameGrace = time.Minute
+
 // minExpiryInterval is the minimum time between two runs of expireNames.
 const minExpiryInterval = 100 * time.Millisecond
 

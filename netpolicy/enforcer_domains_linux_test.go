@@ -140,7 +140,7 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 				})
 			}
 
-			cfg := Config{NetNS: s.router.Path(), Node: "node1", Cut: cut}
+			cfg := Config{NetNS: s.router.Path(), Node: "node1", Cut: cut, NameGrace: -1}
 			e := openEnforcer(t, cfg)
 			s.must(e.Apply(t.Context(), state("a", "a.example")))
 			addr := netip.MustParseAddr("8.0.0.5")

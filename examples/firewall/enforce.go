@@ -136,7 +136,6 @@ func (c *invocation) enforcePolicies(
 	}
 
 	c.config.LogDenied = true // for -log, or a concurrent watch command
-	c.config.NameGrace = nameGrace
 
 	enforcer, err := netpolicy.Open(c.config)
 	if err != nil {

@@ -17,9 +17,6 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
-// nameGrace keeps addresses allowed past their TTL: clients cache them too long, and our copy may expire before theirs.
-const nameGrace = time.Minute
-
 // domainResolver allows the addresses of the domain names in policies. It forwards queries to the machine's resolvers,
 // and allows each answer in the kernel before sending it. For pods that use another resolver, it also queries the names
 // itself whenever they expire.

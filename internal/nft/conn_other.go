@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+
+	"github.com/clusterparts/clusterparts/internal/conntrack"
 )
 
 // Conn requires Linux.
@@ -32,6 +34,8 @@ func kernelRelease() string { return "" }
 func (*Conn) readHostFacts(context.Context, *os.File, *HostNeeds) *hostFacts {
 	return &hostFacts{unread: errNotLinux}
 }
+
+func listOpenConnections(*os.File) ([]conntrack.Tuple, error) { return nil, errNotLinux }
 
 // Close does nothing.
 func (*Conn) Close() error { return nil }

@@ -43,8 +43,8 @@ const (
 	MarkMasquerade uint32 = 1 << 30
 	// MarkZonesMasquerade marks flows that zones masquerades in postrouting.
 	MarkZonesMasquerade uint32 = 1 << 29
-	// MarkZonesRevoked marks flows that zones has revoked. It is a separate bit because each package clears its bit on
-	// flows that it allows.
+	// MarkZonesRevoked marks flows that zones has revoked. It is a separate bit because each package deletes the
+	// flows that have its bit and that it allows.
 	MarkZonesRevoked uint32 = 1 << 28
 	// MarkAll is all bits that clusterparts uses.
 	MarkAll = MarkPolicyRevoked | MarkMasquerade | MarkZonesMasquerade | MarkZonesRevoked

@@ -113,8 +113,8 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 
 	if p.Out != "" {
 		to = fw.zoneOfEnd(p.Dst, p.Out)
-	} else if r := fw.matchingForward(d.From, &p); r != nil {
-		d.Target = netip.AddrPortFrom(r.Target.Addr(), r.Target.Port()+p.Port-r.Ports[0].First)
+	} else if r := fw.matchingForward(d.From, p.Dst, p.protoPortKey()); r != nil {
+		d.Target = r.targetOfPort(p.Port)
 		to = fw.def.zoneIndex(r.To)
 		if to > 0 && fw.zoneOfAddr(r.Target.Addr()) != none {
 			to = fw.zoneOfAddr(r.Target.Addr())
@@ -139,11 +139,10 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 }
 
 // matchingForward returns the Forward rule for a packet addressed to this machine, or nil.
-func (fw *Firewall) matchingForward(from string, p *Packet) *Rule {
-	key := p.protoPortKey()
+func (fw *Firewall) matchingForward(from string, dst netip.Addr, key uint32) *Rule {
 	for i := range fw.def.Rules {
 		r := &fw.def.Rules[i]
-		if r.Action == Forward && (r.From == Any || r.From == from) && r.Target.Addr().Is4() == p.Dst.Unmap().Is4() &&
+		if r.Action == Forward && (r.From == Any || r.From == from) && r.Target.Addr().Is4() == dst.Unmap().Is4() &&
 			fw.spans[i][0].first <= key && key <= fw.spans[i][0].last {
 			return r
 		}

@@ -45,8 +45,9 @@
 //
 // The rules stay when the program ends, unless Config.OnClose says otherwise. A ruleset that was saved with "nft list
 // ruleset" and loaded at boot is in force until the program runs again. Before you try this over SSH, add a rule that
-// lets you connect to host. Established connections, including yours, continue unless Config.Cut is set. Outgoing
-// connections of this machine need a rule too, like the last rule above.
+// lets you connect to host. Established connections, including yours, continue unless Config.Cut is set. (If no rules
+// tracked connections before, one between two other machines is evaluated by its next packet.) Outgoing connections of
+// this machine need a rule too, like the last rule above.
 //
 // # Which zone
 //
@@ -79,4 +80,5 @@
 //	external   perimeter  accept      tcp/8443
 //
 // A range of ports goes to the same ports or to others: with tcp/9000-9099 to:10.2.0.5:8000 port 9001 goes to 8001.
+// When a forward rule changes, UDP flows move with their next datagram, and established connections keep their target.
 package zones

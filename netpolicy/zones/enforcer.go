@@ -25,8 +25,9 @@ type Config struct {
 	// to one Enforcer at a time. Default: clusterparts-zones.
 	Table string
 	// Cut ends established flows that new rules forbid: each end of a TCP flow gets a reset at its next packet, and
-	// other packets are dropped. With Cut, the Enforcer reads the whole conntrack table after each change. Default:
-	// such flows continue.
+	// other packets are dropped. Cut also ends the connections to a target that their Forward rule has lost. With Cut,
+	// the Enforcer reads the whole conntrack table after each change. Default: such flows continue. UDP flows follow a
+	// Forward rule to its new target regardless.
 	Cut bool
 	// OnClose selects whether Close removes the table. Default: Keep, so that the host is not left open when the
 	// process ends.
@@ -78,7 +79,8 @@ type Stats struct {
 type Enforcer struct {
 	owner  *nft.Owner // its Revision is that of the pods
 	table  string
-	routes *rtnetlink.Conn // nil unless Config.Cut is set
+	cut    bool // Config.Cut
+	routes *rtnetlink.Conn
 
 	mu    sync.Mutex
 	stats Stats
@@ -86,8 +88,9 @@ type Enforcer struct {
 
 	// Guarded by the owner's lock.
 	pods          *podIndex
-	fw            *Firewall // in force; nil before the first Apply
-	revokePending bool      // the table has changed since flows were last checked
+	fw            *Firewall       // in force; nil before the first Apply
+	staleForwards *forwardTargets // whose flows may have the wrong target; nil once they have been checked
+	revokePending bool            // the table has changed since flows were last checked
 }
 
 // Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). Open changes no
@@ -98,7 +101,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		Component:        "netpolicy/zones",
 		NetNS:            cfg.NetNS,
 		Table:            cmp.Or(cfg.Table, nft.ZonesTable),
-		Conntrack:        cfg.Cut,
+		Conntrack:        true,
 		RemoveOnClose:    cfg.OnClose == Remove,
 		SyncByGeneration: true, // see generationDelta
 		VerifyEvery:      cfg.VerifyEvery,
@@ -126,13 +129,19 @@ func Open(cfg Config) (*Enforcer, error) {
 		return nil, fmt.Errorf("netpolicy/zones: opening: %w", err)
 	}
 
-	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(new(definition).hostNeeds())}
-	if cfg.Cut {
-		e.routes, err = rtnetlink.Dial(cfg.NetNS)
-		if err != nil {
-			return nil, fmt.Errorf("netpolicy/zones: opening: %w", owner.Abort(err))
-		}
-		owner.AddCloser(e.routes)
+	routes, err := rtnetlink.Dial(cfg.NetNS)
+	if err != nil {
+		return nil, fmt.Errorf("netpolicy/zones: opening: %w", owner.Abort(err))
+	}
+	owner.AddCloser(routes)
+
+	e := &Enforcer{
+		owner:  owner,
+		table:  c.Table,
+		cut:    cfg.Cut,
+		routes: routes,
+		pods:   newPodIndex(),
+		needs:  new(new(definition).hostNeeds()),
 	}
 
 	owner.WatchHost(e.currentHostNeeds)
@@ -172,16 +181,30 @@ func (e *Enforcer) Apply(ctx context.Context, fw *Firewall) error {
 		}
 	}
 
+	fw = new(*fw) // UnmarshalJSON may overwrite the caller's
 	return e.owner.Do(ctx, func(ctx context.Context) error {
+		have, err := e.planInForce(ctx)
+		if err != nil {
+			return err
+		}
+		if have == nil {
+			e.owner.AdoptConnections(ctx)
+		}
+
+		want := e.planOf(fw)
 		old, d := e.fw, (*nft.Delta)(nil)
 		if old != nil {
-			d = generationDelta(e.desiredPlan(), e.planOf(fw))
+			d = generationDelta(have, want)
 		}
 
 		e.fw = fw
 		if err := e.updateKernel(ctx, d); err != nil {
 			e.fw = old
 			return err
+		}
+
+		if old == nil || !d.Empty() {
+			e.noteForwards(have, want)
 		}
 
 		e.mu.Lock()
@@ -192,6 +215,19 @@ func (e *Enforcer) Apply(ctx context.Context, fw *Firewall) error {
 		e.owner.CheckHost()
 		return e.revokeIfPending(ctx)
 	})
+}
+
+// planInForce returns the table as the last Apply left it, which may have been that of an earlier process, or nil.
+func (e *Enforcer) planInForce(ctx context.Context) (*nft.Plan, error) {
+	if e.fw != nil {
+		return e.desiredPlan(), nil
+	}
+
+	plan, err := e.owner.Conn.Read(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("netpolicy/zones: reading the table: %w", err)
+	}
+	return plan, nil
 }
 
 // desiredPlan returns the table that the kernel should have. The caller holds the owner's lock, and e.fw is set.

@@ -9,10 +9,14 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// revokeIfPending ends the flows that the current firewall forbids, if the table has changed since the last call. The
-// caller holds the owner's lock.
+// revokeIfPending moves or ends the flows that the current firewall forwards elsewhere or forbids, if the table has
+// changed since the last call. The caller holds the owner's lock.
 func (e *Enforcer) revokeIfPending(ctx context.Context) error {
-	if !e.revokePending || e.owner.Conntrack == nil {
+	if err := e.moveForwardedFlows(ctx); err != nil {
+		return fmt.Errorf("netpolicy/zones: moving forwarded flows: %w", err)
+	}
+
+	if !e.revokePending || !e.cut {
 		return nil
 	}
 
