@@ -40,16 +40,18 @@ func (c *Conn) Write(p []byte) (int, error) {
 }
 
 func (c *Conn) explainError(op string, err error) error {
-	if err == nil {
-		return nil
-	}
-
-	cause := c.cause.Load()
-	if cause == nil {
+	if err == nil || c.Cause() == nil {
 		return err
 	}
+	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: c.Cause()}
+}
 
-	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: *cause}
+// Cause returns why the connection was aborted, or nil.
+func (c *Conn) Cause() error {
+	if cause := c.cause.Load(); cause != nil {
+		return *cause
+	}
+	return nil
 }
 
 // NetConn returns the connection that c wraps.
@@ -91,8 +93,8 @@ func (c *Conn) setTested(isTested bool) {
 	}
 }
 
-// abort resets the connection, so that the kernel does not deliver a request later that has been reported as failed.
-func (c *Conn) abort(cause error) {
+// Abort resets the connection, so that the kernel does not deliver a request later that has been reported as failed.
+func (c *Conn) Abort(cause error) {
 	c.cause.CompareAndSwap(nil, &cause)
 	if socket, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
 		_ = socket.SetLinger(0) // it fails only on a closed connection

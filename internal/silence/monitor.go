@@ -168,7 +168,7 @@ func (m *Monitor) Abort(cause error) {
 	m.mu.Unlock()
 
 	for _, c := range conns {
-		c.abort(cause)
+		c.Abort(cause)
 	}
 }
 

@@ -47,7 +47,7 @@ func (m *Monitor) runTick() {
 	}
 
 	for _, c := range todo.abort {
-		c.abort(ErrSilent)
+		c.Abort(ErrSilent)
 	}
 }
 
