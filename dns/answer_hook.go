@@ -36,10 +36,18 @@ func (g *answerHook) appliesTo(q *query, reply []byte) bool {
 	if g == nil || len(reply) < headerLen || binary.BigEndian.Uint16(reply[answerCount:]) == 0 {
 		return false
 	}
-	if q.ordinary {
+	if q.ordinary && q.searched == "" {
 		return g.names.matchLabels(q.name, q.starts[:q.labels+1])
 	}
-	return g.names.matchName(string(q.name))
+	return g.names.matchName(q.resolvedName())
+}
+
+// resolvedName returns the name that the client wants to resolve, without the suffix of a server-side search.
+func (q *query) resolvedName() string {
+	if q.searched != "" {
+		return q.searched
+	}
+	return string(q.name)
 }
 
 // holdAnswer queues reply for the hook. If the queue is full, the client gets SERVFAIL.
@@ -79,7 +87,7 @@ func (g *answerHook) callAnswered(ctx context.Context, h heldAnswer) error {
 		return err
 	}
 
-	return g.answered(ctx, h.from.Addr(), string(h.name), addrs, ttl)
+	return g.answered(ctx, h.from.Addr(), h.resolvedName(), addrs, ttl)
 }
 
 // replyAddrs returns the addresses in the answer and additional sections, and the lowest TTL in these sections.

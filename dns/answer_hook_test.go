@@ -168,3 +168,42 @@ func TestAnsweredOverTCP(t *testing.T) {
 		}
 	})
 }
+
+// A firewall allows names as clients write them, so the hook gets the name that a search has found.
+func TestAnsweredAfterSearch(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		_, up := startUpstream(t, n, "up", "com.", map[string]string{"*": "192.0.2.1"})
+		z := webZone(t)
+		mustSucceed(t, z.Set("www", Record{Type: "A", Data: "192.0.2.6"}))
+		route, search := z.Search()
+
+		names := make(chan string, 10)
+		serveInMemory(t, n, Config{
+			Recursion:     hostPrefix(n.Host("client")),
+			Routes:        map[string]Source{route: search, ".": startForwarder(t, n, up)},
+			Hosts:         map[string][]Record{"git.example.com": {{Type: "A", Data: "192.0.2.7"}}},
+			AnsweredNames: []string{"example.com", "cluster.local"},
+			Answered: func(_ context.Context, _ netip.Addr, name string, _ []netip.Addr, _ time.Duration) error {
+				names <- name
+				return nil
+			},
+		})
+
+		for short, want := range map[string]string{
+			"API.example.com": "api.example.com.",
+			"git.example.com": "git.example.com.",
+			"www":             "www.cluster.local.",
+			"other.com":       "",
+			"web":             "",
+		} {
+			m := askFrom(t, n, "client", questionA(short+".search.shop."+route))
+			got := ""
+			if len(names) > 0 {
+				got = <-names
+			}
+			if m == nil || len(m.Answer) != 2 || got != want {
+				t.Errorf("%s: the hook got %q, want %q: %v", short, got, want, m)
+			}
+		}
+	})
+}

@@ -67,7 +67,7 @@ func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bo
 	fetches := w.fetches
 	w.fetches = queryFetches{}
 	switch {
-	case s.waiting.Add(1) > maxPending:
+	case s.waiting.Add(1) > maxPending, w.tooLate:
 		l.sendReply(nil)
 	case fetches.pending != nil:
 		l.deferUntilFetched(fetches)
@@ -109,14 +109,14 @@ func (l *pendingQuery) sendOrDeferAgain(w *worker, reply []byte) {
 		return
 	}
 
-	l.s.waiting.Add(-1) // deferReply counts it again
 	l.s.deferReply(w, reply, l.from, l.tcp, l.send)
+	l.s.waiting.Add(-1) // deferReply has counted it again
 }
 
 // sendReply sends reply, or SERVFAIL if it is nil.
 func (l *pendingQuery) sendReply(reply []byte) {
 	s := l.s
-	s.waiting.Add(-1)
+	defer s.waiting.Add(-1) // only now may Shutdown close the socket
 	if !s.tryAddWork() {
 		return
 	}
@@ -180,7 +180,8 @@ func completeCNAME(q *query, reply []byte, limit, maxUDP int) []byte {
 	}
 
 	m := *q.alias
-	m.RecursionAvailable, m.Rcode, m.Truncated = rest.RecursionAvailable, rest.Rcode, rest.Truncated
+	m.RecursionAvailable = q.mayRecurse || rest.RecursionAvailable
+	m.Rcode, m.Truncated = rest.Rcode, rest.Truncated
 
 	m.Answer, m.Ns = slices.Concat(m.Answer, rest.Answer), rest.Ns
 	if q.edns {

@@ -262,6 +262,6 @@ func TestDigSeesHostsAndNewRoutes(t *testing.T) {
 
 	wantOutput("pages.git.corp.test", "192.0.2.1")
 	wantOutput("git.corp.test +tcp", "10.0.0.7")
-	wantOutput("git.corp.test AAAA", "qr aa rd; QUERY: 1, ANSWER: 0")
+	wantOutput("git.corp.test AAAA", "qr aa rd ra; QUERY: 1, ANSWER: 0")
 	wantOutput("-x 10.0.0.7", "git.corp.test.")
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"time"
 
@@ -16,8 +17,12 @@ import (
 
 // Config configures a [Server]. Only Routes is required.
 type Config struct {
-	// Listen lists the host:port addresses to listen on, each for UDP and TCP. An empty host means all local addresses;
-	// port 0 picks a port that is free for both protocols. Default "127.0.0.1:0".
+	// Listen lists the host:port addresses to listen on, each for UDP and TCP. An empty host, "0.0.0.0" and "[::]"
+	// each mean all local addresses of both families; if the last two are both listed with one port, each takes its own
+	// family. Port 0 picks a port that is free for both protocols. Default "127.0.0.1:0".
+	//
+	// ":53" fails where another server has port 53 of any address, as systemd-resolved has on 127.0.0.53. List the
+	// addresses that clients use instead.
 	Listen []string
 
 	// FreeBind allows addresses in Listen that the machine does not have yet, such as an address that moves between
@@ -39,8 +44,8 @@ type Config struct {
 	// Clients lists the networks that may send queries; others get REFUSED. Default all.
 	Clients []netip.Prefix
 
-	// Recursion lists the networks that may use a [Forwarder], including its cache; others get REFUSED. Default none,
-	// because open resolvers are abused for attacks.
+	// Recursion lists the networks that may use a [Forwarder], including its cache; others get REFUSED. All
+	// responses to these networks have the flag RA. Default none, because open resolvers are abused for attacks.
 	Recursion []netip.Prefix
 
 	// View selects the names that a client can see. The function is called concurrently, before the lookup for each
@@ -50,7 +55,8 @@ type Config struct {
 
 	// Answered is called before the server sends addresses that come from a [Forwarder] or from static records, and not
 	// from services or pods, so that a firewall can allow them first. name is the query name, even if it is a CNAME, in
-	// lower case with the trailing dot. ttl is how long the client may cache the addresses.
+	// lower case with the trailing dot; for [Zone.Search], it is the name that the search has found. ttl is how long
+	// the client may cache the addresses.
 	//
 	// Up to 64 calls run concurrently. ctx ends one second after the answer was queued, and the function must return
 	// then. The client gets SERVFAIL if the function returns an error or could not be called within that second.
@@ -99,8 +105,8 @@ func newServer(cfg *Config) (*Server, error) {
 	cfg.defaultAndCheckListen(&errs)
 
 	s := &Server{
-		clients:   cfg.Clients,
-		recursion: cfg.Recursion,
+		clients:   slices.Clone(cfg.Clients),
+		recursion: slices.Clone(cfg.Recursion),
 		view:      cfg.View,
 		queryLog:  cfg.QueryLog,
 		network:   cfg.Network,

@@ -22,7 +22,8 @@
 // the zone complete. To serve names for namespaces and pods as well, follow all three kinds with [clusterparts.Follow].
 //
 // A [Forwarder] forwards queries to upstream resolvers, over UDP, TCP or TLS, and caches the answers. The
-// Forwarder takes the resolvers from a list or from a resolv.conf file. Each route can have its own Forwarder:
+// Forwarder takes the resolvers from a list, of which it prefers the fastest, or from a resolv.conf file, whose order
+// it follows as the host does; see [UpstreamOrder]. Each route can have its own Forwarder:
 //
 //	Routes: map[string]dns.Source{"cluster.local.": zone, "corp.test.": corp, ".": world},
 //	Recursion: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods; by default no client is allowed
@@ -66,7 +67,7 @@
 // # Cost
 //
 // For each address, a server has one UDP socket and one goroutine per processor, regardless of load. A server has one
-// more goroutine per TCP connection. An ordinary query for a service allocates nothing and takes no lock. A zone needs
-// up to 64 bytes per endpoint. A forwarder has four UDP sockets per upstream and no goroutine per query; a cache hit
-// allocates nothing.
+// more goroutine per TCP connection. An ordinary query for a service, or for a name's static A or AAAA records,
+// allocates nothing and takes no lock. A zone needs up to 64 bytes per endpoint. A forwarder has four UDP sockets per
+// upstream and no goroutine per query; a cache hit allocates nothing.
 package dns

@@ -8,20 +8,22 @@ import (
 	mdns "github.com/miekg/dns"
 )
 
-// The fast path answers ordinary queries about services directly from their packed records, without a general parser
-// and without allocating. It must give the same answers as the slow path (slowpath.go), to which it leaves all rare
-// cases.
+// The fast path answers ordinary queries about services and static addresses directly from their packed records,
+// without a general parser and without allocating. It must give the same answers as the slow path (slowpath.go), to
+// which it leaves all rare cases.
 
 // answerFast answers p's query. It returns false if the slow path must do so.
 func (z *Zone) answerFast(p *replyWriter) bool {
 	// Read this first: a name may be denied only if the zone was already synced when the name was looked up.
 	synced := z.synced.Load()
 	name := p.q.name
-	if z.staticCount.Load() > 0 && z.static.Get(name) != nil {
-		return false
+	p.ttl, p.flags = z.ttl, flagAuthoritative
+	if z.staticCount.Load() > 0 {
+		if node := z.static.Get(name); node != nil {
+			return z.answerFastStatic(p, &node.addrs)
+		}
 	}
 
-	p.ttl, p.flags = z.ttl, flagAuthoritative
 	apex := z.origin
 	var found, ok bool
 	if rest, here := cutOrigin(name, z.origin); here {
@@ -39,6 +41,32 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 	}
 	if p.counts[answerSection] == 0 && p.flags&flagTruncated == 0 {
 		z.addNegativeSOA(p, apex)
+	}
+
+	return true
+}
+
+// answerFastStatic answers an A or AAAA query for a name with static records. It returns false if the slow path must do
+// so.
+func (z *Zone) answerFastStatic(p *replyWriter, s *staticAddrs) bool {
+	if !s.complete || s.inNamespace && p.q.view.isRestricted() {
+		return false
+	}
+
+	switch p.q.qtype {
+	case typeA:
+		p.ttl = s.ttl4
+	case typeAAAA:
+		p.ttl = s.ttl6
+	default:
+		return false
+	}
+
+	p.addAddrRecords(s.packed)
+	p.static = p.counts[answerSection] > 0
+	if !p.static && p.flags&flagTruncated == 0 {
+		p.ttl = z.ttl
+		z.addNegativeSOA(p, z.origin)
 	}
 
 	return true

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	mdns "github.com/miekg/dns"
@@ -17,8 +18,12 @@ import (
 // checkPathsAgree fails if the fast and the slow path answer differently.
 func checkPathsAgree(t interface{ Fatalf(string, ...any) }, r *testResponder, request []byte, c client) {
 	fast, slow := r.reply(request, nil, c), []byte(nil)
+	fastIsExternal := r.external
 	if len(request) >= headerLen && request[2]&0x80 == 0 {
 		slow = r.replySlow(&r.q, c)
+	}
+	if fastIsExternal != r.external {
+		t.Fatalf("%x: only one path passes the answer to Config.Answered", request)
 	}
 	if string(fast) == string(slow) {
 		return
@@ -235,6 +240,60 @@ func TestFastPathMatchesSlowPath(t *testing.T) {
 	})
 }
 
+// someRecords draws the static records of a name: addresses, at times too many for a datagram, or an alias.
+func someRecords(t *rapid.T) (records []Record) {
+	if rapid.IntRange(0, 5).Draw(t, "alias") == 0 {
+		return []Record{{Type: "CNAME", Data: rapid.SampledFrom([]string{"a", "example.com."}).Draw(t, "target")}}
+	}
+
+	for _, family := range [][2]string{{"A", "192.0.2.%d"}, {"AAAA", "2001:db8::%d"}, {"TXT", "%d"}} {
+		ttl := rapid.SampledFrom([]time.Duration{0, ZeroTTL, time.Minute}).Draw(t, "TTL")
+		for i := range rapid.SampledFrom([]int{0, 0, 1, 3, 100}).Draw(t, "records") {
+			records = append(records, Record{Type: family[0], TTL: ttl, Data: fmt.Sprintf(family[1], i)})
+		}
+	}
+
+	return records
+}
+
+func TestFastPathMatchesSlowPathForStaticRecords(t *testing.T) {
+	owners := rapid.SampledFrom([]string{
+		"cluster.local.", "a.cluster.local.", "b.A.cluster.local.", "*.a.cluster.local.", "svc.cluster.local.",
+		"web.a.svc.cluster.local.", "web.b.svc.cluster.local.", "x.b.pod.cluster.local.", "ns.dns.cluster.local.",
+		"9.0.0.10.in-addr.arpa.",
+	})
+
+	rapid.Check(t, func(t *rapid.T) {
+		z := someZone(t)
+		for range rapid.IntRange(1, 8).Draw(t, "changes") {
+			if err := z.Set(owners.Draw(t, "owner"), someRecords(t)...); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		r := newTestResponder(z)
+		r.recursion = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
+		for range 20 {
+			qtype := rapid.SampledFrom([]uint16{typeA, typeAAAA, mdns.TypeTXT}).Draw(t, "type")
+			q := new(mdns.Msg).SetQuestion(owners.Draw(t, "name"), qtype)
+			if rapid.Bool().Draw(t, "EDNS") {
+				q.SetEdns0(1232, false)
+			}
+
+			request, err := q.Pack()
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			checkPathsAgree(t, r, request, client{
+				addr: someAddr(t),
+				view: rapid.SampledFrom([]*View{nil, {Namespaces: map[string]bool{"a": true}}}).Draw(t, "view"),
+				tcp:  rapid.Bool().Draw(t, "TCP"),
+			})
+		}
+	})
+}
+
 // FuzzFastPath compares the two paths for arbitrary requests.
 func FuzzFastPath(f *testing.F) {
 	z := newZone(f, ZoneConfig{Reverse: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}})
@@ -277,6 +336,9 @@ func TestFastPathAllocatesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	mustSucceed(t, z.Set("both", Record{Type: "A", Data: "192.0.2.1"}, Record{Type: "AAAA", Data: "2001:db8::1"}))
+	mustSucceed(t, z.Set("old", Record{Type: "A", Data: "192.0.2.2"}, Record{Type: "TXT", Data: "x"}))
+
 	r, out := newTestResponder(z), make([]byte, 1232+maxRecordLen)
 	for _, c := range []struct {
 		name  string
@@ -293,6 +355,10 @@ func TestFastPathAllocatesNothing(t *testing.T) {
 		{"no.shop.svc.cluster.local.", mdns.TypeA},
 		{"www.example.com.shop.svc.cluster.local.", mdns.TypeA},
 		{"www.cluster.local.", mdns.TypeA},
+		{"both.cluster.local.", mdns.TypeA},
+		{"both.cluster.local.", mdns.TypeAAAA},
+		{"old.cluster.local.", mdns.TypeA},
+		{"old.cluster.local.", mdns.TypeAAAA},
 		{"shop.svc.cluster.local.", mdns.TypeA},
 		{"1.0.0.10.in-addr.arpa.", mdns.TypePTR},
 		{"7.0.1.10.in-addr.arpa.", mdns.TypePTR},

@@ -12,16 +12,20 @@ import (
 
 // ForwardConfig configures the upstreams and the cache of a [Forwarder]. Upstreams or ResolvConf is required.
 type ForwardConfig struct {
-	// Upstreams are up to 16 resolvers that all serve the same names. The fastest resolver is queried first, and other
-	// resolvers if the first is late or returns an error.
+	// Upstreams are up to 16 resolvers. Order says which resolver is queried first.
 	Upstreams []netip.AddrPort
 
-	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are added to Upstreams. An address
-	// may have a port; the default is 53, or 853 with TLS. Search domains and options are left to clients, and invalid
-	// lines are logged and skipped. The file is read every 2 s. If the file is unreadable or leaves no upstream,
-	// NewForwarder fails, and a running Forwarder keeps its upstreams. A relative path is resolved once, by
-	// NewForwarder. Default none.
+	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are appended to Upstreams. An
+	// address may have a port; the default is 53, or 853 with TLS. The option use-vc applies, and with [OrderListed] so
+	// do timeout and rotate. Search domains and other options are left to clients, and invalid lines are logged and
+	// skipped. The file is read every 2 s, and a change of its servers flushes the cache. If the file is unreadable or
+	// leaves no upstream, NewForwarder fails, and a running Forwarder keeps its upstreams. A relative path is resolved
+	// once, by NewForwarder. Default none.
 	ResolvConf string
+
+	// Order says which upstream is queried first. Default [OrderListed] if ResolvConf is set, and otherwise
+	// [OrderFastest].
+	Order UpstreamOrder
 
 	// TLS makes all queries use DNS over TLS (RFC 7858), never plain text. Without a ServerName, a certificate must be
 	// valid for its upstream's address. The configuration must not be modified afterwards. Default none.
@@ -62,6 +66,28 @@ type ForwardConfig struct {
 	Logger *slog.Logger
 }
 
+// UpstreamOrder says how a [Forwarder] chooses among its upstreams. In each order, an error reply, a referral or a
+// closed port passes the query on to another upstream at once, and NXDOMAIN is final.
+type UpstreamOrder string
+
+// The orders.
+const (
+	// OrderListed queries the upstreams one after the other, as glibc does, so an earlier upstream may know names that
+	// the later ones lack. Each upstream has 4.8 s to reply: 96 % of the timeout of resolv.conf, and at most three
+	// quarters of ForwardConfig.Timeout. An upstream that has replied to nothing for that long is skipped until it
+	// replies again; one query a second tries it, and waits 200 to 400 ms.
+	//
+	// Unless resolv.conf sets a timeout, a positive answer of the next upstream is accepted sooner: once an upstream
+	// has replied to nothing for 2.2 s, and for twice as long as its last reply took.
+	//
+	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative.
+	OrderListed UpstreamOrder = "listed"
+
+	// OrderFastest is for upstreams that all serve the same names. The fastest upstream is queried first, and the next
+	// one as soon as the reply is later than usual, after at most 400 ms.
+	OrderFastest UpstreamOrder = "fastest"
+)
+
 // Forwarder is a [Source] that forwards queries to upstream resolvers and caches the answers. Config.Recursion lists
 // the clients that may use it. Several servers may share one Forwarder. The methods are safe for concurrent use.
 //
@@ -82,6 +108,7 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 		MaxNegativeTTL: cfg.MaxNegativeTTL,
 		MaxStale:       cfg.MaxStale,
 		ResolvConf:     cfg.ResolvConf,
+		Order:          forward.Order(cfg.Order),
 		TLS:            cfg.TLS,
 		ForceTCP:       cfg.ForceTCP,
 		Logger:         cfg.Logger,
@@ -97,6 +124,10 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 // route to the Forwarder answer from its cache, and with SERVFAIL on a miss. Close may be called any number of times.
 // To replace a Forwarder without failing a query, call [Server.SetRoutes] first.
 func (f *Forwarder) Close() error { return f.f.Close() }
+
+// FlushCache removes all cached answers, including negative and stale ones. A query that arrives after FlushCache has
+// returned gets an answer that an upstream was asked for after the call began. Clients' own caches are not affected.
+func (f *Forwarder) FlushCache() { f.f.FlushCache() }
 
 // ForwardStats are a forwarder's statistics since it was created.
 type ForwardStats struct {
@@ -119,7 +150,7 @@ type ForwardStats struct {
 type UpstreamStats struct {
 	Asked, Answered uint64        // errors such as SERVFAIL and REFUSED do not count as answers
 	RTT             time.Duration // moving average; 0: unknown
-	Silent          bool          // the upstream has stopped answering, and is probed with backoff
+	Silent          bool          // the upstream has stopped answering
 	NoEDNS          bool          // the upstream answered only without EDNS, and is queried so for a minute
 	Loop            bool          // the upstream has sent a query back to this forwarder in the last 10 s
 	TLSFailed       bool          // the last TLS handshake with the upstream failed

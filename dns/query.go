@@ -50,6 +50,9 @@ type query struct {
 	size  int // the client's UDP payload size
 	view  *View
 
+	mayRecurse bool   // the client is in Config.Recursion, so the reply has RA
+	searched   string // the name that a server-side search has led to; "": the query is no search
+
 	alias  *mdns.Msg // the answer so far, if it ends in a CNAME whose target belongs to an asyncSource
 	target []byte    // that target in wire format
 

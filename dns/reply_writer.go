@@ -10,6 +10,7 @@ type replyWriter struct {
 	maxUDP int // UDP payload size advertised in the OPT record
 	ttl    uint32
 	flags  uint16
+	static bool      // the answer has static records
 	counts [3]uint16 // records per section
 }
 
@@ -43,6 +44,10 @@ func (p *replyWriter) finishReply() []byte {
 		}
 		p.out = append(p.out, 0, 0, typeOPT, byte(p.maxUDP>>8), byte(p.maxUDP), 0, 0, flags, 0, 0, 0)
 		p.counts[additionalSection]++
+	}
+
+	if p.q.mayRecurse {
+		p.flags |= flagAvailable
 	}
 
 	asked := binary.BigEndian.Uint16(p.out[2:])

@@ -37,6 +37,10 @@ func (r *responder) mayUseSource(w asyncSource, c client) bool {
 	return own || inAnyPrefix(r.recursion, c.addr)
 }
 
+// mayRecurse reports whether a client is told that recursion is available (RFC 1035, section 4.1.1). Without that,
+// nslookup discards a zone's answer and asks the next server.
+func (r *responder) mayRecurse(c client) bool { return !c.refused && inAnyPrefix(r.recursion, c.addr) }
+
 // responder answers requests, one at a time.
 type responder struct {
 	server    *Server // for its addresses; may be nil
@@ -55,6 +59,7 @@ type responder struct {
 // parseRequest parses and routes a request as far as the fast path can.
 func (r *responder) parseRequest(q *query, request []byte) {
 	q.request, q.source, q.alias, q.edns = request, nil, nil, false
+	q.searched = ""
 	q.valid = len(request) >= headerLen && request[2]&(flagResponse>>8) == 0
 	q.ordinary = q.valid && q.parseOrdinary()
 	if !q.ordinary {
@@ -81,7 +86,7 @@ func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 		return r.replySlow(q, c)
 	}
 
-	q.view = c.view
+	q.view, q.mayRecurse = c.view, r.mayRecurse(c)
 	if c.refused {
 		q.source = nil
 	}
@@ -92,6 +97,7 @@ func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 		if !source.answerFast(&r.p) {
 			return r.replySlow(q, c)
 		}
+		r.external = r.p.static
 	case searchSource, *hostSource:
 		return r.replySlow(q, c)
 	case asyncSource:
@@ -153,8 +159,9 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 		return headerOnlyReply(asked.request)
 	}
 
+	asked.mayRecurse = r.mayRecurse(c)
 	m := new(mdns.Msg).SetReply(&q)
-	m.RecursionDesired = q.RecursionDesired
+	m.RecursionDesired, m.RecursionAvailable = q.RecursionDesired, asked.mayRecurse
 	m.Compress = true
 
 	opt := findOPT(&q, err, asked.request[end:])
@@ -188,6 +195,7 @@ func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 			fetches:    &r.fetches,
 		}
 		r.querySource(&reply, string(asked.name), c)
+		asked.searched = reply.searched
 		r.followExternalCNAME(asked, &reply, c)
 		if r.pendingSource != nil {
 			return nil
@@ -390,6 +398,7 @@ type worker struct {
 	counters *counters
 	now      time.Time
 	deferred bool // the last request must be passed to deferReply
+	tooLate  bool // it was deferred after Shutdown had begun to wait for the pending queries
 
 	queries      []query
 	buckets      []*hashBucket[serviceRecord]
@@ -430,6 +439,7 @@ func (w *worker) answerAndCount(q *query, from netip.AddrPort, buf []byte, tcp b
 	w.deferred = w.mustDefer(out)
 	switch {
 	case w.deferred:
+		w.tooLate = w.s.finishing.Load()
 	case out != nil:
 		w.s.recordResponse(w.counters, from, tcp, out)
 	default:

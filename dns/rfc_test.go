@@ -502,7 +502,7 @@ func TestRFCsOnTCP(t *testing.T) {
 		"7766 6.2.1 a connection is for many":         "ask=1 get=1 wait=9s ask=2 get=2 wait=9s ask=3 get=3",
 		"7766 6.2.1.1 without waiting":                "ask=1 ask=2 ask=3 get=1 get=2 get=3",
 		"7766 6.2.1.1 in one segment":                 "ask=1+2+3 get=1 get=2 get=3",
-		"7766 6.2.1.1 behind a slow one":              "slow=1 ask=2 get=1 get=2",
+		"7766 6.2.1.1 behind a slow one":              "slow=1 ask=2 get=2 get=1",
 		"7766 6.2.3 quiet for too long":               "ask=1 get=1 wait=11s end",
 		"7766 6.2.3 quiet from the first":             "wait=11s end",
 		"7766 3 not idle while an answer is owed":     "wait=9800ms slow=1 get=1 ask=2 get=2",

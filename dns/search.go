@@ -41,7 +41,7 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 		}
 
 		if m.hosts[full] != nil {
-			m.Answer, m.target = []mdns.RR{s.cnameTo(m, full)}, full
+			m.Answer, m.target, m.searched = []mdns.RR{s.cnameTo(m, full)}, full, full
 			return
 		}
 
@@ -50,11 +50,12 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 		if found.Rcode != mdns.RcodeNameError {
 			m.Rcode, m.Ns, m.Extra, m.static, m.target = found.Rcode, found.Ns, found.Extra, found.static, found.target
 			m.Answer = append([]mdns.RR{s.cnameTo(m, full)}, found.Answer...)
+			m.searched = full
 			return
 		}
 	}
 
-	m.Rcode, m.target = mdns.RcodeNameError, short
+	m.Rcode, m.target, m.searched = mdns.RcodeNameError, short, short
 	m.Answer = []mdns.RR{s.cnameTo(m, short)}
 }
 

@@ -7,10 +7,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -50,6 +48,7 @@ type Server struct {
 	conns         *tcpConnSet
 	waiting       atomic.Int64 // number of pendingQuery values that are not answered yet
 	fetching      atomic.Int64 // number of those that wait for ZoneConfig.Fetch
+	finishing     atomic.Bool  // Shutdown waits for the pending queries, and admits no more
 
 	ctx  context.Context // ends when the server stops
 	stop context.CancelFunc
@@ -76,10 +75,7 @@ func Open(cfg Config) (*Server, error) {
 	for _, address := range cfg.Listen {
 		if err := s.listenUDPAndTCP(&cfg, address); err != nil {
 			s.closeSockets()
-			if errors.Is(err, syscall.EADDRINUSE) {
-				err = fmt.Errorf("%w: %w", ErrAddrInUse, err)
-			}
-			return nil, fmt.Errorf("dns: listening on %s: %w", address, err)
+			return nil, listenError(address, err)
 		}
 	}
 
@@ -106,46 +102,6 @@ func Open(cfg Config) (*Server, error) {
 	}()
 
 	return s, nil
-}
-
-// listenUDPAndTCP opens address for UDP and TCP. For port 0 it looks for one that is free for both.
-func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
-	ctx := context.Background()
-	var system net.ListenConfig
-	if cfg.FreeBind {
-		system.Control = udpbatch.FreeBind
-	}
-
-	listen := system.Listen
-	if cfg.Network != nil {
-		listen = cfg.Network.Listen
-	}
-
-	const tries = 20
-	for try := 1; ; try++ {
-		l, err := listen(ctx, "tcp", address)
-		if err != nil {
-			return err
-		}
-
-		ap, err := netip.ParseAddrPort(l.Addr().String())
-		if err != nil {
-			return errors.Join(err, l.Close())
-		}
-
-		sockets, err := s.listenUDP(ctx, cfg.Network, system, ap.String())
-		if err == nil {
-			s.listeners = append(s.listeners, l)
-			s.sockets = append(s.sockets, sockets...)
-			s.addrs = append(s.addrs, ap)
-			return nil
-		}
-
-		l.Close()
-		if !strings.HasSuffix(address, ":0") || try == tries {
-			return err
-		}
-	}
 }
 
 // Addrs returns the listen addresses in the order of Config.Listen, with the actual ports.
@@ -236,8 +192,9 @@ func (s *Server) Ready() bool {
 }
 
 // Shutdown stops the server gracefully. The server keeps serving for Config.LameDuck, then stops accepting connections,
-// answers the requests in transit on existing connections, and closes. UDP is served until the end. If ctx ends first,
-// connections are cut and ctx's error is returned.
+// answers the requests in transit on existing connections, waits for the queries that are being forwarded, and closes.
+// UDP is served until the end, but during that last wait, a new query that would have to wait too gets SERVFAIL. If ctx
+// ends first, the remaining requests go unanswered and ctx's error is returned.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.shuttingDown = true
@@ -256,18 +213,34 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	}
 
 	s.conns.startDraining()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
+	if !s.pollUntil(ctx, func() bool { return s.conns.Len() == 0 }) {
+		return errors.Join(context.Cause(ctx), s.Close())
+	}
 
-	for s.conns.Len() > 0 {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return errors.Join(context.Cause(ctx), s.Close())
-		}
+	s.finishing.Store(true)
+	if !s.pollUntil(ctx, func() bool { return s.waiting.Load() == 0 }) {
+		return errors.Join(context.Cause(ctx), s.Close())
 	}
 
 	return s.Close()
+}
+
+// pollUntil waits until isDone returns true or the server has stopped. It returns false if ctx ends first.
+func (s *Server) pollUntil(ctx context.Context, isDone func() bool) bool {
+	tick := time.NewTicker(5 * time.Millisecond)
+	defer tick.Stop()
+
+	for !isDone() {
+		select {
+		case <-tick.C:
+		case <-s.done:
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
+
+	return true
 }
 
 // waitLameDuck waits for the lame duck period. It returns false if ctx ends first.

@@ -36,6 +36,7 @@ type slowReply struct {
 	fetches    *queryFetches // nil: nothing is fetched
 	static     bool          // it contains static records
 	target     string        // the last CNAME's target, if that is outside the zone
+	searched   string        // the name that a server-side search has led to
 	maxRecords int           // more records than can fit in the reply; 0: no limit
 }
 

@@ -3,6 +3,7 @@ package dns
 import (
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -181,8 +182,44 @@ func hasRecordType(rrs []mdns.RR, rtype uint16) bool {
 
 // staticNode holds the static records of one name. An empty non-terminal is a node without records.
 type staticNode struct {
+	addrs staticAddrs
 	rrs   []mdns.RR
 	below int // number of names with static records at or below this one
+}
+
+// staticAddrs are the A and AAAA records of a staticNode, for the fast path.
+type staticAddrs struct {
+	packed      packedAddrs
+	ttl4, ttl6  uint32
+	complete    bool // they are all that a query for either type needs: the name has records, and is no alias
+	inNamespace bool // a View may hide the name
+}
+
+// packStaticAddrs prepares the records of owner for the fast path.
+func (z *Zone) packStaticAddrs(owner string, rrs []mdns.RR) (s staticAddrs) {
+	if len(rrs) == 0 || z.apexOf(owner) != z.origin || hasRecordType(rrs, mdns.TypeCNAME) {
+		return staticAddrs{}
+	}
+
+	var v4, v6 []byte
+	for _, rr := range rrs {
+		switch rr := rr.(type) {
+		case *mdns.A:
+			if rr.A.To4() == nil { // the parser admits a record without data
+				return staticAddrs{}
+			}
+			v4, s.ttl4 = append(v4, rr.A.To4()...), rr.Hdr.Ttl
+		case *mdns.AAAA:
+			if len(rr.AAAA) != net.IPv6len {
+				return staticAddrs{}
+			}
+			v6, s.ttl6 = append(v6, rr.AAAA...), rr.Hdr.Ttl
+		}
+	}
+
+	s.packed, s.complete = packedAddrs{v4: string(v4), v6: string(v6)}, true
+	s.inNamespace = mdns.IsSubDomain("svc."+z.origin, owner) || mdns.IsSubDomain("pod."+z.origin, owner)
+	return s
 }
 
 func (z *Zone) staticNodeAt(name string) staticNode {
@@ -194,6 +231,8 @@ func (z *Zone) staticNodeAt(name string) staticNode {
 
 // setStaticRecords replaces owner's static records and updates the counts of its ancestors.
 func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
+	addrs := z.packStaticAddrs(owner, rrs)
+
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
@@ -204,7 +243,7 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 	}
 
 	z.serial.Add(1)
-	z.static.Set(owner, staticNode{rrs, p.below})
+	z.static.Set(owner, staticNode{addrs: addrs, rrs: rrs, below: p.below})
 	if by == 0 {
 		return
 	}

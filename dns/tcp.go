@@ -34,17 +34,25 @@ func (s *Server) acceptTCPClients(l net.Listener) {
 	}
 }
 
-// serveTCPQueries answers the requests of one connection in order (RFC 7766), until it times out or fails.
+// serveTCPQueries answers the requests of one connection, until it times out or fails. A request that must wait does
+// not delay those behind it (RFC 7766, section 6.2.1.1).
 func (s *Server) serveTCPQueries(c *tcpConn) {
 	defer c.Close()
+	replies := newTCPReplies(s, c)
+	defer replies.awaitOwedBelow(1)
+
 	buf := make([]byte, 0, 1024)
 	w := s.newWorker(&s.tcpCounters)
 	var q query
 
 	from, _ := netip.ParseAddrPort(c.RemoteAddr().String()) // on an error the client stays unknown
 	from = normalizeClient(from)
-	for answers := 0; answers < crowdedMaxAnswers || !c.yieldSlot(); answers++ {
-		c.markIdle()
+	c.markIdle()
+	for requests := 0; replies.awaitOwedBelow(maxOwedReplies); requests++ {
+		if requests >= crowdedMaxAnswers && replies.yieldSlot() {
+			return
+		}
+
 		var length [2]byte
 		if _, err := io.ReadFull(c, length[:]); err != nil {
 			return
@@ -59,21 +67,17 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 			return
 		}
 
-		c.markBusy()
+		replies.noteRequest()
 		w.loadRoutes()
 		w.responder.parseRequest(&q, buf[:n])
 
-		out := w.answerAndCount(&q, from, nil, true)
-		if w.deferred {
-			out = s.awaitReply(s.ctx, w, out, from)
-		}
-		if out == nil {
-			return
-		}
-
-		c.markIdle()
-		_, err := c.Write(append(binary.BigEndian.AppendUint16(make([]byte, 0, len(out)+2), uint16(len(out))), out...))
-		if err != nil {
+		switch out := w.answerAndCount(&q, from, nil, true); {
+		case w.deferred:
+			s.deferReply(w, out, from, true, replies.sendDeferred)
+		case out != nil:
+			replies.sendNow(out)
+		default:
+			replies.dropRequest()
 			return
 		}
 	}

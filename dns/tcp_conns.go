@@ -78,15 +78,30 @@ func (s *tcpConnSet) limitLongestIdleLocked(timeout time.Duration) {
 	}
 }
 
+// isCrowded reports whether a new connection waits for a slot.
+func (s *tcpConnSet) isCrowded() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.isCrowdedLocked()
+}
+
+func (s *tcpConnSet) isCrowdedLocked() bool { return len(s.all)+s.waiting > s.maxConns }
+
 // yieldSlot evicts c if a new connection waits for a slot, and reports whether it did.
 func (c *tcpConn) yieldSlot() bool {
 	c.set.mu.Lock()
 	defer c.set.mu.Unlock()
-	crowded := len(c.set.all)+c.set.waiting > c.set.maxConns
+	crowded := c.set.isCrowdedLocked()
 	if crowded {
 		c.evictLocked()
 	}
 	return crowded
+}
+
+func (c *tcpConn) evict() {
+	c.set.mu.Lock()
+	defer c.set.mu.Unlock()
+	c.evictLocked()
 }
 
 // evictLocked removes c from the set and makes all its reads and writes fail. It does not close c, because that can
@@ -136,18 +151,26 @@ func (c *tcpConn) markIdle() {
 	}
 }
 
-// markBusy records that the client now waits for the server.
+// markBusy records that the client now waits for the server, and suspends the idle timeout.
 func (c *tcpConn) markBusy() {
 	c.set.mu.Lock()
 	defer c.set.mu.Unlock()
+
+	if _, ok := c.set.all[c]; !ok {
+		return
+	}
+
 	c.markBusyLocked()
+	deadline := time.Time{}
+	if c.set.draining {
+		deadline = time.Now()
+	}
+	c.SetReadDeadline(deadline) //nolint:errcheck // Read reports the error
 }
 
 // Close closes c and frees its slot.
 func (c *tcpConn) Close() error {
-	c.set.mu.Lock()
-	c.evictLocked()
-	c.set.mu.Unlock()
+	c.evict()
 	return c.Conn.Close()
 }
 

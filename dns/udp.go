@@ -13,14 +13,14 @@ import (
 
 // listenUDP opens one socket per processor on the same address. On a custom network they share one PacketConn.
 func (s *Server) listenUDP(
-	ctx context.Context, network clusterparts.Network, system net.ListenConfig, address string,
+	ctx context.Context, network clusterparts.Network, system net.ListenConfig, protocol, address string,
 ) ([]udpbatch.Socket, error) {
 	n, buf := runtime.GOMAXPROCS(0), s.maxUDP+maxRecordLen
 	if network == nil {
-		return udpbatch.ListenWith(ctx, system, address, n, buf)
+		return udpbatch.ListenWith(ctx, system, protocol, address, n, buf)
 	}
 
-	pc, err := network.ListenPacket(ctx, "udp", address)
+	pc, err := network.ListenPacket(ctx, protocol, address)
 	if err != nil {
 		return nil, err
 	}

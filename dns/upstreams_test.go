@@ -310,3 +310,59 @@ func TestForceTCPWithOneAnswerPerConnection(t *testing.T) {
 		time.Sleep(time.Second) // for the upstream's last connection
 	})
 }
+
+func TestResolvConfIsAskedInOrder(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "resolv.conf")
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		_, public := startUpstream(t, n, "public", "test.", nil)
+		office := loadedZone(t, "* A 10.0.0.8")
+		slow, err := Open(Config{
+			Network: n.Host("office"),
+			Listen:  []string{":53"},
+			Routes:  map[string]Source{".": office},
+			Answered: func(context.Context, netip.Addr, string, []netip.Addr, time.Duration) error {
+				time.Sleep(500 * time.Millisecond)
+				return nil
+			},
+		})
+		mustSucceed(t, err)
+		defer slow.Close()
+
+		mustSucceed(t, os.WriteFile(file, fmt.Append(nil, "nameserver ", public), 0o600))
+		f := serveForwarder(t, n, "server", ForwardConfig{ResolvConf: file}, map[string]Source{})
+		wantAnswer(t, n, "client", "0.corp.test. A", "NXDOMAIN")
+
+		text := fmt.Append(nil, "nameserver ", n.Host("office").Addr(), "\nnameserver ", public)
+		mustSucceed(t, os.WriteFile(file, text, 0o600))
+		time.Sleep(3 * time.Second)
+		for i := range 50 {
+			wantAnswer(t, n, "client", fmt.Sprint(i, ".corp.test. A"), "NOERROR 10.0.0.8")
+		}
+
+		mustSucceed(t, office.Set("49", Record{Type: "A", Data: "10.0.0.9"}))
+		wantAnswer(t, n, "client", "49.corp.test. A", "NOERROR 10.0.0.8")
+		f.FlushCache()
+		wantAnswer(t, n, "client", "49.corp.test. A", "NOERROR 10.0.0.9")
+	})
+}
+
+func TestRecursionAvailableFollowsTheClient(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		z := loadedZone(t, "api A 10.0.0.7\nwww CNAME api\nout CNAME x.custom.\n")
+		serveForwarder(t, n, "server", ForwardConfig{Upstreams: upstreamAt(n, "nobody")}, map[string]Source{
+			"corp.test":     z,
+			"cluster.local": webZone(t),
+			"custom":        Custom(delayedResolver(0)),
+		})
+
+		for _, name := range []string{
+			webName, "api.corp.test.", "www.corp.test.", "no.corp.test.", "out.corp.test.", "x.custom.",
+		} {
+			for host, want := range map[string]bool{"client": true, "stranger": false} {
+				if m := askFrom(t, n, host, questionA(name)); m == nil || m.RecursionAvailable != want {
+					t.Errorf("%s for %s: %v", name, host, m)
+				}
+			}
+		}
+	})
+}

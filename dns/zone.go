@@ -152,7 +152,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 	z := &Zone{
 		origin:      canonicalName(cfg.Origin),
 		ttl:         uint32(cfg.TTL / time.Second),
-		prefixes:    cfg.Reverse,
+		prefixes:    slices.Clone(cfg.Reverse),
 		podNames:    cfg.Pods,
 		services:    newHashTable[serviceRecord](),
 		namespaces:  newCountTable(),

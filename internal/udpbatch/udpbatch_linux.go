@@ -49,12 +49,14 @@ type mmsgSocket struct {
 // Listen opens the given number of sockets on a UDP address; the kernel spreads clients among them. room is the size of
 // Message.Room. On a wildcard address, replies are sent from the address that the request was sent to.
 func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, error) {
-	return ListenWith(ctx, net.ListenConfig{}, address, sockets, room)
+	return ListenWith(ctx, net.ListenConfig{}, "udp", address, sockets, room)
 }
 
-// ListenWith is Listen with options for each socket.
-func ListenWith(ctx context.Context, lc net.ListenConfig, address string, sockets, room int) ([]Socket, error) {
-	return listenMmsg(ctx, lc, address, sockets, requestLen, room)
+// ListenWith is Listen with options for each socket, and with a network: "udp", "udp4" or "udp6".
+func ListenWith(
+	ctx context.Context, lc net.ListenConfig, network, address string, sockets, room int,
+) ([]Socket, error) {
+	return listenMmsg(ctx, lc, network, address, sockets, requestLen, room)
 }
 
 // FreeBind is a Control function with which a socket can bind an address that the machine does not have. It serves both
@@ -65,7 +67,7 @@ func FreeBind(_, _ string, c syscall.RawConn) error {
 
 // ListenWhole opens one socket for a relay: it truncates nothing, and has no Room.
 func ListenWhole(ctx context.Context, address string) (Socket, error) {
-	all, err := listenMmsg(ctx, net.ListenConfig{}, address, 1, wholeLen, 0)
+	all, err := listenMmsg(ctx, net.ListenConfig{}, "udp", address, 1, wholeLen, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -73,12 +75,12 @@ func ListenWhole(ctx context.Context, address string) (Socket, error) {
 }
 
 func listenMmsg(
-	ctx context.Context, lc net.ListenConfig, address string, sockets, dataLen, room int,
+	ctx context.Context, lc net.ListenConfig, network, address string, sockets, dataLen, room int,
 ) ([]Socket, error) {
 	control := lc.Control // the first bind is without SO_REUSEPORT, so that it fails if the address is taken
 	var all []Socket
 	for range sockets {
-		pc, err := lc.ListenPacket(ctx, "udp", address)
+		pc, err := lc.ListenPacket(ctx, network, address)
 		if err == nil {
 			var s *mmsgSocket
 			s, err = newMmsgSocket(pc.(*net.UDPConn), dataLen, room)

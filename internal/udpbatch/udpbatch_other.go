@@ -11,15 +11,17 @@ import (
 
 // Listen opens a UDP address and returns the given number of Sockets that share it. room is the size of Message.Room.
 func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, error) {
-	return ListenWith(ctx, net.ListenConfig{}, address, sockets, room)
+	return ListenWith(ctx, net.ListenConfig{}, "udp", address, sockets, room)
 }
 
 // FreeBind is a Control function that fails: only Linux binds an address that the machine does not have.
 func FreeBind(string, string, syscall.RawConn) error { return errors.ErrUnsupported }
 
-// ListenWith is Listen with options for each socket.
-func ListenWith(ctx context.Context, lc net.ListenConfig, address string, sockets, room int) ([]Socket, error) {
-	pc, err := lc.ListenPacket(ctx, "udp", address)
+// ListenWith is Listen with options for each socket, and with a network: "udp", "udp4" or "udp6".
+func ListenWith(
+	ctx context.Context, lc net.ListenConfig, network, address string, sockets, room int,
+) ([]Socket, error) {
+	pc, err := lc.ListenPacket(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}

@@ -253,6 +253,17 @@ func (s *shard) evictOne() {
 	}
 }
 
+// removeAll empties the cache.
+func (c *cache) removeAll() {
+	for i := range c.shards {
+		s := &c.shards[i]
+		s.mu.Lock()
+		s.entries, s.used = map[uint64]*cacheEntry{}, 0
+		s.oldest, s.newest, s.hand = nil, nil, nil
+		s.mu.Unlock()
+	}
+}
+
 // addStats fills in the cache's part of st.
 func (c *cache) addStats(st *Stats) {
 	for i := range c.shards {

@@ -71,10 +71,17 @@ func erratic(rng *rand.Rand, q query) {
 // Whatever upstreams and the network do, each query gets one correct answer or a failure in time, and no flight is
 // left.
 func TestErraticUpstreams(t *testing.T) {
+	for _, order := range []Order{OrderFastest, OrderListed} {
+		t.Run(string(order), func(t *testing.T) { checkErraticUpstreams(t, order) })
+	}
+}
+
+func checkErraticUpstreams(t *testing.T, order Order) {
 	for round := range scale.Seeds(t, 20) {
 		rng := rand.New(&lockedSource{source: rand.NewPCG(round, 0)})
 		do := slices.Repeat([]func(query){func(q query) { erratic(rng, q) }}, int(1+round%3))
-		runTestbed(t, Config{RandomCase: round%2 == 0, MaxInFlight: 50, CacheBytes: 10_000}, do, func(w *testbed) {
+		cfg := Config{RandomCase: round%2 == 0, MaxInFlight: 50, CacheBytes: 10_000, Order: order}
+		runTestbed(t, cfg, do, func(w *testbed) {
 			w.net.SetLinks(memnet.Link{
 				Latency:   time.Millisecond,
 				Jitter:    20 * time.Millisecond,

@@ -18,8 +18,9 @@ const maxUpstreams = 16
 
 // Config configures the upstreams and the cache of a Forwarder. Upstreams or ResolvConf is required.
 type Config struct {
-	Upstreams  []netip.AddrPort     // up to 16 resolvers that serve the same names
+	Upstreams  []netip.AddrPort     // up to 16 resolvers
 	ResolvConf string               // a file that names further upstreams, and is followed
+	Order      Order                // "": OrderListed with ResolvConf, and otherwise OrderFastest
 	TLS        *tls.Config          // not nil: all queries go over TLS
 	ForceTCP   bool                 // all queries go over TCP
 	Logger     *slog.Logger         // nil: none
@@ -67,6 +68,16 @@ func (c *Config) defaultAndValidate() error {
 
 	errs.MakeAbsolute("ResolvConf", &c.ResolvConf)
 
+	switch {
+	case c.Order == "" && c.ResolvConf != "":
+		c.Order = OrderListed
+	case c.Order == "":
+		c.Order = OrderFastest
+	case c.Order != OrderListed && c.Order != OrderFastest:
+		errs.Addf("Order", "%q is neither %q nor %q", c.Order, OrderListed, OrderFastest)
+	}
+
+	c.TLS = c.TLS.Clone()
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}

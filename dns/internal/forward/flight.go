@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	maxTries   = 10                      // exchanges per flight; after that it only waits
+	maxTries   = 10                      // exchanges after which a flight only waits, unless a turn is left
 	retryDelay = 250 * time.Millisecond  // delay before a new round once all upstreams were tried; doubles each round
 	staleDelay = 1800 * time.Millisecond // when callers get a stale answer, if there is one (RFC 8767, section 5)
 	udpTries   = 3                       // unanswered tries at one upstream after which TCP is tried once
@@ -25,8 +25,13 @@ type flight struct {
 	state          flightState
 	useTCP         bool   // by configuration, or because a UDP reply was truncated
 	truncatedReply []byte // that reply, as a fallback if TCP is blocked
+	lameReply      []byte // an empty reply, as a fallback if the other upstreams fail
 	loopProbed     bool   // probeForLoops has looked at it
 	rcode          byte   // of the last error reply; 0: none
+	flushed        bool   // it began before the cache was flushed, so it is neither joined nor cached
+
+	turn     turn
+	rotation uint64 // selects the upstream that has the first turn
 
 	retryAt time.Duration // time of its next try
 	dueAt   time.Duration // time of its next retry, timeout or release
@@ -48,17 +53,24 @@ type effects struct {
 	reply   []byte
 }
 
-// startFlight queries the best upstream. An upstream that is due for a probe is queried in parallel, so that no caller
-// waits for one that may be dead.
+// startFlight queries the best upstream. With OrderFastest, an upstream that is due for a probe is queried in parallel,
+// so that no caller waits for one that may be dead.
 func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
 	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.onlyTCP()}
 	f.flights[string(key)] = fl
 	f.running++
 	f.stats.Asked++
 
+	if f.options.useTCP {
+		fl.useTCP = true
+	}
+	if f.options.rotate {
+		fl.rotation = f.stats.Asked
+	}
+
 	best := f.pickUpstream(fl, now)
 	for _, u := range f.upstreams {
-		if u != best && now >= u.nextProbe {
+		if f.cfg.Order == OrderFastest && u != best && now >= u.nextProbe {
 			f.startExchange(fl, u, now)
 			break
 		}
@@ -68,8 +80,14 @@ func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
 	return fl
 }
 
-// pickUpstream returns the best of the upstreams that fl has tried least often.
+// pickUpstream returns the upstream whose turn it is, or else the best of those that fl has tried least often.
 func (f *Forwarder) pickUpstream(fl *flight, now time.Duration) *upstream {
+	if f.cfg.Order == OrderListed {
+		if u := f.pickInOrder(fl, now); u != nil {
+			return u
+		}
+	}
+
 	best := f.upstreams[0]
 	for _, u := range f.upstreams[1:] {
 		if a, b := fl.triesTo(u), fl.triesTo(best); a < b || a == b && u.preferredOver(best, now) {
@@ -82,7 +100,7 @@ func (f *Forwarder) pickUpstream(fl *flight, now time.Duration) *upstream {
 func (fl *flight) triesTo(u *upstream) int {
 	n := 0
 	for _, x := range fl.tries {
-		if x.to == u {
+		if x.to == u && !x.early {
 			n++
 		}
 	}
@@ -124,12 +142,14 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 		uc.registerExchange(x)
 	}
 
-	if rounds := len(fl.tries) / len(f.upstreams); rounds > 0 {
-		wait = max(wait, retryDelay<<(rounds-1))
-	}
-
-	if len(fl.tries) >= maxTries {
+	switch rounds := len(fl.tries) / len(f.upstreams); {
+	case fl.turn.upstream != nil:
+		wait = max(wait, retryDelay<<min(fl.triesTo(u)-1, maxTries))
+		wait = min(wait, f.hedgeTime(fl.turn)-now)
+	case len(fl.tries) >= maxTries:
 		wait = f.cfg.Timeout
+	case rounds > 0:
+		wait = max(wait, retryDelay<<(rounds-1))
 	}
 
 	fl.retryAt = now + wait
@@ -151,11 +171,16 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 	fl := x.flight
 	switch {
 	case fl.state == flightAnswered: // a second answer
+	case x.early && (r.isFailure() || !r.isPositive()): // its upstream is asked again in its turn
+		return f.failOver(fl, now)
+	case r.lame && !r.truncated && f.hasAlternative(x, now): // C libraries ask the next server too
+		x.declined = true
+		fl.noteLameReply(r)
 	case !r.isFailure():
 		if x.noEDNS && fl.wantsDNSSEC() { // it lacks the signatures, which a later query may get
 			r.ttl = min(r.ttl, uint32(ednsMemory/time.Second))
 		}
-		return f.acceptAnswer(fl, r, now)
+		return f.acceptAnswer(x, r, now)
 	case fl.state == flightFailed:
 	case r.truncated && x.tcp == nil:
 		fl.useTCP = true
@@ -172,27 +197,63 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 		if r.rcode > 0 && r.rcode < 16 {
 			fl.rcode = byte(r.rcode)
 		}
+		x.declined = r.rcode == rcodeRefused || r.isReferral()
 	}
 
+	fl.endTurnOf(x.to)
 	return f.failOver(fl, now)
 }
 
-// acceptAnswer caches an upstream's answer and finishes fl with it.
-func (f *Forwarder) acceptAnswer(fl *flight, r *reply, now time.Duration) effects {
+// hasAlternative reports whether another upstream than that of x may still answer its flight.
+func (f *Forwarder) hasAlternative(x *exchange, now time.Duration) bool {
+	fl := x.flight
+	return fl.state == flightOpen && slices.ContainsFunc(f.upstreams, func(u *upstream) bool {
+		return u != x.to && (fl.triesTo(u) == 0 || fl.unansweredTries(u) > 0 && !u.isSilent(now))
+	})
+}
+
+// noteLameReply keeps r in case no upstream has a better reply: some simple servers mean it as a negative answer.
+func (fl *flight) noteLameReply(r *reply) {
+	fl.rcode = rcodeServFail
+	if !r.isReferral() && fl.lameReply == nil {
+		copy(r.question, fl.key)
+		fl.lameReply = slices.Clone(r.msg)
+	}
+}
+
+// acceptAnswer caches the answer to x and finishes its flight with it.
+func (f *Forwarder) acceptAnswer(x *exchange, r *reply, now time.Duration) effects {
+	fl, isFallback := x.flight, f.isFallback(x.flight, x.to)
 	copy(r.question, fl.key)
 	seconds, cacheable := r.cacheTTL()
 	ttl := time.Duration(seconds) * time.Second
 	if cacheable {
-		high := f.cfg.MaxTTL
-		if !r.isPositive() {
-			high = f.cfg.MaxNegativeTTL
-		}
-		ttl = min(max(ttl, f.cfg.MinTTL), high)
+		ttl = min(max(ttl, f.cfg.MinTTL), f.maxTTL(r, isFallback))
 		setTTLs(r.msg, r.ttls, uint32(ttl/time.Second))
 	}
 
-	f.cache.storeAnswer(fl.key, r.msg, r.ttls, ttl, now)
+	switch {
+	case fl.flushed:
+	case isFallback && !r.isPositive(): // which must not come back as a stale answer
+		f.cache.storeFailure(fl.key, r.msg, now)
+	default:
+		f.cache.storeAnswer(fl.key, r.msg, r.ttls, ttl, now)
+	}
+
 	return f.finishFlight(fl, flightAnswered, r.msg)
+}
+
+// maxTTL returns the longest time for which the cache and clients may keep r.
+func (f *Forwarder) maxTTL(r *reply, isFallback bool) time.Duration {
+	switch {
+	case r.isPositive() && isFallback:
+		return min(f.cfg.MaxTTL, fallbackTTL)
+	case r.isPositive():
+		return f.cfg.MaxTTL
+	case isFallback:
+		return failureTTL
+	}
+	return f.cfg.MaxNegativeTTL
 }
 
 // failOver continues after a failed exchange: it tries a new upstream, waits for outstanding replies, or gives up. If
@@ -207,15 +268,16 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 		return f.startExchange(fl, u, now)
 	}
 
-	if slices.ContainsFunc(fl.tries, func(x *exchange) bool { return !x.done && !x.to.isSilent(now) }) {
+	isAwaited := func(x *exchange) bool { return !x.done && !x.to.isSilent(now) }
+	if fl.turn.upstream != nil || slices.ContainsFunc(fl.tries, isAwaited) {
 		return effects{}
 	}
 
 	return f.finishStaleOrFail(fl, now, fl.rcode != 0 || fl.truncatedReply != nil)
 }
 
-// finishStaleOrFail finishes fl with a stale answer. If there is none and must is set, it uses the truncated reply or
-// an error.
+// finishStaleOrFail finishes fl with a stale answer. If there is none and must is set, it uses the truncated reply, a
+// lame one or an error.
 func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) effects {
 	reply, ok := f.cache.lookupStale(nil, fl.key, now, now+staleTTL)
 	if !ok && !must {
@@ -225,17 +287,22 @@ func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) 
 	if !ok {
 		reply = fl.truncatedReply
 		if reply == nil {
+			reply = fl.lameReply
+		}
+		if reply == nil {
 			reply = buildFailure(fl.key, cmp.Or(fl.rcode, rcodeServFail))
 			f.stats.Failed++
 		}
-		f.cache.storeFailure(fl.key, reply, now)
+		if !fl.flushed {
+			f.cache.storeFailure(fl.key, reply, now)
+		}
 	}
 
 	return f.finishFlight(fl, flightFailed, reply)
 }
 
 func (f *Forwarder) finishFlight(fl *flight, s flightState, reply []byte) effects {
-	if fl.state == flightOpen {
+	if fl.state == flightOpen && !fl.flushed {
 		delete(f.flights, string(fl.key))
 	}
 	f.waiting -= len(fl.waiters)
@@ -288,7 +355,10 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 	}
 
 	probes := f.probeForLoops(fl, now)
-	return effects{send: append(probes, f.startExchange(fl, f.pickUpstream(fl, now), now).send...)}
+	next := f.pickUpstream(fl, now)
+	early := f.hedgeTurn(fl, now)
+	retry := f.startExchange(fl, next, now).send
+	return effects{send: slices.Concat(probes, early, retry)}
 }
 
 // closeExchange ends x. Later replies to it are ignored.

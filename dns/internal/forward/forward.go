@@ -19,10 +19,11 @@ type Forwarder struct {
 	// mu guards the fields below, and all flights, exchanges, connections and upstreams. Cache hits do not take it.
 	mu         sync.Mutex
 	closed     bool
-	upstreams  []*upstream          // never empty
+	upstreams  []*upstream // never empty
+	options    stubOptions
 	loopProbes map[string]loopProbe // by the first label of their names
 	conns      map[*upstreamConn]struct{}
-	flights    map[string]*flight // open flights by key
+	flights    map[string]*flight // open flights by key, unless they began before a flush
 	running    int                // number of open and lingering flights
 	waiting    int                // number of waiting callers
 	timeline   timeline           // open and lingering flights
@@ -35,7 +36,7 @@ func New(cfg Config) (*Forwarder, error) {
 		return nil, err
 	}
 
-	file := resolvConf{cfg: &cfg}
+	file := resolvConf{cfg: &cfg, options: defaultStubOptions}
 	addrs, err := file.readUpstreams()
 	if err != nil {
 		return nil, err
@@ -45,6 +46,7 @@ func New(cfg Config) (*Forwarder, error) {
 		cfg: cfg, start: time.Now(), cache: newAnswerCache(cfg.CacheBytes, cfg.MaxStale, cfg.Prefetch),
 		conns: map[*upstreamConn]struct{}{}, flights: map[string]*flight{}, loopProbes: map[string]loopProbe{},
 	}
+	f.options = file.options
 	f.ctx, f.stop = context.WithCancel(context.Background())
 	f.timeline = timeline{timer: time.NewTimer(time.Hour), now: f.sinceStart}
 	f.work.Go(f.runTimeline)
@@ -68,6 +70,21 @@ func (f *Forwarder) Lookup(dst []byte, q Question) ([]byte, bool) {
 		f.startOrJoinFlight(key, nil)
 	}
 	return reply, ok
+}
+
+// FlushCache removes all answers from the cache, and keeps those of the flights in progress out of it.
+func (f *Forwarder) FlushCache() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.flushCacheLocked()
+}
+
+func (f *Forwarder) flushCacheLocked() {
+	for _, fl := range f.timeline.flights {
+		fl.flushed = true
+	}
+	clear(f.flights)
+	f.cache.removeAll()
 }
 
 // replyBuffers have room for most replies and for what callbacks append.
@@ -195,6 +212,7 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
+	x.to.quiet = false
 	if x.tcp == nil || f.cfg.onlyTCP() {
 		x.to.observeRTT(now - x.sent)
 	}
@@ -219,6 +237,9 @@ func (f *Forwarder) failExchange(x *exchange) {
 		return
 	}
 	f.closeExchange(x)
+	if x.tcp == nil || x.flight.useTCP { // otherwise TCP was only tried beside UDP
+		x.flight.endTurnOf(x.to)
+	}
 	e := f.failOver(x.flight, f.sinceStart())
 	f.mu.Unlock()
 	f.runEffects(e)

@@ -63,9 +63,11 @@ func (f *Forwarder) breakLoop(p loopProbe) {
 	if fl.state == flightOpen {
 		for _, x := range fl.tries {
 			if x.to == p.to {
+				x.declined = true
 				f.closeExchange(x)
 			}
 		}
+		fl.endTurnOf(p.to)
 		fl.rcode = rcodeServFail
 		e = f.failOver(fl, now)
 	}

@@ -11,11 +11,11 @@ const (
 	udpSize   = 1232 // avoids IP fragmentation (DNS flag day 2020)
 	plainSize = 512  // the limit for UDP without EDNS
 
-	typeSOA, typeOPT, typeANY = 6, 41, 255
+	typeNS, typeSOA, typeOPT, typeANY = 2, 6, 41, 255
 
 	sectionAnswer, sectionAuthority, sectionAdditional = 0, 1, 2
 
-	rcodeSuccess, rcodeFormErr, rcodeServFail, rcodeNXDomain, rcodeNotImp = 0, 1, 2, 3, 4
+	rcodeSuccess, rcodeFormErr, rcodeServFail, rcodeNXDomain, rcodeNotImp, rcodeRefused = 0, 1, 2, 3, 4, 5
 )
 
 // Question identifies a query and its cache entry.
@@ -120,17 +120,23 @@ type reply struct {
 	ttls      []uint16 // offsets of the TTLs in msg
 	ttl       uint32   // the lowest TTL
 	answered  bool     // it has a record of the query type
+	lame      bool     // no error and no answer records, from a server that claims neither authority nor recursion
 	hasOPT    bool
+	hasNS     bool   // the authority section has an NS record
 	hasSOA    bool   // the authority section has an SOA record
 	minimum   uint32 // the SOA's negative TTL
 }
 
 func (r *reply) messageID() uint16 { return binary.BigEndian.Uint16(r.msg) }
 
-// isFailure reports whether the reply is an error or truncated, and so neither a positive nor a negative answer.
+// isFailure reports whether the reply is an error, a referral or truncated, and so neither a positive nor a negative
+// answer.
 func (r *reply) isFailure() bool {
-	return r.rcode != rcodeSuccess && r.rcode != rcodeNXDomain || r.truncated
+	return r.rcode != rcodeSuccess && r.rcode != rcodeNXDomain || r.isReferral() || r.truncated
 }
+
+// isReferral reports whether the reply only names other servers (RFC 2308, section 2.2).
+func (r *reply) isReferral() bool { return r.lame && r.hasNS && !r.hasSOA }
 
 // parse parses msg and rewrites it in place for clients. It returns false unless msg is a well-formed reply to one
 // question. A rejection of EDNS may lack the question, and a truncated reply may be malformed after it.
@@ -163,6 +169,9 @@ func (r *reply) parse(msg []byte) bool {
 	}
 
 	r.partial = r.truncated && r.answered
+	hasAuthority, hasRecursion := msg[2]&0x04 != 0, msg[3]&0x80 != 0
+	r.lame = r.rcode == rcodeSuccess && binary.BigEndian.Uint16(msg[6:]) == 0 && !hasAuthority && !hasRecursion
+
 	msg[2] = 0x81 | msg[2]&0x02 // not authoritative
 	msg[3] = msg[3]&0x3f | 0x80 // recursion is available; AD, CD and rcode stay
 	return true
@@ -213,6 +222,8 @@ func (r *reply) noteRecord(section int, rec record) {
 	switch {
 	case section == sectionAnswer && (rec.kind == asked || asked == typeANY):
 		r.answered = true
+	case section == sectionAuthority && rec.kind == typeNS:
+		r.hasNS = true
 	case section == sectionAuthority && rec.kind == typeSOA && rec.end-rec.ttl >= 6+22:
 		r.hasSOA = true
 		r.minimum = binary.BigEndian.Uint32(r.msg[rec.end-4:])

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,8 +20,53 @@ const (
 
 // resolvConf reads Config.ResolvConf.
 type resolvConf struct {
-	cfg  *Config
-	text string // of the last successful read, whose skipped lines were logged
+	cfg     *Config
+	text    string      // of the last successful read, whose skipped lines were logged
+	options stubOptions // in text
+}
+
+// stubOptions are the options of resolv.conf that say how the host asks its name servers.
+type stubOptions struct {
+	timeout    time.Duration // for one server
+	hasTimeout bool          // the file sets timeout
+	rotate     bool          // each query begins with the next server
+	useTCP     bool          // use-vc
+}
+
+var defaultStubOptions = stubOptions{timeout: 5 * time.Second}
+
+// parseStubOptions reads the options as glibc does: the last of a name counts, and unknown ones are ignored.
+func parseStubOptions(text string) stubOptions {
+	options := defaultStubOptions
+	for line := range strings.Lines(text) {
+		words := splitLine(line)
+		if len(words) == 0 || words[0] != "options" {
+			continue
+		}
+
+		for _, word := range words[1:] {
+			switch name, value, _ := strings.Cut(word, ":"); name {
+			case "timeout":
+				seconds, _ := strconv.Atoi(value) // glibc reads nonsense as 0 too
+				options.timeout = time.Duration(min(max(seconds, 1), 30)) * time.Second
+				options.hasTimeout = true
+			case "rotate":
+				options.rotate = true
+			case "use-vc":
+				options.useTCP = true
+			}
+		}
+	}
+
+	return options
+}
+
+// splitLine returns the words of a line that precede its comment.
+func splitLine(line string) []string {
+	if comment := strings.IndexAny(line, "#;"); comment >= 0 {
+		line = line[:comment]
+	}
+	return strings.Fields(line)
 }
 
 // readUpstreams returns Config.Upstreams and the name servers of the file, if there is one.
@@ -51,7 +97,7 @@ func (r *resolvConf) readUpstreams() ([]netip.AddrPort, error) {
 		}
 	}
 
-	r.text = text
+	r.text, r.options = text, parseStubOptions(text)
 	return addrs, nil
 }
 
@@ -78,25 +124,21 @@ func readResolvConf(path string) (string, error) {
 	return string(text), nil
 }
 
-// stubKeywords begin the lines of resolv.conf that concern only a stub resolver.
+// stubKeywords begin the lines of resolv.conf that name no server.
 var stubKeywords = []string{"search", "domain", "options", "sortlist", "lookup", "family"}
 
 // appendNameServers appends the servers in text that addrs lacks, and says which lines it cannot use. The host works
 // with the file as it is, so one bad line does not discredit the others.
 func appendNameServers(addrs []netip.AddrPort, text string, port uint16) (all []netip.AddrPort, skipped []string) {
 	for i, line := range strings.Split(text, "\n") {
-		if comment := strings.IndexAny(line, "#;"); comment >= 0 {
-			line = line[:comment]
-		}
-
-		words := strings.Fields(line)
+		words := splitLine(line)
 		if len(words) == 0 || slices.Contains(stubKeywords, words[0]) {
 			continue
 		}
 
 		if words[0] != "nameserver" || len(words) == 1 {
 			skipped = append(skipped, fmt.Sprintf("line %d: %.60q is not of the form \"nameserver ADDRESS\"",
-				i+1, line))
+				i+1, strings.Join(words, " ")))
 			continue
 		}
 
@@ -143,6 +185,7 @@ func (f *Forwarder) followResolvConf(file *resolvConf) {
 		f.mu.Lock()
 		known := f.stats.ResolvConfFailed
 		f.stats.ResolvConfFailed = err != nil
+		f.options = file.options
 		f.mu.Unlock()
 
 		switch {

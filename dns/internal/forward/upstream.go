@@ -38,6 +38,12 @@ type upstream struct {
 	nextProbe       time.Duration // when it is queried even though another upstream is better
 	backoff         retry.Backoff // between probes while it does not answer
 
+	// For OrderListed, where an error reply is a sign of life too.
+	quiet      bool // it was queried after its last reply
+	quietSince time.Duration
+	lastRTT    time.Duration
+	nextTurn   time.Duration // when it is tried even though it is skipped
+
 	ednsWorksUntil time.Duration // ednsMemory after its last answer to a query with EDNS; 0: it has given none
 	noEDNSUntil    time.Duration // until then, queries start without EDNS
 	loopsUntil     time.Duration // until then, it counts as part of a loop
@@ -75,7 +81,7 @@ func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 }
 
 // setUpstreams replaces the upstreams, and reports whether they differ. Those that stay keep their sockets and history;
-// queries to the others fail over. Calls must not overlap.
+// queries to the others fail over. A change flushes the cache. Calls must not overlap.
 func (f *Forwarder) setUpstreams(addrs []netip.AddrPort) (changed bool) {
 	old := f.upstreams
 	var next []*upstream
@@ -103,12 +109,21 @@ func (f *Forwarder) setUpstreams(addrs []netip.AddrPort) (changed bool) {
 		}
 	}
 
-	return !slices.Equal(old, next)
+	if slices.Equal(old, next) {
+		return false
+	}
+
+	f.flushCacheLocked()
+	return true
 }
 
 // noteQuery records that a query is being sent.
 func (u *upstream) noteQuery(now time.Duration) {
 	u.asked++
+	if !u.quiet {
+		u.quiet, u.quietSince = true, now
+	}
+
 	switch {
 	case !u.unanswered:
 		u.unanswered, u.unansweredSince = true, now
@@ -129,6 +144,8 @@ func (u *upstream) noteAnswer(now time.Duration) {
 // after a faster one; the steps balance when one reply in twenty is slower.
 func (u *upstream) observeRTT(took time.Duration) {
 	took = max(took, 1)
+	u.lastRTT = took
+
 	switch {
 	case u.rtt == 0:
 		u.rtt, u.p95 = took, 4*took

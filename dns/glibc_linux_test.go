@@ -1,0 +1,168 @@
+package dns
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/need"
+	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	mdns "github.com/miekg/dns"
+)
+
+// upstreamKinds are the ways in which the upstreams of TestForwarderResolvesWhatGlibcResolves behave.
+var upstreamKinds = []string{
+	"address", "slow address", "truncated", "NXDOMAIN", "slow NXDOMAIN", "NODATA", "SERVFAIL", "REFUSED", "NOTIMP",
+	"referral", "empty", "closed port", "silent",
+}
+
+// replyAs returns the reply of an upstream of some kind, or nil. An address in the reply is the upstream's own.
+func replyAs(kind string, own netip.Addr, q *mdns.Msg, overTCP bool) *mdns.Msg {
+	kind, isSlow := strings.CutPrefix(kind, "slow ")
+	if isSlow {
+		time.Sleep(500 * time.Millisecond)
+	}
+
+	m := new(mdns.Msg).SetRcode(q, mdns.StringToRcode[kind])
+	m.RecursionAvailable = kind != "referral" && kind != "empty"
+
+	switch {
+	case kind == "silent":
+		return nil
+	case kind == "truncated" && !overTCP:
+		m.Truncated = true
+	case kind == "address" || kind == "truncated":
+		header := mdns.RR_Header{Name: q.Question[0].Name, Rrtype: typeA, Class: classIN, Ttl: 60}
+		m.Answer = []mdns.RR{&mdns.A{Hdr: header, A: own.AsSlice()}}
+	case kind == "referral":
+		header := mdns.RR_Header{Name: ".", Rrtype: mdns.TypeNS, Class: classIN, Ttl: 60}
+		m.Ns = []mdns.RR{&mdns.NS{Hdr: header, Ns: "root.test."}}
+	}
+
+	return m
+}
+
+// serveAs runs an upstream of some kind on port 53 of an address, until the test ends.
+func serveAs(t *testing.T, host *nstest.Host, kind string, addr netip.Addr) {
+	t.Helper()
+	if kind == "closed port" {
+		return
+	}
+
+	address := netip.AddrPortFrom(addr, 53).String()
+	packets, err := host.ListenPacket(t.Context(), "udp", address)
+	mustSucceed(t, err)
+	listener, err := host.Listen(t.Context(), "tcp", address)
+	mustSucceed(t, err)
+
+	for _, srv := range []*mdns.Server{{PacketConn: packets}, {Listener: listener}} {
+		started := make(chan struct{})
+		srv.NotifyStartedFunc = func() { close(started) }
+		srv.Handler = mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
+			if m := replyAs(kind, addr, q, srv.Listener != nil); m != nil {
+				w.WriteMsg(m)
+			}
+		})
+
+		go srv.ActivateAndServe()
+		<-started
+		t.Cleanup(func() { srv.Shutdown() })
+	}
+}
+
+// askGlibc returns the address that glibc finds with a resolv.conf, or "".
+func askGlibc(t *testing.T, host *nstest.Host, resolvConf string) string {
+	const script = `mount --bind "$0" /etc/resolv.conf && exec getent -s dns ahostsv4 git.office.test.`
+	var out []byte
+	err := host.Do(func() (err error) {
+		out, err = exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-c", script, resolvConf).Output()
+		return err
+	})
+
+	const notFound = 2
+	if exit, ok := errors.AsType[*exec.ExitError](err); err != nil && (!ok || exit.ExitCode() != notFound) {
+		t.Errorf("getent: %v", err)
+	}
+
+	addr, _, _ := strings.Cut(string(out), " ")
+	return addr
+}
+
+// askForwarder returns the address that f finds, or "".
+func askForwarder(t *testing.T, f *Forwarder) string {
+	found := make(chan string)
+	go f.resolveAsync(nil, question{name: []byte("\x03git\x06office\x04test\x00"), qtype: typeA}, func(reply []byte) {
+		var m mdns.Msg
+		if err := m.Unpack(reply); err != nil {
+			t.Error(err)
+		}
+		found <- strings.Join(answerData(&m), " ")
+	})
+	return <-found
+}
+
+// A forwarder and glibc get the same resolv.conf with generated upstreams, and find the same address.
+func TestForwarderResolvesWhatGlibcResolves(t *testing.T) {
+	scale.Gate(t)
+	need.Programs(t, "getent", "unshare", "mount")
+
+	host := nstest.New(t).Host("node")
+	host.Addr("lo", "192.0.2.1/32") // without an address, glibc asks for none
+
+	var lookups sync.WaitGroup
+	defer lookups.Wait()
+	running := make(chan struct{}, 32)
+
+	nextAddr := netip.MustParseAddr("127.1.0.0")
+	for seed := range scale.Seeds(t, 400) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		options := []string{"", "timeout:3 attempts:1", "timeout:3 attempts:2", "timeout:3 rotate"}[rng.IntN(4)]
+		text := "options " + options + "\n"
+
+		var kinds []string
+		for range 2 + rng.IntN(2) {
+			choices := upstreamKinds
+			if slices.Contains(kinds, "silent") { // a second one would only take time
+				choices = choices[:len(choices)-1]
+			}
+
+			kind := choices[rng.IntN(len(choices))]
+			kinds, nextAddr = append(kinds, kind), nextAddr.Next()
+			serveAs(t, host, kind, nextAddr)
+			text += fmt.Sprintln("nameserver", nextAddr)
+		}
+
+		file := filepath.Join(t.TempDir(), "resolv.conf")
+		mustSucceed(t, os.WriteFile(file, []byte(text), 0o644))
+
+		running <- struct{}{}
+		lookups.Go(func() {
+			defer func() { <-running }()
+			f, err := NewForwarder(ForwardConfig{ResolvConf: file, Network: host, CacheBytes: -1})
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer f.Close()
+
+			got := []string{askForwarder(t, f)}
+			for strings.Contains(options, "rotate") && len(got) < len(kinds) { // glibc begins anywhere
+				got = append(got, askForwarder(t, f))
+			}
+
+			if want := askGlibc(t, host, file); !slices.Contains(got, want) {
+				t.Errorf("seed %d, %q: the forwarder finds %q, and glibc %q:\n%s", seed, kinds, got, want, text)
+			}
+		})
+	}
+}
