@@ -42,8 +42,9 @@ type options struct {
 	zone         dns.ZoneConfig
 	listen       []string
 	forward      map[string]dns.ForwardConfig // by domain
-	hosts        map[string][]dns.Record      // by name
-	recursion    []netip.Prefix               // clients that may use the upstreams
+	order        dns.UpstreamOrder
+	hosts        map[string][]dns.Record // by name
+	recursion    []netip.Prefix          // clients that may use the upstreams
 	zoneFile     string
 	skipInvalid  bool
 	asJSON       bool
@@ -177,6 +178,15 @@ func declareUpstreamFlags(f *flag.FlagSet, opt *options) {
 		return opt.addUpstream(domain, address)
 	})
 
+	f.Func("order", "`order` of the upstreams of a domain: listed or fastest (default: listed for a file, else fastest)",
+		func(s string) error {
+			opt.order = dns.UpstreamOrder(s)
+			if opt.order != dns.OrderListed && opt.order != dns.OrderFastest {
+				return errors.New("neither listed nor fastest")
+			}
+			return nil
+		})
+
 	f.Func("host", "`name=address` that overrides one name, and not the names below it; repeatable", opt.addHost)
 
 	f.Func("recursion", "`prefix` of the clients that may use -upstream and -stub; repeatable (default: loopback)",
@@ -209,7 +219,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 			return fmt.Errorf("%s is already served by the zone", domain)
 		}
 
-		cfg.Logger = log
+		cfg.Logger, cfg.Order = log, opt.order
 		f, err := dns.NewForwarder(cfg)
 		if err != nil {
 			return fmt.Errorf("setting up the upstreams for %s: %w", domain, err)
@@ -286,7 +296,12 @@ func reloadUntilStopped(ctx context.Context, srv *dns.Server, loader *zoneLoader
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 
-	return srv.Shutdown(bye)
+	// Queries that wait for a dead upstream are no failure of this server.
+	if err := srv.Shutdown(bye); !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+
+	return nil
 }
 
 // printServing prints what is served where.

@@ -166,3 +166,16 @@ func TestFallthroughOverTLS(t *testing.T) {
 		t.Errorf("status %d, %q, %q", status, out, errs)
 	}
 }
+
+func TestOrderFlag(t *testing.T) {
+	leak.Check(t)
+	office, public := upstream(t, "test.", "www", "10.0.0.8"), upstream(t, "test.", "www", "192.0.2.1")
+
+	flags := []string{"-upstream", office.String(), "-upstream", public.String(), "-query", "www.test", "testdata"}
+	if status, out, errs := resolve(t, "", append(flags, "-order", "listed")...); status != 0 || out != "10.0.0.8\n" {
+		t.Errorf("status %d, %q, %q", status, out, errs)
+	}
+	if status, _, errs := resolve(t, "", append(flags, "-order", "random")...); status != 2 {
+		t.Errorf("an unknown order: status %d, %q", status, errs)
+	}
+}
