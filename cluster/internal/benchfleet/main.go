@@ -3,9 +3,10 @@
 // Benchfleet is our side of the area fleet of bench: it starts servers and workers as processes on the loopback
 // interface, fills the cluster with pods, and then takes the steps that are named.
 //
-//	benchfleet [flags] [cost] [stall] [kill-server] [kill-leader] [restart-servers] [deaths]
+//	benchfleet [flags] [idle] [cost] [stall] [kill-server] [kill-leader] [restart-servers] [deaths]
 //
-// It prints its progress on standard error, and a JSON object for each step on standard output.
+// It prints its progress on standard error, and a JSON object for each step on standard output. With the step idle,
+// all runs in a network namespace of its own, which needs root or user namespaces.
 //
 // With -join it only runs pretended workers, for a server that another program has started.
 package main
@@ -50,6 +51,7 @@ type step struct {
 var steps = []step{
 	{"join", (*fleet).joinWorkers},
 	{"fill", (*fleet).fillWithPods},
+	{"idle", (*fleet).measureIdleCost},
 	{"cost", (*fleet).measureWorkerCost},
 	{"stall", (*fleet).stallWorker},
 	{"kill-server", (*fleet).killFollower},
@@ -112,6 +114,12 @@ func run(s Settings, wanted []string) (err error) {
 	for _, name := range wanted {
 		if !slices.ContainsFunc(steps, func(s step) bool { return s.name == name }) {
 			return fmt.Errorf("there is no step %q", name)
+		}
+	}
+
+	if slices.Contains(wanted, "idle") {
+		if err := isolateNetwork(); err != nil {
+			return err
 		}
 	}
 
