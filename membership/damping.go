@@ -16,6 +16,8 @@ type flapHistory struct {
 	last  [flapThreshold]time.Time // transitions and delayed returns, latest first
 	level int                      // number of delayed returns
 	until time.Time                // end of the current delay
+
+	exitedAt time.Time // of an exit that is not in last yet, because a quick restart would excuse it
 }
 
 // recordChange records a transition that was reported to watchers.
@@ -50,14 +52,33 @@ func (f *flapHistory) holdReturnUntil(now time.Time) time.Time {
 	return f.until
 }
 
+// excuseRestart reports whether a return follows an exit within limit. An older exit is recorded as a transition.
+func (f *flapHistory) excuseRestart(now time.Time, limit time.Duration) bool {
+	exitedAt := f.exitedAt
+	if exitedAt.IsZero() {
+		return false
+	}
+
+	f.exitedAt = time.Time{}
+	if now.Sub(exitedAt) < limit {
+		return true
+	}
+
+	f.recordChange(exitedAt)
+	return false
+}
+
 // cancelHold records that the member went down again while its return was hidden.
 func (f *flapHistory) cancelHold() { f.until = time.Time{} }
 
 // isStable reports whether the history can be dropped.
-func (f *flapHistory) isStable(now time.Time) bool { return now.Sub(f.last[0]) > flapResetAfter }
+func (f *flapHistory) isStable(now time.Time) bool {
+	return now.Sub(f.last[0]) > flapResetAfter && now.Sub(f.exitedAt) > flapResetAfter
+}
 
 // dampReturn records a transition between up and down, and reports whether a return must stay hidden for now. The
-// history belongs to the name, so it covers crashes. Announced stops and the restarts after them do not count.
+// history belongs to the name, so it covers crashes. Announced stops and the restarts after them do not count. Nor does
+// an exit with a quick restart, which probes alone would not have reported as a failure.
 func (v *view) dampReturn(b *boot, was *Member, is State, now time.Time) bool {
 	name := b.memberName()
 	planned := is == Stopped || is == Left || was.Boot != b.bootID() && (was.State == Stopped || was.State == Left)
@@ -73,6 +94,14 @@ func (v *view) dampReturn(b *boot, was *Member, is State, now time.Time) bool {
 	if f == nil {
 		f = &flapHistory{}
 		v.flaps[name] = f
+	}
+
+	if b.hasExited {
+		f.exitedAt = now
+		return false
+	}
+	if f.excuseRestart(now, v.quickRestart) {
+		return false
 	}
 
 	if is.Up() {

@@ -74,6 +74,9 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	}
 	m.joined = m.joined || c.joined
 	m.publishChanges(changed, now)
+	if len(changed) > 0 {
+		m.moveTether()
+	}
 
 	if c.accused && now.Sub(m.announcedAt) >= 2*m.cfg.GossipInterval {
 		// memberlist refutes only once; accusations continue until every member has the refutation.

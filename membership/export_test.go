@@ -62,3 +62,19 @@ func SendUnsealedKeyOp(ctx context.Context, m *Members, addr string, op packet.K
 
 	return readRPCFrame(c, maxMessageBytes)
 }
+
+// Successor returns the name of the member that m has its tether to.
+func Successor(m *Members) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	name, _, _ := splitWireName(m.tethers.to)
+	return name
+}
+
+// HideExitMethods changes the method of a request frame, without its length, if that is methodTether or methodExamine.
+func HideExitMethods(frame []byte) {
+	req, err := decodeRPCRequest(packet.KindRequest, frame)
+	if err == nil && (req.method == methodTether || req.method == methodExamine) {
+		frame[0] = 0xff
+	}
+}

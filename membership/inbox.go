@@ -63,6 +63,7 @@ type inbox struct {
 	accusations map[string]*accusation // against live members
 	verdicts    map[string]verdict     // our own, on members that are down
 	roll        map[uint32]rollEntry   // by the sequence number of their pings; nil unless a roll call runs
+	unacked     map[uint32]bool        // the sequence numbers of the pings of examinations
 	rollPings   uint32
 }
 
@@ -72,7 +73,7 @@ func newInbox(self string, quiet time.Duration, wake chan struct{}) *inbox {
 		updates: map[string]nodeUpdate{}, records: map[string]attributeRecord{},
 		intents: map[string]intent{}, seen: dedupWindows{}, coordinates: newCoordinateMap(self),
 		up: map[string]uint64{}, suspicions: map[string]suspicion{},
-		accusations: map[string]*accusation{}, verdicts: map[string]verdict{},
+		accusations: map[string]*accusation{}, verdicts: map[string]verdict{}, unacked: map[uint32]bool{},
 	}
 
 	in.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: in.countUpMembers}
@@ -258,7 +259,6 @@ func (in *inbox) storeNodeEvent(n *memberlist.Node, s swimState, joins bool) {
 			x.suspectChanged, x.suspect = true, false
 		}
 
-		in.updates[n.Name] = x
 		if h, ok := in.up[n.Name]; ok {
 			in.stateHash ^= h
 			in.namesHash ^= hashViewEntry(n.Name, nil)
@@ -272,12 +272,13 @@ func (in *inbox) storeNodeEvent(n *memberlist.Node, s swimState, joins bool) {
 			in.stateHash ^= h
 			in.namesHash ^= hashViewEntry(n.Name, nil)
 		} else {
-			in.noteFailure(n.Name)
+			x.hasExited = in.noteFailure(n.Name)
 			in.setSuspicion(n.Name, suspicion{})
 			delete(in.suspicions, n.Name)
 			in.coordinates.forgetMember(n.Name)
 		}
 
+		in.updates[n.Name] = x
 		if in.stateHash != was {
 			in.changedAt = time.Now()
 		}

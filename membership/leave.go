@@ -38,6 +38,7 @@ func (m *Members) departAndClose(ctx context.Context, kind intentKind) error {
 	}
 
 	m.departing = kind
+	m.tethers.releaseAll()
 	i, _ := m.defendOwnName(now)
 	m.publishChanges(map[string]bool{m.cfg.Name: true}, now)
 	alone := m.isAlone && !m.joined

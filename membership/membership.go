@@ -83,6 +83,7 @@ type Members struct {
 	refusedAt       time.Time // when joinErr was last a refusal
 	movedAt         time.Time // of the last change of address; zero once the view has been checked against the new node
 	reach           reachability
+	tethers         tethers
 }
 
 // Open starts a member. Open returns as soon as the member's sockets are open. Joining continues in the background for
@@ -105,7 +106,9 @@ func Open(c Config) (*Members, error) {
 		view: newView(wire, cfg.ReapAfter), fetching: map[string]bool{}, reach: reachability{aloneAt: now},
 	}
 
+	m.view.quickRestart = 10 * cfg.ProbeInterval // about the time in which probes fail a member
 	m.ctx, m.cancel = context.WithCancel(context.Background())
+	m.tethers.ctx, m.tethers.releaseAll = context.WithCancel(m.ctx)
 	m.unlockDir, err = discovery.LockDir(cfg.Dir)
 	if err != nil {
 		m.cancel()

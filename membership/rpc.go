@@ -18,7 +18,7 @@ import (
 )
 
 // rpcMethod identifies a request between two members. Every request is sent by callMember and served by serveRequest:
-// one stream carries one request frame and one response frame.
+// one stream carries one request frame and one response frame. Only openTether sends its own, to keep the stream.
 //
 // The high byte of a method is the kind of its stream, the low byte is the first byte of its frame. To add a method,
 // take the next number on packet.KindRequest, and add a case to dispatchRequest. Older members answer it with an error.
@@ -34,9 +34,12 @@ const (
 	// length-prefixed topic, data → success if a subscriber has it.
 	methodSend rpcMethod = packet.KindRequest<<8 | 5
 	// Nothing → why the callee cannot reach the caller; empty if it can.
-	methodDialBack    rpcMethod = packet.KindRequest<<8 | 6
-	methodGetName     rpcMethod = packet.KindRequest<<8 | 7           // nothing → the callee's wire name
-	methodNamesHash   rpcMethod = packet.KindRequest<<8 | 8           // nothing → the hash of its live members
+	methodDialBack  rpcMethod = packet.KindRequest<<8 | 6
+	methodGetName   rpcMethod = packet.KindRequest<<8 | 7 // nothing → the callee's wire name
+	methodNamesHash rpcMethod = packet.KindRequest<<8 | 8 // nothing → the hash of its live members
+	// The callee's wire name → success; the stream then stays open.
+	methodTether      rpcMethod = packet.KindRequest<<8 | 9
+	methodExamine     rpcMethod = packet.KindRequest<<8 | 10          // a wire name → a finding
 	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp where one side may have no key
 	methodFetch       rpcMethod = packet.KindFetch<<8 | msgAttributes // lowest revision wanted → an attributeRecord
 )
@@ -209,6 +212,11 @@ func (m *Members) serveRequest(c net.Conn, kind byte, peer identity.PeerNames) {
 
 	if _, err := c.Write(opts.encodeRPCResponse(response, err)); err != nil {
 		m.logs.logAttrs(slog.LevelDebug, "could not send a response", slog.Any("error", err))
+		return
+	}
+
+	if err == nil && req.method == methodTether {
+		m.holdInboundTether(c, req.wire)
 	}
 }
 
@@ -223,6 +231,10 @@ func (m *Members) dispatchRequest(ctx context.Context, req rpcRequest) ([]byte, 
 		return nil, m.handleSendRequest(req)
 	case methodDialBack:
 		return m.handleDialBack(ctx, req)
+	case methodTether:
+		return nil, m.handleTether(req)
+	case methodExamine:
+		return m.handleExamine(ctx, req)
 	case methodGetName:
 		return []byte(m.ownWireName()), nil
 	case methodNamesHash:

@@ -38,10 +38,10 @@ func (in *inbox) inspectSent(p []byte, to string) {
 // inspectReceived reads an incoming packet before memberlist does. It looks for members that announce their own
 // departure; for refutations, because memberlist's queue may lose them before inspectSent sees them; and for suspicions
 // of this member, because memberlist refutes only once, whether or not the refutation arrives. It also notes accusers,
-// and the acks of a roll call.
+// exits, and the acks of our own pings.
 func (in *inbox) inspectReceived(p []byte) {
 	in.mu.Lock()
-	suspects, calling := in.suspects, len(in.roll) > 0
+	suspects, calling := in.suspects, len(in.roll) > 0 || len(in.unacked) > 0
 	in.mu.Unlock()
 
 	packet.ForEachMessage(p, func(kind byte) bool {
@@ -62,6 +62,8 @@ func (in *inbox) inspectReceived(p []byte) {
 			in.noteAccuser(m.Node, m.Incarnation, m.From)
 		case kind == packet.AliveMsg:
 			in.observeSuspicion(m.Node, suspicion{incarnation: m.Incarnation})
+		case kind == packet.DeadMsg && m.From == exitAccuser:
+			in.noteExit(m.Node, m.Incarnation)
 		case kind == packet.DeadMsg && m.Node == m.From && in.auth == nil: // with TLS, only a signed intent counts
 			in.updateAndWake(func() {
 				if _, up := in.up[m.Node]; up {

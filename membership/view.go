@@ -32,6 +32,7 @@ type boot struct {
 	swim            swimState
 	suspect         bool
 	leftGracefully  bool // memberlist's dead message came from the member itself
+	hasExited       bool // it went down because witnesses found its process gone
 	conflictCounted bool // already counted as a second node with our name
 	intentKind      intentKind
 
@@ -102,6 +103,7 @@ type view struct {
 	missingAttrs  map[string]*boot        // boots whose announced attributes have not arrived, by wire name
 	recentIntents map[string]*boot        // boots with an intent that may still be spreading
 	reapAfter     time.Duration
+	quickRestart  time.Duration // a restart within this time of an exit is no flap
 	degraded      bool
 	agreed        bool
 	agreedOverTCP bool                 // see Members.isAgreedOverTCP
@@ -174,6 +176,7 @@ type nodeUpdate struct {
 	suspect        bool
 	suspectChanged bool // suspect is valid
 	leftGracefully bool
+	hasExited      bool // valid if swim is swimDown
 }
 
 func (v *view) applyNodeUpdate(wire string, n nodeUpdate, now time.Time) *boot {
@@ -189,6 +192,7 @@ func (v *view) applyNodeUpdate(wire string, n nodeUpdate, now time.Time) *boot {
 		}
 
 		b.swim, b.addr = n.swim, n.addr
+		b.hasExited = n.swim == swimDown && n.hasExited
 		if n.meta.rev > b.meta.rev || n.meta.rev == b.meta.rev && n.meta.incarnation >= b.meta.incarnation {
 			n.meta.gen = max(n.meta.gen, b.meta.gen)
 			b.meta = n.meta

@@ -30,6 +30,7 @@ type accusation struct {
 	incarnation uint32
 	accusers    []string // wire names; no more than any preset needs
 	hasVerdict  bool     // another member holds it failed
+	hasExited   bool     // witnesses have found its process gone
 	called      bool     // it has caused a roll call, or been in one
 }
 
@@ -79,12 +80,22 @@ func (in *inbox) noteAccuser(wire string, incarnation uint32, from string) {
 }
 
 // noteFailure keeps the verdict on a suspect that goes down, unless no ack has come for half of the suspicion: a member
-// that hears nobody is no judge for others. in.mu must be held.
-func (in *inbox) noteFailure(wire string) {
-	if s := in.suspicions[wire]; s.suspect && time.Since(in.ackedAt) < (time.Since(in.createdAt)-s.since)/2 {
+// that hears nobody is no judge for others. The verdict on an exit has its witnesses, and is always kept. in.mu must be
+// held.
+func (in *inbox) noteFailure(wire string) (hasExited bool) {
+	a, s := in.accusations[wire], in.suspicions[wire]
+	delete(in.accusations, wire)
+
+	if a != nil && a.hasExited {
+		in.verdicts[wire] = verdict{wire, a.incarnation, time.Now()}
+		return true
+	}
+
+	if s.suspect && time.Since(in.ackedAt) < (time.Since(in.createdAt)-s.since)/2 {
 		in.verdicts[wire] = verdict{wire, s.incarnation, time.Now()}
 	}
-	delete(in.accusations, wire)
+
+	return false
 }
 
 // reviewSuspects returns the suspects whose time is over, and those that have had a probe interval to refute and are
@@ -188,10 +199,14 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 	}
 }
 
-// accuse gives memberlist a suspect or dead message of ours. In a small cluster it also sends it to each member that is
-// not suspected: gossip is spent on the dead as well, and memberlist's queue may lose one of several messages.
+// accuse gives memberlist a suspect or dead message of ours.
 func (m *Members) accuse(node *swimNode, kind byte, wire string, incarnation uint32) {
-	p := packet.EncodeAccusation(kind, wire, incarnation, node.inbox.self)
+	m.spreadAccusation(node, wire, packet.EncodeAccusation(kind, wire, incarnation, node.inbox.self))
+}
+
+// spreadAccusation gives memberlist the message p about wire. In a small cluster it also sends p to each member that is
+// not suspected: gossip is spent on the dead as well, and memberlist's queue may lose one of several messages.
+func (m *Members) spreadAccusation(node *swimNode, wire string, p []byte) {
 	var others []netip.AddrPort
 	m.mu.Lock()
 	if node.inbox.countUpMembers() <= rollCallSize {
@@ -214,6 +229,7 @@ func (in *inbox) markPresent(seq uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	delete(in.roll, seq)
+	delete(in.unacked, seq)
 }
 
 // endRollCall returns the silent members if they are to be accused, which then causes no further roll call.

@@ -346,8 +346,20 @@ func (c *Cluster) setMemberPaused(name string, paused bool) {
 // Crash stops a member as a power failure would, without notifying its peers.
 func (c *Cluster) Crash(name string) {
 	c.t.Helper()
+	c.crashMember(name, memnet.Silent)
+}
+
+// Kill stops a member as kill -9 would: its machine stays up, closes the member's connections and refuses new ones.
+// Among three or more members, the others notice a Kill much sooner than a Crash.
+func (c *Cluster) Kill(name string) {
+	c.t.Helper()
+	c.crashMember(name, memnet.Reset)
+}
+
+func (c *Cluster) crashMember(name string, mode memnet.CrashMode) {
+	c.t.Helper()
 	m := c.mustFindMember(name)
-	m.host.Crash(memnet.Silent)
+	m.host.Crash(mode)
 	c.mu.Lock()
 	m.paused = false
 	run := m.instance

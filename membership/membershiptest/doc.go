@@ -12,9 +12,9 @@
 //	})
 //
 // [Cluster.Partition], [Cluster.Cut], [Cluster.Delay] and [Cluster.Loss] inject network faults, and [Cluster.Heal] ends
-// them. [Cluster.Crash], [Cluster.Pause], [Cluster.Restart], [Cluster.Move] and [Cluster.Add] act on members. For a
-// graceful departure, call the member itself: c.Member("n1").Leave(ctx). [Cluster.WaitConverged] and [Cluster.Until]
-// wait for results. [Seed], [Link] and [Configure] are options for [New].
+// them. [Cluster.Crash], [Cluster.Kill], [Cluster.Pause], [Cluster.Restart], [Cluster.Move] and [Cluster.Add] act on
+// members. For a graceful departure, call the member itself: c.Member("n1").Leave(ctx). [Cluster.WaitConverged] and
+// [Cluster.Until] wait for results. [Seed], [Link] and [Configure] are options for [New].
 //
 // Unless Configure changes them, members use the membership.Local preset and a RejoinInterval of 1 s, so that even in
 // real time a crash or a healed partition is detected within seconds. Flap damping applies as in production: a member
