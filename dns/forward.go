@@ -75,7 +75,8 @@ const (
 	// OrderListed queries the upstreams one after the other, as glibc does, so an earlier upstream may know names that
 	// the later ones lack. Each upstream has 4.8 s to reply: 96 % of the timeout of resolv.conf, and at most three
 	// quarters of ForwardConfig.Timeout. An upstream that has replied to nothing for that long is skipped until it
-	// replies again; one query a second tries it, and waits 200 to 400 ms.
+	// replies again; one query a second tries it, and waits 200 to 400 ms. Names that a later upstream denies are sent
+	// to it too, without a wait.
 	//
 	// Unless resolv.conf sets a timeout, a positive answer of the next upstream is accepted sooner: once an upstream
 	// has replied to nothing for 2.2 s, and for twice as long as its last reply took.

@@ -240,7 +240,14 @@ func (f *Forwarder) acceptAnswer(x *exchange, r *reply, now time.Duration) effec
 		f.cache.storeAnswer(fl.key, r.msg, r.ttls, ttl, now)
 	}
 
-	return f.finishFlight(fl, flightAnswered, r.msg)
+	var probes []*exchange
+	if isFallback && r.rcode == rcodeNXDomain && fl.state == flightOpen {
+		probes = f.probeSkipped(fl, x.to, now)
+	}
+
+	e := f.finishFlight(fl, flightAnswered, r.msg)
+	e.send = probes
+	return e
 }
 
 // maxTTL returns the longest time for which the cache and clients may keep r.

@@ -131,6 +131,21 @@ func (fl *flight) endTurnOf(u *upstream) {
 	}
 }
 
+// probeSkipped sends a name that denier does not know to the earlier upstreams that fl has skipped, without waiting for
+// them. An upstream that drops all but its own names would otherwise stay skipped while other names use up its probes.
+func (f *Forwarder) probeSkipped(fl *flight, denier *upstream, now time.Duration) (send []*exchange) {
+	for _, u := range f.listedUpstreams(fl) {
+		if u == denier {
+			break
+		}
+		if fl.triesTo(u) == 0 && !fl.flushed {
+			send = append(send, f.startExchange(fl, u, now).send...)
+		}
+	}
+
+	return send
+}
+
 // isFallback reports whether an answer from u stands in for that of an earlier upstream, which is down or has failed
 // for the moment.
 func (f *Forwarder) isFallback(fl *flight, u *upstream) bool {

@@ -125,23 +125,26 @@ func TestSilentUpstreamIsSkippedUntilItReplies(t *testing.T) {
 	runListed(t, "", []func(query){silent, denying}, func(w *testbed) {
 		w.wantAddr("git.office.test.", "", 5*time.Second)
 		w.ups[0].queries()
+		w.ups[1].set(public)
 
 		start := time.Now()
 		for i := 0; time.Since(start) < time.Minute; i++ {
-			w.wantAddr(fmt.Sprint(i, ".office.test."), "", 210*time.Millisecond)
+			w.wantAddr(fmt.Sprint(i, ".example.org."), publicAddr, 210*time.Millisecond)
 			time.Sleep(10 * time.Millisecond)
 		}
 		if n := len(w.ups[0].queries()); n > 61 {
 			w.Errorf("the silent upstream got %d queries in a minute", n)
 		}
 
+		w.ups[1].set(denying)
 		w.wantAddr("git.office.test.", "", time.Second)
+		w.wantAddr("wiki.office.test.", "", time.Second)
 		w.ups[0].set(after(100*time.Millisecond, office))
 		time.Sleep(skippedProbeInterval)
 		w.wantAddr("git.office.test.", officeAddr, time.Second)
 
 		w.ups[0].set(after(3*time.Second, office)) // it has whole turns again, and no stale NXDOMAIN wins
-		w.wantAddr("0.office.test.", officeAddr, 4*time.Second)
+		w.wantAddr("wiki.office.test.", officeAddr, 4*time.Second)
 	})
 }
 
@@ -164,6 +167,22 @@ func TestUpstreamThatFailsForSomeNamesStaysFirst(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDeniedNameRevivesASkippedUpstream(t *testing.T) {
+	first := func(q query) {
+		if mdns.IsSubDomain("office.test.", q.name()) {
+			office(q)
+		}
+	}
+
+	runListed(t, "", []func(query){first, denying}, func(w *testbed) {
+		w.wantAddr("a.example.org.", "", 5*time.Second)
+		w.wantAddr("b.example.org.", "", time.Second) // it uses up the probe
+		w.resolve("git.office.test.", mdns.TypeA)
+		time.Sleep(10 * time.Millisecond)
+		w.wantAddr("wiki.office.test.", officeAddr, time.Second)
+	})
 }
 
 func TestUpstreamThatIsKnownToBeSlowKeepsItsTurn(t *testing.T) {
