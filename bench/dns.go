@@ -40,6 +40,8 @@ var dnsKinds = []struct {
 	{"SRV of 10,000 services", "_http._tcp.s%d.ns%d.svc.cluster.local.", dnsServices, mdns.TypeSRV, mdns.RcodeSuccess, 1, 151, 1.25, ofServices},
 	{"NXDOMAIN of 10,000 services", "n%d.ns%d.svc.cluster.local.", dnsServices, mdns.TypeA, mdns.RcodeNameError, 0, 101, 1.25, ofServices},
 	{"cached upstream answers, 100 k distinct names", "w%d.n%d.test.", 100_000, mdns.TypeA, mdns.RcodeSuccess, 1, 67, 2, []string{"cache", "raw", "coredns"}},
+	{"A of 10,000 static records", "s%d.ns%d.svc.cluster.local.", dnsServices, mdns.TypeA, mdns.RcodeSuccess, 1, 63, 0, []string{"static", "ours"}},
+	{"AAAA of 10,000 static records", "s%d.ns%d.svc.cluster.local.", dnsServices, mdns.TypeAAAA, mdns.RcodeSuccess, 1, 75, 0, []string{"static", "ours"}},
 }
 
 var ofServices = []string{"ours", "raw", "miekg", "knot", "coredns"}
@@ -73,9 +75,12 @@ func dnsRows() []row {
 		beside("miekg", "miekg/dns server 1.1.73", 0.5)
 		beside("knot", "Knot DNS 3.2", 1)
 
-		if kind.servers[0] == "cache" {
+		switch kind.servers[0] {
+		case "cache":
 			beside("coredns", "CoreDNS 1.15.0, forward and cache", 0.5)
-		} else {
+		case "static":
+			beside("ours", "ours, with services of the same names", 1.1)
+		default:
 			beside("coredns", "CoreDNS 1.15.0, kubernetes", 1/4.5)
 		}
 	}

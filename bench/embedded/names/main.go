@@ -25,6 +25,7 @@ import (
 func main() {
 	contender.Main(map[string]contender.Work{
 		"ours":              serverWorkload(serveOurs, cpuMicros),
+		"static":            serverWorkload(serveStatic, cpuMicros),
 		"cache":             serveCache,
 		"miekg":             serverWorkload(serveMiekg, cpuMicros),
 		"raw":               serveConstant,
@@ -82,7 +83,6 @@ func service(i int) clusterparts.Service {
 	}
 }
 
-// serveOurs serves with access control, rate limits and statistics enabled.
 func serveOurs(address string) (func() error, error) {
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "cluster.local."})
 	if err != nil {
@@ -98,6 +98,33 @@ func serveOurs(address string) (func() error, error) {
 		return nil, err
 	}
 
+	return serveZone(address, zone)
+}
+
+// serveStatic serves the names and addresses of the services as static records.
+func serveStatic(address string) (func() error, error) {
+	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "cluster.local."})
+	if err != nil {
+		return nil, err
+	}
+
+	for i := range services {
+		s := service(i)
+		v4, v6 := dns.Record{Type: "A", Data: s.VIPs[0].String()}, dns.Record{Type: "AAAA", Data: s.VIPs[1].String()}
+		if err := zone.Set(s.Name+"."+s.Namespace+".svc", v4, v6); err != nil {
+			return nil, err
+		}
+	}
+
+	if err := zone.Sync(0); err != nil {
+		return nil, err
+	}
+
+	return serveZone(address, zone)
+}
+
+// serveZone serves with access control, rate limits and statistics enabled.
+func serveZone(address string, zone *dns.Zone) (func() error, error) {
 	srv, err := dns.Open(dns.Config{
 		Listen: []string{address}, Routes: map[string]dns.Source{"cluster.local.": zone}, RateLimit: 1_000_000,
 		Clients: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8")},
