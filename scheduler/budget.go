@@ -32,7 +32,7 @@ func (b Budget) Validate() error {
 
 // SetBudget adds or replaces a budget. An invalid budget is rejected with the error of [Budget.Validate].
 func (s *State) SetBudget(new Budget) error {
-	new.Disrupted = slices.Clone(new.Disrupted)
+	new.Disrupted, new.Selector = slices.Clone(new.Disrupted), cloneSelector(new.Selector)
 	return s.applyIfValid(new.Validate(), budgetMutation(&new, new.Key()))
 }
 

@@ -85,6 +85,27 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 	return nil
 }
 
+// Fits reports whether a bound pod would be placed where it is: its node exists and passes all filters, and its device
+// and its quotas have room for it beside the other pods. Use Fits before you store a committed placement, if the State
+// has changed since Commit.
+func (s *State) Fits(ref PodRef) bool {
+	s.lockForSimulation()
+	defer s.endSimulation()
+
+	p := s.lookupPod(ref)
+	if p == nil || p.Node == "" || p.Finished {
+		return false
+	}
+
+	n := s.eng.Node(p.Node)
+	if !n.Known {
+		return false
+	}
+
+	s.assumeRemoved(p)
+	return s.eng.ExceededQuota(p.Template) == "" && s.eng.FitsPlacement(p, n, p.Device)
+}
+
 // Unbind reverses a committed placement whose binding failed. If the pod is bound to that node, it becomes pending
 // again.
 func (s *State) Unbind(b Placement) {
@@ -136,7 +157,7 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 			key := gangKeyOf(p)
 			if _, known := incomplete[key]; !known {
 				g := s.gangs[key]
-				incomplete[key] = g == nil || len(s.runningMembers(key)) < g.Min
+				incomplete[key] = g == nil || s.missingMembers(g) > 0
 			}
 			if incomplete[key] {
 				s.rebindPod(p, "", 0, 0)

@@ -11,7 +11,8 @@ import (
 )
 
 // Gang is a group of pods that is scheduled all or nothing (PodGroup, KEP-4671). No member is placed until Min members
-// can run, counting the members that already run. Waiting members hold no resources.
+// can run, counting the members that already run or have finished. Waiting members hold no resources. Before a gang
+// runs a second time, delete its finished members, or give the gang a new name.
 type Gang struct {
 	Namespace, Name string
 	Min             int
@@ -70,11 +71,26 @@ func gangKeyOf(p *engine.Pod) string {
 // runningMembers returns the gang's bound pods that are not finished, terminating or about to be evicted.
 func (s *sharedState) runningMembers(key string) (l []*engine.Pod) {
 	for p := range s.gangMembers[key] {
-		if p.Node != "" && !p.Finished && !p.Terminating && !p.EvictionPlanned {
+		if isRunning(p) {
 			l = append(l, p)
 		}
 	}
 	return l
+}
+
+// missingMembers returns how many members a gang lacks to reach its minimum. Running and finished members count.
+func (s *sharedState) missingMembers(g *Gang) int {
+	missing := g.Min
+	for p := range s.gangMembers[g.Key()] {
+		if p.Finished || isRunning(p) {
+			missing--
+		}
+	}
+	return max(missing, 0)
+}
+
+func isRunning(p *engine.Pod) bool {
+	return p.Node != "" && !p.Finished && !p.Terminating && !p.EvictionPlanned
 }
 
 // planGang places enough of a gang's pending pods to reach its minimum, or none. The most constrained pods go first.
@@ -96,7 +112,7 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 	why := "that is not there"
 	if g != nil {
 		why = "with too few pods"
-		if len(todo)+len(running) >= g.Min {
+		if len(todo) >= s.missingMembers(g) {
 			if s.placeGang(plan, g, todo, running, opts) {
 				return
 			}
@@ -104,10 +120,11 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 			why = s.explainUnfitGang(g, running)
 
 			waits := slices.ContainsFunc(todo, func(p *engine.Pod) bool { return p.Nominated != "" })
-			if savepoint, evictions := s.savepoint(), len(plan.Evict); opts.Preempt != "" && !waits {
+			mayEvict := opts.Preempt != "" || opts.EvictIncompleteGangs
+			if savepoint, evictions := s.savepoint(), len(plan.Evict); mayEvict && !waits {
 				// An incomplete gang only blocks other pods.
 				s.evictIncompleteGang(plan, g, PodRef{})
-				if opts.Preempt == PreemptWithinBudget && s.exceedsBudgetSince(savepoint) {
+				if opts.Preempt != PreemptLower && s.exceedsBudgetSince(savepoint) {
 					s.rollbackTo(savepoint)
 					plan.Evict = plan.Evict[:evictions]
 				}
@@ -159,7 +176,7 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo, running []*engine.Pod
 		}
 	}
 
-	minPods := max(g.Min-len(running), 1)
+	minPods := max(s.missingMembers(g), 1)
 	if !g.Required {
 		return s.placeAtLeast(plan, todo, nil, minPods, opts)
 	}

@@ -21,6 +21,10 @@ type PlanOptions struct {
 	// Preempt lets unschedulable pods evict pods of lower priority. Default: no preemption.
 	Preempt Preemption
 
+	// EvictIncompleteGangs evicts the running members of a gang that is below its minimum, if its pending members are
+	// enough but do not fit. Disruption budgets are respected, except with PreemptLower. Default: only with Preempt.
+	EvictIncompleteGangs bool
+
 	// Now is the current time, for Config.NominateFor. If it is zero, nominations do not time out.
 	Now time.Time
 }

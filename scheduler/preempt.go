@@ -81,12 +81,13 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 	s.assumeNominated(p, n, device)
 }
 
-// evictIncompleteGang plans to evict a gang's running members if they are fewer than its minimum.
+// evictIncompleteGang plans to evict a gang's running members if the gang is below its minimum.
 func (s *sharedState) evictIncompleteGang(plan *Plan, g *Gang, preemptor PodRef) {
-	rest := s.runningMembers(g.Key())
-	if len(rest) >= g.Min {
+	if s.missingMembers(g) == 0 {
 		return
 	}
+
+	rest := s.runningMembers(g.Key())
 	slices.SortFunc(rest, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
 	for _, o := range rest {
 		s.planEviction(plan, o, preemptor)

@@ -140,7 +140,7 @@ func (s *State) withoutIncompleteGangs(pods []PodRef, additions []Addition) (res
 	for _, a := range additions {
 		for _, ref := range a.Pods {
 			key := gangKeyOf(s.lookupPod(ref))
-			if key != "" && (s.gangs[key] == nil || len(s.runningMembers(key)) < s.gangs[key].Min) {
+			if key != "" && (s.gangs[key] == nil || s.missingMembers(s.gangs[key]) > 0) {
 				incomplete[key] = true
 			}
 		}

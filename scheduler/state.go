@@ -16,7 +16,7 @@ import (
 )
 
 // State holds nodes and pods, and makes plans for them. All methods are safe for concurrent use, and none waits for
-// I/O. Arguments are copied, except for the contents of affinity terms, which the caller must not modify afterwards.
+// I/O. Arguments and results are copies.
 type State struct {
 	*sharedState
 	version     *version
@@ -107,6 +107,10 @@ func New(cfg Config) (*State, error) {
 		return nil, err
 	}
 
+	cfg.Profiles = maps.Clone(cfg.Profiles)
+	cfg.Weights = maps.Clone(cfg.Weights)
+	cfg.Overcommit = maps.Clone(cfg.Overcommit)
+
 	c := &sharedState{
 		cfg:              cfg,
 		nodes:            map[string]*Node{},
@@ -123,8 +127,8 @@ func New(cfg Config) (*State, error) {
 	opts := engine.Options{
 		Objective:  string(cfg.Objective),
 		Device:     cfg.Device,
-		Weights:    maps.Clone(cfg.Weights),
-		Overcommit: maps.Clone(cfg.Overcommit),
+		Weights:    cfg.Weights,
+		Overcommit: cfg.Overcommit,
 	}
 
 	if cfg.Score != nil {

@@ -201,7 +201,7 @@ func (s *sharedState) compileSpec(p *Pod, key, fitKey string, custom bool) *engi
 		sp.Ports = append(sp.Ports, engine.HostPort(h.withDefaults()))
 	}
 
-	t.compileNodeAffinity(p)
+	t.compileNodeAffinity(&t.pod)
 	if len(t.required) == 1 {
 		sp.OnlyNode = t.required[0].PinnedNodeName()
 	}

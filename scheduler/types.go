@@ -128,16 +128,4 @@ func (n Node) clone() Node {
 	return n
 }
 
-// clone copies the maps and slices. Those inside terms are shared, because they are never modified.
-func (p Pod) clone() Pod {
-	p.Labels, p.Requests, p.NodeSelector = maps.Clone(p.Labels), maps.Clone(p.Requests), maps.Clone(p.NodeSelector)
-	p.Tolerations, p.Unread, p.Gates, p.Claims =
-		slices.Clone(p.Tolerations), slices.Clone(p.Unread), slices.Clone(p.Gates), slices.Clone(p.Claims)
-	p.NodeAffinity, p.PodAffinity, p.PodAntiAffinity =
-		slices.Clone(p.NodeAffinity), slices.Clone(p.PodAffinity), slices.Clone(p.PodAntiAffinity)
-	p.Spread, p.HostPorts = slices.Clone(p.Spread), slices.Clone(p.HostPorts)
-	p.PreferNodes, p.PreferPods = slices.Clone(p.PreferNodes), slices.Clone(p.PreferPods)
-	return p
-}
-
 func keysInOrder[V any, M ~map[string]V](m M) []string { return slices.Sorted(maps.Keys(m)) }

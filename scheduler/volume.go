@@ -121,7 +121,7 @@ func (s *State) SetClaim(new Claim) error {
 		Modes:     slices.Clone(new.Modes),
 		SinglePod: slices.Contains(new.Modes, ReadWriteOncePod),
 		Volume:    new.Volume,
-		Selector:  new.Selector,
+		Selector:  cloneSelector(new.Selector),
 	}
 
 	return s.applyIfValid(c.Err(), &mapMutation[claimInfo]{
@@ -147,6 +147,7 @@ func (s *State) SetStorageClass(new StorageClass) error {
 func (c *validator) compileVolumeAffinity(path string, terms []NodeTerm) (w volumeAffinity) {
 	for _, t := range terms {
 		c.checkNodeTerm(path, t)
+		t = t.clone()
 		w.addTerm(t.Labels, t.Names)
 	}
 	return w

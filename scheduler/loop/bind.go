@@ -2,33 +2,37 @@ package loop
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// assumption is a placement that is committed to the State but not yet reported by the Pods watch.
+// assumption is a placement that is committed to the State but not yet reported by the Pods watch. The loop's mu guards
+// the fields that change.
 type assumption struct {
-	node     string
-	deadline time.Time // zero until Bind has returned
-}
+	node    string
+	planned scheduler.Pod            // the value that the placement was made for
+	volumes []scheduler.VolumeChoice // to provide first
 
-// binding is a placement with the volume bindings that must be provided first.
-type binding struct {
-	scheduler.Placement
-	volumes []scheduler.VolumeChoice
+	fitsAt     uint64    // the loop's disturbances when the pod was last known to fit
+	hasChanged bool      // the watch has reported another value; the room may have been given away meanwhile
+	deadline   time.Time // zero until Bind has returned
 }
 
 // planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The
 // caller holds mu.
-func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) {
+func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error) {
 	batch := l.takeBatch(now)
 	if len(batch) == 0 {
 		return nil, false, nil
 	}
 
-	plan := l.state.Plan(batch, scheduler.PlanOptions{Preempt: l.cfg.Preempt, Now: now})
+	plan := l.state.Plan(batch, scheduler.PlanOptions{
+		Preempt: l.cfg.Preempt, EvictIncompleteGangs: l.cfg.EvictIncompleteGangs && l.cfg.canEvict(), Now: now,
+	})
 	dropped, err := l.state.Commit(plan)
 	if err != nil { // not expected: the plan comes from this State
 		dropped = nil
@@ -47,7 +51,9 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		l.wakeScheduler()
 	}
 
-	binds = l.assumePlacements(&plan, dropped, now)
+	binds = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
+	l.calls += len(binds)
+
 	l.requeueUnplaced(batch, &plan, now)
 	return binds, true, err
 }
@@ -67,7 +73,7 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 
 // assumePlacements returns a binding for each placement that was committed, and counts its pod as bound until the watch
 // confirms that. The pods of dropped placements are retried.
-func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Dropped, now time.Time) (binds []binding) {
+func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Dropped, now time.Time) (binds []Binding) {
 	out := map[scheduler.PodRef]bool{}
 	for _, d := range dropped {
 		out[d.Pod] = true
@@ -79,21 +85,38 @@ func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Droppe
 			continue
 		}
 
-		l.assumed[b.Pod] = assumption{node: b.Node}
-		delete(l.unreported, b.Pod)
-		l.calls++
-
-		bound := binding{Placement: b}
-		for _, name := range l.seen[b.Pod].Claims {
+		a := &assumption{node: b.Node, planned: l.seen[b.Pod], fitsAt: l.disturbances}
+		for _, name := range a.planned.Claims {
 			if c, owed := l.unprovided[b.Pod.Namespace+"/"+name]; owed {
-				bound.volumes = append(bound.volumes, c)
+				a.volumes = append(a.volumes, c)
 			}
 		}
 
-		binds = append(binds, bound)
+		l.assumed[b.Pod] = a
+		delete(l.unreported, b.Pod)
+		binds = append(binds, Binding{Placement: b, loop: l, assumption: a})
 	}
 
 	return binds
+}
+
+// groupIntoCalls gives each binding a call of its own, except that CommitBindings gets a gang at once.
+func (l *loop) groupIntoCalls(binds []Binding) (calls [][]Binding) {
+	callOfGang := map[string]int{}
+	for i, b := range binds {
+		if planned := &b.assumption.planned; planned.Gang != "" && l.cfg.CommitBindings != nil {
+			gang := planned.Namespace + "/" + planned.Gang
+			if call, exists := callOfGang[gang]; exists {
+				calls[call] = append(calls[call], b)
+				continue
+			}
+			callOfGang[gang] = len(calls)
+		}
+
+		calls = append(calls, binds[i:i+1:i+1])
+	}
+
+	return calls
 }
 
 // requeueUnplaced reports to the queue the outcome of each pod of the batch that the plan has not placed.
@@ -113,57 +136,88 @@ func (l *loop) requeueUnplaced(batch []scheduler.PodRef, plan *scheduler.Plan, n
 	}
 
 	for _, ref := range batch {
-		if !handled[ref] { // no longer pending
+		// A pod that was placed with its gang stays in flight, so that a failed call can retry it.
+		if !handled[ref] && l.assumed[ref] == nil { // no longer pending
 			l.queue.Delete(ref)
 		}
 	}
 }
 
-func (l *loop) bindPod(ctx context.Context, b binding) {
-	var err error
-	if len(b.volumes) > 0 {
-		if err = l.cfg.Provide(ctx, b.volumes); err == nil {
-			for _, c := range b.volumes {
-				l.markProvided(c.Claim)
-			}
-		}
-	}
-
-	if err == nil {
-		err = l.cfg.Bind(ctx, b.Placement)
-	}
+// bindPods makes one call of Bind or CommitBindings, and records the outcome.
+func (l *loop) bindPods(ctx context.Context, binds []Binding) {
+	err := l.storeBindings(ctx, binds)
 	if ctx.Err() != nil {
 		return
 	}
-	if err != nil {
-		l.cfg.Logger.Warn("pod not bound", "pod", b.Pod.String(), "node", b.Node, "error", err)
+	if err != nil && !errors.Is(err, ErrOutdated) {
+		l.cfg.Logger.Warn("pod not bound", "pod", binds[0].Pod.String(), "node", binds[0].Node, "error", err)
 	}
 
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	a, assumed := l.assumed[b.Pod]
-	if !assumed || a.node != b.Node || !a.deadline.IsZero() {
-		return // already confirmed by the watch, or deleted
+	for _, b := range binds {
+		switch {
+		case l.assumed[b.Pod] != b.assumption: // already confirmed by the watch, or deleted
+		case err == nil:
+			b.assumption.deadline = now.Add(l.cfg.ConfirmWithin)
+			l.expireBy(b.assumption.deadline)
+			l.queue.Done(b.Pod)
+		default:
+			l.releasePlacement(b.Placement, now)
+		}
 	}
 
-	if err == nil {
-		l.assumed[b.Pod] = assumption{node: b.Node, deadline: now.Add(l.cfg.ConfirmWithin)}
-		l.expireBy(now.Add(l.cfg.ConfirmWithin))
-		l.queue.Done(b.Pod)
-		return
+	if err != nil {
+		l.queue.Event(l.state.Changed())
+	}
+}
+
+func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
+	for _, b := range binds { // the call may have waited long for a worker
+		if err := b.checkObserved(); err != nil {
+			return err
+		}
 	}
 
-	delete(l.assumed, b.Pod)
-	l.state.Unbind(b.Placement)
-	if _, isVictim := l.victims[b.Pod]; isVictim { // its place is free without an eviction
-		delete(l.victims, b.Pod)
-		_ = l.state.SetPod(l.seen[b.Pod]) // this value has been accepted before
+	for _, b := range binds {
+		if err := l.provideVolumes(ctx, b.assumption.volumes); err != nil {
+			return err
+		}
 	}
 
-	l.queue.Retry(b.Pod, now)
-	l.queue.Event(l.state.Changed())
+	if l.cfg.CommitBindings != nil {
+		return l.cfg.CommitBindings(ctx, slices.Clone(binds))
+	}
+	return l.cfg.Bind(ctx, binds[0].Placement)
+}
+
+func (l *loop) provideVolumes(ctx context.Context, volumes []scheduler.VolumeChoice) error {
+	if len(volumes) == 0 {
+		return nil
+	}
+	if err := l.cfg.Provide(ctx, volumes); err != nil {
+		return err
+	}
+
+	for _, c := range volumes {
+		l.markProvided(c.Claim)
+	}
+	return nil
+}
+
+// releasePlacement frees the room of a pod that was not bound, and retries the pod. The caller holds mu.
+func (l *loop) releasePlacement(p scheduler.Placement, now time.Time) {
+	delete(l.assumed, p.Pod)
+	l.state.Unbind(p)
+	if _, isVictim := l.victims[p.Pod]; isVictim { // its place is free without an eviction
+		delete(l.victims, p.Pod)
+		_ = l.state.SetPod(l.seen[p.Pod]) // this value has been accepted before
+	}
+
+	l.queue.Add(p.Pod, l.seen[p.Pod].Priority, false)
+	l.queue.Retry(p.Pod, now)
 }
 
 // markProvided records that a claim no longer needs a call of Provide.

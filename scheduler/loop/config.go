@@ -46,19 +46,34 @@ type Config struct {
 	// pod. Required with StorageClasses.
 	Provide func(context.Context, []scheduler.VolumeChoice) error
 
-	// Preempt lets unschedulable pods evict pods of lower priority. The loop then also evicts the remaining members of
-	// a gang that is below its minimum and cannot be completed. Preempt requires Evict. Default: no preemption.
+	// Preempt lets unschedulable pods evict pods of lower priority. Preempt requires Evict or CommitEviction. Default:
+	// no preemption.
 	Preempt scheduler.Preemption
 
-	// Bind stores a placement, so that the Pods watch reports it. Required. An error requeues the pod. Bind may be
-	// called again for a bound pod if the watch does not report the binding within ConfirmWithin.
+	// EvictIncompleteGangs evicts the remaining members of a gang that is below its minimum and cannot be completed, as
+	// [scheduler.PlanOptions] describes. The field has no effect without Evict or CommitEviction. Default: only with
+	// Preempt.
+	EvictIncompleteGangs bool
+
+	// Bind stores a placement, so that the Pods watch reports it. Required without CommitBindings. An error requeues
+	// the pod. Bind may be called again for a bound pod if the watch does not report the binding within ConfirmWithin.
+	// The loop drops a placement that is outdated before the call, but the pod can still change during the call.
 	Bind func(context.Context, scheduler.Placement) error
+
+	// CommitBindings replaces Bind for a store with transactions. A call gets one pod, or all members of a gang that
+	// were placed together. Read each pod's row, call [Binding.Check], and write the rows in the same transaction. An
+	// error requeues the pods that the Pods watch has not reported as bound. Default: Bind is used.
+	CommitBindings func(context.Context, []Binding) error
 
 	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. Evict is called if the pod's
 	// node is gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable
 	// reason. A failed call is retried; for a preemptor's victim without a gang, only while the preemptor waits.
 	// Default: pods are not evicted.
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
+
+	// CommitEviction replaces Evict for a store with transactions, and calls [Eviction.Check] in the transaction.
+	// Default: Evict is used.
+	CommitEviction func(context.Context, Eviction) error
 
 	// LostAfter is how long a node must be missing before its pods are evicted, so that recreating a node object does
 	// not cost its pods. Default 40 s, as in Kubernetes; 1 ms to 24 h, or [Never].
@@ -91,6 +106,8 @@ const DefaultLostAfter = 40 * time.Second
 // Never, as Config.LostAfter, leaves the pods of missing nodes to the caller.
 const Never time.Duration = 1<<63 - 1
 
+func (cfg *Config) canEvict() bool { return cfg.Evict != nil || cfg.CommitEviction != nil }
+
 // defaultAndValidate fills in the defaults and checks every field except Scheduler and Queue.
 func (cfg *Config) defaultAndValidate() error {
 	errs := validation.FieldErrors{Object: "loop.Config"}
@@ -100,14 +117,20 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.Pods == nil {
 		errs.Add("Pods", "required")
 	}
-	if cfg.Bind == nil {
+	if cfg.Bind == nil && cfg.CommitBindings == nil {
 		errs.Add("Bind", "required")
+	}
+	if cfg.Bind != nil && cfg.CommitBindings != nil {
+		errs.Add("CommitBindings", "cannot be set together with Bind")
+	}
+	if cfg.Evict != nil && cfg.CommitEviction != nil {
+		errs.Add("CommitEviction", "cannot be set together with Evict")
 	}
 
 	switch {
 	case cfg.Preempt != "" && cfg.Preempt != scheduler.PreemptLower && cfg.Preempt != scheduler.PreemptWithinBudget:
 		errs.Addf("Preempt", "%q is not Lower or WithinBudget", cfg.Preempt)
-	case cfg.Preempt != "" && cfg.Evict == nil:
+	case cfg.Preempt != "" && !cfg.canEvict():
 		errs.Add("Preempt", "needs Evict")
 	}
 

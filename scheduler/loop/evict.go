@@ -2,6 +2,7 @@ package loop
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -10,28 +11,40 @@ import (
 // evictRetryDelay is the wait after a failed call of Evict.
 const evictRetryDelay = time.Second
 
-// eviction is a pending call of Config.Evict.
-type eviction struct {
-	pod       scheduler.PodRef
-	node, why string
+// evictionAttempt is a call of Config.Evict. The loop's mu guards the fields that change.
+type evictionAttempt struct {
+	reason     evictionReason
+	dueAt      uint64    // the loop's disturbances at the decision
+	hasChanged bool      // the watch has reported another value of the pod
+	retryAt    time.Time // when Evict may be called again; zero during the call
 }
 
+type evictionReason uint8
+
+const (
+	forLostNode evictionReason = iota
+	forPlan                    // a preemptor or an incomplete gang
+	forTaint
+)
+
 // collectEvictions returns the pods to evict now: for a missing node, a preemptor or a taint. The caller holds mu.
-func (l *loop) collectEvictions(now time.Time) (out []eviction) {
-	if l.cfg.Evict == nil {
+func (l *loop) collectEvictions(now time.Time) (out []Eviction) {
+	if !l.cfg.canEvict() {
 		return nil
 	}
 
-	add := func(ref scheduler.PodRef, why func(node string) string) {
-		at, evicted := l.evictRetryAt[ref]
-		_, assumed := l.assumed[ref]
+	add := func(ref scheduler.PodRef, reason evictionReason, why func(node string) string) {
+		last := l.evicting[ref]
+		isTooSoon := last != nil && (last.retryAt.IsZero() || now.Before(last.retryAt))
 		p, ok := l.state.Pod(ref)
-		if !ok || assumed || l.calls >= l.cfg.Batch || evicted && (at.IsZero() || now.Before(at)) {
+		if !ok || l.assumed[ref] != nil || l.calls >= l.cfg.Batch || isTooSoon {
 			return
 		}
-		l.evictRetryAt[ref] = time.Time{}
+
+		attempt := &evictionAttempt{reason: reason, dueAt: l.disturbances}
+		l.evicting[ref] = attempt
 		l.calls++
-		out = append(out, eviction{ref, p.Node, why(p.Node)})
+		out = append(out, Eviction{Pod: ref, Node: p.Node, Why: why(p.Node), loop: l, attempt: attempt})
 	}
 
 	l.nextEviction = time.Time{}
@@ -56,20 +69,22 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 
 		gone[p.Node] = since
 		if !later(since.Add(l.cfg.LostAfter)) {
-			add(ref, func(node string) string { return "node " + node + " is gone" })
+			add(ref, forLostNode, func(node string) string { return "node " + node + " is gone" })
 		}
 	}
 
 	l.missingSince = gone
 	for ref, preemptor := range l.victims {
-		add(ref, func(string) string { return explainVictim(preemptor) })
+		add(ref, forPlan, func(string) string { return explainVictim(preemptor) })
 	}
 
 	for _, d := range l.state.Evictions(now) {
 		if later(d.At) {
 			break
 		}
-		add(d.Pod, func(node string) string { return "node " + node + " has a taint that it does not tolerate" })
+		add(d.Pod, forTaint, func(node string) string {
+			return "node " + node + " has a taint that it does not tolerate"
+		})
 	}
 
 	return out
@@ -89,55 +104,68 @@ func (l *loop) listLostPods() []scheduler.PodRef {
 	return l.state.Lost()
 }
 
-func (l *loop) evictPod(ctx context.Context, e eviction) {
-	ref := e.pod
-	err := l.cfg.Evict(ctx, ref, e.why)
+func (l *loop) evictPod(ctx context.Context, e Eviction) {
+	err := l.storeEviction(ctx, e)
 	if ctx.Err() != nil {
 		return
 	}
 
-	again := time.Now().Add(l.cfg.ConfirmWithin) // retry if the watch does not report the eviction
+	delay := l.cfg.ConfirmWithin // retry if the watch does not report the eviction
 	if err != nil {
-		l.cfg.Logger.Warn("pod not evicted", "pod", ref.String(), "node", e.node, "error", err)
-		again = time.Now().Add(evictRetryDelay)
+		delay = evictRetryDelay
+	}
+	if err != nil && !errors.Is(err, ErrOutdated) {
+		l.cfg.Logger.Warn("pod not evicted", "pod", e.Pod.String(), "node", e.Node, "error", err)
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if _, still := l.evictRetryAt[ref]; still {
-		l.evictRetryAt[ref] = again
-	}
-
-	if err != nil {
-		l.spareNeedlessVictim(ref)
+	e.attempt.retryAt = time.Now().Add(delay)
+	if err != nil && l.isNeedlessVictim(e.Pod) {
+		l.spareVictim(e.Pod)
 	}
 }
 
-// spareNeedlessVictim gives up the eviction of a victim whose preemptor no longer waits, or no longer has the higher
-// priority. Evict may refuse for hours, as for a disruption budget. A gang's member is not spared, since the other
-// members may have gone. The caller holds mu.
-func (l *loop) spareNeedlessVictim(ref scheduler.PodRef) {
+func (l *loop) storeEviction(ctx context.Context, e Eviction) error {
+	if err := e.Check(); err != nil { // the call may have waited long for a worker
+		return err
+	}
+
+	if l.cfg.CommitEviction != nil {
+		return l.cfg.CommitEviction(ctx, e)
+	}
+	return l.cfg.Evict(ctx, e.Pod, e.Why)
+}
+
+// isNeedlessVictim reports whether a victim's preemptor no longer waits, or no longer has the higher priority. Evict
+// may refuse for hours, as for a disruption budget. A gang's member is never needless, since the other members may have
+// gone. The caller holds mu.
+func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 	victim, found := l.state.Pod(ref)
 	preemptorRef, isVictim := l.victims[ref]
 	if !found || !isVictim || victim.Gang != "" {
-		return
+		return false
 	}
 
 	preemptor, found := l.state.Pod(preemptorRef)
-	waits := found && preemptor.Node == "" && !preemptor.Finished && !preemptor.Terminating
-	if waits && preemptor.Priority > victim.Priority {
-		return
-	}
+	return !found || !waitsForNode(&preemptor) || preemptor.Priority <= victim.Priority
+}
 
+func waitsForNode(p *scheduler.Pod) bool { return p.Node == "" && !p.Finished && !p.Terminating }
+
+// spareVictim gives up the eviction of a victim. The caller holds mu.
+func (l *loop) spareVictim(ref scheduler.PodRef) {
+	victim, _ := l.state.Pod(ref)
 	victim.Terminating = false
 	if l.state.SetPod(victim) != nil { // not expected: the pod comes from this State
 		return
 	}
 
+	preemptorRef := l.victims[ref]
 	delete(l.victims, ref)
 	l.queue.Event(l.state.Changed())
-	if waits { // it needs another victim
+	if preemptor, found := l.state.Pod(preemptorRef); found && waitsForNode(&preemptor) { // it needs another victim
 		l.queue.Add(preemptorRef, preemptor.Priority, true)
 	}
 }

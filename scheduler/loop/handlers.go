@@ -33,11 +33,24 @@ func appendOptionalInput[T clusterparts.Keyed](
 		return all
 	}
 	return append(all, clusterparts.In(w,
-		func(v T) error { return l.requeueAfterChange(l.rejections.Record(kind+" "+v.Key(), set(v))) },
+		func(v T) error {
+			err := l.disturb(func() error { return set(v) })
+			return l.requeueAfterChange(l.rejections.Record(kind+" "+v.Key(), err))
+		},
 		func(key string) error {
 			l.rejections.Forget(kind + " " + key)
-			return l.requeueAfterChange(del(key))
+			return l.requeueAfterChange(l.disturb(func() error { return del(key) }))
 		}))
+}
+
+// disturb makes a change to the State after which the decisions under way must be checked again.
+func (l *loop) disturb(change func() error) error {
+	err := change()
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.disturbances++
+	return err
 }
 
 func (l *loop) onClaimSet(c scheduler.Claim) error {
@@ -77,7 +90,7 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 		delete(l.taints, n.Name)
 	}
 
-	err := l.state.SetNode(n)
+	err := l.disturb(func() error { return l.state.SetNode(n) })
 	stored, _ := l.state.Node(n.Name)
 	return l.requeueAfterChange(l.recordOutcome("node "+n.Key(), stored.Unread, err))
 }
@@ -99,7 +112,7 @@ func (l *loop) onNodeDeleted(key string) error {
 	delete(l.presentNodes, key)
 	l.mu.Unlock()
 	delete(l.taints, key)
-	return l.requeueAfterChange(l.state.DeleteNode(key))
+	return l.requeueAfterChange(l.disturb(func() error { return l.state.DeleteNode(key) }))
 }
 
 // requeueAfterChange passes the State's changes to the queue, wakes the scheduler, and returns err.
@@ -127,55 +140,104 @@ func (l *loop) onPodSet(p scheduler.Pod) error {
 	return l.requeueAfterChange(l.recordOutcome("pod "+p.Key(), stored.Unread, err))
 }
 
-// setPodLocked reconciles an observed pod with its assumed placement, if any. The caller holds mu.
+// setPodLocked reconciles an observed pod with the decisions about it. The caller holds mu.
 func (l *loop) setPodLocked(p scheduler.Pod) error {
 	ref := p.Ref()
 	old, had := l.seen[ref]
-	if !had && (p.Node == "" || len(l.victims)+len(l.evictRetryAt) > 0) { // otherwise it is not needed
+	if !had && (p.Node == "" || len(l.victims)+len(l.evicting) > 0) { // otherwise it is not needed
 		old, had = l.state.Pod(ref)
 	}
 
-	retry := had && p.Node == "" && !p.SameDemand(&old)
+	a := l.assumed[ref]
+	if isConfirmation := a != nil && p.Node == a.node && samePremises(&p, &a.planned); !isConfirmation {
+		l.noteDisturbance(&p, a)
+	}
+
 	_, isVictim := l.victims[ref]
-	a, assumed := l.assumed[ref]
-	if assumed && p.Node == "" && p.Validate() == nil { // a stale value, or an update of another field
+	if a != nil && p.Node == "" && p.Validate() == nil { // a stale value, or a change that Bind may yet overtake
 		now := p
 		now.Node = a.node
 		now.Terminating = p.Terminating || isVictim
 		if err := l.state.SetPod(now); err != nil {
 			return err
 		}
-		l.seen[ref] = p
+		l.rememberUnbound(&p)
 		return nil
 	}
 
-	if assumed { // the confirmation is no move, so a victim stays one
+	if a != nil { // the confirmation is no move, so a victim stays one
 		old.Node = a.node
 	}
 
 	stored := p
-	if isVictim && p.Node != "" && p.Node == old.Node {
+	staysBound := p.Node != "" && p.Node == old.Node
+	if isVictim && staysBound {
 		stored.Terminating = true // as Commit has left it; Evict may tell victims by that
 	}
 
-	if err := l.storeObservedPod(stored, retry, p.Node == a.node); err != nil {
+	retry := had && p.Node == "" && (!p.SameDemand(&old) || p.Gang != old.Gang)
+	if err := l.storeObservedPod(stored, retry, a != nil && p.Node == a.node); err != nil {
 		return err
 	}
 
 	delete(l.seen, ref)
 	if p.Node == "" {
-		l.seen[ref] = p
+		l.rememberUnbound(&p)
 	}
 
 	delete(l.assumed, ref)
-	if p.Node != old.Node || p.Terminating {
+	if p.Node != old.Node || p.Terminating || p.Finished {
 		delete(l.victims, ref)
 	}
 	if p.Node != old.Node {
-		delete(l.evictRetryAt, ref)
+		delete(l.evicting, ref)
+	}
+	if staysBound {
+		l.reviseEviction(&old)
 	}
 
 	return nil
+}
+
+// noteDisturbance records a value that the loop has not planned. a is the pod's assumption, or nil. The caller holds
+// mu.
+func (l *loop) noteDisturbance(p *scheduler.Pod, a *assumption) {
+	if a != nil && (!p.Pending() || !samePremises(p, &a.planned)) {
+		a.hasChanged = true
+	}
+	if a != nil || p.Node != "" {
+		l.disturbances++
+	}
+}
+
+// rememberUnbound takes the State's copy of a pod that was just set, which shares no map or slice with the watch. The
+// caller holds mu.
+func (l *loop) rememberUnbound(p *scheduler.Pod) {
+	own, _ := l.state.Pod(p.Ref())
+	own.Node, own.Share.Device, own.Nominated, own.Terminating = "", 0, p.Nominated, p.Terminating
+	l.seen[p.Ref()] = own
+}
+
+// reviseEviction has the eviction of a pod decided again if the pod is no longer as it was. The caller holds mu.
+func (l *loop) reviseEviction(old *scheduler.Pod) {
+	ref := old.Ref()
+	attempt := l.evicting[ref]
+	_, isVictim := l.victims[ref]
+	if attempt == nil && !isVictim {
+		return
+	}
+
+	now, _ := l.state.Pod(ref)
+	if samePremises(&now, old) {
+		return
+	}
+
+	if attempt != nil {
+		attempt.hasChanged = true
+	}
+	if isVictim {
+		l.spareVictim(ref)
+	}
 }
 
 // storeObservedPod updates the State and the Queue. ours means that the pod is bound where this loop placed it. The
@@ -214,7 +276,7 @@ func (l *loop) onPodDeleted(key string) error {
 func (l *loop) forgetPod(ref scheduler.PodRef) {
 	delete(l.seen, ref)
 	delete(l.assumed, ref)
-	delete(l.evictRetryAt, ref)
+	delete(l.evicting, ref)
 	delete(l.victims, ref)
 	delete(l.unreported, ref)
 	l.queue.Delete(ref)

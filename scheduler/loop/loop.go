@@ -65,9 +65,10 @@ type loop struct {
 	synced       bool
 	queue        *scheduler.Queue
 	seen         map[scheduler.PodRef]scheduler.Pod       // the last observed value of each pod without a node
-	assumed      map[scheduler.PodRef]assumption          // placements that the Pods watch has not confirmed
+	assumed      map[scheduler.PodRef]*assumption         // placements that the Pods watch has not confirmed
 	nextExpiry   time.Time                                // no deadline in assumed is earlier; zero: none has one
-	evictRetryAt map[scheduler.PodRef]time.Time           // when Evict may be called again; zero during a call
+	disturbances uint64                                   // counts the changes that can make an assumed pod unfit
+	evicting     map[scheduler.PodRef]*evictionAttempt    // the latest call of Evict for each pod that has not moved
 	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make
 	victims      map[scheduler.PodRef]scheduler.PodRef    // pods that a plan evicts, with their preemptors, if any
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
@@ -105,8 +106,8 @@ func newLoop(cfg Config) (*loop, error) {
 		diagnosesReady: make(chan struct{}, 1),
 		unreported:     map[scheduler.PodRef]scheduler.Diagnosis{},
 		seen:           map[scheduler.PodRef]scheduler.Pod{},
-		assumed:        map[scheduler.PodRef]assumption{},
-		evictRetryAt:   map[scheduler.PodRef]time.Time{},
+		assumed:        map[scheduler.PodRef]*assumption{},
+		evicting:       map[scheduler.PodRef]*evictionAttempt{},
 		victims:        map[scheduler.PodRef]scheduler.PodRef{},
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
@@ -164,8 +165,8 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 		l.startWorker(ctx, func() { l.evictPod(ctx, p) })
 	}
 
-	for _, b := range binds {
-		l.startWorker(ctx, func() { l.bindPod(ctx, b) })
+	for _, group := range binds {
+		l.startWorker(ctx, func() { l.bindPods(ctx, group) })
 	}
 
 	return more, after
@@ -233,9 +234,9 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 
 	sooner(l.nextExpiry)
 	sooner(l.nextEviction)
-	for _, at := range l.evictRetryAt {
-		if at.After(now) {
-			sooner(at)
+	for _, attempt := range l.evicting {
+		if attempt.retryAt.After(now) {
+			sooner(attempt.retryAt)
 		}
 	}
 

@@ -1,0 +1,111 @@
+package loop
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// ErrOutdated means that something has changed that a decision assumed. If CommitBindings or CommitEviction returns an
+// error that wraps ErrOutdated, the loop logs nothing, and decides again.
+var ErrOutdated = errors.New("loop: the decision is outdated")
+
+// Binding is a placement that [Config.CommitBindings] is to store. Only the loop makes a valid Binding.
+type Binding struct {
+	scheduler.Placement
+
+	loop       *loop
+	assumption *assumption
+}
+
+// Check returns an error that wraps [ErrOutdated] unless stored, the pod as the caller's transaction has read it, is
+// the pending pod that was planned, and the pod still fits on the node by all that the watches have delivered. Check is
+// safe for concurrent use, and does not wait for I/O.
+func (b Binding) Check(stored scheduler.Pod) error {
+	if b.assumption == nil || !stored.Pending() || !samePremises(&stored, &b.assumption.planned) {
+		return outdatedError("pod", b.Pod.String())
+	}
+	return b.checkObserved()
+}
+
+// checkObserved is Check without the stored pod.
+func (b Binding) checkObserved() error {
+	l, a := b.loop, b.assumption
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if l.assumed[b.Pod] != a || a.hasChanged {
+		return outdatedError("pod", b.Pod.String())
+	}
+	if a.fitsAt == l.disturbances {
+		return nil
+	}
+
+	if !l.state.Fits(b.Pod) {
+		return outdatedError("node", b.Node)
+	}
+	a.fitsAt = l.disturbances
+	return nil
+}
+
+// Eviction is an eviction that [Config.CommitEviction] is to store. Only the loop makes a valid Eviction.
+type Eviction struct {
+	Pod  scheduler.PodRef
+	Node string // where the loop has seen the pod
+	Why  string // a reason for people
+
+	loop    *loop
+	attempt *evictionAttempt
+}
+
+// Check returns an error that wraps [ErrOutdated] if, by what the watches have delivered, the pod has moved, finished
+// or changed, or the reason for the eviction is gone. So first read the pod's row in the transaction, and wait until
+// the Pods watch has delivered that version. Check is safe for concurrent use, and does not wait for I/O.
+func (e Eviction) Check() error {
+	l := e.loop
+	if l == nil {
+		return outdatedError("pod", e.Pod.String())
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	pod, _ := l.state.Pod(e.Pod)
+	if l.evicting[e.Pod] != e.attempt || e.attempt.hasChanged || pod.Finished {
+		return outdatedError("pod", e.Pod.String())
+	}
+	if !l.reasonHolds(e) {
+		return outdatedError("the reason to evict pod", e.Pod.String())
+	}
+	return nil
+}
+
+// reasonHolds reports whether an unchanged pod must still go. The caller holds mu.
+func (l *loop) reasonHolds(e Eviction) bool {
+	switch e.attempt.reason {
+	case forLostNode:
+		return !l.presentNodes[e.Node]
+	case forPlan:
+		_, isVictim := l.victims[e.Pod]
+		return isVictim && !l.isNeedlessVictim(e.Pod)
+	default:
+		now := time.Now()
+		return l.disturbances == e.attempt.dueAt ||
+			slices.ContainsFunc(l.state.Evictions(now), func(d scheduler.Due) bool {
+				return d.Pod == e.Pod && !d.At.After(now)
+			})
+	}
+}
+
+func outdatedError(kind, name string) error {
+	return fmt.Errorf("%w: %s %s has changed", ErrOutdated, kind, name)
+}
+
+// samePremises reports whether a decision about one pod holds for the other, whatever their nodes and status.
+func samePremises(p, o *scheduler.Pod) bool {
+	return p.Ref() == o.Ref() && p.Priority == o.Priority && p.Gang == o.Gang && p.Profile == o.Profile &&
+		p.DaemonSet == o.DaemonSet && p.SameDemand(o)
+}
