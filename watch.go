@@ -47,6 +47,10 @@ type Event[T any] struct {
 	Key      string // name or namespace/name; set for Put and Delete
 	Value    T      // set for Put
 	Revision uint64
+
+	// Prefix, on a Put from a table, is the table's prefix: the value came from the store's key Prefix+Key. A consumer
+	// can make a write depend on that key. [Map] and [Merge] keep Prefix.
+	Prefix string
 }
 
 // Watch is the signature of the method by which every part publishes changes. Parts are connected by passing the method

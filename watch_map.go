@@ -24,7 +24,7 @@ func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {
 					var u U
 					u, kept = f(ev.Value)
 					if kept {
-						out.Value = u
+						out.Value, out.Prefix = u, ev.Prefix
 					}
 				}
 

@@ -21,7 +21,9 @@ type Tx struct {
 	order   []string
 	err     error // from Put or Range; returned by Update
 
-	lifetime keyLifetime // from the options of Update
+	lifetime  keyLifetime // from the options of Update
+	subject   string      // the key of the running ForKey
+	followers []keyFollower
 }
 
 // Revision is the revision that the transaction reads at.
@@ -237,11 +239,7 @@ func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpti
 func (t *Tx) buildCommit(fences []Cond) *Txn {
 	inner := Txn{If: t.conds}
 	for _, k := range t.order {
-		w := t.writes[k]
-		if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
-			w.setLifetime(t.lifetime)
-		}
-		inner.Then = append(inner.Then, w)
+		inner.Then = append(inner.Then, t.writes[k])
 	}
 
 	return &Txn{If: append(t.fences, fences...), Then: []Op{{Kind: Nested, Txn: &inner}}}

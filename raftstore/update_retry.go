@@ -133,6 +133,10 @@ func (u *updateCall) runFunction(tx *Tx) error {
 
 	started := time.Now()
 	err := u.f(tx)
+	if err == nil {
+		err = tx.finishWrites()
+	}
+
 	u.tx, u.runTime = tx, time.Since(started)
 	return err
 }

@@ -212,7 +212,7 @@ func (t *tableCore) readAndAdmit(tx *raftstore.Tx, key string, v any) (raftstore
 		return kv, err
 	}
 
-	return kv, t.values.admit(tx, key, old.Value, v)
+	return kv, tx.ForKey(t.prefix+key, func() error { return t.values.admit(tx, key, old.Value, v) })
 }
 
 func (t *tableCore) put(

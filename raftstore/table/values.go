@@ -113,8 +113,11 @@ func (*valuesOf[T]) yieldRow(yield any, row Row[any], err error) bool {
 	return yield.(func(Row[T], error) bool)(typedRow[T](row), err)
 }
 
-func (*valuesOf[T]) yieldEvent(yield any, scratch *any, ev clusterparts.Event[any], err error) bool {
+func (t *valuesOf[T]) yieldEvent(yield any, scratch *any, ev clusterparts.Event[any], err error) bool {
 	out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
+	if ev.Op == clusterparts.Put {
+		out.Prefix = t.core.prefix
+	}
 	unpackValue(ev.Value, &out.Value, scratch)
 	return yield.(func(clusterparts.Event[T], error) bool)(out, err)
 }
