@@ -29,8 +29,8 @@ import (
 // After raftstore.ErrUnknownOutcome, repeat the call, on any node: an owner never gets a second value. Do that also
 // before you free the owner, since the first attempt could otherwise be applied after Free.
 //
-// Take, TakePrefix and Free read all claims of the pool, and commit one at a time. AdmitService reads only the claims
-// that it tries, unless the pool is nearly full.
+// Take, TakePrefix, Free and their Tx forms read all claims of the pool, and commit one at a time. AdmitService reads
+// only the claims that it tries, unless the pool is nearly full.
 type Pool struct {
 	store  table.Store
 	claims claimstore.Claims
@@ -64,8 +64,9 @@ func NewPool(store table.Store, prefix string, cfg service.PoolConfig) (*Pool, e
 }
 
 // Take returns owner's address in the family of the pool's first range, and allocates one if owner has none. The
-// options are those of Store.Update: raftstore.If fences the call, and raftstore.OnLease frees a new address when the
-// lease ends.
+// options are those of Store.Update: raftstore.If fences the call, and raftstore.OnLease frees the address when the
+// lease ends. The latest call decides how long the claim lives: an address that owner has moves to the new lease or
+// TTL, or stays for good if the call has neither.
 //
 // Errors: service.ErrExhausted; service.ErrOutside if the pool gives no addresses; a *clusterparts.FieldError if owner
 // is empty or not UTF-8, or holds a claim outside the pool's ranges; and the errors of Store.Update.
@@ -73,7 +74,7 @@ func NewPool(store table.Store, prefix string, cfg service.PoolConfig) (*Pool, e
 func (p *Pool) Take(ctx context.Context, owner string, opts ...raftstore.WriteOption) (netip.Addr, error) {
 	var claim service.Claim
 	err := p.update(ctx, opts, func(tx *raftstore.Tx) (err error) {
-		claim, err = p.takeClaim(tx, owner, claimstore.ProposeAddr)
+		claim, err = p.takeClaim(tx, owner, claimstore.ProposeAddr, len(opts) > 0)
 		return err
 	})
 	if err != nil {
@@ -91,7 +92,7 @@ func (p *Pool) TakePrefix(ctx context.Context, owner string, opts ...raftstore.W
 		if err := p.checkPrefixBits(tx); err != nil {
 			return err
 		}
-		claim, err = p.takeClaim(tx, owner, claimstore.ProposePrefix)
+		claim, err = p.takeClaim(tx, owner, claimstore.ProposePrefix, len(opts) > 0)
 		return err
 	})
 	if err != nil {
@@ -105,7 +106,7 @@ func (p *Pool) TakePrefix(ctx context.Context, owner string, opts ...raftstore.W
 // Store.Update.
 func (p *Pool) Free(ctx context.Context, owner string, opts ...raftstore.WriteOption) error {
 	err := p.update(ctx, opts, func(tx *raftstore.Tx) error {
-		p.deleteClaims(tx, owner)
+		p.FreeTx(tx, owner)
 		return nil
 	})
 	if err != nil {
@@ -115,19 +116,52 @@ func (p *Pool) Free(ctx context.Context, owner string, opts ...raftstore.WriteOp
 	return nil
 }
 
+// TakeTx is Take within Store.Update, so that an address is stored together with the row that uses it. The claim gets
+// the lease or TTL of Update's options. Return TakeTx's error from the transaction's function. tx must be of the pool's
+// store.
+func (p *Pool) TakeTx(tx *raftstore.Tx, owner string) (netip.Addr, error) {
+	claim, err := p.takeClaim(tx, owner, claimstore.ProposeAddr, true)
+	if err != nil {
+		return netip.Addr{}, fmt.Errorf("glue: taking an address from %s: %w", p.claims.Prefix, err)
+	}
+	return claim.Addr, nil
+}
+
+// TakePrefixTx is TakePrefix within Store.Update, as [Pool.TakeTx] describes.
+func (p *Pool) TakePrefixTx(tx *raftstore.Tx, owner string) (netip.Prefix, error) {
+	var claim service.Claim
+	err := p.checkPrefixBits(tx)
+	if err == nil {
+		claim, err = p.takeClaim(tx, owner, claimstore.ProposePrefix, true)
+	}
+	if err != nil {
+		return netip.Prefix{}, fmt.Errorf("glue: taking a prefix from %s: %w", p.claims.Prefix, err)
+	}
+
+	return claim.Prefix, nil
+}
+
+// FreeTx is Free within Store.Update. If the claims cannot be read, Update fails.
+func (p *Pool) FreeTx(tx *raftstore.Tx, owner string) {
+	for _, claim := range p.findClaims(tx, owner) {
+		tx.Delete(p.claims.Prefix + claim.Key())
+	}
+}
+
 // AdmitService is the Admit of a table of services, whose keys are namespace/name:
 //
 //	services.Admit = pool.AdmitService
 //
 // The table's Put and Update then complete a service as [service.Allocator] does, with the same errors, and Delete
 // frees what the service had. The service and the claims to its virtual IPs and node ports change in one transaction.
-// Get the row to see the result. A Put that omits these values keeps them, so it is safe to repeat.
+// Get the row to see the result. A Put that omits these values keeps them, so it is safe to repeat. The claims follow
+// the row's lease, so change that only through this table. If the row has a TTL, its claims are free once it expires.
 //
 // The owner of the claims is the service's key; do not pass that key to Take or Free. A service's author cannot set
 // LoadBalancerIPs. Their provider updates them through a second Table with the same prefix and no Admit.
 func (p *Pool) AdmitService(tx *raftstore.Tx, key string, old, s *clusterparts.Service) error {
 	if old == nil && s == nil { // a row that does not decode may still have claims
-		p.deleteClaims(tx, key)
+		p.FreeTx(tx, key)
 		return nil
 	}
 	return p.claims.AdmitService(tx, p.cfg, key, old, s)
@@ -157,7 +191,11 @@ func (p *Pool) update(ctx context.Context, opts []raftstore.WriteOption, f func(
 	}
 }
 
-func (p *Pool) takeClaim(tx *raftstore.Tx, owner string, propose claimstore.Proposer) (service.Claim, error) {
+// takeClaim gives owner's claim the lifetime of Update's options. Without mayHaveOptions, a permanent claim is not
+// written again, so that a restart needs no space in the store.
+func (p *Pool) takeClaim(
+	tx *raftstore.Tx, owner string, propose claimstore.Proposer, mayHaveOptions bool,
+) (service.Claim, error) {
 	if !utf8.ValidString(owner) { // JSON would store another name
 		return service.Claim{}, &clusterparts.FieldError{Object: "Claim", Path: "owner", Reason: "must be UTF-8"}
 	}
@@ -173,13 +211,17 @@ func (p *Pool) takeClaim(tx *raftstore.Tx, owner string, propose claimstore.Prop
 		}
 	}
 
-	return p.claims.Take(tx, pool, owner, propose)
-}
-
-func (p *Pool) deleteClaims(tx *raftstore.Tx, owner string) {
-	for _, claim := range p.findClaims(tx, owner) {
-		tx.Delete(p.claims.Prefix + claim.Key())
+	claim, err := p.claims.Take(tx, pool, owner, propose)
+	if err != nil {
+		return service.Claim{}, err
 	}
+
+	kv, err := tx.Get(p.claims.Prefix + claim.Key())
+	if err == nil && (mayHaveOptions || kv.Lease != 0 || !kv.Expires.IsZero()) {
+		tx.Delete(kv.Key) // so that the put keeps no expiry
+		tx.Put(kv.Key, kv.Value)
+	}
+	return claim, err
 }
 
 // findClaims returns the claims of owner. It reads the whole range, so the transaction conflicts with one that gives

@@ -1,15 +1,18 @@
 package glue
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"math"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -33,11 +36,23 @@ type PodTable[T any] struct {
 }
 
 // Schedule runs the scheduler's loop on a table, while held is held. Call Schedule from the function of Store.Lead. cfg
-// needs Nodes, such as those of [SchedulerNodes]. Leave its Pods, Bind and Evict nil.
+// needs Nodes, such as those of [SchedulerNodes]. Leave its Pods, and the functions that bind and evict, nil.
 //
 // The loop starts once it has seen all placements of earlier holders. Each of its writes depends on the fence, so a
-// former leader that has not noticed its loss changes nothing. The loop never revives a deleted row, and never binds a
-// pod that another writer has bound.
+// former leader that has not noticed its loss changes nothing. Pods of equal priority start in the order in which their
+// rows were created.
+//
+// A binding is stored only while the pod is pending as it was planned, and fits beside the pods on its node. An
+// eviction is stored only while the pod is unchanged and the reason holds. If Nodes is the watch of a table in the same
+// store, also through clusterparts.Map or Merge, each write depends on the node's row too. Another writer that binds
+// pods or revives finished ones is seen only up to the revision that the write has read, so it should leave placing to
+// the loop.
+//
+// The members of a gang are bound in one transaction, unless they exceed the store's limit. If a gang is below its
+// minimum and its pending members do not fit, the others are evicted, also without cfg.Preempt.
+//
+// If the table is on a raftstore.Store whose Quorum reports the disk of a voter, or that the voter lags, the node with
+// that name gets no new pods: it has the taint node.kubernetes.io/store-unavailable:NoSchedule.
 //
 // If the table is on a store that runs [Discover], and this machine's gossip stays degraded for LostAfter and ten more
 // seconds while that of another voter is not, Schedule passes the lock to a waiting candidate. The lock then ends with
@@ -50,9 +65,8 @@ func Schedule[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T]
 		return err
 	}
 
-	s := &tableScheduler[T]{pods: pods, held: held, rows: newRowIndex()}
 	group, running := errgroup.WithContext(ctx)
-	group.Go(func() error { return s.runLoop(running, cfg) })
+	group.Go(func() error { return runLoop(running, held, pods, cfg) })
 	if store, isReplica := table.StoreOf(pods.Table).(*raftstore.Store); isReplica && cfg.LostAfter != loop.Never {
 		group.Go(func() error { return yieldIfDegraded(running, store, held, cfg) })
 	}
@@ -91,82 +105,65 @@ func checkSchedule[T any](held *raftstore.Held, pods PodTable[T], cfg *loop.Conf
 		errs.Add("pods.Bind", "is required")
 	}
 
-	if cfg.Pods != nil || cfg.Bind != nil || cfg.Evict != nil {
-		errs.Add("cfg", "must leave Pods, Bind and Evict to the PodTable")
+	if cfg.Pods != nil || cfg.Bind != nil || cfg.Evict != nil || cfg.CommitBindings != nil || cfg.CommitEviction != nil {
+		errs.Add("cfg", "must leave Pods, Bind, Evict, CommitBindings and CommitEviction to the PodTable")
+	}
+	if cfg.Nodes == nil {
+		errs.Add("Nodes", "required")
 	}
 	return errs.Err()
 }
 
 // tableScheduler is the state of one call of Schedule.
 type tableScheduler[T any] struct {
-	pods PodTable[T]
-	held *raftstore.Held
-	rows *rowIndex
+	pods  PodTable[T]
+	held  *raftstore.Held
+	cache *table.Cache[T]
+	rows  *rowIndex
+	nodes *nodeRows
 }
 
-func (s *tableScheduler[T]) runLoop(ctx context.Context, cfg loop.Config) error {
-	cache, err := table.OpenCache(ctx, s.pods.Table)
+func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T], cfg loop.Config) error {
+	store, prefix := table.StoreOf(pods.Table), pods.Table.Prefix()
+	cache, err := table.OpenCache(ctx, pods.Table)
 	if err != nil {
-		return fmt.Errorf("glue: loading the pods of %s: %w", s.pods.Table.Prefix(), err)
+		return fmt.Errorf("glue: loading the pods of %s: %w", prefix, err)
 	}
 	defer cache.Close()
 
 	// A table that reads locally may lack placements, and the loop would give their room away again.
-	if err := cache.WaitRevision(ctx, s.held.Since()); err != nil {
+	if err := cache.WaitRevision(ctx, held.Since()); err != nil {
 		return fmt.Errorf("glue: waiting for the placements of earlier leaders: %w", err)
 	}
 
-	cfg.Pods = s.rows.observe(clusterparts.Map(cache.Watch, s.pods.Pod))
-	cfg.Bind = s.bind
-	if s.pods.Evict != nil {
-		cfg.Evict = s.evict
+	arrival, err := readArrivals(ctx, store, prefix)
+	if err != nil {
+		return fmt.Errorf("glue: reading the order of the pods of %s: %w", prefix, err)
+	}
+
+	s := &tableScheduler[T]{pods: pods, held: held, cache: cache, rows: newRowIndex(prefix), nodes: newNodeRows(store)}
+	cfg.Pods = s.rows.observe(watch.SortSnapshot(clusterparts.Map(cache.Watch, pods.Pod), arrival))
+	cfg.Nodes = s.nodes.observe(cfg.Nodes)
+	if replica, isReplica := store.(*raftstore.Store); isReplica {
+		cfg.Nodes = taintStalled(replica, cfg.Nodes)
+	}
+
+	cfg.CommitBindings, cfg.EvictIncompleteGangs = s.bind, true
+	if pods.Evict != nil {
+		cfg.CommitEviction = s.evict
 	}
 	return loop.Run(ctx, cfg)
 }
 
-// errOvertaken ends the update of a row that has changed since the loop's decision.
-var errOvertaken = errors.New("glue: the row has changed")
-
-func (s *tableScheduler[T]) bind(ctx context.Context, to scheduler.Placement) error {
-	return s.updateRow(ctx, to.Pod, func(row *T, pod scheduler.Pod) error {
-		if !pod.Pending() {
-			return errOvertaken
+// readArrivals returns a function that ranks the rows by their creation. Rows that are created later come last.
+func readArrivals(ctx context.Context, store table.Store, prefix string) (func(string, scheduler.Pod) uint64, error) {
+	created := map[string]raftstore.Revision{}
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix, KeysOnly: true}) {
+		if err != nil {
+			return nil, err
 		}
-		s.pods.Bind(row, to)
-		return nil
-	})
-}
-
-func (s *tableScheduler[T]) evict(ctx context.Context, ref scheduler.PodRef, why string) error {
-	return s.updateRow(ctx, ref, func(row *T, pod scheduler.Pod) error {
-		if pod.Node == "" {
-			return errOvertaken
-		}
-		s.pods.Evict(row, why)
-		return nil
-	})
-}
-
-// updateRow changes a pod's row under the fence, if the pod is still where the loop has seen it. If not, there is
-// nothing to retry: the watch brings the news.
-func (s *tableScheduler[T]) updateRow(
-	ctx context.Context, ref scheduler.PodRef, change func(*T, scheduler.Pod) error,
-) error {
-	seen, exists := s.rows.find(ref)
-	if !exists {
-		return nil
+		created[strings.TrimPrefix(kv.Key, prefix)] = kv.Create
 	}
 
-	_, err := s.pods.Table.Update(ctx, seen.key, func(row *T) error {
-		pod, isPod := s.pods.Pod(*row)
-		if !isPod || pod.Ref() != ref || pod.Node != seen.node {
-			return errOvertaken
-		}
-		return change(row, pod)
-	}, raftstore.If(s.held.Fence()))
-
-	if errors.Is(err, errOvertaken) || errors.Is(err, raftstore.ErrNotFound) {
-		return nil
-	}
-	return err
+	return func(key string, _ scheduler.Pod) uint64 { return cmp.Or(created[key], math.MaxUint64) }, nil
 }

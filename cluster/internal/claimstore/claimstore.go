@@ -54,7 +54,7 @@ func (c Claims) Take(tx *raftstore.Tx, pool *service.Pool, owner string, propose
 }
 
 // AdmitService completes s as service.Allocator does, stores the claims that s needs, and deletes those that only old
-// needs. key, old and s are the arguments of a table's Admit.
+// needs. The claims end with the row's lease or TTL. key, old and s are the arguments of a table's Admit.
 func (c Claims) AdmitService(tx *raftstore.Tx, cfg service.PoolConfig, key string, old, s *clusterparts.Service) error {
 	switch {
 	case s == nil && old == nil:
@@ -94,6 +94,9 @@ func (c Claims) AdmitService(tx *raftstore.Tx, cfg service.PoolConfig, key strin
 	}
 
 	*s = allocation.Service
+	held := service.ServiceClaims(*s)
+	tx.AfterPut(func(row raftstore.KV) error { return c.followRow(tx, held, row) })
+
 	return c.release(tx, allocation.Released)
 }
 
@@ -136,9 +139,9 @@ func (c Claims) allocate(
 
 func (c Claims) loadAll(tx *raftstore.Tx, pool *service.Pool) {
 	for kv := range tx.Range(raftstore.Range{Prefix: c.Prefix}) {
-		var claim service.Claim
-		if json.Unmarshal(kv.Value, &claim) == nil {
-			_ = pool.SetClaim(claim) // it refuses those of other pools
+		var stored storedClaim
+		if json.Unmarshal(kv.Value, &stored) == nil && !stored.isVoid(tx, kv) {
+			_ = pool.SetClaim(stored.Claim) // it refuses those of other pools
 		}
 	}
 }
@@ -154,8 +157,12 @@ func (c Claims) findStored(tx *raftstore.Tx, claims []service.Claim) (found []se
 			return nil, fmt.Errorf("reading the claim to %s: %w", claim.Key(), err)
 		}
 
-		var stored service.Claim
+		var stored storedClaim
 		_ = json.Unmarshal(kv.Value, &stored) // the key alone makes the value taken
+		if stored.isVoid(tx, kv) {
+			continue
+		}
+
 		claim.Owner = cmp.Or(stored.Owner, "a claim that cannot be read")
 		found = append(found, claim)
 	}

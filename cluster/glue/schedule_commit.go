@@ -1,0 +1,151 @@
+package glue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
+)
+
+// bind stores the bindings in one transaction, or in several if they are too large for one.
+func (s *tableScheduler[T]) bind(ctx context.Context, bindings []loop.Binding) error {
+	err := s.commit(ctx, func(tx *raftstore.Tx) error { return s.bindTx(ctx, tx, bindings) })
+	if !errors.Is(err, raftstore.ErrTooLarge) || len(bindings) == 1 {
+		return err
+	}
+
+	half := len(bindings) / 2
+	if err := s.bind(ctx, bindings[:half]); err != nil {
+		return err
+	}
+	return s.bind(ctx, bindings[half:])
+}
+
+func (s *tableScheduler[T]) bindTx(ctx context.Context, tx *raftstore.Tx, bindings []loop.Binding) error {
+	// The guards come before the checks: whatever the loop has not seen by its check is a conflict.
+	guards, err := s.guardNodes(ctx, tx, bindings)
+	if err != nil {
+		return err
+	}
+
+	for _, b := range bindings {
+		if err := s.rows.expectBinding(tx, b.Placement); err != nil {
+			return err
+		}
+
+		err := s.updateRow(tx, b.Pod, guards, func(row *T, pod scheduler.Pod) error {
+			if err := b.Check(pod); err != nil {
+				return err
+			}
+			s.pods.Bind(row, b.Placement)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		guards = nil // once is enough
+	}
+
+	return nil
+}
+
+// guardNodes makes the transaction depend on the rows of the bindings' nodes, and of the pods on those nodes.
+func (s *tableScheduler[T]) guardNodes(
+	ctx context.Context, tx *raftstore.Tx, bindings []loop.Binding,
+) (guards []raftstore.Cond, _ error) {
+	isGuarded := map[string]bool{}
+	for _, b := range bindings {
+		if isGuarded[b.Node] {
+			continue
+		}
+		isGuarded[b.Node] = true
+
+		if err := s.nodes.guard(ctx, tx, b.Node); err != nil {
+			return nil, err
+		}
+		guards = append(guards, s.rows.guardPodsOn(tx, b.Node)...)
+	}
+
+	return guards, nil
+}
+
+func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
+	return s.commit(ctx, func(tx *raftstore.Tx) error {
+		if err := s.nodes.guard(ctx, tx, e.Node); err != nil {
+			return err
+		}
+
+		return s.updateRow(tx, e.Pod, nil, func(row *T, pod scheduler.Pod) error {
+			if pod.Node != e.Node {
+				return loop.ErrOutdated
+			}
+			if err := e.Check(); err != nil {
+				return err
+			}
+			s.pods.Evict(row, e.Why)
+			return nil
+		})
+	})
+}
+
+// updateRow changes the row of a pod, if the guards hold at the commit.
+func (s *tableScheduler[T]) updateRow(
+	tx *raftstore.Tx, ref scheduler.PodRef, guards []raftstore.Cond, change func(*T, scheduler.Pod) error,
+) error {
+	key := s.rows.find(ref)
+	if key == "" {
+		return loop.ErrOutdated
+	}
+
+	return s.pods.Table.UpdateTx(tx, key, func(row *T) error {
+		pod, isPod := s.pods.Pod(*row)
+		if !isPod || pod.Ref() != ref {
+			return loop.ErrOutdated
+		}
+		return change(row, pod)
+	}, raftstore.If(guards...))
+}
+
+// commit runs a transaction under the fence. f starts once the loop has seen the pods of the transaction's revision.
+func (s *tableScheduler[T]) commit(ctx context.Context, f func(*raftstore.Tx) error) error {
+	_, err := table.StoreOf(s.pods.Table).Update(ctx, func(tx *raftstore.Tx) error {
+		if err := s.awaitPods(ctx, tx.Revision()); err != nil {
+			return err
+		}
+		return f(tx)
+	}, raftstore.If(s.held.Fence()))
+
+	if errors.Is(err, raftstore.ErrUnknownOutcome) {
+		s.awaitOutcome(ctx)
+	}
+
+	if errors.Is(err, raftstore.ErrConflict) {
+		return fmt.Errorf("%w: %w", loop.ErrOutdated, err)
+	}
+	return err
+}
+
+func (s *tableScheduler[T]) awaitPods(ctx context.Context, rev raftstore.Revision) error {
+	if err := s.cache.WaitRevision(ctx, rev); err != nil { // which asks the store for progress
+		return err
+	}
+	return s.rows.delivered.Wait(ctx, rev)
+}
+
+// awaitOutcome returns when a later write has passed through the log. Until then a write with an unknown outcome, as on
+// a full disk, may still bind its pods, so the loop must not give their room away.
+func (s *tableScheduler[T]) awaitOutcome(ctx context.Context) {
+	writeNothing := func(*raftstore.Tx) error { return nil }
+	for {
+		_, err := table.StoreOf(s.pods.Table).Update(ctx, writeNothing, raftstore.If(s.held.Fence()))
+		if err == nil || errors.Is(err, raftstore.ErrConflict) || !retry.Sleep(ctx, time.Second) {
+			return
+		}
+	}
+}
