@@ -17,6 +17,9 @@
 // service that loses its selector also loses the slices written for it, and the topology-mode annotation yields hints
 // only after [Tracker.SetZoneCapacity].
 //
+// For fast failover, [Tracker.SetSuspects] steers traffic away from nodes that may be down, long before their pods are
+// evicted.
+//
 // A [Pool] allocates addresses, ports or prefixes: virtual IPs, node ports, a pod network for each node. A Pool records
 // the owner of each allocation, survives restarts through Snapshot and Restore, and finds leaks with Repair. Several
 // pools can share a store: Take proposes, a conditional write to the store decides, and every pool follows the

@@ -73,6 +73,9 @@ type Tracker struct {
 	stats      TrackerStats
 
 	zoneCapacity map[string]int64 // nil unless it allows hints
+
+	suspects     map[string]uint64 // by node, the number of the call of SetSuspects since which it is suspected
+	suspectCalls uint64
 }
 
 // NewTracker returns an empty tracker. The error joins a *clusterparts.FieldError for each invalid field.

@@ -28,7 +28,7 @@ type service struct {
 	dirty         bool                // changed since it was last published
 
 	slices      []*managedSlice               // in order of creation
-	listed      []*clusterparts.EndpointSlice // the Slices of the service as last published
+	listed      []*clusterparts.EndpointSlice // the Slices of the service as last published, before avoidSuspects
 	zoneHints   zoneHints                     // only during reconcileSlices, with topologyMode
 	nameCounter uint64                        // counter from which slice names are generated
 }
@@ -475,6 +475,10 @@ func (t *Tracker) publishService(sp *namespace, v *service) {
 func (t *Tracker) publishWithSlices(v *service, listed []*clusterparts.EndpointSlice) {
 	out := v.Service
 	out.Slices, v.listed = listed, listed
+	if !v.PublishNotReady {
+		out.Slices = t.avoidSuspects(listed)
+	}
+
 	t.services.Put(out.Key(), out, 0)
 }
 
