@@ -17,15 +17,14 @@ const recheckEvery = 2 * time.Second
 // agent starts the tasks that are bound to its node, and stops the others. It handles one task at a time.
 type agent struct {
 	*node
-	cache     *table.Cache[Task]
-	firewall  *netpolicy.Enforcer
-	gateway   netip.Addr
-	addrs     *service.Pool
-	processes map[string]*process // by the task's key
+	cache    *table.Cache[Task]
+	firewall *netpolicy.Enforcer
+	gateway  netip.Addr
+	addrs    *service.Pool
 }
 
 func (n *node) runAgent(ctx context.Context, prefix netip.Prefix, firewall *netpolicy.Enforcer) (err error) {
-	a := &agent{node: n, firewall: firewall, gateway: prefix.Addr(), processes: map[string]*process{}}
+	a := &agent{node: n, firewall: firewall, gateway: prefix.Addr()}
 	if err := addGateway(a.gateway); err != nil {
 		return err
 	}
@@ -46,7 +45,6 @@ func (n *node) runAgent(ctx context.Context, prefix netip.Prefix, firewall *netp
 		_ = a.addrs.TakeAddr(row.Key, row.Value.Addr) // the pool refuses those of other nodes
 	}
 
-	defer a.killAll()
 	return table.Reconcile(ctx, a.cache, a.reconcile, table.ReconcileConfig{Logger: n.log})
 }
 
@@ -81,7 +79,7 @@ func (a *agent) start(ctx context.Context, task Task) error {
 		return err
 	}
 
-	p, err := startProcess(taskSpec{Name: task.Name, Addr: task.Addr, Gateway: a.gateway})
+	p, err := startProcess(taskSpec{Name: task.Name, Addr: task.Addr, Gateway: a.gateway, NameServer: a.nameServer()})
 	if err != nil {
 		return err
 	}
@@ -113,8 +111,8 @@ func (a *agent) stop(ctx context.Context, key string) error {
 	return a.firewall.Forget(ctx, key)
 }
 
-func (a *agent) killAll() {
-	for _, p := range a.processes {
+func (n *node) killTasks() {
+	for _, p := range n.processes {
 		p.kill()
 	}
 }

@@ -35,6 +35,8 @@ type node struct {
 	services *table.Table[clusterparts.Service]
 	policies *table.Table[netpolicy.NetworkPolicy]
 	prefixes *table.Table[service.Claim] // the nodes' pod networks
+
+	processes map[string]*process // by the task's key; while the loops run, only the agent uses it
 }
 
 // run runs the node until ctx ends or a part fails.
@@ -70,6 +72,10 @@ func (n *node) run(ctx context.Context) error {
 	if err := enableForwarding(); err != nil {
 		return err
 	}
+
+	// The tasks serve until shutdown has told the other nodes to avoid them.
+	n.processes = map[string]*process{}
+	defer n.killTasks()
 
 	err = n.runLoops(ctx)
 	if ctx.Err() != nil {

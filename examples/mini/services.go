@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net/netip"
 
 	"golang.org/x/sync/errgroup"
 
@@ -34,7 +35,10 @@ func (n *node) serveServices(ctx context.Context) error {
 		return fmt.Errorf("making the DNS zone: %w", err)
 	}
 
-	names, err := dns.Open(dns.Config{Listen: []string{":53"}, Routes: map[string]dns.Source{"cluster.local.": zone}})
+	names, err := dns.Open(dns.Config{
+		Listen: []string{n.nameServer().String(), "127.0.0.1:53"},
+		Routes: map[string]dns.Source{"cluster.local.": zone},
+	})
 	if err != nil {
 		return fmt.Errorf("opening the DNS server: %w", err)
 	}
@@ -46,6 +50,7 @@ func (n *node) serveServices(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return balancer.Follow(ctx, endpoints.Watch) })
 	group.Go(func() error { return zone.Follow(ctx, endpoints.Watch) })
+	group.Go(func() error { return glue.AvoidSuspects(ctx, endpoints, n.members) })
 	group.Go(func() error {
 		return clusterparts.Follow(ctx, endpoints.Sync,
 			clusterparts.In(n.services.Watch, endpoints.SetService, endpoints.DeleteService),
@@ -56,4 +61,9 @@ func (n *node) serveServices(ctx context.Context) error {
 		return clusterparts.Follow(ctx, nil, clusterparts.In(nodes, endpoints.SetNode, endpoints.DeleteNode))
 	})
 	return group.Wait()
+}
+
+// nameServer is where the tasks find DNS. It is no wildcard, since systemd-resolved has port 53 of 127.0.0.53.
+func (n *node) nameServer() netip.AddrPort {
+	return netip.AddrPortFrom(n.members.Self().Addr.Addr(), 53)
 }

@@ -17,6 +17,7 @@ import (
 type taskSpec struct {
 	Name          string
 	Addr, Gateway netip.Addr
+	NameServer    netip.AddrPort
 }
 
 // serveTask stands in for a container. It is an HTTP server that says its name at /, and asks a service at /ask/NAME.
@@ -69,5 +70,5 @@ func (s taskSpec) askService(w http.ResponseWriter, r *http.Request) {
 
 // dialNameServer takes the place of a container's resolv.conf.
 func (s taskSpec) dialNameServer(ctx context.Context, network, _ string) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, network, netip.AddrPortFrom(s.Gateway, 53).String())
+	return new(net.Dialer).DialContext(ctx, network, s.NameServer.String())
 }
