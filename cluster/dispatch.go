@@ -34,6 +34,7 @@ func (s *server) wireDispatcher() {
 		Secure:          s.credentials.SecureWorker,
 		WorkerSettings:  s.workerSettings,
 		FindAddon:       s.findAddonForWorkers,
+		CheckWorker:     s.suspicion.Check,
 		JudgeClock:      s.survey.JudgeWorker,
 		Logger:          s.log,
 		IsUp:            func() bool { return !s.heartbeat.LeaseEnd().IsZero() },

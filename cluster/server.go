@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
+	"github.com/clusterparts/clusterparts/cluster/internal/suspicion"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
 	"github.com/clusterparts/clusterparts/cluster/session"
@@ -41,6 +42,7 @@ type server struct {
 	hub           *barrier.Hub
 	election      *leader.Election
 	survey        *survey.Survey
+	suspicion     *suspicion.Server
 	dispatcher    *dispatcher.Dispatcher // also without credentials
 
 	sets          setCounter
@@ -73,6 +75,7 @@ func (s *server) open() error {
 	s.wireElection()
 	s.wireSurvey()
 	s.wirePodEvents(podevents.ToStore(s.Store))
+	s.wireSuspicion()
 	s.wireDispatcher()
 
 	access := podAccess{reports: podReports{s.Pods}, knownRevision: s.Store.Revision, othersRunPods: s.othersRunPods}

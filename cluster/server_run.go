@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/survey"
+	"github.com/clusterparts/clusterparts/cluster/internal/suspicion"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -53,6 +54,7 @@ func (s *server) start() {
 // serveRequests begins to answer other nodes, workers and clients.
 func (s *server) serveRequests() {
 	requests := s.nodeRequests()
+	requests[suspicion.Request] = s.suspicion.Accept
 
 	if d := s.dispatcher; d != nil {
 		requests[dispatcher.BarrierRequest] = d.AcceptBarrier
@@ -93,6 +95,7 @@ func (s *server) follow(v *view.View) {
 		})
 	}
 
+	s.startSuspicion(v)
 	s.keepRunning("barrier", func(ctx context.Context) error { return s.election.Observe(ctx, s.useHub) })
 	if s.mayLead() {
 		s.loops.Go(func() { s.election.Campaign(s.ctx, v) })

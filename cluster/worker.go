@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
@@ -201,6 +202,7 @@ func (w *worker) uplinkConfig() uplink.Config {
 		Welcomed:     w.followSettings,
 		CutOff:       w.correctReadiness,
 		FoundTwin:    func(reason string) { w.conditions.Report(conditions.TwinCluster, reason) },
+		SetSuspects:  w.avoidSuspects,
 		Logger:       w.log,
 	}
 }
@@ -283,7 +285,7 @@ func (w *worker) wireTables() {
 func (w *worker) wireHeartbeat() {
 	cfg := w.heartbeatConfig()
 	cfg.Registry = w.uplink
-	cfg.Renewals = 4 // renewals are all that an idle worker costs its server
+	cfg.Renewals = timing.WorkerRenewals // in a large cluster they are all that an idle worker costs its server
 	cfg.BeforeJoin = func(ctx context.Context) error { return w.reconcileClaims(ctx, uplink.Ledger{Uplink: w.uplink}) }
 	cfg.CaughtUp = func(session heartbeat.Session) { w.beginSession(w.uplink.Cluster(), session) }
 

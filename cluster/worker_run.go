@@ -27,6 +27,7 @@ func (w *worker) start() {
 
 	w.loops.Go(w.runUplink)
 	w.loops.Go(func() { w.uplink.WatchTwin(w.ctx) })
+	w.loops.Go(func() { w.uplink.WatchSuspects(w.ctx) })
 	w.loops.Go(w.tend)
 	w.loops.Go(w.watchAddr)
 	w.loops.Go(w.watchClock)

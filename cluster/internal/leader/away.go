@@ -4,15 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"net"
 	"net/netip"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/suspicion"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -95,7 +94,7 @@ func (c *awayController) findDeadPods(
 	answers, machineLives := make([]bool, len(rows)), false
 	var wg sync.WaitGroup
 	c.probes.start(ctx, &wg, c.cfg.Network, node.Status.Addr, timeout, func(err error) {
-		machineLives = !isSilence(err)
+		machineLives = !suspicion.IsSilence(err)
 	})
 
 	for i, row := range rows {
@@ -136,14 +135,6 @@ func firstTCPPort(p *workload.Pod) (_ netip.AddrPort, ok bool) {
 		}
 	}
 	return netip.AddrPort{}, false
-}
-
-// isSilence reports whether a connection has failed for want of any answer, and not by a refusal or a fault on this
-// side.
-func isSilence(err error) bool {
-	netErr, _ := errors.AsType[net.Error](err)
-	return netErr != nil && netErr.Timeout() || errors.Is(err, syscall.EHOSTUNREACH) ||
-		errors.Is(err, syscall.EHOSTDOWN)
 }
 
 // A whole cluster can be away at once, and the leader has other work then.

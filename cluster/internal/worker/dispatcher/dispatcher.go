@@ -52,6 +52,8 @@ type Config struct {
 	JudgeClock func(worker string, shown time.Time) string
 	// FindAddon returns what serves workers under that name, or nil.
 	FindAddon func(name string) func(ctx context.Context, worker string, c net.Conn)
+	// CheckWorker is called when [Dispatcher.Misses] may have become true. It must not block.
+	CheckWorker func(worker string)
 
 	// These are as in cluster.WorkerRules.
 	Permissions     func(state.NodeInfo) (read, write []string)
@@ -73,10 +75,12 @@ type Dispatcher struct {
 	hasWorkers      atomic.Bool
 	otherServers    serverLinks
 	lastTurnedAway  atomic.Pointer[time.Time] // a worker, for lack of time
+	pingsOften      atomic.Bool
 
 	mu       sync.Mutex
 	sessions map[string]*session
 	accounts map[string]*account
+	suspects []string
 }
 
 // New returns a dispatcher that serves until ctx ends.

@@ -87,6 +87,7 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 
 	_ = raw.SetDeadline(time.Time{})
 	s := d.newSession(c, from, hello, keyID)
+	defer d.cfg.CheckWorker(s.worker)
 	defer d.removeSession(s)
 
 	if err := s.checkKey(ctx); err != nil { // followKeys did not know of the session yet
@@ -195,12 +196,14 @@ func (d *Dispatcher) newSession(c net.Conn, from netip.AddrPort, hello workerapi
 		MaxCalls:   maxCalls,
 		Accept:     s.serveStream,
 		MaxStreams: maxStreams,
+		Pings:      s.newPings(),
 	})
 
 	d.mu.Lock()
 	earlier := d.sessions[s.worker]
 	s.account = cmp.Or(d.accounts[s.worker], newAccount(cfg.Timings))
 	d.sessions[s.worker], d.accounts[s.worker] = s, s.account
+	s.link.Notify(d.encodeNotice())
 	d.mu.Unlock()
 
 	if earlier != nil {

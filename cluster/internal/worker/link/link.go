@@ -25,6 +25,7 @@ const (
 	frameData
 	frameCredit
 	frameClose
+	frameNotice
 
 	headerBytes = 9
 )
@@ -58,6 +59,9 @@ type Config struct {
 	// Accept serves at most MaxStreams streams at a time. A stream is closed when it returns.
 	Accept     func(ctx context.Context, name string, s net.Conn)
 	MaxStreams int
+	// Notified gets the other end's notices, in order. It must not block. It may be nil.
+	Notified func(notice []byte)
+	Pings    *Pings // nil: none
 }
 
 // Link is safe for concurrent use.
@@ -77,6 +81,9 @@ type Link struct {
 	senders                  []*stream // that wait for room in out, in the order of their turns
 	servedCalls, servedBytes int
 	servedStreams            int
+	notice                   []byte // that is yet to be sent
+	liveness                 liveness
+	pingTimer                *time.Timer
 }
 
 // New returns a link that sends and receives nothing until Run is called.
@@ -95,6 +102,7 @@ func (l *Link) Run(ctx context.Context) error {
 	l.setRunning(true)
 	l.End(l.readFrames())
 	l.setRunning(false)
+	l.stopPingTimer()
 	l.wg.Wait()
 	return context.Cause(l.ctx)
 }
@@ -151,6 +159,15 @@ func (l *Link) Open(name string) net.Conn {
 	return l.addStream(id)
 }
 
+// Notify sends a notice of 1 to MaxCall bytes without waiting, and keeps it unchanged. A notice replaces one that is
+// yet to be sent, so an end that does not read makes no queue grow.
+func (l *Link) Notify(notice []byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.notice = notice
+	l.startWriter()
+}
+
 // nextID needs mu. The numbers wrap around.
 func (l *Link) nextID() uint32 {
 	for l.lastID += 2; l.streams[l.lastID] != nil; {
@@ -175,7 +192,7 @@ func (l *Link) setRunning(is bool) {
 
 // startWriter needs mu. Most links are idle, and have no goroutine for writing.
 func (l *Link) startWriter() {
-	if l.isRunning && !l.isWriting && len(l.out) > 0 {
+	if l.isRunning && !l.isWriting && len(l.out)+len(l.notice) > 0 {
 		l.isWriting = true
 		l.wg.Go(l.writeFrames)
 	}
@@ -184,8 +201,12 @@ func (l *Link) startWriter() {
 func (l *Link) writeFrames() {
 	for {
 		l.mu.Lock()
-		frames := l.out
+		if l.notice != nil {
+			l.queueFrame(frameNotice, 0, l.notice)
+			l.notice = nil
+		}
 
+		frames := l.out
 		l.out, l.isWriting = nil, len(frames) > 0
 		l.wakeNextSender()
 		l.mu.Unlock()
@@ -201,6 +222,7 @@ func (l *Link) writeFrames() {
 
 func (l *Link) readFrames() error {
 	for header := make([]byte, headerBytes); ; {
+		l.restartPingTimer()
 		_ = l.conn.SetReadDeadline(time.Now().Add(l.cfg.Idle))
 		if _, err := io.ReadFull(l.conn, header); err != nil {
 			return err
@@ -215,7 +237,10 @@ func (l *Link) readFrames() error {
 		if _, err := io.ReadFull(l.conn, body); err != nil {
 			return err
 		}
-		if err := l.receiveFrame(header[0], binary.BigEndian.Uint32(header[1:]), body); err != nil {
+
+		if header[0] == frameNotice && l.cfg.Notified != nil {
+			l.cfg.Notified(body)
+		} else if err := l.receiveFrame(header[0], binary.BigEndian.Uint32(header[1:]), body); err != nil {
 			return err
 		}
 	}
@@ -229,6 +254,8 @@ func (l *Link) receiveFrame(kind byte, id uint32, body []byte) error {
 	switch replied, s := l.calls[id], l.streams[id]; {
 	case len(l.out) > maxUnsent, kind == frameOpen && (s != nil || id%2 == l.lastID%2):
 		return errProtocol
+	case kind == frameCall && id == pingID && len(body) == 0:
+		l.queueFrame(frameReply, pingID, nil)
 	case kind == frameCall:
 		l.serveCall(id, body)
 	case kind == frameOpen:

@@ -107,8 +107,15 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 		}
 	}
 
-	cfg := link.Config{Dialer: true, Idle: u.timings.Restart, Accept: accept, MaxStreams: maxStreams}
-	c.Link = link.New(secure, cfg)
+	c.addr = nearest.addr
+	c.Link = link.New(secure, link.Config{
+		Dialer:     true,
+		Idle:       u.timings.Restart,
+		Accept:     accept,
+		MaxStreams: maxStreams,
+		Notified:   func(notice []byte) { u.suspects.takeNotice(c, notice) },
+		Pings:      u.newPings(c),
+	})
 	return c, nil
 }
 

@@ -51,6 +51,8 @@ type Config struct {
 	// FoundTwin gets the reason whenever the worker refuses a server of another cluster, and "" when that server is
 	// gone. It must not block. It may be nil.
 	FoundTwin func(reason string)
+	// SetSuspects gets the nodes to steer traffic away from, whenever they change. It must not block.
+	SetSuspects func(nodes []string)
 	// ServeRequest gets each stream that a server opens.
 	ServeRequest func(context.Context, net.Conn)
 	Logger       *slog.Logger
@@ -70,6 +72,7 @@ type Uplink struct {
 	scope    scope
 	shunned  map[string]bool // the addresses that have failed lately; only Run uses it
 	twin     twinNotice
+	suspects suspects
 	process  atomic.Pointer[workerapi.Process]
 
 	writing            chans.Locks // by pod, or "" for the node: an earlier state must not overtake a later one
@@ -81,7 +84,9 @@ type Uplink struct {
 type connection struct {
 	*link.Link
 	workerapi.Welcome
-	fedAt atomic.Pointer[time.Time]
+	addr       string // as dialed
+	fedAt      atomic.Pointer[time.Time]
+	pingsOften atomic.Bool
 }
 
 // ErrRestored ends a worker whose revisions mean nothing to its servers. Its journal has to go.
@@ -99,6 +104,7 @@ func New(cfg Config) *Uplink {
 
 	u.cfg.Hello.Version = workerapi.Version
 	u.twin.report = cfg.FoundTwin
+	u.suspects.detector = u.newDetector()
 	u.process.Store(&workerapi.Process{ID: cryptorand.Text()})
 	u.life, u.end = context.WithCancelCause(context.Background())
 	u.scope.fetching = map[string]chan struct{}{}
@@ -205,6 +211,7 @@ func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
 	wg.Go(func() { c.End(u.confirmProgress(ctx, stream, &applied)) })
 	u.current.Set(c)
 	defer u.current.Set(nil)
+	defer u.suspects.keepFor(c, u.timings.Failover) // by then the leases of dead nodes have ended
 
 	return fmt.Errorf("%s: %w", c.Server, c.Run(ctx))
 }

@@ -45,6 +45,12 @@ type Welcome struct {
 	Settings *Settings `json:"settings,omitempty"`
 }
 
+// Notice is what a server sends when a link begins, and whenever it changes. A server of v0.5.0 sends none.
+type Notice struct {
+	Suspects  []string `json:"suspects,omitempty"`  // the nodes to steer traffic away from
+	PingOften bool     `json:"pingOften,omitempty"` // as in timing.Timings.PingAfter
+}
+
 // The names of streams.
 const (
 	// Feed begins with the worker's Subscription. Then the server sends updates, and the worker each revision that its

@@ -1,0 +1,76 @@
+package dispatcher
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/link"
+	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// maxPingedNodes is the size of the largest cluster whose workers ping between their renewals. That triples what an
+// idle worker costs, and finds a silent machine 2.5 s sooner.
+const maxPingedNodes = 250
+
+// SetSuspects tells all workers, also those that connect later, which nodes to avoid.
+func (d *Dispatcher) SetSuspects(suspects []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.suspects = suspects
+	d.notifyWorkers()
+}
+
+// SetNodeCount adapts the workers' pings to the size of the cluster.
+func (d *Dispatcher) SetNodeCount(nodes int) {
+	pingsOften := nodes <= maxPingedNodes
+	if d.pingsOften.Swap(pingsOften) == pingsOften {
+		return
+	}
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.notifyWorkers()
+}
+
+// notifyWorkers needs mu.
+func (d *Dispatcher) notifyWorkers() {
+	notice := d.encodeNotice()
+	for _, s := range d.sessions {
+		s.link.Notify(notice)
+	}
+}
+
+// encodeNotice needs mu.
+func (d *Dispatcher) encodeNotice() []byte {
+	data, _ := json.Marshal(workerapi.Notice{Suspects: d.suspects, PingOften: d.pingsOften.Load()}) // plain fields
+	return data
+}
+
+func (s *session) newPings() *link.Pings {
+	t := s.row.Timings
+	return &link.Pings{
+		// Later than the worker's own ping, which serves both ends.
+		After:   func() time.Duration { return t.PingAfter(s.pingsOften.Load()) + t.Probe/2 },
+		Timeout: t.Probe,
+		Silent:  func() { s.cfg.CheckWorker(s.worker) },
+	}
+}
+
+// Misses reports whether a worker's connection to this server is silent or has ended, and the worker has not moved to
+// another server.
+func (d *Dispatcher) Misses(worker string) bool {
+	d.mu.Lock()
+	s := d.sessions[worker]
+	wasConnected := d.accounts[worker] != nil
+	d.mu.Unlock()
+
+	if !wasConnected || s != nil && !s.link.IsSilent() {
+		return false
+	}
+
+	lease, _ := d.cfg.Store.Get(context.Background(), schema.Leases+worker, raftstore.Local())
+	return len(lease.Value) == 0 || string(lease.Value) == d.cfg.Server
+}
