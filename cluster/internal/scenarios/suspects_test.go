@@ -139,7 +139,7 @@ func TestWorkersOfALargeClusterOnlyRenewTheirLeases(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		writes.Store(0)
 		time.Sleep(time.Minute)
-		if n := writes.Load(); n > 18 { // 16 renewals, and a comparison of clocks
+		if n := writes.Load(); n > 22 { // 16 renewals, and 6 comparisons of clocks
 			s.t.Errorf("an idle worker has written %d times in a minute", n)
 		}
 
