@@ -43,8 +43,12 @@
 // change, the rules store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it
 // to 0 on accepting them.
 //
-// Traffic between pods on one bridge bypasses the node's forward hook, unless bridge-nf-call-iptables is on. Such pods
-// can be guarded inside their own network namespaces instead, before their links come up:
+// A pod with policies can use only its listed addresses: no link-local or other ones, and it hears no broadcast or
+// multicast. See Config.PodLinks. A pod that gets the address of another does not get its connections.
+//
+// Traffic of macvlan and ipvlan bypasses the node's forward hook, and so does that on a bridge unless br_netfilter is
+// on. Such pods count in Stats.Unprotected. They can be guarded inside their own network namespaces instead, before
+// their links come up:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{NetNS: "/run/netns/web", Pods: []string{"shop/web-0"}})
 //
@@ -79,9 +83,9 @@
 // Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if the kernel lacks a
 // feature. The following problems are logged and listed in Stats.HostWarnings, at Open and as the machine changes:
 // forwarding that is off for a family of the pods, another nftables chain that drops forwarded packets (Docker,
-// firewalld), pods on a bridge without bridge-nf-call-iptables, a conntrack table that is 90% full, and an older
-// kernel. Stats.Guarded says how many pods the rules cover, and Stats.UnreadLabels how many of these pods a policy may
-// miss.
+// firewalld), pods on a bridge without bridge-nf-call-iptables, pods that can bypass the rules, a conntrack table
+// that is 90% full, and an older kernel. Stats.Guarded says how many pods the rules cover, and Stats.UnreadLabels how
+// many of these pods a policy may miss.
 //
 // # Semantics
 //
@@ -89,6 +93,6 @@
 // pods. A pod always reaches itself, unless it goes through a service and a ClusterPolicy denies that.
 //
 // Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks
-// and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to a
-// connection, always pass.
+// and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, the DHCP request of a pod without
+// an address, and ICMP errors that belong to a connection, always pass.
 package netpolicy

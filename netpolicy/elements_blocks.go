@@ -17,6 +17,9 @@ import (
 // temporaryIDs lists, by identity, the temporary identities that have its outcomes.
 type temporaryIDs map[contentID][]contentID
 
+// switchingStep is the index of the step that switches the policies.
+const switchingStep = 2
+
 // advanceInSteps is advanceTo for a table that is in force. It also returns the nft.Delta.Steps, if the change needs
 // any.
 func (t *elementIndex) advanceInSteps(s snapshot) (change []nft.ElementDelta, steps [][]nft.ElementDelta) {

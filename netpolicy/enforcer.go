@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/netpolicy/internal/links"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
@@ -46,6 +47,14 @@ type Config struct {
 	// List only this node's prefixes, because the prefixes of other nodes include their bridge and tunnel addresses.
 	// PodPrefixes cannot be combined with Pods. Default: none.
 	PodPrefixes []netip.Prefix
+	// PodLinks names the node's links that lead to pods alone: veths, taps or bridges. A trailing '*' matches any rest,
+	// as in "veth*". On these links only the Addrs of guarded pods pass, whether or not a policy selects the pod, and
+	// the source of every packet is checked. PodLinks cannot be combined with Pods.
+	//
+	// Default: the Enforcer finds the link of each pod by its route, and closes it to other addresses in the directions
+	// that the pod's policies restrict. That takes effect some milliseconds after the route is added, while PodLinks
+	// holds from a link's first packet.
+	PodLinks []string
 	// Cut terminates established flows that new policies forbid: both ends of a TCP flow get a reset on their next
 	// packet, and packets of other protocols are dropped. With Cut, the Enforcer reads the whole conntrack table after
 	// each change. Default: such flows continue.
@@ -101,6 +110,7 @@ type Stats struct {
 	Repairs  uint64 // times that the table was repaired after an outside change
 
 	Guarded      int // pods whose packets the table filters: those of Node, or Pods, that have an address of their own
+	Unprotected  int // such pods that can bypass the table, and so are not Guarded; HostWarnings says why
 	Selected     int // guarded pods to which a policy applies; the others are open
 	UnreadLabels int // guarded pods with metadata in Pod.Unread; a policy may miss them, so each is logged
 
@@ -119,13 +129,16 @@ type Enforcer struct {
 	target      Target // PodPrefixes changes under both the table's lock and mu
 	sourceCheck rules.SourceCheck
 	owner       *nft.Owner
-	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
+	ns          *os.File       // the network namespace, as Denied may run on another thread; nil unless LogDenied
+	linkWatcher *links.Watcher // nil inside pods
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
-	elements     any                      // the last desired content (see elementsOf); nil before the first commit
-	cutPending   bool                     // established flows have yet to be checked against the last change
-	dryRunCuts   map[conntrack.Tuple]bool // flows that a dry run would have cut
-	unreadLogged *validation.Rejections   // see logUnreadLabels
+	local          *localPods               // nil inside pods, and before the first commit
+	elements       any                      // the last desired content (see elementsOf); nil before the first commit
+	linksUnwritten bool                     // the kernel has rejected a change of links
+	cutPending     bool                     // established flows have yet to be checked against the last change
+	dryRunCuts     map[conntrack.Tuple]bool // flows that a dry run would have cut
+	unreadLogged   *validation.Rejections   // see logUnreadLabels
 
 	mu            sync.Mutex
 	closed        bool
@@ -142,6 +155,7 @@ type Enforcer struct {
 	expiryTimer   *time.Timer         // calls expireNames; nil until the first name
 	expiredNames  map[domainAddr]bool // their established flows continue; nil unless Config.Cut
 	families      [2]bool             // IPv4 and IPv6: guarded pods have such addresses
+	linkProblems  []string            // for the check of the host
 	stats         Stats
 }
 
@@ -164,13 +178,15 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 
 	cfg.NameGrace = max(cmp.Or(cfg.NameGrace, defaultNameGrace), 0)
-	cfg.Pods, cfg.PodPrefixes = slices.Clone(cfg.Pods), slices.Clone(cfg.PodPrefixes)
+	cfg.Pods, cfg.PodLinks = slices.Clone(cfg.Pods), slices.Clone(cfg.PodLinks)
+	cfg.PodPrefixes = slices.Clone(cfg.PodPrefixes)
 
 	target := Target{
 		Node:        cfg.Node,
 		Pods:        cfg.Pods,
 		Table:       cfg.Table,
 		PodPrefixes: cfg.PodPrefixes,
+		PodLinks:    cfg.PodLinks,
 		LogDenied:   cfg.LogDenied,
 		DryRun:      cfg.DryRun,
 	}
@@ -207,6 +223,12 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 
 	owner.WatchHost(e.hostNeeds)
+	if len(cfg.Pods) == 0 {
+		if err := e.watchLinks(); err != nil {
+			return nil, owner.Abort(fmt.Errorf("netpolicy: watching the links: %w", err))
+		}
+	}
+
 	owner.StartRepairLoop(e.repairDrift)
 	return e, nil
 }
@@ -222,6 +244,7 @@ func (cfg *Config) validate(owner *nft.OwnerConfig) error {
 		}
 	}
 	checkPodPrefixes(f, cfg.PodPrefixes, cfg.Pods)
+	checkPodLinks(f, cfg.PodLinks, cfg.Pods)
 
 	if cfg.OnClose > Remove {
 		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)

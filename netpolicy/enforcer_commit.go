@@ -40,10 +40,13 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 
 	p := e.overlayPinsAndNames(base, pods, inputsChanged)
 	d, err := e.writeToKernel(ctx, p)
+	if err == nil {
+		err = e.deleteInheritedFlows(ctx)
+	}
 
 	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show
 	// in d.
-	e.cutPending = e.cutPending || err == nil && inputsChanged && (expired || !d.Empty())
+	e.cutPending = e.cutPending || d != nil && inputsChanged && (expired || !d.Empty())
 	if err == nil && e.cutPending && e.cfg.Cut {
 		if err = e.cutForbiddenFlows(ctx, p); err == nil {
 			e.cutPending = false
@@ -116,11 +119,17 @@ func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, 
 
 // writeToKernel makes the table enforce p, and returns what changed. The caller holds the table's lock.
 func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, error) {
+	localChanges, err := e.advanceLocalPods(ctx, p)
+	if err != nil {
+		return nil, fmt.Errorf("netpolicy: applying: %w", err)
+	}
+
 	var d *nft.Delta
 	want := e.desiredPlan
 	if e.elements == nil || e.owner.NeedsSync() {
 		var plan *nft.Plan
 		plan, e.elements = snapshotOf(p).compileUnsorted(rules.Target(e.target), e.sourceCheck)
+		e.local.fillSets(plan)
 		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
 		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() {
 			if elementsOf(e).coverage.pods > 0 {
@@ -133,6 +142,10 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 	} else {
 		d = &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap()}
 		d.Elements, d.Steps = elementsOf(e).advanceInSteps(*snapshotOf(p))
+		d.Elements = append(d.Elements, localChanges...)
+		if d.Steps != nil {
+			d.Steps[switchingStep] = append(d.Steps[switchingStep], localChanges...)
+		}
 	}
 
 	result, err := e.owner.Update(ctx, d, want)

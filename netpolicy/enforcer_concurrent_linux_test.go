@@ -115,7 +115,7 @@ func TestConcurrentCalls(t *testing.T) {
 		must(t, err)
 		have, err := conn.Read(t.Context())
 		must(t, err, conn.Close())
-		if d := nft.Diff(have, want); !d.Empty() {
+		if d := nft.Diff(withoutLocalSets(have), want); !d.Empty() {
 			t.Fatalf("seed %d: the kernel would take\n%.3000s", seed, d)
 		}
 	}

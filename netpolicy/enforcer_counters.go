@@ -23,7 +23,7 @@ func (c *Count) add(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
 type Counters struct {
 	Egress, Ingress DirectionCount
 	// Unknown counts the packets that were dropped because they were from or to an address in PodPrefixes that no pod
-	// has or, inside a pod, neither from nor to one of Config.Pods.
+	// has, used a pod's link without the pod's address or, inside a pod, were neither from nor to one of Config.Pods.
 	Unknown    Count
 	Spoofed    Count // dropped: from a pod's address, but not through the interface that routes to the pod
 	Cut        Count // dropped or reset: flows that a new policy forbids

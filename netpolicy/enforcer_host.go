@@ -64,16 +64,24 @@ func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
 	}
 }
 
-// recordCoverage publishes what the last commit guards, and checks the host again if a family came or went. The caller
-// holds the table's lock.
+// recordCoverage publishes what the last commit guards, and checks the host again if a family or a problem of the
+// links came or went. The caller holds the table's lock.
 func (e *Enforcer) recordCoverage() {
 	c := elementsOf(e).coverage
 	families := [...]bool{c.addrs[0] > 0, c.addrs[1] > 0}
 	e.logUnreadLabels(c.unreadLabels)
+
+	var bypass linkReport
+	if e.local != nil {
+		bypass = e.local.links.report
+	}
+
 	e.mu.Lock()
 	e.stats.UnreadLabels = len(c.unreadLabels)
-	changed := families != e.families
-	e.families, e.stats.Guarded, e.stats.Selected = families, c.pods, c.selected
+	changed := families != e.families || !slices.Equal(bypass.problems, e.linkProblems) ||
+		(bypass.pods > 0) != (e.stats.Unprotected > 0)
+	e.families, e.linkProblems = families, bypass.problems
+	e.stats.Guarded, e.stats.Selected, e.stats.Unprotected = c.pods-bypass.pods, c.selected-bypass.selected, bypass.pods
 	e.mu.Unlock()
 
 	if changed {
@@ -85,6 +93,7 @@ func (e *Enforcer) recordCoverage() {
 func (e *Enforcer) hostNeeds() nft.HostNeeds {
 	e.mu.Lock()
 	applied, families, t := e.applied, e.families, rules.Target(e.target)
+	linkProblems := e.linkProblems
 	e.mu.Unlock()
 
 	for _, p := range t.PodPrefixes {
@@ -98,6 +107,7 @@ func (e *Enforcer) hostNeeds() nft.HostNeeds {
 		IPv6:         families[1],
 		Forwarding:   !t.InsidePods(),
 		BridgeFilter: !t.InsidePods(),
+		LinkProblems: linkProblems,
 	}
 
 	if applied != nil || len(t.PodPrefixes) > 0 {

@@ -107,7 +107,7 @@ func TestKilled(t *testing.T) {
 			t.Error("the child ended by itself")
 		}
 
-		have := s.readTable(nft.PolicyTable)
+		have := withoutLocalSets(s.readTable(nft.PolicyTable))
 		old := nft.Diff(have, compileForKernel(states[0], Target{}))
 
 		now := nft.Diff(have, compileForKernel(states[1], Target{}))

@@ -20,7 +20,8 @@ type pinnedPod struct {
 
 // Add installs the rules for a pod and returns once they are in force. Bring the pod's link up afterwards, so that its
 // first packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it. Until then the
-// pod owns its addresses, even if the policies still assign them to another pod.
+// pod owns its addresses, even if the policies still assign them to another pod. The connections of an earlier owner
+// of the addresses do not pass to the pod.
 //
 // Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node.
 func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {

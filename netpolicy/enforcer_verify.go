@@ -39,8 +39,9 @@ func (e *Enforcer) Verify(ctx context.Context) (found []Drift, err error) {
 
 // desiredPlan returns the complete desired table. The caller holds the table's lock, and e.elements is set.
 func (e *Enforcer) desiredPlan() *nft.Plan {
-	plan := elementsOf(e).state.compilePlan(rules.Target(e.target), e.sourceCheck)
-	return plan
+	plan, _ := elementsOf(e).state.compileUnsorted(rules.Target(e.target), e.sourceCheck)
+	e.local.fillSets(plan)
+	return sortPlan(plan)
 }
 
 // repairDrift undoes outside changes to the table.

@@ -145,6 +145,11 @@ func TestNeighbourDiscovery(t *testing.T) {
 				t.Errorf("%s: type %d: %v by %s", hook, kind, pass, by)
 			}
 		}
+
+		kernel.net[7]-- // the node has routed it
+		if pass, by := kernel.hook(rules.ChainForward); pass {
+			t.Errorf("type %d passes the node by %s", kind, by)
+		}
 	}
 }
 
@@ -337,6 +342,14 @@ func TestKernelAgainstEvaluator(t *testing.T) {
 			t.Logf("%d of %d flows denied", denied, all)
 		})
 	}
+}
+
+// withoutLocalSets removes the elements that do not follow from the policies from a table that was read.
+func withoutLocalSets(table *nft.Plan) *nft.Plan {
+	for _, s := range append(rules.LinkSets(), rules.OwnerSet(nft.IPv4), rules.OwnerSet(nft.IPv6)) {
+		table.Set(s.Name).Elements = nil
+	}
+	return table
 }
 
 // compileForKernel returns the table that an Enforcer writes on this machine.

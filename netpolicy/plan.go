@@ -20,6 +20,8 @@ type Target struct {
 	// PodPrefixes are this node's networks for pods. Packets from or to an address in them that no pod has are dropped;
 	// see Config.PodPrefixes.
 	PodPrefixes []netip.Prefix
+	// PodLinks are the names of the links that lead to pods alone; see Config.PodLinks.
+	PodLinks []string
 	// LogDenied sends denied packets to nflog.
 	LogDenied bool
 	// DryRun lets denied packets pass, but still counts and logs them.
@@ -51,8 +53,9 @@ func (p *Plan) Elements() int {
 	return n
 }
 
-// Compile builds the plan for t. Compile does no I/O, and takes time proportional to the plan's size. Before Linux
-// 5.19, an Enforcer's table differs from the plan: the check for spoofed sources has a chain of its own.
+// Compile builds the plan for t. Compile does no I/O, and takes time proportional to the plan's size. An Enforcer's
+// table also holds the links that it has found, and the owners of its addresses. Before Linux 5.19, its check for spoofed
+// sources has a chain of its own.
 func (p *Policies) Compile(t Target) *Plan {
 	plan := snapshotOf(p).compilePlan(rules.Target(t), rules.WithPolicies)
 	return &Plan{*plan}

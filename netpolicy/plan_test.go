@@ -382,7 +382,8 @@ func TestPlanFitsOldKernels(t *testing.T) {
 		}
 	}
 
-	if want := []string{"prerouting/source4", "prerouting/source6"}; !slices.Equal(found, want) {
+	want := []string{"prerouting/source4", "prerouting/forged4", "prerouting/source6", "prerouting/forged6"}
+	if !slices.Equal(found, want) {
 		t.Errorf("reverse paths are looked up in %v, want %v", found, want)
 	}
 }

@@ -62,7 +62,7 @@ func (s *sim) packet(src, dst netip.Addr, proto uint8, port uint16) {
 		copy(s.net[16:], dst.AsSlice())
 	} else {
 		s.net = make([]byte, 40)
-		s.net[0] = 0x60
+		s.net[0], s.net[7] = 0x60, 255
 		copy(s.net[8:], src.AsSlice())
 		copy(s.net[24:], dst.AsSlice())
 	}

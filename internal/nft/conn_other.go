@@ -35,6 +35,8 @@ func (*Conn) readHostFacts(context.Context, *os.File, *HostNeeds) *hostFacts {
 	return &hostFacts{unread: errNotLinux}
 }
 
+func readBridgesIn(*os.File) ([]bridgeFacts, error) { return nil, errNotLinux }
+
 func listOpenConnections(*os.File) ([]conntrack.Tuple, error) { return nil, errNotLinux }
 
 // Close does nothing.

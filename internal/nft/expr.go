@@ -305,8 +305,9 @@ func LogPacket(group uint16, prefix string, snaplen uint32) Expr {
 
 // Address types, as SrcAddrType and DstAddrType load them in host order.
 const (
-	AddrUnicast uint32 = 1
-	AddrLocal   uint32 = 2
+	AddrUnicast   uint32 = 1
+	AddrLocal     uint32 = 2
+	AddrBroadcast uint32 = 3
 )
 
 // SrcAddrType loads the type of the source address in the routing tables.

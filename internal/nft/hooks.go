@@ -15,6 +15,8 @@ const (
 	// ZonesTable is the default table of netpolicy/zones.
 	ZonesTable = "clusterparts-zones"
 
+	// PriorityRaw is where netpolicy drops forged packets, in prerouting: before connection tracking.
+	PriorityRaw = -300
 	// PriorityDNAT is where VIPs become endpoints, in prerouting and output. It is the kernel's dstnat.
 	PriorityDNAT = -100
 	// PriorityForward is where zones forward ports to inner hosts: after VIPs, before policy.

@@ -44,6 +44,9 @@ type HostNeeds struct {
 	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If
 	// it is nil, or the bridge has no address, any veth or tap port counts as a pod.
 	HasPodIn func(netip.Prefix) bool
+
+	// LinkProblems are those that the user has found with the links of its pods. They are reported with the others.
+	LinkProblems []string
 }
 
 // hostFacts is the state of a network namespace. Arrays are indexed by IPFamily.Index.
@@ -142,6 +145,10 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 			addf("hairpin",
 				"is off on a port of bridge %s, whose pod cannot reach itself through a service; turn it on", b.name)
 		}
+	}
+
+	for _, text := range n.LinkProblems {
+		addf("pod links", "%s", text)
 	}
 
 	if h.conntrackMax > 0 && 100*int64(h.conntrackCount) >= conntrackWarnPercent*int64(h.conntrackMax) {

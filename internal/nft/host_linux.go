@@ -25,6 +25,12 @@ func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, needs *HostNee
 	return h
 }
 
+func readBridgesIn(netns *os.File) ([]bridgeFacts, error) {
+	var h hostFacts
+	err := runInNetNS(netns, h.readSettings)
+	return h.bridges, err
+}
+
 func kernelRelease() string {
 	var u unix.Utsname
 	_ = unix.Uname(&u) // fails only for a bad pointer

@@ -43,13 +43,8 @@ func (o *Owner) WatchHost(needs func() HostNeeds) {
 	w.mismatchesRanges = needs().Ranges && RunningKernel().OlderThan(rangesFixedIn) && mismatchesRanges(o.cfg.NetNS)
 	o.CheckHost()
 
-	every := hostCheckEvery
-	if o.cfg.VerifyEvery > 0 {
-		every = min(every, o.cfg.VerifyEvery)
-	}
-
 	o.calls.Go(func() {
-		tick := time.NewTicker(every)
+		tick := time.NewTicker(o.HostCheckInterval())
 		defer tick.Stop()
 
 		for {
@@ -61,6 +56,29 @@ func (o *Owner) WatchHost(needs func() HostNeeds) {
 			}
 		}
 	})
+}
+
+// HostCheckInterval is the time between the checks of WatchHost.
+func (o *Owner) HostCheckInterval() time.Duration {
+	if o.cfg.VerifyEvery > 0 {
+		return min(hostCheckEvery, o.cfg.VerifyEvery)
+	}
+	return hostCheckEvery
+}
+
+// FilteredBridges returns, for each bridge with veth or tap ports, the families whose bridged packets pass the IP hooks.
+// WatchHost must have been called.
+func (o *Owner) FilteredBridges() (map[string][2]bool, error) {
+	if o.host.openErr != nil {
+		return nil, o.host.openErr
+	}
+
+	bridges, err := readBridgesIn(o.host.netns)
+	filtered := map[string][2]bool{}
+	for _, b := range bridges {
+		filtered[b.name] = b.filtered
+	}
+	return filtered, err
 }
 
 const threadNetNS = "/proc/thread-self/ns/net"

@@ -1,5 +1,10 @@
 package nft
 
+import (
+	"net"
+	"net/netip"
+)
+
 // This file has the sequences of expressions that several tables share.
 
 // IP protocol numbers.
@@ -34,6 +39,17 @@ func MatchLocal(addrType func(Reg) Expr) []Expr {
 // MatchLoopback matches if IIfName or OIfName is lo. It uses R0 to R3.
 func MatchLoopback(iface MetaKey) []Expr {
 	return []Expr{LoadMeta(iface, R0), Compare(Eq, R0, string(Bytes(nil).IfName("lo")))}
+}
+
+// ComparePrefix matches if an address is in (Eq) or outside (Ne) a prefix. It uses R0 to R3.
+func ComparePrefix(loadAddr func(Reg) Expr, op CmpOp, prefix netip.Prefix) []Expr {
+	mask := net.CIDRMask(prefix.Bits(), prefix.Addr().BitLen())
+	zeros := make([]byte, len(mask))
+	return []Expr{
+		loadAddr(R0),
+		MaskBits(R0, R0, string(mask), string(zeros)),
+		Compare(op, R0, string(prefix.Addr().AsSlice())),
+	}
 }
 
 // LogRule sends the headers of at most 1,000 packets per second to LogGroup.

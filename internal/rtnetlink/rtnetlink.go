@@ -25,7 +25,7 @@ const (
 	linkHeader, addrHeader, routeHeader = 16, 8, 12 // the lengths of ifinfomsg, ifaddrmsg and rtmsg
 
 	iflaAddress, iflaIfName, iflaMTU, iflaMaster, iflaOperState, iflaLinkInfo = 1, 3, 4, 10, 16, 18
-	iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID             = 20, 29, 35, 37
+	iflaLink, iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID   = 5, 20, 29, 35, 37
 
 	ifaAddress, ifaLocal, ifaFlags          = 1, 2, 8
 	rtaDst, rtaOIf, rtaGateway, rtaPriority = 1, 4, 5, 6
@@ -82,6 +82,7 @@ type Link struct {
 	Alias          string
 	Sends          bool   // its operational state is up
 	PeerNamespace  int    // the NamespaceID of the other end of a veth; -1: none
+	PeerIndex      uint32 // the index of that end in its namespace
 	Master         uint32 // the index of its bridge or bond; 0: none
 	CarrierChanges uint32
 	Info           []byte // the attributes in IFLA_LINKINFO, which depend on the kind of link
@@ -298,6 +299,8 @@ func parseLink(msg []byte) (Link, error) {
 			l.Sends = attrs.Uint8() == operUp
 		case iflaLinkNetNSID:
 			l.PeerNamespace = int(attrs.Int32())
+		case iflaLink:
+			l.PeerIndex = attrs.Uint32()
 		case iflaIfName:
 			l.Name = attrs.String()
 		case iflaAddress:

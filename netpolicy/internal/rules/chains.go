@@ -21,6 +21,8 @@ const (
 
 	chainSource = "source"
 	chainDest   = "destination"
+
+	chainStranger = "stranger" // denies addresses that no pod has
 )
 
 // Chains returns the table's chains. They do not depend on the policies.
@@ -63,6 +65,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		}
 	}
 	base(ChainInput, nft.Input)
+	all = append(all, namedLinkChains(t)...)
 
 	for _, ip := range nft.IPFamilies {
 		f := family{ip, check}
@@ -98,6 +101,9 @@ func (f family) nodeChains(out, in nft.Rule, t Target) []nft.Chain {
 		input.Rules = append(input.Rules, source)
 	}
 
+	forward.Rules = append(forward.Rules, f.unlistedRule(Egress), f.unlistedRule(Ingress))
+	input.Rules = append(input.Rules, f.unlistedRule(Egress))
+
 	attempts := attemptRules(t, out, in)
 	if f.IPFamily == nft.IPv6 {
 		attempts = slices.Insert(attempts, 1, f.fastPathRule())
@@ -110,7 +116,14 @@ func (f family) nodeChains(out, in nft.Rule, t Target) []nft.Chain {
 		input,
 		unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t),
 		unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t),
+		f.unlistedChain(Egress, t),
+		f.unlistedChain(Ingress, t),
+		f.strangerChain(t),
 	}
+}
+
+func (f family) strangerChain(t Target) nft.Chain {
+	return nft.Chain{Name: chainStranger + f.Suffix, Rules: denyRules(ruleUnknown, ruleUnknown, t)}
 }
 
 // earlyFastPathRule is IPv4's fastPathRule as an attempt of its own, for the base chain. It may precede the checks of
@@ -131,7 +144,7 @@ func (f family) withMatch(chains []nft.Chain) []nft.Chain {
 			if slices.ContainsFunc(r.Exprs, func(e nft.Expr) bool {
 				p, ok := e.(*nft.Payload)
 				return ok && p.Base == nft.NetworkHeader
-			}) {
+			}) && r.ID != acceptDiscovery.ID {
 				rules[j].Exprs = nft.Concat(f.Match(), r.Exprs)
 			}
 		}
@@ -203,15 +216,21 @@ func establishedChain(name string, hook nft.Hook, t Target) nft.Chain {
 	return c
 }
 
-// acceptDiscovery accepts router and neighbour discovery (RFC 4861), which IPv6 cannot work without.
-var acceptDiscovery = acceptICMPv6("discovery", 133, 137)
+// acceptDiscovery accepts router and neighbour discovery (RFC 4861), which IPv6 cannot work without. Its hop limit
+// proves that the packet has not left its link, so that a pod cannot use these types to reach others.
+var acceptDiscovery = nft.Rule{ID: "discovery", Exprs: nft.Concat(nft.IPv6.Match(), matchICMPv6(133, 137), []nft.Expr{
+	nft.LoadPayload(nft.NetworkHeader, 7, 1, nft.R0), nft.Compare(nft.Eq, nft.R0, "\xff"), nft.Accept,
+})}
 
 // acceptICMPv6 accepts a range of ICMPv6 types.
 func acceptICMPv6(id string, first, last byte) nft.Rule {
-	return nft.Rule{ID: id, Exprs: append(nft.MatchProto(nft.ProtoICMPv6),
+	return nft.Rule{ID: id, Exprs: append(matchICMPv6(first, last), nft.Accept)}
+}
+
+func matchICMPv6(first, last byte) []nft.Expr {
+	return append(nft.MatchProto(nft.ProtoICMPv6),
 		nft.LoadPayload(nft.TransportHeader, 0, 1, nft.R0),
-		nft.Compare(nft.Ge, nft.R0, string([]byte{first})), nft.Compare(nft.Le, nft.R0, string([]byte{last})),
-		nft.Accept)}
+		nft.Compare(nft.Ge, nft.R0, string([]byte{first})), nft.Compare(nft.Le, nft.R0, string([]byte{last})))
 }
 
 // podPrefixRule sends packets with an address in PodPrefixes to the chain that checks that a pod has it.

@@ -10,7 +10,6 @@ import (
 // insidePodChains returns the family's output and input chains, and the chain that drops packets of addresses that no
 // pod has.
 func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
-	const stranger = "stranger"
 	// The output hook still reports the interface from before the destination was translated.
 	local := nft.MatchLocal(nft.DstAddrType)
 
@@ -29,8 +28,8 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 				f.SrcAddr(rAddr), f.DstAddr(rAddr+f.Words), nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Accept)})
 
 		own := f.podAddr(d)
-		c.Rules = append(c.Rules, nft.Rule{ID: stranger, Exprs: []nft.Expr{own(rAddr), own(rAddr + f.Words),
-			nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Jump(stranger + f.Suffix)}})
+		c.Rules = append(c.Rules, nft.Rule{ID: chainStranger, Exprs: []nft.Expr{own(rAddr), own(rAddr + f.Words),
+			nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Jump(chainStranger + f.Suffix)}})
 		if d == Ingress {
 			c.Rules = append(c.Rules, nft.Rule{
 				ID:    SetNode,
@@ -45,7 +44,7 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 	return []nft.Chain{
 		chain(ChainOutput, nft.MatchLoopback(nft.OIfName), local, Egress, out),
 		chain(ChainInput, nft.MatchLoopback(nft.IIfName), nft.MatchLoopback(nft.IIfName), Ingress, in),
-		{Name: stranger + f.Suffix, Rules: denyRules(ruleUnknown, ruleUnknown, t)},
+		f.strangerChain(t),
 	}
 }
 

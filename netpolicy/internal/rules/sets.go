@@ -9,6 +9,7 @@ const (
 	SetSelf     = "self"     // the address of a local pod, twice
 	SetPods     = "pods"     // PodPrefixes
 	SetNode     = "node"     // the node's addresses, when enforcing inside a pod
+	SetOwners   = "owners"   // address -> its last guarded pod, for the next process; no rule reads it
 	SetPairs    = "pairs"    // identity, class -> 0, set of allowed ports
 	// The same for Admin and Baseline -> set of ports passed to the next tier, set of allowed ports.
 	SetTiers       = "tiers"
@@ -39,9 +40,14 @@ func ClassSet(d Direction, t Tier) string {
 	return directionName(d) + [...]string{"-admin", "", "-baseline"}[t]
 }
 
+// OwnerSet returns SetOwners of a family, without elements.
+func OwnerSet(f *nft.IPFamily) nft.Set {
+	return nft.Set{Name: SetOwners + f.Suffix, Key: []nft.Type{f.AddrType}, Data: []nft.Type{nft.TypeMark}}
+}
+
 // Sets returns the table's sets, without the elements that depend on policies.
 func Sets() []nft.Set {
-	var sets []nft.Set
+	sets := LinkSets()
 	mark := []nft.Type{nft.TypeMark}
 
 	key, data := []nft.Type{nft.TypeMark, nft.TypeMark}, []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark}
@@ -52,7 +58,8 @@ func Sets() []nft.Set {
 			nft.Set{Name: SetBlock + f.Suffix, Key: addr, Data: data, Interval: true},
 			nft.Set{Name: SetSelf + f.Suffix, Key: []nft.Type{f.AddrType, f.AddrType}},
 			nft.Set{Name: SetPods + f.Suffix, Key: addr, Interval: true},
-			nft.Set{Name: SetNode + f.Suffix, Key: addr})
+			nft.Set{Name: SetNode + f.Suffix, Key: addr},
+			OwnerSet(f))
 
 		for d := range Directions {
 			for t := range Tiers {

@@ -3,6 +3,7 @@ package rules
 import (
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -36,12 +37,21 @@ type Target struct {
 	Pods        []string
 	Table       string
 	PodPrefixes []netip.Prefix
+	PodLinks    []string
 	LogDenied   bool
 	DryRun      bool
 }
 
 // InsidePods reports whether the target is the network namespace of pods, and not that of a node.
 func (t *Target) InsidePods() bool { return len(t.Pods) > 0 }
+
+// NamesLink reports whether a link is one of PodLinks.
+func (t *Target) NamesLink(name string) bool {
+	return slices.ContainsFunc(t.PodLinks, func(pattern string) bool {
+		stem, isPrefix := strings.CutSuffix(pattern, "*")
+		return name == pattern || isPrefix && strings.HasPrefix(name, stem)
+	})
+}
 
 // Guards reports whether the policies of p are enforced at the target.
 func (t *Target) Guards(p *clusterparts.Pod) bool {

@@ -1,0 +1,69 @@
+// Package links finds out through which link a node reaches an address, and what else is behind that link. It follows
+// the links and routes of one network namespace.
+package links
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// Kind says who is behind a link.
+type Kind uint8
+
+// The kinds of links.
+const (
+	// Shared links lead to a network whose members reach each other without the node: a LAN, macvlan or ipvlan.
+	Shared Kind = iota
+	// Private links lead to one network namespace or virtual machine.
+	Private
+	// Bridge is a bridge of the node.
+	Bridge
+	// Tunnel links have no link layer, so their peers have no neighbour but the node.
+	Tunnel
+)
+
+// Link is a link of the node, as the way to some addresses.
+type Link struct {
+	Name string
+	Kind Kind
+
+	// Of a Bridge:
+	Ports    int     // those that are up
+	Uplink   bool    // it also leads to other machines
+	Filtered [2]bool // by family: bridged packets pass the IP hooks
+}
+
+// Map is the state of a node's links at one moment. It is immutable. The zero Map has no links.
+type Map struct {
+	byPrefix map[netip.Prefix]*Link
+	lengths  []int // of the prefixes, the longest first
+
+	// Volatile means that the Map depends on something that changes without an event: addresses in other namespaces,
+	// or the sysctls of bridges.
+	Volatile bool
+}
+
+// To returns the link that has a as a neighbour, or nil.
+func (m *Map) To(a netip.Addr) *Link {
+	for _, bits := range m.lengths {
+		prefix, err := a.Prefix(bits)
+		if link := m.byPrefix[prefix]; err == nil && link != nil {
+			return link
+		}
+	}
+	return nil
+}
+
+// add keeps the first link of a prefix.
+func (m *Map) add(prefix netip.Prefix, link *Link) {
+	if m.byPrefix[prefix] != nil {
+		return
+	}
+
+	m.byPrefix[prefix] = link
+	if !slices.Contains(m.lengths, prefix.Bits()) {
+		m.lengths = append(m.lengths, prefix.Bits())
+		slices.Sort(m.lengths)
+		slices.Reverse(m.lengths)
+	}
+}

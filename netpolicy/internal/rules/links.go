@@ -1,0 +1,144 @@
+package rules
+
+import (
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/nft"
+)
+
+// Policies know a pod by its listed addresses, but a pod has more: link-local ones, those of the other family or from
+// a router, and broadcast and multicast groups. These rules know such packets by the link that they use.
+
+// SetPodLinks holds the names of links that lead to pods alone. Their packets must pass the reverse-path check.
+const SetPodLinks = "links"
+
+// ClosedLinks names the set of links on which only the addresses of guarded pods may send (Egress) or receive
+// (Ingress).
+func ClosedLinks(d Direction) string { return directionName(d) + "-links" }
+
+// MixedLinks names the set of bridges that also have others than pods. Only the addresses that reach no further than
+// the link are closed there.
+func MixedLinks(d Direction) string { return directionName(d) + "-mixed-links" }
+
+// LinkSets returns the sets of links, without elements.
+func LinkSets() (sets []nft.Set) {
+	names := []string{SetPodLinks, ClosedLinks(Ingress), ClosedLinks(Egress), MixedLinks(Ingress), MixedLinks(Egress)}
+	for _, name := range names {
+		sets = append(sets, nft.Set{Name: name, Key: []nft.Type{nft.TypeIfName}})
+	}
+	return sets
+}
+
+// By family.
+var (
+	linkLocal = [...]netip.Prefix{netip.MustParsePrefix("169.254.0.0/16"), netip.MustParsePrefix("fe80::/10")}
+	multicast = [...]netip.Prefix{netip.MustParsePrefix("224.0.0.0/4"), netip.MustParsePrefix("ff00::/8")}
+
+	// What the request of a DHCP client without an address looks like.
+	dhcpClients = [...]netip.Prefix{netip.MustParsePrefix("0.0.0.0/32"), linkLocal[1]}
+	dhcpServers = [...]netip.Prefix{netip.MustParsePrefix("255.255.255.255/32"), netip.MustParsePrefix("ff02::1:2/128")}
+	dhcpPort    = [...]uint16{67, 547}
+)
+
+// linkOf is the link on the pod's side of a packet.
+var linkOf = [Directions]nft.MetaKey{Ingress: nft.OIfName, Egress: nft.IIfName}
+
+func (f family) unlistedChainName(d Direction) string {
+	return directionName(d) + "-unlisted" + f.Suffix
+}
+
+// unlistedRule sends packets whose source (Egress) or destination (Ingress) is no guarded pod to unlistedChain.
+func (f family) unlistedRule(d Direction) nft.Rule {
+	own, chain := f.podAddr(d), f.unlistedChainName(d)
+	return nft.Rule{ID: chain, Exprs: []nft.Expr{
+		own(rAddr), own(rAddr + f.Words), nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Jump(chain),
+	}}
+}
+
+// unlistedChain drops the packets of unlistedRule that come from (Egress) or go to (Ingress) a closed link.
+func (f family) unlistedChain(d Direction, t Target) nft.Chain {
+	c := nft.Chain{Name: f.unlistedChainName(d)}
+	add := func(id string, verdict *nft.Verdict, matches ...[]nft.Expr) {
+		c.Rules = append(c.Rules, nft.Rule{ID: id, Exprs: append(nft.Concat(matches...), verdict)})
+	}
+
+	own, deny := f.podAddr(d), nft.Goto(chainStranger+f.Suffix)
+	toGroup := nft.ComparePrefix(f.DstAddr, nft.Eq, multicast[f.Index])
+	if f.IPFamily == nft.IPv6 {
+		add("listeners", nft.Return, matchICMPv6(130, 132), toGroup)
+		add("listeners-2", nft.Return, matchICMPv6(143, 143), toGroup)
+	}
+	if d == Egress {
+		add("dhcp", nft.Return, f.matchDHCPRequest())
+	}
+
+	for i, pattern := range t.PodLinks {
+		add("named-"+strconv.Itoa(i), deny, matchLinkName(linkOf[d], pattern))
+	}
+	add("closed", deny, matchLinkIn(linkOf[d], ClosedLinks(d)))
+
+	onMixedLink := matchLinkIn(linkOf[d], MixedLinks(d))
+	add("link-local", deny, onMixedLink, nft.ComparePrefix(own, nft.Eq, linkLocal[f.Index]))
+	if d == Ingress {
+		isBroadcast := []nft.Expr{nft.DstAddrType(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.AddrBroadcast))}
+		add("multicast", deny, onMixedLink, toGroup)
+		add("broadcast", deny, onMixedLink, isBroadcast)
+	}
+
+	if d == Egress && f.sourceCheck == WithPolicies {
+		c.Rules = append(c.Rules, nft.Rule{ID: "forged", Exprs: f.denyForgedOnPodLink()})
+	}
+	return c
+}
+
+// denyForgedOnPodLink keeps a pod without policies from using the address of one that policies allow.
+func (f family) denyForgedOnPodLink() []nft.Expr {
+	isRoutable := nft.ComparePrefix(f.SrcAddr, nft.Ne, linkLocal[f.Index])
+	return nft.Concat(matchLinkIn(nft.IIfName, SetPodLinks), isRoutable, f.denySpoofed())
+}
+
+func (f family) matchDHCPRequest() []nft.Expr {
+	return nft.Concat(
+		nft.ComparePrefix(f.SrcAddr, nft.Eq, dhcpClients[f.Index]),
+		nft.ComparePrefix(f.DstAddr, nft.Eq, dhcpServers[f.Index]),
+		nft.MatchProto(nft.ProtoUDP),
+		[]nft.Expr{nft.DstPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(dhcpPort[f.Index]))},
+	)
+}
+
+// namedLinkChains check the source of every packet from Target.PodLinks. They run before conntrack, so that a forged
+// packet cannot pass as part of another pod's connection.
+func namedLinkChains(t Target) []nft.Chain {
+	if len(t.PodLinks) == 0 {
+		return nil
+	}
+
+	forged := nft.Chain{Name: "forged", Rules: []nft.Rule{acceptDiscovery}}
+	forged.Rules = append(forged.Rules, denyRules(ruleSpoofed, LogSpoofed, t)...)
+
+	sources := nft.Chain{Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: nft.PriorityRaw}
+	for i, pattern := range t.PodLinks {
+		sources.Rules = append(sources.Rules, nft.Rule{
+			ID: "named-" + strconv.Itoa(i),
+			Exprs: append(matchLinkName(nft.IIfName, pattern),
+				nft.ReversePath(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)), nft.Goto(forged.Name)),
+		})
+	}
+
+	return []nft.Chain{sources, forged}
+}
+
+func matchLinkIn(link nft.MetaKey, set string) []nft.Expr {
+	return []nft.Expr{nft.LoadMeta(link, nft.R0), nft.InSet(set, nft.R0)}
+}
+
+// matchLinkName matches a name, or the beginning of one and '*'.
+func matchLinkName(link nft.MetaKey, pattern string) []nft.Expr {
+	name, isPrefix := strings.CutSuffix(pattern, "*")
+	if !isPrefix {
+		name = string(nft.Bytes(nil).IfName(name))
+	}
+	return []nft.Expr{nft.LoadMeta(link, nft.R0), nft.Compare(nft.Eq, nft.R0, name)}
+}

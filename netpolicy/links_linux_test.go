@@ -1,0 +1,482 @@
+package netpolicy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/internal/scale"
+)
+
+// guideSite is a site whose pods are connected as the guides say: each by a link and a route of its own, or all by a
+// bridge. Each pod has the link-local address fe80::NUMBER, and the node fe80::ff.
+type guideSite struct {
+	*site
+	bridged bool
+}
+
+var guidePrefixes = []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28"), netip.MustParsePrefix("fd00::10/124")}
+
+// The node's addresses in guidePrefixes.
+var guideGateways = []netip.Addr{netip.MustParseAddr("10.0.0.30"), netip.MustParseAddr("fd00::1e")}
+
+const guideBridge = "br0"
+
+func newGuideSite(t *testing.T, bridged bool, pods int) *guideSite {
+	n := nstest.New(t)
+	s := &guideSite{&site{t: t, net: n, router: n.Router("node1"), hosts: map[netip.Addr]*nstest.Host{}}, bridged}
+	if bridged {
+		s.must(s.router.Bridge(guideBridge))
+		if err := s.router.Sysctl("net.bridge.bridge-nf-call-iptables", "1"); errors.Is(err, os.ErrNotExist) {
+			t.Skip("br_netfilter is not loaded")
+		}
+		s.router.SetSysctl("net.bridge.bridge-nf-call-ip6tables", "1")
+
+		for _, a := range []string{"10.0.0.30/28", "fd00::1e/64", "fe80::ff/64"} {
+			s.router.Addr(guideBridge, a)
+		}
+	} else {
+		s.router.Addr("lo", "10.0.0.30/32")
+	}
+
+	for i := range pods {
+		s.connectPod(i)
+	}
+	return s
+}
+
+func (s *guideSite) connectPod(i int) {
+	name := fmt.Sprint("pod", i)
+	h := s.net.Host(name)
+	s.net.Link(s.router, h)
+	h.Addr("node1", fmt.Sprintf("fe80::%d/64", i+1))
+
+	if s.bridged {
+		s.must(s.router.Enslave(name, guideBridge))
+	} else {
+		s.router.Addr(name, "fd00::1e/128")
+		s.router.Addr(name, "fe80::ff/64")
+	}
+
+	for family, a := range []netip.Addr{addrs4[16+i], addrs6[16+i]} {
+		gateway := guideGateways[family]
+		if s.bridged {
+			h.Addr("node1", netip.PrefixFrom(a, []int{28, 64}[family]).String())
+		} else {
+			s.must(s.router.AddRouteDev(netip.PrefixFrom(a, a.BitLen()), name))
+			h.Addr("node1", netip.PrefixFrom(a, a.BitLen()).String())
+			s.must(h.AddRouteDev(netip.PrefixFrom(gateway, gateway.BitLen()), "node1"))
+		}
+
+		h.Route("default", gateway.String())
+		s.hosts[a] = h
+		s.startServers(h, a)
+	}
+}
+
+func (s *guideSite) pod(i int) *nstest.Host { return s.hosts[addrs4[16+i]] }
+
+// linkTo returns the name of the node's link to a pod.
+func (s *guideSite) linkTo(i int) string {
+	if s.bridged {
+		return guideBridge
+	}
+	return fmt.Sprint("pod", i)
+}
+
+// addAddr gives a pod another address, which the node can reach.
+func (s *guideSite) addAddr(i int, addr string) {
+	a := netip.MustParseAddr(addr)
+	s.pod(i).Addr("node1", netip.PrefixFrom(a, a.BitLen()).String())
+	s.must(s.router.AddRouteDev(netip.PrefixFrom(a, a.BitLen()), s.linkTo(i)))
+}
+
+// datagram is one way from a pod to a host. The addresses are those of the sender's link.
+type datagram struct {
+	from, to *nstest.Host
+	src, dst string // src may be empty
+	network  string // default: udp
+}
+
+// arrives sends d until it is received.
+func (s *guideSite) arrives(d datagram, expected bool) bool {
+	s.t.Helper()
+	dst := netip.MustParseAddr(d.dst)
+	family := map[bool]string{true: "4", false: "6"}[dst.Is4()]
+
+	var link *net.Interface
+	s.must(d.from.Do(func() (err error) { link, err = net.InterfaceByName("node1"); return err }))
+
+	var in, out net.PacketConn
+	var to net.Addr
+	if d.network == "" {
+		s.must(d.to.Do(func() (err error) { in, err = net.ListenUDP("udp"+family, nil); return err }))
+		s.must(d.from.Do(func() (err error) {
+			out, err = net.ListenUDP("udp"+family, &net.UDPAddr{IP: net.ParseIP(d.src)})
+			return err
+		}))
+		to = &net.UDPAddr{IP: dst.AsSlice(), Port: in.LocalAddr().(*net.UDPAddr).Port, Zone: fmt.Sprint(link.Index)}
+	} else {
+		s.must(d.to.Do(func() (err error) { in, err = net.ListenIP(d.network, nil); return err }))
+		s.must(d.from.Do(func() (err error) { out, err = net.ListenIP(d.network, nil); return err }))
+		to = &net.IPAddr{IP: dst.AsSlice()}
+	}
+	defer in.Close()
+	defer out.Close()
+
+	timeout := 150 * time.Millisecond
+	if expected {
+		timeout = patience
+	}
+
+	for end := time.Now().Add(timeout); time.Now().Before(end); {
+		_, _ = out.WriteTo([]byte("datagram"), to) // fails until the link has its addresses
+		_ = in.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
+		if _, _, err := in.ReadFrom(make([]byte, 100)); err == nil {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *guideSite) expectDatagrams(when string, want bool, all ...datagram) {
+	s.t.Helper()
+	for _, d := range all {
+		if s.arrives(d, want) != want {
+			s.t.Errorf("%s: %s %s > %s %s %s: want %v", when, d.from.Name, d.src, d.to.Name, d.dst, d.network, want)
+		}
+	}
+}
+
+// ipv4Pods returns a world of pods that have no IPv6 address in the policies. The app of the first is db.
+func ipv4Pods(n int) World {
+	var pods []clusterparts.Pod
+	for i := range n {
+		p := sitePod(i, map[bool]string{true: "db", false: "web"}[i == 0])
+		p.Addrs = p.Addrs[:1]
+		pods = append(pods, p)
+	}
+	return siteWorld(pods...)
+}
+
+func isolateDB(t testing.TB) NetworkPolicy {
+	return NetworkPolicy{
+		Namespace: "n1", Name: "db", PodSelector: mustSelector(t, "app=db"), Types: []Direction{Ingress, Egress},
+	}
+}
+
+func awaitStats(t testing.TB, e *Enforcer, done func(Stats) bool) {
+	t.Helper()
+	for end := time.Now().Add(patience); !done(e.Stats()); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("%+v", e.Stats())
+		}
+	}
+}
+
+func forEachWiring(t *testing.T, test func(t *testing.T, bridged bool)) {
+	t.Parallel()
+	for _, bridged := range []bool{false, true} {
+		t.Run(fmt.Sprint("bridged=", bridged), func(t *testing.T) {
+			t.Parallel()
+			test(t, bridged)
+		})
+	}
+}
+
+// Each way first works without a policy, which shows that the policy is what closes it.
+func TestUnlistedAddressesAreClosed(t *testing.T) {
+	forEachWiring(t, func(t *testing.T, bridged bool) {
+		s := newGuideSite(t, bridged, 2)
+		db, web, node := s.pod(0), s.pod(1), s.router
+		s.addAddr(0, "10.7.0.1")
+
+		ways := []datagram{
+			{from: db, to: node, dst: "fe80::ff"},
+			{from: db, to: node, dst: "ff02::1"},
+			{from: db, to: node, dst: "fd00::1e"},
+			{from: db, to: node, dst: "255.255.255.255"},
+			{from: db, to: web, dst: "fd00::11"},
+			{from: db, to: web, dst: "10.0.0.17", src: "10.7.0.1"},
+			{from: db, to: web, dst: "10.0.0.17", network: "ip4:253"},
+			{from: web, to: db, dst: "fd00::10"},
+			{from: web, to: db, dst: "10.7.0.1"},
+			{from: web, to: db, dst: "10.0.0.16", network: "ip4:253"},
+		}
+		if bridged {
+			for _, dst := range []string{"fe80::1", "ff02::1", "224.0.0.1", "10.0.0.31", "255.255.255.255"} {
+				ways = append(ways, datagram{from: web, to: db, dst: dst})
+			}
+			ways = append(ways, datagram{from: db, to: web, dst: "fe80::2"})
+		}
+
+		e := openEnforcer(t, Config{NetNS: node.Path(), Node: "node1"})
+		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2))))
+		s.expectDatagrams("without a policy", true, ways...)
+
+		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2), isolateDB(t))))
+		s.flushConntrack(node)
+		s.expectDatagrams("isolated", false, ways...)
+		s.expectDatagrams("not isolated", true, datagram{from: web, to: node, dst: "10.0.0.30"})
+		if st := e.Stats(); st.Guarded != 2 || st.Selected != 1 || st.HostWarnings != "" {
+			t.Errorf("%+v", st)
+		}
+
+		// The node has to discover its neighbour anew.
+		s.addAddr(0, "fd00:7::1")
+		for _, a := range []string{"10.0.0.16", "fd00:7::1"} {
+			at := netip.AddrPortFrom(netip.MustParseAddr(a), 7000).String()
+			l, err := db.Listen(t.Context(), "tcp", at)
+			s.must(err)
+			defer l.Close()
+
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			c, err := node.DialContext(ctx, "tcp", at)
+			s.must(err)
+			c.Close()
+		}
+	})
+}
+
+// A link that appears after its pod's rules is found, and one of PodLinks is closed from the start.
+func TestLinkComesLater(t *testing.T) {
+	forEachWiring(t, func(t *testing.T, bridged bool) {
+		for _, named := range [][]string{nil, {"pod*", guideBridge}} {
+			s := newGuideSite(t, bridged, 0)
+			e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: named})
+			s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))))
+
+			s.connectPod(0)
+			if named == nil && !bridged {
+				awaitStats(t, e, func(st Stats) bool { return st.Commits > 1 })
+			}
+
+			s.expectDatagrams(fmt.Sprint(named), false, datagram{from: s.pod(0), to: s.router, dst: "fe80::ff"})
+			if c, err := e.Counters(t.Context()); err != nil || c.Unknown.Packets == 0 {
+				t.Errorf("%v: nothing was dropped: %v", named, err)
+			}
+			if drift, err := e.Verify(t.Context()); len(drift) > 0 || err != nil {
+				t.Errorf("%v: %v, %v", named, drift, err)
+			}
+		}
+	})
+}
+
+// A pod without policies cannot use the address of another node's pod.
+func TestForgedRemoteSource(t *testing.T) {
+	t.Parallel()
+	for _, named := range [][]string{nil, {"pod*"}} {
+		s := newGuideSite(t, false, 2)
+		s.pod(1).Addr("lo", "10.9.0.1/32")
+		forged := datagram{from: s.pod(1), to: s.pod(0), src: "10.9.0.1", dst: "10.0.0.16"}
+		s.expectDatagrams("without rules", true, forged)
+
+		e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: named})
+		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2))))
+		s.expectDatagrams(fmt.Sprint(named), false, forged)
+		if c, err := e.Counters(t.Context()); err != nil || c.Spoofed.Packets == 0 {
+			t.Errorf("%v: %+v, %v", named, c, err)
+		}
+		if named != nil {
+			s.router.Ruleset()
+		}
+	}
+}
+
+func TestUnprotectedPodsAreReported(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name    string
+		change  func(*guideSite)
+		guarded int
+		warning string
+	}{
+		{"no br_netfilter", func(s *guideSite) {
+			s.router.SetSysctl("net.bridge.bridge-nf-call-iptables", "0")
+		}, 0, "net.bridge.bridge-nf-call-iptables: is off"},
+		{"none for IPv6", func(s *guideSite) {
+			s.router.SetSysctl("net.bridge.bridge-nf-call-ip6tables", "0")
+		}, 1, "the other IP family"},
+		{"uplink", func(s *guideSite) { s.router.Route("default", "10.0.0.29") }, 1, "other machines"},
+		{"stranger", func(s *guideSite) { s.connectPod(2) }, 1, "more ports than pods"},
+		{"switch", func(s *guideSite) {
+			s.net.Link(s.router, s.net.Switch("lan"), "10.0.0.19/29")
+		}, 0, "the pods behind lan"},
+		{"macvlan", func(s *guideSite) {
+			s.net.Link(s.router, s.net.Switch("lan"))
+			s.must(s.router.WithNetlink(func(h *netlink.Handle) error {
+				parent, err := h.LinkByName("lan")
+				if err != nil {
+					return err
+				}
+				attrs := netlink.LinkAttrs{Name: "shim", ParentIndex: parent.Attrs().Index, Flags: net.FlagUp}
+				return h.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs, Mode: netlink.MACVLAN_MODE_BRIDGE})
+			}))
+			s.must(s.router.AddRouteDev(netip.MustParsePrefix("10.0.0.16/32"), "shim"))
+		}, 1, "the pods behind shim"},
+		{"no route", func(s *guideSite) { s.must(s.router.Down(guideBridge)) }, 0, "on no link of this node"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			s := newGuideSite(t, true, 2)
+			w := ipv4Pods(2)
+			w.Pods[0].Ready, w.Pods[1].Ready = true, true
+
+			e := openEnforcer(t, Config{NetNS: s.router.Path(), VerifyEvery: time.Second})
+			s.must(e.Apply(t.Context(), mustNew(t, w, isolateDB(t))))
+			if st := e.Stats(); st.Guarded != 2 || st.HostWarnings != "" {
+				t.Fatalf("at first: %+v", st)
+			}
+
+			c.change(s)
+			awaitStats(t, e, func(st Stats) bool {
+				return st.Guarded == c.guarded && st.Unprotected == 2-c.guarded && st.Selected == 0 &&
+					strings.Contains(st.HostWarnings, c.warning)
+			})
+		})
+	}
+}
+
+// A container that is no pod keeps its address, while the addresses that end at the link are closed.
+func TestBridgeWithStrangers(t *testing.T) {
+	t.Parallel()
+	s := newGuideSite(t, true, 3)
+	db, web, stranger := s.pod(0), s.pod(1), s.pod(2)
+	e := openEnforcer(t, Config{NetNS: s.router.Path()})
+	s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2), isolateDB(t))))
+
+	s.expectDatagrams("stranger", true,
+		datagram{from: stranger, to: web, dst: "10.0.0.17"}, datagram{from: web, to: stranger, dst: "10.0.0.18"})
+	for _, dst := range []string{"10.0.0.16", "fe80::1", "ff02::1", "224.0.0.1", "10.0.0.31", "255.255.255.255"} {
+		s.expectDatagrams("isolated", false, datagram{from: stranger, to: db, dst: dst})
+	}
+
+	s.must(e.SetPodPrefixes(t.Context(), guidePrefixes[:1]))
+	s.expectDatagrams("with PodPrefixes", false, datagram{from: stranger, to: db, dst: "fd00::10"})
+	if st := e.Stats(); st.Guarded != 2 || st.HostWarnings != "" {
+		t.Errorf("%+v", st)
+	}
+}
+
+// A veth with a whole network is a pod's own if the pod has its other end.
+func TestVethWithANetwork(t *testing.T) {
+	t.Parallel()
+	s := newGuideSite(t, false, 0)
+	e := openEnforcer(t, Config{NetNS: s.router.Path()})
+	s.must(e.Apply(t.Context(), mustNew(t, siteWorld())))
+
+	db := s.net.Host("pod0")
+	s.net.Link(s.router, db, "10.0.0.1/24", "10.0.0.16/24", "fe80::ff/64", "fe80::1/64")
+	way := datagram{from: db, to: s.router, dst: "fe80::ff"}
+	s.expectDatagrams("unknown", true, way)
+
+	s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))))
+	s.expectDatagrams("isolated", false, way)
+	if st := e.Stats(); st.Guarded != 1 || st.HostWarnings != "" {
+		t.Errorf("%+v", st)
+	}
+}
+
+func TestPodLinksAreValidated(t *testing.T) {
+	for _, pattern := range []string{"", "*", "a*b", "l*", "sixteen-letters!"} {
+		_, err := Open(Config{PodLinks: []string{pattern}})
+		if fault, ok := errors.AsType[*clusterparts.FieldError](err); !ok || fault.Path != "PodLinks[0]" {
+			t.Errorf("%q: %v", pattern, err)
+		}
+	}
+}
+
+func TestEnforcerCopiesItsInput(t *testing.T) {
+	t.Parallel()
+	node := nstest.New(t).Router("node1")
+	cfg := Config{NetNS: node.Path(), PodLinks: []string{"pod*"}, PodPrefixes: slices.Clone(guidePrefixes)}
+	pod, prefixes := sitePod(0, "db"), slices.Clone(guidePrefixes[:1])
+
+	e := openEnforcer(t, cfg)
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld())), e.Add(t.Context(), pod),
+		e.SetPodPrefixes(t.Context(), prefixes), e.Close())
+
+	kept := []any{e.cfg, e.target, e.pins, e.applied, e.local}
+	if paths := aliastest.Shared(kept, []any{cfg, pod, prefixes}); len(paths) > 0 {
+		t.Errorf("shared with the caller: %v", paths)
+	}
+}
+
+// The policy oracle, with the wiring and the calls of the guides.
+func TestGuideAgainstEvaluator(t *testing.T) {
+	scale.Gate(t)
+	forEachWiring(t, func(t *testing.T, bridged bool) {
+		s := newGuideSite(t, bridged, sitePods)
+		s.addOutside()
+		flows := s.allFlows()
+
+		for seed := range scale.Seeds(t, 2) {
+			g := newGenerator(seed)
+			var w World
+			var o Objects
+			var p *Policies
+			for p == nil || !slices.ContainsFunc(flows, func(f Flow) bool { return !p.Allowed(f).Allow }) {
+				w, o = g.kernelWorld(), g.objects()
+				p = newPolicies(t, w, o)
+			}
+
+			cfg := Config{NetNS: s.router.Path(), Node: "node1", PodPrefixes: guidePrefixes}
+			if seed%2 == 1 {
+				cfg.PodLinks = []string{"pod*", guideBridge}
+			}
+
+			e := openEnforcer(t, cfg)
+			tr := trackAll(t, w, o)
+			followed := make(chan error)
+			go func() { followed <- e.Follow(t.Context(), tr) }()
+			s.must(e.WaitRevision(t.Context(), 0))
+
+			s.flushConntrack(s.router)
+			s.compareWithEvaluator(p, flows, fmt.Sprintf("seed %d", seed))
+			if st := e.Stats(); st.Guarded != sitePods || st.HostWarnings != "" {
+				t.Errorf("%+v", st)
+			}
+
+			s.must(e.Close())
+			<-followed
+			if t.Failed() {
+				t.Fatal(describeInput(w, o))
+			}
+		}
+	})
+}
+
+func trackAll(t *testing.T, w World, o Objects) *Tracker {
+	tr := newTracker(t, TrackerConfig{})
+	for _, n := range w.Namespaces {
+		must(t, tr.SetNamespace(n))
+	}
+	for _, n := range w.Nodes {
+		must(t, tr.SetNode(n))
+	}
+	for _, p := range w.Pods {
+		must(t, tr.SetPod(p))
+	}
+	for _, p := range o.Policies {
+		must(t, tr.SetPolicy(p))
+	}
+	for _, p := range o.ClusterPolicies {
+		must(t, tr.SetClusterPolicy(p))
+	}
+
+	must(t, tr.Sync(0))
+	return tr
+}

@@ -1,0 +1,50 @@
+package netpolicy
+
+import (
+	"net/netip"
+
+	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
+)
+
+// localPods is the part of a node's table that does not follow from the policies alone: the links of the guarded pods,
+// and the history of their addresses.
+type localPods struct {
+	seen   *Policies // that links and owners reflect
+	links  *podLinks
+	owners *addressOwners
+}
+
+// advanceTo notes the guarded addresses of p, in time proportional to the change. It reports whether one has a new
+// owner.
+func (l *localPods) advanceTo(p *Policies, t *rules.Target) (gained bool) {
+	guardedPod := func(x *addressInfo, exists bool) *podInfo {
+		if exists && x.pod != nil && t.Guards(&x.pod.pod) {
+			return x.pod
+		}
+		return nil
+	}
+
+	old := snapshotOf(l.seen)
+	l.seen = p
+	old.addrs.Diff(&snapshotOf(p).addrs, func(key ipKey, x *addressInfo, had bool, y *addressInfo, has bool) {
+		a, was, is := netip.Addr(key), guardedPod(x, had), guardedPod(y, has)
+		if was == is {
+			return
+		}
+
+		l.links.setPod(a, is)
+		l.owners.setPod(a, is)
+		gained = gained || is != nil && (was == nil || was.key != is.key)
+	})
+
+	return gained
+}
+
+// fillSets adds the elements to a compiled plan, in any order. l may be nil.
+func (l *localPods) fillSets(plan *nft.Plan) {
+	if l != nil {
+		l.links.fillSets(plan)
+		l.owners.fillSets(plan)
+	}
+}
