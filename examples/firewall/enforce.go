@@ -23,6 +23,9 @@ func (c *invocation) loadRunningPods() (*world, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := c.rejectEmptiedFiles(o); err != nil {
+		return nil, err
+	}
 
 	o.addPlannedPods()
 	for _, p := range o.Pods {

@@ -423,3 +423,35 @@ func TestApplyPrintsJSON(t *testing.T) {
 		t.Errorf("said %q, and left %v", rest, l.table())
 	}
 }
+
+func TestEmptiedFileKeepsTheRules(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	dir := t.TempDir()
+	write := func(name, text string) {
+		t.Helper()
+		if err := replaceFile(dir+"/"+name, []byte(text)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	pods, policy, _ := strings.Cut(manifest, "apiVersion: networking")
+	write("pods.yaml", pods)
+	write("policy.yaml", "apiVersion: networking"+policy)
+	p := l.start(dir)
+
+	write("policy.yaml", "")
+	for end := time.Now().Add(time.Minute); !strings.Contains(p.errs.String(), "policy.yaml is empty"); {
+		if time.Now().After(end) {
+			t.Fatalf("the empty file was not reported: %s", &p.errs)
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	l.expectConnect("cron", false)
+
+	write("policy.yaml", "# no policies\n")
+	if got := p.line(); !strings.HasPrefix(got, "0 policies over 3 pods") {
+		t.Errorf("said %q", got)
+	}
+	l.expectConnect("cron", true)
+}

@@ -23,9 +23,12 @@ type objects struct {
 	skip     bool               // see -skip-unenforced
 	skipped  []string           // why objects or fields were left out
 	services []manifests.Object // only lint decodes them
+	files    map[string]bool    // those that have objects
 }
 
-func (c *invocation) newObjects() *objects { return &objects{old: c.old, skip: c.skip} }
+func (c *invocation) newObjects() *objects {
+	return &objects{old: c.old, skip: c.skip, files: map[string]bool{}}
+}
 
 // unreadFields lists what could not be read of running pods and of nodes, which count all the same.
 func (o *objects) unreadFields() (list []fault) {
@@ -192,6 +195,7 @@ func (c *invocation) readObjects(paths ...string) (*objects, error) {
 	var errs []error
 	for m, err := range manifests.All(c.stdin, paths...) {
 		if err == nil {
+			o.files[fileOf(m)] = true
 			err = o.addManifest(m)
 		}
 		errs = append(errs, err)

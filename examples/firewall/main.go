@@ -84,6 +84,7 @@ type invocation struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
 	warned         map[string]bool
+	loadedFiles    map[string]bool // those that had objects at the last load
 }
 
 // commands maps each command to the functions that declare its flags and run it.

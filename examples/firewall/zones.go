@@ -99,7 +99,10 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 	}
 
 	o, err := c.readObjects(c.with...)
-	return fw, o.Pods, err
+	if err != nil {
+		return nil, nil, err
+	}
+	return fw, o.Pods, c.rejectEmptiedFiles(o)
 }
 
 func (c *invocation) readZoneTable() (string, error) {
