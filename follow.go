@@ -65,7 +65,7 @@ func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) e
 	}
 
 	f := &follower{
-		inputs:  inputs,
+		inputs:  slices.Clone(inputs),
 		sync:    sync,
 		synced:  make([]bool, len(inputs)),
 		waiting: len(inputs),

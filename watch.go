@@ -76,6 +76,7 @@ type Watch[T any] = func(context.Context) iter.Seq2[Event[T], error]
 type Keyed interface{ Key() string }
 
 // Of returns a watch of fixed values. The watch sends a Put for each value and then Synced, and waits for ctx to end.
+// Of copies the list but not the maps and slices within the values, which must not change afterwards.
 func Of[T any](key func(T) string, values ...T) Watch[T] {
 	values = slices.Clone(values)
 	return func(ctx context.Context) iter.Seq2[Event[T], error] {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"sync"
 )
 
@@ -24,6 +25,7 @@ func (e *ClashError) Error() string {
 // new snapshot are sent as Delete. Revisions must all come from the same store, or be 0. Synced and Progress carry the
 // lowest revision that all watches have reached.
 func Merge[T any](watches ...Watch[T]) Watch[T] {
+	watches = slices.Clone(watches)
 	return func(parent context.Context) iter.Seq2[Event[T], error] {
 		return func(yield func(Event[T], error) bool) {
 			ctx, cancel := context.WithCancel(parent)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -136,6 +137,7 @@ type presetTimings struct {
 
 func (c Config) resolveSettings() (*settings, error) {
 	s := &settings{Config: c}
+	s.Seeds = slices.Clone(c.Seeds)
 	errs := validation.FieldErrors{Object: "membership.Config"}
 
 	if !isValidMemberName(c.Name) {
@@ -168,6 +170,7 @@ func (c Config) resolveSettings() (*settings, error) {
 
 	var err error
 	s.keys, err = packet.NewKeyring(s.Keys)
+	s.Keys = nil // the caller's; the keyring has copies
 	return s, err
 }
 

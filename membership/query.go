@@ -50,6 +50,7 @@ func (m *Members) Answer(topic string, f Handler) (stop func()) {
 // Requests and replies use streams, so they survive packet loss, and may be up to 1 MiB each. A larger request yields
 // ErrTooLarge for every member.
 func (m *Members) Query(ctx context.Context, topic string, data []byte) iter.Seq2[Reply, error] {
+	data = slices.Clone(data)
 	return func(yield func(Reply, error) bool) {
 		m.queryAddrs(ctx, m.upAddrs(), topic, data, yield)
 	}
@@ -58,9 +59,10 @@ func (m *Members) Query(ctx context.Context, topic string, data []byte) iter.Seq
 // QueryMembers is Query for the named members alone. QueryMembers yields one pair per distinct name, with ErrNotUp for
 // a member that is unknown or down. To ask by label or distance, take the names from All or Nearest.
 func (m *Members) QueryMembers(ctx context.Context, names []string, topic string, data []byte) iter.Seq2[Reply, error] {
+	names, data = slices.Compact(slices.Sorted(slices.Values(names))), slices.Clone(data)
 	return func(yield func(Reply, error) bool) {
 		members := map[string]netip.AddrPort{}
-		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		for _, name := range names {
 			if x, _ := m.Member(name); x.State.Up() {
 				members[name] = x.Addr
 			} else if !yield(Reply{From: name}, fmt.Errorf("membership: asking %s: %w", name, ErrNotUp)) {

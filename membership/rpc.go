@@ -141,11 +141,12 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 	defer context.AfterFunc(m.ctx, cancel)()
 
 	if name == m.cfg.Name {
+		req.body = slices.Clone(req.body) // a Handler may edit it while it is sent to others
 		response, err := m.dispatchRequest(ctx, req)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrUnanswered, err)
 		}
-		return response, nil
+		return slices.Clone(response), nil
 	}
 
 	if err := ctx.Err(); err != nil {

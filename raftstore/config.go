@@ -183,6 +183,7 @@ func (c *Config) setDefaults() error {
 		faults.Add("Dir", "is required")
 	}
 
+	c.Join, c.Founders, c.Permissions = slices.Clone(c.Join), slices.Clone(c.Founders), c.Permissions.clone()
 	c.defaultAndCheckFormation(&faults)
 	c.checkFoundersAndRecovery(&faults)
 	c.defaultAndCheckLimits(&faults)

@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -52,6 +53,7 @@ func leadUntilDone(
 		return argumentError("Lead", "f", "is nil")
 	}
 
+	value = slices.Clone(value) // each campaign uses it again
 	logged := ""
 	for {
 		h, err := leadOnce(ctx, s, name, value, f, opts)

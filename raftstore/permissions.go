@@ -42,6 +42,15 @@ func (p Permissions) Check(names []string, t Txn) error {
 	return checkPermission(own.compileRules(), names, &t)
 }
 
+// clone returns a deep copy. Nil, which permits everything, stays apart from empty, which permits nothing.
+func (p Permissions) clone() Permissions {
+	p = slices.Clone(p)
+	for i := range p {
+		p[i].Read, p[i].Write = slices.Clone(p[i].Read), slices.Clone(p[i].Write)
+	}
+	return p
+}
+
 func checkPermission(rules acl.Rules, names []string, t *Txn) error {
 	e, err := t.validateAndConvert()
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -27,7 +28,15 @@ func (f writeOption) applyToWrite(o *writeOptions) { f(o) }
 // If makes a write depend on conditions on any keys, for example on [Held.Fence]. If a condition does not hold, the
 // write fails with ErrConflict.
 func If(conds ...Cond) WriteOption {
-	return writeOption(func(o *writeOptions) { o.conds = append(o.conds, conds...) })
+	own := slices.Clone(conds) // the option outlives this call, and a Tx keeps the conditions until it commits
+	for i := range own {
+		own[i].Bytes = slices.Clone(own[i].Bytes)
+		if r := own[i].Range; r != nil {
+			own[i].Range = new(*r)
+		}
+	}
+
+	return writeOption(func(o *writeOptions) { o.conds = append(o.conds, own...) })
 }
 
 // IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put],

@@ -3,6 +3,7 @@ package etcdapi
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -32,6 +33,7 @@ func newUserTable(all raftstore.Permissions) userTable {
 
 	users := userTable{}
 	for _, p := range all {
+		p.Read, p.Write = slices.Clone(p.Read), slices.Clone(p.Write)
 		own := append(users[p.Name].permissions, p)
 		users[p.Name] = user{own, own.Check([]string{p.Name}, writeAllKeys) == nil}
 	}

@@ -29,12 +29,14 @@ func TestPermissionsByCommonName(t *testing.T) {
 			}
 		}
 
-		s := l.serve("n0", etcdapi.Config{TLS: issue("n0"), Permissions: raftstore.Permissions{
+		permissions := raftstore.Permissions{
 			{Name: "admin", Write: []string{""}},
 			{Name: "app", Write: []string{"app/"}},
 			{Name: "app", Read: []string{"config/"}},
 			{Name: "", Write: []string{""}},
-		}})
+		}
+		s := l.serve("n0", etcdapi.Config{TLS: issue("n0"), Permissions: permissions})
+		permissions[1].Write[0], permissions[2].Read[0] = "", "" // the server has its own copy
 
 		admin, app, secret := l.dial(s, issue("admin")), l.dial(s, issue("app", "admin")), []byte("secret")
 		lease := must(admin.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60})).ID
