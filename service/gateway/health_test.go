@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/pires/go-proxyproto"
 )
 
 // patient is a backend that answers with its name, and with the status that it is told. With status -1 it hangs.
@@ -221,6 +222,33 @@ func TestStatusesEndNoSessionsByDefault(t *testing.T) {
 				retries := l.gateway.Stats().Retries
 				l.get("/", cookie)
 				expect(l, "further tries at an endpoint that is down", l.gateway.Stats().Retries, retries)
+			})
+		}
+	}
+}
+
+func TestCheckSendsThePROXYHeaderOfItsRoute(t *testing.T) {
+	for version := 1; version <= 2; version++ {
+		for _, path := range []string{"", "/healthz"} {
+			inLab(t, func(l *lab) {
+				var valid, invalid atomic.Int64
+				backend := l.startWireBackend("a", func(w *wire) {
+					if header, err := proxyproto.Read(w.in); err != nil || int(header.Version) != version {
+						invalid.Add(1)
+						return
+					}
+					valid.Add(1)
+					answerEach("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")(w)
+				})
+
+				l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{
+					ProxyProtocol: version,
+					Backends:      []gateway.Backend{{Addrs: []string{backend}, Check: &gateway.HealthCheck{Path: path}}},
+				}))
+
+				time.Sleep(time.Minute)
+				expect(l, "checks have the header", valid.Load() > 0 && invalid.Load() == 0, true)
+				expect(l, "Unhealthy", l.gateway.Endpoints()[0].Unhealthy, false)
 			})
 		}
 	}
