@@ -190,6 +190,7 @@ func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
 
 	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}
+	p.Enforcer.PodLinks = []string{podnet.PodLinks}
 	p.DNS.FreeBind = true // its addresses come once it knows all names
 	for _, pods := range network.Pods {
 		p.Proxy.Inside = append(p.Proxy.Inside, pods)

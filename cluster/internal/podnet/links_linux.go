@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
@@ -19,10 +17,7 @@ import (
 // A pod has one end of a veth as its eth0. The machine's end is named after the pod's first address, and once it is
 // ready it has all of them as its alias. Nothing but the pod itself and the node process keeps the namespace alive, so
 // the kernel removes namespace, link and routes when both have ended, however they did.
-const (
-	podLinkPrefix = "cpod"
-	podInterface  = "eth0"
-)
+const podInterface = "eth0"
 
 type attachedPod struct {
 	ns    *netns.NS // its worker closes it
@@ -266,24 +261,12 @@ func awaitKernel(what string, ready func() (bool, error)) error {
 	}
 }
 
-// detachPod removes the link of a pod that has stopped, and its flows: the rules let established ones pass, also to the
-// next pod with that address.
+// detachPod removes the link of a pod that has stopped.
 func (p *podNamespaces) detachPod(addrs []netip.Addr) error {
 	name := podLinkName(addrs)
 	p.kernelMu.Lock()
 	delete(p.attached, name)
 	p.kernelMu.Unlock()
 
-	errs, ctx := []error{removeLink(p.machine, name)}, context.Background()
-	for _, addr := range addrs {
-		flows, err := p.rules.Conntrack.Flows(ctx, conntrack.Filter{IPv6: addr.Is6()})
-		errs = append(errs, err)
-		for _, f := range flows {
-			if slices.Contains([]netip.Addr{f.Orig.Src.Addr(), f.Reply.Src.Addr()}, addr) {
-				errs = append(errs, p.rules.Conntrack.Delete(ctx, f))
-			}
-		}
-	}
-
-	return errors.Join(errs...)
+	return removeLink(p.machine, name)
 }

@@ -22,6 +22,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
+const podLinkPrefix = "cpod"
+
+// PodLinks matches the names of the machine's links to its pods.
+const PodLinks = podLinkPrefix + "*"
+
 // Config is what the pod network needs of its node.
 type Config struct {
 	state.PodNetwork // complete, and with its Network
@@ -170,7 +175,7 @@ func (n *Network) Connect(addrs []netip.Addr, mayRun bool, supply Supplier) (*ne
 	return ns, err
 }
 
-// Disconnect removes the link and the flows of a pod that has stopped.
+// Disconnect removes the link of a pod that has stopped.
 func (n *Network) Disconnect(addrs []netip.Addr) error {
 	if !n.hasNamespace(addrs) {
 		return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 
@@ -15,7 +14,7 @@ import (
 
 const (
 	podRulesTable   = "clusterparts-pods"
-	prioritySources = -300 // raw: before connection tracking
+	prioritySources = nft.PriorityRaw
 )
 
 // podRules is what the table depends on, beside the settings.
@@ -30,19 +29,10 @@ type podRules struct {
 	gateway    []netip.Addr // of the node's own
 }
 
-// planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send
-// only from its own. With Masquerade, packets from pods to anything but pods and servers leave under the machine's
-// address, and so do those to a server's node ports.
+// planPodRules returns the table of the pod network itself. With Masquerade, packets from pods to anything but pods and
+// servers leave under the machine's address, and so do those to a server's node ports.
 func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
-	plan := &nft.Plan{Table: podRulesTable, Chains: []nft.Chain{{
-		Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: prioritySources,
-		Rules: []nft.Rule{{ID: "forged", Exprs: []nft.Expr{
-			nft.LoadMeta(nft.IIfName, nft.R0), nft.Compare(nft.Eq, nft.R0, podLinkPrefix),
-			nft.ReversePath(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)), nft.Count, nft.Drop,
-		}}},
-	}}}
-	plan.Chains = append(plan.Chains, planSilenceWithoutRoute(network.Pods))
-
+	plan := &nft.Plan{Table: podRulesTable, Chains: []nft.Chain{planSilenceWithoutRoute(network.Pods)}}
 	if in.guarded != (guardedFamilies{}) {
 		plan.Chains = append(plan.Chains, planForwardingGuard(network.Pods, in.guarded, in.bridges))
 	}
@@ -149,15 +139,7 @@ func planNodePortMasquerade(pods netip.Prefix, machines string) (rules []nft.Rul
 	return rules
 }
 
-func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.Prefix) []nft.Expr {
-	mask := net.CIDRMask(prefix.Bits(), prefix.Addr().BitLen())
-	zeros := make([]byte, len(mask))
-	return []nft.Expr{
-		loadAddr(nft.R0),
-		nft.MaskBits(nft.R0, nft.R0, string(mask), string(zeros)),
-		nft.Compare(op, nft.R0, string(prefix.Addr().AsSlice())),
-	}
-}
+var comparePrefix = nft.ComparePrefix
 
 func (p *podNamespaces) updatePodRules(in *podRules) error {
 	want := planPodRules(p.network, in)
