@@ -54,8 +54,8 @@ func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
 	}
 }
 
-// familySuffix returns "4" or "6" for a wildcard address whose twin of the other family is listed too, and otherwise "".
-// Alone, each of the two takes both families.
+// familySuffix returns "4" or "6" for a wildcard address whose twin of the other family is listed too, and otherwise
+// "". Alone, each of the two takes both families.
 func familySuffix(address string, all []string) string {
 	own, err := netip.ParseAddrPort(address)
 	if err != nil || !own.Addr().IsUnspecified() || own.Port() == 0 {

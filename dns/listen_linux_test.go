@@ -22,7 +22,8 @@ func TestWildcardAddresses(t *testing.T) {
 		return srv, err
 	}
 
-	for _, listen := range [][]string{{"0.0.0.0:53"}, {"[::]:53"}, {"0.0.0.0:53", "[::]:53"}, {"[::]:53", "0.0.0.0:53"}} {
+	const v4, v6 = "0.0.0.0:53", "[::]:53"
+	for _, listen := range [][]string{{v4}, {v6}, {v4, v6}, {v6, v4}} {
 		srv, err := open(listen...)
 		mustSucceed(t, err)
 		if got := fmt.Sprint(srv.Addrs()); len(listen) == 2 && got != fmt.Sprint(listen) {
