@@ -37,6 +37,7 @@ var rows = slices.Concat(
 	netpolicyRows, policyPathRows(), policyProgramRows(), policyStressRows,
 	clusterRows(),
 	gatewayRows(),
+	failoverRows(),
 	containerRows(),
 	poolRows(),
 	apiServerRows(), envtestRows(),

@@ -167,7 +167,9 @@ func TestRows(t *testing.T) {
 		"raftstore-counter",
 		"raftstore-idle", "raftstore-lead",
 		"membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker",
-		"dns", "netpolicy", "cluster", "gateway", "container", "pool", "apiserver", "fleet", "fleet-admitted",
+		"dns", "netpolicy", "cluster", "gateway",
+		"failover-cluster", "failover-mini", "failover-gateway", "failover-kube",
+		"container", "pool", "apiserver", "fleet", "fleet-admitted",
 	}
 	if !slices.Equal(areaNames(rows), want) {
 		t.Errorf("areas %v, want %v", areaNames(rows), want)
