@@ -87,6 +87,7 @@ type endpointJSON struct {
 	Draining  bool   `json:"draining"`
 	Unhealthy bool   `json:"unhealthy"`
 	Ejected   bool   `json:"ejected"`
+	Silent    bool   `json:"silent"`
 	InFlight  int    `json:"inFlight"`
 	Requests  uint64 `json:"requests"`
 	Failures  uint64 `json:"failures"`
@@ -133,7 +134,7 @@ func (s *server) collectMetrics() metrics {
 		// Routes with different settings for a backend each have the endpoint.
 		sum := m.Backend[e.Backend].Endpoint[e.Addr]
 		m.Backend[e.Backend].Endpoint[e.Addr] = endpointMetrics{
-			Up:       sum.Up || !e.Draining && !e.Unhealthy && !e.Ejected,
+			Up:       sum.Up || !e.Draining && !e.Unhealthy && !e.Ejected && !e.Silent,
 			InFlight: sum.InFlight + e.InFlight,
 			Requests: sum.Requests + e.Requests,
 			Failures: sum.Failures + e.Failures,
