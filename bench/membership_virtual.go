@@ -29,6 +29,8 @@ var virtualRows = []row{
 		"ms", bareMemberlist, "leave", figureAtMost(1000)),
 	inVirtualTime("membership", "life", 100, "one crashes, until all show it",
 		"ms", bareMemberlist, "crash", figureAtMost(6000)),
+	inVirtualTime("membership", "killed", 100, "one's process is killed, until all show it",
+		"ms", bareMemberlist, "kill", ratioAtMost(0.2)),
 	inVirtualTime("membership", "moved", 100, "the same name at a new address, until all have it",
 		"ms", bareMemberlist, "move", figureAtMost(2000)),
 	inVirtualTime("membership", "cut", 100, "a third was cut off for a minute, until all see all",

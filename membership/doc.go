@@ -21,6 +21,9 @@
 // stop (Stopped), Leave a permanent departure (Left). Only Left, by the member's Leave or an operator's Forget, means
 // that the member's role can be reassigned for good. Close announces nothing, so it looks like a crash.
 //
+// If a process exits while its machine stays up, its member is usually Failed within a second, without being Suspect.
+// That needs two other members, which both find its port closed.
+//
 // # Guarantees
 //
 // Views are eventually consistent; there is no consensus. Two members may disagree about a third for seconds. In a
@@ -33,6 +36,7 @@
 //
 // A member whose connectivity flaps, or that crashes and is Failed again and again, is reported as down until it has
 // been stable for a while (5 s, doubling each time up to 5 min), so that a scheduler does not move work at each flap.
+// A restart within ten probe intervals of an exit is no flap.
 //
 // A member that listens on a wildcard advertises the address that leads to the others, and announces a change of that
 // address as a new Boot. A member that receives no UDP, or that the others cannot reach, detects the problem

@@ -190,3 +190,20 @@ func TestFaults(t *testing.T) {
 		}
 	})
 }
+
+func TestKill(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := membershiptest.New(t, 3)
+		time.Sleep(time.Second)
+
+		began := time.Now()
+		c.Kill("n2")
+		c.WaitConverged()
+		if took := time.Since(began); took > 200*time.Millisecond || c.Member("n2") != nil {
+			t.Errorf("the kill was noticed after %v; n2 is %v", took, c.Member("n2"))
+		}
+
+		c.Restart("n2")
+		c.WaitConverged()
+	})
+}

@@ -22,7 +22,7 @@ var openers = map[string]opener{"ours": openOurs, "memberlist": openMemberlist, 
 func main() {
 	if len(os.Args) != 6 || openers[os.Args[1]] == nil || scenarios[os.Args[2]] == nil {
 		fmt.Fprintln(os.Stderr,
-			"usage: gossip ours|memberlist|serf life|moved|cut|paused-8|paused-32 FILE MEMBERS SEED")
+			"usage: gossip ours|memberlist|serf life|killed|moved|cut|paused-8|paused-32 FILE MEMBERS SEED")
 		os.Exit(2)
 	}
 

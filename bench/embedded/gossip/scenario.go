@@ -27,6 +27,7 @@ type scenario struct {
 // scenarios each start a cluster of the given size, all members at once with one seed.
 var scenarios = map[string]func(s *scenario, members int){
 	"life":      (*scenario).runLifecycle,
+	"killed":    (*scenario).runKill,
 	"moved":     (*scenario).runAddressChange,
 	"cut":       (*scenario).runPartition,
 	"paused-8":  func(s *scenario, members int) { s.runPauses(members, 8) },
@@ -101,12 +102,12 @@ func (s *scenario) seesMembers(n int) func(member) bool {
 	return func(m member) bool { return m.aliveCount() == n }
 }
 
-// crash takes down the host of the i-th member.
-func (s *scenario) crash(i int) {
+// crash takes down the host of the i-th member, or with memnet.Reset only its process.
+func (s *scenario) crash(i int, mode memnet.CrashMode) {
 	name := fmt.Sprint("n", i)
 	m := s.members[name]
 	delete(s.members, name)
-	s.host(fmt.Sprint("h", i)).Crash(memnet.Silent)
+	s.host(fmt.Sprint("h", i)).Crash(mode)
 	m.shutDown()
 }
 
@@ -126,8 +127,15 @@ func (s *scenario) runLifecycle(n int) {
 
 	delete(s.members, "x")
 	s.timeCallUntil(x.leave, "leave", s.seesMembers(n))
-	s.crash(7)
+	s.crash(7, memnet.Silent)
 	s.timeUntil("crash", s.seesMembers(n-1))
+}
+
+// runKill kills the process of a member, whose machine stays up.
+func (s *scenario) runKill(n int) {
+	s.startCluster(n, nil)
+	s.crash(7, memnet.Reset)
+	s.timeUntil("kill", s.seesMembers(n-1))
 }
 
 // measureIdle records the cost of an idle member: KB of heap, and bytes sent and microseconds of CPU per second.
@@ -163,7 +171,7 @@ func processCPUTime() time.Duration {
 // runAddressChange crashes a member and restarts it with the same name at another address.
 func (s *scenario) runAddressChange(n int) {
 	s.startCluster(n, nil)
-	s.crash(7)
+	s.crash(7, memnet.Silent)
 	s.timeUntil("crash", s.seesMembers(n-1))
 	waitToSettle()
 	s.addMember("n7", "other", "moved", s.memberAddress(1), nil)
