@@ -234,3 +234,41 @@ func TestGangStaysInItsRack(t *testing.T) {
 		t.Errorf("%+v", m)
 	}
 }
+
+func TestFinishedMembersCount(t *testing.T) {
+	s := newTestState(t)
+	must(t, s.SetNode(Node{Name: "a", Allocatable: Resources{"cpu": 2}}))
+	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2}))
+	must(t, s.SetPod(Pod{Namespace: "d", Name: "done", Gang: "g", Node: "a", Finished: true}))
+	addGangWorkers(t, s, "g", 1, 0)
+
+	plan := s.Plan(nil, PlanOptions{})
+	must(t, s.SetNode(Node{Name: "b"})) // so that Commit checks the gang again
+	dropped, err := s.Commit(plan)
+	if len(plan.Bind) != 1 || len(dropped) > 0 || err != nil {
+		t.Errorf("the plan binds %v, and Commit drops %v: %v", plan.Bind, dropped, err)
+	}
+}
+
+func TestEvictIncompleteGangs(t *testing.T) {
+	s := newTestState(t)
+	must(t, s.SetNode(Node{Name: "a", Allocatable: Resources{"cpu": 2}}))
+	must(t, s.SetGang(Gang{Namespace: "d", Name: "g", Min: 2}))
+	must(t, s.SetPod(Pod{
+		Namespace: "d", Name: "runs", Gang: "g", Node: "a", Requests: Resources{"cpu": 2},
+		Labels: clusterparts.Labels{"app": "web"},
+	}))
+	addGangWorkers(t, s, "g", 1, 0)
+
+	wantVictims := func(opts PlanOptions, want int) {
+		t.Helper()
+		if victims := s.Plan(nil, opts).Evict; len(victims) != want {
+			t.Errorf("with %+v the victims are %v, want %d", opts, victims, want)
+		}
+	}
+	wantVictims(PlanOptions{}, 0)
+	wantVictims(PlanOptions{EvictIncompleteGangs: true}, 1)
+
+	must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: sampleSelector(t)}))
+	wantVictims(PlanOptions{EvictIncompleteGangs: true}, 0)
+}

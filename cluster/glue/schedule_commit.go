@@ -81,6 +81,10 @@ func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
 			return err
 		}
 
+		if key := s.rows.find(e.For); key != "" {
+			_, _ = tx.Get(s.rows.prefix + key) // only so that a change is a conflict
+		}
+
 		return s.updateRow(tx, e.Pod, nil, func(row *T, pod scheduler.Pod) error {
 			if pod.Node != e.Node {
 				return loop.ErrOutdated

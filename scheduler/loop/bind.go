@@ -65,6 +65,13 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 		if !ok {
 			break
 		}
+
+		// The other members may yet fail, and leave this one bound alone.
+		if len(l.bindingGangs) > 0 && l.assumed[ref] == nil && l.bindingGangs[gangOf(l.seen[ref])] {
+			l.queue.Retry(ref, now)
+			continue
+		}
+
 		batch = append(batch, ref)
 	}
 
@@ -104,19 +111,26 @@ func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Droppe
 func (l *loop) groupIntoCalls(binds []Binding) (calls [][]Binding) {
 	callOfGang := map[string]int{}
 	for i, b := range binds {
-		if planned := &b.assumption.planned; planned.Gang != "" && l.cfg.CommitBindings != nil {
-			gang := planned.Namespace + "/" + planned.Gang
+		if gang := gangOf(b.assumption.planned); gang != "" && l.cfg.CommitBindings != nil {
 			if call, exists := callOfGang[gang]; exists {
 				calls[call] = append(calls[call], b)
 				continue
 			}
-			callOfGang[gang] = len(calls)
+			callOfGang[gang], l.bindingGangs[gang] = len(calls), true
 		}
 
 		calls = append(calls, binds[i:i+1:i+1])
 	}
 
 	return calls
+}
+
+// gangOf returns the key of a pod's gang, or "".
+func gangOf(p scheduler.Pod) string {
+	if p.Gang == "" {
+		return ""
+	}
+	return p.Namespace + "/" + p.Gang
 }
 
 // requeueUnplaced reports to the queue the outcome of each pod of the batch that the plan has not placed.
@@ -157,6 +171,7 @@ func (l *loop) bindPods(ctx context.Context, binds []Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	delete(l.bindingGangs, gangOf(binds[0].assumption.planned))
 	for _, b := range binds {
 		switch {
 		case l.assumed[b.Pod] != b.assumption: // already confirmed by the watch, or deleted

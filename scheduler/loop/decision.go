@@ -54,16 +54,17 @@ func (b Binding) checkObserved() error {
 // Eviction is an eviction that [Config.CommitEviction] is to store. Only the loop makes a valid Eviction.
 type Eviction struct {
 	Pod  scheduler.PodRef
-	Node string // where the loop has seen the pod
-	Why  string // a reason for people
+	Node string           // where the loop has seen the pod
+	For  scheduler.PodRef // the preemptor, or zero
+	Why  string           // a reason for people
 
 	loop    *loop
 	attempt *evictionAttempt
 }
 
 // Check returns an error that wraps [ErrOutdated] if, by what the watches have delivered, the pod has moved, finished
-// or changed, or the reason for the eviction is gone. So first read the pod's row in the transaction, and wait until
-// the Pods watch has delivered that version. Check is safe for concurrent use, and does not wait for I/O.
+// or changed, or the reason for the eviction is gone. So first read the rows of Pod and For in the transaction, and
+// wait until the Pods watch has delivered those versions. Check is safe for concurrent use, and does not wait for I/O.
 func (e Eviction) Check() error {
 	l := e.loop
 	if l == nil {

@@ -44,7 +44,9 @@ func (l *loop) collectEvictions(now time.Time) (out []Eviction) {
 		attempt := &evictionAttempt{reason: reason, dueAt: l.disturbances}
 		l.evicting[ref] = attempt
 		l.calls++
-		out = append(out, Eviction{Pod: ref, Node: p.Node, Why: why(p.Node), loop: l, attempt: attempt})
+		out = append(out, Eviction{
+			Pod: ref, Node: p.Node, For: l.victims[ref], Why: why(p.Node), loop: l, attempt: attempt,
+		})
 	}
 
 	l.nextEviction = time.Time{}

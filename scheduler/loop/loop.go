@@ -67,6 +67,7 @@ type loop struct {
 	seen         map[scheduler.PodRef]scheduler.Pod       // the last observed value of each pod without a node
 	assumed      map[scheduler.PodRef]*assumption         // placements that the Pods watch has not confirmed
 	nextExpiry   time.Time                                // no deadline in assumed is earlier; zero: none has one
+	bindingGangs map[string]bool                          // those with a call of CommitBindings under way
 	disturbances uint64                                   // counts the changes that can make an assumed pod unfit
 	evicting     map[scheduler.PodRef]*evictionAttempt    // the latest call of Evict for each pod that has not moved
 	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make
@@ -102,6 +103,7 @@ func newLoop(cfg Config) (*loop, error) {
 		rejections: validation.NewRejections(cfg.Logger,
 			"scheduler: invalid object rejected, keeping its last valid version"),
 		taints:         map[string][]scheduler.Taint{},
+		bindingGangs:   map[string]bool{},
 		unprovided:     map[string]scheduler.VolumeChoice{},
 		diagnosesReady: make(chan struct{}, 1),
 		unreported:     map[scheduler.PodRef]scheduler.Diagnosis{},
