@@ -8,8 +8,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"os"
-	"slices"
 	"syscall"
 	"time"
 
@@ -122,6 +120,8 @@ type route struct {
 	targets  func() *targetSet // the current targets
 	affinity time.Duration     // session affinity timeout; 0 for none
 	clients  *affinityTable    // unused without affinity
+
+	keepsFlowsTo func(netip.AddrPort) bool // as the method of frontend, for the current endpoints
 }
 
 // endpointDialer chooses and dials endpoints, for the Userspace mode and for Dialer.
@@ -130,6 +130,7 @@ type endpointDialer struct {
 	admit          func(context.Context, Flow) error // nil admits all
 	fromClientAddr bool                              // dial from the client's address, if it is local
 	retried        func()
+	silent         *silentEndpoints
 	// Reports whether this proxy listens on an address; may be nil.
 	listensOn func(clusterparts.Protocol, netip.AddrPort) bool
 }
@@ -137,77 +138,6 @@ type endpointDialer struct {
 // errProxyLoop rejects an endpoint that leads back into this proxy. One connection would otherwise use up all file
 // descriptors.
 var errProxyLoop = errors.New("the endpoint is an address that this proxy listens on")
-
-// dialService dials the client's previous endpoint if the service has affinity, or else picks one. After a failure it
-// tries the other endpoints, including any that were added in the meantime. A change therefore never fails a connection
-// that some endpoint could have served.
-func (d *endpointDialer) dialService(
-	ctx context.Context, r *route, client netip.AddrPort,
-) (net.Conn, netip.AddrPort, error) {
-	var last error
-	timedOut := false // an attempt has hit the short timeout, so all endpoints get a second round
-	again := false    // this is that round
-
-	for c := r.targets(); ; {
-		tried := make([]bool, len(c.targets))
-
-		// The first choice is the client's previous endpoint, if that still serves.
-		next := -1
-		if r.affinity > 0 {
-			if to, ok := r.clients.lastEndpoint(client.Addr(), time.Now()); ok {
-				next = c.indexOfTarget(to)
-			}
-		}
-		if next < 0 {
-			next = c.pickTarget(client.Addr(), tried)
-		}
-
-		for ; next >= 0; next = c.pickTarget(client.Addr(), tried) {
-			tried[next] = true
-			to := &c.targets[next]
-			if d.listensOn != nil && d.listensOn(r.proto, to.addr) {
-				last = fmt.Errorf("%s: %w", to.addr, errProxyLoop)
-				continue
-			}
-
-			if err := d.admitFlow(ctx, r, client, to); err != nil {
-				return nil, to.addr, err
-			}
-
-			othersLeft := !again && slices.Contains(tried, false)
-			conn, err := d.dialEndpoint(ctx, attemptTimeout(ctx, othersLeft), r.proto, client.Addr(), to.addr)
-			if err == nil {
-				if r.affinity > 0 {
-					r.clients.rememberEndpoint(client.Addr(), to.addr, time.Now(), r.affinity)
-				}
-				return conn, to.addr, nil
-			}
-
-			last = err
-			if othersLeft && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)) {
-				timedOut = true
-			}
-			if ctx.Err() != nil {
-				return nil, to.addr, fmt.Errorf("proxy: dialing %s of %s: %w", to.addr, r.service, err)
-			}
-
-			d.retried()
-		}
-
-		// All endpoints have failed. Start over if they have changed, or if one of them may need more time.
-		if newer := r.targets(); newer != c || timedOut && !again {
-			again = newer == c
-			c = newer
-			continue
-		}
-
-		if last != nil {
-			return nil, netip.AddrPort{}, fmt.Errorf("proxy: dialing %s: no endpoint answers: %w", r.service, last)
-		}
-
-		return nil, netip.AddrPort{}, fmt.Errorf("%w: %s", ErrNoEndpoints, r.service)
-	}
-}
 
 // admitFlow asks Admit, if it is set, whether the client may connect to the endpoint.
 func (d *endpointDialer) admitFlow(ctx context.Context, r *route, client netip.AddrPort, to *target) error {

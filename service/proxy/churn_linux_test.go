@@ -330,13 +330,13 @@ func TestKernelFullSize(t *testing.T) {
 	}
 	defer c.Close()
 
-	_, err = c.Sync(t.Context(), buildRuleset(nft.ProxyTable, addrRanges{}, fs(10), noSlots).buildPlan())
+	_, err = c.Sync(t.Context(), buildRuleset(nft.ProxyTable, tableSettings{}, fs(10), noSlots).buildPlan())
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	d := l.probe(vip4, vip6)
-	plan := buildRuleset(nft.ProxyTable, addrRanges{}, fs(size), noSlots).buildPlan()
+	plan := buildRuleset(nft.ProxyTable, tableSettings{}, fs(size), noSlots).buildPlan()
 	cut := 0
 	for after := time.Duration(0); ; after = 3*after + time.Millisecond { // back off, to suit any machine speed
 		ctx, cancel := context.WithTimeout(t.Context(), after)

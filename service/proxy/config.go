@@ -52,7 +52,8 @@ type Config struct {
 	Mode Mode
 
 	// Node is the name of this node, as in Endpoint.Node. If Node is empty, the default, every endpoint is treated as
-	// possibly local, and none is preferred or required for being on this node.
+	// possibly local, and none is preferred or required for being on this node. See the package comment for endpoints
+	// that name no node.
 	Node string
 	// Zone is this node's topology zone. Default empty: none.
 	Zone string
@@ -87,6 +88,18 @@ type Config struct {
 	VerifyEvery time.Duration
 	// OnClose says whether rules survive the Proxy. Default Remove. Keep is only for NFTables.
 	OnClose OnClose
+	// RaiseCloseWait makes Open raise net.netfilter.nf_conntrack_tcp_timeout_close_wait, a setting of the whole network
+	// namespace, from the kernel's default of a minute to an hour, as kube-proxy does. Otherwise a client that has
+	// half-closed its connection gets no response that follows a silent minute. Any other value is left alone, and
+	// Close does not restore the setting. Default false: Open logs the problem. The field applies only to NFTables.
+	RaiseCloseWait bool
+
+	// ResetRemoved resets the TCP connections to an endpoint once the endpoint is removed from its service, or the
+	// service or its port is. Connections to an endpoint that is unready or terminating are never reset. In NFTables
+	// mode the resets follow shortly after the change; they also cover what was removed while no Proxy ran, and reach
+	// a client that sends nothing only if the process has CAP_NET_RAW. Default false: connections stay, and hang if
+	// their endpoint's machine is gone.
+	ResetRemoved bool
 
 	// Admit is called before the Userspace mode relays a connection or UDP flow; an error rejects the connection or
 	// flow. Admit is called concurrently, and blocks only that connection. The ctx is cancelled when the Proxy closes

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -89,8 +90,16 @@ type frontend struct {
 	affinity time.Duration // session affinity timeout, from a client's last new connection; 0 for none
 
 	// serving lists, sorted, the endpoints that may still have flows, whether or not they take new ones. A flow to any
-	// other is stale. It is set only for UDP.
+	// other is stale. It is set for UDP, and for TCP with Config.ResetRemoved; see servingEndpoints.
 	serving []netip.AddrPort
+}
+
+// keepsFlowsTo reports whether an endpoint is in f.serving.
+func (f *frontend) keepsFlowsTo(endpoint netip.AddrPort) bool { return hasSorted(f.serving, endpoint) }
+
+func hasSorted(sorted []netip.AddrPort, a netip.AddrPort) bool {
+	_, has := slices.BinarySearchFunc(sorted, a, netip.AddrPort.Compare)
+	return has
 }
 
 // target is an endpoint of a frontend.
@@ -99,6 +108,9 @@ type target struct {
 	weight uint8          // 1 to 100
 	local  bool           // it is on this node, or the node is not known
 	pod    string         // namespace/name, if the endpoint is a pod
+
+	// mayBeRemote means that a local target is masqueraded like one on another node, since it names no node.
+	mayBeRemote bool
 }
 
 func compareFrontendKeys(a, b frontendKey) int {

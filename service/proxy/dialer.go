@@ -42,6 +42,12 @@ type DialerConfig struct {
 	// Fetch is called concurrently, with no lock held. Default: none.
 	Fetch func(namespace string) (fetched <-chan struct{})
 
+	// ResetRemoved resets the TCP connections to an endpoint once the endpoint is removed from its service, or the
+	// service is deleted. Their reads and writes fail with syscall.ECONNRESET. Connections to an endpoint that is
+	// unready or terminating are never reset. With ResetRemoved, a connection is not a *net.TCPConn, but has its
+	// CloseWrite. Default false: connections stay.
+	ResetRemoved bool
+
 	// Network is where connections are made. Default: the operating system's network.
 	Network clusterparts.Network
 }
@@ -58,6 +64,8 @@ type Dialer struct {
 	synced chan struct{} // closed by the first Sync
 	once   sync.Once
 
+	resettable resettableConns // with ResetRemoved
+
 	dials, retried, denied, failed, refused atomic.Uint64
 
 	mu       sync.RWMutex
@@ -71,7 +79,32 @@ type serviceVersion struct {
 	affinities *portAffinities // shared by all versions
 
 	mu         sync.Mutex
-	targetSets map[targetSetKey]*targetSet // built on first use
+	targetSets map[targetSetKey]*targetSet     // built on first use
+	serving    map[servingKey][]netip.AddrPort // likewise
+}
+
+type servingKey struct {
+	port  string
+	proto clusterparts.Protocol
+	ipv6  bool
+}
+
+// keepsFlowsTo reports whether an endpoint is among the servingEndpoints of a port in this version of the service.
+func (s *serviceVersion) keepsFlowsTo(port string, proto clusterparts.Protocol, endpoint netip.AddrPort) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	k := servingKey{port, proto, endpoint.Addr().Is6()}
+	serving, isBuilt := s.serving[k]
+	if !isBuilt {
+		if s.serving == nil {
+			s.serving = map[servingKey][]netip.AddrPort{}
+		}
+		serving = servingEndpoints(&s.service, port, proto, k.ipv6)
+		s.serving[k] = serving
+	}
+
+	return hasSorted(serving, endpoint)
 }
 
 type targetSetKey struct {
@@ -141,7 +174,12 @@ func NewDialer(cfg DialerConfig) (*Dialer, error) {
 		vips:     map[netip.Addr][]string{},
 	}
 
-	d.dialer = endpointDialer{net: cfg.Network, admit: cfg.Admit, retried: func() { d.retried.Add(1) }}
+	d.dialer = endpointDialer{
+		net:     cfg.Network,
+		admit:   cfg.Admit,
+		retried: func() { d.retried.Add(1) },
+		silent:  &silentEndpoints{},
+	}
 	if cfg.Network == nil {
 		d.dialer.net = clusterparts.SystemNetwork{}
 	}
@@ -151,7 +189,7 @@ func NewDialer(cfg DialerConfig) (*Dialer, error) {
 
 // Follow takes services from a watch until ctx ends, and then returns nil.
 func (d *Dialer) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
-	return clusterparts.Follow(ctx, d.Sync, clusterparts.In(services, d.SetService, d.DeleteService))
+	return clusterparts.Follow(ctx, d.Sync, clusterparts.In(services, d.setService, d.DeleteService))
 }
 
 // Sync declares the services complete. DialContext waits for the first call.
@@ -181,7 +219,10 @@ func (d *Dialer) Stats() DialerStats {
 
 // SetService adds or updates a service with its slices. An invalid service is rejected with joined
 // *clusterparts.FieldErrors, and the previous version stays in effect.
-func (d *Dialer) SetService(s clusterparts.Service) error {
+func (d *Dialer) SetService(s clusterparts.Service) error { return d.setService(cloneWithSlices(s)) }
+
+// setService keeps s, which must not change afterwards.
+func (d *Dialer) setService(s clusterparts.Service) error {
 	if err := s.Validate(); err != nil {
 		d.refused.Add(1)
 		return err
@@ -194,6 +235,7 @@ func (d *Dialer) SetService(s clusterparts.Service) error {
 		targetSets: map[targetSetKey]*targetSet{},
 	}
 
+	defer d.resettable.resetRemoved(key) // after the unlock
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -210,8 +252,9 @@ func (d *Dialer) SetService(s clusterparts.Service) error {
 	return nil
 }
 
-// DeleteService removes a service. Connections to the service stay open.
+// DeleteService removes a service. Connections to the service stay open, unless ResetRemoved is set.
 func (d *Dialer) DeleteService(key string) error {
+	defer d.resettable.resetRemoved(key) // after the unlock
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if old := d.services[key]; old != nil {
@@ -239,8 +282,12 @@ func (d *Dialer) unindexVIPs(key string, old *serviceVersion) {
 //
 // For a service of type ExternalName, the name that it points to is dialled, whether or not that is a service. Any
 // other address is dialled directly, so one Dialer can serve a whole program; but a name that ends in .svc or in the
-// cluster's domain must be a service. DialContext waits for the first Sync. The error matches ErrNoService,
-// ErrNoEndpoints, ErrDenied, or the error of the last endpoint tried.
+// cluster's domain must be a service. A name with a final dot is absolute: "pkg.dev." is no service. DialContext waits
+// for the first Sync. The error matches ErrNoService, ErrNoEndpoints, ErrDenied, or the error of the last endpoint
+// tried.
+//
+// A UDP connection to a service is a net.PacketConn, but no *net.UDPConn. If its endpoint is removed or becomes
+// unready, the next Write moves the connection to another endpoint, or fails as DialContext would.
 func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	var proto clusterparts.Protocol
 	want := targetSetKey{v4: true, v6: true}
@@ -288,8 +335,25 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 		return nil, fmt.Errorf("proxy: dialing %s: %w", address, err)
 	}
 
+	conn, to, err := d.dialRoute(ctx, r)
+	switch {
+	case err != nil:
+		return nil, err
+	case proto == clusterparts.UDP:
+		return newUDPFlow(d, r, conn, to), nil
+	case d.cfg.ResetRemoved:
+		c := &resettableConn{Conn: conn}
+		c.forget = d.resettable.add(r.service, &resettable{func() bool { return r.keepsFlowsTo(to) }, c.reset})
+		return c, nil
+	}
+
+	return conn, nil
+}
+
+// dialRoute connects to an endpoint of a service, and counts the outcome.
+func (d *Dialer) dialRoute(ctx context.Context, r *route) (net.Conn, netip.AddrPort, error) {
 	d.dials.Add(1)
-	conn, _, err := d.dialer.dialService(ctx, r, netip.AddrPortFrom(d.cfg.Client, 0))
+	conn, to, err := d.dialer.dialService(ctx, r, netip.AddrPortFrom(d.cfg.Client, 0))
 	switch {
 	case errors.Is(err, ErrDenied):
 		d.denied.Add(1)
@@ -297,7 +361,7 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 		d.failed.Add(1)
 	}
 
-	return conn, err
+	return conn, to, err
 }
 
 // fetchAndResolveRoute is resolveRoute after fetching the namespaces that host leads to, each at most once.
@@ -330,6 +394,10 @@ func (d *Dialer) fetchAndResolveRoute(
 
 // namespaceOf returns the namespace if host has the form of the name of a service or an endpoint, and otherwise "".
 func (d *Dialer) namespaceOf(host string) string {
+	if d.isOutsideName(host) {
+		return ""
+	}
+
 	host = strings.TrimSuffix(strings.ToLower(strings.TrimSuffix(host, ".")), "."+d.cfg.Domain)
 	labels := strings.Split(strings.TrimSuffix(host, ".svc"), ".")
 	if len(labels) < 2 || len(labels) > 3 || slices.ContainsFunc(labels, func(l string) bool {
@@ -339,6 +407,12 @@ func (d *Dialer) namespaceOf(host string) string {
 		return ""
 	}
 	return labels[len(labels)-1]
+}
+
+// isOutsideName reports an absolute name outside the cluster's domain, which a resolver would not complete either.
+func (d *Dialer) isOutsideName(host string) bool {
+	name, isAbsolute := strings.CutSuffix(strings.ToLower(host), ".")
+	return isAbsolute && !strings.HasSuffix(name, "."+d.cfg.Domain) && !strings.HasSuffix(name, ".svc")
 }
 
 // resolveRoute finds the service and port of an address. If it belongs to no service, r is nil and plain is the host to
@@ -365,6 +439,10 @@ func (d *Dialer) resolveRoute(
 	}
 
 	for range 8 { // aliases may form a cycle
+		if d.isOutsideName(host) {
+			return nil, host, nil
+		}
+
 		key, hostname, certain := d.parseServiceName(host)
 		s := d.services[key]
 		switch {
@@ -442,16 +520,24 @@ func (d *Dialer) newServiceRoute(key string, p *clusterparts.ServicePort, want t
 	}
 
 	r.targets = func() *targetSet {
-		d.mu.RLock()
-		now := d.services[key]
-		d.mu.RUnlock()
-		if now == nil {
-			return noTargets
+		if now := d.currentVersion(key); now != nil {
+			return now.targetsFor(want, d.cfg.Node)
 		}
-		return now.targetsFor(want, d.cfg.Node)
+		return noTargets
+	}
+	r.keepsFlowsTo = func(endpoint netip.AddrPort) bool {
+		now := d.currentVersion(key)
+		return now != nil && now.keepsFlowsTo(want.port, r.proto, endpoint)
 	}
 
 	return r
+}
+
+// currentVersion returns nil for a deleted service.
+func (d *Dialer) currentVersion(key string) *serviceVersion {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return d.services[key]
 }
 
 var noTargets = &targetSet{}

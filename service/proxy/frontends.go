@@ -240,6 +240,7 @@ func disjointPrefixes(ps []netip.Prefix, ipv6 bool) (out []netip.Prefix) {
 // withTargets returns the frontend with the endpoints for traffic of the given origin.
 func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from clusterparts.Origin) frontend {
 	ipv6 := f.addr.Addr().Is6()
+	wantsClientAddr := s.ExternalPolicy == clusterparts.PolicyLocal
 	if cfg.Node == "" { // any endpoint may be local
 		anywhere := *s
 		anywhere.InternalPolicy, anywhere.ExternalPolicy = clusterparts.PolicyCluster, clusterparts.PolicyCluster
@@ -254,8 +255,18 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 		f.verdict = clusterparts.Reject
 	}
 
-	if f.proto == clusterparts.UDP {
-		f.serving = servingEndpoints(s, f.port, ipv6)
+	// Without Inside, no client of a VIP is masqueraded for its endpoint's place. A proxy without a name takes for
+	// local what looks like a pod, and what is promised the client's address.
+	for i := range f.targets {
+		t := &f.targets[i]
+		looksLocal := cfg.Node == "" && (t.pod != "" || wantsClientAddr || inAnyPrefix(cfg.Inside, t.addr.Addr()))
+		if looksLocal || !f.published && len(cfg.Inside) == 0 {
+			t.mayBeRemote = false
+		}
+	}
+
+	if f.proto == clusterparts.UDP || f.proto == clusterparts.TCP && cfg.ResetRemoved {
+		f.serving = servingEndpoints(s, f.port, f.proto, ipv6)
 	}
 
 	return f
@@ -278,6 +289,7 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 		{"spec.ports[].nodePort", len(cfg.NodeAddrs) == 0 &&
 			slices.ContainsFunc(s.Ports, func(p clusterparts.ServicePort) bool { return p.NodePort != 0 })},
 		{"status.loadBalancer.ingress", slices.ContainsFunc(s.LoadBalancerIPs, isSpecialAddr)},
+		{"endpoints at loopback addresses", cfg.Mode == NFTables && hasLoopbackEndpoint(s)},
 	} {
 		if f.wanted {
 			fields = append(fields, f.name)
@@ -285,6 +297,15 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 	}
 
 	return fields
+}
+
+// hasLoopbackEndpoint reports an endpoint that the kernel does not route other machines' and pods' packets to.
+func hasLoopbackEndpoint(s *clusterparts.Service) bool {
+	return slices.ContainsFunc(s.Slices, func(slice *clusterparts.EndpointSlice) bool {
+		return slice != nil && slices.ContainsFunc(slice.Endpoints, func(e clusterparts.Endpoint) bool {
+			return e.Addr.IsLoopback()
+		})
+	})
 }
 
 func convertTargets(use []clusterparts.Target, ipv6 bool, namespace, node string) []target {
@@ -297,7 +318,7 @@ func convertTargets(use []clusterparts.Target, ipv6 bool, namespace, node string
 
 		n := target{
 			addr: netip.AddrPortFrom(a.WithZone(""), t.Port), weight: min(max(t.Weight, 1), 100),
-			local: node == "" || t.Node == "" || t.Node == node,
+			local: node == "" || t.Node == "" || t.Node == node, mayBeRemote: t.Node == "",
 		}
 		if t.Pod != "" {
 			n.pod = namespace + "/" + t.Pod
@@ -310,7 +331,9 @@ func convertTargets(use []clusterparts.Target, ipv6 bool, namespace, node string
 	return slices.CompactFunc(out, func(a, b target) bool { return a.addr == b.addr })
 }
 
-func servingEndpoints(s *clusterparts.Service, port string, ipv6 bool) []netip.AddrPort {
+// servingEndpoints returns, sorted, the endpoints whose flows stay. For TCP those are all that the service lists. A UDP
+// flow stays only with an endpoint that is ready, or that serves while it terminates.
+func servingEndpoints(s *clusterparts.Service, port string, proto clusterparts.Protocol, ipv6 bool) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, sl := range s.Slices {
 		if sl == nil {
@@ -321,12 +344,12 @@ func servingEndpoints(s *clusterparts.Service, port string, ipv6 bool) []netip.A
 		}
 
 		for _, p := range sl.Ports {
-			if p.Name != port || cmp.Or(p.Protocol, clusterparts.TCP) != clusterparts.UDP {
+			if p.Name != port || cmp.Or(p.Protocol, clusterparts.TCP) != proto {
 				continue
 			}
 			for i := range sl.Endpoints {
-				if e := &sl.Endpoints[i]; e.Serving || e.Ready {
-					out = append(out, netip.AddrPortFrom(e.Addr.Unmap(), p.Port))
+				if e := &sl.Endpoints[i]; proto == clusterparts.TCP || e.Ready || e.Serving && e.Terminating {
+					out = append(out, netip.AddrPortFrom(e.Addr.Unmap().WithZone(""), p.Port))
 				}
 			}
 		}

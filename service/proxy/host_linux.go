@@ -32,7 +32,7 @@ func buildTrialPlan(cfg *Config) *nft.Plan {
 		}
 	}
 
-	return buildRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}, fs, noSlots).buildPlan()
+	return buildRuleset(cfg.Table, cfg.tableSettings(), fs, noSlots).buildPlan()
 }
 
 // startHostChecks starts with the families of the configured ranges; checkNewFamilies adds those of services.
@@ -60,5 +60,29 @@ func (p *nftablesPlane) checkNewFamilies(fs []frontend) {
 	}
 	if added && p.usedFamilies[1].Load() { // IPv4 alone is what Open checks by default
 		p.owner.CheckHost()
+	}
+}
+
+// isHostLiberal reports whether conntrack accepts segments that are out of window.
+func (p *nftablesPlane) isHostLiberal() bool {
+	value := p.owner.Sysctl("net.netfilter.nf_conntrack_tcp_be_liberal")
+	return value != "" && value != "0"
+}
+
+// checkCloseWait implements Config.RaiseCloseWait. The kernel's default is no HostWarning, because nearly all hosts
+// have it and few clients half-close.
+func (p *nftablesPlane) checkCloseWait(mayRaise bool) {
+	const name, byDefault, raised = "net.netfilter.nf_conntrack_tcp_timeout_close_wait", "60", "3600"
+	const problem = "proxy: half-closed connections hang after a silent minute"
+	if p.owner.Sysctl(name) != byDefault {
+		return
+	}
+
+	if !mayRaise {
+		p.owner.Log.Warn(problem, "fix", "set "+name+" to "+raised+", or Config.RaiseCloseWait")
+		return
+	}
+	if err := p.owner.SetSysctl(name, raised); err != nil {
+		p.owner.Log.Warn(problem, "error", err)
 	}
 }

@@ -25,6 +25,7 @@ type nftablesPlane struct {
 	otherLayout bool
 	cleanup     udpCleanup
 
+	resetter              *flowResetter // nil without Config.ResetRemoved
 	attempts              attemptCleanup
 	repairs, flowsDeleted atomic.Uint64
 	usedFamilies          [2]atomic.Bool // by familyIndex
@@ -54,7 +55,7 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 
 	p := &nftablesPlane{
 		owner:   owner,
-		rules:   newRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}),
+		rules:   newRuleset(cfg.Table, cfg.tableSettings()),
 		cleanup: udpCleanup{},
 	}
 
@@ -64,11 +65,17 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 	}
 
 	owner.AddCloser(p.local)
+	p.startHostChecks(&cfg)
+	p.rules.settings.options.Liberal = p.isHostLiberal()
+	if cfg.ResetRemoved {
+		p.openResetter(lock)
+	}
+
 	if err := p.adoptOrCreateTable(context.Background()); err != nil {
 		return nil, owner.Abort(err)
 	}
 
-	p.startHostChecks(&cfg)
+	p.checkCloseWait(cfg.RaiseCloseWait)
 	owner.StartRepairLoop(func(ctx context.Context) error { return p.repairDrift(ctx, lock) })
 	return p, nil
 }
@@ -141,6 +148,7 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	p.rules.commitUpdate(s)
 	p.cleanUpUDP(ctx, s.old, s.new)
 	p.scheduleAttemptCleanup(s.old, s.new)
+	p.scheduleResets(s.old, s.new, false)
 	p.publishSizes()
 	if result.Repaired {
 		p.repairs.Add(1)
@@ -196,7 +204,9 @@ func (p *nftablesPlane) localAddrsVersion() uint64 {
 
 // syncTable makes the kernel's table match the complete set of frontends, whatever its state.
 func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
-	next := buildRuleset(p.rules.table, p.rules.ranges, c.all(), p.rules.slotsOf)
+	settings := p.rules.settings
+	settings.options.Liberal = p.isHostLiberal()
+	next := buildRuleset(p.rules.table, settings, c.all(), p.rules.slotsOf)
 	// A packet may just have read its class, so unused chains go with a later change.
 	for c, n := range p.rules.classes {
 		if n > 0 || p.adopted != nil {
@@ -232,9 +242,11 @@ func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 		}
 	}
 
+	isFirstSync := p.adopted != nil
 	p.rules, p.adopted, p.otherLayout = next, nil, false
 	p.cleanUpUDP(ctx, was, is)
 	p.scheduleAttemptCleanup(was, is)
+	p.scheduleResets(was, is, isFirstSync)
 	p.publishSizes()
 	if drifted {
 		p.repairs.Add(1)
@@ -330,7 +342,7 @@ func (p *nftablesPlane) findDrift(ctx context.Context, all []frontend) ([]Drift,
 		return nil, err
 	}
 
-	want := buildRuleset(p.rules.table, p.rules.ranges, all, p.rules.slotsOf)
+	want := buildRuleset(p.rules.table, p.rules.settings, all, p.rules.slotsOf)
 	if p.adopted == nil {
 		want.keepClasses(p.rules)
 	}

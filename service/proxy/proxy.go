@@ -71,6 +71,7 @@ func Open(cfg Config) (*Proxy, error) {
 		return nil, err
 	}
 
+	cfg = cfg.clone()
 	if cfg.Table == "" {
 		cfg.Table = nft.ProxyTable
 	}

@@ -26,7 +26,7 @@ import (
 func TestAdopt(t *testing.T) {
 	for seed := range scale.Seeds(t, 50) {
 		r := rand.New(rand.NewPCG(5, seed))
-		in := addrRanges{inside: podNetworks}
+		in := tableSettings{inside: podNetworks}
 
 		services := map[int]clusterparts.Service{}
 		tab := newServiceTable()

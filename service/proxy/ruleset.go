@@ -13,13 +13,20 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
-// addrRanges holds Config.Inside and Config.VIPs.
-type addrRanges struct{ inside, virtual []netip.Prefix }
+// tableSettings is what the table depends on, beside the frontends.
+type tableSettings struct {
+	inside, virtual []netip.Prefix // Config.Inside and Config.VIPs
+	options         rules.Options
+}
+
+func (c *Config) tableSettings() tableSettings {
+	return tableSettings{c.Inside, c.VIPs, rules.Options{ResetRemoved: c.ResetRemoved}}
+}
 
 // ruleset is the in-memory model of the nftables table. It does no I/O.
 type ruleset struct {
 	table     string
-	ranges    addrRanges
+	settings  tableSettings
 	frontends map[frontendKey]*frontendLayout
 	classes   map[rules.Class]int // reference counts; an unused class stays for a while, for reuse
 	vips      map[netip.Addr]int
@@ -28,15 +35,15 @@ type ruleset struct {
 	slots     int
 }
 
-func newRuleset(table string, in addrRanges) *ruleset {
+func newRuleset(table string, in tableSettings) *ruleset {
 	return &ruleset{
-		table: table, ranges: in, frontends: map[frontendKey]*frontendLayout{}, classes: map[rules.Class]int{},
+		table: table, settings: in, frontends: map[frontendKey]*frontendLayout{}, classes: map[rules.Class]int{},
 		vips: map[netip.Addr]int{}, hairpin: map[netip.Addr]int{}, imbalance: map[frontendKey]float64{},
 	}
 }
 
 // buildRuleset lays out all frontends, preserving the slots that old returns.
-func buildRuleset(table string, in addrRanges, fs []frontend, old func(frontendKey) []netip.AddrPort) *ruleset {
+func buildRuleset(table string, in tableSettings, fs []frontend, old func(frontendKey) []netip.AddrPort) *ruleset {
 	r := newRuleset(table, in)
 	for i := range fs {
 		r.replaceFrontend(nil, layOutFrontend(fs[i], old(fs[i].frontendKey)))
@@ -79,7 +86,7 @@ func (r *ruleset) vipRefChange(o, n *frontendLayout) (a netip.Addr, by int) {
 	if o != nil && !o.published && o.adopted == nil {
 		a, by = o.addr.Addr(), by-1
 	}
-	if inAnyPrefix(r.ranges.virtual, a) {
+	if inAnyPrefix(r.settings.virtual, a) {
 		by = 0
 	}
 
@@ -102,7 +109,8 @@ func addRefCount[K comparable](m map[K]int, k K, n int) {
 
 // buildPlan returns the complete table.
 func (r *ruleset) buildPlan() *nft.Plan {
-	p, sets, at := rules.Table(r.table, r.ranges.inside), map[*rules.Family][]nft.Set{}, 0
+	p := rules.Table(r.table, r.settings.inside, r.settings.options)
+	sets, at := map[*rules.Family][]nft.Set{}, 0
 	for _, f := range rules.Families {
 		n := len(rules.Sets[f])
 		sets[f] = p.Sets[at : at+n]
@@ -131,8 +139,8 @@ func (r *ruleset) buildPlan() *nft.Plan {
 	}
 
 	for set, all := range map[int][]netip.Prefix{
-		rules.SetInside:    r.ranges.inside,
-		rules.SetVIPRanges: r.ranges.virtual,
+		rules.SetInside:    r.settings.inside,
+		rules.SetVIPRanges: r.settings.virtual,
 	} {
 		for _, p := range slices.Concat(disjointPrefixes(all, false), disjointPrefixes(all, true)) {
 			put(rules.FamilyOf(p.Addr()), set, nft.Element{
@@ -186,7 +194,7 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 		rejections = append(rejections, t.conflictErrors(t.services[key])...)
 	}
 
-	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), addrRanges{cfg.Inside, cfg.VIPs},
+	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), cfg.tableSettings(),
 		loopbackFrontends(t.allFrontends(), false), noSlots)
 	return r.buildPlan().String(), errors.Join(rejections...)
 }

@@ -41,7 +41,7 @@ func (r *ruleset) prepareUpdate(c change) rulesetUpdate {
 
 // newVerdictDeltas returns empty deltas for the two verdict maps.
 func newVerdictDeltas(table string) map[string]*nft.ElementDelta {
-	p := rules.Table(table, nil)
+	p := rules.Table(table, nil, rules.Options{})
 	return map[string]*nft.ElementDelta{"classes": {Set: p.Set("classes")}, "keepers": {Set: p.Set("keepers")}}
 }
 

@@ -76,10 +76,15 @@ type element struct {
 	nft.Element
 }
 
-// optionElements returns the elements for affinity, external traffic and source ranges.
+// optionElements returns the elements for affinity, external traffic, source ranges and endpoints without a node.
 func (l *frontendLayout) optionElements() (all []element) {
-	if l == nil || l.affinity == 0 && !l.outside && !l.published {
+	if l == nil {
 		return nil
+	}
+
+	all = l.mayBeRemoteElements()
+	if l.affinity == 0 && !l.outside && !l.published {
+		return all
 	}
 
 	key := string(l.encodedKey())
@@ -124,6 +129,17 @@ func (l *frontendLayout) optionElements() (all []element) {
 		})
 	}
 
+	return all
+}
+
+func (l *frontendLayout) mayBeRemoteElements() (all []element) {
+	var previous netip.Addr // an address may be a target with several ports
+	for i := range l.targets {
+		if t := &l.targets[i]; t.mayBeRemote && !l.outside && t.addr.Addr() != previous {
+			previous = t.addr.Addr()
+			all = append(all, element{rules.SetMayBeRemote, nft.Element{Key: string(l.encodedKey().Addr(previous))}})
+		}
+	}
 	return all
 }
 

@@ -17,10 +17,10 @@ import (
 )
 
 func TestPlan(t *testing.T) {
-	goldentest.Text(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, nil).String())
+	goldentest.Text(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, nil, rules.Options{}).String())
 	a, b, c := endpoint("10.0.0.1"), endpoint("10.0.0.2"), endpoint("fd00::1")
 	a.Weight, b.Weight, a.Node, b.Node, c.Node = 10, 20, "here", "there", "here"
-	p := buildRuleset(nft.ProxyTable, addrRanges{inside: podNetworks}, mustFrontends(t, "here", "", web(a, b, c)),
+	p := buildRuleset(nft.ProxyTable, tableSettings{inside: podNetworks}, mustFrontends(t, "here", "", web(a, b, c)),
 		noSlots).buildPlan()
 	if err := p.Validate(); err != nil {
 		t.Fatal(err)
@@ -265,7 +265,7 @@ func TestPlanAgainstFor(t *testing.T) {
 		r := rand.New(rand.NewPCG(3, seed))
 		node, zone := []string{"node-9", "node-0"}[r.IntN(2)], []string{"", "zone-1"}[r.IntN(2)]
 
-		in := addrRanges{inside: podNetworks}
+		in := tableSettings{inside: podNetworks}
 		if r.IntN(2) == 0 {
 			in.virtual = []netip.Prefix{netip.MustParsePrefix("10.96.0.0/24"), netip.MustParsePrefix("fd96::/112")}
 		}
@@ -421,7 +421,7 @@ func TestDeltaIsSmall(t *testing.T) {
 		return mustFrontends(t, "here", "", s)[:1]
 	}
 
-	rules := buildRuleset("t", addrRanges{}, s(es), noSlots)
+	rules := buildRuleset("t", tableSettings{}, s(es), noSlots)
 	for _, c := range []struct {
 		name     string
 		to       []clusterparts.Endpoint
@@ -451,7 +451,7 @@ func TestDeltaIsSmall(t *testing.T) {
 // A table without the guards and the exemption of other proxies, and with masquerading for a family without pod
 // networks, still takes changes at once.
 func TestAdoptsTableOfEarlierRelease(t *testing.T) {
-	old := rules.Table(nft.ProxyTable, podNetworks)
+	old := rules.Table(nft.ProxyTable, podNetworks, rules.Options{})
 	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool {
 		return c.Name == rules.InvalidInputChain || c.Name == "invalid-reset"
 	})
@@ -463,7 +463,7 @@ func TestAdoptsTableOfEarlierRelease(t *testing.T) {
 		})
 	}
 
-	if !newRuleset(nft.ProxyTable, addrRanges{inside: podNetworks[:1]}).adoptTable(old) {
+	if !newRuleset(nft.ProxyTable, tableSettings{inside: podNetworks[:1]}).adoptTable(old) {
 		t.Error("it counts as another layout")
 	}
 }

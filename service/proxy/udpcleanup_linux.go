@@ -130,8 +130,5 @@ func (p *nftablesPlane) cleanUpUDP(ctx context.Context, old, new []*frontendLayo
 }
 
 func isSortedSubset(a, b []netip.AddrPort) bool {
-	return !slices.ContainsFunc(a, func(x netip.AddrPort) bool {
-		_, in := slices.BinarySearchFunc(b, x, netip.AddrPort.Compare)
-		return !in
-	})
+	return !slices.ContainsFunc(a, func(x netip.AddrPort) bool { return !hasSorted(b, x) })
 }

@@ -20,13 +20,15 @@ import (
 // userspacePlane listens on each frontend and relays traffic to endpoints. The addresses must be local, as all of
 // 127.0.0.0/8 is. A frontend that cannot be listened on is logged, counted and retried, and does not affect the others.
 //
-// A TCP connection outlives the removal of its endpoint or frontend. A UDP session ends when its endpoint stops
-// serving, so that the client's next packet reaches another.
+// A TCP connection outlives the removal of its endpoint or frontend, unless Config.ResetRemoved is set. A UDP session
+// ends when its endpoint stops serving, so that the client's next packet reaches another.
 type userspacePlane struct {
 	network clusterparts.Network
 	inside  []netip.Prefix
 	dialer  endpointDialer
 	log     *slog.Logger
+
+	resettable *resettableConns // nil without Config.ResetRemoved
 
 	ctx    context.Context // cancelled by close
 	cancel context.CancelFunc
@@ -50,6 +52,7 @@ type listener struct {
 	outside  atomic.Pointer[listenerState] // nil if external clients are served like all others
 	accepted atomic.Uint64                 // connections and sessions
 	clients  affinityTable
+	removed  atomic.Bool
 
 	sock      io.Closer  // guarded by userspacePlane.mu; nil if listening failed
 	udp       *udpSocket // likewise; also nil for TCP
@@ -85,6 +88,10 @@ func newUserspace(cfg Config) *userspacePlane {
 		fromClientAddr: cfg.ClientAddress,
 		retried:        func() { u.retried.Add(1) },
 		listensOn:      u.listensOn,
+		silent:         &silentEndpoints{},
+	}
+	if cfg.ResetRemoved {
+		u.resettable = &resettableConns{}
 	}
 
 	u.ctx, u.cancel = context.WithCancel(context.Background())
@@ -103,6 +110,8 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 	if c.fullSync {
 		gone = slices.Concat(gone, u.listenersNotIn(c.all()))
 	}
+
+	defer u.resetRemoved(u.servicesOf(c.set, gone))
 
 	var fresh []*listener
 	for i := range c.set {
@@ -158,6 +167,36 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 	return nil
 }
 
+// servicesOf returns the services that have the given frontends before a change, if their connections may be reset.
+func (u *userspacePlane) servicesOf(set []frontend, gone []frontendKey) map[string]bool {
+	if u.resettable == nil {
+		return nil
+	}
+
+	keys := slices.Clone(gone)
+	for i := range set {
+		keys = append(keys, set[i].frontendKey)
+	}
+
+	u.mu.Lock()
+	defer u.mu.Unlock()
+
+	services := map[string]bool{}
+	for _, k := range keys {
+		if e := u.listeners[k]; e != nil {
+			services[e.state.Load().frontend.service] = true
+		}
+	}
+
+	return services
+}
+
+func (u *userspacePlane) resetRemoved(services map[string]bool) {
+	for service := range services {
+		u.resettable.resetRemoved(service)
+	}
+}
+
 func (u *userspacePlane) listenersNotIn(all []frontend) (gone []frontendKey) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -187,6 +226,7 @@ func (u *userspacePlane) removeFrontend(k frontendKey) {
 	}
 
 	delete(u.listeners, k)
+	e.removed.Store(true)
 	sock, udp := e.sock, e.udp
 	if sock == nil {
 		u.missing--
@@ -246,6 +286,9 @@ func (u *userspacePlane) routeForClient(e *listener, client netip.Addr) *route {
 				return s.targets
 			}
 			return e.state.Load().targets
+		},
+		keepsFlowsTo: func(endpoint netip.AddrPort) bool {
+			return !e.removed.Load() && e.state.Load().frontend.keepsFlowsTo(endpoint)
 		},
 	}
 }

@@ -65,7 +65,8 @@ func (u *userspacePlane) relayTCP(e *listener, client net.Conn) {
 		d.admit = w.wrapAdmit(d.admit)
 	}
 
-	endpoint, _, err := d.dialService(ctx, u.routeForClient(e, from.Addr()), from)
+	r := u.routeForClient(e, from.Addr())
+	endpoint, to, err := d.dialService(ctx, r, from)
 	sent := w.stopWatching()
 	if err != nil {
 		u.countFailure(err)
@@ -78,6 +79,17 @@ func (u *userspacePlane) relayTCP(e *listener, client net.Conn) {
 		return
 	}
 	defer u.closeTracked(endpoint)
+
+	if u.resettable != nil {
+		forget := u.resettable.add(r.service, &resettable{
+			isListed: func() bool { return r.keepsFlowsTo(to) },
+			reset: func() {
+				resetConn(client)
+				resetConn(endpoint)
+			},
+		})
+		defer forget()
+	}
 
 	if e.state.Load().frontend.proxyProtocol {
 		header, err := proxyproto.HeaderProxyFromAddrs(2, client.RemoteAddr(), client.LocalAddr()).Format()

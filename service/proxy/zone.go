@@ -11,8 +11,6 @@ import (
 
 // SetZone replaces Config.Zone, for a node that gets its zone after it has started. SetZone returns when the change is
 // in effect for new connections, and also works during Follow. After an error the old zone stays.
-//
-// SetZone reads the services that have hints for zones again, so they must not have been modified since they were set.
 func (p *Proxy) SetZone(ctx context.Context, zone string) error {
 	ctx, unlock, err := p.lockChanges(ctx)
 	if err != nil {
@@ -44,13 +42,21 @@ func (p *Proxy) rememberIfZoned(s *clusterparts.Service) {
 
 		for i := range slice.Endpoints {
 			if len(slice.Endpoints[i].ForZones) > 0 {
-				p.zoned[s.Key()] = *s
+				p.zoned[s.Key()] = p.retainable(s)
 				return
 			}
 		}
 	}
 
 	delete(p.zoned, s.Key())
+}
+
+// retainable copies a service, unless it is from a watch and therefore immutable.
+func (p *Proxy) retainable(s *clusterparts.Service) clusterparts.Service {
+	if p.following.Load() {
+		return *s
+	}
+	return cloneWithSlices(*s)
 }
 
 // SetZone replaces DialerConfig.Zone for new connections.

@@ -19,6 +19,7 @@
 //	ranges    (frontend . allowed sources)
 //	keeps     frontend -> the class for its affinity timeout, and the frontend's ID
 //	foreign   frontends within virtual that another proxy serves
+//	unplaced  (frontend . address) of endpoints that are in hairpin, but may be on another machine
 //	affinity  (hash of the client . frontend ID) -> endpoint ID; written by the rules
 //
 // The first six exist a second time, with the suffix "out", for frontends that give external clients other endpoints.

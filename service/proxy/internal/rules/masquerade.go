@@ -23,6 +23,9 @@ func (f *Family) masqueradeDispatchRules() []nft.Rule {
 	}
 }
 
+// mayBeRemote names the set of endpoints whose node is unknown, and the rules that masquerade them.
+const mayBeRemote = "unplaced"
+
 // loopbackIndex is the index of lo in every network namespace.
 const loopbackIndex = 1
 
@@ -52,6 +55,9 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 		nft.Masquerade,
 	}
 
+	unplaced := append(f.loadOriginalKey(),
+		f.DstAddr(f.Words+2), nft.InSet(mayBeRemote+f.Suffix, nft.R0), nft.Masquerade)
+
 	toVIP := nft.Chain{
 		Name:  "to-vip" + f.Suffix,
 		Rules: append([]nft.Rule{f.skipForeignRule(f.loadOriginalKey())}, common...),
@@ -61,11 +67,14 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 		toVIP.Rules = append(toVIP.Rules, nft.Rule{
 			ID:    "from-outside",
 			Exprs: nft.Concat(f.Match(), outside, elsewhere),
-		})
+		}, nft.Rule{ID: mayBeRemote, Exprs: nft.Concat(f.Match(), outside, unplaced)})
 	}
 
 	return []nft.Chain{
 		toVIP,
-		{Name: "to-published" + f.Suffix, Rules: append(slices.Clip(common), nft.Rule{ID: "elsewhere", Exprs: nft.Concat(f.Match(), elsewhere)})},
+		{Name: "to-published" + f.Suffix, Rules: append(slices.Clip(common),
+			nft.Rule{ID: "elsewhere", Exprs: nft.Concat(f.Match(), elsewhere)},
+			nft.Rule{ID: mayBeRemote, Exprs: nft.Concat(f.Match(), unplaced)},
+		)},
 	}
 }

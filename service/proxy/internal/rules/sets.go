@@ -31,6 +31,7 @@ const (
 	SetSourceRanges
 	SetAffinityTimeouts
 	SetForeign
+	SetMayBeRemote
 
 	SetExternal = SetVIPs // only in an external variant
 )
@@ -59,6 +60,7 @@ func (f *Family) setDefinitions() []nft.Set {
 		{Name: "ranges" + f.Suffix, Key: append(slices.Clip(frontend), f.AddrType), Interval: true},
 		{Name: "keeps" + f.Suffix, Key: frontend, Data: []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark}},
 		{Name: "foreign" + f.Suffix, Key: frontend},
+		{Name: mayBeRemote + f.Suffix, Key: append(slices.Clip(frontend), f.AddrType)},
 		{
 			Name:     "affinity" + f.Suffix,
 			Key:      []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark, nft.TypeMark},

@@ -20,6 +20,21 @@ func (f *Family) dropInvalidRules() []nft.Rule {
 	}
 }
 
+// invalidFromChain is where invalid packets go. Those that cannot break a connection pass: a handshake or a ping is
+// invalid if its other direction takes another route. With Options.Liberal all pass, as with kube-proxy.
+func invalidFromChain(opts Options) nft.Chain {
+	chain := nft.Chain{Name: "invalid-from"}
+	if !opts.Liberal {
+		chain.Rules = nft.Concat([]nft.Rule{
+			{ID: "handshake", Exprs: append(compareFlags(flagSYN, nft.Ne), nft.Accept)},
+			{ID: "icmp", Exprs: append(nft.MatchProto(nft.ProtoICMP), nft.Accept)},
+			{ID: "icmp6", Exprs: append(nft.MatchProto(nft.ProtoICMPv6), nft.Accept)},
+		}, V4.dropInvalidRules(), V6.dropInvalidRules())
+	}
+
+	return chain
+}
+
 // dispatchRules send a new connection to the chain of its frontend's class, or reject or drop it.
 func (f *Family) dispatchRules() []nft.Rule {
 	key := nft.Concat(f.Match(), f.loadFrontendKey(nft.R0))
@@ -107,22 +122,32 @@ func invalidResetChain() nft.Chain {
 // RequiredLayout returns the part of Table that an existing table must have to be updated in place. Tables of earlier
 // releases differ in the rest, on which none of their elements depend.
 func RequiredLayout(name string) *nft.Plan {
-	p := Table(name, nil)
-	p.Sets = slices.DeleteFunc(p.Sets, func(s nft.Set) bool { return strings.HasPrefix(s.Name, "foreign") })
+	isOptional := func(name string) bool {
+		return strings.HasPrefix(name, "foreign") || strings.HasPrefix(name, mayBeRemote)
+	}
+
+	p := Table(name, nil, Options{})
+	p.Sets = slices.DeleteFunc(p.Sets, func(s nft.Set) bool { return isOptional(s.Name) })
 	p.Chains = slices.DeleteFunc(p.Chains, func(c nft.Chain) bool {
 		return strings.HasPrefix(c.Name, "invalid-") || strings.HasPrefix(c.Name, "to-vip")
 	})
 
 	for i := range p.Chains {
 		c := &p.Chains[i]
-		c.Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool { return strings.HasPrefix(r.ID, "foreign") })
+		c.Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool { return isOptional(r.ID) })
 	}
 
 	return p
 }
 
+// Options select the optional rules of Table.
+type Options struct {
+	Liberal      bool // the host has nf_conntrack_tcp_be_liberal, so no packet is invalid for being out of window
+	ResetRemoved bool // flows with MarkRemoved are reset
+}
+
 // Table returns the table without frontends, and without the elements for podNetworks.
-func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
+func Table(name string, podNetworks []netip.Prefix, opts Options) *nft.Plan {
 	verdict := []nft.Type{nft.TypeVerdict}
 	classes := nft.Set{Name: "classes", Key: []nft.Type{nft.TypeMark}, Data: verdict}
 	keepers := nft.Set{Name: "keepers", Key: []nft.Type{nft.TypeMark}, Data: verdict}
@@ -135,7 +160,7 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 	inside := nft.Concat(V4.dispatchRules(), V6.dispatchRules())
 	remember := []nft.Rule{V4.recordAffinityRule(), V6.recordAffinityRule()}
 	ranged := []nft.Rule{V4.sourceRangeRule(), V6.sourceRangeRule()}
-	return &nft.Plan{
+	plan := &nft.Plan{
 		Table: name,
 		Sets:  append(sets, classes, keepers),
 		Chains: append(append(V4.masqueradeChains(podNetworks), V6.masqueradeChains(podNetworks)...), []nft.Chain{
@@ -149,7 +174,7 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 			{Name: "outside" + V4External.Suffix, Rules: V4External.dispatchRules()},
 			{Name: "outside" + V6External.Suffix, Rules: V6External.dispatchRules()},
 			{Name: "output", Type: nft.Nat, Hook: nft.Output, Priority: nft.PriorityDNAT, Rules: nft.Concat(ranged, inside)},
-			{Name: "invalid-from", Rules: nft.Concat(V4.dropInvalidRules(), V6.dropInvalidRules())},
+			invalidFromChain(opts),
 			{Name: "invalid", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
 				// Sees every forwarded packet.
 				{
@@ -179,4 +204,10 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 				Rules: nft.Concat(V4.masqueradeDispatchRules(), V6.masqueradeDispatchRules())},
 		}...),
 	}
+
+	if opts.ResetRemoved {
+		plan.Chains = append(plan.Chains, resetChains()...)
+	}
+
+	return plan
 }
