@@ -41,12 +41,21 @@ type HostNeeds struct {
 	// accept that traffic.
 	Marks []string
 
+	// Endpoints must be reachable from other machines, through the firewalls of other programs.
+	Endpoints []HostEndpoint
+
 	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If
 	// it is nil, or the bridge has no address, any veth or tap port counts as a pod.
 	HasPodIn func(netip.Prefix) bool
 
 	// LinkProblems are those that the user has found with the links of its pods. They are reported with the others.
 	LinkProblems []string
+}
+
+// HostEndpoint is where translated connections go.
+type HostEndpoint struct {
+	Proto uint8
+	Addr  netip.AddrPort
 }
 
 // hostFacts is the state of a network namespace. Arrays are indexed by IPFamily.Index.
@@ -56,6 +65,7 @@ type hostFacts struct {
 	forwardingOff                [2]bool
 	bridges                      []bridgeFacts
 	drops, inputDrops            []droppingChain
+	blockedEndpoints             []hostProblem
 	conntrackCount, conntrackMax int
 	unread                       error // why some of these are missing
 }
@@ -81,6 +91,12 @@ var (
 	forwardingSysctls   = [2]string{"net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"}
 	bridgeFilterSysctls = [2]string{"net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"}
 )
+
+// A router ignores router advertisements unless accept_ra is 2, so a machine that begins to forward can lose its routes.
+var forwardingAdvice = [2]string{
+	"set it to 1",
+	"set it to 1, but first set accept_ra=2 on each interface that gets its default route from router advertisements",
+}
 
 const (
 	conntrackMaxSysctl   = "net.netfilter.nf_conntrack_max"
@@ -108,7 +124,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	used := [2]bool{n.IPv4 || !n.IPv6, n.IPv6}
 	for i, name := range forwardingSysctls {
 		if n.Forwarding && used[i] && h.forwardingOff[i] {
-			addf(name, "is 0, so no packet is forwarded; set it to 1")
+			addf(name, "is 0, so no packet is forwarded; %s", forwardingAdvice[i])
 		}
 	}
 
@@ -121,6 +137,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 		}
 	}
 
+	problems = append(problems, h.blockedEndpoints...)
 	for _, c := range h.inputDrops {
 		if used[0] && c.families[0] || used[1] && c.families[1] {
 			addf("input chain", "%s drops what it does not accept itself, %s", c.name, n.Input)

@@ -21,6 +21,10 @@ func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, needs *HostNee
 	if err == nil && needs.Input != "" {
 		h.inputDrops, err = c.findDroppingChains(ctx, Input, needs.Marks)
 	}
+	if err == nil {
+		h.blockedEndpoints, err = c.findBlockedEndpoints(ctx, netns, needs.Endpoints)
+	}
+
 	h.unread = errors.Join(err, runInNetNS(netns, h.readSettings))
 	return h
 }

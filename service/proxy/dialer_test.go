@@ -279,7 +279,7 @@ func TestDialerFailsOverWithinDeadline(t *testing.T) {
 			c.Close()
 		}
 
-		if d.Stats().Retried < 10 {
+		if d.Stats().Retried < 2 { // each silent endpoint at least once
 			t.Errorf("%+v", d.Stats())
 		}
 

@@ -21,13 +21,17 @@
 // sum of the weights, divided by their greatest common divisor, is at most 4,096.
 //
 // Without endpoints, connections are rejected (TCP reset, ICMP port unreachable), or dropped if InternalPolicy is Local
-// and other nodes have endpoints. Traffic to other ports of a VIP is rejected too. The proxy does not cut TCP
-// connections when their endpoint is removed. The proxy does end UDP flows to an endpoint that stops serving, so that
-// the client's next packet reaches another endpoint. Attempts to connect that a removed endpoint has not answered are
-// forgotten within about a second, so that the next connection from the same port does not follow them.
+// and other nodes have endpoints. Traffic to other ports of a VIP is rejected too.
+//
+// When an endpoint becomes unready or is removed, its TCP connections stay; Config.ResetRemoved resets those of a
+// removed endpoint. Its UDP flows end, so that the client's next packet reaches another endpoint, unless it serves
+// while it terminates. Attempts to connect that it has not answered go to another endpoint within about a second. The
+// Userspace mode and the Dialer also avoid an endpoint that has let an attempt time out, until it responds again.
 //
 // Endpoints see the client's address, with three exceptions for VIPs: an endpoint that reaches itself (hairpin), the
-// node's own connections, and clients outside Config.Inside whose endpoint is on another node.
+// node's own connections, and clients outside Config.Inside whose endpoint is on another node. An endpoint that
+// names no node may be any machine, so it counts as on another node. Without Config.Node that applies only if the
+// endpoint is no pod and is outside Config.Inside, and if ExternalPolicy is not Local.
 //
 // # Changes
 //
@@ -81,8 +85,14 @@
 //
 // Open has the kernel check every kind of rule that the proxy uses. The minimum kernel version follows from those
 // rules; the oldest tested is 5.10. Open also checks forwarding, other tables that drop forwarded packets, bridges with
-// pods (br_netfilter, hairpin) and the room in conntrack, and repeats that every 30 s. Problems are logged and listed
-// in Stats.HostWarnings.
+// pods (br_netfilter, hairpin) and the room in conntrack, and repeats that every 30 s. The check also follows a
+// connection to each local endpoint through the input, forward and raw chains of other programs. Problems are logged
+// and listed in Stats.HostWarnings. The kernel routes no other machine's or pod's packets to an endpoint at a loopback
+// address; [Proxy.Problems] lists such a service.
+//
+// The rules drop packets from local endpoints and Config.Inside that conntrack finds invalid, apart from handshakes and
+// ICMP, because a client would answer them with a reset. If routes are asymmetric, set
+// net.netfilter.nf_conntrack_tcp_be_liberal to 1: the next Open or Apply then omits these rules, as kube-proxy does.
 //
 // # Requirements of the Userspace mode
 //

@@ -45,6 +45,7 @@ func (p *nftablesPlane) startHostChecks(cfg *Config) {
 		return nft.HostNeeds{
 			Kernel: leastKernel, IPv4: p.usedFamilies[0].Load(), IPv6: p.usedFamilies[1].Load(),
 			Forwarding: true, BridgeFilter: true, Hairpin: true, Ranges: true,
+			Endpoints: p.listLocalEndpoints(),
 			HasPodIn: func(bridge netip.Prefix) bool {
 				return len(cfg.Inside) == 0 || slices.ContainsFunc(cfg.Inside, bridge.Overlaps)
 			},

@@ -24,6 +24,8 @@ type nftablesPlane struct {
 	// The adopted table has another layout, so it cannot be changed incrementally.
 	otherLayout bool
 	cleanup     udpCleanup
+	// The host has been checked with at least one endpoint.
+	hasCheckedEndpoints bool
 
 	resetter              *flowResetter // nil without Config.ResetRemoved
 	attempts              attemptCleanup
@@ -35,6 +37,7 @@ type nftablesPlane struct {
 	moduli           int
 	imbalance        float64
 	affinityOverflow uint64
+	localEndpoints   map[nft.HostEndpoint]int // reference counts
 }
 
 func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
@@ -57,6 +60,8 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 		owner:   owner,
 		rules:   newRuleset(cfg.Table, cfg.tableSettings()),
 		cleanup: udpCleanup{},
+
+		localEndpoints: map[nft.HostEndpoint]int{},
 	}
 
 	p.local, err = openLocalAddrs(cfg.NetNS)
@@ -149,6 +154,7 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	p.cleanUpUDP(ctx, s.old, s.new)
 	p.scheduleAttemptCleanup(s.old, s.new)
 	p.scheduleResets(s.old, s.new, false)
+	p.trackLocalEndpoints(s.old, s.new)
 	p.publishSizes()
 	if result.Repaired {
 		p.repairs.Add(1)
@@ -247,6 +253,7 @@ func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 	p.cleanUpUDP(ctx, was, is)
 	p.scheduleAttemptCleanup(was, is)
 	p.scheduleResets(was, is, isFirstSync)
+	p.trackLocalEndpoints(was, is)
 	p.publishSizes()
 	if drifted {
 		p.repairs.Add(1)

@@ -418,6 +418,9 @@ func TestDeltaIsSmall(t *testing.T) {
 	s := func(es []clusterparts.Endpoint) []frontend {
 		s := web(es...)
 		s.Ports = s.Ports[:1]
+		for i := range s.Slices[0].Endpoints {
+			s.Slices[0].Endpoints[i].Node = "here"
+		}
 		return mustFrontends(t, "here", "", s)[:1]
 	}
 

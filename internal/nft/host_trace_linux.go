@@ -1,0 +1,210 @@
+package nft
+
+import (
+	"encoding/binary"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// tracedPacket is the first packet of a connection from another machine, translated to an endpoint.
+type tracedPacket struct {
+	HostEndpoint
+	isLocal bool   // the endpoint is an address of this machine
+	in, out string // names of links; empty if unknown
+}
+
+// tracedVerdict is what a rule or a chain does with a tracedPacket.
+type tracedVerdict int
+
+const (
+	tracedNext tracedVerdict = iota
+	tracedAccept
+	tracedDrop
+	tracedDropAll // by a rule without conditions
+	tracedReturn
+	tracedJump
+	tracedGoto
+)
+
+// ruleTrace is the state of a packet's way through one rule.
+type ruleTrace struct {
+	packet tracedPacket
+	value  string // of the last load; empty if unknown
+	isPort bool   // value is the destination port
+
+	hasConditions bool
+	fails         bool // a condition is false
+	isUncertain   bool // a condition cannot be evaluated
+	namesPort     bool // a condition on the destination port is true
+}
+
+// traceRule evaluates the conditions that firewalls commonly have. A rule with any other is passed over, unless it
+// accepts the packet's port: that shows that the administrator has thought of the endpoint.
+func (t *firewallTracer) traceRule(id chainID, exprs []byte, p tracedPacket) (verdict tracedVerdict, target string) {
+	r := ruleTrace{packet: p}
+	err := eachAttr(exprs, func(_ uint16, e []byte) {
+		data := findAttr(e, unix.NFTA_EXPR_DATA)
+		switch name := decodeString(findAttr(e, unix.NFTA_EXPR_NAME)); name {
+		case "counter", "log":
+		case "meta", "payload", "ct":
+			r.load(name, data)
+		case "bitwise":
+			r.mask(findAttr(data, unix.NFTA_BITWISE_MASK, unix.NFTA_DATA_VALUE))
+		case "cmp":
+			r.compare(decodeU32(findAttr(data, unix.NFTA_CMP_OP)), findAttr(data, unix.NFTA_CMP_DATA, unix.NFTA_DATA_VALUE))
+		case "range":
+			from := string(findAttr(data, unix.NFTA_RANGE_FROM_DATA, unix.NFTA_DATA_VALUE))
+			to := string(findAttr(data, unix.NFTA_RANGE_TO_DATA, unix.NFTA_DATA_VALUE))
+			isInverted := decodeU32(findAttr(data, unix.NFTA_RANGE_OP)) == unix.NFT_RANGE_NEQ
+			r.require(r.value != "", (from <= r.value && r.value <= to) != isInverted)
+		case "lookup":
+			set := chainID{id.family, id.table, decodeString(findAttr(data, unix.NFTA_LOOKUP_SET))}
+			isInverted := decodeU32(findAttr(data, unix.NFTA_LOOKUP_FLAGS))&unix.NFT_LOOKUP_F_INV != 0
+			r.require(r.isPort, r.isPort && t.setHasPort(set, r.value) != isInverted)
+		case "match":
+			r.matchExtension(decodeString(findAttr(data, unix.NFTA_MATCH_NAME)), findAttr(data, unix.NFTA_MATCH_INFO))
+		case "reject":
+			verdict = tracedDrop
+		case "target":
+			if decodeString(findAttr(data, unix.NFTA_TARGET_NAME)) == "REJECT" {
+				verdict = tracedDrop
+			}
+		case "immediate":
+			verdict, target = decodeTracedVerdict(findAttr(data, unix.NFTA_IMMEDIATE_DATA, unix.NFTA_DATA_VERDICT))
+		default:
+			r.value, r.isPort = "", false
+			r.require(false, false)
+		}
+	})
+
+	switch {
+	case err != nil || r.fails || r.isUncertain && !(r.namesPort && verdict == tracedAccept):
+		return tracedNext, ""
+	case verdict == tracedDrop && !r.hasConditions:
+		return tracedDropAll, ""
+	}
+	return verdict, target
+}
+
+func decodeTracedVerdict(b []byte) (tracedVerdict, string) {
+	if b == nil {
+		return tracedNext, ""
+	}
+
+	verdicts := map[int32]tracedVerdict{
+		codeDrop: tracedDrop, codeAccept: tracedAccept,
+		unix.NFT_RETURN: tracedReturn, unix.NFT_JUMP: tracedJump, unix.NFT_GOTO: tracedGoto,
+	}
+	code := int32(decodeU32(findAttr(b, unix.NFTA_VERDICT_CODE)))
+	return verdicts[code], decodeString(findAttr(b, unix.NFTA_VERDICT_CHAIN))
+}
+
+// require records a condition.
+func (r *ruleTrace) require(isKnown, holds bool) {
+	r.hasConditions = true
+	r.isUncertain = r.isUncertain || !isKnown
+	r.fails = r.fails || isKnown && !holds
+	r.namesPort = r.namesPort || r.isPort && holds
+}
+
+// load follows only the last load, which is what the next condition tests unless it concatenates several.
+func (r *ruleTrace) load(kind string, data []byte) {
+	p, addr := r.packet, r.packet.Addr.Addr()
+	r.value, r.isPort = "", false
+
+	switch kind {
+	case "meta":
+		r.value = map[uint32]string{
+			unix.NFT_META_IIFNAME: string(Bytes(nil).IfName(p.in)),
+			unix.NFT_META_OIFNAME: string(Bytes(nil).IfName(p.out)),
+			unix.NFT_META_L4PROTO: string([]byte{p.Proto}),
+			unix.NFT_META_NFPROTO: string([]byte{tableFamilies[FamilyOf(addr).Index].number}),
+		}[decodeU32(findAttr(data, unix.NFTA_META_KEY))]
+	case "ct":
+		r.value = map[uint32]string{
+			unix.NFT_CT_STATE:  U32(StateNew),
+			unix.NFT_CT_STATUS: U32(StatusDNAT),
+		}[decodeU32(findAttr(data, unix.NFTA_CT_KEY))]
+	default:
+		r.loadPayload(decodeU32(findAttr(data, unix.NFTA_PAYLOAD_BASE)),
+			decodeU32(findAttr(data, unix.NFTA_PAYLOAD_OFFSET)), decodeU32(findAttr(data, unix.NFTA_PAYLOAD_LEN)))
+	}
+}
+
+func (r *ruleTrace) loadPayload(base, offset, length uint32) {
+	addr := r.packet.Addr.Addr()
+	protoOffset, dstOffset := uint32(9), uint32(16)
+	if addr.Is6() {
+		protoOffset, dstOffset = 6, 24
+	}
+
+	switch {
+	case base == unix.NFT_PAYLOAD_TRANSPORT_HEADER && offset == 2 && length == 2:
+		r.value, r.isPort = string(binary.BigEndian.AppendUint16(nil, r.packet.Addr.Port())), true
+	case base == unix.NFT_PAYLOAD_NETWORK_HEADER && offset == dstOffset:
+		r.value = string(addr.AsSlice())
+	case base == unix.NFT_PAYLOAD_NETWORK_HEADER && offset == protoOffset && length == 1:
+		r.value = string([]byte{r.packet.Proto})
+	}
+}
+
+func (r *ruleTrace) mask(mask []byte) {
+	if len(mask) > len(r.value) {
+		r.value = ""
+		return
+	}
+
+	masked := make([]byte, len(mask))
+	for i := range mask {
+		masked[i] = r.value[i] & mask[i]
+	}
+	r.value = string(masked)
+}
+
+// compare takes data that may be shorter than the value, for a prefix or a wildcard.
+func (r *ruleTrace) compare(op uint32, data []byte) {
+	if len(data) > len(r.value) {
+		r.require(false, false)
+		return
+	}
+
+	order := strings.Compare(r.value[:len(data)], string(data))
+	r.require(true, map[uint32]bool{
+		unix.NFT_CMP_EQ: order == 0, unix.NFT_CMP_NEQ: order != 0,
+		unix.NFT_CMP_LT: order < 0, unix.NFT_CMP_LTE: order <= 0,
+		unix.NFT_CMP_GT: order > 0, unix.NFT_CMP_GTE: order >= 0,
+	}[op])
+}
+
+// matchExtension evaluates a match of iptables-nft, by the structs of linux/netfilter/xt_*.h. The options beside the
+// destination ports are not evaluated, so such a rule can only accept.
+func (r *ruleTrace) matchExtension(name string, info []byte) {
+	const (
+		multiportRangeFlags = 32 // offset of pflags in xt_multiport_v1
+		conntrackStates     = 150
+		stateNewOrDNAT      = 1<<3 | 1<<7
+	)
+	u16 := func(offset int) uint16 { return binary.NativeEndian.Uint16(info[offset:]) }
+	port, isListed := r.packet.Addr.Port(), false
+
+	switch {
+	case name == "comment":
+		return
+	case (name == "tcp" || name == "udp") && len(info) >= 8:
+		isListed = u16(4) > 0 && u16(4) <= port && port <= u16(6)
+	case name == "multiport" && len(info) >= multiportRangeFlags+15:
+		for i := range min(int(info[1]), 15) {
+			first := u16(2 + 2*i)
+			isRange := info[multiportRangeFlags+i] != 0
+			isListed = isListed || first == port || isRange && first <= port && port <= u16(4+2*i)
+		}
+	case name == "conntrack" && len(info) >= conntrackStates+2:
+		r.isPort = false
+		r.require(true, u16(conntrackStates)&stateNewOrDNAT != 0)
+		return
+	}
+
+	r.require(false, false)
+	r.namesPort = r.namesPort || isListed
+}
