@@ -23,7 +23,8 @@ var errClosed = fmt.Errorf("announce: %w", clusterparts.ErrClosed)
 // Config configures an Announcer. The zero value works.
 type Config struct {
 	// Interfaces names the interfaces that answer, each for all addresses. An interface that does not exist yet is used
-	// once it appears. By default every interface answers for the addresses in its own subnets.
+	// once it appears. By default an address is answered on the interface that is in its subnet; of several, on the one
+	// that has the route.
 	Interfaces []string
 
 	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: the

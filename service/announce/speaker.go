@@ -32,6 +32,7 @@ type link struct {
 	active   bool // Ethernet, up, with a carrier, and ARP enabled
 	addrs    []netip.Addr
 	networks []netip.Prefix // the subnets of addrs
+	shadowed []netip.Prefix // those of networks that the kernel routes through another link
 
 	carrierChanges uint32 // reveals an outage that began and ended between two listings
 }
@@ -118,12 +119,39 @@ func (s *speaker) refreshLinks(now time.Time) error {
 	return nil
 }
 
-// answersOn reports whether the configuration selects an interface for an address.
-func (s *speaker) answersOn(l *link, a netip.Addr) bool {
-	if len(s.interfaces) > 0 {
-		return slices.Contains(s.interfaces, l.name)
+// chooseLinks returns the active links that answer for an address. By default that is only the link with the route to
+// the address: with strict rp_filter, the kernel drops what neighbours send to another link in the same subnet.
+func (s *speaker) chooseLinks(a netip.Addr) (chosen []link) {
+	best := -1
+	for _, l := range s.links {
+		switch rank := l.rankFor(a); {
+		case !l.active:
+		case len(s.interfaces) > 0:
+			if slices.Contains(s.interfaces, l.name) {
+				chosen = append(chosen, l)
+			}
+		case rank > best, rank == best && rank >= 0 && l.index < chosen[0].index:
+			chosen, best = []link{l}, rank
+		}
 	}
-	return slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return p.Contains(a) })
+
+	return chosen
+}
+
+// rankFor is higher for a longer prefix, and then for the link with the route. It is -1 outside the link's subnets.
+func (l *link) rankFor(a netip.Addr) int {
+	rank := -1
+	for _, p := range l.networks {
+		switch {
+		case !p.Contains(a):
+		case slices.Contains(l.shadowed, p):
+			rank = max(rank, 2*p.Bits())
+		default:
+			rank = max(rank, 2*p.Bits()+1)
+		}
+	}
+
+	return rank
 }
 
 func (s *speaker) noInterfaceReason() string {
@@ -208,9 +236,9 @@ func (s *speaker) deriveBindings() (bindings map[linkAddr]mac, groups map[linkAd
 			s.unusable[a] = why
 		}
 
-		for _, l := range s.links {
-			if why != "" || !l.active || !s.answersOn(&l, a) {
-				continue
+		for _, l := range s.chooseLinks(a) {
+			if why != "" {
+				break
 			}
 
 			delete(silent, a)

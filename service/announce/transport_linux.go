@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"syscall"
 
 	"github.com/mdlayher/socket"
@@ -27,6 +28,8 @@ type socketTransport struct {
 	rtnl    *rtnetlink.Conn // lists interfaces and addresses
 	events  *rtnetlink.Conn
 	files   []interface{ Close() error }
+
+	followsRoutes bool // events has joined the groups for routes
 }
 
 func openTransport(netns string) (transport, error) {
@@ -264,5 +267,63 @@ func (s *socketTransport) dumpLinks() (all []link, complete bool, err error) {
 		}
 	}
 
-	return all, allLinks && allAddrs, nil
+	return all, allLinks && allAddrs, s.findShadowedNetworks(all)
+}
+
+// findShadowedNetworks sets link.shadowed. It follows the routes once there are two links in one subnet; routes may
+// change all the time, and matter only then.
+func (s *socketTransport) findShadowedNetworks(all []link) error {
+	sharing := map[netip.Prefix][]*link{}
+	for i := range all {
+		l := &all[i]
+		for _, p := range l.networks {
+			if l.active && p.Addr().IsGlobalUnicast() && !p.IsSingleIP() && !slices.Contains(sharing[p], l) {
+				sharing[p] = append(sharing[p], l)
+			}
+		}
+	}
+
+	for network, links := range sharing {
+		if len(links) < 2 {
+			continue
+		}
+		if err := s.followRoutes(); err != nil {
+			return fmt.Errorf("subscribing to changes of routes: %w", err)
+		}
+
+		routed := s.findRoutedLink(network)
+		for _, l := range links {
+			if l.index != routed {
+				l.shadowed = append(l.shadowed, network)
+			}
+		}
+	}
+
+	return nil
+}
+
+func (s *socketTransport) followRoutes() error {
+	if s.followsRoutes {
+		return nil
+	}
+
+	err := errors.Join(s.events.JoinGroup(unix.RTNLGRP_IPV4_ROUTE), s.events.JoinGroup(unix.RTNLGRP_IPV6_ROUTE))
+	s.followsRoutes = err == nil
+	return err
+}
+
+// findRoutedLink returns the index of the link through which the kernel reaches a subnet, or 0. It asks for the first
+// address that is neither local nor behind a gateway.
+func (s *socketTransport) findRoutedLink(network netip.Prefix) int {
+	const maxLookups = 16
+	a := network.Addr().Next()
+	for i := 0; i < maxLookups && network.Contains(a); i++ {
+		route, err := s.rtnl.LookUpRoute(a)
+		if err == nil && route.Type == rtnetlink.Unicast && !route.Gateway.IsValid() {
+			return int(route.Link)
+		}
+		a = a.Next()
+	}
+
+	return 0
 }
