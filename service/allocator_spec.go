@@ -86,7 +86,7 @@ func familyName(ipv6 bool) clusterparts.Family {
 // activeFamilies lists the families of the ranges that are not retired, in their order.
 func (p *Pool) activeFamilies() (families []clusterparts.Family) {
 	for _, r := range p.ranges {
-		if f := familyName(r.prefix.Addr().Is6()); !r.retired && !slices.Contains(families, f) {
+		if f := familyName(r.First.Is6()); !r.retired && !slices.Contains(families, f) {
 			families = append(families, f)
 		}
 	}

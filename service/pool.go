@@ -66,7 +66,7 @@ func (p *Pool) TakeFamily(owner string, ipv6 bool) (netip.Addr, error) {
 	return p.allocateNext(owner, ipv6)
 }
 
-func (p *Pool) firstRangeIsIPv6() bool { return len(p.ranges) > 0 && p.ranges[0].prefix.Addr().Is6() }
+func (p *Pool) firstRangeIsIPv6() bool { return len(p.ranges) > 0 && p.ranges[0].First.Is6() }
 
 // allocateNext allocates an address, or a prefix, whose first address it then returns.
 func (p *Pool) allocateNext(owner string, ipv6 bool) (netip.Addr, error) {
@@ -91,7 +91,7 @@ func (p *Pool) allocateNext(owner string, ipv6 bool) (netip.Addr, error) {
 func (p *Pool) proposeFreeAddr(owner string, ipv6 bool) (netip.Addr, error) {
 	hasFamily := false
 	for _, r := range p.ranges {
-		if r.prefix.Addr().Is6() != ipv6 {
+		if r.First.Is6() != ipv6 {
 			continue
 		}
 		hasFamily = hasFamily || !r.retired
@@ -410,7 +410,7 @@ func (p *Pool) describeRanges(c Claim) string {
 	var ranges []string
 	if c.Port == 0 {
 		for _, r := range p.ranges {
-			ranges = append(ranges, r.prefix.String())
+			ranges = append(ranges, r.String())
 		}
 	} else if p.ports != nil {
 		ranges = append(ranges, fmt.Sprintf("%d-%d", p.ports.first, uint64(p.ports.first)+p.ports.size-1))
@@ -432,7 +432,7 @@ func (p *Pool) describeKind() string {
 
 func (p *Pool) rangeOf(a netip.Addr) *addrRange {
 	for _, r := range p.ranges {
-		if r.prefix.Contains(a) {
+		if r.contains(a) {
 			return r
 		}
 	}

@@ -16,7 +16,7 @@ type Range struct {
 	Prefix netip.Prefix
 }
 
-// PoolConfig configures a Pool. At least one of Prefixes, Retired and Ports is required.
+// PoolConfig configures a Pool. At least one of Prefixes, Ranges, Retired, RetiredRanges and Ports is required.
 type PoolConfig struct {
 	// Prefixes are the ranges, tried in order. The ranges must not overlap.
 	Prefixes []netip.Prefix
@@ -25,6 +25,13 @@ type PoolConfig struct {
 	// requests still succeed, as a restart needs. To retire a range, create a new pool that lists it here and Restore
 	// the Snapshot of the old pool. Default: none.
 	Retired []netip.Prefix
+
+	// Ranges are like Prefixes, but begin and end at any address, such as the part of a LAN that DHCP leaves alone.
+	// Ranges are tried after Prefixes, and exclude PrefixBits. Default: none.
+	Ranges []AddrRange
+
+	// RetiredRanges are to Ranges what Retired is to Prefixes. Default: none.
+	RetiredRanges []AddrRange
 
 	// PrefixBits makes the pool allocate prefixes of this length, such as the pod networks of nodes, instead of
 	// addresses. The pool then has one length and one family, so two claims are either equal or disjoint. Default 0:
@@ -75,26 +82,15 @@ func NewPool(cfg PoolConfig) (*Pool, error) {
 	p := &Pool{rng: rand.New(rand.NewPCG(cfg.Seed, 0)), prefixBits: cfg.PrefixBits, addrs: map[netip.Addr]allocation{},
 		owners: map[string]*owner{}, leaks: map[string]int{}}
 
-	ranges := slices.Concat(cfg.Prefixes, cfg.Retired)
-	if len(ranges) == 0 && cfg.Ports == [2]uint16{} {
+	if len(cfg.Prefixes)+len(cfg.Retired)+len(cfg.Ranges)+len(cfg.RetiredRanges) == 0 && cfg.Ports == [2]uint16{} {
 		errs = append(errs, poolConfigError("Prefixes", "a pool needs prefixes or ports"))
 	}
 
-	for i, pre := range ranges {
-		if err := cfg.checkRange(ranges, i); err != nil {
-			errs = append(errs, err)
-			continue
-		}
-
-		unit := 0
-		if cfg.PrefixBits != 0 {
-			unit = pre.Addr().BitLen() - cfg.PrefixBits
-		}
-
-		r := newAddrRange(pre, unit, cfg.Reserve)
-		r.retired = i >= len(cfg.Prefixes)
-		p.ranges = append(p.ranges, r)
-	}
+	errs = append(errs,
+		p.addPrefixes(&cfg, "Prefixes", cfg.Prefixes, false),
+		p.addRanges(&cfg, "Ranges", cfg.Ranges, false),
+		p.addPrefixes(&cfg, "Retired", cfg.Retired, true),
+		p.addRanges(&cfg, "RetiredRanges", cfg.RetiredRanges, true))
 
 	if first, last := cfg.Ports[0], cfg.Ports[1]; first != 0 || last != 0 {
 		if first == 0 || last < first {
@@ -118,15 +114,68 @@ func poolConfigError(path, format string, args ...any) error {
 	return &clusterparts.FieldError{Object: "service.PoolConfig", Path: path, Reason: fmt.Sprintf(format, args...)}
 }
 
-// checkRange validates ranges[i], where ranges is Prefixes followed by Retired.
-func (cfg *PoolConfig) checkRange(ranges []netip.Prefix, i int) error {
-	path := fmt.Sprintf("Prefixes[%d]", i)
-	if i >= len(cfg.Prefixes) {
-		path = fmt.Sprintf("Retired[%d]", i-len(cfg.Prefixes))
+func (p *Pool) addPrefixes(cfg *PoolConfig, field string, prefixes []netip.Prefix, retired bool) error {
+	var errs []error
+	for i, pre := range prefixes {
+		if err := cfg.checkPrefix(fmt.Sprintf("%s[%d]", field, i), pre); err != nil {
+			errs = append(errs, err)
+			continue
+		}
+
+		r := &addrRange{AddrRange: AddrRange{pre.Addr(), lastAddrOf(pre)}, prefix: pre, retired: retired}
+		if cfg.PrefixBits != 0 {
+			r.unitBits = pre.Addr().BitLen() - cfg.PrefixBits
+		}
+		errs = append(errs, p.addRange(cfg, r))
 	}
 
-	pre, least := ranges[i], max(1, ranges[i].Bits())
-	width := pre.Addr().BitLen()
+	return errors.Join(errs...)
+}
+
+func (p *Pool) addRanges(cfg *PoolConfig, field string, ranges []AddrRange, retired bool) error {
+	if len(ranges) > 0 && cfg.PrefixBits != 0 {
+		return poolConfigError("PrefixBits", "must be 0 with %s", field)
+	}
+
+	var errs []error
+	for i, r := range ranges {
+		if err := r.check(); err != nil {
+			errs = append(errs, poolConfigError(fmt.Sprintf("%s[%d]", field, i), "%v", err))
+			continue
+		}
+		errs = append(errs, p.addRange(cfg, &addrRange{AddrRange: r, retired: retired}))
+	}
+
+	return errors.Join(errs...)
+}
+
+// addRange returns an *OverlapError for each range that r overlaps.
+func (p *Pool) addRange(cfg *PoolConfig, r *addrRange) error {
+	others := slices.Clone(cfg.Others)
+	for _, earlier := range p.ranges {
+		if !r.Last.Less(earlier.First) && !earlier.Last.Less(r.First) {
+			for _, prefix := range earlier.prefixes() {
+				others = append(others, Range{"the pool itself", prefix})
+			}
+		}
+	}
+
+	var errs []error
+	own := r.prefixes()
+	for _, other := range others {
+		if i := slices.IndexFunc(own, other.Prefix.Overlaps); i >= 0 {
+			errs = append(errs, &OverlapError{Prefix: own[i], With: other.Prefix, Name: other.Name})
+		}
+	}
+
+	r.prepare(cfg.Reserve)
+	p.ranges = append(p.ranges, r)
+	return errors.Join(errs...)
+}
+
+func (cfg *PoolConfig) checkPrefix(path string, pre netip.Prefix) error {
+	first := slices.Concat(cfg.Prefixes, cfg.Retired)[0]
+	least, width := max(1, pre.Bits()), pre.Addr().BitLen()
 	switch {
 	case !pre.IsValid() || pre.Addr().Is4In6():
 		return poolConfigError(path, "must be an IPv4 or IPv6 prefix")
@@ -134,22 +183,9 @@ func (cfg *PoolConfig) checkRange(ranges []netip.Prefix, i int) error {
 		return poolConfigError(path, "%s has host bits; %s has none", pre, pre.Masked())
 	case cfg.PrefixBits != 0 && (cfg.PrefixBits < least || cfg.PrefixBits >= width):
 		return poolConfigError("PrefixBits", "%d must be from %d to %d, for %s", cfg.PrefixBits, least, width-1, pre)
-	case cfg.PrefixBits != 0 && width != ranges[0].Addr().BitLen():
-		return poolConfigError(path, "%s is not of the family of %s: a pool of prefixes has one", pre, ranges[0])
+	case cfg.PrefixBits != 0 && width != first.Addr().BitLen():
+		return poolConfigError(path, "%s is not of the family of %s: a pool of prefixes has one", pre, first)
 	}
 
-	var errs []error
-	for _, o := range ranges[:i] {
-		if o.IsValid() && o.Overlaps(pre) {
-			errs = append(errs, &OverlapError{Prefix: pre, With: o, Name: "the pool itself"})
-		}
-	}
-
-	for _, o := range cfg.Others {
-		if o.Prefix.IsValid() && o.Prefix.Overlaps(pre) {
-			errs = append(errs, &OverlapError{Prefix: pre, With: o.Prefix, Name: o.Name})
-		}
-	}
-
-	return errors.Join(errs...)
+	return nil
 }

@@ -50,7 +50,7 @@ func (e *outsideError) Outside() (asked Claim, ranges string) { return e.asked, 
 
 // OverlapError reports that a range of a pool overlaps another range.
 type OverlapError struct {
-	Prefix netip.Prefix // of the pool
+	Prefix netip.Prefix // of the pool; for an AddrRange, the part of it that overlaps
 	With   netip.Prefix
 	Name   string // what the other range is used for
 }

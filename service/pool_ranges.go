@@ -3,70 +3,72 @@ package service
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"math/bits"
 	"math/rand/v2"
 	"net/netip"
 )
 
-// maxBitmapBits is the size, in bits, of the largest range that has a bitmap: 2^24 addresses take 2 MiB. Larger ranges
-// rely on Pool.addrs alone, because a random address is almost always free.
-const maxBitmapBits = 24
+// maxBitmapSize is the size of the largest range that has a bitmap, which takes 2 MiB. Larger ranges rely on Pool.addrs
+// alone, because a random address is almost always free.
+const maxBitmapSize = 1 << 24
 
-// addrRange is one prefix of a pool. It allocates units: addresses, or prefixes of one length, identified by their
-// first address.
+// addrRange is one prefix or AddrRange of a pool. It allocates units: addresses, or prefixes of one length, identified
+// by their first address.
 type addrRange struct {
-	prefix   netip.Prefix
-	unitBits int  // host bits of a unit: 0 for addresses
-	bits     int  // there are 2^bits units
-	retired  bool // only explicit requests are served
+	AddrRange
+	prefix   netip.Prefix // zero for an AddrRange
+	unitBits int          // host bits of a unit: 0 for addresses
+	size     uint64       // number of units, at most math.MaxUint64
+	retired  bool         // only explicit requests are served
 	static   uint64
 	used     *bitmap // by index of the unit; nil for a large range
 }
 
-func newAddrRange(pre netip.Prefix, unit int, reserve func(uint64) uint64) *addrRange {
-	r := &addrRange{prefix: pre, unitBits: unit, bits: pre.Addr().BitLen() - pre.Bits() - unit}
-	size := ^uint64(0)
-	if r.bits < 64 {
-		size = 1 << r.bits
+// prepare derives the size, the static band and the bitmap from the other fields.
+func (r *addrRange) prepare(reserve func(uint64) uint64) {
+	r.size = math.MaxUint64
+	if last := toU128(r.Last).minus(toU128(r.First)).shiftRight(r.unitBits); last.hi == 0 && last.lo < r.size {
+		r.size = last.lo + 1
 	}
 
 	first, end := r.usableIndexes()
-	r.static = min(reserve(size), end-min(first, end))
-	if r.bits <= maxBitmapBits {
-		r.used = newBitmap(size)
+	r.static = min(reserve(r.size), end-min(first, end))
+	if r.size <= maxBitmapSize {
+		r.used = newBitmap(r.size)
 	}
-
-	return r
 }
 
-// allUsable reports whether every unit can be allocated. That holds for prefixes, and for ranges of one or two
-// addresses (RFC 3021, RFC 6164).
-func (r *addrRange) allUsable() bool { return r.unitBits > 0 || r.bits <= 1 }
+func (r *addrRange) String() string {
+	if r.prefix.IsValid() {
+		return r.prefix.String()
+	}
+	return r.AddrRange.String()
+}
+
+// allUsable reports whether every unit can be allocated. That holds for an AddrRange, for prefixes, and for networks of
+// one or two addresses (RFC 3021, RFC 6164).
+func (r *addrRange) allUsable() bool { return !r.prefix.IsValid() || r.unitBits > 0 || r.size <= 2 }
 
 // usableIndexes returns the interval of units to allocate from. It excludes the network address and IPv4's broadcast
 // address, and covers at most the first 2^64 units.
 func (r *addrRange) usableIndexes() (first, end uint64) {
-	end = ^uint64(0)
-	if r.bits < 64 {
-		end = 1 << r.bits
+	switch {
+	case r.allUsable():
+		return 0, r.size
+	case r.First.Is4():
+		return 1, r.size - 1
 	}
-	if r.allUsable() {
-		return 0, end
-	}
-	if r.prefix.Addr().Is4() {
-		end--
-	}
-
-	return 1, end
+	return 1, r.size
 }
 
 func (r *addrRange) checkUsable(a netip.Addr) error {
 	switch {
 	case r.allUsable():
 		return nil
-	case a == r.prefix.Addr():
+	case a == r.First:
 		return fmt.Errorf("service: %s is the first address of %s: %w", a, r.prefix, ErrOutside)
-	case a.Is4() && r.indexOf(a) == 1<<r.bits-1:
+	case a.Is4() && a == r.Last:
 		return fmt.Errorf("service: %s is the broadcast address of %s: %w", a, r.prefix, ErrOutside)
 	}
 	return nil
@@ -74,11 +76,11 @@ func (r *addrRange) checkUsable(a netip.Addr) error {
 
 // indexOf returns the index of the unit that starts at a. addrAt is its inverse.
 func (r *addrRange) indexOf(a netip.Addr) uint64 {
-	return toU128(a).minus(toU128(r.prefix.Addr())).shiftRight(r.unitBits).lo
+	return toU128(a).minus(toU128(r.First)).shiftRight(r.unitBits).lo
 }
 
 func (r *addrRange) addrAt(number uint64) netip.Addr {
-	return toU128(r.prefix.Addr()).plus(u128{lo: number}.shiftLeft(r.unitBits)).toAddr(r.prefix.Addr().Is4())
+	return toU128(r.First).plus(u128{lo: number}.shiftLeft(r.unitBits)).toAddr(r.First.Is4())
 }
 
 func (r *addrRange) findFreeUnit(p *Pool) (netip.Addr, bool) {
@@ -188,11 +190,14 @@ func findFreeIndex(
 	return nextFree(first, low)
 }
 
-// Ranges returns the pool's ranges under the given name, for the PoolConfig.Others of another pool.
+// Ranges returns the pool's ranges under the given name, for the PoolConfig.Others of another pool. An AddrRange
+// appears as the prefixes that it consists of.
 func (p *Pool) Ranges(name string) []Range {
 	var all []Range
 	for _, r := range p.ranges {
-		all = append(all, Range{name, r.prefix})
+		for _, prefix := range r.prefixes() {
+			all = append(all, Range{name, prefix})
+		}
 	}
 	return all
 }

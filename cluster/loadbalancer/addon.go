@@ -29,6 +29,7 @@ const addonName = "loadbalancer"
 // With this addon, cluster.Open may return joined *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and the errors
 // of announce.Open.
 func Addon(cfg Config) cluster.Addon {
+	cfg = cfg.clone()
 	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)
 		if err != nil {
@@ -190,7 +191,7 @@ func (a *addon) shutdown(ctx context.Context) error {
 	var err error
 	if guest := a.guest.Load(); guest != nil {
 		err = a.handOver(ctx, guest)
-	} else if len(a.Pool) > 0 && a.node.Store != nil {
+	} else if a.hasPool() && a.node.Store != nil {
 		err = a.handOver(ctx, a.node.Store)
 	}
 	return errors.Join(err, a.announcing.End(ctx), a.leading.End(ctx))

@@ -24,11 +24,16 @@ type Config struct {
 	// NamedPools are used only for services that ask for them, by name or by an address. NamedPools need Pool. Default:
 	// none.
 	NamedPools map[string][]netip.Prefix
+	// PoolRanges add addresses to Pool that form no prefix, such as 192.168.0.100-192.168.0.250. What is said of Pool
+	// applies to both fields together, so Pool may be empty. Default: none.
+	PoolRanges []service.AddrRange
+	// NamedPoolRanges are to NamedPools what PoolRanges are to Pool. Default: none.
+	NamedPoolRanges map[string][]service.AddrRange
 	// Class is the LoadBalancerClass of the services that get addresses from the pools or from OnNodes. Default: the
 	// services without a class.
 	Class string
-	// Interfaces names the network interfaces that answer for the addresses. Default: each interface answers for the
-	// addresses in its own subnets.
+	// Interfaces names the network interfaces that answer for the addresses. Default: the interface in the subnet of
+	// each address.
 	Interfaces []string
 	// Announce takes the place of ARP and Neighbor Discovery, for instance to speak BGP or to move a cloud's floating
 	// address. Announce gets all addresses that this node is to attract from now on, and no addresses when the node has
@@ -90,19 +95,55 @@ type Provided struct {
 // label may have any value.
 const LabelExclude = "node.kubernetes.io/exclude-from-external-load-balancers"
 
+func (c *Config) hasPool() bool { return len(c.Pool)+len(c.PoolRanges) > 0 }
+
+// namedPools returns the settings of each named pool.
+func (c *Config) namedPools() map[string]service.PoolConfig {
+	pools := map[string]service.PoolConfig{}
+	for name, prefixes := range c.NamedPools {
+		pools[name] = service.PoolConfig{Prefixes: prefixes}
+	}
+	for name, ranges := range c.NamedPoolRanges {
+		pools[name] = service.PoolConfig{Prefixes: c.NamedPools[name], Ranges: ranges}
+	}
+	return pools
+}
+
+// clone copies what the addon reads while it runs.
+func (c Config) clone() Config {
+	c.Pool, c.PoolRanges, c.Interfaces = slices.Clone(c.Pool), slices.Clone(c.PoolRanges), slices.Clone(c.Interfaces)
+	c.NamedPools, c.NamedPoolRanges = cloneLists(c.NamedPools), cloneLists(c.NamedPoolRanges)
+	if c.Provider != nil {
+		c.Provider = new(*c.Provider)
+	}
+	if c.Workers != nil {
+		c.Workers = new(*c.Workers)
+	}
+	return c
+}
+
+func cloneLists[T any](lists map[string][]T) map[string][]T {
+	lists = maps.Clone(lists)
+	for name, list := range lists {
+		lists[name] = slices.Clone(list)
+	}
+	return lists
+}
+
 // usesPools is also true for a worker that leaves the pools to its servers. The Config must be valid.
-func (c *Config) usesPools() bool { return len(c.Pool) > 0 || c.Provider == nil && !c.OnNodes }
+func (c *Config) usesPools() bool { return c.hasPool() || c.Provider == nil && !c.OnNodes }
 
 // assigns reports whether the addon itself chooses the addresses of Class.
-func (c *Config) assigns() bool { return len(c.Pool) > 0 || c.OnNodes }
+func (c *Config) assigns() bool { return c.hasPool() || c.OnNodes }
 
 func (c *Config) validate(network cluster.PodNetwork, isWorker bool) error {
 	errs := validation.FieldErrors{Object: "loadbalancer.Config"}
 	followsServers := isWorker && c.Workers != nil
-	if len(c.Pool) == 0 && (c.Provider == nil && !c.OnNodes && !followsServers || len(c.NamedPools) > 0) {
+	named := c.namedPools()
+	if !c.hasPool() && (c.Provider == nil && !c.OnNodes && !followsServers || len(named) > 0) {
 		errs.Add("Pool", "is required without a Provider or OnNodes, and with NamedPools")
 	}
-	if c.OnNodes && len(c.Pool) > 0 {
+	if c.OnNodes && c.hasPool() {
 		errs.Add("OnNodes", "excludes Pool")
 	}
 
@@ -116,9 +157,15 @@ func (c *Config) validate(network cluster.PodNetwork, isWorker bool) error {
 	}
 
 	taken := slices.Concat(network.Pods, network.Services)
-	checkPool := func(path string, prefixes []netip.Prefix) {
-		if _, err := service.NewPool(service.PoolConfig{Prefixes: prefixes}); err != nil {
+	checkPool := func(path string, cfg service.PoolConfig) {
+		prefixes := cfg.Prefixes
+		if pool, err := service.NewPool(cfg); err != nil {
 			errs.Add(path, errortext.Render(err, withoutField))
+		} else if len(cfg.Ranges) > 0 {
+			prefixes = nil
+			for _, r := range pool.Ranges(path) {
+				prefixes = append(prefixes, r.Prefix)
+			}
 		}
 
 		for _, p := range prefixes {
@@ -133,11 +180,14 @@ func (c *Config) validate(network cluster.PodNetwork, isWorker bool) error {
 	}
 
 	if len(c.Pool) > 0 {
-		checkPool("Pool", c.Pool)
+		checkPool("Pool", service.PoolConfig{Prefixes: c.Pool})
+	}
+	if len(c.PoolRanges) > 0 {
+		checkPool("PoolRanges", service.PoolConfig{Ranges: c.PoolRanges})
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(c.NamedPools)) {
-		checkPool("NamedPools["+name+"]", c.NamedPools[name])
+	for _, name := range slices.Sorted(maps.Keys(named)) {
+		checkPool("NamedPools["+name+"]", named[name])
 	}
 
 	return errs.Err()
@@ -145,17 +195,17 @@ func (c *Config) validate(network cluster.PodNetwork, isWorker bool) error {
 
 // newPools returns the pools of a valid Config, without any address in use.
 func (c *Config) newPools() *service.LoadBalancers {
-	newPool := func(prefixes []netip.Prefix) *service.Pool {
-		pool, _ := service.NewPool(service.PoolConfig{Prefixes: prefixes})
+	newPool := func(cfg service.PoolConfig) *service.Pool {
+		pool, _ := service.NewPool(cfg)
 		return pool
 	}
 
 	pools := &service.LoadBalancers{
-		Pools:      map[string]*service.Pool{c.Class: newPool(c.Pool)},
+		Pools:      map[string]*service.Pool{c.Class: newPool(service.PoolConfig{Prefixes: c.Pool, Ranges: c.PoolRanges})},
 		NamedPools: map[string]*service.Pool{},
 	}
-	for name, prefixes := range c.NamedPools {
-		pools.NamedPools[name] = newPool(prefixes)
+	for name, cfg := range c.namedPools() {
+		pools.NamedPools[name] = newPool(cfg)
 	}
 
 	return pools

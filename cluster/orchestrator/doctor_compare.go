@@ -50,6 +50,7 @@ func (s *settings) listShared(cfg cluster.Config, forWorker bool) sharedSettings
 		values["network.hostPorts"] = cmp.Or(network.Ports, ipam.DefaultPodPorts)
 		values["network.externalIPs"] = s.Network.ExternalIPs
 		values["network.loadBalancers"] = s.Network.LoadBalancers
+		values["network.loadBalancerRanges"] = s.Network.LoadBalancerRanges
 		values["network.loadBalancersOnNodes"] = s.Network.LoadBalancersOnNodes
 		values["gateway.service"] = s.Gateway.Service
 		values["gateway.policyNamespace"] = s.Gateway.PolicyNamespace

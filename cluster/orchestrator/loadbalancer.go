@@ -18,7 +18,12 @@ import (
 const sshPort = 22
 
 func (s *settings) openLoadBalancer(n *cluster.Node) (cluster.Attachment, error) {
-	cfg := loadbalancer.Config{Pool: s.Network.LoadBalancers, Workers: s.Gateway.LoadBalancerWorkers.selector}
+	cfg := loadbalancer.Config{
+		Pool:       s.Network.LoadBalancers,
+		PoolRanges: s.Network.LoadBalancerRanges,
+		Workers:    s.Gateway.LoadBalancerWorkers.selector,
+	}
+
 	switch {
 	case n.IsWorker():
 		cfg.Workers = new(clusterparts.Selector)
@@ -28,7 +33,7 @@ func (s *settings) openLoadBalancer(n *cluster.Node) (cluster.Attachment, error)
 		cfg.CheckPort = func(ctx context.Context, protocol clusterparts.Protocol, port uint16) error {
 			return s.checkBalancedPort(ctx, n, protocol, port)
 		}
-	case len(cfg.Pool) == 0:
+	case len(cfg.Pool)+len(cfg.PoolRanges) == 0:
 		return cluster.Attachment{}, nil
 	}
 

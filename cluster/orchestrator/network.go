@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/wireguard"
 	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/service"
 )
 
 const dnsPort = 53
@@ -30,6 +31,8 @@ type networkSettings struct {
 	Namespaces    []string          `json:"namespaces" fills:"cluster.Parts.Worker.Namespaces"`
 
 	LoadBalancersOnNodes bool `json:"loadBalancersOnNodes" fills:"loadbalancer.Config.OnNodes"`
+
+	LoadBalancerRanges []service.AddrRange `json:"loadBalancerRanges" fills:"loadbalancer.Config.PoolRanges"`
 }
 
 func (s *networkSettings) check() error {
@@ -46,6 +49,9 @@ func (s *networkSettings) check() error {
 	}
 	if s.LoadBalancersOnNodes && len(s.LoadBalancers) > 0 {
 		errs = append(errs, errors.New("network.loadBalancersOnNodes: excludes network.loadBalancers"))
+	}
+	if s.LoadBalancersOnNodes && len(s.LoadBalancerRanges) > 0 {
+		errs = append(errs, errors.New("network.loadBalancersOnNodes: excludes network.loadBalancerRanges"))
 	}
 	if s.VXLANPort != 0 && s.VXLAN == "" {
 		errs = append(errs, errors.New("network.vxlanPort: needs network.vxlan"))

@@ -30,6 +30,8 @@ func TestBadValuesAreRefusedByTheNode(t *testing.T) {
 		{"network: {namespaces: [A]}", "network.namespaces[0]: "},
 		{"network: {resolvers: [0.0.0.0]}", "network.resolvers"},
 		{"network: {loadBalancers: [10.0.0.9/24]}", "network.loadBalancers"},
+		{"network: {loadBalancerRanges: [10.0.0.9-10.0.0.1]}", "network.loadBalancerRanges"},
+		{"network: {loadBalancerRanges: [127.0.0.5-127.0.0.5]}", "network.loadBalancerRanges"},
 		{"logs: {fileSize: 1}", "logs.fileSize: "},
 		{"logs: {files: 1}", "logs.files: "},
 		{"workers: {connectRate: -1}", "workers.connectRate: "},
