@@ -187,6 +187,7 @@ func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	p.Proxy.Mode = proxy.NFTables
 	p.Proxy.NetNS = network.NetNS
 	p.Proxy.OnClose = proxy.Keep
+	p.Proxy.RaiseCloseWait = true
 	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
 
 	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}

@@ -2,25 +2,22 @@ package podnet
 
 import "github.com/clusterparts/clusterparts/internal/rtnetlink"
 
-// The kernel forgets a half-closed connection after a silent minute. The answer of a slow server would then not be
-// translated back, and its client would hang. Like kube-proxy, the node allows an hour.
+// The node's proxy raises this setting; see proxy.Config.RaiseCloseWait. Removing the pod network restores it.
 const (
 	closeWaitPath    = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait"
 	closeWaitDefault = "60"
 	closeWaitRaised  = "3600"
 )
 
-// raiseCloseWait keeps a value that the administrator has chosen. The setting exists once the rules are in place.
-func (p *podNamespaces) raiseCloseWait() error {
-	var isRaised bool
+// recordCloseWait notes, before the proxy opens, that the administrator has chosen no value. The setting does not
+// exist until conntrack is loaded.
+func (p *podNamespaces) recordCloseWait() error {
+	var isDefault bool
 	err := p.machine.Do(func() error {
-		if hasSetting(closeWaitPath, closeWaitDefault) {
-			// A read-only /proc/sys is no reason to refuse pods.
-			isRaised = replaceSetting(closeWaitPath, closeWaitDefault, closeWaitRaised) == nil
-		}
+		isDefault = hasSetting(closeWaitPath, closeWaitDefault) || hasSetting(closeWaitPath, "")
 		return nil
 	})
-	if err != nil || !isRaised {
+	if err != nil || !isDefault {
 		return err
 	}
 
@@ -29,7 +26,7 @@ func (p *podNamespaces) raiseCloseWait() error {
 
 // restoreCloseWait runs on a thread of the machine.
 func restoreCloseWait(links []rtnetlink.Link) error {
-	if !findRecord(links).raisedCloseWait {
+	if !findRecord(links).raisedCloseWait || !hasSetting(closeWaitPath, closeWaitRaised) {
 		return nil
 	}
 	return replaceSetting(closeWaitPath, closeWaitRaised, closeWaitDefault)

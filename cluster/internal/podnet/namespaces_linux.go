@@ -147,6 +147,10 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 		return err
 	}
 
+	if err := p.recordCloseWait(); err != nil {
+		return err
+	}
+
 	if err := p.prepareTunnel(links); err != nil {
 		return err
 	}

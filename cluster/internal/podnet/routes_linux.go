@@ -214,8 +214,7 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	err = p.updatePodRules(&l.rules)
 	p.hasRules = err == nil
 	if p.hasRules {
-		err = errors.Join(p.enableForwarding(off), p.raiseCloseWait(), p.deleteStaleHostFlows(ports, addrs),
-			p.relayLoopbackPorts(ports))
+		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs), p.relayLoopbackPorts(ports))
 	}
 
 	errs := []error{offErr, err, p.reconcileResolver()}
