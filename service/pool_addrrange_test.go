@@ -166,3 +166,29 @@ func TestPoolsKeepNoArgument(t *testing.T) {
 		}
 	}
 }
+
+func TestAllocationSharesNothingWithItsArgument(t *testing.T) {
+	pool := poolOfRanges(t, PoolConfig{Ranges: addrRanges(t, "10.96.0.5-10.96.0.9"), Ports: [2]uint16{30000, 30100}})
+	allocator := Allocator{ClusterIPs: pool}
+	s := clusterparts.Service{
+		Namespace: "a", Name: "b", Type: clusterparts.TypeNodePort, Ports: []clusterparts.ServicePort{{Port: 80}},
+		Labels: clusterparts.Labels{"a": "b"}, Selector: clusterparts.Labels{"a": "b"},
+	}
+
+	created, err := allocator.Create(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	created.Commit()
+
+	updated, err := allocator.Update(created.Service, s)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	paths := slices.Concat(aliastest.Shared([]any{created, updated}, s),
+		aliastest.Shared([]any{updated, allocator.Delete(created.Service)}, created.Service))
+	if len(paths) > 0 {
+		t.Errorf("shared: %v", paths)
+	}
+}

@@ -18,10 +18,12 @@ import (
 	"os/signal"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
@@ -36,8 +38,8 @@ func main() {
 
 type options struct {
 	proxy    proxy.Config
-	pool     []netip.Prefix
-	query    string // one of queries, or empty
+	pool     service.PoolConfig // only Prefixes and Ranges
+	query    string             // one of queries, or empty
 	plan     bool
 	rules    bool
 	json     bool
@@ -95,7 +97,7 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	f.SetOutput(stderr)
 
 	declareProxyFlags(f, c)
-	declarePrefixesFlag(f, &opt.pool, "pool", "`prefix` to take an address from for each service that has none")
+	declarePoolFlag(f, &opt.pool)
 	f.BoolVar(&opt.plan, "plan", false, "print the endpoints of each address and exit")
 	f.BoolVar(&opt.rules, "rules", false,
 		"print the nftables rules and their elements without installing them, and exit")
@@ -162,6 +164,7 @@ func declareProxyFlags(f *flag.FlagSet, c *proxy.Config) {
 			return err
 		})
 
+	f.BoolVar(&c.ResetRemoved, "reset-removed", false, "reset the TCP connections to an endpoint that is removed")
 	f.StringVar(&c.Node, "node", "", "`name` of this node, for traffic policies and topology hints (default: unknown)")
 	f.StringVar(&c.Zone, "zone", "", "`name` of this node's zone")
 	f.Func("node-addr", "`address` of this machine at which node ports are served; may be given several times",
@@ -173,6 +176,22 @@ func declareProxyFlags(f *flag.FlagSet, c *proxy.Config) {
 
 	declarePrefixesFlag(f, &c.External, "external", "`prefix` of the external IPs that may be served")
 	declarePrefixesFlag(f, &c.Inside, "inside", "`prefix` of a pod network; other sources are external")
+}
+
+func declarePoolFlag(f *flag.FlagSet, pool *service.PoolConfig) {
+	const usage = "`prefix` or range (first-last) to take an address from for each service that has none; " +
+		"may be given several times"
+	f.Func("pool", usage, func(s string) error {
+		if strings.Contains(s, "-") {
+			r, err := service.ParseAddrRange(s)
+			pool.Ranges = append(pool.Ranges, r)
+			return err
+		}
+
+		p, err := netip.ParsePrefix(s)
+		pool.Prefixes = append(pool.Prefixes, p)
+		return err
+	})
 }
 
 func declarePrefixesFlag(f *flag.FlagSet, prefixes *[]netip.Prefix, name, usage string) {

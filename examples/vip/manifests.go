@@ -33,8 +33,9 @@ func newInput(opt options, stdin io.Reader, stderr io.Writer) (*input, error) {
 	}
 
 	in := &input{Input: all, opt: opt}
-	if len(opt.pool) > 0 {
-		in.pool, err = service.NewPool(service.PoolConfig{Prefixes: opt.pool, Seed: 1})
+	if len(opt.pool.Prefixes)+len(opt.pool.Ranges) > 0 {
+		opt.pool.Seed = 1
+		in.pool, err = service.NewPool(opt.pool)
 	}
 
 	return in, err
@@ -173,7 +174,7 @@ func (in *input) completeVIPs(s *clusterparts.Service) ([]netip.Addr, error) {
 
 // wantedFamilies returns a service's families (true is IPv6), the primary one first.
 func (in *input) wantedFamilies(s *clusterparts.Service) []bool {
-	first := in.opt.pool[0].Addr().Is6()
+	first := in.pool.Ranges("")[0].Prefix.Addr().Is6()
 	if len(s.VIPs) > 0 {
 		first = s.VIPs[0].Is6()
 	} else if len(s.Families) > 0 {
