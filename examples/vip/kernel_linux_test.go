@@ -193,9 +193,9 @@ func TestSignal(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Standard error reports what is not served once, and nothing else.
-	if err := cmd.Wait(); err != nil || strings.Count(errs.String(), "\n") != 1 ||
-		!strings.Contains(errs.String(), "not served") {
+	// Standard error reports what is not served and the kernel's short close_wait once each, and nothing else.
+	if err := cmd.Wait(); err != nil || strings.Count(errs.String(), "\n") != 2 ||
+		!strings.Contains(errs.String(), "not served") || !strings.Contains(errs.String(), "close_wait") {
 		t.Errorf("after SIGTERM: %v: %s", err, &errs)
 	}
 	if left := l.table(nft.ProxyTable); left != nil {

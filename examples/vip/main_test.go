@@ -231,6 +231,7 @@ func TestPoolOfBothFamilies(t *testing.T) {
 		{"PreferDualStack", pools, true, true, 0},
 		{"SingleStack", pools, true, false, 0},
 		{"PreferDualStack", "-plan -pool fd00::/120", false, true, 0},
+		{"PreferDualStack", "-plan -pool 10.96.0.5-10.96.0.9", true, false, 0},
 		{"RequireDualStack", "-plan -pool fd00::/120", false, false, 1},
 	} {
 		manifest := "kind: Service\napiVersion: v1\nmetadata: {name: web}\nspec: {ipFamilyPolicy: " + c.policy +

@@ -331,7 +331,7 @@ func TestRequestsAndConflicts(t *testing.T) {
 			conflicts int
 		}{
 			{"a question", message{link: 1, from: far, ip: other, target: ours}, ours.String() + mac1, 0},
-			{"on the other interface", message{link: 2, from: far, ip: other, target: ours}, ours.String() + mac2, 0},
+			{"on a second interface in the subnet", message{link: 2, from: far, ip: other, target: ours}, "", 0},
 			{"on one without that network", message{link: 3, from: far, ip: other, target: ours}, "", 0},
 			{"for another address", message{link: 1, from: far, ip: other, target: other}, "", 0},
 			{"IPv6", message{link: 1, from: far, ip: ours6.Next(), target: ours6}, ours6.String() + mac1, 0},
