@@ -15,7 +15,10 @@ func TestPoolsOfRanges(t *testing.T) {
 		return []service.AddrRange{{First: netip.MustParseAddr(text), Last: netip.MustParseAddr(text)}}
 	}
 
-	cfg := Config{PoolRanges: single("192.0.2.100"), NamedPoolRanges: map[string][]service.AddrRange{"a": single("192.0.2.7")}}
+	cfg := Config{
+		PoolRanges:      single("192.0.2.100"),
+		NamedPoolRanges: map[string][]service.AddrRange{"a": single("192.0.2.7")},
+	}
 	if err := cfg.validate(cluster.PodNetwork{}, false); err != nil {
 		t.Fatal(err)
 	}

@@ -103,7 +103,8 @@ func routePackets(endpoints []HostEndpoint) (packets []tracedPacket, err error) 
 	}
 
 	var uplinks [2]string
-	for i, remote := range []string{"203.0.113.1", "2001:db8:ffff::1"} { // for documentation, so rarely routed otherwise
+	remotes := [2]string{"203.0.113.1", "2001:db8:ffff::1"} // for documentation, so rarely routed otherwise
+	for i, remote := range remotes {
 		if route, err := c.LookUpRoute(netip.MustParseAddr(remote)); err == nil {
 			uplinks[i] = names[route.Link]
 		}
@@ -231,7 +232,8 @@ func (t *firewallTracer) setHasPort(set chainID, port string) bool {
 func (t *firewallTracer) readPortSet(set chainID) (bounds []portBound) {
 	request := appendString(nil, unix.NFTA_SET_ELEM_LIST_TABLE, set.table)
 	request = appendString(request, unix.NFTA_SET_ELEM_LIST_SET, set.name)
-	_, t.err = t.conn.requestFamilyDump(set.family, subsysNFTables|unix.NFT_MSG_GETSETELEM, request, func(b []byte) error {
+	const msgGetElements = subsysNFTables | unix.NFT_MSG_GETSETELEM
+	_, t.err = t.conn.requestFamilyDump(set.family, msgGetElements, request, func(b []byte) error {
 		return eachAttr(findAttr(b, unix.NFTA_SET_ELEM_LIST_ELEMENTS), func(_ uint16, e []byte) {
 			bounds = append(bounds, portBound{
 				key:   string(findAttr(e, unix.NFTA_SET_ELEM_KEY, unix.NFTA_DATA_VALUE)),

@@ -52,7 +52,8 @@ func (t *firewallTracer) traceRule(id chainID, exprs []byte, p tracedPacket) (ve
 		case "bitwise":
 			r.mask(findAttr(data, unix.NFTA_BITWISE_MASK, unix.NFTA_DATA_VALUE))
 		case "cmp":
-			r.compare(decodeU32(findAttr(data, unix.NFTA_CMP_OP)), findAttr(data, unix.NFTA_CMP_DATA, unix.NFTA_DATA_VALUE))
+			operand := findAttr(data, unix.NFTA_CMP_DATA, unix.NFTA_DATA_VALUE)
+			r.compare(decodeU32(findAttr(data, unix.NFTA_CMP_OP)), operand)
 		case "range":
 			from := string(findAttr(data, unix.NFTA_RANGE_FROM_DATA, unix.NFTA_DATA_VALUE))
 			to := string(findAttr(data, unix.NFTA_RANGE_TO_DATA, unix.NFTA_DATA_VALUE))
@@ -79,7 +80,7 @@ func (t *firewallTracer) traceRule(id chainID, exprs []byte, p tracedPacket) (ve
 	})
 
 	switch {
-	case err != nil || r.fails || r.isUncertain && !(r.namesPort && verdict == tracedAccept):
+	case err != nil || r.fails || r.isUncertain && (!r.namesPort || verdict != tracedAccept):
 		return tracedNext, ""
 	case verdict == tracedDrop && !r.hasConditions:
 		return tracedDropAll, ""
@@ -187,6 +188,7 @@ func (r *ruleTrace) matchExtension(name string, info []byte) {
 	)
 	u16 := func(offset int) uint16 { return binary.NativeEndian.Uint16(info[offset:]) }
 	port, isListed := r.packet.Addr.Port(), false
+	r.isPort = false
 
 	switch {
 	case name == "comment":
@@ -200,7 +202,6 @@ func (r *ruleTrace) matchExtension(name string, info []byte) {
 			isListed = isListed || first == port || isRange && first <= port && port <= u16(4+2*i)
 		}
 	case name == "conntrack" && len(info) >= conntrackStates+2:
-		r.isPort = false
 		r.require(true, u16(conntrackStates)&stateNewOrDNAT != 0)
 		return
 	}

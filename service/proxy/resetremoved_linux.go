@@ -171,7 +171,8 @@ func (p *nftablesPlane) resetStaleFlows(ctx context.Context, flows []conntrack.F
 			continue
 		}
 		if err := p.resetter.prober.provoke(ctx, f.Reply); err != nil { // its next packet is reset anyway
-			p.owner.Log.Debug("proxy: cannot reach the client of a removed endpoint", "client", f.Orig.Src, "error", err)
+			p.owner.Log.Debug("proxy: cannot reach the client of a removed endpoint",
+				"client", f.Orig.Src, "error", err)
 		}
 	}
 
