@@ -37,6 +37,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	cfg.Scheduler.Filter = refuseClosedNodes(cfg.Scheduler.Filter)
 	cfg.ConfirmWithin = cmp.Or(cfg.ConfirmWithin, min(c.election.cfg.Timings.Lease, 10*time.Second))
 	cfg.LostAfter = loop.Never // the pods of a node that is down are the node controller's business
+	cfg.EvictIncompleteGangs = true
 
 	cfg.State, err = scheduler.New(cfg.Scheduler)
 	if err != nil {
@@ -61,13 +62,15 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	defer rejections.wg.Wait()
 	defer endTerm()
 
-	c.fillWatches(&cfg, env)
+	hasOwnPods := cfg.Pods == nil
+	awaitNodes := c.fillWatches(&cfg, env)
+	binder{c, env, env.Store.Stats().Cluster, awaitNodes}.fillBind(&cfg, hasOwnPods)
 	c.fillWrites(ctx, &cfg, env, rejections)
 	return loop.Run(ctx, cfg)
 }
 
 // fillWatches sets the inputs of the loop that the application has left nil.
-func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) {
+func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) (awaitNodes awaitInput) {
 	v := c.view
 
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill.
@@ -77,41 +80,23 @@ func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) {
 	liveNodes := clusterparts.Map(labelNoImages(env.Store, v.Nodes.Watch), ifLive)
 
 	nodes := fillInputFrom(&cfg.Nodes, liveNodes, v.Nodes.WaitRevision)
-	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(cfg, v, env))
+	byArrival := watch.SortSnapshot(v.Pods.Watch, func(_ string, p *workload.Pod) uint64 { return p.Status.Serial })
+	pods := watchPodsLast(byArrival, nodes, fillStorage(cfg, v, env))
 
 	c.election.setAwaitPods(fillInputFrom(&cfg.Pods, convertPods(pods), v.Pods.WaitRevision))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
 	fillWatch(&cfg.Quotas, c.election.cfg.Quotas)
 	fillWatch(&cfg.Gangs, c.election.cfg.Gangs)
+	return nodes
 }
 
-// fillWrites sets Bind and Evict if they are nil. It also wraps the application's own Bind and Pending, so that claims
-// are always checked, and a pod's status always says why the pod waits.
+// fillWrites sets Evict unless the application evicts. It also wraps the application's own Pending, so that a pod's
+// status always says why the pod waits.
 func (c schedulerController) fillWrites(
 	term context.Context, cfg *loop.Config, env *workload.Env, rejected *rejections,
 ) {
-	bind := cfg.Bind
-	if bind == nil {
-		bind = func(ctx context.Context, to scheduler.Placement) error {
-			_, err := env.Pods.Bind(ctx, to, env.Fenced())
-			if err != nil {
-				c.explainPending(ctx, env, to.Pod, cause.Describe(err))
-			}
-			return err
-		}
-	}
-
-	clusterID := env.Store.Stats().Cluster
-	cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
-		if err := c.checkNewClaims(to.Pod, clusterID); err != nil {
-			c.explainPending(ctx, env, to.Pod, cause.Describe(err))
-			return err
-		}
-		return bind(ctx, to)
-	}
-
-	if cfg.Evict == nil {
+	if cfg.Evict == nil && cfg.CommitEviction == nil {
 		cfg.Evict = func(ctx context.Context, pod scheduler.PodRef, why string) error {
 			code := cause.Evicted
 			if victim, _ := cfg.State.Pod(pod); victim.Terminating { // otherwise a taint drives it away
@@ -184,6 +169,7 @@ func ValidateScheduler(cfg loop.Config) error {
 	cfg.StorageClasses = nil
 	cfg.Provide, cfg.Bind = nil, func(context.Context, scheduler.Placement) error { return nil }
 	cfg.Evict = func(context.Context, scheduler.PodRef, string) error { return nil }
+	cfg.CommitBindings, cfg.CommitEviction = nil, nil
 	return loop.Run(ended, cfg)
 }
 
@@ -478,8 +464,16 @@ func watchPodsLast(
 func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[scheduler.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Pod], error] {
 		return func(yield func(clusterparts.Event[scheduler.Pod], error) bool) {
-			seed, sent := maphash.MakeSeed(), map[string]uint64{}
+			seed, sent, gangs := maphash.MakeSeed(), map[string]uint64{}, newGangRuns()
 			for ev, err := range pods(ctx) {
+				if err == nil && (ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete) {
+					for _, member := range gangs.update(ev.Key, ev.Value) {
+						if !yield(member, nil) {
+							return
+						}
+					}
+				}
+
 				out := clusterparts.Event[scheduler.Pod]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
 				switch before, known := sent[ev.Key]; {
 				case err != nil:
@@ -491,7 +485,7 @@ func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[sche
 					sent[ev.Key], out.Value = now, podForScheduler(ev.Value)
 				case ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete:
 					delete(sent, ev.Key)
-					if !known {
+					if !known || gangs.counts(ev.Key) {
 						continue
 					}
 					out.Op = clusterparts.Delete
