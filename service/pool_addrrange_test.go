@@ -80,7 +80,8 @@ func TestPoolGivesEachAddressOfARange(t *testing.T) {
 }
 
 func TestPoolOfHugeRanges(t *testing.T) {
-	for _, r := range addrRanges(t, "0.0.0.0-255.255.255.255", "::-ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff", "fd00::5-fd01::") {
+	const allOfIPv6 = "::-ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"
+	for _, r := range addrRanges(t, "0.0.0.0-255.255.255.255", allOfIPv6, "fd00::5-fd01::") {
 		p := poolOfRanges(t, PoolConfig{Ranges: []AddrRange{r}})
 		a, err := p.Take("any")
 		if err := errors.Join(err, p.TakeAddr("last", r.Last)); err != nil || !r.contains(a) {
@@ -90,7 +91,9 @@ func TestPoolOfHugeRanges(t *testing.T) {
 }
 
 func TestPoolRejectsBadRanges(t *testing.T) {
-	for _, text := range []string{"", "10.0.0.1", "10.0.0.0/24", "10.0.0.9-10.0.0.1", "10.0.0.1-fd00::1", "10.0.0.1-9"} {
+	for _, text := range []string{
+		"", "10.0.0.1", "10.0.0.0/24", "10.0.0.9-10.0.0.1", "10.0.0.1-fd00::1", "10.0.0.1-9",
+	} {
 		if r, err := ParseAddrRange(text); err == nil {
 			t.Errorf("%q parses as %v", text, r)
 		}
@@ -109,7 +112,8 @@ func TestPoolRejectsBadRanges(t *testing.T) {
 	}
 
 	others := poolOfRanges(t, PoolConfig{Ranges: lan}).Ranges("the LAN")
-	poolOfRanges(t, PoolConfig{Ranges: addrRanges(t, "192.0.2.1-192.0.2.99", "192.0.2.251-192.0.2.254"), Others: others})
+	adjacent := addrRanges(t, "192.0.2.1-192.0.2.99", "192.0.2.251-192.0.2.254")
+	poolOfRanges(t, PoolConfig{Ranges: adjacent, Others: others})
 	for i, cfg := range []PoolConfig{
 		{Ranges: addrRanges(t, "192.0.2.1-192.0.2.100"), Others: others},
 		{Ranges: addrRanges(t, "192.0.2.250-192.0.2.254"), RetiredRanges: lan},

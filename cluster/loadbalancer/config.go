@@ -200,8 +200,9 @@ func (c *Config) newPools() *service.LoadBalancers {
 		return pool
 	}
 
+	byDefault := newPool(service.PoolConfig{Prefixes: c.Pool, Ranges: c.PoolRanges})
 	pools := &service.LoadBalancers{
-		Pools:      map[string]*service.Pool{c.Class: newPool(service.PoolConfig{Prefixes: c.Pool, Ranges: c.PoolRanges})},
+		Pools:      map[string]*service.Pool{c.Class: byDefault},
 		NamedPools: map[string]*service.Pool{},
 	}
 	for name, cfg := range c.namedPools() {

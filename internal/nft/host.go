@@ -92,7 +92,7 @@ var (
 	bridgeFilterSysctls = [2]string{"net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"}
 )
 
-// A router ignores router advertisements unless accept_ra is 2, so a machine that begins to forward can lose its routes.
+// A router ignores router advertisements unless accept_ra is 2, so forwarding can cost a machine its routes.
 var forwardingAdvice = [2]string{
 	"set it to 1",
 	"set it to 1, but first set accept_ra=2 on each interface that gets its default route from router advertisements",

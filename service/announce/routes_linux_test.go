@@ -30,7 +30,8 @@ func TestKernelTwoLinksInOneSubnet(t *testing.T) {
 			return err
 		}
 		subnet := &net.IPNet{IP: net.IPv4(10, 9, 0, 0), Mask: net.CIDRMask(24, 32)}
-		return netlink.RouteReplace(&netlink.Route{Dst: subnet, LinkIndex: second.Attrs().Index, Scope: netlink.SCOPE_LINK})
+		route := netlink.Route{Dst: subnet, LinkIndex: second.Attrs().Index, Scope: netlink.SCOPE_LINK}
+		return netlink.RouteReplace(&route)
 	})
 	l.waitResolved(vip4, second.Attrs().HardwareAddr.String())
 }

@@ -181,7 +181,8 @@ func TestKeepsNoArgument(t *testing.T) {
 		all[0].ExternalIPs, all[0].LoadBalancerIPs = nil, nil
 
 		d := newDialer(t, DialerConfig{})
-		if err := errors.Join(p.Apply(t.Context(), all), p.Set(t.Context(), s), d.SetService(s), p.Close()); err != nil {
+		err = errors.Join(p.Apply(t.Context(), all), p.Set(t.Context(), s), d.SetService(s), p.Close())
+		if err != nil {
 			t.Fatal(err)
 		}
 

@@ -175,7 +175,8 @@ func TestKernelRaisesCloseWaitOnRequest(t *testing.T) {
 func TestKernelResetRemoved(t *testing.T) {
 	l := newLab(t, 3)
 	cfg := Config{
-		Node: "elsewhere", ResetRemoved: true, OnClose: Keep, Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
+		Node: "elsewhere", ResetRemoved: true, OnClose: Keep,
+		Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")},
 	}
 	serviceOf := func(pods ...int) clusterparts.Service {
 		var endpoints []clusterparts.Endpoint
