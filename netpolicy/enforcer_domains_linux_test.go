@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -200,5 +201,23 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 				t.Error("after a policy that forbids the name: the open connection lives, or was cut, and should not")
 			}
 		})
+	}
+}
+
+func TestNameGrace(t *testing.T) {
+	t.Parallel()
+	node := nstest.New(t).Router("node1")
+	for grace, want := range map[time.Duration]time.Duration{0: time.Minute, -time.Hour: 0, time.Hour: time.Hour} {
+		e := openEnforcer(t, Config{NetNS: node.Path(), NameGrace: grace})
+		must(t, e.Apply(t.Context(), mustNew(t, siteWorld())))
+
+		const ttl = time.Hour
+		before := time.Now()
+		must(t, e.Resolved(t.Context(), "a.example", addrs4[:1], ttl), e.Close())
+
+		answeredAt := e.names.earliestExpiry().Add(-ttl - want)
+		if answeredAt.Before(before) || answeredAt.After(time.Now()) {
+			t.Errorf("NameGrace %v is off by %v", grace, answeredAt.Sub(before))
+		}
 	}
 }

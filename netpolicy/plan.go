@@ -54,8 +54,8 @@ func (p *Plan) Elements() int {
 }
 
 // Compile builds the plan for t. Compile does no I/O, and takes time proportional to the plan's size. An Enforcer's
-// table also holds the links that it has found, and the owners of its addresses. Before Linux 5.19, its check for spoofed
-// sources has a chain of its own.
+// table also holds the links that it has found, and the owners of its addresses. Before Linux 5.19, its check for
+// spoofed sources has a chain of its own.
 func (p *Policies) Compile(t Target) *Plan {
 	plan := snapshotOf(p).compilePlan(rules.Target(t), rules.WithPolicies)
 	return &Plan{*plan}

@@ -66,8 +66,8 @@ func (o *Owner) HostCheckInterval() time.Duration {
 	return hostCheckEvery
 }
 
-// FilteredBridges returns, for each bridge with veth or tap ports, the families whose bridged packets pass the IP hooks.
-// WatchHost must have been called.
+// FilteredBridges returns, for each bridge with veth or tap ports, the families whose bridged packets pass the IP
+// hooks. WatchHost must have been called.
 func (o *Owner) FilteredBridges() (map[string][2]bool, error) {
 	if o.host.openErr != nil {
 		return nil, o.host.openErr
