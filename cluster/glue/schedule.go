@@ -116,11 +116,12 @@ func checkSchedule[T any](held *raftstore.Held, pods PodTable[T], cfg *loop.Conf
 
 // tableScheduler is the state of one call of Schedule.
 type tableScheduler[T any] struct {
-	pods  PodTable[T]
-	held  *raftstore.Held
-	cache *table.Cache[T]
-	rows  *rowIndex
-	nodes *nodeRows
+	pods    PodTable[T]
+	held    *raftstore.Held
+	cache   *table.Cache[T]
+	rows    *rowIndex
+	nodes   *nodeRows
+	stalled *stalledNodes // nil for a client of the store
 }
 
 func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T], cfg loop.Config) error {
@@ -145,7 +146,8 @@ func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T],
 	cfg.Pods = s.rows.observe(watch.SortSnapshot(clusterparts.Map(cache.Watch, pods.Pod), arrival))
 	cfg.Nodes = s.nodes.observe(cfg.Nodes)
 	if replica, isReplica := store.(*raftstore.Store); isReplica {
-		cfg.Nodes = taintStalled(replica, cfg.Nodes)
+		s.stalled = newStalledNodes(replica)
+		cfg.Nodes = s.stalled.taint(cfg.Nodes)
 	}
 
 	cfg.CommitBindings, cfg.EvictIncompleteGangs = s.bind, true

@@ -28,6 +28,10 @@ func (s *tableScheduler[T]) bind(ctx context.Context, bindings []loop.Binding) e
 }
 
 func (s *tableScheduler[T]) bindTx(ctx context.Context, tx *raftstore.Tx, bindings []loop.Binding) error {
+	if s.stalled != nil {
+		s.stalled.catchUp(ctx)
+	}
+
 	// The guards come before the checks: whatever the loop has not seen by its check is a conflict.
 	guards, err := s.guardNodes(ctx, tx, bindings)
 	if err != nil {

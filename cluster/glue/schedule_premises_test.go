@@ -3,6 +3,7 @@ package glue_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -287,7 +288,8 @@ func TestNodeWhoseStoreHangsGetsNoPods(t *testing.T) {
 		resume := make(chan struct{})
 		c.Disk(hung).Intercept(func(disk.Op) disk.Fault { <-resume; return disk.Fault{} })
 		must(b.store.Put(t.Context(), "any", nil))
-		time.Sleep(15 * time.Second)
+		problem := raftstore.QuorumProblem{Cause: raftstore.CauseDisk, Node: hung}
+		c.Until("the quorum names the disk", func() bool { return slices.Contains(b.store.Quorum().Problems, problem) })
 
 		b.put(batchJob{Name: "during", GPUs: 1})
 		b.wantRunning("before@" + hung)

@@ -17,19 +17,40 @@ const stallCheckInterval = time.Second
 
 // stalledNodes adds a taint to the nodes whose store hangs. Such a node would never learn of a new pod.
 type stalledNodes struct {
-	store     *raftstore.Store
+	store    *raftstore.Store
+	requests chan chan struct{} // to read the quorum at once, and then close the channel
+
+	// Used only by the watch.
 	yield     func(nodeEvent, error) bool
 	latest    map[string]nodeEvent // the Puts, by key
 	isStalled map[string]bool      // by name
 }
 
-// taintStalled returns nodes with the taints of stalledNodes.
-func taintStalled(store *raftstore.Store, nodes clusterparts.Watch[scheduler.Node]) clusterparts.Watch[scheduler.Node] {
+func newStalledNodes(store *raftstore.Store) *stalledNodes {
+	return &stalledNodes{store: store, requests: make(chan chan struct{})}
+}
+
+// taint returns nodes with the taints. The result is for one consumer.
+func (s *stalledNodes) taint(nodes clusterparts.Watch[scheduler.Node]) clusterparts.Watch[scheduler.Node] {
 	return func(ctx context.Context) iter.Seq2[nodeEvent, error] {
 		return func(yield func(nodeEvent, error) bool) {
-			s := &stalledNodes{store: store, yield: yield, latest: map[string]nodeEvent{}, isStalled: map[string]bool{}}
+			s.yield, s.latest = yield, map[string]nodeEvent{}
 			s.run(ctx, nodes)
 		}
+	}
+}
+
+// catchUp returns when the consumer has the taint of each node that the quorum reports as stalled, or ctx ends.
+func (s *stalledNodes) catchUp(ctx context.Context) {
+	if len(findStalled(s.store.Quorum(), nil)) == 0 {
+		return
+	}
+
+	done := make(chan struct{})
+	select {
+	case s.requests <- done:
+		<-done
+	case <-ctx.Done():
 	}
 }
 
@@ -51,6 +72,9 @@ func (s *stalledNodes) run(ctx context.Context, nodes clusterparts.Watch[schedul
 			isWanted = s.forward(ev)
 		case <-tick.C:
 			isWanted = s.readQuorum()
+		case done := <-s.requests:
+			isWanted = s.readQuorum()
+			close(done)
 		case err := <-ended:
 			s.yield(nodeEvent{}, err)
 			return
