@@ -24,7 +24,8 @@ func sampleSelector(t *testing.T) *clusterparts.Selector {
 
 func samplePodWithTerms(t *testing.T) Pod {
 	term := PodTerm{
-		Selector: sampleSelector(t), NamespaceSelector: sampleSelector(t), Namespaces: []string{"d"}, TopologyKey: "zone",
+		Selector: sampleSelector(t), NamespaceSelector: sampleSelector(t),
+		Namespaces: []string{"d"}, TopologyKey: "zone",
 	}
 
 	return Pod{

@@ -26,7 +26,8 @@ func newLifetime(t *testing.T, store *raftstore.Store, kind string, ttl time.Dur
 	switch kind {
 	case "lease":
 		lease := must(store.Grant(t.Context(), time.Minute))
-		return lifetime{[]raftstore.WriteOption{raftstore.OnLease(lease.ID())}, func() { check(lease.Revoke(t.Context())) }}
+		revoke := func() { check(lease.Revoke(t.Context())) }
+		return lifetime{[]raftstore.WriteOption{raftstore.OnLease(lease.ID())}, revoke}
 	case "TTL":
 		return lifetime{[]raftstore.WriteOption{raftstore.TTL(ttl)}, func() { time.Sleep(ttl + time.Second) }}
 	}
@@ -42,7 +43,8 @@ func testMoves(
 		for _, to := range lifetimeKinds {
 			t.Run(from+" to "+to, func(t *testing.T) {
 				withStore(t, func(t *testing.T, store *raftstore.Store) {
-					first, second := newLifetime(t, store, from, 2*time.Second), newLifetime(t, store, to, 6*time.Second)
+					first := newLifetime(t, store, from, 2*time.Second)
+					second := newLifetime(t, store, to, 6*time.Second)
 					must(hold(t, store, "a/filler"))
 
 					addr := must(hold(t, store, "a/owner", first.opts...))
@@ -68,8 +70,8 @@ func testMoves(
 }
 
 func TestTakeMovesAClaimToTheLatestLifetime(t *testing.T) {
-	testMoves(t, func(t *testing.T, s *raftstore.Store, owner string, opts ...raftstore.WriteOption) (netip.Addr, error) {
-		return newPool(s, "10.0.0.0/30", 0).Take(t.Context(), owner, opts...)
+	testMoves(t, func(t *testing.T, s *raftstore.Store, key string, opts ...raftstore.WriteOption) (netip.Addr, error) {
+		return newPool(s, "10.0.0.0/30", 0).Take(t.Context(), key, opts...)
 	})
 }
 

@@ -105,7 +105,8 @@ func checkSchedule[T any](held *raftstore.Held, pods PodTable[T], cfg *loop.Conf
 		errs.Add("pods.Bind", "is required")
 	}
 
-	if cfg.Pods != nil || cfg.Bind != nil || cfg.Evict != nil || cfg.CommitBindings != nil || cfg.CommitEviction != nil {
+	hasWrites := cfg.Bind != nil || cfg.Evict != nil || cfg.CommitBindings != nil || cfg.CommitEviction != nil
+	if cfg.Pods != nil || hasWrites {
 		errs.Add("cfg", "must leave Pods, Bind, Evict, CommitBindings and CommitEviction to the PodTable")
 	}
 	if cfg.Nodes == nil {

@@ -45,7 +45,8 @@ func TestOutdatedPlacementDoesNotReachBind(t *testing.T) {
 			c.pods.Put(p.Key(), p, 0)
 		},
 		"another scheduler fills the node": func(c *fakeCluster) {
-			c.pods.Put("d/o", scheduler.Pod{Namespace: "d", Name: "o", Node: "n", Requests: scheduler.Resources{"cpu": 1}}, 0)
+			other := scheduler.Pod{Namespace: "d", Name: "o", Node: "n", Requests: scheduler.Resources{"cpu": 1}}
+			c.pods.Put(other.Key(), other, 0)
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -80,7 +81,10 @@ func TestOutdatedEvictionDoesNotReachEvict(t *testing.T) {
 func TestLateMemberWaitsForItsGang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &fakeCluster{}
-		putMember := func(name string) { c.pods.Put("d/"+name, scheduler.Pod{Namespace: "d", Name: name, Gang: "g"}, 0) }
+		putMember := func(name string) {
+			c.pods.Put("d/"+name, scheduler.Pod{Namespace: "d", Name: name, Gang: "g"}, 0)
+		}
+
 		c.putNode("n", 1)
 		putMember("a")
 		putMember("b")

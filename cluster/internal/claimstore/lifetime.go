@@ -14,8 +14,8 @@ import (
 type storedClaim struct {
 	service.Claim
 
-	// Row is the key of the owner's row, if that has a TTL. The claim is void once the row is gone. It has no TTL of its
-	// own, since Store.Touch can prolong the row alone.
+	// Row is the key of the owner's row, if that has a TTL. The claim is void once the row is gone. It has no TTL of
+	// its own, since Store.Touch can prolong the row alone.
 	Row string `json:"row,omitempty"`
 }
 

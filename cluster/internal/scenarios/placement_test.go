@@ -26,7 +26,8 @@ func TestAGangIsBoundInOneTransaction(t *testing.T) {
 
 		first := s.pod(n, "default/p0").Status
 		for i := range 100 {
-			if status := s.pod(n, fmt.Sprint("default/p", i)).Status; status.Node == "" || status.Placement != first.Placement {
+			status := s.pod(n, fmt.Sprint("default/p", i)).Status
+			if status.Node == "" || status.Placement != first.Placement {
 				t.Fatalf("pod %d has the placement %d, and the first pod %d", i, status.Placement, first.Placement)
 			}
 		}
