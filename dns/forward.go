@@ -78,9 +78,6 @@ const (
 	// replies again; one query a second tries it, and waits 200 to 400 ms. Names that a later upstream denies are sent
 	// to it too, without a wait.
 	//
-	// Unless resolv.conf sets a timeout, a positive answer of the next upstream is accepted sooner: once an upstream
-	// has replied to nothing for 2.2 s, and for twice as long as its last reply took.
-	//
 	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative.
 	OrderListed UpstreamOrder = "listed"
 

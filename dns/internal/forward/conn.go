@@ -16,7 +16,6 @@ type exchange struct {
 	firstInLine bool       // tcp had no other exchange when it got this one
 	noEDNS      bool       // the query has no OPT record
 	avoidEDNS   bool       // its reply showed that further tries at this upstream should have none
-	early       bool       // it was sent during another upstream's turn, and does not count as a try
 	declined    bool       // the upstream does not serve the name, which is no passing failure
 	sent        time.Duration
 	query       []byte // changes only before it is sent

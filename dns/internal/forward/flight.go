@@ -100,7 +100,7 @@ func (f *Forwarder) pickUpstream(fl *flight, now time.Duration) *upstream {
 func (fl *flight) triesTo(u *upstream) int {
 	n := 0
 	for _, x := range fl.tries {
-		if x.to == u && !x.early {
+		if x.to == u {
 			n++
 		}
 	}
@@ -145,7 +145,7 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	switch rounds := len(fl.tries) / len(f.upstreams); {
 	case fl.turn.upstream != nil:
 		wait = max(wait, retryDelay<<min(fl.triesTo(u)-1, maxTries))
-		wait = min(wait, f.hedgeTime(fl.turn)-now)
+		wait = min(wait, f.turnEnd(fl.turn)-now)
 	case len(fl.tries) >= maxTries:
 		wait = f.cfg.Timeout
 	case rounds > 0:
@@ -171,8 +171,6 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 	fl := x.flight
 	switch {
 	case fl.state == flightAnswered: // a second answer
-	case x.early && (r.isFailure() || !r.isPositive()): // its upstream is asked again in its turn
-		return f.failOver(fl, now)
 	case r.lame && !r.truncated && f.hasAlternative(x, now): // C libraries ask the next server too
 		x.declined = true
 		fl.noteLameReply(r)
@@ -362,10 +360,7 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 	}
 
 	probes := f.probeForLoops(fl, now)
-	next := f.pickUpstream(fl, now)
-	early := f.hedgeTurn(fl, now)
-	retry := f.startExchange(fl, next, now).send
-	return effects{send: slices.Concat(probes, early, retry)}
+	return effects{send: append(probes, f.startExchange(fl, f.pickUpstream(fl, now), now).send...)}
 }
 
 // closeExchange ends x. Later replies to it are ignored.

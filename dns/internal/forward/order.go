@@ -18,10 +18,6 @@ const (
 	skippedProbeInterval = time.Second            // between the queries that try an upstream that is skipped
 	minProbeTurn         = 200 * time.Millisecond // how long such a query waits for it at least
 
-	// earlyDelay is how long an upstream may be quiet before the next one is asked ahead of its turn. It is below the
-	// 2.5 s after which musl sends its last try.
-	earlyDelay = 2200 * time.Millisecond
-
 	// fallbackTTL limits a positive answer that an earlier upstream might have given differently.
 	fallbackTTL = 5 * time.Second
 
@@ -32,7 +28,6 @@ const (
 type turn struct {
 	upstream *upstream // nil: all have had their turn, or the order is OrderFastest
 	start    time.Duration
-	hedged   bool // the next upstream was asked early
 }
 
 // turnLength returns how long an upstream may take. That is a little less than the host waits, so that the next
@@ -55,34 +50,6 @@ func (f *Forwarder) turnEnd(t turn) time.Duration {
 
 	probeEnd := t.start + max(u.hedgeDelay(), minProbeTurn)
 	return min(end, max(u.quietSince+f.turnLength(), probeEnd))
-}
-
-// hedgeTime returns when the next upstream is asked early during t, or else when t ends. An upstream that replies to
-// other queries, or is known to be slow, keeps its whole turn, and so do all if resolv.conf sets a timeout.
-func (f *Forwarder) hedgeTime(t turn) time.Duration {
-	u, end := t.upstream, f.turnEnd(t)
-	if t.hedged || !u.quiet || f.options.hasTimeout {
-		return end
-	}
-	return min(end, max(u.quietSince+max(earlyDelay, 2*u.lastRTT), t.start+minProbeTurn))
-}
-
-// hedgeTurn asks the next upstream early if the current one seems to be down. Only a positive answer to that counts,
-// so no name is denied that the host would find.
-func (f *Forwarder) hedgeTurn(fl *flight, now time.Duration) []*exchange {
-	if fl.turn.upstream == nil || now < f.hedgeTime(fl.turn) {
-		return nil
-	}
-
-	fl.turn.hedged = true
-	next := f.nextInOrder(fl, now)
-	if next == nil {
-		return nil
-	}
-
-	send := f.startExchange(fl, next, now).send
-	send[0].early = true
-	return send
 }
 
 // listedUpstreams returns the upstreams in the order in which fl asks them.

@@ -85,15 +85,14 @@ func TestListedOrder(t *testing.T) {
 	}{
 		"NXDOMAIN is final":       {"", []func(query){denying, public}, "", atOnce, 300},
 		"slow, then NXDOMAIN":     {"", []func(query){after(4500*ms, office), denying}, officeAddr, 4510 * ms, 300},
-		"slow, then an address":   {"", []func(query){after(2000*ms, office), public}, officeAddr, 2010 * ms, 300},
-		"slow, with a timeout":    {"timeout:5", []func(query){after(4500*ms, office), public}, officeAddr, 4510 * ms, 300},
+		"slow, then an address":   {"", []func(query){after(4500*ms, office), public}, officeAddr, 4510 * ms, 300},
 		"slow, with a longer one": {"timeout:8", []func(query){after(7000*ms, office), denying}, officeAddr, 7010 * ms, 300},
 		"slower than the timeout": {"timeout:1", []func(query){after(2000*ms, denying), public}, publicAddr, 1000 * ms, 5},
-		"silent, then an address": {"", []func(query){silent, public}, publicAddr, 2210 * ms, 5},
+		"silent, then an address": {"", []func(query){silent, public}, publicAddr, 4810 * ms, 5},
 		"silent, then NXDOMAIN":   {"", []func(query){silent, denying}, "", 4810 * ms, 1},
-		"silent, slow, NXDOMAIN":  {"", []func(query){silent, after(3000*ms, office), denying}, officeAddr, 5210 * ms, 5},
-		"two silent":              {"", []func(query){silent, silent, public}, publicAddr, 5010 * ms, 5},
-		"two silent and NXDOMAIN": {"", []func(query){silent, silent, denying}, "", 7010 * ms, 1},
+		"silent, slow, NXDOMAIN":  {"", []func(query){silent, after(3000*ms, office), denying}, officeAddr, 7810 * ms, 5},
+		"two silent":              {"", []func(query){silent, silent, public}, publicAddr, 9610 * ms, 5},
+		"two silent and NXDOMAIN": {"", []func(query){silent, silent, denying}, "", 9610 * ms, 1},
 		"SERVFAIL":                {"", []func(query){failingWith(mdns.RcodeServerFailure), denying}, "", atOnce, 1},
 		"REFUSED":                 {"", []func(query){failingWith(mdns.RcodeRefused), public}, publicAddr, atOnce, 300},
 		"referral":                {"", []func(query){referring, after(time.Second, office), denying}, officeAddr, 1010 * ms, 300},
@@ -223,8 +222,8 @@ func TestOptionsRotateAndUseVC(t *testing.T) {
 func TestParseStubOptions(t *testing.T) {
 	for text, want := range map[string]stubOptions{
 		"# options rotate\noptions ndots:5 attempts:3":     defaultStubOptions,
-		"options timeout:2 rotate\noptions timeout:99":     {timeout: 30 * time.Second, hasTimeout: true, rotate: true},
-		"options timeout:x use-vc ; rotate\nsearch rotate": {timeout: time.Second, hasTimeout: true, useTCP: true},
+		"options timeout:2 rotate\noptions timeout:99":     {timeout: 30 * time.Second, rotate: true},
+		"options timeout:x use-vc ; rotate\nsearch rotate": {timeout: time.Second, useTCP: true},
 	} {
 		if got := parseStubOptions(text); got != want {
 			t.Errorf("%q: %+v, want %+v", text, got, want)

@@ -27,10 +27,9 @@ type resolvConf struct {
 
 // stubOptions are the options of resolv.conf that say how the host asks its name servers.
 type stubOptions struct {
-	timeout    time.Duration // for one server
-	hasTimeout bool          // the file sets timeout
-	rotate     bool          // each query begins with the next server
-	useTCP     bool          // use-vc
+	timeout time.Duration // for one server
+	rotate  bool          // each query begins with the next server
+	useTCP  bool          // use-vc
 }
 
 var defaultStubOptions = stubOptions{timeout: 5 * time.Second}
@@ -49,7 +48,6 @@ func parseStubOptions(text string) stubOptions {
 			case "timeout":
 				seconds, _ := strconv.Atoi(value) // glibc reads nonsense as 0 too
 				options.timeout = time.Duration(min(max(seconds, 1), 30)) * time.Second
-				options.hasTimeout = true
 			case "rotate":
 				options.rotate = true
 			case "use-vc":

@@ -41,7 +41,6 @@ type upstream struct {
 	// For OrderListed, where an error reply is a sign of life too.
 	quiet      bool // it was queried after its last reply
 	quietSince time.Duration
-	lastRTT    time.Duration
 	nextTurn   time.Duration // when it is tried even though it is skipped
 
 	ednsWorksUntil time.Duration // ednsMemory after its last answer to a query with EDNS; 0: it has given none
@@ -144,7 +143,6 @@ func (u *upstream) noteAnswer(now time.Duration) {
 // after a faster one; the steps balance when one reply in twenty is slower.
 func (u *upstream) observeRTT(took time.Duration) {
 	took = max(took, 1)
-	u.lastRTT = took
 
 	switch {
 	case u.rtt == 0:
