@@ -30,7 +30,9 @@ func (n *node) hostTasks(ctx context.Context) error {
 		return fmt.Errorf("making the tracker of policies: %w", err)
 	}
 
-	firewall, err := netpolicy.Open(netpolicy.Config{Node: n.name, PodPrefixes: []netip.Prefix{prefix}, Logger: n.log})
+	firewall, err := netpolicy.Open(netpolicy.Config{
+		Node: n.name, PodPrefixes: []netip.Prefix{prefix}, PodLinks: []string{"task*"}, Logger: n.log,
+	})
 	if err != nil {
 		return fmt.Errorf("opening the firewall: %w", err)
 	}

@@ -23,7 +23,7 @@ func (n *node) serveServices(ctx context.Context) error {
 
 	balancer, err := proxy.Open(proxy.Config{
 		Mode: proxy.NFTables, Node: n.name, NodeAddrs: n.members.Self().Addrs(),
-		VIPs: vipRanges, Inside: podRanges, OnClose: proxy.Keep, Logger: n.log,
+		VIPs: vipRanges, Inside: podRanges, OnClose: proxy.Keep, RaiseCloseWait: true, Logger: n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("opening the proxy: %w", err)
