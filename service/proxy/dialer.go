@@ -56,7 +56,7 @@ type DialerConfig struct {
 // endpoints, or to another endpoint if the first does not answer. A Dialer needs no privileges, VIP or DNS, and has no
 // goroutine. Provide the services through Follow, or through SetService, DeleteService and Sync.
 //
-// For HTTP, set http.Transport.DialContext to DialContext. For gRPC, wrap DialContext in grpc.WithContextDialer and
+// For HTTP, use a [Transport], which balances each request. For gRPC, wrap DialContext in grpc.WithContextDialer and
 // name the service as "passthrough:///web.shop:80", because gRPC otherwise resolves the name by DNS first.
 type Dialer struct {
 	cfg    DialerConfig
@@ -65,6 +65,7 @@ type Dialer struct {
 	once   sync.Once
 
 	resettable resettableConns // with ResetRemoved
+	transports transportSet
 
 	dials, retried, denied, failed, refused atomic.Uint64
 
@@ -235,6 +236,7 @@ func (d *Dialer) setService(s clusterparts.Service) error {
 		targetSets: map[targetSetKey]*targetSet{},
 	}
 
+	defer d.transports.reportChange(key)
 	defer d.resettable.resetRemoved(key) // after the unlock
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -254,6 +256,7 @@ func (d *Dialer) setService(s clusterparts.Service) error {
 
 // DeleteService removes a service. Connections to the service stay open, unless ResetRemoved is set.
 func (d *Dialer) DeleteService(key string) error {
+	defer d.transports.reportChange(key)
 	defer d.resettable.resetRemoved(key) // after the unlock
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,0 +1,350 @@
+package proxy
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/silence"
+)
+
+// serviceCall is one request to a service, with all its tries.
+type serviceCall struct {
+	transport *Transport
+	route     *route
+	request   *http.Request
+	held      *heldBody // the body, if the request has no GetBody
+
+	tries     int
+	tried     []netip.AddrPort
+	hasWaited bool // for a silent endpoint, so that it skips the other silent ones
+	hasRedial bool // it has gone to an endpoint again, after one connection was lost
+}
+
+func (c *serviceCall) send() (*http.Response, error) {
+	d := c.transport.dialer
+	d.dials.Add(1)
+	if c.hasBody() && c.request.GetBody == nil {
+		c.held = &heldBody{ReadCloser: c.request.Body}
+	}
+
+	response, err := c.tryEndpoints()
+	if err == nil {
+		return response, nil
+	}
+
+	if errors.Is(err, ErrDenied) {
+		d.denied.Add(1)
+	} else {
+		d.failed.Add(1)
+	}
+
+	// net/http closes each body that it has been given.
+	if c.held != nil && !c.held.isInUse.Load() || c.tries == 0 && c.hasBody() {
+		c.request.Body.Close()
+	}
+
+	return nil, err
+}
+
+func (c *serviceCall) hasBody() bool { return c.request.Body != nil && c.request.Body != http.NoBody }
+
+func (c *serviceCall) tryEndpoints() (*http.Response, error) {
+	d, r := c.transport.dialer, c.route
+	client := netip.AddrPortFrom(d.cfg.Client, 0)
+	failure := fmt.Errorf("%w: %s", ErrNoEndpoints, r.service)
+
+	for to := c.chooseTarget(); to != nil; to = c.chooseTarget() {
+		if err := d.dialer.admitFlow(c.request.Context(), r, client, to); err != nil {
+			return nil, err
+		}
+
+		body, err := c.nextBody()
+		if err != nil {
+			return nil, fmt.Errorf("proxy: repeating a request to %s: %w", r.service, err)
+		}
+
+		if c.tries > 0 {
+			d.retried.Add(1)
+		}
+		c.tries++
+
+		try := &endpointTry{pool: c.transport.acquirePool(r.service, to.addr), held: c.held, began: time.Now()}
+		try.pool.route.Store(r)
+		response, err := try.send(c.request, body)
+		if err == nil {
+			if r.affinity > 0 {
+				r.clients.rememberEndpoint(client.Addr(), to.addr, time.Now(), r.affinity)
+			}
+			return response, nil
+		}
+
+		failure = &tryError{fmt.Errorf("proxy: sending a request to %s of %s: %w", to.addr, r.service, err)}
+		c.noteFailure(try, err)
+		if !c.mayRepeat(try, err) {
+			break
+		}
+	}
+
+	return nil, failure
+}
+
+// tryError keeps url.Error.Timeout working, which does not unwrap.
+type tryError struct{ error }
+
+func (e *tryError) Unwrap() error { return e.error }
+func (e *tryError) Timeout() bool { return isTimeoutError(e.error) }
+
+func isTimeoutError(err error) bool {
+	netErr, ok := errors.AsType[net.Error](err)
+	return ok && netErr.Timeout()
+}
+
+// chooseTarget returns nil if no endpoint is left. It reads the current endpoints each time, so that a change never
+// fails a request that a new endpoint could have served.
+func (c *serviceCall) chooseTarget() *target {
+	set := c.route.targets()
+	skipped := make([]bool, len(set.targets))
+	skip := func(addr netip.AddrPort) {
+		if i := set.indexOfTarget(addr); i >= 0 {
+			skipped[i] = true
+		}
+	}
+
+	for _, addr := range c.tried {
+		skip(addr)
+	}
+
+	onlyTried := skipped
+	if silent := c.transport.checkSilent(c.route.service); len(silent) > 0 {
+		onlyTried = slices.Clone(skipped)
+		for _, p := range silent {
+			skip(p.addr)
+		}
+	}
+
+	next := c.pickAmong(set, skipped)
+	if next < 0 && !c.hasWaited {
+		next = c.pickAmong(set, onlyTried)
+	}
+	if next < 0 {
+		return nil
+	}
+
+	return &set.targets[next]
+}
+
+// pickAmong prefers the client's previous endpoint if the service has affinity. It returns -1 if all are skipped.
+func (c *serviceCall) pickAmong(set *targetSet, skipped []bool) int {
+	client := c.transport.dialer.cfg.Client
+	if c.route.affinity > 0 {
+		previous, _ := c.route.clients.lastEndpoint(client, time.Now())
+		if i := set.indexOfTarget(previous); i >= 0 && !skipped[i] {
+			return i
+		}
+	}
+
+	return set.pickTarget(client, skipped)
+}
+
+func (c *serviceCall) nextBody() (io.ReadCloser, error) {
+	switch {
+	case c.held != nil:
+		return c.held, nil
+	case c.tries > 0 && c.hasBody():
+		return c.request.GetBody()
+	}
+	return c.request.Body, nil
+}
+
+func (c *serviceCall) noteFailure(try *endpointTry, err error) {
+	p := try.pool
+	isSilent := p.monitor.IsSilent()
+	if isSilent && time.Since(try.began) >= time.Second {
+		c.hasWaited = true
+	}
+
+	// The endpoint lives. Whatever has forgotten this connection has probably forgotten the idle ones too.
+	if errors.Is(err, silence.ErrSilent) && !isSilent && !c.hasRedial {
+		c.hasRedial = true
+		p.conns.CloseIdleConnections()
+		return
+	}
+
+	c.tried = append(c.tried, p.addr)
+}
+
+func (c *serviceCall) mayRepeat(try *endpointTry, err error) bool {
+	switch {
+	case c.request.Context().Err() != nil || c.held != nil && c.held.isInUse.Load():
+		return false
+	case !try.hasAskedForConn: // net/http has rejected the request
+		return false
+	case try.conn == nil:
+		return true
+	}
+
+	// A request that is too slow for ResponseHeaderTimeout would keep each endpoint busy in turn.
+	return isIdempotent(c.request) && !isTimeoutError(err)
+}
+
+// isIdempotent is the rule of net/http.
+func isIdempotent(r *http.Request) bool {
+	switch r.Method {
+	case "", http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace:
+		return true
+	}
+
+	_, hasKey := r.Header["Idempotency-Key"]
+	_, hasOldKey := r.Header["X-Idempotency-Key"]
+	return hasKey || hasOldKey
+}
+
+// heldBody is a body that cannot be had again. It stays open for the next endpoint until a try has got a connection.
+type heldBody struct {
+	io.ReadCloser
+	isInUse atomic.Bool
+}
+
+func (b *heldBody) Close() error {
+	if !b.isInUse.Load() {
+		return nil
+	}
+	return b.ReadCloser.Close()
+}
+
+// endpointTry follows a request through the http.Transport of one endpoint, which has been acquired for it.
+type endpointTry struct {
+	pool   *endpointPool
+	held   *heldBody
+	began  time.Time
+	cancel context.CancelCauseFunc
+
+	hasAskedForConn bool
+	conn            *silence.Conn // nil: the request has not been sent, or net/http has found it safe to repeat
+}
+
+// send releases the pool after an error, or else at the end of the response.
+func (t *endpointTry) send(request *http.Request, body io.ReadCloser) (*http.Response, error) {
+	var ctx context.Context
+	ctx, t.cancel = context.WithCancelCause(request.Context())
+	traced := request.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: t.noteGetConn,
+		GotConn: t.noteGotConn,
+	}))
+	traced.Body = body
+
+	t.pool.monitor.Begin()
+	response, err := t.pool.conns.RoundTrip(traced)
+	if err != nil {
+		if ctx.Err() != nil && request.Context().Err() == nil {
+			err = context.Cause(ctx)
+		}
+		t.finish()
+		return nil, err
+	}
+
+	response.Request = request
+	upgraded, isUpgraded := response.Body.(io.ReadWriteCloser)
+	switch {
+	case isUpgraded:
+		response.Body = t.handOver(upgraded)
+	case response.Body == http.NoBody:
+		t.finish()
+	default:
+		response.Body = &responseBody{ReadCloser: response.Body, finish: sync.OnceFunc(t.finish)}
+	}
+
+	return response, nil
+}
+
+// noteGetConn keeps net/http from repeating a request at the endpoint whose connection has just been aborted.
+func (t *endpointTry) noteGetConn(string) {
+	t.hasAskedForConn = true
+	if t.conn != nil && t.conn.Cause() != nil {
+		t.cancel(t.conn.Cause())
+		return
+	}
+	t.conn = nil
+}
+
+func (t *endpointTry) noteGotConn(info httptrace.GotConnInfo) {
+	conn := info.Conn
+	if secured, ok := conn.(*tls.Conn); ok {
+		conn = secured.NetConn()
+	}
+
+	t.conn = conn.(*silence.Conn) // endpointPool.dial has made it
+	t.hasAskedForConn = true      // HTTP/2 does not always say so
+	if t.held != nil {
+		t.held.isInUse.Store(true)
+	}
+}
+
+func (t *endpointTry) finish() {
+	t.cancel(nil)
+	t.pool.monitor.End()
+	t.pool.transport.releasePool(t.pool)
+}
+
+// handOver is for a response 101. Its connection outlasts a silence, as any TCP connection does.
+func (t *endpointTry) handOver(body io.ReadWriteCloser) io.ReadWriteCloser {
+	p := t.pool
+	t.conn.Unwatch()
+	p.monitor.End()
+
+	stopReset := context.AfterFunc(p.ended, func() { t.conn.Abort(errEndpointRemoved) })
+	return &upgradedBody{ReadWriteCloser: body, finish: sync.OnceFunc(func() {
+		stopReset()
+		t.cancel(nil)
+		p.transport.releasePool(p)
+	})}
+}
+
+// responseBody ends its try when it has been read or closed.
+type responseBody struct {
+	io.ReadCloser
+	finish func()
+}
+
+func (b *responseBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil {
+		b.finish()
+	}
+	return n, err
+}
+
+func (b *responseBody) Close() error {
+	defer b.finish()
+	return b.ReadCloser.Close()
+}
+
+// upgradedBody ends its try when it is closed.
+type upgradedBody struct {
+	io.ReadWriteCloser
+	finish func()
+}
+
+func (b *upgradedBody) Close() error {
+	defer b.finish()
+	return b.ReadWriteCloser.Close()
+}
+
+// CloseWrite is there for httputil.ReverseProxy, as in the body that net/http returns.
+func (b *upgradedBody) CloseWrite() error {
+	if half, ok := b.ReadWriteCloser.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return errors.ErrUnsupported
+}

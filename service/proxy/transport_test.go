@@ -1,0 +1,404 @@
+package proxy
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/memnet"
+)
+
+// httpLab is a client with a Transport, and the servers a, b and c of the service shop/web, in virtual time.
+type httpLab struct {
+	*testing.T
+	net    *memnet.Net
+	dialer *Dialer
+	client *http.Client
+	url    string
+
+	openConns map[string]*atomic.Int64 // by server
+	applied   atomic.Int64             // requests that a server has received
+}
+
+// inHTTPLab runs a test for HTTP/1.1 and HTTP/2, each with and without TLS.
+func inHTTPLab(t *testing.T, cfg DialerConfig, test func(l *httpLab)) {
+	for _, version := range []string{"http/1", "http/2", "https/1", "https/2"} {
+		t.Run(version, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { test(newHTTPLab(t, cfg, version)) })
+		})
+	}
+}
+
+func newHTTPLab(t *testing.T, cfg DialerConfig, version string) *httpLab {
+	scheme, major, _ := strings.Cut(version, "/")
+	l := &httpLab{T: t, net: memnet.New(memnet.Config{}), url: scheme + "://web.shop.svc:80"}
+	l.openConns = map[string]*atomic.Int64{}
+	t.Cleanup(func() {
+		l.net.Close()
+		time.Sleep(time.Minute) // for the slow handlers
+	})
+
+	authority, err := certs.NewAuthority("test", time.Hour)
+	l.check(err)
+	certPEM, keyPEM, err := authority.Issue("web.shop.svc", time.Hour)
+	l.check(err)
+	cert, err := tls.X509KeyPair(certPEM, keyPEM)
+	l.check(err)
+	rootPEM, _, err := authority.PEM()
+	l.check(err)
+
+	var protocols http.Protocols
+	protocols.SetHTTP1(major == "1")
+	protocols.SetHTTP2(version == "https/2")
+	protocols.SetUnencryptedHTTP2(version == "http/2")
+	for _, name := range []string{"a", "b", "c"} {
+		server := &http.Server{Protocols: &protocols}
+		if scheme == "https" {
+			server.TLSConfig = &tls.Config{Certificates: []tls.Certificate{cert}}
+		}
+		l.serve(name, server)
+	}
+
+	base := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: x509.NewCertPool()}}
+	base.TLSClientConfig.RootCAs.AppendCertsFromPEM(rootPEM)
+	if scheme == "http" { // with TLS, the default has both versions
+		base.Protocols = &protocols
+	}
+
+	cfg.Network = l.net.Host("client")
+	l.dialer, err = NewDialer(cfg)
+	l.check(err)
+	l.setEndpoints("a", "b", "c")
+	l.check(l.dialer.Sync(0))
+
+	l.client = &http.Client{Transport: NewTransport(l.dialer, base)}
+	t.Cleanup(l.client.CloseIdleConnections)
+	return l
+}
+
+func (l *httpLab) check(err error) {
+	l.Helper()
+	if err != nil {
+		l.Fatal(err)
+	}
+}
+
+// serve starts a server that waits for the query, if that is a duration, and responds with its name and the body.
+func (l *httpLab) serve(name string, server *http.Server) {
+	open := new(atomic.Int64)
+	l.openConns[name] = open
+	server.ConnState = func(_ net.Conn, state http.ConnState) {
+		open.Add(map[http.ConnState]int64{http.StateNew: 1, http.StateClosed: -1}[state])
+	}
+
+	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		l.applied.Add(1)
+		if r.Header.Get("Upgrade") != "" {
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			defer conn.Close()
+			io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+			io.Copy(conn, conn)
+			return
+		}
+
+		wait, _ := time.ParseDuration(r.URL.RawQuery)
+		time.Sleep(wait)
+		body, _ := io.ReadAll(r.Body)
+		io.WriteString(w, name+string(body))
+	})
+
+	listener, err := l.net.Host(name).Listen(l.Context(), "tcp", ":8080")
+	l.check(err)
+	l.Cleanup(func() { server.Close() })
+	if server.TLSConfig != nil {
+		go server.ServeTLS(listener, "", "")
+	} else {
+		go server.Serve(listener)
+	}
+}
+
+// serviceOf returns shop/web with these hosts. A name that ends in "?" is not ready.
+func (l *httpLab) serviceOf(hosts ...string) clusterparts.Service {
+	slice := &clusterparts.EndpointSlice{
+		Namespace: "shop", Name: "web-1", Service: "web", Ports: []clusterparts.EndpointPort{{Port: 8080}},
+	}
+	for _, host := range hosts {
+		name, isUnready := strings.CutSuffix(host, "?")
+		e := endpoint(l.net.Host(name).Addr().String())
+		e.Ready, e.Serving = !isUnready, !isUnready
+		slice.Endpoints = append(slice.Endpoints, e)
+	}
+
+	return clusterparts.Service{
+		Namespace: "shop", Name: "web",
+		Ports: []clusterparts.ServicePort{{Port: 80}}, Slices: []*clusterparts.EndpointSlice{slice},
+	}
+}
+
+func (l *httpLab) setEndpoints(hosts ...string) {
+	l.Helper()
+	l.check(l.dialer.SetService(l.serviceOf(hosts...)))
+	synctest.Wait()
+}
+
+func (l *httpLab) send(method, query string, body io.Reader) (string, error) {
+	request, _ := http.NewRequest(method, l.url+"/?"+query, body)
+	response, err := l.client.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+
+	text, err := io.ReadAll(response.Body)
+	return string(text), err
+}
+
+// expectServers sends requests one after the other, and compares who has responded.
+func (l *httpLab) expectServers(when, want string) {
+	l.Helper()
+	seen := map[string]bool{}
+	for range 60 {
+		name, err := l.send(http.MethodGet, "", nil)
+		l.check(err)
+		seen[name] = true
+	}
+
+	got := ""
+	for _, name := range []string{"a", "b", "c"} {
+		if seen[name] {
+			got += name
+		}
+	}
+	if got != want {
+		l.Errorf("%s: the requests went to %q, want %q", when, got, want)
+	}
+}
+
+// inBackground begins a request, and returns a function that waits for its result.
+func (l *httpLab) inBackground(method, query string) func() (string, error) {
+	var text string
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		text, err = l.send(method, query, nil)
+	}()
+
+	synctest.Wait()
+	return func() (string, error) {
+		<-done
+		return text, err
+	}
+}
+
+func TestTransportBalancesEachRequest(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		l.expectServers("at first", "abc")
+		if dials := l.net.Stats().Dials; dials != 3 {
+			l.Errorf("%d connections for three endpoints", dials)
+		}
+
+		l.setEndpoints("a?", "b", "c")
+		l.expectServers("a is not ready", "bc")
+
+		l.setEndpoints("a", "c")
+		if open := l.openConns["b"].Load(); open != 0 {
+			l.Errorf("%d connections to the removed endpoint", open)
+		}
+		l.expectServers("b is removed", "ac")
+
+		l.setEndpoints()
+		if _, err := l.send(http.MethodGet, "", nil); !errors.Is(err, ErrNoEndpoints) {
+			l.Errorf("without endpoints: %v", err)
+		}
+
+		l.check(l.dialer.DeleteService("shop/web"))
+		if _, err := l.send(http.MethodGet, "", nil); !errors.Is(err, ErrNoService) {
+			l.Errorf("without the service: %v", err)
+		}
+	})
+}
+
+func TestTransportRequestInFlightAtARemovedEndpoint(t *testing.T) {
+	for _, resets := range []bool{false, true} {
+		inHTTPLab(t, DialerConfig{ResetRemoved: resets}, func(l *httpLab) {
+			l.setEndpoints("a")
+			post, get := l.inBackground(http.MethodPost, "10s"), l.inBackground(http.MethodGet, "10s")
+			l.setEndpoints("a?", "b")
+			time.Sleep(time.Second)
+			if l.applied.Load() != 2 {
+				l.Error("a request has left the endpoint that is not ready")
+			}
+
+			l.setEndpoints("b")
+			posted, err := post()
+			fetched, _ := get()
+			want := map[bool]string{false: "a false a", true: " true b"}[resets]
+			if got := fmt.Sprint(posted, " ", err != nil, " ", fetched); got != want {
+				l.Errorf("ResetRemoved %v: got %q, want %q", resets, got, want)
+			}
+
+			synctest.Wait()
+			if open := l.openConns["a"].Load(); open != 0 {
+				l.Errorf("%d connections to the removed endpoint are left", open)
+			}
+		})
+	}
+}
+
+func TestTransportLeavesASilentMachine(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		l.setEndpoints("a")
+		l.expectServers("at first", "a")
+		l.net.Partition([]string{"client", "c"})
+
+		began := time.Now()
+		get, post := l.inBackground(http.MethodGet, ""), l.inBackground(http.MethodPost, "")
+		l.setEndpoints("a", "b", "c")
+		if name, err := get(); name != "c" || time.Since(began) > 5*time.Second {
+			l.Errorf("GET: %q, %v after %v", name, err, time.Since(began))
+		}
+		if post(); time.Since(began) > 5*time.Second {
+			l.Errorf("POST took %v", time.Since(began))
+		}
+
+		began = time.Now()
+		l.expectServers("a and b are silent", "c")
+		if time.Since(began) > 0 {
+			l.Errorf("requests have waited %v for known silence", time.Since(began))
+		}
+
+		time.Sleep(10 * time.Second)
+		dials := l.net.Stats().Dials
+		time.Sleep(time.Minute)
+		if more := l.net.Stats().Dials - dials; more > 0 {
+			l.Errorf("%d dials while idle", more)
+		}
+
+		l.net.Heal()
+		l.send(http.MethodGet, "", nil)
+		time.Sleep(time.Second)
+		l.expectServers("they respond again", "abc")
+	})
+}
+
+func TestTransportRepeatsOnlyWhatIsSafe(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		l.setEndpoints("a", "nobody")
+		for range 20 {
+			body := &countedBody{Reader: strings.NewReader("+once")}
+			text, err := l.send(http.MethodPost, "", body)
+			synctest.Wait()
+			if text != "a+once" || body.closes.Load() != 1 {
+				l.Fatalf("past a closed port: %q, %v, closed %d times", text, err, body.closes.Load())
+			}
+		}
+
+		l.setEndpoints("nobody")
+		body := &countedBody{Reader: strings.NewReader("x")}
+		if _, err := l.send(http.MethodPost, "", body); err == nil || body.closes.Load() != 1 {
+			l.Errorf("with only a closed port: %v, closed %d times", err, body.closes.Load())
+		}
+
+		l.setEndpoints("a")
+		l.applied.Store(0)
+		post, get := l.inBackground(http.MethodPost, "10s"), l.inBackground(http.MethodGet, "10s")
+		l.setEndpoints("a", "b")
+		l.net.Host("a").Crash(memnet.Reset)
+		_, err := post()
+		if name, _ := get(); err == nil || name != "b" || l.applied.Load() != 3 {
+			l.Errorf("after a crash: POST %v, GET %q, %d requests applied", err, name, l.applied.Load())
+		}
+	})
+}
+
+type countedBody struct {
+	io.Reader
+	closes atomic.Int64
+}
+
+func (b *countedBody) Close() error {
+	b.closes.Add(1)
+	return nil
+}
+
+func TestTransportWaitsForASlowEndpoint(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		upload := strings.Repeat("x", 4<<20)
+		text, err := l.send(http.MethodPost, "40s", strings.NewReader(upload))
+		if len(text) != 1+len(upload) || l.net.Stats().Dials != 1 {
+			l.Errorf("%d bytes, %v, after %d dials", len(text), err, l.net.Stats().Dials)
+		}
+	})
+}
+
+func TestTransportAsksAdmitAndKeepsAffinity(t *testing.T) {
+	var isDenied atomic.Bool
+	cfg := DialerConfig{Client: netip.MustParseAddr("10.0.0.1"), Admit: func(context.Context, Flow) error {
+		if isDenied.Load() {
+			return errors.New("no")
+		}
+		return nil
+	}}
+
+	inHTTPLab(t, cfg, func(l *httpLab) {
+		isDenied.Store(false)
+		s := l.serviceOf("a", "b", "c")
+		s.Affinity = time.Hour
+		l.check(l.dialer.SetService(s))
+		first, _ := l.send(http.MethodGet, "", nil)
+		l.expectServers("with affinity", first)
+
+		isDenied.Store(true)
+		if _, err := l.send(http.MethodGet, "", nil); !errors.Is(err, ErrDenied) {
+			l.Errorf("on a pooled connection: %v", err)
+		}
+	})
+}
+
+func TestTransportPassesOtherHostsOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newHTTPLab(t, DialerConfig{}, "http/1")
+		l.url = "http://b:8080"
+		l.expectServers("a host that is no service", "b")
+	})
+}
+
+func TestTransportUpgradeOutlastsASilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newHTTPLab(t, DialerConfig{ResetRemoved: true}, "http/1")
+		l.setEndpoints("a")
+		request, _ := http.NewRequest(http.MethodGet, l.url, nil)
+		request.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"echo"}}
+		response, err := l.client.Do(request)
+		l.check(err)
+		defer response.Body.Close()
+
+		l.expectServers("beside it", "a")
+		l.net.Partition([]string{"client"})
+		l.send(http.MethodGet, "", nil)
+		l.net.Heal()
+
+		io.WriteString(response.Body.(io.Writer), "x")
+		_, err = response.Body.Read(make([]byte, 1))
+		l.check(err)
+
+		l.setEndpoints("b")
+		if _, err := response.Body.Read(make([]byte, 1)); !errors.Is(err, errEndpointRemoved) {
+			t.Errorf("after the removal: %v", err)
+		}
+	})
+}
