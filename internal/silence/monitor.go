@@ -32,8 +32,8 @@ type Owner interface {
 	Suspected()
 }
 
-// Monitor watches one endpoint. It has no timer and no goroutine unless a request, a dial or a Check is in progress.
-// All methods are safe for concurrent use.
+// Monitor watches one endpoint. It has no timer and no goroutine unless a request, a dial or a Check is in progress, or
+// data is unacknowledged. All methods are safe for concurrent use.
 type Monitor struct {
 	Owner Owner // required; set before the first use
 

@@ -20,6 +20,7 @@ const (
 type survey struct {
 	heard      *Conn // one on which the endpoint was heard; nil: none
 	isOverdue  bool  // some connection waits for an acknowledgement
+	isInDoubt  bool  // some connection has sent data that is not acknowledged
 	extraTicks int   // for the round-trip time
 	stuck      []*Conn
 }
@@ -53,10 +54,6 @@ func (m *Monitor) runTick() {
 
 // advance needs mu.
 func (m *Monitor) advance() (todo actions) {
-	if m.dials == 0 && !m.isChecking && m.stopUnlessBusy() {
-		return todo
-	}
-
 	period := time.Since(m.lastTick)
 	m.lastTick = time.Now()
 	m.timer.Reset(tick)
@@ -67,6 +64,11 @@ func (m *Monitor) advance() (todo actions) {
 		m.noteHeard()
 	} else {
 		m.quietTicks++
+	}
+
+	// A connection is followed past its requests, or clients with short timeouts would never let it be found dead.
+	if m.dials == 0 && !m.isChecking && !found.isInDoubt && m.stopUnlessBusy() {
+		return todo
 	}
 
 	m.chooseTestedConns(found)
@@ -96,6 +98,7 @@ func (m *Monitor) surveyConns(period time.Duration) (found survey) {
 
 		c.awaitsAck = r.hasUnacked
 		found.isOverdue = found.isOverdue || r.isOverdue
+		found.isInDoubt = found.isInDoubt || c.isInDoubt(r)
 		found.extraTicks = max(found.extraTicks, int(2*r.roundTripTime/tick))
 		if r.isHeard && (found.heard == nil || c == m.witness) {
 			found.heard = c
@@ -110,9 +113,14 @@ func (m *Monitor) surveyConns(period time.Duration) (found survey) {
 	return found
 }
 
-// countQuietTick counts for how long the data of an accepted connection has been unacknowledged. It needs monitor.mu.
+// isInDoubt needs monitor.mu.
+func (c *Conn) isInDoubt(r reading) bool {
+	return c.isAccepted && r.hasUnacked && r.isOverdue && !r.hasUnread
+}
+
+// countQuietTick counts for how long the data of a connection has been unacknowledged. It needs monitor.mu.
 func (c *Conn) countQuietTick(r reading, hasProbeResponse bool) {
-	if r.isHeard || r.hasUnread || !r.hasUnacked || !r.isOverdue || !c.isAccepted {
+	if r.isHeard || !c.isInDoubt(r) {
 		c.quietTicks, c.probesPassed = 0, 0
 		return
 	}

@@ -65,7 +65,7 @@ func (e *endpoint) isOnMachineOf(other *endpoint) bool {
 	return host == otherHost || e.node != "" && e.node == other.node
 }
 
-// hasWaitedInSilence reports whether a try that began at that time has failed, and lost time, by the endpoint's silence.
+// hasWaitedInSilence reports whether a failed try, which began at that time, has lost time to the endpoint's silence.
 func (e *endpoint) hasWaitedInSilence(began time.Time) bool {
 	return e.monitor.IsSilent() && time.Since(began) >= time.Second
 }

@@ -107,6 +107,20 @@ func TestSilentEndpointsAreAvoidedUntilTheyRespond(t *testing.T) {
 	})
 }
 
+func TestImpatientClientsDoNotHideADeadConnection(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startSlow("a")...))
+		l.get("/")
+		l.net.Host("a").Crash(memnet.Silent)
+
+		w := l.dialWire("80").say("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+		time.Sleep(100 * time.Millisecond)
+		w.Close()
+		time.Sleep(5 * time.Second)
+		expect(l, "Silent", l.gateway.Endpoints()[0].Silent, true)
+	})
+}
+
 func TestRequestWaitsForOnlyOneSilentEndpoint(t *testing.T) {
 	inEachVersion(t, func(l *lab, route routeMaker) {
 		l.serve(route(gateway.Route{}, l.startSlow("a", "b", "c")...))
