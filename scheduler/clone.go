@@ -48,9 +48,9 @@ func (t PodTerm) clone() PodTerm {
 	return t
 }
 
-func (s Spread) clone() Spread {
-	s.Selector = cloneSelector(s.Selector)
-	return s
+func (t Spread) clone() Spread {
+	t.Selector = cloneSelector(t.Selector)
+	return t
 }
 
 func (p PreferredNodes) clone() PreferredNodes { return PreferredNodes{p.Weight, p.Term.clone()} }
