@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -95,6 +96,25 @@ func TestTrafficLeavesAMachineWithoutPower(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The end of a suspicion must not overtake the rows that make the pods unready.
+func TestSuspicionOutlastsTheLease(t *testing.T) {
+	scale.Gate(t)
+
+	simulateSuspects(t, 1, nil, func(s *simulation) {
+		// No controller changes this slice, so it stands for the rows of a node that lags.
+		n := s.Node("n1")
+		check(s.t, n.Endpoints.SetSlice(clusterparts.EndpointSlice{
+			Namespace: "default", Name: "stale", Service: "web",
+			Ports:     []clusterparts.EndpointPort{{Name: "http", Port: 8080}},
+			Endpoints: []clusterparts.Endpoint{{Addr: netip.MustParseAddr("192.0.2.1"), Node: "w1", Ready: true}},
+		}))
+
+		s.Partition("w1")
+		s.within(defaultFailover, "w1 is Down", func() bool { return s.nodeStatus(n, "w1").State == cluster.Down })
+		s.staysTrue(5*time.Second, "n1 avoids w1", func() bool { return !slices.Contains(s.targetsOf(n), "w1") })
+	})
 }
 
 // countingNetwork counts the writes to the connections that it dials.

@@ -81,9 +81,11 @@ func (s *Server) doubtNode(node string) (addr string, isDoubted bool) {
 		return "", false
 	}
 
-	// A node that is gone for good must cost nothing.
+	// A node that is gone for good must cost nothing. One that is Down stays in doubt, since other nodes may not have
+	// heard yet that its pods are not ready.
+	isGone := !status.State.HasLease() && status.State != state.Down
 	isReady := func(pod table.Row[*workload.Pod]) bool { return pod.Value.Status.Ready }
-	if !status.State.HasLease() && !slices.ContainsFunc(v.Pods.By(workload.ByNode, node), isReady) {
+	if isGone && !slices.ContainsFunc(v.Pods.By(workload.ByNode, node), isReady) {
 		return "", false
 	}
 
