@@ -170,7 +170,9 @@ func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.Servi
 }
 
 func (c *compiler) compileBackends(specs []Backend, matches []Match) backendSet {
-	return c.compileBackendList(specs, func(spec *Backend) backend { return c.compileBackend(spec, matches, streamKind{}) })
+	return c.compileBackendList(specs, func(spec *Backend) backend {
+		return c.compileBackend(spec, matches, streamKind{})
+	})
 }
 
 func (c *compiler) compileFallback(spec *Route) *backend {

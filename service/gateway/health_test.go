@@ -241,10 +241,8 @@ func TestCheckSendsThePROXYHeaderOfItsRoute(t *testing.T) {
 					answerEach("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")(w)
 				})
 
-				l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{
-					ProxyProtocol: version,
-					Backends:      []gateway.Backend{{Addrs: []string{backend}, Check: &gateway.HealthCheck{Path: path}}},
-				}))
+				checked := []gateway.Backend{{Addrs: []string{backend}, Check: &gateway.HealthCheck{Path: path}}}
+				l.open(gateway.Config{}, tcpOn5432(gateway.StreamRoute{ProxyProtocol: version, Backends: checked}))
 
 				time.Sleep(time.Minute)
 				expect(l, "checks have the header", valid.Load() > 0 && invalid.Load() == 0, true)

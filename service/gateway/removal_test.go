@@ -20,9 +20,8 @@ func (w *wire) isReset() bool {
 	return errors.Is(err, syscall.ECONNRESET)
 }
 
-// setEndpoints sets the service shop/web, with port 8080 for TCP and 53 for UDP. A host that ends in "?" is not ready.
-func (l *lab) setEndpoints(hosts ...string) {
-	l.Helper()
+// webService returns shop/web, with port 8080 for TCP and 53 for UDP. A host that ends in "?" is not ready.
+func (l *lab) webService(hosts ...string) clusterparts.Service {
 	slice := &clusterparts.EndpointSlice{
 		Namespace: "shop", Name: "web-1", Service: "web",
 		Ports: []clusterparts.EndpointPort{{Name: "t", Port: 8080}, {Name: "u", Port: 53, Protocol: clusterparts.UDP}},
@@ -33,10 +32,15 @@ func (l *lab) setEndpoints(hosts ...string) {
 			clusterparts.Endpoint{Addr: l.net.Host(name).Addr(), Ready: !isUnready, Serving: !isUnready})
 	}
 
-	expect(l, "error", l.gateway.SetService(clusterparts.Service{
+	return clusterparts.Service{
 		Namespace: "shop", Name: "web", Slices: []*clusterparts.EndpointSlice{slice},
 		Ports: []clusterparts.ServicePort{{Name: "t", Port: 80}, {Name: "u", Port: 53, Protocol: clusterparts.UDP}},
-	}), nil)
+	}
+}
+
+func (l *lab) setEndpoints(hosts ...string) {
+	l.Helper()
+	expect(l, "error", l.gateway.SetService(l.webService(hosts...)), nil)
 	synctest.Wait()
 }
 
@@ -69,7 +73,8 @@ func TestRequestInFlightAtARemovedEndpoint(t *testing.T) {
 		for _, protocol := range []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2} {
 			inLab(t, func(l *lab) {
 				l.startSlow("a", "b")
-				route := gateway.Route{Name: "all", Backends: []gateway.Backend{{Service: "shop/web", Protocol: protocol}}}
+				backends := []gateway.Backend{{Service: "shop/web", Protocol: protocol}}
+				route := gateway.Route{Name: "all", Backends: backends}
 				l.open(gateway.Config{ResetRemoved: resets}, gateway.Spec{Routes: []gateway.Route{route}})
 				l.setEndpoints("a")
 				get, post := l.inBackground("GET", "/?10s"), l.inBackground("POST", "/?10s")

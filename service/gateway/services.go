@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
@@ -10,13 +11,41 @@ import (
 // Follow takes services with their endpoints from a watch, such as that of a service.Tracker. Follow returns nil only
 // when ctx ends.
 func (g *Gateway) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
-	return clusterparts.Follow(ctx, g.Sync, clusterparts.In(services, g.SetService, g.DeleteService))
+	return clusterparts.Follow(ctx, g.Sync, clusterparts.In(services, g.keepService, g.DeleteService))
 }
 
-// SetService adds or replaces a service, which must not be changed afterwards. New requests see its endpoints when the
-// call returns; an endpoint that is gone or terminating finishes its requests. An invalid service gives a
-// [*clusterparts.FieldError], and the last valid version stays.
-func (g *Gateway) SetService(s clusterparts.Service) error {
+// SetService adds or replaces a service, and keeps a copy. New requests see its endpoints when the call returns; an
+// endpoint that is gone or terminating finishes its requests. An invalid service gives a [*clusterparts.FieldError],
+// and the last valid version stays.
+func (g *Gateway) SetService(s clusterparts.Service) error { return g.keepService(cloneService(s)) }
+
+func cloneService(s clusterparts.Service) clusterparts.Service {
+	s.Labels, s.Annotations, s.Selector = maps.Clone(s.Labels), maps.Clone(s.Annotations), maps.Clone(s.Selector)
+	s.Families, s.Ports, s.SourceRanges = slices.Clone(s.Families), slices.Clone(s.Ports), slices.Clone(s.SourceRanges)
+	s.VIPs, s.ExternalIPs = slices.Clone(s.VIPs), slices.Clone(s.ExternalIPs)
+	s.LoadBalancerIPs = slices.Clone(s.LoadBalancerIPs)
+
+	s.Slices = slices.Clone(s.Slices)
+	for i, slice := range s.Slices {
+		if slice != nil {
+			s.Slices[i] = cloneEndpointSlice(*slice)
+		}
+	}
+
+	return s
+}
+
+func cloneEndpointSlice(s clusterparts.EndpointSlice) *clusterparts.EndpointSlice {
+	s.Labels, s.Ports, s.Endpoints = maps.Clone(s.Labels), slices.Clone(s.Ports), slices.Clone(s.Endpoints)
+	for i := range s.Endpoints {
+		e := &s.Endpoints[i]
+		e.ForNodes, e.ForZones = slices.Clone(e.ForNodes), slices.Clone(e.ForZones)
+	}
+	return &s
+}
+
+// keepService is SetService for a value that does not change afterwards, such as that of a watch.
+func (g *Gateway) keepService(s clusterparts.Service) error {
 	err := s.Validate()
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/certs"
 )
 
 // BackendTLS is how the gateway connects to a backend by TLS.
@@ -65,13 +67,14 @@ func (c *compiler) compileServerTLS(spec *ServerTLS, protocol Protocol) *serverT
 	return s
 }
 
-// checkCertificate makes sure that cert has a key and a parsed Leaf.
+// checkCertificate makes sure that cert has a key, a parsed Leaf, and slices of its own.
 func (c *compiler) checkCertificate(path string, cert *tls.Certificate) bool {
 	if len(cert.Certificate) == 0 || cert.PrivateKey == nil {
 		c.Add(path, "must have a certificate and its private key")
 		return false
 	}
 
+	*cert = certs.Clone(*cert)
 	if cert.Leaf == nil {
 		var err error
 		cert.Leaf, err = x509.ParseCertificate(cert.Certificate[0])

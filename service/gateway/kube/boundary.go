@@ -37,8 +37,7 @@ const (
 )
 
 // Boundary keeps the objects of one namespace from taking over the hosts of another namespace, and from making the
-// gateway call the services of another namespace. The zero value is valid. A Boundary must not be changed once it has
-// been passed to this package.
+// gateway call the services of another namespace. The zero value is valid.
 //
 // A host belongs to the namespace that had the host first. A wildcard is a host too, and includes all names below it.
 // So a namespace gets no name below the wildcard of another namespace, and no wildcard above the name of another

@@ -222,6 +222,7 @@ func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
 // next Sync mostly translates only the objects of the changed hosts, and otherwise all objects. After an error of
 // [Boundary.Validate] the old Boundary stays. A closed Controller is an error too.
 func (c *Controller) SetBoundary(b *Boundary) error {
+	b = b.clone()
 	if b != nil {
 		if err := b.Validate(); err != nil {
 			return err

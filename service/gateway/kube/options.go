@@ -134,6 +134,7 @@ func checkOptions(o Options) (Options, error) {
 		}
 	}
 
+	o.Boundary = o.Boundary.clone()
 	if o.Boundary != nil {
 		errs.AddErrors("Boundary.", o.Boundary.Validate())
 	}
@@ -141,6 +142,7 @@ func checkOptions(o Options) (Options, error) {
 	o.IngressListeners = slices.Clone(o.IngressListeners)
 	for i := range o.IngressListeners {
 		l := &o.IngressListeners[i]
+		l.TLS = cloneServerTLS(l.TLS)
 		if l.Protocol != "" && l.Protocol != gateway.HTTP && l.Protocol != gateway.HTTPS {
 			errs.Add(indexPath("IngressListeners", i)+".Protocol", "must be HTTP or HTTPS")
 		}
