@@ -19,7 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/announce"
-	"github.com/clusterparts/clusterparts/service/gateway"
+	gw "github.com/clusterparts/clusterparts/service/gateway"
 )
 
 // gatewayLab is a gateway on the host "front", at 10.0.0.1:80, and a backend on the host "back", at 10.0.0.2:80.
@@ -32,7 +32,7 @@ type gatewayLab struct {
 	front, back *nstest.Host
 	listener    net.Listener
 	client      *http.Client
-	gateway     *gateway.Gateway
+	gateway     *gw.Gateway
 }
 
 func newGatewayLab(t *testing.T) *gatewayLab {
@@ -57,20 +57,20 @@ func (l *gatewayLab) check(err error) {
 	}
 }
 
-func (l *gatewayLab) open(spec gateway.Spec) {
-	routes, err := gateway.NewRoutes(spec)
+func (l *gatewayLab) open(spec gw.Spec) {
+	routes, err := gw.NewRoutes(spec)
 	l.check(err)
-	l.gateway, err = gateway.Open(gateway.Config{
+	l.gateway, err = gw.Open(gw.Config{
 		Routes:  routes,
 		Network: l.front,
-		Limits:  gateway.Limits{Idle: time.Hour, BackendKeepAlive: time.Hour},
+		Limits:  gw.Limits{Idle: time.Hour, BackendKeepAlive: time.Hour},
 	})
 	l.check(err)
 	l.Cleanup(func() { l.gateway.Close() })
 }
 
 // serve starts the gateway, and the backend on a listener.
-func (l *gatewayLab) serve(listener net.Listener, b gateway.Backend, handler http.HandlerFunc) {
+func (l *gatewayLab) serve(listener net.Listener, b gw.Backend, handler http.HandlerFunc) {
 	server := &http.Server{Handler: handler, Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetHTTP2(true)
@@ -85,9 +85,9 @@ func (l *gatewayLab) serve(listener net.Listener, b gateway.Backend, handler htt
 	}
 
 	b.Addrs = []string{"10.0.0.2:80"}
-	l.open(gateway.Spec{
-		Listeners: []gateway.Listener{{Addr: ":80"}},
-		Routes:    []gateway.Route{{Name: "all", Backends: []gateway.Backend{b}}},
+	l.open(gw.Spec{
+		Listeners: []gw.Listener{{Addr: ":80"}},
+		Routes:    []gw.Route{{Name: "all", Backends: []gw.Backend{b}}},
 	})
 }
 
@@ -132,15 +132,15 @@ func (l *gatewayLab) drop(match string) {
 	}`, match))
 }
 
-var backendVersions = map[string]gateway.Backend{
+var backendVersions = map[string]gw.Backend{
 	"HTTP1":        {},
-	"HTTP2":        {Protocol: gateway.HTTP2},
-	"HTTP1 in TLS": {TLS: &gateway.BackendTLS{InsecureSkipVerify: true}},
-	"HTTP2 in TLS": {Protocol: gateway.HTTP2, TLS: &gateway.BackendTLS{InsecureSkipVerify: true}},
+	"HTTP2":        {Protocol: gw.HTTP2},
+	"HTTP1 in TLS": {TLS: &gw.BackendTLS{InsecureSkipVerify: true}},
+	"HTTP2 in TLS": {Protocol: gw.HTTP2, TLS: &gw.BackendTLS{InsecureSkipVerify: true}},
 }
 
 // forEachBackendVersion runs its tests side by side, whatever -parallel says, since they only wait.
-func forEachBackendVersion(t *testing.T, test func(*gatewayLab, gateway.Backend)) {
+func forEachBackendVersion(t *testing.T, test func(*gatewayLab, gw.Backend)) {
 	var all sync.WaitGroup
 	for name, b := range backendVersions {
 		all.Go(func() { t.Run(name, func(t *testing.T) { test(newGatewayLab(t), b) }) })
@@ -154,7 +154,7 @@ func TestGatewayLeavesAMachineWithoutPower(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	t.Run("before the request", func(t *testing.T) {
-		forEachBackendVersion(t, func(l *gatewayLab, b gateway.Backend) {
+		forEachBackendVersion(t, func(l *gatewayLab, b gw.Backend) {
 			l.serve(l.listener, b, func(http.ResponseWriter, *http.Request) {})
 			l.expect("at first", l.send("GET", "/", 0), "200 ")
 			l.drop("")
@@ -163,7 +163,7 @@ func TestGatewayLeavesAMachineWithoutPower(t *testing.T) {
 	})
 
 	t.Run("during the request", func(t *testing.T) {
-		forEachBackendVersion(t, func(l *gatewayLab, b gateway.Backend) {
+		forEachBackendVersion(t, func(l *gatewayLab, b gw.Backend) {
 			arrived := make(chan struct{})
 			l.serve(l.listener, b, func(http.ResponseWriter, *http.Request) {
 				close(arrived)
@@ -183,7 +183,7 @@ func TestGatewayLeavesAMachineWithoutPower(t *testing.T) {
 func TestGatewayLeavesAConnectionThatAFirewallHasForgotten(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
-	forEachBackendVersion(t, func(l *gatewayLab, b gateway.Backend) {
+	forEachBackendVersion(t, func(l *gatewayLab, b gw.Backend) {
 		l.serve(l.listener, b, func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/port" {
 				fmt.Fprint(w, netip.MustParseAddrPort(r.RemoteAddr).Port())
@@ -239,7 +239,7 @@ func TestGatewayWaitsForASlowReaderWithAFullBacklog(t *testing.T) {
 			t.Run(fmt.Sprint(size), func(t *testing.T) {
 				l := newGatewayLab(t)
 				listener := &oneConnListener{Listener: l.listener, ctx: t.Context()}
-				l.serve(listener, gateway.Backend{}, func(w http.ResponseWriter, r *http.Request) {
+				l.serve(listener, gw.Backend{}, func(w http.ResponseWriter, r *http.Request) {
 					if r.Method == http.MethodPost {
 						time.Sleep(8 * time.Second)
 					}
@@ -261,9 +261,9 @@ func TestGatewayPassesOnAResetDuringAnUpload(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	l := newGatewayLab(t)
-	l.open(gateway.Spec{
-		Listeners: []gateway.Listener{{Addr: ":80", Protocol: gateway.TCP}},
-		Streams:   []gateway.StreamRoute{{Name: "all", Backends: []gateway.Backend{{Addrs: []string{"10.0.0.2:80"}}}}},
+	l.open(gw.Spec{
+		Listeners: []gw.Listener{{Addr: ":80", Protocol: gw.TCP}},
+		Streams:   []gw.StreamRoute{{Name: "all", Backends: []gw.Backend{{Addrs: []string{"10.0.0.2:80"}}}}},
 	})
 
 	for _, size := range []int{0, 1 << 10, 16 << 20, 16 << 20, 16 << 20} {
@@ -299,9 +299,9 @@ func TestGatewaysBehindAnAnnouncedAddress(t *testing.T) {
 		l.front.Addr("lo", "10.0.0.100/32")
 
 		respond := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, name) })
-		l.open(gateway.Spec{
-			Listeners: []gateway.Listener{{Addr: "10.0.0.100:80"}},
-			Routes:    []gateway.Route{{Name: "all", Handler: respond}},
+		l.open(gw.Spec{
+			Listeners: []gw.Listener{{Addr: "10.0.0.100:80"}},
+			Routes:    []gw.Route{{Name: "all", Handler: respond}},
 		})
 
 		l.check(l.front.Do(func() (err error) {

@@ -110,6 +110,7 @@ func (c *compiler) compileAccess(spec *Access) *access {
 
 	if check := spec.Certificate; check != nil {
 		a.Certificate, a.subject = new(*check), c.compileSearch("Certificate.Subject", check.Subject)
+		a.Certificate.Headers = maps.Clone(check.Headers)
 		checkQuantity(c, "Certificate.Intermediates", check.Intermediates)
 		c.checkURLTemplate("Certificate.ErrorPage", check.ErrorPage)
 		a.described = c.compileTemplateHeaders("Certificate.Headers", check.Headers)

@@ -48,6 +48,9 @@ func TestRoutesKeepNothingOfTheirSpec(t *testing.T) {
 			Routes:    []gateway.Route{{Name: "web", Backends: to("10.0.0.1:80")}},
 			Streams:   []gateway.StreamRoute{{Name: "db", Backends: to("10.0.0.1:81")}},
 		}, seed, validate)
+		for i := range spec.Listeners {
+			spec.Listeners[i].TLS = nil // a generated certificate has a Leaf, which is shared as in crypto/tls
+		}
 		spec.Listeners = append(spec.Listeners, gateway.Listener{Name: "https", Addr: ":443", TLS: newAliasedTLS()})
 
 		routes := must(gateway.NewRoutes(spec))
