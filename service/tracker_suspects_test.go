@@ -167,9 +167,12 @@ func TestEachPortKeepsHalfOfItsNodes(t *testing.T) {
 
 			for _, port := range s.Ports {
 				kept, had := slices.Compact(targetNodes(got, port.Name)), slices.Compact(targetNodes(all, port.Name))
-				isWronged := func(node string) bool { return !slices.Contains(kept, node) && !slices.Contains(suspects, node) }
+				isWronged := func(node string) bool {
+					return !slices.Contains(kept, node) && !slices.Contains(suspects, node)
+				}
 				if 2*len(kept) < len(had) || slices.ContainsFunc(had, isWronged) {
-					t.Fatalf("seed %d, step %d: port %s keeps %v of %v; suspects %v", seed, step, port.Name, kept, had, suspects)
+					t.Fatalf("seed %d, step %d: port %s keeps %v of %v; suspects %v",
+						seed, step, port.Name, kept, had, suspects)
 				}
 			}
 		}

@@ -23,7 +23,8 @@ func trackerWithPodsOn(replicas []*replica) *service.Tracker {
 
 	for _, r := range replicas {
 		check(tracker.SetPod(clusterparts.Pod{
-			Namespace: "default", Name: r.name, Labels: web, Node: r.name, Ready: true, Addrs: []netip.Addr{r.host.Addr()},
+			Namespace: "default", Name: r.name, Labels: web, Node: r.name, Ready: true,
+			Addrs: []netip.Addr{r.host.Addr()},
 		}))
 	}
 

@@ -166,7 +166,8 @@ func TestKernelRaisesCloseWaitOnRequest(t *testing.T) {
 
 	got := valueAfter(Config{}) + " " + valueAfter(Config{RaiseCloseWait: true})
 	l.node.SetSysctl(name, "90")
-	if got += " " + valueAfter(Config{RaiseCloseWait: true}); got != "60 3600 90" {
+	got += " " + valueAfter(Config{RaiseCloseWait: true})
+	if got != "60 3600 90" {
 		t.Errorf("the values: %s", got)
 	}
 }

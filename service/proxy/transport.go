@@ -268,15 +268,36 @@ func (t *Transport) dropRemoved(service string) {
 }
 
 // transportSet is the Transports that have connections to a Dialer's services. The zero value is empty.
-type transportSet struct{ members sync.Map }
+type transportSet struct {
+	mu      sync.Mutex
+	members []serviceFollower // replaced, never changed
+}
 
-func (s *transportSet) add(t *Transport)    { s.members.Store(t, nil) }
-func (s *transportSet) remove(t *Transport) { s.members.Delete(t) }
+// serviceFollower is a *Transport. As an interface, it spares each importer of the Dialer the Transport's generic code.
+type serviceFollower interface{ dropRemoved(service string) }
+
+func (s *transportSet) add(t serviceFollower) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Contains(s.members, t) {
+		s.members = append(slices.Clone(s.members), t)
+	}
+}
+
+func (s *transportSet) remove(t serviceFollower) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.members = slices.DeleteFunc(slices.Clone(s.members), func(member serviceFollower) bool { return member == t })
+}
 
 // reportChange follows each change of a service. It must be called without Dialer.mu.
 func (s *transportSet) reportChange(service string) {
-	for t := range s.members.Range {
-		t.(*Transport).dropRemoved(service)
+	s.mu.Lock()
+	members := s.members
+	s.mu.Unlock()
+
+	for _, t := range members {
+		t.dropRemoved(service)
 	}
 }
 

@@ -271,7 +271,8 @@ func TestTransportLeavesASilentMachine(t *testing.T) {
 		if name, err := get(); name != "c" || time.Since(began) > 5*time.Second {
 			l.Errorf("GET: %q, %v after %v", name, err, time.Since(began))
 		}
-		if post(); time.Since(began) > 5*time.Second {
+		post()
+		if time.Since(began) > 5*time.Second {
 			l.Errorf("POST took %v", time.Since(began))
 		}
 

@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -241,7 +240,7 @@ func TestWorkersBehindNATAreNotProbedWhileTheyRespond(t *testing.T) {
 
 	var probes atomic.Int64
 	isServer := func(addr string) bool {
-		return slices.ContainsFunc([]string{".1:", ".2:", ".3:"}, func(end string) bool { return strings.Contains(addr, end) })
+		return netip.MustParseAddrPort(addr).Addr().As4()[3] <= 3 // the servers are the first hosts
 	}
 	configure := func(c *cluster.Config) {
 		c.Network = droppingNetwork{c.Network, func(addr string) bool { return !isServer(addr) }, &probes}
