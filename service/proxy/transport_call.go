@@ -230,6 +230,7 @@ type endpointTry struct {
 	began  time.Time
 	cancel context.CancelCauseFunc
 
+	hostPort        string // as net/http names the request's server
 	hasAskedForConn bool
 	conn            *silence.Conn // nil: the request has not been sent, or net/http has found it safe to repeat
 }
@@ -269,7 +270,17 @@ func (t *endpointTry) send(request *http.Request, body io.ReadCloser) (*http.Res
 }
 
 // noteGetConn keeps net/http from repeating a request at the endpoint whose connection has just been aborted.
-func (t *endpointTry) noteGetConn(string) {
+//
+// The trace also reaches any request that a Network or a TLS callback sends with the context of a dial. Both hooks
+// ignore those.
+func (t *endpointTry) noteGetConn(hostPort string) {
+	if t.hostPort == "" {
+		t.hostPort = hostPort
+	}
+	if hostPort != t.hostPort {
+		return
+	}
+
 	t.hasAskedForConn = true
 	if t.conn != nil && t.conn.Cause() != nil {
 		t.cancel(t.conn.Cause())
@@ -284,8 +295,13 @@ func (t *endpointTry) noteGotConn(info httptrace.GotConnInfo) {
 		conn = secured.NetConn()
 	}
 
-	t.conn = conn.(*silence.Conn) // endpointPool.dial has made it
-	t.hasAskedForConn = true      // HTTP/2 does not always say so
+	own, isOwn := conn.(*silence.Conn) // as endpointPool.dial makes them
+	if !isOwn {
+		return
+	}
+
+	t.conn = own
+	t.hasAskedForConn = true // HTTP/2 does not always say so
 	if t.held != nil {
 		t.held.isInUse.Store(true)
 	}

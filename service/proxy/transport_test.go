@@ -403,3 +403,35 @@ func TestTransportUpgradeOutlastsASilence(t *testing.T) {
 		}
 	})
 }
+
+// askingNetwork sends a request with the context of each dial, as a tunnel that fetches a token does.
+type askingNetwork struct {
+	clusterparts.Network
+	url string
+}
+
+func (n askingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, n.url, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	plain := &http.Transport{DialContext: n.Network.DialContext, DisableKeepAlives: true}
+	response, err := plain.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+	response.Body.Close()
+
+	return n.Network.DialContext(ctx, network, address)
+}
+
+func TestTransportOverANetworkThatSendsRequests(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		l.serve("tokens", &http.Server{})
+		url := "http://" + l.net.Host("tokens").Addr().String() + ":8080"
+		l.dialer.dialer.net = askingNetwork{l.dialer.dialer.net, url}
+
+		l.expectServers("through the network", "abc")
+	})
+}
