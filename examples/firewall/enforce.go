@@ -23,7 +23,7 @@ func (c *invocation) loadRunningPods() (*world, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.rejectEmptiedFiles(o); err != nil {
+	if err := c.rejectEmptiedFiles(o, c.paths); err != nil {
 		return nil, err
 	}
 

@@ -455,3 +455,20 @@ func TestEmptiedFileKeepsTheRules(t *testing.T) {
 	}
 	l.expectConnect("cron", true)
 }
+
+func TestEmptyFileAtTheStartIsRejected(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	file := t.TempDir() + "/all.yaml"
+	if err := replaceFile(file, nil); err != nil {
+		t.Fatal(err)
+	}
+
+	p := l.run("apply", file)
+	for end := time.Now().Add(time.Minute); !strings.Contains(p.errs.String(), "all.yaml is empty"); {
+		if time.Now().After(end) {
+			t.Fatalf("the empty file was not reported: %s", &p.errs)
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}

@@ -102,7 +102,7 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return fw, o.Pods, c.rejectEmptiedFiles(o)
+	return fw, o.Pods, c.rejectEmptiedFiles(o, c.with)
 }
 
 func (c *invocation) readZoneTable() (string, error) {
