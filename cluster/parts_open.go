@@ -76,6 +76,8 @@ func (w *wiring) openPodNetwork(nodePort uint16) (err error) {
 		cfg.Tables = append(cfg.Tables, podnet.Table{NetNS: c.NetNS, Name: cmp.Or(c.Table, nft.PolicyTable)})
 	}
 
+	cfg.ChecksSources = p.Enforcer == nil || p.Enforcer.DryRun
+
 	w.network, err = podnet.Open(cfg)
 	if err != nil {
 		return err

@@ -153,6 +153,30 @@ func TestAddressGivenAgain(t *testing.T) {
 	}
 }
 
+func TestNodeWithoutEnforcerDropsForgedSources(t *testing.T) {
+	s := newSite(t, dualStack)
+	s.configure = func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.Enforcer = nil } }
+	s.startNodes("n1")
+	server, honest := s.startPod("server", "n1", "x"), s.startPod("honest", "n1", "x")
+	forger := s.startPod("forger", "n1", "x")
+
+	in := s.openInbox(server.sockets)
+	for i, borrowed := range honest.Status.Addrs {
+		s.must(forger.ns.AddAddr("lo", netip.PrefixFrom(borrowed, borrowed.BitLen())))
+		c, err := forger.ns.ListenPacket(s.ctx, "udp", netip.AddrPortFrom(borrowed, 0).String())
+		s.must(err)
+
+		to := netip.AddrPortFrom(server.Status.Addrs[i], inboxPort)
+		_, err = c.WriteTo([]byte("forged"), net.UDPAddrFromAddrPort(to))
+		s.must(errors.Join(err, c.Close()))
+		s.flushInbox(in, honest.sockets, to.Addr())
+	}
+
+	if got := in.countPrefix("forged"); got > 0 {
+		t.Errorf("%d packets with a forged source have arrived", got)
+	}
+}
+
 // A pod can neither send from the address of another node's pod, nor escape its policies by outliving its row.
 func TestOnlyKnownAddressesPass(t *testing.T) {
 	s := newSite(t, dualStack)

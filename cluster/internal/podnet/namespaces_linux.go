@@ -40,6 +40,8 @@ type podNamespaces struct {
 	plan     *nft.Plan     // in force; guarded by the lock of rules
 	drifted  chan struct{} // the kernel may differ from what is wanted
 
+	checksSources bool // see Config
+
 	kernelMu   sync.Mutex // held across changes of links and routes, so that a repair never meets half a pod
 	closed     bool
 	unused     bool // the machine had no pod network before Open, and this one has not been synced
@@ -88,6 +90,8 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		noted:      map[string]knownNode{},
 		pending:    map[string]knownNode{},
 		complaints: map[unroutedNode]bool{},
+
+		checksSources: cfg.ChecksSources,
 	}
 
 	var err error

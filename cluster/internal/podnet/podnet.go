@@ -46,7 +46,10 @@ type Config struct {
 	MachineResolvConfs []string
 	// Tables are those of other parts that outlive the node process, and go with the pod network.
 	Tables []Table
-	Logger *slog.Logger
+	// ChecksSources is for a node whose enforcer does not drop packets with a forged source. The policies of other
+	// nodes know pods by their addresses.
+	ChecksSources bool
+	Logger        *slog.Logger
 
 	carrier Carrier
 }

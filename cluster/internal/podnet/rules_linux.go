@@ -141,8 +141,23 @@ func planNodePortMasquerade(pods netip.Prefix, machines string) (rules []nft.Rul
 
 var comparePrefix = nft.ComparePrefix
 
+// planSourceCheck lets a pod send only from its own address.
+func planSourceCheck() nft.Chain {
+	return nft.Chain{
+		Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: prioritySources,
+		Rules: []nft.Rule{{ID: "forged", Exprs: []nft.Expr{
+			nft.LoadMeta(nft.IIfName, nft.R0), nft.Compare(nft.Eq, nft.R0, podLinkPrefix),
+			nft.ReversePath(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)), nft.Count, nft.Drop,
+		}}},
+	}
+}
+
 func (p *podNamespaces) updatePodRules(in *podRules) error {
 	want := planPodRules(p.network, in)
+	if p.checksSources {
+		want.Chains = append(want.Chains, planSourceCheck())
+	}
+
 	return p.rules.Do(context.Background(), func(ctx context.Context) error {
 		var delta *nft.Delta
 		if p.plan != nil {
