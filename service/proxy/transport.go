@@ -30,7 +30,7 @@ import (
 //
 // A request that has not been sent goes on to the next endpoint. So does a request whose connection breaks before the
 // response, if net/http considers it safe to repeat: its method is GET, HEAD, OPTIONS or TRACE or it has an
-// Idempotency-Key header, and it has no body or has GetBody.
+// Idempotency-Key header, and it has no body or has GetBody. It is sent at most three times.
 //
 // A Transport is safe for concurrent use. Call CloseIdleConnections when it is no longer needed.
 type Transport struct {

@@ -18,6 +18,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/silence"
 )
 
+// maxSends keeps a request that crashes its server from visiting every endpoint.
+const maxSends = 3
+
 // serviceCall is one request to a service, with all its tries.
 type serviceCall struct {
 	transport *Transport
@@ -26,6 +29,7 @@ type serviceCall struct {
 	held      *heldBody // the body, if the request has no GetBody
 
 	tries     int
+	sent      int // the tries that may have reached an endpoint
 	tried     []netip.AddrPort
 	hasWaited bool // for a silent endpoint, so that it skips the other silent ones
 	hasRedial bool // it has gone to an endpoint again, after one connection was lost
@@ -168,6 +172,10 @@ func (c *serviceCall) nextBody() (io.ReadCloser, error) {
 }
 
 func (c *serviceCall) noteFailure(try *endpointTry, err error) {
+	if try.conn != nil {
+		c.sent++
+	}
+
 	p := try.pool
 	isSilent := p.monitor.IsSilent()
 	if isSilent && time.Since(try.began) >= time.Second {
@@ -195,7 +203,7 @@ func (c *serviceCall) mayRepeat(try *endpointTry, err error) bool {
 	}
 
 	// A request that is too slow for ResponseHeaderTimeout would keep each endpoint busy in turn.
-	return isIdempotent(c.request) && !isTimeoutError(err)
+	return isIdempotent(c.request) && !isTimeoutError(err) && c.sent < maxSends
 }
 
 // isIdempotent is the rule of net/http.

@@ -336,6 +336,28 @@ func (b *countedBody) Close() error {
 	return nil
 }
 
+func TestTransportSparesEndpointsARequestThatCrashesThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newHTTPLab(t, DialerConfig{}, "http/1")
+		hosts := []string{"d", "e", "f", "g", "h"}
+
+		var crashes atomic.Int64
+		for _, name := range hosts {
+			listener, err := l.net.Host(name).Listen(t.Context(), "tcp", ":8080")
+			l.check(err)
+			go http.Serve(listener, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+				crashes.Add(1)
+				panic(http.ErrAbortHandler)
+			}))
+		}
+
+		l.setEndpoints(hosts...)
+		if _, err := l.send(http.MethodGet, "", nil); err == nil || crashes.Load() != maxSends {
+			t.Errorf("%v, after %d crashes", err, crashes.Load())
+		}
+	})
+}
+
 func TestTransportWaitsForASlowEndpoint(t *testing.T) {
 	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
 		upload := strings.Repeat("x", 4<<20)
