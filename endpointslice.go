@@ -49,4 +49,8 @@ type Endpoint struct {
 	Weight      uint8    // 1 to 100; 0: 1
 	ForNodes    []string // hint: nodes that should use the endpoint
 	ForZones    []string // hint: zones that should use the endpoint
+
+	// Suspected means that the endpoint would be Ready, but the observer suspects its node of being down. A client that
+	// asks for this very endpoint, as by its hostname, still gets it. Suspected is not encoded in JSON.
+	Suspected bool
 }

@@ -26,10 +26,11 @@ type recordBuilder struct {
 
 // readyEndpoint is an endpoint that will be stored in the record.
 type readyEndpoint struct {
-	addr       netip.Addr
-	host, zone string
-	slice      int
-	order      int // original position in the service
+	addr        netip.Addr
+	host, zone  string
+	slice       int
+	order       int  // original position in the service
+	isSuspected bool // it has only its own name
 }
 
 // buildRecord builds the record of a service. The result stays in p until the next call.
@@ -129,7 +130,7 @@ func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 			r.zones = append(r.zones, p.topologyZoneID(f.zone))
 		}
 
-		if s.Headless {
+		if s.Headless && !f.isSuspected {
 			p.addEndpointPorts(s.Slices[f.slice].Ports, head)
 		}
 	}
@@ -152,12 +153,20 @@ func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 	}
 }
 
-// packSameZone packs the endpoints in the clients' topology zone, if the service prefers them.
+// packSameZone packs the endpoints in the clients' topology zone, if the service prefers them. Otherwise, if some
+// endpoints are suspected, it packs the others.
 func (p *recordBuilder) packSameZone(s *clusterparts.Service) {
+	isPreferred := func(f readyEndpoint) bool {
+		return s.Distribution == clusterparts.PreferSameZone && f.zone != "" && f.zone == p.nodeZone
+	}
+	isSuspected := func(f readyEndpoint) bool { return f.isSuspected }
+	if slices.ContainsFunc(p.ready, isSuspected) && !slices.ContainsFunc(p.ready, isPreferred) {
+		isPreferred = func(f readyEndpoint) bool { return !f.isSuspected }
+	}
+
 	p.endSection(dataSameZone4)
 	for i, f := range p.ready {
-		if s.Distribution == clusterparts.PreferSameZone && f.zone != "" && f.zone == p.nodeZone &&
-			(i == 0 || f.addr != p.ready[i-1].addr) {
+		if isPreferred(f) && (i == 0 || f.addr != p.ready[i-1].addr) {
 			p.packAddr(f.addr)
 			if f.addr.Is4() {
 				p.endSection(dataSameZone4)
@@ -213,7 +222,7 @@ func (p *recordBuilder) collectReadyEndpoints(s *clusterparts.Service) {
 
 		for j := range sl.Endpoints {
 			e := &sl.Endpoints[j]
-			if !e.Ready || !e.Addr.IsValid() {
+			if !e.Ready && !e.Suspected || !e.Addr.IsValid() {
 				continue
 			}
 
@@ -222,10 +231,12 @@ func (p *recordBuilder) collectReadyEndpoints(s *clusterparts.Service) {
 				host:  p.endpointHostname(s, e),
 				slice: i,
 				order: len(p.ready),
+
+				isSuspected: !e.Ready,
 			}
 
 			hosts = hosts || f.host != ""
-			if s.Headless {
+			if s.Headless && e.Ready {
 				f.zone = e.Zone
 			}
 

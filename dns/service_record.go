@@ -40,9 +40,9 @@ const (
 	dataNamespace
 	dataVIPs4
 	dataVIPs6
-	dataEndpoints4 // ready endpoints only
+	dataEndpoints4 // ready and suspected endpoints
 	dataEndpoints6
-	dataSameZone4 // preferred endpoints in the clients' topology zone
+	dataSameZone4 // preferred endpoints: those in the clients' topology zone, or else those not suspected
 	dataSameZone6
 	numDataSections
 )

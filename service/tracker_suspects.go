@@ -10,9 +10,9 @@ import (
 )
 
 // SetSuspects names the nodes that may be down, in place of those of the previous call. [Tracker.Watch] then reports
-// their endpoints as neither ready nor serving, so new connections go to other nodes, and established TCP connections
-// stay. A wrong suspicion is harmless, so a hint such as one missed probe is enough. Do not name the node that runs
-// the tracker. Unknown names are not an error.
+// their endpoints as Suspected, and neither ready nor serving, so new connections go to other nodes. Established TCP
+// connections stay, and so do the DNS names of single pods. A wrong suspicion is harmless, so a hint such as one missed
+// probe is enough. Do not name the node that runs the tracker. Unknown names are not an error.
 //
 // Each port of a service keeps the endpoints of at least half of its nodes. So a service never loses its last endpoint,
 // and a node that suspects most others does not send all its traffic to a few. If too many nodes are suspected, those
@@ -96,7 +96,8 @@ func (t *Tracker) avoidSuspects(listed []*clusterparts.EndpointSlice) []*cluster
 		changed.Endpoints = slices.Clone(original.Endpoints)
 		for j, e := range changed.Endpoints {
 			if isAvoided(e) {
-				changed.Endpoints[j].Ready, changed.Endpoints[j].Serving = false, false
+				e.Suspected, e.Ready, e.Serving = e.Ready, false, false
+				changed.Endpoints[j] = e
 			}
 		}
 		listed[i] = &changed

@@ -27,7 +27,7 @@ func TestSuspicionMovesNoAddress(t *testing.T) {
 		}
 
 		endpoints := &localEndpoints{changed: func(string) {}}
-		go func() { _ = endpoints.follow(t.Context(), tracker) }()
+		go func() { _ = endpoints.follow(t.Context(), tracker.Watch) }()
 
 		wantNodes := func(want map[string]bool, errs ...error) {
 			t.Helper()

@@ -98,7 +98,7 @@ func (l *leader) keepAssigning(ctx context.Context) error {
 	g.Go(func() error { return signalChanges(ctx, l.statuses.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.nodes.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.announcers.Watch, changed) })
-	g.Go(func() error { return endpoints.follow(ctx, l.node.Endpoints) })
+	g.Go(func() error { return endpoints.follow(ctx, l.node.Endpoints.Watch) })
 
 	var recheck <-chan time.Time
 	if l.OnNodes && l.CheckPort != nil {

@@ -47,7 +47,7 @@ func (p *providerTerm) queueMoved(ctx context.Context, due func(string)) error {
 		return nil
 	}
 	p.endpoints.followsAll, p.endpoints.changed = true, due
-	return p.endpoints.follow(ctx, p.node.Endpoints)
+	return p.endpoints.follow(ctx, p.node.Endpoints.Watch)
 }
 
 // queueProvided queues the services that have a balancer, at first and whenever a node changes, and each whose status

@@ -133,7 +133,7 @@ func (a *addon) resolveService(ctx context.Context, name serviceName) ([]netip.A
 	var addrs []netip.Addr
 	for _, slice := range s.Slices {
 		for _, e := range slice.Endpoints {
-			if e.Ready && (name.host == "" || e.Hostname == name.host) {
+			if name.host == "" && e.Ready || name.host != "" && e.Hostname == name.host && (e.Ready || e.Suspected) {
 				addrs = append(addrs, e.Addr)
 			}
 		}

@@ -138,10 +138,15 @@ func (s *serviceVersion) targetsFor(k targetSetKey, node string) *targetSet {
 
 	c := s.targetSets[k]
 	if c == nil {
+		service := s.service
+		if k.hostname != "" { // no other endpoint can stand in for it
+			service.Slices = trustSuspected(service.Slices)
+		}
+
 		var l []target
 		for _, ipv6 := range [2]bool{false, true} {
 			if ipv6 && k.v6 || !ipv6 && k.v4 {
-				use, _ := s.service.For(k.port, ipv6, node, k.zone, clusterparts.ToVIP)
+				use, _ := service.For(k.port, ipv6, node, k.zone, clusterparts.ToVIP)
 				use = slices.DeleteFunc(use, func(t clusterparts.Target) bool {
 					return k.hostname != "" && t.Hostname != k.hostname
 				})
@@ -154,6 +159,27 @@ func (s *serviceVersion) targetsFor(k targetSetKey, node string) *targetSet {
 	}
 
 	return c
+}
+
+// trustSuspected returns the slices with their suspected endpoints ready. It copies what it changes.
+func trustSuspected(all []*clusterparts.EndpointSlice) []*clusterparts.EndpointSlice {
+	isSuspected := func(e clusterparts.Endpoint) bool { return e.Suspected }
+
+	all = slices.Clone(all)
+	for i, original := range all {
+		if original == nil || !slices.ContainsFunc(original.Endpoints, isSuspected) {
+			continue
+		}
+
+		trusted := *original
+		trusted.Endpoints = slices.Clone(original.Endpoints)
+		for j, e := range trusted.Endpoints {
+			trusted.Endpoints[j].Ready = e.Ready || e.Suspected
+		}
+		all[i] = &trusted
+	}
+
+	return all
 }
 
 // NewDialer returns a Dialer without services.

@@ -116,6 +116,29 @@ func TestSuspicionOutlastsTheLease(t *testing.T) {
 	})
 }
 
+func TestSuspectedPodKeepsItsOwnName(t *testing.T) {
+	scale.Gate(t)
+
+	simulateSuspects(t, 1, nil, func(s *simulation) {
+		named := webSet(0, "").Pod
+		named.Hostname, named.Subdomain = "db-0", "web"
+		s.startPod("default/db-0", "w1", named)
+
+		n := s.Node("n1")
+		n.Endpoints.SetSuspects([]string{"w1"})
+		s.within(time.Second, "the service's name leaves w1 out", func() bool {
+			return len(s.lookUp(n, "web.default.svc.cluster.local.")) == 3
+		})
+
+		if records := s.lookUp(n, "db-0.web.default.svc.cluster.local."); len(records) != 1 {
+			s.t.Errorf("the pod's name has %v", records)
+		}
+		if name, err := fetchName(s.ctx, n.Dialer, "db-0.web.default.svc:8080"); name != "db-0" {
+			s.t.Errorf("a dial of the pod's name gives %q, %v", name, err)
+		}
+	})
+}
+
 // countingNetwork counts the writes to the connections that it dials.
 type countingNetwork struct {
 	clusterparts.Network
