@@ -47,6 +47,7 @@ var headlineSpecs = []struct {
 	{"cluster", "from Put to a ready process", selector{"cluster", "from the Put", ""}},
 	{"cluster", "worst failover, if set to 2 s", selector{"cluster", "Failover 2s", ""}},
 	{"cluster", "restart of a node, 100,000 pods", selector{"cluster", "a node restarts", ""}},
+	{"cluster", "VIPs avoid a worker without power", selector{"failover-kube", "worker", "Kubernetes"}},
 	{"pool", "first output, pool against new pod, on runc", selector{"pool", "from a pool, on runc", "Kubernetes"}},
 	{"pool", "first output, empty pool, on runc", selector{"pool", "empty pool, on runc", "Kubernetes"}},
 	{"pool", "one command in a pod, on runc", selector{"pool", "one command.*on runc", "Kubernetes"}},

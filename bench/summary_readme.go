@@ -40,6 +40,14 @@ func timesStrongest(area, work string) quote {
 	}
 }
 
+// bothFigures quotes our figure and the peer's.
+func bothFigures(area, work, peer string) quote {
+	return func(records []record) (string, error) {
+		r, err := selector{area, work, peer}.findOne(records)
+		return r.ours + " against " + r.theirs, err
+	}
+}
+
 // readmeClaims name the strongest peer of each row, and compare only what does the same work with the same means.
 var readmeClaims = []claim{
 	{
@@ -56,8 +64,9 @@ var readmeClaims = []claim{
 	{
 		"`membership`",
 		"speed of convergence, 100 members in virtual time",
-		"%s memberlist after a crash, %s serf after a partition",
+		"%s memberlist after kill -9, %s memberlist after a power cut, %s serf after a partition",
 		[]quote{
+			timesBetter("membership", "process is killed", "memberlist"),
 			timesBetter("membership", "100 members: one crashes", "memberlist"),
 			timesBetter("membership-serf", "cut off", ""),
 		},
@@ -82,6 +91,12 @@ var readmeClaims = []claim{
 		"queries per CPU second from four clients, for the names of 10,000 services",
 		"%s Knot DNS, %s CoreDNS",
 		[]quote{timesBetter("dns", "^A of", "Knot"), timesBetter("dns", "^A of", "CoreDNS")},
+	},
+	{
+		"failover",
+		"speed with which the virtual IPs of all nodes avoid a worker that has lost power, with default settings",
+		"%s Kubernetes: [%s](docs/benchmarks/failover.md), in one round",
+		[]quote{timesBetter("failover-kube", "worker", ""), bothFigures("failover-kube", "worker", "")},
 	},
 	{
 		"sandboxes",
