@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	kjson "sigs.k8s.io/json"
+
+	"github.com/clusterparts/clusterparts/service"
 )
 
 // checker is a section of the settings, or one setting, that checks its value when the file is read. The defaults are
@@ -148,6 +150,8 @@ var typeDescriptions = map[reflect.Type]string{
 	reflect.TypeFor[duration]():         "a time such as 30s or 6h",
 	reflect.TypeFor[uint16]():           "a whole number from 0 to 65535",
 	reflect.TypeFor[uint32]():           "a whole number from 0 to 4294967295",
+
+	reflect.TypeFor[service.AddrRange](): "a first and a last address, such as 192.0.2.100-192.0.2.250",
 }
 
 // describeType returns "" for a type whose own error says more.
