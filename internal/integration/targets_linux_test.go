@@ -256,8 +256,11 @@ type response struct {
 }
 
 func (r response) expect(what string, want backendID) error {
-	if r.err != nil || r.from != want {
-		return fmt.Errorf("%s: reached %q, want %q: %v", what, r.from, want, r.err)
+	if r.err != nil {
+		return fmt.Errorf("%s: want %q: %w", what, want, r.err)
+	}
+	if r.from != want {
+		return fmt.Errorf("%s: reached %q, want %q", what, r.from, want)
 	}
 	return nil
 }

@@ -25,16 +25,16 @@ type affinityEntry struct {
 // maxAffinityClients limits the entries of one table.
 const maxAffinityClients = 1 << 16
 
-// lastEndpoint returns the client's endpoint, unless the entry has expired.
-func (a *affinityTable) lastEndpoint(client netip.Addr, now time.Time) (netip.AddrPort, bool) {
+// lastEndpoint returns the client's endpoint, or the zero address if it has none or the entry has expired.
+func (a *affinityTable) lastEndpoint(client netip.Addr, now time.Time) netip.AddrPort {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	v, ok := a.entries[client]
 	if !ok || !now.Before(v.until) {
 		delete(a.entries, client)
-		return netip.AddrPort{}, false
+		return netip.AddrPort{}
 	}
-	return v.to, true
+	return v.to
 }
 
 // rememberEndpoint records a client's endpoint. If the table is full, it evicts another client.

@@ -106,7 +106,7 @@ func (r *dialRound) chooseNext(ctx context.Context) (*target, time.Duration) {
 // pickFirst prefers the client's previous endpoint, if that still serves.
 func (r *dialRound) pickFirst(set *targetSet, skip []bool) int {
 	if r.route.affinity > 0 {
-		previous, _ := r.route.clients.lastEndpoint(r.client.Addr(), time.Now())
+		previous := r.route.clients.lastEndpoint(r.client.Addr(), time.Now())
 		if i := set.indexOfTarget(previous); i >= 0 && !skip[i] {
 			return i
 		}

@@ -152,7 +152,7 @@ func (c *serviceCall) chooseTarget() *target {
 func (c *serviceCall) pickAmong(set *targetSet, skipped []bool) int {
 	client := c.transport.dialer.cfg.Client
 	if c.route.affinity > 0 {
-		previous, _ := c.route.clients.lastEndpoint(client, time.Now())
+		previous := c.route.clients.lastEndpoint(client, time.Now())
 		if i := set.indexOfTarget(previous); i >= 0 && !skipped[i] {
 			return i
 		}
