@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/netpolicy/zones"
 	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
@@ -78,6 +79,7 @@ var origins = groupByType(
 
 // leaves are all the values that the generator uses for the types that it does not take apart.
 var leaves = groupByType(
+	service.AddrRange{}, service.AddrRange{First: someAddr, Last: someAddr.Next()},
 	netip.Addr{}, someAddr, netip.IPv4Unspecified(), netip.MustParseAddr("fd00::1"),
 	netip.MustParseAddr("::ffff:10.0.0.1"), netip.MustParseAddr("fe80::1%eth0"),
 	netip.AddrPort{}, netip.AddrPortFrom(someAddr, 0), netip.MustParseAddrPort("[fd00::1]:65535"),

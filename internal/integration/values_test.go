@@ -54,6 +54,7 @@ var storedTypes = []storedType{
 	storedAs[scheduler.ProvisionPlan](), storedAs[scheduler.Due](), storedAs[scheduler.Volume](),
 	storedAs[scheduler.Claim](), storedAs[scheduler.StorageClass](),
 	storedAs[service.Claim](), storedAs[service.Range](), storedAs[service.Problem](), storedAs[service.Changes](),
+	storedAs[service.AddrRange](),
 	storedAs[announce.Conflict](),
 	storedAs[proxy.Extra](), storedAs[proxy.Flow](), storedAs[proxy.Counter](), storedAs[proxy.Drift](),
 	storedAs[proxy.Problem](),
@@ -84,7 +85,7 @@ type ownRow struct {
 
 // notValues are the types with exported fields that hold a running part or a callback, or refer to a snapshot.
 var notValues = strings.Fields(`clusterparts.Event dns.View raftstore.Guest service.Allocator
-	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus`)
+	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus loop.Eviction`)
 
 type storedType struct {
 	reflect.Type
