@@ -66,12 +66,12 @@ func TestTimeoutsCanBeLifted(t *testing.T) {
 				Name:     "all",
 				Timeouts: timeouts,
 				Backends: to(l.startBackend("slow", func(w http.ResponseWriter, r *http.Request) {
-					time.Sleep(1000 * time.Hour)
+					time.Sleep(5 * time.Hour)
 					echoRequestBody(w, r)
 				})),
 			}}})
 
-			upload := io.MultiReader(strings.NewReader("a"), &pacedUpload{l.Context(), 1, 1, 2000 * time.Hour})
+			upload := io.MultiReader(strings.NewReader("a"), &pacedUpload{l.Context(), 1, 1, 10 * time.Hour})
 			got := l.beginRequest("POST", "/", upload)
 			expect(l, "status and length", fmt.Sprint(got.StatusCode, len(must(io.ReadAll(got.Body)))), "200 2")
 		})
