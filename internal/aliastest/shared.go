@@ -13,7 +13,13 @@ import (
 //
 // Shared reads the part without its locks, so nothing else may run in the part: call synctest.Wait first, or close the
 // part. Shared does not see what only a closure, a channel or a goroutine holds; Mutate finds those cases.
+//
+// The race detector would report those reads against a goroutine that wakes later, so under it Shared finds nothing.
 func Shared(part, argument any) []string {
+	if detectsRaces {
+		return nil
+	}
+
 	s := search{visited: map[visit]bool{}}
 	s.collect(reflect.ValueOf(argument), "argument")
 	s.walk(reflect.ValueOf(part), "part")

@@ -1,0 +1,5 @@
+//go:build !race
+
+package aliastest
+
+const detectsRaces = false
