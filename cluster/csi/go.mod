@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/csi
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270103115352-6cc218613c74
+	github.com/clusterparts/clusterparts v0.0.0-20270103115532-3449c2547d27
 	github.com/container-storage-interface/spec v1.14.0
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.50.0
