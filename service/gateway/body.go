@@ -191,7 +191,7 @@ func (r *bodyReader) keepBytes(p []byte, err error) (int, error) {
 
 	if refused != nil {
 		b.err = refused
-		b.watchdog.abortRequest(refused)
+		b.watchdog.abortUpload(refused)
 		return 0, refused
 	}
 

@@ -25,6 +25,7 @@ type watchdog struct {
 	idleAt, endAt time.Duration // endAt 0: never
 
 	isReading, isWriting bool // the request waits for the client
+	hasAbortedRead       bool
 
 	// What the first idle timeout ends instead of the request; nil: there is no such try.
 	giveUpTry  context.CancelCauseFunc
@@ -195,10 +196,21 @@ func (w *watchdog) abortRequest(why *refusal) {
 	}
 }
 
+// abortUpload is for a read of the body that has failed. If an abort has caused that, a second one would cut off the
+// response that reports the first.
+func (w *watchdog) abortUpload(why *refusal) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.client != nil && !w.hasAbortedRead {
+		w.abortLocked(why)
+	}
+}
+
 // abortLocked leaves a client alone that is not being waited for, so that it can be told the status.
 func (w *watchdog) abortLocked(why *refusal) {
 	w.cancelLocked(why)
 	if w.isReading {
+		w.hasAbortedRead = true
 		http.NewResponseController(w.client).SetReadDeadline(longAgo) //nolint:errcheck // nothing else can interrupt it
 	}
 	deadline := longAgo

@@ -4,6 +4,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
+	"os"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -160,5 +164,57 @@ func TestFinishedHTTP2StreamsLeaveNoTimers(t *testing.T) {
 				l.Fatalf("stream %d was reset after its end", frame.stream)
 			}
 		}
+	})
+}
+
+// stalledClient sends no body, and takes a second for each write. Its interrupted read fails only during that write.
+type stalledClient struct {
+	*httptest.ResponseRecorder
+	interrupted chan struct{}
+	interrupt   func()
+	isCutOff    atomic.Bool
+}
+
+func (c *stalledClient) Read([]byte) (int, error) {
+	<-c.interrupted
+	time.Sleep(time.Millisecond)
+	return 0, os.ErrDeadlineExceeded
+}
+
+func (c *stalledClient) Write(p []byte) (int, error) {
+	time.Sleep(time.Second)
+	if c.isCutOff.Load() {
+		return 0, os.ErrDeadlineExceeded
+	}
+	return c.ResponseRecorder.Write(p)
+}
+
+func (c *stalledClient) SetReadDeadline(deadline time.Time) error {
+	if deadline.Before(time.Now()) {
+		c.interrupt()
+	}
+	return nil
+}
+
+func (c *stalledClient) SetWriteDeadline(deadline time.Time) error {
+	if !deadline.IsZero() && deadline.Before(time.Now()) {
+		c.isCutOff.Store(true)
+	}
+	return nil
+}
+
+func TestInterruptedUploadDoesNotCutOffItsResponse(t *testing.T) {
+	inEachVersion(t, func(l *lab, route routeMaker) {
+		l.open(gateway.Config{}, gateway.Spec{
+			Listeners: []gateway.Listener{{}},
+			Routes:    []gateway.Route{route(gateway.Route{}, l.startBackend("a", echoRequestBody))},
+		})
+
+		client := &stalledClient{ResponseRecorder: httptest.NewRecorder(), interrupted: make(chan struct{})}
+		client.interrupt = sync.OnceFunc(func() { close(client.interrupted) })
+		l.gateway.ServeHTTP(client, httptest.NewRequest("PUT", "/", client))
+
+		expect(l, "status", client.Code, http.StatusRequestTimeout)
+		expect(l, "the response was cut off", client.isCutOff.Load(), false)
 	})
 }
