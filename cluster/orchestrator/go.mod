@@ -8,8 +8,8 @@ require (
 	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270103115532-3449c2547d27
 	github.com/container-storage-interface/spec v1.14.0
 	github.com/moby/sys/atomicwriter v0.1.0
-	golang.org/x/sync v0.25.0
-	golang.org/x/sys v0.50.0
+	golang.org/x/sync v0.24.0
+	golang.org/x/sys v0.49.0
 	google.golang.org/grpc v1.83.2
 	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5
 	sigs.k8s.io/yaml v1.6.0
