@@ -38,7 +38,7 @@ type packingRequest struct {
 }
 
 func (d *packingRequest) deviceMilli() float64 {
-	return float64(d.Devices)*WholeDevice + float64(d.Share)
+	return float64(int32(d.Devices)*WholeDevice + int32(d.Share))
 }
 
 // workloadEntry is a request and the number of pods that made it.
@@ -199,7 +199,7 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 	count, asked := 0, 0.0
 	for i := range pods {
 		count += pods[i].Count
-		asked += pods[i].deviceMilli() * float64(pods[i].Count)
+		asked += float64(pods[i].deviceMilli() * float64(pods[i].Count))
 	}
 
 	m.pods, m.requestedMilli = pods, asked
@@ -282,15 +282,15 @@ func roundDownCoarsely(n int32) int32 { return n &^ (1<<max(bits.Len32(uint32(n)
 
 func (m *packingModel) computeValue(f *nodeRemainder) (w remainderValue) {
 	idle := float32(f.idleMilli())
-	parts := idle - float32(f.Devices)*WholeDevice
+	parts := idle - float32(float32(f.Devices)*WholeDevice)
 	w.Usable[0] = idle
 	for i := range m.pods {
 		p := &m.pods[i].packingRequest
 		if p.Devices == 0 && p.Share == 0 || !m.allowsNodeType(p.NodeSet, int(f.NodeType)) || f.CPU < p.CPU ||
 			!f.fitsRequest(&packingRequest{Devices: p.Devices, Share: p.Share}) {
-			w.Waste += m.frequency[i] * idle
+			w.Waste += float32(m.frequency[i] * idle)
 		} else if p.Devices > 0 {
-			w.Waste += m.frequency[i] * parts
+			w.Waste += float32(m.frequency[i] * parts)
 		} else {
 			waste := parts
 			for _, left := range f.Shares {
@@ -299,17 +299,17 @@ func (m *packingModel) computeValue(f *nodeRemainder) (w remainderValue) {
 				}
 				waste -= float32(left)
 			}
-			w.Waste += m.frequency[i] * waste
+			w.Waste += float32(m.frequency[i] * waste)
 		}
 
 		if p.Devices > 0 && p.Devices <= f.Devices {
 			n, g := f.countCopies(p), sizeGroupOf(p.Devices)
-			w.Usable[g] += m.frequency[i] / m.groupFrequency[g] * float32(n*int32(p.Devices)*WholeDevice)
+			w.Usable[g] += float32(m.frequency[i] / m.groupFrequency[g] * float32(n*int32(p.Devices)*WholeDevice))
 		}
 	}
 
 	if !m.fragmentationOnly {
-		w.Waste += fillWeight * m.expectedIdle(f)
+		w.Waste += float32(fillWeight * m.expectedIdle(f))
 	}
 
 	return w
@@ -347,7 +347,7 @@ func (m *packingModel) addSupply(f nodeRemainder, delta float64) {
 		return
 	}
 	for g, n := range m.cachedValue(f).Usable {
-		m.supply[f.NodeType][g] += delta * float64(n)
+		m.supply[f.NodeType][g] += float64(delta * float64(n))
 	}
 	m.pricesStale = true
 }
@@ -401,17 +401,26 @@ func (m *packingModel) updatePrices() {
 			if p := min(m.price[k][g], 1); g == 0 {
 				m.price[k][g] = nodeTypePrice * p
 			} else {
-				m.price[k][g] = groupPrice * float32(math.Pow(float64(p), groupPower))
+				m.price[k][g] = groupPrice * float32(raiseBySquaring(float64(p), groupPower))
 			}
 		}
 	}
+}
+
+// raiseBySquaring returns x to the nth power, where n is a power of two. The last bits of math.Pow's result may depend
+// on the architecture.
+func raiseBySquaring(x float64, n int) float64 {
+	for ; n > 1; n /= 2 {
+		x *= x
+	}
+	return x
 }
 
 // placementCost returns the cost of changing a node from one value to another at the given prices.
 func placementCost(from, to *remainderValue, prices *perSizeGroup) float32 {
 	cost := to.Waste - from.Waste
 	for g, p := range prices {
-		cost += p * (from.Usable[g] - to.Usable[g])
+		cost += float32(p * (from.Usable[g] - to.Usable[g]))
 	}
 	return cost
 }

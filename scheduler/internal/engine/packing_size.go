@@ -162,13 +162,13 @@ func (s *sizePrices) updatePrices(m *packingModel) {
 	for i := range s.requests {
 		r := &s.requests[i]
 		// One margin for how well the past shows the rate, and one for how the future varies at that rate.
-		demand := poissonUpperBound(poissonUpperBound(float64(r.rivals+1)) * workloadsToCome)
+		demand := poissonUpperBound(float64(poissonUpperBound(float64(r.rivals+1)) * workloadsToCome))
 		scarcity := min(demand/float64(max(r.nodes, 1)), 1)
-		r.price = float32(largeRequestPrice * r.deviceMilli() * math.Pow(scarcity, largeRequestPower))
+		r.price = float32(largeRequestPrice * r.deviceMilli() * raiseBySquaring(scarcity, largeRequestPower))
 	}
 }
 
-func poissonUpperBound(mean float64) float64 { return mean + demandDeviations*math.Sqrt(mean) }
+func poissonUpperBound(mean float64) float64 { return mean + float64(demandDeviations*math.Sqrt(mean)) }
 
 // displacementCost returns the prices of the requests that no longer fit on the node in a slot, with remainder f, once
 // d is placed there. deviceFree is as for afterPlacing.

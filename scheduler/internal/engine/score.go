@@ -14,6 +14,9 @@ func (e *Engine) resourceWeight(d int) int64 {
 }
 
 // objectiveScore scores slot i for a spec, from 0 (best) to below penaltyUnit.
+//
+// Throughout this package, a product is converted to its own type before it is added to anything. The conversion forces
+// a rounding. Without it, Go fuses the two operations on some architectures, and their plans would differ.
 func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 	objective := cmp.Or(sp.Objective, e.opts.Objective)
 	if objective == BestFit || e.packing != nil {
@@ -38,11 +41,11 @@ func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 
 		need := float64(sp.RequestFor(d))
 		left := (float64(e.free[d][i]) - need) / float64(n.allocatable[d])
-		sum += w * left
-		squares += w * left * left
+		sum += float64(w * left)
+		squares += float64(w * left * left)
 		weights += w
 		largest := math.Ldexp(1, e.scaleBits[d])
-		dotProduct += w * need / largest * float64(e.free[d][i]) / largest
+		dotProduct += float64(w * need / largest * float64(e.free[d][i]) / largest)
 	}
 
 	if weights == 0 {
@@ -55,7 +58,7 @@ func (e *Engine) objectiveScore(sp *Spec, i int) int64 {
 	case LeastAllocated:
 		v = 1 - mean
 	case Balanced:
-		v = math.Sqrt(max(squares/weights-mean*mean, 0))
+		v = math.Sqrt(max(squares/weights-float64(mean*mean), 0))
 	case DotProduct:
 		v = 1 - dotProduct/weights
 	}
