@@ -19,6 +19,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"time"
 
@@ -159,7 +160,7 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 		return relay.LogQuery{
 			Cluster:    cluster,
 			Pod:        podKey,
-			Tail:       opts.Tail,
+			Tail:       min(opts.Tail, math.MaxInt32), // for a 32-bit server
 			Follow:     opts.Follow,
 			Container:  opts.Container,
 			Previous:   opts.Previous,

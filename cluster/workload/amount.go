@@ -12,6 +12,7 @@ type Amount int
 const (
 	maxPods     = 1_000_000
 	percentZero = 1 << 30 // the Amount that stands for 0 %
+	maxResolved = 1 << 30 // a 32-bit int has room for this and a set's pods
 )
 
 // Percent returns the Amount that is n percent of the pods that a set wants. n is 0 to 100, and may be above 100 for
@@ -23,13 +24,15 @@ func (a Amount) asPercent() (n int, ok bool) { return int(a - percentZero), a > 
 // resolve returns the number of pods that a stands for, out of total.
 func (a Amount) resolve(total int, roundUp bool) int {
 	percent, ok := a.asPercent()
-	switch {
-	case !ok:
+	if !ok {
 		return int(a)
-	case roundUp:
-		return (percent*total + 99) / 100
 	}
-	return percent * total / 100
+
+	hundredths := int64(percent) * int64(total)
+	if roundUp {
+		hundredths += 99
+	}
+	return int(min(hundredths/100, maxResolved))
 }
 
 // String returns "2" or "25%".

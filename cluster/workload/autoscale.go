@@ -428,14 +428,14 @@ func (s *scaler) proposeFromPods(
 
 	measured := t.usageRatio(sum, counted)
 	if measured < 1 {
-		sum += missing * max(t.PerPod, t.request)
+		sum += float64(missing * max(t.PerPod, t.request)) // rounded, as on architectures that fuse no operations
 		counted += missing
 	} else if measured > 1 {
 		counted += missing + starting
 	}
 
 	ratio := t.usageRatio(sum, counted)
-	wanted := ceilPods(ratio*counted - 1e-9) // a rounding error must not add a pod
+	wanted := ceilPods(float64(ratio*counted) - 1e-9) // a rounding error must not add a pod
 
 	guessed := missing > 0 || starting > 0 && measured > 1
 	if tolerated(ratio) || tolerated(ratio*counted/float64(current)) || guessed && (measured < 1) != (ratio < 1) {

@@ -148,7 +148,7 @@ func (r *plan) scaleInProportion(used []*TemplateStatus, surge int) {
 
 	slices.SortStableFunc(used, func(a, b *TemplateStatus) int { return b.Replicas - a.Replicas })
 	for _, t := range used {
-		share := int(math.Round(float64(t.Replicas*ceiling)/float64(previous))) - t.Replicas
+		share := int(math.Round(float64(t.Replicas)*float64(ceiling)/float64(previous))) - t.Replicas
 		switch {
 		case left == 0:
 			share = 0

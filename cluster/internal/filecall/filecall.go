@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
@@ -40,6 +41,13 @@ type Call struct {
 	Write   session.WriteOptions `json:"write,omitzero"`
 	Read    session.ReadOptions  `json:"read,omitzero"`
 	Options session.FileOptions  `json:"options,omitzero"`
+}
+
+// MarshalJSON encodes a Depth of math.MaxInt so that a 32-bit node can decode it.
+func (c Call) MarshalJSON() ([]byte, error) {
+	type plain Call
+	c.Options.Depth = min(c.Options.Depth, math.MaxInt32)
+	return json.Marshal(plain(c))
 }
 
 // User returns the User of the method's options.

@@ -2,6 +2,7 @@ package filecall
 
 import (
 	"encoding/json"
+	"math"
 	"reflect"
 	"slices"
 	"testing"
@@ -36,4 +37,16 @@ func FuzzRecordsArriveUnchanged(f *testing.F) {
 			t.Errorf("got %+v; want %+v twice", got, want)
 		}
 	})
+}
+
+func TestA32BitNodeCanDecodeTheDepthForAllLevels(t *testing.T) {
+	data, err := json.Marshal(Call{Method: ReadDir, Options: session.FileOptions{Depth: math.MaxInt}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var decoded struct{ Options struct{ Depth int32 } }
+	if err := json.Unmarshal(data, &decoded); err != nil || decoded.Options.Depth != math.MaxInt32 {
+		t.Errorf("%s gives the depth %d: %v", data, decoded.Options.Depth, err)
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"strings"
 	"sync"
 
@@ -20,7 +21,7 @@ import (
 func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error) {
 	query := podlog.Query{
 		Pod:        podKey,
-		Tail:       opts.Tail,
+		Tail:       min(opts.Tail, math.MaxInt32), // for a 32-bit node
 		Follow:     opts.Follow,
 		Container:  opts.Container,
 		Previous:   opts.Previous,
