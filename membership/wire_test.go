@@ -17,7 +17,7 @@ var testBoot = newBoot(time.UnixMilli(1_000_000))
 func TestBootOrder(t *testing.T) {
 	last := ""
 	for i := range 1000 {
-		b := newBoot(time.UnixMilli(int64(i * i * i * 1000)))
+		b := newBoot(time.UnixMilli(int64(i*i*i) * 1000))
 		if len(b) != bootLen || b <= last {
 			t.Fatalf("boot %q after %q", b, last)
 		}

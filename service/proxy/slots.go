@@ -140,7 +140,7 @@ func resizeSlots(old []netip.AddrPort, n int) []netip.AddrPort {
 	}
 	out := make([]netip.AddrPort, n)
 	for i := range out {
-		out[i] = old[i*len(old)/n]
+		out[i] = old[int64(i)*int64(len(old))/int64(n)]
 	}
 	return out
 }

@@ -7,6 +7,7 @@ import (
 
 	"hash/crc32"
 	"io"
+	"math"
 	"os"
 	"runtime"
 	"slices"
@@ -67,9 +68,9 @@ func TestReadDamaged(t *testing.T) {
 }
 
 // TestReadLongRecord checks that a huge record length is not refused by itself: a key may have more than 1 GiB of
-// history.
+// history, if the address space allows.
 func TestReadLongRecord(t *testing.T) {
-	b := codec.AppendUint(append(dump(t, newTestState(t))[:12:12], recKey), 1<<40)
+	b := codec.AppendUint(append(dump(t, newTestState(t))[:12:12], recKey), min(1<<40, math.MaxInt/2))
 	if _, err := Read(bytes.NewReader(b), func() error { return nil }); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Error(err)
 	}
