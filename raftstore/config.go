@@ -150,7 +150,8 @@ type Config struct {
 	ProbeInterval time.Duration
 	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of
 	// the state is larger, that size applies instead. SnapshotBytes determines how much log a restart replays, and how
-	// far a follower may lag before it needs a snapshot. 4 KiB to 1 TiB, default 64 MiB.
+	// far a follower may lag before it needs a snapshot. It also sizes the log's files, between 1 and 64 MiB, and Open
+	// needs the memory for one of them. 4 KiB to 1 TiB, default 64 MiB.
 	SnapshotBytes int64
 
 	// Quota limits the store's size in bytes: live keys and values, and the history after the oldest revision, plus 128
@@ -260,6 +261,10 @@ func (c *Config) foundingSize() int {
 	}
 	return c.BootstrapExpect
 }
+
+// segmentBytes is the size of the log's files, in whole MiB. Open reads each file into memory at once, and the log is
+// truncated by whole files, so a small SnapshotBytes saves memory and disk only with small files.
+func (c *Config) segmentBytes() int64 { return min(max(c.SnapshotBytes>>20, 1), 64) << 20 }
 
 // defaultAndCheckLimits covers the timeouts, the sizes and the number of voters.
 func (c *Config) defaultAndCheckLimits(faults *validation.FieldErrors) {

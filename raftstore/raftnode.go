@@ -77,7 +77,7 @@ func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 }
 
 func (n *raftNode) openDataDir() (err error) {
-	n.dir, err = datadir.Open(n.cfg.FS, n.cfg.Dir, n.cfg.Name, n.cfg.Cluster, n.log)
+	n.dir, err = datadir.Open(n.cfg.FS, n.cfg.Dir, n.cfg.Name, n.cfg.Cluster, n.cfg.segmentBytes(), n.log)
 	if err != nil {
 		return classifyStorageError(err)
 	}

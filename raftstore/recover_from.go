@@ -14,7 +14,7 @@ func recoverIfAsked(cfg Config) error {
 		return nil
 	}
 
-	dir, err := datadir.Open(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger)
+	dir, err := datadir.Open(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.segmentBytes(), cfg.Logger)
 	if err != nil {
 		return fmt.Errorf("raftstore: opening %s: %w", cfg.Dir, classifyStorageError(err))
 	}

@@ -44,10 +44,10 @@ type Dir struct {
 }
 
 // Open creates the directory if necessary, locks it and opens its files. name and cluster are the names of the node and
-// its cluster. On error nothing stays open.
-func Open(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*Dir, error) {
+// its cluster. segmentBytes is as in [wal.Config]. On error nothing stays open.
+func Open(fsys wal.FS, dir, name, cluster string, segmentBytes int64, logger *slog.Logger) (*Dir, error) {
 	d := &Dir{fs: fsys, path: dir}
-	if err := d.openFiles(fsys, dir, name, cluster, logger); err != nil {
+	if err := d.openFiles(fsys, dir, name, cluster, segmentBytes, logger); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
@@ -65,7 +65,7 @@ func (d *Dir) lockAndIdentify(fsys wal.FS, dir, name, cluster string) (err error
 	return err
 }
 
-func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (err error) {
+func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, segmentBytes int64, logger *slog.Logger) (err error) {
 	if err := d.lockAndIdentify(fsys, dir, name, cluster); err != nil {
 		return err
 	}
@@ -76,7 +76,9 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 		return fmt.Errorf("opening the record of the applied entry: %w", err)
 	}
 
-	d.Log, err = wal.Open(wal.Config{Dir: logDir, FS: fsys, CacheBytes: logCacheBytes, Logger: logger})
+	d.Log, err = wal.Open(wal.Config{
+		Dir: logDir, FS: fsys, SegmentBytes: segmentBytes, CacheBytes: logCacheBytes, Logger: logger,
+	})
 	if err != nil {
 		return err
 	}
@@ -164,7 +166,7 @@ func OpenExisting(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (
 	if !slices.Contains(names, "node") {
 		return nil, fmt.Errorf("%w: no node has used it", ErrNoStore)
 	}
-	return Open(fsys, dir, name, cluster, logger)
+	return Open(fsys, dir, name, cluster, 0, logger)
 }
 
 // BootstrapLog writes the first entry of a new cluster's log, unless it is already there.

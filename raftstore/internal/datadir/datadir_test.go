@@ -11,7 +11,7 @@ import (
 )
 
 func TestBootstrapAfterACrashBetweenTermAndEntry(t *testing.T) {
-	d, err := Open(disk.New(), "data", "a", "", slog.New(slog.DiscardHandler))
+	d, err := Open(disk.New(), "data", "a", "", 0, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,7 +27,7 @@ func Restore(fsys wal.FS, dir, name, cluster string, logger *slog.Logger, st *mv
 		return fmt.Errorf("%w: it has %q", ErrNotEmpty, names[0])
 	}
 
-	d, err := Open(fsys, dir, name, cluster, logger)
+	d, err := Open(fsys, dir, name, cluster, 0, logger)
 	if err != nil {
 		return err
 	}

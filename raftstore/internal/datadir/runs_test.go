@@ -13,7 +13,7 @@ func TestOnlyRunsInTheSamePlaceCountAsCrashed(t *testing.T) {
 	// crash runs a node that does not call EndRun.
 	crash := func(path, host string, run uint64, want ...uint64) {
 		t.Helper()
-		d, err := Open(wal.OS(), path, "a", "", slog.New(slog.DiscardHandler))
+		d, err := Open(wal.OS(), path, "a", "", 0, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
