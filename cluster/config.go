@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"strconv"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -109,8 +109,8 @@ type Config struct {
 	// InitialTaints go into the node's row when the node first joins, before it can get a pod. Once removed from the
 	// row, they do not come back, as Taints do. A node that was forgotten gets them again. At most 64; default none.
 	InitialTaints []scheduler.Taint
-	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address and the system
-	// is Linux or Windows; otherwise [SharedAddress].
+	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address and the machine
+	// has all of 127.0.0.0/8, which macOS does not; otherwise [SharedAddress].
 	//
 	// A worker takes the fields that it leaves unset from its servers, except DNS, NetNS and Network, and takes
 	// Masquerade only if Mode is unset too, or with WorkerConfig.InheritMasquerade. A worker with another Mode or
@@ -256,11 +256,15 @@ func (c *Config) completePodNetwork() (err error) {
 	}
 
 	if p.Mode == "" {
-		// Other systems have only the first address of the loopback network.
 		p.Mode = SharedAddress
-		if isLoopback(c.Listen) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
+		if isLoopback(c.Listen) && !loopback.IsSingle() {
 			p.Mode = Loopback
 		}
+	}
+
+	// The proxy cannot listen on the virtual IPs themselves.
+	if p.Mode == SharedAddress && unlessSystem(p.Network) == nil && loopback.IsSingle() {
+		p.Network = &loopback.PortMap{}
 	}
 
 	c.PodNetwork, err = p.Complete()

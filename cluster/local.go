@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
@@ -41,6 +42,10 @@ type LocalConfig struct {
 	// testing/synctest bubble, in virtual time. Pods must then use Running.Listen or Running.Network. There is no
 	// Proxy, so services are reached through Running.Network and Node.Dialer. Default: pods have real addresses of the
 	// loopback network, and may be processes.
+	//
+	// If the machine has only 127.0.0.1, as with macOS, ports of that address stand in for the addresses of pods and
+	// services. Node.Dialer and Running.Network still reach all those addresses. Running.Addr, Pod.HostAddr and the
+	// variables of a process, such as $POD_IP and $PORT, name the stand-ins.
 	InMemory bool
 }
 
@@ -52,7 +57,8 @@ type LocalCluster struct {
 	temporary   bool
 	workerToken string
 	network     *memnet.Net
-	ports       *memoryPorts
+	ports       *memoryPorts         // for pods, with InMemory
+	podNetwork  clusterparts.Network // for pods, without InMemory
 
 	mu    sync.Mutex
 	nodes map[string]*Node
@@ -98,6 +104,11 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 
 	c.network = memnet.New(memnet.Config{Backlog: 1024})
 	c.ports = &memoryPorts{real: map[string]string{}}
+	c.podNetwork = clusterparts.SystemNetwork{}
+	if !cfg.InMemory && loopback.IsSingle() {
+		c.podNetwork = &loopback.PortMap{}
+	}
+
 	if err := c.openNodes(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -232,13 +243,17 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 
 	cfg.PodNetwork.Mode = cmp.Or(cfg.PodNetwork.Mode, Loopback)
 	if !c.cfg.InMemory {
-		cfg.PodNetwork.Network = clusterparts.SystemNetwork{}
+		cfg.PodNetwork.Network = c.podNetwork
 	} else if cfg.PodNetwork.Mode == Loopback {
 		cfg.PodNetwork.Network = memoryPodNetwork{host, c.ports}
 	}
 
 	if c.cfg.Configure != nil {
 		c.cfg.Configure(&cfg)
+	}
+
+	if _, isMapped := cfg.PodNetwork.Network.(*loopback.PortMap); isMapped && cfg.Run != nil {
+		cfg.Run = explainMissingAddress(cfg.Run)
 	}
 
 	own := cfg.Tune

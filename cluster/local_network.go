@@ -2,11 +2,14 @@ package cluster
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 )
 
@@ -82,4 +85,23 @@ type mappedListener struct {
 func (l *mappedListener) Close() error {
 	l.unmap()
 	return l.Listener.Close()
+}
+
+// explainMissingAddress adds advice to the error of a pod that has listened on its own address by itself, on a machine
+// that lacks that address.
+func explainMissingAddress(run func(context.Context, Running) error) func(context.Context, Running) error {
+	return func(ctx context.Context, r Running) error {
+		err := run(ctx, r)
+		failed, isNet := errors.AsType[*net.OpError](err)
+		if !isNet || failed.Op != "listen" || failed.Addr == nil {
+			return err
+		}
+
+		addr, _ := netip.ParseAddrPort(failed.Addr.String()) // the machine lacks no other kind of address
+		if !loopback.Lacks(addr.Addr()) {
+			return err
+		}
+
+		return fmt.Errorf("%w; this machine has only 127.0.0.1, so use Running.Listen, or listen on Running.Addr", err)
+	}
 }

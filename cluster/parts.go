@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership"
@@ -148,9 +149,14 @@ func (p *Parts) deriveDataPlanes(c *Config, log *slog.Logger) {
 	zone := c.Labels[clusterparts.LabelZone]
 	network := unlessSystem(pods.Network)
 
+	dnsNetwork := network
+	if _, isMapped := network.(*loopback.PortMap); isMapped { // a resolver asks port 53, and no other
+		dnsNetwork = nil
+	}
+
 	p.Endpoints = &service.TrackerConfig{Logger: log}
 	p.Policy = &netpolicy.TrackerConfig{Logger: log}
-	p.DNS = &dns.Config{Network: network, Logger: log}
+	p.DNS = &dns.Config{Network: dnsNetwork, Logger: log}
 	p.Zone = &dns.ZoneConfig{
 		Origin:   "cluster.local.",
 		Reverse:  append(append([]netip.Prefix{}, pods.Pods...), pods.Services...),
@@ -168,7 +174,7 @@ func (p *Parts) deriveDataPlanes(c *Config, log *slog.Logger) {
 	}
 
 	if pods.Mode == Namespaces || pods.DNS {
-		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: network, Logger: log}
+		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: dnsNetwork, Logger: log}
 	}
 
 	switch {

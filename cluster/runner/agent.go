@@ -93,5 +93,8 @@ type nodeAgent interface {
 	UnlessListening(index int, check func() error) error
 	// DialAsNode connects by TCP as the node, which policy always lets through to its own pods.
 	DialAsNode(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
+	// TranslateAddr returns where any program finds a port of a pod or a service. That is addr, unless a port of
+	// 127.0.0.1 stands in for an address that the machine lacks.
+	TranslateAddr(protocol clusterparts.Protocol, addr netip.AddrPort) netip.AddrPort
 	ReportMetric(ctx context.Context, p workload.Pod, metric string, value float64) error
 }

@@ -30,7 +30,7 @@ func (r Running) PodVariables() map[string]string {
 	env := map[string]string{"POD_NAME": r.Name, "POD_NAMESPACE": r.Namespace, "NODE_NAME": r.Status.Node}
 	var addrs []string
 	for _, addr := range r.Status.Addrs {
-		addrs = append(addrs, addr.String())
+		addrs = append(addrs, r.translateAddr(clusterparts.TCP, addr, 0).Addr().String())
 	}
 
 	if len(addrs) > 0 {

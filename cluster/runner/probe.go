@@ -20,7 +20,11 @@ func ProbeTCP(ctx context.Context, r Running) error {
 		if !r.isProbed(port) {
 			continue
 		}
-		if err := r.checkPortOpen(ctx, i); err != nil {
+
+		err := r.checkPortOpen(ctx, i)
+		if err != nil && r.addrOfPort(i).Port() != port.Port {
+			return fmt.Errorf("%w; the pod must listen on $PORT, which is not %d on this node", err, port.Port)
+		} else if err != nil {
 			return err
 		}
 	}

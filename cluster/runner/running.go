@@ -145,7 +145,8 @@ func (r Running) VolumeDir(name string) string {
 }
 
 // Addr returns where the pod has to listen for one of its Ports, given by name or number; "" is the first TCP port.
-// With SharedAddress the port differs from the declared port. The result is the zero value if the pod has no such port.
+// With SharedAddress, and on a machine whose only loopback address is 127.0.0.1, the port differs from the declared
+// port. The result is the zero value if the pod has no such port.
 func (r Running) Addr(port string) netip.AddrPort {
 	return r.addrOfPort(workload.FindPort(r.Ports, port))
 }
@@ -157,7 +158,15 @@ func (r Running) addrOfPort(i int) netip.AddrPort {
 	case i < len(r.Status.Ports):
 		return netip.AddrPortFrom(r.Status.Addrs[0], r.Status.Ports[i])
 	}
-	return netip.AddrPortFrom(r.Status.Addrs[0], r.Ports[i].Port)
+	return r.translateAddr(r.Ports[i].Protocol, r.Status.Addrs[0], r.Ports[i].Port)
+}
+
+// translateAddr returns where any program finds a port of a pod or a service.
+func (r Running) translateAddr(protocol clusterparts.Protocol, addr netip.Addr, port uint16) netip.AddrPort {
+	if agent, fromNode := r.Agent.(nodeAgent); fromNode {
+		return agent.TranslateAddr(protocol, netip.AddrPortFrom(addr, port))
+	}
+	return netip.AddrPortFrom(addr, port)
 }
 
 // Listen listens on one of the pod's TCP ports, named as for [Running.Addr], in all its address families. The listener

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"iter"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,18 +34,18 @@ func (r Running) ServiceLinks(ctx context.Context) map[string]string {
 	return r.serviceVariables(ctx, true)
 }
 
-func addLinks(env map[string]string, s clusterparts.Service) {
+func (r Running) addLinks(env map[string]string, s clusterparts.Service) {
 	prefix := variableName("", s.Name) + "_PORT"
 	for _, port := range slices.Backward(s.Ports) {
 		protocol := strings.ToLower(string(cmp.Or(port.Protocol, clusterparts.TCP)))
-		number := strconv.Itoa(int(port.Port))
-		link, name := protocol+"://"+net.JoinHostPort(s.VIPs[0].String(), number), variableName(prefix,
-			"_"+number+"_"+protocol)
+		addr := r.translateAddr(port.Protocol, s.VIPs[0], port.Port)
+		link := protocol + "://" + addr.String()
+		name := variableName(prefix, "_"+strconv.Itoa(int(port.Port))+"_"+protocol)
 		env[prefix] = link
 		env[name] = link
 		env[name+"_PROTO"] = protocol
-		env[name+"_PORT"] = number
-		env[name+"_ADDR"] = s.VIPs[0].String()
+		env[name+"_PORT"] = strconv.Itoa(int(addr.Port()))
+		env[name+"_ADDR"] = addr.Addr().String()
 	}
 }
 
@@ -60,17 +59,18 @@ func (r Running) serviceVariables(ctx context.Context, withLinks bool) map[strin
 			continue
 		}
 		if withLinks {
-			addLinks(env, s)
+			r.addLinks(env, s)
 		}
 
 		prefix := variableName("", s.Name) + "_SERVICE_"
-		env[prefix+"HOST"] = s.VIPs[0].String()
+		env[prefix+"HOST"] = r.translateAddr(clusterparts.TCP, s.VIPs[0], 0).Addr().String()
 		for i, port := range s.Ports {
+			number := strconv.Itoa(int(r.translateAddr(port.Protocol, s.VIPs[0], port.Port).Port()))
 			if i == 0 {
-				env[prefix+"PORT"] = strconv.Itoa(int(port.Port))
+				env[prefix+"PORT"] = number
 			}
 			if port.Name != "" {
-				env[variableName(prefix+"PORT_", port.Name)] = strconv.Itoa(int(port.Port))
+				env[variableName(prefix+"PORT_", port.Name)] = number
 			}
 		}
 	}

@@ -16,8 +16,9 @@ type NetworkMode string
 
 const (
 	// Loopback gives each pod an address of the loopback network. This mode needs no privileges, and all nodes must be
-	// on one machine. Network policies are checked for connections to a service's address and for connections through
-	// Running.Network. A process can bypass the policies.
+	// on one machine. Except in cluster.Local, that machine must have all of 127.0.0.0/8, which macOS does not. Network
+	// policies are checked for connections to a service's address and for connections through Running.Network. A
+	// process can bypass the policies.
 	Loopback NetworkMode = "Loopback"
 	// SharedAddress runs pods at their node's address, and maps each port of a pod to a port of the node. This mode
 	// needs no privileges and works across machines. Network policies cannot tell such pods apart, so policies are
@@ -60,7 +61,8 @@ type PodNetwork struct {
 	Pods []netip.Prefix
 	// Services are the ranges of the services' virtual IPs, at most one per family. Default for Namespaces:
 	// 10.96.0.0/16 and fd00:10:96::/112, in the families of Pods. Default for the other modes: 127.96.0.0/16, which
-	// each machine serves to its own programs.
+	// each machine serves to its own programs. A machine that has only 127.0.0.1 serves each service at a port of that
+	// address, which a process finds in its variables.
 	Services []netip.Prefix
 	// NodeBits is the size of each node's share of Pods, in bits of the address: 3 to 16. NodeBits must never change.
 	// Default 8, which is a /24 or a /120, and allows 253 pods on a node.

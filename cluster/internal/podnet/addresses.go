@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -36,6 +37,10 @@ type Addresses struct {
 
 // errNoAddress means that every slot has a pod.
 var errNoAddress = errors.New("cluster: the node has no free address or port")
+
+// errSingleLoopback keeps a pod from starting that could never listen.
+var errSingleLoopback = errors.New("cluster: the network mode Loopback needs all of 127.0.0.0/8, " +
+	"which this machine does not have; use the mode SharedAddress")
 
 // AddressesPerNode returns how many pods can have an address of their own on one node, or 0 if they share the node's.
 // It leaves out the first address of a prefix, the second, which is the node's, and the last.
@@ -129,6 +134,12 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 		for _, prefix := range a.prefixes {
 			s.Addrs = append(s.Addrs, addrOfSlot(prefix, slot))
 		}
+
+		if err == nil && len(p.Ports) > 0 && isSystem(a.cfg.Network) && slices.ContainsFunc(s.Addrs, loopback.Lacks) {
+			a.Free(p.Key(), s, 0)
+			return workload.PodStatus{}, errSingleLoopback
+		}
+
 		return s, err
 	}
 

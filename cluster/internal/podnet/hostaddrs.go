@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -60,7 +62,8 @@ func (a *Addresses) AssignHostAddrs(
 		switch {
 		case target.Port == 0 || len(s.Addrs) == 0:
 		case a.hostPorts == nil || p.HostNetwork:
-			at = a.findListenAddr(p, s, target)
+			network := strings.ToLower(string(target.Protocol))
+			at, err = loopback.Translate(a.cfg.Network, network, a.findListenAddr(p, s, target))
 		default:
 			at, err = a.assignForwardedAddr(ctx, p.Key(), p.HostPorts[i], s.Addrs, hostPortAt(s, i))
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/service/proxy"
@@ -133,8 +134,11 @@ func (c callerNetwork) DialContext(ctx context.Context, network, address string)
 
 // dialName resolves a name outside the cluster on the node, and then dials as the pod, so that policy sees the address.
 func (s *podSockets) dialName(ctx context.Context, network, address string) (c net.Conn, err error) {
+	_, isMapped := s.base.(*loopback.PortMap)
+	hasOwnNames := !isSystem(s.base) && !isMapped && s.pods.namespaces == nil
+
 	host, port, err := net.SplitHostPort(address)
-	if err != nil || !isSystem(s.base) && s.pods.namespaces == nil { // such a network has its own names
+	if err != nil || hasOwnNames {
 		return s.base.DialContext(ctx, network, address)
 	}
 

@@ -3,10 +3,13 @@ package podrun
 import (
 	"context"
 	"net"
+	"net/netip"
+	"strings"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 )
 
 // ListenOnPort is behind runner.Running.Listen.
@@ -30,6 +33,15 @@ func (r *Run) ListenOnPort(network clusterparts.Network, index int, address stri
 	}
 
 	return own, nil
+}
+
+// TranslateAddr is behind runner.Running.Addr, and the variables with addresses.
+func (r *Run) TranslateAddr(protocol clusterparts.Protocol, addr netip.AddrPort) netip.AddrPort {
+	translated, err := loopback.Translate(r.node.Network, strings.ToLower(string(protocol)), addr)
+	if err != nil { // listening on addr through the pod's network reports the error
+		return addr
+	}
+	return translated
 }
 
 func (r *Run) cutConnectionsAtKill() {
