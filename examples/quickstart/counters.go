@@ -18,7 +18,7 @@ func describeKeptRules(rules string) string {
 
 // reportCounters prints the counters of a node's data plane.
 func (s *story) reportCounters(ctx context.Context, n *cluster.Node) error {
-	if n.Proxy == nil {
+	if n.Proxy == nil || s.testbed.ports != nil { // with one address, the clients do not go through the proxy
 		return nil
 	}
 

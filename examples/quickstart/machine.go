@@ -12,17 +12,19 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/box"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
 // testbed is the simulated hardware. In kernel mode the machines are network namespaces on one switch. In user space
-// they are loopback addresses.
+// they are loopback addresses, or all share 127.0.0.1 if there is no other.
 type testbed struct {
 	machines  map[string]*machine // by the name of their node
 	lan       *box.Switch         // nil in user space
 	block     byte                // in user space, all addresses are in 127.block.0.0/16
 	blockLock net.Listener        // keeps other quickstarts out of that block
+	ports     *loopback.PortMap   // stands in for that block; nil unless the machines share 127.0.0.1
 }
 
 // newTestbed makes a machine for each name.
@@ -30,9 +32,12 @@ func newTestbed(ctx context.Context, kernel bool, names []string) (*testbed, err
 	g := &testbed{machines: map[string]*machine{}}
 
 	var err error
-	if kernel {
+	switch {
+	case kernel:
 		g.lan, err = box.NewSwitch()
-	} else {
+	case loopback.IsSingle():
+		g.block, g.ports = randomBlock(), &loopback.PortMap{}
+	default:
 		err = g.chooseAddressBlock(ctx)
 	}
 	if err != nil {
@@ -56,6 +61,9 @@ func (g *testbed) addMachine(name string, host byte) error {
 	if g.lan == nil {
 		m.network = clusterparts.SystemNetwork{}
 		m.listen = netip.AddrPortFrom(g.loopbackAddr(0, host), 0)
+		if g.ports != nil {
+			m.listen = netip.AddrPortFrom(loopback.Localhost(), 0)
+		}
 		return nil
 	}
 
@@ -76,9 +84,11 @@ func (g *testbed) loopbackAddr(third, fourth byte) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, g.block, third, fourth})
 }
 
+func randomBlock() byte { return byte(128 + rand.IntN(96)) }
+
 func (g *testbed) chooseAddressBlock(ctx context.Context) (err error) {
 	for range 100 {
-		g.block = byte(128 + rand.IntN(96))
+		g.block = randomBlock()
 		g.blockLock, err = new(net.ListenConfig).Listen(ctx,
 			"tcp", netip.AddrPortFrom(g.loopbackAddr(0, 254), port).String())
 		if err == nil {
@@ -139,6 +149,9 @@ func (m *machine) hostNode(cfg *cluster.Config) {
 		Mode:     cluster.Loopback,
 		Pods:     []netip.Prefix{netip.PrefixFrom(m.testbed.loopbackAddr(128, 0), 17)},
 		Services: []netip.Prefix{netip.PrefixFrom(m.testbed.loopbackAddr(96, 0), 24)},
+	}
+	if m.testbed.ports != nil {
+		cfg.PodNetwork.Network = m.testbed.ports
 	}
 }
 

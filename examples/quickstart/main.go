@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -96,6 +97,23 @@ func stepNames() []string {
 	return names
 }
 
+// describeMode says what serves the virtual IP and the policy, and what the steps therefore cannot show.
+func describeMode(r *report, kernel bool) {
+	switch {
+	case kernel:
+		r.printf("virtual IP and policy are nftables rules, met by real packets between network namespaces")
+		return
+	case loopback.IsSingle():
+		r.printf("this machine has only 127.0.0.1, whose ports stand in for the addresses of pods and services")
+		r.printf("virtual IP and policy are a dialer in the client's node, which asks the policy's evaluator")
+	default:
+		r.printf("virtual IP and policy are a proxy in user space, which asks the policy's evaluator")
+	}
+
+	r.printf("not enforced without Linux's kernel: the policy (step deny), against a pod that connects past its node")
+	r.printf("not shown without Linux's kernel: a virtual IP that works while its node is down (step restart)")
+}
+
 func run(opt options) int {
 	var dashboard net.Listener
 	if opt.stay {
@@ -134,13 +152,9 @@ func run(opt options) int {
 		r.printf("nftables cannot be used here: %v", refused)
 	}
 
-	if kernel {
-		r.printf("virtual IP and policy are nftables rules, met by real packets between network namespaces")
-	} else {
-		r.printf("virtual IP and policy are a proxy in user space, which asks the policy's evaluator")
-	}
-
+	describeMode(r, kernel)
 	r.endStep(nil)
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
 	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -32,7 +33,7 @@ func runQuickstart(t *testing.T, args ...string) (lines []line, status int) {
 	t.Helper()
 	tmp := t.TempDir()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], append([]string{"-json"}, args...)...)
-	cmd.Env = append(os.Environ(), asProgram+"=1", "TMPDIR="+tmp)
+	cmd.Env = append(os.Environ(), asProgram+"=1", "TMPDIR="+tmp, "TMP="+tmp)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -90,27 +91,44 @@ func TestStory(t *testing.T) {
 				needKernel(t)
 			}
 
-			lines, status := runQuickstart(t, "-mode", mode, "-limit", stepLimit)
-			held := map[string]bool{}
-			for _, l := range lines {
-				if l.OK != nil {
-					held[l.Step] = *l.OK
-				}
-				if l.Error != "" {
-					t.Errorf("%+v", l)
-				}
-			}
-
-			for _, s := range steps {
-				if !held[s.name] {
-					t.Errorf("step %s did not hold", s.name)
-				}
-			}
-
-			if status != 0 {
-				t.Errorf("status %d", status)
-			}
+			checkStory(t, mode)
 		})
+	}
+}
+
+func TestStoryWithSingleLoopback(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	loopbacktest.WithSingle(t, func(t *testing.T) { checkStory(t, "userspace") })
+}
+
+func checkStory(t *testing.T, mode string) {
+	t.Helper()
+	lines, status := runQuickstart(t, "-mode", mode, "-limit", stepLimit)
+
+	held := map[string]bool{}
+	for _, l := range lines {
+		if l.OK != nil {
+			held[l.Step] = *l.OK
+		}
+		if l.Error != "" {
+			t.Errorf("%+v", l)
+		}
+	}
+
+	for _, s := range steps {
+		if !held[s.name] {
+			t.Errorf("step %s did not hold", s.name)
+		}
+	}
+
+	admitsLimit := slices.ContainsFunc(lines, func(l line) bool { return strings.Contains(l.Text, "not enforced") })
+	if admitsLimit != (mode == "userspace") {
+		t.Errorf("in the mode %s, it says that a step is not enforced: %v", mode, admitsLimit)
+	}
+
+	if status != 0 {
+		t.Errorf("status %d", status)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
@@ -19,12 +20,13 @@ import (
 // process is a pod's function that, like the processes of cluster.Processes, runs on while its node process is
 // restarted.
 type process struct {
-	key    string
-	addr   netip.Addr
-	ns     *netns.NS // open, so that the pod's namespace lasts; nil in user space
-	cancel context.CancelFunc
-	failed chan error
-	ended  chan struct{}
+	key     string
+	addr    netip.Addr
+	ns      *netns.NS            // open, so that the pod's namespace lasts; nil in user space
+	viaNode clusterparts.Network // nil unless the machines share 127.0.0.1
+	cancel  context.CancelFunc
+	failed  chan error
+	ended   chan struct{}
 }
 
 // runAsProcess starts the pod, or attaches to it if it runs.
@@ -61,6 +63,9 @@ func (m *machine) startProcess(
 			return nil, err
 		}
 		r.Network = p.ns
+	}
+	if m.testbed.ports != nil {
+		p.viaNode = r.Network
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
@@ -102,11 +107,16 @@ func (m *machine) listProcesses() []*process {
 	return slices.Collect(maps.Values(m.pods))
 }
 
-// DialContext connects from the pod as any program would, without the help of its node.
+// DialContext connects from the pod as any program would, without the help of its node. Only where the pod has no real
+// address, its node has to connect for it.
 func (p *process) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	if p.ns != nil {
 		return p.ns.DialContext(ctx, network, address)
 	}
+	if p.viaNode != nil {
+		return p.viaNode.DialContext(ctx, network, address)
+	}
+
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: p.addr.AsSlice()}}
 	if strings.HasPrefix(network, "udp") {
 		dialer.LocalAddr = &net.UDPAddr{IP: p.addr.AsSlice()}

@@ -463,6 +463,10 @@ func (s *story) applyPolicy(ctx context.Context) error {
 		s.printf("the %s: allowed %v, %v", pod, d.Allow, d.Ingress)
 	}
 
+	if !s.kernel {
+		s.printf("checked, not enforced: only Linux's kernel stops a pod that connects past its node")
+	}
+
 	err := errors.Join(s.reportCounters(ctx, s.nodes["n4"]), s.reportCounters(ctx, s.nodes["n5"]))
 	if err == nil && s.kernel && s.dropped == 0 {
 		return errors.New("no kernel has counted a packet that policy dropped")
