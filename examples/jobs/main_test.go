@@ -1,5 +1,3 @@
-//go:build unix
-
 package main
 
 import (
@@ -31,7 +29,7 @@ func TestOutputIsThatOfTheReadme(t *testing.T) {
 	want, _, _ := strings.Cut(rest, "```")
 	program, _ := os.Executable()
 	dir, cmd := t.TempDir(), exec.CommandContext(t.Context(), program)
-	cmd.Env = append(os.Environ(), "AS_JOBS=1", "TMPDIR="+dir)
+	cmd.Env = append(os.Environ(), "AS_JOBS=1", "TMPDIR="+dir, "TMP="+dir)
 	out, err := cmd.CombinedOutput()
 
 	left, _ := os.ReadDir(dir)
