@@ -161,9 +161,9 @@ func TestScopesAndClaimsAreRequired(t *testing.T) {
 			{"/scopes", "scoped", tokenClaims{"scp": []string{"read", "write"}}},
 			{"/scopes", "403", tokenClaims{"scope": "read writer"}},
 			{"/scopes", "403", nil},
-			{"/", "in", tokenClaims{"realm": owner, level: 10000000000000001}},
+			{"/", "in", tokenClaims{"realm": owner, level: int64(10000000000000001)}},
 			{"/", "in", tokenClaims{"realm": owner, level: true}},
-			{"/", "403", tokenClaims{"realm": owner, level: 10000000000000000}},
+			{"/", "403", tokenClaims{"realm": owner, level: int64(10000000000000000)}},
 			{"/", "403", tokenClaims{"realm": owner}},
 			{"/", "403", tokenClaims{"realm": "owner", level: true}},
 		} {

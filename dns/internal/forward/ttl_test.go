@@ -25,7 +25,7 @@ func TestCacheTTL(t *testing.T) {
 	}{
 		{"the shortest", Config{}, answer{0, []string{fmt.Sprintf(cname, 40), "a.example.org. 20 IN A " + addr}}, 20 * time.Second},
 		{"no time", Config{}, answer{0, []string{fmt.Sprintf(a, 0)}}, 0},
-		{"more than 31 bits", Config{}, answer{0, []string{fmt.Sprintf(a, 1<<31)}}, time.Hour},
+		{"more than 31 bits", Config{}, answer{0, []string{fmt.Sprintf(a, uint32(1<<31))}}, time.Hour},
 		{"at least", Config{MinTTL: 10 * time.Second}, answer{0, []string{fmt.Sprintf(a, 5)}}, 10 * time.Second},
 		{"at most", Config{MaxTTL: time.Minute}, answer{0, []string{fmt.Sprintf(a, 600)}}, time.Minute},
 		{"no such name", Config{}, answer{3, []string{soa + "30"}}, 30 * time.Second},
