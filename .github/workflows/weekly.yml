@@ -30,6 +30,8 @@ jobs:
           - { suite: containers, args: -shard 2/3, minutes: 240 }
           - { suite: containers, args: -shard 3/3, minutes: 240 }
           - { suite: kernels, minutes: 240 }
+          - { suite: platforms, args: -shard 1/2, minutes: 180 }
+          - { suite: platforms, args: -shard 2/2, minutes: 180 }
           - { suite: upgrade, minutes: 120 }
           - { suite: soak, minutes: 240 }
           - { suite: release, args: -shard 1/2, minutes: 240 }
