@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 )
@@ -172,6 +173,7 @@ func TestListenForms(t *testing.T) {
 
 // A member whose only seed is itself, under any address, is synced.
 func TestOwnSeed(t *testing.T) {
+	loopbacktest.NeedAll(t)
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

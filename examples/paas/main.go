@@ -10,6 +10,7 @@ import (
 	"log"
 	"log/slog"
 	"net/http"
+	"net/netip"
 	"os"
 	"os/signal"
 	"path"
@@ -111,7 +112,19 @@ func deploy(ctx context.Context, node *cluster.Node, key string, app workload.Se
 		return "", fmt.Errorf("waiting until all nodes route to app %s: %w", key, err)
 	}
 
-	return fmt.Sprintf("http://%v:8080", stored.Value.VIPs[0]), nil
+	return "http://" + realAddr(ctx, node, netip.AddrPortFrom(stored.Value.VIPs[0], 8080)), nil
+}
+
+// realAddr returns where the machine's programs reach a virtual IP. That is the virtual IP itself, unless a port of
+// 127.0.0.1 stands in for it, as on macOS.
+func realAddr(ctx context.Context, node *cluster.Node, vip netip.AddrPort) string {
+	conn, err := node.Config().PodNetwork.Network.DialContext(ctx, "tcp", vip.String())
+	if err != nil { // the app may have no replicas
+		return vip.String()
+	}
+	defer conn.Close()
+
+	return conn.RemoteAddr().String()
 }
 
 // remove deletes an app with its service, and returns the revision of that write.

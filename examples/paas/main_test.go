@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -19,6 +18,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/loopback"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // The test binary is also the node, and the app that is rolled out.
@@ -66,28 +67,25 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	}
 }
 
-// machine is a node with an address of its own.
+// machine is a node with ports of its own.
 type machine struct {
-	name, addr, dir string
-	token           string
-	cmd             *exec.Cmd
+	name, dir   string
+	listen, api string
+	token       string
+	cmd         *exec.Cmd
 }
 
 func newMachine(t *testing.T, name string) *machine {
-	return &machine{
-		name: name,
-		addr: fmt.Sprintf("127.%d.%d.%d", 248+rand.N(7), rand.N(256), 1+rand.N(254)),
-		dir:  t.TempDir(),
-	}
+	return &machine{name: name, dir: t.TempDir(), listen: porttest.Addr(t), api: porttest.Addr(t)}
 }
 
-func (m *machine) appURL(name string) string { return "http://" + m.addr + ":8000/apps/" + name }
+func (m *machine) appURL(name string) string { return "http://" + m.api + "/apps/" + name }
 
 // start returns when the node has joined.
 func (m *machine) start(t *testing.T, args ...string) {
 	program, _ := os.Executable()
 	cmd := exec.Command(program,
-		append(args, "-name", m.name, "-dir", m.dir, "-listen", m.addr+":7000", "-api", m.addr+":8000")...)
+		append(args, "-name", m.name, "-dir", m.dir, "-listen", m.listen, "-api", m.api)...)
 
 	m.cmd, cmd.Env, cmd.Stderr = cmd, append(os.Environ(), "AS=node", "TOKEN="+m.token), t.Output()
 	if err := cmd.Start(); err != nil {
@@ -107,12 +105,12 @@ func TestRollOutAndRestart(t *testing.T) {
 	n1.token = "new"
 	n1.start(t)
 
-	status, answer := request("POST", "http://"+n1.addr+":8000/tokens", "")
+	status, answer := request("POST", "http://"+n1.api+"/tokens", "")
 	if json.Unmarshal([]byte(answer), &n2.token) != nil {
 		t.Fatal(status, answer)
 	}
 
-	n2.start(t, "-join", n1.addr+":7000")
+	n2.start(t, "-join", n1.listen)
 	deploy := func(through *machine, version string) (url string) {
 		t.Helper()
 		// One copy per node, so that the rollout waits for both.
@@ -141,7 +139,7 @@ func TestRollOutAndRestart(t *testing.T) {
 
 	url := deploy(n2, "v1")
 	askBothCopies(url, "v1")
-	if again := deploy(n1, "v2"); again != url {
+	if again := deploy(n1, "v2"); again != url && !loopback.IsSingle() { // there, each node has a port for it
 		t.Errorf("its address has changed from %s to %s", url, again)
 	}
 
@@ -151,7 +149,7 @@ func TestRollOutAndRestart(t *testing.T) {
 	if err := n2.cmd.Wait(); err != nil {
 		t.Errorf("the shutdown: %v", err)
 	}
-	n2.start(t, "-join", n1.addr+":7000")
+	n2.start(t, "-join", n1.listen)
 	if after := askBothCopies(deploy(n2, "v2"), "v2"); !maps.Equal(after, before) {
 		t.Errorf("after a node's restart %v answer; before, %v", after, before)
 	}

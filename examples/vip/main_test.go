@@ -255,7 +255,7 @@ func TestManifestsChange(t *testing.T) {
 		}
 	}
 
-	free, err := net.Listen("tcp", "127.9.0.81:0")
+	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -264,7 +264,7 @@ func TestManifestsChange(t *testing.T) {
 	free.Close()
 	world := func(name, endpoint string) string {
 		_, port, _ := net.SplitHostPort(at)
-		return strings.NewReplacer("near", name, "10.0.0.1", "127.9.0.81", "port: 80}",
+		return strings.NewReplacer("near", name, "10.0.0.1", "127.0.0.1", "port: 80}",
 			"port: "+port+"}", "10.1.0.1", endpoint).Replace(
 			local[:strings.Index(local, "---")] + local[strings.LastIndex(local, "---"):])
 	}
@@ -559,7 +559,7 @@ func TestUserspace(t *testing.T) {
 	}()
 
 	_, port, _ := net.SplitHostPort(l.Addr().String())
-	free, err := net.Listen("tcp", "127.9.0.80:0")
+	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -570,7 +570,7 @@ func TestUserspace(t *testing.T) {
 kind: Service
 apiVersion: v1
 metadata: {name: web, namespace: shop}
-spec: {clusterIP: 127.9.0.80, clusterIPs: [127.9.0.80], ports: [{name: http, port: FRONT}, {name: sctp, protocol: SCTP, port: FRONT}]}
+spec: {clusterIP: 127.0.0.1, clusterIPs: [127.0.0.1], ports: [{name: http, port: FRONT}, {name: sctp, protocol: SCTP, port: FRONT}]}
 ---
 kind: EndpointSlice
 apiVersion: discovery.k8s.io/v1
@@ -589,7 +589,7 @@ spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 	r.expectLines("2 services, 3 addresses with port, 1 endpoints, in userspace mode",
 		"2 cannot be listened on: userspace mode needs local addresses and free ports")
 
-	c, err := net.Dial("tcp", "127.9.0.80:"+front)
+	c, err := net.Dial("tcp", "127.0.0.1:"+front)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -602,14 +602,14 @@ spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 	want := []string{
 		"CONNECTIONS ADDRESS PROTOCOL SERVICE PORT ENDPOINTS",
 		"192.0.2.1:80 TCP shop/elsewhere cannot be listened on",
-		"1 127.9.0.80:" + front + " TCP shop/web http 127.0.0.1:" + port,
-		"127.9.0.80:" + front + " SCTP shop/web sctp cannot be listened on",
+		"1 127.0.0.1:" + front + " TCP shop/web http 127.0.0.1:" + port,
+		"127.0.0.1:" + front + " SCTP shop/web sctp cannot be listened on",
 	}
 	if got := r.end(0); len(got) < len(want) || !slices.Equal(got[len(got)-len(want):], want) {
 		t.Errorf("at the end %q, want %q", got, want)
 	}
 
-	if c, err := net.Dial("tcp", "127.9.0.80:"+front); err == nil {
+	if c, err := net.Dial("tcp", "127.0.0.1:"+front); err == nil {
 		c.Close()
 		t.Error("still served after the end")
 	}

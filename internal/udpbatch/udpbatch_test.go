@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 )
 
 // echo replies with each datagram and its sender's address. The reply is deferred if the datagram starts with "later".
@@ -83,7 +84,7 @@ func TestListen(t *testing.T) {
 		to := map[string][]string{"127.0.0.1:0": {"127.0.0.1"}, "[::1]:0": {"::1"}}[address]
 		if to == nil {
 			to = []string{"127.0.0.1", "::1"}
-			if runtime.GOOS == "linux" {
+			if runtime.GOOS == "linux" && !loopback.IsSingle() {
 				to = append(to, "127.0.0.2", "127.7.7.7")
 			}
 		}

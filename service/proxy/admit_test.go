@@ -115,7 +115,7 @@ func TestUserspaceReadAhead(t *testing.T) {
 			leakCheck(t)
 			var server, proxy, client clusterparts.Network = clusterparts.SystemNetwork{}, clusterparts.SystemNetwork{},
 				clusterparts.SystemNetwork{}
-			listen, s := "127.0.0.2:0", serviceAt("127.9.0.7", porttest.Port(t), "")
+			listen, s := "127.0.0.1:0", serviceAt("127.0.0.1", porttest.Port(t), "")
 			if network == "memory" {
 				n, vip := newMemNetwork(t)
 				defer n.Close()

@@ -22,6 +22,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -142,10 +143,10 @@ func TestUserspaceAvoidsLoops(t *testing.T) {
 
 	ports := []uint16{porttest.Port(t), porttest.Port(t), porttest.Port(t)}
 	at := func(i int) netip.AddrPort {
-		return netip.AddrPortFrom(netip.MustParseAddr(fmt.Sprintf("127.9.7.%d", i+1)), ports[i])
+		return netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), ports[i])
 	}
 
-	real := serveTCP(t, sys, "r", "127.0.0.2:0").endpoint()
+	real := serveTCP(t, sys, "r", "127.0.0.1:0").endpoint()
 	p := openUser(t, Config{})
 	for i, eps := range [][]netip.AddrPort{{at(0)}, {at(2)}, {at(1), real}} { // itself, and two that lead to each other
 		s := serviceAt(at(i).Addr().String(), ports[i], "", eps...)
@@ -169,10 +170,10 @@ func TestUserspaceBalancesAndHalfCloses(t *testing.T) {
 	sys := clusterparts.SystemNetwork{}
 	var eps []netip.AddrPort
 	for i := range 3 {
-		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), fmt.Sprintf("127.0.0.%d:0", i+2)).endpoint())
+		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), "127.0.0.1:0").endpoint())
 	}
 
-	s := serviceAt("127.9.0.1", porttest.Port(t), "", eps...)
+	s := serviceAt("127.0.0.1", porttest.Port(t), "", eps...)
 	s.Slices[2].Endpoints[0].Weight = 2
 	p := openUser(t, Config{})
 	mustSet(t, p, s)
@@ -219,11 +220,11 @@ func TestUserspaceBalancesAndHalfCloses(t *testing.T) {
 func TestUserspaceTriesAnotherEndpoint(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
-	b := serveTCP(t, sys, "alive", "127.0.0.2:0")
-	gone := serveTCP(t, sys, "gone", "127.0.0.3:0")
+	b := serveTCP(t, sys, "alive", "127.0.0.1:0")
+	gone := serveTCP(t, sys, "gone", porttest.Addr(t))
 	gone.stop()
 	p := openUser(t, Config{})
-	s := serviceAt("127.9.0.2", porttest.Port(t), "", gone.endpoint(), b.endpoint())
+	s := serviceAt("127.0.0.1", porttest.Port(t), "", gone.endpoint(), b.endpoint())
 	mustSet(t, p, s)
 
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
@@ -233,7 +234,7 @@ func TestUserspaceTriesAnotherEndpoint(t *testing.T) {
 		}
 	}
 
-	mustSet(t, p, serviceAt("127.9.0.2", s.Ports[0].Port, "")) // no endpoints
+	mustSet(t, p, serviceAt("127.0.0.1", s.Ports[0].Port, "")) // no endpoints
 	if _, err := readGreeting(sys, vip); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("without endpoints: %v", err)
 	}
@@ -245,6 +246,7 @@ func TestUserspaceTriesAnotherEndpoint(t *testing.T) {
 }
 
 func TestUserspaceAsksAdmit(t *testing.T) {
+	loopbacktest.NeedAll(t)
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
@@ -287,6 +289,7 @@ func TestUserspaceAsksAdmit(t *testing.T) {
 }
 
 func TestUserspaceClientAddress(t *testing.T) {
+	loopbacktest.NeedAll(t)
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
 	b := serveTCP(t, sys, "b", "127.0.0.2:0")
@@ -314,8 +317,8 @@ func TestUserspaceClientAddress(t *testing.T) {
 func TestUserspaceServiceGoes(t *testing.T) {
 	leakCheck(t)
 	sys := clusterparts.SystemNetwork{}
-	b := serveTCP(t, sys, "b", "127.0.0.2:0")
-	s := serviceAt("127.9.0.4", porttest.Port(t), "", b.endpoint())
+	b := serveTCP(t, sys, "b", "127.0.0.1:0")
+	s := serviceAt("127.0.0.1", porttest.Port(t), "", b.endpoint())
 	vip := netip.AddrPortFrom(s.VIPs[0], s.Ports[0].Port).String()
 	p := openUser(t, Config{})
 	mustSet(t, p, s)
@@ -356,16 +359,16 @@ func TestUserspaceRollingChange(t *testing.T) {
 	sys := clusterparts.SystemNetwork{}
 	p := openUser(t, Config{})
 	port := porttest.Port(t)
-	vip := netip.AddrPortFrom(netip.MustParseAddr("127.9.0.5"), port).String()
-	dead := serveTCP(t, sys, "dead", "127.0.0.99:0")
+	vip := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port).String()
+	dead := serveTCP(t, sys, "dead", porttest.Addr(t))
 	dead.stop()
 
 	var eps []netip.AddrPort
 	for i := range 10 {
-		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), fmt.Sprintf("127.0.0.%d:0", i+2)).endpoint())
+		eps = append(eps, serveTCP(t, sys, fmt.Sprint(i), "127.0.0.1:0").endpoint())
 	}
 
-	mustSet(t, p, serviceAt("127.9.0.5", port, "", eps[0], dead.endpoint()))
+	mustSet(t, p, serviceAt("127.0.0.1", port, "", eps[0], dead.endpoint()))
 	stop := make(chan struct{})
 
 	var wg sync.WaitGroup
@@ -388,7 +391,7 @@ func TestUserspaceRollingChange(t *testing.T) {
 
 	changes := 0
 	for ; connects.Load() < int64(scale.N(1000)); changes++ {
-		mustSet(t, p, serviceAt("127.9.0.5", port, "", eps[changes%10], dead.endpoint()))
+		mustSet(t, p, serviceAt("127.0.0.1", port, "", eps[changes%10], dead.endpoint()))
 	}
 
 	close(stop)

@@ -9,14 +9,16 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
 // Of the nodes on one machine only one gets the address of a service.
 func TestAddressOfAnotherNodeIsNoProblem(t *testing.T) {
 	if runtime.GOOS != "linux" {
-		t.Skip("only Linux has all of 127.0.0.0/8")
+		t.Skip("only on Linux does a listener on all addresses keep others from a single address")
 	}
+	loopbacktest.NeedAll(t)
 
 	n, err := Open(Config{
 		Node:       "n1",
