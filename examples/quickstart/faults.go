@@ -200,6 +200,11 @@ func (s *story) closeCluster(context.Context) error {
 		return errors.New("left behind: " + left)
 	}
 
-	s.printf("closed in %.0f ms; no goroutine, no socket, no file, no rule is left", ms(took))
+	checked := "no goroutine, no socket, no file, no rule"
+	if !s.before.listsFiles() {
+		checked = "no goroutine"
+	}
+
+	s.printf("closed in %.0f ms; %s is left", ms(took), checked)
 	return nil
 }

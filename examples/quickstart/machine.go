@@ -14,7 +14,6 @@ import (
 	"github.com/clusterparts/clusterparts/internal/box"
 	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/netns"
-	"github.com/clusterparts/clusterparts/membership"
 )
 
 // testbed is the simulated hardware. In kernel mode the machines are network namespaces on one switch. In user space
@@ -134,7 +133,7 @@ func (m *machine) hostNode(cfg *cluster.Config) {
 	}
 
 	cfg.Tune = func(p *cluster.Parts) {
-		p.Gossip.Preset, p.Forward = membership.Local, nil // the machines are close, and there is no world outside
+		p.Forward = nil // there is no world outside
 		if m.ns == nil && cfg.Name != clientNode {
 			p.Proxy = nil // only one can listen on a virtual IP
 		}

@@ -49,6 +49,10 @@ func sabotaged(st step) func(*story, context.Context) error {
 			err = s.anyNode().Cordon(ctx, "n5") // no node will take the pods of n4
 			limit += s.leastFailover()
 		case "close":
+			if !s.before.listsFiles() {
+				go func(done <-chan struct{}) { <-done }(ctx.Done())
+			}
+
 			var leaked *os.File
 			leaked, err = os.Open(os.DevNull)
 			if err == nil {

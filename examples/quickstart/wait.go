@@ -94,6 +94,9 @@ func listResources() resources {
 	return s
 }
 
+// listsFiles is false on a system without /proc.
+func (before resources) listsFiles() bool { return len(before.files) > 0 }
+
 // describeLeaks names the resources that were added since before was listed. It gives them a moment to close.
 func (before resources) describeLeaks() string {
 	var now resources
