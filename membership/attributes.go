@@ -32,7 +32,7 @@ type Attributes struct {
 	Cordoned bool `json:"cordoned,omitempty"`
 	// Draining asks for no new work, and for running work to be moved elsewhere.
 	Draining bool `json:"draining,omitempty"`
-	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7000. Wildcards (0.0.0.0, ::) are invalid.
+	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7001. Wildcards (0.0.0.0, ::) are invalid.
 	// If the advertised address changes and the machine has lost the old address, the offers at that address move to
 	// the new address.
 	Offers map[string]netip.AddrPort `json:"offers,omitempty"`

@@ -76,7 +76,7 @@ func ExampleMembers_Watch() {
 		Name: "a", Cluster: "demo",
 		Attributes: membership.Attributes{
 			Labels: clusterparts.Labels{clusterparts.LabelZone: "north"},
-			Offers: map[string]netip.AddrPort{"store": netip.MustParseAddrPort("127.0.0.1:7000")},
+			Offers: map[string]netip.AddrPort{"store": netip.MustParseAddrPort("127.0.0.1:7001")},
 		},
 	})
 	if err != nil {
@@ -107,7 +107,7 @@ func ExampleMembers_Watch() {
 		}
 		fmt.Println(ev.Key, ev.Value.Addr, ev.Value.Gone, ev.Value.Zone)
 	}
-	// Output: a 127.0.0.1:7000 false north
+	// Output: a 127.0.0.1:7001 false north
 }
 
 // A member cordons itself before a restart, so that it gets no new work.

@@ -5,10 +5,10 @@
 //	s, err := raftstore.Open(raftstore.Config{
 //		Name:            "a",
 //		Dir:             "/var/lib/app",
-//		Listen:          ":7000",
-//		Advertise:       "10.0.0.1:7000",
+//		Listen:          ":7001",
+//		Advertise:       "10.0.0.1:7001",
 //		BootstrapExpect: 3,
-//		Join:            []string{"10.0.0.2:7000", "10.0.0.3:7000"},
+//		Join:            []string{"10.0.0.2:7001", "10.0.0.3:7001"},
 //	})
 //	defer s.Close()
 //	err = s.WaitReady(ctx)

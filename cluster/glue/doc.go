@@ -13,7 +13,7 @@
 //	members, err := membership.Open(membership.Config{Name: "n1", Cluster: "prod", Listen: ":7946", Seeds: seeds})
 //	defer members.Close()
 //	store, err := raftstore.Open(raftstore.Config{Name: "n1", Dir: "/var/lib/app", BootstrapExpect: 3,
-//		Listen: ":7000", Advertise: glue.Advertise(members)})
+//		Listen: ":7001", Advertise: glue.Advertise(members)})
 //	defer store.Close()
 //	group.Go(func() error { return glue.Discover(ctx, store, members) })
 //

@@ -16,7 +16,7 @@ import (
 // A program outside the cluster runs a pod, and prints its output wherever it runs.
 func ExampleClient_Logs() {
 	ctx := context.Background()
-	c, err := remote.Open(client.Config{Servers: []string{"127.0.0.1:7000"}})
+	c, err := remote.Open(client.Config{Servers: []string{"127.0.0.1:7001"}})
 	if err != nil {
 		log.Fatal(err)
 	}

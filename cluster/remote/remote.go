@@ -3,7 +3,7 @@
 // nodes. A Client can write Secrets, but cannot read them. The package needs no setup on the nodes, and does not link
 // package cluster.
 //
-//	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"10.0.0.1:7000"}}, token)
+//	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"10.0.0.1:7001"}}, token)
 //	defer c.Close()
 //	_, err = c.Sets.Put(ctx, "default/build", job)
 //	log, err := c.Logs(ctx, podKey, state.LogOptions{Follow: true})

@@ -19,6 +19,9 @@ import (
 	"github.com/clusterparts/clusterparts/service"
 )
 
+// storeListen is the store's host:port. Any free port would do, since gossip spreads the address.
+const storeListen = ":7000"
+
 type settings struct {
 	name, dir, secretFile string
 	seeds                 []string
@@ -58,7 +61,7 @@ func (n *node) run(ctx context.Context) error {
 
 	n.store, err = raftstore.Open(raftstore.Config{
 		Name: n.name, Dir: filepath.Join(n.dir, "store"), BootstrapExpect: 3,
-		Listen: ":7000", Advertise: glue.Advertise(n.members), TLS: tlsConfig, Logger: n.log,
+		Listen: storeListen, Advertise: glue.Advertise(n.members), TLS: tlsConfig, Logger: n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("opening the store: %w", err)

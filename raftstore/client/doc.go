@@ -1,7 +1,7 @@
 // Package client uses a raftstore cluster from a program that is not one of its nodes. The nodes need no setup: a
 // client uses the port and the TLS configuration that the nodes already have.
 //
-//	c, err := client.Open(client.Config{Servers: []string{"10.0.0.1:7000"}})
+//	c, err := client.Open(client.Config{Servers: []string{"10.0.0.1:7001"}})
 //	defer c.Close()
 //	rev, err := c.Put(ctx, "greeting", []byte("hello"))
 //	rooms := table.NewOn[Room](c, "/rooms/")

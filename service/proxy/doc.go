@@ -96,8 +96,8 @@
 //
 // # Requirements of the Userspace mode
 //
-// The services' addresses must be local: all of 127.0.0.0/8 is, and others must be added to an interface. Ports below
-// 1024 may need a privilege. A frontend that cannot be listened on does not affect the others. Such a frontend is
+// The services' addresses must be local, as all of 127.0.0.0/8 is except on macOS, or be added to an interface. Ports
+// below 1024 may need a privilege. A frontend that cannot be listened on does not affect the others. Such a frontend is
 // retried every second (less often if there are thousands), counted in Stats.Missing and reported by Verify. SCTP is
 // not supported.
 //

@@ -3,7 +3,7 @@
 //	users := []registry.User{{Name: "ci", Password: password}}
 //	reg, err := registry.Open(registry.Config{Dir: dir, Images: store, Users: users})
 //	node, err := cluster.Open(cluster.Config{Addons: []cluster.Addon{reg.Addon()} /* … */})
-//	go http.ListenAndServeTLS(":5000", cert, key, reg)
+//	go http.ListenAndServeTLS(":5001", cert, key, reg)
 //
 // Give every node a Registry of its own. An image that is pushed to any node as app:1 is registry.cluster.local/app:1
 // for all pods, without DNS or certificates. When the push returns, the image is synced on three nodes, or on all nodes

@@ -75,7 +75,7 @@ func main() {
 
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "/var/lib/platform", "its directory")
-	flag.StringVar(&cfg.Listen, "listen", "", "its address for other nodes, such as 10.0.0.1:7000")
+	flag.StringVar(&cfg.Listen, "listen", "", "its address for other nodes, such as 10.0.0.1:7001")
 
 	flag.Func("join", "the address of another node; may be repeated", func(s string) error {
 		cfg.Join = append(cfg.Join, s)
