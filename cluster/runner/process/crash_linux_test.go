@@ -20,6 +20,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/loopback"
+	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
 )
@@ -96,6 +99,9 @@ type crashTest struct {
 }
 
 func randomLoopbackAddr() string {
+	if loopback.IsSingle() {
+		return "127.0.0.1"
+	}
 	return fmt.Sprintf("127.%d.%d.%d", 248+rand.N(7), rand.N(256), 1+rand.N(254))
 }
 
@@ -112,7 +118,8 @@ func (h *realTime) openRealNodes(program nodeProgram) nodeProgram {
 		}
 	}
 
-	program.Name, program.Dir, program.Listen = "victim", h.t.TempDir(), randomLoopbackAddr()+":7000"
+	program.Name, program.Dir = "victim", h.t.TempDir()
+	program.Listen = fmt.Sprint(randomLoopbackAddr(), ":", porttest.Port(h.t))
 	return program
 }
 
@@ -378,6 +385,7 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 
 func TestProcessesShareTheirNodesAddress(t *testing.T) {
 	scale.Gate(t)
+	loopbacktest.NeedAll(t)
 	t.Parallel()
 	h := newRealTime(t)
 	h.openRealNodes(nodeProgram{

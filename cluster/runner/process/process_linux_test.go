@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -87,7 +89,12 @@ func TestProcessEnvironment(t *testing.T) {
 		return slices.Contains([]string{"HOME", "PWD", "SHLVL", "_"}, name)
 	})
 
-	ip := p.Status.Addrs[0].String()
+	// Where the machine lacks the pod's address, ports of 127.0.0.1 stand in for it.
+	sockets := h.n.Config().PodNetwork.Network
+	admin := must(loopback.Translate(sockets, "tcp", netip.AddrPortFrom(p.Status.Addrs[0], 8081)))(t)
+	dns := must(loopback.Translate(sockets, "udp", netip.AddrPortFrom(p.Status.Addrs[0], 53)))(t)
+	ip, port := admin.Addr().String(), fmt.Sprint(admin.Port())
+
 	want := map[string]string{
 		"POD_NAME":        "env",
 		"POD_NAMESPACE":   "default",
@@ -95,20 +102,20 @@ func TestProcessEnvironment(t *testing.T) {
 		"POD_IP":          ip,
 		"POD_IPS":         ip,
 		"SHARED":          h.dir,
-		"PORT":            "8081",
-		"PORT_DNS":        "53",
-		"PORT_ADMIN_HTTP": "8081",
+		"PORT":            port,
+		"PORT_DNS":        fmt.Sprint(dns.Port()),
+		"PORT_ADMIN_HTTP": port,
 		"SITE":            "north",
 		"LEVEL":           "pod",
-		"A":               "north:8081!",
-		"Z":               "north:8081",
+		"A":               "north:" + port + "!",
+		"Z":               "north:" + port,
 		"PATH":            "/opt/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 		"QUOTES":          `'"; $HOME \`,
 		"log.level":       "a b",
 		"OPTIND":          "x",
 		"IFS":             ":",
 		"shim_go":         "kept",
-		"ARG":             "env $(POD_NAME) $(UNKNOWN) north:8081!",
+		"ARG":             "env $(POD_NAME) $(UNKNOWN) north:" + port + "!",
 	}
 	if !maps.Equal(got, want) {
 		t.Errorf("the environment is\n%q, want\n%q", got, want)
