@@ -139,7 +139,6 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
 	r.readHostname(spec)
 
-	// Kubernetes says the first with a toleration, but stored sets have that one and expect to move.
 	r.pod.StayOnNode = r.readSwitch(path, AnnotationStayOnNode)
 	r.pod.AtMostOne = r.readSwitch(path, AnnotationAtMostOne)
 	r.pod.ReapOrphans = r.readSwitch(path, AnnotationReapOrphans)

@@ -215,7 +215,8 @@ type Pod struct {
 	// StayOnNode keeps the pod on its node, without a replacement, however long the node is Down or Lost. Use
 	// StayOnNode for a site that keeps working while it is cut off. The pod moves when its node is drained, forgotten
 	// or replaced, and an update of its set may still replace the pod. A manifest sets this field with
-	// [AnnotationStayOnNode]. Default: the pod moves within Failover.
+	// [AnnotationStayOnNode]. Default: the pod moves within Failover, or once its toleration of the NoExecute taint
+	// node.kubernetes.io/unreachable has expired.
 	StayOnNode bool `json:"stayOnNode,omitempty"`
 	// DeleteOnEviction deletes the pod when the pod is evicted or its node is lost, as Kubernetes does. Default: the
 	// pod is rescheduled.

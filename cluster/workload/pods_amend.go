@@ -9,9 +9,10 @@ import (
 )
 
 // AmendTx changes a pod in place, even if the pod belongs to a set or is being deleted. The function change may modify
-// Labels, Annotations, Adoptable, SurvivesSet, Deadline and the images of the containers, and may add Tolerations and
-// Debug containers. While the pod has no node, change may also modify Gates, NodeSelector, NodeAffinity and
-// PreferNodes. A container whose image changes is restarted, whatever Restart says. With KeepFiles, Image stays.
+// Labels, Annotations, Adoptable, SurvivesSet, Deadline and the images of the containers, and the Seconds of
+// Tolerations. It may add Tolerations and Debug containers. While the pod has no node, change may also modify Gates,
+// NodeSelector, NodeAffinity and PreferNodes. A container whose image changes is restarted, whatever Restart says. With
+// KeepFiles, Image stays.
 //
 // Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for an invalid value, and for any other change.
 func (t *Pods) AmendTx(tx *raftstore.Tx, key string, change func(*Pod)) error {
@@ -39,8 +40,12 @@ func encodeUnamendablePart(p Pod, old *Pod) []byte {
 	p.Annotations = nil
 	p.Adoptable, p.SurvivesSet = false, false
 	p.Deadline = 0
-	p.Tolerations = p.Tolerations[:min(len(p.Tolerations), len(old.Tolerations))]
 	p.Debug = p.Debug[:min(len(p.Debug), len(old.Debug))]
+
+	p.Tolerations = slices.Clone(p.Tolerations[:min(len(p.Tolerations), len(old.Tolerations))])
+	for i := range p.Tolerations {
+		p.Tolerations[i].Seconds = nil
+	}
 
 	if !old.KeepFiles { // its files lie on its image
 		p.Image = ""

@@ -53,9 +53,10 @@ type downtime struct {
 	id, cluster string
 	lastSeen    raftstore.Revision // of its row, while that was Down or Lost
 
-	missed    time.Time // its lease, if it is a worker
-	since     time.Time // it is Down, and not braked
-	explained time.Time // why it is braked
+	missed      time.Time // its lease, if it is a worker
+	since       time.Time // it is Down, and not braked
+	explained   time.Time // why it is braked
+	unreachable time.Time // what since was when it became Lost; tolerations count from then
 }
 
 const drainRetry = 250 * time.Millisecond
@@ -159,8 +160,7 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 	case s.State == state.Down:
 		after, err = r.awaitLoss(ctx, row, unchanged)
 	case s.State == state.Lost && !isOutOfService(&row.Value):
-		r.noteDowntime(row, func(d *downtime) { d.since = time.Time{} })
-		err = r.releaseFromLostNode(ctx, &row.Value, unchanged)
+		after, err = r.releaseFromLostNode(ctx, row, unchanged)
 	default:
 		r.forgetDowntime(name)
 		if err = r.releasePods(ctx, name, "is lost", unchanged); err == nil && !known {
@@ -273,7 +273,7 @@ func (r *nodeReconciler) endDowntime(
 
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
-			hasWaited := p.StayOnNode || p.WaitsForNode()
+			hasWaited := p.StayOnNode || p.WaitsForNode() || !d.unreachable.IsZero() // no other stays on a Lost node
 			if hasWaited && !p.HoldsFiles() && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
 				_, err = r.env.Pods.Evict(ctx, p.Key(), "node "+row.Key+" was replaced", unchanged,
 					raftstore.If(p.PlacementFence()))
@@ -372,29 +372,75 @@ func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unch
 	})
 }
 
-// releaseFromLostNode is releasePods for a node that may only be cut off, and still run its pods.
+// releaseFromLostNode is releasePods for a node that may only be cut off, and still run its pods. It returns when to
+// look again at the pods that tolerate that for a while.
 func (r *nodeReconciler) releaseFromLostNode(
-	ctx context.Context, node *state.NodeInfo, unchanged raftstore.WriteOption,
-) error {
-	waiting := "node " + node.Name + " does not answer, and may still run this pod; " +
-		"if the machine is switched off, forget the node or give it the taint " + workload.TaintOutOfService
+	ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption,
+) (again time.Duration, _ error) {
+	d := r.noteDowntime(row, func(d *downtime) {
+		d.unreachable = cmp.Or(d.since, d.unreachable, time.Now())
+		d.since = time.Time{}
+	})
 
-	return r.eachPodOn(node.Name, func(p *workload.Pod) (err error) {
-		stays := p.StayOnNode && !node.IsDraining()
-		switch {
-		case p.HoldsFiles():
-			err = r.settleKeptPod(ctx, p, "node "+node.Name+" does not answer", unchanged)
-		case p.WaitsForNode() && p.Status.Message != waiting:
-			_, err = r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) {
-				s.Cause, s.Message = cause.NodeNotReady, waiting
-			}, unchanged)
-		case p.WaitsForNode():
-		case LeavesOnDrain(p) && !stays, p.Status.Stop != "":
-			_, err = r.env.Pods.Release(ctx, p, "node "+node.Name+" is lost", unchanged)
+	node := r.newSilentNode(&row.Value)
+	var mu sync.Mutex
+	err := r.eachPodOn(node.Name, func(p *workload.Pod) error {
+		left, err := r.settleLostPod(ctx, node, p, time.Since(d.unreachable), unchanged)
+
+		mu.Lock()
+		defer mu.Unlock()
+		if left > 0 && (again == 0 || left < again) {
+			again = left
 		}
-
 		return err
 	})
+
+	return again, err
+}
+
+// settleLostPod releases a pod or says why it stays. It returns when to look at the pod again, or 0.
+func (r *nodeReconciler) settleLostPod(
+	ctx context.Context, node silentNode, p *workload.Pod, elapsed time.Duration, unchanged raftstore.WriteOption,
+) (again time.Duration, _ error) {
+	explain := func(why string) (err error) {
+		if p.Status.Message != why {
+			_, err = r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) {
+				s.Cause, s.Message = cause.NodeNotReady, why
+			}, unchanged)
+		}
+		return err
+	}
+	release := func() error {
+		_, err := r.env.Pods.Release(ctx, p, "node "+node.Name+" is lost", unchanged)
+		return err
+	}
+
+	switch {
+	case p.HoldsFiles():
+		return 0, r.settleKeptPod(ctx, p, "node "+node.Name+" does not answer", unchanged)
+	case p.WaitsForNode():
+		return 0, explain("node " + node.Name + " does not answer, and may still run this pod; " +
+			"if the machine is switched off, forget the node or give it the taint " + workload.TaintOutOfService)
+	case p.Status.Stop != "", LeavesOnDrain(p) && node.IsDraining():
+		return 0, release()
+	case !LeavesOnDrain(p), p.StayOnNode:
+		return 0, nil
+	}
+
+	grace, err := node.gracePeriod(ctx, p)
+	switch {
+	case err != nil:
+		return 0, err
+	case grace <= elapsed:
+		return 0, release()
+	case grace == forever:
+	case p.Origin.Kind != "" && grace <= defaultToleration: // a node that can run it may come
+		again = min(grace-elapsed, r.failover/4)
+	default:
+		again = grace - elapsed
+	}
+
+	return again, explain(describeGrace(node.Name, grace))
 }
 
 // releaseClaims removes the deleted claims of a node that has been forgotten. It leaves a note, since the machine may

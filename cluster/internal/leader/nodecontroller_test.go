@@ -98,7 +98,10 @@ func (p *pretended) status(name string) state.NodeStatus {
 
 func (p *pretended) podAfter(d time.Duration, name string) workload.PodStatus {
 	time.Sleep(d)
-	row, _ := p.view.Pods.Get("default/" + name)
+	row, found := p.view.Pods.Get("default/" + name)
+	if !found {
+		return workload.PodStatus{}
+	}
 	return row.Value.Status
 }
 

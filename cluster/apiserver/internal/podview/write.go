@@ -10,9 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -20,6 +18,7 @@ import (
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
@@ -209,12 +208,6 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 
 // planAmendment applies only the difference of two specs, since the row may have more than they can say.
 func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func(*workload.Pod), error) {
-	if len(missingFrom(pod.Spec.Tolerations, old.Spec.Tolerations)) > 0 { // the row would keep the old seconds
-		return nil, apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, field.ErrorList{
-			field.Forbidden(field.NewPath("spec", "tolerations"), "can only be added in this cluster"),
-		})
-	}
-
 	before, knownUnread, _ := readPod(tx, old) // the next has its faults too
 	after, unread, err := readPod(tx, pod)
 	warnOfUnread(c, slices.DeleteFunc(unread, func(path string) bool { return slices.Contains(knownUnread, path) }))
@@ -232,7 +225,7 @@ func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func
 			}
 		}
 
-		p.Tolerations = append(p.Tolerations, missingFrom(before.Tolerations, after.Tolerations)...)
+		p.Tolerations = amendTolerations(p.Tolerations, before.Tolerations, after.Tolerations)
 		for _, added := range after.Debug {
 			if _, had := before.FindContainer(added.Name); !had {
 				p.Debug = append(p.Debug, added)
@@ -246,6 +239,27 @@ func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func
 			p.PreferNodes = after.PreferNodes
 		}
 	}, err
+}
+
+// amendTolerations gives a row's tolerations the seconds that the spec has changed, and appends the new ones.
+func amendTolerations(stored, before, after []scheduler.Toleration) []scheduler.Toleration {
+	stored = slices.Clone(stored)
+	added := missingFrom(before, after)
+
+	for _, replaced := range missingFrom(after, before) {
+		differsOnlyInSeconds := func(t scheduler.Toleration) bool {
+			t.Seconds = replaced.Seconds
+			return t == replaced
+		}
+
+		i, j := slices.IndexFunc(stored, differsOnlyInSeconds), slices.IndexFunc(added, differsOnlyInSeconds)
+		if i >= 0 && j >= 0 {
+			stored[i] = added[j]
+			added = slices.Delete(added, j, j+1)
+		}
+	}
+
+	return append(stored, added...)
 }
 
 // missingFrom returns those of wanted that a list lacks.

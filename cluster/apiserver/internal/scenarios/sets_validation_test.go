@@ -90,10 +90,6 @@ func TestStoredTemplatesKeepTheirFinalizers(t *testing.T) {
 
 func TestWritesThatWouldSilentlyDoLessAreRefused(t *testing.T) {
 	runSets(t, func(_ *testing.T, c *servertest.Cluster, _ *cluster.Node) {
-		const tolerations = "tolerations: [{operator: Exists, effect: NoExecute, tolerationSeconds: "
-		c.Do("POST", podsAt, "{metadata: {name: p}, spec: {containers: [{name: c, image: i}], "+tolerations+"1}]}}")
-		c.Refused(422, "spec.tolerations", "MERGE", podsAt+"/p", "{spec: {"+tolerations+"9}]}}")
-
 		c.Refused(422, "spec.dataSource", "POST", "/api/v1/namespaces/default/persistentvolumeclaims",
 			`{metadata: {name: c}, spec: {dataSource: {kind: VolumeSnapshot, name: nightly},
  accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}`)
