@@ -115,9 +115,15 @@ func TestRebootFailsAPodThatMustNotRunTwice(t *testing.T) {
 	plain := startJob("plain", "3621", "")
 	prepared := startJob("prepared", "3622", `{"name": "init", "image": "`+busybox+`", "command": ["echo", "made"]}`)
 
+	_, _, err := m.Apply(m.ctx(), []byte(`{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "single"},
+		"spec": {"restartPolicy": "Never",
+		"containers": [{"name": "c", "image": "`+busybox+`", "command": ["sleep", "3623"]}]}}`))
+	check(err)
+	m.awaitPod("single", isReady)
+
 	m.stop(unix.SIGKILL) // no reboot yet
 	m.start()
-	for _, name := range []string{plain, prepared} {
+	for _, name := range []string{plain, prepared, "single"} {
 		m.awaitExec(name)
 		m.awaitPod(name, isReady)
 	}
@@ -126,6 +132,7 @@ func TestRebootFailsAPodThatMustNotRunTwice(t *testing.T) {
 	m.kill(m.keeper())
 	m.kill(findProcess("sleep 3621"))
 	m.kill(findProcess("sleep 3622"))
+	m.kill(findProcess("sleep 3623"))
 	changeJSON(must(filepath.Glob(m.Dir + "/node/pods/*/pod.containers.json"))[0], "boot", "an earlier one")
 	for _, plan := range m.glob("pods/*/*/plan.json") {
 		changeJSON(plan, "boot", "an earlier one")
@@ -133,6 +140,7 @@ func TestRebootFailsAPodThatMustNotRunTwice(t *testing.T) {
 
 	m.start()
 	m.equal("the exit code", m.awaitPod(plain, hasFailed).Exit.Code, 255)
+	m.equal("the exit code of a single pod", m.awaitPod("single", hasFailed).Exit.Code, 255)
 	m.equal("the exit code after an init container", m.awaitPod(prepared, hasFailed).Exit.Code, 255)
 	m.equal("the init container's log", m.logWith(prepared, cluster.LogOptions{Container: "init"}), "made\n")
 

@@ -100,8 +100,9 @@ func loadGroupRecord(r *runner.Running, outer *podrun.Run) groupRecord {
 			saved.Containers[r.MainName()] = containerRecord{Restarts: r.Status.Restarts}
 		}
 
+		keepsEnds := runsOnce(&r.Pod) || followsKubelet(&r.Pod)
 		for _, s := range r.Status.Containers { // a crash of the machine has damaged it
-			isDone := runsOnce(&r.Pod) && s.Exit != nil && isFinal(s.Exit) && s.Started.IsZero()
+			isDone := keepsEnds && s.Exit != nil && isFinal(s.Exit) && s.Started.IsZero()
 			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit, Done: isDone}
 		}
 	}

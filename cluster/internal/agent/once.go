@@ -8,7 +8,10 @@ import (
 // runsOnce reports whether a pod fails when its node or its machine stops under it. Other pods start again. One with
 // AtMostOne is among those, since it is stopped at each restart of the node's program.
 func runsOnce(p *workload.Pod) bool {
-	return p.Origin.Kind == workload.Job && p.Restart == workload.Never && endsWithPlacement(p) && !p.AtMostOne
+	// Apply leaves no mark on a single pod, but every manifest has an image and names its container.
+	isSingleManifest := p.Origin.Kind == "" && p.Image != "" && p.Container != "" && !IsHandedOut(p)
+	isOfJob := p.Origin.Kind == workload.Job && endsWithPlacement(p)
+	return (isSingleManifest || isOfJob) && p.Restart == workload.Never && !p.AtMostOne
 }
 
 // MustNotRepeat reports whether a runner that finds a container gone has to report an exit, and not start it again.

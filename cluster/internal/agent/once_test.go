@@ -21,7 +21,9 @@ func TestHaltFailsAPodThatMustNotRunTwice(t *testing.T) {
 		want   string
 	}{
 		"of a Job":          {func(*workload.Pod) {}, failed},
-		"single":            {func(p *workload.Pod) { p.Origin.Kind = "" }, repeated},
+		"single":            {func(p *workload.Pod) { p.Origin.Kind = "" }, failed},
+		"applied":           {func(p *workload.Pod) { p.Origin.Kind, p.DeleteOnEviction = "", false }, failed},
+		"single, from Go":   {func(p *workload.Pod) { p.Origin.Kind, p.Container = "", "" }, repeated},
 		"with a hook":       {func(p *workload.Pod) { p.PreStop = &workload.Hook{Sleep: time.Second} }, failed},
 		"of an earlier Job": {func(p *workload.Pod) { p.DeleteOnEviction = false }, repeated},
 		"with OnFailure":    {func(p *workload.Pod) { p.Restart = workload.OnFailure }, repeated},

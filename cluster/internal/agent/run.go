@@ -190,7 +190,8 @@ func (rc *reconciler) noteImageID(ended *podrun.Run) {
 // describeStop returns the exit of a run that the node has stopped, or nil if the status is to keep the one it has.
 func (s *runSupervisor) describeStop(result error) *workload.Exit {
 	isFinal := s.judgePlacement(s.placed).endsRuns()
-	if s.group != nil || s.mayRun || !isFinal && !followsKubelet(s.placed) { // a group reports for its containers
+	showsExit := isFinal || followsKubelet(s.placed) || runsOnce(s.placed)
+	if s.group != nil || s.mayRun || !showsExit { // a group reports for its containers
 		return nil
 	}
 
