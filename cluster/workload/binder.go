@@ -109,7 +109,9 @@ func valuesOf[T any](c *table.Cache[T]) (all []T) {
 func (b *binder) reconcileClaim(ctx context.Context, key string) (again time.Duration, err error) {
 	switch key {
 	case everyRow:
-		return b.bind(ctx, b.claims.All()...)
+		err = b.noteRetention(ctx, b.claims.All()...)
+		again, failed := b.bind(ctx, b.claims.All()...)
+		return again, errors.Join(err, failed)
 	case everyNominee:
 		err = b.dropVainSelections(ctx, b.claims.All()...)
 	default:
@@ -136,6 +138,8 @@ func (b *binder) tendClaim(ctx context.Context, key string) (_ time.Duration, er
 	case s.Deleting && s.Volume != "":
 		return 0, errors.Join(err, b.finishDeletion(ctx, row))
 	}
+
+	err = errors.Join(err, b.noteRetention(ctx, row))
 
 	// A claim that was exported from another cluster names a node of that one.
 	err = errors.Join(err, b.dropVainSelections(ctx, row))

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -20,6 +21,7 @@ type binding struct {
 	obstacle  string // why it can get none
 	selected  string // the claim's SelectedNode
 	promised  bool   // the claim's New
+	policy    ReclaimPolicy
 }
 
 // reachesNode reports whether one of the terms, if there are any, selects the node that a pod is being placed on.
@@ -30,6 +32,7 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 	b.class, b.hasRow = findClass(c.Class, classes)
 	b.selected = c.Status.SelectedNode
 	b.promised = c.Status.New
+	b.policy = c.Status.ReclaimPolicy
 
 	isCopy := b.class.IsExternal() && c.Other == otherDataSource && c.Source != DataSource{}
 	if c.Other != "" && !isCopy {
@@ -146,7 +149,10 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 // describeLack returns why no volume is made for a claim that none fits, or "". A class without a row is one of another
 // cluster, whose claims get directories, unless the operator has put volumes of that name.
 func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
-	isOfClass := func(v PersistentVolume) bool { return v.Class == b.class.Name }
+	isOfClass := func(v PersistentVolume) bool {
+		return v.Class == b.class.Name && !schema.IsProvisionedDirectory(v.Name, v.Driver)
+	}
+
 	switch driver := b.class.driver(); {
 	case c.Selector != "":
 		return "no available volume fits it and matches its selector"
@@ -184,7 +190,7 @@ func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
 		Size:            max(c.Size, 1),
 		Modes:           c.Modes,
 		Claim:           c.Key(),
-		DeleteWithClaim: !b.class.Retain,
+		DeleteWithClaim: !c.retains(b.class),
 		Node:            node,
 		Driver:          b.class.driver(),
 		Handle:          name,
@@ -203,6 +209,7 @@ func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
 // waitingStatus is that of a claim that gets nothing now.
 func (b binding) waitingStatus() ClaimStatus {
 	s := ClaimStatus{Message: b.obstacle, SelectedNode: b.selected, New: b.promised && b.needsPromise()}
+	s.ReclaimPolicy = b.policy
 	if b.hasRow {
 		s.Class = b.class.Name
 	}

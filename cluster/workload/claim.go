@@ -96,6 +96,9 @@ type ClaimStatus struct {
 	// HeldSince is not 0 while package cluster/mover moves or replaces the claim's data. No further pod is placed with
 	// the claim meanwhile. The value is the revision at which the hold began.
 	HeldSince raftstore.Revision `json:"heldSince,omitempty"`
+	// ReclaimPolicy is that of the claim's directory: see [Claims.SetReclaimPolicyTx]. The cluster sets it to
+	// ReclaimRetain if it is empty and the claim's class has Retain.
+	ReclaimPolicy ReclaimPolicy `json:"reclaimPolicy,omitempty"`
 	// Message says why the claim cannot be bound, or why the claim is held.
 	Message string `json:"message,omitempty"`
 }
@@ -213,6 +216,11 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 		return err
 	}
 
+	// The API shows that name for the claim's directory. It asks for a volume only once the directory has become one.
+	if c.Volume == schema.DirectoryVolume(key) && (old != nil && old.Status.Node != "" || !hasDirectoryRowTx(tx, key)) {
+		c.Volume = ""
+	}
+
 	c.Status = (ClaimStatus{})
 	if old != nil {
 		c.Status = old.Status
@@ -260,9 +268,9 @@ func (v *validator) checkBoundClaim(old, c *Claim) {
 	refuseIf(c.Status.Volume != "" && c.Modes.orDefault() != old.Modes.orDefault(), "modes")
 }
 
-// Delete deletes a claim with its data. The data stays if the claim has a volume without DeleteWithClaim. The claim's
-// row stays until no pod uses the claim, and until the claim's node has removed the directory. Deleting a missing claim
-// is not an error. The only option allowed is raftstore.If.
+// Delete deletes a claim with its data. The data stays if the claim has a volume without DeleteWithClaim, or a
+// directory with [ReclaimRetain]. The claim's row stays until no pod uses the claim, and until the claim's node has
+// removed the directory. Deleting a missing claim is not an error. The only option allowed is raftstore.If.
 func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
 }
@@ -273,7 +281,11 @@ func (t *Claims) DeleteTx(tx *raftstore.Tx, key string) error {
 	if err != nil || row.Value.Status.Node == "" && row.Value.Status.Volume == "" {
 		return t.removeRowTx(tx, key)
 	}
-	return t.raw.UpdateTx(tx, key, func(c *Claim) error { c.Status.Deleting = true; return nil })
+
+	return t.raw.UpdateTx(tx, key, func(c *Claim) error {
+		c.Status.Deleting = true
+		return t.retainDirectoryTx(tx, c)
+	})
 }
 
 func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {

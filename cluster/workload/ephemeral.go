@@ -141,7 +141,8 @@ func (b *binder) discardClaimTx(tx *raftstore.Tx, key string) error {
 		return err
 	}
 
-	if node, exists := readNodeTx(tx, c.Status.Node); exists && node.Status.State == "Lost" {
+	node, exists := readNodeTx(tx, c.Status.Node)
+	if exists && node.Status.State == "Lost" && !c.hasRetainedDirectoryTx(tx) {
 		return b.Claims.removeRowTx(tx, key)
 	}
 

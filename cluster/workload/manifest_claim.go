@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
@@ -30,10 +29,6 @@ func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err erro
 
 	c.Namespace = r.namespace
 	c.Name = r.name
-	if c.Volume == schema.DirectoryVolume(c.Key()) { // the API has shown it, and no volume has that name
-		c.Volume = ""
-	}
-
 	c.Class = classOf(r.annotations, c.Class)
 	unread, err = r.finishReading(c.Validate)
 	if err != nil {

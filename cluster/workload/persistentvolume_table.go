@@ -3,7 +3,6 @@ package workload
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -126,7 +125,7 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 		return err
 	}
 
-	if claim := schema.ClaimOfDirectory(key); claim != "" {
+	if claim := schema.ClaimOfDirectory(key); claim != "" && old == nil {
 		return fieldError("PersistentVolume", key, "name", "stands for the directory of the claim "+claim+
 			", which needs no volume; leave this one out")
 	}
@@ -358,12 +357,11 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 	case !b.provision:
 		c.Status = b.waitingStatus()
 		return nil
-	case b.isPlainDirectory():
-		c.Status = ClaimStatus{Node: node, New: true, Class: cmp.Or(b.class.Name, NoClass)}
+	case b.isPlainDirectory() && !hasDirectoryRowTx(tx, c.Key()): // or it would share that volume's name
+		c.Status = ClaimStatus{Node: node, New: true, Class: cmp.Or(b.class.Name, NoClass), ReclaimPolicy: b.policy}
 		return nil
 	default:
-		// Unique also after a restore, since drivers go by it.
-		v = b.newVolume("pvc-"+strings.ToLower(rand.Text()), *c, node)
+		v = b.newVolume(newVolumeName(), *c, node)
 	}
 
 	v.Status.Phase = VolumeBound

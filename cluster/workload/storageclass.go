@@ -40,7 +40,7 @@ var directoryProvisioners = []string{
 func isBuiltIn(driver string) bool { return driver == DirectoryDriver || driver == LoopDriver }
 
 // StorageClass says how claims get their volumes. A change of a class applies to the claims that have no volume yet. A
-// change of Expandable applies to all claims.
+// change of Expandable applies to all claims, and setting Retain also protects their plain directories.
 type StorageClass struct {
 	Name string `json:"name,omitempty"` // default: the row's key
 	// Default makes this the class of the claims that name no class. If several classes have Default, the first by name

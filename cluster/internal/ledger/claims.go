@@ -70,6 +70,8 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 			switch {
 			case unread != nil && !errors.Is(unread, raftstore.ErrNotFound) || c.Shared || c.Status.Volume != "":
 				continue
+			case c.Status.Node == "" && l.isRetainedTx(tx, key):
+				continue
 			case c.Status.Node == "":
 				c.Namespace, c.Name = namespace, name
 				c.Status = workload.ClaimStatus{Node: l.Node, Provisioned: true, Adopted: true}
@@ -91,6 +93,12 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 	})
 
 	return warnings, err
+}
+
+// isRetainedTx reports whether the node's directory of a claim has become a volume.
+func (l Ledger) isRetainedTx(tx *raftstore.Tx, claimKey string) bool {
+	row, err := l.volumeRows().GetTx(tx, schema.DirectoryVolume(claimKey))
+	return err == nil && row.Value.Node == l.Node
 }
 
 func nodesWithDirectory(s workload.ClaimStatus) []string {

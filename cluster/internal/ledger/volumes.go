@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -46,7 +47,7 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 			phase != workload.VolumeBound && phase != workload.VolumeReleased) {
 			return "", errNotBelieved
 		}
-		if workload.NewTables(l.Store, nil).PersistentVolumes.PutTx(tx, known.Name, known) != nil {
+		if l.putVolumeTx(tx, known) != nil {
 			return "", nil //nolint:nilerr // another row has its storage
 		}
 		warning = volume.RowRestored
@@ -67,10 +68,36 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 		}
 
 		mergeRecord(v, r, l.Node, boot)
-		return nil
+		return l.rebindRetainedTx(tx, v)
 	})
 
 	return warning, err
+}
+
+// putVolumeTx also takes a retained directory, whose name the table rejects for a new row.
+func (l Ledger) putVolumeTx(tx *raftstore.Tx, v workload.PersistentVolume) error {
+	if schema.ClaimOfDirectory(v.Name) == "" || v.Driver != workload.DirectoryDriver {
+		return workload.NewTables(l.Store, nil).PersistentVolumes.PutTx(tx, v.Name, v)
+	}
+
+	v.Status = workload.VolumeStatus{Phase: workload.VolumeAvailable, Size: v.Size}
+	return l.volumeRows().PutTx(tx, v.Name, v)
+}
+
+// rebindRetainedTx gives a claim out of the backup its data, if its directory has become the volume v since.
+func (l Ledger) rebindRetainedTx(tx *raftstore.Tx, v *workload.PersistentVolume) error {
+	key := schema.ClaimOfDirectory(v.Name)
+	if key == "" || key != cmp.Or(v.Status.Claim, v.Claim, key) {
+		return nil
+	}
+
+	return ignoreUnreadable(l.claimRows().UpdateTx(tx, key, func(c *workload.Claim) error {
+		if c.Status.Node == l.Node {
+			c.Status = workload.ClaimStatus{Volume: v.Name, Class: cmp.Or(v.Class, workload.NoClass)}
+			v.Status.Phase, v.Status.Claim, v.Status.Modes = workload.VolumeBound, key, c.Modes
+		}
+		return nil
+	}))
 }
 
 // isPlausible also checks what mergeRecord takes from the status.

@@ -17,10 +17,16 @@ const ClaimProtection = "kubernetes.io/pvc-protection"
 const DirectoryClass = "local-directory"
 
 // DirectoryVolume returns the name of the PersistentVolume that stands for a claim's directory in the API. That volume
-// has no row, so its name leads to the claim. The checksum keeps it apart from the names that people choose. Stored
-// manifests carry the result, so it must never change.
+// gets a row only if it outlasts the claim, so its name leads to the claim. The checksum keeps it apart from the names
+// that people choose. Stored manifests carry the result, so it must never change.
 func DirectoryVolume(claimKey string) string {
 	return fmt.Sprintf("pvc-%.4x.%s", sha256.Sum256([]byte(claimKey)), strings.Replace(claimKey, "/", ".", 1))
+}
+
+// IsProvisionedDirectory reports whether a volume is a directory that the cluster has made for a claim. Unlike an
+// operator's volume, it does not show that the claims of its class are meant to wait for volumes.
+func IsProvisionedDirectory(volume, driver string) bool {
+	return strings.HasPrefix(volume, "pvc-") && driver == "directory.clusterparts.github.io"
 }
 
 // ClaimOfDirectory is the inverse of [DirectoryVolume]. It returns "" for the name of any other volume.

@@ -161,6 +161,7 @@ func (v *Volumes) OpenData(ctx context.Context, p Place) (root *os.Root, err err
 	}
 
 	err = s.withLocal(ctx, row.Value.Handle, func(l local) (err error) {
+		s.moveRetained(l, row.Value)
 		if _, err := os.Stat(p.Content(string(l))); errors.Is(err, fs.ErrNotExist) && row.Value.Status.Size > 0 {
 			return ErrNoData
 		}

@@ -109,13 +109,15 @@ func (v *Volumes) sweepEphemeral(ctx context.Context) {
 // settleMark reports whether nothing is left to do for a marked directory.
 func (v *Volumes) settleMark(ctx context.Context, c workload.Claim) bool {
 	key := c.Key()
-	if _, here := v.claims.Get(key); !here && (v.claims.CatchUp(ctx, 0) != nil || v.cfg.InUse(ctx, c)) {
+	if _, here := v.claims.Get(key); !here && (v.CatchUp(ctx, 0) != nil || v.cfg.InUse(ctx, c)) {
 		return false
 	}
 
 	err := v.ephemeral.With(ctx, key, func() error {
 		switch row, here := v.claims.Get(key); {
 		case !v.isMarked(key):
+		case !here && v.persistent.isRetained(key):
+			return rmtree.Remove(v.markOf(key))
 		case !here:
 			return v.removeMarked(key)
 		case row.Value.Owner == "" && row.Value.Status.Provisioned: // its user has taken it from the pod, to keep it

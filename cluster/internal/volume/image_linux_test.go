@@ -42,7 +42,7 @@ func (n node) driver() *persistent {
 	return newPersistent(PersistentConfig{
 		Dir:  filepath.Join(string(n), "volumes"),
 		Pods: poddir.Root(filepath.Join(string(n), "pods")),
-	})
+	}, "")
 }
 
 func (n node) volume() local { return n.driver().local("v") }

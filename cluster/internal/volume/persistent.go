@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // PersistentConfig is what a node needs to serve persistent volumes.
@@ -38,7 +40,8 @@ type PersistentConfig struct {
 // persistent gives pods the volumes with a Path, and is the two built-in drivers.
 type persistent struct {
 	PersistentConfig
-	own *mirror.Mirror[workload.PersistentVolume]
+	own       *mirror.Mirror[workload.PersistentVolume]
+	claimsDir string
 
 	locks chans.Locks // by handle
 
@@ -50,10 +53,11 @@ type persistent struct {
 	due map[string]bool // by name, while a goroutine tends the volume: whether it is to look again
 }
 
-func newPersistent(cfg PersistentConfig) *persistent {
+func newPersistent(cfg PersistentConfig, claimsDir string) *persistent {
 	return &persistent{
 		PersistentConfig: cfg,
 		own:              mirror.New(cfg.Own),
+		claimsDir:        claimsDir,
 		started:          make(chan struct{}),
 		due:              map[string]bool{},
 	}
@@ -73,7 +77,7 @@ func (s *persistent) local(handle string) local { return local(filepath.Join(s.D
 // dirOf returns "" for a volume that is not this package's.
 func (s *persistent) dirOf(v workload.PersistentVolume) string {
 	if isBuiltIn(v) && v.Node == s.Node {
-		return s.local(v.Handle).data()
+		return cmp.Or(s.findRetained(v), s.local(v.Handle).data())
 	}
 	return v.Path
 }
@@ -165,7 +169,7 @@ func (s *persistent) open(ctx context.Context, l local, v workload.PersistentVol
 
 // create makes no volume a second time, since the pod would take the new one for its data.
 func (s *persistent) create(ctx context.Context, l local, v workload.PersistentVolume) error {
-	content := l.data()
+	content := cmp.Or(s.findRetained(v), l.data())
 	if v.Driver == workload.LoopDriver {
 		content = l.image()
 	}
@@ -282,8 +286,12 @@ func (s *persistent) tendWhileDue(ctx context.Context, name string) {
 func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) error {
 	size, message := v.Status.Size, ""
 	err := s.withLocal(ctx, v.Handle, func(l local) error {
+		if v.Status.Phase != workload.VolumeBound {
+			s.moveRetained(l, v)
+		}
+
 		if v.Status.Phase == workload.VolumeDeleting {
-			if err := l.remove(s.Pods); err != nil {
+			if err := s.remove(l, v); err != nil {
 				return err
 			}
 			return s.Release(ctx, v.Name)
@@ -291,6 +299,10 @@ func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) erro
 
 		if err := s.create(ctx, l, v); err != nil {
 			return err
+		}
+
+		if err := os.MkdirAll(string(l), 0o755); err != nil { // a retained directory may still be elsewhere
+			return fmt.Errorf("making its directory: %w", err)
 		}
 
 		err := errors.Join(WriteRecord(string(l), Record{Cluster: s.cluster, Volume: v}), s.grow(ctx, l, v))
@@ -310,6 +322,14 @@ func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) erro
 	}
 
 	return errors.Join(err, s.Report(ctx, v.Name, func(s *workload.VolumeStatus) { s.Size, s.Message = size, message }))
+}
+
+func (s *persistent) remove(l local, v workload.PersistentVolume) error {
+	retained := s.findRetained(v)
+	if err := l.remove(s.Pods); err != nil || retained == "" {
+		return err
+	}
+	return rmtree.Remove(retained)
 }
 
 // forgetStrays returns the directories that belong to no volume of this node. It removes the records of those whose row

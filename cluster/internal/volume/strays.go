@@ -73,7 +73,7 @@ func (v *Volumes) Start(cluster string) {
 	}
 
 	for _, key := range v.listDirectories() {
-		if _, here := v.claims.Get(key); !here {
+		if _, here := v.claims.Get(key); !here && !v.persistent.isRetained(key) {
 			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept",
 				"claim", key, "dir", v.dirOfKey(key))
 		}

@@ -51,7 +51,7 @@ func New(cfg Config) *Volumes {
 	return &Volumes{
 		cfg:        cfg,
 		claims:     mirror.New(cfg.Claims),
-		persistent: newPersistent(cfg.Persistent),
+		persistent: newPersistent(cfg.Persistent, cfg.Dir),
 		unmarked:   make(chan struct{}, 1),
 		unswept:    make(chan struct{}, 1),
 		removing:   map[string]bool{},
@@ -109,11 +109,19 @@ func (v *Volumes) Run(ctx context.Context) error {
 		}
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		if row, _ := v.claims.Get(key); row.Value.Status.Deleting && !v.removing[key] {
+		if row, _ := v.claims.Get(key); isToBeRemoved(row.Value) && !v.removing[key] {
 			v.removing[key] = true
 			wg.Go(func() { v.removeWhileDeleted(ctx, key) })
 		}
 	})
+}
+
+// isToBeRemoved is false for a retained directory that a server of an earlier version has marked. The leader makes it a
+// volume.
+//
+// compat: v0.5.0
+func isToBeRemoved(c workload.Claim) bool {
+	return c.Status.Deleting && c.Status.ReclaimPolicy != workload.ReclaimRetain
 }
 
 // removeWhileDeleted goes on if the claim has been put and deleted again meanwhile.
@@ -122,7 +130,7 @@ func (v *Volumes) removeWhileDeleted(ctx context.Context, key string) {
 		v.mu.Lock()
 		row, _ := v.claims.Get(key)
 
-		due := row.Value.Status.Deleting && ctx.Err() == nil
+		due := isToBeRemoved(row.Value) && ctx.Err() == nil
 		if !due {
 			delete(v.removing, key)
 		}
@@ -148,7 +156,7 @@ func (v *Volumes) remove(ctx context.Context, c workload.Claim) {
 			continue
 		}
 
-		if row, _ := v.claims.Get(c.Key()); !row.Value.Status.Deleting {
+		if row, _ := v.claims.Get(c.Key()); !isToBeRemoved(row.Value) {
 			return
 		}
 

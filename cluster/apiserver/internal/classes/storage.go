@@ -59,7 +59,11 @@ func NewStorage(r kube.Reader) *Storage {
 func (s *Storage) readClassesOfVolumes() map[string]bool {
 	all := map[string]bool{}
 	for row := range s.reader.Range(raftstore.Range{Prefix: keys.Volumes}) {
-		all[classOfVolume(row)] = true
+		var volume struct{ Name, Class, Driver string }
+		_ = json.Unmarshal(row.Value, &volume) // a damaged volume has no class
+		if !keys.IsProvisionedDirectory(volume.Name, volume.Driver) {
+			all[volume.Class] = true
+		}
 	}
 	return all
 }
@@ -82,11 +86,15 @@ func Named(claim *corev1.PersistentVolumeClaim) (class string, isNamed bool) {
 }
 
 // namedVolume returns a claim's volumeName, unless that only stands for a directory.
-func namedVolume(claim *corev1.PersistentVolumeClaim) string {
-	if keys.ClaimOfDirectory(claim.Spec.VolumeName) != "" {
-		return ""
+func (s *Storage) namedVolume(claim *corev1.PersistentVolumeClaim) string {
+	name := claim.Spec.VolumeName
+	if keys.ClaimOfDirectory(name) == "" {
+		return name
 	}
-	return claim.Spec.VolumeName
+	if _, isRetained := s.reader.Get(keys.Volumes + name); isRetained {
+		return name
+	}
+	return ""
 }
 
 func hasSelector(claim *corev1.PersistentVolumeClaim) bool {
@@ -96,7 +104,7 @@ func hasSelector(claim *corev1.PersistentVolumeClaim) bool {
 
 // chooseDefault returns the class for a new claim that names none, or "" if the claim is to stay without one.
 func (s *Storage) chooseDefault(claim *corev1.PersistentVolumeClaim) string {
-	if name := namedVolume(claim); name != "" {
+	if name := s.namedVolume(claim); name != "" {
 		row, _ := s.reader.Get(keys.Volumes + name)
 		return classOfVolume(row)
 	}
@@ -117,7 +125,7 @@ func (s *Storage) chooseDefault(claim *corev1.PersistentVolumeClaim) string {
 // plain directory for lack of its class.
 func (s *Storage) Effective(claim *corev1.PersistentVolumeClaim) string {
 	class, isNamed := Named(claim)
-	if namedVolume(claim) != "" {
+	if s.namedVolume(claim) != "" {
 		return class
 	}
 

@@ -41,7 +41,7 @@ func showBinding(o *kube.Object, c workload.Claim) {
 
 	if volume == "" { // its manifest may have been exported while it was bound
 		annotate(o, bindCompleted, nil)
-		if kube.Field[string](o, "spec", "volumeName") == directory {
+		if kube.Field[string](o, "spec", "volumeName") == directory && c.Volume == "" {
 			kube.SetField(o, nil, "spec", "volumeName")
 		}
 		return

@@ -45,7 +45,7 @@ type traits struct {
 	// protection is the type's ShownFinalizer.
 	protection string
 	// addDerived adds objects without a row of their own to the type's view.
-	addDerived func(*kube.Type)
+	addDerived func(*view)
 
 	// reduce returns the part of an object that its row can hold, and what is left out. The side row then has the
 	// whole object. reduce does not modify its argument.
@@ -191,7 +191,7 @@ func (v *view) install() {
 	}
 
 	if v.addDerived != nil {
-		v.addDerived(v.t)
+		v.addDerived(v)
 	}
 	if v.prepare != nil {
 		v.prepareFirst(v.prepare)

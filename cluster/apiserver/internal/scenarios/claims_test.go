@@ -100,7 +100,7 @@ func TestVolumeOfADirectoryOnlyFollowsItsClaim(t *testing.T) {
 		selectNodeOfClaim(c, claim, "n1")
 		volume := awaitVolumeOfClaim(t, c, claim)
 
-		c.Refused(403, "default/a.b", "MERGE", volume, "spec: {persistentVolumeReclaimPolicy: Retain}")
+		c.Refused(403, "default/a.b", "MERGE", volume, "metadata: {labels: {a: b}}")
 		c.Refused(403, "default/a.b", "DELETE", volume, "")
 		c.Do("DELETE", boundaryVolumes, "")
 		c.Do("PUT", claim, "{metadata: {name: a.b}, spec: {"+oneGibibyte+"}}")
@@ -125,6 +125,94 @@ func TestVolumeOfADirectoryOnlyFollowsItsClaim(t *testing.T) {
 		selectNodeOfClaim(c, other, "n1")
 		c.Await(postUserOfClaim(c, "p", "a.b", ""), "status.phase", "Running")
 		wantAt(t, c.Get(other), "status.phase", "Pending")
+	})
+}
+
+const reclaimPolicyAt = "spec.persistentVolumeReclaimPolicy"
+
+func setReclaimPolicy(t *testing.T, c *servertest.Cluster, volume, policy string) {
+	t.Helper()
+	wantAt(t, c.Do("MERGE", volume, "spec: {persistentVolumeReclaimPolicy: "+policy+"}"), reclaimPolicyAt, policy)
+}
+
+func TestDirectoryIsRetainedByAPatchOfItsVolume(t *testing.T) {
+	scale.Gate(t)
+
+	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		use := func(name, spec string) (claim, pod, volume string) {
+			claim, pod = postNamedClaim(c, name, spec), postUserOfClaim(c, name, name, "")
+			c.Await(pod, "status.phase", "Running")
+			return claim, pod, awaitVolumeOfClaim(t, c, claim)
+		}
+		remove := func(claim, pod string) {
+			c.Do("DELETE", pod, "")
+			c.Do("DELETE", claim, "")
+			c.Await(claim, "code", "404")
+			c.Await(pod, "code", "404")
+		}
+
+		claim, pod, volume := use("data", "")
+		name := c.Get(volume).At("metadata.name")
+		setReclaimPolicy(t, c, volume, "Retain")
+		c.Refused(422, "reclaimPolicy", "MERGE", volume, "spec: {persistentVolumeReclaimPolicy: Recycle}")
+		remove(claim, pod)
+		wantAt(t, c.Await(volume, "status.phase", "Released"), reclaimPolicyAt, "Retain")
+
+		// A later claim of that name and class gets other storage, unless it asks for the volume.
+		claim, pod, other := use("data", "")
+		wantAt(t, c.Get(boundaryVolumes), "items.#", "2")
+		remove(claim, pod)
+		c.Await(other, "code", "404")
+
+		claim, pod, _ = use("data", "volumeName: "+name)
+		wantAt(t, c.Get(claim), "spec.volumeName", name)
+		remove(claim, pod)
+
+		c.Await(volume, "status.phase", "Released")
+		c.Do("MERGE", volume, "spec: {claimRef: null}")
+		claim, pod, _ = use("heir", "volumeName: "+name)
+		setReclaimPolicy(t, c, volume, "Delete")
+		remove(claim, pod)
+		c.Await(volume, "code", "404")
+
+		claim, pod, volume = use("undecided", "")
+		setReclaimPolicy(t, c, volume, "Retain")
+		setReclaimPolicy(t, c, volume, "Delete")
+		remove(claim, pod)
+		c.Await(volume, "code", "404")
+
+		claim, pod, volume = use("late", "")
+		c.Do("DELETE", claim, "")
+		setReclaimPolicy(t, c, volume, "Retain")
+		c.Do("DELETE", pod, "")
+		c.Await(volume, "status.phase", "Released")
+	})
+}
+
+func TestDirectoryIsRetainedForAClassThatCameLater(t *testing.T) {
+	scale.Gate(t)
+
+	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		const classes, team = "/apis/storage.k8s.io/v1/storageclasses", "/api/v1/namespaces/team"
+		postClass := func(policy string) {
+			c.Do("POST", classes,
+				"{metadata: {name: keep}, provisioner: rancher.io/local-path, reclaimPolicy: "+policy+"}")
+		}
+
+		c.Do("POST", "/api/v1/namespaces", "metadata: {name: team}")
+		c.Do("POST", team+"/persistentvolumeclaims",
+			"{metadata: {name: data}, spec: {"+oneGibibyte+"storageClassName: keep}}")
+		selectNodeOfClaim(c, team+"/persistentvolumeclaims/data", "n1")
+		volume := awaitVolumeOfClaim(t, c, team+"/persistentvolumeclaims/data")
+
+		postClass("Retain")
+		c.Await(volume, reclaimPolicyAt, "Retain")
+		c.Do("DELETE", classes+"/keep", "")
+		postClass("Delete")
+
+		c.Do("DELETE", team, "")
+		c.Await(team, "code", "404")
+		wantAt(t, c.Await(volume, "status.phase", "Released"), reclaimPolicyAt, "Retain")
 	})
 }
 

@@ -1,0 +1,102 @@
+package scenarios
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func retainClaim(t *testing.T, n *cluster.Node, key string) {
+	must(n.Store.Update(t.Context(), func(tx *raftstore.Tx) error {
+		return n.Claims.SetReclaimPolicyTx(tx, key, workload.ReclaimRetain)
+	}))(t)
+}
+
+func TestRetainedDirectoryKeepsItsFilesUntilItsVolumeIsDeleted(t *testing.T) {
+	scale.Gate(t)
+
+	const key = "default/a"
+	for name, protect := range map[string]func(*testing.T, *cluster.Node){
+		"by its policy": func(t *testing.T, n *cluster.Node) { retainClaim(t, n, key) },
+		"by a later class": func(t *testing.T, n *cluster.Node) {
+			must(n.StorageClasses.Put(t.Context(), "kept", workload.StorageClass{Retain: true}))(t)
+		},
+		"after its deletion": func(t *testing.T, n *cluster.Node) {
+			must(n.Claims.Delete(t.Context(), key))(t)
+			retainClaim(t, n, key)
+		},
+		"from an earlier server": func(t *testing.T, n *cluster.Node) {
+			retainClaim(t, n, key)
+			rows := schema.Unchecked[workload.Claim](n.Store, schema.Claims)
+			must(rows.Update(t.Context(), key, func(c *workload.Claim) error {
+				c.Status.Deleting = true
+				return nil
+			}))(t)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
+				must(n.Claims.Put(s.ctx, key, workload.Claim{Class: "kept"}))(s.t)
+				file := filepath.Join(s.runWithClaims(n, "a", "a").Volumes["a"], "work")
+				check(s.t, os.WriteFile(file, nil, 0o644))
+
+				protect(s.t, n)
+				must(n.Claims.Delete(s.ctx, key))(s.t)
+				time.Sleep(5 * time.Second)
+				must(os.Stat(file))(s.t) // its pod still runs
+				s.deletePodAndClaim(n, "a")
+				time.Sleep(5 * time.Second)
+
+				volume := schema.DirectoryVolume(key)
+				must(n.Claims.Put(s.ctx, key, workload.Claim{Volume: volume}))(s.t)
+				moved := filepath.Join(s.runWithClaims(n, "a", "a").Volumes["a"], "work")
+				must(os.Stat(moved))(s.t)
+
+				must(n.PersistentVolumes.Update(s.ctx, volume, func(v *workload.PersistentVolume) error {
+					v.DeleteWithClaim = true
+					return nil
+				}))(s.t)
+				s.deletePodAndClaim(n, "a")
+				time.Sleep(5 * time.Second)
+
+				for _, path := range []string{file, moved} {
+					if _, err := os.Stat(path); err == nil {
+						s.t.Errorf("%s is left", path)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestRestoreFindsADirectoryThatWasRetainedSince(t *testing.T) {
+	scale.Gate(t)
+
+	atSite(t, func(s *site) {
+		const key = "default/data-later-0"
+		n := s.nodes["n1"]
+		s.rollOut(n, "default/later", databaseOn("n3"))
+		backup := s.backUp()
+
+		retainClaim(s.t, n, key)
+		s.deleteDatabase("later")
+		retained := must(n.PersistentVolumes.Get(s.ctx, schema.DirectoryVolume(key)))(t).Value
+		before := s.readRows(retained)
+
+		s.restoreOnFirstNode(backup)
+		s.open("n2")
+		s.open("n3")
+
+		v := s.volumeOf(s.nodes["n1"], "data-later-0")
+		if v.Handle != retained.Handle || v.DeleteWithClaim || before == "" || len(s.readRows(v)) < len(before) {
+			t.Errorf("the claim has %+v with %q, and had %q", v, s.readRows(v), before)
+		}
+	})
+}
