@@ -234,7 +234,7 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 		return nil, nil, fmt.Errorf("making the certificate request: %w", err)
 	}
 
-	certificates, _, err := client.CreateCertFromOrder(ctx, placed, request, true)
+	certificates, err := finalizeOrder(ctx, client, placed, request)
 	if err != nil {
 		return nil, nil, fmt.Errorf("fetching the certificate from the CA: %w", err)
 	}
@@ -244,6 +244,28 @@ func (i *issuer) orderCertificate(ctx context.Context, hosts []string) (chain, p
 	}
 
 	return chain, private, nil
+}
+
+// finalizeOrder sends the certificate request, and returns the chain as DER.
+func finalizeOrder(ctx context.Context, client *acme.Client, placed *acme.Order, request []byte) ([][]byte, error) {
+	chain, _, finalizeErr := client.CreateOrderCert(ctx, placed.FinalizeURL, request, true)
+	if finalizeErr == nil {
+		return chain, nil
+	}
+
+	// CreateOrderCert polls the Location of the response, which RFC 8555 lets a CA omit. CreateCertFromOrder does not
+	// need it, but would raise x/crypto, x/net and x/sys for every importer.
+	order, err := client.GetOrder(ctx, placed.URI)
+	if err != nil || order.Status != acme.StatusProcessing && order.Status != acme.StatusValid {
+		return nil, finalizeErr
+	}
+
+	order, err = client.WaitOrder(ctx, placed.URI)
+	if err != nil {
+		return nil, err
+	}
+
+	return client.FetchCert(ctx, order.CertURL, true)
 }
 
 // proveControl has all gateways answer a challenge, since the CA may ask any of them.
