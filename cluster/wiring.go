@@ -125,6 +125,7 @@ func newWiring(cfg Config) *wiring {
 		Changed: func() { chans.Signal(w.attributesChanged) },
 		Logger:  w.log,
 	})
+	w.internals.Conditions = w.conditions
 
 	w.usage = usage.NewCollector(w.usageConfig())
 	w.machines = usage.NewMachines(w.usageConfig())

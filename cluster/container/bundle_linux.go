@@ -81,6 +81,10 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		return nil, err
 	}
 
+	if err := c.awaitVolumes(ctx); err != nil {
+		return nil, err
+	}
+
 	b := c.newBundle()
 	b.programs = programs
 	if err := errors.Join(c.addVolumes(b), c.confine(b)); err != nil {

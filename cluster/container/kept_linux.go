@@ -91,7 +91,7 @@ func (c *containerRun) clearKeptRun() error {
 			"drain the node")
 	}
 
-	if err := c.keeper.Remove(c.life, keptRef(c.id)); err != nil {
+	if err := c.removeRun(keptRef(c.id)); err != nil {
 		return fmt.Errorf("removing the container's last run: %w", err)
 	}
 

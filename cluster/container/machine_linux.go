@@ -55,6 +55,8 @@ type linuxMachine struct {
 	mapsUsers atomic.Bool // the machine has proved that it can give pods user namespaces
 	reserving sync.Mutex  // held while a pod's IDs are chosen and recorded, so that no other pod gets them
 
+	moveWatch moveWatch
+
 	snapshotSlots chan struct{} // has an element for each snapshot that is being made
 
 	mu   sync.Mutex

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
 )
 
 // place names a file in the same way in every mount namespace, until the machine restarts.
@@ -29,11 +30,6 @@ func (p place) contains(other place) bool {
 
 func isAtOrBelow(path, dir string) bool {
 	return strings.HasPrefix(path+"/", strings.TrimSuffix(dir, "/")+"/")
-}
-
-func isRemote(m mountinfo.Mount) bool {
-	kind, _, _ := strings.Cut(m.Type, ".")
-	return slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "fuse", "autofs"}, kind)
 }
 
 // mountTable is the mounts of one process.
@@ -98,7 +94,7 @@ func (t mountTable) describe(p place) string {
 		}
 
 		path := filepath.Join(m.Point, strings.TrimPrefix(p.path, m.Root))
-		if t.findMountOf(path).ID == m.ID {
+		if !remotefs.IsRemote(t.findAbove(path)) && t.findMountOf(path).ID == m.ID {
 			visible = append(visible, path)
 		}
 		description = path + ", which another mount hides"

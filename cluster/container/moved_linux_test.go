@@ -3,6 +3,7 @@ package container_test
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -31,17 +33,26 @@ func TestContainerIsTakenBackOnlyWithItsDirectories(t *testing.T) {
 	scale.Gate(t)
 
 	const claim, hasClaim = "node/claims/default_data", "default/a has its volume data in "
-	cases := map[string]struct{ change, newDir, refusal string }{
-		"claim copied":     {change: "swap " + claim, refusal: hasClaim + "DIR/original\n"},
-		"claims linked":    {change: "cp -a node/claims new; mv node/claims old; ln -s ../new node/claims", refusal: hasClaim + "DIR/old/default_data"},
-		"original deleted": {change: "swap " + claim + "; rm -r original", refusal: hasClaim + "a directory that has been deleted"},
-		"subPath":          {change: "swap node/pods/default_a/pod.volumes", refusal: "its volume empty in DIR/original/"},
-		"hostPath":         {change: "swap shared", refusal: "its volume shared in DIR/original"},
+	const hasShared = "default/a has its volume shared in "
+	const aged = "sleep 0.1; " // the times of files are coarse
+	cases := map[string]struct{ change, newDir, refusal, warning string }{
+		"claims linked":    {change: aged + "cp -a node/claims new; mv node/claims old; ln -s ../new node/claims", refusal: hasClaim + "DIR/old/default_data"},
+		"claims renamed":   {change: aged + "mv node/claims old; mkdir -p " + claim, refusal: hasClaim + "DIR/old/default_data"},
+		"pods copied":      {change: aged + "swap node/pods", refusal: "its volume empty in DIR/original/"},
 		"layers copied":    {change: "cp -a containers new", newDir: "new", refusal: "DIR/new is a copy"},
 		"killed by a swap": {change: "swap containers; until grep -q gone original/keeper.log; do sleep 0.1; done", refusal: "went on running"},
 
+		"claim copied":       {change: "swap " + claim, warning: hasClaim + "DIR/original, not in DIR/" + claim},
+		"claim put aside":    {change: "mv " + claim + " .; mkdir " + claim, warning: hasClaim + "DIR/default_data,"},
+		"original deleted":   {change: "swap " + claim + "; rm -r original", warning: hasClaim + "a directory that has been deleted"},
+		"subPath":            {change: "swap node/pods/default_a/pod.volumes", warning: "its volume empty in DIR/original/"},
+		"hostPath":           {change: "swap shared", warning: hasShared + "DIR/original"},
+		"hostPath removed":   {change: "rm -r shared", warning: hasShared + "a directory that has been deleted"},
+		"hostPath is a file": {change: "mv shared old; touch shared", warning: hasShared + "DIR/old"},
+
 		"claim renamed and linked": {change: "mv " + claim + " new; ln -s $PWD/new " + claim},
-		"host's files replaced":    {change: "swap file; rm -r shared; mkdir shared"},
+		"host's file replaced":     {change: "swap file"},
+		"host's file is a folder":  {change: "rm file; mkdir file"},
 		"subPath replaced":         {change: "cd node/pods/default_a/pod.volumes/*/empty; rmdir part; mkdir part"},
 	}
 
@@ -53,7 +64,7 @@ func TestContainerIsTakenBackOnlyWithItsDirectories(t *testing.T) {
 			m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
 			m.put("a", "echo ran"+idle, workload.Pod{
 				Claims:  []string{"data"},
-				Volumes: []workload.Volume{{Name: "empty"}, {Name: "file", HostPath: m.Dir + "/file"}},
+				Volumes: []workload.Volume{{Name: "empty"}, {Name: "file", HostPath: m.Dir + "/file", HostPathType: "File"}},
 				Mounts: []workload.Mount{
 					{Volume: "data", Path: "/data"},
 					{Volume: "empty", Path: "/part", SubPath: "part"},
@@ -75,8 +86,35 @@ func TestContainerIsTakenBackOnlyWithItsDirectories(t *testing.T) {
 			m.start()
 			m.awaitExec("a")
 			m.equal("whether the container runs on", listProcesses()[first] != "", c.refusal == "")
+			m.awaitReplaced(strings.ReplaceAll(c.warning, "DIR", m.Dir))
 		})
 	}
+}
+
+// awaitReplaced waits until the node's warning has a text or, with "", until the node lacks the warning.
+func (m *machine) awaitReplaced(text string) {
+	m.Helper()
+	m.awaitNil(func() error {
+		row, err := m.Nodes.Get(m.ctx(), "n1")
+		warning := row.Value.Status.Warnings[state.VolumeReplaced]
+		if err == nil && (!strings.Contains(warning, text) || text == "" && warning != "") {
+			return fmt.Errorf("the node's warning is %q; want %q", warning, text)
+		}
+		return err
+	})
+}
+
+func TestRunningNodeNamesAReplacedVolume(t *testing.T) {
+	scale.Gate(t)
+
+	m := newMachine(t, "crun")
+	m.start()
+	m.putCommandPod("a", workload.Pod{})
+	m.operate("swap shared")
+	m.awaitReplaced("pod default/a has its volume shared in " + m.Dir + "/original")
+
+	m.remove("a")
+	m.awaitReplaced("")
 }
 
 func (m *machine) wantRefusal(text string) {

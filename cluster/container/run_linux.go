@@ -117,7 +117,12 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 	c.record, found, err = readRecord(c.pod.StateDir)
 	if err != nil {
 		return waiting(fmt.Errorf("container: %w", err))
-	} else if !found {
+	}
+
+	if !found {
+		if err := c.removeUnrecordedRuns(); err != nil {
+			return waiting(err)
+		}
 		return errAgain
 	}
 
@@ -127,7 +132,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 
 	c.record.Over = c.record.Over || c.dir.WasStopped(c.record.Ref) // by a StopAll that was interrupted
 	if _, err := os.Lstat(c.dir.Run(c.record.Ref)); err == nil && c.record.Over {
-		if err := c.keeper.Remove(c.life, c.record.Ref); err != nil {
+		if err := c.removeRun(c.record.Ref); err != nil {
 			return waiting(fmt.Errorf("removing the container's last run: %w", err))
 		}
 	} else if err == nil {
@@ -262,7 +267,7 @@ func (c *containerRun) conclude(o outcome) error {
 		return &exitError{137, "", o.Error}
 	}
 
-	err := c.keeper.Remove(c.life, c.record.Ref)
+	err := c.removeRun(c.record.Ref)
 	if noted != nil { // the disk may have been full of its files
 		err = errors.Join(err, c.record.write(c.pod.StateDir))
 	}
@@ -373,6 +378,7 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		feed = ticker.C
 	}
 
+	var stuck <-chan time.Time // nil before the kill
 	for stop, kill := ctx.Done(), c.pod.Kill; ; {
 		var order func()
 		var event keeper.Event
@@ -385,7 +391,9 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		case <-stop:
 			stop, order = nil, call.Stop
 		case <-kill:
-			kill, order = nil, call.Kill
+			kill, order, stuck = nil, call.Kill, time.After(keeperPatience)
+		case <-stuck:
+			event.Error = errStuck.Error()
 		case <-c.life.Done():
 		}
 

@@ -21,9 +21,10 @@ import (
 // ErrNoMain is the error of [Open] in a program that has not called [Main].
 var ErrNoMain = errors.New("container: call container.Main() first of all in main, or in TestMain")
 
-// ErrMoved is the error of [Open], or of the addon, if a directory was copied or replaced while containers used it. A
-// pod would lose what it has written since. The error's text says where each pod has its volumes. Call [StopAll], and
-// then copy the volumes again.
+// ErrMoved is the error of [Open], or of the addon, if a directory that all pods share was copied or replaced while
+// containers used it. The pods would lose what they have written since. The error's text says where each pod has its
+// volumes. Call [StopAll], and then copy the volumes again. A single volume that was replaced gives the node the warning
+// state.VolumeReplaced instead.
 var ErrMoved = errors.New("the files of pods were moved while their containers were running")
 
 // afterMain is nil before Main, and then has why containers cannot run, if so.
@@ -73,6 +74,7 @@ type machine interface {
 	size() (memory int64, podsCgroup string)
 	measurePod(p workload.Pod) runner.Usage
 	reclaim(ctx context.Context, dir string) (freed bool, err error)
+	checkMoved() error
 	checkNodeDir(dir string) error
 	relinkKeptPods(nodeDir string) error
 	labelIfKeeperIsOld(node *cluster.Node) error
@@ -167,8 +169,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 			if err := rt.machine.checkNodeDir(node.Config().Dir); err != nil {
 				return cluster.Attachment{}, err
 			}
-			if err := rt.machine.relinkKeptPods(node.Config().Dir); err != nil {
-				return cluster.Attachment{}, err
+			if err := rt.machine.relinkKeptPods(node.Config().Dir); err != nil { // no sweep takes those files
+				rt.logger.Warn("the kept files of a pod are not linked to the node's directory yet", "error", err)
 			}
 			if err := rt.machine.labelIfKeeperIsOld(node); err != nil {
 				return cluster.Attachment{}, fmt.Errorf("container: labelling the node: %w", err)
@@ -278,6 +280,10 @@ func (rt *Runtime) whileOpen(call func() error) error {
 func detaches(ctx context.Context, r runner.Running) bool {
 	return !r.AtMostOne && errors.Is(context.Cause(ctx), runner.ErrNodeClosed)
 }
+
+// CheckMoved returns the [ErrMoved] with which the next [Open] would fail, or nil. CheckMoved is cheap while no
+// container has started or ended, and no directory has changed. After Close it returns clusterparts.ErrClosed.
+func (rt *Runtime) CheckMoved() error { return rt.whileOpen(rt.machine.checkMoved) }
 
 // Images returns the store of images, for instance to import one.
 func (rt *Runtime) Images() *image.Store { return rt.images }

@@ -46,16 +46,17 @@ func (m *linuxMachine) labelIfKeeperIsOld(node *cluster.Node) error {
 	})
 }
 
-// backgroundWork returns the addon's Run, which may be nil.
+// backgroundWork returns the addon's Run.
 func (m *linuxMachine) backgroundWork(node *cluster.Node) func(context.Context) error {
 	publishDevices := m.devicePublisher(node)
-	if !m.keeperOutdated.Load() { // if it has just died, the node still has its label
-		return publishDevices
-	}
+	wasOutdated := m.keeperOutdated.Load() // if it has just died, the node still has its label
 
 	return func(ctx context.Context) error {
 		work, ctx := errgroup.WithContext(ctx)
-		work.Go(func() error { return m.replaceKeeperWhenDrained(ctx, node) })
+		work.Go(func() error { return m.reportReplacedVolumes(ctx, node) })
+		if wasOutdated {
+			work.Go(func() error { return m.replaceKeeperWhenDrained(ctx, node) })
+		}
 		if publishDevices != nil {
 			work.Go(func() error { return publishDevices(ctx) })
 		}

@@ -11,10 +11,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/internal/mountinfo"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -29,6 +32,33 @@ func (c *containerRun) isReadOnly(v workload.Volume) bool {
 	names := c.pod.Security.ReadOnlyClaims
 	return len(v.Files) > 0 || v.Image != "" || v.NFS != nil && v.NFS.ReadOnly || v.Claim != "" &&
 		(slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
+}
+
+// awaitVolumes keeps a mount that hangs from the keeper, which could not give the start up. The node has checked the
+// hostPaths only before the pod's first container, and leniently if the pod may have been running.
+func (c *containerRun) awaitVolumes(ctx context.Context) error {
+	for _, m := range c.pod.Mounts {
+		v, _ := c.pod.Volume(m.Volume)
+		dir := c.pod.VolumeDir(m.Volume)
+		if dir == "" || v.HostPath == "" && v.Claim == "" && v.CSI == nil {
+			continue
+		}
+
+		var err error
+		slow := time.AfterFunc(time.Second, func() { c.pod.Agent.Waits("it waits for the mount of volume " + m.Volume) })
+		if dir == v.HostPath {
+			err = podfiles.AwaitHostPath(ctx, v)
+		} else {
+			err = remotefs.AwaitFUSE(ctx, dir)
+		}
+		slow.Stop()
+
+		if err != nil {
+			return fmt.Errorf("volume %s: %w", m.Volume, err)
+		}
+	}
+
+	return nil
 }
 
 func (c *containerRun) addVolumes(b *bundle) (err error) {
@@ -160,7 +190,7 @@ func (c *containerRun) openVolumes(ctx context.Context) error {
 			continue
 		}
 
-		err := c.openVolume(ctx, m.Volume)
+		err := remotefs.Call(ctx, c.pod.VolumeDir(m.Volume), func() error { return c.openVolume(ctx, m.Volume) })
 		if errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EROFS) || errors.Is(err, errors.ErrUnsupported) {
 			// Read-only volumes, and many of a file server, have the permissions that they have.
 			c.pod.Logger.Warn("the permissions of a volume cannot be set",

@@ -137,6 +137,12 @@ const (
 	// ClockSkew is among the node's Warnings while its clock differs by more than a minute from at least half of the
 	// clocks that are compared. Those are the servers', and with fewer than three servers also some workers'.
 	ClockSkew = "ClockSkew"
+	// VolumeReplaced is among the node's Warnings while a running container has a directory, such as a hostPath, that
+	// has been replaced or removed on the machine. The container's next start gets what is at the path then.
+	VolumeReplaced = "VolumeReplaced"
+	// RestartWouldFail is among the Warnings of an orchestrator's node while its program could not start again, or
+	// would start without its data.
+	RestartWouldFail = "RestartWouldFail"
 )
 
 // NodeAttributes describe a node. They come from the node's Config, later from its membership.Attributes, and from the

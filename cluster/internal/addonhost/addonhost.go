@@ -4,6 +4,7 @@ package addonhost
 import (
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/nodelink"
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
@@ -12,6 +13,8 @@ import (
 
 // Host belongs to one node. It is safe for concurrent use.
 type Host struct {
+	Conditions *conditions.Set
+
 	// Files and Volumes are set before the addons are opened. They are nil on a node that runs no pods.
 	Files   *podfiles.Files
 	Volumes volume.Access

@@ -221,7 +221,8 @@ func (rc *reconciler) failIfFilesLost(p *workload.Pod) {
 		return
 	}
 
-	if _, isRecorded := poddir.ReadRecord(rc.agent.cfg.Dirs.Of(rc.key)); !isRecorded && rc.record == nil {
+	dir := rc.agent.cfg.Dirs.Of(rc.key)
+	if _, isRecorded := poddir.ReadRecord(dir); !isRecorded && rc.record == nil && !poddir.IsKept(dir) {
 		rc.failStopped(p, cause.FilesLost, cause.FilesLost, "node "+rc.agent.cfg.Node+" no longer has its files")
 	}
 }

@@ -31,6 +31,7 @@ type reconciler struct {
 	done    chan struct{}
 	resumed chan struct{} // closed when no pod of an earlier node process is waiting for its call of Run
 	holding chan struct{} // signalled when the pod has finished, and the reconciler stays only for its files
+	stuck   chan struct{} // signalled when undoing a step has failed for longer than a lease, until it succeeds
 
 	// Only the reconciler's own goroutine uses these, until done is closed.
 	record       *workload.Pod // what is in the pod's directory; nil: there is none
@@ -70,6 +71,7 @@ func newReconciler(a *Agent, key string, record *workload.Pod) *reconciler {
 		done:     make(chan struct{}),
 		resumed:  make(chan struct{}),
 		holding:  make(chan struct{}, 1),
+		stuck:    make(chan struct{}, 1),
 		record:   record,
 		leftover: record,
 		mayRun:   record != nil && !record.Finished(),

@@ -28,7 +28,7 @@ func (a *Agent) Close() {
 // Shutdown moves the pods that cannot outlive the node process, and lets the others detach.
 func (a *Agent) Shutdown(ctx context.Context) error {
 	a.awaitResumedPods(ctx)
-	err := a.evictPods(ctx, (*reconciler).endsWithNode)
+	err := a.evictPods(ctx, (*reconciler).endsWithNode, false)
 	reconcilers := a.listReconcilers()
 	a.mu.Lock()
 	a.detach(runner.ErrNodeClosed)
@@ -82,11 +82,12 @@ func (a *Agent) awaitResumedPods(ctx context.Context) {
 
 // EvictAll stops all pods in good order, and waits until they are gone.
 func (a *Agent) EvictAll(ctx context.Context) error {
-	return a.evictPods(ctx, func(*reconciler) bool { return true })
+	return a.evictPods(ctx, func(*reconciler) bool { return true }, true)
 }
 
-// evictPods stops the chosen pods in good order, and waits until they are gone.
-func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool) error {
+// evictPods stops the chosen pods in good order, and waits until they are gone. Without awaitsStuck, it gives up on
+// a pod whose steps are not undone, which the next node process can go on with.
+func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, awaitsStuck bool) error {
 	var g errgroup.Group
 	for _, rc := range a.listReconcilers() {
 		row, here := a.pods.Get(rc.key)
@@ -107,7 +108,14 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool) er
 				row.Value.GracePeriod()+MinGrace+row.Value.StopDelay+2*a.cfg.Timings.Failover)
 			defer cancel()
 
+			stuck := rc.stuck
+			if awaitsStuck {
+				stuck = nil
+			}
+
 			select {
+			case <-stuck:
+				return fmt.Errorf("cluster: stopping pod %s: a step is not undone", rc.key)
 			case <-rc.done:
 				return nil
 			case <-rc.holding:

@@ -230,7 +230,14 @@ func (rc *reconciler) makeVolumes(ctx context.Context, r *runner.Running) error 
 }
 
 func (rc *reconciler) makeFiles(ctx context.Context, r *runner.Running) error {
-	read := func(ctx context.Context) error { return rc.agent.cfg.Files.Prepare(ctx, r) }
+	hasHostPath := slices.ContainsFunc(r.Pod.Volumes, func(v workload.Volume) bool { return v.HostPath != "" })
+	read := func(ctx context.Context) error {
+		if hasHostPath && !r.Resumed {
+			defer rc.sayIfSlow("it waits for the mount of a hostPath")()
+		}
+		return rc.agent.cfg.Files.Prepare(ctx, r)
+	}
+
 	return rc.awaitSources(ctx, r.MainName(), rc.changeStatus, read)
 }
 

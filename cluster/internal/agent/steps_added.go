@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -73,7 +74,14 @@ func (rc *reconciler) sayIfSlow(message string) (done func()) {
 func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 	rc.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = rc.currentStatus()
-	fate := rc.judgeFiles(&p)
+	fate, began := rc.judgeFiles(&p), time.Now()
+
+	defer func() {
+		select {
+		case <-rc.stuck:
+		default:
+		}
+	}()
 
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
 		err := rc.callStep(s, func() error { return podrun.Undo(rc.agent.open, s, p, fate) })
@@ -84,6 +92,10 @@ func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 		rc.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", rc.key, "error", err)
 		rc.explainWait(fmt.Sprintf("it waits for a step to be undone: %s: %v", s.Name, err))
 		rc.releaseFromFailedDisk(&p)
+		if time.Since(began) > rc.agent.cfg.Timings.Lease {
+			chans.Signal(rc.stuck)
+		}
+
 		if !retry.Sleep(rc.agent.ctx, wait.Next()) {
 			return err
 		}

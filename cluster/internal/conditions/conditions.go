@@ -39,12 +39,14 @@ var (
 	Cloned              = Condition{name: state.Cloned}
 	TwinCluster         = Condition{name: state.TwinCluster}
 	ClockSkew           = Condition{name: state.ClockSkew}
+	VolumeReplaced      = Condition{name: state.VolumeReplaced}
+	RestartWouldFail    = Condition{name: state.RestartWouldFail}
 )
 
 var all = []Condition{
 	DiskPressure, MemoryPressure, CertificateExpiring, CertificateInvalid, Unauthenticated, ServicesUnserved,
 	PodsUnreachable, HostMisconfigured, ShareUnsaved, DiskFailure, AddressLost, Outdated, Cloned, TwinCluster,
-	PIDPressure, ClockSkew,
+	PIDPressure, ClockSkew, VolumeReplaced, RestartWouldFail,
 }
 
 // Config is what a [Set] needs of its node. Both fields are required.

@@ -140,7 +140,8 @@ func (r Root) Count() int {
 }
 
 // Load returns the recorded pods by key. A directory whose record is missing or damaged is left from a start that was
-// interrupted or from a crash of the machine, and is removed. A record of a later version is raftstore.ErrVersion.
+// interrupted or from a crash of the machine, and is removed unless the pod keeps files. A record of a later version
+// is raftstore.ErrVersion.
 func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 	entries, err := os.ReadDir(string(r))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -152,7 +153,8 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 		dir := filepath.Join(string(r), entry.Name())
 		data, err := os.ReadFile(filepath.Join(dir, recordFile))
 		if err != nil && entry.IsDir() && !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("cluster: reading the record of a pod: %w", err)
+			log.Warn("the record of a pod cannot be read, and its directory stays", "error", err)
+			continue
 		}
 
 		var found record
@@ -163,6 +165,8 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 				dir, found.Version, recordVersion, raftstore.ErrVersion)
 		case err == nil && Name(found.Pod.Key()) == entry.Name():
 			pods[found.Pod.Key()] = &found.Pod
+		case entry.IsDir() && IsKept(dir):
+			log.Warn("the record of a pod is damaged, and its kept files stay", "dir", dir)
 		case entry.IsDir():
 			log.Info("removing the directory of a pod without a record", "dir", dir)
 			_ = remove(dir) // what stays is in nobody's way

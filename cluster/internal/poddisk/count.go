@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -174,6 +175,10 @@ func inspectClaim(ctx context.Context, dir string) (disk claimDisk, isKnown bool
 	found := make(chan claimDisk, 1)
 	go func() {
 		defer close(found)
+		if remotefs.AwaitFUSE(ctx, dir) != nil {
+			return
+		}
+
 		device, exists := DeviceOf(dir)
 		if !exists {
 			return

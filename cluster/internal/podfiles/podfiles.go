@@ -81,6 +81,9 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 	hasFiles := false
 	for _, v := range p.Volumes {
 		dir, err := f.makeVolume(p, v)
+		if dir != "" && v.HostPath != "" {
+			err = f.prepareHostPathOf(ctx, r, v)
+		}
 		if err != nil {
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
@@ -165,7 +168,7 @@ func (f *Files) makeVolume(p *workload.Pod, v workload.Volume) (string, error) {
 	case v.Claim != "" || v.Other != "" || v.Image != "" || v.NFS != nil || v.Ephemeral != nil:
 		return "", nil
 	case v.HostPath != "":
-		return v.HostPath, PrepareHostPath(v)
+		return v.HostPath, nil
 	}
 
 	dir, err := f.privateDir(p, slices.ContainsFunc(v.Files, func(s workload.FileSource) bool {

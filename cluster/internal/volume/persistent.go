@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -138,7 +139,8 @@ func (s *persistent) prepare(ctx context.Context, r *runner.Running) error {
 		var err error
 		v, _ := s.OfClaim(r.Namespace + "/" + name)
 		if v.Path != "" {
-			err = s.PreparePath(workload.Volume{HostPath: v.Path, HostPathType: v.PathType})
+			path := workload.Volume{HostPath: v.Path, HostPathType: v.PathType}
+			err = remotefs.Call(ctx, v.Path, func() error { return s.PreparePath(path) })
 		} else if s.dirOf(v) != "" {
 			err = s.withLocal(ctx, v.Handle, func(l local) error { return s.open(ctx, l, v, r.Key()) })
 		}

@@ -1,6 +1,9 @@
 package volume
 
-import "github.com/clusterparts/clusterparts/cluster/workload"
+import (
+	"github.com/clusterparts/clusterparts/cluster/internal/remotefs"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
 
 // Stored is the data of a claim on this machine.
 type Stored struct {
@@ -11,7 +14,7 @@ type Stored struct {
 }
 
 // ListStored returns the claims and the built-in volumes of this node, also those that no pod uses. It adds the claims
-// among keys that are bound to a path of the machine.
+// among keys that are bound to a path on a disk of the machine.
 func (v *Volumes) ListStored(keys []string) map[string]Stored {
 	all := map[string]Stored{}
 	addVolume := func(key string, pv workload.PersistentVolume) {
@@ -19,7 +22,7 @@ func (v *Volumes) ListStored(keys []string) map[string]Stored {
 		if s.IsImage {
 			s.Path = v.persistent.local(pv.Handle).image()
 		}
-		if key != "" && s.Path != "" {
+		if key != "" && s.Path != "" && (pv.Path == "" || !remotefs.Has(pv.Path)) {
 			all[key] = s
 		}
 	}

@@ -47,6 +47,9 @@ func (d Dir) ListUnfinished() (runs []Unfinished) {
 	return runs
 }
 
+// ListRuns returns the runs of a pod that have a directory.
+func (d Dir) ListRuns(pod string) ([]Ref, error) { return d.listRuns(pod) }
+
 func (u Unfinished) path(name string) string { return filepath.Join(u.dir.Run(u.Ref), name) }
 
 // Lives reports whether the run's process exists.
@@ -68,6 +71,17 @@ func isCopiedFile(path string) bool {
 	return born.After(time.Unix(stat.Mtime.Sec, int64(stat.Mtime.Nsec)))
 }
 
+// IsOlderThan reports whether a file is known to have been made after the run began.
+func (u Unfinished) IsOlderThan(path string) bool {
+	var stat unix.Statx_t
+	process, err := os.Stat(u.path(processFile))
+	if err != nil || unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BTIME, &stat) != nil {
+		return false
+	}
+
+	return stat.Mask&unix.STATX_BTIME != 0 && time.Unix(stat.Btime.Sec, int64(stat.Btime.Nsec)).After(process.ModTime())
+}
+
 // Mounts returns the mounts of a run that lives, unless it has changed its root.
 func (u Unfinished) Mounts() []mountinfo.Mount {
 	id, _ := u.dir.findRootProcess(u.Ref)
@@ -81,13 +95,7 @@ func (u Unfinished) Mounts() []mountinfo.Mount {
 
 // ResolveMountPoint follows the links in a path of the container, such as /var/run. It returns "" if it cannot.
 func (u Unfinished) ResolveMountPoint(path string) string {
-	root, err := u.dir.openRoot(u.Ref, new(RootMemo))
-	if err != nil {
-		return ""
-	}
-	defer root.Close()
-
-	point, err := OpenAt(root.Dir, path, unix.O_PATH, unix.RESOLVE_IN_ROOT)
+	point, err := u.openPath(path)
 	if err != nil {
 		return ""
 	}
@@ -95,6 +103,28 @@ func (u Unfinished) ResolveMountPoint(path string) string {
 
 	resolved, _ := os.Readlink(fdPath(point))
 	return strings.TrimSuffix(resolved, procfs.DeletedSuffix)
+}
+
+// IsDir reports whether a path of the container is known to be a directory.
+func (u Unfinished) IsDir(path string) bool {
+	f, err := u.openPath(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+
+	info, err := f.Stat()
+	return err == nil && info.IsDir()
+}
+
+func (u Unfinished) openPath(path string) (*os.File, error) {
+	root, err := u.dir.openRoot(u.Ref, new(RootMemo))
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+
+	return OpenAt(root.Dir, path, unix.O_PATH, unix.RESOLVE_IN_ROOT)
 }
 
 // Origin returns the path that the directory had when a run that lives was started, or else "".
