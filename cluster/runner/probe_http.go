@@ -51,19 +51,25 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 			return err
 		}
 
+		uri := target.RequestURI()
 		response, err := sendProbeRequest(ctx, conn, target, header) //nolint:bodyclose // it closes the connection
 		if err != nil {
-			return fmt.Errorf("GET %s: %w", target.RequestURI(), cmp.Or(context.Cause(ctx), err))
+			return fmt.Errorf("GET %s: %w", uri, cmp.Or(context.Cause(ctx), err))
 		}
 		if response.StatusCode < 200 || response.StatusCode > 399 {
-			return &probing.StatusError{URI: target.RequestURI(), Code: response.StatusCode, Status: response.Status}
+			return &probing.StatusError{URI: uri, Code: response.StatusCode, Status: response.Status}
 		}
 
 		var next netip.AddrPort
 		target, next = findRedirect(target, response)
 		if next != addr && !r.ownsPort(next) {
+			body, err := io.ReadAll(response.Body)
+			if err != nil {
+				return &probing.BodyError{URI: uri, Err: cmp.Or(context.Cause(ctx), err)}
+			}
+
 			if response.StatusCode >= 300 {
-				r.warnOfRedirect(p, response)
+				r.warnOfRedirect(p, body)
 			}
 			return nil
 		}
@@ -93,8 +99,7 @@ func makeProbeHeader(given map[string]string) (http.Header, error) {
 }
 
 // warnOfRedirect tells of a probe that has passed without the answer that it was sent on to. A hook has no such event.
-func (r Running) warnOfRedirect(p *workload.Probe, response *http.Response) {
-	body, _ := io.ReadAll(response.Body) // it is in memory
+func (r Running) warnOfRedirect(p *workload.Probe, body []byte) {
 	probes := []*workload.Probe{r.Liveness, r.Readiness, r.Startup}
 	for i, name := range []string{"Liveness", "Readiness", "Startup"} {
 		if reflect.DeepEqual(probes[i], p) {
@@ -158,12 +163,17 @@ func sendProbeRequest(ctx context.Context, conn net.Conn, target *url.URL, heade
 			return nil, err
 		}
 		if response.StatusCode/100 != 1 || response.StatusCode == http.StatusSwitchingProtocols {
-			body, _ := io.ReadAll(io.LimitReader(response.Body, 10<<10)) // also so that the server sees no reset
-			response.Body = io.NopCloser(bytes.NewReader(body))
+			body, err := io.ReadAll(io.LimitReader(response.Body, 10<<10)) // also so that the server sees no reset
+			response.Body = io.NopCloser(io.MultiReader(bytes.NewReader(body), endReader{cmp.Or(err, io.EOF)}))
 			return response, nil
 		}
 	}
 }
+
+// endReader gives a body in memory the end that it had on its connection.
+type endReader struct{ err error }
+
+func (r endReader) Read([]byte) (int, error) { return 0, r.err }
 
 func isValidHeader(name, value string) bool {
 	isNoToken := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, r) }

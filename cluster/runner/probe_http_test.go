@@ -56,6 +56,9 @@ func TestProbeResponses(t *testing.T) {
 					nil) //nolint:bodyclose // it closes the connection
 				if err == nil {
 					status = response.StatusCode
+					if _, err := io.ReadAll(response.Body); (err != nil) != (tc.name == "stalled body") {
+						t.Errorf("the body ends with %v", err)
+					}
 				}
 
 				if took := time.Since(began); status != tc.status || took != tc.took {
@@ -121,6 +124,8 @@ func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
 		}
 	})
 
+	mux.HandleFunc("/short", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Content-Length", "9") })
+
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	r := Running{Pod: workload.Pod{Status: workload.PodStatus{Addrs: []netip.Addr{addr.Addr()}}}}
 	for path, want := range map[string]string{
@@ -128,6 +133,7 @@ func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
 		"/away":     "",
 		"/bad":      "GET /missing: 404",
 		"/absolute": "GET /missing: 404",
+		"/short":    "GET /short: reading the body: unexpected EOF",
 		"/circle":   "after 10 redirects",
 	} {
 		probe := workload.Probe{

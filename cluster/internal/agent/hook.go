@@ -42,7 +42,7 @@ func RequestHook(ctx context.Context, r runner.Running, h *workload.Hook) error 
 		request.Headers[http.CanonicalHeaderKey(name)] = value
 	}
 
-	err := r.Check(ctx, request)
+	err := checkStatus(ctx, r, request)
 	if !followsKubelet(&r.Pod) {
 		return err
 	}
@@ -52,9 +52,18 @@ func RequestHook(ctx context.Context, r runner.Running, h *workload.Hook) error 
 	if isNoTLS && string(plain.RecordHeader[:]) == "HTTP/" {
 		request.HTTPS = false
 		delete(request.Headers, "Authorization")
-		err = r.Check(ctx, request)
+		err = checkStatus(ctx, r, request)
 	}
 	if _, isAnswered := errors.AsType[*probing.StatusError](err); isAnswered {
+		return nil
+	}
+	return err
+}
+
+// checkStatus takes no notice of the response's body.
+func checkStatus(ctx context.Context, r runner.Running, request workload.Probe) error {
+	err := r.Check(ctx, request)
+	if errors.As(err, new(*probing.BodyError)) {
 		return nil
 	}
 	return err

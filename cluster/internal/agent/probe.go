@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/probing"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -120,7 +121,7 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 		if ctx.Err() != nil {
 			return
 		}
-		p.serving = err == nil
+		p.serving = err == nil || p.isDiscarded(err)
 		p.reportReadiness(p.serving, err, 0)
 	}
 
@@ -156,6 +157,12 @@ func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
 	p.run.Probes().Count(&p.r.Pod, probe, err)
 	p.tellCheck(ctx, probe, err)
 	return err
+}
+
+// isDiscarded reports whether a check counts neither as a success nor as a failure. A kubelet treats a body that stalls
+// or breaks off so: the pod does not become ready by it, and is not restarted for it.
+func (p *prober) isDiscarded(result error) bool {
+	return errors.As(result, new(*probing.BodyError)) && followsKubelet(&p.r.Pod)
 }
 
 func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*time.Second) }
@@ -197,7 +204,7 @@ func (p *prober) awaitStartup(ctx context.Context) error {
 		ran := time.Since(from) - (p.run.FrozenFor() - frozenBefore)
 		isLate := ran/probePeriod(probe) >= time.Duration(probeFailures(probe))
 		hasFailed := isLate && (checks >= probeFailures(probe) || !followsKubelet(&p.r.Pod)) && !p.run.HasExited()
-		if err == nil || hasFailed || !p.pauseWhileStarting(ctx, probe, from) {
+		if err == nil || hasFailed && !p.isDiscarded(err) || !p.pauseWhileStarting(ctx, probe, from) {
 			return err
 		}
 	}
@@ -222,7 +229,7 @@ func (p *prober) followLiveness(ctx context.Context, wg *sync.WaitGroup, unhealt
 
 		if err := p.check(ctx, probe); err == nil {
 			failures = 0
-		} else if !p.run.HasExited() { // otherwise its exit code decides
+		} else if !p.isDiscarded(err) && !p.run.HasExited() { // otherwise its exit code decides
 			failures++
 			if failures >= probeFailures(probe) && ctx.Err() == nil {
 				unhealthy(cause.Errorf(cause.LivenessFailed, "Liveness probe failed: %w", err))
@@ -280,6 +287,11 @@ func (p *prober) checkReadiness(ctx context.Context, c *readinessChecks) {
 
 	err := p.check(ctx, c.probe)
 	if ctx.Err() != nil {
+		return
+	}
+
+	if p.isDiscarded(err) {
+		p.reportReadiness(c.ready, err, time.Since(c.from))
 		return
 	}
 

@@ -15,3 +15,12 @@ type StatusError struct {
 }
 
 func (e *StatusError) Error() string { return "GET " + e.URI + ": " + e.Status }
+
+// BodyError is a response with a good status whose body has stalled or broken off.
+type BodyError struct {
+	URI string
+	Err error
+}
+
+func (e *BodyError) Error() string { return "GET " + e.URI + ": reading the body: " + e.Err.Error() }
+func (e *BodyError) Unwrap() error { return e.Err }
