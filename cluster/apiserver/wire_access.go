@@ -119,7 +119,7 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 	w.addMutation("ServiceAccount", a.Admit)
 	if w.mode.IsBare() {
 		a.ClusterIP = node.PodNetwork.Services[0].Masked().Addr().Next().String() // fixtures avoid this address
-		a.IsUnfurnished = true
+		a.IsUnfurnished, a.WritesSlice = true, true
 		a.HasTokens = !w.runs.Pods // a pod that runs would wait for its token
 	} else {
 		r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error {

@@ -148,6 +148,27 @@ func TestEnvtestChoosesTheAddressOfAService(t *testing.T) {
 	})
 }
 
+func TestEnvtestFindsTheSliceOfTheAPI(t *testing.T) {
+	withAndWithoutControllers(t, func(c *servertest.Client) {
+		const slice = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes"
+
+		time.Sleep(time.Second)
+		address := c.Get(coreAt + "endpoints/kubernetes").At("subsets.0.addresses.0.ip")
+		wantAt(c, slice, "addressType=IPv4", "ports.0.name=https", "endpoints.0.addresses=["+address+"]",
+			"endpoints.0.conditions.ready=true")
+	})
+}
+
+func TestEnvtestRestoresTheSliceOfTheAPI(t *testing.T) {
+	withoutControllers(t, func(c *servertest.Client) {
+		const slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+
+		c.Do("DELETE", slices+"/kubernetes", "")
+		time.Sleep(time.Second)
+		wantAt(c, slices+"?labelSelector=kubernetes.io/service-name=kubernetes", "items.0.metadata.name=kubernetes")
+	})
+}
+
 func TestEnvtestManagesAJob(t *testing.T) {
 	withAndWithoutControllers(t, func(c *servertest.Client) {
 		c.Do("POST", jobsAt, namedSpec("foreign", "managedBy: example.com/other, "+oneRun))

@@ -42,6 +42,8 @@ type Accounts struct {
 	HasTokens bool
 	// IsUnfurnished means that nothing gives a namespace its default account.
 	IsUnfurnished bool
+	// WritesSlice means that nothing mirrors the Endpoints of the service into an EndpointSlice.
+	WritesSlice bool
 	// Port is that of the service.
 	Port int32
 	// ClusterIP is the address of a new service. Default: any free address.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
@@ -115,9 +116,44 @@ func (a *Accounts) PutServiceTx(tx *raftstore.Tx) error {
 		return err
 	}
 
-	return registry.EnsureTx(tx, a.Types.Kind("", "Endpoints"), service, func(e *corev1.Endpoints) bool {
+	err = registry.EnsureTx(tx, a.Types.Kind("", "Endpoints"), service, func(e *corev1.Endpoints) bool {
 		had := e.Subsets
 		e.Subsets = subsets
+		if a.WritesSlice {
+			metav1.SetMetaDataLabel(&e.ObjectMeta, discoveryv1.LabelSkipMirror, "true")
+		}
 		return !equality.Semantic.DeepEqual(had, subsets)
+	})
+	if err != nil || !a.WritesSlice {
+		return err
+	}
+
+	return a.putSliceTx(tx, subsets)
+}
+
+// putSliceTx writes the EndpointSlice as kube-apiserver does. Such a server is alone, so there is at most one subset.
+func (a *Accounts) putSliceTx(tx *raftstore.Tx, subsets []corev1.EndpointSubset) error {
+	kind := a.Types.Kind(discoveryv1.GroupName, "EndpointSlice")
+	return registry.EnsureTx(tx, kind, service, func(s *discoveryv1.EndpointSlice) bool {
+		had := s.DeepCopy()
+		metav1.SetMetaDataLabel(&s.ObjectMeta, discoveryv1.LabelServiceName, service.Name)
+		s.AddressType, s.Ports, s.Endpoints = discoveryv1.AddressTypeIPv4, nil, nil
+
+		for _, subset := range subsets {
+			port := subset.Ports[0]
+			s.Ports = append(s.Ports, discoveryv1.EndpointPort{Name: &port.Name, Port: &port.Port, Protocol: &port.Protocol})
+
+			for _, address := range subset.Addresses {
+				if strings.Contains(address.IP, ":") {
+					s.AddressType = discoveryv1.AddressTypeIPv6
+				}
+				s.Endpoints = append(s.Endpoints, discoveryv1.Endpoint{
+					Addresses:  []string{address.IP},
+					Conditions: discoveryv1.EndpointConditions{Ready: new(true)},
+				})
+			}
+		}
+
+		return !equality.Semantic.DeepEqual(had, s)
 	})
 }
