@@ -157,8 +157,8 @@ func (s *Session) RemoveAll(ctx context.Context, path string, opts FileOptions) 
 
 // Watch reports the changes to what [Session.ReadDir] would list, until the loop ends or gets an error. The first event
 // is [WatchStarted]. What a new directory holds already is reported as created, so an event may come twice. A file of
-// WriteFile or CopyIn is reported as created and written. As with inotify, writes through a mapping of memory or by
-// another machine are not seen.
+// WriteFile or CopyIn is reported as written, and first as created if it is new. As with inotify, writes through a
+// mapping of memory or by another machine are not seen.
 //
 // Errors: those of ReadDir, whose bounds count only directories here; the error of ctx; fs.ErrNotExist when dir is
 // removed or moved; [ErrDropped] if changes are lost because the loop is too slow. Watch again then, and list.

@@ -65,7 +65,7 @@ func compareSurveys(before, now map[string]fs.FileInfo) (events []session.FileEv
 	for _, name := range slices.Sorted(maps.Keys(now)) {
 		was, is := before[name], now[name]
 		isNew := was == nil || !os.SameFile(was, is)
-		if isNew {
+		if isNew && (was == nil || !was.Mode().IsRegular() || !is.Mode().IsRegular()) {
 			events = append(events, session.FileEvent{Op: session.FileCreated, Name: name})
 		}
 		if is.Mode().IsRegular() && (isNew || was.Size() != is.Size() || !was.ModTime().Equal(is.ModTime())) {

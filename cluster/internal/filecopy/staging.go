@@ -15,6 +15,12 @@ const temporaryPrefix = ".clusterparts-"
 
 func temporaryName() string { return temporaryPrefix + rand.Text()[:16] }
 
+// replacingSuffix ends the temporary name of a file whose place is taken. No event of the kernel tells a watch that.
+const replacingSuffix = "~"
+
+// IsReplacing reports whether a temporary name is that of a write to a file that exists.
+func IsReplacing(temporary string) bool { return strings.HasSuffix(temporary, replacingSuffix) }
+
 // IsTemporary reports whether a name in a directory is that of an unfinished write.
 func IsTemporary(name string) bool { return strings.HasPrefix(name, temporaryPrefix) }
 
@@ -117,6 +123,10 @@ func (s *staging) addFile(path string, isSymlink bool, create func(temporary str
 	}
 
 	f := &stagedFile{path: path, temporary: temporaryName(), isSymlink: isSymlink}
+	if _, err := s.tree.Lstat(path); err == nil {
+		f.temporary += replacingSuffix
+	}
+
 	s.files = append(s.files, f)
 	if err := create(f.temporaryPath()); err != nil {
 		return err

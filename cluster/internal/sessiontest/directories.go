@@ -112,7 +112,7 @@ func (c *checker) checkWatch() {
 			if err != nil || event == (session.FileEvent{Op: op, Name: name}) {
 				return err
 			}
-			if !strings.HasPrefix("a/b/f", event.Name) {
+			if !strings.HasPrefix("a/b/f", event.Name) && event.Name != "a/mark" {
 				c.t.Errorf("the watch reports %+v", event)
 			}
 		}
@@ -123,8 +123,15 @@ func (c *checker) checkWatch() {
 	c.wantError("a new directory", await(session.FileCreated, "a/b"), nil)
 	c.wantError("a file in it", await(session.FileWritten, "a/b/f"), nil)
 
+	// Events that repeat those of the new directory come before this one.
+	c.wantError("Mkdir", c.s.Mkdir(c.ctx, "/made/a/mark", oneLevel), nil)
+	c.wantError("another directory", await(session.FileCreated, "a/mark"), nil)
+
 	c.writeText("/made/a/b/f", "again")
-	c.wantError("a replaced file", await(session.FileWritten, "a/b/f"), nil)
+	if event, err, _ := next(); event != (session.FileEvent{Op: session.FileWritten, Name: "a/b/f"}) {
+		c.t.Errorf("a replaced file is reported as %+v, %v", event, err)
+	}
+
 	c.wantError("RemoveAll", c.s.RemoveAll(c.ctx, "/made/a", oneLevel), nil)
 	c.wantError("a removal", await(session.FileRemoved, "a"), nil)
 

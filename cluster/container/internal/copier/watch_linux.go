@@ -43,9 +43,14 @@ type watcher struct {
 
 	dirs      map[int]string // by watch descriptor: the path below top
 	nameBytes int            // of dirs
-	// commits has the cookies of the latest moves away from a temporary name. Those of concurrent calls interleave.
-	commits     [16]uint32
+	// commits has the latest moves away from a temporary name. Those of concurrent calls interleave.
+	commits     [16]commit
 	commitCount int
+}
+
+type commit struct {
+	cookie   uint32
+	replaces bool
 }
 
 func (t *rootTree) Watch(ctx context.Context, dir string, depth int, each func(session.FileEvent) error) (err error) {
@@ -255,10 +260,12 @@ func (w *watcher) handleEvent(ctx context.Context, event unix.InotifyEvent, entr
 	case filecopy.IsTemporary(entry):
 		if is(unix.IN_MOVED_FROM) {
 			w.commitCount++
-			w.commits[w.commitCount%len(w.commits)] = event.Cookie
+			w.commits[w.commitCount%len(w.commits)] = commit{event.Cookie, filecopy.IsReplacing(entry)}
 		}
+	case is(unix.IN_MOVED_TO) && slices.Contains(w.commits[:], commit{event.Cookie, true}):
+		return w.report(session.FileWritten, name)
 	case is(unix.IN_CREATE | unix.IN_MOVED_TO):
-		isCommit := is(unix.IN_MOVED_TO) && slices.Contains(w.commits[:], event.Cookie)
+		isCommit := is(unix.IN_MOVED_TO) && slices.Contains(w.commits[:], commit{event.Cookie, false})
 		return w.reportNew(ctx, name, is(unix.IN_ISDIR), isCommit)
 	case is(unix.IN_MOVED_FROM):
 		if is(unix.IN_ISDIR) {
