@@ -48,6 +48,10 @@ type Command struct {
 	// the command on a server.
 	OnWorkers bool
 
+	// SavesPods marks a command that saves the kept files of all pods on the node that its argument names. The built-in
+	// commands advise it where such files keep a node in the cluster.
+	SavesPods bool
+
 	heading string // in the list of commands
 
 	withoutSettings bool // it must work whatever the settings file has

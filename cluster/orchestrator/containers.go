@@ -84,6 +84,8 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 	}
 
 	n.closers = append(n.closers, containers.Close)
+	n.containers = containers
+
 	return containers, nil
 }
 

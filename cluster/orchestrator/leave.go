@@ -90,7 +90,7 @@ func leaveCluster(ctx context.Context, call *Call, n *Node) error {
 	n.noteIfLeft()
 
 	if loss, isLoss := errors.AsType[*cluster.LossError](err); isLoss {
-		return fmt.Errorf("%w. %s", err, flags.adviseOn(loss))
+		return fmt.Errorf("%w. %s", err, n.program.adviseOnLeave(flags, loss))
 	}
 
 	if errors.Is(err, cluster.ErrNodeInUse) {
@@ -122,9 +122,9 @@ func (n *Node) noteIfLeft() {
 	}
 }
 
-func (f *leaveFlags) adviseOn(loss *cluster.LossError) string {
+func (p *program) adviseOnLeave(f *leaveFlags, loss *cluster.LossError) string {
 	if len(loss.PodFiles) > 0 {
-		return "Save or delete those pods first. To leave all the same, use -force"
+		return p.adviseOnPodFiles(loss.Node) + ". To leave all the same, use -force"
 	}
 	if len(loss.Claims)+len(loss.Volumes) > 0 && !f.moveData {
 		return "To move the data to other nodes first, use -move-data. To leave all the same, use -force"
@@ -155,7 +155,7 @@ func forgetNode(ctx context.Context, call *Call, n *Node) error {
 
 	failed := n.ForgetWith(ctx, name, opts)
 	if loss, isLoss := errors.AsType[*cluster.LossError](failed); isLoss {
-		return fmt.Errorf("%w. %s", failed, adviseOnForget(loss))
+		return fmt.Errorf("%w. %s", failed, n.program.adviseOnForget(loss))
 	}
 
 	if failed == nil && hasOnlyKey {
@@ -173,12 +173,12 @@ func (n *Node) hasValidKey(ctx context.Context, name string) bool {
 	return slices.ContainsFunc(all, func(c state.Credential) bool { return c.Name == name && !c.Token && !c.Revoked })
 }
 
-func adviseOnForget(loss *cluster.LossError) string {
+func (p *program) adviseOnForget(loss *cluster.LossError) string {
 	if len(loss.AddonData) > 0 {
 		return "Bring the server back, or push the images again. If its machine is switched off for good, use -force"
 	}
 	if len(loss.PodFiles) > 0 {
-		return "Save or delete those pods first or, if the machine is gone for good, use -force"
+		return p.adviseOnPodFiles(loss.Node) + ". If the machine is gone for good, use -force"
 	}
 	return "Drain the node first or, if its machine is switched off, use -force"
 }

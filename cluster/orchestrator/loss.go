@@ -30,7 +30,7 @@ func (n *Node) checkMayForget(ctx context.Context, node cluster.NodeInfo) error 
 		return nil
 	}
 
-	advice := adviseToLeave(n.program.Name, loss)
+	advice := n.program.adviseToLeave(loss)
 	if len(loss.PodFiles) == 0 { // for those, Forget refuses a node that is Down too
 		advice += " or, if its machine has just failed, repeat this when it is Down"
 	}
@@ -38,12 +38,21 @@ func (n *Node) checkMayForget(ctx context.Context, node cluster.NodeInfo) error 
 	return fmt.Errorf("%w. %s. To forget it all the same, use -force", onlyData(loss), advice)
 }
 
-func adviseToLeave(program string, loss *cluster.LossError) string {
-	leave := fmt.Sprintf(`"%s leave -move-data" on %s`, program, loss.Node)
+func (p *program) adviseToLeave(loss *cluster.LossError) string {
+	leave := fmt.Sprintf(`"%s leave -move-data" on %s`, p.Name, loss.Node)
 	if len(loss.PodFiles) > 0 {
-		return "Save or delete those pods, whose files cannot be moved. Then run " + leave
+		return p.adviseOnPodFiles(loss.Node) + ". Then run " + leave
 	}
 	return "Run " + leave
+}
+
+// adviseOnPodFiles returns a sentence without its end. No built-in command saves a pod.
+func (p *program) adviseOnPodFiles(node string) string {
+	i := slices.IndexFunc(p.Commands, func(c Command) bool { return c.SavesPods })
+	if i < 0 {
+		return "Copy the files that you need out of those pods, and delete the pods"
+	}
+	return fmt.Sprintf(`Save those pods with "%s %s %s" on a server, or delete them`, p.Name, p.Commands[i].Name, node)
 }
 
 // checkMayRevoke refuses the key of a node that has data, or pods that no other node would replace.
@@ -82,7 +91,7 @@ func (n *Node) checkNothingNeedsKeyOf(ctx context.Context, name string) error {
 		return err
 	}
 
-	advice := adviseToLeave(n.program.Name, loss) + " to remove the node. If its key is stolen, use -force"
+	advice := n.program.adviseToLeave(loss) + " to remove the node. If its key is stolen, use -force"
 	if hasData(loss) {
 		return fmt.Errorf("%w. %s", onlyData(loss), advice)
 	}

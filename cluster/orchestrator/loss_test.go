@@ -169,12 +169,18 @@ func TestForgettingARunningWorkerLooksFirst(t *testing.T) {
 	})
 }
 
-func TestAdviceForKeptFilesIsToSaveThem(t *testing.T) {
+func TestAdviceForKeptFilesNamesOnlyACommandThatTheProgramHas(t *testing.T) {
 	loss := &cluster.LossError{Node: "w1", Claims: []string{"default/data"}, PodFiles: []string{"default/a"}}
 
-	for _, advice := range []string{adviseToLeave("p", loss), new(leaveFlags).adviseOn(loss), adviseOnForget(loss)} {
-		if !strings.HasPrefix(advice, "Save or delete those pods") {
-			t.Errorf("the advice is %q", advice)
+	for want, commands := range map[string][]Command{
+		"Copy the files that you need":      {{Name: "other"}},
+		`Save those pods with "p sleep w1"`: {{Name: "other"}, {Name: "sleep", SavesPods: true}},
+	} {
+		p := &program{Options: Options{Name: "p", Commands: commands}}
+		for _, advice := range []string{p.adviseToLeave(loss), p.adviseOnLeave(&leaveFlags{}, loss), p.adviseOnForget(loss)} {
+			if !strings.HasPrefix(advice, want) {
+				t.Errorf("the advice is %q; want %q", advice, want)
+			}
 		}
 	}
 }

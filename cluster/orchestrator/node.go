@@ -11,10 +11,12 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/device"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
@@ -43,6 +45,9 @@ type Node struct {
 	stderr   io.Writer
 	log      *slog.Logger
 	closers  []func() error
+
+	containers   *container.Runtime
+	restartCheck atomic.Value // a *restartCheck, once the node has been ready
 
 	pushing sync.Mutex // held across the push of a program, since all use one name in Images
 

@@ -53,6 +53,12 @@ type Options struct {
 	// Default: nothing is changed.
 	Configure func(*Setup) error
 
+	// CheckRestart returns why the program would fail after a restart, such as a certificate file that Serve reads and
+	// that is gone. An error gives the node the warning RestartWouldFail. A node that has been ready calls CheckRestart
+	// once a minute and for each "status", never concurrently. settings is a new value of the type of Settings, or nil,
+	// with only what the settings file has at that time. Default: only the built-in settings and files are checked.
+	CheckRestart func(node *Node, settings any) error
+
 	// Serve is the program's own service, such as an HTTP API. Each node, also a worker, calls Serve once it is ready.
 	// When the node is to stop, ctx ends, and the node keeps working until Serve has returned. A node that is opened
 	// again, as after a change of its address, calls Serve again. If Serve returns nil, the node runs on. A panic, or

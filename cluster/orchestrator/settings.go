@@ -98,6 +98,26 @@ func (s *apiSettings) check() error {
 
 // loadSettings reads the settings file and the environment, and fills Options.Settings.
 func (p *program) loadSettings(flags commonFlags) (*settings, error) {
+	s, err := p.readSettings(flags, p.Settings)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := validateValue(p.Settings); err != nil {
+		return nil, fmt.Errorf("%s: custom: %w", cmp.Or(flags.settingsFile, p.defaultSettingsFile()), err)
+	}
+
+	// The container supervisor must not inherit the token.
+	s.Token = strings.TrimSpace(cmp.Or(os.Getenv(p.tokenVariable()), s.Token))
+	if err := os.Unsetenv(p.tokenVariable()); err != nil {
+		return nil, fmt.Errorf("removing %s from the environment: %w", p.tokenVariable(), err)
+	}
+
+	return s, nil
+}
+
+// readSettings changes nothing but custom, which it does not validate.
+func (p *program) readSettings(flags commonFlags, custom any) (*settings, error) {
 	file := cmp.Or(flags.settingsFile, p.defaultSettingsFile())
 	text, err := os.ReadFile(file)
 	isOptional := flags.settingsFile == "" && errors.Is(err, fs.ErrNotExist)
@@ -105,7 +125,7 @@ func (p *program) loadSettings(flags commonFlags) (*settings, error) {
 		return nil, fmt.Errorf("reading the settings: %w", err)
 	}
 
-	s, err := decodeSettings(text, p.Settings)
+	s, err := decodeSettings(text, custom)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
@@ -121,12 +141,7 @@ func (p *program) loadSettings(flags commonFlags) (*settings, error) {
 		s.Name = defaultNodeName(s.Dir)
 	}
 
-	// The container supervisor must not inherit the token.
-	s.Token = strings.TrimSpace(cmp.Or(os.Getenv(p.tokenVariable()), s.Token))
-	if err := os.Unsetenv(p.tokenVariable()); err != nil {
-		return nil, fmt.Errorf("removing %s from the environment: %w", p.tokenVariable(), err)
-	}
-
+	s.Token = strings.TrimSpace(s.Token)
 	return s, nil
 }
 
@@ -151,10 +166,6 @@ func decodeSettings(text []byte, custom any) (*settings, error) {
 
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
-	}
-
-	if err := validateValue(custom); err != nil {
-		return nil, fmt.Errorf("custom: %w", err)
 	}
 
 	return s, nil

@@ -23,17 +23,9 @@ const clusterName = "cluster"
 // prepareSetup turns the settings into the node's configuration, and lets the program change it. servers are the
 // arguments of "join".
 func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*Setup, error) {
-	cfg, err := s.clusterConfig()
+	cfg, err := p.nodeConfigOf(s, servers)
 	if err != nil {
 		return nil, err
-	}
-
-	if err := p.chooseCluster(s, servers, &cfg); err != nil {
-		return nil, err
-	}
-
-	if s.Learner && cfg.Token == cluster.NewCluster {
-		return nil, errors.New("learner: must be false on a cluster's first server")
 	}
 
 	logging := &slog.HandlerOptions{Level: s.LogLevel, ReplaceAttr: p.rewordLogAttribute}
@@ -75,6 +67,24 @@ func (p *program) prepareSetup(s *settings, servers []string, log io.Writer) (*S
 	setup.Cluster.Tune = p.tuneBefore(s, setup.Cluster.Tune)
 
 	return setup, nil
+}
+
+// nodeConfigOf returns what follows from the settings and the node's directory. It writes nothing.
+func (p *program) nodeConfigOf(s *settings, servers []string) (cluster.Config, error) {
+	cfg, err := s.clusterConfig()
+	if err != nil {
+		return cfg, err
+	}
+
+	if err := p.chooseCluster(s, servers, &cfg); err != nil {
+		return cfg, err
+	}
+
+	if s.Learner && cfg.Token == cluster.NewCluster {
+		return cfg, errors.New("learner: must be false on a cluster's first server")
+	}
+
+	return cfg, nil
 }
 
 func (p *program) callConfigure(setup *Setup) error {

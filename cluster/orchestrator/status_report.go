@@ -131,6 +131,12 @@ func nameRole(isWorker bool) string {
 }
 
 func (n *Node) gatherStatus(ctx context.Context) *statusReport {
+	check, wasReady := n.restartCheck.Load().(*restartCheck)
+	obstacle := ""
+	if wasReady {
+		obstacle = check.report()
+	}
+
 	stats := n.Stats()
 
 	r := newStatusReport()
@@ -159,6 +165,7 @@ func (n *Node) gatherStatus(ctx context.Context) *statusReport {
 		n.addClosedPorts(r)
 	}
 	r.addTwins()
+	r.addRestartCheck(obstacle)
 	r.addRemark("", describeSupervisor(stats))
 
 	return r

@@ -210,6 +210,8 @@ func (n *Node) announceWhenReady(ctx context.Context, call *Call) error {
 		n.log.Warn("the node is not ready yet", "error", err, "advice", n.program.suggestDoctor())
 	}
 
+	n.startCheckingRestart(ctx, call.common)
+
 	if !isInstalled("crun") && !isInstalled("runc") {
 		n.log.Warn("no pod starts here until the package runc or crun is installed")
 	}

@@ -17,11 +17,12 @@ func options() orchestrator.Options {
 	s := defaultSettings()
 
 	return orchestrator.Options{
-		Name:      "sandbox",
-		Settings:  s,
-		Serve:     s.serve,
-		Addons:    []cluster.Addon{envd.Addon()},
-		Configure: cutForbiddenConnections,
+		Name:         "sandbox",
+		Settings:     s,
+		Serve:        s.serve,
+		Addons:       []cluster.Addon{envd.Addon()},
+		Configure:    cutForbiddenConnections,
+		CheckRestart: checkCertificate,
 		Commands: []orchestrator.Command{
 			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, sleepNode, demo.Command,
 		},

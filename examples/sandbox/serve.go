@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -88,4 +89,17 @@ func (s *settings) listen(server *http.Server) error {
 	}
 
 	return err
+}
+
+// checkCertificate reads the files that a server's next start would read.
+func checkCertificate(node *orchestrator.Node, next any) error {
+	s := next.(*settings)
+	if node.IsWorker() || s.Certificate == "" {
+		return nil
+	}
+
+	if _, err := tls.LoadX509KeyPair(s.Certificate, s.Key); err != nil {
+		return fmt.Errorf("custom.certificate: %w", err)
+	}
+	return nil
 }
