@@ -18,6 +18,9 @@ import (
 // wholeInternet is the entry of an allow list for all addresses outside the fence, and all public names.
 const wholeInternet = "*"
 
+// allTraffic is the entry of a deny list that closes the whole internet, in both families.
+const allTraffic = "0.0.0.0/0"
+
 // network says where a sandbox may connect to.
 type network struct {
 	Allow []string `json:"allow,omitempty"` // names, networks and wholeInternet
@@ -57,7 +60,7 @@ func (n network) rules() (rules []netpolicy.ClusterRule, _ error) {
 	}
 
 	add(netpolicy.Accept, allowed...)
-	if slices.Contains(n.Allow, wholeInternet) && !slices.Contains(n.Deny, "0.0.0.0/0") {
+	if slices.Contains(n.Allow, wholeInternet) && !slices.Contains(n.Deny, allTraffic) {
 		add(netpolicy.Deny, denied...)
 		add(netpolicy.Accept, netpolicy.ClusterPeer{Networks: prefixes("0.0.0.0/0", "::/0")})
 	}

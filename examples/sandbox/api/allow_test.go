@@ -96,3 +96,32 @@ func TestAllowListWarnsOfClosedNetworks(t *testing.T) {
 		f.alice.expect("PUT sandboxes/a/allow", `{"allow": ["0.0.0.0/0"]}`, 200, `{"allow":["0.0.0.0/0"]}`)
 	})
 }
+
+func TestAllowListThatWouldRestrictNothingIsRejected(t *testing.T) {
+	withE2B(t, func(f *e2bFixture) {
+		update := "PUT " + f.alice.create(fromBase).path + "/network"
+
+		for _, lists := range []string{
+			`{"allowOut": ["api.example.test"]}`,
+			`{"allowOut": ["*.example.test"], "denyOut": ["192.0.2.0/24"]}`,
+			`{"allowOut": ["192.0.2.1", "api.example.test"], "denyOut": ["192.0.2.0/24"]}`,
+			`{"allowOut": ["api.example.test"], "denyOut": ["::/0"]}`,
+			`{"allowOut": ["192.0.2.1", "2001:db8::/32"]}`,
+			`{"allowOut": ["192.0.2.1"], "denyOut": ["203.0.113.0/24"]}`,
+		} {
+			f.alice.expect("POST /v2/sandboxes", `{"templateID": "base", "network": `+lists+`}`, 400, "ALL_TRAFFIC")
+			f.alice.expect(update, lists, 400, "ALL_TRAFFIC")
+		}
+
+		for _, lists := range []string{
+			`{"allowOut": ["api.example.test"], "denyOut": ["0.0.0.0/0"]}`,
+			`{"allowOut": ["api.example.test"], "allow_internet_access": false}`,
+			`{"allowOut": ["192.0.2.1"], "denyOut": ["192.0.2.0/24"]}`,
+			`{"allowOut": ["0.0.0.0/0"]}`,
+			`{"allowOut": [], "denyOut": []}`,
+			`{}`,
+		} {
+			f.alice.expect(update, lists, 204, "")
+		}
+	})
+}

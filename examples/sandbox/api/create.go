@@ -45,7 +45,7 @@ func (s spec) check() error {
 		return invalid("pool", "excludes snapshot")
 	}
 
-	return checkName("snapshot", s.Snapshot)
+	return checkSnapshotName("snapshot", s.Snapshot)
 }
 
 // checkPairs quotes no value, which may be a secret.

@@ -23,7 +23,7 @@ type e2bOptions struct {
 	Network  e2bNetwork `json:"network"`
 
 	AutoPause       bool `json:"autoPause"`
-	AutoPauseMemory bool `json:"autoPauseMemory"`
+	AutoPauseMemory bool `json:"autoPauseMemory"` // some SDKs send true unasked; only the files are saved
 	AutoResume      struct {
 		Enabled bool `json:"enabled"`
 	} `json:"autoResume"`
@@ -42,8 +42,6 @@ func (o e2bOptions) check() error {
 		return notServed("iam", "this service issues no identities")
 	case o.AutoResume.Enabled && !o.AutoPause: // a visitor would wake a paused sandbox, which would then be deleted
 		return invalid("autoResume", "needs autoPause")
-	case o.AutoPause && o.AutoPauseMemory:
-		return notServed("keeping the memory at a timeout", "only the files are saved, so set keepMemory to false")
 	}
 
 	return nil
@@ -95,7 +93,7 @@ func templateName(template string) string { return strings.TrimSuffix(template, 
 func (a *account) resolveTemplate(ctx context.Context, template string) (spec, error) {
 	name := templateName(template)
 	missing := &missingError{kind: "template", name: name, fate: "is neither a pool nor a snapshot of this key"}
-	if !validName.MatchString(name) {
+	if !validSnapshotName.MatchString(name) {
 		return spec{}, missing
 	}
 

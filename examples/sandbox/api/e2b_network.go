@@ -27,11 +27,41 @@ func (e e2bEgress) convert(hasInternet bool) (network, error) {
 	}
 
 	converted := network{Allow: addPrefixLengths(e.Allow), Deny: addPrefixLengths(e.Deny)}
-	if hasInternet {
-		converted.Allow = append(converted.Allow, wholeInternet)
+	if !hasInternet {
+		return converted, nil
 	}
 
+	if !hasEffect(converted.Allow, converted.Deny) {
+		return network{}, invalid("allowOut", "would restrict nothing, since all that denyOut lacks stays open; "+
+			"add %s (ALL_TRAFFIC) to denyOut", allTraffic)
+	}
+
+	converted.Allow = append(converted.Allow, wholeInternet)
 	return converted, nil
+}
+
+// hasEffect reports whether an allow list beside the open internet does what it says. Names need all traffic to be
+// denied, as on E2B. Addresses may also be exceptions to a denied network, or stand for the whole internet.
+func hasEffect(allow, deny []string) bool {
+	if len(allow) == 0 || slices.Contains(deny, allTraffic) {
+		return true
+	}
+
+	isException := false
+	for _, entry := range allow {
+		allowed, err := netip.ParsePrefix(entry)
+		if err != nil {
+			return false
+		}
+
+		overlaps := func(entry string) bool {
+			denied, _ := netip.ParsePrefix(entry) // an invalid one overlaps nothing
+			return denied.Overlaps(allowed)
+		}
+		isException = isException || entry == allTraffic || slices.ContainsFunc(deny, overlaps)
+	}
+
+	return isException
 }
 
 // addPrefixLengths writes each bare address as a network.

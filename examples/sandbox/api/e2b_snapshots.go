@@ -28,7 +28,7 @@ func (e *e2b) createSnapshot(ctx context.Context, r *request, box sandbox) error
 	}
 
 	name := cmp.Or(templateName(body.Name), newName())
-	if err := checkName("name", name); err != nil {
+	if err := checkSnapshotName("name", name); err != nil {
 		return err
 	}
 

@@ -110,20 +110,19 @@ func TestE2BTokenCountsForItsKeysRate(t *testing.T) {
 func TestE2BRefusesWhatItWouldNotHonour(t *testing.T) {
 	withE2B(t, func(f *e2bFixture) {
 		for option, status := range map[string]int{
-			`"volumeMounts": [{}]`:                       501,
-			`"iam": {"tokens": {}}`:                      501,
-			`"autoPause": true, "autoPauseMemory": true`: 501,
-			`"network": {"rules": {"example.com": []}}`:  501,
-			`"network": {"egressProxy": {}}`:             501,
-			`"network": {"httpsPorts": [0]}`:             400,
-			`"network": {"denyOut": ["example.com"]}`:    400,
-			`"network": {"allowOut": ["a b"]}`:           400,
-			`"network": {"future": 1}`:                   400,
-			`"autoResume": {"enabled": true}`:            400,
-			`"future": 1`:                                400,
-			`"timeout": -1`:                              400,
-			`"timeout": 9223372036854775807`:             400,
-			`"envVars": {"a=b": ""}`:                     400,
+			`"volumeMounts": [{}]`:                      501,
+			`"iam": {"tokens": {}}`:                     501,
+			`"network": {"rules": {"example.com": []}}`: 501,
+			`"network": {"egressProxy": {}}`:            501,
+			`"network": {"httpsPorts": [0]}`:            400,
+			`"network": {"denyOut": ["example.com"]}`:   400,
+			`"network": {"allowOut": ["a b"]}`:          400,
+			`"network": {"future": 1}`:                  400,
+			`"autoResume": {"enabled": true}`:           400,
+			`"future": 1`:                               400,
+			`"timeout": -1`:                             400,
+			`"timeout": 9223372036854775807`:            400,
+			`"envVars": {"a=b": ""}`:                    400,
 		} {
 			f.alice.expect("POST /v2/sandboxes", `{"templateID": "base", `+option+`}`, status, `"message"`)
 		}
@@ -239,5 +238,20 @@ func TestE2BSilentNodeIsNoEnd(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		box.expect("GET /files?path=work", "", 200, "kept")
 		box.expect(processCall+"List", "{}", 200, `"cmd":"cat"`)
+	})
+}
+
+func TestE2BTakesWhatItsSDKsSend(t *testing.T) {
+	withE2B(t, func(f *e2bFixture) {
+		box := f.alice.create(`{"templateID": "base", "timeout": 60, "autoPause": true, "autoPauseMemory": true}`)
+		box.write("work", "kept")
+
+		f.alice.expect("POST "+box.path+"/snapshots", `{"name": "1_my_snapshot"}`, 201, `"1_my_snapshot"`)
+		f.alice.create(`{"templateID": "1_my_snapshot"}`).expect("GET /files?path=work", "", 200, "kept")
+		f.alice.expect("DELETE /templates/1_my_snapshot", "", 204, "")
+		f.alice.expect("POST "+box.path+"/snapshots", `{"name": "a/b"}`, 400, "name")
+
+		time.Sleep(2 * time.Minute)
+		f.alice.expect("GET "+box.path, "", 200, `"state":"paused"`)
 	})
 }

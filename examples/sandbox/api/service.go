@@ -49,7 +49,17 @@ func (s *Service) Handler(ports Ports) http.Handler {
 
 var validName = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,30}[a-z0-9])?$`)
 
-// checkName is for the names of keys, pools, sandboxes and snapshots.
+// validSnapshotName has the characters of E2B's names. The name is part of no pod, host or image.
+var validSnapshotName = regexp.MustCompile(`^[a-z0-9_-]{1,64}$`)
+
+func checkSnapshotName(field, name string) error {
+	if !validSnapshotName.MatchString(name) {
+		return invalid(field, "is %.70q; must be 1 to 64 lower-case letters, digits, hyphens and underscores", name)
+	}
+	return nil
+}
+
+// checkName is for the names of keys, pools and sandboxes.
 func checkName(field, name string) error {
 	if !validName.MatchString(name) {
 		return invalid(field, "is %.40q; must be 1 to 32 lower-case letters, digits and inner hyphens, a letter first",

@@ -141,11 +141,29 @@ func followCommand(ctx context.Context, r *request, box sandbox) error {
 	}
 
 	opts := session.AttachOptions{Offset: offset, NoWait: r.in.URL.Query().Has("nowait"), Stdout: r, Stderr: r}
-	_, err = box.session.Attach(ctx, r.in.PathValue("id"), opts)
+	err = attach(ctx, r, box, opts)
 	if errors.As(err, new(*state.ExitError)) { // the output is complete, and the list of commands has the code
 		return nil
 	}
 
+	return err
+}
+
+// attach sends the response's headers also while the command is silent. The output that exists comes first, so that a
+// missing command or a bad offset still gets its status.
+func attach(ctx context.Context, r *request, box sandbox, opts session.AttachOptions) (err error) {
+	id, existing := r.in.PathValue("id"), opts
+	existing.NoWait = true
+
+	opts.Offset, err = box.session.Attach(ctx, id, existing)
+	if err != nil || opts.NoWait {
+		return err
+	}
+	if _, err := r.Write(nil); err != nil {
+		return err
+	}
+
+	_, err = box.session.Attach(ctx, id, opts)
 	return err
 }
 
@@ -156,7 +174,8 @@ func followEvents(ctx context.Context, r *request, box sandbox) error {
 		return err
 	}
 
-	_, err = box.session.Attach(ctx, r.in.PathValue("id"), session.AttachOptions{
+	r.out.Header().Set("Content-Type", jsonLines)
+	err = attach(ctx, r, box, session.AttachOptions{
 		Offset: offset,
 		Stdout: eventWriter{to: r, stream: "stdout", next: &offset},
 		Stderr: eventWriter{to: r, stream: "stderr", next: &offset},

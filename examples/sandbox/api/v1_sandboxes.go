@@ -121,7 +121,7 @@ func createSnapshot(ctx context.Context, r *request) error {
 		Sandbox string `json:"sandbox"`
 	}
 	name := r.in.PathValue("snapshot")
-	if err := errors.Join(checkName("name", name), r.decode(&body)); err != nil {
+	if err := errors.Join(checkSnapshotName("name", name), r.decode(&body)); err != nil {
 		return err
 	}
 

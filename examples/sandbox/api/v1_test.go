@@ -1,14 +1,17 @@
 package api_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 func TestVariablesAndLabels(t *testing.T) {
@@ -44,6 +47,43 @@ func TestInputAndSeparateStreams(t *testing.T) {
 		got := decode[api.Result](c.do("POST sandboxes/a/run", `{"args": ["mixed"]}`))
 		if !got.Truncated || got.StdoutTail != "" || !strings.Contains(got.StderrTail, "xlast") {
 			f.Errorf("got %.20v", got)
+		}
+	})
+}
+
+// flushWatcher tells when the response's headers have been sent.
+type flushWatcher struct {
+	recorder
+	flushed func()
+}
+
+func (w flushWatcher) Flush() { w.flushed() }
+
+func TestStreamsSendTheirHeadersWhileTheCommandIsSilent(t *testing.T) {
+	withService(t, func(f *fixture) {
+		c := f.alice
+		c.do("PUT sandboxes/a", fromPool)
+		c.do("PUT sandboxes/a/commands/cat", `{"args": ["cat"], "openStdin": true}`)
+
+		for route, kind := range map[string]string{"output": "application/octet-stream", "events": "application/x-ndjson"} {
+			ctx, cancel := context.WithTimeout(f.Context(), 5*time.Second)
+			r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/sandboxes/a/commands/cat/"+route, nil)
+			r.Header.Set("Authorization", "Bearer "+c.token)
+
+			w, got := recorder{httptest.NewRecorder()}, ""
+			note := sync.OnceFunc(func() {
+				got = fmt.Sprint(w.Code, " ", w.Header().Get("Content-Type"), " ", ctx.Err())
+				cancel()
+			})
+			_ = retry.CatchPanic(func() error { // the handler aborts the response of a client that has gone
+				c.handler.ServeHTTP(flushWatcher{w, note}, r)
+				return nil
+			})
+
+			if want := "200 " + kind + " <nil>"; got != want {
+				f.Errorf("%s begins with %q; want %q", route, got, want)
+			}
+			c.expect("GET sandboxes/a/commands/missing/"+route, "", 404, "no such command")
 		}
 	})
 }
