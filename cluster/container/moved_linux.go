@@ -32,7 +32,8 @@ func (m *linuxMachine) checkNotMoved() error {
 	}
 
 	for _, pod := range found.copied { // as from a backup of the machine
-		m.cfg.Logger.Warn("the directory is a copy; if a pod ran on in the original, it has lost those writes", "pod", pod)
+		m.cfg.Logger.Warn("the directory is a copy; if a pod ran on in the original, it has lost those writes",
+			"pod", pod)
 	}
 
 	return movedError(slices.Clone(found.ofNode))

@@ -63,8 +63,11 @@ func TestContainerIsTakenBackOnlyWithItsDirectories(t *testing.T) {
 			m.start()
 			m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
 			m.put("a", "echo ran"+idle, workload.Pod{
-				Claims:  []string{"data"},
-				Volumes: []workload.Volume{{Name: "empty"}, {Name: "file", HostPath: m.Dir + "/file", HostPathType: "File"}},
+				Claims: []string{"data"},
+				Volumes: []workload.Volume{
+					{Name: "empty"},
+					{Name: "file", HostPath: m.Dir + "/file", HostPathType: "File"},
+				},
 				Mounts: []workload.Mount{
 					{Volume: "data", Path: "/data"},
 					{Volume: "empty", Path: "/part", SubPath: "part"},

@@ -23,8 +23,8 @@ var ErrNoMain = errors.New("container: call container.Main() first of all in mai
 
 // ErrMoved is the error of [Open], or of the addon, if a directory that all pods share was copied or replaced while
 // containers used it. The pods would lose what they have written since. The error's text says where each pod has its
-// volumes. Call [StopAll], and then copy the volumes again. A single volume that was replaced gives the node the warning
-// state.VolumeReplaced instead.
+// volumes. Call [StopAll], and then copy the volumes again. A single volume that was replaced gives the node the
+// warning state.VolumeReplaced instead.
 var ErrMoved = errors.New("the files of pods were moved while their containers were running")
 
 // afterMain is nil before Main, and then has why containers cannot run, if so.

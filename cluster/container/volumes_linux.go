@@ -44,8 +44,11 @@ func (c *containerRun) awaitVolumes(ctx context.Context) error {
 			continue
 		}
 
+		slow := time.AfterFunc(time.Second, func() {
+			c.pod.Agent.Waits("it waits for the mount of volume " + m.Volume)
+		})
+
 		var err error
-		slow := time.AfterFunc(time.Second, func() { c.pod.Agent.Waits("it waits for the mount of volume " + m.Volume) })
 		if dir == v.HostPath {
 			err = podfiles.AwaitHostPath(ctx, v)
 		} else {

@@ -177,7 +177,8 @@ func TestAdviceForKeptFilesNamesOnlyACommandThatTheProgramHas(t *testing.T) {
 		`Save those pods with "p sleep w1"`: {{Name: "other"}, {Name: "sleep", SavesPods: true}},
 	} {
 		p := &program{Options: Options{Name: "p", Commands: commands}}
-		for _, advice := range []string{p.adviseToLeave(loss), p.adviseOnLeave(&leaveFlags{}, loss), p.adviseOnForget(loss)} {
+		all := []string{p.adviseToLeave(loss), p.adviseOnLeave(&leaveFlags{}, loss), p.adviseOnForget(loss)}
+		for _, advice := range all {
 			if !strings.HasPrefix(advice, want) {
 				t.Errorf("the advice is %q; want %q", advice, want)
 			}

@@ -18,7 +18,8 @@ const maxLinks = 40
 
 // IsRemote reports whether a mount depends on a server.
 func IsRemote(m mountinfo.Mount) bool {
-	return isFUSE(m) || slices.Contains([]string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "autofs"}, m.Type)
+	ofFileServers := []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "autofs"}
+	return isFUSE(m) || slices.Contains(ofFileServers, m.Type)
 }
 
 func isFUSE(m mountinfo.Mount) bool {

@@ -65,7 +65,8 @@ func TestStreamsSendTheirHeadersWhileTheCommandIsSilent(t *testing.T) {
 		c.do("PUT sandboxes/a", fromPool)
 		c.do("PUT sandboxes/a/commands/cat", `{"args": ["cat"], "openStdin": true}`)
 
-		for route, kind := range map[string]string{"output": "application/octet-stream", "events": "application/x-ndjson"} {
+		kinds := map[string]string{"output": "application/octet-stream", "events": "application/x-ndjson"}
+		for route, kind := range kinds {
 			ctx, cancel := context.WithTimeout(f.Context(), 5*time.Second)
 			r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/v1/sandboxes/a/commands/cat/"+route, nil)
 			r.Header.Set("Authorization", "Bearer "+c.token)

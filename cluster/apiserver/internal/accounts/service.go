@@ -141,7 +141,7 @@ func (a *Accounts) putSliceTx(tx *raftstore.Tx, subsets []corev1.EndpointSubset)
 
 		for _, subset := range subsets {
 			port := subset.Ports[0]
-			s.Ports = append(s.Ports, discoveryv1.EndpointPort{Name: &port.Name, Port: &port.Port, Protocol: &port.Protocol})
+			s.Ports = []discoveryv1.EndpointPort{{Name: &port.Name, Port: &port.Port, Protocol: &port.Protocol}}
 
 			for _, address := range subset.Addresses {
 				if strings.Contains(address.IP, ":") {
