@@ -40,6 +40,7 @@ type bundle struct {
 
 	programs []string // the runtimes to try
 	imageID  string
+	configID string // image.Image.ID
 	baseEnv  map[string]string
 	env      runner.Environment
 	devices  device.Edits
@@ -110,7 +111,7 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	}
 
 	c.reach("pulled")
-	b.imageID = nameByDigest(img)
+	b.imageID, b.configID = nameByDigest(img), img.ID
 	if err := c.awaitDevices(ctx, b); err != nil {
 		return nil, err
 	}
@@ -338,15 +339,7 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 	}
 
 	for name, text := range b.files {
-		mode := fs.FileMode(0o644)
-		switch name {
-		case messageFile:
-			mode = 0o666
-		case initFile:
-			mode = 0o555
-		}
-		// Whatever the umask.
-		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode))
+		err = errors.Join(err, writeRunFile(locate(name), text))
 	}
 
 	if err = errors.Join(err, ref.WriteFile(locate(keeper.SpecFile), data)); err != nil {
@@ -354,4 +347,17 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 	}
 
 	return plan.Write(m.dir, ref)
+}
+
+// writeRunFile writes one of bundle.files.
+func writeRunFile(path string, text []byte) error {
+	mode := fs.FileMode(0o644)
+	switch filepath.Base(path) {
+	case messageFile:
+		mode = 0o666
+	case initFile:
+		mode = 0o555
+	}
+
+	return errors.Join(os.WriteFile(path, text, mode), os.Chmod(path, mode)) // whatever the umask
 }

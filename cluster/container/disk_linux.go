@@ -15,8 +15,21 @@ import (
 
 // makeLayer makes the directories of a run's writable layer, so that the node can give them a quota while they are
 // empty. The run's other files stay outside the quota: a container with a full layer must still take commands.
-func (c *containerRun) makeLayer() error {
-	for _, dir := range c.dir.Writable(c.record.Ref) {
+func (c *containerRun) makeLayer(b *bundle) (err error) {
+	if c.layout.HasImage {
+		err = c.moveFilesIntoLayer(b)
+	} else {
+		err = makeLayerDirs(c.dir.Writable(c.record.Ref))
+	}
+
+	if err != nil || !c.pod.KeepFiles {
+		return err
+	}
+	return c.commitKeptLayer()
+}
+
+func makeLayerDirs(dirs []string) error {
+	for _, dir := range dirs {
 		if _, err := os.Lstat(dir); err == nil { // it was kept
 			continue
 		}
@@ -27,10 +40,6 @@ func (c *containerRun) makeLayer() error {
 		}
 	}
 
-	if c.pod.KeepFiles {
-		return c.commitKeptLayer()
-	}
-
 	return nil
 }
 
@@ -38,13 +47,19 @@ func (c *containerRun) makeLayer() error {
 func (c *containerRun) countLayer() {
 	ref := c.record.Ref
 	plan, _ := keeper.ReadPlan(c.dir.Run(ref)) // without it the run has no processes
-	c.pod.CountLayer(runner.Layer{
+	layer := runner.Layer{
 		Dir:          c.dir.Run(ref), // the container can also write to its /etc/hosts
 		Writable:     c.dir.Writable(ref),
 		KeepsProject: c.record.KeepsProject,
 		PodDir:       c.dir.Pod(ref.Pod),
 		PIDs:         plan.Cgroup.PIDs,
-	})
+		Allowance:    max(c.layout.Capacity-c.diskLimit(), 0),
+	}
+	if c.layout.HasImage {
+		layer.Writable, layer.MeasureWritable = []string{c.dir.LayerImage(c.id)}, c.measureLayerImage()
+	}
+
+	c.pod.CountLayer(layer)
 }
 
 // The type and number of the ioctls by which the owner of a file changes its project, or stops a directory from passing

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
@@ -19,6 +20,8 @@ import (
 type endedRoot struct {
 	plan   keeper.Plan // with the present paths, and only the volumes that are kept
 	points []string    // where those are mounted
+
+	layerFS *layerfs.FS // may be nil
 
 	mu   sync.Mutex // held across the mount, since a layer must have only one
 	root keeper.Root
@@ -33,6 +36,10 @@ func (c *containerRun) serveKeptFiles() error {
 	}
 	if c.dir.Lives(c.record.Ref) {
 		return errors.New("container: the container's process has not ended")
+	}
+
+	if err := c.openKeptLayer(c.life); err != nil {
+		return err
 	}
 
 	c.countLayer()
@@ -58,7 +65,13 @@ func (c *containerRun) planEndedRoot() (*endedRoot, error) {
 	}
 
 	last, _ := keeper.ReadPlan(c.dir.Run(c.record.Ref)) // it is synced before the layer is made
-	e := &endedRoot{plan: keeper.Plan{Layers: base.Layers, UserXattrs: last.UserXattrs, FirstID: last.FirstID}}
+	e := &endedRoot{layerFS: c.layerFS, plan: keeper.Plan{
+		Layers:        c.layout.lowerLayers(base.Layers),
+		UserXattrs:    last.UserXattrs,
+		FirstID:       last.FirstID,
+		HasLayerImage: c.layout.HasImage,
+		RedirectDirs:  last.RedirectDirs,
+	}}
 
 	for _, mount := range readSpec(c.dir, c.record.Ref).Mounts {
 		for i, source := range last.Sources {
@@ -92,6 +105,10 @@ func (t *target) openEndedRoot() (_ keeper.Root, err error) {
 	if e.root.Dir == nil {
 		if err := t.limitPod(t.ref.Pod, t.pod.Pod); err != nil { // the pod goes on paying for the calls
 			return keeper.Root{}, fmt.Errorf("container: %w", err)
+		}
+
+		if e.layerFS != nil {
+			e.layerFS.LendReserve()
 		}
 
 		e.root, err = t.dir.MountKept(t.ref, e.plan, e.points, t.pod.Security.ReadOnlyRoot)

@@ -109,7 +109,7 @@ func (m *machine) reboot(meanwhile func()) {
 func TestKeptFilesOutliveEachEnd(t *testing.T) {
 	scale.Gate(t)
 
-	onBothRuntimes(t, func(m *machine) { tryEachEnd(m, workload.Security{}) })
+	onBothRuntimes(t, func(m *machine) { tryEachEnd(m, workload.Pod{}) })
 }
 
 func TestKeptFilesInAUserNamespace(t *testing.T) {
@@ -118,15 +118,16 @@ func TestKeptFilesInAUserNamespace(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.useUserNamespaces(8)
 		m.useNamespaces()
-		tryEachEnd(m, ownUsers)
+		tryEachEnd(m, workload.Pod{Security: ownUsers})
 	})
 }
 
-func tryEachEnd(m *machine, security workload.Security) {
+func tryEachEnd(m *machine, pod workload.Pod) {
 	m.load(archiveOf("own:1", `"Volumes":{"/data":{}},`, tarOf(map[string][]byte{"version": []byte("first")})))
 	m.WithRegistry = true
 	m.start()
-	p := m.putKeptPod("a", workload.Pod{Image: "own:1", Security: security})
+	pod.Image = "own:1"
+	p := m.putKeptPod("a", pod)
 
 	m.kill(findProcess(idleInit))
 	p.wantEnd("", "SIGKILL")
@@ -165,6 +166,7 @@ func TestKeptFilesOverTheirLimit(t *testing.T) {
 	scale.Gate(t)
 
 	onEachRuntime(t, func(m *machine) {
+		m.hideLoopDevices()
 		m.start()
 		limited := limitedTo("ephemeral-storage", 4<<20)
 		limited.Restart, limited.Command = workload.Always, []string{"echo", "ran"}

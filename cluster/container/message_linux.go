@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -34,7 +35,12 @@ func (c *containerRun) addMessageFile(b *bundle) {
 
 // readMessageFile returns its end, or "" if the run has none.
 func (c *containerRun) readMessageFile() string {
-	f, err := os.Open(filepath.Join(c.dir.Run(c.record.Ref), messageFile))
+	name := filepath.Join(c.dir.Run(c.record.Ref), messageFile)
+	if _, err := os.Readlink(name); err == nil && c.layerFS != nil {
+		name = c.layerFS.Path(filepath.Join(layerfs.RunDir, messageFile))
+	}
+
+	f, err := os.Open(name)
 	if err != nil {
 		return ""
 	}

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -125,7 +124,7 @@ func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
 func (m *linuxMachine) removePodFiles(ctx context.Context, p workload.Pod, how runner.Removal) error {
 	return m.inTurnOf(ctx, p, func(_ context.Context, id string) error {
 		if how.SetAside && m.hasKeptLayer(id) {
-			if _, err := poddir.SetAside(m.dir.Writable(keptRef(id))[0], string(m.dir), &p); err != nil {
+			if err := m.setKeptLayerAside(id, &p); err != nil {
 				return err
 			}
 		}

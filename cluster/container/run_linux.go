@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -11,9 +12,11 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -36,6 +39,9 @@ type containerRun struct {
 	usersObstacle string // why the pod cannot have the user namespace that it asks for
 	firstID       uint32 // of the pod's user namespace; 0 without one
 
+	layout  layout      // of a kept layer
+	layerFS *layerfs.FS // with layout.HasImage
+
 	record       record
 	deadline     keeper.Deadline // the last that the keeper was given
 	podLimitHits int64           // of the pod's cgroup, before this run
@@ -57,6 +63,7 @@ func (m *linuxMachine) runContainer(
 	var done func()
 	c.use, _, done = m.usePod(c.id)
 	defer done()
+	defer c.closeKeptLayer()
 
 	if podrun.WantsOnlyFiles(r) {
 		return c.serveKeptFiles()
@@ -136,6 +143,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 			return waiting(fmt.Errorf("removing the container's last run: %w", err))
 		}
 	} else if err == nil {
+		c.joinKeptLayer()
 		o, err := c.supervise(ctx, false)
 		if err != nil {
 			return err
@@ -166,6 +174,12 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 // start runs the container from a new bundle, on the first runtime that takes it.
 func (c *containerRun) start(ctx context.Context) error {
 	b, err := c.prepare(ctx)
+	if err == nil && c.pod.KeepFiles {
+		err = c.prepareKeptLayer(ctx, b)
+	}
+	if errors.Is(err, schema.ErrFilesLost) {
+		return cmp.Or(c.reportLostLayer(), errAgain)
+	}
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	} else if err != nil {
@@ -197,7 +211,7 @@ func (c *containerRun) start(ctx context.Context) error {
 			return waiting(fmt.Errorf("writing the container's bundle: %w", err)) // the next call removes it
 		}
 
-		if err := c.makeLayer(); err != nil {
+		if err := c.makeLayer(b); err != nil {
 			return waiting(fmt.Errorf("making the container's writable layer: %w", err))
 		}
 

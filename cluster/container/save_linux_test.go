@@ -112,16 +112,16 @@ func TestSaveKeepsOddFiles(t *testing.T) {
 	}
 
 	m.equal("a time before 1970", m.exec("a", "stat -c %Y /early"), "0\n")
-	m.equal("another link after a write", m.exec("a", "echo 2 >>/t/.wh.linked; cat /t/linked"), "1\n")
+	m.equal("another link after a write", m.exec("a", "echo 2 >>/t/.wh.linked; cat /t/linked"), "1\n2\n")
 	m.exec("a", "echo c >>/t/sparse; du /t/sparse; [ $(stat -c %b /t/sparse) -lt 6000 ]")
 
-	// A path beyond PATH_MAX fits no image, which must cost no other file.
+	// A path beyond PATH_MAX fits no ordinary layer.
 	m.exec("a", "mkdir /deep; for i in $(seq 20); do mkdir /up; mv /deep /up/$(printf %0250d 0); mv /up /deep; done")
-	err := m.Pods.Save(m.ctx(), "default/a")
-	m.equal(fmt.Sprint("that the path is named in ", err), strings.Contains(fmt.Sprint(err), "/deep/0"), true)
-	m.ok(nil, m.Session("default/a").RemoveAll(m.ctx(), "/deep", session.FileOptions{}))
+	want := tree.describe()
 	m.saveAndRestart("a")
-	m.equal("a file", m.exec("a", "cat /t/linked"), "1\n")
+
+	tree = openTree(m.awaitProcess(sleep))
+	m.equal("the tree from a pack", strings.Join(tree.describe(), "\n"), strings.Join(want, "\n"))
 }
 
 func TestSavedPodStartsAfterDamageToItsFiles(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/session"
 )
@@ -50,8 +52,30 @@ func (t *target) sendSnapshot(ctx context.Context, name string, opts session.Sna
 		return "", err
 	}
 
+	var kept layout
+	if t.ref.IsKept() {
+		kept, err = t.readLayout(t.ref.Pod)
+		if err != nil {
+			return "", fmt.Errorf("container: %w", err)
+		}
+	}
+
+	if kept.HasImage { // the run's own mount may end meanwhile
+		mounted, err := layerfs.Open(t.dir.LayerImage(t.ref.Pod))
+		if err != nil {
+			return "", fmt.Errorf("container: %w", err)
+		}
+		defer mounted.Close()
+		c.Upper, c.IsBounded = mounted.Path(layerfs.UpperDir), true
+	}
+
+	c.HasUnpackedSave = kept.HasSave
 	c.MaxBytes = opts.MaxBytes
 	c.IsSave = strings.HasPrefix(name, schema.SavedPods)
+	if !c.IsSave { // the saved files are no changes
+		c.MaxBytes += min(2*kept.SaveBytes, math.MaxInt64-c.MaxBytes)
+	}
+
 	c.MustBePublic = len(t.pod.PullSecrets)+len(t.pod.PullConfigs) > 0 && !opts.SharePrivateImage
 	c.Freeze = t.readFrozen
 	c.Reach = func(step string) { t.reach("snapshot " + step) }

@@ -41,7 +41,8 @@ func (m *machine) compareGenerations(random *rand.Rand, count int) {
 	for i := range count + 1 {
 		pod, sleep := fmt.Sprint("g", i), fmt.Sprint("sleep ", 4000+i)
 		security := workload.Security{UserNamespace: mapsUsers && random.IntN(2) == 0}
-		m.put(pod, sleep+" & wait", workload.Pod{Image: name, Security: security})
+		keepsFiles := random.IntN(2) == 0 // which lets it rename the directories of the snapshots
+		m.put(pod, sleep+" & wait", workload.Pod{Image: name, Security: security, KeepFiles: keepsFiles})
 		m.awaitPod(pod, isReady)
 
 		tree := openTree(m.awaitProcess(sleep))

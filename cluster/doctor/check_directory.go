@@ -1,6 +1,10 @@
 package doctor
 
-import "fmt"
+import (
+	"errors"
+	"fmt"
+	"os"
+)
 
 // The values of facts.fileSystem that a check tells apart. Each other one cannot be the upper layer of an overlay.
 const (
@@ -38,7 +42,20 @@ func (e exam) checkDirectory() []Finding {
 		finding.Advice = advice
 	}
 
-	return []Finding{finding}
+	return append([]Finding{finding}, e.checkDiskLimits()...)
+}
+
+func (e exam) checkDiskLimits() []Finding {
+	switch {
+	case !e.Containers || e.limitsErr == nil:
+		return nil
+	case errors.Is(e.limitsErr, os.ErrPermission):
+		return []Finding{newFinding(Unchecked, "Only root can try loop devices.")}
+	}
+
+	const text = "A sandbox, or another pod that keeps its files, can exceed its limit and fill the disk: %v."
+	return []Finding{newFinding(Warning, text, e.limitsErr).
+		withAdvice("Load the module loop and install e2fsprogs, or mount %s with project quotas.", e.Node.Dir)}
 }
 
 func describeZFS(dir, version string) Finding {

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -146,6 +147,16 @@ func TestFirewallIsTriedWithEachServer(t *testing.T) {
 		e.tables = firewall.ParseIPTables("iptables", "ip", chains+"-A "+rule+" -j DROP\nCOMMIT\n")
 		if got := e.checkFirewall()[0]; got.Severity != want {
 			t.Errorf("%s: got %+v; want %v", rule, got, want)
+		}
+	}
+}
+
+func TestMachineWithoutLoopDevicesIsWarnedOf(t *testing.T) {
+	for cause, want := range map[error]Severity{nil: OK, os.ErrPermission: Unchecked, os.ErrNotExist: Warning} {
+		e := newHealthyExam(t)
+		e.Containers, e.limitsErr = true, cause
+		if got := e.checkDirectory(); got[len(got)-1].Severity != want {
+			t.Errorf("%v: got %+v; want %v", cause, got, want)
 		}
 	}
 }

@@ -35,6 +35,7 @@ type facts struct {
 	fileSystem string           // of the node's directory; "" for one that will do
 	zfsVersion string
 	dirErr     error
+	limitsErr  error // why no write fails at a kept pod's limit on disk
 
 	upkeep  upkeepFacts
 	servers []server

@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/loopdev"
+	"github.com/clusterparts/clusterparts/cluster/internal/quota"
 	"github.com/clusterparts/clusterparts/internal/statfs"
 )
 
@@ -60,6 +62,14 @@ func describeFileSystem(dir string) (string, error) {
 	}
 
 	return doubtfulFileSystems[system.Type], nil
+}
+
+// tryDiskLimits returns nil if the machine has project quotas in dir, or can give a layer a file system of its own.
+func tryDiskLimits(dir string) error {
+	if quota.IsEnforced(dir + "/.") { // dir may be a link
+		return nil
+	}
+	return loopdev.Check()
 }
 
 // lacksFileTypes reports whether a directory lists an entry without its type. An empty directory does not tell.

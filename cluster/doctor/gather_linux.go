@@ -50,6 +50,7 @@ func gatherFacts(ctx context.Context, n *node) (*facts, error) {
 	f.cgroups = readCgroups()
 	f.programs = tryPrograms(ctx, n)
 	f.fileSystem, f.dirErr = describeFileSystem(n.Node.Dir)
+	f.limitsErr = tryDiskLimits(n.Node.Dir)
 
 	root := os.DirFS("/")
 	f.zfsVersion = readIfPresent(root, "sys/module/zfs/version")

@@ -28,6 +28,9 @@ type changeWalker struct {
 	filter *entryFilter // refuses what no store would unpack
 	out    *tar.Writer  // nil in a pass that only measures
 	buffer []byte
+	lower  view // the root of all layers but the highest
+
+	holes, filledHoles int64 // see countHoles
 
 	// isMountPoint has the mount points, and with false the directories above them.
 	isMountPoint map[string]bool
@@ -53,8 +56,8 @@ func (c changes) walk(ctx context.Context, to io.Writer) (bytes int64, err error
 	}
 	defer all.close()
 
-	top, base := all, all
-	top.dirs, base.dirs = all.dirs[:len(c.layers)], all.dirs[len(c.layers):]
+	top, base := all.split(len(c.layers))
+	w.lower = all.withoutHighest()
 	w.findMountPoints(all)
 
 	err = w.addChildren(ctx, top, base, "")
@@ -145,6 +148,9 @@ func (w *changeWalker) addEntry(ctx context.Context, top, base view, name string
 		return w.addDirectory(ctx, top, base, name, h)
 	}
 
+	if err := w.countHoles(h, n); err != nil {
+		return err
+	}
 	if err := w.addHeader(h); err != nil {
 		return err
 	}
@@ -178,6 +184,10 @@ func (w *changeWalker) isMadeForMounts(parent view, name string) bool {
 		return false
 	}
 	defer dir.close()
+
+	if dir.readRedirect() != "" {
+		return false
+	}
 
 	few := allowance{int64(len(w.isMountPoint)), ErrTooLarge}
 	children, err := dir.list(func() error { return few.take(1) })
@@ -231,7 +241,7 @@ func setRecord(h *tar.Header, key, value string) {
 }
 
 func (w *changeWalker) addDirectory(ctx context.Context, parent, parentInBase view, name string, h *tar.Header) error {
-	top, err := parent.enter(path.Base(name))
+	top, err := w.lower.enterRenamed(parent, parentInBase, path.Base(name))
 	if err != nil {
 		return err
 	}

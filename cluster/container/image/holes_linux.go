@@ -16,7 +16,27 @@ const (
 	commentRecord = "comment"
 	hasHoles      = "sparse"
 	holeBytes     = 64 << 10
+	blockBytes    = 4096
+
+	maxSavedHoles  = 256 << 20 // in bytes, which take time and room on their way
+	maxFilledHoles = 1 << 20   // the same of files without the mark, by which a pod grows in a save
 )
+
+var errManyHoles = tooLargef("the files have too many holes")
+
+// countHoles fails for changes that are better packed.
+func (w *changeWalker) countHoles(h *tar.Header, n *inode) error {
+	holes := min(max(h.Size-n.stat.Blocks*512, 0), maxSavedHoles+1)
+	w.holes += holes
+	if h.PAXRecords[commentRecord] != hasHoles {
+		w.filledHoles += holes
+	}
+
+	if w.mayPack && (w.holes > maxSavedHoles || w.filledHoles > maxFilledHoles) {
+		return errManyHoles
+	}
+	return nil
+}
 
 // recordHoles leaves out a file with privileges, since a punch would take them.
 func recordHoles(h *tar.Header, n *inode) {
@@ -45,13 +65,30 @@ func punchHoles(ctx context.Context, root, name string, size int64) {
 	}
 	defer file.Close()
 
-	block, zeros := make([]byte, holeBytes), make([]byte, holeBytes)
+	chunk := make([]byte, holeBytes)
 	for at := int64(0); err == nil && ctx.Err() == nil; at += holeBytes {
-		_, err = file.ReadAt(block, at)
-		if err == nil && bytes.Equal(block, zeros) {
-			err = unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, holeBytes)
-		}
+		var read int
+		read, err = file.ReadAt(chunk, at)
+		punchZeros(file, at, chunk[:read])
 	}
 
 	_ = dir.Chtimes(name, time.Time{}, info.ModTime())
+}
+
+var zeroBlock [blockBytes]byte
+
+// punchZeros frees the whole blocks of zeros in a chunk that a file has at an offset.
+func punchZeros(file *os.File, offset int64, chunk []byte) {
+	for start := 0; start < len(chunk); {
+		end := start
+		for bytes.HasPrefix(chunk[end:], zeroBlock[:]) {
+			end += blockBytes
+		}
+
+		if end > start {
+			const mode = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
+			_ = unix.Fallocate(int(file.Fd()), mode, offset+int64(start), int64(end-start))
+		}
+		start = end + blockBytes
+	}
 }

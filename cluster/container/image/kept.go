@@ -24,6 +24,17 @@ func (s sharedStore) KeepLayers(ctx context.Context, lease, id string) (layers [
 	return layers, err
 }
 
+func (s sharedStore) CountSnapshotLayers(lease, id string) (count int) {
+	if leased, _ := s.catalog.findLeased(lease, id); leased != nil {
+		for _, l := range leased.layers {
+			if l.blob.Annotations[snapshotAnnotation] != "" {
+				count++
+			}
+		}
+	}
+	return count
+}
+
 // findLeased returns nil unless the lease has an image with that ID.
 func (c *catalog) findLeased(lease, id string) (_ *contents, layers []string) {
 	c.mu.Lock()

@@ -25,6 +25,11 @@ const (
 	// snapshotAnnotation marks the layers that snapshots have added to an image. Its value is ofSave or "true".
 	snapshotAnnotation = "io.github.clusterparts.snapshot"
 	ofSave             = "save"
+	// formAnnotation says more of a save's layer: ofOneLayer is blobshare.Save.IsCounted, and ofPack also means that
+	// the layer has nothing but packFile.
+	formAnnotation = "io.github.clusterparts.save"
+	ofOneLayer     = "counted"
+	ofPack         = "packed"
 	// maxSnapshotLayers is how many of those an image may have. Each slows lookups, and keeps files that were replaced.
 	maxSnapshotLayers = 16
 	// maxSnapshotExpansion keeps a layer within the default of Config.MaxExpansion, also where a small file takes a
@@ -37,6 +42,7 @@ type changes struct {
 	layers, base []string
 	owners       idMaps
 	limit        allowance
+	mayPack      bool // changes that fit no ordinary layer become a packFile
 
 	// These are as in blobshare.Container.
 	mountPoints  []string
@@ -49,6 +55,7 @@ type snapshot struct {
 	container blobshare.Container
 	base      *contents
 	below     []layer // those of the base that the changes do not include
+	isPacked  bool    // the highest layer has a packFile
 }
 
 func (s sharedStore) SendSnapshot(ctx context.Context, c blobshare.Container, registry io.ReadWriter) error {
@@ -61,7 +68,7 @@ func (s sharedStore) SendSnapshot(ctx context.Context, c blobshare.Container, re
 
 		return s.withSpool(func(sp *spool) error {
 			snap := &snapshot{spool: sp, container: c, base: base, below: base.layers}
-			if c.IsSave {
+			if c.IsSave || c.HasUnpackedSave {
 				snap.below = withoutLastSave(base.layers)
 			}
 
@@ -90,7 +97,15 @@ func (c *catalog) findBase(container blobshare.Container) (base *contents, relea
 
 	var found []*contents
 	for _, leased := range c.leases[container.Lease] {
-		if !leased.isUnreadable() && slices.Equal(c.image(&record{contents: leased}).Layers, container.Layers) {
+		if leased.isUnreadable() {
+			continue
+		}
+
+		layers := c.image(&record{contents: leased}).Layers
+		if container.HasUnpackedSave {
+			layers = layers[:len(withoutLastSave(leased.layers))]
+		}
+		if slices.Equal(layers, container.Layers) {
 			found = append(found, leased)
 		}
 	}
@@ -131,6 +146,11 @@ func (s *snapshot) build(ctx context.Context) (offer blobshare.Offer, err error)
 	if s.container.IsSave {
 		top.blob.Annotations[snapshotAnnotation] = ofSave
 	}
+	if s.isPacked {
+		top.blob.Annotations[formAnnotation] = ofPack
+	} else if s.container.IsSave && len(s.container.Layers) == len(s.below) {
+		top.blob.Annotations[formAnnotation] = ofOneLayer
+	}
 
 	kept := countKeptLayers(s.below)
 	layers := slices.Clone(s.below[:kept])
@@ -159,15 +179,8 @@ func (s *snapshot) build(ctx context.Context) (offer blobshare.Offer, err error)
 func (s *snapshot) containerChanges() changes {
 	c := s.container
 	limit := allowance{c.MaxBytes, tooLargef("the container's changes have more than MaxBytes, %d", c.MaxBytes)}
-
-	// The layer will be on the disk packed and unpacked, where a name may take twice what it counts here.
-	room := s.store.cfg.MaxImageBytes
-	for _, l := range s.below {
-		state, _ := s.store.catalog.layer(l.dir)
-		room -= l.blob.Size + state.bytes
-	}
-	if room/3 < limit.bytes {
-		limit = allowance{room / 3, tooLargef("this node might not pull so large an image; %s", raiseBytes)}
+	if ofImage := s.imageAllowance(); ofImage.bytes < limit.bytes {
+		limit = ofImage
 	}
 
 	// What is mounted at an image's VOLUME is that directory itself.
@@ -181,10 +194,23 @@ func (s *snapshot) containerChanges() changes {
 		base:        c.Layers[:len(s.below)],
 		owners:      s.store.cfg.owners,
 		limit:       limit,
+		mayPack:     c.IsSave && len(s.below) > 0,
 		mountPoints: mountPoints,
 		firstID:     c.FirstID,
 		ids:         c.IDs,
 	}
+}
+
+// imageAllowance is what Config.MaxImageBytes leaves for the changes. The layer will be on the disk packed and
+// unpacked, where a name may take twice what it counts here.
+func (s *snapshot) imageAllowance() allowance {
+	room := s.store.cfg.MaxImageBytes
+	for _, l := range s.below {
+		state, _ := s.store.catalog.layer(l.dir)
+		room -= l.blob.Size + state.bytes
+	}
+
+	return allowance{room / 3, tooLargef("this node might not pull so large an image; %s", raiseBytes)}
 }
 
 // countKeptLayers returns how many layers of its base a snapshot takes as they are. It merges the others into one.
@@ -244,7 +270,9 @@ func (s *snapshot) addLayer(
 // copyChanges writes nothing before it has checked the size.
 func (s *snapshot) copyChanges(ctx context.Context, c changes, to io.Writer) (size int64, err error) {
 	size, err = c.walk(ctx, nil)
-	if err != nil {
+	if err != nil && c.mayPack && ctx.Err() == nil {
+		return s.copyPacked(ctx, c, to)
+	} else if err != nil {
 		return 0, err
 	}
 	if err := s.store.makeRoom(ctx, 2*size); err != nil {

@@ -64,7 +64,7 @@ type realNames map[string]string
 // note accepts only the name from which the stand-in was made, so a record cannot move a file or replace another.
 func (r realNames) note(h *tar.Header) error {
 	name, isStandIn := h.PAXRecords[realNameRecord]
-	if !isStandIn {
+	if !isStandIn || h.Name == packFile {
 		return nil
 	}
 

@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"io"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 )
 
 // Open fails with the first of these.
@@ -20,4 +22,16 @@ func (changes) walk(context.Context, io.Writer) (int64, error) { return 0, error
 
 func unpackLayer(context.Context, directory, []layer, idMaps, allowance) (int64, error) {
 	return 0, errors.ErrUnsupported
+}
+
+func (*snapshot) copyPacked(context.Context, changes, io.Writer) (int64, error) {
+	return 0, errors.ErrUnsupported
+}
+
+func (sharedStore) MeasureSave(context.Context, string, string) (blobshare.Save, bool, error) {
+	return blobshare.Save{}, false, errors.ErrUnsupported
+}
+
+func (sharedStore) UnpackSave(context.Context, string, string, blobshare.Writable) error {
+	return errors.ErrUnsupported
 }

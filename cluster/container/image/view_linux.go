@@ -42,6 +42,18 @@ func (v view) close() {
 	}
 }
 
+// split returns so many of the highest directories, and the others. Both share their descriptors with v.
+func (v view) split(count int) (top, base view) {
+	top, base = v, v
+	top.dirs, base.dirs = v.dirs[:count], v.dirs[count:]
+	return top, base
+}
+
+func (v view) withoutHighest() view {
+	_, lower := v.split(1)
+	return lower
+}
+
 func openIn(dir *os.File, name string, flags int) (*os.File, error) {
 	fd, err := unix.Openat(int(dir.Fd()), name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -69,6 +81,86 @@ func (v view) enter(name string) (view, error) {
 	}
 
 	return inner, nil
+}
+
+// readRedirect returns the former name or path of a directory that a container has renamed, or "". See
+// overlay.Stack.RedirectDirs.
+func (v view) readRedirect() string {
+	if len(v.dirs) == 0 {
+		return ""
+	}
+
+	var former [unix.PathMax]byte
+	size, _ := unix.Fgetxattr(int(v.dirs[0].Fd()), "trusted.overlay.redirect", former[:]) // most have none
+	return string(former[:max(size, 0)])
+}
+
+// enterRenamed is parent.enter, but a renamed directory comes with all its files of the lower layers, and is opaque.
+// v is the root of those layers.
+func (v view) enterRenamed(parent, parentInBase view, name string) (view, error) {
+	inner, err := parent.enter(name)
+	former := inner.readRedirect()
+	if former == "" {
+		return inner, err
+	}
+
+	inner.withoutHighest().close()
+	inner.dirs, inner.isOpaque = inner.dirs[:1], true
+
+	from := v
+	if !path.IsAbs(former) {
+		from.dirs = slices.Concat(parent.dirs[1:], parentInBase.dirs)
+	}
+
+	lower, err := from.enterPath(path.Join("/", former)[1:])
+	if err != nil {
+		inner.close()
+		return view{}, err
+	}
+
+	inner.dirs = append(inner.dirs, lower.dirs...)
+	return inner, nil
+}
+
+// enterPath takes a clean, relative path.
+func (v view) enterPath(name string) (view, error) {
+	first, rest, isDeeper := strings.Cut(name, "/")
+	inner, err := v.enter(first)
+	if err != nil || !isDeeper {
+		return inner, err
+	}
+	defer inner.close()
+
+	return inner.enterPath(rest)
+}
+
+// visit is list in any order, and in constant memory.
+func (v view) visit(f func(name string) error) error {
+	for i, dir := range v.dirs {
+		higher, _ := v.split(i)
+		for {
+			batch, err := dir.Readdirnames(1024)
+			if errors.Is(err, io.EOF) {
+				break
+			} else if err != nil {
+				return err
+			}
+
+			for _, name := range batch {
+				cover, err := higher.find(name)
+				if cover != nil {
+					err = cover.Close()
+				} else if err == nil {
+					err = f(name)
+				}
+				if err != nil {
+					return err
+				}
+			}
+		}
+	}
+
+	return nil
 }
 
 // list returns the names in order, with those of whiteouts. It calls count for each, so that a directory of any size

@@ -34,68 +34,96 @@ func isSavedXattr(name string) bool {
 		strings.HasPrefix(name, "user.") && !strings.HasPrefix(name, "user.overlay.")
 }
 
-// readXattrs returns the extended attributes of a file or directory, as the records of a tar header.
-func (w *changeWalker) readXattrs(n *inode) (map[string]string, error) {
-	buffer := w.buffer[:64<<10] // the kernel's limit
+// visitXattrs passes on the saved extended attributes of a file or directory, as the container sees them. A value lies
+// in buffer, which has at least 64 KiB: that is the kernel's limit.
+func (c changes) visitXattrs(n *inode, buffer []byte, visit func(name string, value []byte) error) error {
+	buffer = buffer[:64<<10]
 	size, err := unix.Listxattr(n.procPath(), buffer)
 	if errors.Is(err, unix.ENOTSUP) {
-		return nil, nil
+		return nil
 	} else if err != nil {
-		return nil, fmt.Errorf("listing the extended attributes: %w", err)
+		return fmt.Errorf("listing the extended attributes: %w", err)
 	}
 
-	records := map[string]string{}
-	left := allowance{maxXattrBytes, errManyXattrs}
 	for name := range strings.SplitSeq(string(buffer[:size]), "\x00") {
 		if !isSavedXattr(name) {
 			continue
 		}
-		if strings.Contains(name, "=") {
-			return nil, fmt.Errorf("%w: no image can have the extended attribute %q", fs.ErrInvalid, name)
-		}
 
 		size, err := unix.Getxattr(n.procPath(), name, buffer)
 		if err != nil {
-			return nil, fmt.Errorf("reading the extended attribute %q: %w", name, err)
+			return fmt.Errorf("reading the extended attribute %q: %w", name, err)
 		}
-		if err := left.take(int64(size)); err != nil {
-			return nil, err
+		if err := visit(name, c.innerXattr(name, buffer[:size])); err != nil {
+			return err
 		}
-
-		records[xattrPrefix+name] = string(w.innerXattr(name, buffer[:size]))
 	}
 
-	return records, nil
+	return nil
+}
+
+// readXattrs returns the extended attributes of a file or directory, as the records of a tar header.
+func (w *changeWalker) readXattrs(n *inode) (map[string]string, error) {
+	records := map[string]string{}
+	left := allowance{maxXattrBytes, errManyXattrs}
+	err := w.visitXattrs(n, w.buffer, func(name string, value []byte) error {
+		if strings.Contains(name, "=") {
+			return fmt.Errorf("%w: no image can have the extended attribute %q", fs.ErrInvalid, name)
+		}
+
+		records[xattrPrefix+name] = string(value)
+		return left.take(int64(len(value)))
+	})
+
+	return records, err
 }
 
 var errManyXattrs = tooLargef("it has more than %d bytes of extended attributes", maxXattrBytes)
 
+// In security.capability, revision 3 is revision 2 followed by the root for whom the capabilities hold.
+const capabilityRevisionAt, capabilityRootAt = 3, 20
+
 // innerXattr returns a value as the container sees it, and may change value.
 func (c changes) innerXattr(name string, value []byte) []byte {
+	mapXattrIDs(name, value, c.innerID)
+
+	isOfRoot := len(value) == capabilityRootAt+4 && binary.LittleEndian.Uint32(value[capabilityRootAt:]) == 0
+	if name == capabilityXattr && isOfRoot {
+		value[capabilityRevisionAt] = 2
+		return value[:capabilityRootAt]
+	}
+
+	return value
+}
+
+// outerXattr is the inverse of innerXattr.
+func outerXattr(name string, value []byte, outerID func(uint32) uint32) []byte {
+	if name == capabilityXattr && len(value) == capabilityRootAt && outerID(0) != 0 {
+		value = append(value, 0, 0, 0, 0)
+		value[capabilityRevisionAt] = 3
+	}
+
+	mapXattrIDs(name, value, outerID)
+	return value
+}
+
+// mapXattrIDs replaces the users and groups in a value.
+func mapXattrIDs(name string, value []byte, mapID func(uint32) uint32) {
 	order := binary.LittleEndian
+	mapAt := func(at int) { order.PutUint32(value[at:], mapID(order.Uint32(value[at:]))) }
+
 	switch name {
 	case capabilityXattr:
-		// Revision 3 is revision 2 followed by the root for whom the capabilities hold.
-		const revisionAt, rootAt = 3, 20
-		if len(value) != rootAt+4 {
-			break
-		}
-
-		root := c.innerID(order.Uint32(value[rootAt:]))
-		order.PutUint32(value[rootAt:], root)
-		if root == 0 {
-			value[revisionAt] = 2
-			return value[:rootAt]
+		if len(value) == capabilityRootAt+4 {
+			mapAt(capabilityRootAt)
 		}
 	case accessACLXattr, defaultACLXattr:
 		// After the version, each entry has a tag, permissions and an ID.
 		const namedUser, namedGroup = 2, 8
 		for at := 4; at+8 <= len(value); at += 8 {
 			if tag := order.Uint16(value[at:]); tag == namedUser || tag == namedGroup {
-				order.PutUint32(value[at+4:], c.innerID(order.Uint32(value[at+4:])))
+				mapAt(at + 4)
 			}
 		}
 	}
-
-	return value
 }

@@ -14,7 +14,7 @@ import (
 // Count is the result of counting a pod's files, or its claims. Do not modify it.
 type Count struct {
 	workload.DiskUsage
-	ByDevice map[uint64]Amount // Total, by file system
+	ByDevice map[uint64]Amount // Total, by file system of the node
 	// IsPartial means that the count goes on. Only ByDevice is set, to what has been found so far.
 	IsPartial bool
 }
@@ -99,7 +99,11 @@ func (a *Account) countLogs(ctx context.Context, c *Counter, container string) (
 // countLayer also adds the deleted files that the container holds in the walked volumes to those volumes.
 func (a *Account) countLayer(ctx context.Context, c *Counter, l layer, walked []string, count *Count) (sum Amount) {
 	isCounted := false
-	if l.KeepsProject && l.project != nil {
+	if l.MeasureWritable != nil {
+		sum, isCounted = l.MeasureWritable(), true
+		c.addImages(sum.Bytes, l.Writable)
+		count.Total.Inodes += sum.Inodes // no disk of the node has them
+	} else if l.KeepsProject && l.project != nil {
 		sum, isCounted = c.addProject(l.project.Project, l.Writable...)
 	}
 	add(&sum, c.Add(ctx, l.Dir))

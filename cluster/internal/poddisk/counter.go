@@ -114,6 +114,17 @@ func (c *Counter) addProject(p quota.Project, dirs ...string) (Amount, bool) {
 	return used, true
 }
 
+// addImages counts so many bytes in place of the files that hold a file system.
+func (c *Counter) addImages(bytes int64, paths []string) {
+	for _, path := range paths {
+		if image, exists := inspectPath(path); exists {
+			c.seen[image.id] = struct{}{}
+			c.record(diskOf(path, image), Amount{Bytes: bytes})
+			bytes = 0
+		}
+	}
+}
+
 // addDeleted counts a file for the file system of dir.
 func (c *Counter) addDeleted(f deletedFile, dir string) Amount {
 	top, exists := inspectPath(dir)

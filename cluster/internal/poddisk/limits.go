@@ -257,8 +257,18 @@ func (a *Account) judge(count *Count) (headroom int64, why *evictions.Reason) {
 		}
 	}
 
-	hasQuota := len(a.listProjects()) > 0
+	a.mu.Lock()
+	layers := maps.Clone(a.layers)
+	a.mu.Unlock()
+
+	hasQuota, podLimit := len(a.listProjects()) > 0, a.limit
+	for _, l := range layers {
+		hasQuota = hasQuota || l.MeasureWritable != nil || l.Allowance > 0 // such a layer may be full from its start
+		podLimit = raise(podLimit, l.Allowance)
+	}
+
 	for i, c := range a.containers {
+		c.limit = raise(c.limit, layers[c.name].Allowance)
 		usage := count.Containers[i]
 		if used := usage.Layer.Bytes + usage.Logs.Bytes; isOver(used, c.limit, hasQuota) {
 			return 0, newReason(evictions.ContainerLimit,
@@ -268,9 +278,9 @@ func (a *Account) judge(count *Count) (headroom int64, why *evictions.Reason) {
 		}
 	}
 
-	if isOver(count.Total.Bytes, a.limit, hasQuota) {
+	if isOver(count.Total.Bytes, podLimit, hasQuota) {
 		return 0, newReason(evictions.PodLimit, "it used %s%s, and its containers have a limit of %s for %s in all",
-			formatExcess(count.Total.Bytes, a.limit), count.DescribeLargest(Bytes), FormatBytes(a.limit), Resource)
+			formatExcess(count.Total.Bytes, podLimit), count.DescribeLargest(Bytes), FormatBytes(podLimit), Resource)
 	}
 
 	return headroom, nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 
@@ -46,10 +47,18 @@ func (a *Account) setQuotas(r *runner.Running, isIsolated bool) {
 }
 
 func (a *Account) limitLayer(container string, l runner.Layer) *project {
-	if len(l.Writable) == 0 {
+	if len(l.Writable) == 0 || l.MeasureWritable != nil {
 		return nil
 	}
-	return a.openProject(l.Writable, a.limitOf(container), true)
+	return a.openProject(l.Writable, raise(a.limitOf(container), l.Allowance), true)
+}
+
+// raise takes 0 for no limit.
+func raise(limit, allowance int64) int64 {
+	if limit <= 0 {
+		return 0
+	}
+	return limit + min(max(allowance, 0), math.MaxInt64-limit)
 }
 
 func (a *Account) limitOf(container string) int64 {

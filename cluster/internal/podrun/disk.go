@@ -30,3 +30,9 @@ func (r *Run) lacksVolumeLimits() bool {
 	isLimited := func(v workload.Volume) bool { return v.SizeLimit > 0 && !v.Memory }
 	return slices.ContainsFunc(r.Pod().Volumes, isLimited) && !r.nodeHolds(workload.LimitVolumeSize)
 }
+
+// HoldsDiskLimit reports whether the node enforces the pod's limit of ephemeral-storage.
+func HoldsDiskLimit(r runner.Running) bool {
+	run, fromNode := r.Agent.(*Run)
+	return fromNode && run.nodeHolds(workload.LimitEphemeralStorage)
+}

@@ -14,6 +14,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/loopdev"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/statfs"
 	"golang.org/x/sys/unix"
@@ -69,12 +70,9 @@ func fillHoles(image *os.File) error {
 }
 
 func runTool(ctx context.Context, name string, args ...string) error {
-	path, err := exec.LookPath(name)
-	if err != nil { // a service often has no sbin in its PATH
-		path, err = exec.LookPath("/sbin/" + name)
-		if err != nil {
-			return fmt.Errorf("%s is missing: install e2fsprogs", name)
-		}
+	path, err := loopdev.FindTool(name)
+	if err != nil {
+		return err
 	}
 
 	if out, err := exec.CommandContext(ctx, path, args...).CombinedOutput(); err != nil {
@@ -120,7 +118,7 @@ func (l local) replaceImage(size int64, fill func(f *os.File) error) error {
 }
 
 func (l local) makeImage(ctx context.Context, size int64) error {
-	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
+	control, err := os.OpenFile(loopdev.Control, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("a volume with an enforced size needs root: %w", err)
 	}
@@ -201,7 +199,7 @@ func (l local) growMounted(size int64) error {
 		return fmt.Errorf("%w, since the node lacks CAP_SYS_RESOURCE", errImageInUse)
 	}
 
-	device, err := findLoop(image)
+	device, err := loopdev.Find(image)
 	if err != nil {
 		return err
 	}
@@ -286,7 +284,7 @@ func (l local) awaitDevice() (*os.File, error) {
 
 	for waited := time.Duration(0); ; waited += interval {
 		device, err := l.openDevice()
-		if !errors.Is(err, errNoLoopDevice) || waited >= patience {
+		if !errors.Is(err, loopdev.ErrNotAttached) || waited >= patience {
 			return device, err
 		}
 		time.Sleep(interval)
@@ -300,7 +298,7 @@ func (l local) openDevice() (*os.File, error) {
 		if err := fillHoles(image); err != nil {
 			return nil, err
 		}
-		return attachLoop(image)
+		return loopdev.Attach(image, 0)
 	}
 
 	if !errors.Is(err, errImageInUse) {
@@ -313,7 +311,7 @@ func (l local) openDevice() (*os.File, error) {
 	}
 	defer image.Close()
 
-	return findLoop(image)
+	return loopdev.Find(image)
 }
 
 // unmount detaches the mount if it is busy: whoever still has a file open keeps the device, and its lock.

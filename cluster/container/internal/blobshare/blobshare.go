@@ -57,6 +57,12 @@ type Store interface {
 	// KeepLayers returns the present Layers of the image with that ID in a lease, whatever has become of its name. It
 	// makes the lease survive a crash of the machine.
 	KeepLayers(ctx context.Context, lease, id string) ([]string, error)
+	// CountSnapshotLayers returns how many layers of such an image come from snapshots and saves.
+	CountSnapshotLayers(lease, id string) int
+	// MeasureSave describes the highest layer of such an image, if that is a save above other layers.
+	MeasureSave(ctx context.Context, lease, id string) (_ Save, exists bool, _ error)
+	// UnpackSave copies that layer into an empty writable layer. It syncs nothing, and an error leaves a part.
+	UnpackSave(ctx context.Context, lease, id string, to Writable) error
 	// SendSnapshot makes an image of a container, and sends it to a registry: see [Offer]. The store keeps nothing.
 	SendSnapshot(ctx context.Context, c Container, registry io.ReadWriter) error
 }

@@ -20,6 +20,8 @@ type Container struct {
 	Lease  string        // has the container's image
 	Image  digest.Digest // that image's Digest
 	Layers []string      // and its Layers
+	// HasUnpackedSave means that Upper began as a copy of the image's highest layer, which Layers then lacks.
+	HasUnpackedSave bool
 	// MustBePublic refuses an image that the store gives only to some credentials, with ErrPrivate.
 	MustBePublic bool
 
@@ -31,11 +33,26 @@ type Container struct {
 	// IsSave means that the pod will go on from the snapshot. The changes then include those of the pod's last save,
 	// and replace its layer. So MaxBytes bounds all that the pod has ever written and kept.
 	IsSave bool
+	// IsBounded means that Upper cannot outgrow its limit. A save then does not fail for MaxBytes.
+	IsBounded bool
 
 	// Freeze calls read while the container changes no file.
 	Freeze func(ctx context.Context, read func(context.Context) error) error
 	// Reach is called after each step, for tests.
 	Reach func(step string)
+}
+
+// Save describes the layer of a saved pod.
+type Save struct {
+	Bytes, Inodes int64 // the most that its files take on ext4
+	// IsCounted means that all its files have counted against the pod's limit, because they were one writable layer.
+	IsCounted bool
+}
+
+// Writable is a writable layer that is not mounted.
+type Writable struct {
+	Upper, Work  string // as overlayfs calls them
+	FirstID, IDs uint32 // as in Container
 }
 
 // Offer is the first message of a snapshot, from the pod's node. The registry answers with [Wanted]. The bytes of those

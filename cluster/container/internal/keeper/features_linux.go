@@ -14,6 +14,8 @@ const (
 
 	FeatureCommands = "commands" // Client.StartCommand, and the calls for such a command
 	FeatureUpgrade  = "upgrade"  // Client.Upgrade
+
+	FeatureLayerImage = "layerImage" // Plan.HasLayerImage and Plan.RedirectDirs
 )
 
 // Features are those that a keeper of this program announces. Tests remove some before Main.
@@ -25,6 +27,7 @@ var Features = []string{
 	FeatureRecords,
 	FeatureCommands,
 	FeatureUpgrade,
+	FeatureLayerImage,
 }
 
 // Has reports whether the keeper has a feature. It starts a keeper if none runs. A later keeper is one of this program,

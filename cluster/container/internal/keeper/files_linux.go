@@ -24,6 +24,8 @@ const (
 	RootDir  = "rootfs"
 	// Only the runtime sees what is in it: the namespaces "net", "ipc" and "uts", and each Source by its index.
 	MountsDir = "mounts"
+	// LayerDir has the file system of Plan.HasLayerImage, but only where the run's root is mounted.
+	LayerDir = "layer"
 
 	upperDir    = "upper"
 	workDir     = "work"
@@ -49,6 +51,10 @@ func (d Dir) Run(ref Ref) string { return filepath.Join(d.Pod(ref.Pod), ref.Run)
 func (d Dir) Writable(ref Ref) []string {
 	return []string{filepath.Join(d.Run(ref), upperDir), filepath.Join(d.Run(ref), workDir)}
 }
+
+// LayerImage returns the file of Plan.HasLayerImage. It lies outside the run's directory, where an earlier keeper would
+// remove it.
+func (d Dir) LayerImage(pod string) string { return filepath.Join(d.Pod(pod), "layer.img") }
 
 // HasProcess reports whether a run's process has been created, and is not known to have ended.
 func (d Dir) HasProcess(ref Ref) bool {
@@ -135,6 +141,11 @@ type Plan struct {
 	// FeatureUsers. Default: the pod has no user namespace.
 	FirstID  uint32 `json:"firstID,omitempty"`
 	Tethered bool   `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
+
+	// HasLayerImage says that Dir.LayerImage has the writable layer, and that those of Dir.Writable are links into
+	// LayerDir. RedirectDirs is that of overlay.Stack. Both are for a KeptRun, and need FeatureLayerImage.
+	HasLayerImage bool `json:"hasLayerImage,omitempty"`
+	RedirectDirs  bool `json:"redirectDirs,omitempty"`
 }
 
 // Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, an image, or with

@@ -21,7 +21,7 @@ import (
 const KeptRun = "keptlayer"
 
 // keptNames are what stays of such a run: the layer, and all that it takes to mount the layer on a full disk.
-var keptNames = []string{upperDir, workDir, RootDir, MountsDir, planFile, SpecFile}
+var keptNames = []string{upperDir, workDir, RootDir, MountsDir, LayerDir, planFile, SpecFile}
 
 // IsKept reports whether the run is a KeptRun.
 func (r Ref) IsKept() bool { return r.Run == KeptRun }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/internal/quota"
 	"golang.org/x/sys/unix"
@@ -172,11 +173,22 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 			}
 		}
 
+		if r.plan.HasLayerImage { // by then the runtime has made its mount points, and the program has not begun
+			defer layerfs.RefillReserve(r.path(LayerDir))
+		}
+
 		return f()
 	})
 }
 
 func (r *run) mountRoot() error {
+	if r.plan.HasLayerImage {
+		keeperDir := Dir(filepath.Join(r.dir, "../../.."))
+		if err := layerfs.Mount(keeperDir.LayerImage(r.ref.Pod), r.path(LayerDir)); err != nil {
+			return err
+		}
+	}
+
 	for _, name := range []string{upperDir, workDir, RootDir, MountsDir} {
 		if err := os.MkdirAll(r.path(name), 0o755); err != nil {
 			return err
@@ -193,6 +205,8 @@ func (r *run) mountRoot() error {
 		Work:       r.path(workDir),
 		Volatile:   !r.ref.IsKept(),
 		UserXattrs: r.plan.UserXattrs,
+
+		RedirectDirs: r.plan.RedirectDirs,
 	}
 
 	if stack.Volatile {

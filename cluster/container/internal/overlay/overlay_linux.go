@@ -48,6 +48,9 @@ type Stack struct {
 	Volatile    bool     // Upper is never synced, so it is of no use after a crash of the machine
 	// The layers were made in a user namespace, where overlayfs needs user.overlay.* for trusted.overlay.*
 	UserXattrs bool
+	// RedirectDirs lets directories of Layers be renamed. Upper then names their old paths, so it cannot serve as a
+	// layer as it is. RedirectDirs excludes UserXattrs.
+	RedirectDirs bool
 }
 
 // With mounts the stack on target in a new mount namespace, and calls f there, as [OnThread] does. The mount ends with
@@ -92,6 +95,9 @@ func (s Stack) mount(target string) error {
 
 	// Without these three, an upper directory could not serve as a layer later.
 	options := "index=off,metacopy=off,redirect_dir=nofollow"
+	if s.RedirectDirs {
+		options = "index=off,metacopy=off,redirect_dir=on"
+	}
 	if s.UserXattrs {
 		options += ",userxattr"
 	}
