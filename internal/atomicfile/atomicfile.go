@@ -6,8 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
-	"syscall"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // DraftOf returns the path at which the new content of a file is written. A writer that dies may leave a file there.
@@ -21,7 +21,7 @@ func Write(path string, data []byte) error { return write(path, data, commitUnsy
 func WriteSynced(path string, data []byte) error { return write(path, data, Commit) }
 
 func write(path string, data []byte, commit func(draft *os.File, path string) error) error {
-	draft, err := os.OpenFile(DraftOf(path), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	draft, err := platform.OpenPrivate(DraftOf(path), os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func Commit(draft *os.File, path string) error {
 func commitUnsynced(draft *os.File, path string) error {
 	err := draft.Close() // Windows renames no open file
 	if err == nil {
-		err = os.Rename(draft.Name(), path)
+		err = platform.Rename(draft.Name(), path)
 	}
 
 	if err != nil {
@@ -69,7 +69,7 @@ func Discard(draft *os.File) {
 // RenameSynced moves a file or directory whose content is on disk. It returns when the move survives a crash of the
 // machine.
 func RenameSynced(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
+	if err := platform.Rename(from, to); err != nil {
 		return err
 	}
 	if err := SyncDir(filepath.Dir(to)); err != nil {
@@ -85,21 +85,8 @@ func RenameSynced(from, to string) error {
 // SyncDir writes the names in a directory to disk. It does nothing where that is impossible: on Windows, on a file
 // system without the call, and in a directory that the user may not read.
 func SyncDir(path string) error {
-	if runtime.GOOS == "windows" {
-		return nil
-	}
-
-	dir, err := os.Open(path)
-	if errors.Is(err, fs.ErrPermission) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-
-	err = dir.Sync()
-	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+	err := platform.SyncDir(path)
+	if errors.Is(err, platform.ErrNoDirSync) || errors.Is(err, fs.ErrPermission) {
 		return nil
 	}
 	return err

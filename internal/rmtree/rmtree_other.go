@@ -2,7 +2,7 @@
 
 package rmtree
 
-import "os"
+import "github.com/clusterparts/clusterparts/internal/platform"
 
 // On Windows a mount is a reparse point, which os.RemoveAll does not enter.
-func remove(path string) error { return os.RemoveAll(path) }
+func remove(path string) error { return platform.RemoveAll(path) }
