@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -21,6 +22,10 @@ import (
 // A node whose directory is deleted, moved or replaced stops within seconds, because its writes and votes are no longer
 // durable.
 func TestDirectoryGone(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows neither deletes nor moves a directory with open files")
+	}
+
 	for name, harm := range map[string]func(t *testing.T, dir string) error{
 		"deleted":     func(_ *testing.T, dir string) error { return os.RemoveAll(dir) },
 		"moved":       func(_ *testing.T, dir string) error { return os.Rename(dir, dir+".old") },
@@ -185,7 +190,7 @@ func TestLostLog(t *testing.T) {
 		c.Stop(name)
 
 		for _, f := range c.Disk(name).Names() {
-			if f != "data/node" {
+			if f != filepath.Join("data", "node") {
 				c.Disk(name).WriteFile(f, nil)
 			}
 		}

@@ -1,13 +1,11 @@
 package raftstore
 
 import (
-	"errors"
-	"runtime"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/logstore"
 )
 
@@ -36,14 +34,14 @@ func (g *spaceGuard) awaitLogSpace(entries []*raft.Log) error {
 	}
 
 	err := n.dir.Log.Reserve(len(entries), bytes)
-	if !isDiskFull(err) || n.dir.Log.Err() != nil {
+	if !platform.IsDiskFull(err) || n.dir.Log.Err() != nil {
 		return nil
 	}
 
 	g.refuseWrites(err)
 	defer g.admitWrites()
 
-	for isDiskFull(err) && n.dir.Log.Err() == nil {
+	for platform.IsDiskFull(err) && n.dir.Log.Err() == nil {
 		if err := n.life.sleepUnlessStopped(n.life.ctx, 2*n.cfg.HeartbeatTimeout); err != nil {
 			return err
 		}
@@ -81,12 +79,6 @@ func (n *raftNode) leadsAsOnlyVoter() bool {
 		}
 	}
 	return true
-}
-
-func isDiskFull(err error) bool {
-	const windowsDiskFull = syscall.Errno(112) // ERROR_DISK_FULL
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
-		runtime.GOOS == "windows" && errors.Is(err, windowsDiskFull)
 }
 
 // spaceGuardedLog is the log as Raft sees it.

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore/internal/acl"
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
@@ -123,7 +123,7 @@ func (n *raftNode) listenForPeers(
 		RedialDelay:      n.cfg.HeartbeatTimeout / 5,
 		Logger:           n.log,
 	})
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if platform.IsAddrInUse(err) {
 		err = wrapErrors(ErrAddrInUse, err)
 	}
 

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -82,7 +83,7 @@ func (r *appliedRecorder) runRecordLoop() {
 			err = r.recordProgress(isIdle)
 		}
 
-		if err != nil && !isDiskFull(err) { // spaceGuard decides what a full disk means
+		if err != nil && !platform.IsDiskFull(err) { // spaceGuard decides what a full disk means
 			n.FailStorage(err)
 			return
 		}

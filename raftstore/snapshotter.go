@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
 )
@@ -108,7 +109,8 @@ func (s *snapshotter) markLogStarted() {
 		return
 	}
 	err := s.node.dir.Identity.Update(func(i *datadir.Identity) { i.LogStarted, i.Proposal = true, nil })
-	if err != nil && (!isDiskFull(err) || !s.node.leadsAsOnlyVoter()) { // see spaceGuard; the next tick tries again
+	// The only voter outlasts a full disk, see spaceGuard. The next tick tries again.
+	if err != nil && (!platform.IsDiskFull(err) || !s.node.leadsAsOnlyVoter()) {
 		s.node.FailStorage(err)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand"
-	"path"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -130,7 +130,7 @@ func describeCall(doing string, op *disk.Op) string {
 		if strings.HasSuffix(s, ".wal") {
 			return "segment"
 		}
-		return path.Base(s)
+		return filepath.Base(s)
 	}
 
 	doing = strings.TrimRight(doing, "0123456789 ")

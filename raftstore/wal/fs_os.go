@@ -6,24 +6,27 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
-// OS returns the operating system's file system. The FS creates directories with mode 0700 and files with 0600.
+// OS returns the operating system's file system. The FS creates directories with mode 0700 and files with 0600, or on
+// Windows with access for the user, the system and administrators only.
 func OS() FS { return osFS{} }
 
 type osFS struct{}
 
-func (osFS) Rename(from, to string) error { return os.Rename(from, to) }
+func (osFS) Rename(from, to string) error { return platform.Rename(from, to) }
 func (osFS) Remove(name string) error     { return removeFile(name) }
 
 // MkdirAll syncs the parent of each directory that it makes: otherwise a whole log could vanish with its directory.
 func (f osFS) MkdirAll(dir string) error {
-	err := os.Mkdir(dir, 0o700)
+	err := platform.MkdirPrivate(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		if err := f.MkdirAll(filepath.Dir(dir)); err != nil {
 			return err
 		}
-		err = os.Mkdir(dir, 0o700)
+		err = platform.MkdirPrivate(dir)
 	}
 
 	if err != nil {
@@ -33,7 +36,7 @@ func (f osFS) MkdirAll(dir string) error {
 		return err
 	}
 
-	return syncDir(filepath.Dir(dir))
+	return f.SyncDir(filepath.Dir(dir))
 }
 
 func (osFS) List(dir string) ([]string, error) {
@@ -58,21 +61,27 @@ func (osFS) Create(name string) (File, error) {
 
 func (osFS) Open(name string) (File, error) { return openOS(name, os.O_RDWR) }
 
-func (osFS) SyncDir(dir string) error { return syncDir(dir) }
+func (osFS) SyncDir(dir string) error {
+	err := platform.SyncDir(dir)
+	if errors.Is(err, platform.ErrNoDirSync) {
+		return fmt.Errorf("%w; a power failure could lose acknowledged writes there, "+
+			"so put the directory on a local file system such as ext4, XFS or APFS", err)
+	}
+	return err
+}
 
 func (osFS) Lock(name string) (Lock, error) {
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
+	lock, err := platform.LockFile(name)
+	if errors.Is(err, platform.ErrLocked) {
+		return nil, fmt.Errorf("locking %s: %w", name, ErrLocked)
+	}
 	if err != nil {
 		return nil, err
 	}
-	if err := lockFile(f); err != nil {
-		_ = f.Close()
-		return nil, fmt.Errorf("locking %s: %w", name, err)
-	}
-	return osLock{f}, nil
+	return osLock{lock}, nil
 }
 
-type osLock struct{ *os.File }
+type osLock struct{ *platform.Lock }
 
 // Check compares the file that is open with the one that has its name now.
 func (l osLock) Check() error {
@@ -94,7 +103,7 @@ func (l osLock) Check() error {
 type osFile struct{ *os.File }
 
 func openOS(name string, flag int) (File, error) {
-	f, err := os.OpenFile(name, flag, 0o600)
+	f, err := platform.OpenPrivate(name, flag)
 	if err != nil {
 		return nil, err
 	}

@@ -3,35 +3,11 @@
 package wal
 
 import (
-	"errors"
 	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
-
-// lockFile takes a lock of the open file, not of the process: a second Open in the same process is refused too.
-func lockFile(f *os.File) error {
-	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return ErrLocked
-	}
-	return err
-}
-
-// Close unlocks first, because a child that another goroutine has forked shares the lock until its exec.
-func (l osLock) Close() error {
-	_ = unix.Flock(int(l.Fd()), unix.LOCK_UN) // if it fails, closing does the same a little later
-	return l.File.Close()
-}
 
 // removeFile frees a large file in pieces and pauses after each for as long as it took, because freeing and discarding
 // blocks stalls all syncs on the file system. It unlinks the file first, so that a partial file is never visible.

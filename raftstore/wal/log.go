@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 
@@ -74,6 +75,8 @@ type Log struct {
 	// Delivers the spare segment's size when it is ready, or 0 on failure; nil if none is being prepared.
 	spareReady chan int64
 	recycled   bool // the spare is an old segment, not zeros
+	// The path of the spare. While spareReady is pending, it belongs to the goroutine that prepares the spare.
+	sparePath string
 
 	remover chan struct{} // a lock like writer, for removing segments; acquired before writer
 	wrote   chan struct{} // a batch was written
@@ -89,6 +92,8 @@ type Log struct {
 	cached int64    // their bytes
 	fault  error
 	stats  Stats
+	// The paths of obsolete files that other programs had open. Each removal of segments tries them again.
+	unremoved []string
 }
 
 // Open opens or creates the log in cfg.Dir. Errors: ErrLocked if the directory is in use, a *CorruptError if it is
@@ -103,7 +108,8 @@ func Open(cfg Config) (*Log, error) {
 		cfg: cfg, fs: cfg.FS,
 		writer: make(chan struct{}, 1), remover: make(chan struct{}, 1),
 		wrote: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
-		state: state{stable: map[string][]byte{}},
+		state:     state{stable: map[string][]byte{}},
+		sparePath: filepath.Join(cfg.Dir, spareName),
 	}
 
 	l.writer <- struct{}{}

@@ -4,6 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // location is the position of a record.
@@ -85,9 +89,12 @@ func (l *Log) openDirectory() (err error) {
 	}
 
 	for _, name := range leftover { // only now has replay shown that the log is complete without them
-		if err := l.fs.Remove(filepath.Join(dir, name)); err != nil {
+		if err := l.removeOrPutOff(filepath.Join(dir, name)); err != nil {
 			return fmt.Errorf("removing a leftover segment: %w", err)
 		}
+	}
+	if slices.Contains(l.unremoved, l.sparePath) {
+		l.abandonSpare()
 	}
 
 	if len(seqs) == 0 {
@@ -100,7 +107,7 @@ func (l *Log) openDirectory() (err error) {
 	}
 
 	if last != nil { // it will not be written again, so free its unused space
-		if err := last.file.Truncate(last.size); err != nil {
+		if err := last.file.Truncate(last.size); err != nil && !platform.IsFileInUse(err) {
 			return fmt.Errorf("trimming the previous segment: %w", err)
 		}
 	}
@@ -116,10 +123,10 @@ func (l *Log) openDirectory() (err error) {
 }
 
 // classifyFiles returns the numbers of the last consecutive run of segments among the sorted names. leftover names the
-// spare file and the segments before a gap, which a truncation had begun to remove.
+// spare files and the segments before a gap, which a truncation had begun to remove.
 func classifyFiles(names []string) (seqs []uint64, leftover []string) {
 	for _, name := range names {
-		if name == spareName {
+		if strings.HasPrefix(name, spareName) {
 			leftover = append(leftover, name)
 		}
 

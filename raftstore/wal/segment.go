@@ -4,13 +4,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
 	"sync"
-	"syscall"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // segment is a file of the log. Its fields do not change once it is in the log.
@@ -85,9 +86,25 @@ func (l *Log) segmentSizeFor(size int64) int64 {
 	return max(l.nextSegmentSize, int64(alignTo8(int(size)))+segmentHeaderSize+8*recordHeaderSize)
 }
 
-// rotateSegment starts a new segment with room for size bytes. The order makes a crash harmless at any point: first the
-// contents become durable, then the name, and only then the seal in the old segment.
+// rotateSegment starts a new segment with room for size bytes. If another program keeps the spare open, it makes
+// another one.
 func (l *Log) rotateSegment(size int64) error {
+	const maxSpares = 5
+
+	for spares := 1; ; spares++ {
+		err := l.startSegment(size)
+		if !platform.IsFileInUse(err) || spares == maxSpares {
+			return err
+		}
+
+		l.abandonSpare()
+		l.nextSegmentSize = min(firstSegmentSize, l.cfg.SegmentBytes) // the write is waiting
+	}
+}
+
+// startSegment makes the spare the active segment. The order makes a crash harmless at any point: first the contents
+// become durable, then the name, and only then the seal in the old segment.
+func (l *Log) startSegment(size int64) error {
 	h := segmentHeader{log: l.id, seq: 1, id: l.cfg.ids()}
 	if len(l.segs) > 0 {
 		prev := l.activeSegment()
@@ -159,7 +176,7 @@ func (l *Log) claimSpare(batchSize int64) (size int64, recycled bool, err error)
 	}
 
 	err = l.makeSpare(size)
-	if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize {
+	if platform.IsDiskFull(err) && l.nextSegmentSize > firstSegmentSize {
 		// A small segment may still fit.
 		l.nextSegmentSize = firstSegmentSize
 		size = l.segmentSizeFor(batchSize)
@@ -175,8 +192,7 @@ func (l *Log) claimSpare(batchSize int64) (size int64, recycled bool, err error)
 
 // installSpare durably writes the first bytes of a segment to the spare file, gives the file its name, and opens it.
 func (l *Log) installSpare(name string, contents []byte) (File, error) {
-	path := filepath.Join(l.cfg.Dir, spareName)
-	f, err := l.fs.Open(path)
+	f, err := l.fs.Open(l.sparePath)
 	if err != nil {
 		return nil, err
 	}
@@ -186,7 +202,7 @@ func (l *Log) installSpare(name string, contents []byte) (File, error) {
 		return nil, err
 	}
 
-	if err := l.fs.Rename(path, name); err != nil {
+	if err := l.fs.Rename(l.sparePath, name); err != nil {
 		return nil, err
 	}
 	if err := l.fs.SyncDir(l.cfg.Dir); err != nil {
@@ -230,11 +246,12 @@ func (l *Log) removeSegments(dead []*segment) error {
 		return err
 	}
 
+	l.retryRemovals()
 	for _, g := range dead {
 		if g == recycled {
-			err = l.fs.Rename(g.name, filepath.Join(l.cfg.Dir, spareName))
+			err = l.recycleSegment(g)
 		} else {
-			err = l.fs.Remove(g.name)
+			err = l.removeOrPutOff(g.name)
 		}
 		if err != nil {
 			break
@@ -256,6 +273,39 @@ func (l *Log) removeSegments(dead []*segment) error {
 	}
 
 	return err
+}
+
+// removeOrPutOff removes an obsolete file, or notes it for later if another program has it open. Such a segment does no
+// harm at the next Open: it either continues into the live ones, or stands before a gap.
+func (l *Log) removeOrPutOff(path string) error {
+	err := l.fs.Remove(path)
+	if !platform.IsFileInUse(err) {
+		return err
+	}
+
+	l.cfg.Logger.Info("another program has an obsolete file open, so it is removed later", "error", err)
+	l.putOffRemoval(path)
+	return nil
+}
+
+func (l *Log) putOffRemoval(path string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.unremoved = append(l.unremoved, path)
+}
+
+// retryRemovals tries again the removals that were put off. A failure only costs space.
+func (l *Log) retryRemovals() {
+	l.mu.Lock()
+	paths := l.unremoved
+	l.unremoved = nil
+	l.mu.Unlock()
+
+	for _, path := range paths {
+		if err := l.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			l.putOffRemoval(path)
+		}
+	}
 }
 
 func randomFileID() uint64 {

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const firstSegmentSize = 1 << 20
@@ -44,7 +46,7 @@ func (l *Log) ensureSpare(size int64) error {
 	if have < size {
 		l.recycled = false
 		if err := l.makeSpare(size); err != nil {
-			_ = l.fs.Remove(filepath.Join(l.cfg.Dir, spareName)) // it would only take the disk's last space from others
+			_ = l.fs.Remove(l.sparePath) // it would only take the disk's last space from others
 			return fmt.Errorf("wal: reserving %d bytes: %w", size, err)
 		}
 		have = size
@@ -112,7 +114,11 @@ var zeros [256 << 10]byte
 // write into space that is only reserved would. Each piece is synced separately, so that the log's writes never wait
 // for the whole file. As soon as batches are large, the rest is only reserved.
 func (l *Log) makeSpare(size int64) error {
-	f, err := l.fs.Create(filepath.Join(l.cfg.Dir, spareName))
+	f, err := l.fs.Create(l.sparePath)
+	if platform.IsFileInUse(err) {
+		l.abandonSpare()
+		f, err = l.fs.Create(l.sparePath)
+	}
 	if err != nil {
 		return err
 	}
@@ -152,6 +158,24 @@ func (l *Log) makeSpare(size int64) error {
 	return errors.Join(err, f.Close())
 }
 
+// abandonSpare leaves the spare to the program that has it open, and gives later spares another name.
+func (l *Log) abandonSpare() {
+	l.putOffRemoval(l.sparePath)
+	l.sparePath = filepath.Join(l.cfg.Dir, fmt.Sprintf("%s.%016x", spareName, randomFileID()))
+}
+
+// recycleSegment makes an obsolete segment the spare. If another program is in the way, it sets the segment's size to
+// 0, which stands for no spare.
+func (l *Log) recycleSegment(g *segment) error {
+	err := l.fs.Rename(g.name, l.sparePath)
+	if !platform.IsFileInUse(err) {
+		return err
+	}
+
+	g.size = 0
+	return l.removeOrPutOff(g.name)
+}
+
 // pickRecycledSegment chooses a segment to become the spare, if none is being prepared. rotateSegment then waits until
 // the caller sends on ready.
 func (l *Log) pickRecycledSegment(dead []*segment) (recycled *segment, ready chan<- int64, err error) {
@@ -165,7 +189,8 @@ func (l *Log) pickRecycledSegment(dead []*segment) (recycled *segment, ready cha
 	}
 
 	for _, g := range slices.Backward(dead) {
-		if g.size >= l.nextSegmentSize {
+		// A segment from a larger SegmentBytes would otherwise be reused for ever.
+		if l.nextSegmentSize <= g.size && g.size <= l.cfg.SegmentBytes {
 			c := make(chan int64, 1)
 			l.spareReady, l.recycled = c, true
 			return g, c, nil

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -186,6 +187,10 @@ func readSmallFile(fsys wal.FS, name string) ([]byte, error) {
 	return b, nil
 }
 
+// maxRenames gives a program that has the file open half a minute, since wal.OS waits 2 s in each. The node cannot go
+// on without the change.
+const maxRenames = 15
+
 // replaceFileDurably replaces a file atomically and syncs it and its directory.
 func replaceFileDurably(fsys wal.FS, name string, b []byte) error {
 	tmp := name + ".tmp"
@@ -200,7 +205,12 @@ func replaceFileDurably(fsys wal.FS, name string, b []byte) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	if err := fsys.Rename(tmp, name); err != nil {
+
+	err = fsys.Rename(tmp, name)
+	for tries := 1; platform.IsFileInUse(err) && tries < maxRenames; tries++ {
+		err = fsys.Rename(tmp, name)
+	}
+	if err != nil {
 		return err
 	}
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
@@ -46,6 +47,9 @@ func (d *Dir) BeginRun(run uint64, host string) (crashed []uint64, err error) {
 // EndRun records that the process may outlive the directory's lock.
 func (d *Dir) EndRun() error {
 	err := d.fs.Remove(filepath.Join(d.path, runsFile))
+	if platform.IsFileInUse(err) {
+		err = d.writeRuns(nil, nil) // an empty file lists no run either
+	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("removing the record of the run: %w", err)
 	}

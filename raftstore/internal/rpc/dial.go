@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -38,7 +38,7 @@ func (e *Endpoint) IsPortClosed(id datadir.NodeID) bool {
 			_ = c.Close()
 			return false
 		}
-		if !errors.Is(err, syscall.ECONNREFUSED) {
+		if !platform.IsConnRefused(err) {
 			return false
 		}
 	}

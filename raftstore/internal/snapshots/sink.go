@@ -7,6 +7,7 @@ import (
 	"hash/crc32"
 	"io/fs"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -132,6 +133,9 @@ func (k *sink) commitFile() error {
 
 	k.file = nil
 	if err := k.s.fs.Rename(k.temp, k.s.snapshotPath(k.id)); err != nil {
+		if platform.IsFileInUse(err) { // the store goes on, so the file must not wait for the next Open
+			err = errors.Join(err, k.s.removeUnfinished(k.temp))
+		}
 		return fmt.Errorf("committing snapshot %s: %w", k.id, err)
 	}
 
@@ -152,7 +156,7 @@ func (k *sink) Cancel() error {
 		return nil
 	}
 
-	if err := errors.Join(k.file.Close(), k.s.fs.Remove(k.temp)); err != nil {
+	if err := errors.Join(k.file.Close(), k.s.removeUnfinished(k.temp)); err != nil {
 		return fmt.Errorf("snapshots: cancelling: %w", err)
 	}
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -29,6 +30,7 @@ type Store struct {
 	owed          int            // snapshots to write until the corrupt one is removed
 	next          uint64         // number of the next snapshot, for its name
 	readers       map[string]int // open readers per snapshot; a file in use is not removed
+	unfinished    []string       // paths of temporary files that are still to be removed
 }
 
 // Open creates dir if necessary and removes partial files left by a crash. It returns a *wal.CorruptError for an
@@ -52,10 +54,16 @@ func (s *Store) scanDirectory() error {
 	}
 
 	for _, n := range names {
-		if strings.HasSuffix(n, tempSuffix) {
-			if err := s.fs.Remove(filepath.Join(s.dir, n)); err != nil {
-				return fmt.Errorf("removing an unfinished snapshot: %w", err)
-			}
+		stem, isTemp := strings.CutSuffix(n, tempSuffix)
+		if !isTemp {
+			continue
+		}
+
+		if id, ok := parseSnapshotName(stem + suffix); ok {
+			s.next = max(s.next, id.n+1) // the file may stay, and no new snapshot must get its name
+		}
+		if err := s.removeUnfinished(filepath.Join(s.dir, n)); err != nil {
+			return fmt.Errorf("removing an unfinished snapshot: %w", err)
 		}
 	}
 
@@ -68,6 +76,19 @@ func (s *Store) scanDirectory() error {
 	}
 
 	return err
+}
+
+// removeUnfinished removes a temporary file. One that another program has open is left to removeOldSnapshots.
+func (s *Store) removeUnfinished(path string) error {
+	err := s.fs.Remove(path)
+	if !platform.IsFileInUse(err) {
+		return err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unfinished = append(s.unfinished, path)
+	return nil
 }
 
 // Err returns the first corruption found, or nil.
@@ -203,9 +224,18 @@ func (s *Store) removeOldSnapshots() {
 		s.mu.Lock()
 		busy := s.readers[id.String()] > 0
 		s.mu.Unlock()
-		if !busy && err == nil {
-			err = s.fs.Remove(s.snapshotPath(id.String()))
+		if !busy {
+			err = errors.Join(err, s.fs.Remove(s.snapshotPath(id.String())))
 		}
+	}
+
+	s.mu.Lock()
+	unfinished := s.unfinished
+	s.unfinished = nil
+	s.mu.Unlock()
+
+	for _, path := range unfinished {
+		err = errors.Join(err, s.removeUnfinished(path))
 	}
 
 	if err != nil {
