@@ -30,6 +30,8 @@ var lan = memnet.Link{Latency: 200 * time.Microsecond, Jitter: 600 * time.Micros
 
 // cluster runs members in virtual time, each on a host of its own, and follows each one's watch.
 type cluster struct {
+	exitResets bool // the members behave as on Windows
+
 	t     *testing.T
 	net   *memnet.Net
 	start time.Time
@@ -109,6 +111,8 @@ func (c *cluster) open(name, host string, seeds []string, edit ...func(*membersh
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
+	membership.SetExitResets(m, c.exitResets)
 
 	n := &node{
 		Members: m,

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net/netip"
-	"syscall"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -140,7 +140,7 @@ func (m *Members) handleExamine(ctx context.Context, req rpcRequest) ([]byte, er
 	switch {
 	case err == nil && string(found) == wire:
 		return finding{}.encode(), nil
-	case err == nil && haveSameName(string(found), wire), errors.Is(err, syscall.ECONNREFUSED):
+	case err == nil && haveSameName(string(found), wire), platform.IsConnRefused(err):
 		return finding{hasExited: true, incarnation: node.inbox.incarnationOf(wire)}.encode(), nil
 	}
 

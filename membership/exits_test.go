@@ -236,6 +236,26 @@ func TestBrokenTetherFailsNobody(t *testing.T) {
 	}
 }
 
+func TestResetCountsIfTheMemberHasSaidSo(t *testing.T) {
+	for _, exitResets := range []bool{false, true} {
+		simulate(t, 1, lan, func(c *cluster) {
+			c.exitResets = exitResets
+			wall := c.installFirewall()
+			c.form(3, 2, time.Second, 20*time.Second)
+			time.Sleep(2 * time.Second)
+
+			pair := c.neighbours()
+			wall.breakStreams(syscall.ECONNRESET)
+			pair[1].kill()
+
+			time.Sleep(time.Second)
+			if isFailed := pair[0].saw(pair[1].name, membership.Failed); isFailed != exitResets {
+				t.Errorf("exits reset: %t; failed within a second: %t", exitResets, isFailed)
+			}
+		})
+	}
+}
+
 func TestTethersWithoutUDP(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
 		wall := c.installFirewall()

@@ -78,3 +78,10 @@ func HideExitMethods(frame []byte) {
 		frame[0] = 0xff
 	}
 }
+
+// SetExitResets chooses what m tells the members that tether to it from now on.
+func SetExitResets(m *Members, resets bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tethers.exitResets = resets
+}

@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"crypto/fips140"
 	"errors"
 	"fmt"
 	"slices"
@@ -75,6 +76,9 @@ func (m *Members) RemoveKey(ctx context.Context, key []byte) error {
 	return m.changeKeys(ctx, "removing a key", []packet.KeyOp{packet.CheckNotPrimary}, packet.RemoveKey, key)
 }
 
+var errFIPSOnly = fmt.Errorf("without encrypted gossip a key travels under X25519, which GODEBUG=fips140=only "+
+	"forbids; start the members with Config.Keys, or use fips140=on: %w", errors.ErrUnsupported)
+
 // changeKeys runs each check and then op on all members. It stops at the first step that some member does not confirm.
 func (m *Members) changeKeys(
 	ctx context.Context, doing string, checks []packet.KeyOp, op packet.KeyOp, key []byte,
@@ -91,6 +95,10 @@ func (m *Members) changeKeys(
 	}
 	if err := m.WaitReady(ctx, 1); err != nil { // before joining, only this member would be asked
 		return fmt.Errorf("membership: %s: %w", doing, err)
+	}
+
+	if m.chooseKeyMethod(op, key) == methodSecretKeyOp && fips140.Enforced() {
+		return fmt.Errorf("membership: %s: %w", doing, errFIPSOnly)
 	}
 
 	for _, step := range append(checks, op) {

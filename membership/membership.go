@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
@@ -109,6 +110,7 @@ func Open(c Config) (*Members, error) {
 	m.view.quickRestart = 10 * cfg.ProbeInterval // about the time in which probes fail a member
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.tethers.ctx, m.tethers.releaseAll = context.WithCancel(m.ctx)
+	m.tethers.exitResets = platform.ExitResetsConns
 	m.unlockDir, err = discovery.LockDir(cfg.Dir)
 	if err != nil {
 		m.cancel()

@@ -37,7 +37,7 @@ const (
 	methodDialBack  rpcMethod = packet.KindRequest<<8 | 6
 	methodGetName   rpcMethod = packet.KindRequest<<8 | 7 // nothing → the callee's wire name
 	methodNamesHash rpcMethod = packet.KindRequest<<8 | 8 // nothing → the hash of its live members
-	// The callee's wire name → success; the stream then stays open.
+	// The callee's wire name → nothing, or a byte of flags; the stream then stays open.
 	methodTether      rpcMethod = packet.KindRequest<<8 | 9
 	methodExamine     rpcMethod = packet.KindRequest<<8 | 10          // a wire name → a finding
 	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp where one side may have no key
@@ -233,7 +233,7 @@ func (m *Members) dispatchRequest(ctx context.Context, req rpcRequest) ([]byte, 
 	case methodDialBack:
 		return m.handleDialBack(ctx, req)
 	case methodTether:
-		return nil, m.handleTether(req)
+		return m.handleTether(req)
 	case methodExamine:
 		return m.handleExamine(ctx, req)
 	case methodGetName:

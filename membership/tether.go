@@ -7,9 +7,9 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"syscall"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -25,6 +25,10 @@ const (
 	maxTetherDelay    = 2 * time.Minute // between two attempts to open a tether
 )
 
+// flagExitResets, in the response to methodTether, means that the callee's kernel resets the streams of a process that
+// exits, as Windows does.
+const flagExitResets = 1
+
 // tethers is the state of a member's tethers. Members.mu guards all but ctx and releaseAll.
 type tethers struct {
 	ctx        context.Context // ends when the member departs or closes
@@ -33,6 +37,8 @@ type tethers struct {
 	from, to        string // the wire names of the outbound tether's ends; to is empty if there is none
 	releaseOutbound context.CancelFunc
 	releaseInbound  []context.CancelFunc // of the latest inbound tethers, oldest first
+
+	exitResets bool // the exit of this process would reset its streams
 }
 
 // successor returns the next live boot on the ring, or nil if there are too few members for a second witness. The ring
@@ -89,8 +95,8 @@ func (m *Members) keepTether(ctx context.Context, wire string, addr netip.AddrPo
 	backoff := retry.Backoff{First: m.cfg.ProbeInterval, Max: maxTetherDelay}
 	for ctx.Err() == nil {
 		began := time.Now()
-		if c, err := m.openTether(ctx, wire, addr); err == nil {
-			m.holdTether(ctx, c, wire)
+		if c, exitResets, err := m.openTether(ctx, wire, addr); err == nil {
+			m.holdTether(ctx, c, wire, exitResets)
 		}
 
 		if time.Since(began) > requestTimeout {
@@ -100,10 +106,13 @@ func (m *Members) keepTether(ctx context.Context, wire string, addr netip.AddrPo
 	}
 }
 
-func (m *Members) openTether(ctx context.Context, wire string, addr netip.AddrPort) (net.Conn, error) {
-	c, err := m.transport.dialStream(ctx, wire, addr.String(), packet.KindRequest, false, requestTimeout)
+// openTether also reports whether the peer has said that its exit resets its streams.
+func (m *Members) openTether(
+	ctx context.Context, wire string, addr netip.AddrPort,
+) (c net.Conn, exitResets bool, err error) {
+	c, err = m.transport.dialStream(ctx, wire, addr.String(), packet.KindRequest, false, requestTimeout)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 
 	var response []byte
@@ -119,18 +128,25 @@ func (m *Members) openTether(ctx context.Context, wire string, addr netip.AddrPo
 
 	if err != nil {
 		_ = c.Close()
-		return nil, err
+		return nil, false, err
 	}
 
-	return c, nil
+	return c, len(response) > 1 && response[1]&flagExitResets != 0, nil
 }
 
 // handleTether serves methodTether, up to the response.
-func (m *Members) handleTether(req rpcRequest) error {
+func (m *Members) handleTether(req rpcRequest) ([]byte, error) {
 	if string(req.body) != m.ownWireName() || m.tethers.ctx.Err() != nil {
-		return ErrNotUp
+		return nil, ErrNotUp
 	}
-	return nil
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if m.tethers.exitResets {
+		return []byte{flagExitResets}, nil
+	}
+	return nil, nil
 }
 
 // holdInboundTether takes over the stream of a methodTether that has succeeded.
@@ -147,11 +163,11 @@ func (m *Members) holdInboundTether(c net.Conn, wire string) {
 	t.releaseInbound = append(t.releaseInbound, release)
 	m.mu.Unlock()
 
-	m.holdTether(ctx, c, wire)
+	m.holdTether(ctx, c, wire, false)
 }
 
 // holdTether waits until the tether ends, or releases it when ctx ends. Either way it closes c.
-func (m *Members) holdTether(ctx context.Context, c net.Conn, wire string) {
+func (m *Members) holdTether(ctx context.Context, c net.Conn, wire string, exitResets bool) {
 	_ = c.SetDeadline(time.Time{}) // an error shows at the read
 	stop := context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(time.Now()) })
 	defer stop()
@@ -163,14 +179,14 @@ func (m *Members) holdTether(ctx context.Context, c net.Conn, wire string) {
 	}
 	_ = c.Close()
 
-	if n == 0 && m.cfg.looksLikeExit(err) && m.ctx.Err() == nil {
+	if n == 0 && m.cfg.looksLikeExit(err, exitResets) && m.ctx.Err() == nil {
 		m.inquireIntoExit(wire)
 	}
 }
 
 // looksLikeExit reports whether a tether's error is what the exit of its peer would cause. A Unix kernel ends the idle
 // streams of a process in good order. A reset comes from a firewall, whose REJECT rule would also fool the witnesses.
-// Only on a Network of another kind may an exit look like that.
-func (s *settings) looksLikeExit(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) && !s.usesSystemNetwork()
+// Only on Windows, or on a Network of another kind, may an exit look like that.
+func (s *settings) looksLikeExit(err error, exitResets bool) bool {
+	return errors.Is(err, io.EOF) || platform.IsConnReset(err) && (exitResets || !s.usesSystemNetwork())
 }

@@ -11,12 +11,12 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
@@ -78,7 +78,7 @@ func (t *transport) startReceiving() {
 
 func (t *transport) bindSockets(addr string) error {
 	failed := func(network string, err error) error {
-		if errors.Is(err, syscall.EADDRINUSE) {
+		if platform.IsAddrInUse(err) {
 			err = fmt.Errorf("%w: %w", ErrAddrInUse, err)
 		}
 		return fmt.Errorf("membership: listening on %s %s: %w", network, addr, err)
@@ -121,9 +121,9 @@ func (t *transport) pauseAfterError() {
 }
 
 func (t *transport) receivePackets() {
-	buf := make([]byte, 3<<10) // members send at most 1,405 bytes; a truncated packet counts as malformed
+	buf := platform.NewDatagramBuffer(3 << 10) // members send at most 1,405 bytes; a truncated packet is malformed
 	for {
-		n, from, err := t.udp.ReadFrom(buf)
+		data, from, err := buf.ReceiveFrom(t.udp)
 		if t.ctx.Err() != nil {
 			return
 		}
@@ -135,9 +135,9 @@ func (t *transport) receivePackets() {
 
 		now := time.Now()
 		t.stats.packetsIn.Add(1)
-		t.stats.bytesIn.Add(uint64(n))
+		t.stats.bytesIn.Add(uint64(len(data)))
 
-		b, f := t.env.OpenPacket(buf[:n])
+		b, f := t.env.OpenPacket(data)
 		if f != packet.NotDropped {
 			t.drops.countDrop(f, from)
 			continue

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // The peers file is a hint where to join after a restart, so a damaged one is not fatal. It is synced before it
@@ -43,21 +44,21 @@ func LockDir(dir string) (unlock func(), err error) {
 		return func() {}, nil
 	}
 
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(dir); err != nil {
 		return nil, fmt.Errorf("membership: opening directory: %w", err)
 	}
 
-	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
+	lock, err := platform.LockFile(filepath.Join(dir, lockFile))
+	switch {
+	case errors.Is(err, platform.ErrLocked):
+		return nil, fmt.Errorf("membership: locking %s: %w", dir, ErrDirInUse)
+	case errors.Is(err, errors.ErrUnsupported): // two members that share a directory only overwrite each other's hints
+		return func() {}, nil
+	case err != nil:
 		return nil, fmt.Errorf("membership: opening directory: %w", err)
 	}
 
-	if err := lockExclusively(f); err != nil {
-		_ = f.Close()
-		return nil, fmt.Errorf("membership: locking %s: %w", dir, err)
-	}
-
-	return func() { unlockFile(f); _ = f.Close() }, nil
+	return func() { _ = lock.Close() }, nil
 }
 
 // ReadPeers returns the addresses that an earlier run saved, if any. The error wraps ErrDirVersion for an unknown

@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"syscall"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // The errors that a Refusal wraps, besides ErrKey.
@@ -80,7 +81,7 @@ func (c *refusableConn) Read(b []byte) (int, error) {
 		return n, err
 	}
 	// compat: v0.1.0
-	if n == 0 && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) { // how older members refuse
+	if n == 0 && (errors.Is(err, io.EOF) || platform.IsConnReset(err)) { // how older members refuse
 		return 0, fmt.Errorf("the peer hung up without an answer; its cluster name or encryption may differ: %w", err)
 	}
 
