@@ -8,8 +8,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"syscall"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/udpbatch"
 )
 
@@ -78,7 +78,7 @@ func familySuffix(address string, all []string) string {
 
 // listenError is Open's error for an address that cannot be opened.
 func listenError(address string, err error) error {
-	if !errors.Is(err, syscall.EADDRINUSE) {
+	if !platform.IsAddrInUse(err) {
 		return fmt.Errorf("dns: listening on %s: %w", address, err)
 	}
 

@@ -9,8 +9,9 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // ErrSilent is the cause of a connection that was aborted because its packets went unacknowledged.
@@ -139,21 +140,16 @@ func (m *Monitor) DialWatched(dial func() (net.Conn, error)) (*Conn, error) {
 
 // isResponse counts a rejected connection too, which only a running machine can send.
 func isResponse(dialErr error) bool {
-	return dialErr == nil || errors.Is(dialErr, syscall.ECONNREFUSED)
+	return dialErr == nil || platform.IsConnRefused(dialErr)
 }
 
 func isUnreachable(dialErr error) bool {
-	return isTimeout(dialErr) || errors.Is(dialErr, syscall.EHOSTUNREACH) || errors.Is(dialErr, syscall.ENETUNREACH)
-}
-
-func isLackOfSockets(dialErr error) bool {
-	return errors.Is(dialErr, syscall.EMFILE) || errors.Is(dialErr, syscall.ENFILE) ||
-		errors.Is(dialErr, syscall.EADDRNOTAVAIL)
+	return isTimeout(dialErr) || platform.IsHostUnreachable(dialErr) || platform.IsNetUnreachable(dialErr)
 }
 
 func isTimeout(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
-		errors.Is(err, syscall.ETIMEDOUT)
+		platform.IsConnTimedOut(err)
 }
 
 // isCutShort reports whether a dial had too little time for its timeout to say anything of the endpoint.
@@ -256,7 +252,7 @@ func (m *Monitor) probe(ctx context.Context) {
 			m.hasProbeResponse = true
 			m.noteHeard()
 		case ctx.Err() != nil:
-		case isLackOfSockets(err): // which says nothing against the endpoint
+		case platform.IsOutOfSockets(err): // which says nothing against the endpoint
 			m.probeTicks, m.isChecking = 0, false
 		case m.isChecking:
 			m.isChecking = false

@@ -5,6 +5,8 @@ package udpbatch
 import (
 	"net"
 	"net/netip"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const (
@@ -62,7 +64,7 @@ func (m *Message) ReturnPath() ReturnPath {
 type packetConnSocket struct {
 	net.PacketConn
 	messages [1]Message
-	buf      []byte
+	buf      platform.DatagramBuffer
 }
 
 // FromPacketConn returns a Socket that uses pc, which several Sockets may share. room is the size of Message.Room.
@@ -74,19 +76,19 @@ func FromPacketConn(pc net.PacketConn, room int) Socket {
 func WholeFromPacketConn(pc net.PacketConn) Socket { return newPacketConnSocket(pc, wholeLen, 0) }
 
 func newPacketConnSocket(pc net.PacketConn, dataLen, room int) Socket {
-	s := &packetConnSocket{PacketConn: pc, buf: make([]byte, dataLen)}
+	s := &packetConnSocket{PacketConn: pc, buf: platform.NewDatagramBuffer(dataLen)}
 	s.messages[0].Room = make([]byte, room)
 	return s
 }
 
 func (s *packetConnSocket) Read() ([]Message, error) {
-	n, from, err := s.ReadFrom(s.buf)
+	data, from, err := s.buf.ReceiveFrom(s.PacketConn)
 	if err != nil {
 		return nil, err
 	}
 
 	m := &s.messages[0]
-	m.Data, m.Reply, m.addr, m.From = s.buf[:n], nil, from, netip.AddrPort{}
+	m.Data, m.Reply, m.addr, m.From = data, nil, from, netip.AddrPort{}
 	if u, ok := from.(*net.UDPAddr); ok {
 		m.From = u.AddrPort()
 	} else if ap, err := netip.ParseAddrPort(from.String()); err == nil {

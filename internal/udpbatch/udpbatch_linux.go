@@ -3,6 +3,7 @@ package udpbatch
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -46,8 +47,8 @@ type mmsgSocket struct {
 	readErr     error
 }
 
-// Listen opens the given number of sockets on a UDP address; the kernel spreads clients among them. room is the size of
-// Message.Room. On a wildcard address, replies are sent from the address that the request was sent to.
+// Listen opens up to the given number of sockets on a UDP address; the kernel spreads clients among them. room is the
+// size of Message.Room. On a wildcard address, replies are sent from the address that the request was sent to.
 func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, error) {
 	return ListenWith(ctx, net.ListenConfig{}, "udp", address, sockets, room)
 }
@@ -96,6 +97,11 @@ func listenMmsg(
 			}
 
 			pc.Close()
+		}
+
+		// gVisor looks at SO_REUSEPORT only during the bind, so there the first socket shares its address with none.
+		if len(all) > 0 && errors.Is(err, unix.EADDRINUSE) {
+			break
 		}
 
 		for _, s := range all {

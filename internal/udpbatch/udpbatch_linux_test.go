@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -210,6 +211,30 @@ func TestAddressIsTaken(t *testing.T) {
 		s.(*mmsgSocket).SetReadDeadline(time.Now().Add(10 * time.Second))
 		if _, err := s.Read(); err != nil {
 			t.Errorf("socket %d: %v", i, err)
+		}
+	}
+}
+
+// gVisor rejects each bind after the first.
+func TestListenMakesDoWithOneSocket(t *testing.T) {
+	for allowed := range 2 {
+		binds := 0
+		lc := net.ListenConfig{Control: func(string, string, syscall.RawConn) error {
+			binds++
+			if binds > allowed {
+				return syscall.EADDRINUSE
+			}
+			return nil
+		}}
+
+		sockets, err := ListenWith(t.Context(), lc, "udp", "127.0.0.1:0", 4, 0)
+		if len(sockets) != allowed || (err == nil) != (allowed > 0) {
+			t.Errorf("%d binds allowed: %d sockets, %v", allowed, len(sockets), err)
+		}
+		for _, s := range sockets {
+			if err := s.Close(); err != nil {
+				t.Error(err)
+			}
 		}
 	}
 }

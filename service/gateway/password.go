@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"crypto/fips140"
 	"crypto/md5"
 	"crypto/sha1"
 	"crypto/subtle"
@@ -38,6 +39,8 @@ func matchesHash(hash, password string) bool {
 	var computed string
 	switch magic, salt, isMD5 := splitMD5Crypt(hash); {
 	case isMD5 && len(password) > maxPassword:
+		return false
+	case (isMD5 || strings.HasPrefix(hash, "{SHA}")) && fips140.Enforced(): // MD5 and SHA-1 would panic
 		return false
 	case isMD5:
 		computed = md5Crypt(magic, salt, password)

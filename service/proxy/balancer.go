@@ -8,10 +8,10 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // Reasons why a connection reached no endpoint. Compare with errors.Is.
@@ -177,7 +177,7 @@ func (d *endpointDialer) dialEndpoint(
 	_, system := d.net.(clusterparts.SystemNetwork)
 	if system && d.fromClientAddr && client.IsValid() && client.Is4() == to.Addr().Is4() {
 		conn, err := (&net.Dialer{LocalAddr: sourceBindAddr(network, client)}).DialContext(ctx, network, to.String())
-		if !errors.Is(err, syscall.EADDRNOTAVAIL) && !errors.Is(err, syscall.EINVAL) {
+		if !platform.IsBadSource(err) {
 			// Otherwise the address is not local.
 			return conn, err
 		}

@@ -8,13 +8,14 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // userspacePlane listens on each frontend and relays traffic to endpoints. The addresses must be local, as all of
@@ -435,7 +436,7 @@ func (u *userspacePlane) findDrift(_ context.Context, all []frontend) ([]Drift, 
 		switch e := u.listeners[all[i].claimKey()]; {
 		case k.outside || e != nil && e.sock != nil:
 			continue
-		case e != nil && errors.Is(e.listenErr, syscall.EADDRNOTAVAIL):
+		case e != nil && platform.IsAddrNotAvailable(e.listenErr):
 			why = ": this machine does not have the address"
 		case e != nil && e.listenErr != nil:
 			why = ": " + e.listenErr.Error()
@@ -467,11 +468,11 @@ func (u *userspacePlane) listProblems() (all []Problem) {
 
 func explainListenError(err error) string {
 	switch {
-	case errors.Is(err, syscall.EADDRINUSE):
+	case platform.IsAddrInUse(err):
 		return "another program has the port, and gets the connections"
-	case errors.Is(err, syscall.EACCES):
+	case errors.Is(err, os.ErrPermission):
 		return "the port needs root, or CAP_NET_BIND_SERVICE"
-	case errors.Is(err, syscall.EADDRNOTAVAIL):
+	case platform.IsAddrNotAvailable(err):
 		return "this machine does not have the address"
 	}
 	return err.Error()

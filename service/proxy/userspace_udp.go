@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const (
@@ -49,9 +51,9 @@ func (s *udpSession) idleTime() time.Duration { return time.Since(time.Unix(0, s
 // readClientPackets takes packets from clients until the socket is closed.
 func (d *udpSocket) readClientPackets() {
 	defer d.closeAllSessions()
-	buf := make([]byte, maxUDPPacket)
+	buf := platform.NewDatagramBuffer(maxUDPPacket)
 	for {
-		n, from, err := d.conn.ReadFrom(buf)
+		packet, from, err := buf.ReceiveFrom(d.conn)
 		if err != nil {
 			if errors.Is(err, net.ErrClosed) || d.plane.ctx.Err() != nil {
 				return
@@ -67,7 +69,7 @@ func (d *udpSocket) readClientPackets() {
 			continue
 		}
 
-		if s := d.sessionForClient(from); s == nil || !s.enqueuePacket(buf[:n]) {
+		if s := d.sessionForClient(from); s == nil || !s.enqueuePacket(packet) {
 			d.plane.dropped.Add(1)
 		}
 	}
@@ -179,6 +181,7 @@ func (d *udpSocket) relaySession(ctx context.Context, s *udpSession) {
 	}
 	defer d.plane.closeTracked(conn)
 
+	platform.ReportClosedPort(conn)
 	s.to.Store(&to)
 	if !slices.Contains(d.listener.state.Load().frontend.serving, to) { // removed while dialing
 		return
@@ -197,7 +200,10 @@ func (d *udpSocket) relaySession(ctx context.Context, s *udpSession) {
 		select {
 		case p := <-s.out:
 			s.bytes.Add(-int64(len(p)))
-			if _, err := conn.Write(p); err != nil {
+			_, err := conn.Write(p)
+			if platform.IsDatagramTooLong(err) {
+				d.plane.dropped.Add(1)
+			} else if err != nil {
 				return // refused: the next packet begins a new session, with another endpoint
 			}
 		case <-ctx.Done():

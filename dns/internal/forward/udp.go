@@ -4,8 +4,9 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
-	"syscall"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const (
@@ -31,6 +32,8 @@ func (s *udpSlot) dialUDP() *upstreamConn {
 	if err != nil {
 		return nil
 	}
+	platform.ReportClosedPort(conn)
+
 	uc := s.f.registerConn(s.up, conn)
 	s.f.mu.Lock()
 	s.conn, s.retiring = uc, false
@@ -39,7 +42,7 @@ func (s *udpSlot) dialUDP() *upstreamConn {
 }
 
 func (s *udpSlot) rotateSockets(uc *upstreamConn) {
-	buf := make([]byte, 4096)
+	buf := platform.NewDatagramBuffer(4096)
 	for {
 		wait := noRouteDelay
 		if uc != nil {
@@ -53,7 +56,7 @@ func (s *udpSlot) rotateSockets(uc *upstreamConn) {
 }
 
 // readUDPReplies reads from uc until it is too old or fails, and returns the delay before its replacement.
-func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Duration) {
+func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf platform.DatagramBuffer) (wait time.Duration) {
 	defer func() {
 		s.f.mu.Lock()
 		s.conn = nil
@@ -67,14 +70,14 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 	for wait := socketLifetime/2 + rand.N(socketLifetime); ; {
 		uc.conn.SetReadDeadline(time.Now().Add(wait)) //nolint:errcheck // Read reports the error
 		for {
-			n, err := uc.conn.Read(buf)
+			packet, err := buf.Receive(uc.conn)
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				break
 			}
-			if err != nil && n < len(buf) { // Windows reports a packet that exceeds the buffer as an error
+			if err != nil {
 				return redialDelay
 			}
-			s.f.receiveReply(uc, buf[:n], &r)
+			s.f.receiveReply(uc, packet, &r)
 		}
 
 		s.f.mu.Lock()
@@ -95,7 +98,7 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 // thereby replaced, if the host may have lost that address.
 func (uc *upstreamConn) sendPacket(b []byte) bool {
 	err := uc.writePacket(b)
-	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EADDRNOTAVAIL) {
+	if platform.IsNetUnreachable(err) || platform.IsBadSource(err) {
 		uc.conn.Close()
 	}
 	return err == nil

@@ -2,11 +2,10 @@ package kube
 
 import (
 	"cmp"
-	"errors"
 	"net/netip"
 	"slices"
-	"syscall"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -172,7 +171,7 @@ func (t *translator) addListener(l *listenerState) {
 				Name: name, Addr: joinAddress(address, port), Protocol: gateway.Protocol(l.spec.Protocol),
 				Host: string(l.spec.Hostname), TLS: l.tls, PublicPort: uint16(l.spec.Port),
 			})
-		case isAddressUnusable(err):
+		case platform.IsAddrNotAvailable(err):
 			if g.addressProblem == nil {
 				g.addressProblem = problemf("AddressNotUsable", "%v", err)
 			}
@@ -190,13 +189,6 @@ func (t *translator) addListener(l *listenerState) {
 	}
 
 	l.bound, t.result.Spec.Listeners = bound, append(t.result.Spec.Listeners, added...)
-}
-
-// isAddressUnusable tells an address that the host does not have from a port that is taken or privileged.
-func isAddressUnusable(err error) bool {
-	const windowsAddressNotAvailable = syscall.Errno(10049)
-	return errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) ||
-		errors.Is(err, windowsAddressNotAvailable)
 }
 
 func (t *translator) reportListener(l *listenerState) ListenerStatus {
