@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -19,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -30,8 +30,8 @@ func credentialsDir(nodeDir string) string { return filepath.Join(nodeDir, "cred
 
 // removeCredentials removes the credentials of both roles from a node's directory.
 func removeCredentials(nodeDir string) error {
-	serverErr := os.RemoveAll(credentialsDir(nodeDir))
-	workerErr := os.RemoveAll(workerDir(nodeDir))
+	serverErr := platform.RemoveAll(credentialsDir(nodeDir))
+	workerErr := platform.RemoveAll(workerDir(nodeDir))
 	if err := errors.Join(serverErr, workerErr); err != nil {
 		return fmt.Errorf("cluster: removing the node's credentials: %w", err)
 	}

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -52,7 +52,7 @@ func (s *server) withdrawDeparture() {
 		return
 	}
 
-	err := os.Remove(filepath.Join(s.cfg.Dir, departureFile))
+	err := platform.Remove(filepath.Join(s.cfg.Dir, departureFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.log.Warn("the node's directory still says that the server has left", "error", err)
 	}

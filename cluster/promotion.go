@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // Demote prepares a server to become a worker, and closes the node. Demote works like [Node.Shutdown], after which the
@@ -63,7 +63,7 @@ func (s *server) demote(ctx context.Context) error {
 
 	errs = append(errs, s.retireCredentials(ctx, others))
 	for _, name := range []string{"gossip", "secrets.key", "store"} { // no worker opens until the last is gone
-		if err := os.RemoveAll(filepath.Join(s.cfg.Dir, name)); err != nil {
+		if err := platform.RemoveAll(filepath.Join(s.cfg.Dir, name)); err != nil {
 			errs = append(errs, fmt.Errorf("cluster: removing the data of server %s: %w", s.name, err))
 		}
 	}
@@ -108,7 +108,7 @@ func (s *server) completePromotion() error {
 		return nil
 	}
 
-	if err := os.RemoveAll(workerDir(s.cfg.Dir)); err != nil {
+	if err := platform.RemoveAll(workerDir(s.cfg.Dir)); err != nil {
 		return fmt.Errorf("removing the directory that the node had as a worker: %w", err)
 	}
 

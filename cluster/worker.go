@@ -22,6 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
@@ -113,7 +114,7 @@ func (w *wiring) lockWorkerDir() error {
 	}
 
 	dir := workerDir(w.cfg.Dir)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(dir); err != nil {
 		return fmt.Errorf("cluster: creating the worker's directory: %w", err)
 	}
 

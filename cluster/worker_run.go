@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
@@ -17,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -58,7 +58,7 @@ func (w *worker) runUplink() {
 
 	if mayComeBack || errors.Is(err, trust.ErrRevoked) {
 		// Otherwise the next Open would start pods that are not its own.
-		err = errors.Join(err, os.RemoveAll(w.journalPath()))
+		err = errors.Join(err, platform.RemoveAll(w.journalPath()))
 	}
 
 	if err != nil {

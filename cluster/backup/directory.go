@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -62,13 +63,13 @@ func stage(
 	ctx context.Context, cfg cluster.Config, backup io.Reader, prepare func(*raftstore.Store) error,
 ) (info raftstore.BackupInfo, err error) {
 	staged := storeConfig(cfg, stagingDir)
-	if err := os.RemoveAll(staged.Dir); err != nil {
+	if err := platform.RemoveAll(staged.Dir); err != nil {
 		return info, fmt.Errorf("removing what an interrupted attempt has left: %w", err)
 	}
 
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, os.RemoveAll(staged.Dir))
+			err = errors.Join(err, platform.RemoveAll(staged.Dir))
 		}
 	}()
 

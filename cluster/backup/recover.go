@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
@@ -121,10 +122,10 @@ func salvage(cfg cluster.Config, w io.Writer) (err error) {
 	defer lock.Close()
 
 	repaired := storeConfig(cfg, stagingDir)
-	if err := os.RemoveAll(repaired.Dir); err != nil {
+	if err := platform.RemoveAll(repaired.Dir); err != nil {
 		return fmt.Errorf("removing what an interrupted attempt has left: %w", err)
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(repaired.Dir)) }()
+	defer func() { err = errors.Join(err, platform.RemoveAll(repaired.Dir)) }()
 
 	if err := copyStore(filepath.Join(cfg.Dir, storeDir), repaired.Dir); err != nil {
 		return fmt.Errorf("copying the damaged store: %w", err)
@@ -139,7 +140,7 @@ func salvage(cfg cluster.Config, w io.Writer) (err error) {
 
 func copyStore(from, to string) error {
 	// The copied files get the default mode, so only their directory keeps other users out.
-	if err := os.Mkdir(to, 0o700); err != nil {
+	if err := platform.MkdirPrivate(to); err != nil {
 		return err
 	}
 	return os.CopyFS(to, withoutLockFile{os.DirFS(from)})
@@ -197,7 +198,7 @@ func stageRecovery(
 		return nil, err
 	}
 
-	if err := os.RemoveAll(filepath.Join(cfg.Dir, previousDir)); err != nil {
+	if err := platform.RemoveAll(filepath.Join(cfg.Dir, previousDir)); err != nil {
 		return nil, fmt.Errorf("removing the store that an earlier recovery has kept: %w", err)
 	}
 

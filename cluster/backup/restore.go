@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -97,7 +98,7 @@ func restoreInto(ctx context.Context, cfg cluster.Config, backup io.Reader, opts
 		return Restored{}, err
 	}
 
-	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(cfg.Dir); err != nil {
 		return Restored{}, err
 	}
 

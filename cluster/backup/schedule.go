@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/mountpoint"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -216,7 +217,8 @@ func (s *saver) saveAndPrune(ctx context.Context, saved []time.Time) error {
 
 	surplus := max(len(saved)-s.Keep, 0)
 	for _, at := range saved[:surplus] {
-		if err := os.Remove(s.pathOf(at)); err != nil {
+		// A backup that another program is copying goes after the next one.
+		if err := os.Remove(s.pathOf(at)); err != nil && !platform.IsFileInUse(err) {
 			return fmt.Errorf("deleting an old backup: %w", err)
 		}
 	}
@@ -246,7 +248,7 @@ func (s *saver) save(ctx context.Context, now time.Time) error {
 	}
 
 	partial := s.node.Name() + ".partial"
-	file, err := os.OpenFile(filepath.Join(s.Dir, partial), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	file, err := platform.OpenPrivate(filepath.Join(s.Dir, partial), os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return fmt.Errorf("creating a backup: %w", err)
 	}

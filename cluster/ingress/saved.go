@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const (
@@ -168,5 +169,5 @@ func (f savedFile) save(s *snapshot) error {
 func (f savedFile) newPath() string { return atomicfile.DraftOf(f.path) }
 
 func (f savedFile) remove() error {
-	return errors.Join(os.RemoveAll(f.path), os.RemoveAll(f.newPath()))
+	return errors.Join(platform.RemoveAll(f.path), platform.RemoveAll(f.newPath()))
 }

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 func fileWithKey(path string, fill byte) savedFile {
@@ -87,9 +89,7 @@ func TestAFailedSaveKeepsTheOldRoutes(t *testing.T) {
 	if err := f.save(&snapshot{rows: someRows()}); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Symlink("/dev/full", f.newPath()); err != nil {
-		t.Fatal(err)
-	}
+	need.Symlink(t, "/dev/full", f.newPath())
 
 	if f.save(&snapshot{rows: rows{}}) == nil {
 		t.Error("a full disk gives no error")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/bootid"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const savedVersion = 1
@@ -77,4 +78,4 @@ func (f savedFile) replace(data []byte) error {
 	return atomicfile.Write(f.path, data)
 }
 
-func (f savedFile) remove() error { return os.RemoveAll(filepath.Dir(f.path)) }
+func (f savedFile) remove() error { return platform.RemoveAll(filepath.Dir(f.path)) }

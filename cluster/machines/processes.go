@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -112,7 +113,7 @@ func (p Processes) startProcess(m Machine) error {
 	}
 
 	dir := filepath.Join(p.Dir, m.Name)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := platform.MkdirAllPrivate(dir); err != nil {
 		return err
 	}
 

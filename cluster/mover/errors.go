@@ -4,11 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"syscall"
 	"unicode"
 
 	"github.com/clusterparts/clusterparts/cluster/mover/internal/filetree"
 	"github.com/clusterparts/clusterparts/internal/errorkind"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -41,7 +41,6 @@ var errorKinds = errorkind.List{
 	{Name: "abandoned", Err: ErrAbandoned},
 	{Name: "unavailable", Err: ErrUnavailable},
 	{Name: "noRoom", Err: ErrNoRoom},
-	{Name: "noRoom", Err: syscall.ENOSPC},
 	{Name: "noTarget", Err: ErrNoTarget},
 	{Name: "noData", Err: ErrNoData},
 	{Name: "notEmpty", Err: ErrNotEmpty},
@@ -69,7 +68,11 @@ func describeFailure(err error) *failure {
 		return nil
 	}
 
-	return &failure{Kind: errorKinds.NameOf(err), Text: shorten(err.Error())}
+	text := shorten(err.Error())
+	if platform.IsDiskFull(err) {
+		err = errors.Join(err, ErrNoRoom)
+	}
+	return &failure{Kind: errorKinds.NameOf(err), Text: text}
 }
 
 // shorten makes a text fit for a row and for a terminal. It may be a worker's.

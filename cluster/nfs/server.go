@@ -13,10 +13,10 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/nfsoptions"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -189,7 +189,7 @@ func checkAnswers(
 		return true, fmt.Errorf("%s does not speak version 3", at)
 	case err == nil:
 		return !isAccepted, nil
-	case errors.Is(err, syscall.ECONNREFUSED) && o.Version == "3" && !hasPort: // its portmapper may name another port
+	case platform.IsConnRefused(err) && o.Version == "3" && !hasPort: // its portmapper may name another port
 		return false, nil
 	case ctx.Err() != nil:
 		return false, ctx.Err()

@@ -1,7 +1,11 @@
 package state_test
 
 import (
+	"crypto/fips140"
+	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"strings"
 	"testing"
 )
@@ -18,6 +22,24 @@ func TestErrorsQuoteNoValueOfASecret(t *testing.T) {
 			if err == nil || strings.Contains(fmt.Sprint(err), "hunter2") {
 				l.Errorf("%s: %v", rest, err)
 			}
+		}
+	})
+}
+
+func TestWritingASecretNamesTheFIPSModeThatForbidsIt(t *testing.T) {
+	if !fips140.Enforced() {
+		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), "GODEBUG=fips140=only")
+		if output, err := child.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, output)
+		}
+		return
+	}
+
+	onStoreAndClient(t, func(l *lab) {
+		_, _, err := l.Apply(l.ctx, []byte("apiVersion: v1\nkind: Secret\nmetadata: {name: a}\nstringData: {b: c}"))
+		if !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "fips140=only") {
+			l.Errorf("applying a Secret: %v", err)
 		}
 	})
 }

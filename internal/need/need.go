@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"testing"
 )
@@ -68,5 +69,30 @@ func Namespaces(t testing.TB, refusal error) {
 	t.Helper()
 	if refusal != nil {
 		Missing(t, "the right to make namespaces (%v)", refusal)
+	}
+}
+
+// Signals skips the test on Windows, where a process can only kill another.
+func Signals(t testing.TB) {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows cannot send a signal to a process")
+	}
+}
+
+// Symlink makes a symbolic link, or skips the test where that takes a privilege which the user lacks.
+func Symlink(t testing.TB, target, link string) {
+	t.Helper()
+
+	err := os.Symlink(target, link)
+	if err == nil {
+		_, err = os.Readlink(link) // Wine reports success, and makes none
+	}
+
+	if err != nil && runtime.GOOS == "windows" {
+		t.Skipf("this Windows makes no symbolic links: %v", err)
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
@@ -127,7 +128,7 @@ func (a *Agent) FreeStoppedFiles() (freed bool) {
 		}
 
 		p.change(func() {
-			if os.Rename(work, discarded) != nil { // as on a full disk
+			if platform.Rename(work, discarded) != nil { // as on a full disk
 				a.removeFiles(p.Key(), work)
 			}
 		})

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -128,7 +129,7 @@ func ForgetBoot(dirs poddir.Root) error {
 		}
 
 		// On a full disk: without the record, the pod's status stands in for it.
-		if err := os.Remove(file); err != nil {
+		if err := platform.Remove(file); err != nil {
 			return fmt.Errorf("recording the stop of pod %s: %w", entry.Name(), err)
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -206,7 +206,7 @@ func (rc *reconciler) passFilesOn() bool {
 	}
 
 	// With this file, the containers would count as done.
-	if err := os.RemoveAll(filepath.Join(rc.agent.cfg.Dirs.Of(rc.key), groupRecordFile)); err != nil {
+	if err := platform.RemoveAll(filepath.Join(rc.agent.cfg.Dirs.Of(rc.key), groupRecordFile)); err != nil {
 		rc.log.Warn("the containers of a pod may not run again", "pod", rc.key, "error", err)
 	}
 

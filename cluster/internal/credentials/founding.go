@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -56,7 +56,7 @@ func AwaitsOtherFounding(dir string, token trust.Token) bool {
 
 // RemoveFounding undoes [SaveFounding], if that was called.
 func RemoveFounding(dir string) error {
-	err := os.Remove(filepath.Join(dir, authorityFile))
+	err := platform.Remove(filepath.Join(dir, authorityFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cluster: removing the authority of an earlier founding token: %w", err)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 func check(t testing.TB, err error) {
@@ -284,7 +285,7 @@ func TestLinksAreNeitherWrittenNorRead(t *testing.T) {
 	target, other := newTarget(t), filepath.Join(t.TempDir(), "other")
 	const text = atStart + "stdout F of another\n"
 	check(t, os.WriteFile(other, []byte(text), 0o600))
-	check(t, os.Symlink(other, target.current()))
+	need.Symlink(t, other, target.current())
 	check(t, os.WriteFile(target.current()+".20000101-000000", nil, 0o600))
 
 	w := NewWriter(target)

@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // maxMovedBytes bounds a Rename that has to copy.
@@ -70,7 +71,7 @@ func (c calls) rename(ctx context.Context, fromPath, toPath string, _ session.Fi
 		}
 
 		err := c.tree.Rename(from, to)
-		if errors.Is(err, syscall.EXDEV) {
+		if platform.IsCrossDevice(err) {
 			return c.moveByCopy(ctx, from, to)
 		}
 		return err

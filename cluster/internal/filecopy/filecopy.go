@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // The bounds of one archive, listing or watch. They bound the memory of a call too, which keeps only names.
@@ -100,12 +101,12 @@ func fileError(step, path string, err error) error {
 	}
 
 	var kind error
-	switch errno {
-	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG, syscall.EMLINK, syscall.ENOMEM:
+	switch {
+	case platform.IsOverLimit(errno):
 		kind = session.ErrLimit
-	case syscall.EROFS, syscall.EBUSY:
+	case platform.IsReadOnly(errno), platform.IsFileInUse(errno):
 		kind = fs.ErrPermission
-	case syscall.ENOTDIR, syscall.EISDIR, syscall.ELOOP, syscall.ENAMETOOLONG, syscall.EXDEV, syscall.EINVAL:
+	case platform.IsBadPath(errno):
 		kind = fs.ErrInvalid
 	default:
 		return fmt.Errorf("%s %.300s: %w", step, path, errno)

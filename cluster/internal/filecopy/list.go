@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 const (
@@ -53,7 +54,7 @@ func (c calls) checkIsDir(place string) error {
 
 // missingBelowFile is for the error of a lookup.
 func missingBelowFile(err error) error {
-	if errors.Is(err, syscall.ENOTDIR) {
+	if platform.IsNotDir(err) {
 		return syscall.ENOENT
 	}
 	return err

@@ -5,6 +5,7 @@ package keyring
 
 import (
 	"crypto/ecdh"
+	"crypto/fips140"
 	"crypto/hpke"
 	"encoding/base64"
 	"encoding/json"
@@ -16,6 +17,9 @@ import (
 // ErrLocked is state.ErrSecretLocked.
 var ErrLocked = errors.New("cluster: this program does not have the key that the Secret is encrypted with; after a restore, a node needs its secrets.key")
 
+var errFIPSOnly = fmt.Errorf("cluster: Secrets are encrypted with X25519, which GODEBUG=fips140=only forbids; "+
+	"use fips140=on: %w", errors.ErrUnsupported)
+
 // SeedSize is the number of random bytes that a node's key is made from.
 const SeedSize = 32
 
@@ -24,9 +28,9 @@ func kem() hpke.KEM { return hpke.DHKEM(ecdh.X25519()) }
 // PrivateKey is a key of a node or of the cluster. The zero value opens nothing.
 type PrivateKey struct{ key hpke.PrivateKey }
 
-// FromSeed returns a node's key, or the zero value for no seed.
+// FromSeed returns a node's key, or the zero value for no seed, and if the program's FIPS mode forbids the key.
 func FromSeed(seed []byte) PrivateKey {
-	if len(seed) == 0 {
+	if len(seed) == 0 || fips140.Enforced() {
 		return PrivateKey{}
 	}
 	key, _ := kem().DeriveKeyPair(seed) // X25519 takes any bytes
@@ -43,6 +47,10 @@ func (k PrivateKey) Public() string {
 
 // Seal encrypts for a public key. The result opens only with the same purpose, so it cannot be copied to another row.
 func Seal(public, purpose string, plain []byte) ([]byte, error) {
+	if fips140.Enforced() {
+		return nil, errFIPSOnly
+	}
+
 	raw, err := base64.RawStdEncoding.DecodeString(public)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: reading a public key: %w", err)
@@ -101,6 +109,10 @@ func (r Ring) Current() Key {
 
 // Add makes a new current key for the nodes with those public keys. It fails if none of them is valid.
 func (r *Ring) Add(nodes []string) error {
+	if fips140.Enforced() {
+		return errFIPSOnly
+	}
+
 	private, err := kem().GenerateKey()
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // Backups knows on which disk a node's backups belong.
@@ -104,5 +105,5 @@ func (b Backups) MakeDir(dir string) error {
 	if b.Declared == "" && parent.mount != parent.resolved && !b.holdsNode(parent.resolved) {
 		return fmt.Errorf("%s does not exist; mount its disk, or make the directory", dir)
 	}
-	return os.MkdirAll(dir, 0o700)
+	return platform.MkdirAllPrivate(dir)
 }

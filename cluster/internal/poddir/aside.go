@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // AsideDir, in the directories of a node and of its containers, has the kept files of the pods that a restore has lost.
@@ -41,7 +42,7 @@ func SetAside(dir, top string, p *workload.Pod) (string, error) {
 	to := filepath.Join(top, AsideDir, fmt.Sprintf("%.200s.%d", Name(p.Key()), p.Status.Placement))
 	err := os.MkdirAll(filepath.Dir(to), 0o700)
 	if err == nil {
-		err = os.Rename(dir, to)
+		err = platform.Rename(dir, to)
 	}
 	if err != nil {
 		return "", fmt.Errorf("setting the files of pod %s aside: %w", p.Key(), err)

@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -102,7 +103,7 @@ func MarkKept(dir string) error {
 }
 
 // UnmarkKept is for a runner that has lost the files.
-func UnmarkKept(dir string) error { return os.Remove(filepath.Join(dir, keptFile)) }
+func UnmarkKept(dir string) error { return platform.Remove(filepath.Join(dir, keptFile)) }
 
 // IsKept reports whether a pod's directory has that mark. A mark that cannot be looked at counts.
 func IsKept(dir string) bool {

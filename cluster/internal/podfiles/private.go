@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
@@ -47,7 +48,7 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	f.naming.Lock()
 	defer f.naming.Unlock()
 
-	if err := makeDir(outer, mode); err != nil {
+	if err := makePrivateDir(outer, mode); err != nil {
 		return "", err
 	}
 	if info, err := os.Lstat(outer); err != nil || !info.IsDir() || !isOwn(info) {
@@ -68,6 +69,16 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 
 	dir := filepath.Join(outer, rand.Text())
 	return dir, makeDir(dir, 0o755)
+}
+
+// makePrivateDir is makeDir for a directory that must keep other users out also where modes mean nothing.
+func makePrivateDir(dir string, mode fs.FileMode) error {
+	if err := platform.MkdirPrivate(dir); errors.Is(err, fs.ErrExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return os.Chmod(dir, mode)
 }
 
 func (f *Files) removeSecretDir(p *workload.Pod) error { return removeIfOwn(f.secretDir(p)) }

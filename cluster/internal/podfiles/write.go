@@ -10,15 +10,24 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // dataLink leads to the directory with the present files, and each name at the top leads through it. So one rename
 // changes all files. Programs written for Kubernetes watch this name.
 const dataLink = "..data"
 
-// writeFiles makes a directory have these files and no others. It does nothing if it has them. Wherever it is
-// interrupted, a reader sees the old files or the new.
+// writeFiles makes a directory have these files and no others. It does nothing if it has them.
 func writeFiles(dir string, files map[string]file, group *int) error {
+	if !platform.HasSymlinks {
+		return writePlainFiles(dir, files)
+	}
+	return writeLinkedFiles(dir, files, group)
+}
+
+// writeLinkedFiles changes all files at once. Wherever it is interrupted, a reader sees the old files or the new.
+func writeLinkedFiles(dir string, files map[string]file, group *int) error {
 	if err := makeDir(dir, 0o755); err != nil {
 		return err
 	}

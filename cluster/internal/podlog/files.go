@@ -27,6 +27,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
@@ -369,7 +370,7 @@ func (l *podLog) copySegment(s segment) error {
 		return errors.Join(err, os.Remove(temporary))
 	}
 
-	return os.Rename(temporary, l.segmentPath(s))
+	return platform.Rename(temporary, l.segmentPath(s))
 }
 
 // moveRestToSegment empties the file where its beginning can neither be cut out nor become a hole. What a process

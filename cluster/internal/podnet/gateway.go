@@ -9,11 +9,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
@@ -129,7 +129,7 @@ func (g *gatewayDialer) dialEndpoint(ctx context.Context, network, address strin
 		c, err = n.cfg.Network.DialContext(ctx, network, address)
 
 		// A port on the pod's localhost may be exposed, which refuses all but the gateways' own addresses.
-		needsOwnAddr = errors.Is(err, syscall.ECONNREFUSED) && g.admitsOwnAddr(ctx, flow)
+		needsOwnAddr = platform.IsConnRefused(err) && g.admitsOwnAddr(ctx, flow)
 	}
 	if needsOwnAddr {
 		c, err = n.namespaces.dialAsGateway(ctx, network, flow.to)

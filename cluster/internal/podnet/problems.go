@@ -5,17 +5,16 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"hash/crc32"
 	"maps"
 	"net/netip"
 	"slices"
 	"sort"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy"
@@ -52,7 +51,7 @@ func (n *Network) CheckReach(ctx context.Context) error {
 				if err == nil {
 					c.Close()
 				}
-				n.recordReach(prefix, err == nil || errors.Is(err, syscall.ECONNREFUSED))
+				n.recordReach(prefix, err == nil || platform.IsConnRefused(err))
 			})
 		}
 
@@ -170,9 +169,9 @@ func (n *Network) ExplainUnserved(ctx context.Context, problems []proxy.Problem)
 
 	spare := netip.AddrFrom4([4]byte{127, 254, byte(hash >> 8), byte(hash)})
 	for _, p := range problems {
-		if shared && errors.Is(p.Err, syscall.EADDRINUSE) &&
-			!errors.Is(tryListening(ctx, n.cfg.Network, netip.AddrPortFrom(spare, p.Addr.Port()), p.Protocol),
-				syscall.EADDRINUSE) {
+		atSpare := netip.AddrPortFrom(spare, p.Addr.Port())
+		if shared && platform.IsAddrInUse(p.Err) &&
+			!platform.IsAddrInUse(tryListening(ctx, n.cfg.Network, atSpare, p.Protocol)) {
 			continue
 		}
 		reasons[p.Service] = cmp.Or(reasons[p.Service], p.Reason)

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -59,13 +59,7 @@ func CheckByWriting(dir string, interval time.Duration) func() error {
 		isDue := !began.Before(nextWrite)
 		err := probeFile(filepath.Join(dir, checkFile), isDue)
 
-		var failure error
-		for _, fault := range []error{syscall.EROFS, syscall.EIO, syscall.ENXIO, syscall.ENODEV, syscall.ESTALE} {
-			if errors.Is(err, fault) {
-				failure = fault // without the step, since each new reason is a write to the store
-			}
-		}
-
+		failure := platform.DiskFailure(err) // without the step, since each new reason is a write to the store
 		if failure != nil || time.Since(began) > checkPeriod {
 			nextWrite = began
 		} else if isDue {

@@ -8,9 +8,9 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"syscall"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -31,7 +31,7 @@ func reserveIn(dir string) reserve { return reserve{filepath.Join(dir, "reserve"
 
 // RemoveReserve gives the space back for good.
 func RemoveReserve(dir string) error {
-	err := os.Remove(reserveIn(dir).path)
+	err := platform.Remove(reserveIn(dir).path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cluster: freeing the store's reserve: %w", err)
 	}
@@ -74,7 +74,7 @@ func (m *Monitor) Guard(ctx context.Context, inner wal.FS) wal.FS {
 		const pause, patience = 50 * time.Millisecond, 40
 		for pauses, step := 0, int64(firstReleaseStep); ; step = min(2*step, releaseStep) {
 			err := write()
-			if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
+			if !platform.IsDiskFull(err) {
 				return err
 			}
 

@@ -9,11 +9,11 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -241,6 +241,5 @@ func (d *Detector) probeMachine(ctx context.Context, addr string) (isSilent bool
 // this side.
 func IsSilence(err error) bool {
 	netErr, _ := errors.AsType[net.Error](err)
-	return netErr != nil && netErr.Timeout() || errors.Is(err, syscall.EHOSTUNREACH) ||
-		errors.Is(err, syscall.EHOSTDOWN)
+	return netErr != nil && netErr.Timeout() || platform.IsConnTimedOut(err) || platform.IsHostUnreachable(err)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // The subdirectories of a node's directory that have the data of claims.
@@ -220,7 +221,7 @@ func (v *Volumes) SetAside(p Place, suffix string) error {
 	if err := os.MkdirAll(filepath.Dir(aside), 0o755); err != nil {
 		return err
 	}
-	if err := os.Rename(dir, aside); err != nil {
+	if err := platform.Rename(dir, aside); err != nil {
 		return err
 	}
 

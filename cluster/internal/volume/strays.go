@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // setAsideDir has no underscore, so it is no claim's.
@@ -47,7 +48,7 @@ func (v *Volumes) setAside(key string, rev uint64) bool {
 
 	err := os.MkdirAll(filepath.Dir(aside), 0o755)
 	if err == nil {
-		err = os.Rename(dir, aside)
+		err = platform.Rename(dir, aside)
 	}
 
 	if err != nil {

@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -185,7 +186,7 @@ func (s *Set) inherit(name string) *os.File {
 // bind first ends the holders that are in the way, as that of ":80" is for "10.0.0.1:80". It needs mu.
 func (s *Set) bind(ctx context.Context, addr string) (net.Listener, error) {
 	socket, err := s.cfg.Network.Listen(ctx, "tcp", addr)
-	if !errors.Is(err, syscall.EADDRINUSE) {
+	if !platform.IsAddrInUse(err) {
 		return socket, err
 	}
 
@@ -199,7 +200,7 @@ func (s *Set) bind(ctx context.Context, addr string) (net.Listener, error) {
 	// A holder whose directory has just been removed needs a moment to notice.
 	for {
 		socket, err = s.cfg.Network.Listen(ctx, "tcp", addr)
-		mayBeHolder := errors.Is(err, syscall.EADDRINUSE) && s.cfg.Limit > 0 && time.Since(s.began) < 5*pollInterval
+		mayBeHolder := platform.IsAddrInUse(err) && s.cfg.Limit > 0 && time.Since(s.began) < 5*pollInterval
 		if !mayBeHolder || !retry.Sleep(ctx, pollInterval/4) {
 			return socket, err
 		}
