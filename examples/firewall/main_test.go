@@ -171,8 +171,10 @@ func TestDiff(t *testing.T) {
 	}{
 		{"testdata/shop.yaml testdata/shop.yaml", exitOK, ""},
 		{"-json testdata/shop.yaml testdata/shop.yaml", exitOK, `{"closed":[],"opened":[]}` + "\n"},
-		{"-with testdata/shop.yaml /dev/null -", exitFound, "- all pods but shop/db-0, all addresses > shop/cron-0: every port\n"},
-		{"-with testdata/shop.yaml - /dev/null", exitFound, "+ all pods but shop/db-0, all addresses > shop/cron-0: every port\n"},
+		{"-with testdata/shop.yaml " + os.DevNull + " -", exitFound,
+			"- all pods but shop/db-0, all addresses > shop/cron-0: every port\n"},
+		{"-with testdata/shop.yaml - " + os.DevNull, exitFound,
+			"+ all pods but shop/db-0, all addresses > shop/cron-0: every port\n"},
 		{"testdata/shop.yaml", exitUsage, ""},
 		{"-with - testdata/shop.yaml testdata/shop.yaml", exitOK, ""},
 	} {
@@ -444,7 +446,7 @@ func TestFaults(t *testing.T) {
 		{"explain testdata", 2, "needs -from, -to or both"},
 		{"explain -to shop/none testdata", 2, "is not a pod"},
 		{"explain -to shop/db-0:80 testdata", 2, "a port goes with both"},
-		{"lint /dev/null", 0, "there is no pod among the manifests"},
+		{"lint " + os.DevNull, 0, "there is no pod among the manifests"},
 		{"plan -pods x", 2, "pods"},
 		{"matrix /nonexistent", 1, "nonexistent"},
 		{"check -from shop/web-0 testdata", 2, "-to"},

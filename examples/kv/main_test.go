@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -176,6 +177,8 @@ func TestThreeProcesses(t *testing.T) {
 	}
 
 	sees("put", "w/c", "without the leader") // also if its node was the one that was killed
+
+	need.Signals(t)
 	watching.Process.Signal(os.Interrupt)
 	if err := watching.Wait(); err != nil {
 		t.Errorf("the watch, interrupted: %v", err)
@@ -217,6 +220,8 @@ func TestJoins(t *testing.T) {
 
 // A signal is forwarded to the command that holds a lock. The lock is released only after the command exits.
 func TestLockSignal(t *testing.T) {
+	need.Signals(t)
+
 	_, url := startNode(t, "-dir", t.TempDir())
 	file := filepath.Join(t.TempDir(), "f")
 

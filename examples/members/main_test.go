@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -123,13 +124,18 @@ func TestClusterOfProcesses(t *testing.T) {
 
 	c.sees(t, "d", "alive")
 	d.sees(t, "", "synced")
-	d.cmd.Process.Signal(os.Interrupt)
-	b.sees(t, "d", "left")
-	d.end(t, 0)
 
-	c.cmd.Process.Signal(syscall.SIGTERM)
-	b.sees(t, "c", "stopped")
-	c.end(t, 0)
+	t.Run("signals", func(t *testing.T) {
+		need.Signals(t)
+
+		d.cmd.Process.Signal(os.Interrupt)
+		b.sees(t, "d", "left")
+		d.end(t, 0)
+
+		c.cmd.Process.Signal(syscall.SIGTERM)
+		b.sees(t, "c", "stopped")
+		c.end(t, 0)
+	})
 
 	e := start(t, "-name", "e", "-keys", key, "-seed", seed)
 	b.sees(t, "e", "alive")
@@ -228,7 +234,7 @@ func TestArguments(t *testing.T) {
 		{"-name a -cluster no.dots -listen nowhere -label a!=b", 1, "Cluster"},
 		{"-keys /no/such/file", 2, "open /no/such/file"},
 		{"-name a -keys /dev/stdin", 2, "key 1"},
-		{"-name a -limit 1ms -keys /dev/null", 2, "no keys"},
+		{"-name a -limit 1ms -keys " + os.DevNull, 2, "no keys"},
 	} {
 		if strings.Contains(c.args, "/dev/stdin") {
 			f := filepath.Join(t.TempDir(), "k")

@@ -19,6 +19,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -67,7 +68,7 @@ type listed struct {
 func golist(t *testing.T, args ...string) []listed {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(),
-		"go", append([]string{"list", "-json=ImportPath,Standard,Module,Imports,Deps"}, args...)...)
+		need.Program(t, "go"), append([]string{"list", "-json=ImportPath,Standard,Module,Imports,Deps"}, args...)...)
 	cmd.Env = append(os.Environ(), "GOOS=linux", "GOARCH=amd64", "CGO_ENABLED=0")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
