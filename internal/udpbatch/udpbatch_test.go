@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net"
+	"os"
 	"runtime"
 	"sync"
 	"testing"
@@ -105,6 +106,12 @@ func TestListen(t *testing.T) {
 		if _, err := sockets[0].Read(); err == nil {
 			t.Error("a closed socket reads")
 		}
+	}
+}
+
+func TestListenNeedsAnAddressOfTheMachine(t *testing.T) {
+	if os.Getenv("CLUSTERPARTS_EMULATOR") == "wine" {
+		t.Skip("Wine binds a UDP socket to any address")
 	}
 
 	if _, err := Listen(t.Context(), "192.0.2.1:0", 2, 100); err == nil {
