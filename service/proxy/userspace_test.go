@@ -11,6 +11,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"os"
 	"runtime"
 	"strings"
 	"sync"
@@ -24,6 +25,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/loopback/loopbacktest"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -124,6 +126,11 @@ func readGreeting(n clusterparts.Network, addr string) (string, error) {
 	c.SetDeadline(time.Now().Add(20 * time.Second))
 	l, err := bufio.NewReader(c).ReadString('\n')
 	return strings.TrimSpace(l), err
+}
+
+// isReset accepts an orderly close under Wine, which sends one before each reset.
+func isReset(err error) bool {
+	return platform.IsConnReset(err) || errors.Is(err, io.EOF) && os.Getenv("CLUSTERPARTS_EMULATOR") == "wine"
 }
 
 // leakCheck is leak.Check for tests that splice: the runtime keeps idle pipes until the garbage collector takes them.
@@ -235,7 +242,7 @@ func TestUserspaceTriesAnotherEndpoint(t *testing.T) {
 	}
 
 	mustSet(t, p, serviceAt("127.0.0.1", s.Ports[0].Port, "")) // no endpoints
-	if _, err := readGreeting(sys, vip); !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.ECONNREFUSED) {
+	if _, err := readGreeting(sys, vip); !isReset(err) && !platform.IsConnRefused(err) {
 		t.Errorf("without endpoints: %v", err)
 	}
 
@@ -279,7 +286,7 @@ func TestUserspaceAsksAdmit(t *testing.T) {
 		_, err = c.Read(make([]byte, 1))
 	}
 
-	if !errors.Is(err, syscall.ECONNRESET) {
+	if !isReset(err) {
 		t.Errorf("denied client: %v", err)
 	}
 
@@ -336,7 +343,7 @@ func TestUserspaceServiceGoes(t *testing.T) {
 	if err := p.Delete(t.Context(), s.Key()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := readGreeting(sys, vip); !errors.Is(err, syscall.ECONNREFUSED) {
+	if _, err := readGreeting(sys, vip); !platform.IsConnRefused(err) {
 		t.Errorf("after the service went: %v", err)
 	}
 
