@@ -1,11 +1,9 @@
 package repotest
 
 import (
-	"errors"
 	"go/ast"
 	"go/build"
 	"go/token"
-	"io"
 	"io/fs"
 	"os"
 	"path"
@@ -14,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 )
 
