@@ -19,7 +19,7 @@ func TestConcurrentCalls(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	for seed := range scale.Seeds(t, 2) {
-		ns := nstest.New(t).Host("node1").Path()
+		ns := nstest.NewWithNetfilter(t).Host("node1").Path()
 		e := openEnforcer(t, Config{NetNS: ns, Node: "node1", Cut: seed%2 == 1, OnClose: Remove})
 		tr := newTracker(t, TrackerConfig{})
 		g := newGenerator(seed)

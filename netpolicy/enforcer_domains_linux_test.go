@@ -206,7 +206,7 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 
 func TestNameGrace(t *testing.T) {
 	t.Parallel()
-	node := nstest.New(t).Router("node1")
+	node := nstest.NewWithNetfilter(t).Router("node1")
 	for grace, want := range map[time.Duration]time.Duration{0: time.Minute, -time.Hour: 0, time.Hour: time.Hour} {
 		e := openEnforcer(t, Config{NetNS: node.Path(), NameGrace: grace})
 		must(t, e.Apply(t.Context(), mustNew(t, siteWorld())))

@@ -15,7 +15,7 @@ import (
 
 func TestUnknownNode(t *testing.T) {
 	t.Parallel()
-	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Node: "node2"})
+	e := openEnforcer(t, Config{NetNS: nstest.NewWithNetfilter(t).Router("node").Path(), Node: "node2"})
 	tr := newTracker(t, TrackerConfig{})
 	must(t, tr.SetNode(clusterparts.Node{Name: "node1"}), tr.SetPod(sitePod(0, "db")), tr.Sync(1))
 	if err := e.Apply(t.Context(), tr.Policies()); !errors.Is(err, ErrUnknownNode) || e.Stats().Commits != 0 {
@@ -31,7 +31,7 @@ func TestUnknownNode(t *testing.T) {
 
 func TestStatsTellCoverageAndHost(t *testing.T) {
 	t.Parallel()
-	h := nstest.New(t).Host("node")
+	h := nstest.NewWithNetfilter(t).Host("node")
 	h.SetSysctl("net.ipv4.ip_forward", "0")
 	h.SetSysctl("net.ipv6.conf.all.forwarding", "0")
 
@@ -90,7 +90,7 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 	t.Parallel()
 	var log logtest.Buffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
-	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Logger: logger})
+	e := openEnforcer(t, Config{NetNS: nstest.NewWithNetfilter(t).Router("node").Path(), Logger: logger})
 	tr := newTracker(t, TrackerConfig{Logger: logger})
 	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(1))
 

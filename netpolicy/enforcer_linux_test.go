@@ -296,7 +296,7 @@ func TestInUse(t *testing.T) {
 	}
 
 	leak.Check(t)
-	ns := nstest.New(t).Host("node1").Path()
+	ns := nstest.NewWithNetfilter(t).Host("node1").Path()
 	busy := func() {
 		t.Helper()
 		if e, err := Open(Config{NetNS: ns}); !errors.Is(err, ErrInUse) {
@@ -432,7 +432,7 @@ func TestGenerations(t *testing.T) {
 
 func TestFollowRetriesWithLatestPolicies(t *testing.T) {
 	t.Parallel()
-	ns := nstest.New(t).Router("node").Path()
+	ns := nstest.NewWithNetfilter(t).Router("node").Path()
 	e, tr := openEnforcer(t, Config{NetNS: ns}), newTracker(t, TrackerConfig{})
 	var wg sync.WaitGroup
 	defer wg.Wait()

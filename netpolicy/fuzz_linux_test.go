@@ -18,7 +18,7 @@ func FuzzKernelLoads(f *testing.F) {
 		f.Add(c.doc)
 	}
 
-	conn, err := nft.Open(nft.Config{NetNS: nstest.New(f).Host("node").Path(), Table: nft.PolicyTable})
+	conn, err := nft.Open(nft.Config{NetNS: nstest.NewWithNetfilter(f).Host("node").Path(), Table: nft.PolicyTable})
 	if err != nil {
 		f.Fatal(err)
 	}

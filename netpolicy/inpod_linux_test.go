@@ -122,7 +122,7 @@ func TestInsideFailsClosed(t *testing.T) {
 func TestInsideOnBridge(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
-	n := nstest.New(t)
+	n := nstest.NewWithNetfilter(t)
 
 	bridge := n.Switch("br")
 	s := &site{t: t, net: n, hosts: map[netip.Addr]*nstest.Host{}}

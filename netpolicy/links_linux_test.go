@@ -35,7 +35,7 @@ var guideGateways = []netip.Addr{netip.MustParseAddr("10.0.0.30"), netip.MustPar
 const guideBridge = "br0"
 
 func newGuideSite(t *testing.T, bridged bool, pods int) *guideSite {
-	n := nstest.New(t)
+	n := nstest.NewWithNetfilter(t)
 	s := &guideSite{&site{t: t, net: n, router: n.Router("node1"), hosts: map[netip.Addr]*nstest.Host{}}, bridged}
 	if bridged {
 		s.must(s.router.Bridge(guideBridge))
@@ -401,7 +401,7 @@ func TestPodLinksAreValidated(t *testing.T) {
 
 func TestEnforcerCopiesItsInput(t *testing.T) {
 	t.Parallel()
-	node := nstest.New(t).Router("node1")
+	node := nstest.NewWithNetfilter(t).Router("node1")
 	cfg := Config{NetNS: node.Path(), PodLinks: []string{"pod*"}, PodPrefixes: slices.Clone(guidePrefixes)}
 	pod, prefixes := sitePod(0, "db"), slices.Clone(guidePrefixes[:1])
 

@@ -78,7 +78,7 @@ func TestFlowsStayWithTheirPod(t *testing.T) {
 
 func TestUnusedAddressesAreForgotten(t *testing.T) {
 	t.Parallel()
-	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node1").Path()})
+	e := openEnforcer(t, Config{NetNS: nstest.NewWithNetfilter(t).Router("node1").Path()})
 	for round := range byte(20) {
 		crowd := clusterparts.Pod{Namespace: "n1", Name: "crowd"}
 		for i := range byte(200) {

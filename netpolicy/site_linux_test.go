@@ -53,7 +53,7 @@ type site struct {
 const sitePods = 5
 
 func newSite(t testing.TB) *site {
-	n := nstest.New(t)
+	n := nstest.NewWithNetfilter(t)
 	s := &site{t: t, net: n, router: n.Router("node1"), hosts: map[netip.Addr]*nstest.Host{}}
 	s.router.Addr("lo", "10.0.0.1/32")
 	s.router.Addr("lo", "fd00::1/128")

@@ -28,7 +28,7 @@ import (
 
 // An Enforcer meets the contract for consumers of a watch.
 func TestEnforcerFollows(t *testing.T) {
-	ns := nstest.New(t).Host("a")
+	ns := nstest.NewWithNetfilter(t).Host("a")
 	watchtest.Consumer(t, func(t *testing.T) watchtest.Consuming {
 		e, err := Open(Config{NetNS: ns.Path(), OnClose: Remove, VerifyEvery: -1})
 		if err != nil {
@@ -81,7 +81,7 @@ zones.Config: OnClose: 7 is neither Keep nor Remove`
 // The repair loop undoes changes by another program.
 func TestKernelRepairs(t *testing.T) {
 	leak.Check(t)
-	ns := nstest.New(t).Router("a").Path()
+	ns := nstest.NewWithNetfilter(t).Router("a").Path()
 
 	e, err := Open(Config{NetNS: ns, VerifyEvery: time.Second})
 	if err != nil {
@@ -527,7 +527,7 @@ func TestKernelAdopts(t *testing.T) {
 // TestKernelSwaps shows why, but it finds a change in place only if a packet happens to hit it.
 func TestKernelChangeLoadsGeneration(t *testing.T) {
 	leak.Check(t)
-	ns := nstest.New(t).Host("a").Path()
+	ns := nstest.NewWithNetfilter(t).Host("a").Path()
 	var lastHandle uint64
 	for process := range 2 {
 		e, err := Open(Config{NetNS: ns})

@@ -19,7 +19,7 @@ type smallSite struct {
 }
 
 func newSmallSite(t *testing.T) *smallSite {
-	n := nstest.New(t)
+	n := nstest.NewWithNetfilter(t)
 	s := &smallSite{t, n.Router("gateway"), n.Host("client"), n.Host("a"), n.Host("b")}
 	for i, h := range []*nstest.Host{s.client, s.a, s.b} {
 		n.Link(s.gateway, h, fmt.Sprintf("10.0.%d.1/24", i), fmt.Sprintf("10.0.%d.2/24", i),

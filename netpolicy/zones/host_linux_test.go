@@ -9,7 +9,7 @@ import (
 
 func TestOnlyAGatewayNeedsForwarding(t *testing.T) {
 	t.Parallel()
-	h := nstest.New(t).Host("gateway")
+	h := nstest.NewWithNetfilter(t).Host("gateway")
 	h.SetSysctl("net.ipv4.ip_forward", "0")
 
 	e, err := Open(Config{NetNS: h.Path()})

@@ -61,7 +61,7 @@ func newSite(t testing.TB) *site {
 	siteSlots <- struct{}{}
 	t.Cleanup(func() { <-siteSlots })
 
-	n := nstest.New(t)
+	n := nstest.NewWithNetfilter(t)
 	s := &site{t: t, net: n, hosts: map[string]*nstest.Host{}, addrs: map[string][2]netip.Addr{}}
 	s.hosts["a"], s.hosts["b"] = n.Router("a"), n.Router("b")
 	for _, g := range []string{"a", "b"} { // gateways reject packets at an unusually high rate here

@@ -109,17 +109,29 @@ func (l *lab) mac(h *nstest.Host) string { return l.link(h).Attrs().HardwareAddr
 // neighbourEntry returns the client's neighbour cache entry for an address, without probing.
 func (l *lab) neighbourEntry(a netip.Addr) (mac string, state int) {
 	l.t.Helper()
-	l.do(l.client, func() error {
-		all, err := netlink.NeighList(0, 0)
-		for _, n := range all {
-			if n.IP.Equal(a.AsSlice()) {
-				mac, state = n.HardwareAddr.String(), n.State
-			}
+	for _, n := range l.listNeighbours() {
+		if n.IP.Equal(a.AsSlice()) {
+			mac, state = n.HardwareAddr.String(), n.State
 		}
+	}
+	return mac, state
+}
+
+// listNeighbours returns the client's cache. It skips the test under an emulator that cannot list it, such as QEMU.
+func (l *lab) listNeighbours() (all []netlink.Neigh) {
+	l.t.Helper()
+	err := l.client.Do(func() (err error) {
+		all, err = netlink.NeighList(0, 0)
 		return err
 	})
 
-	return mac, state
+	if emulator := os.Getenv("CLUSTERPARTS_EMULATOR"); emulator != "" && errors.Is(err, unix.EOPNOTSUPP) {
+		l.t.Skipf("%s cannot list neighbours: %v", emulator, err)
+	}
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	return all
 }
 
 // cachedMAC is the MAC that the client would send to, "" for none.
@@ -159,14 +171,14 @@ func (l *lab) resolveMAC(a netip.Addr) (mac string) {
 // flushNeighbours empties the client's cache.
 func (l *lab) flushNeighbours() {
 	l.t.Helper()
+	all := l.listNeighbours()
 	l.do(l.client, func() error {
-		all, err := netlink.NeighList(0, 0)
 		for _, n := range all {
 			if n.State&(unix.NUD_NOARP|unix.NUD_PERMANENT) == 0 {
 				netlink.NeighDel(&n)
 			}
 		}
-		return err
+		return nil
 	})
 }
 
@@ -502,6 +514,7 @@ func TestKernelLocalAddresses(t *testing.T) {
 
 // An address moves between nodes whose proxies serve it, while the client connects all the time.
 func TestKernelMove(t *testing.T) {
+	nstest.RequireNetfilter(t)
 	l := newLab(t)
 	var as [2]*Announcer
 	for i, node := range l.nodes {

@@ -37,6 +37,7 @@ func applyRandomChange(ctx context.Context, r *rand.Rand, p *Proxy, have map[str
 // A process is killed during random changes. Its successor reconciles the table and makes more changes. The table must
 // always match the services.
 func TestKernelRandom(t *testing.T) {
+	nstest.RequireNetfilter(t)
 	cfg := nodeConfig("node-0", "zone-1")
 	if ns := os.Getenv("PROXY_RANDOM"); ns != "" {
 		cfg.NetNS = ns
@@ -314,6 +315,7 @@ func TestKernelRollout(t *testing.T) {
 // A table of 30,000 services exceeds an ordinary user's send buffer. It is loaded in batches beside the active table,
 // which stays in effect if loading is interrupted.
 func TestKernelFullSize(t *testing.T) {
+	nstest.RequireNetfilter(t)
 	l := newLab(t, 2)
 	size := max(3_000, scaledDown(30_000))
 	fs := func(n int) (out []frontend) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
 func TestKernelHostWarnings(t *testing.T) {
@@ -26,6 +27,7 @@ func TestKernelHostWarnings(t *testing.T) {
 }
 
 func TestKernelAutoAfterFailedTrial(t *testing.T) {
+	nstest.RequireNetfilter(t)
 	l := newLab(t, 0)
 	failTrial := func(cfg Config) (*Proxy, error) {
 		return openWithPlane(cfg, NFTables, func(cfg Config, _ lockFunc) (dataPlane, error) {

@@ -185,6 +185,7 @@ func (l *lab) askRepeatedly(from *nstest.Host, addr string, n int, f func(server
 
 func (l *lab) open(cfg Config) *Proxy {
 	l.t.Helper()
+	nstest.RequireNetfilter(l.t)
 	cfg.Mode, cfg.NetNS = NFTables, l.node.Path()
 
 	p, err := Open(cfg)

@@ -168,6 +168,7 @@ func TestKernelInUse(t *testing.T) {
 
 // Auto selects nftables if permitted, and reports the selected mode.
 func TestKernelAuto(t *testing.T) {
+	nstest.RequireNetfilter(t)
 	l := newLab(t, 0)
 	open := func(want Mode) error {
 		return l.node.Do(func() error {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -209,6 +210,7 @@ func TestKernelRestart(t *testing.T) {
 
 // A process is killed during updates. Its rules carry traffic until the next process takes over.
 func TestKernelKilled(t *testing.T) {
+	nstest.RequireNetfilter(t)
 	services := func(i int) []clusterparts.Service {
 		es := []clusterparts.Endpoint{
 			endpoint("10.10.0.2"), endpoint("fd10:0::2"), endpoint("10.10.1.2"), endpoint("fd10:1::2"),
