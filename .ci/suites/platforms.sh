@@ -1,7 +1,7 @@
 # Other systems and architectures: one loopback address as on macOS, Wine, 386, QEMU, and a device with 64 MB.
 parts=(./raftstore/... ./membership/... ./scheduler/... ./service/... ./dns/... ./netpolicy/...)
 
-define one-address-quickstart "the README's quickstart, with 127.0.0.1 as the only address" readme_quickstart_on one-address
+define one-address-quickstart "the README's quickstart, with 127.0.0.1 as the only address" quickstart_as_on_macos
 define one-address-tests "the README's tests, with 127.0.0.1 as the only address" readme_tests_on one-address
 define wine-quickstart "the README's quickstart, under Wine" readme_quickstart_on wine
 define wine-tests "the README's tests, under Wine" readme_tests_on wine
@@ -36,14 +36,17 @@ test_on() {
 
 short_tests_on() { test_on "$1" -short "${@:2}"; } # SYSTEM PACKAGE...
 
-readme_quickstart_on() { # SYSTEM
+readme_quickstart_on() { # SYSTEM FLAG...
 	local words
 	read -ra words <<<"$(readme_commands)"
 	[ "${words[*]:0:2}" = 'go run' ] || fail "the README's first command is not go run"
 
 	use_system "$1"
-	with_more_memory .ci/on "$1" "${words[@]:1}"
+	with_more_memory .ci/on "$1" "${words[@]:1}" "${@:2}"
 }
+
+# On Linux the quickstart would choose network namespaces, which macOS lacks.
+quickstart_as_on_macos() { readme_quickstart_on one-address -mode userspace; }
 
 # As for the README's reader, a test skips if the system lacks a program or a right.
 readme_tests_on() { # SYSTEM
