@@ -157,7 +157,8 @@ func (m *PortMap) DialContext(ctx context.Context, network, address string) (net
 	m.mu.Unlock()
 
 	if !known { // macOS would let the attempt time out
-		return nil, &net.OpError{Op: "dial", Net: network, Addr: net.TCPAddrFromAddrPort(addr), Err: syscall.ECONNREFUSED}
+		to := net.TCPAddrFromAddrPort(addr)
+		return nil, &net.OpError{Op: "dial", Net: network, Addr: to, Err: syscall.ECONNREFUSED}
 	}
 
 	return m.system.DialContext(ctx, network, netip.AddrPortFrom(Localhost(), port).String())

@@ -89,8 +89,8 @@ func greeterPod() workload.Pod {
 
 // putGreeterService returns the address of the service "web".
 func putGreeterService(ctx context.Context, t *testing.T, n *cluster.Node) string {
-	ports := []clusterparts.ServicePort{{Port: 8080}}
-	rev := must(n.Services.Put(ctx, "default/web", clusterparts.Service{Selector: greeterPod().Labels, Ports: ports}))(t)
+	web := clusterparts.Service{Selector: greeterPod().Labels, Ports: []clusterparts.ServicePort{{Port: 8080}}}
+	rev := must(n.Services.Put(ctx, "default/web", web))(t)
 	check(t, n.WaitRevision(ctx, rev))
 
 	vip := must(n.Services.Get(ctx, "default/web"))(t).Value.VIPs[0]
