@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -22,9 +22,7 @@ import (
 // A node whose directory is deleted, moved or replaced stops within seconds, because its writes and votes are no longer
 // durable.
 func TestDirectoryGone(t *testing.T) {
-	if runtime.GOOS == "windows" {
-		t.Skip("Windows neither deletes nor moves a directory with open files")
-	}
+	need.RemovalOfOpenFiles(t)
 
 	for name, harm := range map[string]func(t *testing.T, dir string) error{
 		"deleted":     func(_ *testing.T, dir string) error { return os.RemoveAll(dir) },

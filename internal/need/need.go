@@ -80,6 +80,14 @@ func Signals(t testing.TB) {
 	}
 }
 
+// RemovalOfOpenFiles skips the test on Windows.
+func RemovalOfOpenFiles(t testing.TB) {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows neither removes nor renames a file that is open")
+	}
+}
+
 // Symlink makes a symbolic link, or skips the test where that takes a privilege which the user lacks.
 func Symlink(t testing.TB, target, link string) {
 	t.Helper()

@@ -128,6 +128,8 @@ func TestPromptIsWrittenSoonAndABlockIsNoPrompt(t *testing.T) {
 }
 
 func TestRotationRenamesAndCutsNoLine(t *testing.T) {
+	need.RemovalOfOpenFiles(t)
+
 	target := newTarget(t)
 	target.FileSize, target.Files = 256<<10, 3
 	line := strings.Repeat("x", MaxText+100) + "\n"
@@ -159,6 +161,8 @@ func TestRotationRenamesAndCutsNoLine(t *testing.T) {
 }
 
 func TestRunsShareTheBounds(t *testing.T) {
+	need.RemovalOfOpenFiles(t)
+
 	target := newTarget(t)
 	target.FileSize, target.Files = 4<<10, 2
 	logRuns := func(count int, text string) {
@@ -218,6 +222,8 @@ func TestFollowerLosesNothingUnderRotations(t *testing.T) {
 }
 
 func TestFollowerThatFallsBehindGoesOnWithTheOldestFile(t *testing.T) {
+	need.RemovalOfOpenFiles(t)
+
 	target := newTarget(t)
 	target.FileSize, target.Files = 4<<10, 3
 	w := NewWriter(target)
@@ -234,6 +240,8 @@ func TestFollowerThatFallsBehindGoesOnWithTheOldestFile(t *testing.T) {
 }
 
 func TestLogGoesOnAfterAnOperatorHasMadeRoom(t *testing.T) {
+	need.RemovalOfOpenFiles(t)
+
 	for name, makeRoom := range map[string]func(string) error{
 		"remove":   os.Remove,
 		"truncate": func(path string) error { return os.Truncate(path, 0) },

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/need"
 )
 
 func check(t *testing.T, err error) {
@@ -120,6 +121,8 @@ func TestTailCountsLinesAndNotRecords(t *testing.T) {
 }
 
 func TestFollowerGetsAPromptAndNoMixedLine(t *testing.T) {
+	need.RemovalOfOpenFiles(t)
+
 	synctest.Test(t, func(t *testing.T) {
 		log := openTestLog(t, 1<<20, 3)
 		var text strings.Builder
