@@ -53,8 +53,10 @@ func TestInvalidConfigNamesTheFieldAndLeavesNothing(t *testing.T) {
 		"PodNetwork.VXLAN.Mode": func(c *cluster.Config) {
 			c.PodNetwork = cluster.PodNetwork{Mode: cluster.Namespaces, VXLAN: cluster.VXLAN{Port: 1}}
 		},
-		"PodNetwork.MTU":         func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{Mode: cluster.Namespaces, MTU: 576} },
-		"PodNetwork.Pods[0]":     func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{Mode: cluster.Loopback, Pods: prefixes("127.96.0.0/12")} },
+		"PodNetwork.MTU": func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{Mode: cluster.Namespaces, MTU: 576} },
+		"PodNetwork.Pods[0]": func(c *cluster.Config) {
+			c.PodNetwork = cluster.PodNetwork{Mode: cluster.Loopback, Pods: prefixes("127.96.0.0/12")}
+		},
 		"PodNetwork.Services[1]": func(c *cluster.Config) { c.PodNetwork.Services = prefixes("127.1.0.0/16", "127.2.0.0/16") },
 		"[1].Prefix":             func(c *cluster.Config) { c.Controllers = []workload.Controller{rooms, rooms} },
 		"[0]":                    func(c *cluster.Config) { c.Controllers = []workload.Controller{nil} },
