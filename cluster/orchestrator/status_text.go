@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -105,9 +106,23 @@ func describeTolerance(q raftstore.Quorum, images registry.Redundancy) string {
 
 func (p *program) describeBrokenImages(images registry.Redundancy) (text string) {
 	cure := fmt.Sprintf(`push the image again, or run "%s image remove NAME"`, p.Name)
-	if len(images.Unavailable) > 0 {
+
+	var pushed, saves []string
+	for _, name := range images.Unavailable {
+		if strings.HasPrefix(name, registry.Host+"/"+schema.SavedPods) {
+			saves = append(saves, name)
+		} else {
+			pushed = append(pushed, name)
+		}
+	}
+
+	if len(pushed) > 0 {
 		text += fmt.Sprintf("No running server has all of the image %s. Bring its server back, %s.\n",
-			formatFirstName(images.Unavailable), cure)
+			formatFirstName(pushed), cure)
+	}
+	if len(saves) > 0 {
+		text += fmt.Sprintf("No running server has all of the image %s, the only copy of a saved pod's files. "+
+			`Bring its server back, or delete the pod that "%s image list" names.`+"\n", formatFirstName(saves), p.Name)
 	}
 	if len(images.Damaged) > 0 {
 		text += fmt.Sprintf("The store has a damaged record of the image %s. If that lasts two minutes, %s.\n",

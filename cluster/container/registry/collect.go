@@ -327,6 +327,10 @@ func (r *Registry) deleteCopy(_ http.ResponseWriter, req *http.Request) error {
 		return err
 	}
 
+	if !r.isRecovered.Load() { // only this node may know of another image with that blob
+		return ErrUnavailable
+	}
+
 	nodes, err := r.readNodes(req.Context())
 	if err != nil {
 		return err

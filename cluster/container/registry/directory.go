@@ -19,6 +19,11 @@ const (
 	blobsDir   = "blobs"   // by digest: verified, synced and then renamed
 	uploadsDir = "uploads" // emptied by Open
 
+	// Earlier versions ignore these.
+	recordsDir    = "repositories" // see repositoryRecord
+	setAsideDir   = "set-aside"    // blobs that a restored store has never known
+	storeNoteFile = "store.json"   // see storeNote
+
 	format = "clusterparts registry 1"
 )
 

@@ -62,6 +62,7 @@ type site struct {
 	*cluster.LocalCluster
 	t       *testing.T
 	members map[string]*member
+	tune    func(*cluster.Parts) // may be nil
 }
 
 type member struct {
@@ -69,7 +70,8 @@ type member struct {
 	t      *testing.T
 	dir    string
 	images *image.Store
-	warned atomic.Int64 // lines of its log
+	config cluster.Config // of its node
+	warned atomic.Int64   // lines of its log
 }
 
 func (m *member) Write(line []byte) (int, error) {
@@ -86,7 +88,12 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 }
 
 func newSiteWith(t *testing.T, nodes, workers int, outside http.RoundTripper, change func(*registry.Config)) *site {
-	s := &site{t: t, members: map[string]*member{}}
+	return openSite(&site{t: t}, nodes, workers, outside, change)
+}
+
+func openSite(s *site, nodes, workers int, outside http.RoundTripper, change func(*registry.Config)) *site {
+	t := s.t
+	s.members = map[string]*member{}
 	for i := range nodes + workers {
 		// An image store's layers need extended attributes, which tmpfs has for ordinary users only from Linux 6.6.
 		m := &member{
@@ -124,6 +131,8 @@ func newSiteWith(t *testing.T, nodes, workers int, outside http.RoundTripper, ch
 			m.Registry = must(registry.Open(cfg))
 
 			c.Addons = []cluster.Addon{m.Addon()}
+			c.Tune = s.tune
+			m.config = *c
 			if workers > 0 {
 				c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 			}

@@ -34,6 +34,8 @@ type Registry struct {
 	peers      *peers
 	isAttached atomic.Bool
 
+	isRecovered atomic.Bool // see sweeper.recoverImages
+
 	// blobLocks, by digest, are held across a file's change and that of its row.
 	blobLocks chans.Locks
 
@@ -125,7 +127,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	}
 
 	return cluster.Attachment{
-		Run:            r.sweepRegularly,
+		Run:            r.run,
 		Serve:          r.peers.accept,
 		ServeWorker:    r.peers.acceptWorker,
 		Stats:          func() any { return r.Stats() },

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencontainers/go-digest"
@@ -29,6 +30,10 @@ type sweeper struct {
 
 	unusedImages  map[rowVersion]time.Time // rows of manifests without a name or a user
 	reservedSince map[rowVersion]time.Time
+
+	note        storeNote
+	isNoteStale bool     // on the disk
+	returning   []string // the keys of the pods that have a restored save
 }
 
 type rowVersion struct {
@@ -36,8 +41,35 @@ type rowVersion struct {
 	revision raftstore.Revision
 }
 
-func (r *Registry) sweepRegularly(ctx context.Context) error {
-	s := sweeper{Registry: r}
+// run is the addon's Run, which the node calls again after an error.
+func (r *Registry) run(ctx context.Context) error {
+	s := &sweeper{Registry: r}
+	if err := r.call(ctx, s.recoverImages); err != nil {
+		return fmt.Errorf("registry: comparing this node's files with the store: %w", err)
+	}
+	r.isRecovered.Store(true)
+
+	var recording sync.WaitGroup
+	defer recording.Wait()
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	recording.Go(func() {
+		follow := func(ctx context.Context) error { return r.call(ctx, r.followRepositories) }
+		retry.Forever(ctx, sweepInterval, follow, func(err error) {
+			if r.Err() == nil {
+				r.cfg.Logger.Warn("new images may lose their names in a restore", "error", err)
+			}
+		})
+	})
+
+	s.sweepRegularly(ctx)
+	return nil
+}
+
+func (s *sweeper) sweepRegularly(ctx context.Context) {
+	r := s.Registry
 	interval := min(sweepInterval, r.cfg.CollectAfter/2)
 	var swept nodeSet
 	for last := (time.Time{}); retry.Sleep(ctx, min(nodesInterval, interval)); {
@@ -46,16 +78,22 @@ func (r *Registry) sweepRegularly(ctx context.Context) error {
 		err := r.call(ctx, func(ctx context.Context) (err error) { nodes, err = r.readNodes(ctx); return err })
 		if err == nil && (time.Since(last) >= interval || !maps.Equal(nodes, swept)) {
 			last, swept, err = time.Now(), nodes, r.call(ctx, s.sweep)
+		} else if err == nil && len(s.returning) > 0 {
+			err = r.call(ctx, s.retryReturns)
 		}
 		if err != nil && ctx.Err() == nil && r.Err() == nil {
 			r.cfg.Logger.Warn("a sweep of the registry has failed", "error", err)
 		}
 	}
-
-	return nil
 }
 
 func (s *sweeper) sweep(ctx context.Context) error {
+	// Another server may have entered images since.
+	err := errors.Join(s.offerUnknownFiles(ctx), s.returnSaves(ctx))
+	return errors.Join(err, s.repairAndCollect(ctx))
+}
+
+func (s *sweeper) repairAndCollect(ctx context.Context) error {
 	// The blobs are read before the manifests. A manifest that comes later has written its blobs' rows, so deleting
 	// those fails.
 	rows := map[digest.Digest]table.Row[blobRow]{}
@@ -136,8 +174,12 @@ func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest
 	before := s.stray
 	s.stray = map[digest.Digest]time.Time{}
 	for _, id := range files {
-		if !slices.Contains(rows[id].Value.Holders, s.node.Name()) &&
-			isOverdue(before, s.stray, id, s.cfg.CollectAfter) {
+		switch {
+		case slices.Contains(rows[id].Value.Holders, s.node.Name()):
+		case !isOverdue(before, s.stray, id, s.cfg.CollectAfter):
+		case slices.Contains(s.note.Unknown, id):
+			err = errors.Join(err, s.setAside(ctx, id))
+		default:
 			err = errors.Join(err, s.dropCopy(ctx, nodes, id))
 		}
 	}

@@ -56,7 +56,8 @@ func leaveNode(s *workload.PodStatus, code, why string) {
 	}
 }
 
-func markSaved(p *workload.Pod) {
+// MarkSaved gives a pod the status of one whose files are in its image.
+func MarkSaved(p *workload.Pod) {
 	s := &p.Status
 	leaveNode(s, cause.Saved, "its files are saved, and it has left its node")
 	s.Phase = workload.Succeeded
@@ -86,7 +87,7 @@ func (r *nodeReconciler) settleKeptPod(
 	return changeKeptPod(ctx, r.env, p, unchanged, func(p *workload.Pod) {
 		switch s := &p.Status; {
 		case !hasBegun(p) && s.Stop == workload.Save:
-			markSaved(p)
+			MarkSaved(p)
 		case !hasBegun(p):
 			leaveNode(s, cause.Evicted, why)
 		case isRemoved:

@@ -89,7 +89,7 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 	case p.Finished() && s.Exit != nil && s.Exit.Cause == cause.FilesLost:
 		return 0, change(markFilesLost)
 	case !p.HoldsFiles(): // its image has all its files
-		return 0, change(markSaved)
+		return 0, change(MarkSaved)
 	case !c.isUp(s.Node):
 		return savePoll, explain(cause.NodeNotReady, "it will be saved when node "+s.Node+" answers")
 	case s.Cause == cause.NodeNotReady:
@@ -103,7 +103,7 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 	case errors.Is(err, schema.ErrFilesLost):
 		return 0, change(markFilesLost)
 	case errors.Is(err, schema.ErrNeverStarted):
-		return 0, change(markSaved)
+		return 0, change(MarkSaved)
 	case errors.Is(err, schema.ErrNotRunning): // as just after the start of the node's program
 		return savePoll, explain(cause.Saving, "it will be saved when node "+s.Node+" has found its files")
 	case err != nil:
@@ -113,7 +113,7 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 
 	return 0, change(func(p *workload.Pod) {
 		p.Image, p.PullPolicy = image, workload.PullIfNotPresent
-		markSaved(p)
+		MarkSaved(p)
 	})
 }
 
