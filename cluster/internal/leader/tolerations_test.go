@@ -97,7 +97,9 @@ func TestPodsLeaveALostNodeWhenTheirTolerationExpires(t *testing.T) {
 
 		setSeconds := func(name string, seconds int64) {
 			p.wrote(p.store.Update(p.Context(), func(tx *raftstore.Tx) error {
-				return p.Pods.AmendTx(tx, "default/"+name, func(p *workload.Pod) { p.Tolerations[0].Seconds = &seconds })
+				return p.Pods.AmendTx(tx, "default/"+name, func(p *workload.Pod) {
+					p.Tolerations[0].Seconds = &seconds
+				})
 			}))
 		}
 

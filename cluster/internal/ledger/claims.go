@@ -75,6 +75,7 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 			case c.Status.Node == "":
 				c.Namespace, c.Name = namespace, name
 				c.Status = workload.ClaimStatus{Node: l.Node, Provisioned: true, Adopted: true}
+				c.Status.ReclaimPolicy = row.Value.Status.ReclaimPolicy
 				warning.What = volume.ClaimAdopted
 			case c.Status.Deleting && c.Status.Node == l.Node && isRestored:
 				// Or the garbage collector would delete it again.

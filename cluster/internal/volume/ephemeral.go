@@ -122,6 +122,8 @@ func (v *Volumes) settleMark(ctx context.Context, c workload.Claim) bool {
 			return v.removeMarked(key)
 		case row.Value.Owner == "" && row.Value.Status.Provisioned: // its user has taken it from the pod, to keep it
 			return rmtree.Remove(v.markOf(key))
+		case row.Value.Status.ReclaimPolicy == workload.ReclaimRetain && row.Value.Status.Provisioned:
+			return rmtree.Remove(v.markOf(key))
 		}
 		return nil
 	})

@@ -101,7 +101,7 @@ func (v *Volumes) Run(ctx context.Context) error {
 	wg.Go(func() { v.markProvisioned(ctx) })
 	wg.Go(func() { v.sweepEphemeral(ctx) })
 	return v.claims.Follow(ctx, func(key string) {
-		if row, _ := v.claims.Get(key); row.Value.PodUID == "" {
+		if row, _ := v.claims.Get(key); row.Value.PodUID == "" || row.Value.Status.ReclaimPolicy != "" {
 			chans.Signal(v.unswept)
 		}
 		if row, here := v.claims.Get(key); here && !row.Value.Status.Provisioned {
