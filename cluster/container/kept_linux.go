@@ -141,6 +141,7 @@ func (c *containerRun) isKeptFromEarlierBoot() bool {
 
 // relinkKeptPods gives a node its pods with kept layers back after its directory has been moved.
 func (m *linuxMachine) relinkKeptPods(nodeDir string) error {
+	var errs []error
 	entries, _ := os.ReadDir(filepath.Join(nodeDir, "pods")) // it may have none
 	for _, entry := range entries {
 		dir := filepath.Join(nodeDir, "pods", entry.Name())
@@ -148,13 +149,15 @@ func (m *linuxMachine) relinkKeptPods(nodeDir string) error {
 
 		if id := string(text); isPodID(id) && m.hasKeptLayer(id) {
 			if err := m.registerPod(id, dir, true); err != nil {
-				return fmt.Errorf("container: linking the kept files to %s: %w", dir, err)
+				errs = append(errs, fmt.Errorf("container: linking the kept files to %s: %w", dir, err))
 			}
 		}
 	}
 
-	m.hasRelinked.Store(true)
-	return nil
+	if len(errs) == 0 { // or a sweep would take the files that have no link
+		m.hasRelinked.Store(true)
+	}
+	return errors.Join(errs...)
 }
 
 // awaitsRelink reports whether a pod has a kept layer, and its node may be about to open in another directory.

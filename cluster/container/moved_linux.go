@@ -225,12 +225,19 @@ func (c moveCheck) findMount(spec specs.Spec, index int) (mount mountinfo.Mount,
 	}
 
 	point := spec.Mounts[i].Destination
-	if above := c.mounts.findAbove(point); above.Point != point && !remotefs.IsRemote(above) {
+	if c.mounts.findAbove(point).Point != point && !c.isAtOrBelowRemote(point) {
 		point = c.run.ResolveMountPoint(point)
 	}
 
 	mount = c.mounts.findAbove(point)
-	return mount, point != "" && mount.Point == point && !remotefs.IsRemote(mount)
+	return mount, point != "" && mount.Point == point && !c.isAtOrBelowRemote(point)
+}
+
+// isAtOrBelowRemote reports whether the way to a path of the container leads through a mount that may hang.
+func (c moveCheck) isAtOrBelowRemote(path string) bool {
+	return slices.ContainsFunc(c.mounts, func(m mountinfo.Mount) bool {
+		return remotefs.IsRemote(m) && isAtOrBelow(path, m.Point)
+	})
 }
 
 func (c moveCheck) hasMoved(source keeper.Source, mount mountinfo.Mount, isHostPath bool) bool {

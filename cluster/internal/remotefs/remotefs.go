@@ -18,13 +18,15 @@ const maxLinks = 40
 
 // IsRemote reports whether a mount depends on a server.
 func IsRemote(m mountinfo.Mount) bool {
-	ofFileServers := []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "autofs"}
+	ofFileServers := []string{
+		"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "9p", "autofs", "afs", "beegfs", "gpfs", "pvfs2",
+	}
 	return isFUSE(m) || slices.Contains(ofFileServers, m.Type)
 }
 
 func isFUSE(m mountinfo.Mount) bool {
 	kind, _, _ := strings.Cut(m.Type, ".")
-	return kind == "fuse"
+	return kind == "fuse" || kind == "fuseblk"
 }
 
 // Find returns the first remote mount that a path leads into, also through links. It asks no server.
