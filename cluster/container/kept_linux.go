@@ -27,8 +27,8 @@ func keptRef(id string) keeper.Ref { return keeper.Ref{Pod: id, Run: keeper.Kept
 
 // hasKeptLayer takes a layer that cannot be looked at for one that is there.
 func (m *linuxMachine) hasKeptLayer(id string) bool {
-	_, err := os.Lstat(m.dir.Writable(keptRef(id))[0])
 	l, _ := m.readLayout(id)
+	_, err := os.Lstat(m.keptLayerPath(id, l))
 	return !errors.Is(err, fs.ErrNotExist) && !l.IsUnfinished
 }
 

@@ -8,7 +8,9 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -59,6 +61,14 @@ func (m *linuxMachine) readLayout(id string) (l layout, err error) {
 func (m *linuxMachine) writeLayout(id string, l layout) error {
 	data, _ := json.Marshal(l) // plain fields
 	return atomicfile.WriteSynced(filepath.Join(m.dir.Pod(id), layoutFile), data)
+}
+
+// keptLayerPath returns the directory or the image that has a pod's files.
+func (m *linuxMachine) keptLayerPath(id string, l layout) string {
+	if l.HasImage {
+		return m.dir.LayerImage(id)
+	}
+	return m.dir.Writable(keptRef(id))[0]
 }
 
 // lowerLayers returns those of an image's layers that are mounted below the kept one.
@@ -120,6 +130,10 @@ func (c *containerRun) openKeptLayer(ctx context.Context) (err error) {
 		return err
 	}
 
+	if err := c.linkLayerImage(); err != nil { // a copy or a cleanup may have dropped the links
+		return err
+	}
+
 	c.layerFS, err = layerfs.OpenRepaired(ctx, c.dir.LayerImage(c.id))
 	if !errors.Is(err, layerfs.ErrDamaged) {
 		return err
@@ -157,17 +171,14 @@ func (c *containerRun) closeKeptLayer() {
 
 // setKeptLayerAside moves the layer's directory, or its image, to where only an operator removes it.
 func (m *linuxMachine) setKeptLayerAside(id string, p *workload.Pod) error {
-	upper := m.dir.Writable(keptRef(id))[0]
-	if _, err := os.Readlink(upper); err != nil {
-		_, err := poddir.SetAside(upper, string(m.dir), p)
+	l, err := m.readLayout(id)
+	if err != nil { // then all of the pod's directory may be needed
+		_, err = poddir.SetAside(m.dir.Pod(id), string(m.dir), p)
 		return err
 	}
 
-	_, err := poddir.SetAside(m.dir.LayerImage(id), string(m.dir), p)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return os.Remove(upper)
+	_, err = poddir.SetAside(m.keptLayerPath(id, l), string(m.dir), p)
+	return err
 }
 
 // makeKeptLayer leaves it to makeLayer to make a layer of empty directories.
@@ -242,13 +253,23 @@ func (c *containerRun) makeLayerImage(ctx context.Context, bytes, inodes int64) 
 	if err == nil {
 		c.layerFS, err = layerfs.Create(ctx, c.dir.LayerImage(c.id), bytes, inodes)
 	}
-	if err == nil || ctx.Err() != nil || storedir.IsDiskFull(err) {
+	if err == nil || ctx.Err() != nil || isTransient(err) {
 		return err
 	}
 
 	c.pod.Agent.WarnOnce("layer images", "pods that keep their files can exceed their limit on disk until they are "+
 		"evicted; that needs root, loop devices and e2fsprogs, or project quotas", "error", err)
 	return os.RemoveAll(c.dir.LayerImage(c.id))
+}
+
+// isTransient is true of a failure that must not cost a pod its limit for good.
+func isTransient(err error) bool {
+	if exit, ended := errors.AsType[*exec.ExitError](err); ended && !exit.Exited() {
+		return true
+	}
+
+	shortages := []error{unix.EMFILE, unix.ENFILE, unix.ENOMEM, unix.EAGAIN, unix.EBUSY}
+	return storedir.IsDiskFull(err) || slices.ContainsFunc(shortages, func(e error) bool { return errors.Is(err, e) })
 }
 
 func (c *containerRun) fillLayerImage(ctx context.Context, configID string, limit, room int64) error {
@@ -264,13 +285,21 @@ func (c *containerRun) fillLayerImage(ctx context.Context, configID string, limi
 		return err
 	}
 
-	// Through these links the layer has the same paths as any other, by which a run is known in tables of mounts.
+	return errors.Join(layerfs.Sync(c.layerFS.Path("")), c.linkLayerImage())
+}
+
+// linkLayerImage gives the layer the same paths as any other, by which a run is known in tables of mounts. On the
+// machine the links lead nowhere.
+func (c *containerRun) linkLayerImage() error {
 	links := c.dir.Writable(keptRef(c.id))
-	return errors.Join(
-		layerfs.Sync(c.layerFS.Path("")),
-		os.Symlink(filepath.Join(keeper.LayerDir, layerfs.UpperDir), links[0]),
-		os.Symlink(filepath.Join(keeper.LayerDir, layerfs.WorkDir), links[1]),
-	)
+	for i, dir := range []string{layerfs.UpperDir, layerfs.WorkDir} {
+		err := os.Symlink(filepath.Join(keeper.LayerDir, dir), links[i])
+		if err != nil && !errors.Is(err, fs.ErrExist) {
+			return fmt.Errorf("linking the pod's layer: %w", err)
+		}
+	}
+
+	return nil
 }
 
 func (c *containerRun) fillLayerDirs(ctx context.Context, configID string, limit, room int64) error {

@@ -164,6 +164,8 @@ func TestDamagedLayerImageCostsOnlyItsPod(t *testing.T) {
 	m.reboot(func() {
 		m.await("the end of the loop devices", func() bool { return len(m.listLoopDevices()) == 0 })
 		for _, image := range m.glob("pods/*/layer.img") {
+			check(os.Remove(filepath.Dir(image) + "/keptlayer/upper")) // as a cleanup of dangling links does
+
 			const superblock, freeInodesOfGroup = 1024, 4096 + 0xe
 			file := must(os.OpenFile(image, os.O_WRONLY, 0))
 			if image == lost {
