@@ -16,9 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"golang.org/x/sys/unix"
 )
@@ -45,7 +43,7 @@ type process struct {
 	probes   map[int]bool // the pids of those that run
 }
 
-func (p *Runner) runProcess(ctx context.Context, whole *workload.Pod, r runner.Running) error {
+func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
 	own := *p
 	own.services = r.ServiceVariables(ctx)
 
@@ -57,9 +55,6 @@ func (p *Runner) runProcess(ctx context.Context, whole *workload.Pod, r runner.R
 
 	if done, err := s.resumeProcess(ctx); done {
 		return err
-	}
-	if ctx.Err() == nil && agent.MustNotRepeat(whole, &r.Pod) {
-		return &exitError{255, errors.New("it is gone without an exit status, as after a restart of its machine")}
 	}
 
 	for ctx.Err() == nil {

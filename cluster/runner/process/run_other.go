@@ -8,11 +8,10 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 func remains(runner.Running) bool { return false }
 
-func (*Runner) runProcess(context.Context, *workload.Pod, runner.Running) error {
+func (*Runner) runProcess(context.Context, runner.Running) error {
 	return fmt.Errorf("cluster: Runner needs Unix: %w", errors.ErrUnsupported)
 }
