@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -35,9 +36,10 @@ func TestWhatIsMissingSkipsOrFails(t *testing.T) {
 
 	t.Setenv("CI", "true") // another project's CI must not change the result
 
+	suffix := map[string]string{"windows": ".exe"}[runtime.GOOS]
 	for i, c := range cases {
 		bin := t.TempDir()
-		if err := os.WriteFile(filepath.Join(bin, c.installed), nil, 0o700); err != nil {
+		if err := os.WriteFile(filepath.Join(bin, c.installed+suffix), nil, 0o700); err != nil {
 			t.Fatal(err)
 		}
 		t.Setenv("PATH", bin)
