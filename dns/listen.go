@@ -26,7 +26,7 @@ func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
 		listen = cfg.Network.Listen
 	}
 
-	const tries = 20
+	tries := 20
 	family := familySuffix(address, cfg.Listen)
 	for try := 1; ; try++ {
 		l, err := listen(ctx, "tcp"+family, address)
@@ -48,6 +48,9 @@ func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
 		}
 
 		l.Close()
+		if platform.IsAddrInUse(err) {
+			tries = platform.FreePortTries
+		}
 		if !strings.HasSuffix(address, ":0") || try == tries {
 			return err
 		}

@@ -57,7 +57,7 @@ type trafficCounters struct {
 func (t *transport) startListening(addr string) error {
 	err := t.bindSockets(addr)
 	// A port that is free for TCP may be taken for UDP.
-	for try := 0; try < 9 && strings.HasSuffix(addr, ":0") && errors.Is(err, ErrAddrInUse); try++ {
+	for try := 1; try < platform.FreePortTries && strings.HasSuffix(addr, ":0") && errors.Is(err, ErrAddrInUse); try++ {
 		err = t.bindSockets(addr)
 	}
 

@@ -2,6 +2,10 @@ package platform
 
 import "net"
 
+// FreePortTries is how often to ask for a TCP port, until [IsAddrInUse] is false for the same UDP port. Windows hands
+// out ports in sequence, and Hyper-V reserves runs of several hundred for each protocol.
+const FreePortTries = 2000
+
 // DatagramBuffer receives datagrams as Linux does: one that is too long is truncated, and keeps its sender. The data
 // that a call returns is valid until the next call.
 type DatagramBuffer struct {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -64,7 +65,9 @@ func Listen(network clusterparts.Network, listen string, guard Guard) (p *Port, 
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	_, port, _ := net.SplitHostPort(listen)
 	for try := 0; p.packets == nil; try++ { // a free TCP port may be taken for UDP
-		if err = p.bind(listen); err != nil && (port != "0" || try == 20) {
+		err = p.bind(listen)
+		mayRetry := try < 20 || try < platform.FreePortTries && platform.IsAddrInUse(err)
+		if err != nil && (port != "0" || !mayRetry) {
 			p.cancel()
 			return nil, fmt.Errorf("cluster: listening on %s: %w", listen, err)
 		}
