@@ -19,11 +19,11 @@ import (
 //
 // DirRole fails if the directory cannot be read.
 func DirRole(dir string) (state.Role, error) {
-	_, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
+	// ReadDir would not do for this, since on Windows it takes a file for a missing directory.
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
-	if err != nil {
+	if _, err := os.ReadDir(dir); err != nil {
 		return "", fmt.Errorf("cluster: reading the role of a node: %w", err)
 	}
 

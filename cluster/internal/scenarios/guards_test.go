@@ -38,6 +38,7 @@ func TestGuardThatIsNotEnforcedRefuses(t *testing.T) {
 		"waived":      {cluster.Config{Run: declared, Waive: []string{"seccompProfile"}}, workload.Succeeded, []string{"limits.memory", "seccompProfile"}},
 		"a plain Run": {cluster.Config{Run: succeed}, workload.Succeeded, nil},
 	} {
+		c.cfg.Resources = map[string]int64{"memory": 1 << 20} // only Linux offers some by default
 		onOneNode(t, c.cfg, func(s *simulation, n *cluster.Node) {
 			s.applyText(n, guardedJob)
 			got := guardedPod(s, n).Status
