@@ -3,6 +3,7 @@ parts=(./raftstore/... ./membership/... ./scheduler/... ./service/... ./dns/... 
 
 define one-address-quickstart "the README's quickstart, with 127.0.0.1 as the only address" quickstart_as_on_macos
 define one-address-tests "the README's tests, with 127.0.0.1 as the only address" readme_tests_on one-address
+define one-address-tutorial 'the tutorial, with 127.0.0.1 as the only address' tutorial_as_on_macos
 define wine-quickstart "the README's quickstart, under Wine" readme_quickstart_on wine
 define wine-tests "the README's tests, under Wine" readme_tests_on wine
 define 386 "the six parts' short tests on 386" short_tests_on 386 "${parts[@]}"
@@ -47,6 +48,12 @@ readme_quickstart_on() { # SYSTEM FLAG...
 
 # On Linux the quickstart would choose network namespaces, which macOS lacks.
 quickstart_as_on_macos() { readme_quickstart_on one-address -mode userspace; }
+
+# -short leaves this test out.
+tutorial_as_on_macos() {
+	expect_tests TestTutorial
+	test_on one-address -run 'TestTutorial$' ./examples/tickets
+}
 
 # As for the README's reader, a test skips if the system lacks a program or a right.
 readme_tests_on() { # SYSTEM

@@ -42,9 +42,11 @@ jobs:
           check-latest: true
           cache: false
 
-      # .ci/lib.sh has the same command as readme_commands, but needs a newer bash than that of macOS.
+      # As readme_commands in .ci/lib.sh, which needs GNU's tools. The check keeps an empty command from passing.
       - name: Read the README's commands
-        run: grep -m1 -A2 '^```sh' README.md | sed '1d; s/ *#.*//' | tee "$RUNNER_TEMP/commands"
+        run: |
+          sed -n '/^```sh/ { n; N; p; q; }' README.md | sed 's/ *#.*//' | tee "$RUNNER_TEMP/commands"
+          test "$(grep -c '^go ' "$RUNNER_TEMP/commands")" = 2
 
       - name: The quickstart
         run: bash -exc "$(sed -n 1p "$RUNNER_TEMP/commands")"
