@@ -2,6 +2,7 @@ package agent
 
 import (
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -15,20 +16,9 @@ func runsOnce(p *workload.Pod) bool {
 }
 
 // MustNotRepeat reports whether a runner that finds a container gone has to report an exit, and not start it again.
-// whole is the pod as Run got it, and only is the same pod as RunContainers passes it on. The status decides, since a
-// power cut may take the node's own records.
+// whole is the pod as Run got it, and only is the same pod as RunContainers passes it on.
 func MustNotRepeat(whole, only *workload.Pod) bool {
-	if !runsOnce(whole) {
-		return false
-	}
-
-	s := &whole.Status
-	for _, c := range s.Containers {
-		if c.Name == only.MainName() {
-			return !c.Started.IsZero() && c.Restarts == only.Status.Restarts
-		}
-	}
-	return whole.MainName() == only.MainName() && !s.Started.IsZero() && s.Restarts == only.Status.Restarts
+	return runsOnce(whole) && podrun.HasStarted(whole, only)
 }
 
 // endsByReboot reports whether a pod's main container will not run again after a restart of the machine.

@@ -65,6 +65,7 @@ func (rc *reconciler) beginRun(
 	run := rc.agent.runs.Begin(s.ctx, r, s.output)
 	run.OnEnforces = rc.reportUnenforced
 	run.OnWaits = rc.say
+	run.RunsOnce = runsOnce(&r.Pod)
 	s.current = run
 	rc.noteSizeAtStart(r)
 	rc.markIfPaused(run)

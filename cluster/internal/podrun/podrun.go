@@ -47,6 +47,8 @@ type Run struct {
 	OnWaits func(message string)
 	// OnlyFiles is behind WantsOnlyFiles. It may be set before the runner is called.
 	OnlyFiles bool
+	// RunsOnce is behind MustNotRepeat. It may be set before the runner is called.
+	RunsOnce bool
 
 	// Containers is behind runner.RunContainers. Without it that runs the main container alone. It may be set before
 	// the runner is called.

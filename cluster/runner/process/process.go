@@ -91,5 +91,7 @@ func (p Runner) Run(ctx context.Context, r runner.Running) error {
 		return &clusterparts.FieldError{Object: "cluster.Processes", Path: "Running", Reason: "must come from a node"}
 	}
 	r.Agent.HoldProbes()
-	return runner.RunContainers(ctx, r, p.runProcess)
+	return runner.RunContainers(ctx, r, func(ctx context.Context, only runner.Running) error {
+		return p.runProcess(ctx, &r, only)
+	})
 }

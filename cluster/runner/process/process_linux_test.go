@@ -262,6 +262,27 @@ func TestProcessesEndWithNode(t *testing.T) {
 	h.awaitPIDs("pids", 2) // being stopped by its node is not the job's failure
 }
 
+func TestProcessOfAManifestWithNeverDoesNotRunAgainAfterAReboot(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+
+	pod := shellPod(`echo $$ >>$SHARED/pids; exec sleep 600`)
+	pod.Image, pod.Container, pod.Restart = "unused", "c", workload.Never
+	h.putPod("once", pod)
+	must(h.n.Pods.Wait(t.Context(), "default/once"))(t)
+
+	own := h.awaitPIDs("pids", 1)[0]
+	shim := must(strconv.Atoi(processStat(own)[1]))(t)
+	check(t, h.n.Close())
+	check(t, syscall.Kill(-shim, syscall.SIGKILL))
+	h.awaitDeath(own, shim)
+
+	h.restartNode("n1")
+	if exit := h.awaitExit("once"); exit.Code != 255 {
+		t.Errorf("it has ended with %+v", exit)
+	}
+}
+
 // A record may name pids that are others' by now.
 func TestForeignProcessIsNotAdopted(t *testing.T) {
 	t.Parallel()

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"golang.org/x/sys/unix"
 )
@@ -43,7 +44,7 @@ type process struct {
 	probes   map[int]bool // the pids of those that run
 }
 
-func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
+func (p *Runner) runProcess(ctx context.Context, whole *runner.Running, r runner.Running) error {
 	own := *p
 	own.services = r.ServiceVariables(ctx)
 
@@ -55,6 +56,11 @@ func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
 
 	if done, err := s.resumeProcess(ctx); done {
 		return err
+	}
+
+	// A tethered process is stopped at each restart of the node's program, which is no failure of its own.
+	if ctx.Err() == nil && !s.isTethered() && mustNotRepeat(whole, &r.Pod) {
+		return &exitError{255, errors.New("it is gone without an exit status, as after a restart of its machine")}
 	}
 
 	for ctx.Err() == nil {
@@ -69,6 +75,14 @@ func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
 	}
 
 	return nil
+}
+
+// mustNotRepeat reports whether a process that is gone has ended for good. only is whole with just that container.
+func mustNotRepeat(whole *runner.Running, only *workload.Pod) bool {
+	agent, fromNode := whole.Agent.(interface {
+		MustNotRepeat(whole, only *workload.Pod) bool
+	})
+	return fromNode && agent.MustNotRepeat(&whole.Pod, only)
 }
 
 func (s *processRun) isTethered() bool { return s.EndWithNode || s.pod.AtMostOne }

@@ -12,6 +12,6 @@ import (
 
 func remains(runner.Running) bool { return false }
 
-func (*Runner) runProcess(context.Context, runner.Running) error {
+func (*Runner) runProcess(context.Context, *runner.Running, runner.Running) error {
 	return fmt.Errorf("cluster: Runner needs Unix: %w", errors.ErrUnsupported)
 }
