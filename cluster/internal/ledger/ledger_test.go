@@ -242,3 +242,16 @@ func TestWorkerIsBelievedOnlyAfterARestore(t *testing.T) {
 		}
 	})
 }
+
+func TestAdoptedClaimKeepsItsReclaimPolicy(t *testing.T) {
+	forWorker(t, func(t *testing.T, l Ledger) {
+		must(l.Store.Put(t.Context(), schema.Nodes+"w", []byte(`{"status":{"cluster":"earlier"}}`)))
+		must(l.Store.Put(t.Context(), claimKey, []byte(`{"name":"c","status":{"new":true,"reclaimPolicy":"Retain"}}`)))
+		must(l.Enter(t.Context(), volume.Finding{Kind: volume.Present, Keys: []string{"default/c"}}))
+
+		status := must(l.claimRows().Get(t.Context(), "default/c")).Value.Status
+		if status.Node != "w" || status.ReclaimPolicy != workload.ReclaimRetain {
+			t.Errorf("the claim has the status %+v", status)
+		}
+	})
+}

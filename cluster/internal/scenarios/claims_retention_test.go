@@ -100,3 +100,26 @@ func TestRestoreFindsADirectoryThatWasRetainedSince(t *testing.T) {
 		}
 	})
 }
+
+func TestRetainedEphemeralDirectoryOutlastsItsRow(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
+		const key = "default/a-scratch"
+		n := s.Node("n1")
+		must(n.Pods.Put(s.ctx, "default/a", withScratch(workload.Pod{})))(s.t)
+		file := filepath.Join(s.awaitRun(n, "a").VolumeDir("scratch"), "work")
+		check(s.t, os.WriteFile(file, nil, 0o600))
+
+		retainClaim(s.t, n, key)
+		time.Sleep(time.Minute)
+
+		// A restored store lacks both rows.
+		must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error {
+			tx.Delete(schema.Pods + "default/a")
+			tx.Delete(schema.Claims + key)
+			return nil
+		}))(s.t)
+
+		time.Sleep(2 * time.Minute)
+		must(os.Stat(file))(s.t)
+	})
+}
