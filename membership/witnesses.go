@@ -107,8 +107,12 @@ func (in *inbox) reviewSuspects(cfg *settings) (failed []verdict, due []string) 
 	needed := min(cfg.timing.suspicionMult-1, len(in.up)-in.suspects)
 	for wire, a := range in.accusations {
 		s := in.suspicions[wire]
+
+		// memberlist keeps the incarnation at which a suspicion began, and the verdict on an exit has a later one.
+		applies := s.incarnation == a.incarnation || a.hasVerdict && s.incarnation < a.incarnation
+
 		switch age := time.Since(in.createdAt) - s.since; {
-		case !s.suspect || s.incarnation != a.incarnation:
+		case !s.suspect || !applies:
 		case age >= cfg.shortestSuspicion(len(in.up)) && (a.hasVerdict || len(a.accusers) >= needed):
 			failed = append(failed, verdict{wire: wire, incarnation: a.incarnation})
 		case age >= cfg.ProbeInterval && !a.called && in.roll == nil && len(due) < rollCallSize:
