@@ -90,6 +90,7 @@ func TestEachPipelinedQueryIsAnswered(t *testing.T) {
 			seen := map[uint16]bool{}
 			for range want {
 				m, err := c.ReadMsg()
+				synctest.Wait() // a query counts as waiting until just after its reply has made way for the next
 				if err != nil || m.Rcode != mdns.RcodeNameError || seen[m.Id] || srv.waiting.Load() > maxOwedReplies+1 {
 					t.Fatalf("after %d replies, with %d waiting: %v, %v", len(seen), srv.waiting.Load(), m, err)
 				}
