@@ -60,7 +60,8 @@ func (c *containerRun) removeUnrecordedRuns() error {
 	}
 
 	for _, ref := range runs {
-		if isRecorded[ref] || !c.dir.HasProcess(ref) {
+		isOfPod := ref.Run == pauseName // it never has a record, and its end would kill all containers
+		if isRecorded[ref] || isOfPod || !c.dir.HasProcess(ref) {
 			continue
 		}
 		if err := c.removeRun(ref); err != nil {
