@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -58,7 +59,7 @@ func (r *Registry) run(ctx context.Context) error {
 	recording.Go(func() {
 		follow := func(ctx context.Context) error { return r.call(ctx, r.followRepositories) }
 		retry.Forever(ctx, sweepInterval, follow, func(err error) {
-			if r.Err() == nil {
+			if r.Err() == nil && !errors.Is(err, clusterparts.ErrClosed) {
 				r.cfg.Logger.Warn("new images may lose their names in a restore", "error", err)
 			}
 		})
