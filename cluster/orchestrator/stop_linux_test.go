@@ -29,7 +29,7 @@ func (m *machine) runDiaryPod() {
 	const common = `"image": "registry.cluster.local/busybox:1", "workingDir": "/data",
 		"volumeMounts": [{"name": "data", "mountPath": "/data"}]`
 	m.postJSON(token, "pods", `{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"}, "spec": {
-		"nodeSelector": {"kubernetes.io/hostname": "s1"}, "restartPolicy": "Never",
+		"nodeSelector": {"kubernetes.io/hostname": "s1"}, "restartPolicy": "OnFailure",
 		"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
 		"initContainers": [{"name": "init", `+common+`, "command": ["sh", "-c", "echo init >>diary"]}],
 		"containers": [{"name": "db", `+common+`,

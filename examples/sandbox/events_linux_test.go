@@ -143,13 +143,15 @@ func (s *trial) reboot() {
 }
 
 func (s *trial) failToSave() {
-	s.expect("POST /run", script("truncate -s 100G /huge"), `"code":0`)
+	// The registry can create no file while a file has the name of its directory.
+	const uploads = "/var/lib/sandbox/registry/uploads"
+	s.operate(s.server, "rm -r "+uploads+" && touch "+uploads)
 	s.expect("PUT /expiry", `{"ttl": 1}`, "")
 	s.await("GET", "", `"state":"saving","reason":"SaveFailed"`)
 
 	s.await("GET /files/work", "", "a save fails")
 	s.await("POST /start", "", `"node":"worker"`)
-	s.expect("DELETE /files/huge", "", "")
+	s.operate(s.server, "rm "+uploads+" && mkdir "+uploads)
 }
 
 func (s *trial) sleepByCommand() {
