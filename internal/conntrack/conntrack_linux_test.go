@@ -54,14 +54,15 @@ func host(t *testing.T) *nstest.Host {
 	return h
 }
 
-// send starts a UDP flow and returns its source and destination.
+// send starts a UDP flow and returns its source and destination. The socket stays open, or the kernel could give its
+// port to a later one, and the two would be one flow.
 func send(t *testing.T, h *nstest.Host, to string) (from, dst netip.AddrPort) {
 	t.Helper()
 	c, err := h.DialContext(t.Context(), "udp", to)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	t.Cleanup(func() { c.Close() })
 
 	if _, err := c.Write([]byte("x")); err != nil {
 		t.Fatal(err)
