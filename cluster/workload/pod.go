@@ -372,6 +372,10 @@ type PodStatus struct {
 	// Taken is nil unless [Table.Take] has taken the pod out of a set.
 	Taken *Taken `json:"taken,omitempty"`
 
+	// Room is "Released" if a finished pod has given up its requests, except that for disk, because its save has
+	// failed. It is "Wanted" while [Pods.Restart] waits to get them back, and otherwise empty.
+	Room string `json:"room,omitempty"`
+
 	// AwaitsStartup means that the main container runs, and has yet to pass its PostStart hook or its Startup probe.
 	AwaitsStartup bool `json:"awaitsStartup,omitempty"`
 	// Outcome is set once a pod that is deleted or evicted has stopped, just before the pod leaves its node. Outcome is

@@ -1,16 +1,24 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-var errStillStopping = errors.New("workload: the pod has not stopped yet")
+var (
+	errStillStopping = errors.New("workload: the pod has not stopped yet")
+	errLacksRoom     = errors.New("workload: the pod has given up its room")
+)
+
+// roomPatience is how long Restart waits for the scheduler, which may have to preempt other pods.
+const roomPatience = 15 * time.Second
 
 // Restart starts a pod with KeepFiles again, and sets its Expires; the zero time means never. Use [Pods.Wait] to wait
 // for the start. The only option that is allowed is raftstore.If.
@@ -19,12 +27,15 @@ var errStillStopping = errors.New("workload: the pod has not stopped yet")
 // is called off. A pod that holds no files, such as a saved one, starts from its Image once any node has room. Either
 // may get other addresses. Restart waits for a pod that is stopping. Of a pod that runs, it only sets the expiry.
 //
+// After a failed save the node keeps no room for the pod, and Restart waits up to 15 s for the scheduler to find some.
+//
 // Errors: raftstore.ErrNotFound; a *clusterparts.FieldError for a pod without KeepFiles or of a set, and for a year
-// beyond 9999; raftstore.ErrConflict if the pod is being deleted, or the node with its files is silent or drained; the
-// errors of the store.
+// beyond 9999; raftstore.ErrConflict if the pod is being deleted, or the node with its files is silent, drained or
+// full; the errors of the store.
 func (t *Pods) Restart(
 	ctx context.Context, key string, expires time.Time, opts ...raftstore.WriteOption,
 ) (raftstore.Revision, error) {
+	var giveUp time.Time
 	for {
 		rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
 			return t.raw.UpdateTx(tx, key, func(p *Pod) error { return t.restartTx(tx, p, expires) })
@@ -35,6 +46,9 @@ func (t *Pods) Restart(
 
 		if errors.Is(err, errStillStopping) {
 			err = t.awaitRow(ctx, key, (*Pod).judgeStop)
+		} else if errors.Is(err, errLacksRoom) {
+			giveUp = cmp.Or(giveUp, time.Now().Add(roomPatience))
+			err = t.askForRoom(ctx, key, giveUp, opts)
 		}
 		if err != nil {
 			return 0, fmt.Errorf("workload: restarting pod %s: %w", key, err)
@@ -51,6 +65,34 @@ func (p *Pod) judgeStop() (isOver bool, _ error) {
 		return true, fmt.Errorf("%s: %w", s.Message, raftstore.ErrConflict)
 	}
 	return false, nil
+}
+
+// askForRoom returns nil once the request is granted, or void: each failed save releases the room anew.
+func (t *Pods) askForRoom(ctx context.Context, key string, giveUp time.Time, opts []raftstore.WriteOption) error {
+	var node string
+	_, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		return t.raw.UpdateTx(tx, key, func(p *Pod) error {
+			node = p.Status.Node
+			if p.Status.Room != "" {
+				p.Status.Room = schema.RoomWanted
+			}
+			return nil
+		})
+	}, opts...)
+	if err != nil {
+		return fmt.Errorf("asking for room: %w", err)
+	}
+
+	waiting, cancel := context.WithDeadline(ctx, giveUp)
+	defer cancel()
+
+	err = t.awaitRow(waiting, key, func(p *Pod) (bool, error) { return p.Status.Room != schema.RoomWanted, nil })
+	if err != nil && waiting.Err() != nil && ctx.Err() == nil {
+		return fmt.Errorf("node %s has its files, and no room for it; save the pod first: %w",
+			node, raftstore.ErrConflict)
+	}
+
+	return err
 }
 
 func (t *Pods) restartTx(tx *raftstore.Tx, p *Pod, expires time.Time) error {
@@ -94,6 +136,8 @@ func (t *Pods) placeOnFilesTx(tx *raftstore.Tx, p *Pod, before *PodStatus) error
 	case node.isDraining():
 		return fmt.Errorf("node %s has its files, and is drained; save the pod first: %w",
 			before.Node, raftstore.ErrConflict)
+	case before.Room != "":
+		return errLacksRoom
 	}
 
 	s := &p.Status

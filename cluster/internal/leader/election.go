@@ -154,7 +154,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		&nodeController{e.cfg.Timings.Failover, v, e.cfg.KeepsWorkersWaiting, e.cfg.LastConditions},
 		&awayController{&e.cfg, v, newProber()},
 		resizeController{e, v},
-		saver{e.cfg.Session, v},
+		saver{e.cfg.Session, v, e.cfg.Scheduler},
 	}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})

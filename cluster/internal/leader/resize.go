@@ -156,7 +156,7 @@ func (j *resizeJudge) judgePod(ctx context.Context, row podRow) error {
 	}
 
 	others := slices.DeleteFunc(j.view.Pods.By(workload.ByNode, p.Status.Node), func(other podRow) bool {
-		return other.Key == row.Key || !takesRoom(other.Value)
+		return other.Key == row.Key || !takesRoom(other.Value) || other.Value.Status.Room != ""
 	})
 
 	// A size that was infeasible has no reservation, and gets one before it is judged further.

@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
 )
 
 const (
@@ -29,8 +30,9 @@ const (
 // saver takes a snapshot of each pod that has stopped for workload.Save, and then takes the pod from its node. The
 // files stay there until the write that gives the pod its new image.
 type saver struct {
-	session func(podKey string) *session.Session
-	view    *view.View
+	session   func(podKey string) *session.Session
+	view      *view.View
+	scheduler *loop.Config // may be nil
 }
 
 // Run has the keys of pods in its queue. The names of the nodes come there too.
@@ -108,12 +110,27 @@ func (c saver) savePod(ctx context.Context, env *workload.Env, key string) (time
 		return savePoll, explain(cause.Saving, "it will be saved when node "+s.Node+" has found its files")
 	case err != nil:
 		why := events.Shorten("it is not saved, and its files stay on node " + s.Node + ": " + cause.Describe(err))
-		return 0, errors.Join(fmt.Errorf("saving pod %s: %w", key, err), explain(cause.SaveFailed, why))
+		return 0, errors.Join(fmt.Errorf("saving pod %s: %w", key, err), c.noteFailure(ctx, env, p, why))
 	}
 
 	return 0, change(func(p *workload.Pod) {
 		p.Image, p.PullPolicy = image, workload.PullIfNotPresent
 		MarkSaved(p)
+	})
+}
+
+func (c saver) noteFailure(ctx context.Context, env *workload.Env, p *workload.Pod, why string) error {
+	room := ""
+	if canRegainRoom(c.scheduler, p) {
+		room = schema.RoomReleased
+	}
+
+	if s := &p.Status; s.Cause == cause.SaveFailed && s.Message == why && s.Room == room {
+		return nil
+	}
+
+	return changeKeptPod(ctx, env, p, env.Fenced(), func(p *workload.Pod) {
+		p.Status.Cause, p.Status.Message, p.Status.Room = cause.SaveFailed, why, room
 	})
 }
 

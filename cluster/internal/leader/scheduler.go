@@ -236,12 +236,19 @@ func (c schedulerController) evictFromLiveNode(
 // podForScheduler adds the cluster's own rules. To avoid unfit nodes is a preference, since the pod may fit nowhere
 // else and those nodes may have been repaired. The default spread would draw the pod back to the gap that it has left.
 func podForScheduler(p *workload.Pod) scheduler.Pod {
+	if p.Status.Room == schema.RoomWanted {
+		return podThatWantsRoom(p)
+	}
+
 	out := p.ForScheduler()
 	if p.Image != "" {
 		out.NodeAffinity = requireImageNode(out.NodeAffinity)
 	}
 
 	markNeededVersion(p, &out)
+	if p.Status.Room == schema.RoomReleased {
+		releaseRoom(&out)
+	}
 
 	// A pool refills into the room that a saved pod has freed, and would keep that pod from coming back.
 	if p.KeepFiles && p.Origin.Kind != "" && out.Priority > math.MinInt32 {

@@ -121,6 +121,9 @@ func (b binder) bindTx(ctx context.Context, tx *raftstore.Tx, to loop.Binding) e
 		return err
 	}
 
+	if row.Value.Status.Room == schema.RoomWanted {
+		return b.regainRoomTx(tx, to.Placement)
+	}
 	return b.env.Pods.BindTx(tx, to.Placement)
 }
 

@@ -229,6 +229,11 @@ func (n *nodePods) addPod(p *listedPod) {
 	}
 
 	n.requested[scheduler.ResourcePods]++
+	if p.pod.Status.Room != "" {
+		n.requested["ephemeral-storage"] += float64(p.pod.Requests["ephemeral-storage"])
+		return
+	}
+
 	n.requested[p.pod.Share.Resource] += float64(p.pod.Share.Milli) / 1000
 	for name, amount := range p.pod.Requests {
 		n.requested[name] += float64(amount)

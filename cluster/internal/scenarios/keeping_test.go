@@ -303,6 +303,59 @@ func TestFailedSaveLosesNothingAndSaysWhy(t *testing.T) {
 	})
 }
 
+func TestPodThatCannotBeSavedFreesItsRoom(t *testing.T) {
+	atKeptSite(t, workload.TakeOptions{SaveAtExpiry: true}, func(s *keptSite) {
+		var attempts atomic.Int64
+		s.afterSnapshots(func() error {
+			attempts.Add(1)
+			return errors.New("full")
+		})
+		failToSave := func() {
+			must(s.n.Pods.SetExpiry(s.ctx, s.key, time.Now()))(s.t)
+			s.awaitCause(cause.SaveFailed)
+		}
+
+		rival := workload.Pod{
+			Requests:     map[string]int64{"slot": 2},
+			NodeSelector: clusterparts.Labels{clusterparts.LabelHostname: s.home},
+		}
+		must(s.n.Pods.Put(s.ctx, "default/rival", rival))(s.t)
+		failToSave()
+		s.within(time.Minute, "the room is free", func() bool { return s.runsPod("default/rival") })
+
+		// Another attempt does not take the room back, and a restart does not overcommit the node.
+		if s.n.Pods.Save(s.ctx, s.key) == nil {
+			s.t.Fatal("it is saved")
+		}
+		if _, err := s.n.Pods.Restart(s.ctx, s.key, time.Time{}); !errors.Is(err, raftstore.ErrConflict) {
+			s.t.Fatalf("a restart on a full node: %v", err)
+		}
+		if n := attempts.Load(); n > 12 {
+			s.t.Errorf("%d attempts to save it", n)
+		}
+		s.expectWork("hours")
+
+		must(s.n.Pods.Delete(s.ctx, "default/rival"))(s.t)
+		check(s.t, s.n.Cordon(s.ctx, s.home))
+		s.restart()
+		check(s.t, s.n.Uncordon(s.ctx, s.home))
+		s.expectWork("hours")
+
+		// The ready pods of a pool make way, as for a saved pod.
+		failToSave()
+		ready := keptPod()
+		ready.Requests = map[string]int64{"slot": 1}
+		s.rollOut(s.n, poolKey, workload.Set{Pool: &workload.Pool{Buffer: 4}, Pod: ready})
+
+		s.restart()
+		s.expectWork("hours")
+		time.Sleep(time.Minute)
+		if status := must(s.n.Sets.Status(s.ctx, poolKey))(t); status.Ready != 3 {
+			t.Errorf("%d pods of the pool are ready; want 3", status.Ready)
+		}
+	})
+}
+
 func TestPodThatNeverStartedNeedsNoSnapshot(t *testing.T) {
 	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
 		s.key = "default/typo"

@@ -13,6 +13,12 @@ const (
 	GuardSingleProcessOOMKill = "singleProcessOOMKill"
 )
 
+// The values of workload.PodStatus.Room.
+const (
+	RoomReleased = "Released"
+	RoomWanted   = "Wanted"
+)
+
 // These are a node's answers for a finished pod whose files it does not have. Both match ErrNotRunning.
 var (
 	ErrFilesLost    = fmt.Errorf("%w, and its node has lost its files", ErrNotRunning)
