@@ -18,7 +18,7 @@ var poolSet = orchestrator.Command{
 		flags.IntVar(&pool.Buffer, "buffer", 2, "the `number` of sandboxes to keep ready")
 		flags.Int64Var(&pool.CPU, "cpu", 1000, "the CPU of each sandbox, in `millicores`")
 		flags.Int64Var(&pool.Memory, "memory", 512, "its memory, in `MiB`")
-		flags.Int64Var(&pool.Disk, "disk", 1024, "what it may write to the disk, in `MiB`")
+		flags.Int64Var(&pool.Disk, "disk", 1024, "what it may write to the disk, in `MiB`; at most 16384")
 		flags.Int64Var(&pool.PIDs, "pids", 256, "the `number` of its processes and threads")
 		flags.StringVar(&pool.RuntimeClass, "runtime-class", "", "a `name` from the setting containers.runtimeClasses")
 		flags.BoolVar(&pool.HostUsers, "host-users", false, "no user namespace, for gVisor or Linux before 6.3")

@@ -6,8 +6,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/opencontainers/go-digest"
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
+
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
+	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -54,6 +59,37 @@ func TestSavesStayJustAsLongAsTheirPodNeedsThem(t *testing.T) {
 		expect("after the pod", 0)
 		if left := m.files("blobs"); left > 0 {
 			t.Errorf("%d blobs are left", left)
+		}
+	})
+}
+
+func TestSaveWithinItsPodsLimitMayPassMaxBlobBytes(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		const size = 33 << 20
+		s, node := newSite(t, 1, nil), newPodsNode(newPicture(1000).layer)
+		n, changes := s.Node("n1"), make([]byte, size)
+		id := digest.FromBytes(changes)
+		node.blobs[id], node.offer.Layers[1] = changes, oci.Descriptor{Digest: id, Size: size}
+
+		pod := workload.Pod{Namespace: "default", Name: "box", Image: app, KeepFiles: true}
+		pod.Status = workload.PodStatus{Node: "n1", Placement: 7, Phase: workload.Running, Stop: workload.Save}
+		saveName := schema.SaveName(pod.Key(), pod.Status.Created, 7)
+
+		for _, c := range []struct {
+			name  string
+			limit int64
+			want  error
+		}{{"snapshot:1", size, session.ErrLimit}, {saveName, 0, session.ErrLimit}, {saveName, size, nil}} {
+			pod.Limits = map[string]int64{"ephemeral-storage": c.limit}
+			must(schema.Unchecked[workload.Pod](n.Store, schema.Pods).Put(t.Context(), pod.Key(), pod))
+
+			q := snapshots.Request{Pod: pod.Key(), Name: c.name, MaxBytes: 2 * size, Call: node.answer}
+			q.MayPut = func(string) error { return nil }
+			if _, err := n.Internals().SnapshotReceiver()(t.Context(), q); !errors.Is(err, c.want) {
+				t.Errorf("%s with a limit of %d: %v; want %v", c.name, c.limit, err, c.want)
+			}
 		}
 	})
 }

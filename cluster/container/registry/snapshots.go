@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,8 +17,10 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // basePrefix, before a repository, marks a blob that a node has sent as a layer of that repository's image. So the
@@ -29,6 +32,8 @@ type incomingSnapshot struct {
 	*ownReservations
 	request snapshots.Request
 	target  imageName
+	// savedBytes is what may come beyond Config.MaxBlobBytes, so that a pod within its limit on disk can be saved.
+	savedBytes int64
 
 	// These are set once the offer is accepted.
 	manifest manifest
@@ -133,10 +138,13 @@ func (in *incomingSnapshot) receiveBlobs(ctx context.Context, node snapshots.Lin
 		return err
 	}
 
-	source, err := in.findSource(ctx)
+	row, err := in.node.Pods.Get(ctx, in.request.Pod)
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the pod: %w", err)
 	}
+
+	source := in.findSource(row.Value)
+	in.savedBytes = in.allowanceForSave(row.Value)
 
 	missing, err := in.mountBase(ctx, source)
 	if err != nil {
@@ -196,19 +204,25 @@ func (in *incomingSnapshot) acceptOffer(offer blobshare.Offer) error {
 }
 
 // findSource returns the repository of the container's image, by the pod's row.
-func (in *incomingSnapshot) findSource(ctx context.Context) (repository string, err error) {
-	row, err := in.node.Pods.Get(ctx, in.request.Pod)
-	if err != nil {
-		return "", fmt.Errorf("reading the pod: %w", err)
-	}
-
-	container, _ := row.Value.FindContainer(in.request.Container)
+func (in *incomingSnapshot) findSource(p workload.Pod) (repository string) {
+	container, _ := p.FindContainer(in.request.Container)
 	name, err := parseName(container.Image)
 	if err != nil { // a runner has chosen the image
-		return in.target.repository, nil
+		return in.target.repository
 	}
 
-	return name.repository, nil
+	return name.repository
+}
+
+// allowanceForSave returns the pod's limit on disk if this snapshot is its save, and otherwise 0.
+func (in *incomingSnapshot) allowanceForSave(p workload.Pod) int64 {
+	const disk = "ephemeral-storage"
+
+	saveName := schema.SaveName(p.Key(), p.Status.Created, p.Status.Placement)
+	if p.Status.Stop != workload.Save || in.request.Name != saveName {
+		return 0
+	}
+	return min(cmp.Or(p.Limits[disk], p.TotalLimit(disk)), 1<<50)
 }
 
 // mountBase returns the blobs that the node must send. It takes only those of the pod's own image on trust, since
@@ -220,7 +234,7 @@ func (in *incomingSnapshot) mountBase(ctx context.Context, source string) (missi
 	}
 
 	isSource := func(repository string) bool { return strings.TrimPrefix(repository, basePrefix) == source }
-	left := in.cfg.MaxBlobBytes
+	left := in.cfg.MaxBlobBytes + in.savedBytes
 	for _, blob := range blobs {
 		isListed := slices.Contains(digestsOf(missing), blob.Digest)
 		if isListed || in.mountBlob(ctx, in.target.repository, blob.Digest, isSource) == nil {
