@@ -392,7 +392,7 @@ func TestCommandsOutputCountsForThePodsDisk(t *testing.T) {
 	m.start()
 	p := m.putCommandPod("a", limitedTo("ephemeral-storage", 2<<20))
 	p.launch("loud", commandOf("head -c 3000000 /dev/zero"))
-	m.awaitPod("a", isEvictedWith("its container main"))
+	m.awaitPod("a", isEvictedWith("MiB in the output of its commands"))
 }
 
 func TestFullDiskBlocksNoCommand(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -31,6 +32,9 @@ import (
 
 // layoutFile, in the directory of a pod with KeepFiles, has a layout. A layer that began as empty directories has none.
 const layoutFile = "layer.json"
+
+// layerCheckInterval is how often a running container's layer is checked for layerfs.FS.HasFailed.
+const layerCheckInterval = 2 * time.Second
 
 // layout says how a kept layer was made. It does not change afterwards.
 type layout struct {
@@ -118,6 +122,9 @@ func (c *containerRun) prepareKeptLayer(ctx context.Context, b *bundle) error {
 	b.plan.Layers = c.layout.lowerLayers(b.plan.Layers)
 	b.plan.HasLayerImage = c.layout.HasImage
 	b.plan.RedirectDirs = ofSnapshots > 0 && knowsImages && !b.plan.UserXattrs
+
+	// The node lets a full layer's container pass its limit by a tenth, and a ring takes 9 bits for each byte.
+	b.plan.MaxOutput = c.diskLimit() / 12
 	return nil
 }
 

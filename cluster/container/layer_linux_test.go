@@ -149,6 +149,68 @@ func TestLayerImageOnAFullDisk(t *testing.T) {
 	p.wantMatch(p.readTo("/large", &strings.Builder{}), fs.ErrNotExist)
 }
 
+func TestPodWhoseLayerTurnsReadOnlyEndsAndIsRepaired(t *testing.T) {
+	scale.Gate(t)
+
+	m := newMachine(t, "crun")
+	pod := m.useLayerImages()
+	pod.Restart = workload.Never
+	need.Programs(t, "e2fsck")
+	m.mountOver(m.Runtime.Dir, "-t", "tmpfs", "-o", "size=64m", "tmpfs")
+	m.load(archiveOf(busybox, ""))
+	m.start()
+	p := m.putKeptPod("a", pod)
+	m.exec("a", "sync")
+
+	// Each directory needs a block that the disk below does not have.
+	p.launch("late", commandOf("until [ -e /shared/full ]; do sleep 0.05; done; "+
+		"for i in $(seq 1000); do mkdir /dir$i || break; sync /dir$i; done"))
+	filler := m.Runtime.Dir + "/filler"
+	p.wantMatch(os.WriteFile(filler, make([]byte, 64<<20), 0o600), unix.ENOSPC)
+	m.touch("full")
+
+	m.awaitPod("a", hasFailed)
+	check(os.Remove(filler))
+	p.awaitFiles() // the journal could not be replayed on the full disk
+	p.wantEnd("DiskFailed", "read-only")
+	p.restart()
+	m.exec("a", "mkdir /more; sync /more")
+}
+
+func TestOutputOfCommandsTakesNoKeptPodBeyondItsLimit(t *testing.T) {
+	scale.Gate(t)
+
+	const limit, each = 48 << 20, 3 << 20
+	m := newMachine(t, "crun")
+	pod := m.useLayerImages()
+	pod.Limits["ephemeral-storage"] = limit
+	m.start()
+	p := m.putReady("a", pod)
+	m.equal("the MiB of its files", m.exec("a", fillFunction+"fill /large"), "48\n")
+
+	p.launch("quiet", commandOf("echo little"))
+	for i := range 8 {
+		loud := commandOf(fmt.Sprintf("head -c %d /dev/zero; echo end", each))
+		loud.MaxOutput = each
+		p.launch(fmt.Sprint(i), loud)
+		p.awaitEnd(fmt.Sprint(i))
+	}
+
+	var stored int64
+	for _, file := range m.glob("pods/*/*/command-*") {
+		stored += allocatedBytes(file)
+	}
+	if stored > limit/10 {
+		m.Errorf("the node stores %d bytes for its commands", stored)
+	}
+
+	p.wantAttach("quiet", session.AttachOptions{}, "little\n", 0)
+	for i := range 8 {
+		const tail = 300 << 10
+		p.wantAttach(fmt.Sprint(i), session.AttachOptions{Offset: each - tail}, strings.Repeat("\x00", tail)+"end\n", 0)
+	}
+}
+
 func TestDamagedLayerImageCostsOnlyItsPod(t *testing.T) {
 	scale.Gate(t)
 

@@ -37,6 +37,17 @@ type record struct {
 	Placement uint64 `json:"placement,omitempty"`
 	// KeepsProject is that of runner.Layer.
 	KeepsProject bool `json:"keepsProject,omitempty"`
+	// HasLayerFailed means that the run was killed because its layer took no more writes.
+	HasLayerFailed bool `json:"hasLayerFailed,omitempty"`
+}
+
+// explainExit is errorOf for the recorded run.
+func (r record) explainExit(exit keeper.Exit) error {
+	if r.HasLayerFailed {
+		return &exitError{137, "DiskFailed", "its files became read-only, because its node's disk was full or has " +
+			"failed; the next start repairs them"}
+	}
+	return errorOf(exit, r.OOMCause)
 }
 
 func (r record) write(dir string) error {

@@ -168,7 +168,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 		return c.explainAbsence() // the signal came from the machine's shutdown
 	}
 
-	return errorOf(*c.record.Exit, c.record.OOMCause)
+	return c.record.explainExit(*c.record.Exit)
 }
 
 // start runs the container from a new bundle, on the first runtime that takes it.
@@ -302,7 +302,7 @@ func (c *containerRun) conclude(o outcome) error {
 		c.oomKill.Add(1)
 	}
 
-	return errorOf(*o.Exit, c.record.OOMCause)
+	return c.record.explainExit(*o.Exit)
 }
 
 // renew takes the node's latest promise, less the time that a kill needs.
@@ -392,6 +392,13 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		feed = ticker.C
 	}
 
+	var checkLayer <-chan time.Time
+	if c.layerFS != nil {
+		ticker := time.NewTicker(layerCheckInterval)
+		defer ticker.Stop()
+		checkLayer = ticker.C
+	}
+
 	var stuck <-chan time.Time // nil before the kill
 	for stop, kill := ctx.Done(), c.pod.Kill; ; {
 		var order func()
@@ -402,6 +409,12 @@ func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome
 		case <-feed:
 			c.renew()
 			call.Renew(c.deadline)
+		case <-checkLayer:
+			if o.seen && !o.stopped && c.layerFS.HasFailed() { // it cannot be repaired while it is mounted
+				c.record.HasLayerFailed = true
+				checkLayer, stuck = nil, time.After(keeperPatience)
+				call.Kill()
+			}
 		case <-stop:
 			stop, order = nil, call.Stop
 		case <-kill:

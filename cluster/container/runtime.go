@@ -204,7 +204,8 @@ func (rt *Runtime) Addon() cluster.Addon {
 //
 // The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is
 // "OOMKilled", "StartError" (with 128), "ContainerStatusUnknown" (with 137, if its supervisor had died) or empty; with
-// KeepFiles also, with 255, "FilesLost", or "Rebooted" or "Terminated" if its machine or its node was stopped.
+// KeepFiles also, with 255, "FilesLost", or "Rebooted" or "Terminated" if its machine or its node was stopped,
+// and with 137, "DiskFailed".
 //
 // A container whose image, volumes or runtime are missing has not failed: it waits, and its status says for what.
 // The error has a *runner.PodError if the fault is the pod's own.

@@ -2,7 +2,9 @@ package poddisk
 
 import (
 	"context"
+	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,6 +19,8 @@ type Count struct {
 	ByDevice map[uint64]Amount // Total, by file system of the node
 	// IsPartial means that the count goes on. Only ByDevice is set, to what has been found so far.
 	IsPartial bool
+
+	commands map[string]int64 // by container: the bytes of its Layer that are kept for its commands
 }
 
 // countParts counts the parts of the pod first. What then remains in its directories counts only for the whole.
@@ -26,7 +30,7 @@ func (a *Account) countParts(ctx context.Context, c *Counter) *Count {
 	trustsQuotas := len(layers) > 0 && !a.leftProject
 	a.mu.Unlock()
 
-	count := &Count{}
+	count := &Count{commands: map[string]int64{}}
 	var walked []string // the volumes in which deleted files are still to be found
 	for _, v := range a.volumes {
 		usage := workload.VolumeDiskUsage{Name: v.name}
@@ -50,6 +54,9 @@ func (a *Account) countParts(ctx context.Context, c *Counter) *Count {
 		}
 
 		if l, found := layers[container.name]; found {
+			ofCommands := countCommands(ctx, c, l.Dir)
+			count.commands[container.name] = ofCommands.Bytes
+			add(&usage.Layer, ofCommands)
 			add(&usage.Layer, a.countLayer(ctx, c, l, walked, count))
 			delete(layers, container.name)
 		} else {
@@ -93,6 +100,15 @@ func (a *Account) countLogs(ctx context.Context, c *Counter, container string) (
 		add(&sum, c.Add(ctx, log.Path))
 	}
 
+	return sum
+}
+
+// countCommands counts what package container keeps beside a layer for the commands of sessions, mainly their output.
+func countCommands(ctx context.Context, c *Counter, layerDir string) (sum Amount) {
+	names, _ := fs.Glob(os.DirFS(layerDir), "command-*") // the pattern is valid
+	for _, name := range names {
+		add(&sum, c.Add(ctx, filepath.Join(layerDir, name)))
+	}
 	return sum
 }
 

@@ -272,9 +272,8 @@ func (a *Account) judge(count *Count) (headroom int64, why *evictions.Reason) {
 		usage := count.Containers[i]
 		if used := usage.Layer.Bytes + usage.Logs.Bytes; isOver(used, c.limit, hasQuota) {
 			return 0, newReason(evictions.ContainerLimit,
-				"its container %s used %s (%s in files, %s in its log), and has a limit of %s for %s",
-				c.name, formatExcess(used, c.limit), FormatBytes(usage.Layer.Bytes), FormatBytes(usage.Logs.Bytes),
-				FormatBytes(c.limit), Resource)
+				"its container %s used %s (%s), and has a limit of %s for %s",
+				c.name, formatExcess(used, c.limit), count.describeParts(usage), FormatBytes(c.limit), Resource)
 		}
 	}
 
@@ -284,6 +283,17 @@ func (a *Account) judge(count *Count) (headroom int64, why *evictions.Reason) {
 	}
 
 	return headroom, nil
+}
+
+func (c *Count) describeParts(usage workload.ContainerDiskUsage) string {
+	ofCommands := c.commands[usage.Name]
+
+	text := FormatBytes(usage.Layer.Bytes-ofCommands) + " in files, "
+	if ofCommands > 0 {
+		text += FormatBytes(ofCommands) + " in the output of its commands, "
+	}
+
+	return text + FormatBytes(usage.Logs.Bytes) + " in its log"
 }
 
 func newReason(signal evictions.Signal, format string, args ...any) *evictions.Reason {

@@ -191,6 +191,7 @@ type commandWriter struct {
 
 func (w commandWriter) Write(p []byte) (int, error) {
 	w.command.change(func() { w.command.output.write(w.kind, p) })
+	w.command.run.trimOutput()
 	return len(p), nil
 }
 

@@ -21,6 +21,8 @@ type commandTable struct {
 	drain drain
 	ooms  oomLedger
 
+	trimming sync.Mutex // held across trimOutput, or two writers would both drop the same excess
+
 	mu     sync.Mutex
 	byID   map[string]*command
 	closed bool

@@ -146,6 +146,9 @@ type Plan struct {
 	// LayerDir. RedirectDirs is that of overlay.Stack. Both are for a KeptRun, and need FeatureLayerImage.
 	HasLayerImage bool `json:"hasLayerImage,omitempty"`
 	RedirectDirs  bool `json:"redirectDirs,omitempty"`
+
+	// MaxOutput bounds the output that the run's commands keep together, unless one of them may keep more. 0: no bound.
+	MaxOutput int64 `json:"maxOutput,omitempty"`
 }
 
 // Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, an image, or with

@@ -62,6 +62,31 @@ func FuzzRingKeepsTheLatestOutput(f *testing.F) {
 	})
 }
 
+func TestTrimmedRingKeepsItsLatestOutput(t *testing.T) {
+	r, err := createRing(filepath.Join(t.TempDir(), "ring"), 101)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var data, kinds []byte
+	for i := range 300 {
+		for range 1 + i%23 {
+			data, kinds = append(data, byte(1+len(data)%251)), append(kinds, byte(min(i%3, 1)))
+		}
+		r.write(frameKind(min(i%3, 1)), data[r.Written:])
+
+		keep := int64(i * 7 % 110)
+		want := max(r.Dropped, r.Written-keep)
+		r.trim(keep)
+
+		gotData, gotKinds, err := readRing(loadRing(r.path), want)
+		isIntact := bytes.Equal(gotData, data[want:]) && bytes.Equal(gotKinds, kinds[want:])
+		if err != nil || r.Dropped != want || !isIntact {
+			t.Fatalf("%+v has %v on %v, %v", r, gotData, gotKinds, err)
+		}
+	}
+}
+
 func FuzzDamagedRing(f *testing.F) {
 	f.Add(append(ringHeader{Size: 4, Origin: 1, Dropped: 3, Written: 7}.encode(), "\x05abcd"...))
 	f.Add(ringHeader{Size: maxRingSize, Written: maxRingSize}.encode())

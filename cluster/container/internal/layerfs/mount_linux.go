@@ -76,6 +76,16 @@ func (f *FS) Usage() statfs.Info {
 	return f.usage
 }
 
+// HasFailed reports whether the kernel has stopped all writes after an error. That lasts until the last mount ends.
+// Recent kernels do not show it in the flags of the mount.
+func (f *FS) HasFailed() bool {
+	file, err := os.OpenFile(f.Path(ballastFile), os.O_WRONLY, 0)
+	if err == nil {
+		file.Close()
+	}
+	return errors.Is(err, unix.EROFS) || errors.Is(err, unix.EIO)
+}
+
 // Close does nothing for nil. If it ends the last mount, it waits until the image has all writes.
 func (f *FS) Close() {
 	if f == nil {
