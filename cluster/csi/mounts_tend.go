@@ -3,9 +3,11 @@ package csi
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"os"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -70,6 +72,10 @@ func (a *addon) tendMount(ctx context.Context, d volumeDir, v workload.Persisten
 		}
 	}
 
+	if err := recordPolicy(d, v); err != nil {
+		a.log.Warn("the reclaim policy of a volume may not outlive a restore", "volume", v.Name, "error", err)
+	}
+
 	switch at := v.Status.Attachment(a.node.Name()); {
 	case at == nil || !at.InUse:
 	case !exists(string(d)):
@@ -93,6 +99,20 @@ func (a *addon) tendMount(ctx context.Context, d volumeDir, v workload.Persisten
 	}
 
 	return 0, nil
+}
+
+// recordPolicy keeps the reclaim policy in the record of a mount up to date, since that corrects a restored store.
+func recordPolicy(d volumeDir, v workload.PersistentVolume) error {
+	r, err := volume.ReadRecord(string(d))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil || r.Volume.Handle != v.Handle || r.Volume.DeleteWithClaim == v.DeleteWithClaim {
+		return err
+	}
+
+	r.Volume.DeleteWithClaim = v.DeleteWithClaim
+	return volume.WriteRecord(string(d), r)
 }
 
 func (a *addon) expandFileSystem(ctx context.Context, d volumeDir, v workload.PersistentVolume, pod string) error {

@@ -166,6 +166,31 @@ func TestMountedVolumeThatTheBackupLacksGoesToItsClaim(t *testing.T) {
 	})
 }
 
+func TestMountedVolumeKeepsARetainThatIsNewerThanTheBackup(t *testing.T) {
+	scale.Gate(t)
+
+	simulate(t, func(a *array) { a.storesOnDisk = true }, func(l *lab) {
+		l.putDatabase("n2")
+		l.awaitDatabase("n2")
+		name, backup := l.volume().Name, l.backUp()
+		l.check(l.n.Store.Update(l.ctx, func(tx *raftstore.Tx) error {
+			return l.n.Claims.SetReclaimPolicyTx(tx, claimKey, workload.ReclaimRetain)
+		}))
+		time.Sleep(time.Second)
+
+		l.restore(backup)
+		l.open("n2", "n3", "n4")
+		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
+		l.check(l.n.Claims.Delete(l.ctx, claimKey))
+		time.Sleep(time.Minute)
+
+		row, err := l.n.PersistentVolumes.Get(l.ctx, name)
+		if row.Value.Status.Phase != workload.VolumeReleased || l.countCalls("DeleteVolume") > 0 {
+			t.Errorf("the volume is %+v, %v", row.Value, err)
+		}
+	})
+}
+
 func TestVolumeIsMountedAgainAfterAReboot(t *testing.T) {
 	scale.Gate(t)
 

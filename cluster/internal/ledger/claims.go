@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -49,8 +50,9 @@ func (l Ledger) dropNote(ctx context.Context, key string) error {
 }
 
 // adoptClaims ties to the node those of the claims that have no node, and makes the rows that are missing. So their
-// pods come to their data, and the data can be deleted as any other claim's.
-func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volume.Warning, err error) {
+// pods come to their data, and the data can be deleted as any other claim's. With retain, the claims get that
+// policy back if the store has lost it.
+func (l Ledger) adoptClaims(ctx context.Context, keys []string, retain bool) (warnings []volume.Warning, err error) {
 	claims := l.claimRows()
 	_, err = l.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
 		warnings = nil
@@ -83,7 +85,15 @@ func (l Ledger) adoptClaims(ctx context.Context, keys []string) (warnings []volu
 				warning.What = volume.ClaimKept
 			case c.Status.Adopted && !c.Status.Deleting && !slices.Contains(nodes, l.Node):
 				c.Status.AlsoOn, warning.What = strings.Join(append(nodes[1:], l.Node), ","), volume.ClaimContested
-			default:
+			}
+
+			// Unless the store has lost track of the directory, its policy is newer than the node's.
+			isStale := warning.What != "" || isRestored && slices.Contains(nodes, l.Node)
+			if retain && isStale && c.Status.ReclaimPolicy != workload.ReclaimRetain {
+				c.Status.ReclaimPolicy = workload.ReclaimRetain
+				warning.What = cmp.Or(warning.What, volume.ClaimRetained)
+			}
+			if warning.What == "" {
 				continue
 			}
 

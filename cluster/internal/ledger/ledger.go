@@ -103,7 +103,7 @@ func (l Ledger) Enter(ctx context.Context, f volume.Finding) (warnings []volume.
 	case volume.Recorded:
 		return l.restoreVolume(ctx, f.Record, f.Boot)
 	case volume.Present:
-		return l.adoptClaims(ctx, f.Keys)
+		return l.adoptClaims(ctx, f.Keys, f.Retain)
 	case volume.Unmounted:
 		enter = l.doubtAttachment
 	case volume.MovedAside:

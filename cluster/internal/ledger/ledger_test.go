@@ -255,3 +255,23 @@ func TestAdoptedClaimKeepsItsReclaimPolicy(t *testing.T) {
 		}
 	})
 }
+
+func TestNodesRetainCountsOnlyForItsOwnClaimAfterARestore(t *testing.T) {
+	finding := volume.Finding{Kind: volume.Present, Keys: []string{"default/c"}, Retain: true}
+	forWorker(t, func(t *testing.T, l Ledger) {
+		for _, cluster := range []string{l.Store.Stats().Cluster, "earlier"} {
+			for _, node := range []string{"w", "x"} {
+				for _, l.IsTrusted = range []bool{false, true} {
+					must(l.Store.Put(t.Context(), schema.Nodes+"w", []byte(`{"status":{"cluster":"`+cluster+`"}}`)))
+					must(l.Store.Put(t.Context(), claimKey, []byte(`{"name":"c","status":{"node":"`+node+`"}}`)))
+					must(l.Enter(t.Context(), finding))
+
+					policy := must(l.claimRows().Get(t.Context(), "default/c")).Value.Status.ReclaimPolicy
+					if (policy == workload.ReclaimRetain) != (cluster == "earlier" && node == "w") {
+						t.Errorf("with a row of the cluster %q, a claim on %s has the policy %q", cluster, node, policy)
+					}
+				}
+			}
+		}
+	})
+}

@@ -123,3 +123,42 @@ func TestRetainedEphemeralDirectoryOutlastsItsRow(t *testing.T) {
 		must(os.Stat(file))(s.t)
 	})
 }
+
+func TestRestoreKeepsAPolicyThatIsNewerThanItsBackup(t *testing.T) {
+	scale.Gate(t)
+
+	atSite(t, func(s *site) {
+		n := s.nodes["n1"]
+		claimOf := func(name string) string { return "default/data-" + name + "-0" }
+		s.rollOut(n, "default/kept", databaseOn("n3"))
+		s.rollOut(n, "default/reverted", databaseOn("n3"))
+		backup := s.backUp()
+		s.rollOut(n, "default/later", databaseOn("n3"))
+
+		wantsData := map[string]bool{"kept": true, "later": true, "reverted": false}
+		for name := range wantsData {
+			retainClaim(s.t, n, claimOf(name))
+		}
+		time.Sleep(time.Second)
+		must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error {
+			return n.Claims.SetReclaimPolicyTx(tx, claimOf("reverted"), workload.ReclaimDelete)
+		}))(s.t)
+		time.Sleep(time.Second)
+
+		s.restoreOnFirstNode(backup)
+		s.open("n2")
+		s.open("n3")
+
+		for name, want := range wantsData {
+			s.deleteDatabase(name)
+			row, err := s.nodes["n1"].PersistentVolumes.Get(s.ctx, schema.DirectoryVolume(claimOf(name)))
+			if hasData := err == nil && s.readRows(row.Value) != ""; hasData != want {
+				s.t.Errorf("the deleted claim of %s has its data: %v; want %v", name, hasData, want)
+			}
+		}
+
+		if marks, _ := os.ReadDir(s.path("n3", "claims", "retain")); len(marks) > 0 {
+			s.t.Errorf("the marks %v are left", marks)
+		}
+	})
+}

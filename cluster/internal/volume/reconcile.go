@@ -33,6 +33,8 @@ type Finding struct {
 	Keys   []string `json:"keys,omitempty"` // at most MaxKeys
 	Record Record   `json:"record,omitzero"`
 	Boot   string   `json:"boot,omitempty"` // with Record: the machine's present one
+	// Retain means, with Present, that the claims had the policy Retain when the node last knew them.
+	Retain bool `json:"retain,omitempty"`
 }
 
 // MaxKeys bounds a Finding, and a worker's Survey.Deleted.
@@ -58,6 +60,7 @@ const (
 	ClaimAdopted   = "claimAdopted"
 	ClaimKept      = "claimKept"
 	ClaimContested = "claimContested"
+	ClaimRetained  = "claimRetained"
 	RowRestored    = "rowRestored"
 	RowKept        = "rowKept"
 	RowRefused     = "rowRefused"
@@ -86,16 +89,26 @@ func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error 
 		}
 	}
 
+	var plain, retained []string
+	for _, key := range v.listDirectories() {
+		switch {
+		case s.Deleted[key] != 0:
+		case v.hasRetentionMark(key):
+			retained = append(retained, key)
+		default:
+			plain = append(plain, key)
+		}
+	}
+
 	for _, f := range []Finding{
 		{Kind: Unmounted, Keys: slices.DeleteFunc(s.Attached, func(name string) bool { return recorded[name] })},
 		{Kind: MovedAside, Keys: moved},
-		{Kind: Present, Keys: slices.DeleteFunc(v.listDirectories(), func(key string) bool {
-			return s.Deleted[key] != 0
-		})},
+		{Kind: Present, Keys: plain},
+		{Kind: Present, Keys: retained, Retain: true},
 		{Kind: Missing, Keys: slices.DeleteFunc(s.Rivals, v.hasDirectory)},
 	} {
 		for keys := range slices.Chunk(f.Keys, MaxKeys) {
-			if err := v.enterFinding(ctx, l, Finding{Kind: f.Kind, Keys: keys}); err != nil {
+			if err := v.enterFinding(ctx, l, Finding{Kind: f.Kind, Keys: keys, Retain: f.Retain}); err != nil {
 				return fmt.Errorf("cluster: telling the store of this node's directories: %w", err)
 			}
 		}
@@ -164,6 +177,8 @@ func (v *Volumes) enterFinding(ctx context.Context, l Ledger, f Finding) error {
 				"claim", w.Claim)
 		case ClaimContested:
 			log.Warn("another node has a directory of this claim too, so its pods wait", "claim", w.Claim)
+		case ClaimRetained:
+			log.Warn("a claim gets the policy Retain back, which the backup lacks", "claim", w.Claim)
 		case RowRestored:
 			log.Warn("a volume that the store lacks is put again, and is kept when its claim is deleted",
 				"volume", known.Name, "claim", known.Status.Claim)

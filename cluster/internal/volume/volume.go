@@ -40,6 +40,7 @@ type Volumes struct {
 	persistent *persistent
 	unmarked   chan struct{} // a claim may have a directory that its row does not know of
 	unswept    chan struct{} // the directory of an ephemeral volume may have lost its row
+	unsynced   chan struct{} // a claim's reclaim policy and its mark may differ
 	ephemeral  chans.Locks   // by claim, while such a directory or its mark changes
 
 	mu       sync.Mutex
@@ -54,6 +55,7 @@ func New(cfg Config) *Volumes {
 		persistent: newPersistent(cfg.Persistent, cfg.Dir),
 		unmarked:   make(chan struct{}, 1),
 		unswept:    make(chan struct{}, 1),
+		unsynced:   make(chan struct{}, 1),
 		removing:   map[string]bool{},
 	}
 }
@@ -100,7 +102,11 @@ func (v *Volumes) Run(ctx context.Context) error {
 
 	wg.Go(func() { v.markProvisioned(ctx) })
 	wg.Go(func() { v.sweepEphemeral(ctx) })
+	wg.Go(func() { v.followRetention(ctx) })
 	return v.claims.Follow(ctx, func(key string) {
+		if row, _ := v.claims.Get(key); hasRetain(row.Value) || v.hasRetentionMark(key) {
+			chans.Signal(v.unsynced)
+		}
 		if row, _ := v.claims.Get(key); row.Value.PodUID == "" || row.Value.Status.ReclaimPolicy != "" {
 			chans.Signal(v.unswept)
 		}
