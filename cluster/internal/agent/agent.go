@@ -114,7 +114,7 @@ type Agent struct {
 
 // New reads what an earlier node process has started. The agent does nothing before Start.
 func New(cfg Config) (*Agent, error) {
-	if err := cfg.Dirs.CheckProcesses(); err != nil {
+	if err := cfg.Dirs.CheckProcesses(cfg.Logger); err != nil {
 		return nil, err
 	}
 

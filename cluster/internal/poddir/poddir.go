@@ -166,6 +166,8 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 				dir, found.Version, recordVersion, raftstore.ErrVersion)
 		case err == nil && Name(found.Pod.Key()) == entry.Name():
 			pods[found.Pod.Key()] = &found.Pod
+		case err == nil && found.Pod.Name != "": // as an operator has renamed it, perhaps under a running process
+			log.Warn("a directory has the record of a pod with another name, and stays", "dir", dir)
 		case entry.IsDir() && IsKept(dir):
 			log.Warn("the record of a pod is damaged, and its kept files stay", "dir", dir)
 		case entry.IsDir():

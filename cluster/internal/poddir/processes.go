@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -24,6 +25,8 @@ type Process struct {
 	PID    int
 	// Elsewhere is the directory that the process was started from, if Record is a copy of the file there.
 	Elsewhere string
+	// isRootCopy means, with Elsewhere, that the whole root may be a copy, and not only the pod's directory.
+	isRootCopy bool
 }
 
 // ListProcesses needs no node. It finds none on other systems than Linux.
@@ -58,14 +61,15 @@ func (r Root) findProcess(name string) (p Process, runs bool) {
 
 	status := filepath.Join(filepath.Dir(name), processStatusFile)
 	for descriptor, path := range procfs.OpenFiles(record.Shim.PID) {
-		if !strings.HasSuffix(strings.TrimSuffix(path, procfs.DeletedSuffix), "/"+status) {
+		parent, isStatus := strings.CutSuffix(strings.TrimSuffix(path, procfs.DeletedSuffix), "/"+status)
+		if !isStatus {
 			continue
 		}
 
 		held, heldErr := os.Stat(descriptor)
 		own, ownErr := os.Stat(filepath.Join(string(r), status))
 		if heldErr == nil && ownErr == nil && !os.SameFile(held, own) {
-			p.Elsewhere = filepath.Dir(path)
+			p.Elsewhere, p.isRootCopy = filepath.Dir(path), r.mayBeCopy(descriptor, parent)
 		}
 		return p, true
 	}
@@ -73,10 +77,33 @@ func (r Root) findProcess(name string) (p Process, runs bool) {
 	return p, false
 }
 
-// CheckProcesses fails if the root is a copy, and a process of the original still runs.
-func (r Root) CheckProcesses() error {
+// mayBeCopy reports whether a file of a running process may have been made in another root. parent is where the pod's
+// original directory is now. When in doubt, mayBeCopy says true.
+func (r Root) mayBeCopy(file, parent string) bool {
+	if !mayHaveHeld(string(r), file) {
+		return true
+	}
+
+	// A copy that was begun before the process is old enough. Then the original is still a root.
+	if filepath.Base(parent) != filepath.Base(string(r)) {
+		return false
+	}
+
+	own, ownErr := os.Stat(string(r))
+	other, otherErr := os.Stat(parent)
+	return ownErr != nil || otherErr != nil || !os.SameFile(own, other) && mayHaveHeld(parent, file)
+}
+
+// CheckProcesses fails if the root is a copy, and a process of the original still runs. If only the directory of one
+// pod is a copy, it logs a warning.
+func (r Root) CheckProcesses(log *slog.Logger) error {
 	for _, p := range r.ListProcesses() {
-		if p.Elsewhere != "" {
+		switch {
+		case p.Elsewhere == "":
+		case !p.isRootCopy:
+			log.Warn("the directory of a pod is a copy; its process keeps its output and its exit status in the "+
+				"original, so restart the pod", "dir", p.PodDir, "original", p.Elsewhere, "pid", p.PID)
+		default:
 			return fmt.Errorf("cluster: Config.Dir is a copy, and process %d of a pod still writes to the original, "+
 				"which has %s; end the pods with uninstall.Stop on the original, and copy it again", p.PID, p.Elsewhere)
 		}

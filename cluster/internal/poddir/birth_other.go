@@ -1,0 +1,5 @@
+//go:build !linux
+
+package poddir
+
+func mayHaveHeld(_, _ string) bool { return false }
