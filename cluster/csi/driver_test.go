@@ -50,6 +50,7 @@ type array struct {
 	// fault decides for each such call whether it fails, and whether it takes effect all the same.
 	fault  func(method string) (code codes.Code, takesEffect bool)
 	called func(node, method string)
+	hangs  string // the method that does not return until its caller gives up
 }
 
 type disk struct {
@@ -132,6 +133,13 @@ func (d *driver) intercept(
 
 	if hasID && d.perNode && d.disks[of.GetVolumeId()] != nil {
 		d.require(d.disks[of.GetVolumeId()].home == d.node, "%s is called on %s", method, d.node)
+	}
+
+	if method == d.hangs {
+		d.mu.Unlock()
+		<-ctx.Done()
+		d.mu.Lock()
+		return nil, ctx.Err()
 	}
 
 	if d.fault != nil {

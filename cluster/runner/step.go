@@ -29,7 +29,7 @@ type Step struct {
 	// pod counts as finished, is deleted or starts elsewhere only afterwards, unless the node was Lost meanwhile. The
 	// pod's directories are still there. Prepare may have been called by an earlier node process, have failed, or not
 	// have been called at all. Undo is not called merely because the node closes, since the pod is still placed there;
-	// ctx ends then.
+	// ctx ends then. During Shutdown, ctx ends once Undo has taken 10 s.
 	//
 	// After an error, which the pod's status and the node's log have, Undo is called again with backoff, and after the
 	// next Open.

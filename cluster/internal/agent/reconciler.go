@@ -31,13 +31,14 @@ type reconciler struct {
 	done    chan struct{}
 	resumed chan struct{} // closed when no pod of an earlier node process is waiting for its call of Run
 	holding chan struct{} // signalled when the pod has finished, and the reconciler stays only for its files
-	stuck   chan struct{} // signalled when undoing a step has failed for longer than a lease, until it succeeds
+	stuck   chan struct{} // signalled when undoing a step hangs, or has failed for longer than a lease
 
 	// Only the reconciler's own goroutine uses these, until done is closed.
 	record       *workload.Pod // what is in the pod's directory; nil: there is none
 	mayRun       bool          // the recorded pod may be running without a call of Run
 	link         *netns.NS     // nil unless the pod has a namespace
 	undoneBefore undoTime      // the steps of this placement with an earlier time have been undone
+	gaveUp       bool          // the agent has stopped while undoing a step was stuck
 	attempts     attempts
 
 	eviction  atomic.Pointer[eviction]  // set under mu

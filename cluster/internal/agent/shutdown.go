@@ -43,6 +43,9 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 				return ctx.Err()
 			}
 
+			if rc.gaveUp {
+				return errNotUndone(rc.key)
+			}
 			if rc.record == nil || rc.mayRun || rc.record.Finished() || a.halted.has(rc.record) {
 				return nil
 			}
@@ -50,7 +53,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 				return nil
 			}
 			if !rc.undo(rc.record, whenStopped) { // it has not detached
-				return fmt.Errorf("cluster: pod %s stays on the node, since a step is not undone", rc.key)
+				return errNotUndone(rc.key)
 			}
 
 			return a.release(ctx, rc.record, "node "+a.cfg.Node+" has shut down")
@@ -58,6 +61,10 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	}
 
 	return errors.Join(err, g.Wait())
+}
+
+func errNotUndone(pod string) error {
+	return fmt.Errorf("cluster: pod %s stays on the node, since a step is not undone", pod)
 }
 
 // keepsWhileIdle reports whether a pod waits for the next node process even if none of its containers runs, as during a
@@ -114,8 +121,8 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, aw
 			}
 
 			select {
-			case <-stuck:
-				return fmt.Errorf("cluster: stopping pod %s: a step is not undone", rc.key)
+			case <-stuck: // it may yet end, or else Shutdown reports it
+				return nil
 			case <-rc.done:
 				return nil
 			case <-rc.holding:

@@ -71,12 +71,16 @@ func (rc *reconciler) sayIfSlow(message string) (done func()) {
 
 // undoAdded gives up only when the agent stops, since removing a directory under a mount that is left would destroy
 // data.
-func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
+func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) (err error) {
 	rc.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = rc.currentStatus()
 	fate, began := rc.judgeFiles(&p), time.Now()
 
+	ctx, stopWatching := rc.watchForHang()
 	defer func() {
+		stopWatching()
+		rc.gaveUp = err != nil && time.Since(began) >= min(rc.agent.cfg.Timings.Lease, hangPatience)
+
 		select {
 		case <-rc.stuck:
 		default:
@@ -84,8 +88,8 @@ func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 	}()
 
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
-		err := rc.callStep(s, func() error { return podrun.Undo(rc.agent.open, s, p, fate) })
-		if err == nil || rc.agent.open.Err() != nil {
+		err := rc.callStep(s, func() error { return podrun.Undo(ctx, s, p, fate) })
+		if err == nil || ctx.Err() != nil {
 			return err
 		}
 
@@ -98,6 +102,32 @@ func (rc *reconciler) undoAdded(s runner.Step, p workload.Pod) error {
 
 		if !retry.Sleep(rc.agent.ctx, wait.Next()) {
 			return err
+		}
+	}
+}
+
+// hangPatience is how long undoing a step may take before Shutdown leaves it to the next node process.
+const hangPatience = 10 * time.Second
+
+// watchForHang returns the context for undoing a step. It ends at Close, and after hangPatience also at Shutdown.
+func (rc *reconciler) watchForHang() (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(rc.agent.open)
+	ended := make(chan struct{})
+	watch := time.AfterFunc(hangPatience, func() {
+		defer close(ended)
+		chans.Signal(rc.stuck)
+
+		select {
+		case <-rc.agent.ctx.Done():
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+
+	return ctx, func() {
+		cancel()
+		if !watch.Stop() {
+			<-ended
 		}
 	}
 }
