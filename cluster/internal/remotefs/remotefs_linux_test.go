@@ -23,13 +23,16 @@ func TestFindFollowsLinks(t *testing.T) {
 		{Point: dir + "/nfs", Type: "nfs4"},
 		{Point: dir + "/nfs/local", Type: "tmpfs"},
 		{Point: dir + "/bucket", Type: "fuse.rclone"},
+		{Point: dir + "/bucket/nfs", Type: "nfs"},
+		{Point: dir + "/ntfs", Type: "fuseblk"},
+		{Point: dir + "/connections", Type: "fusectl"},
 	}
 
 	for name, want := range map[string]string{
 		"nfs": "nfs4", "nfs/a/b": "nfs4", "sub/relative/a": "nfs4", "absolute/relative": "nfs4",
-		"fuse/a": "fuse.rclone",
+		"fuse/a": "fuse.rclone", "bucket/nfs/a": "nfs", "ntfs/a": "fuseblk",
 
-		"nfs2": "", "nfs/local/a": "", "sub": "", "absolute/missing/a": "", "circle/a": "",
+		"nfs2": "", "nfs/local/a": "", "sub": "", "absolute/missing/a": "", "circle/a": "", "connections": "",
 	} {
 		if mount, found := remotefs.Find(mounts, dir+"/"+name); mount.Type != want || found != (want != "") {
 			t.Errorf("%s leads into %+v, %v; want %q", name, mount, found, want)
