@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
@@ -96,6 +97,7 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 		Provision:       w.volumes.Provision,
 		OthersRunPods:   access.othersRunPods,
 		Allocatable:     w.readAllocatable,
+		IsBareManifest:  w.isBareManifest,
 		DiskHasFailed:   func() bool { return w.conditions.Has(conditions.DiskFailure) },
 		WriteConditions: w.heartbeat.WriteAttributes,
 	}
@@ -109,6 +111,10 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 func (w *wiring) readAllocatable() map[string]int64 {
 	row, _ := w.caches.Load().Nodes.Get(w.name)
 	return row.Value.ForScheduler().Allocatable
+}
+
+func (w *wiring) isBareManifest(ctx context.Context, p *workload.Pod) (bool, error) {
+	return podorigin.IsBareManifest(ctx, w.Share.KV, p)
 }
 
 func (w *wiring) addStores(r *Running) {

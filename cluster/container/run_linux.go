@@ -81,7 +81,7 @@ func (m *linuxMachine) runContainer(
 		if lost := c.reportLostLayer(); lost != nil {
 			return lost
 		}
-		if c.wasInUse() || agent.MustNotRepeat(&c.whole, &c.pod.Pod) {
+		if c.wasInUse() || podrun.MustNotRepeat(&c.whole, &c.pod) {
 			return c.explainAbsence()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	clusterleader "github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -89,7 +90,7 @@ type Machine struct {
 
 const (
 	// LabelGroup is on the node of each machine, with the name of its group.
-	LabelGroup = "clusterparts.github.io/machine-group"
+	LabelGroup = clusterleader.LabelMachineGroup // clusterparts.github.io/machine-group
 	// LabelKeep keeps the addon from draining, deleting and forgetting a node. The label must be among the operator's
 	// labels of the node, and may have any value.
 	LabelKeep = "clusterparts.github.io/keep-machine"

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -17,9 +18,7 @@ import (
 // followsKubelet reports whether a pod comes from a manifest. Where a kubelet's rule differs from what package workload
 // promises to pods from Go, such a pod gets the kubelet's.
 func followsKubelet(p *workload.Pod) bool {
-	// The pods of the API and of its Jobs have no mark, but these fields together.
-	isOfAPI := p.DeleteOnEviction && p.Image != "" && p.Container != "" && p.Status.Taken == nil
-	return isOfAPI || p.Status.Written != "" || strings.HasPrefix(p.Owner, workload.Prefix+"manifests/")
+	return podorigin.ShowsManifest(p) || strings.HasPrefix(p.Owner, workload.Prefix+"manifests/")
 }
 
 // isKeptRunning reports whether a pod's set would replace it at once if it failed.

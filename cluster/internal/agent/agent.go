@@ -72,6 +72,8 @@ type Config struct {
 	OthersRunPods func() bool
 	// Allocatable returns what the node offers to pods, as a scheduler sees it.
 	Allocatable func() map[string]int64
+	// IsBareManifest is that of package podorigin, on the node's own copy of the store.
+	IsBareManifest func(context.Context, *workload.Pod) (bool, error)
 }
 
 // Reports are all that the agent writes. Each concerns one placement, and is as the method of workload.Pods with its

@@ -19,17 +19,20 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // feed is all of a cluster that an agent needs, for one pod and without a store.
 type feed struct {
 	agent.Reports
-	pods watch.Set[*workload.Pod]
+	pods      watch.Set[*workload.Pod]
+	isApplied bool // the store has the pod's manifest
 
 	mu  sync.Mutex
 	pod workload.Pod
@@ -53,6 +56,13 @@ func (f *feed) Release(context.Context, *workload.Pod, string) (uint64, error) {
 	f.pods.Delete(f.pod.Key(), f.rev)
 	f.pods.Sync(f.rev)
 	return f.rev, nil
+}
+
+func (f *feed) Get(context.Context, string, ...raftstore.ReadOption) (raftstore.KV, error) {
+	if !f.isApplied {
+		return raftstore.KV{}, raftstore.ErrNotFound
+	}
+	return raftstore.KV{}, nil
 }
 
 func (f *feed) sync(context.Context, uint64) (uint64, error) {
@@ -100,6 +110,9 @@ func startAgent(
 		Logs:            &podlog.Logs{Root: dirs},
 		Logger:          slog.New(slog.DiscardHandler),
 	}
+	cfg.IsBareManifest = func(ctx context.Context, p *workload.Pod) (bool, error) {
+		return podorigin.IsBareManifest(ctx, f, p)
+	}
 	for _, change := range changes {
 		change(&cfg)
 	}
@@ -111,6 +124,12 @@ func startAgent(
 	t.Cleanup(a.Close)
 
 	go a.Follow(t.Context())
+	if rev, _ := f.sync(t.Context(), 0); rev > 0 { // or it would take the pod of an earlier agent for deleted
+		if err := a.WaitRevision(t.Context(), rev); err != nil {
+			t.Fatal(err)
+		}
+	}
+
 	a.Start([]netip.Prefix{prefix})
 	return a, dirs, running
 }

@@ -100,7 +100,7 @@ func loadGroupRecord(r *runner.Running, outer *podrun.Run) groupRecord {
 			saved.Containers[r.MainName()] = containerRecord{Restarts: r.Status.Restarts}
 		}
 
-		keepsEnds := runsOnce(&r.Pod) || followsKubelet(&r.Pod)
+		keepsEnds := outer.RunsOnce || followsKubelet(&r.Pod)
 		for _, s := range r.Status.Containers { // a crash of the machine has damaged it
 			isDone := keepsEnds && s.Exit != nil && isFinal(s.Exit) && s.Started.IsZero()
 			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit, Done: isDone}
@@ -129,7 +129,7 @@ func (rc *reconciler) newGroup(
 
 	// An older record has only the kernel's id.
 	rebooted := !strings.HasPrefix(bootID(), saved.Boot)
-	repeatsInit := rebooted && !endsByReboot(&r.Pod)
+	repeatsInit := rebooted && !endsByReboot(&r.Pod, outer)
 	for i, spec := range r.AllContainers() {
 		if sleep := rc.agent.preStopSleep(&r.Pod); sleep > 0 && i == len(r.Init) {
 			spec.PreStop = &workload.Hook{Sleep: sleep}

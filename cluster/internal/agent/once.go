@@ -8,22 +8,26 @@ import (
 
 // runsOnce reports whether a pod fails when its node or its machine stops under it. Other pods start again. One with
 // AtMostOne is among those, since it is stopped at each restart of the node's program.
-func runsOnce(p *workload.Pod) bool {
-	// Apply leaves no mark on a single pod, but every manifest has an image and names its container.
-	isSingleManifest := p.Origin.Kind == "" && p.Image != "" && p.Container != "" && !IsHandedOut(p)
-	isOfJob := p.Origin.Kind == workload.Job && endsWithPlacement(p)
-	return (isSingleManifest || isOfJob) && p.Restart == workload.Never && !p.AtMostOne
-}
+func (rc *reconciler) runsOnce(p *workload.Pod) bool {
+	switch {
+	case p.Restart != workload.Never || p.AtMostOne:
+		return false
+	case p.Origin.Kind != "":
+		return p.Origin.Kind == workload.Job && endsWithPlacement(p)
+	case IsHandedOut(p):
+		return false
+	}
 
-// MustNotRepeat reports whether a runner that finds a container gone has to report an exit, and not start it again.
-// whole is the pod as Run got it, and only is the same pod as RunContainers passes it on.
-func MustNotRepeat(whole, only *workload.Pod) bool {
-	return runsOnce(whole) && podrun.HasStarted(whole, only)
+	isManifest, err := rc.agent.cfg.IsBareManifest(rc.agent.open, p)
+	if err != nil && rc.agent.open.Err() == nil {
+		rc.log.Warn("a pod with the restart policy Never may run again", "pod", rc.key, "error", err)
+	}
+	return isManifest
 }
 
 // endsByReboot reports whether a pod's main container will not run again after a restart of the machine.
-func endsByReboot(p *workload.Pod) bool {
-	if !runsOnce(p) || p.Status.Started.IsZero() {
+func endsByReboot(p *workload.Pod, run *podrun.Run) bool {
+	if !run.RunsOnce || p.Status.Started.IsZero() {
 		return false
 	}
 
@@ -37,7 +41,7 @@ func (rc *reconciler) failIfInterrupted(p *workload.Pod) {
 	row, here := rc.agent.pods.Get(rc.key)
 	wouldRunAgain := here && row.Value.Status.Stop == "" && !rc.judgePlacement(p).endsRuns()
 	hasBegun := rc.currentStatus().Exit != nil
-	if !runsOnce(p) || !wouldRunAgain || !hasBegun {
+	if !wouldRunAgain || !hasBegun || !rc.runsOnce(p) {
 		return
 	}
 

@@ -23,7 +23,7 @@ func TestHaltFailsAPodThatMustNotRunTwice(t *testing.T) {
 		"of a Job":          {func(*workload.Pod) {}, failed},
 		"single":            {func(p *workload.Pod) { p.Origin.Kind = "" }, failed},
 		"applied":           {func(p *workload.Pod) { p.Origin.Kind, p.DeleteOnEviction = "", false }, failed},
-		"single, from Go":   {func(p *workload.Pod) { p.Origin.Kind, p.Container = "", "" }, repeated},
+		"single, from Go":   {func(p *workload.Pod) { p.Origin.Kind, p.DeleteOnEviction = "", false }, repeated},
 		"with a hook":       {func(p *workload.Pod) { p.PreStop = &workload.Hook{Sleep: time.Second} }, failed},
 		"of an earlier Job": {func(p *workload.Pod) { p.DeleteOnEviction = false }, repeated},
 		"with OnFailure":    {func(p *workload.Pod) { p.Restart = workload.OnFailure }, repeated},
@@ -41,6 +41,7 @@ func TestHaltFailsAPodThatMustNotRunTwice(t *testing.T) {
 					Origin:           workload.Origin{Kind: workload.Job},
 					DeleteOnEviction: true,
 				}}
+				f.isApplied = name == "applied"
 				c.change(&f.pod)
 
 				if got := haltFor(t, f, length); got != c.want {

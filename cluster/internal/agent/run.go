@@ -65,7 +65,7 @@ func (rc *reconciler) beginRun(
 	run := rc.agent.runs.Begin(s.ctx, r, s.output)
 	run.OnEnforces = rc.reportUnenforced
 	run.OnWaits = rc.say
-	run.RunsOnce = runsOnce(&r.Pod)
+	run.RunsOnce = rc.runsOnce(&r.Pod)
 	s.current = run
 	rc.noteSizeAtStart(r)
 	rc.markIfPaused(run)
@@ -191,7 +191,7 @@ func (rc *reconciler) noteImageID(ended *podrun.Run) {
 // describeStop returns the exit of a run that the node has stopped, or nil if the status is to keep the one it has.
 func (s *runSupervisor) describeStop(result error) *workload.Exit {
 	isFinal := s.judgePlacement(s.placed).endsRuns()
-	showsExit := isFinal || followsKubelet(s.placed) || runsOnce(s.placed)
+	showsExit := isFinal || followsKubelet(s.placed) || s.current.RunsOnce
 	if s.group != nil || s.mayRun || !showsExit { // a group reports for its containers
 		return nil
 	}

@@ -2,7 +2,6 @@ package leader
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -10,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -24,8 +23,8 @@ const (
 	forever           = time.Duration(math.MaxInt64)
 )
 
-// labelMachineGroup is machines.LabelGroup, whose package is above this one.
-const labelMachineGroup = "clusterparts.github.io/machine-group"
+// LabelMachineGroup is behind machines.LabelGroup.
+const LabelMachineGroup = "clusterparts.github.io/machine-group"
 
 // taintUnreachable is in no row. It applies to a node from when that is Down, unless evictions are paused.
 var taintUnreachable = scheduler.Taint{Key: "node.kubernetes.io/unreachable", Effect: scheduler.NoExecute}
@@ -87,25 +86,7 @@ func (n silentNode) getsDefaultToleration(ctx context.Context, p *workload.Pod) 
 		isOfManifest := strings.HasPrefix(p.Owner, workload.Prefix+"manifests/")
 		return isOfManifest && !n.hasAlternativeFor(p), nil
 	}
-	return isBareManifest(ctx, n.store, p)
-}
-
-func isBareManifest(ctx context.Context, store *raftstore.Store, p *workload.Pod) (bool, error) {
-	if p.Status.Taken != nil {
-		return false, nil
-	}
-
-	// The pods of the API have no mark, but these fields together.
-	isOfAPI := p.DeleteOnEviction && p.Image != "" && p.Container != ""
-	if isOfAPI || p.Status.Written != "" {
-		return true, nil
-	}
-
-	_, err := store.Get(ctx, schema.ObjectKey(schema.Pods+p.Key()), raftstore.Local()) // as Apply leaves it
-	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-		return false, fmt.Errorf("reading the manifest of pod %s: %w", p.Key(), err)
-	}
-	return err == nil, nil
+	return podorigin.IsBareManifest(ctx, n.store, p)
 }
 
 // hasAlternativeFor reports whether another node may get the pod. It ignores free capacity, which preemption or an
@@ -114,7 +95,7 @@ func (n silentNode) hasAlternativeFor(p *workload.Pod) bool {
 	if slices.ContainsFunc(p.Claims, func(name string) bool { return n.hasOnlyCopyOf(p.Namespace + "/" + name) }) {
 		return false
 	}
-	if n.AllLabels()[labelMachineGroup] != "" { // its group makes another for a pending pod
+	if n.AllLabels()[LabelMachineGroup] != "" { // its group makes another for a pending pod
 		return true
 	}
 

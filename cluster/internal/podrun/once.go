@@ -1,15 +1,25 @@
 package podrun
 
-import "github.com/clusterparts/clusterparts/cluster/workload"
+import (
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
 
-// MustNotRepeat is agent.MustNotRepeat for the runners that lie below that package.
-func (r *Run) MustNotRepeat(whole, only *workload.Pod) bool {
-	return r.RunsOnce && HasStarted(whole, only)
+// MustNotRepeat reports whether a runner that finds a container gone has to report an exit, and not start it again.
+// only is the container as RunContainers passes it on, and whole is the pod as Run got it.
+func MustNotRepeat(whole *workload.Pod, only *runner.Running) bool {
+	run, fromNode := only.Agent.(*Run)
+	return fromNode && run.MustNotRepeat(whole, &only.Pod)
 }
 
-// HasStarted reports whether the present run of a container has started before. The status decides, since a power cut
+// MustNotRepeat is the function of that name for the runners that lie below this package.
+func (r *Run) MustNotRepeat(whole, only *workload.Pod) bool {
+	return r.RunsOnce && hasStarted(whole, only)
+}
+
+// hasStarted reports whether the present run of a container has started before. The status decides, since a power cut
 // may take the node's own records.
-func HasStarted(whole, only *workload.Pod) bool {
+func hasStarted(whole, only *workload.Pod) bool {
 	s := &whole.Status
 	for _, c := range s.Containers {
 		if c.Name == only.MainName() {

@@ -125,7 +125,7 @@ func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle)
 // BeginContainer is Node.Begin for one of the containers of this run's pod. Its probes are held.
 func (r *Run) BeginContainer(ctx context.Context, container *runner.Running, log *podlog.Handle) *Run {
 	run := r.node.Begin(ctx, container, log)
-	run.parent = r
+	run.parent, run.RunsOnce = r, r.RunsOnce
 	run.HoldProbes()
 	return run
 }

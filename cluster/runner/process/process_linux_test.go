@@ -266,18 +266,27 @@ func TestProcessOfAManifestWithNeverDoesNotRunAgainAfterAReboot(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 
-	pod := shellPod(`echo $$ >>$SHARED/pids; exec sleep 600`)
-	pod.Image, pod.Container, pod.Restart = "unused", "c", workload.Never
-	h.putPod("once", pod)
-	must(h.n.Pods.Wait(t.Context(), "default/once"))(t)
+	_, _, err := h.n.Apply(t.Context(), []byte(`{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "once"},
+		"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "unused",
+		"command": ["sh", "-c", "echo $$$$ >>`+h.dir+`/pids; exec sleep 600"]}]}}`))
+	check(t, err)
 
-	own := h.awaitPIDs("pids", 1)[0]
-	shim := must(strconv.Atoi(processStat(own)[1]))(t)
+	fromGo := shellJob(`echo $$ >>$SHARED/pids; exec sleep 600`)
+	fromGo.Image, fromGo.Container = "unused", "c"
+	h.putPod("from-go", fromGo)
+	h.awaitReady("once")
+	h.awaitReady("from-go")
+
+	pids := h.awaitPIDs("pids", 2)
 	check(t, h.n.Close())
-	check(t, syscall.Kill(-shim, syscall.SIGKILL))
-	h.awaitDeath(own, shim)
+	for _, own := range pids {
+		shim := must(strconv.Atoi(processStat(own)[1]))(t)
+		check(t, syscall.Kill(-shim, syscall.SIGKILL))
+		h.awaitDeath(own, shim)
+	}
 
 	h.restartNode("n1")
+	h.awaitPIDs("pids", 3) // the pod from Go starts again
 	if exit := h.awaitExit("once"); exit.Code != 255 {
 		t.Errorf("it has ended with %+v", exit)
 	}
