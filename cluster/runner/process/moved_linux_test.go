@@ -24,7 +24,7 @@ func TestOnlyACopyOfAllPodsKeepsTheNodeFromStarting(t *testing.T) {
 		"original moved":   {change: "mkdir old; " + swap + "old" + back, starts: true},
 		"among other pods": {change: aged + "mkdir -p old/pods; " + swap + "old/pods" + back, starts: true},
 		"original renamed": {change: swap + "pods/default_a.old" + back, kept: "pods/default_a.old", starts: true},
-		"original deleted": {change: swap + "old" + back + "; rm -r old", starts: true},
+		"original deleted": {change: "cp -a pods/default_a copy; rm -r pods/default_a" + back, starts: true},
 
 		"all copied":            {change: aged + "mv pods old; cp -a old pods"},
 		"all copied, deleted":   {change: aged + "mv pods old; cp -a old pods; rm -r old"},
