@@ -14,12 +14,12 @@ func MustNotRepeat(whole *workload.Pod, only *runner.Running) bool {
 
 // MustNotRepeat is the function of that name for the runners that lie below this package.
 func (r *Run) MustNotRepeat(whole, only *workload.Pod) bool {
-	return r.RunsOnce && hasStarted(whole, only)
+	return r.RunsOnce && HasStarted(whole, only)
 }
 
-// hasStarted reports whether the present run of a container has started before. The status decides, since a power cut
+// HasStarted reports whether the present run of a container has started before. The status decides, since a power cut
 // may take the node's own records.
-func hasStarted(whole, only *workload.Pod) bool {
+func HasStarted(whole, only *workload.Pod) bool {
 	s := &whole.Status
 	for _, c := range s.Containers {
 		if c.Name == only.MainName() {
