@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"io"
 
 	"github.com/clusterparts/clusterparts/cluster/orchestrator"
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
@@ -18,7 +19,7 @@ var poolSet = orchestrator.Command{
 		flags.IntVar(&pool.Buffer, "buffer", 2, "the `number` of sandboxes to keep ready")
 		flags.Int64Var(&pool.CPU, "cpu", 1000, "the CPU of each sandbox, in `millicores`")
 		flags.Int64Var(&pool.Memory, "memory", 512, "its memory, in `MiB`")
-		flags.Int64Var(&pool.Disk, "disk", 1024, "what it may write to the disk, in `MiB`; at most 16384")
+		flags.Int64Var(&pool.Disk, "disk", 1024, "what it may write to the disk, in `MiB`")
 		flags.Int64Var(&pool.PIDs, "pids", 256, "the `number` of its processes and threads")
 		flags.StringVar(&pool.RuntimeClass, "runtime-class", "", "a `name` from the setting containers.runtimeClasses")
 		flags.BoolVar(&pool.HostUsers, "host-users", false, "no user namespace, for gVisor or Linux before 6.3")
@@ -26,8 +27,27 @@ var poolSet = orchestrator.Command{
 		return pool
 	},
 	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
-		return serviceOf(node).SetPool(ctx, call.Args[0], call.Args[1], *call.Flags.(*api.Pool))
+		pool := *call.Flags.(*api.Pool)
+		if err := serviceOf(node).SetPool(ctx, call.Args[0], call.Args[1], pool); err != nil {
+			return err
+		}
+
+		_, err := io.WriteString(call.Stdout, adviseOnDisk(pool.Disk))
+		return err
 	},
+}
+
+// adviseOnDisk returns a warning for a disk, in MiB, that is too large for a save with the default settings, or "".
+// A save may have a third of what its image leaves of containers.maxImageBytes.
+func adviseOnDisk(disk int64) string {
+	const defaultLimit, forImage = 64, 16 // in GiB
+
+	needed := 3*((disk+1023)>>10) + forImage
+	if needed <= defaultLimit {
+		return ""
+	}
+	return fmt.Sprintf("A sandbox that fills this disk can sleep only if each node has about "+
+		"containers.maxImageBytes: %dGi.\n", needed)
 }
 
 var poolList = orchestrator.Command{

@@ -3,7 +3,6 @@ package api_test
 import (
 	"fmt"
 	"net/http/httptest"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -26,31 +25,6 @@ func TestDefaultLimitsLetAProjectBeUploaded(t *testing.T) {
 			})
 		}
 		uploads.Wait()
-	})
-}
-
-func TestPoolGetsNoDiskThatCouldNotBeSaved(t *testing.T) {
-	withService(t, func(f *fixture) {
-		setDisk := func(disk int64) error {
-			pool := smallPool
-			pool.Buffer, pool.Disk = 0, disk
-			return f.service.SetPool(f.Context(), "large", "shell:1", pool)
-		}
-
-		f.check(setDisk(16384))
-		if err := setDisk(16385); err == nil || !strings.Contains(err.Error(), "at most 16384 MiB") {
-			t.Errorf("a larger disk: %v", err)
-		}
-
-		// As an earlier release has stored it.
-		sets := f.nodes.Node("n1").Sets
-		stored, err := sets.Get(f.Context(), "sandboxes/large")
-		f.check(err)
-		stored.Value.Pod.Limits["ephemeral-storage"] = 32 << 30
-		_, err = sets.Put(f.Context(), stored.Key, stored.Value)
-		f.check(err)
-
-		f.check(setDisk(32768))
 	})
 }
 

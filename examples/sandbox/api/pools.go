@@ -15,9 +15,6 @@ import (
 // versionLabel tells the pods of a pool's present template from earlier ones.
 const versionLabel = "sandbox-template"
 
-// maxDisk, in MiB, is what can be saved beside an image of 16 GiB, with the default of containers.maxImageBytes.
-const maxDisk = 16 << 10
-
 // Pool describes the sandboxes of one image. The four limits are required.
 type Pool struct {
 	Buffer       int   // how many sandboxes are kept ready
@@ -113,10 +110,6 @@ func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error
 
 	set := workload.Set{Pool: &workload.Pool{Buffer: workload.Amount(p.Buffer)}, Pod: p.template(image)}
 	_, err := s.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if err := s.checkDiskTx(tx, name, p.Disk); err != nil {
-			return err
-		}
-
 		chosen, err := s.chooseKindTx(tx, name, set)
 		if err != nil {
 			return err
@@ -125,17 +118,6 @@ func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error
 	})
 
 	return err
-}
-
-// checkDiskTx lets a pool keep a larger disk that an earlier release has accepted.
-//
-// compat: v0.5.0
-func (s *Service) checkDiskTx(tx *raftstore.Tx, name string, disk int64) error {
-	stored, _ := s.node.Sets.GetTx(tx, poolKey(name)) // a new pool has no disk yet
-	if disk > max(maxDisk, stored.Value.Pod.Limits["ephemeral-storage"]>>20) {
-		return invalid("disk", "must be at most %d MiB, since a larger sandbox might not be able to sleep", maxDisk)
-	}
-	return nil
 }
 
 // RemovePool deletes a pool with its ready sandboxes. The sandboxes in use stay.
