@@ -141,7 +141,7 @@ func TestElectionsCopyTheirValues(t *testing.T) {
 			}
 
 			aliastest.Mutate(value)
-			_, err := w.Delete(ctx, held.Fence().Key)
+			_, err := w.Delete(context.WithoutCancel(ctx), held.Fence().Key) // this very write cancels ctx
 			mustSucceed(t, err)
 			return raftstore.ErrLost
 		}))
