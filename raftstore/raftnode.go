@@ -171,7 +171,12 @@ func (n *raftNode) raftConfig() *raft.Config {
 func (n *raftNode) startRaft(machine *fsm.FSM) error {
 	cfg := n.raftConfig()
 	n.fsm = machine
-	n.replica = newReplica(n)
+	replica, err := newReplica(n)
+	if err != nil {
+		return classifyStorageError(err)
+	}
+
+	n.replica = replica
 	n.logs = logstore.New(n.dir.Log, n.FailStorage)
 	n.transport = transport.New(transport.Config{
 		Self:             n.id,
@@ -192,7 +197,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 		}
 	}
 
-	err := fmt.Errorf("%w: Raft did not start", ErrStorage)
+	err = fmt.Errorf("%w: Raft did not start", ErrStorage)
 	started := make(chan struct{})
 	go func() { // Raft may panic, or exit its goroutine, on what it finds in its stores
 		defer close(started)

@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
-	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -26,14 +25,14 @@ import (
 type replica struct {
 	node           *raftNode
 	recorder       *appliedRecorder
-	isRecordFinal  bool // there is a record, and before this start no reader saw more than it says
+	isRecordFinal  bool   // there is a record, and before this start no reader saw more than it says
+	replayEnd      uint64 // the last entry that replayLog applies; 0 for none
 	hasRaftStarted atomic.Bool
 	replayed       chan struct{} // closed when replayLog has ended
 	synced         chan struct{}
 	markSynced     func()
 
-	// aheadTo is the last replayed entry until Raft has got there too, and then 0. It belongs to replayLog, and after
-	// that to Raft's goroutine.
+	// aheadTo is replayEnd until Raft has got there too, and then 0. It belongs to Raft's goroutine.
 	aheadTo uint64
 }
 
@@ -42,13 +41,23 @@ const replayBatchEntries = 32
 
 var errNotSynced = fmt.Errorf("%w: the local replica may lack data until this node has caught up", ErrNoLeader)
 
-func newReplica(n *raftNode) *replica {
+func newReplica(n *raftNode) (*replica, error) {
 	r := &replica{node: n, recorder: newAppliedRecorder(n), replayed: make(chan struct{}), synced: make(chan struct{})}
 	r.markSynced = sync.OnceFunc(func() { close(r.synced) })
 
 	record := n.dir.Applied.AtOpen
 	r.isRecordFinal = record.Index > 0 && (record.Sealed || !n.dir.HasCommandsAfter(record.Index))
-	return r
+
+	// Nothing is replayed unless the log has the recorded entry.
+	last, err := n.dir.Log.Get(record.Index)
+	if err != nil && !errors.Is(err, wal.ErrNotFound) {
+		return nil, fmt.Errorf("reading the last applied entry: %w", err)
+	}
+	if err == nil && last.Term == record.Term {
+		r.replayEnd, r.aheadTo = record.Index, record.Index
+	}
+
+	return r, nil
 }
 
 func (r *replica) isSynced() bool { return chans.IsClosed(r.synced) }
@@ -75,7 +84,7 @@ func (r *replica) replayLog() {
 	defer close(r.replayed)
 
 	n, record := r.node, r.node.dir.Applied.AtOpen
-	if err := r.applyThrough(record); err != nil {
+	if err := r.applyThrough(r.replayEnd); err != nil {
 		n.FailStorage(fmt.Errorf("replaying the log: %w", err))
 		return
 	}
@@ -85,29 +94,20 @@ func (r *replica) replayLog() {
 	}
 }
 
-// applyThrough applies nothing unless the log has the recorded entry.
-func (r *replica) applyThrough(record datadir.Applied) error {
+func (r *replica) applyThrough(end uint64) error {
 	n := r.node
-	switch last, err := n.dir.Log.Get(record.Index); {
-	case errors.Is(err, wal.ErrNotFound):
-		return nil
-	case err != nil:
-		return err
-	case last.Term != record.Term:
-		return nil
-	}
 
 	var batch []*raft.Log
-	for at := max(n.fsm.View().Applied+1, n.logs.OldestIndex()); at <= record.Index && !n.life.isStopping(); at++ {
+	for at := max(n.fsm.View().Applied+1, n.logs.OldestIndex()); at <= end && !n.life.isStopping(); at++ {
 		e := new(raft.Log)
 		if err := n.logs.GetLog(at, e); err != nil {
 			return fmt.Errorf("entry %d: %w", at, err)
 		}
 
 		batch = append(batch, e)
-		if len(batch) == replayBatchEntries || at == record.Index {
+		if len(batch) == replayBatchEntries || at == end {
 			n.fsm.ApplyBatch(batch)
-			r.aheadTo, batch = at, nil
+			batch = nil
 		}
 	}
 
@@ -134,13 +134,11 @@ func (r *replica) awaitReplay() error {
 // Apply implements raft.FSM. Raft calls ApplyBatch instead.
 func (r *replica) Apply(e *raft.Log) any { return r.ApplyBatch([]*raft.Log{e})[0] }
 
-// ApplyBatch applies those of the entries that were not replayed. A node that is stopping applies nothing more, and
-// takes no snapshot either.
+// ApplyBatch applies those of the entries that are not replayed. It drops the others without waiting for the replay,
+// since Raft would meanwhile queue the whole log in memory. A node that is stopping applies nothing more, and takes no
+// snapshot either.
 func (r *replica) ApplyBatch(entries []*raft.Log) []any {
 	responses := make([]any, len(entries))
-	if r.awaitReplay() != nil {
-		return responses
-	}
 
 	fresh := entries
 	for len(fresh) > 0 && fresh[0].Index <= r.aheadTo {
@@ -150,7 +148,7 @@ func (r *replica) ApplyBatch(entries []*raft.Log) []any {
 		r.aheadTo = 0
 	}
 
-	if len(fresh) > 0 && r.recorder.beginChange() == nil {
+	if len(fresh) > 0 && r.awaitReplay() == nil && r.recorder.beginChange() == nil {
 		defer r.recorder.endChange()
 		r.node.fsm.ApplyBatch(fresh)
 	}
