@@ -83,7 +83,7 @@ func (b *retryBudget) tryWithdraw() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := time.Now()
-	b.spent, b.at = max(0, b.spent-now.Sub(b.at).Seconds()*retriesPerSecond), now
+	b.spent, b.at = max(0, b.spent-float64(now.Sub(b.at).Seconds()*retriesPerSecond)), now
 	if b.spent+1 > retryReserve {
 		return false
 	}
