@@ -166,9 +166,9 @@ func TestUsage(t *testing.T) {
 	} {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
 		cmd.Env = append(os.Environ(), asProgram+"=1")
-		out, _ := cmd.CombinedOutput()
+		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != 2 || len(out) == 0 {
-			t.Errorf("%v: status %d, %q", args, cmd.ProcessState.ExitCode(), out)
+			t.Errorf("%v: %v, %q", args, err, out)
 		}
 	}
 

@@ -186,6 +186,8 @@ func TestRunsShareTheBounds(t *testing.T) {
 }
 
 func TestFollowerLosesNothingUnderRotations(t *testing.T) {
+	need.RemovalOfOpenFiles(t)
+
 	target := newTarget(t)
 	target.FileSize, target.Files = 4<<10, 1000
 	const runs, lines = 3, 4000
