@@ -59,7 +59,7 @@ var programBlock = regexp.MustCompile("(?s)```go\n([^`]*package main\n.*?)```")
 
 // readmeProgram returns the first whole program of the project's README.
 func readmeProgram() (string, error) {
-	readme, err := os.ReadFile(readmePath(docsDir))
+	readme, err := os.ReadFile(readmePath)
 	if err != nil {
 		return "", err
 	}

@@ -20,21 +20,21 @@ type fleetPoint struct {
 	Steps map[string]fleetFigures
 }
 
-func fleetPointsPath(docs string) string { return filepath.Join(docs, "benchmarks", "fleet.json") }
+func fleetPointsPath(dir string) string { return filepath.Join(dir, "fleet.json") }
 
-func readFleetPoints(docs string) (points []fleetPoint, err error) {
-	text, err := os.ReadFile(fleetPointsPath(docs))
+func readFleetPoints(dir string) (points []fleetPoint, err error) {
+	text, err := os.ReadFile(fleetPointsPath(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	} else if err == nil {
 		err = json.Unmarshal(text, &points)
 	}
-	return points, prefixError(fleetPointsPath(docs), err)
+	return points, prefixError(fleetPointsPath(dir), err)
 }
 
 // recordPoints adds the clusters that were filled. Other sizes, and steps that were not taken, keep their figures.
-func (a *fleetArea) recordPoints(docs string) error {
-	points, err := readFleetPoints(docs)
+func (a *fleetArea) recordPoints(dir string) error {
+	points, err := readFleetPoints(dir)
 	for _, r := range []*fleetRun{&a.small, &a.middle, &a.large, &a.crowded, &a.compared} {
 		if fill, ran := r.results["fill"]; !ran || fill.Error != "" {
 			continue
@@ -59,7 +59,7 @@ func (a *fleetArea) recordPoints(docs string) error {
 
 	slices.SortStableFunc(points, func(a, b fleetPoint) int { return cmp.Compare(a.Workers, b.Workers) })
 	text, _ := json.MarshalIndent(points, "", "\t") // it was JSON
-	return os.WriteFile(fleetPointsPath(docs), append(text, '\n'), 0o644)
+	return os.WriteFile(fleetPointsPath(dir), append(text, '\n'), 0o644)
 }
 
 type fleetPanel struct {

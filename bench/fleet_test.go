@@ -37,20 +37,20 @@ func TestFleetTakesOnlyTheStepsOfTheChosenRows(t *testing.T) {
 }
 
 func TestFleetPlotKeepsEarlierSizes(t *testing.T) {
-	docs := t.TempDir()
-	if err := writeRawTable(docs, "fleet", ""); err != nil {
+	dir := t.TempDir()
+	if err := writeRawTable(dir, "fleet", ""); err != nil {
 		t.Fatal(err)
 	}
 
 	for _, point := range [][2]int{{10_000, 7}, {100, 2000}, {10_000, 1000}} {
 		a := newFleetArea(fleetSettings{workers: point[0]})
 		a.large.results = map[string]stepResult{"fill": {Figures: fleetFigures{"podsPerSecond": float64(point[1])}}}
-		if err := a.recordPoints(docs); err != nil {
+		if err := a.recordPoints(dir); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	points, err := readFleetPoints(docs)
+	points, err := readFleetPoints(dir)
 	svg := drawFleetPlot(points)
 	if err != nil || xml.Unmarshal([]byte(svg), new(struct{})) != nil ||
 		!strings.Contains(svg, `points="560,62 760,122"`) {

@@ -88,14 +88,14 @@ func parseFlags() options {
 	var opt options
 	flag.BoolVar(&opt.quick, "quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
 	flag.BoolVar(&opt.asJSON, "json", false, "print one JSON object a row")
-	flag.BoolVar(&opt.write, "write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
+	flag.BoolVar(&opt.write, "write", false, "record the rows in results/ and regenerate the summaries")
 	flag.StringVar(&opt.pattern, "run", "", "only rows whose \"work | peer\" matches this regular expression")
 	fleetFlags := defineFleetFlags()
 
 	flag.BoolVar(&opt.bySize, "sizes", false,
-		"compare membership with 10 to 500 members instead, and put the table into ../docs")
+		"compare membership with 10 to 500 members instead, and put the table into results/")
 	flag.StringVar(&opt.traces, "packing", "",
-		"compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
+		"compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into results/")
 	flag.BoolVar(&opt.headlinesOnly, "headlines", false,
 		"measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
 
@@ -122,11 +122,11 @@ func runCommand(opt options) (int, error) {
 
 	switch {
 	case opt.headlinesOnly:
-		return 0, writeSummaries(docsDir)
+		return 0, writeSummaries()
 	case opt.bySize:
-		return 0, runSizes(ctx, docsDir)
+		return 0, runSizes(ctx, resultsDir)
 	case opt.traces != "":
-		return 0, runPacking(ctx, docsDir, opt.traces)
+		return 0, runPacking(ctx, resultsDir, opt.traces)
 	default:
 		return runBenchmarks(ctx, chosen, opt.quick, opt.asJSON, opt.write), nil
 	}
@@ -217,8 +217,8 @@ func runBenchmarks(ctx context.Context, chosen []row, quick, asJSON, write bool)
 	}
 
 	if write {
-		err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])),
-			fleet.recordPoints(docsDir), writeSummaries(docsDir))
+		err := errors.Join(recordResults(resultsDir, rows, results, describeRun(rounds, os.Args[1:])),
+			fleet.recordPoints(resultsDir), writeSummaries())
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
 			return 1

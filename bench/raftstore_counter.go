@@ -17,7 +17,7 @@ const (
 	counterTurn  = 300 * time.Millisecond
 )
 
-// counterRows measure adds, contended Updates and TTLs. docs/benchmarks/raftstore.md describes the method.
+// counterRows measure adds, contended Updates and TTLs. results/raftstore.md describes the method.
 func counterRows() []row { return slices.Concat(addAndTTLRows(), keyBytesRows(), updateRows()) }
 
 // counterPeer is a workload of a peer's program.

@@ -79,7 +79,7 @@ func describeRun(rounds int, args []string) string {
 
 // recordResults puts the results of a run into their areas' tables, in the order of all. A row that did not run, or
 // could not, keeps its record. Records of rows that are not in all are dropped.
-func recordResults(docs string, all []row, results []result, run string) error {
+func recordResults(dir string, all []row, results []result, run string) error {
 	var fresh []record
 	for _, res := range results {
 		if r := res.toRecord(); res.Verdict != unjudged {
@@ -93,7 +93,7 @@ func recordResults(docs string, all []row, results []result, run string) error {
 			continue
 		}
 
-		old, err := readRecords(docs, area)
+		old, err := readRecords(dir, area)
 		if err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ func recordResults(docs string, all []row, results []result, run string) error {
 			}
 		}
 
-		if err := writeRawTable(docs, area, formatRecords(area, merged)); err != nil {
+		if err := writeRawTable(dir, area, formatRecords(area, merged)); err != nil {
 			return err
 		}
 	}
@@ -137,8 +137,8 @@ func formatRecords(area string, records []record) string {
 var runLine = regexp.MustCompile(`(?m)^(\d+)\. (.*)$`)
 
 // readRecords reads what formatRecords wrote. An area without a table has no records.
-func readRecords(docs, area string) ([]record, error) {
-	path := rawTablePath(docs, area)
+func readRecords(dir, area string) ([]record, error) {
+	path := rawTablePath(dir, area)
 	text, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -166,9 +166,9 @@ func readRecords(docs, area string) ([]record, error) {
 }
 
 // readAllRecords reads the tables of all areas.
-func readAllRecords(docs string) (all []record, err error) {
+func readAllRecords(dir string) (all []record, err error) {
 	for _, area := range areaNames(rows) {
-		records, err := readRecords(docs, area)
+		records, err := readRecords(dir, area)
 		if err != nil {
 			return nil, err
 		}

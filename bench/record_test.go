@@ -10,8 +10,8 @@ import (
 )
 
 func TestRecordResults(t *testing.T) {
-	docs := t.TempDir()
-	file := rawTablePath(docs, "dns")
+	dir := t.TempDir()
+	file := rawTablePath(dir, "dns")
 	all := []row{
 		{area: "dns", work: "first", unit: "ms", peer: "p 1.0", target: ratioAtLeast(2)},
 		{area: "dns-cache", work: "second", unit: "ms"},
@@ -31,7 +31,7 @@ func TestRecordResults(t *testing.T) {
 
 	write := func(run string, results ...result) string {
 		t.Helper()
-		if err := recordResults(docs, all, results, run); err != nil {
+		if err := recordResults(dir, all, results, run); err != nil {
 			t.Fatal(err)
 		}
 		text, err := os.ReadFile(file)
@@ -82,7 +82,7 @@ func TestRecordResults(t *testing.T) {
 	if err := os.WriteFile(file, []byte(strings.Replace(text, "1. Tuesday\n", "", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := recordResults(docs, all, []result{measure(0, 1)}, "Friday"); err == nil {
+	if err := recordResults(dir, all, []result{measure(0, 1)}, "Friday"); err == nil {
 		t.Error("a table whose row has no run is accepted")
 	}
 }
@@ -103,7 +103,7 @@ func TestDescribeRun(t *testing.T) {
 
 // Otherwise the published verdicts would be wrong.
 func TestRecordsHaveTheTargetsOfTheirRows(t *testing.T) {
-	records, err := readAllRecords(docsDir)
+	records, err := readAllRecords(resultsDir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ type packingResult struct {
 
 // runPacking replays the traces in a directory under each policy, and writes table and plot. It fails if Packing is
 // behind another policy at any load in any order.
-func runPacking(ctx context.Context, docs, traces string) error {
+func runPacking(ctx context.Context, dir, traces string) error {
 	traces, err := filepath.Abs(traces)
 	if err != nil {
 		return err
@@ -68,8 +68,8 @@ func runPacking(ctx context.Context, docs, traces string) error {
 
 	table := formatPackingTable(results)
 	fmt.Print(table)
-	return errors.Join(missed, writeRawTable(docs, "scheduler-packing", table),
-		os.WriteFile(filepath.Join(docs, "benchmarks", "packing.svg"), []byte(drawPackingPlot(results)), 0o644))
+	return errors.Join(missed, writeRawTable(dir, "scheduler-packing", table),
+		os.WriteFile(filepath.Join(dir, "packing.svg"), []byte(drawPackingPlot(results)), 0o644))
 }
 
 func replayOrders(ctx context.Context, traces, list string) (packingResult, error) {

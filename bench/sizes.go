@@ -40,13 +40,13 @@ func newSizeResults() sizeResults {
 
 // runSizes compares the contenders at all sizes. It writes the results after each size, because the largest take as
 // long as all others.
-func runSizes(ctx context.Context, docs string) error {
+func runSizes(ctx context.Context, dir string) error {
 	all := newSizeResults()
 	for _, size := range sizes {
 		if err := all.measureSize(ctx, size.members, size.rounds); err != nil {
 			return err
 		}
-		if err := all.writeTable(docs); err != nil {
+		if err := all.writeTable(dir); err != nil {
 			return err
 		}
 	}
@@ -80,8 +80,8 @@ func (all sizeResults) measureSize(ctx context.Context, members, times int) erro
 	return nil
 }
 
-func (all sizeResults) writeTable(docs string) error {
-	return writeRawTable(docs, "membership-sizes", all.formatMarkdown())
+func (all sizeResults) writeTable(dir string) error {
+	return writeRawTable(dir, "membership-sizes", all.formatMarkdown())
 }
 
 func (all sizeResults) formatMarkdown() string {

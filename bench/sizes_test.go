@@ -8,9 +8,9 @@ import (
 
 func TestWriteSizes(t *testing.T) {
 	all := newSizeResults()
-	docs := t.TempDir()
-	file := rawTablePath(docs, "membership")
-	if err := writeRawTable(docs, "membership", "A remark.\n"); err != nil {
+	dir := t.TempDir()
+	file := rawTablePath(dir, "membership")
+	if err := writeRawTable(dir, "membership", "A remark.\n"); err != nil {
 		t.Fatal(err)
 	}
 
@@ -20,7 +20,7 @@ func TestWriteSizes(t *testing.T) {
 				all[m][p] = append(all[m][p], float64((m+1)*100+p*10+i))
 			}
 		}
-		if err := all.writeTable(docs); err != nil {
+		if err := all.writeTable(dir); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -9,7 +9,11 @@ import (
 	"strings"
 )
 
-func readmePath(docs string) string { return filepath.Join(docs, "..", "README.md") }
+// The pages that quote the raw tables, relative to this module.
+const (
+	readmePath         = "../README.md"
+	benchmarksPagePath = "../docs/benchmarks.md"
+)
 
 // selector chooses records by their area, a regular expression for their work, and a substring of their peer.
 type selector struct{ area, work, peer string }
@@ -78,19 +82,18 @@ func (r record) isLowerBetter() bool {
 }
 
 // renderSummaries returns the files that quote the raw tables, by path, as they follow from them.
-func renderSummaries(docs string) (map[string][]byte, error) {
-	records, err := readAllRecords(docs)
+func renderSummaries() (map[string][]byte, error) {
+	records, err := readAllRecords(resultsDir)
 	if err != nil {
 		return nil, err
 	}
 
-	pagePath := filepath.Join(docs, "benchmarks.md")
-	page, err1 := os.ReadFile(pagePath)
-	readme, err2 := os.ReadFile(readmePath(docs))
+	page, err1 := os.ReadFile(benchmarksPagePath)
+	readme, err2 := os.ReadFile(readmePath)
 	headlines, err3 := findHeadlines(records)
 	claims, err4 := formatClaims(readmeClaims, records)
 
-	points, err5 := readFleetPoints(docs)
+	points, err5 := readFleetPoints(resultsDir)
 	if err := errors.Join(err1, err2, err3, err4, err5); err != nil {
 		return nil, err
 	}
@@ -98,19 +101,19 @@ func renderSummaries(docs string) (map[string][]byte, error) {
 	page = replaceSection(page, "headlines", formatHeadlines(headlines))
 
 	files := map[string][]byte{
-		pagePath:         page,
-		readmePath(docs): replaceSection(readme, "speed", claims),
-		filepath.Join(docs, "benchmarks", "headlines.svg"): []byte(drawHeadlineChart(headlines)),
+		benchmarksPagePath: page,
+		readmePath:         replaceSection(readme, "speed", claims),
+		filepath.Join(resultsDir, "headlines.svg"): []byte(drawHeadlineChart(headlines)),
 	}
 	if len(points) > 0 {
-		files[filepath.Join(docs, "benchmarks", "fleet.svg")] = []byte(drawFleetPlot(points))
+		files[filepath.Join(resultsDir, "fleet.svg")] = []byte(drawFleetPlot(points))
 	}
 
 	return files, nil
 }
 
-func writeSummaries(docs string) error {
-	files, err := renderSummaries(docs)
+func writeSummaries() error {
+	files, err := renderSummaries()
 	if err != nil {
 		return err
 	}

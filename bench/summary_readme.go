@@ -74,7 +74,7 @@ var readmeClaims = []claim{
 	{
 		"`scheduler`",
 		"mixed pods placed per second on 5,000 nodes, both without an API server",
-		"%s kube-scheduler; [far less behind an API server](docs/benchmarks/scheduler.md#behind-a-real-api-server)",
+		"%s kube-scheduler; [far less behind an API server](bench/results/scheduler.md#behind-a-real-api-server)",
 		[]quote{timesBetter("scheduler", "1,000 classes", "")},
 	},
 	{
@@ -95,7 +95,7 @@ var readmeClaims = []claim{
 	{
 		"failover",
 		"speed with which the virtual IPs of all nodes avoid a worker that has lost power, with default settings",
-		"%s Kubernetes: [%s](docs/benchmarks/failover.md), in one round",
+		"%s Kubernetes: [%s](bench/results/failover.md), in one round",
 		[]quote{timesBetter("failover-kube", "worker", ""), bothFigures("failover-kube", "worker", "")},
 	},
 	{

@@ -8,7 +8,7 @@ import (
 )
 
 func TestSummariesMatchRawTables(t *testing.T) {
-	files, err := renderSummaries(docsDir)
+	files, err := renderSummaries()
 	if err != nil {
 		t.Fatal(err)
 	}

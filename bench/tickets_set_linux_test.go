@@ -17,7 +17,7 @@ import (
 
 const (
 	ticketsManifest = "../examples/tickets/tickets.yaml"
-	ticketsManual   = "../docs/operations/statefulset.md"
+	ticketsManual   = "../docs/kubernetes-deployment.md"
 )
 
 // ticketsSet is the example's StatefulSet, with a load on its Service.

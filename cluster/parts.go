@@ -103,7 +103,7 @@ type Parts struct {
 }
 
 const recoverySteps = "stop all servers, call backup.Recover on that one, and let the others join it without their " +
-	"stores; see docs/operations/runbooks.md#the-majority-is-lost-for-good"
+	"stores; see docs/cluster/operations.md#recover-from-a-lost-quorum"
 
 // deriveParts returns the parts that Tune sees. secure is the TLS between servers, or nil.
 func (w *wiring) deriveParts(secure *tls.Config) Parts {

@@ -1,10 +1,10 @@
-// Package dns is a DNS server for a cluster. The server serves the names of services and endpoints according to
-// Kubernetes' DNS specification (kubernetes/dns, docs/specification.md, schema 1.1.0) and static records, and forwards
-// other queries.
+// Package dns is an embeddable DNS server, for service discovery in a cluster. The server serves the names of services
+// and endpoints according to Kubernetes' DNS specification (kubernetes/dns, docs/specification.md, schema 1.1.0) and
+// static records, and forwards other queries.
 //
 // A [Zone] holds the names under one origin. There is no cache in front of a zone, so a query that arrives after a
-// change has returned always sees that change. Until the zone is synced (by Sync, Apply or Load), it answers SERVFAIL
-// for unknown names, never NXDOMAIN.
+// change has returned always sees that change. Until the zone is synced (by Sync, Apply or Load), it responds with
+// SERVFAIL for unknown names, never NXDOMAIN.
 //
 // A [Server] listens on UDP and TCP, and routes each query by the longest matching suffix:
 //
@@ -21,9 +21,9 @@
 // A zone also works without services. Set, Delete and Load manage static records; after Set, call Sync(0) to declare
 // the zone complete. To serve names for namespaces and pods as well, follow all three kinds with [clusterparts.Follow].
 //
-// A [Forwarder] forwards queries to upstream resolvers, over UDP, TCP or TLS, and caches the answers. The
-// Forwarder takes the resolvers from a list, of which it prefers the fastest, or from a resolv.conf file, whose order
-// it follows as the host does; see [UpstreamOrder]. Each route can have its own Forwarder:
+// A [Forwarder] forwards queries to upstream resolvers, over UDP, TCP or TLS, and caches the responses. The Forwarder
+// takes the resolvers from a list, of which it prefers the fastest, or from a resolv.conf file, whose order it follows
+// as the host does; see [UpstreamOrder]. Each route can have its own Forwarder:
 //
 //	Routes: map[string]dns.Source{"cluster.local.": zone, "corp.test.": corp, ".": world},
 //	Recursion: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods; by default no client is allowed

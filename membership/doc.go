@@ -1,14 +1,25 @@
-// Package membership tracks the nodes of a cluster by gossip, and detects their failures.
+// Package membership tracks the nodes of a cluster by gossip, for failure detection and service discovery.
 //
-//	members, err := membership.Open(membership.Config{Name: "n1", Cluster: "prod",
-//		Listen: "10.0.0.2:7946", Seeds: []string{"10.0.0.1:7946"}})
+// Run this on each node, with its own name and the same secret file:
+//
+//	secure, err := membership.LoadSecret("n1", "/etc/app/secret", slog.Default()) // openssl rand -base64 32
+//	if err != nil {
+//		return err // without TLS, any host that reaches the port can join
+//	}
+//	members, err := membership.Open(membership.Config{
+//		Name: "n1", Cluster: "prod", Listen: ":7946", TLS: secure,
+//		Seeds: []string{"10.0.0.1:7946", "10.0.0.2:7946"},
+//	})
 //	…
+//	defer members.Close()
 //	for ev, err := range members.Watch(ctx) { … } // all current members, Synced, then every change
 //
-// Open returns at once and joins in the background, for as long as it takes; [Members.WaitReady] waits for the join. A
-// [Member] is a value with a name, an address, a [State], a health score, and the [Attributes] that it publishes:
-// labels, resources, taints, and the addresses of its machine and services, by default up to 64 KiB. [Members.Set]
-// changes the local member's attributes, and [Members.WaitConverged] waits until all members have them.
+// For a graceful shutdown, call [Members.Shutdown].
+//
+// Open returns immediately and joins in the background, for as long as it takes; [Members.WaitReady] waits for the
+// join. A [Member] is a value with a name, an address, a [State], a health score, and the [Attributes] that it
+// publishes: labels, resources, taints, and the addresses of its machine and services, by default up to 64 KiB.
+// [Members.Set] changes the local member's attributes, and [Members.WaitConverged] waits until all members have them.
 //
 // [Members.Publish] and [Members.Subscribe] gossip small messages. [Members.Query] sends a request to all members,
 // which reply through [Members.Answer]. [Members.Send] and [Members.QueryMembers] address members by name.
@@ -31,8 +42,8 @@
 // within a few RejoinIntervals. Make decisions that all nodes must share in a store (raftstore), and use membership for
 // hints.
 //
-// A name refers to the member's latest start. A restart, even at another address, appears at once as a new Boot. Two
-// live nodes with one name are an error that both count (Stats.Conflicts); the node that started later is listed.
+// A name refers to the member's latest start. A restart, even at another address, appears immediately as a new Boot.
+// Two live nodes with one name are an error that both count (Stats.Conflicts); the node that started later is listed.
 //
 // A member whose connectivity flaps, or that crashes and is Failed again and again, is reported as down until it has
 // been stable for a while (5 s, doubling each time up to 5 min), so that a scheduler does not move work at each flap.
@@ -43,21 +54,21 @@
 // (Stats.UDPBlocked, Stats.Unreachable).
 //
 // Watch sends Synced only after a full state exchange (push/pull) with another member, because a view of the local
-// member alone is not a complete snapshot. Without seeds, Watch sends Synced at once. Peers saved in [Config.Dir] count
-// as seeds. If the seeds lead only to the member itself, Synced comes with Stats.Alone. [Members.JoinError] says why
-// the member has not joined.
+// member alone is not a complete snapshot. Without seeds, Watch sends Synced immediately. Peers saved in [Config.Dir]
+// count as seeds. If the seeds lead only to the member itself, Synced comes with Stats.Alone. [Members.JoinError] says
+// why the member has not joined.
 //
 // # Security
 //
-// The simplest protection is one secret that all members share: [LoadSecret] makes a [Config.TLS] of it, which encrypts
-// and authenticates all traffic.
+// The recommended protection is one secret that all members share: [LoadSecret] makes a [Config.TLS] of it, which
+// encrypts and authenticates all traffic.
 //
-// Traffic with another cluster name is dropped and counted. With [Config.Keys] all traffic is encrypted and
-// authenticated, but a recorded published message can still be replayed to members that started later. Any holder of a
-// key can impersonate any member, unless [Config.TLS] is set: then each member has a certificate, and only the member
-// itself can announce its address, its attributes and its departure. [Members.AddKey], [Members.UseKey] and
-// [Members.RemoveKey] rotate keys at run time, and with [Plaintext] turn encryption on and off. [Config.Admit] can
-// reject members.
+// Traffic with another cluster name is dropped and counted. Instead of a secret, you can manage keys and certificates
+// yourself. With [Config.Keys] all traffic is encrypted and authenticated, but a recorded published message can still
+// be replayed to members that started later. Any holder of a key can impersonate any member, unless [Config.TLS] is
+// set: then each member has a certificate, and only the member itself can announce its address, its attributes and its
+// departure. [Members.AddKey], [Members.UseKey] and [Members.RemoveKey] rotate keys at run time, and with [Plaintext]
+// turn encryption on and off. [Config.Admit] can reject members.
 //
 // Package membershiptest runs in-memory clusters for tests.
 //

@@ -9,7 +9,13 @@
 // A policy isolates the pods that it selects, for ingress, egress or both, except for the flows that its rules allow. A
 // pod that no policy selects is open. Both the source's egress and the destination's ingress must allow a flow:
 //
-//	policies, err := netpolicy.New(netpolicy.World{Namespaces: …, Pods: …}, objects)
+//	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
+//	err = tracker.SetNamespace(namespace) // each namespace that has pods, or they escape every ClusterPolicy
+//	err = tracker.SetPod(pod)
+//	err = tracker.SetPolicy(policy)
+//	err = tracker.Sync(0) // the input is complete
+//
+//	policies := tracker.Policies()
 //	d := policies.Allowed(netpolicy.Flow{Src: client, Dst: server})
 //	d.Allow                // true or false
 //	d.Ingress              // the rule that allowed it, or the policies that isolate the server
@@ -21,7 +27,8 @@
 //
 // A [Rule] can also limit new connections per second.
 //
-// [Policies] is immutable. A [Tracker] follows changing objects incrementally, and returns Policies as snapshots.
+// [Policies] is immutable. A [Tracker] follows changing objects incrementally, and returns Policies as snapshots. For a
+// fixed set of objects, as in a check of manifests, [New] makes Policies without a Tracker.
 //
 // # Review
 //
@@ -36,8 +43,14 @@
 // [Policies.Compile] builds an nftables table with a constant number of rules; policies only add set elements. An
 // [Enforcer] keeps that table up to date in a network namespace:
 //
-//	e, err := netpolicy.Open(netpolicy.Config{Node: "n1"})
+//	e, err := netpolicy.Open(netpolicy.Config{
+//		Node:        "n1",
+//		PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24")}, // drops unknown addresses in this range
+//		PodLinks:    []string{"pod*"},                                     // the names of your pods' links
+//	})
 //	go e.Follow(ctx, tracker)
+//
+// Call [Enforcer.Add] for a new pod before its link comes up, so that its first packet is already filtered.
 //
 // During a change each packet sees the old policies or the new policies, never a mixture. To detect a concurrent
 // change, the rules store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it

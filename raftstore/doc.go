@@ -1,19 +1,40 @@
-// Package raftstore is an embeddable, replicated key-value store. Every node has a full replica and serves every call.
+// Package raftstore is an embeddable key-value store that Raft replicates, with distributed locks and leader election.
+// It makes a program highly available with no database beside it. Every node has a full replica and serves every call.
 //
-// Three nodes that know each other's addresses form a cluster automatically:
+// To start a cluster, run this on three nodes. Give each its own name and address, and all the same secret file:
 //
-//	s, err := raftstore.Open(raftstore.Config{
-//		Name:            "a",
-//		Dir:             "/var/lib/app",
-//		Listen:          ":7001",
-//		Advertise:       "10.0.0.1:7001",
-//		BootstrapExpect: 3,
-//		Join:            []string{"10.0.0.2:7001", "10.0.0.3:7001"},
+//	tlsConfig, err := raftstore.LoadSecret("n1", "/etc/app/secret", slog.Default()) // openssl rand -base64 32
+//	if err != nil {
+//		return err // without TLS, any host that reaches the port has full access
+//	}
+//	store, err := raftstore.Open(raftstore.Config{
+//		Name:     "n1",
+//		Dir:      "/var/lib/app",
+//		Listen:   "10.0.0.1:7001",
+//		Founders: []string{"n1", "n2", "n3"}, // clear this once the cluster exists
+//		Join:     []string{"10.0.0.1:7001", "10.0.0.2:7001", "10.0.0.3:7001"},
+//		TLS:      tlsConfig,
+//		Logger:   slog.Default(),
 //	})
-//	defer s.Close()
-//	err = s.WaitReady(ctx)
-//	rev, err := s.Put(ctx, "greeting", []byte("hello"))
-//	kv, err := s.Get(ctx, "greeting")
+//	if err != nil {
+//		return err
+//	}
+//	defer store.Close()
+//
+//	err = store.WaitReady(ctx)
+//	rev, err := store.Put(ctx, "greeting", []byte("hello"))
+//	kv, err := store.Get(ctx, "greeting")
+//
+// Give each call a deadline, because a call waits for as long as there is no quorum.
+//
+// # Common tasks
+//
+//   - To change values atomically, use [Store.Update]. For a counter, use [Store.Add].
+//   - For leader election, use [Store.Lead], and for a distributed lock, [Store.Lock]. Make the holder's writes
+//     conditional on [Held.Fence].
+//   - To store Go values, use package [github.com/clusterparts/clusterparts/raftstore/table].
+//   - As a readiness probe, use [Store.CheckReady]. For a graceful shutdown, call [Store.GracefulStop].
+//   - For disaster recovery after a lost quorum, set [Config.RecoverFrom].
 //
 // Programs that are not nodes use package client, or etcd's API through package etcdapi. For sessions, rate limits,
 // work queues and cron jobs, see the Examples of [github.com/clusterparts/clusterparts/examples/recipes].
@@ -40,38 +61,35 @@
 // # Guarantees
 //
 // Writes and reads are linearizable on every node; only [Local] and [MinRevision] reads may be stale. An acknowledged
-// write is on the disks of a majority. No write is applied twice: the store sends a write again only once the first
+// write is on the disks of a quorum. No write is applied twice: the store sends a write again only once the first
 // attempt is known to be lost. If ctx ends or the store stops before the outcome is known, the error is
 // [ErrUnknownOutcome] joined with the reason. Any other error means that the write was not, and will not be, applied. A
 // lease expires late rather than early. A key's [TTL] holds across elections and restarts, and assumes that the wall
 // clocks of most voters are right.
 //
-// Everything except local reads and running watches needs a majority of the voters. A node whose disk fails stops with
+// Everything except local reads and running watches needs a quorum of the voters. A node whose disk fails stops with
 // [ErrStorage] (see [Store.Done]), while its process and the other nodes keep running. After the disk is repaired, Open
 // the node again. A leader whose disk hangs gives up leadership after four heartbeat timeouts, and follows when the
 // disk returns. A node whose directory was set back to an older copy stops with [ErrRolledBack] if the leader knew its
-// log to be longer. A cluster's only voter survives a full disk: it serves reads, and refuses writes with [ErrDiskFull]
+// log to be longer. A cluster's only voter survives a full disk: it serves reads, and rejects writes with [ErrDiskFull]
 // until there is space.
 //
 // # Membership
 //
-// A node is identified by its name and its directory. [Config.BootstrapExpect] forms a cluster once, and [Config.Join]
-// and [Store.Discover] find the cluster. A new node joins as a learner and becomes a voter after keeping up for 10 s,
-// if [Config.Voters] allows; otherwise it stands by. A node may change its address. A node that lost its directory
-// rejoins as a learner, and once it votes, the unreachable node that it replaces is removed. Otherwise a voter is
-// removed only if Discover reports it as Gone, by [Store.Retire] or [Store.Forget], or after [Config.DeadAfter]. No
-// removal costs the cluster its majority.
+// A node is identified by its name and its directory. [Config.Founders] names the nodes that form the cluster. If the
+// names are not known in advance, or there is only one node, set [Config.BootstrapExpect] instead. [Config.Join] and
+// [Store.Discover] find the cluster. A new node joins as a learner and becomes a voter after keeping up for 10 s, if
+// [Config.Voters] allows; otherwise it stands by. A node may change its address. A node that lost its directory rejoins
+// as a learner, and once it votes, the unreachable node that it replaces is removed. Otherwise a voter is removed only
+// if Discover reports it as Gone, by [Store.Retire] or [Store.Forget], or after [Config.DeadAfter]. No removal costs
+// the cluster its quorum.
 //
 // A node that joins while another with its name is running is not a replacement. Both nodes report the conflict
 // ([NoticeNameConflict]), and the later node never votes. To replace a node, stop it first, and then start its
 // successor with an empty directory.
 //
-// Nodes that all have the same settings, like the pods of a StatefulSet, use [Config.Founders] to form their
-// cluster, [Store.CheckReady] as their readiness probe, [Store.GracefulStop] to stop, and
-// [Config.RecoverFrom] after their majority is lost for good.
-//
 // A node with [Config.Learner] is a read replica. A learner serves all calls, but does not vote or count toward the
-// majority. A cluster can have many learners. A learner that is unreachable for 10 min is removed until it returns.
+// quorum. A cluster can have many learners. A learner that is unreachable for 10 min is removed until it returns.
 //
 // # Operations
 //
@@ -82,20 +100,21 @@
 // [Store.Hash] allows a manual comparison. Two versions can run in one cluster; new features are used once all nodes
 // support them.
 //
-// [Store.Backup] copies a running store, and [Restore] creates a new cluster from the copy. If the majority is lost for
-// good, [Inspect] finds the most up-to-date survivor and [Recover] creates a new cluster from its directory. If the
-// only copy has a damaged log, [RecoverWith] keeps the entries before the damage. [RestoreWith] and RecoverWith can
-// skip the revisions that were lost, for the sake of clients that remember these revisions.
+// [Store.Backup] copies a running store, and [Restore] creates a new cluster from the copy. If the quorum is lost for
+// good, restart the nodes with [Config.RecoverFrom]. To work on stopped nodes instead, [Inspect] finds the most
+// up-to-date survivor and [Recover] creates a new cluster from its directory. If the only copy has a damaged log,
+// [RecoverWith] keeps the entries before the damage. [RestoreWith] and RecoverWith can skip the revisions that were
+// lost, for the sake of clients that remember these revisions.
 //
 // # Security
 //
 // With [Config.TLS], both sides of each connection present a certificate for their node name. [LoadSecret] and
-// [SecretTLS] derive the certificates from one shared secret. [LoadTLS] loads those of your own CA from files, and
-// reloads them when they change. With a CA, [Permissions] restrict the keys that nodes may write, and that clients may
-// read and write.
+// [SecretTLS] derive the certificates from one shared secret, which is the recommended way. [LoadTLS] loads those of
+// your own CA from files, and reloads them when they change. With a CA, [Permissions] restrict the keys that nodes may
+// write, and that clients may read and write.
 //
-// Peers with a wrong secret or a bad certificate, from another cluster or without a common version are refused:
-// [Store.WaitReady] returns [ErrCertificate], [ErrCluster] or [ErrVersion], and [Store.Stats] counts the refusals.
+// Peers with a wrong secret or a bad certificate, from another cluster or without a common version are rejected:
+// [Store.WaitReady] returns [ErrCertificate], [ErrCluster] or [ErrVersion], and [Store.Stats] counts the rejections.
 //
 // # Limits
 //

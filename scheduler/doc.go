@@ -1,10 +1,8 @@
 // Package scheduler places pods on nodes. The scheduler packs the pods tightly, honors their constraints, never
 // allocates more than a node has, and explains why a pod stays pending.
 //
-// The package has no I/O, clock or goroutines, and the same inputs give the same plan. There are three ways to use the
-// package.
-//
-// A [State] tracks nodes and pods as they change, and makes plans for them:
+// The package has no I/O, clock or goroutines, and the same inputs give the same plan. To place pods, use a [State],
+// which tracks nodes and pods as they change, and makes plans for them:
 //
 //	st, err := scheduler.New(scheduler.Config{})
 //	…
@@ -15,10 +13,11 @@
 //	plan.Unplaced                                  // why the others stay pending
 //	dropped, err := st.Commit(plan)
 //
-// A [Queue] decides which pod to try next. The Queue orders pods by priority, backs off after a failure, and retries an
-// unschedulable pod when a change can help it, not on a timer.
+// To schedule continuously, use package [github.com/clusterparts/clusterparts/scheduler/loop], which follows watches of
+// nodes and pods.
 //
-// Package scheduler/loop connects a State and a Queue to watches of nodes and pods, as a control loop.
+// Only a control loop of your own needs a [Queue], which decides which pod to try next. The Queue orders pods by
+// priority, backs off after a failure, and retries an unschedulable pod when a change can help it, not on a timer.
 //
 // # Filtering and scoring
 //

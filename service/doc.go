@@ -1,4 +1,4 @@
-// Package service tracks the endpoints of services and allocates addresses.
+// Package service provides service discovery: it tracks the endpoints of services and allocates addresses.
 //
 // A [Tracker] takes services, pods and nodes as input and publishes services with their endpoint slices. Data planes
 // (service/proxy) and package dns follow the tracker's Watch. A change to a pod touches only the services that select
@@ -12,9 +12,13 @@
 //		clusterparts.In(pods, tracker.SetPod, tracker.DeletePod))
 //	for ev, err := range tracker.Watch(ctx) { ... }
 //
-// The rules are those of Kubernetes' endpoint slice controller, and tests compare the two. DESIGN.md lists the few
-// differences. The main differences: a pod on an unknown node is included unless TrackerConfig.NeedNode is set, a
-// service that loses its selector also loses the slices written for it, and the topology-mode annotation yields hints
+// For load balancing, pass the tracker's Watch to package [github.com/clusterparts/clusterparts/service/proxy]. Go
+// clients use its Dialer or Transport, and other clients use the virtual IPs of its Proxy. To route HTTP by host and
+// path, use package [github.com/clusterparts/clusterparts/service/gateway].
+//
+// The tracker's rules are those of Kubernetes' endpoint slice controller, and tests compare the two. DESIGN.md lists
+// the few differences. The main differences: a pod on an unknown node is included unless TrackerConfig.NeedNode is set,
+// a service that loses its selector also loses the slices written for it, and the topology-mode annotation yields hints
 // only after [Tracker.SetZoneCapacity].
 //
 // For fast failover, [Tracker.SetSuspects] steers traffic away from nodes that may be down, long before their pods are
@@ -23,7 +27,7 @@
 // A [Pool] allocates addresses, ports or prefixes: virtual IPs, node ports, a pod network for each node. A Pool records
 // the owner of each allocation, survives restarts through Snapshot and Restore, and finds leaks with Repair. Several
 // pools can share a store: Take proposes, a conditional write to the store decides, and every pool follows the
-// committed claims.
+// committed claims. For raftstore, [github.com/clusterparts/clusterparts/cluster/glue.Pool] does all of that.
 //
 // An [Allocator] completes a service before it is stored, as the API server does: families, cluster IPs and node ports,
 // all or nothing. The Allocator also decides what an update may change.

@@ -182,8 +182,8 @@ func (g graph) affected(changed []string) []string {
 		case slices.Contains([]string{"go.mod", "go.sum", "go.work", "go.work.sum"}, name):
 			markBelow(path.Dir(file))
 			code[owner] = true
-		case file == "README.md", strings.HasPrefix(file, "docs/benchmarks"): // their figures are generated
-			tests["bench"] = true
+		case file == "README.md", file == "docs/benchmarks.md", strings.HasPrefix(file, "bench/results/"):
+			tests["bench"] = true // their figures are generated
 		case strings.HasPrefix(file, "docs/"), strings.Contains(file, "testdata/faults/"):
 		case path.Ext(name) == ".md" && !strings.Contains(file, "testdata/"):
 			code[owner] = code[owner] || g[owner] != nil && g[owner].isCommand // tests run the commands in its README

@@ -16,7 +16,7 @@
 // and the version. Writes from Go bypass roles, admission and finalizers.
 //
 // This server is not kube-apiserver, and is not certified as conformant. The server warns the client of each field that
-// it ignores. https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/README.md lists what works.
+// it ignores. https://github.com/clusterparts/clusterparts/blob/main/cluster/apiserver/docs/README.md lists what works.
 //
 // Package apitest runs the API inside a test, package cel checks the validation rules of custom resources, and package
 // podtoken gives pods the tokens of their service accounts.

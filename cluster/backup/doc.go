@@ -10,5 +10,5 @@
 //
 // The functions take the node's cluster.Config, of which they use Name, Dir, Cluster and Network. They need the store
 // to be in its default place in Dir. The runbooks have the steps around each function:
-// https://github.com/clusterparts/clusterparts/blob/main/docs/operations/runbooks.md.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/operations.md.
 package backup

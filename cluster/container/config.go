@@ -29,7 +29,7 @@ type Config struct {
 	Program string
 	// RuntimeClasses has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". Each program must
 	// accept runc's command line. A pod that names another class does not start. A program whose file name begins with
-	// "runsc" is taken for gVisor: see docs/library/gvisor.md. Default: none.
+	// "runsc" is taken for gVisor: see docs/cluster/sandboxes.md. Default: none.
 	RuntimeClasses map[string]string
 
 	// Cgroup is the parent of the cgroups of the containers and of their supervisor. Cgroup is a path from the root of

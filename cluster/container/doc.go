@@ -17,5 +17,5 @@
 // the supervisor writes their logs and keeps their exit codes. No mount of a container is visible on the machine.
 //
 // The package needs Linux 5.10 and root, or Linux 5.11 and user namespaces.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/containers.md is the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/containers.md is the guide.
 package container

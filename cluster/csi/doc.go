@@ -12,7 +12,7 @@
 // until it succeeds. A volume for one node is attached to a second node only after the first has unmounted it and the
 // driver has detached it, or after the driver has taken it from a node that is lost. By default that takes 6 minutes:
 // see workload.CSIDriver.ForceDetach.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/storage.md has the rules.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/storage.md has the rules.
 //
 // Block volumes and the reporting of capacity are not included. Snapshots, clones and inline volumes need a driver that
 // registers itself.

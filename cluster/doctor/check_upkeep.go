@@ -17,7 +17,7 @@ func (e exam) checkUpkeep() (findings []Finding) {
 		findings = append(findings, newFinding(Warning,
 			`A restart of nftables deletes the node's rules for a moment, by "flush ruleset" in %s.`,
 			strings.Join(u.flushedBy, " and ")).
-			withAdvice("Let nftables delete only its own tables: see docs/orchestrator/upkeep.md#nftables."))
+			withAdvice("Let nftables delete only its own tables: see cluster/orchestrator/docs/maintenance.md#configure-nftables."))
 	}
 
 	for _, pods := range e.network.Pods {

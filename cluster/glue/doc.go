@@ -17,5 +17,5 @@
 //	defer store.Close()
 //	group.Go(func() error { return glue.Discover(ctx, store, members) })
 //
-// The guide docs/parts/together.md builds a small orchestrator this way, and examples/mini is the result.
+// The guide docs/composing.md builds a small orchestrator this way, and examples/mini is the result.
 package glue

@@ -19,5 +19,5 @@
 // renews them.
 //
 // One node, which is elected in the store, writes the status of each object once all gateways serve the object.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/ingress.md is the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/networking.md is the guide.
 package ingress

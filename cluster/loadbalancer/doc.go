@@ -13,5 +13,5 @@
 // answers for. So the addresses stay reachable without a majority.
 //
 // The addresses appear in Service.LoadBalancerIPs. [Statuses] also says which node announces them, or why there are
-// none. https://github.com/clusterparts/clusterparts/blob/main/docs/library/ingress.md is the guide.
+// none. https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/networking.md is the guide.
 package loadbalancer

@@ -10,5 +10,5 @@
 //
 // A [Provider] lists, creates and deletes the machines; [Processes] is an example. The addon deletes only machines that
 // it has asked for, and never a machine that has the data of a claim or a volume.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/autoscaling.md is the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/nodes.md is the guide.
 package machines

@@ -17,5 +17,5 @@
 // A copy has the owners, modes, modification times, extended attributes, symbolic links, hard links, FIFOs and holes
 // of the original. Sockets, SELinux labels, and devices other than the whiteouts of overlayfs are left out.
 //
-// All functions are safe for concurrent use. docs/library/storage.md is the guide.
+// All functions are safe for concurrent use. docs/cluster/storage.md is the guide.
 package mover

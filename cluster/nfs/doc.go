@@ -10,5 +10,5 @@
 // the server has not taken by then is lost.
 //
 // The addon needs Linux with its NFS client, and root. On any other node, a pod with such a volume waits.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/storage.md is the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/storage.md is the guide.
 package nfs

@@ -9,6 +9,6 @@
 // have all figures, on cgroups of both versions. A pod that is a process has them if it has a cgroup of version 2 with
 // the controllers, and otherwise only CPU and memory. A pod that is a function has none. Only Linux is measured.
 //
-// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/monitoring.md says how the series differ
-// from a kubelet's.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/orchestrator/docs/monitoring.md says how the series
+// differ from a kubelet's.
 package nodestats

@@ -98,7 +98,7 @@ func streamBackup(ctx context.Context, call *Call, n *Node) error {
 	return err
 }
 
-// backupSettings is the section "backups", which docs/orchestrator/backups.md describes.
+// backupSettings is the section "backups", which docs/runbooks.md describes.
 type backupSettings struct {
 	Every string `json:"every"`
 	Keep  int    `json:"keep"`

@@ -10,7 +10,7 @@ func TestRunbookEqualMachines(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
 	machines := bootMachines(t, "s1", "s2", "s3", "w1")
-	openRunbook(t, "bootstrap.md", "Start the machines", machines...).follow()
+	openRunbook(t, "configuration.md", "Start the machines", machines...).follow()
 
 	for _, server := range machines[:3] {
 		server.succeeds("while test -e /var/lib/orchestrator/bootstrap; do sleep 0.1; done", "")

@@ -9,7 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/buildversion"
 )
 
-// builtinCommands are in the order of the usage text. docs/orchestrator/manual.md describes each.
+// builtinCommands are in the order of the usage text. docs/README.md describes each.
 func (p *program) builtinCommands() []Command {
 	return slices.Concat(
 		underHeading("Getting started", p.nodeCommands(), p.demoCommands()),

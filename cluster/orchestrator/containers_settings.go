@@ -19,7 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// containerSettings is the section "containers". docs/orchestrator/settings.md describes it.
+// containerSettings is the section "containers". docs/configuration.md describes it.
 type containerSettings struct {
 	Runtime        string            `json:"runtime" fills:"container.Config.Program"`
 	RuntimeClasses map[string]string `json:"runtimeClasses"`

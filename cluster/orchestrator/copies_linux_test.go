@@ -30,7 +30,7 @@ func TestRunbookTwoClusters(t *testing.T) {
 	s3.startUnit()
 	s1.start("orchestrator up")
 
-	book := openRunbook(t, runbooksPage, "There are two clusters", machines...)
+	book := openRunbook(t, runbooksPage, "Resolve a split brain", machines...)
 	book.followBlock()
 	w1.awaits("orchestrator status", "a cluster that this worker has left")
 

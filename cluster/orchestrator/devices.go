@@ -21,7 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// deviceSettings is the section "devices", which docs/orchestrator/devices.md describes.
+// deviceSettings is the section "devices", which docs/workloads.md describes.
 type deviceSettings struct {
 	Files         map[string]deviceFiles `json:"files"`
 	CDI           map[string][]string    `json:"cdi" fills:"cdi.Config.Resources"`

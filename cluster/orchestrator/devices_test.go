@@ -20,6 +20,6 @@ func TestBadSettingsOfDevicesAreNamed(t *testing.T) {
 }
 
 func TestPageOfDevicesIsValid(t *testing.T) {
-	page := firstBlock(readText("../../docs/orchestrator/devices.md"), "yaml")
+	page := firstBlock(readSections(workloadsPage)["Offer devices"], "yaml")
 	expectRun(t, useSettings(t, page), "unit", 0, "[Unit]")
 }

@@ -19,7 +19,7 @@
 // A node needs Linux, root, and runc or crun. The package builds on other systems, so that [Run] can test commands and
 // settings there.
 //
-// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/extending.md explains a whole program, and
-// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/manual.md has the built-in commands, and
-// leads to the settings.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/orchestrator/docs/extending.md explains a whole
+// program, and https://github.com/clusterparts/clusterparts/blob/main/cluster/orchestrator/docs/README.md has the
+// built-in commands, and leads to the settings.
 package orchestrator

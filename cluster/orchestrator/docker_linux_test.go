@@ -45,11 +45,11 @@ func TestRunbookPushWithDocker(t *testing.T) {
 
 	// The first section makes the role and the token.
 	client.saveImages("app.tar", namedImage{Image: toolImage(t, "app")})
-	openRunbook(t, "images.md", "Push with skopeo or docker", machines...).follow()
+	openRunbook(t, workloadsPage, "Push with skopeo or docker", machines...).follow()
 
 	client.succeeds(`mkdir -p root/bin && cp "$(command -v busybox)" root/bin/ && echo from docker >root/text
 		tar -C root -c . | docker import - app:2`, "sha256:")
-	openRunbook(t, "images.md", "With docker", machines...).follow()
+	openRunbook(t, workloadsPage, "Log in with docker", machines...).follow()
 
 	server.succeeds("kubectl run pushed --image registry.cluster.local/team/app:2 --restart Never -- busybox cat /text"+
 		" && kubectl wait --for 'jsonpath={.status.phase}=Succeeded' --timeout 5m pod/pushed && kubectl logs pushed",

@@ -73,7 +73,7 @@ func TestRunbookMachinesThatHaveOnlyIPv4(t *testing.T) {
 	server, worker := startDualStack(t)
 	worker.fails("orchestrator doctor", "The machines need IPv6 addresses, or a tunnel")
 
-	openRunbook(t, "ipv6.md", "Machines that have only IPv4", server).follow()
+	openRunbook(t, "configuration.md", "Machines that have only IPv4", server).follow()
 	worker.await("ip -6 route | grep fd00:244:.*cpnode-vx", "")
 	worker.await("orchestrator doctor", "")
 }
@@ -90,7 +90,7 @@ func TestRunbookTakeARangeBack(t *testing.T) {
 	server.fails("orchestrator doctor", "default/web (fd00:244:")
 	server.start("orchestrator up")
 
-	openRunbook(t, "ranges.md", "Take a range back", server, worker).follow()
+	openRunbook(t, "configuration.md", "Remove a range", server, worker).follow()
 	server.runWebPod("w1")
 	for _, m := range []*machine{server, worker} {
 		m.await("! { ip address; ip -6 route; nft list ruleset; } | grep fd00:", "")

@@ -261,7 +261,7 @@ func missesWireGuard(node, other state.NodeStatus) bool {
 
 // compareFamilies is for nodes with the same tunnel.
 func compareFamilies(own, other cluster.NodeInfo) mismatch {
-	const page = "See docs/orchestrator/ipv6.md."
+	const page = "See cluster/orchestrator/docs/configuration.md#enable-ipv6-or-dual-stack."
 	a, b := own.Status, other.Status
 	areBothIn := func(addr netip.Addr) bool { return hasFamilyOf(a.Addrs, addr) && hasFamilyOf(b.Addrs, addr) }
 

@@ -66,5 +66,5 @@ func TestDoctorSaysWhatToDoNext(t *testing.T) {
 	}
 
 	said := fmt.Sprint(new(runningNode).repeatProblems(report))
-	expectWords(t, said, "backups.md", "Make room", `of b, c. Run "doctor" there.`)
+	expectWords(t, said, "runbooks.md", "Make room", `of b, c. Run "doctor" there.`)
 }

@@ -155,8 +155,8 @@ func TestRunbookCheckAMachine(t *testing.T) {
 
 	server.succeeds("iptables -P FORWARD DROP", "")
 	server.start("orchestrator up")
-	openRunbook(t, "doctor.md", "Check a machine", machines...).follow()
-	openRunbook(t, "doctor.md", "Firewalls", machines...).follow()
+	openRunbook(t, "maintenance.md", "Check a machine", machines...).follow()
+	openRunbook(t, "maintenance.md", "Open the firewall", machines...).follow()
 }
 
 func TestDoctorKnowsTheRangesThatAWorkerGets(t *testing.T) {

@@ -114,18 +114,18 @@ func (r *runningNode) adviseOn(code string) string {
 		return `Run "doctor" on those nodes too. If no finding names the cause, it lies between the machines. ` +
 			r.describePathOfPods()
 	case state.HostMisconfigured:
-		return "If no other finding names the cause, see docs/operations/nftables.md. " +
+		return "If no other finding names the cause, see docs/parts/nftables.md. " +
 			"After a cure, the warning may stay for a minute."
 	case state.TwinCluster:
-		return "Follow docs/orchestrator/runbooks.md#there-are-two-clusters before any other advice."
+		return "Follow cluster/orchestrator/docs/runbooks.md#resolve-a-split-brain before any other advice."
 	case state.DiskFailure:
-		return "See docs/orchestrator/nodes.md#a-failed-disk."
+		return "See cluster/orchestrator/docs/runbooks.md#a-disk-has-failed."
 	case state.DiskPressure:
 		return "Make room on that disk, or follow " +
-			"docs/orchestrator/runbooks.md#move-the-nodes-directory-to-another-disk."
+			"cluster/orchestrator/docs/runbooks.md#move-the-nodes-directory-to-another-disk."
 	case codeBackupsFail:
 		return "Check the disk of backups.dir, and backups.command if it is set. The server tries again each minute. " +
-			"See docs/orchestrator/backups.md."
+			"See cluster/orchestrator/docs/runbooks.md#back-up."
 	}
 
 	return ""

@@ -15,7 +15,7 @@ import (
 // defaultHoldPorts is long enough for a restart, and short enough for clients to turn to another node after a stop.
 const defaultHoldPorts = 30 * time.Second
 
-// gatewaySettings are described in docs/orchestrator/settings.md.
+// gatewaySettings are described in docs/configuration.md.
 type gatewaySettings struct {
 	HTTP      string    `json:"http"`
 	HTTPS     string    `json:"https"`

@@ -220,8 +220,8 @@ func TestRunbookRunGatewaysOnWorkers(t *testing.T) {
 	skipUnlessLong(t)
 	need.Programs(t, "kubectl")
 
-	sections := readSections(gatewayPage)
-	const gateways, addresses = "Run gateways on workers", "Let workers announce addresses"
+	sections := readSections(workloadsPage)
+	const gateways, addresses = "Run gateways on workers", "Announce load balancer addresses"
 	machines := bootMachines(t, "s1", "w1", "laptop")
 	s1, w1 := machines[0], machines[1]
 
@@ -233,14 +233,14 @@ func TestRunbookRunGatewaysOnWorkers(t *testing.T) {
 
 	s1.openShop("s1")
 	w1.awaitClosedPort("80")
-	openRunbook(t, gatewayPage, gateways, machines...).follow()
+	openRunbook(t, workloadsPage, gateways, machines...).follow()
 
 	s1.stop()
 	writeText(t, filepath.Join(s1.Home, "s1.yaml"), firstBlock(sections[addresses], "yaml"))
 	s1.start("orchestrator up -config s1.yaml")
-	openRunbook(t, gatewayPage, addresses, machines...).follow()
+	openRunbook(t, workloadsPage, addresses, machines...).follow()
 
-	openRunbook(t, gatewayPage, "Take the gateway from a worker", machines...).follow()
+	openRunbook(t, workloadsPage, "Remove the gateway from a worker", machines...).follow()
 	w1.await("test ! -e /var/lib/orchestrator/ingress/routes", "")
 }
 
@@ -249,7 +249,7 @@ func TestRunbookFreeThePortsAtOnce(t *testing.T) {
 	s1 := bootProgram(t, "orchestrator", "gateway: {holdPorts: 1h}", "s1")[0]
 	s1.start("orchestrator up")
 
-	openRunbook(t, gatewayPage, "Free the ports at once", s1).follow()
+	openRunbook(t, workloadsPage, "Release the gateway ports", s1).follow()
 }
 
 // The CA has a certificate of its own, takes only bound accounts, and believes each challenge.

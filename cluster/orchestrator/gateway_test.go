@@ -1,19 +1,16 @@
 package orchestrator_test
 
-import (
-	"regexp"
-	"testing"
-)
-
-const gatewayPage = "gateway.md"
+import "testing"
 
 func TestGatewaySettingsOfTheDocsAreValid(t *testing.T) {
-	page := readText("../../docs/orchestrator/" + gatewayPage)
+	sections := readSections(workloadsPage)
 	options := useSettings(t, "")
 
 	texts := []string{"gateway: {acme: 'https://acme.example.com/directory'}", "gateway: {acme: '', workers: ''}"}
-	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(page, -1) {
-		texts = append(texts, block[1])
+	for _, heading := range []string{
+		"Get TLS certificates with ACME", "Run gateways on workers", "Announce load balancer addresses",
+	} {
+		texts = append(texts, firstBlock(sections[heading], "yaml"))
 	}
 
 	for _, text := range texts {

@@ -13,7 +13,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -174,9 +173,10 @@ func TestRunbooksOfImages(t *testing.T) {
 		namedImage{Name: "busybox:1", Image: toolImage(t, "busybox")})
 
 	for _, heading := range []string{
-		"Push, list and remove", "Machines without a network", "Push with skopeo or docker", "Push from a pod",
+		"Push, list and remove", "Import images into an air-gapped cluster",
+		"Push with skopeo or docker", "Push from a pod",
 	} {
-		openRunbook(t, "images.md", heading, machines...).follow()
+		openRunbook(t, workloadsPage, heading, machines...).follow()
 	}
 
 	const skopeo = "skopeo copy --authfile auth.json --dest-cert-dir certs docker-archive:app.tar docker://10.0.0.1:6443/"
@@ -248,12 +248,9 @@ containers:
 }
 
 func TestSettingsOfImagesAreChecked(t *testing.T) {
-	page := readText("../../docs/orchestrator/images.md")
-	options := useSettings(t, "")
-	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(page, -1) {
-		writeText(t, "settings.yaml", block[1])
-		expectRun(t, options, "unit", 0, "[Unit]")
-	}
+	example := firstBlock(readSections(workloadsPage)["Use private registries and mirrors"], "yaml")
+	options := useSettings(t, example)
+	expectRun(t, options, "unit", 0, "[Unit]")
 
 	for text, want := range map[string]string{
 		"registries: {'https://a.test': {}}":              "containers.registries[https://a.test]: must be a host",

@@ -67,7 +67,7 @@ func (p *program) adviseWithoutMajority(store raftstore.Stats, problems []raftst
 // describeRecovery ends the store's advice, which has named the server to recover from.
 func (p *program) describeRecovery() string {
 	return fmt.Sprintf(`stop all servers, run "%s recover" on that one, and let the others join it without their `+
-		`stores; see docs/orchestrator/runbooks.md#the-majority-is-lost-for-good`, p.Name)
+		`stores; see cluster/orchestrator/docs/runbooks.md#recover-from-a-lost-quorum`, p.Name)
 }
 
 func isSilent(p raftstore.QuorumProblem) bool {

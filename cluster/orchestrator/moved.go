@@ -197,5 +197,5 @@ func (p *program) adviseCopyingAgain() string {
 	return fmt.Sprintf(`Keep the original, which has the latest files of the pods. If a mount hides it, unmount that. `+
 		`Run "%s stop", copy the files again with "cp -a" into an empty directory, and start the node. `+
 		`If the node has already run in the copy, copy only the volumes. `+
-		`See "A node refuses a copy of its directory" in docs/orchestrator/runbooks.md.`, p.Name)
+		`See "A node refuses a copy of its directory" in cluster/orchestrator/docs/runbooks.md.`, p.Name)
 }

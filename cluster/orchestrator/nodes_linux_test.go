@@ -6,15 +6,13 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-const nodesPage = "nodes.md"
-
 func TestAWorkerTakesItsSettingsFromItsServers(t *testing.T) {
 	skipUnlessLong(t)
 	machines := bootForRunbook(t, "s1", "w1")
 
 	// The default range would hide this network, and the cluster's does not.
 	machines[1].succeeds("ip route add 10.244.0.0/16 via 10.0.0.254", "")
-	openRunbook(t, nodesPage, "A worker's settings", machines...).follow()
+	openRunbook(t, "configuration.md", "Configure workers", machines...).follow()
 }
 
 func TestAWorkerTakesTheTunnelAndTheMTUThatItCanUse(t *testing.T) {
@@ -123,14 +121,14 @@ func TestNodesFollowANewAddress(t *testing.T) {
 	skipUnlessLong(t)
 	machines := bootForRunbook(t, "s1", "s2", "s3", "w1")
 	formCluster(machines[0], machines[1:]...)
-	openRunbook(t, nodesPage, "A new address", machines...).follow()
+	openRunbook(t, runbooksPage, "Change an IP address", machines...).follow()
 }
 
 func TestAWorkerIsToldWhereItsOnlyServerHasMoved(t *testing.T) {
 	skipUnlessLong(t)
 	machines := bootForRunbook(t, "s1", "w1")
 	formCluster(machines[0], machines[1:]...)
-	openRunbook(t, nodesPage, "Servers that have moved", machines...).follow()
+	openRunbook(t, runbooksPage, "Point a node at new server addresses", machines...).follow()
 }
 
 func TestANodeKeepsItsNameUnderANewHostName(t *testing.T) {
@@ -139,7 +137,7 @@ func TestANodeKeepsItsNameUnderANewHostName(t *testing.T) {
 	machines := bootForRunbook(t, "s1", "w1")
 	server := machines[0]
 	formCluster(server, machines[1:]...)
-	openRunbook(t, nodesPage, "A new host name", machines...).follow()
+	openRunbook(t, runbooksPage, "Change a host name", machines...).follow()
 
 	server.stop()
 	server.succeeds("hostname other", "")
@@ -163,7 +161,7 @@ func TestTheWrongOfTwoInterfacesIsNamed(t *testing.T) {
 	server.awaits("cat "+server.Log, "set advertise to that address")
 	worker.awaits("cat "+worker.Log,
 		"advertises 10.0.2.15:7000, which does not lead to it from here; set advertise to 10.0.0.1")
-	openRunbook(t, nodesPage, "Two interfaces", machines...).follow()
+	openRunbook(t, runbooksPage, "Choose between network interfaces", machines...).follow()
 }
 
 func TestTheFirstServerMovesToTheInterfaceOfTheSecond(t *testing.T) {
@@ -185,7 +183,7 @@ func TestAFailedDiskShowsAndClears(t *testing.T) {
 
 	// A mount with open files cannot be made read-only, but a second one can be put over it.
 	worker.succeeds("mount --bind -o ro /var/lib /var/lib", "")
-	runbook := openRunbook(t, nodesPage, "A failed disk", machines...)
+	runbook := openRunbook(t, runbooksPage, "A disk has failed", machines...)
 	runbook.followBlock()
 	server.awaits("kubectl --kubeconfig "+server.Kubeconfig()+" get node w1", "NotReady")
 	runbook.follow()

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// A runbook is a section of a page in docs/orchestrator. Its blocks of the language "console" are typed on machines.
+// A runbook is a section of a page in ./docs. Its blocks of the language "console" are typed on machines.
 //
 //   - A line "NAME# COMMAND" is typed on the machine of that name. The lines below it are what the command prints.
 //   - "..." in the output stands for any text within a line, and alone in a line for any lines.
@@ -60,24 +60,6 @@ func openRunbook(t *testing.T, page, heading string, machines ...*machine) *runb
 	})
 
 	return r
-}
-
-// readSections returns the text below each heading of a page, up to the next heading of any level.
-func readSections(page string) map[string]string {
-	sections := map[string]string{}
-	heading, isCode := "", false
-	for line := range strings.Lines(readText("../../docs/orchestrator/" + page)) {
-		if strings.HasPrefix(strings.TrimSpace(line), "```") {
-			isCode = !isCode
-		}
-
-		if strings.HasPrefix(line, "##") && !isCode {
-			heading = strings.Trim(line, "# \n")
-		}
-		sections[heading] += line
-	}
-
-	return sections
 }
 
 // parseConsole also reads a block that is indented within a list.

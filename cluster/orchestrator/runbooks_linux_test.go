@@ -11,23 +11,26 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-const runbooksPage = "runbooks.md"
-
-func TestEachRunbookHasCommandsAndATest(t *testing.T) {
+func TestEachRunbookHasATest(t *testing.T) {
 	var tests strings.Builder
 	for _, file := range must(filepath.Glob("*_test.go")) {
 		tests.WriteString(readText(file))
 	}
 
 	for heading, text := range readSections(runbooksPage) {
-		if heading == "" {
-			continue
+		if strings.Count(text, "```") != 2*(strings.Count(text, "```console")+strings.Count(text, "```yaml")) {
+			t.Errorf("the section %q must have all its commands in blocks of the language console", heading)
 		}
 
-		if !consoleBlock.MatchString(text) || strings.Count(text, "```") != 2*strings.Count(text, "```console") {
-			t.Errorf("the section %q must have commands, all in blocks of the language console", heading)
+		isFollowed := strings.Contains(tests.String(), fmt.Sprintf("openRunbook(t, runbooksPage, %q", heading))
+		if consoleBlock.MatchString(text) && !isFollowed {
+			t.Errorf("no test follows the section %q", heading)
 		}
-		if !strings.Contains(tests.String(), fmt.Sprintf("openRunbook(t, runbooksPage, %q", heading)) {
+	}
+
+	// Some tests of this page have their headings in a list or a constant.
+	for heading, text := range readSections(workloadsPage) {
+		if consoleBlock.MatchString(text) && !strings.Contains(tests.String(), fmt.Sprintf("%q", heading)) {
 			t.Errorf("no test follows the section %q", heading)
 		}
 	}
@@ -117,7 +120,7 @@ func TestRunbookForgottenNodeComesBack(t *testing.T) {
 	w1.fails("orchestrator up", "the credential was revoked")
 	w1.fails("orchestrator up", "mv /var/lib/orchestrator/worker worker.old")
 
-	openRunbook(t, runbooksPage, "A forgotten node comes back", machines...).follow()
+	openRunbook(t, runbooksPage, "Rejoin a forgotten node", machines...).follow()
 	w1.awaits("orchestrator status", "is connected to s1")
 }
 
@@ -129,7 +132,7 @@ func TestRunbookServerThatHasLeftJoinsAgain(t *testing.T) {
 	s2.succeeds("orchestrator leave", "has left")
 	s2.check(s2.node.Wait())
 
-	openRunbook(t, runbooksPage, "A server that has left joins again", machines...).follow()
+	openRunbook(t, runbooksPage, "Rejoin a server that has left", machines...).follow()
 	s2.awaits(getSecrets, secretValue)
 }
 
@@ -163,7 +166,7 @@ func TestRunbookServerFromAnOldCopy(t *testing.T) {
 	s3.stop()
 	s3.succeeds("rm -r /var/lib/orchestrator/store && mv copy /var/lib/orchestrator/store", "")
 
-	openRunbook(t, runbooksPage, "A server is started from an old copy of its disk", machines...).follow()
+	openRunbook(t, runbooksPage, "A server was rolled back to a disk snapshot", machines...).follow()
 	s3.awaits(getSecrets, secretValue)
 }
 
@@ -211,7 +214,7 @@ func TestRunbookStatefulSetOnASilentNode(t *testing.T) {
 			s1.awaits("orchestrator status", "Lost")
 			s1.succeeds(getPod, "w1")
 
-			book := openRunbook(t, runbooksPage, "A StatefulSet's pod is on a node that does not answer", s1)
+			book := openRunbook(t, runbooksPage, "A StatefulSet pod is on an unreachable node", s1)
 			ways = len(book.blocks)
 			book.blocks = book.blocks[way : way+1]
 			book.follow()
@@ -250,8 +253,8 @@ func TestRunbookRecoverAndAfterwards(t *testing.T) {
 		lost.check(lost.CutPower())
 	}
 
-	openRunbook(t, runbooksPage, "The majority is lost for good", machines...).follow()
-	openRunbook(t, runbooksPage, "After a recovery or a restore", machines...).follow()
+	openRunbook(t, runbooksPage, "Recover from a lost quorum", machines...).follow()
+	openRunbook(t, runbooksPage, "Rebuild the cluster after a recovery or restore", machines...).follow()
 	s6.awaits(getSecrets, secretValue)
 	machines[5].awaits("orchestrator status", "is connected to")
 }
@@ -272,7 +275,7 @@ func TestRunbookDamagedStore(t *testing.T) {
 	s1.fails("orchestrator up", "corrupt")
 	s1.succeeds("orchestrator recover -dry-run", "later-map")
 
-	openRunbook(t, runbooksPage, "A server's store is damaged", s1).follow()
+	openRunbook(t, runbooksPage, "Recover a damaged store", s1).follow()
 	s1.awaits(getSecrets, secretValue)
 	s1.fails(getMaps+" | grep -i -e -map", "")
 }
@@ -302,7 +305,7 @@ func TestRunbookReplaceTheKeys(t *testing.T) {
 	getSecrets := formCluster(s1, s2, s3)
 	s3.check(s3.CutPower())
 
-	book := openRunbook(t, runbooksPage, "Replace the keys", machines...)
+	book := openRunbook(t, runbooksPage, "Rotate keys", machines...)
 	book.followBlock()
 	s1.succeeds(getSecrets, secretValue)
 	archive.fails("orchestrator restore -key ../s3.lib/orchestrator/secrets.key cluster.backup", "-without-secrets")

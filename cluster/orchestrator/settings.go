@@ -23,7 +23,7 @@ const (
 	apiPort  = "6443"
 )
 
-// settings is the configuration file, which docs/orchestrator/settings.md describes. The tag "fills" gives messages the
+// settings is the configuration file, which docs/configuration.md describes. The tag "fills" gives messages the
 // name of a setting: see settings_names.go. A section may check its values: see settings_check.go.
 type settings struct {
 	Name      string              `json:"name" fills:"cluster.Config.Name raftstore.Config.Name membership.Config.Name"`

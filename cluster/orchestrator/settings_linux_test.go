@@ -214,5 +214,5 @@ func TestRunbookChangeASetting(t *testing.T) {
 	t.Parallel()
 	m := bootMachines(t, "m1")[0]
 	m.start("orchestrator up")
-	openRunbook(t, "settings.md", "Change a setting", m).follow()
+	openRunbook(t, "configuration.md", "Change a setting", m).follow()
 }

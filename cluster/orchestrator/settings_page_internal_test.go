@@ -7,12 +7,30 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"sigs.k8s.io/yaml"
 )
 
-const settingsPage = "../../docs/orchestrator/settings.md"
+const settingsPage = "docs/configuration.md"
+
+// readChapter returns the text below a page's heading of the second level, with its subsections.
+func readChapter(t *testing.T, path, heading string) string {
+	t.Helper()
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, rest, isFound := strings.Cut(string(page), "\n## "+heading+"\n")
+	if !isFound {
+		t.Fatalf("%s has no section %q", path, heading)
+	}
+
+	chapter, _, _ := strings.Cut(rest, "\n## ")
+	return chapter
+}
 
 func TestPageOfSettingsIsComplete(t *testing.T) {
 	documented := readDocumentedDefaults(t)
@@ -57,14 +75,11 @@ func TestDocumentedDefaultsCanBeDecoded(t *testing.T) {
 // readDocumentedDefaults returns the default in each of the page's rows, by the setting's name.
 func readDocumentedDefaults(t *testing.T) map[string]string {
 	t.Helper()
-	page, err := os.ReadFile(settingsPage)
-	if err != nil {
-		t.Fatal(err)
-	}
+	reference := readChapter(t, settingsPage, "Settings reference")
 
 	row := regexp.MustCompile("(?m)^[|] `([^`]+)` [|] (.+) [|] .+ [|]")
 	defaults := map[string]string{}
-	for _, cells := range row.FindAllStringSubmatch(string(page), -1) {
+	for _, cells := range row.FindAllStringSubmatch(reference, -1) {
 		name := cells[1]
 		if defaults[name] != "" {
 			t.Errorf("%s lists %s twice", settingsPage, name)

@@ -142,6 +142,6 @@ func TestSettingsSet(t *testing.T) {
 }
 
 func TestPageOfSettingsIsValid(t *testing.T) {
-	page := firstBlock(readText("../../docs/orchestrator/settings.md"), "yaml")
+	page := firstBlock(readSections("configuration.md")["Write a settings file"], "yaml")
 	expectRun(t, useSettings(t, page), "unit", 0, "[Unit]")
 }

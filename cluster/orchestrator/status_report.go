@@ -46,7 +46,7 @@ const (
 	voteNone      = "None"
 )
 
-// statusReport is all that "status" finds out. Its JSON, which docs/orchestrator/status.md describes, may only gain
+// statusReport is all that "status" finds out. Its JSON, which docs/monitoring.md describes, may only gain
 // members.
 type statusReport struct {
 	Node             string          `json:"node"`
@@ -417,7 +417,7 @@ func (r *statusReport) addBackups() {
 // addTwins also asks the store, which may meet a twin before any node has the condition.
 func (r *statusReport) addTwins() {
 	const advice = "There are two clusters, and each may take writes. " +
-		"Follow docs/orchestrator/runbooks.md#there-are-two-clusters before any other advice."
+		"Follow cluster/orchestrator/docs/runbooks.md#resolve-a-split-brain before any other advice."
 
 	if r.has(state.TwinCluster) {
 		r.addRemark("", advice)

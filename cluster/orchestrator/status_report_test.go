@@ -66,14 +66,14 @@ func TestStatusPrintsJSONWithoutANode(t *testing.T) {
 
 func TestStatusPageHasAllMembersAndCodes(t *testing.T) {
 	source, sourceErr := os.ReadFile("status_report.go")
-	page, pageErr := os.ReadFile("../../docs/orchestrator/status.md")
+	page := readChapter(t, "docs/monitoring.md", "Check cluster health")
 	names := regexp.MustCompile(`(?:json:|(?:code|vote)\w+ += )"(\w+)`).FindAllStringSubmatch(string(source), -1)
-	if len(names) == 0 || pageErr != nil {
-		t.Fatal(sourceErr, pageErr)
+	if len(names) == 0 {
+		t.Fatal(sourceErr)
 	}
 
 	for _, name := range names {
-		if !strings.Contains(string(page), "`"+name[1]+"`") {
+		if !strings.Contains(page, "`"+name[1]+"`") {
 			t.Errorf("the page lacks %s", name[1])
 		}
 	}

@@ -12,7 +12,7 @@ func TestRunbookShareAClusterBetweenTeams(t *testing.T) {
 	need.Programs(t, "kubectl")
 	need.LoopDisks(t)
 
-	const page, setUp = "teams.md", "Set up the servers"
+	const page, setUp = "multi-tenancy.md", "Set up the servers"
 	machines := bootMachines(t, "s1", "w1")
 	s1, w1 := machines[0], machines[1]
 
@@ -22,7 +22,7 @@ func TestRunbookShareAClusterBetweenTeams(t *testing.T) {
 	s1.Env = append(s1.Env, "KUBECONFIG="+s1.Kubeconfig())
 	s1.pushBusybox()
 
-	for _, heading := range []string{setUp, "Add a team", "Check it"} {
+	for _, heading := range []string{setUp, "Add a team", "Verify the isolation"} {
 		openRunbook(t, page, heading, machines...).follow()
 	}
 
@@ -73,7 +73,7 @@ kubectl config set-credentials account --token "$(kubectl --kubeconfig ann.yaml 
 kubectl config set-context --current --user account`, "")
 	s1.succeeds(reviewAsAccount, "system:serviceaccount:a:default")
 
-	openRunbook(t, page, "When a person leaves", machines...).follow()
+	openRunbook(t, page, "Revoke a user's access", machines...).follow()
 	s1.fails(reviewAsAccount, "Unauthorized")
 	s1.fails("kubectl --kubeconfig ann.yaml -n a get pods", "logged in")
 }

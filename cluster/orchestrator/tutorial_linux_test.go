@@ -16,7 +16,7 @@ type tutorialStep struct {
 func readTutorial() (steps []*tutorialStep) {
 	prompt := regexp.MustCompile(`^m([1-3])# (.*)`)
 	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)\n```").
-		FindAllStringSubmatch(readText("../../docs/start/tutorial.md"), -1) {
+		FindAllStringSubmatch(readText("docs/tutorial.md"), -1) {
 		for line := range strings.SplitSeq(block[1], "\n") {
 			if typed := prompt.FindStringSubmatch(line); typed != nil {
 				steps = append(steps, &tutorialStep{machine: int(typed[1][0] - '1'), command: typed[2]})

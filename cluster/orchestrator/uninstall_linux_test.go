@@ -112,7 +112,7 @@ func TestUninstallLeavesTheMachineAsItWas(t *testing.T) {
 		t.Errorf("the description misses the node:\n%s", strings.Join(crashed, "\n"))
 	}
 
-	openRunbook(t, "doctor.md", "Remove a node that cannot leave", machines...).follow()
+	openRunbook(t, "maintenance.md", "Uninstall a node that cannot leave", machines...).follow()
 	worker.expectAsBefore(workerBefore)
 
 	server.stop()
@@ -144,7 +144,7 @@ func TestUninstallAfterLeaveAndAfterAFailedJoin(t *testing.T) {
 	server.start("orchestrator up")
 	worker.join(server, "worker")
 
-	book := openRunbook(t, "doctor.md", "Remove a node from its machine", machines...)
+	book := openRunbook(t, "maintenance.md", "Uninstall a node", machines...)
 	book.followBlock()
 	worker.check(worker.node.Wait())
 	book.follow()

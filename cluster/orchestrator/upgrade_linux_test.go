@@ -311,12 +311,12 @@ func TestRunbookUpgradeAndTheWayBack(t *testing.T) {
 	c.changeAll([]*machine{w1, s3, s2, s1}, *earlier, func(m *machine) {
 		// On s3 the release finds the gateway's ports still held. The other servers free theirs first.
 		if m == s1 || m == s2 {
-			book := openRunbook(t, gatewayPage, "Free the ports at once")
+			book := openRunbook(t, workloadsPage, "Release the gateway ports")
 			book.machines["s1"] = m
 			book.follow()
 		}
 
-		book := openRunbook(t, runbooksPage, "Go back to the previous version")
+		book := openRunbook(t, runbooksPage, "Roll back an upgrade")
 		book.machines["node"] = m
 		book.follow()
 	})

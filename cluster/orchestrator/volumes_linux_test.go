@@ -2,24 +2,11 @@ package orchestrator_test
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/internal/imagefile"
 	"github.com/clusterparts/clusterparts/internal/need"
 )
-
-const volumesPage = "volumes.md"
-
-func TestEachVolumeRunbookHasATest(t *testing.T) {
-	tests := readText("volumes_linux_test.go")
-	for heading, text := range readSections(volumesPage) {
-		isFollowed := strings.Contains(tests, fmt.Sprintf("openRunbook(t, volumesPage, %q", heading))
-		if consoleBlock.MatchString(text) && !isFollowed {
-			t.Errorf("no test follows the section %q", heading)
-		}
-	}
-}
 
 const storingStatefulSet = `kubectl apply -f - <<'EOF'
 apiVersion: apps/v1
@@ -77,16 +64,16 @@ func TestRunbooksMoveData(t *testing.T) {
 			machines := bootWithDatabase(t, class)
 			s1, w1 := machines[0], machines[1]
 
-			openRunbook(t, volumesPage, "Move a claim", machines...).follow()
+			openRunbook(t, workloadsPage, "Move a claim", machines...).follow()
 			expectDatabaseOn(s1, "w2")
 			w1.succeeds("echo [$(find /var/lib/orchestrator/claims /var/lib/orchestrator/volumes -mindepth 1 2>&-)]",
 				"[]")
 
-			openRunbook(t, volumesPage, "Drain a node with its data", machines...).follow()
+			openRunbook(t, workloadsPage, "Drain a node with its data", machines...).follow()
 			expectDatabaseOn(s1, "w1")
 
 			s1.succeeds("kubectl cordon w2", "")
-			openRunbook(t, volumesPage, "Remove a node that has data", machines...).follow()
+			openRunbook(t, workloadsPage, "Remove a node that has data", machines...).follow()
 			expectDatabaseOn(s1, "s1")
 		})
 	}
@@ -103,7 +90,7 @@ func TestRunbookAbandonAMove(t *testing.T) {
 	s1.awaits("orchestrator volume list", "cannot be evicted")
 	w2.check(w2.CutPower())
 
-	openRunbook(t, volumesPage, "Abandon a move", machines...).follow()
+	openRunbook(t, workloadsPage, "Cancel a move", machines...).follow()
 	expectDatabaseOn(s1, "w1")
 }
 
@@ -113,13 +100,13 @@ func TestRunbooksBackUpAndRestoreAClaim(t *testing.T) {
 
 	s1.fails("orchestrator volume backup data-db-0 live.tar.gz", "use -live")
 	s1.succeeds("orchestrator volume backup -live data-db-0 - | tar -xzO rows", "precious")
-	openRunbook(t, volumesPage, "Back up a claim", machines...).follow()
+	openRunbook(t, workloadsPage, "Back up a claim", machines...).follow()
 
 	s1.awaits(`kubectl exec db-0 -- /sh -c 'echo spoilt >/data/rows; echo written'`, "written")
 	s1.fails("head -c 100 db.tar.gz >cut && orchestrator volume restore -force data-db-0 cut", "incomplete")
 	s1.fails("orchestrator volume restore -force data-db-0 - <cut", "incomplete")
 
-	book := openRunbook(t, volumesPage, "Restore a claim", machines...)
+	book := openRunbook(t, workloadsPage, "Restore a claim", machines...)
 	book.followBlock()
 	expectDatabaseOn(s1, "w1")
 
@@ -145,6 +132,6 @@ func TestRunbookClusterRestoredToBeforeAMove(t *testing.T) {
 		m.startUnit()
 	}
 
-	openRunbook(t, volumesPage, "After a restore of the cluster", machines...).follow()
+	openRunbook(t, workloadsPage, "Reattach a claim after a cluster restore", machines...).follow()
 	expectDatabaseOn(s1, "w2")
 }

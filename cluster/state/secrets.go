@@ -22,7 +22,7 @@ import (
 
 // ErrSecretLocked means that a Secret is encrypted with a key that this program does not have. A client has no keys. A
 // node that has just joined gets the keys as soon as a node that has them is up. After a restore, see
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/secrets.md.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/pods.md.
 var ErrSecretLocked = keyring.ErrLocked
 
 // Secrets is the table of Secrets, by namespace/name. Any node or client can write a Secret, but only nodes can read

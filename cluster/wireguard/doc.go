@@ -6,5 +6,5 @@
 // must be reachable at a UDP port. Workers need not be: a server relays between them, unless they have the same
 // Config.Site.
 //
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/wireguard.md is the manual.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/networking.md is the manual.
 package wireguard

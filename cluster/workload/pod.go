@@ -311,7 +311,7 @@ type PodStatus struct {
 	Exit     *Exit  `json:"exit,omitempty"`    // how its last run ended
 	Message  string `json:"message,omitempty"` // why it waits, is not ready, or moves
 	// Cause is a code for what Message says, such as "Unschedulable" or "ReadinessFailed". Programs decide by Cause,
-	// since the words of a message may change; docs/reference/causes.md lists the codes. Cause is empty
+	// since the words of a message may change; docs/cluster/pods.md lists the codes. Cause is empty
 	// without a Message, and for a message of v0.4.0 or earlier.
 	Cause string `json:"cause,omitempty"`
 	// Reason is one word that says why the runner has not started the pod. The word comes from the method WaitReason()

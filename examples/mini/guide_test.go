@@ -37,7 +37,7 @@ func TestGuideQuotesTheProgram(t *testing.T) {
 		program += essenceOf(readText(t, file))
 	}
 
-	blocks := goBlock.FindAllStringSubmatch(readText(t, "../../docs/parts/together.md"), -1)
+	blocks := goBlock.FindAllStringSubmatch(readText(t, "../../docs/composing.md"), -1)
 	if len(blocks) == 0 {
 		t.Fatal("the guide has no code")
 	}

@@ -1,4 +1,4 @@
-# Three copies of tickets. docs/operations/statefulset.md explains how to operate them. Create the secret first:
+# Three copies of tickets. docs/kubernetes-deployment.md explains how to operate them. Create the secret first:
 #
 #   kubectl create secret generic tickets --from-literal=secret="$(openssl rand -base64 32)"
 apiVersion: v1

@@ -107,7 +107,7 @@ func TestTutorial(t *testing.T) {
 	scale.Gate(t)
 	need.Programs(t, "bash", "curl", "openssl")
 
-	page, script := withFreePorts(t, readText(t, "../../docs/start/highly-available.md"))
+	page, script := withFreePorts(t, readText(t, "../../docs/tutorial.md"))
 	steps := parseTutorial(page)
 	if len(steps) < 25 {
 		t.Fatalf("%d steps were found", len(steps))

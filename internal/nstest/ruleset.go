@@ -19,7 +19,7 @@ func (h *Host) Ruleset() string {
 
 	saved := h.runNft("", "list", "ruleset")
 	if intervalLookup.MatchString(saved) && h.hasL4ProtoBug() {
-		h.net.t.Log("this nft and kernel cannot load meta l4proto in the key of an interval set: using ct protocol, as docs/operations/nftables.md says")
+		h.net.t.Log("this nft and kernel cannot load meta l4proto in the key of an interval set: using ct protocol, as docs/parts/nftables.md says")
 		saved = intervalLookup.ReplaceAllStringFunc(saved, func(rule string) string {
 			return strings.ReplaceAll(rule, "meta l4proto .", "ct protocol .")
 		})
@@ -66,7 +66,7 @@ func isHostRoot() bool {
 }
 
 // intervalLookup matches the lines of a listing that look up our interval sets with a protocol in their key. It is the
-// pattern of the sed command in docs/operations/nftables.md.
+// pattern of the sed command in docs/parts/nftables.md.
 var intervalLookup = regexp.MustCompile(`.*(@ranges|@buckets|@forward|map @ports).*`)
 
 var l4ProtoBug struct {

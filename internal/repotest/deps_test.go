@@ -441,10 +441,10 @@ func TestEveryPackageExplainsItself(t *testing.T) {
 	}
 }
 
-// docs/reference/dependencies.md has exactly one line for each direct dependency in go.mod.
+// docs/dependencies.md has exactly one line for each direct dependency in go.mod.
 func TestDependenciesAreExplained(t *testing.T) {
 	enterRoot(t)
-	text, err := os.ReadFile("docs/reference/dependencies.md")
+	text, err := os.ReadFile("docs/dependencies.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -463,7 +463,7 @@ func TestDependenciesAreExplained(t *testing.T) {
 			continue
 		}
 		if !strings.Contains(string(text), fmt.Sprintf("`%s`", path)) {
-			t.Errorf("docs/reference/dependencies.md does not say what %s is for", path)
+			t.Errorf("docs/dependencies.md does not say what %s is for", path)
 		}
 		direct[path] = true
 	}
@@ -471,7 +471,7 @@ func TestDependenciesAreExplained(t *testing.T) {
 	for l := range strings.Lines(string(text)) {
 		if rest, ok := strings.CutPrefix(l, "| `"); ok {
 			if path, _, _ := strings.Cut(rest, "`"); !direct[path] {
-				t.Errorf("docs/reference/dependencies.md explains %s, which is no direct dependency", path)
+				t.Errorf("docs/dependencies.md explains %s, which is no direct dependency", path)
 			}
 		}
 	}

@@ -21,15 +21,42 @@ var (
 	notInAnchor = regexp.MustCompile(`[^\pL\pN _-]`)
 	namedGoFile = regexp.MustCompile("`([a-z][\\w/]*\\.go)`")
 
-	namedDocsFile = regexp.MustCompile(`\bdocs/[\w/-]+\.(md|png|svg|service|json|yaml)\b`)
+	namedDocsFile = regexp.MustCompile(`\b(cluster/\w+/)?docs/[\w/-]+\.(md|png|svg|service|json|yaml)\b(#[\w-]+)?`)
+	fileOfCommit  = regexp.MustCompile(`git show \S+`)
 )
 
 // specificationOfDNS is a page of Kubernetes' repository dns, not of this repository.
 const specificationOfDNS = "docs/specification.md"
 
-// movedPages has the pages that remain only as pointers, each with the anchor that released programs print.
-var movedPages = map[string]string{
-	"docs/operations/raftstore.md": "a-lost-majority", // compat: v0.5.0
+// manuals are the folders of the library's manual, and of the products' manuals.
+var manuals = []string{"docs/", "cluster/apiserver/docs/", "cluster/orchestrator/docs/"}
+
+// printedAddresses are the pages that released programs name in their messages. Below movedFolders, they are only
+// pointers.
+var printedAddresses = []string{
+	"docs/kubernetes/assets.md",
+	"docs/operations/nftables.md",
+	"docs/operations/raftstore.md#a-lost-majority",
+	"docs/operations/runbooks.md#the-majority-is-lost-for-good",
+	"docs/operations/statefulset.md",
+	"docs/orchestrator/backups.md",
+	"docs/orchestrator/ipv6.md",
+	"docs/orchestrator/nodes.md#a-failed-disk",
+	"docs/orchestrator/ranges.md",
+	"docs/orchestrator/runbooks.md#a-node-refuses-a-copy-of-its-directory",
+	"docs/orchestrator/runbooks.md#move-the-nodes-directory-to-another-disk",
+	"docs/orchestrator/runbooks.md#the-majority-is-lost-for-good",
+	"docs/orchestrator/runbooks.md#there-are-two-clusters",
+	"docs/orchestrator/upkeep.md#nftables",
+	"docs/parts/raftstore.md#recover-from-a-lost-quorum",
+}
+
+var movedFolders = []string{"docs/kubernetes/", "docs/operations/", "docs/orchestrator/"}
+
+func isBelow(path string, folders []string) bool {
+	return slices.ContainsFunc(folders, func(folder string) bool {
+		return strings.HasPrefix(filepath.ToSlash(path), folder)
+	})
 }
 
 // readDocs returns the text of each Markdown file by its path, and the base names of all files.
@@ -113,12 +140,22 @@ func TestDocsLinksResolve(t *testing.T) {
 	}
 }
 
+// resolves is true if the file of an address such as "page.md#heading" exists, and has the heading.
+func resolves(address string) bool {
+	file, anchor, hasAnchor := strings.Cut(address, "#")
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return false
+	}
+
+	return !hasAnchor || slices.Contains(anchorsOf(string(text)), anchor)
+}
+
 func TestDocsKeepPrintedAddresses(t *testing.T) {
 	enterRoot(t)
-	pages, _ := readDocs(t)
-	for page, anchor := range movedPages {
-		if !slices.Contains(anchorsOf(pages[filepath.FromSlash(page)]), anchor) {
-			t.Errorf("released programs print %s#%s, which does not exist", page, anchor)
+	for _, address := range printedAddresses {
+		if !resolves(address) {
+			t.Errorf("released programs print %s, which does not exist", address)
 		}
 	}
 }
@@ -136,7 +173,18 @@ func TestDocsNameExistingFiles(t *testing.T) {
 	}
 }
 
-// TestDocsNamedInCodeExist looks for the files below docs/ that Go files and the scripts in .ci name, by path or by
+// resolvesFrom is true if the address resolves from the folder of the file, or from a folder above it.
+func resolvesFrom(file, address string) bool {
+	for dir := filepath.Dir(file); dir != "."; dir = filepath.Dir(dir) {
+		if resolves(filepath.Join(dir, address)) {
+			return true
+		}
+	}
+
+	return resolves(address)
+}
+
+// TestDocsNamedInCodeExist looks for the pages and headings that Go files and the scripts in .ci name, by path or by
 // their address on GitHub.
 func TestDocsNamedInCodeExist(t *testing.T) {
 	scale.Gate(t)
@@ -164,10 +212,10 @@ func TestDocsNamedInCodeExist(t *testing.T) {
 			return err
 		}
 
-		for _, named := range namedDocsFile.FindAllString(string(source), -1) {
+		current := fileOfCommit.ReplaceAllString(string(source), "")
+		for _, named := range namedDocsFile.FindAllString(current, -1) {
 			found++
-			_, err := os.Stat(named)
-			if err != nil && named != specificationOfDNS {
+			if !resolvesFrom(path, named) && named != specificationOfDNS {
 				t.Errorf("%s names %s, which does not exist", path, named)
 			}
 		}
@@ -182,16 +230,12 @@ func TestDocsNamedInCodeExist(t *testing.T) {
 	}
 }
 
-// TestDocsAreReachableFromTheIndex follows the links from the index. Only links within docs/ count, because a reader
-// would not find a page that only some package's DESIGN.md links to.
+// TestDocsAreReachableFromTheIndex follows the links from the index. Only links within the manuals count, because a
+// reader would not find a page that only some package's DESIGN.md links to.
 func TestDocsAreReachableFromTheIndex(t *testing.T) {
 	enterRoot(t)
 	pages, _ := readDocs(t)
-	maps.DeleteFunc(pages, func(path, _ string) bool { return !strings.HasPrefix(filepath.ToSlash(path), "docs/") })
-
-	for page := range movedPages {
-		delete(pages, filepath.FromSlash(page))
-	}
+	maps.DeleteFunc(pages, func(path, _ string) bool { return !isBelow(path, manuals) || isBelow(path, movedFolders) })
 
 	// A page is deleted from pages when it is reached.
 	queue := []string{filepath.Join("docs", "README.md")}

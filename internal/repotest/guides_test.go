@@ -59,7 +59,7 @@ var guides = []guide{
 		given:    "store *raftstore.Store",
 	},
 	{
-		page:     "docs/parts/secret.md",
+		page:     "docs/security.md",
 		standard: []string{"log/slog", "os"},
 		ours:     []string{"/membership", "/raftstore", "/raftstore/client"},
 	},

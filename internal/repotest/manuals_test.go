@@ -5,13 +5,12 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 )
 
 const (
 	testingPage   = "docs/testing.md"
-	upgradingPage = "docs/reference/upgrading.md"
+	upgradingPage = "docs/upgrading.md"
 )
 
 var (
@@ -25,10 +24,10 @@ var (
 // mayNameVersions is true of the pages that are about versions, and of those that date their figures by one.
 func mayNameVersions(page string) bool {
 	switch page {
-	case upgradingPage, testingPage, "docs/reference/dependencies.md", "docs/reference/scale.md":
+	case upgradingPage, testingPage, "docs/dependencies.md", "docs/benchmarks.md":
 		return true
 	}
-	return strings.HasPrefix(page, "docs/benchmarks")
+	return false
 }
 
 // findManualFaults says what does not belong on a page. Code blocks and generated sections may have anything.
@@ -72,14 +71,14 @@ func TestFindManualFaults(t *testing.T) {
 	}
 }
 
-// TestDocsAreManuals keeps the pages below docs/ from becoming records of tests and of former versions.
+// TestDocsAreManuals keeps the manuals from becoming records of tests and of former versions.
 func TestDocsAreManuals(t *testing.T) {
 	enterRoot(t)
 	pages, _ := readDocs(t)
 
 	for _, path := range slices.Sorted(maps.Keys(pages)) {
 		page := filepath.ToSlash(path)
-		if !strings.HasPrefix(page, "docs/") {
+		if !isBelow(page, manuals) {
 			continue
 		}
 

@@ -17,6 +17,7 @@ const storeSnippetFrame = `package snippet
 
 import (
 	"context"
+	"log/slog"
 
 	"` + module + `/raftstore"
 )

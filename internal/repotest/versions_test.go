@@ -38,7 +38,7 @@ func TestOldestVersionsAreRequired(t *testing.T) {
 			path, version := fields[0], fields[1]
 			required[path] = true
 			if want, held := heldVersions[path]; held && version != want {
-				t.Errorf("%s requires %s %s, want %s: see docs/reference/dependencies.md", file, path, version, want)
+				t.Errorf("%s requires %s %s, want %s: see docs/dependencies.md", file, path, version, want)
 			}
 		}
 	}
@@ -57,7 +57,7 @@ func TestGoModHasTheDocumentedVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("docs/reference/dependencies.md")
+	page, err := os.ReadFile("docs/dependencies.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func TestGoModHasTheDocumentedVersions(t *testing.T) {
 	}
 	for _, match := range required {
 		if !bytes.Contains(documented, match[1]) {
-			t.Errorf("go.mod requires %s, and docs/reference/dependencies.md gives no reason for that version", match[1])
+			t.Errorf("go.mod requires %s, and docs/dependencies.md gives no reason for that version", match[1])
 		}
 	}
 }

@@ -1,7 +1,11 @@
 // Package client uses a raftstore cluster from a program that is not one of its nodes. The nodes need no setup: a
 // client uses the port and the TLS configuration that the nodes already have.
 //
-//	c, err := client.Open(client.Config{Servers: []string{"10.0.0.1:7001"}})
+//	tlsConfig, err := raftstore.LoadSecret("billing", "/etc/app/secret", slog.Default()) // the nodes' secret
+//	if err != nil {
+//		return err
+//	}
+//	c, err := client.Open(client.Config{Servers: []string{"10.0.0.1:7001"}, TLS: tlsConfig})
 //	defer c.Close()
 //	rev, err := c.Put(ctx, "greeting", []byte("hello"))
 //	rooms := table.NewOn[Room](c, "/rooms/")
@@ -12,12 +16,13 @@
 // # Servers
 //
 // A client has one connection, which carries all its calls. The client learns the cluster's nodes from any node, and
-// uses the nearest node that has a leader. The client moves to another server at once if its connection breaks or its
-// server shuts down, and within about [Config.Timeout] if the server is silent or cut off from the others. If no server
-// has a leader, the client stays with one server for local reads and watches.
+// uses the nearest node that has a leader. The client moves to another server immediately if its connection breaks or
+// its server shuts down, and within about [Config.Timeout] if the server is unreachable or cut off from the others. If
+// no server has a leader, the client stays with one server for local reads and watches.
 //
 // A call waits for a server until its context ends, and the error then says why each server has failed. A client that
-// has never been served fails at once, if all servers refuse it: ErrCertificate, ErrCluster, ErrDenied or ErrVersion.
+// has never been served fails immediately, if all servers reject it: ErrCertificate, ErrCluster, ErrDenied or
+// ErrVersion.
 //
 // A client stays with the first cluster that it has reached. A cluster that was restored or recovered has another ID,
 // and needs a new client. While all of [Config.Servers] answer for another cluster and no learned node serves, all
@@ -40,8 +45,9 @@
 //
 // # Security
 //
-// With TLS the names in the client's certificate select its [raftstore.Permissions], which cover reads too. Mark the
-// names ClientOnly; otherwise the holder of the certificate can join the cluster as a learner, and read its replica.
+// A client with the cluster's shared secret has full access. To give it less, use your own CA and [raftstore.LoadTLS].
+// The names in the client's certificate then select its [raftstore.Permissions], which cover reads too. Mark the names
+// ClientOnly; otherwise the holder of the certificate can join the cluster as a learner, and read its replica.
 //
 // # Limits
 //

@@ -36,14 +36,14 @@
 //	try something out                               Mirror, Fault
 //	spread the load                                 Balance
 //	survive failing endpoints                       HealthCheck, Ejection, Retry, Timeouts, Route.Failover
-//	answer errors with pages of your own            ErrorPages, Route.Fallback
+//	replace errors with pages of your own           ErrorPages, Route.Fallback
 //	secure the way to a backend                     BackendTLS
 //	admit only known clients                        Auth, Consumer, JWT
 //	limit them, and bill them                       RateLimit, Quota, Counter, Gateway.TakeUsage
 //	version an API                                  Match.Prefix, Headers or MediaType; Deprecation
-//	answer from several services                    Aggregate
+//	combine several services                        Aggregate
 //	see what happens                                Config.AccessLog; Stats, Endpoints and Explain of Gateway
-//	find guards that are never asked                Routes.Warnings
+//	find access checks that never apply             Routes.Warnings
 //
 // # What a backend gets
 //
@@ -60,10 +60,10 @@
 // An HTTP/1.1 connection to a backend that has carried NTLM or Negotiate credentials serves only that client's
 // connection.
 //
-// # The gateway's own answers
+// # The gateway's own responses
 //
-// The gateway's own answers hold the status and its standard text. The reason is in the access log. A gRPC client gets
-// the matching gRPC status.
+// The gateway's own responses hold the status and its standard text. The reason is in the access log. A gRPC client
+// gets the matching gRPC status.
 //
 //	400  a dot segment, plain or encoded; a path such as "//admin" that leads to other checks
 //	     or backends if read leniently

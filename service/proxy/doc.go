@@ -3,15 +3,20 @@
 // A [Proxy] takes services with their endpoint slices, as a service.Tracker publishes them, and has two modes. Where
 // possible, the Proxy writes nftables rules and the kernel forwards the traffic:
 //
-//	p, err := proxy.Open(proxy.Config{Node: "node-1", Zone: "zone-a"})
+//	p, err := proxy.Open(proxy.Config{
+//		Node:    "n1",
+//		VIPs:    []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")},
+//		Inside:  []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods
+//		OnClose: proxy.Keep,                                             // the rules outlast a restart
+//	})
 //	...
 //	defer p.Close()
 //	g.Go(func() error { return p.Follow(ctx, tracker.Watch) })
 //
 // On other systems, or without the privilege, the Proxy listens on the addresses and relays the traffic in userspace,
-// which requires the addresses to be local. [Proxy.Mode] reports the mode. A program that only needs to reach services
-// by name can use a [Dialer] instead. With DialerConfig.Fetch, a Dialer holds only some namespaces and asks for other
-// namespaces when they are dialled.
+// which requires the addresses to be local. [Proxy.Mode] reports the mode. If all clients are Go programs, use a
+// [Dialer] instead, which needs no privileges, and for HTTP a [Transport]. With DialerConfig.Fetch, a Dialer holds only
+// some namespaces and asks for other namespaces when they are dialled.
 //
 // # Load balancing
 //
@@ -85,8 +90,8 @@
 //
 // Open has the kernel check every kind of rule that the proxy uses. The minimum kernel version follows from those
 // rules; the oldest tested is 5.10. Open also checks forwarding, other tables that drop forwarded packets, bridges with
-// pods (br_netfilter, hairpin) and the room in conntrack, and repeats that every 30 s. The check also follows a
-// connection to each local endpoint through the input, forward and raw chains of other programs. Problems are logged
+// pods (br_netfilter, hairpin) and the free capacity of conntrack, and repeats that every 30 s. The check also follows
+// a connection to each local endpoint through the input, forward and raw chains of other programs. Problems are logged
 // and listed in Stats.HostWarnings. The kernel routes no other machine's or pod's packets to an endpoint at a loopback
 // address; [Proxy.Problems] lists such a service.
 //

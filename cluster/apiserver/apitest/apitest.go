@@ -12,7 +12,7 @@
 // KUBEBUILDER_ASSETS.
 //
 // The server is not kube-apiserver, so also run some tests against a real cluster.
-// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/testing.md lists the differences.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/apiserver/docs/envtest.md lists the differences.
 package apitest
 
 import (

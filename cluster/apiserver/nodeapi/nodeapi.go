@@ -15,7 +15,7 @@
 // has been without an API server for that long. The node makes its own key, and gets no key of the cluster.
 //
 // Nothing here changes a pod or reads its logs. See
-// https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/monitoring.md.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/orchestrator/docs/monitoring.md.
 package nodeapi
 
 import (

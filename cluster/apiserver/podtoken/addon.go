@@ -5,7 +5,7 @@
 // /var/run/secrets/kubernetes.io/serviceaccount with the files token, ca.crt and namespace. A pod that is a process or
 // a function has no mounts, and finds the directory as the volume [Volume]. The addon also writes the files of
 // workload.APIAccess: tokens, trust bundles, and keys with their certificates. See
-// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/access.md.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/apiserver/docs/auth.md.
 package podtoken
 
 import (

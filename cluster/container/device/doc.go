@@ -13,6 +13,6 @@
 // pods share a device, list it several times under different IDs, as above.
 //
 // Package cdi fills an [Inventory] from the files of the Container Device Interface, and package plugin from
-// Kubernetes' device plugins. https://github.com/clusterparts/clusterparts/blob/main/docs/orchestrator/devices.md is
-// the guide.
+// Kubernetes' device plugins.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/orchestrator/docs/workloads.md is the guide.
 package device

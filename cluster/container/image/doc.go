@@ -19,5 +19,5 @@
 // from a goroutine that stays locked to its thread (https://go.dev/issue/27505).
 //
 // The store needs Linux, and root or the root of a user namespace (Linux 5.11).
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/images.md is the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/containers.md is the guide.
 package image

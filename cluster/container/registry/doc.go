@@ -15,5 +15,5 @@
 //
 // A layer of any other registry comes into the cluster once, and the nodes get the layer from each other.
 //
-// https://github.com/clusterparts/clusterparts/blob/main/docs/library/images.md has the guide.
+// https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/containers.md has the guide.
 package registry

@@ -22,7 +22,7 @@ import (
 
 const (
 	apiService = "default/kubernetes"
-	rangesPage = "docs/orchestrator/ranges.md"
+	rangesPage = "cluster/orchestrator/docs/configuration.md#change-address-ranges"
 )
 
 // routesRanges reports whether the ranges decide what a node routes.

@@ -30,7 +30,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
-// These tests follow docs/library/tokens.md. Change both together.
+// These tests follow docs/cluster/nodes.md. Change both together.
 
 // tokenSite is machines with real directories, in virtual time.
 type tokenSite struct {

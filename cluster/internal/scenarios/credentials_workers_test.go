@@ -25,7 +25,7 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// These tests follow docs/library/tokens.md. Change both together.
+// These tests follow docs/cluster/nodes.md. Change both together.
 
 // joinSite is a tokenSite whose servers have either tokens or Config.TLS.
 type joinSite struct {

@@ -161,7 +161,7 @@ func TestPageInChromium(t *testing.T) {
 }
 
 // TestPageScreenshots draws a lively cluster into the directory that CLUSTERPARTS_SCREENSHOTS names.
-// docs/library/dashboard.png is its light.png.
+// docs/cluster/dashboard.png is its light.png.
 func TestPageScreenshots(t *testing.T) {
 	dir := os.Getenv("CLUSTERPARTS_SCREENSHOTS")
 	if dir == "" {

@@ -249,7 +249,7 @@ func TestPoolOfPodsThatFailAtOnceSaysSoAndDoesNotSpin(t *testing.T) {
 	})
 }
 
-// The permissions are those of docs/library/pools.md.
+// The permissions are those of docs/cluster/sandboxes.md.
 func TestClientTakesPodsWithinItsPermissions(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {

@@ -56,7 +56,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			{Name: "n1", Write: []string{""}},
 			{Name: "n2", Write: []string{""}},
 			{Name: "tool", Write: []string{workload.Prefix + "pods/a/"}, ClientOnly: true},
-			{ // as in docs/library/cluster.md
+			{ // as in docs/cluster/README.md
 				Name: "ci", Write: []string{"/cluster/manifests/Job/ci/"}, ClientOnly: true,
 				Read: []string{"/cluster/status//cluster/manifests/Job/ci/", "/cluster/pods/ci/"},
 			},

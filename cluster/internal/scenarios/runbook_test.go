@@ -29,9 +29,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// These tests follow the runbooks of docs/operations/runbooks.md step by step. Change both together.
+// These tests follow the runbooks of docs/cluster/operations.md step by step. Change both together.
 
-// site is three machines with real directories and the Config of docs/library/cluster.md, in virtual time. Pods outlive
+// site is three machines with real directories and the Config of docs/cluster/README.md, in virtual time. Pods outlive
 // their node process.
 type site struct {
 	*simulation // without a LocalCluster

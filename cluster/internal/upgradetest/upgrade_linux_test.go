@@ -21,7 +21,7 @@ func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
 	s.foundCluster("d18717c")
 	s.upgradeServers("no authority")
 
-	// These are the steps of docs/library/tokens.md.
+	// These are the steps of docs/cluster/nodes.md.
 	s.killNodes(servers...)
 	s.startNode("n1", "current", config{"Token": "new"})
 	const file = "/credentials/authority.json"

@@ -24,7 +24,7 @@ import (
 //
 // On Linux a node that is root enforces all guards of workload.Security but Seccomp and Other, and gives a pod's user
 // its directory and claims. A pod with a network namespace has its own host name and /etc. The kernel kills pods before
-// the node when memory runs out. https://github.com/clusterparts/clusterparts/blob/main/docs/library/processes.md has
+// the node when memory runs out. https://github.com/clusterparts/clusterparts/blob/main/docs/cluster/pods.md has
 // the details, and a unit for systemd.
 //
 // The process does not inherit the environment of the node process. The process has these variables, then Env, then the

@@ -72,11 +72,11 @@ func TestRunCommand(t *testing.T) {
 }
 
 func TestGuideQuotesThisFile(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/library/runner.md")
+	guide, err := os.ReadFile("../../../docs/cluster/extending.md")
 	source, _ := os.ReadFile("guide_linux_test.go")
 	_, code, _ := strings.Cut(string(guide), "```go\n")
 	code, _, _ = strings.Cut(code, "```")
 	if err != nil || code == "" || !strings.Contains(string(source), code) {
-		t.Errorf("the first code of docs/library/runner.md is not that of this file (%v)", err)
+		t.Errorf("the first code of docs/cluster/extending.md is not that of this file (%v)", err)
 	}
 }

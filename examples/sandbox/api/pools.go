@@ -37,7 +37,7 @@ type PoolStatus struct {
 	Problem string              `json:"problem,omitempty"` // why one of its sandboxes does not get ready
 }
 
-// template is the pod of each sandbox. docs/library/sandboxes.md has the reasons for its guards.
+// template is the pod of each sandbox. docs/cluster/sandboxes.md has the reasons for its guards.
 func (p Pool) template(image string) workload.Pod {
 	memory, disk := p.Memory<<20, p.Disk<<20
 

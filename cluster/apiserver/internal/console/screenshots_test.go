@@ -63,7 +63,7 @@ func runBusyPod(ctx context.Context, r cluster.Running) error {
 }
 
 // TestScreenshots draws into the directory that CLUSTERPARTS_SCREENSHOTS names. Two of its pictures
-// are docs/orchestrator/dashboard.png and docs/orchestrator/dashboard-pod.png.
+// are cluster/orchestrator/docs/dashboard.png and cluster/orchestrator/docs/dashboard-pod.png.
 //
 //	CLUSTERPARTS_SCREENSHOTS=DIR go test -tags screenshots ./cluster/apiserver/internal/console
 func TestScreenshots(t *testing.T) {

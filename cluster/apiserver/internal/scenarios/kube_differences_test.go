@@ -16,7 +16,7 @@ type kubeDifference struct {
 }
 
 // explain returns the cause of a difference that is intended or a matter of chance, or "". The intended differences
-// are in DESIGN.md, and in docs/kubernetes/owners.md and workloads.md.
+// are in DESIGN.md, and in cluster/apiserver/docs/differences.md.
 func (d kubeDifference) explain() string {
 	switch {
 	case d.meetsWaitingPod():

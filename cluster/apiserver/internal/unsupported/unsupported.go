@@ -1,5 +1,5 @@
 // Package unsupported warns of the fields that the cluster does not support, and says what each leads to.
-// docs/kubernetes/unsupported.md lists them.
+// cluster/apiserver/docs/differences.md lists them.
 package unsupported
 
 import (

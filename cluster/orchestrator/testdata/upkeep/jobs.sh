@@ -1,4 +1,5 @@
-# The rows of the table in docs/orchestrator/upkeep.md. trial.sh counts the failed requests and the restarts of each job, and then
+# The rows of the table in cluster/orchestrator/docs/maintenance.md.
+# trial.sh counts the failed requests and the restarts of each job, and then
 # checks the pods. Each job can run alone.
 
 reinstall() { # PACKAGE...
@@ -109,7 +110,7 @@ list_node_tables() { nft --handle list ruleset | grep '^table inet clusterparts'
 job_nftables() {
 	local before
 	before=$(list_node_tables)
-	follow upkeep.md nftables
+	follow maintenance.md 'Configure nftables'
 
 	systemctl start nftables
 	systemctl reload nftables
@@ -131,7 +132,7 @@ job_flush() {
 	busybox wget -q -O - http://10.0.0.1:30013
 }
 
-# The two firewalls accept what doctor.md lists.
+# The two firewalls accept what maintenance.md lists.
 job_firewalld() {
 	cat >/etc/firewalld/zones/public.xml <<-EOF
 		<zone>
@@ -256,7 +257,7 @@ job_move() {
 	find /mnt/ssd -name after-the-move | grep .
 }
 
-job_reboot() { follow upkeep.md 'Reboot a machine'; }
+job_reboot() { follow maintenance.md 'Reboot a machine'; }
 
 job_sudden_reboot() {
 	[ -e rebooted ] || reboot_guest

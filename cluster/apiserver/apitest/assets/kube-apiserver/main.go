@@ -3,7 +3,8 @@
 //	GOBIN=DIR go install github.com/clusterparts/clusterparts/cluster/apiserver/apitest/assets/...@main
 //	KUBEBUILDER_ASSETS=DIR go test ./...
 //
-// https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/assets.md lists the flags and the variables.
+// https://github.com/clusterparts/clusterparts/blob/main/cluster/apiserver/docs/envtest.md lists the flags and the
+// variables.
 package main
 
 import (

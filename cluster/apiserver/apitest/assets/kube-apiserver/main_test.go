@@ -272,7 +272,7 @@ func TestOwnPackagesDoNotImportTesting(t *testing.T) {
 }
 
 func TestReferenceHasEachFlagAndPlugin(t *testing.T) {
-	page := string(must(os.ReadFile("../../../../../docs/kubernetes/assets.md")))
+	page := string(must(os.ReadFile("../../../docs/envtest.md")))
 	honoured := slices.Collect(maps.Keys(newOptions().describeFlags().Honoured))
 	for _, name := range slices.Concat(honoured, ignoredFlags, slices.Collect(maps.Keys(testmode.Plugins))) {
 		if !strings.Contains(page, name+"`") {

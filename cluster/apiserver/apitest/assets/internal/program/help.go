@@ -14,7 +14,7 @@ APITEST_CONTROLLERS   switches controllers on: GarbageCollection,Namespaces,Sets
 APITEST_IGNORE_FLAGS  names flags to run without, with commas
 APITEST_DETACH        if true, lets the program outlive the process that has started it
 
-The flags: https://github.com/clusterparts/clusterparts/blob/main/docs/kubernetes/assets.md`
+The flags: https://github.com/clusterparts/clusterparts/blob/main/cluster/apiserver/docs/envtest.md`
 
 // envtest waits for --help before each start. This package has few imports, so it answers before Kubernetes' libraries
 // are initialized, which takes most of the time to main.
