@@ -18,8 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// Config configures a node. Name and Dir are required. To form a cluster, set BootstrapExpect or Founders. To find
-// peers, set Join or call [Store.Discover].
+// Config configures a node. Name and Dir are required. To form a cluster, set Founders or else BootstrapExpect. To
+// find peers, set Join or call [Store.Discover].
 type Config struct {
 	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. Required. A node
 	// that joins while another with its name runs never votes: see [NoticeNameConflict].
@@ -76,6 +76,10 @@ type Config struct {
 	//   - Nodes without data join the new cluster. No node forms another, whatever Founders and BootstrapExpect say.
 	//   - Other nodes with data of the lost cluster keep their data, and fail to open with ErrCluster, so that the lost
 	//     cluster cannot return. Empty their directories once the new cluster works.
+	//
+	// A node with data first asks the nodes at Join and the members that it knows, for up to 10 × HeartbeatTimeout. If
+	// one of them still has a quorum in that cluster, Open fails with ErrCluster and changes nothing. A quorum that
+	// this node cannot reach goes unnoticed.
 	//
 	// The value does nothing to the new cluster, so it may stay set. An interrupted recovery is completed at the next
 	// start. Open fails with ErrNoStore on the named node if that node has joined but has no data. Default: none.

@@ -26,6 +26,7 @@ func TestWaitingNamesTheCause(t *testing.T) {
 		{2, func(c *raftstore.Config) { c.BootstrapExpect, c.Name = 2, "n0" }, "used twice", "used twice"},
 		{2, func(c *raftstore.Config) { c.BootstrapExpect, c.Cluster = 2, "x" }, `belongs to cluster "x"`, `belongs to cluster "x"`},
 		{0, func(c *raftstore.Config) { c.Join = []string{"n0:9"} }, "not set to bootstrap one", "no connection to n0:9: "},
+		{0, func(c *raftstore.Config) { c.Founders = []string{"a", "b"} }, "", "n1 is not among the founders (a, b)"},
 		{1, func(c *raftstore.Config) { c.Advertise = "n1:9" }, "", "advertised address, n1:9"},
 	} {
 		inVirtualTime(t, func(t *testing.T, _ context.Context) {

@@ -66,7 +66,7 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 			Node: n, Identity: n.dir.Identity, RPC: n.rpc, Peers: n.peerTable, Logger: n.log,
 			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop, RecoverySteps: n.cfg.RecoverySteps,
 			Timeout: n.rpcTimeout(), StatusTTL: 4 * n.cfg.HeartbeatTimeout, Stop: n.life.stopping,
-			OutageAfter:    10 * n.cfg.HeartbeatTimeout,
+			OutageAfter: 10 * n.cfg.HeartbeatTimeout, Founders: n.cfg.Founders,
 			AwaitsAllSeeds: len(n.cfg.Founders) > 0 || n.cfg.AwaitDiscovery, Abandoned: survivor.Cluster,
 		},
 	}

@@ -78,12 +78,17 @@ func recoverOpenDir(dir *datadir.Dir, cfg Config, o RecoverOptions) (*datadir.Co
 	if err != nil {
 		return nil, err
 	}
+	return c, recoverContents(dir, c, cfg, o)
+}
+
+// recoverContents makes a new cluster of what dir.Replay has returned.
+func recoverContents(dir *datadir.Dir, c *datadir.Contents, cfg Config, o RecoverOptions) error {
 	if o.AdvanceRevision {
 		advancePastLostRevisions(c.State)
 	}
 
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
-	return c, dir.Recover(c, addr)
+	return dir.Recover(c, addr)
 }
 
 // RecoverWith is [Recover] with options. If the call is interrupted, repeat it with the same options.

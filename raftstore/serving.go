@@ -53,7 +53,7 @@ func (s *Store) CheckReady(ctx context.Context) error {
 	switch {
 	case self.NameTaken:
 		return errors.New("raftstore: not ready: this node has run beside another with its name; " +
-			"stop it, " + emptyDirectory + " and start it again")
+			"stop it, " + emptyDirectory + ", and give it another name if the other still runs")
 	case s.node.hasVotingNamesake():
 		return errors.New("raftstore: not ready: this node has yet to replace the earlier voter with its name")
 	case votes || self.Learner:

@@ -108,6 +108,14 @@ func (s *statefulSet) updateDNS() {
 	}
 }
 
+func (s *statefulSet) freezeDNSWithoutRecords() {
+	s.isDNSFrozen = true
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.records = nil
+}
+
 func (s *statefulSet) running() (ordinals []int) {
 	for i, p := range s.pods {
 		if p.store != nil {

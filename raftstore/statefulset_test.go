@@ -197,6 +197,60 @@ func TestSetRecoversFromLostVolumes(t *testing.T) {
 	})
 }
 
+func TestSetRejectsRecoveryOnceItsVotersAreBack(t *testing.T) {
+	for name, hidePeers := range map[string]func(*statefulSet){
+		"found by DNS":          func(*statefulSet) {},
+		"found by stored peers": func(set *statefulSet) { set.freezeDNSWithoutRecords() },
+	} {
+		withStatefulSet(t, name, func(t *testing.T, set *statefulSet) {
+			set.scaleTo(3)
+			set.settle()
+			set.crash(1, 2)
+			recovery := set.wantOutage(survivorValue)
+			set.scaleTo(3)
+			cluster := set.pods[0].store.Stats().Cluster
+
+			for i := range 3 { // the survivor and the others, of which one leads
+				set.settle() // all know the current addresses
+				set.crash(i)
+				hidePeers(set)
+				set.options.RecoverFrom = recovery
+				err := set.tryStart(i)
+				if !errors.Is(err, raftstore.ErrCluster) || !strings.Contains(err.Error(), "not lost") {
+					t.Fatalf("p%d: %v", i, err)
+				}
+
+				set.options.RecoverFrom, set.isDNSFrozen = "", false
+				set.scaleTo(3)
+				if got := set.pods[i].store.Stats().Cluster; got != cluster {
+					t.Fatalf("p%d has left the cluster %s for %s", i, cluster, got)
+				}
+			}
+		})
+	}
+}
+
+func TestSetKeepsItsLastCopyAfterAMistypedRecovery(t *testing.T) {
+	withStatefulSet(t, "one survivor", func(t *testing.T, set *statefulSet) {
+		set.scaleTo(3)
+		set.settle()
+		set.crash(1, 2)
+		set.loseVolumes(1, 2)
+		recovery := set.wantOutage(survivorValue)
+		set.crash(0)
+
+		set.options.RecoverFrom = "x" + recovery
+		err := set.tryStart(0)
+		if !errors.Is(err, raftstore.ErrCluster) || !strings.Contains(err.Error(), "no member xp0") ||
+			strings.Contains(err.Error(), "empty") {
+			t.Fatal(err)
+		}
+
+		set.options.RecoverFrom = recovery
+		set.scaleTo(3)
+	})
+}
+
 func TestSetRecoversAcrossPowerLoss(t *testing.T) {
 	withStatefulSet(t, "at each write", func(t *testing.T, set *statefulSet) {
 		set.scaleTo(3)

@@ -6,6 +6,7 @@
 //		return err
 //	}
 //	c, err := client.Open(client.Config{Servers: []string{"10.0.0.1:7001"}, TLS: tlsConfig})
+//	…
 //	defer c.Close()
 //	rev, err := c.Put(ctx, "greeting", []byte("hello"))
 //	rooms := table.NewOn[Room](c, "/rooms/")

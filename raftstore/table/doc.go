@@ -15,6 +15,8 @@
 // A [Cache] is an in-memory copy of a table. Reads from a cache are local and never fail, even while the store has no
 // leader. A cache has indexes, can wait for a given revision, and never shows part of a transaction.
 //
+//	byNode := table.Index[Pod]{Name: "node", Keys: func(p Pod) []string { return []string{p.Node} }}
+//	pods := table.New(store, "/pods/", byNode)
 //	cache, err := table.OpenCache(ctx, pods) // returns with the whole table in it
 //	for _, row := range cache.By("node", "n1") { … }
 //
@@ -22,9 +24,9 @@
 // on one node only, run Reconcile under Store.Lead with Held set, so that Reconcile waits for the writes of earlier
 // leaders. Fence the function's writes, so that a deposed leader cannot change anything:
 //
-//	err := store.Lead(ctx, "rooms", nil, func(ctx context.Context, held *raftstore.Held) error {
+//	err := store.Lead(ctx, "placer", nil, func(ctx context.Context, held *raftstore.Held) error {
 //		return table.Reconcile(ctx, cache, func(ctx context.Context, key string) (time.Duration, error) {
-//			_, err := rooms.Update(ctx, key, place, raftstore.If(held.Fence()))
+//			_, err := pods.Update(ctx, key, place, raftstore.If(held.Fence()))
 //			return 0, err
 //		}, table.ReconcileConfig{Held: held})
 //	})

@@ -42,6 +42,7 @@ type Bootstrapper struct {
 	Logger   *slog.Logger
 
 	Join     []string               // seed addresses
+	Founders []string               // only to explain why this node waits
 	MayVote  func(name string) bool // only such nodes have a say in membership
 	OnChange func()                 // called when a peer's status or this node's cluster has changed
 
@@ -107,6 +108,10 @@ func (b *Bootstrapper) DescribeNeed() string {
 		}
 		if b.awaitsDiscovery() && initialMembers(self, recent) != nil {
 			return "for discovery to start and list its peers, which may have a cluster already"
+		}
+		if len(b.Founders) > 0 && !slices.Contains(b.Founders, self.ID.Name()) {
+			return fmt.Sprintf("for a cluster to join, since %s is not among the founders (%s); other nodes found: %s",
+				self.ID.Name(), strings.Join(b.Founders, ", "), describePeersMet(self, recent))
 		}
 		return waitingReason(i, self, recent)
 	}

@@ -110,6 +110,9 @@ func (b *Bootstrapper) DescribeWayBack() string {
 		if b.RecoverySteps == "" {
 			advice += "; " + seeRunbook
 		}
+		if b.RPC.RecentRefusal() != nil {
+			advice = "first find out why its connections are refused; " + advice
+		}
 		return advice
 	}
 

@@ -130,12 +130,12 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 func describeMissingCluster(recent []autopilot.PeerStatus) string {
 	if len(recent) == 0 {
 		return "for a cluster to join: no node was met, and this one is not set to bootstrap one " +
-			"(in Go: it is without BootstrapExpect)"
+			"(in Go: it has neither Founders nor BootstrapExpect)"
 	}
 	text := fmt.Sprintf("for a cluster to join: of the nodes met, %d, none belongs to one", len(recent))
 	if !slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return c.Expect > 0 || !c.Cluster.IsZero() }) {
 		text += ", and none will form one, because no node is set to bootstrap " +
-			"(in Go: BootstrapExpect is set neither here nor there)"
+			"(in Go: none has Founders or BootstrapExpect)"
 	}
 	return text
 }

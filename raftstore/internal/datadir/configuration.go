@@ -29,12 +29,21 @@ func VoterIDs(conf raft.Configuration) (ids []NodeID) {
 	return ids
 }
 
-// decodeVoters returns the voters of an encoded configuration. Raft's decoder panics on damaged input.
-func decodeVoters(b []byte) (ids []NodeID, err error) {
+func (c *Contents) setConfiguration(conf raft.Configuration) {
+	c.Voters, c.Members = VoterIDs(conf), nil
+	for _, m := range conf.Servers {
+		c.Members = append(c.Members, Member{ID: NodeID(m.ID), Addr: NetworkAddress(m.Address)})
+	}
+}
+
+// decodeConfiguration sets the members from an encoded configuration. Raft's decoder panics on damaged input.
+func (c *Contents) decodeConfiguration(b []byte) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("bad configuration: %v", p)
 		}
 	}()
-	return VoterIDs(raft.DecodeConfiguration(b)), nil
+
+	c.setConfiguration(raft.DecodeConfiguration(b))
+	return nil
 }

@@ -17,6 +17,7 @@ type Contents struct {
 	Cluster     ClusterID
 	Term, Index uint64 // of the last entry
 	Voters      []NodeID
+	Members     []Member // voters and learners
 	State       *mvcc.State
 }
 
@@ -43,7 +44,7 @@ func (d *Dir) loadNewestSnapshot() (*Contents, error) {
 		}
 
 		c.Index, c.Term = m.Index, m.Term
-		c.Voters = VoterIDs(m.Configuration)
+		c.setConfiguration(m.Configuration)
 	}
 
 	return c, nil
@@ -57,7 +58,7 @@ func (c *Contents) applyLogEntry(e wal.Record) (err error) {
 			return err
 		})
 	case raft.LogConfiguration:
-		c.Voters, err = decodeVoters(e.Data)
+		err = c.decodeConfiguration(e.Data)
 	}
 
 	if err != nil {
@@ -123,6 +124,7 @@ func (d *Dir) beginRecovery(c *Contents, addr string) error {
 
 	i := d.Identity.Get()
 	c.ID, c.Cluster, c.Voters = i.ID, i.Cluster, []NodeID{i.ID}
+	c.Members = []Member{{ID: i.ID, Addr: addr}}
 	return d.writeSingleVoterSnapshot(c.State, c.Index, c.Term, addr)
 }
 

@@ -14,6 +14,19 @@ type hostResolver interface {
 	LookupHost(ctx context.Context, host string) ([]string, error)
 }
 
+// resolverFor returns nil if seed is an IP address with a port, or if the network cannot look up names.
+func resolverFor(network clusterparts.Network, seed string) hostResolver {
+	if _, err := netip.ParseAddrPort(seed); err == nil {
+		return nil
+	}
+	if _, system := network.(clusterparts.SystemNetwork); system {
+		return net.DefaultResolver
+	}
+
+	resolver, _ := network.(hostResolver)
+	return resolver
+}
+
 // resolvedSeed is the last answer for a name. Endpoint.mu guards it.
 type resolvedSeed struct {
 	addrs   []string
@@ -24,11 +37,8 @@ type resolvedSeed struct {
 // would reach only one of them, perhaps this node, and keep that connection when the answer changes. It does not block:
 // the name is looked up in the background, at most once per Timeout. Callers must not modify the result.
 func (e *Endpoint) ExpandSeed(seed string) []string {
-	resolver, _ := e.cfg.Network.(hostResolver)
-	if _, system := e.cfg.Network.(clusterparts.SystemNetwork); system {
-		resolver = net.DefaultResolver
-	}
-	if _, err := netip.ParseAddrPort(seed); err == nil || resolver == nil {
+	resolver := resolverFor(e.cfg.Network, seed)
+	if resolver == nil {
 		return []string{seed}
 	}
 
