@@ -146,14 +146,16 @@ func (b *snapshotBuilder) matchGroups(
 // classifyPod finds the policies that apply to p, and sets its classes.
 func (b *snapshotBuilder) classifyPod(sp *namespaceInfo, p *podInfo) {
 	var by [numDirections][numTiers][]*compiledPolicy
-	p.restrictsDNS, p.publicDNS = false, false
+	p.restrictsDNS, p.publicDNS, p.hidesOwnNamespace = false, false, false
 	consider := func(c *compiledPolicy) {
-		if !sp.isSelectedBy(&c.subject) || !c.subject.matchesLabels(p.pod.Labels) {
+		c = sp.versionOf(c)
+		if c == nil || !c.subject.matchesLabels(p.pod.Labels) {
 			return
 		}
 
 		p.restrictsDNS = p.restrictsDNS || c.restrictsDNS
-		p.publicDNS = p.publicDNS || c.publicDNS
+		p.publicDNS = p.publicDNS || c.publicDNS && !c.subject.undecided
+		p.hidesOwnNamespace = p.hidesOwnNamespace || c.publicDNS
 		for d := range numDirections {
 			if c.applies[d] {
 				by[d][c.tier] = append(by[d][c.tier], c)

@@ -12,6 +12,7 @@ func (b *snapshotBuilder) putPolicy(p *compiledPolicy) {
 	}
 
 	b.linkGroups(p)
+	p.forUndecided = p.compileForUndecided()
 	for _, g := range p.groups {
 		x, _ := b.groups.Get(g.id)
 		b.groups.Set(b.edit, g.id, refCounted[*peerGroup]{g, x.refs + 1})
@@ -20,7 +21,7 @@ func (b *snapshotBuilder) putPolicy(p *compiledPolicy) {
 	b.countEgressPortNames(p, 1)
 	b.indexPolicy(p)
 
-	b.pending.subjects = append(b.pending.subjects, p.subject)
+	b.pending.markSubjects(p)
 	if old != nil {
 		b.releasePolicy(old)
 	} else {
@@ -94,7 +95,7 @@ func (b *snapshotBuilder) unindexPolicy(old *compiledPolicy) {
 
 // releasePolicy drops the references of a replaced or deleted policy, and marks its pods for recomputation.
 func (b *snapshotBuilder) releasePolicy(old *compiledPolicy) {
-	b.pending.subjects = append(b.pending.subjects, old.subject)
+	b.pending.markSubjects(old)
 	b.countEgressPortNames(old, -1)
 	for _, g := range old.groups {
 		c, _ := b.groups.Get(g.id)

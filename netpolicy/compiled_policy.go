@@ -31,6 +31,7 @@ type podSelection struct {
 	namespace  string                 // empty if namespaces is set
 	namespaces *clusterparts.Selector // nil if namespace is set
 	labels     *clusterparts.Selector // nil: all
+	undecided  bool                   // it selects the namespaces for which namespaces is undecided, and no others
 }
 
 // peerSelection selects the other end of a flow. Exactly one field is set.
@@ -64,8 +65,12 @@ func (sp *namespaceInfo) isSelectedBy(p *podSelection) bool {
 		return false
 	case p.namespaces == nil:
 		return p.namespace == sp.name
+	case p.undecided:
+		return sp.isUndecided(p.namespaces)
+	case !sp.known:
+		return !needsLabels(p.namespaces) && p.namespaces.Matches(clusterparts.Labels{namespaceNameLabel: sp.name})
 	}
-	return sp.known && p.namespaces.Matches(sp.labels)
+	return p.namespaces.Matches(sp.labels)
 }
 
 // matchesLabels reports whether p selects a pod with these labels, given that its namespace matches.
@@ -88,13 +93,20 @@ type compiledPolicy struct {
 
 	restrictsDNS bool
 	publicDNS    bool
+
+	forUndecided *compiledPolicy // see compileForUndecided; set by putPolicy
 }
 
-// appendRule adds r as the last rule of direction d.
+// appendRule adds r as the last rule of direction d, together with its rule for undecided peers, if it needs one.
 func (p *compiledPolicy) appendRule(d directionIndex, r compiledRule) {
-	r.policy, r.direction, r.index = p, d, len(p.rules[d])
+	r.policy, r.direction, r.index = p, d, 0
+	if n := len(p.rules[d]); n > 0 {
+		r.index = p.rules[d][n-1].index + 1
+	}
+
 	p.hasLimits = p.hasLimits || r.limit > 0
 	p.rules[d] = append(p.rules[d], r)
+	p.denyUndecidedPeers(d)
 }
 
 // policyRef names the whole policy.
@@ -125,9 +137,11 @@ type compiledRule struct {
 	action     Action
 	selections []peerSelection
 
+	forUndecided bool // it is from denyUndecidedPeers, and has the index of the rule before it
+
 	policy    *compiledPolicy
 	direction directionIndex
-	index     int          // in policy.rules[direction]
+	index     int          // among the source's rules of that direction
 	defaultOf *policyClass // the only field that is set in a class's defaultDeny
 }
 

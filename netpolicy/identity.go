@@ -47,6 +47,9 @@ func newPeerGroup(p peerSelection) *peerGroup {
 	if p.pods.labels != nil {
 		text += " pods " + p.pods.labels.String()
 	}
+	if p.pods.undecided {
+		text = "undecided " + text
+	}
 
 	return &peerGroup{peerSelection: p, text: text}
 }

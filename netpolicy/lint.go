@@ -232,7 +232,8 @@ func (l *linter) stackOf(p *podInfo, d directionIndex, baseline []*compiledPolic
 	// NetworkPolicies hide the baseline tier, which would apply if they were deleted.
 	sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace))
 	for _, q := range baseline {
-		if q.applies[d] && sp.isSelectedBy(&q.subject) && q.subject.matchesLabels(p.pod.Labels) {
+		q = sp.versionOf(q)
+		if q != nil && q.applies[d] && q.subject.matchesLabels(p.pod.Labels) {
 			t.byTier[baselineTier] = append(t.byTier[baselineTier], q)
 			t.ports = p.ports
 			key += fmt.Sprint(" ", q.key, p.ports)
@@ -269,10 +270,16 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 		return
 	}
 
+	rules := 0     // as the author wrote them
 	unmatched := 0 // rules without any peer, which are not also reported as redundant
 	for d := range numDirections {
 		for i := range p.rules[d] {
 			r := &p.rules[d][i]
+			if r.forUndecided {
+				continue
+			}
+
+			rules++
 			missing := l.emptyPeers(p, r)
 			for _, text := range missing {
 				l.addFinding(SelectsNothing, text, r.ruleRef())
@@ -283,7 +290,6 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 		}
 	}
 
-	rules := len(p.rules[dirIngress]) + len(p.rules[dirEgress])
 	isolates := rules == 0 && p.tier == standardTier // a default deny is meant for future pods
 	if !isolates && (rules == 0 || unmatched < rules) && l.replaceIfEquivalent(p.key, p.tier, nil) {
 		l.addFinding(ChangesNothing, "", all)
@@ -294,8 +300,12 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 		for i := len(p.rules[d]) - 1; i >= 0; i-- {
 			r := &p.rules[d][i]
 			reduced := *p
-			reduced.rules[d] = slices.Delete(slices.Clone(p.rules[d]), i, i+1)
+			reduced.rules[d] = slices.DeleteFunc(slices.Clone(p.rules[d]), func(x compiledRule) bool {
+				return x.index == r.index
+			})
+
 			switch {
+			case r.forUndecided:
 			case len(r.groupIDs) > 0 && len(l.emptyPeers(p, r)) == len(r.groupIDs):
 			case l.replaceIfEquivalent(p.key, p.tier, &reduced):
 				l.addFinding(ChangesNothing, "", r.ruleRef())

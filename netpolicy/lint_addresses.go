@@ -94,6 +94,9 @@ func (l *linter) lintHostNetwork(p *compiledPolicy) {
 
 	for d := range numDirections {
 		for i := range p.rules[d] {
+			if p.rules[d][i].forUndecided {
+				continue
+			}
 			if key := l.findNamedHostPod(p.rules[d][i].selections, d == dirIngress); key != "" {
 				l.addFinding(SelectsHostNetwork, key, p.rules[d][i].ruleRef())
 			}

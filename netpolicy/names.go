@@ -190,7 +190,7 @@ func (n *Names) AllowsNamespace(namespace string) bool {
 	if n.pod == nil {
 		return false
 	}
-	if namespace == n.pod.pod.Namespace && !n.pod.publicDNS {
+	if namespace == n.pod.pod.Namespace && !n.pod.hidesOwnNamespace {
 		return true
 	}
 

@@ -151,7 +151,7 @@ func (o oracle) peers(peers []Peer, namespace string, other *clusterparts.Pod, a
 			continue
 		}
 
-		if o.namespace(q.Namespaces, other.Namespace) {
+		if o.namespace(q.Namespaces, other.Namespace, false) {
 			return true
 		}
 	}
@@ -159,7 +159,8 @@ func (o oracle) peers(peers []Peer, namespace string, other *clusterparts.Pod, a
 	return false
 }
 
-func (o oracle) namespace(s *clusterparts.Selector, name string) bool {
+// namespace returns ifUnknown where the answer depends on the labels of a namespace that is not in the world.
+func (o oracle) namespace(s *clusterparts.Selector, name string, ifUnknown bool) bool {
 	for _, n := range o.w.Namespaces {
 		if n.Name != name {
 			continue
@@ -170,12 +171,21 @@ func (o oracle) namespace(s *clusterparts.Selector, name string) bool {
 			l[k] = v
 		}
 
-		if s.Matches(l) {
-			return true
-		}
+		return s.Matches(l)
 	}
 
-	return false
+	matches := true
+	for _, r := range s.Requirements() {
+		if r.Key != "kubernetes.io/metadata.name" {
+			matches = matches && ifUnknown
+			continue
+		}
+
+		one, _ := clusterparts.NewSelector(nil, r)
+		matches = matches && one.Matches(clusterparts.Labels{r.Key: name})
+	}
+
+	return matches
 }
 
 // cluster is the action of the first rule of a tier that matches, or empty.
@@ -194,7 +204,7 @@ func (o oracle) cluster(
 	})
 
 	for _, p := range policies {
-		if p.Tier != tier || !o.clusterPeer(p.Subject, own, netip.Addr{}) {
+		if p.Tier != tier || !o.clusterPeer(p.Subject, own, netip.Addr{}, true) {
 			continue
 		}
 
@@ -204,12 +214,18 @@ func (o oracle) cluster(
 		}
 
 		for _, r := range rules {
-			peers := false
+			surely, maybe := false, false
 			for _, q := range r.Peers {
-				peers = peers || o.clusterPeer(q, other, otherAddr)
+				surely = surely || o.clusterPeer(q, other, otherAddr, false)
+				maybe = maybe || o.clusterPeer(q, other, otherAddr, true)
 			}
-			if peers && o.protocols(r.Ports, target, proto, port) {
+
+			switch {
+			case !o.protocols(r.Ports, target, proto, port):
+			case surely && o.clusterPeer(p.Subject, own, netip.Addr{}, false):
 				return r.Action
+			case maybe && r.Action != Accept:
+				return Deny
 			}
 		}
 	}
@@ -217,9 +233,10 @@ func (o oracle) cluster(
 	return ""
 }
 
-func (o oracle) clusterPeer(q ClusterPeer, pod *clusterparts.Pod, addr netip.Addr) bool {
+func (o oracle) clusterPeer(q ClusterPeer, pod *clusterparts.Pod, addr netip.Addr, ifUnknown bool) bool {
 	if q.Namespaces != nil {
-		return pod != nil && o.namespace(q.Namespaces, pod.Namespace) && (q.Pods == nil || q.Pods.Matches(pod.Labels))
+		return pod != nil && o.namespace(q.Namespaces, pod.Namespace, ifUnknown) &&
+			(q.Pods == nil || q.Pods.Matches(pod.Labels))
 	}
 
 	for _, n := range o.w.Nodes {

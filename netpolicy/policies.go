@@ -9,9 +9,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// World holds the objects that policies select. If a pod's namespace is missing from Namespaces, no namespaceSelector
-// matches the pod, not even an empty selector. If several pods claim an address, a pod that is not terminating wins,
+// World holds the objects that policies select. If several pods claim an address, a pod that is not terminating wins,
 // and then the first by key.
+//
+// If a pod's namespace is missing from Namespaces, only its name is known. That is enough for an empty selector of
+// namespaces, and for one that the name decides. Any other selector fails closed, as a subject and as a peer: a rule
+// that accepts does not match, and a rule that denies or passes matches and denies. RestrictDNS applies too.
 //
 // As in Kubernetes, a namespace has its name in the label clusterparts.LabelNamespaceName. A node without the label
 // clusterparts.LabelHostname has its name there.

@@ -39,7 +39,7 @@ type refCounted[T any] struct {
 // namespaceInfo is a namespace with its pods and policies.
 type namespaceInfo struct {
 	name     string
-	known    bool // false if only pods or policies refer to it; no namespaceSelector matches it then
+	known    bool // false if only pods or policies refer to it; only its name is known then
 	labels   clusterparts.Labels
 	pods     persistentMap[stringKey, *podInfo] // as they were put; snapshot.pods has the derived fields
 	policies persistentMap[stringKey, *compiledPolicy]
@@ -60,6 +60,8 @@ type podInfo struct {
 
 	restrictsDNS bool // a policy with RestrictDNS selects the pod, whether or not its rules count
 	publicDNS    bool // and such a policy has PublicDNS
+	// As publicDNS, but an undecided subject counts too: this half of PublicDNS restricts.
+	hidesOwnNamespace bool
 }
 
 // hasPolicies reports whether any policy applies to the pod in direction d.

@@ -72,13 +72,12 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 		rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
 		deferred:   &deferredPods{byNamespace: map[string]map[string]*deferredPod{}},
 		unread:     validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object"),
-		unset:      validation.NewRejections(log, "netpolicy: policies miss the pods of a namespace that is not set"),
+		unset:      validation.NewRejections(log, "netpolicy: a namespace has pods and is not set"),
 	}, nil
 }
 
-// SetNamespace adds or updates a namespace. No namespaceSelector matches the pods of a namespace that is not set, so no
-// ClusterPolicy applies to these pods, not even one that denies everything. The tracker logs such a namespace, and
-// counts its pods in TrackerStats.WithoutNamespace.
+// SetNamespace adds or updates a namespace. Selectors that need the labels of a namespace that is not set fail closed,
+// as [World] describes. The tracker logs such a namespace, and counts its pods in TrackerStats.WithoutNamespace.
 func (t *Tracker) SetNamespace(n clusterparts.Namespace) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -2,10 +2,10 @@ package netpolicy
 
 import "errors"
 
-// The labels of a namespace that is not set are unknown. A guess could make an allowing rule match, so no selector
-// matches such a namespace, and its pods are reported instead. The callers of these methods hold mu.
+// The labels of a namespace that is not set are unknown. Selectors that need them fail closed, which may deny more
+// than was meant, so such a namespace is reported. The callers of these methods hold mu.
 
-var errNamespaceUnset = errors.New("no namespaceSelector and no ClusterPolicy matches its pods; call SetNamespace")
+var errNamespaceUnset = errors.New("rules that need its labels may deny its pods, and never accept; call SetNamespace")
 
 // logIfUnset logs once that a namespace has pods and is not set. Before the first Sync the namespace may yet come.
 func (t *Tracker) logIfUnset(namespace string) {

@@ -274,7 +274,7 @@ func (c *invocation) compileWorld(o *objects) (*world, error) {
 func (c *invocation) warnMissingNamespaces(there map[string]bool, pods []clusterparts.Pod) {
 	for _, p := range pods {
 		if !there["Namespace "+p.Namespace] {
-			c.warnOnce("Namespace %s is not among the manifests: no namespaceSelector chooses its pods", p.Namespace)
+			c.warnOnce("Namespace %s is not among the manifests: rules that need its labels only deny", p.Namespace)
 		}
 	}
 }
