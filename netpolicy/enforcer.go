@@ -100,7 +100,7 @@ var ErrInUse = nft.ErrInUse
 type Stats struct {
 	Policies int    // in force
 	Elements int    // in the kernel
-	Pinned   int    // pods from Add that no followed revision contains yet
+	Pinned   int    // pods from Add that no followed revision guards yet
 	Names    int    // unexpired addresses from Resolved
 	Revision uint64 // in force
 	Commits  uint64 // transactions that changed something
@@ -272,7 +272,7 @@ func (e *Enforcer) Err() error { return e.owner.Err() }
 
 // Apply enforces p and returns once it is in force. Only the difference is written: in place if it fits a transaction,
 // and otherwise by switching to a new generation of the table. Either way each packet sees the old rules or the new
-// rules. Pods from Add stay until p contains them.
+// rules. Pods from Add stay until p guards them.
 func (e *Enforcer) Apply(ctx context.Context, p *Policies) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -293,15 +293,7 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 
 	e.mu.Lock()
 	e.policies = p
-	for k, x := range e.pins {
-		have, ok := snapshotOf(p).podByKey(k)
-		if ok && (have.Finished || have.HostNetwork || p.ownsAddresses(k, x.pod.Addrs)) || !ok && x.seen {
-			delete(e.pins, k)
-		} else if ok {
-			x.seen = true
-			e.pins[k] = x
-		}
-	}
+	e.releasePins()
 
 	e.inputsChanged = true
 	e.desiredSeq++

@@ -74,6 +74,8 @@ func TestConcurrentCalls(t *testing.T) {
 			if g.chance(40) || len(p.Addrs) == 0 {
 				return e.Forget(ctx, p.Key())
 			}
+
+			p.Node, p.HostNetwork, p.Finished = "node1", false, false // Add refuses the others
 			return e.Add(ctx, p)
 		})
 

@@ -9,21 +9,28 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// pinnedPod is a pod from Add that the policies do not yet contain with its addresses.
+// pinnedPod is a pod from Add that the policies do not yet guard at its addresses.
 type pinnedPod struct {
 	pod  clusterparts.Pod
 	seen bool   // the policies have contained it, so its absence means that it was deleted
 	seq  uint64 // desiredSeq when it was added; the latest pod wins a contested address
+
+	// Since Add, the policies have had only a finished or host-network pod under its key, which is an earlier pod.
+	hasPredecessor bool
 }
 
 // Add installs the rules for a pod and returns once they are in force. Bring the pod's link up afterwards, so that its
-// first packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it. Until then the
-// pod owns its addresses, even if the policies still assign them to another pod. The connections of an earlier owner
-// of the addresses do not pass to the pod.
+// first packet is already filtered. The pod stays pinned until policies from Apply or Follow contain it with its
+// addresses and on Config.Node, or show that it has ended. Until then the pod owns its addresses, even if the policies
+// still assign them to another pod. The connections of an earlier owner of the addresses do not pass to the pod. Pins
+// do not outlast the Enforcer.
 //
-// Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node.
+// Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node. Add returns a
+// *clusterparts.FieldError for a pod that the Enforcer would not guard: one of another node, one that is not among
+// Config.Pods, a host-network pod, or a finished pod.
 func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -36,13 +43,14 @@ func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 		f.addFault("status.podIPs", "an address is required: rules identify a pod by its address")
 	}
 
-	if err := f.Err(); err != nil {
-		return err
-	}
-
 	p = clonePod(p)
 	if p.Node == "" {
 		p.Node = e.cfg.Node
+	}
+
+	e.checkGuardable(f, &p)
+	if err := f.Err(); err != nil {
+		return err
 	}
 
 	if err := e.owner.Revision.Wait(ctx, 0); err != nil {
@@ -51,6 +59,33 @@ func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 
 	return e.updatePin(ctx, p.Key(), &p)
 }
+
+// checkGuardable adds a fault for each reason why the table would not filter the packets of p.
+func (e *Enforcer) checkGuardable(f *validator, p *clusterparts.Pod) {
+	switch {
+	case e.isInScope(p):
+	case len(e.cfg.Pods) > 0:
+		f.addFault("metadata.name", "the pod would not be guarded: it is not among Config.Pods")
+	default:
+		f.addFault("spec.nodeName", "the pod would not be guarded: %q is not Config.Node, %q", p.Node, e.cfg.Node)
+	}
+
+	if p.HostNetwork {
+		f.addFault("spec.hostNetwork", "the pod would not be guarded: its addresses are those of its node")
+	}
+	if p.Finished {
+		f.addFault("status.phase", "the pod would not be guarded: it has finished")
+	}
+}
+
+// isInScope reports whether Config.Node or Config.Pods covers p.
+func (e *Enforcer) isInScope(p *clusterparts.Pod) bool {
+	scope := rules.Target{Node: e.cfg.Node, Pods: e.cfg.Pods}
+	return scope.Guards(p)
+}
+
+// claimsNoAddress reports whether policies ignore the addresses of p.
+func claimsNoAddress(p *clusterparts.Pod) bool { return p.Finished || p.HostNetwork }
 
 // Forget undoes Add for a pod that will not run after all. An unknown key is not an error.
 func (e *Enforcer) Forget(ctx context.Context, key string) error {
@@ -69,7 +104,9 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 	if p != nil {
 		now := pinnedPod{pod: *p, seq: e.desiredSeq}
 		if e.policies != nil {
-			_, now.seen = snapshotOf(e.policies).podByKey(key)
+			have, ok := snapshotOf(e.policies).podByKey(key)
+			now.hasPredecessor = ok && claimsNoAddress(&have)
+			now.seen = ok && !now.hasPredecessor
 		}
 		e.pins[key] = now
 	} else {
@@ -100,6 +137,43 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 	return fmt.Errorf("netpolicy: pod %s: %w", key, err)
 }
 
+// releasePins unpins the pods that e.policies guard by themselves, and those that have ended. The caller holds e.mu.
+func (e *Enforcer) releasePins() {
+	for k, x := range e.pins {
+		have, ok := snapshotOf(e.policies).podByKey(k)
+		if ok && x.hasPredecessor && claimsNoAddress(&have) {
+			continue
+		}
+
+		hasEnded := ok && claimsNoAddress(&have) || !ok && x.seen
+		isGuarded := ok && e.isInScope(&have) && e.policies.ownsAddresses(k, x.pod.Addrs)
+		if hasEnded || isGuarded {
+			delete(e.pins, k)
+		} else {
+			x.seen, x.hasPredecessor = ok, false
+			e.pins[k] = x
+		}
+
+		if isGuarded {
+			e.releaseDisplacedPins(x)
+		}
+	}
+}
+
+// releaseDisplacedPins unpins the pods that have lost an address to heir. They would win it back now that heir is
+// unpinned, and heir would run under their policies. The caller holds e.mu.
+func (e *Enforcer) releaseDisplacedPins(heir pinnedPod) {
+	isOfHeir := func(a netip.Addr) bool {
+		return slices.ContainsFunc(heir.pod.Addrs, func(b netip.Addr) bool {
+			return canonicalAddr(a) == canonicalAddr(b)
+		})
+	}
+
+	maps.DeleteFunc(e.pins, func(_ string, x pinnedPod) bool {
+		return x.seq < heir.seq && slices.ContainsFunc(x.pod.Addrs, isOfHeir)
+	})
+}
+
 // pinnedPods returns the pods from Add, oldest first. The caller holds e.mu, and e.policies is set.
 func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 	keys := slices.SortedFunc(maps.Keys(e.pins), func(a, b string) int {
@@ -109,7 +183,8 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 	for _, k := range keys {
 		x := e.pins[k]
 		pod := x.pod
-		if have, ok := snapshotOf(e.policies).podByKey(k); ok { // its labels and ports may be newer than those from Add
+		have, ok := snapshotOf(e.policies).podByKey(k)
+		if ok && !claimsNoAddress(&have) { // its labels and ports may be newer than those from Add
 			pod = have
 			pod.Addrs, pod.Node = x.pod.Addrs, x.pod.Node
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -259,5 +260,80 @@ func TestSetPodPrefixes(t *testing.T) {
 	s.expectConnect(true, 1, 2, 80)
 	if drift, err := e.Verify(t.Context()); len(drift) > 0 || err != nil || e.Stats().Repairs > 0 {
 		t.Errorf("drift %v, %v, %d repairs", drift, err, e.Stats().Repairs)
+	}
+}
+
+func TestAddRefusesAPodThatItWouldNotGuard(t *testing.T) {
+	t.Parallel()
+	node := nstest.NewWithNetfilter(t).Router("node1")
+	pod, onHost, finished := sitePod(0, "web"), sitePod(0, "web"), sitePod(0, "web")
+	onHost.HostNetwork, finished.Finished = true, true
+
+	for _, c := range []struct {
+		cfg  Config
+		pod  clusterparts.Pod
+		path string
+	}{
+		{Config{Node: "node-1"}, pod, "spec.nodeName"},
+		{Config{Pods: []string{"n1/other"}}, pod, "metadata.name"},
+		{Config{Node: "node1"}, onHost, "spec.hostNetwork"},
+		{Config{Node: "node1"}, finished, "status.phase"},
+	} {
+		c.cfg.NetNS, c.cfg.OnClose = node.Path(), Remove
+		e := openEnforcer(t, c.cfg)
+		must(t, e.Apply(t.Context(), mustNew(t, World{})))
+
+		err := e.Add(t.Context(), c.pod)
+		if fault, ok := errors.AsType[*clusterparts.FieldError](err); !ok || fault.Path != c.path {
+			t.Errorf("got %v, want a fault in %s", err, c.path)
+		}
+		must(t, e.Close())
+	}
+}
+
+// Each case adds the pod web between its first rows and the others. The pod must stay isolated throughout.
+func TestAddedPodStaysGuarded(t *testing.T) {
+	t.Parallel()
+	web := sitePod(0, "web")
+	nowhere, elsewhere, finished, former := web, web, web, sitePod(0, "free")
+	nowhere.Node, elsewhere.Node, finished.Finished, former.Name = "", "node-1", true, "former"
+
+	type rows = []clusterparts.Pod
+	for name, c := range map[string]struct {
+		pinned rows // before web
+		steps  []rows
+	}{
+		"its row has no node":          {steps: []rows{{}, {nowhere}, {web}}},
+		"its row has another spelling": {steps: []rows{{}, {elsewhere}, {web}}},
+		"its predecessor has finished": {steps: []rows{{finished}, {finished}, {}, {web}}},
+		"its address has an older pin": {pinned: rows{former}, steps: []rows{{}, {web}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			node := nstest.NewWithNetfilter(t).Router("node1")
+			e := openEnforcer(t, Config{NetNS: node.Path(), Node: "node1", OnClose: Remove})
+
+			for i, pods := range c.steps {
+				must(t, e.Apply(t.Context(), mustNew(t, siteWorld(pods...), onlyFrom(t, "web", "ok"))))
+				if i == 0 {
+					for _, p := range append(c.pinned, web) {
+						must(t, e.Add(t.Context(), p))
+					}
+				}
+
+				e.mu.Lock()
+				isGuarded := e.applied.isGuardedAt(e.target, web.Addrs[0])
+				isOpen := e.applied.Allowed(tcpFlow(addrs4[17], web.Addrs[0], 80)).Allow
+				e.mu.Unlock()
+
+				if !isGuarded || isOpen {
+					t.Errorf("step %d: guarded: %v, open: %v", i, isGuarded, isOpen)
+				}
+			}
+
+			if n := e.Stats().Pinned; n != 0 {
+				t.Errorf("%d pods are pinned", n)
+			}
+		})
 	}
 }
