@@ -76,8 +76,15 @@ type rangeJSON struct {
 // UnmarshalJSON reads a ClusterNetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After
 // an error, p holds the readable parts, and its invalid rules have no peers. If p is passed to
 // [Tracker.SetClusterPolicy] anyway, the invalid rules fail closed.
+//
+// For a stored policy that has a valid name and does not decode, package raftstore/table delivers an invalid stand-in.
+// If a fault lies outside the rules, the stand-in only denies: for all pods if the subject is unusable, and ahead of
+// other policies if the tier or the priority is.
 func (p *ClusterPolicy) UnmarshalJSON(data []byte) error {
-	return unmarshalPolicy(p, data, clusterAPIVersion, kindClusterPolicy, decodeClusterPolicy)
+	if err := unmarshalPolicy(p, data, clusterAPIVersion, kindClusterPolicy, decodeClusterPolicy); err != nil {
+		return p.attachStandIn(data, err)
+	}
+	return nil
 }
 
 // decodeClusterPolicy is the counterpart of decodeNetworkPolicy. Like the API server, it ignores a namespace.

@@ -201,7 +201,8 @@ func (p NetworkPolicy) denyAllFallback() (NetworkPolicy, bool) {
 		}
 	}
 
-	if len(q.Types) == 0 { // it names no valid direction, so isolate both
+	isInvalid := func(d Direction) bool { return d != Ingress && d != Egress }
+	if slices.ContainsFunc(p.Types, isInvalid) { // it may mean either direction, so isolate both
 		q.Types = []Direction{Ingress, Egress}
 	}
 

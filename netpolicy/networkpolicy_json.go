@@ -13,8 +13,14 @@ const apiVersion = "networking.k8s.io/v1"
 // UnmarshalJSON reads a NetworkPolicy as Decode does, except that apiVersion and kind may both be omitted. After an
 // error, p isolates the selected pods and has no rules, or is zero if its name or pod selector is unusable. Passing p
 // to a Tracker anyway therefore fails closed, even for a policy written by a later Kubernetes.
+//
+// For a stored policy that has a valid name and does not decode, package raftstore/table delivers an invalid stand-in.
+// In a Tracker the stand-in isolates the selected pods, or the whole namespace if the pod selector is unusable.
 func (p *NetworkPolicy) UnmarshalJSON(data []byte) error {
-	return unmarshalPolicy(p, data, apiVersion, kindNetworkPolicy, decodeNetworkPolicy)
+	if err := unmarshalPolicy(p, data, apiVersion, kindNetworkPolicy, decodeNetworkPolicy); err != nil {
+		return p.attachStandIn(data, err)
+	}
+	return nil
 }
 
 type policyJSON struct {

@@ -67,6 +67,9 @@ func (f *validator) validateMetadata(name string, labels, annotations clusterpar
 		if k == AnnotationLimits {
 			f.addFault(limitsPath, "must not be set directly: use the Limit field of the rules")
 		}
+		if k == annotationUndecodable {
+			f.addFault("metadata.annotations", "the stored policy does not decode: %s", annotations[k])
+		}
 	}
 }
 

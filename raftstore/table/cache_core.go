@@ -127,7 +127,7 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 			if inSnapshot && c.markSeen(key, &ev.Value, sum) {
 				continue
 			}
-			if row, err := c.table.decodeRowWith(valueType.decodeForCache, ev.Value); err == nil {
+			if row, err := c.table.decodeOrStandIn(valueType.decodeForCache, ev.Value); err == nil {
 				changes = append(changes, c.indexRow(row, sum))
 			}
 		case clusterparts.Delete:

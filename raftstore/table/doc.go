@@ -37,6 +37,11 @@
 // All, Watch and Cache skip the row or retain its last decodable value, and count it in Stats. A table refuses to write
 // such a value ([ErrUndecodable]), and Update keeps the JSON members that its type does not know.
 //
+// Skipping a network policy would leave its pods open. So in a table of netpolicy.NetworkPolicy or ClusterPolicy, All,
+// Watch and Cache deliver a stand-in that fails closed, as the UnmarshalJSON methods of these types describe. The
+// stand-in is invalid, so it cannot be written back. A type of your own that contains a policy gets no stand-in, and
+// neither does a cache with Codec.DecodePacked or DecodeBorrowed.
+//
 // # Expiry
 //
 // Writes take [raftstore.TTL], KeepTTL and NoTTL, and [Row.Expires] has the result. Without these options, Update and a

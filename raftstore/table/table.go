@@ -212,8 +212,8 @@ func (t *Table[T]) Delete(ctx context.Context, key string, opts ...raftstore.Wri
 	return t.core.delete(ctx, key, opts)
 }
 
-// All yields all rows at one revision, sorted by key, and skips values that cannot be decoded. An error ends the
-// sequence.
+// All yields all rows at one revision, sorted by key, and skips values that cannot be decoded, except network
+// policies: see the package's documentation. An error ends the sequence.
 //
 //go:noinline
 func (t *Table[T]) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Seq2[Row[T], error] {

@@ -109,9 +109,24 @@ func (t *tableCore) decodeValue(b []byte) (v any, err error) {
 
 // decodeRow converts a stored key to a row. Its error is a *DecodeError.
 func (t *tableCore) decodeRow(kv raftstore.KV) (Row[any], error) {
-	return t.decodeRowWith(valueType.decode, kv)
+	row, err := t.decodeRowWith(valueType.decode, kv)
+	if err != nil {
+		return Row[any]{}, err
+	}
+	return row, nil
 }
 
+// decodeOrStandIn is for the readers that skip a row after an error. If the decoder offers a stand-in, the row has
+// that value, and there is no error.
+func (t *tableCore) decodeOrStandIn(decode func(valueType, []byte) (any, error), kv raftstore.KV) (Row[any], error) {
+	row, err := t.decodeRowWith(decode, kv)
+	if err != nil && !validation.UseStandIn(err, row.Value) {
+		return Row[any]{}, err
+	}
+	return row, nil
+}
+
+// decodeRowWith returns the row even with an error. Its value is then what the decoder has left.
 func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), kv raftstore.KV) (Row[any], error) {
 	var v any
 	err := retry.CatchPanic(func() (err error) { v, err = decode(t.values, kv.Value); return err })
@@ -120,11 +135,7 @@ func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), k
 	}
 
 	t.recordDecodeResult(kv.Key, kv.Mod, err)
-	if err != nil {
-		return Row[any]{}, err
-	}
-
-	return Row[any]{Key: strings.TrimPrefix(kv.Key, t.prefix), Value: v, Revision: kv.Mod, Expires: kv.Expires}, nil
+	return Row[any]{Key: strings.TrimPrefix(kv.Key, t.prefix), Value: v, Revision: kv.Mod, Expires: kv.Expires}, err
 }
 
 // isHiddenLock reports whether a key belongs to a lock or an election below the table's prefix, and is no row.
@@ -165,7 +176,7 @@ func (t *tableCore) recordDecodeResult(key string, rev raftstore.Revision, err e
 	t.mu.Unlock()
 
 	if log := t.values.settings().logger; fresh && log != nil {
-		log.Warn("value does not decode and was left out", "key", key, "revision", rev, "error", err)
+		log.Warn("value does not decode and was left out or replaced", "key", key, "revision", rev, "error", err)
 	}
 }
 
@@ -385,7 +396,7 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 			continue
 		}
 
-		row, err := t.decodeRow(kv)
+		row, err := t.decodeOrStandIn(valueType.decode, kv)
 		if err == nil && !t.values.yieldRow(yield, row, nil) {
 			return
 		}
@@ -435,7 +446,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 		out := clusterparts.Event[any]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, t.prefix), Revision: ev.Revision}
 		switch ev.Op {
 		case clusterparts.Put:
-			row, err := t.decodeRow(ev.Value)
+			row, err := t.decodeOrStandIn(valueType.decode, ev.Value)
 			if err != nil {
 				// A new snapshot must have the last good value, or it would be dropped at Synced.
 				last, had := good[out.Key]

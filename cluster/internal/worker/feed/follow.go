@@ -66,7 +66,8 @@ func Follow(ctx context.Context, cfg Config, loaded func(*Index)) error {
 	return clusterparts.ErrWatchEnded
 }
 
-// readChanges leaves out a value that does not decode, so that the last good one stays, as in the caches.
+// readChanges leaves out a value that does not decode, so that the last good one stays, as in the caches. A policy
+// counts as its stand-in, which the worker's own cache derives from the same row.
 func (x *Index) readChanges(ctx context.Context, written map[string]uint64, rev uint64) ([]change, error) {
 	changes := make([]change, 0, len(written))
 	for key, mod := range written {

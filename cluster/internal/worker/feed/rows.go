@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
 // rowDecoders have, by table, what the index keeps of a row.
@@ -33,7 +34,8 @@ var rowDecoders = map[string]func([]byte) (any, error){
 func decodeRow[T any](read func(*T) any) func([]byte) (any, error) {
 	return func(data []byte) (any, error) {
 		row := new(T)
-		if err := json.Unmarshal(data, row); err != nil {
+		err := json.Unmarshal(data, row)
+		if err != nil && !validation.UseStandIn(err, row) {
 			return nil, err
 		}
 		return read(row), nil

@@ -72,6 +72,35 @@ func TestAWorkerFollowsTheRolloutOfAUsersDNSServer(t *testing.T) {
 	})
 }
 
+func TestAWorkerGetsAPolicyThatDoesNotDecode(t *testing.T) {
+	rows := map[string]string{
+		schema.Policies + "a/p": `{"metadata":{"namespace":"a","name":"p"},"spec":{"podSelector":{"later":1}}}`,
+		schema.ClusterPolicies + "p": `{"metadata":{"name":"p"},"spec":{"tier":"Admin","priority":1,
+			"subject":{"later":{}},"ingress":[{"action":"Deny","from":[{"namespaces":{}}]}]}}`,
+	}
+
+	withIndex(t, state.Namespaces, func(w *world, x *Index) {
+		w.putRunningPod("a", "database", "w0", nil)
+		for key, row := range rows {
+			w.putRow(key, json.RawMessage(row))
+		}
+
+		feed := x.Subscribe("w0", Interest{Policies: true}, Digest{})
+		defer feed.Close()
+
+		var share Share
+		if u, ok := w.receive(feed); ok {
+			share.Apply(u)
+		}
+
+		for key := range rows {
+			if _, err := share.Get(w.ctx, key); err != nil {
+				w.Errorf("the worker lacks %s: %v", key, err)
+			}
+		}
+	})
+}
+
 // In the loopback network, a worker of another server would otherwise take a new pod for an address without policies.
 func TestAnIsolatedPodConcernsTheWorkersOfOtherServers(t *testing.T) {
 	for mode, want := range map[state.NetworkMode]bool{state.Loopback: true, state.Namespaces: false} {
