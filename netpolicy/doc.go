@@ -10,7 +10,7 @@
 // pod that no policy selects is open. Both the source's egress and the destination's ingress must allow a flow:
 //
 //	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})
-//	err = tracker.SetNamespace(namespace) // each namespace that has pods, or they escape every ClusterPolicy
+//	err = tracker.SetNamespace(namespace) // each namespace that has pods
 //	err = tracker.SetPod(pod)
 //	err = tracker.SetPolicy(policy)
 //	err = tracker.Sync(0) // the input is complete

@@ -29,8 +29,8 @@ type pinnedPod struct {
 // do not outlast the Enforcer.
 //
 // Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node. Add returns a
-// *clusterparts.FieldError for a pod that the Enforcer would not guard: one of another node, one that is not among
-// Config.Pods, a host-network pod, or a finished pod.
+// *clusterparts.FieldError for a pod that the Enforcer would not guard, because it is on another node or not among
+// Config.Pods. A host-network pod or a finished pod is no error, since no policy applies to it anywhere.
 func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -60,21 +60,14 @@ func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 	return e.updatePin(ctx, p.Key(), &p)
 }
 
-// checkGuardable adds a fault for each reason why the table would not filter the packets of p.
+// checkGuardable adds a fault if policies can apply to p, and the table would not filter its packets.
 func (e *Enforcer) checkGuardable(f *validator, p *clusterparts.Pod) {
 	switch {
-	case e.isInScope(p):
+	case e.isInScope(p), claimsNoAddress(p):
 	case len(e.cfg.Pods) > 0:
 		f.addFault("metadata.name", "the pod would not be guarded: it is not among Config.Pods")
 	default:
 		f.addFault("spec.nodeName", "the pod would not be guarded: %q is not Config.Node, %q", p.Node, e.cfg.Node)
-	}
-
-	if p.HostNetwork {
-		f.addFault("spec.hostNetwork", "the pod would not be guarded: its addresses are those of its node")
-	}
-	if p.Finished {
-		f.addFault("status.phase", "the pod would not be guarded: it has finished")
 	}
 }
 

@@ -276,15 +276,17 @@ func TestAddRefusesAPodThatItWouldNotGuard(t *testing.T) {
 	}{
 		{Config{Node: "node-1"}, pod, "spec.nodeName"},
 		{Config{Pods: []string{"n1/other"}}, pod, "metadata.name"},
-		{Config{Node: "node1"}, onHost, "spec.hostNetwork"},
-		{Config{Node: "node1"}, finished, "status.phase"},
+		{Config{Node: "node1"}, onHost, ""},
+		{Config{Node: "node1"}, finished, ""},
 	} {
 		c.cfg.NetNS, c.cfg.OnClose = node.Path(), Remove
 		e := openEnforcer(t, c.cfg)
 		must(t, e.Apply(t.Context(), mustNew(t, World{})))
 
 		err := e.Add(t.Context(), c.pod)
-		if fault, ok := errors.AsType[*clusterparts.FieldError](err); !ok || fault.Path != c.path {
+		if c.path == "" {
+			must(t, err)
+		} else if fault, ok := errors.AsType[*clusterparts.FieldError](err); !ok || fault.Path != c.path {
 			t.Errorf("got %v, want a fault in %s", err, c.path)
 		}
 		must(t, e.Close())
