@@ -104,9 +104,10 @@ func (k *Keeper) openKey() (err error) {
 	return err
 }
 
+// errRenamed advises no removal: the directory may be that of a running node, and its data belongs to the old name.
 func errRenamed(cfg Config, joinedAs string) error {
-	reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token",
-		cfg.Node, joinedAs, cfg.Dir)
+	reason := fmt.Sprintf("is %q, and the node in this directory has joined as %q; a node cannot be renamed, "+
+		"so use that name, or give the new node an empty directory and a token", cfg.Node, joinedAs)
 	return &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: reason}
 }
 

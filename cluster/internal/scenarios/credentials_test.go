@@ -297,6 +297,36 @@ func TestANodeWaitsForItsServerAndSaysWhy(t *testing.T) {
 	})
 }
 
+func TestTheAdviceForAnotherNodesDirectoryWorksAndRemovesNothing(t *testing.T) {
+	scale.Gate(t)
+
+	for _, role := range []state.Role{cluster.ServerRole, cluster.WorkerRole} {
+		t.Run(string(role), func(t *testing.T) {
+			atTokenSite(t, func(s *tokenSite) {
+				token, _ := s.createToken(s.open("n1", cluster.NewCluster), cluster.TokenOptions{Role: role})
+				s.open("n2", token, "n1")
+				misplaced := s.config("n3", token, "n1")
+				misplaced.Dir = filepath.Join(s.dir, "n2")
+
+				if _, err := cluster.Open(misplaced); err == nil || strings.Contains(err.Error(), "remove") {
+					s.t.Errorf("while the directory's node runs: %v", err)
+				}
+
+				s.close("n2")
+				_, err := cluster.Open(misplaced)
+				expectField(s.t, err, "Name")
+				if text := fmt.Sprint(err); strings.Contains(text, "remove") || !strings.Contains(text, `"n2"`) {
+					s.t.Errorf("after the directory's node has stopped: %v", err)
+				}
+
+				// The error offers these two ways.
+				s.open("n2", "", "n1")
+				s.open("n3", token, "n1")
+			})
+		})
+	}
+}
+
 func TestBadTokensAreRefusedByName(t *testing.T) {
 	scale.Gate(t)
 
