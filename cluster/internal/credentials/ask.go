@@ -166,7 +166,7 @@ func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) 
 // a node.
 func summarizeFailures(byAddr map[string]error, servers int) error {
 	var reasons []string
-	strangers := 0
+	strangers, unjoined := 0, 0
 	for _, addr := range slices.Sorted(maps.Keys(byAddr)) {
 		err := fmt.Errorf("%s: %w", addr, byAddr[addr])
 		if errors.Is(err, trust.ErrOtherCluster) {
@@ -175,7 +175,16 @@ func summarizeFailures(byAddr map[string]error, servers int) error {
 		if isFinal(err) || strangers == servers {
 			return err
 		}
+		if errors.Is(err, errNotJoined) {
+			unjoined++
+		}
 		reasons = append(reasons, err.Error())
+	}
+
+	// A founder has credentials from its start, so none of these servers will found a cluster.
+	if unjoined > 0 && unjoined == len(byAddr) {
+		reasons = append(reasons, "if the cluster is new, its first servers must be set to bootstrap it "+
+			"(in Go: a founding token needs BootstrapExpect)")
 	}
 
 	return errors.New(cmp.Or(strings.Join(reasons, "; "), "it knows of no other server"))

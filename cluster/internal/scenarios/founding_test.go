@@ -165,6 +165,34 @@ func TestAFoundingTokenWithoutJoinFoundsNothing(t *testing.T) {
 	})
 }
 
+func TestServersWithoutBootstrapExpectSayThatItIsMissing(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+		hasHint := func(name string) bool {
+			err := s.nodes[name].WaitReady(s.limited(2 * failover))
+			return err != nil && strings.Contains(err.Error(), "BootstrapExpect")
+		}
+
+		s.start(s.config("n1", token, siteNodes...))
+		s.start(s.config("n2", token, siteNodes...))
+		if hasHint("n1") {
+			t.Error("n1 gives the hint, although n3 is down and may have a cluster")
+		}
+
+		s.start(s.config("n3", token, siteNodes...))
+		for _, name := range siteNodes {
+			if !hasHint(name) {
+				t.Errorf("%s gives no hint", name)
+			}
+		}
+
+		s.close(siteNodes...)
+		s.found(token)
+	})
+}
+
 func TestRevokingAFoundingTokenWaitsForNoMissingFounder(t *testing.T) {
 	scale.Gate(t)
 
