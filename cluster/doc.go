@@ -1,7 +1,11 @@
 // Package cluster opens a node with all parts of clusterparts wired together: a replicated store, gossip, a scheduler,
 // controllers, services with virtual IPs and DNS names, and network policy. The application decides how a pod is run:
 //
-//	node, err := cluster.Open(cluster.Config{Name: "n1", Dir: "/var/lib/app", Run: cluster.Processes{}.Run})
+//	node, err := cluster.Open(cluster.Config{
+//		Name: "n1", Dir: "/var/lib/app", Listen: ":7001",
+//		Token: cluster.NewCluster, // without a token, anyone who reaches the port can run pods
+//		Run:   cluster.Processes{}.Run,
+//	})
 //	…
 //	defer node.Close()
 //
@@ -9,8 +13,8 @@
 //	_, err = node.Sets.Put(ctx, "default/web", web)
 //	status, err := node.Sets.Wait(ctx, "default/web")
 //
-// This example is a cluster of one node. Each further node names any server in Config.Join. [Local] runs several nodes
-// in one process, for tests.
+// This example is a cluster of one node. Each further node names any server in Config.Join, and has a token from
+// Node.Credentials.CreateToken in Config.Token. [Local] runs several nodes in one process, for tests.
 //
 // # Servers and workers
 //

@@ -8,8 +8,8 @@
 //	tracker, err := service.NewTracker(service.TrackerConfig{})
 //	...
 //	go clusterparts.Follow(ctx, tracker.Sync,
-//		clusterparts.In(services, tracker.SetService, tracker.DeleteService),
-//		clusterparts.In(pods, tracker.SetPod, tracker.DeletePod))
+//		clusterparts.In(services.Watch, tracker.SetService, tracker.DeleteService),
+//		clusterparts.In(pods.Watch, tracker.SetPod, tracker.DeletePod))
 //	for ev, err := range tracker.Watch(ctx) { ... }
 //
 // For load balancing, pass the tracker's Watch to package [github.com/clusterparts/clusterparts/service/proxy]. Go

@@ -10,10 +10,15 @@
 //
 // A program opens and closes each part itself. Nothing in this package runs beyond the call that started it:
 //
-//	members, err := membership.Open(membership.Config{Name: "n1", Cluster: "prod", Listen: ":7946", Seeds: seeds})
+//	secure, err := raftstore.LoadSecret("n1", "/etc/app/secret", slog.Default())
+//	if err != nil {
+//		return err // a nil TLS would mean no protection
+//	}
+//	members, err := membership.Open(membership.Config{Name: "n1", Cluster: "prod",
+//		Listen: ":7946", Seeds: seeds, TLS: secure})
 //	defer members.Close()
 //	store, err := raftstore.Open(raftstore.Config{Name: "n1", Dir: "/var/lib/app", BootstrapExpect: 3,
-//		Listen: ":7001", Advertise: glue.Advertise(members)})
+//		Listen: ":7001", Advertise: glue.Advertise(members), TLS: secure})
 //	defer store.Close()
 //	group.Go(func() error { return glue.Discover(ctx, store, members) })
 //

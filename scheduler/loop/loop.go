@@ -1,6 +1,22 @@
 // Package loop runs a scheduler as a control loop. The loop feeds watches of nodes and pods into a [scheduler.State]
-// and a [scheduler.Queue], and calls the user's functions to bind and evict pods. For pods in a table of a
-// raftstore, Schedule of package cluster/glue supplies those functions.
+// and a [scheduler.Queue], and calls the user's functions to bind and evict pods.
+//
+// Only one loop may run for a set of nodes. Here the nodes and pods are tables of a raftstore, and the loop runs in
+// Store.Lead, which supplies held:
+//
+//	bind := func(ctx context.Context, to scheduler.Placement) error {
+//		_, err := pods.Update(ctx, to.Pod.String(), func(p *scheduler.Pod) error {
+//			if p.Node == "" { // Bind may be called twice for one pod
+//				p.Node, p.Share.Device = to.Node, to.Device
+//			}
+//			return nil
+//		}, raftstore.If(held.Fence()))
+//		return err
+//	}
+//	return loop.Run(ctx, loop.Config{Nodes: nodes.Watch, Pods: pods.Watch, Bind: bind})
+//
+// Set Config.Evict too, or the pods of a lost node stay bound to it. If the rows are of your own type instead of
+// [scheduler.Pod], Schedule of package cluster/glue supplies both functions.
 package loop
 
 import (

@@ -14,7 +14,7 @@
 //	})
 //	g, err := gateway.Open(gateway.Config{Routes: routes})
 //	defer g.Close()
-//	err = g.Follow(ctx, tracker.Watch) // the endpoints of shop/api
+//	go g.Follow(ctx, tracker.Watch) // the endpoints of shop/api
 //
 // Package [github.com/clusterparts/clusterparts/service/gateway/kube] makes the routes from Ingress and Gateway API
 // manifests. A [Gateway] is also an http.Handler for a server of your own.

@@ -1,9 +1,10 @@
 // Package proxy forwards the traffic for services' virtual IPs (VIPs) to their endpoints, as kube-proxy does.
 //
-// A [Proxy] takes services with their endpoint slices, as a service.Tracker publishes them, and has two modes. Where
-// possible, the Proxy writes nftables rules and the kernel forwards the traffic:
+// A [Proxy] takes services with their endpoint slices, as a service.Tracker publishes them, and has two modes. In the
+// NFTables mode, the Proxy writes nftables rules and the kernel forwards the traffic:
 //
 //	p, err := proxy.Open(proxy.Config{
+//		Mode:    proxy.NFTables,
 //		Node:    "n1",
 //		VIPs:    []netip.Prefix{netip.MustParsePrefix("10.96.0.0/16")},
 //		Inside:  []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods
@@ -13,10 +14,11 @@
 //	defer p.Close()
 //	g.Go(func() error { return p.Follow(ctx, tracker.Watch) })
 //
-// On other systems, or without the privilege, the Proxy listens on the addresses and relays the traffic in userspace,
-// which requires the addresses to be local. [Proxy.Mode] reports the mode. If all clients are Go programs, use a
-// [Dialer] instead, which needs no privileges, and for HTTP a [Transport]. With DialerConfig.Fetch, a Dialer holds only
-// some namespaces and asks for other namespaces when they are dialled.
+// In the Userspace mode, the Proxy listens on the addresses and relays the traffic, which requires the addresses to be
+// local. The default, Auto, falls back to that mode on other systems or without the privilege, and [Proxy.Mode] reports
+// the choice. If all clients are Go programs, use a [Dialer] instead, which needs no privileges, and for HTTP a
+// [Transport]. With DialerConfig.Fetch, a Dialer holds only some namespaces and asks for other namespaces when they are
+// dialled.
 //
 // # Load balancing
 //
