@@ -98,7 +98,7 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 		now := pinnedPod{pod: *p, seq: e.desiredSeq}
 		if e.policies != nil {
 			have, ok := snapshotOf(e.policies).podByKey(key)
-			now.hasPredecessor = ok && claimsNoAddress(&have)
+			now.hasPredecessor = ok && claimsNoAddress(&have) && !claimsNoAddress(p)
 			now.seen = ok && !now.hasPredecessor
 		}
 		e.pins[key] = now

@@ -293,6 +293,21 @@ func TestAddRefusesAPodThatItWouldNotGuard(t *testing.T) {
 	}
 }
 
+func TestPinOfAHostNetworkPodEnds(t *testing.T) {
+	t.Parallel()
+	node := nstest.NewWithNetfilter(t).Router("node1")
+	e := openEnforcer(t, Config{NetNS: node.Path(), Node: "node1", OnClose: Remove})
+	onHost := sitePod(0, "web")
+	onHost.HostNetwork = true
+
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(onHost))))
+	must(t, e.Add(t.Context(), onHost))
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld())))
+	if n := e.Stats().Pinned; n != 0 {
+		t.Errorf("%d pods are pinned", n)
+	}
+}
+
 // Each case adds the pod web between its first rows and the others. The pod must stay isolated throughout.
 func TestAddedPodStaysGuarded(t *testing.T) {
 	t.Parallel()

@@ -59,8 +59,14 @@ func (p NetworkPolicy) attachStandIn(data []byte, err error) error {
 		return err
 	}
 
+	// Under a guessed namespace, the stand-in would displace both the last good version and another policy.
+	f := faultsOf(err)
+	if f.isUnreadableOrMisspelt("metadata.namespace") {
+		return err
+	}
+
 	// Without policyTypes, an unknown field may be a misspelt one that isolates egress.
-	mayHaveEgress := len(j.Spec.PolicyTypes) == 0 && faultsOf(err).hasFaultOutside("metadata", "spec.ingress")
+	mayHaveEgress := len(j.Spec.PolicyTypes) == 0 && f.hasFaultOutside("metadata", "spec.ingress")
 	if p.PodSelector == nil || mayHaveEgress {
 		p.Types = []Direction{Ingress, Egress}
 	}
@@ -91,9 +97,14 @@ func (p ClusterPolicy) attachStandIn(data []byte, err error) error {
 	p = p.clone()
 	p.Annotations = markUndecodable(err)
 
-	// A fault within a rule fails closed by itself.
 	hasLostIngress := p.Ingress == nil && f.isUnreadableOrMisspelt("spec.ingress")
 	hasLostEgress := p.Egress == nil && f.isUnreadableOrMisspelt("spec.egress")
+	hasNoRules := p.Ingress == nil && p.Egress == nil && !hasLostIngress && !hasLostEgress
+	if hasNoRules && f.hasFaultOutside("metadata") { // the field that was not read may have had them
+		hasLostIngress, hasLostEgress = true, true
+	}
+
+	// A fault within a rule fails closed by itself.
 	if !hasLostIngress && !hasLostEgress && !f.hasFaultOutside("spec.ingress", "spec.egress") {
 		return validation.WithStandIn(err, p)
 	}
@@ -102,7 +113,6 @@ func (p ClusterPolicy) attachStandIn(data []byte, err error) error {
 	p.Ingress = keepDenials(p.Ingress, hasLostIngress)
 	p.Egress = keepDenials(p.Egress, hasLostEgress)
 	p.RestrictDNS = p.RestrictDNS || f.isUnreadable("metadata.annotations")
-	p.PublicDNS = false
 
 	if p.Tier != Baseline {
 		p.Tier = Admin
@@ -112,9 +122,10 @@ func (p ClusterPolicy) attachStandIn(data []byte, err error) error {
 	}
 
 	// The decoder also clears the subject of a policy that has lost a list of rules.
-	p.Subject = ClusterPeer{Namespaces: new(clusterparts.Selector)}
-	if !f.isUnreadable("spec.subject") {
-		p.Subject = f.decodeClusterPeer("spec.subject", j.Spec.Subject)
+	p.Subject = f.decodeClusterPeer("spec.subject", j.Spec.Subject)
+	if f.isUnreadable("spec.subject") || !p.hasValidScope() {
+		p.Subject = ClusterPeer{Namespaces: new(clusterparts.Selector)}
+		p.PublicDNS = false // it would allow names to pods that it was not meant for
 	}
 
 	return validation.WithStandIn(err, p)

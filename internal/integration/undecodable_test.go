@@ -1,12 +1,15 @@
 package integration_test
 
 import (
+	"encoding/json"
 	"errors"
 	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -47,10 +50,40 @@ func TestClusterPolicyThatDoesNotDecodeFailsClosed(t *testing.T) {
 		{head + db + `"tier":"Later","ingress":[` + deny + `]}}`, false, true},
 		{head + db + `"tier":"Admin","ingress":{}}}`, false, true},
 		{head + db + `"tier":"Admin","ingres":[` + deny + `]}}`, false, true},
+		{head + db + `"tier":"Admin","rules":[` + deny + `]}}`, false, false},
+		{`{"metadata":{"name":"p"},"spec":[]}`, false, false},
 		{head + `"subject":{"later":{}},"tier":"Admin","ingress":[` + accept + `,` + deny + `]}}`, false, false},
 		{`{"apiVersion":"policy.networking.k8s.io/v1","kind":"ClusterNetworkPolicy",` +
 			head[1:] + db + `"tier":"Admin","ingress":[` + deny + `]}}`, false, true},
 	})
+}
+
+func TestPolicyGetsNoStandInInAnotherNamespace(t *testing.T) {
+	for _, namespace := range []string{`"namespace":5`, `"Namespace":"shop"`} {
+		var policy netpolicy.NetworkPolicy
+		err := json.Unmarshal([]byte(`{"metadata":{`+namespace+`,"name":"p"},"spec":{"podSelector":{}}}`), &policy)
+		if err == nil || validation.UseStandIn(err, &policy) {
+			t.Errorf("%s: %v, and the stand-in %s", namespace, err, policy.Key())
+		}
+	}
+}
+
+func TestStandInKeepsPublicDNSOnlyForItsOwnSubject(t *testing.T) {
+	row, err := json.Marshal(netpolicy.ClusterPolicy{
+		Name: "p", Tier: netpolicy.Admin, RestrictDNS: true, PublicDNS: true,
+		Subject: netpolicy.ClusterPeer{Namespaces: new(clusterparts.Selector)},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for object, want := range map[string]bool{`"spec":{`: true, `"subject":{`: false} {
+		var policy netpolicy.ClusterPolicy
+		err := json.Unmarshal([]byte(strings.Replace(string(row), object, object+`"later":1,`, 1)), &policy)
+		if !validation.UseStandIn(err, &policy) || !policy.RestrictDNS || policy.PublicDNS != want {
+			t.Errorf("a new field in %s: %v, %+v", object, err, policy)
+		}
+	}
 }
 
 // checkUndecodable reads each row as a process does after a restart, when it knows no earlier version.
