@@ -60,7 +60,7 @@ func (n *node) run(ctx context.Context) error {
 	defer n.members.Close()
 
 	n.store, err = raftstore.Open(raftstore.Config{
-		Name: n.name, Dir: filepath.Join(n.dir, "store"), BootstrapExpect: 3,
+		Name: n.name, Dir: filepath.Join(n.dir, "store"), BootstrapExpect: 3, AwaitDiscovery: true,
 		Listen: storeListen, Advertise: glue.Advertise(n.members), TLS: tlsConfig, Logger: n.log,
 	})
 	if err != nil {
