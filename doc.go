@@ -1,4 +1,5 @@
-// Package clusterparts defines the types and the watch contract that the parts of the library share.
+// Package clusterparts defines the types and the watch contract that the parts of the library share. The library gives
+// a Go application high availability, leader election, service discovery and load balancing, without any other server.
 //
 // # The parts
 //

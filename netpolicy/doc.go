@@ -47,8 +47,9 @@
 //		Node:        "n1",
 //		PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24")}, // drops unknown addresses in this range
 //		PodLinks:    []string{"pod*"},                                     // the names of your pods' links
+//		Logger:      slog.Default(),                                       // warns of pods that it cannot protect
 //	})
-//	go e.Follow(ctx, tracker)
+//	g.Go(func() error { return e.Follow(ctx, tracker) })
 //
 // Call [Enforcer.Add] for a new pod before its link comes up, so that its first packet is already filtered.
 //
