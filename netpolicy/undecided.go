@@ -72,6 +72,7 @@ func (p *compiledPolicy) compileForUndecided() *compiledPolicy {
 		priority: p.priority,
 		subject:  *subject,
 		source:   p.source,
+		groups:   p.groups,
 
 		restrictsDNS: p.restrictsDNS,
 		publicDNS:    p.publicDNS,
