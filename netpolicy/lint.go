@@ -291,7 +291,7 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 	}
 
 	isolates := rules == 0 && p.tier == standardTier // a default deny is meant for future pods
-	if !isolates && (rules == 0 || unmatched < rules) && l.replaceIfEquivalent(p.key, p.tier, nil) {
+	if !isolates && (rules == 0 || unmatched < rules) && l.replaceIfEquivalent(p, nil) {
 		l.addFinding(ChangesNothing, "", all)
 		return
 	}
@@ -307,7 +307,7 @@ func (l *linter) lintPolicy(p *compiledPolicy) {
 			switch {
 			case r.forUndecided:
 			case len(r.groupIDs) > 0 && len(l.emptyPeers(p, r)) == len(r.groupIDs):
-			case l.replaceIfEquivalent(p.key, p.tier, &reduced):
+			case l.replaceIfEquivalent(p, &reduced):
 				l.addFinding(ChangesNothing, "", r.ruleRef())
 				p = &reduced
 			case r.action == Accept && (r.anyPeer || slices.ContainsFunc(r.selections, func(q peerSelection) bool {
@@ -358,8 +358,18 @@ func (l *linter) selectsAnyNode(of *clusterparts.Selector) bool {
 
 // replaceIfEquivalent replaces a policy in all stacks, or removes it if by is nil, provided that they still allow the
 // same flows. It reports whether it did.
-func (l *linter) replaceIfEquivalent(key string, tier tierIndex, by *compiledPolicy) bool {
-	stacks := l.stacksByPolicy[key]
+func (l *linter) replaceIfEquivalent(old, by *compiledPolicy) bool {
+	// A stack has one version of the policy. A version that maps to nil is removed.
+	replacements := map[string]*compiledPolicy{old.key: by}
+	stacks, tier := l.stacksByPolicy[old.key], old.tier
+	if undecided := old.forUndecided; undecided != nil {
+		stacks = slices.Concat(stacks, l.stacksByPolicy[undecided.key])
+		replacements[undecided.key] = nil
+		if by != nil {
+			replacements[undecided.key] = by.compileForUndecided()
+		}
+	}
+
 	next := make([]tierPolicies, len(stacks))
 	for i, t := range stacks {
 		if slices.ContainsFunc(slices.Concat(t.byTier[:]...), func(p *compiledPolicy) bool { return p.hasLimits }) {
@@ -368,9 +378,12 @@ func (l *linter) replaceIfEquivalent(key string, tier tierIndex, by *compiledPol
 
 		next[i] = t.tierPolicies
 		list := slices.Clone(t.byTier[tier])
-		at := slices.IndexFunc(list, func(p *compiledPolicy) bool { return p.key == key })
-		if by != nil {
-			list[at] = by
+		at := slices.IndexFunc(list, func(p *compiledPolicy) bool {
+			_, isVersion := replacements[p.key]
+			return isVersion
+		})
+		if version := replacements[list[at].key]; version != nil {
+			list[at] = version
 		} else {
 			list = slices.Delete(list, at, at+1)
 		}
