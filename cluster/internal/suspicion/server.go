@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -56,11 +57,21 @@ type Server struct {
 
 	mu      sync.Mutex
 	servers map[string]netip.AddrPort // the others that have a lease
+
+	// A sender begins a report only after its earlier ones were accepted or canceled, so Accept sees them in order.
+	// Their contents may still arrive in any order.
+	accepted atomic.Uint64
+	inForce  map[string]uint64 // by sender, the number of its latest report; guarded by mu
 }
 
 // NewServer returns a detector that does nothing until Run and Follow are called.
 func NewServer(cfg ServerConfig) *Server {
-	s := &Server{cfg: cfg, changed: make(chan struct{}, 1), servers: map[string]netip.AddrPort{}}
+	s := &Server{
+		cfg:     cfg,
+		changed: make(chan struct{}, 1),
+		servers: map[string]netip.AddrPort{},
+		inForce: map[string]uint64{},
+	}
 	s.Detector = NewDetector(Config{
 		Network: cfg.Network,
 		Timeout: cfg.Timeout,
@@ -152,38 +163,49 @@ func (s *Server) followGossip(ctx context.Context) error {
 	return nil
 }
 
-// refreshInterval is how often a report is repeated. A report expires unless it is, so one that is lost or overtaken
-// needs no other remedy, and neither does the death of its sender.
+// refreshInterval is how often a report is repeated. A report expires unless it is, so one that is lost needs no
+// other remedy, and neither does the death of its sender.
 func (s *Server) refreshInterval() time.Duration { return 4 * s.cfg.Timeout }
 
 func (s *Server) reportWorkers(ctx context.Context, v *view.View) error {
+	var workers []string
+	for isFirst := true; ctx.Err() == nil; isFirst = false {
+		workers = s.reportUntilChanged(ctx, v, workers, !isFirst)
+	}
+	return nil
+}
+
+// reportUntilChanged repeats one report, and returns the next. It first ends the sends that are under way: a dial that
+// hangs in a partition would deliver the old report after the new one.
+func (s *Server) reportUntilChanged(ctx context.Context, v *view.View, workers []string, isDue bool) (next []string) {
 	var sends sync.WaitGroup
 	defer sends.Wait()
 
-	var reported []string
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
 	var refresh <-chan time.Time
 	for {
-		isDue := false
+		if isDue {
+			for server, addr := range s.otherServers() {
+				sends.Go(func() { s.sendReport(ctx, server, addr, workers) })
+			}
+			if len(workers) > 0 {
+				refresh = time.After(s.refreshInterval())
+			}
+		}
+
 		select {
 		case <-s.changed:
+			isDue = false
 		case <-refresh:
 			isDue = true
 		case <-ctx.Done():
 			return nil
 		}
 
-		workers := s.silentWorkers(v)
-		if !isDue && slices.Equal(workers, reported) {
-			continue
-		}
-
-		for server, addr := range s.otherServers() {
-			sends.Go(func() { s.sendReport(ctx, server, addr, workers) })
-		}
-
-		reported, refresh = workers, nil
-		if len(workers) > 0 {
-			refresh = time.After(s.refreshInterval())
+		if next := s.silentWorkers(v); !slices.Equal(next, workers) {
+			return next
 		}
 	}
 }
@@ -223,6 +245,7 @@ func (s *Server) Accept(from string, args json.RawMessage) (func(context.Context
 		return nil, err
 	}
 	lifetime = max(lifetime, s.cfg.Timeout)
+	number := s.accepted.Add(1)
 
 	return func(_ context.Context, c *peer.Conn) error {
 		_ = c.SetDeadline(time.Now().Add(lifetime))
@@ -232,7 +255,17 @@ func (s *Server) Accept(from string, args json.RawMessage) (func(context.Context
 			return err
 		}
 
-		s.Report(from, workers, lifetime)
+		s.reportUnlessOvertaken(from, number, workers, lifetime)
 		return nil
 	}, nil
+}
+
+func (s *Server) reportUnlessOvertaken(from string, number uint64, workers []string, lifetime time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if number > s.inForce[from] {
+		s.inForce[from] = number
+		s.Report(from, workers, lifetime)
+	}
 }
