@@ -9,17 +9,19 @@ import (
 	"os/exec"
 	"runtime"
 	"runtime/debug"
-	"runtime/metrics"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
 // StateKeys is how many keys Fill puts, of 256 bytes each.
 const StateKeys = 1_000_000
+
+const stateNodes = 3
 
 // stateKey returns the i-th key in sort order.
 func stateKey(i int) string { return fmt.Sprintf("/registry/pods/%08d", i) }
@@ -29,7 +31,7 @@ type State struct {
 	RestartMS   float64 `json:"restart_ms"`  // from the first call until a linearizable get
 	ResidentMB  float64 `json:"resident_mb"` // of memory, after a collection
 	HeapMB      float64 `json:"heap_mb"`     // live
-	CollectMS   float64 `json:"collect_ms"`  // CPU time of one garbage collection
+	CollectMS   float64 `json:"collect_ms"`  // CPU time of one garbage collection, after random puts
 	Pages       float64 `json:"pages"`       // keys per second in open-ended pages of 1,000
 	Ranges      float64 `json:"ranges"`      // keys per second in bounded ranges of 100
 	SnapshotP99 float64 `json:"snapshot"`    // put latency during a snapshot, relative to normal
@@ -129,20 +131,21 @@ func OfState(start func(ctx context.Context, dir string) (Big, error)) Work {
 			return f, err
 		}
 
-		return f, f.State.measureReclaim(ctx, c)
+		if err := f.State.measureReclaim(ctx, c); err != nil {
+			return f, err
+		}
+
+		// This comes last. Right after a start the heap is compact, and a collection is several times cheaper.
+		return f, f.State.measureCollection()
 	}
 }
 
 func (s *State) measureMemory() error {
-	const nodes = 3
 	runtime.GC()
 	debug.FreeOSMemory() // exclude memory that the runtime retains for reuse
-	before := gcCPUSeconds()
-	runtime.GC()
-	s.CollectMS = (gcCPUSeconds() - before) * 1000 / nodes
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	s.HeapMB = float64(m.HeapAlloc) / nodes / 1e6
+	s.HeapMB = float64(m.HeapAlloc) / stateNodes / 1e6
 
 	text, err := os.ReadFile("/proc/self/status")
 	if err != nil {
@@ -152,7 +155,7 @@ func (s *State) measureMemory() error {
 	for line := range strings.Lines(string(text)) {
 		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
 			kb, err := strconv.ParseFloat(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 64)
-			s.ResidentMB = kb * 1024 / nodes / 1e6
+			s.ResidentMB = kb * 1024 / stateNodes / 1e6
 			return err
 		}
 	}
@@ -160,15 +163,36 @@ func (s *State) measureMemory() error {
 	return errors.New("no VmRSS")
 }
 
-// gcCPUSeconds returns the CPU time spent on garbage collection.
-func gcCPUSeconds() float64 {
-	m := []metrics.Sample{
-		{Name: "/cpu/classes/gc/mark/dedicated:cpu-seconds"},
-		{Name: "/cpu/classes/gc/mark/assist:cpu-seconds"},
-		{Name: "/cpu/classes/gc/mark/idle:cpu-seconds"},
+// measureCollection takes the CPU time of the whole process, since the runtime's metrics leave out sweeping. The median
+// leaves out the collections beside which the store did other work.
+func (s *State) measureCollection() error {
+	var took []time.Duration
+	for range 9 {
+		before, err := processCPU()
+		if err != nil {
+			return err
+		}
+
+		runtime.GC()
+		after, err := processCPU()
+		if err != nil {
+			return err
+		}
+
+		took = append(took, after-before)
 	}
-	metrics.Read(m)
-	return m[0].Value.Float64() + m[1].Value.Float64() + m[2].Value.Float64()
+
+	slices.Sort(took)
+	s.CollectMS = toMillis(took[len(took)/2]) / stateNodes
+	return nil
+}
+
+func processCPU() (time.Duration, error) {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		return 0, fmt.Errorf("reading the CPU time: %w", err)
+	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()), nil
 }
 
 const stateClients, stateTurn = 64, 2 * time.Second
