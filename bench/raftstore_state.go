@@ -20,9 +20,8 @@ var raftstoreStateRows = []row{
 	stateRow("1 M keys: live heap of a node", "MB", figureAtMost(64), func(s contender.State) float64 {
 		return s.HeapMB
 	}),
-	stateRow("1 M keys: CPU of one collection after random puts, a node", "ms", ratioAtMost(0.05), func(s contender.State) float64 {
-		return s.CollectMS
-	}),
+	stateRow("1 M keys: CPU of one collection after random puts, a node",
+		"ms", ratioAtMost(0.05), func(s contender.State) float64 { return s.CollectMS }),
 	stateRow("pages of 1,000 out of 1 M keys, 64 clients", "keys/s", ratioAtLeast(10), func(s contender.State) float64 {
 		return s.Pages
 	}),
