@@ -1,5 +1,5 @@
 # The six parts and the shared packages, with many fresh seeds.
-for area in $part_areas; do define "$area" 'all tests, at scale 10' many_seeds "$area"; done
+for area in $part_areas; do define "$area" 'all tests, by default at scale 10' many_seeds "$area"; done
 define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quorum_seeds
 define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
 define arena 'freed memory cannot be read' guarded_memory

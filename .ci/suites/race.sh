@@ -1,5 +1,5 @@
 # All tests under the race detector.
-for area in $cluster_areas $part_areas; do define "$area" 'all tests, at scale 1' race_area "$area"; done
+for area in $cluster_areas $part_areas; do define "$area" 'all tests, by default at scale 1' race_area "$area"; done
 define gateway "the Gateway API's suite under the race detector" test_package "$gateway_suite" -race -timeout=50m
 define etcd "etcd's client and server under the race detector" retry_foreign_race test_package "$etcd_suite" -race -cpu=1 -timeout=50m
 define edited 'the packages that were edited since BASE' race_edited
