@@ -16,6 +16,8 @@ import (
 
 var build = flag.Bool("build", false, "also make a whole release, which compiles everything several times")
 
+const quickstart = module + "/examples/quickstart@" + version
+
 var (
 	programs = []string{"examples/orchestrator", "raftstore/etcdapi/etcdkv"}
 	machines = map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
@@ -75,7 +77,7 @@ func TestWholeRelease(t *testing.T) {
 	t.Run("install the assets", func(t *testing.T) {
 		u := u
 		u.t = t
-		u.goCommand("install", "-ldflags=-s -w", modulePath("cluster/apiserver/apitest/assets")+"/...@"+version)
+		u.installAsReleased("cluster/apiserver/apitest/assets/...")
 
 		released := unpackAssets(t, out, "linux", runtime.GOARCH)
 		for _, name := range assetNames {
@@ -90,7 +92,7 @@ func TestWholeRelease(t *testing.T) {
 		t.Run("install "+program, func(t *testing.T) {
 			u := u
 			u.t = t
-			u.goCommand("install", "-ldflags=-s -w", modulePath(program)+"@"+version)
+			u.installAsReleased(program)
 
 			name := path.Base(program)
 			if readFile(t, filepath.Join(u.bin, name)) != readFile(t,
@@ -99,6 +101,14 @@ func TestWholeRelease(t *testing.T) {
 			}
 		})
 	}
+
+	t.Run("quickstart from git", func(t *testing.T) {
+		u := u
+		u.t = t
+		checkQuickstart(t, u.goCommand("run", quickstart))
+	})
+
+	t.Run("from archives", func(t *testing.T) { checkArchives(newUserOfArchives(t, u), out) })
 
 	// Alone, a module has the dependencies of its own go.mod, which may be older than those of the workspace.
 	for _, dir := range publicModules(t, c.dir) {
@@ -124,6 +134,33 @@ func TestWholeRelease(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// installAsReleased installs the programs in a folder of the project, with the flags of .ci/release.
+func (u user) installAsReleased(dir string) {
+	u.t.Helper()
+	u.goCommand("install", "-tags=grpcnotrace", "-ldflags=-s -w", modulePath(dir)+"@"+version)
+}
+
+// checkArchives installs the programs, which must equal those in the folder out, and runs the quickstart.
+func checkArchives(u user, out string) {
+	for _, program := range programs {
+		u.installAsReleased(program)
+
+		name := path.Base(program)
+		released := filepath.Join(out, name+"-linux-"+runtime.GOARCH)
+		if readFile(u.t, filepath.Join(u.bin, name)) != readFile(u.t, released) {
+			u.t.Errorf("the installed %s differs from the released one", name)
+		}
+	}
+
+	checkQuickstart(u.t, u.goCommand("run", quickstart))
+}
+
+func checkQuickstart(t *testing.T, said string) {
+	if !strings.Contains(said, "steps held") {
+		t.Errorf("the quickstart prints:\n%s", said)
 	}
 }
 

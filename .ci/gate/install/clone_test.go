@@ -113,6 +113,23 @@ func newUser(t *testing.T, c *clone) user {
 	return user{shell{t, t.TempDir(), env}, filepath.Join(c.dir, ".ci/with-origin"), gopath + "/bin"}
 }
 
+// newUserOfArchives returns a user who has no repository to fetch from. Its only proxy is a folder with the module
+// archives that the other user has downloaded.
+func newUserOfArchives(t *testing.T, other user) user {
+	t.Helper()
+
+	other.t = t
+	archives := other.run("go", "env", "GOMODCACHE") + "/cache/download"
+
+	gopath := t.TempDir()
+	env := slices.Concat(other.env, []string{
+		"GOPATH=" + gopath, "GOMODCACHE=" + gopath + "/pkg/mod", "GOBIN=" + gopath + "/bin",
+		"GOPROXY=file://" + archives, "GOSUMDB=off",
+	})
+
+	return user{shell: shell{t, t.TempDir(), env}, withOrigin: "env", bin: gopath + "/bin"}
+}
+
 func (u user) goCommand(args ...string) string {
 	u.t.Helper()
 
