@@ -187,21 +187,35 @@ func (t *firewallTracer) trace(id chainID, p tracedPacket, depth int) tracedVerd
 		return tracedAccept
 	}
 
+	mayHaveReturned := false
 	for _, rule := range t.rulesOf(id) {
-		verdict, target := t.traceRule(id, rule.exprs, p)
-		switch verdict {
-		case tracedNext:
-		case tracedJump, tracedGoto:
-			result := t.trace(chainID{id.family, id.table, target}, p, depth+1)
-			if result != tracedReturn || verdict == tracedGoto {
-				return result
-			}
+		switch verdict := t.followRule(id, rule, p, depth); {
+		case verdict == tracedNext:
+		case verdict == tracedMayReturn:
+			mayHaveReturned = true
+		case mayHaveReturned && verdict != tracedAccept:
+			// Such a chain weeds out odd packets, as ufw-not-local does. Its caller decides on the others.
+			return tracedReturn
 		default:
 			return verdict
 		}
 	}
 
 	return tracedReturn
+}
+
+// followRule returns what a rule does with a packet, together with the chain that it jumps to.
+func (t *firewallTracer) followRule(id chainID, rule foreignRule, p tracedPacket, depth int) tracedVerdict {
+	verdict, target := t.traceRule(id, rule.exprs, p)
+	if verdict != tracedJump && verdict != tracedGoto && verdict != tracedMayJump {
+		return verdict
+	}
+
+	result := t.trace(chainID{id.family, id.table, target}, p, depth+1)
+	if verdict == tracedJump && result == tracedReturn || verdict == tracedMayJump && result != tracedAccept {
+		return tracedNext
+	}
+	return result
 }
 
 // portBound is an element of a set of ports.

@@ -25,6 +25,10 @@ const (
 	tracedReturn
 	tracedJump
 	tracedGoto
+
+	// These two are for a rule with a condition that cannot be evaluated.
+	tracedMayReturn
+	tracedMayJump // the rule names the packet's port
 )
 
 // ruleTrace is the state of a packet's way through one rule.
@@ -39,8 +43,7 @@ type ruleTrace struct {
 	namesPort     bool // a condition on the destination port is true
 }
 
-// traceRule evaluates the conditions that firewalls commonly have. A rule with any other is passed over, unless it
-// accepts the packet's port: that shows that the administrator has thought of the endpoint.
+// traceRule evaluates the conditions that firewalls commonly have. For a rule with any other, see uncertainVerdict.
 func (t *firewallTracer) traceRule(id chainID, exprs []byte, p tracedPacket) (verdict tracedVerdict, target string) {
 	r := ruleTrace{packet: p}
 	err := eachAttr(exprs, func(_ uint16, e []byte) {
@@ -80,12 +83,28 @@ func (t *firewallTracer) traceRule(id chainID, exprs []byte, p tracedPacket) (ve
 	})
 
 	switch {
-	case err != nil || r.fails || r.isUncertain && (!r.namesPort || verdict != tracedAccept):
+	case err != nil || r.fails:
 		return tracedNext, ""
+	case r.isUncertain:
+		return r.uncertainVerdict(verdict), target
 	case verdict == tracedDrop && !r.hasConditions:
 		return tracedDropAll, ""
 	}
 	return verdict, target
+}
+
+// uncertainVerdict returns what a rule that may or may not match counts as. It never drops. It accepts only if it names
+// the packet's port, which shows that the administrator has thought of the endpoint.
+func (r *ruleTrace) uncertainVerdict(verdict tracedVerdict) tracedVerdict {
+	switch {
+	case verdict == tracedReturn:
+		return tracedMayReturn
+	case r.namesPort && verdict == tracedAccept:
+		return tracedAccept
+	case r.namesPort && (verdict == tracedJump || verdict == tracedGoto):
+		return tracedMayJump
+	}
+	return tracedNext
 }
 
 func decodeTracedVerdict(b []byte) (tracedVerdict, string) {

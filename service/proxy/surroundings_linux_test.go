@@ -108,6 +108,10 @@ func TestKernelAsymmetricRoute(t *testing.T) {
 
 func TestKernelWarnsOfFirewalls(t *testing.T) {
 	const input = "chain c { type filter hook input priority 0; policy drop; iif lo accept; %s; }"
+	const withChains = "chain sane { %s; drop; }; chain pass { accept; }; " +
+		"chain c { type filter hook input priority 0; policy drop; jump sane; tcp dport 8080 accept; }"
+	const notLocal = "chain local { fib daddr type local return; drop; }; " +
+		"chain c { type filter hook input priority 0; policy drop; jump local; %s; }"
 	const forward = "chain docker { %s; }; chain c { type filter hook forward priority 0; jump docker; }"
 	const raw = "chain c { type filter hook prerouting priority -300; %s; }"
 
@@ -127,6 +131,12 @@ func TestKernelWarnsOfFirewalls(t *testing.T) {
 		{input, "ip saddr 10.0.0.0/8 tcp dport 8000-9000 accept", ""},
 		{input, "ct status dnat accept", ""},
 		{input, "iifname client accept", ""},
+		{notLocal, "tcp dport 8080 accept", ""},
+		{notLocal, "tcp dport 22 accept", "input chain: "},
+		{withChains, "limit rate 100/second return", ""},
+		{withChains, "ip saddr 10.0.0.0/8 tcp dport 8080 jump pass", ""},
+		{withChains, "ip saddr 10.0.0.0/8 tcp dport 22 jump pass", "input chain: "},
+		{withChains, "udp dport 53 limit rate 100/second return", "input chain: "},
 		{forward, "iifname != pod0 oifname pod0 counter drop", "forward rule: "},
 		{forward, "ip daddr 10.10.0.2 tcp dport 8080 accept; iifname != pod0 oifname pod0 drop", ""},
 		{forward, "iifname != docker0 oifname docker0 drop", ""},
