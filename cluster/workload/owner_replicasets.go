@@ -149,8 +149,9 @@ func (c *ownerController) examineReplicaSet(
 	return found, nil
 }
 
-// maxRevisionNumber leaves room for all later revisions, also on a 32-bit node that reads the status.
-const maxRevisionNumber = 1 << 30
+// maxRevisionNumber leaves room for all later revisions. It cannot be the same on all architectures, since Kubernetes'
+// conformance tests continue from a revision of 62 bits.
+const maxRevisionNumber = 1 << (strconv.IntSize - 2)
 
 // readAsDeployment reports whether the Deployment would be valid with a ReplicaSet's template.
 func (c *ownerController) readAsDeployment(m *managedSet, found *foundReplicaSet, template json.RawMessage) bool {

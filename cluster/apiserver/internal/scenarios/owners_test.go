@@ -298,12 +298,12 @@ func TestADeploymentContinuesTheRevisionsOfAReplicaSet(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const revision = `metadata.annotations`
 		old := c.Do("POST", appsNS+"replicasets", `{metadata: {name: old, labels: {app: web},
-		  annotations: {deployment.kubernetes.io/revision: '41'}}, spec: {`+setsSelected+`}}`)
+		  annotations: {deployment.kubernetes.io/revision: '3546343826724305832'}}, spec: {`+setsSelected+`}}`)
 		c.Await(appsNS+"replicasets/old", "status.readyReplicas", "1")
 
 		manifest := strings.Replace(setManifest("apps/v1", "Deployment", setsSelected), "web:1", "web:2", 1)
 		c.Do("POST", appsNS+"deployments", manifest)
-		c.Await(setsWeb, revision, "map[deployment.kubernetes.io/revision:42]")
+		c.Await(setsWeb, revision, "map[deployment.kubernetes.io/revision:3546343826724305833]")
 
 		wantAt(t, c.Await(appsNS+"replicasets/old", "spec.replicas", "0"), "metadata.uid", old.At("metadata.uid"),
 			"metadata.ownerReferences.0.name", "web")
