@@ -21,10 +21,10 @@ func (r *plan) planDeployment() {
 	}
 
 	surge, unavailable := r.rolloutLimits()
-	switch hasAdopted := len(before.Templates) == 0 && len(r.out.replicaSets) > 0; {
+	switch {
 	case r.set.isReplicaSet():
 		r.shareReplicas()
-	case r.set.Paused, s.Replicas != before.Replicas && !hasAdopted:
+	case r.set.Paused, r.isScaled():
 		r.scaleTemplates(surge)
 	}
 

@@ -22,6 +22,8 @@ const (
 	replicaSetPrefix = manifestPrefix + "ReplicaSet/"
 	// annotationRevision has the number of a ReplicaSet among those of its Deployment, as in Kubernetes.
 	annotationRevision = "deployment.kubernetes.io/revision"
+	// annotationDesiredReplicas has the replicas of the Deployment that has left a ReplicaSet, as in Kubernetes.
+	annotationDesiredReplicas = "deployment.kubernetes.io/desired-replicas"
 )
 
 func isManifestOf(owner, kind string) bool { return strings.HasPrefix(owner, manifestPrefix+kind+"/") }
@@ -142,6 +144,7 @@ func (c *ownerController) examineReplicaSet(
 
 	found.number, _ = strconv.Atoi(head.Metadata.Annotations[annotationRevision]) // without a number it is the oldest
 	found.number = min(max(found.number, 0), maxRevisionNumber)
+	found.desired, _ = strconv.Atoi(head.Metadata.Annotations[annotationDesiredReplicas])
 	if !c.readAsDeployment(m, found, head.Spec.Template) {
 		return nil, nil
 	}
@@ -323,9 +326,10 @@ func encodeReplicaSet(m *managedSet, name string, t TemplateStatus, deployment j
 	metadata["labels"] = labels
 
 	annotations := map[string]string{
-		AnnotationAdoptable:      "true",
-		annotationRevision:       strconv.Itoa(t.Number),
-		schema.AnnotationKeptUID: schema.UID(m.owner, m.row.Create, t.Hash),
+		AnnotationAdoptable:       "true",
+		annotationRevision:        strconv.Itoa(t.Number),
+		annotationDesiredReplicas: strconv.Itoa(m.status.Replicas),
+		schema.AnnotationKeptUID:  schema.UID(m.owner, m.row.Create, t.Hash),
 	}
 	if m.set.AdmitPods {
 		annotations[AnnotationAdmitPods] = "true"

@@ -31,6 +31,7 @@ type foundReplicaSet struct {
 	row       raftstore.KV
 	isAdopted bool // its status names the Deployment
 	number    int  // of its revision in the Deployment that has made it, or 0
+	desired   int  // the replicas of that Deployment, or 0
 	replicas  int
 	pods      []*Pod
 
@@ -87,6 +88,19 @@ func (r *plan) shareReplicas() {
 		left -= t.Replicas
 	}
 	s.Templates[newest].Replicas = left
+}
+
+// isScaled reports whether the Deployment's replicas have changed. A new Deployment that adopts ReplicaSets compares
+// with the Deployment that has left them, if there was one.
+func (r *plan) isScaled() bool {
+	before := r.in.Status
+	if len(before.Templates) > 0 || len(r.out.replicaSets) == 0 {
+		return r.status.Replicas != before.Replicas
+	}
+
+	return slices.ContainsFunc(r.out.replicaSets, func(a replicaSetAdoption) bool {
+		return a.replicas > 0 && a.desired > 0 && a.desired != r.status.Replicas
+	})
 }
 
 // adoptReplicaSets lists the templates before it moves any pod, so that the Deployment knows how many pods it has.

@@ -179,22 +179,25 @@ func findPodOfClaim(o *comparedObject, all []*comparedObject) *comparedObject {
 // ownsClaimOfPodThatIsNotItsOwn reports whether only Kubernetes' StatefulSet has taken the claim of a released pod. It
 // does so when admission refuses the pod that would have that name.
 func (d kubeDifference) ownsClaimOfPodThatIsNotItsOwn() bool {
-	return d.agreeAfter(func(o *comparedObject, all []*comparedObject) {
-		pod := findPodOfClaim(o, all)
-		if pod != nil && pod.identifyController(all) == "" && slices.Equal(all, d.theirs) {
-			o.Metadata.OwnerReferences = nil
-		}
-	})
+	return d.agreeAfter(d.forgetTheirOwnerOfReleasedClaim)
+}
+
+func (d kubeDifference) forgetTheirOwnerOfReleasedClaim(o *comparedObject, all []*comparedObject) {
+	pod := findPodOfClaim(o, all)
+	if pod != nil && pod.identifyController(all) == "" && slices.Equal(all, d.theirs) {
+		o.Metadata.OwnerReferences = nil
+	}
 }
 
 // ownsClaimsPastMissingOrdinal reports whether only the set here has taken the claims of pods that it has adopted.
-// Kubernetes' set does not come to the pods after one that it lacks.
+// Kubernetes' set does not come to the pods after one that it lacks. It may have taken the claim of that one.
 func (d kubeDifference) ownsClaimsPastMissingOrdinal() bool {
 	return d.lacksOrdinal() && d.agreeAfter(func(o *comparedObject, all []*comparedObject) {
 		pod := findPodOfClaim(o, all)
 		if pod != nil && pod.identifyController(all) != "" && !isOwnedClaim(d.theirs, o.Metadata.Name) {
 			o.Metadata.OwnerReferences = nil
 		}
+		d.forgetTheirOwnerOfReleasedClaim(o, all)
 	})
 }
 

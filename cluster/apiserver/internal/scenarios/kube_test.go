@@ -46,7 +46,7 @@ type kubeStep struct {
 //
 // The default scale takes the first 10, and the histories that have found a fault:
 //
-//	for seed in 1076 1118 2226 2247; do bench/.peers/kube owners 1 $seed; done |
+//	for seed in 1076 1118 2226 2247 20270201 20270282; do bench/.peers/kube owners 1 $seed; done |
 //		gzip -9n >cluster/apiserver/internal/scenarios/testdata/kube-1.37.0-pinned.jsonl.gz
 //
 // The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
