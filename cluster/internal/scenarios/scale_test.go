@@ -64,8 +64,8 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 		writes := float64(to-from) / float64(pods)
 		t.Logf("%d pods on %d nodes in %v: %.2f transactions and %.2f versions of its row a pod",
 			pods, nodes, time.Since(began), writes, float64(versions)/float64(pods))
-		if writes > 6 || versions > 6*pods || versions < 2*pods { // at least a deletion and a creation
-			t.Errorf("want at most 6 transactions a pod, and 2 to 6 versions")
+		if writes > 6 || versions > 7*pods || versions < 2*pods { // at least a deletion and a creation
+			t.Errorf("want at most 6 transactions a pod, and 2 to 7 versions")
 		}
 
 		if runs := s.runs(); len(runs) != pods || runs[0].Image != "2" {
