@@ -209,7 +209,7 @@ func (m *linuxMachine) resizeMemoryVolumes(ctx context.Context, id string, p wor
 
 // hasPodHitLimit reports whether the pod has run into its limit of memory since this run was started.
 func (c *containerRun) hasPodHitLimit() bool {
-	return c.whole.TotalLimit("memory") > 0 && c.podCgroup(c.id).LimitHits() > c.podLimitHits
+	return c.whole.TotalLimit("memory") > 0 && c.podCgroup(c.id).HasHitLimit(c.podLimitMark)
 }
 
 // isPodFullOfVolumes reports whether the pod has hit its limit, and its memory volumes have a real part in that.

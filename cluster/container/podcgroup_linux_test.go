@@ -2,6 +2,7 @@ package container_test
 
 import (
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 
@@ -54,6 +55,44 @@ func TestMemoryVolumeCountsInThePodsCgroupAcrossRestarts(t *testing.T) {
 			m.Errorf("the pods use %d bytes", used)
 		}
 	})
+}
+
+func TestCgroupHasHitOnlyItsOwnLimitSinceTheMark(t *testing.T) {
+	scale.Gate(t)
+
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasLimits(), "a cgroup")
+		defer m.awaitNil(destroyCgroups)
+
+		parent := cgroup.Path(m.Runtime.Cgroup).Child("parent")
+		child := parent.Child("child")
+		check(parent.Limit(cgroup.Limits{Memory: 16 << 20}))
+		check(child.Limit(cgroup.Limits{Memory: 32 << 20}))
+		m.equal("whether a new cgroup has hit its limit", parent.HasHitLimit(cgroup.LimitMark{}), false)
+
+		m.exhaustMemory(child)
+		m.equal("whether the lower limit was hit", parent.HasHitLimit(cgroup.LimitMark{}), true)
+		m.equal("whether the higher limit was hit", child.HasHitLimit(cgroup.LimitMark{}), false)
+
+		mark := parent.MarkLimit()
+		m.equal("whether a hit before the mark counts", parent.HasHitLimit(mark), false)
+
+		m.exhaustMemory(child)
+		m.equal("whether a hit after the mark counts", parent.HasHitLimit(mark), true)
+	})
+}
+
+// exhaustMemory runs a process in the cgroup that wants 64 MiB, and that the kernel must kill for it.
+func (m *machine) exhaustMemory(group cgroup.Path) {
+	cmd := exec.Command("sh", "-c", "read line; exec dd if=/dev/zero of=/dev/null bs=64M count=1")
+	gate := must(cmd.StdinPipe())
+	check(cmd.Start())
+	check(group.Charge(cmd.Process.Pid))
+	check(gate.Close())
+
+	if err := cmd.Wait(); err == nil {
+		m.Fatal("the process has got its memory")
+	}
 }
 
 func TestContainersShareThePodsCgroup(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/layerfs"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
@@ -43,8 +44,8 @@ type containerRun struct {
 	layerFS *layerfs.FS // with layout.HasImage
 
 	record       record
-	deadline     keeper.Deadline // the last that the keeper was given
-	podLimitHits int64           // of the pod's cgroup, before this run
+	deadline     keeper.Deadline  // the last that the keeper was given
+	podLimitMark cgroup.LimitMark // of the pod's cgroup, before this run
 }
 
 // outcome is how the watch of a run has ended.
@@ -216,7 +217,7 @@ func (c *containerRun) start(ctx context.Context) error {
 		}
 
 		c.reach("planned")
-		c.podLimitHits = c.podCgroup(c.id).LimitHits()
+		c.podLimitMark = c.podCgroup(c.id).MarkLimit()
 		o, err := c.supervise(ctx, true)
 		if err != nil {
 			return err

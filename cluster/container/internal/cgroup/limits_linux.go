@@ -167,16 +167,6 @@ func limitMemory(dir cgroupfs.Dir, l Limits) error {
 	return nil
 }
 
-// LimitHits returns a count that grows when the cgroup runs into its own limit of memory, and not into that of a
-// parent or of the machine. On version 1 it also grows when the kernel could make room by dropping cached files.
-func (p Path) LimitHits() int64 {
-	dir := p.in("memory")
-	if Unified() {
-		return dir.Sum("memory.events.local", "oom")
-	}
-	return dir.Sum("memory.failcnt") + dir.Sum("memory.memsw.failcnt")
-}
-
 // SharedMemory returns the bytes that the cgroup has in tmpfs mounts and other shared memory.
 func (p Path) SharedMemory() int64 {
 	if Unified() {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -97,7 +98,7 @@ func (r *run) live() {
 	if r.startErr == nil && !readJSON(r.path(exitFile), &r.exit) {
 		r.exit = r.process.exit
 		r.exit.OOMKilled = r.hasEndedForMemory(r.exit.Code)
-		r.exit.BelowLimit = r.exit.OOMKilled && r.plan.Cgroup.LimitHits() == 0
+		r.exit.BelowLimit = r.exit.OOMKilled && !r.plan.Cgroup.HasHitLimit(cgroup.LimitMark{})
 		r.exit.Expired = r.exit.Code == killedCode && errors.Is(context.Cause(r.doomed), errExpired)
 		_ = writeJSON(r.path(exitFile), r.exit) // on a full disk only this keeper knows it
 	}
