@@ -18,17 +18,22 @@ fuzz_affected() { # [BASE]
 
 # Where nothing failed but the clock of the fuzzing engine, it tries again. The engine now and then reports its own end as a
 # failure, in the words "context deadline exceeded" and without an input (https://go.dev/issue/75804); an input that fails is always
-# written to testdata and named.
+# written to testdata and named. If the known inputs took all the time, the next try is limited by the number of inputs instead.
 fuzz_target() { # DIR:NAME
-	local dir=${1%:*} out try
+	local dir=${1%:*} limit=$FUZZTIME out try
 	local binary=$scratch/fuzz-${dir//\//-}.test
 
 	# Two builds at once would both compile the same instrumented dependencies.
 	with_more_memory flock "$scratch/fuzz.lock" go test -C "$dir" -c -fuzz . -ldflags=-w -o "$binary" . || return 1
 
 	for try in 1 2 3; do
-		if out=$(env -C "$dir" "$binary" -test.run '^$' -test.fuzz "^${1#*:}\$" -test.fuzztime "$FUZZTIME" -test.parallel 1 \
+		if out=$(env -C "$dir" "$binary" -test.run '^$' -test.fuzz "^${1#*:}\$" -test.fuzztime "$limit" -test.parallel 1 \
 			-test.fuzzminimizetime 10x -test.fuzzcachedir "$cache_dir/fuzz/$dir" 2>&1); then
+			if [[ $out != *'execs: '* && $out =~ baseline\ coverage:\ 0/([0-9]+) ]]; then
+				limit=$((2 * BASH_REMATCH[1]))x
+				continue
+			fi
+
 			# The binary also passes if the target is missing or skips.
 			[[ $out = *'execs: '[1-9]* ]] || { out+=$'\nno input was generated' && break; }
 			echo "fuzzed $1, $(matching -o 'execs: [0-9]+' <<<"$out" | tail -n 1)"
