@@ -38,6 +38,7 @@ func TestInputAndSeparateStreams(t *testing.T) {
 		c.do("PUT "+cat, `{"args": ["cat"], "openStdin": true}`)
 		c.expect("PUT "+cat+"/size", `{"rows": 1, "columns": 2}`, 400, "")
 		c.do("POST "+cat+"/input?end", "..abc")
+		c.expect("GET "+cat+"/events", "", 200, `{"code":0`) // an offset must lie in what has been written
 		c.expect("GET "+cat+"/events?offset=2", "", 200, `{"next":5,"stdout":"YWJj"}`+"\n"+`{"code":0`)
 		c.expect("POST "+cat+"/input", "more", 409, "")
 
