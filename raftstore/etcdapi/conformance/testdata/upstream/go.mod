@@ -3,8 +3,8 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104035401-520d8b8c8853
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270104035401-520d8b8c8853
+	github.com/clusterparts/clusterparts v0.0.0-20270104124129-44d241f9bd69
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270104124129-44d241f9bd69
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
