@@ -93,6 +93,9 @@ func (m *machine) exhaustMemory(group cgroup.Path) {
 	if err := cmd.Wait(); err == nil {
 		m.Fatal("the process has got its memory")
 	}
+
+	// The kernel can free a process's memory after its end, and a mark before that would still see the limit.
+	m.await("the release of the memory", func() bool { return group.Memory() < 4<<20 })
 }
 
 func TestContainersShareThePodsCgroup(t *testing.T) {
