@@ -2,6 +2,7 @@ package nft
 
 import (
 	"encoding/binary"
+	"math"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -197,34 +198,67 @@ func (r *ruleTrace) compare(op uint32, data []byte) {
 	}[op])
 }
 
-// matchExtension evaluates a match of iptables-nft, by the structs of linux/netfilter/xt_*.h. The options beside the
-// destination ports are not evaluated, so such a rule can only accept.
+// matchExtension evaluates a match of iptables-nft, by the structs of linux/netfilter/xt_*.h.
 func (r *ruleTrace) matchExtension(name string, info []byte) {
 	const (
-		multiportRangeFlags = 32 // offset of pflags in xt_multiport_v1
-		conntrackStates     = 150
-		stateNewOrDNAT      = 1<<3 | 1<<7
+		conntrackStates = 150
+		stateNewOrDNAT  = 1<<3 | 1<<7
 	)
-	u16 := func(offset int) uint16 { return binary.NativeEndian.Uint16(info[offset:]) }
-	port, isListed := r.packet.Addr.Port(), false
 	r.isPort = false
 
 	switch {
 	case name == "comment":
-		return
-	case (name == "tcp" || name == "udp") && len(info) >= 8:
-		isListed = u16(4) > 0 && u16(4) <= port && port <= u16(6)
-	case name == "multiport" && len(info) >= multiportRangeFlags+15:
-		for i := range min(int(info[1]), 15) {
-			first := u16(2 + 2*i)
-			isRange := info[multiportRangeFlags+i] != 0
-			isListed = isListed || first == port || isRange && first <= port && port <= u16(4+2*i)
-		}
+	case name == "tcp" && len(info) >= 12:
+		hasOptionOrFlags := info[8] != 0 || info[9] != 0
+		r.matchPortRanges(info, info[11], hasOptionOrFlags)
+	case name == "udp" && len(info) >= 9:
+		r.matchPortRanges(info, info[8], false)
+	case name == "multiport" && len(info) >= 48:
+		r.matchPortList(info)
 	case name == "conntrack" && len(info) >= conntrackStates+2:
-		r.require(true, u16(conntrackStates)&stateNewOrDNAT != 0)
-		return
+		r.require(true, nativeU16(info, conntrackStates)&stateNewOrDNAT != 0)
+	default:
+		r.require(false, false)
+	}
+}
+
+// matchPortRanges evaluates an xt_tcp or an xt_udp. Both begin with the ranges of source and destination ports.
+func (r *ruleTrace) matchPortRanges(info []byte, inversions byte, hasOtherConditions bool) {
+	const invertsDestination = 2
+	isRestricted := func(offset int) bool {
+		return nativeU16(info, offset) > 0 || nativeU16(info, offset+2) < math.MaxUint16
 	}
 
-	r.require(false, false)
-	r.namesPort = r.namesPort || isListed
+	r.hasConditions = true
+	if isRestricted(0) || hasOtherConditions {
+		r.require(false, false)
+	}
+
+	if isRestricted(4) {
+		port := r.packet.Addr.Port()
+		isInRange := nativeU16(info, 4) <= port && port <= nativeU16(info, 6)
+		r.isPort = true
+		r.require(true, isInRange != (inversions&invertsDestination != 0))
+	}
 }
+
+// matchPortList evaluates an xt_multiport_v1.
+func (r *ruleTrace) matchPortList(info []byte) {
+	const (
+		ofDestination, ofEither     = 1, 2
+		ports, rangeFlags, inverted = 2, 32, 47 // offsets
+	)
+
+	port, isListed := r.packet.Addr.Port(), false
+	for i := range min(int(info[1]), 15) {
+		first := nativeU16(info, ports+2*i)
+		isRange := info[rangeFlags+i] != 0
+		isListed = isListed || first == port || isRange && first <= port && port <= nativeU16(info, ports+2*i+2)
+	}
+
+	// The client's port is unknown.
+	r.isPort = info[0] == ofDestination || info[0] == ofEither && isListed
+	r.require(r.isPort, isListed != (info[inverted] != 0))
+}
+
+func nativeU16(b []byte, offset int) uint16 { return binary.NativeEndian.Uint16(b[offset:]) }

@@ -6,12 +6,14 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/exec"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/need"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
@@ -152,6 +154,40 @@ func TestKernelWarnsOfFirewalls(t *testing.T) {
 
 		if got := p.Stats().HostWarnings; !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s: %q", c.rules, got)
+		}
+	}
+}
+
+func TestKernelWarnsOfRulesOfIptables(t *testing.T) {
+	need.Programs(t, "iptables-nft-restore")
+	l := newSerialLab(t, 1)
+	p := l.open(Config{})
+	s := web(endpoint("10.9.0.1"))
+	s.Ports = s.Ports[:1]
+	l.apply(p, s)
+
+	for rule, blocks := range map[string]bool{
+		"-p tcp -m multiport --dports 22,443 -j RETURN":       true,
+		"-p tcp -m multiport --dports 22,8000:9000 -j RETURN": false,
+		"-p tcp -m multiport ! --dports 22,8080 -j ACCEPT":    true,
+		"-p tcp -m multiport ! --dports 22,443 -j ACCEPT":     false,
+		"-p tcp -m multiport --sports 22,8080 -j ACCEPT":      true,
+		"-p tcp -m multiport --ports 22,8080 -j ACCEPT":       false,
+		"-p tcp --dport 22 --tcp-option 2 -j RETURN":          true,
+		"-p tcp --dport 8080 --tcp-option 2 -j ACCEPT":        false,
+		"-p tcp ! --dport 8080 --tcp-option 2 -j ACCEPT":      true,
+		"-p tcp --dport 0:9000 --tcp-option 2 -j ACCEPT":      false,
+		"-m addrtype --dst-type LOCAL -j RETURN":              false,
+	} {
+		cmd := exec.Command("iptables-nft-restore")
+		cmd.Stdin = strings.NewReader("*filter\n:own -\n-A INPUT -j own\n-A own " + rule + "\n-A own -j DROP\nCOMMIT\n")
+		if err := l.node.Do(cmd.Run); err != nil {
+			t.Fatalf("loading %s: %v", rule, err)
+		}
+
+		p.plane.(*nftablesPlane).owner.CheckHost()
+		if got := p.Stats().HostWarnings; strings.HasPrefix(got, "input chain: ") != blocks {
+			t.Errorf("%s: %q", rule, got)
 		}
 	}
 }
