@@ -299,6 +299,23 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 	return fields
 }
 
+// unrestrictedAddr returns a load-balancer address that is open to all clients although its service has source ranges,
+// because none is of its family.
+func unrestrictedAddr(s *clusterparts.Service) (addr netip.Addr, exists bool) {
+	sources, _ := s.EffectiveSourceRanges() // a service with invalid ranges is rejected
+	if len(sources) == 0 || hasOtherProxy(s) {
+		return netip.Addr{}, false
+	}
+
+	for _, a := range s.LoadBalancerIPs {
+		if !isSpecialAddr(a) && len(disjointPrefixes(sources, a.Unmap().Is6())) == 0 {
+			return a.Unmap(), true
+		}
+	}
+
+	return netip.Addr{}, false
+}
+
 // hasLoopbackEndpoint reports an endpoint that the kernel does not route other machines' and pods' packets to.
 func hasLoopbackEndpoint(s *clusterparts.Service) bool {
 	return slices.ContainsFunc(s.Slices, func(slice *clusterparts.EndpointSlice) bool {
