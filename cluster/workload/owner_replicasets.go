@@ -265,7 +265,7 @@ func leaveReplicaSetTx(tx *raftstore.Tx, m *managedSet, t TemplateStatus) error 
 	row, err := tx.Get(key)
 	switch {
 	case err == nil && row.Create == t.ReplicaSet.Created:
-		return resumeReplicaSetTx(tx, row, t.Replicas)
+		return resumeReplicaSetTx(tx, row, t, m.status.Replicas)
 	case err == nil: // another ReplicaSet has the name, and the pods stay without a set
 		return nil
 	}
@@ -286,11 +286,27 @@ func nameReplicaSet(deployment string, t TemplateStatus) string {
 	return cmp.Or(t.ReplicaSet.Name, start+"-"+t.Hash)
 }
 
-func resumeReplicaSetTx(tx *raftstore.Tx, row raftstore.KV, replicas int) error {
-	scaled := encodeTree(map[string]any{"spec": map[string]any{"replicas": replicas}})
-	data, err := copyJSONField(row.Value, scaled, []string{"spec", "replicas"})
-	if err != nil {
-		return fmt.Errorf("scaling %s: %w", row.Key, err)
+// resumeReplicaSetTx hands an adopted ReplicaSet back, with the size and the revision that it last had in a Deployment
+// of so many replicas.
+func resumeReplicaSetTx(tx *raftstore.Tx, row raftstore.KV, t TemplateStatus, desired int) (err error) {
+	latest := encodeTree(map[string]any{
+		"spec": map[string]any{"replicas": t.Replicas},
+		"metadata": map[string]any{"annotations": map[string]string{
+			annotationRevision:        strconv.Itoa(t.Number),
+			annotationDesiredReplicas: strconv.Itoa(desired),
+		}},
+	})
+
+	data := row.Value
+	for _, field := range [][]string{
+		{"spec", "replicas"},
+		{"metadata", "annotations", annotationRevision},
+		{"metadata", "annotations", annotationDesiredReplicas},
+	} {
+		data, err = copyJSONField(data, latest, field)
+		if err != nil {
+			return fmt.Errorf("updating %s: %w", row.Key, err)
+		}
 	}
 
 	retireTx(tx, row.Key, "", "")

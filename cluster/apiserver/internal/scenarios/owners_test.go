@@ -292,6 +292,37 @@ func TestARestoreRunsEachPodOnce(t *testing.T) {
 	})
 }
 
+func TestAReplicaSetThatIsOrphanedTwiceTellsOfItsLastDeployment(t *testing.T) {
+	scale.Gate(t)
+
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		orphan := func() {
+			c.Do("DELETE", setsWeb, "propagationPolicy: Orphan")
+			c.Await(setsWeb, "code", "404")
+		}
+
+		c.Do("POST", appsNS+"deployments", setManifest("apps/v1", "Deployment", "replicas: 4, "+setsSelected))
+		c.Await(setsWeb, "status.readyReplicas", "4")
+		first := appsNS + "replicasets/" + c.Get(podsAt).At("items.0.metadata.ownerReferences.0.name")
+		orphan()
+
+		c.Do("POST", appsNS+"deployments", setManifest("apps/v1", "Deployment", "replicas: 2, "+setsSelected))
+		for _, image := range []string{"web:2", "web:1"} {
+			settledSet(c, setsWeb)
+			c.Do("STRATEGIC", setsWeb, setImagePatch(image))
+		}
+		settledSet(c, setsWeb)
+		orphan()
+
+		annotations := c.Get(first).At("metadata.annotations")
+		for _, want := range []string{"kubernetes.io/desired-replicas:2", "kubernetes.io/revision:3"} {
+			if !strings.Contains(annotations, want) {
+				t.Errorf("the annotations lack %s: %s", want, annotations)
+			}
+		}
+	})
+}
+
 func TestADeploymentContinuesTheRevisionsOfAReplicaSet(t *testing.T) {
 	scale.Gate(t)
 
