@@ -79,6 +79,9 @@ func TestCgroupHasHitOnlyItsOwnLimitSinceTheMark(t *testing.T) {
 
 		m.exhaustMemory(child)
 		m.equal("whether a hit after the mark counts", parent.HasHitLimit(mark), true)
+
+		check(child.Resize(cgroup.Limits{Memory: 8 << 20}, 0))
+		m.equal("whether a limit below an earlier peak was hit", child.HasHitLimit(cgroup.LimitMark{}), false)
 	})
 }
 

@@ -1,6 +1,10 @@
 package cgroup
 
-import "os"
+import (
+	"os"
+
+	"github.com/clusterparts/clusterparts/internal/cgroupfs"
+)
 
 // A LimitMark is a moment in the life of a cgroup. The zero value is the cgroup's creation.
 type LimitMark struct{ hits int64 }
@@ -13,9 +17,13 @@ const peakFile = "memory.memsw.max_usage_in_bytes"
 // marks to this moment.
 func (p Path) MarkLimit() LimitMark {
 	if !Unified() {
-		_ = p.in("memory").Write(peakFile, "0") // without the accounting of swap, there is no such file
+		forgetPeak(p.in("memory"))
 	}
 	return LimitMark{hits: p.countLimitHits()}
+}
+
+func forgetPeak(dir cgroupfs.Dir) {
+	_ = dir.Write(peakFile, "0") // without the accounting of swap, there is no such file
 }
 
 // HasHitLimit reports whether the cgroup has run into its own limit of memory since the mark, and not into that of a

@@ -154,7 +154,8 @@ func limitMemory(dir cgroupfs.Dir, l Limits) error {
 	if !l.MaySwap && dir.Has("memory.memsw.limit_in_bytes") {
 		files = append(files, "memory.memsw.limit_in_bytes")
 	}
-	if l.Memory <= 0 || l.Memory > dir.Sum("memory.limit_in_bytes") {
+	previous := dir.Sum("memory.limit_in_bytes")
+	if l.Memory <= 0 || l.Memory > previous {
 		slices.Reverse(files)
 	}
 
@@ -162,6 +163,10 @@ func limitMemory(dir cgroupfs.Dir, l Limits) error {
 		if err := dir.Write(file, formatLimit(l.Memory, "-1")); err != nil {
 			return err
 		}
+	}
+
+	if 0 < l.Memory && l.Memory < previous {
+		forgetPeak(dir) // a peak from before would count as a hit of the new limit
 	}
 
 	return nil
