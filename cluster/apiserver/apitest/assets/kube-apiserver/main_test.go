@@ -10,7 +10,6 @@ import (
 	"crypto/x509/pkix"
 	"fmt"
 	"maps"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -27,6 +26,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -143,10 +143,7 @@ func TestAnExtensionServerInTheSuite(t *testing.T) {
 func TestAProgramEndsWithItsParent(t *testing.T) {
 	scale.Gate(t)
 
-	free := must(net.Listen("tcp", "127.0.0.1:0"))
-	etcd := client{t: t, http: &http.Client{}, host: "http://" + free.Addr().String()}
-	free.Close()
-
+	etcd := client{t: t, http: &http.Client{}, host: "http://" + porttest.Addr(t)}
 	parent := exec.CommandContext(t.Context(), "sh", "-c", `"$@" & wait`, "sh",
 		assets+"/etcd", "--listen-client-urls="+etcd.host, "--data-dir="+t.TempDir())
 	if err := parent.Start(); err != nil {

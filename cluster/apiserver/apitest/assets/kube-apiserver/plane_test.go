@@ -22,6 +22,7 @@ import (
 	"k8s.io/client-go/util/keyutil"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 )
 
 // assets has the three programs. Its kube-apiserver is a link to the test, which saves linking a large program.
@@ -112,10 +113,7 @@ func (p *plane) startServer(flags ...string) client {
 }
 
 func (p *plane) start(name, health string, flags []string) (cmd *exec.Cmd, port string) {
-	free := must(net.Listen("tcp", "127.0.0.1:0"))
-	port = fmt.Sprint(free.Addr().(*net.TCPAddr).Port)
-	free.Close()
-
+	port = fmt.Sprint(porttest.Port(p.t))
 	cmd = exec.CommandContext(p.t.Context(), filepath.Join(assets, name))
 	for _, flag := range flags {
 		cmd.Args = append(cmd.Args, strings.ReplaceAll(flag, "{port}", port))

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"go.etcd.io/etcd/tests/v3/framework/interfaces"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/porttest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
@@ -44,16 +44,12 @@ func (Runner) NewCluster(ctx context.Context, t testing.TB, opts ...config.Clust
 		c.client, scheme = e2e.ClientConfig{ConnectionType: e2e.ClientTLS, AutoTLS: true}, "https://"
 	}
 
-	var peers []string
-	for range cfg.ClusterSize {
-		peers = append(peers, freeAddress())
-	}
-
+	peers := porttest.Addrs(t, cfg.ClusterSize)
 	for i, peer := range peers {
 		name := fmt.Sprint("n", i)
 		m := &member{
 			cluster: c,
-			api:     etcdapi.Config{Listen: freeAddress(), ClientURLs: urls, PasswordCost: 4},
+			api:     etcdapi.Config{Listen: porttest.Addr(t), ClientURLs: urls, PasswordCost: 4},
 			node: raftstore.Config{
 				Name:             name,
 				Dir:              t.TempDir(),
@@ -90,12 +86,6 @@ func (Runner) NewCluster(ctx context.Context, t testing.TB, opts ...config.Clust
 	}
 
 	return c
-}
-
-func freeAddress() string {
-	l := must(net.Listen("tcp", "127.0.0.1:0"))
-	defer l.Close()
-	return l.Addr().String()
 }
 
 type cluster struct {
