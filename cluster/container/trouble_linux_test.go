@@ -23,6 +23,7 @@ type fuseServer struct {
 }
 
 func (m *machine) mountFUSE(dir string) *fuseServer {
+	m.require(ownsNamespaces(), "the right to mount")
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	m.require(err == nil && os.Geteuid() == 0, "/dev/fuse")
 
