@@ -446,6 +446,9 @@ func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
 				if i%10 == 0 {
 					expect(l, "status", l.get("/").StatusCode, http.StatusOK)
 				}
+
+				// Timers that fire together each get a goroutine, whose record the runtime never frees.
+				time.Sleep(time.Millisecond)
 			}
 
 			time.Sleep(7 * time.Minute) // net/http keeps a closed HTTP/2 connection until its timers have run out
