@@ -233,7 +233,10 @@ func tryQuotas(m *machine) {
 
 	// A pod without a limit cannot take all of the disk, however fast it is.
 	free := pressure.Measure(m.Runtime.Dir).DiskFreeBytes
-	greedy := fmt.Sprintf("fallocate -l %d /f 2>&- || echo fails; rm /f; fallocate -l %d /f", free-2<<20, free-22<<20)
+	greedy := fmt.Sprintf("fallocate -l %d /f 2>&- || echo fails; rm /f\n", free-2<<20)
+
+	// If the node measures the disk while that file comes or goes, the quota is too low until its next look.
+	greedy += fmt.Sprintf("until fallocate -l %d /f 2>&-; do sleep 1; done", free-22<<20)
 	m.put("greedy", greedy+idle, workload.Pod{})
 	m.place("greedy")
 	m.Log(m.awaitPod("greedy", isEvictedWith("MiB of the disk")).Exit.Message)
