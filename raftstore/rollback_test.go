@@ -116,7 +116,12 @@ func TestOverlappingSnapshotsAreNoRollback(t *testing.T) {
 
 		raftstore.SnapshotAndEmptyLog(t, lead)
 		c.Heal()
-		time.Sleep(12 * time.Second)
+		time.Sleep(5 * time.Second)
+		if s.Stats().Restored > 0 {
+			t.Error("the leader's snapshot was installed while the follower was taking an older one")
+		}
+
+		time.Sleep(7 * time.Second)
 		if err, n := s.Err(), s.Stats().Restored; err != nil || n != 1 {
 			t.Fatalf("after %d snapshots: %v", n, err)
 		}

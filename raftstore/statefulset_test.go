@@ -51,6 +51,24 @@ func TestSetIsReadyOnlyWithItsVotes(t *testing.T) {
 		set.withoutFailedWrites(set.rollOut)
 		set.wantVoters(threePods)
 	})
+
+	withStatefulSet(t, "a standby beside a dead voter", func(t *testing.T, set *statefulSet) {
+		set.scaleTo(3)
+		set.scaleTo(4)
+		set.wantVoters(threePods)
+
+		follower := 1
+		if set.pods[follower].store.Stats().Leading {
+			follower = 2
+		}
+		set.crash(follower)
+
+		time.Sleep(3 * time.Second) // the leader misses the voter, and has not replaced it yet
+		set.wantVoters(threePods)
+		if probeReadiness(set.pods[3].store) == nil {
+			t.Error("the standby is ready, although no further voter may fail")
+		}
+	})
 }
 
 func TestSetHealsAtNewAddresses(t *testing.T) {
