@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104124306-9c371c9c208c
+	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/google/nftables v0.3.0
 	github.com/hashicorp/memberlist v0.6.0

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/csi
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104124306-9c371c9c208c
+	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
 	github.com/container-storage-interface/spec v1.14.0
 	golang.org/x/sync v0.23.0
 	golang.org/x/sys v0.48.0

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/wireguard
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104124306-9c371c9c208c
+	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
 	github.com/mdlayher/genetlink v1.4.0
 	golang.org/x/sys v0.47.0
 	golang.zx2c4.com/wireguard v0.0.0-20261024220952-b3bc704ef0ee

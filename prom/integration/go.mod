@@ -3,8 +3,8 @@ module github.com/clusterparts/clusterparts/prom/integration
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104124306-9c371c9c208c
-	github.com/clusterparts/clusterparts/prom v0.0.0-20270104124306-9c371c9c208c
+	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts/prom v0.0.0-20270104155035-816df43f9bc8
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.72.0
