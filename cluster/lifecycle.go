@@ -116,9 +116,9 @@ func (w *wiring) close() error {
 }
 
 func (w *wiring) shutdown(ctx context.Context, intent stopIntent) error {
-	// The lease would end while such a node waited for an answer.
-	isCutOff := w.conditions.Has(conditions.AddressLost) || w.isRefused.Load()
-	if w.ctx.Err() != nil || isCutOff {
+	// The lease would end while such a node waited for an answer. A vote is worth that, since an address may return.
+	isCutOff := w.conditions.Has(conditions.AddressLost) && !(intent == mayNotReturn && w.role.hasSuccessor())
+	if w.ctx.Err() != nil || isCutOff || w.isRefused.Load() {
 		return w.Close()
 	}
 

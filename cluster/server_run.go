@@ -178,7 +178,7 @@ func (s *server) stopInOrder(ctx context.Context, intent stopIntent) error {
 
 	errs, err := stepDown(ctx)
 	if err != nil {
-		return err
+		return errors.Join(append(errs, err)...)
 	}
 
 	s.stoppingParts.Store(true)

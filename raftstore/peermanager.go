@@ -40,6 +40,8 @@ type peerManager struct {
 
 	changing   atomic.Bool // Raft may still be working on the last step
 	handedOver atomic.Pointer[handedOver]
+	attendance autopilot.Attendance
+	progress   autopilot.Progress
 
 	// Used only by runPeerLoop.
 	forgotten forgottenRecorder
@@ -56,21 +58,23 @@ type peerManager struct {
 func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator, wake wakeup) *peerManager {
 	survivor, _ := datadir.ParseSurvivor(n.cfg.RecoverFrom) // zero without the option
 	prober := newProber(n)
+	timing := autopilot.TimingFor(n.cfg.HeartbeatTimeout, n.cfg.DeadAfter)
 	pm := &peerManager{
 		node: n, life: n.life, writes: writes, settings: settings, wakeup: wake, prober: prober,
 		monitor:   &quorumMonitor{node: n, prober: prober, writes: writes, wakeup: newWakeup(), peerLoop: wake},
 		names:     &nameGuard{node: n, confirmedAt: map[datadir.NodeID]time.Time{}},
 		addresses: &addressGuard{rpc: n.rpc, log: n.log, wakeup: wake, trials: map[datadir.NodeID]*addressTrial{}},
-		planner:   autopilot.Planner{Timing: autopilot.TimingFor(n.cfg.HeartbeatTimeout, n.cfg.DeadAfter)},
+		planner:   autopilot.Planner{Timing: timing},
 		bootstrapper: &bootstrap.Bootstrapper{
 			Node: n, Identity: n.dir.Identity, RPC: n.rpc, Peers: n.peerTable, Logger: n.log,
 			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop, RecoverySteps: n.cfg.RecoverySteps,
-			Timeout: n.rpcTimeout(), StatusTTL: 4 * n.cfg.HeartbeatTimeout, Stop: n.life.stopping,
-			OutageAfter: 10 * n.cfg.HeartbeatTimeout, Founders: n.cfg.Founders,
+			Timeout: n.rpcTimeout(), StatusTTL: timing.StatusTTL, Stop: n.life.stopping,
+			OutageAfter: timing.OutageAfter, Founders: n.cfg.Founders,
 			AwaitsAllSeeds: len(n.cfg.Founders) > 0 || n.cfg.AwaitDiscovery, Abandoned: survivor.Cluster,
 		},
 	}
 
+	pm.attendance.Timing, pm.progress.Timing = timing, timing
 	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
 	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
 	pm.bootstrapper.EmptySeeds = func() []string { return pm.askDiscovery().EmptySeeds }
@@ -108,6 +112,7 @@ func (pm *peerManager) runPeerLoop() {
 		pm.logWayBack()
 		pm.settings.replicateSettings(time.Now())
 		pm.updateQuorum()
+		pm.observeMembers()
 		pm.forgotten.saveChanges()
 		pm.node.peerTable.NoteBearers(pm.node.autopilotServers())
 
@@ -173,12 +178,19 @@ func (pm *peerManager) logWayBack() {
 // autopilotView returns the autopilot's input. ok is false unless this node is a ready leader.
 func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 	term, ok := pm.node.ReadyTerm()
-	servers := pm.node.autopilotServers()
-	if !ok || len(servers) == 0 {
+	if !ok {
 		return v, false
 	}
 
-	v = autopilot.View{Now: time.Now(), Term: term, Self: pm.node.OwnStatus(), Statuses: pm.bootstrapper.RecentPeers()}
+	v = pm.localView()
+	v.Term = term
+	return v, len(v.Servers) > 0
+}
+
+// localView returns what this node knows of the members, whether it leads or not.
+func (pm *peerManager) localView() autopilot.View {
+	servers := pm.node.autopilotServers()
+	v := autopilot.View{Now: time.Now(), Self: pm.node.OwnStatus(), Statuses: pm.bootstrapper.RecentPeers()}
 	v.Servers, v.Proof = servers, pm.monitor.currentProof()
 	v.Hints, v.Forgotten = pm.node.peerTable.HintsAndForgotten()
 
@@ -187,7 +199,7 @@ func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 		v.LastStatuses[m.ID] = pm.node.peerTable.StatusOf(m.ID)
 	}
 
-	return v, true
+	return v
 }
 
 // updateQuorum renews the view of the quorum that a leader sends with each reply to an announcement.
@@ -195,6 +207,7 @@ func (pm *peerManager) updateQuorum() {
 	var q autopilot.Quorum
 	if view, leads := pm.autopilotView(); leads {
 		q = autopilot.AssessQuorum(view, "")
+		pm.progress.MarkStalled(&q, view)
 	}
 	pm.node.peerTable.SetOwnQuorum(q)
 }

@@ -21,7 +21,7 @@ type Quorum struct {
 	Standby []string
 	// Problems says why voters are not healthy, except for a voter that is about to be removed. A problem with
 	// [CauseOtherCluster] can also appear while all voters are healthy, and while the voters are unknown. One with
-	// [CauseDiscovery] makes no voter unhealthy.
+	// [CauseDiscovery] makes no voter unhealthy, and one with [CauseStalled] can name a joining node.
 	Problems []QuorumProblem
 }
 
@@ -62,6 +62,11 @@ func (q Quorum) Advice() string {
 
 	hasAdvice := map[string]bool{}
 	for _, problem := range q.Problems {
+		isPassing := problem.Cause == CauseLagging || problem.Cause == CauseUnproven
+		if isPassing && !q.mayRecoverUnaided(problem.Node) {
+			continue
+		}
+
 		advice := problem.advise()
 		if advice != "" && !slices.Contains(sentences, advice) {
 			sentences = append(sentences, advice)
@@ -70,7 +75,9 @@ func (q Quorum) Advice() string {
 	}
 
 	for _, name := range q.Joining {
-		sentences = append(sentences, fmt.Sprintf("Wait until %s votes.", name))
+		if q.mayRecoverUnaided(name) {
+			sentences = append(sentences, fmt.Sprintf("Wait until %s votes.", name))
+		}
 	}
 
 	for _, voter := range q.Voters {
@@ -84,6 +91,13 @@ func (q Quorum) Advice() string {
 	}
 
 	return strings.Join(sentences, " ")
+}
+
+// mayRecoverUnaided reports whether no problem of a node is known that outlasts waiting.
+func (q Quorum) mayRecoverUnaided(name string) bool {
+	return !slices.ContainsFunc(q.Problems, func(p QuorumProblem) bool {
+		return p.Node == name && (p.Cause == CauseStalled || p.Cause == CauseDisk)
+	})
 }
 
 func (q Quorum) adviseOnUnhealthy(name string) string {

@@ -276,6 +276,7 @@ func (pm *peerManager) answerAsLeader(
 	switch {
 	case kind == rpc.KindQuorum:
 		q := autopilot.AssessQuorum(view, from)
+		pm.progress.MarkStalled(&q, view)
 		return proof.AppendFindings(autopilot.AppendSeats(nil, q.Seats), q.Findings), nil
 	case !autopilot.Removable(view, leaving):
 		if pm.node.isNewLeader() { // the caller asks again

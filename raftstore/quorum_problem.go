@@ -6,8 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/proof"
 )
 
-// QuorumProblem is a reason why a voter is not healthy, a sign of a second cluster with this cluster's name, or a
-// fault of a node's discovery source.
+// QuorumProblem is a reason why a voter is not healthy or a joining node gets no vote, a sign of a second cluster with
+// this cluster's name, or a fault of a node's discovery source.
 type QuorumProblem struct {
 	Cause QuorumCause
 	Node  string // the name of the node that has the problem, or that was called
@@ -42,6 +42,9 @@ const (
 	// CauseDiscovery means that the discovery source of Node reports [Peer.Degraded], as gossip does without UDP. Node
 	// may be a learner or a healthy voter.
 	CauseDiscovery QuorumCause = "Discovery"
+	// CauseStalled means that waiting has not helped: Node has been joining, lagging or unproven for 40 heartbeat
+	// timeouts without getting closer. The problem is listed beside [CauseLagging] or [CauseUnproven].
+	CauseStalled QuorumCause = "Stalled"
 )
 
 // advise returns "" for a node that is down, where the advice depends on the other nodes.
@@ -53,6 +56,9 @@ func (p QuorumProblem) advise() string {
 		return fmt.Sprintf("Check the disk of %s: it hangs, fails or is full.", p.Node)
 	case CauseLagging:
 		return fmt.Sprintf("Wait until %s has caught up.", p.Node)
+	case CauseStalled:
+		return fmt.Sprintf("Check the log, the disk and the network of %s: it does not catch up, fails its probes or "+
+			"keeps restarting. If it is too slow for the writes, write less or replace it.", p.Node)
 	case CauseCertificate:
 		return fmt.Sprintf("Check the certificates and clocks of %s and %s: one refuses the other.",
 			min(p.Node, p.From), max(p.Node, p.From))

@@ -98,7 +98,7 @@ func (s *Store) removeSelf(ctx context.Context) error {
 
 	// A leader cannot be removed while it is the only voter.
 	if len(n.Voters()) == 1 {
-		if err := s.awaitHandover(ctx); err != nil {
+		if err := s.peers.awaitHandover(ctx); err != nil {
 			return err
 		}
 	}
@@ -153,12 +153,12 @@ func (s *Store) leaveTimeForTransfer(ctx context.Context) (context.Context, cont
 	return context.WithDeadline(ctx, deadline.Add(-reserve))
 }
 
-// timeLeft is the time until ctx's deadline, or else handoverLimit, so that a shutdown always ends.
+// timeLeft is the time until ctx's deadline, or else the limit of a handover, so that a shutdown always ends.
 func (s *Store) timeLeft(ctx context.Context) time.Duration {
 	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
 		return time.Until(deadline)
 	}
-	return handoverLimit * s.node.cfg.HeartbeatTimeout
+	return s.peers.attendance.HandoverLimit
 }
 
 // awaitLockCalls waits until the paused calls have returned, and then briefly for their keys to be deleted.

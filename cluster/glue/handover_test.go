@@ -87,6 +87,12 @@ func TestScalingFromThreeToOneWithDeadAfter(t *testing.T) {
 		time.Sleep(f.config.DeadAfter + 10*time.Second)
 
 		f.stop(gracefully, all[1])
+		_, err := all[2].store.Put(within(f.t, 10*time.Second), "k", nil)
+		if voters := all[2].store.Stats().Voters; err == nil || voters != 3 {
+			f.t.Errorf("one of three replicas has %d voters, and its write returns %v", voters, err)
+		}
+
+		f.start(all[0])
 		f.eventually("serving", f.checkReady)
 	})
 }

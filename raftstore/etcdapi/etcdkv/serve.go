@@ -227,7 +227,13 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
 
-	return errors.Join(err, server.Shutdown(bye), api.Store.Shutdown(bye))
+	err = errors.Join(err, server.Shutdown(bye))
+
+	// This outlasts a short outage, and ends before systemd's default timeout of 90 s.
+	handover, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
+
+	return errors.Join(err, api.Store.GracefulStop(handover))
 }
 
 // notifySystemd does nothing unless the unit has Type=notify.

@@ -102,12 +102,16 @@ func (d *decision) removalReason(m Server) string {
 	_, alive := d.reachable[m.ID]
 	switch {
 	case d.isGone(m.ID):
+		// An operator or a discovery source has said so, which holds even if the node still runs.
 		return reasonGone
 	case alive:
+		// All other reasons are inferred from silence.
 		return ""
 	case slices.ContainsFunc(d.Servers, func(o Server) bool { return d.isReplacement(o, m) }):
+		// Names are unique, so this directory is lost.
 		return reasonReplaced
 	case !m.Voter && d.yields(m.ID):
+		// Rollouts with new names would pile up learners, and one that returns is simply added again.
 		return reasonStopped
 	}
 
@@ -115,6 +119,8 @@ func (d *decision) removalReason(m Server) string {
 	if since, ok := d.silentSince[m.ID]; ok && silent >= d.Stabilization { // it has had time to find this leader
 		silent = d.Now.Sub(since)
 	}
+
+	// Silence may be a partition. That is harmless for a learner, but a voter's removal has to be asked for.
 	if !m.Voter && silent >= d.timeoutOfLearner(m) ||
 		m.Voter && d.DeadAfter > 0 && silent >= d.DeadAfter && !d.isVouchedFor(m.ID.Name()) {
 		return reasonDead

@@ -7,13 +7,15 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// A voter departs if it yields its vote because it is about to stop, or is being removed while it runs.
+// A voter departs if it yields its vote because it is about to stop, is gone for good, or is being removed while it
+// runs.
 //
 //   - A standby takes its vote first. The standby need not wait for Stabilization, and may be degraded.
 //   - A voter that yields is then demoted if MinVoters remain, even to an even number. So is one of two voters.
-//   - Without a standby it keeps its vote, and is replaced by the next standby that comes. Once it is dead, it is
-//     removed even below MinVoters.
+//   - Without a standby it keeps its vote, and is replaced by the next standby that comes. It is not removed below
+//     MinVoters, however long it is away, since it cannot tell a reboot from a scale-down.
 //   - Once it has stopped without a vote, it is removed. It is added again if it returns.
+//   - stop.go has the rules by which the departing node decides that it may stop.
 
 const reasonYields = "about to stop"
 
@@ -25,9 +27,10 @@ func (d *decision) yields(id datadir.NodeID) bool {
 	return d.LastStatuses[id].YieldsVote && d.unreachable[id]
 }
 
+// departs includes a lost voter that is forgotten. That is often the last leader, and its successor cannot know for how
+// long a standby has kept up.
 func (d *decision) departs(m Server) bool {
-	_, alive := d.reachable[m.ID]
-	return m.Voter && (d.yields(m.ID) || alive && d.leaving[m.ID] != "")
+	return m.Voter && (d.yields(m.ID) || d.leaving[m.ID] == reasonGone)
 }
 
 func (d *decision) countStayingVoters() (n int) {
@@ -46,6 +49,8 @@ func (d *decision) listStandbys() (standbys []Server) {
 	for _, m := range d.Servers {
 		_, alive := d.reachable[m.ID]
 		last := d.LastStatuses[m.ID]
+
+		// A wait for a dead standby only delays a stop, so it is short unless the quorum depends on the standby.
 		isAwaited := d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace ||
 			isQuorumAtStake && d.Now.Sub(last.ReceivedAt) < d.QuorumGrace && d.hintFor(m.ID).State != Stopped
 
@@ -63,9 +68,13 @@ func (d *decision) awaitsStandby() bool {
 		return false
 	}
 
-	// Three voters do not shrink by themselves, even if the target is lower.
+	// Three voters do not shrink by themselves, even if the target is lower, and even if one of them is dead.
+	kept := slices.DeleteFunc(d.currentVoters(), func(m Server) bool {
+		return !d.remainsVoter(m) && d.leaving[m.ID] != reasonDead
+	})
+
 	standbys, staying := d.listStandbys(), d.countStayingVoters()
-	keepsVote := d.countRemainingVoters() >= MinVoters && staying < MinVoters
+	keepsVote := len(kept) >= MinVoters && staying < MinVoters
 	return len(standbys) > 0 && (keepsVote || d.needsVoter(staying, len(standbys)))
 }
 
@@ -96,6 +105,7 @@ func (d *decision) planHandover() Step {
 		return demotion
 	}
 
+	// The standby skips Stabilization, since the voter has only its grace period. It must have the log, though.
 	d.recheckSoon = true
 	ready := slices.DeleteFunc(d.listStandbys(), func(m Server) bool {
 		c := d.reachable[m.ID]
@@ -124,15 +134,24 @@ func (d *decision) canYield(m Server) bool {
 	return d.yields(m.ID) && d.hasSpareVote() && d.hasQuorumWithout(m.ID)
 }
 
-// hasSpareVote is true of two voters because they tolerate no failure, and the one that stays has all writes.
+// hasSpareVote is false of three voters: if all stopped in turn, the newest data would be on one disk. It is true of
+// two voters because they tolerate no failure, and the one that stays has all writes.
 func (d *decision) hasSpareVote() bool {
 	return d.countRemainingVoters() > MinVoters || len(d.currentVoters()) == 2 && d.countStayingVoters() == 1
 }
 
+// isRemovalDue reports whether a voter's removal needs nothing but time.
+func (d *decision) isRemovalDue(m Server) bool {
+	if d.leaving[m.ID] == reasonDead {
+		return m.Voter && len(d.currentVoters()) > MinVoters
+	}
+	return d.departs(m) && d.leaving[m.ID] != ""
+}
+
 // listHandedOver returns the servers that yield, and have nothing left to hand over.
 func (d *decision) listHandedOver() (ids []datadir.NodeID) {
-	isLeaving := func(m Server) bool { return d.departs(m) && d.leaving[m.ID] != "" }
-	areVotersFinal := !d.hasSpareVote() && !d.awaitsStandby() && !slices.ContainsFunc(d.Servers, isLeaving) &&
+	// A voter that keeps its vote stays until the last change that is due, since that change needs a quorum.
+	areVotersFinal := !d.hasSpareVote() && !d.awaitsStandby() && !slices.ContainsFunc(d.Servers, d.isRemovalDue) &&
 		d.planNewLearner().Kind == None
 
 	// A slow node can learn of its demotion only while the last voters run.

@@ -1,4 +1,5 @@
-// Package autopilot decides the next change to a cluster's members and voters. It does no I/O and reads no clock.
+// Package autopilot decides the next change to a cluster's members and voters, and whether a node may stop. It does no
+// I/O and reads no clock.
 package autopilot
 
 import (
@@ -25,14 +26,18 @@ type Timing struct {
 	UnreachableAfter time.Duration // time after its status expires until a server is reported as unreachable
 	StandbyGrace     time.Duration // silence after which a departing voter no longer waits for a learner
 	QuorumGrace      time.Duration // the same if the voters that stay are no quorum
+	StatusTTL        time.Duration // how long an announcement stays valid
+	OutageAfter      time.Duration // time without a leader that is more than an election
+	HandoverLimit    time.Duration // how long a stop waits for something that may never happen
 }
 
-// TimingFor derives the durations from the heartbeat timeout: 10 s, 10 min, 10 s, 1 s, 3 s and 15 s for 500 ms.
+// TimingFor derives the durations from the heartbeat timeout, which is 500 ms by default.
 func TimingFor(heartbeat, dead time.Duration) Timing {
 	return Timing{
 		Stabilization: 20 * heartbeat, DeadAfter: dead, LearnerTimeout: 1200 * heartbeat,
 		RemovalWindow: 20 * heartbeat, UnreachableAfter: 2 * heartbeat, StandbyGrace: 6 * heartbeat,
-		QuorumGrace: 30 * heartbeat,
+		QuorumGrace: 30 * heartbeat, StatusTTL: 4 * heartbeat, OutageAfter: 10 * heartbeat,
+		HandoverLimit: 60 * heartbeat,
 	}
 }
 

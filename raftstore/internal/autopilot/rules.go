@@ -64,6 +64,7 @@ func (d *decision) planPromotion() Step {
 	voters, stay := d.currentVoters(), d.countRemainingVoters()
 	var eligible []Server
 	for _, m := range d.listFitLearners() {
+		// A voter that comes and goes lowers the failure tolerance, so a learner proves itself or vouches for itself.
 		if c := d.reachable[m.ID]; d.isStable(c) || c.WantsVote && stay < d.targetVoters {
 			eligible = append(eligible, m)
 		}
@@ -113,7 +114,8 @@ func (d *decision) sortByPreference(learners []Server) {
 	})
 }
 
-// needsVoter reports whether one of so many candidates is to join so many voters.
+// needsVoter reports whether one of so many candidates is to join so many voters. An even number tolerates no more
+// failures than the odd one below, so it is only a step to the next. Two voters at least keep each write on two disks.
 func (d *decision) needsVoter(voters, candidates int) bool {
 	return voters < d.targetVoters && (voters%2 == 0 || voters == 1 || candidates > 1)
 }
@@ -177,12 +179,14 @@ func (d *decision) planLeaderTransfer() Step {
 	case me < 0 || !d.Servers[me].Voter:
 		return Step{}
 	case d.leaving[d.Self.ID] != "":
+		// A leader never takes away its own vote, here or below: Raft would step down without a successor.
 		why = d.leaving[d.Self.ID]
 	case !d.remainsVoter(d.Servers[me]) && d.canDemote(d.Servers[me]):
 		why = "to be a learner"
 	case d.canYield(d.Servers[me]):
 		why = reasonYields
 	case d.Self.Degraded && d.Now.Sub(d.termStart) >= d.Stabilization:
+		// Its hints about the others are unreliable. The delay keeps leadership from circling.
 		why, leastReach = "unwell", d.Proof.Reach(d.Self.ID) // a voter with less would hand leadership back
 	default:
 		return Step{}
@@ -194,6 +198,8 @@ func (d *decision) planLeaderTransfer() Step {
 		if m.ID == d.Self.ID || !alive || !d.remainsVoter(m) || c.CaughtUpSince.IsZero() {
 			continue
 		}
+
+		// Such a successor would hand leadership on at once. It is better than none only if this node has to go.
 		if c.Degraded && !d.Self.YieldsVote || c.YieldsVote && d.leaving[d.Self.ID] == "" {
 			continue
 		}
@@ -253,13 +259,15 @@ func (d *decision) demotionScore(zones map[string]int, m Server) int {
 	return n
 }
 
-// canDemote reports whether a voter that must be a learner can become one now.
+// canDemote reports whether a voter that must be a learner can become one now. A hint may be wrong, so it takes effect
+// only if the voters that remain tolerate a failure, and none of them is superfluous.
 func (d *decision) canDemote(m Server) bool {
 	stay := d.countRemainingVoters()
 	return stay >= MinVoters && stay%2 == 1 && d.hasQuorumWithout(m.ID)
 }
 
-// planRemoval removes a server that is gone, replaced or dead.
+// planRemoval removes a server that is gone, replaced or dead. The dead come last: they may return, and the other
+// removals may leave too few voters to do without them.
 func (d *decision) planRemoval() Step {
 	order := func(m Server) int {
 		n := 0
@@ -294,17 +302,23 @@ func (d *decision) reserveVoterRemoval(m Server, why string) bool {
 	voters := d.currentVoters()
 	switch {
 	case !d.hasQuorumWithout(m.ID):
+		// The removal could be neither committed nor undone.
 		return false
 	case d.departs(m) && d.delaysRemoval():
+		// The standby votes first, so that whoever waits for the removal can rely on the voters afterwards.
 		return false
-	case d.reachable[m.ID].YieldsVote: // it asks itself, so no wrong hint is behind this
+	case d.reachable[m.ID].YieldsVote:
+		// It asks itself, so no wrong hint is behind this.
 		return true
-	case why == reasonDead && len(voters)-1 < MinVoters && !d.yields(m.ID):
+	case why == reasonDead && len(voters)-1 < MinVoters:
+		// It may be rebooting, whatever it has said. Three voters can use it when it returns, and two cannot.
 		return false
 	case why == reasonReplaced && !d.isVoteTakenOver(m):
+		// A lost disk must not lower the number of voters, and the successor may never catch up.
 		return false
 	}
 
+	// A discovery source that is wrong about many voters at once takes away only a minority of them.
 	if !d.Now.Before(d.windowEnd) {
 		d.windowEnd, d.removalsLeft = d.Now.Add(d.RemovalWindow), max(1, (len(voters)-1)/2)
 	}

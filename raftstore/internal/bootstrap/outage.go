@@ -25,20 +25,24 @@ func (b *Bootstrapper) TrackOutage() {
 }
 
 // IsInOutage reports whether this node has been without a leader for longer than an election takes.
-func (b *Bootstrapper) IsInOutage() bool { return b.isLeaderlessFor(b.OutageAfter) }
+func (b *Bootstrapper) IsInOutage() bool { return b.LeaderlessFor() >= b.OutageAfter }
 
 // LacksQuorum reports whether this node has no leader, has had the time to ask all voters, and hears too few of them.
 func (b *Bootstrapper) LacksQuorum() bool {
 	voters := b.Node.Voters()
-	return b.isLeaderlessFor(b.StatusTTL) && 2*len(b.listSilent(voters, b.RecentPeers())) >= len(voters)
+	return b.LeaderlessFor() >= b.StatusTTL && 2*len(b.listSilent(voters, b.RecentPeers())) >= len(voters)
 }
 
-func (b *Bootstrapper) isLeaderlessFor(d time.Duration) bool {
+// LeaderlessFor returns for how long this node has had no leader, or 0 if it has one.
+func (b *Bootstrapper) LeaderlessFor() time.Duration {
 	leader, _ := b.Node.Leader()
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return leader == "" && !b.leaderKnownAt.IsZero() && time.Since(b.leaderKnownAt) >= d
+	if leader != "" || b.leaderKnownAt.IsZero() {
+		return 0
+	}
+	return time.Since(b.leaderKnownAt)
 }
 
 func (b *Bootstrapper) ownLogEnd() autopilot.LogEnd {

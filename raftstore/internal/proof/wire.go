@@ -20,6 +20,7 @@ const (
 	Clock        Cause = "Clock"
 	OtherCluster Cause = "OtherCluster"
 	Discovery    Cause = "Discovery" // from announcements, and never part of a Proof
+	Stalled      Cause = "Stalled"   // from the leader's record of progress, and never part of a Proof
 )
 
 // Finding is a fault of Node or, if From is set, of the link between the two.
