@@ -22,6 +22,10 @@ type BackupInfo struct {
 	Revision Revision
 	Keys     int
 	Time     time.Time // when the backup was started, by that node's clock
+
+	// Local means that the backup is of one replica, without a quorum's confirmation, so it may lack acknowledged
+	// writes. [Store.BackupLocal] and [BackupDir] write such backups. v0.6.0 and earlier neither set nor report Local.
+	Local bool
 }
 
 func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
@@ -32,20 +36,71 @@ func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
 		m.Revision,
 		int(m.Keys),
 		time.Unix(0, m.Time),
+		m.Local,
 	}
 }
 
 // Backup streams the keys, history and leases at one revision to w, with checksums, while the store keeps running. The
 // backup includes every write acknowledged before the call. Backup returns the errors of [Store.Get] and of w. After an
-// error, the output is not a valid backup.
+// error, the output is not a valid backup. Backup needs a quorum; without one, see [Store.BackupLocal].
 func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {
 		return BackupInfo{}, err
 	}
 
-	cluster := s.node.dir.Identity.Get().Cluster
-	return writeBackup(w, &s.node.cfg, cluster, v, s.life.interruptCheck(ctx))
+	origin := backupOrigin(&s.node.cfg, s.node.dir.Identity.Get().Cluster)
+	return writeBackup(w, origin, v, s.life.interruptCheck(ctx))
+}
+
+// BackupLocal is [Store.Backup] for a node without a quorum, and contacts no other node. Use it to save the data before
+// a restart that would delete the directory. Like [BackupDir], BackupLocal writes everything in the node's log. So the
+// backup lacks acknowledged writes that the node had not received, and may have writes that were never committed.
+// [BackupInfo.Local] marks such a backup.
+//
+// If the log has writes that the node has not applied, BackupLocal needs the memory for a second copy of the store. If
+// those writes cannot be read, BackupLocal logs a warning and leaves them out.
+//
+// Errors: ErrNoStore if the node has not received a write of any key, the reason why the store stopped, ctx's error,
+// and the errors of w. After an error, the output is not a valid backup.
+func (s *Store) BackupLocal(ctx context.Context, w io.Writer) (BackupInfo, error) {
+	return s.writeLocalBackup(ctx, w, s.viewOfWholeLog(ctx))
+}
+
+// viewOfWholeLog includes the entries that this node does not know to be committed. A lost leader may have acknowledged
+// them, and after a crash they can be many.
+func (s *Store) viewOfWholeLog(ctx context.Context) *mvcc.View {
+	n, interrupted := s.node, s.life.interruptCheck(ctx)
+	if v := n.fsm.View(); !n.dir.HasCommandsAfter(v.Applied) {
+		return v
+	}
+
+	contents, err := n.dir.ReplayInUse(interrupted)
+	if err == nil {
+		return contents.State.View()
+	}
+
+	// Either a leader is at work and applies the entries, or the disk is damaged and memory has the last copy.
+	if interrupted() == nil {
+		n.log.Warn("the backup leaves out the log entries that are not applied", "error", err)
+	}
+	return n.fsm.View()
+}
+
+func (s *Store) writeLocalBackup(ctx context.Context, w io.Writer, v *mvcc.View) (BackupInfo, error) {
+	interrupted := s.life.interruptCheck(ctx)
+	if err := interrupted(); err != nil {
+		return BackupInfo{}, err
+	}
+
+	// An empty backup would look like a rescue, and its restore would replace the data with nothing.
+	if v.Rev <= 1 {
+		return BackupInfo{}, fmt.Errorf("%w: %s has no data to back up", ErrNoStore, s.node.cfg.Name)
+	}
+
+	origin := backupOrigin(&s.node.cfg, s.node.dir.Identity.Get().Cluster)
+	origin.Local = true
+	return writeBackup(w, origin, v, interrupted)
 }
 
 // BackupDir is [Store.Backup] for the directory of a stopped node, and needs no other node. The backup has everything
@@ -60,24 +115,22 @@ func BackupDir(cfg Config, w io.Writer) (info BackupInfo, err error) {
 			return nil, err
 		}
 
-		info, err = writeBackup(w, &cfg, contents.Cluster, contents.State.View(), func() error { return nil })
+		origin := backupOrigin(&cfg, contents.Cluster)
+		origin.Node, origin.Local = contents.ID.Name(), true
+		info, err = writeBackup(w, origin, contents.State.View(), func() error { return nil })
 		return contents, err
 	})
 
 	return info, err
 }
 
-func writeBackup(
-	w io.Writer, cfg *Config, cluster datadir.ClusterID, v *mvcc.View, interrupted func() error,
-) (BackupInfo, error) {
-	m := snapshots.BackupMeta{
-		Cluster:   cfg.Cluster,
-		ClusterID: cluster,
-		Node:      cfg.Name,
-		Revision:  v.Rev,
-		Keys:      uint64(v.Keys),
-		Time:      time.Now().UnixNano(),
-	}
+func backupOrigin(cfg *Config, cluster datadir.ClusterID) snapshots.BackupMeta {
+	return snapshots.BackupMeta{Cluster: cfg.Cluster, ClusterID: cluster, Node: cfg.Name}
+}
+
+// writeBackup completes m, which comes from backupOrigin.
+func writeBackup(w io.Writer, m snapshots.BackupMeta, v *mvcc.View, interrupted func() error) (BackupInfo, error) {
+	m.Revision, m.Keys, m.Time = v.Rev, uint64(v.Keys), time.Now().UnixNano()
 
 	f := v.Freeze()
 	defer f.Release()
@@ -163,6 +216,10 @@ func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) 
 	}
 	if err != nil {
 		return info, fmt.Errorf("raftstore: restoring to %s: %w", cfg.Dir, classifyStorageError(err))
+	}
+
+	if info.Local {
+		cfg.Logger.Warn("the restored backup is of one replica, and may lack acknowledged writes", "from", info.Node)
 	}
 
 	return info, nil

@@ -107,7 +107,7 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 		return c.replyWithJSON(c.store.Peers())
 	case callStats:
 		return c.replyWithJSON(c.store.Stats())
-	case callCompact, callAdvance, callBackup, callHash, callForget, callTransfer:
+	case callCompact, callAdvance, callBackup, callBackupLocal, callHash, callForget, callTransfer:
 		return c.serveAdministration(ctx)
 	}
 
@@ -464,6 +464,8 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 		return c.store.Forget(ctx, name)
 	case callTransfer:
 		return c.store.TransferLeadership(ctx, name)
+	case callBackupLocal:
+		return c.serveLocalBackup(ctx)
 	case callHash:
 		hash, at, err := c.store.Hash(ctx, rev)
 		wireNumber(&c.reply, &hash)
@@ -472,6 +474,20 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 	}
 
 	info, err := c.store.Backup(ctx, messageWriter{c.ServerCall})
+	return errors.Join(err, c.replyWithJSON(info))
+}
+
+func (c *clientCall) serveLocalBackup(ctx context.Context) error {
+	// CheckClients sees only what is applied, and the rest of the log may have the change that shuts the client out.
+	v := c.store.node.fsm.View()
+	if c.store.node.cfg.CheckClients == nil {
+		v = c.store.viewOfWholeLog(ctx)
+	}
+	if err := c.checkByReplica(ctx); err != nil {
+		return err
+	}
+
+	info, err := c.store.writeLocalBackup(ctx, messageWriter{c.ServerCall}, v)
 	return errors.Join(err, c.replyWithJSON(info))
 }
 

@@ -19,7 +19,7 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 	err := c.checkByReplica(ctx)
 	switch c.Kind {
 	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers,
-		callStats, callChildren, callLeader:
+		callStats, callChildren, callLeader, callBackupLocal:
 		return err
 	}
 

@@ -45,6 +45,7 @@ const (
 	callAdvance          = 26 // revision, ""
 	callLeader           = 27 // read, leaderQuery → revision read, KV
 	callChildren         = 28 // read, childCursor → revision read, children; earlier messages have the same
+	callBackupLocal      = 29 // as callBackup
 )
 
 // lacksSeekingCalls reports whether a server predates callLeader and callChildren, which came with TTLs. Trying a call

@@ -81,6 +81,8 @@ type Config struct {
 	// one of them still has a quorum in that cluster, Open fails with ErrCluster and changes nothing. A quorum that
 	// this node cannot reach goes unnoticed.
 	//
+	// If a restart deletes the survivor's directory, use [Store.BackupLocal] and [Restore] instead.
+	//
 	// The value does nothing to the new cluster, so it may stay set. An interrupted recovery is completed at the next
 	// start. Open fails with ErrNoStore on the named node if that node has joined but has no data. Default: none.
 	RecoverFrom string

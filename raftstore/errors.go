@@ -91,7 +91,7 @@ var (
 	ErrNoMajority = errors.New("raftstore: no majority would be left")
 	// ErrRemoved means that the node was removed from its cluster. The node can join again with an empty directory.
 	ErrRemoved = errors.New("raftstore: removed from the cluster")
-	// ErrNoStore means that a directory has nothing to inspect or recover.
+	// ErrNoStore means that a directory has nothing to inspect, recover or back up.
 	ErrNoStore = datadir.ErrNoStore
 	// ErrNothing is the same error as ErrNoStore.
 	//

@@ -237,8 +237,19 @@ func (r *Remote) Hash(ctx context.Context, rev Revision) (hash uint64, at Revisi
 
 // Backup is [Store.Backup]. The call fails if the server is lost after the first byte; call Backup again with a new w.
 func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err error) {
-	err = r.repeatCall(ctx, readsFromLeader, func(s *rpc.Session) error {
-		call, err := startCall(s, newAdministrationRequest(callBackup, 0, ""), readsFromLeader)
+	return r.downloadBackup(ctx, w, callBackup, readsFromLeader)
+}
+
+// BackupLocal is [Store.BackupLocal] on the node that serves this client. To choose that node, give the client only its
+// address, and set OnlyServers. A node with [Config.CheckClients] leaves out the writes that it has not applied. The
+// call fails as [Remote.Backup] does, and with ErrVersion on a node of v0.6.0 or earlier.
+func (r *Remote) BackupLocal(ctx context.Context, w io.Writer) (BackupInfo, error) {
+	return r.downloadBackup(ctx, w, callBackupLocal, waitsOnReplica)
+}
+
+func (r *Remote) downloadBackup(ctx context.Context, w io.Writer, kind byte, e effect) (info BackupInfo, err error) {
+	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
+		call, err := startCall(s, newAdministrationRequest(kind, 0, ""), e)
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -15,9 +16,11 @@ import (
 
 func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("backup", " FILE", `Backs up the running store, or with -dir a stopped node.
-FILE appears only after the backup has been verified.`, stderr)
+Without a quorum, -local saves what one running node has. FILE appears only after the backup has been verified.`, stderr)
 	var c clientFlags
 	c.register(f, false)
+	f.BoolVar(&c.local, "local", false,
+		"back up the node in -server without a quorum; the backup may lack acknowledged writes")
 	dir := f.String("dir", "", "a stopped node's `folder`, which lacks the writes that the node had not received")
 	name := f.String("name", "n1", "that node's `name`")
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
@@ -28,6 +31,8 @@ FILE appears only after the backup has been verified.`, stderr)
 	switch hasDir := isFlagGiven(f, "dir"); {
 	case hasDir && isFlagGiven(f, "server"):
 		return &exitError{exitUsage, "backup: -dir and -server exclude each other"}
+	case c.local && strings.Contains(c.servers, ","): // the client would choose any, and not the newest
+		return &exitError{exitUsage, "backup: -local needs one address in -server, of the node with the newest data"}
 	case hasDir:
 		write = func(file *os.File) error {
 			_, err := raftstore.BackupDir(raftstore.Config{Name: *name, Dir: *dir, Cluster: c.cluster}, file)
@@ -58,7 +63,19 @@ FILE appears only after the backup has been verified.`, stderr)
 
 func (c *clientFlags) downloadBackup(ctx context.Context, file *os.File) error {
 	return c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
-		if _, err := store.Backup(ctx, progress.writerTo(file)); err != nil {
+		backup := store.Backup
+		if c.local {
+			backup = store.BackupLocal
+		}
+
+		_, err := backup(ctx, progress.writerTo(file))
+		switch {
+		case errors.Is(err, raftstore.ErrNoLeader) && !c.local:
+			err = fmt.Errorf("%w; without a quorum, -local saves what one node has", err)
+		case errors.Is(err, context.Canceled) && c.local: // the node is silent while it reads its log
+			err = fmt.Errorf("%w; a large store may need a longer -timeout", err)
+		}
+		if err != nil {
 			return fmt.Errorf("downloading the backup to %s: %w", file.Name(), err)
 		}
 		return nil
@@ -84,8 +101,13 @@ func saveBackup(file *os.File, write func(*os.File) error) (info raftstore.Backu
 
 func (o output) printBackup(w io.Writer, i raftstore.BackupInfo) error {
 	at := i.Time.UTC().Format(time.RFC3339)
-	return o.printResult(w, fields{"revision": i.Revision, "keys": i.Keys, "node": i.Node, "time": at},
-		"revision %d, %d keys, from %s at %s\n", i.Revision, i.Keys, i.Node, at)
+	caveat := ""
+	if i.Local {
+		caveat = "; taken without a quorum, so it may lack acknowledged writes"
+	}
+
+	result := fields{"revision": i.Revision, "keys": i.Keys, "node": i.Node, "time": at, "local": i.Local}
+	return o.printResult(w, result, "revision %d, %d keys, from %s at %s%s\n", i.Revision, i.Keys, i.Node, at, caveat)
 }
 
 // restoreCommand creates a data directory from a backup.
@@ -94,6 +116,9 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	f := newCommandFlags("restore", " FILE", `Restores a backup into the folder of the first node of a new cluster. Start it with the same -name, -dir and
 -cluster; other nodes join it with empty folders and -join.`, stderr)
 	addDataDirFlags(f, &cfg)
+	var options raftstore.RestoreOptions
+	f.BoolVar(&options.AdvanceRevision, "advance-revision", false,
+		"skip the revisions and fencing tokens that the old cluster may have issued, and drop the history")
 	var out output
 	out.addOutputFlag(f)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
@@ -106,7 +131,7 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	}
 	defer file.Close()
 
-	info, err := raftstore.Restore(cfg, file)
+	info, err := raftstore.RestoreWith(cfg, file, options)
 	if err != nil {
 		return err
 	}

@@ -26,3 +26,23 @@ func TestTTLsAndCountersSurviveABackupOfAStoppedNode(t *testing.T) {
 	_, url = serveInProcess(t, restored)
 	expectKV(t, exitOK, listed, "list -server", url)
 }
+
+func TestLocalBackupSaysWhatItMayLack(t *testing.T) {
+	const caveat = "may lack acknowledged writes"
+
+	file := filepath.Join(t.TempDir(), "backup")
+	_, url := serveInProcess(t, t.TempDir())
+	expectKV(t, exitFailure, "no data", "backup -local -server", url, file)
+	expectKV(t, exitUsage, "one address", "backup -local -server", url+","+url, file)
+
+	expectKV(t, exitOK, "2", "put k v -server", url)
+	expectKV(t, exitOK, `"local":false`, "backup -o json -server", url, file)
+	expectKV(t, exitOK, caveat, "backup -local -server", url, file)
+
+	restored := t.TempDir()
+	expectKV(t, exitOK, caveat, "restore -advance-revision -dir", restored, file)
+	s, _ := serveInProcess(t, restored)
+	if s.Revision() < 1e9 {
+		t.Errorf("the restored store is at revision %d", s.Revision())
+	}
+}

@@ -131,21 +131,22 @@ func TestGuestHasOnlyKeysAndItsOwnLeases(t *testing.T) {
 			attach := &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Lease: foreign}}}
 			_, _, hashErr := g.Hash(l.ctx, 0)
 			for call, err := range map[string]error{
-				"KeepAlive":  errorOf(g.KeepAlive(l.ctx, foreign)),
-				"TimeToLive": errorOf(g.TimeToLive(l.ctx, foreign)),
-				"Revoke":     g.Revoke(l.ctx, foreign),
-				"LeaseKeys":  errorOf(g.LeaseKeys(l.ctx, foreign)),
-				"Leases":     errorOf(g.Leases(l.ctx)),
-				"OnLease":    errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.Nested, Txn: attach}}})),
-				"Add":        errorOf(g.Add(l.ctx, "n", 1, raftstore.OnLease(foreign))),
-				"Compact":    g.Compact(l.ctx, 1),
-				"Backup":     errorOf(g.Backup(l.ctx, io.Discard)),
-				"Forget":     g.Forget(l.ctx, "n0"),
-				"Hash":       hashErr,
-				"Advance":    g.AdvanceRevision(l.ctx, 99),
-				"Peers":      errorOf(g.Peers(l.ctx)),
-				"Stats":      errorOf(g.ServerStats(l.ctx)),
-				"Grant":      errorOf(l.openGuest(raftstore.Guest{Name: "plain", Check: allowAll}).Grant(l.ctx, time.Hour)),
+				"KeepAlive":   errorOf(g.KeepAlive(l.ctx, foreign)),
+				"TimeToLive":  errorOf(g.TimeToLive(l.ctx, foreign)),
+				"Revoke":      g.Revoke(l.ctx, foreign),
+				"LeaseKeys":   errorOf(g.LeaseKeys(l.ctx, foreign)),
+				"Leases":      errorOf(g.Leases(l.ctx)),
+				"OnLease":     errorOf(g.Txn(l.ctx, raftstore.Txn{Else: []raftstore.Op{{Kind: raftstore.Nested, Txn: attach}}})),
+				"Add":         errorOf(g.Add(l.ctx, "n", 1, raftstore.OnLease(foreign))),
+				"Compact":     g.Compact(l.ctx, 1),
+				"Backup":      errorOf(g.Backup(l.ctx, io.Discard)),
+				"BackupLocal": errorOf(g.BackupLocal(l.ctx, io.Discard)),
+				"Forget":      g.Forget(l.ctx, "n0"),
+				"Hash":        hashErr,
+				"Advance":     g.AdvanceRevision(l.ctx, 99),
+				"Peers":       errorOf(g.Peers(l.ctx)),
+				"Stats":       errorOf(g.ServerStats(l.ctx)),
+				"Grant":       errorOf(l.openGuest(raftstore.Guest{Name: "plain", Check: allowAll}).Grant(l.ctx, time.Hour)),
 			} {
 				l.expectError(call, err, raftstore.ErrDenied)
 			}

@@ -67,6 +67,7 @@ func TestPermissionsHoldForEachCall(t *testing.T) {
 			"Lead":               app.Lead(l.ctx, "l", nil, func(context.Context, *raftstore.Held) error { return nil }),
 			"Compact":            app.Compact(l.ctx, 2),
 			"Backup":             errorOf(app.Backup(l.ctx, io.Discard)),
+			"BackupLocal":        errorOf(app.BackupLocal(l.ctx, io.Discard)),
 			"Forget":             app.Forget(l.ctx, "n0"),
 			"TransferLeadership": app.TransferLeadership(l.ctx, ""),
 		}

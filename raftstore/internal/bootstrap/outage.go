@@ -128,7 +128,11 @@ func (b *Bootstrapper) describeRecovery(from datadir.Survivor) string {
 	if b.RecoverySteps != "" {
 		return fmt.Sprintf(choice+": %s", from.Name, b.RecoverySteps)
 	}
-	return fmt.Sprintf(choice+" (in Go: restart all nodes with RecoverFrom %[1]s); %s", from, seeRunbook)
+
+	// Without a volume, the restart that sets RecoverFrom would delete the last copy.
+	const rescue = "if a restart deletes its directory, keep it running, save its data with kv backup -local " +
+		"(in Go: BackupLocal), and restore that backup"
+	return fmt.Sprintf(choice+" (in Go: restart all nodes with RecoverFrom %[1]s); %s; %s", from, rescue, seeRunbook)
 }
 
 // describeObstacle begins the advice with what the operator should look at first, or returns "". A refusal does not

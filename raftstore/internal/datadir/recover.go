@@ -22,7 +22,7 @@ type Contents struct {
 }
 
 // loadNewestSnapshot returns empty contents if there is none.
-func (d *Dir) loadNewestSnapshot() (*Contents, error) {
+func (d *Dir) loadNewestSnapshot(stop func() error) (*Contents, error) {
 	i := d.Identity.Get()
 	c := &Contents{ID: i.ID, Cluster: i.Cluster, State: mvcc.New()}
 
@@ -38,7 +38,7 @@ func (d *Dir) loadNewestSnapshot() (*Contents, error) {
 			return nil, fmt.Errorf("opening snapshot %s: %w", m.ID, err)
 		}
 
-		c.State, err = mvcc.Read(r, func() error { return nil })
+		c.State, err = mvcc.Read(r, stop)
 		if err := errors.Join(err, r.Close()); err != nil {
 			return nil, fmt.Errorf("reading snapshot %s: %w", m.ID, err)
 		}
@@ -71,13 +71,42 @@ func (c *Contents) applyLogEntry(e wal.Record) (err error) {
 }
 
 // Replay loads the newest snapshot and applies the whole log.
-func (d *Dir) Replay() (*Contents, error) {
-	c, err := d.loadNewestSnapshot()
+func (d *Dir) Replay() (*Contents, error) { return d.replayThrough(d.Log.Last(), neverStop) }
+
+func neverStop() error { return nil }
+
+// ReplayInUse is Replay for the directory of a running node, up to the entry that is now the last. It fails if a leader
+// replaces or compacts those entries meanwhile. stop is polled; an error from it aborts the work.
+func (d *Dir) ReplayInUse(stop func() error) (*Contents, error) {
+	last, err := d.Log.Get(d.Log.Last())
+	if err != nil {
+		return nil, fmt.Errorf("reading the last log entry: %w", err)
+	}
+
+	c, err := d.replayThrough(last.Index, stop)
 	if err != nil {
 		return nil, err
 	}
 
-	for at := c.Index + 1; at <= d.Log.Last(); at++ {
+	// Logs that agree on the term of an entry agree up to it, so the entries that were read are of one log.
+	if c.Index == last.Index && c.Term != last.Term {
+		return nil, errors.New("a leader has replaced the end of the log")
+	}
+
+	return c, nil
+}
+
+func (d *Dir) replayThrough(last uint64, stop func() error) (*Contents, error) {
+	c, err := d.loadNewestSnapshot(stop)
+	if err != nil {
+		return nil, err
+	}
+
+	for at := c.Index + 1; at <= last; at++ {
+		if err := stop(); err != nil {
+			return nil, err
+		}
+
 		e, err := d.Log.Get(at)
 		if err != nil {
 			return nil, err

@@ -45,7 +45,7 @@ func OpenDamaged(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*
 }
 
 func (d *DamagedDir) replaySoundPart() error {
-	c, err := d.dir.loadNewestSnapshot()
+	c, err := d.dir.loadNewestSnapshot(neverStop)
 	if err != nil {
 		return err
 	}

@@ -30,6 +30,8 @@ const (
 	recTime     = 4 // nanoseconds since 1970
 	recSkip     = 0x80
 
+	recLocal = recSkip | 5 // no body; present if no quorum has confirmed the state
+
 	backupFixedHeader = 16
 	backupMaxHeader   = 64 << 10
 )
@@ -42,6 +44,7 @@ type BackupMeta struct {
 	Revision  uint64
 	Keys      uint64
 	Time      int64 // nanoseconds since 1970, by that node's clock
+	Local     bool  // no quorum has confirmed the state
 }
 
 // WriteBackup writes a backup to w. state writes the payload.
@@ -53,6 +56,9 @@ func WriteBackup(w io.Writer, m BackupMeta, state func(io.Writer) error) error {
 	record(recNode, codec.AppendString(nil, m.Node))
 	record(recRevision, codec.AppendUint64(codec.AppendUint64(nil, m.Revision), m.Keys))
 	record(recTime, codec.AppendUint64(nil, uint64(m.Time)))
+	if m.Local {
+		record(recLocal, nil)
+	}
 	head = append(le.AppendUint32(head, uint32(len(recs))), recs...)
 
 	b := &backupWriter{w: w, sum: crc32.Checksum(head, castagnoli), buf: make([]byte, 8, 8+blockSize)}
@@ -227,6 +233,8 @@ func (b *backupReader) readHeader() (m BackupMeta, err error) {
 			m.Revision, m.Keys = body.Uint64(), body.Uint64()
 		case kind == recTime:
 			m.Time = int64(body.Uint64())
+		case kind == recLocal:
+			m.Local = true
 		case kind&recSkip != 0:
 			continue
 		default:
