@@ -6,6 +6,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
 // leadership is a node's view of the Raft leader.
@@ -125,7 +126,7 @@ func (s *Store) watchLeadership() {
 		case t := <-tick.C:
 			tick.Reset(n.life.cadence.UntilTick(period))
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
-			n.rpc.PruneClients(t.Add(-3 * n.linkSlack(n.Voters()...))) // a call may wait for a round of probes
+			n.rpc.PruneClients(t.Add(-rpc.CallRoundTrips * n.slowRoundTripAmong(n.Voters())))
 			s.leases.stall.checkProgress(t)
 
 			took := n.logs.CurrentWriteDuration(t)

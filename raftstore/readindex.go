@@ -137,7 +137,8 @@ func (r *readIndexer) fetchReadIndex() (uint64, error) {
 		return 0, ErrNoLeader
 	}
 
-	timeout := time.NewTimer(r.node.rpcTimeout())
+	// A follower's request takes a round trip, and on the leader waits for the round in progress and for its own.
+	timeout := time.NewTimer(r.node.rpcTimeout() + r.node.linkSlack(leader))
 	defer timeout.Stop()
 
 	if !isSelf {

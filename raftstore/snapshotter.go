@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
+	"github.com/clusterparts/clusterparts/raftstore/internal/transport"
 )
 
 // snapshotter maintains the data directory: it triggers snapshots, which truncate the log, and checks that the
@@ -71,7 +72,12 @@ func (s *snapshotter) snapshotIfDue() {
 		return
 	}
 
-	n.reloadRaft(func(c *raft.ReloadableConfig) { c.TrailingLogs = stats.TrailingLogs(s.minLogBytes.Load()) })
+	// A distant follower that keeps up still lacks a request or two, however small SnapshotBytes is.
+	logBytes := s.minLogBytes.Load()
+	if slices.ContainsFunc(n.OtherMembers(), s.isDistant) {
+		logBytes = max(logBytes, 4*transport.MaxBatchBytes) // a quarter is kept
+	}
+	n.reloadRaft(func(c *raft.ReloadableConfig) { c.TrailingLogs = stats.TrailingLogs(logBytes) })
 
 	start := time.Now()
 	switch err := n.transport.TakeSnapshot(); {
@@ -84,6 +90,10 @@ func (s *snapshotter) snapshotIfDue() {
 		n.log.Warn("could not take a snapshot", "error", err)
 		n.notices.Send(Notice{Kind: NoticeSnapshot, Took: time.Since(start), Err: err})
 	}
+}
+
+func (s *snapshotter) isDistant(id datadir.NodeID) bool {
+	return s.node.rpc.TrafficWith(id).RoundTrip() > 10*time.Millisecond
 }
 
 // isSnapshotDue applies the threshold, with two exceptions for followers that need this node's snapshot. A corrupt one

@@ -76,6 +76,7 @@ type PeerTable struct {
 	statuses       map[datadir.NodeID]PeerStatus
 	indirectAddrs  map[string]time.Time // learned from other peers, and when
 	ownQuorum      Quorum               // zero unless this node leads
+	applied        []appliedSample      // oldest first; see AppliedBefore
 }
 
 // NewPeerTable returns an empty table.
@@ -156,7 +157,7 @@ func (t *PeerTable) ExpireStatus(id datadir.NodeID, now time.Time, ttl time.Dura
 }
 
 // RecordStatus stores a peer's status, and reports whether the peer is new, has returned, is about to stop, or has
-// another address or cluster. applied is this node's applied index, and ttl is how long a status is valid.
+// another address or cluster. applied is the index that it should have reached, and ttl is how long a status is valid.
 func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, ttl time.Duration) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

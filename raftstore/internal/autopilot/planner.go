@@ -14,7 +14,8 @@ import (
 // MinVoters is the number of voters that must remain after a demotion or the removal of a dead voter.
 const MinVoters = 3
 
-// MaxLag is the number of log entries that a peer may lag and still count as caught up.
+// MaxLag is the number of log entries that a peer may lag and still count as caught up, beyond those that its
+// distance explains: see PeerTable.AppliedBefore.
 const MaxLag = 250
 
 // Timing holds the durations that the rules use.

@@ -184,5 +184,10 @@ func (b *Bootstrapper) recordPeerStatus(c autopilot.PeerStatus, me autopilot.Pee
 		c.Learner, c.Gone, c.Vouched, c.Forgotten = true, nil, nil, nil // it has no say in membership
 	}
 	b.RPC.SetPeerAddress(c.ID, c.Addr)
-	return b.Peers.RecordStatus(c, time.Now(), me.Applied, b.StatusTTL)
+
+	// An entry waits for the request before it, travels, and waits for its commit index. Then the status travels back.
+	const roundTripsBehind = 4
+	now := time.Now()
+	due := b.Peers.AppliedBefore(now, me.Applied, roundTripsBehind*b.RPC.TrafficWith(c.ID).RoundTrip(), b.StatusTTL)
+	return b.Peers.RecordStatus(c, now, due, b.StatusTTL)
 }

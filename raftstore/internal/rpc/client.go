@@ -175,14 +175,19 @@ func (e *Endpoint) getOrStartClient(key string, fresh *Client) *Client {
 	return fresh
 }
 
+// CallRoundTrips is how many round trips a call may take on a slow link, beyond its timeout. The longest calls wait for
+// a round of probes, which open connections.
+const CallRoundTrips = 12
+
 // PruneClients closes clients whose peer no longer replies, and drops those that failed long ago. Call it periodically.
+// It allows for each client's own link. To allow for other slow links that a reply may wait for, pass an earlier time.
 func (e *Endpoint) PruneClients(now time.Time) {
 	e.mu.Lock()
 	var stuck []*frameWriter
 	for key, c := range e.clients {
 		c.mu.Lock()
 		for _, p := range c.pending {
-			if c.writer != nil && now.Sub(p.since) > 2*e.cfg.Timeout {
+			if c.writer != nil && now.Sub(p.since) > 2*e.cfg.Timeout && e.isOverdue(p, c.writer.c.traffic) {
 				stuck = append(stuck, c.writer)
 				break
 			}
@@ -198,4 +203,8 @@ func (e *Endpoint) PruneClients(now time.Time) {
 	for _, w := range stuck {
 		w.closeConnection()
 	}
+}
+
+func (e *Endpoint) isOverdue(call pendingCall, link *Traffic) bool {
+	return time.Since(call.since) > 2*e.cfg.Timeout+CallRoundTrips*e.clampRoundTrip(link.RoundTrip())
 }

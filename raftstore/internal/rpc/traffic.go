@@ -38,23 +38,32 @@ func (t *Traffic) recordLatency(took time.Duration) {
 	t.recent = append(t.recent, took)
 }
 
-// SlowRoundTrip returns the longest round trip to any of some nodes, by which timeouts grow. It is 0 if the plain
-// timeouts suit all links, as on a LAN, and at most half of Config.Timeout. A link's round trip is the shortest of its
-// last few, so that a pause or a lost packet delays no failover.
-func (e *Endpoint) SlowRoundTrip(to ...datadir.NodeID) (longest time.Duration) {
-	for _, id := range to {
-		t := e.TrafficWith(id)
-		t.mu.Lock()
-		if len(t.recent) > 0 {
-			longest = max(longest, slices.Min(t.recent))
-		}
-		t.mu.Unlock()
-	}
+// RoundTrip returns the shortest of the last few round trips, so that a pause or a lost packet delays no failover. It
+// is 0 until one has been measured.
+func (t *Traffic) RoundTrip() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
-	if longest < e.cfg.Timeout/10 {
+	if len(t.recent) == 0 {
 		return 0
 	}
-	return min(longest, e.cfg.Timeout/2)
+	return slices.Min(t.recent)
+}
+
+// SlowRoundTrip returns the longest round trip to any of some nodes, by which timeouts grow. It is 0 if the plain
+// timeouts suit all links, as on a LAN, and at most half of Config.Timeout.
+func (e *Endpoint) SlowRoundTrip(to ...datadir.NodeID) (longest time.Duration) {
+	for _, id := range to {
+		longest = max(longest, e.TrafficWith(id).RoundTrip())
+	}
+	return e.clampRoundTrip(longest)
+}
+
+func (e *Endpoint) clampRoundTrip(d time.Duration) time.Duration {
+	if d < e.cfg.Timeout/10 {
+		return 0
+	}
+	return min(d, e.cfg.Timeout/2)
 }
 
 // TrafficWith returns the counters for a node's name, so that they go on when it has lost its directory.

@@ -40,7 +40,8 @@ func (t *Transport) RunInbound() {
 			case *raft.RequestVoteRequest:
 				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)
 			case *raft.TimeoutNowRequest:
-				t.cfg.Node.PrepareSuccession()
+				t.receiveTimeoutNow(call)
+				continue
 			}
 
 			t.passToRaft(call)

@@ -40,6 +40,8 @@ type followerProgress struct {
 	rolledBack   bool           // it was found to have lost entries
 	writing      int            // unanswered requests that need its disk
 	troubleAt    time.Time      // when a request last failed or was slow
+	batchBytes   int64          // the size up to which a request is extended
+	catchUpAt    time.Time      // its last progress with a snapshot or the entries after it; zero once it is through
 	heartbeat    *slowHeartbeat // the last one, if the link is slow
 	idle         idleLink       // if it is not
 }
@@ -64,7 +66,7 @@ func (a *progressTracker) progressLocked(id datadir.NodeID, term uint64) *follow
 func (a *progressTracker) peerLocked(id datadir.NodeID) *followerProgress {
 	p := a.peers[id]
 	if p == nil {
-		p = &followerProgress{ID: id, wake: make(chan struct{}, 1)}
+		p = &followerProgress{ID: id, wake: make(chan struct{}, 1), batchBytes: firstBatchBytes}
 		if a.peers == nil {
 			a.peers = map[datadir.NodeID]*followerProgress{}
 		}

@@ -17,7 +17,7 @@ import (
 const (
 	snapshotStall    = 10 // without progress, until the other side is suspected
 	snapshotPatience = 60 // without progress from a follower that answers calls, plus timeForBytes: it syncs and loads
-	snapshotCatchUp  = 5  // for the follower to fetch the entries after it
+	snapshotCatchUp  = 5  // without progress, until the log is no longer kept for the follower
 )
 
 // InstallSnapshot waits until the peer is reachable and then sends a snapshot, for as long as that makes progress. It
@@ -37,6 +37,8 @@ func (t *Transport) InstallSnapshot(
 	if t.HasResigned(q.Term) {
 		return errResigned
 	}
+
+	t.noteSnapshotProgress(peer)
 	return t.trackRequest(peer, true, func() error { return t.streamSnapshot(id, q, r, &progressReader{Reader: data}) })
 }
 
@@ -73,8 +75,8 @@ func (t *Transport) awaitSnapshotStall(
 
 	for advancedAt := time.Now(); ; {
 		select {
-		case now := <-tick.C:
-			t.snapshotSentAt.Store(&now)
+		case <-tick.C:
+			t.noteSnapshotProgress(datadir.NodeID(id))
 		case <-ctx.Done():
 			return
 		}
@@ -91,11 +93,38 @@ func (t *Transport) awaitSnapshotStall(
 	}
 }
 
-// IsSendingSnapshot reports whether a lengthy transfer is in progress or has just ended. Truncating the log meanwhile
-// would make the follower need the next snapshot too.
+func (t *Transport) noteSnapshotProgress(id datadir.NodeID) {
+	t.progress.withPeer(id, func(p *followerProgress) { p.catchUpAt = time.Now() })
+}
+
+// trackCatchUp notes that a follower has accepted a request. isThrough means that the request reached the end of the
+// log as it was then, so that no entries after a snapshot are left to send.
+func (t *Transport) trackCatchUp(id datadir.NodeID, isThrough bool) {
+	t.progress.withPeer(id, func(p *followerProgress) {
+		if p.catchUpAt.IsZero() {
+			return
+		}
+
+		p.catchUpAt = time.Now()
+		if isThrough {
+			p.catchUpAt = time.Time{}
+		}
+	})
+}
+
+// IsSendingSnapshot reports whether a follower is getting a snapshot, or the entries after it. Truncating the log
+// meanwhile would make the follower need the next snapshot too.
 func (t *Transport) IsSendingSnapshot() bool {
-	at := t.snapshotSentAt.Load()
-	return at != nil && time.Since(*at) < snapshotCatchUp*t.cfg.RPCTimeout
+	t.progress.mu.Lock()
+	defer t.progress.mu.Unlock()
+
+	for _, p := range t.progress.peers {
+		if time.Since(p.catchUpAt) < snapshotCatchUp*t.cfg.RPCTimeout {
+			return true
+		}
+	}
+
+	return false
 }
 
 // progressReader sets advanced with each read.

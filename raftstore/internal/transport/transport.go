@@ -59,6 +59,8 @@ type Config struct {
 // the goroutine that reads the responses has ended. Entries are large, so a second request in flight gained nothing
 // measurable.
 //
+// It fills a request up to a number of bytes, so that a distant follower keeps up with many small entries (batch.go).
+//
 // It retries a request with entries every few milliseconds while the peer is unreachable. Raft would back off for up to
 // 10 s, and a peer that has returned would wait that long.
 //
@@ -76,7 +78,7 @@ type Config struct {
 //
 // It keeps a change of the voters from blocking an election (election.go).
 //
-// It keeps a leader in office on a slow link (slowlink.go).
+// It keeps a leader in office on a slow link (slowlink.go), and lets a distant successor win (succession.go).
 //
 // It sends an idle follower fewer requests (idle.go).
 //
@@ -93,11 +95,10 @@ type Transport struct {
 	progress         progressTracker
 	followerAdvanced chan struct{} // wakes RunCommitPush
 
-	resignedTerm   atomic.Uint64             // the last term in which this node resigned
-	resignedAt     atomic.Pointer[time.Time] // the last call of Resign
-	lastTransfer   atomic.Value              // a transfer
-	snapshotSentAt atomic.Pointer[time.Time] // when a snapshot was last on its way to a follower
-	snapshotTurn   chan struct{}             // full while a snapshot is taken or installed
+	resignedTerm atomic.Uint64             // the last term in which this node resigned
+	resignedAt   atomic.Pointer[time.Time] // the last call of Resign
+	lastTransfer atomic.Value              // a transfer
+	snapshotTurn chan struct{}             // full while a snapshot is taken or installed
 
 	inbound     chan raft.RPC // from RunInbound to Raft
 	snapshotEnd *raft.Log     // what Raft must yet take for its last entry; used only by RunInbound
@@ -128,6 +129,9 @@ func (t *Transport) Attach(r *raft.Raft) { t.raft.Store(r) }
 func (t *Transport) AppendEntries(
 	id raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse,
 ) error {
+	own := len(q.Entries)
+	logEnd := t.extendBatch(datadir.NodeID(id), q)
+
 	if err := t.holdBackDemotion(datadir.NodeID(id), q); err != nil {
 		return err
 	}
@@ -142,7 +146,7 @@ func (t *Transport) AppendEntries(
 		if len(q.Entries) == 0 {
 			return t.sendCommitNotice(datadir.NodeID(id), q, r)
 		}
-		return t.sendAppend(datadir.NodeID(id), q, r, false)
+		return t.sendBatch(datadir.NodeID(id), q, r, own)
 	})
 
 	if err == nil && len(q.Entries) > 0 {
@@ -150,6 +154,7 @@ func (t *Transport) AppendEntries(
 	}
 	if err == nil && r.Success {
 		t.recordAppended(id, q)
+		t.trackCatchUp(datadir.NodeID(id), lastMatchedIndex(q) >= logEnd)
 	}
 
 	return err
