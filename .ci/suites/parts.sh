@@ -2,6 +2,7 @@
 for area in $part_areas; do define "$area" 'all tests, by default at scale 10' many_seeds "$area"; done
 define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quorum_seeds
 define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
+define sequences 'each sequence of up to three stops, kills, starts and outages keeps the promises' all_sequences
 define arena 'freed memory cannot be read' guarded_memory
 define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
 define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordinary_user
@@ -13,6 +14,8 @@ quorum_seeds() {
 operation_seeds() {
 	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-40} test_package cluster/glue -timeout=55m -run TestOperationsKeepTheQuorum
 }
+
+all_sequences() { test_package cluster/glue -timeout=55m -run TestSequencesKeepThePromises -sequence all; }
 
 guarded_memory() { CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-1} GOGC=10 go_test -tags arenaguard -timeout=55m ./raftstore/...; }
 

@@ -216,6 +216,10 @@ func byLeaving(ctx context.Context, m machine) error {
 // stop begins all stops within 200 ms, and switches each machine off as soon as its call returns.
 func (f *fleet) stop(how stopFunc, replicas ...*replica) {
 	f.t.Helper()
+	f.check(fmt.Sprint("stopping ", replicas), errors.Join(f.tryStop(how, replicas...)...))
+}
+
+func (f *fleet) tryStop(how stopFunc, replicas ...*replica) []error {
 	errs := make([]error, len(replicas))
 
 	var stops sync.WaitGroup
@@ -223,13 +227,13 @@ func (f *fleet) stop(how stopFunc, replicas ...*replica) {
 		delay := time.Duration(f.rng.Intn(2)*f.rng.Intn(200)) * time.Millisecond
 		stops.Go(func() {
 			time.Sleep(delay)
-			errs[i] = how(within(f.t, 90*time.Second), r.machine)
+			errs[i] = how(within(f.t, stopDeadline), r.machine)
 			f.crash(r)
 		})
 	}
 
 	stops.Wait()
-	f.check(fmt.Sprint("stopping ", replicas), errors.Join(errs...))
+	return errs
 }
 
 // eventually repeats an attempt until it succeeds, for up to two minutes.

@@ -14,8 +14,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// Each seed is two operations with their faults, under reads, writes and an election. Odd seeds use gossip. To run
-// 2,000 seeds:
+// Each seed is two operations with their faults, under reads, writes and an election. Odd seeds use gossip. What
+// must hold after an operation follows from the guides, and never from the voters that the store happens to have. To
+// run 2,000 seeds:
 //
 //	CLUSTERPARTS_SCALE=40 go test -timeout 2h -run TestOperationsKeepTheQuorum ./cluster/glue
 func TestOperationsKeepTheQuorum(t *testing.T) {
@@ -44,6 +45,7 @@ type operator struct {
 
 func (o *operator) run() {
 	o.config.Voters = []int{3, 5, 5}[o.rng.Intn(3)]
+	o.config.DeadAfter = []time.Duration{0, deadAfter, deadAfter, deadAfter}[o.rng.Intn(4)]
 	o.discoverAfter = o.upTo(100)
 	o.startAsFounders(o.provision(3)...)
 
@@ -52,6 +54,7 @@ func (o *operator) run() {
 		"new disk": o.replaceDisk, "sleep": o.sleepThroughChanges, "missed growth": o.sleepThroughGrowth,
 		"slow": o.slowDown, "crash": o.crashDuringHandover, "partition": o.isolateLeader, "outage": o.loseSome,
 		"lost machine": o.loseMachine, "lost founders": o.loseFounders, "full stop": o.stopAll,
+		"reboot": o.rebootAndLoseAnother, "cut blue-green": o.replaceAllInOutage, "cut rolling": o.replaceOneInOutage,
 	}
 	names := slices.Sorted(maps.Keys(operations))
 
@@ -123,6 +126,97 @@ func (o *operator) replaceInTurn() {
 	}
 }
 
+func (o *operator) replaceAllInOutage() {
+	old := o.running()
+	o.grow(3 + o.rng.Intn(2))
+	o.stopInOutage(old...)
+}
+
+// replaceOneInOutage may also cut the network while the new replica joins.
+func (o *operator) replaceOneInOutage() {
+	old := o.pick(1)
+	o.start(o.provision(1)...)
+	if o.rng.Intn(2) == 0 {
+		<-o.cutOff(o.upTo(50), o.upTo(30_000))
+	}
+
+	o.awaitReady()
+	o.stopInOutage(old...)
+}
+
+// stopInOutage leaves three ready replicas, so the quorum must survive. The outage begins before the stops, while the
+// new replicas still count as recently heard, or at any stage of the handover.
+func (o *operator) stopInOutage(old ...*replica) {
+	var headStart, delay time.Duration
+	if o.rng.Intn(2) == 0 {
+		headStart = o.upTo(12_000) >> o.rng.Intn(8)
+	} else {
+		delay = o.upTo(2000) >> o.rng.Intn(8)
+	}
+
+	healed := o.cutOff(delay, o.upTo(30_000))
+	time.Sleep(headStart)
+	errs := o.tryStop(gracefully, old...)
+	<-healed
+
+	// A replica that is cut off need not wait if the others can do without it. It then keeps its vote.
+	o.t.Logf("stopping %v: %v", old, errs)
+	o.expectWrites()
+	o.expectThreeVoters()
+	o.followQuorumAdvice()
+}
+
+// cutOff separates any subset of the replicas from the rest, and in half of the cases also from each other.
+func (o *operator) cutOff(delay, length time.Duration) (healed <-chan struct{}) {
+	names := namesOf(o.pick(1 + o.rng.Intn(len(o.running()))))
+	groups := [][]string{names}
+	if o.rng.Intn(2) == 0 {
+		groups = slices.Collect(slices.Chunk(names, 1))
+	}
+	o.t.Logf("%s: cutting off %v in %v, for %v", time.Now().Format("04:05.000"), groups, delay, length)
+
+	done := make(chan struct{})
+	time.AfterFunc(delay, func() {
+		o.network.Partition(groups...)
+		time.Sleep(length)
+		o.network.Heal()
+		close(done)
+	})
+	return done
+}
+
+// linger leaves stopped replicas away for a moment, or for about DeadAfter. No timer may take three voters to two.
+func (o *operator) linger() {
+	pause := o.upTo(3000)
+	if o.rng.Intn(4) > 0 {
+		pause = deadAfter - 2*time.Second + o.upTo(15_000)
+	}
+
+	o.t.Logf("pausing for %v", pause)
+	time.Sleep(pause)
+	o.expectThreeVoters()
+}
+
+// rebootAndLoseAnother ends with only one replica down, which a cluster survives however the two have stopped.
+func (o *operator) rebootAndLoseAnother() {
+	takeDown := func(r *replica) {
+		if o.rng.Intn(3) == 0 {
+			o.crash(r)
+		} else {
+			o.stop(gracefully, r)
+		}
+	}
+
+	picked := o.pick(2)
+	takeDown(picked[0])
+	o.linger()
+	takeDown(picked[1])
+
+	o.start(picked[0])
+	o.expectWrites()
+	o.start(picked[1])
+}
+
 func (o *operator) rescale() {
 	want, have := 1+o.rng.Intn(9), len(o.running())
 	switch {
@@ -147,10 +241,17 @@ func (o *operator) restartSome() {
 	o.start(some...)
 }
 
-// stopAll starts the cluster again with one replica missing.
+// stopAll may stop some replicas long before the others. It starts the cluster again with one replica missing.
 func (o *operator) stopAll() {
 	all := o.pick(len(o.running()))
-	o.stop(gracefully, all...)
+	early := o.rng.Intn(3)
+	if early > 0 {
+		o.stop(gracefully, all[:early]...)
+		o.linger()
+	}
+	o.stop(gracefully, all[early:]...)
+
+	o.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	o.start(all[1:]...)
 	o.expectWrites()
 	o.start(all[0])
@@ -194,7 +295,15 @@ func (o *operator) sleepThroughGrowth() {
 	time.Sleep(12 * time.Second)
 	o.expectWrites()
 
-	minority := old[1 : 1+(min(5, o.leader().store.Stats().Voters)-1)/2]
+	// Five replicas have all the voters that the setting allows.
+	o.eventually("promoting", func(context.Context) error {
+		if voters := o.leader().store.Stats().Voters; voters != o.config.Voters {
+			return fmt.Errorf("there are %d voters", voters)
+		}
+		return nil
+	})
+
+	minority := old[1 : 1+o.config.Voters/2]
 	o.crash(minority...)
 	o.start(old[0])
 	o.expectWrites()
