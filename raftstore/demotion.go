@@ -66,7 +66,7 @@ func (pm *peerManager) observeMembers() {
 	isStoppingVoter := func(c autopilot.PeerStatus) bool { return c.YieldsVote && slices.Contains(voters, c.ID) }
 	isStopping := n.yieldsVote.Load() || n.retiring.Load() > 0 ||
 		slices.ContainsFunc(pm.bootstrapper.RecentPeers(), isStoppingVoter)
-	pm.attendance.Observe(n.autopilotServers(), seats, at, isStopping)
+	pm.attendance.Observe(n.id, n.autopilotServers(), seats, at, isStopping)
 }
 
 // awaitHandover gathers the facts for autopilot.Timing.DecideStop until that ends the wait.
@@ -115,7 +115,7 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 
 // awaitAnnouncement lets the distant voters learn that a standby stops, or else they would wait for it at their stop.
 func (pm *peerManager) awaitAnnouncement(ctx context.Context, announced func() bool) {
-	pm.life.pollFor(ctx, pm.node.probeTimeout(pm.node.Voters()), announced)
+	pm.life.pollFor(ctx, pm.attendance.OutageAfter, announced)
 }
 
 func (pm *peerManager) describeStop(ctx context.Context, began, changedAt time.Time) autopilot.Stop {

@@ -98,6 +98,28 @@ func TestServersAreReplacedBlueGreen(t *testing.T) {
 	}
 }
 
+func TestServersAreReplacedDuringAnOutage(t *testing.T) {
+	scale.Gate(t)
+
+	blue, green := []string{"n1", "n2", "n3"}, []string{"m1", "m2", "m3"}
+	for name, groups := range map[string][][]string{"of all": {{"n1"}, {"n2"}, {"n3"}}, "of the new ones": {green}} {
+		t.Run(name, func(t *testing.T) {
+			atTokenSite(t, func(s *tokenSite) {
+				s.startTogether(s.openThree(), green...)
+				s.network.Partition(groups...)
+				time.AfterFunc(3*failover, s.network.Heal)
+
+				// A server that cannot announce its shutdown says so, and hands over all the same.
+				s.stopTogether(func(n *cluster.Node, ctx context.Context) error {
+					_ = n.GracefulStop(ctx)
+					return nil
+				}, blue...)
+				check(t, s.nodes["m1"].Store.WaitReady(s.limited(time.Minute)))
+			})
+		})
+	}
+}
+
 func TestWholeClusterStopsGracefullyAndStartsWithoutOneServer(t *testing.T) {
 	scale.Gate(t)
 

@@ -26,7 +26,7 @@ type attendee struct {
 
 // Observe notes the members, and the seats that a leader has reported at a time. isStopping says whether this node or
 // a running voter is about to stop. Call Observe periodically while there is a leader.
-func (a *Attendance) Observe(servers []Server, seats []Seat, at time.Time, isStopping bool) {
+func (a *Attendance) Observe(self datadir.NodeID, servers []Server, seats []Seat, at time.Time, isStopping bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
@@ -40,6 +40,10 @@ func (a *Attendance) Observe(servers []Server, seats []Seat, at time.Time, isSto
 		a.calmAt = at
 	}
 
+	// To a node that has just joined or started, long silent members are new too.
+	own, isEstablished := a.members[self]
+	isEstablished = isEstablished && !own.wasLearner
+
 	for _, m := range servers {
 		member, isKnown := a.members[m.ID]
 		member.wasLearner = !m.Voter || member.wasLearner && isStopping
@@ -47,7 +51,7 @@ func (a *Attendance) Observe(servers []Server, seats []Seat, at time.Time, isSto
 		switch {
 		case slices.ContainsFunc(seats, func(s Seat) bool { return s.ID == m.ID && s.Standing != UnhealthyVoter }):
 			member.awaitedUntil = at.Add(a.QuorumGrace - a.StatusTTL) // a seat outlasts its node by StatusTTL
-		case !isKnown:
+		case !isKnown && isEstablished:
 			member.awaitedUntil = at.Add(a.StandbyGrace) // it can be ready before the first report lists it
 		}
 

@@ -1,0 +1,216 @@
+package scenarios
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+)
+
+func withVoters(n int) raftstoretest.Option {
+	return raftstoretest.Configure(func(c *raftstore.Config) { c.Voters, c.DeadAfter = n, time.Minute })
+}
+
+// expectStop expects that a graceful stop without a deadline ends with want, and takes between least and most.
+func (d *deployment) expectStop(name string, want error, least, most time.Duration) {
+	d.t.Helper()
+	began := time.Now()
+	err := d.Node(name).GracefulStop(d.t.Context())
+	if took := time.Since(began); !errors.Is(err, want) || took < least || took > most {
+		d.t.Errorf("stopping %s took %v, with %v; want %v to %v, with %v", name, took, err, least, most, want)
+	}
+	if err != nil && !strings.Contains(err.Error(), "keep its directory") {
+		d.t.Errorf("the error has no advice: %v", err)
+	}
+	d.Crash(name)
+}
+
+func TestVoterThatRebootsSlowlyKeepsItsVote(t *testing.T) {
+	scale.Gate(t)
+
+	deploy(t, 3, func(d *deployment) {
+		d.stop(gracefully, "n2")
+		time.Sleep(2 * time.Minute)
+
+		d.Crash("n1")
+		d.Restart("n2")
+		d.expectWrites()
+	}, withVoters(5))
+}
+
+func TestBlueGreenOutlastsAnOutage(t *testing.T) {
+	scale.Gate(t)
+
+	blue, green := []string{"n0", "n1", "n2"}, []string{"n3", "n4", "n5"}
+	for name, groups := range map[string][][]string{
+		"each old replica is alone": {{"n0"}, {"n1"}, {"n2"}},
+		"the new ones are cut off":  {green},
+		"the zones are apart":       {{"n0", "n3"}, {"n1", "n4"}},
+	} {
+		for _, voters := range []int{3, 5} {
+			for _, stopAfter := range []time.Duration{0, 12 * time.Second} {
+				t.Run(fmt.Sprint(name, ", ", voters, " voters, after ", stopAfter), func(t *testing.T) {
+					deploy(t, 3, func(d *deployment) {
+						d.grow(3)
+						d.Partition(groups...)
+						time.AfterFunc(30*time.Second, d.Heal)
+
+						time.Sleep(stopAfter)
+						d.stop(gracefully, blue...)
+						d.expectWrites()
+					}, withVoters(voters))
+				})
+			}
+		}
+	}
+}
+
+func TestLaterStopWaitsWithAnEarlierOne(t *testing.T) {
+	scale.Gate(t)
+
+	deploy(t, 3, func(d *deployment) {
+		d.grow(3)
+		d.Partition([]string{"n3", "n4", "n5"})
+		time.AfterFunc(40*time.Second, d.Heal)
+
+		d.stop(gracefully, "n0")
+		d.stop(func(s *raftstore.Store, ctx context.Context) error {
+			if s.Stats().Name == "n2" {
+				time.Sleep(25 * time.Second)
+			}
+			return s.GracefulStop(ctx)
+		}, "n1", "n2")
+		d.expectWrites()
+	}, withVoters(3))
+}
+
+func TestStopWaitsOnlyForARecentStandby(t *testing.T) {
+	scale.Gate(t)
+
+	deploy(t, 4, func(d *deployment) {
+		d.Crash("n3")
+		time.Sleep(17 * time.Second)
+		for _, name := range d.running() {
+			d.expectStop(name, nil, 0, 5*time.Second)
+		}
+	}, withVoters(3))
+
+	// The first stop is the second failure.
+	deploy(t, 4, func(d *deployment) {
+		time.Sleep(time.Second)
+		d.Crash("n3")
+		d.Crash("n0")
+		time.Sleep(13 * time.Second)
+		d.expectStop("n1", raftstore.ErrNoMajority, time.Minute, 65*time.Second)
+	}, withVoters(3))
+}
+
+func TestDistantVotersLearnThatAStandbyStops(t *testing.T) {
+	scale.Gate(t)
+
+	deploy(t, 4, func(d *deployment) {
+		leader := d.Leader().Stats().Name
+		for _, name := range d.running()[:3] {
+			if name != leader {
+				d.Delay("n3", name, 200*time.Millisecond)
+				d.Delay(name, "n3", 200*time.Millisecond)
+			}
+		}
+
+		d.stop(gracefully, "n3")
+		for _, name := range d.running() {
+			d.expectStop(name, nil, 0, 5*time.Second)
+		}
+	}, withVoters(3))
+}
+
+func TestStopIsPromptAfterALostQuorum(t *testing.T) {
+	scale.Gate(t)
+
+	for _, c := range []struct {
+		replicas, lost int
+		want           error
+	}{{3, 2, nil}, {4, 2, raftstore.ErrNoLeader}, {5, 3, raftstore.ErrNoLeader}} {
+		deploy(t, 3, func(d *deployment) {
+			d.grow(c.replicas - 3)
+			for _, name := range d.running()[:c.lost] {
+				d.Crash(name)
+			}
+
+			time.Sleep(20 * time.Second)
+			d.expectStop(d.running()[0], c.want, 0, 2*time.Second)
+		})
+	}
+}
+
+func TestStopsWithTwoOfFiveDown(t *testing.T) {
+	scale.Gate(t)
+
+	withTwoDown := func(test func(*deployment)) {
+		deploy(t, 5, func(d *deployment) {
+			d.Crash("n0")
+			d.Crash("n1")
+			time.Sleep(20 * time.Second)
+			test(d)
+		})
+	}
+
+	withTwoDown(func(d *deployment) {
+		began := time.Now()
+		d.stop(gracefully, d.running()...)
+		if took := time.Since(began); took > 5*time.Second {
+			d.t.Errorf("stopping the rest took %v", took)
+		}
+	})
+	withTwoDown(func(d *deployment) { d.expectStop("n2", raftstore.ErrNoMajority, time.Minute, 65*time.Second) })
+}
+
+func TestStandbyVotesBeforeAForgottenLeaderIsRemoved(t *testing.T) {
+	deploy(t, 3, func(d *deployment) {
+		d.grow(1)
+		old := d.Leader().Stats().Name
+		d.Stop(old)
+
+		d.check("forgetting", d.Node("n3").Forget(d.within(8*time.Second), old))
+		d.expectVoters(3)
+	})
+}
+
+func TestAdviceToWaitEndsIfWaitingDoesNotHelp(t *testing.T) {
+	scale.Gate(t)
+
+	deploy(t, 2, func(d *deployment) {
+		leader := d.Leader()
+		d.Add(nil)
+		time.Sleep(2 * time.Second)
+		if advice := leader.Quorum().Advice(); advice != "Wait until n2 votes." {
+			d.t.Errorf("at first: %s", advice)
+		}
+
+		for range 10 {
+			d.Kill("n2")
+			d.Restart("n2")
+			time.Sleep(3 * time.Second)
+		}
+
+		q, err := leader.CheckQuorum(d.within(time.Minute))
+		d.check("checking the quorum", err)
+		isStalled := slices.Contains(q.Problems, raftstore.QuorumProblem{Cause: raftstore.CauseStalled, Node: "n2"})
+		if !isStalled || strings.Contains(q.Advice(), "Wait") {
+			d.t.Errorf("of a replica that keeps restarting: %v, %s", q.Problems, q.Advice())
+		}
+
+		d.awaitReady()
+		time.Sleep(10 * time.Second)
+		if advice := leader.Quorum().Advice(); advice != "" {
+			d.t.Errorf("at last: %s", advice)
+		}
+	})
+}
