@@ -76,10 +76,7 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 	voters, changedAt := n.Voters(), began
 
 	// Any member may lead once this node has stopped. The responses tell which of the members stay.
-	announced, announcedAt := pm.bootstrapper.AnnounceToMembers(), began
-	if !slices.Contains(voters, n.id) {
-		defer pm.awaitAnnouncement(ctx, announced)
-	}
+	isAnnounced, announcedAt := pm.bootstrapper.AnnounceToMembers(), began
 
 	for {
 		pm.wakeup.wakeLoop() // it tells the leader
@@ -96,6 +93,10 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 		var err error
 		switch pm.attendance.DecideStop(stop) {
 		case autopilot.MayStop:
+			// A distant voter that has not heard of this stop would take this node for a standby, and wait for it.
+			if !stop.Votes {
+				pm.life.pollFor(ctx, pm.attendance.OutageAfter, isAnnounced)
+			}
 			return nil
 		case autopilot.KeepWaiting:
 			err = pm.pause(ctx)
@@ -111,11 +112,6 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 			return fmt.Errorf("raftstore: giving up the vote: %w%s", err, adviseAfterStop(stop))
 		}
 	}
-}
-
-// awaitAnnouncement lets the distant voters learn that a standby stops, or else they would wait for it at their stop.
-func (pm *peerManager) awaitAnnouncement(ctx context.Context, announced func() bool) {
-	pm.life.pollFor(ctx, pm.attendance.OutageAfter, announced)
 }
 
 func (pm *peerManager) describeStop(ctx context.Context, began, changedAt time.Time) autopilot.Stop {

@@ -17,7 +17,8 @@ func TestLaggingVoterIsStalledUnlessItGetsCloser(t *testing.T) {
 		for second := range 60 {
 			q := Quorum{[]Seat{{id, UnhealthyVoter}}, []proof.Finding{{Cause: proof.Lagging, Node: id}}}
 			p.MarkStalled(&q, View{
-				Now: start.Add(time.Duration(second) * time.Second), Self: PeerStatus{Applied: uint64(5000 + 100*second)},
+				Now:          start.Add(time.Duration(second) * time.Second),
+				Self:         PeerStatus{Applied: uint64(5000 + 100*second)},
 				LastStatuses: map[datadir.NodeID]PeerStatus{id: {Applied: uint64((100 + gain) * second)}},
 			})
 

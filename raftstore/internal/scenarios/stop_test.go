@@ -94,7 +94,8 @@ func TestLaterStopWaitsWithAnEarlierOne(t *testing.T) {
 func TestStopWaitsOnlyForARecentStandby(t *testing.T) {
 	scale.Gate(t)
 
-	deploy(t, 4, func(d *deployment) {
+	deploy(t, 3, func(d *deployment) {
+		d.grow(1)
 		d.Crash("n3")
 		time.Sleep(17 * time.Second)
 		for _, name := range d.running() {
@@ -103,7 +104,8 @@ func TestStopWaitsOnlyForARecentStandby(t *testing.T) {
 	}, withVoters(3))
 
 	// The first stop is the second failure.
-	deploy(t, 4, func(d *deployment) {
+	deploy(t, 3, func(d *deployment) {
+		d.grow(1)
 		time.Sleep(time.Second)
 		d.Crash("n3")
 		d.Crash("n0")
@@ -112,7 +114,7 @@ func TestStopWaitsOnlyForARecentStandby(t *testing.T) {
 	}, withVoters(3))
 }
 
-func TestDistantVotersLearnThatAStandbyStops(t *testing.T) {
+func TestDistantVotersLearnOfAStop(t *testing.T) {
 	scale.Gate(t)
 
 	deploy(t, 4, func(d *deployment) {
