@@ -26,8 +26,16 @@ func TestBackupLocalHasTheWholeLog(t *testing.T) {
 				mustPut(t, ctx, c.Node(survivor), "in the snapshot", "v", raftstore.TTL(time.Hour))
 				raftstore.SnapshotAndEmptyLog(t, c.Node(survivor))
 				c.Crash(third)
-				c.Delay(leader, survivor, 50*time.Millisecond)
+				c.Delay(survivor, leader, 100*time.Millisecond)
 				time.Sleep(time.Second)
+
+				// The link fails while the survivor's response is on its way.
+				go func(s *raftstore.Store) {
+					for !raftstore.HasUnappliedCommands(s) && ctx.Err() == nil {
+						time.Sleep(10 * time.Millisecond)
+					}
+					c.Cut(leader, survivor)
+				}(c.Node(survivor))
 
 				acknowledged := mustPut(t, ctx, c.Node(leader), "last", "v")
 				c.Crash(leader)

@@ -18,11 +18,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// Config configures a node. Name and Dir are required. To form a cluster, set Founders or else BootstrapExpect. To
-// find peers, set Join or call [Store.Discover].
+// Config configures a node. Dir is required, and at first Name. To form a cluster, set Founders or else
+// BootstrapExpect. To find peers, set Join or call [Store.Discover].
 type Config struct {
-	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. Required. A node
-	// that joins while another with its name runs never votes: see [NoticeNameConflict].
+	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. A node that joins
+	// while another with its name runs never votes: see [NoticeNameConflict]. Required for a new directory. Default:
+	// the name of the node that has used Dir, which [Stats.Name] reports.
 	Name string
 	// Dir is the node's data directory, which is created if it is missing. Required. A node that lost its directory
 	// rejoins under the same name as a new peer, and does not vote until it has caught up.
@@ -63,6 +64,9 @@ type Config struct {
 	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
 	// all its addresses, and is looked up again while no leader is known. (With a custom Network, the lookup needs a
 	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.)
+	//
+	// A node without data joins only a cluster that Join or discovery leads to, or that has a voter with its name. With
+	// neither setting, or with only its own address in Join, the node joins any cluster that calls it.
 	Join []string
 	// Learner makes this node a read replica that never votes. A learner serves reads and forwards writes. Open fails
 	// if the node is already a voter. If Learner is cleared later, the node can become a voter.
@@ -184,6 +188,17 @@ type Config struct {
 
 // setDefaults fills in the defaults and reports all invalid fields.
 func (c *Config) setDefaults() error {
+	if c.FS == nil {
+		c.FS = wal.OS()
+	}
+	if c.Name == "" && c.Dir != "" {
+		name, err := datadir.ReadNodeName(c.FS, c.Dir)
+		if err != nil {
+			return fmt.Errorf("raftstore: finding the node's name in %s: %w", c.Dir, classifyStorageError(err))
+		}
+		c.Name = name
+	}
+
 	faults := validation.FieldErrors{Object: "raftstore.Config"}
 	faults.Check("Name", datadir.CheckNodeName(c.Name))
 	if c.Dir == "" {
@@ -201,9 +216,6 @@ func (c *Config) setDefaults() error {
 	}
 	if c.Now == nil {
 		c.Now = time.Now
-	}
-	if c.FS == nil {
-		c.FS = wal.OS()
 	}
 	if c.FS == wal.OS() {
 		faults.MakeAbsolute("Dir", &c.Dir)

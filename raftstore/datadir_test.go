@@ -198,3 +198,24 @@ func TestLostLog(t *testing.T) {
 		}
 	})
 }
+
+func TestEmptyNameIsTheNameInTheDirectory(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 1)
+		mustPut(t, ctx, c.Any(), "k", "v")
+		c.Stop("n0")
+
+		cfg := dirOf(c, "n0")
+		cfg.Name, cfg.Network = "", c.Network("n0")
+		s := openStore(t, cfg)
+		wantValue(t, ctx, s, "k", "v")
+		if got := s.Stats().Name; got != "n0" {
+			t.Errorf("the node's name is %q", got)
+		}
+
+		cfg.Dir = "new"
+		if _, err := raftstore.Open(cfg); fmt.Sprint(fieldErrorPaths(err)) != "[Name]" {
+			t.Errorf("a new directory without a name: %v", err)
+		}
+	})
+}

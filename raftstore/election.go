@@ -31,10 +31,10 @@ type Leader struct {
 }
 
 // Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing
-// leadership Lead campaigns again. It also does if f fails for a lost lock or quorum before the context ends: with
-// ErrNoLeader or ErrUnknownOutcome after a timeout, or because [Held.Fence] no longer holds. If f returns anything
-// else, Lead resigns and returns that. When ctx ends, Lead waits for f and returns nil. [Store.Shutdown] cancels f too,
-// and Lead then returns clusterparts.ErrClosed.
+// leadership Lead logs a warning, pauses for a heartbeat timeout, and campaigns again. It also does if f fails for a
+// lost lock or quorum before the context ends: with ErrNoLeader or ErrUnknownOutcome after a timeout, or because
+// [Held.Fence] no longer holds. If f returns anything else, Lead resigns and returns that. When ctx ends, Lead waits
+// for f and returns nil. [Store.Shutdown] cancels f too, and Lead then returns clusterparts.ErrClosed.
 //
 // Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. Lead
 // retries after all other errors, including ErrQuota, and logs a warning, which is not repeated until the error changes
@@ -69,7 +69,10 @@ func leadUntilDone(
 			return life.stopReason()
 		case errors.Is(err, errShuttingDown): // a retirement may still fail
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
-		case led && (h.Err() != nil || errors.Is(err, errFenced)): // lost
+		case led && (h.Err() != nil || errors.Is(err, errFenced)):
+			// The cause may recur immediately, as when f ends its own lease, and each campaign writes to the log.
+			life.log.Warn("leadership is lost; campaigning again", "name", name)
+			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && isQuorumTimeout(err):
 			life.log.Warn("the leader's work has found no quorum; campaigning again", "name", name, "error", err)
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())

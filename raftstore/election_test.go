@@ -389,3 +389,26 @@ func TestCampaignGivesUp(t *testing.T) {
 		}
 	})
 }
+
+func TestLeadPausesAfterItLosesItsLock(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		s := raftstoretest.New(t, 1).Any()
+		limited, cancel := context.WithTimeout(ctx, 1900*time.Millisecond)
+		defer cancel()
+
+		terms := 0
+		err := s.Lead(limited, "job", nil, func(ctx context.Context, h *raftstore.Held) error {
+			terms++
+			if terms > 20 {
+				cancel()
+			}
+
+			_ = s.Revoke(ctx, h.Lease())
+			_, err := s.Put(ctx, "k", nil, raftstore.If(h.Fence()))
+			return err
+		})
+		if err != nil || terms < 2 || terms > 4 {
+			t.Errorf("Lead has run its function %d times, and returns %v", terms, err)
+		}
+	})
+}

@@ -35,6 +35,7 @@ type peerManager struct {
 	wakeup          wakeup // for runPeerLoop
 	invalidHints    atomic.Uint64
 	discoveryStatus atomic.Pointer[func() DiscoveryStatus]
+	isDiscovering   atomic.Bool // Discover has been called
 	hasDiscovered   atomic.Bool // a watch of peers has synced
 	startedAt       atomic.Pointer[time.Time]
 
@@ -78,6 +79,7 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
 	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
 	pm.bootstrapper.EmptySeeds = func() []string { return pm.askDiscovery().EmptySeeds }
+	pm.bootstrapper.HasDiscovery = pm.hasDiscovery
 	pm.bootstrapper.IsDiscoveryPending = pm.isDiscoveryPending
 	pm.startedAt.Store(new(time.Now()))
 

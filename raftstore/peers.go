@@ -87,6 +87,7 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 	stopped := context.AfterFunc(s.life.ctx, func() { cancel(s.life.stopReason()) })
 	defer stopped()
 
+	s.peers.isDiscovering.Store(true)
 	err := s.peers.followDiscovery(ctx, peers(ctx))
 	if s.life.isStopping() {
 		return s.life.stopReason()
@@ -125,6 +126,11 @@ func (pm *peerManager) askDiscovery() DiscoveryStatus {
 		return (*status)()
 	}
 	return DiscoveryStatus{}
+}
+
+func (pm *peerManager) hasDiscovery() bool {
+	status := pm.discoveryStatus.Load()
+	return pm.node.cfg.AwaitDiscovery || pm.isDiscovering.Load() || status != nil && *status != nil
 }
 
 func (pm *peerManager) isDiscoveryPending() bool {

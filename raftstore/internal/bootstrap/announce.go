@@ -90,6 +90,11 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 		reply(rpc.Refused, []byte("another cluster"))
 		return
 	}
+	if b.isStranger(c) {
+		b.noteRejectedCaller(c)
+		reply(rpc.Refused, []byte("looks for another cluster"))
+		return
+	}
 
 	leader, leads := b.Node.Leader()
 	isNews := c.ID != me.ID && b.recordPeerStatus(c, me)
@@ -134,7 +139,7 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 	}
 
 	me := b.Node.OwnStatus()
-	if d.End() != nil || c.ID == me.ID || c.ID != by {
+	if d.End() != nil || c.ID == me.ID || c.ID != by || b.isStranger(c) {
 		return
 	}
 

@@ -1,7 +1,8 @@
 // Package bootstrap discovers peers and forms a cluster exactly once.
 //
 // announce.go exchanges the status of nodes, rules.go has the decisions of the protocol without I/O, and protocol.go
-// sends and handles its messages. outage.go advises the operator of a node that finds no majority.
+// sends and handles its messages. strangers.go decides whom a node without a cluster listens to. outage.go advises the
+// operator of a node that finds no majority.
 package bootstrap
 
 import (
@@ -42,7 +43,7 @@ type Bootstrapper struct {
 	Logger   *slog.Logger
 
 	Join     []string               // seed addresses
-	Founders []string               // only to explain why this node waits
+	Founders []string               // the names of the nodes that form the cluster, if they are known
 	MayVote  func(name string) bool // only such nodes have a say in membership
 	OnChange func()                 // called when a peer's status or this node's cluster has changed
 
@@ -52,6 +53,8 @@ type Bootstrapper struct {
 	SilentSeeds func() []string
 	// EmptySeeds returns the addresses that need not respond, since the discovery source has found no cluster there.
 	EmptySeeds func() []string
+	// HasDiscovery reports whether the node has a discovery source, or is set to wait for one.
+	HasDiscovery func() bool
 	// IsDiscoveryPending reports whether a discovery source has yet to list the peers that it knows.
 	IsDiscoveryPending func() bool
 
@@ -67,6 +70,8 @@ type Bootstrapper struct {
 	mu            sync.Mutex
 	leaderKnownAt time.Time // or the node's start; see TrackOutage
 	seedsSilentAt time.Time // when SilentSeeds last returned any
+
+	strangerLoggedAt time.Time
 }
 
 // RecentPeers returns the statuses received within StatusTTL, sorted by ID.

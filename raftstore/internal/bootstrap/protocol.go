@@ -109,6 +109,11 @@ func (b *Bootstrapper) HandleAccept(body []byte, reply rpc.ReplyFunc) {
 		return
 	}
 
+	if b.hasStranger(p) {
+		reply(rpc.Refused, []byte("has other founders"))
+		return
+	}
+
 	self, recent := b.Node.OwnStatus(), b.RecentPeers()
 
 	// The proposer may have other seeds. It asks again on its next tick.

@@ -132,6 +132,21 @@ func OpenIdentity(fsys wal.FS, dir, name, cluster string) (*IdentityFile, error)
 	return f, nil
 }
 
+// ReadNodeName returns the name of the node that has used a directory, or "" if none has. It needs no lock, since the
+// file is replaced atomically.
+func ReadNodeName(fsys wal.FS, dir string) (string, error) {
+	b, err := readSmallFile(fsys, filepath.Join(dir, "node"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	if err != nil {
+		return "", err
+	}
+
+	i, err := decodeIdentity(b)
+	return i.ID.Name(), err
+}
+
 func (f *IdentityFile) identityPath() string { return filepath.Join(f.dir, "node") }
 
 // Get returns the identity. Its Proposal must not be modified.
