@@ -261,6 +261,32 @@ func TestAnyMixOfSitesKeepsUp(t *testing.T) {
 	}
 }
 
+// After an outage the limit of a request starts from nothing. Then the distant voter has to complete the quorum.
+func TestDistantVoterRecoversUnderLoad(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		c := newDistantCluster(t, "001", 400*time.Millisecond)
+		c.growTo(3)
+		time.Sleep(5 * time.Second)
+		c.transferTo(0)
+		c.load(2000)
+
+		time.Sleep(time.Second)
+		c.network.Partition([]string{"c"})
+		time.Sleep(4 * time.Second)
+		c.network.Heal()
+		time.Sleep(10 * time.Second)
+		c.expectSteady(3)
+
+		c.stores[1].Close()
+		began := time.Now()
+		if _, err := c.stores[0].Put(t.Context(), "k", nil); err != nil || time.Since(began) > 3*c.roundTrip {
+			t.Errorf("without the near follower, a put took %v: %v", time.Since(began), err)
+		}
+	})
+}
+
 // A successor that first has to connect to the voters must not lose to one that is near the old leader.
 func TestTransferToDistantVoter(t *testing.T) {
 	scale.Gate(t)

@@ -64,7 +64,7 @@ func (t *Transport) extendBatch(to datadir.NodeID, q *raft.AppendEntriesRequest)
 }
 
 // sendBatch makes one attempt to send q, of whose entries Raft has chosen the first own. It adapts the follower's limit
-// so that a request takes at most half of its timeout. A fixed limit would time out for ever on a narrow link.
+// so that a request takes about half of its timeout. A fixed limit would time out for ever on a narrow link.
 func (t *Transport) sendBatch(
 	to datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, own int,
 ) error {
@@ -85,7 +85,8 @@ func (t *Transport) sendBatch(
 
 	// The time includes the round trip and the sync, so the estimate is too low for a small request. Such a request
 	// therefore never lowers the limit.
-	target := (t.cfg.RPCTimeout + LossRoundTrips*t.cfg.RPC.SlowRoundTrip(to)) / 2
+	roundTrip := min(t.cfg.RPC.TrafficWith(to).RoundTrip(), t.cfg.RPCTimeout/2)
+	target := (t.cfg.RPCTimeout + LossRoundTrips*roundTrip) / 2
 	estimate := int64(min(float64(requestBytes(q))*float64(target)/float64(took), MaxBatchBytes))
 	t.progress.withPeer(to, func(p *followerProgress) {
 		if took <= target {
