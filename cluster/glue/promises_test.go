@@ -11,6 +11,7 @@ import (
 const (
 	deadAfter     = time.Minute
 	stopDeadline  = 90 * time.Second
+	longestOutage = 30 * time.Second
 	recentlyHeard = 15 * time.Second // for so long, a silent standby counts
 	noticeTime    = 3 * time.Second  // a replica knows by then that another is silent
 	promptly      = 10 * time.Second // an election, and a handover or the insight that there is no quorum
@@ -285,9 +286,10 @@ func (r *rollout) release(x *replica) {
 	}
 }
 
-// releaseDead applies DeadAfter, which needs a quorum. The first leader may have to be elected.
+// releaseDead applies DeadAfter, which needs a quorum, and perhaps an election first. A stop is judged by the members
+// that it began with.
 func (r *rollout) releaseDead() {
-	if !r.isWithinTolerance() || r.outage.lastsBeyond(time.Now()) {
+	if !r.isWithinTolerance() || r.outage.lastsBeyond(time.Now()) || len(r.stopping()) > 0 {
 		r.servesSince = time.Now()
 	}
 
@@ -407,15 +409,23 @@ func (r *rollout) judgeStop(x *replica, err error) {
 	}
 }
 
+// hasSaidItStops is false if an outage may have kept the others from hearing it.
+func (r *rollout) hasSaidItStops(x *replica) bool {
+	return r.fates[x].hasBeenStopped && !r.outage.lastsBeyond(r.fates[x].leftAt)
+}
+
 // limitOfStop returns for how long a stop has gone on without a reason, and for how long it may.
 func (r *rollout) limitOfStop(x *replica) (waited, limit time.Duration) {
 	f := r.fates[x]
 	isQuorumAtStake := 2*len(r.expectedToStay(f.votersBefore, x)) <= len(f.votersBefore)
-	mayTakeOver := r.those(func(y *replica, other *fate) bool {
-		hasSaidItStops := other.hasBeenStopped && !r.outage.lastsBeyond(other.leftAt)
+	mayTakeOver := r.those(func(y *replica, _ *fate) bool {
 		isLongDead := r.silenceOf(y, x) > recentlyHeard && y.isDown()
-		return !slices.Contains(f.votersBefore, y) && y != x && !hasSaidItStops && !isLongDead
+		return !slices.Contains(f.votersBefore, y) && y != x && !r.hasSaidItStops(y) && !isLongDead
 	})
+
+	isMissed := func(y *replica) bool {
+		return y.isDown() && r.silenceOf(y, x) <= recentlyHeard && !r.hasSaidItStops(y)
+	}
 
 	switch {
 	case len(mayTakeOver) > 0 && isQuorumAtStake && len(r.missing()) > 0:
@@ -423,6 +433,9 @@ func (r *rollout) limitOfStop(x *replica) (waited, limit time.Duration) {
 	case len(f.votersBefore) > 3 && isQuorumAtStake && len(r.staying()) > 0:
 		// RequestDemotion waits while the other voters that are up would be no quorum.
 		return 0, stopDeadline
+	case len(f.votersBefore) > 3 && isQuorumAtStake && slices.ContainsFunc(f.votersBefore, isMissed):
+		// All that are up stop. But the others may only be cut off, for as long as an outage that is to be survived.
+		return time.Since(f.leftAt), longestOutage + promptly
 	case len(mayTakeOver) > 0 || len(f.votersBefore) > 3:
 		return min(time.Since(f.leftAt), time.Since(r.disturbedAt)), promptly
 	}
