@@ -88,6 +88,9 @@ type trial struct {
 	t        *testing.T
 	replicas []*replica
 	load     *Load
+
+	site   *site.Site
+	secret string
 }
 
 func startTrial(t *testing.T, program string) *trial {
@@ -95,18 +98,23 @@ func startTrial(t *testing.T, program string) *trial {
 	must(t, err)
 	t.Cleanup(func() { must(t, s.Close()) })
 
-	tr := &trial{t: t}
-	secret := rand.Text()
+	tr := &trial{t: t, site: s, secret: rand.Text()}
+	tr.bootUnderLoad(replicaNames)
+	return tr
+}
+
+// bootUnderLoad gives the trial new replicas and a new load. Earlier ones keep running.
+func (tr *trial) bootUnderLoad(names []string) {
+	tr.replicas = nil
 	var addrs []string
-	for _, name := range replicaNames {
-		r := bootReplica(t, s, name, secret)
+	for _, name := range names {
+		r := bootReplica(tr.t, tr.site, name, tr.secret)
 		tr.replicas = append(tr.replicas, r)
 		addrs = append(addrs, r.client.addr)
 	}
 
-	tr.load = StartLoad(t, s.Outside, 150*time.Millisecond, addrs...)
+	tr.load = StartLoad(tr.t, tr.site.Outside, 150*time.Millisecond, addrs...)
 	tr.awaitWrites(tr.replicas)
-	return tr
 }
 
 // injectAtLeaders returns the verdict on the fence.
