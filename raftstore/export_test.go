@@ -36,7 +36,9 @@ func Applied(s *Store) (index, term uint64) {
 }
 
 // HasUnappliedCommands reports whether a node's log has commands that it has not applied.
-func HasUnappliedCommands(s *Store) bool { return s.node.dir.HasCommandsAfter(s.node.fsm.View().Applied) }
+func HasUnappliedCommands(s *Store) bool {
+	return s.node.dir.HasCommandsAfter(s.node.fsm.View().Applied)
+}
 
 // LastTerm is the term of the newest entry in a node's log, committed or not.
 func LastTerm(s *Store) string { return s.node.raft.Stats()["last_log_term"] }
