@@ -1,7 +1,6 @@
 package autopilot
 
 import (
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -19,9 +18,10 @@ type Attendance struct {
 	members map[datadir.NodeID]attendee
 }
 
+// attendee says until when a stop or an outage may begin, and still wait for a member in each of the two roles.
 type attendee struct {
-	awaitedUntil time.Time // a stop or an outage that begins later does not wait for the member
-	wasLearner   bool      // at calmAt, or since
+	isVoter                  bool
+	voterUntil, standbyUntil time.Time
 }
 
 // Observe notes the members, and the seats that a leader has reported at a time. isStopping says whether this node or
@@ -30,33 +30,38 @@ func (a *Attendance) Observe(self datadir.NodeID, servers []Server, seats []Seat
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	if a.members == nil {
-		a.members = map[datadir.NodeID]attendee{}
-	}
-	maps.DeleteFunc(a.members, func(id datadir.NodeID, _ attendee) bool { return !hasServer(servers, id) })
-
 	// Voters that stop one after the other count from the first, since each may be waiting for the same standby.
 	if !isStopping {
 		a.calmAt = at
 	}
 
 	// To a node that has just joined or started, long silent members are new too.
-	own, isEstablished := a.members[self]
-	isEstablished = isEstablished && !own.wasLearner
+	isEstablished := a.members[self].isVoter
+	until := at.Add(a.QuorumGrace - a.StatusTTL) // a seat outlasts its node by StatusTTL
 
+	members := make(map[datadir.NodeID]attendee, len(servers))
 	for _, m := range servers {
 		member, isKnown := a.members[m.ID]
-		member.wasLearner = !m.Voter || member.wasLearner && isStopping
+		member.isVoter = m.Voter
 
 		switch {
-		case slices.ContainsFunc(seats, func(s Seat) bool { return s.ID == m.ID && s.Standing != UnhealthyVoter }):
-			member.awaitedUntil = at.Add(a.QuorumGrace - a.StatusTTL) // a seat outlasts its node by StatusTTL
+		case slices.Contains(seats, Seat{m.ID, HealthyVoter}):
+			member.voterUntil = until
+		case slices.Contains(seats, Seat{m.ID, Standby}), slices.Contains(seats, Seat{m.ID, Joining}):
+			member.voterUntil, member.standbyUntil = time.Time{}, until
 		case !isKnown && isEstablished:
-			member.awaitedUntil = at.Add(a.StandbyGrace) // it can be ready before the first report lists it
+			member.standbyUntil = at.Add(a.StandbyGrace) // it can be ready before the first report lists it
 		}
 
-		a.members[m.ID] = member
+		// A promotion during a stop is only half of a handover. Until the demotion, the quorum is larger than before.
+		if m.Voter && !isStopping {
+			member.standbyUntil = time.Time{}
+		}
+
+		members[m.ID] = member
 	}
+
+	a.members = members
 }
 
 // DescribeStop counts the members for a stop that began at the given time. v need not be a leader's view.
@@ -79,19 +84,21 @@ func (a *Attendance) DescribeStop(v View, began time.Time) Stop {
 		responds := isRecent && !last.ReceivedAt.Before(began)
 
 		// A member that the leader has reported since its last status has restarted.
-		awaitedUntil := last.ReceivedAt.Add(a.QuorumGrace)
-		stops := last.YieldsVote && !member.awaitedUntil.After(awaitedUntil)
-		stops = stops || !responds && d.hintFor(m.ID).State == Stopped || d.isGone(m.ID)
+		heardUntil := last.ReceivedAt.Add(a.QuorumGrace)
+		hasRestarted := member.voterUntil.After(heardUntil) || member.standbyUntil.After(heardUntil)
+		stops := last.YieldsVote && !hasRestarted || !responds && d.hintFor(m.ID).State == Stopped || d.isGone(m.ID)
 
-		wasHeard := last.ID != "" && awaitedUntil.After(a.calmAt) || member.awaitedUntil.After(a.calmAt)
+		wasHeard := last.ID != "" && heardUntil.After(a.calmAt)
+		isStandby := member.standbyUntil.After(a.calmAt)
 		if m.Voter {
-			s.countVoter(responds, stops, wasHeard)
+			s.countVoter(responds, stops, wasHeard || member.voterUntil.After(a.calmAt))
+			isStandby = isStandby && s.Voters > MinVoters
+		} else {
+			// A silent learner that was last known as a voter has been demoted, as happens when a node stops.
+			isStandby = isStandby || responds || wasHeard && member.voterUntil.IsZero()
 		}
 
-		// A promotion is half of a handover. Until the demotion, the quorum is larger than before.
-		isStandby := !m.Voter || member.wasLearner && s.Voters > MinVoters
-		mayVote := !last.Learner && !d.hintFor(m.ID).Learner
-		if isStandby && mayVote && wasHeard && !stops {
+		if isStandby && !stops && !last.Learner && !d.hintFor(m.ID).Learner {
 			s.Standbys = append(s.Standbys, m.ID.Name())
 			if !responds {
 				s.SilentStandbys++
