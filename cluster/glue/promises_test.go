@@ -43,6 +43,8 @@ type fate struct {
 	isMember bool      // it has been ready, and no promise says that it has given up its vote since
 	leftAt   time.Time // when it was killed or began to stop; zero while it runs
 
+	mayBeHeardLate bool // its last run said during the outage that it stops, which TCP delivers afterwards
+
 	// These describe a graceful stop.
 	hasBeenStopped bool
 	isStopping     bool
@@ -54,7 +56,7 @@ type fate struct {
 type outage struct {
 	from, until time.Time
 	side        map[*replica]int
-	isTotal     bool
+	isolated    map[*replica]bool // alone on their side
 }
 
 func (o outage) separates(a, b *replica, at time.Time) bool {
@@ -201,7 +203,8 @@ func (r *rollout) launch(replicas ...*replica) {
 	}
 
 	for _, x := range replicas {
-		r.fates[x] = &fate{isMember: r.fates[x].isMember}
+		last := r.fates[x]
+		r.fates[x] = &fate{isMember: last.isMember, mayBeHeardLate: last.hasBeenStopped && !r.hasSaidItStops(x)}
 		r.check("starting "+x.name, r.open(x, r.replicas))
 	}
 }
@@ -223,12 +226,12 @@ func (r *rollout) cut(target string, length time.Duration) {
 	}
 
 	now := time.Now()
-	r.outage = outage{from: now, until: now.Add(length), side: map[*replica]int{}, isTotal: target == "all"}
+	r.outage = outage{from: now, until: now.Add(length), side: map[*replica]int{}, isolated: map[*replica]bool{}}
 	var names [][]string
 	for i, group := range groups {
 		names = append(names, namesOf(group))
 		for _, x := range group {
-			r.outage.side[x] = i + 1
+			r.outage.side[x], r.outage.isolated[x] = i+1, len(group) == 1
 		}
 	}
 
@@ -326,7 +329,7 @@ func (r *rollout) hasRunningQuorum(x *replica) bool {
 // silenceOf returns for how long x had not heard another replica when its stop, or its loss of the quorum, began.
 func (r *rollout) silenceOf(other, x *replica) (silence time.Duration) {
 	began := r.fates[x].leftAt
-	if r.outage.isTotal && r.outage.from.Before(began) && r.outage.lastsBeyond(began) {
+	if r.outage.isolated[x] && r.outage.from.Before(began) && r.outage.lastsBeyond(began) {
 		began = r.outage.from
 	}
 
@@ -381,7 +384,9 @@ func (r *rollout) judgeStop(x *replica, err error) {
 
 	// Standbys that have not said that they stop.
 	standbys := slices.DeleteFunc(learners, func(y *replica) bool { return y == x || r.fates[y].hasBeenStopped })
-	isRecent := func(y *replica) bool { return r.fates[y].isMember && r.silenceOf(y, x) < recentlyHeard }
+	isRecent := func(y *replica) bool {
+		return r.fates[y].isMember && !r.fates[y].mayBeHeardLate && r.silenceOf(y, x) < recentlyHeard
+	}
 
 	staying := r.expectedToStay(voters, x)
 	isQuorumAtStake := slices.Contains(voters, x) && 2*len(staying) <= len(voters)
