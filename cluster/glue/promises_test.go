@@ -329,7 +329,7 @@ func (r *rollout) hasRunningQuorum(x *replica) bool {
 // silenceOf returns for how long x had not heard another replica when its stop, or its loss of the quorum, began.
 func (r *rollout) silenceOf(other, x *replica) (silence time.Duration) {
 	began := r.fates[x].leftAt
-	if r.outage.isolated[x] && r.outage.from.Before(began) && r.outage.lastsBeyond(began) {
+	if r.outage.isolated[x] && r.outage.from.Before(began) && !began.After(r.outage.until) {
 		began = r.outage.from
 	}
 
