@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -27,8 +28,18 @@ const (
 // stepDownWithVote is stepDown with a handover of the vote. Both run at once, since either can use up ctx. The handover
 // goes on if stepDown finds no quorum: the store knows whether that may be a short outage.
 func (s *server) stepDownWithVote(ctx context.Context) (errs []error, err error) {
+	// Gossip and the store need a moment for their own shutdown.
+	limited := ctx
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
+		reserve := min(2*s.timings.Heartbeat, time.Until(deadline)/2)
+
+		var cancel context.CancelFunc
+		limited, cancel = context.WithDeadline(ctx, deadline.Add(-reserve))
+		defer cancel()
+	}
+
 	handedOver := make(chan error)
-	go func() { handedOver <- s.handVoteToStandby(ctx) }()
+	go func() { handedOver <- s.handVoteToStandby(limited) }()
 
 	errs, err = s.stepDown(ctx)
 	return append(errs, <-handedOver), err

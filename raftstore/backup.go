@@ -212,7 +212,7 @@ func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) 
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	err = datadir.Restore(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger, st, addr)
 	if errors.Is(err, datadir.ErrNotEmpty) {
-		return info, argumentError("Config", "Dir", "is not empty")
+		return info, argumentError("Config", "Dir", "is not empty; move "+cfg.Dir+" aside")
 	}
 	if err != nil {
 		return info, fmt.Errorf("raftstore: restoring to %s: %w", cfg.Dir, classifyStorageError(err))

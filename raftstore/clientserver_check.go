@@ -16,6 +16,12 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 		return nil
 	}
 
+	// The check would wait for a leader, and most of the log may not be applied.
+	if c.Kind == callBackupLocal && !c.store.node.replica.isSynced() {
+		return fmt.Errorf("%w: %s has had no leader since it crashed, so it cannot check clients; "+
+			"back it up in its own process, or stop it and back up its directory", ErrDenied, c.store.node.cfg.Name)
+	}
+
 	err := c.checkByReplica(ctx)
 	switch c.Kind {
 	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers,

@@ -66,7 +66,7 @@ type Config struct {
 	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.)
 	//
 	// A node without data joins only a cluster that Join or discovery leads to, or that has a voter with its name. With
-	// neither setting, or with only its own address in Join, the node joins any cluster that calls it.
+	// neither setting, the node joins any cluster that calls it.
 	Join []string
 	// Learner makes this node a read replica that never votes. A learner serves reads and forwards writes. Open fails
 	// if the node is already a voter. If Learner is cleared later, the node can become a voter.

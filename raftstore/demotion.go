@@ -93,10 +93,7 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 		var err error
 		switch pm.attendance.DecideStop(stop) {
 		case autopilot.MayStop:
-			// A distant voter that has not heard of this stop would take this node for a standby, and wait for it.
-			if !stop.Votes {
-				pm.life.pollFor(ctx, pm.attendance.OutageAfter, isAnnounced)
-			}
+			pm.finishHandover(ctx, stop, isAnnounced)
 			return nil
 		case autopilot.KeepWaiting:
 			err = pm.pause(ctx)
@@ -111,6 +108,18 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("raftstore: giving up the vote: %w%s", err, adviseAfterStop(stop))
 		}
+	}
+}
+
+func (pm *peerManager) finishHandover(ctx context.Context, stop autopilot.Stop, isAnnounced func() bool) {
+	// A distant voter that has not heard of this stop would take this node for a standby, and wait for it.
+	if !stop.Votes {
+		pm.life.pollFor(ctx, pm.attendance.OutageAfter, isAnnounced)
+	}
+
+	if stop.EndsQuorum() && len(stop.DeadStandbys) > 0 {
+		pm.node.log.Warn("keeping the vote, because the standbys have long been silent", "standbys", stop.DeadStandbys,
+			"advice", "if they are to take over, start this node again on its directory")
 	}
 }
 

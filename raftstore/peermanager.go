@@ -97,7 +97,7 @@ func (pm *peerManager) areMembersCommitted() bool {
 // the cluster's members and settings.
 func (pm *peerManager) runPeerLoop() {
 	if pm.node.dir.HasVerdict(datadir.Removed) {
-		pm.life.stopOnFault(fmt.Errorf("%w; to let this node join again, %s", ErrRemoved, emptyDirectory))
+		pm.life.stopOnFault(errRemovedWithAdvice)
 		return
 	}
 

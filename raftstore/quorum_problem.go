@@ -58,7 +58,7 @@ func (p QuorumProblem) advise() string {
 		return fmt.Sprintf("Wait until %s has caught up.", p.Node)
 	case CauseStalled:
 		return fmt.Sprintf("Check the log, the disk and the network of %s: it does not catch up, fails its probes or "+
-			"keeps restarting. If it is too slow for the writes, write less or replace it.", p.Node)
+			"keeps restarting. Unless it is still receiving a snapshot, repair or replace it, or write less.", p.Node)
 	case CauseCertificate:
 		return fmt.Sprintf("Check the certificates and clocks of %s and %s: one refuses the other.",
 			min(p.Node, p.From), max(p.Node, p.From))

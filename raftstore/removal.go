@@ -10,6 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
+var errRemovedWithAdvice = fmt.Errorf("%w; to let this node join again, %s", ErrRemoved, emptyDirectory)
+
 // FailRemoved stops a node of which the leader says that it was removed.
 func (n *raftNode) FailRemoved() {
 	// After a restart, the leader's discovery source takes a moment to learn that the node is back.
@@ -19,7 +21,7 @@ func (n *raftNode) FailRemoved() {
 	case n.retiring.Load() > 0:
 		n.life.beginStop(ErrRemoved)
 	case !mayBeOutdated:
-		n.life.stopOnFault(ErrRemoved)
+		n.life.stopOnFault(errRemovedWithAdvice)
 	}
 }
 

@@ -37,11 +37,13 @@ func TestEmptyNodeAtAReusedAddress(t *testing.T) {
 	for name, test := range map[string]struct {
 		cfg       raftstore.Config
 		discovers bool
+		isSeed    bool
 		joins     bool
 	}{
 		"with Join":            {cfg: raftstore.Config{Name: "b", Join: []string{nowhere}}},
 		"as a founder":         {cfg: raftstore.Config{Name: "b", Join: []string{nowhere}, BootstrapExpect: 3}},
 		"with discovery":       {cfg: raftstore.Config{Name: "b"}, discovers: true},
+		"as the only seed":     {cfg: raftstore.Config{Name: "b", BootstrapExpect: 3}, isSeed: true},
 		"with neither":         {cfg: raftstore.Config{Name: "b"}, joins: true},
 		"with a member's name": {cfg: raftstore.Config{Name: "n2", Join: []string{nowhere}}, joins: true},
 	} {
@@ -52,6 +54,10 @@ func TestEmptyNodeAtAReusedAddress(t *testing.T) {
 				c.Stop("n2")
 				c.Stop("n1")
 				time.Sleep(2 * time.Second)
+
+				if test.isSeed {
+					test.cfg.Join = []string{addrOf(t, c, "n2")}
+				}
 
 				s := openOnHost(t, c, "n2", test.cfg)
 				if test.discovers {

@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
 
@@ -19,6 +20,21 @@ func refuseWhileClosed(ctx context.Context, s *raftstore.Store) error {
 		return errors.Join(errors.New("we are closed"), err)
 	}
 	return nil
+}
+
+func TestLocalBackupSaysWhyItCannotCheckTheClient(t *testing.T) {
+	inLab(t, 3, func(l *lab) {
+		must(l.Node("n0").Put(l.ctx, "k", nil))
+		for _, name := range l.Names() {
+			l.Crash(name)
+		}
+		l.Restart("n0")
+
+		_, err := l.openClient(client.Config{OnlyServers: true}, "n0").BackupLocal(l.within(time.Minute), io.Discard)
+		if !errors.Is(err, raftstore.ErrDenied) || !strings.Contains(err.Error(), "back up its directory") {
+			t.Error(err)
+		}
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.CheckClients = refuseWhileClosed }))
 }
 
 // Each call begins at a node that has not heard yet that clients are shut out.

@@ -92,17 +92,22 @@ func (a *Attendance) DescribeStop(v View, began time.Time) Stop {
 		isStandby := member.standbyUntil.After(a.calmAt)
 		if m.Voter {
 			s.countVoter(responds, stops, wasHeard || member.voterUntil.After(a.calmAt))
-			isStandby = isStandby && s.Voters > MinVoters
+			isStandby = isStandby && s.Voters != MinVoters // three voters are the end of a handover
 		} else {
 			// A silent learner that was last known as a voter has been demoted, as happens when a node stops.
 			isStandby = isStandby || responds || wasHeard && member.voterUntil.IsZero()
+			s.HasUnknownLearner = s.HasUnknownLearner || a.calmAt.IsZero() && last.ID == ""
 		}
 
-		if isStandby && !stops && !last.Learner && !d.hintFor(m.ID).Learner {
+		switch {
+		case stops || last.Learner || d.hintFor(m.ID).Learner:
+		case isStandby:
 			s.Standbys = append(s.Standbys, m.ID.Name())
 			if !responds {
 				s.SilentStandbys++
 			}
+		case !m.Voter && !member.standbyUntil.IsZero():
+			s.DeadStandbys = append(s.DeadStandbys, m.ID.Name())
 		}
 	}
 

@@ -27,6 +27,10 @@ type Stop struct {
 	// The standbys that were heard shortly before the stop or the outage began, and have not said that they stop.
 	Standbys       []string // by name; also those that have got a vote since, while the voters have yet to shrink
 	SilentStandbys int
+
+	DeadStandbys []string // the learners that could vote, but have been silent for longer
+
+	HasUnknownLearner bool // the node has had no leader since it started, so it may have forgotten a standby
 }
 
 // Verdict says whether a node may stop.
@@ -43,6 +47,10 @@ const (
 
 // MayKeepRole reports whether the node can only be relieved by a standby: it has no vote, or none is to spare.
 func (s Stop) MayKeepRole() bool { return !s.Votes || s.Voters <= MinVoters }
+
+// EndsQuorum reports whether the node votes, and the voters that stay are no quorum. A silent voter does not count as
+// staying: during an outage, it may be stopping too.
+func (s Stop) EndsQuorum() bool { return s.Votes && 2*s.Staying <= s.Voters }
 
 // DecideStop decides whether a node may stop. The first rule that applies decides.
 func (t Timing) DecideStop(s Stop) Verdict {
@@ -75,7 +83,7 @@ func (t Timing) DecideStop(s Stop) Verdict {
 		// Three voters without a standby keep their votes, so a leader would have nothing to decide.
 		return MayStop
 
-	case s.LacksQuorum && (!s.Votes || s.MayKeepRole() && len(s.Standbys) == 0):
+	case s.LacksQuorum && (!s.Votes || s.MayKeepRole() && !s.mayHaveSuccessor()):
 		// The same holds if no other member could take over. This is how the last nodes of a cluster stop.
 		return MayStop
 
@@ -103,10 +111,14 @@ func (t Timing) DecideStop(s Stop) Verdict {
 	return KeepWaiting
 }
 
-// dependsOnStandby reports whether the cluster has a quorum after this stop only if a standby takes over. A silent
-// voter does not count as staying: during an outage, it may be stopping too.
+// dependsOnStandby reports whether the cluster has a quorum after this stop only if a standby takes over.
 func (s Stop) dependsOnStandby() bool {
-	return s.Votes && len(s.Standbys) > 0 && 2*s.Staying <= s.Voters
+	return len(s.Standbys) > 0 && s.EndsQuorum()
+}
+
+// mayHaveSuccessor reports whether a quorum might have relieved this node: a standby, or the other one of two voters.
+func (s Stop) mayHaveSuccessor() bool {
+	return len(s.Standbys) > 0 || s.HasUnknownLearner || s.Voters == 2 && s.Missed > 0
 }
 
 // isQuorumLost reports whether the stop began long after a quorum of the voters fell silent, while all standbys

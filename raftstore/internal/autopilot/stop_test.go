@@ -35,6 +35,9 @@ func TestDecideStop(t *testing.T) {
 		"late in an even split":         {Stop{Votes: true, Voters: 4, Members: 5, Yielding: 2, Standbys: standby, LacksQuorum: true, Leaderless: 25 * s}, KeepWaiting},
 
 		"a lost quorum, beside a standby": {Stop{Votes: true, Voters: 3, Members: 4, Yielding: 1, Standbys: standby, LacksQuorum: true, Leaderless: 25 * s}, NoQuorum},
+		"restarted in an outage":          {Stop{Votes: true, Voters: 3, Members: 4, Yielding: 1, HasUnknownLearner: true, LacksQuorum: true, Leaderless: 5 * s}, NoQuorum},
+		"one of two in an outage":         {Stop{Votes: true, Voters: 2, Members: 2, Yielding: 1, Missed: 1, LacksQuorum: true, Leaderless: 5 * s}, NoQuorum},
+		"the last of two":                 {Stop{Votes: true, Voters: 2, Members: 2, Yielding: 1, Stopped: 1, LacksQuorum: true, Leaderless: 2 * s}, MayStop},
 		"a lost quorum of five":           {Stop{Votes: true, Voters: 5, Members: 5, Yielding: 1, Staying: 1, LacksQuorum: true, Leaderless: 5 * s}, NoQuorum},
 		"an election of five":             {Stop{Votes: true, Voters: 5, Members: 5, Yielding: 1, Staying: 3, Leaderless: 20 * s, Unchanged: 20 * s}, KeepWaiting},
 		"an election that never ends":     {Stop{Votes: true, Voters: 5, Members: 5, Yielding: 1, Staying: 3, Leaderless: 31 * s, Unchanged: 31 * s}, NoQuorum},

@@ -15,7 +15,7 @@ import (
 // A stranger's status is never recorded, so it is neither joined, nor counted as a founder, nor passed on to others.
 // Raft needs no check of its own: a leader adds only nodes of its cluster, and the hello rejects all others.
 func (b *Bootstrapper) isStranger(c autopilot.PeerStatus) bool {
-	self := b.Identity.Get()
+	self, earlier := b.Identity.Get(), b.Peers.StatusOf(c.ID)
 	switch {
 	case !self.Cluster.IsZero():
 		return false // the cluster's ID keeps strangers out
@@ -27,7 +27,9 @@ func (b *Bootstrapper) isStranger(c autopilot.PeerStatus) bool {
 		return c.Expect > 0 && !b.mayFoundWith(c) // any other node without a cluster has no effect on this one
 	case self.Proposal != nil && self.Proposal.Cluster == c.Cluster:
 		return false // this node is a founder, and has missed the commit
-	case b.Peers.StatusOf(c.ID).Cluster == c.Cluster:
+	case earlier.Cluster.IsZero() && earlier.Expect > 0:
+		return false // it has passed as a founder, and a seed that is no founder has no other way to their cluster
+	case earlier.Cluster == c.Cluster:
 		return false // it has passed this check before, and not every status lists the members
 	}
 
@@ -35,11 +37,9 @@ func (b *Bootstrapper) isStranger(c autopilot.PeerStatus) bool {
 	return !listsName(c, self.ID.Name())
 }
 
-// hasOwnSources reports whether this node is told where to look for its cluster. Its own address leads nowhere: it is
-// the Join of a node that all others have as their only seed.
-func (b *Bootstrapper) hasOwnSources() bool {
-	return b.HasDiscovery() || slices.ContainsFunc(b.Join, func(seed string) bool { return seed != b.RPC.Advertise() })
-}
+// hasOwnSources reports whether this node is told where to look for its cluster. That includes the only seed of a
+// cluster, which would otherwise lead all the others to a stranger.
+func (b *Bootstrapper) hasOwnSources() bool { return b.HasDiscovery() || len(b.Join) > 0 }
 
 // mayFoundWith decides on a founder that neither Join nor discovery lists.
 func (b *Bootstrapper) mayFoundWith(c autopilot.PeerStatus) bool {

@@ -72,6 +72,23 @@ func TestBlueGreenOutlastsAnOutage(t *testing.T) {
 	}
 }
 
+func TestOutageBetweenPromotionAndDemotion(t *testing.T) {
+	scale.Gate(t)
+
+	for after := time.Duration(0); after < 400*time.Millisecond; after += 30 * time.Millisecond {
+		deploy(t, 1, func(d *deployment) {
+			d.grow(1)
+			d.Delay("n0", "n1", 10*time.Millisecond)
+			d.Delay("n1", "n0", 10*time.Millisecond)
+			time.AfterFunc(after, func() { d.Partition([]string{"n0"}) })
+			time.AfterFunc(10*time.Second, d.Heal)
+
+			d.stop(gracefully, "n0")
+			d.expectVoters(1)
+		}, withVoters(1))
+	}
+}
+
 func TestLaterStopWaitsWithAnEarlierOne(t *testing.T) {
 	scale.Gate(t)
 
