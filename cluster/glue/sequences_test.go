@@ -42,10 +42,12 @@ func TestSequencesKeepThePromises(t *testing.T) {
 // pinnedSequences have found bugs, and are part of the sample.
 var pinnedSequences = []string{
 	"3/stop-follower,62s,kill-follower",
+	"4/kill-leader,62s,cut-all-17s,0s,stop-old",
 	"5/cut-leader-4s,0s,stop-old",
 	"5/stop-old,0s,return,12s,stop-leader",
 	"3old3new/cut-all-7s,0s,stop-old",
 	"3old3new-3voters/cut-all-4s,0s,stop-old",
+	"3old3new-3voters/cut-leader-30s,17s,stop-old",
 }
 
 func isSelected(name string) bool {

@@ -47,6 +47,8 @@ func (a *Attendance) Observe(self datadir.NodeID, servers []Server, seats []Seat
 		switch {
 		case slices.Contains(seats, Seat{m.ID, HealthyVoter}):
 			member.voterUntil = until
+		case m.Voter:
+			// The seats may be older than its promotion.
 		case slices.Contains(seats, Seat{m.ID, Standby}), slices.Contains(seats, Seat{m.ID, Joining}):
 			member.voterUntil, member.standbyUntil = time.Time{}, until
 		case !isKnown && isEstablished:
@@ -103,7 +105,9 @@ func (a *Attendance) DescribeStop(v View, began time.Time) Stop {
 		case stops || last.Learner || d.hintFor(m.ID).Learner:
 		case isStandby:
 			s.Standbys = append(s.Standbys, m.ID.Name())
-			if !responds {
+
+			// When an outage ends, the standbys may respond a moment before the voters.
+			if !responds || last.CaughtUpSince.IsZero() || v.Now.Sub(last.CaughtUpSince) < a.OutageAfter {
 				s.SilentStandbys++
 			}
 		case !m.Voter && !member.standbyUntil.IsZero():

@@ -26,7 +26,7 @@ type Stop struct {
 
 	// The standbys that were heard shortly before the stop or the outage began, and have not said that they stop.
 	Standbys       []string // by name; also those that have got a vote since, while the voters have yet to shrink
-	SilentStandbys int
+	SilentStandbys int      // those of them that are silent, or were so a moment ago
 
 	DeadStandbys []string // the learners that could vote, but have been silent for longer
 
