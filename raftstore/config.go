@@ -166,7 +166,8 @@ type Config struct {
 
 	// Quota limits the store's size in bytes: live keys and values, and the history after the oldest revision, plus 128
 	// bytes per key and per change. Above the quota, any call that puts, touches or adds to a key fails with ErrQuota.
-	// History is compacted before a put is refused, so deleting keys is enough to recover.
+	// History is compacted before a put is refused, so deleting keys is enough to recover. A new lease fails too if the
+	// live keys, with 128 bytes for each existing lease, exceed the quota.
 	//
 	// The leader's value applies, so use the same value on all nodes. The quota takes effect a few log entries after an
 	// election (see Stats.Quota), once all nodes run a version that supports quotas; puts right after a new store's

@@ -129,8 +129,10 @@
 //	leader's queue          256 groups; further groups are retried after a pause
 //	history                 Config.HistoryBytes; the oldest is compacted
 //	store size              Config.Quota; ErrQuota until keys are deleted
-//	connections             4,096 of nodes, 65,536 of clients, and 256 that are unidentified
-//	watches, leases         unlimited; a watch costs a goroutine, a lease about 100 bytes on each node
+//	connections             4,096 of nodes, 65,536 of clients, and 256 that are unidentified; the last two are also
+//	                        limited to 3/4 and 1/8 of the process's file descriptors
+//	watches                 unlimited; each costs a goroutine
+//	leases                  Config.Quota; each costs about 100 bytes on each node
 //	node and cluster name   63 bytes each
 //
 // DESIGN.md explains the implementation and the rejected alternatives.

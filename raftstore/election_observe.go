@@ -125,14 +125,25 @@ func (o *leaderObserver) reportIfChanged(l Leader) (wantsMore bool) {
 }
 
 func (s *Store) queryLeader(ctx context.Context, q leaderQuery) (KV, Revision, error) {
+	queue := s.lockQueues.Open(q.name)
+	defer queue.Close()
+
 	for {
 		v, at, err := s.viewForRead(ctx, q.read)
 		if err != nil {
 			return KV{}, 0, err
 		}
 
+		// The queue knows only the newest revision. That suits an observer, but a read may have asked for another.
+		newest, holder := queue.Holder()
+		if q.wait {
+			at = newest.Rev
+		} else if at != newest.Rev {
+			holder = lock.Holder(v, at, q.name)
+		}
+
 		var key KV
-		if holder := lock.Holder(v, at, q.name); holder.Exists() {
+		if holder.Exists() {
 			key = copyKeyValue(holder, false)
 		}
 		if !q.wait || key.Create != q.create || key.Mod != q.mod {

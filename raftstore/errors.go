@@ -40,8 +40,8 @@ var (
 	ErrOverflow = errors.New("raftstore: the counter would overflow")
 	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or the limit that [Store.RaiseTxnLimit] allows.
 	ErrTooLarge = errors.New("raftstore: too large")
-	// ErrQuota means that a put was refused because the store exceeds [Config.Quota]. Deletions still work, and free
-	// space.
+	// ErrQuota means that a put or a new lease was rejected because the store exceeds [Config.Quota]. Deletions still
+	// work, and free space.
 	ErrQuota = errors.New("raftstore: over quota")
 	// ErrDiskFull means that this node is its cluster's only voter and its log cannot grow. The node serves reads, and
 	// accepts writes again as soon as there is space. The writes that failed on the full disk also match
@@ -54,8 +54,8 @@ var (
 	ErrNotLeader = errors.New("raftstore: not the leader")
 
 	// ErrStorage means that the node's disk failed or its data is unreadable. The node has stopped; the host process
-	// and the rest of the cluster keep running. ErrStorage also covers running out of file descriptors, and a directory
-	// that is deleted, moved or replaced under a running node, which is detected within seconds.
+	// and the rest of the cluster keep running. ErrStorage also covers a directory that is deleted, moved or replaced
+	// under a running node, which is detected within seconds. A running node without file descriptors waits for them.
 	//
 	// After fixing the cause, Open the node again. If Open reports damage (*wal.CorruptError), empty the directory: the
 	// node then gets the state from its peers, provided that the peers are a majority without the node. Otherwise see

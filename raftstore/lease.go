@@ -108,11 +108,38 @@ func (s *Store) grantLeaseTo(
 		id = newLeaseID()
 	}
 
+	if err := s.checkLeaseQuota(ctx, id); err != nil {
+		return LeaseInfo{}, err
+	}
+
 	if _, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeGrant(int64(id), uint64(ttl), owner)); err != nil {
 		return LeaseInfo{}, err
 	}
 
 	return LeaseInfo{ID: id, TTL: ttl, Left: ttl}, nil
+}
+
+// leaseBytes is what a lease counts for, as much as a key does.
+const leaseBytes = 128
+
+// checkLeaseQuota rejects a new lease in a store that is full. The state machine cannot: replicas of different versions
+// would diverge. So the grants that are in flight can exceed the quota.
+func (s *Store) checkLeaseQuota(ctx context.Context, id LeaseID) error {
+	isFull := func(v *mvcc.View) bool {
+		_, exists := v.Lease(int64(id)) // as when a client repeats its call
+		size := v.Bytes + leaseBytes*int64(v.Keys+v.LeaseCount())
+		return v.Settings.Quota > 0 && size > int64(v.Settings.Quota) && !exists
+	}
+	if !isFull(s.node.fsm.View()) {
+		return nil
+	}
+
+	// The leader's state decides, since this replica may have missed a deletion.
+	v, err := s.reads.linearizableView(ctx)
+	if err == nil && isFull(v) {
+		return ErrQuota
+	}
+	return err
 }
 
 func newLeaseID() LeaseID { return LeaseID(rand.Int64N(1<<62) + 1) }

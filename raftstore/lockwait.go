@@ -7,8 +7,15 @@ import (
 )
 
 func (s *Store) hasContenders(ctx context.Context, name string) (bool, error) {
-	v, err := s.reads.linearizableView(ctx)
-	return err == nil && lock.Holder(v, v.Rev, name).Exists(), err
+	if _, err := s.reads.linearizableView(ctx); err != nil {
+		return false, err
+	}
+
+	queue := s.lockQueues.Open(name)
+	defer queue.Close()
+
+	_, holder := queue.Holder()
+	return holder.Exists(), nil
 }
 
 // awaitTurn watches only the contender's own key and the youngest older one, so that a release wakes a single waiter.
@@ -17,7 +24,9 @@ func (s *Store) awaitTurn(ctx context.Context, name string, contender lock.Conte
 		return 0, err
 	}
 
-	older := lock.Predecessors(s.node.fsm.View(), name, contender.Token)
+	queue := s.lockQueues.Open(name)
+	defer queue.Close()
+
 	own := s.node.fsm.Hub.NewKeyWaiter(contender.Key)
 	defer own.Close()
 
@@ -26,22 +35,21 @@ func (s *Store) awaitTurn(ctx context.Context, name string, contender lock.Conte
 
 	for {
 		changed, gone := own.Changed(), before.Changed()
-		v := s.node.fsm.View()
+		v, older := queue.Predecessor(contender.Token)
 		if !contender.ExistsIn(v) {
 			return 0, ErrLost
 		}
 
-		older = lock.TrimDeparted(v, older)
-		if len(older) == 0 {
+		if older.Key == "" {
 			return v.Rev, nil
 		}
 		if !wait {
 			return 0, ErrHeld
 		}
 
-		if k := older[len(older)-1].Key; k != beforeKey {
+		if older.Key != beforeKey {
 			before.Close()
-			before, beforeKey = s.node.fsm.Hub.NewKeyWaiter(k), k
+			before, beforeKey = s.node.fsm.Hub.NewKeyWaiter(older.Key), older.Key
 			continue
 		}
 

@@ -51,6 +51,7 @@ type raftNode struct {
 	peerTable      *autopilot.PeerTable
 	leadership     atomic.Pointer[leadership] // cached by Store.watchLeadership
 	electedAt      atomic.Value               // a time.Time: when this node last became the leader
+	isOpen         atomic.Bool                // Open is about to return the store
 	wantsVote      atomic.Bool                // see Store.RequestPromotion
 	yieldsVote     atomic.Bool                // see Store.RequestDemotion
 	retiring       atomic.Int32               // calls of Store.Retire, during which the node also yields its vote
@@ -77,7 +78,8 @@ func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 }
 
 func (n *raftNode) openDataDir() (err error) {
-	n.dir, err = datadir.Open(n.cfg.FS, n.cfg.Dir, n.cfg.Name, n.cfg.Cluster, n.cfg.segmentBytes(), n.log)
+	files := &waitingFS{FS: n.cfg.FS, node: n}
+	n.dir, err = datadir.Open(files, n.cfg.Dir, n.cfg.Name, n.cfg.Cluster, n.cfg.segmentBytes(), n.log)
 	if err != nil {
 		return classifyStorageError(err)
 	}

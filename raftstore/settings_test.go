@@ -64,15 +64,15 @@ func TestQuota(t *testing.T) {
 			t.Error("something was put")
 		}
 
-		// Overwriting is a put too. All other operations work.
+		// Overwriting is a put too. All other operations work, except for new leases.
 		if kv, err := s.Get(ctx, "k0"); err != nil || len(kv.Value) != len(value) {
 			t.Error(err)
 		}
 		if err := s.Compact(ctx, at); err != nil && !errors.As(err, new(*raftstore.CompactedError)) {
 			t.Error(err)
 		}
-		if _, err := s.Grant(ctx, time.Hour); err != nil {
-			t.Error(err)
+		if _, err := s.Grant(ctx, time.Hour); !errors.Is(err, raftstore.ErrQuota) {
+			t.Errorf("a new lease: %v", err)
 		}
 
 		// Puts in the branch that is not taken do not matter.

@@ -54,6 +54,8 @@ type Stats struct {
 	Clients       int    // connected: see package client
 	FreshContacts int    // peers heard from within four heartbeat timeouts
 
+	RejectedClients uint64 // connections of clients beyond the limit, which follows the limit on file descriptors
+
 	PeersRefused uint64 // invalid peers that Discover ignored
 	Denied       uint64 // forwarded operations that this node, as leader, refused because of Config.Permissions
 
@@ -102,6 +104,7 @@ func (s *Store) Stats() Stats {
 		LogBatches:          n.dir.Log.Stats().Batches,
 		Connections:         n.rpc.Connections(),
 		Clients:             n.rpc.Sessions(),
+		RejectedClients:     n.rpc.RejectedClients.Load(),
 		PeersRefused:        s.peers.invalidHints.Load(),
 		RefusedCertificates: refusals.Certificate,
 		RefusedClusters:     refusals.Cluster,

@@ -10,6 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/consistency"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
+	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
 // Store is one node of a cluster: a replica of the state, and the means to change it. All methods work on every node
@@ -29,6 +31,8 @@ type Store struct {
 	failover  *fastFailover
 	snapshots *snapshotter
 	checker   *consistency.Checker
+
+	lockQueues lock.Queues
 }
 
 // Open starts a node from its directory and returns once it listens and has loaded its data. [Store.WaitReady] waits
@@ -60,6 +64,7 @@ func Open(cfg Config) (*Store, error) {
 
 	s.startPartLoops()
 	_ = s.node.replica.awaitReplay() // the node already runs, so Done and Err report a fault
+	s.node.isOpen.Store(true)
 	return s, nil
 }
 
@@ -72,6 +77,7 @@ func (s *Store) assembleParts() error {
 	s.expirer = newKeyExpirer(n, s.writes.queue)
 	s.failover = newFastFailover(n)
 	s.snapshots = newSnapshotter(n)
+	s.lockQueues.View = func() *mvcc.View { return n.fsm.View() }
 	if err := n.openDataDir(); err != nil {
 		return err
 	}

@@ -52,7 +52,8 @@
 //
 // # Limits
 //
-// A node serves 65,536 clients. An idle client costs the node a goroutine, a 16 KiB buffer and two small calls a
+// A node serves 65,536 clients, or fewer if they would take over three quarters of its file descriptors.
+// An idle client costs the node a goroutine, a 16 KiB buffer and two small calls a
 // second. A client may have 65,536 calls running, with 32 MiB of requests; further calls wait. A request has at most 4
 // MiB, even if the node allows more. A client's watches of the same range share one stream from the server.
 package client

@@ -4,15 +4,18 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/peer"
 
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -73,11 +76,21 @@ func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQ
 			continue
 		}
 
+		if !listener.cfg.MonitoringOnly && s.isFull() {
+			_ = raw.Close()
+			continue
+		}
+
+		s.handshakes.Add(1)
 		s.goroutines.Go(func() {
 			conn, err := s.identifyConnection(raw, tlsConfig)
+			s.handshakes.Add(-1)
+
 			switch {
 			case err != nil:
-				s.cfg.Logger.Info("refused a connection", "client", raw.RemoteAddr().String(), "error", err)
+				if !errors.Is(err, io.EOF) && s.refusalLog.isDue() { // a health check only connects
+					s.cfg.Logger.Info("refused a connection", "client", raw.RemoteAddr().String(), "error", err)
+				}
 				_ = raw.Close()
 			case listener.cfg.MonitoringOnly:
 				conn.from.isMonitor = true
@@ -90,6 +103,28 @@ func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQ
 			}
 		})
 	}
+}
+
+// isFull reports whether a further client would take a file descriptor that the store needs, and then warns.
+func (s *Server) isFull() bool {
+	limit := platform.ClientDescriptors()
+	if s.connections.Load()+s.handshakes.Load() < int64(limit) {
+		return false
+	}
+
+	if s.shortageLog.isDue() {
+		s.cfg.Logger.Warn("rejecting clients; raise the limit on file descriptors, or find the clients that leak",
+			"limit", limit)
+	}
+	return true
+}
+
+// logLimit lets a lasting condition be logged once a minute, however often clients try again.
+type logLimit struct{ loggedAt atomic.Pointer[time.Time] }
+
+func (l *logLimit) isDue() bool {
+	last := l.loggedAt.Load()
+	return (last == nil || time.Since(*last) >= time.Minute) && l.loggedAt.CompareAndSwap(last, new(time.Now()))
 }
 
 func preferHTTP1(base *tls.Config) *tls.Config {

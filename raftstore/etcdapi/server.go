@@ -54,6 +54,9 @@ type Server struct {
 	requests, failures, denials, events atomic.Uint64
 	connections, streams, watches       atomic.Int64
 	metrics                             serverMetrics
+
+	handshakes              atomic.Int64 // connections that do not count in connections yet
+	shortageLog, refusalLog logLimit
 }
 
 // Open starts a server and returns once it listens. The store need not be ready. Errors: joined

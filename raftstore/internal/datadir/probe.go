@@ -59,7 +59,7 @@ func (d *Dir) LooksWritable() bool {
 	}
 	_ = f.Close() // nothing was written
 
-	if d.fs == wal.OS() {
+	if d.isOnOS() {
 		info, _ := statfs.OfPath(d.path) // zero if unknown
 		if info.Size > 0 && info.Available < 2*probeBytes {
 			return false
@@ -67,6 +67,11 @@ func (d *Dir) LooksWritable() bool {
 	}
 
 	return d.Log.Reserve(1, logRoom) == nil
+}
+
+func (d *Dir) isOnOS() bool {
+	wrapper, isWrapped := d.fs.(interface{ Unwrap() wal.FS })
+	return d.fs == wal.OS() || isWrapped && wrapper.Unwrap() == wal.OS()
 }
 
 // RewriteProbe syncs a block of the file of an earlier ProbeDisk, and must not overlap with one. The block stays, since

@@ -6,10 +6,8 @@
 package lock
 
 import (
-	"cmp"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -44,25 +42,4 @@ type Contender struct {
 func (p Contender) ExistsIn(v *mvcc.View) bool {
 	k := v.Get(p.Key, v.Rev)
 	return k.Exists() && k.Create() == p.Token && k.Lease() == p.Lease
-}
-
-// Predecessors returns the contenders created before token, oldest first. Revisions only grow, so the list can only
-// shrink later, unless a client attaches an existing key to a lease, which Lock never does.
-func Predecessors(v *mvcc.View, name string, token uint64) (contenders []Contender) {
-	walkContenders(v, v.Rev, name, func(k mvcc.Version) {
-		if k.Create() < token {
-			contenders = append(contenders, Contender{k.Key(), k.Create(), k.Lease()})
-		}
-	})
-	sorting.Func(contenders, func(a, b Contender) int { return cmp.Compare(a.Token, b.Token) })
-	return contenders
-}
-
-// TrimDeparted drops contenders that no longer exist from the end of the list. A waiter only needs to watch the last
-// one that remains.
-func TrimDeparted(v *mvcc.View, contenders []Contender) []Contender {
-	for len(contenders) > 0 && !contenders[len(contenders)-1].ExistsIn(v) {
-		contenders = contenders[:len(contenders)-1]
-	}
-	return contenders
 }

@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// TestContenders compares contenders and holderTracker with the definition: the holder has the oldest key that is
+// TestContenders compares Queue and holderTracker with the definition: the holder has the oldest key that is
 // attached to the lease in its name.
 func TestContenders(t *testing.T) {
 	for seed := range scale.Seeds(t, 100) { // a unit costs less than 1 ms
@@ -49,7 +49,7 @@ func TestContenders(t *testing.T) {
 		b := newHolderTracker("l")
 		b.Synced()
 
-		var waiting []Contender
+		queue := (&Queues{View: st.View}).Open("l")
 		for range 60 {
 			key, lease := keys[rng.Intn(len(keys))], int64(rng.Intn(leases+1))
 			if lease > 0 && rng.Intn(2) == 0 { // by chance alone, a queue of several contenders would be rare
@@ -97,10 +97,9 @@ func TestContenders(t *testing.T) {
 				}
 			}
 
-			got := Predecessors(v, "l", v.Rev+1)
-			slices.SortFunc(want, func(a, b Contender) int { return int(a.Token) - int(b.Token) })
-			if !slices.Equal(got, want) {
-				t.Fatalf("seed %d: %v, want %v", seed, got, want)
+			if rng.Intn(3) > 0 { // or else the queue falls behind
+				slices.SortFunc(want, compareAge)
+				checkQueue(t, queue, want)
 			}
 
 			if token, value, _ := b.Holder(); token != first.Create() || string(value) != string(first.Value()) {
@@ -109,20 +108,20 @@ func TestContenders(t *testing.T) {
 			if _, _, changed := b.Holder(); changed {
 				t.Fatal("changed without a change")
 			}
+		}
+	}
+}
 
-			// A waiter proceeds exactly when all the contenders that it saw are gone.
-			if len(waiting) == 0 {
-				waiting = Predecessors(v, "l", v.Rev+1)
-			}
+func checkQueue(t *testing.T, q *Queue, want []Contender) {
+	t.Helper()
+	want = append([]Contender{{}}, want...)
 
-			left := slices.DeleteFunc(slices.Clone(waiting), func(p Contender) bool {
-				return !slices.Contains(want, p)
-			})
-
-			waiting = TrimDeparted(v, waiting)
-			if (len(waiting) == 0) != (len(left) == 0) {
-				t.Fatalf("seed %d: %v are left, want %v", seed, waiting, left)
-			}
+	if _, holder := q.Holder(); holder.Create() != want[min(1, len(want)-1)].Token {
+		t.Fatalf("the holder has the token %d; the contenders are %v", holder.Create(), want[1:])
+	}
+	for i, c := range want[1:] {
+		if _, got := q.Predecessor(c.Token); got != want[i] {
+			t.Fatalf("%v waits for %v; the contenders are %v", c, got, want[1:])
 		}
 	}
 }

@@ -46,6 +46,8 @@ type Config struct {
 
 // Endpoint owns a node's listener and all its connections. It is safe for concurrent use.
 type Endpoint struct {
+	RejectedClients atomic.Uint64 // because there were too many
+
 	cfg       Config
 	serverTLS *tls.Config
 	listener  net.Listener
@@ -65,6 +67,7 @@ type Endpoint struct {
 	clients       map[string]*Client
 	sessions      map[*serverSession]struct{}
 	isDismissing  bool
+	shortageAt    time.Time // when warnOfShortage last logged
 	refused       Refusals
 	warnedAt      map[string]time.Time   // last warning, by reason, direction and host
 	backoffs      map[string]dialBackoff // by node ID and address

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/platform"
 )
 
 // acceptConnections serves the listener until Disconnect.
@@ -16,7 +18,10 @@ func (e *Endpoint) acceptConnections() {
 	for {
 		nc, err := e.listener.Accept()
 		if err != nil {
-			// Either the endpoint is disconnected, or the process is out of file descriptors for now.
+			if platform.IsOutOfDescriptors(err) { // or else the endpoint is disconnected
+				e.warnOfShortage("cannot accept connections; raise the limit on file descriptors", "error", err)
+			}
+
 			pause.Reset(50 * time.Millisecond)
 			select {
 			case <-pause.C:
@@ -43,11 +48,27 @@ func (e *Endpoint) acceptConnections() {
 	}
 }
 
+// warnOfShortage logs once a minute, since those who are turned away keep trying.
+func (e *Endpoint) warnOfShortage(message string, args ...any) {
+	e.mu.Lock()
+	isDue := time.Since(e.shortageAt) >= time.Minute
+	if isDue {
+		e.shortageAt = time.Now()
+	}
+	e.mu.Unlock()
+
+	if isDue {
+		e.cfg.Logger.Warn(message, args...)
+	}
+}
+
 // trackUnidentified registers an inbound connection that has not sent its hello. At the limit it closes the oldest one.
 func (e *Endpoint) trackUnidentified(c *conn) {
+	limit := min(maxUnidentified, max(platform.DescriptorLimit()/8, 1)) // half of what the clients leave
+
 	e.mu.Lock()
 	var oldest *conn
-	if len(e.unidentified) >= maxUnidentified {
+	if len(e.unidentified) >= limit {
 		oldest = e.unidentified[0]
 		e.unidentified = slices.Delete(e.unidentified, 0, 1)
 	}
@@ -87,7 +108,7 @@ func (e *Endpoint) handleInbound(c *conn) {
 
 	if e.Connections() > maxOpen {
 		c.closeAbruptly()
-		e.cfg.Logger.Warn("too many connections", "node", string(peer.id), "open", maxOpen)
+		e.warnOfShortage("too many connections", "node", string(peer.id), "open", maxOpen)
 		return
 	}
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
@@ -82,13 +83,22 @@ func (e *Endpoint) serveSession(c *conn, serve func(context.Context, *ServerCall
 }
 
 func (e *Endpoint) addSession(s *serverSession) bool {
+	limit := min(maxSessions, platform.ClientDescriptors())
+
 	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.isDismissing || len(e.sessions) >= maxSessions {
-		return false
+	isFull := len(e.sessions) >= limit
+	isAdded := !isFull && !e.isDismissing
+	if isAdded {
+		e.sessions[s] = struct{}{}
 	}
-	e.sessions[s] = struct{}{}
-	return true
+	e.mu.Unlock()
+
+	if isFull {
+		e.RejectedClients.Add(1)
+		e.warnOfShortage("rejecting clients; raise the limit on file descriptors, or find the clients that leak",
+			"limit", limit)
+	}
+	return isAdded
 }
 
 // Sessions returns the number of connected clients.

@@ -27,6 +27,7 @@ const nodeEnv = "CLUSTERPARTS_SCENARIO_NODE"
 type nodeConfig struct {
 	Name, Dir, Listen string
 	Join              []string
+	HasFewFiles       bool // the process may open only 256
 }
 
 func TestMain(m *testing.M) {
@@ -71,6 +72,12 @@ func runNodeProcess(spec string) error {
 	var nc nodeConfig
 	if err := json.Unmarshal([]byte(spec), &nc); err != nil {
 		return err
+	}
+
+	if nc.HasFewFiles {
+		if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 256, Max: 256}); err != nil {
+			return err
+		}
 	}
 
 	s, err := raftstore.Open(raftstore.Config{
