@@ -12,6 +12,7 @@ import (
 
 // runEvery calls job for the slots that this replica claims, until ctx is canceled. Run it on every replica.
 func runEvery(ctx context.Context, store *raftstore.Store, name string, period time.Duration, job func(time.Time)) {
+	wasFailing := false
 	for {
 		slot := time.Now().Truncate(period).Add(period)
 		select {
@@ -21,10 +22,14 @@ func runEvery(ctx context.Context, store *raftstore.Store, name string, period t
 		}
 
 		err := claimSlot(ctx, store, name, slot, period)
+		isFailing := err != nil && !errors.Is(err, raftstore.ErrConflict) && ctx.Err() == nil
+		if isFailing && !wasFailing {
+			log.Printf("skipping the slots of %s from %v until a claim works: %v", name, slot, err)
+		}
+		wasFailing = isFailing
+
 		if err == nil {
 			job(slot)
-		} else if !errors.Is(err, raftstore.ErrConflict) {
-			log.Printf("claiming %s for %v: %v", name, slot, err)
 		}
 	}
 }

@@ -55,6 +55,9 @@ func (h *leaderHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.Out.Host = p.In.Host
 		p.Out.Header.Set("Forwarded-To-Leader", "1")
 	}}
+	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) {
+		w.WriteHeader(http.StatusBadGateway) // the default also logs each request while the leader is down
+	}
 	proxy.ServeHTTP(w, r)
 }
 

@@ -6,13 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"maps"
 	"path"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-const visibilityTimeout = 30 * time.Second
+const (
+	visibilityTimeout = 30 * time.Second
+	jobTimeout        = time.Hour // so that a handler that hangs loses its claim
+	maxJobAttempts    = 5
+)
 
 // jobKey sorts the jobs by the time at which they are due.
 func jobKey(due time.Time, id string) string {
@@ -24,62 +30,196 @@ func enqueue(ctx context.Context, store *raftstore.Store, payload []byte) error 
 	return err
 }
 
-// claim hides the first due job from other workers, by moving it into the future. The key is "" if no job is due.
-func claim(ctx context.Context, store *raftstore.Store) (key string, payload []byte, err error) {
-	var dueKey string
-	_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
-		key, payload = "", nil // this function runs again after a conflict
-		now := time.Now()
-
-		for job := range tx.Range(raftstore.Range{From: "jobs/", To: jobKey(now, ""), Limit: 1}) {
-			key, payload = jobKey(now.Add(visibilityTimeout), path.Base(job.Key)), job.Value
-			dueKey = job.Key
-			tx.Delete(dueKey)
-			tx.Put(key, payload)
-		}
-		return nil
-	})
-
-	// A full store accepts only deletions. The queue must still drain, even if several workers get the same job.
-	if errors.Is(err, raftstore.ErrQuota) {
-		return dueKey, payload, nil
-	}
-	return key, payload, err
-}
-
 // A jobFunc gets the same id for each delivery of a job.
 type jobFunc func(ctx context.Context, id string, payload []byte) error
 
-func workOnce(ctx context.Context, store *raftstore.Store, handle jobFunc) (finished bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, visibilityTimeout)
-	defer cancel()
-
-	key, payload, err := claim(ctx, store)
-	if err != nil || key == "" {
-		return false, err
-	}
-	if err := handle(ctx, path.Base(key), payload); err != nil {
-		return false, err
-	}
-
-	_, err = store.Delete(ctx, key)
-	return err == nil, err
-}
-
 // work handles jobs until ctx is canceled. Run any number of workers on each replica.
 func work(ctx context.Context, store *raftstore.Store, handle jobFunc) {
+	w := queueWorker{store: store, handle: handle, local: &claimsOfProcess}
+	w.run(ctx)
+}
+
+type queueWorker struct {
+	store    *raftstore.Store
+	handle   jobFunc
+	local    *localClaims
+	warnedAt time.Time
+}
+
+// run passes over all due jobs before it returns to the first, so jobs that fail cannot hold up the others.
+func (w *queueWorker) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		finished, err := workOnce(ctx, store, handle)
-		if err != nil && ctx.Err() == nil {
-			log.Printf("working on the queue: %v", err)
+		due := raftstore.Range{From: "jobs/", To: jobKey(time.Now(), ""), KeysOnly: true}
+		for job, err := range w.store.Range(ctx, due) {
+			if err == nil {
+				err = w.attempt(ctx, job.Key)
+			}
+			if err != nil {
+				w.warn(ctx, err)
+				break
+			}
 		}
-		if !finished {
-			time.Sleep(250 * time.Millisecond)
-		}
+
+		w.local.prune()
+		time.Sleep(250 * time.Millisecond)
 	}
 }
 
-// Each job is delivered at least once: it returns to the queue unless its worker finishes it in time.
+// attempt runs a job, unless it is claimed or finished. It returns only the store's errors.
+func (w *queueWorker) attempt(ctx context.Context, key string) error {
+	id := path.Base(key)
+	job, err := w.store.Get(ctx, key, raftstore.Local())
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+
+	// The local check spares the cluster a write for each job that is claimed already.
+	unclaimed := []raftstore.Cond{{Key: key, Number: job.Mod}, raftstore.Absent("claims/" + id)}
+	if ok, err := w.store.Holds(ctx, unclaimed, raftstore.Local()); !ok {
+		return err
+	}
+	local, ok := w.local.take(key)
+	if !ok {
+		return nil
+	}
+	defer func() { w.local.release(key, local) }()
+
+	if job.Version > maxJobAttempts || local.failures >= maxJobAttempts {
+		local.until = time.Now().Add(visibilityTimeout) // a full store keeps the job in place until then
+		return w.giveUp(ctx, job, unclaimed)
+	}
+
+	// A full store rejects the claim. The job runs anyway, because only finished jobs free any space.
+	claim, err := w.store.Txn(ctx, raftstore.Txn{If: unclaimed, Then: []raftstore.Op{
+		{Kind: raftstore.PutKey, Key: "claims/" + id, TTL: visibilityTimeout},
+		{Kind: raftstore.PutKey, Key: key, Keep: true}, // the job's Version counts the attempts
+	}})
+	if !claim.Succeeded && !errors.Is(err, raftstore.ErrQuota) {
+		return err
+	}
+
+	if err := w.handleAndExtend(ctx, id, job.Value); err != nil {
+		w.warn(ctx, fmt.Errorf("job %s: %w", id, err))
+		local = localClaim{until: time.Now().Add(visibilityTimeout), failures: local.failures + 1}
+		w.extend(ctx, id)
+		return nil
+	}
+
+	local = localClaim{}
+	return w.finish(ctx, key)
+}
+
+func (w *queueWorker) handleAndExtend(ctx context.Context, id string, payload []byte) error {
+	var extender sync.WaitGroup
+	defer extender.Wait()
+	ctx, cancel := context.WithTimeout(ctx, jobTimeout)
+	defer cancel()
+
+	extender.Go(func() {
+		for {
+			select {
+			case <-time.After(visibilityTimeout / 3):
+				w.extend(ctx, id)
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return w.handle(ctx, id, payload)
+}
+
+// extend may fail, since a claim that expires only causes another delivery.
+func (w *queueWorker) extend(ctx context.Context, id string) {
+	if _, err := w.store.Put(ctx, "claims/"+id, nil, raftstore.TTL(visibilityTimeout)); err != nil {
+		w.warn(ctx, fmt.Errorf("extending the claim of job %s: %w", id, err))
+	}
+}
+
+// finish has its own deadline, so that a job that outlasts its context or its claim is recorded too.
+func (w *queueWorker) finish(ctx context.Context, key string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), visibilityTimeout)
+	defer cancel()
+
+	_, err := w.store.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{
+		{Kind: raftstore.DeleteKey, Key: key},
+		{Kind: raftstore.DeleteKey, Key: "claims/" + path.Base(key)},
+	}})
+	return err
+}
+
+func (w *queueWorker) giveUp(ctx context.Context, job raftstore.KV, unclaimed []raftstore.Cond) error {
+	failedKey := "failed/" + path.Base(job.Key)
+	move, err := w.store.Txn(ctx, raftstore.Txn{If: unclaimed, Then: []raftstore.Op{
+		{Kind: raftstore.DeleteKey, Key: job.Key},
+		{Kind: raftstore.PutKey, Key: failedKey, Value: job.Value},
+	}})
+	if errors.Is(err, raftstore.ErrQuota) {
+		w.warn(ctx, fmt.Errorf("moving a job to %s: %w", failedKey, err))
+		return nil
+	}
+
+	if move.Succeeded {
+		log.Printf("gave up on a job, and moved it to %s", failedKey)
+	}
+	return err
+}
+
+// warn logs once a minute, since an outage fails every job.
+func (w *queueWorker) warn(ctx context.Context, err error) {
+	if ctx.Err() == nil && time.Since(w.warnedAt) >= time.Minute {
+		w.warnedAt = time.Now()
+		log.Printf("working on the queue: %v", err)
+	}
+}
+
+// localClaims keeps the workers of one process apart, and counts failures, even while the store accepts no claim.
+type localClaims struct {
+	mu    sync.Mutex
+	byKey map[string]localClaim
+}
+
+type localClaim struct {
+	until    time.Time
+	failures int
+}
+
+var claimsOfProcess = localClaims{byKey: map[string]localClaim{}}
+
+// take returns the job's previous claim, and false if that still holds.
+func (c *localClaims) take(key string) (localClaim, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	previous := c.byKey[key]
+	if time.Now().Before(previous.until) {
+		return previous, false
+	}
+	c.byKey[key] = localClaim{time.Now().Add(jobTimeout), previous.failures}
+	return previous, true
+}
+
+// release replaces the claim that take has made.
+func (c *localClaims) release(key string, next localClaim) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.byKey[key] = next
+	if next.until.IsZero() {
+		delete(c.byKey, key)
+	}
+}
+
+// prune forgets the jobs that no worker has tried for a day, since those have left the queue.
+func (c *localClaims) prune() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	maps.DeleteFunc(c.byKey, func(_ string, claim localClaim) bool { return time.Since(claim.until) > 24*time.Hour })
+}
+
+// Each job is delivered at least once: it stays in the queue until a worker finishes it, or gives up on it.
 func Example_workQueue() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

@@ -2,6 +2,7 @@ package recipes_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -12,10 +13,27 @@ import (
 func allow(ctx context.Context, store *raftstore.Store, user string, limit int64, window time.Duration) (bool, error) {
 	// Only the add that creates the counter sets its TTL.
 	count, err := store.Add(ctx, "rates/"+user, 1, raftstore.TTL(window))
+	if errors.Is(err, raftstore.ErrQuota) {
+		return allowUncounted(ctx, store, user, limit)
+	}
 	if err != nil {
 		return false, err
 	}
 	return count <= limit, nil
+}
+
+// allowUncounted keeps a full store from locking everybody out. It denies only those who have reached the limit.
+func allowUncounted(ctx context.Context, store *raftstore.Store, user string, limit int64) (bool, error) {
+	counter, err := store.Get(ctx, "rates/"+user)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return limit > 0, nil
+	}
+	if err != nil {
+		return false, err
+	}
+
+	count, err := counter.Int()
+	return err == nil && count < limit, err
 }
 
 // All replicas together allow at most limit requests in a window, which begins with its first request.

@@ -34,7 +34,9 @@ func authenticate(ctx context.Context, store *raftstore.Store, token string) (us
 
 	// Write only once a minute. Unlike Put, Touch cannot undo a concurrent logout.
 	if time.Until(session.Expires) < sessionTTL-time.Minute {
-		if _, err := store.Touch(ctx, session.Key, raftstore.TTL(sessionTTL)); err != nil {
+		// The session is valid even if it cannot be extended, as in a full store.
+		_, err := store.Touch(ctx, session.Key, raftstore.TTL(sessionTTL))
+		if errors.Is(err, raftstore.ErrNotFound) {
 			return "", err
 		}
 	}
