@@ -388,6 +388,7 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 	}
 
 	if c.Kind == callTxn {
+		c.store.yieldTxnToStarved(ctx, &t)
 		outcome, err := c.store.proposeTxn(ctx, c.ticket, &t)
 		if err != nil && !errors.Is(err, ErrConflict) {
 			return err

@@ -1,12 +1,15 @@
 package raftstore
 
 import (
+	"context"
 	"errors"
 	"io"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
 // SnapshotEvery makes a node take a snapshot after so many bytes of log.
@@ -25,6 +28,9 @@ func LimitEntryVersion(t testing.TB, f func(name string) uint16) {
 	maxEntryVersionOf = f
 	t.Cleanup(func() { maxEntryVersionOf = old })
 }
+
+// TxnWithoutYielding is Txn as an older node runs it, which waits for no Update.
+func TxnWithoutYielding(ctx context.Context, s *Store, t Txn) { s.proposeTxn(ctx, mvcc.Ticket{}, &t) }
 
 // EntryVersion is the version of the log entries that the cluster writes, as a node knows it.
 func EntryVersion(s *Store) uint16 { return s.node.fsm.View().Version }

@@ -17,10 +17,15 @@ import (
 // TTLs go by the wall clocks of the voters. While most of those are right, no key expires early. A wrong clock delays
 // the expiry, by its error, only if it is needed for a quorum when the key is written or due. A single voter trusts
 // its own clock. Slow links delay the expiry by up to two round trips. A TTL starts during the call, so a write that
-// has to wait for an election may use up a part of it.
+// has to wait for an election may use up a part of it. A node reuses a reading of the clocks for two heartbeat
+// timeouts, so clocks count as right only that long after their correction.
 //
-// Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. After the first
-// such write, v0.5.0 can no longer open the store.
+// Keys are deleted in the order of their expiry. After very many have expired together, a call that reads one of them
+// may wait for seconds, and a plain put continues its [KV.Version]. Until then, an Update that writes nothing may find
+// such a key, if it runs in a client whose own clock is behind.
+//
+// Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. A restart forgets
+// that knowledge, so the first such write may need all nodes to be up. After it, v0.5.0 can no longer open the store.
 func TTL(d time.Duration) WriteOption { return ttlOption(d) }
 
 type ttlOption time.Duration

@@ -188,6 +188,23 @@ func TestUpdateJudgesExpiryByTheClocksOfTheStore(t *testing.T) {
 	})
 }
 
+func TestUpdateOnANodeWithASlowClockFindsNoKeyThatIsDue(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		follower := c.Follower()
+		c.SkewClock(follower.Stats().Name, -time.Hour)
+		mustPut(t, ctx, c.Leader(), "k", "v", raftstore.TTL(time.Second))
+
+		for _, name := range c.Names() {
+			c.SlowDisk(name, 200*time.Millisecond) // delays the deletion
+		}
+		time.Sleep(1050 * time.Millisecond)
+		if !absenceChecks(ctx)["Update"](follower) {
+			t.Error("Update found the key")
+		}
+	})
+}
+
 // absenceChecks returns calls that report whether the key k is absent.
 func absenceChecks(ctx context.Context) map[string]func(keyStore) bool {
 	return map[string]func(keyStore) bool{

@@ -222,10 +222,10 @@ func (t *Tx) addToWriteSet(o Op) {
 // Update began. If f returns an error, nothing is written.
 //
 // Updates that conflict take turns, within a node and among nodes and clients. So they do not fail or starve each
-// other, as long as a run of f and its commit take under 3 s. If an Update still loses, writes of single keys wait up
-// to 250 ms for it; [Store.Txn] never waits. While others keep changing what f reads, Update tries until ctx's
-// deadline, or 512 times without one. If only f itself does that, outside the Tx, Update returns ErrConflict after 32
-// runs. For a counter, [Store.Add] is much faster.
+// other, as long as a run of f and its commit take under 3 s. If an Update still loses, other writes of the keys
+// that it reads wait up to 250 ms for it. While others keep changing what f reads, Update tries until ctx's deadline,
+// or 512 times without one. If only f itself does that, outside the Tx, Update returns ErrConflict after 32 runs. For a
+// counter, [Store.Add] is much faster.
 //
 // An If option is checked at commit, and fails with ErrConflict without a retry. OnLease, TTL, KeepTTL and NoTTL apply
 // to all puts that have none of them. Other options are refused. Errors: the same as for [Store.Put]; ErrConflict
@@ -251,6 +251,14 @@ func (s *Store) beginReads(ctx context.Context, isRetry bool) (revisionReader, e
 	}
 
 	v, err := s.reads.linearizableView(ctx)
+	if err != nil || v.ExpiringKeys() == 0 {
+		return viewReader{v}, err
+	}
+
+	// Without a reading, timeOfDay goes by this node's clock. If that is behind, f would find keys that are due.
+	if _, _, ok := s.expirer.clock.estimate(); !ok {
+		_, err = s.expirer.clock.read(ctx)
+	}
 	return viewReader{v}, err
 }
 

@@ -215,11 +215,39 @@ func TestPutsAndAddsStarveNoUpdate(t *testing.T) {
 	})
 }
 
+func TestTransactionsStarveNoUpdate(t *testing.T) {
+	add := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.AddKey, Key: "counter", Delta: 1}}}
+	nested := raftstore.Txn{
+		If:   []raftstore.Cond{raftstore.Exists("absent")},
+		Else: []raftstore.Op{{Kind: raftstore.Nested, Txn: &add}},
+	}
+
+	for _, txn := range []raftstore.Txn{add, nested} {
+		acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
+			leader := c.Leader()
+			servers := []string{c.Addr(leader.Stats().Name)}
+			remote, err := client.Open(client.Config{Servers: servers, Network: c.Network("client")})
+			wantError(t, "Open", err, nil)
+			defer remote.Close()
+			wantError(t, "Txn", onlyError(remote.Txn(ctx, txn)), nil)
+
+			for _, rival := range []keyStore{leader, leader, remote, remote} {
+				defer inBackground(func() { rival.Txn(ctx, txn) })()
+				time.Sleep(time.Millisecond)
+			}
+			for _, s := range c.Stores() {
+				_, err := s.Update(timeoutContext(t, 200*time.Millisecond), incrementCounter)
+				wantError(t, "Update", err, nil)
+			}
+		})
+	}
+}
+
 func TestUpdateOutlastsTransactions(t *testing.T) {
 	acrossZones(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster) {
 		leader := c.Leader()
 		add := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.AddKey, Key: "counter", Delta: 1}}}
-		time.AfterFunc(3*time.Second, inBackground(func() { leader.Txn(ctx, add) }))
+		time.AfterFunc(3*time.Second, inBackground(func() { raftstore.TxnWithoutYielding(ctx, leader, add) }))
 
 		runs := 0
 		_, err := c.Follower().Update(ctx, func(tx *raftstore.Tx) error {
@@ -240,7 +268,7 @@ func TestUpdateWithoutADeadlineEndsBesideOtherWriters(t *testing.T) {
 		ctx := t.Context()
 		add := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.AddKey, Key: "counter", Delta: 1}}}
 		defer inBackground(func() {
-			s.Txn(ctx, add)
+			raftstore.TxnWithoutYielding(ctx, s, add)
 			time.Sleep(20 * time.Millisecond)
 		})()
 

@@ -58,7 +58,7 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		return 0, err
 	}
 
-	u := &updateCall{host: h, f: f, options: o, began: h.timeOfDay(), queue: &h.lifecycle().updates}
+	u := &updateCall{host: h, f: f, options: o, queue: &h.lifecycle().updates}
 	defer u.queue.Leave(&u.place)
 
 	_, hasDeadline := ctx.Deadline()
@@ -94,6 +94,10 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 	reader, err := u.host.beginReads(ctx, u.attempts > 1)
 	if err != nil {
 		return 0, nil, err
+	}
+
+	if u.attempts == 1 { // after beginReads, which may have read the clocks
+		u.began = u.host.timeOfDay()
 	}
 
 	reader = &unexpiredReader{revisionReader: reader, host: u.host, ctx: ctx, began: u.began}

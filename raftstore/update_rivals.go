@@ -84,15 +84,46 @@ func (c *clientCall) awaitRivals(ctx context.Context, t *Txn) {
 	})
 }
 
-// maxYield is how long a write of one key waits for an Update. It is short, since locks are such writes too.
+// maxYield is how long another write waits for an Update. It is short, since locks are such writes too.
 const maxYield = 250 * time.Millisecond
 
 // yieldToStarved keeps a stream of puts, adds or deletions of a key from starving an Update.
 func (s *Store) yieldToStarved(ctx context.Context, key string) {
-	starved := func() (contention.Rival, bool) { return s.node.fsm.Rivals.StarvedBy(key) }
-	if _, found := starved(); found {
-		s.life.awaitRivals(ctx, maxYield, starved)
+	if s.node.fsm.Rivals.MayStarve() {
+		s.awaitStarved(ctx, mvcc.KeySet{mvcc.KeySpan(key)})
 	}
+}
+
+// yieldTxnToStarved is yieldToStarved for all that t may write.
+func (s *Store) yieldTxnToStarved(ctx context.Context, t *Txn) {
+	if !s.node.fsm.Rivals.MayStarve() {
+		return
+	}
+
+	// An invalid transaction may contain itself. Its proposal reports the error.
+	if _, err := t.validateAndConvert(); err == nil {
+		s.awaitStarved(ctx, mvcc.NewKeySet(t.appendWrites(nil)))
+	}
+}
+
+func (s *Store) awaitStarved(ctx context.Context, writes mvcc.KeySet) {
+	s.life.awaitRivals(ctx, maxYield, func() (contention.Rival, bool) { return s.node.fsm.Rivals.StarvedBy(writes) })
+}
+
+// appendWrites includes both branches, since the conditions are evaluated only when t is applied.
+func (t *Txn) appendWrites(writes []mvcc.Span) []mvcc.Span {
+	for _, op := range slices.Concat(t.Then, t.Else) {
+		switch {
+		case op.Kind == GetKey:
+		case op.Kind == Nested:
+			writes = op.Txn.appendWrites(writes)
+		case op.Range != nil:
+			writes = append(writes, op.Range.toKeySpan())
+		default:
+			writes = append(writes, mvcc.KeySpan(op.Key))
+		}
+	}
+	return writes
 }
 
 // awaitRivals returns when no rival is ahead, after the limit, when ctx ends, or when the host stops.

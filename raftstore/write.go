@@ -174,8 +174,8 @@ func (s *Store) commitWrite(ctx context.Context, t *Txn) (writeOutcome, error) {
 
 // commitOnce is commitWrite for a transaction that may have a client's ticket.
 func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (writeOutcome, error) {
-	if key := t.Then[0].Key; key != "" {
-		s.yieldToStarved(ctx, key)
+	if isUpdate := t.Then[0].Kind == Nested; !isUpdate { // an Update has waited for its turn
+		s.yieldTxnToStarved(ctx, t)
 	}
 
 	out, err := s.proposeTxn(ctx, ticket, t)
@@ -201,6 +201,8 @@ func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (wri
 // be applied, and with ErrNoLeader if not. If the store stops first, the error is the reason, joined with
 // ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
+	s.yieldTxnToStarved(ctx, &t)
+
 	out, err := s.proposeTxn(ctx, mvcc.Ticket{}, &t)
 	if errors.Is(err, ErrConflict) {
 		err = nil

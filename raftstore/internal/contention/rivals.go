@@ -143,12 +143,11 @@ func (r *Rivals) Ahead(self Proposer, f Footprint, began time.Time) (_ Rival, fo
 	return Rival{}, false
 }
 
-// StarvedBy returns a rival that loses despite its priority, and has read a key.
-func (r *Rivals) StarvedBy(key string) (_ Rival, found bool) {
-	if !r.mayStarve.Load() {
-		return Rival{}, false
-	}
+// MayStarve reports whether StarvedBy may find a rival. It takes no lock, so that each write can ask.
+func (r *Rivals) MayStarve() bool { return r.mayStarve.Load() }
 
+// StarvedBy returns a rival that loses despite its priority, and has read any of the writes.
+func (r *Rivals) StarvedBy(writes mvcc.KeySet) (_ Rival, found bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -160,7 +159,7 @@ func (r *Rivals) StarvedBy(key string) (_ Rival, found bool) {
 		}
 
 		isAnyStarving = true
-		if l.reads.Overlaps(mvcc.KeySet{mvcc.KeySpan(key)}) {
+		if l.reads.Overlaps(writes) {
 			return Rival{l.won, until}, true
 		}
 	}
