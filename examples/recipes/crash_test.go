@@ -281,7 +281,11 @@ func TestForwardingFollowsTheLeaderThroughACrash(t *testing.T) {
 		}
 
 		c.Crash(first)
+		lines := countLogLines(t)
 		c.wantResponse(addrOf(second), http.StatusBadGateway, "")
+		if lines.Load() > 0 {
+			t.Error("each request is logged while the leader is down")
+		}
 
 		time.Sleep(8 * time.Second)
 		for i, store := range c.Stores() {
