@@ -51,6 +51,7 @@ type Config struct {
 	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first key
 	// encrypts, and every key decrypts. [Plaintext] among the keys stands for unencrypted traffic. Keys must be empty
 	// if TLS comes from a shared secret. Default: the keys that follow from that secret, or else no encryption.
+	// Open logs a warning if it accepts plaintext without TLS, at an address other than loopback.
 	Keys [][]byte
 	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members
 	// sign their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for
@@ -62,7 +63,9 @@ type Config struct {
 	// The same value can serve as raftstore's Config.TLS, except that ServerName must be empty here: a certificate that
 	// all members share is not an identity. GetConfigForClient is called before each connection and at least once a
 	// minute, and gossip waits for the call. With that function you can replace certificates and CAs at run time;
-	// [LoadTLS] does so from files.
+	// [LoadTLS] does so from files. raftstore.LoadTLS lists the fields that take effect. VerifyConnection and
+	// VerifyPeerCertificate also check the certificate of a member that is known only from gossip, and gossip waits for
+	// them too.
 	//
 	// Set TLS on all members or on none; traffic between the two kinds is dropped and counted. Default: every holder of
 	// a key is trusted.

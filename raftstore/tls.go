@@ -16,6 +16,26 @@ import (
 //
 // The result also works for mutual TLS elsewhere, for example in an http.Server. Other clients that use the result do
 // not reload the files.
+//
+// # Fields of tls.Config
+//
+// These rules hold for every Config.TLS of this package, client and membership, wherever the value comes from. Set the
+// fields before Open.
+//
+// VerifyPeerCertificate and VerifyConnection run for each new connection, whichever side dials, after the chain has
+// been verified, and get the verified chains. They are called concurrently. An error rejects the peer with
+// [ErrCertificate]. Open connections are not checked again. CurvePreferences, Time, Rand and KeyLogWriter take effect
+// too, and so does ServerName, as [Config] describes it.
+//
+// Certificates, GetCertificate, GetClientCertificate, NameToCertificate, RootCAs, ClientCAs, NextProtos,
+// DynamicRecordSizingDisabled, EncryptedClientHelloConfigList and EncryptedClientHelloRejectionVerify are taken from
+// the result of GetConfigForClient, if there is one. So they are ignored on the results of LoadTLS and [LoadSecret],
+// which use that function for their files. The checks of both configurations run, and so a Clone of such a result runs
+// the original's checks too. EncryptedClientHelloKeys and GetEncryptedClientHelloKeys work as in crypto/tls.
+//
+// Connections always use TLS 1.3, verify both sides, and never resume a session. So these are ignored: MinVersion,
+// MaxVersion, CipherSuites, PreferServerCipherSuites, Renegotiation, ClientAuth, InsecureSkipVerify,
+// SessionTicketsDisabled, SessionTicketKey, ClientSessionCache, WrapSession and UnwrapSession.
 func LoadTLS(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	c, err := certs.Load(cert, key, ca, log)
 	if err != nil {

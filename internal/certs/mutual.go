@@ -57,6 +57,7 @@ func allowsKeyUsage(c *x509.Certificate, usage x509.ExtKeyUsage) bool {
 // Mutual returns a server configuration that requires a verified client certificate.
 func Mutual(cfg *tls.Config) *tls.Config {
 	c := cfg.Clone()
+	markChecks(c)
 	if c.ClientCAs == nil {
 		c.ClientCAs = c.RootCAs
 	}
@@ -74,7 +75,7 @@ func Mutual(cfg *tls.Config) *tls.Config {
 			if chosen == nil || err != nil {
 				return nil, err // a nil configuration selects c
 			}
-			return Mutual(chosen), nil
+			return Mutual(Inherit(cfg, chosen)), nil
 		}
 	}
 
@@ -101,10 +102,11 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		cfg = cmp.Or(chosen, cfg)
+		cfg = cmp.Or(Inherit(cfg, chosen), cfg)
 	}
 
 	c := cfg.Clone()
+	markChecks(c)
 	if c.RootCAs == nil {
 		c.RootCAs = x509.NewCertPool()
 	}

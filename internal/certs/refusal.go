@@ -21,6 +21,9 @@ func Opinion(cfg *tls.Config, refused, err error) error {
 
 // findRefusalCause returns "" if err is no refusal.
 func findRefusalCause(hasSecret bool, err error) string {
+	if errors.As(err, new(checkError)) {
+		return "this side's VerifyConnection or VerifyPeerCertificate rejects the other side"
+	}
 	if bad, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return explainUntrusted(hasSecret, bad.UnverifiedCertificates)
 	}
@@ -36,7 +39,8 @@ func findRefusalCause(hasSecret bool, err error) string {
 	case isPlain:
 		return "the other side speaks no TLS, which this node does"
 	case isAlert && hasSecret:
-		return "wrong secret: the other side does not accept this side's shared secret; it has another one, or a CA"
+		return "wrong secret: the other side does not accept this side's shared secret; it has another one, or a CA" +
+			", or its VerifyConnection or VerifyPeerCertificate rejects this side"
 	case isAlert:
 		return "the other side does not accept this side's certificate, or expects a shared secret"
 	}

@@ -61,7 +61,10 @@ func Load(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 	f.checkedAt, f.loaded = time.Now(), first
 	f.warnIfNotValidNow(first)
 	cfg := first.tls.Clone()
-	cfg.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return f.currentTLSConfig(), nil }
+	cfg.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		return Inherit(cfg, f.currentTLSConfig()), nil // also for a server that is not ours, such as an http.Server
+	}
+
 	return cfg, nil
 }
 

@@ -60,7 +60,7 @@ func LoadSecret(name, file string, log *slog.Logger) (*tls.Config, error) {
 	cfg := f.config.Load().Clone()
 	cfg.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		f.reloadIfDue()
-		return f.config.Load(), nil
+		return Inherit(cfg, f.config.Load()), nil
 	}
 
 	return cfg, nil

@@ -60,8 +60,9 @@ var guides = []guide{
 	},
 	{
 		page:     "docs/security.md",
-		standard: []string{"log/slog", "os"},
+		standard: []string{"crypto/tls", "errors", "log/slog", "math/big", "os"},
 		ours:     []string{"/membership", "/raftstore", "/raftstore/client"},
+		given:    "isRevoked func(*big.Int) bool",
 	},
 	{
 		page:     "docs/parts/service.md",

@@ -35,6 +35,9 @@ type Config struct {
 	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result
 	// of [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, on which passwords and
 	// tokens can be read.
+	//
+	// VerifyConnection and VerifyPeerCertificate run for each connection, also if GetConfigForClient is set. The result
+	// of that function decides on certificates, CAs, ClientAuth and versions. NextProtos is ignored.
 	TLS *tls.Config
 	// Permissions restricts what each user, the common name of a client's certificate, may read and write. Permissions
 	// needs TLS that verifies these certificates. As in etcd, a lease is open to the users who may write all its keys.

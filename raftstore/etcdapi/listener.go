@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/grpc/peer"
 
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -134,10 +135,14 @@ func preferHTTP1(base *tls.Config) *tls.Config {
 
 	c := base.Clone()
 	c.NextProtos = []string{"http/1.1", "h2"}
+	if c.VerifyPeerCertificate != nil {
+		c.SessionTicketsDisabled = true // a resumed session would skip the check
+	}
+
 	if choose := c.GetConfigForClient; choose != nil {
 		c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			chosen, err := choose(hello)
-			return preferHTTP1(chosen), err
+			return preferHTTP1(certs.Inherit(base, chosen)), err
 		}
 	}
 

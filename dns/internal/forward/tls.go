@@ -24,7 +24,8 @@ type tlsClient struct {
 func (f *Forwarder) newTLSClient(u *upstream) *tlsClient {
 	config := f.cfg.TLS.Clone()
 	config.ServerName = cmp.Or(config.ServerName, u.addr.Addr().WithZone("").String())
-	if config.ClientSessionCache == nil {
+	// A resumed session would skip VerifyPeerCertificate.
+	if config.ClientSessionCache == nil && config.VerifyPeerCertificate == nil {
 		config.ClientSessionCache = tls.NewLRUClientSessionCache(1)
 	}
 	return &tlsClient{f: f, up: u, config: config}
