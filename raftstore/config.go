@@ -113,7 +113,8 @@ type Config struct {
 	//
 	// In a value of your own, each side's certificate must be valid for both servers and clients (if it has an extended
 	// key usage), verify against RootCAs (on the server, ClientCAs if set), and have the node's name as its common name
-	// or one of its DNS names. ClientAuth, InsecureSkipVerify and addresses are ignored.
+	// or one of its DNS names. Addresses are not checked. [LoadTLS] lists the fields that take effect, such as
+	// VerifyConnection, and those that are ignored.
 	//
 	// Set ServerName if all nodes share one certificate. That certificate must then have that DNS name, and any node
 	// could impersonate another.
@@ -337,7 +338,8 @@ func (c *Config) checkSecurity(faults *validation.FieldErrors) {
 		faults.Add("Learner",
 			`is required, as Permissions does not let this node write everything; a voter needs Write [""]`)
 	}
-	if !rules.MayBeNode([]string{c.Name}) {
-		faults.Add("Name", "is ClientOnly in Permissions")
+	// A voter without an entry has been told above what it needs.
+	if why := rules.CheckNode(c.Name, []string{c.Name}); why != "" && (c.Learner || rules.Knows([]string{c.Name})) {
+		faults.Add("Name", "cannot be that of a node: "+why)
 	}
 }

@@ -13,7 +13,7 @@ type Permission struct {
 	Read  []string
 	Write []string
 	// ClientOnly forbids nodes to use a certificate with this name. If ClientOnly is false, the holder of the
-	// certificate can join as a learner, and so read all keys.
+	// certificate can join as a learner, and so read all keys, even if the entry grants nothing.
 	ClientOnly bool
 }
 
@@ -24,7 +24,9 @@ type Permission struct {
 // transactions and branches that are not taken. A violation fails with ErrDenied and writes nothing. A node may revoke
 // and renew the leases that were granted to it, and all keys attached to a lease are deleted when it ends. Only a node
 // that may write all keys (Write has "") can vote, lead, propose a cluster, report peers as gone, and compact; all
-// other nodes must be learners. Reads are not restricted, because every node has a full replica.
+// other nodes must be learners. Reads are not restricted, because every node has a full replica. So each node needs an
+// entry for its Config.Name; for a learner, one without rights is enough. No node connects to a name without an entry,
+// and that name's WaitReady fails with ErrDenied.
 //
 // Clients (package client) are checked by the node that serves them, also for what they read. Clients that may write
 // can have leases, and renew and revoke their own leases. All clients may list peers, statistics and the IDs of leases.

@@ -117,7 +117,7 @@ func (n *raftNode) listenForPeers(
 		MayVote:          n.acl.CanWriteAll,
 		Handle:           handle,
 		OnRaftConnClosed: onRaftConnClosed,
-		MayBeNode:        n.acl.MayBeNode,
+		CheckNode:        n.acl.CheckNode,
 		AdmitClient:      clients.admitClient,
 		ServeClient:      clients.serveCall,
 		IsRaftStuck:      func() bool { return n.logs.CurrentWriteDuration(time.Now()) > 15*n.rpcTimeout() },

@@ -13,7 +13,8 @@ import (
 // up.
 //
 // Errors: the reason why the store stopped, or ctx's error joined with ErrNoLeader. An error with ErrNoLeader also
-// matches ErrCertificate, ErrCluster or ErrVersion if a recent connection to a peer was refused for that reason.
+// matches ErrCertificate, ErrCluster, ErrVersion or ErrDenied if a recent connection to a peer was refused for that
+// reason.
 func (s *Store) WaitReady(ctx context.Context) error {
 	_, err := s.reads.linearizableView(ctx)
 	if !errors.Is(err, ErrNoLeader) {

@@ -58,9 +58,17 @@ func New(rules []Rule) Rules {
 	return Rules{by, clientOnly}
 }
 
-// MayBeNode reports whether a certificate with these names may be that of a node.
-func (r Rules) MayBeNode(names []string) bool {
-	return !slices.ContainsFunc(names, func(name string) bool { return r.clientOnly[name] })
+// CheckNode returns why a certificate with these names may not be that of the node called name, or "" if it may. The
+// node's own name needs a rule. The other names need none, since they are often those of hosts.
+func (r Rules) CheckNode(name string, names []string) string {
+	if slices.ContainsFunc(names, func(name string) bool { return r.clientOnly[name] }) {
+		return name + " may only be a client"
+	}
+	if !r.Knows([]string{name}) {
+		return name + " has no entry in Permissions; to admit it as a learner, list it on all nodes, " +
+			"for which an entry without rights is enough"
+	}
+	return ""
 }
 
 // CanWriteAny reports whether one of the names may write some key.

@@ -18,7 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// Config configures an Endpoint. TLS, Advertise, MayVote, MayBeNode, IsRaftStuck and OnRaftConnClosed are optional.
+// Config configures an Endpoint. TLS, Advertise, MayVote, CheckNode, IsRaftStuck and OnRaftConnClosed are optional.
 type Config struct {
 	Network   clusterparts.Network
 	TLS       *tls.Config
@@ -33,7 +33,9 @@ type Config struct {
 	OnRaftConnClosed func(datadir.NodeID)             // an inbound Raft connection from that node has ended
 	Handle           func(c Request, reply ReplyFunc) // must not block for long
 
-	MayBeNode   func(certificateNames []string) bool  // nil allows all
+	// CheckNode returns why a peer may not be a node, or "". It is asked whichever side dials. nil allows all.
+	CheckNode func(name string, certificateNames []string) string
+
 	AdmitClient func(certificateNames []string) error // nil: there are no clients
 	// ServeClient runs on a goroutine of its own, and returns the last message of the reply.
 	ServeClient func(context.Context, *ServerCall) []byte

@@ -106,14 +106,23 @@ func (e *Endpoint) localHello(to datadir.NodeID) hello {
 
 func (e *Endpoint) sendHello(ctx context.Context, c *conn, purpose byte, to datadir.NodeID) (hello, error) {
 	peer, err := exchangeHellos(ctx, c, purpose, e.localHello(to), e.cfg.TLS)
-	if err == nil && !e.mayBeNode(c) {
-		err = fmt.Errorf("%w: %s may only be a client", ErrDenied, peer.id.Name())
+	if err != nil {
+		return peer, err
 	}
-	return peer, err
+
+	if why := e.checkNode(c, peer.id); why != "" {
+		return peer, fmt.Errorf("%w: %s", ErrDenied, why)
+	}
+
+	return peer, nil
 }
 
-func (e *Endpoint) mayBeNode(c *conn) bool {
-	return e.cfg.MayBeNode == nil || e.cfg.MayBeNode(c.certificateNames())
+// checkNode returns why the peer, whose name is verified, may not be a node, or "" if it may.
+func (e *Endpoint) checkNode(c *conn, id datadir.NodeID) string {
+	if e.cfg.CheckNode == nil {
+		return ""
+	}
+	return e.cfg.CheckNode(id.Name(), c.certificateNames())
 }
 
 // exchangeHellos is the dialer's side. It returns the hello of the node that it has reached.
@@ -288,8 +297,8 @@ func (e *Endpoint) checkCaller(c *conn, purpose byte, peer, me hello) *RefusedEr
 		if err := e.cfg.AdmitClient(c.certificateNames()); err != nil {
 			return refusalf(helloDenied, "%v", err)
 		}
-	case !e.mayBeNode(c):
-		return refusalf(helloDenied, "%s may only be a client", peer.id.Name())
+	case e.checkNode(c, peer.id) != "":
+		return refusalf(helloDenied, "%s", e.checkNode(c, peer.id))
 	case peer.clusterName != me.clusterName:
 		return refusalf(helloCluster, "%s belongs to cluster %q, and %s to %q",
 			peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)

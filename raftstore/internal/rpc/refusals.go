@@ -73,12 +73,16 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 	case errors.Is(err, ErrVersion):
 		kind = "version"
 		e.refused.Version++
+	case errors.Is(err, ErrDenied):
+		kind = "permission"
 	}
 
 	warn := false
 	if kind != "" {
 		now := time.Now()
-		if direction == "out" {
+		// A peer that this node denies is no reason why this node is not ready.
+		isOwnDenial := errors.Is(err, ErrDenied) && !errors.As(err, new(*RefusedError))
+		if direction == "out" && !isOwnDenial {
 			e.lastRefusal, e.lastRefusalAt = fmt.Errorf("%s: %w", addr, err), now
 		}
 
