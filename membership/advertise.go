@@ -62,7 +62,7 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 
 	next, err := m.startSwimNode(newBoot(time.Now()), to)
 	if err != nil {
-		m.logs.logAttrs(slog.LevelWarn, "could not advertise a new address",
+		m.logs.warnOfLasting("could not advertise a new address",
 			slog.String("addr", to.String()), slog.Any("error", err))
 		return
 	}
@@ -102,7 +102,7 @@ func (m *Members) moveStrandedOffers(to netip.Addr) {
 		})
 
 		if err != nil && m.ctx.Err() == nil {
-			m.logs.logAttrs(slog.LevelWarn, "could not move the offers to the new address", slog.Any("error", err))
+			m.logs.warnOfLasting("could not move the offers to the new address", slog.Any("error", err))
 		}
 
 		return true
@@ -194,7 +194,7 @@ func (m *Members) setDetectedAddrs(found []netip.Addr) {
 	})
 
 	if err != nil && !m.detectFailed && m.ctx.Err() == nil {
-		m.logs.logAttrs(slog.LevelWarn, "could not announce the address of the other IP family", slog.Any("error", err))
+		m.logs.warnOfLasting("could not announce the address of the other IP family", slog.Any("error", err))
 	}
 
 	m.detectFailed = err != nil

@@ -234,6 +234,7 @@ func TestACrashIsOneWarning(t *testing.T) {
 	var b bytes.Buffer
 	simulate(t, 1, lan, func(c *cluster) {
 		c.edit = func(cfg *membership.Config) {
+			cfg.Keys = [][]byte{make([]byte, 16)} // plaintext is a warning too
 			if cfg.Name == nodeName(0) {
 				cfg.Logger = slog.New(slog.NewTextHandler(&b, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			}

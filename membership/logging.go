@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/loglimit"
 )
 
 // asyncLog passes log lines to the user's handler on a separate goroutine, so that a slow handler cannot block
@@ -16,6 +18,7 @@ type asyncLog struct {
 	logger *slog.Logger
 	lines  chan slog.Record
 	wg     sync.WaitGroup
+	limit  loglimit.Limiter
 
 	mu          sync.Mutex
 	closed      bool
@@ -79,6 +82,11 @@ func (l *asyncLog) logAttrs(level slog.Level, msg string, attrs ...slog.Attr) {
 	}
 }
 
+// warnOfLasting logs a failure that is repeated with each attempt, about once a minute.
+func (l *asyncLog) warnOfLasting(msg string, attrs ...slog.Attr) {
+	l.logAttrs(l.limit.Level(slog.LevelWarn, msg, ""), msg, attrs...)
+}
+
 // memberlistLogger returns the logger for memberlist. If logging is disabled, it does not even format lines.
 func (l *asyncLog) memberlistLogger() *log.Logger {
 	l.mu.Lock()
@@ -102,6 +110,10 @@ type memberlistLogWriter asyncLog
 func (e *memberlistLogWriter) Write(b []byte) (int, error) {
 	l := (*asyncLog)(e)
 	level, text := parseMemberlistLine(strings.TrimSpace(string(b)))
+
+	// The first words tell what has happened, and the rest to whom.
+	words := strings.SplitN(text, " ", 4)
+	level = l.limit.Level(level, "gossip", strings.Join(words[:min(len(words), 3)], " "))
 	if !l.logger.Enabled(context.Background(), level) {
 		return len(b), nil
 	}

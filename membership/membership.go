@@ -137,6 +137,10 @@ func Open(c Config) (*Members, error) {
 		return nil, err
 	}
 
+	if addr := m.Addr(); cfg.keys.AcceptsPlaintext() && !addr.Addr().IsLoopback() {
+		m.logPlaintext(addr)
+	}
+
 	m.applyInbox()
 	if cfg.Admit != nil {
 		m.wg.Go(m.runAdmissionLoop)
@@ -149,6 +153,19 @@ func Open(c Config) (*Members, error) {
 	m.wg.Go(m.runEventLoop)
 	m.wg.Go(func() { m.runJoinLoop(saved) })
 	return m, nil
+}
+
+// logPlaintext warns if anybody can join. With a CA nobody can, and signed gossip is a choice, as in package cluster.
+func (m *Members) logPlaintext(addr netip.AddrPort) {
+	address := slog.String("address", addr.String())
+	if m.cfg.TLS != nil {
+		m.logs.logAttrs(slog.LevelInfo, "gossip packets are not encrypted; Config.Keys encrypts them", address)
+		return
+	}
+
+	m.logs.logAttrs(slog.LevelWarn,
+		"gossiping without encryption: anyone who can reach this address can join and speak for any member",
+		address, slog.String("remedy", "set Config.TLS; membership.LoadSecret makes it from one shared secret"))
 }
 
 // startGossip starts both the transport and memberlist, or neither.

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-hclog"
+
+	"github.com/clusterparts/clusterparts/internal/loglimit"
 )
 
 // newRaftLogger adapts l for Raft and lowers the levels: what Raft calls an error, such as a peer that does not reply,
@@ -17,7 +19,7 @@ func newRaftLogger(l *slog.Logger) hclog.Logger {
 	if !l.Enabled(context.Background(), slog.LevelInfo) {
 		return hclog.NewNullLogger()
 	}
-	return &raftLogger{Logger: hclog.NewNullLogger(), l: l.With("part", "raft")}
+	return &raftLogger{Logger: hclog.NewNullLogger(), l: loglimit.Wrap(l, slog.LevelInfo).With("part", "raft")}
 }
 
 type raftLogger struct {

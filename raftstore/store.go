@@ -3,10 +3,12 @@ package raftstore
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/loglimit"
 	"github.com/clusterparts/clusterparts/raftstore/internal/consistency"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
@@ -55,7 +57,8 @@ func Open(cfg Config) (*Store, error) {
 	}
 
 	s := &Store{done: make(chan struct{})}
-	s.life = newLifecycle(cfg.Logger.With("node", cfg.Name), s.disconnectAndTearDown)
+	log := loglimit.Wrap(cfg.Logger, slog.LevelWarn).With("node", cfg.Name)
+	s.life = newLifecycle(log, s.disconnectAndTearDown)
 	s.node = newRaftNode(cfg, s.life)
 	if err := s.assembleParts(); err != nil {
 		_ = s.Close()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/loglimit"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
@@ -31,7 +32,7 @@ type Config struct {
 	//
 	// A value of your own needs RootCAs and a certificate for clients, whose names select the raftstore.Permissions. A
 	// node's certificate must have that node's name, or ServerName if ServerName is set; addresses are not checked.
-	// Default: plain TCP.
+	// [raftstore.LoadTLS] lists the fields that take effect. Default: plain TCP.
 	TLS *tls.Config
 	// Network is where the client dials. Default: the operating system's network.
 	Network clusterparts.Network
@@ -94,7 +95,7 @@ func (c *Config) setDefaults() error {
 		c.Network = clusterparts.SystemNetwork{}
 	}
 
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Logger = loglimit.Wrap(cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), slog.LevelWarn)
 	return faults.Err()
 }
 

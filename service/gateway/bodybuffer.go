@@ -1,7 +1,9 @@
 package gateway
 
 import (
+	"cmp"
 	"io"
+	"log/slog"
 	"net/http"
 	"os"
 )
@@ -25,10 +27,18 @@ type bodyFile struct {
 func (g *Gateway) newBodyFile() (*bodyFile, *refusal) {
 	file, err := os.CreateTemp(g.tempDir, "gateway-body-")
 	if err != nil {
-		return nil, errBufferFile.withCause(err)
+		return nil, g.reportBufferError(err)
 	}
 	// Without a name it is gone even after a crash. Windows does not remove a file that is open.
 	return &bodyFile{gateway: g, file: file, hasName: os.Remove(file.Name()) != nil}, nil
+}
+
+// reportBufferError warns of a directory that is missing, read-only or full, since there may be no access log.
+func (g *Gateway) reportBufferError(err error) *refusal {
+	const msg = "cannot buffer request bodies, so such uploads get 503; set Config.TempDir to a writable directory"
+	level := g.bufferErrors.Level(slog.LevelWarn, msg, "")
+	g.log.Log(g.ctx, level, msg, "dir", cmp.Or(g.tempDir, os.TempDir()), "error", err)
+	return errBufferFile.withCause(err)
 }
 
 func (f *bodyFile) appendBytes(p []byte) *refusal {
@@ -37,7 +47,7 @@ func (f *bodyFile) appendBytes(p []byte) *refusal {
 		return errBuffersFull
 	}
 	if _, err := f.file.Write(p); err != nil {
-		return errBufferFile.withCause(err)
+		return f.gateway.reportBufferError(err)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -77,5 +79,21 @@ func TestBufferedBodiesShareABound(t *testing.T) {
 		expect(l, "the one that has stalled", stalled.hearReply().StatusCode, http.StatusRequestTimeout)
 		l.settledStats()
 		expect(l, "after it", l.putWithoutLength("/", text), "a")
+	})
+}
+
+func TestUnwritableTempDirIsLogged(t *testing.T) {
+	inLab(t, func(l *lab) {
+		var log logtest.Buffer
+		dir := filepath.Join(l.TempDir(), "nowhere")
+		l.open(gateway.Config{TempDir: dir, Logger: slog.New(slog.NewTextHandler(&log, nil))}, gateway.Spec{
+			Routes: []gateway.Route{{Name: "all", BufferRequestBody: 1 << 20, Backends: to(l.startNamed("a")...)}},
+		})
+
+		for range 8 {
+			expect(l, "an upload", l.putWithoutLength("/", strings.Repeat("x", 100_000)), "503")
+		}
+		expect(l, "the warnings", strings.Count(log.String(), "Config.TempDir"), 5)
+		expect(l, "the directory is named", strings.Contains(log.String(), "nowhere"), true)
 	})
 }

@@ -57,7 +57,7 @@ type Config struct {
 	Limits Limits
 
 	// TempDir holds the files for Route.BufferRequestBody. The files have no names in that directory, except on
-	// Windows. Default: [os.TempDir].
+	// Windows. If a file cannot be written, the request gets 503 and Logger a warning. Default: [os.TempDir].
 	TempDir string
 
 	// AccessLog gets a record for each request and each stream, when the request or stream ends; see

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/loglimit"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -51,6 +52,8 @@ type Gateway struct {
 	mirrors     atomic.Int64 // in flight
 	compressors atomic.Int64 // in use
 	unmatched   logSampler
+
+	bufferErrors loglimit.Limiter
 
 	bufferedBytes atomic.Int64 // in bodyFiles
 	endsKeepAlive atomic.Bool  // DrainConnections has been called
