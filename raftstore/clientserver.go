@@ -24,7 +24,9 @@ func (s *clientServer) admitClient(names []string) error {
 	case !n.acl.CanWriteAll(n.cfg.Name):
 		return fmt.Errorf("%s serves no clients, because it may not write all keys", n.cfg.Name)
 	case !n.acl.Knows(names):
-		return fmt.Errorf("%q has no permissions", names)
+		err := fmt.Errorf("%q has no permissions", names)
+		n.denials.recordDenied(n.log, 1, names, err)
+		return err
 	}
 	return nil
 }
@@ -61,6 +63,11 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 	}
 	if err == nil {
 		return c.reply.out
+	}
+
+	// A guest's host decides what to deny, and so knows of it.
+	if n := s.store.node; s.guest == nil && errors.Is(err, ErrDenied) {
+		n.denials.recordDenied(n.log, 1, c.Names, err)
 	}
 
 	var failure wire

@@ -20,8 +20,7 @@ type quorumClock struct {
 
 	last atomic.Value // a *clockReading
 
-	// Only the running fetch uses these.
-	warnedAt    time.Time
+	// Only the running fetch uses this.
 	uncertainty time.Duration // of the last reading
 
 	mu         sync.Mutex
@@ -39,10 +38,6 @@ const (
 	// maxClockStep is how far this node's clock may leave its monotonic clock before a reading is dropped. The clock
 	// has then been corrected, or the machine was suspended.
 	maxClockStep = 10 * time.Millisecond
-
-	// A clock that is wrong by more than maxClockSkew is logged, once in skewWarningInterval.
-	maxClockSkew        = time.Second
-	skewWarningInterval = 10 * time.Minute
 )
 
 func (c *quorumClock) readOwnClock() wallclock.Reading {
@@ -231,6 +226,10 @@ func (c *quorumClock) askVoter(id datadir.NodeID, responses chan<- voterClock) {
 			reading, err = wallclock.DecodeResponse(response, sent, time.Now())
 		}
 		responses <- voterClock{id, reading, err}
+
+		if err == nil { // here, because the poll does not wait for the slower voters
+			c.node.skew.recordReading(skewSource{voter: id}, reading, c.node.cfg.Now)
+		}
 	})
 }
 
@@ -246,7 +245,6 @@ func (c *quorumClock) collectReadings(responses <-chan voterClock, voters, quoru
 			if got.err != nil {
 				continue
 			}
-			c.warnOfSkew(got)
 			readings = append(readings, got.reading)
 		case <-timeout.C:
 			return readings
@@ -260,16 +258,4 @@ func (c *quorumClock) collectReadings(responses <-chan voterClock, voters, quoru
 		}
 	}
 	return readings
-}
-
-func (c *quorumClock) warnOfSkew(peer voterClock) {
-	own := c.readOwnClock()
-	theirs := peer.reading.At(own.Received)
-	if !areApart(own.Bounds, theirs, maxClockSkew) || time.Since(c.warnedAt) < skewWarningInterval {
-		return
-	}
-
-	c.warnedAt = time.Now()
-	c.node.log.Warn("the clocks of two voters differ, so keys may expire late; synchronize the clocks",
-		"peer", peer.id.Name(), "ahead", wallclock.ToTime(theirs.Earliest).Sub(wallclock.ToTime(own.Earliest)))
 }

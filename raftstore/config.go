@@ -145,8 +145,8 @@ type Config struct {
 	// FS is the file system that Dir is on. Default: the operating system's file system, on which Open makes Dir
 	// absolute. Any other FS gets Dir as it is written.
 	FS wal.FS
-	// Now is the wall clock by which the TTLs of keys expire; nothing else uses it. It must advance in real time, and
-	// is called concurrently. Tests can shift it. Default: time.Now.
+	// Now is the wall clock by which the TTLs of keys expire, and which Stats.ClockSkew compares. It must advance in
+	// real time, and is called concurrently. Tests can shift it. Default: time.Now.
 	Now func() time.Time
 
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. Other timeouts are

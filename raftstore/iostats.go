@@ -34,13 +34,24 @@ type Latencies struct {
 	Sum    time.Duration
 }
 
-func readLatencies(h *latency.Histogram) Latencies {
-	counts, sum := h.Read()
-	l := Latencies{Bounds: make([]time.Duration, len(counts)-1), Counts: counts[:], Sum: sum}
-	for i := range l.Bounds {
-		l.Bounds[i] = latency.FirstBound << i
+// Histogram is [Latencies] with arrays, so that [Stats] can be compared.
+type Histogram struct {
+	Bounds [17]time.Duration
+	Counts [18]uint64
+	Sum    time.Duration
+}
+
+func readHistogram(from *latency.Histogram) (h Histogram) {
+	h.Counts, h.Sum = from.Read()
+	for i := range h.Bounds {
+		h.Bounds[i] = latency.FirstBound << i
 	}
-	return l
+	return h
+}
+
+func readLatencies(from *latency.Histogram) Latencies {
+	h := readHistogram(from)
+	return Latencies{Bounds: h.Bounds[:], Counts: h.Counts[:], Sum: h.Sum}
 }
 
 // IOStats returns a copy of the measurements of the node's disk and network.

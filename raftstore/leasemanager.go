@@ -162,6 +162,7 @@ func (m *leaseManager) handleLeaseRequests(c rpc.Request, reply rpc.ReplyFunc) {
 	m.router.Handle(c.Body, permitted, func(b []byte, err error) {
 		switch {
 		case errors.Is(err, lease.ErrDenied):
+			m.node.denials.recordDenied(m.node.log, 1, []string{name}, err)
 			reply(rpc.Denied, nil)
 		case err != nil:
 			reply(rpc.NotLeader, nil)

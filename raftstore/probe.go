@@ -72,7 +72,7 @@ func (p *prober) makeReport(ctx context.Context, q proof.Request) proof.Report {
 		findings = append(findings, proof.Finding{Cause: proof.OtherCluster, Node: id, From: n.id})
 	}
 
-	return proof.Report{Boot: n.boot, UnixTime: p.readCertificateClock().Unix(), Findings: findings}
+	return proof.Report{Boot: n.boot, UnixTime: n.reportedTime().Unix(), Findings: findings}
 }
 
 func classifyLinkError(err error) proof.Cause {
@@ -85,11 +85,12 @@ func classifyLinkError(err error) proof.Cause {
 	return proof.Unreachable
 }
 
-func (p *prober) readCertificateClock() time.Time {
-	if cfg := p.node.cfg.TLS; cfg != nil && cfg.Time != nil {
+// reportedTime is the clock in this node's reports, which explains rejected certificates and shows skew.
+func (n *raftNode) reportedTime() time.Time {
+	if cfg := n.cfg.TLS; cfg != nil && cfg.Time != nil {
 		return cfg.Time()
 	}
-	return time.Now()
+	return n.cfg.Now()
 }
 
 // probeLink tries up to five times within an RPC timeout, unless the peer refuses. This node may not know a new

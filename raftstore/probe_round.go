@@ -43,6 +43,9 @@ func (p *prober) runRoundAtDepth(ctx context.Context, nodes []datadir.NodeID, de
 	for _, id := range nodes {
 		calls.Go(func() {
 			report, err := p.fetchReport(ctx, id, q)
+			if err == nil {
+				n.skew.recordProbe(id, report.UnixTime, round.began)
+			}
 
 			mu.Lock()
 			defer mu.Unlock()

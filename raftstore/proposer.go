@@ -30,7 +30,6 @@ type proposer struct {
 	transferring atomic.Bool // a leadership transfer is in progress, so groups are refused
 
 	proposed atomic.Uint64 // log entries
-	denied   atomic.Uint64 // forwarded operations
 }
 
 func newProposer(n *raftNode) *proposer {
@@ -217,7 +216,7 @@ func (p *proposer) handleForwardedGroup(c rpc.Request, reply rpc.ReplyFunc) {
 	case err != nil:
 		reply(rpc.Refused, []byte("malformed group"))
 	case len(denied) > 0:
-		p.denied.Add(uint64(len(denied)))
+		p.node.denials.recordDenied(p.node.log, len(denied), []string{c.From.Name()}, ErrDenied)
 		reply(rpc.Denied, acl.AppendDenials(nil, denied))
 	case !p.enqueueForLog(c.Body):
 		reply(rpc.NotLeader, nil)

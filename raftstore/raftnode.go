@@ -48,6 +48,8 @@ type raftNode struct {
 	succeedsUntil time.Time  // see PrepareSuccession; guarded by reloadMu
 
 	space          *spaceGuard
+	skew           *skewMonitor
+	denials        denialLog
 	peerTable      *autopilot.PeerTable
 	leadership     atomic.Pointer[leadership] // cached by Store.watchLeadership
 	electedAt      atomic.Value               // a time.Time: when this node last became the leader
@@ -74,6 +76,7 @@ func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 
 	n.leadership.Store(&leadership{})
 	n.space = &spaceGuard{node: n}
+	n.skew = newSkewMonitor(n)
 	return n
 }
 

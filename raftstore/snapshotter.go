@@ -12,23 +12,37 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/fsm"
 	"github.com/clusterparts/clusterparts/raftstore/internal/transport"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // snapshotter maintains the data directory: it triggers snapshots, which truncate the log, and checks that the
-// directory is still in place.
+// directory is still in place. Its tick also drives the measurements for Stats, which so wake no idle node.
 type snapshotter struct {
 	node        *raftNode
 	minLogBytes atomic.Int64 // Config.SnapshotBytes; tests change it
 	taken       atomic.Uint64
-	replacedAt  time.Time // of the last attempt to replace a corrupt snapshot
+	failed      atomic.Uint64
+	expiry      *expiryMonitor
+	fs          wal.FS                        // as configured
+	usage       atomic.Pointer[datadir.Usage] // never nil; Stats must not wait for the disk
+
+	// Used only by runSnapshotLoop.
+	replacedAt    time.Time // of the last attempt to replace a corrupt snapshot
+	measuredAt    time.Time
+	warnedAt      time.Time // of a failed snapshot
+	failedAtBytes int64     // LogBytes at the last attempt, if that failed
 }
 
 // dirCheckInterval is how often the directory is checked. Open files stay writable after their directory is deleted, so
 // without the check a node would keep voting with nothing on disk.
 const dirCheckInterval = 2 * time.Second
 
+// usageInterval is how often the directory and the free space are measured.
+const usageInterval = 10 * time.Second
+
 func newSnapshotter(n *raftNode) *snapshotter {
-	s := &snapshotter{node: n}
+	s := &snapshotter{node: n, expiry: newExpiryMonitor(n), fs: n.cfg.FS}
+	s.usage.Store(&datadir.Usage{})
 	s.minLogBytes.Store(n.cfg.SnapshotBytes)
 	return s
 }
@@ -55,8 +69,20 @@ func (s *snapshotter) runSnapshotLoop() {
 			return
 		}
 
+		s.expiry.checkIfDue()
 		s.markLogStarted()
 		s.snapshotIfDue()
+		if time.Since(s.measuredAt) >= usageInterval {
+			s.measureUsage()
+		}
+	}
+}
+
+// measureUsage keeps the last result after an error. The probes report a failing disk.
+func (s *snapshotter) measureUsage() {
+	s.measuredAt = time.Now()
+	if usage, err := s.node.dir.MeasureUsage(s.fs); err == nil {
+		s.usage.Store(&usage)
 	}
 }
 
@@ -82,12 +108,17 @@ func (s *snapshotter) snapshotIfDue() {
 	start := time.Now()
 	switch err := n.transport.TakeSnapshot(); {
 	case err == nil:
+		s.failedAtBytes = 0
 		s.taken.Add(1)
 		n.notices.Send(Notice{Kind: NoticeSnapshot, Took: time.Since(start)})
 	case errors.Is(err, raft.ErrNothingNewToSnapshot), n.life.isStopping():
 	default:
-		n.fsm.SnapshotFailed(threshold - threshold/8) // retry soon, but not at once
-		n.log.Warn("could not take a snapshot", "error", err)
+		s.failedAtBytes = stats.LogBytes
+		failures := s.failed.Add(1)
+		if time.Since(s.warnedAt) >= time.Minute {
+			s.warnedAt = time.Now()
+			n.log.Warn("could not take a snapshot", "error", err, "failures", failures)
+		}
 		n.notices.Send(Notice{Kind: NoticeSnapshot, Took: time.Since(start), Err: err})
 	}
 }
@@ -104,6 +135,13 @@ func (s *snapshotter) isSnapshotDue(logBytes, threshold int64) bool {
 		s.replacedAt = time.Now()
 		n.log.Warn("replacing a corrupt snapshot", "error", n.dir.Snapshots.Err())
 		return true
+	}
+
+	if logBytes < s.failedAtBytes { // the leader has sent a snapshot
+		s.failedAtBytes = 0
+	}
+	if logBytes < s.failedAtBytes+threshold/8 { // retry soon, but not immediately
+		return false
 	}
 
 	if n.transport.IsSendingSnapshot() {

@@ -1,6 +1,8 @@
 package raftstore
 
 import (
+	"time"
+
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -57,7 +59,9 @@ type Stats struct {
 	RejectedClients uint64 // connections of clients beyond the limit, which follows the limit on file descriptors
 
 	PeersRefused uint64 // invalid peers that Discover ignored
-	Denied       uint64 // forwarded operations that this node, as leader, refused because of Config.Permissions
+	// Denied counts what this node has rejected with ErrDenied: the calls and connections of clients other than guests,
+	// and, as leader, the operations that other nodes have forwarded.
+	Denied uint64
 
 	// RefusedCertificates, RefusedClusters and RefusedVersions count the inbound and outbound connections that were
 	// refused, by cause.
@@ -67,6 +71,26 @@ type Stats struct {
 
 	NameConflicts int  // other running nodes with this node's name; on the leader, duplicates of any name
 	NameTaken     bool // this node has run beside an earlier one with its name, and gets no vote with this directory
+
+	// DirBytes is the size of the files in Config.Dir. DiskFreeBytes and DiskBytes are the free space and the capacity
+	// of their file system, or both 0 if unknown, as on Windows. All are measured every 10 s. If Config.FS is no
+	// wal.UsageFS, only the size of the log is known.
+	DirBytes, DiskFreeBytes, DiskBytes int64
+
+	SnapshotsFailed uint64    // attempts; the log grows until one succeeds
+	Fsync           Histogram `prom:"omit=Sum"` // the LogWrites of [IOStats]
+
+	// ClockSkew is the largest proven difference between the leader's clock and another voter's. It is 0 on followers.
+	// Unless TTLs are being set, it can be a second too low.
+	ClockSkew time.Duration
+
+	// CertificateExpiry is when the certificate with which this node serves expires, and CAExpiry is when the first of
+	// that certificate's intermediates and root does. Both follow a renewal within a minute. They are zero if nothing
+	// expires, as without TLS or with a shared secret.
+	CertificateExpiry, CAExpiry time.Time
+	// CertificateExpiring means that one of those certificates has expired, or has less than a tenth of its life and
+	// less than 30 days left. The log then warns.
+	CertificateExpiring bool
 }
 
 // Stats returns the node's status and counters.
@@ -97,8 +121,11 @@ func (s *Store) Stats() Stats {
 		Entries:             m.Entries,
 		Operations:          m.Ops,
 		Proposed:            s.writes.proposed.Load(),
-		Denied:              s.writes.denied.Load(),
+		Denied:              n.denials.countDenied(),
 		Snapshots:           s.snapshots.taken.Load(),
+		SnapshotsFailed:     s.snapshots.failed.Load(),
+		Fsync:               readHistogram(&n.logs.AppendTimes),
+		ClockSkew:           n.skew.largestSkew(),
 		Restored:            m.Restored,
 		LogBytes:            m.LogBytes,
 		LogBatches:          n.dir.Log.Stats().Batches,
@@ -124,6 +151,11 @@ func (s *Store) Stats() Stats {
 	quorum := s.Quorum()
 	st.HealthyVoters = quorum.HealthyVoters()
 	st.FailureTolerance = quorum.FailureTolerance()
+
+	usage, expiry := s.snapshots.usage.Load(), s.snapshots.expiry.latest.Load()
+	st.DirBytes, st.DiskFreeBytes, st.DiskBytes = usage.Used, usage.Free, usage.Total
+	st.CertificateExpiry, st.CAExpiry = expiry.Leaf, expiry.CA
+	st.CertificateExpiring = expiry.IsDue(n.certificateTime())
 
 	st.DiskFull = n.space.isFull.Load()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()

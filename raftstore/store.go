@@ -89,6 +89,7 @@ func (s *Store) assembleParts() error {
 		return err
 	}
 
+	s.snapshots.measureUsage()
 	s.run = beginLockRun(n)
 
 	peerLoop := newWakeup()

@@ -33,8 +33,9 @@ type FSM struct {
 	revs    watch.IndexWaiters // waiters for a revision
 	applied watch.IndexWaiters // waiters for a log index
 
-	logBytes atomic.Int64  // of entries applied since the last snapshot
-	snapAt   atomic.Uint64 // value of entries at the last snapshot
+	logBytes atomic.Int64                // of all applied entries
+	frozenAt atomic.Pointer[logPosition] // when the last attempt at a snapshot began
+	snapAt   atomic.Pointer[logPosition] // of the last snapshot that was stored or restored; nil before the first
 	entries  atomic.Uint64
 	ops      atomic.Uint64
 	restored atomic.Uint64
@@ -89,8 +90,13 @@ type Stats struct {
 
 // Stats returns the counters.
 func (m *FSM) Stats() Stats {
+	var at logPosition
+	if last := m.snapAt.Load(); last != nil {
+		at = *last
+	}
+
 	n := m.entries.Load()
-	return Stats{n, m.ops.Load(), m.restored.Load(), m.logBytes.Load(), n - m.snapAt.Load()}
+	return Stats{n, m.ops.Load(), m.restored.Load(), m.logBytes.Load() - at.bytes, n - at.entries}
 }
 
 // RestoreErr returns the error of the last Restore, to explain why Raft did not start.

@@ -51,17 +51,27 @@ func (s Stats) TrailingLogs(threshold int64) uint64 {
 	return uint64(max(threshold/4/mean, 16))
 }
 
+// logPosition is how much of the log has been applied since Open.
+type logPosition struct {
+	bytes   int64
+	entries uint64
+}
+
+func (m *FSM) currentPosition() *logPosition {
+	return &logPosition{m.logBytes.Load(), m.entries.Load()}
+}
+
 // Snapshot freezes the state. Raft calls it between batches.
 func (m *FSM) Snapshot() (raft.FSMSnapshot, error) {
-	m.logBytes.Store(0)
-	m.snapAt.Store(m.entries.Load())
+	m.frozenAt.Store(m.currentPosition())
 	return &snapshot{m.st.Freeze(), m.Stop}, nil
 }
 
-// SnapshotFailed raises the count of log bytes, which Snapshot has reset, to at least bytes.
-func (m *FSM) SnapshotFailed(bytes int64) {
-	if m.logBytes.Load() < bytes {
-		m.logBytes.Add(bytes)
+// SnapshotStored makes Stats count from the last call of Snapshot, unless a later snapshot was restored meanwhile.
+func (m *FSM) SnapshotStored() {
+	last := m.snapAt.Load()
+	if frozen := m.frozenAt.Load(); last == nil || frozen != nil && frozen.entries > last.entries {
+		m.snapAt.CompareAndSwap(last, frozen)
 	}
 }
 
@@ -83,7 +93,7 @@ func (m *FSM) Restore(r io.ReadCloser) error {
 
 	m.st = st
 	m.restored.Add(1)
-	m.logBytes.Store(0)
+	m.snapAt.Store(m.currentPosition())
 	m.publishView()
 	m.OnLeases(nil, true)
 	session, _ := m.Out.Session()

@@ -11,7 +11,12 @@ func (t *Transport) TakeSnapshot() error {
 	select {
 	case t.snapshotTurn <- struct{}{}:
 		defer func() { <-t.snapshotTurn }()
-		return t.raft.Load().Snapshot().Error() // this future completes even if Raft stops
+
+		err := t.raft.Load().Snapshot().Error() // this future completes even if Raft stops
+		if err == nil {
+			t.cfg.FSM.SnapshotStored()
+		}
+		return err
 	default:
 		return raft.ErrNothingNewToSnapshot
 	}
