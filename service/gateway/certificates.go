@@ -2,11 +2,14 @@ package gateway
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"maps"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/certs"
 )
 
 // certificateSet is the certificates of a listener.
@@ -15,6 +18,7 @@ type certificateSet struct {
 	byName  hostIndex[[]*tls.Certificate] // the unbound ones, by the names in them
 	byHost  hostIndex[[]*tls.Certificate] // ServerTLS.HostCertificates
 	isEmpty bool
+	expiry  certs.Expiry
 }
 
 func (c *compiler) compileCertificates(spec *ServerTLS) certificateSet {
@@ -22,11 +26,14 @@ func (c *compiler) compileCertificates(spec *ServerTLS) certificateSet {
 		unbound: slices.Clone(spec.Certificates),
 		isEmpty: len(spec.Certificates)+len(spec.HostCertificates) == 0,
 	}
+
+	inUse := map[certificateUse]*x509.Certificate{}
 	for i := range s.unbound {
 		cert := &s.unbound[i]
 		if !c.checkCertificate(element("Certificates", i), cert) {
 			continue
 		}
+		keepLatest(inUse, "", cert.Leaf)
 		for _, name := range cert.Leaf.DNSNames {
 			name = strings.ToLower(name)
 			others, _ := s.byName.get(name)
@@ -43,13 +50,16 @@ func (c *compiler) compileCertificates(spec *ServerTLS) certificateSet {
 
 		bound, _ := s.byHost.get(pattern)
 		for i, cert := range spec.HostCertificates[host] {
-			c.checkCertificate(element(path, i), &cert)
+			if c.checkCertificate(element(path, i), &cert) {
+				keepLatest(inUse, pattern, cert.Leaf)
+			}
 			bound = append(bound, &cert)
 		}
 
 		s.byHost.put(pattern, bound)
 	}
 
+	s.expiry = findExpiry(inUse)
 	return s
 }
 

@@ -196,6 +196,7 @@ func (g *Gateway) SetRoutes(routes *Routes) error {
 
 	g.handOverStates(previous, next, pace)
 	g.logNewWarnings(previous.Routes, routes)
+	g.logExpiringCertificates(previous.Routes, routes)
 	g.keySets.retainSources(routes.keySets)
 	g.limitTables.dropUnused(pace)
 	g.counters.reloads.Add(1)

@@ -33,6 +33,13 @@ type Stats struct {
 	MirrorsDropped uint64 // for Limits.Mirrors or Limits.ReplayBytes
 	QuotaErrors    uint64 // calls of Config.Counter that have failed
 
+	// CertificateExpiry has, by listener, when the first of its certificates expires. That leaves out a certificate
+	// whose successor is listed too, and those of Config.GetCertificate.
+	CertificateExpiry map[string]time.Time `prom:"label=listener"`
+	// CertificateExpiring says, by listener, whether one of those certificates has expired, or has less than a tenth of
+	// its life and less than 30 days left.
+	CertificateExpiring map[string]bool `prom:"label=listener"`
+
 	// Routes has the current routes that have been used, by name.
 	Routes map[string]RouteStats `prom:"label=route"`
 }
@@ -83,6 +90,13 @@ func (g *Gateway) Stats() Stats {
 		MirrorsDropped:   c.mirrorsDropped.Load(),
 		QuotaErrors:      c.counterErrors.Load(),
 		Routes:           map[string]RouteStats{},
+	}
+
+	s.CertificateExpiry, s.CertificateExpiring = map[string]time.Time{}, map[string]bool{}
+	for name, l := range routes.listeners {
+		if expiry := l.certificateExpiry(); !expiry.Leaf.IsZero() {
+			s.CertificateExpiry[name], s.CertificateExpiring[name] = expiry.Leaf, expiry.IsDue(time.Now())
+		}
 	}
 
 	g.mu.Lock()
