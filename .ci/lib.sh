@@ -133,7 +133,7 @@ debian_programs=(
 	iptables:iptables kdig:knot-dnsutils mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs musl-gcc:musl-tools newuidmap:uidmap nft:nftables
 	nghttp:nghttp2-client openssl:openssl pebble:pebble skopeo:skopeo sysctl:procps llvm-mc:llvm xxd:xxd mkfs.btrfs:btrfs-progs
 	bash:bash fallocate:util-linux getent:libc-bin ldd:libc-bin mount:mount tar:tar umount:mount unshare:util-linux
-	node:nodejs npm:npm
+	node:nodejs npm:npm promtool:prometheus
 )
 
 optional_programs() { printf '%s\n' "${debian_programs[@]%:*}" crun runc docker-registry; }
@@ -141,6 +141,8 @@ optional_programs() { printf '%s\n' "${debian_programs[@]%:*}" crun runc docker-
 install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
+		# Installing prometheus would start its server. Since Debian 13, promtool is a package of its own.
+		command -v promtool >/dev/null || extract_program promtool 2>/dev/null || extract_program promtool prometheus
 		for bin in "${debian_programs[@]}"; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
@@ -179,11 +181,11 @@ install_kubernetes() {
 }
 
 # extract_program NAME: takes the program from Debian's package of that name, whose installation would start a server.
-extract_program() (
+extract_program() ( # PROGRAM [PACKAGE]
 	cd "$scratch"
 	apt-get update -q >/dev/null
-	apt-get download -q "$1" >/dev/null 2>&1
-	dpkg -x "$1"_*.deb "$1"
+	apt-get download -q "${2:-$1}" >/dev/null 2>&1 || exit
+	dpkg -x "${2:-$1}"_*.deb "$1"
 	install -D "$1/usr/bin/$1" "$(go env GOPATH)/bin/$1"
 )
 

@@ -16,10 +16,14 @@
 //   - a string, and an integer that has a String method, is a label of one gauge _info, which is always 1
 //   - the fields of a nested struct get the name of that struct's field as a prefix; the fields of an embedded struct
 //     get no prefix
+//   - a nested struct of just the fields Bounds, Counts and Sum, like raftstore.Latencies, is also a histogram
+//     (_seconds)
 //   - a map with values of one of these types gets a label named key, which holds the map's key
 //   - other types and nil values are left out
 //
 // The defaults exist so that the parts need to know nothing of Prometheus. A tag overrides the defaults:
 // `prom:"gauge"`, `prom:"counter"`, `prom:"-"` to leave the field out, `prom:"label=peer"` to name a map's label,
 // `prom:"omit=Waiting"` on a struct to leave out one of its fields; separate two options with a comma.
+//
+// The file alerts.yml in this module has Prometheus alert rules for the collectors "raftstore" and "gateway".
 package prom

@@ -94,10 +94,11 @@ type step struct {
 type kind int
 
 const (
-	kindNumber kind = iota // of desc and typ
-	kindLabel              // of the info metric
-	kindStruct             // a struct
-	kindMap                // a map
+	kindNumber    kind = iota // of desc and typ
+	kindLabel                 // of the info metric
+	kindStruct                // a struct
+	kindMap                   // a map
+	kindHistogram             // of desc, from the struct that the step belongs to
 )
 
 // maxDepth bounds types that contain themselves by pointers.
@@ -155,6 +156,7 @@ func (p *planner) planField(f reflect.StructField, name string, tag, labels []st
 			name += "_"
 		}
 		s := step{kind: kindStruct, inner: p.planFields(t, name, tag, labels, depth+1)}
+		s.inner = append(s.inner, p.planHistogram(t, f.Name, name, labels)...)
 		return s, len(s.inner) > 0
 	case reflect.Map:
 		key := "key"
@@ -176,6 +178,7 @@ func (p *planner) planField(f reflect.StructField, name string, tag, labels []st
 
 		if elem.Kind() == reflect.Struct {
 			s := step{kind: kindMap, inner: p.planFields(elem, name+"_", tag, labels, depth+1)}
+			s.inner = append(s.inner, p.planHistogram(elem, f.Name, name+"_", labels)...)
 			return s, len(s.inner) > 0
 		}
 	}
@@ -263,6 +266,8 @@ func (s *scrape) collectStruct(plan []step, v reflect.Value, labels []string) {
 		case st.kind == kindStruct:
 			s.collectStruct(st.inner, f, labels)
 		case !f.IsValid():
+		case st.kind == kindHistogram:
+			s.collectHistogram(st, v, labels)
 		case st.kind == kindNumber:
 			s.collectNumber(st, f, labels)
 		case st.kind == kindMap:
@@ -296,7 +301,7 @@ func (s *scrape) collectNumber(st step, v reflect.Value, labels []string) {
 		n = time.Duration(v.Int()).Seconds()
 	case v.Type() == timeType:
 		if t, ok := v.Interface().(time.Time); ok && !t.IsZero() {
-			n = float64(t.UnixNano()) / 1e9
+			n = float64(t.Unix()) + float64(t.Nanosecond())/1e9 // UnixNano ends in 2262
 		}
 	case isUint(k):
 		n = float64(v.Uint())

@@ -30,7 +30,7 @@ func Encode(prefix string, stats any) []byte {
 
 	e := metricsEncoder{prefix: prefix, families: map[string]*metricFamily{}}
 	e.addFields(v.Type(), v, metricField{})
-	e.addSample("info", exposition.Gauge, "What "+prefix+" says of itself.", e.infoLabels, 1)
+	e.addSample("info", exposition.Gauge, "What "+prefix+" says of itself.", metricSample{labels: e.infoLabels, value: 1})
 
 	var out exposition.Text
 	for _, name := range slices.Sorted(maps.Keys(e.families)) {
@@ -39,7 +39,11 @@ func Encode(prefix string, stats any) []byte {
 
 		out.Begin(name, f.kind, f.help)
 		for _, s := range f.samples {
-			out.Add(s.labels, s.value)
+			if h := s.histogram; h != nil {
+				out.AddHistogram(s.labels, h.bounds, h.counts, h.sum)
+			} else {
+				out.Add(s.labels, s.value)
+			}
 		}
 	}
 
@@ -60,8 +64,9 @@ type metricFamily struct {
 }
 
 type metricSample struct {
-	labels exposition.Labels
-	value  float64
+	labels    exposition.Labels
+	value     float64
+	histogram *histogram // in place of value
 }
 
 // metricField says where a value stands.
@@ -123,6 +128,7 @@ func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField
 		}
 	case t.Kind() == reflect.Struct && t != reflect.TypeFor[time.Time]():
 		e.addFields(t, v, f)
+		e.addHistogram(v, f)
 	case !v.IsValid():
 	case t.Kind() == reflect.Map:
 		label, outer := "key", f.labels
@@ -150,7 +156,7 @@ func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
 	case isTime:
 		f.name += "_timestamp_seconds"
 		if !moment.IsZero() {
-			number = float64(moment.UnixNano()) / 1e9
+			number = float64(moment.Unix()) + float64(moment.Nanosecond())/1e9 // UnixNano ends in 2262
 		}
 	case v.Type() == reflect.TypeFor[time.Duration]():
 		f.name, number = f.name+"_seconds", time.Duration(v.Int()).Seconds()
@@ -174,19 +180,18 @@ func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
 		f.name, kind = f.name+"_total", exposition.Counter
 	}
 
-	e.addSample(f.name, kind, "Field "+f.goName+" of the Stats of "+e.prefix+".", f.labels, number)
+	help := "Field " + f.goName + " of the Stats of " + e.prefix + "."
+	e.addSample(f.name, kind, help, metricSample{labels: f.labels, value: number})
 }
 
-func (e *metricsEncoder) addSample(
-	name string, kind exposition.Kind, help string, labels exposition.Labels, number float64,
-) {
+func (e *metricsEncoder) addSample(name string, kind exposition.Kind, help string, sample metricSample) {
 	name = e.prefix + "_" + name
 	if e.families[name] == nil {
 		e.families[name] = &metricFamily{kind: kind, help: help}
 	}
 
 	family := e.families[name]
-	family.samples = append(family.samples, metricSample{labels, number})
+	family.samples = append(family.samples, sample)
 }
 
 func formatLabelValue(v reflect.Value) string {

@@ -3,6 +3,7 @@ package integration_test
 import (
 	"fmt"
 	"maps"
+	"math"
 	"net/http/httptest"
 	"reflect"
 	"slices"
@@ -32,12 +33,23 @@ func listSeries(families []*dto.MetricFamily) (lines []string) {
 				labels[l.GetName()] = l.GetValue()
 			}
 			lines = append(lines, fmt.Sprintln(f.GetName(), labels, f.GetType(),
-				m.GetGauge().GetValue()+m.GetCounter().GetValue(), f.GetHelp()))
+				m.GetGauge().GetValue()+m.GetCounter().GetValue(), f.GetHelp(), listBuckets(m.GetHistogram())))
 		}
 	}
 
 	slices.Sort(lines)
 	return lines
+}
+
+// listBuckets leaves out the bucket without a bound, which only the text format has.
+func listBuckets(h *dto.Histogram) []float64 {
+	numbers := []float64{float64(h.GetSampleCount()), h.GetSampleSum()}
+	for _, b := range h.GetBucket() {
+		if !math.IsInf(b.GetUpperBound(), 1) {
+			numbers = append(numbers, b.GetUpperBound(), float64(b.GetCumulativeCount()))
+		}
+	}
+	return numbers
 }
 
 // compareMetrics checks that the node's own encoder and prom agree, and returns the series. Nothing else may run

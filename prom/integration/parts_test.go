@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
@@ -13,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/netpolicy/zones"
 	"github.com/clusterparts/clusterparts/prom"
+	"github.com/clusterparts/clusterparts/promtext"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -26,6 +28,32 @@ func zero[S any]() (s S) { return s }
 func forwarder() dns.ForwardStats {
 	return dns.ForwardStats{
 		Upstreams: map[netip.AddrPort]dns.UpstreamStats{netip.MustParseAddrPort("10.0.0.53:53"): {Asked: 7}},
+	}
+}
+
+func TestLatenciesAreHistogramsAndKeepTheirSums(t *testing.T) {
+	latencies := raftstore.Latencies{
+		Bounds: []time.Duration{time.Second, 2 * time.Second}, Counts: []uint64{1, 2, 3}, Sum: time.Minute,
+	}
+	stats := raftstore.IOStats{
+		LogWrites: latencies, Peers: map[string]raftstore.PeerTraffic{"a": {RoundTrips: latencies}, "b": {}},
+	}
+
+	text := string(promtext.Encode("io", stats))
+	for _, want := range []string{
+		"io_log_writes_sum_seconds 60", `io_log_writes_seconds_bucket{le="2"} 3`, "io_log_writes_seconds_sum 60",
+		`io_peers_round_trips_seconds_count{key="a"} 6`,
+	} {
+		if !strings.Contains(text, want+"\n") {
+			t.Errorf("%q is not in\n%s", want, text)
+		}
+	}
+
+	collector := prom.Collector("io", func() raftstore.IOStats { return stats })
+	err := testutil.CollectAndCompare(collector, strings.NewReader(text),
+		"io_log_writes_sum_seconds", "io_log_writes_seconds", "io_peers_round_trips_seconds")
+	if err != nil {
+		t.Error(err)
 	}
 }
 
