@@ -121,7 +121,7 @@ type Config struct {
 	//
 	// GetConfigForClient, if set, is called before each connection, including outbound ones (with a mostly empty
 	// argument). Certificates and CAs can therefore be rotated while the node runs, as [LoadTLS] does. Open connections
-	// are not affected.
+	// are not affected. The hooks that choose a certificate are also called once a minute, for Stats.CertificateExpiry.
 	//
 	// Default: plain TCP, which suits only loopback and fully trusted networks. Open logs a warning if the address is
 	// not loopback.

@@ -84,9 +84,9 @@ type Stats struct {
 	// Unless TTLs are being set, it can be a second too low.
 	ClockSkew time.Duration
 
-	// CertificateExpiry is when the certificate with which this node serves expires, and CAExpiry is when the first of
-	// that certificate's intermediates and root does. Both follow a renewal within a minute. They are zero if nothing
-	// expires, as without TLS or with a shared secret.
+	// CertificateExpiry is when the first of this node's certificates expires, and CAExpiry is when the first of their
+	// intermediates and roots does. Both follow a renewal within a minute. They are zero if nothing expires, as without
+	// TLS or with a shared secret.
 	CertificateExpiry, CAExpiry time.Time
 	// CertificateExpiring means that one of those certificates has expired, or has less than a tenth of its life and
 	// less than 30 days left. The log then warns.

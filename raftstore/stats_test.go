@@ -247,3 +247,23 @@ func TestExpiryOfTheCAOutlastsAHangingHook(t *testing.T) {
 		}
 	})
 }
+
+func TestExpiryCoversASeparateClientCertificate(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		ca, want := newAuthority(t), time.Now().Add(time.Minute)
+		cert, key, _ := ca.Issue("n0", time.Minute)
+		pair, err := tls.X509KeyPair(cert, key)
+
+		c, _ := startWithWarnings(t, 1, func(cfg *raftstore.Config) {
+			cfg.TLS = tlsConfigFor(t, ca, cfg.Name)
+			cfg.TLS.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+				return &pair, err
+			}
+		})
+
+		time.Sleep(time.Second)
+		if got := c.Leader().Stats().CertificateExpiry; !got.Equal(want) {
+			t.Errorf("CertificateExpiry is %v, want %v", got, want)
+		}
+	})
+}

@@ -53,8 +53,8 @@ func ChainExpiry(chain ...*x509.Certificate) (e Expiry) {
 	return e
 }
 
-// CurrentExpiry returns the expiry of the certificates with which the node called name would serve a new connection.
-// CurrentExpiry calls the hooks of cfg that choose a certificate, and so may read files.
+// CurrentExpiry returns the expiry of the certificates with which the node called name would accept and open new
+// connections. CurrentExpiry calls the hooks of cfg that choose a certificate, and so may read files.
 func CurrentExpiry(cfg *tls.Config, name string, now time.Time) (Expiry, error) {
 	// A hook may ask the connection for its addresses.
 	conn, other := net.Pipe()
@@ -65,25 +65,36 @@ func CurrentExpiry(cfg *tls.Config, name string, now time.Time) (Expiry, error) 
 	if err != nil {
 		return Expiry{}, err
 	}
-	if current.GetCertificate == nil {
-		return StaticExpiry(current, now), nil
-	}
 
 	// Dialling turns GetCertificate into a function that needs no ClientHelloInfo.
-	asking, err := Dialling(&tls.Config{GetCertificate: current.GetCertificate}, conn, name)
+	serving, err := Dialling(&tls.Config{GetCertificate: current.GetCertificate}, conn, name)
 	if err != nil {
 		return Expiry{}, err
 	}
 
-	chosen, err := asking.GetClientCertificate(nil)
-	if err != nil {
-		return Expiry{}, err
-	}
-	if chosen != nil {
-		current.Certificates = []tls.Certificate{*chosen}
+	request := &tls.CertificateRequestInfo{Version: tls.VersionTLS13, SignatureSchemes: []tls.SignatureScheme{
+		tls.Ed25519, tls.ECDSAWithP256AndSHA256, tls.ECDSAWithP384AndSHA384, tls.ECDSAWithP521AndSHA512,
+		tls.PSSWithSHA256,
+	}}
+
+	inUse := &tls.Config{RootCAs: current.RootCAs}
+	for _, side := range []*tls.Config{serving, current} {
+		var chosen *tls.Certificate
+		if side.GetClientCertificate != nil {
+			chosen, err = side.GetClientCertificate(request)
+		}
+
+		switch {
+		case err != nil:
+			return Expiry{}, err
+		case chosen != nil:
+			inUse.Certificates = append(inUse.Certificates, *chosen)
+		default:
+			inUse.Certificates = append(inUse.Certificates, current.Certificates...)
+		}
 	}
 
-	return StaticExpiry(current, now), nil
+	return StaticExpiry(inUse, now), nil
 }
 
 // StaticExpiry returns the expiry of cfg.Certificates and of their CAs, and calls no hook.
