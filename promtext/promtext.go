@@ -30,7 +30,8 @@ func Encode(prefix string, stats any) []byte {
 
 	e := metricsEncoder{prefix: prefix, families: map[string]*metricFamily{}}
 	e.addFields(v.Type(), v, metricField{})
-	e.addSample("info", exposition.Gauge, "What "+prefix+" says of itself.", metricSample{labels: e.infoLabels, value: 1})
+	info := metricSample{labels: e.infoLabels, value: 1}
+	e.addSample("info", exposition.Gauge, "What "+prefix+" says of itself.", info)
 
 	var out exposition.Text
 	for _, name := range slices.Sorted(maps.Keys(e.families)) {

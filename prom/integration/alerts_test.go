@@ -194,7 +194,8 @@ var alertCases = []struct {
 		m.run(16, write)
 	}},
 	{"idle only voter with a secret", nil, func(m *monitored) {
-		m.start(1, func(c *raftstore.Config) { c.TLS = must(raftstore.SecretTLS(c.Name, "J7QX2MZK4TBW6RVN3HDC5YGPLA")) })
+		const secret = "J7QX2MZK4TBW6RVN3HDC5YGPLA"
+		m.start(1, func(c *raftstore.Config) { c.TLS = must(raftstore.SecretTLS(c.Name, secret)) })
 		m.run(17, nil)
 	}},
 	{"lost quorum", []string{"RaftstoreNoLeader"}, func(m *monitored) {
