@@ -51,7 +51,7 @@ groups:
           runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
 
       - alert: RaftstoreQuotaNearlyFull
-        expr: raftstore_size / (raftstore_quota > 0) > 0.8
+        expr: (raftstore_size + 128 * raftstore_leases) / (raftstore_quota > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -88,11 +88,13 @@ groups:
           runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
 
       - alert: RaftstoreCallsDenied
-        expr: increase(raftstore_denied_total[5m]) > 0
+        expr: >-
+          increase(raftstore_denied_total[5m]) + increase(raftstore_rejected_clients_total[5m])
+          + increase(raftstore_refused_certificates_total[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Replica {{ $labels.instance }} keeps denying calls.
+          summary: Replica {{ $labels.instance }} keeps rejecting calls or connections.
           runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
 
       # The notice depends on the life of the certificate: see raftstore.Stats.

@@ -89,7 +89,7 @@ func (m *expiryMonitor) warnIfDue(expiry certs.Expiry, now time.Time) {
 	}
 
 	which, end := "node", expiry.Leaf
-	if end.IsZero() || !expiry.CA.IsZero() && expiry.CA.Before(end) {
+	if expiry.IsCADue {
 		which, end = "CA", expiry.CA
 	}
 	m.warnAt = now.Add(min(max(end.Sub(now)/2, time.Hour), expiryWarningInterval))

@@ -36,6 +36,9 @@ func (r *Remote) LeaderOf(ctx context.Context, name string, opts ...ReadOption) 
 // never decrease. The last pair is an error: ctx's error, or an error of [Store.Watch].
 func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
 	return func(yield func(Leader, error) bool) {
+		queue := s.lockQueues.Open(name) // so that it lasts from one query to the next
+		defer queue.Close()
+
 		o := leaderObserver{query: leaderQuery{name: name}, yield: yield}
 		if err := o.follow(ctx, s.queryLeader); err != nil {
 			yield(Leader{}, err)

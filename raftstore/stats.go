@@ -60,7 +60,7 @@ type Stats struct {
 
 	PeersRefused uint64 // invalid peers that Discover ignored
 	// Denied counts what this node has rejected with ErrDenied: the calls and connections of clients other than guests,
-	// and, as leader, the operations that other nodes have forwarded.
+	// the connections of nodes without an entry in Permissions, and, as leader, forwarded operations.
 	Denied uint64
 
 	// RefusedCertificates, RefusedClusters and RefusedVersions count the inbound and outbound connections that were
@@ -121,7 +121,7 @@ func (s *Store) Stats() Stats {
 		Entries:             m.Entries,
 		Operations:          m.Ops,
 		Proposed:            s.writes.proposed.Load(),
-		Denied:              n.denials.countDenied(),
+		Denied:              n.denials.countDenied() + n.rpc.DeniedNodes.Load(),
 		Snapshots:           s.snapshots.taken.Load(),
 		SnapshotsFailed:     s.snapshots.failed.Load(),
 		Fsync:               readHistogram(&n.logs.AppendTimes),

@@ -80,18 +80,19 @@ func (w *queueWorker) attempt(ctx context.Context, key string) error {
 	if ok, err := w.store.Holds(ctx, unclaimed, raftstore.Local()); !ok {
 		return err
 	}
-	local, ok := w.local.take(key)
-	if !ok {
+	if !w.local.take(key) {
 		return nil
 	}
-	defer func() { w.local.release(key, local) }()
+	var retryAt time.Time
+	defer func() { w.local.release(key, retryAt) }()
 
-	if job.Version > maxJobAttempts || local.failures >= maxJobAttempts {
-		local.until = time.Now().Add(visibilityTimeout) // a full store keeps the job in place until then
-		return w.giveUp(ctx, job, unclaimed)
+	// A full store rejects both the move and the claim. The job runs anyway, because only finished jobs free any space.
+	if job.Version > maxJobAttempts {
+		if err := w.giveUp(ctx, job, unclaimed); !errors.Is(err, raftstore.ErrQuota) {
+			return err
+		}
 	}
 
-	// A full store rejects the claim. The job runs anyway, because only finished jobs free any space.
 	claim, err := w.store.Txn(ctx, raftstore.Txn{If: unclaimed, Then: []raftstore.Op{
 		{Kind: raftstore.PutKey, Key: "claims/" + id, TTL: visibilityTimeout},
 		{Kind: raftstore.PutKey, Key: key, Keep: true}, // the job's Version counts the attempts
@@ -102,12 +103,11 @@ func (w *queueWorker) attempt(ctx context.Context, key string) error {
 
 	if err := w.handleAndExtend(ctx, id, job.Value); err != nil {
 		w.warn(ctx, fmt.Errorf("job %s: %w", id, err))
-		local = localClaim{until: time.Now().Add(visibilityTimeout), failures: local.failures + 1}
+		retryAt = time.Now().Add(visibilityTimeout)
 		w.extend(ctx, id)
 		return nil
 	}
 
-	local = localClaim{}
 	return w.finish(ctx, key)
 }
 
@@ -155,11 +155,6 @@ func (w *queueWorker) giveUp(ctx context.Context, job raftstore.KV, unclaimed []
 		{Kind: raftstore.DeleteKey, Key: job.Key},
 		{Kind: raftstore.PutKey, Key: failedKey, Value: job.Value},
 	}})
-	if errors.Is(err, raftstore.ErrQuota) {
-		w.warn(ctx, fmt.Errorf("moving a job to %s: %w", failedKey, err))
-		return nil
-	}
-
 	if move.Succeeded {
 		log.Printf("gave up on a job, and moved it to %s", failedKey)
 	}
@@ -174,49 +169,35 @@ func (w *queueWorker) warn(ctx context.Context, err error) {
 	}
 }
 
-// localClaims keeps the workers of one process apart, and counts failures, even while the store accepts no claim.
+// localClaims keeps the workers of one process apart, even while the store accepts no claim.
 type localClaims struct {
 	mu    sync.Mutex
-	byKey map[string]localClaim
+	until map[string]time.Time
 }
 
-type localClaim struct {
-	until    time.Time
-	failures int
-}
+var claimsOfProcess = localClaims{until: map[string]time.Time{}}
 
-var claimsOfProcess = localClaims{byKey: map[string]localClaim{}}
-
-// take returns the job's previous claim, and false if that still holds.
-func (c *localClaims) take(key string) (localClaim, bool) {
+func (c *localClaims) take(key string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	previous := c.byKey[key]
-	if time.Now().Before(previous.until) {
-		return previous, false
+	isFree := !time.Now().Before(c.until[key])
+	if isFree {
+		c.until[key] = time.Now().Add(jobTimeout)
 	}
-	c.byKey[key] = localClaim{time.Now().Add(jobTimeout), previous.failures}
-	return previous, true
+	return isFree
 }
 
-// release replaces the claim that take has made.
-func (c *localClaims) release(key string, next localClaim) {
+func (c *localClaims) release(key string, at time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-
-	c.byKey[key] = next
-	if next.until.IsZero() {
-		delete(c.byKey, key)
-	}
+	c.until[key] = at
 }
 
-// prune forgets the jobs that no worker has tried for a day, since those have left the queue.
 func (c *localClaims) prune() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-
-	maps.DeleteFunc(c.byKey, func(_ string, claim localClaim) bool { return time.Since(claim.until) > 24*time.Hour })
+	maps.DeleteFunc(c.until, func(_ string, until time.Time) bool { return time.Now().After(until) })
 }
 
 // Each job is delivered at least once: it stays in the queue until a worker finishes it, or gives up on it.

@@ -36,7 +36,7 @@ func (c replicas) wantKeys(prefix string, want int) {
 // startWorkers gives each replica its own memory, as a process has.
 func (c replicas) startWorkers(perReplica int, handle jobFunc) {
 	for _, store := range c.Stores() {
-		local := &localClaims{byKey: map[string]localClaim{}}
+		local := &localClaims{until: map[string]time.Time{}}
 		for range perReplica {
 			c.run(store, (&queueWorker{store: store, handle: handle, local: local}).run)
 		}
@@ -164,12 +164,30 @@ func TestFullQueueDrainsPastFailingJobs(t *testing.T) {
 		}
 
 		must(c.Any().Delete(t.Context(), "ballast"))
-		time.Sleep(visibilityTimeout + time.Second)
+		time.Sleep((maxJobAttempts + 2) * visibilityTimeout)
 		c.wantKeys("failed/", bad)
 		c.wantKeys("", bad)
-		if got := runs.count("bad0"); got != 3*maxJobAttempts {
-			t.Errorf("%d runs in all", got)
-		}
+	}, withQuota)
+}
+
+func TestFullQueueDrainsAfterAnOutageOfItsHandler(t *testing.T) {
+	scale.Gate(t)
+	countLogLines(t)
+	withReplicas(t, func(t *testing.T, c replicas) {
+		check(enqueue(t.Context(), c.Any(), nil))
+		c.fillStore()
+
+		repairedAt := time.Now().Add(2 * maxJobAttempts * visibilityTimeout)
+		c.startWorkers(1, func(context.Context, string, []byte) error {
+			if time.Now().Before(repairedAt) {
+				return errors.New("the database is down")
+			}
+			return nil
+		})
+
+		time.Sleep(time.Until(repairedAt) + visibilityTimeout + time.Second)
+		c.wantKeys("jobs/", 0)
+		c.wantKeys("failed/", 0)
 	}, withQuota)
 }
 

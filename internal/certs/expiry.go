@@ -15,6 +15,8 @@ type Expiry struct {
 	Leaf time.Time
 	CA   time.Time // the first of the intermediates and the root
 	Due  time.Time // from when the renewal of one of the certificates is overdue
+
+	IsCADue bool // that certificate is a CA's
 }
 
 // IsDue reports whether a certificate should have been renewed by now.
@@ -22,7 +24,11 @@ func (e Expiry) IsDue(now time.Time) bool { return !e.Due.IsZero() && !now.Befor
 
 // Merge returns the earlier of each time.
 func (e Expiry) Merge(other Expiry) Expiry {
-	return Expiry{earlier(e.Leaf, other.Leaf), earlier(e.CA, other.CA), earlier(e.Due, other.Due)}
+	merged := Expiry{earlier(e.Leaf, other.Leaf), earlier(e.CA, other.CA), earlier(e.Due, other.Due), e.IsCADue}
+	if !merged.Due.Equal(e.Due) {
+		merged.IsCADue = other.IsCADue
+	}
+	return merged
 }
 
 func earlier(a, b time.Time) time.Time {
@@ -46,7 +52,7 @@ func ChainExpiry(chain ...*x509.Certificate) (e Expiry) {
 		if i == 0 {
 			own.Leaf = c.NotAfter
 		} else {
-			own.CA = c.NotAfter
+			own.CA, own.IsCADue = c.NotAfter, true
 		}
 		e = e.Merge(own)
 	}

@@ -269,6 +269,13 @@ var alertCases = []struct {
 		m.SkewClock("n1", -5*time.Second)
 		m.run(6, nil)
 	}},
+	{"leaked leases", []string{"RaftstoreQuotaNearlyFull"}, func(m *monitored) {
+		m.start(1, func(c *raftstore.Config) { c.Quota = 64 << 10 })
+		for range 450 {
+			must(m.Any().GrantLease(m.t.Context(), 0, time.Hour))
+		}
+		m.run(7, nil)
+	}},
 	{"denied client", []string{"RaftstoreCallsDenied"}, func(m *monitored) {
 		m.start(1, func(c *raftstore.Config) {
 			c.TLS = m.tlsConfig(c.Name, year)

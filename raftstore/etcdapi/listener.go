@@ -82,17 +82,16 @@ func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQ
 			continue
 		}
 
-		s.handshakes.Add(1)
+		platform.Clients.Add(1)
 		s.goroutines.Go(func() {
 			conn, err := s.identifyConnection(raw, tlsConfig)
-			s.handshakes.Add(-1)
-
 			switch {
 			case err != nil:
 				if !errors.Is(err, io.EOF) && s.refusalLog.isDue() { // a health check only connects
 					s.cfg.Logger.Info("refused a connection", "client", raw.RemoteAddr().String(), "error", err)
 				}
 				_ = raw.Close()
+				platform.Clients.Add(-1)
 			case listener.cfg.MonitoringOnly:
 				conn.from.isMonitor = true
 				forWeb.offerConnection(conn)
@@ -109,7 +108,7 @@ func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQ
 // isFull reports whether a further client would take a file descriptor that the store needs, and then warns.
 func (s *Server) isFull() bool {
 	limit := platform.ClientDescriptors()
-	if s.connections.Load()+s.handshakes.Load() < int64(limit) {
+	if platform.Clients.Load() < int64(limit) {
 		return false
 	}
 
@@ -199,6 +198,7 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 	c.onClose = sync.OnceFunc(func() {
 		forget()
 		s.connections.Add(-1)
+		platform.Clients.Add(-1)
 	})
 
 	return c, nil

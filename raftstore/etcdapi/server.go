@@ -55,7 +55,6 @@ type Server struct {
 	connections, streams, watches       atomic.Int64
 	metrics                             serverMetrics
 
-	handshakes              atomic.Int64 // connections that do not count in connections yet
 	shortageLog, refusalLog logLimit
 }
 

@@ -86,10 +86,17 @@ func (q *Queue) Predecessor(token uint64) (*mvcc.View, Contender) {
 
 // Holder is the function Holder for the newest view, which it returns.
 func (q *Queue) Holder() (*mvcc.View, mvcc.Version) {
+	q.queues.mu.Lock()
+	isShared := q.users > 1
+	q.queues.mu.Unlock()
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
 	v := q.queues.View()
+	if !isShared && q.rev == 0 { // a list would not pay off for one question
+		return v, Holder(v, v.Rev, q.name)
+	}
 	q.catchUp(v)
 
 	for len(q.contenders) > 0 && !q.contenders[0].ExistsIn(v) {

@@ -49,6 +49,7 @@ type Config struct {
 // Endpoint owns a node's listener and all its connections. It is safe for concurrent use.
 type Endpoint struct {
 	RejectedClients atomic.Uint64 // because there were too many
+	DeniedNodes     atomic.Uint64 // inbound connections that Config.CheckNode has rejected
 
 	cfg       Config
 	serverTLS *tls.Config

@@ -37,6 +37,7 @@ const (
 	helloWrongNode = 3 // the dialer expected another node
 	helloCert      = 4 // the certificate belongs to another node
 	helloDenied    = 5 // the dialer may not open such connections
+	helloBusy      = 6 // the receiver has too many clients for now
 
 	helloTimeout = 5 * time.Second
 	maxHello     = 4096
@@ -293,11 +294,14 @@ func (e *Endpoint) checkCaller(c *conn, purpose byte, peer, me hello) *RefusedEr
 	case c.isGuest && purpose != purposeClient:
 		return refusalf(helloDenied, "a guest may only be a client")
 	case c.isGuest:
+		return e.checkClientLimit()
 	case purpose == purposeClient:
 		if err := e.cfg.AdmitClient(c.certificateNames()); err != nil {
 			return refusalf(helloDenied, "%v", err)
 		}
+		return e.checkClientLimit()
 	case e.checkNode(c, peer.id) != "":
+		e.DeniedNodes.Add(1)
 		return refusalf(helloDenied, "%s", e.checkNode(c, peer.id))
 	case peer.clusterName != me.clusterName:
 		return refusalf(helloCluster, "%s belongs to cluster %q, and %s to %q",

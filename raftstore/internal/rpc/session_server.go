@@ -62,7 +62,9 @@ func (e *Endpoint) serveSession(c *conn, serve func(context.Context, *ServerCall
 		ended: make(chan struct{}), calls: map[uint64]*ServerCall{}, load: sessionLoad{isGuest: c.isGuest},
 	}
 	if e.addSession(s) {
+		platform.Clients.Add(1)
 		s.readRequests(c)
+		platform.Clients.Add(-1)
 	}
 
 	s.writer.closeConnection()
@@ -83,22 +85,28 @@ func (e *Endpoint) serveSession(c *conn, serve func(context.Context, *ServerCall
 }
 
 func (e *Endpoint) addSession(s *serverSession) bool {
-	limit := min(maxSessions, platform.ClientDescriptors())
-
 	e.mu.Lock()
-	isFull := len(e.sessions) >= limit
-	isAdded := !isFull && !e.isDismissing
-	if isAdded {
-		e.sessions[s] = struct{}{}
+	defer e.mu.Unlock()
+	if e.isDismissing {
+		return false
 	}
-	e.mu.Unlock()
+	e.sessions[s] = struct{}{}
+	return true
+}
 
-	if isFull {
-		e.RejectedClients.Add(1)
-		e.warnOfShortage("rejecting clients; raise the limit on file descriptors, or find the clients that leak",
-			"limit", limit)
+// checkClientLimit returns why there is no room for another client, or nil. The hellos that are under way can exceed
+// the limit.
+func (e *Endpoint) checkClientLimit() *RefusedError {
+	const advice = "raise the limit on file descriptors, or find the clients that leak"
+
+	clients := e.Sessions()
+	if clients < maxSessions && platform.Clients.Load() < int64(platform.ClientDescriptors()) {
+		return nil
 	}
-	return isAdded
+
+	e.RejectedClients.Add(1)
+	e.warnOfShortage("rejecting clients; "+advice, "clients", clients)
+	return refusalf(helloBusy, "the server has too many clients; %s", advice)
 }
 
 // Sessions returns the number of connected clients.

@@ -4,7 +4,9 @@ package scenarios
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -55,9 +57,19 @@ func TestLeakedClientsLeaveDescriptorsForTheLog(t *testing.T) {
 		}
 
 		stats, err := writer.ServerStats(ctx)
-		if err != nil || stats.Clients > 128 {
+		if err != nil || stats.Clients > 128+32 { // the hellos under way come on top
 			t.Fatalf("the replica has %d clients: %v", stats.Clients, err)
 		}
 		rejected = stats.RejectedClients
+	}
+
+	for last := error(nil); !strings.Contains(fmt.Sprint(last), "too many clients"); {
+		if ctx.Err() != nil {
+			t.Fatalf("a further client gets %v", last)
+		}
+
+		brief, cancel := context.WithTimeout(ctx, time.Second)
+		last = connect().WaitReady(brief)
+		cancel()
 	}
 }
