@@ -11,7 +11,7 @@ import (
 func (p Pod) clone() Pod {
 	p.Labels, p.Requests, p.NodeSelector = maps.Clone(p.Labels), maps.Clone(p.Requests), maps.Clone(p.NodeSelector)
 	p.Unread, p.Gates, p.Claims = slices.Clone(p.Unread), slices.Clone(p.Gates), slices.Clone(p.Claims)
-	p.HostPorts = slices.Clone(p.HostPorts)
+	p.HostPorts, p.Replaces = slices.Clone(p.HostPorts), slices.Clone(p.Replaces)
 
 	p.Tolerations = cloneEach(p.Tolerations, Toleration.clone)
 	p.NodeAffinity = cloneEach(p.NodeAffinity, NodeTerm.clone)

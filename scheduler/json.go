@@ -101,6 +101,9 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		v.Nominated = k.Status.NominatedNodeName
 	}
 
+	if names := k.Metadata.Annotations[annotationReplaces]; names != "" {
+		v.Replaces = strings.Split(names, ",")
+	}
 	if k.Spec.Priority != nil {
 		v.Priority = *k.Spec.Priority
 	}
@@ -186,6 +189,7 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	}
 
 	encodeShare(&k, p.Share)
+	encodeReplaces(&k, p.Replaces)
 	encodeConstraints(&k.Spec, &p)
 	k.Spec.SetClaims(p.Claims)
 
@@ -200,6 +204,19 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	}
 
 	return json.Marshal(k)
+}
+
+// annotationReplaces holds Pod.Replaces, for which Kubernetes has no field.
+const annotationReplaces = "clusterparts/replaces"
+
+func encodeReplaces(k *kube.Pod, names []string) {
+	if len(names) == 0 {
+		return
+	}
+	if k.Metadata.Annotations == nil {
+		k.Metadata.Annotations = map[string]string{}
+	}
+	k.Metadata.Annotations[annotationReplaces] = strings.Join(names, ",")
 }
 
 // encodeShare adds a container that requests the fraction of a device, and an annotation with the chosen device.

@@ -98,6 +98,7 @@ func (p *Pod) dropInvalidFields(invalid fieldPaths) {
 	p.Spread = validElements(p.Spread, pathSpread, invalid)
 
 	p.HostPorts = validElements(p.HostPorts, pathHostPorts, invalid)
+	p.Replaces = validElements(p.Replaces, pathReplaces, invalid)
 	p.Gates = validElements(p.Gates, pathGates, invalid)
 	for path, name := range map[string]*string{
 		pathGang:      &p.Gang,

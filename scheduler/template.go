@@ -69,6 +69,8 @@ func (p *Pod) appendFitKey(b engine.KeyBuilder) engine.KeyBuilder {
 		b.AddStrings(h.String())
 	}
 
+	b.AddInts(int64(len(p.Replaces)))
+	b.AddStrings(p.Replaces...)
 	if !p.hasPodConstraints() {
 		return b
 	}
@@ -278,6 +280,10 @@ func (s *sharedState) addPodConstraints(sp *engine.Spec, p *Pod) {
 	for i := range p.PreferPods {
 		t := &p.PreferPods[i]
 		s.eng.AddPreferredAffinity(sp, match(&t.Term), t.Term.TopologyKey, t.Weight)
+	}
+
+	if len(p.Spread) > 0 {
+		s.eng.SetReplaced(sp, p.Replaces)
 	}
 }
 

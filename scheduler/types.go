@@ -68,6 +68,13 @@ type Pod struct {
 	PreferNodes     []PreferredNodes
 	PreferPods      []PreferredPods
 
+	// Replaces names the pods of its namespace that stop once their successors run, as in a drain that starts the new
+	// pods first. The pod's Spread does not count them, unless the pod then fits on no node. Resources, host ports,
+	// quotas and affinities still do. Give each successor the names of all pods that are being replaced, and remove a
+	// name before you use it again. Unknown names are ignored. In JSON, Replaces is the annotation
+	// clusterparts/replaces, with commas between the names.
+	Replaces []string
+
 	// Unread lists the scheduling constraints in the manifest that are not supported and are ignored, such as
 	// "spec.resourceClaims". For a bound or finished pod, Unread also lists the fields that are unknown or invalid.
 	// UnmarshalJSON and [State.SetPod] add to the list.

@@ -28,6 +28,7 @@ const (
 	pathTolerations     = "spec.tolerations"
 	pathGang            = "spec.schedulingGroup.podGroupName"
 	pathNominated       = "status.nominatedNodeName"
+	pathReplaces        = "metadata.annotations[" + annotationReplaces + "]"
 	pathOwners          = "metadata.ownerReferences"
 )
 
@@ -137,6 +138,10 @@ func (p *Pod) findFaults() validator {
 	}
 	if p.Nominated != "" {
 		c.checkNameSyntax(pathNominated, p.Nominated, manifest.DNSSubdomain)
+	}
+
+	for i, name := range p.Replaces {
+		c.checkNameSyntax(elementPath(pathReplaces, i), name, manifest.DNSSubdomain)
 	}
 
 	c.checkResources("spec.containers[*].resources.requests", p.Requests)

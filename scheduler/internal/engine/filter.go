@@ -4,6 +4,14 @@ import "slices"
 
 // FilterNode returns the first filter failure on a known node, or the zero value if the pod fits.
 func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
+	r := e.filterWithoutFallback(tmpl, n)
+	if r.Filter == FilterSpread && tmpl.Spec.fallback != nil {
+		return e.filterWithoutFallback(tmpl.fallback(), n)
+	}
+	return r
+}
+
+func (e *Engine) filterWithoutFallback(tmpl Template, n *Node) Refusal {
 	var c *equivalenceClass
 	if e.DependsOnOtherPods(tmpl) {
 		c = e.classFor(tmpl)

@@ -73,6 +73,9 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 			}
 		}
 
+		if best < 0 && tmpl.Spec.fallback != nil {
+			return e.FindPreemption(tmpl.fallback(), withinBudget, excluded)
+		}
 		if best < 0 {
 			return nil, nil
 		}
@@ -119,7 +122,7 @@ func (e *Engine) CanPreemptOn(tmpl Template, withinBudget bool, n *Node) (ok boo
 		ok = p.feasible && (!withinBudget || p.violations == 0)
 	})
 
-	return ok
+	return ok || tmpl.Spec.fallback != nil && e.CanPreemptOn(tmpl.fallback(), withinBudget, n)
 }
 
 // preemptionCacheFor returns the up-to-date cache for a template, creating it if needed.
@@ -290,14 +293,14 @@ func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node) (victims []*Pod, 
 
 	lower := slices.Clone(e.lowerPriorityPods(tmpl.Spec.Priority, n))
 	account(-1, lower...)
-	if len(lower) == 0 && n.plannedVictims == 0 || e.FilterNode(tmpl, n) != (Refusal{}) {
+	if len(lower) == 0 && n.plannedVictims == 0 || e.filterWithoutFallback(tmpl, n) != (Refusal{}) {
 		account(1, lower...)
 		return nil, preemptionCost{}
 	}
 
 	victims, cost = e.reprieveVictims(lower, func(p *Pod) bool {
 		account(1, p)
-		if e.FilterNode(tmpl, n) == (Refusal{}) {
+		if e.filterWithoutFallback(tmpl, n) == (Refusal{}) {
 			return true
 		}
 		account(-1, p)

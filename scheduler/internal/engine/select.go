@@ -22,6 +22,14 @@ const (
 
 // SelectNode returns the best feasible node, or nil, and the device for the pod's share.
 func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
+	n, device := e.selectWithoutFallback(tmpl)
+	if n == nil && tmpl.Spec.fallback != nil {
+		return e.selectWithoutFallback(tmpl.fallback())
+	}
+	return n, device
+}
+
+func (e *Engine) selectWithoutFallback(tmpl Template) (*Node, int32) {
 	e.refreshDerivedState()
 	if tmpl.Spec.OnlyNode != "" && e.packing == nil { // there is nothing to score
 		defer e.TrimChangeLog()
@@ -107,6 +115,9 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 		}
 	}
 
+	if best < 0 && tmpl.Spec.fallback != nil {
+		return e.SelectNodeAmong(tmpl.fallback(), nodes)
+	}
 	return e.nodeAndDevice(best, tmpl.Spec)
 }
 

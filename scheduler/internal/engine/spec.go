@@ -36,6 +36,8 @@ type Spec struct {
 	onlyRequests  bool // it is no pod's, has no labels, and passes all other filters
 	constraints   []podConstraint
 	ownerCounters []*podCounter // one for each of its required anti-affinity terms
+	replaced      []string      // sorted; see SetReplaced
+	fallback      *Spec         // nil without replaced
 }
 
 // Request is a positive amount of a resource. A Spec's requests are sorted by resource name, except that "pods" comes

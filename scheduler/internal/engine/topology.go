@@ -126,6 +126,9 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int, staticCha
 	if now == 0 && r.counter != nil {
 		now = n.podCountOf(r.counter.id)
 	}
+	if now > 0 && r.spread != nil && c.Spec.replaced != nil {
+		now = max(now-n.countReplaced(c.Spec, r.counter), 0) // a dry run may have removed them already
+	}
 	if was == now && from == in {
 		return
 	}
@@ -368,6 +371,11 @@ func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
 
 	for _, c := range e.matchingAntiAffinity(ls) {
 		b.AddInts(int64(c.id))
+	}
+
+	if tmpl.Spec.replaced != nil {
+		b.AddInts(-1) // no counter's ID
+		b.AddStrings(tmpl.Spec.replaced...)
 	}
 
 	e.keyBuffer = b

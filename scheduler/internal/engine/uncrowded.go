@@ -8,7 +8,7 @@ import "cmp"
 func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
 	sp, spread, objective := tmpl.Spec, &tmpl.Spec.constraints[0], cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
 	if len(sp.constraints) > 1 || spread.counter == nil || e.packing != nil || objective == CustomScore ||
-		!e.isPerNode(spread.topology) ||
+		!e.isPerNode(spread.topology) || sp.replaced != nil ||
 		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0 {
 		return -1
 	}
