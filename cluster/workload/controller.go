@@ -94,8 +94,9 @@ type envCaches struct {
 	configMaps, secrets       *table.Cache[string] // the versions of their values
 	policies, clusterPolicies *table.Cache[string] // their owners
 
-	began  time.Time
-	surges sync.Map // by owner: Changes.Surges of a Deployment's last plan
+	began   time.Time
+	surges  sync.Map // by owner: Changes.Surges of a Deployment's last plan
+	leaving sync.Map // by owner: Changes.leaving of that plan, unless it is empty
 }
 
 // Run runs the controllers until ctx ends, and then returns nil. Call Run under raftstore.Store.Lead, as package

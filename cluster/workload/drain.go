@@ -50,6 +50,16 @@ func (e *Env) Drain(ctx context.Context, key, why string) error {
 	return e.Evict(ctx, key, why)
 }
 
+// LeavingPods returns the sorted names of the pods that a Deployment stops once their successors are available, in a
+// drain or for Set.Rebalance. owner is the Pod.Owner of its pods. The names are known before a successor is created,
+// and a scheduler passes them as the Replaces of that [scheduler.Pod]. The result is nil until this leader has planned
+// the set. LeavingPods is safe for concurrent use.
+func (e *Env) LeavingPods(owner string) []string {
+	stored, _ := cachesOf(e).leaving.Load(owner)
+	names, _ := stored.([]string)
+	return slices.Clone(names)
+}
+
 // replaceLeavingPods remembers nothing: the successors are the youngest pods, as many as the set has beyond its
 // replicas.
 func (r *plan) replaceLeavingPods(surge int) {
@@ -68,6 +78,11 @@ func (r *plan) replaceLeavingPods(surge int) {
 	if !r.out.Surges || len(leaving) == 0 {
 		return
 	}
+
+	for _, p := range leaving {
+		r.out.leaving = append(r.out.leaving, p.Name)
+	}
+	slices.Sort(r.out.leaving)
 
 	left := len(leaving)
 	for _, successor := range r.listSuccessors(leaving) {
@@ -207,6 +222,7 @@ func (c *ownerController) forgetSurges() {
 	for owner := range c.surges.Range {
 		if c.rowsOf(owner.(string)) != nil {
 			c.surges.Delete(owner)
+			c.leaving.Delete(owner)
 		}
 	}
 }

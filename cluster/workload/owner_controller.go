@@ -247,6 +247,11 @@ func (c *ownerController) completeChanges(m *managedSet, changes *Changes) {
 	if changes.Status.Kind == Deployment {
 		c.surges.Store(m.owner, changes.Surges)
 	}
+	if len(changes.leaving) > 0 {
+		c.leaving.Store(m.owner, changes.leaving)
+	} else {
+		c.leaving.Delete(m.owner)
+	}
 
 	if changes.waitsForBudget || m.pinned { // the pods of other sets may be what frees it, or a change of the budget
 		changes.Again = soonerOf(changes.Again, blockedRetry)

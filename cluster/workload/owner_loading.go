@@ -165,6 +165,7 @@ func (c *ownerController) forgetSet(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.surges.Delete(c.prefix + key)
+	c.leaving.Delete(c.prefix + key)
 	c.rollingOn.setEntry(path.Dir(splitSetKey(key)), key, false)
 	c.noteSelector(key, nil)
 	delete(c.sets, key)

@@ -73,6 +73,7 @@ type Changes struct {
 	Status Status
 	Again  time.Duration // when to plan again if nothing changes; 0: never
 
+	leaving        []string // the names of the pods that wait for their successors, sorted
 	waitsForBudget bool
 	disruptions    *disruptions // nil unless a controller has planned, and pods are deleted
 	isFull         bool         // the plan has used up Input.Limit

@@ -120,12 +120,20 @@ func (s *moveSearch) confirmMoves(moving []*Pod, surge bool) []*Pod {
 func (s *moveSearch) wouldPlaceElsewhere(moving []*Pod, surge bool) bool {
 	trial := s.state.Fork()
 	isSource := map[string]bool{}
+	var names []string
+	for _, p := range moving {
+		names = append(names, p.Name)
+	}
+
 	var pending []scheduler.PodRef
 	for _, p := range moving {
 		next, _ := trial.Pod(scheduler.ParseRef(p.Key()))
 		next.Node, next.Share.Device = "", 0
 		if surge {
 			next.Name = p.UID() // any name that is free
+		}
+		if surge && len(p.Spread) > 0 { // as the leader's scheduler will see the successor
+			next.Replaces = names
 		}
 		if trial.SetPod(next) != nil {
 			return false

@@ -64,7 +64,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 
 	hasOwnPods := cfg.Pods == nil
 	awaitNodes := c.fillWatches(&cfg, env)
-	binder{c, env, env.Store.Stats().Cluster, awaitNodes}.fillBind(&cfg, hasOwnPods)
+	binder{c, env, env.Store.Stats().Cluster, awaitNodes, cfg.State}.fillBind(&cfg, hasOwnPods)
 	c.fillWrites(ctx, &cfg, env, rejections)
 	return loop.Run(ctx, cfg)
 }
@@ -83,7 +83,9 @@ func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) (a
 	byArrival := watch.SortSnapshot(v.Pods.Watch, func(_ string, p *workload.Pod) uint64 { return p.Status.Serial })
 	pods := watchPodsLast(byArrival, nodes, fillStorage(cfg, v, env))
 
-	c.election.setAwaitPods(fillInputFrom(&cfg.Pods, convertPods(pods), v.Pods.WaitRevision))
+	converted := markSuccessors(convertPods(pods), v, env)
+
+	c.election.setAwaitPods(fillInputFrom(&cfg.Pods, converted, v.Pods.WaitRevision))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
 	fillWatch(&cfg.Quotas, c.election.cfg.Quotas)

@@ -18,6 +18,7 @@ type binder struct {
 	env        *workload.Env
 	clusterID  string
 	awaitNodes awaitInput
+	state      *scheduler.State
 }
 
 // fillBind sets the loop's way to bind, or wraps the application's, so that claims are always checked. hasOwnPods says
@@ -117,7 +118,13 @@ func (b binder) bindTx(ctx context.Context, tx *raftstore.Tx, to loop.Binding) e
 	if !exists {
 		return loop.ErrOutdated
 	}
-	if err := to.Check(podForScheduler(row.Value)); err != nil {
+
+	stored := podForScheduler(row.Value)
+	if len(row.Value.Spread) > 0 { // no row says which pods a successor replaces
+		observed, _ := b.state.Pod(to.Pod)
+		stored.Replaces = observed.Replaces
+	}
+	if err := to.Check(stored); err != nil {
 		return err
 	}
 
