@@ -1,8 +1,10 @@
 package scenarios
 
 import (
+	"context"
 	"fmt"
 	"maps"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,10 +16,13 @@ import (
 )
 
 // inZones runs a test with one node for each letter, which is the node's zone, and a set that is spread over the zones.
-func inZones(t *testing.T, zones string, replicas int, test func(*simulation, workload.Set)) {
+func inZones(
+	t *testing.T, zones string, replicas int, tune func(*cluster.Parts), test func(*simulation, workload.Set),
+) {
 	scale.Gate(t)
 
 	cfg := cluster.LocalConfig{Nodes: len(zones), Configure: func(c *cluster.Config) {
+		c.Tune = tune
 		c.Labels = clusterparts.Labels{"zone": string(zones[c.Name[1]-'1'])}
 	}}
 	simulate(t, cfg, func(s *simulation) {
@@ -42,7 +47,7 @@ func (s *simulation) expectZones(zones string, want map[string]int) {
 func TestDrainKeepsARequiredSpread(t *testing.T) {
 	const zones = "aabbcc"
 	for _, each := range []int{1, 6} {
-		inZones(t, zones, 3*each, func(s *simulation, set workload.Set) {
+		inZones(t, zones, 3*each, nil, func(s *simulation, set workload.Set) {
 			n := s.Node("n1")
 			s.rollOut(n, "default/web", set)
 			fewest := s.watchFewestHealthy(n, s.selectApp("web"))
@@ -62,8 +67,43 @@ func TestDrainKeepsARequiredSpread(t *testing.T) {
 	}
 }
 
+func TestNewLeaderKeepsTheSpreadOfADrain(t *testing.T) {
+	const zones = "bcbcaa"
+	var (
+		writer    atomic.Pointer[cluster.Node]
+		isStalled atomic.Bool
+	)
+	tune := func(p *cluster.Parts) {
+		p.Scheduler.Bind = func(ctx context.Context, to scheduler.Placement) error {
+			if isStalled.Load() {
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			_, err := writer.Load().Pods.Bind(ctx, to)
+			return err
+		}
+	}
+
+	inZones(t, zones, 18, tune, func(s *simulation, set workload.Set) {
+		n := s.Node("n4")
+		writer.Store(n)
+		s.rollOut(n, "default/web", set)
+
+		isStalled.Store(true)
+		drained := make(chan error)
+		go func() { drained <- s.drainWithin(2*time.Minute, n, "n5") }()
+		time.Sleep(time.Second)
+
+		check(t, s.Node(n.Leader()).Close()) // it leaves successors without a node
+		isStalled.Store(false)
+		check(t, <-drained)
+		time.Sleep(time.Minute)
+		s.expectZones(zones, map[string]int{"a": 6, "b": 6, "c": 6})
+	})
+}
+
 func TestDrainLeavesAZoneWithoutOtherNodes(t *testing.T) {
-	inZones(t, "abb", 2, func(s *simulation, set workload.Set) {
+	inZones(t, "abb", 2, nil, func(s *simulation, set workload.Set) {
 		s.rollOut(s.Node("n2"), "default/web", set)
 		check(t, s.drainWithin(time.Minute, s.Node("n2"), "n1"))
 		time.Sleep(5 * time.Second)
@@ -73,7 +113,7 @@ func TestDrainLeavesAZoneWithoutOtherNodes(t *testing.T) {
 
 func TestRebalanceKeepsARequiredSpread(t *testing.T) {
 	const zones = "aab"
-	inZones(t, zones, 2, func(s *simulation, set workload.Set) {
+	inZones(t, zones, 2, nil, func(s *simulation, set workload.Set) {
 		set.Rebalance = true
 		for node, weight := range map[string]int32{"n2": 10, "n3": 100} {
 			name := clusterparts.Requirement{
