@@ -33,6 +33,7 @@ func (n *node) serveAPI(ctx context.Context) error {
 	handleTable(mux, "/policies", n.policies, replaceIn(n.policies))
 	handle(mux, "GET /store", func(*http.Request) (any, error) { return n.store.Stats(), nil })
 	handle(mux, "GET /leader", n.findLeader)
+	handle(mux, "POST /retire", n.requestRetirement)
 	return serveHTTP(ctx, listener, http.MaxBytesHandler(mux, maxBodyBytes))
 }
 

@@ -10,17 +10,11 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/glue"
 	"github.com/clusterparts/clusterparts/netpolicy"
-	"github.com/clusterparts/clusterparts/service"
 )
 
 // hostTasks takes this node's pod network, guards it by the policies, and runs the node's tasks in it.
 func (n *node) hostTasks(ctx context.Context) error {
-	pool, err := glue.NewPool(n.store, n.prefixes.Prefix(), service.PoolConfig{Prefixes: podRanges, PrefixBits: 24})
-	if err != nil {
-		return fmt.Errorf("making the pool of pod networks: %w", err)
-	}
-
-	prefix, err := pool.TakePrefix(ctx, n.name)
+	prefix, err := n.podNetworks.TakePrefix(ctx, n.name)
 	if err != nil {
 		return err
 	}

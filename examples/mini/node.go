@@ -39,10 +39,15 @@ type node struct {
 	policies *table.Table[netpolicy.NetworkPolicy]
 	prefixes *table.Table[service.Claim] // the nodes' pod networks
 
+	podNetworks *glue.Pool // writes prefixes
+
+	retireRequests chan struct{}
+	hasRetired     bool // while the loops run, only retireOnRequest uses it
+
 	processes map[string]*process // by the task's key; while the loops run, only the agent uses it
 }
 
-// run runs the node until ctx ends or a part fails.
+// run runs the node until ctx ends, a part fails, or the node has retired.
 func (n *node) run(ctx context.Context) error {
 	tlsConfig, err := raftstore.LoadSecret(n.name, n.secretFile, n.log)
 	if err != nil {
@@ -80,7 +85,12 @@ func (n *node) run(ctx context.Context) error {
 	n.processes = map[string]*process{}
 	defer n.killTasks()
 
+	n.retireRequests = make(chan struct{}, 1)
+
 	err = n.runLoops(ctx)
+	if n.hasRetired {
+		return nil // err only says that the store has stopped
+	}
 	if ctx.Err() != nil {
 		return n.shutdown()
 	}
@@ -96,6 +106,7 @@ func (n *node) runLoops(ctx context.Context) error {
 	group.Go(func() error { return n.hostTasks(ctx) })
 	group.Go(func() error { return n.followRoutes(ctx) })
 	group.Go(func() error { return n.serveAPI(ctx) })
+	group.Go(func() error { return n.retireOnRequest(ctx) })
 	return group.Wait()
 }
 

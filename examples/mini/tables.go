@@ -65,6 +65,11 @@ func (n *node) defineTables() error {
 	}
 	n.services.Admit = vips.AdmitService
 
+	n.podNetworks, err = glue.NewPool(n.store, "/prefixes/", service.PoolConfig{Prefixes: podRanges, PrefixBits: 24})
+	if err != nil {
+		return fmt.Errorf("making the pool of pod networks: %w", err)
+	}
+
 	return nil
 }
 

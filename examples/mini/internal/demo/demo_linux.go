@@ -37,6 +37,7 @@ func (s *site) steps() []step {
 		{"All stop; one restarts alone, and answers DNS", s.restartAlone, s.checkNameWithoutMajority},
 		{"All restart at new addresses, and everything works", s.bootAll, s.checkEverything},
 		{"A running machine gets a new address, and everything works", s.renumberOne, s.checkEverything},
+		{"A machine retires, and the others run all tasks", s.retireOne, s.checkEverything},
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -84,4 +85,31 @@ func (s *site) renumberOne(context.Context) error {
 
 	m.addr = s.newAddr()
 	return m.net.AddAddr(box.Interface, m.addr)
+}
+
+// retireOne retires the machine of a task, and switches it off once its node has exited by itself.
+func (s *site) retireOne(ctx context.Context) error {
+	t, err := s.findTask(ctx, "web-1")
+	if err != nil {
+		return err
+	}
+
+	m := s.running[t.Node]
+	if _, err := m.request(ctx, http.MethodPost, api+"/retire", ""); err != nil {
+		return err
+	}
+
+	select {
+	case err = <-m.exited:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		return fmt.Errorf("retiring %s: %w", t.Node, err)
+	}
+
+	if left, _ := s.findTask(ctx, "web-1"); left.Node == t.Node {
+		return fmt.Errorf("%s has retired without a drain", t.Node)
+	}
+	return s.switchOff(t.Node, os.Kill)
 }

@@ -36,6 +36,8 @@ type machine struct {
 	net  *netns.NS
 	addr netip.Prefix
 	stop func(os.Signal) // waits for the node to end
+
+	exited <-chan error // receives the result of the node's process
 }
 
 func openSite() (*site, error) {
@@ -93,15 +95,16 @@ func (s *site) boot(name string, seed netip.Addr) error {
 	cmd.Cancel = func() error { return cmd.Process.Signal(lastSignal) }
 	cmd.WaitDelay = patience
 
-	ended := make(chan struct{})
+	ended, exited := make(chan struct{}), make(chan error, 1)
 	go func() {
 		defer close(ended)
 		defer log.Close()
 		err := net.Do(cmd.Run)
 		fmt.Fprintln(log, "the node has ended:", err)
+		exited <- err
 	}()
 
-	s.running[name] = &machine{net: net, addr: addr, stop: func(signal os.Signal) {
+	s.running[name] = &machine{net: net, addr: addr, exited: exited, stop: func(signal os.Signal) {
 		lastSignal = signal
 		cut()
 		<-ended
