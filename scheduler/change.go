@@ -1,19 +1,15 @@
 package scheduler
 
-import (
-	"math"
-
-	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
-)
+import "github.com/clusterparts/clusterparts/scheduler/internal/engine"
 
 // Change describes the changes that may make pending pods schedulable, so that a [Queue] wakes only the pods that can
 // benefit. [State.Changed] returns it. The zero value wakes no pod.
 type Change struct {
-	nodes          []improvedNode
-	readyNominated []PodRef // pods that now fit on their nominated node
-	lowestNominee  int32    // the lowest priority of a nominated pod; math.MaxInt32 if there is none
-	epoch          uint64   // the engine's AntiAffinityEpoch
-	state          *State   // consulted for pods that depend on other pods; nil: nothing changed
+	nodes         []improvedNode
+	retries       []PodRef // pods whose nomination or gang calls for another attempt
+	lowestNominee int32    // the lowest priority of a nominated pod; math.MaxInt32 if there is none
+	epoch         uint64   // the engine's AntiAffinityEpoch
+	state         *State   // consulted for pods that depend on other pods; nil: nothing changed
 }
 
 // improvedNode is a node that was added or updated, or on which resources were freed.
@@ -25,7 +21,7 @@ type improvedNode struct {
 // countFitting returns how many pods like the diagnosed one fit after the change, up to limit.
 func (c Change) countFitting(d *Diagnosis, limit int) int {
 	if d.dependsOnPods {
-		return c.state.countPlaceable(d.template, limit)
+		return c.state.countPlaceable(d, limit)
 	}
 
 	n := int64(0)
@@ -45,20 +41,12 @@ func (s *State) Changed() Change {
 	s.lockForSimulation()
 	defer s.endSimulation()
 
-	if len(s.events.ImprovedNodes) == 0 && !s.events.ClusterChanged {
+	retries := s.takeRetries()
+	if len(retries)+len(s.events.ImprovedNodes) == 0 && !s.events.ClusterChanged {
 		return Change{}
 	}
 
-	c := Change{state: s, epoch: s.eng.AntiAffinityEpoch(), lowestNominee: math.MaxInt32}
-	for _, p := range s.nominatedBelow(math.MaxInt64) {
-		c.lowestNominee = min(c.lowestNominee, p.Spec.Priority)
-		if _, better := s.events.ImprovedNodes[p.Nominated]; better || s.eng.DependsOnOtherPods(p.Template) {
-			if n := s.eng.Node(p.Nominated); n != nil && n.Known && s.eng.FilterNodeForPod(p, n) == (engine.Refusal{}) {
-				c.readyNominated = append(c.readyNominated, podRefOf(p))
-			}
-		}
-	}
-
+	c := Change{state: s, retries: retries, epoch: s.eng.AntiAffinityEpoch(), lowestNominee: s.eng.LowestNominee()}
 	for _, name := range keysInOrder(s.events.ImprovedNodes) {
 		if n := s.eng.Node(name); n != nil && n.Known {
 			c.nodes = append(c.nodes, improvedNode{NodeSnapshot: n.Snapshot()})
@@ -70,12 +58,18 @@ func (s *State) Changed() Change {
 	return c
 }
 
-// countPlaceable returns how many more pods of a template fit in the cluster, up to limit.
-func (s *State) countPlaceable(tmpl engine.Template, limit int) int {
+// countPlaceable returns how many more pods like the diagnosed one fit in the cluster, up to limit.
+func (s *State) countPlaceable(d *Diagnosis, limit int) int {
 	s.lockForSimulation()
 	defer s.endSimulation()
 
-	return s.assumeCopies(tmpl, limit)
+	n := s.assumeCopies(d.template, limit)
+
+	// A pod that now passes its quota may preempt, even if no node has room. If it waits again, it wakes the next one.
+	if d.quotaNamespace != "" && n < limit && s.eng.ExceededQuota(s.refreshTemplate(d.template)) == "" {
+		n++
+	}
+	return n
 }
 
 // countOutranking is countPlaceable for pods that may also take the room that is reserved for nominated pods below
@@ -84,7 +78,7 @@ func (s *State) countOutranking(tmpl engine.Template, priority int32, limit int)
 	s.lockForSimulation()
 	defer s.endSimulation()
 
-	outranked := s.nominatedBelow(int64(priority))
+	outranked := s.nominatedBelow(priority)
 	if len(outranked) == 0 {
 		return 0
 	}

@@ -45,6 +45,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	s.rollbackAll()
+	s.commitReleases(&plan)
 	for _, b := range plan.Bind {
 		if err := s.commitPlacement(b, &plan); err != nil {
 			dropped = append(dropped, Dropped{b, err})
@@ -70,7 +71,7 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 		return ErrNoNode
 	}
 
-	if s.eng.ExceededQuota(p.Template) != "" || !s.eng.FitsPlacement(p, n, b.Device) {
+	if s.eng.ExceededQuotaFor(p) != "" || !s.eng.FitsPlacement(p, n, b.Device) {
 		return ErrNoRoom
 	}
 
@@ -86,8 +87,8 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 }
 
 // Fits reports whether a bound pod would be placed where it is: its node exists and passes all filters, and its device
-// and its quotas have room for it beside the other pods. Use Fits before you store a committed placement, if the State
-// has changed since Commit.
+// and its quotas have room for it beside the other pods. Its gang must have its minimum. Use Fits before you store a
+// committed placement, if the State has changed since Commit.
 func (s *State) Fits(ref PodRef) bool {
 	s.lockForSimulation()
 	defer s.endSimulation()
@@ -99,6 +100,10 @@ func (s *State) Fits(ref PodRef) bool {
 
 	n := s.eng.Node(p.Node)
 	if !n.Known {
+		return false
+	}
+
+	if key := gangKeyOf(p); key != "" && (s.gangs[key] == nil || s.missingMembers(s.gangs[key]) > 0) {
 		return false
 	}
 
@@ -137,7 +142,7 @@ func (s *State) commitPreemptions(plan *Plan) {
 	for _, b := range plan.Nominate {
 		if p := s.lookupPod(b.Pod); p != nil && isPending(p) {
 			next := *p
-			next.Nominated, next.Device, next.AssignedAt = b.Node, b.Device, plan.now
+			next.Nominated, next.Device, next.AssignedAt, next.HasPreempted = b.Node, b.Device, plan.now, true
 			s.applyMutation(&podMutation{ref: b.Pod, pod: &next})
 		}
 	}

@@ -33,6 +33,10 @@ const (
 	FilterQuota     Filter = "quota"         // the namespace's quota is exhausted
 	FilterGang      Filter = "gang"          // the pod's gang cannot be placed
 	FilterBudget    Filter = "budget"        // a disruption budget or MoveOptions forbids the move
+
+	// FilterReserved replaces FilterResources, FilterPorts and FilterQuota in a [Diagnosis] if the room is free, but
+	// nominated pods have reserved it. The Detail is the namespace/name of one of them.
+	FilterReserved Filter = "reserved"
 )
 
 // FilterOwn is the former name of FilterCustom.
@@ -118,8 +122,8 @@ func (s *State) Explain(ref PodRef) Diagnosis {
 		return Diagnosis{}
 	}
 
-	if resource := s.eng.ExceededQuota(p.Template); resource != "" && isPending(p) {
-		return s.quotaDiagnosis(p.Template, resource)
+	if resource := s.eng.ExceededQuotaFor(p); resource != "" && isPending(p) {
+		return s.quotaDiagnosis(p, resource)
 	}
 
 	return s.diagnoseTemplate(p.Template)
@@ -212,9 +216,14 @@ func (s *sharedState) diagnoseTemplate(tmpl engine.Template) Diagnosis {
 }
 
 // quotaDiagnosis explains that a quota rules out all nodes.
-func (s *sharedState) quotaDiagnosis(tmpl engine.Template, resource string) Diagnosis {
-	d := s.diagnoseTemplate(tmpl)
-	d.Refused, d.Feasible = map[Refusal]int{{FilterQuota, resource}: d.Nodes}, 0
-	d.quotaNamespace, d.dependsOnPods = tmpl.Labels.Namespace, true
+func (s *sharedState) quotaDiagnosis(p *engine.Pod, resource string) Diagnosis {
+	why := Refusal{FilterQuota, resource}
+	if holder := s.eng.FindQuotaHolder(p); holder != nil {
+		why = Refusal{FilterReserved, podRefOf(holder).String()}
+	}
+
+	d := s.diagnoseTemplate(p.Template)
+	d.Refused, d.Feasible = map[Refusal]int{why: d.Nodes}, 0
+	d.quotaNamespace, d.dependsOnPods = p.Labels.Namespace, true
 	return d
 }

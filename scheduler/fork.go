@@ -14,6 +14,9 @@ func (s *sharedState) newState(at *version, count uint64) *State {
 		version:     at,
 		changeCount: count,
 		events:      engine.Events{ImprovedNodes: map[string]struct{}{}},
+
+		changedGangs: map[string]struct{}{},
+		released:     map[PodRef]struct{}{},
 	}
 	s.liveStates.Add(1)
 	runtime.AddCleanup(st, func(s *sharedState) { s.liveStates.Add(-1) }, s)
@@ -55,6 +58,7 @@ func (s *sharedState) checkOutVersion(v *version) {
 	}
 	for _, to := range slices.Backward(path) {
 		to.diff.swapInto(s)
+		s.doubts.hasChanged = true
 		to.next.diff, to.next.next = to.diff, to
 		to.diff, to.next = nil, nil
 	}

@@ -3,6 +3,7 @@ package scheduler
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -11,8 +12,9 @@ import (
 )
 
 // Gang is a group of pods that is scheduled all or nothing (PodGroup, KEP-4671). No member is placed until Min members
-// can run, counting the members that already run or have finished. Waiting members hold no resources. Before a gang
-// runs a second time, delete its finished members, or give the gang a new name.
+// can run, counting the members that already run or have finished. Waiting members hold no resources, except
+// while the gang waits for its victims. Before a gang runs a second time, delete its finished members, or give the gang
+// a new name.
 type Gang struct {
 	Namespace, Name string
 	Min             int
@@ -54,11 +56,33 @@ func (g Gang) Validate() error {
 // error of [Gang.Validate].
 func (s *State) SetGang(new Gang) error {
 	new.Within = slices.Clone(new.Within)
-	return s.applyIfValid(new.Validate(), &mapMutation[Gang]{s.gangs, new.Key(), &new, nil})
+	return s.applyIfValid(new.Validate(), gangMutation(new.Key(), &new))
 }
 
 // DeleteGang removes a gang by its Key. An unknown key is not an error.
-func (s *State) DeleteGang(key string) error { return deleteFromMap(s, s.gangs, key, nil) }
+func (s *State) DeleteGang(key string) error {
+	s.lockForWrite()
+	defer s.mu.Unlock()
+	if s.gangs[key] != nil {
+		s.applyMutation(gangMutation(key, nil))
+	}
+	return nil
+}
+
+// gangMutation sets a gang, or deletes it if g is nil.
+func gangMutation(key string, g *Gang) mutation {
+	return &valueMutation[*Gang]{g, func(s *sharedState, g *Gang) *Gang {
+		old := s.gangs[key]
+		s.gangs[key] = g
+		if g == nil {
+			delete(s.gangs, key)
+		}
+
+		s.doubtGang(key)
+		s.eng.Events.ClusterChanged = true
+		return old
+	}}
+}
 
 // gangKeyOf returns the key of a pod's gang, or "".
 func gangKeyOf(p *engine.Pod) string {
@@ -93,47 +117,69 @@ func isRunning(p *engine.Pod) bool {
 	return p.Node != "" && !p.Finished && !p.Terminating && !p.EvictionPlanned
 }
 
-// planGang places enough of a gang's pending pods to reach its minimum, or none. The most constrained pods go first.
-func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
-	var todo []*engine.Pod
+func (s *sharedState) pendingMembers(key string) (members []*engine.Pod) {
 	for p := range s.gangMembers[key] {
 		if isPending(p) {
-			todo = append(todo, p)
+			members = append(members, p)
 		}
 	}
+	return members
+}
 
+// orderMembers returns a gang's pending pods. The most constrained go first.
+func (s *sharedState) orderMembers(key string) []*engine.Pod {
+	todo := s.pendingMembers(key)
 	feasible := s.eng.CountFeasibleNodes(todo)
 	slices.SortFunc(todo, func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]),
 			comparePodRefs(podRefOf(a), podRefOf(b)))
 	})
+	return todo
+}
 
-	g, running := s.gangs[key], s.runningMembers(key)
-	why := "that is not there"
-	if g != nil {
+// canPlaceGang reports whether planGang would bind or nominate a gang's minimum.
+func (s *sharedState) canPlaceGang(key string, now int64, opts PlanOptions) bool {
+	defer s.rollbackTo(s.savepoint())
+
+	g, todo := s.gangs[key], s.orderMembers(key)
+	trial := Plan{Unplaced: map[PodRef]Diagnosis{}, now: now}
+	return g != nil && len(todo) >= s.missingMembers(g) && s.placeGang(&trial, g, todo, s.runningMembers(key), opts)
+}
+
+// planGang places enough of a gang's pending pods to reach its minimum, or none.
+func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
+	g, todo, running := s.gangs[key], s.orderMembers(key), s.runningMembers(key)
+
+	var why string
+	switch {
+	case g == nil:
+		why = "that is not there"
+	case len(todo) < s.missingMembers(g):
 		why = "with too few pods"
-		if len(todo) >= s.missingMembers(g) {
-			if s.placeGang(plan, g, todo, running, opts) {
-				return
-			}
-
-			why = s.explainUnfitGang(g, running)
-
-			waits := slices.ContainsFunc(todo, func(p *engine.Pod) bool { return p.Nominated != "" })
-			mayEvict := opts.Preempt != "" || opts.EvictIncompleteGangs
-			if savepoint, evictions := s.savepoint(), len(plan.Evict); mayEvict && !waits {
-				// An incomplete gang only blocks other pods.
-				s.evictIncompleteGang(plan, g, PodRef{})
-				if opts.Preempt != PreemptLower && s.exceedsBudgetSince(savepoint) {
-					s.rollbackTo(savepoint)
-					plan.Evict = plan.Evict[:evictions]
-				}
-			}
-		}
+	case s.placeGang(plan, g, todo, running, opts):
+		return
+	default:
+		why = s.explainUnfitGang(g, running)
+		s.evictUnfitGang(plan, g, opts)
 	}
 
+	s.planGangRelease(plan, key)
 	for _, p := range todo {
 		plan.Unplaced[podRefOf(p)] = s.gangDiagnosis(key, why)
+	}
+}
+
+// evictUnfitGang evicts a gang that runs in part and cannot be completed, since it only blocks other pods.
+func (s *sharedState) evictUnfitGang(plan *Plan, g *Gang, opts PlanOptions) {
+	if opts.Preempt == "" && !opts.EvictIncompleteGangs {
+		return
+	}
+
+	savepoint, evictions := s.savepoint(), len(plan.Evict)
+	s.evictIncompleteGang(plan, g, PodRef{})
+	if opts.Preempt != PreemptLower && s.exceedsBudgetSince(savepoint) {
+		s.rollbackTo(savepoint)
+		plan.Evict = plan.Evict[:evictions]
 	}
 }
 
@@ -208,62 +254,74 @@ func (s *sharedState) gangDomains(label string, todo, running []*engine.Pod) [][
 	return s.eng.CandidateDomains(label, wanted, among, maxGangDomains)
 }
 
-// placeAtLeast places as many pods as possible on the given nodes (nil: any node). If these are fewer than minPods, it
-// rolls back and returns false.
+// placeAtLeast places as many pods as possible on the given nodes (nil: any node). If these are fewer than minPods,
+// counting those that wait for victims, it rolls back and returns false.
 func (s *sharedState) placeAtLeast(
 	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, minPods int, opts PlanOptions,
 ) bool {
 	savepoint := s.savepoint()
 	part := Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now}
+	reserved, waiting := map[Placement]bool{}, 0
 	for _, p := range todo {
-		if resource := s.eng.ExceededQuota(p.Template); resource != "" {
-			part.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p.Template, resource)
-			continue
-		}
+		s.releaseIfUnusable(&part, p)
+		reserved[nominationOf(p)] = s.isNominated(p)
 
-		var n *engine.Node
-		var device int32
-		if nodes == nil {
-			n, device = s.selectNode(p)
-		} else {
-			n, device = s.eng.SelectNodeAmong(p.Template, nodes)
+		s.placeMember(&part, p, nodes, opts)
+		if nodes == nil && s.isNominated(p) {
+			waiting++
 		}
-
-		if n != nil {
-			s.planBinding(&part, p, n, device)
-			continue
-		}
-
-		why := s.diagnoseTemplate(p.Template)
-		if opts.Preempt != "" {
-			s.planPreemption(&part, p, opts.Preempt, &why)
-		}
-
-		part.Unplaced[podRefOf(p)] = why
 	}
 
-	if len(part.Bind)+len(part.Nominate) < minPods {
+	if len(part.Bind)+waiting < minPods {
 		s.rollbackTo(savepoint)
 		return false
 	}
 
-	if len(part.Nominate) > 0 { // if one member must wait for victims, all wait
+	if len(part.Nominate) > 0 || len(part.Bind) < minPods { // if one member must wait for victims, all wait
 		for _, b := range part.Bind {
-			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(s.lookupPod(b.Pod)), "whose others wait for room")
+			p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
+			s.assumeWithdrawn(p, n, b.Device)
+			s.assumeNominated(p, n, b.Device)
+
+			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(p), "whose others wait for room")
+			if !reserved[b] { // renewing it would be a change, which wakes the gang again
+				part.Nominate = append(part.Nominate, b)
+			}
 		}
-		part.Nominate = append(part.Nominate, part.Bind...)
-		part.Bind = nil
+		part.Bind, part.Volumes = nil, nil
 	}
 
-	plan.Bind, plan.Evict, plan.Nominate =
-		append(plan.Bind, part.Bind...), append(plan.Evict, part.Evict...), append(plan.Nominate, part.Nominate...)
-	if len(part.Nominate) == 0 {
-		plan.Volumes = append(plan.Volumes, part.Volumes...)
-	}
-
-	for ref, why := range part.Unplaced {
-		plan.Unplaced[ref] = why
-	}
-
+	plan.Bind, plan.Volumes = append(plan.Bind, part.Bind...), append(plan.Volumes, part.Volumes...)
+	plan.Nominate, plan.Release = append(plan.Nominate, part.Nominate...), append(plan.Release, part.Release...)
+	plan.Evict = append(plan.Evict, part.Evict...)
+	maps.Copy(plan.Unplaced, part.Unplaced)
 	return true
+}
+
+// placeMember is Plan's step for one pod of a gang, on the given nodes (nil: any node).
+func (s *sharedState) placeMember(part *Plan, p *engine.Pod, nodes []*engine.Node, opts PlanOptions) {
+	if resource := s.eng.ExceededQuotaFor(p); resource != "" {
+		part.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p, resource)
+		return
+	}
+
+	var n *engine.Node
+	var device int32
+	if nodes == nil {
+		n, device = s.selectNode(p)
+	} else {
+		n, device = s.eng.SelectNodeAmong(p.Template, nodes)
+	}
+
+	if n != nil {
+		s.clearNominations(p, false)
+		s.planBinding(part, p, n, device)
+		return
+	}
+
+	why := s.diagnoseTemplate(p.Template)
+	if opts.Preempt != "" {
+		s.planPreemption(part, p, opts.Preempt, &why)
+	}
+	part.Unplaced[podRefOf(p)] = why
 }

@@ -17,6 +17,7 @@ type mutation interface {
 // be empty.
 func (s *State) applyMutation(m mutation) {
 	m.swapInto(s.sharedState)
+	s.doubts.hasChanged = true
 	s.eng.TrimChangeLog()
 	s.changeCount++
 	if s.liveStates.Load() > 1 {
@@ -73,6 +74,7 @@ func (m *podMutation) swapInto(s *sharedState) {
 	}
 	if old != nil && next == nil {
 		s.dropUnusedClaims(old)
+		delete(s.lockedBy.released, m.ref)
 	}
 
 	if next == nil {
@@ -93,6 +95,7 @@ func (m *podMutation) swapInto(s *sharedState) {
 func nodeMutation(name string, n *Node) mutation {
 	return &valueMutation[*Node]{n, func(s *sharedState, n *Node) *Node {
 		old := s.nodes[name]
+		s.doubtNode(name)
 		delete(s.evictingNodes, name)
 		if n == nil {
 			delete(s.nodes, name)
@@ -117,7 +120,7 @@ func namespaceMutation(name string, labels clusterparts.Labels) mutation {
 	}}
 }
 
-// mapMutation sets or deletes a gang, volume, claim or storage class.
+// mapMutation sets or deletes a volume, claim or storage class.
 type mapMutation[T any] struct {
 	objects map[string]*T
 	key     string

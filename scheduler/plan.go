@@ -36,6 +36,7 @@ type Plan struct {
 	Bind     []Placement          // in the order in which they were chosen
 	Evict    []Eviction           // victims; their preemptors stay pending until the victims are gone
 	Nominate []Placement          // the nominated nodes of those preemptors
+	Release  []Placement          // earlier nominations that cannot be used, also of pods that were not to be planned
 	Volumes  []VolumeChoice       // bindings for WaitForFirstConsumer claims
 	Unplaced map[PodRef]Diagnosis // why the other pods stay pending
 
@@ -46,7 +47,8 @@ type Plan struct {
 
 // Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; pods of
 // equal priority keep the given order (for nil, by namespace and name). Pods that are not pending are skipped. The
-// State does not change until [State.Commit].
+// plan also releases each earlier plan's nomination that its pod or gang can no longer use. The State does not
+// change until [State.Commit].
 func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.lockForSimulation()
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit
@@ -62,6 +64,8 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 		plan.now = opts.Now.UnixNano()
 	}
 
+	s.planReleases(&plan, opts)
+
 	gangs := map[string]bool{}
 	for _, p := range s.pendingPods(pods) {
 		if key := gangKeyOf(p); key != "" {
@@ -72,8 +76,9 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 			continue
 		}
 
-		if resource := s.eng.ExceededQuota(p.Template); resource != "" {
-			plan.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p.Template, resource)
+		s.releaseIfUnusable(&plan, p)
+		if resource := s.eng.ExceededQuotaFor(p); resource != "" {
+			plan.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p, resource)
 			continue
 		}
 
@@ -123,24 +128,19 @@ func (s *sharedState) selectNode(p *engine.Pod) (*engine.Node, int32) {
 
 // clearNominations tentatively clears the pod's nomination and, if lower is set, those of all pods of lower priority.
 func (s *sharedState) clearNominations(p *engine.Pod, lower bool) {
-	if _, kept := s.eng.NominatedPods[p]; kept {
+	if s.isNominated(p) {
 		s.assumeNotNominated(p)
 	}
 	if lower {
-		for _, o := range s.nominatedBelow(int64(p.Spec.Priority)) {
+		for _, o := range s.nominatedBelow(p.Spec.Priority) {
 			s.assumeNotNominated(o)
 		}
 	}
 }
 
 // nominatedBelow returns the nominated pods below a priority, sorted by namespace and name.
-func (s *sharedState) nominatedBelow(below int64) []*engine.Pod {
-	var list []*engine.Pod
-	for p := range s.eng.NominatedPods {
-		if int64(p.Spec.Priority) < below {
-			list = append(list, p)
-		}
-	}
+func (s *sharedState) nominatedBelow(below int32) []*engine.Pod {
+	list := s.eng.NomineesBelow(below)
 	slices.SortFunc(list, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
 	return list
 }

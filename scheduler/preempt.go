@@ -28,7 +28,7 @@ type Eviction struct {
 func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption, why *Diagnosis) {
 	var excluded *engine.Node
 	timeout := int64(s.cfg.NominateFor)
-	if p.Nominated != "" && s.eng.IsWaitingForVictims(p) {
+	if s.isNominated(p) && s.eng.IsWaitingForVictims(p) {
 		if plan.now == 0 || p.AssignedAt == 0 || plan.now-p.AssignedAt < timeout {
 			if p.AssignedAt != 0 {
 				why.retryAt = p.AssignedAt + timeout
@@ -52,7 +52,7 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 		return
 	}
 
-	if p.Nominated != "" {
+	if s.isNominated(p) {
 		s.assumeNotNominated(p)
 	}
 

@@ -51,7 +51,7 @@ type groupKey struct {
 	quotaNamespace string
 	dependsOnPods  bool
 	preemption     Preemption
-	priority       int32 // set only with preemption
+	priority       int32 // set only with preemption or a quota
 }
 
 func (d *Diagnosis) groupKey() groupKey {
@@ -61,7 +61,7 @@ func (d *Diagnosis) groupKey() groupKey {
 		dependsOnPods:  d.dependsOnPods,
 		preemption:     d.preemption,
 	}
-	if d.preemption != "" {
+	if d.preemption != "" || d.quotaNamespace != "" {
 		id.priority = d.template.Spec.Priority
 	}
 
@@ -92,7 +92,7 @@ type queuedPod struct {
 	hasWakeup       bool      // a change woke it, and it has not been tried since
 	woken           bool      // in its backoff: it came there by a change, and not by a failed attempt
 	poppedAtEvent   uint64    // in flight: eventSeq when Next returned it
-	updatedInFlight bool      // in flight: it was updated, or its nominated node became free
+	updatedInFlight bool      // in flight: it was updated, or its nomination or its gang changed
 }
 
 // subQueue is where a pod is in the Queue. The names are kube-scheduler's.
@@ -258,7 +258,7 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 
 	missed := e.updatedInFlight || why.Feasible > 0 // with a feasible node, only the order of events kept it out
 	if why.dependsOnPods {
-		missed = missed || why.state.countPlaceable(why.template, 1) > 0
+		missed = missed || why.state.countPlaceable(&why, 1) > 0
 	} else {
 		for i := len(q.inFlightEvents) - 1; i >= 0 && !missed && q.inFlightEvents[i].seq > e.poppedAtEvent; i-- {
 			missed = why.state == nil || q.inFlightEvents[i].CountFitting(why.template.Spec) > 0
@@ -323,7 +323,7 @@ func (q *Queue) Event(c Change) {
 		q.regroupUnschedulable(c.state)
 	}
 
-	for _, ref := range c.readyNominated {
+	for _, ref := range c.retries {
 		if e := q.pods[ref]; e != nil && e.subQueue == inUnschedulable {
 			q.wakePod(e)
 		} else if e != nil && e.subQueue == inFlight {

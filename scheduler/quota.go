@@ -6,7 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Quota limits the total requests of the bound pods in a namespace. All quotas of a namespace apply.
+// Quota limits the total requests of the bound pods in a namespace. All quotas of a namespace apply. A nominated pod
+// counts too, except against pods of higher priority.
 type Quota struct {
 	Namespace, Name string
 	Hard            Resources // resources that are not listed are unlimited; ResourcePods limits the number of pods

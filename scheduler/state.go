@@ -22,6 +22,10 @@ type State struct {
 	version     *version
 	changeCount uint64        // see Version
 	events      engine.Events // since the last call of Changed
+
+	// Likewise.
+	changedGangs map[string]struct{}
+	released     map[PodRef]struct{} // pods that have lost their nomination by a plan for other pods
 }
 
 // sharedState is the single copy of the data that a State and its forks share. It is held at the version of the State
@@ -48,6 +52,7 @@ type sharedState struct {
 	lastClaimGeneration int64
 
 	pending int // number of pending pods
+	doubts  doubts
 
 	undo       []undoEntry
 	lastPlanID uint64
@@ -118,6 +123,7 @@ func New(cfg Config) (*State, error) {
 		budgets:          map[string]*Budget{},
 		gangs:            map[string]*Gang{},
 		gangMembers:      map[string]map[*engine.Pod]struct{}{},
+		doubts:           newDoubts(),
 		binder:           newVolumeBinder(),
 		claimUsers:       map[string]map[PodRef]struct{}{},
 		claimGenerations: map[string]int64{},
@@ -276,6 +282,7 @@ func (s *State) SetPod(new Pod) error {
 
 	if p != nil && p.Node == next.Node {
 		next.AssignedAt = p.AssignedAt
+		next.HasPreempted = p.HasPreempted && p.Nominated == next.Nominated
 	}
 	if p != nil && p.Node == next.Node && next.Device == 0 && next.Spec.Share.Milli > 0 {
 		next.Device = p.Device
@@ -344,6 +351,21 @@ func (s *State) Lost() []PodRef {
 	return lost
 }
 
+// PodsOn returns the unfinished pods that are bound to a node's name, sorted. The node need not exist.
+func (s *State) PodsOn(node string) (refs []PodRef) {
+	s.lockForRead()
+	defer s.mu.Unlock()
+
+	if n := s.eng.Node(node); n != nil {
+		for _, p := range n.Pods {
+			refs = append(refs, podRefOf(p))
+		}
+	}
+
+	sorting.Func(refs, comparePodRefs)
+	return refs
+}
+
 func comparePodRefs(a, b PodRef) int {
 	return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 }
@@ -361,6 +383,8 @@ func (s *sharedState) registerPod(p *engine.Pod) {
 	if p.Node != "" && !p.Finished {
 		s.eng.AddPod(p)
 	}
+
+	s.doubtNode(cmp.Or(p.Node, p.Nominated))
 }
 
 func (s *sharedState) unregisterPod(p *engine.Pod) {
@@ -369,6 +393,9 @@ func (s *sharedState) unregisterPod(p *engine.Pod) {
 	}
 	if p.Nominated != "" {
 		s.eng.AccountNomination(p, -1)
+		delete(s.doubts.pods, p)
+		delete(s.doubts.dependents, p)
+		s.doubtNode(p.Nominated) // the others there may have counted on its victims
 	}
 
 	s.indexPod(p, false)
@@ -410,5 +437,6 @@ func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 		}
 	}
 
+	s.doubtGang(key)
 	s.eng.Events.ClusterChanged = true
 }

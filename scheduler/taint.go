@@ -122,27 +122,46 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 	defer s.mu.Unlock()
 
 	for name := range s.evictingNodes {
-		n := s.eng.Node(name)
-		var taints []Taint
-		for _, t := range s.nodes[n.Name].Taints {
-			if t.Effect == NoExecute {
-				taints = append(taints, t)
-			}
-		}
+		due = s.appendEvictions(due, name, now)
+	}
 
-		for _, p := range n.Pods {
-			if p.Terminating {
-				continue
-			}
-			at, ever := taintEvictionTime(compiledSpecOf(p.Spec).pod.Tolerations, taints, now,
-				max(p.Started, p.AssignedAt))
-			if ever {
-				due = append(due, Due{podRefOf(p), n.Name, at})
-			}
+	sorting.Func(due, compareDue)
+	return due
+}
+
+// EvictionsOn is [State.Evictions] for one node, and takes time only for the pods of that node.
+func (s *State) EvictionsOn(node string, now time.Time) (due []Due) {
+	s.lockForRead()
+	defer s.mu.Unlock()
+
+	if _, isTainted := s.evictingNodes[node]; isTainted {
+		due = s.appendEvictions(nil, node, now)
+	}
+
+	sorting.Func(due, compareDue)
+	return due
+}
+
+func compareDue(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) }
+
+func (s *sharedState) appendEvictions(due []Due, node string, now time.Time) []Due {
+	var taints []Taint
+	for _, t := range s.nodes[node].Taints {
+		if t.Effect == NoExecute {
+			taints = append(taints, t)
 		}
 	}
 
-	sorting.Func(due, func(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) })
+	for _, p := range s.eng.Node(node).Pods {
+		if p.Terminating {
+			continue
+		}
+		at, ever := taintEvictionTime(compiledSpecOf(p.Spec).pod.Tolerations, taints, now, max(p.Started, p.AssignedAt))
+		if ever {
+			due = append(due, Due{podRefOf(p), node, at})
+		}
+	}
+
 	return due
 }
 

@@ -25,7 +25,7 @@ type undoEntry struct {
 	op           tentativeOp
 	node         *engine.Node
 	pod          *engine.Pod
-	alloc        engine.Allocation // opAssume, opRemove: what the pod uses; opNominate: its previous Device
+	alloc        engine.Allocation // what the pod uses; opNominate: its previous Device
 	volumes      []VolumeChoice    // opAssume: the bindings assumed with the pod
 	oldNominated string            // opNominate
 }
@@ -34,6 +34,7 @@ type tentativeOp uint8
 
 const (
 	opAssume          tentativeOp = iota // assumePod
+	opWithdraw                           // assumeWithdrawn
 	opRemove                             // assumeRemoved
 	opPreempt                            // assumePreempted
 	opNominate                           // assumeNominated
@@ -52,6 +53,13 @@ func (s *sharedState) assumePod(p *engine.Pod, tmpl engine.Template, n *engine.N
 	s.eng.AccountPod(n, alloc, false, 1)
 	s.undo = append(s.undo, undoEntry{op: opAssume, node: n, pod: p, alloc: alloc, volumes: volumes})
 	return volumes
+}
+
+// assumeWithdrawn takes a pod of assumePod off its node again. Its volume bindings stay.
+func (s *sharedState) assumeWithdrawn(p *engine.Pod, n *engine.Node, device int32) {
+	alloc := engine.Allocation{Template: p.Template, Device: device}
+	s.eng.AccountPod(n, alloc, false, -1)
+	s.undo = append(s.undo, undoEntry{op: opWithdraw, node: n, pod: p, alloc: alloc})
 }
 
 // assumeRemoved takes a bound pod off its node. Any pod may use the freed resources.
@@ -107,6 +115,8 @@ func (s *sharedState) rollbackTo(savepoint int) {
 				s.binder.forgetBinding(c.Claim)
 			}
 			s.eng.AccountPod(entry.node, entry.alloc, false, -1)
+		case opWithdraw:
+			s.eng.AccountPod(entry.node, entry.alloc, false, 1)
 		case opRemove:
 			s.eng.AccountPod(entry.node, entry.alloc, entry.pod.Terminating, 1)
 			s.accountEviction(entry.pod, -1, false)
@@ -137,7 +147,8 @@ func (s *sharedState) rollbackAll() {
 
 // isPlanStillApplied reports whether the plan consists only of bindings, and the undo log holds exactly those.
 func (s *State) isPlanStillApplied(plan *Plan) bool {
-	return plan.state == s && len(plan.Volumes)+len(plan.Evict)+len(plan.Nominate) == 0 && plan.id == s.lastPlanID &&
+	others := len(plan.Volumes) + len(plan.Evict) + len(plan.Nominate) + len(plan.Release)
+	return plan.state == s && others == 0 && plan.id == s.lastPlanID &&
 		slices.EqualFunc(plan.Bind, s.undo, func(b Placement, t undoEntry) bool {
 			return b == Placement{podRefOf(t.pod), t.node.Name, t.alloc.Device}
 		})
@@ -149,6 +160,7 @@ func (s *State) commitUndoLog(now int64) {
 	for _, entry := range s.undo {
 		entry.pod.Node, entry.pod.Device, entry.pod.AssignedAt = entry.node.Name, entry.alloc.Device, now
 		entry.node.AppendPod(entry.pod)
+		s.doubtNode(entry.node.Name)
 		s.pending--
 		s.changeCount++
 	}

@@ -44,9 +44,9 @@ type PodTable[T any] struct {
 //
 // A binding is stored only while the pod is pending as it was planned, and fits beside the pods on its node. An
 // eviction is stored only while the pod is unchanged and the reason holds. If Nodes is the watch of a table in the same
-// store, also through clusterparts.Map or Merge, each write depends on the node's row too. Another writer that binds
-// pods or revives finished ones is seen only up to the revision that the write has read, so it should leave placing to
-// the loop.
+// store, also through clusterparts.Map or Merge, each write depends on the node's row too. The same holds for Gangs,
+// and for the quotas that Quotas has delivered. Another writer that binds pods or revives finished ones is seen only up
+// to the revision that the write has read, so it should leave placing to the loop.
 //
 // The members of a gang are bound in one transaction, unless they exceed the store's limit. If a gang is below its
 // minimum and its pending members do not fit, the others are evicted, also without cfg.Preempt.
@@ -121,7 +121,9 @@ type tableScheduler[T any] struct {
 	held    *raftstore.Held
 	cache   *table.Cache[T]
 	rows    *rowIndex
-	nodes   *nodeRows
+	nodes   *premiseRows[scheduler.Node]
+	gangs   *premiseRows[scheduler.Gang]
+	quotas  *premiseRows[scheduler.Quota]
 	stalled *stalledNodes // nil for a client of the store
 }
 
@@ -143,9 +145,16 @@ func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T],
 		return fmt.Errorf("glue: reading the order of the pods of %s: %w", prefix, err)
 	}
 
-	s := &tableScheduler[T]{pods: pods, held: held, cache: cache, rows: newRowIndex(prefix), nodes: newNodeRows(store)}
+	s := &tableScheduler[T]{
+		pods: pods, held: held, cache: cache, rows: newRowIndex(prefix),
+		nodes:  newPremiseRows(store, "node", scheduler.Node.Key),
+		gangs:  newPremiseRows(store, "gang", scheduler.Gang.Key),
+		quotas: newPremiseRows(store, "the quotas of", func(q scheduler.Quota) string { return q.Namespace }),
+	}
+
 	cfg.Pods = s.rows.observe(watch.SortSnapshot(clusterparts.Map(cache.Watch, pods.Pod), arrival))
 	cfg.Nodes = s.nodes.observe(cfg.Nodes)
+	cfg.Gangs, cfg.Quotas = s.gangs.observe(cfg.Gangs), s.quotas.observe(cfg.Quotas)
 	if replica, isReplica := store.(*raftstore.Store); isReplica {
 		s.stalled = newStalledNodes(replica)
 		cfg.Nodes = s.stalled.taint(cfg.Nodes)

@@ -38,6 +38,11 @@ func (s *tableScheduler[T]) bindTx(ctx context.Context, tx *raftstore.Tx, bindin
 		return err
 	}
 
+	if err := s.guardGangAndQuotas(ctx, tx, bindings[0].Pod); err != nil { // a call has one gang or one pod
+		return err
+	}
+	s.rows.guardMembers(tx, bindings[0].Pod)
+
 	for _, b := range bindings {
 		if err := s.rows.expectBinding(tx, b.Placement); err != nil {
 			return err
@@ -79,6 +84,13 @@ func (s *tableScheduler[T]) guardNodes(
 	return guards, nil
 }
 
+func (s *tableScheduler[T]) guardGangAndQuotas(ctx context.Context, tx *raftstore.Tx, pod scheduler.PodRef) error {
+	if err := s.gangs.guard(ctx, tx, s.rows.gangOf(pod)); err != nil {
+		return err
+	}
+	return s.quotas.guard(ctx, tx, pod.Namespace)
+}
+
 func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
 	return s.commit(ctx, func(tx *raftstore.Tx) error {
 		if err := s.nodes.guard(ctx, tx, e.Node); err != nil {
@@ -87,6 +99,9 @@ func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
 
 		if key := s.rows.find(e.For); key != "" {
 			_, _ = tx.Get(s.rows.prefix + key) // only so that a change is a conflict
+		}
+		if err := s.guardGangAndQuotas(ctx, tx, e.For); err != nil {
+			return err
 		}
 
 		return s.updateRow(tx, e.Pod, nil, func(row *T, pod scheduler.Pod) error {

@@ -3,7 +3,9 @@ package glue
 import (
 	"context"
 	"iter"
+	"maps"
 	"math"
+	"slices"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -23,11 +25,13 @@ type rowIndex struct {
 	byPod  map[scheduler.PodRef]string
 	byKey  map[string]seenRow
 	byNode map[string]map[string]occupant // and by key
+	byGang map[string]map[string]struct{} // the keys of the members that count towards the minimum
 }
 
 // seenRow is a row as the loop was last told of it.
 type seenRow struct {
 	pod      scheduler.PodRef
+	gang     string // its key, or ""
 	occupies string // the node under which byNode has the row, or ""
 }
 
@@ -41,6 +45,7 @@ func newRowIndex(prefix string) *rowIndex {
 	return &rowIndex{
 		prefix: prefix,
 		byPod:  map[scheduler.PodRef]string{}, byKey: map[string]seenRow{}, byNode: map[string]map[string]occupant{},
+		byGang: map[string]map[string]struct{}{},
 	}
 }
 
@@ -75,6 +80,11 @@ func (x *rowIndex) record(ev *clusterparts.Event[scheduler.Pod]) {
 		delete(x.byPod, former.pod)
 	}
 
+	delete(x.byGang[former.gang], ev.Key)
+	if len(x.byGang[former.gang]) == 0 {
+		delete(x.byGang, former.gang)
+	}
+
 	before, wasThere := x.byNode[ev.Value.Node][ev.Key]
 	x.vacate(ev.Key)
 	delete(x.byKey, ev.Key)
@@ -83,7 +93,7 @@ func (x *rowIndex) record(ev *clusterparts.Event[scheduler.Pod]) {
 	}
 
 	x.byPod[ev.Value.Ref()] = ev.Key
-	x.byKey[ev.Key] = seenRow{pod: ev.Value.Ref()}
+	x.byKey[ev.Key] = seenRow{pod: ev.Value.Ref(), gang: x.recordMember(ev.Key, &ev.Value)}
 	if ev.Value.Node == "" || ev.Value.Finished {
 		return
 	}
@@ -93,6 +103,47 @@ func (x *rowIndex) record(ev *clusterparts.Event[scheduler.Pod]) {
 		now.since = min(now.since, before.since)
 	}
 	x.occupy(ev.Key, ev.Value.Node, now)
+}
+
+// recordMember returns the key of a pod's gang, or "". The caller holds mu.
+func (x *rowIndex) recordMember(key string, p *scheduler.Pod) (gang string) {
+	if p.Gang == "" {
+		return ""
+	}
+
+	gang = p.Namespace + "/" + p.Gang
+	if p.Finished || p.Node != "" && !p.Terminating {
+		if x.byGang[gang] == nil {
+			x.byGang[gang] = map[string]struct{}{}
+		}
+		x.byGang[gang][key] = struct{}{}
+	}
+	return gang
+}
+
+// gangOf returns the key of a pod's gang, or "".
+func (x *rowIndex) gangOf(ref scheduler.PodRef) string {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.byKey[x.byPod[ref]].gang
+}
+
+// maxGuardedMembers keeps a transaction within the store's limits. In a larger gang, a member that leaves during the
+// write of another one's binding counts as having left just after it.
+const maxGuardedMembers = 256
+
+// guardMembers makes tx conflict with a change of the members that a pod's gang already has.
+func (x *rowIndex) guardMembers(tx *raftstore.Tx, ref scheduler.PodRef) {
+	x.mu.Lock()
+	var keys []string
+	if members := x.byGang[x.byKey[x.byPod[ref]].gang]; len(members) <= maxGuardedMembers {
+		keys = slices.Collect(maps.Keys(members))
+	}
+	x.mu.Unlock()
+
+	for _, key := range keys {
+		_, _ = tx.Get(x.prefix + key) // a failed read fails the transaction
+	}
 }
 
 func (x *rowIndex) atMost(key string, field raftstore.Field, limit uint64) raftstore.Cond {

@@ -30,9 +30,7 @@ func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error
 		return nil, false, nil
 	}
 
-	plan := l.state.Plan(batch, scheduler.PlanOptions{
-		Preempt: l.cfg.Preempt, EvictIncompleteGangs: l.cfg.EvictIncompleteGangs && l.cfg.canEvict(), Now: now,
-	})
+	plan := l.state.Plan(batch, l.planOptions(now))
 	dropped, err := l.state.Commit(plan)
 	if err != nil { // not expected: the plan comes from this State
 		dropped = nil
@@ -48,7 +46,8 @@ func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error
 
 	for _, e := range plan.Evict {
 		l.victims[e.Pod] = e.For
-		l.wakeScheduler()
+		l.disturbances++ // a gang that is being bound may have lost a member
+		l.reviewNode(e.Node)
 	}
 
 	binds = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
@@ -56,6 +55,25 @@ func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error
 
 	l.requeueUnplaced(batch, &plan, now)
 	return binds, true, err
+}
+
+func (l *loop) planOptions(now time.Time) scheduler.PlanOptions {
+	return scheduler.PlanOptions{
+		Preempt: l.cfg.Preempt, EvictIncompleteGangs: l.cfg.EvictIncompleteGangs && l.cfg.canEvict(), Now: now,
+	}
+}
+
+// releaseReservations ends the nominations that cannot be used, without waiting for their pods' backoff. No victim is
+// evicted for those. The caller holds mu.
+func (l *loop) releaseReservations(now time.Time) {
+	plan := l.state.Plan([]scheduler.PodRef{}, l.planOptions(now))
+	if len(plan.Release) == 0 {
+		return
+	}
+
+	_, _ = l.state.Commit(plan) // the plan comes from this State, and binds nothing
+	l.queue.Event(l.state.Changed())
+	l.wakeScheduler()
 }
 
 // takeBatch takes as many ready pods from the queue as may be bound now, beside the calls that are under way.
@@ -226,6 +244,7 @@ func (l *loop) provideVolumes(ctx context.Context, volumes []scheduler.VolumeCho
 func (l *loop) releasePlacement(p scheduler.Placement, now time.Time) {
 	delete(l.assumed, p.Pod)
 	l.state.Unbind(p)
+	l.disturbances++                               // its gang may have counted on it
 	if _, isVictim := l.victims[p.Pod]; isVictim { // its place is free without an eviction
 		delete(l.victims, p.Pod)
 		_ = l.state.SetPod(l.seen[p.Pod]) // this value has been accepted before
@@ -258,6 +277,7 @@ func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) 
 		}
 		delete(l.assumed, ref)
 		delete(l.victims, ref)
+		l.disturbances++
 		expired = append(expired, scheduler.Placement{Pod: ref, Node: a.node})
 		_ = l.storeObservedPod(l.seen[ref], true, false) // this value has been accepted before
 	}

@@ -22,8 +22,8 @@ type Binding struct {
 }
 
 // Check returns an error that wraps [ErrOutdated] unless stored, the pod as the caller's transaction has read it, is
-// the pending pod that was planned, and the pod still fits on the node by all that the watches have delivered. Check is
-// safe for concurrent use, and does not wait for I/O.
+// the pending pod that was planned, and by all that the watches have delivered the pod still fits on the node, and its
+// gang has its minimum. Check is safe for concurrent use, and does not wait for I/O.
 func (b Binding) Check(stored scheduler.Pod) error {
 	if b.assumption == nil || !stored.Pending() || !samePremises(&stored, &b.assumption.planned) {
 		return outdatedError("pod", b.Pod.String())
@@ -90,12 +90,13 @@ func (l *loop) reasonHolds(e Eviction) bool {
 	case forLostNode:
 		return !l.presentNodes[e.Node]
 	case forPlan:
+		l.releaseReservations(time.Now())
 		_, isVictim := l.victims[e.Pod]
 		return isVictim && !l.isNeedlessVictim(e.Pod)
 	default:
 		now := time.Now()
 		return l.disturbances == e.attempt.dueAt ||
-			slices.ContainsFunc(l.state.Evictions(now), func(d scheduler.Due) bool {
+			slices.ContainsFunc(l.state.EvictionsOn(e.Node, now), func(d scheduler.Due) bool {
 				return d.Pod == e.Pod && !d.At.After(now)
 			})
 	}

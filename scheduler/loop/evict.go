@@ -27,69 +27,98 @@ const (
 	forTaint
 )
 
+// reviewNode has the next cycle look for evictions on a node. The caller holds mu.
+func (l *loop) reviewNode(node string) {
+	if node != "" && l.cfg.canEvict() {
+		l.agenda.schedule(node, time.Now())
+	}
+}
+
 // collectEvictions returns the pods to evict now: for a missing node, a preemptor or a taint. The caller holds mu.
 func (l *loop) collectEvictions(now time.Time) (out []Eviction) {
-	if !l.cfg.canEvict() {
-		return nil
-	}
-
-	add := func(ref scheduler.PodRef, reason evictionReason, why func(node string) string) {
-		last := l.evicting[ref]
-		isTooSoon := last != nil && (last.retryAt.IsZero() || now.Before(last.retryAt))
-		p, ok := l.state.Pod(ref)
-		if !ok || l.assumed[ref] != nil || l.calls >= l.cfg.Batch || isTooSoon {
-			return
-		}
-
-		attempt := &evictionAttempt{reason: reason, dueAt: l.disturbances}
-		l.evicting[ref] = attempt
-		l.calls++
-		out = append(out, Eviction{
-			Pod: ref, Node: p.Node, For: l.victims[ref], Why: why(p.Node), loop: l, attempt: attempt,
-		})
-	}
-
-	l.nextEviction = time.Time{}
-	later := func(at time.Time) bool {
-		if at.After(now) && (l.nextEviction.IsZero() || at.Before(l.nextEviction)) {
-			l.nextEviction = at
-		}
-		return at.After(now)
-	}
-
-	gone := map[string]time.Time{}
-	for _, ref := range l.listLostPods() {
-		p, _ := l.state.Pod(ref)
-		if l.presentNodes[p.Node] {
-			continue
-		}
-
-		since, known := l.missingSince[p.Node]
-		if !known {
-			since = now
-		}
-
-		gone[p.Node] = since
-		if !later(since.Add(l.cfg.LostAfter)) {
-			add(ref, forLostNode, func(node string) string { return "node " + node + " is gone" })
-		}
-	}
-
-	l.missingSince = gone
-	for ref, preemptor := range l.victims {
-		add(ref, forPlan, func(string) string { return explainVictim(preemptor) })
-	}
-
-	for _, d := range l.state.Evictions(now) {
-		if later(d.At) {
+	for l.calls < l.cfg.Batch {
+		node, isDue := l.agenda.takeDue(now)
+		if !isDue {
 			break
 		}
-		add(d.Pod, forTaint, func(node string) string {
-			return "node " + node + " has a taint that it does not tolerate"
-		})
+
+		for _, due := range l.listEvictions(node, now) {
+			if e, ok := l.beginEviction(due, now); ok {
+				out = append(out, e)
+			}
+		}
 	}
 
 	return out
+}
+
+// dueEviction is a reason to evict a pod, now or later.
+type dueEviction struct {
+	scheduler.Due
+	reason evictionReason
+}
+
+// listEvictions returns all reasons to evict the pods of a node.
+func (l *loop) listEvictions(node string, now time.Time) (all []dueEviction) {
+	isLost := !l.presentNodes[node] && l.cfg.LostAfter != Never
+
+	var pods []scheduler.PodRef
+	if isLost || len(l.victims) > 0 {
+		pods = l.state.PodsOn(node)
+	}
+
+	since, wasLost := l.missingSince[node]
+	switch {
+	case !isLost || len(pods) == 0:
+		delete(l.missingSince, node)
+	case !wasLost:
+		since, l.missingSince[node] = now, now
+	}
+
+	for _, ref := range pods {
+		if isLost {
+			at := since.Add(l.cfg.LostAfter)
+			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: at}, forLostNode})
+		}
+		if _, isVictim := l.victims[ref]; isVictim {
+			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: now}, forPlan})
+		}
+	}
+
+	for _, due := range l.state.EvictionsOn(node, now) {
+		all = append(all, dueEviction{due, forTaint})
+	}
+	return all
+}
+
+// beginEviction counts a call of Evict, unless that has to wait. The pod's node is then visited again.
+func (l *loop) beginEviction(due dueEviction, now time.Time) (e Eviction, ok bool) {
+	last := l.evicting[due.Pod]
+	switch {
+	case l.assumed[due.Pod] != nil, last != nil && last.retryAt.IsZero():
+		return e, false // the watch's confirmation, or the end of the call, brings the next visit
+	case last != nil && now.Before(last.retryAt):
+		l.agenda.schedule(due.Node, last.retryAt)
+		return e, false
+	case now.Before(due.At) || l.calls >= l.cfg.Batch:
+		l.agenda.schedule(due.Node, due.At)
+		return e, false
+	}
+
+	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances}
+	l.evicting[due.Pod] = attempt
+	l.calls++
+
+	e = Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod], loop: l, attempt: attempt}
+	switch due.reason {
+	case forLostNode:
+		e.Why = "node " + due.Node + " is gone"
+	case forPlan:
+		e.Why = explainVictim(e.For)
+	case forTaint:
+		e.Why = "node " + due.Node + " has a taint that it does not tolerate"
+	}
+	return e, true
 }
 
 func explainVictim(preemptor scheduler.PodRef) string {
@@ -97,13 +126,6 @@ func explainVictim(preemptor scheduler.PodRef) string {
 		return "its gang has become too small"
 	}
 	return preemptor.String() + " needs its place"
-}
-
-func (l *loop) listLostPods() []scheduler.PodRef {
-	if l.cfg.LostAfter == Never {
-		return nil
-	}
-	return l.state.Lost()
 }
 
 func (l *loop) evictPod(ctx context.Context, e Eviction) {
@@ -124,6 +146,7 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 	defer l.mu.Unlock()
 
 	e.attempt.retryAt = time.Now().Add(delay)
+	l.reviewNode(e.Node)
 	if err != nil && l.isNeedlessVictim(e.Pod) {
 		l.spareVictim(e.Pod)
 	}
@@ -140,9 +163,9 @@ func (l *loop) storeEviction(ctx context.Context, e Eviction) error {
 	return l.cfg.Evict(ctx, e.Pod, e.Why)
 }
 
-// isNeedlessVictim reports whether a victim's preemptor no longer waits, or no longer has the higher priority. Evict
-// may refuse for hours, as for a disruption budget. A gang's member is never needless, since the other members may have
-// gone. The caller holds mu.
+// isNeedlessVictim reports whether a victim's preemptor no longer waits for its node, or no longer has the higher
+// priority. Evict may refuse for hours, as for a disruption budget. A gang's member is never needless, since the other
+// members may have gone. The caller holds mu.
 func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 	victim, found := l.state.Pod(ref)
 	preemptorRef, isVictim := l.victims[ref]
@@ -150,8 +173,8 @@ func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 		return false
 	}
 
-	preemptor, found := l.state.Pod(preemptorRef)
-	return !found || !waitsForNode(&preemptor) || preemptor.Priority <= victim.Priority
+	preemptor, _ := l.state.Pod(preemptorRef)
+	return preemptor.Nominated != victim.Node || preemptor.Priority <= victim.Priority
 }
 
 func waitsForNode(p *scheduler.Pod) bool { return p.Node == "" && !p.Finished && !p.Terminating }
@@ -166,6 +189,7 @@ func (l *loop) spareVictim(ref scheduler.PodRef) {
 
 	preemptorRef := l.victims[ref]
 	delete(l.victims, ref)
+	l.reviewNode(victim.Node) // a taint applies to it again
 	l.queue.Event(l.state.Changed())
 	if preemptor, found := l.state.Pod(preemptorRef); found && waitsForNode(&preemptor) { // it needs another victim
 		l.queue.Add(preemptorRef, preemptor.Priority, true)

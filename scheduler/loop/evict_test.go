@@ -398,3 +398,35 @@ func TestPreemptsAPodThatIsBeingBound(t *testing.T) {
 		})
 	}
 }
+
+func TestVictimIsSparedIfItsPreemptorCannotStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c fakeCluster
+		c.putNode("a", 8)
+		c.putPod("victim", 8)
+		c.markSynced()
+
+		cfg, allowedAt := c.config(), time.Now().Add(time.Minute)
+		cfg.Preempt = scheduler.PreemptLower
+		cfg.Evict = func(ctx context.Context, ref scheduler.PodRef, why string) error {
+			if time.Now().Before(allowedAt) {
+				return errors.New("a budget forbids it")
+			}
+			return c.doEvict(ctx, ref, why)
+		}
+
+		runLoop(t, cfg, func() {
+			advanceTime(time.Second)
+			urgent, _ := c.pods.Get("d/victim")
+			urgent.Name, urgent.Node, urgent.Priority = "urgent", "", 1
+			c.pods.Put(urgent.Key(), urgent, 0)
+			advanceTime(time.Second)
+
+			c.putNode("a", 7)
+			advanceTime(2 * time.Minute)
+			if evicted := c.evicted(); len(evicted) > 0 {
+				t.Errorf("evicted: %v", evicted)
+			}
+		})
+	})
+}

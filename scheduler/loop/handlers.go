@@ -71,6 +71,7 @@ func (l *loop) markInputsSynced(uint64) error {
 func (l *loop) onNodeSet(n scheduler.Node) error {
 	l.mu.Lock()
 	l.presentNodes[n.Name] = true
+	delete(l.missingSince, n.Name)
 	l.mu.Unlock()
 
 	n.Taints = slices.Clone(n.Taints)
@@ -91,6 +92,7 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 	}
 
 	err := l.disturb(func() error { return l.state.SetNode(n) })
+	l.reviewChangedNode(n.Name)
 	stored, _ := l.state.Node(n.Name)
 	return l.requeueAfterChange(l.recordOutcome("node "+n.Key(), stored.Unread, err))
 }
@@ -112,7 +114,16 @@ func (l *loop) onNodeDeleted(key string) error {
 	delete(l.presentNodes, key)
 	l.mu.Unlock()
 	delete(l.taints, key)
-	return l.requeueAfterChange(l.disturb(func() error { return l.state.DeleteNode(key) }))
+
+	err := l.disturb(func() error { return l.state.DeleteNode(key) })
+	l.reviewChangedNode(key)
+	return l.requeueAfterChange(err)
+}
+
+func (l *loop) reviewChangedNode(name string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.reviewNode(name)
 }
 
 // requeueAfterChange passes the State's changes to the queue, wakes the scheduler, and returns err.
@@ -136,6 +147,7 @@ func (l *loop) onPodSet(p scheduler.Pod) error {
 	}
 
 	stored, _ := l.state.Pod(p.Ref())
+	l.reviewNode(stored.Node)
 	l.mu.Unlock()
 	return l.requeueAfterChange(l.recordOutcome("pod "+p.Key(), stored.Unread, err))
 }
@@ -205,7 +217,7 @@ func (l *loop) noteDisturbance(p *scheduler.Pod, a *assumption) {
 	if a != nil && (!p.Pending() || !samePremises(p, &a.planned)) {
 		a.hasChanged = true
 	}
-	if a != nil || p.Node != "" {
+	if a != nil || p.Node != "" || p.Gang != "" { // a member may have left its node
 		l.disturbances++
 	}
 }
@@ -279,6 +291,7 @@ func (l *loop) forgetPod(ref scheduler.PodRef) {
 	delete(l.evicting, ref)
 	delete(l.victims, ref)
 	delete(l.unreported, ref)
+	l.disturbances++ // a gang may have counted on it
 	l.queue.Delete(ref)
 	_ = l.state.DeletePod(ref.String()) // never fails
 }

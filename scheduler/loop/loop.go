@@ -90,7 +90,7 @@ type loop struct {
 	victims      map[scheduler.PodRef]scheduler.PodRef    // pods that a plan evicts, with their preemptors, if any
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
 	presentNodes map[string]bool                          // in the watch, even if rejected
-	nextEviction time.Time                                // for a taint or a missing node; zero: none
+	agenda       agenda                                   // of the nodes whose pods may have to be evicted
 	calls        int                                      // calls of Bind and Evict, running or waiting for a slot
 	unreported   map[scheduler.PodRef]scheduler.Diagnosis // diagnoses waiting for Config.Pending
 }
@@ -127,6 +127,8 @@ func newLoop(cfg Config) (*loop, error) {
 		assumed:        map[scheduler.PodRef]*assumption{},
 		evicting:       map[scheduler.PodRef]*evictionAttempt{},
 		victims:        map[scheduler.PodRef]scheduler.PodRef{},
+		missingSince:   map[string]time.Time{},
+		agenda:         agenda{nextFor: map[string]time.Time{}},
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
@@ -158,14 +160,15 @@ func (l *loop) runScheduler(ctx context.Context) {
 // scheduleOnce runs one scheduling cycle. again means that more work may be ready now. Otherwise the loop can sleep for
 // after, unless something changes.
 func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duration) {
-	now := time.Now()
 	l.mu.Lock()
+	now := time.Now()
 	if !l.synced {
 		l.mu.Unlock()
 		return false, time.Hour
 	}
 
 	expired := l.expireAssumptions(now)
+	l.releaseReservations(now)
 	evictions := l.collectEvictions(now)
 	binds, more, err := l.planBatch(now)
 	after = l.timeUntilNextWork(now)
@@ -250,13 +253,10 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 		sooner(at)
 	}
 
-	sooner(l.nextExpiry)
-	sooner(l.nextEviction)
-	for _, attempt := range l.evicting {
-		if attempt.retryAt.After(now) {
-			sooner(attempt.retryAt)
-		}
+	if v, ok := l.agenda.next(); ok && l.calls < l.cfg.Batch {
+		sooner(v.at)
 	}
 
+	sooner(l.nextExpiry)
 	return max(next.Sub(now), 0)
 }

@@ -51,7 +51,8 @@ type Engine struct {
 	Events   *Events
 	LostPods map[*Pod]struct{} // bound to a node that is not known
 
-	NominatedPods map[*Pod]struct{} // pending pods for which a node reserves resources
+	NominatedPods      map[*Pod]struct{} // pending pods for which a node reserves resources
+	nomineesByPriority map[int32]map[*Pod]struct{}
 
 	opts               Options
 	nodes              map[string]*Node // known nodes, and placeholders for names that pods refer to
@@ -105,6 +106,7 @@ type Engine struct {
 	preemptionUsed       bool   // FindPreemption has been called
 
 	quotas           map[string]*namespaceQuota // by namespace
+	reservingQuotas  map[string]*namespaceQuota // those of them that have nominated pods
 	preemptionCaches map[string]*preemptionCache
 	scratch          []*Pod
 	singlePodUsers   map[string]int32 // by ID of a ReadWriteOncePod volume: pods that use it
@@ -133,6 +135,8 @@ func New(opts Options) *Engine {
 		topologyStates:     map[string]*topologyState{},
 		budgets:            map[string]*Budget{},
 		quotas:             map[string]*namespaceQuota{},
+		reservingQuotas:    map[string]*namespaceQuota{},
+		nomineesByPriority: map[int32]map[*Pod]struct{}{},
 		preemptionCaches:   map[string]*preemptionCache{},
 		singlePodUsers:     map[string]int32{},
 		scaleValid:         true,

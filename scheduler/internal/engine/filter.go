@@ -1,6 +1,9 @@
 package engine
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // FilterNode returns the first filter failure on a known node, or the zero value if the pod fits.
 func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
@@ -151,12 +154,28 @@ func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 	for r, nodes := range n.nodeCounts {
 		n.Nodes += nodes
 		if r > 0 && nodes > 0 {
-			n.Refused[n.reasons[r]] = nodes
+			n.Refused[e.nameReservation(n, int32(r))] = nodes
 		}
 	}
 
 	n.Feasible = n.nodeCounts[0]
 	return n
+}
+
+// nameReservation returns a reason of the summary. FilterReserved gets one of its pods as an example, since a reason
+// for each pod could make thousands.
+func (e *Engine) nameReservation(n *FilterSummary, reason int32) Refusal {
+	r := n.reasons[reason]
+	if r.Filter != FilterReserved {
+		return r
+	}
+
+	node := e.byName[slices.IndexFunc(e.byName, func(o *Node) bool { return n.slotReason[o.slot] == reason })]
+	p := slices.MinFunc(node.nominated, func(a, b *Pod) int {
+		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(a.Name, b.Name),
+			cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
+	})
+	return Refusal{FilterReserved, p.Labels.Namespace + "/" + p.Name}
 }
 
 // updateSummaryForSlot runs the filters on slot i again.
@@ -173,6 +192,8 @@ func (e *Engine) updateSummaryForSlot(c *equivalenceClass, n *FilterSummary, i i
 	r := e.runFilters(c.Spec, c, e.slots[i])
 	if r == (Refusal{}) && e.slots[i].plannedVictims > 0 {
 		r = Refusal{FilterResources, e.resourceNames[c.Spec.Requests[0].Resource]}
+	} else if (r.Filter == FilterResources || r.Filter == FilterPorts) && e.slots[i].isFullOfReservations(c.Spec) {
+		r = Refusal{Filter: FilterReserved}
 	}
 
 	at, known := n.reasonIDs[r]

@@ -1,8 +1,13 @@
 package engine
 
-import "slices"
+import (
+	"maps"
+	"math"
+	"slices"
+)
 
-// AccountNomination reserves resources for a pod on its nominated node. The pod counters do not count it yet.
+// AccountNomination reserves resources for a pod on its nominated node, and in its quotas. The pod counters do not
+// count it yet.
 func (e *Engine) AccountNomination(p *Pod, delta int32) {
 	n := e.nodes[p.Nominated]
 	if n == nil {
@@ -16,16 +21,77 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		}
 		n.nominated = append(n.nominated, p)
 		e.NominatedPods[p] = struct{}{}
+		if e.nomineesByPriority[p.Spec.Priority] == nil {
+			e.nomineesByPriority[p.Spec.Priority] = map[*Pod]struct{}{}
+		}
+		e.nomineesByPriority[p.Spec.Priority][p] = struct{}{}
 	} else {
 		i := slices.Index(n.nominated, p)
 		n.nominated = slices.Delete(n.nominated, i, i+1)
 		delete(e.NominatedPods, p)
+		delete(e.nomineesByPriority[p.Spec.Priority], p)
+		if len(e.nomineesByPriority[p.Spec.Priority]) == 0 {
+			delete(e.nomineesByPriority, p.Spec.Priority)
+		}
 		e.Events.ImprovedNodes[n.Name] = struct{}{}
 	}
 
 	e.accountResources(n, Allocation{p.Template, p.Device}, delta)
+	e.reserveQuota(p.Template, int64(delta))
 	e.markNodeChanged(n, false)
 	e.dropUnusedNode(n)
+}
+
+// NomineesOn returns the pods that are nominated to a node. The slice is valid until a nomination changes.
+func (e *Engine) NomineesOn(name string) []*Pod {
+	if n := e.nodes[name]; n != nil {
+		return n.nominated
+	}
+	return nil
+}
+
+// NomineesBelow returns the nominated pods below a priority, in no particular order.
+func (e *Engine) NomineesBelow(below int32) (pods []*Pod) {
+	for priority, nominees := range e.nomineesByPriority {
+		if priority < below {
+			pods = slices.AppendSeq(pods, maps.Keys(nominees))
+		}
+	}
+	return pods
+}
+
+// LowestNominee returns the lowest priority of a nominated pod, or math.MaxInt32 if there is none.
+func (e *Engine) LowestNominee() int32 {
+	lowest := int32(math.MaxInt32)
+	for priority := range e.nomineesByPriority {
+		lowest = min(lowest, priority)
+	}
+	return lowest
+}
+
+// IsAffectedFromAfar reports whether a change on one node can decide if a pod of the template fits on another.
+func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
+	return len(tmpl.Spec.Volumes) > 0 || e.DependsOnOtherPods(tmpl) && len(e.classFor(tmpl).counts) > 0
+}
+
+// isFullOfReservations reports whether the node would have a pod's requests and host ports free without its nominated
+// pods.
+func (n *Node) isFullOfReservations(sp *Spec) bool {
+	if len(n.nominated) == 0 || slices.ContainsFunc(n.Pods, func(p *Pod) bool { return p.Spec.hasPortConflict(sp) }) {
+		return false
+	}
+
+	for _, d := range sp.Requests {
+		free := n.Free(d.Resource)
+		for _, p := range n.nominated {
+			free += p.Spec.RequestFor(d.Resource)
+		}
+		if free < d.Amount {
+			return false
+		}
+	}
+
+	return sp.Share.Milli == 0
 }
 
 // FilterNodeForPod is FilterNode for one specific pod, which may use the resources reserved for itself and for
@@ -62,26 +128,43 @@ func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 	}
 }
 
-// IsWaitingForVictims reports whether p will fit on its nominated node once the terminating pods of lower priority are
-// gone.
+// IsWaitingForVictims reports whether p will fit on its nominated node once the victims there are gone.
 func (e *Engine) IsWaitingForVictims(p *Pod) bool {
+	fits, leaving := e.fitsOnceVacated(p)
+	return fits && leaving > 0
+}
+
+// CanUseNomination reports whether p passes its quotas, and fits on its nominated node now or once the victims
+// there are gone.
+func (e *Engine) CanUseNomination(p *Pod) bool {
+	fits, _ := e.fitsOnceVacated(p)
+	return fits && e.ExceededQuotaFor(p) == ""
+}
+
+// fitsOnceVacated counts on the victims of all pods that are nominated to the node, since all their reservations
+// count against p.
+func (e *Engine) fitsOnceVacated(p *Pod) (fits bool, leaving int) {
 	n := e.nodes[p.Nominated]
 	if n == nil || !n.Known {
-		return false
+		return false, 0
 	}
 
-	var leaving []*Pod
-	for _, o := range n.Pods {
-		if o.Terminating && !o.EvictionPlanned && o.Spec.Priority < p.Spec.Priority {
-			e.AccountPod(n, Allocation{o.Template, o.Device}, true, -1)
-			leaving = append(leaving, o)
+	highest := p.Spec.Priority
+	for _, o := range n.nominated {
+		highest = max(highest, o.Spec.Priority)
+	}
+
+	account := func(delta int32) (pods int) {
+		for _, o := range n.Pods {
+			if o.Terminating && !o.EvictionPlanned && o.Spec.Priority < highest {
+				e.AccountPod(n, Allocation{o.Template, o.Device}, true, delta)
+				pods++
+			}
 		}
+		return pods
 	}
 
-	takes := e.FilterNodeForPod(p, n) == Refusal{}
-	for _, o := range leaving {
-		e.AccountPod(n, Allocation{o.Template, o.Device}, true, 1)
-	}
-
-	return takes && len(leaving) > 0
+	leaving = account(-1)
+	defer account(1)
+	return e.FilterNodeForPod(p, n) == Refusal{}, leaving
 }

@@ -25,6 +25,7 @@ const (
 	FilterQuota        = "quota"
 	FilterGang         = "gang"
 	FilterBudget       = "budget"
+	FilterReserved     = "reserved"
 )
 
 // AttachLimitPrefix, followed by a CSI driver's name, is the node resource that limits the driver's attached volumes.
@@ -72,6 +73,8 @@ func (r Refusal) String() string {
 		return "volume " + r.Detail + " in another zone"
 	case FilterQuota:
 		return "quota of " + r.Detail + " used up"
+	case FilterReserved:
+		return "reserved for a preemptor, such as " + r.Detail
 	case FilterGang:
 		return "of a gang " + r.Detail
 	case FilterVolume, FilterCustom, FilterBudget:

@@ -121,6 +121,7 @@ type Pod struct {
 	Device                int32  // the device that holds its share
 	Terminating, Finished bool
 	EvictionPlanned       bool   // the current simulation evicts it
+	HasPreempted          bool   // Nominated comes from a plan, and not from the caller
 	Started               int64  // Unix nanoseconds; 0: not started
 	Nominated             string // the nominated node
 	AssignedAt            int64  // when it was nominated or bound, in Unix nanoseconds; 0: unknown

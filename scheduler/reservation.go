@@ -1,0 +1,230 @@
+package scheduler
+
+import (
+	"cmp"
+	"maps"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
+	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
+)
+
+// A nomination reserves room on a node, and in the quotas of its pod. It lasts only while the pod can use it: the pod
+// passes its quotas, and fits there once the victims are gone. Its gang must be able to start too. Plan
+// releases the others, and Changed wakes their pods.
+
+// doubts holds the nominations that a change may have made unusable, so that a plan need not check all of them. Like
+// the data that it describes, it is shared by all forks.
+type doubts struct {
+	pods       map[*engine.Pod]struct{}
+	gangs      map[string]struct{}
+	dependents map[*engine.Pod]struct{} // nominated pods that a change on any node can affect
+
+	hasChanged bool   // since the last check
+	epoch      uint64 // the engine's AntiAffinityEpoch at the last check
+}
+
+func newDoubts() doubts {
+	return doubts{
+		pods: map[*engine.Pod]struct{}{}, gangs: map[string]struct{}{}, dependents: map[*engine.Pod]struct{}{},
+	}
+}
+
+// isNominated is false after assumeNotNominated, which leaves p.Nominated set.
+func (s *sharedState) isNominated(p *engine.Pod) bool {
+	_, isNominated := s.eng.NominatedPods[p]
+	return isNominated
+}
+
+// doubtNode notes that a node has changed, or has got a pod or a nomination.
+func (s *sharedState) doubtNode(name string) {
+	if len(s.eng.NominatedPods) == 0 {
+		return
+	}
+
+	s.doubts.hasChanged = true
+	for _, p := range s.eng.NomineesOn(name) {
+		s.doubts.pods[p] = struct{}{}
+	}
+}
+
+// doubtGang notes that a gang or one of its members has changed.
+func (s *sharedState) doubtGang(key string) {
+	if len(s.gangMembers[key]) == 0 {
+		delete(s.doubts.gangs, key)
+		delete(s.lockedBy.changedGangs, key)
+		return
+	}
+
+	s.doubts.gangs[key] = struct{}{}
+	s.lockedBy.changedGangs[key] = struct{}{}
+}
+
+// listDoubted returns the nominated pods to check. Higher priorities come first, since the lower ones must fit beside
+// those that remain.
+func (s *sharedState) listDoubted() []*engine.Pod {
+	d := &s.doubts
+	if d.hasChanged {
+		maps.Copy(d.pods, d.dependents)
+		for _, p := range s.eng.NomineesOverQuota() {
+			d.pods[p] = struct{}{}
+		}
+	}
+
+	// A new anti-affinity term can make any pod a dependent.
+	if epoch := s.eng.AntiAffinityEpoch(); epoch != d.epoch {
+		d.epoch = epoch
+		maps.Copy(d.pods, s.eng.NominatedPods)
+	}
+
+	d.hasChanged = false
+	return sorting.Collect(maps.Keys(d.pods), func(a, b *engine.Pod) int {
+		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(b), podRefOf(a)))
+	})
+}
+
+// clearUnusable tentatively clears the nominations that their pods cannot use, and returns those pods. The undo log
+// must be empty. With onlyOwn it skips the nominations that came from the caller. As in kube-scheduler, such a
+// nomination counts until its pod is planned.
+func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
+	for _, p := range s.listDoubted() {
+		if onlyOwn && !p.HasPreempted {
+			continue
+		}
+		if !s.eng.CanUseNomination(p) {
+			s.assumeNotNominated(p)
+			unusable = append(unusable, p)
+			continue
+		}
+
+		if s.eng.IsAffectedFromAfar(p.Template) {
+			s.doubts.dependents[p] = struct{}{}
+		}
+		if len(unusable) == 0 { // or else the result rests on a change that may never be committed
+			delete(s.doubts.pods, p)
+		}
+	}
+
+	return unusable
+}
+
+// nominatedMembers returns the members of a gang that have a reservation, sorted.
+func (s *sharedState) nominatedMembers(key string) (members []*engine.Pod) {
+	for p := range s.gangMembers[key] {
+		if s.isNominated(p) {
+			members = append(members, p)
+		}
+	}
+	sorting.Func(members, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
+	return members
+}
+
+// lacksReservations reports whether a gang would stay below its minimum even if all its nominated members started.
+func (s *sharedState) lacksReservations(key string) bool {
+	g := s.gangs[key]
+	return g == nil || len(s.nominatedMembers(key)) < s.missingMembers(g)
+}
+
+// planReleases begins a plan with the nominations that cannot be used, whichever pods the plan is for.
+func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
+	for _, p := range s.clearUnusable(true) {
+		plan.Release = append(plan.Release, nominationOf(p))
+		if key := gangKeyOf(p); key != "" {
+			s.doubts.gangs[key] = struct{}{}
+		}
+	}
+
+	for _, key := range keysInOrder(s.doubts.gangs) {
+		switch {
+		case len(s.nominatedMembers(key)) > 0 && s.lacksReservations(key):
+			// If the missing members find other nodes, the rest keep theirs, or new victims would be chosen for all.
+			if !s.canPlaceGang(key, plan.now, opts) {
+				s.planGangRelease(plan, key)
+			}
+		case len(plan.Release) == 0:
+			delete(s.doubts.gangs, key)
+		}
+	}
+}
+
+// releaseIfUnusable is for a pod whose turn has come. An earlier pod of the plan may have taken its room.
+func (s *sharedState) releaseIfUnusable(plan *Plan, p *engine.Pod) {
+	if s.isNominated(p) && !s.eng.CanUseNomination(p) {
+		s.planRelease(plan, p)
+	}
+}
+
+func (s *sharedState) planGangRelease(plan *Plan, key string) {
+	for _, p := range s.nominatedMembers(key) {
+		s.planRelease(plan, p)
+	}
+}
+
+func (s *sharedState) planRelease(plan *Plan, p *engine.Pod) {
+	plan.Release = append(plan.Release, nominationOf(p))
+	s.assumeNotNominated(p)
+}
+
+func nominationOf(p *engine.Pod) Placement { return Placement{podRefOf(p), p.Nominated, p.Device} }
+
+// commitReleases ends the plan's released nominations, unless the pods have got others since.
+func (s *State) commitReleases(plan *Plan) {
+	for _, r := range plan.Release {
+		p := s.lookupPod(r.Pod)
+		if p == nil || p.Nominated != r.Node {
+			continue
+		}
+
+		s.rebindPod(p, "", 0, 0)
+		if _, wasTried := plan.Unplaced[r.Pod]; !wasTried {
+			s.released[r.Pod] = struct{}{}
+		}
+	}
+}
+
+// takeRetries returns the pods whose last diagnosis is outdated because of their nomination or their gang. Those
+// must be tried again even if no node has more room.
+func (s *State) takeRetries() (refs []PodRef) {
+	refs = sorting.Collect(maps.Keys(s.released), comparePodRefs)
+	clear(s.released)
+
+	for _, p := range s.clearUnusable(false) {
+		refs = append(refs, podRefOf(p))
+	}
+	s.rollbackAll()
+
+	// Such a gang must be completed, or else give up what it holds.
+	for _, key := range keysInOrder(s.changedGangs) {
+		if !s.lacksReservations(key) {
+			continue
+		}
+		for _, p := range s.pendingMembers(key) {
+			refs = append(refs, podRefOf(p))
+		}
+	}
+	clear(s.changedGangs)
+
+	return append(refs, s.listReadyNominees()...)
+}
+
+// listReadyNominees returns the pods that have come to fit on their nominated nodes.
+func (s *State) listReadyNominees() (refs []PodRef) {
+	if len(s.eng.NominatedPods) == 0 || len(s.events.ImprovedNodes) == 0 && !s.events.ClusterChanged {
+		return nil
+	}
+
+	affected := maps.Clone(s.doubts.dependents)
+	for name := range s.events.ImprovedNodes {
+		for _, p := range s.eng.NomineesOn(name) {
+			affected[p] = struct{}{}
+		}
+	}
+
+	for p := range affected {
+		if n := s.eng.Node(p.Nominated); n.Known && s.eng.FilterNodeForPod(p, n) == (engine.Refusal{}) {
+			refs = append(refs, podRefOf(p))
+		}
+	}
+
+	sorting.Func(refs, comparePodRefs)
+	return refs
+}
