@@ -40,7 +40,7 @@ func (s *simulation) expectZones(zones string, want map[string]int) {
 		got[string(zones[r.Status.Node[1]-'1'])]++
 	}
 	if !maps.Equal(got, want) {
-		s.t.Fatalf("the zones have %v, want %v", got, want)
+		s.t.Errorf("the zones have %v, want %v", got, want)
 	}
 }
 
