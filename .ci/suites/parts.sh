@@ -2,6 +2,7 @@
 for area in $part_areas; do define "$area" 'all tests, by default at scale 10' many_seeds "$area"; done
 define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quorum_seeds
 define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
+define preemption 'pods are preempted only for pods that start, and none waits beside free capacity, 1,000 seeds' preemption_seeds
 define sequences 'each sequence of up to three stops, kills, starts and outages keeps the promises' all_sequences
 define arena 'freed memory cannot be read' guarded_memory
 define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
@@ -13,6 +14,10 @@ quorum_seeds() {
 
 operation_seeds() {
 	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-40} test_package cluster/glue -timeout=55m -run TestOperationsKeepTheQuorum
+}
+
+preemption_seeds() {
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-10} test_package cluster/glue -timeout=55m -run TestPreemptionServesPodsThatStart
 }
 
 all_sequences() { test_package cluster/glue -timeout=55m -run TestSequencesKeepThePromises -sequence all; }
