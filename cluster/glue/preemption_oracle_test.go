@@ -363,17 +363,21 @@ func (h farmHistory) checkPreemptorsStarted(first int) error {
 	return nil
 }
 
-// isOvertaken reports whether a task that outranks a preemptor of the victim got its chance only after the eviction in
-// the i-th state. Such a task may take the reservation.
+// isOvertaken reports whether a task that outranks a preemptor of the victim may have taken its reservation. Such a
+// task starts on the victim's node, or got its chance only after the eviction in the i-th state.
 func (h farmHistory) isOvertaken(i int, victim farmTask) bool {
 	before := h[i-1]
+	preemptors := before.preemptorsOf(victim)
 	for later := i; later < len(h); later++ {
 		bound, _ := h.decisions(later)
 		for _, t := range bound {
 			old := before.tasks[t.Name]
-			isOutranked := func(o farmTask) bool { return o.Priority < t.Priority }
 			hadChance := before.mayStart(old) && before.fitsQuota(old, farmTask.isBound)
-			if !hadChance && slices.ContainsFunc(before.preemptorsOf(victim), isOutranked) {
+			// A gang that loses one reservation may lose all.
+			isOvertaken := func(o farmTask) bool {
+				return o.Priority < t.Priority && (!hadChance || t.Node == victim.Node || o.Gang != "")
+			}
+			if slices.ContainsFunc(preemptors, isOvertaken) {
 				return true
 			}
 		}
