@@ -94,9 +94,10 @@ func (m *expiryMonitor) warnIfDue(expiry certs.Expiry, now time.Time) {
 	}
 	m.warnAt = now.Add(min(max(end.Sub(now)/2, time.Hour), expiryWarningInterval))
 
-	message := "a certificate expires soon; renew it, or new connections will fail"
+	log := m.node.log.With("first", which, "expires", expiry.Leaf, "ca_expires", expiry.CA)
 	if now.After(end) {
-		message = "a certificate has expired, so new connections fail; renew it"
+		log.Warn("a certificate has expired, so new connections fail; renew it")
+	} else {
+		log.Warn("a certificate expires soon; renew it, or new connections will fail")
 	}
-	m.node.log.Warn(message, "first", which, "expires", expiry.Leaf, "ca_expires", expiry.CA)
 }

@@ -58,7 +58,7 @@ func (e *Endpoint) warnOfShortage(message string, args ...any) {
 	e.mu.Unlock()
 
 	if isDue {
-		e.cfg.Logger.Warn(message, args...)
+		e.cfg.Logger.Warn(message, args...) //nolint:sloglint // the callers pass a few fixed texts
 	}
 }
 
