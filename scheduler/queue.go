@@ -339,11 +339,13 @@ func (q *Queue) Event(c Change) {
 			if g.diagnosis.dependsOnPods {
 				n -= wakeups // pods woken earlier will use part of the room
 			}
-			if n < len(g.pods.items) {
-				n = max(n, c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, len(g.pods.items)))
-			}
 			if highest := g.pods.items[0].priority; n < len(g.pods.items) && highest > c.lowestNominee {
 				n = max(n, c.state.countOutranking(g.diagnosis.template, highest, len(g.pods.items)))
+			}
+
+			// Once those have taken the free room, one more may be able to preempt on each node.
+			if n < len(g.pods.items) {
+				n = max(n, 0) + c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, len(g.pods.items))
 			}
 		}
 

@@ -364,8 +364,10 @@ func TestNoPodIsStranded(t *testing.T) {
 				}
 
 				if why, no := plan.Unplaced[ref]; no {
-					if len(plan.Nominate) > 0 {
-						_, err := s.Commit(Plan{Evict: plan.Evict, Nominate: plan.Nominate, state: plan.state})
+					if len(plan.Nominate)+len(plan.Release) > 0 {
+						_, err := s.Commit(Plan{
+							Evict: plan.Evict, Nominate: plan.Nominate, Release: plan.Release, state: plan.state,
+						})
 						must(t, err)
 					}
 

@@ -187,8 +187,17 @@ func (s *State) takeRetries() (refs []PodRef) {
 	refs = sorting.Collect(maps.Keys(s.released), comparePodRefs)
 	clear(s.released)
 
+	// Each is woken only once, since a caller may skip the Commit of a plan that places nothing.
+	known := s.unusable
+	s.unusable = nil
 	for _, p := range s.clearUnusable(false) {
-		refs = append(refs, podRefOf(p))
+		if s.unusable == nil {
+			s.unusable = map[*engine.Pod]bool{}
+		}
+		s.unusable[p] = true
+		if !known[p] {
+			refs = append(refs, podRefOf(p))
+		}
 	}
 	s.rollbackAll()
 

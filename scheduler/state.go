@@ -26,6 +26,8 @@ type State struct {
 	// Likewise.
 	changedGangs map[string]struct{}
 	released     map[PodRef]struct{} // pods that have lost their nomination by a plan for other pods
+
+	unusable map[*engine.Pod]bool // the nominated pods that the last call of Changed has found unable to start
 }
 
 // sharedState is the single copy of the data that a State and its forks share. It is held at the version of the State

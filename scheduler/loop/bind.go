@@ -44,11 +44,7 @@ func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error
 		l.unprovided[c.Claim] = c
 	}
 
-	for _, e := range plan.Evict {
-		l.victims[e.Pod] = e.For
-		l.disturbances++ // a gang that is being bound may have lost a member
-		l.reviewNode(e.Node)
-	}
+	l.recordVictims(plan.Evict)
 
 	binds = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
 	l.calls += len(binds)

@@ -14,9 +14,10 @@ const evictRetryDelay = time.Second
 // evictionAttempt is a call of Config.Evict. The loop's mu guards the fields that change.
 type evictionAttempt struct {
 	reason     evictionReason
-	dueAt      uint64    // the loop's disturbances at the decision
-	hasChanged bool      // the watch has reported another value of the pod
-	retryAt    time.Time // when Evict may be called again; zero during the call
+	dueAt      uint64        // the loop's disturbances at the decision
+	hasChanged bool          // the watch has reported another value of the pod
+	retryAt    time.Time     // when Evict may be called again; zero during the call
+	gang       *gangEviction // of a victim, or nil
 }
 
 type evictionReason uint8
@@ -105,11 +106,14 @@ func (l *loop) beginEviction(due dueEviction, now time.Time) (e Eviction, ok boo
 		return e, false
 	}
 
-	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances}
+	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances, gang: l.victims[due.Pod].gang}
 	l.evicting[due.Pod] = attempt
 	l.calls++
+	if attempt.gang != nil {
+		attempt.gang.calls++
+	}
 
-	e = Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod], loop: l, attempt: attempt}
+	e = Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod].preemptor, loop: l, attempt: attempt}
 	switch due.reason {
 	case forLostNode:
 		e.Why = "node " + due.Node + " is gone"
@@ -147,8 +151,13 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 
 	e.attempt.retryAt = time.Now().Add(delay)
 	l.reviewNode(e.Node)
-	if err != nil && l.isNeedlessVictim(e.Pod) {
-		l.spareVictim(e.Pod)
+	if gang := e.attempt.gang; gang != nil {
+		gang.calls--
+		gang.hasBegun = gang.hasBegun || !errors.Is(err, ErrOutdated)
+	}
+
+	if err != nil {
+		l.reconsiderVictim(e.Pod)
 	}
 }
 
@@ -161,37 +170,4 @@ func (l *loop) storeEviction(ctx context.Context, e Eviction) error {
 		return l.cfg.CommitEviction(ctx, e)
 	}
 	return l.cfg.Evict(ctx, e.Pod, e.Why)
-}
-
-// isNeedlessVictim reports whether a victim's preemptor no longer waits for its node, or no longer has the higher
-// priority. Evict may refuse for hours, as for a disruption budget. A gang's member is never needless, since the other
-// members may have gone. The caller holds mu.
-func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
-	victim, found := l.state.Pod(ref)
-	preemptorRef, isVictim := l.victims[ref]
-	if !found || !isVictim || victim.Gang != "" {
-		return false
-	}
-
-	preemptor, _ := l.state.Pod(preemptorRef)
-	return preemptor.Nominated != victim.Node || preemptor.Priority <= victim.Priority
-}
-
-func waitsForNode(p *scheduler.Pod) bool { return p.Node == "" && !p.Finished && !p.Terminating }
-
-// spareVictim gives up the eviction of a victim. The caller holds mu.
-func (l *loop) spareVictim(ref scheduler.PodRef) {
-	victim, _ := l.state.Pod(ref)
-	victim.Terminating = false
-	if l.state.SetPod(victim) != nil { // not expected: the pod comes from this State
-		return
-	}
-
-	preemptorRef := l.victims[ref]
-	delete(l.victims, ref)
-	l.reviewNode(victim.Node) // a taint applies to it again
-	l.queue.Event(l.state.Changed())
-	if preemptor, found := l.state.Pod(preemptorRef); found && waitsForNode(&preemptor) { // it needs another victim
-		l.queue.Add(preemptorRef, preemptor.Priority, true)
-	}
 }

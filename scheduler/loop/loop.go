@@ -80,14 +80,14 @@ type loop struct {
 	mu           sync.Mutex
 	synced       bool
 	queue        *scheduler.Queue
-	seen         map[scheduler.PodRef]scheduler.Pod       // the last observed value of each pod without a node
-	assumed      map[scheduler.PodRef]*assumption         // placements that the Pods watch has not confirmed
-	nextExpiry   time.Time                                // no deadline in assumed is earlier; zero: none has one
-	bindingGangs map[string]bool                          // those with a call of CommitBindings under way
-	disturbances uint64                                   // counts the changes that can make an assumed pod unfit
-	evicting     map[scheduler.PodRef]*evictionAttempt    // the latest call of Evict for each pod that has not moved
-	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make
-	victims      map[scheduler.PodRef]scheduler.PodRef    // pods that a plan evicts, with their preemptors, if any
+	seen         map[scheduler.PodRef]scheduler.Pod    // the last observed value of each pod without a node
+	assumed      map[scheduler.PodRef]*assumption      // placements that the Pods watch has not confirmed
+	nextExpiry   time.Time                             // no deadline in assumed is earlier; zero: none has one
+	bindingGangs map[string]bool                       // those with a call of CommitBindings under way
+	disturbances uint64                                // counts the changes that can make an assumed pod unfit
+	evicting     map[scheduler.PodRef]*evictionAttempt // the latest call of Evict for each pod that has not moved
+	unprovided   map[string]scheduler.VolumeChoice     // by claim: bindings that Provide has yet to make
+	victims      map[scheduler.PodRef]victim
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
 	presentNodes map[string]bool                          // in the watch, even if rejected
 	agenda       agenda                                   // of the nodes whose pods may have to be evicted
@@ -126,7 +126,7 @@ func newLoop(cfg Config) (*loop, error) {
 		seen:           map[scheduler.PodRef]scheduler.Pod{},
 		assumed:        map[scheduler.PodRef]*assumption{},
 		evicting:       map[scheduler.PodRef]*evictionAttempt{},
-		victims:        map[scheduler.PodRef]scheduler.PodRef{},
+		victims:        map[scheduler.PodRef]victim{},
 		missingSince:   map[string]time.Time{},
 		agenda:         agenda{nextFor: map[string]time.Time{}},
 		presentNodes:   map[string]bool{},
