@@ -34,7 +34,7 @@ type Store struct {
 	snapshots *snapshotter
 	checker   *consistency.Checker
 
-	lockQueues lock.Queues
+	lockQueues *lock.Queues
 }
 
 // Open starts a node from its directory and returns once it listens and has loaded its data. [Store.WaitReady] waits
@@ -80,7 +80,7 @@ func (s *Store) assembleParts() error {
 	s.expirer = newKeyExpirer(n, s.writes.queue)
 	s.failover = newFastFailover(n)
 	s.snapshots = newSnapshotter(n)
-	s.lockQueues.View = func() *mvcc.View { return n.fsm.View() }
+	s.lockQueues = &lock.Queues{View: func() *mvcc.View { return n.fsm.View() }}
 	if err := n.openDataDir(); err != nil {
 		return err
 	}
