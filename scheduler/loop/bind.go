@@ -44,7 +44,7 @@ func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error
 		l.unprovided[c.Claim] = c
 	}
 
-	l.recordVictims(plan.Evict)
+	l.recordVictims(&plan)
 
 	binds = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
 	l.calls += len(binds)

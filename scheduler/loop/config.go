@@ -68,7 +68,7 @@ type Config struct {
 	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. Evict is called if the pod's
 	// node is gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable
 	// reason. A failed call is retried; for a preemptor's victim, only while a preemptor waits or once a member of
-	// its gang may have gone. Default: pods are not evicted.
+	// its gang has gone. Default: pods are not evicted.
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
 
 	// CommitEviction replaces Evict for a store with transactions, and calls [Eviction.Check] in the transaction.

@@ -153,7 +153,10 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 	l.reviewNode(e.Node)
 	if gang := e.attempt.gang; gang != nil {
 		gang.calls--
-		gang.hasBegun = gang.hasBegun || !errors.Is(err, ErrOutdated)
+		gang.hasBegun = gang.hasBegun || err == nil
+		if err != nil && !errors.Is(err, ErrOutdated) { // a refusal cannot be told from a lost response
+			gang.unsureUntil = time.Now().Add(l.cfg.ConfirmWithin)
+		}
 	}
 
 	if err != nil {

@@ -22,7 +22,7 @@ func (l *loop) watchedInputs() []clusterparts.Input {
 	all = appendOptionalInput(l, all, "claim", l.cfg.Claims, l.onClaimSet, l.state.DeleteClaim)
 	all = appendOptionalInput(l, all, "storage class",
 		l.cfg.StorageClasses, l.state.SetStorageClass, l.state.DeleteStorageClass)
-	return appendOptionalInput(l, all, "gang", l.cfg.Gangs, l.state.SetGang, l.state.DeleteGang)
+	return appendOptionalInput(l, all, "gang", l.cfg.Gangs, l.onGangSet, l.onGangDeleted)
 }
 
 // appendOptionalInput appends an input for w, unless w is nil.
@@ -58,6 +58,25 @@ func (l *loop) onClaimSet(c scheduler.Claim) error {
 		l.markProvided(c.Key())
 	}
 	return l.state.SetClaim(c)
+}
+
+func (l *loop) onGangSet(g scheduler.Gang) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if err := l.state.SetGang(g); err != nil {
+		return err
+	}
+	l.gangMins[g.Key()] = g.Min
+	return nil
+}
+
+func (l *loop) onGangDeleted(key string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	delete(l.gangMins, key)
+	return l.state.DeleteGang(key)
 }
 
 func (l *loop) markInputsSynced(uint64) error {
@@ -198,6 +217,9 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	}
 
 	delete(l.assumed, ref)
+	if p.Node != old.Node || p.Terminating {
+		l.noteDeparture(ref)
+	}
 	if p.Node != old.Node || p.Terminating || p.Finished {
 		delete(l.victims, ref)
 	}
@@ -286,6 +308,7 @@ func (l *loop) onPodDeleted(key string) error {
 
 // forgetPod removes a pod from the loop, the Queue and the State. The caller holds mu.
 func (l *loop) forgetPod(ref scheduler.PodRef) {
+	l.noteDeparture(ref)
 	delete(l.seen, ref)
 	delete(l.assumed, ref)
 	delete(l.evicting, ref)

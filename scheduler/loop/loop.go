@@ -88,6 +88,7 @@ type loop struct {
 	evicting     map[scheduler.PodRef]*evictionAttempt // the latest call of Evict for each pod that has not moved
 	unprovided   map[string]scheduler.VolumeChoice     // by claim: bindings that Provide has yet to make
 	victims      map[scheduler.PodRef]victim
+	gangMins     map[string]int                           // by key
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
 	presentNodes map[string]bool                          // in the watch, even if rejected
 	agenda       agenda                                   // of the nodes whose pods may have to be evicted
@@ -127,6 +128,7 @@ func newLoop(cfg Config) (*loop, error) {
 		assumed:        map[scheduler.PodRef]*assumption{},
 		evicting:       map[scheduler.PodRef]*evictionAttempt{},
 		victims:        map[scheduler.PodRef]victim{},
+		gangMins:       map[string]int{},
 		missingSince:   map[string]time.Time{},
 		agenda:         agenda{nextFor: map[string]time.Time{}},
 		presentNodes:   map[string]bool{},

@@ -10,71 +10,151 @@ import (
 // victim is a pod that a plan evicts, until the Pods watch reports that.
 type victim struct {
 	preemptor scheduler.PodRef // zero for the member of a gang that cannot be completed
+	planned   *scheduler.Pod   // the preemptor, with its nomination, when the victim was chosen
 	gang      *gangEviction    // nil for a pod without a gang
 }
 
 // gangEviction is shared by the members of a gang that one plan evicts. They go together or not at all. The loop's mu
 // guards it.
 type gangEviction struct {
-	preemptors []scheduler.PodRef
-	calls      int  // of Evict, under way
-	hasBegun   bool // a member may be gone
+	key     string
+	min     int // at the time of the plan
+	members []scheduler.PodRef
+	unfit   scheduler.PodRef // a pending member that the plan has not placed, or zero
+	unfitAt uint64           // the loop's disturbances when the gang was last known to be beyond completion
+
+	calls       int       // of Evict, under way
+	hasBegun    bool      // a member is gone
+	unsureUntil time.Time // until then, the watch may show that a failed call has evicted its member
 }
 
 // recordVictims takes on the evictions of a plan. The caller holds mu.
-func (l *loop) recordVictims(evictions []scheduler.Eviction) {
+func (l *loop) recordVictims(plan *scheduler.Plan) {
 	gangs := map[string]*gangEviction{}
-	for _, e := range evictions {
+	for _, e := range plan.Evict {
 		pod, _ := l.state.Pod(e.Pod)
 		key := gangOf(pod)
-		if key != "" && gangs[key] == nil {
-			gangs[key] = &gangEviction{}
+		if key != "" {
+			if gangs[key] == nil {
+				gangs[key] = &gangEviction{key: key, min: l.gangMins[key]}
+			}
+			gangs[key].members = append(gangs[key].members, e.Pod)
 		}
 
-		l.setVictim(e.Pod, victim{e.For, gangs[key]})
+		l.setVictim(e.Pod, e.For, gangs[key])
 		l.disturbances++ // a gang that is being bound may have lost a member
 		l.reviewNode(e.Node)
 	}
-}
 
-func (l *loop) setVictim(ref scheduler.PodRef, v victim) {
-	l.victims[ref] = v
-	if v.gang != nil && !slices.Contains(v.gang.preemptors, v.preemptor) {
-		v.gang.preemptors = append(v.gang.preemptors, v.preemptor)
+	for ref := range plan.Unplaced {
+		if gang := gangs[gangOf(l.seen[ref])]; gang != nil {
+			gang.unfit, gang.unfitAt = ref, l.disturbances
+		}
 	}
 }
 
-// isNeedlessVictim reports whether a victim's preemptor no longer waits for its node, or no longer has the higher
-// priority. Evict may refuse for hours, as for a disruption budget. The caller holds mu.
+func (l *loop) setVictim(ref, preemptor scheduler.PodRef, gang *gangEviction) {
+	planned, _ := l.state.Pod(preemptor)
+	l.victims[ref] = victim{preemptor, &planned, gang}
+}
+
+// noteDeparture records that the watch has shown a pod leave its node. The caller holds mu.
+func (l *loop) noteDeparture(ref scheduler.PodRef) {
+	if gang := l.victims[ref].gang; gang != nil {
+		gang.hasBegun = true
+	}
+}
+
+// isNeedlessVictim reports whether something has changed for which a victim was chosen. Evict may refuse for hours, as
+// for a disruption budget. The caller holds mu.
 func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 	pod, found := l.state.Pod(ref)
 	v, isVictim := l.victims[ref]
-	if !found || !isVictim {
+	switch {
+	case !found || !isVictim:
+		return false
+	case v.gang != nil:
+		return !v.gang.hasBegun && l.isOutdatedGang(v.gang)
+	}
+	return !l.preemptorWaits(v) || v.planned.Nominated != pod.Node || v.planned.Priority <= pod.Priority
+}
+
+// preemptorWaits reports whether a victim's preemptor still asks for the same room on the same node.
+func (l *loop) preemptorWaits(v victim) bool {
+	now, _ := l.state.Pod(v.preemptor)
+	return now.Nominated != "" && now.Nominated == v.planned.Nominated && samePremises(&now, v.planned)
+}
+
+// isOutdatedGang reports whether the reason of any member has changed. A member also goes for the sake of a preemptor
+// on another member's node, so only a new plan can tell which of them must still go.
+func (l *loop) isOutdatedGang(gang *gangEviction) bool {
+	if l.gangMins[gang.key] != gang.min {
+		return true
+	}
+
+	var checked scheduler.PodRef // most members share their preemptor
+	isIncomplete := false
+	for _, ref := range gang.members {
+		switch v := l.victims[ref]; {
+		case v.gang != gang: // it has changed, and was spared
+			return true
+		case v.preemptor == scheduler.PodRef{}:
+			isIncomplete = true
+		case v.preemptor != checked && !l.preemptorWaits(v):
+			return true
+		default:
+			checked = v.preemptor
+		}
+	}
+	return isIncomplete && !l.staysIncomplete(gang)
+}
+
+// staysIncomplete reports whether a plan would evict an incomplete gang again if its members stayed.
+func (l *loop) staysIncomplete(gang *gangEviction) bool {
+	if gang.unfitAt == l.disturbances {
+		return true
+	}
+
+	trial := l.state.Fork() // a call of Evict that is under way may read the State
+	for _, ref := range gang.members {
+		if l.victims[ref].preemptor == (scheduler.PodRef{}) {
+			pod, _ := trial.Pod(ref)
+			pod.Terminating = false
+			_ = trial.SetPod(pod) // this value comes from the State, and is accepted
+		}
+	}
+
+	plan := trial.Plan([]scheduler.PodRef{gang.unfit}, l.planOptions(time.Now()))
+	if !slices.ContainsFunc(plan.Evict, func(e scheduler.Eviction) bool { return e.For == scheduler.PodRef{} }) {
 		return false
 	}
-
-	// A member also goes for the sake of a preemptor on another member's node.
-	if v.gang != nil {
-		return !v.gang.hasBegun && !slices.ContainsFunc(v.gang.preemptors, func(ref scheduler.PodRef) bool {
-			preemptor, _ := l.state.Pod(ref)
-			return ref == scheduler.PodRef{} || preemptor.Nominated != ""
-		})
-	}
-
-	preemptor, _ := l.state.Pod(v.preemptor)
-	return preemptor.Nominated != pod.Node || preemptor.Priority <= pod.Priority
+	gang.unfitAt = l.disturbances
+	return true
 }
 
 // reconsiderVictim spares a needless victim whose eviction has failed. The caller holds mu.
 func (l *loop) reconsiderVictim(ref scheduler.PodRef) {
-	v := l.victims[ref]
-	if !l.isNeedlessVictim(ref) || v.gang != nil && v.gang.calls > 0 { // another member may yet go
+	gang := l.victims[ref].gang
+	if gang != nil && (gang.calls > 0 || time.Now().Before(gang.unsureUntil)) { // a member may yet go
+		return
+	}
+	if !l.isNeedlessVictim(ref) {
+		return
+	}
+
+	// A preemptor that relies on a member loses its nomination, and chooses its victims again.
+	if gang != nil {
+		for _, member := range gang.members {
+			if l.victims[member].gang == gang {
+				l.spareVictim(member)
+			}
+		}
 		return
 	}
 
 	// A plan evicts no pod that counts as terminating, so a later preemptor may rely on this one.
 	if heir, found := l.findDependent(ref); found {
-		l.setVictim(ref, victim{heir, v.gang})
+		l.setVictim(ref, heir, nil)
 		return
 	}
 	l.spareVictim(ref)
