@@ -30,7 +30,8 @@ type Dropped struct {
 
 // Commit applies a plan to the State. Commit returns the placements that no longer fit; the others stay. Commit never
 // overcommits a node, whatever has changed since Plan. Victims are marked as terminating, and keep their resources
-// until they are deleted. The only error is ErrForeign, in which case nothing has changed.
+// until they are deleted. A nomination that its pod can no longer use is dropped too, and the victims For that pod must
+// not be evicted. The only error is ErrForeign, in which case nothing has changed.
 func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -45,6 +46,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	s.rollbackAll()
+	isStale := plan.state != s || plan.Version != s.changeCount
 	s.commitReleases(&plan)
 	for _, b := range plan.Bind {
 		if err := s.commitPlacement(b, &plan); err != nil {
@@ -53,22 +55,88 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	dropped = s.unbindIncompleteGangs(&plan, dropped)
+	if isStale && len(plan.Nominate) > 0 {
+		dropped = append(dropped, s.dropUnusableNominations(&plan)...)
+	}
+
 	s.commitPreemptions(&plan)
 	return dropped, nil
 }
 
-// commitPlacement runs the filters again and binds the pod, or returns why it cannot.
-func (s *State) commitPlacement(b Placement, plan *Plan) error {
+// dropUnusableNominations removes from the plan the nominations that their pods can no longer use, with their victims.
+func (s *State) dropUnusableNominations(plan *Plan) (dropped []Dropped) {
+	plan.Nominate, plan.Evict = slices.Clone(plan.Nominate), slices.Clone(plan.Evict)
+	for { // one preemptor may have counted on the victims of another
+		failed := s.tryNominations(plan)
+		if len(failed) == 0 {
+			return dropped
+		}
+
+		for _, b := range plan.Nominate {
+			if err := failed[b.Pod]; err != nil {
+				dropped = append(dropped, Dropped{b, err})
+			}
+		}
+		plan.Nominate = slices.DeleteFunc(plan.Nominate, func(b Placement) bool { return failed[b.Pod] != nil })
+		plan.Evict = slices.DeleteFunc(plan.Evict, func(e Eviction) bool { return failed[e.For] != nil })
+	}
+}
+
+// tryNominations returns the plan's nominated pods that could not start once its victims are gone, with the reasons.
+func (s *State) tryNominations(plan *Plan) map[PodRef]error {
+	defer s.rollbackAll()
+	for _, e := range plan.Evict {
+		if p := s.lookupPod(e.Pod); p != nil && p.Node == e.Node && isRunning(p) {
+			s.assumePreempted(p)
+		}
+	}
+
+	failed := map[PodRef]error{}
+	var nominees []*engine.Pod
+	for _, b := range plan.Nominate {
+		p, n, err := s.lookupPlacement(b)
+		if err != nil {
+			failed[b.Pod] = err
+			continue
+		}
+		s.clearNominations(p, false)
+		s.assumeNominated(p, n, b.Device)
+		nominees = append(nominees, p)
+	}
+
+	canUse := s.newNominationCheck()
+	for _, p := range slices.Backward(nominees) { // the earlier ones had the first choice
+		if key := gangKeyOf(p); key != "" && s.lacksReservations(key) {
+			failed[podRefOf(p)] = ErrGang
+		} else if !canUse(p) {
+			failed[podRefOf(p)] = ErrNoRoom
+			s.assumeNotNominated(p)
+		}
+	}
+	return failed
+}
+
+// lookupPlacement returns the pod and the node of a placement, unless the pod is not pending or the node is gone.
+func (s *State) lookupPlacement(b Placement) (*engine.Pod, *engine.Node, error) {
 	p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
 	switch {
 	case p == nil || p.Finished || p.Terminating:
-		return ErrNoPod
+		return nil, nil, ErrNoPod
 	case p.Node != "":
-		return ErrBound
+		return nil, nil, ErrBound
 	case !isPending(p):
-		return ErrNoPod
+		return nil, nil, ErrNoPod
 	case n == nil || !n.Known:
-		return ErrNoNode
+		return nil, nil, ErrNoNode
+	}
+	return p, n, nil
+}
+
+// commitPlacement runs the filters again and binds the pod, or returns why it cannot.
+func (s *State) commitPlacement(b Placement, plan *Plan) error {
+	p, n, err := s.lookupPlacement(b)
+	if err != nil {
+		return err
 	}
 
 	if s.eng.ExceededQuotaFor(p) != "" || !s.eng.FitsPlacement(p, n, b.Device) {

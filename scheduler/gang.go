@@ -160,6 +160,9 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 		return
 	default:
 		why = s.explainUnfitGang(g, running)
+		if holder := s.findReservationAgainst(todo); holder != "" {
+			why += "; room is reserved for a preemptor, such as " + holder
+		}
 		s.evictUnfitGang(plan, g, opts)
 	}
 
@@ -192,6 +195,32 @@ func (s *sharedState) explainUnfitGang(g *Gang, running []*engine.Pod) string {
 		return fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
 	}
 	return "that has no room together"
+}
+
+// findReservationAgainst returns the key of a pod outside the gang that has reserved room which the first of the
+// members could use, or "".
+func (s *sharedState) findReservationAgainst(members []*engine.Pod) string {
+	if len(s.eng.NominatedPods) == 0 {
+		return ""
+	}
+
+	defer s.rollbackTo(s.savepoint())
+	for i, p := range members {
+		s.clearNominations(p, i == 0)
+	}
+
+	if holder := s.eng.FindQuotaHolder(members[0]); holder != nil && s.eng.ExceededQuotaFor(members[0]) != "" {
+		return podRefOf(holder).String()
+	}
+
+	var holders []string
+	for r := range s.diagnoseTemplate(members[0].Template).Refused {
+		if r.Filter == FilterReserved {
+			holders = append(holders, r.Detail)
+		}
+	}
+	slices.Sort(holders)
+	return cmp.Or(holders...)
 }
 
 func (s *sharedState) anyNodeHasLabel(key string) bool {
@@ -261,29 +290,34 @@ func (s *sharedState) placeAtLeast(
 ) bool {
 	savepoint := s.savepoint()
 	part := Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now}
-	reserved, waiting := map[Placement]bool{}, 0
+	reserved := map[Placement]bool{}
+	var waiting []Placement
 	for _, p := range todo {
 		s.releaseIfUnusable(&part, p)
 		reserved[nominationOf(p)] = s.isNominated(p)
 
 		s.placeMember(&part, p, nodes, opts)
 		if nodes == nil && s.isNominated(p) {
-			waiting++
+			waiting = append(waiting, nominationOf(p))
+			s.assumeStarted(p) // the next members must fit beside it
 		}
 	}
 
-	if len(part.Bind)+waiting < minPods {
+	// A member may have preempted another one.
+	minPods = max(minPods, s.missingMembers(s.gangs[gangKeyOf(todo[0])]))
+	if len(part.Bind)+len(waiting) < minPods {
 		s.rollbackTo(savepoint)
 		return false
 	}
 
+	for _, b := range waiting {
+		s.assumeOnlyNominated(b)
+	}
+
 	if len(part.Nominate) > 0 || len(part.Bind) < minPods { // if one member must wait for victims, all wait
 		for _, b := range part.Bind {
-			p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
-			s.assumeWithdrawn(p, n, b.Device)
-			s.assumeNominated(p, n, b.Device)
-
-			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(p), "whose others wait for room")
+			s.assumeOnlyNominated(b)
+			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(todo[0]), "whose others wait for room")
 			if !reserved[b] { // renewing it would be a change, which wakes the gang again
 				part.Nominate = append(part.Nominate, b)
 			}
@@ -296,6 +330,13 @@ func (s *sharedState) placeAtLeast(
 	plan.Evict = append(plan.Evict, part.Evict...)
 	maps.Copy(plan.Unplaced, part.Unplaced)
 	return true
+}
+
+// assumeOnlyNominated turns a tentative placement into a nomination.
+func (s *sharedState) assumeOnlyNominated(b Placement) {
+	p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
+	s.assumeWithdrawn(p, n, b.Device)
+	s.assumeNominated(p, n, b.Device)
 }
 
 // placeMember is Plan's step for one pod of a gang, on the given nodes (nil: any node).

@@ -20,7 +20,7 @@ type doubts struct {
 	dependents map[*engine.Pod]struct{} // nominated pods that a change on any node can affect
 
 	hasChanged bool   // since the last check
-	epoch      uint64 // the engine's AntiAffinityEpoch at the last check
+	epoch      uint64 // the engine's ReachEpoch at the last check
 }
 
 func newDoubts() doubts {
@@ -70,8 +70,8 @@ func (s *sharedState) listDoubted() []*engine.Pod {
 		}
 	}
 
-	// A new anti-affinity term can make any pod a dependent.
-	if epoch := s.eng.AntiAffinityEpoch(); epoch != d.epoch {
+	// A new anti-affinity term, or a second node in a domain, can make any pod a dependent.
+	if epoch := s.eng.ReachEpoch(); epoch != d.epoch {
 		d.epoch = epoch
 		maps.Copy(d.pods, s.eng.NominatedPods)
 	}
@@ -86,11 +86,12 @@ func (s *sharedState) listDoubted() []*engine.Pod {
 // must be empty. With onlyOwn it skips the nominations that came from the caller. As in kube-scheduler, such a
 // nomination counts until its pod is planned.
 func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
+	canUse := s.newNominationCheck()
 	for _, p := range s.listDoubted() {
 		if onlyOwn && !p.HasPreempted {
 			continue
 		}
-		if !s.eng.CanUseNomination(p) {
+		if !canUse(p) {
 			s.assumeNotNominated(p)
 			unusable = append(unusable, p)
 			continue
@@ -105,6 +106,37 @@ func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
 	}
 
 	return unusable
+}
+
+// newNominationCheck returns the engine's CanUseNomination, except that a gang's member is checked beside the members
+// that start before it, on which its spread, affinity or volumes may depend. Each gang is tried once.
+func (s *sharedState) newNominationCheck() func(*engine.Pod) bool {
+	results := map[*engine.Pod]bool{}
+	return func(p *engine.Pod) bool {
+		key := gangKeyOf(p)
+		if key == "" || !s.eng.IsAffectedFromAfar(p.Template) {
+			return s.eng.CanUseNomination(p)
+		}
+		if canUse, isKnown := results[p]; isKnown {
+			return canUse
+		}
+
+		defer s.rollbackTo(s.savepoint())
+		for _, member := range s.orderMembers(key) {
+			results[member] = s.isNominated(member) && s.eng.CanUseNomination(member)
+			if results[member] {
+				s.assumeStarted(member)
+			}
+		}
+		return results[p]
+	}
+}
+
+// assumeStarted turns a usable nomination into a placement. Unlike a nomination, that counts on all nodes of its
+// domains, and takes its volumes.
+func (s *sharedState) assumeStarted(p *engine.Pod) {
+	s.assumeNotNominated(p)
+	s.assumePod(p, p.Template, s.eng.Node(p.Nominated), p.Device)
 }
 
 // nominatedMembers returns the members of a gang that have a reservation, sorted.
@@ -135,8 +167,9 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 
 	for _, key := range keysInOrder(s.doubts.gangs) {
 		switch {
-		case len(s.nominatedMembers(key)) > 0 && s.lacksReservations(key):
+		case len(s.nominatedMembers(key)) > 0 && (s.lacksReservations(key) || s.gangs[key].Required):
 			// If the missing members find other nodes, the rest keep theirs, or new victims would be chosen for all.
+			// A gang that has become Required may have its reservations in different domains.
 			if !s.canPlaceGang(key, plan.now, opts) {
 				s.planGangRelease(plan, key)
 			}

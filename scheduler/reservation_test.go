@@ -205,3 +205,179 @@ func TestPodDoesNotFitWithoutItsGang(t *testing.T) {
 		t.Errorf("it fits with its fellow: %t; without: %t", fits, s.Fits(member))
 	}
 }
+
+// inZones gives the nodes n0, n1 and so on these zones.
+func (s fullNodes) inZones(zones ...string) {
+	for i, zone := range zones {
+		must(s.t, s.SetNode(Node{
+			Name: fmt.Sprint("n", i), Labels: clusterparts.Labels{"zone": zone}, Allocatable: Resources{"cpu": 8},
+		}))
+	}
+}
+
+func (s fullNodes) edit(ref PodRef, change func(*Pod)) {
+	p, _ := s.Pod(ref)
+	change(&p)
+	must(s.t, s.SetPod(p))
+}
+
+func TestPreemptorsMustFitBesideEachOther(t *testing.T) {
+	train := mustParseSelector(t, "app=train")
+	term := []PodTerm{{Selector: train, TopologyKey: "zone"}}
+	apart := func(p *Pod) { p.PodAntiAffinity = term }
+	together := func(p *Pod) { p.PodAffinity = term }
+	spread := func(p *Pod) { p.Spread = []Spread{{Selector: train, TopologyKey: "zone", MaxSkew: 1}} }
+
+	for _, c := range []struct {
+		name      string
+		zones     []string // of the full nodes
+		constrain func(*Pod)
+		gang      string
+		starts    int // of two
+	}{
+		{"a gang apart in one zone", []string{"a", "a"}, apart, "g", 0},
+		{"a gang apart in two zones", []string{"a", "a", "b"}, apart, "g", 2},
+		{"a gang together in two zones", []string{"a", "b"}, together, "g", 0},
+		{"a gang together in one zone", []string{"a", "b", "a"}, together, "g", 2},
+		{"a spread gang in one zone", []string{"a", "a"}, spread, "g", 0},
+		{"replicas apart in one zone", []string{"a", "a"}, apart, "", 1},
+		{"replicas apart in two zones", []string{"a", "a", "b"}, apart, "", 2},
+		{"replicas together in two zones", []string{"a", "b"}, together, "", 1},
+		{"spread replicas in one zone", []string{"a", "a"}, spread, "", 1},
+		{"spread replicas in two zones", []string{"a", "a", "b"}, spread, "", 2},
+	} {
+		s := newFullNodes(t, len(c.zones))
+		s.inZones(c.zones...)
+		must(t, s.SetNode(Node{Name: "small", Labels: clusterparts.Labels{"zone": "b"}}))
+		must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+		s.edit(s.submit("a", 10, c.gang), c.constrain)
+		s.edit(s.submit("b", 10, c.gang), c.constrain)
+
+		victims := s.schedule().Evict
+		if again := s.schedule(); len(again.Evict)+len(again.Release) > 0 {
+			t.Errorf("%s: while the victims stop, a plan evicts %v and releases %v", c.name, again.Evict, again.Release)
+		}
+		for _, v := range victims {
+			must(t, s.DeletePod(v.Pod.String()))
+		}
+
+		if bound := s.schedule().Bind; len(victims) != c.starts || len(bound) != c.starts {
+			t.Errorf("%s: evicts %v and binds %v, want %d each", c.name, victims, bound, c.starts)
+		}
+	}
+}
+
+func TestMemberKeepsAReservationThatRestsOnAnotherMember(t *testing.T) {
+	s := newFullNodes(t, 2)
+	s.inZones("a", "a")
+	must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	s.submit("leader", 11, "g")
+	s.edit(s.submit("worker", 10, "g"), func(p *Pod) {
+		p.Labels, p.PodAffinity = nil, []PodTerm{{Selector: mustParseSelector(t, "app=train"), TopologyKey: "zone"}}
+	})
+
+	if plan := s.schedule(); len(plan.Nominate) != 2 {
+		t.Fatalf("nominates %v", plan.Nominate)
+	}
+	if plan := s.schedule(); len(plan.Release) > 0 {
+		t.Errorf("releases %v", plan.Release)
+	}
+}
+
+func TestMemberDoesNotPreemptItsOwnGang(t *testing.T) {
+	s := newFullNodes(t, 0)
+	s.setNode("n0", 8)
+	must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	s.edit(s.submit("a", 0, "g"), func(p *Pod) { p.Node = "n0" })
+	s.submit("b", 10, "g")
+
+	if plan := s.schedule(); len(plan.Nominate) > 0 {
+		t.Errorf("nominates %v, and evicts %v", plan.Nominate, plan.Evict)
+	}
+}
+
+func TestGangThatBecomesRequiredIsReleased(t *testing.T) {
+	s := newFullNodes(t, 2)
+	gang := Gang{Namespace: "lab", Name: "g", Min: 2}
+	must(t, s.SetGang(gang))
+	s.submit("a", 10, "g")
+	s.submit("b", 10, "g")
+	s.schedule()
+
+	gang.Within, gang.Required = []string{"rack"}, true
+	must(t, s.SetGang(gang))
+	if plan := s.schedule(PodRef{"shop", "other"}); len(plan.Release) != 2 {
+		t.Errorf("releases %v", plan.Release)
+	}
+}
+
+func TestGangDiagnosisNamesTheReservation(t *testing.T) {
+	s := newFullNodes(t, 1)
+	s.submit("a", 10, "")
+	s.schedule()
+	must(t, s.DeletePod("shop/web0"))
+
+	must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 1}))
+	member := s.submit("member", 0, "g")
+	if why := s.schedule(member).Unplaced[member].String(); !strings.Contains(why, "such as lab/a") {
+		t.Error(why)
+	}
+}
+
+func TestStalePlanEvictsOnlyForPodsThatCanStart(t *testing.T) {
+	for name, change := range map[string]func(fullNodes){
+		"deleted": func(s fullNodes) { must(t, s.DeletePod("lab/b")) },
+		"quota":   func(s fullNodes) { s.setQuota(8) },
+		"shrunk":  func(s fullNodes) { s.setNode("n1", 4) },
+	} {
+		for gang, wanted := range map[string]int{"": 1, "g": 0} {
+			s := newFullNodes(t, 2)
+			must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+			s.submit("a", 10, gang)
+			s.submit("b", 10, gang)
+			plan := s.Plan(nil, PlanOptions{Preempt: PreemptLower})
+
+			change(s)
+			dropped, err := s.Commit(plan)
+			must(t, err)
+
+			stopping := 0
+			for _, e := range plan.Evict {
+				victim, _ := s.Pod(e.Pod)
+				isDropped := slices.ContainsFunc(dropped, func(d Dropped) bool { return d.Pod == e.For })
+				if victim.Terminating == isDropped {
+					t.Errorf("%s, gang %q: %v is terminating: %t; dropped %v", name, gang, e.Pod, isDropped, dropped)
+				}
+				if victim.Terminating {
+					stopping++
+				}
+			}
+			if stopping != wanted {
+				t.Errorf("%s, gang %q: %d victims, want %d", name, gang, stopping, wanted)
+			}
+		}
+	}
+}
+
+// Otherwise each change checks all reservations, and a mass preemption takes quadratic time.
+func TestLocalConstraintsMakeNoDependents(t *testing.T) {
+	train := mustParseSelector(t, "app=train")
+	s := newFullNodes(t, 2)
+	s.inZones("a", "b")
+	s.edit(s.submit("a", 10, ""), func(p *Pod) {
+		p.Spread = []Spread{{Selector: train, TopologyKey: "zone", MaxSkew: 1, Soft: true}}
+		p.PodAntiAffinity = []PodTerm{{Selector: train, TopologyKey: "zone"}}
+	})
+	s.schedule()
+	s.schedule()
+	if len(s.doubts.dependents) > 0 {
+		t.Error("a soft spread or an anti-affinity per node makes a dependent")
+	}
+
+	must(t, s.SetNode(Node{Name: "small", Labels: clusterparts.Labels{"zone": "a"}}))
+	s.schedule()
+	s.edit(s.submit("rival", 10, ""), func(p *Pod) { p.Node = "small" })
+	if plan := s.schedule(); len(plan.Release) != 1 {
+		t.Errorf("with a rival on a new node of the zone, a plan releases %v", plan.Release)
+	}
+}

@@ -28,6 +28,7 @@ type undoEntry struct {
 	alloc        engine.Allocation // what the pod uses; opNominate: its previous Device
 	volumes      []VolumeChoice    // opAssume: the bindings assumed with the pod
 	oldNominated string            // opNominate
+	hadPreempted bool              // opNominate
 }
 
 type tentativeOp uint8
@@ -86,8 +87,9 @@ func (s *sharedState) assumeNominated(p *engine.Pod, n *engine.Node, device int3
 		pod:          p,
 		alloc:        engine.Allocation{Device: p.Device},
 		oldNominated: p.Nominated,
+		hadPreempted: p.HasPreempted,
 	})
-	p.Nominated, p.Device = n.Name, device
+	p.Nominated, p.Device, p.HasPreempted = n.Name, device, true
 	s.eng.AccountNomination(p, 1)
 }
 
@@ -126,6 +128,7 @@ func (s *sharedState) rollbackTo(savepoint int) {
 		case opNominate:
 			s.eng.AccountNomination(entry.pod, -1)
 			entry.pod.Nominated, entry.pod.Device = entry.oldNominated, entry.alloc.Device
+			entry.pod.HasPreempted = entry.hadPreempted
 		case opClearNomination:
 			s.eng.AccountNomination(entry.pod, 1)
 		case opCordon:

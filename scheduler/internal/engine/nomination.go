@@ -71,8 +71,84 @@ func (e *Engine) LowestNominee() int32 {
 
 // IsAffectedFromAfar reports whether a change on one node can decide if a pod of the template fits on another.
 func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
-	return len(tmpl.Spec.Volumes) > 0 || e.DependsOnOtherPods(tmpl) && len(e.classFor(tmpl).counts) > 0
+	if len(tmpl.Spec.Volumes) > 0 {
+		return true
+	}
+
+	return e.DependsOnOtherPods(tmpl) && slices.ContainsFunc(e.classFor(tmpl).counts, func(r domainCounts) bool {
+		switch r.kind {
+		case softSpread, preferredAffinity:
+			return false // they rule out no node
+		case requiredAntiAffinity, existingAntiAffinity:
+			return !r.perNode
+		default:
+			return true // by the global minimum, or by the exception for the first pod of a group
+		}
+	})
 }
+
+// ReachEpoch changes whenever IsAffectedFromAfar may have changed for some template.
+func (e *Engine) ReachEpoch() uint64 { return e.antiAffinityEpoch + e.layoutGeneration }
+
+// reservationCounts holds numbers of preemptors, by index into a class's counts and then by domain. The filters count a
+// nominated pod only on its own node, as kube-scheduler does. But a second preemptor must also fit beside those in the
+// rest of its zone, or its victims stop for nothing.
+type reservationCounts map[int]map[int32]int32
+
+// countReservations counts the preemptors for the constraints of a template on which they can have an effect from afar.
+func (e *Engine) countReservations(tmpl Template) reservationCounts {
+	if len(e.NominatedPods) == 0 || !e.DependsOnOtherPods(tmpl) {
+		return nil
+	}
+
+	reserved, c := reservationCounts{}, e.classFor(tmpl)
+	for i := range c.counts {
+		r := &c.counts[i]
+		separates := r.kind == hardSpread || r.kind == requiredAntiAffinity || r.kind == existingAntiAffinity
+		choosesDomain := r.kind == requiredAffinity && c.firstOfGroup
+		if !choosesDomain && (!separates || r.perNode) {
+			continue
+		}
+
+		byDomain := map[int32]int32{}
+		for p := range e.NominatedPods {
+			if !p.HasPreempted || !r.countsPod(p) {
+				continue
+			}
+			if n := e.nodes[p.Nominated]; n.Known && r.slotPods[n.slot] >= 0 {
+				byDomain[n.domains[r.topology]]++
+			}
+		}
+		if len(byDomain) > 0 {
+			reserved[i] = byDomain
+		}
+	}
+	return reserved
+}
+
+// fitsBesideReservations reports whether a node would pass the counted constraints if the preemptors had started.
+func (e *Engine) fitsBesideReservations(tmpl Template, n *Node, reserved reservationCounts) bool {
+	for i, byDomain := range reserved {
+		c := e.classFor(tmpl).topologyState // these are copies
+		r := c.counts[i]
+		c.firstOfGroup = false
+		r.domainPods = slices.Clone(r.domainPods)
+		for d, pods := range byDomain {
+			r.domainPods[d] += pods
+		}
+		if r.kind == hardSpread {
+			r.globalMin = r.computeGlobalMin()
+		}
+
+		if _, ok := r.checkDomain(&c, n.domains[r.topology]); !ok {
+			return false
+		}
+	}
+	return true
+}
+
+// IsCounted reports whether inter-pod constraints count a pod.
+func (p *Pod) IsCounted() bool { return len(p.Labels.counters)+len(p.Spec.ownerCounters) > 0 }
 
 // isFullOfReservations reports whether the node would have a pod's requests and host ports free without its nominated
 // pods.

@@ -61,10 +61,10 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 	e.preemptionUsed = true
 	if e.needsDryRun(tmpl) {
 		e.refreshDerivedState()
-		found := 0
+		found, reserved := 0, e.countReservations(tmpl)
 		for _, n := range e.byName {
 			if _, p := e.selectVictims(tmpl, n); p.feasible {
-				_, p = e.selectVictimsByDryRun(tmpl, n)
+				_, p = e.selectVictimsByDryRun(tmpl, n, reserved)
 				consider(n.slot, p)
 				found += int(BoolToInt(p.feasible))
 				if found == maxDryRunCandidates {
@@ -80,7 +80,7 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 			return nil, nil
 		}
 
-		victims, _ := e.selectVictimsByDryRun(tmpl, e.slots[best])
+		victims, _ := e.selectVictimsByDryRun(tmpl, e.slots[best], reserved)
 		return e.slots[best], victims
 	}
 
@@ -117,7 +117,7 @@ func (e *Engine) CanPreemptOn(tmpl Template, withinBudget bool, n *Node) (ok boo
 		}
 		_, p := e.selectVictims(tmpl, n)
 		if p.feasible && e.needsDryRun(tmpl) {
-			_, p = e.selectVictimsByDryRun(tmpl, n)
+			_, p = e.selectVictimsByDryRun(tmpl, n, nil)
 		}
 		ok = p.feasible && (!withinBudget || p.violations == 0)
 	})
@@ -221,7 +221,7 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 
 	var surplus [16]int64 // by request: what is left over with all lower-priority pods removed
 	if len(sp.Requests) > len(surplus) {
-		return e.selectVictimsByDryRun(tmpl, n)
+		return e.selectVictimsByDryRun(tmpl, n, nil)
 	}
 
 	// The pod must fit once all pods of lower priority are gone.
@@ -284,7 +284,10 @@ func (sp *Spec) hasPortConflict(o *Spec) bool {
 
 // selectVictimsByDryRun is selectVictims with all filters. It removes pods from the node, and restores them before it
 // returns.
-func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node) (victims []*Pod, cost preemptionCost) {
+func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node, reserved reservationCounts) ([]*Pod, preemptionCost) {
+	fits := func() bool {
+		return e.filterWithoutFallback(tmpl, n) == Refusal{} && e.fitsBesideReservations(tmpl, n, reserved)
+	}
 	account := func(delta int32, pods ...*Pod) {
 		for _, p := range pods {
 			e.AccountPod(n, Allocation{p.Template, p.Device}, p.Terminating, delta)
@@ -293,14 +296,14 @@ func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node) (victims []*Pod, 
 
 	lower := slices.Clone(e.lowerPriorityPods(tmpl.Spec.Priority, n))
 	account(-1, lower...)
-	if len(lower) == 0 && n.plannedVictims == 0 || e.filterWithoutFallback(tmpl, n) != (Refusal{}) {
+	if len(lower) == 0 && n.plannedVictims == 0 || !fits() {
 		account(1, lower...)
 		return nil, preemptionCost{}
 	}
 
-	victims, cost = e.reprieveVictims(lower, func(p *Pod) bool {
+	victims, cost := e.reprieveVictims(lower, func(p *Pod) bool {
 		account(1, p)
-		if e.filterWithoutFallback(tmpl, n) == (Refusal{}) {
+		if fits() {
 			return true
 		}
 		account(-1, p)

@@ -274,8 +274,7 @@ func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	d, delta := n.domains[r.topology], int32(0)
 	for _, o := range n.nominated {
-		delta += int32(BoolToInt(slices.Contains(o.Labels.counters, r.counter) ||
-			slices.Contains(o.Spec.ownerCounters, r.counter)))
+		delta += int32(BoolToInt(r.countsPod(o)))
 	}
 
 	if delta == 0 || d < 0 || r.slotPods[n.slot] < 0 {
@@ -292,6 +291,10 @@ func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	r.addToDomain(d, -delta, 0)
 	r.globalMin = globalMin
 	return ok
+}
+
+func (r *domainCounts) countsPod(p *Pod) bool {
+	return slices.Contains(p.Labels.counters, r.counter) || slices.Contains(p.Spec.ownerCounters, r.counter)
 }
 
 func (r *domainCounts) toRefusal(n *Node) Refusal {
