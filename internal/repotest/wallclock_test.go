@@ -16,12 +16,13 @@ import (
 // a member's boot ID is derived from the wall clock
 // (membership's scenario "clock jumps" covers the consequences); a restore, before the store runs, chooses its revision
 // by it; a token of etcdapi carries the time of its issue to other nodes, where a wrong clock changes how long it stays
-// valid unused; and a voter reports its time, which only names the cause of a refused certificate.
+// valid unused; and a voter reports its time, which only names the cause of a refused certificate and gives
+// Stats.ClockSkew.
 func TestPartsReadNoWallClock(t *testing.T) {
 	enterRoot(t)
 	for part, allowed := range map[string][]string{
 		"membership": {"newBoot: UnixMilli"},
-		"raftstore":  {"newBackupInfo: Unix", "writeBackup: UnixNano", "advancePastLostRevisions: UnixMicro", "newToken: UnixMilli", "verifyToken: UnixMilli", "Of: UnixMicro", "ToTime: UnixMicro", "FromTime: UnixMicro", "makeReport: Unix"},
+		"raftstore":  {"newBackupInfo: Unix", "writeBackup: UnixNano", "advancePastLostRevisions: UnixMicro", "recordProbe: Unix", "newToken: UnixMilli", "verifyToken: UnixMilli", "Of: UnixMicro", "ToTime: UnixMicro", "FromTime: UnixMicro", "makeReport: Unix"},
 	} {
 		found, files, err := wallClockReads(part)
 		found = slices.DeleteFunc(found, func(f string) bool {
