@@ -19,7 +19,7 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 	name := p.q.name
 	p.ttl, p.flags = z.ttl, flagAuthoritative
 	if z.staticCount.Load() > 0 {
-		if node := z.static.Get(name); node != nil {
+		if node := staticOf(z).Get(name); node != nil {
 			return z.answerFastStatic(p, &node.addrs)
 		}
 	}

@@ -197,8 +197,8 @@ func TestReverseWalk(t *testing.T) {
 	}
 
 	check(map[string]int{"0.9.10.in-addr.arpa.": mdns.RcodeSuccess, "8.0.9.10.in-addr.arpa.": mdns.RcodeNameError})
-	if err := z.Delete("7.0.9.10.in-addr.arpa."); err != nil || z.static.Len() != 0 {
-		t.Errorf("left: %d %v", z.static.Len(), err)
+	if err := z.Delete("7.0.9.10.in-addr.arpa."); err != nil || staticOf(z).Len() != 0 {
+		t.Errorf("left: %d %v", staticOf(z).Len(), err)
 	}
 	if err := z.DeleteService("shop/db"); err != nil || z.owners.Len() != 0 || z.namespaces.Len() != 0 {
 		t.Errorf("left: %d %v", z.owners.Len(), err)

@@ -62,7 +62,7 @@ func (z *Zone) replaceStaticRecords(all map[string][]mdns.RR, skipped int) {
 	defer z.replaceMu.Unlock()
 
 	z.mu.Lock()
-	z.static.All(func(owner string, p *staticNode) {
+	staticOf(z).All(func(owner string, p *staticNode) {
 		if all[owner] == nil && len(p.rrs) > 0 {
 			all[owner] = nil
 		}
@@ -223,7 +223,7 @@ func (z *Zone) packStaticAddrs(owner string, rrs []mdns.RR) (s staticAddrs) {
 }
 
 func (z *Zone) staticNodeAt(name string) staticNode {
-	if p := z.static.Get([]byte(name)); p != nil {
+	if p := staticOf(z).Get([]byte(name)); p != nil {
 		return *p
 	}
 	return staticNode{}
@@ -243,7 +243,7 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 	}
 
 	z.serial.Add(1)
-	z.static.Set(owner, staticNode{addrs: addrs, rrs: rrs, below: p.below})
+	staticOf(z).Set(owner, staticNode{addrs: addrs, rrs: rrs, below: p.below})
 	if by == 0 {
 		return
 	}
@@ -257,9 +257,9 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 		p := z.staticNodeAt(name)
 		p.below += by
 		if p.below > 0 {
-			z.static.Set(name, p)
+			staticOf(z).Set(name, p)
 		} else {
-			z.static.Delete(name)
+			staticOf(z).Delete(name)
 		}
 
 		if name == apex {
@@ -269,3 +269,6 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 		name = parentName(name)
 	}
 }
+
+// staticOf returns a zone's static names. Importers cannot reach their table's type, and so do not compile it again.
+func staticOf(z *Zone) *hashTable[staticNode] { return z.static.(*hashTable[staticNode]) }

@@ -21,7 +21,7 @@ func (z *Zone) All() iter.Seq2[string, []Record] {
 		var services []string
 		z.mu.Lock()
 
-		z.static.All(func(name string, p *staticNode) {
+		staticOf(z).All(func(name string, p *staticNode) {
 			if len(p.rrs) > 0 && !slices.Contains(generated, name) {
 				names = append(names, name)
 			}

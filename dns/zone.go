@@ -109,9 +109,9 @@ type Zone struct {
 	namespaces countTable                // reference counts from services, pods and SetNamespace
 	// By 10-1-2-3.namespace: number of pods with the address, which may be a node's.
 	pods          countTable
-	static        *hashTable[staticNode] // names with static records, and their ancestors
-	staticCount   atomic.Int32           // number of names with static records
-	wildcardCount atomic.Int32           // number of those that begin with "*."
+	static        any          // see staticOf; names with static records, and their ancestors
+	staticCount   atomic.Int32 // number of names with static records
+	wildcardCount atomic.Int32 // number of those that begin with "*."
 	serial        atomic.Uint32
 	synced        atomic.Bool // unknown names are NXDOMAIN
 
