@@ -62,7 +62,7 @@ var guides = []guide{
 		page:     "docs/security.md",
 		standard: []string{"crypto/tls", "errors", "log/slog", "math/big", "os"},
 		ours:     []string{"/membership", "/raftstore", "/raftstore/client"},
-		given:    "isRevoked func(*big.Int) bool",
+		given:    "cfg raftstore.Config, isRevoked func(*big.Int) bool",
 	},
 	{
 		page:     "docs/parts/service.md",

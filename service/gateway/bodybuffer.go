@@ -35,7 +35,7 @@ func (g *Gateway) newBodyFile() (*bodyFile, *refusal) {
 
 // reportBufferError warns of a directory that is missing, read-only or full, since there may be no access log.
 func (g *Gateway) reportBufferError(err error) *refusal {
-	const msg = "cannot buffer request bodies, so such uploads get 503; set Config.TempDir to a writable directory"
+	const msg = "cannot buffer request bodies, so such uploads get 503; check TMPDIR (in Go, Config.TempDir)"
 	level := g.bufferErrors.Level(slog.LevelWarn, msg, "")
 	g.log.Log(g.ctx, level, msg, "dir", cmp.Or(g.tempDir, os.TempDir()), "error", err)
 	return errBufferFile.withCause(err)

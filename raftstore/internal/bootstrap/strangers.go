@@ -105,7 +105,7 @@ func (b *Bootstrapper) noteRejectedCaller(c autopilot.PeerStatus) {
 	b.mu.Unlock()
 
 	if isDue {
-		b.Logger.Info("ignoring a caller that neither Join nor discovery leads to",
+		b.Logger.Info("ignoring a caller that neither the addresses to join nor discovery lead to",
 			"peer", string(c.ID), "addr", c.Addr)
 	}
 }
