@@ -63,18 +63,12 @@ func (s *State) countPlaceable(d *Diagnosis, limit int) int {
 	s.lockForSimulation()
 	defer s.endSimulation()
 
-	n := s.assumeCopies(d.template, limit)
-
-	// A pod that now passes its quota may preempt, even if no node has room. If it waits again, it wakes the next one.
-	if d.quotaNamespace != "" && n < limit && s.eng.ExceededQuota(s.refreshTemplate(d.template)) == "" {
-		n++
-	}
-	return n
+	return s.assumeCopies(d, limit)
 }
 
 // countOutranking is countPlaceable for pods that may also take the room that is reserved for nominated pods below
 // their priority. It returns 0 if there is no such room.
-func (s *State) countOutranking(tmpl engine.Template, priority int32, limit int) int {
+func (s *State) countOutranking(d *Diagnosis, priority int32, limit int) int {
 	s.lockForSimulation()
 	defer s.endSimulation()
 
@@ -86,13 +80,18 @@ func (s *State) countOutranking(tmpl engine.Template, priority int32, limit int)
 	for _, p := range outranked {
 		s.assumeNotNominated(p)
 	}
-	return s.assumeCopies(tmpl, limit)
+	return s.assumeCopies(d, limit)
 }
 
-// assumeCopies tentatively places up to limit pods of a template, and returns their number.
-func (s *State) assumeCopies(tmpl engine.Template, limit int) (n int) {
-	for tmpl = s.refreshTemplate(tmpl); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
+// assumeCopies tentatively places up to limit pods like the diagnosed one, and returns how many are worth an attempt.
+func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
+	for tmpl := s.refreshTemplate(d.template); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
 		to, device := s.eng.SelectNode(tmpl)
+
+		// A pod that now passes its quota may preempt, even if no node has room. If it waits again, it wakes the next.
+		if to == nil && d.quotaNamespace != "" {
+			return n + 1
+		}
 		if to == nil {
 			break
 		}

@@ -271,7 +271,7 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 
 	if !missed && why.state != nil {
 		missed = why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0 ||
-			why.state.countOutranking(why.template, e.priority, 1) > 0
+			why.state.countOutranking(&why, e.priority, 1) > 0
 	}
 	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
 		q.passWakeupOn(e)
@@ -340,7 +340,7 @@ func (q *Queue) Event(c Change) {
 				n -= wakeups // pods woken earlier will use part of the room
 			}
 			if highest := g.pods.items[0].priority; n < len(g.pods.items) && highest > c.lowestNominee {
-				n = max(n, c.state.countOutranking(g.diagnosis.template, highest, len(g.pods.items)))
+				n = max(n, c.state.countOutranking(&g.diagnosis, highest, len(g.pods.items)))
 			}
 
 			// Once those have taken the free room, one more may be able to preempt on each node.

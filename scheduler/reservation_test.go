@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -379,5 +380,29 @@ func TestLocalConstraintsMakeNoDependents(t *testing.T) {
 	s.edit(s.submit("rival", 10, ""), func(p *Pod) { p.Node = "small" })
 	if plan := s.schedule(); len(plan.Release) != 1 {
 		t.Errorf("with a rival on a new node of the zone, a plan releases %v", plan.Release)
+	}
+}
+
+// One pod takes the reserved room, and the other must preempt.
+func TestRaisedQuotaWakesPodsBeyondTheOutrankedRoom(t *testing.T) {
+	s, q := newFullNodes(t, 2), newTestQueue(t)
+	must(t, s.SetPod(Pod{Namespace: "shop", Name: "mid", Priority: 5, Requests: Resources{"cpu": 8}}))
+	s.schedule()
+	must(t, s.DeletePod("shop/web0"))
+
+	s.setQuota(0)
+	for _, name := range []string{"a", "b"} {
+		q.Add(s.submit(name, 10, ""), 10, false)
+		ref, _ := q.Next(start)
+		q.Failed(ref, s.schedule(ref).Unplaced[ref], start)
+	}
+	q.Event(s.Changed())
+
+	s.setQuota(16)
+	q.Event(s.Changed())
+	for range 2 {
+		if _, ok := q.Next(start.Add(time.Minute)); !ok {
+			t.Fatal("a pod that passes the quota is not woken")
+		}
 	}
 }
