@@ -68,7 +68,7 @@ var storedTypes = []storedType{
 	storedAs[raftstore.Leader](), storedAs[raftstore.BackupInfo](), storedAs[raftstore.Copy](),
 	storedAs[raftstore.Page](), storedAs[raftstore.LeaseInfo](), storedAs[raftstore.Notice](),
 	storedAs[raftstore.Txn](), storedAs[raftstore.TxnResult](), storedAs[raftstore.Batch](),
-	storedAs[raftstore.PeerTraffic](),
+	storedAs[raftstore.PeerTraffic](), storedAs[raftstore.Histogram](),
 	storedAs[wal.Report](), storedAs[wal.Salvaged](),
 	storedAs[ownRow](),
 }
