@@ -39,7 +39,7 @@ type Queue struct {
 	compactedLen   int            // length of inFlightEvents after the last compaction
 	eventSeq       uint64         // sequence number of the last of inFlightEvents
 	woken          uint64
-	wakeups        map[groupKey]int     // pods with hasWakeup, by group
+	wakeups        map[groupKey]int     // pods with awaitsRoom, by group
 	timeouts       []*nominationTimeout // of pods that wait for victims, earliest first
 	wokenPriority  int32                // no pod that is woken and in its backoff has a higher one
 	epoch          uint64               // the anti-affinity epoch at which the groups were formed
@@ -90,6 +90,7 @@ type queuedPod struct {
 	backoffExpiry   time.Time
 	diagnosis       Diagnosis // of the last failed attempt
 	hasWakeup       bool      // a change woke it, and it has not been tried since
+	awaitsRoom      bool      // hasWakeup, and Next has not returned it; a plan may have placed it after that
 	woken           bool      // in its backoff: it came there by a change, and not by a failed attempt
 	poppedAtEvent   uint64    // in flight: eventSeq when Next returned it
 	updatedInFlight bool      // in flight: it was updated, or its nomination or its gang changed
@@ -179,17 +180,22 @@ func (q *Queue) removePod(e *queuedPod) {
 
 // setWakeup sets e.hasWakeup and returns the old value.
 func (q *Queue) setWakeup(e *queuedPod, wakeup bool) (had bool) {
-	had = e.hasWakeup
-	if had != wakeup {
-		e.hasWakeup = wakeup
-		id := e.diagnosis.groupKey()
-		q.wakeups[id] += int(2*engine.BoolToInt(wakeup) - 1)
-		if q.wakeups[id] == 0 {
-			delete(q.wakeups, id)
-		}
+	had, e.hasWakeup = e.hasWakeup, wakeup
+	q.setAwaitsRoom(e, wakeup)
+	return had
+}
+
+func (q *Queue) setAwaitsRoom(e *queuedPod, awaits bool) {
+	if e.awaitsRoom == awaits {
+		return
 	}
 
-	return had
+	e.awaitsRoom = awaits
+	id := e.diagnosis.groupKey()
+	q.wakeups[id] += int(2*engine.BoolToInt(awaits) - 1)
+	if q.wakeups[id] == 0 {
+		delete(q.wakeups, id)
+	}
 }
 
 // passWakeupOn wakes the next pod of e's group if e has a wakeup that it will not use.
@@ -231,6 +237,7 @@ func (q *Queue) Next(now time.Time) (ref PodRef, ok bool) {
 	q.activateWokenAbove(q.active.items[0].priority)
 	e := q.active.items[0]
 	q.moveToSubQueue(e, inFlight)
+	q.setAwaitsRoom(e, false)
 	e.poppedAtEvent, e.updatedInFlight = q.eventSeq, false
 	return e.ref, true
 }
