@@ -31,6 +31,7 @@ type rowIndex struct {
 // seenRow is a row as the loop was last told of it.
 type seenRow struct {
 	pod      scheduler.PodRef
+	revision raftstore.Revision
 	gang     string // its key, or ""
 	occupies string // the node under which byNode has the row, or ""
 }
@@ -93,7 +94,7 @@ func (x *rowIndex) record(ev *clusterparts.Event[scheduler.Pod]) {
 	}
 
 	x.byPod[ev.Value.Ref()] = ev.Key
-	x.byKey[ev.Key] = seenRow{pod: ev.Value.Ref(), gang: x.recordMember(ev.Key, &ev.Value)}
+	x.byKey[ev.Key] = seenRow{pod: ev.Value.Ref(), revision: ev.Revision, gang: x.recordMember(ev.Key, &ev.Value)}
 	if ev.Value.Node == "" || ev.Value.Finished {
 		return
 	}
@@ -197,6 +198,11 @@ func (x *rowIndex) expectBinding(tx *raftstore.Tx, to scheduler.Placement) error
 	row, isKnown := x.byKey[key]
 	isBound := row.occupies != "" && x.byNode[row.occupies][key].since != math.MaxUint64
 	if !isKnown || isBound {
+		return loop.ErrOutdated
+	}
+
+	// No further event would withdraw the condition on an old version, and it would block the node for good.
+	if row.revision > tx.Revision() {
 		return loop.ErrOutdated
 	}
 
