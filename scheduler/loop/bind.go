@@ -3,7 +3,9 @@ package loop
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -74,6 +76,7 @@ func (l *loop) releaseReservations(now time.Time) {
 
 // takeBatch takes as many ready pods from the queue as may be bound now, beside the calls that are under way.
 func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
+	unsettled := sync.OnceValue(l.listUnsettledGangs)
 	for len(batch) < l.cfg.Batch-l.calls {
 		ref, ok := l.queue.Next(now)
 		if !ok {
@@ -81,7 +84,7 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 		}
 
 		// The other members may yet fail, and leave this one bound alone.
-		if len(l.bindingGangs) > 0 && l.assumed[ref] == nil && l.bindingGangs[gangOf(l.seen[ref])] {
+		if gang := gangOf(l.seen[ref]); gang != "" && l.assumed[ref] == nil && unsettled()[gang] {
 			l.queue.Retry(ref, now)
 			continue
 		}
@@ -90,6 +93,18 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 	}
 
 	return batch
+}
+
+// listUnsettledGangs returns the gangs with a member whose binding by CommitBindings the watch has not confirmed. It
+// never will if the member was made pending again at once, since a watch may skip a value.
+func (l *loop) listUnsettledGangs() map[string]bool {
+	gangs := maps.Clone(l.bindingGangs)
+	if l.cfg.CommitBindings != nil {
+		for _, a := range l.assumed {
+			gangs[gangOf(a.planned)] = true
+		}
+	}
+	return gangs
 }
 
 // assumePlacements returns a binding for each placement that was committed, and counts its pod as bound until the watch
