@@ -276,6 +276,8 @@ func (t *target) explainExit(name string, exit keeper.Exit) *exitError {
 		}
 	case exit.WithContainer:
 		reason, text = "ContainerEnded", text+": its container has ended"
+	case exit.Code == 2 && !t.group.HasPIDsLeft(pidsOfAStart): // runc can also crash after it has reported the start
+		text += "; the container is at or near its limit of processes"
 	}
 
 	return &exitError{exit.Code, reason, fmt.Sprintf("%.256s: %s", name, text)}
