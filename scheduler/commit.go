@@ -185,14 +185,14 @@ func (s *State) Unbind(b Placement) {
 	s.lockForWrite()
 	defer s.mu.Unlock()
 	if p := s.lookupPod(b.Pod); p != nil && p.Node == b.Node && b.Node != "" && !p.Finished {
-		s.rebindPod(p, "", 0, 0)
+		s.rebindPod(p, "")
 	}
 }
 
 // rebindPod binds a pod to a node, or unbinds it if node is "".
-func (s *State) rebindPod(p *engine.Pod, node string, device int32, now int64) {
+func (s *State) rebindPod(p *engine.Pod, node string) {
 	next := *p
-	next.Node, next.Device, next.AssignedAt, next.Nominated = node, device, now, ""
+	next.Node, next.Device, next.AssignedAt, next.Nominated = node, 0, 0, ""
 	s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
 }
 
@@ -233,7 +233,7 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 				incomplete[key] = g == nil || s.missingMembers(g) > 0
 			}
 			if incomplete[key] {
-				s.rebindPod(p, "", 0, 0)
+				s.rebindPod(p, "")
 				dropped = append(dropped, Dropped{b, ErrGang})
 			}
 		}

@@ -195,7 +195,7 @@ func (s *State) applyMoves(moves Moves) {
 	defer s.mu.Unlock()
 	for _, m := range moves.Moves {
 		s.chargeBudgets(s.lookupPod(m.Pod))
-		s.rebindPod(s.lookupPod(m.Pod), m.To, 0, 0)
+		s.rebindPod(s.lookupPod(m.Pod), m.To)
 	}
 }
 

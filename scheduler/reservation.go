@@ -207,7 +207,7 @@ func (s *State) commitReleases(plan *Plan) {
 			continue
 		}
 
-		s.rebindPod(p, "", 0, 0)
+		s.rebindPod(p, "")
 		if _, wasTried := plan.Unplaced[r.Pod]; !wasTried {
 			s.released[r.Pod] = struct{}{}
 		}
