@@ -44,6 +44,9 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 
 	savepoint, evictions := s.savepoint(), len(plan.Evict)
 	s.clearNominations(p, true)
+	if compiledSpecOf(p.Spec).volumes != nil {
+		s.assumeReservedVolumes()
+	}
 	n, victims := s.eng.FindPreemption(p.Template, mode == PreemptWithinBudget, excluded)
 	s.rollbackTo(savepoint)
 
@@ -79,6 +82,26 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 	device := n.DeviceFor(p.Spec)
 	plan.Nominate = append(plan.Nominate, Placement{podRefOf(p), n.Name, device})
 	s.assumeNominated(p, n, device)
+}
+
+// assumeReservedVolumes binds the claims of the waiting preemptors, so that the next one does not count on the same
+// volumes.
+func (s *sharedState) assumeReservedVolumes() {
+	var holders []*engine.Pod
+	for p := range s.eng.NominatedPods {
+		if p.HasPreempted && compiledSpecOf(p.Spec).volumes != nil && s.eng.Node(p.Nominated).Known {
+			holders = append(holders, p)
+		}
+	}
+	slices.SortFunc(holders, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
+
+	for _, p := range holders {
+		n := s.eng.Node(p.Nominated)
+		if len(s.chooseVolumes(p.Template, n)) > 0 {
+			s.assumePod(p, p.Template, n, p.Device)
+			s.assumeWithdrawn(p, n, p.Device)
+		}
+	}
 }
 
 // evictIncompleteGang plans to evict a gang's running members if the gang is below its minimum.

@@ -406,3 +406,32 @@ func TestRaisedQuotaWakesPodsBeyondTheOutrankedRoom(t *testing.T) {
 		}
 	}
 }
+
+func TestPreemptorsDoNotCountOnOneVolume(t *testing.T) {
+	for gang, wanted := range map[string]int{"": 1, "g": 0} {
+		s := newFullNodes(t, 2)
+		must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+		must(t, s.SetStorageClass(StorageClass{Name: "late", Late: true}))
+		must(t, s.SetVolume(Volume{Name: "only", Class: "late", Capacity: 10}))
+		for _, name := range []string{"a", "b"} {
+			must(t, s.SetClaim(Claim{Namespace: "lab", Name: name, Class: "late", Request: 1}))
+			s.edit(s.submit(name, 10, gang), func(p *Pod) { p.Claims = []string{name} })
+		}
+
+		if victims := append(s.schedule().Evict, s.schedule().Evict...); len(victims) != wanted {
+			t.Errorf("gang %q: evicts %v, want %d", gang, victims, wanted)
+		}
+	}
+}
+
+func TestDiagnosisNamesTheReservationOfADevice(t *testing.T) {
+	s := newFullNodes(t, 0)
+	share := Share{Resource: "gpu", Milli: 600}
+	must(t, s.SetNode(Node{Name: "n0", Allocatable: Resources{"gpu": 1}}))
+	must(t, s.SetPod(Pod{Namespace: "lab", Name: "a", Priority: 10, Nominated: "n0", Share: share}))
+	must(t, s.SetPod(Pod{Namespace: "lab", Name: "b", Share: share}))
+
+	if why := s.Explain(PodRef{"lab", "b"}); why.Refused[Refusal{FilterReserved, "lab/a"}] != 1 {
+		t.Error(why)
+	}
+}

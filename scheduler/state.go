@@ -398,7 +398,9 @@ func (s *sharedState) unregisterPod(p *engine.Pod) {
 		delete(s.doubts.pods, p)
 		delete(s.doubts.dependents, p)
 		s.doubtNode(p.Nominated) // the others there may have counted on its victims
-		if p.IsCounted() {       // it may have kept pods from preempting on other nodes
+
+		// It may have kept pods from preempting on other nodes.
+		if p.IsCounted() || compiledSpecOf(p.Spec).volumes != nil {
 			s.eng.Events.ClusterChanged = true
 		}
 	}

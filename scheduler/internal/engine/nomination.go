@@ -150,24 +150,29 @@ func (e *Engine) fitsBesideReservations(tmpl Template, n *Node, reserved reserva
 // IsCounted reports whether inter-pod constraints count a pod.
 func (p *Pod) IsCounted() bool { return len(p.Labels.counters)+len(p.Spec.ownerCounters) > 0 }
 
-// isFullOfReservations reports whether the node would have a pod's requests and host ports free without its nominated
-// pods.
+// isFullOfReservations reports whether the node would have a pod's requests, share and host ports free without its
+// nominated pods.
 func (n *Node) isFullOfReservations(sp *Spec) bool {
 	if len(n.nominated) == 0 || slices.ContainsFunc(n.Pods, func(p *Pod) bool { return p.Spec.hasPortConflict(sp) }) {
 		return false
 	}
 
-	for _, d := range sp.Requests {
-		free := n.Free(d.Resource)
-		for _, p := range n.nominated {
-			free += p.Spec.RequestFor(d.Resource)
+	without := Node{allocatable: n.allocatable, requested: slices.Clone(n.requested), devices: slices.Clone(n.devices)}
+	for _, p := range n.nominated {
+		for _, d := range p.Spec.Requests {
+			without.requested[d.Resource] -= d.Amount
 		}
-		if free < d.Amount {
-			return false
+		if p.Spec.Share.Milli > 0 {
+			without.accountShare(p.Spec.Share, p.Device, -1)
 		}
 	}
 
-	return sp.Share.Milli == 0
+	for _, d := range sp.Requests {
+		if without.Free(d.Resource) < d.Amount {
+			return false
+		}
+	}
+	return sp.Share.Milli == 0 || without.shareFits(sp, without.Free(int(sp.Share.Resource)))
 }
 
 // FilterNodeForPod is FilterNode for one specific pod, which may use the resources reserved for itself and for
