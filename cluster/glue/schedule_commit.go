@@ -103,6 +103,9 @@ func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
 		if err := s.guardGangAndQuotas(ctx, tx, e.For); err != nil {
 			return err
 		}
+		if err := s.gangs.guard(ctx, tx, s.rows.gangOf(e.Pod)); err != nil { // with a lower Min, it may stay
+			return err
+		}
 
 		return s.updateRow(tx, e.Pod, nil, func(row *T, pod scheduler.Pod) error {
 			if pod.Node != e.Node {
