@@ -68,7 +68,7 @@ var storedTypes = []storedType{
 	storedAs[raftstore.Leader](), storedAs[raftstore.BackupInfo](), storedAs[raftstore.Copy](),
 	storedAs[raftstore.Page](), storedAs[raftstore.LeaseInfo](), storedAs[raftstore.Notice](),
 	storedAs[raftstore.Txn](), storedAs[raftstore.TxnResult](), storedAs[raftstore.Batch](),
-	storedAs[raftstore.PeerTraffic](), storedAs[raftstore.Histogram](),
+	storedAs[raftstore.PeerTraffic](),
 	storedAs[wal.Report](), storedAs[wal.Salvaged](),
 	storedAs[ownRow](),
 }
@@ -83,9 +83,11 @@ type ownRow struct {
 	Budgets  []scheduler.Budget
 }
 
-// notValues are the types with exported fields that hold a running part or a callback, or refer to a snapshot.
+// notValues are the types with exported fields that hold a running part or a callback, refer to a snapshot, or
+// are only a part of some Stats.
 var notValues = strings.Fields(`clusterparts.Event dns.View raftstore.Guest service.Allocator
-	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus loop.Eviction`)
+	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus loop.Eviction
+	raftstore.Histogram`)
 
 type storedType struct {
 	reflect.Type
