@@ -74,9 +74,13 @@ type UpstreamOrder string
 const (
 	// OrderListed queries the upstreams one after the other, as glibc does, so an earlier upstream may know names that
 	// the later ones lack. Each upstream has 4.8 s to reply: 96 % of the timeout of resolv.conf, and at most three
-	// quarters of ForwardConfig.Timeout. An upstream that has replied to nothing for that long is skipped until it
-	// replies again; one query a second tries it, and waits 200 to 400 ms. Names that a later upstream denies are sent
-	// to it too, without a wait.
+	// quarters of ForwardConfig.Timeout. While an upstream replies to nothing, it gets health checks after 250 ms and
+	// then every second: a query for the root's NS records, and the last question that it answered. With TCP or TLS
+	// they have a connection of their own.
+	//
+	// An upstream is skipped once two names have each had their time and nothing has had a reply, until it replies
+	// again. One query a second tries it, and waits 200 to 400 ms. After a second without queries, all that come in
+	// the first 200 ms try it, and wait 200 ms. Names that a later upstream denies are sent to it too, without a wait.
 	//
 	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative.
 	OrderListed UpstreamOrder = "listed"
@@ -148,7 +152,7 @@ type ForwardStats struct {
 type UpstreamStats struct {
 	Asked, Answered uint64        // errors such as SERVFAIL and REFUSED do not count as answers
 	RTT             time.Duration // moving average; 0: unknown
-	Silent          bool          // the upstream has stopped answering
+	Silent          bool          // the upstream has given no answer since a query over 300 ms ago
 	NoEDNS          bool          // the upstream answered only without EDNS, and is queried so for a minute
 	Loop            bool          // the upstream has sent a query back to this forwarder in the last 10 s
 	TLSFailed       bool          // the last TLS handshake with the upstream failed

@@ -52,8 +52,9 @@ func replyAs(kind string, own netip.Addr, q *mdns.Msg, overTCP bool) *mdns.Msg {
 	return m
 }
 
-// serveAs runs an upstream of some kind on port 53 of an address, until the test ends.
-func serveAs(t *testing.T, host *nstest.Host, kind string, addr netip.Addr) {
+// serveAs runs an upstream of some kind on port 53 of an address, until the test ends. It drops the queries for
+// brokenDomain, unless that is empty.
+func serveAs(t *testing.T, host *nstest.Host, kind, brokenDomain string, addr netip.Addr) {
 	t.Helper()
 	if kind == "closed port" {
 		return
@@ -69,6 +70,9 @@ func serveAs(t *testing.T, host *nstest.Host, kind string, addr netip.Addr) {
 		started := make(chan struct{})
 		srv.NotifyStartedFunc = func() { close(started) }
 		srv.Handler = mdns.HandlerFunc(func(w mdns.ResponseWriter, q *mdns.Msg) {
+			if brokenDomain != "" && mdns.IsSubDomain(brokenDomain, q.Question[0].Name) {
+				return
+			}
 			if m := replyAs(kind, addr, q, srv.Listener != nil); m != nil {
 				w.WriteMsg(m)
 			}
@@ -98,20 +102,28 @@ func askGlibc(t *testing.T, host *nstest.Host, resolvConf string) string {
 	return addr
 }
 
-// askForwarder returns the address that f finds, or "".
-func askForwarder(t *testing.T, f *Forwarder) string {
-	found := make(chan string)
-	go f.resolveAsync(nil, question{name: []byte("\x03git\x06office\x04test\x00"), qtype: typeA}, func(reply []byte) {
-		var m mdns.Msg
-		if err := m.Unpack(reply); err != nil {
-			t.Error(err)
-		}
-		found <- strings.Join(answerData(&m), " ")
-	})
-	return <-found
+// askForwarder asks f for n names below domain.test at the same time, and returns the address of each, or "".
+func askForwarder(t *testing.T, f *Forwarder, domain string, n int) (addrs []string) {
+	found := make(chan string, n)
+	for i := range n {
+		name := fmt.Appendf(nil, "\x01%d%c%s\x04test\x00", i, len(domain), domain)
+		f.resolveAsync(nil, question{name: name, qtype: typeA}, func(reply []byte) {
+			var m mdns.Msg
+			if err := m.Unpack(reply); err != nil {
+				t.Error(err)
+			}
+			found <- strings.Join(answerData(&m), " ")
+		})
+	}
+
+	for range n {
+		addrs = append(addrs, <-found)
+	}
+	return addrs
 }
 
-// A forwarder and glibc get the same resolv.conf with generated upstreams, and find the same address.
+// A forwarder and glibc get the same resolv.conf with generated upstreams, and find the same address. Before that,
+// the forwarder may be asked for a broken domain and go through a quiet period, of which glibc would remember nothing.
 func TestForwarderResolvesWhatGlibcResolves(t *testing.T) {
 	scale.Gate(t)
 	need.Programs(t, "getent", "unshare", "mount")
@@ -138,9 +150,11 @@ func TestForwarderResolvesWhatGlibcResolves(t *testing.T) {
 
 			kind := choices[rng.IntN(len(choices))]
 			kinds, nextAddr = append(kinds, kind), nextAddr.Next()
-			serveAs(t, host, kind, nextAddr)
-			text += fmt.Sprintln("nameserver", nextAddr)
+			brokenDomain := []string{"", "broken.test."}[rng.IntN(2)]
+			serveAs(t, host, kind, brokenDomain, nextAddr)
+			text += fmt.Sprintf("nameserver %s # drops %q\n", nextAddr, brokenDomain)
 		}
+		brokenNames, quietPeriod := rng.IntN(4), time.Duration(rng.IntN(3))*1500*time.Millisecond
 
 		file := filepath.Join(t.TempDir(), "resolv.conf")
 		mustSucceed(t, os.WriteFile(file, []byte(text), 0o644))
@@ -155,13 +169,18 @@ func TestForwarderResolvesWhatGlibcResolves(t *testing.T) {
 			}
 			defer f.Close()
 
-			got := []string{askForwarder(t, f)}
-			for strings.Contains(options, "rotate") && len(got) < len(kinds) { // glibc begins anywhere
-				got = append(got, askForwarder(t, f))
-			}
+			askForwarder(t, f, "broken", brokenNames)
+			time.Sleep(quietPeriod)
+			got := askForwarder(t, f, "office", len(kinds))
+			want := askGlibc(t, host, file)
 
-			if want := askGlibc(t, host, file); !slices.Contains(got, want) {
-				t.Errorf("seed %d, %q: the forwarder finds %q, and glibc %q:\n%s", seed, kinds, got, want, text)
+			agrees := slices.Equal(got, slices.Repeat([]string{want}, len(got)))
+			if strings.Contains(options, "rotate") { // glibc begins anywhere
+				agrees = slices.Contains(got, want)
+			}
+			if !agrees {
+				t.Errorf("seed %d, %q, after %d broken names and %v: the forwarder finds %q, and glibc %q:\n%s",
+					seed, kinds, brokenNames, quietPeriod, got, want, text)
 			}
 		})
 	}

@@ -179,3 +179,15 @@ func TestReroutingEnds(t *testing.T) {
 		}
 	})
 }
+
+func TestWildcardIgnoresNamesOutsideItsZone(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		routes := map[string]Source{".": loadedZone(t, "* A 192.0.2.1")}
+		srv, err := Open(Config{Network: n.Host("server"), Listen: []string{":53"}, Routes: routes})
+		mustSucceed(t, err)
+		defer srv.Close()
+
+		wantAnswer(t, n, "client", ". NS", "NXDOMAIN")
+		wantAnswer(t, n, "client", "example.org. A", "NXDOMAIN")
+	})
+}

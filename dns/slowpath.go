@@ -186,6 +186,9 @@ func (l *zoneLookup) answerWildcard(owner, name string, depth int) nameStatus {
 	if z.wildcardCount.Load() == 0 || l.awaitsGenerated(name) {
 		return nameMissing
 	}
+	if !mdns.IsSubDomain(l.apex, name) { // the zone's route is wider than its origin, which the loop would never reach
+		return nameMissing
+	}
 
 	for above := name; above != l.apex; {
 		above = parentName(above)

@@ -26,6 +26,7 @@ type flight struct {
 	useTCP         bool   // by configuration, or because a UDP reply was truncated
 	truncatedReply []byte // that reply, as a fallback if TCP is blocked
 	lameReply      []byte // an empty reply, as a fallback if the other upstreams fail
+	isHealthCheck  bool   // it was started by checkHealth
 	loopProbed     bool   // probeForLoops has looked at it
 	rcode          byte   // of the last error reply; 0: none
 	flushed        bool   // it began before the cache was flushed, so it is neither joined nor cached
@@ -121,13 +122,20 @@ func (fl *flight) unansweredTries(u *upstream) int {
 // startExchange adds an exchange with u, and schedules the next try.
 func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) effects {
 	x := &exchange{flight: fl, to: u, sent: now, noEDNS: fl.omitsEDNS(u, now)}
-	if fl.useTCP {
+	switch {
+	case fl.useTCP && fl.isHealthCheck: // it must not wait behind the names that are late
+		x.assignTCP(u.spareTCP)
+	case fl.useTCP:
 		x.assignTCP(u.pickTCPClient(fl))
 	}
 
 	// A reply that is too long for UDP looks like silence where fragments are dropped.
 	if !fl.useTCP && fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries {
 		x.assignTCP(u.spareTCP)
+	}
+
+	if fl.state == flightOpen && fl.triesTo(u) == 0 {
+		u.silence.noteQuestion(fl.key, now)
 	}
 
 	x.query = buildUpstreamQuery(fl.key, x.noEDNS, f.cfg.RandomCase)
@@ -360,7 +368,8 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 	}
 
 	probes := f.probeForLoops(fl, now)
-	return effects{send: append(probes, f.startExchange(fl, f.pickUpstream(fl, now), now).send...)}
+	retry := f.startExchange(fl, f.pickUpstream(fl, now), now).send
+	return effects{send: slices.Concat(probes, retry, f.checkHealth(fl, now))}
 }
 
 // closeExchange ends x. Later replies to it are ignored.

@@ -2,6 +2,7 @@ package forward
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 )
@@ -132,7 +133,7 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	var send []*exchange
 	if fl == nil {
 		fl = f.startFlight(key, now)
-		send = fl.tries
+		send = append(slices.Clip(fl.tries), f.checkHealth(fl, now)...)
 	} else {
 		f.stats.Joined++
 	}
@@ -212,7 +213,7 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
-	x.to.quiet = false
+	x.to.silence = silence{}
 	if x.tcp == nil || f.cfg.onlyTCP() {
 		x.to.observeRTT(now - x.sent)
 	}
@@ -220,6 +221,9 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 	if !r.isFailure() || r.truncated {
 		x.to.noteAnswer(now)
 		x.noteEDNSSupport(now)
+		if x.flight.state != flightAnswered { // not a question of the forwarder's own
+			x.to.lastAnswered = x.flight.key
+		}
 	}
 
 	f.closeExchange(x)

@@ -17,6 +17,7 @@ const (
 const (
 	skippedProbeInterval = time.Second            // between the queries that try an upstream that is skipped
 	minProbeTurn         = 200 * time.Millisecond // how long such a query waits for it at least
+	quietPeriod          = time.Second            // without a query, after which a skipped upstream may be back unseen
 
 	// fallbackTTL limits a positive answer that an earlier upstream might have given differently.
 	fallbackTTL = 5 * time.Second
@@ -28,6 +29,7 @@ const (
 type turn struct {
 	upstream *upstream // nil: all have had their turn, or the order is OrderFastest
 	start    time.Duration
+	least    time.Duration // its length even if the upstream is skipped
 }
 
 // turnLength returns how long an upstream may take. That is a little less than the host waits, so that the next
@@ -36,20 +38,18 @@ func (f *Forwarder) turnLength() time.Duration {
 	return min(f.options.timeout-f.options.timeout/25, f.cfg.Timeout-f.cfg.Timeout/4)
 }
 
-// isSkipped reports whether u has been asked, and has not replied to any query for a whole turn.
+// isSkipped reports whether u has replied to nothing, although two names have each waited for a whole turn.
 func (f *Forwarder) isSkipped(u *upstream, now time.Duration) bool {
-	return u.quiet && now >= u.quietSince+f.turnLength()
+	return u.silence.hasSecondName && now >= u.silence.secondNameAt+f.turnLength()
 }
 
 // turnEnd returns when t ends. A turn is cut short once its upstream is skipped, so an outage delays queries only once.
 func (f *Forwarder) turnEnd(t turn) time.Duration {
-	u, end := t.upstream, t.start+f.turnLength()
-	if !u.quiet {
+	s, end := &t.upstream.silence, t.start+f.turnLength()
+	if !s.hasSecondName {
 		return end
 	}
-
-	probeEnd := t.start + max(u.hedgeDelay(), minProbeTurn)
-	return min(end, max(u.quietSince+f.turnLength(), probeEnd))
+	return min(end, max(s.secondNameAt+f.turnLength(), t.start+t.least))
 }
 
 // listedUpstreams returns the upstreams in the order in which fl asks them.
@@ -61,20 +61,33 @@ func (f *Forwarder) listedUpstreams(fl *flight) []*upstream {
 	return slices.Concat(f.upstreams[first:], f.upstreams[:first])
 }
 
-// nextInOrder returns the first upstream that fl has not tried, or nil. Those that are skipped come last, unless they
-// are due for a probe.
-func (f *Forwarder) nextInOrder(fl *flight, now time.Duration) *upstream {
-	var lastResort *upstream
+// nextTurn returns the turn of the first upstream that fl has not tried, if there is one. Those that are skipped come
+// last, unless they are due for a probe or a quiet period has just ended.
+func (f *Forwarder) nextTurn(fl *flight, now time.Duration) turn {
+	var lastResort turn
 	for _, u := range f.listedUpstreams(fl) {
+		if fl.triesTo(u) > 0 {
+			continue
+		}
+
+		s := &u.silence
+		if now > s.wantedAt+quietPeriod {
+			s.graceUntil = now + minProbeTurn
+		}
+		s.wantedAt = now
+
+		t := turn{upstream: u, start: now, least: max(u.hedgeDelay(), minProbeTurn)}
 		switch {
-		case fl.triesTo(u) > 0:
 		case !f.isSkipped(u, now):
-			return u
-		case now >= u.nextTurn:
-			u.nextTurn = now + skippedProbeInterval
-			return u
-		case lastResort == nil:
-			lastResort = u
+			return t
+		case now >= s.nextProbe:
+			s.nextProbe = now + skippedProbeInterval
+			return t
+		case now < s.graceUntil: // the probe is still under way
+			t.least = minProbeTurn
+			return t
+		case lastResort.upstream == nil:
+			lastResort = t
 		}
 	}
 
@@ -86,7 +99,7 @@ func (f *Forwarder) nextInOrder(fl *flight, now time.Duration) *upstream {
 func (f *Forwarder) pickInOrder(fl *flight, now time.Duration) *upstream {
 	u := fl.turn.upstream
 	if u == nil || u.ctx.Err() != nil || now >= f.turnEnd(fl.turn) {
-		fl.turn = turn{upstream: f.nextInOrder(fl, now), start: now}
+		fl.turn = f.nextTurn(fl, now)
 	}
 	return fl.turn.upstream
 }

@@ -123,6 +123,8 @@ func TestLaterUpstreamsSeeNoNamesWhileTheFirstWorks(t *testing.T) {
 func TestSilentUpstreamIsSkippedUntilItReplies(t *testing.T) {
 	runListed(t, "", []func(query){silent, denying}, func(w *testbed) {
 		w.wantAddr("git.office.test.", "", 5*time.Second)
+		w.wantAddr("wiki.office.test.", "", 5*time.Second)
+		w.wantAddr("mail.office.test.", "", 210*time.Millisecond)
 		w.ups[0].queries()
 		w.ups[1].set(public)
 
@@ -177,7 +179,8 @@ func TestDeniedNameRevivesASkippedUpstream(t *testing.T) {
 
 	runListed(t, "", []func(query){first, denying}, func(w *testbed) {
 		w.wantAddr("a.example.org.", "", 5*time.Second)
-		w.wantAddr("b.example.org.", "", time.Second) // it uses up the probe
+		w.wantAddr("b.example.org.", "", 5*time.Second)
+		w.wantAddr("c.example.org.", "", time.Second) // it uses up the probe
 		w.resolve("git.office.test.", mdns.TypeA)
 		time.Sleep(10 * time.Millisecond)
 		w.wantAddr("wiki.office.test.", officeAddr, time.Second)

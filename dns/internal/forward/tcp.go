@@ -4,7 +4,9 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
+	"os"
 	"slices"
 	"time"
 )
@@ -148,23 +150,23 @@ func (s *tcpClient) runTCPReader() {
 		case <-s.up.ctx.Done():
 			return
 		case uc := <-s.conns:
-			s.readTCPReplies(uc)
+			timedOut := errors.Is(s.readTCPReplies(uc), os.ErrDeadlineExceeded)
 			for _, x := range s.f.closeUpstreamConn(uc) {
-				s.resendOrFail(x)
+				s.resendOrFail(x, timedOut)
 			}
 		}
 	}
 }
 
 // readTCPReplies reads from uc until it fails.
-func (s *tcpClient) readTCPReplies(uc *upstreamConn) {
+func (s *tcpClient) readTCPReplies(uc *upstreamConn) error {
 	in := bufio.NewReader(uc.conn)
 	var buf []byte
 	var r reply
 	for {
 		var length [2]byte
 		if _, err := io.ReadFull(in, length[:]); err != nil {
-			return
+			return err
 		}
 
 		n := int(binary.BigEndian.Uint16(length[:]))
@@ -173,7 +175,7 @@ func (s *tcpClient) readTCPReplies(uc *upstreamConn) {
 		}
 
 		if _, err := io.ReadFull(in, buf[:n]); err != nil {
-			return
+			return err
 		}
 
 		s.f.receiveReply(uc, buf[:n], &r)
@@ -183,9 +185,15 @@ func (s *tcpClient) readTCPReplies(uc *upstreamConn) {
 
 // resendOrFail retries on a new connection if the last one has carried a reply. An upstream may close a connection as
 // idle while a query is in transit, or after a fixed number of queries.
-func (s *tcpClient) resendOrFail(x *exchange) {
+func (s *tcpClient) resendOrFail(x *exchange, timedOut bool) {
 	s.f.mu.Lock()
 	again := !x.done && x.conn.replied
+	if timedOut {
+		// An earlier name may have blocked the connection. That ends no other name's turn, and a name that nobody waits
+		// for must not block the next connection too.
+		fl := x.flight
+		again = !x.done && fl.state == flightOpen && (x.conn.replied || fl.turn.upstream == x.to)
+	}
 	if again {
 		delete(x.conn.pending, x.id)
 	}

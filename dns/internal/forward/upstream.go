@@ -24,8 +24,8 @@ const (
 type upstream struct {
 	addr    netip.AddrPort
 	sockets []*udpSlot
-	tcp     []*tcpClient // several only with Config.ForceTCP
-	// For names that UDP left unanswered, which would block tcp at a server that replies in order.
+	tcp     []*tcpClient // several only with Config.ForceTCP or use-vc
+	// For names that UDP left unanswered, which would block tcp at a server that replies in order, and health checks.
 	spareTCP *tcpClient
 	ctx      context.Context // ends when it is removed, or with Close
 	stop     context.CancelFunc
@@ -38,10 +38,8 @@ type upstream struct {
 	nextProbe       time.Duration // when it is queried even though another upstream is better
 	backoff         retry.Backoff // between probes while it does not answer
 
-	// For OrderListed, where an error reply is a sign of life too.
-	quiet      bool // it was queried after its last reply
-	quietSince time.Duration
-	nextTurn   time.Duration // when it is tried even though it is skipped
+	silence      silence
+	lastAnswered []byte // key of the last question that it answered; nil: none
 
 	ednsWorksUntil time.Duration // ednsMemory after its last answer to a query with EDNS; 0: it has given none
 	noEDNSUntil    time.Duration // until then, queries start without EDNS
@@ -57,18 +55,18 @@ func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 	u.ctx, u.stop = context.WithCancel(f.ctx)
 
 	clients := 1
-	if f.cfg.ForceTCP && f.cfg.TLS == nil {
+	if (f.cfg.ForceTCP || f.options.useTCP) && f.cfg.TLS == nil {
 		clients = forcedTCPClients
 	}
 	for range clients {
 		u.tcp = append(u.tcp, f.startTCPClient(u))
 	}
 
+	u.spareTCP = f.startTCPClient(u)
 	if f.cfg.onlyTCP() {
 		return u
 	}
 
-	u.spareTCP = f.startTCPClient(u)
 	for range f.cfg.Sockets {
 		s := &udpSlot{f: f, up: u}
 		u.sockets = append(u.sockets, s)
@@ -119,9 +117,6 @@ func (f *Forwarder) setUpstreams(addrs []netip.AddrPort) (changed bool) {
 // noteQuery records that a query is being sent.
 func (u *upstream) noteQuery(now time.Duration) {
 	u.asked++
-	if !u.quiet {
-		u.quiet, u.quietSince = true, now
-	}
 
 	switch {
 	case !u.unanswered:
