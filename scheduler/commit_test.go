@@ -2,7 +2,11 @@ package scheduler
 
 import (
 	"errors"
+	"fmt"
+	"runtime"
 	"testing"
+
+	"github.com/clusterparts/clusterparts"
 )
 
 // A plan from another State, whatever its version, or from no State binds nothing.
@@ -63,5 +67,38 @@ func TestCommitEditedPlan(t *testing.T) {
 	b, _ := s.Pod(PodRef{"d", "b"})
 	if a.Node != "" || b.Node != "n" || s.Stats().Pending != 1 {
 		t.Errorf("a on %q, b on %q, %+v", a.Node, b.Node, s.Stats())
+	}
+}
+
+// Each set of a large cluster has a soft spread of its own, and its pods are checked again before they are bound.
+func TestFitsOfASoftSpreadTakesNoPassOverAllNodes(t *testing.T) {
+	const nodes, pods = 5000, 20
+	s := newTestState(t)
+	for i := range nodes {
+		name := fmt.Sprint("n", i)
+		must(t, s.SetNode(Node{Name: name, Labels: clusterparts.Labels{"host": name}}))
+	}
+
+	for i := range pods {
+		p := Pod{Namespace: "d", Name: fmt.Sprint("p", i), Node: "n1", Labels: clusterparts.Labels{"set": fmt.Sprint(i)}}
+		same, err := clusterparts.NewSelector(p.Labels)
+		must(t, err)
+
+		p.Spread = []Spread{{MaxSkew: 1, TopologyKey: "host", Selector: same, Soft: true}}
+		must(t, s.SetPod(p))
+	}
+	s.Fits(PodRef{"d", "p0"}) // it brings the State up to date
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for i := range pods {
+		if !s.Fits(PodRef{"d", fmt.Sprint("p", i)}) {
+			t.Errorf("p%d does not fit", i)
+		}
+	}
+	runtime.ReadMemStats(&after)
+
+	if perPod := (after.TotalAlloc - before.TotalAlloc) / pods; perPod > nodes {
+		t.Errorf("a check allocates %d bytes among %d nodes", perPod, nodes)
 	}
 }

@@ -16,10 +16,16 @@ func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
 
 func (e *Engine) filterWithoutFallback(tmpl Template, n *Node) Refusal {
 	var c *equivalenceClass
-	if e.DependsOnOtherPods(tmpl) {
+	if e.mayBeRejectedForOtherPods(tmpl) { // a class costs a pass over all nodes
 		c = e.classFor(tmpl)
 	}
 	return e.runFilters(tmpl.Spec, c, n)
+}
+
+func (e *Engine) mayBeRejectedForOtherPods(tmpl Template) bool {
+	isRequired := func(c podConstraint) bool { return c.kind != softSpread && c.kind != preferredAffinity }
+	return slices.ContainsFunc(tmpl.Spec.constraints, isRequired) ||
+		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0
 }
 
 // runFilters returns the first filter failure on a node, or the zero value if the pod fits. If c is nil, inter-pod
