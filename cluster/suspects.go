@@ -24,11 +24,16 @@ func (s *server) wireSuspicion() {
 		Node:    s.name,
 		Port:    s.addr.Port(),
 		Network: s.cfg.Network,
-		Timeout: s.timings.Probe,
+		Timings: s.timings,
 		Peers:   s.peers,
 		Members: s.Members,
 		Caches:  s.caches.Load,
-		Misses:  func(worker string) bool { return s.dispatcher != nil && s.dispatcher.Misses(worker) },
+		DoubtWorker: func(worker string) suspicion.Doubt {
+			if s.dispatcher == nil {
+				return suspicion.NoDoubt
+			}
+			return s.dispatcher.Doubt(worker)
+		},
 		Publish: func(suspects []string) {
 			s.log.Debug("the suspected nodes have changed", "suspects", suspects)
 			s.avoidSuspects(suspects)

@@ -174,11 +174,7 @@ func TestWorkersOfALargeClusterOnlyRenewTheirLeases(t *testing.T) {
 	}
 
 	simulateSuspects(t, 2, configure, func(s *simulation) {
-		for i := range 250 {
-			must(s.Node("n1").Nodes.Put(s.ctx, fmt.Sprint("absent-", i), cluster.NodeInfo{}))(s.t)
-		}
-
-		time.Sleep(10 * time.Second)
+		s.addAbsentNodes(250)
 		writes.Store(0)
 		time.Sleep(time.Minute)
 		if n := writes.Load(); n > 22 { // 16 renewals, and 6 comparisons of clocks

@@ -19,8 +19,13 @@ import (
 
 const (
 	// A server may lose all its workers at once.
-	maxProbesInFlight  = 128
-	maxProbesPerSecond = 200 // that repeat an earlier one
+	maxProbesPerTimeout = 128
+	maxProbesPerSecond  = 200 // that repeat an earlier one
+
+	// These are in units of Config.Timeout.
+	probePause    = 2
+	maxProbePause = 60 // a Failover
+	slowMemory    = 20 // outlasts the time between two renewals, each of which makes a slow link silent anew
 
 	// MaxSuspects bounds what is sent to each node. With more, some stay in use until their leases end.
 	MaxSuspects = 512
@@ -28,14 +33,29 @@ const (
 	publishInterval = 100 * time.Millisecond // so that the failure of a rack makes few updates
 )
 
+// Doubt is a reason to probe a node.
+type Doubt uint8
+
+// The doubts.
+const (
+	NoDoubt Doubt = iota
+	// MayBeGone is of a node whose process may have stopped. Its machine may be turned off at any moment, so it is
+	// probed at a steady pace.
+	MayBeGone
+	// MayBeSlow is of a connection that is silent. Either end may be overloaded, so each response to a probe doubles
+	// the pause before the next.
+	MayBeSlow
+)
+
 // Config is what a detector needs of its node. Its functions must not block.
 type Config struct {
 	Network clusterparts.Network
 	Timeout time.Duration // of a probe
 
-	// Doubt reports whether there is a reason to probe a node now, and returns a TCP address on the node's machine. It
-	// is called concurrently.
-	Doubt func(node string) (addr string, isDoubted bool)
+	// Doubt returns the reason to probe a node now, and a TCP address on the node's machine. It is called concurrently.
+	Doubt func(node string) (addr string, doubt Doubt)
+	// Slack returns the cluster's timing.Timings.Slack, which lengthens the pauses between probes and between updates.
+	Slack func() time.Duration
 	// Publish gets the sorted names of the suspects after each change, and may keep them.
 	Publish func(suspects []string)
 }
@@ -44,9 +64,9 @@ type Config struct {
 // while another node reports it. A rejected connection is a response: the machine runs, and so may its pods. An idle
 // detector does nothing. It is safe for concurrent use.
 type Detector struct {
-	cfg      Config
-	wake     chan struct{}
-	inFlight chan struct{}
+	cfg   Config
+	wake  chan struct{}
+	turns chan struct{} // of the probes that have begun within the last Timeout
 
 	mu      sync.Mutex
 	pending map[string]bool // the nodes that Check has named
@@ -62,12 +82,12 @@ type report struct {
 // NewDetector returns a detector that does nothing until Run is called.
 func NewDetector(cfg Config) *Detector {
 	return &Detector{
-		cfg:      cfg,
-		wake:     make(chan struct{}, 1),
-		inFlight: make(chan struct{}, maxProbesInFlight),
-		pending:  map[string]bool{},
-		probed:   map[string]bool{},
-		reports:  map[string]report{},
+		cfg:     cfg,
+		wake:    make(chan struct{}, 1),
+		turns:   make(chan struct{}, maxProbesPerTimeout),
+		pending: map[string]bool{},
+		probed:  map[string]bool{},
+		reports: map[string]report{},
 	}
 }
 
@@ -136,7 +156,7 @@ func (d *Detector) Run(ctx context.Context) {
 		}
 
 		for _, node := range d.takePending() {
-			if _, isDoubted := d.cfg.Doubt(node); isDoubted {
+			if _, doubt := d.cfg.Doubt(node); doubt != NoDoubt {
 				d.change(func() { d.probed[node] = false })
 				probes.Go(func() { d.probeWhileDoubted(ctx, node) })
 			}
@@ -145,7 +165,7 @@ func (d *Detector) Run(ctx context.Context) {
 		if suspects := d.listSuspects(); !slices.Equal(suspects, published) {
 			published = suspects
 			d.cfg.Publish(suspects)
-			retry.Sleep(ctx, publishInterval)
+			retry.Sleep(ctx, publishInterval+d.cfg.Slack()/4) // each update goes to all workers
 		}
 	}
 }
@@ -189,23 +209,37 @@ func (d *Detector) stopExpiries() {
 	}
 }
 
+// probeWhileDoubted looks at the doubt more often than it probes, so that a suspicion ends with its doubt.
 func (d *Detector) probeWhileDoubted(ctx context.Context, node string) {
 	defer d.change(func() { delete(d.probed, node) })
 
-	for addr, isDoubted := d.cfg.Doubt(node); isDoubted; addr, isDoubted = d.cfg.Doubt(node) {
-		isSilent := d.probeMachine(ctx, addr)
-		if _, isStillDoubted := d.cfg.Doubt(node); !isStillDoubted {
+	unit := d.cfg.Timeout
+	slowPause := retry.Backoff{First: probePause * unit, Max: maxProbePause * unit}
+	var due, slowDue time.Time
+
+	for ; ctx.Err() == nil; retry.Sleep(ctx, probePause*unit) {
+		_, doubt := d.cfg.Doubt(node)
+		switch now := time.Now(); {
+		case doubt == NoDoubt && now.After(slowDue.Add(slowMemory*unit)):
 			return
+		case doubt == NoDoubt: // it was slow a moment ago, so its pause is kept for the next doubt
+			d.setSilent(node, false)
+			continue
+		case now.Before(due), doubt == MayBeSlow && now.Before(slowDue):
+			continue
 		}
 
-		if !retry.Sleep(ctx, d.recordProbe(node, isSilent)) {
-			return
+		isSilent := d.probeMachine(ctx, node)
+		d.setSilent(node, isSilent)
+		due = time.Now().Add(d.steadyPause())
+
+		if doubt == MayBeSlow && !isSilent {
+			slowDue = time.Now().Add(slowPause.Next())
 		}
 	}
 }
 
-// recordProbe returns the pause before the node's next probe.
-func (d *Detector) recordProbe(node string, isSilent bool) time.Duration {
+func (d *Detector) setSilent(node string, isSilent bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -213,16 +247,29 @@ func (d *Detector) recordProbe(node string, isSilent bool) time.Duration {
 		d.probed[node] = isSilent
 		chans.Signal(d.wake)
 	}
-
-	return max(2*d.cfg.Timeout, time.Duration(len(d.probed))*time.Second/maxProbesPerSecond)
 }
 
-// probeMachine begins its timeout only with its turn, so that waiting is not taken for silence.
-func (d *Detector) probeMachine(ctx context.Context, addr string) (isSilent bool) {
+// steadyPause bounds the probes that one server sends, and those that it gets from all its workers.
+func (d *Detector) steadyPause() time.Duration {
+	pause := probePause*d.cfg.Timeout + d.cfg.Slack()
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return max(pause, time.Duration(len(d.probed))*time.Second/maxProbesPerSecond)
+}
+
+// probeMachine begins its timeout only with its turn, so that waiting is not taken for silence. A turn lasts the whole
+// timeout, or quick responses would let a slow server dial thousands of its workers at once.
+func (d *Detector) probeMachine(ctx context.Context, node string) (isSilent bool) {
 	select {
-	case d.inFlight <- struct{}{}:
-		defer func() { <-d.inFlight }()
+	case d.turns <- struct{}{}:
+		time.AfterFunc(d.cfg.Timeout, func() { <-d.turns })
 	case <-ctx.Done():
+		return false
+	}
+
+	addr, doubt := d.cfg.Doubt(node)
+	if doubt == NoDoubt {
 		return false
 	}
 
@@ -234,7 +281,8 @@ func (d *Detector) probeMachine(ctx context.Context, addr string) (isSilent bool
 		conn.Close()
 	}
 
-	return IsSilence(err)
+	_, doubt = d.cfg.Doubt(node)
+	return IsSilence(err) && doubt != NoDoubt
 }
 
 // IsSilence reports whether a connection has failed for want of any response, and not by a rejection or a failure on

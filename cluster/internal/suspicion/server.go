@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -33,14 +34,14 @@ type ServerConfig struct {
 	Node    string
 	Port    uint16 // this server's, which a firewall is likely to admit on workers too
 	Network clusterparts.Network
-	Timeout time.Duration // of a probe
+	Timings timing.Timings
 	Peers   *peer.Endpoint
 	Members *membership.Members // nil without gossip
 	Caches  func() *view.View   // not nil from Run on
 
-	// Misses reports whether this server's connection to a worker is silent or has ended. Call Check when it may have
-	// become true.
-	Misses func(worker string) bool
+	// DoubtWorker reports whether this server's connection to a worker is silent or has ended. Call Check when a doubt
+	// may have begun.
+	DoubtWorker func(worker string) Doubt
 	// Publish is as in [Config].
 	Publish func(suspects []string)
 	// CountNodes gets the number of nodes whenever it may have changed.
@@ -74,7 +75,8 @@ func NewServer(cfg ServerConfig) *Server {
 	}
 	s.Detector = NewDetector(Config{
 		Network: cfg.Network,
-		Timeout: cfg.Timeout,
+		Timeout: cfg.Timings.Probe,
+		Slack:   func() time.Duration { return cfg.Timings.Slack(cfg.Caches().Nodes.Len()) },
 		Doubt:   s.doubtNode,
 		Publish: func(suspects []string) {
 			cfg.Publish(suspects)
@@ -84,12 +86,12 @@ func NewServer(cfg ServerConfig) *Server {
 	return s
 }
 
-func (s *Server) doubtNode(node string) (addr string, isDoubted bool) {
+func (s *Server) doubtNode(node string) (addr string, _ Doubt) {
 	v := s.cfg.Caches()
 	row, exists := v.Nodes.Get(node)
 	status := &row.Value.Status
 	if !exists || node == s.cfg.Node || !status.Addr.Addr().IsValid() {
-		return "", false
+		return "", NoDoubt
 	}
 
 	// A node that is gone for good must cost nothing. One that is Down stays in doubt, since other nodes may not have
@@ -97,14 +99,23 @@ func (s *Server) doubtNode(node string) (addr string, isDoubted bool) {
 	isGone := !status.State.HasLease() && status.State != state.Down
 	isReady := func(pod table.Row[*workload.Pod]) bool { return pod.Value.Status.Ready }
 	if isGone && !slices.ContainsFunc(v.Pods.By(workload.ByNode, node), isReady) {
-		return "", false
+		return "", NoDoubt
 	}
 
-	isAway := status.State == state.Away
+	addr = status.Addr.String()
 	if status.Worker {
-		return netip.AddrPortFrom(status.Addr.Addr(), s.cfg.Port).String(), isAway || s.cfg.Misses(node)
+		addr = netip.AddrPortFrom(status.Addr.Addr(), s.cfg.Port).String()
 	}
-	return status.Addr.String(), isAway || s.gossipDoubts(node)
+
+	switch {
+	case status.State == state.Away:
+		return addr, MayBeGone
+	case status.Worker:
+		return addr, s.cfg.DoubtWorker(node)
+	case s.gossipDoubts(node): // it does not tell slow from stopped, and only the few servers probe for it
+		return addr, MayBeGone
+	}
+	return "", NoDoubt
 }
 
 func (s *Server) gossipDoubts(node string) bool {
@@ -165,7 +176,7 @@ func (s *Server) followGossip(ctx context.Context) error {
 
 // refreshInterval is how often a report is repeated. A report expires unless it is, so one that is lost needs no
 // other remedy, and neither does the death of its sender.
-func (s *Server) refreshInterval() time.Duration { return 4 * s.cfg.Timeout }
+func (s *Server) refreshInterval() time.Duration { return 4 * s.cfg.Timings.Probe }
 
 func (s *Server) reportWorkers(ctx context.Context, v *view.View) error {
 	var workers []string
@@ -244,7 +255,7 @@ func (s *Server) Accept(from string, args json.RawMessage) (func(context.Context
 	if err := json.Unmarshal(args, &lifetime); err != nil {
 		return nil, err
 	}
-	lifetime = max(lifetime, s.cfg.Timeout)
+	lifetime = max(lifetime, s.cfg.Timings.Probe)
 	number := s.accepted.Add(1)
 
 	return func(_ context.Context, c *peer.Conn) error {

@@ -29,6 +29,14 @@ func (t Timings) PingAfter(isOften bool) time.Duration {
 	return max(3*t.Probe, t.WorkerLease()/WorkerRenewals+t.Probe/2)
 }
 
+// Slack is how much longer a cluster of so many nodes waits before it checks a silence, or tries again. Its workers are
+// then too many to do so at the pace of a few: with a millisecond for each, they make at most 1,000 attempts a second.
+// It grows in steps, since all workers are told of a change. Beyond a worker's lease, that lease has decided.
+func (t Timings) Slack(nodes int) time.Duration {
+	const step = 500 // nodes
+	return min(time.Duration(nodes/step*step)*time.Millisecond, t.WorkerLease())
+}
+
 // For returns the timings of a node with that Failover.
 func For(failover time.Duration) Timings {
 	return Timings{

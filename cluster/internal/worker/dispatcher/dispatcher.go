@@ -52,7 +52,7 @@ type Config struct {
 	JudgeClock func(worker string, shown time.Time) string
 	// FindAddon returns what serves workers under that name, or nil.
 	FindAddon func(name string) func(ctx context.Context, worker string, c net.Conn)
-	// CheckWorker is called when [Dispatcher.Misses] may have become true. It must not block.
+	// CheckWorker is called when a [Dispatcher.Doubt] may have begun. It must not block.
 	CheckWorker func(worker string)
 
 	// These are as in cluster.WorkerRules.
@@ -76,6 +76,7 @@ type Dispatcher struct {
 	otherServers    serverLinks
 	lastTurnedAway  atomic.Pointer[time.Time] // a worker, for lack of time
 	pingsOften      atomic.Bool
+	slack           atomic.Int64 // a time.Duration
 
 	mu       sync.Mutex
 	sessions map[string]*session

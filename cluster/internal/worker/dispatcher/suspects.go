@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/suspicion"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/link"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -23,10 +24,11 @@ func (d *Dispatcher) SetSuspects(suspects []string) {
 	d.notifyWorkers()
 }
 
-// SetNodeCount adapts the workers' pings to the size of the cluster.
+// SetNodeCount adapts the workers' pings and retries to the size of the cluster.
 func (d *Dispatcher) SetNodeCount(nodes int) {
-	pingsOften := nodes <= maxPingedNodes
-	if d.pingsOften.Swap(pingsOften) == pingsOften {
+	pingsOften, slack := nodes <= maxPingedNodes, int64(d.cfg.Timings.Slack(nodes))
+	hadPingsOften, oldSlack := d.pingsOften.Swap(pingsOften), d.slack.Swap(slack)
+	if hadPingsOften == pingsOften && oldSlack == slack {
 		return
 	}
 
@@ -45,7 +47,8 @@ func (d *Dispatcher) notifyWorkers() {
 
 // encodeNotice needs mu.
 func (d *Dispatcher) encodeNotice() []byte {
-	data, _ := json.Marshal(workerapi.Notice{Suspects: d.suspects, PingOften: d.pingsOften.Load()}) // plain fields
+	notice := workerapi.Notice{Suspects: d.suspects, PingOften: d.pingsOften.Load(), Slack: time.Duration(d.slack.Load())}
+	data, _ := json.Marshal(notice) // plain fields
 	return data
 }
 
@@ -53,24 +56,32 @@ func (s *session) newPings() *link.Pings {
 	t := s.row.Timings
 	return &link.Pings{
 		// Later than the worker's own ping, which serves both ends.
-		After:   func() time.Duration { return t.PingAfter(s.pingsOften.Load()) + t.Probe/2 },
+		After: func() time.Duration {
+			return t.PingAfter(s.pingsOften.Load()) + time.Duration(s.slack.Load()) + t.Probe/2
+		},
 		Timeout: t.Probe,
 		Silent:  func() { s.cfg.CheckWorker(s.worker) },
 	}
 }
 
-// Misses reports whether a worker's connection to this server is silent or has ended, and the worker has not moved to
+// Doubt reports whether a worker's connection to this server is silent or has ended, unless the worker has moved to
 // another server.
-func (d *Dispatcher) Misses(worker string) bool {
+func (d *Dispatcher) Doubt(worker string) suspicion.Doubt {
 	d.mu.Lock()
 	s := d.sessions[worker]
 	wasConnected := d.accounts[worker] != nil
 	d.mu.Unlock()
 
 	if !wasConnected || s != nil && !s.link.IsSilent() {
-		return false
+		return suspicion.NoDoubt
 	}
 
 	lease, _ := d.cfg.Store.Get(context.Background(), schema.Leases+worker, raftstore.Local())
-	return len(lease.Value) == 0 || string(lease.Value) == d.cfg.Server
+	switch {
+	case len(lease.Value) > 0 && string(lease.Value) != d.cfg.Server:
+		return suspicion.NoDoubt
+	case s != nil:
+		return suspicion.MayBeSlow
+	}
+	return suspicion.MayBeGone
 }

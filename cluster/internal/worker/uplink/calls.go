@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"time"
 
@@ -27,7 +28,7 @@ func Call[Args, Result any](
 	return callWithin(ctx, u, 0, m, args)
 }
 
-// callWithin leaves a server that has not answered within patience, unless that is 0.
+// callWithin replaces a server that has not answered within patience, unless that is 0.
 func callWithin[Args, Result any](
 	ctx context.Context, u *Uplink, patience time.Duration, m workerapi.Method[Args, Result], args Args,
 ) (r Result, _ error) {
@@ -67,16 +68,55 @@ func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) 
 	silence := time.AfterFunc(patience, func() {
 		for limit := time.Now().Add(2 * patience); ; {
 			left := min(patience-time.Since(*cmp.Or(c.fedAt.Load(), new(time.Time))), time.Until(limit))
-			if left <= 0 {
-				c.End(errSilent)
-			}
 			if left <= 0 || !retry.Sleep(answered, left) {
-				return
+				break
 			}
+		}
+
+		select {
+		case c.overdue <- answered:
+		case <-answered.Done():
 		}
 	})
 
 	return func() { silence.Stop(); answer() }
+}
+
+// attempt is the result of connectToServer.
+type attempt struct {
+	c   *connection
+	err error
+}
+
+// replaceIfSilent ends c when a call is overdue, and returns the attempt that is to follow it. It returns the zero
+// value if ctx ends first.
+//
+// The worker keeps c while it connects to another server, and stays if the response comes first. Under overload every
+// server is slow: a worker that had left would lose its lease in the queue for a handshake, and then add the writes of
+// a new session to the load.
+func (u *Uplink) replaceIfSilent(ctx context.Context, c *connection) attempt {
+	for {
+		select {
+		case answered := <-c.overdue:
+			if next := u.seekServer(answered); next.err == nil || answered.Err() == nil {
+				c.End(errSilent)
+				return next
+			}
+		case <-ctx.Done():
+			return attempt{}
+		}
+	}
+}
+
+// seekServer tries once, and in a large cluster for its slack, since the queues there are longer.
+func (u *Uplink) seekServer(ctx context.Context) attempt {
+	limit := time.Now().Add(u.suspects.slack())
+	for pause := (retry.Backoff{First: u.timings.Heartbeat, Max: u.timings.Lease}); ; {
+		c, err := u.connectToServer(ctx)
+		if err == nil || !time.Now().Before(limit) || !retry.Sleep(ctx, rand.N(pause.Next())) {
+			return attempt{c, err}
+		}
+	}
 }
 
 var errSilent = errors.New("the server does not answer, or has no majority")

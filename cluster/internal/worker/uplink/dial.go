@@ -79,7 +79,7 @@ func Greet(ctx context.Context, cfg Config) workerapi.Welcome {
 
 // connectToServer never returns nil: with a refusal the connection has its Welcome.
 func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
-	c := &connection{}
+	c := &connection{overdue: make(chan context.Context)}
 	nearest, err := u.dialNearest(ctx)
 	if err != nil {
 		return c, err

@@ -30,13 +30,14 @@ func (u *Uplink) newDetector() *suspicion.Detector {
 		Network: u.cfg.Network,
 		Timeout: u.timings.Probe,
 		Doubt:   u.suspects.doubtServer,
+		Slack:   u.suspects.slack,
 		Publish: u.cfg.SetSuspects,
 	})
 }
 
 func (u *Uplink) newPings(c *connection) *link.Pings {
 	return &link.Pings{
-		After:   func() time.Duration { return u.timings.PingAfter(c.pingsOften.Load()) },
+		After:   func() time.Duration { return u.timings.PingAfter(c.pingsOften.Load()) + u.suspects.slack() },
 		Timeout: u.timings.Probe,
 		Silent:  func() { u.suspects.detector.Check(c.Server) },
 	}
@@ -67,13 +68,20 @@ func (s *suspects) keepFor(c *connection, lifetime time.Duration) {
 	}
 }
 
-func (s *suspects) doubtServer(node string) (addr string, isDoubted bool) {
+// slack outlasts the connection that has brought it, since the retries need it most.
+func (s *suspects) slack() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.notice.Slack
+}
+
+func (s *suspects) doubtServer(node string) (addr string, _ suspicion.Doubt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	isStale := !s.staleAt.IsZero() && time.Now().After(s.staleAt)
-	if s.source == nil || s.source.Server != node || isStale {
-		return "", false
+	if s.source == nil || s.source.Server != node || isStale || !s.source.IsSilent() {
+		return "", suspicion.NoDoubt
 	}
-	return s.source.addr, s.source.IsSilent()
+	return s.source.addr, suspicion.MayBeSlow
 }

@@ -70,7 +70,7 @@ type Uplink struct {
 	fed      watch.Revision // by a server, and not from the disk
 	promised watch.Revision // the share is sure to reach it
 	scope    scope
-	shunned  map[string]bool // the addresses that have failed lately; only Run uses it
+	shunned  map[string]bool // the addresses that have failed lately; one goroutine of Run uses it at a time
 	twin     twinNotice
 	suspects suspects
 	process  atomic.Pointer[workerapi.Process]
@@ -87,6 +87,7 @@ type connection struct {
 	addr       string // as dialed
 	fedAt      atomic.Pointer[time.Time]
 	pingsOften atomic.Bool
+	overdue    chan context.Context // of a call that has waited too long; it ends with that call
 }
 
 // ErrRestored ends a worker whose revisions mean nothing to its servers. Its journal has to go.
@@ -118,16 +119,17 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 		fault = u.presentToken(ctx)
 	}
 
-	// The longest pause is within the lease that a new leader gives. A shorter one has thousands crowd the servers
-	// while those load.
-	for pause := (retry.Backoff{
-		First: u.timings.Heartbeat / 2,
-		Max:   min(u.timings.Lease, 10*time.Second),
-	}); fault == nil; {
+	var next attempt // made while the last connection was still in use
+	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2}); fault == nil; {
 		began := time.Now()
-		c, err := u.connectToServer(ctx)
+		if next.c == nil {
+			next.c, next.err = u.connectToServer(ctx)
+		}
+
+		c, err := next.c, next.err
+		next = attempt{}
 		if err == nil {
-			err = u.useConnection(ctx, c)
+			err = u.useConnection(ctx, c, &next)
 		} else if u.cfg.CutOff != nil {
 			u.cfg.CutOff()
 		}
@@ -136,7 +138,11 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 		if c.Link != nil && time.Since(began) > u.timings.Lease {
 			pause.Reset()
 		}
-		if fault == nil && !retry.Sleep(ctx, rand.N(pause.Next())) {
+
+		// Without the slack, the longest pause is within the lease that a new leader gives. With it, the pause is still
+		// below the Failover for which that leader waits for the next worker to return.
+		pause.Max = min(u.timings.Lease, 10*time.Second) + min(u.suspects.slack(), u.timings.WorkerLease())
+		if fault == nil && next.c == nil && !retry.Sleep(ctx, rand.N(pause.Next())) {
 			// So the workers of a dead server do not come all at once.
 			break
 		}
@@ -188,7 +194,8 @@ func (u *Uplink) noteFailure(err error) {
 	}
 }
 
-func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
+// useConnection sets next if it has tried to replace the connection.
+func (u *Uplink) useConnection(ctx context.Context, c *connection, next *attempt) error {
 	if u.Cluster() != c.Cluster {
 		if u.cfg.Share.Revision() > 0 {
 			c.End(ErrRestored)
@@ -209,6 +216,7 @@ func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
 	stream := c.Open(workerapi.Feed)
 	wg.Go(func() { c.End(u.followFeed(c, stream, &applied)) })
 	wg.Go(func() { c.End(u.confirmProgress(ctx, stream, &applied)) })
+	wg.Go(func() { *next = u.replaceIfSilent(ctx, c) })
 	u.current.Set(c)
 	defer u.current.Set(nil)
 	defer u.suspects.keepFor(c, u.timings.Failover) // by then the leases of dead nodes have ended

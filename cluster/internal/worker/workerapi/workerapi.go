@@ -47,8 +47,9 @@ type Welcome struct {
 
 // Notice is what a server sends when a link begins, and whenever it changes. A server of v0.5.0 sends none.
 type Notice struct {
-	Suspects  []string `json:"suspects,omitempty"`  // the nodes to steer traffic away from
-	PingOften bool     `json:"pingOften,omitempty"` // as in timing.Timings.PingAfter
+	Suspects  []string      `json:"suspects,omitempty"`  // the nodes to steer traffic away from
+	PingOften bool          `json:"pingOften,omitempty"` // as in timing.Timings.PingAfter
+	Slack     time.Duration `json:"slack,omitempty"`     // as in timing.Timings.Slack
 }
 
 // The names of streams.
