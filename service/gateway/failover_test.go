@@ -45,6 +45,32 @@ func TestFailoverDoesNotRepeatWhatMayHaveBeenApplied(t *testing.T) {
 	})
 }
 
+func TestFailoverCountsAgainstTheAttempts(t *testing.T) {
+	for attempts, want := range map[int]int{-1: 1, 2: 3, 5: 6} {
+		inLab(t, func(l *lab) {
+			calls := 0
+			crash := func(http.ResponseWriter, *http.Request) { calls++; panic(http.ErrAbortHandler) }
+			route := gateway.Route{Name: "all", Failover: true, Retry: &gateway.Retry{Attempts: attempts}}
+			for _, host := range []string{"a", "b", "c", "d"} {
+				route.Backends = append(route.Backends, to(l.startBackend(host, crash))...)
+			}
+
+			l.serve(route)
+			l.get("/")
+			expect(l, "calls", calls, want)
+
+			// What never arrived is free, and an endpoint that has failed does not take the other backend's attempt.
+			route.Backends = append(to("a:1"), to(l.startNamed("alive")...)...)
+			if attempts > 0 {
+				route.Backends = append(route.Backends, to("b:8080")...)
+			}
+
+			l.setSpec(gateway.Spec{Routes: []gateway.Route{route}})
+			expect(l, "responses", l.tallyVerdicts(20, "/")["alive"], 20)
+		})
+	}
+}
+
 func TestEndpointThatHangsIsGivenUpOnce(t *testing.T) {
 	inLab(t, func(l *lab) {
 		hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }

@@ -21,7 +21,7 @@ func (x *exchange) forwardRequest() *refusal {
 		return errNoBackend
 	}
 
-	a, mayRepeat, refused := x.callBackend(b, session)
+	a, mayRepeat, refused := x.callBackend(b, session, x.route.backends)
 	for others := x.route.backends; x.route.failover && mayRepeat && refused.status == http.StatusServiceUnavailable; {
 		failed := b.upstream
 		others = slices.DeleteFunc(slices.Clone(others), func(other backend) bool { return other.upstream == failed })
@@ -29,13 +29,13 @@ func (x *exchange) forwardRequest() *refusal {
 		if b == nil {
 			break
 		}
-		a, mayRepeat, refused = x.callBackend(b, nil)
+		a, mayRepeat, refused = x.callBackend(b, nil, others)
 	}
 
 	if x.route.fallback != nil && mayRepeat &&
 		(refused == errNoEndpoint || refused == errNoService || refused == errNoPort) {
 		b = x.route.fallback
-		a, _, refused = x.callBackend(b, nil)
+		a, _, refused = x.callBackend(b, nil, nil)
 	}
 
 	if refused != nil {
@@ -61,8 +61,11 @@ func (x *exchange) forwardRequest() *refusal {
 	return x.relayAnswer(a)
 }
 
-// callBackend returns an answer, or a refusal and whether the request may still go elsewhere.
-func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRepeat bool, refused *refusal) {
+// callBackend returns an answer, or a refusal and whether the request may still go elsewhere. untried is what is
+// left for Route.Failover, including b.
+func (x *exchange) callBackend(
+	b *backend, session *endpoint, untried backendSet,
+) (a *answer, mayRepeat bool, refused *refusal) {
 	header := x.request.Header
 	if r := x.route; (r.failover || r.fallback != nil || r.errorPages != nil) && b.changes != nil {
 		// They are not for the next one.
@@ -75,6 +78,9 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	}
 
 	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
+	c.retries = x.sends
+	c.mayFailOver = x.route.failover &&
+		slices.ContainsFunc(untried, func(other backend) bool { return other.upstream != b.upstream })
 	if x.isGRPC {
 		c.deadline = grpcDeadline(header, x.start)
 	}
@@ -90,12 +96,13 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	}
 
 	a, refused = c.sendWithRetries(x.ctx)
-	x.tries += c.tries
+	x.tries, x.sends = x.tries+c.tries, x.sends+c.sends
 	if c.last != nil {
 		x.endpoint = c.last.addr
 	}
 
-	return a, refused != nil && x.ctx.Err() == nil && c.body.canReplay() &&
+	hasAttempts := c.retry == nil || x.sends <= max(c.retry.Attempts, 0) // they are for all backends together
+	return a, refused != nil && hasAttempts && x.ctx.Err() == nil && c.body.canReplay() &&
 		(c.isIdempotent() || !c.mayBeApplied), refused
 }
 

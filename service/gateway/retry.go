@@ -16,12 +16,12 @@ import (
 //
 // With or without a Retry, a request that certainly did not reach an endpoint goes to the next endpoint. Without a
 // Retry, an idempotent request (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also goes to the next endpoint when its
-// connection breaks or Timeouts.Backend passes, once for each endpoint. Without Timeouts.Backend, the first endpoint
-// that stays silent for the idle timeout is given up in the same way. A request is never sent again once its response
-// has begun for the client, or when its body exceeds Limits.ReplayBytes.
+// connection breaks or Timeouts.Backend passes, once for each endpoint, or twice if its connection had been idle.
+// Without Timeouts.Backend, the first endpoint that stays silent for the idle timeout is given up in the same way. A
+// request is never sent again once its response has begun for the client, or when its body exceeds Limits.ReplayBytes.
 type Retry struct {
-	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge. Each try
-	// prefers an endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
+	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge, at all
+	// backends together. Each try prefers an endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
 	Attempts int
 
 	Statuses []int // of answers that count as failures, 400 to 599
@@ -101,12 +101,15 @@ type call struct {
 	key       uint64        // for ConsistentHash
 	preferred *endpoint     // as long as it has not failed; nil: any
 
+	mayFailOver bool // another backend gets the request after a 503
+
 	tried    []*endpoint
 	stale    []*endpoint // where an old connection has failed
 	declines int
 	last     *endpoint
 	tries    int
 	retries  int // those that count against Retry.Attempts
+	sends    int // the tries that may have been applied, and all hedges
 
 	mayBeApplied bool // by some try
 }
@@ -144,6 +147,9 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		}
 
 		c.last, c.mayBeApplied = result.endpoint, c.mayBeApplied || result.delivery.mayBeApplied()
+		if result.delivery.mayBeApplied() {
+			c.sends++
+		}
 		if !c.isFailure(result) || ctx.Err() != nil {
 			return result.answer, result.refused
 		}
@@ -217,11 +223,13 @@ func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
 		return e
 	}
 
-	return c.acquireWithinBudget()
+	// The attempts that are left are better spent on another backend than on an endpoint that has failed.
+	prefersFailover := c.mayFailOver && failed.refused != nil && failed.refused.status == http.StatusServiceUnavailable
+	return c.acquireWithinBudget(!prefersFailover)
 }
 
 // acquireWithinBudget returns the endpoint for a try that counts against Retry.Attempts, or nil.
-func (c *call) acquireWithinBudget() *endpoint {
+func (c *call) acquireWithinBudget(mayTryAgain bool) *endpoint {
 	u := c.upstream
 	if c.retries >= c.retry.Attempts {
 		return nil
@@ -234,7 +242,7 @@ func (c *call) acquireWithinBudget() *endpoint {
 
 	c.retries++
 	e, _ := c.acquireUntriedEndpoint()
-	if e == nil {
+	if e == nil && mayTryAgain {
 		e, _ = u.acquireEndpoint(c.key, nil)
 	}
 
@@ -270,7 +278,8 @@ func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult
 			if won.Err() != nil {
 				continue
 			}
-			if e := c.acquireWithinBudget(); e != nil {
+			if e := c.acquireWithinBudget(true); e != nil {
+				c.sends++
 				c.countTry(e)
 				startTry(e)
 			}
