@@ -17,7 +17,7 @@ import (
 
 const (
 	gossipNodes    = 10
-	gossipClusters = 5 // concurrent samples: the time to detect a crash depends on the random probe order
+	gossipClusters = 5 // concurrent samples: the time to detect an exit depends on the random probe order
 	gossipJoins    = 6 // repetitions for joining, which is quick
 )
 
@@ -36,12 +36,12 @@ var membershipRows = []row{
 	},
 	{
 		area:   "membership",
-		work:   "10 nodes: one crashes, until all others show it",
+		work:   "10 nodes: one exits, until all others show it",
 		unit:   "ms",
 		peer:   "memberlist 0.6.0",
 		target: ratioAtMost(1.2),
-		ours:   measureGossip(1, openOurs, untilCrashSeen),
-		theirs: measureGossip(1, openMemberlist, untilCrashSeen),
+		ours:   measureGossip(1, openOurs, untilExitSeen),
+		theirs: measureGossip(1, openMemberlist, untilExitSeen),
 	},
 }
 
@@ -49,7 +49,7 @@ var membershipRows = []row{
 type gossipNode interface {
 	seedAddress() string // the address to join at
 	aliveCount() int     // live nodes in its view, including itself
-	crash() error        // stop without notifying the others
+	exit() error         // close its sockets without notifying the others; the machine stays up
 }
 
 // measureGossip repeatedly measures several concurrent clusters, and returns the mean in milliseconds.
@@ -83,23 +83,23 @@ func untilJoined(ctx context.Context, open func(i int, seed string) (gossipNode,
 	from := time.Now()
 	nodes, err := openGossip(ctx, open)
 	took := time.Since(from)
-	return took, errors.Join(err, crashAll(nodes))
+	return took, errors.Join(err, exitAll(nodes))
 }
 
-func untilCrashSeen(ctx context.Context, open func(i int, seed string) (gossipNode, error)) (time.Duration, error) {
+func untilExitSeen(ctx context.Context, open func(i int, seed string) (gossipNode, error)) (time.Duration, error) {
 	nodes, err := openGossip(ctx, open)
 	if err != nil {
-		return 0, errors.Join(err, crashAll(nodes))
+		return 0, errors.Join(err, exitAll(nodes))
 	}
 
 	from := time.Now()
-	err = nodes[gossipNodes-1].crash()
+	err = nodes[gossipNodes-1].exit()
 	if err == nil {
 		err = waitUp(ctx, nodes[:gossipNodes-1], gossipNodes-1)
 	}
 
 	took := time.Since(from)
-	return took, errors.Join(err, crashAll(nodes))
+	return took, errors.Join(err, exitAll(nodes))
 }
 
 // openGossip opens all nodes, one after the other, and waits until each sees all.
@@ -142,9 +142,9 @@ func waitUp(ctx context.Context, nodes []gossipNode, want int) error {
 	return nil
 }
 
-func crashAll(nodes []gossipNode) (err error) {
+func exitAll(nodes []gossipNode) (err error) {
 	for _, n := range nodes {
-		err = errors.Join(err, n.crash())
+		err = errors.Join(err, n.exit())
 	}
 	return err
 }
@@ -161,7 +161,7 @@ func openOurs(i int, seed string) (gossipNode, error) {
 }
 
 func (m ourMember) seedAddress() string { return m.Addr().String() }
-func (m ourMember) crash() error        { return m.Close() }
+func (m ourMember) exit() error         { return m.Close() }
 func (m ourMember) aliveCount() int {
 	s := m.Stats()
 	return s.Alive + s.Suspect
@@ -195,5 +195,5 @@ func (m bareMember) seedAddress() string {
 	n := m.LocalNode()
 	return net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)))
 }
-func (m bareMember) crash() error    { return m.Shutdown() }
+func (m bareMember) exit() error     { return m.Shutdown() }
 func (m bareMember) aliveCount() int { return m.NumMembers() }

@@ -15,10 +15,14 @@ import (
 
 const bareMemberlist, serfAgent = "memberlist 0.6.0", "serf 0.10.4"
 
-// A hundred members in virtual time. All start at once with one seed, then events happen one at a time. All contenders
+// Ten to 128 members in virtual time. All start at once with one seed, then events happen one at a time. All contenders
 // use the timings of our LAN preset. Virtual time is the same on every machine, so most targets against memberlist are
 // absolute. A peer that never converges counts as 180 s. The targets against serf allow only for random variation.
+//
+// A crash is a loss of power: all packets of the machine vanish, which loopback sockets cannot show.
 var virtualRows = []row{
+	inVirtualTime("membership", "life", 10, "one crashes, until all show it",
+		"ms", bareMemberlist, "crash", ratioAtMost(1.2)),
 	inVirtualTime("membership", "life", 100, "cold start: from the first Open until all see all",
 		"ms", bareMemberlist, "cold", figureAtMost(3000)),
 	inVirtualTime("membership", "life", 100, "one joins, until all have its attributes",
