@@ -53,4 +53,9 @@ type Endpoint struct {
 	// Suspected means that the endpoint would be Ready, but the observer suspects its node of being down. A client that
 	// asks for this very endpoint, as by its hostname, still gets it. Suspected is not encoded in JSON.
 	Suspected bool
+
+	// NewlySuspected means that the endpoint would be Ready or Serving, but the observer has just begun to suspect its
+	// node, and may well be wrong. The endpoint takes no new clients, but keeps its UDP flows and the clients that have
+	// affinity to it. NewlySuspected is not encoded in JSON.
+	NewlySuspected bool
 }

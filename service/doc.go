@@ -35,6 +35,6 @@
 // [LoadBalancers] assigns addresses to services of type LoadBalancer, from the pool of their class. LoadBalancers
 // honours spec.loadBalancerIP and MetalLB's annotations for addresses, pools and sharing.
 //
-// None of these types uses a goroutine, a clock or I/O. Only [HostRoutes] queries the operating system, for the ranges
-// that a pool must not overlap.
+// None of these types uses a goroutine or I/O, and only SetSuspects uses a clock. Only [HostRoutes] queries the
+// operating system, for the ranges that a pool must not overlap.
 package service

@@ -54,9 +54,9 @@ type TrackerStats struct {
 // Tracker turns services, pods and nodes into services with endpoint slices, by the rules of Kubernetes' endpoint slice
 // controller. A change to a pod touches only the services that select it, and rewrites one slice of each.
 //
-// A Tracker uses no goroutine, clock or I/O, and the same calls yield the same slices. A Tracker publishes nothing
-// before the first Sync, because its input may be incomplete until then. All methods are safe for concurrent use.
-// Published values are shared and must not be modified.
+// A Tracker uses no goroutine or I/O, and no clock but a timer of SetSuspects. The same calls yield the same slices. A
+// Tracker publishes nothing before the first Sync, because its input may be incomplete until then. All methods are safe
+// for concurrent use. Published values are shared and must not be modified.
 type Tracker struct {
 	cfg TrackerConfig
 
@@ -76,6 +76,7 @@ type Tracker struct {
 
 	suspects     map[string]uint64 // by node, the number of the call of SetSuspects since which it is suspected
 	suspectCalls uint64
+	agedCalls    uint64 // the calls up to this number are older than suspicionGrace
 }
 
 // NewTracker returns an empty tracker. The error joins a *clusterparts.FieldError for each invalid field.

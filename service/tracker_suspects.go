@@ -5,14 +5,22 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 )
 
+// suspicionGrace outlasts a suspicion that the next probe refutes, a second later.
+const suspicionGrace = 1500 * time.Millisecond
+
 // SetSuspects names the nodes that may be down, in place of those of the previous call. [Tracker.Watch] then reports
 // their endpoints as Suspected, and neither ready nor serving, so new connections go to other nodes. Established TCP
-// connections stay, and so do the DNS names of single pods. A wrong suspicion is harmless, so a hint such as one missed
-// probe is enough. Do not name the node that runs the tracker. Unknown names are not an error.
+// connections stay, and so do the DNS names of single pods. Do not name the node that runs the tracker. Unknown names
+// are not an error.
+//
+// UDP flows and clients with affinity do not come back once they have moved. They therefore stay until the node has
+// been suspected for 1.5 s without a break, and its endpoints are NewlySuspected until then. So a suspicion that is
+// soon refuted is harmless, and a hint such as one missed probe is enough.
 //
 // Each port of a service keeps the endpoints of at least half of its nodes. So a service never loses its last endpoint,
 // and a node that suspects most others does not send all its traffic to a few. If too many nodes are suspected, those
@@ -42,7 +50,31 @@ func (t *Tracker) SetSuspects(nodes []string) {
 	}
 	maps.DeleteFunc(changed, func(_ string, hasChanged bool) bool { return !hasChanged })
 
-	for _, v := range t.servicesOn(changed) {
+	t.republishOn(changed)
+
+	if call := t.suspectCalls; len(changed) > 0 && len(t.suspects) > 0 {
+		time.AfterFunc(suspicionGrace, func() { t.endGrace(call) })
+	}
+}
+
+// endGrace ends NewlySuspected for the nodes that have been suspected ever since that call of SetSuspects.
+func (t *Tracker) endGrace(call uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	aged := map[string]bool{}
+	for name, since := range t.suspects {
+		if since > t.agedCalls && since <= call {
+			aged[name] = true
+		}
+	}
+
+	t.agedCalls = max(t.agedCalls, call) // timers may overtake each other
+	t.republishOn(aged)
+}
+
+func (t *Tracker) republishOn(nodes map[string]bool) {
+	for _, v := range t.servicesOn(nodes) {
 		t.publishWithSlices(v, v.listed)
 	}
 }
@@ -96,6 +128,7 @@ func (t *Tracker) avoidSuspects(listed []*clusterparts.EndpointSlice) []*cluster
 		changed.Endpoints = slices.Clone(original.Endpoints)
 		for j, e := range changed.Endpoints {
 			if isAvoided(e) {
+				e.NewlySuspected = (e.Ready || e.Serving) && t.suspects[e.Node] > t.agedCalls
 				e.Suspected, e.Ready, e.Serving = e.Ready, false, false
 				changed.Endpoints[j] = e
 			}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -69,6 +71,46 @@ func TestSuspectsAreAvoided(t *testing.T) {
 			wantTargets(t, tr, c.want)
 		})
 	}
+}
+
+func TestSuspicionIsNewUntilItHasLasted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr := trackerOnNodes(t, "abcdef")
+		draining := webPod(1)
+		draining.Node, draining.Terminating = "b", true
+		must(t, tr.SetPod(draining))
+
+		for i, step := range []struct {
+			suspects string
+			lasts    time.Duration
+			wantNew  string
+		}{
+			{"a", time.Second, "a"},
+			{"", 0, ""},
+			{"a", time.Second, "a"}, // the first one's timer has passed
+			{"ab", time.Second, "b"},
+			{"ab", time.Second, ""},
+			{"abc", 0, "c"},
+			{"", time.Minute, ""},
+			{"a", time.Second, "a"},
+		} {
+			tr.SetSuspects(strings.Split(step.suspects, ""))
+			time.Sleep(step.lasts)
+			synctest.Wait()
+
+			got := ""
+			for _, sl := range tr.get(t, "default/web").Slices {
+				for _, e := range sl.Endpoints {
+					if e.NewlySuspected {
+						got += e.Node
+					}
+				}
+			}
+			if got != step.wantNew {
+				t.Errorf("step %d: %q are newly suspected; want %q", i, got, step.wantNew)
+			}
+		}
+	})
 }
 
 func TestSuspectReturnsWhenTheOthersGo(t *testing.T) {

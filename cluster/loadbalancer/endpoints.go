@@ -48,7 +48,8 @@ func findServingNodes(s *clusterparts.Service) map[string]bool {
 	for _, slice := range s.Slices {
 		for _, endpoint := range slice.Endpoints {
 			// A suspicion may be wrong, and moving an address would break the connections through its node.
-			if isReady := endpoint.Ready || endpoint.Suspected; isReady || endpoint.Serving {
+			isReady := endpoint.Ready || endpoint.Suspected
+			if isReady || endpoint.Serving || endpoint.NewlySuspected {
 				nodes[endpoint.Node] = nodes[endpoint.Node] || isReady
 			}
 		}

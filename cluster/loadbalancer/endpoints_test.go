@@ -51,6 +51,10 @@ func TestSuspicionMovesNoAddress(t *testing.T) {
 		tracker.SetSuspects([]string{"a"})
 		wantNodes(both)
 
+		draining := podOn("a", "10.1.0.1", true)
+		draining.Terminating = true
+		wantNodes(map[string]bool{"a": false, "b": true}, tracker.SetPod(draining))
+
 		wantNodes(map[string]bool{"b": true}, tracker.SetPod(podOn("a", "10.1.0.1", false)))
 		wantNodes(nil, tracker.DeletePod("default/a"), tracker.DeletePod("default/b"))
 	})

@@ -28,6 +28,7 @@ import (
 // ends at all shows that the gateway has read the kernel rightly.
 type gatewayLab struct {
 	*testing.T
+	silence     time.Duration
 	net         *nstest.Net
 	front, back *nstest.Host
 	listener    net.Listener
@@ -63,7 +64,7 @@ func (l *gatewayLab) open(spec gw.Spec) {
 	l.gateway, err = gw.Open(gw.Config{
 		Routes:  routes,
 		Network: l.front,
-		Limits:  gw.Limits{Idle: time.Hour, BackendKeepAlive: time.Hour},
+		Limits:  gw.Limits{Idle: time.Hour, BackendKeepAlive: time.Hour, BackendSilence: l.silence},
 	})
 	l.check(err)
 	l.Cleanup(func() { l.gateway.Close() })
@@ -177,6 +178,63 @@ func TestGatewayLeavesAMachineWithoutPower(t *testing.T) {
 			l.drop("")
 			l.expect("the waiting request", <-result, unavailable)
 		})
+	})
+}
+
+func TestGatewayLeavesAMachineAfterBackendSilence(t *testing.T) {
+	scale.Nightly(t)
+	t.Parallel()
+	forEachBackendVersion(t, func(l *gatewayLab, b gw.Backend) {
+		arrived := make(chan struct{})
+		l.silence = 8 * time.Second
+		l.serve(l.listener, b, func(http.ResponseWriter, *http.Request) {
+			close(arrived)
+			<-l.Context().Done()
+		})
+
+		result := make(chan string)
+		go func() { result <- l.send("POST", "/", 10) }()
+		<-arrived
+		time.Sleep(300 * time.Millisecond) // for the delayed acknowledgement
+		l.drop("")
+		l.expect("the waiting request", <-result, unavailable)
+	})
+}
+
+// The outage is longer than the kernel bears frequent keep-alive probes, and leaves retransmissions far apart.
+func TestGatewayWithoutSilenceLimitOutlastsAnOutage(t *testing.T) {
+	scale.Nightly(t)
+	t.Parallel()
+	forEachBackendVersion(t, func(l *gatewayLab, b gw.Backend) {
+		arrived, healed := make(chan struct{}), make(chan struct{})
+		l.silence = gw.NoTimeout
+		l.client.Timeout = 3 * time.Minute
+		l.serve(l.listener, b, func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/slow" {
+				close(arrived)
+				<-healed
+			}
+		})
+
+		waiting, unacknowledged := make(chan string), make(chan string)
+		go func() { waiting <- l.send("POST", "/slow", 10) }()
+		<-arrived
+		l.expect("beside it", l.send("GET", "/", 0), "200 ")
+		time.Sleep(300 * time.Millisecond) // for the delayed acknowledgement
+
+		l.drop("")
+		if b.TLS == nil { // in HTTP/2 it shares the connection, which keep-alive then leaves alone
+			go func() { unacknowledged <- l.send("POST", "/", 10) }()
+		}
+
+		time.Sleep(30 * time.Second)
+		l.back.Nft("delete table ip dead")
+		if b.TLS == nil {
+			l.expect("the request that was sent during the outage", <-unacknowledged, "200 ")
+		}
+
+		close(healed)
+		l.expect("the waiting request", <-waiting, "200 ")
 	})
 }
 

@@ -85,7 +85,7 @@ func canonical(value any) any {
 		return v
 	case clusterparts.Endpoint:
 		v.Weight = max(v.Weight, 1)
-		v.Suspected = false // one observer's opinion
+		v.Suspected, v.NewlySuspected = false, false // one observer's opinion
 		return v
 	case clusterparts.Namespace:
 		v.Labels = maps.Clone(v.Labels)

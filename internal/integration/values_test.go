@@ -87,7 +87,7 @@ type ownRow struct {
 // are only a part of some Stats.
 var notValues = strings.Fields(`clusterparts.Event dns.View raftstore.Guest service.Allocator
 	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus loop.Eviction
-	raftstore.Histogram`)
+	raftstore.Histogram proxy.Transport`)
 
 type storedType struct {
 	reflect.Type

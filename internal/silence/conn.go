@@ -17,9 +17,9 @@ type Conn struct {
 
 	// Guarded by monitor.mu.
 	sensor       sensor
+	keepAlive    keepAlive
 	isAccepted   bool // the server has sent data, so the connection is not stuck in its backlog
 	awaitsAck    bool // it has written data that may be unacknowledged
-	isTested     bool // the kernel sends it keep-alive probes
 	quietTicks   int  // in a row, with data unacknowledged and nothing heard
 	probesPassed int  // ticks among those in which a dial got a response
 }
@@ -54,6 +54,9 @@ func (c *Conn) Cause() error {
 	return nil
 }
 
+// IsFrom reports whether m has dialed the connection.
+func (c *Conn) IsFrom(m *Monitor) bool { return c.monitor == m }
+
 // NetConn returns the connection that c wraps.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
@@ -78,18 +81,18 @@ func (c *Conn) Unwatch() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	c.setTested(false)
+	c.setKeepAlive(keepAliveOwn)
 	delete(m.conns, c)
 	if m.witness == c {
 		m.witness = nil
 	}
 }
 
-// setTested needs monitor.mu.
-func (c *Conn) setTested(isTested bool) {
-	if c.isTested != isTested {
-		c.isTested = isTested
-		c.sensor.setKeepAlive(isTested)
+// setKeepAlive needs monitor.mu.
+func (c *Conn) setKeepAlive(mode keepAlive) {
+	if c.keepAlive != mode {
+		c.keepAlive = mode
+		c.sensor.setKeepAlive(mode)
 	}
 }
 

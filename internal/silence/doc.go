@@ -6,7 +6,7 @@
 // packets go unacknowledged does it dial the endpoint:
 //
 //	dials         connections                    result
-//	no response   none is acknowledged           the endpoint is silent; after 3.5 s all its connections are aborted
+//	no response   none is acknowledged           the endpoint is silent; after Timeout all its connections are aborted
 //	a response    one is not acknowledged        that connection is aborted, as a firewall has probably forgotten it
 //
 // TCP_USER_TIMEOUT is not used, because it also ends an upload to a server that reads slowly. HTTP/2 pings are not

@@ -38,6 +38,10 @@ type Owner interface {
 type Monitor struct {
 	Owner Owner // required; set before the first use
 
+	// Timeout is how long requests in flight wait for an acknowledgement before their connections are aborted. It is
+	// set before the first use, and counts as at least DefaultTimeout. Timeout does not delay IsSilent.
+	Timeout time.Duration
+
 	requests  atomic.Int64
 	isRunning atomic.Bool // the timer is set; changed under mu
 	isSilent  atomic.Bool // changed under mu
@@ -216,7 +220,7 @@ func (m *Monitor) stopUnlessBusy() (isStopped bool) {
 	m.timer.Stop()
 	m.isChecking, m.witness = false, nil
 	for c := range m.conns {
-		c.setTested(false)
+		c.setKeepAlive(keepAliveOwn)
 		c.quietTicks, c.probesPassed = 0, 0
 	}
 

@@ -10,9 +10,17 @@ type sensor interface {
 	// read reports on the given period, which ends now.
 	read(period time.Duration) reading
 
-	// setKeepAlive makes an idle connection ask for an acknowledgement each second, or restores its settings.
-	setKeepAlive(isFrequent bool)
+	setKeepAlive(keepAlive)
 }
+
+// keepAlive is how often an idle connection asks for an acknowledgement.
+type keepAlive uint8
+
+const (
+	keepAliveOwn      keepAlive = iota // as its dialer has set it
+	keepAliveFrequent                  // each second
+	keepAliveOff                       // never, so that the kernel does not give up before Monitor.Timeout
+)
 
 type reading struct {
 	isHeard       bool // the peer has sent a packet within the period
@@ -44,7 +52,7 @@ type simulatedConn interface{ IsPeerReachable() bool }
 
 type simulatedSensor struct{ conn simulatedConn }
 
-func (simulatedSensor) setKeepAlive(bool) {}
+func (simulatedSensor) setKeepAlive(keepAlive) {}
 
 func (s simulatedSensor) read(time.Duration) reading {
 	isReachable := s.conn.IsPeerReachable()
@@ -54,13 +62,13 @@ func (s simulatedSensor) read(time.Duration) reading {
 // loopbackSensor is for a peer on this machine, which cannot have lost power.
 type loopbackSensor struct{}
 
-func (loopbackSensor) setKeepAlive(bool)          {}
+func (loopbackSensor) setKeepAlive(keepAlive)     {}
 func (loopbackSensor) read(time.Duration) reading { return reading{isHeard: true} }
 
 // blindSensor sees no acknowledgements, which leaves the decision to received data and dials.
 type blindSensor struct{ roundTripTime time.Duration }
 
-func (blindSensor) setKeepAlive(bool) {}
+func (blindSensor) setKeepAlive(keepAlive) {}
 
 func (s blindSensor) read(time.Duration) reading {
 	return reading{isOverdue: true, roundTripTime: s.roundTripTime}

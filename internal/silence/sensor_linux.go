@@ -82,19 +82,22 @@ func (s *kernelSensor) capProbeInterval(fd int, info *unix.TCPInfo) {
 	}
 }
 
-func (s *kernelSensor) setKeepAlive(isFrequent bool) {
+func (s *kernelSensor) setKeepAlive(mode keepAlive) {
 	_ = s.raw.Control(func(fd uintptr) { // as above
-		if isFrequent {
-			for _, option := range frequentKeepAlive {
-				s.replaceOption(int(fd), option)
-			}
-			return
-		}
-
 		for _, o := range s.replaced {
 			_ = unix.SetsockoptInt(int(fd), o.level, o.name, o.value) // the socket had that value
 		}
 		s.replaced = nil
+
+		switch mode {
+		case keepAliveOwn:
+		case keepAliveFrequent:
+			for _, option := range frequentKeepAlive {
+				s.replaceOption(int(fd), option)
+			}
+		case keepAliveOff:
+			s.replaceOption(int(fd), socketOption{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0})
+		}
 	})
 }
 

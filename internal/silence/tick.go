@@ -14,7 +14,12 @@ const (
 	// probesUntilAbort is how many dials must get a response while one connection gets none. On a lossy or congested
 	// link the dials suffer too, so the connection gets more time.
 	probesUntilAbort = 4
+
+	ticksBetweenLateProbes = 4 // while requests wait beyond DefaultTimeout
 )
+
+// DefaultTimeout is the shortest silence that the Monitor can tell from packet loss.
+const DefaultTimeout = (ticksUntilProbe + ticksUntilAbort) * tick
 
 // survey is what one tick has found on the connections.
 type survey struct {
@@ -85,7 +90,7 @@ func (m *Monitor) surveyConns(period time.Duration) (found survey) {
 	for c := range m.conns {
 		hasRead, hasWritten := c.hasRead.Swap(false), c.hasWritten.Swap(false)
 		c.isAccepted, c.awaitsAck = c.isAccepted || hasRead, c.awaitsAck || hasWritten
-		if hasRead && found.heard != nil || !hasRead && !c.awaitsAck && !c.isTested {
+		if hasRead && found.heard != nil || !hasRead && !c.awaitsAck && c.keepAlive == keepAliveOwn {
 			c.quietTicks, c.probesPassed = 0, 0
 			continue
 		}
@@ -142,13 +147,33 @@ func (m *Monitor) chooseTestedConns(found survey) {
 		if m.witness == nil && m.quietTicks > 0 {
 			m.witness = c
 		}
-		c.setTested(c == m.witness || m.quietTicks >= ticksUntilProbe+found.extraTicks)
+
+		switch {
+		case m.isSilenceProven(found) && m.mayWait(m.quietTicks):
+			c.setKeepAlive(keepAliveOff)
+		case c == m.witness || m.quietTicks >= ticksUntilProbe+found.extraTicks:
+			c.setKeepAlive(keepAliveFrequent)
+		default:
+			c.setKeepAlive(keepAliveOwn)
+		}
 	}
+}
+
+// isSilenceProven reports whether connections and probes have been unanswered for DefaultTimeout. It needs mu.
+func (m *Monitor) isSilenceProven(found survey) bool {
+	return found.isOverdue && m.probeTicks >= ticksUntilAbort+found.extraTicks &&
+		m.quietTicks >= ticksUntilProbe+ticksUntilAbort+found.extraTicks
+}
+
+// mayWait reports whether Timeout outlasts a silence. Without a request there is nothing to wait for, and the probes
+// must end.
+func (m *Monitor) mayWait(quietTicks int) bool {
+	return m.requests.Load() > 0 && time.Duration(quietTicks)*tick < m.Timeout
 }
 
 // probeEndpoint is the step for an endpoint of which nothing is heard. It needs mu.
 func (m *Monitor) probeEndpoint(found survey) (todo actions) {
-	waited := m.probeTicks - found.extraTicks
+	waited, isProven := m.probeTicks-found.extraTicks, m.isSilenceProven(found)
 	todo.isSuspected = m.probeTicks == 0
 	m.probeTicks++
 
@@ -162,8 +187,15 @@ func (m *Monitor) probeEndpoint(found survey) (todo actions) {
 	}
 
 	// The probes overlap, so that packet loss is not taken for silence.
-	if waited < ticksUntilAbort || m.quietTicks < ticksUntilProbe+ticksUntilAbort+found.extraTicks {
+	if !isProven {
 		todo.startProbe = m.prepareProbe()
+		return todo
+	}
+
+	if m.mayWait(m.quietTicks) {
+		if waited%ticksBetweenLateProbes == 0 {
+			todo.startProbe = m.prepareProbe()
+		}
 		return todo
 	}
 
@@ -181,13 +213,11 @@ func (m *Monitor) probeEndpoint(found survey) (todo actions) {
 // mu.
 func (m *Monitor) probeStuckConns(stuck []*Conn) (todo actions) {
 	for _, c := range stuck {
-		if c.probesPassed >= probesUntilAbort {
+		if c.probesPassed < probesUntilAbort {
+			todo.startProbe = m.prepareProbe()
+		} else if !m.mayWait(c.quietTicks) { // after an outage, its next retransmission may be far off
 			todo.abort = append(todo.abort, c)
 		}
-	}
-
-	if len(todo.abort) < len(stuck) {
-		todo.startProbe = m.prepareProbe()
 	}
 
 	return todo

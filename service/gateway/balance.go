@@ -92,6 +92,7 @@ type endpointSet struct {
 	tiers   []tier // a later one is used only when the earlier ones have nothing to offer
 	byToken func() map[string]*endpoint
 	silent  []*endpoint // those of the last tier that do not respond
+	held    []*endpoint // in no tier; see endpointTarget.isHeld
 }
 
 var noEndpoints = &endpointSet{byToken: func() map[string]*endpoint { return nil }}
@@ -116,13 +117,19 @@ func (u *upstream) publishUsable() {
 	const near, healthy, ejected, silent = 0, 1, 2, 3
 	set := &endpointSet{}
 	var groups [4][]member
-	var forSessions []member // ejected, and still there for those whom they know
+	var forSessions []member // ejected or held, and still there for those whom they know
 	for _, e := range u.endpoints {
-		e.isOutOfUse.Store(e.weight == 0 || e.isUnhealthy)
+		e.isOutOfUse.Store(e.weight == 0 && !e.isHeld || e.isUnhealthy)
 
 		group := healthy
 		switch {
 		case e.isOutOfUse.Load():
+			continue
+		case e.isHeld:
+			set.held = append(set.held, e)
+			if !e.isSilent && (!e.isEjected || e.keepsSessions()) {
+				forSessions = append(forSessions, member{endpoint: e})
+			}
 			continue
 		case e.isSilent:
 			group = silent

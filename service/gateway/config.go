@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/silence"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -147,6 +148,13 @@ type Limits struct {
 	// covers one lost SYN. An HTTP/2 endpoint has as long again for its preface.
 	Connect time.Duration
 
+	// BackendSilence is how long the requests in flight wait for an endpoint whose machine acknowledges no packets.
+	// Their connections then break. A slow endpoint is not silent. A longer time lets event streams and slow requests
+	// outlast an outage, and delays their failover by as much; new requests avoid the endpoint just as soon. With
+	// [NoTimeout], only Idle, the route's Timeouts and TCP's retransmissions end the wait. Default and minimum 3.5 s,
+	// which tells silence from packet loss.
+	BackendSilence time.Duration
+
 	// BackendKeepAlive is how long an unused HTTP/1.1 connection to a backend is kept. Default 4 s, less than the 5 s
 	// of Node.js and Apache, so that a request does not cross the backend's close.
 	BackendKeepAlive time.Duration
@@ -207,6 +215,11 @@ func checkConfig(cfg *Config) (Limits, error) {
 	defaultLimit(faults, "UDPSessions", &l.UDPSessions, 4096)
 	defaultLimit(faults, "UDPIdle", &l.UDPIdle, 2*time.Minute)
 	defaultLimit(faults, "Connect", &l.Connect, 3*time.Second)
+	defaultLimit(faults, "BackendSilence", &l.BackendSilence, silence.DefaultTimeout)
+	if l.BackendSilence > 0 && l.BackendSilence < silence.DefaultTimeout {
+		faults.Addf("Limits.BackendSilence", "must be at least %v", silence.DefaultTimeout)
+	}
+
 	defaultLimit(faults, "BackendKeepAlive", &l.BackendKeepAlive, 4*time.Second)
 	defaultLimit(faults, "BackendConnAge", &l.BackendConnAge, 30*time.Second)
 	defaultLimit(faults, "ReplayBytes", &l.ReplayBytes, 64<<10)

@@ -122,7 +122,11 @@ func (x *exchange) offerLogin(c *call) {
 
 	c.login = &x.conn.login
 	if e := c.login.endpoint(); e != nil && c.preferred == nil && !e.monitor.IsSilent() {
-		for _, t := range c.upstream.usable.Load().tiers {
+		set := c.upstream.usable.Load()
+		if slices.Contains(set.held, e) {
+			c.preferred = e
+		}
+		for _, t := range set.tiers {
 			if slices.ContainsFunc(t.members, func(m member) bool { return m.endpoint == e }) {
 				c.preferred = e
 			}

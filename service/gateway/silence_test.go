@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -70,6 +72,55 @@ func TestRequestToADeadMachineEndsWithinFiveSeconds(t *testing.T) {
 				expect(l, method, <-result, want)
 				l.expectWithin(method, crashed, 5*time.Second)
 			})
+		}
+	}
+}
+
+func TestBackendSilenceLetsRequestsOutlastAnOutage(t *testing.T) {
+	for _, c := range []struct {
+		limit, outage time.Duration
+		survives      bool
+	}{
+		{0, 5 * time.Second, false},
+		{10 * time.Second, 5 * time.Second, true},
+		{10 * time.Second, 12 * time.Second, false},
+		{gateway.NoTimeout, 5 * time.Second, true},
+		{gateway.NoTimeout, 25 * time.Second, true}, // memnet ends a connection after 30 s
+	} {
+		for _, protocol := range []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2} {
+			inLab(t, func(l *lab) {
+				addr := l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+					if r.Method == http.MethodGet {
+						w.Header().Set("Content-Type", "text/event-stream")
+						http.NewResponseController(w).Flush()
+					}
+					time.Sleep(3 * time.Second)
+					io.WriteString(w, "done")
+				})
+
+				l.open(gateway.Config{Limits: gateway.Limits{BackendSilence: c.limit}},
+					gateway.Spec{Routes: []gateway.Route{routeMakerFor(protocol)(gateway.Route{}, addr)}})
+				stream := l.dialWire("80").say("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+				post := l.inBackground("POST", "/")
+
+				l.net.Partition([]string{"a"})
+				time.Sleep(c.outage)
+				expect(l, "Silent", l.gateway.Endpoints()[0].Silent, true)
+				l.net.Heal()
+
+				events, _ := io.ReadAll(stream)
+				expect(l, fmt.Sprint("the stream survives ", c), strings.Contains(string(events), "done"), c.survives)
+				expect(l, fmt.Sprint("the POST survives ", c), <-post == "200 done", c.survives)
+			})
+		}
+	}
+}
+
+func TestBackendSilenceHasAMinimum(t *testing.T) {
+	for _, limit := range []time.Duration{-1, 3 * time.Second} {
+		_, err := gateway.Open(gateway.Config{Limits: gateway.Limits{BackendSilence: limit}})
+		if invalid, ok := errors.AsType[*clusterparts.FieldError](err); !ok || invalid.Path != "Limits.BackendSilence" {
+			t.Errorf("%v: the error is %v", limit, err)
 		}
 	}
 }

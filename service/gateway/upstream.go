@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/silence"
+	"github.com/clusterparts/clusterparts/service/internal/suspects"
 )
 
 // upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has
@@ -60,6 +61,7 @@ type endpoint struct {
 // endpointTarget is what a service or the configuration says of an endpoint.
 type endpointTarget struct {
 	weight     uint32 // 0: it is terminating or not ready, and gets no new requests
+	isHeld     bool   // only a new suspicion makes its weight 0, so it keeps its sessions and its warmth
 	isSameZone bool
 	node       string // empty: unknown
 }
@@ -108,13 +110,27 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 	}
 
 	u.wantsHTTP2.Store(slices.Contains([]string{"kubernetes.io/h2c", "h2c", "http2", "grpc"}, port.AppProtocol))
-	g := u.gateway
 
+	targets := u.gateway.chooseTargets(s, port.Name)
+	if trusted := suspects.TrustNew(s); trusted != s {
+		for addr, target := range u.gateway.chooseTargets(trusted, port.Name) {
+			if targets[addr].weight == 0 {
+				target.weight, target.isHeld = 0, true
+				targets[addr] = target
+			}
+		}
+	}
+
+	u.setEndpoints(targets, sync.OnceValue(func() map[string]bool { return listedAddrs(s, port.Name) }))
+}
+
+// chooseTargets returns the endpoints of a service's port that get new requests, by address.
+func (g *Gateway) chooseTargets(s *clusterparts.Service, portName string) map[string]endpointTarget {
 	// A pod with two families counts once, in the service's primary family.
 	ipv6 := len(s.Families) > 0 && s.Families[0] == clusterparts.IPv6
-	chosen, _ := s.For(port.Name, ipv6, g.node, g.zone, clusterparts.FromInside)
+	chosen, _ := s.For(portName, ipv6, g.node, g.zone, clusterparts.FromInside)
 	if len(chosen) == 0 {
-		chosen, _ = s.For(port.Name, !ipv6, g.node, g.zone, clusterparts.FromInside)
+		chosen, _ = s.For(portName, !ipv6, g.node, g.zone, clusterparts.FromInside)
 	}
 
 	targets := make(map[string]endpointTarget, len(chosen))
@@ -127,7 +143,7 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 		}
 	}
 
-	u.setEndpoints(targets, sync.OnceValue(func() map[string]bool { return listedAddrs(s, port.Name) }))
+	return targets
 }
 
 // listedAddrs returns the addresses of all endpoints of a service's port, whatever their state.
@@ -160,7 +176,7 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 		if _, isTarget := targets[addr]; isTarget {
 			continue
 		}
-		e.weight = 0
+		e.weight, e.isHeld = 0, false
 		if listed == nil || !listed()[addr] {
 			removed = append(removed, e)
 			delete(u.endpoints, addr)
@@ -172,7 +188,7 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 		if e == nil {
 			e = u.addEndpoint(addr)
 		}
-		if e.weight == 0 && hadEndpoints {
+		if e.weight == 0 && !e.isHeld && hadEndpoints {
 			e.usableSince = time.Now()
 		}
 		e.endpointTarget = target
@@ -187,6 +203,7 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 func (u *upstream) addEndpoint(addr string) *endpoint {
 	e := &endpoint{upstream: u, addr: addr, hash: hashText(addr), removed: context.Background()}
 	e.conns.endpoint, e.monitor.Owner = e, silenceOwner{e}
+	e.monitor.Timeout = u.gateway.limits.BackendSilence
 	e.gone, e.remove = context.WithCancel(context.Background())
 	if u.gateway.resetRemoved {
 		e.resetWhenRemoved()

@@ -31,12 +31,9 @@ type translation struct {
 	from, to netip.AddrPort
 }
 
+// hasTarget counts the held endpoints too. l may be nil.
 func (l *frontendLayout) hasTarget(a netip.AddrPort) bool {
-	if l == nil {
-		return false
-	}
-	_, has := slices.BinarySearchFunc(l.targets, a, func(t target, a netip.AddrPort) int { return t.addr.Compare(a) })
-	return has
+	return l != nil && (hasSortedTarget(l.targets, a) || hasSortedTarget(l.held, a))
 }
 
 // scheduleAttemptCleanup notes the endpoints that a committed change has removed, and forgets those that it has brought
@@ -48,7 +45,7 @@ func (p *nftablesPlane) scheduleAttemptCleanup(old, new []*frontendLayout) {
 
 	for i, o := range old {
 		if n := new[i]; n != nil && len(c.removed) > 0 {
-			for _, t := range n.targets {
+			for _, t := range n.targetsAndHeld() {
 				delete(c.removed, translation{ipProtocolNumber(n.proto), n.addr, t.addr})
 			}
 		}
@@ -57,7 +54,12 @@ func (p *nftablesPlane) scheduleAttemptCleanup(old, new []*frontendLayout) {
 			continue
 		}
 
-		for _, a := range o.slots {
+		reached := slices.Clip(o.slots)
+		for _, t := range o.held {
+			reached = append(reached, t.addr)
+		}
+
+		for _, a := range reached {
 			if new[i].hasTarget(a) || p.rules.frontends[frontendKey{o.proto, o.addr, !o.outside}].hasTarget(a) {
 				continue
 			}

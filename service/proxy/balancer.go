@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -47,6 +48,8 @@ type targetSet struct {
 	total   int // of the weights
 
 	byClient bool // choose by the client's address, not at random
+
+	held []target // as the field of frontend
 }
 
 func newTargetSet(l []target) *targetSet {
@@ -122,6 +125,25 @@ type route struct {
 	clients  *affinityTable    // unused without affinity
 
 	keepsFlowsTo func(netip.AddrPort) bool // as the method of frontend, for the current endpoints
+}
+
+// targetsFor returns the current targets, and among them the client's previous endpoint if that is held.
+func (r *route) targetsFor(client netip.Addr) *targetSet {
+	set := r.targets()
+	if len(set.held) == 0 {
+		return set
+	}
+
+	previous := r.clients.lastEndpoint(client, time.Now())
+	for _, t := range set.held {
+		if t.addr == previous {
+			own := newTargetSet(append(slices.Clip(set.targets), t))
+			own.byClient = set.byClient
+			return own
+		}
+	}
+
+	return set
 }
 
 // endpointDialer chooses and dials endpoints, for the Userspace mode and for Dialer.

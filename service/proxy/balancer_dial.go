@@ -71,7 +71,7 @@ func (d *endpointDialer) dialService(
 
 // chooseNext returns the next endpoint to try and the time that it gets, or nil if all have been tried.
 func (r *dialRound) chooseNext(ctx context.Context) (*target, time.Duration) {
-	set := r.route.targets()
+	set := r.route.targetsFor(r.client.Addr())
 	skip, left := make([]bool, len(set.targets)), len(set.targets)
 	for i := range set.targets {
 		if slices.Contains(r.tried, set.targets[i].addr) {
@@ -116,7 +116,7 @@ func (r *dialRound) pickFirst(set *targetSet, skip []bool) int {
 
 // attempt dials one endpoint, and records the outcome.
 func (r *dialRound) attempt(ctx context.Context, to netip.AddrPort, timeout time.Duration) (net.Conn, error) {
-	attemptCtx, cancel := r.route.whileTarget(ctx, to)
+	attemptCtx, cancel := r.route.whileTarget(ctx, r.client.Addr(), to)
 	defer cancel()
 
 	conn, err := r.dialer.dialEndpoint(attemptCtx, timeout, r.route.proto, r.client.Addr(), to)
@@ -143,16 +143,19 @@ func (r *dialRound) attempt(ctx context.Context, to netip.AddrPort, timeout time
 // attempts end before the first check.
 const targetCheckEvery = 250 * time.Millisecond
 
-// whileTarget returns a ctx that is cancelled once new connections go to other endpoints than to.
-func (r *route) whileTarget(ctx context.Context, to netip.AddrPort) (context.Context, context.CancelFunc) {
+// whileTarget returns a ctx that is cancelled once the client's new connections go to other endpoints than to.
+func (r *route) whileTarget(
+	ctx context.Context, client netip.Addr, to netip.AddrPort,
+) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	timer := time.AfterFunc(targetCheckEvery, func() {
 		tick := time.NewTicker(targetCheckEvery)
 		defer tick.Stop()
 
-		for set := r.targets(); len(set.targets) == 0 || set.indexOfTarget(to) >= 0; set = r.targets() {
+		for set := r.targetsFor(client); len(set.targets) == 0 || set.indexOfTarget(to) >= 0; {
 			select {
 			case <-tick.C:
+				set = r.targetsFor(client)
 			case <-ctx.Done():
 				return
 			}

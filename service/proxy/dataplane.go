@@ -89,9 +89,21 @@ type frontend struct {
 
 	affinity time.Duration // session affinity timeout, from a client's last new connection; 0 for none
 
+	// held lists the endpoints that only a new suspicion keeps from being targets. They still take the clients that
+	// have affinity to them. It is set only with affinity.
+	held []target
+
 	// serving lists, sorted, the endpoints that may still have flows, whether or not they take new ones. A flow to any
 	// other is stale. It is set for UDP, and for TCP with Config.ResetRemoved; see servingEndpoints.
 	serving []netip.AddrPort
+}
+
+// targetsAndHeld returns the endpoints that a new connection may reach, sorted by address.
+func (f *frontend) targetsAndHeld() []target {
+	if len(f.held) == 0 {
+		return f.targets
+	}
+	return sortTargets(slices.Concat(f.targets, f.held))
 }
 
 // keepsFlowsTo reports whether an endpoint is in f.serving.

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/service/internal/suspects"
 )
 
 // ErrNoService means that the Dialer knows no such service, or that the service has no such port.
@@ -138,45 +139,33 @@ func (s *serviceVersion) targetsFor(k targetSetKey, node string) *targetSet {
 
 	c := s.targetSets[k]
 	if c == nil {
-		service := s.service
+		service := &s.service
 		if k.hostname != "" { // no other endpoint can stand in for it
-			service.Slices = trustSuspected(service.Slices)
+			service = suspects.TrustAll(service)
 		}
 
-		var l []target
-		for _, ipv6 := range [2]bool{false, true} {
-			if ipv6 && k.v6 || !ipv6 && k.v4 {
-				use, _ := service.For(k.port, ipv6, node, k.zone, clusterparts.ToVIP)
-				use = slices.DeleteFunc(use, func(t clusterparts.Target) bool {
-					return k.hostname != "" && t.Hostname != k.hostname
-				})
-				l = append(l, convertTargets(use, ipv6, s.service.Namespace, node)...)
+		c = newTargetSet(k.selectTargets(service, node))
+		if service.Affinity > 0 {
+			if trusted := suspects.TrustNew(service); trusted != service {
+				c.held = withoutTargets(k.selectTargets(trusted, node), c.targets)
 			}
 		}
-
-		c = newTargetSet(l)
 		s.targetSets[k] = c
 	}
 
 	return c
 }
 
-// trustSuspected returns the slices with their suspected endpoints ready. It copies what it changes.
-func trustSuspected(all []*clusterparts.EndpointSlice) []*clusterparts.EndpointSlice {
-	isSuspected := func(e clusterparts.Endpoint) bool { return e.Suspected }
-
-	all = slices.Clone(all)
-	for i, original := range all {
-		if original == nil || !slices.ContainsFunc(original.Endpoints, isSuspected) {
-			continue
+// selectTargets returns the targets sorted by address.
+func (k targetSetKey) selectTargets(s *clusterparts.Service, node string) (all []target) {
+	for _, ipv6 := range [2]bool{false, true} {
+		if ipv6 && k.v6 || !ipv6 && k.v4 {
+			use, _ := s.For(k.port, ipv6, node, k.zone, clusterparts.ToVIP)
+			use = slices.DeleteFunc(use, func(t clusterparts.Target) bool {
+				return k.hostname != "" && t.Hostname != k.hostname
+			})
+			all = append(all, convertTargets(use, ipv6, s.Namespace, node)...)
 		}
-
-		trusted := *original
-		trusted.Endpoints = slices.Clone(original.Endpoints)
-		for j, e := range trusted.Endpoints {
-			trusted.Endpoints[j].Ready = e.Ready || e.Suspected
-		}
-		all[i] = &trusted
 	}
 
 	return all
@@ -555,6 +544,11 @@ func (d *Dialer) newServiceRoute(key string, p *clusterparts.ServicePort, want t
 		return noTargets
 	}
 	r.keepsFlowsTo = func(endpoint netip.AddrPort) bool {
+		// A flow to a single pod has nowhere to move, however long the pod is suspected.
+		if want.hostname != "" && r.targets().indexOfTarget(endpoint) >= 0 {
+			return true
+		}
+
 		now := d.currentVersion(key)
 		return now != nil && now.keepsFlowsTo(want.port, r.proto, endpoint)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/sorting"
+	"github.com/clusterparts/clusterparts/service/internal/suspects"
 )
 
 // buildFrontends returns the frontends of a service on this node, sorted by key, and an error for each field that
@@ -247,6 +248,11 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 		s = &anywhere
 	}
 
+	// An endpoint that leaves the kernel's hashed slots gets other slots, and so other clients, when it returns.
+	if f.byClient {
+		s = suspects.TrustNew(s)
+	}
+
 	use, none := s.For(f.port, ipv6, cfg.Node, cfg.Zone, from)
 	f.verdict, f.targets = none, convertTargets(use, ipv6, s.Namespace, cfg.Node)
 	if len(f.targets) > 0 {
@@ -255,13 +261,22 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 		f.verdict = clusterparts.Reject
 	}
 
+	if f.affinity > 0 {
+		if trusted := suspects.TrustNew(s); trusted != s {
+			use, _ = trusted.For(f.port, ipv6, cfg.Node, cfg.Zone, from)
+			f.held = withoutTargets(convertTargets(use, ipv6, s.Namespace, cfg.Node), f.targets)
+		}
+	}
+
 	// Without Inside, no client of a VIP is masqueraded for its endpoint's place. A proxy without a name takes for
 	// local what looks like a pod, and what is promised the client's address.
-	for i := range f.targets {
-		t := &f.targets[i]
-		looksLocal := cfg.Node == "" && (t.pod != "" || wantsClientAddr || inAnyPrefix(cfg.Inside, t.addr.Addr()))
-		if looksLocal || !f.published && len(cfg.Inside) == 0 {
-			t.mayBeRemote = false
+	for _, targets := range [...][]target{f.targets, f.held} {
+		for i := range targets {
+			t := &targets[i]
+			looksLocal := cfg.Node == "" && (t.pod != "" || wantsClientAddr || inAnyPrefix(cfg.Inside, t.addr.Addr()))
+			if looksLocal || !f.published && len(cfg.Inside) == 0 {
+				t.mayBeRemote = false
+			}
 		}
 	}
 
@@ -344,12 +359,32 @@ func convertTargets(use []clusterparts.Target, ipv6 bool, namespace, node string
 		out = append(out, n)
 	}
 
-	slices.SortStableFunc(out, func(a, b target) int { return a.addr.Compare(b.addr) })
-	return slices.CompactFunc(out, func(a, b target) bool { return a.addr == b.addr })
+	return sortTargets(out)
+}
+
+// sortTargets sorts by address and removes duplicates, in place.
+func sortTargets(all []target) []target {
+	slices.SortStableFunc(all, func(a, b target) int { return a.addr.Compare(b.addr) })
+	return slices.CompactFunc(all, func(a, b target) bool { return a.addr == b.addr })
+}
+
+// withoutTargets returns the targets of all that are not among the sorted others.
+func withoutTargets(all, others []target) (rest []target) {
+	for _, t := range all {
+		if !hasSortedTarget(others, t.addr) {
+			rest = append(rest, t)
+		}
+	}
+	return rest
+}
+
+func hasSortedTarget(sorted []target, a netip.AddrPort) bool {
+	_, has := slices.BinarySearchFunc(sorted, a, func(t target, a netip.AddrPort) int { return t.addr.Compare(a) })
+	return has
 }
 
 // servingEndpoints returns, sorted, the endpoints whose flows stay. For TCP those are all that the service lists. A UDP
-// flow stays only with an endpoint that is ready, or that serves while it terminates.
+// flow stays only with an endpoint that is ready, that serves while it terminates, or that is newly suspected.
 func servingEndpoints(s *clusterparts.Service, port string, proto clusterparts.Protocol, ipv6 bool) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, sl := range s.Slices {
@@ -365,7 +400,8 @@ func servingEndpoints(s *clusterparts.Service, port string, proto clusterparts.P
 				continue
 			}
 			for i := range sl.Endpoints {
-				if e := &sl.Endpoints[i]; proto == clusterparts.TCP || e.Ready || e.Serving && e.Terminating {
+				e := &sl.Endpoints[i]
+				if proto == clusterparts.TCP || e.Ready || e.Serving && e.Terminating || e.NewlySuspected {
 					out = append(out, netip.AddrPortFrom(e.Addr.Unmap().WithZone(""), p.Port))
 				}
 			}
@@ -392,7 +428,7 @@ func (f *frontend) equal(g *frontend) bool {
 	return f.frontendKey == g.frontendKey && f.service == g.service && f.port == g.port && f.verdict == g.verdict &&
 		f.foreign == g.foreign &&
 		f.affinity == g.affinity && f.byClient == g.byClient && f.proxyProtocol == g.proxyProtocol &&
-		f.published == g.published &&
+		f.published == g.published && slices.Equal(f.held, g.held) &&
 		slices.Equal(f.sources, g.sources) && slices.Equal(f.targets, g.targets) && slices.Equal(f.serving, g.serving)
 }
 

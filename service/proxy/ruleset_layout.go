@@ -89,8 +89,8 @@ func (l *frontendLayout) optionElements() (all []element) {
 
 	key := string(l.encodedKey())
 	if l.affinity > 0 {
-		for i := range l.targets {
-			to := l.targets[i].addr
+		for _, t := range l.targetsAndHeld() {
+			to := t.addr
 			member := string(l.encodedKey().Addr(to.Addr()).Port(to.Port()))
 			sum := sha256.Sum256([]byte(member))
 			number := string(nft.Bytes(nil).Proto(ipProtocolNumber(l.proto))) + string(sum[:8])
@@ -134,8 +134,8 @@ func (l *frontendLayout) optionElements() (all []element) {
 
 func (l *frontendLayout) mayBeRemoteElements() (all []element) {
 	var previous netip.Addr // an address may be a target with several ports
-	for i := range l.targets {
-		if t := &l.targets[i]; t.mayBeRemote && !l.outside && t.addr.Addr() != previous {
+	for _, t := range l.targetsAndHeld() {
+		if t.mayBeRemote && !l.outside && t.addr.Addr() != previous {
 			previous = t.addr.Addr()
 			all = append(all, element{rules.SetMayBeRemote, nft.Element{Key: string(l.encodedKey().Addr(previous))}})
 		}
@@ -239,9 +239,9 @@ func (k frontendKey) ruleFamily() *rules.Family {
 }
 
 func (l *frontendLayout) forEachLocalEndpoint(f func(netip.Addr)) {
-	for i := range l.targets {
-		if l.targets[i].local {
-			f(l.targets[i].addr.Addr())
+	for _, t := range l.targetsAndHeld() {
+		if t.local {
+			f(t.addr.Addr())
 		}
 	}
 }

@@ -25,15 +25,23 @@ import (
 //
 // An endpoint that is not ready or has been removed gets no new requests, and finishes those that it has; with
 // DialerConfig.ResetRemoved, the connections to a removed endpoint are reset. A request to a machine that has stopped
-// acknowledging packets is given up within 5 s, and that endpoint is the last resort until it responds again. A slow
-// endpoint is waited for.
+// acknowledging packets is given up after SilenceTimeout, by default within 5 s, and that endpoint is the last resort
+// until it responds again. A slow endpoint is waited for.
 //
 // A request that has not been sent goes on to the next endpoint. So does a request whose connection breaks before the
 // response, if net/http considers it safe to repeat: its method is GET, HEAD, OPTIONS or TRACE or it has an
-// Idempotency-Key header, and it has no body or has GetBody. It is sent at most three times.
+// Idempotency-Key header, and it has no body or has GetBody. It is sent at most three times, which includes the
+// repeats that net/http would make on other connections.
 //
 // A Transport is safe for concurrent use. Call CloseIdleConnections when it is no longer needed.
 type Transport struct {
+	// SilenceTimeout is how long the requests in flight wait for an endpoint whose machine acknowledges no packets.
+	// Their connections then break. A longer time lets event streams and slow requests outlast an outage, and delays
+	// their failover by as much; new requests avoid the endpoint just as soon. Default 3.5 s, which tells silence from
+	// packet loss, and a shorter time counts as that. Negative: no limit, so that only a request's context and TCP's
+	// retransmissions end the wait. Set SilenceTimeout before the first request.
+	SilenceTimeout time.Duration
+
 	dialer   *Dialer
 	template *http.Transport // is cloned for each endpoint, and sends nothing itself
 	others   *http.Transport // for the hosts that are no services

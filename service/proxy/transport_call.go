@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -21,6 +22,9 @@ import (
 // maxSends keeps a request that crashes its server from visiting every endpoint.
 const maxSends = 3
 
+// errUnanswered ends a try that net/http would repeat by itself, without counting.
+var errUnanswered = errors.New("the endpoint has closed the connection or the stream without a response")
+
 // serviceCall is one request to a service, with all its tries.
 type serviceCall struct {
 	transport *Transport
@@ -33,6 +37,9 @@ type serviceCall struct {
 	tried     []netip.AddrPort
 	hasWaited bool // for a silent endpoint, so that it skips the other silent ones
 	hasRedial bool // it has gone to an endpoint again, after one connection was lost
+
+	lostAt     netip.AddrPort // the endpoint that gets the next try, because a used connection to it was lost
+	avoidsIdle bool           // idle connections may be stale, and would use up maxSends
 }
 
 func (c *serviceCall) send() (*http.Response, error) {
@@ -85,8 +92,16 @@ func (c *serviceCall) tryEndpoints() (*http.Response, error) {
 
 		try := &endpointTry{pool: c.transport.acquirePool(r.service, to.addr), held: c.held, began: time.Now()}
 		try.pool.route.Store(r)
-		response, err := try.send(c.request, body)
+		conns := try.pool.conns
+		if c.avoidsIdle {
+			conns = try.pool.withoutIdleConns()
+		}
+
+		response, err := try.send(conns, c.request, body)
 		if err == nil {
+			if to.addr == c.lostAt { // the request was not the cause, so the other idle connections may be stale too
+				try.pool.conns.CloseIdleConnections()
+			}
 			if r.affinity > 0 {
 				r.clients.rememberEndpoint(client.Addr(), to.addr, time.Now(), r.affinity)
 			}
@@ -117,7 +132,7 @@ func isTimeoutError(err error) bool {
 // chooseTarget returns nil if no endpoint is left. It reads the current endpoints each time, so that a change never
 // fails a request that a new endpoint could have served.
 func (c *serviceCall) chooseTarget() *target {
-	set := c.route.targets()
+	set := c.route.targetsFor(c.transport.dialer.cfg.Client)
 	skipped := make([]bool, len(set.targets))
 	skip := func(addr netip.AddrPort) {
 		if i := set.indexOfTarget(addr); i >= 0 {
@@ -148,8 +163,15 @@ func (c *serviceCall) chooseTarget() *target {
 	return &set.targets[next]
 }
 
-// pickAmong prefers the client's previous endpoint if the service has affinity. It returns -1 if all are skipped.
+// pickAmong prefers lostAt, and then the client's previous endpoint if the service has affinity. It returns -1 if all
+// are skipped.
 func (c *serviceCall) pickAmong(set *targetSet, skipped []bool) int {
+	if c.lostAt.IsValid() {
+		if i := set.indexOfTarget(c.lostAt); i >= 0 && !skipped[i] {
+			return i
+		}
+	}
+
 	client := c.transport.dialer.cfg.Client
 	if c.route.affinity > 0 {
 		previous := c.route.clients.lastEndpoint(client, time.Now())
@@ -189,7 +211,20 @@ func (c *serviceCall) noteFailure(try *endpointTry, err error) {
 		return
 	}
 
+	// The loss of a used connection says nothing of its endpoint, unless it happens again.
+	isUnanswered := errors.Is(err, errUnanswered)
+	c.avoidsIdle = c.avoidsIdle || isUnanswered
+	if (isUnanswered || try.isReused && isConnLost(err)) && !isSilent && !c.hasRedial {
+		c.hasRedial, c.lostAt = true, p.addr
+		return
+	}
+
 	c.tried = append(c.tried, p.addr)
+}
+
+func isConnLost(err error) bool {
+	_, isNetError := errors.AsType[*net.OpError](err)
+	return isNetError || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 func (c *serviceCall) mayRepeat(try *endpointTry, err error) bool {
@@ -200,10 +235,14 @@ func (c *serviceCall) mayRepeat(try *endpointTry, err error) bool {
 		return false
 	case try.conn == nil:
 		return true
+	case c.sent >= maxSends:
+		return false
+	case errors.Is(err, errUnanswered): // net/http has found it safe, whatever the method
+		return true
 	}
 
 	// A request that is too slow for ResponseHeaderTimeout would keep each endpoint busy in turn.
-	return isIdempotent(c.request) && !isTimeoutError(err) && c.sent < maxSends
+	return isIdempotent(c.request) && !isTimeoutError(err)
 }
 
 // isIdempotent is the rule of net/http.
@@ -240,21 +279,25 @@ type endpointTry struct {
 
 	hostPort        string // as net/http names the request's server
 	hasAskedForConn bool
-	conn            *silence.Conn // nil: the request has not been sent, or net/http has found it safe to repeat
+	conn            *silence.Conn // nil: the request has not been sent
+	isReused        bool          // conn has had other requests
+	isWritten       atomic.Bool   // the request's headers, to conn
+	isStopped       bool          // net/http must not use another connection
 }
 
 // send releases the pool after an error, or else at the end of the response.
-func (t *endpointTry) send(request *http.Request, body io.ReadCloser) (*http.Response, error) {
+func (t *endpointTry) send(conns *http.Transport, request *http.Request, body io.ReadCloser) (*http.Response, error) {
 	var ctx context.Context
 	ctx, t.cancel = context.WithCancelCause(request.Context())
 	traced := request.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GetConn: t.noteGetConn,
-		GotConn: t.noteGotConn,
+		GetConn:      t.noteGetConn,
+		GotConn:      t.noteGotConn,
+		WroteHeaders: func() { t.isWritten.Store(true) },
 	}))
 	traced.Body = body
 
 	t.pool.monitor.Begin()
-	response, err := t.pool.conns.RoundTrip(traced)
+	response, err := conns.RoundTrip(traced)
 	if err != nil {
 		if ctx.Err() != nil && request.Context().Err() == nil {
 			err = context.Cause(ctx)
@@ -277,7 +320,7 @@ func (t *endpointTry) send(request *http.Request, body io.ReadCloser) (*http.Res
 	return response, nil
 }
 
-// noteGetConn keeps net/http from repeating a request at the endpoint whose connection has just been aborted.
+// noteGetConn is called before each of net/http's attempts.
 //
 // The trace also reaches any request that a Network or a TLS callback sends with the context of a dial. Both hooks
 // ignore those.
@@ -290,11 +333,20 @@ func (t *endpointTry) noteGetConn(hostPort string) {
 	}
 
 	t.hasAskedForConn = true
-	if t.conn != nil && t.conn.Cause() != nil {
-		t.cancel(t.conn.Cause())
-		return
+	t.stopRepeat()
+}
+
+// stopRepeat keeps net/http from repeating a request that it has sent, or whose connection has just been aborted. It
+// would do so on every idle connection, and in HTTP/2 up to seven times.
+func (t *endpointTry) stopRepeat() {
+	switch {
+	case t.conn == nil:
+	case t.conn.Cause() != nil || t.isWritten.Load():
+		t.isStopped = true
+		t.cancel(cmp.Or(t.conn.Cause(), errUnanswered))
+	default:
+		t.conn, t.isReused = nil, false
 	}
-	t.conn = nil
 }
 
 func (t *endpointTry) noteGotConn(info httptrace.GotConnInfo) {
@@ -304,11 +356,20 @@ func (t *endpointTry) noteGotConn(info httptrace.GotConnInfo) {
 	}
 
 	own, isOwn := conn.(*silence.Conn) // as endpointPool.dial makes them
-	if !isOwn {
+	if !isOwn || !own.IsFrom(&t.pool.monitor) {
 		return
 	}
 
-	t.conn = own
+	t.stopRepeat()
+	if t.isStopped {
+		if !t.pool.speaksHTTP2(info.Conn) { // HTTP/1.1 writes the request before it looks at the context
+			own.Close()
+		}
+		return
+	}
+
+	t.conn, t.isReused = own, info.Reused
+	t.isWritten.Store(false)
 	t.hasAskedForConn = true // HTTP/2 does not always say so
 	if t.held != nil {
 		t.held.isInUse.Store(true)

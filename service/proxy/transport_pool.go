@@ -2,7 +2,9 @@ package proxy
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"math"
 	"net"
 	"net/http"
 	"net/netip"
@@ -39,11 +41,42 @@ type endpointPool struct {
 }
 
 func newEndpointPool(t *Transport, service string, addr netip.AddrPort) *endpointPool {
-	p := &endpointPool{transport: t, service: service, addr: addr, conns: t.template.Clone()}
-	p.conns.Proxy, p.conns.DialContext = nil, p.dial
-	p.monitor.Owner = p
+	p := &endpointPool{transport: t, service: service, addr: addr}
+	p.conns = p.newConns()
+	p.monitor.Owner, p.monitor.Timeout = p, t.SilenceTimeout
+	if t.SilenceTimeout < 0 {
+		p.monitor.Timeout = math.MaxInt64
+	}
+
 	p.ended, p.end = context.WithCancel(context.Background())
 	return p
+}
+
+func (p *endpointPool) newConns() *http.Transport {
+	conns := p.transport.template.Clone()
+	conns.Proxy, conns.DialContext = nil, p.dial
+	return conns
+}
+
+// withoutIdleConns returns an http.Transport that gives one request no connection that may be stale. The idle ones stay
+// if they can, since the request itself may be what breaks connections.
+func (p *endpointPool) withoutIdleConns() *http.Transport {
+	if p.conns.MaxConnsPerHost > 0 { // a second http.Transport would exceed it
+		p.conns.CloseIdleConnections()
+		return p.conns
+	}
+
+	single := p.newConns()
+	single.DisableKeepAlives = true
+	return single
+}
+
+// speaksHTTP2 reports the protocol of a connection that net/http has chosen.
+func (p *endpointPool) speaksHTTP2(conn net.Conn) bool {
+	if secured, ok := conn.(*tls.Conn); ok {
+		return secured.ConnectionState().NegotiatedProtocol == "h2"
+	}
+	return p.conns.Protocols.UnencryptedHTTP2() && !p.conns.Protocols.HTTP1()
 }
 
 func (p *endpointPool) dial(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -112,6 +113,14 @@ func (l *httpLab) serve(name string, server *http.Server) {
 			io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 			io.Copy(conn, conn)
 			return
+		}
+
+		switch r.URL.RawQuery {
+		case "panic":
+			panic(http.ErrAbortHandler)
+		case "stream":
+			http.NewResponseController(w).Flush()
+			time.Sleep(30 * time.Second)
 		}
 
 		wait, _ := time.ParseDuration(r.URL.RawQuery)
@@ -358,6 +367,238 @@ func TestTransportSparesEndpointsARequestThatCrashesThem(t *testing.T) {
 	})
 }
 
+// fillPools leaves many idle connections, in HTTP/1.1.
+func (l *httpLab) fillPools() {
+	var burst []func() (string, error)
+	for range 60 {
+		burst = append(burst, l.inBackground(http.MethodGet, "1s"))
+	}
+	for _, wait := range burst {
+		_, err := wait()
+		l.check(err)
+	}
+	synctest.Wait()
+}
+
+func (l *httpLab) countOpenConns() (n int64) {
+	synctest.Wait()
+	for _, open := range l.openConns {
+		n += open.Load()
+	}
+	return n
+}
+
+func TestTransportCountsTheRepeatsOfNetHTTP(t *testing.T) {
+	for _, maxConns := range []int{0, 100} {
+		inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+			template := l.client.Transport.(*Transport).template
+			template.MaxIdleConnsPerHost, template.MaxConnsPerHost = 100, maxConns
+			l.fillPools()
+
+			for range 3 {
+				before := l.countOpenConns()
+				l.applied.Store(0)
+				_, err := l.send(http.MethodGet, "panic", nil)
+				lost := before - l.countOpenConns()
+				if err == nil || l.applied.Load() != maxSends || maxConns == 0 && lost > 2 {
+					l.Errorf("%v, after %d sends that have cost %d pooled connections", err, l.applied.Load(), lost)
+				}
+			}
+		})
+	}
+}
+
+// resetStreams speaks enough HTTP/2 to reset each stream with the code.
+func resetStreams(conn net.Conn, code byte, count *atomic.Int64) {
+	const headers, resetStream, settings = 1, 3, 4
+	defer conn.Close()
+	io.CopyN(io.Discard, conn, 24) // the preface
+	conn.Write([]byte{0, 0, 0, settings, 0, 0, 0, 0, 0})
+
+	for header := make([]byte, 9); ; {
+		if _, err := io.ReadFull(conn, header); err != nil {
+			return
+		}
+
+		io.CopyN(io.Discard, conn, int64(header[1])<<8|int64(header[2]))
+		if header[3] == headers {
+			count.Add(1)
+			conn.Write([]byte{0, 0, 4, resetStream, 0, 0, 0, 0, header[8], 0, 0, 0, code})
+		}
+	}
+}
+
+func TestTransportCountsTheRepeatsOfHTTP2(t *testing.T) {
+	const protocolError, refusedStream = 1, 7
+	for _, code := range []byte{protocolError, refusedStream} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newHTTPLab(t, DialerConfig{}, "http/2")
+			var resets atomic.Int64
+			for _, name := range []string{"d", "e", "f"} {
+				listener, err := l.net.Host(name).Listen(t.Context(), "tcp", ":8080")
+				l.check(err)
+				go func() {
+					for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+						go resetStreams(conn, code, &resets)
+					}
+				}()
+			}
+
+			l.setEndpoints("d", "e", "f")
+			if _, err := l.send(http.MethodGet, "", nil); err == nil || resets.Load() != maxSends {
+				t.Errorf("code %d: %v, after %d sends", code, err, resets.Load())
+			}
+		})
+	}
+}
+
+func TestTransportBurstToFewStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newHTTPLab(t, DialerConfig{}, "http/2")
+		protocols := l.client.Transport.(*Transport).template.Protocols
+		l.serve("d", &http.Server{Protocols: protocols, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 2}})
+		l.net.SetLinks(memnet.Link{Latency: 10 * time.Millisecond})
+		l.setEndpoints("d")
+
+		var all sync.WaitGroup
+		for range 30 {
+			all.Go(func() {
+				if text, err := l.send(http.MethodPost, "1s", strings.NewReader("+")); text != "d+" {
+					t.Errorf("got %q, %v", text, err)
+				}
+			})
+		}
+		all.Wait()
+	})
+}
+
+// forgetfulNetwork breaks the connections from before an epoch when they are next written to, as a NAT that has
+// restarted does.
+type forgetfulNetwork struct {
+	clusterparts.Network
+	epoch *atomic.Int64
+}
+
+type forgettableConn struct {
+	net.Conn
+	isForgotten func() bool
+}
+
+func (n forgetfulNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+
+	epoch := n.epoch.Load()
+	return forgettableConn{conn, func() bool { return n.epoch.Load() != epoch }}, nil
+}
+
+func (c forgettableConn) Write(p []byte) (int, error) {
+	if c.isForgotten() {
+		c.Close()
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+func TestTransportSurvivesStaleConnections(t *testing.T) {
+	for _, affinity := range []time.Duration{0, time.Hour} {
+		inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+			var epoch atomic.Int64
+			l.dialer.dialer.net = forgetfulNetwork{l.dialer.dialer.net, &epoch}
+			l.client.Transport.(*Transport).template.MaxIdleConnsPerHost = 100
+
+			s := l.serviceOf("a", "b", "c")
+			s.Affinity = affinity
+			l.check(l.dialer.SetService(s))
+			l.fillPools()
+
+			want := "abc"
+			if affinity > 0 {
+				want, _ = l.send(http.MethodGet, "", nil)
+			}
+
+			epoch.Add(1)
+			l.expectServers("all idle connections are stale", want)
+			for range 20 {
+				_, err := l.send(http.MethodPost, "", nil)
+				l.check(err)
+			}
+		})
+	}
+}
+
+func TestTransportSilenceTimeout(t *testing.T) {
+	for _, c := range []struct {
+		timeout, outage time.Duration
+		survives        bool
+	}{
+		{0, 5 * time.Second, false},
+		{time.Millisecond, 2 * time.Second, true},
+		{10 * time.Second, 5 * time.Second, true},
+		{10 * time.Second, 12 * time.Second, false},
+		{-1, 5 * time.Second, true},
+		{-1, 25 * time.Second, true}, // memnet ends a connection after 30 s
+	} {
+		inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+			l.client.Transport.(*Transport).SilenceTimeout = c.timeout
+			l.setEndpoints("a")
+			stream, post := l.inBackground(http.MethodGet, "stream"), l.inBackground(http.MethodPost, "30s")
+
+			l.net.Partition([]string{"a"})
+			time.Sleep(c.outage)
+			l.setEndpoints("a", "b")
+			if c.outage >= 5*time.Second {
+				l.expectServers("during the outage", "b")
+			}
+			l.net.Heal()
+
+			_, streamErr := stream()
+			_, postErr := post()
+			if (streamErr == nil) != c.survives || (postErr == nil) != c.survives {
+				l.Errorf("%+v: the stream: %v; the POST: %v", c, streamErr, postErr)
+			}
+		})
+	}
+}
+
+func TestTransportWithoutSilenceTimeoutRestsWithoutRequests(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		l.client.Transport.(*Transport).SilenceTimeout = -1
+		l.client.Timeout = 20 * time.Second
+		l.setEndpoints("a")
+		l.expectServers("at first", "a")
+
+		l.net.Partition([]string{"a"})
+		l.send(http.MethodPost, "", nil)
+		time.Sleep(10 * time.Second)
+
+		dials := l.net.Stats().Dials
+		time.Sleep(time.Minute)
+		if more := l.net.Stats().Dials - dials; more > 0 {
+			l.Errorf("%d dials while idle", more)
+		}
+	})
+}
+
+func TestTransportKeepsAffinityThroughANewSuspicion(t *testing.T) {
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		s := l.serviceOf("a", "b", "c")
+		s.Affinity = time.Hour
+		l.check(l.dialer.SetService(s))
+		home, _ := l.send(http.MethodGet, "", nil)
+
+		l.check(l.dialer.SetService(withSuspect(s, l.net.Host(home).Addr(), true)))
+		l.expectServers("its endpoint is newly suspected", home)
+
+		l.check(l.dialer.SetService(withSuspect(s, l.net.Host(home).Addr(), false)))
+		if name, err := l.send(http.MethodGet, "", nil); name == home || err != nil {
+			l.Errorf("the suspicion has lasted: %q, %v", name, err)
+		}
+	})
+}
+
 func TestTransportWaitsForASlowEndpoint(t *testing.T) {
 	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
 		upload := strings.Repeat("x", 4<<20)
@@ -430,6 +671,7 @@ func TestTransportUpgradeOutlastsASilence(t *testing.T) {
 type askingNetwork struct {
 	clusterparts.Network
 	url string
+	via http.RoundTripper
 }
 
 func (n askingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
@@ -438,8 +680,7 @@ func (n askingNetwork) DialContext(ctx context.Context, network, address string)
 		return nil, err
 	}
 
-	plain := &http.Transport{DialContext: n.Network.DialContext, DisableKeepAlives: true}
-	response, err := plain.RoundTrip(request)
+	response, err := n.via.RoundTrip(request)
 	if err != nil {
 		return nil, err
 	}
@@ -452,8 +693,23 @@ func TestTransportOverANetworkThatSendsRequests(t *testing.T) {
 	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
 		l.serve("tokens", &http.Server{})
 		url := "http://" + l.net.Host("tokens").Addr().String() + ":8080"
-		l.dialer.dialer.net = askingNetwork{l.dialer.dialer.net, url}
+		plain := &http.Transport{DialContext: l.dialer.dialer.net.DialContext, DisableKeepAlives: true}
+		l.dialer.dialer.net = askingNetwork{l.dialer.dialer.net, url, plain}
 
 		l.expectServers("through the network", "abc")
+	})
+
+	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+		l.serve("tokens", &http.Server{})
+		tokens := l.serviceOf("tokens")
+		tokens.Name, tokens.Slices[0].Service = "tokens", "tokens"
+
+		d := newDialer(l.T, DialerConfig{Network: l.dialer.dialer.net})
+		l.check(errors.Join(d.SetService(tokens), d.Sync(0)))
+		another := NewTransport(d, nil)
+		defer another.CloseIdleConnections()
+		l.dialer.dialer.net = askingNetwork{l.dialer.dialer.net, "http://tokens.shop.svc", another}
+
+		l.expectServers("through a network that has a Transport", "abc")
 	})
 }

@@ -118,7 +118,7 @@ func (u *userspacePlane) applyChange(ctx context.Context, c change) error {
 	for i := range c.set {
 		f := &c.set[i]
 		state := &listenerState{*f, newTargetSet(f.targets)}
-		state.targets.byClient = f.byClient
+		state.targets.byClient, state.targets.held = f.byClient, f.held
 		u.mu.Lock()
 
 		e := u.listeners[f.claimKey()]
