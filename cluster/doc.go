@@ -16,6 +16,8 @@
 // This example is a cluster of one node. Each further node names any server in Config.Join, and has a token from
 // Node.Credentials.CreateToken in Config.Token. [Local] runs several nodes in one process, for tests.
 //
+// The parts are built on hashicorp/raft, memberlist, miekg/dns and google/nftables; the scheduler is the project's own.
+//
 // # Servers and workers
 //
 // By default a node is a server, which has a replica of the whole store. A node with a worker's Config.Token is a

@@ -2,6 +2,9 @@
 // and endpoints according to Kubernetes' DNS specification (kubernetes/dns, docs/specification.md, schema 1.1.0) and
 // static records, and forwards other queries.
 //
+// The package is built on miekg/dns, which encodes messages and parses zone files. It adds zones that change while they
+// are served, a server with a fast path for common queries, and a caching forwarder.
+//
 // A [Zone] holds the names under one origin. There is no cache in front of a zone, so a query that arrives after a
 // change has returned always sees that change. Until the zone is synced (by Sync, Apply or Load), it responds with
 // SERVFAIL for unknown names, never NXDOMAIN.

@@ -1,5 +1,8 @@
 // Package membership tracks the nodes of a cluster by gossip, for failure detection and service discovery.
 //
+// The failure detector is hashicorp/memberlist (SWIM with Lifeguard). This package adds watches, large attributes, TLS,
+// and the handling of restarts and changed addresses; DESIGN.md says why.
+//
 // Run this on each node, with its own name and the same secret file:
 //
 //	secure, err := membership.LoadSecret("n1", "/etc/app/secret", slog.Default()) // openssl rand -base64 32
@@ -71,7 +74,4 @@
 // turn encryption on and off. [Config.Admit] can reject members.
 //
 // Package membershiptest runs in-memory clusters for tests.
-//
-// The package is built on hashicorp/memberlist (SWIM with Lifeguard); DESIGN.md explains what the package adds, and
-// why.
 package membership

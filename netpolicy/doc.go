@@ -4,6 +4,9 @@
 // (policy.networking.k8s.io/v1alpha2) unchanged and needs no other component. Use the package on a cluster, on one
 // host, or to check manifests in a repository.
 //
+// Enforcement is built on google/nftables, which encodes rules for the kernel. This package adds the evaluation of
+// policies, their compilation to rules, and the incremental updates and repair of those rules.
+//
 // # Decide
 //
 // A policy isolates the pods that it selects, for ingress, egress or both, except for the flows that its rules allow. A

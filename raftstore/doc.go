@@ -1,5 +1,9 @@
 // Package raftstore is an embeddable key-value store that Raft replicates, with distributed locks and leader election.
 // It makes a program highly available with no database beside it. Every node has a full replica and serves every call.
+// The guides call a node a replica; the two words mean the same.
+//
+// Consensus is that of hashicorp/raft, unforked. This package adds the write-ahead log, the transport, the key-value
+// state machine, and the forming of a cluster and the management of its voters.
 //
 // To start a cluster, run this on three nodes. Give each its own name and address, and all the same secret file:
 //

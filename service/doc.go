@@ -13,8 +13,8 @@
 //	for ev, err := range tracker.Watch(ctx) { ... }
 //
 // For load balancing, pass the tracker's Watch to package [github.com/clusterparts/clusterparts/service/proxy]. Go
-// clients use its Dialer or Transport, and other clients use the virtual IPs of its Proxy. To route HTTP by host and
-// path, use package [github.com/clusterparts/clusterparts/service/gateway].
+// clients use its Dialer or Transport, and other clients use the virtual IPs of its Proxy, which is built on
+// google/nftables. To route HTTP by host and path, use package [github.com/clusterparts/clusterparts/service/gateway].
 //
 // The tracker's rules are those of Kubernetes' endpoint slice controller, and tests compare the two. DESIGN.md lists
 // the few differences. The main differences: a pod on an unknown node is included unless TrackerConfig.NeedNode is set,

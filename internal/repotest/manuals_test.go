@@ -11,6 +11,7 @@ import (
 const (
 	testingPage   = "docs/testing.md"
 	upgradingPage = "docs/upgrading.md"
+	untaggedPage  = "docs/upgrading-untagged.md"
 )
 
 var (
@@ -24,7 +25,7 @@ var (
 // mayNameVersions is true of the pages that are about versions, and of those that date their figures by one.
 func mayNameVersions(page string) bool {
 	switch page {
-	case upgradingPage, testingPage, "docs/dependencies.md", "docs/benchmarks.md":
+	case upgradingPage, untaggedPage, testingPage, "docs/dependencies.md", "docs/benchmarks.md":
 		return true
 	}
 	return false

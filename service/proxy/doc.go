@@ -1,5 +1,8 @@
 // Package proxy forwards the traffic for services' virtual IPs (VIPs) to their endpoints, as kube-proxy does.
 //
+// The package is built on google/nftables, which encodes rules for the kernel. It adds the rules for services, their
+// incremental updates and their repair, and a proxy in user space.
+//
 // A [Proxy] takes services with their endpoint slices, as a service.Tracker publishes them, and has two modes. In the
 // NFTables mode, the Proxy writes nftables rules and the kernel forwards the traffic:
 //
