@@ -43,8 +43,7 @@ func (*MajorityError) Unwrap() error { return raftstore.ErrNoMajority }
 //
 // CheckMajority waits 4 s for an election. It then fails with a *[MajorityError] if the node, or the worker's server,
 // knows of no leader, and if the worker's server is silent for another 0.5 s. While there is a leader, CheckMajority
-// keeps waiting, so a slow store is not taken for a lost majority. A server of v0.3.0 cannot be asked for its leader:
-// its workers notice a lost majority only when their leases end.
+// keeps waiting, so a slow store is not taken for a lost majority.
 //
 // Errors: a *[MajorityError], [ErrNoStore] if the node has no store and no server, and the errors of the store.
 func (n *Node) CheckMajority(ctx context.Context) error { return n.wiring.checkMajority(ctx) }
@@ -96,7 +95,8 @@ func (w *worker) checkLeaderIsKnown(ctx context.Context) error {
 	defer cancel()
 
 	waiting, err := uplink.Call(ctx, w.uplink, workerapi.StoreWaiting, workerapi.None{})
-	// compat: v0.3.0
+	// compat: v0.3.0. Such a server cannot be asked for its leader, so its workers notice a lost majority only when
+	// their leases end.
 	isOlderServer := errors.Is(err, raftstore.ErrVersion)
 	switch {
 	case isOlderServer && !w.heartbeat.LeaseEnd().IsZero():

@@ -19,10 +19,10 @@ const revisionRequest = "revision"
 // the call up, and nil always means that the node has confirmed the revision. A pod's own node enforces the pod's
 // policies, so use WaitNodeRevision after changing those. WaitNodeRevision is safe for concurrent use.
 //
-// Errors: raftstore.ErrNotFound if there is no such node; raftstore.ErrVersion if the node runs v0.4.0 or earlier;
-// io.ErrUnexpectedEOF if the node is out of reach, or has not confirmed within Config.Failover; raftstore.ErrDenied if
-// a worker asks another node; [ErrNoStore]; ctx's error.
+// Errors: raftstore.ErrNotFound if there is no such node; io.ErrUnexpectedEOF if the node is out of reach, or has not
+// confirmed within Config.Failover; raftstore.ErrDenied if a worker asks another node; [ErrNoStore]; ctx's error.
 func WaitNodeRevision(ctx context.Context, from *Node, node string, rev raftstore.Revision) error {
+	// compat: v0.4.0. The call fails with raftstore.ErrVersion if the node runs that release or an earlier one.
 	if err := from.wiring.waitNodeRevision(ctx, node, rev); err != nil {
 		return fmt.Errorf("cluster: waiting for node %s to reach revision %d: %w", node, rev, err)
 	}

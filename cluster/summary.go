@@ -80,11 +80,12 @@ type MachineUsage struct {
 }
 
 // MachineUsage returns the usage of the machines of the named nodes, or of all nodes if none is named, sorted by name.
-// The nodes are asked as by [Node.Usage]. A node is left out if it is not Up, does not answer within 3 s, is of an
-// earlier version, or does not run on Linux. A worker reaches only itself.
+// The nodes are asked as by [Node.Usage]. A node is left out if it is not Up, does not answer within 3 s, or does not
+// run on Linux. A worker reaches only itself.
 //
 // Errors: [ErrNoStore], ctx's error, and the reason why the node stopped.
 func (n *Node) MachineUsage(ctx context.Context, nodes ...string) ([]MachineUsage, error) {
+	// compat: v0.3.0. A node of that release or an earlier one is left out too.
 	return n.wiring.machineUsage(ctx, nodes)
 }
 

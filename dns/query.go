@@ -80,6 +80,10 @@ var foldTable = func() (t [256]byte) {
 // parseOrdinary parses a valid request and reports whether it is ordinary.
 func (q *query) parseOrdinary() bool {
 	request := q.request
+
+	// counts holds the header's four 16-bit counts: questions, answers, authority records and additional records.
+	// Without its lowest bit, it equals 1<<47 only for exactly one question, at most one additional record (the OPT
+	// record of EDNS), and no other record.
 	counts := binary.BigEndian.Uint64(request[4:])
 	if binary.BigEndian.Uint16(request[2:])&flagOpcode != 0 || counts>>1 != 1<<47 || !q.parseQName() {
 		return false

@@ -43,7 +43,7 @@ const (
 // ChoosesNobody is the former name of [SelectsNothing].
 //
 // Deprecated: Use [SelectsNothing].
-const ChoosesNobody = SelectsNothing
+const ChoosesNobody Problem = SelectsNothing
 
 // problemOrder sorts findings about the same rule.
 var problemOrder = []Problem{

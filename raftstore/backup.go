@@ -24,9 +24,11 @@ type BackupInfo struct {
 	Time     time.Time // when the backup was started, by that node's clock
 
 	// Local means that the backup is of one replica, without a quorum's confirmation, so it may lack acknowledged
-	// writes. [Store.BackupLocal] and [BackupDir] write such backups. v0.6.0 and earlier neither set nor report Local.
+	// writes. [Store.BackupLocal] and [BackupDir] write such backups.
 	Local bool
 }
+
+// compat: v0.6.0. That release and earlier ones neither set nor report BackupInfo.Local.
 
 func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
 	return BackupInfo{

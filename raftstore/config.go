@@ -171,8 +171,8 @@ type Config struct {
 	// live keys, with 128 bytes for each existing lease, exceed the quota.
 	//
 	// The leader's value applies, so use the same value on all nodes. The quota takes effect a few log entries after an
-	// election (see Stats.Quota), once all nodes run a version that supports quotas; puts right after a new store's
-	// WaitReady may not be checked. Up to 1 PiB; default 0, no limit.
+	// election (see Stats.Quota), so puts right after a new store's WaitReady may not be checked. Up to 1 PiB; default
+	// 0, no limit.
 	Quota int64
 	// HistoryBytes limits the retained history, counting 128 extra bytes per change, and the number of changes to one
 	// per KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies. 64 KiB

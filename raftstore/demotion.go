@@ -24,13 +24,13 @@ import (
 //   - The quorum depends on a standby (see [Store.HasStandby]), even if that standby or the leader is silent.
 //   - There are more than three voters, and some stay, but too few of them are up to be a quorum.
 //
-// A leader of v0.5.0 promotes no standby, and an older one does not demote either. After an error the node may remain
-// a voter, and the error says what to do.
+// After an error the node may remain a voter, and the error says what to do.
 //
 // Errors: ErrNoLeader if there is a vote to hand over, but no quorum; ErrNoMajority if no standby has taken the vote
 // in time, which is 60 heartbeat timeouts if the quorum does not depend on it, or if the quorum needs the vote; ctx's
 // error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) RequestDemotion(ctx context.Context) error {
+	// compat: v0.5.0. A leader of that release promotes no standby, and an older one does not demote either.
 	s.peers.observeMembers()
 	s.node.yieldsVote.Store(true)
 	return s.peers.awaitHandover(ctx)

@@ -39,9 +39,9 @@ const (
 // Former names.
 const (
 	// Deprecated: Use [NoticeUnreachable].
-	NoticeSilent = NoticeUnreachable
+	NoticeSilent NoticeKind = NoticeUnreachable
 	// Deprecated: Use [NoticeReachable].
-	NoticeBack = NoticeReachable
+	NoticeBack NoticeKind = NoticeReachable
 )
 
 func (k NoticeKind) String() string {

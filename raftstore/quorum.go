@@ -30,9 +30,11 @@ type Voter struct {
 	Name string
 	// Healthy means that the voter has lately synced a write, and has called and been called by each other healthy
 	// voter on a new connection. The voter also keeps up with the log, and is not about to be removed. Of two voters
-	// with a broken link between them, at most one is healthy. A voter of v0.4.0 is called, but probes nothing itself.
+	// with a broken link between them, at most one is healthy.
 	Healthy bool
 }
+
+// compat: v0.4.0. For Voter.Healthy, a voter of that release is called, but probes nothing itself.
 
 // HealthyVoters returns the number of voters that are Healthy.
 func (q Quorum) HealthyVoters() (healthy int) {

@@ -19,9 +19,9 @@ import (
 // healthy for about six heartbeat timeouts after it has stopped, and for minutes after a fault of its idle disk: see
 // [Config.ProbeInterval]. So call [Store.CheckQuorum] before you stop a voter.
 //
-// The voters are unknown while this node has no leader; a voter then lists the Problems that it finds itself. They are
-// also unknown while the leader runs a version before v0.4.0. A leader of v0.4.0 sends a view without probes.
+// The voters are unknown while this node has no leader; a voter then lists the Problems that it finds itself.
 func (s *Store) Quorum() Quorum {
+	// compat: v0.4.0. A leader of that release sends a view without probes. Under an older one the voters are unknown.
 	leader, isSelf := s.node.Leader()
 	switch {
 	case isSelf:
@@ -36,9 +36,9 @@ func (s *Store) Quorum() Quorum {
 // each fault that began before the call. A call costs each voter one synced write, and one new connection to each other
 // voter. The leader waits three heartbeat timeouts for the voters' responses, and longer on slow links.
 //
-// Errors: ErrVersion if the leader runs a version before v0.4.0; ctx's error joined with ErrNoLeader; or the reason why
-// the store stopped.
+// Errors: ctx's error joined with ErrNoLeader, or the reason why the store stopped.
 func (s *Store) CheckQuorum(ctx context.Context) (Quorum, error) {
+	// compat: v0.3.0. The call fails with ErrVersion if the leader runs that release or an earlier one.
 	view, err := s.peers.askForQuorum(ctx, true)
 	if err != nil {
 		return Quorum{}, fmt.Errorf("raftstore: checking the quorum: %w", err)
@@ -51,8 +51,8 @@ func (s *Store) CheckQuorum(ctx context.Context) (Quorum, error) {
 // the cluster needs both. The request holds until the store is closed.
 //
 // RequestPromotion returns nil when the node votes, and an earlier node with its name no longer does. It also returns
-// nil as soon as it is clear that the node gets no vote now: the node must be a learner, the cluster needs no further
-// voter, or the leader runs a version before v0.4.0.
+// nil as soon as it is clear that the node gets no vote now: the node must be a learner, or the cluster needs no
+// further voter.
 //
 // Errors: ctx's error joined with ErrNoLeader, or the reason why the store stopped.
 func (s *Store) RequestPromotion(ctx context.Context) error {
@@ -84,7 +84,7 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 	}
 
 	view, err := pm.askForQuorum(ctx, false)
-	// compat: v0.3.0
+	// compat: v0.3.0. Under a leader of that release or an earlier one, RequestPromotion returns nil without a vote.
 	if errors.Is(err, ErrVersion) {
 		return true, nil
 	}
@@ -99,12 +99,12 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 
 // CheckForget asks the leader whether [Store.Forget] would remove the named peer now, and changes nothing. The leader
 // probes the other voters, as for [Store.CheckQuorum]. Call CheckForget before steps that cannot be undone. Forget
-// can still fail afterwards: a voter may fail in between, and a leader of an older release cannot say which voters it
-// reaches.
+// can still fail afterwards, because a voter may fail in between.
 //
 // Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority if too few other voters are healthy; ErrDenied;
 // ctx's error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) CheckForget(ctx context.Context, name string) error {
+	// compat: v0.4.0. An older leader cannot say which voters it reaches, so Forget may fail after this check.
 	if bad := datadir.CheckNodeName(name); bad != "" {
 		return argumentError("CheckForget", "name", bad)
 	}

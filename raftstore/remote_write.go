@@ -69,7 +69,7 @@ func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 		return fmt.Errorf("%w: TTLs and adds need all nodes to be upgraded", ErrVersion)
 	case since == 0 && w.isInDoubt:
 		return errElsewhere // the server is behind
-	// compat: v0.2.0
+	// compat: v0.2.0. Such a node cannot resolve outcomes, so a write whose server is lost has an unknown outcome.
 	case since == 0: // the cluster has an older node
 		return exchange(ctx, s, changesStore, w.request, w.reply)
 	case !w.isInDoubt:

@@ -70,8 +70,7 @@ func (s *Store) retireIfLeft(ctx context.Context) error {
 // Retire removes this node from its cluster for good, and closes the store. It returns nil only when the node can be
 // switched off: a standby has its vote if there was one, and the removal is committed. Locks and clients are treated as
 // by [Store.Shutdown]. Any number of nodes may retire at once, down to the last one. To join again, a node needs an
-// empty directory. The store stops with ErrRemoved. Upgrade all voters first: a leader of v0.5.0 waits for no standby,
-// and reports the removal before it is committed.
+// empty directory. The store stops with ErrRemoved.
 //
 // After an error the store stays open, because the cluster may need its vote. Call Retire again; the removal may also
 // still happen by itself. Lead campaigns again, but other calls for a lock may have failed as at a shutdown.
@@ -79,6 +78,7 @@ func (s *Store) retireIfLeft(ctx context.Context) error {
 // Errors: ErrNoMajority if this is the last node that can vote, or too few other voters are healthy; ErrDenied; ctx's
 // error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) Retire(ctx context.Context) error {
+	// compat: v0.5.0. A leader of that release waits for no standby, and reports the removal before it is committed.
 	s.node.retiring.Add(1)
 	defer s.node.retiring.Add(-1)
 

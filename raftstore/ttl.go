@@ -25,7 +25,7 @@ import (
 // such a key, if it runs in a client whose own clock is behind.
 //
 // Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. A restart forgets
-// that knowledge, so the first such write may need all nodes to be up. After it, v0.5.0 can no longer open the store.
+// that knowledge, so the first such write may need all nodes to be up.
 func TTL(d time.Duration) WriteOption { return ttlOption(d) }
 
 type ttlOption time.Duration

@@ -41,9 +41,11 @@ func NoPuts() WatchOption { return watchOption(func(o *watchOptions) { o.filter.
 func NoDeletes() WatchOption { return watchOption(func(o *watchOptions) { o.filter.NoDeletes = true }) }
 
 // InOpOrder makes History report the changes of a transaction in the order of its operations, as etcd does, and the
-// changes of one operation by key. Revisions that reached this node in a snapshot or backup of a version without this
-// option stay sorted by key.
+// changes of one operation by key.
 func InOpOrder() WatchOption { return watchOption(func(o *watchOptions) { o.filter.OpOrder = true }) }
+
+// compat: v0.2.0. Despite InOpOrder, revisions that reached this node in a snapshot or backup of that release or an
+// earlier one stay sorted by key.
 
 // collectWatchOptions validates the arguments that Watch and History share.
 func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions, error) {

@@ -250,9 +250,9 @@ func (s *Store) attemptTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn, hasC
 // RaiseTxnLimit lets this node's callers and clients write transactions, and so values, of up to the given number of
 // bytes when encoded. The limit is 1 MiB after Open and is never lowered, so each user of a store can ask for the limit
 // that it needs. Every node applies the transactions that another node has accepted. A large write delays all other
-// writes while it is replicated. Until all nodes run a version with this method, at most 3 MiB apply. Errors:
-// *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
+// writes while it is replicated. Errors: *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
 func (s *Store) RaiseTxnLimit(bytes int) error {
+	// compat: v0.2.0. While a node of that release or an earlier one remains, at most 3 MiB apply: see opLimit.
 	if bytes < 1 || bytes > MaxTxnLimit {
 		return argumentError("RaiseTxnLimit", "bytes", fmt.Sprintf("is %d; must be 1 to %d", bytes, MaxTxnLimit))
 	}
@@ -276,8 +276,7 @@ func (s *Store) Compact(ctx context.Context, r Revision) error {
 // store: a client that resumes a watch with a revision of the other store is then told to read again. [RestoreOptions]
 // does the same for a backup.
 //
-// Errors: *clusterparts.FieldError if r is above 2^62, ErrVersion until all nodes run a version with this method, and
-// the errors of [Store.Put].
+// Errors: *clusterparts.FieldError if r is above 2^62, and the errors of [Store.Put].
 func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if r > mvcc.MaxAdvance {
 		return argumentError("AdvanceRevision", "r", fmt.Sprintf("is %d; must be at most 2^62", r))

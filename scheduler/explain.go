@@ -42,7 +42,7 @@ const (
 // FilterOwn is the former name of FilterCustom.
 //
 // Deprecated: Use [FilterCustom].
-const FilterOwn = FilterCustom
+const FilterOwn Filter = FilterCustom
 
 // Refusal is the reason why a pod does not fit on a node. The zero value means that it fits.
 type Refusal struct {

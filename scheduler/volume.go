@@ -47,13 +47,16 @@ type StorageClass struct {
 	Nodes  []NodeTerm // allowedTopologies; empty: any node
 }
 
-// ReadWriteOncePod is the access mode of a claim that only one pod in the cluster can use at a time.
-const ReadWriteOncePod = "ReadWriteOncePod"
+// The access modes that affect scheduling.
+const (
+	// ReadWriteOncePod is the access mode of a claim that only one pod in the cluster can use at a time.
+	ReadWriteOncePod = "ReadWriteOncePod"
 
-// OncePod is the former name of ReadWriteOncePod.
-//
-// Deprecated: Use [ReadWriteOncePod].
-const OncePod = ReadWriteOncePod
+	// OncePod is the former name of ReadWriteOncePod.
+	//
+	// Deprecated: Use [ReadWriteOncePod].
+	OncePod = ReadWriteOncePod
+)
 
 // AttachLimit, followed by a CSI driver's name, is the node resource that limits the driver's attached volumes.
 const AttachLimit = "attachable-volumes-csi-"

@@ -92,7 +92,7 @@ type Stats struct {
 	KeeperStarts uint64 // of the container supervisor; more than 1 means that a supervisor has died
 	Images       image.Stats
 
-	// KeeperOutdated means that the container supervisor still runs an earlier program. A drain replaces it.
+	// KeeperOutdated means that the container supervisor still runs a previous binary. A drain replaces it.
 	KeeperOutdated bool
 }
 

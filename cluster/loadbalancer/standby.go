@@ -156,7 +156,8 @@ func (s *standby) beginWith(ctx context.Context, saved []netip.Addr) {
 	})
 }
 
-// beginForGood is called when the node shuts down.
+// beginForGood makes the node stand by until it is closed, even if it still has a lease. A node that shuts down calls
+// it, so that it keeps answering for the addresses that no other machine takes over.
 func (s *standby) beginForGood(ctx context.Context) {
 	s.change(ctx, func() {
 		s.isFinal = true

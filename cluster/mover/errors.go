@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// ErrUnavailable means that a node is down, does not answer, or lacks the [Addon], as earlier releases do.
+	// ErrUnavailable means that a node is down, does not answer, or lacks the [Addon].
 	ErrUnavailable = errors.New("mover: a node is not available")
 	// ErrNoTarget means that no node can take a claim together with the claim's pods.
 	ErrNoTarget = errors.New("mover: no node can take the claim")
@@ -34,6 +34,8 @@ var (
 	// errTryAgain is for what passes by itself. Any other error that a node reports ends its transfer.
 	errTryAgain = errors.New("mover: try again")
 )
+
+// compat: v0.3.0. That release and earlier ones lack the Addon, so their nodes give ErrUnavailable.
 
 // errorKinds are the errors that keep their identity on their way to another node or into the store.
 var errorKinds = errorkind.List{

@@ -136,10 +136,11 @@ var errNotFounded = errors.New("cluster: no node has joined yet")
 // CreateToken returns a new token. The cluster keeps only the token's public half, so the token cannot be shown again.
 // If the servers have cluster.Config.TLS, there are tokens only for workers, and the first token creates the CA.
 //
-// Errors: joined *clusterparts.FieldErrors, and [ErrNoAuthority]. For a worker's token also raftstore.ErrVersion, while
-// a server that is not Lost runs a version without workers. With TLS also [ErrSecretLocked], while all servers that
-// have the CA's key are down.
+// Errors: joined *clusterparts.FieldErrors, and [ErrNoAuthority]. With TLS also [ErrSecretLocked], while all servers
+// that have the CA's key are down.
 func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token string, err error) {
+	// compat: v0.2.0. A worker's token fails with raftstore.ErrVersion while a server that is not Lost runs that
+	// release or an earlier one, since those have no workers.
 	if err := opts.validate(); err != nil {
 		return "", err
 	}

@@ -30,8 +30,8 @@ type ExposeOptions struct {
 	// Localhost lets the gateways, and nobody else, also reach a server that has Port only on the pod's 127.0.0.1 or
 	// ::1. The program of the pod's node relays up to 1,024 such connections, which end with that program. Localhost
 	// needs the network mode Namespaces, a pod without HostNetwork and RuntimeClass, gateways that policies take for
-	// pods, nodes newer than v0.4.0, and the kernel's nft_socket and nft_tproxy on the pod's node. Default: the
-	// server must listen on the pod's address.
+	// pods, and the kernel's nft_socket and nft_tproxy on the pod's node. Default: the server must listen on the pod's
+	// address.
 	Localhost bool
 
 	// Secret, ACME and Annotations are as in workload.Route.
@@ -39,6 +39,8 @@ type ExposeOptions struct {
 	ACME        bool
 	Annotations map[string]string
 }
+
+// compat: v0.4.0. ExposeOptions.Localhost needs nodes that are newer than that release.
 
 // Expose gives a port of one pod a host name at the gateways of package cluster/ingress. Expose waits until the pod is
 // ready, and then writes a service, a route and a cluster policy in one transaction. The pod owns all three. Expose

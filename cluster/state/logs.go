@@ -28,13 +28,14 @@ type LogOptions struct {
 	// the time of the last of them. For a pod that is a process, that interval is a second, or as long as the node's
 	// program was not running.
 	Timestamps bool
-	// Since leaves out the lines whose time is earlier, also among those of Tail. A node before v0.4.0 ignores Since.
-	// Default: no line is left out.
+	// Since leaves out the lines whose time is earlier, also among those of Tail. Default: no line is left out.
 	Since time.Time
 	// Stream reads only one of a container's two streams. A terminal has only [Stdout]. Output whose stream is not
-	// recorded belongs to both: that of Running.Log, of processes, and of versions before v0.4.0. Default: both.
+	// recorded belongs to both: that of Running.Log and of processes. Default: both.
 	Stream LogStream
 }
+
+// compat: v0.3.0. A node of that release or an earlier one ignores Since, and its output belongs to both streams.
 
 // LogStream is one of the two streams that a container writes.
 type LogStream string

@@ -69,16 +69,14 @@ type NodeStatus struct {
 	VXLAN    VXLAN          `json:"vxlan,omitzero"` // that of its PodNetwork
 	// RunsImages means that the node has an addon that runs images.
 	RunsImages bool `json:"runsImages,omitempty"`
-	// RunsOnlyImages means that the node has such an addon, and no runner for the pods without an Image. A node of a
-	// version before v0.4.0 does not state this.
+	// RunsOnlyImages means that the node has such an addon, and no runner for the pods without an Image.
 	RunsOnlyImages bool `json:"runsOnlyImages,omitempty"`
 	// RefusesImages means that the node runs pods without such an addon, and does not waive workload.GuardImage. Once
 	// the cluster has had a node with RunsImages, no pod with an Image is placed on the node.
 	RefusesImages bool `json:"refusesImages,omitempty"`
 	// RefusesLocalhost means that the node's kernel lacks what ExposeOptions.Localhost needs.
 	RefusesLocalhost bool `json:"refusesLocalhost,omitempty"`
-	// PoolsSession equals Session if the node's version knows pools, the expiry and pausing of pods, and host ports of
-	// 0. A flag would not do, since an earlier version leaves the field in the row.
+	// PoolsSession equals Session if the node supports pools, the expiry and pausing of pods, and host ports of 0.
 	PoolsSession uint64 `json:"poolsSession,omitempty"`
 	// KeepFilesSession is like PoolsSession, for KeepFiles, Idle and SingleProcessOOMKill of workload.Pod.
 	KeepFilesSession uint64 `json:"keepFilesSession,omitempty"`
@@ -95,6 +93,9 @@ type NodeStatus struct {
 
 	NodeAttributes
 }
+
+// compat: v0.3.0. A node of that release or an earlier one does not state RunsOnlyImages.
+// compat: v0.3.0. PoolsSession is no flag, because such a node leaves the field in the row.
 
 // The node conditions that a node detects in itself.
 const (

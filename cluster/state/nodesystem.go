@@ -4,8 +4,8 @@ package state
 // label.
 const LabelControlPlane = "node-role.kubernetes.io/control-plane"
 
-// NodeSystem describes the machine and the program of a node. A field is empty if the node cannot find it out, or is of
-// an earlier version. Each field has at most 256 bytes.
+// NodeSystem describes the machine and the program of a node. A field is empty if the node cannot find it out. Each
+// field has at most 256 bytes.
 type NodeSystem struct {
 	OS     string `json:"os,omitempty"`     // as people call it, such as "Debian GNU/Linux 13 (trixie)"
 	Kernel string `json:"kernel,omitempty"` // its release, as "uname -r" prints it
@@ -16,3 +16,5 @@ type NodeSystem struct {
 	// Version is that of this library in the node's program, or "devel" for a build in a clone.
 	Version string `json:"version,omitempty"`
 }
+
+// compat: v0.3.0. NodeSystem is empty for a node of that release or an earlier one.

@@ -22,13 +22,15 @@ import (
 type Object struct {
 	Namespace, Name string // Namespace is empty for a kind that has none
 	// Written is the object as it was applied, as JSON and with all unknown fields. Written is nil if the row was put,
-	// or last changed, from Go or by a release that kept no objects. A change of the row's status does not count as a
-	// change. For a Secret, Written has neither the values nor unknown fields.
+	// or last changed, from Go. A change of the row's status does not count as a change. For a Secret, Written has
+	// neither the values nor unknown fields.
 	Written json.RawMessage
 	// Row is the row that the cluster acts on, with the addresses that the cluster has allocated. For a row of
 	// Tables.Manifests, its value is Written.
 	Row raftstore.KV
 }
+
+// compat: v0.2.0. That release and earlier ones kept no objects, so Object.Written is nil for the rows that they wrote.
 
 // Get returns an object. The default namespace is "default". Errors: raftstore.ErrNotFound, and the errors of the
 // store.

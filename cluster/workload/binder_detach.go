@@ -82,7 +82,8 @@ func (s *strandedVolumes) forget(volume string) {
 	delete(s.since, volume)
 }
 
-// remind queues the volumes again and again, until ctx ends.
+// remind calls due for each stranded volume once every strandedInterval, until ctx ends. The binder needs these calls
+// because no event tells it that the delay before a forced detach has passed.
 func (s *strandedVolumes) remind(ctx context.Context, due func(volume string)) error {
 	for retry.Sleep(ctx, strandedInterval) {
 		s.mu.Lock()

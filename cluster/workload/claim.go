@@ -73,9 +73,8 @@ type ClaimStatus struct {
 	// Provisioned means that the node has created the directory. If the directory is missing later, its data is lost,
 	// and the claim's pods wait for the directory.
 	Provisioned bool `json:"provisioned,omitempty"`
-	// New means that the node has yet to create the directory. A claim that an earlier version has placed has neither
-	// New nor Provisioned. Without Node, New means that the claim gets its storage wherever the scheduler that its pod
-	// names places that pod.
+	// New means that the node has yet to create the directory. Without Node, New means that the claim gets its storage
+	// wherever the scheduler that its pod names places that pod.
 	New bool `json:"new,omitempty"`
 	// Adopted means that the node has found the directory without a claim, as after a restore, and no pod has been
 	// placed with the claim since.
@@ -87,7 +86,7 @@ type ClaimStatus struct {
 	// Volume is the [PersistentVolume] that the claim is bound to. A bound claim has no directory, and no Node.
 	Volume string `json:"volume,omitempty"`
 	// Class is the class that the claim was bound with or, if that class has a row, is waiting in. Class is empty for a
-	// directory that was adopted, or that an earlier version placed.
+	// directory that was adopted.
 	Class string `json:"class,omitempty"`
 	// Provisioner is the external provisioner that has been asked for the claim's volume. SelectedNode is the node that
 	// the claim's storage is to be made for: see [Claims.SelectNodeTx].
@@ -102,6 +101,9 @@ type ClaimStatus struct {
 	// Message says why the claim cannot be bound, or why the claim is held.
 	Message string `json:"message,omitempty"`
 }
+
+// compat: v0.2.0. A claim that was placed by that release or an earlier one has neither New nor Provisioned.
+// compat: v0.3.0. Class is also empty for a directory that was placed by that release or an earlier one.
 
 func (c Claim) isUnbound() bool { return !c.Shared && c.Status.Node == "" && c.Status.Volume == "" }
 

@@ -19,7 +19,7 @@ import (
 // *clusterparts.FieldError for each invalid field.
 //
 // If the result is put into [Pods] again, with the same changes by the caller, a pod that has a node keeps running.
-// This holds even if an earlier version of the program has read fewer fields of the manifest.
+// This holds even if fewer fields of the manifest were read when the pod was stored.
 func PodFromManifest(data json.RawMessage) (p Pod, unread []string, err error) {
 	p, unread, err = Runtime{}.ReadPod(data)
 	if err == nil {

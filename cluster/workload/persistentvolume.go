@@ -58,7 +58,7 @@ type PersistentVolume struct {
 	// of nfs(5) that neither name an address nor weaken the mount.
 	NFS *NFS `json:"nfs,omitempty"`
 	// Other is a kind of volume that the cluster cannot provide, such as "iscsi". A pod that uses such a volume does
-	// not start. A stored volume with NFS also has "nfs" here, for the nodes of earlier releases.
+	// not start. A stored volume with NFS also has "nfs" here.
 	Other string `json:"other,omitempty"`
 
 	// Attributes, FSType, MountOptions, ReadOnly and Secrets are passed to a CSI driver. Secrets has the namespace/name
@@ -73,6 +73,8 @@ type PersistentVolume struct {
 	// Status is written by the cluster. Put and Update leave Status unchanged.
 	Status VolumeStatus `json:"status,omitzero"`
 }
+
+// compat: v0.3.0. Other has "nfs" for the nodes of that release and of earlier ones, which do not know the field NFS.
 
 // otherBlockDevice is the Other of a volume with the volumeMode Block.
 const otherBlockDevice = "block device"

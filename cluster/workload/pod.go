@@ -143,12 +143,12 @@ type Pod struct {
 	SharePID    bool        `json:"sharePID,omitempty"`
 	HostAliases []HostAlias `json:"hostAliases,omitempty"`
 	// HostIPC gives the containers the machine's System V IPC objects and POSIX message queues. /dev/shm stays the
-	// pod's own, since the machine's has the Secrets of all pods. A node of an earlier version ignores HostIPC.
+	// pod's own, since the machine's has the Secrets of all pods.
 	HostIPC bool `json:"hostIPC,omitempty"`
 	// ReapOrphans starts each container's program under a small init process, as "docker run --init" does. The init
 	// process reaps orphans, and passes on signals and the exit code. The image needs nothing for that. A runner that
-	// does not reap names [GuardReapOrphans] in PodStatus.Unenforced, and a node of an earlier version ignores
-	// ReapOrphans. A manifest sets this field with [AnnotationReapOrphans]. Default: the program is process 1.
+	// does not reap names [GuardReapOrphans] in PodStatus.Unenforced. A manifest sets this field with
+	// [AnnotationReapOrphans]. Default: the program is process 1.
 	ReapOrphans bool `json:"reapOrphans,omitempty"`
 	// Idle keeps the main container running without a program: its first process is the init of ReapOrphans, which no
 	// signal from inside ends. The image's own command does not run. A Command is started once in each run; its end
@@ -263,6 +263,8 @@ type Pod struct {
 	converted *podConversion // set by PodFromManifest
 }
 
+// compat: v0.3.0. A node of that release or an earlier one ignores HostIPC and ReapOrphans.
+
 // Origin says which set created a pod. Origin is zero for a pod that was put directly.
 type Origin struct {
 	Kind Kind `json:"kind,omitempty"`
@@ -312,7 +314,7 @@ type PodStatus struct {
 	Message  string `json:"message,omitempty"` // why it waits, is not ready, or moves
 	// Cause is a code for what Message says, such as "Unschedulable" or "ReadinessFailed". Programs decide by Cause,
 	// since the words of a message may change; docs/cluster/pods.md lists the codes. Cause is empty
-	// without a Message, and for a message of v0.4.0 or earlier.
+	// without a Message.
 	Cause string `json:"cause,omitempty"`
 	// Reason is one word that says why the runner has not started the pod. The word comes from the method WaitReason()
 	// string of Run's error, such as "ErrImagePull", and is otherwise "CreateContainerConfigError".
@@ -337,8 +339,8 @@ type PodStatus struct {
 	Unfit     []string `json:"unfit,omitempty"` // the last nodes that could not start it; others are preferred
 
 	// ReadyFor is the longest period for which the pod was ready without interruption, not counting the current period.
-	// [Pods.Report] maintains ReadyFor, but a node of an earlier version does not. If ReadyFor is missing, a pod that
-	// has been ready counts as having been available.
+	// [Pods.Report] maintains ReadyFor. If ReadyFor is missing, a pod that has been ready counts as having been
+	// available.
 	ReadyFor time.Duration `json:"readyFor,omitempty"`
 
 	// Nomination is set while the pod has no Node, and waits for volumes that are being made for one.
@@ -384,6 +386,9 @@ type PodStatus struct {
 	Outcome Phase `json:"outcome,omitempty"`
 }
 
+// compat: v0.4.0. PodStatus.Cause is empty for a message of that release or an earlier one.
+// compat: v0.2.0. A node of that release or an earlier one does not maintain PodStatus.ReadyFor.
+
 // Exit is how a run of a pod ended.
 type Exit struct {
 	Code    int       `json:"code"` // 0: success; for a process that a signal ended, 128 plus the signal
@@ -400,9 +405,11 @@ type Exit struct {
 	// Cause is a code for what Message says, as in [PodStatus].
 	Cause string `json:"cause,omitempty"`
 	// Final says whether the container stays ended, or runs again on its node. Final is nil if the node has not said
-	// so, as one of an earlier version does not.
+	// so.
 	Final *bool `json:"final,omitempty"`
 }
+
+// compat: v0.4.0. A node of that release or an earlier one never sets Final.
 
 // Restart says after which exits a pod is run again on the same node, after Pod.Backoff.
 type Restart string

@@ -9,8 +9,8 @@ import (
 
 // PutManifestTx is PutTx for the pod of a manifest, and also returns the errors of [PodFromManifest]. previous is the
 // manifest that the stored pod was made from, or nil if that manifest is not known. If both manifests ask for the same
-// pod, a pod that has a node takes only the labels and annotations and keeps running. This holds even if an earlier
-// version of the program has read fewer fields of the manifest.
+// pod, a pod that has a node takes only the labels and annotations and keeps running. This holds even if fewer fields
+// of the manifest were read when the pod was stored.
 func (t *Pods) PutManifestTx(tx *raftstore.Tx, data, previous json.RawMessage) error {
 	return t.putManifestTx(tx, data, previous, Runtime{}.ReadPod)
 }

@@ -122,10 +122,9 @@ func (s Security) Guards() []string {
 	return slices.Compact(names)
 }
 
-// MarshalJSON adds [GuardHostUsers] to Other if UserNamespace is set. A node of an earlier version does not know that
-// field, and would otherwise run the pod without its namespace.
+// MarshalJSON adds [GuardHostUsers] to Other if UserNamespace is set.
 func (s Security) MarshalJSON() ([]byte, error) {
-	// compat: v0.3.0
+	// compat: v0.3.0. Such a node does not know UserNamespace, and would otherwise run the pod without its namespace.
 	if s.UserNamespace && !slices.Contains(s.Other, GuardHostUsers) {
 		s.Other = append(slices.Clip(s.Other), GuardHostUsers)
 	}

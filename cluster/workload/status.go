@@ -106,7 +106,7 @@ type TemplateStatus struct {
 	// does not depend on how much of the manifest was understood.
 	Written string `json:"written,omitempty"`
 
-	Created time.Time `json:"created,omitzero"` // zero if an earlier release has first seen it
+	Created time.Time `json:"created,omitzero"` // when the template was first seen; zero if unknown
 	// Active, Ready, Available and Waiting count the template's pods, as in [PodCounts].
 	Active    int `json:"active,omitempty"`
 	Ready     int `json:"ready,omitempty"`
@@ -125,6 +125,8 @@ type TemplateStatus struct {
 	// Content is the hash of the template's content, if the template has another name and no Written.
 	Content string `json:"content,omitempty"`
 }
+
+// compat: v0.2.0. TemplateStatus.Created is zero if that release or an earlier one has first seen the template.
 
 // Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass Memory to the next call unchanged.
 type Memory struct {

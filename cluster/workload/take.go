@@ -76,14 +76,14 @@ const (
 // minute or two without a call.
 //
 // Errors: ErrNoPod, joined with the error of ctx after a wait; raftstore.ErrNotFound if the row does not exist or is
-// deleted meanwhile; *clusterparts.FieldError for invalid options, and if the row is not a valid Deployment;
-// raftstore.ErrVersion while a server runs a release without pools; the errors of the store. After
-// raftstore.ErrUnknownOutcome a pod may have been taken: repeat the call with its ID.
+// deleted meanwhile; *clusterparts.FieldError for invalid options, and if the row is not a valid Deployment; the errors
+// of the store. After raftstore.ErrUnknownOutcome a pod may have been taken: repeat the call with its ID.
 //
 //go:noinline
 func (t *Table[T]) Take(
 	ctx context.Context, key string, opts TakeOptions, writeOpts ...raftstore.WriteOption,
 ) (Pod, error) {
+	// compat: v0.3.0. Take fails with raftstore.ErrVersion while a server runs that release or an earlier one.
 	return takePod(ctx, t.owned, key, opts, writeOpts)
 }
 

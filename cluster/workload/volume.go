@@ -29,8 +29,8 @@ type Volume struct {
 	// pod waits while a claim of that name is not its own. The template has no Namespace, Name, Owner or Shared.
 	Ephemeral *Claim `json:"ephemeral,omitempty"`
 	// Other is a kind of volume that no runner here provides, such as "iscsi". A container that mounts such a volume
-	// does not start. A stored volume with Image, NFS or Ephemeral also has the name of its kind here, for the nodes of
-	// earlier releases: "image", "nfs" or "ephemeral".
+	// does not start. A stored volume with Image, NFS or Ephemeral also has the name of its kind here: "image", "nfs"
+	// or "ephemeral".
 	Other string `json:"other,omitempty"`
 	// CSI is a volume that the addon of package cluster/csi gets from a driver. Other must be "csi" then, so that a
 	// node without the addon refuses the volume.

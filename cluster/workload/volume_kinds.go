@@ -42,11 +42,10 @@ func (v Volume) laterKind() string {
 	return ""
 }
 
-// MarshalJSON adds the kind's name as Other to a volume with Image, NFS or Ephemeral. A node of a release without those
-// fields would otherwise give the pod an empty directory.
+// MarshalJSON adds the kind's name as Other to a volume with Image, NFS or Ephemeral.
 func (v Volume) MarshalJSON() ([]byte, error) {
 	type fields Volume
-	// compat: v0.3.0
+	// compat: v0.3.0. A node without those fields would otherwise give the pod an empty directory.
 	v.Other = cmp.Or(v.Other, v.laterKind())
 	return json.Marshal(fields(v))
 }

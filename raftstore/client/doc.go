@@ -36,8 +36,7 @@
 //   - If the server is lost while a write is under way, the client resolves the outcome through another node: the write
 //     is applied once, and the call returns its result. As on a node, ErrUnknownOutcome remains for a context that ends
 //     first. ErrUnknownOutcome is also returned if the store has not kept the result: the store keeps 2 MiB of keys and
-//     values that a client's running transactions have read, and 16 MiB for all clients. While the cluster has a node
-//     of a version that cannot resolve outcomes, each such write has an unknown outcome.
+//     values that a client's running transactions have read, and 16 MiB for all clients.
 //   - A write whose context ends waits up to 100 ms more, to hear whether the write was proposed.
 //   - Reads, ranges, watches, leases and locks continue with the next server. A watch loses and repeats no event.
 //   - [raftstore.Local] reads the server's replica, but never an older revision than the client has seen, so after a

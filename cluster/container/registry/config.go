@@ -35,18 +35,21 @@ type Config struct {
 	CollectAfter time.Duration
 
 	// KeepUnused is how long an image stays that has neither a tag nor a user: see Image.UsedBy. The time starts again
-	// when the server that collects restarts. An image that an earlier version of the registry has stored stays until
-	// [Registry.Prune]. Give all servers the same value. Default: images are not collected; at least 1 second.
+	// when the server that collects restarts. Give all servers the same value. Default: images are not collected; at
+	// least 1 second.
 	KeepUnused time.Duration
 
 	// MaxReplaced limits the unused images that a tag leaves behind. A push to a tag through this node removes at
 	// once all but the MaxReplaced newest unused images that have had the tag. The push spares the images that a client
-	// has pushed over HTTP within CollectAfter, and the images of earlier versions. Default: no limit; not negative.
+	// has pushed over HTTP within CollectAfter. Default: no limit; not negative.
 	MaxReplaced int
 
 	// Logger receives messages about failed requests and repairs. Nil discards.
 	Logger *slog.Logger
 }
+
+// compat: v0.3.0. KeepUnused and MaxReplaced spare the images that were stored by that release; they stay until
+// Registry.Prune.
 
 // A User logs in with HTTP's basic authentication. Printed or logged, it shows only its name.
 type User struct {

@@ -31,8 +31,7 @@ type Image struct {
 	// registry keeps three copies, or one on each server if there are fewer servers. A file that a server has lost
 	// counts until that server's next sweep: for seconds after the server's start, and else for up to a minute.
 	Copies int
-	// Pushed is when the image was last pushed, by a server's clock. Pushed is zero if an earlier version of the
-	// registry has stored the image.
+	// Pushed is when the image was last pushed, by a server's clock. Pushed is zero if that is not known.
 	Pushed time.Time
 	// UsedBy names the pods, workloads and revisions of workloads that name the image, and the pods that may still run
 	// the image by a tag that has moved. An entry is a text for people, such as "pod default/web-0".
@@ -43,6 +42,8 @@ type Image struct {
 	// pruned, and the files of all removed images may stay.
 	Damaged bool
 }
+
+// compat: v0.3.0. That release did not record Image.Pushed.
 
 // List returns the pushed and imported images in the order of their names: an Image for each tag, and an Image for each
 // image without a tag. The platforms of an index and signatures have no entries of their own.

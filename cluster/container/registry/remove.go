@@ -129,14 +129,14 @@ type PruneOptions struct {
 	DryRun bool
 }
 
-// Prune removes at once all images that have neither a tag nor a user, and returns the images. Unlike the collector,
-// Prune also removes the images that an earlier version of the registry has stored. Prune leaves the images that a
-// client has pushed over HTTP within Config.CollectAfter, and the images that were imported by their digests. Prune
-// skips a repository that has a damaged image: see Image.Damaged.
+// Prune removes at once all images that have neither a tag nor a user, and returns the images. Prune leaves the images
+// that a client has pushed over HTTP within Config.CollectAfter, and the images that were imported by their digests.
+// Prune skips a repository that has a damaged image: see Image.Damaged.
 //
 // Errors: ErrNoNode, cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's. The images that
 // were removed before an error are returned with the error.
 func (r *Registry) Prune(ctx context.Context, o PruneOptions) (images []Image, err error) {
+	// compat: v0.3.0. Unlike the collector, Prune also removes the images that were stored by that release.
 	err = r.call(ctx, func(ctx context.Context) error {
 		unused, err := r.findUnused(ctx, "", func(*storedManifest) bool { return true })
 		if err != nil {

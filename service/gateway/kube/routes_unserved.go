@@ -347,7 +347,8 @@ func (rule *unservedRule) addStrayPaths(paths []string, decoded []routespec.HTTP
 	}
 }
 
-// addMatch takes a path that cannot be used for all paths with its literal beginning.
+// addMatch adds a match for the path to the rule. If the gateway cannot use the path as it is written, the match is
+// widened to all paths that start with its literal beginning, so that the requests that it was meant for are caught.
 func (rule *unservedRule) addMatch(match gateway.Match, path routespec.PathMatch) {
 	switch value := string(path.Value); {
 	case path.Type == routespec.MatchRegexp && checkRegexp(value) == "":
