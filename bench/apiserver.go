@@ -28,7 +28,7 @@ func apiServerRows() []row {
 
 	return []row{
 		ofServer("server: from the first start until it is ready: CPU",
-			"ms", ratioAtMost(0.03), func(c apiCosts) float64 { return c.startCPU }),
+			"ms", ratioAtMost(0.03).asRegressionLimit(), func(c apiCosts) float64 { return c.startCPU }),
 		ofServer("server: idle: RSS", "MB", ratioAtMost(0.2), func(c apiCosts) float64 { return c.idleRSS }),
 		ofServer("server: creates of ConfigMaps, 32 clients", "creates/s", ratioAtLeast(3), func(c apiCosts) float64 {
 			return c.configMaps
@@ -36,7 +36,7 @@ func apiServerRows() []row {
 		ofServer("server: creates of pods with one spec, 32 clients",
 			"creates/s", ratioAtLeast(3), func(c apiCosts) float64 { return c.pods }),
 		ofServer("server: the same if no two have the same spec",
-			"creates/s", ratioAtLeast(2), func(c apiCosts) float64 { return c.distinctPods }),
+			"creates/s", ratioAtLeast(2).asRegressionLimit(), func(c apiCosts) float64 { return c.distinctPods }),
 		ofServer("server: a list of 10,000 pods in JSON, median of 5",
 			"ms", ratioAtMost(0.5), func(c apiCosts) float64 { return c.list }),
 		ofServer("server: the same for a client that prefers protobuf, which ours lacks",
@@ -47,9 +47,10 @@ func apiServerRows() []row {
 		ofServer("server: events to 100 watchers", "events/s", ratioAtLeast(3), func(c apiCosts) float64 {
 			return c.events
 		}),
-		ofWhole("orchestrator: idle with one pod: PSS", "MB", ratioAtMost(0.165), func(c wholeCosts) float64 {
-			return c.idlePSS
-		}),
+		ofWhole("orchestrator: idle with one pod: PSS",
+			"MB", ratioAtMost(0.165).asRegressionLimit(), func(c wholeCosts) float64 {
+				return c.idlePSS
+			}),
 		ofWhole("orchestrator: the same as RSS, which counts our program again for each of its processes",
 			"MB", target{}, func(c wholeCosts) float64 { return c.idleRSS }),
 		ofWhole("orchestrator: from the first start to a ready pod",

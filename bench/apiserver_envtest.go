@@ -26,7 +26,7 @@ func envtestRows() []row {
 		compare("envtest: from Environment.Start to its return, with ten definitions",
 			"ms", ratioAtMost(0.1), func(c envtestCosts) float64 { return c.start }),
 		compare("envtest: both servers at that moment: RSS",
-			"MB", ratioAtMost(0.22), func(c envtestCosts) float64 { return c.rss }),
+			"MB", ratioAtMost(0.22).asRegressionLimit(), func(c envtestCosts) float64 { return c.rss }),
 		compare("envtest: the same without the programs' pages, which parallel suites share",
 			"MB", target{}, func(c envtestCosts) float64 { return c.anonymous }),
 	}

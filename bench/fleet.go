@@ -212,40 +212,37 @@ func (a *fleetArea) largestRows() []row {
 		return join + fill, 1800, err
 	}
 
-	restart := harmRow("largest: all servers are killed and restart", &a.large, "restart-servers")
-	restart.target = figureAtMost(730) // a regression limit; the smaller clusters allow none
-
-	return slices.Concat([]row{ready}, a.costRows("largest", &a.large, 2.15), []row{
+	return slices.Concat([]row{ready}, a.costRows("largest", &a.large, ratioAtMost(2.15).asRegressionLimit()), []row{
 		fleetRow("largest: the busiest server's CPU for a pod",
 			"ms", "", target{}, figure("fill", "busiestCPUMillisPerPod")),
 		fleetRow("largest: one worker stalls, starts of other pods that wait",
 			"starts", "", figureAtMost(0), figure("stall", "delayed")),
 		harmRow("largest: a server is killed", &a.large, "kill-server"),
 		harmRow("largest: the leader is killed", &a.large, "kill-leader"),
-		restart,
-		deathsRow("largest", &a.large, 2.5),
+		harmRow("largest: all servers are killed and restart", &a.large, "restart-servers"),
+		deathsRow("largest", &a.large, ratioAtMost(2.5).asRegressionLimit()),
 	})
 }
 
 func (a *fleetArea) middleRows() []row {
-	return append(a.costRows("middle", &a.middle, 1.5),
+	return append(a.costRows("middle", &a.middle, ratioAtMost(1.5)),
 		harmRow("middle: all servers are killed and restart", &a.middle, "restart-servers"),
-		deathsRow("middle", &a.middle, 1),
+		deathsRow("middle", &a.middle, ratioAtMost(1)),
 	)
 }
 
 // costRows compare the costs in a cluster with the costs in the smallest cluster.
-func (a *fleetArea) costRows(group string, r *fleetRun, cpuLimit float64) []row {
-	compare := func(work, unit string, limit float64, step, name string, scale float64) row {
+func (a *fleetArea) costRows(group string, r *fleetRun, cpuLimit target) []row {
+	compare := func(work, unit string, limit target, step, name string, scale float64) row {
 		ours := fleetFigure{r, step, name, scale}
 		small := fleetFigure{&a.small, step, name, scale}
-		return fleetRow(group+": "+work, unit, hundredWorkers, ratioAtMost(limit), ours, small)
+		return fleetRow(group+": "+work, unit, hundredWorkers, limit, ours, small)
 	}
 
 	return []row{
 		compare("the servers' CPU for a pod, from Put to ready", "ms", cpuLimit, "fill", "serversCPUMillisPerPod", 1),
-		compare("a worker with data planes and 30 pods, live memory", "KB", 2, "cost", "workerBytes", 1e-3),
-		compare("that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2,
+		compare("a worker with data planes and 30 pods, live memory", "KB", ratioAtMost(2), "cost", "workerBytes", 1e-3),
+		compare("that worker receives, while 2 % of all pods come and go elsewhere", "B/s", ratioAtMost(2),
 			"cost", "receivedBytesPerSecond", 1),
 	}
 }
@@ -275,9 +272,9 @@ func harmRow(outage string, r *fleetRun, step string) row {
 	return fleetRow(work, "harmed", "", figureAtMost(0), fleetFigure{r, step, "harmed", 1})
 }
 
-func deathsRow(group string, r *fleetRun, most float64) row {
+func deathsRow(group string, r *fleetRun, goal target) row {
 	work := group + ": a tenth of the workers die, until their pods are ready elsewhere"
 	took := fleetFigure{r, "deaths", "seconds", 1}
 	limit := fleetFigure{r, "deaths", "limitSeconds", 1}
-	return fleetRow(work, "s", "twice Failover", ratioAtMost(most), took, limit)
+	return fleetRow(work, "s", "twice Failover", goal, took, limit)
 }

@@ -1,7 +1,7 @@
 // Bench compares clusterparts with the systems that do one of its jobs alone: each row does one piece of work
 // with ours and with the peer, in turns, in one run, and reports the ratio beside its target.
 //
-//	go run . [-quick] [-json] [-write] [-run regexp] [area…]
+//	go run . [-quick] [-json] [-write] [-limits] [-run regexp] [area…]
 //	go run . -sizes | -packing dir | -headlines
 //
 // With no area it runs all; -h lists them. The exit status is 1 where a row misses its target, else 2 where a peer is
@@ -75,6 +75,7 @@ func main() {
 // options is the command line.
 type options struct {
 	quick, asJSON, write bool
+	onlyLimits           bool
 	areas                []string
 	pattern              string
 	fleet                fleetSettings
@@ -90,6 +91,7 @@ func parseFlags() options {
 	flag.BoolVar(&opt.asJSON, "json", false, "print one JSON object a row")
 	flag.BoolVar(&opt.write, "write", false, "record the rows in results/ and regenerate the summaries")
 	flag.StringVar(&opt.pattern, "run", "", "only rows whose \"work | peer\" matches this regular expression")
+	flag.BoolVar(&opt.onlyLimits, "limits", false, "only rows with a regression limit")
 	fleetFlags := defineFleetFlags()
 
 	flag.BoolVar(&opt.bySize, "sizes", false,
@@ -111,7 +113,13 @@ func parseFlags() options {
 func runCommand(opt options) (int, error) {
 	*fleet = *newFleetArea(opt.fleet) // in place, since its rows point into it
 	*admittedFleet = *newAdmittedArea(opt.fleet)
-	chosen, err := chooseRows(rows, opt.areas, opt.pattern)
+
+	candidates := rows
+	if opt.onlyLimits {
+		candidates = slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return !r.target.isRegressionLimit })
+	}
+
+	chosen, err := chooseRows(candidates, opt.areas, opt.pattern)
 	if err != nil {
 		return 0, err
 	}
@@ -254,7 +262,7 @@ func exitStatus(results []result) int {
 	code := 0
 	for _, r := range results {
 		switch r.Verdict {
-		case met, measured:
+		case met, noRegression, measured:
 		case unjudged:
 			code = 2
 		default:

@@ -36,7 +36,7 @@ func policyPathRows() (all []row) {
 			work:   "TCP connect under " + formatThousands(n) + " policies, p50",
 			unit:   "µs",
 			peer:   tracked,
-			target: ratioAtMost(1.12),
+			target: ratioAtMost(1.12).asRegressionLimit(),
 			both:   r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none }),
 		})
 	}

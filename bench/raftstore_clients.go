@@ -27,10 +27,10 @@ var clientRows = []row{
 const emptyGRPCServer = "an empty gRPC server"
 
 var etcdAPIRows = []row{
-	etcdAPIRow("put, 64 clients", "puts/s", etcdByGRPC, ratioAtLeast(1.75), storeWork{
+	etcdAPIRow("put, 64 clients", "puts/s", etcdByGRPC, ratioAtLeast(1.75).asRegressionLimit(), storeWork{
 		"puts", 64, storeTurns, storeTurn,
 	}),
-	etcdAPIRow("put, 512 clients", "puts/s", etcdByGRPC, ratioAtLeast(1.75), storeWork{
+	etcdAPIRow("put, 512 clients", "puts/s", etcdByGRPC, ratioAtLeast(1.75).asRegressionLimit(), storeWork{
 		"puts", 512, storeTurns, storeTurn,
 	}),
 	etcdAPIRow("put, 512 clients", "puts/s", emptyGRPCServer, ratioAtLeast(0.6), storeWork{

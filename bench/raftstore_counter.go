@@ -120,7 +120,8 @@ func updateRows() []row {
 	failures.total = func(float64, float64) (string, error) { return "all rounds", nil }
 
 	return []row{
-		rate("ours, one caller at the leader", ratioAtLeast(0.9), func(r result) float64 { return r.AloneAtLeader }),
+		rate("ours, one caller at the leader", ratioAtLeast(0.7).asRegressionLimit(),
+			func(r result) float64 { return r.AloneAtLeader }),
 		rate("ours, one caller at a follower", target{}, func(r result) float64 { return r.AloneAtFollower }),
 		failures,
 		detail("the leader's share", "%", func(r result) float64 { return r.Shares[0] }),

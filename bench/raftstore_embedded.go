@@ -60,7 +60,7 @@ func embeddedStoreRows() (all []row) {
 		for _, s := range peers {
 			limit := goal
 			if callers == 512 && (s == dragonboatPebble || s == dragonboatTan) {
-				limit = ratioAtLeast(1.4) // a regression limit
+				limit = ratioAtLeast(1.4).asRegressionLimit()
 			}
 
 			add(work, "puts/s", s.peer, limit, func(r embeddedRound) (float64, float64) {

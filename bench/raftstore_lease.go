@@ -8,18 +8,18 @@ import "fmt"
 func leaseRows() (rows []row) {
 	for _, r := range []struct {
 		at, peer, ours, theirs string
-		least                  float64
+		goal                   target
 	}{
-		{"at the leader", etcdByGRPC, "keepalives", "keepalives", 8},
-		{"at the leader", etcdInProcess, "keepalives", "keepalives-in-process", 2},
-		{"through a follower", etcdByGRPC, "keepalives-follower", "keepalives-follower", 10},
+		{"at the leader", etcdByGRPC, "keepalives", "keepalives", ratioAtLeast(8).asRegressionLimit()},
+		{"at the leader", etcdInProcess, "keepalives", "keepalives-in-process", ratioAtLeast(2)},
+		{"through a follower", etcdByGRPC, "keepalives-follower", "keepalives-follower", ratioAtLeast(10)},
 	} {
 		rows = append(rows, row{
 			area:   "raftstore-watch",
 			work:   fmt.Sprintf("keep one of 10,000 leases alive %s, 64 clients", r.at),
 			unit:   "keep-alives/s",
 			peer:   r.peer,
-			target: ratioAtLeast(r.least),
+			target: r.goal,
 			both:   storeRound(r.ours, r.theirs, 64),
 		})
 	}

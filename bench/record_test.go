@@ -114,6 +114,8 @@ func TestRecordsHaveTheTargetsOfTheirRows(t *testing.T) {
 		} else if want := rows[i].target.format(rows[i].unit); r.target != want {
 			t.Errorf("%s: %q is recorded with the target %q, want %q: run it with -write",
 				r.area, r.work, r.target, want)
+		} else if v := verdict(r.verdict); (v == met || v == noRegression) && v != rows[i].target.verdictIfKept() {
+			t.Errorf("%s: %q is recorded as %q, want %q", r.area, r.work, v, rows[i].target.verdictIfKept())
 		}
 	}
 }

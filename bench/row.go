@@ -42,6 +42,8 @@ type row struct {
 type target struct {
 	kind  targetKind
 	limit float64
+
+	isRegressionLimit bool
 }
 
 type targetKind int
@@ -53,11 +55,25 @@ const (
 	maxFigure
 )
 
-func ratioAtLeast(r float64) target { return target{minRatio, r} }
-func ratioAtMost(r float64) target  { return target{maxRatio, r} }
+func ratioAtLeast(r float64) target { return target{kind: minRatio, limit: r} }
+func ratioAtMost(r float64) target  { return target{kind: maxRatio, limit: r} }
 
 // figureAtMost is for counts, sizes and virtual time. A limit on real time would hold on one machine only.
-func figureAtMost(f float64) target { return target{maxFigure, f} }
+func figureAtMost(f float64) target { return target{kind: maxFigure, limit: f} }
+
+// asRegressionLimit marks a limit that was set beside the result, after the real target was given up. It is never met.
+func (t target) asRegressionLimit() target {
+	t.isRegressionLimit = true
+	return t
+}
+
+// verdictIfKept is that of a result within the limit.
+func (t target) verdictIfKept() verdict {
+	if t.isRegressionLimit {
+		return noRegression
+	}
+	return met
+}
 
 func (t target) isRatio() bool { return t.kind == minRatio || t.kind == maxRatio }
 
@@ -67,7 +83,7 @@ func (t target) judge(ours, ratio float64) verdict {
 		return measured
 	case t.kind == minRatio && ratio >= t.limit, t.kind == maxRatio && ratio <= t.limit, t.kind == maxFigure &&
 		ours <= t.limit:
-		return met
+		return t.verdictIfKept()
 	}
 	return missed
 }
@@ -88,11 +104,12 @@ func (t target) format(unit string) string {
 type verdict string
 
 const (
-	met      verdict = "met"
-	missed   verdict = "missed"
-	measured verdict = "measured" // the row has no target
-	unjudged verdict = "unjudged"
-	failed   verdict = "failed"
+	met          verdict = "met"
+	noRegression verdict = "no regression"
+	missed       verdict = "missed"
+	measured     verdict = "measured" // the row has no target
+	unjudged     verdict = "unjudged"
+	failed       verdict = "failed"
 )
 
 // result is a row with its figures: medians or sums of the rounds. NaN and infinite values are omitted.

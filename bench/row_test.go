@@ -50,6 +50,8 @@ func TestVerdicts(t *testing.T) {
 		{"something against zero", figureAtMost(0), figures(1, 1, 1), figures(0, 0, 0), missed, 1, math.NaN()},
 		{"no ratio is no success", ratioAtLeast(1), figures(0, 0, 0), figures(0, 0, 0), missed, 0, math.NaN()},
 		{"no ratio is no success, lower is better", ratioAtMost(1), figures(0, 0, 0), figures(0, 0, 0), missed, 0, math.NaN()},
+		{"a regression limit, kept", ratioAtLeast(2).asRegressionLimit(), figures(4, 4, 4), figures(2, 2, 2), noRegression, 4, 2},
+		{"a regression limit, missed", ratioAtLeast(2).asRegressionLimit(), figures(2, 2, 2), figures(2, 2, 2), missed, 2, 1},
 		{"no target", target{}, figures(3, 3, 3), figures(2, 2, 2), measured, 3, 1.5},
 		{"ours fails", ratioAtLeast(1), fails(broken), figures(1), failed, 0, math.NaN()},
 		{"theirs fails", ratioAtLeast(1), figures(1), fails(broken), failed, 0, math.NaN()},
@@ -120,7 +122,7 @@ func TestStatus(t *testing.T) {
 		want     int
 	}{
 		{nil, 0},
-		{[]verdict{met, measured}, 0},
+		{[]verdict{met, noRegression, measured}, 0},
 		{[]verdict{met, unjudged}, 2},
 		{[]verdict{unjudged, met}, 2},
 		{[]verdict{unjudged, missed, met}, 1},
@@ -189,7 +191,8 @@ func TestRows(t *testing.T) {
 		if r.target.kind == minRatio {
 			best, worst = worst, best
 		}
-		if r.target.kind != noTarget && (r.target.judge(best, best) != met || r.target.judge(worst, worst) != missed) {
+		canBeKept := r.target.judge(best, best) == r.target.verdictIfKept()
+		if r.target.kind != noTarget && (!canBeKept || r.target.judge(worst, worst) != missed) {
 			t.Errorf("%s: the target %s cannot be met, or cannot be missed", name, r.target.format(r.unit))
 		}
 

@@ -38,14 +38,16 @@ func (s selector) findOne(records []record) (record, error) {
 	return found[0], nil
 }
 
-// findStrongest returns the matching record in which our advantage is the least.
-func (s selector) findStrongest(records []record) (strongest record, least float64, _ error) {
+// findLeast returns the matching record in which our advantage is the least.
+func (s selector) findLeast(
+	records []record, advantageOf func(record) (float64, error),
+) (strongest record, least float64, _ error) {
 	for _, r := range records {
 		if !s.matches(r.area, r.work, r.peer) {
 			continue
 		}
 
-		advantage, err := r.advantage()
+		advantage, err := advantageOf(r)
 		if err != nil {
 			return record{}, 0, err
 		}

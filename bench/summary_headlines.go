@@ -68,7 +68,7 @@ func findHeadlines(records []record) (all []headline, err error) {
 	for _, spec := range headlineSpecs {
 		r, err := spec.findOne(records)
 		if spec.area == embeddedArea { // where a peer runs in several configurations
-			r, _, err = spec.findStrongest(records)
+			r, _, err = spec.findLeast(records, record.advantage)
 		}
 		if err != nil {
 			return nil, err

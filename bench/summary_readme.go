@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"math"
 	"strings"
 )
 
@@ -15,28 +16,64 @@ type claim struct {
 // quote takes a figure from the raw tables.
 type quote func([]record) (string, error)
 
-// timesBetter quotes a row's advantage with two digits.
+// worstRound returns our advantage in the round in which it was least. A reader is likely to reproduce that one.
+func (r record) worstRound() (float64, error) {
+	lowText, highText, _ := strings.Cut(r.spread, "–")
+	low, err1 := parseRatio(lowText)
+	high, err2 := parseRatio(highText)
+	if err1 != nil || err2 != nil || low <= 0 || !strings.HasSuffix(highText, "×") {
+		return 0, fmt.Errorf("row %q: the spread %q is not that of a ratio", r.work, r.spread)
+	}
+
+	if r.isLowerBetter() {
+		return 1 / high, nil
+	}
+	return low, nil
+}
+
+// roundWith keeps two digits of a ratio below 10, and one of a larger ratio, which varies more between machines.
+func roundWith(round func(float64) float64, ratio float64) float64 {
+	unit := math.Pow10(int(math.Floor(math.Log10(ratio))))
+	if ratio < 10 {
+		unit /= 10
+	}
+	return round(roundToDigits(ratio/unit, 6)) * unit // the inner rounding removes the error of the division
+}
+
+// timesBetter quotes a row's advantage in its worst round, rounded down.
 func timesBetter(area, work, peer string) quote {
 	return func(records []record) (string, error) {
 		r, err := selector{area, work, peer}.findOne(records)
 		if err != nil {
 			return "", err
 		}
-		advantage, err := r.advantage()
-		return formatRatio(roundToDigits(advantage, 2)), err
+		advantage, err := r.worstRound()
+		return formatRatio(roundWith(math.Floor, advantage)), err
 	}
 }
 
-// timesStrongest quotes the least advantage among the rows of one workload, and the first word of that row's peer.
+// timesCostlier quotes our cost over the peer's in the worst round, rounded up.
+func timesCostlier(area, work, peer string) quote {
+	return func(records []record) (string, error) {
+		r, err := selector{area, work, peer}.findOne(records)
+		if err != nil {
+			return "", err
+		}
+		advantage, err := r.worstRound()
+		return formatRatio(roundWith(math.Ceil, 1/advantage)), err
+	}
+}
+
+// timesStrongest quotes the worst round among the rows of one workload, and the first word of that row's peer.
 func timesStrongest(area, work string) quote {
 	return func(records []record) (string, error) {
-		r, least, err := selector{area, "^" + work + "$", ""}.findStrongest(records)
+		r, least, err := selector{area, "^" + work + "$", ""}.findLeast(records, record.worstRound)
 		if err != nil {
 			return "", err
 		}
 
 		name, _, _ := strings.Cut(r.peer, " ")
-		return formatRatio(roundToDigits(least, 2)) + " " + name, nil
+		return formatRatio(roundWith(math.Floor, least)) + " " + name, nil
 	}
 }
 
@@ -49,26 +86,32 @@ func bothFigures(area, work, peer string) quote {
 }
 
 // readmeClaims name the strongest peer of each row, and compare only what does the same work with the same means.
+// They include the peers that win, in bold.
 var readmeClaims = []claim{
 	{
 		"`raftstore`",
 		"puts per second, three nodes, fsync on, all called in process",
-		"%s with 512 callers, %s with 64; with one caller, %s and %s etcd",
+		"%s with 512 callers, %s with 64; with one caller, %s and %s etcd; " +
+			"**memory, at best %s for hashicorp/raft with bolt**",
 		[]quote{
 			timesStrongest(embeddedArea, "put, 512 callers"),
 			timesStrongest(embeddedArea, "put, 64 callers"),
 			timesStrongest(embeddedArea, "put, 1 caller"),
 			timesBetter("raftstore", "put at the leader, 1 client", "in process"),
+			bothFigures(embeddedArea, "^memory", "hashicorp"),
 		},
 	},
 	{
 		"`membership`",
 		"speed of convergence, 100 members in virtual time",
-		"%s memberlist after kill -9, %s memberlist after a power cut, %s serf after a partition",
+		"%s memberlist after kill -9, **%s serf** after a power cut, %s serf after a partition; " +
+			"**costs %s memberlist's idle traffic and %s its memory**",
 		[]quote{
-			timesBetter("membership", "process is killed", "memberlist"),
-			timesBetter("membership", "100 members: one crashes", "memberlist"),
+			timesBetter("membership", "100 members: one's process is killed", "memberlist"),
+			timesBetter("membership-serf", "one crashes", ""),
 			timesBetter("membership-serf", "cut off", ""),
+			timesCostlier("membership", "what a member sends", "memberlist"),
+			timesCostlier("membership", "heap of", "memberlist"),
 		},
 	},
 	{
@@ -87,6 +130,16 @@ var readmeClaims = []claim{
 		},
 	},
 	{
+		"HTTP gateway",
+		"small requests per second on one core, with 300 routes and an access log",
+		"**%s nginx**, **%s HAProxy**, %s Caddy",
+		[]quote{
+			timesBetter("gateway", "core: 32 clients, 100 B", "nginx"),
+			timesBetter("gateway", "core: 32 clients, 100 B", "HAProxy"),
+			timesBetter("gateway", "core: 32 clients, 100 B", "Caddy"),
+		},
+	},
+	{
 		"`dns`",
 		"queries per CPU second from four clients, for the names of 10,000 services",
 		"%s Knot DNS, %s CoreDNS",
@@ -94,19 +147,9 @@ var readmeClaims = []claim{
 	},
 	{
 		"failover",
-		"speed with which the virtual IPs of all nodes avoid a worker that has lost power, with default settings",
-		"%s Kubernetes: [%s](bench/results/failover.md), in one round",
-		[]quote{timesBetter("failover-kube", "worker", ""), bothFigures("failover-kube", "worker", "")},
-	},
-	{
-		"sandboxes",
-		"speed from one client's request to a command's output, both on runc",
-		"%s Kubernetes in a new pod, %s in a running pod; %s with a pod from our pool against a new pod of Kubernetes",
-		[]quote{
-			timesBetter("pool", "empty pool, on runc", ""),
-			timesBetter("pool", "one command.*on runc", ""),
-			timesBetter("pool", "from a pool, on runc", ""),
-		},
+		"time until the virtual IPs of all nodes avoid a worker that has lost power, with default settings",
+		"[%s](bench/results/failover.md) for Kubernetes, in one round",
+		[]quote{bothFigures("failover-kube", "worker", "")},
 	},
 }
 

@@ -57,7 +57,8 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 		work:   "A query",
 		ours:   "4.89 µs",
 		peer:   "CoreDNS 1.15",
-		ratio:  "0.137 ×",
+		ratio:  "0.12 ×",
+		spread: "0.11–0.137 ×",
 		target: "≤ 0.2 ×",
 	}
 
@@ -65,7 +66,7 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 	other.work, broken.ours = "AAAA query", ""
 
 	got, err := formatClaims(claims, []record{other, a})
-	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS |\n") {
+	if err != nil || !strings.HasSuffix(got, "| dns | queries | 7.2 × CoreDNS |\n") {
 		t.Errorf("got %q, %v", got, err)
 	}
 
@@ -76,11 +77,32 @@ func TestClaimQuotesExactlyOneRow(t *testing.T) {
 	}
 }
 
+func TestClaimsRoundAgainstUs(t *testing.T) {
+	for _, tt := range []struct {
+		quote          func(area, work, peer string) quote
+		target, spread string
+		want           string
+	}{
+		{timesBetter, "≥ 1 ×", "320–374 ×", "300 ×"},
+		{timesBetter, "≥ 1 ×", "1,600–2,080 ×", "1,000 ×"},
+		{timesBetter, "≥ 1 ×", "1.2–2.77 ×", "1.2 ×"},
+		{timesBetter, "≥ 0.3 ×", "0.339–0.384 ×", "0.33 ×"},
+		{timesBetter, "≤ 1.2 ×", "0.834–1.2 ×", "0.83 ×"},
+		{timesCostlier, "≤ 2 ×", "1.81–1.83 ×", "1.9 ×"},
+		{timesBetter, "≤ 6000 ms", "5090–6000 ms", ""}, // it does not tell the peer's rounds
+	} {
+		got, err := tt.quote("a", "", "")([]record{{area: "a", ours: "1 s", target: tt.target, spread: tt.spread}})
+		if (err != nil) != (tt.want == "") || err == nil && got != tt.want {
+			t.Errorf("%s: got %q, %v; want %q", tt.spread, got, err, tt.want)
+		}
+	}
+}
+
 func TestClaimNamesTheStrongestPeer(t *testing.T) {
 	records := []record{
-		{area: "a", work: "put", peer: "slow 1.0", ratio: "9 ×", target: "≥ 2 ×"},
-		{area: "a", work: "put", peer: "fast 2.0", ratio: "2.14 ×", target: "≥ 2 ×"},
-		{area: "a", work: "get", peer: "slow 1.0", ratio: "1 ×", target: "≥ 2 ×"},
+		{area: "a", work: "put", peer: "slow 1.0", spread: "9–10 ×", target: "≥ 2 ×"},
+		{area: "a", work: "put", peer: "fast 2.0", spread: "2.19–20 ×", target: "≥ 2 ×"},
+		{area: "a", work: "get", peer: "slow 1.0", spread: "1–1 ×", target: "≥ 2 ×"},
 	}
 	if got, err := timesStrongest("a", "put")(records); err != nil || got != "2.1 × fast" {
 		t.Errorf("got %q, %v", got, err)
