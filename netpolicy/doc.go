@@ -110,6 +110,7 @@
 // pods. A pod always reaches itself, unless it goes through a service and a ClusterPolicy denies that.
 //
 // Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks
-// and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, the DHCP request of a pod without
-// an address, and ICMP errors that belong to a connection, always pass.
+// and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to
+// a connection, always pass. So does DHCP on a pod's link, between the ports 68 and 67, or 546 and 547. Only its
+// unicast with another machine needs a rule; with Config.Pods, so does that with another pod's listed address.
 package netpolicy

@@ -53,7 +53,7 @@ type Config struct {
 	//
 	// Default: the Enforcer finds the link of each pod by its route, and closes it to other addresses in the directions
 	// that the pod's policies restrict. That takes effect some milliseconds after the route is added, while PodLinks
-	// holds from a link's first packet.
+	// holds from a link's first packet. A bridge stays open if it has any port but the veths of pods, even a tap.
 	PodLinks []string
 	// Cut terminates established flows that new policies forbid: both ends of a TCP flow get a reset on their next
 	// packet, and packets of other protocols are dropped. With Cut, the Enforcer reads the whole conntrack table after

@@ -59,7 +59,7 @@ func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
 	}
 	c.pods += by
 	c.countUnreadLabels(p, by)
-	if p.hasPolicies(dirIngress) || p.hasPolicies(dirEgress) {
+	if isSelected(p) {
 		c.selected += by
 	}
 }

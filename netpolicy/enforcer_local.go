@@ -26,7 +26,7 @@ func (e *Enforcer) advanceLocalPods(ctx context.Context, p *Policies) ([]nft.Ele
 		if err != nil {
 			return nil, fmt.Errorf("reading the owners of addresses: %w", err)
 		}
-		e.local = &localPods{seen: &Policies{}, links: newPodLinks(), owners: owners}
+		e.local = &localPods{seen: &Policies{}, links: newPodLinks(len(t.PodLinks) > 0), owners: owners}
 	}
 
 	l := e.local
@@ -146,9 +146,6 @@ func (e *Enforcer) watchLinks() (err error) {
 }
 
 func (e *Enforcer) followLinks(ctx context.Context) {
-	// A pod's address usually follows its link, and has no event in this namespace.
-	const recheckAfterEvent = time.Second
-
 	for timeout := recheckAfterEvent; ; {
 		waitCtx, cancel := context.WithTimeout(ctx, timeout)
 		hasEvent := e.linkWatcher.Wait(waitCtx) == nil

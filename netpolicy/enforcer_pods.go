@@ -176,6 +176,7 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 	for _, k := range keys {
 		x := e.pins[k]
 		pod := x.pod
+		pod.Ready = false // its link comes after Add, within connectGrace
 		have, ok := snapshotOf(e.policies).podByKey(k)
 		if ok && !claimsNoAddress(&have) { // its labels and ports may be newer than those from Add
 			pod = have

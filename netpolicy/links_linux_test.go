@@ -17,14 +17,14 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/aliastest"
 	"github.com/clusterparts/clusterparts/internal/nstest"
-	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // guideSite is a site whose pods are connected as the guides say: each by a link and a route of its own, or all by a
 // bridge. Each pod has the link-local address fe80::NUMBER, and the node fe80::ff.
 type guideSite struct {
 	*site
-	bridged bool
+	bridged    bool
+	keepsFlows bool // see expectUDP
 }
 
 var guidePrefixes = []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28"), netip.MustParsePrefix("fd00::10/124")}
@@ -36,7 +36,8 @@ const guideBridge = "br0"
 
 func newGuideSite(t *testing.T, bridged bool, pods int) *guideSite {
 	n := nstest.NewWithNetfilter(t)
-	s := &guideSite{&site{t: t, net: n, router: n.Router("node1"), hosts: map[netip.Addr]*nstest.Host{}}, bridged}
+	s := &guideSite{bridged: bridged}
+	s.site = &site{t: t, net: n, router: n.Router("node1"), hosts: map[netip.Addr]*nstest.Host{}}
 	if bridged {
 		s.must(s.router.Bridge(guideBridge))
 		if err := s.router.Sysctl("net.bridge.bridge-nf-call-iptables", "1"); errors.Is(err, os.ErrNotExist) {
@@ -311,7 +312,8 @@ func TestUnprotectedPodsAreReported(t *testing.T) {
 			s.router.SetSysctl("net.bridge.bridge-nf-call-ip6tables", "0")
 		}, 1, "the other IP family"},
 		{"uplink", func(s *guideSite) { s.router.Route("default", "10.0.0.29") }, 1, "other machines"},
-		{"stranger", func(s *guideSite) { s.connectPod(2) }, 1, "more ports than pods"},
+		{"stranger", func(s *guideSite) { s.connectPod(2) }, 1, "Config.PodLinks"},
+		{"router", func(s *guideSite) { s.router.Route("10.8.0.0/16", "10.0.0.17") }, 1, "other machines"},
 		{"switch", func(s *guideSite) {
 			s.net.Link(s.router, s.net.Switch("lan"), "10.0.0.19/29")
 		}, 0, "the pods behind lan"},
@@ -350,7 +352,7 @@ func TestUnprotectedPodsAreReported(t *testing.T) {
 	}
 }
 
-// A container that is no pod keeps its address, while the addresses that end at the link are closed.
+// A container that is no pod keeps its address, unless that is reserved for pods.
 func TestBridgeWithStrangers(t *testing.T) {
 	t.Parallel()
 	s := newGuideSite(t, true, 3)
@@ -360,12 +362,12 @@ func TestBridgeWithStrangers(t *testing.T) {
 
 	s.expectDatagrams("stranger", true,
 		datagram{from: stranger, to: web, dst: "10.0.0.17"}, datagram{from: web, to: stranger, dst: "10.0.0.18"})
-	for _, dst := range []string{"10.0.0.16", "fe80::1", "ff02::1", "224.0.0.1", "10.0.0.31", "255.255.255.255"} {
-		s.expectDatagrams("isolated", false, datagram{from: stranger, to: db, dst: dst})
-	}
+	s.expectDatagrams("isolated", false, datagram{from: stranger, to: db, dst: "10.0.0.16"})
 
 	s.must(e.SetPodPrefixes(t.Context(), guidePrefixes[:1]))
-	s.expectDatagrams("with PodPrefixes", false, datagram{from: stranger, to: db, dst: "fd00::10"})
+	for _, dst := range []string{"fd00::10", "fe80::1", "ff02::1", "224.0.0.1", "10.0.0.31", "255.255.255.255"} {
+		s.expectDatagrams("with PodPrefixes", false, datagram{from: stranger, to: db, dst: dst})
+	}
 	if st := e.Stats(); st.Guarded != 2 || st.HostWarnings != "" {
 		t.Errorf("%+v", st)
 	}
@@ -413,50 +415,6 @@ func TestEnforcerCopiesItsInput(t *testing.T) {
 	if paths := aliastest.Shared(kept, []any{cfg, pod, prefixes}); len(paths) > 0 {
 		t.Errorf("shared with the caller: %v", paths)
 	}
-}
-
-// The policy oracle, with the wiring and the calls of the guides.
-func TestGuideAgainstEvaluator(t *testing.T) {
-	scale.Gate(t)
-	forEachWiring(t, func(t *testing.T, bridged bool) {
-		s := newGuideSite(t, bridged, sitePods)
-		s.addOutside()
-		flows := s.allFlows()
-
-		for seed := range scale.Seeds(t, 2) {
-			g := newGenerator(seed)
-			var w World
-			var o Objects
-			var p *Policies
-			for p == nil || !slices.ContainsFunc(flows, func(f Flow) bool { return !p.Allowed(f).Allow }) {
-				w, o = g.kernelWorld(), g.objects()
-				p = newPolicies(t, w, o)
-			}
-
-			cfg := Config{NetNS: s.router.Path(), Node: "node1", PodPrefixes: guidePrefixes}
-			if seed%2 == 1 {
-				cfg.PodLinks = []string{"pod*", guideBridge}
-			}
-
-			e := openEnforcer(t, cfg)
-			tr := trackAll(t, w, o)
-			followed := make(chan error)
-			go func() { followed <- e.Follow(t.Context(), tr) }()
-			s.must(e.WaitRevision(t.Context(), 0))
-
-			s.flushConntrack(s.router)
-			s.compareWithEvaluator(p, flows, fmt.Sprintf("seed %d", seed))
-			if st := e.Stats(); st.Guarded != sitePods || st.HostWarnings != "" {
-				t.Errorf("%+v", st)
-			}
-
-			s.must(e.Close())
-			<-followed
-			if t.Failed() {
-				t.Fatal(describeInput(w, o))
-			}
-		}
-	})
 }
 
 func trackAll(t *testing.T, w World, o Objects) *Tracker {

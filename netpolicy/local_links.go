@@ -15,14 +15,21 @@ import (
 // connectGrace is how long a pod that is not ready may be without a link before that is reported.
 const connectGrace = 30 * time.Second
 
+// recheckAfterEvent is when the links are read again after an event, and after the first commit. A pod's address
+// usually follows its link, and has no event in the node's namespace.
+const recheckAfterEvent = time.Second
+
 // podLinks groups the guarded addresses by their links. From that follow the links that the table closes, and the pods
 // that it cannot protect.
 type podLinks struct {
 	topology *links.Map
 	readErr  error // why topology may be outdated
 	prefixes []netip.Prefix
+	hasNames bool // PodLinks is set
+	started  time.Time
 	addrs    map[netip.Addr]linkedAddr
 	uses     map[links.Link]*linkUse // the zero Link stands for none
+	strays   map[netip.Addr]bool     // the addresses that have another link than their pod's first one
 
 	// As of the last update.
 	sets   []nft.Set
@@ -32,18 +39,19 @@ type podLinks struct {
 // linkedAddr is a guarded address, and how it counts.
 type linkedAddr struct {
 	pod     *podInfo
-	since   time.Time
+	since   time.Time // when it came, or lost its link
 	link    links.Link
-	outside bool // of PodPrefixes
-	overdue bool // it has no link, and should have one
+	found   bool // it has a link, and on a bridge there is a port that can be its own
+	lost    bool // it had a link before
+	overdue bool // it is not found, and should be; link is zero
+	unseen  bool // it is on a bridge, and no port has an address of its pod
 }
 
 // linkUse counts what is behind one link. A pod counts with its first address.
 type linkUse struct {
-	addrs          [len(nft.IPFamilies)]int
-	restricted     [numDirections]int // addresses whose pods have policies
-	outside        int
-	pods, selected int
+	addrs                  [len(nft.IPFamilies)]int
+	restricted             [numDirections]int // addresses whose pods have policies
+	pods, selected, unseen int
 }
 
 // linkReport describes the pods that can bypass the table.
@@ -52,9 +60,12 @@ type linkReport struct {
 	problems       []string
 }
 
-func newPodLinks() *podLinks {
+func newPodLinks(hasNames bool) *podLinks {
 	return &podLinks{
 		topology: &links.Map{},
+		hasNames: hasNames,
+		started:  time.Now(),
+		strays:   map[netip.Addr]bool{},
 		addrs:    map[netip.Addr]linkedAddr{},
 		uses:     map[links.Link]*linkUse{},
 		sets:     rules.LinkSets(),
@@ -67,24 +78,65 @@ func (l *podLinks) setPod(a netip.Addr, p *podInfo) {
 	if had {
 		l.count(a, x, -1)
 	}
+
+	delete(l.strays, a)
 	if p == nil {
 		delete(l.addrs, a)
 		return
 	}
 
 	if !had || x.pod.key != p.key {
-		x.since = time.Now()
+		x = linkedAddr{since: time.Now()}
 	}
 
-	x.pod, x.link = p, links.Link{}
-	if link := l.topology.To(a); link != nil {
-		x.link = *link
-	}
-
-	x.overdue = x.link.Name == "" && (p.pod.Ready || time.Since(x.since) > connectGrace)
-	x.outside = !slices.ContainsFunc(l.prefixes, func(prefix netip.Prefix) bool { return prefix.Contains(a) })
+	x.pod = p
+	l.locate(a, &x)
 	l.addrs[a] = x
 	l.count(a, x, 1)
+
+	if a != p.claimed[0] && x.link != l.linkTo(p.claimed[0]) {
+		l.strays[a] = true
+	}
+}
+
+// linkTo returns the zero Link if there is none.
+func (l *podLinks) linkTo(a netip.Addr) links.Link {
+	if link := l.topology.To(a); link != nil {
+		return *link
+	}
+	return links.Link{}
+}
+
+func (l *podLinks) isInPrefixes(a netip.Addr) bool {
+	return slices.ContainsFunc(l.prefixes, func(prefix netip.Prefix) bool { return prefix.Contains(a) })
+}
+
+// locate finds the link of an address. Without one, its pod is starting, is ending, or bypasses the node.
+func (l *podLinks) locate(a netip.Addr, x *linkedAddr) {
+	hadLink := x.found && (!x.unseen || x.link.Ports.Opaque > 0) // a blank port may have been another pod's
+	x.link = l.linkTo(a)
+	ports := x.link.Ports
+	x.unseen = ports != nil && !slices.ContainsFunc(x.pod.claimed, func(a netip.Addr) bool { return ports.Addrs[a] })
+
+	// A route to a bridge proves no port: a macvlan can be in the bridge's network too.
+	found := x.link.Name != "" && (!x.unseen || ports.Blank+ports.Opaque > 0)
+	if hadLink && !found {
+		x.since, x.lost = time.Now(), true
+	}
+	x.found = found
+
+	// A link that goes before its pod is no hole if its rules stay, as those of a bridge and of PodLinks do.
+	isEnding := x.lost && (l.hasNames || ports != nil)
+
+	// A node that rejects the unused addresses of PodPrefixes keeps them for its named links, however long a pod waits.
+	// After a reboot, that route comes at the same time as the pods that were ready before.
+	isClaimed := x.link.Kind == links.Unreachable || time.Since(l.started) < recheckAfterEvent
+	isAwaited := !found && l.hasNames && isClaimed && l.isInPrefixes(a)
+
+	x.overdue = !found && !isAwaited && (x.pod.pod.Ready && !isEnding || time.Since(x.since) > connectGrace)
+	if x.overdue {
+		x.link = links.Link{}
+	}
 }
 
 func (l *podLinks) count(a netip.Addr, x linkedAddr, by int) {
@@ -99,10 +151,6 @@ func (l *podLinks) count(a netip.Addr, x linkedAddr, by int) {
 	}
 
 	use.addrs[nft.FamilyOf(a).Index] += by
-	if x.outside {
-		use.outside += by
-	}
-
 	for d := range numDirections {
 		if x.pod.hasPolicies(d) {
 			use.restricted[d] += by
@@ -111,8 +159,11 @@ func (l *podLinks) count(a netip.Addr, x linkedAddr, by int) {
 
 	if a == x.pod.claimed[0] {
 		use.pods += by
-		if x.pod.hasPolicies(dirIngress) || x.pod.hasPolicies(dirEgress) {
+		if isSelected(x.pod) {
 			use.selected += by
+		}
+		if x.unseen {
+			use.unseen += by
 		}
 	}
 
@@ -120,6 +171,8 @@ func (l *podLinks) count(a netip.Addr, x linkedAddr, by int) {
 		delete(l.uses, x.link)
 	}
 }
+
+func isSelected(p *podInfo) bool { return p.hasPolicies(dirIngress) || p.hasPolicies(dirEgress) }
 
 // recount follows a change of topology or prefixes, and the passing of connectGrace.
 func (l *podLinks) recount() {
@@ -131,7 +184,7 @@ func (l *podLinks) recount() {
 // isSettled reports whether only an event or a commit can change the outcome.
 func (l *podLinks) isSettled() bool {
 	for _, x := range l.addrs {
-		if x.link.Name == "" && !x.overdue || x.link.Kind != links.Private && l.topology.Volatile {
+		if !x.found && !x.overdue || x.link.Kind != links.Private && l.topology.Volatile {
 			return false
 		}
 	}
@@ -146,13 +199,28 @@ func (l *podLinks) update(t *rules.Target) (changes []nft.ElementDelta) {
 		l.report.problems = []string{"unchecked: " + l.readErr.Error()}
 	}
 
-	for link, use := range l.uses {
-		for _, name := range use.setsOf(link, t) {
-			set := plan.Set(name)
-			set.Elements = append(set.Elements, nft.Element{Key: string(nft.Bytes(nil).IfName(link.Name))})
-		}
-		l.report.addLink(link, use, t)
+	add := func(name string, key nft.Bytes) {
+		set := plan.Set(name)
+		set.Elements = append(set.Elements, nft.Element{Key: string(key)})
 	}
+
+	bypasses := map[links.Link]bypass{}
+	for link, use := range l.uses {
+		isOpen := link.Kind == links.Bridge && !t.NamesLink(link.Name) && l.mayLeadToOthers(link, use)
+		for _, name := range use.setsOf(link, isOpen, t) {
+			add(name, nft.Bytes(nil).IfName(link.Name))
+		}
+		if link.Kind == links.Bridge {
+			add(rules.SetBridges, nft.Bytes(nil).IfName(link.Name).IfName(link.Name))
+		}
+
+		if b, ok := use.findBypass(link, isOpen, t); ok {
+			bypasses[link] = b
+			l.report.addLink(b, use)
+		}
+	}
+
+	l.reportStrays(bypasses)
 	slices.Sort(l.report.problems)
 
 	for i := range plan.Sets {
@@ -175,71 +243,103 @@ func (l *podLinks) fillSets(plan *nft.Plan) {
 
 func (u *linkUse) isRestricted() bool { return u.restricted != [numDirections]int{} }
 
-// hasStrangers reports whether a bridge seems to have more than the guarded pods, which must keep their addresses.
-func (u *linkUse) hasStrangers(bridge links.Link) bool { return bridge.Ports > u.pods && u.outside > 0 }
+// mayLeadToOthers is false only if each port of a bridge is known to be a pod's.
+func (l *podLinks) mayLeadToOthers(bridge links.Link, u *linkUse) bool {
+	// PodPrefixes cover a pod whose port outlasts it.
+	isOfPod := func(a netip.Addr) bool { return l.addrs[a].pod != nil || l.isInPrefixes(a) }
+	isStranger := func(addrs []netip.Addr) bool { return !slices.ContainsFunc(addrs, isOfPod) }
+
+	// Each pod that has yet to get its address accounts for one blank port.
+	ports := bridge.Ports
+	return bridge.Gateway || ports.Opaque > 0 || ports.Blank > u.unseen || slices.ContainsFunc(ports.Guests, isStranger)
+}
 
 // setsOf returns the names of the sets that the link belongs in. The rules cannot tell the ports of a bridge apart, so
-// one pod's policies close the bridge to the unlisted addresses of all.
-func (u *linkUse) setsOf(link links.Link, t *rules.Target) (names []string) {
-	closed := rules.ClosedLinks
-	switch {
-	case t.NamesLink(link.Name): // it has rules of its own
+// one pod's policies close the bridge to the unlisted addresses of all, unless it must stay open for other machines.
+func (u *linkUse) setsOf(link links.Link, isOpen bool, t *rules.Target) (names []string) {
+	canClose := link.Kind == links.Private || link.Kind == links.Bridge && !isOpen && u.isRestricted()
+	if !canClose || t.NamesLink(link.Name) { // a named link has rules of its own
 		return nil
-	case link.Kind == links.Private:
-		names = append(names, rules.SetPodLinks)
-	case link.Kind != links.Bridge || link.Uplink || !u.isRestricted():
-		return nil
-	case u.hasStrangers(link):
-		closed = rules.MixedLinks
-	default:
-		names = append(names, rules.SetPodLinks)
 	}
 
+	names = append(names, rules.SetPodLinks)
 	for d := range numDirections {
 		if u.restricted[d] > 0 {
-			names = append(names, closed(d))
+			names = append(names, rules.ClosedLinks(d))
 		}
 	}
 
 	return names
 }
 
+// bypass is a way around the table for the pods of a link.
+type bypass struct {
+	problem      string
+	onlySelected bool // it avoids the pods' own policies, and no others
+}
+
+func (b bypass) appliesTo(p *podInfo) bool { return !b.onlySelected || isSelected(p) }
+
 const guardFromInside = "guard such pods from inside, with Config.Pods"
 
-// addLink reports the pods of a link if they can bypass the table.
-func (r *linkReport) addLink(link links.Link, u *linkUse, t *rules.Target) {
-	add := func(pods int, format string, args ...any) {
-		r.pods += pods
-		r.selected += u.selected
-		if format != "" {
-			r.problems = append(r.problems, fmt.Sprintf(format, args...))
-		}
-	}
-
-	isNamed := t.NamesLink(link.Name)
+// findBypass reports whether the pods of a link can bypass the table.
+func (u *linkUse) findBypass(link links.Link, isOpen bool, t *rules.Target) (b bypass, ok bool) {
+	isForOnePod := link.Kind == links.Private || link.Kind == links.Opaque && t.NamesLink(link.Name)
 	switch {
 	case link.Name == "":
-		if len(t.PodLinks) == 0 { // otherwise they are known to get one
-			add(u.pods, "some pods are on no link of this node, so their packets may bypass the rules; "+
-				"add a route to each, or %s", guardFromInside)
-		}
-	case link.Kind == links.Shared && !isNamed:
-		add(u.pods, "the pods behind %s are reached without crossing this node, as with macvlan or ipvlan; %s",
-			link.Name, guardFromInside)
-	case link.Kind != links.Bridge || link.Ports == 0:
+		b.problem = "some pods are on no link of this node, so their packets may bypass the rules; " +
+			"add a route to each, or " + guardFromInside
+	case link.Kind == links.Tunnel, isForOnePod && u.pods <= 1:
+	case link.Kind != links.Bridge:
+		b.problem = fmt.Sprintf("the pods behind %s are reached without crossing this node, as with macvlan or "+
+			"ipvlan; %s", link.Name, guardFromInside)
+	case len(link.Ports.Guests)+link.Ports.Blank+link.Ports.Opaque == 0: // its pods are starting
 	case u.addrs[0] > 0 && !link.Filtered[0] || u.addrs[1] > 0 && !link.Filtered[1]:
-		add(u.pods, "") // the check of the host names the sysctl
+		return b, true // the check of the host names the sysctl
 	case !u.isRestricted():
 	case !link.Filtered[0] || !link.Filtered[1]:
-		add(u.selected, "the pods on bridge %s can bypass the rules in the other IP family; set both "+
+		b.onlySelected = true
+		b.problem = fmt.Sprintf("the pods on bridge %s can bypass the rules in the other IP family; set both "+
 			"net.bridge.bridge-nf-call-iptables and net.bridge.bridge-nf-call-ip6tables to 1", link.Name)
-	case isNamed:
-	case link.Uplink:
-		add(u.selected, "bridge %s also leads to other machines, so its pods can use link-local and other unlisted "+
-			"addresses; %s", link.Name, guardFromInside)
-	case u.hasStrangers(link):
-		add(u.selected, "bridge %s has more ports than pods, so its pods can use unlisted addresses; "+
-			"add its networks to Config.PodPrefixes, or %s", link.Name, guardFromInside)
+	case isOpen:
+		b.onlySelected = true
+		b.problem = fmt.Sprintf("bridge %s may also lead to other machines, so its pods can use link-local and other "+
+			"unlisted addresses; name it in Config.PodLinks if it has only this node's pods, or %s",
+			link.Name, guardFromInside)
+	}
+
+	return b, b.problem != ""
+}
+
+func (r *linkReport) addLink(b bypass, u *linkUse) {
+	r.selected += u.selected
+	if b.onlySelected {
+		r.pods += u.selected
+	} else {
+		r.pods += u.pods
+	}
+
+	if b.problem != "" {
+		r.problems = append(r.problems, b.problem)
+	}
+}
+
+// reportStrays counts the pods that can bypass the table by another address than their first.
+func (l *podLinks) reportStrays(bypasses map[links.Link]bypass) {
+	isExposed := func(a netip.Addr) bool {
+		x := l.addrs[a]
+		b, ok := bypasses[x.link]
+		return ok && (x.link.Name != "" || x.overdue) && b.appliesTo(x.pod)
+	}
+
+	for a := range l.strays {
+		p := l.addrs[a].pod
+		if first := slices.IndexFunc(p.claimed, isExposed); first > 0 && p.claimed[first] == a {
+			l.report.pods++
+			if isSelected(p) {
+				l.report.selected++
+			}
+		}
 	}
 }
 

@@ -14,12 +14,16 @@ type Kind uint8
 const (
 	// Shared links lead to a network whose members reach each other without the node: a LAN, macvlan or ipvlan.
 	Shared Kind = iota
+	// Opaque links are veths and taps with a network, which may end in one guest or in a switch.
+	Opaque
 	// Private links lead to one network namespace or virtual machine.
 	Private
 	// Bridge is a bridge of the node.
 	Bridge
 	// Tunnel links have no link layer, so their peers have no neighbour but the node.
 	Tunnel
+	// Unreachable stands for a route that rejects the unused addresses of a network. Its Link has no name.
+	Unreachable
 )
 
 // Link is a link of the node, as the way to some addresses.
@@ -28,9 +32,17 @@ type Link struct {
 	Kind Kind
 
 	// Of a Bridge:
-	Ports    int     // those that are up
-	Uplink   bool    // it also leads to other machines
+	Ports    *Ports
+	Gateway  bool    // a route to another network leads through it
 	Filtered [2]bool // by family: bridged packets pass the IP hooks
+}
+
+// Ports says what is behind those ports of a bridge that are up.
+type Ports struct {
+	Guests [][]netip.Addr      // for each veth that ends in a namespace, the addresses there, except link-local ones
+	Addrs  map[netip.Addr]bool // those of all Guests
+	Blank  int                 // such veths without an address; they are not among Guests
+	Opaque int                 // all others, which may lead anywhere: a tap serves a VPN as well as a virtual machine
 }
 
 // Map is the state of a node's links at one moment. It is immutable. The zero Map has no links.

@@ -30,12 +30,25 @@ type device struct {
 	rtnetlink.Link
 	driver     string
 	hasDefault bool // a default route uses it
+	hasGateway bool // a route to another network does
 	ports      []*device
 }
 
-// leadsToOneGuest reports whether the other end is a network namespace or a virtual machine.
-func (d *device) leadsToOneGuest() bool {
+// mayLeadToGuest reports whether the other end can be a network namespace or a virtual machine.
+func (d *device) mayLeadToGuest() bool {
 	return d.driver == "veth" || d.driver == "netkit" || d.driver == "tun" && d.Type == unix.ARPHRD_ETHER
+}
+
+// isConnected is false for a link that is down, and for the veth of a pod that is being set up or torn down.
+func (d *device) isConnected(devices map[uint32]*device) bool {
+	if d.driver != "veth" {
+		return d.Flags&unix.IFF_UP != 0
+	}
+
+	// A namespace loses its ID before its links.
+	local := devices[d.PeerIndex]
+	hasPeer := d.PeerNamespace >= 0 || local != nil && local != d && local.PeerIndex == d.Index
+	return hasPeer && d.Flags&unix.IFF_LOWER_UP != 0
 }
 
 func (w *Watcher) readMap() (*Map, error) {
@@ -55,7 +68,12 @@ func (w *Watcher) readMap() (*Map, error) {
 	}
 
 	m := &Map{byPrefix: map[netip.Prefix]*Link{}, Volatile: len(bridges) > 0}
+	isShared := map[string]bool{}
 	for _, r := range routes {
+		if isUnreachable(r) {
+			m.add(r.Dst, &Link{Kind: Unreachable})
+		}
+
 		d := devices[r.Link]
 		if d == nil || !leadsToNeighbours(r) {
 			continue
@@ -68,30 +86,57 @@ func (w *Watcher) readMap() (*Map, error) {
 
 		link := &Link{Name: d.Name, Kind: Shared}
 		switch {
-		case d.Type != unix.ARPHRD_ETHER && d.driver != "netkit":
+		case d.Type != unix.ARPHRD_ETHER && d.driver != "netkit" && d.Flags&(unix.IFF_BROADCAST|unix.IFF_LOOPBACK) == 0:
 			link.Kind = Tunnel
-		case !d.leadsToOneGuest() || d.hasDefault:
+		case !d.mayLeadToGuest() || d.hasDefault:
 		case r.Dst.Bits() >= r.Dst.Addr().BitLen()-2: // the network is too small for a third machine
 			link.Kind = Private
-		case d.PeerNamespace >= 0:
+		case d.PeerNamespace < 0:
+			link.Kind = Opaque
+		default:
 			m.Volatile = true
-			if w.peerIsIn(d, r.Dst) {
+			if addrs, isGuest, _ := w.readGuest(d); slices.ContainsFunc(addrs, r.Dst.Contains) {
 				link.Kind = Private
+			} else if isGuest {
+				link.Kind = Opaque
 			}
 		}
 		m.add(r.Dst, link)
+		isShared[d.Name] = isShared[d.Name] || link.Kind == Shared
+	}
+
+	// A route to one address does not make the way to a switch private.
+	for _, link := range m.byPrefix {
+		if isShared[link.Name] {
+			link.Kind = Shared
+		}
 	}
 
 	return m, nil
 }
 
-// peerIsIn tells a veth that ends in a pod from one that ends in a switch, whose port has no address of the network.
-func (w *Watcher) peerIsIn(d *device, network netip.Prefix) bool {
-	addrs, _, _ := w.requests.PeerAddrs(d.PeerNamespace) // without them, the link counts as shared
-	return slices.ContainsFunc(addrs, func(a rtnetlink.Addr) bool {
-		return a.Link == d.PeerIndex && network.Contains(a.Local)
-	})
+// readGuest returns the addresses at the other end of a veth, except link-local ones. isGuest is false if that end is
+// the port of a switch, or cannot be seen.
+func (w *Watcher) readGuest(d *device) (addrs []netip.Addr, isGuest bool, _ error) {
+	if !d.mayLeadToGuest() || d.PeerNamespace < 0 {
+		return nil, false, nil
+	}
+
+	all, _, err := w.requests.PeerAddrs(d.PeerNamespace)
+	for _, a := range all {
+		if a.Link == d.PeerIndex && !a.Local.IsLinkLocalUnicast() {
+			addrs = append(addrs, a.Local)
+		}
+	}
+	if err != nil || len(addrs) > 0 {
+		return addrs, err == nil, err
+	}
+
+	peer, err := w.requests.PeerLink(d.Link)
+	return nil, err == nil && peer.Master == 0, err
 }
+
+func isUnreachable(r rtnetlink.Route) bool { return r.Type == unix.RTN_UNREACHABLE && r.Dst.Bits() > 0 }
 
 func isDefault(r rtnetlink.Route) bool { return r.Type == rtnetlink.Unicast && r.Dst.Bits() == 0 }
 
@@ -106,13 +151,15 @@ func leadsToNeighbours(r rtnetlink.Route) bool {
 // readRoutes returns the routes of both families, the lowest metric first.
 func (w *Watcher) readRoutes() (all []rtnetlink.Route, _ error) {
 	for _, family := range []rtnetlink.Family{rtnetlink.IPv4, rtnetlink.IPv6} {
-		routes, err := listCompletely(func() ([]rtnetlink.Route, bool, error) {
-			return w.requests.Routes(family, rtnetlink.Unicast, 0)
-		})
-		if err != nil {
-			return nil, err
+		for _, kind := range []rtnetlink.RouteType{rtnetlink.Unicast, unix.RTN_UNREACHABLE} {
+			routes, err := listCompletely(func() ([]rtnetlink.Route, bool, error) {
+				return w.requests.Routes(family, kind, 0)
+			})
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, routes...)
 		}
-		all = append(all, routes...)
 	}
 
 	slices.SortStableFunc(all, func(a, b rtnetlink.Route) int { return cmp.Compare(a.Metric, b.Metric) })
@@ -132,14 +179,15 @@ func (w *Watcher) readDevices(routes []rtnetlink.Route) (map[uint32]*device, err
 	}
 
 	for _, d := range devices {
-		if master := devices[d.Master]; master != nil && d.Flags&unix.IFF_UP != 0 {
+		if master := devices[d.Master]; master != nil && d.isConnected(devices) {
 			master.ports = append(master.ports, d)
 		}
 	}
 
 	for _, r := range routes {
-		if d := devices[r.Link]; d != nil && isDefault(r) {
-			d.hasDefault = true
+		if d := devices[r.Link]; d != nil {
+			d.hasDefault = d.hasDefault || isDefault(r)
+			d.hasGateway = d.hasGateway || isDefault(r) || r.Gateway.IsValid() && !r.Dst.IsSingleIP()
 		}
 	}
 
@@ -151,8 +199,7 @@ func (w *Watcher) describeBridges(devices map[uint32]*device) (map[uint32]*Link,
 	bridges := map[uint32]*Link{}
 	for index, d := range devices {
 		if d.driver == "bridge" {
-			uplink := d.hasDefault || slices.ContainsFunc(d.ports, func(p *device) bool { return !p.leadsToOneGuest() })
-			bridges[index] = &Link{Name: d.Name, Kind: Bridge, Ports: len(d.ports), Uplink: uplink}
+			bridges[index] = &Link{Name: d.Name, Kind: Bridge, Ports: w.readPorts(d), Gateway: d.hasGateway}
 		}
 	}
 
@@ -165,6 +212,28 @@ func (w *Watcher) describeBridges(devices map[uint32]*device) (map[uint32]*Link,
 		b.Filtered = filtered[b.Name]
 	}
 	return bridges, err
+}
+
+func (w *Watcher) readPorts(bridge *device) *Ports {
+	ports := &Ports{Addrs: map[netip.Addr]bool{}}
+	for _, d := range bridge.ports {
+		addrs, isGuest, err := w.readGuest(d)
+		switch {
+		case errors.Is(err, unix.ENODEV), errors.Is(err, unix.EINVAL): // the link or its namespace has just gone
+		case !isGuest:
+			ports.Opaque++
+		case len(addrs) == 0:
+			ports.Blank++
+		default:
+			ports.Guests = append(ports.Guests, addrs)
+		}
+
+		for _, a := range addrs {
+			ports.Addrs[a] = true
+		}
+	}
+
+	return ports
 }
 
 func driverOf(l rtnetlink.Link) string {

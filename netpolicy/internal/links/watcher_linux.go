@@ -116,7 +116,9 @@ func affectsMap(datagram []byte) bool {
 		if e.Header.Type != unix.RTM_NEWROUTE && e.Header.Type != unix.RTM_DELROUTE {
 			return true
 		}
-		if r, err := rtnetlink.ParseRoute(e.Data); err != nil || isDefault(r) || leadsToNeighbours(r) {
+
+		r, err := rtnetlink.ParseRoute(e.Data)
+		if err != nil || isDefault(r) || leadsToNeighbours(r) || isUnreachable(r) {
 			return true
 		}
 	}

@@ -39,7 +39,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 
 	base := func(name string, hook nft.Hook) {
 		live := nft.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked))
-		regular = append(regular, establishedChain(name, hook, t))
+		regular = append(regular, establishedChain(name, hook, t, check))
 		all = append(all, nft.Chain{
 			Name:     name,
 			Type:     nft.Filter,
@@ -78,7 +78,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		} else {
 			entry = f.nodeChains(out, in, t)
 		}
-		regular = append(regular, f.withMatch(nft.Concat(entry, egress, ingress))...)
+		regular = append(regular, f.withMatch(nft.Concat(entry, f.dhcpChains(t), egress, ingress))...)
 	}
 
 	return append(all, regular...)
@@ -87,11 +87,11 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 // nodeChains returns the chains through which a node's new connections of this family pass. out and in are the rules
 // that enter the chains for egress and ingress.
 func (f family) nodeChains(out, in nft.Rule, t Target) []nft.Chain {
-	forward := nft.Chain{Name: ChainForward + f.Suffix}
-	input := nft.Chain{Name: ChainInput + f.Suffix}
+	forward := nft.Chain{Name: ChainForward + f.Suffix, Rules: f.dhcpRules(nft.Forward, t)}
+	input := nft.Chain{Name: ChainInput + f.Suffix, Rules: f.dhcpRules(nft.Input, t)}
 	if f.IPFamily == nft.IPv6 {
-		forward.Rules = []nft.Rule{acceptDiscovery}
-		input.Rules = []nft.Rule{acceptDiscovery}
+		forward.Rules = append(forward.Rules, acceptDiscovery)
+		input.Rules = append(input.Rules, acceptDiscovery)
 	}
 
 	if len(t.PodPrefixes) > 0 {
@@ -193,9 +193,13 @@ func appendExprs(list []nft.Expr, more ...nft.Expr) []nft.Expr {
 }
 
 // establishedChain returns the chain for established connections that are revoked. It ends them at their next packet,
-// except for replies to the node itself, which always reaches its pods.
-func establishedChain(name string, hook nft.Hook, t Target) nft.Chain {
+// except for DHCP, and for replies to the node itself, which always reaches its pods.
+func establishedChain(name string, hook nft.Hook, t Target, check SourceCheck) nft.Chain {
 	c := nft.Chain{Name: name + "-established"}
+	for _, ip := range nft.IPFamilies {
+		c.Rules = append(c.Rules, family{ip, check}.dhcpRules(hook, t)...)
+	}
+
 	if hook == nft.Input && !t.InsidePods() {
 		c.Rules = append(c.Rules, nft.Rule{
 			ID:    "answer",

@@ -16,9 +16,9 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 	translated := nft.MatchCtBits(nft.CtStatus, nft.StatusDNAT)
 	untranslated := nft.MatchNoCtBits(nft.CtStatus, nft.StatusDNAT)
 	chain := func(name string, stays, redirected []nft.Expr, d Direction, evaluate nft.Rule) nft.Chain {
-		c := nft.Chain{Name: name + f.Suffix}
+		c := nft.Chain{Name: name + f.Suffix, Rules: f.dhcpRules(nft.Output, t)} // the same in both hooks
 		if f.IPFamily == nft.IPv6 {
-			c.Rules = nft.Concat([]nft.Rule{acceptDiscovery}, acceptMLD)
+			c.Rules = nft.Concat(c.Rules, []nft.Rule{acceptDiscovery}, acceptMLD)
 		}
 
 		c.Rules = append(c.Rules,

@@ -18,29 +18,16 @@ const SetPodLinks = "links"
 // (Ingress).
 func ClosedLinks(d Direction) string { return directionName(d) + "-links" }
 
-// MixedLinks names the set of bridges that also have others than pods. Only the addresses that reach no further than
-// the link are closed there.
-func MixedLinks(d Direction) string { return directionName(d) + "-mixed-links" }
-
 // LinkSets returns the sets of links, without elements.
 func LinkSets() (sets []nft.Set) {
-	names := []string{SetPodLinks, ClosedLinks(Ingress), ClosedLinks(Egress), MixedLinks(Ingress), MixedLinks(Egress)}
-	for _, name := range names {
+	for _, name := range []string{SetPodLinks, ClosedLinks(Ingress), ClosedLinks(Egress)} {
 		sets = append(sets, nft.Set{Name: name, Key: []nft.Type{nft.TypeIfName}})
 	}
-	return sets
+	return append(sets, nft.Set{Name: SetBridges, Key: []nft.Type{nft.TypeIfName, nft.TypeIfName}})
 }
 
-// By family.
-var (
-	linkLocal = [...]netip.Prefix{netip.MustParsePrefix("169.254.0.0/16"), netip.MustParsePrefix("fe80::/10")}
-	multicast = [...]netip.Prefix{netip.MustParsePrefix("224.0.0.0/4"), netip.MustParsePrefix("ff00::/8")}
-
-	// What the request of a DHCP client without an address looks like.
-	dhcpClients = [...]netip.Prefix{netip.MustParsePrefix("0.0.0.0/32"), linkLocal[1]}
-	dhcpServers = [...]netip.Prefix{netip.MustParsePrefix("255.255.255.255/32"), netip.MustParsePrefix("ff02::1:2/128")}
-	dhcpPort    = [...]uint16{67, 547}
-)
+// linkLocal is by family.
+var linkLocal = [...]netip.Prefix{netip.MustParsePrefix("169.254.0.0/16"), netip.MustParsePrefix("fe80::/10")}
 
 // linkOf is the link on the pod's side of a packet.
 var linkOf = [Directions]nft.MetaKey{Ingress: nft.OIfName, Egress: nft.IIfName}
@@ -64,28 +51,17 @@ func (f family) unlistedChain(d Direction, t Target) nft.Chain {
 		c.Rules = append(c.Rules, nft.Rule{ID: id, Exprs: append(nft.Concat(matches...), verdict)})
 	}
 
-	own, deny := f.podAddr(d), nft.Goto(chainStranger+f.Suffix)
-	toGroup := nft.ComparePrefix(f.DstAddr, nft.Eq, multicast[f.Index])
+	deny := nft.Goto(chainStranger + f.Suffix)
 	if f.IPFamily == nft.IPv6 {
+		toGroup := nft.ComparePrefix(f.DstAddr, nft.Eq, netip.MustParsePrefix("ff00::/8"))
 		add("listeners", nft.Return, matchICMPv6(130, 132), toGroup)
 		add("listeners-2", nft.Return, matchICMPv6(143, 143), toGroup)
-	}
-	if d == Egress {
-		add("dhcp", nft.Return, f.matchDHCPRequest())
 	}
 
 	for i, pattern := range t.PodLinks {
 		add("named-"+strconv.Itoa(i), deny, matchLinkName(linkOf[d], pattern))
 	}
 	add("closed", deny, matchLinkIn(linkOf[d], ClosedLinks(d)))
-
-	onMixedLink := matchLinkIn(linkOf[d], MixedLinks(d))
-	add("link-local", deny, onMixedLink, nft.ComparePrefix(own, nft.Eq, linkLocal[f.Index]))
-	if d == Ingress {
-		isBroadcast := []nft.Expr{nft.DstAddrType(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.AddrBroadcast))}
-		add("multicast", deny, onMixedLink, toGroup)
-		add("broadcast", deny, onMixedLink, isBroadcast)
-	}
 
 	if d == Egress && f.sourceCheck == WithPolicies {
 		c.Rules = append(c.Rules, nft.Rule{ID: "forged", Exprs: f.denyForgedOnPodLink()})
@@ -97,15 +73,6 @@ func (f family) unlistedChain(d Direction, t Target) nft.Chain {
 func (f family) denyForgedOnPodLink() []nft.Expr {
 	isRoutable := nft.ComparePrefix(f.SrcAddr, nft.Ne, linkLocal[f.Index])
 	return nft.Concat(matchLinkIn(nft.IIfName, SetPodLinks), isRoutable, f.denySpoofed())
-}
-
-func (f family) matchDHCPRequest() []nft.Expr {
-	return nft.Concat(
-		nft.ComparePrefix(f.SrcAddr, nft.Eq, dhcpClients[f.Index]),
-		nft.ComparePrefix(f.DstAddr, nft.Eq, dhcpServers[f.Index]),
-		nft.MatchProto(nft.ProtoUDP),
-		[]nft.Expr{nft.DstPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(dhcpPort[f.Index]))},
-	)
 }
 
 // namedLinkChains check the source of every packet from Target.PodLinks. They run before conntrack, so that a forged

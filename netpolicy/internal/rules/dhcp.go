@@ -1,0 +1,99 @@
+package rules
+
+import (
+	"net/netip"
+	"strconv"
+
+	"github.com/clusterparts/clusterparts/internal/nft"
+)
+
+// DHCP passes whatever the policies say, since a pod has no address without it. These rules keep the exemption between
+// the ports of client and server, and on the pod's link. Other packets return, and meet the policies.
+
+// SetBridges holds the name of each bridge of guarded pods, twice. It matches packets that leave by the bridge on which
+// they arrived.
+const SetBridges = "bridges"
+
+const chainDHCPSource, chainDHCPDest = "dhcp-source", "dhcp-destination"
+
+// By family.
+var (
+	dhcpClientPort = [...]uint16{68, 546}
+	dhcpServerPort = [...]uint16{67, 547}
+
+	// The sources of a client without a lease. No router forwards from them.
+	dhcpClients = [...]netip.Prefix{netip.MustParsePrefix("0.0.0.0/32"), linkLocal[1]}
+
+	allDHCPv6Servers = netip.MustParsePrefix("ff02::1:2/128")
+)
+
+// dhcpRules send the DHCP packets of a hook to dhcpChains.
+func (f family) dhcpRules(hook nft.Hook, t Target) []nft.Rule {
+	rule := func(id string, from, to [2]uint16, rest ...nft.Expr) nft.Rule {
+		isFrom := []nft.Expr{nft.SrcPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(from[f.Index]))}
+		match := nft.Concat(f.matchUDPTo(to), isFrom, f.Match(), rest)
+		return nft.Rule{ID: id + f.Suffix, Exprs: append(match, nft.Jump(chainDHCPSource+f.Suffix))}
+	}
+
+	var onLink []nft.Expr
+	if hook == nft.Forward {
+		onLink = []nft.Expr{
+			nft.LoadMeta(nft.IIfName, nft.R0), nft.LoadMeta(nft.OIfName, nft.R4), nft.InSet(SetBridges, nft.R0),
+		}
+	}
+
+	request := rule("dhcp-request", dhcpClientPort, dhcpServerPort, onLink...)
+	if hook == nft.Input && !t.InsidePods() { // a pod must not configure its node
+		return []nft.Rule{request}
+	}
+	return []nft.Rule{request, rule("dhcp-reply", dhcpServerPort, dhcpClientPort, onLink...)}
+}
+
+func (f family) matchUDPTo(port [2]uint16) []nft.Expr {
+	return append(nft.MatchProto(nft.ProtoUDP),
+		nft.DstPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(port[f.Index])))
+}
+
+// dhcpChains accept a packet if both of its addresses are known to be on the link. To share a bridge is not enough,
+// since a router on it would carry the packet further.
+func (f family) dhcpChains(t Target) []nft.Chain {
+	add := func(c *nft.Chain, id string, verdict *nft.Verdict, matches ...[]nft.Expr) {
+		c.Rules = append(c.Rules, nft.Rule{ID: id, Exprs: append(nft.Concat(matches...), verdict)})
+	}
+	isIn := func(set string, addr func(nft.Reg) nft.Expr) []nft.Expr {
+		return []nft.Expr{addr(rAddr), nft.InSet(set+f.Suffix, rAddr)}
+	}
+
+	source, dest := nft.Chain{Name: chainDHCPSource + f.Suffix}, nft.Chain{Name: chainDHCPDest + f.Suffix}
+	if f.IPFamily == nft.IPv4 {
+		add(&dest, "broadcast", nft.Accept,
+			[]nft.Expr{nft.DstAddrType(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.AddrBroadcast))})
+	} else {
+		add(&dest, "servers", nft.Accept, nft.ComparePrefix(f.DstAddr, nft.Eq, allDHCPv6Servers))
+		add(&dest, "link-local", nft.Accept, nft.ComparePrefix(f.DstAddr, nft.Eq, linkLocal[f.Index]))
+	}
+
+	if t.InsidePods() { // the only neighbour that a pod's table knows is the node
+		add(&dest, SetNode, nft.Accept, f.matchUDPTo(dhcpServerPort), isIn(SetNode, f.DstAddr))
+		dest.Name = source.Name
+		return []nft.Chain{dest}
+	}
+
+	next := nft.Goto(dest.Name)
+	add(&source, "client", next, nft.ComparePrefix(f.SrcAddr, nft.Eq, dhcpClients[f.Index]))
+	add(&source, "pod", next, f.matchLocalSource(), f.matchGenuineSource())
+
+	add(&dest, "host", nft.Accept, nft.MatchLocal(nft.DstAddrType))
+	add(&dest, "pod", nft.Accept,
+		[]nft.Expr{f.DstAddr(rAddr), f.DstAddr(rAddr + f.Words), nft.InSet(SetSelf+f.Suffix, rAddr)})
+
+	// An offer goes to an address that may be listed only once it is leased.
+	isReply := f.matchUDPTo(dhcpClientPort)
+	add(&dest, "reserved", nft.Accept, isReply, isIn(SetPods, f.DstAddr))
+	add(&dest, "closed", nft.Accept, isReply, matchLinkIn(nft.OIfName, SetPodLinks))
+	for i, pattern := range t.PodLinks {
+		add(&dest, "named-"+strconv.Itoa(i), nft.Accept, isReply, matchLinkName(nft.OIfName, pattern))
+	}
+
+	return []nft.Chain{source, dest}
+}
