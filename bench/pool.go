@@ -31,7 +31,8 @@ func poolRows() []row {
 
 	return slices.Concat(
 		commandRows("crun", peer, ratioAtMost(0.03), ratioAtMost(0.15), ratioAtMost(0.3)),
-		commandRows("runc", peer, ratioAtMost(0.11).asRegressionLimit(), target{}, ratioAtMost(0.74).asRegressionLimit()),
+		commandRows("runc", peer,
+			ratioAtMost(0.11).asRegressionLimit(), target{}, ratioAtMost(0.74).asRegressionLimit()),
 		fileRows(),
 		[]row{
 			{

@@ -80,7 +80,8 @@ func TestFitsOfASoftSpreadTakesNoPassOverAllNodes(t *testing.T) {
 	}
 
 	for i := range pods {
-		p := Pod{Namespace: "d", Name: fmt.Sprint("p", i), Node: "n1", Labels: clusterparts.Labels{"set": fmt.Sprint(i)}}
+		name := fmt.Sprint("p", i)
+		p := Pod{Namespace: "d", Name: name, Node: "n1", Labels: clusterparts.Labels{"set": name}}
 		same, err := clusterparts.NewSelector(p.Labels)
 		must(t, err)
 

@@ -105,7 +105,8 @@ func TestProbesOfASlowServerBackOff(t *testing.T) {
 	simulateSuspects(t, workers, o.configure, func(s *simulation) {
 		// The pauses double from 1 s to 30 s.
 		const most = 9 * workers
-		if byWorkers, toWorkers := o.countAttempts(2500*time.Millisecond, 2*time.Minute); max(byWorkers, toWorkers) > most {
+		byWorkers, toWorkers := o.countAttempts(2500*time.Millisecond, 2*time.Minute)
+		if max(byWorkers, toWorkers) > most {
 			s.t.Errorf("%d connection attempts by workers and %d to them, want at most %d", byWorkers, toWorkers, most)
 		}
 

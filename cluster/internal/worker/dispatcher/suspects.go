@@ -47,8 +47,11 @@ func (d *Dispatcher) notifyWorkers() {
 
 // encodeNotice needs mu.
 func (d *Dispatcher) encodeNotice() []byte {
-	notice := workerapi.Notice{Suspects: d.suspects, PingOften: d.pingsOften.Load(), Slack: time.Duration(d.slack.Load())}
-	data, _ := json.Marshal(notice) // plain fields
+	data, _ := json.Marshal(workerapi.Notice{ // plain fields
+		Suspects:  d.suspects,
+		PingOften: d.pingsOften.Load(),
+		Slack:     time.Duration(d.slack.Load()),
+	})
 	return data
 }
 
