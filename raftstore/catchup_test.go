@@ -145,6 +145,22 @@ func TestLateSnapshotDropsNoEntries(t *testing.T) {
 	})
 }
 
+// After a rejection the leader would go back through its log, and then send a snapshot.
+func TestAppendMayBeginInASnapshot(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		lead, follower := c.Leader(), c.Follower()
+		mustPut(t, ctx, follower, "k", "1")
+		index, term := raftstore.Applied(follower)
+
+		mustPut(t, ctx, follower, "k", "2")
+		raftstore.SnapshotAndEmptyLog(t, follower)
+		if ok, err := raftstore.SendAppendAfter(lead, follower, index, term); !ok || err != nil {
+			t.Errorf("accepted %v, %v", ok, err)
+		}
+	})
+}
+
 func TestStalledSnapshotIsGivenUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c, lead := singleNodeWithSnapshot(t, ctx, 1<<10)

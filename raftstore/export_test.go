@@ -63,6 +63,19 @@ func SendEmptyAppend(leader, from, to *Store, term, prev, prevTerm, commit uint6
 		}, &raft.AppendEntriesResponse{})
 }
 
+// SendAppendAfter sends a request without entries that follows the given entry, and reports whether it was accepted.
+func SendAppendAfter(leader, to *Store, index, term uint64) (bool, error) {
+	self := []byte(leader.node.id)
+	q := &raft.AppendEntriesRequest{
+		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: self, Addr: self},
+		Term:      leader.node.raft.CurrentTerm(), PrevLogEntry: index, PrevLogTerm: term,
+	}
+
+	var r raft.AppendEntriesResponse
+	err := leader.node.transport.AppendEntries(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id), q, &r)
+	return r.Success, err
+}
+
 // SnapshotAndEmptyLog takes a snapshot and keeps no entry before its end.
 func SnapshotAndEmptyLog(t testing.TB, s *Store) {
 	t.Helper()

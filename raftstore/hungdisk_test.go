@@ -21,7 +21,7 @@ func TestLeaderWithHungDiskResigns(t *testing.T) {
 		defer release()
 
 		c.Disk(old.Stats().Name).Intercept(func(disk.Op) disk.Fault { <-hang; return disk.Fault{} })
-		mustPut(t, timeoutContext(t, 10*time.Second), other, "k", "2")
+		mustPut(t, timeoutContext(t, 6*time.Second), other, "k", "2") // sooner than the probes would find the disk
 		if st := old.Stats(); st.Leading || !strings.Contains(st.Waiting, "disk") {
 			t.Errorf("the hung node: leading %v, waiting %q", st.Leading, st.Waiting)
 		}

@@ -122,6 +122,27 @@ func (s slowSite) run(t *testing.T, seed uint64) {
 	}
 }
 
+// A round trip takes longer than the heartbeat timeout, within which Raft's leader expects a quorum to respond.
+func TestLeaderStaysOnSlowLinks(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New(memnet.Config{Link: memnet.Link{Latency: 300 * time.Millisecond}})
+		t.Cleanup(func() { network.Close() })
+
+		store := slowSite{}.open(t, network, "a")
+		slowSite{}.open(t, network, "b")
+		slowSite{}.open(t, network, "c")
+		time.Sleep(time.Minute)
+
+		before := store.Stats()
+		time.Sleep(30 * time.Second)
+		if now := store.Stats(); now.Leader == "" || now.Term != before.Term {
+			t.Errorf("%q leads in term %d, after %q in term %d", now.Leader, now.Term, before.Leader, before.Term)
+		}
+	})
+}
+
 // The successor has one election. If that times out, the old leader has the longest log, and may win again and again.
 func TestTransferOnSlowDisksTakesOneElection(t *testing.T) {
 	scale.Gate(t)
