@@ -9,8 +9,21 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// This file lets a quorum elect a leader although its nodes have different configurations. The store's DESIGN.md has
-// the safety argument.
+// This file lets a quorum elect a leader although its nodes have different configurations.
+//
+// Raft rejects a candidate that has no vote in the receiver's configuration, which may be outdated. Lifting that check
+// for a candidate whose log is strictly newer than the receiver's is safe:
+//
+//   - Raft's proof does not use the check. A node still casts one vote in a term, and only for a log that is as new as
+//     its own. The candidate counts votes by its own configuration, and the quorums of consecutive configurations
+//     overlap.
+//   - A removed node that has missed its removal needs pre-votes from a quorum of its old configuration. One of those
+//     nodes has the next configuration, and so a newer log. The removed node therefore never starts an election at a
+//     timeout. Its fast failover, which skips the pre-vote, needs a quorum that has no other leader either.
+//
+// In a connected quorum, the voter with the newest log then gets all votes, provided that it campaigns. A node does not
+// campaign once its log takes away its vote, even by an uncommitted entry. So the leader sends such an entry to that
+// node only after the others have committed it.
 
 // admitCandidate gets a candidate with a newer log past Raft's check that the candidate is a voter. Raft uses the
 // header's ID for nothing else: it records a vote by the header's address.

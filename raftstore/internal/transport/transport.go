@@ -1,5 +1,5 @@
-// Package transport is the Raft transport of a store. It works around defects of raft 1.7 and 1.8, and pushes commits
-// to followers.
+// Package transport is the Raft transport of a store. It works around defects of hashicorp/raft, and saves it work.
+// DESIGN.md in this directory lists each change with its test. Go through that list when you upgrade raft.
 package transport
 
 import (
@@ -53,38 +53,7 @@ type Config struct {
 	Stop <-chan struct{}   // closed when the node begins to stop
 }
 
-// Transport is raft.NetworkTransport with these changes.
-//
-// It has no pipelines. A leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if
-// the goroutine that reads the responses has ended. Entries are large, so a second request in flight gained nothing
-// measurable.
-//
-// It fills a request up to a number of bytes, so that a distant follower keeps up with many small entries (batch.go).
-//
-// It retries a request with entries every few milliseconds while the peer is unreachable. Raft would back off for up to
-// 10 s, and a peer that has returned would wait that long.
-//
-// It caps a request's commit index at the last entry that the request matches. Raft reads the commit index after
-// choosing the entries, and the follower applies it to its whole log (in appendEntries; the paper uses the index
-// of the last new entry). A deposed leader would then commit entries that only it has, and acknowledge them.
-//
-// It reports a follower's acknowledgement only once the entries are on the leader's own disk: see [logstore.Store].
-//
-// It ignores heartbeats that would change this node's term or role: see [Transport.SetHeartbeatHandler].
-//
-// It pushes new commit indexes to followers: see [Transport.RunCommitPush].
-//
-// It falls silent on a leader that resigns (resign.go), and refuses a follower that has lost entries (rollback.go).
-//
-// It keeps a change of the voters from blocking an election (election.go).
-//
-// It keeps a leader in office on a slow link (slowlink.go), and lets a distant successor win (succession.go).
-//
-// It sends an idle follower fewer requests (idle.go).
-//
-// It gives a request the time that its size and progress call for (deadline.go, snapshot_send.go).
-//
-// It keeps Raft's picture of the log right around a snapshot: see [Transport.RunInbound] and [Transport.TakeSnapshot].
+// Transport is raft.NetworkTransport with the changes that DESIGN.md lists.
 type Transport struct {
 	*raft.NetworkTransport
 	cfg  Config
@@ -107,6 +76,9 @@ type Transport struct {
 // New returns a transport over the connections of cfg.RPC.
 func New(cfg Config) *Transport {
 	stream := cfg.RPC.RaftStreamLayer()
+
+	// A leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if the goroutine that reads the
+	// responses has ended. Entries are large, so a second request in flight would gain nothing measurable.
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream:                sizedStream{stream, cfg.RPC},
 		ServerAddressProvider: stream,
@@ -141,6 +113,8 @@ func (t *Transport) AppendEntries(
 		return t.sendHeartbeat(datadir.NodeID(id), q, r)
 	}
 
+	// Raft's commit index can lie beyond the request's entries, and the follower applies it to its whole log, where the
+	// paper stops at the last new entry. A deposed leader would commit entries that only it has, and acknowledge them.
 	q.LeaderCommitIndex = min(q.LeaderCommitIndex, lastMatchedIndex(q))
 	err := t.retryWhileLeader(id, q.Term, func() error {
 		if len(q.Entries) == 0 {
@@ -208,7 +182,8 @@ func (t *Transport) callPeer(id datadir.NodeID, kind byte, body []byte) error {
 	}
 }
 
-// retryWhileLeader calls f until it succeeds, this node no longer leads in term, or the peer is removed.
+// retryWhileLeader calls f until it succeeds, this node no longer leads in term, or the peer is removed. Raft would
+// back off for up to 10 s, and a peer that has returned would wait that long.
 func (t *Transport) retryWhileLeader(id raft.ServerID, term uint64, f func() error) error {
 	err := f()
 	if err == nil {
