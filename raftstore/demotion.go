@@ -129,7 +129,10 @@ func (pm *peerManager) describeStop(ctx context.Context, began, changedAt time.T
 	stop := pm.attendance.DescribeStop(pm.localView(), began)
 	_, stop.HasDeadline = ctx.Deadline()
 	stop.IsLearner, stop.IsClosed = pm.node.cfg.Learner, pm.life.isStopping()
+
+	// An older leader cannot be asked, and promotes no standby. So only a vote that is to spare is worth a wait.
 	stop.LeaderAgrees = agrees || isLeaderOld && stop.MayKeepRole()
+
 	stop.LacksQuorum = pm.bootstrapper.LacksQuorum()
 	stop.Unchanged, stop.Leaderless = time.Since(changedAt), pm.bootstrapper.LeaderlessFor()
 	return stop

@@ -174,6 +174,7 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 				s.planGangRelease(plan, key)
 			}
 		case len(plan.Release) == 0:
+			// Otherwise the gang may look settled only because of this plan, which may never be committed.
 			delete(s.doubts.gangs, key)
 		}
 	}

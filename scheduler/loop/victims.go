@@ -74,6 +74,7 @@ func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 	case !found || !isVictim:
 		return false
 	case v.gang != nil:
+		// The members go together or not at all, so once one is gone the rest follow.
 		return !v.gang.hasBegun && l.isOutdatedGang(v.gang)
 	}
 	return !l.preemptorWaits(v) || v.planned.Nominated != pod.Node || v.planned.Priority <= pod.Priority

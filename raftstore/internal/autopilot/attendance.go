@@ -88,6 +88,8 @@ func (a *Attendance) DescribeStop(v View, began time.Time) Stop {
 		// A member that the leader has reported since its last status has restarted.
 		heardUntil := last.ReceivedAt.Add(a.QuorumGrace)
 		hasRestarted := member.voterUntil.After(heardUntil) || member.standbyUntil.After(heardUntil)
+
+		// A restart voids what a member has said. A hint that it has stopped may be outdated, so a response wins.
 		stops := last.YieldsVote && !hasRestarted || !responds && d.hintFor(m.ID).State == Stopped || d.isGone(m.ID)
 
 		wasHeard := last.ID != "" && heardUntil.After(a.calmAt)
@@ -103,6 +105,7 @@ func (a *Attendance) DescribeStop(v View, began time.Time) Stop {
 
 		switch {
 		case stops || last.Learner || d.hintFor(m.ID).Learner:
+			// It will take no vote, however recently it was a standby.
 		case isStandby:
 			s.Standbys = append(s.Standbys, m.ID.Name())
 
@@ -111,6 +114,7 @@ func (a *Attendance) DescribeStop(v View, began time.Time) Stop {
 				s.SilentStandbys++
 			}
 		case !m.Voter && !member.standbyUntil.IsZero():
+			// It was silent long before the stop or the outage, so it is worth a warning but no wait.
 			s.DeadStandbys = append(s.DeadStandbys, m.ID.Name())
 		}
 	}

@@ -143,6 +143,7 @@ func (d *decision) hasSpareVote() bool {
 // isRemovalDue reports whether a voter's removal needs nothing but time.
 func (d *decision) isRemovalDue(m Server) bool {
 	if d.leaving[m.ID] == reasonDead {
+		// A dead voter is never removed below MinVoters, so a wait for that would not end.
 		return m.Voter && len(d.currentVoters()) > MinVoters
 	}
 	return d.departs(m) && d.leaving[m.ID] != ""

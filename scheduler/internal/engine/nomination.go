@@ -72,7 +72,7 @@ func (e *Engine) LowestNominee() int32 {
 // IsAffectedFromAfar reports whether a change on one node can decide if a pod of the template fits on another.
 func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 	if len(tmpl.Spec.Volumes) > 0 {
-		return true
+		return true // a pod on any node can use or bind a volume
 	}
 
 	return e.DependsOnOtherPods(tmpl) && slices.ContainsFunc(e.classFor(tmpl).counts, func(r domainCounts) bool {
@@ -104,6 +104,9 @@ func (e *Engine) countReservations(tmpl Template) reservationCounts {
 	reserved, c := reservationCounts{}, e.classFor(tmpl)
 	for i := range c.counts {
 		r := &c.counts[i]
+
+		// The filters already count a preemptor on its own node. For affinity it matters only to the first pod of a
+		// group, which may go anywhere until a preemptor has chosen the group's domain.
 		separates := r.kind == hardSpread || r.kind == requiredAntiAffinity || r.kind == existingAntiAffinity
 		choosesDomain := r.kind == requiredAffinity && c.firstOfGroup
 		if !choosesDomain && (!separates || r.perNode) {

@@ -296,6 +296,8 @@ func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node, reserved reservat
 
 	lower := slices.Clone(e.lowerPriorityPods(tmpl.Spec.Priority, n))
 	account(-1, lower...)
+
+	// A node without lower pods is still a candidate if the plan's earlier victims may leave enough room there.
 	if len(lower) == 0 && n.plannedVictims == 0 || !fits() {
 		account(1, lower...)
 		return nil, preemptionCost{}

@@ -180,6 +180,7 @@ func (e *Engine) FindQuotaHolder(p *Pod) (holder *Pod) {
 	}
 
 	for o := range e.NominatedPods {
+		// Priorities count as in ExceededQuota. The lowest name keeps the diagnosis deterministic.
 		counts := o != p && o.Labels.Namespace == p.Labels.Namespace && o.Spec.Priority >= p.Spec.Priority
 		if counts && (holder == nil || o.Name < holder.Name) {
 			holder = o
