@@ -104,7 +104,7 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 // Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority if too few other voters are healthy; ErrDenied;
 // ctx's error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) CheckForget(ctx context.Context, name string) error {
-	// compat: v0.4.0. An older leader cannot say which voters it reaches, so Forget may fail after this check.
+	// compat: v0.3.0. Such a leader cannot say which voters it reaches, so Forget may fail after this check.
 	if bad := datadir.CheckNodeName(name); bad != "" {
 		return argumentError("CheckForget", "name", bad)
 	}
