@@ -160,27 +160,79 @@ func TestDHCPPasses(t *testing.T) {
 	})
 }
 
-// DHCP's ports lead neither through the node nor through an uplink of the bridge.
+// expectUnicastDHCP checks both families and directions between pod 0 and a peer, with either as the server.
+func (s *guideSite) expectUnicastDHCP(what string, want bool, peer endpoint, addrs ...string) {
+	s.t.Helper()
+	for i, addr := range addrs {
+		own, ports := []string{"10.0.0.16", "[fd00::10]"}[i], [][2]string{{":67", ":68"}, {":547", ":546"}}[i]
+		for j := range ports {
+			s.expectUDP(what, want, s.podEndpoint(0), own+ports[j], peer, addr+ports[1-j])
+			s.expectUDP(what, want, peer, addr+ports[j], s.podEndpoint(0), own+ports[1-j])
+		}
+	}
+}
+
+// DHCP's ports lead through an uplink of the bridge, but not through a router.
 func TestDHCPStaysOnTheLink(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
-	s := newGuideSite(t, true, 2)
-	s.addUplink("veth")
-	pod, far, outside := s.podEndpoint(0), endpoint{s.hosts[addrs4[2]], "lan"}, endpoint{s.addOutside(), "node1"}
-	peers := map[endpoint][2]string{far: {"10.0.0.2", "[fd00::2]"}, outside: {"11.0.0.0", "[fe00::]"}}
+	for _, inside := range []bool{false, true} {
+		t.Run(fmt.Sprint("inside=", inside), func(t *testing.T) {
+			t.Parallel()
+			s, w := newGuideSite(t, true, 2), dualStackPods(2)
+			s.addUplink("veth")
+			pod, lan := s.podEndpoint(0), endpoint{s.hosts[addrs4[2]], "lan"}
+			outside := endpoint{s.addOutside(), "node1"}
 
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), PodPrefixes: guidePrefixes})
-	for _, policies := range [][]NetworkPolicy{nil, {isolateAll(t)}} {
-		s.must(e.Apply(t.Context(), mustNew(t, dualStackPods(2), policies...)))
-		for peer, addrs := range peers {
-			for i, own := range []string{"10.0.0.16", "[fd00::10]"} {
-				ports := [][2]string{{":67", ":68"}, {":547", ":546"}}[i]
-				for j := range ports {
-					s.expectUDP("out", policies == nil, pod, own+ports[j], peer, addrs[i]+ports[1-j])
-					s.expectUDP("in", policies == nil, peer, addrs[i]+ports[j], pod, own+ports[1-j])
-				}
+			// The pod and the node both take the uplink's host for the router to these addresses.
+			lan.Addr("lan", "10.9.0.1/32")
+			lan.Addr("lan", "fd00::9:1/128")
+			route := func(dst, gateway string) {
+				s.router.Route(dst, gateway)
+				pod.Route(dst, gateway)
 			}
-		}
+			route("10.9.0.0/24", "10.0.0.2")
+			route("fd00::9:0/112", "fd00::2") // within the link's network
+
+			// The address is on a link, but not on that of the packets.
+			for _, h := range []*nstest.Host{s.router, pod.Host} {
+				s.net.Link(h, s.net.Host("side-"+h.Name))
+			}
+			lan.Addr("lan", "10.8.0.1/32")
+			s.must(s.router.AddRouteDev(netip.MustParsePrefix("10.8.0.0/24"), "side-node1"))
+			s.must(pod.AddRouteDev(netip.MustParsePrefix("10.8.0.0/24"), "side-pod0"))
+
+			// Default routes without a gateway.
+			lan.Addr("lan", "200.0.0.1/32")
+			s.must(s.router.AddRouteDev(netip.MustParsePrefix("0.0.0.0/0"), guideBridge))
+			s.must(s.router.AddRouteDev(netip.MustParsePrefix("128.0.0.0/1"), guideBridge))
+			s.must(pod.AddRouteDev(netip.MustParsePrefix("128.0.0.0/1"), "node1"))
+
+			enforcers := s.openEnforcers(inside, Config{}, w.Pods[0])
+			for _, policies := range [][]NetworkPolicy{nil, {isolateAll(t)}} {
+				s.must(enforcers.apply(t.Context(), mustNew(t, w, policies...)))
+				isOpen := policies == nil
+				s.expectUnicastDHCP("on the link", true, lan, "10.0.0.2", "[fd00::2]")
+				s.expectUnicastDHCP("through the node", isOpen, outside, "11.0.0.0", "[fe00::]")
+				s.expectUnicastDHCP("through a router", isOpen, lan, "10.9.0.1", "[fd00::9:1]")
+				s.expectUnicastDHCP("default route", isOpen, lan, "200.0.0.1")
+				s.expectUDP("other link's address", isOpen, lan, "10.8.0.1:67", pod, "10.0.0.16:68")
+				s.expectUDP("other port", isOpen, pod, "10.0.0.16:68", lan, "10.0.0.2:69")
+				s.expectUDP("other source port", isOpen, lan, "10.0.0.2:69", pod, "10.0.0.16:68")
+			}
+
+			// Routes take effect without a change of the policies.
+			before := enforcers[0].Stats().Commits
+			route("fd00::/126", "fd00::11")
+			awaitStats(t, enforcers[0], func(st Stats) bool { return st.Commits > before })
+			s.expectUDP("new router", false, lan, "[fd00::2]:547", pod, "[fd00::10]:546")
+			s.expectUnicastDHCP("still on the link", true, lan, "10.0.0.2")
+
+			s.router.Ruleset()
+			if drift, err := enforcers[0].Verify(t.Context()); len(drift) > 0 || err != nil {
+				t.Error(drift, err)
+			}
+		})
 	}
 }
 
@@ -204,6 +256,7 @@ func TestDHCPInsidePods(t *testing.T) {
 
 	client, server, node := s.podEndpoint(0), s.podEndpoint(1), endpoint{s.router, guideBridge}
 	s.expectRenewals(node, "10.0.0.30", "fe80::ff")
+	s.expectUnicastDHCP("pod to pod", true, server, "10.0.0.17", "[fd00::11]")
 	s.expectUDP("rebind", true, client, "10.0.0.16:68", server, "255.255.255.255:67")
 	s.expectUDP("ack", true, server, "10.0.0.17:67", client, "255.255.255.255:68")
 	s.expectUDP("solicit", true, client, "[fe80::1]:546", server, "[ff02::1:2]:547")

@@ -111,6 +111,6 @@
 //
 // Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks
 // and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to
-// a connection, always pass. So does DHCP on a pod's link, between the ports 68 and 67, or 546 and 547. Only its
-// unicast with another machine needs a rule; with Config.Pods, so does that with another pod's listed address.
+// a connection, always pass. So does DHCP on a pod's link, between the ports 68 and 67, or 546 and 547. A peer is
+// on the link if Config.NetNS has a route to it through that link, without a gateway and no wider than /8.
 package netpolicy

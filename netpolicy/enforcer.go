@@ -129,11 +129,11 @@ type Enforcer struct {
 	target      Target // PodPrefixes changes under both the table's lock and mu
 	sourceCheck rules.SourceCheck
 	owner       *nft.Owner
-	ns          *os.File       // the network namespace, as Denied may run on another thread; nil unless LogDenied
-	linkWatcher *links.Watcher // nil inside pods
+	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
+	linkWatcher *links.Watcher
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
-	local          *localPods               // nil inside pods, and before the first commit
+	local          *localPods               // nil before the first commit
 	elements       any                      // the last desired content (see elementsOf); nil before the first commit
 	linksUnwritten bool                     // the kernel has rejected a change of links
 	cutPending     bool                     // established flows have yet to be checked against the last change
@@ -223,10 +223,8 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 
 	owner.WatchHost(e.hostNeeds)
-	if len(cfg.Pods) == 0 {
-		if err := e.watchLinks(); err != nil {
-			return nil, owner.Abort(fmt.Errorf("netpolicy: watching the links: %w", err))
-		}
+	if err := e.watchLinks(); err != nil {
+		return nil, owner.Abort(fmt.Errorf("netpolicy: watching the links: %w", err))
 	}
 
 	owner.StartRepairLoop(e.repairDrift)

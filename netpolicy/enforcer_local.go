@@ -17,8 +17,14 @@ import (
 // advanceLocalPods updates e.local for p, and returns the changes of its elements. The caller holds the table's lock.
 func (e *Enforcer) advanceLocalPods(ctx context.Context, p *Policies) ([]nft.ElementDelta, error) {
 	t := rules.Target(e.target)
-	if t.InsidePods() { // the link and the flows end with the namespace
-		return nil, nil
+	if t.InsidePods() { // the link and the flows end with the namespace, so only its routes matter
+		if e.local == nil {
+			e.local = &localPods{links: newPodLinks(false), owners: newAddressOwners()}
+		}
+		if e.linkWatcher.Changed() {
+			e.readLinks()
+		}
+		return e.local.links.update(&t), nil
 	}
 
 	if e.local == nil {
@@ -122,7 +128,7 @@ func (e *Enforcer) readLinks() {
 	l.recount()
 }
 
-// watchLinks keeps the table in step with the node's links and routes, until Close.
+// watchLinks keeps the table in step with the namespace's links and routes, until Close.
 func (e *Enforcer) watchLinks() (err error) {
 	e.linkWatcher, err = links.Open(e.cfg.NetNS, e.owner.FilteredBridges)
 	if err != nil {

@@ -204,7 +204,7 @@ func (l *podLinks) update(t *rules.Target) (changes []nft.ElementDelta) {
 		set.Elements = append(set.Elements, nft.Element{Key: string(key)})
 	}
 
-	bypasses := map[links.Link]bypass{}
+	bypasses, bridges := map[links.Link]bypass{}, map[string]bool{}
 	for link, use := range l.uses {
 		isOpen := link.Kind == links.Bridge && !t.NamesLink(link.Name) && l.mayLeadToOthers(link, use)
 		for _, name := range use.setsOf(link, isOpen, t) {
@@ -212,11 +212,19 @@ func (l *podLinks) update(t *rules.Target) (changes []nft.ElementDelta) {
 		}
 		if link.Kind == links.Bridge {
 			add(rules.SetBridges, nft.Bytes(nil).IfName(link.Name).IfName(link.Name))
+			bridges[link.Name] = true
 		}
 
 		if b, ok := use.findBypass(link, isOpen, t); ok {
 			bypasses[link] = b
 			l.report.addLink(b, use)
+		}
+	}
+
+	for i, r := range l.topology.Routes {
+		if bridges[r.Link] || r.Link != "" && t.InsidePods() {
+			set := plan.Set(rules.SetOnLink + nft.FamilyOf(r.Dst.Addr()).Suffix)
+			set.Elements = append(set.Elements, onLinkElements(r, l.topology.Routes[i+1:])...)
 		}
 	}
 
@@ -233,6 +241,37 @@ func (l *podLinks) update(t *rules.Target) (changes []nft.ElementDelta) {
 
 	l.sets = plan.Sets
 	return changes
+}
+
+// onLinkElements returns the ranges of a direct route that none of the later, sorted routes takes over.
+func onLinkElements(r links.Route, later []links.Route) (elements []nft.Element) {
+	from, link := r.Dst.Addr(), string(nft.Bytes(nil).IfName(r.Link))
+	addUpTo := func(to netip.Addr) {
+		if !to.Less(from) {
+			elements = append(elements, nft.Element{Key: link + encodeAddrKey(from)})
+			if to != from {
+				elements[len(elements)-1].End = link + encodeAddrKey(to)
+			}
+		}
+	}
+
+	for _, inner := range later {
+		if !r.Dst.Overlaps(inner.Dst) {
+			break
+		}
+		if inner.Dst.Addr().Less(from) { // it is within the previous one
+			continue
+		}
+
+		addUpTo(inner.Dst.Addr().Prev())
+		from = lastAddrOfPrefix(inner.Dst).Next()
+		if !r.Dst.Contains(from) {
+			return elements
+		}
+	}
+
+	addUpTo(lastAddrOfPrefix(r.Dst))
+	return elements
 }
 
 func (l *podLinks) fillSets(plan *nft.Plan) {

@@ -190,6 +190,9 @@ func (c topology) compare(s *guideSite, g *generator, podLinks []string, hint st
 	if c.bridged {
 		s.expectRenewals(s.podEndpoint(1), "10.0.0.17", "fe80::2")
 	}
+	if c.uplink != "" {
+		s.expectUnicastDHCP("uplink", true, endpoint{s.hosts[addrs4[2]], "lan"}, "10.0.0.2", "[fd00::2]")
+	}
 
 	awaitStats(t, e, func(st Stats) bool {
 		switch {

@@ -45,10 +45,19 @@ type Ports struct {
 	Opaque int                 // all others, which may lead anywhere: a tap serves a VPN as well as a virtual machine
 }
 
+// Route says whether the addresses of Dst are on a link, unless a longer prefix has them.
+type Route struct {
+	Dst  netip.Prefix
+	Link string // empty unless they are reached without a gateway
+}
+
 // Map is the state of a node's links at one moment. It is immutable. The zero Map has no links.
 type Map struct {
 	byPrefix map[netip.Prefix]*Link
 	lengths  []int // of the prefixes, the longest first
+
+	// Routes has the direct routes and all routes within them, one for each prefix, sorted by netip.Prefix.Compare.
+	Routes []Route
 
 	// Volatile means that the Map depends on something that changes without an event: addresses in other namespaces,
 	// or the sysctls of bridges.

@@ -21,8 +21,11 @@ func (w *Watcher) Read() (*Map, error) {
 	m, err := w.readMap()
 	if err != nil {
 		w.setChanged(true)
+		return nil, err
 	}
-	return m, err
+
+	w.watchNetworks(m.Routes)
+	return m, nil
 }
 
 // device is a link with what Read has learnt about it.
@@ -67,7 +70,7 @@ func (w *Watcher) readMap() (*Map, error) {
 		return nil, fmt.Errorf("reading the settings of bridges: %w", err)
 	}
 
-	m := &Map{byPrefix: map[netip.Prefix]*Link{}, Volatile: len(bridges) > 0}
+	m := &Map{byPrefix: map[netip.Prefix]*Link{}, Routes: directRoutes(routes, devices), Volatile: len(bridges) > 0}
 	isShared := map[string]bool{}
 	for _, r := range routes {
 		if isUnreachable(r) {
@@ -113,6 +116,35 @@ func (w *Watcher) readMap() (*Map, error) {
 	}
 
 	return m, nil
+}
+
+// directRoutes returns Map.Routes. Of the routes to one prefix, the first counts.
+func directRoutes(routes []rtnetlink.Route, devices map[uint32]*device) (kept []Route) {
+	const minBits = 8 // a wider route is a default route, or a part of one such as 0.0.0.0/1
+
+	var all []Route
+	for _, r := range routes {
+		route := Route{Dst: r.Dst}
+		if d := devices[r.Link]; d != nil && r.Type == rtnetlink.Unicast && !r.Gateway.IsValid() {
+			route.Link = d.Name
+		}
+		if r.Dst.Bits() >= minBits && !r.Dst.Addr().IsMulticast() {
+			all = append(all, route)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Route) int { return a.Dst.Compare(b.Dst) })
+
+	var outer netip.Prefix
+	for _, r := range slices.CompactFunc(all, func(a, b Route) bool { return a.Dst == b.Dst }) {
+		if r.Link != "" && !outer.Overlaps(r.Dst) {
+			outer = r.Dst
+		}
+		if outer.Overlaps(r.Dst) {
+			kept = append(kept, r)
+		}
+	}
+
+	return kept
 }
 
 // readGuest returns the addresses at the other end of a veth, except link-local ones. isGuest is false if that end is

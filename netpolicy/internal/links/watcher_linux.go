@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -22,9 +24,10 @@ type Watcher struct {
 	rawEvents       syscall.RawConn
 	filteredBridges func() (map[string][2]bool, error)
 
-	mu      sync.Mutex // held while events are received, which never blocks, so that none is in between
-	buffer  []byte
-	changed bool
+	mu       sync.Mutex // held while events are received, which never blocks, so that none is in between
+	buffer   []byte
+	changed  bool
+	networks []netip.Prefix // on a link, as of the last Read
 }
 
 // Open watches the namespace at a path, or that of the calling thread. filteredBridges returns Link.Filtered by name.
@@ -94,7 +97,7 @@ func (w *Watcher) receiveEvents(fd uintptr) bool {
 		n, _, err := unix.Recvfrom(int(fd), w.buffer, unix.MSG_DONTWAIT)
 		switch {
 		case err == nil:
-			w.changed = w.changed || affectsMap(w.buffer[:n])
+			w.changed = w.changed || w.affectsMap(w.buffer[:n])
 		case errors.Is(err, unix.ENOBUFS): // events were lost
 			w.changed = true
 		case !errors.Is(err, unix.EINTR):
@@ -109,8 +112,23 @@ func (w *Watcher) setChanged(changed bool) {
 	w.changed = changed
 }
 
+// watchNetworks makes each route within a link's network count as a change.
+func (w *Watcher) watchNetworks(routes []Route) {
+	var networks []netip.Prefix
+	for _, r := range routes {
+		if r.Link != "" && !r.Dst.IsSingleIP() {
+			networks = append(networks, r.Dst)
+		}
+	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.changed = w.changed || !slices.Equal(networks, w.networks) // events in a new one were ignored during the listing
+	w.networks = networks
+}
+
 // affectsMap is false for routes to other networks, of which a router may change thousands a second.
-func affectsMap(datagram []byte) bool {
+func (w *Watcher) affectsMap(datagram []byte) bool {
 	events, err := syscall.ParseNetlinkMessage(datagram)
 	for _, e := range events {
 		if e.Header.Type != unix.RTM_NEWROUTE && e.Header.Type != unix.RTM_DELROUTE {
@@ -119,6 +137,9 @@ func affectsMap(datagram []byte) bool {
 
 		r, err := rtnetlink.ParseRoute(e.Data)
 		if err != nil || isDefault(r) || leadsToNeighbours(r) || isUnreachable(r) {
+			return true
+		}
+		if slices.ContainsFunc(w.networks, r.Dst.Overlaps) {
 			return true
 		}
 	}

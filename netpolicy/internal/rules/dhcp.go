@@ -2,7 +2,6 @@ package rules
 
 import (
 	"net/netip"
-	"strconv"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
@@ -13,6 +12,10 @@ import (
 // SetBridges holds the name of each bridge of guarded pods, twice. It matches packets that leave by the bridge on which
 // they arrived.
 const SetBridges = "bridges"
+
+// SetOnLink holds, for each family, the name of a link and the addresses that it reaches without a gateway. A node
+// lists only the links of SetBridges.
+const SetOnLink = "on-link"
 
 const chainDHCPSource, chainDHCPDest = "dhcp-source", "dhcp-destination"
 
@@ -63,6 +66,9 @@ func (f family) dhcpChains(t Target) []nft.Chain {
 	isIn := func(set string, addr func(nft.Reg) nft.Expr) []nft.Expr {
 		return []nft.Expr{addr(rAddr), nft.InSet(set+f.Suffix, rAddr)}
 	}
+	isOn := func(link nft.MetaKey, addr func(nft.Reg) nft.Expr) []nft.Expr {
+		return []nft.Expr{nft.LoadMeta(link, nft.R0), addr(nft.R4), nft.InSet(SetOnLink+f.Suffix, nft.R0)}
+	}
 
 	source, dest := nft.Chain{Name: chainDHCPSource + f.Suffix}, nft.Chain{Name: chainDHCPDest + f.Suffix}
 	if f.IPFamily == nft.IPv4 {
@@ -73,8 +79,12 @@ func (f family) dhcpChains(t Target) []nft.Chain {
 		add(&dest, "link-local", nft.Accept, nft.ComparePrefix(f.DstAddr, nft.Eq, linkLocal[f.Index]))
 	}
 
-	if t.InsidePods() { // the only neighbour that a pod's table knows is the node
-		add(&dest, SetNode, nft.Accept, f.matchUDPTo(dhcpServerPort), isIn(SetNode, f.DstAddr))
+	if t.InsidePods() { // one address is the pod's own
+		toNode := isIn(SetNode, f.DstAddr)
+		add(&dest, SetNode, nft.Accept, f.matchUDPTo(dhcpServerPort), toNode) // it may be the gateway itself
+		add(&dest, "from-link", nft.Accept, isOn(nft.IIfName, f.SrcAddr))
+		add(&dest, "reply-to-node", nft.Return, toNode) // a pod must not configure its node
+		add(&dest, "to-link", nft.Accept, isOn(nft.OIfName, f.DstAddr))
 		dest.Name = source.Name
 		return []nft.Chain{dest}
 	}
@@ -82,18 +92,10 @@ func (f family) dhcpChains(t Target) []nft.Chain {
 	next := nft.Goto(dest.Name)
 	add(&source, "client", next, nft.ComparePrefix(f.SrcAddr, nft.Eq, dhcpClients[f.Index]))
 	add(&source, "pod", next, f.matchLocalSource(), f.matchGenuineSource())
+	add(&source, "from-link", next, isOn(nft.IIfName, f.SrcAddr))
 
 	add(&dest, "host", nft.Accept, nft.MatchLocal(nft.DstAddrType))
-	add(&dest, "pod", nft.Accept,
-		[]nft.Expr{f.DstAddr(rAddr), f.DstAddr(rAddr + f.Words), nft.InSet(SetSelf+f.Suffix, rAddr)})
-
-	// An offer goes to an address that may be listed only once it is leased.
-	isReply := f.matchUDPTo(dhcpClientPort)
-	add(&dest, "reserved", nft.Accept, isReply, isIn(SetPods, f.DstAddr))
-	add(&dest, "closed", nft.Accept, isReply, matchLinkIn(nft.OIfName, SetPodLinks))
-	for i, pattern := range t.PodLinks {
-		add(&dest, "named-"+strconv.Itoa(i), nft.Accept, isReply, matchLinkName(nft.OIfName, pattern))
-	}
+	add(&dest, "to-link", nft.Accept, isOn(nft.OIfName, f.DstAddr))
 
 	return []nft.Chain{source, dest}
 }

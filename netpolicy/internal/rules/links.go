@@ -23,6 +23,10 @@ func LinkSets() (sets []nft.Set) {
 	for _, name := range []string{SetPodLinks, ClosedLinks(Ingress), ClosedLinks(Egress)} {
 		sets = append(sets, nft.Set{Name: name, Key: []nft.Type{nft.TypeIfName}})
 	}
+	for _, f := range nft.IPFamilies {
+		key := []nft.Type{nft.TypeIfName, f.AddrType}
+		sets = append(sets, nft.Set{Name: SetOnLink + f.Suffix, Key: key, Interval: true})
+	}
 	return append(sets, nft.Set{Name: SetBridges, Key: []nft.Type{nft.TypeIfName, nft.TypeIfName}})
 }
 
