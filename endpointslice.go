@@ -56,6 +56,7 @@ type Endpoint struct {
 
 	// NewlySuspected means that the endpoint would be Ready or Serving, but the observer has just begun to suspect its
 	// node, and may well be wrong. The endpoint takes no new clients, but keeps its UDP flows and the clients that have
-	// affinity to it. NewlySuspected is not encoded in JSON.
+	// affinity to it. The exception is a proxy with Extra.ByClient, whose hash cannot tell new clients from old ones:
+	// there the endpoint keeps its share of both. NewlySuspected is not encoded in JSON.
 	NewlySuspected bool
 }

@@ -152,7 +152,7 @@ type Limits struct {
 	// Their connections then break. A slow endpoint is not silent. A longer time lets event streams and slow requests
 	// outlast an outage, and delays their failover by as much; new requests avoid the endpoint just as soon. With
 	// [NoTimeout], only Idle, the route's Timeouts and TCP's retransmissions end the wait. Default and minimum 3.5 s,
-	// which tells silence from packet loss.
+	// which tells silence from packet loss. proxy.Transport's SilenceTimeout takes the same values.
 	BackendSilence time.Duration
 
 	// BackendKeepAlive is how long an unused HTTP/1.1 connection to a backend is kept. Default 4 s, less than the 5 s

@@ -71,6 +71,25 @@ func TestFailoverCountsAgainstTheAttempts(t *testing.T) {
 	}
 }
 
+func TestFailoverNeedsNoRetryBudget(t *testing.T) {
+	inLab(t, func(l *lab) {
+		const requests = 150 // more than the budget's reserve
+		calls := 0
+		crash := func(http.ResponseWriter, *http.Request) { calls++; panic(http.ErrAbortHandler) }
+		l.serve(gateway.Route{
+			Name: "all", Failover: true, Retry: &gateway.Retry{Budget: 0.01},
+			Backends: []gateway.Backend{
+				{Addrs: []string{l.startBackend("a", crash)}, Weight: 1000}, {Addrs: l.startNamed("alive"), Weight: 1},
+			},
+		})
+
+		expect(l, "responses", l.tallyVerdicts(requests, "/")["alive"], requests)
+		if calls > requests || calls < requests-10 {
+			l.Errorf("the failing backend got %d calls for %d requests", calls, requests)
+		}
+	})
+}
+
 func TestEndpointThatHangsIsGivenUpOnce(t *testing.T) {
 	inLab(t, func(l *lab) {
 		hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }

@@ -37,6 +37,9 @@ type Retry struct {
 
 	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that
 	// refills by 10 a second. The budget keeps retries from multiplying an overload. Default 0.2.
+	//
+	// Route.Failover needs no budget: it adds no load to the backend that failed, and is the request's first try at the
+	// next one, which may have to take over all requests.
 	Budget float64
 }
 

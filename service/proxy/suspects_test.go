@@ -152,6 +152,16 @@ func TestHashedSlotsOutlastANewSuspicion(t *testing.T) {
 	if !slices.Equal(before, after) {
 		t.Error("a refuted suspicion has moved clients")
 	}
+
+	suspect := netip.MustParseAddr("10.1.0.1")
+	if !slices.Equal(before, slotsOf(withSuspect(s, suspect, true), before)) {
+		t.Error("a newly suspected endpoint has lost its share")
+	}
+
+	isSuspect := func(slot netip.AddrPort) bool { return slot.Addr() == suspect }
+	if slices.ContainsFunc(slotsOf(withSuspect(s, suspect, false), before), isSuspect) {
+		t.Error("an endpoint keeps its share although the suspicion has lasted")
+	}
 }
 
 func TestFlowToASinglePodKeepsItsSocket(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/silence"
 )
 
 // Transport is an [http.RoundTripper] that chooses an endpoint for each request. An http.Transport with
@@ -31,15 +32,18 @@ import (
 // A request that has not been sent goes on to the next endpoint. So does a request whose connection breaks before the
 // response, if net/http considers it safe to repeat: its method is GET, HEAD, OPTIONS or TRACE or it has an
 // Idempotency-Key header, and it has no body or has GetBody. It is sent at most three times, which includes the
-// repeats that net/http would make on other connections.
+// repeats that net/http would make on other connections. A request that an HTTP/2 server has refused unprocessed is
+// repeated whatever its method, on a connection of its own, which does not count against MaxConnsPerHost.
 //
 // A Transport is safe for concurrent use. Call CloseIdleConnections when it is no longer needed.
 type Transport struct {
 	// SilenceTimeout is how long the requests in flight wait for an endpoint whose machine acknowledges no packets.
 	// Their connections then break. A longer time lets event streams and slow requests outlast an outage, and delays
-	// their failover by as much; new requests avoid the endpoint just as soon. Default 3.5 s, which tells silence from
-	// packet loss, and a shorter time counts as that. Negative: no limit, so that only a request's context and TCP's
-	// retransmissions end the wait. Set SilenceTimeout before the first request.
+	// their failover by as much; new requests avoid the endpoint just as soon. With math.MaxInt64, which is
+	// gateway.NoTimeout, only a request's context and TCP's retransmissions end the wait. Default and minimum 3.5 s,
+	// which tells silence from packet loss; with a shorter or negative time, each request to a service fails.
+	//
+	// Set SilenceTimeout before the first request. The gateway's Limits.BackendSilence takes the same values.
 	SilenceTimeout time.Duration
 
 	dialer   *Dialer
@@ -94,17 +98,26 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 
 	r, err := t.findRoute(request)
 	if err != nil {
-		if request.Body != nil {
-			request.Body.Close()
-		}
+		closeRequestBody(request)
 		return nil, fmt.Errorf("proxy: finding the service %s: %w", request.URL.Host, err)
 	}
 	if r == nil {
 		return t.others.RoundTrip(request)
 	}
 
+	if t.SilenceTimeout != 0 && t.SilenceTimeout < silence.DefaultTimeout {
+		closeRequestBody(request)
+		return nil, fmt.Errorf("proxy: the transport's silence timeout must be at least %v", silence.DefaultTimeout)
+	}
+
 	call := &serviceCall{transport: t, route: r, request: request}
 	return call.send()
+}
+
+func closeRequestBody(request *http.Request) {
+	if request.Body != nil {
+		request.Body.Close()
+	}
 }
 
 var defaultPorts = map[string]string{"http": "80", "https": "443"}

@@ -40,6 +40,7 @@ type serviceCall struct {
 
 	lostAt     netip.AddrPort // the endpoint that gets the next try, because a used connection to it was lost
 	avoidsIdle bool           // idle connections may be stale, and would use up maxSends
+	refusedAt  netip.AddrPort // the endpoint whose HTTP/2 server has left the last try unprocessed; zero: none
 }
 
 func (c *serviceCall) send() (*http.Response, error) {
@@ -94,7 +95,7 @@ func (c *serviceCall) tryEndpoints() (*http.Response, error) {
 		try.pool.route.Store(r)
 		conns := try.pool.conns
 		if c.avoidsIdle {
-			conns = try.pool.withoutIdleConns()
+			conns = try.pool.connsForRepeat(c.refusedAt.IsValid())
 		}
 
 		response, err := try.send(conns, c.request, body)
@@ -156,6 +157,9 @@ func (c *serviceCall) chooseTarget() *target {
 	if next < 0 && !c.hasWaited {
 		next = c.pickAmong(set, onlyTried)
 	}
+	if next < 0 && c.refusedAt.IsValid() { // a healthy server refuses streams too, as when it restarts
+		next = set.indexOfTarget(c.refusedAt)
+	}
 	if next < 0 {
 		return nil
 	}
@@ -204,6 +208,12 @@ func (c *serviceCall) noteFailure(try *endpointTry, err error) {
 		c.hasWaited = true
 	}
 
+	isUnanswered := errors.Is(err, errUnanswered)
+	c.refusedAt = netip.AddrPort{}
+	if isUnanswered && try.isHTTP2 {
+		c.refusedAt = p.addr
+	}
+
 	// The endpoint lives. Whatever has forgotten this connection has probably forgotten the idle ones too.
 	if errors.Is(err, silence.ErrSilent) && !isSilent && !c.hasRedial {
 		c.hasRedial = true
@@ -212,7 +222,6 @@ func (c *serviceCall) noteFailure(try *endpointTry, err error) {
 	}
 
 	// The loss of a used connection says nothing of its endpoint, unless it happens again.
-	isUnanswered := errors.Is(err, errUnanswered)
 	c.avoidsIdle = c.avoidsIdle || isUnanswered
 	if (isUnanswered || try.isReused && isConnLost(err)) && !isSilent && !c.hasRedial {
 		c.hasRedial, c.lostAt = true, p.addr
@@ -281,6 +290,7 @@ type endpointTry struct {
 	hasAskedForConn bool
 	conn            *silence.Conn // nil: the request has not been sent
 	isReused        bool          // conn has had other requests
+	isHTTP2         bool          // the protocol of conn
 	isWritten       atomic.Bool   // the request's headers, to conn
 	isStopped       bool          // net/http must not use another connection
 }
@@ -368,7 +378,7 @@ func (t *endpointTry) noteGotConn(info httptrace.GotConnInfo) {
 		return
 	}
 
-	t.conn, t.isReused = own, info.Reused
+	t.conn, t.isReused, t.isHTTP2 = own, info.Reused, t.pool.speaksHTTP2(info.Conn)
 	t.isWritten.Store(false)
 	t.hasAskedForConn = true // HTTP/2 does not always say so
 	if t.held != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"math"
 	"net"
 	"net/http"
 	"net/netip"
@@ -44,10 +43,6 @@ func newEndpointPool(t *Transport, service string, addr netip.AddrPort) *endpoin
 	p := &endpointPool{transport: t, service: service, addr: addr}
 	p.conns = p.newConns()
 	p.monitor.Owner, p.monitor.Timeout = p, t.SilenceTimeout
-	if t.SilenceTimeout < 0 {
-		p.monitor.Timeout = math.MaxInt64
-	}
-
 	p.ended, p.end = context.WithCancel(context.Background())
 	return p
 }
@@ -58,10 +53,13 @@ func (p *endpointPool) newConns() *http.Transport {
 	return conns
 }
 
-// withoutIdleConns returns an http.Transport that gives one request no connection that may be stale. The idle ones stay
+// connsForRepeat returns an http.Transport that gives one request no connection that may be stale. The idle ones stay
 // if they can, since the request itself may be what breaks connections.
-func (p *endpointPool) withoutIdleConns() *http.Transport {
-	if p.conns.MaxConnsPerHost > 0 { // a second http.Transport would exceed it
+func (p *endpointPool) connsForRepeat(wasRefused bool) *http.Transport {
+	// A second http.Transport would exceed the limit. A refused stream gets one all the same: each new shared
+	// connection takes 100 streams before it learns the server's limit, so a burst would be refused again and again.
+	// net/http too exceeds MaxConnsPerHost when its HTTP/2 connections are full.
+	if p.conns.MaxConnsPerHost > 0 && !wasRefused {
 		p.conns.CloseIdleConnections()
 		return p.conns
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"net/netip"
@@ -430,46 +431,107 @@ func resetStreams(conn net.Conn, code byte, count *atomic.Int64) {
 
 func TestTransportCountsTheRepeatsOfHTTP2(t *testing.T) {
 	const protocolError, refusedStream = 1, 7
-	for _, code := range []byte{protocolError, refusedStream} {
+	for _, c := range []struct {
+		code      byte
+		maxConns  int
+		endpoints []string
+	}{
+		{protocolError, 0, []string{"d", "e", "f"}},
+		{refusedStream, 0, []string{"d", "e", "f"}},
+		{refusedStream, 0, []string{"d"}},
+		{refusedStream, 1, []string{"d"}},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			l := newHTTPLab(t, DialerConfig{}, "http/2")
+			l.client.Transport.(*Transport).template.MaxConnsPerHost = c.maxConns
 			var resets atomic.Int64
-			for _, name := range []string{"d", "e", "f"} {
+			for _, name := range c.endpoints {
 				listener, err := l.net.Host(name).Listen(t.Context(), "tcp", ":8080")
 				l.check(err)
 				go func() {
 					for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
-						go resetStreams(conn, code, &resets)
+						go resetStreams(conn, c.code, &resets)
 					}
 				}()
 			}
 
-			l.setEndpoints("d", "e", "f")
+			l.setEndpoints(c.endpoints...)
 			if _, err := l.send(http.MethodGet, "", nil); err == nil || resets.Load() != maxSends {
-				t.Errorf("code %d: %v, after %d sends", code, err, resets.Load())
+				t.Errorf("%+v: %v, after %d sends", c, err, resets.Load())
 			}
 		})
 	}
 }
 
-func TestTransportBurstToFewStreams(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := newHTTPLab(t, DialerConfig{}, "http/2")
-		protocols := l.client.Transport.(*Transport).template.Protocols
-		l.serve("d", &http.Server{Protocols: protocols, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 2}})
-		l.net.SetLinks(memnet.Link{Latency: 10 * time.Millisecond})
-		l.setEndpoints("d")
+// postInBurst sends rounds of POSTs from 30 clients to the endpoint "d", over a slow link. Each must be applied once.
+func (l *httpLab) postInBurst(maxConns, rounds int) {
+	l.client.Transport.(*Transport).template.MaxConnsPerHost = maxConns
+	l.net.SetLinks(memnet.Link{Latency: 10 * time.Millisecond})
+	l.setEndpoints("d")
 
-		var all sync.WaitGroup
-		for range 30 {
-			all.Go(func() {
-				if text, err := l.send(http.MethodPost, "1s", strings.NewReader("+")); text != "d+" {
-					t.Errorf("got %q, %v", text, err)
+	var all sync.WaitGroup
+	for i := range 30 {
+		all.Go(func() {
+			time.Sleep(time.Duration(i) * 400 * time.Microsecond)
+			for range rounds {
+				if text, err := l.send(http.MethodPost, "5ms", strings.NewReader("+")); text != "d+" {
+					l.Errorf("MaxConnsPerHost %d: got %q, %v", maxConns, text, err)
 				}
+			}
+		})
+	}
+	all.Wait()
+
+	if applied := l.applied.Load(); applied != int64(30*rounds) {
+		l.Errorf("MaxConnsPerHost %d: %d requests were applied, want %d", maxConns, applied, 30*rounds)
+	}
+}
+
+func TestTransportBurstToFewStreams(t *testing.T) {
+	for _, maxConns := range []int{0, 1, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newHTTPLab(t, DialerConfig{}, "http/2")
+			protocols := l.client.Transport.(*Transport).template.Protocols
+			l.serve("d", &http.Server{Protocols: protocols, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 2}})
+			l.postInBurst(maxConns, 2)
+		})
+	}
+}
+
+func TestTransportBurstAcrossAGracefulRestart(t *testing.T) {
+	for _, maxConns := range []int{0, 1, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newHTTPLab(t, DialerConfig{}, "http/2")
+			protocols := l.client.Transport.(*Transport).template.Protocols
+			old := &http.Server{Protocols: protocols}
+			l.serve("d", old)
+
+			var restart sync.WaitGroup
+			restart.Go(func() {
+				time.Sleep(71 * time.Millisecond)
+				restart.Go(func() { old.Shutdown(t.Context()) })
+				time.Sleep(time.Microsecond) // the listener is closed
+				l.serve("d", &http.Server{Protocols: protocols, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 2}})
 			})
-		}
-		all.Wait()
-	})
+
+			l.postInBurst(maxConns, 4)
+			restart.Wait()
+		})
+	}
+}
+
+func TestTransportBurstKeepsTheConnectionLimitOfHTTP1(t *testing.T) {
+	for _, maxConns := range []int{1, 4} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newHTTPLab(t, DialerConfig{}, "http/1")
+			l.client.Transport.(*Transport).template.MaxIdleConnsPerHost = maxConns
+			l.serve("d", &http.Server{})
+			l.postInBurst(maxConns, 2)
+			if dials := l.net.Stats().Dials; int(dials) > maxConns {
+				t.Errorf("%d connections, want at most %d", dials, maxConns)
+			}
+		})
+	}
 }
 
 // forgetfulNetwork breaks the connections from before an epoch when they are next written to, as a NAT that has
@@ -535,11 +597,11 @@ func TestTransportSilenceTimeout(t *testing.T) {
 		survives        bool
 	}{
 		{0, 5 * time.Second, false},
-		{time.Millisecond, 2 * time.Second, true},
+		{3500 * time.Millisecond, 2 * time.Second, true},
 		{10 * time.Second, 5 * time.Second, true},
 		{10 * time.Second, 12 * time.Second, false},
-		{-1, 5 * time.Second, true},
-		{-1, 25 * time.Second, true}, // memnet ends a connection after 30 s
+		{math.MaxInt64, 5 * time.Second, true},
+		{math.MaxInt64, 25 * time.Second, true}, // memnet ends a connection after 30 s
 	} {
 		inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
 			l.client.Transport.(*Transport).SilenceTimeout = c.timeout
@@ -563,9 +625,20 @@ func TestTransportSilenceTimeout(t *testing.T) {
 	}
 }
 
+func TestTransportSilenceTimeoutHasAMinimum(t *testing.T) {
+	for _, timeout := range []time.Duration{-1, time.Second} {
+		inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
+			l.client.Transport.(*Transport).SilenceTimeout = timeout
+			if _, err := l.send(http.MethodGet, "", nil); err == nil || l.applied.Load() > 0 {
+				l.Errorf("%v is accepted", timeout)
+			}
+		})
+	}
+}
+
 func TestTransportWithoutSilenceTimeoutRestsWithoutRequests(t *testing.T) {
 	inHTTPLab(t, DialerConfig{}, func(l *httpLab) {
-		l.client.Transport.(*Transport).SilenceTimeout = -1
+		l.client.Transport.(*Transport).SilenceTimeout = math.MaxInt64
 		l.client.Timeout = 20 * time.Second
 		l.setEndpoints("a")
 		l.expectServers("at first", "a")
