@@ -78,9 +78,9 @@ const (
 	// then every second: a query for the root's NS records, and the last question that it answered. With TCP or TLS
 	// they have a connection of their own.
 	//
-	// An upstream is skipped once two names have each had their time and nothing has had a reply, until it replies
-	// again. One query a second tries it, and waits 200 to 400 ms. After a second without queries, all that come in
-	// the first 200 ms try it, and wait 200 ms. Names that a later upstream denies are sent to it too, without a wait.
+	// Until it replies to anything, an upstream is skipped for one name that has timed out, and after two for all.
+	// One query a second tries it, and waits 200 to 400 ms. After a quiet second, all queries of the first 200 ms try
+	// it, and only negative answers wait, for 200 ms. Names that a later upstream denies are sent to it too.
 	//
 	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative.
 	OrderListed UpstreamOrder = "listed"

@@ -34,6 +34,9 @@ type flight struct {
 	turn     turn
 	rotation uint64 // selects the upstream that has the first turn
 
+	graceTurns []turn  // of skipped upstreams after a quiet period; they run beside the later turns
+	denial     *denial // held until those end; nil: none
+
 	retryAt time.Duration // time of its next try
 	dueAt   time.Duration // time of its next retry, timeout or release
 	index   int           // in the timeline; negative if not in it
@@ -153,7 +156,7 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	switch rounds := len(fl.tries) / len(f.upstreams); {
 	case fl.turn.upstream != nil:
 		wait = max(wait, retryDelay<<min(fl.triesTo(u)-1, maxTries))
-		wait = min(wait, f.turnEnd(fl.turn)-now)
+		wait = min(wait, f.turnEnd(fl, fl.turn)-now)
 	case len(fl.tries) >= maxTries:
 		wait = f.cfg.Timeout
 	case rounds > 0:
@@ -185,6 +188,9 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 	case !r.isFailure():
 		if x.noEDNS && fl.wantsDNSSEC() { // it lacks the signatures, which a later query may get
 			r.ttl = min(r.ttl, uint32(ednsMemory/time.Second))
+		}
+		if fl.state == flightOpen && len(fl.graceTurns) > 0 && !r.isPositive() {
+			return f.holdDenial(x, r, now)
 		}
 		return f.acceptAnswer(x, r, now)
 	case fl.state == flightFailed:
@@ -277,6 +283,10 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 		return effects{}
 	}
 
+	if fl.denial != nil {
+		return f.awaitOrDeny(fl, now)
+	}
+
 	if u := f.pickUpstream(fl, now); fl.triesTo(u) == 0 && !f.closed {
 		return f.startExchange(fl, u, now)
 	}
@@ -346,6 +356,12 @@ func (f *Forwarder) releaseFlight(fl *flight) {
 
 // advanceDueFlight releases, times out or retries a flight whose time has come.
 func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
+	if fl.state == flightOpen && fl.denial != nil {
+		if e := f.awaitOrDeny(fl, now); fl.state != flightOpen {
+			return e
+		}
+	}
+
 	switch {
 	case fl.state != flightOpen:
 		f.releaseFlight(fl)

@@ -32,24 +32,32 @@ type turn struct {
 	least    time.Duration // its length even if the upstream is skipped
 }
 
+// denial is an NXDOMAIN or NODATA that a skipped upstream may still overrule.
+type denial struct {
+	exchange *exchange
+	reply    reply
+}
+
 // turnLength returns how long an upstream may take. That is a little less than the host waits, so that the next
 // upstream's answer still reaches a client with the same timeout.
 func (f *Forwarder) turnLength() time.Duration {
 	return min(f.options.timeout-f.options.timeout/25, f.cfg.Timeout-f.cfg.Timeout/4)
 }
 
-// isSkipped reports whether u has replied to nothing, although two names have each waited for a whole turn.
-func (f *Forwarder) isSkipped(u *upstream, now time.Duration) bool {
-	return u.silence.hasSecondName && now >= u.silence.secondNameAt+f.turnLength()
+// isSkipped reports whether u has replied to nothing, although fl's name, or two others, have waited for a whole turn.
+func (f *Forwarder) isSkipped(fl *flight, u *upstream, now time.Duration) bool {
+	since, ok := u.silence.since(fl.key)
+	return ok && now >= since+f.turnLength()
 }
 
 // turnEnd returns when t ends. A turn is cut short once its upstream is skipped, so an outage delays queries only once.
-func (f *Forwarder) turnEnd(t turn) time.Duration {
-	s, end := &t.upstream.silence, t.start+f.turnLength()
-	if !s.hasSecondName {
+func (f *Forwarder) turnEnd(fl *flight, t turn) time.Duration {
+	end := t.start + f.turnLength()
+	since, ok := t.upstream.silence.since(fl.key)
+	if !ok {
 		return end
 	}
-	return min(end, max(s.secondNameAt+f.turnLength(), t.start+t.least))
+	return min(end, max(since+f.turnLength(), t.start+t.least))
 }
 
 // listedUpstreams returns the upstreams in the order in which fl asks them.
@@ -65,7 +73,8 @@ func (f *Forwarder) listedUpstreams(fl *flight) []*upstream {
 // last, unless they are due for a probe or a quiet period has just ended.
 func (f *Forwarder) nextTurn(fl *flight, now time.Duration) turn {
 	var lastResort turn
-	for _, u := range f.listedUpstreams(fl) {
+	listed := f.listedUpstreams(fl)
+	for i, u := range listed {
 		if fl.triesTo(u) > 0 {
 			continue
 		}
@@ -78,27 +87,73 @@ func (f *Forwarder) nextTurn(fl *flight, now time.Duration) turn {
 
 		t := turn{upstream: u, start: now, least: max(u.hedgeDelay(), minProbeTurn)}
 		switch {
-		case !f.isSkipped(u, now):
+		case !f.isSkipped(fl, u, now):
 			return t
 		case now >= s.nextProbe:
 			s.nextProbe = now + skippedProbeInterval
 			return t
 		case now < s.graceUntil: // the probe is still under way
 			t.least = minProbeTurn
+			if i < len(listed)-1 { // the next upstream is asked too, since a positive answer need not wait
+				fl.graceTurns = append(fl.graceTurns, t)
+				t.least = 0
+			}
 			return t
 		case lastResort.upstream == nil:
 			lastResort = t
 		}
 	}
 
+	if lastResort.upstream == nil {
+		return f.openGraceTurn(fl, nil, now)
+	}
 	return lastResort
+}
+
+// openGraceTurn returns the first of fl's grace turns that has not ended, if there is one. Only the upstreams that are
+// listed before denier count, or all if it is nil.
+func (f *Forwarder) openGraceTurn(fl *flight, denier *upstream, now time.Duration) turn {
+	for _, u := range f.listedUpstreams(fl) {
+		if u == denier {
+			break
+		}
+		for _, t := range fl.graceTurns {
+			if t.upstream == u && now < min(f.turnEnd(fl, t), fl.start+f.cfg.Timeout) {
+				return t
+			}
+		}
+	}
+
+	return turn{}
+}
+
+// holdDenial keeps the negative answer r to x while an earlier upstream has a grace turn.
+func (f *Forwarder) holdDenial(x *exchange, r *reply, now time.Duration) effects {
+	d := &denial{exchange: x, reply: *r}
+	d.reply.msg, d.reply.ttls = slices.Clone(r.msg), slices.Clone(r.ttls) // the reader reuses them
+	d.reply.question = d.reply.msg[headerLen:][:len(r.question)]
+
+	x.flight.denial = d
+	return f.awaitOrDeny(x.flight, now)
+}
+
+// awaitOrDeny makes fl wait for an open grace turn, or else finishes it with the denial that it holds.
+func (f *Forwarder) awaitOrDeny(fl *flight, now time.Duration) effects {
+	fl.turn = f.openGraceTurn(fl, fl.denial.exchange.to, now)
+	if fl.turn.upstream == nil {
+		return f.acceptAnswer(fl.denial.exchange, &fl.denial.reply, now)
+	}
+
+	fl.retryAt = min(fl.retryAt, f.turnEnd(fl, fl.turn))
+	f.scheduleOpenFlight(fl, now)
+	return effects{}
 }
 
 // pickInOrder returns the upstream whose turn it is, and begins the next turn if the last has ended. It returns nil
 // once all upstreams have had their turn.
 func (f *Forwarder) pickInOrder(fl *flight, now time.Duration) *upstream {
 	u := fl.turn.upstream
-	if u == nil || u.ctx.Err() != nil || now >= f.turnEnd(fl.turn) {
+	if u == nil || u.ctx.Err() != nil || now >= f.turnEnd(fl, fl.turn) {
 		fl.turn = f.nextTurn(fl, now)
 	}
 	return fl.turn.upstream
@@ -106,6 +161,7 @@ func (f *Forwarder) pickInOrder(fl *flight, now time.Duration) *upstream {
 
 // endTurnOf ends the turn of an upstream that has failed fl.
 func (fl *flight) endTurnOf(u *upstream) {
+	fl.graceTurns = slices.DeleteFunc(fl.graceTurns, func(t turn) bool { return t.upstream == u })
 	if fl.turn.upstream == u {
 		fl.turn = turn{}
 	}

@@ -16,6 +16,7 @@ var rootKey = (&Question{Name: []byte{0}, Type: mdns.TypeNS, Class: mdns.ClassIN
 // silence is what OrderListed knows of an upstream since its last reply. Any reply resets it, even an error.
 type silence struct {
 	firstName     []byte // nil: no new question was sent
+	firstNameAt   time.Duration
 	hasSecondName bool
 	secondNameAt  time.Duration
 	nextCheck     time.Duration // when a health check is due
@@ -25,16 +26,28 @@ type silence struct {
 	graceUntil time.Duration // until then all flights do, because a quiet period has ended
 }
 
+// nameOf returns key without type, class and flags.
+func nameOf(key []byte) []byte { return key[:len(key)-5] }
+
 // noteQuestion records that the question of key is being sent for the first time. Retries prove nothing new, and
 // neither do other types of the same name.
 func (s *silence) noteQuestion(key []byte, now time.Duration) {
-	name := key[:len(key)-5] // without type, class and flags
+	name := nameOf(key)
 	switch {
 	case s.firstName == nil:
-		s.firstName, s.nextCheck = name, now+retryDelay
+		s.firstName, s.firstNameAt, s.nextCheck = name, now, now+retryDelay
 	case !s.hasSecondName && !bytes.Equal(name, s.firstName):
 		s.hasSecondName, s.secondNameAt = true, now
 	}
+}
+
+// since returns when the silence began to count for the question of key, if it has. One name may be broken, so it
+// counts only for itself. A second one counts for all.
+func (s *silence) since(key []byte) (time.Duration, bool) {
+	if bytes.Equal(nameOf(key), s.firstName) {
+		return s.firstNameAt, true
+	}
+	return s.secondNameAt, s.hasSecondName
 }
 
 // checkHealth sends questions that a live upstream replies to, if the one whose turn fl waits for is late. Clients'
@@ -50,7 +63,7 @@ func (f *Forwarder) checkHealth(fl *flight, now time.Duration) []*exchange {
 	if s.firstName == nil || now < s.nextCheck {
 		return nil
 	}
-	if f.isSkipped(u, now) && now >= s.graceUntil { // steady queries are its probes
+	if f.isSkipped(fl, u, now) && now >= s.graceUntil { // steady queries are its probes
 		return nil
 	}
 	s.nextCheck = now + healthCheckInterval

@@ -2,6 +2,7 @@ package forward
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -114,7 +115,7 @@ func TestBrokenNameEndsNoOtherTurnOnItsConnection(t *testing.T) {
 
 func TestSkippedUpstreamIsAwaitedAfterAQuietPeriod(t *testing.T) {
 	noData := func(q query) { q.answer(longSOA) }
-	for _, fallback := range []func(query){denying, noData, public} {
+	for _, fallback := range []func(query){denying, noData} {
 		for _, pause := range []time.Duration{1100 * time.Millisecond, time.Minute} {
 			for _, brokenFirst := range []bool{false, true} {
 				runListed(t, "", []func(query){silent, fallback}, func(w *testbed) {
@@ -187,4 +188,96 @@ func TestDeadUpstreamIsSkippedUnderQueriesForOneName(t *testing.T) {
 		time.Sleep(2 * failureTTL)
 		w.wantAddr("example.org.", "", 210*time.Millisecond)
 	})
+}
+
+func TestCostOfADeadUpstreamUnderRepeatedQueries(t *testing.T) {
+	const tick, pause = 100 * time.Millisecond, 1500 * time.Millisecond
+	for name, c := range map[string]struct {
+		answeredBefore bool
+		names, burst   int
+		gap            time.Duration
+		fallback       func(query)
+		maxDelayed     int
+	}{
+		"one name, denied":          {false, 1, 1, tick, denying, 120}, // two queries share each second's probe
+		"one name":                  {false, 1, 1, tick, public, 2},
+		"one name, answered before": {true, 1, 1, tick, public, 2},
+		"bursts":                    {true, 1000, 20, pause, public, 40}, // one probe each
+	} {
+		t.Run(name, func(t *testing.T) {
+			shortLived := func(q query) { q.answer(q.name() + " 1 IN A " + officeAddr) }
+			runListed(t, "", []func(query){shortLived, c.fallback}, func(w *testbed) {
+				if c.answeredBefore {
+					w.wantAddr("0.example.org.", officeAddr, time.Second)
+					time.Sleep(2 * time.Second)
+				}
+				w.ups[0].set(silent)
+
+				var results []*result
+				for i, death := 0, time.Now(); time.Since(death) < 70*time.Second; time.Sleep(c.gap) {
+					for range c.burst {
+						r := w.ask(question(fmt.Sprint(i%c.names, ".example.org."), mdns.TypeA))
+						i++
+						if time.Since(death) > 10*time.Second {
+							results = append(results, r)
+						}
+					}
+				}
+
+				delayed, longest := 0, time.Duration(0)
+				for _, r := range results {
+					longest = max(longest, w.wait(r).took)
+					if r.took > 10*time.Millisecond {
+						delayed++
+					}
+				}
+				if delayed > c.maxDelayed || longest > minProbeTurn+10*time.Millisecond {
+					w.Errorf("%d queries were delayed by up to %v, want at most %d", delayed, longest, c.maxDelayed)
+				}
+			})
+		})
+	}
+}
+
+func TestGraceTurn(t *testing.T) {
+	const ms = time.Millisecond
+	refusing := failingWith(mdns.RcodeRefused)
+	slowButForRoot := func(q query) {
+		if q.name() == "." {
+			after(50*ms, refusing)(q)
+		} else {
+			after(time.Second, office)(q)
+		}
+	}
+
+	for name, c := range map[string]struct {
+		upstreams []func(query) // all but the last were skipped
+		want      string
+		within    time.Duration
+	}{
+		"an address does not wait": {[]func(query){silent, public}, publicAddr, 10 * ms},
+		"an earlier address wins":  {[]func(query){after(20*ms, office), after(50*ms, public)}, officeAddr, 30 * ms},
+		"an error ends the wait":   {[]func(query){after(50*ms, refusing), denying}, "", 60 * ms},
+		"its own denial is final":  {[]func(query){after(50*ms, denying), denying}, "", 60 * ms},
+		"the fallback fails":       {[]func(query){after(150*ms, office), refusing}, officeAddr, 160 * ms},
+		"a sign of life":           {[]func(query){slowButForRoot, denying}, officeAddr, 1010 * ms},
+		"two are dead":             {[]func(query){silent, silent, denying}, "", 210 * ms},
+	} {
+		t.Run(name, func(t *testing.T) {
+			before := append(slices.Repeat([]func(query){silent}, len(c.upstreams)-1), denying)
+			runListed(t, "", before, func(w *testbed) {
+				w.lookUpAll("a.example.org.", "b.example.org.")
+				time.Sleep(time.Minute)
+				for i, do := range c.upstreams {
+					w.ups[i].set(do)
+				}
+
+				for i := range len(c.upstreams) - 1 { // they take the probes
+					w.ask(question(fmt.Sprint(i, ".example.org."), mdns.TypeA))
+					time.Sleep(ms)
+				}
+				w.wantAddr("git.office.test.", c.want, c.within)
+			})
+		})
+	}
 }
