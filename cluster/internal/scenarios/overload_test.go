@@ -103,9 +103,8 @@ func TestProbesOfASlowServerBackOff(t *testing.T) {
 	const workers = 4
 	var o overload
 	simulateSuspects(t, workers, o.configure, func(s *simulation) {
-		// The pauses double from 1 s to 30 s.
-		const most = 9 * workers
-		byWorkers, toWorkers := o.countAttempts(2500*time.Millisecond, 2*time.Minute)
+		const most = 4 * workers // until the tolerated silence has grown to the lag
+		byWorkers, toWorkers := o.countAttempts(4*time.Second, 2*time.Minute)
 		if max(byWorkers, toWorkers) > most {
 			s.t.Errorf("%d connection attempts by workers and %d to them, want at most %d", byWorkers, toWorkers, most)
 		}
@@ -115,6 +114,36 @@ func TestProbesOfASlowServerBackOff(t *testing.T) {
 
 		s.Partition("w1")
 		s.within(3*time.Second, "all avoid w1", func() bool { return s.othersSendTo("w1", 2+workers) })
+	})
+}
+
+func TestASlowWorkerThatDiesIsAvoidedAfterAboutItsLag(t *testing.T) {
+	scale.Gate(t)
+
+	const lag = 5 * time.Second
+	for _, period := range []time.Duration{20 * time.Second, 40 * time.Second, 70 * time.Second, 90 * time.Second} {
+		var o overload
+		simulateSuspects(t, 1, o.configure, func(s *simulation) {
+			o.countAttempts(lag, period)
+			s.Partition("w1")
+			s.t.Log(s.within(3*time.Second+lag, "all avoid w1", func() bool { return s.othersSendTo("w1", 3) }))
+		})
+	}
+}
+
+// UDP flows move after 1.5 s.
+func TestALargeClusterRetractsASuspicionPromptly(t *testing.T) {
+	scale.Gate(t)
+
+	simulateSuspects(t, 1, nil, func(s *simulation) {
+		s.addAbsentNodes(6000)
+		n := s.Node(s.serverOf("w1"))
+		isInUse := func() bool { return slices.Contains(s.targetsOf(n), "w1") }
+
+		s.Partition("w1")
+		s.within(defaultFailover, "w1 is avoided", func() bool { return !isInUse() })
+		s.Heal()
+		s.within(1400*time.Millisecond, "w1 is in use", isInUse)
 	})
 }
 
@@ -128,7 +157,9 @@ func TestWorkersKeepASlowServerUnlessAnotherIsFaster(t *testing.T) {
 		s.addAbsentNodes(5000)
 		session := s.nodeStatus(s.Node("n1"), "w1").Session
 
-		o.countAttempts(7*time.Second, 2*time.Minute)
+		if byWorkers, _ := o.countAttempts(7*time.Second, 2*time.Minute); byWorkers > 4*workers {
+			s.t.Errorf("%d connection attempts, want one search of each worker", byWorkers)
+		}
 		if got := s.nodeStatus(s.Node("n1"), "w1"); got.Session != session || got.State != cluster.Up {
 			s.t.Errorf("w1 has lost its lease: it is %s, in session %d after %d", got.State, got.Session, session)
 		}

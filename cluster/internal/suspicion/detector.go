@@ -23,14 +23,15 @@ const (
 	maxProbesPerSecond  = 200 // that repeat an earlier one
 
 	// These are in units of Config.Timeout.
-	probePause    = 2
-	maxProbePause = 60 // a Failover
-	slowMemory    = 20 // outlasts the time between two renewals, each of which makes a slow link silent anew
+	probePause = 2
+	slowMemory = 60 // a Failover, so several renewals, each of which makes a slow link silent anew
 
 	// MaxSuspects bounds what is sent to each node. With more, some stay in use until their leases end.
 	MaxSuspects = 512
 
-	publishInterval = 100 * time.Millisecond // so that the failure of a rack makes few updates
+	// The pause between updates, each of which goes to all workers. The longest still retracts a brief suspicion before
+	// UDP flows move.
+	minPublishPause, maxPublishPause = 100 * time.Millisecond, time.Second
 )
 
 // Doubt is a reason to probe a node.
@@ -42,8 +43,8 @@ const (
 	// MayBeGone is of a node whose process may have stopped. Its machine may be turned off at any moment, so it is
 	// probed at a steady pace.
 	MayBeGone
-	// MayBeSlow is of a connection that is silent. Either end may be overloaded, so each response to a probe doubles
-	// the pause before the next.
+	// MayBeSlow is of a connection that is silent. Either end may be overloaded. So once a probe has got a response,
+	// only a longer silence causes another.
 	MayBeSlow
 )
 
@@ -165,7 +166,7 @@ func (d *Detector) Run(ctx context.Context) {
 		if suspects := d.listSuspects(); !slices.Equal(suspects, published) {
 			published = suspects
 			d.cfg.Publish(suspects)
-			retry.Sleep(ctx, publishInterval+d.cfg.Slack()/4) // each update goes to all workers
+			retry.Sleep(ctx, min(minPublishPause+d.cfg.Slack()/4, maxPublishPause))
 		}
 	}
 }
@@ -213,19 +214,28 @@ func (d *Detector) stopExpiries() {
 func (d *Detector) probeWhileDoubted(ctx context.Context, node string) {
 	defer d.change(func() { delete(d.probed, node) })
 
-	unit := d.cfg.Timeout
-	slowPause := retry.Backoff{First: probePause * unit, Max: maxProbePause * unit}
-	var due, slowDue time.Time
+	pause := probePause * d.cfg.Timeout
+	var due time.Time
+	var history silences
 
-	for ; ctx.Err() == nil; retry.Sleep(ctx, probePause*unit) {
+	for ; ctx.Err() == nil; retry.Sleep(ctx, pause) {
+		if d.takeCheck(node) { // a brief doubt can begin and end within a pause
+			history.lastCheck = time.Now()
+		}
+
 		_, doubt := d.cfg.Doubt(node)
-		switch now := time.Now(); {
-		case doubt == NoDoubt && now.After(slowDue.Add(slowMemory*unit)):
-			return
-		case doubt == NoDoubt: // it was slow a moment ago, so its pause is kept for the next doubt
+		if doubt == NoDoubt {
 			d.setSilent(node, false)
+			if history.tolerated == 0 || history.quietFor() > slowMemory*d.cfg.Timeout {
+				return
+			}
+
+			history.noteEnd(pause)
 			continue
-		case now.Before(due), doubt == MayBeSlow && now.Before(slowDue):
+		}
+
+		lasted := history.noteDoubt()
+		if time.Now().Before(due) || doubt == MayBeSlow && lasted < history.tolerated {
 			continue
 		}
 
@@ -234,9 +244,19 @@ func (d *Detector) probeWhileDoubted(ctx context.Context, node string) {
 		due = time.Now().Add(d.steadyPause())
 
 		if doubt == MayBeSlow && !isSilent {
-			slowDue = time.Now().Add(slowPause.Next())
+			history.tolerated = 2*lasted + pause
 		}
 	}
+}
+
+// takeCheck reports whether Check has named a node that is being probed.
+func (d *Detector) takeCheck(node string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	wasNamed := d.pending[node]
+	delete(d.pending, node)
+	return wasNamed
 }
 
 func (d *Detector) setSilent(node string, isSilent bool) {

@@ -58,11 +58,15 @@ func (u *Uplink) repeatCall(ctx context.Context, call func(*connection) error) e
 }
 
 // leaveIfSilent stays with a server whose updates keep coming, for up to three times the patience. That one has a
-// majority, and is only busy, or the worker is: new connections would make it worse.
+// majority, and is only busy, or the worker is: new connections would make it worse. For the same reason, a late response
+// lengthens the patience of the next call.
 func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) {
 	if patience == 0 {
 		return func() {}
 	}
+
+	began, usual := time.Now(), patience
+	patience = min(max(usual, time.Duration(c.lastWait.Load())*5/4), 2*usual)
 
 	answered, answer := context.WithCancel(context.Background())
 	silence := time.AfterFunc(patience, func() {
@@ -79,7 +83,11 @@ func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) 
 		}
 	})
 
-	return func() { silence.Stop(); answer() }
+	return func() {
+		silence.Stop()
+		answer()
+		c.lastWait.Store(int64(time.Since(began)))
+	}
 }
 
 // attempt is the result of connectToServer.
@@ -102,6 +110,7 @@ func (u *Uplink) replaceIfSilent(ctx context.Context, c *connection) attempt {
 				c.End(errSilent)
 				return next
 			}
+			u.shunned = map[string]bool{c.addr: true} // the others have not failed
 		case <-ctx.Done():
 			return attempt{}
 		}

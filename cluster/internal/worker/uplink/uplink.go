@@ -87,6 +87,7 @@ type connection struct {
 	addr       string // as dialed
 	fedAt      atomic.Pointer[time.Time]
 	pingsOften atomic.Bool
+	lastWait   atomic.Int64         // a time.Duration, of the last call that had a patience
 	overdue    chan context.Context // of a call that has waited too long; it ends with that call
 }
 
