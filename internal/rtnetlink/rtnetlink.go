@@ -29,6 +29,7 @@ const (
 
 	ifaAddress, ifaLocal, ifaFlags          = 1, 2, 8
 	rtaDst, rtaOIf, rtaGateway, rtaPriority = 1, 4, 5, 6
+	rtaMultipath, rtaVia                    = 9, 18
 
 	rtaEncapType, rtaEncap, encapIPv4, encapIPv6 = 21, 22, 2, 4
 	tunnelID, tunnelDst, tunnelSrc, tunnelFlags  = 1, 2, 3, 6 // LWTUNNEL_IP_…, and the same for IPv6
@@ -104,9 +105,9 @@ type Route struct {
 	Type     RouteType
 	Protocol uint8 // RTPROT_…: who added it
 	Dst      netip.Prefix
-	Link     uint32 // 0: none, or several
-	Gateway  netip.Addr
-	OnLink   bool // Gateway counts as a neighbour on Link
+	Link     uint32     // 0: none, several, or a nexthop object that the kernel does not expand
+	Gateway  netip.Addr // of several, the first; in a listed route, it can be of the other family
+	OnLink   bool       // Gateway counts as a neighbour on Link
 	Metric   uint32
 	Main     bool // it is in the main table
 	Tunnel   Tunnel
@@ -365,8 +366,10 @@ func ParseRoute(msg []byte) (Route, error) {
 		switch attrs.Type() {
 		case rtaDst:
 			dst, _ = netip.AddrFromSlice(attrs.Bytes())
-		case rtaGateway:
-			r.Gateway, _ = netip.AddrFromSlice(attrs.Bytes())
+		case rtaGateway, rtaVia:
+			r.Gateway = parseGateway(attrs)
+		case rtaMultipath:
+			r.Gateway = firstGateway(attrs.Bytes())
 		case rtaPriority:
 			r.Metric = attrs.Uint32()
 		case rtaOIf:
@@ -384,4 +387,32 @@ func ParseRoute(msg []byte) (Route, error) {
 
 	r.Dst = netip.PrefixFrom(dst, int(msg[1]))
 	return r, attrs.Err()
+}
+
+// parseGateway returns the zero Addr unless the current attribute is a gateway.
+func parseGateway(attrs *netlink.AttributeDecoder) (gateway netip.Addr) {
+	const familyLen = 2 // rtvia has it before the address
+	switch value := attrs.Bytes(); attrs.Type() {
+	case rtaGateway:
+		gateway, _ = netip.AddrFromSlice(value)
+	case rtaVia:
+		gateway, _ = netip.AddrFromSlice(value[min(familyLen, len(value)):])
+	}
+	return gateway
+}
+
+// firstGateway searches the next hops of RTA_MULTIPATH.
+func firstGateway(hops []byte) netip.Addr {
+	const header = 8 // rtnexthop, which starts with the length of the hop
+	for len(hops) >= header {
+		size := min(max(int(binary.NativeEndian.Uint16(hops)), header), len(hops))
+		attrs, err := attributesAfter(header, hops[:size])
+		for err == nil && attrs.Next() {
+			if gateway := parseGateway(attrs); gateway.IsValid() {
+				return gateway
+			}
+		}
+		hops = hops[size:]
+	}
+	return netip.Addr{}
 }

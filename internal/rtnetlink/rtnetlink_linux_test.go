@@ -212,3 +212,23 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestIndirectRoutesHaveAGateway(t *testing.T) {
+	host, c, a := openVeth(t)
+	gateway := netip.MustParseAddr("fe80::1")
+	via := &netlink.Via{AddrFamily: unix.AF_INET6, Addr: gateway.AsSlice()}
+	link := int(a.Index)
+	for name, route := range map[string]netlink.Route{
+		"via":       {LinkIndex: link, Via: via},
+		"multipath": {MultiPath: []*netlink.NexthopInfo{{LinkIndex: link}, {LinkIndex: link, Via: via}}},
+	} {
+		route.Dst, _ = netlink.ParseIPNet("10.9.0.0/24")
+		check(t, host.WithNetlink(func(h *netlink.Handle) error { return h.RouteReplace(&route) }))
+
+		routes, _, err := c.Routes(rtnetlink.IPv4, rtnetlink.Unicast, 0)
+		check(t, err)
+		if len(routes) != 1 || routes[0].Gateway != gateway {
+			t.Errorf("%s: %+v", name, routes)
+		}
+	}
+}
