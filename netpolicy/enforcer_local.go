@@ -157,12 +157,12 @@ func (e *Enforcer) followLinks(ctx context.Context) {
 		hasEvent := e.linkWatcher.Wait(waitCtx) == nil
 		cancel()
 
+		pause, inGrace, err := e.refreshLinks(ctx)
 		timeout = e.owner.HostCheckInterval()
-		if hasEvent {
+		if hasEvent || inGrace {
 			timeout = recheckAfterEvent
 		}
 
-		pause, err := e.refreshLinks(ctx)
 		if err != nil && ctx.Err() == nil {
 			e.owner.Log.Error("netpolicy: updating the links of pods failed", "table", e.cfg.Table, "error", err)
 			pause, timeout = time.Second, 0
@@ -174,8 +174,9 @@ func (e *Enforcer) followLinks(ctx context.Context) {
 	}
 }
 
-// refreshLinks returns how long to pause, so that constant changes take only a part of a core.
-func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, _ error) {
+// refreshLinks returns how long to pause, so that constant changes take only a part of a core, and whether
+// blankGrace is running, whose end has no event.
+func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, inGrace bool, _ error) {
 	err := e.owner.Do(ctx, func(ctx context.Context) error {
 		if e.elements == nil { // a commit is about to follow, or has failed
 			pause = 100 * time.Millisecond
@@ -194,6 +195,7 @@ func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, _ err
 
 		t := rules.Target(e.target)
 		d := &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap(), Elements: e.local.links.update(&t)}
+		inGrace = e.local.links.inGrace
 		if !d.Empty() || e.linksUnwritten {
 			result, err := e.owner.Update(ctx, d, e.desiredPlan)
 			e.linksUnwritten = err != nil
@@ -207,5 +209,5 @@ func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, _ err
 		return nil
 	})
 
-	return pause, err
+	return pause, inGrace, err
 }

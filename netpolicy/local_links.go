@@ -15,6 +15,10 @@ import (
 // connectGrace is how long a pod that is not ready may be without a link before that is reported.
 const connectGrace = 30 * time.Second
 
+// blankGrace is how long a new port without an address leaves a closed bridge closed. It covers the moment between a
+// pod's link and its address, and is the longest time for which a new uplink is cut off.
+const blankGrace = 3 * time.Second
+
 // recheckAfterEvent is when the links are read again after an event, and after the first commit. A pod's address
 // usually follows its link, and has no event in the node's namespace.
 const recheckAfterEvent = time.Second
@@ -32,8 +36,10 @@ type podLinks struct {
 	strays   map[netip.Addr]bool     // the addresses that have another link than their pod's first one
 
 	// As of the last update.
-	sets   []nft.Set
-	report linkReport
+	sets    []nft.Set
+	report  linkReport
+	open    map[string]bool // the bridges that may lead to other machines
+	inGrace bool            // a bridge is closed only because of blankGrace
 }
 
 // linkedAddr is a guarded address, and how it counts.
@@ -49,9 +55,9 @@ type linkedAddr struct {
 
 // linkUse counts what is behind one link. A pod counts with its first address.
 type linkUse struct {
-	addrs                  [len(nft.IPFamilies)]int
-	restricted             [numDirections]int // addresses whose pods have policies
-	pods, selected, unseen int
+	addrs          [len(nft.IPFamilies)]int
+	restricted     [numDirections]int // addresses whose pods have policies
+	pods, selected int
 }
 
 // linkReport describes the pods that can bypass the table.
@@ -128,12 +134,13 @@ func (l *podLinks) locate(a netip.Addr, x *linkedAddr) {
 	// A link that goes before its pod is no hole if its rules stay, as those of a bridge and of PodLinks do.
 	isEnding := x.lost && (l.hasNames || ports != nil)
 
-	// A node that rejects the unused addresses of PodPrefixes keeps them for its named links, however long a pod waits.
-	// After a reboot, that route comes at the same time as the pods that were ready before.
+	// A node that rejects the unused addresses of PodPrefixes keeps them for its named links. After a reboot, that
+	// route comes at the same time as the pods that were ready before. The wait is bounded, since a macvlan can be in
+	// that network too, and is so for all pods, since the tracker does not pass on that a pod has become ready.
 	isClaimed := x.link.Kind == links.Unreachable || time.Since(l.started) < recheckAfterEvent
 	isAwaited := !found && l.hasNames && isClaimed && l.isInPrefixes(a)
 
-	x.overdue = !found && !isAwaited && (x.pod.pod.Ready && !isEnding || time.Since(x.since) > connectGrace)
+	x.overdue = !found && (x.pod.pod.Ready && !isEnding && !isAwaited || time.Since(x.since) > connectGrace)
 	if x.overdue {
 		x.link = links.Link{}
 	}
@@ -161,9 +168,6 @@ func (l *podLinks) count(a netip.Addr, x linkedAddr, by int) {
 		use.pods += by
 		if isSelected(x.pod) {
 			use.selected += by
-		}
-		if x.unseen {
-			use.unseen += by
 		}
 	}
 
@@ -205,8 +209,16 @@ func (l *podLinks) update(t *rules.Target) (changes []nft.ElementDelta) {
 	}
 
 	bypasses, bridges := map[links.Link]bypass{}, map[string]bool{}
+	open := map[string]bool{}
+	l.inGrace = false
 	for link, use := range l.uses {
-		isOpen := link.Kind == links.Bridge && !t.NamesLink(link.Name) && l.mayLeadToOthers(link, use)
+		isOpen := link.Kind == links.Bridge && !t.NamesLink(link.Name) && l.mayLeadToOthers(link)
+		if isOpen {
+			open[link.Name] = true
+		} else if link.Kind == links.Bridge && !t.NamesLink(link.Name) && link.Ports.Blank > 0 {
+			l.inGrace = true
+		}
+
 		for _, name := range use.setsOf(link, isOpen, t) {
 			add(name, nft.Bytes(nil).IfName(link.Name))
 		}
@@ -239,7 +251,7 @@ func (l *podLinks) update(t *rules.Target) (changes []nft.ElementDelta) {
 		}
 	}
 
-	l.sets = plan.Sets
+	l.sets, l.open = plan.Sets, open
 	return changes
 }
 
@@ -282,15 +294,24 @@ func (l *podLinks) fillSets(plan *nft.Plan) {
 
 func (u *linkUse) isRestricted() bool { return u.restricted != [numDirections]int{} }
 
-// mayLeadToOthers is false only if each port of a bridge is known to be a pod's.
-func (l *podLinks) mayLeadToOthers(bridge links.Link, u *linkUse) bool {
-	// PodPrefixes cover a pod whose port outlasts it.
-	isOfPod := func(a netip.Addr) bool { return l.addrs[a].pod != nil || l.isInPrefixes(a) }
-	isStranger := func(addrs []netip.Addr) bool { return !slices.ContainsFunc(addrs, isOfPod) }
+// mayLeadToOthers is false only if each port of a bridge is known to be a pod's, or is within blankGrace.
+func (l *podLinks) mayLeadToOthers(bridge links.Link) bool {
+	// A listed address proves whose port it is, or a pod could open its bridge by adding another. PodPrefixes cover a
+	// pod whose port outlasts it, but an uplink can have one of their addresses too.
+	isListed := func(a netip.Addr) bool { return l.addrs[a].pod != nil }
+	isForeign := func(a netip.Addr) bool { // PodPrefixes say nothing about a family that they lack
+		isOfFamily := func(p netip.Prefix) bool { return p.Addr().Is4() == a.Is4() }
+		return !l.isInPrefixes(a) && slices.ContainsFunc(l.prefixes, isOfFamily)
+	}
+	isStranger := func(addrs []netip.Addr) bool {
+		isReserved := slices.ContainsFunc(addrs, l.isInPrefixes) && !slices.ContainsFunc(addrs, isForeign)
+		return !isReserved && !slices.ContainsFunc(addrs, isListed)
+	}
 
-	// Each pod that has yet to get its address accounts for one blank port.
+	// A blank port can be an uplink as well as a starting pod's, so it never closes a bridge that was open.
 	ports := bridge.Ports
-	return bridge.Gateway || ports.Opaque > 0 || ports.Blank > u.unseen || slices.ContainsFunc(ports.Guests, isStranger)
+	hasBlank := ports.Blank > 0 && (l.open[bridge.Name] || time.Since(ports.BlankSince) > blankGrace)
+	return bridge.Gateway || ports.Opaque > 0 || hasBlank || slices.ContainsFunc(ports.Guests, isStranger)
 }
 
 // setsOf returns the names of the sets that the link belongs in. The rules cannot tell the ports of a bridge apart, so

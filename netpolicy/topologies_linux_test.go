@@ -1,6 +1,7 @@
 package netpolicy
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"net/netip"
@@ -231,6 +232,39 @@ func TestUplinkBesideStartingPod(t *testing.T) {
 	}
 }
 
+// An uplink is no pod's port, whichever addresses its far end has.
+func TestAmbiguousUplink(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	for _, kind := range []string{"blank", "blank and new", "address in PodPrefixes"} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			s := newGuideSite(t, true, 2)
+			e := openEnforcer(t, Config{NetNS: s.router.Path(), PodPrefixes: guidePrefixes})
+			p := mustNew(t, dualStackPods(3), isolateDB(t))
+			isOpen := func(st Stats) bool { return st.Unprotected == 1 && strings.Contains(st.HostWarnings, "PodLinks") }
+			if kind == "blank and new" {
+				s.must(e.Apply(t.Context(), p))
+			}
+
+			if kind == "address in PodPrefixes" {
+				s.addUplink("veth")
+				s.hosts[addrs4[2]].Addr("lan", "10.0.0.29/32")
+			} else {
+				s.net.Link(s.router, s.net.Host("lan"))
+				s.must(s.router.Enslave("lan", guideBridge))
+			}
+
+			s.must(e.Apply(t.Context(), p))
+			if kind == "blank and new" {
+				awaitStats(t, e, isOpen)
+			} else if st := e.Stats(); !isOpen(st) {
+				t.Errorf("%+v", st)
+			}
+		})
+	}
+}
+
 // No step in the life of a pod opens its bridge, or causes a warning.
 func TestPodStartsAndEndsQuietly(t *testing.T) {
 	scale.Gate(t)
@@ -333,7 +367,7 @@ func TestUnfilteredPodsAreNotGuarded(t *testing.T) {
 	}
 }
 
-// A node of cluster rejects the unused addresses of its prefix. Its pods may be without a link for any time.
+// A node of cluster rejects the unused addresses of its prefix. After a reboot, its pods wait for their links.
 func TestPodsInAClaimedNetworkMayWait(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
@@ -349,4 +383,16 @@ func TestPodsInAClaimedNetworkMayWait(t *testing.T) {
 		return h.RouteAdd(&netlink.Route{Dst: network, Type: unix.RTN_UNREACHABLE})
 	}))
 	awaitStats(t, e, func(st Stats) bool { return st.Guarded == 1 && st.HostWarnings == "" })
+
+	// A pod that never gets one may be on a macvlan.
+	s.must(e.owner.Do(t.Context(), func(context.Context) error {
+		for a, x := range e.local.links.addrs {
+			x.since = x.since.Add(-connectGrace)
+			e.local.links.addrs[a] = x
+		}
+		return nil
+	}))
+	_, _, err := e.refreshLinks(t.Context())
+	s.must(err)
+	awaitStats(t, e, func(st Stats) bool { return st.Guarded == 0 && strings.Contains(st.HostWarnings, "on no link") })
 }

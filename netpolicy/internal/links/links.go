@@ -5,6 +5,7 @@ package links
 import (
 	"net/netip"
 	"slices"
+	"time"
 )
 
 // Kind says who is behind a link.
@@ -43,6 +44,9 @@ type Ports struct {
 	Addrs  map[netip.Addr]bool // those of all Guests
 	Blank  int                 // such veths without an address; they are not among Guests
 	Opaque int                 // all others, which may lead anywhere: a tap serves a VPN as well as a virtual machine
+
+	// BlankSince is when the oldest Blank port was first read as such. It is zero if that was the first Read.
+	BlankSince time.Time
 }
 
 // Route says whether the addresses of Dst are on a link, unless a longer prefix has them.

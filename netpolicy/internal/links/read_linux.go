@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -228,12 +229,13 @@ func (w *Watcher) readDevices(routes []rtnetlink.Route) (map[uint32]*device, err
 
 // describeBridges returns the bridges by index.
 func (w *Watcher) describeBridges(devices map[uint32]*device) (map[uint32]*Link, error) {
-	bridges := map[uint32]*Link{}
+	bridges, blankSince := map[uint32]*Link{}, map[uint32]time.Time{}
 	for index, d := range devices {
 		if d.driver == "bridge" {
-			bridges[index] = &Link{Name: d.Name, Kind: Bridge, Ports: w.readPorts(d), Gateway: d.hasGateway}
+			bridges[index] = &Link{Name: d.Name, Kind: Bridge, Ports: w.readPorts(d, blankSince), Gateway: d.hasGateway}
 		}
 	}
+	w.blankSince = blankSince
 
 	if len(bridges) == 0 {
 		return nil, nil
@@ -246,7 +248,8 @@ func (w *Watcher) describeBridges(devices map[uint32]*device) (map[uint32]*Link,
 	return bridges, err
 }
 
-func (w *Watcher) readPorts(bridge *device) *Ports {
+// readPorts adds the blank ports to blankSince.
+func (w *Watcher) readPorts(bridge *device, blankSince map[uint32]time.Time) *Ports {
 	ports := &Ports{Addrs: map[netip.Addr]bool{}}
 	for _, d := range bridge.ports {
 		addrs, isGuest, err := w.readGuest(d)
@@ -255,6 +258,15 @@ func (w *Watcher) readPorts(bridge *device) *Ports {
 		case !isGuest:
 			ports.Opaque++
 		case len(addrs) == 0:
+			since, wasBlank := w.blankSince[d.Index]
+			if !wasBlank && w.blankSince != nil {
+				since = time.Now()
+			}
+			blankSince[d.Index] = since
+
+			if ports.Blank == 0 || since.Before(ports.BlankSince) {
+				ports.BlankSince = since
+			}
 			ports.Blank++
 		default:
 			ports.Guests = append(ports.Guests, addrs)

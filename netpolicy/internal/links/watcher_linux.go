@@ -19,6 +19,8 @@ import (
 // Watcher reads the links of a network namespace, and notices when they change. It has no goroutine. One caller may be
 // in Wait, and another in the other methods.
 type Watcher struct {
+	blankSince map[uint32]time.Time // the blank ports of the last Read, by index; nil before the first
+
 	requests        *rtnetlink.Conn
 	events          *rtnetlink.Conn
 	rawEvents       syscall.RawConn
