@@ -242,7 +242,9 @@ func TestAmbiguousUplink(t *testing.T) {
 			s := newGuideSite(t, true, 2)
 			e := openEnforcer(t, Config{NetNS: s.router.Path(), PodPrefixes: guidePrefixes})
 			p := mustNew(t, dualStackPods(3), isolateDB(t))
-			isOpen := func(st Stats) bool { return st.Unprotected == 1 && strings.Contains(st.HostWarnings, "PodLinks") }
+			isOpen := func(st Stats) bool {
+				return st.Unprotected == 1 && strings.Contains(st.HostWarnings, "PodLinks")
+			}
 			if kind == "blank and new" {
 				s.must(e.Apply(t.Context(), p))
 			}
