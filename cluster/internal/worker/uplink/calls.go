@@ -58,8 +58,8 @@ func (u *Uplink) repeatCall(ctx context.Context, call func(*connection) error) e
 }
 
 // leaveIfSilent stays with a server whose updates keep coming, for up to three times the patience. That one has a
-// majority, and is only busy, or the worker is: new connections would make it worse. For the same reason, a late response
-// lengthens the patience of the next call.
+// majority, and is only busy, or the worker is: new connections would make it worse. For the same reason, a late
+// response lengthens the patience of the next call.
 func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) {
 	if patience == 0 {
 		return func() {}
