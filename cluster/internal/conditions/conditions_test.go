@@ -103,6 +103,18 @@ func TestUnservedServicesAreNamedByTheFirst(t *testing.T) {
 	}
 }
 
+// A pod has its address while it waits for a volume, and its link only afterwards.
+func TestAPodThatWaitsForItsLinkIsNoMisconfiguration(t *testing.T) {
+	n := Network{
+		PartWarnings:       func() string { return "pod links: some pods are on no link of this node" },
+		PodNetworkWarnings: func() string { return "" },
+		HasPodLinks:        true,
+	}
+	if got := n.describeHost(); got != "" {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestThePodNetworkJudgesForwardChains(t *testing.T) {
 	n := Network{
 		PartWarnings:       func() string { return "rp_filter\n\nforward chain: docker\nrp_filter" },

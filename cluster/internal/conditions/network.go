@@ -64,9 +64,12 @@ func (n Network) describeHost() string {
 	lines := splitLines(n.PartWarnings())
 
 	// The parts name each forward chain that drops. The pod network knows its interfaces, and so whether the chain
-	// accepts them.
+	// accepts them. It also gives each pod a link before the pod starts, so one that has none is only waiting.
 	if n.HasPodLinks {
-		lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, "forward chain: ") })
+		lines = slices.DeleteFunc(lines, func(line string) bool {
+			subject, _, _ := strings.Cut(line, ": ")
+			return subject == "forward chain" || subject == "pod links"
+		})
 	}
 
 	lines = append(lines, splitLines(n.PodNetworkWarnings())...)
