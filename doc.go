@@ -18,7 +18,7 @@
 // The parts are built on established libraries. raftstore adds a log, a transport and a key-value store to
 // hashicorp/raft. membership adds attributes, TLS and the handling of restarts to hashicorp/memberlist. dns adds live
 // zones, a fast path and a caching forwarder to miekg/dns. service/proxy and netpolicy add the rules, their incremental
-// updates and their repair to google/nftables. The scheduler is the project's own.
+// updates and their repair to google/nftables. The scheduler and the HTTP gateway are the project's own.
 //
 // An application links the parts that it needs and passes changes from one part to the next. Package cluster connects
 // all six parts, and adds the controllers of cluster/workload: start there to run pods.

@@ -58,9 +58,9 @@ func gatewayRows() []row {
 		compare(work, "requests/s", bareProxy, ratioAtLeast(0.9), perSecond)
 		compare(work, "requests/s", caddyProxy, ratioAtLeast(1.4), perSecond)
 
-		// Matching the proxies in C is no goal. Their target only keeps the distance from growing unnoticed.
-		compare(work, "requests/s", nginxProxy, ratioAtLeast(0.3), perSecond)
-		compare(work, "requests/s", haproxyProxy, ratioAtLeast(0.3), perSecond)
+		// Matching the proxies in C is no goal. Their limit only keeps the distance from growing unnoticed.
+		compare(work, "requests/s", nginxProxy, ratioAtLeast(0.3).asRegressionLimit(), perSecond)
+		compare(work, "requests/s", haproxyProxy, ratioAtLeast(0.3).asRegressionLimit(), perSecond)
 
 		rows = append(rows, generatorRoomRow(proxies, load))
 	}

@@ -44,7 +44,7 @@ var virtualRows = []row{
 	inVirtualTime("membership", "life", 100, "processor that a member takes while nothing happens",
 		"µs/s", bareMemberlist, "cpu", ratioAtMost(1.3)),
 	inVirtualTime("membership", "life", 100, "what a member sends while nothing happens",
-		"B/s", bareMemberlist, "bytes", ratioAtMost(2)),
+		"B/s", bareMemberlist, "bytes", ratioAtMost(2).asRegressionLimit()),
 
 	inVirtualTime("membership-serf", "life", 100, "cold start: from the first Open until all see all",
 		"ms", serfAgent, "cold", ratioAtMost(1.3)),
@@ -62,9 +62,9 @@ var virtualRows = []row{
 	// The experiment of the Lifeguard paper: for 2 min, the paused members repeatedly stall for 16 s and run for 100
 	// ms.
 	inVirtualTime("membership-paused", "paused-8", 128, "8 pause: how often a healthy one is shown as failed",
-		"times", bareMemberlist, "victims", ratioAtMost(1)),
+		"times", bareMemberlist, "victims", figureAtMost(0)),
 	inVirtualTime("membership-paused", "paused-32", 128, "32 pause: how often a healthy one is shown as failed",
-		"times", bareMemberlist, "victims", ratioAtMost(1)),
+		"times", bareMemberlist, "victims", figureAtMost(0)),
 }
 
 func inVirtualTime(area, story string, members int, work, unit, peer, what string, t target) row {

@@ -77,11 +77,17 @@ func timesStrongest(area, work string) quote {
 	}
 }
 
-// bothFigures quotes our figure and the peer's.
-func bothFigures(area, work, peer string) quote {
+func ourFigure(area, work, peer string) quote {
 	return func(records []record) (string, error) {
 		r, err := selector{area, work, peer}.findOne(records)
-		return r.ours + " against " + r.theirs, err
+		return r.ours, err
+	}
+}
+
+func peersFigure(area, work, peer string) quote {
+	return func(records []record) (string, error) {
+		r, err := selector{area, work, peer}.findOne(records)
+		return r.theirs, err
 	}
 }
 
@@ -92,20 +98,22 @@ var readmeClaims = []claim{
 		"`raftstore`",
 		"puts per second, three nodes, fsync on, all called in process",
 		"%s with 512 callers, %s with 64; with one caller, %s and %s etcd; " +
-			"**memory, at best %s for hashicorp/raft with bolt**",
+			"**hashicorp/raft with bolt needs %s of memory, and we %s, or %s with the least history**",
 		[]quote{
 			timesStrongest(embeddedArea, "put, 512 callers"),
 			timesStrongest(embeddedArea, "put, 64 callers"),
 			timesStrongest(embeddedArea, "put, 1 caller"),
 			timesBetter("raftstore", "put at the leader, 1 client", "in process"),
-			bothFigures(embeddedArea, "^memory", "hashicorp"),
+			peersFigure(embeddedArea, "^memory", "hashicorp"),
+			ourFigure(embeddedArea, "^memory.*default history", ""),
+			ourFigure(embeddedArea, "^memory", "hashicorp"),
 		},
 	},
 	{
 		"`membership`",
 		"speed of convergence, 100 members in virtual time",
 		"%s memberlist after kill -9, **%s serf** after a power cut, %s serf after a partition; " +
-			"**costs %s memberlist's idle traffic and %s its memory**",
+			"**we send %s as much as memberlist when idle, and need %s its memory**",
 		[]quote{
 			timesBetter("membership", "100 members: one's process is killed", "memberlist"),
 			timesBetter("membership-serf", "one crashes", ""),
@@ -117,7 +125,8 @@ var readmeClaims = []claim{
 	{
 		"`scheduler`",
 		"mixed pods placed per second on 5,000 nodes, both without an API server",
-		"%s kube-scheduler; [far less behind an API server](bench/results/scheduler.md#behind-a-real-api-server)",
+		"%s kube-scheduler; [an API server's writes would hide most of that lead]" +
+			"(bench/results/scheduler.md#behind-a-real-api-server)",
 		[]quote{timesBetter("scheduler", "1,000 classes", "")},
 	},
 	{
@@ -148,8 +157,8 @@ var readmeClaims = []claim{
 	{
 		"failover",
 		"time until the virtual IPs of all nodes avoid a worker that has lost power, with default settings",
-		"[%s](bench/results/failover.md) for Kubernetes, in one round",
-		[]quote{bothFigures("failover-kube", "worker", "")},
+		"%s, and %s for Kubernetes; [measured once](bench/results/failover.md)",
+		[]quote{ourFigure("failover-kube", "worker", ""), peersFigure("failover-kube", "worker", "")},
 	},
 }
 

@@ -64,7 +64,7 @@
 //
 // Config.Clients limits who may send queries, and Config.Recursion who may use forwarders. Config.View restricts a
 // client to some namespaces; the other namespaces do not exist for that client, not even through CNAMEs or reverse
-// names. A View can also keep all but some names from the forwarders. Config.Answered lets a firewall allow external
+// names. A View can also limit the names that are forwarded. Config.Answered lets a firewall allow external
 // addresses before the client learns them. Config.RateLimit mitigates reflection attacks.
 //
 // # Cost

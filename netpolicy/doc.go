@@ -82,7 +82,7 @@
 //		return e.Resolved(ctx, name, addrs, ttl)
 //	},
 //
-// A pod can still send any text to the world, as a name in a query. ClusterPolicy.RestrictDNS closes that way, if the
+// A pod can still send any text to the world, as a name in a query. ClusterPolicy.RestrictDNS prevents that, if the
 // resolver asks [Tracker.Names] for each client:
 //
 //	View: func(client netip.Addr) *dns.View {
@@ -112,5 +112,6 @@
 // Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks
 // and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to
 // a connection, always pass. So does DHCP on a pod's link, between the ports 68 and 67, or 546 and 547. A peer is
-// on the link if Config.NetNS has a route to it through that link, without a gateway and no wider than /8.
+// on the link if Config.NetNS has a direct route to it there. A route for more than a /8, such as a default route,
+// does not count.
 package netpolicy

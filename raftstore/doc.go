@@ -1,9 +1,10 @@
 // Package raftstore is an embeddable key-value store that Raft replicates, with distributed locks and leader election.
-// It makes a program highly available with no database beside it. Every node has a full replica and serves every call.
+// It makes a program highly available with no database beside it. Every node holds all data and serves every call.
 // The guides call a node a replica; the two words mean the same.
 //
 // Consensus is that of hashicorp/raft, unforked. This package adds the write-ahead log, the transport, the key-value
-// state machine, and the forming of a cluster and the management of its voters.
+// state machine, and the forming of a cluster and the management of its voters. The transport also works around some of
+// that library's defects; internal/transport/DESIGN.md lists them.
 //
 // To start a cluster, run this on three nodes. Give each its own name and address, and all the same secret file:
 //
@@ -128,9 +129,9 @@
 //	key                     1 to 4,096 bytes
 //	encoded transaction     1 MiB, so a value is slightly less; up to 16 MiB with Store.RaiseTxnLimit; ErrTooLarge
 //	transaction size        4,096 conditions and operations, including nested ones; 8 levels of nesting
-//	operations in flight    per node, two or three groups of 256 KiB or of one larger operation;
+//	operations in flight    per node, two or three batches of 256 KiB or of one larger operation;
 //	                        further calls block, and canceled calls are freed
-//	leader's queue          256 groups; further groups are retried after a pause
+//	leader's queue          256 batches; further batches are retried after a pause
 //	history                 Config.HistoryBytes; the oldest is compacted
 //	store size              Config.Quota; ErrQuota until keys are deleted
 //	connections             4,096 of nodes, 65,536 of clients, and 256 that are unidentified; the last two are also
