@@ -78,7 +78,8 @@ const (
 	// then every second: a query for the root's NS records, and the last question that it answered. With TCP or TLS
 	// they have a connection of their own.
 	//
-	// Until it replies to anything, an upstream is skipped for one name that has timed out, and after two for all.
+	// Until it replies to anything, an upstream is skipped for a name that has timed out. It is skipped for all names
+	// once a second one has, which may be the repeated question of a health check.
 	// One query a second tries it, and waits 200 to 400 ms. After a quiet second, all queries of the first 200 ms try
 	// it, and only negative answers wait, for 200 ms. Names that a later upstream denies are sent to it too.
 	//
