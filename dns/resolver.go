@@ -94,10 +94,12 @@ func (c *customSource) resolveAsync(s *Server, q question, done func([]byte)) {
 
 	go func() {
 		defer s.work.Done()
-		defer func() { <-c.calls }()
 		ctx, cancel := context.WithTimeout(s.ctx, customTimeout)
 		defer cancel()
-		done(c.callResolver(ctx, q))
+
+		reply := c.callResolver(ctx, q)
+		<-c.calls // before the reply, which may cause the client's next query
+		done(reply)
 	}()
 }
 

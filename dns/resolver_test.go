@@ -146,3 +146,21 @@ func TestCustom(t *testing.T) {
 		}
 	})
 }
+
+func TestAnAnsweredCustomCallDoesNotCountAgainstTheLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(memnet.Config{Seed: 1})
+		defer n.Close()
+
+		source := Custom(misbehavingResolver{}).(*customSource)
+		srv := serveInMemory(t, n, Config{Routes: map[string]Source{"test.": source}})
+		defer srv.Close()
+
+		running := make(chan int)
+		q := question{name: []byte("\x04good\x04test\x00"), qtype: mdns.TypeA}
+		source.resolveAsync(srv, q, func([]byte) { running <- len(source.calls) })
+		if got := <-running; got != 0 {
+			t.Errorf("%d calls count at the time of the reply", got)
+		}
+	})
+}
