@@ -120,13 +120,16 @@ func TestProbesOfASlowServerBackOff(t *testing.T) {
 func TestASlowWorkerThatDiesIsAvoidedAfterAboutItsLag(t *testing.T) {
 	scale.Gate(t)
 
-	const lag = 5 * time.Second
+	const (
+		usual, lag = 3 * time.Second, 5 * time.Second
+		margin     = time.Second // the detector samples a silence at this interval, and tolerates one sample more
+	)
 	for _, period := range []time.Duration{20 * time.Second, 40 * time.Second, 70 * time.Second, 90 * time.Second} {
 		var o overload
 		simulateSuspects(t, 1, o.configure, func(s *simulation) {
 			o.countAttempts(lag, period)
 			s.Partition("w1")
-			s.t.Log(s.within(3*time.Second+lag, "all avoid w1", func() bool { return s.othersSendTo("w1", 3) }))
+			s.within(usual+lag+margin, "all avoid w1", func() bool { return s.othersSendTo("w1", 3) })
 		})
 	}
 }
