@@ -1,0 +1,1 @@
+../../../c5a7b2cf/programs/directories/routes.go

@@ -1,0 +1,1 @@
+../../../00292731/programs/directories/site.go

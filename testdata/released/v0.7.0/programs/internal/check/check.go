@@ -1,0 +1,1 @@
+../../../../00292731/programs/internal/check/check.go
