@@ -81,6 +81,7 @@ type Owner struct {
 	mu      sync.Mutex
 	closed  bool
 	closers []io.Closer
+	cancels map[context.Context]context.CancelCauseFunc // of the calls in progress
 }
 
 // OpenOwner locks the table and changes nothing in it. The error matches ErrInUse if another Owner has the table; see
@@ -123,6 +124,7 @@ func openWithoutTrial(cfg OwnerConfig) (*Owner, error) {
 		errClosed: fmt.Errorf("%s: %w", cfg.Component, clusterparts.ErrClosed),
 		done:      make(chan struct{}),
 		lock:      make(chan struct{}, 1),
+		cancels:   map[context.Context]context.CancelCauseFunc{},
 	}
 
 	o.lifetime, o.cancel = context.WithCancelCause(context.Background())
@@ -156,6 +158,12 @@ func (o *Owner) releaseTable(remove bool) error {
 	o.mu.Lock()
 	wasClosed, closers := o.closed, o.closers
 	o.closed = true
+
+	// Under the lock, so that a call whose nested call is rejected finds its own context cancelled.
+	o.cancel(o.errClosed)
+	for _, cancel := range o.cancels {
+		cancel(o.errClosed)
+	}
 	o.mu.Unlock()
 
 	if wasClosed {
@@ -164,7 +172,6 @@ func (o *Owner) releaseTable(remove bool) error {
 	}
 	defer close(o.done)
 
-	o.cancel(o.errClosed)
 	o.Revision.Close(o.errClosed)
 	o.calls.Wait()
 
@@ -204,10 +211,20 @@ func (o *Owner) BeginCall(ctx context.Context) (_ context.Context, end func(), e
 	if o.closed {
 		return nil, nil, o.errClosed
 	}
+
 	o.calls.Add(1)
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(o.lifetime, func() { cancel(o.errClosed) })
-	return ctx, func() { stop(); cancel(nil); o.calls.Done() }, nil
+	o.cancels[ctx] = cancel
+	return ctx, func() { o.endCall(ctx) }, nil
+}
+
+func (o *Owner) endCall(ctx context.Context) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+
+	o.cancels[ctx](nil)
+	delete(o.cancels, ctx)
+	o.calls.Done()
 }
 
 // Lock acquires the lock that serializes changes to the table, unless ctx ends first.

@@ -129,3 +129,26 @@ func TestOwnerCancelledChangeNeedsNoSync(t *testing.T) {
 
 	expectTable(t, o.Conn, want())
 }
+
+// A loop takes a failure for the end of its work only if its context has ended, and would otherwise log an error.
+func TestCloseCancelsCallsBeforeItRejectsNewOnes(t *testing.T) {
+	h := newHost(t)
+	for range 20 {
+		o := openOwner(t, h, OwnerConfig{})
+		ctx, end, err := o.BeginCall(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		go o.Close()
+		for err == nil {
+			err = o.Do(t.Context(), func(context.Context) error { return nil })
+		}
+		if ctx.Err() == nil {
+			t.Errorf("a call has failed with %v, but an earlier one is not cancelled", err)
+		}
+
+		end()
+		<-o.Done()
+	}
+}
