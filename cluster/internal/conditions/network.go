@@ -67,8 +67,7 @@ func (n Network) describeHost() string {
 	// accepts them. It also gives each pod a link before the pod starts, so one that has none is only waiting.
 	if n.HasPodLinks {
 		lines = slices.DeleteFunc(lines, func(line string) bool {
-			subject, _, _ := strings.Cut(line, ": ")
-			return subject == "forward chain" || subject == "pod links"
+			return strings.HasPrefix(line, "forward chain: ") || strings.HasPrefix(line, "pod links: ")
 		})
 	}
 
