@@ -241,6 +241,8 @@ func (p *proposer) enqueueForLog(group []byte) bool {
 // runAppendLoop packs the queued groups into log entries and passes them to Raft. It ignores Raft's futures, some of
 // which never complete after a shutdown; outcomes come from the state machine.
 func (p *proposer) runAppendLoop() {
+	version := func() uint16 { return p.node.fsm.View().Version }
+
 	var next []byte // the group that did not fit into the previous entry
 	for {
 		g := next
@@ -253,7 +255,7 @@ func (p *proposer) runAppendLoop() {
 		}
 
 		var entry []byte
-		entry, next = proposals.BuildEntry(p.node.fsm.View().Version, g, p.groups)
+		entry, next = proposals.BuildEntry(version, g, p.groups)
 		p.node.raft.Apply(entry, 0)
 		p.proposed.Add(1)
 	}

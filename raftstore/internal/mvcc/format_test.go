@@ -188,6 +188,35 @@ func TestGolden(t *testing.T) {
 	}
 }
 
+// Releases up to v0.6.0 can write an entry that has the version from before a raise, and operations of the new one.
+func TestEntryWithTheVersionFromBeforeARaise(t *testing.T) {
+	for version, op := range map[uint16][]byte{
+		SettingsVersion: EncodeHashCheck(),
+		TicketVersion:   EncodeOnce(Ticket{Client: 1, Seq: 1}, EncodeBeginTerm()),
+		ExpiryVersion:   EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: "a", Expiry: 1}}}),
+	} {
+		stateAfter := func(entryVersion uint16) []byte {
+			entry := AppendGroup(AppendEntry(nil, entryVersion), 0, 1, 0) // opens session 1
+			entry = append(AppendGroup(entry, 1, 1, 1), EncodeRaiseVersion(version)...)
+			entry = append(AppendGroup(entry, 1, 2, 1), op...)
+
+			s, applied := newTestState(t), 0
+			err := DecodeEntry(entry, EntryVersion, func(g Group) error {
+				_, err := s.ApplyGroup(5, 1, g, func(int, Outcome) { applied++ })
+				return err
+			})
+			if err != nil || applied != 2 {
+				t.Fatalf("an entry of version %d after a raise to %d: %d applied, %v", entryVersion, version, applied, err)
+			}
+			return dump(t, s)
+		}
+
+		if !bytes.Equal(stateAfter(version-1), stateAfter(version)) {
+			t.Errorf("version %d: the entry's version changes the state", version)
+		}
+	}
+}
+
 // appendEnd ends a stream.
 func appendEnd(b []byte) []byte {
 	return le.AppendUint32(append(b, recEnd, 4), crc32.Checksum(b, castagnoli))

@@ -107,6 +107,29 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 	}
 }
 
+func highestVersion() uint16 { return mvcc.EntryVersion }
+
+// A group that was queued after a raise of the version is never in an entry of the version before.
+func TestEntryHasTheVersionOfItsLastGroup(t *testing.T) {
+	putWithTTL := mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: "a", Expiry: 1}}})
+	late := append(mvcc.AppendGroup(nil, 1, 2, 1), putWithTTL...)
+	more := make(chan []byte, 1)
+
+	// The raise is applied, and the late group is queued, just after the version has been read.
+	raiseAfterReading := func() uint16 {
+		more <- late
+		return mvcc.ExpiryVersion - 1
+	}
+
+	entry, next := BuildEntry(raiseAfterReading, mvcc.AppendGroup(nil, 1, 1, 0), more)
+	if bytes.Contains(entry, late) || next != nil || len(more) != 1 {
+		t.Errorf("the entry %x has taken the group that needs a higher version", entry)
+	}
+	if !bytes.HasPrefix(entry, mvcc.AppendEntry(nil, mvcc.ExpiryVersion-1)) {
+		t.Errorf("the entry %x lacks the version that was read", entry)
+	}
+}
+
 // An entry takes as many queued groups as fit, in order, and none is lost.
 func TestEntry(t *testing.T) {
 	more := make(chan []byte, 100)
@@ -118,7 +141,7 @@ func TestEntry(t *testing.T) {
 	}
 
 	send(10)
-	if e, next := BuildEntry(mvcc.EntryVersion, <-more, more); next != nil || !bytes.Equal(e[2:], want) {
+	if e, next := BuildEntry(highestVersion, <-more, more); next != nil || !bytes.Equal(e[2:], want) {
 		t.Errorf("a group alone: %d bytes", len(e))
 	}
 
@@ -131,7 +154,7 @@ func TestEntry(t *testing.T) {
 	var sizes []int
 	for next := <-more; next != nil; {
 		var e []byte
-		e, next = BuildEntry(mvcc.EntryVersion, next, more)
+		e, next = BuildEntry(highestVersion, next, more)
 		sizes = append(sizes, len(e)-2)
 		if len(e) > MaxGroupBytes && len(e) != 2+1<<20 {
 			t.Errorf("an entry of %d bytes", len(e))
