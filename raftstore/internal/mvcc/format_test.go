@@ -206,7 +206,7 @@ func TestEntryWithTheVersionFromBeforeARaise(t *testing.T) {
 				return err
 			})
 			if err != nil || applied != 2 {
-				t.Fatalf("an entry of version %d after a raise to %d: %d applied, %v", entryVersion, version, applied, err)
+				t.Fatalf("version %d after a raise to %d: %d applied, %v", entryVersion, version, applied, err)
 			}
 			return dump(t, s)
 		}
