@@ -279,9 +279,14 @@ func TestDistantVoterRecoversUnderLoad(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		c.expectSteady(3)
 
+		// The outage has cost the leader its spare connection. If the first push of the commit index takes the one in
+		// use, the put also waits for a new connection.
+		const forPut, forConnection = 3, 3 // round trips
+		limit := (forPut + forConnection) * c.roundTrip
+
 		c.stores[1].Close()
 		began := time.Now()
-		if _, err := c.stores[0].Put(t.Context(), "k", nil); err != nil || time.Since(began) > 3*c.roundTrip {
+		if _, err := c.stores[0].Put(t.Context(), "k", nil); err != nil || time.Since(began) > limit {
 			t.Errorf("without the near follower, a put took %v: %v", time.Since(began), err)
 		}
 	})
