@@ -279,15 +279,21 @@ func TestDistantVoterRecoversUnderLoad(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		c.expectSteady(3)
 
-		// The outage has cost the leader its spare connection. If the first push of the commit index takes the one in
-		// use, the put also waits for a new connection.
-		const forPut, forConnection = 3, 3 // round trips
-		limit := (forPut + forConnection) * c.roundTrip
+		// The outage has cost the leader its spare connection. When a push of the commit index takes the one in use, a
+		// put also waits for a new connection. That may happen only once.
+		forPut, forConnection := 3*c.roundTrip, 3*c.roundTrip
 
 		c.stores[1].Close()
-		began := time.Now()
-		if _, err := c.stores[0].Put(t.Context(), "k", nil); err != nil || time.Since(began) > limit {
-			t.Errorf("without the near follower, a put took %v: %v", time.Since(began), err)
+		for i := range 6 {
+			began := time.Now()
+			_, err := c.stores[0].Put(t.Context(), "k", nil)
+			took := time.Since(began)
+			if err != nil || took > forPut+forConnection {
+				t.Errorf("without the near follower, put %d took %v: %v", i, took, err)
+			}
+			if took > forPut {
+				forConnection = 0
+			}
 		}
 	})
 }
