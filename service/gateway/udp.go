@@ -105,9 +105,15 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 func (u *udpSession) isCurrent(routes *snapshot, l *listener) bool {
 	e := u.target.Load()
 	switch {
-	case u.ctx.Err() != nil || e != nil && e.isOutOfUse.Load():
+	case u.ctx.Err() != nil:
 		return false
-	case e == nil || routes == u.checked:
+	case e == nil:
+		return true
+	case e.isOutOfUse.Load():
+		return false
+	case e.gone.Err() != nil || u.state.gone.Err() != nil: // u.ctx follows these on a goroutine that may not have run
+		return false
+	case routes == u.checked:
 		return true
 	}
 

@@ -116,6 +116,27 @@ func TestUDPSessionKeepsItsEndpointUntilIdleOrGone(t *testing.T) {
 	})
 }
 
+// The test does not let the gateway's goroutines settle between a change and the next datagram.
+func TestUDPDatagramAfterAChangeTakesTheNewWay(t *testing.T) {
+	inLab(t, func(l *lab) {
+		hosts := []string{"a", "b"}
+		addrs := []string{l.startDatagramBackend("a"), l.startDatagramBackend("b")}
+		spec := udpOn(":53")
+		spec.Streams[0].Backends = []gateway.Backend{{Service: "shop/web", PortName: "u"}}
+		l.open(gateway.Config{}, spec)
+
+		conn := l.dialDatagrams()
+		for i := 0; i < 100 && !l.Failed(); i++ {
+			expect(l, "error", l.gateway.SetService(l.webService(hosts[i%2])), nil)
+			expectSubstring(l, "after a change of the endpoint", udpSessionOf(l, conn, "x"), addrs[i%2]+" from")
+
+			spec.Streams[0].Name = fmt.Sprint("route", i)
+			expect(l, "error", l.gateway.SetRoutes(must(gateway.NewRoutes(spec))), nil)
+			expectSubstring(l, "after a change of the route", udpSessionOf(l, conn, "x"), addrs[i%2]+" from")
+		}
+	})
+}
+
 func TestUDPSessionsAreBounded(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.open(gateway.Config{Limits: gateway.Limits{UDPSessions: 8}}, udpOn(":53", l.startDatagramBackend("a")))
