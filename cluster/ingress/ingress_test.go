@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/internal/watch"
 )
 
 func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
@@ -56,6 +57,40 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 // The gateways hear of each change of endpoints later than the rest of their nodes. They would hide a stopped pod by
 // trying another, so retries count as failures. The network takes no time: a request that is on its way is a matter of
 // StopDelay, not of the barrier.
+// Expose relies on this for its policy, which it writes together with a change of the route's labels.
+func TestARouteIsServingOnlyWhenAllNodesHaveItsRevision(t *testing.T) {
+	scale.Gate(t)
+
+	var reached watch.Revision
+	catchUpSlowly := func(ctx context.Context, rev uint64) error {
+		if current, _ := reached.Get(); current < rev && retry.Sleep(ctx, 100*time.Millisecond) {
+			reached.Set(rev)
+		}
+		return ctx.Err()
+	}
+	slowPlane := cluster.Addon{Name: "slow", Open: func(*cluster.Node) (cluster.Attachment, error) {
+		return cluster.Attachment{WaitRevision: catchUpSlowly}, nil
+	}}
+
+	local := cluster.LocalConfig{Node: cluster.Config{Addons: []cluster.Addon{slowPlane}}}
+	simulateWith(t, local, ingress.Config{}, func(l *lab) {
+		l.rollOut("1")
+		for i := range 10 {
+			// Every other change is only of the labels.
+			rev, err := l.n.Routes.Put(l.ctx, "default/web", workload.Route{
+				Labels: clusterparts.Labels{"change": fmt.Sprint(i)},
+				Hosts:  []string{fmt.Sprint("web", i/2, ".test")}, Service: "web",
+			})
+			l.check(nil, err)
+
+			l.check(l.n.WaitServing(l.ctx, "Route", "default/web"))
+			if current, _ := reached.Get(); current < rev {
+				l.Errorf("change %d has revision %d, and is Serving when the nodes have reached %d", i, rev, current)
+			}
+		}
+	})
+}
+
 func TestRollingUpdateFailsNoRequest(t *testing.T) {
 	scale.Gate(t)
 	simulate(t, ingress.Config{}, rollUnderLoad)

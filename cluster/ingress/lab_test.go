@@ -44,7 +44,7 @@ func run(t *testing.T, local cluster.LocalConfig, cfg ingress.Config, test func(
 
 	l := &lab{T: t, ctx: ctx}
 	cfg.Opened = func(n *cluster.Node, g *gateway.Gateway) { l.gateways.Store(n.Name(), g) }
-	local.Node.Run, local.Node.Addons = servePod, []cluster.Addon{ingress.LateAddon(cfg, &l.lateness)}
+	local.Node.Run, local.Node.Addons = servePod, append(local.Node.Addons, ingress.LateAddon(cfg, &l.lateness))
 	var err error
 	l.LocalCluster, err = cluster.Local(ctx, local)
 	l.check(nil, err)

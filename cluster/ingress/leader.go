@@ -83,7 +83,7 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 		}
 
 		began := time.Now()
-		reports, hosts, rev, err := l.report()
+		reports, hosts, err := l.report()
 		if err != nil {
 			return err
 		}
@@ -102,7 +102,8 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 		reports = slices.DeleteFunc(reports, report.isStored)
 		l.logCertificateProblems(reports)
 		if len(reports) > 0 {
-			if err := l.node.WaitRevision(ctx, rev); err != nil {
+			// The feeder's revision would not do: it is that of its slowest table, and a report may be of a newer row.
+			if err := l.node.WaitRevision(ctx, l.node.Store.Revision()); err != nil {
 				return err
 			}
 		}

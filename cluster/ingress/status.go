@@ -34,19 +34,19 @@ type findings struct {
 	addresses []string // that anyGateway stands for
 }
 
-// report returns the statuses and the records of hosts as of a revision, and tells the issuer what is wanted. It
-// returns none while the gateway is about to change.
-func (l *leader) report() (reports []report, hosts hostPlan, rev uint64, err error) {
+// report returns the statuses and the records of hosts, and tells the issuer what is wanted. It returns none while the
+// gateway is about to change.
+func (l *leader) report() (reports []report, hosts hostPlan, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	if l.isDirty {
-		return nil, hostPlan{}, 0, nil
+		return nil, hostPlan{}, nil
 	}
 
 	found, err := l.examineRoutes()
 	if err != nil {
-		return nil, hostPlan{}, 0, err
+		return nil, hostPlan{}, err
 	}
 
 	found.addresses = l.Options.Advertise
@@ -82,7 +82,7 @@ func (l *leader) report() (reports []report, hosts hostPlan, rev uint64, err err
 	}
 
 	l.issuer.setWanted(wanted)
-	return reports, l.hosts.planRecords(found.hosts, time.Now()), l.revision, nil
+	return reports, l.hosts.planRecords(found.hosts, time.Now()), nil
 }
 
 // explainLockedSecrets corrects the messages of the controller, which is not given these Secrets and so takes them for
