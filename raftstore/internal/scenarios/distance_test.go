@@ -279,20 +279,11 @@ func TestDistantVoterRecoversUnderLoad(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		c.expectSteady(3)
 
-		// The outage has cost the leader its spare connection. When a push of the commit index takes the one in use, a
-		// put also waits for a new connection. That may happen only once.
-		forPut, forConnection := 3*c.roundTrip, 3*c.roundTrip
-
 		c.stores[1].Close()
 		for i := range 6 {
 			began := time.Now()
-			_, err := c.stores[0].Put(t.Context(), "k", nil)
-			took := time.Since(began)
-			if err != nil || took > forPut+forConnection {
-				t.Errorf("without the near follower, put %d took %v: %v", i, took, err)
-			}
-			if took > forPut {
-				forConnection = 0
+			if _, err := c.stores[0].Put(t.Context(), "k", nil); err != nil || time.Since(began) > 3*c.roundTrip {
+				t.Errorf("without the near follower, put %d took %v: %v", i, time.Since(began), err)
 			}
 		}
 	})

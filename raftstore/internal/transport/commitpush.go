@@ -85,11 +85,27 @@ func (t *Transport) runCommitSender(p *followerProgress) {
 			Term:      term, PrevLogEntry: v.Applied, PrevLogTerm: term, LeaderCommitIndex: v.Applied,
 		}
 
-		var r raft.AppendEntriesResponse
-		if t.NetworkTransport.AppendEntries(id, raft.ServerAddress(id), q, &r) == nil && r.Success {
+		if t.sendPush(id, q) {
 			t.recordAppended(id, q)
 		}
 	}
+}
+
+// pushSuffix follows a node's ID in the address for pushes. Raft pools connections by address, so pushes get their own.
+// A push that took the connection of replication would make the next entry wait for a new one.
+const pushSuffix = "/push"
+
+// sendPush reports whether the follower has accepted q.
+func (t *Transport) sendPush(id raft.ServerID, q *raft.AppendEntriesRequest) bool {
+	to := id + pushSuffix
+
+	var r raft.AppendEntriesResponse
+	err := t.NetworkTransport.AppendEntries(to, raft.ServerAddress(to), q, &r)
+	if err != nil { // no heartbeat has used this connection, so it may have broken long ago
+		err = t.NetworkTransport.AppendEntries(to, raft.ServerAddress(to), q, &r)
+	}
+
+	return err == nil && r.Success
 }
 
 // recordAppended notes a request that a follower has accepted.

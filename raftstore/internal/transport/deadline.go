@@ -2,6 +2,7 @@ package transport
 
 import (
 	"net"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -28,12 +29,13 @@ type sizedStream struct {
 }
 
 func (s sizedStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	c, err := s.StreamLayer.Dial(to, timeout)
+	id := strings.TrimSuffix(string(to), pushSuffix)
+	c, err := s.StreamLayer.Dial(raft.ServerAddress(id), timeout)
 	if err != nil {
 		return nil, err
 	}
 
-	slack := func() time.Duration { return LossRoundTrips * s.endpoint.SlowRoundTrip(datadir.NodeID(to)) }
+	slack := func() time.Duration { return LossRoundTrips * s.endpoint.SlowRoundTrip(datadir.NodeID(id)) }
 	return &sizedConn{Conn: c, timeout: timeout, slack: slack}, nil
 }
 
