@@ -618,8 +618,11 @@ func TestStepRemovesKeptFilesOnlyWithThePod(t *testing.T) {
 	step := runner.Step{
 		Name: "files",
 		Prepare: func(ctx context.Context, r *runner.Running) error {
-			_, err := podfiles.SecretDir(ctx, r) // compat: v0.5.0
-			return err
+			dir, err := podfiles.SecretDir(ctx, r) // compat: v0.5.0
+			if err != nil {
+				return err
+			}
+			return os.RemoveAll(filepath.Dir(dir)) // without the addon for tokens, the node does not look for it
 		},
 		Undo: func(context.Context, workload.Pod) error {
 			undone.Add(1)
