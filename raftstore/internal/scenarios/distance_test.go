@@ -289,6 +289,41 @@ func TestDistantVoterRecoversUnderLoad(t *testing.T) {
 	})
 }
 
+// Under load each request carries the commit index, so a new leader's first push may come long after its election.
+func TestFirstPushWaitsForNoConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newDistantCluster(t, "001", 90*time.Millisecond)
+		c.growTo(3)
+		time.Sleep(5 * time.Second)
+		successor := 0
+		if c.leader() == c.stores[0] {
+			successor = 1
+		}
+
+		busy, calm := context.WithCancel(t.Context())
+		var writer sync.WaitGroup
+		writer.Go(func() {
+			for ; busy.Err() == nil; time.Sleep(10 * time.Millisecond) {
+				if _, err := c.stores[successor].Put(t.Context(), "k", nil); err != nil {
+					t.Errorf("put: %v", err)
+				}
+			}
+		})
+
+		c.transferTo(successor)
+		time.Sleep(2 * time.Second)
+		calm()
+		writer.Wait()
+
+		time.Sleep(time.Second)
+		rev, err := c.leader().Put(t.Context(), "k", nil)
+		time.Sleep(2 * c.roundTrip) // the entry, its response and the push take one and a half
+		if err != nil || c.stores[2].Revision() < rev {
+			t.Errorf("the distant follower lacks a put after two round trips: %v", err)
+		}
+	})
+}
+
 // A successor that first has to connect to the voters must not lose to one that is near the old leader.
 func TestTransferToDistantVoter(t *testing.T) {
 	scale.Gate(t)

@@ -111,7 +111,12 @@ func (t *Transport) sendPush(id raft.ServerID, q *raft.AppendEntriesRequest) boo
 // recordAppended notes a request that a follower has accepted.
 func (t *Transport) recordAppended(id raft.ServerID, q *raft.AppendEntriesRequest) {
 	has := lastMatchedIndex(q)
-	t.progress.recordAck(datadir.NodeID(id), q.Term, has, q.LeaderCommitIndex)
+	if t.progress.recordAck(datadir.NodeID(id), q.Term, has, q.LeaderCommitIndex) {
+		// This opens the connection, so that the first push need not. A request of term 0 has no effect.
+		connect := &raft.AppendEntriesRequest{RPCHeader: q.RPCHeader}
+		t.cfg.Go(func() { t.sendPush(id, connect) })
+	}
+
 	// Entries that are not applied here yet trigger a push when they are.
 	if len(q.Entries) > 0 && t.cfg.FSM.View().Applied >= has {
 		chans.Signal(t.followerAdvanced)

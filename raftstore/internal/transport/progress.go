@@ -82,15 +82,18 @@ func (a *progressTracker) withPeer(id datadir.NodeID, f func(*followerProgress))
 	f(a.peerLocked(id))
 }
 
-// recordAck notes that a follower has the log up to match and was sent a commit index.
-func (a *progressTracker) recordAck(id datadir.NodeID, term, match, commit uint64) {
+// recordAck notes that a follower has the log up to match and was sent a commit index. It reports whether that is the
+// follower's first progress in the term.
+func (a *progressTracker) recordAck(id datadir.NodeID, term, match, commit uint64) (isFirst bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if p := a.progressLocked(id, term); p != nil {
+		isFirst = p.matchIndex == 0 && match > 0
 		p.matchIndex = max(p.matchIndex, match)
 		p.knownCommit = max(p.knownCommit, min(match, commit))
 		p.storedCommit = max(p.storedCommit, p.knownCommit)
 	}
+	return isFirst
 }
 
 // StoredIndex returns the index up to which a follower is known to have the log of this node, which leads in term.
