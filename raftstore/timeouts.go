@@ -19,8 +19,9 @@ type electionTuner struct {
 	node *raftNode
 
 	term      uint64
-	termAt    time.Time // when it was first seen
-	elections int       // in a row that have given no leader yet
+	since     time.Time     // when the term was first seen, or the timeouts were last free to fall
+	elections int           // in a row that have given no leader yet
+	slack     time.Duration // the most that the links have needed since they were last free to fall
 }
 
 func (e *electionTuner) adjustTimeouts(l leadership, now time.Time) {
@@ -28,24 +29,30 @@ func (e *electionTuner) adjustTimeouts(l leadership, now time.Time) {
 	base := n.cfg.HeartbeatTimeout
 	current := n.raft.ReloadableConfig()
 
-	// Without a quorum the pre-votes fail, and the term stays. A longer timeout would only delay the recovery.
+	// A candidate that was told to campaign and has lost learns of the leader, and yet waits for its timer.
+	hasLeader := l.leader != "" && n.raft.State() != raft.Candidate
+
+	// Raft restarts a candidate's timer whenever its timeout falls, and round trips vary all the time. So without a
+	// leader, the timeouts fall only once that timer must have run out. If the term has stayed so long, the pre-votes
+	// fail for want of a quorum, and a longer timeout would only delay the recovery.
 	switch {
-	case l.leader != "", l.term == e.term && now.Sub(e.termAt) > 2*current.ElectionTimeout+4*n.rpcTimeout():
-		e.elections = 0
-	case l.term != e.term && !e.termAt.IsZero():
+	case hasLeader, l.term == e.term && now.Sub(e.since) > 2*current.ElectionTimeout+4*n.rpcTimeout():
+		e.elections, e.slack, e.since = 0, 0, now
+	case l.term != e.term && !e.since.IsZero():
 		e.elections++
 	}
 	if l.term != e.term {
-		e.term, e.termAt = l.term, now
+		e.term, e.since = l.term, now
 	}
 
+	e.slack = max(e.slack, n.linkSlack(n.Voters()...))
 	backoff := min(max(e.elections-1, 0), maxElectionBackoff)
-	election := base<<backoff + n.linkSlack(n.Voters()...)
+	election := base<<backoff + e.slack
 
 	heartbeat := election
 	if l.self {
 		heartbeat = base // it sets the pace of the heartbeats
-	} else if l.leader != "" {
+	} else if hasLeader {
 		heartbeat = min(election, base+n.linkSlack(l.leader))
 	}
 

@@ -58,7 +58,8 @@ func (e *Endpoint) dialNode(ctx context.Context, purpose byte, to datadir.NodeID
 		end = time.Now().Add(e.cfg.Timeout)
 	}
 
-	share := time.Until(end) / time.Duration(len(addrs))
+	// Among several addresses, each must still get the time to reach a distant node.
+	share := max(time.Until(end)/time.Duration(len(addrs)), 2*e.SlowRoundTrip(to))
 	var errs []error
 	for _, a := range addrs {
 		one, cancel := context.WithTimeout(ctx, share)
