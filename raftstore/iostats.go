@@ -11,7 +11,7 @@ type IOStats struct {
 	// LogWrites holds the time that each append to the log took until it was durable or had failed. A single append
 	// contains many entries.
 	LogWrites Latencies
-	// Peers has the other members of the cluster, by name. Only the first 4,096 names that a node meets are counted.
+	// Peers has the other members of the cluster, by name.
 	Peers map[string]PeerTraffic
 }
 

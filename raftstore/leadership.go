@@ -91,7 +91,7 @@ func (s *Store) watchLeadership() {
 
 	var proposedTerm uint64 // the term whose first entry was proposed
 	var termBegun <-chan struct{}
-	var slowDiskWarnedAt time.Time
+	var slowDiskWarnedAt, releasedAt time.Time
 	tuner := electionTuner{node: n}
 	for {
 		now := n.queryLeadership()
@@ -128,6 +128,10 @@ func (s *Store) watchLeadership() {
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			n.rpc.PruneClients(t.Add(-rpc.CallRoundTrips * n.slowRoundTripAmong(n.Voters())))
 			s.leases.stall.checkProgress(t)
+			if t.Sub(releasedAt) >= 10*n.cfg.HeartbeatTimeout {
+				releasedAt = t
+				n.releaseDeparted(t)
+			}
 
 			took := n.logs.CurrentWriteDuration(t)
 			if took > n.cfg.HeartbeatTimeout && t.Sub(slowDiskWarnedAt) >= time.Minute {

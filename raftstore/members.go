@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -64,6 +65,13 @@ func (n *raftNode) OtherMembers() (out []datadir.NodeID) {
 		}
 	}
 	return out
+}
+
+// releaseDeparted drops what this node keeps for peers that have left the cluster.
+func (n *raftNode) releaseDeparted(now time.Time) {
+	members := n.Members()
+	n.transport.ReleaseDeparted(members)
+	n.rpc.ReleaseDeparted(members, now.Add(-60*n.rpcTimeout()))
 }
 
 func (n *raftNode) isClusterMember(id datadir.NodeID) bool {

@@ -7,8 +7,10 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -65,8 +67,8 @@ type Endpoint struct {
 	disconnected  bool
 	wg            sync.WaitGroup
 	open          map[*conn]struct{}
-	unidentified  []*conn                   // inbound connections before their hello, oldest first
-	peerAddrs     map[datadir.NodeID]string // advertised addresses
+	unidentified  []*conn // inbound connections before their hello, oldest first
+	peerAddrs     map[datadir.NodeID]peerAddress
 	clients       map[string]*Client
 	sessions      map[*serverSession]struct{}
 	isDismissing  bool
@@ -98,7 +100,7 @@ var errClosed = fmt.Errorf("rpc: %w", clusterparts.ErrClosed)
 func Listen(cfg Config) (*Endpoint, error) {
 	e := &Endpoint{
 		cfg: cfg, stop: make(chan struct{}), open: map[*conn]struct{}{},
-		peerAddrs: map[datadir.NodeID]string{}, clients: map[string]*Client{},
+		peerAddrs: map[datadir.NodeID]peerAddress{}, clients: map[string]*Client{},
 		warnedAt: map[string]time.Time{}, backoffs: map[string]dialBackoff{}, traffic: map[string]*Traffic{},
 		failures: map[string]connFailure{}, seeds: map[string]*resolvedSeed{}, sessions: map[*serverSession]struct{}{},
 		twins: map[datadir.NodeID]time.Time{},
@@ -190,14 +192,20 @@ func (e *Endpoint) Connections() int {
 	return max(len(e.open)-len(e.sessions), 0) // a session outlasts its connection for a moment
 }
 
+// peerAddress is the address that a node advertises, and when that was last heard.
+type peerAddress struct {
+	addr    string
+	heardAt time.Time
+}
+
 // SetPeerAddress records the address that a node advertises.
 func (e *Endpoint) SetPeerAddress(id datadir.NodeID, addr string) {
 	if addr == "" || !id.Valid() {
 		return
 	}
 	e.mu.Lock()
-	if len(e.peerAddrs) < maxPeerAddrs || e.peerAddrs[id] != "" {
-		e.peerAddrs[id] = addr
+	if len(e.peerAddrs) < maxPeerAddrs || e.peerAddrs[id].addr != "" {
+		e.peerAddrs[id] = peerAddress{addr, time.Now()}
 	}
 	e.mu.Unlock()
 }
@@ -206,7 +214,30 @@ func (e *Endpoint) SetPeerAddress(id datadir.NodeID, addr string) {
 func (e *Endpoint) PeerAddress(id datadir.NodeID) string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.peerAddrs[id]
+	return e.peerAddrs[id].addr
+}
+
+// ReleaseDeparted drops the addresses, counters and failures of the nodes that are not members and have not been heard
+// since a time. A node that is about to join keeps calling.
+func (e *Endpoint) ReleaseDeparted(members []datadir.NodeID, heardSince time.Time) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	names := map[string]bool{}
+	for _, id := range members {
+		names[id.Name()] = true
+	}
+	for id, a := range e.peerAddrs {
+		if a.heardAt.Before(heardSince) && !slices.Contains(members, id) {
+			delete(e.peerAddrs, id)
+		} else {
+			names[id.Name()] = true
+		}
+	}
+
+	maps.DeleteFunc(e.traffic, func(name string, _ *Traffic) bool { return !names[name] })
+	maps.DeleteFunc(e.failures, func(_ string, f connFailure) bool { return f.at.Before(heardSince) })
+	maps.DeleteFunc(e.backoffs, func(_ string, b dialBackoff) bool { return b.until.Before(heardSince) })
 }
 
 // conn is a connection that the Endpoint tracks until it is closed.

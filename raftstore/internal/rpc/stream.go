@@ -72,8 +72,3 @@ func (t *StreamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Co
 	}
 	return c, nil
 }
-
-// ServerAddr makes Raft's transport dial IDs, whatever address a configuration has.
-func (t *StreamLayer) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	return raft.ServerAddress(id), nil
-}

@@ -20,7 +20,7 @@ import (
 type distantCluster struct {
 	t         *testing.T
 	network   *memnet.Net
-	roundTrip time.Duration // between two sites
+	roundTrip time.Duration // between two sites, at most
 	configure func(*raftstore.Config)
 	stores    []*raftstore.Store
 }
@@ -30,10 +30,12 @@ func newDistantCluster(t *testing.T, sites string, roundTrip time.Duration) *dis
 	network := memnet.New(memnet.Config{Link: memnet.Link{Latency: 50 * time.Microsecond}})
 	t.Cleanup(func() { network.Close() })
 
+	jitter := roundTrip / 100
+	far := memnet.Link{Latency: roundTrip/2 - jitter, Jitter: jitter}
 	for i := range sites {
 		for j := range sites {
 			if sites[i] != sites[j] {
-				network.SetLink(replicaName(i), replicaName(j), memnet.Link{Latency: roundTrip / 2})
+				network.SetLink(replicaName(i), replicaName(j), far)
 			}
 		}
 	}

@@ -70,6 +70,8 @@ func (t *Transport) runCommitSender(p *followerProgress) {
 	for {
 		select {
 		case <-p.wake:
+		case <-p.dropped:
+			return
 		case <-t.cfg.Stop:
 			return
 		}
@@ -91,20 +93,11 @@ func (t *Transport) runCommitSender(p *followerProgress) {
 	}
 }
 
-// pushSuffix follows a node's ID in the address for pushes. Raft pools connections by address, so pushes get their own.
-// A push that took the connection of replication would make the next entry wait for a new one.
-const pushSuffix = "/push"
-
 // sendPush reports whether the follower has accepted q.
 func (t *Transport) sendPush(id raft.ServerID, q *raft.AppendEntriesRequest) bool {
-	to := id + pushSuffix
-
 	var r raft.AppendEntriesResponse
-	err := t.NetworkTransport.AppendEntries(to, raft.ServerAddress(to), q, &r)
-	if err != nil { // no heartbeat has used this connection, so it may have broken long ago
-		err = t.NetworkTransport.AppendEntries(to, raft.ServerAddress(to), q, &r)
-	}
-
+	pool := t.conns.forPushes(id)
+	err := retryOnNewConn(pool, func() error { return pool.AppendEntries(id, "", q, &r) })
 	return err == nil && r.Success
 }
 

@@ -2,13 +2,11 @@ package transport
 
 import (
 	"net"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
-	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
 const (
@@ -21,22 +19,16 @@ func timeForBytes(n int64, timeout time.Duration) time.Duration {
 	return time.Duration(n/bytesPerTimeout) * timeout
 }
 
-// sizedStream dials connections whose deadlines follow the size of a request. Raft gives a batch of many megabytes the
+// dialSized dials a connection whose deadlines follow the size of a request. Raft gives a batch of many megabytes the
 // time of a heartbeat, and on a slow link would send it again for ever.
-type sizedStream struct {
-	raft.StreamLayer
-	endpoint *rpc.Endpoint
-}
-
-func (s sizedStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	id := strings.TrimSuffix(string(to), pushSuffix)
-	c, err := s.StreamLayer.Dial(raft.ServerAddress(id), timeout)
+func (t *Transport) dialSized(id datadir.NodeID) (net.Conn, error) {
+	c, err := t.cfg.RPC.RaftStreamLayer().Dial(raft.ServerAddress(id), t.cfg.RPCTimeout)
 	if err != nil {
 		return nil, err
 	}
 
-	slack := func() time.Duration { return LossRoundTrips * s.endpoint.SlowRoundTrip(datadir.NodeID(id)) }
-	return &sizedConn{Conn: c, timeout: timeout, slack: slack}, nil
+	slack := func() time.Duration { return LossRoundTrips * t.cfg.RPC.SlowRoundTrip(id) }
+	return &sizedConn{Conn: c, timeout: t.cfg.RPCTimeout, slack: slack}, nil
 }
 
 // sizedConn carries one request at a time, which begins with SetDeadline.

@@ -50,9 +50,10 @@ func (t *Transport) RequestVote(
 	}
 
 	// A vote takes three syncs. Raft grants the same request again without any.
+	pool := t.conns.forRequests(id)
 	for {
 		began := time.Now()
-		err := t.NetworkTransport.RequestVote(id, to, q, r)
+		err := retryOnNewConn(pool, func() error { return pool.RequestVote(id, to, q, r) })
 
 		hasTimedOut := err != nil && time.Since(began) >= t.cfg.RPCTimeout
 		if !hasTimedOut || !t.isCandidateInTerm(q.Term) {

@@ -16,7 +16,7 @@ func TestVoteAfterHeartbeats(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	tr := &Transport{NetworkTransport: network}
+	tr := &Transport{NetworkTransport: network, conns: unreachablePools()}
 	cfg, store := raft.DefaultConfig(), raft.NewInmemStore()
 	cfg.LocalID, cfg.LogOutput = "a", io.Discard
 

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -27,8 +28,9 @@ type progressTracker struct {
 
 // followerProgress is what the leader knows about one follower.
 type followerProgress struct {
-	ID   datadir.NodeID
-	wake chan struct{} // wakes its runCommitSender
+	ID      datadir.NodeID
+	wake    chan struct{} // wakes its runCommitSender
+	dropped chan struct{} // closed when the tracker drops this record
 
 	matchIndex  uint64    // the follower has the log up to here
 	knownCommit uint64    // the highest commit index that it was sent
@@ -66,13 +68,28 @@ func (a *progressTracker) progressLocked(id datadir.NodeID, term uint64) *follow
 func (a *progressTracker) peerLocked(id datadir.NodeID) *followerProgress {
 	p := a.peers[id]
 	if p == nil {
-		p = &followerProgress{ID: id, wake: make(chan struct{}, 1), batchBytes: firstBatchBytes}
+		p = &followerProgress{
+			ID: id, wake: make(chan struct{}, 1), dropped: make(chan struct{}), batchBytes: firstBatchBytes,
+		}
 		if a.peers == nil {
 			a.peers = map[datadir.NodeID]*followerProgress{}
 		}
 		a.peers[id] = p
 	}
 	return p
+}
+
+// dropExcept drops the records of all other peers.
+func (a *progressTracker) dropExcept(members []datadir.NodeID) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	for id, p := range a.peers {
+		if !slices.Contains(members, id) {
+			close(p.dropped)
+			delete(a.peers, id)
+		}
+	}
 }
 
 // withPeer calls f with a peer's record, under the lock.

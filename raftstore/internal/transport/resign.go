@@ -32,7 +32,7 @@ func (t *Transport) TimeoutNow(
 	id raft.ServerID, to raft.ServerAddress, q *raft.TimeoutNowRequest, r *raft.TimeoutNowResponse,
 ) error {
 	term, _ := t.cfg.Node.LastEntry()
-	err := t.NetworkTransport.TimeoutNow(id, to, q, r)
+	err := t.conns.forRequests(id).TimeoutNow(id, to, q, r)
 	if err == nil {
 		t.lastTransfer.Store(transfer{term, time.Now()})
 	}
@@ -56,7 +56,9 @@ func (t *Transport) RequestPreVote(
 	if t.AwaitsSuccessor(q.LastLogTerm) {
 		return errResigned
 	}
-	return t.NetworkTransport.RequestPreVote(id, to, q, r)
+
+	pool := t.conns.forRequests(id)
+	return retryOnNewConn(pool, func() error { return pool.RequestPreVote(id, to, q, r) })
 }
 
 // HasResigned reports whether this node has given up leading in term. Raft does not learn of it while the disk hangs.
@@ -90,15 +92,25 @@ func (t *Transport) hasHealthyMajority(since time.Time) bool {
 
 // trackRequest calls send, and records for hasHealthyMajority how the follower did.
 func (t *Transport) trackRequest(id datadir.NodeID, needsDisk bool, send func() error) error {
-	if needsDisk {
-		t.progress.withPeer(id, func(p *followerProgress) { p.writing++ })
-		defer t.progress.withPeer(id, func(p *followerProgress) { p.writing-- })
-	}
+	// The record may be dropped meanwhile, and a new one must not count the end of this request.
+	var peer *followerProgress
+	t.progress.withPeer(id, func(p *followerProgress) {
+		peer = p
+		if needsDisk {
+			p.writing++
+		}
+	})
 
 	start := time.Now()
 	err := send()
+
+	t.progress.mu.Lock()
+	defer t.progress.mu.Unlock()
+	if needsDisk {
+		peer.writing--
+	}
 	if err != nil || time.Since(start) > t.cfg.RPCTimeout {
-		t.progress.withPeer(id, func(p *followerProgress) { p.troubleAt = time.Now() })
+		peer.troubleAt = time.Now()
 	}
 
 	return err

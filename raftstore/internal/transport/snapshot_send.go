@@ -52,10 +52,11 @@ func (t *Transport) streamSnapshot(
 	}
 
 	ctx, finish := context.WithCancel(context.Background())
+	defer finish()
+
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: singleStream{conn, ctx.Done(), finish}, Logger: t.cfg.Logger,
+		Stream: outboundStream(func() (net.Conn, error) { return conn, nil }), Logger: t.cfg.Logger,
 	})
-	defer func() { _ = network.Close() }()
 
 	t.cfg.Go(func() {
 		t.awaitSnapshotStall(ctx, id, q, data)
@@ -136,25 +137,4 @@ type progressReader struct {
 func (r *progressReader) Read(b []byte) (int, error) {
 	r.advanced.Store(true)
 	return r.Reader.Read(b)
-}
-
-// singleStream is a stream layer with one outbound connection and no inbound ones.
-type singleStream struct {
-	conn   net.Conn
-	closed <-chan struct{}
-	finish func() // closes closed
-}
-
-func (s singleStream) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) { return s.conn, nil }
-
-func (s singleStream) Addr() net.Addr { return s.conn.LocalAddr() }
-
-func (s singleStream) Accept() (net.Conn, error) {
-	<-s.closed
-	return nil, net.ErrClosed
-}
-
-func (s singleStream) Close() error {
-	s.finish()
-	return nil
 }

@@ -51,7 +51,9 @@ func (t *Transport) connectTo(ids []datadir.NodeID, needed int) {
 		t.cfg.Go(func() {
 			q := &raft.AppendEntriesRequest{RPCHeader: header} // of term 0, so it has no effect
 			var r raft.AppendEntriesResponse
-			if t.NetworkTransport.AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, &r) == nil {
+			to := raft.ServerID(id)
+			pool := t.conns.forRequests(to)
+			if retryOnNewConn(pool, func() error { return pool.AppendEntries(to, "", q, &r) }) == nil {
 				connected <- struct{}{}
 			}
 		})

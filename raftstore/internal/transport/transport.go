@@ -55,12 +55,14 @@ type Config struct {
 
 // Transport is raft.NetworkTransport with the changes that DESIGN.md lists.
 type Transport struct {
-	*raft.NetworkTransport
+	*raft.NetworkTransport // receives; conns sends
+
 	cfg  Config
 	raft atomic.Pointer[raft.Raft] // nil until Attach
 
 	heartbeatMu sync.RWMutex // held for reading while a heartbeat is handled
 
+	conns            connPools
 	progress         progressTracker
 	followerAdvanced chan struct{} // wakes RunCommitPush
 
@@ -75,23 +77,27 @@ type Transport struct {
 
 // New returns a transport over the connections of cfg.RPC.
 func New(cfg Config) *Transport {
-	stream := cfg.RPC.RaftStreamLayer()
-
 	// A leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if the goroutine that reads the
 	// responses has ended. Entries are large, so a second request in flight would gain nothing measurable.
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:                sizedStream{stream, cfg.RPC},
-		ServerAddressProvider: stream,
-		MaxPool:               3,
-		Timeout:               cfg.RPCTimeout,
-		Logger:                cfg.Logger,
-		MaxRPCsInFlight:       1, // disables pipelines
+		Stream:          cfg.RPC.RaftStreamLayer(),
+		Logger:          cfg.Logger,
+		MaxRPCsInFlight: 1, // disables pipelines
 	})
 
-	return &Transport{
+	t := &Transport{
 		NetworkTransport: network, cfg: cfg,
 		followerAdvanced: make(chan struct{}, 1), snapshotTurn: make(chan struct{}, 1), inbound: make(chan raft.RPC),
 	}
+	t.conns = connPools{dial: t.dialSized, timeout: cfg.RPCTimeout, logger: cfg.Logger}
+	return t
+}
+
+// ReleaseDeparted drops the connections, goroutines and records of all peers but these. Call it periodically: Raft
+// sends to a peer for a while after its removal.
+func (t *Transport) ReleaseDeparted(members []datadir.NodeID) {
+	t.conns.releaseExcept(members)
+	t.progress.dropExcept(members)
 }
 
 // Attach is called once r has started. Until then heartbeats are ignored.
@@ -161,7 +167,7 @@ func (t *Transport) sendAndCount(
 	id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool,
 ) error {
 	start := time.Now()
-	err := t.NetworkTransport.AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, r)
+	err := t.conns.forRequests(raft.ServerID(id)).AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, r)
 	if err != nil {
 		t.cfg.RPC.TrafficWith(id).Failures.Add(1)
 	} else if heartbeat {
