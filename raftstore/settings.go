@@ -1,9 +1,11 @@
 package raftstore
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 )
@@ -22,7 +24,7 @@ type settingsReplicator struct {
 	queue   *proposals.Queue
 	recheck wakeup // wakes the loop that calls replicateSettings
 
-	wantsExpiry atomic.Bool // a call waits for mvcc.ExpiryVersion
+	skipsSilentIn atomic.Uint64 // the term in which beginUpgrade has stopped waiting for members that are down
 
 	// Used only by replicateSettings.
 	lastHashCheck time.Time
@@ -64,17 +66,26 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 	}
 }
 
-// commonVersion returns the highest version of log entries that all members are known to support, and that is
-// wanted.
+// commonVersion returns the highest version of log entries that all members are known to support.
 func (r *settingsReplicator) commonVersion() uint16 {
-	common := r.node.maxEntryVersion
-	if others := r.node.OtherMembers(); len(others) > 0 {
+	common, others := r.node.maxEntryVersion, r.node.OtherMembers()
+	if term, isLeader := r.node.ReadyTerm(); isLeader && term == r.skipsSilentIn.Load() && r.lacksBaseline() {
+		common, others = min(common, baselineEntryVersion), slices.DeleteFunc(others, r.isSilent)
+	}
+
+	if len(others) > 0 {
 		common = min(common, r.node.peerTable.CommonEntryVersion(others))
 	}
-	if !r.wantsExpiry.Load() {
-		common = min(common, mvcc.ExpiryVersion-1)
-	}
 	return common
+}
+
+func (r *settingsReplicator) lacksBaseline() bool {
+	return r.node.fsm.View().Version < baselineEntryVersion
+}
+
+// isSilent reports whether this node has no status of a member.
+func (r *settingsReplicator) isSilent(id datadir.NodeID) bool {
+	return r.node.peerTable.StatusOf(id).MaxEntryVersion == 0
 }
 
 func (r *settingsReplicator) logRaise(version uint16) {

@@ -301,7 +301,7 @@ func TestOlderVersion(t *testing.T) {
 		c.Ready()
 
 		c.Until("the new version, and what came with it", func() bool {
-			return versions(mvcc.TicketVersion) && c.Node("n2").Stats().Quota == 1<<30
+			return versions(mvcc.EntryVersion) && c.Node("n2").Stats().Quota == 1<<30
 		})
 
 		c.Stop("n2")

@@ -11,8 +11,11 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// A cluster switches to mvcc.ExpiryVersion only for its first TTL or add, so that it can be downgraded until then.
-// compat: v0.5.0
+// A cluster switches to the newest version of log entries once the leader has heard that all members support it. This
+// file is for a TTL or an add that comes before that, as it can on the data of an earlier release.
+
+// baselineEntryVersion is supported by every release that may run beside this one.
+const baselineEntryVersion = mvcc.ExpiryVersion
 
 // upgradeBlocker is a member that keeps the cluster from switching.
 type upgradeBlocker struct {
@@ -40,6 +43,7 @@ func (r *settingsReplicator) requireExpiryVersion(ctx context.Context) error {
 			return fmt.Errorf("%w: TTLs and adds need all nodes to be upgraded, and %s is not", ErrVersion, blocker.name)
 		case blocker.name == "":
 			unknownSince = time.Time{}
+		// compat: v0.7.0. Only a leader of that release names a member whose version it does not know.
 		case unknownSince.IsZero(): // a new leader has yet to hear from its peers
 			unknownSince = time.Now()
 		case time.Since(unknownSince) > 3*r.node.rpcTimeout():
@@ -58,9 +62,11 @@ func (r *settingsReplicator) requireExpiryVersion(ctx context.Context) error {
 }
 
 // requestUpgrade asks the leader to switch. Without a response it returns no blocker.
+//
+// compat: v0.7.0. A leader of that release switches only when it is asked, and its followers ask in the same way.
 func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker {
-	if _, isLeader := r.node.ReadyTerm(); isLeader {
-		return r.beginUpgrade()
+	if term, isLeader := r.node.ReadyTerm(); isLeader {
+		return r.beginUpgrade(term)
 	}
 
 	leader, _ := r.node.Leader()
@@ -76,16 +82,17 @@ func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker 
 }
 
 func (r *settingsReplicator) handleUpgrade(reply rpc.ReplyFunc) {
-	if _, isLeader := r.node.ReadyTerm(); !isLeader {
+	term, isLeader := r.node.ReadyTerm()
+	if !isLeader {
 		reply(rpc.NotLeader, nil)
 		return
 	}
 
-	reply(rpc.OK, r.beginUpgrade().encode())
+	reply(rpc.OK, r.beginUpgrade(term).encode())
 }
 
-// beginUpgrade runs on the leader, and starts the switch unless it returns a blocker.
-func (r *settingsReplicator) beginUpgrade() upgradeBlocker {
+// beginUpgrade runs on the leader of term, and starts the switch unless it returns a blocker.
+func (r *settingsReplicator) beginUpgrade(term uint64) upgradeBlocker {
 	n := r.node
 	if n.fsm.View().Version >= mvcc.ExpiryVersion {
 		return upgradeBlocker{}
@@ -95,12 +102,19 @@ func (r *settingsReplicator) beginUpgrade() upgradeBlocker {
 	}
 
 	for _, id := range n.OtherMembers() {
-		if version := n.peerTable.StatusOf(id).MaxEntryVersion; version < mvcc.ExpiryVersion {
-			return upgradeBlocker{name: id.Name(), isOld: version != 0}
+		if version := n.peerTable.StatusOf(id).MaxEntryVersion; version != 0 && version < mvcc.ExpiryVersion {
+			return upgradeBlocker{name: id.Name(), isOld: true}
 		}
 	}
 
-	r.wantsExpiry.Store(true)
+	// A member that is down must not keep a quorum from writing, and it supports baselineEntryVersion unless its
+	// release is unsupported. The wait only lets such a release object while it runs. One that returns after the switch
+	// stops with ErrVersion, and keeps its data.
+	electedAt, _ := n.electedAt.Load().(time.Time)
+	if time.Since(electedAt) >= n.rpcTimeout()+n.linkSlack(n.Voters()...) {
+		r.skipsSilentIn.Store(term)
+	}
+
 	r.recheck.wakeLoop()
 	return upgradeBlocker{}
 }

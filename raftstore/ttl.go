@@ -24,8 +24,7 @@ import (
 // may wait for seconds, and a plain put continues its [KV.Version]. Until then, an Update that writes nothing may find
 // such a key, if it runs in a client whose own clock is behind.
 //
-// Writes with TTL, KeepTTL or NoTTL fail with ErrVersion until all nodes are known to support them. A restart forgets
-// that knowledge, so the first such write may need all nodes to be up.
+// Writes with TTL, KeepTTL or NoTTL fail with ErrVersion while a node runs that does not support them.
 func TTL(d time.Duration) WriteOption { return ttlOption(d) }
 
 type ttlOption time.Duration

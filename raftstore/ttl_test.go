@@ -335,13 +335,66 @@ func TestTTLsWaitForAllNodesToBeUpgraded(t *testing.T) {
 		old = ""
 		c.Restart("n2")
 		time.Sleep(10 * time.Second)
-		if got := raftstore.EntryVersion(c.Leader()); got != mvcc.TicketVersion {
+		if got := raftstore.EntryVersion(c.Leader()); got != mvcc.EntryVersion {
 			t.Errorf("the version is %d before the first TTL", got)
 		}
 
 		c.Kill(c.Leader().Stats().Name)
 		mustPut(t, ctx, c.Any(), "k", "v", raftstore.TTL(time.Hour))
 	})
+}
+
+func TestNewClusterHasTheNewestVersionOnceReady(t *testing.T) {
+	for _, voters := range []int{1, 3, 5} {
+		inVirtualTime(t, func(t *testing.T, _ context.Context) {
+			for _, s := range raftstoretest.New(t, voters).Stores() {
+				if got := raftstore.EntryVersion(s); got != mvcc.EntryVersion {
+					t.Errorf("one of %d voters has version %d", voters, got)
+				}
+			}
+		})
+	}
+}
+
+// The others have restarted since the member went down, so nobody knows its version.
+func TestFirstTTLAndAddNeedOnlyAQuorum(t *testing.T) {
+	var supported uint16
+	raftstore.LimitEntryVersion(t, func(string) uint16 { return supported })
+
+	for _, ofData := range []uint16{mvcc.FirstVersion, mvcc.TicketVersion, mvcc.EntryVersion} {
+		for _, isLearner := range []bool{false, true} {
+			supported = ofData
+			inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+				c := raftstoretest.New(t, 3)
+				down := "n2"
+				if isLearner {
+					down = c.Add(func(cfg *raftstore.Config) { cfg.Learner = true })
+					c.Ready()
+				}
+
+				names := c.Names()
+				for _, name := range names {
+					c.Stop(name)
+				}
+				supported = mvcc.EntryVersion
+				for _, name := range names {
+					if name != down {
+						c.Restart(name)
+					}
+				}
+
+				mustPut(t, ctx, c.Follower(), "code", "v", raftstore.TTL(time.Hour))
+				if _, err := c.Leader().Add(ctx, "visits", 1); err != nil {
+					t.Errorf("on data of version %d: %v", ofData, err)
+				}
+
+				c.Restart(down)
+				if _, err := c.Node(down).Get(ctx, "visits"); err != nil {
+					t.Errorf("the member that was down: %v", err)
+				}
+			})
+		}
+	}
 }
 
 func TestInvalidTTLsAreRejected(t *testing.T) {
@@ -370,7 +423,7 @@ func TestInvalidTTLsAreRejected(t *testing.T) {
 			}
 		}
 
-		if s.Revision() != 1 || raftstore.EntryVersion(s) != mvcc.TicketVersion {
+		if s.Revision() != 1 {
 			t.Error("an invalid call has changed the store")
 		}
 	})

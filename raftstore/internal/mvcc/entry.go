@@ -31,7 +31,7 @@ const (
 	FirstVersion    = 1
 	SettingsVersion = 2             // adds Configure and HashCheck
 	TicketVersion   = 3             // adds Once and Advance, and groups of more than 4 MiB
-	ExpiryVersion   = 4             // adds expiries, ExpireKeys and AddKey; a cluster switches at their first use
+	ExpiryVersion   = 4             // adds expiries, ExpireKeys and AddKey
 	EntryVersion    = ExpiryVersion // the highest supported
 )
 

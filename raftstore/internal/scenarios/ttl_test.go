@@ -233,7 +233,7 @@ func TestFirstTTLWhileANodeIsDown(t *testing.T) {
 				c.Stop("n1")
 				c.Restart("n0")
 				c.Restart("n1")
-				if _, err := c.Follower().Add(c.ctx, "k", 1); !errors.Is(err, raftstore.ErrVersion) {
+				if _, err := c.Follower().Add(c.ctx, "k", 1); err != nil {
 					c.t.Errorf("Add: %v", err)
 				}
 			}

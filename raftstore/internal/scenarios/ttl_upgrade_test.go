@@ -206,38 +206,29 @@ func TestUpgradeToTTLs(t *testing.T) {
 	}
 }
 
-func TestDowngradeUntilTheFirstTTL(t *testing.T) {
+func TestReleaseWithoutTTLsRejectsTheData(t *testing.T) {
 	m := newMixedSite(t)
 	cfg := raftstore.Config{Name: "n0", Dir: t.TempDir(), BootstrapExpect: 1, SnapshotBytes: 4 << 10}
 
-	for _, hasSwitched := range []bool{false, true} {
-		s := m.openCurrent(cfg)
-		for s.Stats().Snapshots == 0 {
-			_, err := s.Put(m.ctx, "k", make([]byte, 1<<10))
-			mustSucceed(t, err)
-		}
-		_, err := s.Put(m.ctx, "k", nil, raftstore.If(raftstore.Exists("k")))
+	s := m.openCurrent(cfg)
+	m.wantNewCalls(s, nil)
+	for s.Stats().Snapshots == 0 {
+		_, err := s.Put(m.ctx, "k", make([]byte, 1<<10))
 		mustSucceed(t, err)
-
-		want := m.hashOf(s)
-		if hasSwitched {
-			m.wantNewCalls(s, nil)
-			want = "ErrVersion"
-		}
-
-		var backup bytes.Buffer
-		_, err = s.Backup(m.ctx, &backup)
-		mustSucceed(t, err)
-		path := filepath.Join(t.TempDir(), "backup")
-		mustSucceed(t, os.WriteFile(path, backup.Bytes(), 0o600))
-		mustSucceed(t, s.Close())
-
-		m.wantLastResult(cfg, want, "open", "hash")
-		m.wantLastResult(raftstore.Config{Name: "n0", Dir: t.TempDir()}, want, "restore "+path, "open", "hash")
 	}
 
+	var backup bytes.Buffer
+	_, err := s.Backup(m.ctx, &backup)
+	mustSucceed(t, err)
+	path := filepath.Join(t.TempDir(), "backup")
+	mustSucceed(t, os.WriteFile(path, backup.Bytes(), 0o600))
+	mustSucceed(t, s.Close())
+
+	m.wantLastResult(cfg, "ErrVersion", "open", "hash")
+	m.wantLastResult(raftstore.Config{Name: "n0", Dir: t.TempDir()}, "ErrVersion", "restore "+path, "open", "hash")
+
 	// The attempt has done the directory no harm.
-	_, err := m.openCurrent(cfg).Get(m.ctx, "new")
+	_, err = m.openCurrent(cfg).Get(m.ctx, "new")
 	mustSucceed(t, err)
 }
 
