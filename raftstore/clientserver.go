@@ -17,6 +17,12 @@ import (
 type clientServer struct {
 	store *Store
 	guest *Guest // nil for the clients that come to the store's port
+
+	results resultLimiter // a guest has its own, so that it cannot hold up others by reading slowly
+}
+
+func newClientServer(s *Store, guest *Guest) *clientServer {
+	return &clientServer{store: s, guest: guest, results: newResultLimiter()}
 }
 
 func (s *clientServer) admitClient(names []string) error {
@@ -35,6 +41,7 @@ func (s *clientServer) admitClient(names []string) error {
 type clientCall struct {
 	*rpc.ServerCall
 	store        *Store
+	results      resultLimiter
 	args, reply  wire
 	ticket       mvcc.Ticket // of callOnce
 	isClientGone bool
@@ -44,7 +51,7 @@ type clientCall struct {
 }
 
 func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) []byte {
-	c := &clientCall{ServerCall: request, store: s.store, args: *readWire(request.Body)}
+	c := &clientCall{ServerCall: request, store: s.store, results: s.results, args: *readWire(request.Body)}
 	if s.guest != nil {
 		c.guest, c.checkGuest = s.guest, func(t *Txn) error { return c.authorizeGuest(ctx, t) }
 	}
@@ -393,6 +400,12 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 	if err := c.authorizeTxn(&t); err != nil {
 		return err
 	}
+
+	slots, err := c.results.acquire(ctx, c.store.node.fsm.View(), &t)
+	if err != nil {
+		return err
+	}
+	defer c.results.release(slots)
 
 	if c.Kind == callTxn {
 		c.store.yieldTxnToStarved(ctx, &t)

@@ -129,6 +129,11 @@
 //	key                     1 to 4,096 bytes
 //	encoded transaction     1 MiB, so a value is slightly less; up to 16 MiB with Store.RaiseTxnLimit; ErrTooLarge
 //	transaction size        4,096 conditions and operations, including nested ones; 8 levels of nesting
+//	transaction's ranges    if there are more than 32: together 10 million keys, or 32 times the store's keys if
+//	                        that is more; ErrTooLarge. Conditions and both branches count, whatever their Limit, and
+//	                        so do reads with Op.At. Sorting a key, or comparing a long value, counts as several keys
+//	transaction's result    beside its largest read, 128 MiB, or Stats.Size if that is more, with 128 bytes for each
+//	                        key; ErrResultTooLarge, which comes after the writes
 //	operations in flight    per node, two or three batches of 256 KiB or of one larger operation;
 //	                        further calls block, and canceled calls are freed
 //	leader's queue          256 batches; further batches are retried after a pause

@@ -38,8 +38,12 @@ var (
 	ErrNotNumber = errors.New("raftstore: the value is not a number")
 	// ErrOverflow means that the result of an add does not fit an int64. Nothing was written.
 	ErrOverflow = errors.New("raftstore: the counter would overflow")
-	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or the limit that [Store.RaiseTxnLimit] allows.
+	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or the limit that [Store.RaiseTxnLimit] allows, or
+	// that a transaction reads too much. Nothing was written.
 	ErrTooLarge = errors.New("raftstore: too large")
+	// ErrResultTooLarge means that a transaction has run, and that its result exceeds the limit in the package comment.
+	// If the transaction has written anything, the error also matches ErrUnknownOutcome, and otherwise ErrTooLarge.
+	ErrResultTooLarge = errors.New("raftstore: the transaction's result exceeds its limit")
 	// ErrQuota means that a put or a new lease was rejected because the store exceeds [Config.Quota]. Deletions still
 	// work, and free space.
 	ErrQuota = errors.New("raftstore: over quota")

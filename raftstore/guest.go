@@ -72,7 +72,7 @@ func (s *Store) ServeGuest(ctx context.Context, c net.Conn, g Guest) error {
 		return err
 	}
 
-	err = s.node.rpc.ServeGuest(ctx, c, (&clientServer{store: s, guest: &g}).serveCall)
+	err = s.node.rpc.ServeGuest(ctx, c, newClientServer(s, &g).serveCall)
 	return cmp.Or(ctx.Err(), s.life.errIfStopping(), err)
 }
 

@@ -24,6 +24,7 @@ type proposer struct {
 
 	queue       *proposals.Queue // this node's calls
 	raisedLimit atomic.Int64     // by Store.RaiseTxnLimit
+	results     resultLimiter    // of Store.Txn; clients have their own
 	pauseNext   atomic.Bool      // runSendLoop pauses before its next attempt
 
 	groups       chan []byte // on the leader: waiting for the next log entry
@@ -33,7 +34,9 @@ type proposer struct {
 }
 
 func newProposer(n *raftNode) *proposer {
-	return &proposer{node: n, life: n.life, queue: proposals.NewQueue(), groups: make(chan []byte, 256)}
+	return &proposer{
+		node: n, life: n.life, queue: proposals.NewQueue(), results: newResultLimiter(), groups: make(chan []byte, 256),
+	}
 }
 
 // proposeAndWait submits an operation and returns its outcome. If ctx ends first, the error tells whether the operation
@@ -61,6 +64,13 @@ func checkSize(size, limit int) error {
 
 // proposeOnce is proposeAndWait for an operation that may have a client's ticket.
 func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byte) (mvcc.Outcome, error) {
+	return p.proposeKeeping(ctx, ticket, op, 0)
+}
+
+// proposeKeeping is proposeOnce for an operation that writes keptBytes of stored values again.
+func (p *proposer) proposeKeeping(
+	ctx context.Context, ticket mvcc.Ticket, op []byte, keptBytes int64,
+) (mvcc.Outcome, error) {
 	if err := ctx.Err(); err != nil {
 		return mvcc.Outcome{}, notStartedError{err}
 	}
@@ -73,6 +83,7 @@ func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byt
 	}
 
 	c := proposals.NewCall(op)
+	c.CountKept(keptBytes)
 	if err := p.queue.AddAwaited(c); err != nil {
 		return mvcc.Outcome{}, err
 	}

@@ -262,6 +262,9 @@ func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bo
 		if e.Conds[i].Field == mvcc.Unchanged {
 			return false, argumentError("Holds", "conds", "has a condition that Update has made for itself")
 		}
+		if err := ctx.Err(); err != nil { // each condition may cover the whole store
+			return false, err
+		}
 		holds = v.Holds(&e.Conds[i], at)
 	}
 

@@ -55,6 +55,9 @@ func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
 	w := remoteWrite{remote: r, request: request, reply: readWire(nil)}
 	err := r.repeatCall(ctx, changesStore, func(s *rpc.Session) error { return w.send(ctx, s) })
 	r.tickets.retire(w.ticket)
+	if w.isInDoubt && errors.Is(err, ErrTooLarge) { // not wrapped: it would say that nothing was written
+		return w.reply, fmt.Errorf("%w: when it was sent again: %s", ErrUnknownOutcome, err.Error())
+	}
 	if w.isInDoubt && !errors.Is(err, ErrUnknownOutcome) { // err is only about the last copy
 		err = wrapErrors(ErrUnknownOutcome, cmp.Or(r.life.errIfStopping(), ctx.Err(), err))
 	}
@@ -106,6 +109,7 @@ func isOutcome(err error) bool {
 	isStatus := func(status error) bool { return errors.Is(err, status) }
 	statuses := []error{
 		ErrConflict, ErrNoLease, ErrLeaseTaken, ErrNotFound, ErrQuota, ErrFuture, ErrNotNumber, ErrOverflow,
+		ErrResultTooLarge,
 	}
 	return slices.ContainsFunc(statuses, isStatus) || errors.As(err, new(*CompactedError))
 }

@@ -85,7 +85,7 @@ func (s *Store) assembleParts() error {
 		return err
 	}
 
-	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed, &clientServer{store: s}); err != nil {
+	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed, newClientServer(s, nil)); err != nil {
 		return err
 	}
 

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"slices"
 	"strconv"
 
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -204,6 +205,7 @@ func (t *Txn) convertResult(r *mvcc.Result) TxnResult {
 	for i := range r.Ops {
 		o, from, to := &ops[i], &r.Ops[i], &out.Results[i]
 		to.Count, to.More = from.Count, from.More
+		to.KVs = slices.Grow(to.KVs, len(from.Read))
 		for _, v := range from.Read {
 			to.KVs = append(to.KVs, copyKeyValue(v, o.isKeysOnly()))
 		}

@@ -200,8 +200,17 @@ func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (wri
 // ErrTooLarge and ErrQuota. If ctx ends first, its error is joined with ErrUnknownOutcome if the transaction may still
 // be applied, and with ErrNoLeader if not. If the store stops first, the error is the reason, joined with
 // ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
+//
+// The package comment has the limits on a transaction's ranges and result. A result above its limit is dropped after
+// the transaction has run: see [ErrResultTooLarge].
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	s.yieldTxnToStarved(ctx, &t)
+
+	slots, err := s.writes.results.acquire(ctx, s.node.fsm.View(), &t)
+	if err != nil {
+		return TxnResult{}, err
+	}
+	defer s.writes.results.release(slots)
 
 	out, err := s.proposeTxn(ctx, mvcc.Ticket{}, &t)
 	if errors.Is(err, ErrConflict) {
@@ -227,6 +236,9 @@ func (s *Store) attemptTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn, hasC
 	if err == nil {
 		err = checkSize(t.measure().valueBytes, s.writes.opLimit())
 	}
+	if err == nil {
+		err = s.checkScans(ctx, e)
+	}
 	if err != nil {
 		return mvcc.Outcome{}, err
 	}
@@ -239,7 +251,15 @@ func (s *Store) attemptTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn, hasC
 		cutoff = 0
 	}
 
-	out, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeTxnUnlessDue(e, cutoff))
+	op, keptBytes := mvcc.EncodeTxnUnlessDue(e, cutoff), s.node.fsm.View().KeptBytes(e)
+	out, err := s.writes.proposeKeeping(ctx, ticket, op, keptBytes)
+	if out.Res == nil {
+		return out, err
+	}
+
+	if err := t.checkResultSize(out); err != nil {
+		return mvcc.Outcome{}, err
+	}
 	if out.Status == mvcc.Conflict {
 		err = &ConflictError{t.If[out.Res.FailedCond]}
 	}

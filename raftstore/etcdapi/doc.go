@@ -31,6 +31,8 @@
 //   - A key has at most 4,096 bytes. A transaction has at most 8 levels, and 4,090 comparisons and operations in all.
 //     Keys that begin with 64 bytes 0xff are reserved for the server: such keys cannot be put, and no range includes
 //     them.
+//   - Package raftstore limits the ranges and the result of a transaction. With too many keys in its ranges, a
+//     transaction is too large a request. With too large a result it is applied, and fails with ResourceExhausted.
 //   - A transaction that puts a key and may also delete it is refused, unless the puts directly follow a deletion
 //     without an end. Then a key that existed is overwritten: it keeps its revision of creation, and has no event for
 //     the deletion. etcd also overlooks other orders with such a range, and a nested transaction that deletes what an

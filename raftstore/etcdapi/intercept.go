@@ -139,6 +139,7 @@ func (s *Server) finishRequest(ctx context.Context, err error) error {
 
 // etcdErrors has the first that matches. Clients recognize etcd's errors by their text.
 var etcdErrors = []struct{ ours, theirs error }{
+	{raftstore.ErrResultTooLarge, errResponseTooLarge},
 	{raftstore.ErrUnknownOutcome, rpctypes.ErrGRPCTimeout}, // before its reasons, which would say that nothing was written
 	{context.DeadlineExceeded, rpctypes.ErrGRPCTimeout},
 	{raftstore.ErrFuture, rpctypes.ErrGRPCFutureRev},

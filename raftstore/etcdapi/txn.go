@@ -14,6 +14,9 @@ const (
 	maxKeyBytes = 4096
 	maxTxnParts = 4096
 	maxTxnDepth = 8
+
+	minResultLimit = 128 << 20 // bytes
+	keyOverhead    = 128       // what a key counts beside its bytes
 )
 
 var (
@@ -21,6 +24,10 @@ var (
 	errNestedTooDeep = status.Errorf(codes.InvalidArgument, "etcdapi: txn is nested more than %d levels deep",
 		maxTxnDepth)
 	errUnknownCompare = status.Error(codes.InvalidArgument, "etcdapi: compare has an unknown target or result")
+
+	// It has the code of a response that exceeds gRPC's limit, which also comes after the writes.
+	errResponseTooLarge = status.Error(codes.ResourceExhausted,
+		"etcdapi: the txn was applied, but its response is too large")
 )
 
 // txnConverter checks a transaction in etcd's order, so that a request with several faults gets the same error.

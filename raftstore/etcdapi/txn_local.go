@@ -50,6 +50,7 @@ func (s kvService) readAtRevision(
 		ops = t.Else
 	}
 
+	var total, largest int64
 	for _, op := range ops {
 		if op.At > now {
 			return result, raftstore.ErrFuture
@@ -58,8 +59,23 @@ func (s kvService) readAtRevision(
 		if err != nil {
 			return result, err
 		}
+
+		// The limit is that of a transaction in the log.
+		size := resultSize(page.KVs)
+		total, largest = total+size, max(largest, size)
+		if total-largest > minResultLimit && total-largest > s.store.Stats().Size {
+			return raftstore.TxnResult{}, raftstore.ErrResultTooLarge
+		}
+
 		result.Results = append(result.Results, raftstore.OpResult{KVs: page.KVs, Count: page.Count, More: page.More})
 	}
 
 	return result, nil
+}
+
+func resultSize(kvs []raftstore.KV) (size int64) {
+	for i := range kvs {
+		size += int64(keyOverhead + len(kvs[i].Key) + len(kvs[i].Value))
+	}
+	return size
 }

@@ -141,6 +141,32 @@ func appendExpanded(b, source, delta []byte) []byte {
 	return b
 }
 
+// compareExpanded compares the result of appendExpanded with b, at a cost that b bounds.
+func compareExpanded(source, delta, b []byte) int {
+	next := func() uint64 {
+		n, size := binary.Uvarint(delta)
+		delta = delta[size:]
+		return n
+	}
+
+	for len(delta) > 0 {
+		size := next()
+		own := delta[:size]
+		delta = delta[size:]
+
+		length := next()
+		from := next()
+		for _, part := range [...][]byte{own, source[from : from+length]} {
+			if order := bytes.Compare(part, b[:min(len(part), len(b))]); order != 0 {
+				return order
+			}
+			b = b[len(part):]
+		}
+	}
+
+	return bytes.Compare(nil, b)
+}
+
 // looksAlike guesses, from a few samples, whether two values of at least minSharedSize bytes have most of their bytes
 // in common. The guess is much cheaper than indexing one of the values.
 func looksAlike(a, b []byte) bool {

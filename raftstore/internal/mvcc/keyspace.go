@@ -26,11 +26,6 @@ func (r *keyspace) getAtRevision(key string, rev uint64) Version {
 
 // walkSpan calls f with each key of a span at a revision, in order, until f returns false.
 func (r keyspace) walkSpan(sp Span, rev uint64, reverse bool, f func(Version) bool) {
-	visit := func(it item) bool {
-		v := r.visibleVersion(it.ref, rev)
-		return !v.Exists() || f(v)
-	}
-
 	if key, ok := sp.SingleKey(); ok {
 		if v := r.getAtRevision(key, rev); v.Exists() {
 			f(v)
@@ -38,6 +33,15 @@ func (r keyspace) walkSpan(sp Span, rev uint64, reverse bool, f func(Version) bo
 		return
 	}
 
+	r.walkRecords(sp, reverse, func(it item) bool {
+		v := r.visibleVersion(it.ref, rev)
+		return !v.Exists() || f(v)
+	})
+}
+
+// walkRecords calls visit with the newest record of each key of a span, which may be a tombstone, until visit returns
+// false.
+func (r keyspace) walkRecords(sp Span, reverse bool, visit func(item) bool) {
 	// Ranks decide whether an item is in the span, except for items with the same rank as a bound.
 	lo, hi := keyRank(r.keys.prefix, sp.Lo), keyRank(r.keys.prefix, sp.Hi)
 	below := func(it item) bool {

@@ -3,6 +3,7 @@ package mvcc
 import (
 	"cmp"
 	"math"
+	"slices"
 	"sort"
 )
 
@@ -51,6 +52,9 @@ func (q *Query) needsFullScan() bool {
 		q.Order == Descending || q.Order == Ascending && q.By != ByKey
 }
 
+// reorders reports whether the result has another order than the walk.
+func (q *Query) reorders() bool { return q.By != ByKey || q.Order == Descending }
+
 // QueryResult is the result of a range read.
 type QueryResult struct {
 	Read  []Version
@@ -62,7 +66,7 @@ type QueryResult struct {
 // not, only the first limit+1 keys are sorted.
 func runQuery(q *Query, limit int, walk func(func(Version) bool)) (a QueryResult) {
 	most := math.MaxInt
-	if limit > 0 && limit < most && !q.needsFullScan() {
+	if limit > 0 && limit < most && (!q.needsFullScan() || !q.reorders()) {
 		most = limit + 1
 	}
 
@@ -78,13 +82,16 @@ func runQuery(q *Query, limit int, walk func(func(Version) bool)) (a QueryResult
 	if limit > 0 && len(a.Read) > limit {
 		a.Read, a.More = a.Read[:limit], true
 	}
+	if a.More && q.needsFullScan() {
+		a.Read = slices.Clone(a.Read) // or the result would hold on to the memory for the whole span
+	}
 
 	return a
 }
 
 // sortVersions is not stable, but orders ties as etcd does: it runs the same algorithm on the same input.
 func (q *Query) sortVersions(vs []Version) {
-	if q.By == ByKey && q.Order != Descending {
+	if !q.reorders() {
 		return
 	}
 	var s sort.Interface = sorter{vs, q.By}

@@ -66,7 +66,7 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 		return Outcome{Status: StaleTicket, Rev: s.rev}
 	}
 
-	out := s.applyOperation(index, term, o, true)
+	out := s.applyOperation(index, term, o, wantResult)
 	if out.Status == KeyDue {
 		return out
 	}
@@ -75,7 +75,7 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 	before := c.bytes
 	c.confirm(t.Oldest, &at)
 
-	if size := out.Res.readBytes(); size == 0 || c.bytes+size <= maxKeptReads {
+	if size := out.Res.readBytes(); !out.IsTruncated && (size == 0 || c.bytes+size <= maxKeptReads) {
 		var buf [64]byte
 		c.receipts[at].outcome = string(appendOutcome(buf[:0], out))
 	}
@@ -166,6 +166,11 @@ func decodeReceipts(d *codec.Decoder) receiptTable {
 	return t
 }
 
+// sizeInReceipt is the same on all nodes.
+func (v Version) sizeInReceipt() int {
+	return recordSize(v.keyLen(), v.valueLen())
+}
+
 // readBytes returns about what the keys and values of a result take in a receipt. r may be nil.
 func (r *Result) readBytes() (n int) {
 	if r == nil {
@@ -174,7 +179,7 @@ func (r *Result) readBytes() (n int) {
 
 	for i := range r.Ops {
 		for _, v := range r.Ops[i].Read {
-			n += recordSize(v.keyLen(), v.valueLen())
+			n += v.sizeInReceipt()
 			if n > maxKeptReads {
 				return n
 			}

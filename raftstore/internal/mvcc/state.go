@@ -135,6 +135,11 @@ type Outcome struct {
 	Rev    uint64  // the store's revision afterwards; for Compacted, the oldest readable one
 	Res    *Result // a transaction's result, if requested
 	Key    string  // for NoKey, NotNumber and Overflow
+
+	// These are set with Res, unless it comes from a receipt.
+	StoreSize   int64 // View.Size before the transaction
+	HasWritten  bool
+	IsTruncated bool // Res lacks operations, because they read too much; the writes are complete
 }
 
 // Result is what a transaction did.
@@ -238,7 +243,7 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 		if o.now != 0 && s.dependsOnDueKey(o.txn, o.now) {
 			return Outcome{Status: KeyDue, Rev: s.rev}
 		}
-		return s.applyTxn(o.txn, wantResult)
+		return s.applyTxn(o.txn, wantResult, o.ticket.Seq != 0)
 	case BeginTerm:
 		s.leaderTerm = term
 	case Grant:

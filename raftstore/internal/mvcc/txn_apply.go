@@ -7,7 +7,7 @@ import (
 )
 
 // applyTxn evaluates all conditions, checks the chosen operations, and only then applies them.
-func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
+func (s *State) applyTxn(t *Txn, hasCaller, hasReceipt bool) Outcome {
 	s.evaluateConditions(t)
 	if s.overQuota() && t.containsPut() {
 		s.trimHistory()
@@ -26,8 +26,9 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 
 	w, before := txnWriter{s: s, txn: t, rev: s.rev + 1}, len(s.log)
 	var res *Result
-	if wantResult {
+	if hasCaller || hasReceipt {
 		res = &Result{}
+		w.results = resultCollector{hasCaller: hasCaller, budget: ResultBudget{StoreSize: s.quotaUsage()}}
 	}
 
 	w.runBranch(t, res)
@@ -35,6 +36,9 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 	s.sortWrites(s.log[before:])
 
 	out := Outcome{Rev: s.rev, Res: res}
+	if res != nil {
+		out.StoreSize, out.HasWritten, out.IsTruncated = w.results.budget.StoreSize, w.wrote, w.results.isTruncated
+	}
 	if !t.succeeded {
 		out.Status = Conflict
 	}
@@ -170,18 +174,25 @@ func (s *State) unchangedSince(sp Span, rev uint64) bool {
 		return false
 	}
 
-	for _, r := range slices.Backward(s.historyRefs()) {
-		v := s.versionAt(r)
-		if v.Mod() <= rev {
-			break
-		}
-		if v.In(sp) {
-			return false
+	// The span or the changes since rev can be many. Trying the span for as many steps costs about the smaller one.
+	changes := (&View{keyspace: s.liveKeyspace(), history: s.historyRefs()}).historyAfter(rev)
+	if len(changes) > fewChanges {
+		steps, isChanged := len(changes), false
+		s.liveKeyspace().walkRecords(sp, false, func(it item) bool {
+			steps--
+			isChanged = s.versionAt(it.ref).Mod() > rev // a tombstone above the floor is still in the index
+			return !isChanged && steps > 0
+		})
+		if isChanged || steps > 0 {
+			return !isChanged
 		}
 	}
 
-	return true
+	return !slices.ContainsFunc(changes, func(r ref) bool { return s.versionAt(r).In(sp) })
 }
+
+// fewChanges are checked about as quickly as a key is found in the index.
+const fewChanges = 16
 
 func (c *Cond) matchesVersion(v Version) bool {
 	var order int
@@ -225,6 +236,8 @@ type txnWriter struct {
 	tested KeySet // see testsKey
 	rev    uint64
 	wrote  bool
+
+	results resultCollector
 }
 
 // currentRevision returns the store's revision, including the writes so far.
@@ -243,11 +256,13 @@ func (w *txnWriter) runBranch(t *Txn, res *Result) {
 	}
 
 	for i := range ops {
-		var r *OpResult
-		if res != nil {
-			r = &res.Ops[i]
+		if res == nil || w.results.isTruncated {
+			w.runOp(&ops[i], nil)
+			continue
 		}
-		w.runOp(&ops[i], r)
+
+		w.runOp(&ops[i], &res.Ops[i])
+		w.results.countResult(res.Ops[i].Read)
 	}
 
 	if res != nil {
@@ -256,17 +271,15 @@ func (w *txnWriter) runBranch(t *Txn, res *Result) {
 }
 
 func (w *txnWriter) runOp(o *Op, r *OpResult) {
-	prev := func(v Version) {
-		if r != nil && v.Exists() && o.Flags&Prev != 0 {
-			r.Read = append(r.Read, v)
-		}
-	}
+	wantsPrev := r != nil && o.Flags&Prev != 0
 
 	switch o.Kind {
 	case PutKey:
 		w.s.prefetch.beforePut(&w.s.keys.tree, w.s.arena.table)
 		old, at := w.s.newestVersion(o.Key)
-		prev(old)
+		if wantsPrev && old.Exists() {
+			r.Read = []Version{old}
+		}
 		if !old.Exists() && o.Flags&(Keep|KeepLease) != 0 {
 			return // deleted by this transaction, which Check would have refused
 		}
@@ -287,12 +300,14 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 		})
 
 		for _, v := range gone {
-			prev(v)
 			w.deleteKey(v.Key())
 		}
 
 		if r != nil {
 			r.Count = len(gone)
+		}
+		if wantsPrev {
+			r.Read = gone
 		}
 	case GetKey:
 		if r != nil {
@@ -318,6 +333,9 @@ func (w *txnWriter) readRange(o *Op) QueryResult {
 		at = q.At
 	}
 	return runQuery(q, o.Limit, func(f func(Version) bool) {
+		if !w.results.hasCaller {
+			f = w.results.stopAtFullReceipt(q, o.Limit, f)
+		}
 		w.s.liveKeyspace().walkSpan(o.Span, at, o.Flags&Reverse != 0, f)
 	})
 }

@@ -232,9 +232,11 @@ func (v Version) accountedSize() int64 { return int64(v.keyLen()) + int64(v.valu
 func (v Version) arenaSize() int { return recordSize(v.keyLen(), v.storedLen()) }
 
 func (v Version) compareValue(b []byte) int {
-	n := bytes.Compare(v.rawValue(), b)
-	runtime.KeepAlive(v.c)
-	return n
+	defer runtime.KeepAlive(v.c)
+	if v.isShared() {
+		return compareExpanded(v.base.value, v.storedBytes()[sharedHeadSize:], b)
+	}
+	return bytes.Compare(v.storedBytes(), b)
 }
 
 // compareKey orders versions of one revision.

@@ -16,7 +16,7 @@ func (q *Queue) requeueLostGroups(bs []*sentGroup) {
 			c.inFlight = false
 			if !c.abandoned {
 				again = append(again, c)
-				q.waitingBytes += len(c.op)
+				q.waitingBytes += c.size()
 				q.retried++
 			}
 		}

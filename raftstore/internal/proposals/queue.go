@@ -22,6 +22,7 @@ var ErrUnknownOutcome = errors.New("raftstore: outcome unknown")
 // Call is one operation of a caller on this node.
 type Call struct {
 	op    []byte
+	kept  int // see CountKept
 	done  chan struct{}
 	out   mvcc.Outcome // valid once done is closed
 	err   error
@@ -36,6 +37,13 @@ type Call struct {
 
 // NewCall returns a call for an encoded operation.
 func NewCall(op []byte) *Call { return &Call{op: op, done: make(chan struct{})} }
+
+// CountKept makes the call take as much more of a group as the stored values that it writes again. A replica frees
+// memory only between groups, so a group must not write much more than its size. Call it before the call is queued.
+func (c *Call) CountKept(bytes int64) { c.kept = int(min(bytes, MaxGroupBytes)) }
+
+// size returns what the call counts towards MaxGroupBytes.
+func (c *Call) size() int { return len(c.op) + c.kept }
 
 // Done is closed when the outcome is known, or known to stay unknown.
 func (c *Call) Done() <-chan struct{} { return c.done }
@@ -145,7 +153,7 @@ func (q *Queue) Add(c *Call) error {
 	}
 
 	q.waiting = append(q.waiting, c)
-	q.waitingBytes += len(c.op)
+	q.waitingBytes += c.size()
 	q.isUrgent = q.isUrgent || !c.awaited
 
 	// Otherwise earlier calls are waiting, and whatever holds them back signals Ready when it ends.
@@ -213,14 +221,14 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	}
 
 	b := &sentGroup{sent: now, calls: make([]*Call, 0, min(len(q.waiting), 1024))}
-	size, n := 0, 0
+	size, encoded, n := 0, 0, 0
 	for _, c := range q.waiting {
-		if !c.abandoned && len(b.calls) > 0 && size+len(c.op) > MaxGroupBytes {
+		if !c.abandoned && len(b.calls) > 0 && size+c.size() > MaxGroupBytes {
 			break
 		}
 		n++
 		if !c.abandoned {
-			size += len(c.op)
+			size, encoded = size+c.size(), encoded+len(c.op)
 			b.calls = append(b.calls, c)
 			c.inFlight = true
 		}
@@ -243,7 +251,7 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	b.seq = q.seq
 	q.inFlight = append(q.inFlight, b)
 
-	group = mvcc.AppendGroup(make([]byte, 0, size+32), q.session, b.seq, len(b.calls))
+	group = mvcc.AppendGroup(make([]byte, 0, encoded+32), q.session, b.seq, len(b.calls))
 	for _, c := range b.calls {
 		group = append(group, c.op...)
 	}
