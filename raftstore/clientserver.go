@@ -499,10 +499,9 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 }
 
 func (c *clientCall) serveLocalBackup(ctx context.Context) error {
-	// CheckClients sees only what is applied, and the rest of the log may have the change that shuts the client out.
-	v := c.store.node.fsm.View()
-	if c.store.node.cfg.CheckClients == nil {
-		v = c.store.viewOfWholeLog(ctx)
+	v, err := c.viewForLocalBackup(ctx)
+	if err != nil {
+		return err
 	}
 	if err := c.checkByReplica(ctx); err != nil {
 		return err

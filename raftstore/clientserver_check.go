@@ -3,6 +3,8 @@ package raftstore
 import (
 	"context"
 	"fmt"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
 // checkBeforeCall applies Config.CheckClients to a call that begins. A replica that lags, as one may after a
@@ -18,8 +20,7 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 
 	// The check would wait for a leader, and most of the log may not be applied.
 	if c.Kind == callBackupLocal && !c.store.node.replica.isSynced() {
-		return fmt.Errorf("%w: %s has had no leader since it crashed, so it cannot check clients; "+
-			"back it up in its own process, or stop it and back up its directory", ErrDenied, c.store.node.cfg.Name)
+		return c.denyLocalBackup("has had no leader since it crashed")
 	}
 
 	err := c.checkByReplica(ctx)
@@ -57,4 +58,39 @@ func (c *clientCall) checkByReplica(ctx context.Context) error {
 
 	// Not wrapped: a client would take ErrNotFound for its call's outcome.
 	return fmt.Errorf("%w: %s", ErrDenied, err.Error())
+}
+
+// viewForLocalBackup returns a view with all writes that are in the log. CheckClients sees only what is applied, and
+// the rest of the log may have the change that shuts the client out. So with CheckClients it fails unless they are
+// applied.
+func (c *clientCall) viewForLocalBackup(ctx context.Context) (*mvcc.View, error) {
+	n := c.store.node
+	if n.cfg.CheckClients == nil {
+		return c.store.viewOfWholeLog(ctx), nil
+	}
+
+	// A busy node always has entries that are not applied yet, and its leader is about to commit them.
+	last := n.dir.Log.Last()
+	for {
+		v := n.fsm.View()
+		if v.Applied >= last || !n.dir.HasCommandsAfter(v.Applied) {
+			return v, nil
+		}
+
+		if leader, _ := n.Leader(); leader == "" {
+			if whole := c.store.viewOfWholeLog(ctx); whole.Rev == v.Rev { // the rest changes no key
+				return whole, nil
+			}
+			return nil, c.denyLocalBackup("has writes that it cannot apply without a leader")
+		}
+
+		if err := n.pauseForLeader(ctx); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func (c *clientCall) denyLocalBackup(why string) error {
+	return fmt.Errorf("%w: %s %s, so it cannot check clients; "+
+		"back it up in its own process, or stop it and back up its directory", ErrDenied, c.store.node.cfg.Name, why)
 }

@@ -241,8 +241,9 @@ func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err 
 }
 
 // BackupLocal is [Store.BackupLocal] on the node that serves this client. To choose that node, give the client only its
-// address, and set OnlyServers. A node with [Config.CheckClients] leaves out the writes that it has not applied, and
-// responds with ErrDenied unless it is [Stats.Synced]. The call also fails as [Remote.Backup] does.
+// address, and set OnlyServers. A node with [Config.CheckClients] responds with ErrDenied if it is not [Stats.Synced],
+// or has writes that it cannot apply without a leader; then use [Store.BackupLocal] or [BackupDir]. The call also fails
+// as [Remote.Backup] does.
 func (r *Remote) BackupLocal(ctx context.Context, w io.Writer) (BackupInfo, error) {
 	// compat: v0.6.0. A node of that release or an earlier one responds with ErrVersion.
 	return r.downloadBackup(ctx, w, callBackupLocal, waitsOnReplica)

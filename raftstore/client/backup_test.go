@@ -2,7 +2,9 @@ package client_test
 
 import (
 	"bytes"
+	"errors"
 	"io"
+	"strings"
 	"testing"
 	"time"
 
@@ -32,18 +34,49 @@ func TestBackupLocalWithoutAQuorum(t *testing.T) {
 
 			l.expectError("Backup", errorOf(c.Backup(l.within(5*time.Second), io.Discard)), raftstore.ErrNoLeader)
 
-			wantKeys := 2
 			if isChecked {
-				wantKeys = 1
+				err := errorOf(c.BackupLocal(l.within(5*time.Second), io.Discard))
+				if !errors.Is(err, raftstore.ErrDenied) || !strings.Contains(err.Error(), "back up its directory") {
+					l.Errorf("with CheckClients: %v", err)
+				}
+				return
 			}
 
 			var backup bytes.Buffer
 			info := must(c.BackupLocal(l.within(5*time.Second), &backup))
-			if !info.Local || info.Keys != wantKeys || !must(raftstore.VerifyBackup(&backup)).Local {
-				l.Errorf("with CheckClients %v: %+v", isChecked, info)
+			if !info.Local || info.Keys != 2 || !must(raftstore.VerifyBackup(&backup)).Local {
+				l.Errorf("%+v", info)
 			}
 		}, configure)
 	}
+}
+
+// The follower has logged the write, and hears of its commit only after the call has arrived.
+func TestCheckedBackupLocalHasAnAcknowledgedWrite(t *testing.T) {
+	inLab(t, 3, func(l *lab) {
+		leader, survivor := l.leaderName(), l.followerName()
+		c := l.connectTo(survivor)
+		must(c.Put(l.ctx, "k", nil))
+		for _, name := range l.othersThan(survivor) {
+			if name != leader {
+				l.Crash(name)
+			}
+		}
+
+		l.Delay(leader, survivor, 20*time.Millisecond)
+		rev := must(l.Node(leader).Put(l.ctx, "last", nil))
+		if info := must(c.BackupLocal(l.ctx, io.Discard)); info.Revision != rev {
+			l.Errorf("with a leader: revision %d, want %d", info.Revision, rev)
+		}
+
+		// An entry that changes no key does not stand in the way.
+		must(l.Node(leader).Grant(l.ctx, time.Hour))
+		l.Partition([]string{leader})
+		l.Crash(leader)
+		if info := must(c.BackupLocal(l.ctx, io.Discard)); info.Revision != rev {
+			l.Errorf("without a leader: revision %d, want %d", info.Revision, rev)
+		}
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.CheckClients = refuseWhileClosed }))
 }
 
 func TestBackupLocalErrors(t *testing.T) {
