@@ -1,6 +1,7 @@
 package memnet
 
 import (
+	"cmp"
 	"hash/fnv"
 	"io"
 	"math/rand/v2"
@@ -57,13 +58,16 @@ func shareGroup(a, b []int) bool {
 }
 
 func (l *link) quality() Link {
+	q := l.from.net.quality
 	switch {
 	case l.from == l.to:
 		return Link{}
 	case l.override != nil:
-		return *l.override
+		q = *l.override
 	}
-	return l.from.net.quality
+
+	q.Jitter = max(cmp.Or(q.Jitter, q.Latency/100), 0)
+	return q
 }
 
 // newRand returns the random source for the nth packet (kind 0) or segment (kind 1) of the link.

@@ -38,7 +38,9 @@ type Config struct {
 // Link is the quality of one direction between two hosts. A host's link to itself is always perfect.
 type Link struct {
 	Latency time.Duration // the least time from one end to the other
-	Jitter  time.Duration // up to so much is added, evenly distributed
+	// Up to so much is added, evenly distributed. 0: a hundredth of Latency, since no real link has a constant delay,
+	// and code that only works with one must not pass. Negative: nothing.
+	Jitter time.Duration
 
 	Loss      float64 // chance that a packet is lost; a stream's segment arrives late instead, as if sent again
 	Duplicate float64 // chance that a packet arrives twice; streams: no effect

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -77,8 +78,8 @@ func bareEOF(err error) bool { return err == io.EOF } //nolint:errorlint
 func TestLatency(t *testing.T) {
 	bubble(t, memnet.Config{}, func(t *testing.T, n *memnet.Net) {
 		there, back := 10*time.Millisecond, 90*time.Millisecond
-		n.SetLink("a", "b", memnet.Link{Latency: there})
-		n.SetLink("b", "a", memnet.Link{Latency: back})
+		n.SetLink("a", "b", memnet.Link{Latency: there, Jitter: -1})
+		n.SetLink("b", "a", memnet.Link{Latency: back, Jitter: -1})
 
 		var ca, cb net.Conn
 		if d := took(func() { ca, cb = connect(t, n.Host("a"), n.Host("b")) }); d != there+back {
@@ -95,7 +96,7 @@ func TestLatency(t *testing.T) {
 			t.Errorf("b to a took %v, want %v", d, back)
 		}
 
-		n.SetLinks(memnet.Link{Latency: time.Second})
+		n.SetLinks(memnet.Link{Latency: time.Second, Jitter: -1})
 		write(t, ca, "slow")
 		if d := took(func() { read(t, cb, "slow") }); d != time.Second {
 			t.Errorf("after SetLinks, a to b took %v", d)
@@ -592,4 +593,21 @@ func BenchmarkStream(b *testing.B) {
 
 	ca.Close()
 	<-done
+}
+
+func TestDelayVariesByDefault(t *testing.T) {
+	bubble(t, memnet.Config{Link: memnet.Link{Latency: time.Second}}, func(t *testing.T, n *memnet.Net) {
+		ca, cb := connect(t, n.Host("a"), n.Host("b"))
+
+		var delays []time.Duration
+		for range 10 {
+			write(t, ca, "x")
+			delays = append(delays, took(func() { read(t, cb, "x") }))
+		}
+
+		least, most := slices.Min(delays), slices.Max(delays)
+		if least == most || least < time.Second || most > 1010*time.Millisecond {
+			t.Errorf("a link of 1 s took %v", delays)
+		}
+	})
 }
