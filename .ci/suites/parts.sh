@@ -4,6 +4,7 @@ define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quoru
 define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
 define preemption 'pods are preempted only for pods that start, and none waits beside free capacity, 1,000 seeds' preemption_seeds
 define sequences 'each sequence of up to three stops, kills, starts and outages keeps the promises' all_sequences
+define threads 'short-lived clusters on real threads, with pauses in one region of the store after the other' real_threads
 define arena 'freed memory cannot be read' guarded_memory
 define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
 define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordinary_user
@@ -21,6 +22,15 @@ preemption_seeds() {
 }
 
 all_sequences() { test_package cluster/glue -timeout=55m -run TestSequencesKeepThePromises -sequence all; }
+
+real_threads() {
+	local pauses
+	pauses=$(mktemp -d -p "$scratch")
+	go run ./raftstore/internal/threads/overlay "$pauses" raftstore raftstore/wal \
+		raftstore/internal/{bootstrap,contention,datadir,fsm,lease,lock,logstore,proposals,rpc,snapshots,transport,wallclock,watch}
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-8} go_test -overlay "$pauses/overlay.json" -count=1 -cpu 4 -parallel 12 -timeout=55m \
+		./raftstore/internal/threads
+}
 
 guarded_memory() { CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-1} GOGC=10 go_test -tags arenaguard -timeout=55m ./raftstore/...; }
 

@@ -121,7 +121,7 @@ func (e *electorate) running() (names []string) {
 	return names
 }
 
-// expectLeader expects a read that a quorum has confirmed.
+// expectLeader expects that a write succeeds in time.
 func (e *electorate) expectLeader(after string) {
 	e.t.Helper()
 	ctx, cancel := context.WithTimeout(e.t.Context(), electionLimit)
@@ -174,6 +174,8 @@ func (e *electorate) separateAll() {
 }
 
 func TestQuorumAlwaysElects(t *testing.T) {
+	scale.Gate(t)
+
 	// The timeouts begin to grow at 100 ms, so around there they change the most.
 	for _, farthest := range []time.Duration{1, 105, 150, 400} {
 		farthest *= time.Millisecond
@@ -195,4 +197,20 @@ func TestQuorumAlwaysElects(t *testing.T) {
 			})
 		}
 	}
+}
+
+// All become candidates at once, so the first round often fails.
+func TestDistantVotersRestartTogether(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		e := newElectorate(t, 1, 3, time.Millisecond)
+		e.network.SetLinks(memnet.Link{Latency: 200 * time.Millisecond, Jitter: time.Millisecond})
+		e.start(e.names...)
+		e.expectLeader("the first start")
+
+		for range 20 {
+			e.restartAll()
+		}
+	})
 }
