@@ -25,7 +25,9 @@ import (
 func main() {
 	cfg, apiAddr := parseFlags()
 
-	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal does not wait for the shutdown
+
 	if err := serve(ctx, cfg, apiAddr); err != nil {
 		log.Fatal(err)
 	}

@@ -35,6 +35,7 @@ func main() {
 	parseCommandLine()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal does not wait for the handover
 	err := runCopy(ctx, cfg, os.Stdout)
 	stop()
 

@@ -117,7 +117,8 @@ func main() {
 	}
 
 	go func() { log.Fatal(http.ListenAndServe(*api, nil)) }()
-	stopping, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	stopping, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(stopping, stop) // a second signal does not wait for the shutdown
 	select {
 	case <-n.Done():
 		log.Fatal(n.Err())
