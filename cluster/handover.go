@@ -10,11 +10,12 @@ import (
 
 // GracefulStop is [Node.Shutdown] for a program that cannot tell a restart from the replacement of its machine. A
 // server also hands its vote to a standby, which is a running server that could vote and does not. So old servers may
-// stop in any order, or all at once, if three new ones are ready. Without a standby, only one of two voters gives up
-// its vote. Call [Node.Forget] for each server that does not return: until then it may count as a failed voter.
+// stop in any order, or all at once, if three new ones are ready. Without a standby, a server gives up its vote only
+// if the number of voters is even. Call [Node.Forget] for each server that does not return: until then it may count as
+// a failed voter.
 //
-// Errors: those of Shutdown, and those of raftstore.Store.RequestDemotion. If the quorum depends on a standby, that
-// call tries until ctx's deadline, even during an outage. The node is closed in any case.
+// Errors: those of Shutdown, and those of raftstore.Store.RequestDemotion. While the handover depends on a silent
+// server, that call tries until ctx's deadline; [Node.Close] ends it immediately. The node is closed in any case.
 func (n *Node) GracefulStop(ctx context.Context) error { return n.wiring.shutdown(ctx, mayNotReturn) }
 
 // stopIntent says what a stopping node knows of its future.
@@ -49,21 +50,26 @@ func (w *worker) hasSuccessor() bool { return false }
 
 func (s *server) hasSuccessor() bool {
 	isOwnVote := func(p raftstore.Peer) bool { return p.Name == s.name && !p.Learner }
-	return s.hasOtherPeers() && slices.ContainsFunc(s.Store.Peers(), isOwnVote) && s.Store.HasStandby()
+	return s.needsHandover() && slices.ContainsFunc(s.Store.Peers(), isOwnVote)
 }
 
-// handVoteToStandby leaves five voters without a standby as they are, so that any three can start a stopped cluster.
-func (s *server) handVoteToStandby(ctx context.Context) error {
+// needsHandover leaves five voters without a standby as they are, so that any three can start a stopped cluster.
+func (s *server) needsHandover() bool {
 	switch {
 	case !s.hasOtherPeers() || s.cfg.Learner:
-		return nil
-	case s.Store.Stats().Voters == 2:
-		// The other would have no quorum.
-	case s.Store.HasStandby():
-		// A standby asks too, so that it gets no vote while it stops.
-	default:
-		return nil
+		return false
+	case s.Store.Stats().Voters%2 == 0:
+		// One voter less tolerates as many failures. A standby may have just got its vote, as half of a handover.
+		return true
 	}
 
+	// A standby asks too, so that it gets no vote while it stops.
+	return s.Store.HasStandby()
+}
+
+func (s *server) handVoteToStandby(ctx context.Context) error {
+	if !s.needsHandover() {
+		return nil
+	}
 	return s.Store.RequestDemotion(ctx)
 }

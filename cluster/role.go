@@ -29,7 +29,7 @@ type role interface {
 
 	// stopInOrder is Node.Shutdown or Node.GracefulStop without the final Close.
 	stopInOrder(context.Context, stopIntent) error
-	// hasSuccessor reports whether the node has a vote that a standby could take.
+	// hasSuccessor reports whether the node has a vote that a standby could take, or that can be dropped.
 	hasSuccessor() bool
 	// checkNothingIsLost returns the *LossError of Node.Leave, and leaveCluster does the rest.
 	checkNothingIsLost(context.Context) error

@@ -177,19 +177,17 @@ func (s *server) stopInOrder(ctx context.Context, intent stopIntent) error {
 	}
 
 	errs, err := stepDown(ctx)
-	if err != nil {
-		return errors.Join(append(errs, err)...)
-	}
 
+	// Also without a quorum: a server that hands over its vote waits for each other one that has not said that it stops.
 	s.stoppingParts.Store(true)
 	if s.parts.Gossip != nil {
 		errs = append(errs, s.Members.Shutdown(ctx))
 	}
-	if s.parts.Store != nil {
+	if s.parts.Store != nil && err == nil {
 		errs = append(errs, s.Store.Shutdown(ctx))
 	}
 
-	return errors.Join(errs...)
+	return errors.Join(append(errs, err)...)
 }
 
 // stepDown is stepAside for a server, which also hands over its leadership.

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -18,151 +19,175 @@ import (
 // node missing. The node remains a member and goes on serving. The request holds until the store is closed; after the
 // next Open, the node gets a vote as any learner does. Most programs call [Store.GracefulStop] instead.
 //
-// RequestDemotion returns nil when the node has no vote, or nobody can take the vote. It tries until ctx's deadline,
-// or for 120 heartbeat timeouts without one, in two cases:
+// RequestDemotion returns nil when it knows that nothing is left to do:
 //
-//   - The quorum depends on a standby (see [Store.HasStandby]), even if that standby or the leader is silent.
-//   - There are more than three voters, and some stay, but too few of them are up to be a quorum.
+//   - The node has no vote.
+//   - Its vote cannot be dropped, and no member could take it.
+//   - All members that could go on have said that they stop too.
+//   - It is one of three voters, the other two respond and stay, and the standbys are silent.
 //
-// After an error the node may remain a voter, and the error says what to do.
+// Otherwise RequestDemotion tries until ctx's deadline, or for 120 heartbeat timeouts without one, since a silent
+// member may only be cut off. It logs once for whom it waits. [Store.Close] ends the wait. After an error the node may
+// remain a voter, and the error says what to do.
 //
-// Errors: ErrNoLeader if there is a vote to hand over, but no quorum; ErrNoMajority if no standby has taken the vote
-// in time, which is 60 heartbeat timeouts if the quorum does not depend on it, or if the quorum needs the vote; ctx's
-// error joined with ErrNoLeader; or the reason why the store stopped.
+// Errors: ErrNoMajority if the time is up, joined with ErrNoLeader if there is no leader, and with ErrNoLeader and
+// ctx's error if ctx has ended; or the reason why the store stopped.
 func (s *Store) RequestDemotion(ctx context.Context) error {
-	// compat: v0.5.0. A leader of that release promotes no standby, and an older one does not demote either.
-	s.peers.observeMembers()
 	s.node.yieldsVote.Store(true)
 	return s.peers.awaitHandover(ctx)
 }
 
-// HasStandby reports whether this node is a standby, or knows of one that [Store.RequestDemotion] would count on. Such
-// a standby has not said that it stops, and was heard within 30 heartbeat timeouts before now, or before the present
-// outage or stop of a voter began. Unlike [Store.Quorum], HasStandby needs no leader. It does not wait.
+// HasStandby reports whether this node is a standby, or knows of one that [Store.RequestDemotion] would count on: a
+// member that has no vote, may get one, and has not said that it stops, however long it has been silent. Unlike
+// [Store.Quorum], HasStandby needs no leader. It does not wait.
 func (s *Store) HasStandby() bool {
-	s.peers.observeMembers()
-
-	view := s.peers.localView()
-	stop := s.peers.attendance.DescribeStop(view, view.Now)
-	return len(stop.Standbys) > 0 || stop.Voters > 0 && !stop.Votes && !view.Self.Learner
+	members := s.describeMembers()
+	return len(members.Standbys) > 0 || members.Voters > 0 && !members.Votes && !s.node.OwnStatus().Learner
 }
 
-// observeMembers keeps what a later stop needs to know of the time before it.
+// describeMembers sorts the members by what is known of them, and takes each recent status for a response.
+func (s *Store) describeMembers() autopilot.Stop {
+	return autopilot.DescribeStop(s.peers.localView(), time.Time{})
+}
+
+// observeMembers keeps what the leader says of the members, since an outage is too late to ask.
 func (pm *peerManager) observeMembers() {
 	n := pm.node
-	leader, isSelf := n.Leader()
-
-	// A follower goes by the leader's last response, since it notices an outage only some time after that.
-	seats, at := n.peerTable.OwnQuorum().Seats, time.Now()
-	if !isSelf {
-		status := n.peerTable.StatusOf(leader)
-		seats, at = status.Seats, status.ReceivedAt
+	if leader, isSelf := n.Leader(); leader != "" && !isSelf {
+		n.peerTable.AdoptSeats(leader, time.Now(), pm.attendance.Timing)
 	}
-	if time.Since(at) > pm.bootstrapper.StatusTTL {
-		return
-	}
-
-	voters := n.Voters()
-	isStoppingVoter := func(c autopilot.PeerStatus) bool { return c.YieldsVote && slices.Contains(voters, c.ID) }
-	isStopping := n.yieldsVote.Load() || n.retiring.Load() > 0 ||
-		slices.ContainsFunc(pm.bootstrapper.RecentPeers(), isStoppingVoter)
-	pm.attendance.Observe(n.id, n.autopilotServers(), seats, at, isStopping)
 }
 
-// awaitHandover gathers the facts for autopilot.Timing.DecideStop until that ends the wait.
+// handover is one wait for this node's vote to move.
+type handover struct {
+	*peerManager
+	began     time.Time
+	demotedBy uint64 // an index that is not before the node's demotion; 0 while it votes
+	hasVoted  bool
+}
+
+// awaitHandover gathers the facts for autopilot.DecideStop until that ends the wait, or the time is up.
 func (pm *peerManager) awaitHandover(ctx context.Context) error {
-	n := pm.node
-	began := time.Now()
-	voters, changedAt := n.Voters(), began
+	h := &handover{peerManager: pm, began: time.Now(), hasVoted: slices.Contains(pm.node.Voters(), pm.node.id)}
 
 	// Any member may lead once this node has stopped. The responses tell which of the members stay.
-	isAnnounced, announcedAt := pm.bootstrapper.AnnounceToMembers(), began
+	listUntold, toldAt := pm.bootstrapper.Tell(pm.node.Members()), h.began
 
-	for {
+	for isLogged := false; ; {
 		pm.wakeup.wakeLoop() // it tells the leader
-		if time.Since(announcedAt) >= n.cfg.HeartbeatTimeout {
-			pm.bootstrapper.AnnounceToMembers()
-			announcedAt = time.Now()
+		if time.Since(toldAt) >= pm.node.cfg.HeartbeatTimeout {
+			pm.bootstrapper.Tell(pm.node.Members())
+			toldAt = time.Now()
 		}
 
-		if now := n.Voters(); !slices.Equal(now, voters) {
-			voters, changedAt = now, time.Now()
-		}
-
-		stop := pm.describeStop(ctx, began, changedAt)
-		var err error
-		switch pm.attendance.DecideStop(stop) {
-		case autopilot.MayStop:
-			pm.finishHandover(ctx, stop, isAnnounced)
+		stop := h.describeStop(ctx)
+		if autopilot.DecideStop(stop) {
+			// A member that has not heard of this stop would wait for this node. None waits for one of three voters.
+			if !stop.KeepsVote() {
+				pm.awaitTold(ctx, pm.attendance.OutageAfter, listUntold)
+			}
 			return nil
-		case autopilot.KeepWaiting:
-			err = pm.pause(ctx)
-		case autopilot.NoQuorum:
-			err = ErrNoLeader
-		case autopilot.NoSuccessor:
-			err = fmt.Errorf("%w: no standby has taken over", ErrNoMajority)
-		case autopilot.VoteNeeded:
-			err = fmt.Errorf("%w: too few other voters are up", ErrNoMajority)
 		}
 
-		if err != nil {
+		if !isLogged && time.Since(h.began) >= pm.attendance.OutageAfter {
+			isLogged = true
+			pm.node.log.Warn("the stop waits until the vote is handed over, or until its deadline",
+				"for", describeAwaited(stop))
+		}
+
+		if err := h.pauseOrGiveUp(ctx, stop); err != nil {
 			return fmt.Errorf("raftstore: giving up the vote: %w%s", err, adviseAfterStop(stop))
 		}
 	}
 }
 
-func (pm *peerManager) finishHandover(ctx context.Context, stop autopilot.Stop, isAnnounced func() bool) {
-	// A distant voter that has not heard of this stop would take this node for a standby, and wait for it.
-	if !stop.Votes {
-		pm.life.pollFor(ctx, pm.attendance.OutageAfter, isAnnounced)
-	}
-
-	if stop.EndsQuorum() && len(stop.DeadStandbys) > 0 {
-		pm.node.log.Warn("keeping the vote, because the standbys have long been silent", "standbys", stop.DeadStandbys,
-			"advice", "if they are to take over, start this node again on its directory")
-	}
+// awaitTold waits until an announcement has reached the members that may be up.
+func (pm *peerManager) awaitTold(ctx context.Context, limit time.Duration, listUntold func() []datadir.NodeID) {
+	pm.life.pollFor(ctx, limit, func() bool { return autopilot.AreKnownDown(pm.localView(), listUntold()) })
 }
 
-func (pm *peerManager) describeStop(ctx context.Context, began, changedAt time.Time) autopilot.Stop {
-	agrees, isLeaderOld := pm.askWhetherToStop(ctx)
+func (h *handover) describeStop(ctx context.Context) autopilot.Stop {
+	n := h.node
+	agrees := h.askWhetherToStop(ctx)
 
-	stop := pm.attendance.DescribeStop(pm.localView(), began)
-	_, stop.HasDeadline = ctx.Deadline()
-	stop.IsLearner, stop.IsClosed = pm.node.cfg.Learner, pm.life.isStopping()
+	h.observeMembers()
+	stop := autopilot.DescribeStop(h.localView(), h.began)
+	stop.IsLearner, stop.LeaderAgrees = n.cfg.Learner, agrees
 
-	// An older leader cannot be asked, and promotes no standby. So only a vote that is to spare is worth a wait.
-	stop.LeaderAgrees = agrees || isLeaderOld && stop.MayKeepRole()
+	leader, _ := n.Leader()
+	isClosed := h.life.isStopping()
+	stop.HasLeader, stop.LacksQuorum = leader != "" && !isClosed, isClosed || h.bootstrapper.LacksQuorum()
 
-	stop.LacksQuorum = pm.bootstrapper.LacksQuorum()
-	stop.Unchanged, stop.Leaderless = time.Since(changedAt), pm.bootstrapper.LeaderlessFor()
+	// Raft uses a configuration before it is committed, and does not report its index.
+	switch {
+	case stop.Votes:
+		h.hasVoted, h.demotedBy = true, 0
+	case h.hasVoted && h.demotedBy == 0:
+		h.demotedBy = n.raft.LastIndex()
+	}
+	stop.IsDemotionOpen = n.raft.CommitIndex() < h.demotedBy
+
 	return stop
 }
 
-func (pm *peerManager) askWhetherToStop(ctx context.Context) (agrees, isLeaderOld bool) {
-	n := pm.node
+func (h *handover) askWhetherToStop(ctx context.Context) (agrees bool) {
+	n := h.node
 	leader, isSelf := n.Leader()
-	if leader == "" || isSelf || n.cfg.Learner {
-		return pm.mayStop(n.id), false
+	if leader == "" || isSelf || n.cfg.Learner && !h.hasVoted {
+		return h.mayStop(n.id)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, n.rpcTimeout())
 	defer cancel()
 
 	response, err := n.callPeer(ctx, leader, rpc.KindMayStop, nil)
-	if rpc.IsRefusedCall(err) { // compat: v0.5.0
-		return false, true
+	return err == nil && (&codec.Decoder{B: response}).Bool()
+}
+
+// pauseOrGiveUp waits between two attempts. It fails if the time is up, or the store has stopped.
+func (h *handover) pauseOrGiveUp(ctx context.Context, stop autopilot.Stop) error {
+	err := h.pause(ctx)
+
+	// Without a deadline, there is time for an outage and then for a slow handover.
+	_, hasDeadline := ctx.Deadline()
+	isOutOfTime := !hasDeadline && time.Since(h.began) >= 2*h.attendance.HandoverLimit
+	if h.life.isStopping() || err == nil && !isOutOfTime {
+		return err
 	}
-	return err == nil && (&codec.Decoder{B: response}).Bool(), false
+
+	if err == nil && !stop.HasLeader {
+		err = ErrNoLeader
+	}
+
+	unfinished := fmt.Errorf("%w: it has waited for %s", ErrNoMajority, describeAwaited(stop))
+	if err == nil {
+		return unfinished
+	}
+	return wrapErrors(unfinished, err)
+}
+
+// describeAwaited names those who keep a stop waiting.
+func describeAwaited(stop autopilot.Stop) string {
+	var awaited []string
+	if len(stop.Silent) > 0 {
+		awaited = append(awaited, "the voters "+strings.Join(stop.Silent, ", "))
+	}
+	if len(stop.Standbys) > 0 && stop.Votes {
+		awaited = append(awaited, "the standbys "+strings.Join(stop.Standbys, ", "))
+	}
+	return cmp.Or(strings.Join(awaited, " and "), "the leader")
 }
 
 // adviseAfterStop continues the error of a handover that has failed.
 func adviseAfterStop(stop autopilot.Stop) string {
 	const advice = "; this node still votes, so keep its directory, and start it again if the others have no quorum"
 	switch {
+	case stop.IsDemotionOpen:
+		return "; this node may still vote, so keep its directory, and start it again if the others have no quorum"
 	case !stop.Votes:
 		return ""
 	case len(stop.Standbys) > 0:
-		return advice + "; check the network and the disks of the standbys " + strings.Join(stop.Standbys, ", ")
+		return advice + "; check the network and the disks of the standbys"
 	}
 	return advice
 }
@@ -178,10 +203,4 @@ func (pm *peerManager) mayStop(id datadir.NodeID) bool {
 	term, leads := pm.node.ReadyTerm()
 	last := pm.handedOver.Load()
 	return leads && last != nil && last.term == term && slices.Contains(last.nodes, id)
-}
-
-func (pm *peerManager) hearsStandby(voters []datadir.NodeID) bool {
-	return slices.ContainsFunc(pm.bootstrapper.RecentPeers(), func(c autopilot.PeerStatus) bool {
-		return !c.Learner && !c.YieldsVote && pm.node.isClusterMember(c.ID) && !slices.Contains(voters, c.ID)
-	})
 }

@@ -11,7 +11,8 @@ import (
 
 // GracefulStop is [Store.RequestDemotion] and then [Store.Shutdown]. Call it at SIGTERM in a program that cannot tell a
 // restart from a scale-down or a replacement. The store is closed afterwards, whatever the result. nil means that all
-// that could be handed over has been.
+// that could be handed over has been. While members are silent, GracefulStop can take until ctx's deadline;
+// [Store.Close] ends it immediately.
 //
 // Errors: those of RequestDemotion and Shutdown.
 func (s *Store) GracefulStop(ctx context.Context) error {
@@ -41,6 +42,7 @@ func (s *Store) Shutdown(ctx context.Context) error {
 	s.life.lockCalls.pause()
 	s.awaitLockCalls(preparation)
 	err := s.retireIfLeft(preparation)
+	s.announceLearner(preparation)
 	s.dismissClients(ctx)
 
 	if _, isSelf := s.node.Leader(); isSelf && len(s.node.Voters()) > 1 {
@@ -48,6 +50,15 @@ func (s *Store) Shutdown(ctx context.Context) error {
 	}
 
 	return errors.Join(err, s.Close())
+}
+
+// announceLearner tells the voters that this node may not vote. Otherwise only the leader knows, and a follower that
+// stops later would take the silent node for a standby.
+func (s *Store) announceLearner(ctx context.Context) {
+	n := s.node
+	if leader, _ := n.Leader(); n.cfg.Learner && leader != "" && !n.yieldsVote.Load() && !s.life.isStopping() {
+		s.peers.awaitTold(ctx, n.rpcTimeout(), s.peers.bootstrapper.Tell(n.Voters()))
+	}
 }
 
 func (s *Store) retireIfLeft(ctx context.Context) error {
@@ -78,7 +89,6 @@ func (s *Store) retireIfLeft(ctx context.Context) error {
 // Errors: ErrNoMajority if this is the last node that can vote, or too few other voters are healthy; ErrDenied; ctx's
 // error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) Retire(ctx context.Context) error {
-	// compat: v0.5.0. A leader of that release waits for no standby, and reports the removal before it is committed.
 	s.node.retiring.Add(1)
 	defer s.node.retiring.Add(-1)
 
@@ -102,7 +112,7 @@ func (s *Store) removeSelf(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := s.peers.checkRemoval(ctx, n.id); err != nil {
+	if err := s.awaitRemovable(ctx); err != nil {
 		return err
 	}
 
@@ -121,6 +131,21 @@ func (s *Store) removeSelf(ctx context.Context) error {
 	return nil
 }
 
+// awaitRemovable fails promptly for a caller of Retire, who keeps the node running. A node that has left closes after
+// a failure, so it waits for the silent voters.
+func (s *Store) awaitRemovable(ctx context.Context) error {
+	n := s.node
+	for {
+		err := s.peers.checkRemoval(ctx, n.id)
+		if !errors.Is(err, ErrNoMajority) || !n.hasLeft.Load() || s.describeMembers().EndsCluster() {
+			return err
+		}
+		if ended := s.life.sleepUnlessStopped(ctx, n.cfg.HeartbeatTimeout); ended != nil {
+			return wrapErrors(err, ended)
+		}
+	}
+}
+
 func (s *Store) awaitOwnRemoval(ctx context.Context) error {
 	n := s.node
 	if !n.hasLeft.Load() {
@@ -129,8 +154,7 @@ func (s *Store) awaitOwnRemoval(ctx context.Context) error {
 
 	n.asksForRemoval.Store(true)
 	for n.isClusterMember(n.id) {
-		voters := n.Voters()
-		if len(voters) == 1 && voters[0] == n.id && !s.peers.hearsStandby(voters) {
+		if members := s.describeMembers(); members.Votes && members.Voters == 1 && members.EndsCluster() {
 			return ErrNoMajority
 		}
 

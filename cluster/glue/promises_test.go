@@ -9,12 +9,10 @@ import (
 
 // The times that the guides give for the tutorial's settings.
 const (
-	deadAfter     = time.Minute
-	stopDeadline  = 90 * time.Second
-	longestOutage = 30 * time.Second
-	recentlyHeard = 15 * time.Second // for so long, a silent standby counts
-	noticeTime    = 3 * time.Second  // a replica knows by then that another is silent
-	promptly      = 10 * time.Second // an election, and a handover or the insight that there is no quorum
+	deadAfter    = time.Minute
+	stopDeadline = 90 * time.Second
+	noticeTime   = 3 * time.Second  // a replica knows by then that another is silent
+	promptly     = 10 * time.Second // an election, and a handover or the insight that there is no quorum
 )
 
 // rollout performs a sequence, and holds the store to what docs/parts/raftstore.md and docs/kubernetes-deployment.md
@@ -23,7 +21,7 @@ const (
 //   - No acknowledged write is lost.
 //   - Three voters remain, since nobody retires.
 //   - The replicas serve once the network is whole, if promisesQuorum says so. They always do with one missing.
-//   - A stop does not leave a standby behind that the quorum depends on, and is prompt otherwise: see judgeStop.
+//   - A stop returns nil only if nothing is left to do, fails only at its deadline, and waits only for a reason.
 //
 // Only the test's goroutine uses a rollout. Others send it events.
 type rollout struct {
@@ -41,27 +39,20 @@ type rollout struct {
 type fate struct {
 	isOld    bool
 	isMember bool      // it has been ready, and no promise says that it has given up its vote since
+	openedAt time.Time // zero for the first replicas
 	leftAt   time.Time // when it was killed or began to stop; zero while it runs
 
-	mayBeHeardLate bool // its last run said during the outage that it stops, which TCP delivers afterwards
+	hasStoppedBefore bool // its last run said that it stops
+	mayBeHeardLate   bool // and the outage may hide the restart
 
 	// These describe a graceful stop.
 	hasBeenStopped bool
 	isStopping     bool
-	isExcused      bool // all that stay had been heard recently
 	votersBefore   []*replica
 	stoppedAt      time.Time
 }
 
-type outage struct {
-	from, until time.Time
-	side        map[*replica]int
-	isolated    map[*replica]bool // alone on their side
-}
-
-func (o outage) separates(a, b *replica, at time.Time) bool {
-	return o.side[a] != o.side[b] && !at.Before(o.from) && at.Before(o.until)
-}
+type outage struct{ until time.Time }
 
 func (o outage) lastsBeyond(at time.Time) bool { return o.until.After(at) }
 
@@ -204,7 +195,8 @@ func (r *rollout) launch(replicas ...*replica) {
 
 	for _, x := range replicas {
 		last := r.fates[x]
-		r.fates[x] = &fate{isMember: last.isMember, mayBeHeardLate: last.hasBeenStopped && !r.hasSaidItStops(x)}
+		r.fates[x] = &fate{isMember: last.isMember, openedAt: time.Now(), hasStoppedBefore: last.hasBeenStopped}
+		r.fates[x].mayBeHeardLate = last.hasBeenStopped && r.outage.lastsBeyond(last.leftAt)
 		r.check("starting "+x.name, r.open(x, r.replicas))
 	}
 }
@@ -225,16 +217,12 @@ func (r *rollout) cut(target string, length time.Duration) {
 		groups = append(groups, r.choose("standby"))
 	}
 
-	now := time.Now()
-	r.outage = outage{from: now, until: now.Add(length), side: map[*replica]int{}, isolated: map[*replica]bool{}}
 	var names [][]string
-	for i, group := range groups {
+	for _, group := range groups {
 		names = append(names, namesOf(group))
-		for _, x := range group {
-			r.outage.side[x], r.outage.isolated[x] = i+1, len(group) == 1
-		}
 	}
 
+	r.outage.until = time.Now().Add(length)
 	r.disturbedAt = r.outage.until
 	r.network.Partition(names...)
 	time.AfterFunc(length, r.network.Heal)
@@ -306,13 +294,13 @@ func (r *rollout) releaseDead() {
 // promisesQuorum returns the promise by which the running replicas serve on a whole network, or "".
 func (r *rollout) promisesQuorum() string {
 	missing := r.missing()
-	isUnexcused := func(x *replica) bool { return !r.fates[x].isExcused }
+	wasKilled := func(x *replica) bool { return !r.fates[x].hasBeenStopped }
 	lacksQuorum := func(x *replica) bool { return !r.hasRunningQuorum(x) }
 
 	switch {
 	case r.isWithinTolerance():
 		return fmt.Sprintf("the members %v tolerate the failure of %v", r.members(), missing)
-	case len(r.members())-len(missing) >= 3 && !slices.ContainsFunc(missing, isUnexcused):
+	case len(r.members())-len(missing) >= 3 && !slices.ContainsFunc(missing, wasKilled):
 		return "three ready replicas remain after graceful stops"
 	case len(r.running()) > 0 && !slices.ContainsFunc(r.running(), lacksQuorum):
 		return "a quorum of the voters runs"
@@ -326,27 +314,10 @@ func (r *rollout) hasRunningQuorum(x *replica) bool {
 	return 2*len(slices.DeleteFunc(voters, (*replica).isDown)) > all
 }
 
-// silenceOf returns for how long x had not heard another replica when its stop, or its loss of the quorum, began.
-func (r *rollout) silenceOf(other, x *replica) (silence time.Duration) {
-	began := r.fates[x].leftAt
-	if r.outage.isolated[x] && r.outage.from.Before(began) && !began.After(r.outage.until) {
-		began = r.outage.from
-	}
-
-	if r.outage.separates(x, other, began) {
-		silence = began.Sub(r.outage.from)
-	}
-	if other.isDown() {
-		silence = max(silence, began.Sub(r.fates[other].leftAt))
-	}
-	return silence
-}
-
 func (r *rollout) beginStop(x *replica) {
 	f := r.fates[x]
 	f.leftAt, f.hasBeenStopped, f.isStopping = time.Now(), true, true
 	f.votersBefore, _ = r.rolesOf(x)
-	f.isExcused = !slices.ContainsFunc(r.staying(), func(y *replica) bool { return r.silenceOf(y, x) > recentlyHeard })
 
 	ctx, store := within(r.t, stopDeadline), x.store
 	x.tasks.Go(func() {
@@ -376,75 +347,66 @@ func (r *rollout) expectedToStay(voters []*replica, x *replica) []*replica {
 	})
 }
 
-// judgeStop checks a stop that has just returned. Where a replica cannot tell a failure from an outage, it may wait.
+// judgeStop checks a stop that has just returned.
 func (r *rollout) judgeStop(x *replica, err error) {
 	f := r.fates[x]
-	took := time.Since(f.leftAt)
 	voters, learners := r.rolesOf(x)
 
-	// Standbys that have not said that they stop.
-	standbys := slices.DeleteFunc(learners, func(y *replica) bool { return y == x || r.fates[y].hasBeenStopped })
-	isRecent := func(y *replica) bool {
-		return r.fates[y].isMember && !r.fates[y].mayBeHeardLate && r.silenceOf(y, x) < recentlyHeard
-	}
-
-	staying := r.expectedToStay(voters, x)
-	isQuorumAtStake := slices.Contains(voters, x) && 2*len(staying) <= len(voters)
-
-	// After a real loss of the quorum, no standby can take over.
-	available := slices.DeleteFunc(slices.Clone(voters), func(y *replica) bool {
-		return y.isDown() && !r.fates[y].stoppedAt.After(f.leftAt)
+	// What a replica has said in its last run stands until the others hear from it again.
+	couldGoOn := r.those(func(_ *replica, other *fate) bool {
+		isNews := other.hasStoppedBefore && f.leftAt.Sub(other.openedAt) < noticeTime
+		return !other.hasBeenStopped && !other.mayBeHeardLate && !isNews
 	})
 
-	if isQuorumAtStake && 2*len(available) > len(voters) && slices.ContainsFunc(standbys, isRecent) {
-		if err == nil || took < stopDeadline-promptly {
-			r.t.Errorf("%v stops after %v with %v, although only %v of the voters %v stay, and %v may take over",
-				x, took, err, staying, voters, standbys)
-		}
-		return
+	result := stopResult{
+		replica: x, err: err, took: time.Since(f.leftAt), voters: voters, learners: learners,
+		staying: r.expectedToStay(voters, x), couldGoOn: couldGoOn,
+	}
+	if broken := result.brokenPromise(); broken != "" {
+		r.t.Error(broken)
 	}
 
 	// On a whole network, and with a quorum, nothing stands in the way of a stop.
-	if err != nil && !r.outage.lastsBeyond(f.leftAt.Add(-promptly)) && len(r.missing()) == 0 {
+	if err != nil && !r.outage.lastsBeyond(f.leftAt.Add(-promptly)) && len(r.missing()) == 0 && !r.mayWait(x) {
 		r.t.Errorf("%v fails to stop in a healthy cluster: %v", x, err)
 	}
 
-	if waited, limit := r.limitOfStop(x); waited > limit {
-		r.t.Errorf("%v stops only after %v, with the voters %v and the standbys %v: %v", x, took, voters, standbys, err)
+	// Only an outage or a later operation holds up the others, and nothing holds up one of three without a standby.
+	waited := result.took
+	if len(f.votersBefore) > 3 || len(r.replicas) > 3 {
+		waited = min(waited, time.Since(r.disturbedAt))
+	}
+	if waited > promptly && !r.mayWait(x) {
+		r.t.Errorf("%v stops only after %v, with the voters %v and the learners %v: %v",
+			x, result.took, voters, learners, err)
 	}
 }
 
-// hasSaidItStops is false if an outage may have kept the others from hearing it.
-func (r *rollout) hasSaidItStops(x *replica) bool {
-	return r.fates[x].hasBeenStopped && !r.outage.lastsBeyond(r.fates[x].leftAt)
+// hasHeardOfStop is false if an outage or a restart may have kept x from hearing that the other one stops.
+func (r *rollout) hasHeardOfStop(x, other *replica) bool {
+	f := r.fates[other]
+	wasAway := other.isDown() && r.fates[x].openedAt.After(f.leftAt)
+	return f.hasBeenStopped && !r.outage.lastsBeyond(f.leftAt) && !wasAway
 }
 
-// limitOfStop returns for how long a stop has gone on without a reason, and for how long it may.
-func (r *rollout) limitOfStop(x *replica) (waited, limit time.Duration) {
-	f := r.fates[x]
-	isQuorumAtStake := 2*len(r.expectedToStay(f.votersBefore, x)) <= len(f.votersBefore)
-	mayTakeOver := r.those(func(y *replica, _ *fate) bool {
-		isLongDead := r.silenceOf(y, x) > recentlyHeard && y.isDown()
-		return !slices.Contains(f.votersBefore, y) && y != x && !r.hasSaidItStops(y) && !isLongDead
-	})
-
-	isMissed := func(y *replica) bool {
-		return y.isDown() && r.silenceOf(y, x) <= recentlyHeard && !r.hasSaidItStops(y)
+// mayWait reports whether a stop may take its whole deadline: the quorum is at stake, and somebody could go on for whom
+// the vote cannot be moved.
+func (r *rollout) mayWait(x *replica) bool {
+	before := r.fates[x].votersBefore
+	voters, _ := r.rolesOf(x)
+	endsQuorum := func(voters []*replica) bool {
+		return slices.Contains(voters, x) && 2*len(r.expectedToStay(voters, x)) <= len(voters)
+	}
+	if !endsQuorum(before) && !endsQuorum(voters) {
+		return false
 	}
 
-	switch {
-	case len(mayTakeOver) > 0 && isQuorumAtStake && len(r.missing()) > 0:
-		return 0, stopDeadline
-	case len(f.votersBefore) > 3 && isQuorumAtStake && len(r.staying()) > 0:
-		// RequestDemotion waits while the other voters that are up would be no quorum.
-		return 0, stopDeadline
-	case len(f.votersBefore) > 3 && isQuorumAtStake && slices.ContainsFunc(f.votersBefore, isMissed):
-		// All that are up stop. But the others may only be cut off, for as long as an outage that is to be survived.
-		return time.Since(f.leftAt), longestOutage + promptly
-	case len(mayTakeOver) > 0 || len(f.votersBefore) > 3:
-		return min(time.Since(f.leftAt), time.Since(r.disturbedAt)), promptly
+	couldGoOn := r.those(func(y *replica, _ *fate) bool { return y != x && !r.hasHeardOfStop(x, y) })
+	isSilent := slices.ContainsFunc(couldGoOn, (*replica).isDown)
+	if len(voters) == 3 {
+		couldGoOn = slices.DeleteFunc(couldGoOn, func(y *replica) bool { return slices.Contains(voters, y) })
 	}
-	return time.Since(f.leftAt), promptly
+	return len(couldGoOn) > 0 && (isSilent || len(r.missing()) > 0)
 }
 
 // finish lets the operations end, and expects a quorum: first as promised, and then with one replica missing.

@@ -19,8 +19,6 @@ var sequenceFlag = flag.String("sequence", "", `"all", or the name of one sequen
 // tutorial's settings and without gossip. promises_test.go has the oracle. The gate runs a fixed sample. To run all:
 //
 //	go test -timeout 1h -run TestSequencesKeepThePromises ./cluster/glue -sequence all
-//
-// BOUNDS
 func TestSequencesKeepThePromises(t *testing.T) {
 	scale.Gate(t)
 
@@ -176,8 +174,8 @@ func seconds(values ...float64) (durations []time.Duration) {
 
 // timings returns an operation with each of its pauses, and an outage with each of its lengths.
 func (s step) timings(operations int, isLast bool) (steps []step) {
-	// A replica's silence shows after 2 s. It is an outage after 5 s, ends the wait for a standby after 15 s, and the
-	// vote after 60 s. A newcomer votes after 10 s. A handover is under way after 2 ms.
+	// A replica's silence shows after 2 s. It is an outage after 5 s, and ends the vote after 60 s.
+	// A newcomer votes after 10 s. A handover is under way after 2 ms.
 	lengths, pauses, longPause := seconds(0), seconds(0, 1, 3, 7, 13, 17, 58, 62), seconds(62)
 	switch {
 	case s.verb == "cut" && operations == 3:

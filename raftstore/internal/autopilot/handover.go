@@ -50,11 +50,13 @@ func (d *decision) listStandbys() (standbys []Server) {
 		_, alive := d.reachable[m.ID]
 		last := d.LastStatuses[m.ID]
 
-		// A wait for a dead standby only delays a stop, so it is short unless the quorum depends on the standby.
-		isAwaited := d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace ||
-			isQuorumAtStake && d.Now.Sub(last.ReceivedAt) < d.QuorumGrace && d.hintFor(m.ID).State != Stopped
+		// If the quorum depends on a standby, no silence ends the wait. Otherwise the standby can still take the vote
+		// after the stop, so the wait is short.
+		isAwaited := isQuorumAtStake && d.hintFor(m.ID).State != Stopped ||
+			d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace && !d.isHintedDown(m.ID)
 
-		mayStillCall := !m.Voter && !alive && isAwaited && d.leaving[m.ID] == "" && !last.Learner && !last.YieldsVote
+		mayStillCall := !m.Voter && !alive && isAwaited && d.leaving[m.ID] == "" && !last.YieldsVote &&
+			!last.Learner && !d.hintFor(m.ID).Learner
 		if mayStillCall || d.mayBecomeVoter(m) && !d.isDuplicate(m.ID) {
 			standbys = append(standbys, m)
 		}

@@ -25,11 +25,10 @@ type Timing struct {
 	LearnerTimeout   time.Duration // silence after which a learner is removed; it is added again when it returns
 	RemovalWindow    time.Duration
 	UnreachableAfter time.Duration // time after its status expires until a server is reported as unreachable
-	StandbyGrace     time.Duration // silence after which a departing voter no longer waits for a learner
-	QuorumGrace      time.Duration // the same if the voters that stay are no quorum
+	StandbyGrace     time.Duration // how long a departing voter waits for a silent learner that no quorum depends on
 	StatusTTL        time.Duration // how long an announcement stays valid
 	OutageAfter      time.Duration // time without a leader that is more than an election
-	HandoverLimit    time.Duration // how long a stop waits for something that may never happen
+	HandoverLimit    time.Duration // how long a step of a shutdown without a deadline may take
 }
 
 // TimingFor derives the durations from the heartbeat timeout, which is 500 ms by default.
@@ -37,8 +36,7 @@ func TimingFor(heartbeat, dead time.Duration) Timing {
 	return Timing{
 		Stabilization: 20 * heartbeat, DeadAfter: dead, LearnerTimeout: 1200 * heartbeat,
 		RemovalWindow: 20 * heartbeat, UnreachableAfter: 2 * heartbeat, StandbyGrace: 6 * heartbeat,
-		QuorumGrace: 30 * heartbeat, StatusTTL: 4 * heartbeat, OutageAfter: 10 * heartbeat,
-		HandoverLimit: 60 * heartbeat,
+		StatusTTL: 4 * heartbeat, OutageAfter: 10 * heartbeat, HandoverLimit: 60 * heartbeat,
 	}
 }
 

@@ -17,6 +17,7 @@ const (
 	UnhealthyVoter                     // it counts towards the majority that is needed, and cannot be relied on
 	Joining                            // a learner that gets a vote as soon as it is fit
 	Standby                            // a learner that could take the place of a voter
+	Departing                          // a learner that has said that it stops
 )
 
 // Seat is a server's standing.
@@ -50,7 +51,7 @@ func AssessQuorum(v View, include datadir.NodeID) Quorum {
 	}
 
 	for _, seat := range q.Seats {
-		if d.reachable[seat.ID].Degraded {
+		if d.reachable[seat.ID].Degraded && seat.Standing != Departing {
 			q.Findings = append(q.Findings, proof.Finding{Cause: proof.Discovery, Node: seat.ID})
 		}
 	}
@@ -89,6 +90,9 @@ func (d *decision) listSeats(include datadir.NodeID) []Seat {
 		switch {
 		case m.Voter:
 			standing = d.standingOfVoter(m)
+		case include == "" && d.LastStatuses[m.ID].YieldsVote:
+			// Announcements pass this on to voters that have started since, which would wait for the learner.
+			standing = Departing
 		case !d.mayBecomeVoter(m):
 			continue
 		default:

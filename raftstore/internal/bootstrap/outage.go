@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
 const seeRunbook = "see docs/parts/raftstore.md#recover-from-a-lost-quorum"
@@ -45,6 +47,33 @@ func (b *Bootstrapper) LeaderlessFor() time.Duration {
 	return time.Since(b.leaderKnownAt)
 }
 
+// Tell sends this node's status to the other nodes in a list, and records theirs. It does not wait. The result lists
+// the nodes that have neither responded nor failed to.
+func (b *Bootstrapper) Tell(ids []datadir.NodeID) (listUntold func() []datadir.NodeID) {
+	self := b.Node.OwnStatus()
+	msg := b.encodeOwnStatus(self)
+
+	others := slices.DeleteFunc(slices.Clone(ids), func(id datadir.NodeID) bool { return id == self.ID })
+	isDone := make([]atomic.Bool, len(others))
+	for i, id := range others {
+		b.RPC.ClientFor(id).Call(rpc.KindAnnounce, msg, func(reply []byte, err error) {
+			if err == nil {
+				b.handleAnnounceReply(id, reply)
+			}
+			isDone[i].Store(true)
+		})
+	}
+
+	return func() (untold []datadir.NodeID) {
+		for i, id := range others {
+			if !isDone[i].Load() {
+				untold = append(untold, id)
+			}
+		}
+		return untold
+	}
+}
+
 func (b *Bootstrapper) ownLogEnd() autopilot.LogEnd {
 	term, index := b.Node.LastEntry()
 	return autopilot.LogEnd{Term: term, Index: index, Voters: b.Node.Voters()}
@@ -77,11 +106,8 @@ func (b *Bootstrapper) DescribeWayBack() string {
 	}
 
 	self.Log = b.ownLogEnd()
-	for i, c := range recent {
-		if c.Log.Index == 0 { // compat: v0.5.0
-			recent[i].Log = autopilot.LogEnd{Term: c.LastTerm, Index: c.LastIndex}
-		}
-		if recent[i].Log.Index == 0 && c.Applied > 0 {
+	for _, c := range recent {
+		if c.Log.Index == 0 && c.Applied > 0 {
 			return "" // its log is unknown, and may be the newest
 		}
 	}
@@ -92,8 +118,7 @@ func (b *Bootstrapper) DescribeWayBack() string {
 			cmp.Compare(y.ID, x.ID))
 	})
 
-	// The newest log has the newest voters. An older version omits them, and reports its log only without a quorum.
-	// compat: v0.5.0
+	// The newest log has the newest voters, unless it is empty.
 	missing := "the missing voters"
 	if len(best.Log.Voters) > 0 {
 		silent := b.listSilent(best.Log.Voters, recent)

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/logtest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -108,27 +111,147 @@ func TestLaterStopWaitsWithAnEarlierOne(t *testing.T) {
 	}, withVoters(3))
 }
 
-func TestStopWaitsOnlyForARecentStandby(t *testing.T) {
+func TestDeadStandbyDelaysOnlyAStopThatEndsTheQuorum(t *testing.T) {
 	scale.Gate(t)
 
 	deploy(t, 3, func(d *deployment) {
 		d.grow(1)
 		d.Crash("n3")
-		time.Sleep(17 * time.Second)
-		for _, name := range d.running() {
-			d.expectStop(name, nil, 0, 5*time.Second)
-		}
-	}, withVoters(3))
+		time.Sleep(time.Minute)
 
-	// The first stop is the second failure.
+		for _, name := range d.running() {
+			d.expectStop(name, nil, 0, 4*time.Second)
+			d.Restart(name)
+			d.awaitReady()
+		}
+
+		d.expectStop("n0", nil, 0, 4*time.Second)
+		d.expectStop("n1", raftstore.ErrNoMajority, time.Minute, 62*time.Second)
+		d.expectStop("n2", raftstore.ErrNoLeader, time.Minute, 62*time.Second)
+	}, withVoters(3))
+}
+
+func TestScaleDownOutlastsAnOutage(t *testing.T) {
+	scale.Gate(t)
+
+	for _, length := range []time.Duration{8 * time.Second, 45 * time.Second} {
+		deploy(t, 5, func(d *deployment) {
+			d.Partition([]string{"n3", "n4"})
+			time.AfterFunc(length, d.Heal)
+
+			d.stop(gracefully, "n3", "n4")
+			d.expectVoters(3)
+		})
+	}
+}
+
+func TestStopWaitsForStandbysAfterALongDrain(t *testing.T) {
+	scale.Gate(t)
+
+	for _, voters := range []int{3, 5} {
+		deploy(t, 3, func(d *deployment) {
+			d.grow(3)
+			d.Partition([]string{"n3", "n4", "n5"})
+			time.AfterFunc(50*time.Second, d.Heal)
+
+			time.Sleep(40 * time.Second)
+			d.stop(gracefully, "n0", "n1", "n2")
+			d.expectVoters(3)
+		}, withVoters(voters))
+	}
+}
+
+func TestStopWaitsForStandbysAfterARestartInAnOutage(t *testing.T) {
+	scale.Gate(t)
+
+	for _, voters := range []int{3, 5} {
+		deploy(t, 3, func(d *deployment) {
+			d.grow(3)
+			d.Partition(slices.Collect(slices.Chunk(d.running(), 1))...)
+			time.AfterFunc(10*time.Second, d.Heal)
+
+			for _, name := range []string{"n0", "n1", "n2"} {
+				d.Kill(name)
+				d.Restart(name)
+			}
+			d.stop(gracefully, "n0", "n1", "n2")
+			d.expectVoters(3)
+		}, withVoters(voters))
+	}
+}
+
+// The followers hear the standby's stop, and only the leader hears that it is back.
+func TestRestartVoidsWhatAStandbyHasSaid(t *testing.T) {
+	scale.Gate(t)
+
 	deploy(t, 3, func(d *deployment) {
 		d.grow(1)
-		time.Sleep(time.Second)
-		d.Crash("n3")
-		d.Crash("n0")
-		time.Sleep(13 * time.Second)
-		d.expectStop("n1", raftstore.ErrNoMajority, time.Minute, 65*time.Second)
+		d.stop(gracefully, "n3")
+
+		leader := d.Leader().Stats().Name
+		followers := slices.DeleteFunc(d.running(), func(name string) bool { return name == leader })
+		for _, name := range followers {
+			d.Cut("n3", name)
+		}
+		d.Restart("n3")
+		time.Sleep(10 * time.Second)
+
+		d.Partition([]string{leader, "n3"})
+		d.expectStop(followers[0], raftstore.ErrNoMajority, time.Minute, 62*time.Second)
 	}, withVoters(3))
+}
+
+// Only the leader can tell the restarted voter that the standby has stopped.
+func TestLeaderPassesOnThatAStandbyHasStopped(t *testing.T) {
+	deploy(t, 3, func(d *deployment) {
+		d.grow(1)
+		restarted := "n0"
+		if d.Node(restarted).Stats().Leading {
+			restarted = "n1"
+		}
+
+		d.Stop(restarted)
+		d.stop(gracefully, "n3")
+		d.Restart(restarted)
+		time.Sleep(time.Second)
+
+		d.stop(gracefully, slices.DeleteFunc(d.running(), func(name string) bool { return name == restarted })...)
+		d.expectStop(restarted, nil, 0, 3*time.Second)
+	}, withVoters(3))
+}
+
+func TestReadReplicaThatHasShutDownIsNoStandby(t *testing.T) {
+	scale.Gate(t)
+
+	deploy(t, 3, func(d *deployment) {
+		replica := d.Add(func(c *raftstore.Config) { c.Learner = true })
+		time.Sleep(11 * time.Minute) // the followers forget a status
+
+		d.stop((*raftstore.Store).Shutdown, replica)
+		for _, name := range d.running() {
+			d.expectStop(name, nil, 0, 3*time.Second)
+		}
+	})
+}
+
+func TestWaitingStopLogsOnceAndEndsWithClose(t *testing.T) {
+	var log logtest.Buffer
+	withLog := raftstoretest.Configure(func(c *raftstore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+
+	deploy(t, 3, func(d *deployment) {
+		d.grow(1)
+		d.Crash("n0")
+		d.Crash("n3")
+
+		store := d.Node("n1")
+		time.AfterFunc(20*time.Second, func() { store.Close() })
+		d.expectStop("n1", clusterparts.ErrClosed, 20*time.Second, 20*time.Second+10*time.Millisecond)
+
+		const line = `for="the voters n0 and the standbys n3"`
+		if strings.Count(log.String(), "the stop waits") != 1 || !strings.Contains(log.String(), line) {
+			d.t.Error(log.String())
+		}
+	}, withLog)
 }
 
 func TestDistantVotersLearnOfAStop(t *testing.T) {
@@ -150,13 +273,14 @@ func TestDistantVotersLearnOfAStop(t *testing.T) {
 	}, withVoters(3))
 }
 
-func TestStopIsPromptAfterALostQuorum(t *testing.T) {
+func TestStopAfterALostQuorumIsPromptOnlyForThreeVoters(t *testing.T) {
 	scale.Gate(t)
 
 	for _, c := range []struct {
 		replicas, lost int
 		want           error
-	}{{3, 2, nil}, {4, 2, raftstore.ErrNoLeader}, {5, 3, raftstore.ErrNoLeader}} {
+		takes          time.Duration
+	}{{3, 2, nil, 0}, {4, 2, raftstore.ErrNoLeader, time.Minute}, {5, 3, raftstore.ErrNoLeader, time.Minute}} {
 		deploy(t, 3, func(d *deployment) {
 			d.grow(c.replicas - 3)
 			for _, name := range d.running()[:c.lost] {
@@ -164,7 +288,7 @@ func TestStopIsPromptAfterALostQuorum(t *testing.T) {
 			}
 
 			time.Sleep(20 * time.Second)
-			d.expectStop(d.running()[0], c.want, 0, 2*time.Second)
+			d.expectStop(d.running()[0], c.want, c.takes, c.takes+2*time.Second)
 		})
 	}
 }
@@ -181,12 +305,17 @@ func TestStopsWithTwoOfFiveDown(t *testing.T) {
 		})
 	}
 
+	// The two may only be cut off, and could go on.
 	withTwoDown(func(d *deployment) {
-		began := time.Now()
+		time.AfterFunc(45*time.Second, func() {
+			d.Restart("n0")
+			d.Restart("n1")
+		})
 		d.stop(gracefully, d.running()...)
-		if took := time.Since(began); took > 5*time.Second {
-			d.t.Errorf("stopping the rest took %v", took)
+		if voters := d.Node("n0").Stats().Voters; voters != 3 {
+			d.t.Errorf("%d voters remain", voters)
 		}
+		d.expectWrites()
 	})
 	withTwoDown(func(d *deployment) { d.expectStop("n2", raftstore.ErrNoMajority, time.Minute, 65*time.Second) })
 }
