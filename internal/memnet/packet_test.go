@@ -46,7 +46,8 @@ func drain(t testing.TB, p net.PacketConn) (got []string) {
 }
 
 func TestPackets(t *testing.T) {
-	bubble(t, memnet.Config{Queue: 3, Link: memnet.Link{Latency: time.Second, Jitter: -1}}, func(t *testing.T, n *memnet.Net) {
+	link := memnet.Link{Latency: time.Second, Jitter: -1}
+	bubble(t, memnet.Config{Queue: 3, Link: link}, func(t *testing.T, n *memnet.Net) {
 		a, b := n.Host("a"), n.Host("b")
 		pa, pb := packets(t, a, ":5"), packets(t, b, ":5")
 		if _, err := pa.WriteTo([]byte("hello"), pb.LocalAddr()); err != nil {

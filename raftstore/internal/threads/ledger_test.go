@@ -85,7 +85,7 @@ func (l *ledger) audit(replica string, keys map[string]raftstore.KV) {
 	for key, c := range l.counters {
 		got, _ := keys[key].Int() // 0 for a missing key
 		if least := int64(len(c.results)); got < least || got > least+c.unknown {
-			l.t.Errorf("%s has %s = %d after %d increments, and %d unknown outcomes", replica, key, got, least, c.unknown)
+			l.t.Errorf("%s has %s = %d after %d increments and %d in doubt", replica, key, got, least, c.unknown)
 		}
 	}
 }

@@ -45,10 +45,12 @@ func TestShortLivedClusters(t *testing.T) {
 }
 
 func runTrial(t *testing.T) {
-	snapshotBytes, historyBytes := pick[int64](4<<10, 4<<10, 1<<20), pick[int64](0, 64<<10)
+	snapshotBytes := pick[int64](4<<10, 4<<10, 1<<20)
+	historyBytes, quota := pick[int64](0, 64<<10), pick[int64](0, 1<<30)
 	c := &trial{t: t, ledger: newLedger(t)}
 	c.Cluster = raftstoretest.Empty(t, raftstoretest.Configure(func(cfg *raftstore.Config) {
-		cfg.HeartbeatTimeout, cfg.SnapshotBytes, cfg.HistoryBytes = heartbeat, snapshotBytes, historyBytes
+		cfg.HeartbeatTimeout, cfg.SnapshotBytes = heartbeat, snapshotBytes
+		cfg.HistoryBytes, cfg.Quota = historyBytes, quota
 	}))
 	defer c.calls.Wait()
 
