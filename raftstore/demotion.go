@@ -58,20 +58,12 @@ func (pm *peerManager) observeMembers() {
 	}
 }
 
-// handover is one wait for this node's vote to move.
-type handover struct {
-	*peerManager
-	began     time.Time
-	demotedBy uint64 // an index that is not before the node's demotion; 0 while it votes
-	hasVoted  bool
-}
-
 // awaitHandover gathers the facts for autopilot.DecideStop until that ends the wait, or the time is up.
 func (pm *peerManager) awaitHandover(ctx context.Context) error {
-	h := &handover{peerManager: pm, began: time.Now(), hasVoted: slices.Contains(pm.node.Voters(), pm.node.id)}
+	began := time.Now()
 
 	// Any member may lead once this node has stopped. The responses tell which of the members stay.
-	listUntold, toldAt := pm.bootstrapper.Tell(pm.node.Members()), h.began
+	listUntold, toldAt := pm.bootstrapper.Tell(pm.node.Members()), began
 
 	for isLogged := false; ; {
 		pm.wakeup.wakeLoop() // it tells the leader
@@ -80,7 +72,7 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 			toldAt = time.Now()
 		}
 
-		stop := h.describeStop(ctx)
+		stop := pm.describeStop(ctx, began)
 		if autopilot.DecideStop(stop) {
 			// A member that has not heard of this stop would wait for this node. None waits for one of three voters.
 			if !stop.KeepsVote() {
@@ -89,13 +81,13 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 			return nil
 		}
 
-		if !isLogged && time.Since(h.began) >= pm.attendance.OutageAfter {
+		if !isLogged && time.Since(began) >= pm.attendance.OutageAfter {
 			isLogged = true
 			pm.node.log.Warn("the stop waits until the vote is handed over, or until its deadline",
 				"for", describeAwaited(stop))
 		}
 
-		if err := h.pauseOrGiveUp(ctx, stop); err != nil {
+		if err := pm.pauseOrGiveUp(ctx, stop, began); err != nil {
 			return fmt.Errorf("raftstore: giving up the vote: %w%s", err, adviseAfterStop(stop))
 		}
 	}
@@ -106,35 +98,25 @@ func (pm *peerManager) awaitTold(ctx context.Context, limit time.Duration, listU
 	pm.life.pollFor(ctx, limit, func() bool { return autopilot.AreKnownDown(pm.localView(), listUntold()) })
 }
 
-func (h *handover) describeStop(ctx context.Context) autopilot.Stop {
-	n := h.node
-	agrees := h.askWhetherToStop(ctx)
+func (pm *peerManager) describeStop(ctx context.Context, began time.Time) autopilot.Stop {
+	n := pm.node
+	agrees := pm.askWhetherToStop(ctx)
 
-	h.observeMembers()
-	stop := autopilot.DescribeStop(h.localView(), h.began)
+	pm.observeMembers()
+	stop := autopilot.DescribeStop(pm.localView(), began)
 	stop.IsLearner, stop.LeaderAgrees = n.cfg.Learner, agrees
 
 	leader, _ := n.Leader()
-	isClosed := h.life.isStopping()
-	stop.HasLeader, stop.LacksQuorum = leader != "" && !isClosed, isClosed || h.bootstrapper.LacksQuorum()
-
-	// Raft uses a configuration before it is committed, and does not report its index.
-	switch {
-	case stop.Votes:
-		h.hasVoted, h.demotedBy = true, 0
-	case h.hasVoted && h.demotedBy == 0:
-		h.demotedBy = n.raft.LastIndex()
-	}
-	stop.IsDemotionOpen = n.raft.CommitIndex() < h.demotedBy
-
+	isClosed := pm.life.isStopping()
+	stop.HasLeader, stop.LacksQuorum = leader != "" && !isClosed, isClosed || pm.bootstrapper.LacksQuorum()
 	return stop
 }
 
-func (h *handover) askWhetherToStop(ctx context.Context) (agrees bool) {
-	n := h.node
+func (pm *peerManager) askWhetherToStop(ctx context.Context) (agrees bool) {
+	n := pm.node
 	leader, isSelf := n.Leader()
-	if leader == "" || isSelf || n.cfg.Learner && !h.hasVoted {
-		return h.mayStop(n.id)
+	if leader == "" || isSelf || n.cfg.Learner && !slices.Contains(n.Voters(), n.id) {
+		return pm.mayStop(n.id)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, n.rpcTimeout())
@@ -145,13 +127,13 @@ func (h *handover) askWhetherToStop(ctx context.Context) (agrees bool) {
 }
 
 // pauseOrGiveUp waits between two attempts. It fails if the time is up, or the store has stopped.
-func (h *handover) pauseOrGiveUp(ctx context.Context, stop autopilot.Stop) error {
-	err := h.pause(ctx)
+func (pm *peerManager) pauseOrGiveUp(ctx context.Context, stop autopilot.Stop, began time.Time) error {
+	err := pm.pause(ctx)
 
 	// Without a deadline, there is time for an outage and then for a slow handover.
 	_, hasDeadline := ctx.Deadline()
-	isOutOfTime := !hasDeadline && time.Since(h.began) >= 2*h.attendance.HandoverLimit
-	if h.life.isStopping() || err == nil && !isOutOfTime {
+	isOutOfTime := !hasDeadline && time.Since(began) >= 2*pm.attendance.HandoverLimit
+	if pm.life.isStopping() || err == nil && !isOutOfTime {
 		return err
 	}
 
@@ -182,8 +164,6 @@ func describeAwaited(stop autopilot.Stop) string {
 func adviseAfterStop(stop autopilot.Stop) string {
 	const advice = "; this node still votes, so keep its directory, and start it again if the others have no quorum"
 	switch {
-	case stop.IsDemotionOpen:
-		return "; this node may still vote, so keep its directory, and start it again if the others have no quorum"
 	case !stop.Votes:
 		return ""
 	case len(stop.Standbys) > 0:

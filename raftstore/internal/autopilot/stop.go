@@ -8,9 +8,8 @@ type Stop struct {
 	LeaderAgrees bool // the leader lists the node in Planner.HandedOver
 	LacksQuorum  bool // it has no leader, and hears too few voters
 
-	Votes          bool
-	IsDemotionOpen bool // it has lost its vote by an entry that the next leader may discard
-	Voters         int
+	Votes  bool // a leader sends a node its demotion only once that is committed
+	Voters int
 
 	// The names of those who could go on: the other members that may vote, and have not said that they stop.
 	Staying  []string // voters that have responded since the stop began
@@ -52,7 +51,7 @@ func DecideStop(s Stop) (mayStop bool) {
 		// A leader would have nothing to decide.
 		return true
 
-	case !s.Votes && !s.IsDemotionOpen && s.LacksQuorum:
+	case !s.Votes && s.LacksQuorum:
 		// It has nothing to hand over, and there is no leader to promote it.
 		return true
 	}

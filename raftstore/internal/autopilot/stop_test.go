@@ -16,7 +16,6 @@ func TestDecideStop(t *testing.T) {
 		"a standby is let go":          {Stop{Voters: 3, Staying: three, HasLeader: true, LeaderAgrees: true}, true},
 		"a standby during an election": {Stop{Voters: 3, Staying: three}, false},
 		"a standby in an outage":       {Stop{Voters: 3, Silent: three, Standbys: one, LacksQuorum: true}, true},
-		"an uncommitted demotion":      {Stop{IsDemotionOpen: true, Voters: 3, Silent: three, LacksQuorum: true}, false},
 
 		"one of three asks":              {Stop{Votes: true, Voters: 3, Staying: two, HasLeader: true}, false},
 		"one of three, beside a standby": {Stop{Votes: true, Voters: 3, Staying: two, Standbys: one, HasLeader: true, LeaderAgrees: true}, true},

@@ -220,6 +220,25 @@ func TestLeaderPassesOnThatAStandbyHasStopped(t *testing.T) {
 	}, withVoters(3))
 }
 
+// The standby stops before the newcomer joins, and the newcomer leads before the standby is removed.
+func TestNewLeaderWaitsForNoStandbyThatHasStopped(t *testing.T) {
+	deploy(t, 3, func(d *deployment) {
+		d.grow(1)
+		d.stop(gracefully, "n3")
+		d.grow(1)
+
+		go d.Node("n0").RequestDemotion(d.t.Context())
+		d.Until("n4 leads", func() bool { return d.Leader().TransferLeadership(d.within(time.Second), "n4") == nil })
+		time.Sleep(100 * time.Millisecond)
+
+		began := time.Now()
+		d.stop(gracefully, d.running()...)
+		if took := time.Since(began); took > 5*time.Second {
+			d.t.Errorf("stopping all took %v", took)
+		}
+	}, withVoters(3))
+}
+
 func TestReadReplicaThatHasShutDownIsNoStandby(t *testing.T) {
 	scale.Gate(t)
 
