@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -436,34 +437,26 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 	}
 
 	h.filter.OpOrder = c.Kind == callHistoryInOpOrder
-	options := watchOption(func(o *watchOptions) { o.progressRequests, o.filter = c.Nudges(), h.filter })
-	message := wire{sendsExpiry: c.reply.sendsExpiry}
-	for batch, err := range c.store.History(ctx, h.keys, from, options) {
-		if err == nil {
-			err = c.checkByReplica(ctx)
-		}
-		if err != nil {
-			return err
-		}
-
-		if c.guest != nil {
-			if err := c.authorizeRead(h.keys); err != nil {
-				return err
-			}
-		}
-
-		message.batch(&batch)
-		if err := c.Send(message.out); err != nil {
-			return err
-		}
-
-		message.out = message.out[:0]
-		if cap(message.out) > 1<<10 {
-			message.out = nil // keeps idle watchers small
-		}
+	if _, err := checkHistoryArguments(h.keys, from, nil); err != nil {
+		return err
 	}
 
-	return nil
+	var sendErr error
+	sender := batchSender{call: c.ServerCall, keysOnly: h.keys.KeysOnly}
+	sender.message.sendsExpiry = c.reply.sendsExpiry
+	subscription := c.store.newSubscription(h.keys, watchOptions{progressRequests: c.Nudges()})
+	err := streamHistory(ctx, subscription, from, h.filter, sender.hold, func(rev Revision, changes []heldChange) bool {
+		sendErr = c.checkByReplica(ctx)
+		if sendErr == nil && c.guest != nil {
+			sendErr = c.authorizeRead(h.keys)
+		}
+		if sendErr == nil {
+			sendErr = sender.send(rev, changes)
+		}
+		return sendErr == nil
+	})
+
+	return cmp.Or(sendErr, err)
 }
 
 func (c *clientCall) serveAdministration(ctx context.Context) error {

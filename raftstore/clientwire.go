@@ -319,11 +319,13 @@ func (w *wire) historyRequest(h *historyRequest, from *Revision) {
 
 func (w *wire) batch(b *Batch) {
 	wireNumber(w, &b.Revision)
-	wireList(w, &b.Changes, func(w *wire, c *Change) {
-		wireNumber(w, &c.Op)
-		w.keyValue(&c.KV)
-		wireOptional(w, &c.Prev, (*wire).keyValue)
-	})
+	wireList(w, &b.Changes, (*wire).change)
+}
+
+func (w *wire) change(c *Change) {
+	wireNumber(w, &c.Op)
+	w.keyValue(&c.KV)
+	wireOptional(w, &c.Prev, (*wire).keyValue)
 }
 
 // grant is a lease that is asked for, or has been granted.

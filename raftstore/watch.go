@@ -159,23 +159,34 @@ type Change struct {
 // compaction or behind the history in a snapshot from the leader.
 func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...WatchOption) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
-		stopped := false
 		o, err := checkHistoryArguments(r, from, opts)
 		if err == nil {
-			err = watch.StreamHistory(ctx, s.newSubscription(r, o), from, o.filter,
+			err = streamHistory(ctx, s.newSubscription(r, o), from, o.filter,
 				func(ver, prev mvcc.Version) (Change, int) { return copyChange(ver, prev, r.KeysOnly) },
-				func(rev Revision, cs []Change) bool { stopped = !yield(Batch{rev, cs}, nil); return !stopped })
+				func(rev Revision, cs []Change) bool { return yield(Batch{rev, cs}, nil) })
 		}
-		if stopped {
-			return
+		if err != nil {
+			yield(Batch{}, err)
 		}
-
-		if e := (*watch.CompactedError)(nil); errors.As(err, &e) {
-			err = &CompactedError{e.Oldest}
-		}
-
-		yield(Batch{}, err)
 	}
+}
+
+// streamHistory is watch.StreamHistory with this package's errors. It returns nil once yield has returned false.
+func streamHistory[T any](
+	ctx context.Context, sub watch.Subscription, from Revision, filter watch.HistoryFilter,
+	change func(ver, prev mvcc.Version) (T, int), yield func(Revision, []T) bool,
+) error {
+	stopped := false
+	err := watch.StreamHistory(ctx, sub, from, filter, change,
+		func(rev Revision, changes []T) bool { stopped = !yield(rev, changes); return !stopped })
+	if stopped {
+		return nil
+	}
+
+	if e := (*watch.CompactedError)(nil); errors.As(err, &e) {
+		return &CompactedError{e.Oldest}
+	}
+	return err
 }
 
 // copyChange copies a change out of the store's memory, and returns the size of the values.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -166,5 +167,53 @@ func TestCopyThatIsTooLargeDoesNotHideTheWrite(t *testing.T) {
 		if err := <-failed; !errors.Is(err, raftstore.ErrUnknownOutcome) || errors.Is(err, raftstore.ErrTooLarge) {
 			l.Errorf("the write was applied: %v", err)
 		}
+	})
+}
+
+// The clients cannot acknowledge anything for a while, so the replica has all their batches at once.
+func TestWatchersOfALargeRevisionHoldNoCopyOfIt(t *testing.T) {
+	scale.Gate(t)
+
+	inLab(t, 1, func(l *lab) {
+		const keys, watchers = 200, 10
+		s, value := l.Any(), make([]byte, 50<<10)
+		for i := range keys {
+			must(s.Put(l.ctx, fmt.Sprint("k/", i), value))
+		}
+
+		var watching sync.WaitGroup
+		from := s.Revision() + 1
+		for range watchers {
+			c := l.connectTo("n0")
+			watching.Go(func() {
+				for batch, err := range c.History(l.ctx, *readManyKeys.Range, from, raftstore.Prev()) {
+					if err == nil && len(batch.Changes) == 0 {
+						continue
+					}
+					if err != nil || len(batch.Changes) != keys || len(batch.Changes[keys-1].Prev.Value) != len(value) {
+						l.Errorf("%d changes, %v", len(batch.Changes), err)
+					}
+					return
+				}
+			})
+		}
+		time.Sleep(time.Second)
+
+		heap := func() int64 {
+			var m runtime.MemStats
+			runtime.GC()
+			runtime.ReadMemStats(&m)
+			return int64(m.HeapAlloc)
+		}
+
+		l.Delay("app", "n0", 20*time.Millisecond)
+		before := heap()
+		_, _, err := s.DeleteRange(l.ctx, *readManyKeys.Range)
+		l.check(err)
+		time.Sleep(10 * time.Millisecond)
+		if held := heap() - before; held > int64(watchers*keys*len(value)/4) {
+			l.Errorf("the watchers hold %d bytes", held)
+		}
+		watching.Wait()
 	})
 }
