@@ -3,7 +3,6 @@ package raftstore_test
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"math/rand"
 	"slices"
 	"strings"
@@ -128,7 +127,7 @@ func TestClustersDoNotMix(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.Empty(t)
 		a := c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect = 1 })
-		b := c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Cluster = 1, "other" })
+		b := c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Cluster, cfg.Join = 1, "other", nil })
 		c.Ready()
 		stranger := c.Add(func(cfg *raftstore.Config) { cfg.Cluster = "third" })
 		x := c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Join = 1, nil })
@@ -157,28 +156,6 @@ func TestClustersDoNotMix(t *testing.T) {
 
 		if len(clusterIDs(c)) != 3 {
 			t.Error("clusters:", clusterIDs(c))
-		}
-	})
-}
-
-// A node that forms its own cluster although Join names others logs a warning.
-func TestAloneWarning(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		for join, warns := range map[string]bool{"10.9.9.9:7000": true, "": false} {
-			var out lockedBuffer
-			c := raftstoretest.Empty(t)
-			c.Add(func(cfg *raftstore.Config) {
-				cfg.BootstrapExpect, cfg.Join = 1, nil
-				if join != "" {
-					cfg.Join = []string{join}
-				}
-				cfg.Logger = slog.New(slog.NewTextHandler(&out, nil))
-			})
-
-			c.Ready()
-			if got := strings.Contains(out.String(), "a cluster of its own"); got != warns {
-				t.Errorf("Join %q: %s", join, out.String())
-			}
 		}
 	})
 }
@@ -219,12 +196,16 @@ func TestWaiting(t *testing.T) {
 			})
 		}
 
-		odd := c.Add(withBootstrapExpect(3))
+		meetAtSecond := func(expect int) func(*raftstore.Config) {
+			return func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Join = expect, []string{"n1:7000"} }
+		}
+
+		odd := c.Add(meetAtSecond(3))
 		wait(odd, "for 3 nodes that expect 3", "none")
-		a := c.Add(withBootstrapExpect(2))
-		b := c.Add(withBootstrapExpect(2))
+		a := c.Add(meetAtSecond(2))
 		wait(odd, "same number", "here it is 3", "expects 2")
 		wait(a, "same number", "here it is 2", odd+" expects 3")
+		b := c.Add(meetAtSecond(2))
 		time.Sleep(fullOrQuick(30*time.Second, 5*time.Second))
 		if len(clusterIDs(c)) != 0 {
 			t.Fatal("they form a cluster")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/seedwait"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
@@ -43,30 +45,38 @@ type Config struct {
 	// has data ignores the setting. A node that finds an existing cluster joins it, as do nodes beyond the expected
 	// number. If nodes expect different numbers they form no cluster, and report that in Stats.Waiting and the log.
 	//
-	// The value 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes),
-	// so do not use it on a node that should join. 0 to 9; default 0, which only joins.
+	// An empty directory may be a lost one. So the nodes first wait until every address in Join has responded, and none
+	// of these nodes has a cluster. For a DNS name with both IPv4 and IPv6 addresses, all those of one family are
+	// enough. They also wait for the peers that [Store.Discover] reports as alive, and for
+	// [DiscoveryStatus.SilentSeeds]. And each listens for almost 2 s after Open, since a cluster keeps calling its
+	// silent members and the addresses in Join that are no member's. A node that gets such a call forms no cluster
+	// while it runs: it joins, if Join's rules let it, or waits. 0 to 9; default 0, which only joins.
 	BootstrapExpect int
-	// Founders names the nodes that form the cluster, in place of BootstrapExpect. Any number of nodes can share
-	// the setting, as the pods of a StatefulSet do: the others only join. The founders form a cluster once they have
-	// found each other, every address in Join has answered, and none of these nodes has a cluster. For a DNS
-	// name with both IPv4 and IPv6 addresses, all those of one family are enough. They also wait for the peers that
-	// [Store.Discover] reports as alive, and for [DiscoveryStatus.SilentSeeds].
+	// Founders names the nodes that form the cluster, in place of BootstrapExpect, and with the same waits. Any number
+	// of nodes can share the setting, as the pods of a StatefulSet do: the others only join.
 	//
-	// Founders that have all lost their directories, and know of no other node, cannot tell that from a first start. So
-	// clear Founders once the cluster exists. Up to 9 different names. Default: none.
+	// Founders that have all lost their directories, reach no other node and are reached by none, cannot tell that from
+	// a first start. So clear Founders once the cluster exists. Up to 9 different names. Default: none.
 	Founders []string
-	// AwaitDiscovery makes Founders form no cluster until [Store.Discover] has received its first complete list of
-	// peers. Set it if the program calls Discover. Default: they wait one HeartbeatTimeout after Open for that list,
-	// or for a call of [Store.SetDiscoveryStatus], which has the effect of this setting.
-	//
-	// With BootstrapExpect, even of 1, AwaitDiscovery makes the node wait for all that Founders wait for.
+	// AwaitDiscovery makes the node form no cluster until [Store.Discover] has received its first complete list of
+	// peers. Set it if the program calls Discover. A call of Discover or [Store.SetDiscoveryStatus] has the same effect
+	// from then on. Default: Founders wait one HeartbeatTimeout after Open for such a call.
 	AwaitDiscovery bool
+	// SkipSurvivorWait lets the node form a cluster without listening for the calls of an existing one. It is for an
+	// address that no cluster can know, as in a test. Default: the node listens, unless Listen has port 0.
+	SkipSurvivorWait bool
+	// IsSurvivor is for a program that makes or replaces its CA, so that a node with an empty directory does not trust
+	// its own cluster. While the node has yet to form a cluster, IsSurvivor gets the unverified certificate of each
+	// caller that TLS rejects. After the result true, the node forms no cluster while it runs. IsSurvivor is called
+	// concurrently, and must not block. Default: such callers are ignored.
+	IsSurvivor func(*x509.Certificate) bool
 	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for
-	// all its addresses, and is looked up again while no leader is known. (With a custom Network, the lookup needs a
-	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.)
+	// all its addresses, and is looked up again while a member is missing. (With a custom Network, the lookup needs a
+	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.) The leader calls an
+	// address that is no member's about three times a second, so remove the addresses that are gone for good.
 	//
-	// A node without data joins only a cluster that Join or discovery leads to, or that has a voter with its name. With
-	// neither setting, the node joins any cluster that calls it.
+	// A node without data joins only a cluster that Join or discovery leads to, or that has a voter or founder with
+	// its name. With neither setting, the node joins any cluster that calls it, unless BootstrapExpect is 1.
 	Join []string
 	// Learner makes this node a read replica that never votes. A learner serves reads and forwards writes. Open fails
 	// if the node is already a voter. If Learner is cleared later, the node can become a voter.
@@ -280,6 +290,11 @@ func (c *Config) foundingSize() int {
 		return len(c.Founders)
 	}
 	return c.BootstrapExpect
+}
+
+// listensForSurvivors reports whether this node may found a cluster, at an address that an existing one may know.
+func (c *Config) listensForSurvivors() bool {
+	return c.BootstrapExpect > 0 && !c.SkipSurvivorWait && !seedwait.HasPortZero(c.Listen)
 }
 
 // segmentBytes is the size of the log's files, in whole MiB. Open reads each file into memory at once, and the log is

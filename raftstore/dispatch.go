@@ -31,6 +31,8 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		s.peers.bootstrapper.HandleAnnounce(c.From, c.Body, reply)
 	case rpc.KindAccept:
 		s.peers.bootstrapper.HandleAccept(c.Body, reply)
+	case rpc.KindProposal:
+		s.peers.bootstrapper.HandleProposal(c.Body, reply)
 	case rpc.KindCommit:
 		s.peers.bootstrapper.HandleCommit(c.Body, reply)
 	case rpc.KindProbeLeader:

@@ -17,8 +17,9 @@ func TestIOStats(t *testing.T) {
 		leader, follower := c.Leader(), c.Follower()
 		leaderName, followerName := leader.Stats().Name, follower.Stats().Name
 		c.SlowDisk(followerName, 64*time.Millisecond)
-		c.Delay(leaderName, followerName, 20*time.Millisecond)
 		mustPut(t, ctx, leader, "k", strings.Repeat("x", 100_000))
+		time.Sleep(time.Second) // a heartbeat that opens a connection takes several round trips
+		c.Delay(leaderName, followerName, 20*time.Millisecond)
 		time.Sleep(2 * time.Second)
 
 		slowest := func(l raftstore.Latencies) (bound time.Duration) {

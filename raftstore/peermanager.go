@@ -71,9 +71,13 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 			Join: n.cfg.Join, MayVote: n.acl.CanWriteAll, OnChange: wake.wakeLoop, RecoverySteps: n.cfg.RecoverySteps,
 			Timeout: n.rpcTimeout(), StatusTTL: timing.StatusTTL, Stop: n.life.stopping,
 			OutageAfter: timing.OutageAfter, Founders: n.cfg.Founders,
-			AwaitsAllSeeds: len(n.cfg.Founders) > 0 || n.cfg.AwaitDiscovery, Abandoned: survivor.Cluster,
+			ExpectsDiscovery: len(n.cfg.Founders) > 0 || n.cfg.AwaitDiscovery, Abandoned: survivor.Cluster,
 		},
 	}
+
+	pm.bootstrapper.Listens, pm.bootstrapper.IsSurvivor = n.cfg.listensForSurvivors(), n.cfg.IsSurvivor
+	pm.bootstrapper.Servers, pm.bootstrapper.Go = n.autopilotServers, n.life.goUnlessStopping
+	n.rpc.WatchCallers(pm.bootstrapper.NoteCaller)
 
 	pm.attendance.Timing, pm.progress.Timing = timing, timing
 	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
@@ -102,6 +106,10 @@ func (pm *peerManager) runPeerLoop() {
 	}
 
 	pm.startedAt.Store(new(time.Now())) // on a slow disk, Raft takes seconds to start
+	pm.bootstrapper.StartListening()
+
+	tellLoop := newWakeup()
+	pm.life.goUnlessStopping(func() { pm.bootstrapper.RunTellLoop(tellLoop) })
 
 	quick, slow := pm.node.cfg.HeartbeatTimeout/10, pm.node.cfg.HeartbeatTimeout
 	timer := time.NewTimer(0)
@@ -109,6 +117,7 @@ func (pm *peerManager) runPeerLoop() {
 
 	<-timer.C
 	for {
+		tellLoop.wakeLoop()
 		pm.bootstrapper.TrackOutage()
 		pm.logWaiting()
 		pm.logWayBack()
@@ -134,7 +143,7 @@ func (pm *peerManager) runPeerLoop() {
 					pm.node.FailStorage(err)
 					return
 				}
-				wait = quick
+				wait = min(quick, cmp.Or(pm.bootstrapper.ListenTimeLeft(), quick))
 			} else if l.leader == "" || !pm.node.isClusterMember(pm.node.id) {
 				wait = quick
 			}

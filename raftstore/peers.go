@@ -102,7 +102,7 @@ func (s *Store) Discover(ctx context.Context, peers clusterparts.Watch[Peer]) er
 // DiscoveryStatus is what a discovery source knows beyond its watch of peers.
 type DiscoveryStatus struct {
 	// SilentSeeds name, for messages, what the source was told to contact and has not reached. A cluster may exist
-	// there, so [Config.Founders] wait for them.
+	// there, so founders wait for them.
 	SilentSeeds []string
 	// EmptySeeds are addresses of [Config.Join], after the lookup of names, at which the source has found a node
 	// without data. Founders do not wait for them. Use it for nodes that get their certificates only once the cluster

@@ -250,12 +250,6 @@ func (t scanEndingTransport) SetHeartbeatHandler(f func(raft.RPC)) {
 // BootstrapRaft starts the log of a newly formed cluster.
 func (n *raftNode) BootstrapRaft(p *datadir.Proposal) {
 	_ = n.raft.BootstrapCluster(p.Configuration()) // fails only if the log has already started
-	isOther := func(a string) bool { return a != n.rpc.Advertise() && a != n.cfg.Listen }
-	if len(p.Members) == 1 && slices.ContainsFunc(n.cfg.Join, isOther) {
-		n.log.Warn("formed a cluster of its own and joined no other, because it is set to bootstrap with one node "+
-			"(in Go: BootstrapExpect is 1; set it to 0 to join)",
-			"join", n.cfg.Join)
-	}
 }
 
 // FailStorage stops the node after a storage fault, and disconnects it before it returns.

@@ -2,9 +2,18 @@
 package seedwait
 
 import (
+	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 )
+
+// HasPortZero reports whether a node listens on a port of the system's choice, which no other node can have as a seed.
+func HasPortZero(listen string) bool {
+	_, port, _ := net.SplitHostPort(listen)
+	n, err := strconv.Atoi(port)
+	return err == nil && n == 0
+}
 
 // Silent returns those addresses of one seed that have yet to respond. A name such as localhost has an address of each
 // IP family for a node that listens on only one, so it is enough that all addresses of one family have answered.

@@ -126,6 +126,8 @@ func (c *Cluster) Add(mod func(*raftstore.Config)) string {
 		Dir:     "data",
 		Network: m.host,
 		Listen:  fmt.Sprintf("%s:%d", m.host.Addr(), port),
+
+		SkipSurvivorWait: true, // until Wipe, since no node knows this address yet
 	}
 	for _, o := range c.nodes {
 		m.cfg.Join = append(m.cfg.Join, fmt.Sprintf("%s:%d", o.host.Addr(), port))
@@ -392,12 +394,13 @@ func (c *Cluster) abortNode(name string, end func(*disk.Disk) *disk.Disk) {
 }
 
 // Wipe gives a stopped node an empty disk. After Restart it joins through the other nodes as a new peer with its old
-// name.
+// name. Unlike a node from Add, it listens for an existing cluster before it forms one.
 func (c *Cluster) Wipe(name string) {
 	m := c.memberNamed(name)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.newDisk(m)
+	m.cfg.SkipSurvivorWait = false
 	for _, o := range c.nodes {
 		if a := fmt.Sprintf("%s:%d", o.host.Addr(), o.port); o != m && !slices.Contains(m.cfg.Join, a) {
 			m.cfg.Join = append(m.cfg.Join, a)

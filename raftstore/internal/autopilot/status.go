@@ -40,6 +40,9 @@ type PeerStatus struct {
 	// Its longest round trip to a voter, or from a leader the longest between any two; 0 on a LAN.
 	SlowRoundTrip time.Duration
 
+	StraySeeds  []string // the entries of its Join that lead to an address which is no member's
+	KnowsCaller bool     // in a reply to a node without a cluster: a member or founder has that node's name
+
 	ReceivedAt    time.Time // set by the receiver
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags
 }
@@ -62,7 +65,8 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	hasLog := c.Log.Index > 0 || c.SlowRoundTrip > 0
+	hasFoundingFields := len(c.StraySeeds) > 0 || c.KnowsCaller
+	hasLog := c.Log.Index > 0 || c.SlowRoundTrip > 0 || hasFoundingFields
 	hasStopFields := c.YieldsVote || c.LastIndex > 0 || len(c.Findings) > 0 || hasLog
 	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0 || hasStopFields
 	if c.NameTaken || hasQuorumFields {
@@ -85,8 +89,11 @@ func (c *PeerStatus) Append(b []byte) []byte {
 		f = codec.AppendUint(codec.AppendUint(f, c.Log.Term), c.Log.Index)
 		f = appendStringList(f, c.Log.Voters)
 	}
-	if c.SlowRoundTrip > 0 {
+	if c.SlowRoundTrip > 0 || hasFoundingFields {
 		f = codec.AppendUint(f, uint64(c.SlowRoundTrip))
+	}
+	if hasFoundingFields {
+		f = codec.AppendBool(appendStringList(f, c.StraySeeds), c.KnowsCaller)
 	}
 
 	return codec.AppendString(b, f)
@@ -141,6 +148,9 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 		}
 		if hasFindings && len(f.B) > 0 {
 			c.SlowRoundTrip = time.Duration(min(f.Uint(), uint64(proof.MaxPatience)))
+		}
+		if hasFindings && len(f.B) > 0 {
+			c.StraySeeds, c.KnowsCaller = decodeStringList[string](f), f.Bool()
 		}
 	}
 

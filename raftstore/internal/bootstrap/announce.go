@@ -47,7 +47,11 @@ func (b *Bootstrapper) Announce() {
 	}
 
 	for _, a := range b.Peers.AnnounceTargets(addrs, b.RPC.Advertise()) {
-		send(b.RPC.ClientAt(a))
+		client := b.RPC.ClientAt(a)
+		if peer := client.Peer(); peer != "" {
+			b.noteAlias(a, b.RPC.PeerAddress(peer))
+		}
+		send(client)
 	}
 }
 
@@ -108,6 +112,8 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 		me.Forgotten = b.Peers.Forgotten()
 	}
 
+	me.KnowsCaller = c.Cluster.IsZero() && c.Expect > 0 && !me.Cluster.IsZero() && b.knowsName(c.ID.Name())
+
 	msg := b.encodeOwnStatus(me)
 	leaderAddr := b.RPC.PeerAddress(leader)
 	if leads {
@@ -125,6 +131,12 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 	}
 
 	reply(rpc.OK, msg)
+}
+
+// knowsName reports whether a member or a founder has this name.
+func (b *Bootstrapper) knowsName(name string) bool {
+	return slices.Contains(b.Founders, name) ||
+		slices.ContainsFunc(b.Node.Members(), func(id datadir.NodeID) bool { return id.Name() == name })
 }
 
 // handleAnnounceReply processes the reply that HandleAnnounce sent.
@@ -169,8 +181,10 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 
 // encodeOwnStatus encodes this node's status for an announcement or its reply.
 func (b *Bootstrapper) encodeOwnStatus(c autopilot.PeerStatus) []byte {
-	if leader, _ := b.Node.Leader(); leader == "" {
+	if leader, leads := b.Node.Leader(); leader == "" {
 		c.Log = b.ownLogEnd()
+	} else if !leads {
+		c.StraySeeds = b.currentStraySeeds()
 	}
 	if b.IsInOutage() && b.LacksQuorum() {
 		c.LastTerm, c.LastIndex = c.Log.Term, c.Log.Index
@@ -187,7 +201,9 @@ func (b *Bootstrapper) encodeOwnStatus(c autopilot.PeerStatus) []byte {
 func (b *Bootstrapper) recordPeerStatus(c autopilot.PeerStatus, me autopilot.PeerStatus) (changed bool) {
 	if !b.MayVote(c.ID.Name()) {
 		c.Learner, c.Gone, c.Vouched, c.Forgotten = true, nil, nil, nil // it has no say in membership
+		c.StraySeeds = nil                                              // nor in which addresses the leader calls
 	}
+	c.StraySeeds = c.StraySeeds[:min(len(c.StraySeeds), maxTold)]
 	b.RPC.SetPeerAddress(c.ID, c.Addr)
 
 	// An entry waits for the request before it, travels, and waits for its commit index. Then the status travels back.

@@ -1,16 +1,19 @@
 // Package bootstrap discovers peers and forms a cluster exactly once.
 //
 // announce.go exchanges the status of nodes, rules.go has the decisions of the protocol without I/O, and protocol.go
-// sends and handles its messages. strangers.go decides whom a node without a cluster listens to. outage.go advises the
-// operator of a node that finds no majority.
+// sends and handles its messages. strangers.go decides whom a node without a cluster listens to. seeds.go and
+// survivors.go keep a founder from missing a cluster that exists. outage.go advises the operator of a node that finds
+// no majority.
 package bootstrap
 
 import (
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
@@ -47,6 +50,11 @@ type Bootstrapper struct {
 	MayVote  func(name string) bool // only such nodes have a say in membership
 	OnChange func()                 // called when a peer's status or this node's cluster has changed
 
+	Servers func() []autopilot.Server // the newest configuration
+	Go      func(func()) bool         // runs a function on a goroutine that the node waits for
+	// IsSurvivor decides on a caller whose certificate is not trusted. It may be nil.
+	IsSurvivor func(*x509.Certificate) bool
+
 	// AreMembersCommitted is asked on a leader. Until then, a removed node may be needed in an election.
 	AreMembersCommitted func() bool
 	// SilentSeeds returns the seeds of the discovery source that have not responded.
@@ -58,20 +66,30 @@ type Bootstrapper struct {
 	// IsDiscoveryPending reports whether a discovery source has yet to list the peers that it knows.
 	IsDiscoveryPending func() bool
 
-	AwaitsAllSeeds bool              // form no cluster until all seeds and all live peers have responded
-	Abandoned      datadir.ClusterID // a cluster that was recovered from, and is never joined
-	RecoverySteps  string            // for the advice; "" for those of the store itself
+	Listens          bool              // the node is a founder, and survivors may know its address
+	ExpectsDiscovery bool              // the node waits for a discovery source that it has yet to get
+	Abandoned        datadir.ClusterID // a cluster that was recovered from, and is never joined
+	RecoverySteps    string            // for the advice; "" for those of the store itself
 
 	OutageAfter time.Duration // without a leader
 	Timeout     time.Duration // for replies
 	StatusTTL   time.Duration // how long an announcement stays valid
 	Stop        <-chan struct{}
 
+	lastBallot uint64                           // used only by TryFormCluster
+	withdrawn  atomic.Pointer[datadir.Proposal] // an accepted proposal that its proposer has given up
+
 	mu            sync.Mutex
 	leaderKnownAt time.Time // or the node's start; see TrackOutage
 	seedsSilentAt time.Time // when SilentSeeds last returned any
 
 	strangerLoggedAt time.Time
+
+	listensUntil     time.Time         // zero before StartListening
+	survivor         rpc.Caller        // zero until one has called
+	aliases          map[string]string // what the node at an address has last advertised, if that differs
+	straySeeds       []string          // for the status
+	straysLookedUpAt time.Time
 }
 
 // RecentPeers returns the statuses received within StatusTTL, sorted by ID.
@@ -111,8 +129,14 @@ func (b *Bootstrapper) DescribeNeed() string {
 			return "for an answer from " + strings.Join(silent, ", ") + ", where a cluster may exist already; " +
 				"start those nodes, or remove their addresses if they are gone for good"
 		}
+		if survivor := b.describeSurvivor(); survivor != "" {
+			return survivor
+		}
 		if b.awaitsDiscovery() && initialMembers(self, recent) != nil {
 			return "for discovery to start and list its peers, which may have a cluster already"
+		}
+		if b.ListenTimeLeft() > 0 && initialMembers(self, recent) != nil {
+			return "for a moment, in case that the nodes of an existing cluster call"
 		}
 		if len(b.Founders) > 0 && !slices.Contains(b.Founders, self.ID.Name()) {
 			return fmt.Sprintf("for a cluster to join, since %s is not among the founders (%s); other nodes found: %s",

@@ -15,14 +15,15 @@ func (b *Bootstrapper) TryFormCluster() error {
 		return nil
 	}
 
-	i := b.Identity.Get()
 	for _, c := range recent {
-		if !c.Cluster.IsZero() && (i.Proposal == nil || i.Proposal.Cluster == c.Cluster) {
+		if !c.Cluster.IsZero() {
 			return b.joinCluster(c.Cluster) // a cluster already exists
 		}
 	}
 
-	if isProposalOrphaned(i, self, recent, b.answersNow) {
+	i := b.Identity.Get()
+	isWithdrawn := i.Proposal != nil && b.withdrawn.Load() == i.Proposal
+	if isWithdrawn || isProposalOutranked(i, self, recent) || isProposalOrphaned(i, self, recent, b.answersNow) {
 		return b.Identity.Update(func(now *datadir.Identity) {
 			if now.Cluster.IsZero() && now.Proposal == i.Proposal {
 				now.Proposal = nil
@@ -30,8 +31,13 @@ func (b *Bootstrapper) TryFormCluster() error {
 		})
 	}
 
-	p, existing := nextProposal(i, self, recent)
-	if p == nil || !existing && b.mayMissCluster(recent) {
+	if i.Proposal != nil && i.Proposal.Members[0].ID != self.ID {
+		b.askProposer(i.Proposal)
+		return nil
+	}
+
+	p, existing := nextProposal(i, self, recent, b.lastBallot+1)
+	if b.mayMissCluster(recent) || p == nil {
 		return nil
 	}
 
@@ -51,7 +57,33 @@ func (b *Bootstrapper) TryFormCluster() error {
 		b.Logger.Debug("proposing a cluster", "cluster", p.Cluster.String(), "ballot", p.Ballot)
 	}
 
+	b.lastBallot = p.Ballot
 	return b.proposeCluster(p)
+}
+
+// askProposer finds out whether an accepted proposal was withdrawn. It does not wait. A status would not do, since it
+// may be older than the proposal.
+func (b *Bootstrapper) askProposer(p *datadir.Proposal) {
+	proposer := p.Members[0]
+	if b.RPC.PeerAddress(proposer.ID) == "" {
+		b.RPC.SetPeerAddress(proposer.ID, proposer.Addr)
+	}
+
+	b.RPC.ClientFor(proposer.ID).Call(rpc.KindProposal, p.Cluster[:], func(reply []byte, err error) {
+		d := &codec.Decoder{B: reply}
+		if err == nil && d.Bool() {
+			b.withdrawn.Store(p)
+		}
+	})
+}
+
+// HandleProposal replies whether this node has withdrawn a proposal of its own.
+func (b *Bootstrapper) HandleProposal(body []byte, reply rpc.ReplyFunc) {
+	if len(body) != len(datadir.ClusterID{}) {
+		reply(rpc.Refused, []byte("malformed"))
+		return
+	}
+	reply(rpc.OK, codec.AppendBool(nil, hasWithdrawn(b.Identity.Get(), datadir.ClusterID(body))))
 }
 
 // proposeCluster asks the other members to accept p, and commits it when all have.
@@ -63,12 +95,15 @@ func (b *Bootstrapper) proposeCluster(p *datadir.Proposal) error {
 		b.RPC.ClientFor(m.ID).Call(rpc.KindAccept, p.Append(nil), func(_ []byte, err error) { replies <- err })
 	}
 
-	if !b.awaitAllReplies(replies, len(others)) {
+	if !b.awaitAllReplies(replies, len(others)) || b.describeSurvivor() != "" {
 		return nil // retried on the next tick
 	}
 
 	if err := b.commitProposal(p); err != nil {
 		return err
+	}
+	if b.Identity.Get().Cluster != p.Cluster {
+		return nil // it has joined another cluster meanwhile
 	}
 
 	for _, m := range others {
@@ -117,8 +152,8 @@ func (b *Bootstrapper) HandleAccept(body []byte, reply rpc.ReplyFunc) {
 	self, recent := b.Node.OwnStatus(), b.RecentPeers()
 
 	// The proposer may have other seeds. It asks again on its next tick.
-	if i := b.Identity.Get(); i.Cluster.IsZero() && i.Proposal == nil && b.mayMissCluster(recent) {
-		reply(rpc.Refused, []byte("waits for its seeds"))
+	if b.Identity.Get().Cluster.IsZero() && b.mayMissCluster(recent) {
+		reply(rpc.Refused, []byte("may miss a cluster"))
 		return
 	}
 
@@ -183,26 +218,22 @@ func (b *Bootstrapper) commitProposal(p *datadir.Proposal) error {
 	return nil
 }
 
-// joinCluster assigns a node that has no cluster to an existing one. A node that has accepted a proposal joins only
-// that proposal's cluster.
+// joinCluster assigns a node that has no cluster to an existing one.
 func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 	i := b.Identity.Get()
 	if !i.Cluster.IsZero() || id == b.Abandoned {
 		return nil
 	}
 
-	if i.Proposal != nil {
-		if i.Proposal.Cluster == id {
-			return b.commitProposal(i.Proposal)
-		}
-		return nil
+	if i.Proposal != nil && i.Proposal.Cluster == id {
+		return b.commitProposal(i.Proposal)
 	}
 
 	joined := false
 	err := b.Identity.Update(func(i *datadir.Identity) {
-		joined = i.Cluster.IsZero() && i.Proposal == nil
+		joined = i.Cluster.IsZero() && (i.Proposal == nil || i.Proposal.Cluster != id)
 		if joined {
-			i.Cluster = id
+			i.Cluster, i.Proposal = id, nil
 		}
 	})
 

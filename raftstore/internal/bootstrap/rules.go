@@ -22,14 +22,18 @@ import (
 //   - When all N have accepted, the proposer stores the cluster ID, starts its log with the configuration, and sends a
 //     commit to the others, which do the same. A member that misses the commit learns of it from any other member.
 //
-// So each initial member is bound to one cluster, and because Raft connections require equal cluster IDs, it votes in
-// no other. A proposer that has lost its directory is recognized by its new ID. Its proposal is dropped if all other
-// members report that they have no cluster.
+// So each initial member helps to form one cluster, and because Raft connections require equal cluster IDs, it votes in
+// only one. A proposal that loses binds nobody for good:
+//
+//   - A proposer that meets a lower name withdraws its proposal, which only it could commit. The others ask it.
+//   - A proposer that has lost its directory is recognized by its new ID. Its proposal is dropped if all other members
+//     report that they have no cluster.
+//   - A node that finds a cluster joins it, whatever it has accepted. That forms no cluster.
 
 // nextProposal returns the proposal that this node should send now, or nil. existing reports that it is the one already
-// stored.
+// stored. ballot must exceed those that the node has withdrawn, or a late message could replace the new proposal.
 func nextProposal(
-	i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus,
+	i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus, ballot uint64,
 ) (p *datadir.Proposal, existing bool) {
 	old := i.Proposal
 	members := initialMembers(self, recent)
@@ -42,12 +46,23 @@ func nextProposal(
 		return nil, false
 	}
 
-	p = &datadir.Proposal{Ballot: 1, Cluster: datadir.NewClusterID(), Members: members}
+	p = &datadir.Proposal{Ballot: ballot, Cluster: datadir.NewClusterID(), Members: members}
 	if old != nil {
-		p.Ballot = old.Ballot + 1
+		p.Ballot = max(ballot, old.Ballot+1)
 	}
 
 	return p, false
+}
+
+// isProposalOutranked reports whether this node has proposed a cluster, and has met a lower name since.
+func isProposalOutranked(i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus) bool {
+	members := initialMembers(self, recent)
+	return i.Proposal != nil && i.Proposal.Members[0].ID == self.ID && members != nil && members[0].ID != self.ID
+}
+
+// hasWithdrawn reports whether a node will never commit the cluster that it has proposed.
+func hasWithdrawn(i datadir.Identity, proposed datadir.ClusterID) bool {
+	return i.Cluster != proposed && (i.Proposal == nil || i.Proposal.Cluster != proposed)
 }
 
 // initialMembers returns the members that a cluster formed now would have, or nil if none can be formed.

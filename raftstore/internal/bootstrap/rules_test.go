@@ -50,7 +50,7 @@ func TestFormNeverForks(t *testing.T) {
 			}
 		}
 
-		ps := make([]*peer, expect+rng.Intn(2))
+		ps := make([]*peer, expect+rng.Intn(expect))
 		for i := range ps {
 			ps[i] = recent(i)
 		}
@@ -91,11 +91,19 @@ func TestFormNeverForks(t *testing.T) {
 					}
 				}
 			case k < 50 && me.Cluster.IsZero():
-				if isProposalOrphaned(me.Identity, me.self, heard(i), isRunning) {
+				if isProposalOrphaned(me.Identity, me.self, heard(i), isRunning) ||
+					isProposalOutranked(me.Identity, me.self, heard(i)) {
 					me.Proposal = nil
 				}
 
-				p, made := nextProposal(me.Identity, me.self, heard(i))
+				for _, proposer := range ps {
+					if p := me.Proposal; p != nil && p.Members[0].ID == proposer.ID &&
+						hasWithdrawn(proposer.Identity, p.Cluster) {
+						me.Proposal = nil
+					}
+				}
+
+				p, made := nextProposal(me.Identity, me.self, heard(i), uint64(step))
 				if p == nil {
 					break
 				}
@@ -143,11 +151,10 @@ func TestFormNeverForks(t *testing.T) {
 
 					to.contacts[m.c.ID] = m.c
 					if !m.c.Cluster.IsZero() && to.Cluster.IsZero() {
-						switch {
-						case to.Proposal == nil:
-							to.Cluster = m.c.Cluster // joins
-						case to.Proposal.Cluster == m.c.Cluster:
+						if to.Proposal != nil && to.Proposal.Cluster == m.c.Cluster {
 							commit(m.to, to.Proposal)
+						} else {
+							to.Cluster, to.Proposal = m.c.Cluster, nil // joins
 						}
 					}
 				case "accept":
@@ -247,7 +254,7 @@ func TestWaitingReasons(t *testing.T) {
 		{who("a", 2), []autopilot.PeerStatus{b, c}, datadir.Identity{}, false, "expects another number of nodes",
 			"for all to expect the same number of nodes: here it is 2, b expects 3"},
 	} {
-		got, stand := nextProposal(x.i, x.self, x.fresh)
+		got, stand := nextProposal(x.i, x.self, x.fresh, 1)
 		if (got != nil && !stand) != x.next {
 			t.Errorf("%s: proposes %v", x.self.ID, got)
 		}

@@ -10,10 +10,6 @@ import (
 
 // listAwaitedSeeds returns the addresses and peers that have yet to answer before this node may propose a cluster.
 func (b *Bootstrapper) listAwaitedSeeds(recent []autopilot.PeerStatus) (silent []string) {
-	if !b.AwaitsAllSeeds {
-		return nil
-	}
-
 	own, empty := b.RPC.Advertise(), b.EmptySeeds()
 	hasAnswered := func(addr string) bool {
 		return addr == own || slices.Contains(empty, addr) || b.isHeard(b.RPC.ClientAt(addr).Peer(), recent)
@@ -53,9 +49,12 @@ func (b *Bootstrapper) listAwaitedByDiscovery(recent []autopilot.PeerStatus) []s
 	return silent
 }
 
-func (b *Bootstrapper) awaitsDiscovery() bool { return b.AwaitsAllSeeds && b.IsDiscoveryPending() }
+func (b *Bootstrapper) awaitsDiscovery() bool {
+	return (b.ExpectsDiscovery || b.HasDiscovery()) && b.IsDiscoveryPending()
+}
 
-// mayMissCluster reports whether a cluster may exist where this node has yet to look.
+// mayMissCluster reports whether a cluster may exist where this node has yet to look, or has made itself heard.
 func (b *Bootstrapper) mayMissCluster(recent []autopilot.PeerStatus) bool {
-	return b.awaitsDiscovery() || len(b.listAwaitedSeeds(recent)) > 0
+	hasUnaskedPeers := b.awaitsDiscovery() || len(b.listAwaitedSeeds(recent)) > 0
+	return hasUnaskedPeers || b.ListenTimeLeft() > 0 || b.describeSurvivor() != ""
 }

@@ -19,8 +19,8 @@ func (b *Bootstrapper) isStranger(c autopilot.PeerStatus) bool {
 	switch {
 	case !self.Cluster.IsZero():
 		return false // the cluster's ID keeps strangers out
-	case !b.hasOwnSources() && !b.IsDiscoveryPending():
-		return false // callers are its only way to a cluster
+	case !b.hasOwnSources() && !b.IsDiscoveryPending() && (c.Cluster.IsZero() || b.Node.OwnStatus().Expect != 1):
+		return false // callers are its only way to a cluster, unless it is meant to be a cluster by itself
 	case b.isLedTo(c):
 		return false
 	case c.Cluster.IsZero():
@@ -34,7 +34,7 @@ func (b *Bootstrapper) isStranger(c autopilot.PeerStatus) bool {
 	}
 
 	// A member that has lost its directory must return, and not found a second cluster, even if its Join is outdated.
-	return !listsName(c, self.ID.Name())
+	return !c.KnowsCaller && !listsName(c, self.ID.Name())
 }
 
 // hasOwnSources reports whether this node is told where to look for its cluster. That includes the only seed of a

@@ -58,6 +58,8 @@ type Endpoint struct {
 	listener  net.Listener
 	addr      netip.AddrPort
 	raft      *StreamLayer
+	onCaller  func(Caller)  // see WatchCallers
+	disrupted chan struct{} // see Disruptions
 
 	ctx  context.Context // canceled when stop is closed
 	stop chan struct{}
@@ -107,6 +109,7 @@ func Listen(cfg Config) (*Endpoint, error) {
 	}
 
 	e.raft = &StreamLayer{endpoint: e, accepted: make(chan *raftConn), closed: make(chan struct{})}
+	e.disrupted = make(chan struct{}, 1)
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
 	defer cancel()
@@ -246,6 +249,7 @@ type conn struct {
 	endpoint *Endpoint      // nil in a client
 	peer     datadir.NodeID // set on outbound connections
 	traffic  *Traffic       // nil before the hello, and for clients
+	caller   datadir.NodeID // set on inbound connections of nodes; guarded by Endpoint.mu
 	isGuest  bool
 	isSecure atomic.Bool // the TLS handshake has succeeded
 	once     sync.Once
@@ -257,6 +261,9 @@ func (c *conn) Close() error {
 		if c.endpoint != nil {
 			c.endpoint.mu.Lock()
 			delete(c.endpoint.open, c)
+			if c.caller != "" {
+				c.endpoint.noteDisruption()
+			}
 			c.endpoint.mu.Unlock()
 		}
 		c.err = c.Conn.Close()

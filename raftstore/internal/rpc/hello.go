@@ -26,6 +26,7 @@ const (
 	purposeRaft   = 'R'
 	purposeCall   = 'C'
 	purposeClient = 'S'
+	purposeTell   = 'T' // the connection ends after the hellos; see Endpoint.Tell
 
 	magic      = "cpraft\r\n"
 	versionMin = 1
@@ -207,7 +208,12 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	if frame.purpose == purposeClient {
 		peer.id = ""
 	}
-	if r := e.checkCaller(c, frame.purpose, peer, me); r != nil {
+
+	r := e.checkCaller(c, frame.purpose, peer, me)
+	if peer.id != "" && (r == nil || r.code == helloCluster || r.code == helloWrongNode) {
+		e.reportCaller(peer, me)
+	}
+	if r != nil {
 		if r.code == helloCluster {
 			e.recordTwin(peer, me)
 		}
@@ -222,6 +228,7 @@ func (e *Endpoint) acceptTLS(c *conn) error {
 	ctx, cancel := context.WithTimeout(e.ctx, helloTimeout)
 	err := c.handshakeTLS(ctx, e.cfg.TLS)
 	cancel()
+	e.reportUntrustedCaller(c, err)
 
 	var plain tls.RecordHeaderError
 	if errors.As(err, &plain) && plain.Conn != nil && string(plain.RecordHeader[1:]) == magic[:4] {
@@ -257,7 +264,8 @@ func (e *Endpoint) readHelloFrame(c *conn) (helloFrame, error) {
 	}
 
 	purpose := head[0]
-	isServed := purpose == purposeRaft || purpose == purposeCall || purpose == purposeClient && e.cfg.AdmitClient != nil
+	isServed := purpose == purposeRaft || purpose == purposeCall || purpose == purposeTell ||
+		purpose == purposeClient && e.cfg.AdmitClient != nil
 	if string(head[1:1+len(magic)]) != magic || !isServed {
 		return helloFrame{}, errors.New("rpc: not a raftstore connection") // other protocols get no reply
 	}
@@ -303,6 +311,8 @@ func (e *Endpoint) checkCaller(c *conn, purpose byte, peer, me hello) *RefusedEr
 	case e.checkNode(c, peer.id) != "":
 		e.DeniedNodes.Add(1)
 		return refusalf(helloDenied, "%s", e.checkNode(c, peer.id))
+	case purpose == purposeTell: // it asks for nothing, and may well reach another cluster
+		return nil
 	case peer.clusterName != me.clusterName:
 		return refusalf(helloCluster, "%s belongs to cluster %q, and %s to %q",
 			peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)

@@ -28,6 +28,7 @@ const (
 	KindClock        = 18 // returns the receiver's time of day, as wallclock.Bounds
 	KindQuorumClock  = 19 // the same by a quorum of the voters, from the leader
 	KindUpgrade      = 20 // asks the leader to switch to mvcc.ExpiryVersion; returns the member that prevents it
+	KindProposal     = 21 // the cluster ID of the receiver's own proposal; returns whether it has withdrawn that
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.

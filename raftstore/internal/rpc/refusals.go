@@ -96,6 +96,9 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 	}
 	e.mu.Unlock()
 
+	if direction == "out" {
+		e.noteDisruption()
+	}
 	if kind != "" && direction == "in" {
 		e.recordConnOutcome("from "+host, err)
 	}

@@ -59,6 +59,17 @@ func (e *Endpoint) ExpandSeed(seed string) []string {
 	return s.addrs
 }
 
+// LastSeedAddresses is ExpandSeed without a new lookup.
+func (e *Endpoint) LastSeedAddresses(seed string) []string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	if s := e.seeds[seed]; s != nil {
+		return s.addrs
+	}
+	return []string{seed}
+}
+
 // lookupTimeout leaves a resolver the time to try its second and third server.
 const lookupTimeout = 15 * time.Second
 

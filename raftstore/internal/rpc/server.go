@@ -101,6 +101,10 @@ func (e *Endpoint) handleInbound(c *conn) {
 		return
 	}
 
+	if purpose == purposeTell {
+		c.closeAbruptly()
+		return
+	}
 	if purpose == purposeClient {
 		e.serveSession(c, e.cfg.ServeClient)
 		return
@@ -114,6 +118,10 @@ func (e *Endpoint) handleInbound(c *conn) {
 
 	_ = c.SetDeadline(time.Time{})
 	e.SetPeerAddress(peer.id, peer.addr)
+
+	e.mu.Lock()
+	c.caller = peer.id
+	e.mu.Unlock()
 
 	c.traffic = e.TrafficWith(peer.id)
 	if purpose == purposeCall {

@@ -1,0 +1,223 @@
+package scenarios
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
+)
+
+func TestFirstReplicaRejoinsWithAnEmptyDisk(t *testing.T) {
+	for name, test := range map[string]struct {
+		link      memnet.Link
+		heartbeat time.Duration
+		mode      memnet.CrashMode
+		down      time.Duration
+	}{
+		"later":                       {link: foundingLAN, mode: memnet.Reset, down: 10 * time.Second},
+		"immediately":                 {link: foundingLAN, mode: memnet.Reset},
+		"far away":                    {link: foundingWAN, mode: memnet.Silent, down: 10 * time.Second},
+		"far away, immediately":       {link: foundingWAN, mode: memnet.Reset},
+		"before the others time out":  {link: foundingLAN, mode: memnet.Reset, heartbeat: 10 * time.Second},
+		"while a dial to it is stuck": {link: foundingLAN, mode: memnet.Silent, heartbeat: 5 * time.Second, down: 34 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			atFoundingSite(t, 1, test.link, func(s *foundingSite) {
+				cluster := s.grow(raftstore.Config{HeartbeatTimeout: test.heartbeat}, "n1", "n2", "n3")
+				s.wipe(test.mode, "n1")
+				time.Sleep(test.down)
+				s.start("n1")
+
+				s.awaitReady()
+				s.wantNoOtherCluster(cluster)
+			})
+		})
+	}
+}
+
+func TestFoundersAwaitEachAddressInJoin(t *testing.T) {
+	for _, founders := range [][]string{{"n1"}, {"n1", "n2", "n3"}} {
+		atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+			join := s.addrs(append(founders, "n4")...)
+			s.open(raftstore.Config{BootstrapExpect: len(founders), Join: join}, founders...)
+			time.Sleep(10 * time.Second)
+
+			got := s.stores["n1"].Stats()
+			if got.Cluster != "" || !strings.Contains(got.Waiting, "from "+s.addrs("n4")[0]) {
+				s.Fatalf("n1 is in the cluster %q, and waits %q", got.Cluster, got.Waiting)
+			}
+
+			s.open(raftstore.Config{Join: s.addrs("n1")}, "n4")
+			s.awaitReady()
+		})
+	}
+}
+
+func TestFirstStartListensForAtMostTwoSeconds(t *testing.T) {
+	for _, heartbeat := range []time.Duration{0, time.Minute} {
+		atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+			began := time.Now()
+			s.open(raftstore.Config{BootstrapExpect: 1, HeartbeatTimeout: heartbeat}, "n1")
+			s.awaitReady()
+			if took := time.Since(began); took > 2*time.Second {
+				s.Errorf("the start took %v", took)
+			}
+
+			began = time.Now()
+			store, err := raftstore.Open(raftstore.Config{
+				Name: "n2", Dir: "data", FS: disk.New(), Network: s.net.Host("n2"), BootstrapExpect: 1,
+			})
+			s.check(err)
+			defer store.Close()
+
+			s.check(store.WaitReady(s.Context()))
+			if took := time.Since(began); took > 100*time.Millisecond {
+				s.Errorf("on port 0 the start took %v", took)
+			}
+		})
+	}
+}
+
+func TestFoundersDoNotOutrunTheSurvivors(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		founders := []string{"n1", "n2", "n3"}
+		s.open(raftstore.Config{Founders: founders, Join: s.addrs(founders...)}, "n1", "n2", "n3", "n4", "n5")
+		cluster := s.awaitReady()
+		time.Sleep(15 * time.Second)
+
+		s.wipe(memnet.Reset, founders...)
+		s.start(founders...)
+		time.Sleep(10 * time.Second)
+		s.wantNoOtherCluster(cluster)
+	})
+}
+
+func TestRetiredFoundersRejoin(t *testing.T) {
+	scale.Gate(t)
+
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		founders, successors := []string{"n1", "n2", "n3"}, []string{"n4", "n5", "n6"}
+		s.open(raftstore.Config{Founders: founders, Join: s.addrs(founders...)}, append(founders, successors...)...)
+		cluster := s.awaitReady()
+		time.Sleep(15 * time.Second)
+
+		for _, name := range founders {
+			s.check(s.stores[name].Retire(s.Context()))
+			s.wipe(memnet.Silent, name)
+		}
+
+		s.crash(memnet.Reset, successors...)
+		s.start(successors...)
+		time.Sleep(20 * time.Second)
+
+		s.start(founders...)
+		s.awaitReady()
+		s.wantNoOtherCluster(cluster)
+	})
+}
+
+// Only a follower has the address in its Join, and no member has the name.
+func TestRetiredFounderWaitsEvenAfterTheCallsEnd(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		s.grow(raftstore.Config{}, "n2", "n3", "n4")
+		s.crash(memnet.Reset, "n4")
+		s.open(raftstore.Config{Join: s.addrs("n1", "n2")}, "n4")
+		time.Sleep(3 * time.Second)
+
+		s.open(raftstore.Config{BootstrapExpect: 1}, "n1")
+		time.Sleep(3 * time.Second)
+		s.crash(memnet.Reset, "n2", "n3", "n4")
+		time.Sleep(time.Minute)
+
+		got := s.stores["n1"].Stats()
+		if got.Cluster != "" || !strings.Contains(got.Waiting, "called from "+s.addrs("n2")[0]) {
+			s.Errorf("n1 is in the cluster %q, and waits %q", got.Cluster, got.Waiting)
+		}
+	})
+}
+
+func TestOtherClustersDoNotHoldAFounder(t *testing.T) {
+	otherSecret, err := raftstore.SecretTLS("n1", "Zi5oXu0AeN3gJs6FdH1pYc8WmL4zTb9RxK2nV7qQ")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, cfg := range []raftstore.Config{{Cluster: "other"}, {TLS: otherSecret}} {
+		atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+			s.grow(raftstore.Config{}, "n1", "n2", "n3")
+			s.wipe(memnet.Reset, "n1")
+
+			cfg.BootstrapExpect = 1
+			s.open(cfg, "n1")
+			time.Sleep(2 * time.Second)
+			if got := s.stores["n1"].Stats(); !got.Leading {
+				s.Errorf("n1 waits %q", got.Waiting)
+			}
+		})
+	}
+}
+
+func TestSurvivorsDoNotStopARecoveredCluster(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		old := s.grow(raftstore.Config{}, "n1", "n2", "n3")
+		s.crash(memnet.Reset, "n1")
+		_, err := raftstore.Recover(raftstore.Config{Dir: "data", FS: s.disks["n1"], Listen: s.addrs("n1")[0]})
+		s.check(err)
+
+		s.start("n1")
+		s.open(raftstore.Config{Join: s.addrs("n1")}, "n4")
+		time.Sleep(10 * time.Second)
+
+		_, err = s.stores["n4"].Put(s.Context(), "k", nil)
+		if outsiders := s.listOutsiders(old); err != nil || fmt.Sprint(outsiders) != "[n1 n4]" {
+			s.Errorf("the new cluster has %v: %v", outsiders, err)
+		}
+	})
+}
+
+func TestOnlyTheLeaderTellsAndOnlyWhileNeeded(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		const period = 6 * time.Second
+		countDials := func(join ...string) uint64 {
+			s.crash(memnet.Reset, s.running()...)
+			s.open(raftstore.Config{BootstrapExpect: 3, Join: join}, "n1", "n2", "n3")
+			s.awaitReady()
+			time.Sleep(10 * time.Second)
+
+			before := s.net.Stats().Dials
+			time.Sleep(period)
+			return s.net.Stats().Dials - before
+		}
+
+		aliases := []string{"n1:7001", "n2:7001", "n3:7001"}
+		if dials := countDials(aliases...); dials > 0 {
+			s.Errorf("%d dials while each address is a member's", dials)
+		}
+		if dials := countDials(append(aliases, s.addrs("n4")...)...); dials != uint64(period/(300*time.Millisecond)) {
+			s.Errorf("%d dials with one address that is no member's", dials)
+		}
+	})
+}
+
+// Each replica first meets only those with higher names, so that three of them propose a cluster.
+func TestLosingProposalsBindNobody(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		cfg := raftstore.Config{BootstrapExpect: 3, Join: s.addrs("n4"), SkipSurvivorWait: true}
+		s.net.Cut("n3", "n5")
+		s.open(cfg, "n3", "n4", "n5")
+		time.Sleep(2 * time.Second)
+
+		s.net.Cut("n2", "n3")
+		s.open(cfg, "n2")
+		time.Sleep(2 * time.Second)
+
+		s.open(cfg, "n1")
+		s.net.Heal()
+		s.awaitReady()
+	})
+}
