@@ -55,8 +55,9 @@ type Config struct {
 	// usually 3. A node that has data ignores BootstrapExpect. Default: 1 without Join, so that the first node starts a
 	// cluster; with Join, the node only joins an existing cluster.
 	//
-	// With a value above 1, the nodes also wait until a server has responded at each address in Join, since a cluster
-	// may exist there already. The error of [Node.WaitReady] names the addresses.
+	// A cluster may exist already. So the nodes also wait until a server has responded at each address in Join, and
+	// unless Listen has port 0, they listen for almost 2 s for the calls of such a cluster. The error of
+	// [Node.WaitReady] says what a node waits for.
 	BootstrapExpect int
 	// Learner keeps the node from voting in the store and from running the controllers. By default, up to five nodes
 	// vote.

@@ -23,7 +23,8 @@ import (
 )
 
 // NewCluster is the Config.Token of a cluster's first node, which creates the cluster's CA. The value is no
-// secret.
+// secret. If a server of an existing cluster calls the node before it has founded its own, as after a lost directory,
+// the node stops, and [Node.Err] has a *clusterparts.FieldError for Token.
 const NewCluster = "new"
 
 func credentialsDir(nodeDir string) string { return filepath.Join(nodeDir, "credentials") }
@@ -163,6 +164,7 @@ func (s *server) wireCredentials() error {
 			"is NewCluster, which starts a cluster of one: leave Join and BootstrapExpect out, or give a token of the cluster to join")
 	}
 
+	s.hasMadeAuthority = true
 	return c.Found()
 }
 
@@ -224,7 +226,10 @@ func (s *server) startCredentials() {
 	}
 
 	s.loops.Go(func() { c.Serve(s.ctx, s.port.Listener(peer.Credentials)) })
-	s.keepRunning("saving credentials", c.Save)
+	s.keepRunning("saving credentials", s.saveCredentials)
+	if s.cfg.Token == NewCluster {
+		s.loops.Go(s.stopForSurvivor)
+	}
 	if s.cfg.TLS == nil {
 		s.loops.Go(func() { c.AskOthers(s.ctx, s.dialForCredentials, s.otherServers) })
 		s.keepRunning("expiry of tokens", c.ExpireConnections)

@@ -256,9 +256,12 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 		cfg.Run = explainMissingAddress(cfg.Run)
 	}
 
-	own := cfg.Tune
+	own, isFirstStart := cfg.Tune, c.nodes[name] == nil
 	cfg.Tune = func(p *Parts) {
 		p.Pressure = nil
+		if p.Store != nil { // a worker has none
+			p.Store.SkipSurvivorWait = isFirstStart
+		}
 		if own != nil {
 			own(p)
 		}

@@ -37,6 +37,9 @@ type server struct {
 	certificate *conditions.CertificateCheck // nil without Config.TLS
 	wasWorker   string                       // the ID of the key that the node has had as a worker
 
+	hasMadeAuthority bool        // in this run, for NewCluster
+	survivors        chan string // the name of a server with another CA that has called before the founding
+
 	// These are nil without a store.
 	barrierClient *barrier.Client
 	hub           *barrier.Hub
@@ -146,6 +149,7 @@ func (s *server) tuneParts() error {
 	s.parts = s.deriveParts(s.tls)
 	s.parts.Store.Listen = s.port.Addr().String()
 	s.parts.Store.Network = s.port.Network(peer.Store)
+	s.wireFounding()
 	s.parts.Gossip.Listen = s.port.Addr().String()
 	s.parts.Gossip.Network = s.port.Network(peer.Gossip)
 	s.events.LeavesToOthers = func(profile string) bool { return leader.LeavesToOthers(s.parts.Scheduler, profile) }

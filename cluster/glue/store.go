@@ -33,7 +33,7 @@ func Advertise(members *membership.Members) string {
 // Discover offers the store's address by gossip, as Attributes.Offers["store"], and passes the members with such an
 // offer to [raftstore.Store.Discover]. The store then needs no Join, finds peers that restart at other addresses,
 // spreads its voters by [clusterparts.LabelZone], and removes a peer whose member has Left. A member that has failed or
-// stopped remains a peer. A member can offer only one store. The store's Founders wait for gossip's seeds, and
+// stopped remains a peer. A member can offer only one store. The store's founders wait for gossip's seeds, and
 // its Shutdown after Members.Leave retires it. Members.Forget removes a peer even if gossip no longer knows it.
 //
 // Discover returns nil when ctx ends. Otherwise Discover returns [ErrAddrChanged], the reason why the store or the

@@ -45,7 +45,7 @@ func TestTraffic(t *testing.T) {
 				s.configure = func(c *cluster.Config) { // a seed tells the first node which address to advertise
 					c.Listen = "[::]:7000"
 					if c.Name == "n1" {
-						c.Join, c.BootstrapExpect = []string{netip.AddrPortFrom(s.machineAddrs(2)[0], 7000).String()}, 1
+						c.Join, c.BootstrapExpect = []string{netip.AddrPortFrom(s.machineAddrs(1)[0], 7000).String()}, 1
 					}
 				}
 			}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
@@ -210,5 +211,60 @@ func TestRevokingAFoundingTokenWaitsForNoMissingFounder(t *testing.T) {
 
 		must(n1.Credentials.Revoke(s.soon(), state.TokenID(token)))(t)
 		s.within(2*failover, "the CA is replaced", func() bool { return s.generations() == 2 })
+	})
+}
+
+func TestFirstNodeWithANewDiskFoundsNoSecondCluster(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		first := s.config("n1", cluster.NewCluster)
+		s.start(first)
+		s.awaitReady("n1")
+
+		forServer := cluster.TokenOptions{Role: cluster.ServerRole}
+		token := must(s.nodes["n1"].Credentials.CreateToken(s.soon(), forServer))(t)
+		s.start(s.config("n2", token, "n1"))
+		s.start(s.config("n3", token, "n1"))
+		s.awaitReady("n2", "n3")
+		s.within(time.Minute, "three vote", func() bool { return s.nodes["n1"].Store.Stats().FailureTolerance == 1 })
+
+		s.close("n1")
+		s.remove("n1")
+		for range 2 { // as under a supervisor
+			err := s.start(first).WaitReady(s.limited(4 * failover))
+			if fault, _ := errors.AsType[*clusterparts.FieldError](err); fault == nil || fault.Path != "Token" {
+				t.Fatalf("WaitReady returns %v", err)
+			}
+			s.close("n1")
+		}
+
+		// The attempts have left nothing in the way.
+		s.start(s.config("n1", token, "n2"))
+		s.awaitReady("n1")
+		if got, want := s.nodes["n1"].Store.Stats().Cluster, s.nodes["n2"].Store.Stats().Cluster; got != want {
+			t.Errorf("n1 is in the cluster %s, and n2 in %s", got, want)
+		}
+	})
+}
+
+// The survivor has a later CA than the token, and is not in Join.
+func TestSingleFounderWithANewDiskWaits(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		token, _ := cluster.NewFoundingTokens()
+		founder := s.config("n1", token, "n1")
+		founder.BootstrapExpect = 1
+		s.start(founder)
+		s.start(s.config("n2", token, "n1"))
+		s.awaitReady("n1", "n2")
+		s.within(time.Minute, "the CA is replaced", func() bool { return s.generations() == 2 })
+		time.Sleep(failover)
+
+		s.close("n1")
+		s.remove("n1")
+		err := s.start(founder).WaitReady(s.limited(4 * failover))
+		if err == nil || !strings.Contains(err.Error(), "the cluster that has called") {
+			t.Errorf("WaitReady returns %v", err)
+		}
 	})
 }

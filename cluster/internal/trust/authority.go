@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
@@ -55,6 +56,9 @@ const (
 	ClockSkew = time.Hour
 )
 
+// authorityPrefix begins the common name of each authority.
+const authorityPrefix = "clusterparts authority "
+
 // OpenAuthority checks that the seed is that of the lineage's last key.
 func OpenAuthority(l Lineage, seed []byte) (*Authority, error) {
 	cert, public, err := l.Current()
@@ -78,7 +82,7 @@ func NewAuthority(previous *Authority) (*Authority, error) {
 	}
 
 	key := NewKey()
-	template := x509.Certificate{Subject: pkix.Name{CommonName: "clusterparts authority " + KeyID(PublicKey(key))}}
+	template := x509.Certificate{Subject: pkix.Name{CommonName: authorityPrefix + KeyID(PublicKey(key))}}
 
 	ca, err := certs.NewCA(template, certs.Forever(), key, parent)
 	if err != nil {
@@ -99,6 +103,12 @@ func (a *Authority) Issue(role Role, name string, key ed25519.PublicKey, now tim
 	}
 
 	return a.ca().Sign(template, certs.From(now, ClockSkew, CertificateLife), key)
+}
+
+// ClaimsServer reports whether a certificate claims to be that of a server of some cluster. It verifies nothing.
+func ClaimsServer(leaf *x509.Certificate) bool {
+	role, _ := Describe(leaf)
+	return role == Server && strings.HasPrefix(leaf.Issuer.CommonName, authorityPrefix)
 }
 
 // SelfSigned returns a certificate that nobody trusts, for a handshake in which only the key counts.
