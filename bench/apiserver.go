@@ -53,7 +53,8 @@ func apiServerRows() []row {
 			}),
 		ofWhole("orchestrator: the same as RSS, which counts our program again for each of its processes",
 			"MB", target{}, func(c wholeCosts) float64 { return c.idleRSS }),
+		// A first start listens for up to 2 s for the servers of an existing cluster.
 		ofWhole("orchestrator: from the first start to a ready pod",
-			"ms", ratioAtMost(0.1), func(c wholeCosts) float64 { return c.firstPod }),
+			"ms", ratioAtMost(0.1).plus(2000), func(c wholeCosts) float64 { return c.firstPod }),
 	}
 }

@@ -42,6 +42,8 @@ type row struct {
 type target struct {
 	kind  targetKind
 	limit float64
+	// allowance is taken off our figure before a ratio is judged. It is for a wait that no machine makes shorter.
+	allowance float64
 
 	isRegressionLimit bool
 }
@@ -67,6 +69,11 @@ func (t target) asRegressionLimit() target {
 	return t
 }
 
+func (t target) plus(allowance float64) target {
+	t.allowance = allowance
+	return t
+}
+
 // verdictIfKept is that of a result within the limit.
 func (t target) verdictIfKept() verdict {
 	if t.isRegressionLimit {
@@ -78,6 +85,10 @@ func (t target) verdictIfKept() verdict {
 func (t target) isRatio() bool { return t.kind == minRatio || t.kind == maxRatio }
 
 func (t target) judge(ours, ratio float64) verdict {
+	if t.allowance > 0 && ours > 0 {
+		ratio *= 1 - t.allowance/ours
+	}
+
 	switch {
 	case t.kind == noTarget:
 		return measured
@@ -93,6 +104,9 @@ func (t target) format(unit string) string {
 	case minRatio:
 		return "≥ " + formatRatio(t.limit)
 	case maxRatio:
+		if t.allowance > 0 {
+			return "≤ " + formatRatio(t.limit) + " + " + formatQuantity(t.allowance, unit)
+		}
 		return "≤ " + formatRatio(t.limit)
 	case maxFigure:
 		return "≤ " + formatQuantity(t.limit, unit)

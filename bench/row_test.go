@@ -267,3 +267,14 @@ func TestTotal(t *testing.T) {
 		}
 	}
 }
+
+func TestAllowanceIsTakenOffOurFigure(t *testing.T) {
+	const theirs = 5000
+
+	limit := ratioAtMost(0.1).plus(2000)
+	for ours, want := range map[float64]verdict{400: met, 2490: met, 2510: missed} {
+		if got := limit.judge(ours, ours/theirs); got != want {
+			t.Errorf("%v ms: %s, want %s", ours, got, want)
+		}
+	}
+}
