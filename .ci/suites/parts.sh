@@ -28,7 +28,7 @@ real_threads() {
 	pauses=$(mktemp -d -p "$scratch")
 	go run ./raftstore/internal/threads/testdata/overlay "$pauses" raftstore raftstore/wal \
 		raftstore/internal/{bootstrap,contention,datadir,fsm,lease,lock,logstore,proposals,rpc,snapshots,transport,wallclock,watch}
-	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-8} go_test -overlay "$pauses/overlay.json" -count=1 -cpu 4 -parallel 12 -timeout=55m \
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-20} go_test -overlay "$pauses/overlay.json" -count=1 -cpu 4 -parallel 12 -timeout=55m \
 		./raftstore/internal/threads
 }
 
