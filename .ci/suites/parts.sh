@@ -1,6 +1,7 @@
 # The six parts and the shared packages, with many fresh seeds.
 for area in $part_areas; do define "$area" 'all tests, by default at scale 10' many_seeds "$area"; done
 define quorum 'a server may fail whenever the quorum says so, 1,000 seeds' quorum_seeds
+define founding 'one cluster is founded, also after lost disks, 2,000 seeds' founding_seeds
 define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
 define preemption 'pods are preempted only for pods that start, and none waits beside free capacity, 1,000 seeds' preemption_seeds
 define sequences 'each sequence of up to three stops, kills, starts and outages keeps the promises' all_sequences
@@ -11,6 +12,10 @@ define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordi
 
 quorum_seeds() {
 	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-10} test_package raftstore/internal/scenarios -timeout=55m -run TestFailureToleranceHolds
+}
+
+founding_seeds() {
+	CLUSTERPARTS_SCALE=${CLUSTERPARTS_SCALE:-20} test_package raftstore/internal/scenarios -timeout=55m -run TestOneClusterIsFounded
 }
 
 operation_seeds() {

@@ -83,6 +83,9 @@ func runNode() {
 		Logger:     log,
 		Tune: func(p *cluster.Parts) {
 			p.Forward = nil
+			if p.Store != nil {
+				p.Store.SkipSurvivorWait = true
+			}
 			if s.WatchesRoom == 0 {
 				p.Pressure = nil
 			}

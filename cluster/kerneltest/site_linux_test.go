@@ -164,6 +164,9 @@ func (s *site) nodeConfig(name string) cluster.Config {
 
 	tune := cfg.Tune
 	cfg.Tune = func(p *cluster.Parts) {
+		if p.Store != nil {
+			p.Store.SkipSurvivorWait = true
+		}
 		if p.Forward != nil {
 			p.Forward.ResolvConf = filepath.Join(s.dir, "resolv.conf") // missing, unless the test writes it
 		}

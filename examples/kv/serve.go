@@ -69,7 +69,7 @@ func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err err
 		"`address` advertised to other nodes; port 0: the bound one (default: -listen's)")
 	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster; others are refused")
 	f.IntVar(&cfg.BootstrapExpect, "expect", 0,
-		"form a cluster when this many `nodes` have found each other; 0: only join one, 1: at once, whatever -join says\n(default: 0 where -join names other nodes, and with -learner; else 1)")
+		"form a cluster when this many `nodes` have found each other; 0: only join one\n(default: 0 where -join names other nodes, and with -learner; else 1)")
 	join := f.String("join", "", "`addresses` (-listen) of other nodes, comma-separated")
 	f.Int64Var(&cfg.Quota, "quota", 0, "size in `bytes`, including history, above which puts are refused; 0: no limit")
 	f.BoolVar(&cfg.Learner, "learner", false, "never vote")

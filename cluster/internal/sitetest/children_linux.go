@@ -58,7 +58,12 @@ func (s nodeSpec) config(log io.Writer) cluster.Config {
 		PodNetwork: s.PodNetwork,
 		Failover:   2 * time.Minute,
 		Logger:     slog.New(slog.NewTextHandler(log, nil)).With("on", s.Name),
-		Tune:       func(p *cluster.Parts) { p.Forward.ResolvConf = filepath.Join(s.Dir, "missing") },
+		Tune: func(p *cluster.Parts) {
+			p.Forward.ResolvConf = filepath.Join(s.Dir, "missing")
+			if p.Store != nil {
+				p.Store.SkipSurvivorWait = true
+			}
+		},
 	}
 	if configure != nil {
 		configure(&cfg, s.Option)

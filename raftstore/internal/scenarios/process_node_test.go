@@ -82,7 +82,7 @@ func runNodeProcess(spec string) error {
 
 	s, err := raftstore.Open(raftstore.Config{
 		Name: nc.Name, Dir: nc.Dir, Listen: nc.Listen, Join: nc.Join, BootstrapExpect: 3,
-		HeartbeatTimeout: 200 * time.Millisecond, SnapshotBytes: 32 << 10,
+		HeartbeatTimeout: 200 * time.Millisecond, SnapshotBytes: 32 << 10, SkipSurvivorWait: true,
 	})
 	if err != nil {
 		return err
