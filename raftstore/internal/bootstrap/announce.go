@@ -16,11 +16,14 @@ import (
 func (b *Bootstrapper) Announce() {
 	leader, _ := b.Node.Leader()
 	msg := b.encodeOwnStatus(b.Node.OwnStatus())
-	send := func(l *rpc.Client) {
+	send := func(l *rpc.Client, dialed string) {
 		peer, start := l.Peer(), time.Now()
 		l.Call(rpc.KindAnnounce, msg, func(reply []byte, err error) {
 			if err == nil && peer != "" { // else the time includes the dial
 				b.RPC.TrafficWith(peer).RecordRoundTrip(time.Since(start))
+			}
+			if err == nil && dialed != "" {
+				b.noteAlias(dialed, b.RPC.PeerAddress(l.Peer()))
 			}
 			if err == nil {
 				b.handleAnnounceReply(l.Peer(), reply)
@@ -29,7 +32,7 @@ func (b *Bootstrapper) Announce() {
 	}
 
 	if leader != "" && b.RPC.PeerAddress(leader) != "" {
-		send(b.RPC.ClientFor(leader))
+		send(b.RPC.ClientFor(leader), "")
 		return
 	}
 
@@ -47,11 +50,7 @@ func (b *Bootstrapper) Announce() {
 	}
 
 	for _, a := range b.Peers.AnnounceTargets(addrs, b.RPC.Advertise()) {
-		client := b.RPC.ClientAt(a)
-		if peer := client.Peer(); peer != "" {
-			b.noteAlias(a, b.RPC.PeerAddress(peer))
-		}
-		send(client)
+		send(b.RPC.ClientAt(a), a)
 	}
 }
 

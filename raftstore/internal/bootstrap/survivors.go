@@ -146,9 +146,13 @@ func (b *Bootstrapper) listAddressesToTell() []string {
 	if len(members) > 0 { // a name may lead to their successors by now
 		strays = slices.Clone(b.Join)
 	}
+
+	var ofPeers []string
 	for _, c := range b.RecentPeers() {
-		strays = append(strays, slices.DeleteFunc(slices.Clone(c.StraySeeds), leadsToMembers)...)
+		ofPeers = append(ofPeers, c.StraySeeds...)
 	}
+	b.RPC.KeepSeeds(slices.Concat(b.Join, ofPeers))
+	strays = append(strays, slices.DeleteFunc(ofPeers, leadsToMembers)...)
 
 	var seeds []string
 	for _, seed := range slices.Compact(slices.Sorted(slices.Values(strays))) {
@@ -170,9 +174,9 @@ func (b *Bootstrapper) listSilentAddresses(servers []autopilot.Server, isSilent 
 			continue
 		}
 
-		addrs := b.RPC.ExpandSeed(m.Addr)
+		addrs := []string{m.Addr}
 		if latest := b.RPC.PeerAddress(m.ID); latest != "" && latest != m.Addr {
-			addrs = slices.Concat(addrs, b.RPC.ExpandSeed(latest))
+			addrs = append(addrs, latest)
 		}
 
 		if m.Voter {

@@ -2,8 +2,10 @@ package rpc
 
 import (
 	"context"
+	"maps"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -68,6 +70,13 @@ func (e *Endpoint) LastSeedAddresses(seed string) []string {
 		return s.addrs
 	}
 	return []string{seed}
+}
+
+// KeepSeeds drops what is known of all other seeds.
+func (e *Endpoint) KeepSeeds(seeds []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	maps.DeleteFunc(e.seeds, func(seed string, _ *resolvedSeed) bool { return !slices.Contains(seeds, seed) })
 }
 
 // lookupTimeout leaves a resolver the time to try its second and third server.

@@ -24,6 +24,7 @@ type foundingSite struct {
 	*testing.T
 	net      *memnet.Net
 	isSecure bool
+	lookUp   func() []string // resolves each name; if nil, names are dialed as they are
 	configs  map[string]raftstore.Config
 	disks    map[string]*disk.Disk
 	stores   map[string]*raftstore.Store // those that run
@@ -71,6 +72,9 @@ func (s *foundingSite) start(names ...string) {
 			cfg.Name = name
 		}
 		cfg.Dir, cfg.FS, cfg.Listen, cfg.Network = "data", s.disks[name], s.addrs(name)[0], host
+		if s.lookUp != nil {
+			cfg.Network = namingNetwork{host, s.lookUp}
+		}
 
 		var err error
 		if s.isSecure && cfg.TLS == nil {

@@ -1,8 +1,10 @@
 package scenarios
 
 import (
+	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -219,5 +221,36 @@ func TestLosingProposalsBindNobody(t *testing.T) {
 		s.open(cfg, "n1")
 		s.net.Heal()
 		s.awaitReady()
+	})
+}
+
+// namingNetwork resolves each name to the addresses of some hosts.
+type namingNetwork struct {
+	*memnet.Host
+	lookUp func() []string
+}
+
+func (n namingNetwork) LookupHost(context.Context, string) ([]string, error) { return n.lookUp(), nil }
+
+func TestNameInJoinIsLookedUpOnlyWhileNeeded(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		var lookups atomic.Int32
+		s.lookUp = func() (hosts []string) {
+			lookups.Add(1)
+			for _, name := range []string{"n1", "n2", "n3"} {
+				hosts = append(hosts, s.net.Host(name).Addr().String())
+			}
+			return hosts
+		}
+
+		s.open(raftstore.Config{BootstrapExpect: 3, Join: []string{"store:7001"}}, "n1", "n2", "n3")
+		s.awaitReady()
+		time.Sleep(5 * time.Second)
+
+		lookups.Store(0)
+		time.Sleep(90 * time.Second)
+		if n := lookups.Load(); n > 0 {
+			s.Errorf("%d lookups while all members are up", n)
+		}
 	})
 }
