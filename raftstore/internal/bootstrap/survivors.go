@@ -49,11 +49,12 @@ func (b *Bootstrapper) ListenTimeLeft() time.Duration {
 // NoteCaller keeps a founder from founding for as long as it runs: a survivor that falls silent still has its data. The
 // founder calls back, and joins unless the response is that of a stranger.
 func (b *Bootstrapper) NoteCaller(c rpc.Caller) {
+	// Any other node keeps to its sources, which may lead to a restored cluster in place of the caller's.
+	if c.Untrusted == nil && (b.Listens || !b.hasOwnSources()) {
+		b.Peers.AddIndirectAddresses(time.Now(), c.Addr)
+	}
 	if !b.Listens || c.Untrusted != nil && (b.IsSurvivor == nil || !b.IsSurvivor(c.Untrusted)) {
 		return
-	}
-	if c.Untrusted == nil {
-		b.Peers.AddIndirectAddresses(time.Now(), c.Addr)
 	}
 
 	b.mu.Lock()

@@ -108,6 +108,9 @@ func (r *foundingRun) found() {
 		case 0:
 			r.crash(memnet.Reset, some[0])
 			r.sleepUpTo(3 * time.Second)
+			if slices.Equal(r.configs[some[0]].Join, r.addrs(some[0])) { // an only seed trusts no cluster that calls
+				r.leadToAllUnlessFounder(some[0])
+			}
 			r.start(some[0])
 		case 1:
 			r.net.Partition(some[:1+r.rng.IntN(len(some)-1)])
@@ -151,10 +154,7 @@ func (r *foundingRun) loseDisks() {
 	}
 
 	for _, name := range r.shuffle(lost) {
-		if cfg := r.configs[name]; cfg.BootstrapExpect == 0 && !slices.Contains(cfg.Founders, name) {
-			cfg.Join = r.addrs(r.names...) // it can only join, and so needs a way to the cluster
-			r.configs[name] = cfg
-		}
+		r.leadToAllUnlessFounder(name)
 		r.start(name)
 		r.sleepUpTo(time.Second)
 	}
@@ -174,6 +174,14 @@ func (r *foundingRun) loseDisks() {
 	left := slices.DeleteFunc(slices.Clone(voters), func(name string) bool { return slices.Contains(lost, name) })
 	if 2*len(left) > len(voters) {
 		r.awaitReady()
+	}
+}
+
+// leadToAllUnlessFounder gives a replica that can only join a way to the cluster.
+func (r *foundingRun) leadToAllUnlessFounder(name string) {
+	if cfg := r.configs[name]; cfg.BootstrapExpect == 0 && !slices.Contains(cfg.Founders, name) {
+		cfg.Join = r.addrs(r.names...)
+		r.configs[name] = cfg
 	}
 }
 

@@ -206,20 +206,27 @@ func TestOnlyTheLeaderTellsAndOnlyWhileNeeded(t *testing.T) {
 	})
 }
 
-// Each replica first meets only those with higher names, so that three of them propose a cluster.
+// n3 proposes a cluster with n4, which accepts, and n5, which still waits for an address. Then a lower name appears.
 func TestLosingProposalsBindNobody(t *testing.T) {
 	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
-		cfg := raftstore.Config{BootstrapExpect: 3, Join: s.addrs("n4"), SkipSurvivorWait: true}
-		s.net.Cut("n3", "n5")
-		s.open(cfg, "n3", "n4", "n5")
-		time.Sleep(2 * time.Second)
+		cfg := raftstore.Config{BootstrapExpect: 3, Join: s.addrs("n4")}
+		s.open(cfg, "n3", "n4")
+		s.open(raftstore.Config{BootstrapExpect: 3, Join: s.addrs("n1", "n4")}, "n5")
+		time.Sleep(3 * time.Second)
+		if got := s.stores["n4"].Stats().Waiting; !strings.Contains(got, "for n3 to complete") {
+			s.Fatalf("n4 waits %q", got)
+		}
 
-		s.net.Cut("n2", "n3")
 		s.open(cfg, "n2")
-		time.Sleep(2 * time.Second)
+		s.awaitReady()
+	})
+}
 
-		s.open(cfg, "n1")
-		s.net.Heal()
+func TestReplicaWithoutJoinFollowsACall(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		s.grow(raftstore.Config{}, "n1", "n2", "n3")
+		s.wipe(memnet.Reset, "n3")
+		s.open(raftstore.Config{}, "n3")
 		s.awaitReady()
 	})
 }
