@@ -10,6 +10,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -215,6 +217,36 @@ func TestJoins(t *testing.T) {
 	}
 	if out, _ := kv(t, "", "members", "-server", url); !strings.Contains(out, at) {
 		t.Errorf("members: %s", out)
+	}
+}
+
+// One of two voters waits for the other one until its deadline, and then exits with a status of its own.
+func TestSecondSignalEndsAWaitingStop(t *testing.T) {
+	need.Signals(t)
+
+	dir, at := t.TempDir(), porttest.Addrs(t, 2)
+	join := strings.Join(at, ",")
+	lost, _ := startNode(t, "-name", "a", "-dir", filepath.Join(dir, "a"), "-listen", at[0], "-expect", "2", "-join", join)
+	p, url := startNode(t, "-name", "b", "-dir", filepath.Join(dir, "b"), "-listen", at[1], "-expect", "2", "-join", join)
+	if out, code := kv(t, "", "put", "-server", url, "k", "v"); code != exitOK {
+		t.Fatal(out)
+	}
+
+	lost.Process.Kill()
+	lost.Wait()
+
+	// Two signals in quick succession can arrive as one.
+	var signals sync.WaitGroup
+	signals.Go(func() {
+		for p.Process.Signal(syscall.SIGTERM) == nil {
+			time.Sleep(200 * time.Millisecond)
+		}
+	})
+	p.Wait()
+	signals.Wait()
+
+	if p.ProcessState.Exited() {
+		t.Errorf("the node has ended with %v, and not by the signal", p.ProcessState)
 	}
 }
 
