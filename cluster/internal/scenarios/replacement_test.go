@@ -138,6 +138,85 @@ func TestWholeClusterStopsGracefullyAndStartsWithoutOneServer(t *testing.T) {
 	})
 }
 
+// The servers drain their requests for 20 s before they stop.
+func TestServersWaitForAStandbyThatHasLongBeenCutOff(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		green := []string{"m1", "m2", "m3"}
+		s.startTogether(s.openThree(), green...)
+		s.network.Partition(green)
+		time.AfterFunc(40*time.Second, s.network.Heal)
+
+		time.Sleep(20 * time.Second)
+		s.stopTogether(func(n *cluster.Node, ctx context.Context) error {
+			_ = n.GracefulStop(ctx) // it may be unable to announce its shutdown
+			return nil
+		}, siteNodes...)
+		check(t, s.nodes["m1"].Store.WaitReady(s.limited(time.Minute)))
+	})
+}
+
+func TestFiveServersWithoutAStandbyKeepTheirVotes(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		s.startTogether(s.openThree(), "n4", "n5")
+		s.within(time.Minute, "five vote", func() bool { return s.nodes["n1"].Store.Stats().Voters == 5 })
+
+		s.stopTogether((*cluster.Node).GracefulStop, "n4", "n5")
+		time.Sleep(failover)
+		if voters := s.nodes["n1"].Store.Stats().Voters; voters != 5 {
+			t.Errorf("%d voters remain", voters)
+		}
+	})
+}
+
+// The later servers know that the standby stops, so they keep their votes. The first must learn that they stop too.
+func TestServersStopTogetherBesideAStandby(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		token := s.openThree()
+		s.startTogether(token, "n4", "n5")
+		s.within(time.Minute, "five vote", func() bool { return s.nodes["n1"].Store.Stats().Voters == 5 })
+		s.startTogether(token, "n6")
+		s.network.SetLinks(memnet.Link{Latency: 10 * time.Millisecond, Jitter: time.Millisecond})
+
+		began := time.Now()
+		s.stopTogether(func(n *cluster.Node, ctx context.Context) error {
+			if name := n.Store.Stats().Name; name != "n1" && name != "n6" {
+				time.Sleep(100 * time.Millisecond)
+			}
+			_ = n.GracefulStop(ctx) // the last ones have no quorum
+			return nil
+		}, "n1", "n2", "n3", "n4", "n5", "n6")
+
+		if took := time.Since(began); took > 2*failover {
+			t.Errorf("the stops took %v", took)
+		}
+	})
+}
+
+func TestServersRestartPromptlyBesideADeadStandby(t *testing.T) {
+	scale.Gate(t)
+
+	atTokenSite(t, func(s *tokenSite) {
+		s.startTogether(s.openThree(), "n4")
+		s.close("n4")
+		time.Sleep(time.Minute)
+
+		for _, name := range siteNodes {
+			began := time.Now()
+			s.stopTogether((*cluster.Node).GracefulStop, name)
+			if took := time.Since(began); took > 1500*time.Millisecond {
+				t.Errorf("%s has stopped after %v", name, took)
+			}
+			s.reopen(name)
+		}
+	})
+}
+
 func TestServerIsForgottenAfterTheOthersHaveRestarted(t *testing.T) {
 	scale.Gate(t)
 

@@ -53,7 +53,7 @@ func (d *decision) listStandbys() (standbys []Server) {
 		// If the quorum depends on a standby, no silence ends the wait. Otherwise the standby can still take the vote
 		// after the stop, so the wait is short.
 		isAwaited := isQuorumAtStake && d.hintFor(m.ID).State != Stopped ||
-			d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace && !d.isHintedDown(m.ID)
+			d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace && !d.isHintedDown(m.ID) && !d.wasSilentBefore(m.ID)
 
 		mayStillCall := !m.Voter && !alive && isAwaited && d.leaving[m.ID] == "" && !last.YieldsVote &&
 			!last.Learner && !d.hintFor(m.ID).Learner
@@ -62,6 +62,15 @@ func (d *decision) listStandbys() (standbys []Server) {
 		}
 	}
 	return standbys
+}
+
+// wasSilentBefore reports whether neither this leader nor the last one has counted on a learner. Otherwise each leader
+// of a rolling restart would wait for a dead standby. A removal waits all the same, since it is for good.
+func (d *decision) wasSilentBefore(id datadir.NodeID) bool {
+	hasFollowed := d.termStart.Sub(d.followedAt) < d.Stabilization
+	hadSeat := slices.ContainsFunc(d.followedSeats, func(s Seat) bool { return s.ID == id })
+	isRemoving := slices.ContainsFunc(d.currentVoters(), func(m Server) bool { return d.leaving[m.ID] != "" })
+	return hasFollowed && !hadSeat && !d.lastSeen[id].After(d.termStart) && !isRemoving
 }
 
 // awaitsStandby reports whether a standby has yet to take the vote of a departing voter.

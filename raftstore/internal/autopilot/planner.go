@@ -105,6 +105,7 @@ type Planner struct {
 	unreachable    map[datadir.NodeID]bool      // servers that were reported as unreachable
 	silentSince    map[datadir.NodeID]time.Time // voters that earlier leaders could not reach either
 	followedAt     time.Time                    // when silentSince was last confirmed
+	followedSeats  []Seat                       // as another leader announced them then
 	rejectedAt     map[datadir.NodeID]time.Time // learners that have recently failed the probes
 	handoverBegan  time.Time                    // zero unless a standby is awaited
 	handoverVoters []Server                     // at that time
@@ -147,6 +148,7 @@ func (p *Planner) FollowLeader(q Quorum, now time.Time) {
 	}
 
 	p.silentSince, p.followedAt = map[datadir.NodeID]time.Time{}, now
+	p.followedSeats = q.Seats
 	for _, f := range q.Findings {
 		since, wasSilent := earlier[f.Node]
 		if f.Cause == proof.Unreachable || f.Cause == proof.Unproven && wasSilent {

@@ -120,7 +120,7 @@ func TestDeadStandbyDelaysOnlyAStopThatEndsTheQuorum(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		for _, name := range d.running() {
-			d.expectStop(name, nil, 0, 4*time.Second)
+			d.expectStop(name, nil, 0, 2*time.Second)
 			d.Restart(name)
 			d.awaitReady()
 		}
