@@ -71,11 +71,24 @@ func (s *Store) retireIfLeft(ctx context.Context) error {
 	defer cancel()
 
 	n.hasLeft.Store(true)
+	s.life.goUnlessStopping(func() { s.stopOnceRemoved(ctx) })
+
 	err := s.Retire(ctx)
 	if len(n.OtherMembers()) == 0 { // they have retired meanwhile
 		return nil
 	}
 	return err
+}
+
+// stopOnceRemoved ends a retirement at any step. The leader may act on its own discovery source first, and may then
+// stop before it has told this node. A node that has yet to see its own addition has no vote, and need not wait either.
+func (s *Store) stopOnceRemoved(ctx context.Context) {
+	isRemoved := func() bool { return !s.node.isClusterMember(s.node.id) }
+
+	s.life.pollFor(ctx, s.timeLeft(ctx), isRemoved)
+	if isRemoved() {
+		s.life.beginStop(ErrRemoved)
+	}
 }
 
 // Retire removes this node from its cluster for good, and closes the store. It returns nil only when the node can be

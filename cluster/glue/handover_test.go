@@ -123,6 +123,21 @@ func TestMachinesThatLeftReturnWithTheirDirectories(t *testing.T) {
 	}
 }
 
+// The other two are no quorum while one of them is cut off.
+func TestMachineThatHasLeftOutlastsAnOutage(t *testing.T) {
+	withThree(t, func(f *fleet, stayer, leaver, other *replica) {
+		f.network.Partition([]string{other.name})
+		time.AfterFunc(20*time.Second, f.network.Heal)
+		time.Sleep(3 * time.Second)
+
+		f.stop(byLeaving, leaver)
+		time.Sleep(time.Second)
+		if voters := stayer.store.Stats().Voters; voters != 2 {
+			f.t.Errorf("%d voters remain", voters)
+		}
+	})
+}
+
 func TestForgetOnANodeThatHasJustStarted(t *testing.T) {
 	withVoters(t, 3, func(f *fleet, all []*replica) {
 		lost, replacement := all[0], f.provision(1)[0]
