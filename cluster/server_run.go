@@ -178,7 +178,7 @@ func (s *server) stopInOrder(ctx context.Context, intent stopIntent) error {
 
 	errs, err := stepDown(ctx)
 
-	// Also without a quorum: a server that hands over its vote waits for each other one that has not said that it stops.
+	// Also without a quorum: a server that hands over its vote waits for all that have not said that they stop.
 	s.stoppingParts.Store(true)
 	if s.parts.Gossip != nil {
 		errs = append(errs, s.Members.Shutdown(ctx))

@@ -225,9 +225,13 @@ func TestSecondSignalEndsAWaitingStop(t *testing.T) {
 	need.Signals(t)
 
 	dir, at := t.TempDir(), porttest.Addrs(t, 2)
-	join := strings.Join(at, ",")
-	lost, _ := startNode(t, "-name", "a", "-dir", filepath.Join(dir, "a"), "-listen", at[0], "-expect", "2", "-join", join)
-	p, url := startNode(t, "-name", "b", "-dir", filepath.Join(dir, "b"), "-listen", at[1], "-expect", "2", "-join", join)
+	start := func(name, listen string) (*process, string) {
+		return startNode(t, "-name", name, "-dir", filepath.Join(dir, name), "-listen", listen,
+			"-expect", "2", "-join", strings.Join(at, ","))
+	}
+
+	lost, _ := start("a", at[0])
+	p, url := start("b", at[1])
 	if out, code := kv(t, "", "put", "-server", url, "k", "v"); code != exitOK {
 		t.Fatal(out)
 	}

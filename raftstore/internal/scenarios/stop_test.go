@@ -255,7 +255,8 @@ func TestReadReplicaThatHasShutDownIsNoStandby(t *testing.T) {
 
 func TestWaitingStopLogsOnceAndEndsWithClose(t *testing.T) {
 	var log logtest.Buffer
-	withLog := raftstoretest.Configure(func(c *raftstore.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	withLog := raftstoretest.Configure(func(c *raftstore.Config) { c.Logger = logger })
 
 	deploy(t, 3, func(d *deployment) {
 		d.grow(1)
