@@ -22,7 +22,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
 
-var lan = memnet.Link{Latency: 100 * time.Microsecond}
+var lan = memnet.Link{Latency: 100 * time.Microsecond, Jitter: 20 * time.Microsecond}
 
 // fleet runs replicas as the guides show it, with default timeouts and only the public API.
 type fleet struct {
@@ -49,6 +49,11 @@ type replica struct {
 	lacksUDP atomic.Bool
 	cancel   context.CancelFunc
 	tasks    sync.WaitGroup
+
+	// For the goroutines of other replicas.
+	live       atomic.Pointer[raftstore.Store] // nil while the replica is down
+	isStopping atomic.Bool                     // its last run has begun to stop in order
+	returnedAt atomic.Pointer[time.Time]       // when it last started after such a stop
 }
 
 func (r *replica) String() string { return r.name }
@@ -153,6 +158,11 @@ func (f *fleet) open(r *replica, seeds []*replica) (err error) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	program, delay := f.program, f.discoverAfter
 	r.machine, r.cancel = m, cancel
+	r.live.Store(m.store)
+	if r.isStopping.Swap(false) {
+		r.returnedAt.Store(new(time.Now()))
+	}
+
 	r.tasks.Go(func() { program(ctx, m) })
 	if f.hasGossip {
 		r.tasks.Go(func() {
@@ -166,6 +176,7 @@ func (f *fleet) open(r *replica, seeds []*replica) (err error) {
 // crash cuts the power of all the machines at once.
 func (f *fleet) crash(replicas ...*replica) {
 	for _, r := range replicas {
+		r.live.Store(nil)
 		r.host.Crash(memnet.Silent)
 	}
 
@@ -227,6 +238,7 @@ func (f *fleet) tryStop(how stopFunc, replicas ...*replica) []error {
 		delay := time.Duration(f.rng.Intn(2)*f.rng.Intn(200)) * time.Millisecond
 		stops.Go(func() {
 			time.Sleep(delay)
+			r.isStopping.Store(true)
 			errs[i] = how(within(f.t, stopDeadline), r.machine)
 			f.crash(r)
 		})

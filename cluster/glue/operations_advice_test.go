@@ -30,9 +30,11 @@ func (o *operator) awaitReady() {
 // awaitQuorum waits until all replicas serve, and follows the advice of any that does not. The network must be whole.
 func (o *operator) awaitQuorum() {
 	o.t.Helper()
-	o.eventually("waiting for a quorum", func(ctx context.Context) error {
+	o.expectElection()
+	o.eventually("waiting for a quorum", func(context.Context) error {
 		for _, r := range o.pick(len(o.running())) {
-			if err := r.store.WaitReady(ctx); err != nil {
+			o.expectOneCluster()
+			if err := r.store.WaitReady(within(o.t, 7*time.Second)); err != nil {
 				o.followOutageAdvice(err.Error())
 				return fmt.Errorf("%v: %w", r, err)
 			}
@@ -70,6 +72,9 @@ func (o *operator) wake(list string) bool {
 // recoverFrom does what Config.RecoverFrom says.
 func (o *operator) recoverFrom(survivor string) {
 	all := o.running()
+	o.expectOneCluster()
+	o.recoveries++
+
 	o.crash(all...)
 	o.config.RecoverFrom, o.hasLostDisks = survivor, false
 

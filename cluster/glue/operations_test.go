@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,9 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// Each seed is two operations with their faults, under reads, writes and an election. Odd seeds use gossip. What
-// must hold after an operation follows from the guides, and never from the voters that the store happens to have. To
-// run 2,000 seeds:
+// Each seed is a network and two operations with their faults, under reads, writes and an election. Odd seeds use
+// gossip. What must hold follows from the guides, and never from the voters that the store happens to have:
+// operations_promises_test.go has the oracles for elections, stops and founding. To run 2,000 seeds:
 //
 //	CLUSTERPARTS_SCALE=40 go test -timeout 2h -run TestOperationsKeepTheQuorum ./cluster/glue
 func TestOperationsKeepTheQuorum(t *testing.T) {
@@ -24,6 +25,8 @@ func TestOperationsKeepTheQuorum(t *testing.T) {
 
 	for seed := range scale.Seeds(t, 50) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+
 			o := &operator{clients: clients{t: t}}
 			withFleet(t, seed, func(f *fleet) {
 				o.fleet = f
@@ -41,12 +44,18 @@ type operator struct {
 
 	asleep       []*replica // down, and to be started only on advice
 	hasLostDisks bool       // perhaps of a quorum, so that a recovery may be advised
+
+	isSlow     bool                      // links or disks are
+	outageEnd  atomic.Pointer[time.Time] // the end of the last outage
+	clusters   []string                  // the IDs that any replica has shown
+	recoveries int
 }
 
 func (o *operator) run() {
 	o.config.Voters = []int{3, 5, 5}[o.rng.Intn(3)]
 	o.config.DeadAfter = []time.Duration{0, deadAfter, deadAfter, deadAfter}[o.rng.Intn(4)]
 	o.discoverAfter = o.upTo(100)
+	o.drawNetwork()
 	o.startAsFounders(o.provision(3)...)
 
 	operations := map[string]func(){
@@ -55,6 +64,8 @@ func (o *operator) run() {
 		"slow": o.slowDown, "crash": o.crashDuringHandover, "partition": o.isolateLeader, "outage": o.loseSome,
 		"lost machine": o.loseMachine, "lost founders": o.loseFounders, "full stop": o.stopAll,
 		"reboot": o.rebootAndLoseAnother, "cut blue-green": o.replaceAllInOutage, "cut rolling": o.replaceOneInOutage,
+		"cut scale-down": o.scaleDownInOutage, "common restart": o.restartTogether, "one down": o.restartBesideOneDown,
+		"lost founders that call nobody": o.loseFoundersThatCallNobody,
 	}
 	names := slices.Sorted(maps.Keys(operations))
 
@@ -69,12 +80,30 @@ func (o *operator) run() {
 	}
 }
 
+// drawNetwork puts half of the fleets on a LAN, and the others up to the guide's round trip of 400 ms apart.
+func (o *operator) drawNetwork() {
+	link := lan
+	o.isSlow = o.rng.Intn(2) == 0
+	if o.isSlow {
+		link = o.drawLink(min(o.upTo(250), 200*time.Millisecond))
+	}
+
+	o.t.Logf("the links are %+v", link)
+	o.network.SetLinks(link)
+}
+
+// drawLink returns a link that takes up to the given time, unless it loses a packet.
+func (o *operator) drawLink(longest time.Duration) memnet.Link {
+	jitter := longest / 5 >> o.rng.Intn(10)
+	return memnet.Link{Latency: longest - jitter, Jitter: jitter, Loss: []float64{0, 0.001, 0.01, 0.01}[o.rng.Intn(4)]}
+}
+
 func (o *operator) upTo(ms int) time.Duration {
 	return time.Duration(o.rng.Intn(ms+1)) * time.Millisecond
 }
 
 func (o *operator) oneOf(hows ...stopFunc) stopFunc { return hows[o.rng.Intn(len(hows))] }
-func (o *operator) anyStop() stopFunc               { return o.oneOf(gracefully, gracefully, forGood, byLeaving) }
+func (o *operator) anyStop() stopFunc               { return o.oneOf(o.gracefully, o.gracefully, forGood, byLeaving) }
 
 // pick returns some running replicas in a random order.
 func (o *operator) pick(n int) []*replica {
@@ -107,6 +136,10 @@ func (o *operator) expectWrites() {
 	all := o.running()
 	for _, r := range all {
 		o.check("writing on "+r.name, o.clients.write(within(o.t, time.Minute), r.store))
+	}
+
+	o.expectOneCluster()
+	for _, r := range all {
 		if r.store.Stats().Cluster != all[0].store.Stats().Cluster {
 			o.t.Fatalf("%v and %v are in different clusters", r, all[0])
 		}
@@ -144,26 +177,90 @@ func (o *operator) replaceOneInOutage() {
 	o.stopInOutage(old...)
 }
 
-// stopInOutage leaves three ready replicas, so the quorum must survive. The outage begins before the stops, while the
-// new replicas still count as recently heard, or at any stage of the handover.
+func (o *operator) scaleDownInOutage() {
+	o.grow(max(0, 4+o.rng.Intn(3)-len(o.running())))
+	o.stopInOutage(o.pick(len(o.running()) - 3)...)
+}
+
+// stopInOutage leaves three ready replicas, so the quorum must survive, and each stop must succeed. The outage begins
+// at any stage of the handover, or before it: then the old replicas drain for a while, and others may restart.
 func (o *operator) stopInOutage(old ...*replica) {
-	var headStart, delay time.Duration
-	if o.rng.Intn(2) == 0 {
-		headStart = o.upTo(12_000) >> o.rng.Intn(8)
+	var healed <-chan struct{}
+	if o.rng.Intn(3) == 0 {
+		healed = o.cutOff(o.upTo(2000)>>o.rng.Intn(8), o.upTo(30_000))
 	} else {
-		delay = o.upTo(2000) >> o.rng.Intn(8)
+		o.followQuorumAdvice() // then one disk may be lost
+
+		drain := o.upTo(40_000) >> (2 * o.rng.Intn(3))
+		healed = o.cutOff(0, drain+o.upTo(30_000))
+		time.Sleep(drain / 2)
+		o.disturb()
+		time.Sleep(drain / 2)
 	}
 
-	healed := o.cutOff(delay, o.upTo(30_000))
-	time.Sleep(headStart)
-	errs := o.tryStop(gracefully, old...)
+	o.expectOneCluster()
+	o.stop(o.gracefully, old...)
 	<-healed
 
-	// A replica that is cut off need not wait if the others can do without it. It then keeps its vote.
-	o.t.Logf("stopping %v: %v", old, errs)
 	o.expectWrites()
 	o.expectThreeVoters()
 	o.followQuorumAdvice()
+}
+
+// disturb restarts some replicas, gives one an empty disk, or does nothing.
+func (o *operator) disturb() {
+	switch o.rng.Intn(3) {
+	case 0:
+		some := o.pick(1 + o.rng.Intn(len(o.running())))
+		o.t.Logf("restarting %v", some)
+		o.crash(some...)
+		o.start(some...)
+	case 1:
+		wiped := o.pick(1)
+		o.t.Logf("wiping %v", wiped)
+		o.loseDisks(wiped...)
+		o.found(wiped, o.running())
+	}
+}
+
+// found starts replicas as if they were the first ones, in either of the two ways, with others in their Join.
+func (o *operator) found(founders, others []*replica) {
+	if o.rng.Intn(2) == 0 {
+		o.config.Founders = namesOf(founders)
+	} else {
+		o.config.BootstrapExpect = len(founders)
+	}
+	o.t.Logf("%v may found a cluster, with BootstrapExpect %d, and call %v", founders, o.config.BootstrapExpect, others)
+
+	for _, r := range founders {
+		o.check("starting "+r.name, o.open(r, slices.Concat(founders, others)))
+	}
+	o.config.Founders, o.config.BootstrapExpect = nil, 0
+}
+
+// restartTogether may start the replicas a moment apart, so that the first rounds of the election fail.
+func (o *operator) restartTogether() {
+	all := o.pick(len(o.running()))
+	o.crash(all...)
+
+	spread := o.rng.Intn(2) * 1000
+	for _, r := range all {
+		o.check("starting "+r.name, o.open(r, all))
+		time.Sleep(o.upTo(spread))
+	}
+}
+
+func (o *operator) restartBesideOneDown() {
+	o.followQuorumAdvice()
+	picked := o.pick(2)
+	o.crash(picked[0])
+	o.expectWrites()
+
+	o.crash(picked[1])
+	time.Sleep(o.upTo(3000))
+	o.start(picked[1])
+	o.expectWrites()
+	o.start(picked[0])
 }
 
 // cutOff separates any subset of the replicas from the rest, and in half of the cases also from each other.
@@ -174,6 +271,8 @@ func (o *operator) cutOff(delay, length time.Duration) (healed <-chan struct{}) 
 		groups = slices.Collect(slices.Chunk(names, 1))
 	}
 	o.t.Logf("%s: cutting off %v in %v, for %v", time.Now().Format("04:05.000"), groups, delay, length)
+
+	o.outageEnd.Store(new(time.Now().Add(delay + length)))
 
 	done := make(chan struct{})
 	time.AfterFunc(delay, func() {
@@ -203,7 +302,7 @@ func (o *operator) rebootAndLoseAnother() {
 		if o.rng.Intn(3) == 0 {
 			o.crash(r)
 		} else {
-			o.stop(gracefully, r)
+			o.stop(o.gracefully, r)
 		}
 	}
 
@@ -230,13 +329,13 @@ func (o *operator) rescale() {
 
 	if want == 1 {
 		o.grow(1)
-		o.stop(gracefully, o.pick(1)...)
+		o.stop(o.gracefully, o.pick(1)...)
 	}
 }
 
 func (o *operator) restartSome() {
 	some := o.pick(max(1, len(o.running())-3))
-	o.stop(gracefully, some...)
+	o.stop(o.gracefully, some...)
 	o.expectWrites()
 	o.start(some...)
 }
@@ -246,10 +345,10 @@ func (o *operator) stopAll() {
 	all := o.pick(len(o.running()))
 	early := o.rng.Intn(3)
 	if early > 0 {
-		o.stop(gracefully, all[:early]...)
+		o.stop(o.gracefully, all[:early]...)
 		o.linger()
 	}
-	o.stop(gracefully, all[early:]...)
+	o.stop(o.gracefully, all[early:]...)
 
 	o.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	o.start(all[1:]...)
@@ -278,7 +377,7 @@ func (o *operator) sleepThroughChanges() {
 	o.grow(3)
 	picked := o.pick(3)
 	o.crash(picked[0])
-	o.stop(gracefully, picked[1:]...)
+	o.stop(o.gracefully, picked[1:]...)
 
 	leader := o.leader()
 	o.crash(leader)
@@ -315,6 +414,8 @@ func (o *operator) crashDuringHandover() {
 	picked, seeds := o.pick(2), o.running()
 	victim, delay := picked[1], o.upTo(300)
 
+	o.outageEnd.Store(new(time.Now().Add(delay + 2*time.Second)))
+
 	var outage sync.WaitGroup
 	defer outage.Wait()
 	outage.Go(func() {
@@ -326,7 +427,7 @@ func (o *operator) crashDuringHandover() {
 		check(o.open(victim, seeds))
 	})
 
-	o.stop(gracefully, picked[0])
+	o.stop(o.gracefully, picked[0])
 }
 
 // isolateLeader adds a replica meanwhile. The partition may outlast leases and gossip's suspicion.
@@ -335,6 +436,7 @@ func (o *operator) isolateLeader() {
 	o.start(o.provision(1)...)
 	time.Sleep(o.upTo(8000))
 	o.network.Heal()
+	o.outageEnd.Store(new(time.Now()))
 }
 
 // slowDown lasts for the rest of the run, and stays within the limits that the guide gives.
@@ -343,6 +445,7 @@ func (o *operator) slowDown() {
 	latency := min(o.upTo(300), 200*time.Millisecond)
 	o.t.Logf("%v are slow by %v; on disk: %t", slow, 2*latency, isDisk)
 
+	o.isSlow = true
 	for _, r := range slow {
 		if isDisk {
 			r.syncTime.Store(int64(2 * latency))
@@ -350,8 +453,8 @@ func (o *operator) slowDown() {
 		}
 
 		for _, other := range o.running() {
-			o.network.SetLink(r.name, other.name, memnet.Link{Latency: latency, Loss: 0.01})
-			o.network.SetLink(other.name, r.name, memnet.Link{Latency: latency, Loss: 0.01})
+			o.network.SetLink(r.name, other.name, o.drawLink(latency))
+			o.network.SetLink(other.name, r.name, o.drawLink(latency))
 		}
 	}
 
@@ -392,9 +495,23 @@ func (o *operator) loseFounders() {
 		o.hasLostDisks = true
 
 		o.network.Partition(namesOf(founders))
-		o.startAsFounders(founders...)
-		time.Sleep(3 * time.Second)
+		o.found(founders, o.running())
+		time.Sleep(o.upTo(30_000))
 		o.network.Heal()
+	})
+}
+
+// loseFoundersThatCallNobody starts founders with empty disks that know only each other. The survivors must tell them.
+func (o *operator) loseFoundersThatCallNobody() {
+	picked := o.pick(2 + o.rng.Intn(min(3, len(o.running())-1)))
+	founders := picked[1:]
+
+	o.surviveOn(picked[0], func() {
+		o.loseDisks(founders...)
+		o.hasLostDisks = true
+
+		time.Sleep(o.upTo(20_000) >> (4 * o.rng.Intn(3)))
+		o.found(founders, nil)
 	})
 }
 

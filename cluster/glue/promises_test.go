@@ -360,7 +360,7 @@ func (r *rollout) judgeStop(x *replica, err error) {
 
 	result := stopResult{
 		replica: x, err: err, took: time.Since(f.leftAt), voters: voters, learners: learners,
-		staying: r.expectedToStay(voters, x), couldGoOn: couldGoOn,
+		staying: r.expectedToStay(voters, x), couldGoOn: couldGoOn, isDemoted: r.isDemoted(x),
 	}
 	if broken := result.brokenPromise(); broken != "" {
 		r.t.Error(broken)
