@@ -71,7 +71,7 @@ func (o *operator) gracefully(ctx context.Context, m machine) error {
 
 	result := stopResult{replica: x, err: err, took: time.Since(began)}
 	result.voters, result.learners = o.rolesOf(x)
-	result.isDemoted = o.isDemoted(x)
+	result.isDemoted = o.isDemoted(x) || slices.Contains(o.wiped, x)
 	result.staying = slices.DeleteFunc(staying, func(y *replica) bool { return !slices.Contains(result.voters, y) })
 	result.couldGoOn = slices.DeleteFunc(slices.Clone(o.replicas), func(y *replica) bool {
 		// What a replica has said in its last run stands until the others hear from it again.

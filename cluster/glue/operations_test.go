@@ -44,6 +44,7 @@ type operator struct {
 
 	asleep       []*replica // down, and to be started only on advice
 	hasLostDisks bool       // perhaps of a quorum, so that a recovery may be advised
+	wiped        []*replica // during this outage, so a voter with such a name is the lost one
 
 	isSlow     bool                      // links or disks are
 	outageEnd  atomic.Pointer[time.Time] // the end of the last outage
@@ -200,6 +201,7 @@ func (o *operator) stopInOutage(old ...*replica) {
 
 	o.expectOneCluster()
 	o.stop(o.gracefully, old...)
+	o.wiped = nil
 	<-healed
 
 	o.expectWrites()
@@ -216,10 +218,10 @@ func (o *operator) disturb() {
 		o.crash(some...)
 		o.start(some...)
 	case 1:
-		wiped := o.pick(1)
-		o.t.Logf("wiping %v", wiped)
-		o.loseDisks(wiped...)
-		o.found(wiped, o.running())
+		o.wiped = o.pick(1)
+		o.t.Logf("wiping %v", o.wiped)
+		o.loseDisks(o.wiped...)
+		o.found(o.wiped, o.running())
 	}
 }
 
