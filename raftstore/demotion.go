@@ -54,7 +54,7 @@ func (s *Store) describeMembers() autopilot.Stop {
 func (pm *peerManager) observeMembers() {
 	n := pm.node
 	if leader, isSelf := n.Leader(); leader != "" && !isSelf {
-		n.peerTable.AdoptSeats(leader, time.Now(), pm.attendance.Timing)
+		n.peerTable.AdoptSeats(leader, time.Now(), pm.timing)
 	}
 }
 
@@ -76,12 +76,12 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 		if autopilot.DecideStop(stop) {
 			// A member that has not heard of this stop would wait for this node. None waits for one of three voters.
 			if !stop.KeepsVote() {
-				pm.awaitTold(ctx, pm.attendance.OutageAfter, listUntold)
+				pm.awaitTold(ctx, pm.timing.OutageAfter, listUntold)
 			}
 			return nil
 		}
 
-		if !isLogged && time.Since(began) >= pm.attendance.OutageAfter {
+		if !isLogged && time.Since(began) >= pm.timing.OutageAfter {
 			isLogged = true
 			pm.node.log.Warn("the stop waits until the vote is handed over, or until its deadline",
 				"for", describeAwaited(stop))
@@ -132,7 +132,7 @@ func (pm *peerManager) pauseOrGiveUp(ctx context.Context, stop autopilot.Stop, b
 
 	// Without a deadline, there is time for an outage and then for a slow handover.
 	_, hasDeadline := ctx.Deadline()
-	isOutOfTime := !hasDeadline && time.Since(began) >= 2*pm.attendance.HandoverLimit
+	isOutOfTime := !hasDeadline && time.Since(began) >= 2*pm.timing.HandoverLimit
 	if pm.life.isStopping() || err == nil && !isOutOfTime {
 		return err
 	}

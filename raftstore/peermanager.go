@@ -41,7 +41,7 @@ type peerManager struct {
 
 	changing   atomic.Bool // Raft may still be working on the last step
 	handedOver atomic.Pointer[handedOver]
-	attendance autopilot.Attendance
+	timing     autopilot.Timing
 	progress   autopilot.Progress
 
 	// Used only by runPeerLoop.
@@ -79,7 +79,7 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 	pm.bootstrapper.Servers, pm.bootstrapper.Go = n.autopilotServers, n.life.goUnlessStopping
 	n.rpc.WatchCallers(pm.bootstrapper.NoteCaller)
 
-	pm.attendance.Timing, pm.progress.Timing = timing, timing
+	pm.timing, pm.progress.Timing = timing, timing
 	pm.bootstrapper.AreMembersCommitted = pm.areMembersCommitted
 	pm.bootstrapper.SilentSeeds = func() []string { return pm.askDiscovery().SilentSeeds }
 	pm.bootstrapper.EmptySeeds = func() []string { return pm.askDiscovery().EmptySeeds }

@@ -195,7 +195,7 @@ func (s *Store) timeLeft(ctx context.Context) time.Duration {
 	if deadline, hasDeadline := ctx.Deadline(); hasDeadline {
 		return time.Until(deadline)
 	}
-	return s.peers.attendance.HandoverLimit
+	return s.peers.timing.HandoverLimit
 }
 
 // awaitLockCalls waits until the paused calls have returned, and then briefly for their keys to be deleted.

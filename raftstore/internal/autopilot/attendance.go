@@ -7,9 +7,6 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// Attendance holds the durations of a stop.
-type Attendance struct{ Timing }
-
 // AdoptSeats updates the last statuses from the seats that a leader has just announced. Followers do not hear each
 // other, so a follower can miss that a member stops, or that it has started again.
 func (t *PeerTable) AdoptSeats(leader datadir.NodeID, now time.Time, timing Timing) {

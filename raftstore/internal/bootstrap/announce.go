@@ -2,7 +2,6 @@ package bootstrap
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
@@ -52,30 +51,6 @@ func (b *Bootstrapper) Announce() {
 	for _, a := range b.Peers.AnnounceTargets(addrs, b.RPC.Advertise()) {
 		send(b.RPC.ClientAt(a), a)
 	}
-}
-
-// AnnounceToMembers sends this node's status to the other members, and records theirs. It does not wait. The result
-// reports whether each member has responded or failed to.
-func (b *Bootstrapper) AnnounceToMembers() (isDone func() bool) {
-	self := b.Node.OwnStatus()
-	msg := b.encodeOwnStatus(self)
-
-	var pending atomic.Int32
-	for _, id := range b.Node.Members() {
-		if id == self.ID {
-			continue
-		}
-
-		pending.Add(1)
-		b.RPC.ClientFor(id).Call(rpc.KindAnnounce, msg, func(reply []byte, err error) {
-			if err == nil {
-				b.handleAnnounceReply(id, reply)
-			}
-			pending.Add(-1)
-		})
-	}
-
-	return func() bool { return pending.Load() == 0 }
 }
 
 // HandleAnnounce records a peer's status. It replies with this node's status, the leader, whether the peer was removed,
