@@ -29,7 +29,8 @@ type statefulSet struct {
 	pods    [7]setPod
 	hosts   int // that were handed out
 
-	isDNSFrozen bool
+	isDNSFrozen   bool
+	hasLostQuorum bool // so a stop may wait for the lost voters until its deadline
 
 	mu      sync.Mutex
 	records []string // of the DNS name
@@ -223,7 +224,7 @@ func (s *statefulSet) terminate(ordinals ...int) {
 			p.stopWriting()
 
 			ctx := timeoutContext(s.t, 90*time.Second)
-			if err := p.store.RequestDemotion(ctx); err != nil && ctx.Err() != nil {
+			if err := p.store.RequestDemotion(ctx); err != nil && ctx.Err() != nil && !s.hasLostQuorum {
 				s.t.Errorf("p%d has used up its grace period: %v", i, err)
 			}
 			p.store.Shutdown(ctx)

@@ -201,6 +201,7 @@ func TestSetRecoversFromLostVolumes(t *testing.T) {
 		set.start(0, 1, 3, 4)
 		set.options.RecoverFrom = set.wantOutage(`p4@\w+`) // p3 lacks writes
 
+		set.hasLostQuorum = true
 		set.terminate(0, 1, 3, 4)
 		set.start(0, 1, 2)
 		set.wantOutage("this node has no data")
@@ -325,6 +326,7 @@ func TestSetFoundsNoSecondCluster(t *testing.T) {
 
 			set.start(3)
 			set.options.RecoverFrom = set.wantOutage(survivorValue)
+			set.hasLostQuorum = true
 			set.scaleTo(0)
 			set.scaleTo(4)
 		})
