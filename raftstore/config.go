@@ -75,8 +75,8 @@ type Config struct {
 	// LookupHost method like net.Resolver's; without that method the name is dialed as it is.) The leader calls an
 	// address that is no member's about three times a second, so remove the addresses that are gone for good.
 	//
-	// A node without data joins only a cluster that Join or discovery leads to, or that has a voter or founder with
-	// its name. With neither setting, the node joins any cluster that calls it, unless BootstrapExpect is 1.
+	// A node without data joins only a cluster that Join or discovery leads to, or that has a leader, and a member
+	// or founder with its name. With neither setting, it joins any cluster that calls it, unless BootstrapExpect is 1.
 	Join []string
 	// Learner makes this node a read replica that never votes. A learner serves reads and forwards writes. Open fails
 	// if the node is already a voter. If Learner is cleared later, the node can become a voter.

@@ -50,6 +50,15 @@ func (n *raftNode) Leader() (id datadir.NodeID, isSelf bool) {
 	return l.leader, l.self
 }
 
+// LateLeader returns the leader if two of its heartbeats in a row are missing, and otherwise "".
+func (n *raftNode) LateLeader() datadir.NodeID {
+	leader, isSelf := n.Leader()
+	if isSelf || time.Since(n.raft.LastContact()) <= n.cfg.HeartbeatTimeout/2+2*n.rpc.SlowRoundTrip(leader) {
+		return ""
+	}
+	return leader
+}
+
 // appliedLeaderTerm returns the latest term whose leader's first entry is applied.
 func (n *raftNode) appliedLeaderTerm() uint64 { return n.fsm.View().LeaderTerm }
 
@@ -128,6 +137,9 @@ func (s *Store) watchLeadership() {
 			s.writes.queue.ProbeIfOverdue(t, 2*n.cfg.HeartbeatTimeout)
 			n.rpc.PruneClients(t.Add(-rpc.CallRoundTrips * n.slowRoundTripAmong(n.Voters())))
 			s.leases.stall.checkProgress(t)
+			if n.LateLeader() != "" {
+				s.peers.wakeup.wakeLoop() // its machine may be back soon, with an empty disk
+			}
 			if t.Sub(releasedAt) >= 10*n.cfg.HeartbeatTimeout {
 				releasedAt = t
 				n.releaseDeparted(t)

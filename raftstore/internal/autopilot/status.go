@@ -41,7 +41,7 @@ type PeerStatus struct {
 	SlowRoundTrip time.Duration
 
 	StraySeeds  []string // the entries of its Join that lead to an address which is no member's
-	KnowsCaller bool     // in a reply to a node without a cluster: a member or founder has that node's name
+	KnowsCaller bool     // in a reply to a node without a cluster: there is a leader, and its name is known
 
 	ReceivedAt    time.Time // set by the receiver
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags

@@ -86,7 +86,7 @@ func (b *Bootstrapper) HandleAnnounce(from datadir.NodeID, body []byte, reply rp
 		me.Forgotten = b.Peers.Forgotten()
 	}
 
-	me.KnowsCaller = c.Cluster.IsZero() && c.Expect > 0 && !me.Cluster.IsZero() && b.knowsName(c.ID.Name())
+	me.KnowsCaller = c.Cluster.IsZero() && leader != "" && b.knowsName(c.ID.Name())
 
 	msg := b.encodeOwnStatus(me)
 	leaderAddr := b.RPC.PeerAddress(leader)

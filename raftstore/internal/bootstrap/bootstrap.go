@@ -25,6 +25,7 @@ import (
 type Node interface {
 	OwnStatus() autopilot.PeerStatus
 	Leader() (id datadir.NodeID, isSelf bool) // "" if none is known
+	LateLeader() datadir.NodeID               // "" unless the leader's heartbeats are overdue
 	Members() []datadir.NodeID
 	Voters() []datadir.NodeID
 	Addresses(datadir.NodeID) []string

@@ -34,7 +34,9 @@ func (b *Bootstrapper) isStranger(c autopilot.PeerStatus) bool {
 	}
 
 	// A member that has lost its directory must return, and not found a second cluster, even if its Join is outdated.
-	return !c.KnowsCaller && !listsName(c, self.ID.Name())
+	// It goes only to a cluster with a leader. One without has no use for it, and may be the one that Join's was
+	// recovered from.
+	return !c.KnowsCaller && !seatsName(c, self.ID.Name())
 }
 
 // hasOwnSources reports whether this node is told where to look for its cluster. That includes the only seed of a
@@ -76,10 +78,9 @@ func (b *Bootstrapper) isLedTo(c autopilot.PeerStatus) bool {
 	return isListed && !h.Gone && (h.Addr == "" || b.isAt(c, h.Addr))
 }
 
-// listsName goes by the seats that a leader sends, and by the voters that a node without a leader sends.
-func listsName(c autopilot.PeerStatus, name string) bool {
-	return slices.ContainsFunc(c.Seats, func(s autopilot.Seat) bool { return s.ID.Name() == name }) ||
-		slices.ContainsFunc(c.Log.Voters, func(id datadir.NodeID) bool { return id.Name() == name })
+// seatsName goes by the seats that a leader sends.
+func seatsName(c autopilot.PeerStatus, name string) bool {
+	return slices.ContainsFunc(c.Seats, func(s autopilot.Seat) bool { return s.ID.Name() == name })
 }
 
 // hasStranger reports whether a proposal names a stranger.

@@ -46,11 +46,10 @@ func (b *Bootstrapper) ListenTimeLeft() time.Duration {
 	return max(time.Until(b.listensUntil), 0)
 }
 
-// NoteCaller keeps a founder from founding for as long as it runs: a survivor that falls silent still has its data. The
-// founder calls back, and joins unless the response is that of a stranger.
+// NoteCaller keeps a founder from founding for as long as it runs: a survivor that falls silent still has its data. Any
+// node calls back, and joins unless the response is that of a stranger.
 func (b *Bootstrapper) NoteCaller(c rpc.Caller) {
-	// Any other node keeps to its sources, which may lead to a restored cluster in place of the caller's.
-	if c.Untrusted == nil && (b.Listens || !b.hasOwnSources()) {
+	if c.Untrusted == nil {
 		b.Peers.AddIndirectAddresses(time.Now(), c.Addr)
 	}
 	if !b.Listens || c.Untrusted != nil && (b.IsSurvivor == nil || !b.IsSurvivor(c.Untrusted)) {
@@ -190,13 +189,15 @@ func (b *Bootstrapper) listSilentAddresses(servers []autopilot.Server, isSilent 
 	return append(voters, others...)
 }
 
-// matchSilentMembers goes by connections too, since a node can be back with an empty disk before its status expires.
+// matchSilentMembers goes by connections and heartbeats too, since a node can be back with an empty disk before its
+// status expires.
 func (b *Bootstrapper) matchSilentMembers() func(datadir.NodeID) bool {
 	self, connected := b.Identity.Get().ID, b.RPC.ConnectedPeers()
+	late := b.Node.LateLeader()
 	return func(id datadir.NodeID) bool {
 		c := b.Peers.StatusOf(id)
 		isCurrent := time.Since(c.ReceivedAt) <= b.StatusTTL && !b.RPC.HasFailedSince(c.Addr, c.ReceivedAt)
-		return id != self && (!connected[id] || !isCurrent)
+		return id != self && (!connected[id] || !isCurrent || id == late)
 	}
 }
 

@@ -37,7 +37,7 @@ type resolvedSeed struct {
 
 // ExpandSeed returns all addresses that a host:port stands for, or seed itself while they are unknown. Dialing the name
 // would reach only one of them, perhaps this node, and keep that connection when the answer changes. It does not block:
-// the name is looked up in the background, at most once per Timeout. Callers must not modify the result.
+// the name is looked up in the background, at most once per seedTTL. Callers must not modify the result.
 func (e *Endpoint) ExpandSeed(seed string) []string {
 	resolver := resolverFor(e.cfg.Network, seed)
 	if resolver == nil {
@@ -79,6 +79,9 @@ func (e *Endpoint) KeepSeeds(seeds []string) {
 	maps.DeleteFunc(e.seeds, func(seed string, _ *resolvedSeed) bool { return !slices.Contains(seeds, seed) })
 }
 
+// seedTTL lets each round of Tell look a name up again: a founder at a new address listens only briefly.
+const seedTTL = 250 * time.Millisecond
+
 // lookupTimeout leaves a resolver the time to try its second and third server.
 const lookupTimeout = 15 * time.Second
 
@@ -93,7 +96,7 @@ func (e *Endpoint) lookUpSeed(resolver hostResolver, seed string, s *resolvedSee
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	s.expires = time.Now().Add(e.cfg.Timeout)
+	s.expires = time.Now().Add(seedTTL)
 	if len(hosts) == 0 {
 		return
 	}

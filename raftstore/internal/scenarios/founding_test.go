@@ -3,6 +3,7 @@ package scenarios
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -258,6 +259,83 @@ func TestNameInJoinIsLookedUpOnlyWhileNeeded(t *testing.T) {
 		time.Sleep(90 * time.Second)
 		if n := lookups.Load(); n > 0 {
 			s.Errorf("%d lookups while all members are up", n)
+		}
+	})
+}
+
+// A machine that is reset closes no connection, so its followers must notice the silence before it has listened.
+func TestResetLeaderFoundsNothing(t *testing.T) {
+	scale.Gate(t)
+
+	for seed := range uint64(3) {
+		for _, c := range []struct {
+			link                memnet.Link
+			heartbeat, downtime time.Duration
+		}{
+			{foundingWAN, 0, time.Second}, {foundingLAN, 2 * time.Second, 300 * time.Millisecond},
+			{foundingLAN, 5 * time.Second, 5 * time.Second},
+		} {
+			c.link.Loss = 0 // a lost packet can make a call too late
+			atFoundingSite(t, seed, c.link, func(s *foundingSite) {
+				cluster := s.grow(raftstore.Config{HeartbeatTimeout: c.heartbeat}, "n1", "n2", "n3")
+				time.Sleep(time.Duration(seed) * 930 * time.Millisecond)
+
+				s.wipe(memnet.Silent, "n1")
+				time.Sleep(c.downtime)
+				s.start("n1")
+				time.Sleep(6 * time.Second)
+				s.wantNoOtherCluster(cluster)
+			})
+		}
+	}
+}
+
+func TestFounderAtANewAddressBehindAName(t *testing.T) {
+	scale.Gate(t)
+
+	link := foundingWAN
+	link.Loss = 0
+	for seed := range uint64(4) {
+		atFoundingSite(t, seed, link, func(s *foundingSite) {
+			var machine atomic.Value
+			machine.Store("n1")
+			s.lookUp = func() []string { return []string{s.net.Host(machine.Load().(string)).Addr().String()} }
+
+			s.open(raftstore.Config{BootstrapExpect: 1}, "n1")
+			s.open(raftstore.Config{Join: []string{"first:7001"}}, "n2", "n3")
+			cluster := s.awaitReady()
+			time.Sleep(30 * time.Second)
+
+			s.wipe(memnet.Reset, "n1")
+			time.Sleep(20*time.Second + time.Duration(seed)*730*time.Millisecond)
+			machine.Store("m1")
+			s.open(raftstore.Config{Name: "n1", BootstrapExpect: 1}, "m1")
+			time.Sleep(15 * time.Second)
+			s.wantNoOtherCluster(cluster)
+		})
+	}
+}
+
+// The empty replicas start before the recovered one, while the old survivors call them.
+func TestSurvivorsWithoutAQuorumCaptureNobody(t *testing.T) {
+	atFoundingSite(t, 1, foundingLAN, func(s *foundingSite) {
+		founders := []string{"n1", "n2", "n3"}
+		s.open(raftstore.Config{Founders: founders, Join: s.addrs(founders...)}, "n1", "n2", "n3", "n4", "n5")
+		old := s.awaitReady()
+		time.Sleep(15 * time.Second)
+
+		s.wipe(memnet.Reset, "n2", "n3")
+		s.crash(memnet.Reset, "n1")
+		_, err := raftstore.Recover(raftstore.Config{Dir: "data", FS: s.disks["n1"], Listen: s.addrs("n1")[0]})
+		s.check(err)
+		time.Sleep(3 * time.Second)
+
+		s.open(raftstore.Config{Founders: founders, Join: s.addrs("n1")}, "n2", "n3")
+		time.Sleep(time.Second)
+		s.start("n1")
+		time.Sleep(8 * time.Second)
+		if got := s.listOutsiders(old); !slices.Equal(got, founders) {
+			s.Errorf("the new cluster has %v", got)
 		}
 	})
 }
