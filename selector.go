@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Operator is the comparison of a [Requirement].
@@ -61,7 +60,7 @@ func buildSelector(f *manifest.Faults, match Labels, exprs []Requirement) *Selec
 		s.reqs = append(s.reqs, r)
 	}
 
-	sorting.Func(s.reqs, Requirement.compare)
+	slices.SortFunc(s.reqs, Requirement.compare)
 	s.reqs = slices.CompactFunc(s.reqs, func(a, b Requirement) bool { return a.compare(b) == 0 })
 	return s
 }

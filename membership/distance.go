@@ -5,8 +5,6 @@ import (
 	"math"
 	"slices"
 	"time"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // RTT returns the round-trip time to a member. The result is a moving average of probes if the member answered a probe
@@ -49,7 +47,7 @@ func (m *Members) Nearest(n int) []Member {
 		far[x.Name] = d
 	}
 
-	sorting.Stable(all, func(a, b Member) int { return cmp.Compare(far[a.Name], far[b.Name]) })
+	slices.SortStableFunc(all, func(a, b Member) int { return cmp.Compare(far[a.Name], far[b.Name]) })
 	if n >= 0 {
 		all = all[:min(n, len(all))]
 	}

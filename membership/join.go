@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -97,7 +96,7 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 		return m.isOwnAddr(a) || joined && slices.Contains(up, a)
 	})
 
-	sorting.Func(seeds, netip.AddrPort.Compare)
+	slices.SortFunc(seeds, netip.AddrPort.Compare)
 	seeds = sampleAddrs(slices.Compact(seeds), 32)
 	if !joined {
 		m.joinAddrs(seeds)
@@ -274,11 +273,11 @@ func (m *Members) savePeers(written []netip.AddrPort) []netip.AddrPort {
 // are up.
 func (m *Members) peerAddrs() []netip.AddrPort {
 	up, down, _ := m.addrsByState()
-	sorting.Func(up, netip.AddrPort.Compare) // the same members give the same choice
-	sorting.Func(down, netip.AddrPort.Compare)
+	slices.SortFunc(up, netip.AddrPort.Compare) // the same members give the same choice
+	slices.SortFunc(down, netip.AddrPort.Compare)
 	all := slices.DeleteFunc(append(up, down...), func(a netip.AddrPort) bool { return a == m.node.Load().advertise })
 	all = all[:min(len(all), discovery.MaxPeers)]
-	sorting.Func(all, netip.AddrPort.Compare)
+	slices.SortFunc(all, netip.AddrPort.Compare)
 	return all
 }
 

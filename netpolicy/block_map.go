@@ -3,8 +3,6 @@ package netpolicy
 import (
 	"net/netip"
 	"slices"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // blockMap maps an address to the CIDR blocks that contain it, by splitting the address space at every block boundary.
@@ -75,7 +73,7 @@ func sortedBlockEdges(b *snapshotBuilder) (edges []blockEdge) {
 		}
 	}
 
-	sorting.Func(edges, func(x, y blockEdge) int { return x.at.Compare(y.at) })
+	slices.SortFunc(edges, func(x, y blockEdge) int { return x.at.Compare(y.at) })
 	return edges
 }
 

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // putPod stores a pod, and reports whether that changed anything.
@@ -52,7 +51,7 @@ func namedPortsOf(p clusterparts.Pod) []namedPort {
 			ports = append(ports, namedPort{canonicalProtocol(q.Protocol), q.Name, q.Port})
 		}
 	}
-	sorting.Func(ports, namedPort.compareTo)
+	slices.SortFunc(ports, namedPort.compareTo)
 	return slices.Compact(ports)
 }
 
@@ -201,7 +200,7 @@ func (b *snapshotBuilder) internClass(d directionIndex, t tierIndex, policies []
 			return true
 		})
 
-		sorting.Func(x.ports, namedPort.compareTo)
+		slices.SortFunc(x.ports, namedPort.compareTo)
 		x.ports = slices.Compact(x.ports)
 	}
 

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
@@ -59,7 +58,7 @@ func newElementIndex(t rules.Target) *elementIndex {
 		prefixes = append(prefixes, p.Masked())
 	}
 
-	sorting.Func(prefixes, netip.Prefix.Compare)
+	slices.SortFunc(prefixes, netip.Prefix.Compare)
 	for _, p := range outermostPrefixes(prefixes) {
 		tb.changes.addElement(rules.SetPods+nft.FamilyOf(p.Addr()).Suffix,
 			addressRangeElement(p.Addr(), lastAddrOfPrefix(p), ""))

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
@@ -74,7 +73,7 @@ func temporaryBlockMap(old, now *snapshot) (between *blockMap, ofOld, ofNew temp
 
 	for family, spans := range []*[]addressSpan{&between.v4, &between.v6} {
 		all := slices.Concat(old.blocks.familySpans(family), now.blocks.familySpans(family))
-		sorting.Func(all, func(x, y addressSpan) int { return x.from.Compare(y.from) })
+		slices.SortFunc(all, func(x, y addressSpan) int { return x.from.Compare(y.from) })
 		for _, s := range slices.CompactFunc(all, func(x, y addressSpan) bool { return x.from == y.from }) {
 			*spans = append(*spans, addressSpan{s.from, identityOf(s.from)})
 		}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Ends is a set of sources or destinations: pods, and addresses that belong to no pod.
@@ -34,7 +33,7 @@ func (e Ends) Addresses() []Range {
 		list = append(list, e.all.ends[i].addrs...)
 	}
 
-	sorting.Func(list, func(a, b Range) int { return a.First.Compare(b.First) })
+	slices.SortFunc(list, func(a, b Range) int { return a.First.Compare(b.First) })
 	joined := list[:0]
 	for _, r := range list {
 		if n := len(joined); n > 0 && joined[n-1].Last.Next() == r.First {
@@ -230,7 +229,7 @@ func partitionEnds(states ...*snapshot) []flowEnd {
 		ends = append(ends, *e)
 	}
 
-	sorting.Func(ends, func(a, b flowEnd) int { return strings.Compare(a.pods[0], b.pods[0]) })
+	slices.SortFunc(ends, func(a, b flowEnd) int { return strings.Compare(a.pods[0], b.pods[0]) })
 	return append(ends, partitionAddresses(states)...)
 }
 
@@ -258,7 +257,7 @@ func partitionAddresses(states []*snapshot) (ends []flowEnd) {
 			}
 		}
 
-		sorting.Func(edges, netip.Addr.Compare)
+		slices.SortFunc(edges, netip.Addr.Compare)
 		edges = slices.Compact(edges)
 		for i, from := range edges {
 			var known [2]*identity

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
@@ -90,7 +89,7 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		all.ByPolicies = append(all.ByPolicies, c)
 	}
 
-	sorting.Func(all.ByPolicies, comparePolicyCounts)
+	slices.SortFunc(all.ByPolicies, comparePolicyCounts)
 	return all, nil
 }
 

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // peerGroup is an interned peerSelection. Rules with equal selections share it, so that a selector is evaluated once
@@ -27,7 +26,7 @@ func newPeerGroup(p peerSelection) *peerGroup {
 	switch {
 	case p.block != nil:
 		except := slices.Clone(p.block.Except)
-		sorting.Func(except, netip.Prefix.Compare)
+		slices.SortFunc(except, netip.Prefix.Compare)
 		p.block = &Block{p.block.CIDR, slices.Compact(except)}
 		text := "block " + p.block.CIDR.String()
 		for _, e := range p.block.Except {

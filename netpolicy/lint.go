@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Problem is a kind of Finding.
@@ -88,7 +87,7 @@ func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 		l.lintHostNetwork(policy)
 	}
 
-	sorting.Stable(l.found, compareFindings)
+	slices.SortStableFunc(l.found, compareFindings)
 	return l.found
 }
 

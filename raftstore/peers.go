@@ -12,7 +12,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -60,7 +59,7 @@ func (s *Store) Peers() []Peer {
 		a, _ := netip.ParseAddrPort(host) // zero for a DNS name
 		out = append(out, Peer{Name: id.Name(), Addr: a, Host: host, Learner: m.Suffrage != raft.Voter})
 	}
-	sorting.Func(out, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 )
 
@@ -131,7 +130,7 @@ func newQuorum(view autopilot.Quorum) Quorum {
 		}
 	}
 
-	sorting.Stable(q.Voters, func(a, b Voter) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(q.Voters, func(a, b Voter) int { return strings.Compare(a.Name, b.Name) })
 	slices.Sort(q.Joining)
 	slices.Sort(q.Standby)
 	return q

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -118,7 +118,7 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			}
 		}
 
-		sorting.Func(own, func(a, b Op) int { return order(a.Key, b.Key) })
+		slices.SortFunc(own, func(a, b Op) int { return order(a.Key, b.Key) })
 		n, more := 0, true
 		give := func(kv KV) {
 			n++

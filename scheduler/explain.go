@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -77,7 +77,7 @@ func (d Diagnosis) String() string {
 	}
 
 	var parts []string
-	for _, r := range sorting.Collect(maps.Keys(d.Refused), func(a, b Refusal) int {
+	for _, r := range slices.SortedFunc(maps.Keys(d.Refused), func(a, b Refusal) int {
 		return cmp.Or(cmp.Compare(d.Refused[b], d.Refused[a]), cmp.Compare(a.Filter, b.Filter),
 			cmp.Compare(a.Detail, b.Detail))
 	}) {

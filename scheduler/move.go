@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -219,7 +218,7 @@ func (s *State) consolidateOnce(opts MoveOptions) Moves {
 			}
 		}
 
-		sorting.Stable(all, func(a, b candidate) int { return cmp.Compare(a.size, b.size) })
+		slices.SortStableFunc(all, func(a, b candidate) int { return cmp.Compare(a.size, b.size) })
 		for _, c := range all {
 			if m.received[c.n] == 0 { // a node that received pods is left for the next round
 				m.tryEmptyNode(c.n)

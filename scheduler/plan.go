@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -152,7 +151,7 @@ func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
 				refs = append(refs, podRefOf(p))
 			}
 		}
-		sorting.Func(refs, comparePodRefs)
+		slices.SortFunc(refs, comparePodRefs)
 	}
 
 	seen, pods := make(map[*engine.Pod]struct{}, len(refs)), make([]*engine.Pod, 0, len(refs))

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Shape is a type of node that can be added, like a node group of the cluster autoscaler.
@@ -120,7 +119,7 @@ func (s *State) simulateScaleUp(shapes []Shape, pods []PodRef, lookAhead bool) (
 		rest, short := u.fork.withoutIncompleteGangs(todo, u.additions)
 		if !short {
 			unplaced, _ := u.fork.pendingRefs(pods)
-			sorting.Func(unplaced, comparePodRefs)
+			slices.SortFunc(unplaced, comparePodRefs)
 			return ProvisionPlan{slices.DeleteFunc(u.additions, func(a Addition) bool {
 				return a.Count == 0
 			}), unplaced}, nil

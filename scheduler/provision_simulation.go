@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -73,7 +72,7 @@ func (u *scaleUp) placeOnExistingNodes(pods []PodRef) error {
 
 	u.fork.lockForWrite()
 	unplaced := slices.AppendSeq([]PodRef{}, maps.Keys(plan.Unplaced))
-	sorting.Func(unplaced, comparePodRefs)
+	slices.SortFunc(unplaced, comparePodRefs)
 
 	for _, p := range u.fork.pendingPods(unplaced) {
 		u.left, u.sizes[podRefOf(p)] = append(u.left, podRefOf(p)), u.fork.eng.PodSize(p.Spec)

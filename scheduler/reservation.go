@@ -3,8 +3,8 @@ package scheduler
 import (
 	"cmp"
 	"maps"
+	"slices"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -77,7 +77,7 @@ func (s *sharedState) listDoubted() []*engine.Pod {
 	}
 
 	d.hasChanged = false
-	return sorting.Collect(maps.Keys(d.pods), func(a, b *engine.Pod) int {
+	return slices.SortedFunc(maps.Keys(d.pods), func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(b), podRefOf(a)))
 	})
 }
@@ -146,7 +146,7 @@ func (s *sharedState) nominatedMembers(key string) (members []*engine.Pod) {
 			members = append(members, p)
 		}
 	}
-	sorting.Func(members, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
+	slices.SortFunc(members, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
 	return members
 }
 
@@ -218,7 +218,7 @@ func (s *State) commitReleases(plan *Plan) {
 // takeRetries returns the pods whose last diagnosis is outdated because of their nomination or their gang. Those
 // must be tried again even if no node has more room.
 func (s *State) takeRetries() (refs []PodRef) {
-	refs = sorting.Collect(maps.Keys(s.released), comparePodRefs)
+	refs = slices.SortedFunc(maps.Keys(s.released), comparePodRefs)
 	clear(s.released)
 
 	// Each is woken only once, since a caller may skip the Commit of a plan that places nothing.
@@ -268,6 +268,6 @@ func (s *State) listReadyNominees() (refs []PodRef) {
 		}
 	}
 
-	sorting.Func(refs, comparePodRefs)
+	slices.SortFunc(refs, comparePodRefs)
 	return refs
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
@@ -349,7 +348,7 @@ func (s *State) Lost() []PodRef {
 	for p := range s.eng.LostPods {
 		lost = append(lost, podRefOf(p))
 	}
-	sorting.Func(lost, comparePodRefs)
+	slices.SortFunc(lost, comparePodRefs)
 	return lost
 }
 
@@ -364,7 +363,7 @@ func (s *State) PodsOn(node string) (refs []PodRef) {
 		}
 	}
 
-	sorting.Func(refs, comparePodRefs)
+	slices.SortFunc(refs, comparePodRefs)
 	return refs
 }
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Effect is what a taint does to pods that do not tolerate it.
@@ -125,7 +124,7 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 		due = s.appendEvictions(due, name, now)
 	}
 
-	sorting.Func(due, compareDue)
+	slices.SortFunc(due, compareDue)
 	return due
 }
 
@@ -138,7 +137,7 @@ func (s *State) EvictionsOn(node string, now time.Time) (due []Due) {
 		due = s.appendEvictions(nil, node, now)
 	}
 
-	sorting.Func(due, compareDue)
+	slices.SortFunc(due, compareDue)
 	return due
 }
 

@@ -7,7 +7,6 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Allocator completes a service before it is stored, as Kubernetes' API server does: it chooses the address families,
@@ -100,7 +99,7 @@ func ServiceClaims(s clusterparts.Service) []Claim {
 		claims = append(claims, Claim{Owner: key, Addr: addr})
 	}
 
-	sorting.Func(claims, compareClaims)
+	slices.SortFunc(claims, compareClaims)
 	return deleteValue(slices.Compact(claims), Claim{Owner: key})
 }
 

@@ -3,8 +3,6 @@ package service
 import (
 	"fmt"
 	"slices"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // ProblemKind classifies a Problem.
@@ -69,7 +67,7 @@ func (p *Pool) Repair(live []Claim) []Problem {
 	defer p.mu.Unlock()
 
 	live = slices.Clone(live)
-	sorting.Func(live, compareClaims)
+	slices.SortFunc(live, compareClaims)
 	live = slices.Compact(live)
 	var found []Problem
 

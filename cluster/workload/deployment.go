@@ -5,8 +5,6 @@ import (
 	"math"
 	"slices"
 	"time"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // A Deployment is planned in two steps, as in Kubernetes: first how many pods each template is to have, and then which
@@ -311,7 +309,7 @@ func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
 		return true
 	})
 
-	sorting.Stable(candidates, func(a, b crowdedPod) int {
+	slices.SortStableFunc(candidates, func(a, b crowdedPod) int {
 		return cmp.Or(compareByCost(b.indexedPod, a.indexedPod), a.neighbours-b.neighbours)
 	})
 

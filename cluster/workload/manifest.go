@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 var workloadVersions = map[string][]string{
@@ -86,7 +85,7 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	r.readRebalance(&s)
 	s.AdmitPods = r.annotations[AnnotationAdmitPods] == "true"
 	if s.converted != nil {
-		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+		slices.SortFunc(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
 		s.converted.isForeignJob = r.isForeignJob()
 		s.converted.omitsReplicas = omitsReplicas

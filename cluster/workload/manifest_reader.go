@@ -12,7 +12,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -122,7 +121,7 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 		}
 	}
 
-	sorting.Stable(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortStableFunc(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 	// The first is the cause.
 	r.Faults = slices.CompactFunc(r.Faults, func(a, b manifest.Fault) bool { return a.Path == b.Path })
 	for _, o := range r.opened {

@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"maps"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -91,7 +91,7 @@ func (c *ownerController) findReplicaSets(ctx context.Context, m *managedSet) (a
 		}
 	}
 
-	sorting.Stable(all, func(a, b *foundReplicaSet) int { return b.replicas - a.replicas })
+	slices.SortStableFunc(all, func(a, b *foundReplicaSet) int { return b.replicas - a.replicas })
 	return all, nil
 }
 

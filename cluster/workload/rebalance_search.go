@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -64,7 +63,7 @@ func (s *moveSearch) listByCrowding() (all []crowdedPod) {
 		})
 	}
 
-	sorting.Stable(all, func(a, b crowdedPod) int { return b.neighbours - a.neighbours })
+	slices.SortStableFunc(all, func(a, b crowdedPod) int { return b.neighbours - a.neighbours })
 	return all
 }
 

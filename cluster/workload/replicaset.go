@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -72,7 +71,7 @@ func (r *plan) shareReplicas() {
 		})
 	}
 
-	sorting.Stable(cheapest, func(a, b *indexedPod) int { return compareByValue(a, b) })
+	slices.SortStableFunc(cheapest, func(a, b *indexedPod) int { return compareByValue(a, b) })
 
 	going := map[string]int{}
 	for _, p := range cheapest[:surplus] {

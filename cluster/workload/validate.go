@@ -12,7 +12,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -321,7 +320,7 @@ func (v *validator) checkSet(s *Set) {
 		v.checkSize("", s, maxRowBytes)
 	}
 
-	sorting.Stable(v.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortStableFunc(v.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 }
 
 // checkFieldsFitKind refuses the fields that the set's kind would ignore.

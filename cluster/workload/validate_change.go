@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // The rules in this file hold for writes only. A stored row that breaks them stays valid, and can be put again.
@@ -98,7 +97,7 @@ func encodeFixedSpec(template json.RawMessage) []byte {
 const claimsCannotChange = "cannot change; delete the set first, which leaves its claims unless it is set to delete them"
 
 func sortClaims(claims []Claim) []Claim {
-	return sorting.Collect(slices.Values(claims), func(a, b Claim) int { return strings.Compare(a.Name, b.Name) })
+	return slices.SortedFunc(slices.Values(claims), func(a, b Claim) int { return strings.Compare(a.Name, b.Name) })
 }
 
 // durations are the durations of an object, by path.

@@ -11,8 +11,6 @@ import (
 	"strings"
 
 	k8sjson "sigs.k8s.io/json"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // findAllFaults compares a JSON document with the type of into, returns every mismatch, and decodes the rest. It is
@@ -65,7 +63,7 @@ func (in *inspector) inspectDocument(data []byte, t reflect.Type) (doc any, pars
 	}
 
 	in.inspectValue("", doc, t)
-	sorting.Stable(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortStableFunc(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
 	return doc, true
 }
 

@@ -8,8 +8,6 @@ import (
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 func decodeChain(b []byte) (table string, c Chain, err error) {
@@ -286,7 +284,7 @@ func mergeIntervalEnds(s *Set, ps []kernelElement) []Element {
 		return out
 	}
 
-	sorting.Func(ps, func(a, b kernelElement) int {
+	slices.SortFunc(ps, func(a, b kernelElement) int {
 		if c := strings.Compare(a.Key, b.Key); c != 0 {
 			return c
 		}

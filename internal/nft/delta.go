@@ -3,8 +3,6 @@ package nft
 import (
 	"slices"
 	"strings"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Delta is the change from one state of a table to another. A caller that knows what changed may build one directly. It
@@ -88,7 +86,7 @@ func sortedKeysOf[T any](in []T, name func(T) string) []string {
 func sameElements(a, b []ElementDelta) bool {
 	byName := func(x, y ElementDelta) int { return strings.Compare(x.Set.Name, y.Set.Name) }
 	alike := func(x, y Element) bool { return compareElements(x, y) == 0 && x.sameValue(&y) }
-	return slices.EqualFunc(sorting.Collect(slices.Values(a), byName), sorting.Collect(slices.Values(b), byName),
+	return slices.EqualFunc(slices.SortedFunc(slices.Values(a), byName), slices.SortedFunc(slices.Values(b), byName),
 		func(x, y ElementDelta) bool {
 			return x.Set.Name == y.Set.Name && slices.EqualFunc(x.Del, y.Del, alike) &&
 				slices.EqualFunc(x.Add, y.Add, alike)

@@ -10,8 +10,6 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Expr is one step of a rule. A rule runs its steps in order; a comparison or lookup that fails ends the rule, and the
@@ -204,7 +202,7 @@ func canonicalAttrs(e Expr, attrs []netlink.Attribute) []netlink.Attribute {
 		position = func(a netlink.Attribute) int { return slices.Index(order, a.Type) }
 	}
 
-	sorting.Stable(attrs, func(a, b netlink.Attribute) int { return cmp.Compare(position(a), position(b)) })
+	slices.SortStableFunc(attrs, func(a, b netlink.Attribute) int { return cmp.Compare(position(a), position(b)) })
 	return slices.DeleteFunc(attrs, func(a netlink.Attribute) bool {
 		return slices.Contains(omitIfZero, a.Type) && len(bytes.Trim(a.Data, "\x00")) == 0
 	})

@@ -2,8 +2,7 @@ package zones
 
 import (
 	"net/netip"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
+	"slices"
 )
 
 // addrSegment is the address range from an address up to the next segment. Its zone is none if no prefix covers it.
@@ -22,7 +21,7 @@ type zonePrefix struct {
 // prefix.
 func segmentPrefixes(claims []zonePrefix) []addrSegment {
 	// A prefix comes after those that contain it.
-	sorting.Func(claims, func(a, b zonePrefix) int { return a.prefix.Compare(b.prefix) })
+	slices.SortFunc(claims, func(a, b zonePrefix) int { return a.prefix.Compare(b.prefix) })
 	var segments []addrSegment
 	var open []zonePrefix // a stack of nested prefixes
 	put := func(from netip.Addr) {

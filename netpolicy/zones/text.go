@@ -12,7 +12,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/pasted"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // The header lines of the two tables.
@@ -132,7 +131,7 @@ func Parse(text string) (*Firewall, error) {
 	}
 
 	if len(p.faults) > 0 {
-		sorting.Stable(p.faults, func(a, b lineFault) int { return a.line - b.line })
+		slices.SortStableFunc(p.faults, func(a, b lineFault) int { return a.line - b.line })
 		errs := make([]error, len(p.faults))
 		for i, f := range p.faults {
 			object := firewallObject // it has no zone

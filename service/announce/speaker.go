@@ -10,8 +10,6 @@ import (
 	"net/netip"
 	"slices"
 	"time"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // An address is announced several times, because frames get lost and a switch port that has just come up may drop the
@@ -197,7 +195,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			fresh = append(fresh, p)
 		}
 	}
-	sorting.Func(fresh, linkAddr.compare)
+	slices.SortFunc(fresh, linkAddr.compare)
 
 	// Announcements of bindings that have ended or changed must not be repeated.
 	s.repeats = slices.DeleteFunc(s.repeats, func(a announcement) bool {

@@ -8,7 +8,6 @@ import (
 	"strconv"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/internal/suspects"
 )
 
@@ -227,7 +226,7 @@ func inAnyPrefix(ps []netip.Prefix, a netip.Addr) bool {
 
 // disjointPrefixes returns the prefixes of one family, sorted, without those contained in others.
 func disjointPrefixes(ps []netip.Prefix, ipv6 bool) (out []netip.Prefix) {
-	sorted := sorting.Collect(slices.Values(ps), func(a, b netip.Prefix) int {
+	sorted := slices.SortedFunc(slices.Values(ps), func(a, b netip.Prefix) int {
 		return cmp.Or(a.Masked().Addr().Compare(b.Masked().Addr()), cmp.Compare(a.Bits(), b.Bits()))
 	})
 	for _, p := range sorted {
@@ -408,7 +407,7 @@ func servingEndpoints(s *clusterparts.Service, port string, proto clusterparts.P
 		}
 	}
 
-	sorting.Func(out, netip.AddrPort.Compare)
+	slices.SortFunc(out, netip.AddrPort.Compare)
 	return slices.Compact(out)
 }
 

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // maxCheckedEndpoints limits the endpoints that a check of the host follows through other programs' firewalls.
@@ -56,7 +55,7 @@ func (p *nftablesPlane) listLocalEndpoints() []nft.HostEndpoint {
 	all := slices.Collect(maps.Keys(p.localEndpoints))
 	p.mu.Unlock()
 
-	sorting.Func(all, func(a, b nft.HostEndpoint) int {
+	slices.SortFunc(all, func(a, b nft.HostEndpoint) int {
 		return cmp.Or(a.Addr.Compare(b.Addr), cmp.Compare(a.Proto, b.Proto))
 	})
 	return all[:min(len(all), maxCheckedEndpoints)]

@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
@@ -150,7 +149,7 @@ func (r *ruleset) buildPlan() *nft.Plan {
 		}
 	}
 
-	for _, c := range sorting.Collect(maps.Keys(r.classes), compareClasses) {
+	for _, c := range slices.SortedFunc(maps.Keys(r.classes), compareClasses) {
 		p.Chains = append(p.Chains, c.Chain())
 		s := p.Set(c.VerdictMapName())
 		s.Elements = append(s.Elements, c.Element())
@@ -180,7 +179,7 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	}
 
 	t, rejections := newServiceTable(), []error(nil)
-	for _, s := range sorting.Collect(slices.Values(services), func(a, b clusterparts.Service) int {
+	for _, s := range slices.SortedFunc(slices.Values(services), func(a, b clusterparts.Service) int {
 		return cmp.Compare(a.Key(), b.Key())
 	}) {
 		fs, faults := buildFrontends(&s, &cfg)

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
@@ -113,7 +112,7 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 
 	d := &nft.Delta{Table: r.table, Elements: changes.inOrder()}
 	if len(classes) > 0 {
-		r.addClassChains(d, sorting.Collect(maps.Keys(classes), compareClasses))
+		r.addClassChains(d, slices.SortedFunc(maps.Keys(classes), compareClasses))
 	}
 
 	return d
@@ -307,7 +306,7 @@ func (r *ruleset) sweepUnusedClasses() *nft.Delta {
 		return nil
 	}
 
-	sorting.Func(unused, compareClasses)
+	slices.SortFunc(unused, compareClasses)
 	d := &nft.Delta{Table: r.table}
 	verdicts := newVerdictDeltas(r.table)
 	for _, c := range unused {

@@ -5,8 +5,6 @@ import (
 	"net/netip"
 	"slices"
 	"sort"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // serviceTable holds the desired frontends of each service, resolves conflicts between them, and tracks what the data
@@ -273,6 +271,6 @@ func (t *serviceTable) frontendsByService() [][]frontend {
 }
 
 func sortFrontends(fs []frontend) []frontend {
-	sorting.Func(fs, func(a, b frontend) int { return compareFrontendKeys(a.frontendKey, b.frontendKey) })
+	slices.SortFunc(fs, func(a, b frontend) int { return compareFrontendKeys(a.frontendKey, b.frontendKey) })
 	return fs
 }

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Stats holds the state of a Proxy, and its counters since Open.
@@ -168,7 +167,7 @@ func (p *Proxy) Problems() []Problem {
 	}
 	p.mu.Unlock()
 
-	sorting.Func(all, func(a, b Problem) int {
+	slices.SortFunc(all, func(a, b Problem) int {
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Reason, b.Reason))
 	})
 

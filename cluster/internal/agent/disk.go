@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"os"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddisk"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
@@ -12,7 +13,6 @@ import (
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/rmtree"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Disk returns the accounts of the pods' bytes and inodes.
@@ -82,7 +82,7 @@ func (a *Agent) listStopped() (pods []stoppedPod) {
 	}
 	a.mu.Unlock()
 
-	sorting.Func(pods, func(p, q stoppedPod) int { return cmp.Compare(p.Status.Placement, q.Status.Placement) })
+	slices.SortFunc(pods, func(p, q stoppedPod) int { return cmp.Compare(p.Status.Placement, q.Status.Placement) })
 
 	for _, rc := range a.listReconcilers() {
 		p, e := rc.currentPod(), rc.eviction.Load()

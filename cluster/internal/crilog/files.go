@@ -6,11 +6,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 const (
@@ -77,7 +76,7 @@ func listFiles(dir string) (names []fileName, _ error) {
 		}
 	}
 
-	sorting.Func(names, compareFileNames)
+	slices.SortFunc(names, compareFileNames)
 	return names, nil
 }
 

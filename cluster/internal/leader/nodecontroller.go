@@ -18,7 +18,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -481,7 +480,7 @@ func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
 		notes = append(notes, raftstore.Cond{Key: kv.Key, Number: kv.Mod})
 	}
 
-	sorting.Func(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
+	slices.SortFunc(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
 	for _, note := range notes[:max(0, len(notes)-maxNotes)] {
 		_, err := r.env.Store.Delete(ctx, note.Key, raftstore.If(r.env.Held.Fence(), note))
 		if err != nil && !errors.Is(err, raftstore.ErrConflict) {

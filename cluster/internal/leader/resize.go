@@ -13,7 +13,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -109,7 +108,7 @@ func (j *resizeJudge) listWaiting(node string) (keys []string) {
 		}
 	}
 
-	for _, p := range sorting.Collect(slices.Values(pods), func(a, b *workload.Pod) int {
+	for _, p := range slices.SortedFunc(slices.Values(pods), func(a, b *workload.Pod) int {
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), a.Status.Resize.Asked.Compare(b.Status.Resize.Asked),
 			cmp.Compare(a.Key(), b.Key()))
 	}) {

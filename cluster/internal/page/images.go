@@ -1,10 +1,10 @@
 package page
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // pageImage counts the pods that have an image, and have not finished.
@@ -62,6 +62,6 @@ func describeImages(q query, c *census) pageList[pageImage] {
 		}
 	}
 
-	sorting.Func(all, func(a, b pageImage) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b pageImage) int { return strings.Compare(a.Name, b.Name) })
 	return newPageList(len(all), keepUrgent(all, maxShownImages, func(i pageImage) bool { return i.Ready < i.Pods }))
 }

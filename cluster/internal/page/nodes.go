@@ -11,7 +11,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -247,7 +246,7 @@ func (node *pageNode) addPods(pods *nodePods) {
 	}
 
 	// A tile keeps its place as its state changes.
-	sorting.Func(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) })
+	slices.SortFunc(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) })
 	total, states := pods.states.summarize()
 	node.Pods = newPageList(total, tiles)
 	node.Pods.States = states

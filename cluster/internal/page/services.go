@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
@@ -70,7 +69,7 @@ func (n *sources) listServices(v *view.View) []pageService {
 		all = append(all, item)
 	}
 
-	sorting.Func(all, func(a, b pageService) int { return strings.Compare(a.Key, b.Key) })
+	slices.SortFunc(all, func(a, b pageService) int { return strings.Compare(a.Key, b.Key) })
 	return all
 }
 

@@ -6,13 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/usage"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -213,7 +213,7 @@ func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
 		peers = append(peers, pagePeer{Name: p.Name, Addr: p.Host, Role: role})
 	}
 
-	sorting.Func(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
+	slices.SortFunc(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
 	shown := keepUrgent(peers, maxShownPeers, func(p pagePeer) bool { return p.Role != "learner" })
 	quorum := store.Quorum()
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 const (
@@ -217,6 +216,6 @@ func (all *Accounts) Usage(ctx context.Context) (usages []workload.DiskUsage) {
 		usages = append(usages, usage)
 	}
 
-	sorting.Func(usages, func(a, b workload.DiskUsage) int { return strings.Compare(a.Pod, b.Pod) })
+	slices.SortFunc(usages, func(a, b workload.DiskUsage) int { return strings.Compare(a.Pod, b.Pod) })
 	return usages
 }

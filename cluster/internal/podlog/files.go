@@ -28,7 +28,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/platform"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 const logFile, originFile = "log", "log-origin"
@@ -241,7 +240,7 @@ func readLayout(dir string) (l layout, err error) {
 		}
 	}
 
-	sorting.Func(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
+	slices.SortFunc(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
 	text, _ := os.ReadFile(filepath.Join(dir, originFile)) // without it there is no hole
 	if origin, err := strconv.ParseUint(string(text), 10, 62); err == nil && int64(origin) < l.base {
 		l.base, l.hole = int64(origin), l.base-int64(origin)

@@ -16,7 +16,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
@@ -81,7 +80,7 @@ func (n *Network) takeDueProbes() map[netip.Prefix]netip.AddrPort {
 		}
 	}
 
-	sorting.Func(due, func(a, b netip.Prefix) int { return n.reached[a].due.Compare(n.reached[b].due) })
+	slices.SortFunc(due, func(a, b netip.Prefix) int { return n.reached[a].due.Compare(n.reached[b].due) })
 	probes := map[netip.Prefix]netip.AddrPort{}
 	for _, prefix := range due[:min(len(due), reachBatch)] {
 		port := cmp.Or(n.nodes[n.reached[prefix].node].Port, reachWorkerPort) // one that firewalls let in

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
@@ -85,7 +84,7 @@ func (r Rules) Knows(names []string) bool {
 
 // mergeSpans joins overlapping and adjacent spans, so that a span covered by their union is covered by one of them.
 func mergeSpans(spans []mvcc.Span) []mvcc.Span {
-	sorting.Func(spans, func(a, b mvcc.Span) int { return strings.Compare(a.Lo, b.Lo) })
+	slices.SortFunc(spans, func(a, b mvcc.Span) int { return strings.Compare(a.Lo, b.Lo) })
 	var out []mvcc.Span
 	for _, s := range spans {
 		last := len(out) - 1

@@ -3,7 +3,6 @@ package autopilot
 import (
 	"slices"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -26,7 +25,7 @@ func (d *decision) findNameConflicts() (conflicts []NameConflict) {
 	}
 
 	servers := slices.Clone(d.Servers) // Raft keeps them in the order in which they were added
-	sorting.Stable(servers, func(a, b Server) int { return rank(a) - rank(b) })
+	slices.SortStableFunc(servers, func(a, b Server) int { return rank(a) - rank(b) })
 
 	holders := map[string]Server{}
 	for _, m := range servers {

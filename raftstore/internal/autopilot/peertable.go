@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -279,7 +278,7 @@ func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []Peer
 		}
 	}
 
-	sorting.Func(out, func(a, b PeerStatus) int { return strings.Compare(string(a.ID), string(b.ID)) })
+	slices.SortFunc(out, func(a, b PeerStatus) int { return strings.Compare(string(a.ID), string(b.ID)) })
 	return out
 }
 

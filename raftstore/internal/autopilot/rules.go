@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"math"
 	"slices"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // The rules are those of hashicorp/raft-autopilot, except that a failed voter is removed only if Timing.DeadAfter is
@@ -108,7 +106,7 @@ func (d *decision) sortByPreference(learners []Server) {
 		return d.votersInZoneOf(zones, m)
 	}
 
-	sorting.Stable(learners, func(a, b Server) int {
+	slices.SortStableFunc(learners, func(a, b Server) int {
 		byRejection := d.rejectedAt[a.ID].Compare(d.rejectedAt[b.ID])
 		return cmp.Or(byRejection, cmp.Compare(rank(a), rank(b)), cmp.Compare(a.ID, b.ID))
 	})
@@ -281,7 +279,7 @@ func (d *decision) planRemoval() Step {
 	}
 
 	servers := slices.Clone(d.Servers)
-	sorting.Stable(servers, func(a, b Server) int { return cmp.Or(order(a)-order(b), cmp.Compare(a.ID, b.ID)) })
+	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Or(order(a)-order(b), cmp.Compare(a.ID, b.ID)) })
 	for _, m := range servers {
 		why := d.leaving[m.ID]
 		if why == "" || m.ID == d.Self.ID {

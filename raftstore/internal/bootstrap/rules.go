@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
@@ -92,7 +91,7 @@ func initialMembers(self autopilot.PeerStatus, recent []autopilot.PeerStatus) []
 		ms = append(ms, datadir.Member{ID: c.ID, Addr: c.Addr})
 	}
 
-	sorting.Func(ms, func(a, b datadir.Member) int { return strings.Compare(a.ID.Name(), b.ID.Name()) })
+	slices.SortFunc(ms, func(a, b datadir.Member) int { return strings.Compare(a.ID.Name(), b.ID.Name()) })
 	return ms[:self.Expect]
 }
 

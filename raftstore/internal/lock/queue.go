@@ -5,7 +5,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -131,7 +130,7 @@ func (q *Queue) catchUp(v *mvcc.View) {
 	if since < v.Floor || v.Rev-since > uint64(len(q.contenders)) || len(q.contenders) > 2*q.scanned {
 		q.contenders = q.contenders[:0]
 		walkContenders(v, v.Rev, q.name, func(k mvcc.Version) { q.contenders = append(q.contenders, contenderOf(k)) })
-		sorting.Func(q.contenders, compareAge)
+		slices.SortFunc(q.contenders, compareAge)
 		q.scanned = len(q.contenders)
 		return
 	}

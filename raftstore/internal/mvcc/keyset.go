@@ -4,8 +4,6 @@ import (
 	"slices"
 	"sort"
 	"strings"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // KeySet has spans in ascending order, which do not overlap.
@@ -13,7 +11,7 @@ type KeySet []Span
 
 // NewKeySet returns the union of some spans, and reuses their slice.
 func NewKeySet(spans []Span) KeySet {
-	sorting.Func(spans, func(a, b Span) int { return strings.Compare(a.Lo, b.Lo) })
+	slices.SortFunc(spans, func(a, b Span) int { return strings.Compare(a.Lo, b.Lo) })
 
 	set := spans[:0]
 	for _, sp := range spans {

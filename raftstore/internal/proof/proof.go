@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -43,7 +42,7 @@ func New(asker datadir.NodeID, nodes, silent []datadir.NodeID, reports map[datad
 
 // Sort sorts findings by node, and drops duplicates.
 func Sort(findings []Finding) []Finding {
-	sorting.Func(findings, func(a, b Finding) int {
+	slices.SortFunc(findings, func(a, b Finding) int {
 		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.From, b.From), cmp.Compare(a.Cause, b.Cause))
 	})
 	return slices.Compact(findings)

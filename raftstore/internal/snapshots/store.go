@@ -7,13 +7,13 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/internal/platform"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -136,7 +136,7 @@ func (s *Store) listSnapshotIDs() ([]snapshotID, error) {
 		}
 	}
 
-	sorting.Func(ids, func(a, b snapshotID) int {
+	slices.SortFunc(ids, func(a, b snapshotID) int {
 		return -a.compareAge(b)
 	})
 

@@ -6,8 +6,6 @@ import (
 	"math"
 	"math/bits"
 	"slices"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 const (
@@ -135,7 +133,7 @@ func largeRequestsOf(m *packingModel, nodes []packedNode) (large []largeRequest)
 		}
 	}
 
-	sorting.Stable(large, func(a, b largeRequest) int { return cmp.Compare(b.Devices, a.Devices) })
+	slices.SortStableFunc(large, func(a, b largeRequest) int { return cmp.Compare(b.Devices, a.Devices) })
 	return large
 }
 

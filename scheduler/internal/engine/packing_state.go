@@ -5,8 +5,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // packingState connects the engine to a packingModel. It records the arriving pods, from which the model is trained,
@@ -126,7 +124,7 @@ func (ps *packingState) summarizeArrivals() []workloadEntry {
 		arrivals = append(arrivals, countedArrival{a, n})
 	}
 
-	sorting.Func(arrivals, func(a, b countedArrival) int {
+	slices.SortFunc(arrivals, func(a, b countedArrival) int {
 		return cmp.Or(
 			cmp.Compare(b.n, a.n),
 			cmp.Compare(a.CPU, b.CPU),

@@ -2,8 +2,7 @@ package engine
 
 import (
 	"cmp"
-
-	"github.com/clusterparts/clusterparts/internal/sorting"
+	"slices"
 )
 
 // requestStreak tracks how often an equivalence class is scheduled.
@@ -168,6 +167,6 @@ func (e *Engine) RankNodes(tmpl Template, limit int) (all []RankedNode) {
 		all = append(all, RankedNode{n, v / penaltyUnit, float64(v%penaltyUnit) / (1 << 30), v})
 	}
 
-	sorting.Stable(all, func(a, b RankedNode) int { return cmp.Compare(a.total, b.total) })
+	slices.SortStableFunc(all, func(a, b RankedNode) int { return cmp.Compare(a.total, b.total) })
 	return all[:min(limit, len(all))]
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -141,7 +140,7 @@ func storeUntold(
 	}
 
 	found = slices.DeleteFunc(found, func(p rowProblem) bool { return isTold[p.record] })
-	sorting.Stable(found, func(a, b rowProblem) int { return cmp.Compare(b.changed, a.changed) })
+	slices.SortStableFunc(found, func(a, b rowProblem) int { return cmp.Compare(b.changed, a.changed) })
 	return storeLasting(ctx, store, found[:min(len(found), maxPerWrite)], list)
 }
 
