@@ -33,7 +33,3 @@ linters:
       - path-except: ^raftstore/
         text: "Close` is not checked"
         linters: [errcheck]
-      # These names are deprecated for users. Our own packages still need them to talk to each other.
-      - linters: [staticcheck]
-        text: "SA1019: .*\\.(AsWritten|ChangePodByManifest|DeleteRevisionTx|DisruptTx|ExpandCDIWith|FetchNamespace|GrantResize|HoldTx|\
-          NewPodDecoder|NewRemote|ParseManifest|ReleaseFromSetTx|ReplaceConditionsTx|SetCSIDrivers|SetWithheld|WithoutSet) is deprecated"

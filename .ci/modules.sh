@@ -53,33 +53,21 @@ write_workspace() {
 	echo "$text" >go.work
 }
 
-# The releases beside whose nodes new code is tested: the last one, and the oldest that it supports, v0.4.0.
+# last_release: the only commit whose nodes may run beside new ones.
 last_release() { cut -c1-8 testdata/released/last-commit; }
-oldest_peer_release=00292731
 
-# dependencies_of COMMIT: whose versions of other projects' modules an earlier commit is built with: "release" for its
-# own, or "checkout" for the working tree's. $DEPENDENCIES chooses. Commits before v0.5.0 allow only "checkout": they may
-# require hashicorp/raft v1.8.0, which no script fetches.
-dependencies_of() {
-	local default=checkout
-	if git merge-base --is-ancestor c5a7b2cf "$1"; then default=release; fi
-
-	case ${DEPENDENCIES:-$default} in
-	checkout | "$default") echo "${DEPENDENCIES:-$default}" ;;
-	release) echo "$1 is older than v0.5.0, so it is built only with DEPENDENCIES=checkout" >&2 && return 2 ;;
-	*) echo "DEPENDENCIES is \"$DEPENDENCIES\"; must be release or checkout" >&2 && return 2 ;;
-	esac
+# extract_last_release DIR: writes its files into a new folder, to be built there with its own dependencies.
+extract_last_release() {
+	mkdir -p "$1"
+	git archive "$(last_release)" | tar -x -C "$1"
 }
 
-# extract_commit COMMIT DIR: writes the files of an earlier commit into a new folder, to be built there. For the
-# checkout's dependencies, its modules get the go.mod and go.sum of the working tree.
-extract_commit() {
-	local dir dependencies
-	dependencies=$(dependencies_of "$1") || return
-
+# extract_older_commit COMMIT DIR: the same for an older commit, whose modules get the go.mod and go.sum of the working
+# tree. Its own may require hashicorp/raft v1.8.0, which no script fetches.
+extract_older_commit() {
+	local dir
 	mkdir -p "$2"
 	git archive "$1" | tar -x -C "$2"
-	[ "$dependencies" = checkout ] || return 0
 
 	cp go.work go.work.sum "$2/"
 	for dir in $(public_modules) prom/integration; do

@@ -9,18 +9,16 @@ import (
 	"strings"
 )
 
-// printAdded prints each exported name that is in no release, for review: a name can never go once it is released.
-func printAdded(out io.Writer, current map[string]*publicPackage, releases map[string][]*types.Package) {
-	released := map[string][]string{} // by import path
-	for _, release := range releases {
-		for _, p := range release {
-			released[p.Path()] = append(released[p.Path()], listExported(p)...)
-		}
-	}
-
+// printAdded prints each exported name that the last release lacks, for review.
+func printAdded(out io.Writer, released, current map[string]*types.Package) {
 	for _, importPath := range slices.Sorted(maps.Keys(current)) {
-		for _, name := range listExported(current[importPath].types) {
-			if !slices.Contains(released[importPath], name) {
+		var old []string
+		if released[importPath] != nil {
+			old = listExported(released[importPath])
+		}
+
+		for _, name := range listExported(current[importPath]) {
+			if !slices.Contains(old, name) {
 				fmt.Fprintf(out, "added: %s.%s\n", importPath, name)
 			}
 		}

@@ -18,24 +18,16 @@ import (
 
 // alsoBuilds has what a package's tests build without importing it, as patterns of folders.
 var alsoBuilds = map[string][]string{
-	"raftstore/etcdapi/conformance":         {"raftstore/etcdapi/etcdkv"},
-	releasesDir + "/d18717c/programs/tools": {"examples/*", "raftstore/etcdapi/etcdkv"},
+	"raftstore/etcdapi/conformance": {"raftstore/etcdapi/etcdkv"},
 
-	releasesDir + "/e26a5092/programs/commands":    {"examples/orchestrator"},
 	releasesDir + "/e26a5092/programs/directories": {"examples/orchestrator"},
-
-	releasesDir + "/00292731/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
 	releasesDir + "/00292731/programs/directories": {"examples/sandbox"},
-	releasesDir + "/00292731/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
-	releasesDir + "/00292731/programs/tools": {
-		"examples/gateway", "examples/quickstart", "examples/shards",
-		"cluster/container/examples/platform", "raftstore/etcdapi/etcdkv",
-	},
-
-	releasesDir + "/c5a7b2cf/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
 	releasesDir + "/c5a7b2cf/programs/directories": {"examples/sandbox"},
-	releasesDir + "/c5a7b2cf/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
-	releasesDir + "/c5a7b2cf/programs/tools": {
+
+	releasesDir + "/v0.7.0/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
+	releasesDir + "/v0.7.0/programs/directories": {"examples/sandbox"},
+	releasesDir + "/v0.7.0/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
+	releasesDir + "/v0.7.0/programs/tools": {
 		"examples/*", "cluster/container/examples/platform", "raftstore/etcdapi/etcdkv",
 	},
 

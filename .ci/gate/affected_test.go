@@ -25,7 +25,7 @@ func TestAffected(t *testing.T) {
 		"alone/alone.go":        "",
 		"bench/bench.go":        "",
 		"examples/kv/main.go":   "",
-		"testdata/released/d18717c/programs/tools/main.go": "",
+		"testdata/released/v0.7.0/programs/tools/main.go": "",
 	} {
 		source := "package " + strings.TrimSuffix(path.Base(file), ".go")
 		if imported != "" {
@@ -39,28 +39,28 @@ func TestAffected(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	const tools = "testdata/released/d18717c/programs/tools"
+	const tools = "testdata/released/v0.7.0/programs/tools"
 	const all = ". alone bench examples/kv low mid " + tools + " tested top user"
 	for changed, want := range map[string]string{
-		"":                                 "",
-		"alone/alone.go":                   "alone",
-		"low/low.go":                       "low mid tested top",
-		"root.go":                          ". low mid tested top",
-		"mid/mid_test.go":                  "mid",
-		"mid/page/index.html":              "mid top",
-		"mid/testdata/README.md":           "mid top",
-		"mid/testdata/faults/a.patch":      "",
-		"mid/go.mod":                       "mid top",
-		"mid/DESIGN.md DESIGN.md":          "",
-		"README.md":                        "bench",
-		"docs/benchmarks.md":               "bench",
-		"bench/results/dns.md":             "bench",
-		"docs/parts/parts.svg":             "",
-		"top/top.go top/DESIGN.md":         "top",
-		"examples/kv/README.md":            "examples/kv " + tools,
-		"go.sum":                           all,
-		".ci/run":                          all,
-		"testdata/released/d18717c/run.sh": all,
+		"":                                "",
+		"alone/alone.go":                  "alone",
+		"low/low.go":                      "low mid tested top",
+		"root.go":                         ". low mid tested top",
+		"mid/mid_test.go":                 "mid",
+		"mid/page/index.html":             "mid top",
+		"mid/testdata/README.md":          "mid top",
+		"mid/testdata/faults/a.patch":     "",
+		"mid/go.mod":                      "mid top",
+		"mid/DESIGN.md DESIGN.md":         "",
+		"README.md":                       "bench",
+		"docs/benchmarks.md":              "bench",
+		"bench/results/dns.md":            "bench",
+		"docs/parts/parts.svg":            "",
+		"top/top.go top/DESIGN.md":        "top",
+		"examples/kv/README.md":           "examples/kv " + tools,
+		"go.sum":                          all,
+		".ci/run":                         all,
+		"testdata/released/v0.7.0/run.sh": all,
 	} {
 		if got := strings.Join(g.affected(strings.Fields(changed)), " "); got != want {
 			t.Errorf("%q affects %q, want %q", changed, got, want)

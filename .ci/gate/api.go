@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"go/token"
@@ -9,172 +8,132 @@ import (
 	"io"
 	"maps"
 	"os"
-	"path/filepath"
+	"path"
 	"slices"
 	"strings"
 )
 
-const (
-	mainModule  = "github.com/clusterparts/clusterparts"
-	releasesDir = "testdata/released"
-)
+const mainModule = "github.com/clusterparts/clusterparts"
 
-// publicModules returns the folders of the modules that users fetch: those of go.work, except prom/integration, which
-// has only tests.
-func publicModules() ([]string, error) {
-	text, err := output("go", "work", "edit", "-json", "go.work")
-	if err != nil {
-		return nil, err
-	}
-
-	var workspace struct{ Use []struct{ DiskPath string } }
-
-	err = json.Unmarshal(text, &workspace)
-	if err != nil {
-		return nil, fmt.Errorf("reading go.work: %w", err)
-	}
-
-	var dirs []string
-	for _, use := range workspace.Use {
-		if dir := filepath.Clean(use.DiskPath); dir != "prom/integration" {
-			dirs = append(dirs, dir)
-		}
-	}
-
-	return dirs, nil
-}
-
-// checkAPI prints each change that would break a program written against a release, and fails if there is one. It also
-// prints the added names.
+// checkAPI compares the exported API with that of the last release. It prints the added names, and fails unless
+// changeListFile has exactly the removed and the changed ones.
 func checkAPI(out io.Writer) error {
-	releases, err := readReleases()
+	list, err := readChangeList()
 	if err != nil {
 		return err
 	}
 
-	current, err := loadPublicPackages()
+	changelog, err := os.ReadFile(changelogFile)
 	if err != nil {
 		return err
 	}
 
-	broken := 0
-	for _, name := range slices.Sorted(maps.Keys(releases)) {
-		for _, old := range releases[name] {
-			changes := []string{"the package is removed"}
-			if now := current[old.Path()]; now != nil {
-				changes = incompatibleChanges(old, now.types, now.world)
-			}
-			for _, change := range changes {
-				fmt.Fprintf(out, "%s: %s: %s\n", name, old.Path(), change)
-			}
-			broken += len(changes)
+	current, err := loadAPI(".")
+	if err != nil {
+		return err
+	}
+
+	return withLastRelease(func(dir string) error {
+		released, err := loadAPI(dir)
+		if err != nil {
+			return fmt.Errorf("compiling the last release: %w", err)
 		}
 
-		fmt.Fprintf(out, "%s: %d packages compared\n", name, len(releases[name]))
-	}
+		printAdded(out, released.public, current.public)
+		fmt.Fprintf(out, "%d packages compared; %d changes are listed\n", len(released.public), len(list))
 
-	printAdded(out, current, releases)
-
-	if broken > 0 {
-		return fmt.Errorf("%d incompatible changes", broken)
-	}
-
-	return nil
+		return checkChanges(out, findChanges(released, current), list, string(changelog))
+	})
 }
 
-// pinAPI adds the API of the packages in dirs, or of all public packages, to a release. It overwrites nothing.
-func pinAPI(out io.Writer, release string, dirs []string) error {
-	current, err := loadPublicPackages()
-	if err != nil {
-		return err
-	}
-
-	var paths []string
-	for _, dir := range dirs {
-		paths = append(paths, filepath.ToSlash(filepath.Join(mainModule, dir)))
-	}
-
-	if len(dirs) == 0 {
-		paths = slices.Collect(maps.Keys(current))
-	}
-
-	files := map[string][]byte{}
-	for _, path := range paths {
-		if current[path] == nil {
-			return fmt.Errorf("%s is no package that users can import", path)
+// findChanges describes each incompatible change, by the name that it has in changeListFile.
+func findChanges(released, current api) map[string]string {
+	changes := map[string]string{}
+	for importPath, old := range released.public {
+		folder, isBelowRoot := strings.CutPrefix(importPath, mainModule+"/")
+		if !isBelowRoot {
+			folder = path.Base(mainModule)
 		}
 
-		name := "root"
-		if dir, ok := strings.CutPrefix(path, mainModule+"/"); ok {
-			name = strings.ReplaceAll(dir, "/", "_")
+		now := current.public[importPath]
+		if now == nil {
+			changes[folder] = "the package is removed"
+			continue
 		}
 
-		file := filepath.Join(releasesDir, release, "api", name+".export.gz")
-		if _, err := os.Stat(file); err == nil {
-			return fmt.Errorf("%s exists, and a release never changes", file)
-		}
-
-		files[file], err = encodeExport(current[path].fset, current[path].types)
-		if err != nil {
-			return err
+		for _, change := range incompatibleChanges(old, now, current.world) {
+			name, description, _ := strings.Cut(change, ": ")
+			changes[folder+"."+name] = description
 		}
 	}
 
-	for _, file := range slices.Sorted(maps.Keys(files)) {
-		err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, files[file], 0o644))
-		if err != nil {
-			return err
-		}
-		fmt.Fprintln(out, file)
-	}
-
-	return nil
+	return changes
 }
 
-// isPublic reports whether an import path is part of the promise.
+// checkChanges prints each unlisted change as a line for changeListFile, and each entry that is wrong.
+func checkChanges(out io.Writer, changes map[string]string, list []listedChange, changelog string) error {
+	var problems []error
+
+	unlisted := maps.Clone(changes)
+	for _, entry := range list {
+		switch {
+		case unlisted[entry.name] == "":
+			problems = append(problems, fmt.Errorf("%s is unchanged or listed twice; remove it from %s",
+				entry.name, changeListFile))
+		case entry.isShown && !entry.hasStep(changelog):
+			problems = append(problems, fmt.Errorf("%s was shown, but the newest section of %s has no step with `%s`",
+				entry.name, changelogFile, entry.identifier()))
+		}
+
+		delete(unlisted, entry.name)
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(unlisted)) {
+		fmt.Fprintf(out, "unshown %s # %s\n", name, unlisted[name])
+	}
+
+	if len(unlisted) > 0 {
+		problems = append(problems, fmt.Errorf(`%d changes are not listed; undo them, or copy the lines above into %s, `+
+			`with "shown" where the user docs of the last release show the name`, len(unlisted), changeListFile))
+	}
+
+	return errors.Join(problems...)
+}
+
+// isPublic reports whether users can import a package. The examples are only to be copied.
 func isPublic(path string) bool {
 	return !strings.Contains(path+"/", "/internal/") && !strings.HasPrefix(path, mainModule+"/examples/")
 }
 
-// publicPackage is a package that users can import, as it is on linux/amd64.
-type publicPackage struct {
-	types *types.Package
-	fset  *token.FileSet
-	world map[string]*types.Package // the public packages and all that they import, by path
+// api has the packages of one commit, as they are on linux/amd64.
+type api struct {
+	public map[string]*types.Package
+	world  map[string]*types.Package // the public packages and all that they import
 }
 
-// loadPublicPackages compiles the public packages, and returns them by import path.
-func loadPublicPackages() (map[string]*publicPackage, error) {
-	modules, err := publicModules()
+// loadAPI compiles the public packages of the workspace in a folder.
+func loadAPI(dir string) (api, error) {
+	listed, err := goList(dir, "work")
 	if err != nil {
-		return nil, err
+		return api{}, err
 	}
 
 	var paths []string
-	for _, dir := range modules {
-		listed, err := goList(dir, "./...")
-		if err != nil {
-			return nil, err
-		}
-
-		for _, p := range listed {
-			if p.Name != "main" && len(p.GoFiles) > 0 && isPublic(p.ImportPath) {
-				paths = append(paths, p.ImportPath)
-			}
+	for _, p := range listed {
+		if p.Name != "main" && len(p.GoFiles) > 0 && isPublic(p.ImportPath) {
+			paths = append(paths, p.ImportPath)
 		}
 	}
 
-	fset := token.NewFileSet()
-
-	world, err := importCompiled(fset, ".", paths)
+	world, err := importCompiled(token.NewFileSet(), dir, paths)
 	if err != nil {
-		return nil, err
+		return api{}, err
 	}
 
-	public := map[string]*publicPackage{}
-	for _, path := range paths {
-		public[path] = &publicPackage{world[path], fset, world}
+	public := map[string]*types.Package{}
+	for _, importPath := range paths {
+		public[importPath] = world[importPath]
 	}
 
-	return public, nil
+	return api{public: public, world: world}, nil
 }

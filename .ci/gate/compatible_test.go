@@ -15,7 +15,7 @@ type world map[string]*types.Package
 func (w world) Import(path string) (*types.Package, error) { return w[path], nil }
 
 // compile checks the sources in order. Each is a package whose path is its name.
-func compile(t *testing.T, sources ...string) (world, *token.FileSet) {
+func compile(t *testing.T, sources ...string) world {
 	t.Helper()
 	w, fset := world{}, token.NewFileSet()
 	for _, source := range sources {
@@ -29,26 +29,15 @@ func compile(t *testing.T, sources ...string) (world, *token.FileSet) {
 		}
 	}
 
-	return w, fset
+	return w
 }
 
-// changesOf compares one package of two worlds. The old one passes through a pinned file.
+// changesOf compares one package of two worlds.
 func changesOf(t *testing.T, path string, old, now []string) []string {
 	t.Helper()
-	before, fset := compile(t, old...)
+	before, after := compile(t, old...), compile(t, now...)
 
-	packed, err := encodeExport(fset, before[path])
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	pinned, err := decodeExport(packed)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	after, _ := compile(t, now...)
-	return incompatibleChanges(pinned[0], after[path], after)
+	return incompatibleChanges(before[path], after[path], after)
 }
 
 func expectChanges(t *testing.T, got []string, want ...string) {

@@ -15,13 +15,12 @@ import (
 // listedPackage is what go list says of a package.
 type listedPackage struct {
 	ImportPath, Name, Dir, Export string
-	GoFiles                       []string
-	DepOnly                       bool // no pattern names the package
+	GoFiles, Imports              []string
 }
 
 // goList runs go list in a folder, for linux/amd64.
 func goList(dir string, args ...string) ([]listedPackage, error) {
-	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Dir,Export,GoFiles,DepOnly"}, args...)...)
+	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Dir,Export,GoFiles,Imports"}, args...)...)
 	cmd.Dir, cmd.Stderr = dir, os.Stderr
 	cmd.Env = append(cmd.Environ(), "GOOS=linux", "GOARCH=amd64")
 

@@ -1,9 +1,7 @@
 // Command gate does the parts of .ci/run that are too much for a shell. It runs in the root of the repository.
 //
-//	gate api                        compares the exported API with that of each release in testdata/released
-//	gate pin RELEASE [PACKAGE...]   records the API of these packages, or of all
-//	gate nested                     type-checks the last release's nested modules against the main module
-//	gate nested-tests               runs some tests of those modules against the main module
+//	gate api                        compares the exported API with that of the last release
+//	gate examples                   type-checks the examples of the last release against the working tree
 //	gate affected [BASE]            lists the packages that the changes since a commit can affect, or all
 //	gate edited [BASE]              lists the packages whose Go files have changed since a commit, or all
 //	gate shards DIR                 divides the tests of a package into runs under the race detector
@@ -44,12 +42,8 @@ func run(args []string) error {
 	switch command, args := args[0], args[1:]; {
 	case command == "api" && len(args) == 0:
 		return checkAPI(os.Stdout)
-	case command == "pin" && len(args) >= 1:
-		return pinAPI(os.Stdout, args[0], args[1:])
-	case command == "nested" && len(args) == 0:
-		return checkNested(os.Stdout)
-	case command == "nested-tests" && len(args) == 0:
-		return testNested(os.Stdout)
+	case command == "examples" && len(args) == 0:
+		return checkExamples(os.Stdout)
 	case command == "affected" && len(args) <= 1:
 		return printPackages(os.Stdout, strings.Join(args, ""), graph.affected)
 	case command == "edited" && len(args) <= 1:

@@ -13,6 +13,16 @@ enter_workspace() {
   export GOWORK=$2/go.work GOFLAGS='-buildvcs=false -trimpath'
 }
 
+# launch PROGRAM: the programs that open a node themselves get a network namespace of their own, where the system allows it,
+# so that their ports and their pods' addresses are free.
+launch() {
+  if [[ $1 = */clusterdata || $1 = */routes ]] && unshare -rn ip link set lo up > /dev/null 2>&1; then
+    unshare -rn sh -c 'ip link set lo up && exec "$0"' "$1"
+  else
+    "$1"
+  fi
+}
+
 # run_programs CHECKOUT [PROGRAM...]: runs all programs of the associative array "needs", or the named ones. The array has the
 # packages of the checkout that each program finds in $BIN. Runs with the same $RELEASED_BIN link each of those only once.
 run_programs() {
@@ -26,13 +36,13 @@ run_programs() {
 
   export RELEASED=${PWD%/*} BIN=${RELEASED_BIN:-$tmp/bin}
   for p; do needed+=" ${needs[$p]}"; done
-  go build -C "$checkout" -ldflags="-s -w" -o "$BIN/" $needed || return 1
+  [ -z "${needed// /}" ] || go build -C "$checkout" -ldflags="-s -w" -o "$BIN/" $needed || return 1
 
   began=$SECONDS
   for p; do
     go build -C "$tmp/programs" -ldflags="-s -w" -o "$tmp/$p" "./$p" || return 1
 
-    if TMPDIR=$tmp "$tmp/$p" > "$tmp/$p.log" 2>&1; then
+    if TMPDIR=$tmp launch "$tmp/$p" > "$tmp/$p.log" 2>&1; then
       sed -n "s/^left out/$p: &/p" "$tmp/$p.log"
     else
       echo "$p has failed:"

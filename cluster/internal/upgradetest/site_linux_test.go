@@ -60,7 +60,7 @@ func newSite(t *testing.T, number int) *site {
 	}
 
 	s.pods = fmt.Sprintf("127.%d.0.0/16", number)
-	s.check(os.Symlink(filepath.Join(s.programs, "d18717c"), filepath.Join(s.dir, "pod")))
+	s.check(os.Symlink(filepath.Join(s.programs, "last-release"), filepath.Join(s.dir, "pod")))
 	for i, name := range slices.Concat(servers, workers) {
 		s.nodes[name] = &node{host: fmt.Sprintf("127.0.%d.%d", number, i+1)}
 	}

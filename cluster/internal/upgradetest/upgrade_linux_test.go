@@ -11,15 +11,15 @@ var servers, workers = []string{"n1", "n2", "n3"}, []string{"w1", "w2"}
 func TestAClusterWithTLSIsUpgradedAndTakesWorkers(t *testing.T) {
 	s := newSite(t, 1)
 	s.certifyServers()
-	s.foundCluster("d18717c")
-	s.upgradeServers("the server n3 has last run a version without workers")
+	s.foundCluster("last-release")
+	s.upgradeServers()
 	s.addWorkers()
 }
 
 func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
 	s := newSite(t, 2)
-	s.foundCluster("d18717c")
-	s.upgradeServers("no authority")
+	s.foundCluster("last-release")
+	s.upgradeServers()
 
 	// These are the steps of docs/cluster/nodes.md.
 	s.killNodes(servers...)
@@ -36,32 +36,43 @@ func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
 	s.addWorkers()
 }
 
-func TestAClusterWithTokensIsUpgradedAndTakesWorkers(t *testing.T) {
+func TestTheLastReleaseIsUpgradedNodeByNode(t *testing.T) {
 	s := newSite(t, 3)
-	s.foundClusterWithTokens("5bb15836")
-	s.upgradeServers("the server n3 has last run a version without workers")
-	s.addWorkers()
+	s.runServersAndWorkers("last-release")
+
+	nodes := slices.Concat(servers, workers)
+	for _, name := range nodes {
+		s.upgradeNode(name)
+		s.expectPods(15, nodes)
+	}
+
+	s.expectNothingLost()
 }
 
-func TestServersAndWorkersOfAReleaseAreUpgraded(t *testing.T) {
-	for i, version := range []string{"oldest-peer", "last-release"} {
-		t.Run(version, func(t *testing.T) {
-			s := newSite(t, 4+i)
-			s.foundClusterWithTokens(version)
-			s.await("three nodes vote", func() bool { return s.mustCall("n1", "voters") == "3" })
-			s.startWorkers(version)
-			s.mustCall("n1", "scale?15")
-			s.startLoad()
+func TestAnOlderReleaseIsUpgradedAllAtOnce(t *testing.T) {
+	s := newSite(t, 4)
+	s.runServersAndWorkers("v0.4.0")
 
-			nodes := slices.Concat(servers, workers)
-			for _, name := range nodes {
-				s.upgradeNode(name)
-				s.expectPods(15, nodes)
-			}
+	nodes := slices.Concat(servers, workers)
+	s.expectPods(15, nodes)
 
-			s.expectNothingLost()
-		})
+	// Killed nodes leave their rows and leases in the store, which must not keep the new ones from starting.
+	s.killNodes(nodes...)
+	for _, name := range nodes {
+		s.startNode(name, "current", nil)
 	}
+
+	s.awaitReady(nodes...)
+	s.expectPods(15, nodes)
+	s.expectNothingLost()
+}
+
+func (s *site) runServersAndWorkers(version string) {
+	s.foundClusterWithTokens(version)
+	s.await("three nodes vote", func() bool { return s.mustCall("n1", "voters") == "3" })
+	s.startWorkers(version)
+	s.mustCall("n1", "scale?15")
+	s.startLoad()
 }
 
 func (s *site) foundClusterWithTokens(version string) {
@@ -80,21 +91,13 @@ func (s *site) foundCluster(version string) {
 	s.awaitReady(servers...)
 }
 
-// upgradeServers expects that refusal of workers while the last server is still to be upgraded.
-func (s *site) upgradeServers(refusal string) {
+func (s *site) upgradeServers() {
 	s.await("three nodes vote", func() bool { return s.mustCall("n1", "voters") == "3" })
 	s.mustCall("n1", "scale?6")
 	s.startLoad()
 
 	for _, name := range servers {
 		s.expectPods(6, servers)
-		if name == "n3" {
-			s.mustCall("n3", "touch?n1") // it drops the fields that it does not know
-			if _, err := s.call("n1", "token?worker"); err == nil || !strings.Contains(err.Error(), refusal) {
-				s.t.Errorf("a worker's token before the last upgrade: %v", err)
-			}
-		}
-
 		s.upgradeNode(name)
 	}
 

@@ -1,15 +1,8 @@
 #!/bin/bash
-# run.sh CHECKOUT [PROGRAM...]: runs all programs here, or the named ones, against the checkout's programs.
-# They were written against commit c5a7b2cf and check their own results; they are to go on working without a change.
-# Exits 0 if all did; the last line counts. Nothing is written but to a temporary folder and Go's caches.
+# run.sh CHECKOUT [PROGRAM...]: runs all programs here, or the named ones, against a checkout. See ../../workspace.sh.
 set -u
 checkout=$(cd "${1:?usage: run.sh CHECKOUT [PROGRAM...]}" && pwd) || exit 2
 cd "$(dirname "${BASH_SOURCE[0]}")" && . ../../workspace.sh || exit 2
 
-declare -A needs=(
-  [commands]=$(echo ./examples/{orchestrator,sandbox})
-  [directories]=./examples/sandbox
-  [envtest]=$(echo ./cluster/apiserver/apitest/assets/{etcd,kube-apiserver,kubectl})
-  [tools]=$(echo ./examples/{kv,members,mini,paas,quickstart,resolve,shards,tickets,orchestrator} ./cluster/container/examples/platform ./raftstore/etcdapi/etcdkv)
-)
+declare -A needs=([directories]=./examples/sandbox)
 run_programs "$checkout" "${@:2}"

@@ -1,13 +1,15 @@
 #!/bin/bash
-# run.sh CHECKOUT [PROGRAM...]: runs all programs here, or the named ones, against the checkout's programs.
-# They were written against v0.7.0 and check their own results; they are to go on working without a change.
-# Exits 0 if all did; the last line counts. Nothing is written but to a temporary folder and Go's caches.
+# run.sh CHECKOUT [PROGRAM...]: runs all programs here, or the named ones, against a checkout. See ../../workspace.sh.
 set -u
 checkout=$(cd "${1:?usage: run.sh CHECKOUT [PROGRAM...]}" && pwd) || exit 2
 cd "$(dirname "${BASH_SOURCE[0]}")" && . ../../workspace.sh || exit 2
 
 declare -A needs=(
+  [commands]=$(echo ./examples/{orchestrator,sandbox})
   [directories]=./examples/sandbox
-  [tools]=./examples/kv
+  [envtest]=$(echo ./cluster/apiserver/apitest/assets/{etcd,kube-apiserver,kubectl})
+  [routes]=
+  [tools]=$(echo ./examples/{firewall,gateway,kv,members,mini,orchestrator,paas,place,quickstart,resolve,shards,tickets,vip} \
+    ./cluster/container/examples/platform ./raftstore/etcdapi/etcdkv)
 )
 run_programs "$checkout" "${@:2}"

@@ -1,4 +1,4 @@
-// Node is an application that compiles with each release. Its arguments are a cluster.Config as JSON, the address of
+// Node is an application that compiles with v0.4.0 and later. Its arguments are a cluster.Config as JSON, the address of
 // its API, and the directory of its certificates or "". With the arguments "pod" and a file it is a pod, which notes
 // its start there.
 package main
@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -76,7 +77,7 @@ var calls = map[string]func(ctx context.Context, n *cluster.Node, arg string) (a
 	"put": func(ctx context.Context, n *cluster.Node, key string) (any, error) {
 		return n.Store.Put(ctx, "/load/"+key, []byte(key))
 	},
-	"values": listValues, "scale": scaleSet, "request": askService, "touch": touchRow,
+	"values": listValues, "scale": scaleSet, "request": askService, "token": createToken,
 }
 
 func listValues(ctx context.Context, n *cluster.Node, _ string) (any, error) {
@@ -117,9 +118,8 @@ func askService(ctx context.Context, n *cluster.Node, _ string) (any, error) {
 	return string(answer), err
 }
 
-func touchRow(ctx context.Context, n *cluster.Node, name string) (any, error) {
-	must(0, n.Cordon(ctx, name))
-	return "", n.Uncordon(ctx, name)
+func createToken(ctx context.Context, n *cluster.Node, role string) (any, error) {
+	return n.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: state.Role(role)})
 }
 
 func must[T any](v T, err error) T {

@@ -1,4 +1,4 @@
-// Command directories runs the program in $ORCHESTRATOR on the directories of a server and a worker that the release has
+// Command directories runs $BIN/orchestrator on the directories of a server and a worker that the release has
 // written, and checks that the cluster comes back whole. It needs root, crun or runc, iproute2, util-linux and GNU tar.
 //
 //	directories         checks directories.tar.gz in $RELEASED

@@ -70,7 +70,7 @@ func openSite(dir string) *site {
 	check.Nil(os.Chdir(dir))
 	check.Nil(os.WriteFile("config.yaml", []byte(`metrics: ":9100"`), 0o600))
 	check.Nil(os.Mkdir("bin", 0o700))
-	check.Nil(os.Symlink(os.Getenv("ORCHESTRATOR"), "bin/orchestrator"))
+	check.Nil(os.Symlink(os.Getenv("BIN")+"/orchestrator", "bin/orchestrator"))
 
 	shell(`ip link set lo up
 		ip link add switch type bridge

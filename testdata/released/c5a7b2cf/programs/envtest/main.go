@@ -1,1 +1,0 @@
-../../../00292731/programs/envtest/main.go

@@ -1,1 +1,0 @@
-../../../00292731/programs/tools/main.go

@@ -1,1 +1,0 @@
-../../../c5a7b2cf/programs/directories/make.go
