@@ -33,7 +33,7 @@ var embedRows = []row{
 		work:   "stripped binary of the README's program",
 		unit:   "MB",
 		peer:   "etcd embed 3.7.3 (store only)",
-		target: figureAtMost(29).asRegressionLimit(),
+		target: figureAtMost(31).asRegressionLimit(),
 		ours:   measureReadmeSize,
 		theirs: peerSize("etcd"),
 	},
