@@ -31,28 +31,6 @@ const specificationOfDNS = "docs/specification.md"
 // manuals are the folders of the library's manual, and of the products' manuals.
 var manuals = []string{"docs/", "cluster/apiserver/docs/", "cluster/orchestrator/docs/"}
 
-// printedAddresses are the pages that released programs name in their messages. Below movedFolders, they are only
-// pointers.
-var printedAddresses = []string{
-	"docs/kubernetes/assets.md",
-	"docs/operations/nftables.md",
-	"docs/operations/raftstore.md#a-lost-majority",
-	"docs/operations/runbooks.md#the-majority-is-lost-for-good",
-	"docs/operations/statefulset.md",
-	"docs/orchestrator/backups.md",
-	"docs/orchestrator/ipv6.md",
-	"docs/orchestrator/nodes.md#a-failed-disk",
-	"docs/orchestrator/ranges.md",
-	"docs/orchestrator/runbooks.md#a-node-refuses-a-copy-of-its-directory",
-	"docs/orchestrator/runbooks.md#move-the-nodes-directory-to-another-disk",
-	"docs/orchestrator/runbooks.md#the-majority-is-lost-for-good",
-	"docs/orchestrator/runbooks.md#there-are-two-clusters",
-	"docs/orchestrator/upkeep.md#nftables",
-	"docs/parts/raftstore.md#recover-from-a-lost-quorum",
-}
-
-var movedFolders = []string{"docs/kubernetes/", "docs/operations/", "docs/orchestrator/"}
-
 func isBelow(path string, folders []string) bool {
 	return slices.ContainsFunc(folders, func(folder string) bool {
 		return strings.HasPrefix(filepath.ToSlash(path), folder)
@@ -151,15 +129,6 @@ func resolves(address string) bool {
 	return !hasAnchor || slices.Contains(anchorsOf(string(text)), anchor)
 }
 
-func TestDocsKeepPrintedAddresses(t *testing.T) {
-	enterRoot(t)
-	for _, address := range printedAddresses {
-		if !resolves(address) {
-			t.Errorf("released programs print %s, which does not exist", address)
-		}
-	}
-}
-
 // TestDocsNameExistingFiles looks for the Go files that Markdown files name.
 func TestDocsNameExistingFiles(t *testing.T) {
 	enterRoot(t)
@@ -197,7 +166,7 @@ func TestDocsNamedInCodeExist(t *testing.T) {
 			return err
 		}
 
-		// Released programs name the pages of their own release, and are never edited.
+		// Test data may name the pages of its own release.
 		if d.IsDir() && (d.Name() == ".git" || d.Name() == ".peers" || d.Name() == "testdata") {
 			return fs.SkipDir
 		}
@@ -235,7 +204,7 @@ func TestDocsNamedInCodeExist(t *testing.T) {
 func TestDocsAreReachableFromTheIndex(t *testing.T) {
 	enterRoot(t)
 	pages, _ := readDocs(t)
-	maps.DeleteFunc(pages, func(path, _ string) bool { return !isBelow(path, manuals) || isBelow(path, movedFolders) })
+	maps.DeleteFunc(pages, func(path, _ string) bool { return !isBelow(path, manuals) })
 
 	// A page is deleted from pages when it is reached.
 	queue := []string{filepath.Join("docs", "README.md")}

@@ -11,7 +11,6 @@ import (
 const (
 	testingPage   = "docs/testing.md"
 	upgradingPage = "docs/upgrading.md"
-	untaggedPage  = "docs/upgrading-untagged.md"
 )
 
 var (
@@ -25,7 +24,7 @@ var (
 // mayNameVersions is true of the pages that are about versions, and of those that date their figures by one.
 func mayNameVersions(page string) bool {
 	switch page {
-	case upgradingPage, untaggedPage, testingPage, "docs/dependencies.md", "docs/benchmarks.md":
+	case upgradingPage, testingPage, "docs/dependencies.md", "docs/benchmarks.md":
 		return true
 	}
 	return false

@@ -69,7 +69,7 @@ func TestStyle(t *testing.T) {
 	}
 }
 
-// notOursToFormat are the folders of other projects, of outputs, and of released programs, which are never edited.
+// notOursToFormat are the folders of other projects, of outputs, and of the programs that check the releases.
 var notOursToFormat = []string{".git", ".cache", "bench/.peers", "testdata/released"}
 
 func checkStyle(t *testing.T, path string) error {
