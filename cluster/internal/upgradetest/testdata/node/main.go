@@ -1,4 +1,4 @@
-// Node is an application that compiles with v0.4.0 and later. Its arguments are a cluster.Config as JSON, the address of
+// Node is an application that compiles since v0.4.0. Its arguments are a cluster.Config as JSON, the address of
 // its API, and the directory of its certificates or "". With the arguments "pod" and a file it is a pod, which notes
 // its start there.
 package main
