@@ -435,3 +435,40 @@ func TestDiagnosisNamesTheReservationOfADevice(t *testing.T) {
 		t.Error(why)
 	}
 }
+
+// newZoneWithPreemptor has two full nodes in one zone, on one of which a preemptor waits for its victim.
+func newZoneWithPreemptor(t *testing.T) fullNodes {
+	s := newFullNodes(t, 2)
+	s.inZones("z", "z")
+	if plan := s.schedule(s.submit("preemptor", 10, "")); len(plan.Nominate) != 1 {
+		t.Fatalf("the preemptor has no reservation: %+v", plan)
+	}
+	return s
+}
+
+// submitBesidePreemptor adds a pod that must run in the zone of a pod from submit.
+func (s fullNodes) submitBesidePreemptor(priority int32, requests Resources) PodRef {
+	selector, err := clusterparts.ParseSelector("app=train")
+	must(s.t, err)
+
+	p := Pod{
+		Namespace: "lab", Name: "follower", Priority: priority, Requests: requests,
+		PodAffinity: []PodTerm{{Selector: selector, TopologyKey: "zone"}},
+	}
+	must(s.t, s.SetPod(p))
+	return p.Ref()
+}
+
+func TestAffinityIsNotMetByAReservation(t *testing.T) {
+	s := newZoneWithPreemptor(t)
+	if plan := s.schedule(s.submitBesidePreemptor(0, nil)); len(plan.Bind) > 0 {
+		t.Errorf("the pod is bound to %s, although the preemptor has not started", plan.Bind[0].Node)
+	}
+}
+
+func TestNobodyIsEvictedForAffinityToAReservation(t *testing.T) {
+	s := newZoneWithPreemptor(t)
+	if plan := s.schedule(s.submitBesidePreemptor(5, Resources{"cpu": 1})); len(plan.Evict) > 0 {
+		t.Errorf("%v is evicted, although the preemptor has not started", plan.Evict[0].Pod)
+	}
+}
