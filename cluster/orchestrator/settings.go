@@ -15,7 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
 const (
@@ -148,7 +148,7 @@ func (p *program) readSettings(flags commonFlags, custom any) (*settings, error)
 // decodeSettings reports all unknown fields at once. custom is Options.Settings.
 func decodeSettings(text []byte, custom any) (*settings, error) {
 	data, err := yaml.YAMLToJSONStrict(text)
-	if err := pasted.CheckYAML(text, err); err != nil {
+	if err := pastedyaml.Check(text, err); err != nil {
 		return nil, err
 	}
 

@@ -15,7 +15,7 @@ import (
 	"github.com/moby/sys/atomicwriter"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
 // changeSetting writes nothing unless the whole file is valid afterwards.
@@ -73,11 +73,11 @@ func replaceFile(file string, text []byte) error {
 func replaceValue(text []byte, name, value string) ([]byte, error) {
 	var document, parsed yaml.Node
 	err := yaml.Unmarshal(text, &document)
-	if err := pasted.CheckYAML(text, err); err != nil {
+	if err := pastedyaml.Check(text, err); err != nil {
 		return nil, err
 	}
 
-	if err := pasted.CheckYAML([]byte(value), nil); err != nil {
+	if err := pastedyaml.Check([]byte(value), nil); err != nil {
 		return nil, fmt.Errorf("the value of %s: %w", name, err)
 	}
 	if err := yaml.Unmarshal([]byte(value), &parsed); err != nil || len(parsed.Content) == 0 {

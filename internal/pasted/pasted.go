@@ -17,10 +17,13 @@ const fenceCause = "a Markdown code fence; remove this line"
 
 func isOddSpace(r rune) bool  { return r > unicode.MaxASCII && unicode.Is(unicode.Zs, r) }
 func isZeroWidth(r rune) bool { return r > unicode.MaxASCII && unicode.Is(unicode.Cf, r) }
-func isInvisible(r rune) bool { return isOddSpace(r) || isZeroWidth(r) }
-func isBlank(r rune) bool     { return r == ' ' || r == '\t' || isInvisible(r) }
+func isBlank(r rune) bool     { return r == ' ' || r == '\t' || IsInvisible(r) }
 
-func isFence(line string) bool {
+// IsInvisible reports whether r is a Unicode space other than the ordinary one, or has no width.
+func IsInvisible(r rune) bool { return isOddSpace(r) || isZeroWidth(r) }
+
+// IsFence reports whether a line is a Markdown code fence.
+func IsFence(line string) bool {
 	line = strings.TrimLeftFunc(line, isBlank)
 	return strings.HasPrefix(line, "```") || strings.HasPrefix(line, "~~~")
 }
@@ -46,7 +49,7 @@ func describeInvisible(text string) string {
 // Describe names the fence or the first invisible character in a text that may have neither, such as a name or a
 // number. It returns "" if there is none.
 func Describe(text string) string {
-	if isFence(text) {
+	if IsFence(text) {
 		return fenceCause
 	}
 	return describeInvisible(text)
@@ -56,14 +59,14 @@ func Describe(text string) string {
 // without its invisible characters. Otherwise it returns "".
 func Blame(line string, isValid func(line string) bool) string {
 	cause := Describe(line)
-	if cause == "" || isFence(line) || isValid(asItLooks(line)) {
+	if cause == "" || IsFence(line) || isValid(AsItLooks(line)) {
 		return cause
 	}
 	return ""
 }
 
-// asItLooks returns the text that a reader sees.
-func asItLooks(text string) string {
+// AsItLooks returns the text that a reader sees.
+func AsItLooks(text string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
 		case isOddSpace(r):
@@ -87,7 +90,7 @@ func ExplainJSON(text []byte, decodeErr error) error {
 		return decodeErr
 	}
 
-	return errorAtLine(line, cause)
+	return fmt.Errorf("line %d: %s", line, cause)
 }
 
 // FindInJSON returns the line and the cause that [ExplainJSON] reports. The cause is "" if there is none.
@@ -104,11 +107,9 @@ func FindInJSON(text []byte) (line int, cause string) {
 	switch r, _ := utf8.DecodeRune(padded[at:]); {
 	case r == '\t':
 		return line, `a tab within a value; remove it, or write \t in a string`
-	case isFence(string(padded[at:])):
+	case IsFence(string(padded[at:])):
 		return line, fenceCause
 	default:
 		return line, describeInvisible(string(r))
 	}
 }
-
-func errorAtLine(line int, cause string) error { return fmt.Errorf("line %d: %s", line, cause) }

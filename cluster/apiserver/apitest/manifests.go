@@ -25,7 +25,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
 // manifest is an object of Config.Manifests or Config.Objects.
@@ -114,7 +114,7 @@ func readManifestFile(file string) ([]manifest, error) {
 
 	all, err := decodeManifests(file, text)
 	if err != nil { // what envtest accepts must pass
-		return nil, fmt.Errorf("%s: %w", file, pasted.CheckYAML(text, err))
+		return nil, fmt.Errorf("%s: %w", file, pastedyaml.Check(text, err))
 	}
 
 	return all, nil

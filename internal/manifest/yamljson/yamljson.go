@@ -13,7 +13,7 @@ import (
 	goyaml "go.yaml.in/yaml/v2"
 	"sigs.k8s.io/yaml"
 
-	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
 const (
@@ -33,12 +33,12 @@ func NewConverter() func(document []byte) ([]byte, error) {
 			left, err := measure(document, room+len(document))
 			room = max(min(room, left), 0)
 			if err != nil {
-				return nil, pasted.CheckYAML(document, err)
+				return nil, pastedyaml.Check(document, err)
 			}
 		}
 
 		data, err := convert(document)
-		if err := pasted.CheckYAML(document, err); err != nil {
+		if err := pastedyaml.Check(document, err); err != nil {
 			return nil, err
 		}
 

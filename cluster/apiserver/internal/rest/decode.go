@@ -22,6 +22,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
 // maxBodyBytes is Kubernetes' limit.
@@ -69,7 +70,7 @@ func decodeBody(
 	case media == "application/yaml":
 		o, complaints, err = decodeYAML(data)
 		if err != nil { // what Kubernetes accepts must pass
-			err = pasted.CheckYAML(data, err)
+			err = pastedyaml.Check(data, err)
 		}
 	case media == runtime.ContentTypeProtobuf && newValue != nil:
 		o, err = decodeProtobuf(data, newValue())

@@ -16,7 +16,7 @@ import (
 	"tags.cncf.io/container-device-interface/specs-go"
 
 	"github.com/clusterparts/clusterparts/cluster/container/device"
-	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -58,7 +58,7 @@ func readFiles(dirs []string) files {
 func explainFaults(file string, faults []error) error {
 	refusal := errors.Join(faults...)
 	text, _ := os.ReadFile(file) // then the refusal says why
-	if cause := pasted.CheckYAML(text, refusal); !errors.Is(cause, refusal) {
+	if cause := pastedyaml.Check(text, refusal); !errors.Is(cause, refusal) {
 		return fmt.Errorf("%s: %w", file, cause)
 	}
 

@@ -8,7 +8,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
 // openAudit opens the audit log for the life of the process. As in kube-apiserver, a log needs a path and a policy.
@@ -47,7 +47,7 @@ func checkAuditPolicy(file string) error {
 	var policy struct{ Rules []map[string]any }
 	err = yaml.Unmarshal(data, &policy)
 	if err != nil {
-		return pasted.CheckYAML(data, err)
+		return pastedyaml.Check(data, err)
 	}
 
 	// The first rule that matches decides.
