@@ -198,6 +198,27 @@ func TestLoad(t *testing.T) {
 }
 
 // An expired certificate is loaded with a warning, because it may be replaced or the clock corrected.
+func TestLoadFilesAsWindowsSavesThem(t *testing.T) {
+	a, capem, _ := authority(t)
+	cert, key, err := a.Issue("n", time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	dir := t.TempDir()
+	path := func(name string) string { return filepath.Join(dir, name) }
+	for name, text := range map[string][]byte{"ca": capem, "crt": cert, "key": key} {
+		saved := "\ufeff" + strings.ReplaceAll(string(text), "\n", "\r\n")
+		if err := os.WriteFile(path(name), []byte(saved), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if _, err := certs.Load(path("crt"), path("key"), path("ca"), slog.New(slog.DiscardHandler)); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestLoadExpired(t *testing.T) {
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }

@@ -8,11 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
 // reloader serves a certificate, its key and the trusted authorities from files that may be replaced at any time.
@@ -122,7 +123,7 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 	c := &loadedFiles{}
 	for i, name := range f.paths {
 		var err error
-		c.bytes[i], err = os.ReadFile(name)
+		c.bytes[i], err = manifest.ReadText(name)
 		if err != nil {
 			return nil, fmt.Errorf("certs: loading the files for TLS: %w", err)
 		}

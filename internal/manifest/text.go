@@ -2,24 +2,39 @@ package manifest
 
 import (
 	"bytes"
-	"encoding/binary"
+	"errors"
 	"fmt"
-	"unicode/utf16"
-	"unicode/utf8"
+	"os"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
-// DecodeText turns a file as editors save it into UTF-8 with LF line ends and no byte order mark. It takes UTF-8 and
-// UTF-16, with LF, CRLF or CR. Text that is already clean is not copied.
-func DecodeText(text []byte) ([]byte, error) {
-	if order := detectUTF16(text); order != nil {
-		var err error
-		text, err = decodeUTF16(text, order)
-		if err != nil {
-			return nil, err
-		}
+// ReadText reads a file and applies [DecodeText].
+func ReadText(path string) ([]byte, error) {
+	saved, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
 	}
 
-	text = bytes.TrimPrefix(text, []byte("\ufeff"))
+	text, err := DecodeText(saved)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return text, nil
+}
+
+// DecodeText turns a file as editors save it into UTF-8 with LF line ends and no byte order mark. It takes UTF-8, and
+// UTF-16 with a byte order mark, with LF, CRLF or CR.
+func DecodeText(saved []byte) ([]byte, error) {
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), saved)
+	if err != nil {
+		return nil, fmt.Errorf("decoding the text: %w", err)
+	}
+	if err := checkDecoded(saved, text); err != nil {
+		return nil, err
+	}
+
 	// A mark at the start of a later line comes from files that were concatenated.
 	for _, lineEnd := range []string{"\r\n", "\r", "\n\ufeff"} {
 		if bytes.Contains(text, []byte(lineEnd)) {
@@ -30,35 +45,22 @@ func DecodeText(text []byte) ([]byte, error) {
 	return text, nil
 }
 
-// detectUTF16 goes by the byte order mark, or by a first character that is ASCII (YAML 1.2, section 5.2).
-func detectUTF16(text []byte) binary.ByteOrder {
-	if len(text) < 2 {
+// checkDecoded rejects damaged UTF-16 and other encodings, of which the decoder makes U+FFFD and zeros.
+func checkDecoded(saved, text []byte) error {
+	if bytes.IndexByte(saved[:min(len(saved), 2)], 0) >= 0 {
+		return errors.New("line 1: neither UTF-8 nor UTF-16 with a byte order mark")
+	}
+	if bytes.HasSuffix(saved, text) { // UTF-8 passes unchanged
 		return nil
 	}
-	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
-		if first := order.Uint16(text); first == '\ufeff' || first < utf8.RuneSelf {
-			return order
-		}
+
+	damage := "\x00\ufffd"
+	if bytes.Contains(saved, []byte{0xfd, 0xff}) || bytes.Contains(saved, []byte{0xff, 0xfd}) { // its own U+FFFD
+		damage = "\x00"
+	}
+
+	if at := bytes.IndexAny(text, damage); at >= 0 {
+		return fmt.Errorf("line %d: neither UTF-8 nor valid UTF-16", 1+bytes.Count(text[:at], []byte("\n")))
 	}
 	return nil
-}
-
-func decodeUTF16(text []byte, order binary.ByteOrder) ([]byte, error) {
-	decoded := make([]byte, 0, len(text)/2)
-	for len(text) >= 2 {
-		r, size := rune(order.Uint16(text)), 2
-		if utf16.IsSurrogate(r) && len(text) >= 4 {
-			r, size = utf16.DecodeRune(r, rune(order.Uint16(text[2:]))), 4
-		}
-		if r == 0 || utf16.IsSurrogate(r) || (size == 4 && r == utf8.RuneError) {
-			break
-		}
-		decoded, text = utf8.AppendRune(decoded, r), text[size:]
-	}
-
-	if len(text) > 0 {
-		return nil, fmt.Errorf("line %d: neither UTF-8 nor valid UTF-16", 1+bytes.Count(decoded, []byte("\n")))
-	}
-
-	return decoded, nil
 }

@@ -17,8 +17,16 @@ func TestDecodeTextNamesTheDamagedLine(t *testing.T) {
 	}
 }
 
+func TestDecodeTextRejectsUTF16WithoutAMark(t *testing.T) {
+	for _, saved := range []string{"a\x00b\x00", "\x00a\x00b"} {
+		if text, err := DecodeText([]byte(saved)); err == nil {
+			t.Errorf("%q gives %q", saved, text)
+		}
+	}
+}
+
 func FuzzDecodeText(f *testing.F) {
-	f.Add("kind: Pod\n---\n\nname: é😀\n")
+	f.Add("kind: Pod\n---\n\nname: é😀\ufffd\n")
 	f.Fuzz(func(t *testing.T, clean string) {
 		DecodeText([]byte(clean))
 		if !utf8.ValidString(clean) || strings.ContainsAny(clean, "\r\x00\ufeff") {
@@ -31,8 +39,9 @@ func FuzzDecodeText(f *testing.F) {
 			"\ufeff" + strings.ReplaceAll(clean, "\n", "\r\n"),
 			strings.ReplaceAll(clean, "\n", "\r"),
 		} {
-			little, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(text)))
-			big, _ := binary.Append(nil, binary.BigEndian, utf16.Encode([]rune(text)))
+			wide := utf16.Encode([]rune("\ufeff" + strings.TrimPrefix(text, "\ufeff")))
+			little, _ := binary.Append(nil, binary.LittleEndian, wide)
+			big, _ := binary.Append(nil, binary.BigEndian, wide)
 			for _, saved := range [][]byte{[]byte(text), little, big} {
 				if got, err := DecodeText(saved); err != nil || string(got) != clean {
 					t.Errorf("%q gives %q, %v", saved, got, err)

@@ -31,27 +31,27 @@ const module = "github.com/clusterparts/clusterparts"
 // linked is the number of modules that each package may link, excluding this module. go-metrics counts twice: at the
 // version in heldVersions, hashicorp/go-metrics forwards to armon/go-metrics.
 var linked = map[string]int{
-	"":                     1,
-	"raftstore":            14,
-	"membership":           16,
-	"scheduler":            1,
-	"scheduler/loop":       1,
-	"service":              1,
-	"service/announce":     6,
-	"service/proxy":        9,
-	"service/gateway":      5,
-	"service/gateway/kube": 5,
-	"dns":                  5,
-	"netpolicy":            9,
-	"netpolicy/zones":      7,
-	"raftstore/table":      14,
-	"raftstore/client":     14,
+	"":                     2,
+	"raftstore":            15,
+	"membership":           17,
+	"scheduler":            2,
+	"scheduler/loop":       2,
+	"service":              2,
+	"service/announce":     7,
+	"service/proxy":        10,
+	"service/gateway":      6,
+	"service/gateway/kube": 6,
+	"dns":                  6,
+	"netpolicy":            10,
+	"netpolicy/zones":      8,
+	"raftstore/table":      15,
+	"raftstore/client":     15,
 }
 
-const linkedTogether = 29
+const linkedTogether = 30
 
 // linkedAbove is the same for the packages above the parts.
-var linkedAbove = map[string]int{"cluster/workload": 15, "cluster": 30}
+var linkedAbove = map[string]int{"cluster/workload": 16, "cluster": 31}
 
 // parts are the packages that never import one another. Each includes its subpackages.
 var parts = []string{"raftstore", "membership", "scheduler", "service", "dns", "netpolicy"}

@@ -1,7 +1,6 @@
 package image
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -18,6 +17,7 @@ import (
 	"oras.land/oras-go/v2/registry/remote/auth"
 	"oras.land/oras-go/v2/registry/remote/credentials"
 
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/pasted"
 )
 
@@ -50,13 +50,16 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 		return nil, fieldError(object, "", "is larger than 1 MiB")
 	}
 
-	data = bytes.TrimPrefix(data, []byte("\ufeff"))
+	data, err := manifest.DecodeText(data)
+	if err != nil {
+		return nil, fieldError(object, "", err.Error())
+	}
 	if line, cause := pasted.FindInJSON(data); cause != "" {
 		return nil, fieldError(object, "", fmt.Sprintf("line %d: %s", line, cause))
 	}
 
 	var entries map[string]json.RawMessage
-	err := json.Unmarshal(data, &entries)
+	err = json.Unmarshal(data, &entries)
 	if auths, isNested := entries["auths"]; isNested {
 		entries = nil
 		err = json.Unmarshal(auths, &entries)

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
 // Role is state.Role.
@@ -70,7 +71,12 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, errors.New("is too long for a token")
 	}
 
-	text = strings.Trim(text, "\ufeff \t\r\n")
+	decoded, err := manifest.DecodeText([]byte(text))
+	if err != nil {
+		return Token{}, errors.New("is not text")
+	}
+
+	text = strings.Trim(string(decoded), " \t\n")
 	rest, isToken := strings.CutPrefix(text, tokenPrefix)
 	if !isToken {
 		return Token{}, errors.New(`is no token: those begin with "` + tokenPrefix + `"`)

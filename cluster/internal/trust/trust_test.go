@@ -27,6 +27,11 @@ func TestEachSlipInATokenIsNoticed(t *testing.T) {
 		t.Fatal(read.Role, err)
 	}
 
+	inUTF16 := "\xff\xfe" + strings.Join(strings.Split(text+"\r\n", ""), "\x00") + "\x00"
+	if read, err := ParseToken(inUTF16); err != nil || !read.Key.Equal(token.Key) {
+		t.Errorf("in UTF-16: %v", err)
+	}
+
 	for i := range text {
 		for _, slip := range []string{text[:i], text[:i] + string(text[i]^1) + text[i+1:]} {
 			if _, err := ParseToken(slip); err == nil {

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
@@ -269,7 +270,7 @@ func awaitReady(ctx context.Context, store *raftstore.Store, log *slog.Logger) b
 }
 
 func loadPermissions(file string) (raftstore.Permissions, error) {
-	text, err := os.ReadFile(file)
+	text, err := manifest.ReadText(file)
 	permissions := raftstore.Permissions{}
 	if err == nil {
 		decoder := json.NewDecoder(bytes.NewReader(text))

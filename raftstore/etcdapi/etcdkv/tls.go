@@ -6,8 +6,8 @@ import (
 	"crypto/x509"
 	"flag"
 	"log/slog"
-	"os"
 
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -101,7 +101,7 @@ func verifyClient(s tls.ConnectionState, authorities *x509.CertPool) error {
 func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 	cfg := &tls.Config{}
 	if t.cert+t.key != "" {
-		pair, err := tls.LoadX509KeyPair(t.cert, t.key)
+		pair, err := t.readKeyPair()
 		if err != nil {
 			return nil, badFlag("-"+t.prefix+"cert", err.Error())
 		}
@@ -109,7 +109,7 @@ func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 	}
 
 	if t.ca != "" {
-		text, err := os.ReadFile(t.ca)
+		text, err := manifest.ReadText(t.ca)
 		if err != nil {
 			return nil, badFlag("-"+t.prefix+"ca", err.Error())
 		}
@@ -120,4 +120,17 @@ func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 	}
 
 	return cfg, nil
+}
+
+func (t *tlsFlags) readKeyPair() (tls.Certificate, error) {
+	cert, err := manifest.ReadText(t.cert)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := manifest.ReadText(t.key)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+
+	return tls.X509KeyPair(cert, key)
 }
