@@ -115,7 +115,7 @@ func (s *Service) decodeAnyFamily() bool {
 // encodeAnnotations is the reverse of decodeOwner and decodeAnyFamily. A node of an earlier version keeps annotations
 // when it rewrites a service.
 //
-// compat: v0.2.0
+// stored: v0.2.0
 func (s *Service) encodeAnnotations() map[string]string {
 	all := map[string]string{}
 	if s.usesAnyFamily() {

@@ -121,39 +121,3 @@ func (s *firewalledStream) Close() error {
 	}
 	return s.Conn.Close()
 }
-
-// olderHost makes its member look like one of v0.5.0: in both directions, requests for the methods that v0.5.0 lacks
-// become unknown ones. It works only without encryption.
-type olderHost struct{ *memnet.Host }
-
-type olderListener struct{ net.Listener }
-
-type olderStream struct{ net.Conn }
-
-func (h olderHost) Listen(ctx context.Context, network, addr string) (net.Listener, error) {
-	l, err := h.Host.Listen(ctx, network, addr)
-	return olderListener{l}, err
-}
-
-func (h olderHost) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	c, err := h.Host.DialContext(ctx, network, addr)
-	return olderStream{c}, err
-}
-
-func (l olderListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	return olderStream{c}, err
-}
-
-func (s olderStream) Read(b []byte) (int, error) {
-	n, err := s.Conn.Read(b)
-	membership.HideExitMethods(b[:n]) // a frame's length is read apart
-	return n, err
-}
-
-func (s olderStream) Write(b []byte) (int, error) {
-	if len(b) > 4 {
-		membership.HideExitMethods(b[4:])
-	}
-	return s.Conn.Write(b)
-}

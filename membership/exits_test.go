@@ -284,27 +284,3 @@ func TestIdleTethersAreSilent(t *testing.T) {
 		}
 	})
 }
-
-// Members of v0.5.0 hold no tethers and are no witnesses, but take the others' word.
-func TestExitsAmongOlderMembers(t *testing.T) {
-	forEachSeed(t, 10, func(t *testing.T, seed uint64) {
-		simulate(t, seed, lan, func(c *cluster) {
-			c.form(5, 2, time.Second, 20*time.Second)
-			old := c.open("old", "old", c.seeds(2), func(cfg *membership.Config) {
-				cfg.Network = olderHost{c.net.Host("old")}
-			})
-			c.within(20*time.Second, "joined", c.converged)
-			time.Sleep(2 * time.Second)
-
-			c.nodes[4].kill()
-			c.within(time.Second, "failed", c.allSee(c.nodes[4].name, membership.Failed))
-			time.Sleep(longQuiet)
-			c.checkNobodyFailed()
-
-			old.kill()
-			if took := c.within(10*time.Second, "failed", c.allSee("old", membership.Failed)); took < 2*time.Second {
-				t.Errorf("the older member had a tether: it failed after %v", took)
-			}
-		})
-	})
-}

@@ -71,14 +71,6 @@ func Successor(m *Members) string {
 	return name
 }
 
-// HideExitMethods changes the method of a request frame, without its length, if that is methodTether or methodExamine.
-func HideExitMethods(frame []byte) {
-	req, err := decodeRPCRequest(packet.KindRequest, frame)
-	if err == nil && (req.method == methodTether || req.method == methodExamine) {
-		frame[0] = 0xff
-	}
-}
-
 // SetExitResets chooses what m tells the members that tether to it from now on.
 func SetExitResets(m *Members, resets bool) {
 	m.mu.Lock()

@@ -63,7 +63,6 @@ func (m *Members) Publish(topic string, data []byte) error {
 // Errors: ErrNotUp; ErrTooLarge; ErrUnanswered if the member has no subscriber, or has a subscriber that is 4,096
 // messages or 16 MiB behind; network errors; ctx's error; clusterparts.ErrClosed after Close.
 func (m *Members) Send(ctx context.Context, name, topic string, data []byte) error {
-	// compat: v0.1.0. A member of that release lacks Send, which gives ErrUnanswered.
 	body, err := encodeTopicBody(topic, data)
 	if x, _ := m.Member(name); !x.State.Up() {
 		err = ErrNotUp

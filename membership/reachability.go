@@ -3,7 +3,6 @@ package membership
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -128,8 +127,7 @@ func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 		m.logs.logAttrs(slog.LevelDebug, "a member could not dial back",
 			slog.String("name", peer.Name), slog.String("error", string(failure)))
 		return unreachable
-	// compat: v0.1.0
-	case err == nil || errors.Is(err, ErrUnanswered): // an older member cannot dial back, but shows that TCP works
+	case err == nil:
 		return udpBlocked
 	}
 

@@ -121,8 +121,6 @@ func (m *Members) openTether(
 		response, err = readRPCFrame(c, 1+maxErrorText)
 	}
 	if err == nil && response[0] != statusOK {
-		// An older member lacks the method, so only probes notice its exit.
-		// compat: v0.5.0
 		err = ErrUnanswered
 	}
 

@@ -2,7 +2,6 @@ package membership
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -182,9 +181,7 @@ func (m *Members) callRoll(node *swimNode, everybody bool) {
 			if round == 2 {
 				calls.Go(func() {
 					found, err := m.callMember(ctx, "", e.addr, rpcRequest{method: methodGetName, wire: in.self})
-					if err == nil && string(found) == e.wire || errors.Is(err, ErrUnanswered) {
-						// An older member lacks the method.
-						// compat: v0.2.0
+					if err == nil && string(found) == e.wire {
 						in.markPresent(seq)
 					}
 				})

@@ -64,7 +64,7 @@ func (e *Enforcer) readOwners(ctx context.Context, first *Policies) (*addressOwn
 
 	owners := newAddressOwners()
 	for _, f := range nft.IPFamilies {
-		// compat: v0.5.0 recorded no owners, but its table tells which addresses have lost their pods since.
+		// stored: v0.5.0. Its table has no owners, but tells which addresses have lost their pods since.
 		set := cmp.Or(table.Set(rules.SetOwners+f.Suffix), table.Set(rules.SetSelf+f.Suffix))
 		if set == nil {
 			continue

@@ -39,11 +39,6 @@ const (
 	SelectsHostNetwork Problem = "selects a host-network pod"
 )
 
-// ChoosesNobody is the former name of [SelectsNothing].
-//
-// Deprecated: Use [SelectsNothing].
-const ChoosesNobody Problem = SelectsNothing
-
 // problemOrder sorts findings about the same rule.
 var problemOrder = []Problem{
 	SelectsNothing, ChangesNothing, AllowsTheWorld, ForgetsDNS, EqualPriorities, DNSOnlyToService, SelectsHostNetwork,

@@ -8,7 +8,7 @@ import (
 // annotationPublicDNS carries ClusterPolicy.PublicDNS in JSON. A version that does not know the key stores the policy
 // and forwards no further name; it would refuse a key with "dns" as a mistyped AnnotationRestrictDNS.
 //
-// compat: v0.4.0
+// stored: v0.4.0
 const annotationPublicDNS = "clusterparts.github.io/public-names"
 
 // privateDomains are the top-level domains of reverse names, and those that sites use for their own machines.

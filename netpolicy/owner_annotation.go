@@ -23,7 +23,7 @@ func decodeOwner(annotations clusterparts.Labels) (owner string, rest clusterpar
 
 // encodeOwner is the reverse of decodeOwner. A program of an earlier version keeps an annotation, but refuses a field.
 //
-// compat: v0.3.0
+// stored: v0.3.0
 func encodeOwner(owner string, annotations clusterparts.Labels) clusterparts.Labels {
 	if owner == "" {
 		return annotations

@@ -28,7 +28,7 @@ type BackupInfo struct {
 	Local bool
 }
 
-// compat: v0.6.0. That release and earlier ones neither set nor report BackupInfo.Local.
+// stored: v0.6.0. A backup of that release or an earlier one never has BackupInfo.Local.
 
 func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
 	return BackupInfo{

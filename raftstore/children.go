@@ -103,9 +103,6 @@ func (r *Remote) Children(ctx context.Context, prefix string, opts ...ReadOption
 		if err == nil {
 			err = list.fetch(ctx)
 		}
-		if errors.Is(err, ErrVersion) {
-			err = list.fetchByRange(ctx)
-		}
 
 		if err != nil && !errors.Is(err, errEnough) {
 			yield("", err)
@@ -124,10 +121,6 @@ type remoteChildren struct {
 func (l *remoteChildren) fetch(ctx context.Context) error {
 	_, e := l.remote.newRead(callChildren, l.read)
 	return l.remote.repeatCall(ctx, e, func(s *rpc.Session) error {
-		if lacksSeekingCalls(s) {
-			return ErrVersion
-		}
-
 		request, _ := l.remote.newRead(callChildren, l.read)
 		request.childCursor(&l.cursor)
 		call, err := startCall(s, request, e)
@@ -159,18 +152,4 @@ func (l *remoteChildren) yieldMessage(message *wire) error {
 		}
 	}
 	return message.finishReply(nil)
-}
-
-// fetchByRange reads the keys of all descendants.
-// compat: v0.5.0
-func (l *remoteChildren) fetchByRange(ctx context.Context) error {
-	keys := l.cursor.remainingKeys()
-	keys.KeysOnly = true
-
-	_, err := l.remote.fetchRange(ctx, l.read, keys, func(kv KV) bool {
-		previous := l.cursor.last
-		l.cursor.last = l.cursor.childOf(kv.Key)
-		return l.cursor.last == previous || l.yield(l.cursor.last, nil)
-	})
-	return err
 }

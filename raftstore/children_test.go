@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
@@ -57,11 +56,6 @@ func TestChildren(t *testing.T) {
 		} {
 			if got := joinChildren(t, children(ctx, prefix)); got != want {
 				t.Errorf("%q has %q, want %q", prefix, got, want)
-			}
-			if remote, ok := s.(*client.Client); ok {
-				if got := joinChildren(t, raftstore.ChildrenOfOldServer(ctx, remote.Remote, prefix)); got != want {
-					t.Errorf("on an old server, %q has %q, want %q", prefix, got, want)
-				}
 			}
 		}
 

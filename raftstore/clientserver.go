@@ -151,7 +151,7 @@ func (c *clientCall) serveOnce(ctx context.Context) error {
 
 // ticketsSince returns the log index for new tickets, or 0 if the cluster takes none.
 func (c *clientCall) ticketsSince() uint64 {
-	// compat: v0.2.0
+	// stored: v0.2.0
 	if v := c.store.node.fsm.View(); v.Version >= mvcc.TicketVersion {
 		return v.Applied
 	}
@@ -220,10 +220,9 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 		Cluster:      n.dir.Identity.Get().Cluster,
 		Leader:       leader.Name(),
 		TicketsSince: c.ticketsSince(),
-		KnowsExpiry:  true,
 	}
 	if c.guest != nil {
-		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster, KnowsExpiry: true}).AppendTo(nil)
+		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster}).AppendTo(nil)
 	}
 
 	for _, m := range n.raftServers() {

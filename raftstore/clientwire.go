@@ -48,13 +48,7 @@ const (
 	callBackupLocal      = 29 // as callBackup
 )
 
-// lacksSeekingCalls reports whether a server predates callLeader and callChildren, which came with TTLs. Trying a call
-// would not tell a guest, who gets ErrDenied for an unknown one.
-// compat: v0.5.0
-func lacksSeekingCalls(s *rpc.Session) bool { return !s.KnowsExpiry() }
-
-// These bits extend the layouts, between clients and nodes that both know TTLs.
-// compat: v0.5.0
+// These bits extend the layouts for TTLs and adds.
 const (
 	callWantsExpiry  = 0x80    // in the number of a call: KVs in the reply may have an expiry
 	kindHasExtras    = 0x80    // in Op.Kind: the TTL and the delta follow
@@ -79,7 +73,6 @@ type wire struct {
 	parts     int // conditions and operations read
 
 	sendsExpiry bool // the client has set callWantsExpiry
-	hasExtras   bool // an operation with kindHasExtras was written
 }
 
 func newRequest(call byte) *wire { return &wire{out: append(make([]byte, 0, 128), call)} }
@@ -250,7 +243,6 @@ func (w *wire) kindAndExtras(o *Op) {
 	kind := o.Kind
 	if kind == AddKey || o.Delta != 0 || o.lifetime().mentionsTTL() {
 		kind |= kindHasExtras
-		w.hasExtras = true
 	}
 
 	wireNumber(w, &kind)

@@ -21,13 +21,7 @@ func (s *Store) LeaderOf(ctx context.Context, name string, opts ...ReadOption) (
 
 // LeaderOf is [Store.LeaderOf].
 func (r *Remote) LeaderOf(ctx context.Context, name string, opts ...ReadOption) (Leader, error) {
-	leader, err := readLeader(ctx, r.queryLeader, name, opts)
-	if errors.Is(err, ErrVersion) {
-		for leader, err := range r.observeByWatch(ctx, name, opts) {
-			return leader, err
-		}
-	}
-	return leader, err
+	return readLeader(ctx, r.queryLeader, name, opts)
 }
 
 // Observe yields the leader of the named election: first from a linearizable read, then whenever the leader or its
@@ -50,11 +44,7 @@ func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, erro
 func (r *Remote) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
 	return func(yield func(Leader, error) bool) {
 		o := leaderObserver{query: leaderQuery{name: name}, yield: yield}
-		err := o.follow(ctx, r.queryLeader)
-		if errors.Is(err, ErrVersion) {
-			err = o.relay(r.observeByWatch(ctx, name, o.query.read))
-		}
-		if err != nil {
+		if err := o.follow(ctx, r.queryLeader); err != nil {
 			yield(Leader{}, err)
 		}
 	}
@@ -108,15 +98,6 @@ func (o *leaderObserver) follow(ctx context.Context, source leaderSource) error 
 		o.query.read = []ReadOption{MinRevision(at)}
 		o.query.wait, o.query.create, o.query.mod = true, key.Create, key.Mod
 	}
-}
-
-func (o *leaderObserver) relay(leaders iter.Seq2[Leader, error]) error {
-	for leader, err := range leaders {
-		if err != nil || !o.reportIfChanged(leader) {
-			return err
-		}
-	}
-	return nil
 }
 
 func (o *leaderObserver) reportIfChanged(l Leader) (wantsMore bool) {
@@ -210,9 +191,6 @@ func (r *Remote) queryLeader(ctx context.Context, q leaderQuery) (key KV, at Rev
 	request.leaderQuery(&q)
 	reply := readWire(nil)
 	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
-		if lacksSeekingCalls(s) {
-			return ErrVersion
-		}
 		return exchange(ctx, s, e, request, reply)
 	})
 
@@ -223,15 +201,4 @@ func (r *Remote) queryLeader(ctx context.Context, q leaderQuery) (key KV, at Rev
 		return KV{}, at, err
 	}
 	return key, at, nil
-}
-
-// observeByWatch reads all keys below the election's name.
-// compat: v0.5.0
-func (r *Remote) observeByWatch(ctx context.Context, name string, read []ReadOption) iter.Seq2[Leader, error] {
-	return func(yield func(Leader, error) bool) {
-		start := watchOption(func(o *watchOptions) { o.read = read })
-		place := func(kv KV) (lease int64, token uint64, value []byte) { return int64(kv.Lease), kv.Create, kv.Value }
-		lock.Observe(name, r.Watch(ctx, Range{Prefix: lock.Prefix(name)}, start), place,
-			func(token uint64, value []byte, err error) bool { return yield(Leader{token, value}, err) })
-	}
 }

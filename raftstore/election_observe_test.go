@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
@@ -27,9 +26,6 @@ func TestLeaderOfAndAllObserversAgree(t *testing.T) {
 		observers := []func() (raftstore.Leader, error){
 			pullLeaders(t, host.Observe(ctx, "users")),
 			func() (raftstore.Leader, error) { return host.LeaderOf(ctx, "users") },
-		}
-		if remote, ok := s.(*client.Client); ok {
-			observers = append(observers, pullLeaders(t, raftstore.ObserveOldServer(ctx, remote.Remote, "users")))
 		}
 
 		// The change comes while the first observer waits.

@@ -97,10 +97,6 @@ var (
 	ErrRemoved = errors.New("raftstore: removed from the cluster")
 	// ErrNoStore means that a directory has nothing to inspect, recover or back up.
 	ErrNoStore = datadir.ErrNoStore
-	// ErrNothing is the same error as ErrNoStore.
-	//
-	// Deprecated: Use [ErrNoStore].
-	ErrNothing = ErrNoStore
 	// ErrRecovering means that [Recover] or [Restore] was interrupted in this directory and must be repeated.
 	ErrRecovering = datadir.ErrRecovering
 )

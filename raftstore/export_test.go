@@ -22,12 +22,16 @@ func SetHashCheckInterval(t testing.TB, d time.Duration) {
 	t.Cleanup(func() { hashCheckInterval = old })
 }
 
-// LimitEntryVersion limits the entry version that newly opened nodes support, until the test ends.
+// LimitEntryVersion limits the entry version that newly opened nodes support, until the test ends. The nodes follow a
+// leader of any version, as the releases did that left such logs behind.
 func LimitEntryVersion(t testing.TB, f func(name string) uint16) {
 	old := maxEntryVersionOf
-	maxEntryVersionOf = f
-	t.Cleanup(func() { maxEntryVersionOf = old })
+	maxEntryVersionOf, minLeaderEntryVersion = f, 0
+	t.Cleanup(func() { maxEntryVersionOf, minLeaderEntryVersion = old, baselineEntryVersion })
 }
+
+// RejectOldLeaders undoes the tolerance of LimitEntryVersion. It affects nodes that have yet to meet a leader.
+func RejectOldLeaders() { minLeaderEntryVersion = baselineEntryVersion }
 
 // TxnWithoutYielding is Txn as an older node runs it, which waits for no Update.
 func TxnWithoutYielding(ctx context.Context, s *Store, t Txn) { s.proposeTxn(ctx, mvcc.Ticket{}, &t) }

@@ -31,7 +31,7 @@ func (g *nameGuard) confirmConflict(c autopilot.NameConflict) {
 
 	ifAnswered := func(id datadir.NodeID, kind byte, body []byte, then func()) {
 		g.node.rpc.ClientFor(id).Call(kind, body, func(_ []byte, err error) {
-			if err == nil || rpc.IsRefusedCall(err) {
+			if err == nil {
 				then()
 			}
 		})

@@ -36,14 +36,6 @@ const (
 	NoticeDiskSpace
 )
 
-// Former names.
-const (
-	// Deprecated: Use [NoticeUnreachable].
-	NoticeSilent NoticeKind = NoticeUnreachable
-	// Deprecated: Use [NoticeReachable].
-	NoticeBack NoticeKind = NoticeReachable
-)
-
 func (k NoticeKind) String() string {
 	if k < NoticeLeader || k > NoticeDiskSpace {
 		return "unknown"

@@ -121,6 +121,7 @@ func (pm *peerManager) runPeerLoop() {
 		pm.bootstrapper.TrackOutage()
 		pm.logWaiting()
 		pm.logWayBack()
+		pm.settings.rejectOldLeader()
 		pm.settings.replicateSettings(time.Now())
 		pm.updateQuorum()
 		pm.observeMembers()

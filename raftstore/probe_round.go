@@ -92,35 +92,14 @@ func (p *prober) fetchReport(ctx context.Context, id datadir.NodeID, q proof.Req
 	var err error
 	n.pollUntil(trying, func() bool {
 		answer, err = n.callPeer(waiting, id, rpc.KindProbe, q.Encode())
-		return err == nil || rpc.IsRefusedCall(err)
+		return err == nil
 	})
 
-	switch {
-	case rpc.IsRefusedCall(err):
-		return p.observeOlderNode(trying, id, q), nil
-	case err != nil:
+	if err != nil {
 		return proof.Report{}, err
 	}
 
 	return proof.DecodeReport(answer)
-}
-
-// observeOlderNode stands in for a node that cannot probe. Its leader sees whether it calls and stores entries. The
-// rest is taken on trust, or an upgrade that waits for a failure tolerance after each node would never end.
-//
-// compat: v0.4.0
-func (p *prober) observeOlderNode(ctx context.Context, id datadir.NodeID, q proof.Request) (report proof.Report) {
-	n := p.node
-	l := n.leadership.Load()
-	switch {
-	case !l.self:
-	case !n.pollUntil(ctx, func() bool { return !n.isOverdue(id) }):
-		report.Findings = []proof.Finding{{Cause: proof.Unreachable, Node: n.id, From: id}}
-	case !n.awaitProgress(ctx, q.Applied, func() uint64 { return n.transport.StoredIndex(id, l.term) }):
-		report.Findings = []proof.Finding{{Cause: proof.Lagging, Node: id}}
-	}
-
-	return report
 }
 
 // isOverdue reports whether a follower of this node has missed an announcement.

@@ -48,7 +48,7 @@ func (p *proposer) proposeAndWait(ctx context.Context, op []byte) (mvcc.Outcome,
 // opLimit returns the size of the largest operation, in bytes.
 func (p *proposer) opLimit() int {
 	limit := max(int(p.raisedLimit.Load()), defaultTxnLimit)
-	// compat: v0.2.0
+	// stored: v0.2.0
 	if p.node.fsm.View().Version < mvcc.TicketVersion {
 		return min(limit, mixedTxnLimit)
 	}

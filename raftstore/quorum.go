@@ -33,8 +33,6 @@ type Voter struct {
 	Healthy bool
 }
 
-// compat: v0.4.0. For Voter.Healthy, a voter of that release is called, but probes nothing itself.
-
 // HealthyVoters returns the number of voters that are Healthy.
 func (q Quorum) HealthyVoters() (healthy int) {
 	for _, voter := range q.Voters {
@@ -58,7 +56,7 @@ func (q Quorum) FailureTolerance() int {
 func (q Quorum) Advice() string {
 	var sentences []string
 	if len(q.Voters) == 0 {
-		sentences = []string{"The voters are unknown: there is no leader, or the leader runs an older version."}
+		sentences = []string{"The voters are unknown: there is no leader."}
 	}
 
 	hasAdvice := map[string]bool{}

@@ -21,7 +21,6 @@ import (
 //
 // The voters are unknown while this node has no leader; a voter then lists the Problems that it finds itself.
 func (s *Store) Quorum() Quorum {
-	// compat: v0.4.0. A leader of that release sends a view without probes. Under an older one the voters are unknown.
 	leader, isSelf := s.node.Leader()
 	switch {
 	case isSelf:
@@ -38,7 +37,6 @@ func (s *Store) Quorum() Quorum {
 //
 // Errors: ctx's error joined with ErrNoLeader, or the reason why the store stopped.
 func (s *Store) CheckQuorum(ctx context.Context) (Quorum, error) {
-	// compat: v0.3.0. The call fails with ErrVersion if the leader runs that release or an earlier one.
 	view, err := s.peers.askForQuorum(ctx, true)
 	if err != nil {
 		return Quorum{}, fmt.Errorf("raftstore: checking the quorum: %w", err)
@@ -84,10 +82,6 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 	}
 
 	view, err := pm.askForQuorum(ctx, false)
-	// compat: v0.3.0. Under a leader of that release or an earlier one, RequestPromotion returns nil without a vote.
-	if errors.Is(err, ErrVersion) {
-		return true, nil
-	}
 	if err != nil {
 		return false, err
 	}
@@ -104,7 +98,6 @@ func (pm *peerManager) isVoteDecided(ctx context.Context) (bool, error) {
 // Errors: *clusterparts.FieldError for an invalid name; ErrNoMajority if too few other voters are healthy; ErrDenied;
 // ctx's error joined with ErrNoLeader; or the reason why the store stopped.
 func (s *Store) CheckForget(ctx context.Context, name string) error {
-	// compat: v0.3.0. Such a leader cannot say which voters it reaches, so Forget may fail after this check.
 	if bad := datadir.CheckNodeName(name); bad != "" {
 		return argumentError("CheckForget", "name", bad)
 	}
@@ -125,11 +118,7 @@ func (s *Store) CheckForget(ctx context.Context, name string) error {
 
 func (pm *peerManager) checkRemoval(ctx context.Context, id datadir.NodeID) error {
 	objection, err := pm.askLeader(ctx, rpc.KindCheckForget, []byte(id))
-	switch {
-	// compat: v0.3.0
-	case errors.Is(err, ErrVersion): // the decision is left to Forget
-		return nil
-	case err == nil && len(objection) > 0:
+	if err == nil && len(objection) > 0 {
 		return ErrNoMajority
 	}
 
@@ -144,34 +133,18 @@ func (pm *peerManager) askForQuorum(ctx context.Context, probe bool) (autopilot.
 
 	d := &codec.Decoder{B: answer}
 	seats := autopilot.DecodeSeats(d)
-	findings, leaderProbes := proof.DecodeFindings(d)
+	findings, _ := proof.DecodeFindings(d)
 	if d.Err != nil {
 		return autopilot.Quorum{}, fmt.Errorf("decoding the leader's answer: %w", d.Err)
 	}
 
-	// This node runs the round that its leader cannot.
-	// compat: v0.4.0
-	q := autopilot.Quorum{Seats: seats, Findings: findings}
-	if n := pm.node; probe && !leaderProbes && n.acl.CanWriteAll(n.id.Name()) {
-		q.ApplyProof(pm.prober.runRound(ctx, n.Voters()).Proof)
-		if ctx.Err() != nil {
-			return autopilot.Quorum{}, wrapErrors(ErrNoLeader, ctx.Err())
-		}
-	}
-
-	return q, nil
+	return autopilot.Quorum{Seats: seats, Findings: findings}, nil
 }
 
-// askLeader repeats a question until a leader answers it. An older leader that lacks the question gives ErrVersion.
+// askLeader repeats a question until a leader answers it.
 func (pm *peerManager) askLeader(ctx context.Context, kind byte, question []byte) ([]byte, error) {
 	for {
 		answer, err := pm.askLeaderOnce(ctx, kind, question)
-
-		// An older leader denies a restricted node each call that it does not know.
-		// compat: v0.3.0
-		if rpc.IsRefusedCall(err) || kind == rpc.KindQuorum && errors.Is(err, ErrDenied) {
-			return nil, fmt.Errorf("%w: the leader runs an older version", ErrVersion)
-		}
 		if err == nil || errors.Is(err, ErrDenied) {
 			return answer, err
 		}
@@ -283,8 +256,6 @@ func (pm *peerManager) answerAsLeader(
 			return nil, ErrNotLeader
 		}
 
-		// In the body, because older nodes answer an unknown call with rpc.Refused.
-		// compat: v0.3.0
 		return []byte("no majority would be left"), nil
 	}
 

@@ -28,9 +28,7 @@ type Remote struct {
 	renewer     atomic.Pointer[leaseRenewer] // made by the first Grant
 }
 
-// NewRemote is for package client, which has the only source of sessions.
-//
-// Deprecated: Use Open of package raftstore/client.
+// NewRemote is called by package client, which has the only source of sessions. Programs call that package's Open.
 func NewRemote(sessions rpc.SessionSource, log *slog.Logger) *Remote {
 	return &Remote{sessions: sessions, life: newLifecycle(log, func() {})}
 }
@@ -112,8 +110,7 @@ func startCall(s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
 		return nil, err
 	}
 
-	request.out[0] &^= callWantsExpiry // of the attempt on another server
-	if s.KnowsExpiry() && returnsKeys(request.out[0]) {
+	if returnsKeys(request.out[0]) {
 		request.out[0] |= callWantsExpiry
 	}
 	return s.Start(request.out, e == changesStore)
@@ -245,7 +242,6 @@ func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err 
 // or has writes that it cannot apply without a leader; then use [Store.BackupLocal] or [BackupDir]. The call also fails
 // as [Remote.Backup] does.
 func (r *Remote) BackupLocal(ctx context.Context, w io.Writer) (BackupInfo, error) {
-	// compat: v0.6.0. A node of that release or an earlier one responds with ErrVersion.
 	return r.downloadBackup(ctx, w, callBackupLocal, waitsOnReplica)
 }
 

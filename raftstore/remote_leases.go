@@ -13,8 +13,8 @@ import (
 func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	from := time.Now()
 	g, err := r.requestGrant(ctx, 0, ttl)
-	// compat: v0.2.0
-	for errors.Is(err, errServerLost) { // with an older node; a lease that nobody knows of just expires
+	// stored: v0.2.0. A log of that release takes no tickets until it has switched its version.
+	for errors.Is(err, errServerLost) { // a lease that nobody knows of just expires
 		from = time.Now()
 		g, err = r.requestGrant(ctx, 0, ttl)
 	}

@@ -67,13 +67,10 @@ func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
 func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 	since := s.TicketsSince()
 	switch {
-	// compat: v0.5.0
-	case w.request.hasExtras && !s.KnowsExpiry():
-		return fmt.Errorf("%w: TTLs and adds need all nodes to be upgraded", ErrVersion)
 	case since == 0 && w.isInDoubt:
 		return errElsewhere // the server is behind
-	// compat: v0.2.0. Such a node cannot resolve outcomes, so a write whose server is lost has an unknown outcome.
-	case since == 0: // the cluster has an older node
+	// stored: v0.2.0. Until a log of that release has switched its version, a lost server leaves the outcome unknown.
+	case since == 0:
 		return exchange(ctx, s, changesStore, w.request, w.reply)
 	case !w.isInDoubt:
 		w.remote.tickets.retire(w.ticket)

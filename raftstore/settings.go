@@ -14,6 +14,8 @@ import (
 var (
 	hashCheckInterval = 10 * time.Minute
 	maxEntryVersionOf = func(string) uint16 { return mvcc.EntryVersion } // by node name
+
+	minLeaderEntryVersion uint16 = baselineEntryVersion
 )
 
 // settingsReplicator makes the leader log what all nodes must agree on: the version of log entries, the quota and the
@@ -26,9 +28,10 @@ type settingsReplicator struct {
 
 	skipsSilentIn atomic.Uint64 // the term in which beginUpgrade has stopped waiting for members that are down
 
-	// Used only by replicateSettings.
+	// Used only by runPeerLoop.
+	hasMetLeader  bool
 	lastHashCheck time.Time
-	pending       <-chan struct{} // closed when its last proposal has an outcome
+	pending       <-chan struct{} // closed when the last proposal has an outcome
 }
 
 // replicateSettings proposes the next operation that is due, if this node leads. It compares with the applied state

@@ -336,3 +336,51 @@ func TestOlderVersion(t *testing.T) {
 		}
 	})
 }
+
+// A rolling upgrade from a release before the baseline fails at its first node, and leaves the others running.
+func TestNodeRejectsALeaderThatIsTooOld(t *testing.T) {
+	isUpgraded := map[string]bool{}
+	raftstore.LimitEntryVersion(t, func(name string) uint16 {
+		if isUpgraded[name] {
+			return mvcc.EntryVersion
+		}
+		return mvcc.ExpiryVersion - 1
+	})
+
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		time.Sleep(time.Minute) // all have met their first leader
+		raftstore.RejectOldLeaders()
+
+		leader := c.Leader().Stats().Leader
+		first := "n0"
+		if first == leader {
+			first = "n1"
+		}
+
+		c.Stop(first)
+		isUpgraded[first] = true
+		err := c.TryRestart(first)
+		if err == nil {
+			time.Sleep(5 * time.Second)
+			err = c.Node(first).Err()
+		}
+		if !errors.Is(err, raftstore.ErrVersion) || !strings.Contains(err.Error(), "the leader "+leader) {
+			t.Fatalf("beside older nodes: %v", err)
+		}
+		mustPut(t, ctx, c.Node(leader), "k", "v")
+
+		for _, name := range c.Names() {
+			c.Stop(name)
+			isUpgraded[name] = true
+		}
+		for _, name := range c.Names() {
+			c.Restart(name)
+		}
+		c.Ready()
+
+		if _, err := c.Node(first).Add(ctx, "n", 1); err != nil {
+			t.Errorf("after all nodes were stopped and upgraded: %v", err)
+		}
+	})
+}

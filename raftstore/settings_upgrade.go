@@ -2,7 +2,6 @@ package raftstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -30,6 +29,26 @@ func (b upgradeBlocker) encode() []byte {
 func decodeUpgradeBlocker(response []byte) upgradeBlocker {
 	d := codec.Decoder{B: response}
 	return upgradeBlocker{name: d.Text(), isOld: d.Bool()}
+}
+
+// rejectOldLeader stops this node if its leader is too old to run beside it, as in a rolling upgrade that skips
+// releases. Only the first leader counts, so that an old node that returns cannot stop nodes that already serve. Such a
+// node stops by itself once the log has switched.
+func (r *settingsReplicator) rejectOldLeader() {
+	if r.hasMetLeader {
+		return
+	}
+
+	leader, isSelf := r.node.Leader()
+	if !isSelf && r.isSilent(leader) {
+		return
+	}
+
+	r.hasMetLeader = true
+	if !isSelf && r.node.peerTable.StatusOf(leader).MaxEntryVersion < minLeaderEntryVersion {
+		r.node.life.stopOnFault(fmt.Errorf("%w: the leader %s runs a release that is too old for a rolling upgrade; "+
+			"stop all nodes, and then start them with the new binary", ErrVersion, leader.Name()))
+	}
 }
 
 // requireExpiryVersion returns once this replica has applied the switch. Errors: ErrVersion, ErrDiskFull, ctx's error
@@ -69,11 +88,7 @@ func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker 
 		return r.beginUpgrade(term)
 	}
 
-	leader, _ := r.node.Leader()
 	response, err := r.node.askLeader(ctx, rpc.KindUpgrade)
-	if rpc.IsRefusedCall(err) || errors.Is(err, ErrDenied) { // it does not know the request
-		return upgradeBlocker{name: leader.Name(), isOld: true}
-	}
 	if err != nil {
 		return upgradeBlocker{}
 	}

@@ -44,7 +44,7 @@ func NoDeletes() WatchOption { return watchOption(func(o *watchOptions) { o.filt
 // changes of one operation by key.
 func InOpOrder() WatchOption { return watchOption(func(o *watchOptions) { o.filter.OpOrder = true }) }
 
-// compat: v0.2.0. Despite InOpOrder, revisions that reached this node in a snapshot or backup of that release or an
+// stored: v0.2.0. Despite InOpOrder, revisions that reached this node in a snapshot or backup of that release or an
 // earlier one stay sorted by key.
 
 // collectWatchOptions validates the arguments that Watch and History share.

@@ -272,7 +272,7 @@ func (s *Store) attemptTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn, hasC
 // that it needs. Every node applies the transactions that another node has accepted. A large write delays all other
 // writes while it is replicated. Errors: *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
 func (s *Store) RaiseTxnLimit(bytes int) error {
-	// compat: v0.2.0. While a node of that release or an earlier one remains, at most 3 MiB apply: see opLimit.
+	// stored: v0.2.0. Until a log of that release has switched its version, at most 3 MiB apply: see opLimit.
 	if bytes < 1 || bytes > MaxTxnLimit {
 		return argumentError("RaiseTxnLimit", "bytes", fmt.Sprintf("is %d; must be 1 to %d", bytes, MaxTxnLimit))
 	}
@@ -306,7 +306,7 @@ func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 	if err != nil {
 		return err
 	}
-	// compat: v0.2.0
+	// stored: v0.2.0
 	if v.Version < mvcc.TicketVersion {
 		return fmt.Errorf("%w: AdvanceRevision needs all nodes to be upgraded", ErrVersion)
 	}

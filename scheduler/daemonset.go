@@ -162,8 +162,3 @@ func (s *State) addNodeWithDaemons(n Node, templates []Pod) error {
 
 	return err
 }
-
-// Daemon is the former name of DaemonSetPods.
-//
-// Deprecated: Use [State.DaemonSetPods].
-func (s *State) Daemon(pod Pod) []Pod { return s.DaemonSetPods(pod) }

@@ -39,11 +39,6 @@ const (
 	FilterReserved Filter = "reserved"
 )
 
-// FilterOwn is the former name of FilterCustom.
-//
-// Deprecated: Use [FilterCustom].
-const FilterOwn Filter = FilterCustom
-
 // Refusal is the reason why a pod does not fit on a node. The zero value means that it fits.
 type Refusal struct {
 	Filter Filter

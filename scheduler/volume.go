@@ -48,15 +48,8 @@ type StorageClass struct {
 }
 
 // The access modes that affect scheduling.
-const (
-	// ReadWriteOncePod is the access mode of a claim that only one pod in the cluster can use at a time.
-	ReadWriteOncePod = "ReadWriteOncePod"
-
-	// OncePod is the former name of ReadWriteOncePod.
-	//
-	// Deprecated: Use [ReadWriteOncePod].
-	OncePod = ReadWriteOncePod
-)
+// ReadWriteOncePod is the access mode of a claim that only one pod in the cluster can use at a time.
+const ReadWriteOncePod = "ReadWriteOncePod"
 
 // AttachLimit, followed by a CSI driver's name, is the node resource that limits the driver's attached volumes.
 const AttachLimit = "attachable-volumes-csi-"

@@ -255,14 +255,6 @@ func (c *Cluster) WaitConverged() {
 	})
 }
 
-// Whole waits until all views are equal and complete.
-//
-// Deprecated: Use [Cluster.WaitConverged].
-func (c *Cluster) Whole() {
-	c.t.Helper()
-	c.WaitConverged()
-}
-
 // sameMemberState compares two views of one member. Equal revisions imply equal attributes.
 func sameMemberState(a, b membership.Member) bool {
 	return a.Name == b.Name && a.Boot == b.Boot && a.Addr == b.Addr && a.State == b.State && a.Revision == b.Revision &&

@@ -14,11 +14,15 @@ import (
 //go:linkname maxEntryVersionOf github.com/clusterparts/clusterparts/raftstore.maxEntryVersionOf
 var maxEntryVersionOf func(node string) uint16
 
+//go:linkname minLeaderEntryVersion github.com/clusterparts/clusterparts/raftstore.minLeaderEntryVersion
+var minLeaderEntryVersion uint16
+
 func TestAuthenticationWaitsForTheLastOldNode(t *testing.T) {
 	const versionWithoutUsers = 2
-	newest := maxEntryVersionOf
-	defer func() { maxEntryVersionOf = newest }()
+	newest, minimum := maxEntryVersionOf, minLeaderEntryVersion
+	defer func() { maxEntryVersionOf, minLeaderEntryVersion = newest, minimum }()
 
+	minLeaderEntryVersion = 0
 	maxEntryVersionOf = func(node string) uint16 {
 		if node == "n2" {
 			return versionWithoutUsers

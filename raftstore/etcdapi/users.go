@@ -173,8 +173,8 @@ func (s authService) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*
 		return nil, err
 	}
 
-	// This changes nothing, and fails exactly while the cluster has a node from before users and roles.
-	// compat: v0.2.0
+	// stored: v0.2.0. A log of that release keeps its version while a member may still run the release, which ignores
+	// users and roles. This call changes nothing, and fails exactly then.
 	if err := s.store.AdvanceRevision(ctx, 0); errors.Is(err, raftstore.ErrVersion) {
 		return nil, errOlderNodes
 	} else if err != nil {

@@ -80,8 +80,8 @@ func (c *refusableConn) Read(b []byte) (int, error) {
 	if c.answered {
 		return n, err
 	}
-	// compat: v0.1.0
-	if n == 0 && (errors.Is(err, io.EOF) || platform.IsConnReset(err)) { // how older members refuse
+
+	if n == 0 && (errors.Is(err, io.EOF) || platform.IsConnReset(err)) {
 		return 0, fmt.Errorf("the peer hung up without an answer; its cluster name or encryption may differ: %w", err)
 	}
 

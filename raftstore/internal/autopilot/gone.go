@@ -70,35 +70,19 @@ func hasServer(servers []Server, id datadir.NodeID) bool {
 }
 
 // appendGone adds nodes to the list for PeerStatus.Gone.
-func appendGone(list []string, ids []datadir.NodeID, servers []Server) []string {
+func appendGone(list []string, ids []datadir.NodeID) []string {
 	for _, id := range ids {
 		list = append(list, string(id))
-
-		// compat: v0.4.0
-		if hasServer(servers, id) {
-			list = append(list, id.Name())
-		}
 	}
-
 	return list
 }
 
 // ReportsGone reports whether the status lists a node as gone.
-func (c *PeerStatus) ReportsGone(id datadir.NodeID) bool {
-	if slices.Contains(c.Gone, string(id)) {
-		return true
-	}
-
-	// An older node lists only names.
-	// compat: v0.4.0
-	name := id.Name()
-	isNamesake := func(entry string) bool { return entry != name && datadir.NodeID(entry).Name() == name }
-	return slices.Contains(c.Gone, name) && !slices.ContainsFunc(c.Gone, isNamesake)
-}
+func (c *PeerStatus) ReportsGone(id datadir.NodeID) bool { return slices.Contains(c.Gone, string(id)) }
 
 // HasLeft reports whether the peer asks for its own removal. The leader's discovery source may have left too, and then
 // does not hear of that.
-func (c *PeerStatus) HasLeft() bool { return c.YieldsVote && slices.Contains(c.Gone, string(c.ID)) }
+func (c *PeerStatus) HasLeft() bool { return c.YieldsVote && c.ReportsGone(c.ID) }
 
 // isGone reports whether a node was forgotten, or is gone according to a discovery source.
 func (d *decision) isGone(id datadir.NodeID) bool {

@@ -94,7 +94,7 @@ func (t *PeerTable) CompleteOwnStatus(c *PeerStatus, servers []Server) {
 	me := c.ID.Name()
 	for name, h := range t.hints {
 		if h.Gone {
-			c.Gone = appendGone(c.Gone, *h.subjects, servers)
+			c.Gone = appendGone(c.Gone, *h.subjects)
 		}
 
 		if name != me {
@@ -192,10 +192,7 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 		now.Sub(old.ReceivedAt) > ttl
 }
 
-// MarkNameTaken sets NameTaken in a peer's present and future statuses. A peer of an older version does not set it
-// itself.
-//
-// compat: v0.1.0
+// MarkNameTaken sets NameTaken in a peer's present and future statuses, before the peer announces it itself.
 func (t *PeerTable) MarkNameTaken(id datadir.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

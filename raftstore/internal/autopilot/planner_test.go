@@ -164,7 +164,7 @@ func TestEveryState(t *testing.T) {
 							}
 
 							if p.gone {
-								v.Self.Gone = append(v.Self.Gone, c.ID.Name())
+								v.Self.Gone = append(v.Self.Gone, string(c.ID))
 							}
 
 							c.Learner = p.learn
@@ -243,9 +243,9 @@ type simulatedCluster struct {
 
 func (w *simulatedCluster) view() View {
 	v := View{Now: w.now, Term: w.term, Self: *w.nodes[w.leader], Servers: w.servers, Hints: w.hints}
-	for n, h := range w.hints {
-		if h.Gone {
-			v.Self.Gone = append(v.Self.Gone, n)
+	for id := range w.nodes {
+		if w.hints[id.Name()].Gone {
+			v.Self.Gone = append(v.Self.Gone, string(id))
 		}
 	}
 
@@ -503,7 +503,7 @@ func TestRules(t *testing.T) {
 		return func(v *View, _ *Planner) {
 			v.Hints[name] = h
 			if h.Gone {
-				v.Self.Gone = append(v.Self.Gone, name)
+				v.Self.Gone = append(v.Self.Gone, string(testNodeID(name, int(name[0]-'a'))))
 			}
 		}
 	}
@@ -568,8 +568,8 @@ func TestRules(t *testing.T) {
 		{name: "a silent learner is forgotten", voters: "abc", others: "d", silent: "d", want: Remove, who: "d"},
 
 		{name: "gone", voters: "abc", tweak: hint("b", Hint{Gone: true}), want: Remove, who: "b"},
-		{name: "another voter says so", voters: "abc", tweak: set("c", func(c *PeerStatus) { c.Gone = []string{"b"} }), want: Remove, who: "b"},
-		{name: "this node knows better", voters: "abc", tweak: both(set("c", func(c *PeerStatus) { c.Gone = []string{"b"} }), hint("b", Hint{State: Alive}))},
+		{name: "another voter says so", voters: "abc", tweak: set("c", func(c *PeerStatus) { c.Gone = []string{string(testNodeID("b", 1))} }), want: Remove, who: "b"},
+		{name: "this node knows better", voters: "abc", tweak: both(set("c", func(c *PeerStatus) { c.Gone = []string{string(testNodeID("b", 1))} }), hint("b", Hint{State: Alive}))},
 		{name: "gone, but then no majority", voters: "abc", silent: "c", tweak: hint("b", Hint{Gone: true})},
 		{name: "learners before voters", voters: "abc", others: "d", tweak: both(hint("b", Hint{Gone: true}), hint("d", Hint{Gone: true})), want: Remove, who: "d"},
 		{name: "gone before silent", voters: "abcdefg", silent: "b", dead: time.Minute, tweak: hint("g", Hint{Gone: true}), want: Remove, who: "g"},
@@ -710,7 +710,7 @@ func TestDuplicateDoesNotDisplaceLearner(t *testing.T) {
 	table := NewPeerTable()
 	table.RecordStatus(second, v.Now, 0, time.Second)
 	table.MarkNameTaken(second.ID)
-	table.RecordStatus(second, v.Now, 0, time.Second) // as an older version announces itself
+	table.RecordStatus(second, v.Now, 0, time.Second) // an announcement that was on its way
 
 	v.Statuses, v.Now = table.RecentStatuses(v.Now, time.Second), v.Now.Add(time.Minute)
 	if s, _ := r.NextStep(v); s.Kind != None {

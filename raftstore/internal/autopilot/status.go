@@ -33,9 +33,6 @@ type PeerStatus struct {
 
 	// The end of its log, only while it has no leader.
 	Log LogEnd
-	// The same, only while it has long been without a quorum. An older node takes these as a reason to advise recovery.
-	// compat: v0.5.0
-	LastTerm, LastIndex uint64
 
 	// Its longest round trip to a voter, or from a leader the longest between any two; 0 on a LAN.
 	SlowRoundTrip time.Duration
@@ -67,7 +64,7 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
 	hasFoundingFields := len(c.StraySeeds) > 0 || c.KnowsCaller
 	hasLog := c.Log.Index > 0 || c.SlowRoundTrip > 0 || hasFoundingFields
-	hasStopFields := c.YieldsVote || c.LastIndex > 0 || len(c.Findings) > 0 || hasLog
+	hasStopFields := c.YieldsVote || len(c.Findings) > 0 || hasLog
 	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0 || hasStopFields
 	if c.NameTaken || hasQuorumFields {
 		f = codec.AppendBool(f, c.NameTaken)
@@ -80,7 +77,7 @@ func (c *PeerStatus) Append(b []byte) []byte {
 
 	if hasStopFields {
 		f = codec.AppendBool(f, c.YieldsVote)
-		f = codec.AppendUint(codec.AppendUint(f, c.LastTerm), c.LastIndex)
+		f = codec.AppendUint(codec.AppendUint(f, 0), 0) // two unused fields
 	}
 	if len(c.Findings) > 0 || hasLog {
 		f = proof.AppendFindings(f, c.Findings)
@@ -139,7 +136,7 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	}
 	if len(f.B) > 0 {
 		c.YieldsVote = f.Bool()
-		c.LastTerm, c.LastIndex = f.Uint(), f.Uint()
+		_, _ = f.Uint(), f.Uint() // two unused fields
 
 		findings, hasFindings := proof.DecodeFindings(f)
 		c.Findings = findings

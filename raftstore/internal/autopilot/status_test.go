@@ -52,14 +52,14 @@ func TestGolden(t *testing.T) {
 		t.Errorf("with seats: %q", got)
 	}
 
-	more.YieldsVote, more.LastTerm, more.LastIndex = true, 2, 9
-	longest += "\x01\x02\x09"
+	more.YieldsVote = true
 
 	whole = &codec.Decoder{B: more.Append(nil)}
-	if got := whole.Blob(); string(got) != longest {
-		t.Errorf("with the end of the log: %q", got)
+	if got := whole.Blob(); string(got) != longest+"\x01\x00\x00" {
+		t.Errorf("with the unused fields: %q", got)
 	}
 
+	longest += "\x01\x02\x09" // v0.7.0 fills those fields
 	d = &codec.Decoder{B: codec.AppendString(nil, longest+"more")}
 	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, more) {
 		t.Errorf("more: %+v, %v", got, d.Err)

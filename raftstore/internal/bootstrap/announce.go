@@ -160,9 +160,6 @@ func (b *Bootstrapper) encodeOwnStatus(c autopilot.PeerStatus) []byte {
 	} else if !leads {
 		c.StraySeeds = b.currentStraySeeds()
 	}
-	if b.IsInOutage() && b.LacksQuorum() {
-		c.LastTerm, c.LastIndex = c.Log.Term, c.Log.Index
-	}
 
 	var names []string
 	for _, id := range b.Node.Members() {

@@ -35,7 +35,7 @@ type appliedRecord struct {
 
 	// sealedIn is the log's newest segment at the time of sealing, or "". Each opening of the log begins a segment, so
 	// a version that does not know this file breaks the seal too.
-	// compat: v0.4.0
+	// stored: v0.4.0
 	sealedIn string
 }
 

@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { leak.Main(m) }
 
-// TestContenders compares Queue and holderTracker with the definition: the holder has the oldest key that is
+// TestContenders compares Queue with the definition: the holder has the oldest key that is
 // attached to the lease in its name.
 func TestContenders(t *testing.T) {
 	for seed := range scale.Seeds(t, 100) { // a unit costs less than 1 ms
@@ -46,9 +46,6 @@ func TestContenders(t *testing.T) {
 			keys = append(keys, Key("l", i+1))
 		}
 
-		b := newHolderTracker("l")
-		b.Synced()
-
 		queue := (&Queues{View: st.View}).Open("l")
 		for range 60 {
 			key, lease := keys[rng.Intn(len(keys))], int64(rng.Intn(leases+1))
@@ -61,52 +58,21 @@ func TestContenders(t *testing.T) {
 				op = mvcc.Op{Kind: mvcc.DeleteKey, Span: mvcc.KeySpan(key)}
 			}
 
-			was := st.View().Rev
 			apply(mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{op}}))
 
 			v := st.View()
-			reset := rng.Intn(10) == 0
-			if reset {
-				b.Reset()
-				if _, _, changed := b.Holder(); changed {
-					t.Fatal("changed within a snapshot")
-				}
-				v.Walk(mvcc.PrefixSpan(Prefix("l")), v.Rev, false, func(k mvcc.Version) bool {
-					b.Put(k.Key(), k.Lease(), k.Create(), k.Value())
-					return true
-				})
-				b.Synced()
-			} else if k := v.Get(key, v.Rev); k.Exists() && v.Rev > was && mvcc.PrefixSpan(Prefix("l")).Contains(key) {
-				b.Put(key, k.Lease(), k.Create(), k.Value())
-			} else {
-				if !k.Exists() {
-					b.Delete(key)
-				}
-			}
-
 			var want []Contender
-			first := mvcc.Version{}
 			for _, key := range keys {
 				k := v.Get(key, v.Rev)
 				if !k.Exists() || key != Key("l", k.Lease()) {
 					continue
 				}
 				want = append(want, Contender{key, k.Create(), k.Lease()})
-				if !first.Exists() || k.Create() < first.Create() {
-					first = k
-				}
 			}
 
 			if rng.Intn(3) > 0 { // or else the queue falls behind
 				slices.SortFunc(want, compareAge)
 				checkQueue(t, queue, want)
-			}
-
-			if token, value, _ := b.Holder(); token != first.Create() || string(value) != string(first.Value()) {
-				t.Fatalf("seed %d: %d %q leads, want %d %q", seed, token, value, first.Create(), first.Value())
-			}
-			if _, _, changed := b.Holder(); changed {
-				t.Fatal("changed without a change")
 			}
 		}
 	}

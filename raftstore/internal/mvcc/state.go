@@ -183,7 +183,7 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 	s.decoded = s.decoded[:0]
 	defer s.decodedTxns.release()
 
-	// compat: v0.6.0. A leader of that release or an earlier one can give an entry the version from before a raise,
+	// stored: v0.6.0. A leader of that release or an earlier one can give an entry the version from before a raise,
 	// although its operations need the new one. To reject that entry would stop every replica for good.
 	version := max(g.Version, s.format)
 	for _, b := range g.Ops {

@@ -61,7 +61,7 @@ func DecodeFindings(d *codec.Decoder) (findings []Finding, ok bool) {
 // Depth says how much a round may cost. The numbers are part of the wire protocol.
 type Depth byte
 
-// The depths. A node of v0.5.0 knows only Full.
+// The depths.
 const (
 	Full  Depth = 0 // writes to the disk, and dials each link
 	Links Depth = 1 // dials each link; writes only to a disk that is in doubt, or was not written for long

@@ -43,8 +43,6 @@ func (e *Endpoint) ProbeLink(ctx context.Context, to datadir.NodeID) error {
 		return refusalf(helloDenied, "%s does not let this node vote or lead", to.Name())
 	}
 
-	// A node that refuses the call as unknown has received it all the same.
-	// compat: v0.4.0
 	return nil
 }
 

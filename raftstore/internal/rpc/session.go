@@ -44,7 +44,6 @@ type Session struct {
 	writer       *batchWriter
 	frames       atomic.Uint64 // received
 	ticketsSince atomic.Uint64
-	knowsExpiry  atomic.Bool
 	retired      chan struct{}
 	ended        chan struct{}
 	goroutines   sync.WaitGroup
@@ -126,9 +125,6 @@ func (s *Session) TicketsSince() uint64 { return s.ticketsSince.Load() }
 
 // AdvanceTickets records a [ServerStatus.TicketsSince]. It does no harm if a late one replaces a higher.
 func (s *Session) AdvanceTickets(since uint64) { s.ticketsSince.Store(since) }
-
-// KnowsExpiry returns ServerStatus.KnowsExpiry, as of the last AskStatus.
-func (s *Session) KnowsExpiry() bool { return s.knowsExpiry.Load() }
 
 // Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at
 // once. Writes get half of patience to finish, and the other half to be canceled, by which the server tells whether
@@ -362,7 +358,6 @@ type ServerStatus struct {
 	Addrs   []string // of the members that serve clients
 
 	TicketsSince uint64 // a log index that the server has applied; 0 if its cluster takes no tickets
-	KnowsExpiry  bool   // it understands calls with TTLs and adds
 }
 
 // AppendTo encodes the status.
@@ -373,10 +368,9 @@ func (s *ServerStatus) AppendTo(b []byte) []byte {
 		b = codec.AppendString(b, a)
 	}
 	b = codec.AppendUint(b, s.TicketsSince)
-	if s.KnowsExpiry {
-		b = codec.AppendBool(b, true)
-	}
-	return b
+
+	// compat: v0.7.0. A client of that release rejects TTLs and adds without this flag.
+	return codec.AppendBool(b, true)
 }
 
 // AskStatus gives the server wait to become ready. With 0 it answers at once, and is not ready.
@@ -401,15 +395,13 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 		status.Addrs = append(status.Addrs, d.Text())
 	}
 
-	// compat: v0.2.0
-	if len(d.B) > 0 { // an older node ends here
+	if len(d.B) > 0 {
 		status.TicketsSince = d.Uint()
-		s.AdvanceTickets(status.TicketsSince)
+	}
+	if d.Err == nil && len(d.B) == 0 { // it could not decode this client's reads
+		return status, fmt.Errorf("%w: %s runs a release from before TTLs; upgrade that node", ErrVersion, s.Server)
 	}
 
-	// compat: v0.5.0
-	status.KnowsExpiry = len(d.B) > 0 && d.Bool()
-	s.knowsExpiry.Store(status.KnowsExpiry)
-
+	s.AdvanceTickets(status.TicketsSince)
 	return status, d.Err // a later version may add fields
 }

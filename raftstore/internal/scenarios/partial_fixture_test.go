@@ -3,7 +3,6 @@ package scenarios
 import (
 	"context"
 	"crypto/tls"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,7 +18,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
@@ -294,7 +292,6 @@ const (
 	dropsNew
 	refusesNew
 	dropsLarge
-	garblesProbes // so the receiver refuses them as unknown, as v0.4.0 does; only without TLS
 )
 
 const packetBytes = 1400
@@ -341,27 +338,5 @@ func (c *filteredConn) Write(b []byte) (int, error) {
 		return len(b), nil
 	}
 
-	if fault == garblesProbes {
-		b = garbleProbes(b)
-	}
 	return c.Conn.Write(b)
-}
-
-// garbleProbes gives the frames of probes an unknown kind.
-func garbleProbes(frames []byte) []byte {
-	const kindAt, headerBytes = 4, 13
-
-	frames = slices.Clone(frames)
-	for rest := frames; len(rest) >= headerBytes; {
-		size := headerBytes + int64(binary.LittleEndian.Uint32(rest))
-		if size > int64(len(rest)) {
-			break // not a call
-		}
-		if rest[kindAt] == rpc.KindProbe || rest[kindAt] == rpc.KindPadding {
-			rest[kindAt] = 255
-		}
-		rest = rest[size:]
-	}
-
-	return frames
 }

@@ -227,24 +227,6 @@ func TestVoterWithoutALeaderSaysWhy(t *testing.T) {
 	})
 }
 
-func TestOlderVotersAreProbedFromOutside(t *testing.T) {
-	withThree(t, false, func(f *fleet, leader, a, b string) {
-		failingPort(garblesProbes)(f, a, "")
-		failingPort(garblesProbes)(f, b, "")
-		f.hangDisk(a)
-		if q := f.checkQuorum(leader); q.FailureTolerance() != 1 {
-			f.t.Errorf("while no write shows the fault, the quorum is %+v", q)
-		}
-
-		f.mustWrite(heartbeat, leader)
-		f.wantProblem(f.checkQuorum(leader), raftstore.CauseLagging, a)
-
-		f.machines[a].releaseDisk()
-		failingPort(dropsAll)(f, leader, "")
-		f.mustWrite(proofAge, a, b)
-	})
-}
-
 func TestLearnerWithAHungDiskGetsNoVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, 1, 1, false)

@@ -36,15 +36,7 @@ func (t *Transport) refuseRolledBack(id datadir.NodeID, durable, last uint64) er
 	if !reported {
 		t.cfg.Node.ReportRollback(id, durable, last)
 	}
-	if !rpc.IsRefusedCall(t.callPeer(id, rpc.KindRolledBack, codec.AppendUint64(nil, durable))) {
-		return errRolledBack
-	}
 
-	// An older version cannot be stopped. As it goes on voting, it is safer with the entries than without.
-	// compat: v0.1.0
-	t.progress.withPeer(id, func(p *followerProgress) {
-		p.matchIndex, p.knownCommit, p.storedCommit, p.rolledBack = 0, 0, 0, false
-	})
-
-	return nil
+	_ = t.callPeer(id, rpc.KindRolledBack, codec.AppendUint64(nil, durable)) // Raft's next attempt repeats the call
+	return errRolledBack
 }
