@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -101,7 +102,8 @@ func typeCheckExamples(copied []listedPackage, imports []string, list []listedCh
 		// An internal package may use names that no user was shown, so only its declarations matter.
 		config := types.Config{Importer: world, IgnoreFuncBodies: !isExample(p.ImportPath)}
 		config.Error = func(err error) {
-			if isExample(p.ImportPath) && !usesShownChange(files, err.(types.Error).Pos, list) {
+			typeErr, _ := errors.AsType[types.Error](err) // any other error has no position, and so no excuse
+			if isExample(p.ImportPath) && !usesShownChange(files, typeErr.Pos, list) {
 				problems = append(problems, err)
 			}
 		}
