@@ -322,20 +322,8 @@ func (w *wiring) deriveKey(purpose string) []byte {
 	return key
 }
 
-// FetchNamespace adds the services of a namespace to a worker's share. The worker then also has routes to the pods of
-// those services, whether or not the worker has a pod in the namespace. A worker keeps the last 512 namespaces that
-// it has fetched, also across restarts.
-//
-// FetchNamespace waits until the worker's data planes have the services, or the attempt has failed; so repeat the call
-// from time to time. FetchNamespace returns at once on a server, on a worker that has fetched the namespace, and on a
-// worker without a server. The only error is ctx's.
-//
-// Deprecated: Only this project's addons need this method, and they fetch their namespaces themselves.
-func (n *Node) FetchNamespace(ctx context.Context, namespace string) error {
-	return n.wiring.fetchNamespace(ctx, namespace)
-}
-
-func (w *wiring) fetchNamespace(ctx context.Context, namespace string) error {
+// FetchNamespace is that of an addonhost.Node.
+func (w *wiring) FetchNamespace(ctx context.Context, namespace string) error {
 	if w.fetch == nil {
 		return nil
 	}

@@ -12,8 +12,6 @@ import (
 type (
 	// Tables hold the desired state of the cluster.
 	Tables = state.Tables
-	// Applied says what became of one object in the manifests given to Apply or Delete.
-	Applied = state.Applied
 	// ConfigMap has settings that pods get as variables or as files.
 	ConfigMap = state.ConfigMap
 	// Secret is like a ConfigMap, but encrypted in the store.
@@ -26,16 +24,10 @@ type (
 	NodeInfo = state.NodeInfo
 	// NodeStatus has what a node reports about itself, and what the leader has found out about the node.
 	NodeStatus = state.NodeStatus
-	// NodeAttributes come from a node's Config, and then from its membership.Attributes.
-	NodeAttributes = state.NodeAttributes
-	// NodeState says whether a node process runs.
-	NodeState = state.NodeState
 	// PodNetwork describes the addresses of pods and services.
 	PodNetwork = state.PodNetwork
 	// VXLAN carries the packets of pods across networks.
 	VXLAN = state.VXLAN
-	// NetworkMode says how pods get their addresses.
-	NetworkMode = state.NetworkMode
 )
 
 // The values of [state.NodeState].
@@ -89,6 +81,3 @@ var (
 
 // ProbeTCP is [runner.ProbeTCP]: each TCP port of the pod accepts a connection.
 func ProbeTCP(ctx context.Context, r Running) error { return runner.ProbeTCP(ctx, r) }
-
-// ProbeHTTP is [runner.ProbeHTTP]: a GET of path on the pod's first TCP port has a status from 200 to 399.
-func ProbeHTTP(path string) func(context.Context, Running) error { return runner.ProbeHTTP(path) }

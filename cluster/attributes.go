@@ -66,10 +66,10 @@ func (w *wiring) ownAttributes() membership.Attributes {
 	return *w.attributes.Load()
 }
 
-func (w *wiring) currentAttributes() NodeAttributes { return w.describeNode(w.ownAttributes()) }
+func (w *wiring) currentAttributes() state.NodeAttributes { return w.describeNode(w.ownAttributes()) }
 
-func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
-	out := NodeAttributes{
+func (w *wiring) describeNode(a membership.Attributes) state.NodeAttributes {
+	out := state.NodeAttributes{
 		Addrs: w.machineAddrs(), Labels: withPlatformLabels(a.Labels), Resources: maps.Clone(a.Resources),
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
 		System: describeSystem(), MetricsPort: w.findMetricsPort(),
@@ -125,15 +125,8 @@ func (w *wiring) machineAddrs() []netip.Addr {
 	return addrs
 }
 
-// SetCSIDrivers replaces the CSI drivers that the node reports as registered with it. The node then updates its row.
-// The addon of package cluster/csi calls SetCSIDrivers. Errors: joined *clusterparts.FieldErrors.
-//
-// Deprecated: Use the addon of package cluster/csi, which reports its drivers itself.
-func (n *Node) SetCSIDrivers(drivers []state.NodeDriver) error {
-	return n.wiring.setCSIDrivers(drivers)
-}
-
-func (w *wiring) setCSIDrivers(drivers []state.NodeDriver) error {
+// SetCSIDrivers is that of an addonhost.Node.
+func (w *wiring) SetCSIDrivers(drivers []state.NodeDriver) error {
 	a := w.currentAttributes()
 	a.CSIDrivers = slices.Clone(drivers)
 	for i, d := range a.CSIDrivers {
@@ -154,16 +147,8 @@ func (w *wiring) setCSIDrivers(drivers []state.NodeDriver) error {
 	return nil
 }
 
-// SetWithheld says how much of a resource the node has beyond what it offers, such as its unhealthy devices: see
-// NodeAttributes.Withheld. The amount is in the units of workload.Pod.Requests, and 0 by default. The node then
-// updates its row. The error is a *clusterparts.FieldError.
-//
-// Deprecated: Only package cluster/container needs this method. Use [Node.SetAttributes] to say what a node offers.
-func (n *Node) SetWithheld(resource string, amount int64) error {
-	return n.wiring.setWithheld(resource, amount)
-}
-
-func (w *wiring) setWithheld(resource string, amount int64) error {
+// SetWithheld is that of an addonhost.Node.
+func (w *wiring) SetWithheld(resource string, amount int64) error {
 	if amount < 0 {
 		return &clusterparts.FieldError{Object: "SetWithheld", Path: "amount", Reason: "is negative"}
 	}

@@ -196,7 +196,7 @@ func (s *server) settleAuthority(ctx context.Context) error {
 // checkTakesWorkers keeps a server from giving up its place when no token would let it back in.
 func (s *server) checkTakesWorkers(ctx context.Context) error {
 	_, err := s.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		return schema.CheckVersions(schema.ReadServersTx(tx, s.Store.Peers()...))
+		return schema.CheckCredentials(schema.ReadServersTx(tx, s.Store.Peers()...))
 	})
 	return err
 }

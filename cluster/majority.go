@@ -95,13 +95,7 @@ func (w *worker) checkLeaderIsKnown(ctx context.Context) error {
 	defer cancel()
 
 	waiting, err := uplink.Call(ctx, w.uplink, workerapi.StoreWaiting, workerapi.None{})
-	// compat: v0.3.0. Such a server cannot be asked for its leader, so its workers notice a lost majority only when
-	// their leases end.
-	isOlderServer := errors.Is(err, raftstore.ErrVersion)
-	switch {
-	case isOlderServer && !w.heartbeat.LeaseEnd().IsZero():
-		return nil
-	case err != nil || waiting != "":
+	if err != nil || waiting != "" {
 		return &MajorityError{Node: w.name, Waiting: waiting}
 	}
 

@@ -14,7 +14,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/nodestats"
 	"github.com/clusterparts/clusterparts/cluster/session"
-	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -85,15 +84,11 @@ type (
 		leave(context.Context, RemoveOptions) error
 		checkMajority(context.Context) error
 		setAttributes(func(*membership.Attributes)) error
-		setCSIDrivers([]state.NodeDriver) error
-		setWithheld(resource string, amount int64) error
 		dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 		diskUsage(ctx context.Context) []workload.DiskUsage
 		podUsage(ctx context.Context, prefix string) ([]Usage, error)
 		machineUsage(ctx context.Context, nodes []string) ([]MachineUsage, error)
-		placedPods() (unfinished, finished []string)
 		summarize(context.Context, nodestats.Parts) (*nodestats.Summary, error)
-		fetchNamespace(ctx context.Context, namespace string) error
 		dialAsGateway(ctx context.Context, network, address string) (net.Conn, error)
 		createDNSService(context.Context) error
 		deriveKey(purpose string) []byte
@@ -102,7 +97,6 @@ type (
 		latestEvents() []Event
 		followEvents(context.Context, func(Event) bool) error
 		handler() http.Handler
-		haltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error)
 		clearPods() error
 	}
 

@@ -22,7 +22,6 @@ const revisionRequest = "revision"
 // Errors: raftstore.ErrNotFound if there is no such node; io.ErrUnexpectedEOF if the node is out of reach, or has not
 // confirmed within Config.Failover; raftstore.ErrDenied if a worker asks another node; [ErrNoStore]; ctx's error.
 func WaitNodeRevision(ctx context.Context, from *Node, node string, rev raftstore.Revision) error {
-	// compat: v0.4.0. The call fails with raftstore.ErrVersion if the node runs that release or an earlier one.
 	if err := from.wiring.waitNodeRevision(ctx, node, rev); err != nil {
 		return fmt.Errorf("cluster: waiting for node %s to reach revision %d: %w", node, rev, err)
 	}
@@ -39,8 +38,6 @@ func (w *wiring) waitNodeRevision(ctx context.Context, node string, rev raftstor
 		return err
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
-	case errors.Is(err, peer.ErrUnknownRequest): // compat: v0.4.0
-		return raftstore.ErrVersion
 	default:
 		return podexec.Unreachable(ctx, err)
 	}

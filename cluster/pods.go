@@ -193,20 +193,8 @@ func (w *wiring) clearPodsIfRemoved() error {
 	return w.clearPods()
 }
 
-// HaltPods stops pods of this node with their hooks and grace periods, for maintenance of the machine, and returns when
-// they have exited. It needs no quorum. The pods keep their placements and their files, and start again when resume is
-// called or the node is opened again. A Job's pod with Restart Never must not run twice, and fails instead.
-//
-// chosen selects the pods, also among those that arrive before resume; nil selects all. It is called concurrently, and
-// must not block, modify the pod or call the node. A panic in chosen is logged, and selects nothing. resume may be
-// called any number of times.
-//
-// Errors: ctx's error, and the reason why the node stopped. After an error, no pod stays halted.
-func (n *Node) HaltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error) {
-	return n.wiring.haltPods(ctx, chosen)
-}
-
-func (w *wiring) haltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error) {
+// HaltPods is that of an addonhost.Node.
+func (w *wiring) HaltPods(ctx context.Context, chosen func(*workload.Pod) bool) (resume func(), err error) {
 	switch {
 	case w.ctx.Err() != nil:
 		return nil, w.cause()

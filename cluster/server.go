@@ -268,6 +268,9 @@ func (s *server) ownRow() *heartbeat.Row {
 func (s *server) hasRow() bool { return s.Store != nil && !s.parts.WatchOnly }
 
 func (s *server) prepareToJoin(ctx context.Context) error {
+	if err := s.checkReleases(ctx); err != nil {
+		return err
+	}
 	if err := s.chooseFirstRevision(ctx); err != nil {
 		return fmt.Errorf("choosing the first revision: %w", err)
 	}

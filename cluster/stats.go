@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/membership"
@@ -33,12 +34,12 @@ type Stats struct {
 	Draining     bool // this node is drained, or being drained
 	ShuttingDown bool // Shutdown has begun, or Leave is past its drain
 
-	Nodes     map[NodeState]int `prom:"label=state"` // in the cluster
-	Braked    int               // nodes that are down and keep their pods, because most nodes are down
-	Lagging   int               // on the leader: nodes that are up, but too slow for pods to wait for them
-	Pods      int               // in the cluster
-	LocalPods int               // placed on this node and not finished
-	ReadyPods int               // local pods that are ready
+	Nodes     map[state.NodeState]int `prom:"label=state"` // in the cluster
+	Braked    int                     // nodes that are down and keep their pods, because most nodes are down
+	Lagging   int                     // on the leader: nodes that are up, but too slow for pods to wait for them
+	Pods      int                     // in the cluster
+	LocalPods int                     // placed on this node and not finished
+	ReadyPods int                     // local pods that are ready
 	Events    uint64
 	Warnings  uint64 // events that are warnings
 
@@ -86,7 +87,7 @@ func (w *wiring) stats() Stats {
 		Waiting:      w.describeWait(),
 		Draining:     w.isDraining(),
 		ShuttingDown: w.shuttingDown.Load(),
-		Nodes:        map[NodeState]int{},
+		Nodes:        map[state.NodeState]int{},
 		Troubles:     w.conditions.Present(),
 
 		Store:     statsOf(w.Store, (*raftstore.Store).Stats),
@@ -144,7 +145,7 @@ func (w *wiring) isDraining() bool {
 
 // countNodesAndPods is no method, since each importer would compile the view's caches for its signature.
 func countNodesAndPods(s *Stats, v *view.View) {
-	for _, state := range []NodeState{Starting, Up, Away, Down, Lost} {
+	for _, state := range []state.NodeState{Starting, Up, Away, Down, Lost} {
 		s.Nodes[state] = 0
 	}
 

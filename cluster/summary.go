@@ -55,14 +55,8 @@ func (w *wiring) listPlaced() []summary.Pod {
 	return w.agent.ListPlaced()
 }
 
-// PlacedPods returns the keys of the pods that are placed on this node, as far as the node knows. It needs no server.
-// The keys of unfinished pods are sorted. A finished pod counts until it is deleted, and the pod that has ended last
-// comes first. The caller may modify the results.
-func (n *Node) PlacedPods() (unfinished, finished []string) {
-	return n.wiring.placedPods()
-}
-
-func (w *wiring) placedPods() (unfinished, finished []string) {
+// PlacedPods is that of an addonhost.Node.
+func (w *wiring) PlacedPods() (unfinished, finished []string) {
 	if w.agent == nil {
 		return nil, nil
 	}
@@ -85,7 +79,6 @@ type MachineUsage struct {
 //
 // Errors: [ErrNoStore], ctx's error, and the reason why the node stopped.
 func (n *Node) MachineUsage(ctx context.Context, nodes ...string) ([]MachineUsage, error) {
-	// compat: v0.3.0. A node of that release or an earlier one is left out too.
 	return n.wiring.machineUsage(ctx, nodes)
 }
 

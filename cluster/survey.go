@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -12,7 +11,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // wireSurvey lets a server notice a wrong clock, and a twin of its cluster.
@@ -70,8 +68,7 @@ func (w *worker) watchClock() {
 		reason, err := uplink.Call(ctx, w.uplink, workerapi.JudgeClock, time.Now().UTC())
 		cancel()
 
-		// compat: v0.4.0
-		if err == nil || errors.Is(err, raftstore.ErrVersion) {
+		if err == nil {
 			w.conditions.Report(conditions.ClockSkew, reason)
 		}
 	}

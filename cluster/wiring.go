@@ -59,8 +59,8 @@ type wiring struct {
 
 	conditions        *conditions.Set
 	attributes        atomic.Pointer[membership.Attributes] // unless gossip has them
-	csiDrivers        atomic.Pointer[[]state.NodeDriver]    // see Node.SetCSIDrivers
-	withheld          atomic.Pointer[map[string]int64]      // see Node.SetWithheld
+	csiDrivers        atomic.Pointer[[]state.NodeDriver]    // see SetCSIDrivers
+	withheld          atomic.Pointer[map[string]int64]      // see SetWithheld
 	attributesChanged chan struct{}                         // of capacity 1, for the heartbeat
 	whyOutdated       outdatedReasons
 	agentPrefixes     atomic.Pointer[[]netip.Prefix] // see notePrefixes
@@ -114,7 +114,7 @@ func newWiring(cfg Config) *wiring {
 		done:      make(chan struct{}),
 		outdated:  make(chan struct{}),
 		wiring:    w,
-		internals: &addonhost.Host{},
+		internals: &addonhost.Host{Node: w},
 	}
 	w.log = w.events.Logger(cfg.Logger)
 	w.markReady = sync.OnceFunc(func() { close(w.ready) })

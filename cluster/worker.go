@@ -287,7 +287,12 @@ func (w *worker) wireHeartbeat() {
 	cfg := w.heartbeatConfig()
 	cfg.Registry = w.uplink
 	cfg.Renewals = timing.WorkerRenewals // in a large cluster they are all that an idle worker costs its server
-	cfg.BeforeJoin = func(ctx context.Context) error { return w.reconcileClaims(ctx, uplink.Ledger{Uplink: w.uplink}) }
+	cfg.BeforeJoin = func(ctx context.Context) error {
+		if err := w.checkRelease(ctx); err != nil {
+			return err
+		}
+		return w.reconcileClaims(ctx, uplink.Ledger{Uplink: w.uplink})
+	}
 	cfg.CaughtUp = func(session heartbeat.Session) { w.beginSession(w.uplink.Cluster(), session) }
 
 	w.heartbeat = heartbeat.New(cfg)

@@ -110,7 +110,6 @@ func (w *worker) fetchSettings() {
 		Share:       new(feed.Share),
 		Logger:      slog.New(slog.DiscardHandler), // the worker's own uplink meets the same faults
 	})
-	// compat: v0.3.0
 	if welcome.Settings == nil || !isValidFailover(welcome.Settings.Failover) {
 		return
 	}

@@ -44,12 +44,16 @@ func (w *wiring) wireWorkloads() error {
 	admitting := loops{
 		"ephemeral volumes": w.claimEphemeralVolumes,
 		"admitter":          admission.Run,
-		"earlier manifests": func(ctx context.Context) error { return views.MarkEarlierManifests(ctx, w.node.Store) },
-		"earlier jobs":      func(ctx context.Context) error { return views.MarkEarlierJobs(ctx, w.node.Store) },
+		"earlier rows": func(ctx context.Context) error {
+			if err := views.MarkEarlierRows(ctx, w.node.Store); err != nil {
+				return err
+			}
+			<-ctx.Done() // a loop that returns begins again
+			return nil
+		},
 	}
 
-	// A server of an earlier version may hold the election of the other controllers.
-	// compat: v0.3.0
+	// The admitter has an election of its own, which all releases that can run together must agree on.
 	w.loops["election of the admitter"] = func(ctx context.Context) error {
 		return w.lead(ctx, "admitter", func(ctx context.Context) { w.runLoops(ctx, admitting) })
 	}

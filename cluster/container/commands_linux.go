@@ -39,10 +39,6 @@ const pidsOfAStart = 8
 
 var defaultTerminalSize = runner.TerminalSize{Width: 80, Height: 24}
 
-var errKeeperLacksCommands = fmt.Errorf(
-	"the node's container supervisor is of an earlier release, and keeps no commands; "+
-		"drain the node: %w", raftstore.ErrVersion)
-
 // awaitTurnToStart returns a function that ends the turn, and may be called again.
 func (t *target) awaitTurnToStart(ctx context.Context) (endTurn func(), _ error) {
 	if t.isPaused() {
@@ -166,7 +162,7 @@ func (t *target) recallCommand(ctx context.Context, id string) (c session.Comman
 		return c, err
 	case !slices.ContainsFunc(all, func(s session.CommandStatus) bool { return s.ID == id }):
 		err = session.ErrNoCommand
-	case errors.Is(readErr, fs.ErrNotExist): // compat: v0.4.0
+	case errors.Is(readErr, fs.ErrNotExist): // stored: v0.4.0
 		err = fmt.Errorf("an earlier release has started it, and has kept no arguments: %w", raftstore.ErrVersion)
 	case readErr != nil:
 		err = fmt.Errorf("reading its arguments: %w", readErr)
@@ -433,15 +429,9 @@ func nameCommand(id string, err error) error {
 // callForCommands is acrossKeepers for a call that needs keeper.FeatureCommands.
 func (t *target) callForCommands(ctx context.Context, call func() error) error {
 	return t.acrossKeepers(ctx, func() error {
-		// compat: v0.3.0
-		has, err := t.keeper.Has(keeper.FeatureCommands)
-		if err != nil {
+		if err := t.checkKeeper(); err != nil {
 			return err
 		}
-		if !has {
-			return errKeeperLacksCommands
-		}
-
 		return call()
 	})
 }

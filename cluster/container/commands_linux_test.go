@@ -19,7 +19,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
-	"github.com/clusterparts/clusterparts/raftstore"
 	"golang.org/x/sys/unix"
 )
 
@@ -414,18 +413,6 @@ func TestFullDiskBlocksNoCommand(t *testing.T) {
 	p.launch("loud", c)
 	p.removeCommands()
 	p.wantRun(commandOf("echo room"), "room\n")
-}
-
-func TestOldKeeperRunsCommandsAndStartsNone(t *testing.T) {
-	scale.Gate(t)
-
-	m := newMachine(t, "crun")
-	m.env = []string{oldKeeperEnv + "=1"}
-	m.start()
-
-	p := m.putCommandPod("a", workload.Pod{})
-	p.wantRun(commandOf("echo here"), "here\n")
-	p.wantMatch(p.calls().Start(m.ctx(), "x", commandOf("")), raftstore.ErrVersion)
 }
 
 func TestReapOrphans(t *testing.T) {

@@ -40,7 +40,7 @@ func (m *linuxMachine) devicePublisher(node *cluster.Node) func(context.Context)
 	if m.devices == nil {
 		return nil
 	}
-	return m.devices.Publisher(node)
+	return m.devices.Publisher(offerer{node})
 }
 
 // deviceLimits returns the container's limits that are numbers of devices.
@@ -208,4 +208,11 @@ func (b *bundle) addHook(h device.Hook) {
 		"poststop":        &hooks.Poststop,
 	}[h.Stage] // the edits are valid
 	*stage = append(*stage, hook)
+}
+
+// offerer is an assign.Node.
+type offerer struct{ *cluster.Node }
+
+func (o offerer) SetWithheld(resource string, amount int64) error {
+	return o.Internals().SetWithheld(resource, amount)
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 )
 
 // setPaused is a runner.PauseFunc.
@@ -46,10 +44,9 @@ func (t *target) checkFreezer() error {
 		return fmt.Errorf("the node has no cgroup that can freeze the container: %w", errors.ErrUnsupported)
 	}
 
-	// compat: v0.3.0
-	has, err := t.keeper.Has(keeper.FeatureFreeze)
-	if err == nil && !has {
-		return fmt.Errorf("the node's container supervisor is of an earlier release: %w", errors.ErrUnsupported)
+	err := t.checkKeeper()
+	if errors.Is(err, errKeeperTooOld) {
+		return fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
 	}
 
 	return err

@@ -117,20 +117,6 @@ func TestPausedCgroupIsKilled(t *testing.T) {
 	})
 }
 
-// Without cgroups, as for most ordinary users, the lack of a freezer is the first reason.
-func TestPauseIsRefusedUnderAnOldKeeper(t *testing.T) {
-	scale.Gate(t)
-
-	m := newMachine(t, "crun")
-	m.env = []string{oldKeeperEnv + "=1"}
-	f := m.startForFiles(ticking(), workload.Pod{})
-
-	f.refuses("a pause", m.Pods.Pause(m.ctx(), "default/a"), errors.ErrUnsupported)
-	m.wantThawed()
-	m.ok(nil, f.write("/f", "x"))
-	m.equal("its file", m.exec("a", "cat /f"), "x")
-}
-
 func TestPauseKilledAtEachStep(t *testing.T) {
 	scale.Gate(t)
 

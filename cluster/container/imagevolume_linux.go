@@ -3,13 +3,11 @@ package container
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
-	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/bootid"
@@ -42,16 +40,6 @@ func (c *containerRun) fillImageVolumes(ctx context.Context, b *bundle) error {
 }
 
 func (c *containerRun) pinImage(ctx context.Context, v workload.Volume) (pinnedImage, error) {
-	// compat: v0.3.0
-	isKnown, err := c.keeper.Has(keeper.FeatureImageVolumes)
-	if err != nil {
-		return pinnedImage{}, err
-	}
-	if !isKnown {
-		return pinnedImage{}, errors.New("the node's container supervisor is of an earlier version, which cannot " +
-			"mount an image; drain the node")
-	}
-
 	file := filepath.Join(c.dir.Pod(c.id), "image-"+filepath.Base(v.Name)+".json")
 	pin, isPinned := readPin(file)
 	if isPinned {

@@ -86,14 +86,6 @@ func TestImageVolumeIsPrivateAndStaysWhileItsPodDoes(t *testing.T) {
 	}
 }
 
-func TestEarlierKeeperRefusesAnImageVolume(t *testing.T) {
-	m := newMachine(t, "crun")
-	m.env = []string{oldKeeperEnv + "=1"}
-	m.start()
-	m.put("a", "true", mounting(workload.Volume{Image: busybox}, workload.Mount{Path: "/v"}))
-	m.awaitPod("a", says("of an earlier version"))
-}
-
 func TestReplicasOnANodeMakeOnePull(t *testing.T) {
 	scale.Gate(t)
 

@@ -82,16 +82,6 @@ func (c *containerRun) layersBelowSave(img image.Image) []string {
 
 // clearKeptRun precedes each start of a kept container, which has the name of its last run.
 func (c *containerRun) clearKeptRun() error {
-	// compat: v0.4.0
-	isKnown, err := c.keeper.Has(keeper.FeatureKept)
-	if err != nil {
-		return err
-	}
-	if !isKnown {
-		return errors.New("the node's container supervisor is of an earlier version, which cannot keep files; " +
-			"drain the node")
-	}
-
 	if err := c.removeRun(keptRef(c.id)); err != nil {
 		return fmt.Errorf("removing the container's last run: %w", err)
 	}

@@ -300,16 +300,6 @@ func TestKeptLayerIsSetAsideIfAnotherStoreLacksItsPod(t *testing.T) {
 	m.equal("the files that are set aside", len(m.glob("set-aside/default_a.*/work")), 1)
 }
 
-func TestKeptPodWaitsUnderAnOldKeeper(t *testing.T) {
-	scale.Gate(t)
-
-	m := newMachine(t, "crun")
-	m.env = []string{oldKeeperEnv + "=1"}
-	m.start()
-	m.put("a", "", workload.Pod{Idle: true, KeepFiles: true})
-	m.awaitPod("a", says("cannot keep files"))
-}
-
 func TestKeptPodKilledAtEachStep(t *testing.T) {
 	scale.Gate(t)
 

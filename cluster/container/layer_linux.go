@@ -99,16 +99,11 @@ func (c *containerRun) prepareKeptLayer(ctx context.Context, b *bundle) error {
 		return err
 	}
 
-	// compat: v0.5.0
-	knowsImages, err := c.keeper.Has(keeper.FeatureLayerImage)
-	if err != nil {
-		return err
-	}
-
+	var err error
 	if c.hasKeptLayer(c.id) {
 		err = c.openKeptLayer(ctx)
 	} else {
-		err = c.makeKeptLayer(ctx, b.configID, knowsImages)
+		err = c.makeKeptLayer(ctx, b.configID)
 	}
 	if err != nil {
 		return err
@@ -121,7 +116,7 @@ func (c *containerRun) prepareKeptLayer(ctx context.Context, b *bundle) error {
 
 	b.plan.Layers = c.layout.lowerLayers(b.plan.Layers)
 	b.plan.HasLayerImage = c.layout.HasImage
-	b.plan.RedirectDirs = ofSnapshots > 0 && knowsImages && !b.plan.UserXattrs
+	b.plan.RedirectDirs = ofSnapshots > 0 && !b.plan.UserXattrs
 
 	// The node lets a full layer's container pass its limit by a tenth, and a ring takes 9 bits for each byte.
 	b.plan.MaxOutput = c.diskLimit() / 12
@@ -189,7 +184,7 @@ func (m *linuxMachine) setKeptLayerAside(id string, p *workload.Pod) error {
 }
 
 // makeKeptLayer leaves it to makeLayer to make a layer of empty directories.
-func (c *containerRun) makeKeptLayer(ctx context.Context, configID string, knowsImages bool) error {
+func (c *containerRun) makeKeptLayer(ctx context.Context, configID string) error {
 	if err := c.discardKeptLayer(); err != nil {
 		return fmt.Errorf("removing an unfinished layer: %w", err)
 	}
@@ -200,7 +195,7 @@ func (c *containerRun) makeKeptLayer(ctx context.Context, configID string, knows
 	}
 
 	limit := c.diskLimit()
-	wantsImage := limit > 0 && limit <= layerfs.MaxBytes && knowsImages && !quota.IsEnforced(string(c.dir))
+	wantsImage := limit > 0 && limit <= layerfs.MaxBytes && !quota.IsEnforced(string(c.dir))
 	if !wantsImage && !hasSave {
 		return nil
 	}

@@ -124,28 +124,6 @@ func TestStreamsDoNotMixAndAPromptIsFollowed(t *testing.T) {
 	m.equal("the log", m.log("a"), `{"warning":2}`+"\n"+`{"request":647}`+"\n")
 }
 
-func TestLogOfAnEarlierKeeperStaysReadable(t *testing.T) {
-	scale.Gate(t)
-
-	const likeARecord = "2020-01-01T00:00:00.000000000Z stdout P old"
-	m := newMachineWithLogDir(t)
-	m.env = []string{oldKeeperEnv + "=1"}
-	m.start()
-	m.put("a", "echo "+likeARecord+"; await replaced; echo new"+idle, workload.Pod{Container: "app"})
-	m.awaitLog("a", likeARecord+"\n")
-	m.awaitNothingPublished()
-	m.equal("whether the node has warned",
-		strings.Contains(string(must(os.ReadFile(m.Dir+"/node.log"))), "log shippers find no logs"), true)
-
-	m.stop(unix.SIGTERM)
-	m.kill(m.keeper())
-	m.env = nil
-	m.start()
-	m.touch("replaced")
-	m.awaitPublished("a", "app", 0, "stdout F new\n")
-	m.equal("the log", m.log("a"), likeARecord+"\nnew\n")
-}
-
 func TestPublishedLogsGoWhenTheNodesDirectoryIsWiped(t *testing.T) {
 	scale.Gate(t)
 

@@ -29,6 +29,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/cluster/nfs"
 	"github.com/clusterparts/clusterparts/cluster/remote"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/need"
@@ -52,7 +53,7 @@ var (
 type nodeSettings struct {
 	Dir, Listen  string
 	Runtime      container.Config
-	Mode         cluster.NetworkMode
+	Mode         state.NetworkMode
 	WithoutAddon bool
 	WithRegistry bool
 	OwnNetNS     bool   // the node makes all network namespaces, as for a runner that calls Runtime.Run

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"golang.org/x/sys/unix"
@@ -88,7 +89,7 @@ func (m *machine) awaitExec(name string) {
 func TestHostNetwork(t *testing.T) {
 	scale.Gate(t)
 
-	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress, cluster.Namespaces} {
+	for _, mode := range []state.NetworkMode{cluster.Loopback, cluster.SharedAddress, cluster.Namespaces} {
 		t.Run(string(mode), func(t *testing.T) {
 			m := newMachine(t, "crun")
 			m.Mode = mode

@@ -32,5 +32,5 @@ func offerRoom(node *cluster.Node, room cluster.Room, machineMemory int64) error
 		return fmt.Errorf("container: taking the reserve from what the node offers: %w", err)
 	}
 
-	return node.SetWithheld("memory", withheld)
+	return node.Internals().SetWithheld("memory", withheld)
 }

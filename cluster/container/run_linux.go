@@ -174,6 +174,10 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 
 // start runs the container from a new bundle, on the first runtime that takes it.
 func (c *containerRun) start(ctx context.Context) error {
+	if err := c.checkKeeper(); err != nil {
+		return waiting(err)
+	}
+
 	b, err := c.prepare(ctx)
 	if err == nil && c.pod.KeepFiles {
 		err = c.prepareKeptLayer(ctx, b)

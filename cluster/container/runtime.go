@@ -77,7 +77,6 @@ type machine interface {
 	checkMoved() error
 	checkNodeDir(dir string) error
 	relinkKeptPods(nodeDir string) error
-	labelIfKeeperIsOld(node *cluster.Node) error
 	backgroundWork(node *cluster.Node) func(context.Context) error
 	stats() Stats
 	close() error
@@ -171,9 +170,6 @@ func (rt *Runtime) Addon() cluster.Addon {
 			}
 			if err := rt.machine.relinkKeptPods(node.Config().Dir); err != nil { // no sweep takes those files
 				rt.logger.Warn("the kept files of a pod are not linked to the node's directory yet", "error", err)
-			}
-			if err := rt.machine.labelIfKeeperIsOld(node); err != nil {
-				return cluster.Attachment{}, fmt.Errorf("container: labelling the node: %w", err)
 			}
 
 			memory, podsCgroup := rt.machine.size()

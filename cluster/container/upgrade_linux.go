@@ -10,10 +10,9 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // upgradeKeeper precedes all other calls of the keeper.
@@ -29,32 +28,32 @@ func (m *linuxMachine) isKeeperOutdated() bool {
 	return m.keeperOutdated.Load() && m.keeper.Started() == 0
 }
 
-// labelIfKeeperIsOld is called before the node joins, so that its row never promises too much.
-func (m *linuxMachine) labelIfKeeperIsOld(node *cluster.Node) error {
+var errKeeperTooOld = fmt.Errorf("the node's container supervisor is of an earlier release; drain the node: %w",
+	raftstore.ErrVersion)
+
+// checkKeeper precedes each start, and each call that an outdated keeper may not know. Such a keeper would ignore a
+// part of a plan, such as a user namespace. The containers that it runs go on.
+func (m *linuxMachine) checkKeeper() error {
 	if !m.isKeeperOutdated() {
 		return nil
 	}
-	if keepsFiles, _ := m.keeper.Has(keeper.FeatureKept); keepsFiles { // a silent one starts no pod either
-		return nil
+
+	hasAll, err := m.keeper.Has(keeper.FeatureLayerImage) // the newest
+	if err == nil && !hasAll {
+		return errKeeperTooOld
 	}
 
-	return node.SetAttributes(func(a *membership.Attributes) {
-		if a.Labels == nil {
-			a.Labels = map[string]string{}
-		}
-		a.Labels[schema.LabelNoKeepFiles] = "true"
-	})
+	return err
 }
 
 // backgroundWork returns the addon's Run.
 func (m *linuxMachine) backgroundWork(node *cluster.Node) func(context.Context) error {
 	publishDevices := m.devicePublisher(node)
-	wasOutdated := m.keeperOutdated.Load() // if it has just died, the node still has its label
 
 	return func(ctx context.Context) error {
 		work, ctx := errgroup.WithContext(ctx)
 		work.Go(func() error { return m.reportReplacedVolumes(ctx, node) })
-		if wasOutdated {
+		if m.isKeeperOutdated() {
 			work.Go(func() error { return m.replaceKeeperWhenDrained(ctx, node) })
 		}
 		if publishDevices != nil {
@@ -76,13 +75,6 @@ func (m *linuxMachine) replaceKeeperWhenDrained(ctx context.Context, node *clust
 		}
 		if err := m.replaceKeeper(ctx, node); err != nil {
 			return fmt.Errorf("replacing the container supervisor: %w", err)
-		}
-	}
-
-	if !m.isKeeperOutdated() {
-		err := node.SetAttributes(func(a *membership.Attributes) { delete(a.Labels, schema.LabelNoKeepFiles) })
-		if err != nil {
-			return fmt.Errorf("removing the label of the outdated container supervisor: %w", err)
 		}
 	}
 
@@ -111,7 +103,7 @@ func (m *linuxMachine) hasOnlyResidents(node *cluster.Node) bool {
 
 // replaceKeeper restarts the resident pods, since they would lose their exit codes and terminals with the keeper.
 func (m *linuxMachine) replaceKeeper(ctx context.Context, node *cluster.Node) error {
-	resume, err := node.HaltPods(ctx, isResident)
+	resume, err := node.Internals().HaltPods(ctx, isResident)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package container_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // switchProgram gives the node's next start another file of the same program: a copy and the original in turn.
@@ -201,6 +203,30 @@ func TestKeeperSurvivesABrokenProgram(t *testing.T) {
 	m.wantCounted(m.log("a"))
 }
 
+func TestOldKeeperKeepsItsContainersAndStartsNone(t *testing.T) {
+	scale.Gate(t)
+
+	m := newMachine(t, "crun")
+	m.env = []string{oldKeeperEnv + "=1"}
+	m.start()
+	p := m.putCommandPod("old", workload.Pod{})
+
+	m.stop(unix.SIGTERM)
+	m.env = nil
+	m.start()
+	m.put("new", idle, workload.Pod{})
+	m.awaitPod("new", says("drain the node"))
+
+	m.awaitExec("old")
+	p.wantRun(commandOf("echo here"), "here\n")
+	p.wantMatch(p.calls().Start(m.ctx(), "x", commandOf("")), raftstore.ErrVersion)
+	p.wantMatch(m.Pods.Pause(m.ctx(), "default/old"), errors.ErrUnsupported)
+	m.equal("the restarts", m.awaitPod("old", isReady).Restarts, 0)
+
+	m.kill(m.keeper())
+	m.awaitPod("new", isReady)
+}
+
 func TestDrainReplacesAKeeperThatCannotUpgrade(t *testing.T) {
 	scale.Gate(t)
 
@@ -222,13 +248,6 @@ func TestDrainReplacesAKeeperThatCannotUpgrade(t *testing.T) {
 	m.env = nil
 	m.start()
 
-	isLabelled := func() bool {
-		return must(m.Nodes.Get(m.ctx(), "n1")).Value.Status.Labels["clusterparts.github.io/no-keep-files"] != ""
-	}
-	m.await("the label", isLabelled)
-	m.ok(m.Pods.Put(m.ctx(), "default/kept", workload.Pod{Image: busybox, Idle: true, KeepFiles: true}))
-	m.awaitPod("kept", says("supervisor without keepFiles"))
-
 	m.awaitNil(func() error {
 		row := must(m.Nodes.Get(m.ctx(), "n1"))
 		row.Value.Cordoned = true
@@ -243,7 +262,6 @@ func TestDrainReplacesAKeeperThatCannotUpgrade(t *testing.T) {
 	m.remove("ordinary")
 	m.awaitShared("daemon", "ran\nhook\nran\n")
 	m.equal("the old keeper", listProcesses()[old], "")
-	m.await("the label's removal", func() bool { return !isLabelled() })
 	m.ok(m.Sets.Delete(m.ctx(), "default/daemon"))
 }
 

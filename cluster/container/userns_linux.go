@@ -40,15 +40,6 @@ func (m *linuxMachine) findUsersObstacle(id string, r runner.Running) (string, e
 		return err.Error(), nil
 	}
 
-	// compat: v0.3.0
-	knowsUsers, err := m.keeper.Has(keeper.FeatureUsers)
-	if err != nil {
-		return "", err
-	}
-	if !knowsUsers {
-		return "the node's container supervisor is of an earlier version; drain the node", nil
-	}
-
 	isRegistered := m.isOwned(id) // before the IDs are read, since those are reserved first
 	first, err := m.firstIDOf(id)
 	if err == nil && isRegistered && first == 0 {

@@ -306,41 +306,17 @@ func TestUserNamespaceFollowsANewNetwork(t *testing.T) {
 	})
 }
 
-func TestOldKeeperStartsNoPodWithoutItsUserNamespace(t *testing.T) {
-	scale.Gate(t)
-
-	m := newMachine(t, "crun")
-	m.useUserNamespaces(1)
-	m.env = []string{oldKeeperEnv + "=1"}
-	m.start()
-	m.put("old", idle, workload.Pod{})
-	m.awaitPod("old", isReady)
-
-	m.stop(unix.SIGTERM)
-	m.env = nil
-	m.start()
-	m.put("a", idle, workload.Pod{Security: ownUsers})
-	m.place("a")
-	m.awaitPod("a", says("supervisor is of an earlier version"))
-
-	m.kill(m.keeper())
-	m.awaitPod("a", isReady)
-	m.equal("its IDs", m.firstID("a"), testFirstID)
-}
-
 func TestWaivedPodStaysWithoutAUserNamespace(t *testing.T) {
 	scale.Gate(t)
 
 	m := newMachine(t, "crun")
-	m.useUserNamespaces(1)
-	m.env, m.Waive = []string{oldKeeperEnv + "=1"}, []string{workload.GuardHostUsers}
+	m.Waive = []string{workload.GuardHostUsers}
 	m.start()
 	m.put("a", idle, workload.Pod{Security: ownUsers, Restart: workload.Always})
 	m.awaitPod("a", isReady)
 
 	m.stop(unix.SIGTERM)
-	m.kill(m.keeper())
-	m.env = nil
+	m.useUserNamespaces(1)
 	m.start()
 	m.endIdleContainer("a")
 	s := m.awaitPod("a", func(s workload.PodStatus) bool { return s.Restarts == 1 && s.Ready })

@@ -248,7 +248,7 @@ func (a *addon) setNodeDrivers(byName map[string]state.NodeDriver) error {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		drivers = append(drivers, byName[name])
 	}
-	return a.node.SetCSIDrivers(drivers)
+	return a.node.Internals().SetCSIDrivers(drivers)
 }
 
 // withoutPluginLabel leaves the driver's topology, as the kubelet does: the node is still where it was.

@@ -236,7 +236,7 @@ func (w *worker) fetchNamespaces(ctx context.Context, s *snapshot) {
 	for _, service := range s.rows.listServices() {
 		if namespace, _, _ := strings.Cut(service, "/"); !isFetched[namespace] {
 			isFetched[namespace] = true
-			_ = w.node.FetchNamespace(ctx, namespace) // it fails only with ctx
+			_ = w.node.Internals().FetchNamespace(ctx, namespace) // it fails only with ctx
 		}
 	}
 }

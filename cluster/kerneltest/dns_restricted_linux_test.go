@@ -13,10 +13,8 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/scale"
-	"github.com/clusterparts/clusterparts/raftstore"
 	mdns "github.com/miekg/dns"
 )
 
@@ -104,21 +102,6 @@ func (s *site) expectRestrictedNames(p *pod, servers []netip.Addr) {
 	}
 }
 
-// expectRefusalBesideAnEarlierNode takes a node's mark away for a while.
-func (s *site) expectRefusalBesideAnEarlierNode(name string) {
-	store, key := s.nodes["n1"].Store, schema.RestrictingDNS+name
-	mark, err := store.Get(s.ctx, key)
-	s.must(err)
-	s.stored(store.Delete(s.ctx, key))
-
-	_, _, err = s.nodes["n1"].Apply(s.ctx, []byte(restrictingPolicy))
-	if err == nil || !strings.Contains(err.Error(), "joined through one: "+name) {
-		s.Errorf("beside a node of an earlier version: %v", err)
-	}
-
-	s.stored(store.Put(s.ctx, key, nil, raftstore.OnLease(mark.Lease)))
-}
-
 func TestRestrictedDNSForwardsOnlyAllowedNames(t *testing.T) {
 	scale.Gate(t)
 
@@ -153,7 +136,6 @@ func TestRestrictedDNSForwardsOnlyAllowedNames(t *testing.T) {
 		})
 	}
 
-	s.expectRefusalBesideAnEarlierNode("n2")
 	s.apply(restrictingPolicy)
 	free := s.startPod("free", "n1", "client")
 	pods := []*pod{s.startPod("one", "n1", "sandbox"), s.startPod("two", "n2", "sandbox")}

@@ -148,7 +148,6 @@ func testExposedLocalhost(s *site, vxlan cluster.VXLAN) {
 	s.expectLocalhostAfterRestarts(pods[1])
 	s.expectNoLocalhostOfTheMachine()
 	s.expectNoLocalhostWithoutTheModules()
-	s.expectNoLocalhostBesideAnEarlierNode()
 }
 
 func (s *site) expectStreamsOutliveIsolation(pods []*pod) {
@@ -221,15 +220,5 @@ func (s *site) expectNoLocalhostWithoutTheModules() {
 	s.must(s.expose("one", true))
 	if err := s.expose("two", true); !errors.Is(err, errors.ErrUnsupported) {
 		s.Errorf("on a kernel without the modules: %v", err)
-	}
-}
-
-func (s *site) expectNoLocalhostBesideAnEarlierNode() {
-	s.changeStatus("n2", func(status *state.NodeStatus) { status.RefusesLocalhost, status.KeepFilesSession = false, 0 })
-
-	for _, name := range []string{"one", "two"} {
-		if err := s.expose(name, true); !errors.Is(err, errors.ErrUnsupported) {
-			s.Errorf("for pod %s: %v", name, err)
-		}
 	}
 }

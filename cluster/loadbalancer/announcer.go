@@ -148,7 +148,7 @@ func (a *addon) startFetching(ctx context.Context, services *atomic.Pointer[[]st
 func (a *addon) fetchNamespaces(ctx context.Context, services []string) {
 	for _, service := range services {
 		namespace, _, _ := strings.Cut(service, "/")
-		_ = a.node.FetchNamespace(ctx, namespace) // the fetch goes on after ctx has ended
+		_ = a.node.Internals().FetchNamespace(ctx, namespace) // the fetch goes on after ctx has ended
 	}
 }
 

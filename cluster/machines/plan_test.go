@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -18,7 +19,7 @@ import (
 func cpu(millis int64) scheduler.Resources { return scheduler.Resources{"cpu": millis} }
 
 // newMachine has a pod for each of the requests.
-func newMachine(name string, p phase, state cluster.NodeState, requests ...int64) machine {
+func newMachine(name string, p phase, state state.NodeState, requests ...int64) machine {
 	m := machine{name: name, record: record{Group: "small", Phase: p}}
 	if state != "" {
 		m.node = cluster.NodeInfo{

@@ -35,8 +35,6 @@ var (
 	errTryAgain = errors.New("mover: try again")
 )
 
-// compat: v0.3.0. That release and earlier ones lack the Addon, so their nodes give ErrUnavailable.
-
 // errorKinds are the errors that keep their identity on their way to another node or into the store.
 var errorKinds = errorkind.List{
 	{Name: "tryAgain", Err: errTryAgain},

@@ -184,8 +184,7 @@ func (r *run) askForEach(ctx context.Context, node, op string) error {
 }
 
 func (r *run) install(ctx context.Context) error {
-	// compat: v0.3.0
-	if r.from == up { // a server of an earlier version may have placed a pod there
+	if r.from == up { // a pod that was placed there despite the hold must not write on
 		if err := r.evictPods(ctx); err != nil {
 			return err
 		}
@@ -213,9 +212,8 @@ func (r *run) handOverTx(tx *raftstore.Tx, stored *record) error {
 	}
 
 	for _, p := range r.Parts {
-		// compat: v0.3.0
 		if claim, _ := claimRows.GetTx(tx, p.Claim); claim.Value.Status.HeldSince == 0 {
-			return describeFailure(errorOf(ErrAbandoned, "a server of an earlier version has released %s", p.Claim))
+			return describeFailure(errorOf(ErrAbandoned, "the hold on %s has been released", p.Claim))
 		}
 		if err := p.assignTx(tx, r.To); err != nil {
 			return err

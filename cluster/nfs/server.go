@@ -151,7 +151,7 @@ func (a *addon) readService(ctx context.Context, key string) (clusterparts.Servi
 		return clusterparts.Service{}, errors.New("this node knows no services")
 	}
 
-	if err := a.node.FetchNamespace(ctx, path.Dir(key)); err != nil {
+	if err := a.node.Internals().FetchNamespace(ctx, path.Dir(key)); err != nil {
 		return clusterparts.Service{}, fmt.Errorf("fetching the service %s for this worker: %w", key, err)
 	}
 

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/moby/sys/atomicwriter"
-
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/mountpoint"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -82,7 +80,7 @@ func saveBackup(ctx context.Context, call *Call) error {
 		return fmt.Errorf("verifying the backup: %w", err)
 	}
 
-	if err := atomicwriter.WriteFile(call.Args[0], saved.Bytes(), 0o600); err != nil {
+	if err := writeUsersFile(call.Args[0], saved.Bytes(), 0o600); err != nil {
 		return fmt.Errorf("saving the backup as %s: %w", call.Args[0], err)
 	}
 

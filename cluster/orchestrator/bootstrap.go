@@ -10,10 +10,9 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/moby/sys/atomicwriter"
-
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // maxFounders is the limit of cluster.Config.BootstrapExpect.
@@ -75,7 +74,7 @@ func prepareBootstrap(_ context.Context, call *Call) error {
 	}
 
 	text, _ := json.Marshal(order) // plain fields
-	if err := atomicwriter.WriteFile(s.path(bootstrapFile), text, 0o600); err != nil {
+	if err := atomicfile.WriteSynced(s.path(bootstrapFile), text); err != nil {
 		return fmt.Errorf("saving the token: %w", err)
 	}
 

@@ -150,7 +150,6 @@ func (n *Node) compareWithServer(ctx context.Context, server string) (findings [
 		return append(findings, finding)
 	}
 
-	// compat: v0.4.0
 	if err != nil {
 		return append(findings, newFinding("cluster", doctor.Unchecked,
 			"Some settings were not compared with %s, which may be of an earlier version: %v.", server, err))

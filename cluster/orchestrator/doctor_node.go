@@ -159,12 +159,8 @@ func askRunningNode(ctx context.Context, call *Call) (running runningNode) {
 		err = json.Unmarshal(answer.Bytes(), &running)
 	}
 
-	switch {
-	case errors.Is(err, errNoNode):
+	if errors.Is(err, errNoNode) {
 		err = errors.New("it has no control socket. Unless it is just starting or stopping, restart it")
-	// compat: v0.4.0
-	case err == nil && len(running.Findings) == 0:
-		err = errors.New(`it runs an earlier version. Look at "status", or restart it`)
 	}
 
 	if err != nil {

@@ -9,10 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/moby/sys/atomicwriter"
-
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 )
 
 // chooseCluster sets Join, Token and BootstrapExpect. given are the arguments of "join".
@@ -163,7 +162,7 @@ func writeServers(s *settings, file string, servers []string) error {
 	}
 
 	text := strings.Join(servers, "\n") + "\n"
-	if err := atomicwriter.WriteFile(s.path(file), []byte(text), 0o600); err != nil {
+	if err := atomicfile.WriteSynced(s.path(file), []byte(text)); err != nil {
 		return fmt.Errorf("saving the addresses of the servers: %w", err)
 	}
 

@@ -8,11 +8,10 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/moby/sys/atomicwriter"
-
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/mover"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -117,7 +116,7 @@ func (n *Node) noteIfLeft() {
 		return
 	}
 
-	if err := atomicwriter.WriteFile(n.settings.path(leftFile), nil, 0o600); err != nil {
+	if err := atomicfile.WriteSynced(n.settings.path(leftFile), nil); err != nil {
 		n.log.Warn("the node's directory does not show that the node has left", "error", err)
 	}
 }

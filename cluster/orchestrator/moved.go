@@ -90,7 +90,7 @@ func findOriginal(dir string) string {
 	}
 
 	// Without a note: each pod of the container runner has a link to DIR/pods/POD/FILE, which has the pod's ID.
-	// compat: v0.4.0
+	// stored: v0.4.0
 	for _, link := range globIn(dir, containersDir+"/pods/*/owner") {
 		file, _ := os.Readlink(link)
 		id, _ := os.ReadFile(file)

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/moby/sys/atomicwriter"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
@@ -66,7 +66,31 @@ func replaceFile(file string, text []byte) error {
 		file = target
 	}
 
-	return atomicwriter.WriteFile(file, text, mode)
+	return writeUsersFile(file, text, mode)
+}
+
+// writeUsersFile replaces a file in a directory that is not the node's. The draft has a random name, since another
+// file or another writer may be there.
+func writeUsersFile(file string, data []byte, mode fs.FileMode) error {
+	if info, err := os.Lstat(file); err == nil && !info.Mode().IsRegular() { // the rename would replace /dev/null
+		return fmt.Errorf("%s is not a regular file", file)
+	}
+
+	draft, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+".*")
+	if err != nil {
+		return err
+	}
+
+	_, err = draft.Write(data)
+	if err == nil {
+		err = draft.Chmod(mode)
+	}
+	if err != nil {
+		atomicfile.Discard(draft)
+		return err
+	}
+
+	return atomicfile.Commit(draft, file)
 }
 
 // replaceValue keeps the order and the comments of the file.

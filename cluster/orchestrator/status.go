@@ -70,22 +70,7 @@ func askForStatus(ctx context.Context, call *Call, answer *bytes.Buffer) error {
 			statusPatience/time.Second, s.Dir)
 	}
 
-	// compat: v0.4.0
-	flags := call.Flags.(*statusFlags)
-	if (flags.check || flags.asJSON) && err != nil && answer.Len() == 0 && lacksStatusFlags(ctx, *call) {
-		return fmt.Errorf("%w. Until then, use neither -check nor -json", errOtherVersion)
-	}
-
 	return err
-}
-
-// lacksStatusFlags relies on this: a node that knows -json prints an object even when the command fails.
-func lacksStatusFlags(ctx context.Context, call Call) bool {
-	call.line = []string{"status", "-json"}
-
-	var answer bytes.Buffer
-	err := call.AskNode(ctx, nil, &answer)
-	return errors.As(err, new(nodeError)) && answer.Len() == 0
 }
 
 // printStatus fails unless the node is ready, so scripts can wait with it.

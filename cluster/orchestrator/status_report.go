@@ -3,7 +3,6 @@ package orchestrator
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -24,18 +23,17 @@ const statusTimeout = 10 * time.Second
 
 // The codes of problems, besides the names of node conditions. Scripts rely on them.
 const (
-	codeNoAnswer          = "NoAnswer"
-	codeNotReady          = "NotReady"
-	codeNoMajority        = "NoMajority"
-	codeTooFewServers     = "TooFewServers"
-	codeNoServerMayFail   = "NoServerMayFail"
-	codeUnhealthyVoter    = "UnhealthyVoter"
-	codeNodeNotUp         = "NodeNotUp"
-	codeDuplicateServer   = "DuplicateServer"
-	codeStoreFull         = "StoreFull"
-	codeBackupsFail       = "BackupsFail"
-	codeImageUnavailable  = "ImageUnavailable"
-	codeAdmissionBypassed = "AdmissionBypassed"
+	codeNoAnswer         = "NoAnswer"
+	codeNotReady         = "NotReady"
+	codeNoMajority       = "NoMajority"
+	codeTooFewServers    = "TooFewServers"
+	codeNoServerMayFail  = "NoServerMayFail"
+	codeUnhealthyVoter   = "UnhealthyVoter"
+	codeNodeNotUp        = "NodeNotUp"
+	codeDuplicateServer  = "DuplicateServer"
+	codeStoreFull        = "StoreFull"
+	codeBackupsFail      = "BackupsFail"
+	codeImageUnavailable = "ImageUnavailable"
 )
 
 // The values of nodeReport.Vote.
@@ -228,31 +226,18 @@ func (n *Node) gatherDetails(ctx context.Context, r *statusReport) error {
 		return err
 	}
 
-	admission, err := checkAdmission(ctx, n)
-	if err != nil {
-		return err
-	}
-
 	r.addTolerance(images)
 	r.addRemark(codeImageUnavailable, n.program.describeBrokenImages(images))
 	r.addStore(r.stats.Store)
 	r.addBackups()
-	r.addRemark(codeAdmissionBypassed, admission)
 	return nil
 }
 
-// checkQuorum returns an unknown view while the leader runs an older version.
 func checkQuorum(ctx context.Context, n *Node) (raftstore.Quorum, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
-	quorum, err := n.Store.CheckQuorum(ctx)
-	// compat: v0.3.0
-	if errors.Is(err, raftstore.ErrVersion) {
-		return raftstore.Quorum{}, nil
-	}
-
-	return quorum, err
+	return n.Store.CheckQuorum(ctx)
 }
 
 func checkImages(ctx context.Context, n *Node) (registry.Redundancy, error) {

@@ -168,7 +168,7 @@ func holdPodsHalted(ctx context.Context, call *Call, n *Node) error {
 	halted := make(chan struct{})
 	go func() {
 		defer close(halted)
-		if resume, err := n.HaltPods(ctx, nil); err == nil { // the loop sees why it fails
+		if resume, err := n.Internals().HaltPods(ctx, nil); err == nil { // the loop sees why it fails
 			context.AfterFunc(ctx, resume)
 		}
 	}()

@@ -42,7 +42,7 @@ func dropInPath(unit string) string { return "/run/systemd/system/" + unit + ".d
 // protectPodsUnit writes the drop-in on a machine whose program was upgraded without its unit. A failure does not keep
 // the node from starting.
 //
-// compat: v0.4.0
+// stored: v0.4.0
 func (p *program) protectPodsUnit(ctx context.Context, log *slog.Logger) {
 	if p.podsUnitCgroup() == "" {
 		return

@@ -12,10 +12,9 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/moby/sys/atomicwriter"
-
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
@@ -253,7 +252,7 @@ func (n *Node) saveKubeconfig(ctx context.Context) error {
 		return fmt.Errorf("making the administrator's kubeconfig: %w", err)
 	}
 
-	err = atomicwriter.WriteFile(n.settings.path(kubeconfigFile), text, 0o600)
+	err = atomicfile.WriteSynced(n.settings.path(kubeconfigFile), text)
 	if err != nil && !n.settings.has(kubeconfigFile) {
 		return fmt.Errorf("saving the administrator's kubeconfig: %w", err)
 	}

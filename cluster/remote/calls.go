@@ -139,10 +139,6 @@ func (c *Client) Forget(ctx context.Context, name string) error {
 func (c *Client) ForgetWith(ctx context.Context, name string, opts state.RemoveOptions) error {
 	var loss *state.LossError
 	err := c.call(ctx, relay.CallQuery{Method: relay.ForgetWith, Name: name, Force: opts.Force}, &loss)
-	// compat: v0.3.0
-	if errors.Is(err, raftstore.ErrVersion) { // such a server makes no check that could be forced
-		return c.call(ctx, relay.CallQuery{Method: relay.Forget, Name: name}, nil)
-	}
 	if err == nil && loss != nil {
 		return loss
 	}

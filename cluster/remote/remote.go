@@ -221,7 +221,6 @@ func (c *Client) ask(
 
 		server := c.Store.Stats()
 		conn, err := c.askServer(ctx, server.Addr, request, args(server.Cluster))
-		// compat: v0.3.0
 		if errors.Is(err, peer.ErrUnknownRequest) {
 			return nil, fmt.Errorf("%w: %s does not know the request", raftstore.ErrVersion, server.Server)
 		}

@@ -1,11 +1,7 @@
 package state
 
 import (
-	"fmt"
-	"strings"
-
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -55,12 +51,5 @@ func (f tableFactory) findOpenDNS(tx *raftstore.Tx) (string, error) {
 		return "without the network mode Namespaces, pods can ask the machine's own resolver", nil
 	}
 
-	nodes := schema.NodesWithOpenDNSTx(tx)
-	if len(nodes) == 0 {
-		return "", nil
-	}
-
-	// compat: v0.3.0
-	return fmt.Sprintf("upgrade or restart the nodes that run an earlier version, or have joined through one: %.200s",
-		strings.Join(nodes, ", ")), nil
+	return "", nil
 }

@@ -139,8 +139,6 @@ var errNotFounded = errors.New("cluster: no node has joined yet")
 // Errors: joined *clusterparts.FieldErrors, and [ErrNoAuthority]. With TLS also [ErrSecretLocked], while all servers
 // that have the CA's key are down.
 func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token string, err error) {
-	// compat: v0.2.0. A worker's token fails with raftstore.ErrVersion while a server that is not Lost runs that
-	// release or an earlier one, since those have no workers.
 	if err := opts.validate(); err != nil {
 		return "", err
 	}
@@ -206,7 +204,7 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 // as at first or after a restore without any key.
 func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
 	servers := schema.ReadServersTx(tx)
-	switch err := schema.CheckVersions(servers); {
+	switch err := schema.CheckCredentials(servers); {
 	case !schema.UseTLS(servers) && len(trust.ReadAuthorityTx(tx).Lineage) == 0: // the caller has the error
 		return nil
 	case err != nil && role == WorkerRole:

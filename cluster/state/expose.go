@@ -40,8 +40,6 @@ type ExposeOptions struct {
 	Annotations map[string]string
 }
 
-// compat: v0.4.0. ExposeOptions.Localhost needs nodes that are newer than that release.
-
 // Expose gives a port of one pod a host name at the gateways of package cluster/ingress. Expose waits until the pod is
 // ready, and then writes a service, a route and a cluster policy in one transaction. The pod owns all three. Expose
 // returns the route's status when all gateways serve the route; it does not check that the pod listens on the port.
@@ -168,7 +166,7 @@ func (t *Tables) prepareExposure(ctx context.Context, pod string, opts ExposeOpt
 		return nil, err
 	}
 	if opts.Localhost {
-		if err := t.checkNodesForLocalhost(ctx, ready.Status.Node); err != nil {
+		if err := t.checkNodeForLocalhost(ctx, ready.Status.Node); err != nil {
 			return nil, fmt.Errorf("cluster: exposing pod %s: %w", pod, err)
 		}
 	}

@@ -13,23 +13,14 @@ func refuseLocalhost(reason string) error {
 	return fmt.Errorf("ExposeOptions.Localhost: %s: %w", reason, errors.ErrUnsupported)
 }
 
-// checkNodesForLocalhost looks at a pod's node, and at the nodes of the running gateways.
-func (t *Tables) checkNodesForLocalhost(ctx context.Context, podNode string) error {
-	for row, err := range t.Nodes.All(ctx) {
-		if err != nil {
-			return err
-		}
-
-		s := &row.Value.Status
-		if row.Key == podNode && s.RefusesLocalhost {
-			return refuseLocalhost("the kernel of node " + row.Key + " lacks nft_socket or nft_tproxy")
-		}
-
-		// compat: v0.4.0
-		takesPart := row.Key == podNode || s.Gateway != nil && s.State.HasLease()
-		if takesPart && s.KeepFilesSession != s.Session { // both came in one release
-			return refuseLocalhost("node " + row.Key + " runs v0.4.0 or earlier")
-		}
+// checkNodeForLocalhost refuses a pod whose node's kernel cannot lead the gateways to the pod's localhost.
+func (t *Tables) checkNodeForLocalhost(ctx context.Context, node string) error {
+	row, err := t.Nodes.Get(ctx, node)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return err
+	}
+	if row.Value.Status.RefusesLocalhost {
+		return refuseLocalhost("the kernel of node " + node + " lacks nft_socket or nft_tproxy")
 	}
 
 	return nil

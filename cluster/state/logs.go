@@ -35,8 +35,6 @@ type LogOptions struct {
 	Stream LogStream
 }
 
-// compat: v0.3.0. A node of that release or an earlier one ignores Since, and its output belongs to both streams.
-
 // LogStream is one of the two streams that a container writes.
 type LogStream string
 

@@ -76,9 +76,9 @@ type NodeStatus struct {
 	RefusesImages bool `json:"refusesImages,omitempty"`
 	// RefusesLocalhost means that the node's kernel lacks what ExposeOptions.Localhost needs.
 	RefusesLocalhost bool `json:"refusesLocalhost,omitempty"`
-	// PoolsSession equals Session if the node supports pools, the expiry and pausing of pods, and host ports of 0.
-	PoolsSession uint64 `json:"poolsSession,omitempty"`
-	// KeepFilesSession is like PoolsSession, for KeepFiles, Idle and SingleProcessOOMKill of workload.Pod.
+	// PoolsSession equals Session on each supported release. Programs have no use for it.
+	PoolsSession uint64 `json:"poolsSession,omitempty"` // compat: v0.7.0
+	// KeepFilesSession equals Session, unless a release that is too old to run beside this one began the session.
 	KeepFilesSession uint64 `json:"keepFilesSession,omitempty"`
 	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr
 	// is 0.
@@ -93,9 +93,6 @@ type NodeStatus struct {
 
 	NodeAttributes
 }
-
-// compat: v0.3.0. A node of that release or an earlier one does not state RunsOnlyImages.
-// compat: v0.3.0. PoolsSession is no flag, because such a node leaves the field in the row.
 
 // The node conditions that a node detects in itself.
 const (

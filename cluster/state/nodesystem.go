@@ -17,4 +17,3 @@ type NodeSystem struct {
 	Version string `json:"version,omitempty"`
 }
 
-// compat: v0.3.0. NodeSystem is empty for a node of that release or an earlier one.

@@ -30,7 +30,7 @@ type Object struct {
 	Row raftstore.KV
 }
 
-// compat: v0.2.0. That release and earlier ones kept no objects, so Object.Written is nil for the rows that they wrote.
+// stored: v0.2.0. That release and earlier ones kept no objects, so Object.Written is nil for the rows that they wrote.
 
 // Get returns an object. The default namespace is "default". Errors: raftstore.ErrNotFound, and the errors of the
 // store.

@@ -175,7 +175,7 @@ func (p *PodNetwork) completePorts(errs *validation.FieldErrors) {
 // completePodRanges is for the modes in which pods get addresses.
 func (p *PodNetwork) completePodRanges(errs *validation.FieldErrors) {
 	switch {
-	// compat: v0.3.0
+	// stored: v0.3.0
 	case p.Ports == [2]uint16{}: // it stays so, since a worker of an earlier version refuses any other value
 	case p.Mode != Namespaces:
 		errs.Addf("Mode", "is %s; Ports needs SharedAddress or Namespaces", p.Mode)

@@ -169,7 +169,7 @@ func (t *Claims) createTx(tx *raftstore.Tx, c Claim) error {
 // between the manifests of two v1 Pods to p, and returns the changed pod. All other fields of p stay, including those
 // that a manifest cannot express. The errors are the errors of [PodFromManifest].
 //
-// Deprecated: Only the API server's admission needs this function. Use [PodFromManifest] to read a pod.
+// The API server's admission calls this function. Use [PodFromManifest] to read a pod.
 func ChangePodByManifest(p Pod, before, after json.RawMessage) (Pod, error) {
 	var sides [2]Pod
 	for i, data := range []json.RawMessage{before, after} {

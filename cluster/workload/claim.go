@@ -102,8 +102,8 @@ type ClaimStatus struct {
 	Message string `json:"message,omitempty"`
 }
 
-// compat: v0.2.0. A claim that was placed by that release or an earlier one has neither New nor Provisioned.
-// compat: v0.3.0. Class is also empty for a directory that was placed by that release or an earlier one.
+// stored: v0.2.0. A claim that was placed by that release or an earlier one has neither New nor Provisioned.
+// stored: v0.3.0. Class is also empty for a directory that was placed by that release or an earlier one.
 
 func (c Claim) isUnbound() bool { return !c.Shared && c.Status.Node == "" && c.Status.Volume == "" }
 

@@ -9,12 +9,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/robfig/cron/v3"
 )
-
-// AnnotationCronJob is among the Annotations of a job that a CronJob has started. Its value is the CronJob's name.
-const AnnotationCronJob = "clusterparts.github.io/cron-job"
 
 // annotationScheduled has the time for which the CronJob of a manifest has started a job.
 const annotationScheduled = "batch.kubernetes.io/cronjob-scheduled-timestamp"
@@ -230,7 +228,7 @@ func (r *plan) createScheduledJob(at time.Time) {
 // makeJob returns a job of a CronJob, whose row is given.
 func (s *Set) makeJob(owner string, created raftstore.Revision) Set {
 	written := cmp.Or(s.converted, &conversion{})
-	annotations := withEntry(written.jobAnnotations, AnnotationCronJob, path.Base(owner))
+	annotations := withEntry(written.jobAnnotations, schema.AnnotationCronJob, path.Base(owner))
 	if s.AdmitPods {
 		annotations[AnnotationAwaitsAdmission] = ""
 	}

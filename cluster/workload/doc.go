@@ -31,5 +31,8 @@
 // [Run] runs the controllers on a raftstore.Store. [Pods] has the operations that you need to write a scheduler or a
 // node of your own.
 //
+// Only such a scheduler or node needs [Pods.BindTx], [Pods.GrantResize], [Claims.BindTx], [PersistentVolumes.ReportTx],
+// [NewPodDecoder], the Guard constants, and the methods that convert a row, such as [Pod.ForScheduler] and [Pod.Only].
+//
 // DESIGN.md lists what differs from Kubernetes.
 package workload

@@ -37,7 +37,7 @@ func countsAbortedTx(tx *raftstore.Tx, job string) bool {
 // keepEarlierPolicy takes from a manifest's Job the rules that had no effect when the Job began. It does not modify
 // what Policy points to.
 //
-// compat: v0.4.0
+// stored: v0.4.0
 func (s *Set) keepEarlierPolicy(status *Status) {
 	isEarlierJob := s.Kind == Job && s.Manifest != nil && len(status.Templates) > 0 && !status.Memory.CountsAborted
 	if !isEarlierJob || s.Policy == nil {

@@ -1,13 +1,10 @@
 package workload
 
 import (
-	"encoding/json"
 	"fmt"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // isKept reports whether the cluster has promised to keep the pod's files. Those of a pool's own pods are nobody's.
@@ -72,26 +69,4 @@ func (v *validator) checkSavable(prefix string, p *Pod) {
 func (v Volume) isLostBySave() bool {
 	isEmptyDir := v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == "" && v.laterKind() == ""
 	return isEmptyDir && !v.Memory || v.Ephemeral != nil
-}
-
-// checkServersKeepFilesTx refuses the fields that a server would ignore if it came to lead. old may be nil.
-//
-// compat: v0.4.0
-func checkServersKeepFilesTx(tx *raftstore.Tx, old, p *Pod) error {
-	hasFields := func(p *Pod) bool { return p != nil && (p.KeepFiles || p.Idle || p.SingleProcessOOMKill) }
-	if !hasFields(p) || hasFields(old) {
-		return nil
-	}
-
-	for row := range schema.ServerRowsTx(tx) {
-		var node nodeRow
-		_ = json.Unmarshal(row.Value, &node) // a damaged row is no running server's
-
-		if s := &node.Status; !s.Worker && s.State != "Lost" && s.KeepFilesSession != s.Session {
-			return fmt.Errorf("workload: the server %s runs a version without KeepFiles, Idle and "+
-				"SingleProcessOOMKill: %w", row.Key[len(schema.Nodes):], raftstore.ErrVersion)
-		}
-	}
-
-	return nil
 }

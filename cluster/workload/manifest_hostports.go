@@ -1,16 +1,13 @@
 package workload
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -60,37 +57,4 @@ func (p *Pod) exportChosenHostPorts() string {
 	}
 
 	return strings.Join(list, ",")
-}
-
-// asksForHostPorts reports whether the template of a set's manifest has AnnotationHostPorts. m may be nil.
-func asksForHostPorts(m *json.RawMessage) bool {
-	if m == nil || !schema.MayMention(*m, AnnotationHostPorts) {
-		return false
-	}
-
-	meta := findPodTemplate(asTree(*m))["metadata"]
-	annotations := pickFields(meta, "annotations")["annotations"]
-	return len(pickFields(annotations, AnnotationHostPorts)) > 0
-}
-
-// checkServersReadHostPortsTx refuses to add AnnotationHostPorts to a set while a server of an earlier version could
-// lead, and make the set's pods without those ports. Either manifest may be nil.
-//
-// compat: v0.3.0
-func checkServersReadHostPortsTx(tx *raftstore.Tx, old, m *json.RawMessage) error {
-	if !asksForHostPorts(m) || asksForHostPorts(old) {
-		return nil
-	}
-
-	for kv := range tx.Range(raftstore.Range{Prefix: schema.Nodes}) {
-		var node nodeRow
-		_ = json.Unmarshal(kv.Value, &node) // a damaged row is no running server's
-
-		if node.isOldServer() {
-			return fmt.Errorf("workload: the server %s runs a version that ignores the annotation %s: %w",
-				kv.Key[len(schema.Nodes):], AnnotationHostPorts, raftstore.ErrVersion)
-		}
-	}
-
-	return nil
 }

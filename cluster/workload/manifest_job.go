@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
@@ -90,7 +91,7 @@ func takeJobPolicy(spec jsonObject) *JobPolicy {
 			p.OnExit = append(p.OnExit, takeExitRule(on, action))
 		} else if conditions := takeConditionPatterns(rule); len(conditions) > 0 {
 			// An earlier leader requires a code in each rule of a CronJob's job, and 0 never matches.
-			// compat: v0.4.0
+			// stored: v0.4.0
 			p.OnExit = append(p.OnExit, ExitRule{Action: action, Codes: []int{0}, Conditions: conditions})
 		}
 	}
@@ -161,13 +162,8 @@ func takeExitRule(on jsonObject, action ExitAction) ExitRule {
 	return rule
 }
 
-// AnnotationManagedElsewhere, with the value "true" in the manifest of a Job in Tables.Manifests, leaves the Job to
-// another controller: no pod is created or adopted for the Job. The API server sets the annotation when it creates a
-// Job whose spec.managedBy names another controller than Kubernetes' own.
-const AnnotationManagedElsewhere = "clusterparts.github.io/managed-elsewhere"
-
 func (r *manifestReader) isForeignJob() bool {
-	return r.kind == string(Job) && r.annotations[AnnotationManagedElsewhere] == "true"
+	return r.kind == string(Job) && r.annotations[schema.AnnotationManagedElsewhere] == "true"
 }
 
 func (s *Set) isManagedElsewhere() bool { return s.converted != nil && s.converted.isForeignJob }

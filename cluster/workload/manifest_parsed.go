@@ -23,7 +23,7 @@ type ParsedManifest struct {
 // ParseManifest reads a JSON manifest as [FromManifest] or [PodFromManifest] does, and returns the same
 // errors.
 //
-// Deprecated: Use [FromManifest] or [PodFromManifest].
+// Apply and the API server call this function. Other programs use [FromManifest] or [PodFromManifest].
 func ParseManifest(data json.RawMessage) (*ParsedManifest, error) {
 	m := &ParsedManifest{data: slices.Clone(data)}
 
@@ -72,7 +72,7 @@ func (m *ParsedManifest) PutTx(tx *raftstore.Tx, t Tables, previous json.RawMess
 
 // admitManifest is the Admit of Tables.Manifests.
 func admitManifest(tx *raftstore.Tx, key string, old, row *json.RawMessage) error {
-	return admitManifestOf(manifestOwner(), tx, key, old, row)
+	return manifestOwner().admitRow(tx, key, old, row)
 }
 
 // admitRow is admitManifest without a further reading of m.
@@ -80,14 +80,7 @@ func (m *ParsedManifest) admitRow(tx *raftstore.Tx, key string, old, row *json.R
 	owner := manifestOwner()
 	owner.Set = m.convertRow
 	owner.checkKey = m.checkRowKey
-	return admitManifestOf(owner, tx, key, old, row)
-}
-
-func admitManifestOf(owner Owner[json.RawMessage], tx *raftstore.Tx, key string, old, row *json.RawMessage) error {
-	if err := owner.admitRow(tx, key, old, row); err != nil {
-		return err
-	}
-	return checkServersReadHostPortsTx(tx, old, row)
+	return owner.admitRow(tx, key, old, row)
 }
 
 // convertRow is FromManifest, which is needed only for another manifest, such as the stored version.

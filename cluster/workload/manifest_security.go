@@ -340,7 +340,7 @@ func (r podReader) readHostname(spec jsonObject) {
 // Guards returns the names of the guards that the revision's Manifest asks for, as [Security.Guards] does. A pod lacks
 // these guards if they were not read when the pod was created.
 func (r Revision) Guards() []string {
-	// compat: v0.2.0. That release and earlier ones created pods without reading the guards.
+	// stored: v0.2.0. That release and earlier ones created pods without reading the guards.
 	var template map[string]any
 	if r.Manifest == nil || len(manifest.Decode(r.Manifest, &template)) > 0 {
 		return nil

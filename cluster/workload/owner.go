@@ -185,10 +185,6 @@ func admitSet(tx *raftstore.Tx, prefix, key string, before, set *Set, row any) e
 		}
 	}
 
-	if err := checkServersKeepFilesTx(tx, &before.Pod, &set.Pod); err != nil {
-		return err
-	}
-
 	v.checkUnits(before.listDurations(), set.listDurations())
 	for _, f := range set.nearMisses() {
 		if !slices.Contains(before.nearMisses(), f) { // a stored row can still be scaled, or put again

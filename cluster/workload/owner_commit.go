@@ -287,9 +287,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 			return errOutdated
 		}
 
-		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be
-		// placed again and again.
-		// compat: v0.2.0
+		// A pod that has not begun has no result to keep, so it is deleted.
 		s := row.Value.Status
 		hasStarted := s.Node != "" && len(s.Addrs) > 0
 		switch {

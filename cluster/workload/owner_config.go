@@ -21,10 +21,6 @@ import (
 // A set rolls for Set.RollOn by a counter in its template. The versions themselves would change the template when the
 // field is first set, or first read from a manifest, and so an upgrade would replace pods.
 
-// AnnotationConfigChanges is on the pods of a set whose pods have been replaced because of Set.RollOn. Its value counts
-// those rollouts.
-const AnnotationConfigChanges = "clusterparts.github.io/config-changes"
-
 const (
 	maxRollOn      = 100
 	reloaderIgnore = "reloader.stakater.com/ignore" // "true" on a ConfigMap or a Secret: it rolls no set
@@ -162,7 +158,7 @@ func (s *Set) listConfigSources() (optional map[string]bool) {
 
 func (s *Set) markConfigChanges(n int) {
 	if n > 0 {
-		s.Pod.Annotations = withEntry(s.Pod.Annotations, AnnotationConfigChanges, strconv.Itoa(n))
+		s.Pod.Annotations = withEntry(s.Pod.Annotations, schema.AnnotationConfigChanges, strconv.Itoa(n))
 	}
 }
 

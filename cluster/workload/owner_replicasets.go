@@ -364,7 +364,7 @@ func encodeReplicaSet(m *managedSet, name string, t TemplateStatus, deployment j
 //
 // Errors: raftstore.ErrNotFound if the set has no such template; the errors of the store.
 //
-// Deprecated: Only the API server needs this function. Delete the ReplicaSet or ControllerRevision there.
+// The API server calls this function when a ReplicaSet or ControllerRevision is deleted.
 func DeleteRevisionTx(tx *raftstore.Tx, owner, hash string) error {
 	_, s := readStatusTx(tx, owner)
 	i := s.indexOfTemplate(hash)

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 
@@ -45,7 +44,7 @@ func (p Pod) Paused() bool {
 
 // currentPause ignores what a server of an earlier version leaves in the row when the pod moves.
 func (s *PodStatus) currentPause() PauseStatus {
-	// compat: v0.3.0
+	// stored: v0.3.0
 	if s.Pause == nil || s.Pause.Placement != s.Placement {
 		return PauseStatus{Placement: s.Placement}
 	}
@@ -60,7 +59,7 @@ func (s *PodStatus) currentPause() PauseStatus {
 // and expiry go on. A pod that is to stop is resumed for its grace period, and a pod that moves starts unpaused.
 //
 // Errors: raftstore.ErrNotFound; state.ErrNotRunning; errors.ErrUnsupported if the pod's runner cannot pause, and any
-// other failure of the runner, after which the pod runs on; raftstore.ErrVersion if the node is too old;
+// other failure of the runner, after which the pod runs on;
 // raftstore.ErrConflict if a Resume has overtaken the call; the errors of the store. If ctx ends first, the request
 // stands until Resume withdraws it.
 func (t *Pods) Pause(ctx context.Context, key string) error {
@@ -84,12 +83,6 @@ func (t *Pods) Resume(ctx context.Context, key string) error {
 }
 
 func (t *Pods) setPaused(ctx context.Context, key string, wanted bool) error {
-	if wanted {
-		if err := t.checkNodePauses(ctx, key); err != nil {
-			return err
-		}
-	}
-
 	var request PauseStatus
 	_, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return t.raw.UpdateTx(tx, key, func(p *Pod) (err error) {
@@ -102,31 +95,6 @@ func (t *Pods) setPaused(ctx context.Context, key string, wanted bool) error {
 	}
 
 	return t.awaitRow(ctx, key, func(p *Pod) (bool, error) { return p.judgePause(request) })
-}
-
-// checkNodePauses refuses a request that a node of an earlier version would never answer.
-//
-// compat: v0.3.0
-func (t *Pods) checkNodePauses(ctx context.Context, key string) error {
-	row, err := t.raw.Get(ctx, key)
-	name := row.Value.Status.Node
-	if err != nil || name == "" {
-		return err
-	}
-
-	kv, err := t.store.Get(ctx, schema.Nodes+name)
-	if errors.Is(err, raftstore.ErrDenied) || errors.Is(err, raftstore.ErrNotFound) {
-		return nil // the call still succeeds only with the node's answer
-	} else if err != nil {
-		return fmt.Errorf("reading its node: %w", err)
-	}
-
-	var node nodeRow
-	if json.Unmarshal(kv.Value, &node) != nil || node.Status.PoolsSession != node.Status.Session {
-		return fmt.Errorf("node %s, or the server that it has joined through, is too old: %w", name, raftstore.ErrVersion)
-	}
-
-	return nil
 }
 
 // requestPause returns the request to wait for, which may be an earlier one.

@@ -74,7 +74,7 @@ type PersistentVolume struct {
 	Status VolumeStatus `json:"status,omitzero"`
 }
 
-// compat: v0.3.0. Other has "nfs" for the nodes of that release and of earlier ones, which do not know the field NFS.
+// stored: v0.3.0. Other has "nfs" for the nodes of that release and of earlier ones, which do not know the field NFS.
 
 // otherBlockDevice is the Other of a volume with the volumeMode Block.
 const otherBlockDevice = "block device"

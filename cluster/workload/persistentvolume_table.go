@@ -138,7 +138,7 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	}
 
 	if v.NFS != nil {
-		// compat: v0.3.0
+		// stored: v0.3.0
 		v.Other = kindNFS
 	}
 
@@ -465,11 +465,7 @@ type nodeRow struct {
 		Taints   []scheduler.Taint   `json:"taints"`
 		State    string              `json:"state"`
 		Labels   clusterparts.Labels `json:"labels"`
-
-		Worker           bool   `json:"worker"`
-		Session          uint64 `json:"session"`
-		PoolsSession     uint64 `json:"poolsSession"`
-		KeepFilesSession uint64 `json:"keepFilesSession"`
+		Session  uint64              `json:"session"`
 	} `json:"status"`
 }
 

@@ -263,8 +263,6 @@ type Pod struct {
 	converted *podConversion // set by PodFromManifest
 }
 
-// compat: v0.3.0. A node of that release or an earlier one ignores HostIPC and ReapOrphans.
-
 // Origin says which set created a pod. Origin is zero for a pod that was put directly.
 type Origin struct {
 	Kind Kind `json:"kind,omitempty"`
@@ -386,8 +384,8 @@ type PodStatus struct {
 	Outcome Phase `json:"outcome,omitempty"`
 }
 
-// compat: v0.4.0. PodStatus.Cause is empty for a message of that release or an earlier one.
-// compat: v0.2.0. A node of that release or an earlier one does not maintain PodStatus.ReadyFor.
+// stored: v0.4.0. PodStatus.Cause is empty for a message of that release or an earlier one.
+// stored: v0.2.0. A node of that release or an earlier one does not maintain PodStatus.ReadyFor.
 
 // Exit is how a run of a pod ended.
 type Exit struct {
@@ -409,7 +407,7 @@ type Exit struct {
 	Final *bool `json:"final,omitempty"`
 }
 
-// compat: v0.4.0. A node of that release or an earlier one never sets Final.
+// stored: v0.4.0. A node of that release or an earlier one never sets Final.
 
 // Restart says after which exits a pod is run again on the same node, after Pod.Backoff.
 type Restart string

@@ -92,7 +92,7 @@ func (t *Pods) SetCondition(
 // ReplaceConditionsTx is [Pods.SetCondition] for all conditions of a pod, in a transaction. A gate that has no
 // condition in the list is closed. Errors: raftstore.ErrNotFound, and the *clusterparts.FieldError of SetCondition.
 //
-// Deprecated: Use [Pods.SetCondition].
+// The API server calls this method. Other programs use [Pods.SetCondition].
 func (t *Pods) ReplaceConditionsTx(tx *raftstore.Tx, key string, conditions []PodCondition) error {
 	return t.raw.UpdateTx(tx, key, func(p *Pod) error { return p.replaceConditions(conditions, len(conditions)) })
 }

@@ -41,7 +41,7 @@ func newPodDecoder() *podDecoder { return &podDecoder{hasher: newTemplateHasher(
 // modify the maps and slices. The function caches the templates of sets until the next garbage collection, and is safe
 // for concurrent use.
 //
-// Deprecated: Read pods through [Pods], or decode a row with package json.
+// A node's caches call this function. Other programs read pods through [Pods].
 func NewPodDecoder() func(row []byte) (*Pod, error) {
 	var mu sync.Mutex
 	var bare bareDecoder

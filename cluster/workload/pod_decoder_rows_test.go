@@ -1,7 +1,6 @@
 package workload
 
 import (
-	"encoding/json"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -18,19 +17,6 @@ func TestOnlyTheFieldItselfDeclinesTheToken(t *testing.T) {
 		``: false,
 	} {
 		if schema.DeclinesToken([]byte(row)) != want {
-			t.Errorf("%s: want %v", row, want)
-		}
-	}
-}
-
-func TestOnlyTheAnnotationItselfAsksForHostPorts(t *testing.T) {
-	const template = `{"spec":{"template":{"metadata":{"annotations":{"clusterparts.github.io\/host-ports":"1"}}}}}`
-	for row, want := range map[string]bool{
-		template: true,
-		`{"spec":{"jobTemplate":` + template + `}}`:                           true,
-		`{"metadata":{"annotations":{"note":"` + AnnotationHostPorts + `"}}}`: false,
-	} {
-		if asksForHostPorts(new(json.RawMessage(row))) != want {
 			t.Errorf("%s: want %v", row, want)
 		}
 	}

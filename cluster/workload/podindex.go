@@ -55,7 +55,7 @@ func (p *Pod) hasBeenReady() bool { return p.Status.Ready || !p.Status.ReadySinc
 // isUnproven reports whether a pod does not serve, and has never been available. One that has been ready and has no
 // ReadyFor was last written by an earlier version, and may have served for months.
 //
-// compat: v0.2.0
+// stored: v0.2.0
 func (x *podIndex) isUnproven(p *indexedPod) bool {
 	return !p.Status.Ready && (!p.hasBeenReady() || 0 < p.Status.ReadyFor && p.Status.ReadyFor < x.minReady)
 }

@@ -74,9 +74,6 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil {
 		return err
 	}
-	if err := checkServersKeepFilesTx(tx, old, p); err != nil {
-		return err
-	}
 
 	written := keepWrittenPod(old, p)
 	p.listEphemeralClaims(old)

@@ -24,7 +24,7 @@ func (t *Pods) ReleaseFromSet(
 
 // ReleaseFromSetTx is ReleaseFromSet in a transaction.
 //
-// Deprecated: Use [Pods.ReleaseFromSet].
+// The API server calls this method. Other programs use [Pods.ReleaseFromSet].
 func (t *Pods) ReleaseFromSetTx(tx *raftstore.Tx, key string) error {
 	onlyAwaitsSet := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -67,7 +67,7 @@ func (p *Pod) leaveSetTx(tx *raftstore.Tx) error {
 // DeleteOnEviction, since nobody wants another copy of it. A pod that has no set is returned unchanged. WithoutSet does
 // not modify p's maps and slices.
 //
-// Deprecated: Use [Pods.ReleaseFromSet], and read the pod again.
+// The API server calls this method. Other programs use [Pods.ReleaseFromSet], and read the pod again.
 func (p Pod) WithoutSet() Pod {
 	if p.Origin.Kind == "" {
 		return p

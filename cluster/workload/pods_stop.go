@@ -50,7 +50,7 @@ func (t *Pods) DeleteWithinTx(tx *raftstore.Tx, key string, grace time.Duration)
 // that is held in this way has finished, and uses no resources of its node. Delete ends the hold. Errors:
 // raftstore.ErrNotFound.
 //
-// Deprecated: Only the API server needs this method. Give the pod a finalizer there.
+// The API server calls this method for a pod with finalizers.
 func (t *Pods) HoldTx(tx *raftstore.Tx, key string, held bool) error {
 	var isDeleted, isForced bool
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -83,7 +83,7 @@ func (p *Pod) isAbortedRun() bool {
 		return true
 	}
 
-	// compat: v0.4.0
+	// stored: v0.4.0
 	return s.Exit != nil && cause.OrEarlier(s.Exit.Cause, s.Exit.Message) == cause.Deleted
 }
 
@@ -115,8 +115,7 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 	tx.Delete(placementPrefix + p.Key())
 }
 
-// disruptionsKey begins the guard keys of the budgets. Servers of earlier releases have only this one key for the
-// evictions of all budgets, so DisruptTx writes it too.
+// disruptionsKey begins the guard keys of the budgets.
 const disruptionsKey = Prefix + "disruptions"
 
 // DisruptTx evicts a pod within its disruption budgets, and works on any server. A pod that belongs to a set, has
@@ -127,7 +126,7 @@ const disruptionsKey = Prefix + "disruptions"
 // update or drain that takes a pod from the same budget meanwhile. Errors: ErrBudget; ErrProtected;
 // raftstore.ErrNotFound; the errors of the store.
 //
-// Deprecated: Only the API server needs this method. Create an Eviction there.
+// The API server calls this method for an Eviction.
 func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string, grace time.Duration) error {
 	var stays, isToBeSaved bool
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
@@ -179,10 +178,6 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 	if len(l.budgets) == 0 {
 		return nil
 	}
-
-	// compat: v0.3.0
-	_, _ = tx.Get(disruptionsKey) // only for the conflict
-	tx.Put(disruptionsKey, []byte(p.Key()))
 
 	for budget := range l.budgets {
 		_, _ = tx.Get(guardKeyOf(budget))

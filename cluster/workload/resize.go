@@ -141,7 +141,7 @@ func (t *Pods) ResizeTx(tx *raftstore.Tx, key string, to Size) error {
 		r := *cmp.Or(p.Status.Resize, &ResizeStatus{Written: p.Size()})
 		if !p.fitsSize(r.Written) || !p.fitsSize(*cmp.Or(r.Wanted, r.present())) {
 			// A server of an earlier version has put another pod, and kept the status that it does not know.
-			// compat: v0.3.0
+			// stored: v0.3.0
 			r = ResizeStatus{Generation: r.Generation, Written: p.Size()}
 			p.Status.Resize = nil
 		}
@@ -237,7 +237,7 @@ func (p *Pod) checkWantedSize() error {
 // node. GrantResize does nothing if the pod is gone, has been placed or moved, or has asked for another size since p
 // was read. The only option that is allowed is raftstore.If.
 //
-// Deprecated: Only the leader needs this method. Use [Pods.Resize] to ask for a size.
+// The leader's scheduler calls this method. Use [Pods.Resize] to ask for a size.
 func (t *Pods) GrantResize(ctx context.Context, p *Pod, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	if p == nil {
 		return 0, fieldError("Size of", "", "p", "is nil")

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -89,7 +90,7 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 	}
 
 	isCurrent := func(r Revision) bool {
-		rolled := r.Pod.Annotations[AnnotationConfigChanges] != ""
+		rolled := r.Pod.Annotations[schema.AnnotationConfigChanges] != ""
 		if r.Hash == content || written == "" && !rolled {
 			return r.Hash == content
 		}

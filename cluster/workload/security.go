@@ -124,7 +124,7 @@ func (s Security) Guards() []string {
 
 // MarshalJSON adds [GuardHostUsers] to Other if UserNamespace is set.
 func (s Security) MarshalJSON() ([]byte, error) {
-	// compat: v0.3.0. Such a node does not know UserNamespace, and would otherwise run the pod without its namespace.
+	// stored: v0.3.0. Such a node does not know UserNamespace, and would otherwise run the pod without its namespace.
 	if s.UserNamespace && !slices.Contains(s.Other, GuardHostUsers) {
 		s.Other = append(slices.Clip(s.Other), GuardHostUsers)
 	}

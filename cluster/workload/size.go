@@ -110,7 +110,7 @@ func (c Container) WithSize(s ContainerSize) Container {
 
 // AsWritten returns the pod with the size that it had before its first resize. The status stays as it is.
 //
-// Deprecated: Use [Pod.WithSize] with [ResizeStatus.Written].
+// The nodes call this method to compare a pod with what was written.
 func (p Pod) AsWritten() Pod {
 	if r := p.Status.Resize; r != nil && r.Granted != nil {
 		return p.WithSize(r.Written)

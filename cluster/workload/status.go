@@ -126,7 +126,7 @@ type TemplateStatus struct {
 	Content string `json:"content,omitempty"`
 }
 
-// compat: v0.2.0. TemplateStatus.Created is zero if that release or an earlier one has first seen the template.
+// stored: v0.2.0. TemplateStatus.Created is zero if that release or an earlier one has first seen the template.
 
 // Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass Memory to the next call unchanged.
 type Memory struct {

@@ -3,7 +3,6 @@ package workload
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -24,7 +23,6 @@ type stockIndex struct {
 	status         Status
 	pods           map[string]*stockPod // by key
 	nodes          map[string]*stockNode
-	oldServers     map[string]bool
 	packed, spread *btree.BTreeG[*podGroup] // the best first
 	takenIDs       map[string]int
 	doubtful       []*stockPod   // the oldest first; some may have another state by now
@@ -110,7 +108,7 @@ func newStockIndex() *stockIndex {
 
 	return &stockIndex{
 		pods: map[string]*stockPod{}, nodes: map[string]*stockNode{}, takenIDs: map[string]int{},
-		packed: newTree(-1), spread: newTree(1), oldServers: map[string]bool{},
+		packed: newTree(-1), spread: newTree(1),
 	}
 }
 
@@ -213,20 +211,6 @@ func (x *stockIndex) hasUniqueNames(created raftstore.Revision) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.status.Created == created && x.status.Memory.Series > 0
-}
-
-// checkServers refuses while a server could come to lead that would not keep the promises of a take.
-func (x *stockIndex) checkServers() error {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-
-	if len(x.oldServers) == 0 {
-		return nil
-	}
-
-	// compat: v0.3.0
-	names := strings.Join(slices.Sorted(maps.Keys(x.oldServers)), ", ")
-	return fmt.Errorf("a release without pools runs on %s: %w", names, raftstore.ErrVersion)
 }
 
 // describeLack says why a taker gets no pod.

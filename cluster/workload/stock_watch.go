@@ -214,15 +214,6 @@ func (n nodeRow) rankClosing() int {
 	return 0
 }
 
-// isOldServer reports whether the node may lead with a release that ignores Pod.Expires, Pod.Protected and
-// AnnotationHostPorts.
-//
-// compat: v0.3.0
-func (n nodeRow) isOldServer() bool {
-	s := &n.Status
-	return !s.Worker && s.State != "Lost" && s.PoolsSession != s.Session
-}
-
 func (s *stock) observeNode(row raftstore.KV) {
 	name := row.Key[len(schema.Nodes):]
 
@@ -237,11 +228,6 @@ func (s *stock) observeNode(row raftstore.KV) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-
-	delete(s.oldServers, name)
-	if info.isOldServer() {
-		s.oldServers[name] = true
-	}
 
 	n := s.nodeNamed(name)
 	if !maps.Equal(n.labels, labels) {
@@ -259,7 +245,6 @@ func (s *stock) forgetNodes() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	clear(s.oldServers)
 	for _, n := range s.nodes {
 		s.changeNode(n, func() { n.labels = nil })
 	}

@@ -83,7 +83,6 @@ const (
 func (t *Table[T]) Take(
 	ctx context.Context, key string, opts TakeOptions, writeOpts ...raftstore.WriteOption,
 ) (Pod, error) {
-	// compat: v0.3.0. Take fails with raftstore.ErrVersion while a server runs that release or an earlier one.
 	return takePod(ctx, t.owned, key, opts, writeOpts)
 }
 
@@ -337,11 +336,7 @@ func (t *taker) readSourceTx(ctx context.Context, tx *raftstore.Tx) error {
 	}
 
 	t.source = source
-	if err := t.stock.awaitLoaded(ctx); err != nil {
-		return err
-	}
-
-	return t.stock.checkServers()
+	return t.stock.awaitLoaded(ctx)
 }
 
 var errNotOnOffer = errors.New("workload: the pod cannot be taken")

@@ -57,7 +57,7 @@ func (t *taker) reserveRow(ctx context.Context) stockRow {
 	}
 
 	source := t.stock.source.Load()
-	if source == nil || source.version == 0 || t.stock.awaitLoaded(ctx) != nil || t.stock.checkServers() != nil {
+	if source == nil || source.version == 0 || t.stock.awaitLoaded(ctx) != nil {
 		return stockRow{}
 	}
 

@@ -74,9 +74,7 @@ func deleteTakeRecordTx(tx *raftstore.Tx, podKey string) {
 	}
 }
 
-// sweepTakeRecords deletes the records whose pods were removed by an earlier release, or through the bare store.
-//
-// compat: v0.3.0
+// sweepTakeRecords deletes the records whose pods were removed through the bare store, or by an earlier release.
 func sweepTakeRecords(ctx context.Context, env *Env) error {
 	for record, err := range env.Store.Range(ctx, raftstore.Range{Prefix: takeRecordPrefix}, raftstore.Local()) {
 		if err != nil {

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
@@ -89,11 +88,6 @@ func TestPoolsRefuseBadInput(t *testing.T) {
 			return nil
 		})
 		l.expectFault(err, "")
-
-		l.check(l.store.Put(ctx, schema.Nodes+"old", []byte(`{"status":{"state":"Up","session":1}}`)))
-		synctest.Wait()
-		_, err = l.Sets.Take(ctx, labPool, TakeOptions{})
-		l.expectError(err, raftstore.ErrVersion, "runs on old")
 	})
 }
 

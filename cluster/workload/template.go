@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
@@ -22,7 +23,7 @@ type conversion struct {
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
 	omitsReplicas bool
 	isReplicaSet  bool   // or a ReplicationController
-	isForeignJob  bool   // see AnnotationManagedElsewhere
+	isForeignJob  bool   // see schema.AnnotationManagedElsewhere
 	key           string // in Tables.Manifests
 
 	labels, annotations       map[string]string // of the manifest
@@ -46,7 +47,7 @@ func (s *Set) nearMisses() []manifest.Fault {
 // change.
 func (s *Set) templateHash() string {
 	p := s.Pod
-	// compat: v0.2.0
+	// stored: v0.2.0
 	if s.Manifest != nil { // it has the name, and leaders of earlier releases should find the same hash
 		p.Container = ""
 	}
@@ -157,7 +158,7 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 	case t.Written != "":
 		return s, t.Written == written
 	case !s.isConverted(): // the row has a stamp, which does not cover the counter of RollOn
-		return s, r.Pod.Annotations[AnnotationConfigChanges] == ""
+		return s, r.Pod.Annotations[schema.AnnotationConfigChanges] == ""
 	}
 
 	return s, bytes.Equal(s.Manifest, r.Manifest) && (c.prefix == manifestPrefix || s.onlyReadsMoreThan(r.Pod))

@@ -45,7 +45,7 @@ func (v Volume) laterKind() string {
 // MarshalJSON adds the kind's name as Other to a volume with Image, NFS or Ephemeral.
 func (v Volume) MarshalJSON() ([]byte, error) {
 	type fields Volume
-	// compat: v0.3.0. A node without those fields would otherwise give the pod an empty directory.
+	// stored: v0.3.0. A node without those fields would otherwise give the pod an empty directory.
 	v.Other = cmp.Or(v.Other, v.laterKind())
 	return json.Marshal(fields(v))
 }

@@ -12,10 +12,10 @@ const queuePrefix = "queues/"
 
 func takeTicket(ctx context.Context, store *raftstore.Store, queue string) (int64, error) {
 	number, err := store.Add(ctx, queuePrefix+queue, 1)
-	if err != nil {
-		return takeLegacyTicket(ctx, store, queue, err)
+	if errors.Is(err, raftstore.ErrNotNumber) && !errors.Is(err, raftstore.ErrUnknownOutcome) {
+		return takeAndConvert(ctx, store, queue)
 	}
-	return number, nil
+	return number, err
 }
 
 func lastTicket(ctx context.Context, store *raftstore.Store, queue string) (int64, error) {

@@ -25,7 +25,7 @@ var layers = map[int]string{
 	blocksLayer: "runner/runnertest",
 	loopsLayer:  "agent drain heartbeat leader page worker",
 	addonsLayer: "apiserver backup benchfleet container csi doctor ingress loadbalancer machines mover nfs " +
-		"nodeplumbing orchestrator scenarios sitetest uninstall wireguard",
+		"orchestrator scenarios sitetest uninstall wireguard",
 }
 
 // layerOf counts the packages outside cluster as the lowest layer.

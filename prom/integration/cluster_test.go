@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/prom"
 	"github.com/clusterparts/clusterparts/service/proxy"
@@ -135,7 +136,7 @@ func TestHandlerServesWhatPromCollects(t *testing.T) {
 func TestClusterMetricsFollowConventions(t *testing.T) {
 	stats := cluster.Stats{
 		Waiting:  "free text",
-		Nodes:    map[cluster.NodeState]int{cluster.Up: 1},
+		Nodes:    map[state.NodeState]int{cluster.Up: 1},
 		Enforcer: &netpolicy.Stats{HostWarnings: "free text"},
 	}
 	for field, value := range reflect.ValueOf(&stats).Elem().Fields() {

@@ -145,7 +145,7 @@ const maxFinishedPods = 250
 // servePods has a server show the pods, since a node holds only their rows. Like a kubelet it lists finished pods too:
 // a log shipper often finds the file of a short job, and asks for its labels, only after the job has ended.
 func (e *endpoints) servePods(w http.ResponseWriter, r *http.Request) {
-	unfinished, finished := e.node.PlacedPods()
+	unfinished, finished := e.node.Internals().PlacedPods()
 
 	keys := []string{} // nil would be no question
 	keys = append(keys, unfinished...)

@@ -194,10 +194,7 @@ func (k *keeper) obtainCertificate(ctx context.Context, held *heldCertificates, 
 	switch answer := g.Certificate; {
 	case err != nil:
 		return err
-	// compat: v0.3.0
-	case answer == nil:
-		return errors.New("the node's server is of an earlier version, which asks for no certificates")
-	case answer.Outcome == "":
+	case answer == nil, answer.Outcome == "":
 		return errUnsigned
 	case answer.Outcome != "Issued":
 		err := fmt.Errorf("%s has answered the PodCertificateRequest %s with %s: %s",

@@ -31,11 +31,6 @@ func DriverTokens(ctx context.Context, n *cluster.Node, pod workload.Pod, driver
 		g, err = newGranter(n).answerNode(ctx, n.Name(), q)
 	}
 
-	// compat: v0.3.0
-	if err == nil && g.DriverTokens == "" {
-		return "", errors.New("the server has an earlier version, which makes no tokens for drivers")
-	}
-
 	return g.DriverTokens, err
 }
 

@@ -2,7 +2,6 @@ package podtoken
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -119,7 +118,7 @@ func (k *keeper) askPatiently(ctx context.Context, q request) (grant, error) {
 // recordGrant keeps the tokens off the disk. It does not sync: without the file, the pod only waits for a server.
 func (h *heldGrant) recordGrant(g grant) error {
 	h.epoch, h.mount = g.Epoch, g.Mount
-	h.issued, h.renewIn = g.serverTime(), g.RenewIn
+	h.issued, h.renewIn = g.Time, g.RenewIn
 
 	g.Time = time.Time{}
 	g.Epoch, g.Tokens = "", slices.Clone(g.Tokens)
@@ -242,14 +241,9 @@ func (k *keeper) renewGrants(ctx context.Context) error {
 // isDue goes by the server's clock, which has dated the tokens and judges them. So it does not matter whether this
 // node's clock is wrong or has stood still. A token from the future is refused like one that has expired.
 func (h *heldGrant) isDue(now grant) bool {
-	age := now.serverTime().Sub(h.issued)
+	age := now.Time.Sub(h.issued)
 	return h.epoch != now.Epoch || h.renewIn > 0 && (age < 0 || age >= h.renewIn)
 }
-
-// serverTime is this node's wall clock if the server has not told its own.
-//
-// compat: v0.4.0
-func (g grant) serverTime() time.Time { return cmp.Or(g.Time, time.Now().UTC()) }
 
 func (k *keeper) renewGrant(ctx context.Context, held *heldGrant) error {
 	g, err := k.ask(ctx, held.request)

@@ -19,10 +19,6 @@ func TestTokensAreRenewedByTheServersClock(t *testing.T) {
 				t.Errorf("with a lead of %v and an age of %v, isDue is %v", lead, age, got)
 			}
 		}
-
-		if got := held.isDue(grant{}); got != (lead != 0) {
-			t.Errorf("with a lead of %v and a server that tells no time, isDue is %v", lead, got)
-		}
 	}
 }
 

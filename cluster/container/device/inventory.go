@@ -101,8 +101,7 @@ func (inv *Inventory) Resources() (map[string]Resource, <-chan struct{}) {
 }
 
 // ExpandCDIWith sets the function that returns the edits of CDI devices. Package cdi calls ExpandCDIWith.
-//
-// Deprecated: Give the Inventory to package cdi, which sets the function itself.
+// Other programs give the Inventory to that package.
 func (inv *Inventory) ExpandCDIWith(lookUp func(names []string) (Edits, error)) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()

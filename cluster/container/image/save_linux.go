@@ -42,7 +42,7 @@ func (s *snapshot) copyPacked(ctx context.Context, c changes, to io.Writer) (int
 	h := &tar.Header{Typeflag: tar.TypeReg, Name: packFile, Mode: 0o600, Size: packSizeBytes + size.Length}
 
 	// With this record an earlier store rejects the layer, and does not start the pod without its files.
-	// compat: v0.5.0
+	// stored: v0.5.0
 	setRecord(h, realNameRecord, packFile)
 
 	if err := errors.Join(out.WriteHeader(h), binary.Write(out, binary.BigEndian, size)); err != nil {

@@ -48,7 +48,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// compat: v0.3.0. KeepUnused and MaxReplaced spare the images that were stored by that release; they stay until
+// stored: v0.3.0. KeepUnused and MaxReplaced spare the images that were stored by that release; they stay until
 // Registry.Prune.
 
 // A User logs in with HTTP's basic authentication. Printed or logged, it shows only its name.

@@ -163,7 +163,7 @@ func (c *contents) link() {
 	for _, name := range slices.Sorted(maps.Keys(c.tags)) {
 		if m := c.manifests[c.tags[name].id]; m != nil {
 			m.currentTags = append(m.currentTags, name)
-			// compat: v0.3.0
+			// stored: v0.3.0
 			m.addTags(name) // a server of an earlier version has not
 		}
 	}

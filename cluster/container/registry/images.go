@@ -43,7 +43,7 @@ type Image struct {
 	Damaged bool
 }
 
-// compat: v0.3.0. That release did not record Image.Pushed.
+// stored: v0.3.0. That release did not record Image.Pushed.
 
 // List returns the pushed and imported images in the order of their names: an Image for each tag, and an Image for each
 // image without a tag. The platforms of an index and signatures have no entries of their own.

@@ -70,9 +70,6 @@ func (t serverTransport) findImported(ctx context.Context, name, tagOrDigest str
 
 	switch response.StatusCode {
 	case http.StatusOK:
-	// compat: v0.3.0
-	case http.StatusForbidden: // a server of a version without imports
-		return "", nil
 	default:
 		return "", fmt.Errorf("the server answers %s", response.Status)
 	}

@@ -3,7 +3,6 @@ package registry
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -142,11 +141,10 @@ func (r *Registry) verifyCopies(
 
 	names := nodes.up(nodes.names())
 	sizes := make([]map[digest.Digest]int64, len(names))
-	errs := make([]error, len(names))
 
 	var asking sync.WaitGroup
 	for i, name := range names {
-		asking.Go(func() { sizes[i], errs[i] = r.askForCopies(ctx, name) })
+		asking.Go(func() { sizes[i], _ = r.askForCopies(ctx, name) }) // a silent server has no copy to count on
 	}
 	asking.Wait()
 
@@ -155,9 +153,7 @@ func (r *Registry) verifyCopies(
 		copies[id] = 0
 		for i, name := range names {
 			size, hasFile := sizes[i][id]
-			// compat: v0.3.0
-			isEarlierVersion := errors.Is(errs[i], errNoCopy) // it cannot list its files, so the row is believed
-			if slices.Contains(row.Holders, name) && (hasFile && size == row.Size || isEarlierVersion) {
+			if slices.Contains(row.Holders, name) && hasFile && size == row.Size {
 				copies[id]++
 			}
 		}

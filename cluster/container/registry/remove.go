@@ -136,7 +136,7 @@ type PruneOptions struct {
 // Errors: ErrNoNode, cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's. The images that
 // were removed before an error are returned with the error.
 func (r *Registry) Prune(ctx context.Context, o PruneOptions) (images []Image, err error) {
-	// compat: v0.3.0. Unlike the collector, Prune also removes the images that were stored by that release.
+	// stored: v0.3.0. Unlike the collector, Prune also removes the images that were stored by that release.
 	err = r.call(ctx, func(ctx context.Context) error {
 		unused, err := r.findUnused(ctx, "", func(*storedManifest) bool { return true })
 		if err != nil {

@@ -13,6 +13,8 @@ import (
 
 // Host belongs to one node. It is safe for concurrent use.
 type Host struct {
+	Node
+
 	Conditions *conditions.Set
 
 	// Files and Volumes are set before the addons are opened. They are nil on a node that runs no pods.

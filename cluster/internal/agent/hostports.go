@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
@@ -10,10 +9,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
-
-// compat: v0.3.0
-var errHostPortsDropped = errors.New("cluster: the node's server has not stored the host ports that the node has " +
-	"chosen; a server of an earlier version does not")
 
 func hasHostPort(p *workload.Pod, port uint16) bool {
 	return slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port })
@@ -65,18 +60,4 @@ func (rc *reconciler) refreshHostAddrs(ctx context.Context, r *runner.Running) e
 	}
 
 	return err
-}
-
-// checkHostPortsStored keeps a pod from running without its chosen host ports, which are forwarded as its row says.
-func (rc *reconciler) checkHostPortsStored(p *workload.Pod) error {
-	if !hasHostPort(p, 0) {
-		return nil
-	}
-
-	row, here := rc.agent.pods.Get(rc.key)
-	if here && !slices.Equal(row.Value.Status.HostAddrs, rc.currentStatus().HostAddrs) {
-		return errHostPortsDropped
-	}
-
-	return nil
 }

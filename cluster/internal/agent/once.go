@@ -25,14 +25,6 @@ func (rc *reconciler) runsOnce(p *workload.Pod) bool {
 	return isManifest
 }
 
-// MustNotRepeat is podrun.MustNotRepeat for the pods of Jobs.
-//
-// compat: v0.5.0
-func MustNotRepeat(whole, only *workload.Pod) bool {
-	isOfJob := whole.Origin.Kind == workload.Job && endsWithPlacement(whole)
-	return isOfJob && whole.Restart == workload.Never && !whole.AtMostOne && podrun.HasStarted(whole, only)
-}
-
 // endsByReboot reports whether a pod's main container will not run again after a restart of the machine.
 func endsByReboot(p *workload.Pod, run *podrun.Run) bool {
 	if !run.RunsOnce || p.Status.Started.IsZero() {

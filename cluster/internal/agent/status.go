@@ -129,8 +129,7 @@ func (rc *reconciler) reportStatus() {
 		rc.mu.Lock()
 		p := rc.pod
 
-		// A server of an earlier version drops the fields that it does not know, so the row may lag for good.
-		// compat: v0.3.0
+		// A server drops the fields that its release does not know, so the row may lag for good.
 		rc.reporting = alive && (wait > 0 || !rc.reported) && rc.rowLags()
 		rc.reported = true
 		lags := rc.reporting

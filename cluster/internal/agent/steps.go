@@ -165,11 +165,7 @@ func (rc *reconciler) announceAddresses(ctx context.Context, r *runner.Running) 
 	}
 
 	*r = *rc.describe(&r.Pod) // only now are its claims sure to be known
-	if err != nil {
-		return err
-	}
-
-	return rc.checkHostPortsStored(&r.Pod)
+	return err
 }
 
 func (rc *reconciler) freeAddresses(*workload.Pod) error {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -39,7 +38,6 @@ func (rc *reconciler) prepareAdded(ctx context.Context, s runner.Step, r *runner
 		defer rc.sayIfSlow("it waits for: " + s.Name)()
 	}
 
-	ctx = podfiles.NewContext(ctx, rc.agent.cfg.Files) // compat: v0.5.0
 	err := rc.callStep(s, func() error { return s.Prepare(ctx, r) })
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.Name, err)

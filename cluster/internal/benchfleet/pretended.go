@@ -26,6 +26,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -120,7 +121,7 @@ func openWorkerKey(cfg cluster.Config) (*credentials.Worker, error) {
 func (p *pretendedWorker) startHeartbeat(ctx context.Context, cfg cluster.Config) <-chan struct{} {
 	timings := timing.For(cfg.Failover)
 	addr := netip.MustParseAddr("127.0.0.1")
-	attributes := cluster.NodeAttributes{Addrs: []netip.Addr{addr}, Labels: cfg.Labels, Resources: cfg.Resources}
+	attributes := state.NodeAttributes{Addrs: []netip.Addr{addr}, Labels: cfg.Labels, Resources: cfg.Resources}
 
 	var following sync.Once
 	ready := make(chan struct{})
@@ -132,7 +133,7 @@ func (p *pretendedWorker) startHeartbeat(ctx context.Context, cfg cluster.Config
 		RunsPods:     true,
 		Timings:      timings,
 		Renewals:     4,
-		Attributes:   func() cluster.NodeAttributes { return attributes },
+		Attributes:   func() state.NodeAttributes { return attributes },
 		BeforeJoin:   func(context.Context) error { return nil },
 		WaitLocally:  p.uplink.WaitRevision,
 		CaughtUp:     func(s heartbeat.Session) { following.Do(func() { go p.followPods(ctx, s.Prefixes[0]) }) },

@@ -7,7 +7,7 @@ import (
 
 // Releases up to v0.4.0 stored no causes. This file knows their sentences, and is frozen.
 //
-// compat: v0.4.0
+// stored: v0.4.0
 
 // OrEarlier returns the cause that is stored beside a message. For a row of an earlier release it returns the cause
 // that the message stands for, or "". A cause without a message is what such a release has left behind.

@@ -195,11 +195,7 @@ func (s *server) findMethod(ctx context.Context, q relay.CallQuery) (needs []raf
 	case relay.Drain:
 		needs = append(needs, onKey(raftstore.PutKey, schema.Nodes+q.Name))
 		method = func() (any, error) { return nil, s.cfg.Drain(ctx, q.Name) }
-	// compat: v0.3.0
-	case relay.Forget: // it changes the store's voters
-		needs = append(needs, onPrefix(raftstore.DeleteKey, ""))
-		method = func() (any, error) { return nil, s.cfg.ForgetWith(ctx, q.Name, state.RemoveOptions{}) }
-	case relay.ForgetWith:
+	case relay.ForgetWith: // it changes the store's voters
 		needs = append(needs, onPrefix(raftstore.DeleteKey, ""))
 		method = func() (any, error) { return s.forget(ctx, q) }
 	default:

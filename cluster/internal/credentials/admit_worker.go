@@ -90,7 +90,7 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 		return errors.New("the request is not signed with its key")
 	}
 
-	if err := schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)); err != nil {
+	if err := schema.CheckCredentials(schema.ReadServersTx(tx, r.Store.Peers()...)); err != nil {
 		return err
 	}
 	if err := r.checkWorkerNameTx(tx, token, q.Name); err != nil {

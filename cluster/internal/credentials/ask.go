@@ -113,7 +113,7 @@ func (a asker) verifyServer(s tls.ConnectionState) error {
 // isFinal reports whether a server has proved itself and then refused a token, so that asking again would not help.
 func isFinal(err error) bool {
 	_, mismatch := errors.AsType[*clusterparts.FieldError](err)
-	_, tooEarly := errors.AsType[schema.EarlierServerError](err)
+	_, tooEarly := errors.AsType[schema.UnfitServerError](err)
 	return mismatch || tooEarly || errors.Is(err, trust.ErrExpired) || errors.Is(err, trust.ErrRevoked) ||
 		errors.Is(err, trust.ErrUnknown)
 }

@@ -44,9 +44,9 @@ func (q request) signedText() []byte {
 type answer struct {
 	Refusal string `json:"refusal,omitempty"` // a key of refusals
 	// Of a Config that the token or the cluster does not allow.
-	Field   string                    `json:"field,omitempty"`
-	Detail  string                    `json:"detail,omitempty"` // the reason for that, or for any other failure
-	Earlier schema.EarlierServerError `json:"earlier,omitempty"`
+	Field   string                  `json:"field,omitempty"`
+	Detail  string                  `json:"detail,omitempty"` // the reason for that, or for any other failure
+	Earlier schema.UnfitServerError `json:"earlier,omitempty"`
 
 	Server json.RawMessage `json:"server,omitempty"` // for a server: a savedAuthority
 	Client [][]byte        `json:"client,omitempty"` // for a client: its certificate, and the authority's
@@ -79,7 +79,7 @@ func refuse(err error) answer {
 	if fault, ok := errors.AsType[*clusterparts.FieldError](err); ok {
 		return answer{Field: fault.Path, Detail: fault.Reason}
 	}
-	if server, ok := errors.AsType[schema.EarlierServerError](err); ok {
+	if server, ok := errors.AsType[schema.UnfitServerError](err); ok {
 		return answer{Earlier: server}
 	}
 

@@ -41,17 +41,16 @@ type Registration struct {
 	Attributes state.NodeAttributes `json:"attributes"`
 	Rejoins    bool                 `json:"rejoins"` // this node process has had a session before
 
-	// These are as in state.NodeStatus. A node of an earlier version states none of them.
+	// These are as in state.NodeStatus.
 	RunsImages       bool `json:"runsImages,omitempty"`
 	RunsOnlyImages   bool `json:"runsOnlyImages,omitempty"`
 	RefusesImages    bool `json:"refusesImages,omitempty"`
 	RefusesLocalhost bool `json:"refusesLocalhost,omitempty"`
 
-	// KnowsPools sets state.NodeStatus.PoolsSession.
-	KnowsPools bool `json:"knowsPools,omitempty"`
-	// KnowsKeepFiles sets state.NodeStatus.KeepFilesSession.
+	// KnowsKeepFiles is true since v0.5.0. A server rejects a worker without it.
 	KnowsKeepFiles bool `json:"knowsKeepFiles,omitempty"`
-	// RestrictsDNS means that the node's version knows netpolicy.ClusterPolicy.RestrictDNS.
+	// compat: v0.7.0. Its servers withhold features from a worker that does not send these as true.
+	KnowsPools   bool `json:"knowsPools,omitempty"`
 	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
 
 	// InitialTaints count only if no node has joined under this name.
@@ -176,12 +175,8 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		RefusesLocalhost: node.RefusesLocalhost,
 	}
 
-	if node.KnowsPools {
-		s.PoolsSession = s.Session
-	}
-	if node.KnowsKeepFiles {
-		s.KeepFilesSession = s.Session
-	}
+	s.KeepFilesSession = s.Session
+	s.PoolsSession = s.Session // compat: v0.7.0
 	if s.RunsImages {
 		noteImageNodeTx(tx)
 	}
@@ -201,12 +196,7 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	}
 
 	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
-	if !s.Worker {
-		tx.Put(schema.Admitting+name, nil, raftstore.OnLease(lease))
-	}
-	if err := r.registerResolverTx(tx, node, lease); err != nil {
-		return s, err
-	}
+	r.putMarksTx(tx, s.Worker, lease)
 
 	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error {
 		if old.State == "" {
@@ -216,6 +206,16 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		i.Status = s
 		return putAttributes(i, node.Attributes)
 	})
+}
+
+// putMarksTx puts the keys by which the last release knows a node's features on the node's lease.
+//
+// compat: v0.7.0
+func (r *Row) putMarksTx(tx *raftstore.Tx, isWorker bool, lease raftstore.LeaseID) {
+	tx.Put(schema.RestrictingDNS+r.Node, nil, raftstore.OnLease(lease))
+	if !isWorker {
+		tx.Put(schema.Admitting+r.Node, nil, raftstore.OnLease(lease))
+	}
 }
 
 // noteImageNodeTx writes only once, so that nodes that join together do not conflict.
@@ -346,11 +346,7 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 			if first {
 				i.Status.State, i.Status.Since = state.Away, time.Now().UTC()
 				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
-				r.moveResolverMarkTx(tx, lease.ID)
-			}
-			// compat: v0.3.0
-			if first && !i.Status.Worker { // or the server would count as one of an earlier version
-				tx.Put(schema.Admitting+r.Node, nil, raftstore.OnLease(lease.ID))
+				r.putMarksTx(tx, i.Status.Worker, lease.ID)
 			}
 			return nil
 		})

@@ -130,13 +130,6 @@ func markIfClosed(i state.NodeInfo) scheduler.Node {
 		n.Labels[labelClosed] = "draining"
 	}
 
-	if i.Status.PoolsSession != i.Status.Session {
-		n.Labels[labelNoHostPorts] = "true"
-	}
-	if i.Status.KeepFilesSession != i.Status.Session {
-		n.Labels[schema.LabelNoKeepFiles] = "true"
-	}
-
 	return n
 }
 
@@ -145,10 +138,6 @@ func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*
 		switch why := n.Labels[labelClosed]; {
 		case why != "" && (why != "draining" || p.DaemonSet == ""):
 			return "node(s) were " + why
-		case lacksHostPorts(p, n):
-			return "node(s) ran an earlier version, or had joined through one, and cannot choose a host port"
-		case lacksKeepFiles(p, n):
-			return "node(s) ran a version or a container supervisor without keepFiles, idle and singleProcessOOMKill"
 		case next != nil:
 			return next(p, n)
 		}
@@ -247,7 +236,6 @@ func podForScheduler(p *workload.Pod) scheduler.Pod {
 		out.NodeAffinity = requireImageNode(out.NodeAffinity)
 	}
 
-	markNeededVersion(p, &out)
 	if p.Status.Room == schema.RoomReleased {
 		releaseRoom(&out)
 	}

@@ -117,8 +117,7 @@ func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, ta
 		return nil
 	}
 
-	// A worker of an earlier version keeps the members that it does not know, and its table then sorts all members.
-	// compat: v0.3.0
+	// A worker keeps the members that its release does not know, and its table then sorts all members.
 	if bytes.Equal(old, known) && bytes.Equal(op.Value, sortMembers(allowed)) {
 		return nil
 	}

@@ -36,9 +36,7 @@ type reply struct {
 	Node  string `json:"node,omitempty"` // for a client
 }
 
-// refusal knows ErrUnknownRequest by its text, which is all that earlier versions send.
-//
-// compat: v0.3.0
+// refusal knows ErrUnknownRequest by its text, which is all that a reply has.
 func (r reply) refusal() error {
 	if r.Error == ErrUnknownRequest.Error() {
 		return ErrUnknownRequest

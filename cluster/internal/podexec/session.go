@@ -18,10 +18,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// SessionRequest is the name of the request with a Target for one call of a session. The name differs from [Request]
-// so that an earlier version refuses the call, and does not run a command as another user than was asked for.
-//
-// compat: v0.3.0
+// SessionRequest is the name of the request with a Target for one call of a session. The name differs from [Request],
+// which has no field for a command's user.
 const SessionRequest = "session"
 
 // The methods of a session.
@@ -39,9 +37,7 @@ const (
 	methodSnapshot = "snapshot"
 )
 
-// sizedSuffix follows the method of a command with a Size, which an earlier version must refuse and not ignore.
-//
-// compat: v0.4.0
+// sizedSuffix follows the method of a command with a Size.
 const sizedSuffix = "Sized"
 
 // call is a method of a session with its arguments. Files travel as standard input and output.
@@ -169,9 +165,7 @@ func (c *call) invoke(ctx context.Context, s *session.Session, streams session.S
 		err = c.invokeFileCall(ctx, s, streams)
 	case methodSnapshot:
 		if streams.Stdin != nil {
-			link := snapshots.Link{Reader: streams.Stdin, Writer: streams.Stdout}
-			c.Snapshot.Registry = link
-			ctx = snapshots.WithLink(ctx, link) // compat: v0.5.0
+			c.Snapshot.Registry = snapshots.Link{Reader: streams.Stdin, Writer: streams.Stdout}
 		}
 		a.Image, err = s.Snapshot(ctx, c.Name, c.Snapshot)
 	default:

@@ -30,10 +30,7 @@ const (
 //
 // It applies the policies itself, since the kernel lets a node reach its own pods. The kernel of another node has to
 // tell the gateway from the rest of this machine, so there a connection comes from the gateway's address. But it does
-// so only if the machine's address is not admitted: backends may trust that one, and nodes of earlier versions know no
-// other.
-//
-// compat: v0.3.0
+// so only if the machine's address is not admitted: backends may trust that one.
 type gatewayDialer struct {
 	pods     *Network
 	opened   time.Time

@@ -43,7 +43,7 @@ const (
 // Undo undoes a step for a pod that has stopped.
 func Undo(ctx context.Context, s runner.Step, p workload.Pod, fate Fate) error {
 	if s.Undo != nil {
-		if err := s.Undo(ForUndo(ctx, fate), p); err != nil { // compat: v0.5.0
+		if err := s.Undo(ctx, p); err != nil {
 			return err
 		}
 	}

@@ -325,11 +325,6 @@ func (r *Run) OpenLog() (*os.File, error) {
 	return f, err
 }
 
-// LogRotation is for a keeper of containers before v0.4.0, which rotates the file of OpenLog.
-//
-// compat: v0.3.0
-func (r *Run) LogRotation() podlog.Rotation { return r.log.Rotation() }
-
 // LogTarget returns where the keeper of containers is to log this run. That is below root, unless root is empty or
 // cannot be written: a container must not wait for its shipper's sake.
 func (r *Run) LogTarget(root string) (crilog.Target, error) {

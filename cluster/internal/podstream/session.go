@@ -3,14 +3,11 @@ package podstream
 import (
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"net"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/session"
-	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Session implements Node.Session.
@@ -47,10 +44,6 @@ func (c *Client) dialSession(ctx context.Context, podKey, name, method string) (
 
 	target := podexec.Target{Pod: podKey, Placement: pod.Status.Placement, Container: container.Name}
 	conn, err := c.dialInTurn(ctx, pod, method, q, podexec.SessionRequest, target)
-	// compat: v0.3.0
-	if errors.Is(err, peer.ErrUnknownRequest) {
-		return nil, fmt.Errorf("%w: node %s is too old for sessions", raftstore.ErrVersion, pod.Status.Node)
-	}
 	if err != nil {
 		return nil, podexec.Unreachable(ctx, err)
 	}

@@ -16,7 +16,6 @@ const (
 	Events       = "events"
 	WaitRevision = "waitRevision"
 	Drain        = "drain"
-	Forget       = "forget"
 	ForgetWith   = "forgetWith" // its result is a *state.LossError, which an earlier client would take for success
 )
 

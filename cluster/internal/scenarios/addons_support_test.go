@@ -88,8 +88,8 @@ func TestFetchNamespaceAddsToAWorkersShare(t *testing.T) {
 			t.Errorf("before the fetch: %v", err)
 		}
 
-		check(t, server.FetchNamespace(s.ctx, "shop"))
-		check(t, worker.FetchNamespace(s.ctx, "shop"))
+		check(t, server.Internals().FetchNamespace(s.ctx, "shop"))
+		check(t, worker.Internals().FetchNamespace(s.ctx, "shop"))
 		_, err = worker.Share.Services.Get(s.ctx, "shop/db")
 		check(t, err)
 	})

@@ -23,7 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-func (s *simulation) applyText(n *cluster.Node, text string) []cluster.Applied {
+func (s *simulation) applyText(n *cluster.Node, text string) []state.Applied {
 	s.t.Helper()
 	_, applied, err := n.Apply(s.ctx, []byte(text))
 	check(s.t, err)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -61,7 +62,7 @@ func (s *servers) kill(key string) {
 func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
 	scale.Gate(t)
 
-	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
+	for _, mode := range []state.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		runtime := &servers{listeners: map[string]net.Listener{}}
 		simulate(t, cluster.LocalConfig{
 			Node: cluster.Config{Run: runtime.Run, PodNetwork: cluster.PodNetwork{Mode: mode}},
@@ -93,15 +94,4 @@ func TestDeadPodsOfANodeThatIsAway(t *testing.T) {
 			s.within(4*failover, "all are ready again", readyAre(true, true, true))
 		})
 	}
-}
-
-func TestAServerThatIsAwayIsOfNoEarlierVersion(t *testing.T) {
-	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
-		check(t, s.Node("n3").Shutdown(s.ctx))
-		time.Sleep(failover)
-
-		if earlier := must(s.Node("n1").ServersWithoutAdmission(s.ctx))(t); len(earlier) > 0 {
-			t.Errorf("%q are to be upgraded", earlier)
-		}
-	})
 }

@@ -23,7 +23,7 @@ func TestHaltedPodsWaitForResume(t *testing.T) {
 		}
 
 		ctx, cancel := context.WithCancel(s.ctx)
-		resume := must(n.HaltPods(ctx, func(p *workload.Pod) bool { return p.Key() == "default/a" }))(s.t)
+		resume := must(n.Internals().HaltPods(ctx, func(p *workload.Pod) bool { return p.Key() == "default/a" }))(s.t)
 		cancel()
 		expectReady("after the call's context has ended", false)
 
@@ -32,12 +32,12 @@ func TestHaltedPodsWaitForResume(t *testing.T) {
 
 		ctx, cancel = context.WithTimeout(s.ctx, time.Millisecond)
 		defer cancel()
-		_, err := n.HaltPods(ctx, nil)
+		_, err := n.Internals().HaltPods(ctx, nil)
 		expectError(s.t, "a halt that times out", err, context.DeadlineExceeded)
 		expectReady("after a timeout", true)
 
 		check(s.t, n.Close())
-		_, err = n.HaltPods(s.ctx, nil)
+		_, err = n.Internals().HaltPods(s.ctx, nil)
 		expectError(s.t, "a halt on a closed node", err, clusterparts.ErrClosed)
 	})
 }

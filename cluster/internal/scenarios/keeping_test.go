@@ -18,17 +18,15 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	backups "github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
-	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/snapshots"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/runner/runnertest"
 	"github.com/clusterparts/clusterparts/cluster/session"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -101,7 +99,7 @@ func (s *keptSite) awaitCause(code string) workload.Pod {
 	return s.await("has "+code, func(p workload.Pod) bool { return p.Status.Cause == code })
 }
 
-func (s *keptSite) awaitHome(want cluster.NodeState) {
+func (s *keptSite) awaitHome(want state.NodeState) {
 	s.t.Helper()
 	s.within(10*time.Minute, string(want), func() bool { return s.nodeStatus(s.n, s.home).State == want })
 	time.Sleep(time.Second)
@@ -466,31 +464,6 @@ func TestSaveThatWouldLoseAVolumeIsRefused(t *testing.T) {
 	})
 }
 
-func TestEarlierVersionsGetNoKeptPod(t *testing.T) {
-	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
-		makeOld := func(node string) {
-			rows := table.New[cluster.NodeInfo](s.n.Store, schema.Nodes)
-			must(rows.Update(s.ctx, node, func(i *cluster.NodeInfo) error {
-				i.Status.KeepFilesSession = 0
-				return nil
-			}))(s.t)
-		}
-
-		makeOld("w1")
-		makeOld("w2")
-		s.key = "default/a"
-		must(s.n.Pods.Put(s.ctx, s.key, keptPod()))(s.t)
-		s.awaitCause(cause.Unschedulable)
-
-		makeOld("n1")
-		_, ofPod := s.n.Pods.Put(s.ctx, "default/b", keptPod())
-		_, ofSet := s.n.Sets.Put(s.ctx, "default/b", workload.Set{Pool: &workload.Pool{}, Pod: keptPod()})
-		if !errors.Is(ofPod, raftstore.ErrVersion) || !errors.Is(ofSet, raftstore.ErrVersion) {
-			s.t.Errorf("beside an earlier server: %v; %v", ofPod, ofSet)
-		}
-	})
-}
-
 func TestPoolSaysWhyItsNewTemplateFails(t *testing.T) {
 	atKeptSite(t, workload.TakeOptions{}, func(s *keptSite) {
 		set := workload.Set{Pool: &workload.Pool{Buffer: 2}, Pod: keptPod()}
@@ -616,14 +589,8 @@ func TestRestoreNeitherDeletesNorGivesAwayKeptFiles(t *testing.T) {
 func TestStepRemovesKeptFilesOnlyWithThePod(t *testing.T) {
 	var undone, removed atomic.Int32
 	step := runner.Step{
-		Name: "files",
-		Prepare: func(ctx context.Context, r *runner.Running) error {
-			dir, err := podfiles.SecretDir(ctx, r) // compat: v0.5.0
-			if err != nil {
-				return err
-			}
-			return os.RemoveAll(filepath.Dir(dir)) // without the addon for tokens, the node does not look for it
-		},
+		Name:    "files",
+		Prepare: func(context.Context, *runner.Running) error { return nil },
 		Undo: func(context.Context, workload.Pod) error {
 			undone.Add(1)
 			return nil

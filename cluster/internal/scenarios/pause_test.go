@@ -1,7 +1,6 @@
 package scenarios
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -227,12 +226,6 @@ func TestPauseRefusesWhatCannotAnswer(t *testing.T) {
 		l.refused(l.table().Resume(l.ctx, "default/b"), raftstore.ErrNotFound)
 		must(l.table().Put(l.ctx, "default/b", workload.Pod{Gates: []string{"wait"}}))(t)
 		l.refused(l.table().Pause(l.ctx, "default/b"), cluster.ErrNotRunning)
-
-		server := l.Node("n1")
-		node := must(server.KV.Get(l.ctx, server.Nodes.Prefix()+"w1"))(t)
-		ofEarlierVersion := bytes.Replace(node.Value, []byte("poolsSession"), []byte("unknown"), 1)
-		must(server.KV.Put(l.ctx, node.Key, ofEarlierVersion))(t)
-		l.refused(l.pause(), raftstore.ErrVersion)
 		l.expect("", true, 0)
 	})
 }

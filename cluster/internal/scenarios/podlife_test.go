@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -184,7 +185,7 @@ func TestProbes(t *testing.T) {
 		}))
 	}
 
-	onOneNode(t, cluster.Config{Run: run, Probe: cluster.ProbeHTTP("/ready")}, func(s *simulation, n *cluster.Node) {
+	onOneNode(t, cluster.Config{Run: run, Probe: runner.ProbeHTTP("/ready")}, func(s *simulation, n *cluster.Node) {
 		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{
 			Ports:     httpPort,
 			Startup:   &workload.Probe{HTTP: "/started", Failures: 6},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
@@ -27,7 +28,7 @@ func TestAnImageIsReadyWithOnePortOpen(t *testing.T) {
 
 	images := attach("images", cluster.Attachment{})
 	images.RunImage = run
-	for mode, advice := range map[cluster.NetworkMode]string{
+	for mode, advice := range map[state.NetworkMode]string{
 		cluster.Loopback:      "readiness probe",
 		cluster.SharedAddress: "$PORT",
 	} {

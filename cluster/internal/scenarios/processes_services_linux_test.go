@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/need"
@@ -28,7 +29,7 @@ func askService(t *testing.T, configure func(*cluster.Config), script, want stri
 		return cluster.Processes{}.Run(ctx, r)
 	}
 
-	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
+	for _, mode := range []state.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		t.Run(string(mode), func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()

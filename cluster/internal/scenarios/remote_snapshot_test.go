@@ -24,11 +24,5 @@ func TestRegistryLearnsWhatAClientMayWrite(t *testing.T) {
 			return q.Name, q.MayPut("/tags/" + q.Name)
 		})
 		expectResults()
-
-		// compat: v0.5.0
-		snapshots.SetReceiver(s.nodes["n1"], func(ctx context.Context, q snapshots.Request) (string, error) {
-			return q.Name, snapshots.AuthorizePut(ctx, "/tags/"+q.Name)
-		})
-		expectResults()
 	})
 }

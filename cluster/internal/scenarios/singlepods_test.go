@@ -17,7 +17,6 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -189,7 +188,7 @@ func TestHostPortOfZeroWithoutNamespaces(t *testing.T) {
 		return nil
 	}
 
-	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
+	for _, mode := range []state.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		cfg := cluster.LocalConfig{Nodes: 1, Workers: 1, Node: cluster.Config{Run: restarting}}
 		cfg.Node.PodNetwork.Mode = mode
 
@@ -211,35 +210,17 @@ func TestHostPortOfZeroWithoutNamespaces(t *testing.T) {
 	}
 }
 
-func TestHostPortOfZeroAvoidsNodesOfEarlierVersions(t *testing.T) {
+func TestHostPortOfZeroFromAPodAndFromAnAnnotation(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
-		markSession := func(behind uint64) {
-			rows := table.New[cluster.NodeInfo](n.Store, n.Nodes.Prefix())
-			must(rows.Update(s.ctx, "n1", func(i *cluster.NodeInfo) error {
-				i.Status.PoolsSession = i.Status.Session - behind
-				return nil
-			}))(t)
-			time.Sleep(time.Second)
-		}
-
-		markSession(1)
 		p := webSet(1, "1").Pod
-		must(n.Pods.Put(s.ctx, "a/usual", p))(t)
-		must(n.Pods.Wait(s.ctx, "a/usual"))(t)
-
 		p.HostPorts = []scheduler.HostPort{{}}
 		must(n.Pods.Put(s.ctx, "a/p", p))(t)
-		s.expectWait(n.Pods, "a/p", context.DeadlineExceeded, "cannot choose a host port")
+		must(n.Pods.Wait(s.ctx, "a/p"))(t)
 
 		set := []byte(`{apiVersion: apps/v1, kind: Deployment, metadata: {name: d},
   spec: {selector: {matchLabels: {a: b}},
   template: {metadata: {labels: {a: b}, annotations: {clusterparts.github.io/host-ports: "80"}},
     spec: {containers: [{name: c, image: i, ports: [{containerPort: 80}]}]}}}}`)
-		if _, _, err := n.Apply(s.ctx, set); !errors.Is(err, raftstore.ErrVersion) {
-			t.Errorf("a manifest that the server would misread: %v", err)
-		}
-
-		markSession(0)
 		_, _, err := n.Apply(s.ctx, set)
 		check(t, err)
 		must(n.Manifests.Wait(s.ctx, "Deployment/default/d"))(t)

@@ -270,6 +270,8 @@ func TestARogueWorkerIsNobodyElse(t *testing.T) {
 				Addr:       n.Addr(),
 				RunsPods:   true,
 				Attributes: attributes,
+
+				KnowsKeepFiles: true,
 			}))(t)
 		}
 

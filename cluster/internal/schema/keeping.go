@@ -25,12 +25,6 @@ var (
 	ErrNeverStarted = fmt.Errorf("%w, and has no files since it never started", ErrNotRunning)
 )
 
-// LabelNoKeepFiles is on a node whose container supervisor is too old to keep files. The leader places no pod with
-// KeepFiles there.
-//
-// compat: v0.4.0
-const LabelNoKeepFiles = "clusterparts.github.io/no-keep-files"
-
 // SavedPods begins the repositories of saved pods. The registry removes each image there that no pod needs.
 const SavedPods = "clusterparts-saved/"
 

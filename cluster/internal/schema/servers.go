@@ -30,9 +30,9 @@ func (s Server) PutTx(tx *raftstore.Tx, name string) {
 // ServerState is a Server with the state in its row.
 type ServerState struct {
 	Server
-	Name, State string
-	IsEarlier   bool // its last session has written no Server, so that is older, or zero
-	Registered  raftstore.Revision
+	Name, State      string
+	LacksCredentials bool // its last session has written no Server, so that is older, or zero
+	Registered       raftstore.Revision
 }
 
 // ServerRowsTx yields the servers' rows under Nodes. It does not read those of workers, which are many and would keep
@@ -80,8 +80,7 @@ func ReadServersTx(tx *raftstore.Tx, peers ...raftstore.Peer) (all []ServerState
 		if json.Unmarshal(own.Value, &s.Server) == nil && s.ID == row.Status.ID && s.Session == row.Status.Session {
 			s.Registered = own.Mod
 		} else {
-			// compat: v0.2.0
-			s.IsEarlier = true
+			s.LacksCredentials = true
 		}
 
 		all = append(all, s)
@@ -102,22 +101,21 @@ func UseTLS(servers []ServerState) bool {
 	return last.TLS
 }
 
-// EarlierServerError is the name of a server that keeps the cluster from taking workers.
-type EarlierServerError string
+// UnfitServerError is the name of a server that keeps the cluster from taking workers.
+type UnfitServerError string
 
-func (e EarlierServerError) Error() string {
+func (e UnfitServerError) Error() string {
 	return fmt.Sprintf("cluster: the server %.63s has last run a version without workers, or without credentials; upgrade it, or forget it", string(e))
 }
 
-func (EarlierServerError) Unwrap() error { return raftstore.ErrVersion }
+func (UnfitServerError) Unwrap() error { return raftstore.ErrVersion }
 
-// CheckVersions returns an [EarlierServerError] or nil. As the leader, such a server would wait for workers in its
-// barrier, in vain.
-func CheckVersions(servers []ServerState) error {
+// CheckCredentials returns an [UnfitServerError] for a server without credentials, which could not serve workers, or
+// nil.
+func CheckCredentials(servers []ServerState) error {
 	for _, s := range servers {
-		// compat: v0.2.0
-		if s.IsEarlier && s.State != "Lost" {
-			return EarlierServerError(s.Name)
+		if s.LacksCredentials && s.State != "Lost" {
+			return UnfitServerError(s.Name)
 		}
 	}
 	return nil

@@ -138,9 +138,8 @@ func (v *Volumes) settleMark(ctx context.Context, c workload.Claim) bool {
 // checkPodVolumes refuses a pod that would run without one of its own volumes, or with the claim of another.
 func (v *Volumes) checkPodVolumes(p *workload.Pod, dirs map[string]string) error {
 	for _, wanted := range p.EphemeralClaims() {
-		// A server of an earlier version places a pod with any claim of that name. Once the pod has run, a user may
-		// take the claim from the pod, to keep it.
-		// compat: v0.3.0
+		// A claim of that name may have another pod's data, however the pod was placed. Once the pod has run, a user
+		// may take the claim from the pod, to keep it.
 		if c := v.cfg.ClaimOf(wanted.Key()); !p.OwnsClaim(c) && p.Status.Phase != workload.Running {
 			return schema.ForeignClaimError(wanted.Key(), c.Owner == wanted.Owner)
 		}

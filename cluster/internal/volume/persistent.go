@@ -103,8 +103,7 @@ func (v *Volumes) LastStep() runner.Step {
 
 			switch pv, bound := v.persistent.OfClaim(r.Namespace + "/" + name); {
 			case claim.Status.HeldSince != 0 && r.Status.Placement > claim.Status.HeldSince:
-				// A server of an earlier version has placed the pod.
-				// compat: v0.3.0
+				// Whoever has placed the pod, it must not write to data that is being copied.
 				return fmt.Errorf("the data of claim %s is being moved or restored", name)
 			case claim.Status.Node != "" && claim.Status.Node != v.cfg.Node:
 				return fmt.Errorf("the claim %s is on node %s", name, claim.Status.Node)

@@ -125,7 +125,7 @@ func (v *Volumes) Run(ctx context.Context) error {
 // isToBeRemoved is false for a retained directory that a server of an earlier version has marked. The leader makes it a
 // volume.
 //
-// compat: v0.5.0
+// stored: v0.5.0
 func isToBeRemoved(c workload.Claim) bool {
 	return c.Status.Deleting && c.Status.ReclaimPolicy != workload.ReclaimRetain
 }

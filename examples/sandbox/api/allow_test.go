@@ -6,11 +6,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/examples/sandbox/api"
 	"github.com/clusterparts/clusterparts/netpolicy"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 func TestOnlyItsOwnNodeHoldsUpAnAllowList(t *testing.T) {
@@ -60,23 +57,6 @@ func TestDenyListCutsOnlyIntoTheWholeInternet(t *testing.T) {
 
 			f.alice.do("DELETE sandboxes/"+box.id, "")
 		}
-	})
-}
-
-func TestInternetBesideAnEarlierNodeTakesNoPod(t *testing.T) {
-	withWorkers(t, 1, func(f *fixture) {
-		pod := workload.Pod{Image: "shell:1", Command: []string{"sleep", "infinity"}, Restart: workload.Never}
-		must(f.node.Sets.Put(f.Context(), "sandboxes/old", workload.Set{Pool: &workload.Pool{Buffer: 1}, Pod: pod}))
-
-		rows := table.New[cluster.NodeInfo](f.node.Store, f.node.Nodes.Prefix())
-		must(rows.Update(f.Context(), "w1", func(node *cluster.NodeInfo) error {
-			node.Status.KeepFilesSession = 0
-			return nil
-		}))
-
-		f.alice.expect("PUT sandboxes/a", `{"pool": "old", "allow": ["*"]}`, 501, "v0.4.0")
-		f.expectPods(0)
-		f.alice.do("PUT sandboxes/a", `{"pool": "old", "allow": ["192.0.2.0/24"]}`)
 	})
 }
 

@@ -104,7 +104,7 @@ func (a *account) findOrAdd(ctx context.Context, draft record) (sandbox, raftsto
 		return sandbox{}, 0, err
 	}
 
-	pods := &taker{Service: a.Service, needsNewKind: want.needsNewKind(), opts: workload.TakeOptions{
+	pods := &taker{Service: a.Service, opts: workload.TakeOptions{
 		Owner:        a.sandboxes.Prefix() + name,
 		TTL:          time.Duration(want.TTL) * time.Second,
 		SaveAtExpiry: want.Sleep,
@@ -140,12 +140,7 @@ func (b sandbox) awaitCreation(ctx context.Context, rev raftstore.Revision) (san
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 
-	err = b.awaitNode(ctx, rev)
-	if errors.Is(err, errOldNode) { // compat: v0.4.0
-		err = b.owner.node.WaitRevision(ctx, rev)
-	}
-
-	return b, err
+	return b, b.awaitNode(ctx, rev)
 }
 
 func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pods *taker) (sandbox, error) {

@@ -79,7 +79,7 @@ func (e *e2b) listSandboxes(ctx context.Context, r *request) error {
 
 	list := e2bList{}
 	for _, box := range boxes {
-		if box.Token != "" && filter.matches(box) { // compat: v0.4.0, whose sandboxes only /v1 can use
+		if box.Token != "" && filter.matches(box) { // stored: v0.4.0, whose sandboxes only /v1 can use
 			list.add(box.Created, box.ID, e.describe(box))
 		}
 	}

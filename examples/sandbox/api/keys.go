@@ -89,7 +89,7 @@ func newToken(name string) string {
 
 // nameInToken returns the name of the key that a token claims to be for.
 func nameInToken(token string) string {
-	if name, _, isOld := strings.Cut(token, "."); isOld { // compat: v0.4.0
+	if name, _, isOld := strings.Cut(token, "."); isOld { // stored: v0.4.0
 		return name
 	}
 

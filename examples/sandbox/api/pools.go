@@ -109,14 +109,7 @@ func (s *Service) SetPool(ctx context.Context, name, image string, p Pool) error
 	}
 
 	set := workload.Set{Pool: &workload.Pool{Buffer: workload.Amount(p.Buffer)}, Pod: p.template(image)}
-	_, err := s.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		chosen, err := s.chooseKindTx(tx, name, set)
-		if err != nil {
-			return err
-		}
-		return s.node.Sets.PutTx(tx, poolKey(name), withVersion(chosen, p.version(image)))
-	})
-
+	_, err := s.node.Sets.Put(ctx, poolKey(name), withVersion(withKeptFiles(set), p.version(image)))
 	return err
 }
 

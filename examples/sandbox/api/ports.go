@@ -93,7 +93,7 @@ func (p Ports) expose(ctx context.Context, r *request, box sandbox) error {
 	}
 
 	opts := state.ExposeOptions{Host: answer.Host, Port: fmt.Sprint(port), Secret: p.Secret, Localhost: true}
-	if box.Token != "" { // compat: v0.4.0, whose sandboxes the service does not find by their IDs
+	if box.Token != "" { // stored: v0.4.0, whose sandboxes the service does not find by their IDs
 		opts.Annotations = explainingAnnotations()
 	}
 

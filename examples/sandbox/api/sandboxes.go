@@ -29,7 +29,7 @@ type record struct {
 	Ports   []uint16  `json:"ports,omitempty"`   // all that have had a host name
 	Network *network  `json:"network,omitempty"` // nil: as in Spec
 
-	IsOldKind bool `json:"oldKind,omitempty"` // compat: v0.4.0; its pod keeps no files
+	IsOldKind bool `json:"oldKind,omitempty"` // stored: v0.4.0; its pod keeps no files
 }
 
 // location is the row that leads from an ID to a sandbox. The sandboxes of v0.4.0 have none.
@@ -101,7 +101,7 @@ func (a *account) findTx(tx *raftstore.Tx, name string) (sandbox, error) {
 
 func (r record) describeLoss() string {
 	switch {
-	case r.Token == "", r.IsOldKind: // compat: v0.4.0
+	case r.Token == "", r.IsOldKind: // stored: v0.4.0
 		return "has expired or ended, or has lost its node"
 	case time.Until(r.Expires) < time.Second: // the leader's clock may be a little ahead
 		return "expired at " + r.Expires.UTC().Format(time.RFC3339)

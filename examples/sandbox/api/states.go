@@ -144,10 +144,6 @@ func (b sandbox) explain(ctx context.Context, failure error) error {
 		return failure
 	}
 
-	if errors.Is(failure, raftstore.ErrVersion) {
-		return errOldNode
-	}
-
 	isRefused := errors.Is(failure, state.ErrNotRunning) || errors.Is(failure, session.ErrPaused)
 	isOvertaken := errors.Is(failure, raftstore.ErrNotFound) || errors.Is(failure, raftstore.ErrConflict)
 	if !isRefused && !isOvertaken && statusOf(failure) < http.StatusServiceUnavailable {

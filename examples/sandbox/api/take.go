@@ -23,8 +23,6 @@ type taker struct {
 	*Service
 	opts     workload.TakeOptions
 	answered []string
-
-	needsNewKind bool // compat: v0.4.0
 }
 
 // obtainPodTx takes a ready pod from a pool. For a snapshot's image, or if no pod is ready, it makes one like them.
@@ -33,9 +31,6 @@ func (t *taker) obtainPodTx(ctx context.Context, tx *raftstore.Tx, pool, image s
 	template, err := t.templateTx(tx, pool)
 	if err != nil {
 		return workload.Pod{}, err
-	}
-	if t.needsNewKind && !template.KeepFiles {
-		return workload.Pod{}, t.refuseOldPoolTx(tx, pool)
 	}
 
 	if image != "" {

@@ -25,7 +25,7 @@ var (
 // renameAPISlice changes only the view. A server of an earlier version would not know a row of another name for a
 // mirror, and would leave the addresses of stopped servers in it.
 //
-// compat: v0.3.0
+// stored: v0.3.0
 func renameAPISlice(v *kube.View) {
 	stored := *v
 	isCandidate := func(name kube.Name) bool { return slices.Contains(apiSliceRows, name) }

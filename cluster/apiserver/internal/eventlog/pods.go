@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
@@ -117,27 +116,12 @@ func isWorthStoring(seen state.Event) bool {
 	case "Stopping": // the node does not know why
 		return slices.Contains([]string{cause.Preempted, cause.Evicted, cause.Changed, cause.Expired}, seen.Cause)
 	case "Restarted", events.ImagePullBackOff, events.FailedMount:
-		return seen.Cause == "" // compat: v0.4.0
+		return false
 	case "NotReady":
-		isEarlier := seen.Cause == "" && earlierWarnings[cause.OrEarlier("", seen.Message)] != ""
-		return seen.Cause == cause.NodeNotReady || isEarlier
+		return seen.Cause == cause.NodeNotReady
 	}
 
 	return seen.Object != ""
-}
-
-// earlierWarnings has the reasons for a pod whose node tells no events.
-//
-// compat: v0.4.0
-var earlierWarnings = map[string]string{
-	cause.AttachFailed:    podevents.FailedAttachVolume.Reason,
-	cause.MountFailed:     podevents.FailedMount.Reason,
-	cause.CannotStart:     podevents.Failed.Reason,
-	cause.PostStartFailed: podevents.FailedPostStartHook.Reason,
-	cause.BackOff:         podevents.BackOff.Reason,
-	cause.ReadinessFailed: podevents.Unhealthy.Reason,
-	cause.LivenessFailed:  podevents.Unhealthy.Reason,
-	cause.StartupFailed:   podevents.Unhealthy.Reason,
 }
 
 func translatePodEvent(key string, seen state.Event) record {
@@ -155,7 +139,7 @@ func translatePodEvent(key string, seen state.Event) record {
 		return e
 	}
 
-	e.Message = events.Shorten(wording.Stored(seen.Cause, seen.Message))
+	e.Message = events.Shorten(seen.Message)
 
 	switch code := cause.OrEarlier(seen.Cause, seen.Message); {
 	case seen.Reason == "Unschedulable":
@@ -168,17 +152,6 @@ func translatePodEvent(key string, seen state.Event) record {
 		e.Reason, e.Warning = "DeadlineExceeded", false
 	case seen.Reason == "NotReady" && code == cause.NodeNotReady:
 		e.Source, e.Reason = fromNodeController, "NodeNotReady"
-
-	// compat: v0.4.0
-	case seen.Reason == "NotReady":
-		e.Reason = earlierWarnings[code]
-	case seen.Reason == "Restarted" && code == cause.PlannedRestart:
-		e.Reason, e.Message = "Killing", "Restarting a container: "+e.Message
-	case seen.Reason == "Restarted":
-		e.Reason, e.Message = "BackOff", "Back-off restarting failed container in pod "+e.About.Name+": "+e.Message
-	case seen.Reason == events.ImagePullBackOff:
-		e.Reason, e.Warning = "BackOff", false
-		e.Message = "Back-off pulling image: " + e.Message
 	}
 
 	return e

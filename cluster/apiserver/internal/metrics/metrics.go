@@ -168,7 +168,7 @@ func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube
 	return all, nil
 }
 
-// measureMachines adds up the pods of a node that does not measure its machine, such as one of an earlier version.
+// measureMachines adds up the pods of a node that does not measure its machine.
 func (s Sources) measureMachines(ctx context.Context, nodes []*kube.Entry) (map[string]Machine, error) {
 	var names []string
 	for _, e := range nodes {
@@ -180,7 +180,6 @@ func (s Sources) measureMachines(ctx context.Context, nodes []*kube.Entry) (map[
 		return machines, err
 	}
 
-	// compat: v0.3.0
 	pods, err := s.Usage(ctx, "")
 	sums := map[string]Machine{}
 	for _, u := range pods {

@@ -109,11 +109,8 @@ func (a *Classes) resolvePriority(ctx context.Context, c *kube.Change) error {
 	return nil
 }
 
-// AdmitTemplate resolves the priority for those pods of a set that pass no admission: the pods of a set from Go, and
-// the pods that a leader of an earlier version creates. It looks the class up only when the class's name changes, since
-// a changed template replaces the pods.
-//
-// compat: v0.3.0
+// AdmitTemplate resolves the priority for those pods of a set that pass no admission, as in a set from Go. It looks the
+// class up only when the class's name changes, since a changed template replaces the pods.
 func (a *Classes) AdmitTemplate(ctx context.Context, c *kube.Change) error {
 	path, _ := c.Type.PodPath()
 	if len(path) == 0 || c.Delete != nil || c.Subresource != "" {

@@ -9,7 +9,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/containerid"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
@@ -103,7 +102,7 @@ func findReport(p *workload.Pod, name string) workload.ContainerStatus {
 	}
 
 	// A node of an earlier version gives no time.
-	// compat: v0.2.0
+	// stored: v0.2.0
 	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil
 	if name == p.MainName() {
 		c.Restarts = s.Restarts
@@ -137,7 +136,7 @@ func staysEnded(exit *workload.Exit, restart workload.Restart) bool {
 		return *exit.Final
 	}
 
-	// compat: v0.4.0
+	// stored: v0.4.0
 	return restart == workload.Never && exit.Reason != "ImageChanged" || restart == workload.OnFailure && exit.Code == 0
 }
 
@@ -236,7 +235,7 @@ func addContainerIDs(p *workload.Pod, out *corev1.ContainerStatus) {
 }
 
 func describeWait(c workload.ContainerStatus, image, usualReason string) *corev1.ContainerStateWaiting {
-	message := wording.Stored(c.Cause, c.Message)
+	message := c.Message
 	if c.Reason == events.ImagePullBackOff {
 		message = "Back-off pulling image " + strconv.Quote(image) + ": ErrImagePull: " + message
 	}
@@ -268,7 +267,7 @@ func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
 	}
 	if exit.Reason != "" {
 		out.Reason = exit.Reason
-		out.Message = cmp.Or(exit.TerminationMessage, wording.Stored(exit.Cause, exit.Message))
+		out.Message = cmp.Or(exit.TerminationMessage, exit.Message)
 	} else if exit.Code == 0 {
 		out.Reason = "Completed"
 	}

@@ -166,7 +166,9 @@ func (v *view) readSpec(r kube.Reader, s *stored) (shownSpec, raftstore.Revision
 func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftstore.Revision) *kube.Entry {
 	meta := s.describeMeta()
 	status := describeStatus(s.Pod)
-	rewordStatus(s.Pod, status)
+	if own := &s.Pod.Status; own.Node == "" && own.Phase == workload.Failed && own.Exit != nil && !own.Held {
+		status.Reason, status.Message = own.Exit.Reason, own.Exit.Message // it was rejected
+	}
 
 	sizes := v.findSizes(s, spec)
 	if s.Status.Resize != nil {

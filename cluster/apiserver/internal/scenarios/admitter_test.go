@@ -452,19 +452,8 @@ func TestAnUpgradeAdmitsTheNewPodsOfACronJobsJob(t *testing.T) {
 		wantAt(t, upgraded.Get(setsBatch+"jobs"), "items.0.metadata.generation", "1", "items.0.status.active", "1")
 		wantAt(t, upgraded.Get(podsAt), "items.#", "1", "items.0.metadata.uid", before.UID())
 
-		// A leader of an earlier version may still put such a job.
-		for range 2 {
-			_, err := node.Sets.Update(t.Context(), key, func(job *workload.Set) error {
-				if !job.AdmitPods {
-					t.Error("the job's pods are not admitted")
-				}
-				job.AdmitPods = false
-				return nil
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
-			time.Sleep(5 * time.Second)
+		if job, err := node.Sets.Get(t.Context(), key); err != nil || !job.Value.AdmitPods {
+			t.Errorf("the job's pods are not admitted: %v", err)
 		}
 
 		if _, err := node.Pods.Delete(t.Context(), before.Key()); err != nil {
@@ -492,26 +481,6 @@ func TestAJobThatLeavesItsCronJobStaysAdmitted(t *testing.T) {
 		if job, err := node.Sets.Get(t.Context(), key); err != nil || job.Value.Owner != "" || !job.Value.AdmitPods {
 			t.Errorf("the job is %+v: %v", job.Value, err)
 		}
-	})
-}
-
-func TestAnEarlierServerKeepsTheOldRefusals(t *testing.T) {
-	scale.Gate(t)
-
-	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
-		c.Do("POST", appsNS+"deployments", plainDeployment("web", 1, ""))
-		c.Do("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"))
-		if _, err := c.Nodes()[0].Store.Delete(t.Context(), schema.Admitting+"n1"); err != nil {
-			t.Fatal(err)
-		}
-
-		if names, err := c.Nodes()[0].ServersWithoutAdmission(t.Context()); err != nil || fmt.Sprint(names) != "[n1]" {
-			t.Errorf("the earlier servers are %v: %v", names, err)
-		}
-
-		c.Refused(403, "n1 runs an earlier version", "DELETE", appsNS+"deployments/web", "propagationPolicy: Orphan")
-		c.Refused(403, "violates PodSecurity", "POST", appsNS+"deployments",
-			objectsWithPod(privilegedSpec)[appsNS+"deployments"])
 	})
 }
 

@@ -12,7 +12,7 @@ func TestCapacityCountsWhatANodeWithholds(t *testing.T) {
 	runScriptedPods(t, 1, func(t *testing.T, c *servertest.Cluster) {
 		node := c.Nodes()[0]
 		offer := func(a *membership.Attributes) { a.Resources = map[string]int64{"cards": 3} }
-		if err := errors.Join(node.SetAttributes(offer), node.SetWithheld("cards", 1)); err != nil {
+		if err := errors.Join(node.SetAttributes(offer), node.Internals().SetWithheld("cards", 1)); err != nil {
 			t.Fatal(err)
 		}
 

@@ -35,7 +35,7 @@ func runWithDriver(t *testing.T, test func(*testing.T, *servertest.Cluster)) {
 		w := c.Node("w1")
 		driver := state.NodeDriver{Name: "disks", NodeID: "id", TopologyKeys: []string{"a"}, MaxVolumes: 3}
 		err := errors.Join(
-			w.SetCSIDrivers([]state.NodeDriver{driver}),
+			w.Internals().SetCSIDrivers([]state.NodeDriver{driver}),
 			w.SetAttributes(func(a *membership.Attributes) {
 				a.Labels = map[string]string{workload.LabelCSIDriver + "disks": string(workload.PluginProvider)}
 			}))

@@ -310,7 +310,7 @@ func TestStreamsAreGuarded(t *testing.T) {
 func TestStreamThroughProxy(t *testing.T) {
 	scale.Gate(t)
 
-	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
+	for _, mode := range []state.NetworkMode{cluster.Loopback, cluster.SharedAddress} {
 		cfg := new(talker).config()
 		cfg.Cluster.Node.PodNetwork.Mode = mode
 		servertest.Run(t, cfg, checkPodProxy)

@@ -12,7 +12,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -26,7 +25,7 @@ const (
 
 // ownAnnotations are what the server tells package workload in a manifest. No client sees them, so none can drop them.
 var ownAnnotations = []string{
-	workload.AnnotationAdmitPods, workload.AnnotationAdoptable, workload.AnnotationManagedElsewhere,
+	workload.AnnotationAdmitPods, workload.AnnotationAdoptable, keys.AnnotationManagedElsewhere,
 	keys.AnnotationKeptUID,
 }
 
@@ -55,7 +54,7 @@ func (s *source) addOwnAnnotations(row *kube.Object, c *kube.Change) {
 
 	// A Job that an earlier version has begun to run goes on.
 	if s.isManagedElsewhere() || c.Old == nil && namesOtherManager(c.New) {
-		kube.SetField(row, "true", "metadata", "annotations", workload.AnnotationManagedElsewhere)
+		kube.SetField(row, "true", "metadata", "annotations", keys.AnnotationManagedElsewhere)
 	}
 }
 
@@ -67,35 +66,31 @@ func AdmitsPods(tx *raftstore.Tx, c *kube.Change) bool {
 			return false
 		}
 	}
-	return len(keys.ServersWithoutAdmissionTx(tx)) == 0
+	return true
 }
 
-// MarkEarlierManifests turns admission on for the manifests that the API server of an earlier version has written, and
-// for the jobs of such CronJobs. It runs until ctx ends or it fails.
+// MarkEarlierRows turns admission on for the manifests that the API server of an earlier release has written, and then
+// for the jobs of such CronJobs. One pass is enough, since no running node writes such rows.
 //
-// compat: v0.3.0
-func (v *Views) MarkEarlierManifests(ctx context.Context, store *raftstore.Store) error {
-	for ev, err := range store.Watch(ctx, raftstore.Range{Prefix: manifestPrefix}, raftstore.Local()) {
+// stored: v0.3.0
+func (v *Views) MarkEarlierRows(ctx context.Context, store *raftstore.Store) error {
+	for row, err := range store.Range(ctx, raftstore.Range{Prefix: manifestPrefix}) {
 		if err != nil {
 			return err
 		}
 
-		k, name := v.findKind(ev.Key)
-		if ev.Op != clusterparts.Put || k == nil {
+		k, name := v.findKind(row.Key)
+		if k == nil || hasAnnotation(row.Value, workload.AnnotationAdmitPods) {
 			continue
 		}
 
-		if !hasAnnotation(ev.Value.Value, workload.AnnotationAdmitPods) {
-			_, err = store.Update(ctx, func(tx *raftstore.Tx) error { return k.markManifest(tx, name) })
-		} else if k.Kind == "CronJob" { // the step above or a client's write has marked it
-			err = v.markJobsOf(ctx, store, name)
-		}
+		_, err = store.Update(ctx, func(tx *raftstore.Tx) error { return k.markManifest(tx, name) })
 		if err != nil {
-			return fmt.Errorf("turning on admission for %s: %w", ev.Key, err)
+			return fmt.Errorf("turning on admission for %s: %w", row.Key, err)
 		}
 	}
 
-	return clusterparts.ErrWatchEnded
+	return v.markEarlierJobs(ctx, store)
 }
 
 // findKind returns the kind with pods and the name that the store key of a manifest stands for, or nil.

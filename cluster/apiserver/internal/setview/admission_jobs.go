@@ -5,34 +5,17 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// MarkEarlierJobs turns admission on for the jobs that a leader of an earlier version starts for a CronJob with
-// admission. It runs until ctx ends or it fails.
+// markEarlierJobs turns admission on for the jobs that a CronJob has started before it had admission.
 //
-// compat: v0.3.0
-func (v *Views) MarkEarlierJobs(ctx context.Context, store *raftstore.Store) error {
-	for ev, err := range store.Watch(ctx, raftstore.Range{Prefix: setPrefix}, raftstore.Local()) {
-		if err == nil && ev.Op == clusterparts.Put {
-			err = v.markJob(ctx, store, ev.Key, ev.Value.Value)
-		}
-		if err != nil {
-			return err
-		}
-	}
-
-	return clusterparts.ErrWatchEnded
-}
-
-// markJobsOf turns admission on for the jobs that a CronJob has started before it had admission.
-func (v *Views) markJobsOf(ctx context.Context, store *raftstore.Store, cronJob kube.Name) error {
-	namedAfterIt := raftstore.Range{Prefix: setPrefix + cronJob.String() + "-"}
-	for kv, err := range store.Range(ctx, namedAfterIt, raftstore.Local()) {
+// stored: v0.3.0
+func (v *Views) markEarlierJobs(ctx context.Context, store *raftstore.Store) error {
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: setPrefix}) {
 		if err == nil {
 			err = v.markJob(ctx, store, kv.Key, kv.Value)
 		}
@@ -71,7 +54,7 @@ func findOwnerOfUnmarkedJob(row []byte) string {
 		Owner     string
 		AdmitPods bool
 	}
-	if !keys.MayMention(row, workload.AnnotationCronJob) || json.Unmarshal(row, &job) != nil {
+	if !keys.MayMention(row, keys.AnnotationCronJob) || json.Unmarshal(row, &job) != nil {
 		return ""
 	}
 	if job.Kind != workload.Job || job.AdmitPods {
@@ -96,7 +79,7 @@ func (k *kind) markJobTx(tx *raftstore.Tx, name kube.Name, cronJobKey string) er
 	row, _ := tx.Get(setPrefix + name.String())
 	var members map[string]json.RawMessage
 	if findOwnerOfUnmarkedJob(row.Value) != cronJobKey || json.Unmarshal(row.Value, &members) != nil {
-		return nil //nolint:nilerr // the row has changed, and its next version is looked at too
+		return nil //nolint:nilerr // the row has changed, and needs no mark
 	}
 
 	members["admitPods"] = json.RawMessage("true")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/wording"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -46,13 +47,13 @@ func namesOtherManager(o *kube.Object) bool {
 
 // isManagedElsewhere reports whether the row is a Job whose pods and status are another controller's.
 func (s *source) isManagedElsewhere() bool {
-	return s.Kind == "Job" && hasAnnotation(s.row.Value, workload.AnnotationManagedElsewhere)
+	return s.Kind == "Job" && hasAnnotation(s.row.Value, schema.AnnotationManagedElsewhere)
 }
 
 // findCronJob returns the one that has made a job, if any. A Set may belong to a row of any kind, on which the view
 // cannot depend.
 func (s *source) findCronJob(job workload.Set) []metav1.OwnerReference {
-	name := job.Annotations[workload.AnnotationCronJob]
+	name := job.Annotations[schema.AnnotationCronJob]
 	if name == "" || !strings.HasPrefix(job.Owner, workload.Prefix) {
 		// The rows of an application's Owner are no CronJobs here.
 		return nil

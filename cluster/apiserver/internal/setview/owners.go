@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -134,14 +133,6 @@ func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Reti
 	hasBegun := soFar == workload.DeletePods || soFar == workload.ReleasePods && how == workload.KeepPods
 	if soFar == how || hasBegun {
 		return nil
-	}
-
-	if how == workload.ReleasePods {
-		// compat: v0.3.0
-		if earlier := keys.ServersWithoutAdmissionTx(tx); len(earlier) > 0 {
-			return c.Forbid("the server %s runs an earlier version, which would delete the pods; upgrade it first",
-				earlier[0])
-		}
 	}
 
 	return workload.RetireTx(tx, rowKey, how)

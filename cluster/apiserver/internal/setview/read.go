@@ -274,7 +274,7 @@ func (s *source) generationAt(puts uint64) int64 {
 
 func (s *source) observedGeneration() int64 {
 	seen := cmp.Or(s.status.Puts, s.report.Puts)
-	// compat: v0.2.0
+	// stored: v0.2.0
 	if s.row.Mod != 0 && s.status.Observed == s.row.Mod { // a leader of an earlier release writes only this
 		seen = s.row.Version
 	}

@@ -73,8 +73,7 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 		Stream: stream,
 	}
 
-	// A node of an earlier version ignores Since, so copyLines looks at the times too.
-	// compat: v0.3.0
+	// The node skips what is older, and copyLines applies the exact time.
 	if !l.onlyNew {
 		l.Since = l.since
 	}

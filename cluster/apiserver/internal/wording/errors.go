@@ -1,3 +1,5 @@
+// Package wording has Kubernetes' words for what the library says in its own: for typed errors, and for the reasons of
+// Jobs.
 package wording
 
 import (

@@ -10,7 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 )
 
-// Node has the methods of cluster.Node that say what it offers.
+// Node has the methods by which a node says what it offers.
 type Node interface {
 	SetAttributes(change func(*membership.Attributes)) error
 	SetWithheld(resource string, amount int64) error

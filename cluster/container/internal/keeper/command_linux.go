@@ -87,7 +87,7 @@ func (c *command) start(description string) (err error) {
 		return fmt.Errorf("making the file for the command's output: %w", err)
 	}
 
-	// compat: v0.4.0 writes no such file.
+	// The command runs without this file too.
 	_ = os.Rename(c.run.path(filepath.Base(description)+GivenSuffix), c.path(GivenSuffix))
 
 	c.run.server.reach("command planned")

@@ -65,7 +65,7 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 		stdio[name] = m.files.take(name)
 	}
 
-	m.Command.TTY = m.TTY // compat: v0.4.0
+	m.Command.TTY = m.TTY
 	if m.Descendants {
 		m.Command.Mark = r.newMark()
 	}

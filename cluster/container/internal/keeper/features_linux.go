@@ -2,8 +2,8 @@ package keeper
 
 import "slices"
 
-// A keeper may run on after an upgrade, and ignores what it does not know of a Plan. So a program asks for a feature
-// before it plans a run that must not do without.
+// A keeper may run on after an upgrade, and ignores what it does not know of a Plan. So a program starts nothing
+// under a keeper that lacks the newest feature.
 const (
 	FeatureImageVolumes = "imageVolumes" // Source.Image
 	FeatureFreeze       = "freeze"       // SetPaused and WhileFrozen

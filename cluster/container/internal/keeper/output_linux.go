@@ -18,9 +18,8 @@ import (
 type Log struct {
 	Records crilog.Target // needs FeatureRecords
 
-	// Without Records, the bytes of both streams go to File as they come. So it is between a keeper and a node's
-	// program of which one is older than v0.4.0.
-	// compat: v0.3.0
+	// Without Records, the bytes of both streams go to File as they come. So it is for an Agent that is not a node's.
+	// stored: v0.3.0. A container that a node of that release has started has a File and a Rotation.
 	File     *os.File
 	Rotation podlog.Rotation // if it is zero, the keeper does not rotate File
 }

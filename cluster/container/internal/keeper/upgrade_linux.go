@@ -56,7 +56,7 @@ func (c *Client) Upgrade() error {
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return errors.New("it does not answer")
-	case err == nil && reply.Event.PID == 0: // compat: v0.4.0
+	case err == nil && reply.Event.PID == 0: // stored: v0.4.0
 		return errors.New("its version cannot hand containers over")
 	}
 

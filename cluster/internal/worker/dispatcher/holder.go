@@ -20,11 +20,6 @@ const maxHolderWait = 3 * time.Second
 func (d *Dispatcher) checkNoOtherHolder(
 	ctx context.Context, worker string, asker workerapi.Process, from netip.Addr,
 ) error {
-	// compat: v0.3.0
-	if asker.ID == "" { // an earlier version, which does not say whether it only connects again
-		return nil
-	}
-
 	ctx, cancel := context.WithTimeout(ctx, min(d.cfg.Timings.Lease/3, maxHolderWait))
 	defer cancel()
 

@@ -23,6 +23,10 @@ import (
 )
 
 func (s *session) registerNode(ctx context.Context, r heartbeat.Registration) (began heartbeat.Session, err error) {
+	if !r.KnowsKeepFiles {
+		return began, schema.TooOldError("the worker " + s.worker)
+	}
+
 	r.Attributes, err = s.vetAttributes(ctx, r.Attributes)
 	if err != nil {
 		return began, err
@@ -47,6 +51,25 @@ func (s *session) registerNode(ctx context.Context, r heartbeat.Registration) (b
 	return began, err
 }
 
+// checkRelease ends a session that an old release has begun, since a worker keeps its session while the servers are
+// replaced. The worker then registers again, which decides whether it may stay.
+func (s *session) checkRelease(ctx context.Context) error {
+	if s.isSupported.Load() {
+		return nil
+	}
+
+	row, err := s.cfg.Tables.Nodes.Get(ctx, s.worker, raftstore.Local())
+	if err != nil {
+		return err
+	}
+	if status := &row.Value.Status; status.KeepFilesSession != status.Session {
+		return raftstore.ErrNoLease
+	}
+
+	s.isSupported.Store(true)
+	return nil
+}
+
 func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time.Duration, error) {
 	if err := s.checkKey(ctx); err != nil { // a revocation that comes back after a restore leaves its row as it is
 		return 0, err
@@ -56,6 +79,9 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 	kv, err := s.cfg.Store.Get(ctx, schema.Leases+s.worker, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && kv.Lease != lease {
 		return 0, raftstore.ErrNoLease
+	}
+	if err := s.checkRelease(ctx); err != nil {
+		return 0, err
 	}
 
 	tick := s.row.Timings.Heartbeat / 10 // the renewals of one tick share a round of the store's
@@ -166,7 +192,7 @@ func (d *Dispatcher) isProtected(key string) bool {
 
 	describes := slices.Contains(describingLabels, key) || isUnder("node.kubernetes.io", "kubelet.kubernetes.io") ||
 		strings.HasPrefix(key, workload.LabelCSIDriver) ||
-		key == schema.LabelNoKeepFiles // compat: v0.4.0, whose container supervisor a worker may have
+		key == schema.LabelNoKeepFiles // compat: v0.7.0
 	return isUnder("kubernetes.io", "k8s.io", "clusterparts.github.io") && !describes ||
 		slices.ContainsFunc(d.cfg.ProtectedLabels, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }

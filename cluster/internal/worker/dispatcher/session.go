@@ -44,6 +44,7 @@ type session struct {
 	subscribed, hasCaughtUp atomic.Bool
 	servedFor               atomic.Int64  // from began until the server was last found Up and feeding it
 	goodKeyRow              atomic.Uint64 // its revision, so that a renewal need not decode it
+	isSupported             atomic.Bool   // the node's session is of a supported release
 	guests                  atomic.Int32
 }
 

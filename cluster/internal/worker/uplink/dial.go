@@ -134,7 +134,7 @@ func (u *Uplink) greetServer(ctx context.Context, server dialed, welcome *worker
 		return nil, err
 	}
 
-	// compat: v0.3.0
+	// A refusal may have no settings.
 	if welcome.Settings != nil && u.cfg.Welcomed != nil {
 		if err := u.cfg.Welcomed(*welcome); err != nil {
 			return nil, err
