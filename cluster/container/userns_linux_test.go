@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"golang.org/x/sys/unix"
 )
 
@@ -310,13 +311,20 @@ func TestWaivedPodStaysWithoutAUserNamespace(t *testing.T) {
 	scale.Gate(t)
 
 	m := newMachine(t, "crun")
+	m.useUserNamespaces(1)
 	m.Waive = []string{workload.GuardHostUsers}
 	m.start()
-	m.put("a", idle, workload.Pod{Security: ownUsers, Restart: workload.Always})
+	m.put("a", idle, workload.Pod{Restart: workload.Always})
 	m.awaitPod("a", isReady)
 
+	// The pod is now like one that was started while the machine could not give it a user namespace.
+	rows := table.NewOn[workload.Pod](m.Store, m.Pods.Prefix())
+	m.ok(rows.Update(m.ctx(), "default/a", func(p *workload.Pod) error {
+		p.Security = ownUsers
+		return nil
+	}))
+
 	m.stop(unix.SIGTERM)
-	m.useUserNamespaces(1)
 	m.start()
 	m.endIdleContainer("a")
 	s := m.awaitPod("a", func(s workload.PodStatus) bool { return s.Restarts == 1 && s.Ready })
