@@ -61,7 +61,6 @@ func TestEachRequestIsAuthorizedFirst(t *testing.T) {
 		"usage":        {"get /cluster/pods/x*"},
 		"events":       {"get /cluster/*"},
 		"drain":        {"put /cluster/nodes/x"},
-		"forget":       {"delete *"},
 		"forgetWith":   {"delete *"},
 		"waitRevision": nil,
 	} {

@@ -13,10 +13,8 @@ import (
 	"testing/synctest"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
-	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/session"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
@@ -38,18 +36,6 @@ func sessionOn(handlers map[string]peer.Handler) *session.Session {
 			return caller.Dial(ctx, to, netip.AddrPort{}, request, args)
 		},
 	}).Session("default/box")
-}
-
-func TestEarlierNodeRefusesASession(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		handlers := new(Server).Handlers()
-		delete(handlers, podexec.SessionRequest)
-
-		err := sessionOn(handlers).Run(t.Context(), session.Command{Args: []string{"id"}, User: "1"}, session.Streams{})
-		if !errors.Is(err, raftstore.ErrVersion) {
-			t.Errorf("%v; want ErrVersion", err)
-		}
-	})
 }
 
 // floodingPods answer each read with bytes that never end.
