@@ -7,7 +7,6 @@ require (
 	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20270104155035-816df43f9bc8
 	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270104155035-816df43f9bc8
 	github.com/container-storage-interface/spec v1.14.0
-	github.com/moby/sys/atomicwriter v0.1.0
 	golang.org/x/sync v0.24.0
 	golang.org/x/sys v0.49.0
 	google.golang.org/grpc v1.83.2
@@ -89,7 +88,6 @@ require (
 	github.com/miekg/dns v1.1.73 // indirect
 	github.com/moby/profiles/seccomp v0.3.0 // indirect
 	github.com/moby/spdystream v0.5.1 // indirect
-	github.com/moby/sys/sequential v0.7.0 // indirect
 	github.com/moby/sys/user v0.5.1 // indirect
 	github.com/moby/sys/userns v0.2.1 // indirect
 	github.com/modern-go/concurrent v0.0.0-20180306012644-bacd9c7ef1dd // indirect
