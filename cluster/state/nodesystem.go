@@ -16,4 +16,3 @@ type NodeSystem struct {
 	// Version is that of this library in the node's program, or "devel" for a build in a clone.
 	Version string `json:"version,omitempty"`
 }
-
