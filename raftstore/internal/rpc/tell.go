@@ -54,7 +54,7 @@ func (e *Endpoint) Tell(addr string) (advertised string, err error) {
 	if err != nil {
 		return "", err
 	}
-	defer nc.Close()
+	defer func() { _ = nc.Close() }()
 	defer context.AfterFunc(e.ctx, func() { _ = nc.Close() })()
 
 	_ = nc.SetDeadline(time.Now().Add(helloTimeout))
