@@ -2,7 +2,6 @@ package raftstore
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -25,8 +24,6 @@ type settingsReplicator struct {
 	node    *raftNode
 	queue   *proposals.Queue
 	recheck wakeup // wakes the loop that calls replicateSettings
-
-	skipsSilentIn atomic.Uint64 // the term in which beginUpgrade has stopped waiting for members that are down
 
 	// Used only by runPeerLoop.
 	hasMetLeader  bool
@@ -72,7 +69,13 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 // commonVersion returns the highest version of log entries that all members are known to support.
 func (r *settingsReplicator) commonVersion() uint16 {
 	common, others := r.node.maxEntryVersion, r.node.OtherMembers()
-	if term, isLeader := r.node.ReadyTerm(); isLeader && term == r.skipsSilentIn.Load() && r.lacksBaseline() {
+
+	// A member that is down must not hold the log back, and it supports baselineEntryVersion unless its release is
+	// unsupported. The wait only lets such a release object while it runs. One that returns after the switch stops with
+	// ErrVersion, and keeps its data.
+	_, isLeader := r.node.ReadyTerm()
+	electedAt, _ := r.node.electedAt.Load().(time.Time)
+	if isLeader && r.lacksBaseline() && time.Since(electedAt) >= r.node.rpcTimeout()+r.node.linkSlack(others...) {
 		common, others = min(common, baselineEntryVersion), slices.DeleteFunc(others, r.isSilent)
 	}
 

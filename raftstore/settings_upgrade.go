@@ -84,8 +84,8 @@ func (r *settingsReplicator) requireExpiryVersion(ctx context.Context) error {
 //
 // compat: v0.7.0. A leader of that release switches only when it is asked, and its followers ask in the same way.
 func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker {
-	if term, isLeader := r.node.ReadyTerm(); isLeader {
-		return r.beginUpgrade(term)
+	if _, isLeader := r.node.ReadyTerm(); isLeader {
+		return r.beginUpgrade()
 	}
 
 	response, err := r.node.askLeader(ctx, rpc.KindUpgrade)
@@ -97,17 +97,16 @@ func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker 
 }
 
 func (r *settingsReplicator) handleUpgrade(reply rpc.ReplyFunc) {
-	term, isLeader := r.node.ReadyTerm()
-	if !isLeader {
+	if _, isLeader := r.node.ReadyTerm(); !isLeader {
 		reply(rpc.NotLeader, nil)
 		return
 	}
 
-	reply(rpc.OK, r.beginUpgrade(term).encode())
+	reply(rpc.OK, r.beginUpgrade().encode())
 }
 
-// beginUpgrade runs on the leader of term, and starts the switch unless it returns a blocker.
-func (r *settingsReplicator) beginUpgrade(term uint64) upgradeBlocker {
+// beginUpgrade runs on the leader, and starts the switch unless it returns a blocker.
+func (r *settingsReplicator) beginUpgrade() upgradeBlocker {
 	n := r.node
 	if n.fsm.View().Version >= mvcc.ExpiryVersion {
 		return upgradeBlocker{}
@@ -120,14 +119,6 @@ func (r *settingsReplicator) beginUpgrade(term uint64) upgradeBlocker {
 		if version := n.peerTable.StatusOf(id).MaxEntryVersion; version != 0 && version < mvcc.ExpiryVersion {
 			return upgradeBlocker{name: id.Name(), isOld: true}
 		}
-	}
-
-	// A member that is down must not keep a quorum from writing, and it supports baselineEntryVersion unless its
-	// release is unsupported. The wait only lets such a release object while it runs. One that returns after the switch
-	// stops with ErrVersion, and keeps its data.
-	electedAt, _ := n.electedAt.Load().(time.Time)
-	if time.Since(electedAt) >= n.rpcTimeout()+n.linkSlack(n.Voters()...) {
-		r.skipsSilentIn.Store(term)
 	}
 
 	r.recheck.wakeLoop()

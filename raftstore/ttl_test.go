@@ -397,6 +397,36 @@ func TestFirstTTLAndAddNeedOnlyAQuorum(t *testing.T) {
 	}
 }
 
+// No TTL or add is needed to keep it out.
+func TestOldNodeThatStartsLastIsRejected(t *testing.T) {
+	isUpgraded := false
+	raftstore.LimitEntryVersion(t, func(name string) uint16 {
+		if isUpgraded && name != "n2" {
+			return mvcc.EntryVersion
+		}
+		return mvcc.TicketVersion
+	})
+
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		c := raftstoretest.New(t, 3)
+		for _, name := range c.Names() {
+			c.Stop(name)
+		}
+
+		isUpgraded = true
+		c.Restart("n0")
+		c.Restart("n1")
+		c.Ready()
+		time.Sleep(3 * time.Second)
+
+		c.Restart("n2")
+		time.Sleep(3 * time.Second)
+		if err := c.Node("n2").Err(); !errors.Is(err, raftstore.ErrVersion) {
+			t.Errorf("the old node has stopped with %v", err)
+		}
+	})
+}
+
 func TestInvalidTTLsAreRejected(t *testing.T) {
 	withSingleNode(t, func(t *testing.T, ctx context.Context, s *raftstore.Store) {
 		hour := raftstore.TTL(time.Hour)
