@@ -131,7 +131,7 @@ func TestNamesDoNotChooseAnEventsReason(t *testing.T) {
 	})
 }
 
-func TestOnlyMessagesWithoutACauseAreReworded(t *testing.T) {
+func TestMessagesAreShownAsStored(t *testing.T) {
 	runEventfulPods(t, func(t *testing.T, c *servertest.Cluster) {
 		const stored = "0/3 nodes: 3 too little cpu"
 		pods := c.Nodes()[0].Pods
@@ -139,12 +139,11 @@ func TestOnlyMessagesWithoutACauseAreReworded(t *testing.T) {
 		time.Sleep(time.Second)
 
 		p := &workload.Pod{Namespace: "default", Name: "p"}
-		shown := map[string]string{"": "0/3 nodes are available: 3 Insufficient cpu", "Unschedulable": stored}
-		for code, want := range shown {
+		for _, code := range []string{"", "Unschedulable"} {
 			rowsMust(pods.Report(t.Context(), p, func(s *workload.PodStatus) {
 				s.Cause, s.Message = code, stored
 			}))
-			wantAt(t, c.Get(podsAt+"/p"), "status.conditions.0.message", want)
+			wantAt(t, c.Get(podsAt+"/p"), "status.conditions.0.message", stored)
 		}
 	})
 }
