@@ -214,3 +214,32 @@ func TestDistantVotersRestartTogether(t *testing.T) {
 		}
 	})
 }
+
+// The two voters that are left begin to campaign within a few round trips of each other.
+func TestDistantRivalsRarelySplitTheVote(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		e := newElectorate(t, 1, 3, time.Millisecond)
+		e.network.SetLinks(memnet.Link{Latency: 199 * time.Millisecond, Jitter: time.Millisecond})
+		e.start(e.names...)
+		e.expectLeader("the first start")
+
+		const failovers = 30
+		splits := 0
+		for range failovers {
+			time.Sleep(6 * time.Second) // the last leader is back, and follows
+			leader := e.running()[0]
+			term := e.stores[leader].Stats().Term
+			e.crash(leader)
+			e.expectLeader("the loss of the leader")
+			splits += int(e.stores[e.running()[0]].Stats().Term - term - 1)
+			e.start(leader)
+		}
+
+		t.Logf("%d failovers took %d more elections", failovers, splits)
+		if splits > 3 {
+			t.Fail()
+		}
+	})
+}

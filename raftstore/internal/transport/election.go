@@ -39,6 +39,22 @@ func (t *Transport) admitCandidate(candidate *raft.RPCHeader, lastTerm, lastInde
 	}
 }
 
+// outranksRival reports whether a pre-vote has crossed this node's own on a slow link, and must be denied. If both were
+// granted, each node would vote for itself, and a round lasts seconds there. The rival grants this node's, unless its
+// log is newer. A request that takes longer than a working link needs may never arrive, and outranks nobody.
+func (t *Transport) outranksRival(q *raft.RequestPreVoteRequest) bool {
+	rival := datadir.NodeID(q.ID)
+
+	var askedAt time.Time
+	t.progress.withPeer(rival, func(p *followerProgress) { askedAt = p.preVoteAt })
+	if rival < t.cfg.Self || time.Since(askedAt) >= LossRoundTrips*t.cfg.RPC.SlowRoundTrip(rival) {
+		return false
+	}
+
+	ownTerm, ownIndex := t.cfg.Node.LastEntry()
+	return q.Term == t.raft.Load().CurrentTerm()+1 && q.LastLogTerm == ownTerm && q.LastLogIndex == ownIndex
+}
+
 // holdBackDemotion waits until q has no uncommitted entry that leaves its receiver without a vote.
 func (t *Transport) holdBackDemotion(to datadir.NodeID, q *raft.AppendEntriesRequest) error {
 	for _, entry := range q.Entries {

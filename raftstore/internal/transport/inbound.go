@@ -36,6 +36,10 @@ func (t *Transport) RunInbound() {
 				t.correctLastEntry(q.RPCHeader, q.Term)
 				t.skipCompacted(q)
 			case *raft.RequestPreVoteRequest:
+				if t.outranksRival(q) {
+					call.Respond(&raft.RequestPreVoteResponse{RPCHeader: q.RPCHeader, Term: q.Term}, nil)
+					continue
+				}
 				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)
 			case *raft.RequestVoteRequest:
 				t.admitCandidate(&q.RPCHeader, q.LastLogTerm, q.LastLogIndex)

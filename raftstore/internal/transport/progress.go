@@ -41,6 +41,7 @@ type followerProgress struct {
 	storedCommit uint64         // a committed index that the peer has had on its disk
 	rolledBack   bool           // it was found to have lost entries
 	writing      int            // unanswered requests that need its disk
+	preVoteAt    time.Time      // when this node asked it for a pre-vote; zero once that request has ended
 	troubleAt    time.Time      // when a request last failed or was slow
 	batchBytes   int64          // the size up to which a request is extended
 	catchUpAt    time.Time      // its last progress with a snapshot or the entries after it; zero once it is through

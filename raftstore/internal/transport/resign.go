@@ -57,6 +57,10 @@ func (t *Transport) RequestPreVote(
 		return errResigned
 	}
 
+	peer := datadir.NodeID(id)
+	t.progress.withPeer(peer, func(p *followerProgress) { p.preVoteAt = time.Now() })
+	defer t.progress.withPeer(peer, func(p *followerProgress) { p.preVoteAt = time.Time{} })
+
 	pool := t.conns.forRequests(id)
 	return retryOnNewConn(pool, func() error { return pool.RequestPreVote(id, to, q, r) })
 }
