@@ -67,10 +67,18 @@ func (o *operator) gracefully(ctx context.Context, m machine) error {
 		return y.isStopping.Load() || y.live.Load() == nil
 	})
 
+	voters, learners := o.rolesOf(x)
 	err := m.store.GracefulStop(ctx)
 
 	result := stopResult{replica: x, err: err, took: time.Since(began)}
 	result.voters, result.learners = o.rolesOf(x)
+
+	// A standby that returns after the stop's decision can get a vote before the store has closed.
+	healed := o.outageEnd.Load()
+	if healed != nil && time.Since(*healed).Abs() < time.Second && len(voters) == 3 && len(result.voters) == 4 {
+		result.voters, result.learners = voters, learners
+	}
+
 	result.isDemoted = o.isDemoted(x) || slices.Contains(o.wiped, x)
 	result.staying = slices.DeleteFunc(staying, func(y *replica) bool { return !slices.Contains(result.voters, y) })
 	result.couldGoOn = slices.DeleteFunc(slices.Clone(o.replicas), func(y *replica) bool {

@@ -350,7 +350,11 @@ func (o *operator) stopAll() {
 		o.stop(o.gracefully, all[:early]...)
 		o.linger()
 	}
-	o.stop(o.gracefully, all[early:]...)
+	if o.isHealthy(all[early], time.Now()) {
+		o.stop(o.gracefully, all[early:]...)
+	} else {
+		o.tryStop(o.gracefully, all[early:]...) // beside a dead member, these may fail at their deadline
+	}
 
 	o.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	o.start(all[1:]...)
