@@ -72,7 +72,11 @@ func replaceFile(file string, text []byte) error {
 // writeUsersFile replaces a file in a directory that is not the node's. The draft has a random name, since another
 // file or another writer may be there.
 func writeUsersFile(file string, data []byte, mode fs.FileMode) error {
-	if info, err := os.Lstat(file); err == nil && !info.Mode().IsRegular() { // the rename would replace /dev/null
+	switch info, err := os.Lstat(file); {
+	case err != nil: // it is new, or else the draft fails too
+	case info.IsDir():
+		return fmt.Errorf("%s is a directory", file)
+	case !info.Mode().IsRegular(): // the rename would replace /dev/null
 		return fmt.Errorf("%s is not a regular file", file)
 	}
 
