@@ -40,7 +40,7 @@ func enterReleasedProject(t *testing.T) {
 	})
 
 	for _, command := range []string{"init", "add -A", "-c user.name=test -c user.email=test@example.com commit -m release"} {
-		if _, err := output("git", strings.Fields(command)...); err != nil {
+		if err := runProgram("git", strings.Fields(command)...); err != nil {
 			t.Fatal(err)
 		}
 	}

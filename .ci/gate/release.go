@@ -29,12 +29,12 @@ func withLastRelease(check func(dir string) error) error {
 
 	archive := filepath.Join(dir, "release.tar")
 
-	_, err = output("git", "archive", "-o", archive, strings.TrimSpace(string(text)))
+	err = runProgram("git", "archive", "-o", archive, strings.TrimSpace(string(text)))
 	if err != nil {
 		return fmt.Errorf("reading the last release, which needs a clone with its history: %w", err)
 	}
 
-	_, err = output("tar", "-x", "-C", dir, "-f", archive)
+	err = runProgram("tar", "-x", "-C", dir, "-f", archive)
 	if err != nil {
 		return fmt.Errorf("extracting the last release: %w", err)
 	}
@@ -42,17 +42,16 @@ func withLastRelease(check func(dir string) error) error {
 	return check(dir)
 }
 
-// output runs a program and returns what it has printed.
-func output(program string, args ...string) ([]byte, error) {
+// runProgram runs a program. An error has what the program has printed to stderr.
+func runProgram(program string, args ...string) error {
 	var stderr bytes.Buffer
 
 	cmd := exec.Command(program, args...)
 	cmd.Stderr = &stderr
 
-	out, err := cmd.Output()
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w: %s", cmd, err, &stderr)
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s: %w: %s", cmd, err, &stderr)
 	}
 
-	return out, nil
+	return nil
 }
