@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -28,12 +29,7 @@ func manyEndpoints(services int) []clusterparts.Service {
 	return all
 }
 
-func heapInUse() uint64 {
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return m.HeapAlloc
-}
+func heapInUse() uint64 { return uint64(leak.HeapBytes()) }
 
 // A zone needs at most 64 bytes per endpoint, and applying the same services again allocates little.
 func TestMemory(t *testing.T) {

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -103,13 +103,7 @@ func TestLeasesCountAgainstTheQuota(t *testing.T) {
 func TestWaitersOfOneLockTakeConstantMemory(t *testing.T) {
 	scale.Gate(t)
 
-	heap := func() int64 {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.GC()
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
+	heap := func() int64 { return int64(leak.HeapBytes()) }
 
 	for name, wait := range map[string]func(context.Context, *raftstore.Store, int){
 		"Lock": func(ctx context.Context, s *raftstore.Store, _ int) { _, _ = s.Lock(ctx, "l") },

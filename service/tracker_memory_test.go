@@ -3,20 +3,14 @@ package service
 import (
 	"fmt"
 	"net/netip"
-	"runtime"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-func liveHeapBytes() uint64 {
-	runtime.GC()
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return m.HeapAlloc
-}
+func liveHeapBytes() uint64 { return uint64(leak.HeapBytes()) }
 
 // largePod is pod i of 250,000, 25 in each of 10,000 services, with the labels that a Deployment gives.
 func largePod(i int) clusterparts.Pod {

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/leak"
 )
 
 func newTestLoader(t *testing.T, opt options, stdin io.Reader) *zoneLoader {
@@ -42,14 +42,6 @@ func serviceManifests(n int) string {
 	return text.String()
 }
 
-func liveHeapBytes() int {
-	runtime.GC()
-	runtime.GC() // empties the pools
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int(m.HeapAlloc)
-}
-
 // Decoded, the endpoints alone would take 2,880 bytes per service.
 func TestMemoryPerService(t *testing.T) {
 	const services = 500
@@ -64,7 +56,7 @@ func TestMemoryPerService(t *testing.T) {
 		if err := l.loadZone(t.Context()); err != nil || l.zone.Stats().Services != n {
 			t.Fatalf("%v: %+v, want %d services", err, l.zone.Stats(), n)
 		}
-		heap = append(heap, liveHeapBytes())
+		heap = append(heap, leak.HeapBytes())
 	}
 
 	if each := (heap[1] - heap[0]) / services; each > 1500 {

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -199,12 +199,7 @@ func TestWatchersOfALargeRevisionHoldNoCopyOfIt(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 
-		heap := func() int64 {
-			var m runtime.MemStats
-			runtime.GC()
-			runtime.ReadMemStats(&m)
-			return int64(m.HeapAlloc)
-		}
+		heap := func() int64 { return int64(leak.HeapBytes()) }
 
 		l.Delay("app", "n0", 20*time.Millisecond)
 		before := heap()

@@ -2,7 +2,6 @@ package etcdapi_test
 
 import (
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
@@ -157,11 +157,7 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 			must(client.Range(l.ctx, &pb.RangeRequest{Key: []byte("other")}))
 			liveHeap := func() int {
 				time.Sleep(time.Second)
-				var m runtime.MemStats
-				runtime.GC()
-				runtime.GC() // empties the pools
-				runtime.ReadMemStats(&m)
-				return int(m.HeapAlloc)
+				return leak.HeapBytes()
 			}
 
 			before := liveHeap()

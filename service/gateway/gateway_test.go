@@ -452,7 +452,7 @@ func TestTenThousandReloadsLeaveHeapAndGoroutinesFlat(t *testing.T) {
 			}
 
 			time.Sleep(7 * time.Minute) // net/http keeps a closed HTTP/2 connection until its timers have run out
-			return heapInUse(), runtime.NumGoroutine()
+			return leak.HeapBytes(), runtime.NumGoroutine()
 		}
 
 		heap, goroutines := reload(0, 500)

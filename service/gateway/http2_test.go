@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -210,9 +211,9 @@ func TestHealthChecksOverHTTP2DoNotPileUp(t *testing.T) {
 		all.Backends[0].Check = &gateway.HealthCheck{Path: "/", Interval: time.Second}
 		l.serve(all)
 		time.Sleep(10 * time.Second)
-		before := heapInUse()
+		before := leak.HeapBytes()
 		time.Sleep(100 * time.Second)
-		if grown := heapInUse() - before; grown > 500<<10 {
+		if grown := leak.HeapBytes() - before; grown > 500<<10 {
 			l.Errorf("100 checks have left %d bytes", grown)
 		}
 	})

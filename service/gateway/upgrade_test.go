@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"golang.org/x/net/websocket"
 )
@@ -115,15 +115,6 @@ func TestHandlerOfTheApplicationMayUpgrade(t *testing.T) {
 	})
 }
 
-// heapInUse collects twice, which empties the pools.
-func heapInUse() int {
-	var stats runtime.MemStats
-	runtime.GC()
-	runtime.GC()
-	runtime.ReadMemStats(&stats)
-	return int(stats.HeapAlloc)
-}
-
 func TestIdleTunnelsHoldNoLargeBuffers(t *testing.T) {
 	inLab(t, func(l *lab) {
 		const count = 200
@@ -132,13 +123,13 @@ func TestIdleTunnelsHoldNoLargeBuffers(t *testing.T) {
 			w.say(w.hearBytes(len(message))).hearAll()
 		}))}))
 
-		before := heapInUse()
+		before := leak.HeapBytes()
 		for range count {
 			l.dialWire("5432").say(message).hearBytes(len(message))
 		}
 
 		l.settledStats()
-		if each := (heapInUse() - before) / count; each > 48<<10 {
+		if each := (leak.HeapBytes() - before) / count; each > 48<<10 {
 			l.Errorf("%d bytes for each, with the client, the backend and the network", each)
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"pgregory.net/rapid"
 )
@@ -137,13 +138,7 @@ func TestSameHash(t *testing.T) {
 // The cache's size limit approximates its real heap usage.
 func TestCacheMemory(t *testing.T) {
 	const size = 8 << 20
-	heap := func() int {
-		runtime.GC()
-		runtime.GC()
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-		return int(m.HeapAlloc)
-	}
+	heap := leak.HeapBytes
 
 	before := heap()
 	c := newAnswerCache(size, 0, 0)

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -25,11 +26,8 @@ func measureFootprint(stores []*raftstore.Store) footprint {
 		f.connections += store.Stats().Connections
 	}
 
-	var m runtime.MemStats
-	runtime.GC()
-	runtime.GC() // sync.Pool lets go in two steps
-	runtime.ReadMemStats(&m)
-	f.goroutines, f.heapKiB = runtime.NumGoroutine(), int(m.HeapAlloc>>10)
+	f.heapKiB = leak.HeapBytes() >> 10
+	f.goroutines = runtime.NumGoroutine()
 	return f
 }
 
