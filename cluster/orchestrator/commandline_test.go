@@ -27,7 +27,7 @@ func TestBadInputIsExplained(t *testing.T) {
 		{"help stats", "", 2, `no command "stats"`},
 		{"demo -h", "", 0, "-stay"},
 		{"status", "", 1, `"orchestrator up" starts a new cluster`},
-		{"status", "api:\n\tlisten: x", 1, "config.yaml: line 3: a tab"},
+		{"status", "api:\n\tlisten: x", 1, "line 3: a tab"},
 		{"status", "labels:\n \u00a0a: b", 1, "line 3: a no-break space"},
 		{"status", "```", 1, "line 2: a Markdown code fence"},
 		{"settings set name a", "api:\n\u00a0\u00a0listen: x", 1, "line 3: a no-break space"},

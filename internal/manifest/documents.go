@@ -196,7 +196,7 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 			if !strings.HasPrefix(fault, "line ") && mayHaveSecret(text) {
 				fault = "a value is not valid; put it in quotes"
 			}
-			if !yield(document{line: first}, errors.New("yaml: "+shiftLine(fault, before))) {
+			if !yield(document{line: first}, errors.New("yaml: "+shiftLines(fault, before))) {
 				return
 			}
 		}
@@ -219,12 +219,14 @@ func mayHaveSecret(text []byte) bool {
 	return false
 }
 
-// shiftLine adds to the number of a fault that begins with "line 3: ".
-func shiftLine(fault string, by int) string {
-	place, reason, _ := strings.Cut(fault, ": ")
-	line, err := strconv.Atoi(strings.TrimPrefix(place, "line "))
-	if err != nil {
-		return fault
+// shiftLines adds to each number in a fault that has the form "line 3: ".
+func shiftLines(fault string, by int) string {
+	parts := strings.Split(fault, "line ")
+	for i := 1; i < len(parts); i++ {
+		number, reason, hasReason := strings.Cut(parts[i], ": ")
+		if line, err := strconv.Atoi(number); err == nil && hasReason {
+			parts[i] = fmt.Sprintf("%d: %s", line+by, reason)
+		}
 	}
-	return fmt.Sprintf("line %d: %s", line+by, reason)
+	return strings.Join(parts, "line ")
 }

@@ -58,11 +58,11 @@ func readFiles(dirs []string) files {
 func explainFaults(file string, faults []error) error {
 	refusal := errors.Join(faults...)
 	text, _ := os.ReadFile(file) // then the refusal says why
-	if cause := pastedyaml.Check(text, refusal); !errors.Is(cause, refusal) {
+	if cause := pastedyaml.Check(text, nil); cause != nil {
 		return fmt.Errorf("%s: %w", file, cause)
 	}
 
-	return refusal
+	return pastedyaml.Check(text, refusal)
 }
 
 // stampFiles returns a text that changes with the files, since parsing a vendor's file takes milliseconds. A file that
