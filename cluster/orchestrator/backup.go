@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/internal/mountpoint"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -80,7 +81,7 @@ func saveBackup(ctx context.Context, call *Call) error {
 		return fmt.Errorf("verifying the backup: %w", err)
 	}
 
-	if err := writeUsersFile(call.Args[0], saved.Bytes(), 0o600); err != nil {
+	if err := atomicfile.WriteShared(call.Args[0], saved.Bytes(), 0o600); err != nil {
 		return fmt.Errorf("saving the backup as %s: %w", call.Args[0], err)
 	}
 

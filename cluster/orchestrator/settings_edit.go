@@ -66,35 +66,7 @@ func replaceFile(file string, text []byte) error {
 		file = target
 	}
 
-	return writeUsersFile(file, text, mode)
-}
-
-// writeUsersFile replaces a file in a directory that is not the node's. The draft has a random name, since another
-// file or another writer may be there.
-func writeUsersFile(file string, data []byte, mode fs.FileMode) error {
-	switch info, err := os.Lstat(file); {
-	case err != nil: // it is new, or else the draft fails too
-	case info.IsDir():
-		return fmt.Errorf("%s is a directory", file)
-	case !info.Mode().IsRegular(): // the rename would replace /dev/null
-		return fmt.Errorf("%s is not a regular file", file)
-	}
-
-	draft, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+".*")
-	if err != nil {
-		return err
-	}
-
-	_, err = draft.Write(data)
-	if err == nil {
-		err = draft.Chmod(mode)
-	}
-	if err != nil {
-		atomicfile.Discard(draft)
-		return err
-	}
-
-	return atomicfile.Commit(draft, file)
+	return atomicfile.WriteShared(file, text, mode)
 }
 
 // replaceValue keeps the order and the comments of the file.

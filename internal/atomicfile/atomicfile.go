@@ -3,6 +3,7 @@ package atomicfile
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -32,6 +33,34 @@ func write(path string, data []byte, commit func(draft *os.File, path string) er
 	}
 
 	return commit(draft, path)
+}
+
+// WriteShared is [WriteSynced] for a directory that has other files or other writers, such as a user's. The draft has
+// a random name.
+func WriteShared(path string, data []byte, mode fs.FileMode) error {
+	switch info, err := os.Lstat(path); {
+	case err != nil: // it is new, or else the draft fails too
+	case info.IsDir():
+		return fmt.Errorf("%s is a directory", path)
+	case !info.Mode().IsRegular(): // the rename would replace /dev/null
+		return fmt.Errorf("%s is not a regular file", path)
+	}
+
+	draft, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+	if err != nil {
+		return err
+	}
+
+	_, err = draft.Write(data)
+	if err == nil {
+		err = draft.Chmod(mode)
+	}
+	if err != nil {
+		Discard(draft)
+		return err
+	}
+
+	return Commit(draft, path)
 }
 
 // Commit closes a draft and renames it to path. It returns when the content and the name survive a crash of the

@@ -16,8 +16,6 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
@@ -25,6 +23,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	manifesttext "github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/pasted/pastedyaml"
 )
 
@@ -107,7 +106,7 @@ func listManifestFiles(path string) (files []string) {
 }
 
 func readManifestFile(file string) ([]manifest, error) {
-	text, err := os.ReadFile(file)
+	text, err := manifesttext.ReadText(file)
 	if err != nil {
 		return nil, err
 	}
@@ -121,8 +120,7 @@ func readManifestFile(file string) ([]manifest, error) {
 }
 
 func decodeManifests(file string, text []byte) (all []manifest, _ error) {
-	withoutBOM := transform.NewReader(bytes.NewReader(text), unicode.BOMOverride(transform.Nop))
-	documents := utilyaml.NewYAMLOrJSONDecoder(withoutBOM, 4096)
+	documents := utilyaml.NewYAMLOrJSONDecoder(bytes.NewReader(text), 4096)
 	for {
 		var data json.RawMessage
 		if err := documents.Decode(&data); errors.Is(err, io.EOF) {
