@@ -152,7 +152,7 @@ func (n *Node) compareWithServer(ctx context.Context, server string) (findings [
 
 	if err != nil {
 		return append(findings, newFinding("cluster", doctor.Unchecked,
-			"Some settings were not compared with %s, which may be of an earlier version: %v.", server, err))
+			"Some settings were not compared with %s: %v.", server, err))
 	}
 
 	own := n.settings.listShared(n.Config(), n.IsWorker())

@@ -14,7 +14,7 @@ import (
 )
 
 // Readiness gates are applied where a status is written, and not where it is read. So PodStatus.Ready stays the only
-// word on readiness, also for the proxies, leaders and workers of earlier versions.
+// word on readiness, for proxies, leaders and workers alike.
 
 // The limits keep a status small, since every node decodes each change of it.
 const (

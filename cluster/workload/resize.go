@@ -14,7 +14,7 @@ import (
 
 // A resize takes four writes: the request; the word of the pod's node that it can do it; the leader's grant, which
 // changes the pod's own fields; and the node's word that it is done. So the pod's fields never have more than the node
-// has room for, also for a reader that knows nothing of resizing, and a node of an earlier version gets no grant.
+// has room for, also for a reader that knows nothing of resizing.
 
 // ResizeStatus is the state of a pod that [Pods.Resize] has been called for. Do not modify what it points to.
 type ResizeStatus struct {

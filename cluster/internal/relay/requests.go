@@ -16,7 +16,7 @@ const (
 	Events       = "events"
 	WaitRevision = "waitRevision"
 	Drain        = "drain"
-	ForgetWith   = "forgetWith" // its result is a *state.LossError, which an earlier client would take for success
+	ForgetWith   = "forgetWith" // its result is a *state.LossError, which a caller of Forget would take for success
 )
 
 // CallQuery has a method and its arguments.
