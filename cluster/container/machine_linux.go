@@ -46,7 +46,7 @@ type linuxMachine struct {
 	sweeping   sync.WaitGroup
 
 	proven                        atomic.Pointer[string] // the runtime from PATH that has started a container
-	keeperOutdated                atomic.Bool
+	keeperOutdated, keeperTooOld  atomic.Bool
 	hasRelinked                   atomic.Bool // see relinkKeptPods
 	warnedOfReserve               atomic.Bool
 	running                       atomic.Int64
@@ -209,6 +209,7 @@ func (m *linuxMachine) stats() Stats {
 		Images:       m.cfg.Images.Stats(),
 
 		KeeperOutdated: m.isKeeperOutdated(),
+		KeeperTooOld:   m.isKeeperOutdated() && m.keeperTooOld.Load(),
 	}
 }
 

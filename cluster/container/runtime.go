@@ -93,6 +93,8 @@ type Stats struct {
 
 	// KeeperOutdated means that the container supervisor still runs a previous binary. A drain replaces it.
 	KeeperOutdated bool
+	// KeeperTooOld means that the outdated supervisor lacks a feature, so that no container starts.
+	KeeperTooOld bool
 }
 
 // Open prepares a directory, and finds the containers that an earlier Runtime has left there. Open needs no OCI

@@ -2,6 +2,7 @@ package container
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -19,7 +20,9 @@ import (
 func (m *linuxMachine) upgradeKeeper() {
 	if err := m.keeper.Upgrade(); err != nil {
 		m.keeperOutdated.Store(true)
-		m.cfg.Logger.Warn("the container supervisor is outdated; drain the node to replace it", "error", err)
+		m.keeperTooOld.Store(errors.Is(m.checkKeeper(), errKeeperTooOld))
+		m.cfg.Logger.Warn("the container supervisor is outdated; drain the node to replace it",
+			"startsContainers", !m.keeperTooOld.Load(), "error", err)
 	}
 }
 

@@ -216,6 +216,7 @@ func TestOldKeeperKeepsItsContainersAndStartsNone(t *testing.T) {
 	m.start()
 	m.put("new", idle, workload.Pod{})
 	m.awaitPod("new", says("drain the node"))
+	m.equal("whether the node tells", strings.Contains(m.nodeLog(), "startsContainers=false"), true)
 
 	m.awaitExec("old")
 	p.wantRun(commandOf("echo here"), "here\n")

@@ -89,12 +89,15 @@ func (n *Node) openContainers() (*container.Runtime, error) {
 	return containers, nil
 }
 
-// describeSupervisor returns a line for "status", or "". An outdated supervisor works, so it counts as no problem.
-func describeSupervisor(stats cluster.Stats) string {
-	if containers, _ := stats.Addons["containers"].(container.Stats); containers.KeeperOutdated {
-		return "The container supervisor of this node is outdated. Drain the node to replace it."
+// addSupervisor reports an outdated container supervisor. One that still starts containers counts as no problem.
+func (r *statusReport) addSupervisor() {
+	switch containers, _ := r.stats.Addons["containers"].(container.Stats); {
+	case containers.KeeperTooOld:
+		r.addRemark(codeSupervisorTooOld,
+			"The container supervisor of this node is outdated, and starts no container. Drain the node to replace it.")
+	case containers.KeeperOutdated:
+		r.addRemark("", "The container supervisor of this node is outdated. Drain the node to replace it.")
 	}
-	return ""
 }
 
 func (n *Node) openRegistry() error {

@@ -25,6 +25,7 @@ const statusTimeout = 10 * time.Second
 const (
 	codeNoAnswer         = "NoAnswer"
 	codeNotReady         = "NotReady"
+	codeSupervisorTooOld = "SupervisorTooOld"
 	codeNoMajority       = "NoMajority"
 	codeTooFewServers    = "TooFewServers"
 	codeNoServerMayFail  = "NoServerMayFail"
@@ -164,7 +165,7 @@ func (n *Node) gatherStatus(ctx context.Context) *statusReport {
 	}
 	r.addTwins()
 	r.addRestartCheck(obstacle)
-	r.addRemark("", describeSupervisor(stats))
+	r.addSupervisor()
 
 	return r
 }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -34,6 +35,9 @@ func TestStatusCheckNamesEachProblem(t *testing.T) {
 		`"BackupsFail"`: func(r *statusReport) {
 			r.stats.Addons = map[string]any{backup.AddonName: backup.Stats{Failure: "no disk"}}
 		},
+		`"SupervisorTooOld"`: func(r *statusReport) {
+			r.stats.Addons = map[string]any{"containers": container.Stats{KeeperOutdated: true, KeeperTooOld: true}}
+		},
 		`"TwinCluster"`: func(r *statusReport) {
 			r.quorum.Problems = []raftstore.QuorumProblem{{Cause: raftstore.CauseOtherCluster, Node: "t", From: "s1"}}
 		},
@@ -47,6 +51,7 @@ func TestStatusCheckNamesEachProblem(t *testing.T) {
 		r.addTolerance(registry.Redundancy{FailureTolerance: 2})
 		r.addBackups()
 		r.addTwins()
+		r.addSupervisor()
 		expectWords(t, fmt.Sprint(r.check([]string{"Outdated"})), want)
 	}
 }
