@@ -108,7 +108,7 @@ func TestWeakSecretsAreRefused(t *testing.T) {
 		"fewer than":    {"hunter2", oldSecret[:21], "9f3c07be51a8d2646e0b7c19", "correct horse battery staple"},
 		"secret 2 of 2": {oldSecret + "\nchangeme"},
 		"ASCII":         {"\x9f\x83" + oldSecret, "é" + oldSecret},
-		"not text":      {"\xff\xfea"},
+		"as UTF-8":      {"\xff\xfea"},
 		"larger":        {oldSecret + strings.Repeat("\n", maxSecretText)},
 		"at most 8":     {nine},
 		"not expanded": {

@@ -23,8 +23,8 @@ func parseSecrets(raw []byte) ([]string, error) {
 	}
 
 	text, err := manifest.DecodeText(raw)
-	if err != nil {
-		return nil, secretFault("secret", "is not text")
+	if err != nil { // a new secret would shut the node out of its cluster
+		return nil, &clusterparts.FieldError{Object: "secret", Reason: "is not text; save it as UTF-8"}
 	}
 
 	fields := splitSecrets(string(text))
