@@ -70,6 +70,9 @@ type Config struct {
 	// Set TLS on all members or on none; traffic between the two kinds is dropped and counted. Default: every holder of
 	// a key is trusted.
 	TLS *tls.Config
+	// Insecure lets a member that accepts plain text without TLS listen beyond loopback, where anybody who reaches the
+	// port can join and speak for any member. Default: Open fails, also with a custom Network.
+	Insecure bool
 	// Attributes are the member's initial attributes, announced from its first packet on.
 	Attributes Attributes
 	// MaxAttributes bounds the encoded size of Attributes, in bytes, 1 to 1,048,576. Default 65,536.

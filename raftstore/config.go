@@ -133,9 +133,11 @@ type Config struct {
 	// argument). Certificates and CAs can therefore be rotated while the node runs, as [LoadTLS] does. Open connections
 	// are not affected. The hooks that choose a certificate are also called once a minute, for Stats.CertificateExpiry.
 	//
-	// Default: plain TCP, which suits only loopback and fully trusted networks. Open logs a warning if the address is
-	// not loopback.
+	// Default: plain TCP, with which Listen must be a loopback address.
 	TLS *tls.Config
+	// Insecure lets a node without TLS listen beyond loopback, where anybody who reaches the port can read and write
+	// everything. Default: Open fails, also with a custom Network.
+	Insecure bool
 	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions].
 	// Permissions requires TLS from a CA, without ServerName. Use the same value on all nodes; a change takes a rolling
 	// restart. Default: every node may write everything.

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/clusterparts/clusterparts/internal/loopback"
 )
 
 const firstPort, lastPort = 32768, 60999 // the ephemeral ports
@@ -351,3 +353,6 @@ func (h *Host) reportedAddr(ap netip.AddrPort) netip.AddrPort {
 }
 
 func (h *Host) String() string { return fmt.Sprintf("%s (%s)", h.name, h.addr) }
+
+// InProcess makes the host a [loopback.InProcessNetwork], on which a port needs no credentials.
+func (*Host) InProcess() loopback.InProcess { return loopback.InProcess{} }
