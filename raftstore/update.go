@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"iter"
@@ -174,6 +175,20 @@ func (t *Tx) Put(key string, value []byte, opts ...WriteOption) {
 	t.addConditionalWrite(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...)}, opts)
 }
 
+// PutIfChanged is [Tx.Put], except that it leaves a key alone that has the value, the lease and the expiry already. The
+// conditions are checked in any case. A TTL always counts as a change.
+func (t *Tx) PutIfChanged(key string, value []byte, opts ...WriteOption) {
+	was, err := t.Get(key)
+	op, ok := t.applyOptions(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...)}, opts)
+	_, isRewrite := t.writes[key] // whose expiry is not known yet
+
+	keepsExpiry := op.TTL == 0 && (!op.NoTTL || was.Expires.IsZero())
+	isUnchanged := err == nil && !isRewrite && bytes.Equal(value, was.Value) && op.Lease == was.Lease && keepsExpiry
+	if ok && !isUnchanged {
+		t.addToWriteSet(op)
+	}
+}
+
 // Delete deletes a key when the transaction is committed.
 func (t *Tx) Delete(key string) { t.addToWriteSet(Op{Kind: DeleteKey, Key: key}) }
 
@@ -183,6 +198,13 @@ func (t *Tx) DeleteIf(key string, opts ...WriteOption) {
 }
 
 func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
+	if op, ok := t.applyOptions(op, opts); ok {
+		t.addToWriteSet(op)
+	}
+}
+
+// applyOptions adds the conditions to the transaction, and the lifetime to op. An error goes to Update.
+func (t *Tx) applyOptions(op Op, opts []WriteOption) (_ Op, ok bool) {
 	key := op.Key
 	o, err := collectWriteOptions("Tx", key, op.Kind, opts)
 	n := len(o.conds)
@@ -195,7 +217,7 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 
 	if err != nil {
 		t.err = errors.Join(t.err, err)
-		return
+		return op, false
 	}
 
 	t.fences = append(t.fences, o.conds[:n]...)
@@ -207,7 +229,7 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 		o.keyLifetime = t.impliedLifetime(key, o.conds)
 	}
 	op.setLifetime(o.keyLifetime)
-	t.addToWriteSet(op)
+	return op, true
 }
 
 func (t *Tx) addToWriteSet(o Op) {

@@ -109,7 +109,7 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 	err = cmp.Or(err, tx.err)
 
 	var rev Revision
-	isReadOnly := len(tx.writes) == 0 && len(u.options.conds) == 0
+	isReadOnly := len(tx.writes) == 0 && len(tx.fences) == 0 && len(u.options.conds) == 0
 	if isReadOnly && err == nil {
 		rev = tx.Revision()
 	}

@@ -22,14 +22,8 @@
 //
 // [Reconcile] calls a function for each changed key until it succeeds, and never concurrently for one key. To reconcile
 // on one node only, run Reconcile under Store.Lead with Held set, so that Reconcile waits for the writes of earlier
-// leaders. Fence the function's writes, so that a deposed leader cannot change anything:
-//
-//	err := store.Lead(ctx, "placer", nil, func(ctx context.Context, held *raftstore.Held) error {
-//		return table.Reconcile(ctx, cache, func(ctx context.Context, key string) (time.Duration, error) {
-//			_, err := pods.Update(ctx, key, place, raftstore.If(held.Fence()))
-//			return 0, err
-//		}, table.ReconcileConfig{Held: held})
-//	})
+// leaders. Fence the function's writes, so that a deposed leader cannot change anything, as in the example
+// Reconcile (Leader).
 //
 // Other events, such as changes to other tables, can trigger calls too: see [ReconcileConfig.Also] and [Mapped].
 //

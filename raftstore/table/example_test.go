@@ -2,6 +2,7 @@ package table_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"time"
@@ -88,4 +89,46 @@ func ExampleReconcile() {
 	// Output:
 	// room 42 runs on n1
 	// <nil>
+}
+
+func ExampleReconcile_leader() {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	store := openStore()
+	defer store.Close()
+
+	rooms := table.New(store, "/rooms/", byNode)
+	cache, err := table.OpenCache(ctx, rooms)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer cache.Close()
+
+	if _, err := rooms.Put(ctx, "42", Room{}); err != nil {
+		log.Fatal(err)
+	}
+
+	// The write causes one more call, which changes nothing and so writes nothing.
+	place := func(r *Room) error {
+		if r.Node != "" {
+			fmt.Println("the room runs on", r.Node)
+			cancel() // ends the example
+		}
+		r.Node = "n1"
+		return nil
+	}
+
+	err = store.Lead(ctx, "placer", nil, func(ctx context.Context, held *raftstore.Held) error {
+		return table.Reconcile(ctx, cache, func(ctx context.Context, key string) (time.Duration, error) {
+			_, err := rooms.Update(ctx, key, place, raftstore.If(held.Fence()))
+			if errors.Is(err, raftstore.ErrNotFound) { // the room was deleted, so there is nothing to retry
+				return 0, nil
+			}
+			return 0, err
+		}, table.ReconcileConfig{Held: held})
+	})
+	if err != nil && !errors.Is(err, context.Canceled) {
+		log.Fatal(err)
+	}
+	// Output: the room runs on n1
 }

@@ -59,6 +59,10 @@ type Codec[T any] struct {
 // the error of validation, or else of the decoder. A table whose Codec has only Encode is not checked.
 var ErrUndecodable = errors.New("table: the value would not decode")
 
+// ErrAmbiguousElements means that [Table.Update] has written nothing, because elements of an array have members that
+// the table's type does not know, and it cannot tell which elements those have become. Change one element at a time.
+var ErrAmbiguousElements = errors.New("cannot tell which elements of an array own its unknown members")
+
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
 type DecodeError struct {
 	Key      string // with the table's prefix
@@ -182,14 +186,16 @@ func (t *Table[T]) Put(
 // returns, or leaves the value unchanged. The row keeps its lease or its expiry.
 //
 // Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth,
-// as long as the object that has them stays. An element of an array is recognized by its contents, else by its member
-// "name", and without that member by its order among the changed elements. Put and PutTx replace the whole value.
+// as long as the object that has them stays. An element of an array is recognized by its contents, or by a unique
+// member "name". If the array keeps its length and differs in one place, that element counts as edited. Where this
+// leaves the owner of unknown members open, Update fails. Put and PutTx replace the whole value.
 //
-// The options are the same as for Put. With any option, the row is written even if it is unchanged. A condition that
-// fails, even through a concurrent change, returns raftstore.ErrConflict without a retry.
+// The options are the same as for Put. An unchanged row is written only to give it a TTL, or another lease or expiry.
+// A condition is checked in any case. If it fails, even through a concurrent change, Update returns
+// raftstore.ErrConflict without a retry.
 //
 // Errors: raftstore.ErrNotFound if the row does not exist (an update must not revive a deleted row), a *DecodeError,
-// and the errors of Put.
+// ErrAmbiguousElements, and the errors of Put.
 //
 //go:noinline
 func (t *Table[T]) Update(

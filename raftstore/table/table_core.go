@@ -309,8 +309,8 @@ func (t *tableCore) updateTx(tx *raftstore.Tx, key string, f any, opts []raftsto
 		return t.admitWrite(tx, key, v)
 	})
 
-	if err == nil && (len(opts) > 0 || !bytes.Equal(b, kv.Value)) {
-		tx.Put(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
+	if err == nil {
+		tx.PutIfChanged(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
 	}
 
 	return err
@@ -343,7 +343,11 @@ func (t *tableCore) modifyValue(kv raftstore.KV, f func(any) error) ([]byte, err
 		return updated, err
 	}
 
-	return t.keepUnknownMembers(kv.Value, known, updated)
+	merged, err := t.keepUnknownMembers(kv.Value, known, updated)
+	if err != nil {
+		return nil, fmt.Errorf("table: updating %q: %w", kv.Key, err)
+	}
+	return merged, nil
 }
 
 func (t *tableCore) decodesTo(b []byte, v any) bool {

@@ -3,6 +3,7 @@ package table
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -27,9 +28,9 @@ func (t *tableCore) keepUnknownMembers(stored, known, updated []byte) ([]byte, e
 	}
 
 	merged := parseJSONTree(updated)
-	members := findUnknownMembers(parseJSONTree(stored), parseJSONTree(known), merged)
-	if len(members) == 0 {
-		return updated, nil
+	members, err := findUnknownMembers(parseJSONTree(stored), parseJSONTree(known), merged)
+	if err != nil || len(members) == 0 {
+		return updated, err
 	}
 
 	want := t.knownPartOf(merged)
@@ -90,30 +91,59 @@ func parseJSONTree(b []byte) (tree any) {
 	return tree
 }
 
-func findUnknownMembers(stored, known, updated any) (found []unknownMember) {
+func findUnknownMembers(stored, known, updated any) ([]unknownMember, error) {
 	switch updated := updated.(type) {
 	case map[string]any:
 		stored, _ := stored.(map[string]any)
 		known, _ := known.(map[string]any)
-		for _, name := range slices.Sorted(maps.Keys(stored)) {
-			spelling, isKnown := knownSpelling(known, name)
-			if value, ok := updated[spelling]; ok {
-				found = append(found, findUnknownMembers(stored[name], known[spelling], value)...)
-			} else if !isKnown {
-				found = append(found, unknownMember{updated, name, stored[name]})
-			}
-		}
+		return findInObject(stored, known, updated)
 	case []any:
 		stored, _ := stored.([]any)
 		known, _ := known.([]any)
-		for i, k := range pairElements(known, updated) {
-			if k >= 0 && len(stored) == len(known) {
-				found = append(found, findUnknownMembers(stored[k], known[k], updated[i])...)
+		return findInArray(stored, known, updated)
+	}
+	return nil, nil
+}
+
+func findInObject(stored, known, updated map[string]any) (found []unknownMember, _ error) {
+	for _, name := range slices.Sorted(maps.Keys(stored)) {
+		spelling, isKnown := knownSpelling(known, name)
+		if value, ok := updated[spelling]; ok {
+			inner, err := findUnknownMembers(stored[name], known[spelling], value)
+			if err != nil {
+				return nil, fmt.Errorf("%.80q: %w", name, err)
 			}
+			found = append(found, inner...)
+		} else if !isKnown {
+			found = append(found, unknownMember{updated, name, stored[name]})
+		}
+	}
+	return found, nil
+}
+
+func findInArray(stored, known, updated []any) (found []unknownMember, _ error) {
+	if len(stored) != len(known) || reflect.DeepEqual(stored, known) {
+		return nil, nil
+	}
+
+	pairs, doubtful := pairElements(describeElements(stored, known), describeElements(updated, updated))
+	for _, k := range doubtful {
+		if own, _ := findUnknownMembers(stored[k], known[k], known[k]); len(own) > 0 { // nothing differs, so no error
+			return nil, ErrAmbiguousElements
 		}
 	}
 
-	return found
+	for i, k := range pairs {
+		if k < 0 {
+			continue
+		}
+		inner, err := findUnknownMembers(stored[k], known[k], updated[i])
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, inner...)
+	}
+	return found, nil
 }
 
 // knownSpelling looks a name up as encoding/json does: exactly, or else in any case.
@@ -127,46 +157,4 @@ func knownSpelling(known map[string]any, name string) (string, bool) {
 		}
 	}
 	return name, false
-}
-
-// pairElements returns for each element of after its index in before, or -1 if it is new. Elements pair up if they are
-// equal, or else have the same "name"; those without a name pair up in their order.
-func pairElements(before, after []any) []int {
-	pairs, taken := slices.Repeat([]int{-1}, len(after)), make([]bool, len(before))
-	for i := range min(len(before), len(after)) { // first, as several elements may be equal
-		if reflect.DeepEqual(before[i], after[i]) {
-			pairs[i], taken[i] = i, true
-		}
-	}
-
-	for _, identify := range []func(any) string{canonicalJSON, elementName} {
-		free := map[string][]int{}
-		for j, element := range before {
-			if !taken[j] {
-				id := identify(element)
-				free[id] = append(free[id], j)
-			}
-		}
-
-		for i, element := range after {
-			if id := identify(element); pairs[i] < 0 && len(free[id]) > 0 {
-				pairs[i], free[id] = free[id][0], free[id][1:]
-				taken[pairs[i]] = true
-			}
-		}
-	}
-
-	return pairs
-}
-
-func canonicalJSON(tree any) string {
-	b, _ := json.Marshal(tree) // it was parsed from JSON
-	return string(b)
-}
-
-func elementName(element any) string {
-	object, _ := element.(map[string]any)
-	spelling, _ := knownSpelling(object, "name")
-	name, _ := object[spelling].(string)
-	return name
 }
