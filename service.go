@@ -30,7 +30,7 @@ type Service struct {
 	VIPs            []netip.Addr // cluster IPs, at most one per family
 	ExternalIPs     []netip.Addr
 	LoadBalancerIPs []netip.Addr
-	SourceRanges    []netip.Prefix // clients that may use a load-balancer address; all, in a family without ranges
+	SourceRanges    []netip.Prefix // clients that may use a load-balancer address; empty or only /0: all
 	Ports           []ServicePort
 
 	PublishNotReady     bool          // endpoints count as ready even if their pods are not

@@ -107,10 +107,15 @@ func hasOtherProxy(s *clusterparts.Service) bool {
 	return has
 }
 
-// sourceRangesFor returns the source ranges in the family of a load-balancer address.
+// sourceRangesFor returns the source ranges in the family of a load-balancer address. A family without any is closed,
+// unless a range is /0, and gets the ranges of the other family, which none of its clients matches.
 func sourceRangesFor(s *clusterparts.Service, a netip.Addr) []netip.Prefix {
 	all, _ := s.EffectiveSourceRanges() // the tracker has validated them
-	return slices.DeleteFunc(slices.Clone(all), func(p netip.Prefix) bool { return p.Addr().Is6() != a.Is6() })
+	own := slices.DeleteFunc(slices.Clone(all), func(p netip.Prefix) bool { return p.Addr().Is6() != a.Is6() })
+	if len(own) == 0 && !slices.ContainsFunc(all, func(p netip.Prefix) bool { return p.Bits() == 0 }) {
+		return all
+	}
+	return own
 }
 
 func noAddressReason(s *clusterparts.Service) string {

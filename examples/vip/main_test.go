@@ -419,7 +419,7 @@ status: {podIP: "fd10::1", later: 1, conditions: [{type: Ready, status: "True"}]
 
 	want := []string{
 		`default/a is left to the proxy "other"`, "default/b [fd96::1]:80 TCP [fd10::1]:80 100.0 % pod p",
-		"default/b [2001:db8::9]:80 TCP [fd10::1]:80 100.0 % pod p",
+		"default/b [2001:db8::9]:80 TCP for [10.9.0.0/24] [fd10::1]:80 100.0 % pod p",
 	}
 	if status != 0 || !slices.Equal(normalizedLines(out), want) || strings.Count(errs, "status.later") != 1 {
 		t.Errorf("status %d, %s%s", status, out, errs)

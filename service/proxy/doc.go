@@ -65,8 +65,8 @@
 // their node ports on Config.NodeAddrs. For clients outside Config.Inside the service's ExternalPolicy applies. With
 // Local, only this node's endpoints are used and see the client's address; if the node has no endpoints, the traffic is
 // dropped. With Cluster, all endpoints are used, and the endpoints on other nodes see this node's address. SourceRanges
-// restrict the clients of load-balancer addresses, as does the older annotation. As with kube-proxy, an address is open
-// to all if no range is of its family. A service's HealthCheckNodePort reports whether this node has endpoints in the
+// restrict the clients of load-balancer addresses, as does the older annotation. A family without a range is closed,
+// unless a range is /0. A service's HealthCheckNodePort reports whether this node has endpoints in the
 // family of the address that is asked.
 //
 // # Limits

@@ -115,7 +115,7 @@ func checkPortsAndSources(s *clusterparts.Service, key string) (sources []netip.
 		faults = append(faults, err)
 	}
 	for i, p := range sources {
-		if !p.IsValid() || p.Addr().Is4In6() { // it would leave its family open to all
+		if !p.IsValid() || p.Addr().Is4In6() {
 			bad("must be an IPv4 or IPv6 prefix", "spec.loadBalancerSourceRanges[%d]", i)
 		}
 	}
@@ -180,7 +180,7 @@ func servedAddrs(s *clusterparts.Service, cfg *Config, sources []netip.Prefix) (
 			addr:      a.Unmap(),
 			field:     fmt.Sprintf("status.loadBalancer.ingress[%d]", i),
 			published: true,
-			sources:   disjointPrefixes(sources, a.Unmap().Is6()),
+			sources:   allowedSources(sources, a.Unmap().Is6()),
 		})
 	}
 
@@ -222,6 +222,20 @@ func (c *Config) invalidVIPReason(a netip.Addr) string {
 
 func inAnyPrefix(ps []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// allowedSources returns the source ranges of one family. The result is nil if any client may connect, and empty if
+// none may.
+func allowedSources(ranges []netip.Prefix, ipv6 bool) []netip.Prefix {
+	if own := disjointPrefixes(ranges, ipv6); own != nil {
+		return own
+	}
+
+	// Manifests write 0.0.0.0/0 for everybody, also on dual-stack clusters.
+	if len(ranges) == 0 || slices.ContainsFunc(ranges, func(p netip.Prefix) bool { return p.Bits() == 0 }) {
+		return nil
+	}
+	return []netip.Prefix{}
 }
 
 // disjointPrefixes returns the prefixes of one family, sorted, without those contained in others.
@@ -311,23 +325,6 @@ func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 	}
 
 	return fields
-}
-
-// unrestrictedAddr returns a load-balancer address that is open to all clients although its service has source ranges,
-// because none is of its family.
-func unrestrictedAddr(s *clusterparts.Service) (addr netip.Addr, exists bool) {
-	sources, _ := s.EffectiveSourceRanges() // a service with invalid ranges is rejected
-	if len(sources) == 0 || hasOtherProxy(s) {
-		return netip.Addr{}, false
-	}
-
-	for _, a := range s.LoadBalancerIPs {
-		if !isSpecialAddr(a) && len(disjointPrefixes(sources, a.Unmap().Is6())) == 0 {
-			return a.Unmap(), true
-		}
-	}
-
-	return netip.Addr{}, false
 }
 
 // hasLoopbackEndpoint reports an endpoint that the kernel does not route other machines' and pods' packets to.
@@ -428,6 +425,7 @@ func (f *frontend) equal(g *frontend) bool {
 		f.foreign == g.foreign &&
 		f.affinity == g.affinity && f.byClient == g.byClient && f.proxyProtocol == g.proxyProtocol &&
 		f.published == g.published && slices.Equal(f.held, g.held) &&
+		(f.sources == nil) == (g.sources == nil) &&
 		slices.Equal(f.sources, g.sources) && slices.Equal(f.targets, g.targets) && slices.Equal(f.serving, g.serving)
 }
 

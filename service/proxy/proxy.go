@@ -50,11 +50,10 @@ type Proxy struct {
 	following atomic.Bool
 	health    healthChecks
 
-	mu           sync.Mutex
-	stats        Stats
-	unserved     map[string]string     // the unserved fields of each service that has any
-	unrestricted map[string]netip.Addr // by service; see unrestrictedAddr
-	closing      bool
+	mu       sync.Mutex
+	stats    Stats
+	unserved map[string]string // the unserved fields of each service that has any
+	closing  bool
 
 	closeErr error // valid once done is closed
 }
@@ -121,10 +120,9 @@ func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (data
 	p := &Proxy{
 		cfg: cfg, log: cfg.Logger, done: make(chan struct{}), zoned: map[string]clusterparts.Service{},
 		changeLock: make(chan struct{}, 1), table: newServiceTable(),
-		withheld:     map[string][]frontend{},
-		unserved:     map[string]string{},
-		unrestricted: map[string]netip.Addr{},
-		rejections:   validation.NewRejections(cfg.Logger, "proxy: service rejected in whole or in part"),
+		withheld:   map[string][]frontend{},
+		unserved:   map[string]string{},
+		rejections: validation.NewRejections(cfg.Logger, "proxy: service rejected in whole or in part"),
 	}
 
 	p.health.cfg = &p.cfg

@@ -294,15 +294,16 @@ func TestKernelPublished(t *testing.T) {
 	}
 
 	silent(l.client, "203.0.113.7:80")
-	check(l.client, "[2001:db8::7]:80", map[string]string{"fd10::2": "fd09::2"}) // its family has no ranges
-	silent(l.node, "203.0.113.7:80")                                             // its address is in no source range
+	silent(l.client, "[2001:db8::7]:80") // its family has no ranges
+	silent(l.node, "203.0.113.7:80")     // its address is in no source range
 	check(l.client, v4[0], map[string]string{"10.10.0.2": "10.9.0.2"})
 	if got := ask(l.pods[0], "203.0.113.7:80"); len(got) != 3 {
 		t.Errorf("from a range that may: %v", got)
 	}
 
-	s.SourceRanges = append(s.SourceRanges, netip.MustParsePrefix("10.9.0.2/32"))
+	s.SourceRanges = append(s.SourceRanges, netip.MustParsePrefix("10.9.0.2/32"), netip.MustParsePrefix("::/0"))
 	l.set(p, s)
+	check(l.client, "[2001:db8::7]:80", map[string]string{"fd10::2": "fd09::2"})
 	check(l.client, "203.0.113.7:80", map[string]string{"10.10.0.2": "10.9.0.2"})
 
 	if d, err := p.Verify(t.Context()); err != nil || len(d) > 0 {

@@ -124,9 +124,11 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 						continue
 					}
 
-					may := !slices.ContainsFunc(ranges, func(p netip.Prefix) bool {
+					isListed := slices.ContainsFunc(ranges, func(p netip.Prefix) bool {
 						return p.Addr().Is6() == src.Is6()
-					}) || inAnyPrefix(ranges, src)
+					})
+					allowsAll := slices.ContainsFunc(ranges, func(p netip.Prefix) bool { return p.Bits() == 0 })
+					may := len(ranges) == 0 || allowsAll && !isListed || inAnyPrefix(ranges, src)
 
 					got, want := outcomesFrom(src, p, "prerouting", proto, dst), map[string]bool{}
 					for _, u := range use {

@@ -142,9 +142,8 @@ type Problem struct {
 	Err      error
 }
 
-// Problems lists the addresses that cannot be listened on, the withheld VIPs, the fields that this Config does not
-// serve, and the source ranges that leave an IP family open, sorted by service. The call is cheap while there are no
-// problems, and does not wait for changes.
+// Problems lists the addresses that cannot be listened on, the withheld VIPs, and the fields that this Config does not
+// serve, sorted by service. The call is cheap while there are no problems, and does not wait for changes.
 func (p *Proxy) Problems() []Problem {
 	all := p.plane.listProblems()
 	p.mu.Lock()
@@ -157,13 +156,6 @@ func (p *Proxy) Problems() []Problem {
 
 	for key, fields := range p.unserved {
 		all = append(all, Problem{Service: key, Reason: "the proxy is not set up for " + fields})
-	}
-
-	for key, addr := range p.unrestricted {
-		all = append(all, Problem{
-			Service: key,
-			Reason:  fmt.Sprintf("%v is open to all clients: spec.loadBalancerSourceRanges has no range of its family", addr),
-		})
 	}
 	p.mu.Unlock()
 

@@ -255,7 +255,6 @@ func (p *Proxy) recordRejection(key string, faults []error) error {
 // serviceApplied updates the health check of a service, and logs its unserved fields if they have changed.
 func (p *Proxy) serviceApplied(s *clusterparts.Service) {
 	p.rememberIfZoned(s)
-	p.noteUnrestricted(s)
 
 	if servesHealthCheck(s, &p.cfg) {
 		p.health.set(s)
@@ -279,25 +278,6 @@ func (p *Proxy) serviceApplied(s *clusterparts.Service) {
 	}
 }
 
-// noteUnrestricted records and logs an address that the service's source ranges do not protect.
-func (p *Proxy) noteUnrestricted(s *clusterparts.Service) {
-	addr, exists := unrestrictedAddr(s)
-
-	p.mu.Lock()
-	isNews := exists && p.unrestricted[s.Key()] != addr
-	if exists {
-		p.unrestricted[s.Key()] = addr
-	} else {
-		delete(p.unrestricted, s.Key())
-	}
-	p.mu.Unlock()
-
-	if isNews {
-		p.log.Warn("proxy: the address is open to all clients, because no source range is of its IP family",
-			"service", s.Key(), "addr", addr)
-	}
-}
-
 func (p *Proxy) serviceRemoved(key string) {
 	delete(p.zoned, key)
 	p.setWithheld(key, nil)
@@ -305,5 +285,4 @@ func (p *Proxy) serviceRemoved(key string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.unserved, key)
-	delete(p.unrestricted, key)
 }
