@@ -15,7 +15,10 @@ import (
 func (s *server) openGossip() (err error) {
 	s.Members = s.parts.OwnGossip
 	if s.parts.Gossip != nil {
-		s.Members, err = membership.Open(*s.parts.Gossip)
+		cfg := *s.parts.Gossip
+		cfg.Insecure = cfg.Insecure || s.isPlainNodePort(cfg.Listen)
+
+		s.Members, err = membership.Open(cfg)
 		if err != nil {
 			return fmt.Errorf("cluster: opening gossip: %w", err)
 		}
@@ -34,11 +37,18 @@ func (s *server) openGossip() (err error) {
 	return nil
 }
 
+// isPlainNodePort reports whether a part shares the port of a node without credentials. The node decides whether that
+// port may be open. A part that Tune has given another address decides for itself.
+func (s *server) isPlainNodePort(listen string) bool {
+	return s.tls == nil && listen == s.port.Addr().String()
+}
+
 func (s *server) openStore() (err error) {
 	s.Store = s.parts.OwnStore
 	if s.parts.Store != nil {
 		cfg := *s.parts.Store
 		cfg.Advertise = cmp.Or(cfg.Advertise, s.addr.String())
+		cfg.Insecure = cfg.Insecure || s.isPlainNodePort(cfg.Listen)
 
 		s.Store, err = raftstore.Open(cfg)
 		if err != nil {

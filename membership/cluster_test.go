@@ -99,6 +99,7 @@ func nodeName(i int) string { return fmt.Sprintf("n%03d", i) }
 func (c *cluster) open(name, host string, seeds []string, edit ...func(*membership.Config)) *node {
 	c.t.Helper()
 	cfg := membership.Config{Name: name, Cluster: "test", Listen: c.addr(host), Seeds: seeds, Network: c.net.Host(host)}
+	cfg.Insecure = true // for the tests that wrap the network
 	if c.edit != nil {
 		c.edit(&cfg)
 	}

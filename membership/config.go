@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
@@ -30,7 +31,7 @@ type Config struct {
 	// the name. Traffic with another name is dropped and counted. Required.
 	Cluster string
 	// Listen is the host and port for both UDP and TCP. A host name is resolved once, by Open. Port 0 picks a free
-	// port, which [Members.Addr] returns. Default "127.0.0.1:0".
+	// port, which [Members.Addr] returns. Beyond loopback it needs TLS, Keys or Insecure. Default "127.0.0.1:0".
 	Listen string
 	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that address
 	// is unspecified (0.0.0.0, ::), the local address that leads to the seeds and members, else the address of the
@@ -50,8 +51,11 @@ type Config struct {
 	Dir string
 	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first key
 	// encrypts, and every key decrypts. [Plaintext] among the keys stands for unencrypted traffic. Keys must be empty
-	// if TLS comes from a shared secret. Default: the keys that follow from that secret, or else no encryption.
-	// Open logs a warning if it accepts plaintext without TLS, at an address other than loopback.
+	// if TLS comes from a shared secret. Default: the keys that follow from that secret, or else none.
+	//
+	// With TLS from a CA and no key, packets are not encrypted, so they carry none of the program's data: attributes
+	// travel over TLS, at one connection for each member and change, and [Members.Publish] fails. Set a key to gossip
+	// both, or Plaintext to gossip them unencrypted.
 	Keys [][]byte
 	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members
 	// sign their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for
@@ -71,7 +75,8 @@ type Config struct {
 	// a key is trusted.
 	TLS *tls.Config
 	// Insecure lets a member that accepts plain text without TLS listen beyond loopback, where anybody who reaches the
-	// port can join and speak for any member. Default: Open fails, also with a custom Network.
+	// port can join and speak for any member. Default: Open fails, also with a custom Network, and so does AddKey with
+	// Plaintext.
 	Insecure bool
 	// Attributes are the member's initial attributes, announced from its first packet on.
 	Attributes Attributes
@@ -131,6 +136,8 @@ type settings struct {
 	encodedAttrs []byte
 	keys         *packet.Keyring
 	timing       presetTimings
+
+	hasOnlyCA bool // TLS comes from a CA, and Keys was empty: nobody has chosen plain text
 }
 
 // presetTimings are the timings that only a Preset can choose.
@@ -153,7 +160,7 @@ func (c Config) resolveSettings() (*settings, error) {
 		errs.Addf("Cluster", "%q is not an RFC 1123 label of 1 to %d characters", c.Cluster, packet.MaxLabel)
 	}
 
-	s.checkAddresses(&errs)
+	isListenValid := s.checkAddresses(&errs)
 	for i, seed := range c.Seeds {
 		if err := discovery.CheckSeed(seed); err != nil {
 			errs.Addf(fmt.Sprintf("Seeds[%d]", i), "%q: %v", seed, err)
@@ -162,6 +169,9 @@ func (c Config) resolveSettings() (*settings, error) {
 
 	errs.MakeAbsolute("Dir", &s.Dir)
 	s.resolveKeys(&errs)
+	if isListenValid && slices.ContainsFunc(s.Keys, isPlaintext) {
+		errs.Check("TLS", s.checkPlaintextAt(s.Listen))
+	}
 	errs.Check("TLS", identity.CheckConfig(c.TLS, c.Name))
 	encodeErr := s.resolveAttributes(&errs)
 	s.resolveTimings(&errs)
@@ -198,7 +208,26 @@ func (s *settings) resolveKeys(errs *validation.FieldErrors) {
 		s.Keys = secrets.GossipKeys()
 	case len(s.Keys) == 0:
 		s.Keys = [][]byte{Plaintext()}
+		s.hasOnlyCA = s.TLS != nil
 	}
+}
+
+// checkPlaintextAt returns why TLS is needed to accept plain text at addr, or "" if it is not.
+func (s *settings) checkPlaintextAt(addr string) string {
+	if s.TLS != nil || s.Insecure || !loopback.IsExposed(s.Network, addr) {
+		return ""
+	}
+
+	return "is required to listen on " + addr + ", or else Keys without Plaintext: anybody who reaches the port " +
+		"could join and speak for any member. LoadSecret makes TLS from one shared secret. An existing cluster " +
+		"without credentials upgrades with Insecure first, since adding TLS needs all members stopped"
+}
+
+// keepsDataOutOfPackets reports whether the program's data may travel only on streams, which TLS encrypts.
+func (s *settings) keepsDataOutOfPackets() bool { return s.hasOnlyCA && !s.keys.Encrypts() }
+
+func configError(field, reason string) error {
+	return &clusterparts.FieldError{Object: "membership.Config", Path: field, Reason: reason}
 }
 
 // resolveAttributes copies, checks and encodes the initial attributes. It adds every fault to errs, and also returns
@@ -282,7 +311,7 @@ func (s *settings) resolveTimings(errs *validation.FieldErrors) {
 }
 
 // checkAddresses validates Listen and Advertise, and completes Listen.
-func (s *settings) checkAddresses(errs *validation.FieldErrors) {
+func (s *settings) checkAddresses(errs *validation.FieldErrors) (isListenValid bool) {
 	s.Listen = cmp.Or(s.Listen, "127.0.0.1:0")
 	if strings.HasPrefix(s.Listen, ":") {
 		s.Listen = "[::]" + s.Listen
@@ -292,15 +321,19 @@ func (s *settings) checkAddresses(errs *validation.FieldErrors) {
 	switch advertise := s.Advertise.Addr().Unmap(); {
 	case err != nil && !isHostNameAndPort(s.Listen):
 		errs.Addf("Listen", "%q is not a host and port", s.Listen)
+		return false
 	case advertise.IsValid():
 		if advertise.IsUnspecified() || advertise.IsMulticast() || advertise.Zone() != "" {
 			errs.Addf("Advertise", "%s is not an address that others can reach", s.Advertise)
 		}
 	case listen.Addr().Zone() != "":
 		errs.Addf("Listen", "%s has a zone, which other machines cannot use", listen)
+		return false
 	case listen.Addr().Unmap().IsUnspecified():
 		s.wildcard = listen.Addr().Unmap()
 	}
+
+	return true
 }
 
 func isHostNameAndPort(addr string) bool {

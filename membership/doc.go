@@ -7,7 +7,7 @@
 //
 //	secure, err := membership.LoadSecret("n1", "/etc/app/secret", slog.Default()) // openssl rand -base64 32
 //	if err != nil {
-//		return err // without TLS, any host that reaches the port can join
+//		return err
 //	}
 //	members, err := membership.Open(membership.Config{
 //		Name: "n1", Cluster: "prod", Listen: ":7946", TLS: secure,

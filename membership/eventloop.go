@@ -97,8 +97,10 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 
 	// The rest calls into memberlist and subscribers, and runs without the lock.
 	m.inbox().setIntentsHash(intentsHash)
-	for _, r := range records {
-		m.inbox().broadcastAttributes(r)
+	if !m.cfg.keepsDataOutOfPackets() { // otherwise the announcement makes each member fetch the attributes
+		for _, r := range records {
+			m.inbox().broadcastAttributes(r)
+		}
 	}
 	for _, i := range intents {
 		m.inbox().broadcastIntent(i, nil)

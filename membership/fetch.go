@@ -41,7 +41,7 @@ func (m *Members) startMissingFetches(now time.Time) {
 		m.count.fetches.Add(1)
 
 		wait := m.cfg.GossipInterval
-		if b.rev > 0 && !b.meta.long {
+		if b.rev > 0 && !b.meta.long && !m.cfg.keepsDataOutOfPackets() {
 			wait *= 4 // gossip is likely to deliver the update
 		}
 

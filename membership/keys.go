@@ -25,12 +25,14 @@ var (
 //	on:  AddKey(key), UseKey(key), RemoveKey(Plaintext())
 //	off: AddKey(Plaintext()), UseKey(Plaintext()), RemoveKey(key)
 //
-// While this key is installed, any host that reaches the port can join, but a member that has a secret key changes its
-// keys only at the request of a holder of a secret key. A key never travels in the clear. But without Config.TLS, a
-// cluster's first key goes to any host that has joined or intercepts the traffic, and any host can add a first key. To
-// rule that out, use three rolling restarts instead, with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then
-// {key}.
+// Without Config.TLS, any host that reaches the port can join while this key is installed, so beyond loopback the key
+// needs Config.Insecure. A member that has a secret key changes its keys only at the request of a holder of a secret
+// key. A key never travels in the clear. But without Config.TLS, a cluster's first key goes to any host that has joined
+// or intercepts the traffic, and any host can add a first key. To rule that out, use three rolling restarts instead,
+// with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
 func Plaintext() []byte { return []byte(packet.Plaintext) }
+
+func isPlaintext(key []byte) bool { return string(key) == packet.Plaintext }
 
 // MissingError names the members that block a step of a key rotation or did not confirm it. Such members are either
 // unreachable and have not left (call Forget for a member that will not return), or they missed the previous step. The
@@ -86,11 +88,14 @@ func (m *Members) changeKeys(
 	if certs.HasSecret(m.cfg.TLS) {
 		return fmt.Errorf("membership: %s: %w", doing, errKeysFromSecret)
 	}
-	if op == packet.UseKey && string(key) != packet.Plaintext && !m.cfg.keys.Decrypts() {
+	if op == packet.UseKey && !isPlaintext(key) && !m.cfg.keys.Decrypts() {
 		return fmt.Errorf("membership: %s: %w", doing, ErrNoKeys)
 	}
 
 	if err := packet.CheckKey(key); err != nil {
+		return fmt.Errorf("membership: %s: %w", doing, err)
+	}
+	if err := m.checkKeyStep(op, key); err != nil { // before any other member has taken the step
 		return fmt.Errorf("membership: %s: %w", doing, err)
 	}
 	if err := m.WaitReady(ctx, 1); err != nil { // before joining, only this member would be asked
@@ -126,6 +131,17 @@ func (m *Members) changeKeys(
 	return nil
 }
 
+// checkKeyStep rejects a step that would open this member's port to anybody.
+func (m *Members) checkKeyStep(op packet.KeyOp, key []byte) error {
+	if op != packet.AddKey || !isPlaintext(key) {
+		return nil
+	}
+	if err := m.checkPlaintextAllowed(); err != nil {
+		return fmt.Errorf("%w: %w", ErrKey, err)
+	}
+	return nil
+}
+
 // chooseKeyMethod returns how a step travels. It is encrypted with a key that we hold, which proves our right to it,
 // unless members may lack that key because the step itself adds or removes it.
 func (m *Members) chooseKeyMethod(op packet.KeyOp, key []byte) rpcMethod {
@@ -157,6 +173,10 @@ func (m *Members) handleKeyRequest(req rpcRequest) error {
 	}
 
 	op, key := packet.KeyOp(req.body[0]), req.body[1:]
+	if err := m.checkKeyStep(op, key); err != nil {
+		return err
+	}
+
 	if req.method == methodSecretKeyOp {
 		return m.cfg.keys.ApplyUntrusted(op, key)
 	}

@@ -20,21 +20,6 @@ import (
 	"github.com/clusterparts/clusterparts/membership/membershiptest"
 )
 
-func TestUnencryptedGossipWarns(t *testing.T) {
-	for want, keys := range [][][]byte{{[]byte("0123456789abcdef")}, nil} {
-		synctest.Test(t, func(t *testing.T) {
-			var log logtest.Buffer
-			membershiptest.New(t, 1, membershiptest.Configure(func(cfg *membership.Config) {
-				cfg.Keys, cfg.Logger = keys, slog.New(slog.NewTextHandler(&log, nil))
-			}))
-			time.Sleep(time.Minute)
-			if got := strings.Count(log.String(), "without encryption"); got != want {
-				t.Errorf("with %d keys:\n%s", len(keys), log.String())
-			}
-		})
-	}
-}
-
 type networkWithoutUDP struct{ clusterparts.Network }
 
 func (n networkWithoutUDP) ListenPacket(ctx context.Context, network, addr string) (net.PacketConn, error) {

@@ -2,6 +2,7 @@ package membership_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -139,11 +140,13 @@ func TestListenForms(t *testing.T) {
 				l.Close()
 			}
 
+			key := []byte(rand.Text()[:16])
 			open := func(name string, seeds ...string) *membership.Members {
 				m, err := membership.Open(membership.Config{
 					Name:    name,
 					Cluster: "test",
 					Listen:  listen,
+					Keys:    [][]byte{key},
 					Seeds:   seeds,
 					Preset:  membership.Local,
 				})
@@ -191,6 +194,7 @@ func TestOwnSeed(t *testing.T) {
 			Name:    "a",
 			Cluster: "test",
 			Listen:  "0.0.0.0:" + port,
+			Keys:    [][]byte{[]byte(rand.Text()[:16])},
 			Seeds:   []string{"127.0.0.1:" + port, "127.0.0.2:" + port},
 		})
 		if errors.Is(err, membership.ErrAddrInUse) {

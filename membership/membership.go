@@ -137,10 +137,6 @@ func Open(c Config) (*Members, error) {
 		return nil, err
 	}
 
-	if addr := m.Addr(); cfg.keys.AcceptsPlaintext() && !addr.Addr().IsLoopback() {
-		m.logPlaintext(addr)
-	}
-
 	m.applyInbox()
 	if cfg.Admit != nil {
 		m.wg.Go(m.runAdmissionLoop)
@@ -155,17 +151,15 @@ func Open(c Config) (*Members, error) {
 	return m, nil
 }
 
-// logPlaintext warns if anybody can join. With a CA nobody can, and signed gossip is a choice, as in package cluster.
-func (m *Members) logPlaintext(addr netip.AddrPort) {
-	address := slog.String("address", addr.String())
-	if m.cfg.TLS != nil {
-		m.logs.logAttrs(slog.LevelInfo, "gossip packets are not encrypted; Config.Keys encrypts them", address)
-		return
+// checkPlaintextAllowed returns an error unless this member may accept plain text. It goes by the sockets, since a
+// custom Network may bind other addresses than it was asked for.
+func (m *Members) checkPlaintextAllowed() error {
+	for _, addr := range []string{m.transport.listener.Addr().String(), m.transport.udp.LocalAddr().String()} {
+		if why := m.cfg.checkPlaintextAt(addr); why != "" {
+			return configError("TLS", why)
+		}
 	}
-
-	m.logs.logAttrs(slog.LevelWarn,
-		"gossiping without encryption: anyone who can reach this address can join and speak for any member",
-		address, slog.String("remedy", "set Config.TLS; membership.LoadSecret makes it from one shared secret"))
+	return nil
 }
 
 // startGossip starts both the transport and memberlist, or neither.
@@ -181,6 +175,11 @@ func (m *Members) startGossip(boot string, saved []netip.AddrPort) error {
 
 	m.transport = t
 	if err := t.startListening(cfg.Listen); err != nil {
+		return err
+	}
+
+	if err := m.checkPlaintextAllowed(); err != nil && cfg.keys.AcceptsPlaintext() {
+		t.stopTraffic()
 		return err
 	}
 

@@ -24,8 +24,13 @@ const MaxMessage = 800
 // be reordered; Message.Seq gives the sender's order. Gossip carries a few full-size messages per second. For data that
 // must not be lost, use Attributes, Query or a store.
 //
-// Errors: ErrTooLarge; ErrBehind if 1,024 messages are waiting to be sent; clusterparts.ErrClosed after Close.
+// Errors: ErrTooLarge; ErrBehind if 1,024 messages are waiting to be sent; clusterparts.ErrClosed after Close; a
+// *clusterparts.FieldError for Config.Keys if TLS comes from a CA and no key encrypts the packets.
 func (m *Members) Publish(topic string, data []byte) error {
+	if m.cfg.keepsDataOutOfPackets() {
+		return fmt.Errorf("membership: publishing: %w", configError("Keys", "is required, since TLS from a CA does not "+
+			"encrypt gossip packets; set a key, or Plaintext() to publish unencrypted"))
+	}
 	if n := len(topic) + len(data); n > MaxMessage || len(topic) > 255 {
 		return fmt.Errorf("%w: a message of %d bytes, limit %d; a topic of %d, limit 255",
 			ErrTooLarge, n, MaxMessage, len(topic))
@@ -98,6 +103,11 @@ func (m *Members) deliverPublications(publications []publication) {
 	for _, p := range publications {
 		name, boot, _ := splitWireName(p.wire) // validated when it was decoded
 		m.subscriptions.deliverToTopic(Message{p.topic, name, boot, p.seq, m.inbox().auth.StripSignature(p.data)})
+
+		// While a first key is being introduced, the message may have arrived encrypted. With no key it has not.
+		if m.cfg.keepsDataOutOfPackets() && m.cfg.keys.Decrypts() {
+			continue
+		}
 		m.inbox().broadcastPublication(p)
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/seedwait"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -31,7 +32,8 @@ type Config struct {
 	// rejoins under the same name as a new peer, and does not vote until it has caught up.
 	Dir string
 
-	// Listen is the TCP address for all traffic between nodes, and for clients. Default "127.0.0.1:0".
+	// Listen is the TCP address for all traffic between nodes, and for clients. Beyond loopback it needs TLS or
+	// Insecure. Default "127.0.0.1:0".
 	Listen string
 	// Advertise is the address at which peers reach this node. Default: the bound address. Required if Listen is a
 	// wildcard. Port 0 stands for the bound port.
@@ -337,6 +339,20 @@ func (c *Config) defaultAndCheckLimits(faults *validation.FieldErrors) {
 	if least := max(time.Minute, 100*c.HeartbeatTimeout); c.DeadAfter < 0 || c.DeadAfter > 0 && c.DeadAfter < least {
 		faults.Addf("DeadAfter", "is %v; must be 0 or at least %v", c.DeadAfter, least)
 	}
+}
+
+// checkExposure rejects a port at addr that other machines could use without credentials. Any TLS counts as
+// credentials: whatever its fields say, a caller must present a certificate of one of its own CAs.
+func (c *Config) checkExposure(addr string) error {
+	if c.TLS != nil || c.Insecure || !loopback.IsExposed(c.Network, addr) {
+		return nil
+	}
+
+	faults := validation.FieldErrors{Object: "raftstore.Config"}
+	faults.Addf("TLS", "is required to listen on %s, or anybody who reaches the port can read and write everything; "+
+		"LoadSecret makes it from one shared secret. An existing cluster without TLS upgrades with Insecure first, "+
+		"since adding credentials needs all nodes stopped", addr)
+	return faults.Err()
 }
 
 // checkSecurity checks TLS, and that Permissions allows this node the role that it is configured for.

@@ -10,7 +10,7 @@
 //
 //	tlsConfig, err := raftstore.LoadSecret("n1", "/etc/app/secret", slog.Default()) // openssl rand -base64 32
 //	if err != nil {
-//		return err // without TLS, any host that reaches the port has full access
+//		return err
 //	}
 //	store, err := raftstore.Open(raftstore.Config{
 //		Name:     "n1",

@@ -136,12 +136,8 @@ func (n *raftNode) listenForPeers(
 		return wrapErrors(ErrListen, err)
 	}
 
-	if a := n.rpc.Addr(); n.cfg.TLS == nil && a.IsValid() && !a.Addr().IsLoopback() {
-		n.log.Warn("listening without TLS: anyone who can reach this address can read and write everything",
-			"address", a.String(), "remedy", "set Config.TLS; raftstore.LoadSecret makes it from one shared secret")
-	}
-
-	return nil
+	// A custom Network may bind another address than it was asked for.
+	return n.cfg.checkExposure(n.rpc.Addr().String())
 }
 
 func (n *raftNode) rpcTimeout() time.Duration {

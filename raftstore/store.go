@@ -48,6 +48,10 @@ func Open(cfg Config) (*Store, error) {
 		return nil, err
 	}
 
+	if err := cfg.checkExposure(cfg.Listen); err != nil {
+		return nil, err
+	}
+
 	cfg.BootstrapExpect = cfg.foundingSize()
 	if cfg.RecoverFrom != "" {
 		cfg.BootstrapExpect = 0

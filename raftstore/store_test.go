@@ -184,9 +184,10 @@ func TestOpenFails(t *testing.T) {
 	}
 
 	if _, err := raftstore.Open(raftstore.Config{
-		Name:   "a",
-		Dir:    dir,
-		Listen: "192.0.2.1:0",
+		Name:     "a",
+		Dir:      dir,
+		Listen:   "192.0.2.1:0",
+		Insecure: true,
 	}); !errors.Is(err, raftstore.ErrListen) || errors.Is(err, raftstore.ErrAddrInUse) {
 		t.Errorf("an address that is not here: %v", err)
 	}

@@ -142,6 +142,7 @@ func (f *fleet) open(r *replica, seeds []*replica) (err error) {
 		m.members = must(membership.Open(membership.Config{
 			Name: r.name, Cluster: "test", Listen: ip + ":7946", Seeds: addrsOf(seeds, ":7946"),
 			Network:    &firewall{Network: r.host, dropsUDP: &r.lacksUDP},
+			Insecure:   true,
 			Attributes: membership.Attributes{Resources: map[string]int64{"cpu": 4}},
 		}))
 		cfg.Listen, cfg.Advertise = ":7000", glue.Advertise(m.members)

@@ -101,7 +101,8 @@ func (c *Cluster) Add(mod func(*membership.Config)) *membership.Members {
 
 	m.cfg = membership.Config{
 		Name: m.host.Name(), Cluster: "test", Network: m.host, Listen: netip.AddrPortFrom(m.host.Addr(), port).String(),
-		Preset: membership.Local, RejoinInterval: time.Second,
+		Insecure: true, // the network stays in the process, also if the test wraps it
+		Preset:   membership.Local, RejoinInterval: time.Second,
 	}
 	for _, f := range []func(*membership.Config){c.configure, mod} {
 		if f != nil {

@@ -127,6 +127,7 @@ func (c *Cluster) Add(mod func(*raftstore.Config)) string {
 		Network: m.host,
 		Listen:  fmt.Sprintf("%s:%d", m.host.Addr(), port),
 
+		Insecure:         true, // the network stays in the process, also if the test wraps it
 		SkipSurvivorWait: true, // until Wipe, since no node knows this address yet
 	}
 	for _, o := range c.nodes {
