@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/snapshots"
+	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -42,31 +44,51 @@ func newBackupInfo(m snapshots.BackupMeta) BackupInfo {
 	}
 }
 
-// Backup streams the keys, history and leases at one revision to w, with checksums, while the store keeps running. The
-// backup includes every write acknowledged before the call. Backup returns the errors of [Store.Get] and of w. After an
-// error, the output is not a valid backup. Backup needs a quorum; without one, see [Store.BackupLocal].
-func (s *Store) Backup(ctx context.Context, w io.Writer) (BackupInfo, error) {
+// BackupOption is an option of [Store.Backup], [Store.BackupLocal] and [BackupDir].
+type BackupOption struct{ keepsHistory bool }
+
+// KeepHistory makes a backup include the store's history, and with it overwritten, deleted and expired values. To read
+// that history, restore the backup with [RestoreOptions.KeepRevisions].
+func KeepHistory() BackupOption { return BackupOption{keepsHistory: true} }
+
+func keepsHistory(opts []BackupOption) bool { return slices.Contains(opts, KeepHistory()) }
+
+// Backup streams the live keys, the leases and the settings at one revision to w, with checksums, while the store keeps
+// running. The backup includes every write acknowledged before the call, and no overwritten, deleted or expired value
+// without [KeepHistory]. Backup returns the errors of [Store.Get] and of w. After an error, the output is not a valid
+// backup. Backup needs a quorum; without one, see [Store.BackupLocal].
+func (s *Store) Backup(ctx context.Context, w io.Writer, opts ...BackupOption) (BackupInfo, error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {
 		return BackupInfo{}, err
 	}
 
+	// Keys that are due are left out. To wait for their deletion would fail on a full disk.
+	var now wallclock.Bounds
+	if v.ExpiringKeys() > 0 {
+		now, err = s.expirer.clock.read(ctx)
+		if err != nil {
+			return BackupInfo{}, err
+		}
+	}
+
 	origin := backupOrigin(&s.node.cfg, s.node.dir.Identity.Get().Cluster)
-	return writeBackup(w, origin, v, s.life.interruptCheck(ctx))
+	return writeBackup(w, origin, v, now.Earliest, opts, s.life.interruptCheck(ctx))
 }
 
 // BackupLocal is [Store.Backup] for a node without a quorum, and contacts no other node. Use it to save the data before
 // a restart that would delete the directory. Like [BackupDir], BackupLocal writes everything in the node's log. So the
 // backup lacks acknowledged writes that the node had not received, and may have writes that were never committed.
-// [BackupInfo.Local] marks such a backup.
+// [BackupInfo.Local] marks such a backup. The node's last reading of the voters' clocks, or else its own clock, decides
+// which keys have expired.
 //
 // If the log has writes that the node has not applied, BackupLocal needs the memory for a second copy of the store. If
 // those writes cannot be read, BackupLocal logs a warning and leaves them out.
 //
 // Errors: ErrNoStore if the node has not received a write of any key, the reason why the store stopped, ctx's error,
 // and the errors of w. After an error, the output is not a valid backup.
-func (s *Store) BackupLocal(ctx context.Context, w io.Writer) (BackupInfo, error) {
-	return s.writeLocalBackup(ctx, w, s.viewOfWholeLog(ctx))
+func (s *Store) BackupLocal(ctx context.Context, w io.Writer, opts ...BackupOption) (BackupInfo, error) {
+	return s.writeLocalBackup(ctx, w, s.viewOfWholeLog(ctx), opts)
 }
 
 // viewOfWholeLog includes the entries that this node does not know to be committed. A lost leader may have acknowledged
@@ -89,7 +111,9 @@ func (s *Store) viewOfWholeLog(ctx context.Context) *mvcc.View {
 	return n.fsm.View()
 }
 
-func (s *Store) writeLocalBackup(ctx context.Context, w io.Writer, v *mvcc.View) (BackupInfo, error) {
+func (s *Store) writeLocalBackup(
+	ctx context.Context, w io.Writer, v *mvcc.View, opts []BackupOption,
+) (BackupInfo, error) {
 	interrupted := s.life.interruptCheck(ctx)
 	if err := interrupted(); err != nil {
 		return BackupInfo{}, err
@@ -102,15 +126,30 @@ func (s *Store) writeLocalBackup(ctx context.Context, w io.Writer, v *mvcc.View)
 
 	origin := backupOrigin(&s.node.cfg, s.node.dir.Identity.Get().Cluster)
 	origin.Local = true
-	return writeBackup(w, origin, v, interrupted)
+	return writeBackup(w, origin, v, s.earliestTimeOfDay(), opts, interrupted)
+}
+
+// earliestTimeOfDay asks no other node. If this node's clock has jumped since the last reading, either may be right.
+func (s *Store) earliestTimeOfDay() mvcc.Time {
+	own := wallclock.Of(s.node.cfg.Now()).Earliest
+	last, _, isValid := s.expirer.clock.estimate()
+	if isValid {
+		return last.Earliest
+	}
+	return min(own, cmp.Or(last.Earliest, own))
 }
 
 // BackupDir is [Store.Backup] for the directory of a stopped node, and needs no other node. The backup has everything
 // in the node's log. So the backup lacks acknowledged writes that the node had not received, and may have writes that
-// were never committed. BackupDir takes the same Config as [Inspect], and changes no more than Inspect does.
+// were never committed. BackupDir takes the same Config as [Inspect], and changes no more than Inspect does. This
+// machine's clock decides which keys have expired.
 //
 // Errors: the errors of Inspect and of w. After an error, the output is not a valid backup.
-func BackupDir(cfg Config, w io.Writer) (info BackupInfo, err error) {
+func BackupDir(cfg Config, w io.Writer, opts ...BackupOption) (info BackupInfo, err error) {
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+
 	_, err = withStoppedNodeDir(cfg, "backing up", func(dir *datadir.Dir) (*datadir.Contents, error) {
 		contents, err := dir.Replay()
 		if err != nil {
@@ -119,7 +158,8 @@ func BackupDir(cfg Config, w io.Writer) (info BackupInfo, err error) {
 
 		origin := backupOrigin(&cfg, contents.Cluster)
 		origin.Node, origin.Local = contents.ID.Name(), true
-		info, err = writeBackup(w, origin, contents.State.View(), func() error { return nil })
+		now := wallclock.Of(cfg.Now()).Earliest
+		info, err = writeBackup(w, origin, contents.State.View(), now, opts, func() error { return nil })
 		return contents, err
 	})
 
@@ -130,12 +170,19 @@ func backupOrigin(cfg *Config, cluster datadir.ClusterID) snapshots.BackupMeta {
 	return snapshots.BackupMeta{Cluster: cfg.Cluster, ClusterID: cluster, Node: cfg.Name}
 }
 
-// writeBackup completes m, which comes from backupOrigin.
-func writeBackup(w io.Writer, m snapshots.BackupMeta, v *mvcc.View, interrupted func() error) (BackupInfo, error) {
+// writeBackup completes m, which comes from backupOrigin. The keys that are due at now count as expired.
+func writeBackup(
+	w io.Writer, m snapshots.BackupMeta, v *mvcc.View, now mvcc.Time, opts []BackupOption, interrupted func() error,
+) (BackupInfo, error) {
 	m.Revision, m.Keys, m.Time = v.Rev, uint64(v.Keys), time.Now().UnixNano()
 
 	f := v.Freeze()
 	defer f.Release()
+
+	if !keepsHistory(opts) {
+		f.KeepOnlyLiveKeys(now)
+		m.Keys -= v.CountDueKeys(now)
+	}
 
 	err := snapshots.WriteBackup(w, m, func(w io.Writer) error { return f.Write(w, interrupted) })
 	return newBackupInfo(m), err
@@ -169,32 +216,36 @@ func readBackup(r io.Reader) (BackupInfo, *mvcc.State, error) {
 // *clusterparts.FieldError if the directory is not empty. After an interrupted Restore, Open fails with ErrRecovering;
 // remove the directory and start again.
 //
-// The store continues at the backup's revision, so it issues revisions and lock tokens a second time. If anything
-// outside the store remembers revisions or tokens, use [RestoreWith].
+// The store continues far above every revision that the old cluster can have reached, with all history compacted. The
+// keys keep their revisions. So new lock tokens are above all old ones, and a watch that resumes at an old revision
+// gets a [CompactedError]. The new revision is the time in microseconds since 1970, so it is also above the revisions
+// of an earlier restore, of any backup. If the backup's revision is ahead of the clock, a multiple of 2^52 is added.
 func Restore(cfg Config, r io.Reader) (BackupInfo, error) {
 	return RestoreWith(cfg, r, RestoreOptions{})
 }
 
 // RestoreOptions are the options of [RestoreWith].
 type RestoreOptions struct {
-	// AdvanceRevision starts the store far above every revision that the old cluster can have reached, and compacts all
-	// earlier history. The keys keep their revisions. A watch that resumes at an old revision then gets a
-	// [CompactedError] instead of silence, and new lock tokens are above all old tokens.
-	//
-	// The new revision is the time in microseconds since 1970, so it is also above the revisions of an earlier restore,
-	// of any backup. If the clock is behind the backup's revision, the new revision is the backup's revision plus a
-	// billion.
-	AdvanceRevision bool
+	// KeepRevisions continues at the backup's revision, with the history that the backup has. The store then issues
+	// revisions and lock tokens a second time, and a watch that resumes misses changes without an error. Set
+	// KeepRevisions only if nothing outside the store remembers a revision, for example to examine a backup.
+	KeepRevisions bool
 }
 
-// advancePastLostRevisions implements [RestoreOptions.AdvanceRevision]. No store writes a million revisions a second
-// for long.
+// revisionEra is more microseconds than the clock shows before the year 2112.
+const revisionEra = 1 << 52
+
+// advancePastLostRevisions relies on the clock to outrun the revisions: no store writes a million a second for long.
 func advancePastLostRevisions(st *mvcc.State) {
 	rev, clock := st.View().Rev, uint64(max(time.Now().UnixMicro(), 0))
-	if clock <= rev {
-		clock = rev + 1e9
+
+	// A revision that is ahead of the clock moves on to the next era. A fixed step would give each restore of that
+	// backup the same revisions.
+	next := rev - rev%revisionEra + clock%revisionEra
+	if next <= rev {
+		next += revisionEra
 	}
-	st.AdvanceRevision(clock)
+	st.AdvanceRevision(next)
 }
 
 // RestoreWith is [Restore] with options. The result describes the backup.
@@ -207,7 +258,7 @@ func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) 
 	if err != nil {
 		return info, err
 	}
-	if o.AdvanceRevision {
+	if !o.KeepRevisions {
 		advancePastLostRevisions(st)
 	}
 

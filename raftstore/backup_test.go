@@ -63,7 +63,7 @@ func TestBackupRestore(t *testing.T) {
 		}()
 
 		before := s.Revision()
-		info, err := s.Backup(ctx, &b)
+		info, err := s.Backup(ctx, &b, raftstore.KeepHistory())
 		close(stop)
 		<-done
 		if err != nil || info.Revision < before || info.Node != s.Stats().Name || info.ID != s.Stats().Cluster ||
@@ -83,7 +83,8 @@ func TestBackupRestore(t *testing.T) {
 		}
 
 		cfg := dirOf(c, "n1")
-		if got, err := raftstore.Restore(cfg, bytes.NewReader(b.Bytes())); err != nil || !reflect.DeepEqual(got, info) {
+		got, err := raftstore.RestoreWith(cfg, bytes.NewReader(b.Bytes()), raftstore.RestoreOptions{KeepRevisions: true})
+		if err != nil || !reflect.DeepEqual(got, info) {
 			t.Fatalf("restored: %+v, %v", got, err)
 		}
 		if _, err := raftstore.Restore(cfg, bytes.NewReader(b.Bytes())); !slices.Equal(fieldErrorPaths(err),

@@ -478,7 +478,7 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 	case callTransfer:
 		return c.store.TransferLeadership(ctx, name)
 	case callBackupLocal:
-		return c.serveLocalBackup(ctx)
+		return c.serveLocalBackup(ctx, decodeBackupOption(rev))
 	case callHash:
 		hash, at, err := c.store.Hash(ctx, rev)
 		wireNumber(&c.reply, &hash)
@@ -486,11 +486,16 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 		return err
 	}
 
-	info, err := c.store.Backup(ctx, messageWriter{c.ServerCall})
+	info, err := c.store.Backup(ctx, messageWriter{c.ServerCall}, decodeBackupOption(rev))
 	return errors.Join(err, c.replyWithJSON(info))
 }
 
-func (c *clientCall) serveLocalBackup(ctx context.Context) error {
+// decodeBackupOption reverses newBackupRequest.
+func decodeBackupOption(historyFrom Revision) BackupOption {
+	return BackupOption{keepsHistory: historyFrom != 0}
+}
+
+func (c *clientCall) serveLocalBackup(ctx context.Context, option BackupOption) error {
 	v, err := c.viewForLocalBackup(ctx)
 	if err != nil {
 		return err
@@ -499,7 +504,7 @@ func (c *clientCall) serveLocalBackup(ctx context.Context) error {
 		return err
 	}
 
-	info, err := c.store.writeLocalBackup(ctx, messageWriter{c.ServerCall}, v)
+	info, err := c.store.writeLocalBackup(ctx, messageWriter{c.ServerCall}, v, []BackupOption{option})
 	return errors.Join(err, c.replyWithJSON(info))
 }
 

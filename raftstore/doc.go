@@ -108,8 +108,8 @@
 // [Store.Backup] copies a running store, and [Restore] creates a new cluster from the copy. If the quorum is lost for
 // good, restart the nodes with [Config.RecoverFrom]. To work on stopped nodes instead, [Inspect] finds the most
 // up-to-date survivor and [Recover] creates a new cluster from its directory. If the only copy has a damaged log,
-// [RecoverWith] keeps the entries before the damage. [RestoreWith] and RecoverWith can skip the revisions that were
-// lost, for the sake of clients that remember these revisions.
+// [RecoverWith] keeps the entries before the damage. Restore and Recover skip the revisions that may have been lost,
+// for the sake of clients that remember these revisions.
 //
 // # Security
 //

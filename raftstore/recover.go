@@ -17,7 +17,7 @@ type Copy struct {
 	Index   uint64 // of the last log entry
 	Voters  []string
 
-	Revision Revision // after applying the whole log
+	Revision Revision // after applying the whole log; from a recovery, the revision at which the store continues
 	Keys     int
 
 	Loss *Loss // nil unless [RecoverOptions.DropDamaged] met a damaged log
@@ -36,13 +36,14 @@ type Loss struct {
 // RecoverOptions are the options of [RecoverWith].
 type RecoverOptions struct {
 	// DropDamaged accepts a damaged log: the newest snapshot and the entries before the damage are kept, and the rest
-	// is dropped although it was acknowledged. The dropped revisions and lock tokens will be used again, unless
-	// AdvanceRevision is set. Use DropDamaged only if no other node has the data. A damaged snapshot is still refused.
+	// is dropped although it was acknowledged. Use DropDamaged only if no other node has the data. A damaged snapshot
+	// is still refused.
 	DropDamaged bool
 	// DryRun only reports what would be kept and dropped, like [Inspect].
 	DryRun bool
-	// AdvanceRevision is [RestoreOptions.AdvanceRevision], for the revisions that this node had not received or drops.
-	AdvanceRevision bool
+	// KeepRevisions is [RestoreOptions.KeepRevisions]: the revisions that this node had not received, or drops, are
+	// issued a second time.
+	KeepRevisions bool
 }
 
 // Inspect reads a stopped node's directory. Like Open, Inspect truncates a torn last write, and changes nothing else.
@@ -55,7 +56,8 @@ func Inspect(cfg Config) (Copy, error) {
 
 // Recover turns a stopped node's directory into a new cluster, after the old cluster's majority was lost for good.
 // Recover takes the same Config as [Inspect]. The node becomes the only voter, with a new ID and everything in its log.
-// Open the node as before with an empty Join, and let the others join with empty directories.
+// Open the node as before with an empty Join, and let the others join with empty directories. The revision advances,
+// and the history is compacted, as with [Restore].
 //
 // Recover is the last resort. Acknowledged writes that this node had not received are lost, and uncommitted writes in
 // its log become committed. Old and new nodes refuse each other, but if the old majority returns there are two
@@ -83,7 +85,7 @@ func recoverOpenDir(dir *datadir.Dir, cfg Config, o RecoverOptions) (*datadir.Co
 
 // recoverContents makes a new cluster of what dir.Replay has returned.
 func recoverContents(dir *datadir.Dir, c *datadir.Contents, cfg Config, o RecoverOptions) error {
-	if o.AdvanceRevision {
+	if !o.KeepRevisions {
 		advancePastLostRevisions(c.State)
 	}
 
@@ -118,7 +120,7 @@ func recoverDamagedDir(cfg Config, damage *wal.CorruptError, o RecoverOptions) (
 	}
 
 	if !o.DryRun {
-		if o.AdvanceRevision {
+		if !o.KeepRevisions {
 			advancePastLostRevisions(dir.Contents.State)
 		}
 		err = dir.Recover(cmp.Or(cfg.Advertise, cfg.Listen))

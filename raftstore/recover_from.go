@@ -53,7 +53,7 @@ func recoverAsSurvivor(dir *datadir.Dir, cfg Config, survivor datadir.Survivor) 
 	}
 
 	cfg.Logger.Warn("recovering the cluster from this node's data", "node", cfg.Name)
-	return classifyStorageError(recoverContents(dir, contents, cfg, RecoverOptions{AdvanceRevision: true}))
+	return classifyStorageError(recoverContents(dir, contents, cfg, RecoverOptions{}))
 }
 
 // leaveLostCluster makes a node new again that has found the lost cluster, but has received nothing from it.

@@ -53,7 +53,7 @@ func TestRecover(t *testing.T) {
 			t.Fatalf("%+v, %v", before, err)
 		}
 
-		got, err := raftstore.Recover(dirOf(c, "n1"))
+		got, err := raftstore.RecoverWith(dirOf(c, "n1"), raftstore.RecoverOptions{KeepRevisions: true})
 		if err != nil || got.ID == before.ID || got.Cluster == old || got.Revision != before.Revision ||
 			got.Index != before.Index {
 			t.Fatalf("%+v, %v", got, err)

@@ -186,7 +186,8 @@ func (want releasedContents) checkBackup(t *testing.T, path string) {
 	}
 
 	dir := t.TempDir()
-	_, err = raftstore.Restore(releasedConfig(filepath.Join(dir, "restored")), bytes.NewReader(backup))
+	keep := raftstore.RestoreOptions{KeepRevisions: true}
+	_, err = raftstore.RestoreWith(releasedConfig(filepath.Join(dir, "restored")), bytes.NewReader(backup), keep)
 	if err != nil {
 		t.Fatal(err)
 	}

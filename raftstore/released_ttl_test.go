@@ -34,7 +34,8 @@ func TestReleasedTTLsAndCounters(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				if name == "restored" {
-					_, err := raftstore.Restore(releasedConfig(filepath.Join(dir, name)), bytes.NewReader(backup))
+					cfg, keep := releasedConfig(filepath.Join(dir, name)), raftstore.RestoreOptions{KeepRevisions: true}
+					_, err := raftstore.RestoreWith(cfg, bytes.NewReader(backup), keep)
 					if err != nil {
 						t.Fatal(err)
 					}

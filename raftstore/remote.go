@@ -233,21 +233,31 @@ func (r *Remote) Hash(ctx context.Context, rev Revision) (hash uint64, at Revisi
 }
 
 // Backup is [Store.Backup]. The call fails if the server is lost after the first byte; call Backup again with a new w.
-func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err error) {
-	return r.downloadBackup(ctx, w, callBackup, readsFromLeader)
+func (r *Remote) Backup(ctx context.Context, w io.Writer, opts ...BackupOption) (info BackupInfo, err error) {
+	return r.downloadBackup(ctx, w, callBackup, readsFromLeader, opts)
 }
 
 // BackupLocal is [Store.BackupLocal] on the node that serves this client. To choose that node, give the client only its
 // address, and set OnlyServers. A node with [Config.CheckClients] responds with ErrDenied if it is not [Stats.Synced],
 // or has writes that it cannot apply without a leader; then use [Store.BackupLocal] or [BackupDir]. The call also fails
 // as [Remote.Backup] does.
-func (r *Remote) BackupLocal(ctx context.Context, w io.Writer) (BackupInfo, error) {
-	return r.downloadBackup(ctx, w, callBackupLocal, waitsOnReplica)
+func (r *Remote) BackupLocal(ctx context.Context, w io.Writer, opts ...BackupOption) (BackupInfo, error) {
+	return r.downloadBackup(ctx, w, callBackupLocal, waitsOnReplica, opts)
 }
 
-func (r *Remote) downloadBackup(ctx context.Context, w io.Writer, kind byte, e effect) (info BackupInfo, err error) {
+// newBackupRequest asks for the history from the first revision on, or for none.
+func newBackupRequest(kind byte, opts []BackupOption) *wire {
+	if keepsHistory(opts) {
+		return newAdministrationRequest(kind, 1, "")
+	}
+	return newAdministrationRequest(kind, 0, "")
+}
+
+func (r *Remote) downloadBackup(
+	ctx context.Context, w io.Writer, kind byte, e effect, opts []BackupOption,
+) (info BackupInfo, err error) {
 	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
-		call, err := startCall(s, newAdministrationRequest(kind, 0, ""), e)
+		call, err := startCall(s, newBackupRequest(kind, opts), e)
 		if err != nil {
 			return err
 		}

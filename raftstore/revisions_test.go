@@ -108,12 +108,10 @@ func TestRestoreAndRecoverAdvanceTheRevision(t *testing.T) {
 			time.Sleep(time.Second)
 			cfg, err := dirOf(c, "n0"), error(nil)
 			if how == "recover" {
-				_, err = raftstore.RecoverWith(cfg, raftstore.RecoverOptions{AdvanceRevision: true})
+				_, err = raftstore.Recover(cfg)
 			} else {
 				cfg.FS = disk.New()
-				_, err = raftstore.RestoreWith(cfg, bytes.NewReader(backup.Bytes()), raftstore.RestoreOptions{
-					AdvanceRevision: true,
-				})
+				_, err = raftstore.Restore(cfg, bytes.NewReader(backup.Bytes()))
 			}
 
 			if err != nil {

@@ -53,7 +53,7 @@ func TestTTLsAndAddsNeedThePermissionToWrite(t *testing.T) {
 func TestExpiriesHoldInANewCluster(t *testing.T) {
 	restore := func(c *raftstoretest.Cluster, backup *bytes.Buffer, advance bool) error {
 		c.Wipe("n1")
-		options := raftstore.RestoreOptions{AdvanceRevision: advance}
+		options := raftstore.RestoreOptions{KeepRevisions: !advance}
 		return onlyError(raftstore.RestoreWith(dirOf(c, "n1"), backup, options))
 	}
 

@@ -293,7 +293,7 @@ func (s *Store) Compact(ctx context.Context, r Revision) error {
 
 // AdvanceRevision raises the store's revision to r and compacts everything before it. The keys keep their revisions. If
 // the store has reached r already, nothing changes. AdvanceRevision is meant for data that was copied from another
-// store: a client that resumes a watch with a revision of the other store is then told to read again. [RestoreOptions]
+// store: a client that resumes a watch with a revision of the other store is then told to read again. [Restore]
 // does the same for a backup.
 //
 // Errors: *clusterparts.FieldError if r is above 2^62, and the errors of [Store.Put].

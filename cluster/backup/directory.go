@@ -73,7 +73,7 @@ func stage(
 		}
 	}()
 
-	info, err = raftstore.RestoreWith(staged, backup, raftstore.RestoreOptions{AdvanceRevision: true})
+	info, err = raftstore.Restore(staged, backup)
 	if err != nil {
 		return info, err
 	}

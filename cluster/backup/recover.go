@@ -99,7 +99,8 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 	if isDamaged {
 		err = salvage(cfg, &backup)
 	} else {
-		_, err = FromDir(cfg, &backup)
+		// The whole store, so that this machine's clock does not decide which keys have expired.
+		_, err = raftstore.BackupDir(storeConfig(cfg, storeDir), &backup, raftstore.KeepHistory())
 	}
 	if err != nil {
 		return r, err
@@ -130,11 +131,14 @@ func salvage(cfg cluster.Config, w io.Writer) (err error) {
 	if err := copyStore(filepath.Join(cfg.Dir, storeDir), repaired.Dir); err != nil {
 		return fmt.Errorf("copying the damaged store: %w", err)
 	}
-	if _, err := raftstore.RecoverWith(repaired, raftstore.RecoverOptions{DropDamaged: true}); err != nil {
+
+	// Restoring the backup advances the revision.
+	repair := raftstore.RecoverOptions{DropDamaged: true, KeepRevisions: true}
+	if _, err := raftstore.RecoverWith(repaired, repair); err != nil {
 		return err
 	}
 
-	_, err = raftstore.BackupDir(repaired, w)
+	_, err = raftstore.BackupDir(repaired, w, raftstore.KeepHistory())
 	return err
 }
 

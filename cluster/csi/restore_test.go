@@ -30,7 +30,7 @@ func (l *lab) restore(backup *bytes.Buffer) {
 		l.check(0, os.RemoveAll(filepath.Join(l.Node(name).Config().Dir, "store")))
 	}
 	store := raftstore.Config{Name: "n1", Cluster: "cluster", Dir: filepath.Join(l.n.Config().Dir, "store")}
-	_, err := raftstore.RestoreWith(store, backup, raftstore.RestoreOptions{AdvanceRevision: true})
+	_, err := raftstore.Restore(store, backup)
 	l.check(0, err)
 	l.open("n1")
 	l.n = l.Node("n1")

@@ -225,7 +225,7 @@ func (s *site) restoreStore(backup *bytes.Buffer) {
 	s.Helper()
 	store := raftstore.Config{Name: "n1", Cluster: "cluster", Dir: filepath.Join(s.dir, "n1", "store")}
 	s.check(s.Node("w1").Close(), s.Node("w2").Close(), s.Node("n1").Close(), os.RemoveAll(store.Dir))
-	s.check(second(raftstore.RestoreWith(store, backup, raftstore.RestoreOptions{AdvanceRevision: true})))
+	s.check(second(raftstore.Restore(store, backup)))
 	s.start("n1")
 
 	for _, name := range []string{"w1", "w2"} { // each stops once, when it learns of the restore

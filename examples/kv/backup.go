@@ -21,13 +21,19 @@ Without a quorum, -local saves what one running node has. FILE appears only afte
 	c.register(f, false)
 	f.BoolVar(&c.local, "local", false,
 		"back up the node in -server without a quorum; the backup may lack acknowledged writes")
+	history := f.Bool("history", false, "include the history, with its deleted and expired values")
 	dir := f.String("dir", "", "a stopped node's `folder`, which lacks the writes that the node had not received")
 	name := f.String("name", "n1", "that node's `name`")
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
 
-	write := func(file *os.File) error { return c.downloadBackup(ctx, file) }
+	var opts []raftstore.BackupOption
+	if *history {
+		opts = append(opts, raftstore.KeepHistory())
+	}
+
+	write := func(file *os.File) error { return c.downloadBackup(ctx, file, opts) }
 	switch hasDir := isFlagGiven(f, "dir"); {
 	case hasDir && isFlagGiven(f, "server"):
 		return &exitError{exitUsage, "backup: -dir and -server exclude each other"}
@@ -35,7 +41,7 @@ Without a quorum, -local saves what one running node has. FILE appears only afte
 		return &exitError{exitUsage, "backup: -local needs one address in -server, of the node with the newest data"}
 	case hasDir:
 		write = func(file *os.File) error {
-			_, err := raftstore.BackupDir(raftstore.Config{Name: *name, Dir: *dir, Cluster: c.cluster}, file)
+			_, err := raftstore.BackupDir(raftstore.Config{Name: *name, Dir: *dir, Cluster: c.cluster}, file, opts...)
 			return err
 		}
 	case isFlagGiven(f, "name"):
@@ -61,14 +67,14 @@ Without a quorum, -local saves what one running node has. FILE appears only afte
 	return c.printBackup(stdout, info)
 }
 
-func (c *clientFlags) downloadBackup(ctx context.Context, file *os.File) error {
+func (c *clientFlags) downloadBackup(ctx context.Context, file *os.File, opts []raftstore.BackupOption) error {
 	return c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
 		backup := store.Backup
 		if c.local {
 			backup = store.BackupLocal
 		}
 
-		_, err := backup(ctx, progress.writerTo(file))
+		_, err := backup(ctx, progress.writerTo(file), opts...)
 		switch {
 		case errors.Is(err, raftstore.ErrNoLeader) && !c.local:
 			err = fmt.Errorf("%w; without a quorum, -local saves what one node has", err)
@@ -116,9 +122,7 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	f := newCommandFlags("restore", " FILE", `Restores a backup into the folder of the first node of a new cluster. Start it with the same -name, -dir and
 -cluster; other nodes join it with empty folders and -join.`, stderr)
 	addDataDirFlags(f, &cfg)
-	var options raftstore.RestoreOptions
-	f.BoolVar(&options.AdvanceRevision, "advance-revision", false,
-		"skip the revisions and fencing tokens that the old cluster may have issued, and drop the history")
+	advances := addAdvanceFlag(f)
 	var out output
 	out.addOutputFlag(f)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
@@ -131,12 +135,17 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	}
 	defer file.Close()
 
-	info, err := raftstore.RestoreWith(cfg, file, options)
+	info, err := raftstore.RestoreWith(cfg, file, raftstore.RestoreOptions{KeepRevisions: !*advances})
 	if err != nil {
 		return err
 	}
 
 	return out.printBackup(stdout, info)
+}
+
+func addAdvanceFlag(f *flag.FlagSet) *bool {
+	return f.Bool("advance-revision", true,
+		"skip the revisions and fencing tokens that the old cluster may have issued, and drop the history")
 }
 
 // addDataDirFlags adds the flags that select a node's data directory.

@@ -1,7 +1,10 @@
 package main
 
 import (
+	"bytes"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -40,9 +43,30 @@ func TestLocalBackupSaysWhatItMayLack(t *testing.T) {
 	expectKV(t, exitOK, caveat, "backup -local -server", url, file)
 
 	restored := t.TempDir()
-	expectKV(t, exitOK, caveat, "restore -advance-revision -dir", restored, file)
+	expectKV(t, exitOK, caveat, "restore -dir", restored, file)
 	s, _ := serveInProcess(t, restored)
 	if s.Revision() < 1e9 {
 		t.Errorf("the restored store is at revision %d", s.Revision())
+	}
+}
+
+func TestOldValuesAndRevisionsNeedAFlag(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "backup")
+	_, url := serveInProcess(t, t.TempDir())
+	expectKV(t, exitOK, "2", "put k overwritten -server", url)
+	expectKV(t, exitOK, "3", "put k v -server", url)
+
+	for command, want := range map[string]bool{"backup -server": false, "backup -history -server": true} {
+		expectKV(t, exitOK, "1 keys", command, url, file)
+		if saved, err := os.ReadFile(file); err != nil || bytes.Contains(saved, []byte("overwritten")) != want {
+			t.Errorf("%s has written %q: %v", command, saved, err)
+		}
+	}
+
+	dir := t.TempDir()
+	expectKV(t, exitOK, "1 keys", "restore -advance-revision=false -dir", dir, file)
+	expectKV(t, exitOK, "revision 3,", "recover -advance-revision=false -dir", dir)
+	if out := expectKV(t, exitOK, "1 keys", "recover -dir", dir); strings.Contains(out, "revision 3,") {
+		t.Errorf("recover has kept the revision: %s", out)
 	}
 }

@@ -24,10 +24,12 @@ then the highest index. Start it with -join empty; the others join it with empty
 	f.BoolVar(&options.DryRun, "look", false, "only print the folder's state")
 	f.BoolVar(&options.DropDamaged, "drop-damaged", false,
 		"of a damaged log, keep what stands before the damage and drop the acknowledged writes after it")
+	advances := addAdvanceFlag(f)
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
 
+	options.KeepRevisions = !*advances
 	c, err := raftstore.RecoverWith(cfg, options)
 	if errors.As(err, new(*wal.CorruptError)) && !options.DropDamaged {
 		return fmt.Errorf("%w; -look -drop-damaged shows what can be saved of a log", err)

@@ -99,7 +99,7 @@ func TestQuorumIsRestoredFromALocalBackup(t *testing.T) {
 	}
 
 	runIn(t, survivor.Home, "cp", "kv", "last.backup", restored.Home)
-	restored.runKV("restore -advance-revision -dir /var/lib/tickets -name " + restored.Name + " last.backup")
+	restored.runKV("restore -dir /var/lib/tickets -name " + restored.Name + " last.backup")
 	for _, r := range tr.replicas {
 		r.start()
 	}

@@ -93,7 +93,8 @@ func TestExpiringCounterInWatchesHashesAndSnapshots(t *testing.T) {
 
 		l.Wipe("n1")
 		backup := must(etcdapi.BackupInSnapshot(bytes.NewReader(snapshot), int64(len(snapshot))))
-		must(raftstore.Restore(raftstore.Config{Name: "n1", Dir: "data", FS: l.Disk("n1")}, backup))
+		cfg := raftstore.Config{Name: "n1", Dir: "data", FS: l.Disk("n1")}
+		must(raftstore.RestoreWith(cfg, backup, raftstore.RestoreOptions{KeepRevisions: true}))
 		l.Restart("n1")
 		c = l.connectTo("n1")
 		if must(c.Range(l.ctx, &pb.RangeRequest{Key: []byte("n")})).Count != 0 {

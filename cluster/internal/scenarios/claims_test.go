@@ -31,7 +31,7 @@ func (s *site) restoreOnFirstNode(backup io.Reader) {
 	for _, name := range siteNodes {
 		s.remove(name, "store")
 	}
-	must(raftstore.RestoreWith(s.storeOf("n1"), backup, raftstore.RestoreOptions{AdvanceRevision: true}))(s.t)
+	must(raftstore.Restore(s.storeOf("n1"), backup))(s.t)
 	s.open("n1")
 }
 

@@ -118,7 +118,7 @@ func TestWorkerTakesNoStorage(t *testing.T) {
 func (s *simulation) restoreUnderWorkers(backup *bytes.Buffer) *cluster.Node {
 	store := raftstore.Config{Name: "n1", Cluster: "cluster", Dir: filepath.Join(s.Node("n1").Config().Dir, "store")}
 	check(s.t, errors.Join(s.Node("w1").Close(), s.Node("w2").Close(), s.Node("n1").Close(), os.RemoveAll(store.Dir)))
-	must(raftstore.RestoreWith(store, backup, raftstore.RestoreOptions{AdvanceRevision: true}))(s.t)
+	must(raftstore.Restore(store, backup))(s.t)
 	check(s.t, must(s.Start("n1"))(s.t).WaitReady(s.ctx))
 	for _, name := range []string{"w1", "w2"} {
 		<-must(s.Start(name))(s.t).Done()

@@ -581,7 +581,7 @@ func (s *tokenSite) backUp() []byte {
 
 func (s *tokenSite) restore(backup []byte) {
 	store := raftstore.Config{Name: "n1", Cluster: "cluster", Dir: filepath.Join(s.dir, "n1", "store")}
-	must(raftstore.RestoreWith(store, bytes.NewReader(backup), raftstore.RestoreOptions{AdvanceRevision: true}))(s.t)
+	must(raftstore.Restore(store, bytes.NewReader(backup)))(s.t)
 }
 
 func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {

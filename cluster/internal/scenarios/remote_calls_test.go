@@ -322,7 +322,7 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 
 				// Unlike package backup, the store's own restore tries no key.
 				s.removeStores()
-				must(raftstore.RestoreWith(s.storeOf("n1"), backup, raftstore.RestoreOptions{AdvanceRevision: true}))(t)
+				must(raftstore.Restore(s.storeOf("n1"), backup))(t)
 				s.open("n1")
 				s.open("n2", "n3")
 

@@ -84,8 +84,7 @@ func restoreCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer)
 			return err
 		}
 
-		// Clients remember revisions, and would wait in silence for the store to reach them again.
-		info, err := raftstore.RestoreWith(node, backup, raftstore.RestoreOptions{AdvanceRevision: true})
+		info, err := raftstore.Restore(node, backup)
 		if err != nil {
 			return err
 		}

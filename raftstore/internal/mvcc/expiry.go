@@ -96,6 +96,18 @@ func (v *View) hasBacklog(now Time) bool { return v.expiring.len > 0 && v.NextEx
 // ExpiringKeys returns the number of keys that have an expiry.
 func (v *View) ExpiringKeys() int { return v.expiring.len }
 
+// CountDueKeys returns the number of keys that are due at now.
+func (v *View) CountDueKeys(now Time) (n uint64) {
+	v.expiring.Scan(func(it item) bool {
+		isDue := Time(it.rank) <= now
+		if isDue {
+			n++
+		}
+		return isDue
+	})
+	return n
+}
+
 // NextExpiry returns the earliest expiry of any key, or 0 if no key has one.
 func (v *View) NextExpiry() Time {
 	if v.expiring.root == nil {

@@ -57,6 +57,7 @@ type Frozen struct {
 	receipts receiptTable
 	head     [7]uint64
 	settings [3]uint64
+	cutoff   Time // the keys that are due then are left out
 }
 
 // Freeze copies the state in O(1), apart from the sessions and receipts.
@@ -82,6 +83,9 @@ func (v *View) Freeze() *Frozen {
 	f.head = [7]uint64{v.Rev, v.Floor, 0, 0, 0, 0, granted}
 	return f
 }
+
+// KeepOnlyLiveKeys makes Write compact the state at its revision, and leave out the keys that are due at now.
+func (f *Frozen) KeepOnlyLiveKeys(now Time) { f.head[1], f.cutoff = f.head[0], now }
 
 // Rebase prepares the state to start a new log. It drops the sessions and receipts, and restores every lease's full
 // TTL.
@@ -205,7 +209,7 @@ func (f *Frozen) writeKeys(w *recordWriter, withRuns bool, stop func() error) (e
 				break
 			}
 		}
-		if len(chain) == 0 {
+		if len(chain) == 0 || chain[0].hasExpiry() && chain[0].Expiry() <= f.cutoff {
 			return true
 		}
 

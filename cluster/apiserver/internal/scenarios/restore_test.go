@@ -38,7 +38,7 @@ func TestFormat1IsRestoredWhole(t *testing.T) {
 	restore := func(p *cluster.Parts) {
 		p.SecretKey = format1Key
 		store := raftstore.Config{Name: p.Store.Name, Cluster: p.Store.Cluster, Dir: p.Store.Dir, FS: p.Store.FS}
-		_, err := raftstore.RestoreWith(store, bytes.NewReader(backup), raftstore.RestoreOptions{AdvanceRevision: true})
+		_, err := raftstore.Restore(store, bytes.NewReader(backup))
 		if err != nil {
 			t.Error(err)
 		}
