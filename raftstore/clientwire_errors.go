@@ -21,7 +21,7 @@ var wireSentinels = [...]error{
 	errElsewhere, ErrUnknownOutcome, ErrConflict, ErrNotFound, ErrNoLease, ErrLeaseTaken, ErrLost, ErrHeld, ErrTooLarge,
 	ErrQuota,
 	ErrDiskFull, ErrFuture, ErrNotLeader, ErrDenied, ErrNoMajority, ErrVersion, errStaleTicket, errResultLost,
-	ErrNotNumber, ErrOverflow, ErrNoStore, ErrResultTooLarge,
+	ErrNotNumber, ErrOverflow, ErrNoStore, ErrResultTooLarge, ErrClockSkew,
 }
 
 // errorForClient hides what concerns only the node: that it stops, or that its own context has ended.

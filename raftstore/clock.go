@@ -6,13 +6,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
 // quorumClock tells the time of day by a quorum of the voters, for the TTLs of keys. The leader polls the voters, and
-// the other nodes ask the leader. A reading is carried forward by the monotonic clock, so few calls wait for one.
+// the other nodes ask the leader. A reading is carried forward by the monotonic clock, so few reads wait for one.
 type quorumClock struct {
 	node    *raftNode
 	life    *lifecycle
@@ -20,18 +20,24 @@ type quorumClock struct {
 
 	last atomic.Value // a *clockReading
 
-	// Only the running fetch uses this.
-	uncertainty time.Duration // of the last reading
+	// Only the running fetch uses these.
+	uncertainty time.Duration   // of the last reading
+	agreement   *clockAgreement // the last one, or nil
+	oldestPoll  *clockPoll      // the oldest that may lack responses, or nil
 
-	mu         sync.Mutex
-	isFetching bool
-	waiting    []func(*clockReading) // for the running fetch; they get nil if it fails
+	mu          sync.Mutex
+	isFetching  bool
+	waiting     []func(*clockReading) // for the running fetch; they get nil if it fails
+	waitingNext []func(*clockReading) // the same for the fetch after it
 }
 
 // clockReading is immutable.
 type clockReading struct {
 	wallclock.Reading
 	own wallclock.Reading // of this node's clock alone
+
+	// isDisputed means that the voters' clocks disagree, and that nothing tells which is right. The bounds span all.
+	isDisputed bool
 }
 
 const (
@@ -74,7 +80,7 @@ func (c *quorumClock) read(ctx context.Context) (wallclock.Bounds, error) {
 			return now, nil
 		}
 
-		if !c.awaitFetch(ctx) {
+		if c.awaitReading(ctx, c.fetch) == nil {
 			if err := c.node.pauseForLeader(ctx); err != nil {
 				return wallclock.Bounds{}, err
 			}
@@ -82,30 +88,45 @@ func (c *quorumClock) read(ctx context.Context) (wallclock.Bounds, error) {
 	}
 }
 
-// readForTTL is read for the start of a TTL. It does not reuse a reading that is behind this node's clock: if the other
-// clocks have been corrected since, the key would expire early.
-func (c *quorumClock) readForTTL(ctx context.Context) (wallclock.Bounds, error) {
-	now, err := c.read(ctx)
-	if err != nil || wallclock.Of(c.node.cfg.Now()).Earliest <= wallclock.Add(now.Latest, maxClockSkew) {
-		return now, err
+// readForTTL returns the time from which a TTL counts. It reuses no reading: if the other clocks have been corrected
+// since, which this node cannot see, the key would expire early. Errors: ErrClockSkew, and the errors of read.
+func (c *quorumClock) readForTTL(ctx context.Context) (mvcc.Time, error) {
+	began := time.Now()
+	_, age, ok := c.estimate()
+	knewTime := ok && age <= 2*c.node.cfg.HeartbeatTimeout
+
+	reading := c.awaitReading(ctx, c.fetchFresh)
+	for reading == nil {
+		if err := c.node.pauseForLeader(ctx); err != nil {
+			return 0, err
+		}
+		reading = c.awaitReading(ctx, c.fetchFresh)
+	}
+	if reading.isDisputed {
+		return 0, ErrClockSkew
 	}
 
-	c.awaitFetch(ctx)
-	return c.read(ctx)
+	// A reading that only confirms the time does not prolong the TTL by its round trips.
+	now := time.Now()
+	start := reading.At(now).Latest
+	if knewTime {
+		start -= min(start, mvcc.Time(now.Sub(began)/time.Microsecond))
+	}
+	return start, nil
 }
 
-// awaitFetch reports whether it has got a new reading.
-func (c *quorumClock) awaitFetch(ctx context.Context) bool {
-	fetched := make(chan bool, 1)
-	c.fetch(func(r *clockReading) { fetched <- r != nil })
+// awaitReading returns nil if it has got no reading from fetch.
+func (c *quorumClock) awaitReading(ctx context.Context, fetch func(then func(*clockReading))) *clockReading {
+	fetched := make(chan *clockReading, 1)
+	fetch(func(r *clockReading) { fetched <- r })
 
 	select {
-	case ok := <-fetched:
-		return ok
+	case reading := <-fetched:
+		return reading
 	case <-ctx.Done():
 	case <-c.life.stopping:
 	}
-	return false
+	return nil
 }
 
 // fetch gets a new reading in the background, unless that is under way. then may be nil, and must not block.
@@ -121,11 +142,26 @@ func (c *quorumClock) fetch(then func(*clockReading)) {
 	}
 }
 
+// fetchFresh is fetch for a reading that begins after the call. Concurrent callers share one.
+func (c *quorumClock) fetchFresh(then func(*clockReading)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.waitingNext = append(c.waitingNext, then)
+	if !c.isFetching {
+		c.isFetching = c.life.goUnlessStopping(c.runFetch)
+	}
+}
+
 func (c *quorumClock) runFetch() {
-	var result *clockReading
+	c.mu.Lock()
+	c.waiting, c.waitingNext = append(c.waiting, c.waitingNext...), nil
+	c.mu.Unlock()
+
 	own := c.readOwnClock()
-	if reading, err := c.takeReading(); err == nil {
-		result = &clockReading{reading, own}
+	result := c.takeReading()
+	if result != nil {
+		result.own = own
 		c.last.Store(result)
 		c.updated.wakeLoop()
 	}
@@ -133,6 +169,9 @@ func (c *quorumClock) runFetch() {
 	c.mu.Lock()
 	waiting := c.waiting
 	c.waiting, c.isFetching = nil, false
+	if len(c.waitingNext) > 0 {
+		c.isFetching = c.life.goUnlessStopping(c.runFetch)
+	}
 	c.mu.Unlock()
 
 	for _, then := range waiting {
@@ -141,121 +180,61 @@ func (c *quorumClock) runFetch() {
 }
 
 // takeReading asks a second time if a reading is far less certain than the last one. Otherwise a message that was held
-// up would extend all TTLs that start by that reading.
-func (c *quorumClock) takeReading() (wallclock.Reading, error) {
+// up would extend all TTLs that start by that reading. It returns nil if it fails.
+func (c *quorumClock) takeReading() *clockReading {
 	reading, err := c.askCluster()
 	if err == nil && reading.Uncertainty() > 2*c.uncertainty+c.node.cfg.HeartbeatTimeout/10 {
 		reading, err = c.askCluster()
 	}
-
-	if err == nil {
-		c.uncertainty = reading.Uncertainty()
+	if err != nil {
+		return nil
 	}
-	return reading, err
+
+	c.uncertainty = reading.Uncertainty()
+	return &reading
 }
 
-func (c *quorumClock) askCluster() (wallclock.Reading, error) {
+func (c *quorumClock) askCluster() (clockReading, error) {
 	if _, isSelf := c.node.Leader(); isSelf {
 		return c.pollVoters()
 	}
 
 	sent := time.Now()
-	response, err := c.node.askLeader(c.life.ctx, rpc.KindQuorumClock)
+	response, err := c.node.askLeader(c.life.ctx, rpc.KindQuorumClock, []byte{1})
 	if err != nil {
-		return wallclock.Reading{}, err
+		return clockReading{}, err
 	}
-	return wallclock.DecodeResponse(response, sent, time.Now())
+
+	response, isDisputed := wallclock.CutDisputed(response)
+	reading, err := wallclock.DecodeResponse(response, sent, time.Now())
+	return clockReading{Reading: reading, isDisputed: isDisputed}, err
 }
 
 func (c *quorumClock) handleClock(reply rpc.ReplyFunc) {
 	reply(rpc.OK, wallclock.EncodeResponse(c.readOwnClock().Bounds, 0))
 }
 
-func (c *quorumClock) handleQuorumClock(reply rpc.ReplyFunc) {
+func (c *quorumClock) handleQuorumClock(request []byte, reply rpc.ReplyFunc) {
 	if _, isSelf := c.node.Leader(); !isSelf {
 		reply(rpc.NotLeader, nil)
 		return
 	}
 
+	// compat: v0.7.0. A node of that release sends an empty request, and rejects a response with the mark.
+	readsMark := len(request) > 0
+
 	arrived := time.Now()
-	c.fetch(func(r *clockReading) {
+	c.fetchFresh(func(r *clockReading) {
 		if r == nil {
 			reply(rpc.NotLeader, nil)
 			return
 		}
 
 		now := time.Now()
-		reply(rpc.OK, wallclock.EncodeResponse(r.At(now), now.Sub(arrived)))
+		response := wallclock.EncodeResponse(r.At(now), now.Sub(arrived))
+		if r.isDisputed && readsMark {
+			response = wallclock.MarkDisputed(response)
+		}
+		reply(rpc.OK, response)
 	})
-}
-
-// voterClock is one voter's response to a poll.
-type voterClock struct {
-	id      datadir.NodeID
-	reading wallclock.Reading
-	err     error
-}
-
-func (c *quorumClock) pollVoters() (wallclock.Reading, error) {
-	voters := c.node.Voters()
-	responses := make(chan voterClock, len(voters))
-	for _, id := range voters {
-		c.askVoter(id, responses)
-	}
-
-	quorum := len(voters)/2 + 1
-	readings := c.collectReadings(responses, len(voters), quorum)
-	if len(readings) < quorum {
-		return wallclock.Reading{}, ErrNoLeader
-	}
-
-	now := time.Now()
-	return wallclock.Reading{Bounds: wallclock.Combine(readings, quorum, now), Sent: now, Received: now}, nil
-}
-
-func (c *quorumClock) askVoter(id datadir.NodeID, responses chan<- voterClock) {
-	if id == c.node.id {
-		responses <- voterClock{id: id, reading: c.readOwnClock()}
-		return
-	}
-
-	sent := time.Now()
-	c.node.rpc.ClientFor(id).Call(rpc.KindClock, nil, func(response []byte, err error) {
-		var reading wallclock.Reading
-		if err == nil {
-			reading, err = wallclock.DecodeResponse(response, sent, time.Now())
-		}
-		responses <- voterClock{id, reading, err}
-
-		if err == nil { // here, because the poll does not wait for the slower voters
-			c.node.skew.recordReading(skewSource{voter: id}, reading, c.node.cfg.Now)
-		}
-	})
-}
-
-// collectReadings waits for a quorum. It waits for the other voters only as long as the readings are uncertain, since
-// that is all that more readings could gain.
-func (c *quorumClock) collectReadings(responses <-chan voterClock, voters, quorum int) (readings []wallclock.Reading) {
-	timeout := time.NewTimer(c.node.rpcTimeout())
-	defer timeout.Stop()
-
-	for range voters {
-		select {
-		case got := <-responses:
-			if got.err != nil {
-				continue
-			}
-			readings = append(readings, got.reading)
-		case <-timeout.C:
-			return readings
-		case <-c.life.stopping:
-			return nil
-		}
-
-		if len(readings) >= quorum {
-			bounds := wallclock.Combine(readings, quorum, time.Now())
-			timeout.Reset(wallclock.Until(bounds.Earliest, bounds.Latest, c.node.cfg.HeartbeatTimeout))
-		}
-	}
-	return readings
 }

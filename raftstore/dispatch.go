@@ -52,7 +52,7 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 	case rpc.KindClock:
 		s.expirer.clock.handleClock(reply)
 	case rpc.KindQuorumClock:
-		s.expirer.clock.handleQuorumClock(reply)
+		s.expirer.clock.handleQuorumClock(c.Body, reply)
 	case rpc.KindUpgrade:
 		s.settings.handleUpgrade(reply)
 	case rpc.KindRolledBack:

@@ -198,11 +198,11 @@ func (s *Store) prepareExpiries(ctx context.Context, t *mvcc.Txn) (cutoff mvcc.T
 		return cutoff, err
 	}
 
-	now, err := s.expirer.clock.readForTTL(ctx)
+	start, err := s.expirer.clock.readForTTL(ctx)
 	if err != nil {
 		return 0, err
 	}
-	t.StartExpiries(now.Latest)
+	t.StartExpiries(start)
 	return cutoff, nil
 }
 

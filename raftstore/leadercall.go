@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// askLeader sends one request without arguments to the leader, which must be another node.
-func (n *raftNode) askLeader(ctx context.Context, kind byte) ([]byte, error) {
+// askLeader sends one request to the leader, which must be another node.
+func (n *raftNode) askLeader(ctx context.Context, kind byte, body []byte) ([]byte, error) {
 	leader, isSelf := n.Leader()
 	if leader == "" || isSelf {
 		return nil, ErrNoLeader
@@ -18,7 +18,7 @@ func (n *raftNode) askLeader(ctx context.Context, kind byte) ([]byte, error) {
 		err  error
 	}
 	responses := make(chan response, 1)
-	n.rpc.ClientFor(leader).Call(kind, nil, func(b []byte, err error) { responses <- response{bytes.Clone(b), err} })
+	n.rpc.ClientFor(leader).Call(kind, body, func(b []byte, err error) { responses <- response{bytes.Clone(b), err} })
 
 	tick := time.NewTicker(n.cfg.HeartbeatTimeout / 10)
 	defer tick.Stop()

@@ -88,7 +88,7 @@ func (r *settingsReplicator) requestUpgrade(ctx context.Context) upgradeBlocker 
 		return r.beginUpgrade()
 	}
 
-	response, err := r.node.askLeader(ctx, rpc.KindUpgrade)
+	response, err := r.node.askLeader(ctx, rpc.KindUpgrade, nil)
 	if err != nil {
 		return upgradeBlocker{}
 	}

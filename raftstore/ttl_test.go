@@ -285,16 +285,16 @@ func TestOneWrongClockChangesNoExpiry(t *testing.T) {
 	})
 }
 
-func TestWrongClockInTheQuorumOnlyDelays(t *testing.T) {
+func TestOrdinarySkewInTheQuorumOnlyDelays(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 3)
 		s := c.Leader()
 		c.Stop(c.Follower().Stats().Name)
 
-		for _, skew := range []time.Duration{5 * time.Second, -5 * time.Second} {
+		for _, skew := range []time.Duration{900 * time.Millisecond, -900 * time.Millisecond} {
 			c.SkewClock(s.Stats().Name, skew)
 			mustPut(t, ctx, s, "k", "v", raftstore.TTL(time.Second))
-			wantExpiry(t, ctx, s, "k", time.Now().Add(6*time.Second))
+			wantExpiry(t, ctx, s, "k", time.Now().Add(time.Second+skew.Abs()))
 		}
 	})
 }

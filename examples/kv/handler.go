@@ -551,7 +551,8 @@ func httpStatusFor(err error) int {
 		return http.StatusGatewayTimeout
 	case errors.Is(err, raftstore.ErrDiskFull):
 		return http.StatusInsufficientStorage
-	case errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, raftstore.ErrNotLeader):
+	case errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, raftstore.ErrNotLeader),
+		errors.Is(err, raftstore.ErrClockSkew):
 		return http.StatusServiceUnavailable
 	}
 

@@ -3,6 +3,7 @@
 package wallclock
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
@@ -74,7 +75,18 @@ func (r *Reading) Uncertainty() time.Duration {
 // passed. Each quorum has a correct clock, so the true time lies between the two. Combine needs at least quorum
 // readings, and quorum must be a majority of them.
 func Combine(readings []Reading, quorum int, now time.Time) Bounds {
-	var earliest, latest []mvcc.Time
+	earliest, latest := sortBounds(readings, now)
+	return Bounds{earliest[len(readings)-quorum], latest[quorum-1]}
+}
+
+// Disagree reports whether the bounds of Combine come from clocks that differ by more than tolerance. A slow link is no
+// disagreement.
+func Disagree(readings []Reading, quorum int, now time.Time, tolerance time.Duration) bool {
+	earliest, latest := sortBounds(readings, now)
+	return earliest[quorum-1] > Add(latest[len(readings)-quorum], tolerance)
+}
+
+func sortBounds(readings []Reading, now time.Time) (earliest, latest []mvcc.Time) {
 	for i := range readings {
 		b := readings[i].At(now)
 		earliest, latest = append(earliest, b.Earliest), append(latest, b.Latest)
@@ -82,7 +94,7 @@ func Combine(readings []Reading, quorum int, now time.Time) Bounds {
 
 	slices.Sort(earliest)
 	slices.Sort(latest)
-	return Bounds{earliest[len(readings)-quorum], latest[quorum-1]}
+	return earliest, latest
 }
 
 // EncodeResponse encodes the current bounds for a request that arrived the time held ago.
@@ -101,4 +113,15 @@ func DecodeResponse(response []byte, sent, received time.Time) (Reading, error) 
 		d.Fail()
 	}
 	return Reading{b, sent.Add(held), received}, d.End()
+}
+
+// disputedMark begins no response of EncodeResponse, since no bound is 0.
+const disputedMark = 0
+
+// MarkDisputed adds to a response that the clocks disagree.
+func MarkDisputed(response []byte) []byte { return append([]byte{disputedMark}, response...) }
+
+// CutDisputed reverses MarkDisputed, and reports whether the response had the mark.
+func CutDisputed(response []byte) ([]byte, bool) {
+	return bytes.CutPrefix(response, []byte{disputedMark})
 }
