@@ -28,8 +28,9 @@ const MaxMessage = 800
 // *clusterparts.FieldError for Config.Keys if TLS comes from a CA and no key encrypts the packets.
 func (m *Members) Publish(topic string, data []byte) error {
 	if m.cfg.keepsDataOutOfPackets() {
-		return fmt.Errorf("membership: publishing: %w", configError("Keys", "is required, since TLS from a CA does not "+
-			"encrypt gossip packets; set a key, or Plaintext() to publish unencrypted"))
+		err := configError("Keys", "is required, since TLS from a CA does not encrypt gossip packets; "+
+			"set a key, or Plaintext() to publish unencrypted")
+		return fmt.Errorf("membership: publishing: %w", err)
 	}
 	if n := len(topic) + len(data); n > MaxMessage || len(topic) > 255 {
 		return fmt.Errorf("%w: a message of %d bytes, limit %d; a topic of %d, limit 255",
