@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	cryptorand "crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -88,8 +89,16 @@ func openRealCluster(
 	}
 
 	var join []string
+	secret := cryptorand.Text()
 	for _, name := range []string{"n1", "n2", "n3"} {
 		cfg := cluster.Config{Name: name, Dir: filepath.Join(c.dir, name), Join: join, BootstrapExpect: 3, Run: run}
+		if run != nil { // a node that runs processes needs credentials
+			cfg.TLS, err = raftstore.SecretTLS(name, secret)
+			if err != nil {
+				return nil, errors.Join(err, c.closeAndRemove())
+			}
+		}
+
 		n, err := cluster.Open(cfg)
 		if err != nil {
 			return nil, errors.Join(err, c.closeAndRemove())
