@@ -28,6 +28,7 @@ type options struct {
 	// For serve.
 	gateway            gateway.Config
 	accessLog, metrics string
+	hosts              []string // of the metrics page
 	grace              time.Duration
 	verbose            bool
 
@@ -209,6 +210,10 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 		"`file` to append the access log to; - is standard output, and off is none")
 	f.StringVar(&opt.metrics, "metrics", "",
 		"`address` for metrics, endpoints, status and health, such as 127.0.0.1:9090 (default: none)")
+	f.Func("hosts", "`names` by which a proxy reaches -metrics on loopback, with commas", func(list string) error {
+		opt.hosts = strings.Split(list, ",")
+		return nil
+	})
 	f.DurationVar(&opt.grace, "grace", 10*time.Second, "`time` for requests to finish after an interrupt")
 	declareTimeout(f, &opt.gateway.Limits.Idle, "idle-timeout", "a request may make no progress (default 1m)")
 	declareTimeout(f, &opt.gateway.Limits.TunnelIdle, "tunnel-timeout",

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/webguard"
 	"github.com/clusterparts/clusterparts/promtext"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
@@ -55,7 +56,7 @@ func (s *server) serveMetricsPage(address string) (*http.Server, error) {
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) { serveHealth(w, s.gateway.Ready()) })
 	page := &http.Server{
 		Addr:              l.Addr().String(),
-		Handler:           mux,
+		Handler:           webguard.Handler(mux, "-hosts", s.opt.hosts),
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       2 * time.Minute,
 	}

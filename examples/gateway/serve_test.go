@@ -227,6 +227,18 @@ func TestMetricsPageAndJSONLog(t *testing.T) {
 	expectResponse(t, page+"/healthz", "200 ok")
 	expectResponse(t, page+"/readyz", "200 ok")
 	expectResponse(t, page+"/", `href="metrics"`)
+
+	rebound, _ := http.NewRequest(http.MethodGet, page+"/status", nil)
+	rebound.Host = "other.example"
+	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(rebound)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+
+	if response.StatusCode != http.StatusForbidden {
+		t.Errorf("another site's host gets status %d", response.StatusCode)
+	}
 }
 
 func TestInterruptLetsRequestsFinish(t *testing.T) {

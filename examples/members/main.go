@@ -58,7 +58,7 @@ func joinAndPrint(ctx context.Context, args []string, stdin io.Reader, stdout, s
 
 	members, err := membership.Open(opt.config)
 	if err != nil {
-		fmt.Fprintln(stderr, "members:", err)
+		fmt.Fprintln(stderr, "members:", withCredentialFlags(err))
 		return 1
 	}
 
@@ -101,6 +101,15 @@ func joinAndPrint(ctx context.Context, args []string, stdin io.Reader, stdout, s
 	}
 
 	return 0
+}
+
+// withCredentialFlags names the flags in an error about missing credentials.
+func withCredentialFlags(err error) error {
+	var field *clusterparts.FieldError
+	if errors.As(err, &field) && field.Path == "TLS" {
+		return fmt.Errorf("%w (the flags are -secret-file, -keys and -insecure)", err)
+	}
+	return err
 }
 
 func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
@@ -185,6 +194,9 @@ func declareConfigFlags(f *flag.FlagSet, c *membership.Config) {
 			c.Keys, err = readKeyFile(s)
 			return err
 		})
+
+	f.BoolVar(&c.Insecure, "insecure", false,
+		"accept plain text beyond loopback, so that anybody who reaches the port can join")
 
 	f.Func("label", "`key=value` label of this member; may be given several times", func(s string) error {
 		k, v, _ := strings.Cut(s, "=")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"crypto/rand"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,6 +10,14 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
+
+func TestOpenPortNamesTheFlags(t *testing.T) {
+	var stderr strings.Builder
+	code := runMember(t.Context(), []string{"-name", "n1", "-listen", "192.0.2.1:7946"}, io.Discard, &stderr)
+	if code != 1 || !strings.Contains(stderr.String(), "-insecure") {
+		t.Errorf("status %d: %s", code, &stderr)
+	}
+}
 
 func TestSecretFile(t *testing.T) {
 	scale.Gate(t)

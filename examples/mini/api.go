@@ -34,7 +34,19 @@ func (n *node) serveAPI(ctx context.Context) error {
 	handle(mux, "GET /store", func(*http.Request) (any, error) { return n.store.Stats(), nil })
 	handle(mux, "GET /leader", n.findLeader)
 	handle(mux, "POST /retire", n.requestRetirement)
-	return serveHTTP(ctx, listener, http.MaxBytesHandler(mux, maxBodyBytes))
+	return serveHTTP(ctx, listener, n.rejectWebPages(http.MaxBytesHandler(mux, maxBodyBytes)))
+}
+
+// rejectWebPages keeps the pages of other sites, in a browser on this machine, from using the API.
+func (n *node) rejectWebPages(next http.Handler) http.Handler {
+	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+		if !clusterparts.AllowsHost(local, r.Host, n.hosts...) {
+			http.Error(w, "this port serves only localhost, IP addresses and the names in -hosts", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}))
 }
 
 // putFunc stores a row that a client has sent.

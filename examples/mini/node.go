@@ -24,7 +24,7 @@ const storeListen = ":7000"
 
 type settings struct {
 	name, dir, secretFile string
-	seeds                 []string
+	seeds, hosts          []string
 }
 
 // node is what the loops of one machine share.

@@ -51,6 +51,7 @@ type options struct {
 	unsynced     bool
 	autopath     bool
 	metrics      string
+	metricsHosts []string
 	query        string
 	paths        []string
 	pollInterval time.Duration // between checks for changed files
@@ -98,6 +99,10 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 		"walk the search list on the server, for clients whose resolv.conf has: search search.NAMESPACE.ZONE.ap.k8s.io")
 	f.BoolVar(&opt.unsynced, "unsynced", false, "leave the zone unsynced: unknown names get SERVFAIL")
 	f.StringVar(&opt.metrics, "metrics", "", "`address` for Prometheus metrics (/metrics) and readiness (/ready)")
+	f.Func("metrics-hosts", "`names` by which a proxy reaches -metrics on loopback, with commas", func(s string) error {
+		opt.metricsHosts = strings.Split(s, ",")
+		return nil
+	})
 	f.StringVar(&opt.zoneFile, "zonefile", "", "`file` with static records of the zone (RFC 1035)")
 	f.BoolVar(&opt.skipInvalid, "skip-invalid", false, "report invalid records of -zonefile and serve the rest")
 
@@ -236,7 +241,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 	defer srv.Close()
 
 	if opt.metrics != "" {
-		m, err := serveDNSMetrics(opt.metrics, srv, zone, forwarders)
+		m, err := serveDNSMetrics(opt.metrics, opt.metricsHosts, srv, zone, forwarders)
 		if err != nil {
 			return fmt.Errorf("-metrics: %w", err)
 		}

@@ -181,6 +181,18 @@ func TestLive(t *testing.T) {
 	}
 
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	rebound, _ := http.NewRequest(http.MethodGet, "http://"+string(found[2])+"/metrics", nil)
+	rebound.Host = "other.example"
+	response, err := client.Do(rebound)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	response.Body.Close()
+	if response.StatusCode != http.StatusForbidden {
+		t.Errorf("another site's host gets status %d", response.StatusCode)
+	}
+
 	for path, want := range map[string]string{
 		"metrics": "dns_zone_services 1\ndns_zone_refused_total 0\ndns_forward_hits_total{domain=\".\"} 0\n",
 		"ready":   "",

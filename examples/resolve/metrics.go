@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/webguard"
 )
 
 // serveDNSMetrics serves /metrics in Prometheus' text format, and /ready. forwarders is keyed by domain.
 func serveDNSMetrics(
-	address string, srv *dns.Server, zone *dns.Zone, forwarders map[string]*dns.Forwarder,
+	address string, hosts []string, srv *dns.Server, zone *dns.Zone, forwarders map[string]*dns.Forwarder,
 ) (*http.Server, error) {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
@@ -57,7 +58,8 @@ func serveDNSMetrics(
 		}
 	})
 
-	h := &http.Server{Addr: l.Addr().String(), Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	guarded := webguard.Handler(mux, "-metrics-hosts", hosts)
+	h := &http.Server{Addr: l.Addr().String(), Handler: guarded, ReadHeaderTimeout: 10 * time.Second}
 	go h.Serve(l) //nolint:errcheck // returns after Close
 	return h, nil
 }

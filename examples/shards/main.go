@@ -18,12 +18,14 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 func main() {
 	var cfg raftstore.Config
+	var secretFile string
 	flag.StringVar(&cfg.Name, "name", "", "the `name` of this copy")
 	flag.StringVar(&cfg.Dir, "dir", "", "the `directory` of its data")
 	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7001", "its `address`")
@@ -32,11 +34,13 @@ func main() {
 		cfg.Join = strings.Split(list, ",")
 		return nil
 	})
+	flag.StringVar(&secretFile, "secret-file", "", "the `file` with the secret that all copies share")
+	flag.BoolVar(&cfg.Insecure, "insecure", false, "listen beyond loopback without a secret, open to anybody")
 	parseCommandLine()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal does not wait for the handover
-	err := runCopy(ctx, cfg, os.Stdout)
+	err := runCopy(ctx, cfg, secretFile, os.Stdout)
 	stop()
 
 	if err != nil {
@@ -46,8 +50,8 @@ func main() {
 }
 
 // runCopy runs one copy of the service until ctx ends.
-func runCopy(ctx context.Context, cfg raftstore.Config, out io.Writer) error {
-	store, err := raftstore.Open(cfg)
+func runCopy(ctx context.Context, cfg raftstore.Config, secretFile string, out io.Writer) error {
+	store, err := openStore(cfg, secretFile)
 	if err != nil {
 		return fmt.Errorf("opening the store: %w", err)
 	}
@@ -60,6 +64,22 @@ func runCopy(ctx context.Context, cfg raftstore.Config, out io.Writer) error {
 	defer cancel()
 
 	return errors.Join(err, store.GracefulStop(leaving))
+}
+
+func openStore(cfg raftstore.Config, secretFile string) (store *raftstore.Store, err error) {
+	if secretFile != "" {
+		cfg.TLS, err = raftstore.LoadSecret(cfg.Name, secretFile, nil)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	store, err = raftstore.Open(cfg)
+	var field *clusterparts.FieldError
+	if errors.As(err, &field) && field.Path == "TLS" {
+		return nil, fmt.Errorf("%w (the flags are -secret-file and -insecure)", err)
+	}
+	return store, err
 }
 
 // countInShard stands for real work. It keeps the shard's count in memory, which is right only for a single writer.

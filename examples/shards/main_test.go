@@ -139,13 +139,20 @@ func TestEvenOutMovesFewShards(t *testing.T) {
 	}
 }
 
+func TestOpenPortNamesTheFlags(t *testing.T) {
+	cfg := raftstore.Config{Name: "a", Dir: t.TempDir(), Listen: "192.0.2.1:7001"}
+	if _, err := openStore(cfg, ""); err == nil || !strings.Contains(err.Error(), "-insecure") {
+		t.Errorf("openStore returned %v", err)
+	}
+}
+
 func TestASingleCopyTakesAllShards(t *testing.T) {
 	ctx, stop := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer stop()
 
 	cfg := raftstore.Config{Name: "a", Dir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 1}
 	output, out := io.Pipe()
-	go func() { out.CloseWithError(runCopy(ctx, cfg, out)) }()
+	go func() { out.CloseWithError(runCopy(ctx, cfg, "", out)) }()
 
 	lines, taken := bufio.NewScanner(output), 0
 	for lines.Scan() {

@@ -81,3 +81,39 @@ func TestOldLeaderWritesNoReport(t *testing.T) {
 		}
 	})
 }
+
+func TestWebPagesAreRejected(t *testing.T) {
+	*hosts = "proxy.example"
+	defer func() { *hosts = "" }()
+
+	server := httptest.NewServer(rejectWebPages(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})))
+	defer server.Close()
+
+	for _, row := range []struct {
+		host, origin string
+		want         int
+	}{
+		{"127.0.0.1", "", http.StatusOK},
+		{"localhost", "", http.StatusOK},
+		{"proxy.example", "", http.StatusOK},
+		{"other.example", "http://other.example", http.StatusForbidden},
+		{"127.0.0.1", "http://other.example", http.StatusForbidden},
+	} {
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, server.URL, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		request.Host = row.host
+		request.Header.Set("Origin", row.origin)
+		response, err := server.Client().Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		response.Body.Close()
+		if response.StatusCode != row.want {
+			t.Errorf("%+v: status %d", row, response.StatusCode)
+		}
+	}
+}

@@ -2,14 +2,21 @@ package main
 
 import (
 	"context"
+	"flag"
+	"net"
 	"net/http"
 	"time"
+
+	"github.com/clusterparts/clusterparts"
 )
 
 const requestTimeout = 5 * time.Second
 
+var hosts = flag.String("hosts", "", "names by which a proxy reaches -http on loopback, with commas")
+
 // serveHTTP serves until ctx ends, and then stops without failing a request.
 func serveHTTP(ctx context.Context, handler http.Handler) error {
+	handler = rejectWebPages(handler)
 	server := &http.Server{Addr: *httpAddr, ReadHeaderTimeout: requestTimeout}
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if ctx.Err() != nil {
@@ -42,4 +49,16 @@ func serveHTTP(ctx context.Context, handler http.Handler) error {
 	defer cancel()
 
 	return server.Shutdown(finishing)
+}
+
+// rejectWebPages keeps the pages of other sites, in the browser of someone who reaches the port, from using it.
+func rejectWebPages(next http.Handler) http.Handler {
+	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+		if !clusterparts.AllowsHost(local, r.Host, splitList(*hosts)...) {
+			http.Error(w, "this port serves only localhost, IP addresses and the names in -hosts", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}))
 }
