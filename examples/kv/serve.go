@@ -17,7 +17,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/pasted"
+	"github.com/clusterparts/clusterparts/internal/webguard"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
@@ -31,7 +33,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 
 	// A node stops when its disk fails. Reopen it until the disk recovers, unless it never opened at all.
 	for ran := false; ; {
-		opened, err := serveStore(ctx, opt.store, opt.httpAddr, opt.output, stdout)
+		opened, err := serveStore(ctx, opt, stdout)
 		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not fix that
 			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
 		}
@@ -54,6 +56,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 type serveOptions struct {
 	store    raftstore.Config
 	httpAddr string
+	hosts    []string
 	output   output
 }
 
@@ -74,8 +77,11 @@ func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err err
 	f.Int64Var(&cfg.Quota, "quota", 0, "size in `bytes`, including history, above which puts are refused; 0: no limit")
 	f.BoolVar(&cfg.Learner, "learner", false, "never vote")
 
-	f.StringVar(&opt.httpAddr, "http", "127.0.0.1:8001",
-		"`address` to serve on; without -secret-file or -certs it has no access control")
+	f.StringVar(&opt.httpAddr, "http", "127.0.0.1:8001", "`address` to serve HTTP on")
+	hosts := f.String("hosts", "",
+		"`names` by which plain HTTP may reach a loopback address besides localhost, comma-separated")
+	f.BoolVar(&cfg.Insecure, "insecure", false,
+		"listen beyond loopback without -secret-file or -certs, where anybody can then read and write")
 	secretFile := f.String("secret-file", "",
 		"`file` with a secret that all nodes and users share, in place of -certs; a replaced file is reloaded")
 	certs := f.String("certs", "",
@@ -91,6 +97,9 @@ func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err err
 
 	if *join != "" {
 		cfg.Join = strings.Split(*join, ",")
+	}
+	if *hosts != "" {
+		opt.hosts = strings.Split(*hosts, ",")
 	}
 	if !isFlagGiven(f, "expect") {
 		cfg.BootstrapExpect = defaultBootstrapExpect(*cfg)
@@ -111,7 +120,19 @@ func parseServeFlags(args []string, stderr io.Writer) (opt serveOptions, err err
 		}
 	}
 
-	return opt, nil
+	return opt, errors.Join(checkExposure(*cfg, "-listen", cfg.Listen), checkExposure(*cfg, "-http", opt.httpAddr))
+}
+
+// checkExposure rejects an address at which other machines would reach the store without credentials.
+func checkExposure(cfg raftstore.Config, flagName, addr string) error {
+	_, _, malformed := net.SplitHostPort(addr) // binding it reports that
+	if cfg.TLS != nil || cfg.Insecure || malformed != nil || !loopback.IsExposed(nil, addr) {
+		return nil
+	}
+
+	return &exitError{exitUsage, fmt.Sprintf("%s: %s is beyond loopback, where anybody could read and write "+
+		"everything; give -secret-file or -certs, or -insecure on a trusted network. "+
+		"An existing plain cluster upgrades with -insecure first", flagName, addr)}
 }
 
 // defaultBootstrapExpect makes a node wait if it is to join other nodes: a second cluster would be worse than a node
@@ -125,12 +146,16 @@ func defaultBootstrapExpect(cfg raftstore.Config) int {
 }
 
 // serveStore runs a node until ctx ends or something fails.
-func serveStore(
-	ctx context.Context, cfg raftstore.Config, address string, out output, stdout io.Writer,
-) (opened bool, err error) {
-	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
+func serveStore(ctx context.Context, opt serveOptions, stdout io.Writer) (opened bool, err error) {
+	cfg := opt.store
+	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", opt.httpAddr)
 	if err != nil {
 		return false, fmt.Errorf("serving HTTP: %w", err)
+	}
+
+	// An empty address stands for all, and localhost may resolve to anything.
+	if err := checkExposure(cfg, "-http", l.Addr().String()); err != nil {
+		return false, errors.Join(err, l.Close())
 	}
 
 	scheme := "http"
@@ -147,7 +172,7 @@ func serveStore(
 	defer end()
 
 	srv := &http.Server{
-		Handler:           newHTTPHandler(store, cfg.Permissions),
+		Handler:           webguard.Handler(newHTTPHandler(store, cfg.Permissions), "-hosts", opt.hosts),
 		BaseContext:       func(net.Listener) context.Context { return calls },
 		ReadHeaderTimeout: 10 * time.Second,
 		ErrorLog:          slog.NewLogLogger(loggerOrDiscard(cfg.Logger).Handler(), slog.LevelDebug),
@@ -159,7 +184,7 @@ func serveStore(
 	nodes, commands := store.AdvertisedHost(), fmt.Sprint(scheme, "://", l.Addr())
 
 	// A node serves without its output too.
-	_ = out.printResult(stdout, fields{"name": cfg.Name, "nodes": nodes, "commands": commands},
+	_ = opt.output.printResult(stdout, fields{"name": cfg.Name, "nodes": nodes, "commands": commands},
 		"node %s: nodes at %s, commands at %s\n", cfg.Name, nodes, commands)
 
 	select {

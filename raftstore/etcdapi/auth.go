@@ -6,12 +6,18 @@ import (
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // A request must pass two checks: Config.Permissions, by the client's certificate, and etcd's roles, by its token or
-// else its certificate. Either permits everything while it is not in use.
+// else its certificate. Either permits everything while it is not in use, except to a client that needs a login.
+
+var errNeedsLogin = status.Error(codes.PermissionDenied,
+	"etcdapi: this address needs a client certificate or a login, and authentication is disabled; "+
+		"enable it through a loopback address, or set Insecure (etcdkv: -insecure)")
 
 // userTable has each user's own permissions. A nil table permits everything.
 type userTable map[string]user
@@ -70,6 +76,10 @@ func (s *Server) checkPermissions(ctx context.Context, t *raftstore.Txn) error {
 // identify returns the client's rights. In a call that has been admitted, a token does not expire.
 func (s *Server) identify(ctx context.Context, p *policy, isAdmitted bool) (*rights, error) {
 	if !p.Enabled {
+		// Authentication is state of the store, which an administrator or a restore can switch off at any time.
+		if clientOf(ctx).needsLogin {
+			return nil, errNeedsLogin
+		}
 		return everybody, nil
 	}
 

@@ -10,12 +10,14 @@ import (
 	"net"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -33,12 +35,23 @@ type Config struct {
 	ClientURLs map[string]string
 
 	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result
-	// of [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, on which passwords and
-	// tokens can be read.
+	// of [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, with which Listen must be
+	// a loopback address.
+	//
+	// Beyond loopback, a client needs a certificate or a login. A certificate counts if ClientAuth verifies it, or if
+	// ClientAuth is RequireAnyClientCert and one of the two functions below is set. Other clients are rejected while
+	// etcd's authentication is disabled, so enable it with a certificate, or through a listener on loopback.
 	//
 	// VerifyConnection and VerifyPeerCertificate run for each connection, also if GetConfigForClient is set. The result
 	// of that function decides on certificates, CAs, ClientAuth and versions. NextProtos is ignored.
 	TLS *tls.Config
+	// Insecure lets all listeners serve clients without credentials beyond loopback. Anybody who reaches them can then
+	// read and write everything while etcd's authentication is disabled, and without TLS can read passwords on the way.
+	// Default: Open fails for such a listener without TLS, also with a custom Network.
+	Insecure bool
+	// Hosts are the names by which plain HTTP may reach a loopback address, besides localhost and IP addresses. Other
+	// names get status 403, since a web page could be behind them. gRPC and TLS may use any name. Default: none.
+	Hosts []string
 	// Permissions restricts what each user, the common name of a client's certificate, may read and write. Permissions
 	// needs TLS that verifies these certificates. As in etcd, a lease is open to the users who may write all its keys.
 	// Compaction, hashes and changes of the cluster need the permission to write all keys. Permissions apply in
@@ -83,7 +96,39 @@ type Listener struct {
 	// TLS is like Config.TLS. Default: plain TCP, on which Config.Permissions permit nothing.
 	TLS *tls.Config
 	// MonitoringOnly serves only /metrics, /health, /livez, /readyz and /version, for probes that have no certificate.
+	// Such a listener needs no TLS on any address.
 	MonitoringOnly bool
+}
+
+// allListeners has Listen first.
+func (c *Config) allListeners() []Listener {
+	return append([]Listener{{Addr: c.Listen, TLS: c.TLS}}, c.Listeners...)
+}
+
+// needsCredentials reports whether the clients of a listener at addr must say who they are.
+func (c *Config) needsCredentials(l Listener, addr string) bool {
+	return !c.Insecure && !l.MonitoringOnly && loopback.IsExposed(c.Network, addr)
+}
+
+// checkExposure rejects the listener with that index in allListeners if it would have plain TCP beyond loopback at
+// addr. etcd's passwords do not count there, since they can be read on the way.
+func (c *Config) checkExposure(index int, addr string) error {
+	l := c.allListeners()[index]
+	if l.TLS != nil || !c.needsCredentials(l, addr) {
+		return nil
+	}
+
+	path := "Listen"
+	if index > 0 {
+		path = fmt.Sprintf("Listeners[%d].Addr", index-1)
+	}
+
+	return &clusterparts.FieldError{
+		Object: "etcdapi.Config",
+		Path:   path,
+		Reason: fmt.Sprintf("%s is beyond loopback, where anybody could read and write everything; set TLS, "+
+			"or Insecure on a trusted network. An existing plain cluster upgrades with Insecure first", addr),
+	}
 }
 
 // checkTLS accepts nil, which is plain TCP.
@@ -120,6 +165,12 @@ func (c *Config) setDefaults() error {
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 
+	for i, l := range c.allListeners() {
+		if _, _, err := net.SplitHostPort(l.Addr); err == nil {
+			faults = append(faults, c.checkExposure(i, l.Addr))
+		}
+	}
+
 	return errors.Join(faults...)
 }
 
@@ -138,6 +189,13 @@ func (c *Config) defaultAndCheckListeners(refuse refuseFunc) {
 			refuse(fmt.Sprintf("Listeners[%d].Addr", i), "is %q; must be host:port", l.Addr)
 		}
 		checkTLS(fmt.Sprintf("Listeners[%d].TLS", i), l.TLS, refuse)
+	}
+
+	c.Hosts = slices.Clone(c.Hosts)
+	for i, host := range c.Hosts {
+		if host == "" || strings.ContainsAny(host, "/*, ") {
+			refuse(fmt.Sprintf("Hosts[%d]", i), "is %q; must be one host name", host)
+		}
 	}
 
 	c.ClientURLs = maps.Clone(c.ClientURLs)

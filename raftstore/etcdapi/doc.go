@@ -10,6 +10,8 @@
 // the same time, in process or through package client. The command etcdkv is such a node, takes etcd's flags, and
 // imports and exports keys.
 //
+// Beyond loopback a port needs [Config.TLS], and its clients a certificate or a login, unless [Config.Insecure] is set.
+//
 // Users, roles and passwords are managed as in etcd. Authentication guards this API, but not the store's Go API,
 // through which the row with the users and roles can be read and deleted. Nor does authentication guard the store's own
 // port, unless the store is opened with [CheckStoreClients], as etcdkv's is.

@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/clusterparts/clusterparts/internal/webguard"
 )
 
 // gatewayPaths has the paths of each method below /v3.
@@ -118,12 +120,22 @@ func (s *Server) newJSONGateway() http.Handler {
 	s.handleMonitoring(monitoring)
 	s.handleMonitoring(mux)
 
-	whole := http.NewCrossOriginProtection().Handler(mux) // a web page must not be able to write to a store on loopback
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	routes := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if clientOf(r.Context()).isMonitor {
 			monitoring.ServeHTTP(w, r)
 		} else {
-			whole.ServeHTTP(w, r)
+			mux.ServeHTTP(w, r)
+		}
+	})
+
+	// TLS ends before net/http, so no request shows it. With TLS the browser checks the host.
+	secured := http.NewCrossOriginProtection().Handler(routes)
+	plain := webguard.Handler(routes, "etcdapi.Config.Hosts (etcdkv: -hosts)", s.cfg.Hosts)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if clientOf(r.Context()).hasTLS {
+			secured.ServeHTTP(w, r)
+		} else {
+			plain.ServeHTTP(w, r)
 		}
 	})
 }

@@ -30,13 +30,14 @@ var http2Preface = []byte("PRI ")
 
 type boundListener struct {
 	net.Listener
-	cfg  Listener
-	addr netip.AddrPort
+	cfg              Listener
+	addr             netip.AddrPort
+	needsCredentials bool
 }
 
 // bindListeners binds all addresses or none. Config.Listen is the first.
 func bindListeners(cfg *Config) (bound []boundListener, err error) {
-	for _, wanted := range append([]Listener{{Addr: cfg.Listen, TLS: cfg.TLS}}, cfg.Listeners...) {
+	for i, wanted := range cfg.allListeners() {
 		l := boundListener{cfg: wanted}
 		l.Listener, err = cfg.Network.Listen(context.Background(), "tcp", wanted.Addr)
 		if err != nil {
@@ -48,12 +49,15 @@ func bindListeners(cfg *Config) (bound []boundListener, err error) {
 			l.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 		}
 
-		if wanted.TLS == nil && !wanted.MonitoringOnly && l.addr.IsValid() && !l.addr.Addr().IsLoopback() {
-			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, unless there are passwords, which can be read on the way",
-				"address", l.addr)
-		}
-
+		actual := l.Addr().String()
+		l.needsCredentials = cfg.needsCredentials(wanted, wanted.Addr) || cfg.needsCredentials(wanted, actual)
 		bound = append(bound, l)
+
+		// A resolver or a Network may have made another address of a loopback one.
+		if err := cfg.checkExposure(i, actual); err != nil {
+			closeListeners(bound)
+			return nil, err
+		}
 	}
 
 	return bound, nil
@@ -66,7 +70,7 @@ func closeListeners(listeners []boundListener) {
 }
 
 func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQueue) {
-	tlsConfig := preferHTTP1(listener.cfg.TLS)
+	tlsConfig := listener.adaptTLS(listener.cfg.TLS)
 	for s.ctx.Err() == nil {
 		raw, err := listener.Accept()
 		if err != nil { // the server stops, or the process is out of file descriptors for now
@@ -84,7 +88,7 @@ func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQ
 
 		platform.Clients.Add(1)
 		s.goroutines.Go(func() {
-			conn, err := s.identifyConnection(raw, tlsConfig)
+			conn, err := s.identifyConnection(raw, tlsConfig, listener.needsCredentials)
 			switch {
 			case err != nil:
 				if !errors.Is(err, io.EOF) && s.refusalLog.isDue() { // a health check only connects
@@ -127,7 +131,8 @@ func (l *logLimit) isDue() bool {
 	return (last == nil || time.Since(*last) >= time.Minute) && l.loggedAt.CompareAndSwap(last, new(time.Now()))
 }
 
-func preferHTTP1(base *tls.Config) *tls.Config {
+// adaptTLS prefers HTTP/1.1. Where clients need credentials, any certificate that the result accepts has been checked.
+func (l boundListener) adaptTLS(base *tls.Config) *tls.Config {
 	if base == nil {
 		return nil
 	}
@@ -138,10 +143,16 @@ func preferHTTP1(base *tls.Config) *tls.Config {
 		c.SessionTicketsDisabled = true // a resumed session would skip the check
 	}
 
+	hasOwnCheck := c.VerifyPeerCertificate != nil || c.VerifyConnection != nil
+	takesAny := c.ClientAuth == tls.RequestClientCert || c.ClientAuth == tls.RequireAnyClientCert && !hasOwnCheck
+	if l.needsCredentials && takesAny {
+		c.ClientAuth = tls.NoClientCert
+	}
+
 	if choose := c.GetConfigForClient; choose != nil {
 		c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			chosen, err := choose(hello)
-			return preferHTTP1(certs.Inherit(base, chosen)), err
+			return l.adaptTLS(certs.Inherit(base, chosen)), err
 		}
 	}
 
@@ -161,11 +172,13 @@ type clientConn struct {
 // clientAddr carries the user to a request's context, where gRPC puts the remote address.
 type clientAddr struct {
 	net.Addr
-	user      string // the common name of a verified certificate
-	isMonitor bool   // it has come to a listener that is MonitoringOnly
+	user       string // the common name of a verified certificate
+	isMonitor  bool   // it has come to a listener that is MonitoringOnly
+	hasTLS     bool
+	needsLogin bool // it needs credentials, and has no certificate
 }
 
-func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clientConn, error) {
+func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config, needsCredentials bool) (*clientConn, error) {
 	ctx, cancel := context.WithTimeout(s.ctx, handshakeTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })()
@@ -173,7 +186,7 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 	c := &clientConn{
 		Conn:   raw,
 		raw:    raw,
-		from:   &clientAddr{Addr: raw.RemoteAddr()},
+		from:   &clientAddr{Addr: raw.RemoteAddr(), hasTLS: tlsConfig != nil, needsLogin: needsCredentials},
 		unread: make([]byte, len(http2Preface)),
 	}
 
@@ -182,8 +195,13 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 		if err := secured.HandshakeContext(ctx); err != nil {
 			return nil, err
 		}
-		if chains := secured.ConnectionState().VerifiedChains; len(chains) > 0 {
-			c.from.user = chains[0][0].Subject.CommonName
+
+		state := secured.ConnectionState()
+		if len(state.VerifiedChains) > 0 {
+			c.from.user = state.VerifiedChains[0][0].Subject.CommonName
+		}
+		if len(state.PeerCertificates) > 0 {
+			c.from.needsLogin = false
 		}
 		c.Conn = secured
 	}

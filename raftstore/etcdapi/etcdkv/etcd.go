@@ -34,6 +34,7 @@ type etcdSettings struct {
 	minVersion, maxVersion, cipherSuites string
 	peers                                tlsFlags
 	checksPeers                          bool
+	hosts                                string
 	logLevel, logFormat                  string
 }
 
@@ -84,6 +85,8 @@ func (s *etcdSettings) declareFlags(f *flag.FlagSet) {
 	f.StringVar(&s.peers.key, "peer-key-file", "", "`file` with its key")
 	f.StringVar(&s.peers.ca, "peer-trusted-ca-file", "", "`file` with the authorities of the other nodes")
 	f.BoolVar(&s.checksPeers, "peer-client-cert-auth", false, "with TLS, nodes always check each other's certificates")
+	f.BoolVar(&s.api.Insecure, "insecure", false, insecureUsage)
+	f.StringVar(&s.hosts, "hosts", "", hostsUsage)
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, `info`, warn or error")
 	f.StringVar(&s.logFormat, "log-format", "json", "`json` or console")
 }
@@ -115,6 +118,10 @@ func etcdCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) er
 		}
 
 		if err := errors.Join(s.configureStore(), s.configurePeers(), s.configureClients()); err != nil {
+			return err
+		}
+
+		if err := etcdSecurityFlags.checkExposure(s.node, s.api); err != nil {
 			return err
 		}
 
@@ -223,6 +230,7 @@ func (s *etcdSettings) configurePeers() (err error) {
 }
 
 func (s *etcdSettings) configureClients() error {
+	s.api.Hosts = splitList(s.hosts)
 	s.api.TokenTTL = time.Duration(s.tokenSeconds) * time.Second
 	if urls := splitList(s.advertisedClientURLs); len(urls) > 0 {
 		s.api.ClientURLs = map[string]string{s.node.Name: urls[0]}
@@ -280,6 +288,14 @@ func (s *etcdSettings) chooseCiphers() error {
 	return nil
 }
 
+var etcdSecurityFlags = securityFlags{
+	peers:     "--listen-peer-urls",
+	peerTLS:   "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+	clients:   "--listen-client-urls",
+	clientTLS: "--cert-file and --key-file with an https URL",
+	insecure:  "--insecure (ETCD_INSECURE=true)",
+}
+
 var etcdFlagsOfFields = flagNames{
 	"raftstore.Config.Name":             "--name",
 	"raftstore.Config.Dir":              "--data-dir",
@@ -291,6 +307,8 @@ var etcdFlagsOfFields = flagNames{
 	"raftstore.Config.HeartbeatTimeout": "half of --election-timeout",
 	"raftstore.Config.Quota":            "--quota-backend-bytes",
 	"raftstore.Config.TLS":              "--peer-cert-file",
+	"etcdapi.Config.Listen":             "--listen-client-urls",
+	"etcdapi.Config.Hosts":              "--hosts",
 	"etcdapi.Config.ClientURLs":         "--advertise-client-urls",
 	"etcdapi.Config.MaxTxnOps":          "--max-txn-ops",
 	"etcdapi.Config.MaxRequestBytes":    "--max-request-bytes",

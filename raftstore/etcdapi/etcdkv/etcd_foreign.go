@@ -30,7 +30,7 @@ var foreignFlags = []struct{ names, reason string }{
 	{"client-cert-allowed-hostname peer-cert-allowed-cn peer-cert-allowed-hostname", "every certificate of the authority is accepted; use an authority of its own"},
 	{"client-cert-file client-key-file peer-client-cert-file peer-client-key-file", "a node dials with the certificate that it serves with"},
 	{"ca-file peer-ca-file", "use --trusted-ca-file and --peer-trusted-ca-file"},
-	{"host-whitelist=*", "the Host header is not checked"},
+	{"host-whitelist=*", "the Host header is checked only on loopback; use --hosts"},
 	{"enable-grpc-gateway?=true", "the JSON gateway is always served"},
 	{"max-concurrent-streams=4294967295", "streams are not limited"},
 	{"memory-mlock?=false experimental-memory-mlock?=false", "memory is not locked"},

@@ -167,6 +167,8 @@ var flagsOfFields = flagNames{
 	"raftstore.Config.HistoryBytes":    "-history",
 	"raftstore.Config.Permissions":     "-permit",
 	"raftstore.Config.TLS":             "-cert",
+	"etcdapi.Config.Listen":            "-etcd",
+	"etcdapi.Config.Hosts":             "-hosts",
 	"etcdapi.Config.ClientURLs":        "-client-urls",
 	"etcdapi.Config.Permissions":       "-permit",
 	"etcdapi.Config.MaxTxnOps":         "-max-txn-ops",

@@ -110,18 +110,22 @@ func TestWrongArgumentsAreNamedByTheirFlag(t *testing.T) {
 	t.Chdir(t.TempDir())
 	must(0, os.MkdirAll("old/member/snap", 0o700))
 	for line, want := range map[string]string{
-		"serve -etcd 127.0.0.1:0":               `-dir: is required`,
-		"serve -dir d -etcd https://[::1]:0":    `-etcd: .* no certificate`,
-		"serve -dir d -etcd-ca ca":              `-etcd-ca: needs -etcd-cert`,
-		"--client-crl-file crl":                 `--client-crl-file: is not supported`,
-		"--peer-cert-allowed-cn a --auto-tls":   `(?s)--auto-tls: .*--peer-cert-allowed-cn: `,
-		"--enable-grpc-gateway=false":           `--enable-grpc-gateway: `,
-		"--client-cert-auth":                    `--client-cert-auth: needs --trusted-ca-file`,
-		"--peer-client-cert-auth":               `--peer-trusted-ca-file: are all needed`,
-		"--initial-cluster default=https://a:1": `--peer-trusted-ca-file: are all needed`,
-		"--initial-cluster a=http://a:1":        `--initial-cluster: does not have this node`,
-		"--data-dir old":                        `--data-dir: has etcd's own data`,
-		"--listen-client-urls unix://a:1":       `--listen-client-urls: has "unix`,
+		"serve -etcd 127.0.0.1:0":                 `-dir: is required`,
+		"serve -dir d -etcd https://[::1]:0":      `-etcd: .* no certificate`,
+		"serve -dir d -etcd-ca ca":                `-etcd-ca: needs -etcd-cert`,
+		"--client-crl-file crl":                   `--client-crl-file: is not supported`,
+		"--peer-cert-allowed-cn a --auto-tls":     `(?s)--auto-tls: .*--peer-cert-allowed-cn: `,
+		"--enable-grpc-gateway=false":             `--enable-grpc-gateway: `,
+		"--client-cert-auth":                      `--client-cert-auth: needs --trusted-ca-file`,
+		"--peer-client-cert-auth":                 `--peer-trusted-ca-file: are all needed`,
+		"--initial-cluster default=https://a:1":   `--peer-trusted-ca-file: are all needed`,
+		"--initial-cluster a=http://a:1":          `--initial-cluster: does not have this node`,
+		"--data-dir old":                          `--data-dir: has etcd's own data`,
+		"serve -dir d -listen 192.0.2.1:1":        `-listen: .* give -cert, .* upgrades with -insecure first`,
+		"serve -dir d -etcd [::1]:0,192.0.2.1:1":  `-etcd: 192.0.2.1:1 .* give -etcd-cert .* -insecure`,
+		"--listen-peer-urls http://192.0.2.1:1":   `--listen-peer-urls: .* give --peer-cert-file.*ETCD_INSECURE`,
+		"--listen-client-urls http://192.0.2.1:1": `--listen-client-urls: .* give --cert-file .* --insecure`,
+		"--listen-client-urls unix://a:1":         `--listen-client-urls: has "unix`,
 	} {
 		expectRun(t, line, `^2 etcdkv: .*`+want)
 	}
@@ -294,6 +298,32 @@ func TestPermitOpensThePortOfTheNodesToItsNames(t *testing.T) {
 		nodes, clients := startNode(t, "serve -name root -listen 127.0.0.1:0 -etcd 127.0.0.1:0"+files+flags)
 		enableUsers(t, must(raftstore.LoadTLS("crt", "key", "ca", nil)), "https://"+clients)
 		expectRun(t, "backup -file backup -server "+nodes+files, want)
+	}
+}
+
+func TestInsecureAndHostsReachTheServer(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("ETCD_INSECURE", "true")
+	t.Setenv("ETCD_HOSTS", "a.example,b.example")
+
+	// The machine lacks this address, so a node that has passed the check fails to bind.
+	expectRun(t, "serve -dir d -insecure -etcd 192.0.2.1:1", `^1 etcdkv: the address for etcd's API`)
+	expectRun(t, "--listen-client-urls http://192.0.2.1:1", `^1 etcdkv: the address for etcd's API`)
+
+	for _, line := range []string{
+		"serve -dir d -listen 127.0.0.1:0 -etcd 127.0.0.1:0 -hosts a.example,b.example",
+		anyPorts + "--listen-client-urls http://127.0.0.1:0",
+	} {
+		_, addr := startNode(t, line)
+		for host, want := range map[string]int{"b.example": http.StatusOK, "c.example": http.StatusForbidden} {
+			request := must(http.NewRequest(http.MethodGet, "http://"+addr+"/version", nil))
+			request.Host = host
+			response := must((&http.Transport{DisableKeepAlives: true}).RoundTrip(request))
+			response.Body.Close()
+			if response.StatusCode != want {
+				t.Errorf("%s: %s: %s", line, host, response.Status)
+			}
+		}
 	}
 }
 

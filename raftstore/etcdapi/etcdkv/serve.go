@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/pasted"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -28,6 +29,46 @@ func addNodeFlags(f *flag.FlagSet, node *raftstore.Config) {
 		"the node's `name`, unique in its cluster; with TLS its certificate must have it")
 	f.StringVar(&node.Dir, "dir", "", "the node's own `folder`; required")
 	f.StringVar(&node.Cluster, "cluster", "", "`name` of the cluster; others are refused")
+}
+
+const (
+	insecureUsage = "serve nodes and clients without credentials beyond loopback, where anybody can then read and write"
+	hostsUsage    = "`names` by which plain HTTP may reach a loopback address besides localhost, comma-separated"
+)
+
+// securityFlags are the names that a command has for the flags that an open port needs.
+type securityFlags struct{ peers, peerTLS, clients, clientTLS, insecure string }
+
+// checkExposure says in the command's words what the two Open functions would, before the store has made its folder.
+func (f securityFlags) checkExposure(node raftstore.Config, api etcdapi.Config) error {
+	var faults []error
+	check := func(flagName, addr string, secured *tls.Config, tlsFlags string) {
+		_, _, malformed := net.SplitHostPort(addr) // Open reports that
+		if api.Insecure || secured != nil || malformed != nil || !loopback.IsExposed(nil, addr) {
+			return
+		}
+		faults = append(faults, badFlag(flagName, fmt.Sprintf(
+			"%s is beyond loopback without TLS, so anybody could read and write everything; give %s, or %s "+
+				"on a trusted network. An existing plain cluster upgrades with %[3]s first", addr, tlsFlags, f.insecure)))
+	}
+
+	check(f.peers, node.Listen, node.TLS, f.peerTLS)
+	check(f.clients, api.Listen, api.TLS, f.clientTLS)
+	for _, l := range api.Listeners {
+		if !l.MonitoringOnly {
+			check(f.clients, l.Addr, l.TLS, f.clientTLS)
+		}
+	}
+
+	return errors.Join(faults...)
+}
+
+var serveSecurityFlags = securityFlags{
+	peers:     "-listen",
+	peerTLS:   "-cert, -key and -ca",
+	clients:   "-etcd",
+	clientTLS: "-etcd-cert and -etcd-key with an address without http://",
+	insecure:  "-insecure",
 }
 
 func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
@@ -65,7 +106,10 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		"`file` with the certificate for etcd's clients, who may use TLS 1.2 (default: mutual TLS 1.3 by -cert, -key and -ca)")
 	f.StringVar(&clients.key, "etcd-key", "", "`file` with its key")
 	f.StringVar(&clients.ca, "etcd-ca", "",
-		"`file` with the authorities of etcd's clients; with -etcd-cert and without it they need no certificate")
+		"`file` with the authorities of etcd's clients; with -etcd-cert and without it they log in instead")
+
+	f.BoolVar(&api.Insecure, "insecure", false, insecureUsage)
+	listFlag(f, &api.Hosts, "hosts", hostsUsage)
 
 	files := addTLSFlags(f, "")
 	permit := f.String("permit", "", "`file` with the permissions of nodes and users, as for examples/kv; needs TLS")
@@ -124,6 +168,10 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		for _, entry := range clientURLs {
 			name, url, _ := strings.Cut(entry, "=")
 			api.ClientURLs[name] = url
+		}
+
+		if err := serveSecurityFlags.checkExposure(node, api); err != nil {
+			return err
 		}
 
 		return serveNode(ctx, node, api, stdout)
@@ -202,6 +250,7 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 		node.CheckClients = etcdapi.CheckStoreClients
 	}
 
+	node.Insecure = api.Insecure
 	api.Store, err = raftstore.Open(node)
 	if err != nil {
 		return err
