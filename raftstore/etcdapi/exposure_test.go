@@ -57,6 +57,7 @@ func TestPlainPortBeyondLoopbackNeedsInsecure(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		host := l.lan().host
 		secured := &tls.Config{Certificates: issueFor(must(certs.NewAuthority("ca", time.Hour)), host)}
+		further := []etcdapi.Listener{{Addr: "localhost:4001"}}
 		for _, c := range []struct {
 			path string
 			cfg  etcdapi.Config
@@ -64,7 +65,7 @@ func TestPlainPortBeyondLoopbackNeedsInsecure(t *testing.T) {
 			{"Listen", etcdapi.Config{Listen: host + ":2379"}},
 			{"Listen", etcdapi.Config{Listen: ":2379"}},
 			{"Listen", etcdapi.Config{Listen: "localhost:2379"}},
-			{"Listeners[0].Addr", etcdapi.Config{Listen: host + ":2379", TLS: secured, Listeners: []etcdapi.Listener{{Addr: "localhost:4001"}}}},
+			{"Listeners[0].Addr", etcdapi.Config{Listen: host + ":2379", TLS: secured, Listeners: further}},
 		} {
 			_, err := l.openOnLAN(c.cfg)
 			fault, isField := errors.AsType[*clusterparts.FieldError](err)
@@ -124,7 +125,8 @@ func TestPortForLoginsServesNobodyWhileAuthenticationIsOff(t *testing.T) {
 		trust := &tls.Config{RootCAs: ca.Pool()}
 		remote, local := l.dial(s, trust), l.connectTo("n0")
 
-		web := &http.Transport{DialContext: l.Network("app").DialContext, TLSClientConfig: trust, DisableKeepAlives: true}
+		dial := l.Network("app").DialContext
+		web := &http.Transport{DialContext: dial, TLSClientConfig: trust, DisableKeepAlives: true}
 		for _, path := range strings.Fields(`kv/range kv/put kv/deleterange kv/txn kv/compaction lease/grant lease/revoke
 			lease/timetolive lease/leases cluster/member/list cluster/member/remove maintenance/status maintenance/alarm
 			maintenance/hashkv maintenance/snapshot auth/enable auth/user/add auth/user/list auth/role/add lock/lock
@@ -160,7 +162,8 @@ func TestPortForLoginsServesNobodyWhileAuthenticationIsOff(t *testing.T) {
 		if r, err := watch.Recv(); err == nil {
 			l.Errorf("the watch outlives the login: %v", r)
 		}
-		if _, err := remote.Range(asRoot, &pb.RangeRequest{Key: []byte("k")}); status.Code(err) != codes.PermissionDenied {
+		_, err := remote.Range(asRoot, &pb.RangeRequest{Key: []byte("k")})
+		if status.Code(err) != codes.PermissionDenied {
 			l.Errorf("reading after the login has ended: %v", err)
 		}
 	})

@@ -47,9 +47,10 @@ func (f securityFlags) checkExposure(node raftstore.Config, api etcdapi.Config) 
 		if api.Insecure || secured != nil || malformed != nil || !loopback.IsExposed(nil, addr) {
 			return
 		}
-		faults = append(faults, badFlag(flagName, fmt.Sprintf(
-			"%s is beyond loopback without TLS, so anybody could read and write everything; give %s, or %s "+
-				"on a trusted network. An existing plain cluster upgrades with %[3]s first", addr, tlsFlags, f.insecure)))
+
+		const reason = "%s is beyond loopback without TLS, so anybody could read and write everything; give %s, " +
+			"or %s on a trusted network. An existing plain cluster upgrades with %[3]s first"
+		faults = append(faults, badFlag(flagName, fmt.Sprintf(reason, addr, tlsFlags, f.insecure)))
 	}
 
 	check(f.peers, node.Listen, node.TLS, f.peerTLS)
