@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podevents"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
@@ -41,6 +42,10 @@ func (w *wiring) wirePodEvents(send podevents.Sender) {
 func (w *wiring) wirePods(access podAccess) (err error) {
 	dirs := poddir.Root(filepath.Join(w.cfg.Dir, "pods"))
 	w.podLogs = &podlog.Logs{Root: dirs, FileSize: w.parts.LogFileSize, Files: w.parts.LogFiles}
+
+	if err := podfiles.CloseDirs(dirs, slices.ContainsFunc(w.cfg.Addons, runsImages)); err != nil {
+		w.log.Warn("the system has refused to close directories of pods to other users", "error", err)
+	}
 
 	if w.cfg.Run == nil {
 		if left := dirs.Count(); left > 0 {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -43,7 +44,7 @@ func (s stage) placeFile() string { return filepath.Join(string(s), "place.json"
 func (s stage) retired() string { return string(s) + retiredSuffix }
 
 func (s stage) make() error {
-	if err := os.MkdirAll(filepath.Dir(string(s)), 0o755); err != nil {
+	if err := access.MakeClosed(filepath.Dir(string(s))); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(string(s), 0o700); err != nil {

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/crilog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -58,7 +59,11 @@ func (r Root) Record(p *workload.Pod) error {
 		return fmt.Errorf("encoding the record of pod %s: %w", p.Key(), err)
 	}
 
-	if err := os.MkdirAll(r.Work(p.Key()), 0o755); err != nil {
+	err = access.MakeClosed(r.Of(p.Key()))
+	if err == nil {
+		err = os.MkdirAll(r.Work(p.Key()), 0o755)
+	}
+	if err != nil {
 		return fmt.Errorf("making the directory of pod %s: %w", p.Key(), err)
 	}
 

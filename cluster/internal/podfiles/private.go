@@ -34,14 +34,14 @@ func memoryDirOf(podDir string) string {
 	return filepath.Join(memoryDir, fmt.Sprintf("clusterparts-%x", sum[:12]))
 }
 
-// privateDir returns a directory that the machine's other users cannot reach. A process may have any user, and must
-// reach it. So its name is random, in a directory that only the node can list.
+// privateDir returns a directory that the machine's other users cannot reach. It is below the pod's directory, or below
+// one in memory. Both are closed, and the process runner admits the pod's user to them.
 func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	outer, mode := f.cfg.Dirs.Volumes(p.Key()), fs.FileMode(0o711)
 	if secret {
 		outer = f.secretDir(p)
 	}
-	if f.cfg.Isolates(p) { // the name would show in its list of mounts
+	if f.cfg.Isolates(p) || filepath.Dir(outer) == memoryDir {
 		mode = 0o700
 	}
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -188,6 +189,9 @@ func (v *Volumes) openDirectory(key string) (*os.Root, error) {
 		return nil, ErrNoData
 	}
 
+	if err := access.MakeClosed(v.cfg.Dir); err != nil {
+		return nil, err
+	}
 	if err := makeDurably(v.dirOfKey(key)); err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
@@ -98,6 +99,10 @@ func (v *Volumes) Step() runner.Step {
 // the volumes whose files the runner must leave as they are.
 func (v *Volumes) LastStep() runner.Step {
 	return runner.Step{Name: "volumes", Prepare: func(_ context.Context, r *runner.Running) error {
+		if err := v.closeAddonsDirs(r); err != nil {
+			return fmt.Errorf("closing the pod's volumes to other users: %w", err)
+		}
+
 		for _, name := range r.Claims {
 			claim := v.cfg.ClaimOf(r.Namespace + "/" + name)
 
@@ -124,6 +129,26 @@ func (v *Volumes) LastStep() runner.Step {
 
 		return v.checkPodVolumes(&r.Pod, r.VolumeDirs)
 	}}
+}
+
+// closeAddonsDirs closes the directories that addons have made above a pod's volumes.
+func (v *Volumes) closeAddonsDirs(r *runner.Running) error {
+	for _, dirs := range []map[string]string{r.Volumes, r.VolumeDirs} {
+		for name, dir := range dirs {
+			own, _ := r.Pod.Volume(name)
+			switch top, entry := access.SplitPath(filepath.Dir(v.cfg.Dir), dir); {
+			case own.HostPath == dir:
+			case access.IsShared(top):
+				access.CloseIfListable(top)
+			case filepath.Base(top) == access.NFSDir && !r.Resumed: // the node's start has seen to a running pod's
+				if err := access.Close(entry); err != nil {
+					return err
+				}
+			}
+		}
+	}
+
+	return nil
 }
 
 // keepsPermissions is true of the volumes to which Kubernetes applies no fsGroup, since others use their files too.
@@ -182,8 +207,8 @@ func (s *persistent) create(ctx context.Context, l local, v workload.PersistentV
 		return fmt.Errorf("it has lost its data: bring %s back on node %s, or delete the claim", content, s.Node)
 	}
 
-	if err := os.MkdirAll(l.mountPoint(), 0o755); err != nil {
-		return fmt.Errorf("making its directory: %w", err)
+	if err := s.makeDir(l.mountPoint()); err != nil {
+		return err
 	}
 
 	syncParents(string(l))
@@ -196,6 +221,18 @@ func (s *persistent) create(ctx context.Context, l local, v workload.PersistentV
 	}
 
 	return l.noteSize(v.Size)
+}
+
+// makeDir makes a directory of a volume, below the closed one of all volumes.
+func (s *persistent) makeDir(dir string) error {
+	err := access.MakeClosed(s.Dir)
+	if err == nil {
+		err = os.MkdirAll(dir, 0o755)
+	}
+	if err != nil {
+		return fmt.Errorf("making its directory: %w", err)
+	}
+	return nil
 }
 
 func (s *persistent) grow(ctx context.Context, l local, v workload.PersistentVolume) error {
@@ -302,8 +339,8 @@ func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) erro
 			return err
 		}
 
-		if err := os.MkdirAll(string(l), 0o755); err != nil { // a retained directory may still be elsewhere
-			return fmt.Errorf("making its directory: %w", err)
+		if err := s.makeDir(string(l)); err != nil { // a retained directory may still be elsewhere
+			return err
 		}
 
 		err := errors.Join(WriteRecord(string(l), Record{Cluster: s.cluster, Volume: v}), s.grow(ctx, l, v))

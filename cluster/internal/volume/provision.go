@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
@@ -25,6 +26,9 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 			continue
 		}
 
+		if err := access.MakeClosed(v.cfg.Dir); err != nil {
+			return "", fmt.Errorf("making the directory of claims: %w", err)
+		}
 		if err := v.clearForClaim(row); err != nil {
 			return "", fmt.Errorf("making room for claim %s: %w", row.Value.Key(), err)
 		}

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -40,6 +41,10 @@ func isMissing(path string) bool {
 func (s *persistent) moveRetained(l local, v workload.PersistentVolume) {
 	dir := s.findRetained(v)
 	if info, err := os.Lstat(dir); err != nil || !info.IsDir() || l.hasUsers(s.Pods) {
+		return
+	}
+
+	if access.MakeClosed(s.Dir) != nil {
 		return
 	}
 

@@ -55,16 +55,6 @@ func ownDirectories(r runner.Running) (dirs []string) {
 	return dirs
 }
 
-// madeVolumes returns the directories of the volumes that the node has made for the pod.
-func madeVolumes(r runner.Running) (dirs []string) {
-	for _, v := range r.Pod.Volumes {
-		if dir := r.VolumeDirs[v.Name]; dir != "" && v.HostPath == "" {
-			dirs = append(dirs, dir)
-		}
-	}
-	return dirs
-}
-
 // revealDirectories lets a user reach directories below one that is closed to it, as the node's is. That one is covered
 // with an empty one, which leads to these alone. So no mode changes on the machine, and the pod sees nothing else of
 // the node.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/podhost"
 	"github.com/clusterparts/clusterparts/cluster/internal/procfs"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -30,13 +31,31 @@ func machineUser(cmd *exec.Cmd) *syscall.Credential {
 	return cmd.SysProcAttr.Credential
 }
 
+// hostUser returns the user that the machine's files see in cmd.
+func hostUser(cmd *exec.Cmd) access.User {
+	user, attributes := ownUser(cmd), cmd.SysProcAttr
+	if attributes.Credential == nil {
+		return user
+	}
+	return access.User{UID: hostID(user.UID, attributes.UidMappings), GID: hostID(user.GID, attributes.GidMappings)}
+}
+
+func hostID(id uint32, mappings []syscall.SysProcIDMap) uint32 {
+	for _, m := range mappings {
+		if offset := id - uint32(m.ContainerID); offset < uint32(m.Size) {
+			return uint32(m.HostID) + offset
+		}
+	}
+	return id
+}
+
 // startInPod starts cmd in the pod's namespaces and with its guards, and reports whether it is in the cgroup, which may
 // be empty. A probe names the pod's shim, to see what the pod sees. A child gets all that from the thread that forks
 // it.
 func startInPod(cmd *exec.Cmd, r runner.Running, group cgroup, shim processID) (inCgroup bool, err error) {
 	s, user := r.Security, machineUser(cmd)
 	var hidden []string
-	if user != nil && cmd.SysProcAttr.Chroot == "" && mayMount() {
+	if mayReveal(cmd) {
 		dirs := ownDirectories(r)
 		if slices.ContainsFunc(dirs, func(dir string) bool { return findClosedParent(user, dir) != "" }) {
 			hidden = dirs

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"golang.org/x/sys/unix"
 )
@@ -164,11 +165,15 @@ func (g gift) applyWithin(dir *os.File) error {
 	return nil
 }
 
-// isClosedTo reports whether a user may not pass through a directory. One with an access control list counts as open.
+// isClosedTo reports whether a user may not pass through a directory. One with an access control list counts as open,
+// unless it has the claims of all pods: that list is for the processes that have no mount namespace.
 func isClosedTo(user *syscall.Credential, dir string) bool {
 	var stat unix.Stat_t
-	if user.Uid == 0 || unix.Stat(dir, &stat) != nil || hasACL(dir) {
+	if user.Uid == 0 || unix.Stat(dir, &stat) != nil {
 		return false
+	}
+	if hasACL(dir) {
+		return access.IsShared(dir) && stat.Uid != user.Uid
 	}
 
 	switch {

@@ -8,10 +8,10 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -24,7 +24,7 @@ func credentialOf(s workload.Security) *syscall.Credential {
 
 	c := &syscall.Credential{Uid: uint32(os.Geteuid()), Gid: uint32(os.Getegid())}
 	if s.User != nil {
-		c.Uid, c.Gid = uint32(*s.User), primaryGroup(*s.User)
+		c.Uid, c.Gid = uint32(*s.User), access.PrimaryGroup(*s.User)
 	}
 	if s.Group != nil {
 		c.Gid = uint32(*s.Group)
@@ -39,20 +39,6 @@ func credentialOf(s workload.Security) *syscall.Credential {
 	}
 
 	return c
-}
-
-// primaryGroup gives a user that the machine does not know the group with its number. A container would get group 0,
-// which on the machine has rights.
-func primaryGroup(user int) uint32 {
-	text, _ := os.ReadFile("/etc/passwd") // without it no user is known
-	for line := range strings.Lines(string(text)) {
-		if fields := strings.Split(line, ":"); len(fields) > 3 && fields[2] == strconv.Itoa(user) {
-			if group, err := strconv.ParseUint(fields[3], 10, 32); err == nil {
-				return uint32(group)
-			}
-		}
-	}
-	return uint32(user)
 }
 
 // declareGuards judges by the command as Configure has left it. The error says what each guard that is refused would

@@ -92,6 +92,9 @@ func (s *processRun) prepareProcess() (*process, *exec.Cmd, error) {
 	if err == nil {
 		err = giveDirectories(s.pod, machineUser(cmd))
 	}
+	if err == nil {
+		err = admitUser(cmd, s.pod)
+	}
 	if err != nil {
 		_ = group.destroy() // it is empty
 		return nil, nil, err

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -52,6 +53,8 @@ func startInPod(cmd *exec.Cmd, _ runner.Running, _ cgroup, _ processID) (inCgrou
 
 func machineUser(cmd *exec.Cmd) *syscall.Credential { return cmd.SysProcAttr.Credential }
 
+func hostUser(cmd *exec.Cmd) access.User                             { return ownUser(cmd) }
+func mayMount() bool                                                 { return false }
 func mayChangeUser() bool                                            { return os.Geteuid() == 0 }
 func judgeConfinement(workload.Security, func(string, bool, string)) {}
 func hostnameOf(runner.Running) string                               { return "" }
