@@ -83,7 +83,8 @@ func TestBackupRestore(t *testing.T) {
 		}
 
 		cfg := dirOf(c, "n1")
-		got, err := raftstore.RestoreWith(cfg, bytes.NewReader(b.Bytes()), raftstore.RestoreOptions{KeepRevisions: true})
+		keep := raftstore.RestoreOptions{KeepRevisions: true}
+		got, err := raftstore.RestoreWith(cfg, bytes.NewReader(b.Bytes()), keep)
 		if err != nil || !reflect.DeepEqual(got, info) {
 			t.Fatalf("restored: %+v, %v", got, err)
 		}
