@@ -18,7 +18,8 @@ type quorumClock struct {
 	life    *lifecycle
 	updated wakeup // signals a new reading
 
-	last atomic.Value // a *clockReading
+	last      atomic.Value // a *clockReading
+	ttlWrites atomic.Int64 // since the last fetch began
 
 	// Only the running fetch uses these.
 	uncertainty time.Duration   // of the last reading
@@ -38,12 +39,18 @@ type clockReading struct {
 
 	// isDisputed means that the voters' clocks disagree, and that nothing tells which is right. The bounds span all.
 	isDisputed bool
+	// isBusy means that at least busyTTLWrites writes have started a TTL between the previous fetch and this one.
+	isBusy bool
 }
 
 const (
 	// maxClockStep is how far this node's clock may leave its monotonic clock before a reading is dropped. The clock
 	// has then been corrected, or the machine was suspended.
 	maxClockStep = 10 * time.Millisecond
+
+	// A busy node reuses a reading for TTLs, for maxBusyReuse. To wait for a new one would halve its throughput.
+	busyTTLWrites = 8
+	maxBusyReuse  = 50 * time.Millisecond
 )
 
 func (c *quorumClock) readOwnClock() wallclock.Reading {
@@ -61,7 +68,11 @@ func (c *quorumClock) estimate() (_ wallclock.Bounds, age time.Duration, ok bool
 
 	own := c.readOwnClock()
 	now := own.Received
-	return last.At(now), now.Sub(last.Received), !areApart(own.At(now), last.own.At(now), maxClockStep)
+	return last.At(now), now.Sub(last.Received), !last.hasOwnClockStepped(own)
+}
+
+func (r *clockReading) hasOwnClockStepped(own wallclock.Reading) bool {
+	return areApart(own.At(own.Received), r.own.At(own.Received), maxClockStep)
 }
 
 func areApart(a, b wallclock.Bounds, gap time.Duration) bool {
@@ -88,10 +99,16 @@ func (c *quorumClock) read(ctx context.Context) (wallclock.Bounds, error) {
 	}
 }
 
-// readForTTL returns the time from which a TTL counts. It reuses no reading: if the other clocks have been corrected
-// since, which this node cannot see, the key would expire early. Errors: ErrClockSkew, and the errors of read.
+// readForTTL returns the time from which a TTL counts. It waits for a new reading unless the node is busy: if the other
+// clocks have been corrected since the last one, which this node cannot see, the key would expire early. Errors:
+// ErrClockSkew, and the errors of read.
 func (c *quorumClock) readForTTL(ctx context.Context) (mvcc.Time, error) {
 	began := time.Now()
+	c.ttlWrites.Add(1)
+	if last := c.reusableReading(); last != nil {
+		return last.At(time.Now()).Latest, nil
+	}
+
 	_, age, ok := c.estimate()
 	knewTime := ok && age <= 2*c.node.cfg.HeartbeatTimeout
 
@@ -113,6 +130,25 @@ func (c *quorumClock) readForTTL(ctx context.Context) (mvcc.Time, error) {
 		start -= min(start, mvcc.Time(now.Sub(began)/time.Microsecond))
 	}
 	return start, nil
+}
+
+// reusableReading returns nil unless a busy node has taken a reading just now. It renews that reading in time.
+func (c *quorumClock) reusableReading() *clockReading {
+	last, _ := c.last.Load().(*clockReading)
+	if last == nil || !last.isBusy || last.isDisputed {
+		return nil
+	}
+
+	own := c.readOwnClock()
+	age := own.Received.Sub(last.own.Sent)
+	if age > maxBusyReuse || last.hasOwnClockStepped(own) {
+		return nil
+	}
+
+	if age > maxBusyReuse/5 {
+		c.fetch(nil)
+	}
+	return last
 }
 
 // awaitReading returns nil if it has got no reading from fetch.
@@ -158,10 +194,10 @@ func (c *quorumClock) runFetch() {
 	c.waiting, c.waitingNext = append(c.waiting, c.waitingNext...), nil
 	c.mu.Unlock()
 
-	own := c.readOwnClock()
+	own, isBusy := c.readOwnClock(), c.ttlWrites.Swap(0) >= busyTTLWrites
 	result := c.takeReading()
 	if result != nil {
-		result.own = own
+		result.own, result.isBusy = own, isBusy
 		c.last.Store(result)
 		c.updated.wakeLoop()
 	}

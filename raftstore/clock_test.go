@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -66,6 +67,36 @@ func TestTTLIsWholeJustAfterACorrection(t *testing.T) {
 			wantExpiry(t, ctx, s, "k", time.Now().Add(5*time.Second))
 		})
 	}
+}
+
+func TestBusyNodeNoticesACorrection(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		names, s := leaderFirst(c), c.Leader()
+		for _, name := range names {
+			c.SkewClock(name, -24*time.Hour)
+		}
+
+		var writers sync.WaitGroup
+		end := time.Now().Add(200 * time.Millisecond)
+		for range 32 {
+			writers.Go(func() {
+				for ; time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+					if _, err := s.Put(ctx, "other", nil, raftstore.TTL(time.Hour)); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		defer writers.Wait()
+
+		time.Sleep(100 * time.Millisecond)
+		c.SkewClock(names[1], 0)
+		c.SkewClock(names[2], 0)
+		time.Sleep(51 * time.Millisecond)
+		mustPut(t, ctx, s, "k", "v", raftstore.TTL(5*time.Second))
+		wantExpiry(t, ctx, s, "k", time.Now().Add(5*time.Second))
+	})
 }
 
 func TestSilentVoterDelaysNoTTL(t *testing.T) {
