@@ -69,14 +69,22 @@ type Config struct {
 	// A node that has joined keeps its credentials in Dir, and then ignores Token. If the token is refused, the node
 	// stops and [Node.Err] says why.
 	//
-	// Default: no token. With neither Token nor TLS there is no authentication, so anyone who can reach Listen can run
-	// pods.
+	// Default: [NewCluster] for a lone new node (no Join, no TLS, not Insecure, a new Dir) that runs pods, unless Run
+	// is that of [Goroutines]. Otherwise no token.
 	Token string
 	// TLS secures the nodes as Token does, but with your own CA, and excludes Token: see raftstore.Config.TLS and
 	// raftstore.LoadTLS. Each server needs a certificate for its Name. The workers of such servers have a token and no
 	// TLS. To promote a worker, replace its token with TLS. A result of raftstore.LoadSecret serves too, and then every
 	// holder of the secret can act as any server.
 	TLS *tls.Config
+	// Insecure lets a node without credentials (Token, TLS, or those saved in Dir) listen beyond loopback, and run
+	// processes or containers. Whoever reaches Listen can then read all data and run pods. A node that has credentials
+	// still uses them. Default: Open fails for such a node. If Run only calls [Processes], which Open cannot see, the
+	// node stops with the same error before it starts a process.
+	Insecure bool
+	// Hosts lists the host names that [Node.Handler] serves over plain HTTP on a loopback address, as behind a local
+	// reverse proxy: see clusterparts.AllowsHost. Default: only localhost and IP addresses.
+	Hosts []string
 	// Network is the network on which the node listens and dials. Default: the operating system's network.
 	Network clusterparts.Network
 

@@ -10,14 +10,12 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/conditions"
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
-	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -131,10 +129,15 @@ func (s *server) credentialsConfig() credentials.Config {
 }
 
 func (s *server) checkPartsForCredentials() error {
-	if p := &s.parts; s.credentials != nil && (p.Store == nil || p.OwnGossip != nil) {
-		return configFault("Token", "needs Parts.Store, and excludes Parts.OwnGossip; use TLS with those")
+	if p := &s.parts; s.credentials == nil || p.Store != nil && p.OwnGossip == nil {
+		return nil
 	}
-	return nil
+
+	if s.hasImpliedToken {
+		return configFault("Token", "is NewCluster by default for a lone new node that may run processes, and so "+
+			"needs Parts.Store and excludes Parts.OwnGossip; use TLS with those, or Goroutines for Run, or Insecure")
+	}
+	return configFault("Token", "needs Parts.Store, and excludes Parts.OwnGossip; use TLS with those")
 }
 
 // wireCredentials creates the CA of a first node. A node with a store but no credentials has been restored, or has
@@ -221,7 +224,7 @@ func (s *server) startCredentials() {
 	c := s.credentials
 	if c == nil {
 		s.port.Refuse(peer.Credentials)
-		s.checkExposure()
+		s.reportExposure()
 		return
 	}
 
@@ -269,12 +272,4 @@ func (s *server) otherServers(ctx context.Context) []string {
 	addrs := peer.ResolveAll(ctx, s.cfg.Network, s.cfg.Join)
 	addrs = slices.DeleteFunc(addrs, func(addr string) bool { return addr == s.addr.String() })
 	return append(addrs, s.otherPeers()...)
-}
-
-func (s *server) checkExposure() {
-	_, isLocal := s.cfg.Network.(*memnet.Host)
-	if addr := s.port.Addr(); s.tls == nil && !isLocal && !addr.Addr().IsLoopback() {
-		s.conditions.Report(conditions.Unauthenticated,
-			"whoever reaches "+addr.String()+" can run pods and read all data; set Config.Token")
-	}
 }

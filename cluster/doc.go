@@ -3,7 +3,7 @@
 //
 //	node, err := cluster.Open(cluster.Config{
 //		Name: "n1", Dir: "/var/lib/app", Listen: ":7001",
-//		Token: cluster.NewCluster, // without a token, anyone who reaches the port can run pods
+//		Token: cluster.NewCluster,
 //		Run:   cluster.Processes{}.Run,
 //	})
 //	…

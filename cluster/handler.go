@@ -32,6 +32,9 @@ import (
 // Command. The handler changes nothing, and allows only GET and HEAD. Package cluster/apiserver serves the same
 // dashboard with a login, and adds logs, images and actions.
 //
+// Over plain HTTP on a loopback address, the handler serves only localhost, IP addresses and Config.Hosts, so that no
+// web page can read it. Other hosts get status 403.
+//
 // The handler reads only this node's memory, so it also answers before the node is ready, without a majority, and after
 // Close. No work is done between requests, with one exception: a request makes the node fetch, for the next request,
 // the [Node.Usage] of the selected pods from at most 200 nodes, and the counters of all gateways.
@@ -54,6 +57,7 @@ func (w *wiring) newPage() http.Handler {
 		Cluster:          w.cfg.Cluster,
 		Node:             w.name,
 		Addr:             w.addr,
+		Hosts:            w.cfg.Hosts,
 		Network:          w.cfg.PodNetwork,
 		Store:            w.Store,
 		Tables:           &w.Tables,

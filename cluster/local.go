@@ -252,6 +252,11 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 		c.cfg.Configure(&cfg)
 	}
 
+	// Configure may wrap the network, as to inject failures. The port is still in memory then.
+	if _, isHost := cfg.Network.(*memnet.Host); !isHost && unlessSystem(cfg.Network) != nil {
+		cfg.Insecure = cfg.Insecure || cfg.Listen == addrOf(name)
+	}
+
 	if _, isMapped := cfg.PodNetwork.Network.(*loopback.PortMap); isMapped && cfg.Run != nil {
 		cfg.Run = explainMissingAddress(cfg.Run)
 	}

@@ -119,6 +119,7 @@ type (
 func Open(cfg Config) (*Node, error) {
 	isWorker, own := cfg.isWorker(), ownSettings{cfg.Failover, cfg.PodNetwork, cfg.Addons}
 	runsOnlyImages := cfg.Run == nil && cfg.runtime().Containers
+	pods := cfg.podKind()
 	if err := cfg.defaultAndValidate(isWorker); err != nil {
 		return nil, err
 	}
@@ -134,7 +135,7 @@ func Open(cfg Config) (*Node, error) {
 	if isWorker {
 		w.role, w.server = newWorker(w, own), noServer{}
 	} else {
-		s := &server{wiring: w}
+		s := &server{wiring: w, podKind: pods}
 		w.role, w.server = s, s
 	}
 
@@ -187,6 +188,7 @@ func (n *Node) Leader() string { return n.server.leader() }
 //   - a fault of the store;
 //   - raftstore.ErrRemoved if the node was forgotten;
 //   - a *clusterparts.FieldError if the Config contradicts the cluster's settings, or another server has the name;
+//     also if a node without credentials was to run a process: see Config.Insecure;
 //   - state.ErrTokenExpired, state.ErrRevoked or state.ErrUnknownCredential if the token was refused;
 //   - state.ErrOtherCluster if no address in Config.Join belongs to the token's cluster;
 //   - raftstore.ErrCluster on a worker whose servers were restored from a backup. The worker can be opened again;

@@ -37,7 +37,8 @@ type Parts struct {
 	// [ErrNoStore].
 	Store *raftstore.Config
 	// OwnStore is used instead of Store. The application forms the cluster of this store, and closes the store after
-	// the node. The store's heartbeat timeout should be at most a twentieth of Config.Failover.
+	// the node. The store's heartbeat timeout should be at most a twentieth of Config.Failover. Whoever may write to
+	// the store can run pods, so give it TLS too.
 	OwnStore *raftstore.Store
 	// Gossip finds the store's peers. Without Gossip, peers are found through Config.Join alone, and a wildcard in
 	// Config.Listen needs Config.Advertise.
@@ -119,6 +120,7 @@ func (w *wiring) deriveParts(secure *tls.Config) Parts {
 			RecoverySteps:    recoverySteps,
 			Learner:          c.Learner,
 			TLS:              secure,
+			Insecure:         c.Insecure,
 			HeartbeatTimeout: w.timings.Heartbeat,
 			ProbeInterval:    c.ProbeInterval,
 			Logger:           w.log,
@@ -130,6 +132,7 @@ func (w *wiring) deriveParts(secure *tls.Config) Parts {
 			Seeds:      c.Join,
 			Advertise:  c.Advertise,
 			TLS:        secure,
+			Insecure:   c.Insecure,
 			Attributes: c.initialAttributes(),
 			Logger:     w.log,
 		},

@@ -81,7 +81,7 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 		Timings:         w.timings,
 		Run:             w.cfg.Run,
 		Probe:           w.cfg.Probe,
-		Describe:        w.addStores,
+		Describe:        w.completeRunning,
 		Pods:            ownRows(w, access, pods, nodeOf),
 		Reports:         access.reports,
 		Tell:            w.podEvents.Add,
@@ -122,10 +122,14 @@ func (w *wiring) isBareManifest(ctx context.Context, p *workload.Pod) (bool, err
 	return podorigin.IsBareManifest(ctx, w.Share.KV, p)
 }
 
-func (w *wiring) addStores(r *Running) {
+func (w *wiring) completeRunning(r *Running) {
 	r.Store = w.Store
 	r.KV = w.KV
 	r.LocalKV = w.Share.KV
+
+	if w.rejectsPrograms {
+		r.RejectPrograms = w.rejectPrograms
+	}
 }
 
 // ownRows returns the rows of a cache that are on this node. The result is used only once the caches are loaded.

@@ -30,13 +30,15 @@ import (
 // server is the role of a node that opens a port. It has a replica of the store, unless Parts leave the store out.
 type server struct {
 	*wiring
-	port *peer.Port
+	port    *peer.Port
+	podKind podKind
 
 	tls         *tls.Config                  // Config.TLS, or that of the credentials
 	credentials *credentials.Replica         // nil without a store, and with neither tokens nor Config.TLS
 	certificate *conditions.CertificateCheck // nil without Config.TLS
 	wasWorker   string                       // the ID of the key that the node has had as a worker
 
+	hasImpliedToken  bool        // Config.Token is NewCluster only by default
 	hasMadeAuthority bool        // in this run, for NewCluster
 	survivors        chan string // the name of a server with another CA that has called before the founding
 
@@ -55,7 +57,9 @@ type server struct {
 }
 
 func (s *server) open() error {
-	if err := runSteps(s.preparePromotion, s.openPort, s.tuneParts); err != nil {
+	err := runSteps(s.checkProtection, s.preparePromotion, s.openPort, s.checkBoundPort, s.tuneParts,
+		s.checkTunedStore, s.foundImpliedAuthority)
+	if err != nil {
 		return err
 	}
 
@@ -63,7 +67,7 @@ func (s *server) open() error {
 		return s.openWithoutStore()
 	}
 
-	err := runSteps(s.wirePressure, s.openGossip, s.openStore, s.loadSecretKey, s.wireCredentials)
+	err = runSteps(s.wirePressure, s.openGossip, s.openStore, s.loadSecretKey, s.wireCredentials)
 	if err != nil {
 		return err
 	}

@@ -145,6 +145,11 @@ func (s *server) explainWait() string {
 		}
 	}
 
+	// The parts speak only of TLS, and the user may not know that the first node has made credentials by itself.
+	if s.tls == nil && s.cfg.needsProtection() && len(s.cfg.Join) > 0 && s.Store.Stats().Cluster == "" {
+		waiting += "; if the other nodes use TLS, as a first node that runs pods does by default, set Config.Token"
+	}
+
 	return "store: " + waiting
 }
 

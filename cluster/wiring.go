@@ -45,8 +45,9 @@ type wiring struct {
 	events  events.Log
 	addons  atomic.Pointer[[]attachedAddon]
 
-	runsOnlyImages bool // cfg cannot tell, since its Run includes the runner of images
-	lacksResolver  bool // Parts.Forward named no resolver when the DNS server was opened
+	runsOnlyImages  bool // cfg cannot tell, since its Run includes the runner of images
+	rejectsPrograms bool // other users of the machine can put pods, and Config.Insecure does not allow that
+	lacksResolver   bool // Parts.Forward named no resolver when the DNS server was opened
 
 	page     http.Handler // see handler
 	pageOnce sync.Once

@@ -77,6 +77,7 @@ func runNode() {
 		Name:       "n1",
 		Dir:        s.Dir + "/node",
 		Listen:     s.Listen,
+		Insecure:   true,
 		Run:        cluster.Processes{}.Run,
 		PodNetwork: cluster.PodNetwork{Mode: s.Mode},
 		Waive:      s.Waive,

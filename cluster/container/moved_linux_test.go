@@ -145,6 +145,7 @@ func TestCopyOfOnlyTheNodesDirectoryIsRefused(t *testing.T) {
 		Name:       "n1",
 		Dir:        m.Dir + "/copy",
 		Listen:     m.Listen,
+		Insecure:   true,
 		PodNetwork: cluster.PodNetwork{Mode: m.Mode},
 		Addons:     []cluster.Addon{rt.Addon()},
 		Tune:       func(p *cluster.Parts) { p.Forward = nil },

@@ -215,7 +215,9 @@ func TestDirectoryOfTheNodeIsRefusedAndUnharmed(t *testing.T) {
 	rt = must(container.Open(container.Config{Dir: dir, Cgroup: os.Getenv(cgroupEnv)}))
 	defer rt.Close()
 
-	node, err := cluster.Open(cluster.Config{Name: "n1", Dir: dir, Addons: []cluster.Addon{rt.Addon()}})
+	node, err := cluster.Open(cluster.Config{
+		Name: "n1", Dir: dir, Insecure: true, Addons: []cluster.Addon{rt.Addon()},
+	})
 	if err == nil {
 		node.Close()
 	}

@@ -211,6 +211,9 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}
 	}
+	if r.RejectPrograms != nil {
+		return r.RejectPrograms(ctx)
+	}
 
 	whole := new(sizedPod)
 	whole.Store(&r.Pod)

@@ -149,6 +149,7 @@ func (s *site) nodeConfig(name string) cluster.Config {
 		Dir:        filepath.Join(s.dir, name),
 		Listen:     listen(int(name[1] - '0')),
 		Network:    host,
+		Insecure:   true,
 		Run:        s.runPod,
 		Failover:   2 * time.Minute,
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Pods: s.families, NetNS: host.Path()},

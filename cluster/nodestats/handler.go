@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/exposition"
 	"github.com/clusterparts/clusterparts/internal/httpcoding"
+	"github.com/clusterparts/clusterparts/internal/webguard"
 )
 
 // Config configures [NewHandler].
@@ -19,13 +20,16 @@ type Config struct {
 	Summary func(context.Context, Parts) (*Summary, error)
 	// KubernetesVersion, such as "v1.37.0", is shown as kubernetes_build_info. Default: there is no such series.
 	KubernetesVersion string
+	// Hosts lists the host names that are served over plain HTTP on a loopback address: see clusterparts.AllowsHost.
+	// Default: only localhost and IP addresses.
+	Hosts []string
 }
 
 // NewHandler returns a handler for the paths /metrics, /metrics/cadvisor, /metrics/resource, /metrics/probes and
 // /stats/summary, in a kubelet's formats. The handler serves everybody, and so tells the names of all pods on the
 // node. It measures for one request at a time, and compresses for the clients that accept gzip.
 func NewHandler(cfg Config) http.Handler {
-	return &handler{cfg: cfg, turn: make(chan struct{}, 1)}
+	return webguard.Handler(&handler{cfg: cfg, turn: make(chan struct{}, 1)}, "nodestats.Config.Hosts", cfg.Hosts)
 }
 
 type handler struct {

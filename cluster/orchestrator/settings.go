@@ -41,6 +41,7 @@ type settings struct {
 	LogLevel  slog.Level          `json:"logLevel"`
 	Metrics   string              `json:"metrics"`
 
+	MetricsHosts  []string          `json:"metricsHosts" fills:"cluster.Config.Hosts"`
 	InitialTaints []string          `json:"initialTaints"`
 	ProbeInterval duration          `json:"probeInterval"`
 	KubeletDir    kubeletDirSetting `json:"kubeletDir" fills:"csi.Config.KubeletDir"`

@@ -147,6 +147,7 @@ func (s *settings) clusterConfig() (cluster.Config, error) {
 		Cluster:       clusterName,
 		Listen:        s.Listen,
 		Advertise:     netip.AddrPortFrom(s.Advertise, 0),
+		Hosts:         s.MetricsHosts,
 		Learner:       s.Learner,
 		Labels:        s.Labels,
 		Taints:        taints,

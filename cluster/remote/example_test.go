@@ -16,7 +16,7 @@ import (
 // A program outside the cluster runs a pod, and prints its output wherever it runs.
 func ExampleClient_Logs() {
 	ctx := context.Background()
-	c, err := remote.Open(client.Config{Servers: []string{"127.0.0.1:7001"}})
+	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"127.0.0.1:7001"}}, os.Getenv("TOKEN"))
 	if err != nil {
 		log.Fatal(err)
 	}

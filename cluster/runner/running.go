@@ -86,6 +86,10 @@ type Running struct {
 	// Lease is how long the node's lease lasts. The node renews it six times in that span, and [Agent.GoneBy] moves on
 	// each time.
 	Lease time.Duration
+	// RejectPrograms is nil unless the node lacks credentials, so that other users of its machine can put pods, and
+	// cluster.Config.Insecure is not set. A runner of processes or containers then touches nothing, and returns the
+	// result of RejectPrograms with Run's context. The call stops the node, with an error that names the setting.
+	RejectPrograms func(context.Context) error
 	// Logger is the node's log, for what its operator should know.
 	Logger *slog.Logger
 	// Agent is what the runner and the node tell each other during this run. Pass it on as it is. Like Logger, it is

@@ -112,7 +112,8 @@ const (
 	// and less than 30 days.
 	CertificateExpiring = "CertificateExpiring"
 	CertificateInvalid  = "CertificateInvalid" // among its Warnings: it has expired, or is not valid yet
-	// Unauthenticated is among the node's Warnings when the node listens beyond loopback with neither a token nor TLS.
+	// Unauthenticated is among the node's Warnings when cluster.Config.Insecure lets the node listen beyond loopback
+	// with neither a token nor TLS.
 	Unauthenticated = "Unauthenticated"
 	// ServicesUnserved is among the node's Warnings when its proxy cannot serve a service, as when another program has
 	// the port.

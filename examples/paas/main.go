@@ -19,16 +19,21 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/webguard"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func main() {
 	cfg, apiAddr := parseFlags()
+	login, err := chooseLogin(apiAddr, os.Getenv("PASSWORD"), cfg.Insecure)
+	if err != nil {
+		log.Fatal(err)
+	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal does not wait for the shutdown
 
-	if err := serve(ctx, cfg, apiAddr); err != nil {
+	if err := serve(ctx, cfg, apiAddr, login); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -39,12 +44,19 @@ func parseFlags() (cfg cluster.Config, apiAddr string) {
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "paas-data", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7000", "its address for other nodes")
-	flag.StringVar(&apiAddr, "api", "127.0.0.1:8000", "the address of the API; whoever reaches it can run programs")
+	flag.StringVar(&apiAddr, "api", "127.0.0.1:8000", "the address of the API; beyond loopback it needs $PASSWORD")
+	flag.BoolVar(&cfg.Insecure, "insecure", false,
+		"without $TOKEN or $PASSWORD, run programs for whoever reaches -listen or -api")
 	flag.StringVar((*string)(&cfg.PodNetwork.Mode), "network", "SharedAddress",
 		"how apps get addresses: SharedAddress, Loopback, Namespaces")
 
 	flag.Func("join", "the address of another node; may be repeated", func(addr string) error {
 		cfg.Join = append(cfg.Join, addr)
+		return nil
+	})
+
+	flag.Func("host", "a host name that the API serves on loopback; may be repeated", func(host string) error {
+		cfg.Hosts = append(cfg.Hosts, host)
 		return nil
 	})
 
@@ -59,14 +71,14 @@ func parseFlags() (cfg cluster.Config, apiAddr string) {
 }
 
 // serve runs the node and its API until ctx ends or the node fails. The apps keep running without the node.
-func serve(ctx context.Context, cfg cluster.Config, apiAddr string) error {
+func serve(ctx context.Context, cfg cluster.Config, apiAddr string, login login) error {
 	node, err := cluster.Open(cfg)
 	if err != nil {
 		return fmt.Errorf("starting node %s: %w", cfg.Name, err)
 	}
 
 	go func() {
-		err := http.ListenAndServe(apiAddr, newAPI(node))
+		err := http.ListenAndServe(apiAddr, webguard.Handler(login.guard(newAPI(node)), "-host", cfg.Hosts))
 		log.Fatal("serving the API: ", err)
 	}()
 

@@ -9,9 +9,11 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"os/signal"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -99,10 +101,92 @@ func (m *machine) start(t *testing.T, args ...string) {
 	})
 }
 
+// statusOf asks for an app, with a password unless that is "".
+func (m *machine) statusOf(t *testing.T, method, password string, header map[string]string) int {
+	r, _ := http.NewRequest(method, m.appURL("web"), nil)
+	r.Close, r.Host = true, header["Host"]
+	for name, value := range header {
+		r.Header.Set(name, value)
+	}
+	if password != "" {
+		r.SetBasicAuth("admin", password)
+	}
+
+	response, err := http.DefaultClient.Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	response.Body.Close()
+	return response.StatusCode
+}
+
+func TestWebPagesAndOtherUsersAreRejected(t *testing.T) {
+	m := newMachine(t, "n1")
+	m.start(t, "-host", "paas.example")
+
+	for _, c := range []struct {
+		method string
+		header map[string]string
+		want   int
+	}{
+		{"GET", map[string]string{"Host": "paas.example"}, http.StatusOK},
+		{"PUT", map[string]string{"Host": "page.example"}, http.StatusForbidden},
+		{"DELETE", map[string]string{"Sec-Fetch-Site": "cross-site"}, http.StatusForbidden},
+	} {
+		if status := m.statusOf(t, c.method, "", c.header); status != c.want {
+			t.Errorf("%s with %v gets %d; want %d", c.method, c.header, status, c.want)
+		}
+	}
+
+	// A socket belongs to the file system user of the thread that makes it. The thread ends with its goroutine.
+	dialed := make(chan net.Conn, 1)
+	go func() {
+		defer close(dialed)
+		runtime.LockOSThread()
+		if os.Geteuid() != 0 || syscall.Setfsuid(65534) != nil {
+			return
+		}
+		if conn, err := net.Dial("tcp", m.api); err == nil {
+			dialed <- conn
+		}
+	}()
+
+	conn := <-dialed
+	if conn == nil {
+		t.Skip("only root can act as another user")
+	}
+	defer conn.Close()
+
+	fmt.Fprint(conn, "GET /apps/web HTTP/1.0\r\n\r\n")
+	if text, _ := io.ReadAll(conn); !strings.HasPrefix(string(text), "HTTP/1.0 401") {
+		t.Errorf("another user gets %q", text)
+	}
+}
+
+func TestTheAPILeavesLoopbackOnlyWithAPassword(t *testing.T) {
+	if _, err := chooseLogin(":8000", "", false); err == nil || !strings.Contains(err.Error(), "-insecure") {
+		t.Errorf("without a password: %v", err)
+	}
+
+	login, err := chooseLogin(":8000", "right", false)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	server := httptest.NewServer(login.guard(http.NotFoundHandler()))
+	defer server.Close()
+
+	m := &machine{api: server.Listener.Addr().String()}
+	for password, want := range map[string]int{"": 401, "wrong": 401, "right": 404} {
+		if status := m.statusOf(t, "GET", password, nil); status != want {
+			t.Errorf("the password %q gets %d; want %d", password, status, want)
+		}
+	}
+}
+
 func TestRollOutAndRestart(t *testing.T) {
 	program, _ := os.Executable()
 	n1, n2 := newMachine(t, "n1"), newMachine(t, "n2")
-	n1.token = "new"
 	n1.start(t)
 
 	status, answer := request("POST", "http://"+n1.api+"/tokens", "")

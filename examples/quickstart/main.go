@@ -7,6 +7,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"flag"
 	"fmt"
@@ -159,6 +160,7 @@ func run(opt options) int {
 	defer stop()
 
 	s := &story{report: r, breakStep: opt.breakStep, limit: opt.limit, kernel: kernel, dashboard: dashboard}
+	s.secret = rand.Text()
 	if err := s.runSteps(ctx); err != nil {
 		if opt.json {
 			r.endStep(err)

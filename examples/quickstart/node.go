@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -27,10 +28,16 @@ var roles = map[string]role{
 	"n5": {cpu: 8000, labels: clusterparts.Labels{"clients": "here"}},
 }
 
-// openNode starts a node with all its parts. It finds the others through any of those in join. onMachine adds what
-// depends on the machine: here a simulated one, on a real one Dir, Listen and PodNetwork.Mode.
-func openNode(name string, join []string, onMachine func(*cluster.Config)) (*cluster.Node, error) {
-	cfg := cluster.Config{Name: name, Cluster: "quickstart", Join: join, Failover: 5 * time.Second}
+// openNode starts a node with all its parts. It finds the others through any of those in join, and admits those that
+// have the same random secret. onMachine adds what depends on the machine: here a simulated one, on a real one Dir,
+// Listen and PodNetwork.Mode.
+func openNode(name, secret string, join []string, onMachine func(*cluster.Config)) (*cluster.Node, error) {
+	secure, err := raftstore.SecretTLS(name, secret)
+	if err != nil {
+		return nil, err
+	}
+
+	cfg := cluster.Config{Name: name, Cluster: "quickstart", Join: join, TLS: secure, Failover: 5 * time.Second}
 	if r := roles[name]; r.cpu == 0 {
 		cfg.BootstrapExpect = 3
 	} else {

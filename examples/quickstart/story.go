@@ -28,6 +28,7 @@ type story struct {
 	dashboard net.Listener // nil without -stay
 
 	dir       string
+	secret    string // of the cluster
 	testbed   *testbed
 	configure func(*cluster.Config)    // for sabotage
 	nodes     map[string]*cluster.Node // those that run
@@ -135,7 +136,7 @@ func (s *story) startNode(name string) error {
 	}
 
 	m := s.testbed.machines[name]
-	n, err := openNode(name, join, func(cfg *cluster.Config) {
+	n, err := openNode(name, s.secret, join, func(cfg *cluster.Config) {
 		cfg.Dir, cfg.Failover = filepath.Join(s.dir, name), max(cfg.Failover, s.leastFailover())
 		m.hostNode(cfg)
 		if s.configure != nil {

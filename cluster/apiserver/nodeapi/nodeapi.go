@@ -119,7 +119,9 @@ func (e *endpoints) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 		fmt.Fprint(w, "ok")
 	default:
-		e.metrics.ServeHTTP(w, r)
+		anyHost := *r // the caller has logged in, and the API's proxy comes without TLS under the node's name
+		anyHost.Host = ""
+		e.metrics.ServeHTTP(w, &anyHost)
 	}
 }
 

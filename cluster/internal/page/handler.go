@@ -19,6 +19,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/webguard"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/promtext"
@@ -62,6 +63,8 @@ type Sources struct {
 	// Traffic does the same for the routes, by kind/namespace/name. It returns nil while nothing is known.
 	Traffic func() map[string]usage.Traffic
 
+	Hosts []string // cluster.Config.Hosts
+
 	Leader  func() string
 	Health  func() Health
 	Events  func() []state.Event
@@ -77,7 +80,9 @@ type Health struct {
 
 // NewHandler returns a handler that does no work between requests. ctx is that of the node.
 func NewHandler(ctx context.Context, from Sources) *Handler {
-	return &Handler{node: &sources{from, ctx}, states: stateCache{turn: make(chan struct{}, 1)}}
+	h := &Handler{node: &sources{from, ctx}, states: stateCache{turn: make(chan struct{}, 1)}}
+	h.guarded = webguard.Handler(http.HandlerFunc(h.route), "cluster.Config.Hosts", from.Hosts)
+	return h
 }
 
 type sources struct {
@@ -87,8 +92,9 @@ type sources struct {
 
 // Handler is safe for concurrent use.
 type Handler struct {
-	node   *sources
-	states stateCache
+	node    *sources
+	states  stateCache
+	guarded http.Handler
 }
 
 // Admit sets the headers that all of the page's answers have. If it returns false, it has refused the method.
@@ -104,7 +110,10 @@ func Admit(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP serves the page without a login.
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.guarded.ServeHTTP(w, r) }
+
+func (h *Handler) route(w http.ResponseWriter, r *http.Request) {
 	if !Admit(w, r) {
 		return
 	}

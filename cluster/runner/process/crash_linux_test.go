@@ -38,7 +38,7 @@ type nodeProgram struct {
 func (p nodeProgram) config() cluster.Config {
 	cfg := cluster.Config{
 		Name: p.Name, Dir: p.Dir, Listen: p.Listen, Failover: p.Failover, PodNetwork: p.Network,
-		Run: cluster.Processes{}.Run,
+		Run: cluster.Processes{}.Run, Insecure: true,
 		Tune: func(parts *cluster.Parts) { // a long Failover would also make a node slow to come back
 			parts.LogFileSize, parts.LogFiles, parts.Store.HeartbeatTimeout =
 				16<<10, 3, min(parts.Store.HeartbeatTimeout, 500*time.Millisecond)

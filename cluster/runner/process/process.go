@@ -90,7 +90,12 @@ func (p Runner) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "cluster.Processes", Path: "Running", Reason: "must come from a node"}
 	}
+
 	r.Agent.HoldProbes()
+	if r.RejectPrograms != nil {
+		return r.RejectPrograms(ctx)
+	}
+
 	return runner.RunContainers(ctx, r, func(ctx context.Context, only runner.Running) error {
 		return p.runProcess(ctx, &r, only)
 	})

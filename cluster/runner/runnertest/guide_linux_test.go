@@ -21,6 +21,8 @@ func runCommand(ctx context.Context, r runner.Running) error {
 	switch {
 	case ctx.Err() != nil:
 		return nil
+	case r.RejectPrograms != nil: // the node has no credentials
+		return r.RejectPrograms(ctx)
 	case r.AtMostOne || len(r.Command) == 0:
 		return errors.New("this runner needs a Command, and has no watchdog for AtMostOne")
 	}

@@ -76,6 +76,7 @@ func main() {
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "/var/lib/platform", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "", "its address for other nodes, such as 10.0.0.1:7001")
+	flag.BoolVar(&cfg.Insecure, "insecure", false, "run without $TOKEN, for whoever reaches -listen")
 
 	flag.Func("join", "the address of another node; may be repeated", func(s string) error {
 		cfg.Join = append(cfg.Join, s)
@@ -116,7 +117,10 @@ func main() {
 		})
 	}
 
-	go func() { log.Fatal(http.ListenAndServe(*api, nil)) }()
+	// A browser that has logged in sends the password for the forms of other sites too.
+	guarded := http.NewCrossOriginProtection().Handler(http.DefaultServeMux)
+	go func() { log.Fatal(http.ListenAndServe(*api, guarded)) }()
+
 	stopping, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(stopping, stop) // a second signal does not wait for the shutdown
 	select {

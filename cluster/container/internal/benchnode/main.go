@@ -26,6 +26,7 @@ func main() {
 		Name:       "box",
 		Dir:        dir + "/node",
 		Listen:     os.Args[2],
+		Insecure:   true, // in a network namespace of the benchmark, whose client has no token
 		PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces},
 		Addons:     []cluster.Addon{rt.Addon()},
 	}))
