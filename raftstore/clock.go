@@ -145,7 +145,7 @@ func (c *quorumClock) reusableReading() *clockReading {
 		return nil
 	}
 
-	if age > maxBusyReuse/5 {
+	if age > maxBusyReuse/2 {
 		c.fetch(nil)
 	}
 	return last
