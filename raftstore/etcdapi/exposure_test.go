@@ -121,7 +121,8 @@ func TestOnlyACheckedCertificateIsACredential(t *testing.T) {
 func TestPortForLoginsServesNobodyWhileAuthenticationIsOff(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		host, ca := l.lan().host, must(certs.NewAuthority("ca", time.Hour))
-		s := must(l.openOnLAN(etcdapi.Config{Listen: host + ":443", TLS: &tls.Config{Certificates: issueFor(ca, host)}}))
+		secured := &tls.Config{Certificates: issueFor(ca, host)}
+		s := must(l.openOnLAN(etcdapi.Config{Listen: host + ":443", TLS: secured}))
 		trust := &tls.Config{RootCAs: ca.Pool()}
 		remote, local := l.dial(s, trust), l.connectTo("n0")
 
