@@ -87,7 +87,7 @@ type Config struct {
 	// is a surviving node's name, '@', and the lost cluster's ID ([Stats.Cluster]). A node without a majority suggests
 	// the value in its log and in the error of [Store.WaitReady]. Restart all nodes with the same value:
 	//
-	//   - The named node runs [RecoverWith] with AdvanceRevision, and becomes the only voter of a new cluster. Writes
+	//   - The named node runs [Recover], and becomes the only voter of a new cluster. Writes
 	//     that this node had not received are lost.
 	//   - Nodes without data join the new cluster. No node forms another, whatever Founders and BootstrapExpect say.
 	//   - Other nodes with data of the lost cluster keep their data, and fail to open with ErrCluster, so that the lost
