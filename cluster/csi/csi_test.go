@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -219,6 +220,12 @@ func (l *lab) deleteAll() {
 		}
 		return gone
 	})
+
+	for _, n := range l.Nodes() {
+		if info, err := os.Stat(filepath.Join(n.Config().Dir, "csi")); err == nil && runtime.GOOS != "windows" {
+			l.require(info.Mode().Perm() == 0o700, "other users can reach the mounts")
+		}
+	}
 }
 
 func (l *lab) countCalls(method string) (count int) {

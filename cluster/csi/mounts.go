@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/access"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
@@ -218,6 +219,10 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	self, err := a.node.Share.Nodes.Get(ctx, a.node.Name(), raftstore.Local())
 	if err != nil {
 		return fmt.Errorf("reading the node's row: %w", err)
+	}
+
+	if err := access.MakeClosed(a.dir); err != nil {
+		return fmt.Errorf("making the directory of volumes: %w", err)
 	}
 
 	record := volume.Record{Cluster: self.Value.Status.Cluster, Boot: bootid.Read(), Volume: v}

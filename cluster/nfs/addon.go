@@ -84,7 +84,7 @@ func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 	}
 
 	dir := a.directoryOf(&r.Pod)
-	if err := dir.create(&r.Pod, a.isolates(&r.Pod)); err != nil {
+	if err := dir.create(&r.Pod); err != nil {
 		return fmt.Errorf("making the pod's mount points: %w", err)
 	}
 
@@ -112,16 +112,6 @@ func withEntry(dirs map[string]string, name, dir string) map[string]string {
 	maps.Copy(own, dirs)
 	own[name] = dir
 	return own
-}
-
-// isolates reports whether the pod's runner mounts its volumes, so that only the node has to reach them.
-func (a *addon) isolates(p *workload.Pod) bool {
-	for _, other := range a.cfg.Addons {
-		if other.RunImage != nil {
-			return p.Image != ""
-		}
-	}
-	return false
 }
 
 func (a *addon) listExports(ctx context.Context, p *workload.Pod) (exports []export, _ error) {

@@ -55,21 +55,16 @@ func (d directory) mountPoints() (targets []string) {
 	return targets
 }
 
-// create closes the directory to the machine's other users, unless a process of any user has to reach its volumes.
-func (d directory) create(p *workload.Pod, isIsolated bool) error {
+// create closes the directory to the machine's other users. The process runner admits the pod's user.
+func (d directory) create(p *workload.Pod) error {
 	if _, exists := d.readOwner(); exists {
 		return nil
-	}
-
-	mode := fs.FileMode(0o711)
-	if isIsolated {
-		mode = 0o700
 	}
 
 	if err := os.MkdirAll(string(d), 0o711); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Chmod(filepath.Dir(string(d)), 0o711), os.Chmod(string(d), mode)); err != nil {
+	if err := errors.Join(os.Chmod(filepath.Dir(string(d)), 0o711), os.Chmod(string(d), 0o700)); err != nil {
 		return err
 	}
 

@@ -36,15 +36,11 @@ func MakeClosed(dir string) error {
 		return err
 	}
 
-	CloseIfListable(dir)
-	return nil
-}
-
-// CloseIfListable is for a directory that may have been made by others. One that admits users is not listable.
-func CloseIfListable(dir string) {
+	// A directory that admits users is not listable, and keeps them.
 	if info, err := os.Stat(dir); err == nil && info.IsDir() && info.Mode()&0o004 != 0 {
 		_ = Close(dir) // the file system has no modes, or the directory is not the node's; the node's start reports it
 	}
+	return nil
 }
 
 // AdmitsAnybody reports whether a closed directory lets any user but its owner pass.

@@ -99,10 +99,6 @@ func (v *Volumes) Step() runner.Step {
 // the volumes whose files the runner must leave as they are.
 func (v *Volumes) LastStep() runner.Step {
 	return runner.Step{Name: "volumes", Prepare: func(_ context.Context, r *runner.Running) error {
-		if err := v.closeAddonsDirs(r); err != nil {
-			return fmt.Errorf("closing the pod's volumes to other users: %w", err)
-		}
-
 		for _, name := range r.Claims {
 			claim := v.cfg.ClaimOf(r.Namespace + "/" + name)
 
@@ -129,26 +125,6 @@ func (v *Volumes) LastStep() runner.Step {
 
 		return v.checkPodVolumes(&r.Pod, r.VolumeDirs)
 	}}
-}
-
-// closeAddonsDirs closes the directories that addons have made above a pod's volumes.
-func (v *Volumes) closeAddonsDirs(r *runner.Running) error {
-	for _, dirs := range []map[string]string{r.Volumes, r.VolumeDirs} {
-		for name, dir := range dirs {
-			own, _ := r.Pod.Volume(name)
-			switch top, entry := access.SplitPath(filepath.Dir(v.cfg.Dir), dir); {
-			case own.HostPath == dir:
-			case access.IsShared(top):
-				access.CloseIfListable(top)
-			case filepath.Base(top) == access.NFSDir && !r.Resumed: // the node's start has seen to a running pod's
-				if err := access.Close(entry); err != nil {
-					return err
-				}
-			}
-		}
-	}
-
-	return nil
 }
 
 // keepsPermissions is true of the volumes to which Kubernetes applies no fsGroup, since others use their files too.
