@@ -187,8 +187,8 @@ func (t *Table[T]) Put(
 //
 // Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth,
 // as long as the object that has them stays. An element of an array is recognized by its contents, or by a unique
-// member "name". If the array keeps its length and differs in one place, that element counts as edited. Where this
-// leaves the owner of unknown members open, Update fails. Put and PutTx replace the whole value.
+// member "name". If the array keeps its length and differs in one place, that element counts as edited, unless it has
+// another name. Where this leaves the owner of unknown members open, Update fails. Put and PutTx keep none.
 //
 // The options are the same as for Put. An unchanged row is written only to give it a TTL, or another lease or expiry.
 // A condition is checked in any case. If it fails, even through a concurrent change, Update returns
