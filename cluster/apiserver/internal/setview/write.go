@@ -191,8 +191,14 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 		before := kube.Encode(s.trimToRow(c.Old).Object)
 		*set, unread, err = changeSet(*set, before, kube.Encode(row.Object))
 		return err
-	}, raftstore.OnLease(s.row.Lease)) // with an option it also puts a row that has not changed
+	})
+	if err != nil {
+		return unread, err
+	}
 
+	// An unchanged row is written too: that ends the number of replicas that a deleted autoscaler has left.
+	put, err := tx.Get(s.row.Key)
+	tx.Put(s.row.Key, put.Value, raftstore.OnLease(s.row.Lease))
 	return unread, err
 }
 
