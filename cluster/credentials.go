@@ -189,7 +189,8 @@ func (s *server) settleAuthority(ctx context.Context) error {
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	} else if err == nil {
-		err = configFault("Token", "or TLS is required: the cluster has an authority, and the node no credentials")
+		err = configFault("Token", "or TLS is required: the cluster has an authority, and the node no credentials; "+
+			"give a restored node NewCluster")
 		s.stopForFault(err)
 	}
 
