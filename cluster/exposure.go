@@ -95,7 +95,7 @@ func (s *server) checkTunedStore() error {
 
 	if s.rejectsPrograms && s.podKind == programs {
 		return configFault("Tune", "leaves Parts.Store without TLS, so any user of this machine could run programs; "+
-			"keep the TLS that comes from Token or TLS, or set Insecure")
+			"keep its TLS, or set Insecure")
 	}
 	return nil
 }

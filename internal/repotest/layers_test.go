@@ -20,7 +20,8 @@ const (
 
 // layers has folders of cluster and of cluster/internal. A folder's layer also holds for what is below it.
 var layers = map[int]string{
-	basicsLayer: "cause claimstore evictions glue ipam keyring nfsoptions podpipe probing procfs schema storeoffer trust",
+	basicsLayer: "access cause claimstore evictions glue ipam keyring nfsoptions podpipe probing procfs schema " +
+		"storeoffer trust",
 	rowsLayer:   "nodestats podevents podhost runner session state workload",
 	blocksLayer: "runner/runnertest",
 	loopsLayer:  "agent drain heartbeat leader page worker",
