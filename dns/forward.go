@@ -78,12 +78,14 @@ const (
 	// then every second: a query for the root's NS records, and the last question that it answered. With TCP or TLS
 	// they have a connection of their own.
 	//
-	// Until it replies to anything, an upstream is skipped for a name that has timed out. It is skipped for all names
-	// once a second one has, which may be the repeated question of a health check.
-	// One query a second tries it, and waits 200 to 400 ms. After a quiet second, all queries of the first 200 ms try
-	// it, and only negative answers wait, for 200 ms. Names that a later upstream denies are sent to it too.
+	// Until it replies to anything, an upstream is down for a name that has timed out. It is down for all names once a
+	// second one has, which may be the repeated question of a health check. Queries then give it a short wait, of 200
+	// to 400 ms. They skip it only if a query of the last 2 s has waited in vain, and no quiet second has passed since.
+	// One query a second still tries it, and names that a later upstream denies are sent to it too. So an upstream that
+	// replies within the short wait has its place again at most 2 s after its return. A closed port starts no skip.
 	//
-	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative.
+	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative. It is
+	// served stale, with a TTL of 5 s, only while that upstream still fails and has answered nothing since.
 	OrderListed UpstreamOrder = "listed"
 
 	// OrderFastest is for upstreams that all serve the same names. The fastest upstream is queried first, and the next

@@ -14,9 +14,10 @@ const (
 	staleTTL   = 30 * time.Second
 	failureTTL = time.Second // minimum time to cache a failure (RFC 9520)
 
-	entryOverhead = 144 // bytes per entry besides its message: the struct and its map slot
-	minShard      = 256 << 10
-	maxShards     = 64
+	entryOverhead    = 144 // bytes per entry besides its message: the struct and its map slot
+	fallbackOverhead = 64  // further bytes for the mark of a fallback answer
+	minShard         = 256 << 10
+	maxShards        = 64
 )
 
 // cache stores complete replies by question. Each shard has its own lock and share of the bytes, and evicts by SIEVE
@@ -46,6 +47,8 @@ type cacheEntry struct {
 	end     int    // length of the reply
 	flags   byte   // last byte of the key; the rest of the key is in the reply
 	failure bool   // a cached resolution failure
+
+	fallback *fallback // nil: the answer stands in for no other
 
 	// The shard's lock guards these.
 	visited    bool
@@ -147,11 +150,28 @@ func (c *cache) lookupStale(dst, key []byte, now, staleUntil time.Duration) ([]b
 	return e.appendReply(dst, left), true
 }
 
-// appendReply appends the reply with its TTLs set to the time left, or to staleTTL if it has expired.
+// lookupFallback returns the mark of the answer for key, or nil if no fallback answer is cached.
+func (c *cache) lookupFallback(key []byte) *fallback {
+	s, hash := c.shardFor(key)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if e := s.findEntry(key, hash); e != nil {
+		return e.fallback
+	}
+	return nil
+}
+
+// appendReply appends the reply with its TTLs set to the time left, or to that of a stale answer if it has expired.
 func (e *cacheEntry) appendReply(dst []byte, left time.Duration) []byte {
-	if left <= 0 {
+	switch {
+	case left > 0:
+	case e.fallback != nil:
+		left = fallbackTTL
+	default:
 		left = staleTTL
 	}
+
 	at := len(dst)
 	dst = append(dst, e.body[:e.end]...)
 	for ttls := e.body[e.end:]; len(ttls) > 0; ttls = ttls[2:] {
@@ -164,6 +184,12 @@ func (e *cacheEntry) appendReply(dst []byte, left time.Duration) []byte {
 func (c *cache) storeAnswer(key, msg []byte, ttls []uint16, ttl, now time.Duration) {
 	e := &cacheEntry{expires: now + ttl, prefetchAt: now + ttl - ttl/10}
 	c.replaceEntry(key, e, msg, ttls, ttl > 0)
+}
+
+// storeFallback is storeAnswer for an answer that stands in for another.
+func (c *cache) storeFallback(key, msg []byte, ttls []uint16, ttl time.Duration, mark *fallback) {
+	expires := mark.receivedAt + ttl
+	c.replaceEntry(key, &cacheEntry{expires: expires, prefetchAt: expires - ttl/10, fallback: mark}, msg, ttls, ttl > 0)
 }
 
 // storeFailure briefly caches a resolution failure.
@@ -201,7 +227,12 @@ func (c *cache) replaceEntry(key []byte, e *cacheEntry, msg []byte, ttls []uint1
 	s.pushNewest(e)
 }
 
-func (e *cacheEntry) sizeInBytes() int { return entryOverhead + len(e.body) }
+func (e *cacheEntry) sizeInBytes() int {
+	if e.fallback != nil {
+		return entryOverhead + fallbackOverhead + len(e.body)
+	}
+	return entryOverhead + len(e.body)
+}
 
 func (s *shard) pushNewest(e *cacheEntry) {
 	e.older = s.newest

@@ -34,9 +34,6 @@ type flight struct {
 	turn     turn
 	rotation uint64 // selects the upstream that has the first turn
 
-	graceTurns []turn  // of skipped upstreams after a quiet period; they run beside the later turns
-	denial     *denial // held until those end; nil: none
-
 	retryAt time.Duration // time of its next try
 	dueAt   time.Duration // time of its next retry, timeout or release
 	index   int           // in the timeline; negative if not in it
@@ -137,10 +134,6 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 		x.assignTCP(u.spareTCP)
 	}
 
-	if fl.state == flightOpen && fl.triesTo(u) == 0 {
-		u.silence.noteQuestion(fl.key, now)
-	}
-
 	x.query = buildUpstreamQuery(fl.key, x.noEDNS, f.cfg.RandomCase)
 	fl.tries = append(fl.tries, x)
 	fl.outstanding++
@@ -156,7 +149,7 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	switch rounds := len(fl.tries) / len(f.upstreams); {
 	case fl.turn.upstream != nil:
 		wait = max(wait, retryDelay<<min(fl.triesTo(u)-1, maxTries))
-		wait = min(wait, f.turnEnd(fl, fl.turn)-now)
+		wait = min(wait, maxEvidenceAge, f.turnEnd(fl, fl.turn)-now) // no turn ends on old evidence
 	case len(fl.tries) >= maxTries:
 		wait = f.cfg.Timeout
 	case rounds > 0:
@@ -188,9 +181,6 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 	case !r.isFailure():
 		if x.noEDNS && fl.wantsDNSSEC() { // it lacks the signatures, which a later query may get
 			r.ttl = min(r.ttl, uint32(ednsMemory/time.Second))
-		}
-		if fl.state == flightOpen && len(fl.graceTurns) > 0 && !r.isPositive() {
-			return f.holdDenial(x, r, now)
 		}
 		return f.acceptAnswer(x, r, now)
 	case fl.state == flightFailed:
@@ -235,7 +225,10 @@ func (fl *flight) noteLameReply(r *reply) {
 
 // acceptAnswer caches the answer to x and finishes its flight with it.
 func (f *Forwarder) acceptAnswer(x *exchange, r *reply, now time.Duration) effects {
-	fl, isFallback := x.flight, f.isFallback(x.flight, x.to)
+	fl := x.flight
+	mark := f.newFallback(fl, x.to, now)
+	isFallback := mark != nil
+
 	copy(r.question, fl.key)
 	seconds, cacheable := r.cacheTTL()
 	ttl := time.Duration(seconds) * time.Second
@@ -248,10 +241,13 @@ func (f *Forwarder) acceptAnswer(x *exchange, r *reply, now time.Duration) effec
 	case fl.flushed:
 	case isFallback && !r.isPositive(): // which must not come back as a stale answer
 		f.cache.storeFailure(fl.key, r.msg, now)
+	case isFallback:
+		f.cache.storeFallback(fl.key, r.msg, r.ttls, ttl, mark)
 	default:
 		f.cache.storeAnswer(fl.key, r.msg, r.ttls, ttl, now)
 	}
 
+	// An upstream that drops all but its own names would stay skipped while other names use up its probes.
 	var probes []*exchange
 	if isFallback && r.rcode == rcodeNXDomain && fl.state == flightOpen {
 		probes = f.probeSkipped(fl, x.to, now)
@@ -283,8 +279,8 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 		return effects{}
 	}
 
-	if fl.denial != nil {
-		return f.awaitOrDeny(fl, now)
+	if reply, ok := f.repeatStaleFallback(fl, now); ok {
+		return f.finishFlight(fl, flightFailed, reply)
 	}
 
 	if u := f.pickUpstream(fl, now); fl.triesTo(u) == 0 && !f.closed {
@@ -302,7 +298,7 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 // finishStaleOrFail finishes fl with a stale answer. If there is none and must is set, it uses the truncated reply, a
 // lame one or an error.
 func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) effects {
-	reply, ok := f.cache.lookupStale(nil, fl.key, now, now+staleTTL)
+	reply, ok := f.lookupStale(fl, now)
 	if !ok && !must {
 		return effects{}
 	}
@@ -356,16 +352,17 @@ func (f *Forwarder) releaseFlight(fl *flight) {
 
 // advanceDueFlight releases, times out or retries a flight whose time has come.
 func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
-	if fl.state == flightOpen && fl.denial != nil {
-		if e := f.awaitOrDeny(fl, now); fl.state != flightOpen {
-			return e
-		}
+	if fl.state != flightOpen {
+		f.releaseFlight(fl)
+		return effects{}
+	}
+
+	fl.noteSilence(now)
+	if reply, ok := f.repeatStaleFallback(fl, now); ok {
+		return f.finishFlight(fl, flightFailed, reply)
 	}
 
 	switch {
-	case fl.state != flightOpen:
-		f.releaseFlight(fl)
-		return effects{}
 	case now >= fl.start+f.cfg.Timeout:
 		return f.finishStaleOrFail(fl, now, true)
 	case now >= fl.start+staleDelay:
@@ -384,7 +381,14 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 	}
 
 	probes := f.probeForLoops(fl, now)
-	retry := f.startExchange(fl, f.pickUpstream(fl, now), now).send
+	u := f.pickUpstream(fl, now)
+
+	// A skip may lapse before the stale answer is due, which then needs evidence of its own.
+	if f.cache.lookupFallback(fl.key) != nil {
+		probes = append(probes, f.probeSkipped(fl, u, now)...)
+	}
+
+	retry := f.startExchange(fl, u, now).send
 	return effects{send: slices.Concat(probes, retry, f.checkHealth(fl, now))}
 }
 

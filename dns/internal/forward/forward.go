@@ -125,9 +125,19 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	fl := f.flights[string(key)]
 	if f.closed || f.waiting >= f.cfg.MaxInFlight || fl == nil && f.running >= f.cfg.MaxInFlight {
 		f.stats.Refused++
+		b := f.cache.lookupFallback(key)
+		mayBeStale := b == nil || f.isStillDown(&flight{key: key}, b, now)
 		f.mu.Unlock()
-		f.shedQuery(key, now, done)
+		f.shedQuery(key, now, mayBeStale, done)
 		return
+	}
+
+	if done != nil {
+		if reply, ok := f.repeatStaleFallback(&flight{key: key}, now); ok {
+			f.mu.Unlock()
+			done(reply)
+			return
+		}
 	}
 
 	var send []*exchange
@@ -148,15 +158,18 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 }
 
 // shedQuery answers with a stale entry or SERVFAIL, without querying an upstream.
-func (f *Forwarder) shedQuery(key []byte, now time.Duration, done func([]byte)) {
+func (f *Forwarder) shedQuery(key []byte, now time.Duration, mayBeStale bool, done func([]byte)) {
 	if done == nil {
 		return
 	}
-	reply, ok := f.cache.lookupStale(nil, key, now, 0)
-	if !ok {
-		reply = buildFailure(key, rcodeServFail)
+
+	if mayBeStale {
+		if reply, ok := f.cache.lookupStale(nil, key, now, 0); ok {
+			done(reply)
+			return
+		}
 	}
-	done(reply)
+	done(buildFailure(key, rcodeServFail))
 }
 
 // runEffects must be called without the lock.
@@ -213,7 +226,7 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
-	x.to.silence = silence{}
+	x.to.silence = silence{repliedAt: now}
 	if x.tcp == nil || f.cfg.onlyTCP() {
 		x.to.observeRTT(now - x.sent)
 	}
@@ -241,10 +254,18 @@ func (f *Forwarder) failExchange(x *exchange) {
 		return
 	}
 	f.closeExchange(x)
+
+	now := f.sinceStart()
 	if x.tcp == nil || x.flight.useTCP { // otherwise TCP was only tried beside UDP
 		x.flight.endTurnOf(x.to)
+
+		wasSent := x.tcp != nil || x.conn != nil
+		if wasSent && now < x.sent+minProbeTurn {
+			f.noteClosedPort(x, now)
+		}
 	}
-	e := f.failOver(x.flight, f.sinceStart())
+
+	e := f.failOver(x.flight, now)
 	f.mu.Unlock()
 	f.runEffects(e)
 }

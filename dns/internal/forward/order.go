@@ -17,10 +17,8 @@ const (
 const (
 	skippedProbeInterval = time.Second            // between the queries that try an upstream that is skipped
 	minProbeTurn         = 200 * time.Millisecond // how long such a query waits for it at least
-	quietPeriod          = time.Second            // without a query, after which a skipped upstream may be back unseen
-
-	// fallbackTTL limits a positive answer that an earlier upstream might have given differently.
-	fallbackTTL = 5 * time.Second
+	quietPeriod          = time.Second            // without a query, after which a skip has lapsed
+	maxEvidenceAge       = 2 * time.Second        // for how long after it was sent an unanswered query confirms a skip
 
 	maxRotated = 3 // glibc reads no further name servers
 )
@@ -29,13 +27,7 @@ const (
 type turn struct {
 	upstream *upstream // nil: all have had their turn, or the order is OrderFastest
 	start    time.Duration
-	least    time.Duration // its length even if the upstream is skipped
-}
-
-// denial is an NXDOMAIN or NODATA that a skipped upstream may still overrule.
-type denial struct {
-	exchange *exchange
-	reply    reply
+	least    time.Duration // the short wait, which is its length even if the upstream is down
 }
 
 // turnLength returns how long an upstream may take. That is a little less than the host waits, so that the next
@@ -44,13 +36,18 @@ func (f *Forwarder) turnLength() time.Duration {
 	return min(f.options.timeout-f.options.timeout/25, f.cfg.Timeout-f.cfg.Timeout/4)
 }
 
-// isSkipped reports whether u has replied to nothing, although fl's name, or two others, have waited for a whole turn.
-func (f *Forwarder) isSkipped(fl *flight, u *upstream, now time.Duration) bool {
+// isDown reports whether u has replied to nothing for a whole turn since fl's name, or two others, were sent to it.
+func (f *Forwarder) isDown(fl *flight, u *upstream, now time.Duration) bool {
 	since, ok := u.silence.since(fl.key)
 	return ok && now >= since+f.turnLength()
 }
 
-// turnEnd returns when t ends. A turn is cut short once its upstream is skipped, so an outage delays queries only once.
+// isSkipped reports whether u is down, and a recent query has confirmed it. Without one, u may be back unseen.
+func (f *Forwarder) isSkipped(fl *flight, u *upstream, now time.Duration) bool {
+	return f.isDown(fl, u, now) && now < u.silence.confirmedUntil
+}
+
+// turnEnd returns when t ends. A turn is cut short once its upstream is down, so an outage delays queries only once.
 func (f *Forwarder) turnEnd(fl *flight, t turn) time.Duration {
 	end := t.start + f.turnLength()
 	since, ok := t.upstream.silence.since(fl.key)
@@ -70,83 +67,34 @@ func (f *Forwarder) listedUpstreams(fl *flight) []*upstream {
 }
 
 // nextTurn returns the turn of the first upstream that fl has not tried, if there is one. Those that are skipped come
-// last, unless they are due for a probe or a quiet period has just ended.
+// last, unless they are due for a probe.
 func (f *Forwarder) nextTurn(fl *flight, now time.Duration) turn {
 	var lastResort turn
-	listed := f.listedUpstreams(fl)
-	for i, u := range listed {
+	for _, u := range f.listedUpstreams(fl) {
 		if fl.triesTo(u) > 0 {
 			continue
 		}
 
+		// Queries come together after a pause, and one probe would let all the others pass an upstream that is back.
 		s := &u.silence
 		if now > s.wantedAt+quietPeriod {
-			s.graceUntil = now + minProbeTurn
+			s.confirmedUntil = 0
 		}
 		s.wantedAt = now
 
-		t := turn{upstream: u, start: now, least: max(u.hedgeDelay(), minProbeTurn)}
+		t := turn{upstream: u, start: now, least: min(max(u.hedgeDelay(), minProbeTurn), f.turnLength())}
 		switch {
-		case !f.isSkipped(fl, u, now):
+		case !f.isDown(fl, u, now):
 			return t
-		case now >= s.nextProbe:
+		case now >= s.nextProbe || now >= s.confirmedUntil:
 			s.nextProbe = now + skippedProbeInterval
-			return t
-		case now < s.graceUntil: // the probe is still under way
-			t.least = minProbeTurn
-			if i < len(listed)-1 { // the next upstream is asked too, since a positive answer need not wait
-				fl.graceTurns = append(fl.graceTurns, t)
-				t.least = 0
-			}
 			return t
 		case lastResort.upstream == nil:
 			lastResort = t
 		}
 	}
 
-	if lastResort.upstream == nil {
-		return f.openGraceTurn(fl, nil, now)
-	}
 	return lastResort
-}
-
-// openGraceTurn returns the first of fl's grace turns that has not ended, if there is one. Only the upstreams that are
-// listed before denier count, or all if it is nil.
-func (f *Forwarder) openGraceTurn(fl *flight, denier *upstream, now time.Duration) turn {
-	for _, u := range f.listedUpstreams(fl) {
-		if u == denier {
-			break
-		}
-		for _, t := range fl.graceTurns {
-			if t.upstream == u && now < min(f.turnEnd(fl, t), fl.start+f.cfg.Timeout) {
-				return t
-			}
-		}
-	}
-
-	return turn{}
-}
-
-// holdDenial keeps the negative answer r to x while an earlier upstream has a grace turn.
-func (f *Forwarder) holdDenial(x *exchange, r *reply, now time.Duration) effects {
-	d := &denial{exchange: x, reply: *r}
-	d.reply.msg, d.reply.ttls = slices.Clone(r.msg), slices.Clone(r.ttls) // the reader reuses them
-	d.reply.question = d.reply.msg[headerLen:][:len(r.question)]
-
-	x.flight.denial = d
-	return f.awaitOrDeny(x.flight, now)
-}
-
-// awaitOrDeny makes fl wait for an open grace turn, or else finishes it with the denial that it holds.
-func (f *Forwarder) awaitOrDeny(fl *flight, now time.Duration) effects {
-	fl.turn = f.openGraceTurn(fl, fl.denial.exchange.to, now)
-	if fl.turn.upstream == nil {
-		return f.acceptAnswer(fl.denial.exchange, &fl.denial.reply, now)
-	}
-
-	fl.retryAt = min(fl.retryAt, f.turnEnd(fl, fl.turn))
-	f.scheduleOpenFlight(fl, now)
-	return effects{}
 }
 
 // pickInOrder returns the upstream whose turn it is, and begins the next turn if the last has ended. It returns nil
@@ -161,17 +109,15 @@ func (f *Forwarder) pickInOrder(fl *flight, now time.Duration) *upstream {
 
 // endTurnOf ends the turn of an upstream that has failed fl.
 func (fl *flight) endTurnOf(u *upstream) {
-	fl.graceTurns = slices.DeleteFunc(fl.graceTurns, func(t turn) bool { return t.upstream == u })
 	if fl.turn.upstream == u {
 		fl.turn = turn{}
 	}
 }
 
-// probeSkipped sends a name that denier does not know to the earlier upstreams that fl has skipped, without waiting for
-// them. An upstream that drops all but its own names would otherwise stay skipped while other names use up its probes.
-func (f *Forwarder) probeSkipped(fl *flight, denier *upstream, now time.Duration) (send []*exchange) {
+// probeSkipped sends fl's question to the upstreams before later that fl has skipped, without waiting for them.
+func (f *Forwarder) probeSkipped(fl *flight, later *upstream, now time.Duration) (send []*exchange) {
 	for _, u := range f.listedUpstreams(fl) {
-		if u == denier {
+		if u == later {
 			break
 		}
 		if fl.triesTo(u) == 0 && !fl.flushed {
@@ -180,23 +126,4 @@ func (f *Forwarder) probeSkipped(fl *flight, denier *upstream, now time.Duration
 	}
 
 	return send
-}
-
-// isFallback reports whether an answer from u stands in for that of an earlier upstream, which is down or has failed
-// for the moment.
-func (f *Forwarder) isFallback(fl *flight, u *upstream) bool {
-	if f.cfg.Order != OrderListed {
-		return false
-	}
-
-	for _, earlier := range f.listedUpstreams(fl) {
-		if earlier == u {
-			return false
-		}
-		if !slices.ContainsFunc(fl.tries, func(x *exchange) bool { return x.to == earlier && x.declined }) {
-			return true
-		}
-	}
-
-	return true
 }

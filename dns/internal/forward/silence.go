@@ -15,35 +15,82 @@ var rootKey = (&Question{Name: []byte{0}, Type: mdns.TypeNS, Class: mdns.ClassIN
 
 // silence is what OrderListed knows of an upstream since its last reply. Any reply resets it, even an error.
 type silence struct {
-	firstName     []byte // nil: no new question was sent
+	repliedAt time.Duration
+
+	firstName     []byte // nil: no new question is late
 	firstNameAt   time.Duration
 	hasSecondName bool
 	secondNameAt  time.Duration
+	isInterrupted bool          // by a closed port, after which the names count only if the silence goes on
 	nextCheck     time.Duration // when a health check is due
 
-	wantedAt   time.Duration // when a flight last came to the upstream in its order
-	nextProbe  time.Duration // when a flight tries the upstream even though it is skipped
-	graceUntil time.Duration // until then all flights do, because a quiet period has ended
+	confirmedUntil time.Duration // when the last evidence of the silence is too old for a skip
+	wantedAt       time.Duration // when a flight last came to the upstream in its order
+	nextProbe      time.Duration // when a flight tries the upstream even though it is skipped
 }
 
 // nameOf returns key without type, class and flags.
 func nameOf(key []byte) []byte { return key[:len(key)-5] }
 
-// noteQuestion records that the question of key is being sent for the first time. Retries prove nothing new, and
-// neither do other types of the same name.
-func (s *silence) noteQuestion(key []byte, now time.Duration) {
+// noteQuestion records that the question of key, first sent at the given time, has no reply. Retries prove nothing new,
+// and neither do other types of the same name.
+func (s *silence) noteQuestion(key []byte, sent time.Duration) {
 	name := nameOf(key)
 	switch {
 	case s.firstName == nil:
-		s.firstName, s.firstNameAt, s.nextCheck = name, now, now+retryDelay
-	case !s.hasSecondName && !bytes.Equal(name, s.firstName):
-		s.hasSecondName, s.secondNameAt = true, now
+		s.firstName, s.firstNameAt = name, sent
+	case !bytes.Equal(name, s.firstName) && (!s.hasSecondName || sent < s.secondNameAt):
+		s.hasSecondName, s.secondNameAt = true, sent
+	}
+}
+
+// confirm records that the upstream did not serve x. That says nothing about the time since x was sent.
+func (s *silence) confirm(x *exchange) {
+	s.confirmedUntil = max(s.confirmedUntil, x.sent+maxEvidenceAge)
+}
+
+// noteSilence records the tries of fl's turn that have had no reply for the short wait. Only those are evidence of
+// silence.
+func (fl *flight) noteSilence(now time.Duration) {
+	isFirst := true
+	for _, x := range fl.tries {
+		if x.to != fl.turn.upstream {
+			continue
+		}
+
+		s := &x.to.silence
+		if !x.done && x.sent >= s.repliedAt && now >= x.sent+fl.turn.least {
+			if s.isInterrupted && now >= s.confirmedUntil { // this is another outage
+				*s = silence{repliedAt: s.repliedAt, wantedAt: s.wantedAt}
+			}
+
+			s.isInterrupted = false
+			s.confirm(x)
+			if isFirst {
+				s.noteQuestion(fl.key, x.sent)
+			}
+		}
+		isFirst = false
+	}
+}
+
+// noteClosedPort records that x was rejected without a wait. That keeps a skip and starts none. It cannot end the
+// silence, because hosts limit their ICMP errors: under load, a closed port is silent for most queries.
+func (f *Forwarder) noteClosedPort(x *exchange, now time.Duration) {
+	switch {
+	case f.isSkipped(x.flight, x.to, now):
+		x.to.silence.confirm(x)
+	case !f.isDown(x.flight, x.to, now):
+		x.to.silence.isInterrupted = true
 	}
 }
 
 // since returns when the silence began to count for the question of key, if it has. One name may be broken, so it
 // counts only for itself. A second one counts for all.
 func (s *silence) since(key []byte) (time.Duration, bool) {
+	if s.isInterrupted {
+		return 0, false
+	}
 	if bytes.Equal(nameOf(key), s.firstName) {
 		return s.firstNameAt, true
 	}
@@ -63,7 +110,7 @@ func (f *Forwarder) checkHealth(fl *flight, now time.Duration) []*exchange {
 	if s.firstName == nil || now < s.nextCheck {
 		return nil
 	}
-	if f.isSkipped(fl, u, now) && now >= s.graceUntil { // steady queries are its probes
+	if f.isSkipped(fl, u, now) { // steady queries are its probes
 		return nil
 	}
 	s.nextCheck = now + healthCheckInterval

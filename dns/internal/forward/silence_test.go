@@ -115,7 +115,7 @@ func TestBrokenNameEndsNoOtherTurnOnItsConnection(t *testing.T) {
 
 func TestSkippedUpstreamIsAwaitedAfterAQuietPeriod(t *testing.T) {
 	noData := func(q query) { q.answer(longSOA) }
-	for _, fallback := range []func(query){denying, noData} {
+	for _, fallback := range []func(query){denying, noData, public} {
 		for _, pause := range []time.Duration{1100 * time.Millisecond, time.Minute} {
 			for _, brokenFirst := range []bool{false, true} {
 				runListed(t, "", []func(query){silent, fallback}, func(w *testbed) {
@@ -202,7 +202,8 @@ func TestCostOfADeadUpstreamUnderRepeatedQueries(t *testing.T) {
 		"one name, denied":          {false, 1, 1, tick, denying, 120}, // two queries share each second's probe
 		"one name":                  {false, 1, 1, tick, public, 2},
 		"one name, answered before": {true, 1, 1, tick, public, 2},
-		"bursts":                    {true, 1000, 20, pause, public, 40}, // one probe each
+		"frequent bursts":           {true, 1000, 20, 5 * tick, public, 60}, // one probe a second
+		"bursts after pauses":       {true, 1000, 20, pause, public, 800},   // each gets the short wait
 	} {
 		t.Run(name, func(t *testing.T) {
 			shortLived := func(q query) { q.answer(q.name() + " 1 IN A " + officeAddr) }
@@ -239,7 +240,7 @@ func TestCostOfADeadUpstreamUnderRepeatedQueries(t *testing.T) {
 	}
 }
 
-func TestGraceTurn(t *testing.T) {
+func TestShortTurnsAfterAPause(t *testing.T) {
 	const ms = time.Millisecond
 	refusing := failingWith(mdns.RcodeRefused)
 	slowButForRoot := func(q query) {
@@ -255,13 +256,13 @@ func TestGraceTurn(t *testing.T) {
 		want      string
 		within    time.Duration
 	}{
-		"an address does not wait": {[]func(query){silent, public}, publicAddr, 10 * ms},
-		"an earlier address wins":  {[]func(query){after(20*ms, office), after(50*ms, public)}, officeAddr, 30 * ms},
-		"an error ends the wait":   {[]func(query){after(50*ms, refusing), denying}, "", 60 * ms},
-		"its own denial is final":  {[]func(query){after(50*ms, denying), denying}, "", 60 * ms},
-		"the fallback fails":       {[]func(query){after(150*ms, office), refusing}, officeAddr, 160 * ms},
-		"a sign of life":           {[]func(query){slowButForRoot, denying}, officeAddr, 1010 * ms},
-		"two are dead":             {[]func(query){silent, silent, denying}, "", 210 * ms},
+		"an address waits too":    {[]func(query){silent, public}, publicAddr, 210 * ms},
+		"an earlier address wins": {[]func(query){after(20*ms, office), public}, officeAddr, 30 * ms},
+		"an error ends the wait":  {[]func(query){after(50*ms, refusing), denying}, "", 60 * ms},
+		"its own denial is final": {[]func(query){after(50*ms, denying), denying}, "", 60 * ms},
+		"the fallback fails":      {[]func(query){after(150*ms, office), refusing}, officeAddr, 160 * ms},
+		"a sign of life":          {[]func(query){slowButForRoot, denying}, officeAddr, 1010 * ms},
+		"two are dead":            {[]func(query){silent, silent, denying}, "", 410 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
 			before := append(slices.Repeat([]func(query){silent}, len(c.upstreams)-1), denying)

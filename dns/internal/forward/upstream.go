@@ -39,7 +39,8 @@ type upstream struct {
 	backoff         retry.Backoff // between probes while it does not answer
 
 	silence      silence
-	lastAnswered []byte // key of the last question that it answered; nil: none
+	answeredAt   time.Duration // of its last answer
+	lastAnswered []byte        // key of the last question that it answered; nil: none
 
 	ednsWorksUntil time.Duration // ednsMemory after its last answer to a query with EDNS; 0: it has given none
 	noEDNSUntil    time.Duration // until then, queries start without EDNS
@@ -131,6 +132,7 @@ func (u *upstream) noteQuery(now time.Duration) {
 // noteAnswer records an answer. Error replies do not count.
 func (u *upstream) noteAnswer(now time.Duration) {
 	u.answered++
+	u.answeredAt = now
 	u.unanswered, u.nextProbe = false, now+remeasureInterval
 }
 
