@@ -59,6 +59,8 @@ func closeHeldGuards(spec, held *gateway.Spec) {
 			OneLabelWildcards: r.OneLabelWildcards,
 			Matches:           r.Matches,
 			Backends:          refusal,
+			// It admits every request, and keeps them from avoiding this route by case or by HEAD.
+			Access: &gateway.Access{Certificate: &gateway.CertificateCheck{Optional: true, Unverified: true}},
 		}
 
 		for _, name := range r.Listeners {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
-	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
@@ -132,24 +131,7 @@ func (in *input) translateManifests(ctx context.Context, opt options) (*kube.Tra
 		return s, ok
 	}
 
-	routes, err := gateway.NewRoutes(t.Spec)
-	if err != nil {
-		return nil, report{}, err
-	}
-
-	r := newReport(read.objects, findStatus, slices.Concat(t.Warnings, warningsOfRoutes(routes)), opt.kube)
+	r := newReport(read.objects, findStatus, t.Warnings, opt.kube)
 	r.addNotes(t.Notes)
 	return t, r, nil
-}
-
-// warningsOfRoutes gives each warning to the object that its route's name begins with.
-func warningsOfRoutes(routes *gateway.Routes) (warnings []clusterparts.FieldError) {
-	for _, w := range routes.Warnings() {
-		parts := strings.SplitN(w.Route, "/", 4)
-		warnings = append(warnings, clusterparts.FieldError{
-			Object: parts[0] + " " + parts[1] + "/" + parts[2],
-			Reason: w.String(),
-		})
-	}
-	return warnings
 }

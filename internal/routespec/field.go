@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/regexpsize"
 )
 
 // Dataplane reports the values that the gateway refuses although Kubernetes accepts them. Each method returns the
@@ -28,6 +29,8 @@ type decoding struct {
 	faults     *manifest.Faults
 	// Paths whose values were dropped, so that further faults there would only follow from that.
 	undecoded map[string]bool
+
+	expressions regexpsize.Budget
 }
 
 // Field is a place in the manifest that is being validated.

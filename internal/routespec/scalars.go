@@ -208,6 +208,9 @@ func (f Field) checkRoutePath(path string) string {
 }
 
 func (f Field) checkRegexp(expression string) string {
+	if err := f.expressions.Spend(expression); err != nil {
+		return err.Error()
+	}
 	return f.dataplane.CheckPath(PathCondition{Regexp: expression})
 }
 

@@ -23,7 +23,8 @@ type Config struct {
 	Node, Zone string
 
 	// TrustedProxies are the peers whose X-Forwarded-* headers and PROXY protocol headers are believed. Their Forwarded
-	// header (RFC 7239) is believed in a request without X-Forwarded-For. Default: none.
+	// header (RFC 7239) is believed instead in a request without X-Forwarded-For. The kind that is not believed is
+	// dropped, since a proxy passes it on from the client. Default: none.
 	TrustedProxies []netip.Prefix
 
 	// ForwardedOnly is for trusted proxies that write only Forwarded. Their X-Forwarded-* and X-Real-IP are then

@@ -53,9 +53,9 @@
 //
 // X-Forwarded-For, -Proto, -Host and -Port, X-Real-IP, [HeaderClientCert] and [HeaderConsumer] are set by the gateway.
 // A client's own values are dropped, and so are its Forwarded and X-Scheme. Config.TrustedProxies may pass on their
-// X-Forwarded-*, X-Scheme and Forwarded, to which the gateway adds its hop, and X-Real-IP if they name the client in no
-// other way. X-Request-ID is the client's value if the client has sent at most 200 bytes, and is otherwise random. A
-// valid W3C traceparent and its tracestate are passed on unchanged.
+// X-Forwarded-* and X-Scheme, or else their own elements of Forwarded, and the gateway adds its hop. They may pass on
+// X-Real-IP if they name the client in no other way. X-Request-ID is the client's value if the client has sent at most
+// 200 bytes, and is otherwise random. A valid W3C traceparent and its tracestate are passed on unchanged.
 //
 // An HTTP/1.1 connection to a backend that has carried NTLM or Negotiate credentials serves only that client's
 // connection.
@@ -66,7 +66,7 @@
 // gets the matching gRPC status.
 //
 //	400  a dot segment, plain or encoded; a path such as "//admin" that leads to other checks
-//	     or backends if read leniently
+//	     or backends if read leniently; "/ADMIN" or HEAD, if it would avoid Auth or Access
 //	401  no valid credentials; 403 if they do not suffice
 //	404  no listener or no route
 //	405  CONNECT; only configured backends are ever dialed
@@ -79,9 +79,6 @@
 //	502  a response that is not HTTP, or too large
 //	503  no usable endpoint, or all connections failed
 //	504  a timeout
-//
-// Paths are compared by case, so a route with Auth does not protect "/ADMIN" on a backend that ignores case, and a
-// route for GET does not protect HEAD. Put Auth on the route that takes all other requests, and list the public paths.
 //
 // HTTP/3, WebSocket over HTTP/2 and caching are not included. DESIGN.md explains the implementation and the rejected
 // alternatives.

@@ -416,7 +416,7 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 				"] X-Request-Id:[7]]")
 		l.client = l.newClient("proxy")
 		expect(l, "from a proxy", l.get("/", claims...).text,
-			"map[Forwarded:[for=x, for="+proxy.String()+`;proto=http;host="shop.test"] X-Forwarded-For:[`+chain+", "+
+			"map[X-Forwarded-For:["+chain+", "+
 				proxy.String()+
 				"] X-Forwarded-Host:[b] X-Forwarded-Port:[443] X-Forwarded-Prefix:[/x] X-Forwarded-Proto:[https] X-Real-Ip:[203.0.113.7] X-Request-Id:[7]]")
 		l.settledStats()

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/regexpsize"
 )
 
 // Match is a set of conditions that a request must all satisfy. The zero value matches any request.
@@ -16,7 +18,12 @@ import (
 // longer prefix; a method; more headers, among which cookies and MediaType count; more query parameters; the earlier
 // route. Regular expressions come after all prefixes but "/".
 //
-// Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts.
+// Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts. But many
+// servers ignore case and treat HEAD as GET, so a request gets 400 if in such a reading it would meet an Auth or Access
+// that its own route lacks. A route that spells out the guarded path in another case, or with HEAD, keeps its requests.
+//
+// An expression may have at most 10,000 bytes, and compile to at most 10,000 instructions: about one for each character
+// or class, where "x{1,n}" counts x and a branch n times, and a large class such as \pL counts about 30.
 type Match struct {
 	// Prefix, Path, Regexp, Start and Pattern match the path. Set at most one of the five. Only Regexp and Pattern have
 	// wildcards; in the other fields, "*" and "{id}" are literal.
@@ -81,6 +88,10 @@ type conditions struct {
 	method  string
 	values  []valueCondition // the query parameters come last
 	inHead  int              // how many of values are not query parameters
+
+	// For guardSearch.
+	caseless    *regexp.Regexp // path or pattern, ignoring case; nil in a route without a guard
+	foldedStart string
 }
 
 type valueSource string
@@ -100,7 +111,7 @@ type valueCondition struct {
 }
 
 // compileMatchers must be called for each route, in their order.
-func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Match) {
+func (c *compiler) compileMatchers(hosts []string, oneLabel, isGuarded bool, matches []Match) {
 	rs := c.routes
 	rs.firstMatchers, rs.firstHosts =
 		append(rs.firstMatchers, int32(rs.matchers.length)), append(rs.firstHosts, int32(len(rs.hostNumbers)))
@@ -115,7 +126,7 @@ func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Matc
 	for i := range max(1, len(matches)) {
 		s := selector{kind: anyPath, oneLabel: oneLabel}
 		if i < len(matches) {
-			c.compileMatch(i, &matches[i], &s)
+			c.compileMatch(i, &matches[i], &s, isGuarded)
 		}
 		rs.matchers.appendItem(matcher{selector: c.shareSelector(s)})
 	}
@@ -166,7 +177,7 @@ func (c *compiler) shareSelector(s selector) *selector {
 	return shared
 }
 
-func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
+func (c *compiler) compileMatch(i int, spec *Match, m *selector, isGuarded bool) {
 	defer c.prefixFaults(len(c.Faults), "Matches", i)
 	start := ""
 	switch {
@@ -196,6 +207,11 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 
 	all := &conditions{path: c.compileRegexp("Regexp", spec.Regexp), method: spec.Method, start: start}
 	all.pattern = c.compileSearch("Pattern", spec.Pattern)
+	all.foldedStart = foldPath(start)
+	if re := all.expression(); re != nil && isGuarded {
+		all.caseless = c.compileMeasured("", "(?i)"+strings.TrimPrefix(re.String(), "(?i)"))
+	}
+
 	c.compileValueMatches(all, "Headers", inHeader, spec.Headers)
 	c.compileValueMatches(all, "Cookies", inCookie, spec.Cookies)
 
@@ -248,30 +264,45 @@ func (c *compiler) compileValueMatches(into *conditions, field string, source va
 
 // compileRegexp returns an expression that must match a whole text, or nil for an empty one.
 func (c *compiler) compileRegexp(field, expr string) *regexp.Regexp {
-	if expr == "" {
+	if expr == "" || !c.checkExpression(field, expr) { // alone first: "a)|(b" would be valid inside the group
 		return nil
 	}
-
-	re, err := regexp.Compile(expr) // alone first: "a)|(b" would be valid inside the group
-	if err == nil {
-		re, err = regexp.Compile("^(?:" + expr + ")$")
-	}
-	if err != nil {
-		c.Add(field, err.Error())
-	}
-
-	return re
+	return c.compileMeasured(field, "^(?:"+expr+")$")
 }
 
 // compileSearch returns an expression that may match any part of a text, or nil for an empty one.
 func (c *compiler) compileSearch(field, expr string) *regexp.Regexp {
-	if expr == "" {
+	if expr == "" || !c.checkExpression(field, expr) {
 		return nil
 	}
-	re, err := regexp.Compile(expr)
+	return c.compileMeasured(field, expr)
+}
+
+func (c *compiler) checkExpression(field, expr string) bool {
+	_, err := regexpsize.Measure(expr)
 	if err != nil {
 		c.Add(field, err.Error())
 	}
+	return err == nil
+}
+
+// compileMeasured compiles each expression once, since one annotation of an Ingress may put it into many routes.
+func (c *compiler) compileMeasured(field, expr string) *regexp.Regexp {
+	if re := c.expressions[expr]; re != nil {
+		return re
+	}
+
+	re, err := regexp.Compile(expr)
+	if err != nil {
+		c.Add(field, err.Error())
+		return nil
+	}
+
+	if c.expressions == nil {
+		c.expressions = map[string]*regexp.Regexp{}
+	}
+
+	c.expressions[expr] = re
 	return re
 }
 
@@ -314,6 +345,25 @@ func (c *conditions) holdFor(r *http.Request, path string) bool {
 		return false
 	}
 	if !strings.HasPrefix(path, c.start) || c.pattern != nil && !c.pattern.MatchString(decodePath(path)) {
+		return false
+	}
+
+	return c.holdBesidesPath(r)
+}
+
+// expression returns the Regexp or the Pattern, or nil.
+func (c *conditions) expression() *regexp.Regexp { return cmp.Or(c.path, c.pattern) }
+
+// matchesPath shows re a normal path as c's own expression sees it.
+func (c *conditions) matchesPath(re *regexp.Regexp, path string) bool {
+	if c.pattern != nil {
+		path = decodePath(path)
+	}
+	return re.MatchString(path)
+}
+
+func (c *conditions) holdBesidesPath(r *http.Request) bool {
+	if c.method != "" && c.method != r.Method {
 		return false
 	}
 

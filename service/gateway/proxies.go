@@ -16,16 +16,16 @@ func (g *Gateway) isTrustedProxy(addr netip.Addr) bool {
 // header and pass the other on as the client has sent it, so the kinds are never mixed.
 func (x *exchange) believeProxy() {
 	h := x.request.Header
-	if x.gateway.forwardedOnly {
+	if x.gateway.forwardedOnly || h["X-Forwarded-For"] == nil && h["Forwarded"] != nil {
 		for name := range h {
 			if name != "Forwarded" && isProxyHeader(name) {
 				delete(h, name)
 			}
 		}
-	}
 
-	if h["X-Forwarded-For"] == nil && h["Forwarded"] != nil {
 		x.translateForwarded()
+	} else {
+		delete(h, "Forwarded")
 	}
 
 	// From the right, up to the first address that is not a trusted proxy's. What stands further left is that client's
@@ -39,7 +39,7 @@ func (x *exchange) believeProxy() {
 		x.client, hops = addr, hops+1
 	}
 
-	if h["X-Forwarded-For"] != nil || h["Forwarded"] != nil {
+	if h["X-Forwarded-For"] != nil {
 		delete(h, "X-Real-Ip") // it may be the client's too
 	}
 
@@ -63,12 +63,14 @@ func httpScheme(scheme string) string {
 }
 
 // translateForwarded writes what trusted proxies have said in Forwarded (RFC 7239) as X-Forwarded-For, -Proto and
-// -Host.
+// -Host. It removes the elements further left, which are the client's own.
 func (x *exchange) translateForwarded() {
 	h := x.request.Header
-	var hops []string
+	var hops, believed []string
 	var scheme, host string
 	for element := range splitBackward(strings.Join(h["Forwarded"], ","), ',') {
+		believed = append(believed, element)
+
 		var addr netip.Addr
 		for pair := range splitBackward(element, ';') {
 			name, value, _ := strings.Cut(pair, "=")
@@ -89,6 +91,12 @@ func (x *exchange) translateForwarded() {
 		if !x.gateway.isTrustedProxy(addr) {
 			break
 		}
+	}
+
+	delete(h, "Forwarded")
+	slices.Reverse(believed)
+	if len(believed) > 0 {
+		h["Forwarded"] = []string{strings.Join(believed, ", ")}
 	}
 
 	slices.Reverse(hops)

@@ -29,6 +29,15 @@ func TestProxiesHeadersAreReadFromTheRight(t *testing.T) {
 		{sent: `Forwarded: for=203.0.113.7;host="a\",for=198.51.100.1;b=\""`, want: "X-Real-Ip: 203.0.113.7\nX-Forwarded-Host: shop.test"},
 		{sent: "Forwarded: for=198.51.100.1, for=unknown\nX-Real-Ip: 198.51.100.1", want: "X-Real-Ip: PROXY"},
 		{sent: "Forwarded: for=198.51.100.1;proto=https\nX-Forwarded-For: 203.0.113.7", want: "X-Real-Ip: 203.0.113.7\nX-Forwarded-Proto: http"},
+		{sent: "Forwarded: for=198.51.100.1\nX-Forwarded-For: 203.0.113.7", want: "Forwarded: "},
+		{
+			sent: "Forwarded: for=198.51.100.1;host=b.test, for=203.0.113.7, for=192.0.2.1",
+			want: `Forwarded: for=203.0.113.7, for=192.0.2.1, for=PROXY;proto=http;host="shop.test"`,
+		},
+		{
+			sent: "Forwarded: for=203.0.113.7\nX-Forwarded-Proto: https\nX-Forwarded-Host: b.test\nX-Forwarded-Prefix: /x",
+			want: "X-Real-Ip: 203.0.113.7\nX-Forwarded-Proto: http\nX-Forwarded-Host: shop.test\nX-Forwarded-Prefix: ",
+		},
 		{
 			forwardedOnly: true,
 			sent:          "Forwarded: for=203.0.113.7\nX-Forwarded-For: 198.51.100.1\nX-Forwarded-Proto: https",

@@ -10,7 +10,7 @@ import (
 // Replace returns the Routes that [NewRoutes] would make of the Spec of rs, after the routes with the names in removed
 // have been deleted from Spec.Routes and added has been appended. So a new route loses ties to the routes that stay. To
 // give a new route another place, remove and add the routes of its hosts too. rs is not changed. The error joins a
-// [*clusterparts.FieldError] for each name that no HTTP route has, and for each invalid field.
+// [*clusterparts.FieldError] for each name that no HTTP route has, for each invalid field, and for each hidden guard.
 //
 // A route that one call removes and adds again may guard its requests, so such a route is refused if it ties with a
 // route that stays. Two routes tie if they have the same host, path and precedence, as all expressions of a host may,
@@ -52,6 +52,7 @@ func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	}
 
 	r.rebuildHosts()
+	c.refuseHiddenGuards(r.blameForHiding)
 	if c.Err() != nil {
 		return nil, c.Err()
 	}
@@ -334,6 +335,16 @@ func (r *replacement) rebuildHosts() {
 	r.next.warnings = r.sortedWarnings()
 }
 
+// blameForHiding returns the argument of Replace that has hidden a guard.
+func (r *replacement) blameForHiding(h hiddenGuard) string {
+	for _, index := range [...]int32{h.route, h.winner} {
+		if place, isAdded := r.places[index]; isAdded {
+			return element("added", place)
+		}
+	}
+	return "removed" // a guarded route stood before both
+}
+
 // refuseLostPlaces takes the matchers of one host in their order, in which those that stay come first among equals.
 func (r *replacement) refuseLostPlaces(sorted []matcher) {
 	var winner matcher
@@ -384,11 +395,12 @@ func (c *compiler) buildHostTable(host string, all []matcher) *routeTable {
 			all[i].next = next
 		}
 
+		t.noteGuard(&paths, &m)
 		if i == 0 || all[i-1].path != m.path {
 			slot, tag := t.findSlot(paths, m.path)
 			*slot, t.longest = tag|uint32(t.matchers.length), max(t.longest, len(m.path))
 			paths.lengths |= 1 << (uint(len(m.path)) % 32)
-			c.warnOfHiddenGuards(host, t.matchers.appendItem(all[i]))
+			c.findHiddenGuards(host, t.matchers.appendItem(all[i]))
 		}
 	}
 

@@ -23,8 +23,9 @@ var sharedKey = newTokenKey("k")
 func randomRoute(random *rand.Rand) gateway.Route {
 	r := gateway.Route{
 		Name: fmt.Sprint("r", random.IntN(60)), OneLabelWildcards: random.IntN(4) == 0,
-		Listeners: pickOne(random, nil, nil, []string{"one"}, []string{"two"}, []string{"two", "one"}),
-		Access:    pickOne(random, nil, sharedAccess),
+		Listeners:   pickOne(random, nil, nil, []string{"one"}, []string{"two"}, []string{"two", "one"}),
+		Access:      pickOne(random, nil, sharedAccess),
+		MayBeHidden: random.IntN(4) > 0,
 	}
 	for range random.IntN(3) {
 		r.Hosts = append(r.Hosts, pickOne(random, "a.x", "A.x", "b.x", "*.x", "c.b.x", "*.b.x"))
@@ -71,7 +72,7 @@ func describeGateway(g *gateway.Gateway, bearer string) string {
 	stats := g.Stats()
 	lines := []string{fmt.Sprint(stats.ConfiguredRoutes, stats.Backends, g.Routes().Warnings(), g.Endpoints())}
 	for _, host := range []string{"a.x", "b.x", "c.b.x", "d.c.b.x", "d.x", "y"} {
-		for _, path := range []string{"/", "/p", "/pq", "/p/q", "//p"} {
+		for _, path := range []string{"/", "/p", "/pq", "/p/q", "//p", "/P", "/P/q"} {
 			r := httptest.NewRequest("GET", "http://"+host+path, nil)
 			e := g.Explain(r)
 			slices.SortFunc(e.Others, func(a, b gateway.Mismatch) int { return strings.Compare(a.Route, b.Route) })

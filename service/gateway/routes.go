@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"net/http"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -79,9 +80,10 @@ func (rs *Routes) firstRouteAt(index int) *route {
 // route is a compiled Route or StreamRoute, of which each of its matchers has a copy. It is small, because there may be
 // very many.
 type route struct {
-	name     string
-	index    int32 // for Routes.routeAt
-	isStream bool
+	name        string
+	index       int32 // for Routes.routeAt
+	isStream    bool
+	mayBeHidden bool
 	*action
 }
 
@@ -121,7 +123,8 @@ type policy struct {
 }
 
 // NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each invalid
-// field. Afterwards spec may be changed, except for the keys and chains inside certificates.
+// field, and for each route with Auth or Access that an open route with the same match hides. Afterwards spec may be
+// changed, except for the keys and chains inside certificates.
 func NewRoutes(spec Spec) (*Routes, error) {
 	c := newCompiler("gateway.Spec", len(spec.Routes)+len(spec.Streams))
 	defer c.stopPacing()
@@ -142,6 +145,11 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	}
 
 	c.buildRouteTables()
+	c.refuseHiddenGuards(func(h hiddenGuard) string { return element("Routes", int(h.route)) })
+	if err := c.Err(); err != nil {
+		return nil, err
+	}
+
 	c.routes.warnings = c.sortedWarnings()
 	return c.routes, nil
 }
@@ -193,6 +201,8 @@ type compiler struct {
 	plainSettings *upstreamSettings
 	namedLimits   map[string]limit
 	plainPolicy   *policy
+	expressions   map[string]*regexp.Regexp
+	hiddenGuards  []hiddenGuard
 
 	// Routes that stand together often have the same backend and policy, which are then compiled once.
 	lastBackend  *Backend
@@ -287,8 +297,9 @@ func (c *compiler) finishRoute(r *route, backends backendSet, p *policy) {
 func (c *compiler) compileRoute(field string, i int, spec *Route) {
 	defer c.prefixFaults(len(c.Faults), field, i)
 	r := c.newRoute(spec.Name)
+	r.mayBeHidden = spec.MayBeHidden
 	c.attachRoute(&r, spec.Listeners)
-	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.Matches)
+	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.Auth != nil || spec.Access != nil, spec.Matches)
 
 	backends, p := c.compileBackends(spec.Backends, spec.Matches), c.plainPolicy
 	switch {
@@ -419,7 +430,7 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 		c.Add("ProxyProtocol", "must be 1 or 2")
 	}
 
-	c.compileMatchers(spec.Hosts, false, nil)
+	c.compileMatchers(spec.Hosts, false, false, nil)
 	listeners := c.attachRoute(&r, spec.Listeners)
 	isUDP := len(listeners) > 0 && listeners[0].protocol == UDP
 	for _, l := range listeners {

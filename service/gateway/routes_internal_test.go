@@ -52,7 +52,7 @@ func setNonZero(t *testing.T, v reflect.Value) {
 }
 
 func TestShortcutForPlainRoutesForgetsNoField(t *testing.T) {
-	forEachSetting(t, []string{"Name", "Listeners", "Hosts", "OneLabelWildcards", "Matches", "Backends"},
+	forEachSetting(t, []string{"Name", "Listeners", "Hosts", "OneLabelWildcards", "Matches", "MayBeHidden", "Backends"},
 		func(field string, r *Route) {
 			if !r.hasPolicy() {
 				t.Errorf("a route with only %s would be compiled without it", field)

@@ -24,6 +24,9 @@ type routeTable struct {
 	matchers  pagedList[matcher] // a copy of Routes.matchers
 	longest   int                // length of the longest path
 
+	spellings     map[foldedPath][]string // of the guarded paths that have capitals
+	longestFolded int                     // among its keys
+
 	replaced map[hostKey]*routeTable // by Routes.Replace; each has the routes of that pattern under any host
 }
 
@@ -32,26 +35,35 @@ type routeTable struct {
 type pathTable struct {
 	from, to uint32
 	lengths  uint32 // has bit n%32 if a path has n bytes, which spares most lookups of prefixes that are not there
+	guards   guardKinds
 }
 
 // findRoute returns the matcher that takes a request with that normal host and path, or nil. Stream routes need no
 // request.
-func (t *routeTable) findRoute(r *http.Request, host, path string) (found *matcher) {
+func (t *routeTable) findRoute(r *http.Request, host, path string) *matcher {
+	m, _ := t.findRouteAndGuards(r, host, path)
+	return m
+}
+
+// findRouteAndGuards also returns the guards of the host patterns that it has tried.
+func (t *routeTable) findRouteAndGuards(r *http.Request, host, path string) (found *matcher, guards guardKinds) {
 	if len(t.replaced) > 0 {
 		t.visitHost(host, func(h hostPaths, severalLabels bool) bool {
+			guards |= h.guards
 			found = h.findMatcher(h.pathTable, r, path, severalLabels)
 			return found == nil
 		})
-		return found
+		return found, guards
 	}
 
 	for paths, severalLabels := range t.byHost.lookUp(host) {
+		guards |= paths.guards
 		if m := t.findMatcher(paths, r, path, severalLabels); m != nil {
-			return m
+			return m, guards
 		}
 	}
 
-	return nil
+	return nil, guards
 }
 
 func (t *routeTable) findMatcher(paths pathTable, r *http.Request, path string, severalLabels bool) *matcher {
@@ -112,7 +124,7 @@ func (m *matcher) admits(r *http.Request, path string, severalLabels bool) bool 
 
 // routeRequest is findRoute for the request's own path. It refuses a path whose route depends on the server that reads
 // it, if the routes differ in what they check or in who answers: a route's checks could otherwise be bypassed through
-// another route to the same server.
+// another route to the same server. It also refuses a request that would avoid a guard by case or by HEAD.
 func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refusal) {
 	path := r.URL.Path
 	isPlain := r.URL.RawPath == "" && path != "" && isPlainPath(path)
@@ -127,15 +139,24 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 		return nil, errNotAPath
 	}
 
-	m := t.findRoute(r, host, path)
+	m, guards := t.findRouteAndGuards(r, host, path)
 	if m == nil {
 		return nil, errNoRoute
 	}
 
+	if guards != 0 && t.avoidsGuard(r, guardSearch{host: host, path: path, serving: m, winner: m}, guards) {
+		return nil, errAvoidsGuard
+	}
+
 	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has other readings
 		for _, rest := range lenientForms(path[len(m.path):]) {
-			if other := t.findRoute(r, host, m.path+rest); other != nil && !m.isInterchangeable(&other.route) {
+			form := m.path + rest
+			other, guards := t.findRouteAndGuards(r, host, form)
+			if other != nil && !m.isInterchangeable(&other.route) {
 				return nil, errAmbiguousPath
+			}
+			if guards != 0 && t.avoidsGuard(r, guardSearch{host: host, path: form, serving: m, winner: other}, guards) {
+				return nil, errAvoidsGuard
 			}
 		}
 	}
@@ -206,6 +227,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 			t.longest = max(t.longest, len(path))
 			for _, host := range c.routes.hostsOf(route) {
 				byHost[host].lengths |= 1 << (uint(len(path)) % 32)
+				t.noteGuard(&byHost[host], m)
 				if slot, tag := t.findSlot(byHost[host], path); *slot == 0 {
 					*slot = tag | uint32(i)
 				} else {
@@ -219,7 +241,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 		c.stepAndMaybePause()
 		first := c.routes.matchers.appendItem(chainByPrecedence(slices.Insert(others, 0, *t.matcherAt(*p.slot))))
 		*p.slot = *p.slot&^t.indexMask | uint32(c.routes.matchers.length-1)
-		c.warnOfHiddenGuards(c.routes.hostPatterns[p.host], first)
+		c.findHiddenGuards(c.routes.hostPatterns[p.host], first)
 	}
 
 	t.byHost.exact.reserveRoom(len(usedHosts))

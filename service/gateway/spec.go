@@ -95,6 +95,11 @@ type Route struct {
 	OneLabelWildcards bool    // "*" stands for exactly one label, as in an Ingress
 	Matches           []Match // the route takes a request that satisfies one of them; default: any request
 
+	// MayBeHidden is for routes of several authors, of whom none may fail a reload. An open route with the same match
+	// may then take this route's requests, which only [Routes.Warnings] reports. By default that is an error if this
+	// route has Auth or Access.
+	MayBeHidden bool
+
 	// Backends, Redirect, Aggregate and Handler answer the requests. Set at most one of the four. A route with none of
 	// them answers 500.
 	Backends  []Backend

@@ -19,9 +19,10 @@ type Warning struct {
 // String returns the warning in one line.
 func (w Warning) String() string { return "route " + w.Route + ": " + w.Text }
 
-// Warnings returns, sorted by route, each match of a guarded route that never gets a request because another route has
-// the same host, path and conditions, and each name in Auth.Consumers that no request can have. [Gateway.SetRoutes]
-// logs the warnings that are new.
+// Warnings returns, sorted by route, each name in Auth.Consumers that no request can have, and each match of a guarded
+// route whose requests go to a route with the same host, path and conditions but with other checks. That route is open
+// only with Route.MayBeHidden. [Gateway.SetRoutes] logs the warnings that are new, except about a route that
+// MayBeHidden.
 func (rs *Routes) Warnings() (all []Warning) {
 	for _, w := range rs.warnings {
 		all = append(all, w.Warning)
@@ -32,7 +33,8 @@ func (rs *Routes) Warnings() (all []Warning) {
 // hostWarning tells Replace when a warning is out of date.
 type hostWarning struct {
 	Warning
-	host string // the pattern under which Winner wins
+	host       string // the pattern under which Winner wins
+	isExpected bool   // by Route.MayBeHidden, so the caller reports it
 }
 
 func (c *compiler) sortedWarnings() []hostWarning {
@@ -46,14 +48,11 @@ func compareWarnings(a, b hostWarning) int {
 
 func (g *Gateway) logNewWarnings(old, next *Routes) {
 	for _, w := range next.warnings {
-		if _, isKnown := slices.BinarySearchFunc(old.warnings, w, compareWarnings); !isKnown {
+		if _, isKnown := slices.BinarySearchFunc(old.warnings, w, compareWarnings); !isKnown && !w.isExpected {
 			g.log.Warn("doubtful route", "route", w.Route, "reason", w.Text)
 		}
 	}
 }
-
-// isGuarded reports whether the route decides who may use it.
-func (p *policy) isGuarded() bool { return p.auth != nil || p.access != nil }
 
 // warnOfUnknownConsumers leaves out routes with JWT, whose subjects need no Consumer.
 func (c *compiler) warnOfUnknownConsumers(r *route) {
@@ -68,8 +67,24 @@ func (c *compiler) warnOfUnknownConsumers(r *route) {
 	}
 }
 
-// warnOfHiddenGuards looks at the matchers with one host and path, from the first.
-func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
+// hiddenGuard is a match of a guarded route whose requests an open route takes.
+type hiddenGuard struct {
+	route, winner int32
+	text          string
+}
+
+// refuseHiddenGuards follows the building of the tables, which finds them in any order and once for each table.
+func (c *compiler) refuseHiddenGuards(fieldOf func(hiddenGuard) string) {
+	slices.SortFunc(c.hiddenGuards, func(a, b hiddenGuard) int {
+		return cmp.Or(cmp.Compare(a.route, b.route), cmp.Compare(a.text, b.text))
+	})
+	for _, h := range slices.Compact(c.hiddenGuards) {
+		c.Add(fieldOf(h), h.text+"; remove that match from one of the two, or guard both")
+	}
+}
+
+// findHiddenGuards looks at the matchers with one host and path, from the first.
+func (c *compiler) findHiddenGuards(host string, first *matcher) {
 	rs, hasGuard := c.routes, false
 	for m := first.next; m != nil && !hasGuard; m = m.next {
 		hasGuard = m.isGuarded()
@@ -87,16 +102,29 @@ func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
 	winners := map[demand]*matcher{}
 	for m := first; m != nil; m = m.next {
 		own := demand{m.kind, m.conditions.describe()}
-		winner := cmp.Or(winners[own], winners[demand{kind: m.kind}]) // "/a/" goes before "/a", whatever else that asks
+
+		// "/a/" goes before "/a", and an earlier Pattern before the same one, whatever else that asks.
+		winner := cmp.Or(winners[own], winners[demand{kind: m.kind}])
+		if winner == nil && m.kind == regexpPath {
+			winner = winners[demand{m.kind, (&conditions{pattern: m.conditions.pattern}).describe()}]
+		}
+
 		if winner == nil {
 			winners[own] = m
-		} else if m.isGuarded() && winner.index != m.index {
-			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests",
-				host, cmp.Or(m.path, "/"), own.conditions, winner.name)
-			rs.warnings = append(rs.warnings, hostWarning{
-				Warning{Route: m.name, Winner: winner.name, Text: text},
-				host,
-			})
+			continue
+		}
+
+		if winner.index == m.index || winner.hasGuardsOf(m.policy) {
+			continue
+		}
+
+		w := Warning{Route: m.name, Winner: winner.name}
+		w.Text = fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests",
+			host, cmp.Or(m.path, "/"), own.conditions, winner.name)
+		if winner.isOpen() && !m.mayBeHidden {
+			c.hiddenGuards = append(c.hiddenGuards, hiddenGuard{m.index, winner.index, w.String()})
+		} else {
+			rs.warnings = append(rs.warnings, hostWarning{w, host, m.mayBeHidden})
 		}
 	}
 }

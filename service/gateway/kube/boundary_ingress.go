@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/internal/notfound"
 )
 
 // The Ingresses of a host's owners are merged into its virtualHost. Those of each other namespace are merged into a
@@ -235,6 +236,10 @@ func confineMatch(m *gateway.Match) (key, reason string) {
 	}
 
 	grouped := "(?:" + strings.TrimPrefix(m.Pattern, "(?i)^") + ")"
+	if reason := checkServableMatch(gateway.Match{Pattern: "(?i)^" + grouped}); reason != "" {
+		return "", reason
+	}
+
 	compiled, err := regexp.Compile(grouped)
 	if err != nil {
 		return "", "the path is not a whole expression"
@@ -252,7 +257,7 @@ func (b hostBuilder) closeGuestRoot() {
 	}
 
 	route := b.newRoute("Boundary/guest/" + b.host.name)
-	route.Matches, route.Handler = matchChallengesLast(), notFound{}
+	route.Matches, route.Handler = matchChallengesLast(), notfound.Handler{}
 	b.result.Spec.Routes = append(b.result.Spec.Routes, route)
 }
 

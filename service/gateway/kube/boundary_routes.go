@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/internal/notfound"
 )
 
 // The owners of hosts are settled before the Gateways are translated, since a listener for another's host is in
@@ -315,7 +316,7 @@ func (t *translator) settleGuestRoute(r *routeState) {
 			Listeners: slices.Clone(l.names),
 			Hosts:     hosts,
 			Matches:   []gateway.Match{{Prefix: acmePath}},
-			Handler:   notFound{},
+			Handler:   notfound.Handler{},
 		})
 	}
 }

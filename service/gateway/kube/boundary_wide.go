@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/internal/notfound"
 )
 
 // A route for a wildcard or for any host gets the requests that the routes of a host leave, with the host's cookies. So
@@ -176,7 +177,7 @@ func (t *translator) closeHost(host string) {
 		name := "Boundary/" + kind + "/" + host
 		t.closingRoutes[host] = append(t.closingRoutes[host], name)
 		t.result.Spec.Routes = append(t.result.Spec.Routes, gateway.Route{
-			Name: name, Listeners: listeners, Hosts: []string{host}, Matches: matches, Handler: notFound{},
+			Name: name, Listeners: listeners, Hosts: []string{host}, Matches: matches, Handler: notfound.Handler{},
 		})
 	}
 

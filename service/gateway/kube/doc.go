@@ -50,7 +50,10 @@
 //
 //   - An object without a creationTimestamp is younger than all objects that have a creationTimestamp. Objects of the
 //     same age go by namespace/name.
-//   - Regular expressions are RE2, must match the whole value, and come after all prefixes but "/".
+//   - Regular expressions are RE2, must match the whole value, and come after all prefixes but "/". Each has the
+//     size limit of [gateway.Match], and those of one object may have 200,000 instructions together.
+//   - The older of two routes with the same match wins, even if only the younger one is guarded. The younger one then
+//     gets a warning, and the condition PartiallyInvalid if its kind has conditions.
 //   - Filters run in the order that [gateway.Route] gives, whatever their order in the manifest.
 //   - A timeout of more than a minute also replaces the gateway's limits on silence for that rule. A timeout of 0s
 //     lifts those limits.

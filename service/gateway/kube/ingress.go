@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/regexpsize"
 	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -38,6 +39,8 @@ type ingress struct {
 	clients                            *clientAuth
 	errors                             errorSettings
 	canary                             *canaryRule
+
+	patterns regexpsize.Budget // of its paths that have been placed
 }
 
 func (t *translator) translateIngresses(ingresses []*ingress) {

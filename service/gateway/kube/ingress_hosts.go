@@ -263,11 +263,27 @@ func (t *translator) settleTie(kept, l *location) *location {
 
 // settleFallbacks is settleTie for the defaultBackends of a host. Charts give one to each of their Ingresses, so a tie
 // of open ones is not worth a warning.
-func (t *translator) settleFallbacks(kept, l *location) *location {
-	if kept != nil && l.ingress.isOpen() {
+func (t *translator) settleFallbacks(host string, kept, l *location) *location {
+	if kept != nil && l.ingress.isOpen() && !t.isGuardedByHook(host, l) {
 		return kept
 	}
 	return t.settleTie(kept, l)
+}
+
+// isGuardedByHook asks ExtendRoute about a location that would get no route.
+func (t *translator) isGuardedByHook(host string, l *location) bool {
+	if t.options.ExtendRoute == nil || l.ingress.err != nil {
+		return false
+	}
+
+	route := gateway.Route{
+		Name:     l.name,
+		Hosts:    []string{host},
+		Backends: []gateway.Backend{{Invalid: "it gets no requests"}},
+	}
+
+	_ = t.options.ExtendRoute(Object{l.ingress.object}, "", &route) // the route is not served either way
+	return route.Auth != nil || route.Access != nil
 }
 
 func isCertainlyOlder(a, b *object) bool { return !a.created.IsZero() && a.created.Before(b.created) }
@@ -316,7 +332,7 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 			if h.name != in.spec.NamedHosts()[0] {
 				l.name += "@" + h.name
 			}
-			h.fallback = t.settleFallbacks(h.fallback, l)
+			h.fallback = t.settleFallbacks(h.name, h.fallback, l)
 		}
 
 		for _, r := range in.annotations.refusals {

@@ -36,8 +36,9 @@ func (t *translator) placePaths(h *virtualHost) []placement {
 func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
 	for _, l := range h.locations {
 		p := placement{location: l, match: gateway.Match{Pattern: "(?i)^" + l.path}}
-		if reason := checkServableMatch(p.match); reason != "" {
-			if l.ingress.isOpen() {
+		if err := l.ingress.patterns.Spend(p.match.Pattern); err != nil {
+			reason := err.Error()
+			if l.ingress.isOpen() && !t.isGuardedByHook(h.name, l) {
 				t.warn(l.ingress.object, l.pathField, "gets no requests: %s", reason)
 				continue
 			}
@@ -96,8 +97,11 @@ func literalStart(pattern string) string {
 		return "/"
 	}
 
-	return pattern[:end]
+	return pattern[:min(end, maxLiteralStart)]
 }
+
+// maxLiteralStart keeps a literal start within the size of an expression.
+const maxLiteralStart = 1024
 
 var delimiterEscapes = strings.NewReplacer("?", "%3F", "#", "%23")
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/routespec"
 	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/internal/notfound"
 )
 
 // acmePath is where an authority fetches the answer to a challenge, in plain text and without credentials.
@@ -99,16 +100,9 @@ func (b hostBuilder) addPaths() {
 		b.addPlacement(placement{location: h.fallback})
 	case h.keepsOtherPaths():
 		route := b.newRoute(h.ingresses[0].key + "/not-found@" + h.name)
-		route.Handler = notFound{}
+		route.Handler = notfound.Handler{}
 		t.addRoute(h.ingresses[0].object, "", route, h.refusals)
 	}
-}
-
-// notFound is http.NotFoundHandler as a value that can be compared.
-type notFound struct{}
-
-func (notFound) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
-	http.Error(w, http.StatusText(http.StatusNotFound), http.StatusNotFound)
 }
 
 func (b hostBuilder) newRoute(name string) gateway.Route {

@@ -173,6 +173,7 @@ func (t *translator) retranslate(changes map[objectID]change, now time.Time) *pa
 		return nil
 	}
 
+	t.reportHiddenGuards()
 	t.reportGateways()
 	t.reportPolicies()
 

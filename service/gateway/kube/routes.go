@@ -259,7 +259,7 @@ func (t *translator) reportRoute(r *routeState, attachments []attachment) {
 			conditions = append(conditions, t.newCondition(r.object, conditionResolvedRefs, r.unresolved))
 		}
 		if rejection == nil && partly != nil {
-			conditions = append(conditions, t.newTrueCondition(r.object, "PartiallyInvalid", partly))
+			conditions = append(conditions, t.newTrueCondition(r.object, conditionPartiallyInvalid, partly))
 		}
 
 		ref := ParentRef{

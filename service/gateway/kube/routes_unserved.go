@@ -286,7 +286,7 @@ func (r *routeState) readUnservedHTTPRule(index int, written routespec.HTTPRule)
 			rule.isWidened = true
 		}
 
-		rule.addMatch(match, m.Path)
+		rule.addMatch(match, m.Path, at.child("path").hasFault())
 	}
 
 	rule.addStrayPaths(r.remains.pathsOf(index), written.Matches)
@@ -342,16 +342,16 @@ func (rule *unservedRule) addStrayPaths(paths []string, decoded []routespec.HTTP
 		if !slices.ContainsFunc(decoded, func(m routespec.HTTPMatch) bool { return string(m.Path.Value) == path }) {
 			rule.addMatch(gateway.Match{}, routespec.PathMatch{
 				Value: routespec.NonEmpty(strings.TrimPrefix(path, "^")),
-			})
+			}, true)
 		}
 	}
 }
 
 // addMatch adds a match for the path to the rule. If the gateway cannot use the path as it is written, the match is
 // widened to all paths that start with its literal beginning, so that the requests that it was meant for are caught.
-func (rule *unservedRule) addMatch(match gateway.Match, path routespec.PathMatch) {
+func (rule *unservedRule) addMatch(match gateway.Match, path routespec.PathMatch, hasFault bool) {
 	switch value := string(path.Value); {
-	case path.Type == routespec.MatchRegexp && checkRegexp(value) == "":
+	case path.Type == routespec.MatchRegexp && !hasFault && checkRegexp(value) == "":
 		match.Regexp = value
 	case path.Type == routespec.MatchExact && checkPath(value) == "":
 		match.Path = value

@@ -115,6 +115,8 @@ const (
 	conditionAccepted     = "Accepted"
 	conditionProgrammed   = "Programmed"
 	conditionResolvedRefs = "ResolvedRefs"
+
+	conditionPartiallyInvalid = "PartiallyInvalid"
 )
 
 // problem is why a condition is not as it should be. Nil means that all is well.

@@ -111,6 +111,7 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 		}
 	}
 
+	t.reportHiddenGuards()
 	return t, nil
 }
 
@@ -273,10 +274,13 @@ func (t *translator) addRoute(source *object, rule string, route gateway.Route, 
 const failingClosed = "failing closed: "
 
 // failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less
-// specific one, which may lead to the same backend without the checks.
+// specific one, which may lead to the same backend without the checks. Its Access admits every request, and
+// makes it a guard that the gateway lets none avoid by case or by HEAD.
 func failingRoute(route gateway.Route, reason string) gateway.Route {
 	return gateway.Route{
 		Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, OneLabelWildcards: route.OneLabelWildcards,
 		Matches: route.Matches, Backends: []gateway.Backend{{Invalid: failingClosed + reason}},
+		Access:      &gateway.Access{Certificate: &gateway.CertificateCheck{Optional: true, Unverified: true}},
+		MayBeHidden: true,
 	}
 }
