@@ -47,7 +47,6 @@ type exchange struct {
 	backend  *upstream
 	endpoint string
 	tries    int
-	sends    int     // as in call
 	reason   string  // why the gateway answered itself, or broke the response off
 	tunnel   *tunnel // it takes over the exchange when the handler returns
 	isBroken bool    // the response is incomplete

@@ -5,7 +5,6 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"slices"
 )
 
 // forwardRequest sends the request to a backend of the route, and its answer to the client.
@@ -21,27 +20,27 @@ func (x *exchange) forwardRequest() *refusal {
 		return errNoBackend
 	}
 
-	a, mayRepeat, refused := x.callBackend(b, session, x.route.backends)
-	for others := x.route.backends; x.route.failover && mayRepeat && refused.status == http.StatusServiceUnavailable; {
-		failed := b.upstream
-		others = slices.DeleteFunc(slices.Clone(others), func(other backend) bool { return other.upstream == failed })
-		b = others.pickByWeight()
-		if b == nil {
-			break
-		}
-		a, mayRepeat, refused = x.callBackend(b, nil, others)
-	}
-
-	if x.route.fallback != nil && mayRepeat &&
-		(refused == errNoEndpoint || refused == errNoService || refused == errNoPort) {
-		b = x.route.fallback
-		a, _, refused = x.callBackend(b, nil, nil)
-	}
-
+	first, refused := x.prepareCall(b)
 	if refused != nil {
 		return refused
 	}
+	first.preferred = cmp.Or(session, first.preferred)
 
+	d := dispatch{exchange: x, fallback: x.route.fallback}
+	if x.route.failover {
+		d.untried = x.route.backends
+	}
+
+	result := d.send(x.ctx, first)
+	x.backend, x.tries = result.call.upstream, d.tries
+	if result.endpoint != nil {
+		x.endpoint = result.endpoint.addr
+	}
+	if result.refused != nil {
+		return result.refused
+	}
+
+	a, b := result.answer, result.call.backend
 	if x.hasErrorPage(a.StatusCode) && !x.route.errorPages.keepBackends {
 		x.replaceAnswer(a)
 		return nil
@@ -61,31 +60,26 @@ func (x *exchange) forwardRequest() *refusal {
 	return x.relayAnswer(a)
 }
 
-// callBackend returns an answer, or a refusal and whether the request may still go elsewhere. untried is what is
-// left for Route.Failover, including b.
-func (x *exchange) callBackend(
-	b *backend, session *endpoint, untried backendSet,
-) (a *answer, mayRepeat bool, refused *refusal) {
+// prepareCall prepares the request for one of the route's backends.
+func (x *exchange) prepareCall(b *backend) (*call, *refusal) {
 	header := x.request.Header
-	if r := x.route; (r.failover || r.fallback != nil || r.errorPages != nil) && b.changes != nil {
-		// They are not for the next one.
+	mayBeReused := x.route.failover || x.route.fallback != nil || x.route.errorPages != nil
+	if mayBeReused && b.changes != nil || x.backend != nil {
+		// The changes are not for the next backend, nor for an earlier one, whose tries may still run.
 		header = header.Clone()
 	}
 
 	c, refused := x.newCall(b, header)
 	if refused != nil {
-		return nil, false, refused
+		return nil, refused
 	}
 
-	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
-	c.retries = x.sends
-	c.mayFailOver = x.route.failover &&
-		slices.ContainsFunc(untried, func(other backend) bool { return other.upstream != b.upstream })
+	c.backend, c.watchdog, x.backend = b, &x.watchdog, c.upstream
 	if x.isGRPC {
 		c.deadline = grpcDeadline(header, x.start)
 	}
 	if !c.expectsContinue() && x.body.readAhead() != nil {
-		return nil, false, refusalOfContext(x.ctx)
+		return nil, refusalOfContext(x.ctx)
 	}
 
 	x.offerLogin(c)
@@ -95,15 +89,7 @@ func (x *exchange) callBackend(
 		c.interim = x.sendInterimResponse
 	}
 
-	a, refused = c.sendWithRetries(x.ctx)
-	x.tries, x.sends = x.tries+c.tries, x.sends+c.sends
-	if c.last != nil {
-		x.endpoint = c.last.addr
-	}
-
-	hasAttempts := c.retry == nil || x.sends <= max(c.retry.Attempts, 0) // they are for all backends together
-	return a, refused != nil && hasAttempts && x.ctx.Err() == nil && c.body.canReplay() &&
-		(c.isIdempotent() || !c.mayBeApplied), refused
+	return c, nil
 }
 
 // newCall prepares the request for a backend. It may change header.

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // Retry says when a request is sent again.
@@ -21,7 +19,9 @@ import (
 // request is never sent again once its response has begun for the client, or when its body exceeds Limits.ReplayBytes.
 type Retry struct {
 	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge, at all
-	// backends together. Each try prefers an endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
+	// backends together. Each try prefers a backend of Route.Failover that has not been tried, and then an endpoint
+	// that has not. A backend without endpoints, or an endpoint that cannot be reached, costs no attempt. The last
+	// answer is passed on. Default 2; -1: none.
 	Attempts int
 
 	Statuses []int // of answers that count as failures, 400 to 599
@@ -38,8 +38,8 @@ type Retry struct {
 	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that
 	// refills by 10 a second. The budget keeps retries from multiplying an overload. Default 0.2.
 	//
-	// Route.Failover needs no budget: it adds no load to the backend that failed, and is the request's first try at the
-	// next one, which may have to take over all requests.
+	// After a broken connection, Route.Failover needs no budget and no Backoff: it adds no load to the backend that
+	// failed, and is the request's first try at the next one, which may have to take over all requests.
 	Budget float64
 }
 
@@ -104,17 +104,14 @@ type call struct {
 	key       uint64        // for ConsistentHash
 	preferred *endpoint     // as long as it has not failed; nil: any
 
-	mayFailOver bool // another backend gets the request after a 503
+	backend *backend // of the route; nil unless exchange.prepareCall has made the call
 
-	tried    []*endpoint
-	stale    []*endpoint // where an old connection has failed
-	declines int
-	last     *endpoint
-	tries    int
-	retries  int // those that count against Retry.Attempts
-	sends    int // the tries that may have been applied, and all hedges
-
-	mayBeApplied bool // by some try
+	tried         []*endpoint // in this round
+	unreachable   []*endpoint // they get no further round
+	stale         []*endpoint // where an old connection has failed
+	declines      int
+	hasFreeTry    bool     // the next try needs no Retry.Budget
+	whyNoEndpoint *refusal // of the last search for one
 }
 
 func (c *call) isIdempotent() bool {
@@ -131,46 +128,9 @@ func (c *call) isHedged() bool {
 
 // sendWithRetries returns the answer to pass on, which the caller closes, or why there is none.
 func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
-	if c.retry != nil {
-		c.upstream.budget.depositShare(c.retry.Budget)
-	}
-
-	e, refused := c.acquireUntriedEndpoint()
-	if refused != nil {
-		return nil, refused
-	}
-
-	for {
-		var result tryResult
-		c.countTry(e)
-		if c.isHedged() {
-			result = c.raceTries(ctx, e)
-		} else {
-			result = c.tryEndpoint(ctx, e)
-		}
-
-		c.last, c.mayBeApplied = result.endpoint, c.mayBeApplied || result.delivery.mayBeApplied()
-		if result.delivery.mayBeApplied() {
-			c.sends++
-		}
-		if !c.isFailure(result) || ctx.Err() != nil {
-			return result.answer, result.refused
-		}
-
-		e = c.acquireRetryEndpoint(result)
-		if e == nil {
-			return result.answer, result.refused
-		}
-		if result.answer != nil {
-			result.answer.Close()
-		}
-
-		if result.delivery.mayBeApplied() && c.retry != nil && c.retry.Backoff > 0 &&
-			!retry.Sleep(ctx, c.backoffTime()) {
-			e.release()
-			return nil, refusalOfContext(ctx)
-		}
-	}
+	var d dispatch
+	result := d.send(ctx, c)
+	return result.answer, result.refused
 }
 
 func (c *call) acquireUntriedEndpoint() (*endpoint, *refusal) {
@@ -180,125 +140,16 @@ func (c *call) acquireUntriedEndpoint() (*endpoint, *refusal) {
 	return c.upstream.acquireEndpoint(c.key, c.tried)
 }
 
-func (c *call) countTry(e *endpoint) {
-	c.tries++
-	if c.tries > 1 {
-		c.upstream.gateway.counters.retries.Add(1)
-	}
-	c.last = e
-}
-
 func (c *call) isFailure(r tryResult) bool {
 	return r.answer == nil || c.retry != nil && slices.Contains(c.retry.Statuses, r.answer.StatusCode)
 }
 
-func (c *call) backoffTime() time.Duration {
-	wait := min(c.retry.Backoff, time.Hour) << min(c.retries-1, 10)
+func (c *call) mayRepeat(failed tryResult) bool {
+	return c.body.canReplay() && (c.isIdempotent() || !failed.delivery.mayBeApplied())
+}
+
+// backoffAfter returns the wait that follows so many sends.
+func (r *Retry) backoffAfter(sends int) time.Duration {
+	wait := min(r.Backoff, time.Hour) << min(max(sends-1, 0), 10)
 	return wait + rand.N(wait/2+1)
-}
-
-// maxDeclines is high enough for a burst to a backend with few streams, whose limit each new connection first has to
-// learn.
-const maxDeclines = 10
-
-// acquireRetryEndpoint returns where to send the request after a failure, or nil if it must not be sent again.
-func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
-	if !c.body.canReplay() || failed.delivery.mayBeApplied() && !c.isIdempotent() {
-		return nil
-	}
-
-	// The end of a connection says nothing of its endpoint, unless it happens again and again.
-	switch {
-	case failed.delivery == declined && c.declines < maxDeclines:
-		c.declines++
-	case failed.delivery == sentOnOldConn && !slices.Contains(c.stale, failed.endpoint):
-		c.stale = append(c.stale, failed.endpoint)
-	default:
-		c.tried = append(c.tried, failed.endpoint)
-	}
-
-	if failed.isSilent {
-		c.tried = c.upstream.withSilent(c.tried)
-	}
-
-	if !failed.delivery.mayBeApplied() || c.retry == nil {
-		e, _ := c.acquireUntriedEndpoint()
-		return e
-	}
-
-	// The attempts that are left are better spent on another backend than on an endpoint that has failed.
-	prefersFailover := c.mayFailOver && failed.refused != nil && failed.refused.status == http.StatusServiceUnavailable
-	return c.acquireWithinBudget(!prefersFailover)
-}
-
-// acquireWithinBudget returns the endpoint for a try that counts against Retry.Attempts, or nil.
-func (c *call) acquireWithinBudget(mayTryAgain bool) *endpoint {
-	u := c.upstream
-	if c.retries >= c.retry.Attempts {
-		return nil
-	}
-
-	if !u.budget.tryWithdraw() {
-		u.gateway.counters.retriesDenied.Add(1)
-		return nil
-	}
-
-	c.retries++
-	e, _ := c.acquireUntriedEndpoint()
-	if e == nil && mayTryAgain {
-		e, _ = u.acquireEndpoint(c.key, nil)
-	}
-
-	return e
-}
-
-// raceTries tries first, and a further endpoint each time that Retry.Hedge passes. It returns the first success, or the
-// last failure.
-func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult) {
-	results := make(chan tryResult)
-	won, declareWinner := context.WithCancel(context.Background())
-	defer declareWinner()
-
-	running := 0
-	startTry := func(e *endpoint) {
-		running, c.tried = running+1, append(c.tried, e)
-		go func() {
-			tryCtx, cancel := context.WithCancel(ctx)
-			stop := context.AfterFunc(won, cancel)
-			r := c.tryEndpoint(tryCtx, e)
-			stop() // an answer that has come lives until it is closed
-			results <- r
-		}()
-	}
-
-	startTry(first)
-	hedge := time.NewTicker(c.retry.Hedge)
-	defer hedge.Stop()
-
-	for running > 0 {
-		select {
-		case <-hedge.C:
-			if won.Err() != nil {
-				continue
-			}
-			if e := c.acquireWithinBudget(true); e != nil {
-				c.sends++
-				c.countTry(e)
-				startTry(e)
-			}
-		case r := <-results:
-			running--
-			if won.Err() == nil {
-				result, r = r, result
-			}
-			if r.answer != nil {
-				r.answer.Close()
-			}
-			if !c.isFailure(result) {
-				declareWinner()
-			}
-		}
-	}
-
-	return result
 }

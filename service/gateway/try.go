@@ -45,6 +45,7 @@ func (d delivery) mayBeApplied() bool { return d >= sentOnOldConn }
 
 // tryResult has an answer or a refusal.
 type tryResult struct {
+	call     *call
 	endpoint *endpoint
 	answer   *answer
 	refused  *refusal
@@ -96,7 +97,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		} else {
 			e.recordSuccess()
 		}
-		return tryResult{endpoint: e, answer: a, delivery: sent}
+		return tryResult{call: c, endpoint: e, answer: a, delivery: sent}
 	}
 
 	isSilent := e.hasWaitedInSilence(began)
@@ -114,7 +115,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	}
 
 	a.Close()
-	return tryResult{endpoint: e, refused: refused, delivery: delivered, isSilent: isSilent}
+	return tryResult{call: c, endpoint: e, refused: refused, delivery: delivered, isSilent: isSilent}
 }
 
 // mayReplaceSilentEndpoint reports whether the idle timeout ends only the try. That is granted once, because a request
