@@ -56,6 +56,7 @@ type Gateway struct {
 	bufferErrors loglimit.Limiter
 
 	bufferedBytes atomic.Int64 // in bodyFiles
+	waitingBytes  atomic.Int64 // in datagramQueues
 	endsKeepAlive atomic.Bool  // DrainConnections has been called
 
 	ctx      context.Context // ends when the gateway closes

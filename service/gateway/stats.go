@@ -19,7 +19,7 @@ type Stats struct {
 
 	Connections      int    // of clients, open now
 	Accepted         uint64 // connections
-	Dropped          uint64 // connections and UDP sessions, for one of the Limits
+	Dropped          uint64 // connections and UDP sessions, for one of the Limits; datagrams that got to no endpoint
 	HandshakesFailed uint64 // PROXY protocol and TLS
 
 	InFlight  int    // HTTP requests, upgraded ones included

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -36,13 +35,10 @@ type udpSession struct {
 
 	mu      sync.Mutex // held across a write, which keeps the datagrams in order
 	conn    *upgradedConn
-	waiting [][]byte // until conn is there
+	waiting datagramQueue // until conn is there
 }
 
-const (
-	maxWaitingDatagrams = 32
-	maxDatagramSize     = 1 << 16
-)
+const maxDatagramSize = 1 << 16
 
 func (s *socket) relayDatagrams() {
 	sessions := &udpSessions{byClient: map[netip.AddrPort]*udpSession{}}
@@ -83,14 +79,16 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	session := &udpSession{
 		stream:  stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()},
 		replyTo: m.ReturnPath(),
-		checked: routes,
+		waiting: datagramQueue{total: &g.waitingBytes},
 	}
 
 	session.ctx, session.end = context.WithCancel(s.closed)
 	all.byClient[client] = session
 	g.work.Go(func() {
-		session.run(s, routes, l)
+		session.run(s, all)
 		session.end()
+		session.dropWaiting()
+
 		all.mu.Lock()
 		defer all.mu.Unlock()
 		if all.byClient[client] == session {
@@ -104,11 +102,12 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 // isCurrent reports whether the session may carry another datagram. It needs udpSessions.mu.
 func (u *udpSession) isCurrent(routes *snapshot, l *listener) bool {
 	e := u.target.Load()
+	return u.ctx.Err() == nil && (e == nil || u.mayUse(e, routes, l)) // connectToCurrent checks a new endpoint
+}
+
+// mayUse reports whether the routes lead to an endpoint, and that is in use. It needs udpSessions.mu.
+func (u *udpSession) mayUse(e *endpoint, routes *snapshot, l *listener) bool {
 	switch {
-	case u.ctx.Err() != nil:
-		return false
-	case e == nil:
-		return true
 	case e.isOutOfUse.Load():
 		return false
 	case e.gone.Err() != nil || u.state.gone.Err() != nil: // u.ctx follows these on a goroutine that may not have run
@@ -118,9 +117,13 @@ func (u *udpSession) isCurrent(routes *snapshot, l *listener) bool {
 	}
 
 	u.checked = routes
+	return leadsTo(routes, l, e.upstream)
+}
+
+func leadsTo(routes *snapshot, l *listener, to *upstream) bool {
 	m := l.table.findRoute(nil, "", "")
 	return m != nil && slices.ContainsFunc(m.route.backends, func(b backend) bool {
-		return routes.upstreams[b.upstream] == e.upstream
+		return routes.upstreams[b.upstream] == to
 	})
 }
 
@@ -156,16 +159,73 @@ func (u *udpSession) sendToBackend(datagram []byte) {
 	defer u.mu.Unlock()
 
 	if u.conn == nil {
-		if len(u.waiting) < maxWaitingDatagrams {
-			u.waiting = append(u.waiting, bytes.Clone(datagram))
+		if !u.waiting.tryPush(datagram) {
+			u.gateway.clients.dropped.Add(1)
 		}
-	} else if _, err := u.conn.Write(datagram); err != nil {
+	} else if u.writeOrDrop(datagram) != nil {
 		u.end()
 	}
 }
 
-func (u *udpSession) run(s *socket, routes *snapshot, l *listener) {
-	r, e, conn, refused := u.connect(routes, l, func(*route) []byte { return nil })
+func (u *udpSession) dropWaiting() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.gateway.clients.dropped.Add(uint64(len(u.waiting.closeAndTake())))
+}
+
+// writeOrDrop needs u.mu.
+func (u *udpSession) writeOrDrop(datagram []byte) error {
+	_, err := u.conn.Write(datagram)
+	if err != nil {
+		u.gateway.clients.dropped.Add(1)
+	}
+	return err
+}
+
+// connectToCurrent connects again if the backend or the endpoint has gone meanwhile. The datagrams that wait then go to
+// the new one.
+func (u *udpSession) connectToCurrent(s *socket, all *udpSessions) (*route, *endpoint, *upgradedConn, *refusal) {
+	for {
+		routes, p := s.currentRoutes(u.client)
+		r, e, conn, refused := u.connect(routes, p.listeners[0], func(*route) []byte { return nil })
+		if refused != nil {
+			current, p := s.currentRoutes(u.client)
+			if current == routes || leadsTo(current, p.listeners[0], u.backend) || u.ctx.Err() != nil {
+				return nil, nil, nil, refused
+			}
+			continue
+		}
+
+		if all.setTarget(s, u, e) {
+			return r, e, conn, nil
+		}
+
+		conn.Close()
+		e.release()
+		if u.ctx.Err() != nil {
+			return nil, nil, nil, errNoEndpoint
+		}
+	}
+}
+
+// setTarget gives a session its endpoint, unless that has gone. The lock leaves no datagram unchecked: one that
+// sessionFor has let pass came before this check, and sessionFor checks the later ones.
+func (all *udpSessions) setTarget(s *socket, u *udpSession, e *endpoint) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+
+	u.checked = nil
+	routes, p := s.currentRoutes(u.client)
+	if !u.mayUse(e, routes, p.listeners[0]) {
+		return false
+	}
+
+	u.target.Store(e)
+	return true
+}
+
+func (u *udpSession) run(s *socket, all *udpSessions) {
+	r, e, conn, refused := u.connectToCurrent(s, all)
 	if refused != nil {
 		u.record(outcome{failed: true, received: u.received.Load()}, refused.reason)
 		return
@@ -176,16 +236,14 @@ func (u *udpSession) run(s *socket, routes *snapshot, l *listener) {
 	defer context.AfterFunc(u.state.gone, u.end)()
 	defer context.AfterFunc(u.ctx, func() { conn.Close() })()
 
-	u.target.Store(e)
-
 	var err error
 	u.mu.Lock()
-	for _, datagram := range u.waiting {
-		_, writeErr := conn.Write(datagram)
+	u.conn = conn
+	for _, datagram := range u.waiting.closeAndTake() {
+		writeErr := u.writeOrDrop(datagram)
 		err = cmp.Or(err, writeErr)
 	}
 
-	u.conn, u.waiting = conn, nil
 	u.mu.Unlock()
 	if err == nil {
 		err = u.relayReplies(s, e, cmp.Or(r.timeouts.Idle, u.gateway.limits.UDPIdle))
