@@ -3,7 +3,6 @@ package proxy
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -16,11 +15,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/silence"
 )
 
 // maxSends keeps a request that crashes its server from visiting every endpoint.
 const maxSends = 3
+
+// refusalPause is how long net/http waits after the second refusal of a stream, which gives a busy server time.
+const refusalPause = time.Second
 
 // errUnanswered ends a try that net/http would repeat by itself, without counting.
 var errUnanswered = errors.New("the endpoint has closed the connection or the stream without a response")
@@ -36,11 +39,12 @@ type serviceCall struct {
 	sent      int // the tries that may have reached an endpoint
 	tried     []netip.AddrPort
 	hasWaited bool // for a silent endpoint, so that it skips the other silent ones
+	hasPaused bool // for refusalPause
 	hasRedial bool // it has gone to an endpoint again, after one connection was lost
 
 	lostAt     netip.AddrPort // the endpoint that gets the next try, because a used connection to it was lost
 	avoidsIdle bool           // idle connections may be stale, and would use up maxSends
-	refusedAt  netip.AddrPort // the endpoint whose HTTP/2 server has left the last try unprocessed; zero: none
+	refusedAt  netip.AddrPort // the endpoint whose HTTP/2 server has refused or reset the last try; zero: none
 }
 
 func (c *serviceCall) send() (*http.Response, error) {
@@ -77,6 +81,14 @@ func (c *serviceCall) tryEndpoints() (*http.Response, error) {
 	failure := fmt.Errorf("%w: %s", ErrNoEndpoints, r.service)
 
 	for to := c.chooseTarget(); to != nil; to = c.chooseTarget() {
+		if to.addr == c.refusedAt && c.sent > 1 && !c.hasPaused {
+			c.hasPaused = true
+			if !retry.Sleep(c.request.Context(), refusalPause) {
+				return nil, context.Cause(c.request.Context())
+			}
+			continue // the endpoints may have changed
+		}
+
 		if err := d.dialer.admitFlow(c.request.Context(), r, client, to); err != nil {
 			return nil, err
 		}
@@ -92,6 +104,7 @@ func (c *serviceCall) tryEndpoints() (*http.Response, error) {
 		c.tries++
 
 		try := &endpointTry{pool: c.transport.acquirePool(r.service, to.addr), held: c.held, began: time.Now()}
+		try.followsRefusal, try.isIdempotent = c.refusedAt.IsValid(), isIdempotent(c.request)
 		try.pool.route.Store(r)
 		conns := try.pool.conns
 		if c.avoidsIdle {
@@ -210,7 +223,7 @@ func (c *serviceCall) noteFailure(try *endpointTry, err error) {
 
 	isUnanswered := errors.Is(err, errUnanswered)
 	c.refusedAt = netip.AddrPort{}
-	if isUnanswered && try.isHTTP2 {
+	if isUnanswered && try.frames != nil {
 		c.refusedAt = p.addr
 	}
 
@@ -246,12 +259,15 @@ func (c *serviceCall) mayRepeat(try *endpointTry, err error) bool {
 		return true
 	case c.sent >= maxSends:
 		return false
-	case errors.Is(err, errUnanswered): // net/http has found it safe, whatever the method
-		return true
+	case errors.Is(err, errUnanswered):
+		// net/http has found it safe, whatever the method. But it thinks so after PROTOCOL_ERROR too, which does not
+		// say that the request is unprocessed (RFC 9113, section 8.7).
+		mayBeProcessed := try.frames != nil && try.frames.hasProtocolError.Load() && try.isWritten.Load()
+		return try.isIdempotent || !mayBeProcessed
 	}
 
 	// A request that is too slow for ResponseHeaderTimeout would keep each endpoint busy in turn.
-	return isIdempotent(c.request) && !isTimeoutError(err)
+	return try.isIdempotent && !isTimeoutError(err)
 }
 
 // isIdempotent is the rule of net/http.
@@ -284,22 +300,25 @@ type endpointTry struct {
 	pool   *endpointPool
 	held   *heldBody
 	began  time.Time
+	ctx    context.Context
 	cancel context.CancelCauseFunc
+
+	followsRefusal, isIdempotent bool
 
 	hostPort        string // as net/http names the request's server
 	hasAskedForConn bool
 	conn            *silence.Conn // nil: the request has not been sent
 	isReused        bool          // conn has had other requests
-	isHTTP2         bool          // the protocol of conn
+	frames          *http2Conn    // of conn; nil for HTTP/1.1
+	hasWaited       bool          // for the server's settings
 	isWritten       atomic.Bool   // the request's headers, to conn
 	isStopped       bool          // net/http must not use another connection
 }
 
 // send releases the pool after an error, or else at the end of the response.
-func (t *endpointTry) send(conns *http.Transport, request *http.Request, body io.ReadCloser) (*http.Response, error) {
-	var ctx context.Context
-	ctx, t.cancel = context.WithCancelCause(request.Context())
-	traced := request.WithContext(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+func (t *endpointTry) send(conns connSet, request *http.Request, body io.ReadCloser) (*http.Response, error) {
+	t.ctx, t.cancel = context.WithCancelCause(request.Context())
+	traced := request.WithContext(httptrace.WithClientTrace(t.ctx, &httptrace.ClientTrace{
 		GetConn:      t.noteGetConn,
 		GotConn:      t.noteGotConn,
 		WroteHeaders: func() { t.isWritten.Store(true) },
@@ -309,8 +328,8 @@ func (t *endpointTry) send(conns *http.Transport, request *http.Request, body io
 	t.pool.monitor.Begin()
 	response, err := conns.RoundTrip(traced)
 	if err != nil {
-		if ctx.Err() != nil && request.Context().Err() == nil {
-			err = context.Cause(ctx)
+		if t.ctx.Err() != nil && request.Context().Err() == nil {
+			err = context.Cause(t.ctx)
 		}
 		t.finish()
 		return nil, err
@@ -347,11 +366,12 @@ func (t *endpointTry) noteGetConn(hostPort string) {
 }
 
 // stopRepeat keeps net/http from repeating a request that it has sent, or whose connection has just been aborted. It
-// would do so on every idle connection, and in HTTP/2 up to seven times.
+// would do so on every idle connection, and in HTTP/2 up to seven times. A request for which the server's settings have
+// left no stream counts as refused, or a burst would wait for one new connection after the other.
 func (t *endpointTry) stopRepeat() {
 	switch {
 	case t.conn == nil:
-	case t.conn.Cause() != nil || t.isWritten.Load():
+	case t.conn.Cause() != nil || t.isWritten.Load() || t.hasWaited:
 		t.isStopped = true
 		t.cancel(cmp.Or(t.conn.Cause(), errUnanswered))
 	default:
@@ -360,31 +380,37 @@ func (t *endpointTry) stopRepeat() {
 }
 
 func (t *endpointTry) noteGotConn(info httptrace.GotConnInfo) {
-	conn := info.Conn
-	if secured, ok := conn.(*tls.Conn); ok {
-		conn = secured.NetConn()
-	}
-
-	own, isOwn := conn.(*silence.Conn) // as endpointPool.dial makes them
-	if !isOwn || !own.IsFrom(&t.pool.monitor) {
+	own, frames := unwrapConn(info.Conn)
+	if own == nil || !own.IsFrom(&t.pool.monitor) {
 		return
 	}
 
 	t.stopRepeat()
 	if t.isStopped {
-		if !t.pool.speaksHTTP2(info.Conn) { // HTTP/1.1 writes the request before it looks at the context
+		if frames == nil { // HTTP/1.1 writes the request before it looks at the context
 			own.Close()
 		}
 		return
 	}
 
-	t.conn, t.isReused, t.isHTTP2 = own, info.Reused, t.pool.speaksHTTP2(info.Conn)
+	t.conn, t.isReused, t.frames = own, info.Reused, frames
 	t.isWritten.Store(false)
 	t.hasAskedForConn = true // HTTP/2 does not always say so
 	if t.held != nil {
 		t.held.isInUse.Store(true)
 	}
+
+	if frames != nil && t.needsSettings() && !frames.isSettled() {
+		t.hasWaited = true
+		frames.awaitSettings(t.ctx)
+	}
 }
+
+// needsSettings reports whether the request has to wait a round trip if its HTTP/2 connection is new.
+//
+// Some servers refuse each body that comes before their settings are acknowledged. And any stream but the first may
+// exceed the server's limit, to which the server may respond with PROTOCOL_ERROR. That would be the end of a POST.
+func (t *endpointTry) needsSettings() bool { return t.followsRefusal || t.isReused && !t.isIdempotent }
 
 func (t *endpointTry) finish() {
 	t.cancel(nil)

@@ -2,10 +2,8 @@ package proxy
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
-	"net/http"
 	"net/netip"
 	"sync/atomic"
 	"time"
@@ -27,7 +25,7 @@ type endpointPool struct {
 	transport *Transport
 	service   string
 	addr      netip.AddrPort
-	conns     *http.Transport
+	conns     connSet
 	monitor   silence.Monitor
 	route     atomic.Pointer[route] // of the last request; nil before the first
 
@@ -41,43 +39,27 @@ type endpointPool struct {
 
 func newEndpointPool(t *Transport, service string, addr netip.AddrPort) *endpointPool {
 	p := &endpointPool{transport: t, service: service, addr: addr}
-	p.conns = p.newConns()
+	p.conns = p.newConns(true)
 	p.monitor.Owner, p.monitor.Timeout = p, t.SilenceTimeout
 	p.ended, p.end = context.WithCancel(context.Background())
 	return p
 }
 
-func (p *endpointPool) newConns() *http.Transport {
-	conns := p.transport.template.Clone()
-	conns.Proxy, conns.DialContext = nil, p.dial
-	return conns
-}
-
-// connsForRepeat returns an http.Transport that gives one request no connection that may be stale. The idle ones stay
+// connsForRepeat returns a connSet that gives one request no connection that may be stale. The idle ones stay
 // if they can, since the request itself may be what breaks connections.
-func (p *endpointPool) connsForRepeat(wasRefused bool) *http.Transport {
+func (p *endpointPool) connsForRepeat(wasRefused bool) connSet {
 	// A second http.Transport would exceed the limit. A refused stream gets one all the same: each new shared
 	// connection takes 100 streams before it learns the server's limit, so a burst would be refused again and again.
 	// net/http too exceeds MaxConnsPerHost when its HTTP/2 connections are full.
-	if p.conns.MaxConnsPerHost > 0 && !wasRefused {
+	if p.conns.plain.MaxConnsPerHost > 0 && !wasRefused {
 		p.conns.CloseIdleConnections()
 		return p.conns
 	}
 
-	single := p.newConns()
-	single.DisableKeepAlives = true
-	return single
+	return p.newConns(false)
 }
 
-// speaksHTTP2 reports the protocol of a connection that net/http has chosen.
-func (p *endpointPool) speaksHTTP2(conn net.Conn) bool {
-	if secured, ok := conn.(*tls.Conn); ok {
-		return secured.ConnectionState().NegotiatedProtocol == "h2"
-	}
-	return p.conns.Protocols.UnencryptedHTTP2() && !p.conns.Protocols.HTTP1()
-}
-
-func (p *endpointPool) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+func (p *endpointPool) dial(ctx context.Context) (*silence.Conn, error) {
 	conn, err := p.monitor.DialWatched(func() (net.Conn, error) { return p.Probe(ctx) })
 	if err != nil {
 		return nil, err

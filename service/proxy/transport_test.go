@@ -31,6 +31,8 @@ type httpLab struct {
 	client *http.Client
 	url    string
 
+	certificates []tls.Certificate // of the servers
+
 	openConns map[string]*atomic.Int64 // by server
 	applied   atomic.Int64             // requests that a server has received
 }
@@ -59,6 +61,7 @@ func newHTTPLab(t *testing.T, cfg DialerConfig, version string) *httpLab {
 	l.check(err)
 	cert, err := tls.X509KeyPair(certPEM, keyPEM)
 	l.check(err)
+	l.certificates = []tls.Certificate{cert}
 	rootPEM, _, err := authority.PEM()
 	l.check(err)
 
