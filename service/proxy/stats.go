@@ -35,8 +35,9 @@ type Stats struct {
 	Denied       uint64 // Userspace: rejected by Admit or SourceRanges
 	Failed       uint64 // Userspace: reached no endpoint, or the client disconnected first
 	Retried      uint64 // Userspace: endpoints that did not answer, after which another was tried
-	// Dropped counts the UDP packets that the Userspace mode has dropped, because they came from outside SourceRanges
-	// or exceeded a limit: 1,024 sessions per frontend, or 64 packets or 128 KiB queued per session.
+	// Dropped counts the UDP packets that the Userspace mode has dropped, because they came from outside SourceRanges,
+	// were still queued when their session ended, or exceeded a limit: 1,024 sessions per frontend, or 128 KiB queued
+	// per session.
 	Dropped uint64
 	Missing int // Userspace: frontends without a listener, which are being retried; Problems says why
 

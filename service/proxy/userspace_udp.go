@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	udpIdleTimeout     = time.Minute // a session without a packet either way ends after this
-	maxUDPSessions     = 1024        // per frontend; a further session evicts the one that has been idle longest
-	udpEvictAfter      = time.Second // if none has been idle this long, the new client's packets are dropped
-	maxUDPQueuePackets = 64          // packets queued for the endpoint, per session
-	maxUDPQueueBytes   = 1 << 17     // bytes queued, per session
-	maxUDPPacket       = 1 << 16
+	udpIdleTimeout    = time.Minute // a session without a packet either way ends after this
+	maxUDPSessions    = 1024        // per frontend; a further session evicts the one that has been idle longest
+	udpEvictAfter     = time.Second // if none has been idle this long, the new client's packets are dropped
+	maxUDPQueueBytes  = 1 << 17     // bytes queued for the endpoint, per session
+	udpPacketOverhead = 64          // bytes that each queued packet counts besides its data
+	maxUDPPacket      = 1 << 16
 )
 
 // udpSocket is the socket of a UDP frontend. Each client has a session: a socket of its own towards one endpoint.
@@ -36,12 +36,16 @@ type udpSocket struct {
 
 type udpSession struct {
 	client netip.AddrPort
-	raw    net.Addr     // client, as WriteTo takes it
-	out    chan []byte  // to the endpoint
-	bytes  atomic.Int64 // in out
+	raw    net.Addr      // client, as WriteTo takes it
+	wake   chan struct{} // out has got a packet
 	cancel context.CancelFunc
 	to     atomic.Pointer[netip.AddrPort] // the endpoint; nil while it is being chosen
 	seen   atomic.Int64                   // when the last packet came, either way, in Unix nanoseconds
+
+	mu       sync.Mutex
+	out      [][]byte // to the endpoint
+	bytes    int      // in out
+	isClosed bool     // out takes no more
 }
 
 func (s *udpSession) markActive() { s.seen.Store(time.Now().UnixNano()) }
@@ -75,17 +79,41 @@ func (d *udpSocket) readClientPackets() {
 	}
 }
 
-// enqueuePacket queues a packet for the endpoint, unless the queue is full.
+// enqueuePacket queues a packet for the endpoint, unless the queue is full or closed.
 func (s *udpSession) enqueuePacket(p []byte) bool {
-	if s.bytes.Add(int64(len(p))) <= maxUDPQueueBytes {
-		select {
-		case s.out <- slices.Clone(p):
-			return true
-		default:
-		}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	size := len(p) + udpPacketOverhead
+	if s.isClosed || s.bytes+size > maxUDPQueueBytes {
+		return false
 	}
-	s.bytes.Add(-int64(len(p)))
-	return false
+
+	s.out, s.bytes = append(s.out, slices.Clone(p)), s.bytes+size
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+
+	return true
+}
+
+// takePackets empties the queue, which goes on in the memory of spare.
+func (s *udpSession) takePackets(spare [][]byte) [][]byte {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	packets := s.out
+	s.out, s.bytes = spare[:0], 0
+	return packets
+}
+
+// closeQueue returns the number of packets that are left.
+func (s *udpSession) closeQueue() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.isClosed = true
+	return len(s.out)
 }
 
 // sessionForClient finds or starts a client's session. It returns nil if the source is not allowed or the limit is
@@ -116,7 +144,7 @@ func (d *udpSocket) findOrStartSession(from net.Addr) (_ *udpSession, shouldLog 
 		}
 
 		ctx, end := context.WithCancel(d.plane.ctx)
-		s = &udpSession{client: client, raw: from, out: make(chan []byte, maxUDPQueuePackets), cancel: end}
+		s = &udpSession{client: client, raw: from, wake: make(chan struct{}, 1), cancel: end}
 		s.markActive() // before relaySession reads it
 		d.sessions[client] = s
 		d.listener.accepted.Add(1)
@@ -149,6 +177,8 @@ func (d *udpSocket) evictIdleSession() bool {
 
 func (d *udpSocket) removeSession(s *udpSession) {
 	s.cancel()
+	d.plane.dropped.Add(uint64(s.closeQueue()))
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.sessions[s.client] == s {
@@ -165,11 +195,7 @@ func (d *udpSocket) relaySession(ctx context.Context, s *udpSession) {
 	defer d.plane.sessions.Add(-1)
 	defer d.removeSession(s)
 
-	// If Admit takes longer, the client has given up; its next packet starts a new session.
-	dialCtx, cancel := context.WithTimeout(ctx, udpIdleTimeout)
-	conn, to, err := d.plane.dialer.dialService(dialCtx, d.plane.routeForClient(d.listener, s.client.Addr()), s.client)
-	cancel()
-
+	conn, to, err := d.dialEndpoint(ctx, s)
 	if err != nil {
 		d.plane.countFailure(err)
 		return
@@ -183,7 +209,7 @@ func (d *udpSocket) relaySession(ctx context.Context, s *udpSession) {
 
 	platform.ReportClosedPort(conn)
 	s.to.Store(&to)
-	if !slices.Contains(d.listener.state.Load().frontend.serving, to) { // removed while dialing
+	if !slices.Contains(d.listener.state.Load().frontend.serving, to) { // removed just now
 		return
 	}
 
@@ -196,20 +222,56 @@ func (d *udpSocket) relaySession(ctx context.Context, s *udpSession) {
 		d.relayReplies(s, conn)
 	})
 
-	for {
+	for packets := [][]byte(nil); ; {
 		select {
-		case p := <-s.out:
-			s.bytes.Add(-int64(len(p)))
-			_, err := conn.Write(p)
-			if platform.IsDatagramTooLong(err) {
-				d.plane.dropped.Add(1)
-			} else if err != nil {
-				return // refused: the next packet begins a new session, with another endpoint
-			}
+		case <-s.wake:
 		case <-ctx.Done():
 			return
 		}
+
+		packets = s.takePackets(packets)
+		if !d.writePackets(ctx, conn, packets) {
+			return // the next packet begins a new session, with another endpoint
+		}
+		clear(packets)
 	}
+}
+
+// dialEndpoint dials again if the endpoint has been removed meanwhile, so that the packets that wait are not lost.
+func (d *udpSocket) dialEndpoint(ctx context.Context, s *udpSession) (net.Conn, netip.AddrPort, error) {
+	// If Admit takes longer, the client has given up; its next packet starts a new session.
+	ctx, cancel := context.WithTimeout(ctx, udpIdleTimeout)
+	defer cancel()
+
+	for {
+		before := d.listener.state.Load()
+		conn, to, err := d.plane.dialer.dialService(ctx, d.plane.routeForClient(d.listener, s.client.Addr()), s.client)
+		current := d.listener.state.Load()
+		if err != nil || current == before || slices.Contains(current.frontend.serving, to) {
+			return conn, to, err
+		}
+
+		conn.Close()
+	}
+}
+
+// writePackets returns false if the endpoint refuses a packet, or if the session has ended.
+func (d *udpSocket) writePackets(ctx context.Context, conn net.Conn, packets [][]byte) bool {
+	for i, p := range packets {
+		err := ctx.Err() // an endpoint that has been removed gets no more
+		if err == nil {
+			_, err = conn.Write(p)
+		}
+
+		if platform.IsDatagramTooLong(err) {
+			d.plane.dropped.Add(1)
+		} else if err != nil {
+			d.plane.dropped.Add(uint64(len(packets) - i))
+			return false
+		}
+	}
+
+	return true
 }
 
 // relayReplies forwards the endpoint's packets until the session is idle or closed.
