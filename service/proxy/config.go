@@ -126,10 +126,11 @@ type Config struct {
 type Extra struct {
 	// ByClient chooses the endpoint by a consistent hash of the client's address instead of at random. A client returns
 	// to the same endpoint without any per-client state, and a change moves only the share of the endpoint that is
-	// added or removed. Different nodes may choose differently, and in the kernel an endpoint that returns may get
-	// other clients than before. Up to 160 endpoints of equal weight get within 1 % of their share of addresses; beyond
-	// that, see Stats.Imbalance. In the kernel a frontend then takes 256 to 16,384 slots of about 100 bytes, 100 or
-	// more for each endpoint. Session affinity takes precedence.
+	// added or removed. Different nodes may choose differently. In the kernel, an endpoint that returns gets its
+	// clients back if nothing else has changed meanwhile and there was no restart or Apply. Up to 160 endpoints of
+	// equal weight get within 1 % of their share of addresses; beyond that, see Stats.Imbalance. In the kernel a
+	// frontend then takes 256 to 16,384 slots of about 100 bytes, 100 or more for each endpoint. Session affinity takes
+	// precedence.
 	ByClient bool
 	// ProxyProtocol starts each connection to an endpoint with a PROXY protocol (version 2) header that has the
 	// client's address. The endpoints must expect the header. The option applies only to TCP in the Userspace mode; the

@@ -21,11 +21,7 @@ func (r *ruleset) prepareUpdate(c change) rulesetUpdate {
 	s := rulesetUpdate{old: make([]*frontendLayout, 0, n), new: make([]*frontendLayout, 0, n)}
 	for i := range c.set {
 		o := r.frontends[c.set[i].frontendKey]
-		var slots []netip.AddrPort
-		if o != nil {
-			slots = o.slots
-		}
-		s.old, s.new = append(s.old, o), append(s.new, layOutFrontend(c.set[i], slots))
+		s.old, s.new = append(s.old, o), append(s.new, o.layOutNext(c.set[i]))
 	}
 
 	for _, k := range c.removed {

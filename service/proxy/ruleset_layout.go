@@ -15,9 +15,25 @@ import (
 type frontendLayout struct {
 	frontend
 	slots     []netip.AddrPort
+	displaced []netip.AddrPort // for ByClient; see displacedSlots
 	class     uint32
 	imbalance float64
 	adopted   []element // for a frontend of an earlier process: all its elements, as read from the kernel
+}
+
+// layOutNext lays out the frontend that replaces l, which may be nil. Under ByClient, an endpoint that returns gets its
+// clients back, so that those of the other endpoints stay.
+func (l *frontendLayout) layOutNext(f frontend) *frontendLayout {
+	if l == nil {
+		return layOutFrontend(f, nil)
+	}
+	if !f.byClient {
+		return layOutFrontend(f, l.slots)
+	}
+
+	next := layOutFrontend(f, restoreSlots(l.slots, l.displaced, f.targets))
+	next.displaced = displacedSlots(l.slots, l.displaced, f.targets)
+	return next
 }
 
 // layOutFrontend assigns a frontend its slots and class. old is its previous slots.

@@ -23,6 +23,48 @@ func hashedSlots(old []netip.AddrPort, ts []target) (slots []netip.AddrPort, imb
 	return fillSlots(resizeSlots(old, n), ts, counts), imbalance
 }
 
+// restoreSlots returns old, with the targets that have come back in the slots that they had. See displacedSlots.
+func restoreSlots(old, displaced []netip.AddrPort, ts []target) []netip.AddrPort {
+	if len(displaced) != len(old) {
+		return old
+	}
+
+	restored := slices.Clone(old)
+	for i, addr := range displaced {
+		if _, isBack := findTarget(ts, addr); isBack {
+			restored[i] = addr
+		}
+	}
+
+	return restored
+}
+
+// displacedSlots returns, for each slot of old, the last endpoint that has lost the slot by leaving the targets and is
+// not back. It returns nil if there is none. before is its previous result.
+func displacedSlots(old, before []netip.AddrPort, ts []target) (displaced []netip.AddrPort) {
+	for i, addr := range old {
+		_, isTarget := findTarget(ts, addr)
+		if isTarget && len(before) == len(old) && before[i].IsValid() {
+			addr = before[i]
+			_, isTarget = findTarget(ts, addr)
+		}
+		if isTarget {
+			continue
+		}
+
+		if displaced == nil {
+			displaced = make([]netip.AddrPort, len(old))
+		}
+		displaced[i] = addr
+	}
+
+	return displaced
+}
+
+func findTarget(ts []target, addr netip.AddrPort) (index int, isFound bool) {
+	return slices.BinarySearchFunc(ts, addr, func(t target, a netip.AddrPort) int { return t.addr.Compare(a) })
+}
+
 // maxRandomSlots limits the slots of a frontend, and thereby the number of chains: there is one for each slot count in
 // use. Only a frontend with more targets than this has more slots.
 const maxRandomSlots = 4096
@@ -155,9 +197,7 @@ func fillSlots(old []netip.AddrPort, ts []target, counts []int) []netip.AddrPort
 
 	out := make([]netip.AddrPort, total)
 	for i := range min(len(old), total) {
-		at, there := slices.BinarySearchFunc(ts, old[i], func(t target, a netip.AddrPort) int {
-			return t.addr.Compare(a)
-		})
+		at, there := findTarget(ts, old[i])
 		if there && counts[at] > 0 {
 			counts[at]--
 			out[i] = old[i]

@@ -85,3 +85,27 @@ func TestSlotCounts(t *testing.T) {
 		t.Errorf("5,000 endpoints: %d counts, imbalance %v", len(counts), e)
 	}
 }
+
+func TestEndpointThatReturnsGetsItsClientsBack(t *testing.T) {
+	for seed := range scale.Seeds(t, 300) {
+		r := rand.New(rand.NewPCG(11, seed))
+		all := frontend{byClient: true}
+		for i := range 2 + r.IntN(12) {
+			addr := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(i)}), 80)
+			all.targets = append(all.targets, target{addr: addr, weight: uint8(1 + r.IntN(3))})
+		}
+
+		layout := layOutFrontend(all, nil)
+		want := slices.Clone(layout.slots)
+		for range 3 {
+			fewer, first := all, r.IntN(len(all.targets)-1)
+			gone := min(1+r.IntN(2), len(all.targets)-1)
+			fewer.targets = slices.Delete(slices.Clone(all.targets), first, first+gone)
+
+			layout = layout.layOutNext(fewer).layOutNext(fewer).layOutNext(all)
+			if !slices.Equal(layout.slots, want) || layout.displaced != nil {
+				t.Fatalf("seed %d: clients have moved, although the endpoints are the same as before", seed)
+			}
+		}
+	}
+}
