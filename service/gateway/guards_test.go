@@ -79,7 +79,8 @@ func TestOtherCasePassesWhereItAvoidsNoCheck(t *testing.T) {
 			"400": {
 				func(_, admin *gateway.Route) { admin.Auth = &gateway.Auth{Basic: true} },
 				func(site, admin *gateway.Route) {
-					site.Auth, admin.Auth = &gateway.Auth{Basic: true}, &gateway.Auth{Basic: true, Scopes: []string{"a"}}
+					site.Auth = &gateway.Auth{Basic: true}
+					admin.Auth = &gateway.Auth{Basic: true, Scopes: []string{"a"}}
 				},
 			},
 		} {

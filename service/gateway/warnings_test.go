@@ -39,7 +39,8 @@ func TestOpenRouteCannotHideAGuard(t *testing.T) {
 		expect(t, "rejected by NewRoutes and Replace", fmt.Sprint(err != nil, addErr != nil),
 			fmt.Sprint(c.want != "", c.want != ""))
 		if c.want != "" {
-			expectSubstring(t, "error", fmt.Sprint(err), "Routes[1]: route guarded: its guard is never asked for "+c.want)
+			expectSubstring(t, "error", fmt.Sprint(err),
+				"Routes[1]: route guarded: its guard is never asked for "+c.want)
 			expectSubstring(t, "error", fmt.Sprint(addErr), "added[0]: route guarded")
 		}
 
