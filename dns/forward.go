@@ -86,6 +86,9 @@ const (
 	//
 	// An answer that stands in for that of a failed upstream is cached for at most 5 s, or 1 s if it is negative. It is
 	// served stale, with a TTL of 5 s, only while that upstream still fails and has answered nothing since.
+	//
+	// Any stale answer is repeated without a wait only while a query of the last 2 s has failed. Repeats ask again in
+	// the background, once a second. After a pause, each upstream gets its short wait first.
 	OrderListed UpstreamOrder = "listed"
 
 	// OrderFastest is for upstreams that all serve the same names. The fastest upstream is queried first, and the next

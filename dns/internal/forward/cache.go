@@ -58,6 +58,8 @@ type cacheEntry struct {
 	expires    time.Duration
 	staleUntil time.Duration // until then it is served although it has expired
 
+	confirmedUntil time.Duration // staleUntil of OrderListed, whose Forwarder repeats the answer itself
+
 	hash         uint64
 	older, newer *cacheEntry
 }
@@ -150,16 +152,34 @@ func (c *cache) lookupStale(dst, key []byte, now, staleUntil time.Duration) ([]b
 	return e.appendReply(dst, left), true
 }
 
-// lookupFallback returns the mark of the answer for key, or nil if no fallback answer is cached.
-func (c *cache) lookupFallback(key []byte) *fallback {
+// entryState is what OrderListed needs to know of a cached answer.
+type entryState struct {
+	fallback       *fallback
+	expires        time.Duration
+	confirmedUntil time.Duration // 0: no flight has failed to refresh it
+}
+
+// lookupState returns the state of the answer for key, or the zero value if there is none.
+func (c *cache) lookupState(key []byte) entryState {
+	s, hash := c.shardFor(key)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if e := s.findEntry(key, hash); e != nil && !e.failure {
+		return entryState{e.fallback, e.expires, e.confirmedUntil}
+	}
+	return entryState{}
+}
+
+// confirmStale records until when the failure to refresh the answer for key counts.
+func (c *cache) confirmStale(key []byte, until time.Duration) {
 	s, hash := c.shardFor(key)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	if e := s.findEntry(key, hash); e != nil {
-		return e.fallback
+		e.confirmedUntil, e.visited = until, true
 	}
-	return nil
 }
 
 // appendReply appends the reply with its TTLs set to the time left, or to that of a stale answer if it has expired.

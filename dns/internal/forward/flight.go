@@ -27,6 +27,7 @@ type flight struct {
 	truncatedReply []byte // that reply, as a fallback if TCP is blocked
 	lameReply      []byte // an empty reply, as a fallback if the other upstreams fail
 	isHealthCheck  bool   // it was started by checkHealth
+	isRecheck      bool   // its answer was served stale lately, and is again in place of a retry
 	loopProbed     bool   // probeForLoops has looked at it
 	rcode          byte   // of the last error reply; 0: none
 	flushed        bool   // it began before the cache was flushed, so it is neither joined nor cached
@@ -69,6 +70,8 @@ func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
 		fl.rotation = f.stats.Asked
 	}
 
+	fl.isRecheck = f.cfg.Order == OrderListed && f.wasServedStale(key, now)
+
 	best := f.pickUpstream(fl, now)
 	for _, u := range f.upstreams {
 		if f.cfg.Order == OrderFastest && u != best && now >= u.nextProbe {
@@ -108,6 +111,10 @@ func (fl *flight) triesTo(u *upstream) int {
 	return n
 }
 
+func (fl *flight) isDeclinedBy(u *upstream) bool {
+	return slices.ContainsFunc(fl.tries, func(x *exchange) bool { return x.to == u && x.declined })
+}
+
 // unansweredTries returns the number of tries at u that still wait for a reply.
 func (fl *flight) unansweredTries(u *upstream) int {
 	n := 0
@@ -130,7 +137,8 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	}
 
 	// A reply that is too long for UDP looks like silence where fragments are dropped.
-	if !fl.useTCP && fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries {
+	isPassed := fl.turn.upstream != nil && fl.turn.upstream != u
+	if !fl.useTCP && !isPassed && fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries {
 		x.assignTCP(u.spareTCP)
 	}
 
@@ -147,6 +155,8 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	}
 
 	switch rounds := len(fl.tries) / len(f.upstreams); {
+	case fl.isRecheck && fl.triesTo(u) == 1:
+		wait = f.shortWait(u)
 	case fl.turn.upstream != nil:
 		wait = max(wait, retryDelay<<min(fl.triesTo(u)-1, maxTries))
 		wait = min(wait, maxEvidenceAge, f.turnEnd(fl, fl.turn)-now) // no turn ends on old evidence
@@ -239,6 +249,7 @@ func (f *Forwarder) acceptAnswer(x *exchange, r *reply, now time.Duration) effec
 
 	switch {
 	case fl.flushed:
+	case isFallback && f.isOvertaken(fl, now): // a late reply must not hide the answer of an upstream that is back
 	case isFallback && !r.isPositive(): // which must not come back as a stale answer
 		f.cache.storeFailure(fl.key, r.msg, now)
 	case isFallback:
@@ -277,10 +288,6 @@ func (f *Forwarder) failOver(fl *flight, now time.Duration) effects {
 	if fl.state != flightOpen {
 		f.lingerOrRelease(fl)
 		return effects{}
-	}
-
-	if reply, ok := f.repeatStaleFallback(fl, now); ok {
-		return f.finishFlight(fl, flightFailed, reply)
 	}
 
 	if u := f.pickUpstream(fl, now); fl.triesTo(u) == 0 && !f.closed {
@@ -358,9 +365,6 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 	}
 
 	fl.noteSilence(now)
-	if reply, ok := f.repeatStaleFallback(fl, now); ok {
-		return f.finishFlight(fl, flightFailed, reply)
-	}
 
 	switch {
 	case now >= fl.start+f.cfg.Timeout:
@@ -375,19 +379,28 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 		}
 	}
 
-	if now < fl.retryAt {
-		f.scheduleOpenFlight(fl, now)
-		return effects{}
+	var e effects
+	if now >= fl.retryAt {
+		e = f.retryFlight(fl, now)
+		if fl.state != flightOpen {
+			return e
+		}
+	}
+
+	e.send = append(e.send, f.askPassedUpstreams(fl, now)...)
+	return e
+}
+
+// retryFlight starts the next try of fl. A recheck gets the stale answer instead of asking an upstream twice.
+func (f *Forwarder) retryFlight(fl *flight, now time.Duration) effects {
+	u := f.pickUpstream(fl, now)
+	if fl.isRecheck && fl.triesTo(u) > 0 {
+		if e := f.finishStaleOrFail(fl, now, false); fl.state != flightOpen {
+			return e
+		}
 	}
 
 	probes := f.probeForLoops(fl, now)
-	u := f.pickUpstream(fl, now)
-
-	// A skip may lapse before the stale answer is due, which then needs evidence of its own.
-	if f.cache.lookupFallback(fl.key) != nil {
-		probes = append(probes, f.probeSkipped(fl, u, now)...)
-	}
-
 	retry := f.startExchange(fl, u, now).send
 	return effects{send: slices.Concat(probes, retry, f.checkHealth(fl, now))}
 }

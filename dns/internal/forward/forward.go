@@ -66,7 +66,13 @@ func (f *Forwarder) sinceStart() time.Duration { return time.Since(f.start) }
 func (f *Forwarder) Lookup(dst []byte, q Question) ([]byte, bool) {
 	var space [maxKey]byte
 	key := q.appendKey(space[:0])
-	reply, ok, prefetch := f.cache.lookupAnswer(dst, key, f.sinceStart())
+	now := f.sinceStart()
+
+	reply, ok, prefetch := f.cache.lookupAnswer(dst, key, now)
+	if !ok && f.cfg.Order == OrderListed {
+		reply, ok, prefetch = f.repeatStale(dst, key, now)
+	}
+
 	if prefetch {
 		f.startOrJoinFlight(key, nil)
 	}
@@ -125,26 +131,17 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	fl := f.flights[string(key)]
 	if f.closed || f.waiting >= f.cfg.MaxInFlight || fl == nil && f.running >= f.cfg.MaxInFlight {
 		f.stats.Refused++
-		b := f.cache.lookupFallback(key)
-		mayBeStale := b == nil || f.isStillDown(&flight{key: key}, b, now)
+		mayBeStale := f.mayServeStale(&flight{key: key}, now)
 		f.mu.Unlock()
 		f.shedQuery(key, now, mayBeStale, done)
 		return
-	}
-
-	if done != nil {
-		if reply, ok := f.repeatStaleFallback(&flight{key: key}, now); ok {
-			f.mu.Unlock()
-			done(reply)
-			return
-		}
 	}
 
 	var send []*exchange
 	if fl == nil {
 		fl = f.startFlight(key, now)
 		send = append(slices.Clip(fl.tries), f.checkHealth(fl, now)...)
-	} else {
+	} else if done != nil {
 		f.stats.Joined++
 	}
 

@@ -20,6 +20,10 @@ const (
 	quietPeriod          = time.Second            // without a query, after which a skip has lapsed
 	maxEvidenceAge       = 2 * time.Second        // for how long after it was sent an unanswered query confirms a skip
 
+	// renewalLead is how long before its evidence is too old a flight asks again. It exceeds the longest short wait,
+	// and is too short to add to the probes of steady queries.
+	renewalLead = 500 * time.Millisecond
+
 	maxRotated = 3 // glibc reads no further name servers
 )
 
@@ -34,6 +38,11 @@ type turn struct {
 // upstream's answer still reaches a client with the same timeout.
 func (f *Forwarder) turnLength() time.Duration {
 	return min(f.options.timeout-f.options.timeout/25, f.cfg.Timeout-f.cfg.Timeout/4)
+}
+
+// shortWait returns how long a query waits for u even if u is down.
+func (f *Forwarder) shortWait(u *upstream) time.Duration {
+	return min(max(u.hedgeDelay(), minProbeTurn), f.turnLength())
 }
 
 // isDown reports whether u has replied to nothing for a whole turn since fl's name, or two others, were sent to it.
@@ -82,9 +91,11 @@ func (f *Forwarder) nextTurn(fl *flight, now time.Duration) turn {
 		}
 		s.wantedAt = now
 
-		t := turn{upstream: u, start: now, least: min(max(u.hedgeDelay(), minProbeTurn), f.turnLength())}
+		t := turn{upstream: u, start: now, least: f.shortWait(u)}
 		switch {
 		case !f.isDown(fl, u, now):
+			return t
+		case fl.isRecheck: // the stale answer needs new evidence against each upstream
 			return t
 		case now >= s.nextProbe || now >= s.confirmedUntil:
 			s.nextProbe = now + skippedProbeInterval
@@ -112,6 +123,46 @@ func (fl *flight) endTurnOf(u *upstream) {
 	if fl.turn.upstream == u {
 		fl.turn = turn{}
 	}
+}
+
+// evidenceEnd returns until when fl may assume that u does not serve it. The evidence is a skip, and the tries that
+// have failed or were sent by sentBy.
+func (f *Forwarder) evidenceEnd(fl *flight, u *upstream, sentBy, now time.Duration) time.Duration {
+	end := fl.start
+	if f.isSkipped(fl, u, now) {
+		end = u.silence.confirmedUntil
+	}
+
+	for _, x := range fl.tries {
+		if x.to == u && (x.done || x.sent <= sentBy) {
+			end = max(end, x.sent+maxEvidenceAge)
+		}
+	}
+	return end
+}
+
+// askPassedUpstreams renews the evidence against the upstreams that fl has passed, and schedules fl. One of them may
+// return while fl waits for a later one, and clients that ask after that share the result of fl.
+func (f *Forwarder) askPassedUpstreams(fl *flight, now time.Duration) (send []*exchange) {
+	retryAt, dueAt := fl.retryAt, fl.start+f.cfg.Timeout
+	for _, u := range f.listedUpstreams(fl) {
+		if f.cfg.Order != OrderListed || u == fl.turn.upstream {
+			break
+		}
+		if fl.isDeclinedBy(u) {
+			continue
+		}
+
+		if now >= f.evidenceEnd(fl, u, now, now)-renewalLead {
+			send = append(send, f.startExchange(fl, u, now).send...)
+		}
+		dueAt = min(dueAt, f.evidenceEnd(fl, u, now, now)-renewalLead)
+	}
+
+	fl.retryAt = retryAt // these tries postpone no other
+	f.scheduleOpenFlight(fl, now)
+	f.timeline.scheduleFlight(fl, min(fl.dueAt, dueAt))
+	return send
 }
 
 // probeSkipped sends fl's question to the upstreams before later that fl has skipped, without waiting for them.

@@ -1,6 +1,7 @@
 package forward
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	mdns "github.com/miekg/dns"
 )
@@ -25,11 +27,14 @@ const (
 
 const slowestResponse = 3 * time.Second
 
+func shortLivedOffice(q query) { q.answer(q.name() + " 1 IN A " + officeAddr) }
+
 // restartable is a first upstream whose port can close.
 type restartable struct {
 	fakeUpstream
 	w    *testbed
-	port net.PacketConn // nil: closed
+	port net.PacketConn     // nil: closed
+	stop context.CancelFunc // closes its TCP port and connections
 }
 
 // replaceFirst puts a restartable upstream in the place of the first one.
@@ -54,12 +59,36 @@ func (u *restartable) openPort() {
 	}
 	u.port = port
 	go u.serveUDP(port)
+
+	listener, err := u.w.net.Host("restartable").Listen(u.w.Context(), "tcp", ":53")
+	if err != nil {
+		u.w.Fatal(err)
+	}
+
+	ctx, cancel := context.WithCancel(u.w.Context())
+	u.stop = func() {
+		listener.Close()
+		cancel()
+	}
+	go u.acceptTCP(ctx, listener)
+}
+
+func (u *restartable) acceptTCP(ctx context.Context, listener net.Listener) {
+	for {
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		context.AfterFunc(ctx, func() { conn.Close() })
+		go u.serveTCP(conn)
+	}
 }
 
 func (u *restartable) closePort() {
 	if u.port != nil {
 		u.port.Close()
 		u.port = nil
+		u.stop()
 	}
 }
 
@@ -70,6 +99,8 @@ const (
 	serverSlow   serverState = "slow"
 	serverSilent serverState = "silent"
 	serverClosed serverState = "closed"
+	serverCutOff serverState = "cut off" // not even TCP's handshake gets through
+	serverOff    serverState = "off"     // its host has lost power, and with it all connections
 )
 
 // serverPhase lasts until the next one.
@@ -125,12 +156,20 @@ func (r *outageRun) enter(state serverState) {
 		r.phases = append(r.phases, serverPhase{state, time.Now()})
 	}
 
-	shortLived := func(q query) { q.answer(q.name() + " 1 IN A " + officeAddr) }
+	r.net.Heal()
+	r.net.Host("restartable").Restart()
 	switch state {
+	case serverOff:
+		r.net.Host("restartable").Crash(memnet.Silent)
+		r.first.closePort()
+		return
+	case serverCutOff:
+		r.net.Cut("client", "restartable")
+		r.net.Cut("restartable", "client")
 	case serverQuick:
-		r.first.set(after(r.drawDuration(time.Millisecond, 190*time.Millisecond), shortLived))
+		r.first.set(after(r.drawDuration(time.Millisecond, 190*time.Millisecond), shortLivedOffice))
 	case serverSlow:
-		r.first.set(after(r.drawDuration(500*time.Millisecond, slowestResponse), shortLived))
+		r.first.set(after(r.drawDuration(500*time.Millisecond, slowestResponse), shortLivedOffice))
 	case serverSilent:
 		r.first.set(silent)
 	case serverClosed:
@@ -196,13 +235,16 @@ func (r *outageRun) wasSlowBefore(at time.Time) bool {
 // findViolation returns the promise that the result of q breaks, or "".
 func (r *outageRun) findViolation(q clientQuery, isEverSilent bool) string {
 	address := q.address()
-	if address == officeAddr {
-		return ""
-	}
-
 	back, isQuick := r.heldSince(q, serverQuick)
 	due := back.Add(promisedReturn)
 	isBack := isQuick && q.asked.After(due)
+
+	if address == officeAddr {
+		if isBack && q.Answer[0].Header().Ttl > 1 {
+			return "the first upstream's answer is served stale, although it is back"
+		}
+		return ""
+	}
 
 	issued, isSecond := r.issued[address]
 	isStale := isSecond && q.ended().Sub(issued) > promisedCache+roundTrips
@@ -215,7 +257,7 @@ func (r *outageRun) findViolation(q clientQuery, isEverSilent bool) string {
 	isCached := isSecond && issued.Before(due)
 	isSharedWithEarlier := func(p clientQuery) bool {
 		return p.name == q.name && p.address() == address && !p.asked.After(due) &&
-			q.ended().Sub(p.ended()) <= promisedCache
+			p.ended().Before(due.Add(promisedShortWait)) && q.ended().Sub(p.ended()) <= promisedCache
 	}
 	showsReturn := func(p clientQuery) bool {
 		return p.isNew && p.address() == officeAddr && p.asked.After(issued) && p.ended().Before(q.asked)
@@ -238,7 +280,7 @@ func (r *outageRun) findViolation(q clientQuery, isEverSilent bool) string {
 func TestOutages(t *testing.T) {
 	for seed := range scale.Seeds(t, 100) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		options := []string{"", "", "timeout:4", "timeout:8"}[rng.IntN(4)]
+		options := []string{"", "", "timeout:4", "timeout:8", "use-vc", "use-vc"}[rng.IntN(6)]
 		runListed(t, options, []func(query){silent, silent}, func(w *testbed) {
 			r := &outageRun{testbed: w, rng: rng, first: w.replaceFirst(silent), issued: map[string]time.Time{}}
 			r.checkOutages(seed)
@@ -250,7 +292,7 @@ func (r *outageRun) checkOutages(seed uint64) {
 	states := []serverState{serverQuick, serverQuick, serverSlow, serverClosed}
 	isEverSilent := r.rng.IntN(3) > 0
 	if isEverSilent {
-		states = append(states, serverSilent, serverSilent)
+		states = append(states, serverSilent, serverSilent, serverCutOff, serverOff, serverQuick)
 	}
 
 	for range 20 {
@@ -376,13 +418,9 @@ func TestStaleFallback(t *testing.T) {
 
 			// While both are down, only the first query waits for the second upstream.
 			w.wantAddr(name, publicAddr, staleDelay)
-			w.ups[1].queries()
 			for range 50 {
 				time.Sleep(300 * time.Millisecond)
-				w.wantAddr(name, publicAddr, promisedShortWait)
-			}
-			if got := w.ups[1].queries(); len(got) > 0 {
-				w.Errorf("the second upstream got %d queries", len(got))
+				w.wantAddr(name, publicAddr, 0)
 			}
 
 			// The first is back unseen, and so slow for this name that a stale answer would be due.
@@ -398,6 +436,89 @@ func TestStaleFallback(t *testing.T) {
 			w.wantAddr(name, officeAddr, 2*time.Second+roundTrips)
 		})
 	}
+}
+
+// A stale answer costs steady queries no wait, and ends 2 s after the return of any upstream.
+func TestStaleAnswerEndsWithTheOutage(t *testing.T) {
+	const name, changedAddr = "git.office.test.", "10.0.0.9"
+	changed := after(150*time.Millisecond, func(q query) { q.answer(q.name() + " 300 IN A " + changedAddr) })
+
+	for seed := range scale.Seeds(t, 100) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		options := []string{"", "use-vc"}[rng.IntN(2)]
+		upstreams := []func(query){shortLivedOffice, public}[:1+rng.IntN(2)]
+		failure := []func(query){silent, failingWith(mdns.RcodeServerFailure)}[rng.IntN(2)]
+		gap := time.Duration(100+rng.IntN(800)) * time.Millisecond
+
+		runListed(t, options, upstreams, func(w *testbed) {
+			w.wantAddr(name, officeAddr, roundTrips)
+			for _, u := range w.ups {
+				u.set(failure)
+			}
+			time.Sleep(2 * time.Second)
+			w.wantAddr(name, officeAddr, staleDelay)
+
+			const seconds = 40
+			w.ups[0].queries()
+			for start := time.Now(); time.Since(start) < seconds*time.Second; time.Sleep(gap) {
+				w.wantAddr(name, officeAddr, 0)
+			}
+			isOther := func(q query) bool { return q.name() != name }
+			if got := slices.DeleteFunc(w.ups[0].queries(), isOther); len(got) > 2*seconds+2 {
+				w.Errorf("%d queries in %d s, want a recheck and a health check a second", len(got), seconds)
+			}
+
+			time.Sleep(time.Duration(rng.IntN(10_000)) * time.Millisecond)
+			w.wantAddr(name, officeAddr, time.Duration(len(w.ups))*minProbeTurn)
+
+			w.ups[rng.IntN(len(w.ups))].set(changed)
+			time.Sleep(promisedReturn)
+			w.wantAddr(name, changedAddr, promisedShortWait)
+		})
+	}
+}
+
+// The first upstream returns while a query waits for the second, or runs into its timeout.
+func TestOlderQueryHidesNoReturn(t *testing.T) {
+	const name = "git.office.test."
+	for _, second := range []func(query){after(4500*time.Millisecond, public), silent} {
+		for _, isDown := range []bool{false, true} {
+			for outage := 100 * time.Millisecond; outage < 10*time.Second; outage += 300 * time.Millisecond {
+				runListed(t, "", []func(query){silent, public}, func(w *testbed) {
+					if isDown {
+						w.lookUpAll("a.example.org.", "b.example.org.")
+					}
+					w.ups[1].set(second)
+					older := w.ask(question(name, mdns.TypeA))
+
+					time.Sleep(outage)
+					w.ups[0].set(after(150*time.Millisecond, office))
+					time.Sleep(promisedReturn)
+					synctest.Wait()
+
+					if isCached := older.done > 0 && older.Rcode == mdns.RcodeSuccess; !isCached {
+						w.wantAddr(name, officeAddr, promisedShortWait)
+					}
+				})
+			}
+		}
+	}
+}
+
+func TestLateFallbackReplacesNoAnswerOfTheFirst(t *testing.T) {
+	const name = "git.office.test."
+	runListed(t, "", []func(query){shortLivedOffice, after(4*time.Second, public)}, func(w *testbed) {
+		w.wantAddr(name, officeAddr, roundTrips)
+		w.ups[0].set(failingWith(mdns.RcodeServerFailure))
+		time.Sleep(2 * time.Second)
+		w.wantAddr(name, officeAddr, staleDelay)
+
+		w.ups[0].set(office)
+		for range 10 {
+			time.Sleep(500 * time.Millisecond)
+			w.wantAddr(name, officeAddr, roundTrips)
+		}
+	})
 }
 
 func TestStaleFallbackOutlastsTheSkipOfItsQuery(t *testing.T) {
