@@ -122,8 +122,8 @@ type Route struct {
 	Quotas     []Quota
 
 	// Failover passes a request to another of the Backends, by their weights, if the chosen backend has no usable
-	// endpoint or if the connections to all its endpoints fail. By default such a backend's share gets 503, so that a
-	// dead canary shows.
+	// endpoint or if all its endpoints fail. With a Retry, each retry goes to an untried backend first, and leftover
+	// attempts return to earlier ones. By default a failing backend's share gets 503, so that a dead canary shows.
 	Failover bool
 
 	// Fallback gets a request if the last of the Backends that was chosen has no usable endpoint, and serves the
