@@ -240,10 +240,10 @@ func (s *guardSearch) isAvoided(guarded *matcher, r *http.Request) bool {
 		literal := cmp.Or(c.start, guarded.path)
 		restOfSegment, _, _ := strings.Cut(s.folded[len(foldPath(literal)):], "/")
 		spelt = literal + restOfSegment + trimSegments(s.path, strings.Count(literal, "/"))
-	case s.serving.hasGuardsOf(guarded.policy):
-		return false
 	case !c.matchesPath(c.expression(), s.folded): // an expression does not tell its spelling
-		return c.matchesInAnyCase(s.path, s.folded)
+		return c.matchesInAnyCase(s.path, s.folded) && !s.serving.hasGuardsOf(guarded.policy)
+	case s.serving.hasGuardsOf(guarded.policy): // it compares each password, so it comes after the path
+		return false
 	}
 
 	other := s.table.findRoute(r, s.host, spelt)

@@ -115,3 +115,23 @@ func TestLargeExpressionIsRejectedBeforeItIsCompiled(t *testing.T) {
 	ordinary := saying("r", gateway.Match{Regexp: `/[^/]{1,255}/[a-z]{1,1000}/\pL{1,64}/[0-9a-f]{64}`})
 	expect(t, "a long ordinary one is valid", isValid(gateway.Spec{Routes: []gateway.Route{ordinary}}), true)
 }
+
+func TestGuardsThatDoNotMatchAreNotCompared(t *testing.T) {
+	const users = 1000
+	site := saying("site")
+	site.Access = &gateway.Access{Passwords: map[string]string{}}
+	for i := range users {
+		site.Access.Passwords[fmt.Sprint("user", i)] = "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="
+	}
+
+	admin := saying("admin", gateway.Match{Regexp: "/admin/[0-9]+"})
+	admin.Access = site.Access
+	routes := must(gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{admin, site}}))
+
+	request := httptest.NewRequest("GET", "/Shop/7", nil)
+	allocations := testing.AllocsPerRun(10, func() { routes.Match("", request) })
+	expect(t, "fewer allocations than users", allocations < users, true)
+
+	name, _ := routes.Match("", httptest.NewRequest("GET", "/ADMIN/7", nil))
+	expect(t, "the route of a request that avoids no check", name, "site")
+}
