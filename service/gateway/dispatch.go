@@ -172,6 +172,9 @@ func (d *dispatch) acquireNext(last *call) nextTry {
 	if next.endpoint == nil {
 		next = d.acquireAtEarlierBackend()
 	}
+	if next.endpoint == nil {
+		next = d.acquireAtFallback()
+	}
 
 	// The attempts that are left begin another round, among the endpoints that could be reached.
 	if next.endpoint == nil && last.retry != nil {
@@ -189,16 +192,12 @@ func (d *dispatch) acquireNext(last *call) nextTry {
 }
 
 func (d *dispatch) acquireAtUntriedBackend() nextTry {
-	for b := d.takeUntried(); b != nil; b = d.takeUntried() {
-		c, refused := d.exchange.prepareCall(b)
-		if refused != nil {
-			d.last.refused = refused
+	for b := d.untried.pickByWeight(); b != nil; b = d.untried.pickByWeight() {
+		d.dropUntried(b)
+		if d.exchange.snapshot.upstreams[b.upstream].invalid != "" {
 			continue
 		}
-
-		next := d.acquireFirst(c)
-		d.noteCall(c)
-		if next.endpoint != nil {
+		if next := d.acquireAtNewBackend(b); next.endpoint != nil {
 			return next
 		}
 	}
@@ -206,22 +205,30 @@ func (d *dispatch) acquireAtUntriedBackend() nextTry {
 	return nextTry{}
 }
 
-// takeUntried returns nil if no backend is left.
-func (d *dispatch) takeUntried() *backend {
-	for b := d.untried.pickByWeight(); b != nil; b = d.untried.pickByWeight() {
-		d.dropUntried(b)
-		if d.exchange.snapshot.upstreams[b.upstream].invalid == "" {
-			return b
-		}
-	}
-
-	if why := d.last.refused; why != errNoEndpoint && why != errNoService && why != errNoPort {
-		return nil
+// acquireAtFallback is for a request whose last backend was empty. A backend that is slow, or has responded, is there
+// and keeps the request, also beside an empty one.
+func (d *dispatch) acquireAtFallback() nextTry {
+	why := d.last.refused
+	wasEmpty := why == errNoEndpoint || why == errNoService || why == errNoPort
+	if d.fallback == nil || !wasEmpty || d.mayBeOverload {
+		return nextTry{}
 	}
 
 	b := d.fallback
 	d.fallback = nil
-	return b
+	return d.acquireAtNewBackend(b)
+}
+
+func (d *dispatch) acquireAtNewBackend(b *backend) nextTry {
+	c, refused := d.exchange.prepareCall(b)
+	if refused != nil {
+		d.last.refused = refused
+		return nextTry{}
+	}
+
+	next := d.acquireFirst(c)
+	d.noteCall(c)
+	return next
 }
 
 func (d *dispatch) acquireAtEarlierBackend() nextTry {

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -255,4 +256,57 @@ func TestFailoverSkipsAnInvalidBackend(t *testing.T) {
 			l.Errorf("%d of 30 requests succeed", n)
 		}
 	})
+}
+
+func TestFailoverGivesUpABackendThatHangs(t *testing.T) {
+	for _, retry := range []*gateway.Retry{nil, {}} {
+		inLab(t, func(l *lab) {
+			hung := l.startBackend("hung", func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+			l.serve(gateway.Route{
+				Name: "all", Failover: true, Retry: retry,
+				Backends: []gateway.Backend{
+					{Addrs: []string{hung}, Weight: 1_000_000}, {Addrs: l.startNamed("alive"), Weight: 1},
+				},
+			})
+
+			expect(l, "response", l.get("/").verdict(), "alive")
+		})
+	}
+}
+
+func TestFallbackTakesNoRequestThatItsBackendCanServe(t *testing.T) {
+	for name, c := range map[string]struct {
+		retry     gateway.Retry
+		endpoints int
+		firstTry  func(http.ResponseWriter)
+	}{
+		"broken": {gateway.Retry{}, 2, func(http.ResponseWriter) { panic(http.ErrAbortHandler) }},
+		"status": {gateway.Retry{Statuses: []int{500}}, 1, func(w http.ResponseWriter) { w.WriteHeader(500) }},
+		"slow":   {gateway.Retry{Hedge: time.Second}, 1, func(http.ResponseWriter) { time.Sleep(2 * time.Second) }},
+	} {
+		inLab(t, func(l *lab) {
+			var tries atomic.Int64
+			handler := func(w http.ResponseWriter, _ *http.Request) {
+				if tries.Add(1) == 1 {
+					c.firstTry(w)
+				}
+			}
+
+			stable := gateway.Backend{Weight: 1_000_000}
+			for i := range c.endpoints {
+				stable.Addrs = append(stable.Addrs, l.startBackend(fmt.Sprint("stable", i), handler))
+			}
+
+			sorry := l.startBackend("sorry", func(w http.ResponseWriter, _ *http.Request) {
+				w.WriteHeader(http.StatusTeapot)
+			})
+			l.serve(gateway.Route{
+				Name: "all", Failover: true, Retry: &c.retry, Fallback: &to(sorry)[0],
+				Backends: []gateway.Backend{stable, {Service: "shop/empty", Weight: 1}},
+			})
+
+			expect(l, name, l.get("/").StatusCode, http.StatusOK)
+			time.Sleep(2 * time.Second) // for the slow handler
+		})
+	}
 }

@@ -75,6 +75,7 @@ func (x *exchange) prepareCall(b *backend) (*call, *refusal) {
 	}
 
 	c.backend, c.watchdog, x.backend = b, &x.watchdog, c.upstream
+	c.mayFailOver = x.route.failover && len(x.route.backends) > 1
 	if x.isGRPC {
 		c.deadline = grpcDeadline(header, x.start)
 	}

@@ -104,7 +104,8 @@ type call struct {
 	key       uint64        // for ConsistentHash
 	preferred *endpoint     // as long as it has not failed; nil: any
 
-	backend *backend // of the route; nil unless exchange.prepareCall has made the call
+	backend     *backend // of the route; nil unless exchange.prepareCall has made the call
+	mayFailOver bool     // the route has Failover, and other backends
 
 	tried         []*endpoint // in this round
 	unreachable   []*endpoint // they get no further round

@@ -122,7 +122,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 // that is slow everywhere would otherwise keep every endpoint busy in turn.
 func (c *call) mayReplaceSilentEndpoint() bool {
 	tiers := c.upstream.usable.Load().tiers
-	hasOthers := len(tiers) > 1 || len(tiers) == 1 && len(tiers[0].members) > 1
+	hasOthers := c.mayFailOver || len(tiers) > 1 || len(tiers) == 1 && len(tiers[0].members) > 1
 	return hasOthers && c.watchdog != nil && c.isIdempotent() && !c.isHedged() && c.body.isBuffered()
 }
 
