@@ -128,6 +128,7 @@ type Route struct {
 
 	// Fallback gets a request if the last of the Backends that was chosen has no usable endpoint, and serves the
 	// request as one of the Backends would. The Weight of Fallback has no effect, and Fallback starts no session.
+	// With Failover, it gets no request while an earlier backend has an untried endpoint, has responded or is slow.
 	// Fallback needs Backends. Default: such a request gets 503.
 	Fallback *Backend
 
