@@ -217,6 +217,9 @@ func (g *routedNetwork) close() (err error) {
 	return err
 }
 
+// policyPodLinks are the router's links to the client and the server.
+var policyPodLinks = []string{"c", "s"}
+
 // ourFirewall combines a tracker and an enforcer, as an application would.
 type ourFirewall struct {
 	*netpolicy.Enforcer
@@ -225,7 +228,7 @@ type ourFirewall struct {
 }
 
 func newOurFirewall(ns *netns.NS, s policyShape) (*ourFirewall, error) {
-	e, err := netpolicy.Open(netpolicy.Config{NetNS: ns.Path(), VerifyEvery: -1})
+	e, err := netpolicy.Open(netpolicy.Config{NetNS: ns.Path(), PodLinks: policyPodLinks, VerifyEvery: -1})
 	return &ourFirewall{Enforcer: e, shape: s}, err
 }
 

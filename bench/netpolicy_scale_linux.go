@@ -37,7 +37,9 @@ func newEnforcedNetwork(
 		}
 	}()
 
-	g.enforcer, err = netpolicy.Open(netpolicy.Config{NetNS: ground.router.Path(), VerifyEvery: -1})
+	g.enforcer, err = netpolicy.Open(netpolicy.Config{
+		NetNS: ground.router.Path(), PodLinks: policyPodLinks, VerifyEvery: -1,
+	})
 	if err != nil {
 		return nil, err
 	}

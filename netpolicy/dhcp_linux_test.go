@@ -5,10 +5,12 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -113,15 +115,15 @@ func TestDHCPPasses(t *testing.T) {
 	scale.Gate(t)
 	forEachWiring(t, func(t *testing.T, bridged bool) {
 		for name, cfg := range map[string]Config{
-			"plain":      {},
-			"prefixes":   {PodPrefixes: guidePrefixes},
+			"unlisted":   {AllowUnlistedAddrs: true},
+			"prefixes":   {PodPrefixes: guidePrefixes, AllowUnlistedAddrs: true},
 			"named":      {PodLinks: []string{"pod*", guideBridge}},
-			"old kernel": {PodPrefixes: guidePrefixes},
+			"old kernel": {PodPrefixes: guidePrefixes, PodLinks: []string{"pod*", guideBridge}},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				s := newGuideSite(t, bridged, 2)
-				cfg.NetNS = s.router.Path()
+				cfg.NetNS, cfg.AllowDHCP = s.router.Path(), true
 				e := openEnforcer(t, cfg)
 				if name == "old kernel" {
 					e.sourceCheck = rules.SourceCheckFor(nft.KernelVersion{5, 10})
@@ -130,10 +132,11 @@ func TestDHCPPasses(t *testing.T) {
 				s.router.Ruleset()
 
 				client, other, node := s.podEndpoint(0), s.podEndpoint(1), endpoint{s.router, s.linkTo(0)}
+				isOpen := cfg.AllowUnlistedAddrs // to link-local addresses
 				s.expectRenewals(node, "10.0.0.30", "fe80::ff")
 				s.expectUDP("other source port", false, client, "10.0.0.16:69", node, "10.0.0.30:67")
 				s.expectUDP("other port", false, client, "10.0.0.16:68", node, "10.0.0.30:69")
-				s.expectUDP("other source port", false, client, "[fe80::1]:545", node, "[ff02::1:2]:547")
+				s.expectUDP("other source port", isOpen, client, "[fe80::1]:545", node, "[ff02::1:2]:547")
 				s.expectUDP("reply to the node", false, client, "10.0.0.16:67", node, "10.0.0.30:68")
 				s.expectUDP("pod to pod", bridged, client, "10.0.0.16:68", other, "10.0.0.17:67")
 				s.expectUDP("pod to pod", bridged, other, "[fd00::11]:547", client, "[fd00::10]:546")
@@ -141,7 +144,10 @@ func TestDHCPPasses(t *testing.T) {
 				if bridged {
 					s.expectRenewals(other, "10.0.0.17", "fe80::2")
 					s.expectUDP("other port", false, other, "10.0.0.17:67", client, "10.0.0.16:69")
-					s.expectUDP("other group", false, client, "[fe80::1]:546", other, "[ff02::1]:547")
+					s.expectUDP("other group", isOpen, client, "[fe80::1]:546", other, "[ff02::1]:547")
+					s.expectUDP("reply from any port", true, other, "[fe80::2]:48114", client, "[fe80::1]:546")
+					s.expectUDP("not link-local", false, other, "[fd00::11]:48114", client, "[fd00::10]:546")
+					s.expectUDP("no reply", isOpen, other, "[fe80::2]:48114", client, "[fe80::1]:547")
 
 					s.pod(0).Addr("node1", "10.0.0.25/28")
 					s.expectUDP("offer of an unlisted address", true, other, "10.0.0.17:67", client, "10.0.0.25:68")
@@ -208,7 +214,7 @@ func TestDHCPStaysOnTheLink(t *testing.T) {
 			s.must(s.router.AddRouteDev(netip.MustParsePrefix("128.0.0.0/1"), guideBridge))
 			s.must(pod.AddRouteDev(netip.MustParsePrefix("128.0.0.0/1"), "node1"))
 
-			enforcers := s.openEnforcers(inside, Config{}, w.Pods[0])
+			enforcers := s.openEnforcers(inside, Config{AllowDHCP: true, AllowUnlistedAddrs: !inside}, w.Pods[0])
 			for _, policies := range [][]NetworkPolicy{nil, {isolateAll(t)}} {
 				s.must(enforcers.apply(t.Context(), mustNew(t, w, policies...)))
 				isOpen := policies == nil
@@ -240,7 +246,7 @@ func TestDHCPIsNotCut(t *testing.T) {
 	t.Parallel()
 	s := newGuideSite(t, true, 2)
 	s.keepsFlows = true
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true})
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: s.podLinks(), AllowDHCP: true})
 	for _, policies := range [][]NetworkPolicy{nil, {isolateAll(t)}} {
 		s.must(e.Apply(t.Context(), mustNew(t, dualStackPods(2), policies...)))
 		s.expectRenewals(s.podEndpoint(1), "10.0.0.17", "fe80::2")
@@ -252,7 +258,7 @@ func TestDHCPInsidePods(t *testing.T) {
 	t.Parallel()
 	s := newGuideSite(t, true, 2)
 	w := dualStackPods(2)
-	s.must(s.openEnforcers(true, Config{}, w.Pods...).apply(t.Context(), mustNew(t, w, isolateAll(t))))
+	s.must(s.openEnforcers(true, Config{AllowDHCP: true}, w.Pods...).apply(t.Context(), mustNew(t, w, isolateAll(t))))
 
 	client, server, node := s.podEndpoint(0), s.podEndpoint(1), endpoint{s.router, guideBridge}
 	s.expectRenewals(node, "10.0.0.30", "fe80::ff")
@@ -261,7 +267,42 @@ func TestDHCPInsidePods(t *testing.T) {
 	s.expectUDP("ack", true, server, "10.0.0.17:67", client, "255.255.255.255:68")
 	s.expectUDP("solicit", true, client, "[fe80::1]:546", server, "[ff02::1:2]:547")
 	s.expectUDP("reply", true, server, "[fe80::2]:547", client, "[fe80::1]:546")
+	s.expectUDP("reply from any port", true, server, "[fe80::2]:48114", client, "[fe80::1]:546")
 	s.expectUDP("other port", false, client, "[fe80::1]:546", node, "[fe80::ff]:548")
 	s.expectUDP("reply to the node", false, client, "10.0.0.16:67", node, "10.0.0.30:68")
 	s.expectUDP("other link", false, client, "10.0.0.16:68", endpoint{s.addOutside(), "node1"}, "11.0.0.0:67")
+}
+
+func TestDHCPIsClosedByDefault(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	for _, inside := range []bool{false, true} {
+		s, w, cfg := newGuideSite(t, true, 2), dualStackPods(2), Config{}
+		if !inside {
+			cfg.PodLinks = s.podLinks()
+		}
+		s.must(s.openEnforcers(inside, cfg, w.Pods...).apply(t.Context(), mustNew(t, w, isolateAll(t))))
+
+		client, server := s.podEndpoint(0), s.podEndpoint(1)
+		s.expectUnicastDHCP("pod to pod", false, server, "10.0.0.17", "[fd00::11]")
+		s.expectUDP("to the node", false, client, "10.0.0.16:68", endpoint{s.router, guideBridge}, "10.0.0.30:67")
+		s.expectUDP("solicit", false, client, "[fe80::1]:546", server, "[ff02::1:2]:547")
+		s.expectUDP("reply", false, server, "[fe80::2]:547", client, "[fe80::1]:546")
+	}
+}
+
+func TestExplainNamesTheExemptionOfDHCP(t *testing.T) {
+	p := mustNew(t, dualStackPods(2), isolateAll(t))
+	for ends, want := range map[[2]string]bool{
+		{"10.0.0.16:68", "10.0.0.17:67"}:     true,
+		{"10.0.0.16:0", "10.0.0.17:68"}:      true,
+		{"[fd00::10]:547", "[fd00::11]:546"}: true,
+		{"[fd00::10]:999", "[fd00::11]:546"}: false,
+		{"10.0.0.16:68", "10.0.0.17:69"}:     false,
+	} {
+		f := Flow{Src: netip.MustParseAddrPort(ends[0]), Dst: netip.MustParseAddrPort(ends[1]), Proto: clusterparts.UDP}
+		if text := p.Explain(f); strings.Contains(text, "AllowDHCP") != want {
+			t.Error(text)
+		}
+	}
 }

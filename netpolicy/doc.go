@@ -50,7 +50,7 @@
 //		Node:        "n1",
 //		PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24")}, // drops unknown addresses in this range
 //		PodLinks:    []string{"pod*"},                                     // the names of your pods' links
-//		Logger:      slog.Default(),                                       // warns of pods that it cannot protect
+//		Logger:      slog.Default(),                                       // logs the problems of the host
 //	})
 //	g.Go(func() error { return e.Follow(ctx, tracker) })
 //
@@ -60,12 +60,12 @@
 // change, the rules store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it
 // to 0 on accepting them.
 //
-// A pod with policies can use only its listed addresses: no link-local or other ones, and it hears no broadcast or
-// multicast. See Config.PodLinks. A pod that gets the address of another does not get its connections.
+// On the links of Config.PodLinks, a pod can use only its listed addresses: no link-local or other ones, and it hears
+// no broadcast or multicast. A link that cannot be filtered gives a [LinkError]. A pod that gets the address of another
+// does not get its connections, and a change of policies or labels cuts the connections that it forbids.
 //
-// Traffic of macvlan and ipvlan bypasses the node's forward hook, and so does that on a bridge unless br_netfilter is
-// on. Such pods count in Stats.Unprotected. They can be guarded inside their own network namespaces instead, before
-// their links come up:
+// Traffic of macvlan and ipvlan bypasses the node's forward hook. Such pods count in Stats.Unprotected. They can be
+// guarded inside their own network namespaces instead, before their links come up:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{NetNS: "/run/netns/web", Pods: []string{"shop/web-0"}})
 //
@@ -100,9 +100,8 @@
 // Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if the kernel lacks a
 // feature. The following problems are logged and listed in Stats.HostWarnings, at Open and as the machine changes:
 // forwarding that is off for a family of the pods, another nftables chain that drops forwarded packets (Docker,
-// firewalld), pods on a bridge without bridge-nf-call-iptables, pods that can bypass the rules, a conntrack table
-// that is 90% full, and an older kernel. Stats.Guarded says how many pods the rules cover, and Stats.UnreadLabels how
-// many of these pods a policy may miss.
+// firewalld), links that are not filtered, a conntrack table that is 90% full, and an older kernel. Stats.Guarded says
+// how many pods the rules cover, and Stats.UnreadLabels how many of these pods a policy may miss.
 //
 // # Semantics
 //
@@ -111,7 +110,6 @@
 //
 // Kubernetes leaves host-network pods and ICMP undefined. Here a host-network pod counts as its node, so only networks
 // and node selectors match it. Rules without ports allow ICMP. Neighbour discovery, and ICMP errors that belong to
-// a connection, always pass. So does DHCP on a pod's link, between the ports 68 and 67, or 546 and 547. A peer is
-// on the link if Config.NetNS has a direct route to it there. A route for more than a /8, such as a default route,
-// does not count.
+// a connection, always pass. With Config.AllowDHCP, so does DHCP on a pod's link. A peer is on the link if Config.NetNS
+// has a direct route to it there. A route for more than a /8, such as a default route, does not count.
 package netpolicy

@@ -6,15 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -22,8 +23,7 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// Config configures an Enforcer. The zero value guards all pods whose packets are forwarded by the calling thread's
-// network namespace.
+// Config configures an Enforcer. On a node it needs PodLinks, and inside a pod Pods.
 type Config struct {
 	// Node is the name of this node. Only this node's pods are guarded; other nodes guard their own pods. Default: all
 	// pods are guarded. See ErrUnknownNode and Stats.Guarded.
@@ -47,22 +47,28 @@ type Config struct {
 	// List only this node's prefixes, because the prefixes of other nodes include their bridge and tunnel addresses.
 	// PodPrefixes cannot be combined with Pods. Default: none.
 	PodPrefixes []netip.Prefix
-	// PodLinks names the node's links that lead to pods alone: veths, taps or bridges. A trailing '*' matches any rest,
-	// as in "veth*". On these links only the Addrs of guarded pods pass, whether or not a policy selects the pod, and
-	// the source of every packet is checked. PodLinks cannot be combined with Pods.
-	//
-	// Default: the Enforcer finds the link of each pod by its route, and closes it to other addresses in the directions
-	// that the pod's policies restrict. That takes effect some milliseconds after the route is added, while PodLinks
-	// holds from a link's first packet. A bridge stays open if it has any port but the veths of pods, even a tap.
+	// PodLinks names the node's links that lead to its pods alone: veths, taps or bridges, but not a bridge's ports. A
+	// trailing '*' matches any rest, as in "veth*". On these links only the Addrs of guarded pods pass, whether or not
+	// a policy selects the pod, and the source of every packet is checked. A link that cannot be filtered gives a
+	// *LinkError. PodLinks is required, except with AllowUnlistedAddrs, and cannot be combined with Pods.
 	PodLinks []string
-	// Cut terminates established flows that new policies forbid: both ends of a TCP flow get a reset on their next
-	// packet, and packets of other protocols are dropped. With Cut, the Enforcer reads the whole conntrack table after
-	// each change. Default: such flows continue.
-	Cut bool
+	// AllowUnlistedAddrs is for pods that share a bridge with other machines, which PodLinks would cut off. Outside
+	// PodLinks, only the pods' Addrs are filtered: link-local and other addresses, broadcast and multicast bypass the
+	// policies, and the pods count as Unprotected. Such a bridge gives a *LinkError if br_netfilter is off for a family
+	// of its pods. AllowUnlistedAddrs cannot be combined with Pods. Default: PodLinks is required.
+	AllowUnlistedAddrs bool
+	// AllowDHCP is for pods that get their addresses by DHCP. Whatever the policies say, UDP then passes on a pod's
+	// link between the ports 68 and 67, or 546 and 547, and from any port to port 546 between link-local addresses.
+	// Any pod of a bridge can use these ports, also for other data. Default: they are ports like any other.
+	AllowDHCP bool
+	// KeepEstablished lets established flows continue although new policies forbid them. Default: they are cut. Both
+	// ends of a TCP flow get a reset on their next packet, and packets of other protocols are dropped. The Enforcer
+	// reads the conntrack table for that after a change of policies or labels, but not when pods come and go.
+	KeepEstablished bool
 	// LogDenied makes the kernel log denied packets, which Denied reads. Default: they are only counted.
 	LogDenied bool
 	// DryRun lets denied packets pass, but counts and (with LogDenied) logs them as if they were dropped. This applies
-	// to the first packet of each connection. Stats.Cut counts the flows that Cut would terminate.
+	// to the first packet of each connection. Stats.Cut counts the flows that would be cut.
 	DryRun bool
 	// NameGrace extends the TTL passed to Resolved, for clients that cache addresses longer, as Java does. A negative
 	// value means none. Default: 1 minute.
@@ -106,11 +112,13 @@ type Stats struct {
 	Commits  uint64 // transactions that changed something
 	Changed  uint64 // elements added and removed
 	Failures uint64 // changes that could not be applied
-	Cut      uint64 // flows that were established and then forbidden; 0 where Config.Cut is off
+	Cut      uint64 // flows that were established and then forbidden; 0 with Config.KeepEstablished
 	Repairs  uint64 // times that the table was repaired after an outside change
 
-	Guarded      int // pods whose packets the table filters: those of Node, or Pods, that have an address of their own
-	Unprotected  int // such pods that can bypass the table, and so are not Guarded; HostWarnings says why
+	// Guarded counts the pods of Node to which the kernel routes by a filtered link of PodLinks, at all their
+	// addresses, or the pods of Pods. Pods without an address of their own do not count.
+	Guarded      int
+	Unprotected  int // the other pods of Node: they are not connected yet, or may bypass the rules
 	Selected     int // guarded pods to which a policy applies; the others are open
 	UnreadLabels int // guarded pods with metadata in Pod.Unread; a policy may miss them, so each is logged
 
@@ -131,18 +139,20 @@ type Enforcer struct {
 	owner       *nft.Owner
 	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
 	linkWatcher *links.Watcher
+	hasBridge   atomic.Bool // the check of the links depends on sysctls
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
-	local          *localPods               // nil before the first commit
-	elements       any                      // the last desired content (see elementsOf); nil before the first commit
-	linksUnwritten bool                     // the kernel has rejected a change of links
-	cutPending     bool                     // established flows have yet to be checked against the last change
-	dryRunCuts     map[conntrack.Tuple]bool // flows that a dry run would have cut
-	unreadLogged   *validation.Rejections   // see logUnreadLabels
+	local          *localPods // nil before the first commit
+	elements       any        // the last desired content (see elementsOf); nil before the first commit
+	linksUnwritten bool       // the kernel has rejected a change of links
+	cuts           cutState
+	unreadLogged   *validation.Rejections // see logUnreadLabels
 
 	mu            sync.Mutex
 	closed        bool
 	policies      *Policies // the desired policies, without pins and names
+	isPartial     bool      // policies may have only a part of a revision; see followUntilError
+	completeSeq   uint64    // desiredSeq when isPartial last ended
 	pins          map[string]pinnedPod
 	names         domainCache
 	applied       *Policies           // policies with pins and names, as last committed
@@ -153,9 +163,10 @@ type Enforcer struct {
 	namesSeq      uint64              // desiredSeq at the last change of names
 	appliedSeq    uint64              // the highest desiredSeq that is in force
 	expiryTimer   *time.Timer         // calls expireNames; nil until the first name
-	expiredNames  map[domainAddr]bool // their established flows continue; nil unless Config.Cut
+	expiredNames  map[domainAddr]bool // their established flows continue; nil with Config.KeepEstablished
 	families      [2]bool             // IPv4 and IPv6: guarded pods have such addresses
 	linkProblems  []string            // for the check of the host
+	linkErrs      []*LinkError
 	stats         Stats
 }
 
@@ -187,6 +198,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		Table:       cfg.Table,
 		PodPrefixes: cfg.PodPrefixes,
 		PodLinks:    cfg.PodLinks,
+		AllowDHCP:   cfg.AllowDHCP,
 		LogDenied:   cfg.LogDenied,
 		DryRun:      cfg.DryRun,
 	}
@@ -209,7 +221,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		unreadLogged: validation.NewRejections(owner.Log,
 			"netpolicy: labels of a guarded pod may be missing, so it may escape its policies"),
 	}
-	if cfg.Cut {
+	if !cfg.KeepEstablished {
 		e.expiredNames = map[domainAddr]bool{}
 	}
 
@@ -242,7 +254,7 @@ func (cfg *Config) validate(owner *nft.OwnerConfig) error {
 		}
 	}
 	checkPodPrefixes(f, cfg.PodPrefixes, cfg.Pods)
-	checkPodLinks(f, cfg.PodLinks, cfg.Pods)
+	checkPodLinks(f, cfg)
 
 	if cfg.OnClose > Remove {
 		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
@@ -270,27 +282,31 @@ func (e *Enforcer) Err() error { return e.owner.Err() }
 
 // Apply enforces p and returns once it is in force. Only the difference is written: in place if it fits a transaction,
 // and otherwise by switching to a new generation of the table. Either way each packet sees the old rules or the new
-// rules. Pods from Add stay until p guards them.
+// rules. Pods from Add stay until p guards them. After a *LinkError, p is in force on the other links.
 func (e *Enforcer) Apply(ctx context.Context, p *Policies) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	return e.applyPolicies(ctx, p)
+
+	if err := e.applyPolicies(ctx, p, false); err != nil {
+		return err
+	}
+	return e.linkErrors()
 }
 
-func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
+func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies, isPartial bool) error {
 	if p == nil || !p.synced {
 		return ErrNotSynced
 	}
 
-	if err := e.checkNodeKnown(p); err != nil {
+	if err := e.checkNodeKnown(ctx, p); err != nil {
 		return err
 	}
 
 	e.mu.Lock()
-	e.policies = p
+	e.policies, e.isPartial = p, isPartial
 	e.releasePins()
 
 	e.inputsChanged = true
@@ -304,6 +320,9 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 // Follow enforces the policies of t until ctx ends, and then returns nil. Follow changes nothing before t is synced.
 // Changes that the kernel rejects are retried with backoff. Follow returns an error only if retrying cannot help: the
 // process lacks permission, the kernel lacks support, the node is unknown (ErrUnknownNode), or the Enforcer was closed.
+//
+// If t has revisions, Follow cuts flows at the next Sync, or after a second without a change, so that half of a
+// transaction or of a resync cuts nothing.
 func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 	run, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -340,15 +359,33 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 // followUntilError applies the snapshots of t, and reports whether any took effect. It starts with the latest, which
 // may no longer have what the kernel rejected before.
 func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bool, _ error) {
+	quiet := time.AfterFunc(math.MaxInt64, func() {
+		if err := e.completePolicies(ctx); err != nil && ctx.Err() == nil {
+			e.owner.Log.Error("netpolicy: cutting flows failed until the next change", "error", err)
+		}
+	})
+	defer quiet.Stop()
+
+	var last uint64
 	for ev, err := range t.Watch(ctx) {
-		if err == nil && ev.Op == clusterparts.Put {
-			err = e.applyPolicies(ctx, ev.Value)
+		quiet.Stop()
+		isPartial := ev.Revision > 0 && ev.Revision == last // more changes and a Sync may be on their way
+		switch {
+		case err != nil:
+		case ev.Op == clusterparts.Put:
+			err = e.applyPolicies(ctx, ev.Value, isPartial)
+		default:
+			err = e.completePolicies(ctx)
 		}
 		if err != nil {
 			return applied, err
 		}
 
-		applied = true
+		if isPartial && ev.Op == clusterparts.Put {
+			quiet.Reset(cutDelay)
+		}
+
+		applied, last = true, ev.Revision
 		if ev.Op == clusterparts.Progress {
 			e.mu.Lock()
 			e.stats.Revision = max(e.stats.Revision, ev.Revision)
@@ -361,9 +398,16 @@ func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bo
 }
 
 // WaitRevision waits until policies of revision rev or later are in force; 0 waits for any policies. WaitRevision fails
-// with ctx's error or clusterparts.ErrClosed.
+// with ctx's error or clusterparts.ErrClosed. After a *LinkError, the revision is in force on the other links.
 func (e *Enforcer) WaitRevision(ctx context.Context, rev uint64) error {
-	return e.owner.Revision.Wait(ctx, rev)
+	if err := e.owner.Revision.Wait(ctx, rev); err != nil {
+		return err
+	}
+
+	if e.hasBridge.Load() || e.linkWatcher.Changed() {
+		_, _ = e.refreshLinks(ctx) // followLinks repeats and logs what fails
+	}
+	return e.linkErrors()
 }
 
 // Stats returns the current gauges and counters.

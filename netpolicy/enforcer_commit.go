@@ -33,24 +33,18 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		return nil
 	}
 
-	inputsChanged, expired := e.inputsChanged, len(e.expiredNames) > 0
+	inputsChanged, isPartial := e.inputsChanged, e.isPartial
 	base, pods := e.policies, e.pinnedPods()
 	e.inputsChanged = false
 	e.mu.Unlock()
 
 	p := e.overlayPinsAndNames(base, pods, inputsChanged)
-	d, err := e.writeToKernel(ctx, p)
+	err := e.writeToKernel(ctx, p)
 	if err == nil {
 		err = e.deleteInheritedFlows(ctx)
 	}
-
-	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show
-	// in d.
-	e.cutPending = e.cutPending || d != nil && inputsChanged && (expired || !d.Empty())
-	if err == nil && e.cutPending && e.cfg.Cut {
-		if err = e.cutForbiddenFlows(ctx, p); err == nil {
-			e.cutPending = false
-		}
+	if err == nil && !e.cfg.KeepEstablished {
+		err = e.cutAfterCommit(ctx, p, isPartial)
 	}
 
 	e.mu.Lock()
@@ -117,11 +111,11 @@ func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, 
 	return overlay.withOverlay(pods, named)
 }
 
-// writeToKernel makes the table enforce p, and returns what changed. The caller holds the table's lock.
-func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, error) {
+// writeToKernel makes the table enforce p. The caller holds the table's lock.
+func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) error {
 	localChanges, err := e.advanceLocalPods(ctx, p)
 	if err != nil {
-		return nil, fmt.Errorf("netpolicy: applying: %w", err)
+		return fmt.Errorf("netpolicy: applying: %w", err)
 	}
 
 	var d *nft.Delta
@@ -150,11 +144,11 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 
 	result, err := e.owner.Update(ctx, d, want)
 	if err != nil {
-		return nil, fmt.Errorf("netpolicy: applying: %w", err)
+		return fmt.Errorf("netpolicy: applying: %w", err)
 	}
 
 	e.countCommit(result)
-	return result.Delta, nil
+	return nil
 }
 
 // countCommit adds a successful write to the statistics.

@@ -20,7 +20,7 @@ func TestConcurrentCalls(t *testing.T) {
 	t.Parallel()
 	for seed := range scale.Seeds(t, 2) {
 		ns := nstest.NewWithNetfilter(t).Host("node1").Path()
-		e := openEnforcer(t, Config{NetNS: ns, Node: "node1", Cut: seed%2 == 1, OnClose: Remove})
+		e := openEnforcer(t, Config{NetNS: ns, Node: "node1", KeepEstablished: seed%2 == 0, OnClose: Remove})
 		tr := newTracker(t, TrackerConfig{})
 		g := newGenerator(seed)
 

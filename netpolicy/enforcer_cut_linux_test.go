@@ -1,6 +1,7 @@
 package netpolicy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -16,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// An established flow that a new policy forbids survives by default. With Cut, both TCP ends are reset and UDP is
-// blocked.
+// An established flow that a new policy forbids is cut: both TCP ends are reset and UDP is blocked. It survives
+// with KeepEstablished.
 func TestCut(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
@@ -32,7 +33,7 @@ func TestCut(t *testing.T) {
 				w.Nodes[0].Addrs = w.Nodes[0].Addrs[:2]
 			}
 
-			e := s.openEnforcers(inside, Config{Cut: cut, OnClose: Remove}, w.Pods...)
+			e := s.openEnforcers(inside, Config{KeepEstablished: !cut, OnClose: Remove}, w.Pods...)
 			open := onlyFrom(t, "web", "ok")
 			open.Ingress[0].Ports = nil
 			s.must(e.apply(t.Context(), mustNew(t, w, open)))
@@ -140,7 +141,7 @@ func TestThroughVIP(t *testing.T) {
 	}})
 
 	s.must(err)
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", Cut: true, OnClose: Remove})
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
 	p := mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")), onlyFrom(t, "web", "ok"))
 	s.must(e.Apply(t.Context(), p))
 
@@ -185,8 +186,8 @@ func TestTwoEnforcersWithCut(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"))
-	strict := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true})
-	lax := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true, Table: "other"})
+	strict := openEnforcer(t, Config{NetNS: s.router.Path()})
+	lax := openEnforcer(t, Config{NetNS: s.router.Path(), Table: "other"})
 	s.must(strict.Apply(t.Context(), mustNew(t, w)))
 
 	udp, err := s.hosts[addrs4[17]].DialContext(t.Context(), "udp", "10.0.0.16:53")
@@ -211,7 +212,7 @@ func TestFirstApplyKeepsConnections(t *testing.T) {
 	s := newSite(t)
 	client, server := s.connectPods(1, 0)
 
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), Cut: true})
+	e := openEnforcer(t, Config{NetNS: s.router.Path()})
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), onlyFrom(t, "ok", "no"))))
 	if !deliversByte(server, client, true) || !deliversByte(client, server, true) {
 		t.Error("the connection stalls")
@@ -233,4 +234,126 @@ func (s *site) connectPods(from, to int) (client, server net.Conn) {
 
 	s.t.Cleanup(func() { client.Close(); server.Close() })
 	return client, server
+}
+
+// A connection from pod 1 to pod 0 is cut by changes of policies and labels, and by nothing else.
+func TestWhatCuts(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	allow := func(name, from string) NetworkPolicy {
+		p := onlyFrom(t, "web", from)
+		p.Name, p.Ingress[0].Ports = name, nil
+		return p
+	}
+
+	web, client, relabelled, finished := sitePod(0, "web"), sitePod(1, "ok"), sitePod(1, "no"), sitePod(1, "ok")
+	finished.Finished = true
+	state := func(peer clusterparts.Pod, policies ...NetworkPolicy) *Policies {
+		return mustNew(t, siteWorld(web, peer), policies...)
+	}
+
+	var restart *Policies
+	absent, ok, no, unrelated := sitePod(2, "x"), allow("a", "ok"), allow("a", "no"), onlyFrom(t, "x", "y")
+	for name, c := range map[string]struct {
+		steps []*Policies // the connection begins after the first
+		stays bool
+	}{
+		"policy":                    {[]*Policies{state(client, ok), state(client, no)}, false},
+		"policy with its pods":      {[]*Policies{mustNew(t, siteWorld()), state(client, no)}, false},
+		"label":                     {[]*Policies{state(client, ok), state(relabelled, ok)}, false},
+		"policy during a restart":   {[]*Policies{state(client, ok), restart, state(client, no)}, false},
+		"isolated during a restart": {[]*Policies{state(absent), restart, state(absent, ok)}, false},
+		"stranger":                  {[]*Policies{state(absent), state(absent, ok)}, false},
+		"gone, then forbidden":      {[]*Policies{state(client, ok), state(absent, ok), state(absent, no)}, false},
+		"restart":                   {[]*Policies{state(client, ok), restart, state(client, ok)}, true},
+		"finished":                  {[]*Policies{state(client, ok), state(finished, ok)}, true},
+		"gone during a restart":     {[]*Policies{state(client, ok), restart, state(absent, ok)}, true},
+		"gone, then another policy": {[]*Policies{state(client, ok), state(absent, ok), state(absent, ok, unrelated)}, true},
+		"gone, and a wider policy":  {[]*Policies{state(client, ok), state(absent, ok, allow("b", "no"))}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSite(t)
+			cfg := Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true}
+			e := openEnforcer(t, cfg)
+			s.must(e.Apply(t.Context(), c.steps[0]))
+			near, far := s.connectPods(1, 0)
+
+			for _, p := range c.steps[1:] {
+				if p == restart {
+					s.must(e.Close())
+					e = openEnforcer(t, cfg)
+				} else {
+					s.must(e.Apply(t.Context(), p))
+				}
+			}
+
+			if got := deliversByte(near, far, c.stays); got != c.stays {
+				t.Errorf("the connection passes: %v", got)
+			}
+		})
+	}
+}
+
+// With the conntrack socket closed, each call that reads the table fails.
+func TestChurnReadsNoFlows(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1"})
+	apply := func(from string, pods ...clusterparts.Pod) error {
+		w := siteWorld(append(pods, sitePod(0, "web"))...)
+		return e.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "web", from), isolateDB(t)))
+	}
+	must(t, apply("ok"), e.owner.Conntrack.Close())
+	s.canConnect(tcpFlow(addrs4[1], addrs4[16], 80), true) // an empty table is never read
+
+	remote, finished := sitePod(4, "ok"), sitePod(1, "db")
+	remote.Node, finished.Finished = "node2", true
+	must(t, apply("ok"), apply("ok", remote, sitePod(1, "db")), apply("ok", finished), apply("ok"))
+	if err := apply("no"); err == nil {
+		t.Error("a new policy has not read the table")
+	}
+}
+
+// Half of a revision cuts nothing, but a change that no Sync follows does.
+func TestFollowCutsAtTheEndOfARevision(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	s := newSite(t)
+	allow, isolate := onlyFrom(t, "web", "ok"), onlyFrom(t, "web", "no")
+	allow.Ingress[0].Ports = nil
+	tr := trackAll(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "ok")), Objects{})
+	s.must(tr.Sync(1))
+
+	e := openEnforcer(t, Config{NetNS: s.router.Path()})
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = e.Follow(ctx, tr) })
+	defer wg.Wait()
+	defer cancel()
+
+	s.must(e.WaitRevision(ctx, 1))
+	near, far := s.connectPods(1, 0)
+
+	start := time.Now()
+	s.must(tr.SetPolicy(isolate))
+	awaitStats(t, e, func(st Stats) bool { return st.Policies == 1 })
+	must(t, tr.SetPolicy(allow), tr.Sync(2), e.WaitRevision(ctx, 2))
+	if time.Since(start) >= cutDelay {
+		t.Skip("the machine is too busy")
+	}
+	if !deliversByte(near, far, true) {
+		t.Fatal("half of a revision has cut the connection")
+	}
+
+	s.must(tr.SetPod(sitePod(1, "x")))
+	awaitStats(t, e, func(st Stats) bool { return st.Cut == 1 })
+
+	s.connectPods(0, 2)
+	s.must(tr.SetPolicy(onlyFrom(t, "ok", "no")))
+	awaitStats(t, e, func(st Stats) bool { return st.Policies == 3 })
+	must(t, tr.Sync(3), e.WaitRevision(ctx, 3))
+	if n := e.Stats().Cut; n != 2 {
+		t.Errorf("%d flows are cut when the revision is in force", n)
+	}
 }

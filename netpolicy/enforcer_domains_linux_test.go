@@ -123,7 +123,7 @@ func TestResolvedBeforeTheAnswer(t *testing.T) {
 	}
 }
 
-// When an address expires, new connections are denied but established ones survive, even with Cut. They also survive a
+// When an address expires, new connections are denied but established ones survive. They also survive a
 // policy change, and a restart, which loses the cached names. A policy that forbids the name does cut them.
 func TestNamesAgeInTheKernel(t *testing.T) {
 	scale.Gate(t)
@@ -141,7 +141,7 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 				})
 			}
 
-			cfg := Config{NetNS: s.router.Path(), Node: "node1", Cut: cut, NameGrace: -1}
+			cfg := Config{NetNS: s.router.Path(), Node: "node1", KeepEstablished: !cut, NameGrace: -1}
 			e := openEnforcer(t, cfg)
 			s.must(e.Apply(t.Context(), state("a", "a.example")))
 			addr := netip.MustParseAddr("8.0.0.5")
@@ -190,12 +190,17 @@ func TestNamesAgeInTheKernel(t *testing.T) {
 			refused("after its time")
 			s.must(e.Apply(t.Context(), state("b", "a.example")))
 			refused("after a change of policies")
+			s.must(e.Apply(t.Context(), state("b", "a.example", "c.example")))
+			s.must(e.Apply(t.Context(), state("b", "a.example")))
+			refused("after the removal of another name")
 			s.must(e.Close())
 			e = openEnforcer(t, cfg)
 			s.must(e.Apply(t.Context(), state("a", "a.example")))
 			refused("after a restart")
 			s.must(e.Apply(t.Context(), state("b", "a.example")))
 			refused("after a restart and a change")
+			s.must(e.Apply(t.Context(), state("b", "a.example", "c.example")))
+			refused("after a restart and a wider list")
 			s.must(e.Apply(t.Context(), state("b", "b.example")))
 			if deliversByte(near, far, !cut) == cut {
 				t.Error("after a policy that forbids the name: the open connection lives, or was cut, and should not")

@@ -1,6 +1,7 @@
 package netpolicy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -10,13 +11,14 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// ErrUnknownNode is returned by Apply and Follow if the first policies have Nodes, but Config.Node is neither one of
-// these nodes nor the node of a pod. The table is left as it was. If the input has no Node at all, a misspelt node
-// cannot be told from a node without pods. In that case the Enforcer logs a warning, and Stats.Guarded is 0.
+// ErrUnknownNode means that Config.Node is not spelt as in the input. Apply and Follow return it, and leave the table
+// as it was, if the first policies have neither that Node nor a pod on it, but have other Nodes, or a pod to which one
+// of Config.PodLinks leads. At any other time, such a pod gives a *LinkError that matches ErrUnknownNode. A node
+// without pods is no error.
 var ErrUnknownNode = errors.New("netpolicy: unknown node")
 
 // checkNodeKnown checks only the first policies: a node that is deleted later must not freeze the rules of its pods.
-func (e *Enforcer) checkNodeKnown(policies *Policies) error {
+func (e *Enforcer) checkNodeKnown(ctx context.Context, policies *Policies) error {
 	s := snapshotOf(policies)
 	e.mu.Lock()
 	first := e.policies == nil
@@ -36,12 +38,35 @@ func (e *Enforcer) checkNodeKnown(policies *Policies) error {
 		return fmt.Errorf("%w: %q is none of the %d nodes, and no pod runs on it",
 			ErrUnknownNode, e.cfg.Node, s.nodes.Len())
 	}
-	if s.pods.Len() > 0 {
-		e.owner.Log.Warn("netpolicy: no pod runs on this node, so none is guarded",
-			"node", e.cfg.Node, "pods", s.pods.Len())
-	}
 
-	return nil
+	return e.owner.Do(ctx, func(context.Context) error {
+		if e.local != nil { // another call has come first
+			return nil
+		}
+
+		t, l := rules.Target(e.target), newPodLinks(e.linkWatcher)
+		l.readTopology(policies)
+		for a, x := range l.routed {
+			if err := l.findForeignPod(x.link, []netip.Addr{a}, &t); err != nil {
+				// No LinkError, which would promise that the rules are installed.
+				return fmt.Errorf("%w: %s", ErrUnknownNode, err.describe())
+			}
+		}
+
+		return nil
+	})
+}
+
+// linkErrors returns a *LinkError for each link on which the policies do not hold, or nil.
+func (e *Enforcer) linkErrors() error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	var errs []error
+	for _, err := range e.linkErrs {
+		errs = append(errs, new(*err))
+	}
+	return errors.Join(errs...)
 }
 
 // coverage counts what a table guards.
@@ -50,6 +75,8 @@ type coverage struct {
 	addrs          [len(nft.IPFamilies)]int
 	unreadLabels   map[*podInfo]struct{}
 }
+
+func (c *coverage) countAddrs() int { return c.addrs[0] + c.addrs[1] }
 
 // countAddress counts an address of a guarded pod in (by = 1) or out (by = -1). A pod counts with its first address.
 func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
@@ -71,17 +98,26 @@ func (e *Enforcer) recordCoverage() {
 	families := [...]bool{c.addrs[0] > 0, c.addrs[1] > 0}
 	e.logUnreadLabels(c.unreadLabels)
 
-	var bypass linkReport
-	if e.local != nil {
-		bypass = e.local.links.report
+	t, l := rules.Target(e.target), e.local.links
+	proven := linkReport{pods: c.pods, selected: c.selected} // inside a pod, every link is filtered
+	if !t.InsidePods() {
+		l.check(&t)
+		proven = l.report
+	}
+
+	var problems []string
+	if l.readErr != nil {
+		problems = append(problems, "unchecked: "+l.readErr.Error())
+	}
+	for _, err := range proven.errs {
+		problems = append(problems, err.describe())
 	}
 
 	e.mu.Lock()
 	e.stats.UnreadLabels = len(c.unreadLabels)
-	changed := families != e.families || !slices.Equal(bypass.problems, e.linkProblems) ||
-		(bypass.pods > 0) != (e.stats.Unprotected > 0)
-	e.families, e.linkProblems = families, bypass.problems
-	e.stats.Guarded, e.stats.Selected, e.stats.Unprotected = c.pods-bypass.pods, c.selected-bypass.selected, bypass.pods
+	changed := families != e.families || !slices.Equal(problems, e.linkProblems)
+	e.families, e.linkProblems, e.linkErrs = families, problems, proven.errs
+	e.stats.Guarded, e.stats.Selected, e.stats.Unprotected = proven.pods, proven.selected, c.pods-proven.pods
 	e.mu.Unlock()
 
 	if changed {
@@ -92,39 +128,19 @@ func (e *Enforcer) recordCoverage() {
 // hostNeeds returns what the host must have for the pods that are guarded, and for those that PodPrefixes announces.
 func (e *Enforcer) hostNeeds() nft.HostNeeds {
 	e.mu.Lock()
-	applied, families, t := e.applied, e.families, rules.Target(e.target)
-	linkProblems := e.linkProblems
+	families, t, linkProblems := e.families, rules.Target(e.target), e.linkProblems
 	e.mu.Unlock()
 
 	for _, p := range t.PodPrefixes {
 		families[nft.FamilyOf(p.Addr()).Index] = true
 	}
 
-	needs := nft.HostNeeds{
+	return nft.HostNeeds{
 		Kernel:       nft.KernelVersion{5, 7},
 		Ranges:       true,
 		IPv4:         families[0],
 		IPv6:         families[1],
 		Forwarding:   !t.InsidePods(),
-		BridgeFilter: !t.InsidePods(),
 		LinkProblems: linkProblems,
 	}
-
-	if applied != nil || len(t.PodPrefixes) > 0 {
-		needs.HasPodIn = func(network netip.Prefix) bool {
-			return slices.ContainsFunc(t.PodPrefixes, network.Overlaps) ||
-				applied != nil && snapshotOf(applied).hasGuardedPodIn(network, &t)
-		}
-	}
-
-	return needs
-}
-
-func (s *snapshot) hasGuardedPodIn(network netip.Prefix, t *rules.Target) bool {
-	for a, x := range s.addrs.All() {
-		if network.Contains(netip.Addr(a)) && x.pod != nil && t.Guards(&x.pod.pod) {
-			return true
-		}
-	}
-	return false
 }

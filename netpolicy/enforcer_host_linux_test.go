@@ -29,6 +29,31 @@ func TestUnknownNode(t *testing.T) {
 	must(t, tr.DeleteNode("node2"), e.Apply(t.Context(), tr.Policies()))
 }
 
+func TestLinkLeadsToAnotherNodesPod(t *testing.T) {
+	forEachWiring(t, func(t *testing.T, bridged bool) {
+		s := newGuideSite(t, bridged, 1)
+		e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1.example", PodLinks: s.podLinks()})
+		local, remote := sitePod(0, "db"), sitePod(1, "db")
+		remote.Addrs = []netip.Addr{netip.MustParseAddr("10.7.0.1")}
+		apply := func(p clusterparts.Pod) error {
+			return e.Apply(t.Context(), mustNew(t, World{Pods: []clusterparts.Pod{p}}))
+		}
+
+		if err := apply(local); !errors.Is(err, ErrUnknownNode) || e.Stats().Commits != 0 {
+			t.Errorf("at first: %v, %+v", err, e.Stats())
+		}
+		if err := apply(remote); err != nil || e.Stats().HostWarnings != "" {
+			t.Errorf("an empty node: %v, %+v", err, e.Stats())
+		}
+
+		err := apply(local)
+		expectLinkError(t, err, s.linkTo(0), "Config.Node")
+		if !errors.Is(err, ErrUnknownNode) {
+			t.Errorf("later: %v", err)
+		}
+	})
+}
+
 func TestStatsTellCoverageAndHost(t *testing.T) {
 	t.Parallel()
 	h := nstest.NewWithNetfilter(t).Host("node")
@@ -36,23 +61,23 @@ func TestStatsTellCoverageAndHost(t *testing.T) {
 	h.SetSysctl("net.ipv6.conf.all.forwarding", "0")
 
 	e := openEnforcer(t, Config{NetNS: h.Path(), Node: "node1"})
-	expect := func(guarded, selected, problems int, warning string) {
+	expect := func(unconnected, problems int, warning string) {
 		t.Helper()
 		s := e.Stats()
-		if s.Guarded != guarded || s.Selected != selected || s.HostProblems != problems ||
+		if s.Guarded != 0 || s.Unprotected != unconnected || s.HostProblems != problems ||
 			!strings.Contains(s.HostWarnings, warning) {
 			t.Errorf("%+v", s)
 		}
 	}
 
-	expect(0, 0, 1, "net.ipv4.ip_forward")
+	expect(0, 1, "net.ipv4.ip_forward")
 	db, web, remote := sitePod(0, "db"), sitePod(1, "web"), sitePod(2, "db")
 	remote.Node = "node2"
 	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(db, web, remote), onlyFrom(t, "db", "web"))))
-	expect(2, 1, 2, "net.ipv6")
+	expect(2, 2, "net.ipv6")
 	web.Addrs = web.Addrs[1:]
 	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(web, remote), onlyFrom(t, "db", "web"))))
-	expect(1, 0, 1, "net.ipv6")
+	expect(1, 1, "net.ipv6")
 }
 
 func TestFullSetsGrow(t *testing.T) {
@@ -90,7 +115,7 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 	t.Parallel()
 	var log logtest.Buffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
-	e := openEnforcer(t, Config{NetNS: nstest.NewWithNetfilter(t).Router("node").Path(), Logger: logger})
+	e := openEnforcer(t, Config{NetNS: newSite(t).router.Path(), Logger: logger})
 	tr := newTracker(t, TrackerConfig{Logger: logger})
 	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(1))
 
@@ -106,7 +131,7 @@ func TestUnreadLabelsAreReported(t *testing.T) {
 	} {
 		var p clusterparts.Pod
 		must(t, p.UnmarshalJSON([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"n1","name":"db",`+
-			c.labels+`},"status":{"podIP":"10.0.0.1"}}`)))
+			c.labels+`},"status":{"podIP":"10.0.0.16"}}`)))
 		logged := len(log.String())
 		must(t, tr.SetPod(p), e.Apply(t.Context(), tr.Policies()))
 

@@ -50,7 +50,7 @@ func TestKilled(t *testing.T) {
 
 	states := largeStates(t)
 	if ns := os.Getenv("NETPOLICY_KILLED"); ns != "" {
-		e := openEnforcer(t, Config{NetNS: ns})
+		e := openEnforcer(t, Config{NetNS: ns, AllowUnlistedAddrs: true})
 		conn, err := nft.Open(nft.Config{NetNS: ns, Table: nft.PolicyTable, MaxSend: 30000})
 		if err != nil {
 			t.Fatal(err)
@@ -117,7 +117,7 @@ func TestKilled(t *testing.T) {
 	}
 
 	s.expectConnect(true, 1, 0, 80)
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), AllowUnlistedAddrs: true, OnClose: Remove})
 	s.must(e.Apply(t.Context(), states[0]))
 	if d, err := e.Verify(t.Context()); err != nil || len(d) > 0 {
 		t.Errorf("%v %v", d, err)

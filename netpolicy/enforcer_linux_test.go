@@ -299,7 +299,7 @@ func TestInUse(t *testing.T) {
 	ns := nstest.NewWithNetfilter(t).Host("node1").Path()
 	busy := func() {
 		t.Helper()
-		if e, err := Open(Config{NetNS: ns}); !errors.Is(err, ErrInUse) {
+		if e, err := Open(Config{NetNS: ns, AllowUnlistedAddrs: true}); !errors.Is(err, ErrInUse) {
 			t.Errorf("a second Open: %v", err)
 			if err == nil {
 				e.Close()
@@ -313,7 +313,7 @@ func TestInUse(t *testing.T) {
 	if err := e.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := openEnforcer(t, Config{NetNS: ns, Cut: true, LogDenied: true}).Close(); err != nil {
+	if err := openEnforcer(t, Config{NetNS: ns, LogDenied: true}).Close(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -386,7 +386,7 @@ func TestOpenFaults(t *testing.T) {
 	if err := os.WriteFile(plain, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(Config{NetNS: plain}); err == nil {
+	if _, err := Open(Config{NetNS: plain, AllowUnlistedAddrs: true}); err == nil {
 		t.Error("a file is no network namespace")
 	}
 }
@@ -465,7 +465,7 @@ func TestFollowRetriesWithLatestPolicies(t *testing.T) {
 	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(2))
 	awaitFailures(e.Stats().Failures + 1) // an attempt with revision 1 may have been under way
 	must(t, e.owner.Do(ctx, swapConn), e.WaitRevision(ctx, 2))
-	if s := e.Stats(); s.Commits != 1 || s.Selected != 1 {
+	if s := e.Stats(); s.Commits != 1 || s.Policies != 1 {
 		t.Errorf("want one commit, with the policy: %+v", s)
 	}
 }

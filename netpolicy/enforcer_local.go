@@ -1,11 +1,9 @@
 package netpolicy
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
@@ -17,75 +15,79 @@ import (
 // advanceLocalPods updates e.local for p, and returns the changes of its elements. The caller holds the table's lock.
 func (e *Enforcer) advanceLocalPods(ctx context.Context, p *Policies) ([]nft.ElementDelta, error) {
 	t := rules.Target(e.target)
-	if t.InsidePods() { // the link and the flows end with the namespace, so only its routes matter
-		if e.local == nil {
-			e.local = &localPods{links: newPodLinks(false), owners: newAddressOwners()}
-		}
-		if e.linkWatcher.Changed() {
-			e.readLinks()
-		}
-		return e.local.links.update(&t), nil
-	}
-
 	if e.local == nil {
-		owners, err := e.readOwners(ctx, p)
+		table, err := e.owner.Conn.ReadLayout(ctx)
+		if err != nil {
+			return nil, fmt.Errorf("reading the previous rules: %w", err)
+		}
+		if err := e.readRestrictedAddrs(ctx, table); err != nil {
+			return nil, fmt.Errorf("reading the pods of the previous rules: %w", err)
+		}
+
+		owners := newAddressOwners()
+		if !t.InsidePods() { // inside, the flows end with the namespace
+			owners, err = e.readOwners(ctx, table, p)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("reading the owners of addresses: %w", err)
 		}
-		e.local = &localPods{seen: &Policies{}, links: newPodLinks(len(t.PodLinks) > 0), owners: owners}
+		e.local = &localPods{seen: &Policies{}, links: newPodLinks(e.linkWatcher), owners: owners}
 	}
 
-	l := e.local
-	if !slices.Equal(l.links.prefixes, t.PodPrefixes) {
-		l.links.prefixes = t.PodPrefixes
-		l.links.recount()
+	l, changes := e.local, e.readLinks(e.local)
+	if t.InsidePods() {
+		return changes, nil
 	}
 
-	gained := l.advanceTo(p, &t)
-	if e.linkWatcher.Changed() || gained && l.links.topology.Volatile {
-		e.readLinks()
-	}
-
-	if len(l.owners.last) >= l.owners.pruneAt+len(l.links.addrs) {
+	l.advanceTo(p, &t)
+	if e.elements != nil && len(l.owners.last) >= l.owners.pruneAt+elementsOf(e).coverage.countAddrs() {
 		if flows, err := e.owner.Conntrack.AllFlows(ctx); err == nil { // otherwise at the next commit
 			l.owners.prune(flows, func(a netip.Addr) bool { return p.isGuardedAt(e.target, a) })
 		}
 	}
 
-	return append(l.links.update(&t), l.owners.drainChanges()...), nil
+	return append(changes, l.owners.drainChanges()...), nil
 }
 
 // readOwners returns what an earlier process has left in the table. first are the first policies of this one.
-func (e *Enforcer) readOwners(ctx context.Context, first *Policies) (*addressOwners, error) {
-	table, err := e.owner.Conn.ReadLayout(ctx)
-	if err != nil {
-		return nil, err
+func (e *Enforcer) readOwners(ctx context.Context, table *nft.Plan, first *Policies) (*addressOwners, error) {
+	// stored: v0.5.0. Its table has no owners, but tells which addresses have lost their pods since.
+	name := rules.SetOwners
+	if table.Set(name+nft.IPv4.Suffix) == nil {
+		name = rules.SetSelf
 	}
 
 	owners := newAddressOwners()
+	return owners, e.readAddrs(ctx, table, name, func(a netip.Addr, data string) {
+		if len(data) == len(released) {
+			owners.last[a] = data
+		} else if !first.isGuardedAt(e.target, a) {
+			owners.last[a] = released
+		}
+	})
+}
+
+// readAddrs visits the elements of both families' sets of a name, whose keys begin with an address.
+func (e *Enforcer) readAddrs(ctx context.Context, table *nft.Plan, name string, visit func(netip.Addr, string)) error {
 	for _, f := range nft.IPFamilies {
-		// stored: v0.5.0. Its table has no owners, but tells which addresses have lost their pods since.
-		set := cmp.Or(table.Set(rules.SetOwners+f.Suffix), table.Set(rules.SetSelf+f.Suffix))
+		set := table.Set(name + f.Suffix)
 		if set == nil {
 			continue
 		}
 
 		elements, err := e.owner.Conn.ReadElements(ctx, set)
 		if err != nil {
-			return nil, err
+			return err
 		}
 
 		for _, x := range elements {
-			a, ok := netip.AddrFromSlice([]byte(x.Key[:min(len(x.Key), int(f.AddrLen()))]))
-			if ok && len(x.Data) == len(released) {
-				owners.last[a] = x.Data
-			} else if ok && !first.isGuardedAt(e.target, a) {
-				owners.last[a] = released
+			if a, ok := netip.AddrFromSlice([]byte(x.Key[:min(len(x.Key), int(f.AddrLen()))])); ok {
+				visit(a, x.Data)
 			}
 		}
 	}
 
-	return owners, nil
+	return nil
 }
 
 // deleteInheritedFlows deletes the flows of the addresses that have passed to another pod. The caller holds the table's
@@ -115,22 +117,36 @@ func (e *Enforcer) deleteInheritedFlows(ctx context.Context) error {
 	return nil
 }
 
-// readLinks keeps the previous links after a failure, which is reported as a problem of the host: the policies must
-// take effect regardless. The caller holds the table's lock.
-func (e *Enforcer) readLinks() {
-	l := e.local.links
-	topology, err := e.linkWatcher.Read()
-	if err == nil {
-		l.topology = topology
+// readLinks brings the links of l up to date, and returns the changes of their sets. The caller holds the table's lock.
+func (e *Enforcer) readLinks(l *localPods) (changes []nft.ElementDelta) {
+	t := rules.Target(e.target)
+	if l.links.topology == nil || l.links.readErr != nil || e.linkWatcher.Changed() {
+		l.links.readTopology(l.seen)
+		e.hasBridge.Store(l.links.topology.HasBridge && !t.InsidePods())
+		if t.AllowDHCP {
+			changes = l.links.updateSets(&t)
+		}
 	}
 
-	l.readErr = err
-	l.recount()
+	if e.hasBridge.Load() {
+		sysctls, err := e.owner.BridgeSysctls()
+		if err != nil {
+			l.links.readErr = fmt.Errorf("reading the settings of bridges: %w", err)
+		}
+		l.links.isStale = l.links.isStale || sysctls != l.links.sysctls
+		l.links.sysctls = sysctls
+	}
+
+	return changes
 }
 
-// watchLinks keeps the table in step with the namespace's links and routes, until Close.
+// watchLinks keeps the report and the table in step with the namespace's links and routes, until Close.
 func (e *Enforcer) watchLinks() (err error) {
-	e.linkWatcher, err = links.Open(e.cfg.NetNS, e.owner.FilteredBridges)
+	t := rules.Target(e.target)
+	e.linkWatcher, err = links.Open(e.cfg.NetNS, func(link *links.Link) bool {
+		isSharedBridge := e.cfg.AllowUnlistedAddrs && link.Kind == links.Bridge
+		return t.NamesLink(link.Name) || isSharedBridge || t.InsidePods() && t.AllowDHCP
+	})
 	if err != nil {
 		return err
 	}
@@ -152,17 +168,13 @@ func (e *Enforcer) watchLinks() (err error) {
 }
 
 func (e *Enforcer) followLinks(ctx context.Context) {
-	for timeout := recheckAfterEvent; ; {
+	for timeout := e.owner.HostCheckInterval(); ; {
 		waitCtx, cancel := context.WithTimeout(ctx, timeout)
-		hasEvent := e.linkWatcher.Wait(waitCtx) == nil
+		_ = e.linkWatcher.Wait(waitCtx) // the timeout is for the sysctls
 		cancel()
 
-		pause, inGrace, err := e.refreshLinks(ctx)
+		pause, err := e.refreshLinks(ctx)
 		timeout = e.owner.HostCheckInterval()
-		if hasEvent || inGrace {
-			timeout = recheckAfterEvent
-		}
-
 		if err != nil && ctx.Err() == nil {
 			e.owner.Log.Error("netpolicy: updating the links of pods failed", "table", e.cfg.Table, "error", err)
 			pause, timeout = time.Second, 0
@@ -174,28 +186,21 @@ func (e *Enforcer) followLinks(ctx context.Context) {
 	}
 }
 
-// refreshLinks returns how long to pause, so that constant changes take only a part of a core, and whether
-// blankGrace is running, whose end has no event.
-func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, inGrace bool, _ error) {
+// refreshLinks returns how long to pause, so that constant changes take only a part of a core.
+func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, _ error) {
 	err := e.owner.Do(ctx, func(ctx context.Context) error {
 		if e.elements == nil { // a commit is about to follow, or has failed
 			pause = 100 * time.Millisecond
 			return nil
 		}
-		if !e.linkWatcher.Changed() && e.local.links.isSettled() && !e.linksUnwritten {
-			return nil
-		}
 
 		start := time.Now()
-		e.readLinks()
+		d := &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap(), Elements: e.readLinks(e.local)}
 		pause = 4 * time.Since(start)
 		if e.local.links.readErr != nil {
 			pause = time.Second
 		}
 
-		t := rules.Target(e.target)
-		d := &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap(), Elements: e.local.links.update(&t)}
-		inGrace = e.local.links.inGrace
 		if !d.Empty() || e.linksUnwritten {
 			result, err := e.owner.Update(ctx, d, e.desiredPlan)
 			e.linksUnwritten = err != nil
@@ -209,5 +214,5 @@ func (e *Enforcer) refreshLinks(ctx context.Context) (pause time.Duration, inGra
 		return nil
 	})
 
-	return pause, inGrace, err
+	return pause, err
 }

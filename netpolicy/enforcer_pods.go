@@ -30,7 +30,8 @@ type pinnedPod struct {
 //
 // Add waits for the first policies to be applied. An empty p.Node defaults to Config.Node. Add returns a
 // *clusterparts.FieldError for a pod that the Enforcer would not guard, because it is on another node or not among
-// Config.Pods. A host-network pod or a finished pod is no error, since no policy applies to it anywhere.
+// Config.Pods. A host-network pod or a finished pod is no error, since no policy applies to it anywhere. After a
+// *LinkError the pod is pinned, and its rules are in force.
 func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -57,7 +58,11 @@ func (e *Enforcer) Add(ctx context.Context, p clusterparts.Pod) error {
 		return fmt.Errorf("netpolicy: adding pod %s: waiting for policies: %w", p.Key(), err)
 	}
 
-	return e.updatePin(ctx, p.Key(), &p)
+	if err := e.updatePin(ctx, p.Key(), &p); err != nil {
+		return err
+	}
+
+	return e.linkErrors()
 }
 
 // checkGuardable adds a fault if policies can apply to p, and the table would not filter its packets.
@@ -176,7 +181,6 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 	for _, k := range keys {
 		x := e.pins[k]
 		pod := x.pod
-		pod.Ready = false // its link comes after Add, within connectGrace
 		have, ok := snapshotOf(e.policies).podByKey(k)
 		if ok && !claimsNoAddress(&have) { // its labels and ports may be newer than those from Add
 			pod = have
@@ -195,7 +199,7 @@ func (p *Policies) ownsAddresses(key string, addrs []netip.Addr) bool {
 
 // SetPodPrefixes replaces Config.PodPrefixes, for a node that learns its prefixes after Open. SetPodPrefixes returns
 // once the prefixes are in force. Before the first policies are applied, the call only records the prefixes. The error
-// holds a *clusterparts.FieldError for each invalid prefix, or is as for Apply.
+// holds a *clusterparts.FieldError for each invalid prefix, or is as for Apply, but never a *LinkError.
 func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) error {
 	f := newValidator("netpolicy.Config")
 	checkPodPrefixes(f, prefixes, e.cfg.Pods)

@@ -146,7 +146,7 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 		t.Run(fmt.Sprint("add=", add), func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
-			e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
+			e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true})
 			s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "no"), sitePod(1, "ok")), NetworkPolicy{
 				Namespace:   "n1",
 				Name:        "new",
@@ -237,7 +237,7 @@ func TestSetPodPrefixes(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true, OnClose: Remove})
 
 	fault, ok := errors.AsType[*clusterparts.FieldError](e.SetPodPrefixes(t.Context(), []netip.Prefix{{}}))
 	if !ok || fault.Path != "PodPrefixes[0]" {

@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"github.com/clusterparts/clusterparts"
 )
 
-// Explain describes the decision on a flow and its reasons, in three lines.
+// Explain describes the decision on a flow and its reasons, in three lines. If the policies deny a flow that
+// Config.AllowDHCP can exempt, a fourth line says so.
 func (p *Policies) Explain(f Flow) string {
 	d := p.Allowed(f)
 	verdict := "denied"
@@ -19,7 +22,25 @@ func (p *Policies) Explain(f Flow) string {
 		f.canonicalProto(), p.describeEnd(f.Src, false), p.describeEnd(f.Dst, true), verdict)
 	fmt.Fprintf(&b, "  egress: %s\n", explainStep(d.Egress, "source"))
 	fmt.Fprintf(&b, "  ingress: %s\n", explainStep(d.Ingress, "destination"))
+	if !d.Allow && mayBeDHCP(f) {
+		b.WriteString("  exemption: with Config.AllowDHCP, this passes as DHCP if both ends are on one link\n")
+	}
+
 	return b.String()
+}
+
+// mayBeDHCP reports whether f has the ports of DHCP. A source port of 0 stands for any.
+func mayBeDHCP(f Flow) bool {
+	src, dst := canonicalAddr(f.Src.Addr()), canonicalAddr(f.Dst.Addr())
+	client, server := uint16(68), uint16(67)
+	if dst.Is6() {
+		client, server = 546, 547
+	}
+
+	isBetween := func(from, to uint16) bool { return f.Dst.Port() == to && (f.Src.Port() == from || f.Src.Port() == 0) }
+	isLinkLocalReply := dst.Is6() && f.Dst.Port() == client && src.IsLinkLocalUnicast() && dst.IsLinkLocalUnicast()
+	return f.canonicalProto() == clusterparts.UDP &&
+		(isBetween(client, server) || isBetween(server, client) || isLinkLocalReply)
 }
 
 func (p *Policies) describeEnd(a netip.AddrPort, port bool) string {

@@ -12,10 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/vishvananda/netlink"
-
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/aliastest"
+	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
@@ -24,6 +23,7 @@ import (
 type guideSite struct {
 	*site
 	bridged    bool
+	taps       bool // pods are virtual machines
 	keepsFlows bool // see expectUDP
 }
 
@@ -44,6 +44,7 @@ func newGuideSite(t *testing.T, bridged bool, pods int) *guideSite {
 			t.Skip("br_netfilter is not loaded")
 		}
 		s.router.SetSysctl("net.bridge.bridge-nf-call-ip6tables", "1")
+		s.router.SetSysctl(nft.TaggedFramesSysctl, "1")
 
 		for _, a := range []string{"10.0.0.30/28", "fd00::1e/64", "fe80::ff/64"} {
 			s.router.Addr(guideBridge, a)
@@ -61,7 +62,11 @@ func newGuideSite(t *testing.T, bridged bool, pods int) *guideSite {
 func (s *guideSite) connectPod(i int) {
 	name := fmt.Sprint("pod", i)
 	h := s.net.Host(name)
-	s.net.Link(s.router, h)
+	if s.taps {
+		s.joinTaps(s.openTap(s.router, name), s.openTap(h, "node1"))
+	} else {
+		s.net.Link(s.router, h)
+	}
 	h.Addr("node1", fmt.Sprintf("fe80::%d/64", i+1))
 
 	if s.bridged {
@@ -95,6 +100,14 @@ func (s *guideSite) linkTo(i int) string {
 		return guideBridge
 	}
 	return fmt.Sprint("pod", i)
+}
+
+// podLinks returns Config.PodLinks for the site.
+func (s *guideSite) podLinks() []string {
+	if s.bridged {
+		return []string{guideBridge}
+	}
+	return []string{"pod*"}
 }
 
 // addAddr gives a pod another address, which the node can reach.
@@ -197,7 +210,7 @@ func forEachWiring(t *testing.T, test func(t *testing.T, bridged bool)) {
 	}
 }
 
-// Each way first works without a policy, which shows that the policy is what closes it.
+// Each way first works without rules, which shows that the table is what closes it.
 func TestUnlistedAddressesAreClosed(t *testing.T) {
 	forEachWiring(t, func(t *testing.T, bridged bool) {
 		s := newGuideSite(t, bridged, 2)
@@ -223,10 +236,9 @@ func TestUnlistedAddressesAreClosed(t *testing.T) {
 			ways = append(ways, datagram{from: db, to: web, dst: "fe80::2"})
 		}
 
-		e := openEnforcer(t, Config{NetNS: node.Path(), Node: "node1"})
-		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2))))
-		s.expectDatagrams("without a policy", true, ways...)
+		s.expectDatagrams("without rules", true, ways...)
 
+		e := openEnforcer(t, Config{NetNS: node.Path(), Node: "node1", PodLinks: s.podLinks()})
 		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2), isolateDB(t))))
 		s.flushConntrack(node)
 		s.expectDatagrams("isolated", false, ways...)
@@ -252,143 +264,133 @@ func TestUnlistedAddressesAreClosed(t *testing.T) {
 	})
 }
 
-// A link that appears after its pod's rules is found, and one of PodLinks is closed from the start.
+// A link is closed from its first packet. Its pod is unprotected until then, which is no error.
 func TestLinkComesLater(t *testing.T) {
 	forEachWiring(t, func(t *testing.T, bridged bool) {
-		for _, named := range [][]string{nil, {"pod*", guideBridge}} {
-			s := newGuideSite(t, bridged, 0)
-			e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: named})
-			s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))))
-
-			s.connectPod(0)
-			if named == nil && !bridged {
-				awaitStats(t, e, func(st Stats) bool { return st.Commits > 1 })
-			}
-
-			s.expectDatagrams(fmt.Sprint(named), false, datagram{from: s.pod(0), to: s.router, dst: "fe80::ff"})
-			if c, err := e.Counters(t.Context()); err != nil || c.Unknown.Packets == 0 {
-				t.Errorf("%v: nothing was dropped: %v", named, err)
-			}
-			if drift, err := e.Verify(t.Context()); len(drift) > 0 || err != nil {
-				t.Errorf("%v: %v, %v", named, drift, err)
-			}
+		s := newGuideSite(t, bridged, 0)
+		e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: s.podLinks()})
+		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))))
+		if st := e.Stats(); !bridged && (st.Guarded != 0 || st.Unprotected != 1) || st.HostWarnings != "" {
+			t.Errorf("%+v", st)
 		}
+
+		s.connectPod(0)
+		s.expectDatagrams("connected", false, datagram{from: s.pod(0), to: s.router, dst: "fe80::ff"})
+		awaitStats(t, e, func(st Stats) bool { return st.Guarded == 1 && st.Selected == 1 && st.Unprotected == 0 })
+		if c, err := e.Counters(t.Context()); err != nil || c.Unknown.Packets == 0 {
+			t.Errorf("nothing was dropped: %v", err)
+		}
+		if drift, err := e.Verify(t.Context()); len(drift) > 0 || err != nil {
+			t.Error(drift, err)
+		}
+
+		s.must(s.router.RemoveLink(s.linkTo(0)))
+		awaitStats(t, e, func(st Stats) bool { return st.Guarded == 0 && st.Unprotected == 1 })
+		s.must(e.WaitRevision(t.Context(), 0))
 	})
 }
 
 // A pod without policies cannot use the address of another node's pod.
 func TestForgedRemoteSource(t *testing.T) {
 	t.Parallel()
-	for _, named := range [][]string{nil, {"pod*"}} {
-		s := newGuideSite(t, false, 2)
-		s.pod(1).Addr("lo", "10.9.0.1/32")
-		forged := datagram{from: s.pod(1), to: s.pod(0), src: "10.9.0.1", dst: "10.0.0.16"}
-		s.expectDatagrams("without rules", true, forged)
+	s := newGuideSite(t, false, 2)
+	s.pod(1).Addr("lo", "10.9.0.1/32")
+	forged := datagram{from: s.pod(1), to: s.pod(0), src: "10.9.0.1", dst: "10.0.0.16"}
+	s.expectDatagrams("without rules", true, forged)
 
-		e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: named})
-		s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2))))
-		s.expectDatagrams(fmt.Sprint(named), false, forged)
-		if c, err := e.Counters(t.Context()); err != nil || c.Spoofed.Packets == 0 {
-			t.Errorf("%v: %+v, %v", named, c, err)
-		}
-		if named != nil {
-			s.router.Ruleset()
-		}
+	e := openEnforcer(t, Config{NetNS: s.router.Path()})
+	s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2))))
+	s.expectDatagrams("with rules", false, forged)
+	if c, err := e.Counters(t.Context()); err != nil || c.Spoofed.Packets == 0 {
+		t.Errorf("%+v, %v", c, err)
+	}
+	s.router.Ruleset()
+}
+
+func expectLinkError(t *testing.T, err error, link, remedy string) {
+	t.Helper()
+	if got, ok := errors.AsType[*LinkError](err); !ok || got.Link != link || !strings.Contains(got.Remedy, remedy) {
+		t.Errorf("got %v, want an error for %s with %q", err, link, remedy)
 	}
 }
 
-func TestUnprotectedPodsAreReported(t *testing.T) {
+// Each call reports the link after its work, and nothing else is held up.
+func TestUnfilteredLinkFailsTheCall(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		name    string
-		change  func(*guideSite)
-		guarded int
-		warning string
-	}{
-		{"no br_netfilter", func(s *guideSite) {
-			s.router.SetSysctl("net.bridge.bridge-nf-call-iptables", "0")
-		}, 0, "net.bridge.bridge-nf-call-iptables: is off"},
-		{"none for IPv6", func(s *guideSite) {
-			s.router.SetSysctl("net.bridge.bridge-nf-call-ip6tables", "0")
-		}, 1, "the other IP family"},
-		{"uplink", func(s *guideSite) { s.router.Route("default", "10.0.0.29") }, 1, "other machines"},
-		{"stranger", func(s *guideSite) { s.connectPod(2) }, 1, "Config.PodLinks"},
-		{"router", func(s *guideSite) { s.router.Route("10.8.0.0/16", "10.0.0.17") }, 1, "other machines"},
-		{"switch", func(s *guideSite) {
-			s.net.Link(s.router, s.net.Switch("lan"), "10.0.0.19/29")
-		}, 0, "the pods behind lan"},
-		{"macvlan", func(s *guideSite) {
-			s.net.Link(s.router, s.net.Switch("lan"))
-			s.must(s.router.WithNetlink(func(h *netlink.Handle) error {
-				parent, err := h.LinkByName("lan")
-				if err != nil {
-					return err
-				}
-				attrs := netlink.LinkAttrs{Name: "shim", ParentIndex: parent.Attrs().Index, Flags: net.FlagUp}
-				return h.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs, Mode: netlink.MACVLAN_MODE_BRIDGE})
-			}))
-			s.must(s.router.AddRouteDev(netip.MustParsePrefix("10.0.0.16/32"), "shim"))
-		}, 1, "the pods behind shim"},
-		{"no route", func(s *guideSite) { s.must(s.router.Down(guideBridge)) }, 0, "on no link of this node"},
+	for _, remedy := range []string{
+		"net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables", nft.TaggedFramesSysctl, "name br0",
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(remedy, func(t *testing.T) {
 			t.Parallel()
-			s := newGuideSite(t, true, 2)
-			w := ipv4Pods(2)
-			w.Pods[0].Ready, w.Pods[1].Ready = true, true
-
-			e := openEnforcer(t, Config{NetNS: s.router.Path(), VerifyEvery: time.Second})
-			s.must(e.Apply(t.Context(), mustNew(t, w, isolateDB(t))))
-			if st := e.Stats(); st.Guarded != 2 || st.HostWarnings != "" {
-				t.Fatalf("at first: %+v", st)
+			s, link, isSysctl := newGuideSite(t, true, 1), "pod0", strings.HasPrefix(remedy, "net.")
+			if isSysctl {
+				link = guideBridge
+				s.router.SetSysctl(remedy, "0")
 			}
 
-			c.change(s)
-			awaitStats(t, e, func(st Stats) bool {
-				return st.Guarded == c.guarded && st.Unprotected == 2-c.guarded && st.Selected == 0 &&
-					strings.Contains(st.HostWarnings, c.warning)
-			})
+			routed := sitePod(1, "db")
+			routed.Addrs = []netip.Addr{netip.MustParseAddr("10.7.0.1")}
+			s.addHost("routed", routed.Addrs...)
+
+			e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", PodLinks: []string{link, "routed"}})
+			tr := trackAll(t, ipv4Pods(1), Objects{})
+			expectLinkError(t, e.Apply(t.Context(), tr.Policies()), link, remedy)
+			expectLinkError(t, e.Add(t.Context(), routed), link, remedy)
+
+			ctx, cancel := context.WithCancel(t.Context())
+			followed := make(chan error, 1)
+			go func() { followed <- e.Follow(ctx, tr) }()
+			must(t, tr.SetPolicy(isolateDB(t)), tr.Sync(5))
+			expectLinkError(t, e.WaitRevision(ctx, 5), link, remedy)
+
+			toNode := datagram{from: s.hosts[routed.Addrs[0]], to: s.router, dst: "10.0.0.30"}
+			s.expectDatagrams("other link", false, toNode)
+			if st := e.Stats(); st.Guarded != 1 || st.Unprotected != 1 || st.Pinned != 1 || st.Revision != 5 ||
+				st.Failures != 0 || !strings.Contains(st.HostWarnings, "link "+link) {
+				t.Errorf("%+v", st)
+			}
+
+			if isSysctl {
+				s.router.SetSysctl(remedy, "1")
+			} else {
+				s.must(s.router.RemoveLink(guideBridge))
+			}
+			s.must(e.WaitRevision(ctx, 5))
+
+			cancel()
+			s.must(<-followed)
 		})
 	}
 }
 
-// A container that is no pod keeps its address, unless that is reserved for pods.
-func TestBridgeWithStrangers(t *testing.T) {
+// Other machines of the bridge keep their addresses, unless those are reserved for pods.
+func TestAllowUnlistedAddrs(t *testing.T) {
 	t.Parallel()
 	s := newGuideSite(t, true, 3)
 	db, web, stranger := s.pod(0), s.pod(1), s.pod(2)
-	e := openEnforcer(t, Config{NetNS: s.router.Path()})
-	s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(2), isolateDB(t))))
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), AllowUnlistedAddrs: true})
+	p := mustNew(t, ipv4Pods(2), isolateDB(t))
+	s.must(e.Apply(t.Context(), p))
 
-	s.expectDatagrams("stranger", true,
-		datagram{from: stranger, to: web, dst: "10.0.0.17"}, datagram{from: web, to: stranger, dst: "10.0.0.18"})
+	toWeb := datagram{from: stranger, to: web, dst: "10.0.0.17"}
+	s.expectDatagrams("stranger", true, toWeb, datagram{from: web, to: stranger, dst: "10.0.0.18"},
+		datagram{from: stranger, to: db, dst: "fe80::1"})
 	s.expectDatagrams("isolated", false, datagram{from: stranger, to: db, dst: "10.0.0.16"})
+	if st := e.Stats(); st.Guarded != 0 || st.Unprotected != 2 || st.HostWarnings != "" {
+		t.Errorf("%+v", st)
+	}
 
 	s.must(e.SetPodPrefixes(t.Context(), guidePrefixes[:1]))
-	for _, dst := range []string{"fd00::10", "fe80::1", "ff02::1", "224.0.0.1", "10.0.0.31", "255.255.255.255"} {
-		s.expectDatagrams("with PodPrefixes", false, datagram{from: stranger, to: db, dst: dst})
-	}
-	if st := e.Stats(); st.Guarded != 2 || st.HostWarnings != "" {
-		t.Errorf("%+v", st)
-	}
+	s.expectDatagrams("with PodPrefixes", false, toWeb)
+
+	s.router.SetSysctl("net.bridge.bridge-nf-call-iptables", "0")
+	expectLinkError(t, e.Apply(t.Context(), p), guideBridge, "bridge-nf-call-iptables")
 }
 
-// A veth with a whole network is a pod's own if the pod has its other end.
-func TestVethWithANetwork(t *testing.T) {
-	t.Parallel()
-	s := newGuideSite(t, false, 0)
-	e := openEnforcer(t, Config{NetNS: s.router.Path()})
-	s.must(e.Apply(t.Context(), mustNew(t, siteWorld())))
-
-	db := s.net.Host("pod0")
-	s.net.Link(s.router, db, "10.0.0.1/24", "10.0.0.16/24", "fe80::ff/64", "fe80::1/64")
-	way := datagram{from: db, to: s.router, dst: "fe80::ff"}
-	s.expectDatagrams("unknown", true, way)
-
-	s.must(e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))))
-	s.expectDatagrams("isolated", false, way)
-	if st := e.Stats(); st.Guarded != 1 || st.HostWarnings != "" {
-		t.Errorf("%+v", st)
+func TestPodLinksAreRequired(t *testing.T) {
+	_, err := Open(Config{})
+	if fault, ok := errors.AsType[*clusterparts.FieldError](err); !ok || fault.Path != "PodLinks" {
+		t.Error(err)
 	}
 }
 
@@ -411,7 +413,7 @@ func TestEnforcerCopiesItsInput(t *testing.T) {
 	must(t, e.Apply(t.Context(), mustNew(t, siteWorld())), e.Add(t.Context(), pod),
 		e.SetPodPrefixes(t.Context(), prefixes), e.Close())
 
-	kept := []any{e.cfg, e.target, e.pins, e.applied, e.local}
+	kept := []any{e.cfg, e.target, e.pins, e.applied, e.local.seen, e.local.links.routed}
 	if paths := aliastest.Shared(kept, []any{cfg, pod, prefixes}); len(paths) > 0 {
 		t.Errorf("shared with the caller: %v", paths)
 	}

@@ -15,9 +15,8 @@ type localPods struct {
 	owners *addressOwners
 }
 
-// advanceTo notes the guarded addresses of p, in time proportional to the change. It reports whether one has a new
-// owner.
-func (l *localPods) advanceTo(p *Policies, t *rules.Target) (gained bool) {
+// advanceTo notes the addresses of p, in time proportional to the change.
+func (l *localPods) advanceTo(p *Policies, t *rules.Target) {
 	guardedPod := func(x *addressInfo, exists bool) *podInfo {
 		if exists && x.pod != nil && t.Guards(&x.pod.pod) {
 			return x.pod
@@ -29,16 +28,16 @@ func (l *localPods) advanceTo(p *Policies, t *rules.Target) (gained bool) {
 	l.seen = p
 	old.addrs.Diff(&snapshotOf(p).addrs, func(key ipKey, x *addressInfo, had bool, y *addressInfo, has bool) {
 		a, was, is := netip.Addr(key), guardedPod(x, had), guardedPod(y, has)
-		if was == is {
-			return
+		if was != is {
+			l.owners.setPod(a, is)
 		}
 
-		l.links.setPod(a, is)
-		l.owners.setPod(a, is)
-		gained = gained || is != nil && (was == nil || was.key != is.key)
+		if has {
+			l.links.setPod(a, y.pod)
+		} else {
+			l.links.setPod(a, nil)
+		}
 	})
-
-	return gained
 }
 
 // fillSets adds the elements to a compiled plan, in any order. l may be nil.

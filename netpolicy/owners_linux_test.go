@@ -40,7 +40,9 @@ func TestFlowsStayWithTheirPod(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
-			cfg := Config{NetNS: s.router.Path(), Node: "node1"}
+
+			// Some flows begin at an address that is not listed, and only a change of its owner is to end them.
+			cfg := Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true, KeepEstablished: true}
 			e := openEnforcer(t, cfg)
 			apply := func(pods ...clusterparts.Pod) {
 				s.must(e.Apply(t.Context(), mustNew(t, siteWorld(append(pods, client)...), isolateDB(t))))

@@ -198,7 +198,6 @@ func TestDryRun(t *testing.T) {
 		e = openEnforcer(t, Config{
 			Node:        "node1",
 			DryRun:      true,
-			Cut:         true,
 			LogDenied:   true,
 			OnClose:     Remove,
 			PodPrefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28")},

@@ -22,6 +22,8 @@ type Target struct {
 	PodPrefixes []netip.Prefix
 	// PodLinks are the names of the links that lead to pods alone; see Config.PodLinks.
 	PodLinks []string
+	// AllowDHCP exempts DHCP on a pod's link from the policies; see Config.AllowDHCP.
+	AllowDHCP bool
 	// LogDenied sends denied packets to nflog.
 	LogDenied bool
 	// DryRun lets denied packets pass, but still counts and logs them.
@@ -54,8 +56,8 @@ func (p *Plan) Elements() int {
 }
 
 // Compile builds the plan for t. Compile does no I/O, and takes time proportional to the plan's size. An Enforcer's
-// table also holds the links that it has found, and the owners of its addresses. Before Linux 5.19, its check for
-// spoofed sources has a chain of its own.
+// table also holds the networks on which DHCP passes, and the owners of its addresses. Before Linux 5.19, its
+// check for spoofed sources has a chain of its own.
 func (p *Policies) Compile(t Target) *Plan {
 	plan := snapshotOf(p).compilePlan(rules.Target(t), rules.WithPolicies)
 	return &Plan{*plan}

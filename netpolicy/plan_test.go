@@ -382,7 +382,7 @@ func TestPlanFitsOldKernels(t *testing.T) {
 		}
 	}
 
-	want := []string{"prerouting/source4", "prerouting/forged4", "prerouting/source6", "prerouting/forged6"}
+	want := []string{"prerouting/source4", "prerouting/source6"}
 	if !slices.Equal(found, want) {
 		t.Errorf("reverse paths are looked up in %v, want %v", found, want)
 	}

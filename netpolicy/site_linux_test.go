@@ -250,12 +250,10 @@ func (s *site) flushConntrack(h *nstest.Host) {
 	s.must(err)
 	defer c.Close()
 
-	for _, ipv6 := range []bool{false, true} {
-		flows, err := c.Flows(s.t.Context(), conntrack.Filter{IPv6: ipv6})
-		s.must(err)
-		for _, f := range flows {
-			s.must(c.Delete(s.t.Context(), f))
-		}
+	flows, err := c.AllFlows(s.t.Context())
+	s.must(err)
+	for _, f := range flows {
+		s.must(c.Delete(s.t.Context(), f))
 	}
 }
 
@@ -306,8 +304,13 @@ func (g *generator) kernelWorld() World {
 	return w
 }
 
+// openEnforcer names the links of a site's pods, unless cfg states another topology.
 func openEnforcer(t testing.TB, cfg Config) *Enforcer {
 	t.Helper()
+	if len(cfg.Pods)+len(cfg.PodLinks) == 0 && !cfg.AllowUnlistedAddrs {
+		cfg.PodLinks = []string{"pod*"}
+	}
+
 	e, err := Open(cfg)
 	if err != nil {
 		t.Fatal(err)

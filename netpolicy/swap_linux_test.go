@@ -20,7 +20,7 @@ func TestSwapUnderFlood(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	s := newSite(t)
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), KeepEstablished: true, OnClose: Remove})
 	w := siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no"))
 
 	udp := func(lo, hi uint16) Port { return Port{Protocol: clusterparts.UDP, Port: lo, EndPort: hi} }
@@ -133,7 +133,7 @@ func (s *site) expectNoDenialInSwaps(from *nstest.Host, rules ...Rule) {
 		ps = append(ps, mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), p))
 	}
 
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), KeepEstablished: true, OnClose: Remove})
 	s.must(e.Apply(ctx, ps[0]))
 
 	var conns []net.Conn

@@ -1,16 +1,14 @@
 package netpolicy
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -119,25 +117,19 @@ func TestGuideAgainstEvaluator(t *testing.T) {
 	t.Parallel()
 	for _, c := range []topology{
 		{},
+		{taps: true},
 		{bridged: true},
+		{bridged: true, taps: true},
 		{bridged: true, uplink: "tap"},
 		{bridged: true, uplink: "veth"},
 		{bridged: true, uplink: "switch"},
 		{macvlan: true},
-		{bridged: true, macvlan: true},
 	} {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			t.Parallel()
 			s := c.build(t)
 			for seed := range scale.Seeds(t, 1) {
-				g := newGenerator(seed)
-				c.compare(s, g, nil, fmt.Sprint("seed ", seed))
-
-				named := []string{"pod*"}
-				if c.uplink == "" {
-					named = append(named, guideBridge)
-				}
-				c.compare(s, g, named, fmt.Sprint("seed ", seed, " with PodLinks"))
+				c.compare(s, newGenerator(seed), fmt.Sprint("seed ", seed))
 			}
 		})
 	}
@@ -145,12 +137,18 @@ func TestGuideAgainstEvaluator(t *testing.T) {
 
 type topology struct {
 	bridged bool
+	taps    bool // in place of veths
 	uplink  string
 	macvlan bool // the last pod's link
 }
 
 func (c topology) build(t *testing.T) *guideSite {
-	s := newGuideSite(t, c.bridged, sitePods-1)
+	s := newGuideSite(t, c.bridged, 0)
+	s.taps = c.taps
+	for i := range sitePods - 1 {
+		s.connectPod(i)
+	}
+
 	if c.macvlan {
 		s.net.Link(s.router, s.net.Switch("lan"))
 		s.addMacvlan(s.net.Host("last"), "lan", "mv0")
@@ -166,20 +164,24 @@ func (c topology) build(t *testing.T) *guideSite {
 	return s
 }
 
-func (c topology) compare(s *guideSite, g *generator, podLinks []string, hint string) {
+func (c topology) compare(s *guideSite, g *generator, hint string) {
 	t, flows := s.t.(*testing.T), s.allFlows()
 	var w World
 	var o Objects
 	var p *Policies
 	for p == nil || !slices.ContainsFunc(flows, func(f Flow) bool { return !p.Allowed(f).Allow }) {
 		w, o = g.kernelWorld(), g.objects()
-		for i := range w.Pods {
-			w.Pods[i].Ready = true
-		}
 		p = newPolicies(t, w, o)
 	}
 
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", PodPrefixes: guidePrefixes, PodLinks: podLinks})
+	cfg := Config{NetNS: s.router.Path(), Node: "node1", PodPrefixes: guidePrefixes, AllowDHCP: true}
+	if c.uplink == "" {
+		cfg.PodLinks = s.podLinks()
+	} else {
+		cfg.AllowUnlistedAddrs = true
+	}
+
+	e := openEnforcer(t, cfg)
 	tr := trackAll(t, w, o)
 	followed := make(chan error)
 	go func() { followed <- e.Follow(t.Context(), tr) }()
@@ -198,9 +200,9 @@ func (c topology) compare(s *guideSite, g *generator, podLinks []string, hint st
 	awaitStats(t, e, func(st Stats) bool {
 		switch {
 		case c.uplink != "":
-			return st.Unprotected > 0 && st.Selected == 0 && strings.Contains(st.HostWarnings, "Config.PodLinks")
+			return st.Unprotected == sitePods && st.HostWarnings == ""
 		case c.macvlan:
-			return st.Guarded == sitePods-1 && strings.Contains(st.HostWarnings, "on no link")
+			return st.Guarded == sitePods-1 && st.Unprotected == 1 && st.HostWarnings == ""
 		}
 		return st.Guarded == sitePods && st.HostWarnings == ""
 	})
@@ -212,189 +214,71 @@ func (c topology) compare(s *guideSite, g *generator, podLinks []string, hint st
 	}
 }
 
-// A pod that has no port yet does not explain an uplink.
-func TestUplinkBesideStartingPod(t *testing.T) {
-	t.Parallel()
-	for _, kind := range []string{"tap", "veth", "switch"} {
-		t.Run(kind, func(t *testing.T) {
-			t.Parallel()
-			s := newGuideSite(t, true, 2)
-			s.addUplink(kind)
-			e := openEnforcer(t, Config{NetNS: s.router.Path(), PodPrefixes: guidePrefixes})
-			s.must(e.Apply(t.Context(), mustNew(t, dualStackPods(3), isolateDB(t))))
-
-			s.expectDatagrams("uplink", true, datagram{from: s.pod(1), to: s.hosts[addrs4[2]], dst: "10.0.0.2"},
-				datagram{from: s.pod(1), to: s.hosts[addrs4[2]], dst: "255.255.255.255"})
-			if st := e.Stats(); st.Unprotected != 1 || !strings.Contains(st.HostWarnings, "Config.PodLinks") {
-				t.Errorf("%+v", st)
-			}
-		})
-	}
-}
-
-// An uplink is no pod's port, whichever addresses its far end has.
-func TestAmbiguousUplink(t *testing.T) {
-	scale.Gate(t)
-	t.Parallel()
-	for _, kind := range []string{"blank", "blank and new", "address in PodPrefixes"} {
-		t.Run(kind, func(t *testing.T) {
-			t.Parallel()
-			s := newGuideSite(t, true, 2)
-			e := openEnforcer(t, Config{NetNS: s.router.Path(), PodPrefixes: guidePrefixes})
-			p := mustNew(t, dualStackPods(3), isolateDB(t))
-			isOpen := func(st Stats) bool {
-				return st.Unprotected == 1 && strings.Contains(st.HostWarnings, "PodLinks")
-			}
-			if kind == "blank and new" {
-				s.must(e.Apply(t.Context(), p))
-			}
-
-			if kind == "address in PodPrefixes" {
-				s.addUplink("veth")
-				s.hosts[addrs4[2]].Addr("lan", "10.0.0.29/32")
-			} else {
-				s.net.Link(s.router, s.net.Host("lan"))
-				s.must(s.router.Enslave("lan", guideBridge))
-			}
-
-			s.must(e.Apply(t.Context(), p))
-			if kind == "blank and new" {
-				awaitStats(t, e, isOpen)
-			} else if st := e.Stats(); !isOpen(st) {
-				t.Errorf("%+v", st)
-			}
-		})
-	}
-}
-
-// No step in the life of a pod opens its bridge, or causes a warning.
-func TestPodStartsAndEndsQuietly(t *testing.T) {
-	scale.Gate(t)
-	forEachWiring(t, func(t *testing.T, bridged bool) {
-		s := newGuideSite(t, bridged, 1)
-		cfg := Config{NetNS: s.router.Path(), Node: "node1", PodPrefixes: guidePrefixes, PodLinks: []string{"pod*"}}
-		e := openEnforcer(t, cfg)
-		apply := func(step string, pods int) {
-			t.Helper()
-			w := dualStackPods(pods)
-			for i := range w.Pods {
-				w.Pods[i].Ready = true
-			}
-
-			s.must(e.Apply(t.Context(), mustNew(t, w, isolateDB(t))))
-			if st := e.Stats(); st.Unprotected != 0 || st.HostWarnings != "" {
-				t.Errorf("%s: %+v", step, st)
-			}
-		}
-
-		apply("at first", 1)
-		time.Sleep(recheckAfterEvent) // until then, no pod of PodPrefixes is reported
-		pod := sitePod(1, "web")
-		pod.Ready = true
-		s.must(e.Add(t.Context(), pod))
-		apply("without a link", 1)
-
-		s.net.Link(s.router, s.net.Host("pod1"))
-		if bridged {
-			s.must(s.router.Enslave("pod1", guideBridge))
-		}
-		apply("without an address", 1)
-		s.must(s.router.RemoveLink("pod1"))
-
-		s.connectPod(1)
-		s.connectPod(2)
-		apply("running", 3)
-		apply("the link outlasts its pod", 2)
-		s.must(s.router.RemoveLink("pod1"))
-		apply("the pod outlasts its link", 2)
-	})
-}
-
-func TestUnfilteredPodsAreNotGuarded(t *testing.T) {
+// Only the route that the kernel takes is proof.
+func TestGuardedNeedsProof(t *testing.T) {
 	scale.Gate(t)
 	t.Parallel()
 	elsewhere := netip.MustParseAddr("10.7.0.1")
 	route := func(s *guideSite, a netip.Addr, link string) {
 		s.must(s.router.AddRouteDev(netip.PrefixFrom(a, a.BitLen()), link))
 	}
+	otherTable := func(s *guideSite, mark uint32) {
+		s.must(s.router.WithNetlink(func(h *netlink.Handle) error {
+			link, err := h.LinkByName("lan")
+			if err != nil {
+				return err
+			}
+
+			_, network, _ := net.ParseCIDR("10.0.0.17/32")
+			rule := netlink.NewRule()
+			rule.Table, rule.Mark = 52, mark
+			route := &netlink.Route{Dst: network, LinkIndex: link.Attrs().Index, Table: 52}
+			return errors.Join(h.RouteAdd(route), h.RuleAdd(rule))
+		}))
+	}
 
 	for _, c := range []struct {
-		name        string
-		change      func(*guideSite, *World)
-		unprotected int
+		name    string
+		change  func(*guideSite, *World)
+		guarded int
+		failed  string // the link in the error
 	}{
-		{"no link", func(_ *guideSite, w *World) { w.Pods[1].Addrs[0] = elsewhere }, 1},
-		{"second address", func(_ *guideSite, w *World) { w.Pods[1].Addrs = append(w.Pods[1].Addrs, addrs6[25]) }, 1},
-		{"both addresses", func(s *guideSite, w *World) {
-			s.addMacvlan(s.router, "lan", "shim")
-			route(s, elsewhere, "shim")
-			w.Pods[1].Addrs = []netip.Addr{elsewhere, addrs6[25]}
-		}, 1},
+		{"no link", func(_ *guideSite, w *World) { w.Pods[1].Addrs[0] = elsewhere }, 1, ""},
+		{"second address", func(_ *guideSite, w *World) { w.Pods[1].Addrs = append(w.Pods[1].Addrs, addrs6[25]) }, 1, ""},
+		{"link without a pod's name", func(s *guideSite, w *World) {
+			s.must(s.router.AddRouteDev(netip.MustParsePrefix("10.0.0.0/8"), "lan"))
+			w.Pods[1].Addrs[0] = elsewhere
+		}, 1, ""},
+		{"other table, not used", func(s *guideSite, _ *World) { otherTable(s, 7) }, 2, ""},
+		{"other table, used", func(s *guideSite, _ *World) { otherTable(s, 0) }, 1, ""},
 		{"macvlan with a pod's name", func(s *guideSite, w *World) {
 			s.addMacvlan(s.router, "lan", "pod-shim")
 			route(s, elsewhere, "pod-shim")
 			w.Pods[1].Addrs[0] = elsewhere
-		}, 1},
-		{"switch with a pod's name", func(s *guideSite, w *World) {
-			s.net.Link(s.router, s.net.Switch("pods"), "10.7.0.9/24")
-			w.Pods[1].Addrs[0] = elsewhere
-		}, 1},
-		{"route to a switch", func(s *guideSite, w *World) {
-			s.router.Addr("lan", "10.8.0.9/24")
-			route(s, elsewhere, "lan")
-			w.Pods[1].Addrs[0] = elsewhere
-		}, 1},
+		}, 1, "pod-shim"},
 		{"two pods on a link", func(s *guideSite, w *World) {
 			route(s, elsewhere, "pod0")
 			w.Pods[1].Addrs[0] = elsewhere
-		}, 2},
+		}, 0, "pod0"},
 	} {
-		for _, named := range [][]string{nil, {"pod*"}} {
-			t.Run(fmt.Sprint(c.name, named), func(t *testing.T) {
-				t.Parallel()
-				s := newGuideSite(t, false, 2)
-				s.net.Link(s.router, s.net.Switch("lan"))
-				w := ipv4Pods(2)
-				w.Pods[0].Ready, w.Pods[1].Ready = true, true
-				c.change(s, &w)
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			s, w := newGuideSite(t, false, 2), ipv4Pods(2)
+			s.net.Link(s.router, s.net.Switch("lan"))
+			e := openEnforcer(t, Config{NetNS: s.router.Path()})
+			s.must(e.Apply(t.Context(), mustNew(t, w, isolateAll(t))))
 
-				e := openEnforcer(t, Config{NetNS: s.router.Path(), PodLinks: named})
-				s.must(e.Apply(t.Context(), mustNew(t, w, isolateAll(t))))
-				want := 2 - c.unprotected
-				if st := e.Stats(); st.Guarded != want || st.Selected != want || st.HostWarnings == "" {
-					t.Errorf("%+v", st)
-				}
-			})
-		}
+			c.change(s, &w)
+			err := e.Apply(t.Context(), mustNew(t, w, isolateAll(t)))
+			if c.failed == "" {
+				s.must(err)
+			} else {
+				expectLinkError(t, err, c.failed, "Config.Pods")
+			}
+
+			if st := e.Stats(); st.Guarded != c.guarded || st.Selected != c.guarded || st.Unprotected != 2-c.guarded {
+				t.Errorf("%+v", st)
+			}
+		})
 	}
-}
-
-// A node of cluster rejects the unused addresses of its prefix. After a reboot, its pods wait for their links.
-func TestPodsInAClaimedNetworkMayWait(t *testing.T) {
-	scale.Gate(t)
-	t.Parallel()
-	s := newGuideSite(t, false, 0)
-	w := ipv4Pods(1)
-	w.Pods[0].Ready = true
-	e := openEnforcer(t, Config{NetNS: s.router.Path(), PodPrefixes: guidePrefixes, PodLinks: []string{"pod*"}})
-	s.must(e.Apply(t.Context(), mustNew(t, w, isolateDB(t))))
-	awaitStats(t, e, func(st Stats) bool { return st.Unprotected == 1 })
-
-	_, network, _ := net.ParseCIDR(guidePrefixes[0].String())
-	s.must(s.router.WithNetlink(func(h *netlink.Handle) error {
-		return h.RouteAdd(&netlink.Route{Dst: network, Type: unix.RTN_UNREACHABLE})
-	}))
-	awaitStats(t, e, func(st Stats) bool { return st.Guarded == 1 && st.HostWarnings == "" })
-
-	// A pod that never gets one may be on a macvlan.
-	s.must(e.owner.Do(t.Context(), func(context.Context) error {
-		for a, x := range e.local.links.addrs {
-			x.since = x.since.Add(-connectGrace)
-			e.local.links.addrs[a] = x
-		}
-		return nil
-	}))
-	_, _, err := e.refreshLinks(t.Context())
-	s.must(err)
-	awaitStats(t, e, func(st Stats) bool { return st.Guarded == 0 && strings.Contains(st.HostWarnings, "on no link") })
 }

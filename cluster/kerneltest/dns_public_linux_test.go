@@ -70,7 +70,6 @@ func TestPublicDNSAndANarrowerList(t *testing.T) {
 	upstream := s.openWorld()
 	s.configure = func(c *cluster.Config) {
 		c.PodNetwork.Masquerade = true
-		c.Tune = func(p *cluster.Parts) { p.Enforcer.Cut = true }
 	}
 	s.startWithWorker("n3")
 

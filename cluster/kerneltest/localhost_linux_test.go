@@ -109,7 +109,6 @@ func TestExposeReachesThePodsLocalhost(t *testing.T) {
 func testExposedLocalhost(s *site, vxlan cluster.VXLAN) {
 	s.configure = func(c *cluster.Config) {
 		c.PodNetwork.VXLAN = vxlan
-		c.Tune = func(p *cluster.Parts) { p.Enforcer.Cut = true }
 		c.Addons = []cluster.Addon{
 			ingress.Addon(ingress.Config{HTTPS: ingress.Off, Workers: new(clusterparts.Selector)}),
 		}

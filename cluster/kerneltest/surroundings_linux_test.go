@@ -238,6 +238,23 @@ func TestFirewallOnInputIsReported(t *testing.T) {
 	}
 }
 
+func TestUnfilteredLinkIsReportedAndStopsNothing(t *testing.T) {
+	scale.Gate(t)
+
+	s := newSite(t, ipv4)
+	n1 := s.host("n1")
+	s.net.Link(n1, s.net.Host("cpodstray"))
+	s.must(n1.Bridge("br9"))
+	s.must(n1.Enslave("cpodstray", "br9"))
+
+	s.startNodes("n1")
+	s.admitOnly("db", "web")
+	db, web, cron := s.startPod("db", "n1", "db"), s.startPod("web", "n1", "web"), s.startPod("cron", "n1", "cron")
+	s.awaitAnswer(web.sockets, db.echoAddr(0))
+	s.expectSilence(cron.sockets, db.echoAddr(0))
+	s.awaitTrouble("n1", state.HostMisconfigured, "link cpodstray is a port of br9")
+}
+
 func TestUnreachablePodsAreReported(t *testing.T) {
 	scale.Gate(t)
 

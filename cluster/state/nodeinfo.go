@@ -121,7 +121,7 @@ const (
 	// PodsUnreachable is among the node's Warnings when its packets do not reach the pods of a node that is up.
 	PodsUnreachable = "PodsUnreachable"
 	// HostMisconfigured is among the node's Warnings when a firewall or a setting of its machine blocks the pods'
-	// traffic.
+	// traffic, or lets it bypass the policies.
 	HostMisconfigured = "HostMisconfigured"
 	// LabelsRefused is among a worker's Warnings when the worker has given itself protected labels. The worker's row
 	// does not have those labels.

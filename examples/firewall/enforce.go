@@ -77,6 +77,8 @@ func runPlan(_ context.Context, c *invocation) (int, error) {
 		Pods:        c.config.Pods,
 		Table:       c.config.Table,
 		PodPrefixes: c.config.PodPrefixes,
+		PodLinks:    c.config.PodLinks,
+		AllowDHCP:   c.config.AllowDHCP,
 		LogDenied:   true,
 	})
 
@@ -138,6 +140,10 @@ func (c *invocation) enforcePolicies(
 		return exitFailed, err
 	}
 
+	if len(c.config.PodLinks)+len(c.config.Pods) == 0 && !c.config.AllowUnlistedAddrs {
+		return exitUsage, errors.New("needs -links with the names of the pods' links, -inside or -allow-unlisted")
+	}
+
 	c.config.LogDenied = true // for -log, or a concurrent watch command
 
 	enforcer, err := netpolicy.Open(c.config)
@@ -151,7 +157,7 @@ func (c *invocation) enforcePolicies(
 		}
 	}()
 
-	if err := enforcer.Apply(ctx, w.policies); err != nil {
+	if err := applyPolicies(ctx, enforcer, w); err != nil {
 		return exitFailed, err
 	}
 
@@ -174,7 +180,7 @@ func (c *invocation) enforcePolicies(
 			if err != nil {
 				return err
 			}
-			if err := enforcer.Apply(reloadCtx, next.policies); err != nil {
+			if err := applyPolicies(reloadCtx, enforcer, next); err != nil {
 				return err
 			}
 
@@ -188,6 +194,16 @@ func (c *invocation) enforcePolicies(
 	stop()
 	wg.Wait()
 	return exitOK, errors.Join(err, names.stopResolver())
+}
+
+// applyPolicies goes on after a link that is not filtered, since exiting would open all other links too. The enforcer
+// logs the link, and the announcement does not say "in force".
+func applyPolicies(ctx context.Context, enforcer *netpolicy.Enforcer, w *world) error {
+	err := enforcer.Apply(ctx, w.policies)
+	if _, isOfLink := errors.AsType[*netpolicy.LinkError](err); isOfLink {
+		return nil
+	}
+	return err
 }
 
 // updateResolver returns the resolver for w: the running one if it still suits, or a new one, or nil after an error.

@@ -155,6 +155,10 @@ func (l *lab) run(args ...string) *process {
 	ctx, cancel := context.WithTimeout(l.t.Context(), 3*time.Minute) // killing it ends its output
 	l.t.Cleanup(cancel)
 
+	if args[0] != "zones" && !slices.Contains(args, "-inside") {
+		args = slices.Insert(args, 1, "-links", "db", "-links", "web", "-links", "cron")
+	}
+
 	p := &process{t: l.t, cmd: exec.CommandContext(ctx, exe, args...)}
 	p.cmd.Env = append(os.Environ(), "CLUSTERPARTS_FIREWALL=1")
 	p.cmd.Stdin, p.cmd.Stderr = strings.NewReader(manifest), &p.errs
@@ -299,7 +303,7 @@ func TestApplyFollows(t *testing.T) {
 func TestLog(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	p := l.start("-log", "-cut")
+	p := l.start("-log")
 	p.awaitDenial(l, false)
 	rest := p.terminate()
 	if !slices.ContainsFunc(rest, func(s string) bool { return strings.HasPrefix(s, "packets denied: ") }) {

@@ -76,6 +76,7 @@ type invocation struct {
 	with     []string
 	log      bool
 	apply    bool // of zones
+	cut      bool // of zones
 	dns      string
 	resolv   string
 	config   netpolicy.Config
@@ -205,10 +206,6 @@ func keepFlag(f *flag.FlagSet, c *invocation) {
 		})
 }
 
-func cutFlag(f *flag.FlagSet, c *invocation) {
-	f.BoolVar(&c.config.Cut, "cut", false, "also terminate established flows that are now forbidden")
-}
-
 func planFlags(f *flag.FlagSet, c *invocation) {
 	f.StringVar(&c.config.Node, "node", "", "guard the pods of the node of this `name` (default: all)")
 	kernelFlags(f, c)
@@ -218,6 +215,16 @@ func planFlags(f *flag.FlagSet, c *invocation) {
 			c.config.Pods = append(c.config.Pods, s)
 			return nil
 		})
+
+	f.Func("links",
+		"`name` of the links that lead to pods alone, such as veth* or a bridge; may be given several times",
+		func(s string) error {
+			c.config.PodLinks = append(c.config.PodLinks, s)
+			return nil
+		})
+	f.BoolVar(&c.config.AllowUnlistedAddrs, "allow-unlisted", false,
+		"filter only the pods' listed addresses, for a bridge with other machines; needs no -links")
+	f.BoolVar(&c.config.AllowDHCP, "allow-dhcp", false, "let DHCP pass on a pod's link, whatever the policies say")
 
 	f.Func("pods",
 		"`prefix` reserved for this node's pods: unassigned addresses in it are dropped; may be given several times",
@@ -239,6 +246,7 @@ func guardFlags(f *flag.FlagSet, c *invocation) {
 func applyFlags(f *flag.FlagSet, c *invocation) {
 	guardFlags(f, c)
 	f.BoolVar(&c.log, "log", false, "print packets that are denied")
-	cutFlag(f, c)
+	f.BoolVar(&c.config.KeepEstablished, "keep-established", false,
+		"let established flows continue although the policies forbid them")
 	keepFlag(f, c)
 }

@@ -453,8 +453,9 @@ func TestFaults(t *testing.T) {
 		{"check -from shop/web-0 -to shop/db-0 testdata", 2, "missing port"},
 		{"check -from shop/none -to shop/db-0:80 testdata", 2, `-from: "shop/none" is not a pod`},
 		{"check -from shop/web-0 -to shop/none:80 testdata", 2, `-to: "shop/none" is not a pod`},
-		{"apply -netns /run/netns/nonexistent testdata", 1, "NetNS"},
-		{"apply -table a/b testdata", 1, "Table"},
+		{"apply -links v* -netns /run/netns/nonexistent testdata", 1, "NetNS"},
+		{"apply testdata", 2, "needs -links"},
+		{"apply -links v* -table a/b testdata", 1, "Table"},
 		{"zones -from 10.1.0.7@lan testdata/gateway.txt", 2, "needs both"},
 		{"zones -from 10.1.0.7@lan -to 10.2.0.9@dmz testdata/gateway.txt", 2, "-to: "},
 		{"zones -from lan -to 10.2.0.9:22@dmz testdata/gateway.txt", 2, "-from: "},
@@ -518,7 +519,7 @@ func TestZones(t *testing.T) {
 
 func TestCommandLine(t *testing.T) {
 	for args, once := range map[string]string{
-		"-h": "usage: firewall command", "help apply": "-keep", "version": "firewall ", "completion bash": "-svg",
+		"-h": "usage: firewall command", "help apply": "-keep\n", "version": "firewall ", "completion bash": "-svg",
 		"matrix testdata -svg": "<svg ", "lint -bogus": "-bogus", "diff - -": "there is no pod",
 	} {
 		if _, out, errs := firewall(t, "", strings.Fields(args)...); strings.Count(out+errs, once) != 1 {

@@ -27,7 +27,7 @@ func zonesFlags(f *flag.FlagSet, c *invocation) {
 	withFlag(f, c, "`manifests` of the pods that zones select; may be given several times")
 	kernelFlags(f, c)
 	keepFlag(f, c)
-	cutFlag(f, c)
+	f.BoolVar(&c.cut, "cut", false, "also terminate established flows that are now forbidden")
 }
 
 // runZones prints a zone table in normalized form, decides a connection, or enforces the table.
@@ -39,7 +39,7 @@ func runZones(ctx context.Context, c *invocation) (int, error) {
 	if c.apply {
 		return c.enforceZones(ctx)
 	}
-	if c.config.Cut || c.config.OnClose == netpolicy.Keep || c.config.NetNS != "" || c.config.Table != "" {
+	if c.cut || c.config.OnClose == netpolicy.Keep || c.config.NetNS != "" || c.config.Table != "" {
 		return exitUsage, errors.New("-cut, -keep, -netns and -table go with -apply")
 	}
 
@@ -222,7 +222,7 @@ func (c *invocation) zonesConfig() zones.Config {
 		NetNS:   c.config.NetNS,
 		Table:   c.config.Table,
 		Logger:  c.config.Logger,
-		Cut:     c.config.Cut,
+		Cut:     c.cut,
 		OnClose: zones.Remove,
 	}
 	if c.config.OnClose == netpolicy.Keep {

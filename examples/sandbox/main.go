@@ -21,21 +21,9 @@ func options() orchestrator.Options {
 		Settings:     s,
 		Serve:        s.serve,
 		Addons:       []cluster.Addon{envd.Addon()},
-		Configure:    cutForbiddenConnections,
 		CheckRestart: checkCertificate,
 		Commands: []orchestrator.Command{
 			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, sleepNode, demo.Command,
 		},
 	}
-}
-
-// cutForbiddenConnections makes a narrower allow list hold for the connections that are open.
-func cutForbiddenConnections(setup *orchestrator.Setup) error {
-	setup.Cluster.Tune = func(parts *cluster.Parts) {
-		if parts.Enforcer != nil {
-			parts.Enforcer.Cut = true
-		}
-	}
-
-	return nil
 }

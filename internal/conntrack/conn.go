@@ -20,6 +20,7 @@ const (
 	msgNew     = 0
 	msgGet     = 1
 	msgDelete  = 2
+	familyAny  = 0
 	familyIPv4 = 2
 	familyIPv6 = 10
 )
@@ -142,11 +143,15 @@ func (f *Filter) matchesFlow(fl *Flow) bool {
 // Flows lists the flows that match f. A filter on ports needs a Proto. The kernel filters (since Linux 5.8; IPv6 only
 // by protocol and ports), but still walks the whole table, so batch events instead of listing for each.
 func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
+	return c.listFlows(ctx, f.addressFamily(), f)
+}
+
+func (c *Conn) listFlows(ctx context.Context, family byte, f Filter) ([]Flow, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 
-	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, f.addressFamily(), f.encode())
+	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, family, f.encode())
 	if err != nil {
 		return nil, fmt.Errorf("conntrack: listing flows: %w", err)
 	}

@@ -2,16 +2,9 @@ package conntrack
 
 import "context"
 
-// AllFlows lists all flows of IPv4 and IPv6.
-func (c *Conn) AllFlows(ctx context.Context) (flows []Flow, err error) {
-	for _, ipv6 := range [...]bool{false, true} {
-		list, err := c.Flows(ctx, Filter{IPv6: ipv6})
-		if err != nil {
-			return nil, err
-		}
-		flows = append(flows, list...)
-	}
-	return flows, nil
+// AllFlows lists all flows of IPv4 and IPv6, in one walk of the table.
+func (c *Conn) AllFlows(ctx context.Context) ([]Flow, error) {
+	return c.listFlows(ctx, familyAny, Filter{})
 }
 
 // MarkRevoked sets a bit in the mark of each flow for which revoked is true. It returns the number of flows that were

@@ -44,6 +44,7 @@ type Flow struct {
 
 // Bits of Status.
 const (
+	Expected  uint32 = 1 << 0 // a helper has related it to another flow
 	SeenReply uint32 = 1 << 1
 	Assured   uint32 = 1 << 2
 	Confirmed uint32 = 1 << 3

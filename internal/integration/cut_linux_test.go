@@ -31,7 +31,9 @@ func TestCutApart(t *testing.T) {
 		}
 	}()
 
-	policy, err := netpolicy.Open(netpolicy.Config{NetNS: s.hosts["node"].Path(), Node: "node", Cut: true})
+	policy, err := netpolicy.Open(netpolicy.Config{
+		NetNS: s.hosts["node"].Path(), Node: "node", AllowUnlistedAddrs: true,
+	})
 	s.must(err)
 	defer policy.Close()
 

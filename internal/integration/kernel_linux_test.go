@@ -49,6 +49,8 @@ host      pods      accept  all
 var (
 	addrs = map[string][2]netip.Addr{}
 	vips  = [2]netip.Addr{netip.MustParseAddr("10.96.0.1"), netip.MustParseAddr("fd96::1")}
+
+	podLinks = []string{"web", "client", "cron"}
 )
 
 func init() {
@@ -137,7 +139,9 @@ var parts = map[string]func(ctx context.Context, netns string) (io.Closer, error
 		if err != nil {
 			return nil, err
 		}
-		e, err := netpolicy.Open(netpolicy.Config{NetNS: netns, Node: "node", OnClose: netpolicy.Remove})
+		e, err := netpolicy.Open(netpolicy.Config{
+			NetNS: netns, Node: "node", PodLinks: podLinks, OnClose: netpolicy.Remove,
+		})
 		if err == nil {
 			err = e.Apply(ctx, p)
 		}

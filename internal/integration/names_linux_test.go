@@ -80,7 +80,9 @@ func TestNamesOpenBeforeTheAnswer(t *testing.T) {
 		}
 	})
 
-	e, err := netpolicy.Open(netpolicy.Config{NetNS: s.hosts["node"].Path(), Node: "node", OnClose: netpolicy.Remove})
+	e, err := netpolicy.Open(netpolicy.Config{
+		NetNS: s.hosts["node"].Path(), Node: "node", PodLinks: podLinks, OnClose: netpolicy.Remove,
+	})
 	s.must(err)
 	t.Cleanup(func() { e.Close() })
 

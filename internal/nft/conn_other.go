@@ -35,7 +35,9 @@ func (*Conn) readHostFacts(context.Context, *os.File, *HostNeeds) *hostFacts {
 	return &hostFacts{unread: errNotLinux}
 }
 
-func readBridgesIn(*os.File) ([]bridgeFacts, error) { return nil, errNotLinux }
+func openFlowCount(*os.File) (*os.File, error) { return nil, errNotLinux }
+
+func readBridgeSysctls(*os.File) (BridgeSysctls, error) { return BridgeSysctls{}, errNotLinux }
 
 func listOpenConnections(*os.File) ([]conntrack.Tuple, error) { return nil, errNotLinux }
 

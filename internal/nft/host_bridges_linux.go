@@ -24,7 +24,7 @@ func readBridges() (bridges []bridgeFacts, err error) {
 
 	hairpins := map[uint32][]bool{} // of the ports, by the index of their bridge
 	for _, l := range links {
-		if kind := linkKind(l); l.Master != 0 && (kind == "veth" || kind == "tun") {
+		if kind := l.Driver(); l.Master != 0 && (kind == "veth" || kind == "tun") {
 			hairpins[l.Master] = append(hairpins[l.Master],
 				hasLinkOption(l, unix.IFLA_INFO_SLAVE_DATA, unix.IFLA_BRPORT_MODE))
 		}
@@ -37,16 +37,15 @@ func readBridges() (bridges []bridgeFacts, err error) {
 	networks, err := readLinkNetworks(c)
 	for _, l := range links {
 		ports := hairpins[l.Index]
-		if linkKind(l) != "bridge" || len(ports) == 0 {
+		if l.Driver() != "bridge" || len(ports) == 0 {
 			continue
 		}
 
 		promiscuous := l.Flags&unix.IFF_PROMISC != 0 // the kubelet's alternative to hairpin
 		bridges = append(bridges, bridgeFacts{
-			name:     l.Name,
-			networks: networks[l.Index],
-			filtered: [2]bool{hasLinkOption(l, unix.IFLA_INFO_DATA, unix.IFLA_BR_NF_CALL_IPTABLES),
-				hasLinkOption(l, unix.IFLA_INFO_DATA, unix.IFLA_BR_NF_CALL_IP6TABLES)},
+			name:           l.Name,
+			networks:       networks[l.Index],
+			filtered:       l.NFCalls(),
 			withoutHairpin: !promiscuous && slices.Contains(ports, false),
 		})
 	}
@@ -66,8 +65,6 @@ func readLinkNetworks(c *rtnetlink.Conn) (map[uint32][]netip.Prefix, error) {
 	}
 	return networks, err
 }
-
-func linkKind(l rtnetlink.Link) string { return decodeString(findAttr(l.Info, unix.IFLA_INFO_KIND)) }
 
 func hasLinkOption(l rtnetlink.Link, group, option uint16) bool {
 	value := findAttr(l.Info, group, option)

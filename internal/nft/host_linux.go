@@ -29,10 +29,36 @@ func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, needs *HostNee
 	return h
 }
 
-func readBridgesIn(netns *os.File) ([]bridgeFacts, error) {
-	var h hostFacts
-	err := runInNetNS(netns, h.readSettings)
-	return h.bridges, err
+func readBridgeSysctls(netns *os.File) (s BridgeSysctls, _ error) {
+	err := runInNetNS(netns, func() error {
+		for name, isOn := range map[string]*bool{
+			bridgeFilterSysctls[0]: &s.Families[0],
+			bridgeFilterSysctls[1]: &s.Families[1],
+			TaggedFramesSysctl:     &s.Tagged,
+		} {
+			text, err := os.ReadFile(sysctlPath(name))
+			if err != nil {
+				return err
+			}
+			*isOn = strings.TrimSpace(string(text)) != "0"
+		}
+
+		s.Loaded = true
+		return nil
+	})
+	if errors.Is(err, os.ErrNotExist) { // the sysctls come with the module
+		return BridgeSysctls{}, nil
+	}
+
+	return s, err
+}
+
+func openFlowCount(netns *os.File) (file *os.File, _ error) {
+	err := runInNetNS(netns, func() (err error) {
+		file, err = os.Open(sysctlPath("net.netfilter.nf_conntrack_count"))
+		return err
+	})
+	return file, err
 }
 
 func kernelRelease() string {

@@ -18,6 +18,8 @@ type hostWatch struct {
 	netns   *os.File // later checks run on other threads
 	openErr error    // of netns
 
+	flowCount *os.File // nf_conntrack_count, which stays tied to the namespace; nil if it cannot be read
+
 	mismatchesRanges bool
 
 	checking sync.Mutex // held during a check, so that an older result never replaces a newer one
@@ -38,6 +40,10 @@ func (o *Owner) WatchHost(needs func() HostNeeds) {
 	w.netns, w.openErr = os.Open(cmp.Or(o.cfg.NetNS, threadNetNS))
 	if w.openErr == nil {
 		o.AddCloser(w.netns)
+		if file, err := openFlowCount(w.netns); err == nil {
+			w.flowCount = file
+			o.AddCloser(file)
+		}
 	}
 
 	w.mismatchesRanges = needs().Ranges && RunningKernel().OlderThan(rangesFixedIn) && mismatchesRanges(o.cfg.NetNS)
@@ -66,19 +72,47 @@ func (o *Owner) HostCheckInterval() time.Duration {
 	return hostCheckEvery
 }
 
-// FilteredBridges returns, for each bridge with veth or tap ports, the families whose bridged packets pass the IP
-// hooks. WatchHost must have been called.
-func (o *Owner) FilteredBridges() (map[string][2]bool, error) {
+// BridgeSysctls are the settings of br_netfilter in a network namespace: which bridged packets pass the IP hooks.
+type BridgeSysctls struct {
+	Loaded   bool    // without the module, the options of a bridge have no effect either
+	Families [2]bool // by IPFamily.Index
+	Tagged   bool    // also in frames with a VLAN tag
+}
+
+// Missing returns the sysctls that must be set to 1 for a bridge to filter the wanted families. options are the
+// bridge's own nf_call options.
+func (s BridgeSysctls) Missing(wanted, options [2]bool) (names []string) {
+	for i, name := range bridgeFilterSysctls {
+		isFiltered := s.Families[i] || s.Loaded && options[i]
+		if wanted[i] && !isFiltered {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// TaggedFramesSysctl is the name of BridgeSysctls.Tagged.
+const TaggedFramesSysctl = "net.bridge.bridge-nf-filter-vlan-tagged"
+
+// BridgeSysctls reads the settings of br_netfilter. WatchHost must have been called.
+func (o *Owner) BridgeSysctls() (BridgeSysctls, error) {
 	if o.host.openErr != nil {
-		return nil, o.host.openErr
+		return BridgeSysctls{}, o.host.openErr
+	}
+	return readBridgeSysctls(o.host.netns)
+}
+
+// HasNoFlows reports whether the namespace's conntrack table is known to be empty. Listing even an empty table takes
+// milliseconds, since the kernel walks the buckets of all namespaces. WatchHost must have been called.
+func (o *Owner) HasNoFlows() bool {
+	w := &o.host
+	if w.flowCount == nil {
+		return false
 	}
 
-	bridges, err := readBridgesIn(o.host.netns)
-	filtered := map[string][2]bool{}
-	for _, b := range bridges {
-		filtered[b.name] = b.filtered
-	}
-	return filtered, err
+	var count [2]byte
+	_, err := w.flowCount.ReadAt(count[:], 0)
+	return err == nil && string(count[:]) == "0\n"
 }
 
 const threadNetNS = "/proc/thread-self/ns/net"

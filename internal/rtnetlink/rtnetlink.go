@@ -6,6 +6,7 @@
 package rtnetlink
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ const (
 	linkHeader, addrHeader, routeHeader = 16, 8, 12 // the lengths of ifinfomsg, ifaddrmsg and rtmsg
 
 	iflaAddress, iflaIfName, iflaMTU, iflaMaster, iflaOperState, iflaLinkInfo = 1, 3, 4, 10, 16, 18
-	iflaLink, iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID   = 5, 20, 29, 35, 37
+	iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID             = 20, 29, 35, 37
 
 	ifaAddress, ifaLocal, ifaFlags          = 1, 2, 8
 	rtaDst, rtaOIf, rtaGateway, rtaPriority = 1, 4, 5, 6
@@ -83,10 +84,35 @@ type Link struct {
 	Alias          string
 	Sends          bool   // its operational state is up
 	PeerNamespace  int    // the NamespaceID of the other end of a veth; -1: none
-	PeerIndex      uint32 // the index of that end in its namespace
 	Master         uint32 // the index of its bridge or bond; 0: none
 	CarrierChanges uint32
 	Info           []byte // the attributes in IFLA_LINKINFO, which depend on the kind of link
+}
+
+// Driver returns the kind of a virtual link, such as "veth" or "bridge".
+func (l Link) Driver() string {
+	const infoKind = 1 // IFLA_INFO_KIND
+	return string(bytes.TrimRight(findAttribute(l.Info, infoKind), "\x00"))
+}
+
+// NFCalls returns the options nf_call_iptables and nf_call_ip6tables of a bridge.
+func (l Link) NFCalls() (calls [2]bool) {
+	const infoData, callIPTables = 2, 36 // IFLA_INFO_DATA, IFLA_BR_NF_CALL_IPTABLES; that of IPv6 follows
+	for i := range calls {
+		value := findAttribute(findAttribute(l.Info, infoData), callIPTables+uint16(i))
+		calls[i] = len(value) > 0 && value[0] != 0
+	}
+	return calls
+}
+
+func findAttribute(data []byte, kind uint16) []byte {
+	attrs, err := netlink.NewAttributeDecoder(data)
+	for err == nil && attrs.Next() {
+		if attrs.Type() == kind {
+			return attrs.Bytes()
+		}
+	}
+	return nil
 }
 
 // Addr is an address of a link.
@@ -300,8 +326,6 @@ func parseLink(msg []byte) (Link, error) {
 			l.Sends = attrs.Uint8() == operUp
 		case iflaLinkNetNSID:
 			l.PeerNamespace = int(attrs.Int32())
-		case iflaLink:
-			l.PeerIndex = attrs.Uint32()
 		case iflaIfName:
 			l.Name = attrs.String()
 		case iflaAddress:

@@ -103,14 +103,14 @@ func TestUnservedServicesAreNamedByTheFirst(t *testing.T) {
 	}
 }
 
-// A pod has its address while it waits for a volume, and its link only afterwards.
-func TestAPodThatWaitsForItsLinkIsNoMisconfiguration(t *testing.T) {
+func TestAnUnfilteredLinkIsAMisconfiguration(t *testing.T) {
+	const warning = "pod links: link cpod1 is a port of br0"
 	n := Network{
-		PartWarnings:       func() string { return "pod links: some pods are on no link of this node" },
+		PartWarnings:       func() string { return warning },
 		PodNetworkWarnings: func() string { return "" },
 		HasPodLinks:        true,
 	}
-	if got := n.describeHost(); got != "" {
+	if got := n.describeHost(); got != warning {
 		t.Errorf("got %q", got)
 	}
 }

@@ -64,11 +64,9 @@ func (n Network) describeHost() string {
 	lines := splitLines(n.PartWarnings())
 
 	// The parts name each forward chain that drops. The pod network knows its interfaces, and so whether the chain
-	// accepts them. It also gives each pod a link before the pod starts, so one that has none is only waiting.
+	// accepts them.
 	if n.HasPodLinks {
-		lines = slices.DeleteFunc(lines, func(line string) bool {
-			return strings.HasPrefix(line, "forward chain: ") || strings.HasPrefix(line, "pod links: ")
-		})
+		lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, "forward chain: ") })
 	}
 
 	lines = append(lines, splitLines(n.PodNetworkWarnings())...)

@@ -4,6 +4,7 @@ package dataplane
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"unique"
 
@@ -122,6 +123,11 @@ func (p *Planes) WaitRevision(ctx context.Context, rev uint64) error {
 
 	if err == nil && p.Enforcer != nil {
 		err = p.Enforcer.WaitRevision(ctx, rev)
+	}
+
+	// The revision is in force on all other links, and the node's conditions show this one.
+	if _, isOfLink := errors.AsType[*netpolicy.LinkError](err); isOfLink {
+		return nil
 	}
 
 	return err

@@ -1,52 +1,33 @@
-// Package links finds out through which link a node reaches an address, and what else is behind that link. It follows
-// the links and routes of one network namespace.
+// Package links follows the links and routes of one network namespace, and asks its kernel by which link it reaches an
+// address.
 package links
 
 import (
 	"net/netip"
 	"slices"
-	"time"
 )
 
-// Kind says who is behind a link.
+// Kind says how the machines behind a link reach each other.
 type Kind uint8
 
 // The kinds of links.
 const (
 	// Shared links lead to a network whose members reach each other without the node: a LAN, macvlan or ipvlan.
 	Shared Kind = iota
-	// Opaque links are veths and taps with a network, which may end in one guest or in a switch.
-	Opaque
-	// Private links lead to one network namespace or virtual machine.
-	Private
+	// Pair links have one other end: veths, netkits and taps.
+	Pair
 	// Bridge is a bridge of the node.
 	Bridge
 	// Tunnel links have no link layer, so their peers have no neighbour but the node.
 	Tunnel
-	// Unreachable stands for a route that rejects the unused addresses of a network. Its Link has no name.
-	Unreachable
 )
 
-// Link is a link of the node, as the way to some addresses.
+// Link is a link of the node.
 type Link struct {
-	Name string
-	Kind Kind
-
-	// Of a Bridge:
-	Ports    *Ports
-	Gateway  bool    // a route to another network leads through it
-	Filtered [2]bool // by family: bridged packets pass the IP hooks
-}
-
-// Ports says what is behind those ports of a bridge that are up.
-type Ports struct {
-	Guests [][]netip.Addr      // for each veth that ends in a namespace, the addresses there, except link-local ones
-	Addrs  map[netip.Addr]bool // those of all Guests
-	Blank  int                 // such veths without an address; they are not among Guests
-	Opaque int                 // all others, which may lead anywhere: a tap serves a VPN as well as a virtual machine
-
-	// BlankSince is when the oldest Blank port was first read as such. It is zero if that was the first Read.
-	BlankSince time.Time
+	Name    string
+	Kind    Kind
+	Master  string  // the bridge, bond or VRF whose port it is, and whose name the IP hooks see in its place
+	NFCalls [2]bool // a bridge's options nf_call_iptables and nf_call_ip6tables
 }
 
 // Route says whether the addresses of Dst are on a link, unless a longer prefix has them.
@@ -55,40 +36,25 @@ type Route struct {
 	Link string // empty unless they are reached without a gateway
 }
 
-// Map is the state of a node's links at one moment. It is immutable. The zero Map has no links.
+// Map is the state of the wanted links at one moment. It is immutable. The zero Map has no links.
 type Map struct {
-	byPrefix map[netip.Prefix]*Link
-	lengths  []int // of the prefixes, the longest first
+	Links     map[uint32]*Link // by index
+	HasBridge bool             // among them
 
-	// Routes has the direct routes and all routes within them, one for each prefix, sorted by netip.Prefix.Compare.
+	// Prefixes are the destinations of the links' routes to their neighbours, in all tables. Only the kernel knows
+	// which route a packet takes, but no other address can be on one of the links.
+	Prefixes map[netip.Prefix]bool
+	lengths  []int // of Prefixes
+
+	// Routes has the links' direct routes and all routes within them, one for each prefix, sorted by
+	// netip.Prefix.Compare.
 	Routes []Route
-
-	// Volatile means that the Map depends on something that changes without an event: addresses in other namespaces,
-	// or the sysctls of bridges.
-	Volatile bool
 }
 
-// To returns the link that has a as a neighbour, or nil.
-func (m *Map) To(a netip.Addr) *Link {
-	for _, bits := range m.lengths {
+// Covers reports whether a is in one of Prefixes.
+func (m *Map) Covers(a netip.Addr) bool {
+	return slices.ContainsFunc(m.lengths, func(bits int) bool {
 		prefix, err := a.Prefix(bits)
-		if link := m.byPrefix[prefix]; err == nil && link != nil {
-			return link
-		}
-	}
-	return nil
-}
-
-// add keeps the first link of a prefix.
-func (m *Map) add(prefix netip.Prefix, link *Link) {
-	if m.byPrefix[prefix] != nil {
-		return
-	}
-
-	m.byPrefix[prefix] = link
-	if !slices.Contains(m.lengths, prefix.Bits()) {
-		m.lengths = append(m.lengths, prefix.Bits())
-		slices.Sort(m.lengths)
-		slices.Reverse(m.lengths)
-	}
+		return err == nil && m.Prefixes[prefix]
+	})
 }

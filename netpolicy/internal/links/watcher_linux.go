@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -17,39 +15,38 @@ import (
 )
 
 // Watcher reads the links of a network namespace, and notices when they change. It has no goroutine. One caller may be
-// in Wait, and another in the other methods.
+// in Wait, any number in Changed, and one in the other methods.
 type Watcher struct {
-	blankSince map[uint32]time.Time // the blank ports of the last Read, by index; nil before the first
+	requests  *rtnetlink.Conn
+	events    *rtnetlink.Conn
+	rawEvents syscall.RawConn
+	isWanted  func(*Link) bool
 
-	requests        *rtnetlink.Conn
-	events          *rtnetlink.Conn
-	rawEvents       syscall.RawConn
-	filteredBridges func() (map[string][2]bool, error)
-
-	mu       sync.Mutex // held while events are received, which never blocks, so that none is in between
-	buffer   []byte
-	changed  bool
-	networks []netip.Prefix // on a link, as of the last Read
+	mu      sync.Mutex // held while events are received, which never blocks, so that none is in between
+	buffer  []byte
+	changed bool
+	last    *Map // of the last Read; nil during a Read
 }
 
-// Open watches the namespace at a path, or that of the calling thread. filteredBridges returns Link.Filtered by name.
-func Open(netns string, filteredBridges func() (map[string][2]bool, error)) (*Watcher, error) {
+// Open watches the wanted links of the namespace at a path, or of that of the calling thread.
+func Open(netns string, isWanted func(*Link) bool) (*Watcher, error) {
 	requests, err := rtnetlink.Dial(netns)
 	if err != nil {
 		return nil, err
 	}
 
-	events, err := rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE)
+	events, err := rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,
+		unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE)
 	if err != nil {
 		return nil, errors.Join(err, requests.Close())
 	}
 
 	w := &Watcher{
-		requests:        requests,
-		events:          events,
-		filteredBridges: filteredBridges,
-		buffer:          make([]byte, 8<<10),
-		changed:         true,
+		requests: requests,
+		events:   events,
+		isWanted: isWanted,
+		buffer:   make([]byte, 8<<10),
+		changed:  true,
 	}
 
 	w.rawEvents, err = events.SyscallConn()
@@ -108,25 +105,11 @@ func (w *Watcher) receiveEvents(fd uintptr) bool {
 	}
 }
 
+// setChanged makes every route count as a change, until Read knows which matter.
 func (w *Watcher) setChanged(changed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.changed = changed
-}
-
-// watchNetworks makes each route within a link's network count as a change.
-func (w *Watcher) watchNetworks(routes []Route) {
-	var networks []netip.Prefix
-	for _, r := range routes {
-		if r.Link != "" && !r.Dst.IsSingleIP() {
-			networks = append(networks, r.Dst)
-		}
-	}
-
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.changed = w.changed || !slices.Equal(networks, w.networks) // events in a new one were ignored during the listing
-	w.networks = networks
+	w.changed, w.last = changed, nil
 }
 
 // affectsMap is false for routes to other networks, of which a router may change thousands a second.
@@ -138,12 +121,22 @@ func (w *Watcher) affectsMap(datagram []byte) bool {
 		}
 
 		r, err := rtnetlink.ParseRoute(e.Data)
-		if err != nil || isDefault(r) || leadsToNeighbours(r) || isUnreachable(r) {
-			return true
-		}
-		if slices.ContainsFunc(w.networks, r.Dst.Overlaps) {
+		if err != nil || w.last == nil || w.last.dependsOn(r) {
 			return true
 		}
 	}
 	return err != nil
+}
+
+func (m *Map) dependsOn(r rtnetlink.Route) bool {
+	if m.Links[r.Link] != nil {
+		return true
+	}
+
+	for prefix := range m.Prefixes {
+		if prefix.Overlaps(r.Dst) {
+			return true
+		}
+	}
+	return false
 }

@@ -5,13 +5,14 @@ package links
 import (
 	"context"
 	"errors"
+	"net/netip"
 )
 
 // Watcher requires Linux.
 type Watcher struct{}
 
 // Open requires Linux.
-func Open(string, func() (map[string][2]bool, error)) (*Watcher, error) {
+func Open(string, func(*Link) bool) (*Watcher, error) {
 	return nil, errors.ErrUnsupported
 }
 
@@ -26,3 +27,6 @@ func (*Watcher) Wait(context.Context) error { return errors.ErrUnsupported }
 
 // Read requires Linux.
 func (*Watcher) Read() (*Map, error) { return nil, errors.ErrUnsupported }
+
+// LinkTo requires Linux.
+func (*Watcher) LinkTo(*Map, netip.Addr) *Link { return nil }

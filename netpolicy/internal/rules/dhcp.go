@@ -6,10 +6,11 @@ import (
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// DHCP passes whatever the policies say, since a pod has no address without it. These rules keep the exemption between
-// the ports of client and server, and on the pod's link. Other packets return, and meet the policies.
+// With Target.AllowDHCP, DHCP passes whatever the policies say, since a pod has no address without it. These rules keep
+// the exemption between the ports of client and server, and on the pod's link. Other packets return, and meet the
+// policies.
 
-// SetBridges holds the name of each bridge of guarded pods, twice. It matches packets that leave by the bridge on which
+// SetBridges holds the name of each bridge for pods, twice. It matches packets that leave by the bridge on which
 // they arrived.
 const SetBridges = "bridges"
 
@@ -32,6 +33,10 @@ var (
 
 // dhcpRules send the DHCP packets of a hook to dhcpChains.
 func (f family) dhcpRules(hook nft.Hook, t Target) []nft.Rule {
+	if !t.AllowDHCP {
+		return nil
+	}
+
 	rule := func(id string, from, to [2]uint16, rest ...nft.Expr) nft.Rule {
 		isFrom := []nft.Expr{nft.SrcPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(from[f.Index]))}
 		match := nft.Concat(f.matchUDPTo(to), isFrom, f.Match(), rest)
@@ -49,7 +54,17 @@ func (f family) dhcpRules(hook nft.Hook, t Target) []nft.Rule {
 	if hook == nft.Input && !t.InsidePods() { // a pod must not configure its node
 		return []nft.Rule{request}
 	}
-	return []nft.Rule{request, rule("dhcp-reply", dhcpServerPort, dhcpClientPort, onLink...)}
+
+	all := []nft.Rule{request, rule("dhcp-reply", dhcpServerPort, dhcpClientPort, onLink...)}
+	if f.IPFamily == nft.IPv4 {
+		return all
+	}
+
+	// A DHCPv6 server may reply from any port (RFC 8415, 7.2). No router forwards between link-local addresses.
+	reply := nft.Concat(f.matchUDPTo(dhcpClientPort), f.Match(), onLink,
+		nft.ComparePrefix(f.SrcAddr, nft.Eq, linkLocal[f.Index]),
+		nft.ComparePrefix(f.DstAddr, nft.Eq, linkLocal[f.Index]))
+	return append(all, nft.Rule{ID: "dhcp-link-local-reply", Exprs: append(reply, nft.Accept)})
 }
 
 func (f family) matchUDPTo(port [2]uint16) []nft.Expr {
@@ -60,6 +75,10 @@ func (f family) matchUDPTo(port [2]uint16) []nft.Expr {
 // dhcpChains accept a packet if both of its addresses are known to be on the link. To share a bridge is not enough,
 // since a router on it would carry the packet further.
 func (f family) dhcpChains(t Target) []nft.Chain {
+	if !t.AllowDHCP {
+		return nil
+	}
+
 	add := func(c *nft.Chain, id string, verdict *nft.Verdict, matches ...[]nft.Expr) {
 		c.Rules = append(c.Rules, nft.Rule{ID: id, Exprs: append(nft.Concat(matches...), verdict)})
 	}

@@ -11,18 +11,8 @@ import (
 // Policies know a pod by its listed addresses, but a pod has more: link-local ones, those of the other family or from
 // a router, and broadcast and multicast groups. These rules know such packets by the link that they use.
 
-// SetPodLinks holds the names of links that lead to pods alone. Their packets must pass the reverse-path check.
-const SetPodLinks = "links"
-
-// ClosedLinks names the set of links on which only the addresses of guarded pods may send (Egress) or receive
-// (Ingress).
-func ClosedLinks(d Direction) string { return directionName(d) + "-links" }
-
-// LinkSets returns the sets of links, without elements.
+// LinkSets returns the sets that confine DHCP to its link, without elements.
 func LinkSets() (sets []nft.Set) {
-	for _, name := range []string{SetPodLinks, ClosedLinks(Ingress), ClosedLinks(Egress)} {
-		sets = append(sets, nft.Set{Name: name, Key: []nft.Type{nft.TypeIfName}})
-	}
 	for _, f := range nft.IPFamilies {
 		key := []nft.Type{nft.TypeIfName, f.AddrType}
 		sets = append(sets, nft.Set{Name: SetOnLink + f.Suffix, Key: key, Interval: true})
@@ -48,7 +38,7 @@ func (f family) unlistedRule(d Direction) nft.Rule {
 	}}
 }
 
-// unlistedChain drops the packets of unlistedRule that come from (Egress) or go to (Ingress) a closed link.
+// unlistedChain drops the packets of unlistedRule that come from (Egress) or go to (Ingress) one of Target.PodLinks.
 func (f family) unlistedChain(d Direction, t Target) nft.Chain {
 	c := nft.Chain{Name: f.unlistedChainName(d)}
 	add := func(id string, verdict *nft.Verdict, matches ...[]nft.Expr) {
@@ -65,18 +55,7 @@ func (f family) unlistedChain(d Direction, t Target) nft.Chain {
 	for i, pattern := range t.PodLinks {
 		add("named-"+strconv.Itoa(i), deny, matchLinkName(linkOf[d], pattern))
 	}
-	add("closed", deny, matchLinkIn(linkOf[d], ClosedLinks(d)))
-
-	if d == Egress && f.sourceCheck == WithPolicies {
-		c.Rules = append(c.Rules, nft.Rule{ID: "forged", Exprs: f.denyForgedOnPodLink()})
-	}
 	return c
-}
-
-// denyForgedOnPodLink keeps a pod without policies from using the address of one that policies allow.
-func (f family) denyForgedOnPodLink() []nft.Expr {
-	isRoutable := nft.ComparePrefix(f.SrcAddr, nft.Ne, linkLocal[f.Index])
-	return nft.Concat(matchLinkIn(nft.IIfName, SetPodLinks), isRoutable, f.denySpoofed())
 }
 
 // namedLinkChains check the source of every packet from Target.PodLinks. They run before conntrack, so that a forged
@@ -99,10 +78,6 @@ func namedLinkChains(t Target) []nft.Chain {
 	}
 
 	return []nft.Chain{sources, forged}
-}
-
-func matchLinkIn(link nft.MetaKey, set string) []nft.Expr {
-	return []nft.Expr{nft.LoadMeta(link, nft.R0), nft.InSet(set, nft.R0)}
 }
 
 // matchLinkName matches a name, or the beginning of one and '*'.

@@ -47,9 +47,6 @@ func sourceCheckChain() nft.Chain {
 		c.Rules = append(c.Rules, nft.Rule{
 			ID:    "source" + f.Suffix,
 			Exprs: nft.Concat(f.Match(), f.matchLocalSource(), f.denySpoofed()),
-		}, nft.Rule{
-			ID:    "forged" + f.Suffix,
-			Exprs: nft.Concat(f.Match(), f.denyForgedOnPodLink()),
 		})
 	}
 

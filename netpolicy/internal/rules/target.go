@@ -38,6 +38,7 @@ type Target struct {
 	Table       string
 	PodPrefixes []netip.Prefix
 	PodLinks    []string
+	AllowDHCP   bool
 	LogDenied   bool
 	DryRun      bool
 }
