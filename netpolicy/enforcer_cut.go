@@ -89,8 +89,7 @@ func (e *Enforcer) policiesOrLabelsDiffer(before, after *Policies) (differ bool)
 	differ = e.cuts.hasCutFlows && now.policyCount < old.policyCount // a policy's pods may have gone with it
 
 	isNew := func(p *compiledPolicy) bool {
-		was := old.policyByKey(strings.TrimSuffix(p.key, "\x00")) // see compileForUndecided
-		return was == nil || was != p && !reflect.DeepEqual(was.source, p.source)
+		return !p.hasSameSource(old.policyByKey(strings.TrimSuffix(p.key, "\x00"))) // see compileForUndecided
 	}
 	old.classes.Diff(&now.classes,
 		func(n contentID, _ refCounted[*policyClass], _ bool, c refCounted[*policyClass], has bool) {
@@ -118,15 +117,9 @@ func (e *Enforcer) policiesOrLabelsDiffer(before, after *Policies) (differ bool)
 	return differ
 }
 
-// hasSameRules reports whether c and d have equal policies, which may have been compiled twice. Either may be nil.
-func (c *policyClass) hasSameRules(d *policyClass) bool {
-	if c == d || c == nil || d == nil {
-		return c == d
-	}
-
-	return c.equal(d) && slices.EqualFunc(c.policies, d.policies, func(p, q *compiledPolicy) bool {
-		return p == q || reflect.DeepEqual(p.source, q.source)
-	})
+// hasSameSource reports whether p and q are equal, although they may have been compiled twice. q may be nil.
+func (p *compiledPolicy) hasSameSource(q *compiledPolicy) bool {
+	return p == q || q != nil && reflect.DeepEqual(p.source, q.source)
 }
 
 // cutForbiddenFlows marks the conntrack entries that the committed policies have come to forbid, and unmarks those that
@@ -151,7 +144,7 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context) (err error) {
 	e.mu.Unlock()
 
 	// With the expired names, so that expiry never cuts a flow.
-	change := policyChange{target: rules.Target(e.target), wasRestricted: e.cuts.wasRestricted}
+	change := policyChange{target: e.target, wasRestricted: e.cuts.wasRestricted}
 	change.after = e.cuts.committed.withOverlay(nil, expired)
 	if e.cuts.checked != nil {
 		change.before = e.cuts.checked.withOverlay(nil, expired)
@@ -195,7 +188,7 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context) (err error) {
 
 // policyChange decides which established flows a change of policies or labels cuts.
 type policyChange struct {
-	target        rules.Target
+	target        Target
 	before, after *Policies // before is nil at the start of the process
 	wasRestricted [numDirections]map[netip.Addr]bool
 }
@@ -206,10 +199,10 @@ func (c *policyChange) cuts(f conntrack.Flow, isCut bool) bool {
 	flow := Flow{Src: f.Orig.Src, Dst: f.Reply.Src, Proto: protocolOfNumber(f.Orig.Proto)}
 	flow.Service = f.Orig.Dst != f.Reply.Src
 	src, dst := flow.Src.Addr(), flow.Dst.Addr()
-	fromHere, toHere := c.after.isGuardedAt(Target(c.target), src), c.after.isGuardedAt(Target(c.target), dst)
+	fromHere, toHere := c.after.isGuardedAt(c.target, src), c.after.isGuardedAt(c.target, dst)
 
 	// The rules accept these flows without the policies.
-	staysInside := c.target.InsidePods() && src != dst &&
+	staysInside := len(c.target.Pods) > 0 && src != dst &&
 		(fromHere || src.IsLoopback()) && (toHere || dst.IsLoopback())
 	if staysInside || f.Status&conntrack.Expected != 0 {
 		return false
@@ -238,8 +231,7 @@ func (c *policyChange) mayBeAllowed(f Flow, d directionIndex) bool {
 	}
 
 	old := snapshotOf(c.before)
-	was, is := old.classesAt(own, d), now.classesAt(own, d)
-	if slices.EqualFunc(was[:], is[:], (*policyClass).hasSameRules) {
+	if slices.EqualFunc(old.policiesAt(own, d), now.policiesAt(own, d), (*compiledPolicy).hasSameSource) {
 		return true
 	}
 
@@ -263,15 +255,16 @@ func (f Flow) endsOf(d directionIndex) (own, peer netip.Addr) {
 	return canonicalAddr(f.Dst.Addr()), canonicalAddr(f.Src.Addr())
 }
 
-// classesAt returns the classes of the pod at a, with nil for a tier without policies.
-func (s *snapshot) classesAt(a netip.Addr, d directionIndex) (classes [numTiers]*policyClass) {
+// policiesAt returns the policies of all tiers that apply to the pod at a.
+func (s *snapshot) policiesAt(a netip.Addr, d directionIndex) (policies []*compiledPolicy) {
 	if pod, _ := s.lookupAddress(a); pod != nil {
-		for tier, n := range pod.classes[d] {
-			c, _ := s.classes.Get(n)
-			classes[tier] = c.v
+		for _, n := range pod.classes[d] {
+			if c, ok := s.classes.Get(n); ok {
+				policies = append(policies, c.v.policies...)
+			}
 		}
 	}
-	return classes
+	return policies
 }
 
 // groupsThatAllow returns the groups of pods and names that would be allowed in place of the peer of f.
@@ -280,24 +273,15 @@ func (s *snapshot) groupsThatAllow(f Flow, d directionIndex) (groups []contentID
 	pod, _ := s.lookupAddress(own)
 	target, _ := s.lookupAddress(canonicalAddr(f.Dst.Addr()))
 
-	consider := func(r *compiledRule) bool {
-		for _, n := range r.groupIDs {
-			if g, _ := s.groups.Get(n); r.action != Accept || g.v.pods == nil && g.v.domain == "" {
-				continue
-			}
-
-			member := &identity{groups: append(slices.Clone(s.blocks.identityOf(peer).groups), n)}
+	for _, p := range s.policiesAt(own, d) {
+		for _, g := range p.groups {
+			member := &identity{groups: append(slices.Clone(s.blocks.identityOf(peer).groups), g.id)}
 			slices.Sort(member.groups)
-			if s.evaluateDirection(pod, d, member, f.canonicalProto(), f.Dst.Port(), target, false).Allows() {
-				groups = append(groups, n)
-			}
-		}
-		return true
-	}
 
-	for _, c := range s.classesAt(own, d) {
-		if c != nil {
-			c.forEachRule(consider)
+			step := s.evaluateDirection(pod, d, member, f.canonicalProto(), f.Dst.Port(), target, false)
+			if step.Allows() && (g.pods != nil || g.domain != "") && !slices.Contains(groups, g.id) {
+				groups = append(groups, g.id)
+			}
 		}
 	}
 

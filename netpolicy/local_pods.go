@@ -40,10 +40,8 @@ func (l *localPods) advanceTo(p *Policies, t *rules.Target) {
 	})
 }
 
-// fillSets adds the elements to a compiled plan, in any order. l may be nil.
+// fillSets adds the elements to a compiled plan, in any order.
 func (l *localPods) fillSets(plan *nft.Plan) {
-	if l != nil {
-		l.links.fillSets(plan)
-		l.owners.fillSets(plan)
-	}
+	l.links.fillSets(plan)
+	l.owners.fillSets(plan)
 }

@@ -60,10 +60,7 @@ func (w *Watcher) readMap() (*Map, error) {
 
 	m := &Map{Links: map[uint32]*Link{}, Prefixes: map[netip.Prefix]bool{}}
 	for _, l := range all {
-		link := &Link{Name: l.Name, Kind: kindOf(l), Master: names[l.Master]}
-		if link.Kind == Bridge {
-			link.NFCalls = l.NFCalls()
-		}
+		link := &Link{Name: l.Name, Kind: kindOf(l), Master: names[l.Master], NFCalls: l.NFCalls()}
 		if w.isWanted(link) {
 			m.Links[l.Index] = link
 			m.HasBridge = m.HasBridge || link.Kind == Bridge
