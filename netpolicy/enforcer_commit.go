@@ -46,6 +46,9 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	if err == nil && !e.cfg.KeepEstablished {
 		err = e.cutAfterCommit(ctx, p, isPartial)
 	}
+	if err == nil { // before appliedSeq lets other callers return, with the errors of the links
+		e.recordCoverage()
+	}
 
 	e.mu.Lock()
 	if err != nil {
@@ -67,7 +70,6 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	}
 	e.mu.Unlock()
 
-	e.recordCoverage()
 	e.owner.Revision.Set(p.rev)
 	return nil
 }
