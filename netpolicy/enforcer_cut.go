@@ -219,15 +219,24 @@ func (c *policyChange) cuts(f conntrack.Flow, isCut bool) bool {
 func (c *policyChange) mayBeAllowed(f Flow, d directionIndex) bool {
 	own, peer := f.endsOf(d)
 	now := snapshotOf(c.after)
-	if pod, _ := now.lookupAddress(peer); pod != nil || now.nodeByAddress(peer) != "" {
+	pod, _ := now.lookupAddress(peer)
+	isKnown := pod != nil || now.nodeByAddress(peer) != "" // then only its name can be forgotten
+
+	groups := now.groupsThatAllow(f, d, isKnown)
+	if isKnown && len(groups) == 0 {
 		return false
 	}
 
-	groups := now.groupsThatAllow(f, d)
 	if c.before == nil {
 		// If the pod was open, its policies are new, and an unknown peer is no pod that they have allowed.
-		isName := func(g contentID) bool { return now.hostGroups.Has(g) }
-		return len(groups) > 0 && c.wasRestricted[d][own] || slices.ContainsFunc(groups, isName)
+		isName := func(g *peerGroup) bool { return g.domain != "" }
+		return len(groups) > 0 && c.wasRestricted[d][own] || !isKnown && slices.ContainsFunc(groups, isName)
+	}
+
+	decision := c.before.Allowed(f)
+	wasAllowed := [numDirections]Step{dirIngress: decision.Ingress, dirEgress: decision.Egress}[d].Allows()
+	if isKnown && wasAllowed { // its labels may have changed
+		return false
 	}
 
 	old := snapshotOf(c.before)
@@ -236,15 +245,18 @@ func (c *policyChange) mayBeAllowed(f Flow, d directionIndex) bool {
 	}
 
 	// If the flow was allowed as it is, nothing was forgotten.
-	decision := c.before.Allowed(f)
-	step := [numDirections]Step{dirIngress: decision.Ingress, dirEgress: decision.Egress}[d]
-	if pod, _ := old.lookupAddress(peer); pod == nil && step.Allows() {
+	if pod, _ := old.lookupAddress(peer); pod == nil && wasAllowed {
 		return false
 	}
 
-	former := old.groupsThatAllow(f, d)
-	isRemoved := func(g contentID) bool { return !slices.Contains(groups, g) }
+	former := old.groupsThatAllow(f, d, isKnown)
+	isRemoved := func(g *peerGroup) bool { return !slices.ContainsFunc(groups, g.isWithin) }
 	return len(former) > 0 && !slices.ContainsFunc(former, isRemoved)
+}
+
+// isWithin reports whether other is g, or a wildcard that matches all names of g.
+func (g *peerGroup) isWithin(other *peerGroup) bool {
+	return g.id == other.id || g.domain != "" && domainMatches(other.domain, g.domain)
 }
 
 // endsOf returns the address whose policies decide direction d, and the other one.
@@ -267,20 +279,30 @@ func (s *snapshot) policiesAt(a netip.Addr, d directionIndex) (policies []*compi
 	return policies
 }
 
-// groupsThatAllow returns the groups of pods and names that would be allowed in place of the peer of f.
-func (s *snapshot) groupsThatAllow(f Flow, d directionIndex) (groups []contentID) {
+// groupsThatAllow returns the groups of pods and names that would be allowed in place of the peer of f. If the peer is
+// known, they are the names that would be allowed if they had its address.
+func (s *snapshot) groupsThatAllow(f Flow, d directionIndex, isKnown bool) (groups []*peerGroup) {
 	own, peer := f.endsOf(d)
 	pod, _ := s.lookupAddress(own)
 	target, _ := s.lookupAddress(canonicalAddr(f.Dst.Addr()))
 
+	base := s.blocks.identityOf(peer)
+	if isKnown {
+		_, base = s.lookupAddress(peer)
+	}
+
 	for _, p := range s.policiesAt(own, d) {
 		for _, g := range p.groups {
-			member := &identity{groups: append(slices.Clone(s.blocks.identityOf(peer).groups), g.id)}
+			if g.domain == "" && (g.pods == nil || isKnown) {
+				continue
+			}
+
+			member := &identity{groups: append(slices.Clone(base.groups), g.id)}
 			slices.Sort(member.groups)
 
 			step := s.evaluateDirection(pod, d, member, f.canonicalProto(), f.Dst.Port(), target, false)
-			if step.Allows() && (g.pods != nil || g.domain != "") && !slices.Contains(groups, g.id) {
-				groups = append(groups, g.id)
+			if step.Allows() {
+				groups = append(groups, g)
 			}
 		}
 	}

@@ -222,7 +222,12 @@ func TestFirstApplyKeepsConnections(t *testing.T) {
 // connectPods returns both ends of a connection between two pods.
 func (s *site) connectPods(from, to int) (client, server net.Conn) {
 	s.t.Helper()
-	at := netip.AddrPortFrom(addrs4[16+to], 7000)
+	return s.connectPodsAt(from, to, 7000)
+}
+
+func (s *site) connectPodsAt(from, to int, port uint16) (client, server net.Conn) {
+	s.t.Helper()
+	at := netip.AddrPortFrom(addrs4[16+to], port)
 	l, err := s.hosts[at.Addr()].Listen(s.t.Context(), "tcp", at.String())
 	s.must(err)
 	s.t.Cleanup(func() { l.Close() })

@@ -226,3 +226,62 @@ func TestNameGrace(t *testing.T) {
 		}
 	}
 }
+
+// A restart forgets the names, whoever has their addresses. Pod 0 connects to pod 1, which the input may not show.
+func TestForgottenNames(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	web, peer := sitePod(0, "web"), sitePod(1, "x")
+	asStranger, asPod, asNode := siteWorld(web), siteWorld(web, peer), siteWorld(web)
+	asNode.Nodes = append(asNode.Nodes, clusterparts.Node{Name: "node2", Addrs: peer.Addrs})
+
+	for owner, w := range map[string]World{"stranger": asStranger, "pod": asPod, "node": asNode} {
+		t.Run(owner, func(t *testing.T) {
+			t.Parallel()
+			state := func(names ...string) *Policies {
+				return newPolicies(t, w, Objects{ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, names...)}})
+			}
+
+			s := newSite(t)
+			cfg := Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true}
+			e := openEnforcer(t, cfg)
+			s.must(e.Apply(t.Context(), state("x.a.example")))
+			s.must(e.Resolved(t.Context(), "x.a.example", peer.Addrs, time.Hour))
+			near, far := s.connectPodsAt(0, 1, 443)
+
+			s.must(e.Close())
+			e = openEnforcer(t, cfg)
+			for _, name := range []string{"x.a.example", "*.a.example", "*.b.example"} {
+				s.must(e.Apply(t.Context(), state(name)))
+				want := name != "*.b.example"
+				if got := deliversByte(near, far, want); got != want {
+					t.Fatalf("with %s, the connection passes: %v", name, got)
+				}
+			}
+		})
+	}
+}
+
+// A rule for names does not keep the connection to a pod that was allowed for another reason.
+func TestNamesKeepNoOtherConnection(t *testing.T) {
+	scale.Gate(t)
+	t.Parallel()
+	for _, restarts := range []bool{false, true} {
+		s, w := newSite(t), siteWorld(sitePod(0, "web"), sitePod(1, "x"))
+		cfg := Config{NetNS: s.router.Path(), Node: "node1"}
+		e := openEnforcer(t, cfg)
+		s.must(e.Apply(t.Context(), mustNew(t, w)))
+		near, far := s.connectPodsAt(0, 1, 443)
+
+		if restarts {
+			s.must(e.Close())
+			e = openEnforcer(t, cfg)
+		}
+
+		only := Objects{ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, "a.example")}}
+		s.must(e.Apply(t.Context(), newPolicies(t, w, only)))
+		if deliversByte(near, far, false) {
+			t.Errorf("restart %v: the connection passes", restarts)
+		}
+	}
+}
