@@ -41,6 +41,10 @@ func (h *realTime) countReadable(name string, others []string) string {
 func readableByNobody(files []string) string {
 	cmd := exec.Command("grep", append([]string{"-sl", "PRIVATE"}, files...)...)
 	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	if target, err := filepath.EvalSymlinks(cmd.Path); err == nil { // the link may be in root's own directory
+		cmd.Path = target
+	}
+
 	out, err := cmd.Output()
 	if cmd.ProcessState == nil {
 		return err.Error()
