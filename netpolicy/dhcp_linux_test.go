@@ -29,7 +29,13 @@ func (s *guideSite) podEndpoint(i int) endpoint { return endpoint{s.pod(i), "nod
 func (s *guideSite) bind(at endpoint, addr netip.AddrPort) (c net.PacketConn) {
 	s.t.Helper()
 	cfg := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
-		_ = raw.Control(func(fd uintptr) { err = syscall.BindToDevice(int(fd), at.link) })
+		_ = raw.Control(func(fd uintptr) {
+			// A process that another test is starting may hold the port's previous socket for a moment.
+			err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
+			if err == nil {
+				err = syscall.BindToDevice(int(fd), at.link)
+			}
+		})
 		return err
 	}}
 

@@ -21,6 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/links"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
+	"github.com/clusterparts/clusterparts/netpolicy/internal/tags"
 )
 
 // Config configures an Enforcer. On a node it needs PodLinks, and inside a pod Pods.
@@ -41,7 +42,8 @@ type Config struct {
 	// forwards for pods.
 	Pods []string
 	// Table is the name of the nftables table (family inet), 1 to 100 letters, digits, '-' and '_'; the table belongs
-	// to one Enforcer at a time. Default: clusterparts-policy.
+	// to one Enforcer at a time. While PodLinks names a bridge, there is also a table of the family bridge, with
+	// "-tags" after this name. Default: clusterparts-policy.
 	Table string
 	// PodPrefixes are networks reserved for pods. Packets from or to an address in them that no pod has are dropped.
 	// List only this node's prefixes, because the prefixes of other nodes include their bridge and tunnel addresses.
@@ -139,12 +141,14 @@ type Enforcer struct {
 	owner       *nft.Owner
 	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
 	linkWatcher *links.Watcher
+	tagsTable   *tags.Table // used under the table's lock
 	hasBridge   atomic.Bool // the check of the links depends on sysctls
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
 	local          *localPods // nil before the first commit
 	elements       any        // the last desired content (see elementsOf); nil before the first commit
 	linksUnwritten bool       // the kernel has rejected a change of links
+	repairsTags    bool       // repairTagsTable has been started
 	cuts           cutState
 	unreadLogged   *validation.Rejections // see logUnreadLabels
 
@@ -238,6 +242,13 @@ func Open(cfg Config) (*Enforcer, error) {
 	if err := e.watchLinks(); err != nil {
 		return nil, owner.Abort(fmt.Errorf("netpolicy: watching the links: %w", err))
 	}
+
+	// This is the last step that can fail, since Abort must not remove the table.
+	e.tagsTable, err = tags.Open(cfg.NetNS, cfg.Table+"-tags", cfg.OnClose == Remove)
+	if err != nil {
+		return nil, owner.Abort(fmt.Errorf("netpolicy: opening a socket for the rules of bridges: %w", err))
+	}
+	owner.AddCloser(e.tagsTable)
 
 	owner.StartRepairLoop(e.repairDrift)
 	return e, nil

@@ -113,6 +113,15 @@ func (e *Enforcer) recordCoverage() {
 		problems = append(problems, err.describe())
 	}
 
+	if l.readErr != nil && !t.InsidePods() { // an outdated list proves nothing
+		proven = linkReport{errs: append(slices.Clip(proven.errs), &LinkError{
+			Link:    "*",
+			Problem: "is unchecked: " + l.readErr.Error(),
+			Remedy:  "try again",
+			cause:   l.readErr,
+		})}
+	}
+
 	e.mu.Lock()
 	e.stats.UnreadLabels = len(c.unreadLabels)
 	changed := families != e.families || !slices.Equal(problems, e.linkProblems)

@@ -137,7 +137,54 @@ func (e *Enforcer) readLinks(l *localPods) (changes []nft.ElementDelta) {
 		l.links.sysctls = sysctls
 	}
 
+	e.syncTagsTable(l.links, &t)
 	return changes
+}
+
+// syncTagsTable keeps the table against nested VLAN tags while a named link is a bridge. The caller holds the table's
+// lock.
+func (e *Enforcer) syncTagsTable(l *podLinks, t *rules.Target) {
+	isWanted := e.hasBridge.Load() && !t.DryRun && l.hasNamedBridge(t)
+	if !isWanted && l.readErr != nil { // the table of an earlier process may still be needed
+		return
+	}
+
+	repaired, err := e.tagsTable.Sync(isWanted)
+	if repaired {
+		e.owner.Log.Warn("nftables table of bridges was changed by another program, and has been repaired",
+			"by", "netpolicy", "table", e.cfg.Table)
+		e.countCommit(nft.Result{Delta: &nft.Delta{}, Repaired: true})
+	}
+	if !isWanted { // a table that is left opens nothing, and the next call tries again
+		err = nil
+	}
+
+	l.isStale = l.isStale || err != nil || l.tagsErr != nil
+	l.tagsErr = err
+
+	if isWanted && !e.repairsTags && e.cfg.VerifyEvery >= 0 {
+		e.repairsTags = true
+		e.repairTagsTable()
+	}
+}
+
+// repairTagsTable starts to check the table each second, until Close. The owner's repair loop knows only its own table.
+func (e *Enforcer) repairTagsTable() {
+	ctx, end, err := e.owner.BeginCall(context.Background())
+	if err != nil { // closed
+		return
+	}
+
+	go func() {
+		defer end()
+		for retry.Sleep(ctx, time.Second) && e.owner.Lock(ctx) == nil {
+			if e.elements != nil {
+				e.syncTagsTable(e.local.links, new(rules.Target(e.target)))
+				e.recordCoverage()
+			}
+			e.owner.Unlock()
+		}
+	}()
 }
 
 // watchLinks keeps the report and the table in step with the namespace's links and routes, until Close.

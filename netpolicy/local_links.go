@@ -16,7 +16,8 @@ import (
 // another node, in which case the error matches ErrUnknownNode.
 //
 // Apply, Add and WaitRevision return one for each such link, joined, after they have done all their work. The rules
-// are in force on all other links, and Follow goes on. Stats.HostWarnings has the same text.
+// are in force on all other links, and Follow goes on. Stats.HostWarnings has the same text. If the links
+// cannot be read, there is also one for the Link "*", and no pod counts as guarded.
 type LinkError struct {
 	Link    string // the name of the interface
 	Problem string
@@ -27,7 +28,7 @@ type LinkError struct {
 
 func (e *LinkError) Error() string { return "netpolicy: " + e.describe() }
 
-// Unwrap returns ErrUnknownNode or nil.
+// Unwrap returns ErrUnknownNode, the error of a failed request to the kernel, or nil.
 func (e *LinkError) Unwrap() error { return e.cause }
 
 func (e *LinkError) describe() string { return "link " + e.Link + " " + e.Problem + "; " + e.Remedy }
@@ -38,6 +39,7 @@ type podLinks struct {
 	topology *links.Map // nil before the first read
 	sysctls  nft.BridgeSysctls
 	readErr  error                     // why topology or sysctls may be outdated
+	tagsErr  error                     // why frames with nested VLAN tags may pass the named bridges
 	routed   map[netip.Addr]routedAddr // the pods' addresses that are behind a link of topology
 	isStale  bool                      // report does not reflect the fields above
 
@@ -74,7 +76,7 @@ func (l *podLinks) setPod(a netip.Addr, p *podInfo) {
 }
 
 // readTopology reads the links and routes, and finds the pods of p behind them. It keeps the previous links after a
-// failure, which is reported as a problem of the host: the policies must take effect regardless.
+// failure, which is reported after the commit: the policies must take effect regardless.
 func (l *podLinks) readTopology(p *Policies) {
 	topology, err := l.watcher.Read()
 	l.topology, l.readErr, l.isStale = cmp.Or(topology, l.topology, &links.Map{}), err, true
@@ -136,6 +138,15 @@ func (l *podLinks) check(t *rules.Target) {
 	}
 }
 
+func (l *podLinks) hasNamedBridge(t *rules.Target) bool {
+	for _, link := range l.topology.Links {
+		if link.Kind == links.Bridge && t.NamesLink(link.Name) {
+			return true
+		}
+	}
+	return false
+}
+
 func isSelected(p *podInfo) bool { return p.hasPolicies(dirIngress) || p.hasPolicies(dirEgress) }
 
 // findBypass returns nil if the rules see the packets of a link. addrs are those of the pods behind it.
@@ -178,6 +189,15 @@ func (l *podLinks) checkBridge(bridge *links.Link, families [2]bool, isNamed boo
 	missing := l.sysctls.Missing(families, bridge.NFCalls)
 	if isNamed && !l.sysctls.Tagged { // Linux receives a frame with the tag of VLAN 0 like one without a tag
 		missing = append(missing, nft.TaggedFramesSysctl)
+	}
+	if len(missing) == 0 && isNamed && l.tagsErr != nil {
+		reason, _, _ := strings.Cut(l.tagsErr.Error(), "\n") // each message of a batch has an error
+		return &LinkError{
+			Link:    bridge.Name,
+			Problem: "is a bridge on which frames with two VLAN tags bypass the rules: " + reason,
+			Remedy:  "use a kernel with CONFIG_NF_TABLES_BRIDGE",
+			cause:   l.tagsErr,
+		}
 	}
 	if len(missing) == 0 {
 		return nil
