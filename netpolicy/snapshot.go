@@ -158,16 +158,6 @@ func (s *snapshot) nodeByAddress(a netip.Addr) string {
 	return ""
 }
 
-// domainPatterns returns the domain names in rules, including wildcards.
-func (s *snapshot) domainPatterns() (list []string) {
-	for _, g := range s.hostGroups.All() {
-		if g.domain != "" {
-			list = append(list, g.domain)
-		}
-	}
-	return list
-}
-
 // hasRuleForDomain reports whether any rule matches the domain name.
 func (s *snapshot) hasRuleForDomain(domain string) bool {
 	for _, g := range s.hostGroups.All() {
