@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -142,7 +141,6 @@ type Enforcer struct {
 	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
 	linkWatcher *links.Watcher
 	tagsTable   *tags.Table // used under the table's lock
-	hasBridge   atomic.Bool // the check of the links depends on sysctls
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
 	local          *localPods // nil before the first commit
@@ -415,9 +413,8 @@ func (e *Enforcer) WaitRevision(ctx context.Context, rev uint64) error {
 		return err
 	}
 
-	if e.hasBridge.Load() || e.linkWatcher.Changed() {
-		_, _ = e.refreshLinks(ctx) // followLinks repeats and logs what fails
-	}
+	// Also without a pending change: followLinks may have taken one, and not have reported it yet.
+	_, _ = e.refreshLinks(ctx) // followLinks repeats and logs what fails
 	return e.linkErrors()
 }
 

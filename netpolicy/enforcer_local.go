@@ -122,13 +122,12 @@ func (e *Enforcer) readLinks(l *localPods) (changes []nft.ElementDelta) {
 	t := rules.Target(e.target)
 	if l.links.topology == nil || l.links.readErr != nil || e.linkWatcher.Changed() {
 		l.links.readTopology(l.seen)
-		e.hasBridge.Store(l.links.topology.HasBridge && !t.InsidePods())
 		if t.AllowDHCP {
 			changes = l.links.updateSets(&t)
 		}
 	}
 
-	if e.hasBridge.Load() {
+	if l.links.topology.HasBridge && !t.InsidePods() {
 		sysctls, err := e.owner.BridgeSysctls()
 		if err != nil {
 			l.links.readErr = fmt.Errorf("reading the settings of bridges: %w", err)
@@ -144,7 +143,7 @@ func (e *Enforcer) readLinks(l *localPods) (changes []nft.ElementDelta) {
 // syncTagsTable keeps the table against nested VLAN tags while a named link is a bridge. The caller holds the table's
 // lock.
 func (e *Enforcer) syncTagsTable(l *podLinks, t *rules.Target) {
-	isWanted := e.hasBridge.Load() && !t.DryRun && l.hasNamedBridge(t)
+	isWanted := l.topology.HasBridge && !t.InsidePods() && !t.DryRun && l.hasNamedBridge(t)
 	if !isWanted && l.readErr != nil { // the table of an earlier process may still be needed
 		return
 	}

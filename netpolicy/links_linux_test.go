@@ -363,6 +363,25 @@ func TestUnfilteredLinkFailsTheCall(t *testing.T) {
 	}
 }
 
+// WaitRevision does not return the report from before a change that the enforcer is in the middle of reading.
+func TestWaitRevisionWaitsForTheCheckInProgress(t *testing.T) {
+	t.Parallel()
+	s := newGuideSite(t, true, 1)
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", PodLinks: []string{"pod0"}})
+	expectLinkError(t, e.Apply(t.Context(), mustNew(t, ipv4Pods(1), isolateDB(t))), "pod0", "name br0")
+
+	s.must(e.owner.Lock(t.Context()))
+	s.must(s.router.RemoveLink(guideBridge))
+	e.readLinks(e.local)
+
+	waited := make(chan error, 1)
+	go func() { waited <- e.WaitRevision(t.Context(), 0) }()
+	time.Sleep(50 * time.Millisecond) // lets a call that does not wait return
+	e.recordCoverage()
+	e.owner.Unlock()
+	s.must(<-waited)
+}
+
 // Other machines of the bridge keep their addresses, unless those are reserved for pods.
 func TestAllowUnlistedAddrs(t *testing.T) {
 	t.Parallel()
