@@ -120,39 +120,22 @@ func namespaceMutation(name string, labels clusterparts.Labels) mutation {
 	}}
 }
 
-// mapMutation sets or deletes a volume, claim or storage class.
-type mapMutation[T any] struct {
-	objects map[string]*T
-	key     string
-	value   *T // nil deletes the key
-	// Given the key, returns the claims whose pods need a new spec; may be nil.
-	affectedClaims func(*sharedState, string) []string
+// swapEntry sets a key, or deletes it if value is nil, and returns the old value.
+func swapEntry[T any](in map[string]*T, key string, value *T) (old *T) {
+	old = in[key]
+	if value == nil {
+		delete(in, key)
+	} else {
+		in[key] = value
+	}
+	return old
 }
 
-func (m *mapMutation[T]) swapInto(s *sharedState) {
-	old := m.objects[m.key]
-	m.objects[m.key] = m.value
-	if m.value == nil {
-		delete(m.objects, m.key)
-	}
-
-	if _, volume := any(old).(*volumeInfo); volume {
-		s.binder.invalidateIndex()
-	}
-
-	m.value = old
-	if m.affectedClaims != nil {
-		s.refreshClaimUsers(m.affectedClaims(s, m.key))
-	}
-
-	s.eng.Events.ClusterChanged = true
-}
-
-func deleteFromMap[T any](s *State, in map[string]*T, key string, claims func(*sharedState, string) []string) error {
+func deleteFromMap[T any](s *State, in map[string]*T, key string, set func(string, *T) mutation) error {
 	s.lockForWrite()
 	defer s.mu.Unlock()
 	if in[key] != nil {
-		s.applyMutation(&mapMutation[T]{in, key, nil, claims})
+		s.applyMutation(set(key, nil))
 	}
 	return nil
 }

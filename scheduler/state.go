@@ -48,6 +48,7 @@ type sharedState struct {
 	gangMembers       map[string]map[*engine.Pod]struct{} // by gang key
 
 	binder              *volumeBinder
+	claimsRequired      bool                           // see RequireClaims
 	claimUsers          map[string]map[PodRef]struct{} // by claim key
 	claimGenerations    map[string]int64               // by claim key; see claimGeneration
 	lastClaimGeneration int64

@@ -190,7 +190,7 @@ func (s *sharedState) compileSpec(p *Pod, key, fitKey string, custom bool) *engi
 	}
 	sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(ResourcePods), Amount: 1})
 
-	if len(p.Claims)*len(s.binder.claims) > 0 { // a State that has no claims ignores storage
+	if len(p.Claims) > 0 && s.claimsRequired {
 		limit := func(driver string) int { return s.eng.ResourceID(AttachLimit + driver) }
 		t.volumes, sp.Volumes, sp.VolumeRefusal = s.binder.resolveClaims(p.Namespace, p.Claims, limit)
 	}

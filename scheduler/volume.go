@@ -97,13 +97,31 @@ func (s *State) SetVolume(new Volume) error {
 		v.Zones[key] = strings.Split(zones, "__")
 	}
 
-	return s.applyIfValid(c.Err(), &mapMutation[volumeInfo]{
-		s.binder.volumes, new.Key(), v, (*sharedState).claimsAffectedByVolume,
-	})
+	return s.applyIfValid(c.Err(), volumeMutation(new.Key(), v))
 }
 
-// SetClaim adds or replaces a claim. An invalid claim is rejected with joined [*clusterparts.FieldError]. While a State
-// has no claims, it ignores Pod.Claims.
+// RequireClaims makes every pod wait until its Claims exist. Until then, or until the first claim is set, a State
+// ignores Pod.Claims. Call it if the State will be told of all claims, of which there may be none yet.
+func (s *State) RequireClaims() {
+	s.lockForWrite()
+	defer s.mu.Unlock()
+	s.requireClaims()
+}
+
+func (s *State) requireClaims() {
+	if s.claimsRequired {
+		return
+	}
+
+	s.applyMutation(&valueMutation[bool]{true, func(s *sharedState, required bool) bool {
+		s.claimsRequired = required
+		s.refreshClaimUsers(keysInOrder(s.claimUsers))
+		return !required
+	}})
+}
+
+// SetClaim adds or replaces a claim. An invalid claim is rejected with joined [*clusterparts.FieldError]. A valid one
+// implies [State.RequireClaims], also after it is deleted.
 func (s *State) SetClaim(new Claim) error {
 	c := newValidator("PersistentVolumeClaim " + new.Key())
 	c.checkNameSyntax("metadata.namespace", new.Namespace, manifest.DNSLabel)
@@ -120,9 +138,17 @@ func (s *State) SetClaim(new Claim) error {
 		Selector:  cloneSelector(new.Selector),
 	}
 
-	return s.applyIfValid(c.Err(), &mapMutation[claimInfo]{
-		s.binder.claims, new.Key(), v, (*sharedState).claimsAffectedByClaim,
-	})
+	s.lockForWrite()
+	defer s.mu.Unlock()
+
+	if err := c.Err(); err != nil {
+		s.refused++
+		return err
+	}
+
+	s.requireClaims()
+	s.applyMutation(claimMutation(new.Key(), v))
+	return nil
 }
 
 // SetStorageClass adds or replaces a class. An invalid class is rejected with joined [*clusterparts.FieldError].
@@ -135,9 +161,7 @@ func (s *State) SetStorageClass(new StorageClass) error {
 		Affinity:        c.compileVolumeAffinity("allowedTopologies", new.Nodes),
 	}
 
-	return s.applyIfValid(c.Err(), &mapMutation[storageClassInfo]{
-		s.binder.classes, new.Key(), v, (*sharedState).claimsAffectedByClass,
-	})
+	return s.applyIfValid(c.Err(), storageClassMutation(new.Key(), v))
 }
 
 func (c *validator) compileVolumeAffinity(path string, terms []NodeTerm) (w volumeAffinity) {
@@ -151,38 +175,50 @@ func (c *validator) compileVolumeAffinity(path string, terms []NodeTerm) (w volu
 
 // DeleteVolume removes a volume. An unknown name is not an error.
 func (s *State) DeleteVolume(name string) error {
-	return deleteFromMap(s, s.binder.volumes, name, (*sharedState).claimsAffectedByVolume)
+	return deleteFromMap(s, s.binder.volumes, name, volumeMutation)
 }
 
 // DeleteClaim removes a claim by its Key. An unknown key is not an error.
 func (s *State) DeleteClaim(key string) error {
-	return deleteFromMap(s, s.binder.claims, key, (*sharedState).claimsAffectedByClaim)
+	return deleteFromMap(s, s.binder.claims, key, claimMutation)
 }
 
 // DeleteStorageClass removes a class. An unknown name is not an error.
 func (s *State) DeleteStorageClass(name string) error {
-	return deleteFromMap(s, s.binder.classes, name, (*sharedState).claimsAffectedByClass)
+	return deleteFromMap(s, s.binder.classes, name, storageClassMutation)
 }
 
-func (s *sharedState) claimsAffectedByClaim(key string) []string {
-	if len(s.binder.claims) < 2 { // the first claim turns the volume filters on for all pods
-		return keysInOrder(s.claimUsers)
-	}
-	return []string{key}
+// volumeMutation sets a volume, or deletes it if v is nil.
+func volumeMutation(name string, v *volumeInfo) mutation {
+	return &valueMutation[*volumeInfo]{v, func(s *sharedState, v *volumeInfo) *volumeInfo {
+		old := s.binder.swapVolume(name, v)
+		s.refreshClaimUsers(s.binder.claimsByVolume[name])
+		return old
+	}}
 }
 
-func (s *sharedState) claimsAffectedByClass(class string) []string {
-	return s.filterUsedClaims(func(c *claimInfo) bool { return c.Class == class && c.Volume == "" })
+// claimMutation sets a claim, or deletes it if c is nil.
+func claimMutation(key string, c *claimInfo) mutation {
+	return &valueMutation[*claimInfo]{c, func(s *sharedState, c *claimInfo) *claimInfo {
+		old := s.binder.swapClaim(key, c)
+		s.refreshClaimUsers([]string{key})
+		return old
+	}}
 }
 
-func (s *sharedState) claimsAffectedByVolume(volume string) []string {
-	return s.filterUsedClaims(func(c *claimInfo) bool { return c.Volume == volume })
+// storageClassMutation sets a class, or deletes it if c is nil.
+func storageClassMutation(name string, c *storageClassInfo) mutation {
+	return &valueMutation[*storageClassInfo]{c, func(s *sharedState, c *storageClassInfo) *storageClassInfo {
+		old := swapEntry(s.binder.classes, name, c)
+		s.refreshClaimUsers(s.unboundClaimsOfClass(name))
+		return old
+	}}
 }
 
-// filterUsedClaims returns the keys of the matching claims that some pod uses.
-func (s *sharedState) filterUsedClaims(match func(*claimInfo) bool) (keys []string) {
+// unboundClaimsOfClass returns the keys of those that some pod uses.
+func (s *sharedState) unboundClaimsOfClass(class string) (keys []string) {
 	for key := range s.claimUsers {
-		if c := s.binder.claims[key]; c != nil && match(c) {
+		if c := s.binder.claims[key]; c != nil && c.Class == class && c.Volume == "" {
 			keys = append(keys, key)
 		}
 	}
@@ -230,6 +266,7 @@ func (s *sharedState) dropUnusedClaims(p *engine.Pod) {
 
 // refreshClaimUsers gives the pods that use these claims a new spec, with the claims resolved again.
 func (s *sharedState) refreshClaimUsers(claims []string) {
+	s.eng.Events.ClusterChanged = true // even without claims: a new volume may suit any unbound one
 	for _, key := range claims {
 		delete(s.claimGenerations, key)
 		for ref := range maps.Clone(s.claimUsers[key]) {

@@ -44,12 +44,13 @@ type storageClassInfo struct {
 // volumeBinder matches claims to volumes, like kube-scheduler's VolumeBinding plugin. Its choices are assumed bindings:
 // they are stored beside the claims and volumes, which belong to the user, and are dropped if the pod cannot be bound.
 type volumeBinder struct {
-	volumes map[string]*volumeInfo // call invalidateIndex after a change
-	claims  map[string]*claimInfo
+	volumes map[string]*volumeInfo // changed by swapVolume
+	claims  map[string]*claimInfo  // changed by swapClaim
 	classes map[string]*storageClassInfo
 
-	available      map[string]volumesByLabel // by class: volumes that any claim may get; nil: must be rebuilt
+	available      map[string]volumesByLabel // by class: volumes that any claim may get
 	preBound       map[string][]*volumeInfo  // by claim: volumes reserved for it
+	claimsByVolume map[string][]string       // the keys of the claims that name it
 	assumed        map[string]VolumeChoice   // by claim
 	assumedClaimOf map[string]string         // by volume
 }
@@ -59,6 +60,9 @@ func newVolumeBinder() *volumeBinder {
 		volumes:        map[string]*volumeInfo{},
 		claims:         map[string]*claimInfo{},
 		classes:        map[string]*storageClassInfo{},
+		available:      map[string]volumesByLabel{},
+		preBound:       map[string][]*volumeInfo{},
+		claimsByVolume: map[string][]string{},
 		assumed:        map[string]VolumeChoice{},
 		assumedClaimOf: map[string]string{},
 	}
@@ -68,34 +72,59 @@ func newVolumeBinder() *volumeBinder {
 // are found quickly. The zero key holds the volumes that require no particular label.
 type volumesByLabel map[nodeLabel][]*volumeInfo
 
-// invalidateIndex must be called after volumes has changed.
-func (b *volumeBinder) invalidateIndex() { b.available = nil }
+// swapVolume sets a volume, or deletes it if v is nil, and returns the old one.
+func (b *volumeBinder) swapVolume(name string, v *volumeInfo) (old *volumeInfo) {
+	old = swapEntry(b.volumes, name, v)
+	if old != nil {
+		b.indexVolume(old, false)
+	}
+	if v != nil {
+		b.indexVolume(v, true)
+	}
+	return old
+}
 
-func (b *volumeBinder) indexVolumes() {
-	b.available, b.preBound = map[string]volumesByLabel{}, map[string][]*volumeInfo{}
-	for _, v := range b.volumes {
-		if v.Claim != "" {
-			b.preBound[v.Claim] = append(b.preBound[v.Claim], v)
-			continue
-		}
-
-		if b.available[v.Class] == nil {
-			b.available[v.Class] = volumesByLabel{}
-		}
-
-		for _, l := range v.Affinity.indexLabels() {
-			b.available[v.Class][l] = append(b.available[v.Class][l], v)
-		}
+// indexVolume adds a volume to preBound or available, or removes it.
+func (b *volumeBinder) indexVolume(v *volumeInfo, add bool) {
+	if v.Claim != "" {
+		updateSortedList(b.preBound, v.Claim, v, (*volumeInfo).compareBySize, add)
+		return
 	}
 
-	for _, st := range b.available {
-		for _, l := range st {
-			slices.SortFunc(l, (*volumeInfo).compareBySize)
-		}
+	if b.available[v.Class] == nil {
+		b.available[v.Class] = volumesByLabel{}
 	}
+	for _, l := range v.Affinity.indexLabels() {
+		updateSortedList(b.available[v.Class], l, v, (*volumeInfo).compareBySize, add)
+	}
+	if len(b.available[v.Class]) == 0 {
+		delete(b.available, v.Class)
+	}
+}
 
-	for _, l := range b.preBound {
-		slices.SortFunc(l, (*volumeInfo).compareBySize)
+// swapClaim sets a claim, or deletes it if c is nil, and returns the old one.
+func (b *volumeBinder) swapClaim(key string, c *claimInfo) (old *claimInfo) {
+	old = swapEntry(b.claims, key, c)
+	if old != nil && old.Volume != "" {
+		updateSortedList(b.claimsByVolume, old.Volume, key, cmp.Compare, false)
+	}
+	if c != nil && c.Volume != "" {
+		updateSortedList(b.claimsByVolume, c.Volume, key, cmp.Compare, true)
+	}
+	return old
+}
+
+// updateSortedList adds v to the list of a key, or removes it from there. It leaves no empty list.
+func updateSortedList[K comparable, V any](lists map[K][]V, key K, v V, compare func(a, b V) int, add bool) {
+	l := lists[key]
+	i, _ := slices.BinarySearchFunc(l, v, compare)
+	switch {
+	case add:
+		lists[key] = slices.Insert(l, i, v)
+	case len(l) == 1:
+		delete(lists, key)
+	default:
+		lists[key] = slices.Delete(l, i, i+1)
 	}
 }
 
@@ -122,10 +151,6 @@ func (b *volumeBinder) forgetBinding(claim string) (c VolumeChoice, had bool) {
 func (b *volumeBinder) findMatchingVolume(
 	c *claimInfo, node string, labels clusterparts.Labels, chosen []VolumeChoice,
 ) (best *volumeInfo) {
-	if b.available == nil {
-		b.indexVolumes()
-	}
-
 	search := func(l []*volumeInfo) {
 		i, _ := slices.BinarySearchFunc(l, c.Request, func(v *volumeInfo, least int64) int {
 			return cmp.Compare(v.Capacity, least)
@@ -152,8 +177,9 @@ func (b *volumeBinder) findMatchingVolume(
 	}
 
 	st := b.available[c.Class]
-	search(st[nodeLabel{}])
-	if len(st) > 1 {
+	anywhere := st[nodeLabel{}]
+	search(anywhere)
+	if len(st) > min(len(anywhere), 1) { // some volume requires a label
 		for key, value := range labels {
 			search(st[nodeLabel{key, value}])
 		}
@@ -162,11 +188,12 @@ func (b *volumeBinder) findMatchingVolume(
 	return best
 }
 
-// isVolumeAssumed reports whether a volume is reserved for a claim that is not yet known to be bound.
+// isVolumeAssumed reports whether a volume is reserved for a claim that is not known to be bound elsewhere. A claim may
+// name its volume before the volume names the claim.
 func (b *volumeBinder) isVolumeAssumed(volume string) bool {
 	claim, taken := b.assumedClaimOf[volume]
 	c := b.claims[claim]
-	return taken && (c == nil || c.Volume == "")
+	return taken && (c == nil || c.Volume == "" || c.Volume == volume)
 }
 
 // podVolumes is what a pod's claims require of its node.

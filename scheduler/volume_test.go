@@ -303,3 +303,63 @@ func BenchmarkLocalVolumes(b *testing.B) {
 		}
 	}
 }
+
+func TestEveryLocalVolumeIsUsed(t *testing.T) {
+	s := newZonedState(t)
+	zones := []string{"a", "b", "b"}
+	for i, zone := range zones {
+		must(t, s.SetVolume(Volume{Name: fmt.Sprint("v", i), Class: "late", Nodes: zoneAffinity(zone)}))
+	}
+
+	for i, zone := range zones {
+		claim := Claim{Namespace: "d", Name: fmt.Sprint("c", i), Class: "late"}
+		must(t, s.SetClaim(claim))
+		must(t, s.SetPod(podWithClaims(claim.Name, claim.Name)))
+		plan := s.Plan(nil, PlanOptions{})
+		if len(plan.Volumes) != 1 {
+			t.Fatalf("replica %d: %v", i, plan.Unplaced)
+		}
+		_, err := s.Commit(plan)
+		must(t, err)
+		must(t, s.SetVolume(Volume{Name: plan.Volumes[0].Volume, Class: "late", Nodes: zoneAffinity(zone), Claim: claim.Key()}))
+	}
+}
+
+func TestVolumeStaysTakenIfItsClaimIsUpdatedFirst(t *testing.T) {
+	s := newZonedState(t)
+	must(t, s.SetVolume(Volume{Name: "v", Class: "late"}))
+	must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "late"}))
+	must(t, s.SetPod(podWithClaims("p", "x")))
+	_, err := s.Commit(s.Plan(nil, PlanOptions{}))
+	must(t, err)
+
+	must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "late", Volume: "v"}))
+	must(t, s.SetClaim(Claim{Namespace: "d", Name: "y", Class: "late"}))
+	must(t, s.SetPod(podWithClaims("q", "y")))
+	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) > 0 {
+		t.Errorf("a second claim gets %v", plan.Volumes)
+	}
+}
+
+func TestPodWaitsForTheOnlyClaim(t *testing.T) {
+	for name, enable := range map[string]func(*State){
+		"required": (*State).RequireClaims,
+		"deleted": func(s *State) {
+			must(t, s.SetClaim(Claim{Namespace: "d", Name: "x", Class: "made"}))
+			must(t, s.DeleteClaim("d/x"))
+		},
+	} {
+		s := newZonedState(t)
+		must(t, s.SetPod(podWithClaims("p", "x")))
+		earlier := s.Fork()
+		enable(s)
+
+		if plan := earlier.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 {
+			t.Errorf("%s: a State that knows of no claims: %v", name, plan.Unplaced)
+		}
+		why := s.Plan(nil, PlanOptions{}).Unplaced[PodRef{"d", "p"}]
+		if why.String() != "0/4 nodes: 4 claim x is not there" {
+			t.Errorf("%s: %v", name, why)
+		}
+	}
+}

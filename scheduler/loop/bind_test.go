@@ -257,3 +257,33 @@ func TestProvide(t *testing.T) {
 		})
 	})
 }
+
+func TestPodWaitsForTheFirstClaim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leak.Check(t)
+		c := &fakeCluster{}
+		var claims watch.Set[scheduler.Claim]
+		var volumes watch.Set[scheduler.Volume]
+		volumes.Put("v", scheduler.Volume{Name: "v", Claim: "d/x"}, 0)
+		volumes.Sync(0)
+		claims.Sync(0)
+		c.putNode("n1", 2)
+		c.pods.Put("d/a", scheduler.Pod{Namespace: "d", Name: "a", Claims: []string{"x"}}, 0)
+		c.markSynced()
+		cfg := c.config()
+		cfg.Claims, cfg.Volumes = claims.Watch, volumes.Watch
+
+		runLoop(t, cfg, func() {
+			advanceTime(time.Minute)
+			if node := c.nodeOf("a"); node != "" {
+				t.Errorf("bound to %s without its claim", node)
+			}
+
+			claims.Put("d/x", scheduler.Claim{Namespace: "d", Name: "x", Volume: "v"}, 0)
+			advanceTime(time.Minute)
+			if c.nodeOf("a") != "n1" {
+				t.Error("not bound although its claim exists")
+			}
+		})
+	})
+}

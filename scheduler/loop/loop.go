@@ -110,6 +110,9 @@ func newLoop(cfg Config) (*loop, error) {
 	if cfg.State != nil {
 		state = cfg.State
 	}
+	if cfg.Claims != nil {
+		state.RequireClaims()
+	}
 
 	return &loop{
 		cfg:         cfg,
