@@ -14,8 +14,9 @@ type firewall any
 
 var errLinux = fmt.Errorf("%w: it needs Linux", errUnjudged)
 
-func openEnforcer(*netns.NS) (firewall, error)      { return nil, errLinux }
-func openChainFirewall(*netns.NS) (firewall, error) { return nil, errLinux }
+func openEnforcer(*netns.NS) (firewall, error)        { return nil, errLinux }
+func openKeepingEnforcer(*netns.NS) (firewall, error) { return nil, errLinux }
+func openChainFirewall(*netns.NS) (firewall, error)   { return nil, errLinux }
 
 func kernelSide(func(*netns.NS) (firewall, error)) measureFunc { return kernelAlone }
 func kernelAlone(context.Context) (float64, error)             { return 0, errLinux }

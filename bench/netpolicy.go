@@ -19,6 +19,9 @@ var netpolicyRows = []row{
 		target: ratioAtMost(2), ours: policyLoadAll(openEnforcer), theirs: policyLoadAll(openChainFirewall)},
 	{area: "netpolicy", work: "one pod's labels changed under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
 		target: ratioAtMost(1), ours: policyChange(openEnforcer), theirs: policyChange(openChainFirewall)},
+	{area: "netpolicy", work: "the same with KeepEstablished, since the peer ends no connection, p50", unit: "µs",
+		peer: chainFirewalls, target: ratioAtMost(1),
+		ours: policyChange(openKeepingEnforcer), theirs: policyChange(openChainFirewall)},
 	{area: "netpolicy", work: "TCP connect under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
 		target: ratioAtMost(1.1), both: policyConnect},
 }

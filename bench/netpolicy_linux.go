@@ -26,7 +26,13 @@ type firewall interface {
 
 type openFirewall func(*netns.NS, policyShape) (firewall, error)
 
-func openEnforcer(ns *netns.NS, s policyShape) (firewall, error) { return newOurFirewall(ns, s) }
+func openEnforcer(ns *netns.NS, s policyShape) (firewall, error) {
+	return newOurFirewall(ns, s, netpolicy.Config{})
+}
+
+func openKeepingEnforcer(ns *netns.NS, s policyShape) (firewall, error) {
+	return newOurFirewall(ns, s, netpolicy.Config{KeepEstablished: true})
+}
 
 func openChainFirewall(ns *netns.NS, s policyShape) (firewall, error) { return newChainFirewall(ns, s) }
 
@@ -227,8 +233,9 @@ type ourFirewall struct {
 	tracker *netpolicy.Tracker
 }
 
-func newOurFirewall(ns *netns.NS, s policyShape) (*ourFirewall, error) {
-	e, err := netpolicy.Open(netpolicy.Config{NetNS: ns.Path(), PodLinks: policyPodLinks, VerifyEvery: -1})
+func newOurFirewall(ns *netns.NS, s policyShape, cfg netpolicy.Config) (*ourFirewall, error) {
+	cfg.NetNS, cfg.PodLinks, cfg.VerifyEvery = ns.Path(), policyPodLinks, -1
+	e, err := netpolicy.Open(cfg)
 	return &ourFirewall{Enforcer: e, shape: s}, err
 }
 
