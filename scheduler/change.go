@@ -101,19 +101,28 @@ func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
 	return n
 }
 
-// countPreemptionCandidates returns on how many of the nodes the diagnosed pod could preempt, up to limit.
-func (s *State) countPreemptionCandidates(d *Diagnosis, nodes []improvedNode, limit int) (n int) {
-	if d.preemption == "" || len(nodes) == 0 {
+// countPreemptionCandidates returns on how many nodes the diagnosed pod could preempt after a change, up to limit.
+func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode, limit int) (n int) {
+	if d.preemption == "" || len(improved) == 0 && !d.dependsOnPods {
 		return 0
 	}
 
 	s.lockForSimulation()
 	defer s.endSimulation()
 
-	k := s.refreshTemplate(d.template)
-	for i := range nodes {
-		at := s.eng.Node(nodes[i].Name)
-		if n < limit && at != nil && at.Known && s.eng.CanPreemptOn(k, d.preemption == PreemptWithinBudget, at) {
+	tmpl := s.refreshTemplate(d.template)
+	var nodes []*engine.Node
+	if d.dependsOnPods { // a change on one node can open any other
+		nodes = s.eng.Nodes()
+		s.clearNominations(&engine.Pod{Template: tmpl}, true)
+	} else {
+		for i := range improved {
+			nodes = append(nodes, s.eng.Node(improved[i].Name))
+		}
+	}
+
+	for _, at := range nodes {
+		if n < limit && at != nil && at.Known && s.eng.CanPreemptOn(tmpl, d.preemption == PreemptWithinBudget, at) {
 			n++
 		}
 	}

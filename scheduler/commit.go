@@ -48,6 +48,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.rollbackAll()
 	isStale := plan.state != s || plan.Version != s.changeCount
 	s.commitReleases(&plan)
+	s.commitMembersInTurn(&plan)
 	for _, b := range plan.Bind {
 		if err := s.commitPlacement(b, &plan); err != nil {
 			dropped = append(dropped, Dropped{b, err})
@@ -143,7 +144,7 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 		return ErrNoRoom
 	}
 
-	chosen := s.chooseVolumes(p.Template, n)
+	chosen := s.chooseVolumesBeside(p, n, plan.reservedVolumes[b.Pod])
 	if slices.ContainsFunc(chosen, func(c VolumeChoice) bool { return !slices.Contains(plan.Volumes, c) }) {
 		return ErrNoRoom // the planned volumes are no longer the ones that it would get
 	}

@@ -16,6 +16,7 @@ func (s *sharedState) newState(at *version, count uint64) *State {
 		events:      engine.Events{ImprovedNodes: map[string]struct{}{}},
 
 		changedGangs: map[string]struct{}{},
+		waitingGangs: map[string]struct{}{},
 		released:     map[PodRef]struct{}{},
 	}
 	s.liveStates.Add(1)

@@ -149,6 +149,12 @@ func (s *sharedState) canPlaceGang(key string, now int64, opts PlanOptions) bool
 // planGang places enough of a gang's pending pods to reach its minimum, or none.
 func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 	g, todo, running := s.gangs[key], s.orderMembers(key), s.runningMembers(key)
+	unplaced := len(plan.Unplaced)
+	defer func() {
+		if len(plan.Unplaced) > unplaced {
+			s.lockedBy.waitingGangs[key] = struct{}{}
+		}
+	}()
 
 	var why string
 	switch {
@@ -167,8 +173,9 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 	}
 
 	s.planGangRelease(plan, key)
+	diagnosis := s.gangDiagnosis(key, why)
 	for _, p := range todo {
-		plan.Unplaced[podRefOf(p)] = s.gangDiagnosis(key, why)
+		plan.Unplaced[podRefOf(p)] = diagnosis
 	}
 }
 
@@ -243,26 +250,43 @@ func (s *sharedState) gangDiagnosis(key, why string) Diagnosis {
 
 // placeGang tries the gang's topologies from the narrowest to the widest, and reports whether it succeeded.
 func (s *sharedState) placeGang(plan *Plan, g *Gang, todo, running []*engine.Pod, opts PlanOptions) bool {
-	for _, label := range g.Within {
-		for _, nodes := range s.gangDomains(label, todo, running) {
-			if s.placeAtLeast(plan, todo, nodes, len(todo), PlanOptions{}) {
-				return true
-			}
-		}
+	if s.placeInTightestDomain(plan, g, todo, running, s.gangDomains) {
+		return true
 	}
-
-	minPods := max(s.missingMembers(g), 1)
 	if !g.Required {
-		return s.placeAtLeast(plan, todo, nil, minPods, opts)
+		return s.placeAtLeast(plan, todo, nil, max(s.missingMembers(g), 1), opts)
 	}
 
-	for _, nodes := range s.gangDomains(g.Within[len(g.Within)-1], todo[:minPods], running) {
-		if s.placeAtLeast(plan, todo, nodes, minPods, PlanOptions{}) {
+	// As for a single pod, room that is reserved for lower priorities is the last resort.
+	return s.eng.LowestNominee() < todo[0].Spec.Priority &&
+		s.placeInTightestDomain(plan, g, todo, running, s.outrankingDomains)
+}
+
+// placeInTightestDomain places all pending members in one domain. For a Required gang, its minimum will do in the
+// widest topology.
+func (s *sharedState) placeInTightestDomain(
+	plan *Plan, g *Gang, todo, running []*engine.Pod,
+	listDomains func(label string, todo, running []*engine.Pod) [][]*engine.Node,
+) bool {
+	place := func(label string, minPods int) bool {
+		return slices.ContainsFunc(listDomains(label, todo[:minPods], running), func(nodes []*engine.Node) bool {
+			return s.placeAtLeast(plan, todo, nodes, minPods, PlanOptions{})
+		})
+	}
+
+	for _, label := range g.Within {
+		if place(label, len(todo)) {
 			return true
 		}
 	}
+	return g.Required && place(g.Within[len(g.Within)-1], max(s.missingMembers(g), 1))
+}
 
-	return false
+// outrankingDomains is gangDomains without the nominations that the first of the pods outranks.
+func (s *sharedState) outrankingDomains(label string, todo, running []*engine.Pod) [][]*engine.Node {
+	defer s.rollbackTo(s.savepoint())
+	s.clearNominations(todo[0], true)
+	return s.gangDomains(label, todo, running)
 }
 
 // gangDomains returns the domains of a topology that may fit the pods, tightest first. If members already run, only
@@ -289,14 +313,15 @@ func (s *sharedState) placeAtLeast(
 	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, minPods int, opts PlanOptions,
 ) bool {
 	savepoint := s.savepoint()
-	part := Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now}
+	part := Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now, reservedVolumes: plan.reservedVolumes}
 	reserved := map[Placement]bool{}
 	var waiting []Placement
+	s.assumeMembersInTurn(todo)
 	for _, p := range todo {
 		s.releaseIfUnusable(&part, p)
 		reserved[nominationOf(p)] = s.isNominated(p)
 
-		s.placeMember(&part, p, nodes, opts)
+		s.planPod(&part, p, nodes, opts)
 		if nodes == nil && s.isNominated(p) {
 			waiting = append(waiting, nominationOf(p))
 			s.assumeStarted(p) // the next members must fit beside it
@@ -337,32 +362,4 @@ func (s *sharedState) assumeOnlyNominated(b Placement) {
 	p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
 	s.assumeWithdrawn(p, n, b.Device)
 	s.assumeNominated(p, n, b.Device)
-}
-
-// placeMember is Plan's step for one pod of a gang, on the given nodes (nil: any node).
-func (s *sharedState) placeMember(part *Plan, p *engine.Pod, nodes []*engine.Node, opts PlanOptions) {
-	if resource := s.eng.ExceededQuotaFor(p); resource != "" {
-		part.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p, resource)
-		return
-	}
-
-	var n *engine.Node
-	var device int32
-	if nodes == nil {
-		n, device = s.selectNode(p)
-	} else {
-		n, device = s.eng.SelectNodeAmong(p.Template, nodes)
-	}
-
-	if n != nil {
-		s.clearNominations(p, false)
-		s.planBinding(part, p, n, device)
-		return
-	}
-
-	why := s.diagnoseTemplate(p.Template)
-	if opts.Preempt != "" {
-		s.planPreemption(part, p, opts.Preempt, &why)
-	}
-	part.Unplaced[podRefOf(p)] = why
 }

@@ -42,6 +42,8 @@ type Plan struct {
 	state *State // the State that made it
 	id    uint64
 	now   int64
+
+	reservedVolumes map[PodRef][]VolumeChoice // what the preemptors held when a pod's volumes were chosen
 }
 
 // Plan chooses nodes for the given pods, or for all pending pods if pods is nil. Higher priorities go first; pods of
@@ -56,6 +58,7 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	s.simulatedEvents.ClusterChanged = false
 	s.lastPlanID++
 	plan := Plan{Version: s.changeCount, Unplaced: map[PodRef]Diagnosis{}, state: s, id: s.lastPlanID}
+	plan.reservedVolumes = map[PodRef][]VolumeChoice{}
 	if opts.Preempt != PreemptLower && opts.Preempt != PreemptWithinBudget {
 		opts.Preempt = ""
 	}
@@ -76,53 +79,83 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 		}
 
 		s.releaseIfUnusable(&plan, p)
-		if resource := s.eng.ExceededQuotaFor(p); resource != "" {
-			plan.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p, resource)
-			continue
-		}
-
-		n, device := s.selectNode(p)
-		if n == nil {
-			why := s.diagnoseTemplate(p.Template)
-			if opts.Preempt != "" {
-				s.planPreemption(&plan, p, opts.Preempt, &why)
-			}
-			plan.Unplaced[podRefOf(p)] = why
-			continue
-		}
-
-		s.planBinding(&plan, p, n, device)
+		s.planPod(&plan, p, nil, opts)
 	}
 
 	return plan
 }
 
-// planBinding adds a placement to the plan and assumes the pod on the node.
-func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, device int32) {
-	plan.Bind = append(plan.Bind, Placement{podRefOf(p), n.Name, device})
-	plan.Volumes = append(plan.Volumes, s.assumePod(p, p.Template, n, device)...)
+// planPod binds a pod to one of the given nodes (nil: any node), or else lets it preempt.
+func (s *sharedState) planPod(plan *Plan, p *engine.Pod, nodes []*engine.Node, opts PlanOptions) {
+	if resource := s.eng.ExceededQuotaFor(p); resource != "" {
+		plan.Unplaced[podRefOf(p)] = s.quotaDiagnosis(p, resource)
+		return
+	}
+
+	volumes, volumeHolder := s.findReservedVolumes(p)
+	savepoint := s.savepoint()
+	s.assumeVolumes(volumes)
+	n, device, domainHolder := s.selectNode(p, nodes)
+	s.rollbackTo(savepoint)
+
+	if n != nil {
+		s.clearNominations(p, false)
+		s.planBinding(plan, p, n, device, volumes)
+		return
+	}
+
+	why := s.diagnoseTemplate(p.Template)
+	if holder := cmp.Or(volumeHolder, domainHolder); holder != nil {
+		why.blameReservation(holder)
+	}
+	if opts.Preempt != "" {
+		s.planPreemption(plan, p, opts.Preempt, volumes, &why)
+	}
+	plan.Unplaced[podRefOf(p)] = why
 }
 
-// selectNode returns the best node for a pod, or nil. Resources reserved for nominated pods of lower priority are used
-// only as a last resort.
-func (s *sharedState) selectNode(p *engine.Pod) (*engine.Node, int32) {
-	savepoint := s.savepoint()
+// planBinding adds a placement to the plan and assumes the pod on the node. It gets none of the reserved volumes.
+func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, device int32, reserved []VolumeChoice) {
+	volumes := s.chooseVolumesBeside(p, n, reserved)
+	if len(reserved) > 0 && plan.reservedVolumes != nil {
+		plan.reservedVolumes[podRefOf(p)] = reserved
+	}
+
+	plan.Bind = append(plan.Bind, Placement{podRefOf(p), n.Name, device})
+	plan.Volumes = append(plan.Volumes, volumes...)
+	s.assumePodWithVolumes(p, p.Template, n, device, volumes)
+}
+
+// selectNode returns the best of the given nodes (nil: any node) for a pod. What is reserved for nominated pods of
+// lower priority is used only as a last resort. If there is no node, holder may be a preemptor that closes some to the
+// pod. The caller rolls back the nominations that selectNode clears.
+func (s *sharedState) selectNode(p *engine.Pod, nodes []*engine.Node) (n *engine.Node, device int32, holder *engine.Pod) {
 	s.clearNominations(p, false)
+	n, device, holder = s.selectUnreservedNode(p, nodes)
+	if n != nil || s.eng.LowestNominee() >= p.Spec.Priority {
+		return n, device, holder
+	}
 
-	n, device := s.eng.SelectNode(p.Template)
-	if afterOwn := s.savepoint(); n == nil && len(s.eng.NominatedPods) > 0 {
-		s.clearNominations(p, true)
-		if s.savepoint() > afterOwn {
-			n, device = s.eng.SelectNode(p.Template)
-			s.rollbackTo(afterOwn)
+	s.clearNominations(p, true)
+	return s.selectUnreservedNode(p, nodes)
+}
+
+// selectUnreservedNode is selectNode beside all current nominations.
+func (s *sharedState) selectUnreservedNode(p *engine.Pod, nodes []*engine.Node) (*engine.Node, int32, *engine.Pod) {
+	reserved := s.eng.FindReservedDomains(p.Template)
+	if nodes == nil {
+		n, device := s.eng.SelectNode(p.Template)
+		if n == nil || !reserved.Contains(n) {
+			return n, device, reserved.Holder
 		}
+		nodes = s.eng.Nodes()
 	}
 
-	if n == nil {
-		s.rollbackTo(savepoint)
+	if reserved.Holder != nil {
+		nodes = slices.DeleteFunc(slices.Clone(nodes), reserved.Contains)
 	}
-
-	return n, device
+	n, device := s.eng.SelectNodeAmong(p.Template, nodes)
+	return n, device, reserved.Holder
 }
 
 // clearNominations tentatively clears the pod's nomination and, if lower is set, those of all pods of lower priority.

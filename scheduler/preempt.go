@@ -25,17 +25,21 @@ type Eviction struct {
 
 // planPreemption adds victims and a nomination for an unschedulable pod to the plan. It records in why when the Queue
 // should retry the pod.
-func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption, why *Diagnosis) {
-	var excluded *engine.Node
+func (s *sharedState) planPreemption(
+	plan *Plan, p *engine.Pod, mode Preemption, reservedVolumes []VolumeChoice, why *Diagnosis,
+) {
+	isOverdue := false
 	timeout := int64(s.cfg.NominateFor)
-	if s.isNominated(p) && s.eng.IsWaitingForVictims(p) {
+	if s.isNominated(p) && s.eng.IsWaiting(p) {
 		if plan.now == 0 || p.AssignedAt == 0 || plan.now-p.AssignedAt < timeout {
 			if p.AssignedAt != 0 {
 				why.retryAt = p.AssignedAt + timeout
 			}
 			return
 		}
-		excluded = s.eng.Node(p.Nominated) // the victims there did not terminate in time
+
+		isOverdue = true
+		why.retryAfterAnyChange() // the Queue knows neither its own reservation nor the nodes that it avoids
 	}
 
 	if compiledSpecOf(p.Spec).pod.NoPreemption {
@@ -44,10 +48,13 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 
 	savepoint, evictions := s.savepoint(), len(plan.Evict)
 	s.clearNominations(p, true)
-	if compiledSpecOf(p.Spec).volumes != nil {
-		s.assumeReservedVolumes()
-	}
-	n, victims := s.eng.FindPreemption(p.Template, mode == PreemptWithinBudget, excluded)
+	s.assumeVolumes(reservedVolumes)
+	reserved := s.eng.FindReservedDomains(p.Template)
+	n, victims := s.eng.FindPreemption(p.Template, mode == PreemptWithinBudget, func(n *engine.Node) bool {
+		// Pods that are still terminating are the cheapest victims, and may hang like those that p has waited for.
+		mayHang := isOverdue && (n.Name == p.Nominated || n.HasLeavingPods(p.Spec.Priority))
+		return mayHang || reserved.Contains(n)
+	})
 	s.rollbackTo(savepoint)
 
 	if n == nil {
@@ -82,26 +89,6 @@ func (s *sharedState) planPreemption(plan *Plan, p *engine.Pod, mode Preemption,
 	device := n.DeviceFor(p.Spec)
 	plan.Nominate = append(plan.Nominate, Placement{podRefOf(p), n.Name, device})
 	s.assumeNominated(p, n, device)
-}
-
-// assumeReservedVolumes binds the claims of the waiting preemptors, so that the next one does not count on the same
-// volumes.
-func (s *sharedState) assumeReservedVolumes() {
-	var holders []*engine.Pod
-	for p := range s.eng.NominatedPods {
-		if p.HasPreempted && compiledSpecOf(p.Spec).volumes != nil && s.eng.Node(p.Nominated).Known {
-			holders = append(holders, p)
-		}
-	}
-	slices.SortFunc(holders, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
-
-	for _, p := range holders {
-		n := s.eng.Node(p.Nominated)
-		if len(s.chooseVolumes(p.Template, n)) > 0 {
-			s.assumePod(p, p.Template, n, p.Device)
-			s.assumeWithdrawn(p, n, p.Device)
-		}
-	}
 }
 
 // evictIncompleteGang plans to evict a gang's running members if the gang is below its minimum.

@@ -37,7 +37,7 @@ type Queue struct {
 	inFlight       int            // pods returned by Next whose outcome has not been reported
 	inFlightEvents []improvedNode // changes while pods were in flight, oldest first
 	compactedLen   int            // length of inFlightEvents after the last compaction
-	eventSeq       uint64         // sequence number of the last of inFlightEvents
+	eventSeq       uint64         // sequence number of the last change while pods were in flight
 	woken          uint64
 	wakeups        map[groupKey]int     // pods with awaitsRoom, by group
 	timeouts       []*nominationTimeout // of pods that wait for victims, earliest first
@@ -277,7 +277,8 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	})
 
 	if !missed && why.state != nil {
-		missed = why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0 ||
+		missed = q.eventSeq > e.poppedAtEvent &&
+			why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0 ||
 			why.state.countOutranking(&why, e.priority, 1) > 0
 	}
 	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
@@ -387,6 +388,7 @@ func (q *Queue) regroupUnschedulable(s *State) {
 
 // recordInFlightEvents saves a change for the pods in flight. Compaction keeps the latest snapshot of each node.
 func (q *Queue) recordInFlightEvents(c Change) {
+	q.eventSeq++ // also for a change that improves no node
 	for _, v := range c.nodes {
 		q.eventSeq++
 		v.seq = q.eventSeq

@@ -52,6 +52,7 @@ func (s *sharedState) doubtGang(key string) {
 	if len(s.gangMembers[key]) == 0 {
 		delete(s.doubts.gangs, key)
 		delete(s.lockedBy.changedGangs, key)
+		delete(s.lockedBy.waitingGangs, key)
 		return
 	}
 
@@ -108,22 +109,24 @@ func (s *sharedState) clearUnusable(onlyOwn bool) (unusable []*engine.Pod) {
 	return unusable
 }
 
-// newNominationCheck returns the engine's CanUseNomination, except that a gang's member is checked beside the members
+// newNominationCheck returns canUseNomination, except that a gang's member is checked beside the members
 // that start before it, on which its spread, affinity or volumes may depend. Each gang is tried once.
 func (s *sharedState) newNominationCheck() func(*engine.Pod) bool {
 	results := map[*engine.Pod]bool{}
 	return func(p *engine.Pod) bool {
 		key := gangKeyOf(p)
 		if key == "" || !s.eng.IsAffectedFromAfar(p.Template) {
-			return s.eng.CanUseNomination(p)
+			return s.canUseNomination(p)
 		}
 		if canUse, isKnown := results[p]; isKnown {
 			return canUse
 		}
 
 		defer s.rollbackTo(s.savepoint())
-		for _, member := range s.orderMembers(key) {
-			results[member] = s.isNominated(member) && s.eng.CanUseNomination(member)
+		members := s.orderMembers(key)
+		s.assumeMembersInTurn(members)
+		for _, member := range members {
+			results[member] = s.isNominated(member) && s.canUseNomination(member)
 			if results[member] {
 				s.assumeStarted(member)
 			}
@@ -132,15 +135,41 @@ func (s *sharedState) newNominationCheck() func(*engine.Pod) bool {
 	}
 }
 
+// canUseNomination reports whether a nominated pod can start on its node once the victims there are gone.
+func (s *sharedState) canUseNomination(p *engine.Pod) bool {
+	defer s.rollbackTo(s.savepoint())
+	volumes, _ := s.findReservedVolumes(p)
+	s.assumeVolumes(volumes)
+
+	// A gang starts at once, so a member cannot wait for its turn.
+	return s.eng.CanUseNomination(p, gangKeyOf(p) == "")
+}
+
+// assumeMembersInTurn lets each member of a gang see only the members before it, as when they were nominated. The later
+// ones keep their room.
+func (s *sharedState) assumeMembersInTurn(members []*engine.Pod) {
+	for _, p := range members {
+		if s.isNominated(p) && p.ReachesOtherNodes() {
+			s.assumeHoldsOnlyRoom(p)
+		}
+	}
+}
+
 // assumeStarted turns a usable nomination into a placement. Unlike a nomination, that counts on all nodes of its
 // domains, and takes its volumes.
 func (s *sharedState) assumeStarted(p *engine.Pod) {
+	n := s.eng.Node(p.Nominated)
+	reserved, _ := s.findReservedVolumes(p)
 	s.assumeNotNominated(p)
-	s.assumePod(p, p.Template, s.eng.Node(p.Nominated), p.Device)
+	s.assumePodWithVolumes(p, p.Template, n, p.Device, s.chooseVolumesBeside(p, n, reserved))
 }
 
 // nominatedMembers returns the members of a gang that have a reservation, sorted.
 func (s *sharedState) nominatedMembers(key string) (members []*engine.Pod) {
+	if len(s.eng.NominatedPods) == 0 {
+		return nil
+	}
+
 	for p := range s.gangMembers[key] {
 		if s.isNominated(p) {
 			members = append(members, p)
@@ -182,7 +211,7 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 
 // releaseIfUnusable is for a pod whose turn has come. An earlier pod of the plan may have taken its room.
 func (s *sharedState) releaseIfUnusable(plan *Plan, p *engine.Pod) {
-	if s.isNominated(p) && !s.eng.CanUseNomination(p) {
+	if s.isNominated(p) && !s.canUseNomination(p) {
 		s.planRelease(plan, p)
 	}
 }
@@ -215,6 +244,16 @@ func (s *State) commitReleases(plan *Plan) {
 	}
 }
 
+// commitMembersInTurn ends the reservations of the gang members that the plan binds, so that each is checked beside
+// the earlier ones alone, as in assumeMembersInTurn.
+func (s *State) commitMembersInTurn(plan *Plan) {
+	for _, b := range plan.Bind {
+		if p := s.lookupPod(b.Pod); p != nil && s.isNominated(p) && gangKeyOf(p) != "" && p.ReachesOtherNodes() {
+			s.rebindPod(p, "")
+		}
+	}
+}
+
 // takeRetries returns the pods whose last diagnosis is outdated because of their nomination or their gang. Those
 // must be tried again even if no node has more room.
 func (s *State) takeRetries() (refs []PodRef) {
@@ -235,11 +274,14 @@ func (s *State) takeRetries() (refs []PodRef) {
 	}
 	s.rollbackAll()
 
-	// Such a gang must be completed, or else give up what it holds.
+	// Such a gang must be completed, or else give up what it holds. Its members are woken once for each attempt, and not
+	// for each member that arrives.
 	for _, key := range keysInOrder(s.changedGangs) {
-		if !s.lacksReservations(key) {
+		if _, isWaiting := s.waitingGangs[key]; !isWaiting || !s.lacksReservations(key) {
 			continue
 		}
+
+		delete(s.waitingGangs, key)
 		for _, p := range s.pendingMembers(key) {
 			refs = append(refs, podRefOf(p))
 		}
@@ -271,3 +313,17 @@ func (s *State) listReadyNominees() (refs []PodRef) {
 	slices.SortFunc(refs, comparePodRefs)
 	return refs
 }
+
+// blameReservation completes a diagnosis with the reservations that the filters do not see: of volumes, and of domains
+// by a preemptor's own constraints.
+func (d *Diagnosis) blameReservation(holder *engine.Pod) {
+	if d.Feasible > 0 {
+		d.Refused = maps.Clone(d.Refused)
+		d.Refused[Refusal{FilterReserved, podRefOf(holder).String()}] += d.Feasible
+		d.Feasible = 0
+	}
+	d.retryAfterAnyChange()
+}
+
+// retryAfterAnyChange is for a pod of which the Queue cannot tell what would help it.
+func (d *Diagnosis) retryAfterAnyChange() { d.state, d.class, d.dependsOnPods = nil, "any change", false }

@@ -26,7 +26,8 @@ type State struct {
 	changedGangs map[string]struct{}
 	released     map[PodRef]struct{} // pods that have lost their nomination by a plan for other pods
 
-	unusable map[*engine.Pod]bool // the nominated pods that the last call of Changed has found unable to start
+	waitingGangs map[string]struct{}  // a plan has left members pending, and Changed has not woken them since
+	unusable     map[*engine.Pod]bool // the nominated pods that the last call of Changed has found unable to start
 }
 
 // sharedState is the single copy of the data that a State and its forks share. It is held at the version of the State
@@ -398,11 +399,6 @@ func (s *sharedState) unregisterPod(p *engine.Pod) {
 		delete(s.doubts.pods, p)
 		delete(s.doubts.dependents, p)
 		s.doubtNode(p.Nominated) // the others there may have counted on its victims
-
-		// It may have kept pods from preempting on other nodes.
-		if p.IsCounted() || compiledSpecOf(p.Spec).volumes != nil {
-			s.eng.Events.ClusterChanged = true
-		}
 	}
 
 	s.indexPod(p, false)

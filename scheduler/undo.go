@@ -26,9 +26,10 @@ type undoEntry struct {
 	node         *engine.Node
 	pod          *engine.Pod
 	alloc        engine.Allocation // what the pod uses; opNominate: its previous Device
-	volumes      []VolumeChoice    // opAssume: the bindings assumed with the pod
+	volumes      []VolumeChoice    // opAssume, opBindVolumes: the assumed bindings
 	oldNominated string            // opNominate
 	hadPreempted bool              // opNominate
+	heldOnlyRoom bool              // opNominate
 }
 
 type tentativeOp uint8
@@ -41,19 +42,40 @@ const (
 	opNominate                           // assumeNominated
 	opClearNomination                    // assumeNotNominated
 	opCordon                             // assumeCordoned
+	opBindVolumes                        // assumeVolumes
+	opHoldOnlyRoom                       // assumeHoldsOnlyRoom
 )
 
 // assumePod charges a pod of a template to a feasible node, and returns the volume bindings assumed with it. p is nil
 // for a hypothetical replica.
 func (s *sharedState) assumePod(p *engine.Pod, tmpl engine.Template, n *engine.Node, device int32) []VolumeChoice {
 	volumes := s.chooseVolumes(tmpl, n)
+	s.assumePodWithVolumes(p, tmpl, n, device, volumes)
+	return volumes
+}
+
+// assumePodWithVolumes is assumePod with the given bindings.
+func (s *sharedState) assumePodWithVolumes(
+	p *engine.Pod, tmpl engine.Template, n *engine.Node, device int32, volumes []VolumeChoice,
+) {
 	for _, c := range volumes {
 		s.binder.assumeBinding(c)
 	}
 	alloc := engine.Allocation{Template: tmpl, Device: device}
 	s.eng.AccountPod(n, alloc, false, 1)
 	s.undo = append(s.undo, undoEntry{op: opAssume, node: n, pod: p, alloc: alloc, volumes: volumes})
-	return volumes
+}
+
+// assumeVolumes binds claims without placing their pod.
+func (s *sharedState) assumeVolumes(volumes []VolumeChoice) {
+	if len(volumes) == 0 {
+		return
+	}
+
+	for _, c := range volumes {
+		s.binder.assumeBinding(c)
+	}
+	s.undo = append(s.undo, undoEntry{op: opBindVolumes, volumes: volumes})
 }
 
 // assumeWithdrawn takes a pod of assumePod off its node again. Its volume bindings stay.
@@ -88,8 +110,9 @@ func (s *sharedState) assumeNominated(p *engine.Pod, n *engine.Node, device int3
 		alloc:        engine.Allocation{Device: p.Device},
 		oldNominated: p.Nominated,
 		hadPreempted: p.HasPreempted,
+		heldOnlyRoom: p.HoldsOnlyRoom,
 	})
-	p.Nominated, p.Device, p.HasPreempted = n.Name, device, true
+	p.Nominated, p.Device, p.HasPreempted, p.HoldsOnlyRoom = n.Name, device, true, false
 	s.eng.AccountNomination(p, 1)
 }
 
@@ -97,6 +120,18 @@ func (s *sharedState) assumeNominated(p *engine.Pod, n *engine.Node, device int3
 func (s *sharedState) assumeNotNominated(p *engine.Pod) {
 	s.eng.AccountNomination(p, -1)
 	s.undo = append(s.undo, undoEntry{op: opClearNomination, pod: p})
+}
+
+// assumeHoldsOnlyRoom leaves a nominated pod its room, but no effect on the constraints and volumes of other pods.
+func (s *sharedState) assumeHoldsOnlyRoom(p *engine.Pod) {
+	s.setHoldsOnlyRoom(p, true)
+	s.undo = append(s.undo, undoEntry{op: opHoldOnlyRoom, pod: p})
+}
+
+func (s *sharedState) setHoldsOnlyRoom(p *engine.Pod, onlyRoom bool) {
+	s.eng.AccountNomination(p, -1)
+	p.HoldsOnlyRoom = onlyRoom
+	s.eng.AccountNomination(p, 1)
 }
 
 // assumeCordoned makes a node infeasible for all pods.
@@ -128,9 +163,15 @@ func (s *sharedState) rollbackTo(savepoint int) {
 		case opNominate:
 			s.eng.AccountNomination(entry.pod, -1)
 			entry.pod.Nominated, entry.pod.Device = entry.oldNominated, entry.alloc.Device
-			entry.pod.HasPreempted = entry.hadPreempted
+			entry.pod.HasPreempted, entry.pod.HoldsOnlyRoom = entry.hadPreempted, entry.heldOnlyRoom
 		case opClearNomination:
 			s.eng.AccountNomination(entry.pod, 1)
+		case opBindVolumes:
+			for _, c := range entry.volumes {
+				s.binder.forgetBinding(c.Claim)
+			}
+		case opHoldOnlyRoom:
+			s.setHoldsOnlyRoom(entry.pod, false)
 		case opCordon:
 			s.eng.Uncordon(entry.node)
 		}
@@ -153,7 +194,7 @@ func (s *State) isPlanStillApplied(plan *Plan) bool {
 	others := len(plan.Volumes) + len(plan.Evict) + len(plan.Nominate) + len(plan.Release)
 	return plan.state == s && others == 0 && plan.id == s.lastPlanID &&
 		slices.EqualFunc(plan.Bind, s.undo, func(b Placement, t undoEntry) bool {
-			return b == Placement{podRefOf(t.pod), t.node.Name, t.alloc.Device}
+			return t.op == opAssume && b == Placement{podRefOf(t.pod), t.node.Name, t.alloc.Device}
 		})
 }
 

@@ -53,6 +53,7 @@ type Engine struct {
 
 	NominatedPods      map[*Pod]struct{} // pending pods for which a node reserves resources
 	nomineesByPriority map[int32]map[*Pod]struct{}
+	reservations       reservationIndex
 
 	opts               Options
 	nodes              map[string]*Node // known nodes, and placeholders for names that pods refer to
@@ -137,6 +138,7 @@ func New(opts Options) *Engine {
 		quotas:             map[string]*namespaceQuota{},
 		reservingQuotas:    map[string]*namespaceQuota{},
 		nomineesByPriority: map[int32]map[*Pod]struct{}{},
+		reservations:       reservationIndex{byCounter: map[*podCounter]map[*Spec]map[*Pod]struct{}{}},
 		preemptionCaches:   map[string]*preemptionCache{},
 		singlePodUsers:     map[string]int32{},
 		scaleValid:         true,

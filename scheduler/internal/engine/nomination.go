@@ -7,7 +7,7 @@ import (
 )
 
 // AccountNomination reserves resources for a pod on its nominated node, and in its quotas. The pod counters do not
-// count it yet.
+// count it yet; for its effect on other nodes see reservation.go.
 func (e *Engine) AccountNomination(p *Pod, delta int32) {
 	n := e.nodes[p.Nominated]
 	if n == nil {
@@ -36,6 +36,7 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		e.Events.ImprovedNodes[n.Name] = struct{}{}
 	}
 
+	e.accountReservation(p, n, delta)
 	e.accountResources(n, Allocation{p.Template, p.Device}, delta)
 	e.reserveQuota(p.Template, int64(delta))
 	e.markNodeChanged(n, false)
@@ -90,66 +91,6 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 // ReachEpoch changes whenever IsAffectedFromAfar may have changed for some template.
 func (e *Engine) ReachEpoch() uint64 { return e.antiAffinityEpoch + e.layoutGeneration }
 
-// reservationCounts holds numbers of preemptors, by index into a class's counts and then by domain. The filters count a
-// nominated pod only on its own node, as kube-scheduler does. But a second preemptor must also fit beside those in the
-// rest of its zone, or its victims stop for nothing.
-type reservationCounts map[int]map[int32]int32
-
-// countReservations counts the preemptors for the constraints of a template on which they can have an effect from afar.
-func (e *Engine) countReservations(tmpl Template) reservationCounts {
-	if len(e.NominatedPods) == 0 || !e.DependsOnOtherPods(tmpl) {
-		return nil
-	}
-
-	reserved, c := reservationCounts{}, e.classFor(tmpl)
-	for i := range c.counts {
-		r := &c.counts[i]
-
-		// The filters already count a preemptor on its own node. For affinity it matters only to the first pod of a
-		// group, which may go anywhere until a preemptor has chosen the group's domain.
-		separates := r.kind == hardSpread || r.kind == requiredAntiAffinity || r.kind == existingAntiAffinity
-		choosesDomain := r.kind == requiredAffinity && c.firstOfGroup
-		if !choosesDomain && (!separates || r.perNode) {
-			continue
-		}
-
-		byDomain := map[int32]int32{}
-		for p := range e.NominatedPods {
-			if !p.HasPreempted || !r.countsPod(p) {
-				continue
-			}
-			if n := e.nodes[p.Nominated]; n.Known && r.slotPods[n.slot] >= 0 {
-				byDomain[n.domains[r.topology]]++
-			}
-		}
-		if len(byDomain) > 0 {
-			reserved[i] = byDomain
-		}
-	}
-	return reserved
-}
-
-// fitsBesideReservations reports whether a node would pass the counted constraints if the preemptors had started.
-func (e *Engine) fitsBesideReservations(tmpl Template, n *Node, reserved reservationCounts) bool {
-	for i, byDomain := range reserved {
-		c := e.classFor(tmpl).topologyState // these are copies
-		r := c.counts[i]
-		c.firstOfGroup = false
-		r.domainPods = slices.Clone(r.domainPods)
-		for d, pods := range byDomain {
-			r.domainPods[d] += pods
-		}
-		if r.kind == hardSpread {
-			r.globalMin = r.computeGlobalMin()
-		}
-
-		if _, ok := r.checkDomain(&c, n.domains[r.topology]); !ok {
-			return false
-		}
-	}
-	return true
-}
-
 // IsCounted reports whether inter-pod constraints count a pod.
 func (p *Pod) IsCounted() bool { return len(p.Labels.counters)+len(p.Spec.ownerCounters) > 0 }
 
@@ -195,14 +136,29 @@ func (e *Engine) FitsPlacement(p *Pod, n *Node, device int32) (ok bool) {
 	return ok
 }
 
-// withoutLowerNominations calls f while the node reserves nothing for p or for pods of lower priority.
+// withoutLowerNominations calls f while the nominations of p and of pods of lower priority do not keep p off the node.
 func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 	e.refreshDerivedState()
 	var suspended []*Pod
+	suspend := func(o *Pod) {
+		e.AccountNomination(o, -1)
+		suspended = append(suspended, o)
+	}
+
 	for _, o := range slices.Clone(n.nominated) {
 		if o == p || o.Spec.Priority < p.Spec.Priority {
-			e.AccountNomination(o, -1)
-			suspended = append(suspended, o)
+			suspend(o)
+		}
+	}
+
+	if len(p.Spec.Volumes) > 0 || e.mayBeRejectedForOtherPods(p.Template) {
+		if _, isElsewhere := e.NominatedPods[p]; isElsewhere {
+			suspend(p)
+		}
+		for _, o := range e.NomineesBelow(p.Spec.Priority) {
+			if o.ReachesOtherNodes() {
+				suspend(o)
+			}
 		}
 	}
 
@@ -212,22 +168,31 @@ func (e *Engine) withoutLowerNominations(p *Pod, n *Node, f func()) {
 	}
 }
 
-// IsWaitingForVictims reports whether p will fit on its nominated node once the victims there are gone.
-func (e *Engine) IsWaitingForVictims(p *Pod) bool {
-	fits, leaving := e.fitsOnceVacated(p)
-	return fits && leaving > 0
+// IsWaiting reports whether p will fit on its nominated node once the victims there are gone, or once the preemptors in
+// the other domains of its spread have started.
+func (e *Engine) IsWaiting(p *Pod) bool {
+	fits, leaving := e.fitsOnceVacated(p, false)
+	if fits {
+		return leaving > 0
+	}
+	return e.CanUseNomination(p, true)
 }
 
-// CanUseNomination reports whether p passes its quotas, and fits on its nominated node now or once the victims
-// there are gone.
-func (e *Engine) CanUseNomination(p *Pod) bool {
-	fits, _ := e.fitsOnceVacated(p)
+// CanUseNomination reports whether p passes its quotas, and fits on its nominated node now or once the victims there
+// are gone. With afterOthers, its spreads need only hold once the other preemptors have started.
+func (e *Engine) CanUseNomination(p *Pod, afterOthers bool) bool {
+	fits, _ := e.fitsOnceVacated(p, afterOthers)
 	return fits && e.ExceededQuotaFor(p) == ""
+}
+
+// HasLeavingPods reports whether a pod below a priority is terminating on the node.
+func (n *Node) HasLeavingPods(below int32) bool {
+	return slices.ContainsFunc(n.Pods, func(p *Pod) bool { return p.Terminating && p.Spec.Priority < below })
 }
 
 // fitsOnceVacated counts on the victims of all pods that are nominated to the node, since all their reservations
 // count against p.
-func (e *Engine) fitsOnceVacated(p *Pod) (fits bool, leaving int) {
+func (e *Engine) fitsOnceVacated(p *Pod, afterOthers bool) (fits bool, leaving int) {
 	n := e.nodes[p.Nominated]
 	if n == nil || !n.Known {
 		return false, 0
@@ -250,5 +215,9 @@ func (e *Engine) fitsOnceVacated(p *Pod) (fits bool, leaving int) {
 
 	leaving = account(-1)
 	defer account(1)
-	return e.FilterNodeForPod(p, n) == Refusal{}, leaving
+	e.withoutLowerNominations(p, n, func() {
+		refusal := e.FilterNode(p.Template, n)
+		fits = refusal == Refusal{} || afterOthers && refusal.Filter == FilterSpread && e.fitsLast(p.Template, n)
+	})
+	return fits, leaving
 }

@@ -47,11 +47,11 @@ const (
 
 // FindPreemption returns the node on which making room for an unschedulable pod costs the least, or nil, and the
 // victims. Victims have a lower priority, and the most important pods are reprieved first. With withinBudget no budget
-// is violated. The excluded node is skipped.
-func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node) (*Node, []*Pod) {
+// is violated. Excluded nodes are skipped.
+func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, isExcluded func(*Node) bool) (*Node, []*Pod) {
 	best, least := -1, preemptionCost{}
 	consider := func(i int, p preemptionCost) {
-		if p.feasible && (!withinBudget || p.violations == 0) && e.slots[i] != excluded {
+		if p.feasible && (!withinBudget || p.violations == 0) && !isExcluded(e.slots[i]) {
 			if c := p.compare(&least); best < 0 || c < 0 || c == 0 && e.nameRank[i] < e.nameRank[best] {
 				best, least = i, p
 			}
@@ -61,10 +61,10 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 	e.preemptionUsed = true
 	if e.needsDryRun(tmpl) {
 		e.refreshDerivedState()
-		found, reserved := 0, e.countReservations(tmpl)
+		found := 0
 		for _, n := range e.byName {
-			if _, p := e.selectVictims(tmpl, n); p.feasible {
-				_, p = e.selectVictimsByDryRun(tmpl, n, reserved)
+			if _, p := e.selectVictims(tmpl, n); p.feasible && !isExcluded(n) {
+				_, p = e.selectVictimsByDryRun(tmpl, n)
 				consider(n.slot, p)
 				found += int(BoolToInt(p.feasible))
 				if found == maxDryRunCandidates {
@@ -74,13 +74,13 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 		}
 
 		if best < 0 && tmpl.Spec.fallback != nil {
-			return e.FindPreemption(tmpl.fallback(), withinBudget, excluded)
+			return e.FindPreemption(tmpl.fallback(), withinBudget, isExcluded)
 		}
 		if best < 0 {
 			return nil, nil
 		}
 
-		victims, _ := e.selectVictimsByDryRun(tmpl, e.slots[best], reserved)
+		victims, _ := e.selectVictimsByDryRun(tmpl, e.slots[best])
 		return e.slots[best], victims
 	}
 
@@ -117,7 +117,7 @@ func (e *Engine) CanPreemptOn(tmpl Template, withinBudget bool, n *Node) (ok boo
 		}
 		_, p := e.selectVictims(tmpl, n)
 		if p.feasible && e.needsDryRun(tmpl) {
-			_, p = e.selectVictimsByDryRun(tmpl, n, nil)
+			_, p = e.selectVictimsByDryRun(tmpl, n)
 		}
 		ok = p.feasible && (!withinBudget || p.violations == 0)
 	})
@@ -221,7 +221,7 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 
 	var surplus [16]int64 // by request: what is left over with all lower-priority pods removed
 	if len(sp.Requests) > len(surplus) {
-		return e.selectVictimsByDryRun(tmpl, n, nil)
+		return e.selectVictimsByDryRun(tmpl, n)
 	}
 
 	// The pod must fit once all pods of lower priority are gone.
@@ -284,9 +284,9 @@ func (sp *Spec) hasPortConflict(o *Spec) bool {
 
 // selectVictimsByDryRun is selectVictims with all filters. It removes pods from the node, and restores them before it
 // returns.
-func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node, reserved reservationCounts) ([]*Pod, preemptionCost) {
+func (e *Engine) selectVictimsByDryRun(tmpl Template, n *Node) ([]*Pod, preemptionCost) {
 	fits := func() bool {
-		return e.filterWithoutFallback(tmpl, n) == Refusal{} && e.fitsBesideReservations(tmpl, n, reserved)
+		return e.filterWithoutFallback(tmpl, n) == Refusal{}
 	}
 	account := func(delta int32, pods ...*Pod) {
 		for _, p := range pods {

@@ -122,6 +122,7 @@ type Pod struct {
 	Terminating, Finished bool
 	EvictionPlanned       bool   // the current simulation evicts it
 	HasPreempted          bool   // Nominated comes from a plan, and not from the caller
+	HoldsOnlyRoom         bool   // in the current simulation, its nomination does not count for other pods' constraints
 	Started               int64  // Unix nanoseconds; 0: not started
 	Nominated             string // the nominated node
 	AssignedAt            int64  // when it was nominated or bound, in Unix nanoseconds; 0: unknown

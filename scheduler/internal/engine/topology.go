@@ -17,6 +17,9 @@ type domainCounts struct {
 	totalPods       int64
 	histogram       []int32 // for a per-node hard spread, by number of pods: domains with that many
 	globalMin       int32   // for a hard spread: the fewest pods in an eligible domain
+
+	started   *domainCounts // the counts as if the preemptors had started; nil until one is counted
+	isClaimed bool          // for a required affinity: a matching pod runs, or has a reservation
 }
 
 // topologyState holds the domain counts of all inter-pod constraints that apply to a template. It corresponds to the
@@ -129,6 +132,14 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int, staticCha
 	if now > 0 && r.spread != nil && c.Spec.replaced != nil {
 		now = max(now-n.countReplaced(c.Spec, r.counter), 0) // a dry run may have removed them already
 	}
+
+	r.recountReservations(n, i, now, in)
+	r.setSlot(i, now, in)
+}
+
+// setSlot records that slot i has so many matching pods (-1: it is not eligible), in a domain.
+func (r *domainCounts) setSlot(i int, now, in int32) {
+	was, from := r.slotPods[i], r.slotDomain[i]
 	if was == now && from == in {
 		return
 	}
@@ -190,6 +201,10 @@ func (c *topologyState) updateAggregates() {
 	near, firstOfGroup := false, true
 	for i := range c.counts {
 		r := &c.counts[i]
+		if r.started != nil && r.updateStartedAggregates() {
+			c.needsRescore = c.needsRescore || r.perNode
+		}
+
 		switch r.kind {
 		case hardSpread:
 			if globalMin := r.computeGlobalMin(); globalMin != r.globalMin {
@@ -235,6 +250,9 @@ func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bo
 	n := int32(0)
 	if d >= 0 {
 		n = r.domainPods[d]
+		if r.started != nil && !r.allowsBesideReservations(c, d) {
+			return 0, false
+		}
 	}
 
 	switch r.kind {
@@ -257,7 +275,7 @@ func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bo
 	}
 }
 
-// violatedConstraint returns the first constraint that rules out a node, or nil. Nominated pods count too, but only on
+// violatedConstraint returns the first constraint that rules out a node, or nil. The caller's nominations count only on
 // their own node: kube-scheduler runs its filters both with and without them.
 func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 	for i := range c.counts {
@@ -274,7 +292,7 @@ func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	d, delta := n.domains[r.topology], int32(0)
 	for _, o := range n.nominated {
-		delta += int32(BoolToInt(r.countsPod(o)))
+		delta += int32(BoolToInt(!o.HasPreempted && r.countsPod(o)))
 	}
 
 	if delta == 0 || d < 0 || r.slotPods[n.slot] < 0 {

@@ -1,0 +1,222 @@
+package engine
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// A reservation is a nomination that a plan has made. It keeps other pods out of the domains and volumes that its pod
+// needs, and must attract none, since that pod may never start. So a constraint has to hold twice: for the pods that
+// run, and as if the preemptors had started. To let a pod pass lower priorities, the caller clears their nominations.
+
+// reservationIndex finds the reservations that concern a pod.
+type reservationIndex struct {
+	byCounter   map[*podCounter]map[*Spec]map[*Pod]struct{} // by the counters of their spreads and affinities
+	withVolumes map[*Pod]struct{}
+}
+
+// ReachesOtherNodes reports whether the nomination of a pod can keep other pods off other nodes.
+func (p *Pod) ReachesOtherNodes() bool {
+	return p.HasPreempted && !p.HoldsOnlyRoom && (p.IsCounted() || len(p.Spec.constraints)+len(p.Spec.Volumes) > 0)
+}
+
+// accountReservation is the part of AccountNomination that concerns other nodes.
+func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
+	if !p.ReachesOtherNodes() {
+		return
+	}
+
+	e.Events.ClusterChanged = true
+	n.changedCounters = allCounters
+
+	index := &e.reservations
+	for _, a := range p.Spec.Volumes {
+		index.withVolumes = withMember(index.withVolumes, p, delta > 0)
+		if a.SinglePod {
+			e.singlePodUsers[a.ID] += delta
+		}
+	}
+
+	for _, c := range p.Spec.constraints {
+		if c.counter == nil || c.kind != hardSpread && c.kind != requiredAffinity {
+			continue
+		}
+
+		specs := index.byCounter[c.counter]
+		if specs == nil {
+			specs = map[*Spec]map[*Pod]struct{}{}
+			index.byCounter[c.counter] = specs
+		}
+
+		specs[p.Spec] = withMember(specs[p.Spec], p, delta > 0)
+		if len(specs[p.Spec]) == 0 {
+			delete(specs, p.Spec)
+		}
+		if len(specs) == 0 {
+			delete(index.byCounter, c.counter)
+		}
+	}
+}
+
+// withMember adds a pod to a set, which may be nil, or removes it.
+func withMember(set map[*Pod]struct{}, p *Pod, isMember bool) map[*Pod]struct{} {
+	if set == nil {
+		set = map[*Pod]struct{}{}
+	}
+
+	if isMember {
+		set[p] = struct{}{}
+	} else {
+		delete(set, p)
+	}
+	return set
+}
+
+// PreemptorsWithVolumes returns the pods with a reservation that have volumes, in no particular order.
+func (e *Engine) PreemptorsWithVolumes() []*Pod {
+	return slices.Collect(maps.Keys(e.reservations.withVolumes))
+}
+
+// recountReservations updates r.started for slot i, whose node has so many matching pods (-1: it is not eligible).
+func (r *domainCounts) recountReservations(n *Node, i int, running, domain int32) {
+	reserved := int32(0)
+	if running >= 0 && r.kind != softSpread && r.kind != preferredAffinity {
+		for _, p := range n.nominated {
+			reserved += int32(BoolToInt(p.ReachesOtherNodes() && r.countsPod(p)))
+		}
+	}
+
+	if reserved > 0 && r.started == nil {
+		started := *r
+		started.slotPods, started.slotDomain = slices.Clone(r.slotPods), slices.Clone(r.slotDomain)
+		started.domainPods, started.domainNodes = slices.Clone(r.domainPods), slices.Clone(r.domainNodes)
+		started.histogram = slices.Clone(r.histogram)
+		r.started = &started
+	}
+
+	if r.started != nil {
+		r.started.setSlot(i, running+reserved, domain)
+	}
+}
+
+// updateStartedAggregates reports whether something has changed that concerns all domains.
+func (r *domainCounts) updateStartedAggregates() (hasChanged bool) {
+	globalMin, isClaimed := r.started.globalMin, r.isClaimed
+	if r.kind == hardSpread {
+		r.started.globalMin = r.started.computeGlobalMin()
+	}
+	r.isClaimed = r.kind == requiredAffinity && r.started.totalPods > 0
+
+	return globalMin != r.started.globalMin || isClaimed != r.isClaimed
+}
+
+// allowsBesideReservations reports whether a domain would allow one more pod if the preemptors had started.
+func (r *domainCounts) allowsBesideReservations(c *topologyState, d int32) bool {
+	if r.kind == requiredAffinity { // the first pod of a group may go anywhere until a preemptor has chosen the domain
+		return !r.isClaimed || r.started.domainPods[d] > 0
+	}
+
+	_, ok := r.started.checkDomain(c, d)
+	return ok
+}
+
+// fitsLast reports whether a node passes the inter-pod constraints, with the spreads counted as if the preemptors had
+// started. Replicas that preempt together can start only in turn, zone by zone, and keep their room meanwhile.
+func (e *Engine) fitsLast(tmpl Template, n *Node) bool {
+	c := &e.classFor(tmpl).topologyState
+	for i := range c.counts {
+		r := &c.counts[i]
+		if r.kind == hardSpread && r.started != nil {
+			r = r.started
+		}
+		if _, ok := r.checkDomain(c, n.domains[r.topology]); !ok || !r.allowsWithNominated(c, n) {
+			return false
+		}
+	}
+	return true
+}
+
+// ReservedDomains are where a pod would break the spread or the affinity of a preemptor that counts it.
+type ReservedDomains struct {
+	Holder *Pod // the first of those preemptors by name; nil if there is none
+	rules  []reservedDomainRule
+}
+
+// reservedDomainRule holds the domains of the preemptors that depend on one constraint. Their spread closes these
+// domains, and their affinity all others.
+type reservedDomainRule struct {
+	counts  *domainCounts
+	domains map[int32]bool
+}
+
+// Contains reports whether the pod must stay off a known node.
+func (d ReservedDomains) Contains(n *Node) bool {
+	return slices.ContainsFunc(d.rules, func(rule reservedDomainRule) bool {
+		r := rule.counts
+		return r.slotPods[n.slot] >= 0 && rule.domains[n.domains[r.topology]] == (r.kind == hardSpread)
+	})
+}
+
+// FindReservedDomains returns the domains that the preemptors' own constraints close to a pod of the template. Unlike
+// an anti-affinity, a spread or an affinity does not otherwise bind the pods that it counts.
+func (e *Engine) FindReservedDomains(tmpl Template) (reserved ReservedDomains) {
+	if len(e.reservations.byCounter) == 0 {
+		return reserved
+	}
+
+	e.refreshDerivedState()
+	for _, counter := range tmpl.Labels.counters {
+		for sp, holders := range e.reservations.byCounter[counter] {
+			for i, c := range sp.constraints {
+				if c.counter == counter && !tmpl.Spec.obeys(sp, c) {
+					e.addReservedDomains(&reserved, holders, i)
+				}
+			}
+		}
+	}
+	return reserved
+}
+
+// obeys reports whether sp has a constraint that is at least as strict as c, which belongs to other.
+func (sp *Spec) obeys(other *Spec, c podConstraint) bool {
+	return sp.StaticKey == other.StaticKey && slices.ContainsFunc(sp.constraints, func(own podConstraint) bool {
+		if own.kind != c.kind || own.counter != c.counter || own.topology != c.topology {
+			return false
+		}
+		return c.spread == nil || own.spread.MaxSkew <= c.spread.MaxSkew && own.spread.MinDomains >= c.spread.MinDomains &&
+			own.spread.IgnoreAffinity == c.spread.IgnoreAffinity && own.spread.HonorTaints == c.spread.HonorTaints
+	})
+}
+
+// addReservedDomains adds the rule for one constraint, by its index, of preemptors that share a spec.
+func (e *Engine) addReservedDomains(reserved *ReservedDomains, holders map[*Pod]struct{}, constraint int) {
+	rule := reservedDomainRule{domains: map[int32]bool{}}
+	for p := range holders {
+		n := e.nodes[p.Nominated]
+		if !n.Known {
+			continue
+		}
+
+		c := e.topologyStateFor(p.Template)
+		r := &c.counts[constraint]
+		started, d := cmp.Or(r.started, r), n.domains[r.topology]
+		isFull := r.kind == hardSpread && d >= 0 && started.domainPods[d]-started.globalMin >= r.spread.MaxSkew
+		if isFirst := r.kind == requiredAffinity && c.firstOfGroup; !isFull && !isFirst {
+			continue
+		}
+
+		rule.counts, rule.domains[d] = r, true
+		if first := reserved.Holder; first == nil || comparePodNames(p, first) < 0 {
+			reserved.Holder = p
+		}
+	}
+
+	if rule.counts != nil {
+		reserved.rules = append(reserved.rules, rule)
+	}
+}
+
+func comparePodNames(a, b *Pod) int {
+	return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
+}
