@@ -89,6 +89,7 @@ type queuedPod struct {
 	attempts        int
 	backoffExpiry   time.Time
 	diagnosis       Diagnosis // of the last failed attempt
+	timeoutAt       int64     // of its entry in Queue.timeouts; 0: none
 	hasWakeup       bool      // a change woke it, and it has not been tried since
 	awaitsRoom      bool      // hasWakeup, and Next has not returned it; a plan may have placed it after that
 	woken           bool      // in its backoff: it came there by a change, and not by a failed attempt
@@ -208,11 +209,24 @@ func (q *Queue) passWakeupOn(e *queuedPod) {
 	}
 }
 
+func (q *Queue) addTimeout(e *queuedPod, retryAt int64) {
+	i, _ := slices.BinarySearchFunc(q.timeouts, retryAt+1, func(w *nominationTimeout, at int64) int {
+		return cmp.Compare(w.retryAt, at)
+	})
+	q.timeouts = slices.Insert(q.timeouts, i, &nominationTimeout{e, retryAt})
+	e.timeoutAt = retryAt
+}
+
 // nextTimeout returns the earliest nomination timeout that still applies, or nil.
 func (q *Queue) nextTimeout() *nominationTimeout {
 	for len(q.timeouts) > 0 {
-		if w := q.timeouts[0]; w.pod.subQueue == inUnschedulable && w.pod.diagnosis.retryAt == w.retryAt {
+		w := q.timeouts[0]
+		if w.pod.subQueue == inUnschedulable && w.pod.diagnosis.retryAt == w.retryAt {
 			return w
+		}
+
+		if w.pod.timeoutAt == w.retryAt { // a pod that was woken early needs it again if it fails
+			w.pod.timeoutAt = 0
 		}
 		q.timeouts = q.timeouts[1:]
 	}
@@ -286,8 +300,8 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	}
 
 	q.setWakeup(e, false)
-	if why.retryAt != 0 && why.retryAt != e.diagnosis.retryAt {
-		q.timeouts = append(q.timeouts, &nominationTimeout{e, why.retryAt})
+	if why.retryAt != 0 && why.retryAt != e.timeoutAt {
+		q.addTimeout(e, why.retryAt)
 	}
 
 	e.diagnosis, e.backoffExpiry = why, now.Add(q.backoffDuration(e.attempts))

@@ -326,4 +326,6 @@ func (d *Diagnosis) blameReservation(holder *engine.Pod) {
 }
 
 // retryAfterAnyChange is for a pod of which the Queue cannot tell what would help it.
-func (d *Diagnosis) retryAfterAnyChange() { d.state, d.class, d.dependsOnPods = nil, "any change", false }
+func (d *Diagnosis) retryAfterAnyChange() {
+	d.state, d.class, d.dependsOnPods = nil, "any change", false
+}
