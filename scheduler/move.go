@@ -253,8 +253,12 @@ func (s *State) Rebalance(opts MoveOptions) Moves {
 				savepoint := m.savepoint()
 				m.assumeRemoved(p)
 				here, fits := m.eng.NodePenalty(p.Template, n)
-				to, _ := m.selectTarget(p)
+				if fits && here == 0 { // no node has a lower penalty
+					m.rollbackTo(savepoint)
+					continue
+				}
 
+				to, _ := m.selectTarget(p)
 				there := int64(0)
 				if to != nil {
 					there, _ = m.eng.NodePenalty(p.Template, to)

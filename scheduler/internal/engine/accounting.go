@@ -68,13 +68,13 @@ func (e *Engine) AccountPod(n *Node, alloc Allocation, terminating bool, delta i
 
 	for _, c := range alloc.Labels.counters {
 		if !c.skipTerminating || !terminating {
-			n.addPodCount(c.id, delta)
+			n.addPodCount(c, delta)
 			e.Events.ClusterChanged = true
 		}
 	}
 
 	for _, c := range alloc.Spec.ownerCounters {
-		n.addPodCount(c.id, delta)
+		n.addPodCount(c, delta)
 		e.Events.ClusterChanged = true
 	}
 

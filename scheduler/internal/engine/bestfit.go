@@ -139,16 +139,25 @@ func (b *indexBlock) mayFit(sp *Spec) bool {
 	return true
 }
 
-// searchIndex returns the slot of the first feasible node, or -1.
-func (e *Engine) searchIndex(tmpl Template) int32 {
-	sp, c := tmpl.Spec, e.topologyStateFor(tmpl)
-	if sp.OnlyNode != "" {
-		n := e.nodes[sp.OnlyNode]
-		if n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) && e.isOpenTo(sp, n) &&
-			e.violatedConstraint(c, n) == nil {
-			return int32(n.slot)
+// searchIndex returns the slot of the first feasible node, or -1, and the number of nodes that it has visited.
+func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
+	var c *topologyState // a full cluster needs none
+	sp := tmpl.Spec
+	admits := func(n *Node) bool {
+		if !e.isOpenTo(sp, n) {
+			return false
 		}
-		return -1
+		if c == nil {
+			c = e.topologyStateFor(tmpl)
+		}
+		return e.violatedConstraint(c, n) == nil
+	}
+
+	if sp.OnlyNode != "" {
+		if n := e.nodes[sp.OnlyNode]; n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) && admits(n) {
+			return int32(n.slot), 1
+		}
+		return -1, 1
 	}
 
 	for _, b := range e.updatedIndex().blocks {
@@ -157,9 +166,9 @@ func (e *Engine) searchIndex(tmpl Template) int32 {
 		}
 
 		for _, i := range b.slots {
-			if e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, e.slots[i]) &&
-				e.violatedConstraint(c, e.slots[i]) == nil {
-				return i
+			visited++
+			if e.fitsResourcesAndVolumes(sp, int(i)) && admits(e.slots[i]) {
+				return i, visited
 			}
 		}
 
@@ -168,7 +177,7 @@ func (e *Engine) searchIndex(tmpl Template) int32 {
 		}
 	}
 
-	return -1
+	return -1, visited
 }
 
 // isOpenTo runs the filters other than those of resources, volumes and other pods.

@@ -38,7 +38,7 @@ func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 		counters = allCounters // the node may have become eligible for a spread, or ceased to be
 	}
 
-	if len(e.classes)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates) > 0 {
+	if len(e.classes)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates)+len(e.eligibility) > 0 {
 		e.lastChange[n.slot] = e.logEnd()
 		e.changeLog = append(e.changeLog, int32(n.slot)<<1|int32(BoolToInt(staticChanged)))
 		e.changedCounters = append(e.changedCounters, counters)
@@ -74,6 +74,7 @@ func (e *Engine) refreshDerivedState() {
 			for _, n := range e.byName {
 				n.domains[i] = e.domainID(i, n)
 			}
+			clear(e.eligibility)
 			e.layoutGeneration++
 		}
 	}
@@ -85,6 +86,7 @@ func (e *Engine) refreshDerivedState() {
 		}
 		clear(e.classes)
 		clear(e.topologyStates)
+		clear(e.eligibility)
 		e.index.blocks = nil
 		e.dropOldestChanges(len(e.changeLog))
 	}

@@ -138,7 +138,6 @@ func (e *Engine) buildClass(c *equivalenceClass) {
 	c.score = make([]int64, size)
 
 	c.positions = nil
-	c.layoutGeneration = e.layoutGeneration
 	for i := range c.penalty {
 		c.penalty[i], c.score[i] = penaltyUnknown, infeasible
 	}
@@ -147,10 +146,9 @@ func (e *Engine) buildClass(c *equivalenceClass) {
 		c.outcomes, c.request = make([]packingOutcome, size), e.packingRequestOf(c.Spec)
 	}
 
-	e.buildDomainCounts(&c.topologyState, size)
+	e.buildDomainCounts(&c.topologyState)
 	e.partitionIntoCells(c, size)
 	e.scoreAllNodes(c)
-	c.cursor = e.logEnd()
 }
 
 // partitionIntoCells creates one cell for each combination of multi-node domains, or a single cell if there are none.
@@ -242,6 +240,7 @@ func (c *equivalenceClass) leafOf(i int) (*cell, int) {
 
 // updateClass rescores the nodes that have changed since the class was last used.
 func (e *Engine) updateClass(c *equivalenceClass) {
+	e.updateDomainCounts(&c.topologyState)
 	for ; c.cursor < e.logEnd(); c.cursor++ {
 		entry := e.changeLog[c.cursor-e.logStart]
 		i := int(entry >> 1)
@@ -253,10 +252,6 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 		}
 
 		staticChanged := c.penalty[i] == penaltyUnknown
-		for j := range c.counts {
-			c.counts[j].recountNode(e, &c.topologyState, i, staticChanged)
-		}
-
 		v := e.filterAndScore(c, i)
 		if e.packing != nil {
 			c.score[i] = v
@@ -285,7 +280,6 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 		}
 	}
 
-	c.updateAggregates()
 	if c.needsRescore {
 		e.scoreAllNodes(c)
 	}

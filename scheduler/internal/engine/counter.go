@@ -18,6 +18,44 @@ type podCounter struct {
 	skipTerminating bool // terminating pods are not counted
 	topology        int  // with countsOwners: the ID of the term's topology
 	topologyKey     string
+	nodes           []*Node            // those on which it is not 0
+	reservedNodes   map[*Node]struct{} // at least those with a nominated pod that it would count
+}
+
+// concernedNodes yields all nodes with pods that c counts or would count, some of them twice.
+func (c *podCounter) concernedNodes(yield func(*Node) bool) {
+	for _, n := range c.nodes {
+		if !yield(n) {
+			return
+		}
+	}
+
+	for n := range c.reservedNodes {
+		if len(n.nominated) == 0 {
+			delete(c.reservedNodes, n)
+		} else if !yield(n) {
+			return
+		}
+	}
+}
+
+// noteNomination adds a pod's nominated node to the reservedNodes of the counters that would count the pod.
+func (e *Engine) noteNomination(p *Pod) {
+	for _, counters := range [][]*podCounter{p.Labels.counters, p.Spec.ownerCounters} {
+		for _, c := range counters {
+			if c.reservedNodes == nil {
+				c.reservedNodes = map[*Node]struct{}{}
+			}
+			c.reservedNodes[e.nodes[p.Nominated]] = struct{}{}
+		}
+	}
+}
+
+// noteAllNominations must be called when counters begin to match existing label sets.
+func (e *Engine) noteAllNominations() {
+	for p := range e.NominatedPods {
+		e.noteNomination(p)
+	}
 }
 
 // internCounter returns the shared counter that equals c. A new counter starts with the existing pods counted.
@@ -37,18 +75,16 @@ func (e *Engine) internCounter(c podCounter) *podCounter {
 	c.id = e.lastCounterID
 	e.counters[string(b)] = &c
 	e.unusedCounters++ // until RetainTemplate
-	if !c.countsOwners {
-		e.countExistingPods(&c)
-	}
-
+	u := e.usersOf(e.rarestLabel(&c))
+	u.counters = append(u.counters, &c)
+	e.countExistingPods(&c, u.sets)
 	return &c
 }
 
-// countExistingPods initializes a new counter.
-func (e *Engine) countExistingPods(c *podCounter) {
-	some, u := false, e.usersOf(e.rarestLabel(c))
-	u.counters = append(u.counters, c)
-	for _, ls := range u.sets {
+// countExistingPods initializes a new counter, which can match only these label sets.
+func (e *Engine) countExistingPods(c *podCounter, sets []*LabelSet) {
+	some := false
+	for _, ls := range sets {
 		if !ls.released && e.countsLabelSet(c, ls) {
 			ls.counters = append(ls.counters, c)
 			some = true
@@ -59,10 +95,11 @@ func (e *Engine) countExistingPods(c *podCounter) {
 		return
 	}
 
+	e.noteAllNominations()
 	for _, n := range e.nodes {
 		for _, p := range n.Pods {
 			if l := p.Labels.counters; len(l) > 0 && l[len(l)-1] == c && !(c.skipTerminating && p.Terminating) {
-				n.addPodCount(c.id, 1)
+				n.addPodCount(c, 1)
 			}
 		}
 	}
@@ -101,7 +138,9 @@ func (e *Engine) dropUnusedCounters() {
 	idle := func(c *podCounter) bool { return c.refs == 0 }
 	gone := map[int32]bool{}
 	maps.DeleteFunc(e.counters, func(_ string, c *podCounter) bool {
-		gone[c.id] = idle(c)
+		if idle(c) {
+			gone[c.id], c.nodes = true, nil
+		}
 		return idle(c)
 	})
 
@@ -129,7 +168,10 @@ const allCounters = ^counterMask(0)
 func maskOfCounter(id int32) counterMask { return 1 << (id & 63) }
 
 // podCount is the value of one podCounter on one node.
-type podCount struct{ counter, n int32 }
+type podCount struct {
+	counter, n int32
+	index      int32 // of the node in the counter's nodes
+}
 
 func (n *Node) podCountOf(c int32) int32 {
 	if i, ok := n.findPodCount(c); ok {
@@ -142,16 +184,28 @@ func (n *Node) findPodCount(c int32) (int, bool) {
 	return slices.BinarySearchFunc(n.podCounts, c, func(t podCount, c int32) int { return int(t.counter - c) })
 }
 
-func (n *Node) addPodCount(c, delta int32) {
-	n.changedCounters |= maskOfCounter(c)
-	i, ok := n.findPodCount(c)
+func (n *Node) addPodCount(c *podCounter, delta int32) {
+	n.changedCounters |= maskOfCounter(c.id)
+	i, ok := n.findPodCount(c.id)
 	if !ok {
-		n.podCounts = slices.Insert(n.podCounts, i, podCount{c, 0})
+		n.podCounts = slices.Insert(n.podCounts, i, podCount{counter: c.id, index: int32(len(c.nodes))})
+		c.nodes = append(c.nodes, n)
 	}
+
 	n.podCounts[i].n += delta
 	if n.podCounts[i].n == 0 {
+		c.removeNode(n.podCounts[i].index)
 		n.podCounts = slices.Delete(n.podCounts, i, i+1)
 	}
+}
+
+// removeNode moves the last of c.nodes into the place of another.
+func (c *podCounter) removeNode(index int32) {
+	last := len(c.nodes) - 1
+	moved := c.nodes[last]
+	i, _ := moved.findPodCount(c.id)
+	moved.podCounts[i].index, c.nodes[index] = index, moved
+	c.nodes = slices.Delete(c.nodes, last, last+1)
 }
 
 // SetNamespaceLabels sets a namespace's labels, or removes them if labels is nil, and recounts its pods. It returns the
@@ -166,7 +220,7 @@ func (e *Engine) SetNamespaceLabels(name string, labels clusterparts.Labels) (ol
 				}
 				for _, c := range p.Labels.counters {
 					if !c.skipTerminating || !p.Terminating {
-						n.addPodCount(c.id, delta)
+						n.addPodCount(c, delta)
 					}
 				}
 			}
@@ -187,6 +241,7 @@ func (e *Engine) SetNamespaceLabels(name string, labels clusterparts.Labels) (ol
 	}
 
 	recount(1)
+	e.noteAllNominations()
 	e.layoutGeneration++
 	e.antiAffinityEpoch++
 	e.Events.ClusterChanged = true

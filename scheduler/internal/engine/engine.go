@@ -96,6 +96,7 @@ type Engine struct {
 	index            bestFitIndex
 	streaks          map[string]requestStreak
 	topologyStates   map[string]*topologyState
+	eligibility      map[string]*eligibleNodes
 
 	changedCounters []counterMask // for each entry of changeLog: the counters that it may affect
 	keyBuffer       KeyBuilder    // reused by topologyStateKey
@@ -134,6 +135,7 @@ func New(opts Options) *Engine {
 		classes:            map[string]*equivalenceClass{},
 		streaks:            map[string]requestStreak{},
 		topologyStates:     map[string]*topologyState{},
+		eligibility:        map[string]*eligibleNodes{},
 		budgets:            map[string]*Budget{},
 		quotas:             map[string]*namespaceQuota{},
 		reservingQuotas:    map[string]*namespaceQuota{},

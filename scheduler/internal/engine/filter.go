@@ -15,9 +15,9 @@ func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
 }
 
 func (e *Engine) filterWithoutFallback(tmpl Template, n *Node) Refusal {
-	var c *equivalenceClass
-	if e.mayBeRejectedForOtherPods(tmpl) { // a class costs a pass over all nodes
-		c = e.classFor(tmpl)
+	var c *topologyState
+	if e.mayBeRejectedForOtherPods(tmpl) {
+		c = e.topologyStateFor(tmpl)
 	}
 	return e.runFilters(tmpl.Spec, c, n)
 }
@@ -30,7 +30,7 @@ func (e *Engine) mayBeRejectedForOtherPods(tmpl Template) bool {
 
 // runFilters returns the first filter failure on a node, or the zero value if the pod fits. If c is nil, inter-pod
 // constraints are skipped.
-func (e *Engine) runFilters(sp *Spec, c *equivalenceClass, n *Node) Refusal {
+func (e *Engine) runFilters(sp *Spec, c *topologyState, n *Node) Refusal {
 	if n.cordoned {
 		return Refusal{FilterCordon, ""}
 	}
@@ -68,7 +68,7 @@ func (e *Engine) runFilters(sp *Spec, c *equivalenceClass, n *Node) Refusal {
 		return Refusal{}
 	}
 
-	if r := e.violatedConstraint(&c.topologyState, n); r != nil {
+	if r := e.violatedConstraint(c, n); r != nil {
 		return r.toRefusal(n)
 	}
 
@@ -195,7 +195,7 @@ func (e *Engine) updateSummaryForSlot(c *equivalenceClass, n *FilterSummary, i i
 		return
 	}
 
-	r := e.runFilters(c.Spec, c, e.slots[i])
+	r := e.runFilters(c.Spec, &c.topologyState, e.slots[i])
 	if r == (Refusal{}) && e.slots[i].plannedVictims > 0 {
 		r = Refusal{FilterResources, e.resourceNames[c.Spec.Requests[0].Resource]}
 	} else if (r.Filter == FilterResources || r.Filter == FilterPorts) && e.slots[i].isFullOfReservations(c.Spec) {
@@ -262,11 +262,11 @@ func (e *Engine) FilterFailures(tmpl Template, n *Node) (all []FilterFailure) {
 		}
 	}
 
-	c := e.classFor(tmpl)
+	c := e.topologyStateFor(tmpl)
 	for i := range c.counts {
 		r := &c.counts[i]
-		_, ok := r.checkDomain(&c.topologyState, n.domains[r.topology])
-		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(&c.topologyState, n) {
+		_, ok := r.checkDomain(c, n.domains[r.topology])
+		if !ok || len(n.nominated) > 0 && !r.allowsWithNominated(c, n) {
 			all = append(all, FilterFailure{Refusal: r.toRefusal(n)})
 		}
 	}

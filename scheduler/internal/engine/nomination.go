@@ -21,6 +21,7 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		}
 		n.nominated = append(n.nominated, p)
 		e.NominatedPods[p] = struct{}{}
+		e.noteNomination(p)
 		if e.nomineesByPriority[p.Spec.Priority] == nil {
 			e.nomineesByPriority[p.Spec.Priority] = map[*Pod]struct{}{}
 		}
@@ -76,7 +77,7 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 		return true // a pod on any node can use or bind a volume
 	}
 
-	return e.DependsOnOtherPods(tmpl) && slices.ContainsFunc(e.classFor(tmpl).counts, func(r domainCounts) bool {
+	return e.DependsOnOtherPods(tmpl) && slices.ContainsFunc(e.topologyStateFor(tmpl).counts, func(r domainCounts) bool {
 		switch r.kind {
 		case softSpread, preferredAffinity:
 			return false // they rule out no node

@@ -383,7 +383,7 @@ func (e *Engine) AccountVictim(p *Pod, n *Node, delta int32) {
 	e.accountResources(n, Allocation{p.Template, p.Device}, -delta)
 	for _, c := range p.Labels.counters {
 		if c.skipTerminating && !p.Terminating {
-			n.addPodCount(c.id, -delta)
+			n.addPodCount(c, -delta)
 		}
 	}
 	n.plannedVictims += delta

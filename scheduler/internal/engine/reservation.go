@@ -78,10 +78,10 @@ func (e *Engine) PreemptorsWithVolumes() []*Pod {
 	return slices.Collect(maps.Keys(e.reservations.withVolumes))
 }
 
-// recountReservations updates r.started for slot i, whose node has so many matching pods (-1: it is not eligible).
-func (r *domainCounts) recountReservations(n *Node, i int, running, domain int32) {
+// recountReservations updates r.started for slot i, whose node has so many matching pods.
+func (r *domainCounts) recountReservations(n *Node, i, running int32) {
 	reserved := int32(0)
-	if running >= 0 && r.kind != softSpread && r.kind != preferredAffinity {
+	if r.isEligible[i] && r.kind != softSpread && r.kind != preferredAffinity {
 		for _, p := range n.nominated {
 			reserved += int32(BoolToInt(p.ReachesOtherNodes() && r.countsPod(p)))
 		}
@@ -89,14 +89,13 @@ func (r *domainCounts) recountReservations(n *Node, i int, running, domain int32
 
 	if reserved > 0 && r.started == nil {
 		started := *r
-		started.slotPods, started.slotDomain = slices.Clone(r.slotPods), slices.Clone(r.slotDomain)
-		started.domainPods, started.domainNodes = slices.Clone(r.domainPods), slices.Clone(r.domainNodes)
+		started.slotPods, started.domainPods = r.slotPods.clone(), r.domainPods.clone()
 		started.histogram = slices.Clone(r.histogram)
 		r.started = &started
 	}
 
 	if r.started != nil {
-		r.started.setSlot(i, running+reserved, domain)
+		r.started.setSlot(i, running+reserved)
 	}
 }
 
@@ -114,7 +113,7 @@ func (r *domainCounts) updateStartedAggregates() (hasChanged bool) {
 // allowsBesideReservations reports whether a domain would allow one more pod if the preemptors had started.
 func (r *domainCounts) allowsBesideReservations(c *topologyState, d int32) bool {
 	if r.kind == requiredAffinity { // the first pod of a group may go anywhere until a preemptor has chosen the domain
-		return !r.isClaimed || r.started.domainPods[d] > 0
+		return !r.isClaimed || r.started.domainPods.at(d) > 0
 	}
 
 	_, ok := r.started.checkDomain(c, d)
@@ -124,7 +123,7 @@ func (r *domainCounts) allowsBesideReservations(c *topologyState, d int32) bool 
 // fitsLast reports whether a node passes the inter-pod constraints, with the spreads counted as if the preemptors had
 // started. Replicas that preempt together can start only in turn, zone by zone, and keep their room meanwhile.
 func (e *Engine) fitsLast(tmpl Template, n *Node) bool {
-	c := &e.classFor(tmpl).topologyState
+	c := e.topologyStateFor(tmpl)
 	for i := range c.counts {
 		r := &c.counts[i]
 		if r.kind == hardSpread && r.started != nil {
@@ -154,7 +153,7 @@ type reservedDomainRule struct {
 func (d ReservedDomains) Contains(n *Node) bool {
 	return slices.ContainsFunc(d.rules, func(rule reservedDomainRule) bool {
 		r := rule.counts
-		return r.slotPods[n.slot] >= 0 && rule.domains[n.domains[r.topology]] == (r.kind == hardSpread)
+		return r.isEligible[n.slot] && rule.domains[n.domains[r.topology]] == (r.kind == hardSpread)
 	})
 }
 
@@ -201,7 +200,7 @@ func (e *Engine) addReservedDomains(reserved *ReservedDomains, holders map[*Pod]
 		c := e.topologyStateFor(p.Template)
 		r := &c.counts[constraint]
 		started, d := cmp.Or(r.started, r), n.domains[r.topology]
-		isFull := r.kind == hardSpread && d >= 0 && started.domainPods[d]-started.globalMin >= r.spread.MaxSkew
+		isFull := r.kind == hardSpread && d >= 0 && started.domainPods.at(d)-started.globalMin >= r.spread.MaxSkew
 		if isFirst := r.kind == requiredAffinity && c.firstOfGroup; !isFull && !isFirst {
 			continue
 		}

@@ -9,12 +9,13 @@ import (
 type requestStreak struct {
 	logPosition int // of the last request
 	length      int // consecutive requests with few changes between them
+	cost        int // of their searches of the index, in nodes visited
 }
 
 // A class's tree answers at once, but must process every change since its last use. So only frequently scheduled
-// classes get one; the others search the best-fit index.
+// classes get one, once their searches of the best-fit index have cost as much as the visit to all nodes that builds it.
 const (
-	maxStreaks       = 4096
+	costOfSearch     = 16 // beside the nodes that it visits
 	fewChanges       = 64
 	minStreakForTree = 8
 )
@@ -32,7 +33,8 @@ func (e *Engine) selectWithoutFallback(tmpl Template) (*Node, int32) {
 	e.refreshDerivedState()
 	if tmpl.Spec.OnlyNode != "" && e.packing == nil { // there is nothing to score
 		defer e.TrimChangeLog()
-		return e.nodeAndDevice(e.searchIndex(tmpl), tmpl.Spec)
+		i, _ := e.searchIndex(tmpl)
+		return e.nodeAndDevice(i, tmpl.Spec)
 	}
 
 	if tmpl.Spec.HasSoftSpread {
@@ -49,24 +51,25 @@ func (e *Engine) selectWithoutFallback(tmpl Template) (*Node, int32) {
 	}
 
 	key, now := e.classKey(tmpl), e.logEnd()
-	a := e.streaks[key]
-	a.length++
-	if now-a.logPosition > fewChanges {
-		a.length = 0
-	}
-
-	a.logPosition = now
-	if len(e.streaks) >= maxStreaks {
-		clear(e.streaks)
-	}
-
-	e.streaks[key] = a
-	c := e.classes[key]
-	if a.length >= minStreakForTree || c != nil && c.cursor >= e.logStart && now-c.cursor <= fewChanges {
+	if c := e.classes[key]; c != nil && c.cursor >= e.logStart && now-c.cursor <= fewChanges {
 		return e.selectFromClass(tmpl)
 	}
 
-	i := e.searchIndex(tmpl)
+	a := e.streaks[key]
+	if now-a.logPosition > fewChanges {
+		a = requestStreak{}
+	}
+	if a.length >= minStreakForTree && a.cost >= len(e.slots) {
+		delete(e.streaks, key) // if the class is evicted, it must earn its tree again
+		return e.selectFromClass(tmpl)
+	}
+
+	i, visited := e.searchIndex(tmpl)
+	if len(e.streaks) >= e.maxSmallCaches() {
+		clear(e.streaks)
+	}
+
+	e.streaks[key] = requestStreak{now, a.length + 1, a.cost + costOfSearch + visited}
 	e.TrimChangeLog()
 	return e.nodeAndDevice(i, tmpl.Spec)
 }
@@ -123,20 +126,23 @@ func (e *Engine) SelectNodeAmong(tmpl Template, nodes []*Node) (*Node, int32) {
 // NodePenalty returns a known node's penalty for unmet preferences; lower is better. ok is false if the node is
 // infeasible.
 func (e *Engine) NodePenalty(tmpl Template, n *Node) (cost int64, ok bool) {
-	c := e.classFor(tmpl)
-	v := c.score[n.slot]
-	if v == infeasible {
+	if !e.isOpenTo(tmpl.Spec, n) || !e.fitsResourcesAndVolumes(tmpl.Spec, n.slot) {
 		return 0, false
 	}
 
-	if c.positions != nil {
-		cost, ok = c.checkCell(&c.cells[c.positions[n.slot].cell])
-		if !ok {
-			return 0, false
-		}
+	cost, ok = e.topologyStateFor(tmpl).penaltyOn(n)
+	if !ok {
+		return 0, false
 	}
+	return cost + int64(n.Static.StaticPenalty(tmpl.Spec)), true
+}
 
-	return cost + v/penaltyUnit, true
+// FitsSomewhere reports whether SelectNode would find a node, without building a class to rank them.
+func (e *Engine) FitsSomewhere(tmpl Template) bool {
+	e.refreshDerivedState()
+	defer e.TrimChangeLog()
+	slot, _ := e.searchIndex(tmpl)
+	return slot >= 0 || tmpl.Spec.fallback != nil && e.FitsSomewhere(tmpl.fallback())
 }
 
 // RankedNode is a feasible node with its penalty and its objective score. For both, 0 is best.

@@ -9,13 +9,13 @@ type domainCounts struct {
 	selfMatch bool // the incoming pod matches the constraint itself
 	perNode   bool // every domain is a single node
 
-	slotPods        []int32 // by slot: matching pods as last counted; -1: the node is not eligible
-	slotDomain      []int32 // by slot
-	domainPods      []int32 // by domain: matching pods
-	domainNodes     []int32 // by domain: eligible nodes
-	eligibleDomains int32   // domains with an eligible node
+	*eligibleNodes
+
+	slotPods        sparseCounts // by slot: matching pods as last counted; 0 if the node is not eligible
+	domainPods      sparseCounts // by domain: matching pods
+	occupiedDomains int32        // domains with a matching pod
 	totalPods       int64
-	histogram       []int32 // for a per-node hard spread, by number of pods: domains with that many
+	histogram       []int32 // for a per-node hard spread, by number of pods: occupied domains with that many
 	globalMin       int32   // for a hard spread: the fewest pods in an eligible domain
 
 	started   *domainCounts // the counts as if the preemptors had started; nil until one is counted
@@ -49,9 +49,15 @@ func (e *Engine) matchingAntiAffinity(ls *LabelSet) []*podCounter {
 	}
 
 	ls.antiAffinity, ls.antiAffinityEpoch = nil, e.antiAffinityEpoch
-	for _, c := range e.counters {
-		if c.countsOwners && c.refs > 0 && e.matchesAllTerms(c, ls) {
-			ls.antiAffinity = append(ls.antiAffinity, c)
+	for label := range ls.scopedLabels {
+		u := e.byLabel[label]
+		if u == nil { // ls was released
+			continue
+		}
+		for _, c := range u.counters {
+			if c.countsOwners && c.refs > 0 && e.matchesAllTerms(c, ls) {
+				ls.antiAffinity = append(ls.antiAffinity, c)
+			}
 		}
 	}
 
@@ -59,9 +65,9 @@ func (e *Engine) matchingAntiAffinity(ls *LabelSet) []*podCounter {
 	return ls.antiAffinity
 }
 
-// buildDomainCounts computes c.counts from scratch. size must exceed every slot.
-func (e *Engine) buildDomainCounts(c *topologyState, size int) {
-	c.counts = nil
+// buildDomainCounts computes c.counts from scratch.
+func (e *Engine) buildDomainCounts(c *topologyState) {
+	c.counts, c.cursor, c.layoutGeneration = nil, e.logEnd(), e.layoutGeneration
 	for _, b := range c.Spec.constraints {
 		c.counts = append(c.counts, domainCounts{podConstraint: b, selfMatch: e.matchesSelf(&b, c.Labels)})
 	}
@@ -81,119 +87,65 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 
 	for j := range c.counts {
 		r := &c.counts[j]
-		domains := len(e.topologies[r.topology].ids)
-		r.slotPods = make([]int32, size)
-		r.slotDomain = make([]int32, size)
-		r.domainPods = make([]int32, domains)
-		r.domainNodes = make([]int32, domains)
+		r.perNode = e.isPerNode(r.topology)
+		r.eligibleNodes = e.eligibleNodesFor(c.Spec, r.podConstraint)
+		r.catchUp(e)
+		if r.counter == nil {
+			continue
+		}
 
-		r.perNode = true
-		seen := make([]bool, domains)
-		for i := range r.slotPods {
-			r.slotPods[i] = -1
-			if i < len(e.slots) && e.slots[i] != nil && e.slots[i].domains[r.topology] >= 0 {
-				d := e.slots[i].domains[r.topology]
-				r.perNode = r.perNode && !seen[d]
-				seen[d] = true
+		for n := range r.counter.concernedNodes {
+			if n.Known {
+				r.recountNode(e, c, int32(n.slot))
 			}
-		}
-
-		if r.perNode && r.kind == hardSpread {
-			r.histogram = make([]int32, 8)
-		}
-
-		for i := range e.slots {
-			r.recountNode(e, c, i, true)
 		}
 	}
 
 	c.updateAggregates()
 }
 
-// recountNode updates the counts for slot i. With staticChanged it also recomputes the node's domain and eligibility.
-func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int, staticChanged bool) {
-	n := e.slots[i]
-	was, from := r.slotPods[i], r.slotDomain[i]
-	now, in := int32(-1), from
-	switch {
-	case n == nil:
-	case staticChanged:
-		in = n.domains[r.topology]
-		if in >= 0 && r.isEligibleNode(e, c, n) {
-			now = 0
-		}
-	case was >= 0:
-		now = 0
-	}
-
-	if now == 0 && r.counter != nil {
+// recountNode updates the counts for slot i. It requires a counter.
+func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int32) {
+	n, now := e.slots[i], int32(0)
+	if r.isEligible[i] {
 		now = n.podCountOf(r.counter.id)
 	}
 	if now > 0 && r.spread != nil && c.Spec.replaced != nil {
 		now = max(now-n.countReplaced(c.Spec, r.counter), 0) // a dry run may have removed them already
 	}
 
-	r.recountReservations(n, i, now, in)
-	r.setSlot(i, now, in)
+	r.recountReservations(n, i, now)
+	r.setSlot(i, now)
 }
 
-// setSlot records that slot i has so many matching pods (-1: it is not eligible), in a domain.
-func (r *domainCounts) setSlot(i int, now, in int32) {
-	was, from := r.slotPods[i], r.slotDomain[i]
-	if was == now && from == in {
-		return
-	}
-
-	r.slotPods[i], r.slotDomain[i] = now, in
-	if was >= 0 {
-		r.addToDomain(from, -was, -1)
-	}
-	if now >= 0 {
-		r.addToDomain(in, now, 1)
+// setSlot records that slot i has so many matching pods.
+func (r *domainCounts) setSlot(i, now int32) {
+	if delta := now - r.slotPods.at(i); delta != 0 {
+		r.slotPods.add(i, delta)
+		r.addToDomain(r.slotDomain[i], delta)
 	}
 }
 
-func (r *domainCounts) addToDomain(d, delta, nodes int32) {
-	if r.domainNodes[d] > 0 {
-		r.eligibleDomains--
-		r.addToHistogram(r.domainPods[d], -1)
-	}
-
-	r.domainPods[d] += delta
-	r.domainNodes[d] += nodes
+// addToDomain changes the number of matching pods in a domain.
+func (r *domainCounts) addToDomain(d, delta int32) {
+	was := r.domainPods.at(d)
+	r.domainPods.add(d, delta)
 	r.totalPods += int64(delta)
-	if r.domainNodes[d] > 0 {
-		r.eligibleDomains++
-		r.addToHistogram(r.domainPods[d], 1)
-	}
+	r.accountDomain(was, -1)
+	r.accountDomain(was+delta, 1)
 }
 
-func (r *domainCounts) addToHistogram(n, delta int32) {
-	if r.histogram == nil {
+// accountDomain records that one more domain (delta 1) or one fewer (delta -1) has this many pods.
+func (r *domainCounts) accountDomain(pods, delta int32) {
+	if pods == 0 {
 		return
 	}
-	for int(n) >= len(r.histogram) {
-		r.histogram = append(r.histogram, 0)
-	}
-	r.histogram[n] += delta
-}
 
-// isEligibleNode reports whether a node counts for the constraint. For a spread, it must have the topology keys of all
-// spreads of the same kind, and pass the node inclusion policies (KEP-3094). For other constraints every node counts.
-func (r *domainCounts) isEligibleNode(e *Engine, c *topologyState, n *Node) bool {
-	if r.spread == nil {
-		return true
+	r.occupiedDomains += delta
+	if r.perNode && r.kind == hardSpread {
+		r.histogram = growTo(r.histogram, int(pods)+1)
+		r.histogram[pods] += delta
 	}
-
-	for i := range c.Spec.constraints {
-		if b := &c.Spec.constraints[i]; b.kind == r.kind && n.domains[b.topology] < 0 {
-			return false
-		}
-	}
-
-	result := e.staticResult(c.Spec, n.slot)
-	return (r.spread.IgnoreAffinity || result&MatchesAffinity != 0) &&
-		(!r.spread.HonorTaints || result&ToleratesTaints != 0)
 }
 
 // updateAggregates recomputes the global minimums and firstOfGroup.
@@ -224,7 +176,15 @@ func (c *topologyState) updateAggregates() {
 
 // computeGlobalMin returns the fewest pods in an eligible domain, or 0 if there are fewer than MinDomains domains.
 func (r *domainCounts) computeGlobalMin() int32 {
-	if r.eligibleDomains < r.spread.MinDomains || r.eligibleDomains == 0 {
+	if r.eligibleDomains < r.spread.MinDomains {
+		return 0
+	}
+	return r.fewestPods()
+}
+
+// fewestPods returns the fewest pods in an eligible domain, or 0 if there is none.
+func (r *domainCounts) fewestPods() int32 {
+	if r.occupiedDomains < r.eligibleDomains || r.eligibleDomains == 0 {
 		return 0
 	}
 
@@ -236,8 +196,8 @@ func (r *domainCounts) computeGlobalMin() int32 {
 
 	least := int32(-1)
 	for d, n := range r.domainNodes {
-		if n > 0 && (least < 0 || r.domainPods[d] < least) {
-			least = r.domainPods[d]
+		if pods := r.domainPods.at(int32(d)); n > 0 && (least < 0 || pods < least) {
+			least = pods
 		}
 	}
 
@@ -249,7 +209,7 @@ func (r *domainCounts) computeGlobalMin() int32 {
 func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bool) {
 	n := int32(0)
 	if d >= 0 {
-		n = r.domainPods[d]
+		n = r.domainPods.at(d)
 		if r.started != nil && !r.allowsBesideReservations(c, d) {
 			return 0, false
 		}
@@ -288,6 +248,19 @@ func (e *Engine) violatedConstraint(c *topologyState, n *Node) *domainCounts {
 	return nil
 }
 
+// penaltyOn returns the sum of the constraints' penalties for a node, and whether all allow it.
+func (c *topologyState) penaltyOn(n *Node) (cost int64, ok bool) {
+	for i := range c.counts {
+		r := &c.counts[i]
+		more, ok := r.checkDomain(c, n.domains[r.topology])
+		if !ok {
+			return 0, false
+		}
+		cost += more
+	}
+	return cost, true
+}
+
 // allowsWithNominated reports whether the constraint still holds when the node's nominated pods are counted.
 func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 	d, delta := n.domains[r.topology], int32(0)
@@ -295,18 +268,18 @@ func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 		delta += int32(BoolToInt(!o.HasPreempted && r.countsPod(o)))
 	}
 
-	if delta == 0 || d < 0 || r.slotPods[n.slot] < 0 {
+	if delta == 0 || d < 0 || !r.isEligible[n.slot] {
 		return true
 	}
 
 	globalMin := r.globalMin
-	r.addToDomain(d, delta, 0)
+	r.addToDomain(d, delta)
 	if r.kind == hardSpread {
 		r.globalMin = r.computeGlobalMin()
 	}
 
 	_, ok := r.checkDomain(c, d)
-	r.addToDomain(d, -delta, 0)
+	r.addToDomain(d, -delta)
 	r.globalMin = globalMin
 	return ok
 }
@@ -338,38 +311,63 @@ func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 		return &e.noConstraints
 	}
 
+	e.refreshDerivedState()
 	key := e.topologyStateKey(tmpl)
-	c, now := e.topologyStates[string(key)], e.logEnd()
-	if c == nil || c.cursor < e.logStart || now-c.cursor > len(e.slots) || c.layoutGeneration != e.layoutGeneration {
-		if len(e.topologyStates) >= maxClasses {
+	c := e.topologyStates[string(key)]
+	switch {
+	case c == nil:
+		if len(e.topologyStates) >= e.maxSmallCaches() {
 			clear(e.topologyStates)
 		}
-		c = &topologyState{Template: tmpl, cursor: now, layoutGeneration: e.layoutGeneration}
-		e.buildDomainCounts(c, len(e.slots))
+		c = &topologyState{Template: tmpl}
 		e.topologyStates[string(key)] = c
+		e.buildDomainCounts(c)
+	case c.cursor < e.logStart || e.logEnd()-c.cursor > c.rebuildCost() || c.layoutGeneration != e.layoutGeneration:
+		c.Template = tmpl
+		e.buildDomainCounts(c)
+	default:
+		e.updateDomainCounts(c)
+		c.cursor = e.logEnd()
 	}
 
-	for j := range c.counts {
-		c.counts[j].recountChangedNodes(e, c)
-	}
-
-	c.cursor = now
-	c.updateAggregates()
+	e.TrimChangeLog()
 	return c
+}
+
+// maxSmallCaches limits the caches whose entries do not grow with the nodes. It leaves room for every spec, since the
+// queue asks about all waiting ones in turn.
+func (e *Engine) maxSmallCaches() int { return 4*maxClasses + len(e.specs) }
+
+// rebuildCost estimates how many entries of the change log can be skipped in the time of buildDomainCounts.
+func (c *topologyState) rebuildCost() int {
+	cost := 512
+	for i := range c.counts {
+		if counter := c.counts[i].counter; counter != nil {
+			cost += 16 * (len(counter.nodes) + len(counter.reservedNodes))
+		}
+	}
+	return cost
+}
+
+// updateDomainCounts applies the change log from c's cursor, which the caller then advances.
+func (e *Engine) updateDomainCounts(c *topologyState) {
+	for j := range c.counts {
+		r := &c.counts[j]
+		r.catchUp(e)
+		if r.counter != nil {
+			r.recountChangedNodes(e, c)
+		}
+	}
+	c.updateAggregates()
 }
 
 // recountChangedNodes applies the change log from c's cursor. Most entries are about pods that the constraint does not
 // count, and are skipped without reading their node.
 func (r *domainCounts) recountChangedNodes(e *Engine, c *topologyState) {
-	own, from := allCounters, c.cursor-e.logStart
-	if r.counter != nil {
-		own = maskOfCounter(r.counter.id)
-	}
-
+	own, from := maskOfCounter(r.counter.id), c.cursor-e.logStart
 	for i, changed := range e.changedCounters[from:] {
 		if changed&own != 0 {
-			entry := e.changeLog[from+i]
-			r.recountNode(e, c, int(entry>>1), entry&1 != 0)
+			r.recountNode(e, c, e.changeLog[from+i]>>1)
 		}
 	}
 }
@@ -384,7 +382,7 @@ func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
 		if o.counter != nil {
 			id = o.counter.id
 		}
-		b.AddInts(int64(o.kind), int64(o.topology), int64(id), BoolToInt(e.matchesSelf(o, ls)))
+		b.AddInts(int64(o.kind), int64(o.topology), int64(id), o.weight, BoolToInt(e.matchesSelf(o, ls)))
 		if s := o.spread; s != nil {
 			b.AddInts(int64(s.MaxSkew), int64(s.MinDomains), BoolToInt(s.IgnoreAffinity), BoolToInt(s.HonorTaints))
 		}
