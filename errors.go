@@ -19,11 +19,24 @@ type FieldError struct {
 	Reason string // what is wrong, and what would be valid
 }
 
+// maxRepeatedBytes limits the object and the path in a message. Each of a value's errors repeats them, so one overlong
+// name would make the joined message quadratic in the input. Valid names are shorter.
+const maxRepeatedBytes = 512
+
 func (e *FieldError) Error() string {
+	object := abbreviate(e.Object, maxRepeatedBytes)
 	if e.Path == "" {
-		return e.Object + ": " + e.Reason
+		return object + ": " + e.Reason
 	}
-	return e.Object + ": " + e.Path + ": " + e.Reason
+	return object + ": " + abbreviate(e.Path, maxRepeatedBytes) + ": " + e.Reason
+}
+
+// abbreviate replaces the middle of a text that has more than limit bytes.
+func abbreviate(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	return strings.ToValidUTF8(text[:limit/2]+"..."+text[len(text)-limit/2:], "")
 }
 
 // joinFieldErrors returns an error that joins a FieldError for each fault of object, or nil if there is no fault.

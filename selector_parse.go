@@ -7,6 +7,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
+// maxQuotedSelector is how many bytes of a selector each of its errors quotes.
+const maxQuotedSelector = 128
+
 // ParseSelector parses a selector in the syntax of kubectl -l: comma-separated requirements, all of which must
 // be met. An empty string selects everything.
 //
@@ -22,7 +25,7 @@ func ParseSelector(s string) (*Selector, error) {
 	p := selectorParser{rest: s}
 	reqs, err := p.parseRequirements()
 
-	object := fmt.Sprintf("Selector %q", s)
+	object := fmt.Sprintf("Selector %q", abbreviate(s, maxQuotedSelector))
 	if err != nil {
 		return nil, &FieldError{object, "", fmt.Sprintf("%v, at byte %d", err, len(s)-len(p.rest))}
 	}
@@ -35,7 +38,8 @@ func ParseSelector(s string) (*Selector, error) {
 
 	f = nil
 	for _, r := range reqs {
-		r.validateFields(&f, r.Key) // the key identifies a requirement better than its index
+		// The key identifies a requirement better than its index.
+		r.validateFields(&f, abbreviate(r.Key, maxRepeatedBytes))
 	}
 
 	return nil, joinFieldErrors(f, object)
