@@ -22,7 +22,7 @@ func (d document) listObjects() ([]Object, []Fault) {
 		return objects, faults
 	}
 	list, _ := Kind(d.text)
-	objects, itemFaults := ListItems(list, d.items)
+	objects, itemFaults := listItems(list, d.items, 1)
 	return objects, append(faults, itemFaults...)
 }
 

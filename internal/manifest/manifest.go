@@ -149,13 +149,22 @@ type Object struct {
 
 // Objects splits a List, or a typed list such as ServiceList, into its items. Any other document is a single object.
 // Items of a typed list may omit their kind. Items without faults are returned even if others have faults.
-func Objects(data []byte) ([]Object, []Fault) {
+func Objects(data []byte) ([]Object, []Fault) { return objectsWithin(data, 0) }
+
+// maxListDepth limits how deep Lists may be nested, because each level parses all that it contains again.
+const maxListDepth = 16
+
+// objectsWithin is Objects for data that lies within a number of Lists.
+func objectsWithin(data []byte, lists int) ([]Object, []Fault) {
 	t, faults := Kind(data)
 	if faults != nil {
 		return nil, faults
 	}
 	if !strings.HasSuffix(t.Kind, "List") {
 		return []Object{{TypeMeta: t, Data: data}}, nil
+	}
+	if lists == maxListDepth {
+		return nil, []Fault{{Reason: fmt.Sprintf("Lists must not be nested more than %d deep", maxListDepth)}}
 	}
 
 	var list struct {
@@ -171,17 +180,17 @@ func Objects(data []byte) ([]Object, []Fault) {
 	}
 
 	faults = Decode(data, &list) // faults of the list must not hide faults of its items
-	all, itemFaults := ListItems(t, list.Items)
+	all, itemFaults := listItems(t, list.Items, lists+1)
 	return all, append(faults, itemFaults...)
 }
 
-// ListItems returns the objects in the items of a list of type t.
-func ListItems[Item ~[]byte](t TypeMeta, items []Item) (all []Object, faults []Fault) {
+// listItems returns the objects in the items of a list of type t. The items lie within a number of Lists.
+func listItems[Item ~[]byte](t TypeMeta, items []Item, lists int) (all []Object, faults []Fault) {
 	of := strings.TrimSuffix(t.Kind, "List")
 	all = slices.Grow(all, len(items))
 	for i, item := range items {
 		at := fmt.Sprintf("items[%d]", i)
-		objects, fs := Objects(item)
+		objects, fs := objectsWithin(item, lists)
 		for _, f := range fs {
 			faults = append(faults, f.Under(at))
 		}
