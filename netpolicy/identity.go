@@ -28,11 +28,11 @@ func newPeerGroup(p peerSelection) *peerGroup {
 		except := slices.Clone(p.block.Except)
 		slices.SortFunc(except, netip.Prefix.Compare)
 		p.block = &Block{p.block.CIDR, slices.Compact(except)}
-		text := "block " + p.block.CIDR.String()
+		text := p.block.CIDR.AppendTo([]byte("block "))
 		for _, e := range p.block.Except {
-			text += " but " + e.String()
+			text = e.AppendTo(append(text, " but "...))
 		}
-		return &peerGroup{peerSelection: p, text: text}
+		return &peerGroup{peerSelection: p, text: string(text)}
 	case p.nodes != nil:
 		return &peerGroup{peerSelection: p, text: "nodes " + p.nodes.String()}
 	case p.domain != "":
