@@ -68,12 +68,13 @@ func newHostTable(hosts map[string][]Record, errs *validation.FieldErrors) hostT
 }
 
 func parseHostRecords(owner string, records []Record) (rrs []mdns.RR, err error) {
+	validator := recordValidator{}
 	for _, r := range records {
 		rr, err := parseStaticRecord(owner, r, ".", defaultTTL)
 		if err != nil {
 			return nil, err
 		}
-		if err := validateRecord(rr, rrs, "."); err != nil {
+		if err := validator.validate(rr, rrs, "."); err != nil {
 			return nil, err
 		}
 		rrs = append(rrs, rr)

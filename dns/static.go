@@ -38,12 +38,13 @@ func (z *Zone) Set(name string, records ...Record) error {
 	}
 
 	var rrs []mdns.RR
+	validator := recordValidator{}
 	for i, r := range records {
 		rr, err := parseStaticRecord(owner, r, z.origin, z.ttl)
 		if err != nil {
 			return recordError(owner, fmt.Sprintf("[%d]", i), err)
 		}
-		if err := validateRecord(rr, rrs, z.apexOf(owner)); err != nil {
+		if err := validator.validate(rr, rrs, z.apexOf(owner)); err != nil {
 			return recordError(owner, "", err)
 		}
 		rrs = append(rrs, rr)
@@ -139,16 +140,17 @@ func parseStaticRecord(owner string, r Record, origin string, ttl uint32) (mdns.
 	return rr, nil
 }
 
-// validateRecord rejects a record that cannot be served beside the others of its name. Only apex may have NS records.
-func validateRecord(rr mdns.RR, others []mdns.RR, apex string) error {
+// validate rejects a record that cannot be served beside the others of its name. Only apex may have NS records. From
+// one call for a name to the next, others may only be appended to.
+func (v recordValidator) validate(rr mdns.RR, others []mdns.RR, apex string) error {
 	if h := rr.Header(); h.Rrtype == mdns.TypeDNAME || h.Rrtype == mdns.TypeNS && h.Name != apex {
 		return errors.New("delegation (NS, DNAME) is not supported: route the name to a Forwarder")
 	}
-	if _, err := (&mdns.Msg{Answer: []mdns.RR{rr}}).Pack(); err != nil { // the parser does not check base64 and hex
+	if _, err := packRecord(rr); err != nil { // the parser does not check base64 and hex
 		return fmt.Errorf("invalid data: %w", err)
 	}
 
-	for _, other := range others {
+	for _, other := range v.rivalsOf(rr, others) {
 		if err := checkRecordConflict(rr, other); err != nil {
 			return err
 		}

@@ -49,6 +49,7 @@ func (z *Zone) LoadPartial(zonefile io.Reader) (skipped []error, err error) {
 type zoneFile struct {
 	zone           *Zone
 	records        map[string][]mdns.RR
+	validator      recordValidator
 	skipped        []error
 	hasSOA, signed bool
 
@@ -60,7 +61,10 @@ type zoneFile struct {
 }
 
 func (z *Zone) parseFile(r io.Reader) (*zoneFile, error) {
-	f := &zoneFile{zone: z, records: map[string][]mdns.RR{}, line: 1, origin: z.origin, owner: z.origin, ttl: z.ttl}
+	f := &zoneFile{
+		zone: z, records: map[string][]mdns.RR{}, validator: recordValidator{},
+		line: 1, origin: z.origin, owner: z.origin, ttl: z.ttl,
+	}
 	data, readErr := io.ReadAll(r)
 
 	data, err := manifest.DecodeText(data)
@@ -240,7 +244,7 @@ func (f *zoneFile) addRecord(rr mdns.RR) error {
 	}
 
 	h.Name = owner
-	if err := validateRecord(rr, f.records[owner], f.zone.apexOf(owner)); err != nil {
+	if err := f.validator.validate(rr, f.records[owner], f.zone.apexOf(owner)); err != nil {
 		return recordError(owner, "", err)
 	}
 
