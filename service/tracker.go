@@ -225,7 +225,7 @@ func (t *Tracker) withdrawService(sp *namespace, v *service) {
 		}
 		t.deleteManagedSlice(sp, sl)
 	}
-	v.slices, v.listed = nil, nil
+	v.slices, v.listed, v.zonePlans, v.avoidance = nil, nil, nil, nil
 	t.services.Delete(v.Key(), 0)
 }
 

@@ -56,7 +56,9 @@ func (v *service) endpointOf(p *pod, ipv6 bool) clusterparts.Endpoint {
 	}
 
 	if v.topologyMode {
-		e.ForZones = v.zoneHints[boolToInt(ipv6)][p]
+		if e.Ready && v.zonePlans != nil {
+			e.ForZones = v.zonePlans[boolToInt(ipv6)].hintFor(p)
+		}
 	} else if e.Ready && p.node != nil { // only ready endpoints get hints (KEP-3015)
 		switch v.Distribution {
 		case clusterparts.PreferSameNode:

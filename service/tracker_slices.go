@@ -29,7 +29,8 @@ type service struct {
 
 	slices      []*managedSlice               // in order of creation
 	listed      []*clusterparts.EndpointSlice // the Slices of the service as last published, before avoidSuspects
-	zoneHints   zoneHints                     // only during reconcileSlices, with topologyMode
+	zonePlans   *[2]zonePlan                  // by family; nil without topologyMode or the capacity of zones
+	avoidance   *avoidance                    // nil while no node is suspected
 	nameCounter uint64                        // counter from which slice names are generated
 }
 
@@ -226,12 +227,7 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 		return
 	}
 
-	if v.topologyMode && t.zoneCapacity != nil { // a change of one pod can change the hints of all
-		pods = v.affectedPods()
-		v.zoneHints = t.planZoneHints(v, pods)
-		defer func() { v.zoneHints = zoneHints{} }()
-	}
-
+	pods = t.replanZones(v, pods)
 	if len(pods) == 1 && !v.dirty && t.updateInPlace(v, pods[0]) {
 		return
 	}
@@ -474,11 +470,7 @@ func (t *Tracker) publishService(sp *namespace, v *service) {
 
 func (t *Tracker) publishWithSlices(v *service, listed []*clusterparts.EndpointSlice) {
 	out := v.Service
-	out.Slices, v.listed = listed, listed
-	if !v.PublishNotReady {
-		out.Slices = t.avoidSuspects(listed)
-	}
-
+	out.Slices, v.listed = t.avoidSuspects(v, listed), listed
 	t.services.Put(out.Key(), out, 0)
 }
 

@@ -75,6 +75,7 @@ func (t *Tracker) endGrace(call uint64) {
 
 func (t *Tracker) republishOn(nodes map[string]bool) {
 	for _, v := range t.servicesOn(nodes) {
+		v.avoidance = nil
 		t.publishWithSlices(v, v.listed)
 	}
 }
@@ -107,71 +108,139 @@ func (t *Tracker) servicesOn(nodes map[string]bool) []*service {
 	return slices.SortedFunc(maps.Keys(found), func(a, b *service) int { return cmp.Compare(a.Key(), b.Key()) })
 }
 
+// avoidance is what avoidSuspects keeps of a service, so that it reads only the slices that have changed. It is valid
+// as long as the suspicions of the service's nodes stay the same.
+type avoidance struct {
+	listed, shown []*clusterparts.EndpointSlice // the last argument and result
+	avoided       map[string]bool               // the nodes that shown avoids
+
+	suspects map[string]int               // by suspected node, the number of its endpoints in use
+	ports    map[familyPort]*portBackends // nil while suspects is empty
+}
+
 // avoidSuspects returns a service's slices with the endpoints of the nodes to avoid made unready. It copies what it
 // changes.
-func (t *Tracker) avoidSuspects(listed []*clusterparts.EndpointSlice) []*clusterparts.EndpointSlice {
-	suspects := t.suspectsIn(listed)
-	if len(suspects) == 0 {
+func (t *Tracker) avoidSuspects(v *service, listed []*clusterparts.EndpointSlice) []*clusterparts.EndpointSlice {
+	if len(t.suspects) == 0 || v.PublishNotReady {
+		v.avoidance = nil
+		return listed
+	}
+	if v.avoidance == nil {
+		v.avoidance = &avoidance{suspects: map[string]int{}}
+	}
+
+	a := v.avoidance
+	before := *a
+	a.recount(listed, t.suspects)
+	a.avoided = a.chooseAvoided(t.suspects)
+	if len(a.avoided) == 0 {
+		a.shown = listed
 		return listed
 	}
 
-	avoided := chooseAvoided(suspects, listed)
-	isAvoided := func(e clusterparts.Endpoint) bool { return avoided[e.Node] }
+	avoidsTheSame := maps.Equal(a.avoided, before.avoided)
+	a.shown = make([]*clusterparts.EndpointSlice, len(listed))
+	for i, sl := range listed {
+		if avoidsTheSame && i < len(before.listed) && sl == before.listed[i] {
+			a.shown[i] = before.shown[i]
+		} else {
+			a.shown[i] = t.markAvoided(sl, a.avoided)
+		}
+	}
 
-	listed = slices.Clone(listed)
-	for i, original := range listed {
-		if !slices.ContainsFunc(original.Endpoints, isAvoided) {
+	return a.shown
+}
+
+// markAvoided returns the slice, or a copy in which the endpoints of the avoided nodes are unready.
+func (t *Tracker) markAvoided(sl *clusterparts.EndpointSlice, avoided map[string]bool) *clusterparts.EndpointSlice {
+	isAvoided := func(e clusterparts.Endpoint) bool { return avoided[e.Node] }
+	if !slices.ContainsFunc(sl.Endpoints, isAvoided) {
+		return sl
+	}
+
+	changed := *sl
+	changed.Endpoints = slices.Clone(sl.Endpoints)
+	for i, e := range changed.Endpoints {
+		if isAvoided(e) {
+			e.NewlySuspected = (e.Ready || e.Serving) && t.suspects[e.Node] > t.agedCalls
+			e.Suspected, e.Ready, e.Serving = e.Ready, false, false
+			changed.Endpoints[i] = e
+		}
+	}
+
+	return &changed
+}
+
+// recount brings the counts from a.listed to listed.
+func (a *avoidance) recount(listed []*clusterparts.EndpointSlice, suspectedSince map[string]uint64) {
+	changes := changedSlices(a.listed, listed)
+	a.listed = listed
+	for sl, by := range changes {
+		for i := range sl.Endpoints {
+			if e := &sl.Endpoints[i]; (e.Ready || e.Serving) && suspectedSince[e.Node] != 0 {
+				addCount(a.suspects, e.Node, by)
+			}
+		}
+	}
+
+	if len(a.suspects) == 0 { // as in most services, which need not pay for the rest
+		a.ports = nil
+		return
+	}
+
+	if a.ports == nil {
+		a.ports, changes = map[familyPort]*portBackends{}, changedSlices(nil, listed)
+	}
+	for sl, by := range changes {
+		a.countBackends(sl, by)
+	}
+}
+
+// changedSlices returns 1 for each slice that only after has, and -1 for each that only before has.
+func changedSlices(before, after []*clusterparts.EndpointSlice) map[*clusterparts.EndpointSlice]int {
+	changes := map[*clusterparts.EndpointSlice]int{}
+	for i := range max(len(before), len(after)) {
+		if i < len(before) && i < len(after) && before[i] == after[i] {
 			continue
 		}
 
-		changed := *original
-		changed.Endpoints = slices.Clone(original.Endpoints)
-		for j, e := range changed.Endpoints {
-			if isAvoided(e) {
-				e.NewlySuspected = (e.Ready || e.Serving) && t.suspects[e.Node] > t.agedCalls
-				e.Suspected, e.Ready, e.Serving = e.Ready, false, false
-				changed.Endpoints[j] = e
-			}
+		if i < len(before) {
+			addCount(changes, before[i], -1)
 		}
-		listed[i] = &changed
+		if i < len(after) {
+			addCount(changes, after[i], 1)
+		}
 	}
 
-	return listed
+	return changes
 }
 
-// suspectsIn lists the suspected nodes that have an endpoint in use, those that have been suspected longest first.
-func (t *Tracker) suspectsIn(listed []*clusterparts.EndpointSlice) (suspects []string) {
-	if len(t.suspects) == 0 {
-		return nil
+// addCount changes a count, and keeps no count of 0.
+func addCount[K comparable](counts map[K]int, key K, by int) {
+	if n := counts[key] + by; n != 0 {
+		counts[key] = n
+	} else {
+		delete(counts, key)
 	}
+}
 
-	for _, sl := range listed {
-		for i := range sl.Endpoints {
-			if e := &sl.Endpoints[i]; (e.Ready || e.Serving) && t.suspects[e.Node] != 0 {
-				suspects = append(suspects, e.Node)
-			}
-		}
-	}
-
-	slices.SortFunc(suspects, func(a, b string) int {
-		return cmp.Or(cmp.Compare(t.suspects[a], t.suspects[b]), cmp.Compare(a, b))
+// chooseAvoided returns as many of the suspects as each port can spare, those that have been suspected longest first.
+func (a *avoidance) chooseAvoided(suspectedSince map[string]uint64) map[string]bool {
+	suspects := slices.SortedFunc(maps.Keys(a.suspects), func(x, y string) int {
+		return cmp.Or(cmp.Compare(suspectedSince[x], suspectedSince[y]), cmp.Compare(x, y))
 	})
-	return slices.Compact(suspects)
-}
 
-// chooseAvoided returns as many of the suspects as each port can spare, in their order.
-func chooseAvoided(suspects []string, listed []*clusterparts.EndpointSlice) map[string]bool {
-	ports := slices.Collect(maps.Values(backendsByPort(listed)))
+	ports := slices.Collect(maps.Values(a.ports))
 	spare := make([]int, len(ports))
-	for i, backends := range ports {
-		spare[i] = len(backends) / 2
+	for i, port := range ports {
+		spare[i] = len(port.inUse()) / 2
 	}
 
 	avoided := map[string]bool{}
 	for _, name := range suspects {
 		var served []int
-		for i, backends := range ports {
-			if backends[backend{node: name}] {
+		for i, port := range ports {
+			if port.inUse()[backend{node: name}] > 0 {
 				served = append(served, i)
 			}
 		}
@@ -204,35 +273,40 @@ type backend struct {
 	addr netip.Addr
 }
 
-// backendsByPort returns where the traffic of each port goes: to the ready endpoints or, if there are none, to those
-// that still serve while they terminate.
-func backendsByPort(listed []*clusterparts.EndpointSlice) map[familyPort]map[backend]bool {
-	byPort := collectBackends(listed, func(e *clusterparts.Endpoint) bool { return e.Serving && e.Terminating })
-	maps.Copy(byPort, collectBackends(listed, func(e *clusterparts.Endpoint) bool { return e.Ready }))
-	return byPort
+// portBackends counts the endpoints of a port by backend.
+type portBackends struct{ ready, terminating map[backend]int }
+
+// inUse returns where the traffic of the port goes: to the ready endpoints or, if there are none, to those that still
+// serve while they terminate.
+func (b *portBackends) inUse() map[backend]int {
+	if len(b.ready) > 0 {
+		return b.ready
+	}
+	return b.terminating
 }
 
-func collectBackends(
-	listed []*clusterparts.EndpointSlice, counts func(*clusterparts.Endpoint) bool,
-) map[familyPort]map[backend]bool {
-	byPort := map[familyPort]map[backend]bool{}
-	for _, sl := range listed {
-		for _, port := range servedPorts(sl) {
-			for i := range sl.Endpoints {
-				e := &sl.Endpoints[i]
-				if !counts(e) {
-					continue
-				}
+// countBackends adds the endpoints of a slice to the counts of its ports, or subtracts them if by is -1.
+func (a *avoidance) countBackends(sl *clusterparts.EndpointSlice, by int) {
+	for _, port := range servedPorts(sl) {
+		b := a.ports[port]
+		if b == nil {
+			b = &portBackends{ready: map[backend]int{}, terminating: map[backend]int{}}
+			a.ports[port] = b
+		}
 
-				if byPort[port] == nil {
-					byPort[port] = map[backend]bool{}
-				}
-				byPort[port][backendOf(e)] = true
+		for i := range sl.Endpoints {
+			switch e := &sl.Endpoints[i]; {
+			case e.Ready:
+				addCount(b.ready, backendOf(e), by)
+			case e.Serving && e.Terminating:
+				addCount(b.terminating, backendOf(e), by)
 			}
 		}
-	}
 
-	return byPort
+		if len(b.inUse()) == 0 {
+			delete(a.ports, port)
+		}
+	}
 }
 
 func servedPorts(sl *clusterparts.EndpointSlice) (ports []familyPort) {
