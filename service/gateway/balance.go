@@ -116,9 +116,9 @@ type member struct {
 func (u *upstream) publishUsable() {
 	const near, healthy, ejected, silent = 0, 1, 2, 3
 	set := &endpointSet{}
-	var groups [4][]member
+	groups := [4][]member{healthy: make([]member, 0, len(u.sorted))}
 	var forSessions []member // ejected or held, and still there for those whom they know
-	for _, e := range u.endpoints {
+	for _, e := range u.sorted {
 		e.isOutOfUse.Store(e.weight == 0 && !e.isHeld || e.isUnhealthy)
 
 		group := healthy
@@ -163,8 +163,8 @@ func (u *upstream) publishUsable() {
 	u.usable.Store(set)
 }
 
+// newTier takes members that are sorted by address.
 func newTier(members []member) tier {
-	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.addr, b.addr) })
 	t := tier{members: members}
 	for i := range members {
 		t.total += members[i].share

@@ -3,6 +3,8 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"iter"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -31,6 +33,7 @@ type upstream struct {
 
 	mu        sync.Mutex // also guards the health of the endpoints
 	endpoints map[string]*endpoint
+	sorted    []*endpoint // the same by address, so that no change of one has to sort all
 }
 
 // endpoint is one address of an upstream.
@@ -56,6 +59,7 @@ type endpoint struct {
 	endpointTarget
 	endpointHealth
 	usableSince time.Time // for slow start; zero: from the beginning
+	isTarget    bool      // only within setEndpoints
 }
 
 // endpointTarget is what a service or the configuration says of an endpoint.
@@ -64,6 +68,12 @@ type endpointTarget struct {
 	isHeld     bool   // only a new suspicion makes its weight 0, so it keeps its sessions and its warmth
 	isSameZone bool
 	node       string // empty: unknown
+}
+
+// addressedTarget is an endpointTarget with the endpoint's address.
+type addressedTarget struct {
+	addr string
+	endpointTarget
 }
 
 // newUpstream needs g.mu.
@@ -79,9 +89,9 @@ func (g *Gateway) newUpstream(spec *upstreamSpec) *upstream {
 		return u
 	}
 
-	targets := map[string]endpointTarget{}
+	var targets []addressedTarget
 	for addr := range strings.FieldsSeq(spec.addrs) {
-		targets[addr] = endpointTarget{weight: 1}
+		targets = append(targets, addressedTarget{addr, endpointTarget{weight: 1}})
 	}
 
 	u.setEndpoints(targets, nil)
@@ -113,19 +123,17 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 
 	targets := u.gateway.chooseTargets(s, port.Name)
 	if trusted := suspects.TrustNew(s); trusted != s {
-		for addr, target := range u.gateway.chooseTargets(trusted, port.Name) {
-			if targets[addr].weight == 0 {
-				target.weight, target.isHeld = 0, true
-				targets[addr] = target
-			}
+		for _, target := range u.gateway.chooseTargets(trusted, port.Name) {
+			target.weight, target.isHeld = 0, true
+			targets = append(targets, target)
 		}
 	}
 
-	u.setEndpoints(targets, sync.OnceValue(func() map[string]bool { return listedAddrs(s, port.Name) }))
+	u.setEndpoints(targets, listedAddrs(s, port.Name))
 }
 
-// chooseTargets returns the endpoints of a service's port that get new requests, by address.
-func (g *Gateway) chooseTargets(s *clusterparts.Service, portName string) map[string]endpointTarget {
+// chooseTargets returns the endpoints of a service's port that get new requests.
+func (g *Gateway) chooseTargets(s *clusterparts.Service, portName string) []addressedTarget {
 	// A pod with two families counts once, in the service's primary family.
 	ipv6 := len(s.Families) > 0 && s.Families[0] == clusterparts.IPv6
 	chosen, _ := s.For(portName, ipv6, g.node, g.zone, clusterparts.FromInside)
@@ -133,71 +141,132 @@ func (g *Gateway) chooseTargets(s *clusterparts.Service, portName string) map[st
 		chosen, _ = s.For(portName, !ipv6, g.node, g.zone, clusterparts.FromInside)
 	}
 
-	targets := make(map[string]endpointTarget, len(chosen))
-	for _, t := range chosen {
-		addr := netip.AddrPortFrom(t.Addr, t.Port).String()
-		targets[addr] = endpointTarget{
+	targets := make([]addressedTarget, len(chosen))
+	for i := range chosen {
+		t := &chosen[i]
+		targets[i] = addressedTarget{netip.AddrPortFrom(t.Addr, t.Port).String(), endpointTarget{
 			weight:     uint32(max(1, t.Weight)),
 			isSameZone: g.zone != "" && t.Zone == g.zone,
 			node:       t.Node,
-		}
+		}}
 	}
 
 	return targets
 }
 
-// listedAddrs returns the addresses of all endpoints of a service's port, whatever their state.
-func listedAddrs(s *clusterparts.Service, portName string) map[string]bool {
-	listed := map[string]bool{}
-	for _, slice := range s.Slices {
-		if slice == nil {
-			continue
-		}
-		i := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool { return p.Name == portName })
-		if i >= 0 {
-			for _, e := range slice.Endpoints {
-				listed[netip.AddrPortFrom(e.Addr, slice.Ports[i].Port).String()] = true
+// listedAddrs yields the addresses of all endpoints of a service's port, whatever their state.
+func listedAddrs(s *clusterparts.Service, portName string) iter.Seq[netip.AddrPort] {
+	return func(yield func(netip.AddrPort) bool) {
+		for _, slice := range s.Slices {
+			if slice == nil {
+				continue
+			}
+
+			port := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool { return p.Name == portName })
+			if port < 0 {
+				continue
+			}
+
+			for i := range slice.Endpoints {
+				if !yield(netip.AddrPortFrom(slice.Endpoints[i].Addr, slice.Ports[port].Port)) {
+					return
+				}
 			}
 		}
 	}
-
-	return listed
 }
 
-// setEndpoints makes targets the endpoints that get new requests. Others are kept with what they have as long as they
-// are listed.
-func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func() map[string]bool) {
+// setEndpoints makes targets the endpoints that get new requests. Of several targets with one address, the first
+// counts. Other endpoints are kept with what they have as long as they are listed.
+func (u *upstream) setEndpoints(targets []addressedTarget, listed iter.Seq[netip.AddrPort]) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
 	hadEndpoints := len(u.endpoints) > 0
-	var removed []*endpoint
-	for addr, e := range u.endpoints {
-		if _, isTarget := targets[addr]; isTarget {
+	var added []*endpoint
+	for _, target := range targets {
+		e := u.endpoints[target.addr]
+		if e == nil {
+			e = u.addEndpoint(target.addr)
+			added = append(added, e)
+		}
+		if e.isTarget {
 			continue
 		}
-		e.weight, e.isHeld = 0, false
-		if listed == nil || !listed()[addr] {
-			removed = append(removed, e)
-			delete(u.endpoints, addr)
-		}
-	}
 
-	for addr, target := range targets {
-		e := u.endpoints[addr]
-		if e == nil {
-			e = u.addEndpoint(addr)
-		}
 		if e.weight == 0 && !e.isHeld && hadEndpoints {
 			e.usableSince = time.Now()
 		}
-		e.endpointTarget = target
+		e.endpointTarget, e.isTarget = target.endpointTarget, true
 	}
 
+	u.sorted = mergeByAddr(u.sorted, added)
+	var drained []*endpoint
+	for _, e := range u.sorted {
+		if !e.isTarget {
+			e.weight, e.isHeld = 0, false
+			drained = append(drained, e)
+		}
+		e.isTarget = false
+	}
+
+	removed := withoutListed(drained, listed)
+	u.dropEndpoints(removed)
 	u.publishUsable()
 	for _, e := range removed {
 		e.retire()
 	}
+}
+
+func compareAddrs(a, b *endpoint) int { return cmp.Compare(a.addr, b.addr) }
+
+// mergeByAddr returns the sorted endpoints together with the added ones, sorted.
+func mergeByAddr(sorted, added []*endpoint) []*endpoint {
+	if len(added) == 0 {
+		return sorted
+	}
+
+	slices.SortFunc(added, compareAddrs)
+	merged := make([]*endpoint, 0, len(sorted)+len(added))
+	for _, e := range added {
+		i, _ := slices.BinarySearchFunc(sorted, e, compareAddrs)
+		merged = append(append(merged, sorted[:i]...), e)
+		sorted = sorted[i:]
+	}
+
+	return append(merged, sorted...)
+}
+
+// withoutListed returns those of a service's endpoints whose address is not listed. A nil listed has no address.
+func withoutListed(endpoints []*endpoint, listed iter.Seq[netip.AddrPort]) []*endpoint {
+	if len(endpoints) == 0 || listed == nil {
+		return endpoints
+	}
+
+	unlisted := make(map[netip.AddrPort]*endpoint, len(endpoints))
+	for _, e := range endpoints {
+		addr, _ := netip.ParseAddrPort(e.addr) // an endpoint without an address is never listed
+		unlisted[addr] = e
+	}
+	for addr := range listed {
+		delete(unlisted, addr)
+	}
+
+	return slices.Collect(maps.Values(unlisted))
+}
+
+// dropEndpoints needs u.mu.
+func (u *upstream) dropEndpoints(removed []*endpoint) {
+	if len(removed) == 0 {
+		return
+	}
+
+	isRemoved := make(map[*endpoint]bool, len(removed))
+	for _, e := range removed {
+		isRemoved[e] = true
+		delete(u.endpoints, e.addr)
+	}
+	u.sorted = slices.DeleteFunc(u.sorted, func(e *endpoint) bool { return isRemoved[e] })
 }
 
 func (u *upstream) addEndpoint(addr string) *endpoint {
