@@ -1,0 +1,276 @@
+package scheduler
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// queuedCluster drives a State with a Queue, as the loop does. Its victims stay until the test deletes them.
+type queuedCluster struct {
+	fullNodes
+	queue   *Queue
+	now     time.Time
+	victims []PodRef
+}
+
+// newQueuedCluster has a full node in each of the zones.
+func newQueuedCluster(t *testing.T, zones ...string) *queuedCluster {
+	c := &queuedCluster{fullNodes: newFullNodes(t, len(zones)), queue: newTestQueue(t), now: start}
+	c.inZones(zones...)
+	return c
+}
+
+// add queues a pod with the label app=train, which fills a node.
+func (c *queuedCluster) add(name string, priority int32, changes ...func(*Pod)) {
+	ref := c.submit(name, priority, "")
+	for _, change := range changes {
+		c.edit(ref, change)
+	}
+	c.queue.Add(ref, priority, false)
+}
+
+// run schedules for a while, and fails if the queue does not come to rest.
+func (c *queuedCluster) run(d time.Duration) {
+	c.t.Helper()
+	end := c.now.Add(d)
+	for range 100 {
+		c.queue.Event(c.Changed())
+		at, ok := c.queue.NextWake(c.now)
+		if !ok || at.After(end) {
+			c.now = end
+			return
+		}
+
+		if at.After(c.now) {
+			c.now = at
+		}
+		c.planReadyPods()
+	}
+	c.t.Fatal("the queue does not come to rest")
+}
+
+func (c *queuedCluster) planReadyPods() {
+	batch := []PodRef{}
+	for ref, ok := c.queue.Next(c.now); ok; ref, ok = c.queue.Next(c.now) {
+		batch = append(batch, ref)
+	}
+
+	plan := c.Plan(batch, PlanOptions{Preempt: PreemptLower, Now: c.now})
+	if dropped, err := c.Commit(plan); err != nil || len(dropped) > 0 {
+		c.t.Fatal(dropped, err)
+	}
+
+	for _, b := range plan.Bind {
+		c.queue.Done(b.Pod)
+	}
+	for _, e := range plan.Evict {
+		c.victims = append(c.victims, e.Pod)
+	}
+	for _, ref := range batch {
+		c.queue.Failed(ref, plan.Unplaced[ref], c.now)
+	}
+}
+
+// stop deletes the pods that have filled the given nodes.
+func (c *queuedCluster) stop(nodes ...int) {
+	c.t.Helper()
+	for _, i := range nodes {
+		must(c.t, c.DeletePod(fmt.Sprint("shop/web", i)))
+	}
+	c.run(time.Minute)
+}
+
+// expect checks how many pods were evicted, and the node of each named pod.
+func (c *queuedCluster) expect(evictions int, nodes map[string]string) {
+	c.t.Helper()
+	if len(c.victims) != evictions {
+		c.t.Errorf("%v are evicted, want %d", c.victims, evictions)
+	}
+	for name, node := range nodes {
+		if p, _ := c.Pod(PodRef{"lab", name}); p.Node != node {
+			c.t.Errorf("%s is on %q, want %q: %v", name, p.Node, node, c.Explain(p.Ref()))
+		}
+	}
+}
+
+func spreadByZone(t *testing.T) func(*Pod) {
+	train := mustParseSelector(t, "app=train")
+	return func(p *Pod) { p.Spread = []Spread{{Selector: train, TopologyKey: "zone", MaxSkew: 1}} }
+}
+
+func onlyOn(node string) func(*Pod) {
+	return func(p *Pod) { p.NodeSelector = clusterparts.Labels{clusterparts.LabelHostname: node} }
+}
+
+func withoutRequests(p *Pod) { p.Requests = nil }
+
+func TestChangeInOneZoneWakesAPreemptorForAnother(t *testing.T) {
+	c := newQueuedCluster(t, "a", "b")
+	c.edit(PodRef{"shop", "web1"}, func(p *Pod) { p.Priority = 99 })
+	c.add("first", 99, withoutRequests, onlyOn("n0"))
+	c.add("replica", 10, spreadByZone(t))
+	c.run(time.Minute)
+	c.expect(0, nil)
+
+	c.add("second", 99, withoutRequests, onlyOn("n1"))
+	c.run(time.Minute)
+	c.expect(1, nil)
+}
+
+func TestReservationKeepsItsDomains(t *testing.T) {
+	term := []PodTerm{{Selector: mustParseSelector(t, "app=train"), TopologyKey: "zone"}}
+	apart := func(p *Pod) { p.PodAntiAffinity = term }
+	plain := func(*Pod) {}
+
+	for name, test := range map[string]struct {
+		preemptor, rival func(*Pod)
+		rivalOn          string
+	}{
+		"its anti-affinity":         {apart, plain, "n1"},
+		"the rival's anti-affinity": {plain, apart, "n1"},
+		"its spread":                {spreadByZone(t), plain, "n1"},
+		"its spread, on its node":   {spreadByZone(t), plain, "n0"},
+		"its affinity":              {func(p *Pod) { p.PodAffinity = term }, plain, "n2"},
+	} {
+		for priority, wanted := range map[int32]string{0: "", 10: "", 11: test.rivalOn} {
+			t.Run(fmt.Sprint(name, ", priority ", priority), func(t *testing.T) {
+				c := newQueuedCluster(t, "a", "a", "b")
+				c.edit(PodRef{"shop", "web1"}, func(p *Pod) { p.Priority = 99 })
+				c.add("preemptor", 10, test.preemptor)
+				c.run(time.Minute)
+
+				c.add("rival", priority, test.rival, withoutRequests, onlyOn(test.rivalOn))
+				c.run(time.Minute)
+				if p, _ := c.Pod(PodRef{"lab", "rival"}); p.Node != wanted {
+					t.Fatalf("the rival is on %q, want %q", p.Node, wanted)
+				}
+
+				must(t, c.DeletePod("lab/preemptor"))
+				c.run(time.Minute)
+				if p, _ := c.Pod(PodRef{"lab", "rival"}); p.Node == "" {
+					t.Error("the rival waits although the preemptor is gone")
+				}
+			})
+		}
+	}
+}
+
+func TestReservationKeepsItsVolume(t *testing.T) {
+	uses := func(claim string) func(*Pod) { return func(p *Pod) { p.Claims = []string{claim} } }
+	for name, test := range map[string]struct {
+		volumes []string
+		claim   string
+		modes   []string
+		rivalOn string
+	}{
+		"the only volume":     {[]string{"v1"}, "other", nil, ""},
+		"one of two volumes":  {[]string{"v1", "v2"}, "other", nil, "n1"},
+		"a shared claim":      {[]string{"v1"}, "data", nil, "n1"},
+		"a claim for one pod": {[]string{"v1"}, "data", []string{"ReadWriteOncePod"}, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newQueuedCluster(t, "a", "a")
+			must(t, c.SetStorageClass(StorageClass{Name: "late", Late: true}))
+			for _, name := range test.volumes {
+				must(t, c.SetVolume(Volume{Name: name, Class: "late", Modes: test.modes}))
+			}
+			for _, name := range []string{"data", "other"} {
+				must(t, c.SetClaim(Claim{Namespace: "lab", Name: name, Class: "late", Modes: test.modes}))
+			}
+
+			c.add("preemptor", 10, uses("data"))
+			c.run(time.Minute)
+			c.add("rival", 0, uses(test.claim), withoutRequests, onlyOn("n1"))
+			c.run(time.Minute)
+			c.stop(0)
+			c.expect(1, map[string]string{"preemptor": "n0", "rival": test.rivalOn})
+		})
+	}
+}
+
+// Both victims in one zone stop before the victim in the other.
+func TestSpreadReplicaKeepsItsRoomUntilItsTurn(t *testing.T) {
+	c := newQueuedCluster(t, "a", "b", "a")
+	for _, name := range []string{"a", "b", "c"} {
+		c.add(name, 10, spreadByZone(t))
+	}
+	c.run(time.Minute)
+
+	c.add("successor", 0, func(p *Pod) { p.Labels = nil })
+	c.stop(0, 2)
+	c.stop(1)
+	c.expect(3, map[string]string{"a": "n0", "b": "n1", "c": "n2", "successor": ""})
+}
+
+func TestSpreadGangStartsWithTwoMembersOnANode(t *testing.T) {
+	c := newQueuedCluster(t, "a", "b")
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 4}))
+	for _, name := range []string{"a", "b", "c", "d"} {
+		c.add(name, 10, spreadByZone(t), func(p *Pod) { p.Gang, p.Requests = "g", Resources{"cpu": 4} })
+	}
+
+	c.run(time.Minute)
+	c.stop(0, 1)
+	c.expect(2, map[string]string{"a": "n0", "b": "n1", "c": "n0", "d": "n1"})
+}
+
+// The later members would break the spread of the first, if they started before it.
+func TestMembersAreCheckedInTheOrderOfTheirNomination(t *testing.T) {
+	c := newQueuedCluster(t, "a")
+	must(t, c.SetNode(Node{Name: "small", Labels: clusterparts.Labels{"zone": "b"}}))
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	member := func(p *Pod) { p.Gang, p.Requests = "g", Resources{"cpu": 4} }
+	c.add("leader", 11, member, spreadByZone(t))
+	c.add("worker", 10, member)
+
+	c.run(time.Minute)
+	c.stop(0)
+	c.expect(1, map[string]string{"leader": "n0", "worker": "n0"})
+}
+
+func TestPreemptorTriesEachNodeWithStuckVictimsOnce(t *testing.T) {
+	c := newQueuedCluster(t, "a", "a", "a")
+	c.add("preemptor", 10)
+	c.run(time.Hour)
+	c.expect(3, map[string]string{"preemptor": ""})
+
+	c.stop(1)
+	c.expect(3, map[string]string{"preemptor": "n1"})
+}
+
+func TestRequiredGangOutranksAReservation(t *testing.T) {
+	for priority, winner := range map[int32]string{5: "preemptor", 6: "member"} {
+		c := newQueuedCluster(t, "a")
+		c.add("preemptor", 5)
+		c.run(time.Minute)
+
+		must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 1, Within: []string{"zone"}, Required: true}))
+		c.add("member", priority, func(p *Pod) { p.Gang = "g" })
+		c.run(time.Minute)
+		c.stop(0)
+		c.expect(1, map[string]string{winner: "n0"})
+	}
+}
+
+// Otherwise a gang takes quadratic time to arrive.
+func TestArrivingMembersWakeTheGangOnceForEachAttempt(t *testing.T) {
+	s := newFullNodes(t, 1)
+	must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 9}))
+	first := s.submit("first", 0, "g")
+	s.schedule()
+
+	wakeups := 0
+	for i := range 5 {
+		s.submit(fmt.Sprint("member", i), 0, "g")
+		if slices.Contains(s.Changed().retries, first) {
+			wakeups++
+		}
+	}
+	if wakeups != 1 {
+		t.Errorf("the first member is woken %d times", wakeups)
+	}
+}
