@@ -272,6 +272,22 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 			must(t, err)
 
 			p.Spread = []Spread{{MaxSkew: 1, TopologyKey: "host", Selector: same, Soft: true}}
+			term := PodTerm{Selector: same, TopologyKey: pickRandom(r, "host", "zone")}
+			switch r.Intn(8) {
+			case 0:
+				p.Spread[0].TopologyKey = "zone"
+			case 1:
+				p.Spread = append(p.Spread, Spread{MaxSkew: 1, TopologyKey: "zone", Selector: same, Soft: r.Intn(2) == 0})
+			case 2:
+				p.Spread, p.PreferPods = nil, []PreferredPods{{Weight: pickRandom[int32](r, -5, 5), Term: term}}
+			case 3:
+				p.Spread, p.PodAntiAffinity = nil, []PodTerm{{Selector: same, TopologyKey: "host"}}
+			}
+
+			if n.Labels != nil && r.Intn(9) > 0 {
+				n.Labels["zone"] = fmt.Sprint(r.Intn(3))
+			}
+
 			place := func(s *State, prefer []PreferredNodes) string {
 				p.PreferNodes = prefer
 				must(t, s.DeleteNode(fmt.Sprint("n", i%500)))

@@ -32,6 +32,7 @@ type MoveOptions struct {
 type moveSimulation struct {
 	*sharedState
 	opts     MoveOptions
+	explains bool                 // the caller wants to know why pods are stuck, which costs a visit to all nodes
 	received map[*engine.Node]int // number of pods moved to each node
 	result   Moves
 }
@@ -44,6 +45,7 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 	m := &moveSimulation{
 		sharedState: s.sharedState,
 		opts:        opts,
+		explains:    true,
 		received:    map[*engine.Node]int{},
 		result:      Moves{Stuck: map[PodRef]Diagnosis{}},
 	}
@@ -98,7 +100,10 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 
 	n, device := m.selectTarget(p)
 	if n == nil || n.Name == p.Node {
-		d := m.diagnoseTemplate(p.Template)
+		var d Diagnosis
+		if m.explains {
+			d = m.diagnoseTemplate(p.Template)
+		}
 		m.rollbackTo(savepoint)
 		return &d
 	}
@@ -200,6 +205,8 @@ func (s *State) applyMoves(moves Moves) {
 
 func (s *State) consolidateOnce(opts MoveOptions) Moves {
 	return s.simulateMoves(opts, func(m *moveSimulation) {
+		m.explains = false
+
 		type candidate struct {
 			n    *engine.Node
 			size int64 // sum over its movable pods
@@ -253,7 +260,7 @@ func (s *State) Rebalance(opts MoveOptions) Moves {
 				savepoint := m.savepoint()
 				m.assumeRemoved(p)
 				here, fits := m.eng.NodePenalty(p.Template, n)
-				if fits && here == 0 { // no node has a lower penalty
+				if fits && here <= m.eng.LeastPenalty(p.Template) {
 					m.rollbackTo(savepoint)
 					continue
 				}

@@ -111,7 +111,8 @@ func (s *State) simulateScaleUp(shapes []Shape, pods []PodRef, lookAhead bool) (
 	todo := pods
 	for {
 		u := scaleUp{fork: s.Fork(), shapes: shapes, lookAhead: lookAhead,
-			sizes: map[PodRef]int64{}, additions: make([]Addition, len(shapes)), shapeOf: map[string]int{}}
+			runOf: map[PodRef]*replicaRun{}, least: Resources{},
+			additions: make([]Addition, len(shapes)), shapeOf: map[string]int{}}
 		if err := u.addNodesFor(todo); err != nil {
 			return ProvisionPlan{}, err
 		}

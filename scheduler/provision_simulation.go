@@ -16,11 +16,27 @@ type scaleUp struct {
 	shapes    []Shape
 	lookAhead bool // see sizeHeldBackBySpread
 
-	left      []PodRef         // still pending
-	sizes     map[PodRef]int64 // computed up front, because new nodes change the scale
-	additions []Addition       // by shape
-	shapeOf   map[string]int   // by name of an added node
+	left      []*replicaRun // the pods that are still pending, in the order of Plan
+	runOf     map[PodRef]*replicaRun
+	least     Resources      // each of those pods requests at least this
+	additions []Addition     // by shape
+	shapeOf   map[string]int // by name of an added node
 	offers    []domainOffer
+}
+
+// replicaRun holds consecutive pending pods of one template. If one does not fit, the next does not either.
+type replicaRun struct {
+	pods   []PodRef
+	size   int64 // of each; computed up front, because new nodes change the scale
+	ofSpec *int  // the pending pods with this spec, in all runs
+}
+
+// remove takes constant time for the first pod, which is usually the one that is bound.
+func (r *replicaRun) remove(pod PodRef) {
+	i := slices.Index(r.pods, pod)
+	copy(r.pods[1:], r.pods[:i])
+	r.pods = r.pods[1:]
+	*r.ofSpec--
 }
 
 // nodeCandidate is a node that could be added next.
@@ -74,19 +90,55 @@ func (u *scaleUp) placeOnExistingNodes(pods []PodRef) error {
 	unplaced := slices.AppendSeq([]PodRef{}, maps.Keys(plan.Unplaced))
 	slices.SortFunc(unplaced, comparePodRefs)
 
-	for _, p := range u.fork.pendingPods(unplaced) {
-		u.left, u.sizes[podRefOf(p)] = append(u.left, podRefOf(p)), u.fork.eng.PodSize(p.Spec)
-	}
+	u.groupIntoRuns(u.fork.pendingPods(unplaced))
 	u.fork.mu.Unlock()
 
 	return u.placeUnblockedPods()
+}
+
+// groupIntoRuns sets left, runOf and least. The fork must be locked.
+func (u *scaleUp) groupIntoRuns(pods []*engine.Pod) {
+	ofSpec := map[*engine.Spec]*int{}
+	for i, p := range pods {
+		if ofSpec[p.Spec] == nil {
+			ofSpec[p.Spec] = new(int)
+		}
+		if i == 0 || p.Template != pods[i-1].Template {
+			u.left = append(u.left, &replicaRun{size: u.fork.eng.PodSize(p.Spec), ofSpec: ofSpec[p.Spec]})
+		}
+
+		run := u.left[len(u.left)-1]
+		run.pods, u.runOf[podRefOf(p)] = append(run.pods, podRefOf(p)), run
+		*run.ofSpec++
+
+		requests := compiledSpecOf(p.Spec).pod.Requests
+		if i == 0 {
+			maps.Copy(u.least, requests)
+		}
+		for name, amount := range u.least {
+			u.least[name] = min(amount, requests[name])
+		}
+	}
+
+	maps.DeleteFunc(u.least, func(_ string, amount int64) bool { return amount == 0 })
+	u.least[ResourcePods] = 1
+}
+
+// isFull reports whether a node has too little left for any of the pending pods.
+func (u *scaleUp) isFull(n *engine.Node) bool {
+	for name, amount := range u.least {
+		if u.fork.eng.FreeByName(n, name) < amount {
+			return true
+		}
+	}
+	return false
 }
 
 // placeUnblockedPods tries the remaining pods on all nodes again: a pod in one zone makes room in the others under a
 // spread.
 func (u *scaleUp) placeUnblockedPods() error {
 	for {
-		plan := u.fork.Plan(u.podsThatDependOnOthers(), PlanOptions{})
+		plan := u.fork.Plan(u.podsWorthAnotherPlan(), PlanOptions{})
 		if len(plan.Bind) == 0 {
 			return nil
 		}
@@ -96,14 +148,19 @@ func (u *scaleUp) placeUnblockedPods() error {
 	}
 }
 
-// podsThatDependOnOthers never returns nil, which Plan would take for all pods.
-func (u *scaleUp) podsThatDependOnOthers() []PodRef {
-	u.fork.lockForRead()
-	defer u.fork.mu.Unlock()
-	refs := []PodRef{}
-	for _, ref := range u.left {
-		if p := u.fork.lookupPod(ref); u.fork.eng.DependsOnOtherPods(p.Template) || gangKeyOf(p) != "" {
-			refs = append(refs, ref)
+// podsWorthAnotherPlan never returns nil, which Plan would take for all pods. It leaves out pods that fit nowhere, for
+// each of which Plan would explain every node's refusal.
+func (u *scaleUp) podsWorthAnotherPlan() []PodRef {
+	u.fork.lockForSimulation()
+	defer u.fork.endSimulation()
+
+	refs, eng := []PodRef{}, u.fork.eng
+	hasReservations := len(eng.NominatedPods) > 0 // only Plan knows who may use that room
+	for _, run := range u.left {
+		p := u.fork.lookupPod(run.pods[0])
+		if gangKeyOf(p) != "" ||
+			eng.DependsOnOtherPods(p.Template) && (hasReservations || eng.FitsSomewhere(p.Template)) {
+			refs = append(refs, run.pods...)
 		}
 	}
 	return refs
@@ -111,19 +168,19 @@ func (u *scaleUp) podsThatDependOnOthers() []PodRef {
 
 // bindPlacements bypasses Commit, which would not let a gang grow node by node.
 func (u *scaleUp) bindPlacements(binds []Placement) error {
-	bound := map[PodRef]bool{}
 	for _, b := range binds {
 		p, _ := u.fork.Pod(b.Pod)
-		p.Node, p.Share.Device, bound[b.Pod] = b.Node, b.Device, true
+		p.Node, p.Share.Device = b.Node, b.Device
 		if err := u.fork.SetPod(p); err != nil {
 			return err
 		}
 		if i, added := u.shapeOf[b.Node]; added {
 			u.additions[i].Pods = append(u.additions[i].Pods, b.Pod)
 		}
+		u.runOf[b.Pod].remove(b.Pod)
 	}
 
-	u.left = slices.DeleteFunc(u.left, func(r PodRef) bool { return bound[r] })
+	u.left = slices.DeleteFunc(u.left, func(run *replicaRun) bool { return len(run.pods) == 0 })
 	return nil
 }
 
@@ -166,26 +223,13 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 	trial.lockForSimulation()
 	defer trial.endSimulation()
 
-	node, refused, size := trial.eng.Node(c.node.Name), map[engine.Template]bool{}, int64(0)
-	for _, ref := range u.left {
-		p := trial.lookupPod(ref)
-		if refused[p.Template] {
-			continue
+	node, size := trial.eng.Node(c.node.Name), int64(0)
+	for _, run := range u.left {
+		taken := u.assumeRun(trial, run, node, c)
+		size += int64(taken) * run.size
+		if taken > 0 && u.isFull(node) {
+			break
 		}
-
-		device, ok := trial.eng.FitsWithoutClass(p.Template, node)
-		if !ok || trial.eng.ExceededQuota(p.Template) != "" {
-			// With inter-pod constraints, a later replica may still fit.
-			refused[p.Template] = !trial.eng.DependsOnOtherPods(p.Template)
-			continue
-		}
-
-		if len(c.binds) == 0 && (p.Spec.HasPreferences || p.Spec.HasSoftSpread) {
-			c.penalty, _ = trial.eng.NodePenalty(p.Template, node)
-		}
-
-		trial.assumePod(p, p.Template, node, device)
-		c.binds, size = append(c.binds, Placement{ref, node.Name, device}), size+u.sizes[ref]
 	}
 
 	if u.lookAhead && len(c.binds) > 0 {
@@ -193,6 +237,26 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 	}
 
 	c.worth = float64(size) / u.shapes[c.shape].Price
+}
+
+// assumeRun adds as many pods of a run to the candidate as fit on its node, and returns their number.
+func (u *scaleUp) assumeRun(trial *State, run *replicaRun, node *engine.Node, c *nodeCandidate) int {
+	for i, ref := range run.pods {
+		p := trial.lookupPod(ref)
+		device, ok := trial.eng.FitsWithoutClass(p.Template, node)
+		if !ok || trial.eng.ExceededQuota(p.Template) != "" {
+			return i
+		}
+
+		if len(c.binds) == 0 && (p.Spec.HasPreferences || p.Spec.HasSoftSpread) {
+			c.penalty, _ = trial.eng.NodePenalty(p.Template, node)
+		}
+
+		trial.assumePod(p, p.Template, node, device)
+		c.binds = append(c.binds, Placement{ref, node.Name, device})
+	}
+
+	return len(run.pods)
 }
 
 // newNodeOfShape returns a node named after the shape and the first unused number from index on.

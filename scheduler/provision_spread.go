@@ -51,13 +51,13 @@ func (u *scaleUp) offerMissingDomains() error {
 }
 
 // missingDomains returns the domains that a node of the shape would add to the spreads of the pods.
-func (s *State) missingDomains(shape *Node, pods []PodRef) (missing []spreadDomain) {
+func (s *State) missingDomains(shape *Node, runs []*replicaRun) (missing []spreadDomain) {
 	s.lockForRead()
 	defer s.mu.Unlock()
 
 	seen := map[*compiledSpec]bool{}
-	for _, ref := range pods {
-		spec := compiledSpecOf(s.lookupPod(ref).Spec)
+	for _, run := range runs {
+		spec := compiledSpecOf(s.lookupPod(run.pods[0]).Spec)
 		if seen[spec] {
 			continue
 		}
@@ -96,22 +96,18 @@ func (u *scaleUp) withdrawOffers(settled func(spreadDomain) bool) {
 // sizeHeldBackBySpread estimates what else a node will take once the other domains have caught up: at most its domain's
 // part of each spec's pods. A spread admits a pod or two at a time, by which the smallest shape would always look best.
 func (u *scaleUp) sizeHeldBackBySpread(trial *State, node *engine.Node, binds []Placement) (size int64) {
-	pending, taken := map[*engine.Spec]int{}, map[*engine.Spec]int{}
-	for _, ref := range u.left {
-		pending[trial.lookupPod(ref).Spec]++
-	}
-
+	taken := map[*engine.Spec]int{}
 	for _, b := range binds {
 		taken[trial.lookupPod(b.Pod).Spec]++
 	}
 
 	for _, b := range binds {
-		p := trial.lookupPod(b.Pod)
+		p, run := trial.lookupPod(b.Pod), u.runOf[b.Pod]
 		domains := u.countOfferedDomains(compiledSpecOf(p.Spec))
-		for ; domains > 0 && taken[p.Spec]*domains < pending[p.Spec] &&
+		for ; domains > 0 && taken[p.Spec]*domains < *run.ofSpec &&
 			trial.fitsButForSpread(p, node); taken[p.Spec]++ {
 			trial.assumePod(nil, p.Template, node, node.DeviceFor(p.Spec))
-			size += u.sizes[b.Pod]
+			size += run.size
 		}
 	}
 

@@ -232,6 +232,7 @@ func (c *validator) checkConstraints(p *Pod) {
 		}
 	}
 
+	seen := map[HostPort]bool{}
 	for i, h := range p.HostPorts {
 		path := elementPath(pathHostPorts, i)
 		if h.Port == 0 {
@@ -242,9 +243,10 @@ func (c *validator) checkConstraints(p *Pod) {
 		if h.Protocol != clusterparts.TCP && h.Protocol != clusterparts.UDP && h.Protocol != clusterparts.SCTP {
 			c.Addf(path+".protocol", "%q is not TCP, UDP or SCTP", h.Protocol)
 		}
-		if slices.ContainsFunc(p.HostPorts[:i], func(o HostPort) bool { return o.withDefaults() == h }) {
+		if seen[h] {
 			c.AddAs(manifest.Duplicate, path, "%s is a duplicate", h.String())
 		}
+		seen[h] = true
 	}
 
 	for i, g := range p.Gates {

@@ -74,6 +74,7 @@ func (e *Engine) refreshDerivedState() {
 			for _, n := range e.byName {
 				n.domains[i] = e.domainID(i, n)
 			}
+			clear(e.topologyStates)
 			clear(e.eligibility)
 			e.layoutGeneration++
 		}

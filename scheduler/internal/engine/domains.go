@@ -113,11 +113,22 @@ func (s *sparseCounts) at(i int32) int32 {
 
 func (s *sparseCounts) add(i, delta int32) {
 	page := int(i / pageSize)
-	s.pages = growTo(s.pages, page+1)
+	if page >= len(s.pages) {
+		s.pages = growTo(s.pages, page+1)
+	}
 	if s.pages[page] == nil {
 		s.pages[page] = new([pageSize]int32)
 	}
 	s.pages[page][i%pageSize] += delta
+}
+
+// reset sets all counts to 0, and keeps the memory.
+func (s *sparseCounts) reset() {
+	for _, page := range s.pages {
+		if page != nil {
+			clear(page[:])
+		}
+	}
 }
 
 func (s *sparseCounts) clone() sparseCounts {

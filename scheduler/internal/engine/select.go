@@ -37,16 +37,11 @@ func (e *Engine) selectWithoutFallback(tmpl Template) (*Node, int32) {
 		return e.nodeAndDevice(i, tmpl.Spec)
 	}
 
-	if tmpl.Spec.HasSoftSpread {
-		if c := e.classes[e.classKey(tmpl)]; c == nil || e.logEnd()-c.cursor > fewChanges {
-			if i := e.searchUncrowded(tmpl); i >= 0 {
-				return e.nodeAndDevice(i, tmpl.Spec)
-			}
-		}
-		return e.selectFromClass(tmpl)
-	}
-
-	if cmp.Or(tmpl.Spec.Objective, e.opts.Objective) != BestFit || e.softTaintedNodes > 0 || tmpl.Spec.HasPreferences {
+	// The index has only the order of best fit. Without constraints, many workloads share a class.
+	objective := cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
+	isIndexed := objective == BestFit && e.softTaintedNodes == 0 &&
+		!tmpl.Spec.HasPreferences && !tmpl.Spec.HasSoftSpread
+	if !isIndexed && (len(tmpl.Spec.constraints) == 0 || e.packing != nil || objective == CustomScore) {
 		return e.selectFromClass(tmpl)
 	}
 
@@ -64,7 +59,16 @@ func (e *Engine) selectWithoutFallback(tmpl Template) (*Node, int32) {
 		return e.selectFromClass(tmpl)
 	}
 
-	i, visited := e.searchIndex(tmpl)
+	search := e.searchUncrowded
+	if isIndexed {
+		search = e.searchIndex
+	}
+
+	i, visited := search(tmpl)
+	if i < 0 && !isIndexed {
+		return e.selectFromClass(tmpl)
+	}
+
 	if len(e.streaks) >= e.maxSmallCaches() {
 		clear(e.streaks)
 	}
@@ -136,6 +140,9 @@ func (e *Engine) NodePenalty(tmpl Template, n *Node) (cost int64, ok bool) {
 	}
 	return cost + int64(n.Static.StaticPenalty(tmpl.Spec)), true
 }
+
+// LeastPenalty returns a lower bound for the NodePenalty of all feasible nodes.
+func (e *Engine) LeastPenalty(tmpl Template) int64 { return e.topologyStateFor(tmpl).leastPenalty() }
 
 // FitsSomewhere reports whether SelectNode would find a node, without building a class to rank them.
 func (e *Engine) FitsSomewhere(tmpl Template) bool {

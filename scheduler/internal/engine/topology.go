@@ -67,7 +67,7 @@ func (e *Engine) matchingAntiAffinity(ls *LabelSet) []*podCounter {
 
 // buildDomainCounts computes c.counts from scratch.
 func (e *Engine) buildDomainCounts(c *topologyState) {
-	c.counts, c.cursor, c.layoutGeneration = nil, e.logEnd(), e.layoutGeneration
+	c.counts = nil
 	for _, b := range c.Spec.constraints {
 		c.counts = append(c.counts, domainCounts{podConstraint: b, selfMatch: e.matchesSelf(&b, c.Labels)})
 	}
@@ -86,9 +86,23 @@ func (e *Engine) buildDomainCounts(c *topologyState) {
 	}
 
 	for j := range c.counts {
+		c.counts[j].eligibleNodes = e.eligibleNodesFor(c.Spec, c.counts[j].podConstraint)
+	}
+
+	e.recountAllNodes(c)
+}
+
+// recountAllNodes computes the numbers in c.counts from the pod counters, without the change log.
+func (e *Engine) recountAllNodes(c *topologyState) {
+	c.cursor, c.layoutGeneration = e.logEnd(), e.layoutGeneration
+	for j := range c.counts {
 		r := &c.counts[j]
+		r.slotPods.reset()
+		r.domainPods.reset()
+		r.occupiedDomains, r.totalPods, r.histogram = 0, 0, nil
+		r.started, r.isClaimed = nil, false
+
 		r.perNode = e.isPerNode(r.topology)
-		r.eligibleNodes = e.eligibleNodesFor(c.Spec, r.podConstraint)
 		r.catchUp(e)
 		if r.counter == nil {
 			continue
@@ -222,17 +236,40 @@ func (r *domainCounts) checkDomain(c *topologyState, d int32) (cost int64, ok bo
 		return 0, d >= 0 && (n > 0 || c.firstOfGroup)
 	case requiredAntiAffinity, existingAntiAffinity:
 		return 0, n == 0
-	case softSpread:
-		if d < 0 {
-			return 1 << 20, true
+	default:
+		if r.kind == softSpread && d < 0 {
+			return lacksLabelPenalty, true
 		}
-		return 10 * int64(n), true
-	default: // preferredAffinity
-		if (n > 0) == (r.weight > 0) {
-			return 0, true
-		}
-		return max(r.weight, -r.weight), true
+		return r.penaltyFor(int64(n)), true
 	}
+}
+
+// lacksLabelPenalty is what a soft spread charges a node without its topology label.
+const lacksLabelPenalty = 1 << 20
+
+// penaltyFor returns the penalty of a domain with so many matching pods.
+func (r *domainCounts) penaltyFor(pods int64) int64 {
+	switch {
+	case r.kind == softSpread:
+		return 10 * pods
+	case r.kind == preferredAffinity && (pods > 0) != (r.weight > 0):
+		return max(r.weight, -r.weight)
+	default:
+		return 0
+	}
+}
+
+// leastPenalty returns a lower bound for penaltyOn of the feasible nodes.
+func (c *topologyState) leastPenalty() (sum int64) {
+	for i := range c.counts {
+		switch r := &c.counts[i]; r.kind {
+		case softSpread:
+			sum += r.penaltyFor(int64(r.fewestPods()))
+		case preferredAffinity:
+			sum += min(r.penaltyFor(0), r.penaltyFor(r.totalPods))
+		}
+	}
+	return min(sum, lacksLabelPenalty) // a feasible node is eligible for the spreads, unless it lacks a label
 }
 
 // violatedConstraint returns the first constraint that rules out a node, or nil. The caller's nominations count only on
@@ -322,9 +359,8 @@ func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 		c = &topologyState{Template: tmpl}
 		e.topologyStates[string(key)] = c
 		e.buildDomainCounts(c)
-	case c.cursor < e.logStart || e.logEnd()-c.cursor > c.rebuildCost() || c.layoutGeneration != e.layoutGeneration:
-		c.Template = tmpl
-		e.buildDomainCounts(c)
+	case c.cursor < e.logStart || e.logEnd()-c.cursor > c.recountCost() || c.layoutGeneration != e.layoutGeneration:
+		e.recountAllNodes(c)
 	default:
 		e.updateDomainCounts(c)
 		c.cursor = e.logEnd()
@@ -338,8 +374,8 @@ func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 // queue asks about all waiting ones in turn.
 func (e *Engine) maxSmallCaches() int { return 4*maxClasses + len(e.specs) }
 
-// rebuildCost estimates how many entries of the change log can be skipped in the time of buildDomainCounts.
-func (c *topologyState) rebuildCost() int {
+// recountCost estimates how many entries of the change log can be skipped in the time of recountAllNodes.
+func (c *topologyState) recountCost() int {
 	cost := 512
 	for i := range c.counts {
 		if counter := c.counts[i].counter; counter != nil {

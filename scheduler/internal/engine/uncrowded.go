@@ -2,25 +2,23 @@ package engine
 
 import "cmp"
 
-// searchUncrowded serves a pod whose only constraint is a soft spread over nodes. A node without a pod that the spread
-// counts has no penalty, so the first feasible one in the objective's order is the best, and a small workload needs no
-// class. It returns -1 if it cannot tell cheaply.
-func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
-	sp, spread, objective := tmpl.Spec, &tmpl.Spec.constraints[0], cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
-	if len(sp.constraints) > 1 || spread.counter == nil || e.packing != nil || objective == CustomScore ||
-		!e.isPerNode(spread.topology) || sp.replaced != nil ||
-		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0 {
-		return -1
-	}
+// searchUncrowded looks for a node with the least possible penalty. The first one in the objective's order is the best
+// of all, so a small workload needs no class. It returns -1 if it cannot tell cheaply.
+func (e *Engine) searchUncrowded(tmpl Template) (found int32, visited int) {
+	sp, objective := tmpl.Spec, cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
+	c := e.topologyStateFor(tmpl)
+	least, patience := c.leastPenalty(), blockSize+len(e.slots)/64
 
-	found, patience := -1, blockSize+len(e.slots)/64
+	found = -1
 	visit := func(i int32) (more bool) {
-		if n := e.slots[i]; n.podCountOf(spread.counter.id) == 0 && n.domains[spread.topology] >= 0 &&
-			e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, n) && n.Static.StaticPenalty(sp) == 0 {
+		n := e.slots[i]
+		cost, ok := c.penaltyOn(n)
+		if ok && cost == least && e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, n) &&
+			n.Static.StaticPenalty(sp) == 0 && e.violatedConstraint(c, n) == nil {
 			found = i
 		}
-		patience--
-		return found < 0 && patience > 0
+		visited++
+		return found < 0 && visited < patience
 	}
 
 	if objective == BestFit {
@@ -29,8 +27,7 @@ func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
 		e.walkTreeOfRequests(sp, visit)
 	}
 
-	e.TrimChangeLog()
-	return found
+	return found, visited
 }
 
 // walkIndex visits the slots that have room, the fullest first.
