@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -16,6 +17,8 @@ var (
 	// ErrNoRoom means that other pods came first, or that the node or a quota has changed.
 	ErrNoRoom = errors.New("scheduler: pod no longer fits on the node")
 	ErrGang   = errors.New("scheduler: too few pods of the gang could be bound")
+	// ErrBudget means that a disruption budget no longer allows the evictions that were planned.
+	ErrBudget = errors.New("scheduler: disruption budget is used up")
 )
 
 // ErrForeign is returned by Commit for a plan from an unrelated State, a plan that the caller constructed, or the zero
@@ -25,13 +28,14 @@ var ErrForeign = errors.New("scheduler: plan of another state")
 // Dropped is a placement that Commit did not apply, with the reason.
 type Dropped struct {
 	Placement
-	Err error // ErrNoPod, ErrBound, ErrNoNode, ErrNoRoom or ErrGang
+	Err error // ErrNoPod, ErrBound, ErrNoNode, ErrNoRoom, ErrGang or ErrBudget
 }
 
 // Commit applies a plan to the State. Commit returns the placements that no longer fit; the others stay. Commit never
 // overcommits a node, whatever has changed since Plan. Victims are marked as terminating, and keep their resources
-// until they are deleted. A nomination that its pod can no longer use is dropped too, and the victims For that pod must
-// not be evicted. The only error is ErrForeign, in which case nothing has changed.
+// until they are deleted. A nomination is dropped too if its pod can no longer use it, or if a budget no longer allows
+// its victims. The victims For that pod must not be evicted, nor a victim that is itself dropped: a member of an
+// incomplete gang whose budget is used up. The only error is ErrForeign, in which case nothing has changed.
 func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.lockForRead()
 	defer s.mu.Unlock()
@@ -56,7 +60,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	}
 
 	dropped = s.unbindIncompleteGangs(&plan, dropped)
-	if isStale && len(plan.Nominate) > 0 {
+	if isStale && len(plan.Nominate)+len(plan.Evict) > 0 {
 		dropped = append(dropped, s.dropUnusableNominations(&plan)...)
 	}
 
@@ -78,21 +82,59 @@ func (s *State) dropUnusableNominations(plan *Plan) (dropped []Dropped) {
 				dropped = append(dropped, Dropped{b, err})
 			}
 		}
+		for _, e := range plan.Evict {
+			if err := failed[e.Pod]; err != nil && e.For == (PodRef{}) {
+				dropped = append(dropped, Dropped{Placement{Pod: e.Pod, Node: e.Node}, err})
+			}
+		}
+		for ref := range failed {
+			if p := s.lookupPod(ref); p != nil && isPending(p) {
+				s.released[ref] = struct{}{} // its diagnosis says that it waits for victims
+			}
+		}
+
 		plan.Nominate = slices.DeleteFunc(plan.Nominate, func(b Placement) bool { return failed[b.Pod] != nil })
-		plan.Evict = slices.DeleteFunc(plan.Evict, func(e Eviction) bool { return failed[e.For] != nil })
+		plan.Evict = slices.DeleteFunc(plan.Evict, func(e Eviction) bool { return failed[cmp.Or(e.For, e.Pod)] != nil })
 	}
 }
 
-// tryNominations returns the plan's nominated pods that could not start once its victims are gone, with the reasons.
-func (s *State) tryNominations(plan *Plan) map[PodRef]error {
-	defer s.rollbackAll()
+// tryEvictions assumes the plan's victims. It returns the preemptors whose victims exceed a budget further than
+// planned, and likewise all members of incomplete gangs.
+func (s *State) tryEvictions(plan *Plan) map[PodRef]error {
+	failed, failedGangs := map[PodRef]error{}, map[string]bool{}
 	for _, e := range plan.Evict {
-		if p := s.lookupPod(e.Pod); p != nil && p.Node == e.Node && isRunning(p) {
-			s.assumePreempted(p)
+		p := s.lookupPod(e.Pod)
+		if p == nil || p.Node != e.Node || !isRunning(p) {
+			continue
+		}
+
+		s.assumePreempted(p)
+		switch {
+		case !s.eng.ExceedsOverdrafts(p, plan.overdrafts):
+		case e.For != PodRef{}:
+			failed[e.For] = ErrBudget
+		default:
+			failed[e.Pod], failedGangs[gangKeyOf(p)] = ErrBudget, true
 		}
 	}
 
-	failed := map[PodRef]error{}
+	for _, e := range plan.Evict {
+		if p := s.lookupPod(e.Pod); p != nil && e.For == (PodRef{}) && failedGangs[gangKeyOf(p)] {
+			failed[e.Pod] = ErrBudget
+		}
+	}
+	return failed
+}
+
+// tryNominations returns the failures of tryEvictions, or else the plan's nominated pods that could not start once its
+// victims are gone, with the reasons.
+func (s *State) tryNominations(plan *Plan) map[PodRef]error {
+	defer s.rollbackAll()
+	failed := s.tryEvictions(plan)
+	if len(failed) > 0 {
+		return failed
+	}
+
 	var nominees []*engine.Pod
 	for _, b := range plan.Nominate {
 		p, n, err := s.lookupPlacement(b)
@@ -201,7 +243,7 @@ func (s *State) rebindPod(p *engine.Pod, node string) {
 func (s *State) commitPreemptions(plan *Plan) {
 	for _, e := range plan.Evict {
 		if p := s.lookupPod(e.Pod); p != nil && p.Node == e.Node && !p.Terminating && !p.Finished {
-			s.chargeBudgets(p)
+			s.chargeBudgets(p, true)
 			next := *p
 			next.Terminating = true
 			s.applyMutation(&podMutation{ref: e.Pod, pod: &next})

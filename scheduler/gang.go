@@ -104,13 +104,16 @@ func (s *sharedState) runningMembers(key string) (l []*engine.Pod) {
 
 // missingMembers returns how many members a gang lacks to reach its minimum. Running and finished members count.
 func (s *sharedState) missingMembers(g *Gang) int {
-	missing := g.Min
-	for p := range s.gangMembers[g.Key()] {
+	return max(g.Min-s.countPresentMembers(g.Key()), 0)
+}
+
+func (s *sharedState) countPresentMembers(key string) (present int) {
+	for p := range s.gangMembers[key] {
 		if p.Finished || isRunning(p) {
-			missing--
+			present++
 		}
 	}
-	return max(missing, 0)
+	return present
 }
 
 func isRunning(p *engine.Pod) bool {

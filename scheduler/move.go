@@ -93,7 +93,7 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 
 	savepoint := m.savepoint()
 	m.assumeRemoved(p)
-	if m.eng.ExceedsBudget(p, false) {
+	if m.eng.ExceedsBudget(p) {
 		m.rollbackTo(savepoint)
 		return blocked("its disruption budget is used up")
 	}
@@ -198,8 +198,9 @@ func (s *State) applyMoves(moves Moves) {
 	s.lockForWrite()
 	defer s.mu.Unlock()
 	for _, m := range moves.Moves {
-		s.chargeBudgets(s.lookupPod(m.Pod))
+		s.chargeBudgets(s.lookupPod(m.Pod), true)
 		s.rebindPod(s.lookupPod(m.Pod), m.To)
+		s.lookupPod(m.Pod).HasMoved = true // rebindPod has made a copy
 	}
 }
 

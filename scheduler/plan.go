@@ -39,6 +39,8 @@ type Plan struct {
 	Volumes  []VolumeChoice       // bindings for WaitForFirstConsumer claims
 	Unplaced map[PodRef]Diagnosis // why the other pods stay pending
 
+	overdrafts engine.Overdrafts // how far Evict exceeds the budgets
+
 	state *State // the State that made it
 	id    uint64
 	now   int64
@@ -82,6 +84,7 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 		s.planPod(&plan, p, nil, opts)
 	}
 
+	plan.overdrafts = s.listOverdrafts(plan.Evict)
 	return plan
 }
 

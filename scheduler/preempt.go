@@ -71,7 +71,7 @@ func (s *sharedState) planPreemption(
 	}
 
 	for _, v := range victims { // a victim's gang may have dropped below its minimum
-		if g := s.gangs[gangKeyOf(v)]; g != nil {
+		if g := s.gangs[gangKeyOf(v)]; g != nil && !v.Terminating {
 			s.evictIncompleteGang(plan, g, podRefOf(p))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
 // expectedVictims computes the node and the victims directly from the rules.
@@ -42,7 +43,8 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 		}
 
 		slices.SortFunc(lower, func(a, b Pod) int {
-			return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(late(a), late(b)),
+			return cmp.Or(cmp.Compare(engine.BoolToInt(a.Terminating), engine.BoolToInt(b.Terminating)),
+				cmp.Compare(b.Priority, a.Priority), cmp.Compare(late(a), late(b)),
 				cmp.Compare(a.Name, b.Name), cmp.Compare(a.Namespace, b.Namespace))
 		})
 
@@ -54,8 +56,7 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 		breaks := map[string]bool{}
 		for _, q := range lower {
 			for _, b := range budgets {
-				if b.Namespace == q.Namespace && len(q.Labels) > 0 && !b.Selector.Empty() &&
-					b.Selector.Matches(q.Labels) && !slices.Contains(b.Disrupted, q.Name) {
+				if countsAgainst(q, b) {
 					left[b.Key()]--
 					if left[b.Key()] < 0 {
 						breaks[q.Key()] = true
@@ -75,22 +76,25 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 			return 1
 		})
 
+		gone := rest.reprieve(p, name, lower)
+		if countViolations(gone, budgets) > 0 {
+			gone = rest.findVictimsWithin(p, name, lower, budgets, gone)
+		}
+		if !w.keepsAffinity(p, name, gone) {
+			continue
+		}
+
 		var out []PodRef
-		c := cost{highest: -1 << 40, start: 1 << 62}
-		for _, q := range lower {
-			rest.pods[q.Key()] = q
-			if rest.firstRefusal(p, name, nil) == "" {
+		c := cost{breaks: countViolations(gone, budgets), highest: -1 << 40, start: 1 << 62}
+		for _, q := range gone {
+			if q.Terminating {
 				continue
 			}
 
-			delete(rest.pods, q.Key())
 			out = append(out, q.Ref())
 			c.count++
 
 			c.sum += int64(q.Priority) + 1<<31
-			if breaks[q.Key()] {
-				c.breaks++
-			}
 			if int64(q.Priority) > c.highest {
 				c.highest, c.start = int64(q.Priority), 1<<62
 			}
@@ -112,6 +116,72 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 	}
 
 	return node, victims
+}
+
+func countsAgainst(p Pod, b Budget) bool {
+	return b.Namespace == p.Namespace && b.Selector.Matches(p.Labels) && !p.Terminating &&
+		!slices.Contains(b.Disrupted, p.Name)
+}
+
+func countViolations(victims []Pod, budgets []Budget) (violations int64) {
+	for _, b := range budgets {
+		others := slices.DeleteFunc(slices.Clone(victims), func(p Pod) bool { return !countsAgainst(p, b) })
+		violations += int64(max(len(others)-int(b.Allowed), 0))
+	}
+	return violations
+}
+
+// reprieve returns those of the removed pods that cannot return in turn to the node that p needs.
+func (w *oracle) reprieve(p Pod, node string, removed []Pod) (victims []Pod) {
+	w = w.clone()
+	for _, q := range removed {
+		w.pods[q.Key()] = q
+		if w.firstRefusal(p, node, nil) != "" {
+			delete(w.pods, q.Key())
+			victims = append(victims, q)
+		}
+	}
+	return victims
+}
+
+// findVictimsWithin tries all subsets of the removed pods for victims that violate no budget.
+func (w *oracle) findVictimsWithin(p Pod, node string, removed []Pod, budgets []Budget, otherwise []Pod) []Pod {
+	var limited, free []Pod
+	for _, q := range removed {
+		if slices.ContainsFunc(budgets, func(b Budget) bool { return countsAgainst(q, b) }) {
+			limited = append(limited, q)
+		} else {
+			free = append(free, q)
+		}
+	}
+
+	for subset := range 1 << len(limited) {
+		var victims []Pod
+		rest := w.clone()
+		for i, q := range limited {
+			if subset>>(len(limited)-1-i)&1 == 1 {
+				victims = append(victims, q)
+			} else {
+				rest.pods[q.Key()] = q
+			}
+		}
+		if countViolations(victims, budgets) == 0 && rest.firstRefusal(p, node, nil) == "" {
+			return append(victims, rest.reprieve(p, node, free)...)
+		}
+	}
+	return otherwise
+}
+
+// keepsAffinity reports whether the required affinity of p holds without the victims and the terminating pods.
+func (w *oracle) keepsAffinity(p Pod, node string, victims []Pod) bool {
+	w = w.clone()
+	maps.DeleteFunc(w.pods, func(_ string, q Pod) bool { return q.Terminating })
+	for _, q := range victims {
+		delete(w.pods, q.Key())
+	}
+
+	p.Spread = nil // without terminating pods, only the affinity can fail anew
+	return w.firstRefusal(p, node, nil) == ""
 }
 
 // TestPreemptAgainstOracle compares the victims with the oracle's in changing clusters.
@@ -194,7 +264,6 @@ func TestPreemptAgainstOracle(t *testing.T) {
 					out = append(out, e.Pod)
 				}
 
-				victims = slices.DeleteFunc(victims, func(v PodRef) bool { return w.pods[v.String()].Terminating })
 				if got != node || !slices.Equal(out, victims) {
 					t.Fatalf("seed %d step %d: %s for %s: %v on %q, want %v on %q",
 						seed, step, how, key, out, got, victims, node)

@@ -49,6 +49,7 @@ func (s *sharedState) doubtNode(name string) {
 
 // doubtGang notes that a gang or one of its members has changed.
 func (s *sharedState) doubtGang(key string) {
+	s.eng.InvalidateGang(key)
 	if len(s.gangMembers[key]) == 0 {
 		delete(s.doubts.gangs, key)
 		delete(s.lockedBy.changedGangs, key)

@@ -44,7 +44,6 @@ type sharedState struct {
 	evictingNodes     map[string]struct{} // those with a NoExecute taint
 	pods              engine.PodMap
 	recentAllocatable [8]Resources // of recently set nodes, so that equal nodes share one map
-	budgets           map[string]*Budget
 	gangs             map[string]*Gang
 	gangMembers       map[string]map[*engine.Pod]struct{} // by gang key
 
@@ -123,7 +122,6 @@ func New(cfg Config) (*State, error) {
 		cfg:              cfg,
 		nodes:            map[string]*Node{},
 		evictingNodes:    map[string]struct{}{},
-		budgets:          map[string]*Budget{},
 		gangs:            map[string]*Gang{},
 		gangMembers:      map[string]map[*engine.Pod]struct{}{},
 		doubts:           newDoubts(),
@@ -134,10 +132,11 @@ func New(cfg Config) (*State, error) {
 	}
 
 	opts := engine.Options{
-		Objective:  string(cfg.Objective),
-		Device:     cfg.Device,
-		Weights:    cfg.Weights,
-		Overcommit: cfg.Overcommit,
+		Objective:    string(cfg.Objective),
+		Device:       cfg.Device,
+		Weights:      cfg.Weights,
+		Overcommit:   cfg.Overcommit,
+		DescribeGang: c.describeGang,
 	}
 
 	if cfg.Score != nil {
@@ -291,6 +290,7 @@ func (s *State) SetPod(new Pod) error {
 		next.Device = p.Device
 	}
 	if p == nil || !samePodState(p, next) {
+		s.refundSparedVictim(p, next)
 		s.applyMutation(&podMutation{ref: ref, pod: next})
 	}
 

@@ -182,6 +182,9 @@ func (s *sharedState) compileSpec(p *Pod, key, fitKey string, custom bool) *engi
 		HasPreferences: len(p.PreferNodes) > 0,
 		Priority:       p.Priority,
 	}
+	if p.Gang != "" {
+		sp.Gang = p.Namespace + "/" + p.Gang
+	}
 
 	for _, name := range keysInOrder(p.Requests) {
 		if need := p.Requests[name]; need > 0 {

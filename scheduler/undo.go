@@ -89,7 +89,7 @@ func (s *sharedState) assumeWithdrawn(p *engine.Pod, n *engine.Node, device int3
 func (s *sharedState) assumeRemoved(p *engine.Pod) {
 	n, alloc := s.eng.Node(p.Node), engine.Allocation{Template: p.Template, Device: p.Device}
 	s.eng.AccountPod(n, alloc, p.Terminating, -1)
-	s.accountEviction(p, 1, false)
+	s.accountEviction(p, 1)
 	s.undo = append(s.undo, undoEntry{op: opRemove, node: n, pod: p, alloc: alloc})
 }
 
@@ -97,7 +97,7 @@ func (s *sharedState) assumeRemoved(p *engine.Pod) {
 func (s *sharedState) assumePreempted(p *engine.Pod) {
 	n := s.eng.Node(p.Node)
 	s.eng.AccountVictim(p, n, 1)
-	s.accountEviction(p, 1, true)
+	s.accountEviction(p, 1)
 	s.undo = append(s.undo, undoEntry{op: opPreempt, node: n, pod: p})
 }
 
@@ -156,10 +156,10 @@ func (s *sharedState) rollbackTo(savepoint int) {
 			s.eng.AccountPod(entry.node, entry.alloc, false, 1)
 		case opRemove:
 			s.eng.AccountPod(entry.node, entry.alloc, entry.pod.Terminating, 1)
-			s.accountEviction(entry.pod, -1, false)
+			s.accountEviction(entry.pod, -1)
 		case opPreempt:
 			s.eng.AccountVictim(entry.pod, entry.node, -1)
-			s.accountEviction(entry.pod, -1, true)
+			s.accountEviction(entry.pod, -1)
 		case opNominate:
 			s.eng.AccountNomination(entry.pod, -1)
 			entry.pod.Nominated, entry.pod.Device = entry.oldNominated, entry.alloc.Device
@@ -205,6 +205,7 @@ func (s *State) commitUndoLog(now int64) {
 		entry.pod.Node, entry.pod.Device, entry.pod.AssignedAt = entry.node.Name, entry.alloc.Device, now
 		entry.node.AppendPod(entry.pod)
 		s.doubtNode(entry.node.Name)
+		s.eng.InvalidateGang(entry.pod.Spec.Gang)
 		s.pending--
 		s.changeCount++
 	}
@@ -215,15 +216,13 @@ func (s *State) commitUndoLog(now int64) {
 // exceedsBudgetSince reports whether a victim chosen after the savepoint exceeds a disruption budget.
 func (s *sharedState) exceedsBudgetSince(savepoint int) bool {
 	return slices.ContainsFunc(s.undo[savepoint:], func(k undoEntry) bool {
-		return k.op == opPreempt && s.eng.ExceedsBudget(k.pod, true)
+		return k.op == opPreempt && s.eng.ExceedsBudget(k.pod)
 	})
 }
 
 // accountEviction marks a pod as about to be evicted and charges its budgets (delta 1), or reverses that (delta -1).
-// victim means that the pod is preempted.
-func (s *sharedState) accountEviction(p *engine.Pod, delta int32, victim bool) {
+func (s *sharedState) accountEviction(p *engine.Pod, delta int32) {
 	p.EvictionPlanned = delta > 0
-	if !p.Terminating {
-		s.eng.AccountDisruption(p, delta, victim)
-	}
+	s.eng.AccountDisruption(p, delta)
+	s.eng.InvalidateGang(p.Spec.Gang)
 }

@@ -87,12 +87,13 @@ func TestAsKube(t *testing.T) {
 
 			slices.Sort(got.Preempts.Victims)
 			// Terminating pods need no eviction, but kube-scheduler lists and counts them as victims. It also waits for
-			// those on the nominated node, whether or not that frees enough.
+			// those on the nominated node, whether or not that frees enough, and may reprieve them.
 			victims := slices.Concat(slices.Collect(maps.Values(want.Victims))...)
 			if slices.ContainsFunc(c.pods, func(o scheduler.Pod) bool {
-				return o.Terminating && (slices.Contains(victims, o.Key()) || o.Node == p.Nominated) ||
+				makesRoom := o.Node == got.Preempts.Node && o.Priority < p.Priority
+				return o.Terminating && (slices.Contains(victims, o.Key()) || o.Node == p.Nominated || makesRoom) ||
 					isKnownDifference(p, &o)
-			}) || hasEmptySelector(p.Spread) {
+			}) || hasEmptySelector(p.Spread) || hasBudgetForAll(k.Objects, victims) {
 				continue
 			}
 
@@ -126,4 +127,16 @@ func isKnownDifference(p, o *scheduler.Pod) bool {
 
 func hasEmptySelector(l []scheduler.Spread) bool {
 	return slices.ContainsFunc(l, func(t scheduler.Spread) bool { return t.Selector.Empty() })
+}
+
+// hasBudgetForAll reports whether a budget with an empty selector, which kube-scheduler ignores, covers a victim.
+func hasBudgetForAll(list json.RawMessage, victims []string) bool {
+	var objects []json.RawMessage
+	_ = json.Unmarshal(list, &objects) // loadCluster has read it
+	return slices.ContainsFunc(objects, func(object json.RawMessage) bool {
+		var b scheduler.Budget
+		isCovered := func(victim string) bool { return scheduler.ParseRef(victim).Namespace == b.Namespace }
+		return bytes.Contains(object, []byte("PodDisruptionBudget")) && json.Unmarshal(object, &b) == nil &&
+			b.Selector.Empty() && slices.ContainsFunc(victims, isCovered)
+	})
 }

@@ -33,6 +33,10 @@ func (l *loop) recordVictims(plan *scheduler.Plan) {
 	gangs := map[string]*gangEviction{}
 	for _, e := range plan.Evict {
 		pod, _ := l.state.Pod(e.Pod)
+		if !pod.Terminating { // Commit has dropped it
+			continue
+		}
+
 		key := gangOf(pod)
 		if key != "" {
 			if gangs[key] == nil {
@@ -75,9 +79,16 @@ func (l *loop) isNeedlessVictim(ref scheduler.PodRef) bool {
 		return false
 	case v.gang != nil:
 		// The members go together or not at all, so once one is gone the rest follow.
-		return !v.gang.hasBegun && l.isOutdatedGang(v.gang)
+		return !v.gang.hasBegun && (l.isOutdatedGang(v.gang) || !l.chargeVictims(v.gang.members...))
 	}
-	return !l.preemptorWaits(v) || v.planned.Nominated != pod.Node || v.planned.Priority <= pod.Priority
+	return !l.preemptorWaits(v) || v.planned.Nominated != pod.Node || v.planned.Priority <= pod.Priority ||
+		!l.chargeVictims(ref)
+}
+
+// chargeVictims reports whether the budgets that have been set since the plan allow these evictions too.
+func (l *loop) chargeVictims(refs ...scheduler.PodRef) bool {
+	return l.cfg.Budgets == nil ||
+		!slices.ContainsFunc(refs, func(ref scheduler.PodRef) bool { return !l.state.ChargeVictim(ref) })
 }
 
 // preemptorWaits reports whether a victim's preemptor still asks for the same room on the same node.
@@ -154,7 +165,7 @@ func (l *loop) reconsiderVictim(ref scheduler.PodRef) {
 	}
 
 	// A plan evicts no pod that counts as terminating, so a later preemptor may rely on this one.
-	if heir, found := l.findDependent(ref); found {
+	if heir, found := l.findDependent(ref); found && l.chargeVictims(ref) {
 		l.setVictim(ref, heir, nil)
 		return
 	}
@@ -166,13 +177,11 @@ func (l *loop) findDependent(ref scheduler.PodRef) (_ scheduler.PodRef, found bo
 	now := time.Now()
 	l.releaseReservations(now)
 
-	// These values come from this State, and are accepted.
-	pod, _ := l.state.Pod(ref)
-	staying := pod
-	staying.Terminating = false
-	_ = l.state.SetPod(staying)
-	released := l.state.Plan([]scheduler.PodRef{}, l.planOptions(now)).Release
-	_ = l.state.SetPod(pod)
+	trial := l.state.Fork() // in the State itself, the victim would lose its charge on the budgets
+	pod, _ := trial.Pod(ref)
+	pod.Terminating = false
+	_ = trial.SetPod(pod) // this value comes from the State, and is accepted
+	released := trial.Plan([]scheduler.PodRef{}, l.planOptions(now)).Release
 
 	for _, r := range released {
 		if nominee, _ := l.state.Pod(r.Pod); r.Node == pod.Node && nominee.Priority > pod.Priority {

@@ -146,3 +146,49 @@ func TestGangFollowsAMemberThatAFailedCallHasEvicted(t *testing.T) {
 		}
 	})
 }
+
+func TestVictimsFollowTheirBudget(t *testing.T) {
+	allow := func(c *gangCluster, n int32) {
+		c.budgets.Put("d/b", scheduler.Budget{Namespace: "d", Name: "b", Selector: new(clusterparts.Selector), Allowed: n}, 0)
+	}
+	second := scheduler.Pod{Name: "second", Priority: 9}
+
+	for name, test := range map[string]struct {
+		change    func(*gangCluster)
+		evictions int
+	}{
+		"it is spent while Evict fails": {func(c *gangCluster) { allow(c, 0) }, 0},
+		"it is set again while Evict fails": {func(c *gangCluster) {
+			allow(c, 1)
+			advanceTime(time.Millisecond)
+			c.put(second, 4)
+		}, 1},
+		"a spared victim gives it back": {func(c *gangCluster) {
+			c.pods.Delete("d/vip", 0)
+			advanceTime(5 * time.Second)
+			second := second
+			second.NodeSelector = clusterparts.Labels{clusterparts.LabelHostname: "n2"}
+			c.put(second, 4)
+		}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, allowedAt := newGangCluster(), time.Now().Add(10*time.Second)
+				c.put(scheduler.Pod{Name: "g1", Node: "n1"}, 4)
+				c.put(scheduler.Pod{Name: "g2", Node: "n2"}, 4)
+				allow(c, 1)
+				c.preempt()
+				c.run(t, func(Eviction) error {
+					if time.Now().Before(allowedAt) {
+						return errors.New("refused")
+					}
+					return nil
+				}, func() { test.change(c) })
+
+				if got := c.evicted(); len(got) != test.evictions {
+					t.Errorf("evicted %q, want %d pods", got, test.evictions)
+				}
+			})
+		})
+	}
+}

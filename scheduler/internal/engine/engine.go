@@ -23,6 +23,9 @@ type Options struct {
 	Score      func(*Spec, *Node) float64 // for CustomScore: 0 is best, 1 is worst
 	Weights    map[string]int32
 	Overcommit map[string]int32
+
+	// DescribeGang returns a gang's running members, and how many it can lose before the rest are evicted too.
+	DescribeGang func(key string) (running []*Pod, spare int)
 }
 
 // The objectives.
@@ -102,10 +105,13 @@ type Engine struct {
 	keyBuffer       KeyBuilder    // reused by topologyStateKey
 	noConstraints   topologyState // always empty
 
-	budgets              map[string]*Budget
-	budgetGeneration     uint64 // incremented when a budget is set or deleted
-	disruptionGeneration uint64 // incremented when planned disruptions change
-	preemptionUsed       bool   // FindPreemption has been called
+	budgets          map[string]*budgetAccount
+	budgetsByLabel   map[scopedLabel][]*budgetAccount
+	budgetGeneration uint64 // incremented when the pods that count against a budget may have changed
+	victimGangs      map[string]*victimGang
+	demand           budgetDemand // reused by demandOf
+	surplus          surplus      // reused by selectVictims
+	preemptionUsed   bool         // FindPreemption has been called
 
 	quotas           map[string]*namespaceQuota // by namespace
 	reservingQuotas  map[string]*namespaceQuota // those of them that have nominated pods
@@ -136,7 +142,10 @@ func New(opts Options) *Engine {
 		streaks:            map[string]requestStreak{},
 		topologyStates:     map[string]*topologyState{},
 		eligibility:        map[string]*eligibleNodes{},
-		budgets:            map[string]*Budget{},
+		budgets:            map[string]*budgetAccount{},
+		budgetsByLabel:     map[scopedLabel][]*budgetAccount{},
+		victimGangs:        map[string]*victimGang{},
+		demand:             budgetDemand{},
 		quotas:             map[string]*namespaceQuota{},
 		reservingQuotas:    map[string]*namespaceQuota{},
 		nomineesByPriority: map[int32]map[*Pod]struct{}{},

@@ -27,6 +27,7 @@ type Spec struct {
 	Objective string // empty: the engine's objective
 
 	Priority      int32
+	Gang          string // the key of its gang, or ""
 	Volumes       []Attachment
 	VolumeRefusal Refusal // if set, a claim is missing or unbound, and no node is feasible
 
@@ -95,8 +96,8 @@ type LabelSet struct {
 	internKey        string
 	refs             int
 	released         bool
-	counters         []*podCounter // the counters that count its pods
-	budgets          []*Budget     // cached by matchingBudgets
+	counters         []*podCounter    // the counters that count its pods
+	budgets          []*budgetAccount // cached by matchingBudgets
 	budgetGeneration uint64
 
 	classKey   string // cached for classSpec at classEpoch
@@ -121,6 +122,7 @@ type Pod struct {
 	Device                int32  // the device that holds its share
 	Terminating, Finished bool
 	EvictionPlanned       bool   // the current simulation evicts it
+	HasMoved              bool   // a proposed move has disrupted it already
 	HasPreempted          bool   // Nominated comes from a plan, and not from the caller
 	HoldsOnlyRoom         bool   // in the current simulation, its nomination does not count for other pods' constraints
 	Started               int64  // Unix nanoseconds; 0: not started
