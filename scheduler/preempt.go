@@ -16,6 +16,9 @@ const (
 	PreemptWithinBudget Preemption = "WithinBudget" // disruption budgets are always respected
 )
 
+// maxPreemptionAttempts is how many nodes are tried for a pod in one plan, if other preemptors need the victims.
+const maxPreemptionAttempts = 16
+
 // Eviction is a pod that a plan evicts.
 type Eviction struct {
 	Pod  PodRef
@@ -46,26 +49,53 @@ func (s *sharedState) planPreemption(
 		return
 	}
 
-	savepoint, evictions := s.savepoint(), len(plan.Evict)
+	avoided := map[*engine.Node]bool{}
+	isExcluded := func(n *engine.Node) bool {
+		// Pods that are still terminating are the cheapest victims, and may hang like those that p has waited for.
+		return avoided[n] || isOverdue && (n.Name == p.Nominated || n.HasLeavingPods(p.Spec.Priority))
+	}
+
+	for range maxPreemptionAttempts {
+		n, victims := s.findVictims(p, mode, reservedVolumes, isExcluded)
+		if n == nil {
+			break
+		}
+
+		if s.tryPreemption(plan, p, n, victims, mode) {
+			if plan.now != 0 {
+				why.retryAt = plan.now + timeout
+			}
+			return
+		}
+
+		avoided[n] = true
+		why.retryAfterAnyChange() // the Queue would take that node for a candidate
+	}
+
+	why.preemption = mode
+}
+
+// findVictims returns the cheapest node for a preemptor, or nil, and the victims there.
+func (s *sharedState) findVictims(
+	p *engine.Pod, mode Preemption, reservedVolumes []VolumeChoice, isExcluded func(*engine.Node) bool,
+) (*engine.Node, []*engine.Pod) {
+	defer s.rollbackTo(s.savepoint())
 	s.clearNominations(p, true)
 	s.assumeVolumes(reservedVolumes)
+
 	reserved := s.eng.FindReservedDomains(p.Template)
-	n, victims := s.eng.FindPreemption(p.Template, mode == PreemptWithinBudget, func(n *engine.Node) bool {
-		// Pods that are still terminating are the cheapest victims, and may hang like those that p has waited for.
-		mayHang := isOverdue && (n.Name == p.Nominated || n.HasLeavingPods(p.Spec.Priority))
-		return mayHang || reserved.Contains(n)
+	return s.eng.FindPreemption(p.Template, mode == PreemptWithinBudget, func(n *engine.Node) bool {
+		return isExcluded(n) || reserved.Contains(n)
 	})
-	s.rollbackTo(savepoint)
+}
 
-	if n == nil {
-		why.preemption = mode
-		return
-	}
-
-	if s.isNominated(p) {
-		s.assumeNotNominated(p)
-	}
-
+// tryPreemption adds the victims, the rest of their gangs and the nomination to the plan. It changes nothing if that
+// would violate a budget that must hold, or cost another preemptor its reservation.
+func (s *sharedState) tryPreemption(
+	plan *Plan, p *engine.Pod, n *engine.Node, victims []*engine.Pod, mode Preemption,
+) bool {
+	savepoint, evictions := s.savepoint(), len(plan.Evict)
+	s.clearNominations(p, false)
 	for _, v := range victims {
 		s.planEviction(plan, v, podRefOf(p))
 	}
@@ -76,19 +106,19 @@ func (s *sharedState) planPreemption(
 		}
 	}
 
-	if mode == PreemptWithinBudget && s.exceedsBudgetSince(savepoint) {
-		s.rollbackTo(savepoint) // evicting the rest of a gang would violate a budget
-		plan.Evict, why.preemption = plan.Evict[:evictions], mode
-		return
-	}
-
-	if plan.now != 0 {
-		why.retryAt = plan.now + timeout
-	}
-
 	device := n.DeviceFor(p.Spec)
-	plan.Nominate = append(plan.Nominate, Placement{podRefOf(p), n.Name, device})
 	s.assumeNominated(p, n, device)
+
+	isNeeded := func(e Eviction) bool { return s.eng.IsNeededByPreemptor(s.lookupPod(e.Pod), p) }
+	violatesBudget := mode == PreemptWithinBudget && s.exceedsBudgetSince(savepoint)
+	if violatesBudget || slices.ContainsFunc(plan.Evict[evictions:], isNeeded) {
+		s.rollbackTo(savepoint)
+		plan.Evict = plan.Evict[:evictions]
+		return false
+	}
+
+	plan.Nominate = append(plan.Nominate, Placement{podRefOf(p), n.Name, device})
+	return true
 }
 
 // evictIncompleteGang plans to evict a gang's running members if the gang is below its minimum.

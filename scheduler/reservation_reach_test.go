@@ -192,6 +192,43 @@ func TestReservationKeepsItsVolume(t *testing.T) {
 	}
 }
 
+// The only victim for the rival is a pod that the preemptor counts on.
+func TestReservationKeepsThePodsThatItNeeds(t *testing.T) {
+	near := func(p *Pod) {
+		p.Labels, p.PodAffinity = nil, []PodTerm{{Selector: mustParseSelector(t, "app=train"), TopologyKey: "zone"}}
+	}
+
+	for zone, constrain := range map[string]func(*Pod){"a": near, "b": spreadByZone(t)} {
+		for priority, evictions := range map[int32]int{10: 1, 11: 2} {
+			c := newQueuedCluster(t, "a", zone)
+			must(t, c.DeletePod("shop/web1"))
+			c.edit(c.submit("needed", 1, ""), func(p *Pod) { p.Node = "n1" })
+			if zone == "b" {
+				c.edit(c.submit("peer", 99, ""), func(p *Pod) { p.Node, p.Requests = "n0", nil })
+			}
+
+			c.add("preemptor", 10, constrain)
+			c.run(time.Minute)
+			c.add("rival", priority, onlyOn("n1"), func(p *Pod) { p.Labels = nil })
+			c.run(time.Minute)
+			c.expect(evictions, nil)
+		}
+	}
+}
+
+func TestMembersDoNotCountOnOneHostPort(t *testing.T) {
+	c := newQueuedCluster(t, "a")
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	for _, name := range []string{"a", "b"} {
+		c.add(name, 10, func(p *Pod) {
+			p.Gang, p.Requests, p.HostPorts = "g", Resources{"cpu": 1}, []HostPort{{Port: 80}}
+		})
+	}
+
+	c.run(time.Minute)
+	c.expect(0, nil)
+}
+
 // Both victims in one zone stop before the victim in the other.
 func TestSpreadReplicaKeepsItsRoomUntilItsTurn(t *testing.T) {
 	c := newQueuedCluster(t, "a", "b", "a")

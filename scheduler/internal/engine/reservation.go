@@ -216,6 +216,51 @@ func (e *Engine) addReservedDomains(reserved *ReservedDomains, holders map[*Pod]
 	}
 }
 
+// IsNeededByPreemptor reports whether a planned victim takes away the affinity, or upsets the spread, of a preemptor
+// that the victim's own preemptor does not outrank.
+func (e *Engine) IsNeededByPreemptor(victim, preemptor *Pod) bool {
+	for _, counter := range victim.Labels.counters {
+		for sp, holders := range e.reservations.byCounter[counter] {
+			if sp.Priority < preemptor.Spec.Priority {
+				continue
+			}
+			for i, c := range sp.constraints {
+				if c.counter == counter && e.isConstraintLost(holders, i, victim, preemptor) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// isConstraintLost checks one constraint, by its index, of preemptors that share a spec.
+func (e *Engine) isConstraintLost(holders map[*Pod]struct{}, constraint int, victim, preemptor *Pod) bool {
+	checked, from := map[int32]bool{}, e.nodes[victim.Node]
+	for p := range holders {
+		n, c := e.nodes[p.Nominated], &p.Spec.constraints[constraint]
+		if p == preemptor || !n.Known || !from.Known || n.domains[c.topology] < 0 || checked[n.domains[c.topology]] {
+			continue
+		}
+
+		d := n.domains[c.topology]
+		checked[d] = true
+		isNear := d == from.domains[c.topology]
+		if c.kind == requiredAffinity && isNear && !e.affinityOutlasts(p.Template, n, nil) {
+			return true
+		}
+
+		if c.kind == hardSpread && !isNear { // the victim's domain may have become the emptiest
+			r := &e.topologyStateFor(p.Template).counts[constraint]
+			started := cmp.Or(r.started, r)
+			if started.domainPods.at(d)-started.globalMin > r.spread.MaxSkew {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 func comparePodNames(a, b *Pod) int {
 	return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
 }

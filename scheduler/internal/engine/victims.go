@@ -45,19 +45,33 @@ func (e *Engine) selectVictims(tmpl Template, n *Node) (victims []*Pod, cost pre
 		room.amounts = append(room.amounts, amount)
 	}
 
-	// Its host ports must not be taken by a pod that stays or that is nominated.
-	if len(sp.Ports) > 0 {
-		for _, p := range n.Pods {
-			if p.Spec.Priority >= sp.Priority && p.Spec.hasPortConflict(sp) {
-				return nil, preemptionCost{}
-			}
-		}
-		if slices.ContainsFunc(n.nominated, func(p *Pod) bool { return p.Spec.hasPortConflict(sp) }) {
-			return nil, preemptionCost{}
-		}
+	if n.keepsPortFrom(sp, lower) {
+		return nil, preemptionCost{}
 	}
 
 	return e.chooseVictims(n, lower, room)
+}
+
+// keepsPortFrom reports whether a host port of the spec would stay taken without the lower pods. Unlike n.Pods, n.Ports
+// includes the nominated pods, and those that the plan has just placed.
+func (n *Node) keepsPortFrom(sp *Spec, lower []*Pod) bool {
+	for _, wanted := range sp.Ports {
+		count := func(ports []HostPort) (conflicts int64) {
+			for _, h := range ports {
+				conflicts += BoolToInt(wanted.conflictsWith(h))
+			}
+			return conflicts
+		}
+
+		left := count(n.Ports)
+		for _, p := range lower {
+			left -= count(p.Spec.Ports)
+		}
+		if left > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func (sp *Spec) hasPortConflict(o *Spec) bool {
