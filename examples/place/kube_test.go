@@ -59,6 +59,7 @@ func TestAsKube(t *testing.T) {
 			continue
 		}
 
+		budgets := decodeBudgets(k.Objects)
 		for _, want := range k.Verdicts {
 			i := slices.IndexFunc(c.pods, func(p scheduler.Pod) bool { return p.Key() == want.Pod })
 			p := &c.pods[i]
@@ -93,11 +94,18 @@ func TestAsKube(t *testing.T) {
 				makesRoom := o.Node == got.Preempts.Node && o.Priority < p.Priority
 				return o.Terminating && (slices.Contains(victims, o.Key()) || o.Node == p.Nominated || makesRoom) ||
 					isKnownDifference(p, &o)
-			}) || hasEmptySelector(p.Spread) || hasBudgetForAll(k.Objects, victims) {
+			}) || hasEmptySelector(p.Spread) || hasBudgetForAll(budgets, victims) {
 				continue
 			}
 
-			if got.Preempts.Node != want.Preempts || !slices.Equal(got.Preempts.Victims, want.Victims[want.Preempts]) {
+			// kube-scheduler does not look for other victims on a node if its first choice exceeds a budget.
+			theirs := want.Victims[want.Preempts]
+			if exceedsBudget(c, budgets, theirs) && got.Preempts.Node != "" &&
+				!exceedsBudget(c, budgets, got.Preempts.Victims) {
+				continue
+			}
+
+			if got.Preempts.Node != want.Preempts || !slices.Equal(got.Preempts.Victims, theirs) {
 				fail("%s preempts %v, at kube-scheduler on %q of %v",
 					want.Pod, *got.Preempts, want.Preempts, want.Victims)
 			}
@@ -129,14 +137,34 @@ func hasEmptySelector(l []scheduler.Spread) bool {
 	return slices.ContainsFunc(l, func(t scheduler.Spread) bool { return t.Selector.Empty() })
 }
 
-// hasBudgetForAll reports whether a budget with an empty selector, which kube-scheduler ignores, covers a victim.
-func hasBudgetForAll(list json.RawMessage, victims []string) bool {
+func decodeBudgets(list json.RawMessage) (budgets []scheduler.Budget) {
 	var objects []json.RawMessage
 	_ = json.Unmarshal(list, &objects) // loadCluster has read it
-	return slices.ContainsFunc(objects, func(object json.RawMessage) bool {
+	for _, object := range objects {
 		var b scheduler.Budget
+		if bytes.Contains(object, []byte("PodDisruptionBudget")) && json.Unmarshal(object, &b) == nil {
+			budgets = append(budgets, b)
+		}
+	}
+	return budgets
+}
+
+// hasBudgetForAll reports whether a budget with an empty selector, which kube-scheduler ignores, covers a victim.
+func hasBudgetForAll(budgets []scheduler.Budget, victims []string) bool {
+	return slices.ContainsFunc(budgets, func(b scheduler.Budget) bool {
 		isCovered := func(victim string) bool { return scheduler.ParseRef(victim).Namespace == b.Namespace }
-		return bytes.Contains(object, []byte("PodDisruptionBudget")) && json.Unmarshal(object, &b) == nil &&
-			b.Selector.Empty() && slices.ContainsFunc(victims, isCovered)
+		return b.Selector.Empty() && slices.ContainsFunc(victims, isCovered)
+	})
+}
+
+func exceedsBudget(c *cluster, budgets []scheduler.Budget, victims []string) bool {
+	return slices.ContainsFunc(budgets, func(b scheduler.Budget) bool {
+		left := b.Allowed
+		for _, p := range c.pods {
+			if p.Namespace == b.Namespace && b.Selector.Matches(p.Labels) && slices.Contains(victims, p.Key()) {
+				left--
+			}
+		}
+		return left < 0
 	})
 }
