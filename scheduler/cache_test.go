@@ -306,3 +306,35 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 		}
 	}
 }
+
+// A class costs a visit to all nodes, so one for each of many small apps would be quadratic.
+func TestSmallAppsNeedNoClass(t *testing.T) {
+	s := newTestState(t)
+	for i := range 1000 {
+		zone := clusterparts.Labels{"zone": fmt.Sprint(i % 3)}
+		must(t, s.SetNode(Node{Name: fmt.Sprint("n", i), Labels: zone, Allocatable: Resources{"cpu": 8}}))
+	}
+
+	for i := range 400 {
+		app := fmt.Sprint(i / 10)
+		p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": app}, Requests: Resources{"cpu": 1}}
+		byHost := PodTerm{Selector: mustParseSelector(t, "app="+app), TopologyKey: clusterparts.LabelHostname}
+		switch kind := i / 10 % 4; kind {
+		case 0:
+			p.PodAntiAffinity = []PodTerm{byHost}
+		case 1:
+			p.PreferPods = []PreferredPods{{Weight: -1, Term: byHost}}
+		default:
+			p.Spread = []Spread{{MaxSkew: 1, TopologyKey: "zone", Selector: byHost.Selector, Soft: kind == 2}}
+		}
+
+		must(t, s.SetPod(p))
+		_, err := s.Commit(s.Plan(nil, PlanOptions{}))
+		must(t, err)
+	}
+
+	s.Rebalance(MoveOptions{})
+	if stats := s.Stats(); stats.Pending > 0 || stats.Classes > 0 {
+		t.Errorf("%d pods are pending, and there are %d classes", stats.Pending, stats.Classes)
+	}
+}

@@ -5,11 +5,13 @@ import "github.com/clusterparts/clusterparts/scheduler/internal/engine"
 // Change describes the changes that may make pending pods schedulable, so that a [Queue] wakes only the pods that can
 // benefit. [State.Changed] returns it. The zero value wakes no pod.
 type Change struct {
-	nodes         []improvedNode
-	retries       []PodRef // pods whose nomination or gang calls for another attempt
-	lowestNominee int32    // the lowest priority of a nominated pod; math.MaxInt32 if there is none
-	epoch         uint64   // the engine's AntiAffinityEpoch
-	state         *State   // consulted for pods that depend on other pods; nil: nothing changed
+	nodes          []improvedNode
+	retries        []PodRef           // pods whose nomination or gang calls for another attempt
+	lowestNominee  int32              // the lowest priority of a nominated pod; math.MaxInt32 if there is none
+	epoch          uint64             // the engine's AntiAffinityEpoch
+	counters       engine.CounterMask // those that may have changed
+	clusterChanged bool               // see engine.Events
+	state          *State             // consulted for pods that depend on other pods; nil: nothing changed
 }
 
 // improvedNode is a node that was added or updated, or on which resources were freed.
@@ -35,6 +37,23 @@ func (c Change) countFitting(d *Diagnosis, limit int) int {
 	return int(n)
 }
 
+// opensOtherNodes reports whether the change can let the diagnosed pod preempt on a node that has not changed itself.
+func (c Change) opensOtherNodes(d *Diagnosis) bool {
+	if !d.dependsOnPods || d.preemption == "" {
+		return false
+	}
+	if c.clusterChanged && (len(d.template.Spec.Volumes) > 0 || d.quotaNamespace != "") {
+		return true
+	}
+	if c.counters == 0 {
+		return false
+	}
+
+	c.state.lockForSimulation()
+	defer c.state.endSimulation()
+	return c.counters&c.state.eng.CountersOf(c.state.refreshTemplate(d.template)) != 0
+}
+
 // Changed returns what has changed since the last call, for [Queue.Event]. Call it after Commit too: a new binding can
 // satisfy another pod's affinity.
 func (s *State) Changed() Change {
@@ -47,6 +66,7 @@ func (s *State) Changed() Change {
 	}
 
 	c := Change{state: s, retries: retries, epoch: s.eng.AntiAffinityEpoch(), lowestNominee: s.eng.LowestNominee()}
+	c.counters, c.clusterChanged = s.events.Counters, s.events.ClusterChanged
 	for _, name := range keysInOrder(s.events.ImprovedNodes) {
 		if n := s.eng.Node(name); n != nil && n.Known {
 			c.nodes = append(c.nodes, improvedNode{NodeSnapshot: n.Snapshot()})
@@ -54,7 +74,7 @@ func (s *State) Changed() Change {
 	}
 
 	clear(s.events.ImprovedNodes)
-	s.events.ClusterChanged = false
+	s.events.ClusterChanged, s.events.Counters = false, 0
 	return c
 }
 
@@ -86,6 +106,11 @@ func (s *State) countOutranking(d *Diagnosis, priority int32, limit int) int {
 // assumeCopies tentatively places up to limit pods like the diagnosed one, and returns how many are worth an attempt.
 func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
 	for tmpl := s.refreshTemplate(d.template); n < limit && s.eng.ExceededQuota(tmpl) == ""; n++ {
+		// Most waiting pods still fit nowhere. To find that out, SelectNode may need a class for each.
+		if n == 0 && d.quotaNamespace == "" && !s.eng.FitsSomewhere(tmpl) {
+			break
+		}
+
 		to, device := s.eng.SelectNode(tmpl)
 
 		// A pod that now passes its quota may preempt, even if no node has room. If it waits again, it wakes the next.
@@ -102,8 +127,9 @@ func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
 }
 
 // countPreemptionCandidates returns on how many nodes the diagnosed pod could preempt after a change, up to limit.
-func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode, limit int) (n int) {
-	if d.preemption == "" || len(improved) == 0 && !d.dependsOnPods {
+// It tries the improved nodes, or all with everywhere.
+func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode, everywhere bool, limit int) (n int) {
+	if d.preemption == "" || len(improved) == 0 && !everywhere {
 		return 0
 	}
 
@@ -112,7 +138,7 @@ func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode,
 
 	tmpl := s.refreshTemplate(d.template)
 	var nodes []*engine.Node
-	if d.dependsOnPods { // a change on one node can open any other
+	if everywhere {
 		nodes = s.eng.Nodes()
 		s.clearNominations(&engine.Pod{Template: tmpl}, true)
 	} else {

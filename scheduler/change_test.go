@@ -197,3 +197,35 @@ func TestRegroupOnNewAntiAffinity(t *testing.T) {
 		t.Errorf("w waits, though only y is kept away: %+v", p)
 	}
 }
+
+// The pod that goes is on another node than the victim, and may be the last one with its anti-affinity term.
+func TestPreemptorIsWokenWhenItsZoneOpens(t *testing.T) {
+	for _, blockerHasTerm := range []bool{false, true} {
+		s, q, now := newTestState(t), newTestQueue(t), time.Unix(1, 0)
+		zone := clusterparts.Labels{"zone": "a"}
+		must(t, s.SetNode(Node{Name: "small", Labels: zone, Allocatable: Resources{"cpu": 1}}))
+		must(t, s.SetNode(Node{Name: "large", Labels: zone, Allocatable: Resources{"cpu": 2}}))
+		must(t, s.SetPod(Pod{Namespace: "d", Name: "victim", Node: "large", Requests: Resources{"cpu": 2}}))
+
+		p := Pod{Namespace: "d", Name: "p", Priority: 1, Labels: clusterparts.Labels{"app": "p"}, Requests: Resources{"cpu": 2}}
+		blocker := Pod{Namespace: "d", Name: "blocker", Node: "small", Priority: 2, Labels: clusterparts.Labels{"app": "b"}}
+		if blockerHasTerm {
+			blocker.PodAntiAffinity = []PodTerm{{Selector: mustParseSelector(t, "app=p"), TopologyKey: "zone"}}
+		} else {
+			p.PodAntiAffinity = []PodTerm{{Selector: mustParseSelector(t, "app=b"), TopologyKey: "zone"}}
+		}
+
+		must(t, s.SetPod(blocker))
+		must(t, s.SetPod(p))
+		q.Event(s.Changed())
+		q.Add(p.Ref(), p.Priority, false)
+		q.Next(now)
+		q.Failed(p.Ref(), s.Plan(nil, PlanOptions{Preempt: PreemptLower}).Unplaced[p.Ref()], now)
+
+		must(t, s.DeletePod(blocker.Key()))
+		q.Event(s.Changed())
+		if q.Woken() != 1 {
+			t.Errorf("blockerHasTerm %v: woken %d times", blockerHasTerm, q.Woken())
+		}
+	}
+}

@@ -57,7 +57,7 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 	defer s.mu.Unlock() // not endSimulation: the plan stays applied, for Commit
 
 	clear(s.simulatedEvents.ImprovedNodes)
-	s.simulatedEvents.ClusterChanged = false
+	s.simulatedEvents.ClusterChanged, s.simulatedEvents.Counters = false, 0
 	s.lastPlanID++
 	plan := Plan{Version: s.changeCount, Unplaced: map[PodRef]Diagnosis{}, state: s, id: s.lastPlanID}
 	plan.reservedVolumes = map[PodRef][]VolumeChoice{}

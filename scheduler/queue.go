@@ -78,6 +78,8 @@ type nominationTimeout struct {
 type unschedulableGroup struct {
 	diagnosis Diagnosis // of any one member
 	pods      podHeap
+
+	hasOtherTerms bool // the current event has changed which anti-affinity terms match a member
 }
 
 type queuedPod struct {
@@ -292,7 +294,7 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 
 	if !missed && why.state != nil {
 		missed = q.eventSeq > e.poppedAtEvent &&
-			why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], 1) > 0 ||
+			why.state.countPreemptionCandidates(&why, q.inFlightEvents[first:], why.dependsOnPods, 1) > 0 ||
 			why.state.countOutranking(&why, e.priority, 1) > 0
 	}
 	if e.diagnosis.groupKey() != why.groupKey() { // its wakeup was meant for its old group
@@ -367,10 +369,12 @@ func (q *Queue) Event(c Change) {
 
 			// Once those have taken the free room, one more may be able to preempt on each node.
 			if n < len(g.pods.items) {
-				n = max(n, 0) + c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, len(g.pods.items))
+				everywhere := g.hasOtherTerms || c.opensOtherNodes(&g.diagnosis)
+				n = max(n, 0) + c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, everywhere, len(g.pods.items))
 			}
 		}
 
+		g.hasOtherTerms = false
 		q.wakeGroup(g, n)
 	}
 }
@@ -390,13 +394,18 @@ func (q *Queue) regroupUnschedulable(s *State) {
 	defer s.endSimulation()
 
 	for _, e := range all {
+		oldClass := e.diagnosis.class
 		if p := s.lookupPod(e.ref); p != nil && e.diagnosis.state != nil {
 			class, related := s.eng.ClassOf(p.Template)
 			e.diagnosis.template, e.diagnosis.class = p.Template, class
 			// Once a term is gone, the pod may fit on an unchanged node.
 			e.diagnosis.dependsOnPods = e.diagnosis.dependsOnPods || related
 		}
+
 		q.moveToSubQueue(e, inUnschedulable)
+		if e.diagnosis.class != oldClass {
+			q.unschedulable[e.diagnosis.groupKey()].hasOtherTerms = true
+		}
 	}
 }
 

@@ -210,6 +210,7 @@ func (s *State) commitUndoLog(now int64) {
 		s.changeCount++
 	}
 	s.events.ClusterChanged = s.events.ClusterChanged || s.simulatedEvents.ClusterChanged && len(s.undo) > 0
+	s.events.Counters |= s.simulatedEvents.Counters
 	s.undo = nil
 }
 

@@ -61,6 +61,7 @@ func (e *Engine) AccountPod(n *Node, alloc Allocation, terminating bool, delta i
 	e.accountResources(n, alloc, delta)
 	e.accountQuota(alloc.Template, int64(delta))
 	for _, a := range alloc.Spec.Volumes {
+		e.Events.ClusterChanged = e.Events.ClusterChanged || delta < 0 // the volume may be free for another node
 		if a.SinglePod {
 			e.singlePodUsers[a.ID] += delta
 		}

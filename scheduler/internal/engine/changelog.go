@@ -38,6 +38,7 @@ func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 		counters = allCounters // the node may have become eligible for a spread, or ceased to be
 	}
 
+	e.Events.Counters |= counters
 	if len(e.classes)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates)+len(e.eligibility) > 0 {
 		e.lastChange[n.slot] = e.logEnd()
 		e.changeLog = append(e.changeLog, int32(n.slot)<<1|int32(BoolToInt(staticChanged)))

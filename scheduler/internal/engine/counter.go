@@ -160,12 +160,29 @@ func (e *Engine) dropUnusedCounters() {
 	e.unusedCounters = 0
 }
 
-// counterMask is a Bloom filter of counter IDs, with one bit for each.
-type counterMask uint64
+// CounterMask is a Bloom filter of counter IDs, with one bit for each.
+type CounterMask uint64
 
-const allCounters = ^counterMask(0)
+const allCounters = ^CounterMask(0)
 
-func maskOfCounter(id int32) counterMask { return 1 << (id & 63) }
+func maskOfCounter(id int32) CounterMask { return 1 << (id & 63) }
+
+// CountersOf returns the counters that can decide whether a pod of the template fits: those of its constraints, of the
+// anti-affinity terms that match it, and of the preemptors' constraints that count it.
+func (e *Engine) CountersOf(tmpl Template) (mask CounterMask) {
+	for _, b := range tmpl.Spec.constraints {
+		if b.counter != nil {
+			mask |= maskOfCounter(b.counter.id)
+		}
+	}
+
+	for _, counters := range [][]*podCounter{e.matchingAntiAffinity(tmpl.Labels), tmpl.Labels.counters} {
+		for _, c := range counters {
+			mask |= maskOfCounter(c.id)
+		}
+	}
+	return mask
+}
 
 // podCount is the value of one podCounter on one node.
 type podCount struct {
@@ -244,7 +261,7 @@ func (e *Engine) SetNamespaceLabels(name string, labels clusterparts.Labels) (ol
 	e.noteAllNominations()
 	e.layoutGeneration++
 	e.antiAffinityEpoch++
-	e.Events.ClusterChanged = true
+	e.Events.ClusterChanged, e.Events.Counters = true, allCounters
 	return old
 }
 

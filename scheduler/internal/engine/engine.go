@@ -47,6 +47,7 @@ type Events struct {
 	ImprovedNodes map[string]struct{} // nodes that were added or updated, or on which something was freed
 	// Something changed that can affect other nodes: counted pods, quotas, gangs, volumes.
 	ClusterChanged bool
+	Counters       CounterMask // the counters whose numbers or eligible nodes may have changed
 }
 
 // Engine holds the nodes and the caches over them. Create it with New.
@@ -101,7 +102,7 @@ type Engine struct {
 	topologyStates   map[string]*topologyState
 	eligibility      map[string]*eligibleNodes
 
-	changedCounters []counterMask // for each entry of changeLog: the counters that it may affect
+	changedCounters []CounterMask // for each entry of changeLog: the counters that it may affect
 	keyBuffer       KeyBuilder    // reused by topologyStateKey
 	noConstraints   topologyState // always empty
 

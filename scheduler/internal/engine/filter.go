@@ -15,11 +15,10 @@ func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
 }
 
 func (e *Engine) filterWithoutFallback(tmpl Template, n *Node) Refusal {
-	var c *topologyState
-	if e.mayBeRejectedForOtherPods(tmpl) {
-		c = e.topologyStateFor(tmpl)
+	if r := e.runFilters(tmpl.Spec, nil, n); r != (Refusal{}) || !e.mayBeRejectedForOtherPods(tmpl) {
+		return r
 	}
-	return e.runFilters(tmpl.Spec, c, n)
+	return e.filterConstraints(e.topologyStateFor(tmpl), n)
 }
 
 func (e *Engine) mayBeRejectedForOtherPods(tmpl Template) bool {
@@ -67,7 +66,10 @@ func (e *Engine) runFilters(sp *Spec, c *topologyState, n *Node) Refusal {
 	if c == nil {
 		return Refusal{}
 	}
+	return e.filterConstraints(c, n)
+}
 
+func (e *Engine) filterConstraints(c *topologyState, n *Node) Refusal {
 	if r := e.violatedConstraint(c, n); r != nil {
 		return r.toRefusal(n)
 	}

@@ -39,7 +39,7 @@ type Node struct {
 	podCounts      []podCount // sorted by counter ID
 	domains        []int32    // by topology ID; -1: the node lacks the label
 
-	changedCounters counterMask // since its last entry in the change log
+	changedCounters CounterMask // since its last entry in the change log
 }
 
 // Free returns the free amount of resource d. It is negative if another scheduler has overcommitted the node.
