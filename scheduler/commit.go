@@ -44,6 +44,11 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 		return nil, ErrForeign
 	}
 
+	// Members are placed one by one, each on its best node. So a gang may fit once another pod has taken that node.
+	if len(plan.Bind) > 0 && len(s.waitingGangs) > 0 {
+		s.events.ClusterChanged = true
+	}
+
 	if s.liveStates.Load() == 1 && s.isPlanStillApplied(&plan) {
 		s.commitUndoLog(plan.now)
 		return nil, nil

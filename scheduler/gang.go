@@ -129,6 +129,15 @@ func (s *sharedState) pendingMembers(key string) (members []*engine.Pod) {
 	return members
 }
 
+func (s *sharedState) hasPendingMembers(key string) bool {
+	for p := range s.gangMembers[key] {
+		if isPending(p) {
+			return true
+		}
+	}
+	return false
+}
+
 // orderMembers returns a gang's pending pods. The most constrained go first.
 func (s *sharedState) orderMembers(key string) []*engine.Pod {
 	todo := s.pendingMembers(key)

@@ -132,8 +132,19 @@ func (s *sharedState) planBinding(plan *Plan, p *engine.Pod, n *engine.Node, dev
 // selectNode returns the best of the given nodes (nil: any node) for a pod. What is reserved for nominated pods of
 // lower priority is used only as a last resort. If there is no node, holder may be a preemptor that closes some to the
 // pod. The caller rolls back the nominations that selectNode clears.
-func (s *sharedState) selectNode(p *engine.Pod, nodes []*engine.Node) (n *engine.Node, device int32, holder *engine.Pod) {
+func (s *sharedState) selectNode(
+	p *engine.Pod, nodes []*engine.Node,
+) (n *engine.Node, device int32, holder *engine.Pod) {
+	isMemberWithRoom := nodes == nil && s.isNominated(p) && gangKeyOf(p) != ""
 	s.clearNominations(p, false)
+
+	// Members that wait for the rest of their gang could otherwise trade places in each plan.
+	if own := s.eng.Node(p.Nominated); isMemberWithRoom && own != nil && own.Known {
+		if n, _, _ = s.selectUnreservedNode(p, []*engine.Node{own}); n != nil && s.eng.FitsPlacement(p, n, p.Device) {
+			return n, p.Device, nil
+		}
+	}
+
 	n, device, holder = s.selectUnreservedNode(p, nodes)
 	if n != nil || s.eng.LowestNominee() >= p.Spec.Priority {
 		return n, device, holder

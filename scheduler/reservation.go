@@ -278,7 +278,10 @@ func (s *State) takeRetries() (refs []PodRef) {
 	// Such a gang must be completed, or else give up what it holds. Its members are woken once for each attempt, and not
 	// for each member that arrives.
 	for _, key := range keysInOrder(s.changedGangs) {
-		if _, isWaiting := s.waitingGangs[key]; !isWaiting || !s.lacksReservations(key) {
+		if _, isWaiting := s.waitingGangs[key]; !isWaiting {
+			continue
+		}
+		if !s.lacksReservations(key) && s.hasPendingMembers(key) {
 			continue
 		}
 

@@ -269,6 +269,38 @@ func TestMembersAreCheckedInTheOrderOfTheirNomination(t *testing.T) {
 	c.expect(1, map[string]string{"leader": "n0", "worker": "n0"})
 }
 
+// The victim on n2 never stops.
+func TestWaitingMembersKeepTheirNodes(t *testing.T) {
+	c := newQueuedCluster(t, "a", "b", "c")
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 3}))
+	for _, name := range []string{"a", "b", "c"} {
+		c.add(name, 10, spreadByZone(t), func(p *Pod) { p.Gang, p.Requests = "g", Resources{"cpu": 1} })
+	}
+
+	c.run(time.Minute)
+	c.stop(0, 1)
+	if plan := c.schedule(); len(plan.Release)+len(plan.Nominate) > 0 {
+		t.Errorf("releases %v and nominates %v", plan.Release, plan.Nominate)
+	}
+}
+
+// The first member prefers n0, where the second has no room beside it.
+func TestBindingWakesAGang(t *testing.T) {
+	c := newQueuedCluster(t)
+	c.setNode("n0", 1)
+	c.setNode("n1", 2)
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: 2}))
+	together := []PodTerm{{Selector: mustParseSelector(t, "app=train"), TopologyKey: clusterparts.LabelHostname}}
+	for _, name := range []string{"a", "b"} {
+		c.add(name, 0, func(p *Pod) { p.Gang, p.Requests, p.PodAffinity = "g", Resources{"cpu": 1}, together })
+	}
+	c.run(time.Minute)
+
+	c.add("filler", 0, func(p *Pod) { p.Labels, p.Requests = nil, Resources{"cpu": 1} })
+	c.run(time.Minute)
+	c.expect(0, map[string]string{"a": "n1", "b": "n1"})
+}
+
 func TestPreemptorTriesEachNodeWithStuckVictimsOnce(t *testing.T) {
 	c := newQueuedCluster(t, "a", "a", "a")
 	c.add("preemptor", 10)
