@@ -23,8 +23,6 @@ type equivalenceClass struct {
 
 	request  packingRequest
 	outcomes []packingOutcome // by slot; replaces the trees under Fragmentation and Packing
-
-	summary *FilterSummary // the last result of SummarizeFilters
 }
 
 // cell is a winner tree of slots. The root is at index 1 and leaf i at size+i; -1 means no feasible node.
@@ -133,7 +131,6 @@ func (e *Engine) AntiAffinityEpoch() uint64 { return e.antiAffinityEpoch }
 func (e *Engine) buildClass(c *equivalenceClass) {
 	n := len(e.slots)
 	size := 1 << bits.Len(uint(max(n-1, 0)))
-	c.summary = nil
 	c.penalty = make([]int32, size)
 	c.score = make([]int64, size)
 

@@ -98,6 +98,7 @@ type Engine struct {
 	classes          map[string]*equivalenceClass
 	useClock         uint64 // logical clock for LRU eviction from the caches
 	index            bestFitIndex
+	refusalTallies   map[string]*refusalTally
 	streaks          map[string]requestStreak
 	topologyStates   map[string]*topologyState
 	eligibility      map[string]*eligibleNodes
@@ -140,6 +141,7 @@ func New(opts Options) *Engine {
 		resourceIDs:        map[string]int{},
 		counters:           map[string]*podCounter{},
 		classes:            map[string]*equivalenceClass{},
+		refusalTallies:     map[string]*refusalTally{},
 		streaks:            map[string]requestStreak{},
 		topologyStates:     map[string]*topologyState{},
 		eligibility:        map[string]*eligibleNodes{},

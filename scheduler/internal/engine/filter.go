@@ -1,9 +1,6 @@
 package engine
 
-import (
-	"cmp"
-	"slices"
-)
+import "slices"
 
 // FilterNode returns the first filter failure on a known node, or the zero value if the pod fits.
 func (e *Engine) FilterNode(tmpl Template, n *Node) Refusal {
@@ -104,114 +101,6 @@ func (n *Node) firstPortConflict(sp *Spec) int {
 		}
 	}
 	return -1
-}
-
-// FilterSummary counts each node once: as feasible, or under the first filter that refuses it.
-type FilterSummary struct {
-	Nodes, Feasible int
-	Refused         map[Refusal]int
-	Class           string // key of the equivalence class
-	DependsOnPods   bool   // feasibility depends on other pods
-	UserData        any    // for the caller to cache a derived value; nil in a new summary
-
-	reasonIDs  map[Refusal]int32
-	reasons    []Refusal // by reason ID; ID 0 means feasible
-	nodeCounts []int     // by reason ID
-	slotReason []int32   // by slot; -1: no node
-	cursor     int       // position in the change log
-}
-
-// SummarizeFilters runs the filters on all nodes, incrementally if it can. Later calls do not change the result's
-// exported fields.
-func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
-	c := e.classFor(tmpl)
-	now := e.logEnd()
-
-	old := c.summary
-	if old != nil && old.cursor == now && len(tmpl.Spec.Volumes) == 0 {
-		return old
-	}
-
-	n := &FilterSummary{
-		Class:         c.key,
-		DependsOnPods: len(c.counts) > 0 || len(tmpl.Spec.Volumes) > 0,
-		Refused:       map[Refusal]int{},
-		cursor:        now,
-	}
-
-	c.summary = n
-	if old == nil || n.DependsOnPods || old.cursor < e.logStart || now-old.cursor > len(e.slots) ||
-		len(old.slotReason) != len(e.slots) {
-		n.reasonIDs = map[Refusal]int32{{}: 0}
-		n.reasons = []Refusal{{}}
-		n.nodeCounts = []int{0}
-		n.slotReason = make([]int32, len(e.slots))
-		for i := range e.slots {
-			n.slotReason[i] = -1
-			e.updateSummaryForSlot(c, n, i)
-		}
-	} else {
-		n.reasonIDs, n.reasons, n.nodeCounts, n.slotReason = old.reasonIDs, old.reasons, old.nodeCounts, old.slotReason
-		for at := old.cursor; at < now; at++ {
-			if i := int(e.changeLog[at-e.logStart] >> 1); e.lastChange[i] == at {
-				e.updateSummaryForSlot(c, n, i)
-			}
-		}
-	}
-
-	for r, nodes := range n.nodeCounts {
-		n.Nodes += nodes
-		if r > 0 && nodes > 0 {
-			n.Refused[e.nameReservation(n, int32(r))] = nodes
-		}
-	}
-
-	n.Feasible = n.nodeCounts[0]
-	return n
-}
-
-// nameReservation returns a reason of the summary. FilterReserved gets one of its pods as an example, since a reason
-// for each pod could make thousands.
-func (e *Engine) nameReservation(n *FilterSummary, reason int32) Refusal {
-	r := n.reasons[reason]
-	if r.Filter != FilterReserved {
-		return r
-	}
-
-	node := e.byName[slices.IndexFunc(e.byName, func(o *Node) bool { return n.slotReason[o.slot] == reason })]
-	p := slices.MinFunc(node.nominated, func(a, b *Pod) int {
-		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(a.Name, b.Name),
-			cmp.Compare(a.Labels.Namespace, b.Labels.Namespace))
-	})
-	return Refusal{FilterReserved, p.Labels.Namespace + "/" + p.Name}
-}
-
-// updateSummaryForSlot runs the filters on slot i again.
-func (e *Engine) updateSummaryForSlot(c *equivalenceClass, n *FilterSummary, i int) {
-	if old := n.slotReason[i]; old >= 0 {
-		n.nodeCounts[old]--
-	}
-
-	n.slotReason[i] = -1
-	if e.slots[i] == nil {
-		return
-	}
-
-	r := e.runFilters(c.Spec, &c.topologyState, e.slots[i])
-	if r == (Refusal{}) && e.slots[i].plannedVictims > 0 {
-		r = Refusal{FilterResources, e.resourceNames[c.Spec.Requests[0].Resource]}
-	} else if (r.Filter == FilterResources || r.Filter == FilterPorts) && e.slots[i].isFullOfReservations(c.Spec) {
-		r = Refusal{Filter: FilterReserved}
-	}
-
-	at, known := n.reasonIDs[r]
-	if !known {
-		at = int32(len(n.reasons))
-		n.reasonIDs[r], n.reasons, n.nodeCounts = at, append(n.reasons, r), append(n.nodeCounts, 0)
-	}
-
-	n.slotReason[i] = at
-	n.nodeCounts[at]++
 }
 
 // FilterFailure is a Refusal with, for resources, the requested and the free amount.

@@ -52,6 +52,18 @@ func (b *KeyBuilder) AddRequirements(l []clusterparts.Requirement) {
 	}
 }
 
+// addNodeDemand appends a spec's static filters, requests and host ports.
+func (b *KeyBuilder) addNodeDemand(sp *Spec) {
+	b.AddStrings(sp.StaticKey)
+	b.AddInts(int64(len(sp.Requests)), int64(len(sp.Ports)))
+	for _, d := range sp.Requests {
+		b.AddInts(int64(d.Resource), d.Amount)
+	}
+	for _, h := range sp.Ports {
+		b.AddStrings(h.String())
+	}
+}
+
 // BoolToInt returns 1 for true and 0 for false.
 func BoolToInt(b bool) int64 {
 	if b {

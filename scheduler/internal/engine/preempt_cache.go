@@ -37,16 +37,10 @@ type repeller struct {
 
 func (q *preemptionQuery) key() string {
 	var b KeyBuilder
-	b.AddStrings(q.Spec.StaticKey)
-	b.AddInts(int64(q.Spec.Priority), BoolToInt(q.isBound), int64(len(q.Spec.Requests)), int64(len(q.repellers)))
-	for _, d := range q.Spec.Requests {
-		b.AddInts(int64(d.Resource), d.Amount)
-	}
+	b.addNodeDemand(q.Spec)
+	b.AddInts(int64(q.Spec.Priority), BoolToInt(q.isBound))
 	for _, c := range q.repellers {
 		b.AddInts(int64(c.id), int64(c.topology))
-	}
-	for _, h := range q.Spec.Ports {
-		b.AddStrings(h.String())
 	}
 	return string(b)
 }
