@@ -31,7 +31,7 @@ var rows = slices.Concat(
 	raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows,
 	counterRows(), idleRows(), leadRows,
 	membershipRows, virtualRows,
-	schedulerRows, schedulerGrowthRows, gangGrowthRows,
+	schedulerRows, schedulerGrowthRows, gangGrowthRows, preemptionGrowthRows,
 	serviceRows, eventRows(), podConnectRows(), kubeProxyRows(), trackerRows(),
 	dnsRows(),
 	netpolicyRows, policyPathRows(), policyProgramRows(), policyStressRows,
