@@ -104,14 +104,27 @@ func (e *Engine) accountResources(n *Node, alloc Allocation, delta int32) {
 		n.accountVolume(a, delta)
 	}
 
-	for _, h := range alloc.Spec.Ports {
-		if delta > 0 {
-			n.Ports = append(n.Ports, h)
-		} else {
-			i := slices.Index(n.Ports, h)
-			n.Ports = slices.Delete(n.Ports, i, i+1)
-		}
+	if delta > 0 {
+		n.Ports = append(n.Ports, alloc.Spec.Ports...)
+	} else if len(alloc.Spec.Ports) > 0 {
+		n.releasePorts(alloc.Spec.Ports)
 	}
+}
+
+// releasePorts removes one use of each port. Pods that another scheduler has bound may share one.
+func (n *Node) releasePorts(ports []HostPort) {
+	uses := map[HostPort]int{}
+	for _, h := range ports {
+		uses[h]++
+	}
+
+	n.Ports = slices.DeleteFunc(n.Ports, func(h HostPort) bool {
+		if uses[h] == 0 {
+			return false
+		}
+		uses[h]--
+		return true
+	})
 }
 
 // sumRequests recomputes the requested amount of a resource, after the running sum has saturated.

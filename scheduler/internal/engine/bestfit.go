@@ -144,9 +144,6 @@ func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
 	var c *topologyState // a full cluster needs none
 	sp := tmpl.Spec
 	admits := func(n *Node) bool {
-		if !e.isOpenTo(sp, n) {
-			return false
-		}
 		if c == nil {
 			c = e.topologyStateFor(tmpl)
 		}
@@ -154,7 +151,8 @@ func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
 	}
 
 	if sp.OnlyNode != "" {
-		if n := e.nodes[sp.OnlyNode]; n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) && admits(n) {
+		if n := e.nodes[sp.OnlyNode]; n != nil && n.Known && e.fitsResourcesAndVolumes(sp, n.slot) &&
+			e.isOpenTo(sp, n) && admits(n) {
 			return int32(n.slot), 1
 		}
 		return -1, 1
@@ -165,13 +163,13 @@ func (e *Engine) searchIndex(tmpl Template) (slot int32, visited int) {
 			continue
 		}
 
-		for _, i := range b.slots {
-			visited++
-			if e.fitsResourcesAndVolumes(sp, int(i)) && admits(e.slots[i]) {
-				return i, visited
+		for at, i := range b.slots {
+			if e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, e.slots[i]) && admits(e.slots[i]) {
+				return i, visited + at + 1
 			}
 		}
 
+		visited += len(b.slots)
 		if b.maxIsStale {
 			e.recomputeBlockMax(b)
 		}
