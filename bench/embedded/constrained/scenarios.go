@@ -147,7 +147,10 @@ func provision(pods int) func() {
 		check(s.SetPod(newReplica(i, 10, 1000, spread)))
 	}
 
-	shapes := []scheduler.Shape{{Node: newNode(0), Price: 1}, {Node: newNode(1), Price: 1}, {Node: newNode(2), Price: 1}}
+	var shapes []scheduler.Shape
+	for zone := range 3 {
+		shapes = append(shapes, scheduler.Shape{Node: newNode(zone), Price: 1})
+	}
 	return func() { expect("unplaced pods", len(must(s.PlanProvision(shapes, nil)).Unplaced), 0) }
 }
 

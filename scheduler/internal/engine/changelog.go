@@ -39,7 +39,8 @@ func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 	}
 
 	e.Events.Counters |= counters
-	if len(e.classes)+len(e.refusalTallies)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates)+len(e.eligibility) > 0 {
+	if len(e.classes)+len(e.refusalTallies)+len(e.preemptionCaches)+len(e.index.blocks)+
+		len(e.topologyStates)+len(e.eligibility) > 0 {
 		e.lastChange[n.slot] = e.logEnd()
 		e.changeLog = append(e.changeLog, int32(n.slot)<<1|int32(BoolToInt(staticChanged)))
 		e.changedCounters = append(e.changedCounters, counters)

@@ -77,7 +77,7 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 		return true // a pod on any node can use or bind a volume
 	}
 
-	return e.DependsOnOtherPods(tmpl) && slices.ContainsFunc(e.topologyStateFor(tmpl).counts, func(r domainCounts) bool {
+	return slices.ContainsFunc(e.topologyStateFor(tmpl).counts, func(r domainCounts) bool {
 		switch r.kind {
 		case softSpread, preferredAffinity:
 			return false // they rule out no node

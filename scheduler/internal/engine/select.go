@@ -13,7 +13,7 @@ type requestStreak struct {
 }
 
 // A class's tree answers at once, but must process every change since its last use. So only frequently scheduled
-// classes get one, once their searches of the best-fit index have cost as much as the visit to all nodes that builds it.
+// classes get one, once their searches of the best-fit index have cost as much as building it.
 const (
 	costOfSearch     = 16 // beside the nodes that it visits
 	fewChanges       = 64
