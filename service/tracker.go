@@ -156,8 +156,15 @@ func (t *Tracker) publishNamespace(sp *namespace) {
 	if !t.isPublished(sp) {
 		return
 	}
+
+	earlier := map[string][]*clusterparts.EndpointSlice{}
+	for _, name := range sortedKeys(sp.adoptable) {
+		s := sp.adoptable[name]
+		earlier[s.Service] = append(earlier[s.Service], s)
+	}
+
 	for _, name := range sortedKeys(sp.services) {
-		t.initService(sp, sp.services[name])
+		t.initService(sp, sp.services[name], earlier[name])
 	}
 	sp.adoptable = nil
 }
@@ -251,7 +258,7 @@ func (t *Tracker) setServiceLocked(s clusterparts.Service) error {
 		t.stats.Services++
 		sp.indexService(v)
 		if t.isPublished(sp) {
-			t.initService(sp, v)
+			t.initService(sp, v, nil)
 		}
 		return nil
 	}
@@ -480,8 +487,7 @@ func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 
 		if !t.synced {
 			sp = t.ensureNamespace(s.Namespace)
-			sp.dropAdoptable(s.Name)
-			sp.adoptable[s.Service] = append(sp.adoptable[s.Service], cloneSlice(s))
+			sp.adoptable[s.Name] = cloneSlice(s)
 		}
 
 		return nil
@@ -492,7 +498,7 @@ func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 	}
 
 	sp = t.ensureNamespace(s.Namespace)
-	sp.dropAdoptable(s.Name)
+	delete(sp.adoptable, s.Name)
 	if old != nil {
 		t.removeManualSlice(sp, old)
 		if old.Service != s.Service {
@@ -524,7 +530,7 @@ func (t *Tracker) deleteSliceLocked(key string) error {
 		return nil
 	}
 
-	sp.dropAdoptable(name)
+	delete(sp.adoptable, name)
 	old := sp.manual[name]
 	if old == nil {
 		return nil
@@ -545,12 +551,6 @@ func (t *Tracker) removeManualSlice(sp *namespace, old *clusterparts.EndpointSli
 		delete(sp.manualByService, old.Service)
 	} else {
 		sp.manualByService[old.Service] = l
-	}
-}
-
-func (sp *namespace) dropAdoptable(name string) {
-	for svc, l := range sp.adoptable {
-		sp.adoptable[svc] = slices.DeleteFunc(l, func(o *clusterparts.EndpointSlice) bool { return o.Name == name })
 	}
 }
 

@@ -21,8 +21,8 @@ type namespace struct {
 	manual          map[string]*clusterparts.EndpointSlice   // manually managed slices, by name
 	manualByService map[string][]*clusterparts.EndpointSlice // the same by service, sorted by name
 	sliceNames      map[string]struct{}                      // of the slices that the tracker manages
-	// slices of an earlier tracker, by service, until the first Sync.
-	adoptable   map[string][]*clusterparts.EndpointSlice
+	// slices of an earlier tracker, by name, until the first Sync.
+	adoptable   map[string]*clusterparts.EndpointSlice
 	lastNames   *podNames // for the next replica to share
 	lastLabeled *pod      // the next replica gets its labels without looking them up
 }
@@ -92,7 +92,7 @@ func (t *Tracker) ensureNamespace(name string) *namespace {
 			manual:          map[string]*clusterparts.EndpointSlice{},
 			manualByService: map[string][]*clusterparts.EndpointSlice{},
 			sliceNames:      map[string]struct{}{},
-			adoptable:       map[string][]*clusterparts.EndpointSlice{},
+			adoptable:       map[string]*clusterparts.EndpointSlice{},
 		}
 
 		t.namespaces[name] = sp

@@ -171,20 +171,19 @@ func (v *service) affectedPods() []*pod {
 	return slices.Compact(all)
 }
 
-// initService builds the slices of a service that is about to be published for the first time.
-func (t *Tracker) initService(sp *namespace, v *service) {
+// initService builds the slices of a service that is about to be published for the first time. earlier has the
+// slices that an earlier tracker wrote for it, sorted by name.
+func (t *Tracker) initService(sp *namespace, v *service, earlier []*clusterparts.EndpointSlice) {
 	v.deriveFields()
 	if v.hasSelector {
-		t.adoptSlices(sp, v)
+		t.adoptSlices(sp, v, earlier)
 	}
 	t.reconcileSlices(sp, v, v.affectedPods())
 }
 
 // adoptSlices starts from the slices that an earlier tracker wrote.
-func (t *Tracker) adoptSlices(sp *namespace, v *service) {
-	l := sp.adoptable[v.Name]
-	slices.SortFunc(l, func(a, b *clusterparts.EndpointSlice) int { return cmp.Compare(a.Name, b.Name) })
-	for _, s := range l {
+func (t *Tracker) adoptSlices(sp *namespace, v *service, earlier []*clusterparts.EndpointSlice) {
+	for _, s := range earlier {
 		sl := &managedSlice{service: v, portsKey: portSetKey(s.Ports), ipv6: s.IPv6, published: s}
 		kept := make([]clusterparts.Endpoint, 0, len(s.Endpoints))
 		for _, e := range s.Endpoints {
