@@ -19,12 +19,14 @@ import (
 // The tracker keeps zone plans and counts of suspects from one change to the next. After each change, the hints must be
 // those of a plain division of all endpoints, and the avoided endpoints those of a count from nothing.
 func TestHintsAndSuspectsEqualAFreshResult(t *testing.T) {
+	scale.Gate(t)
 	for seed := range scale.Seeds(t, 100) {
 		synctest.Test(t, func(t *testing.T) {
-			r := rand.New(rand.NewPCG(uint64(seed), 0))
+			r := rand.New(rand.NewPCG(seed, 0))
 			tr := newTestTracker(t, TrackerConfig{MaxPerSlice: 3, NeedNamespace: true})
 			must(t, tr.Sync(0))
 			must(t, tr.Apply(zonedCluster(r)))
+			tr.SetZoneCapacity(zonedCapacity(r))
 
 			for step := range 200 {
 				changeZonedCluster(t, r, tr)
@@ -62,6 +64,15 @@ func zonedCluster(r *rand.Rand) Changes {
 	return c
 }
 
+// zonedCapacity has more zones than the nodes have, so that one zone often lends to several.
+func zonedCapacity(r *rand.Rand) map[string]int64 {
+	capacity := map[string]int64{}
+	for i := range 6 {
+		capacity[fmt.Sprint("z", i)] = r.Int64N(4)
+	}
+	return capacity
+}
+
 func zonedService(r *rand.Rand) clusterparts.Service {
 	s := webService()
 	s.VIPs, s.Families, s.FamilyPolicy = nil, nil, clusterparts.PreferDualStack
@@ -73,7 +84,7 @@ func zonedService(r *rand.Rand) clusterparts.Service {
 }
 
 func zonedNode(r *rand.Rand, i int) clusterparts.Node {
-	zone := fmt.Sprint("z", r.IntN(4))
+	zone := fmt.Sprint("z", r.IntN(3))
 	return clusterparts.Node{Name: fmt.Sprint("n", i), Labels: clusterparts.Labels{clusterparts.LabelZone: zone}}
 }
 
@@ -98,8 +109,11 @@ func changeZonedCluster(t *testing.T, r *rand.Rand, tr *Tracker) {
 		must(t, tr.SetNode(n))
 	case 3:
 		must(t, tr.DeleteNode(n.Name))
+		if r.IntN(4) > 0 { // or there would seldom be hints
+			must(t, tr.SetNode(n))
+		}
 	case 4, 5:
-		tr.SetZoneCapacity(map[string]int64{"z0": r.Int64N(5), "z1": r.Int64N(5), "z2": r.Int64N(5), "z4": r.Int64N(3)})
+		tr.SetZoneCapacity(zonedCapacity(r))
 	case 6, 7:
 		var nodes []string
 		for range r.IntN(zonedNodes) {

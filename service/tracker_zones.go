@@ -168,7 +168,8 @@ func (z *zonePlan) rebalance(capacity map[string]int64) (changed []*pod) {
 	return changed
 }
 
-// lentDifferently returns at least those of a zone's pods that a lends, and b does not lend to the same zone.
+// lentDifferently returns those of a zone's pods by which a loan in a is new or begins earlier than in b. Loans follow
+// each other without a gap up to the zone's last pod, so where they begin decides all hints.
 func lentDifferently(pods []*pod, a, b []loan) (found []*pod) {
 	for _, l := range a {
 		i := slices.IndexFunc(b, func(other loan) bool { return other.hint[0] == l.hint[0] })
@@ -179,9 +180,6 @@ func lentDifferently(pods []*pod, a, b []loan) (found []*pod) {
 
 		if l.first < b[i].first {
 			found = append(found, podsBetween(pods, l.first, b[i].first)...)
-		}
-		if b[i].last < l.last {
-			found = append(found, podsBetween(pods, b[i].last, l.last)...)
 		}
 	}
 
