@@ -140,7 +140,8 @@ func (s *sharedState) selectNode(
 
 	// Members that wait for the rest of their gang could otherwise trade places in each plan.
 	if own := s.eng.Node(p.Nominated); isMemberWithRoom && own != nil && own.Known {
-		if n, _, _ = s.selectUnreservedNode(p, []*engine.Node{own}); n != nil && s.eng.FitsPlacement(p, n, p.Device) {
+		n, _, _ = s.selectUnreservedNode(p, []*engine.Node{own})
+		if n != nil && s.eng.FitsPlacement(p, n, p.Device) {
 			return n, p.Device, nil
 		}
 	}

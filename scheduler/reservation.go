@@ -275,8 +275,8 @@ func (s *State) takeRetries() (refs []PodRef) {
 	}
 	s.rollbackAll()
 
-	// Such a gang must be completed, or else give up what it holds. Its members are woken once for each attempt, and not
-	// for each member that arrives.
+	// Such a gang must be completed, or else give up what it holds. Its members are woken once for each attempt, and
+	// not for each member that arrives.
 	for _, key := range keysInOrder(s.changedGangs) {
 		if _, isWaiting := s.waitingGangs[key]; !isWaiting {
 			continue

@@ -67,7 +67,8 @@ func (s *sharedState) chooseVolumesBeside(p *engine.Pod, n *engine.Node, reserve
 
 	chosen := s.chooseVolumes(p.Template, n)
 	for _, c := range reserved {
-		if slices.ContainsFunc(compiledSpecOf(p.Spec).volumes.unbound, func(o *claimInfo) bool { return o.Key == c.Claim }) {
+		isShared := func(o *claimInfo) bool { return o.Key == c.Claim }
+		if slices.ContainsFunc(compiledSpecOf(p.Spec).volumes.unbound, isShared) {
 			chosen = append(chosen, VolumeChoice{c.Claim, n.Name, c.Volume})
 		}
 	}

@@ -183,7 +183,8 @@ func (sp *Spec) obeys(other *Spec, c podConstraint) bool {
 		if own.kind != c.kind || own.counter != c.counter || own.topology != c.topology {
 			return false
 		}
-		return c.spread == nil || own.spread.MaxSkew <= c.spread.MaxSkew && own.spread.MinDomains >= c.spread.MinDomains &&
+		return c.spread == nil || own.spread.MaxSkew <= c.spread.MaxSkew &&
+			own.spread.MinDomains >= c.spread.MinDomains &&
 			own.spread.IgnoreAffinity == c.spread.IgnoreAffinity && own.spread.HonorTaints == c.spread.HonorTaints
 	})
 }
