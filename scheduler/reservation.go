@@ -20,6 +20,7 @@ type doubts struct {
 	dependents map[*engine.Pod]struct{} // nominated pods that a change on any node can affect
 
 	hasChanged bool   // since the last check
+	reachesFar bool   // one of those changes may concern the dependents
 	epoch      uint64 // the engine's ReachEpoch at the last check
 }
 
@@ -41,10 +42,21 @@ func (s *sharedState) doubtNode(name string) {
 		return
 	}
 
-	s.doubts.hasChanged = true
+	s.doubts.hasChanged, s.doubts.reachesFar = true, true
 	for _, p := range s.eng.NomineesOn(name) {
 		s.doubts.pods[p] = struct{}{}
 	}
+}
+
+// concernsOtherNodes reports whether adding or removing a pod, which may be nil, can affect a nomination on another
+// node, apart from quotas.
+func concernsOtherNodes(p *engine.Pod) bool {
+	if p == nil {
+		return false
+	}
+
+	hasNode := p.Node != "" || p.Nominated != ""
+	return p.Spec.Gang != "" || hasNode && (p.IsCounted() || p.Spec.CompetesForVolumes() || p.ReachesOtherNodes())
 }
 
 // doubtGang notes that a gang or one of its members has changed.
@@ -65,8 +77,10 @@ func (s *sharedState) doubtGang(key string) {
 // those that remain.
 func (s *sharedState) listDoubted() []*engine.Pod {
 	d := &s.doubts
-	if d.hasChanged {
+	if d.reachesFar {
 		maps.Copy(d.pods, d.dependents)
+	}
+	if d.hasChanged {
 		for _, p := range s.eng.NomineesOverQuota() {
 			d.pods[p] = struct{}{}
 		}
@@ -78,7 +92,7 @@ func (s *sharedState) listDoubted() []*engine.Pod {
 		maps.Copy(d.pods, s.eng.NominatedPods)
 	}
 
-	d.hasChanged = false
+	d.hasChanged, d.reachesFar = false, false
 	return slices.SortedFunc(maps.Keys(d.pods), func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(b), podRefOf(a)))
 	})
@@ -301,7 +315,10 @@ func (s *State) listReadyNominees() (refs []PodRef) {
 		return nil
 	}
 
-	affected := maps.Clone(s.doubts.dependents)
+	affected := map[*engine.Pod]struct{}{}
+	if s.events.ClusterChanged || s.events.Counters != 0 {
+		maps.Copy(affected, s.doubts.dependents)
+	}
 	for name := range s.events.ImprovedNodes {
 		for _, p := range s.eng.NomineesOn(name) {
 			affected[p] = struct{}{}

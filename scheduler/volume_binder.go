@@ -236,7 +236,7 @@ func (b *volumeBinder) resolveClaims(
 			n.unbound, driver = append(n.unbound, c), b.classes[c.Class].Driver
 		}
 
-		a.SinglePod = c != nil && c.SinglePod
+		a.SinglePod, a.IsUnbound = c != nil && c.SinglePod, c == nil || c.Volume == ""
 		if driver != "" {
 			a.LimitResource = limit(driver)
 		}

@@ -73,7 +73,7 @@ func (e *Engine) LowestNominee() int32 {
 
 // IsAffectedFromAfar reports whether a change on one node can decide if a pod of the template fits on another.
 func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
-	if len(tmpl.Spec.Volumes) > 0 {
+	if tmpl.Spec.CompetesForVolumes() {
 		return true // a pod on any node can use or bind a volume
 	}
 

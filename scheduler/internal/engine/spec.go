@@ -3,6 +3,7 @@ package engine
 import (
 	"maps"
 	"net/netip"
+	"slices"
 	"strconv"
 
 	"github.com/clusterparts/clusterparts"
@@ -53,6 +54,12 @@ type Attachment struct {
 	ID            string
 	LimitResource int  // resource ID of the attach limit; 0: unlimited
 	SinglePod     bool // ReadWriteOncePod
+	IsUnbound     bool // the claim has yet to get a volume
+}
+
+// CompetesForVolumes reports whether the volumes of the spec's pods can keep pods on other nodes from starting.
+func (sp *Spec) CompetesForVolumes() bool {
+	return slices.ContainsFunc(sp.Volumes, func(a Attachment) bool { return a.SinglePod || a.IsUnbound })
 }
 
 // RequestFor returns the requested amount of a resource.
