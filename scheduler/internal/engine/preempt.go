@@ -31,11 +31,18 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, isExcluded fun
 		return best == nil || c < 0 || c == 0 && e.nameRank[n.slot] < e.nameRank[best.slot]
 	}
 
-	for n, bound := range e.preemptionCacheFor(query).candidates(e) {
-		if withinBudget && bound.violations > 0 || !beatsBest(n, bound) || found >= maxDryRunCandidates {
+	// The replicas of a pod that finds nothing would each try all nodes again. The change log does not cover volumes.
+	cache := e.preemptionCacheFor(query)
+	isRepeatable := query.isBound && len(tmpl.Spec.Volumes) == 0
+	isHopeless := isRepeatable && cache.lastFailure == e.describeSearch(tmpl, withinBudget)
+
+	for n, bound := range cache.candidates(e) {
+		if isHopeless || withinBudget && bound.violations > 0 || !beatsBest(n, bound) ||
+			found >= maxDryRunCandidates {
 			break
 		}
 		if isExcluded(n) {
+			isRepeatable = false
 			continue
 		}
 
@@ -56,6 +63,9 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, isExcluded fun
 		found += int(BoolToInt(cost.violations == 0 || bound.violations > 0))
 	}
 
+	if best == nil && isRepeatable {
+		cache.lastFailure = e.describeSearch(tmpl, withinBudget)
+	}
 	if failed > maxRepelledDryRuns && len(query.repellers) < len(own.repellers) && best != nil {
 		e.preemptionCacheFor(own)
 	}
@@ -63,6 +73,18 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, isExcluded fun
 		return e.FindPreemption(tmpl.fallback(), withinBudget, isExcluded)
 	}
 	return best, victims
+}
+
+// preemptionSearch is equal for searches of one preemptionCache that have the same result.
+type preemptionSearch struct {
+	class                              string
+	withinBudget                       bool
+	logEnd                             int
+	budgetGeneration, layoutGeneration uint64
+}
+
+func (e *Engine) describeSearch(tmpl Template, withinBudget bool) preemptionSearch {
+	return preemptionSearch{e.classKey(tmpl), withinBudget, e.logEnd(), e.budgetGeneration, e.layoutGeneration}
 }
 
 // needsDryRun reports whether the choice of victims depends on more than resources and host ports.
@@ -109,6 +131,10 @@ func (e *Engine) selectVictimsWithAllFilters(tmpl Template, n *Node) ([]*Pod, pr
 		return victims, cost
 	}
 
+	if e.isRefusedWhoeverGoes(tmpl, n) {
+		return nil, preemptionCost{}
+	}
+
 	run := dryRun{e, n, func() bool { return e.filterWithoutFallback(tmpl, n) == Refusal{} }}
 	lower := slices.Clone(e.lowerPriorityPods(tmpl.Spec.Priority, n))
 	run.account(-1, lower...)
@@ -123,6 +149,19 @@ func (e *Engine) selectVictimsWithAllFilters(tmpl Template, n *Node) ([]*Pod, pr
 		return nil, preemptionCost{}
 	}
 	return victims, cost
+}
+
+// isRefusedWhoeverGoes reports whether a node fails an inter-pod constraint, and has no pod whose eviction could change
+// that. This saves a dry run, which all caches would have to catch up with.
+func (e *Engine) isRefusedWhoeverGoes(tmpl Template, n *Node) bool {
+	if !e.mayBeRejectedForOtherPods(tmpl) {
+		return false
+	}
+
+	r := e.violatedConstraint(e.topologyStateFor(tmpl), n)
+	return r != nil && !slices.ContainsFunc(n.Pods, func(p *Pod) bool {
+		return p.Spec.Priority < tmpl.Spec.Priority && r.countsPod(p)
+	})
 }
 
 // affinityOutlasts reports whether a template's required affinity holds on a node once the victims, their gangs and all

@@ -20,6 +20,7 @@ type preemptionCache struct {
 	tree             []int32          // the root is at 1 and slot i at size+i; -1: no candidate
 	size             int
 	lastUsed         uint64
+	lastFailure      preemptionSearch
 }
 
 // preemptionQuery says which costs a preemptionCache holds.
