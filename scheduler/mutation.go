@@ -18,7 +18,8 @@ type mutation interface {
 func (s *State) applyMutation(m mutation) {
 	reachesFar := true
 	if change, isPod := m.(*podMutation); isPod {
-		reachesFar = s.doubts.reachesFar || concernsOtherNodes(change.pod) || concernsOtherNodes(s.lookupPod(change.ref))
+		reachesFar = s.doubts.reachesFar || concernsOtherNodes(change.pod) ||
+			concernsOtherNodes(s.lookupPod(change.ref))
 	}
 
 	m.swapInto(s.sharedState)

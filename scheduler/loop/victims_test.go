@@ -149,7 +149,8 @@ func TestGangFollowsAMemberThatAFailedCallHasEvicted(t *testing.T) {
 
 func TestVictimsFollowTheirBudget(t *testing.T) {
 	allow := func(c *gangCluster, n int32) {
-		c.budgets.Put("d/b", scheduler.Budget{Namespace: "d", Name: "b", Selector: new(clusterparts.Selector), Allowed: n}, 0)
+		all := new(clusterparts.Selector)
+		c.budgets.Put("d/b", scheduler.Budget{Namespace: "d", Name: "b", Selector: all, Allowed: n}, 0)
 	}
 	second := scheduler.Pod{Name: "second", Priority: 9}
 

@@ -196,7 +196,8 @@ func (e *Engine) chooseVictims(n *Node, lower []*Pod, room vacatedNode) (victims
 		}
 
 		var found bool
-		if victims, found = e.searchWithinBudgets(lower, room); !found {
+		victims, found = e.searchWithinBudgets(lower, room)
+		if !found {
 			victims = e.reprieveInOrder(lower, room)
 		}
 	}
@@ -290,7 +291,7 @@ func (e *Engine) searchWithinBudgets(lower []*Pod, room vacatedNode) (victims []
 		return false
 	}
 
-	if found = search(append(pinned, limited...)); !found {
+	if !search(append(pinned, limited...)) {
 		return nil, false
 	}
 	return append(victims, e.reprieveInOrder(free, room)...), true
