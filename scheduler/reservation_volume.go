@@ -21,17 +21,31 @@ func (s *sharedState) findReservedVolumes(p *engine.Pod) (reserved []VolumeChoic
 		return nil, nil
 	}
 
-	// Among its equals a nominated pod chooses first, or two of them could each find their volume taken by the other.
-	if s.isNominated(p) {
-		holders = append(holders, p)
-	}
 	slices.SortFunc(holders, func(a, b *engine.Pod) int {
-		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority),
-			cmp.Compare(engine.BoolToInt(a != p), engine.BoolToInt(b != p)), comparePodRefs(podRefOf(a), podRefOf(b)))
+		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(a), podRefOf(b)))
 	})
+	if !s.isNominated(p) {
+		reserved, holder, _ = s.chooseVolumesInTurn(holders, p)
+		return reserved, holder
+	}
 
+	// A nominated pod takes what the others leave. If they leave nothing, it chooses first among its equals, or two of
+	// them could each find their volume taken by the other.
+	reserved, holder, isServed := s.chooseVolumesInTurn(append(holders, p), p)
+	firstEqual := slices.IndexFunc(holders, func(o *engine.Pod) bool { return o.Spec.Priority == p.Spec.Priority })
+	if !isServed && firstEqual >= 0 {
+		reserved, holder, _ = s.chooseVolumesInTurn(slices.Insert(holders, firstEqual, p), p)
+	}
+	return reserved, holder
+}
+
+// chooseVolumesInTurn lets preemptors choose volumes on their nominated nodes. It returns the choices of all but p, the
+// first of those preemptors, and whether p has found volumes.
+func (s *sharedState) chooseVolumesInTurn(
+	preemptors []*engine.Pod, p *engine.Pod,
+) (reserved []VolumeChoice, holder *engine.Pod, isServed bool) {
 	defer s.rollbackTo(s.savepoint())
-	for _, o := range holders {
+	for _, o := range preemptors {
 		n := s.eng.Node(o.Nominated)
 		if !n.Known {
 			continue
@@ -39,11 +53,15 @@ func (s *sharedState) findReservedVolumes(p *engine.Pod) (reserved []VolumeChoic
 
 		chosen := s.chooseVolumes(o.Template, n)
 		s.assumeVolumes(chosen)
-		if o != p && len(chosen) > 0 {
+		switch {
+		case len(chosen) == 0:
+		case o == p:
+			isServed = true
+		default:
 			reserved, holder = append(reserved, chosen...), cmp.Or(holder, o)
 		}
 	}
-	return reserved, holder
+	return reserved, holder, isServed
 }
 
 func hasUnboundClaims(p *engine.Pod) bool {
