@@ -61,8 +61,8 @@ func budgetMutation(key string, b *engine.Budget) mutation {
 }
 
 // ChargeVictim deducts a victim from those of its budgets that have been set again since Commit. If one of them allows
-// no more disruptions, ChargeVictim changes nothing and returns false. Call it just before you evict the victim, and
-// spare the victim if it fails.
+// no more disruptions, ChargeVictim changes nothing and returns false, unless the plan has chosen to exceed a budget of
+// the victim. Call it just before you evict the victim, and spare the victim if it fails.
 func (s *State) ChargeVictim(ref PodRef) bool {
 	s.lockForWrite()
 	defer s.mu.Unlock()
@@ -73,7 +73,7 @@ func (s *State) ChargeVictim(ref PodRef) bool {
 	}
 
 	isSpent := func(c engine.BudgetCharge) bool { return !c.IsCharged && c.Left <= 0 }
-	if slices.ContainsFunc(s.eng.BudgetCharges(p), isSpent) {
+	if !p.IsBeyondBudget && slices.ContainsFunc(s.eng.BudgetCharges(p), isSpent) {
 		return false
 	}
 	s.chargeBudgets(p, true)

@@ -57,12 +57,13 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 	s.rollbackAll()
 	isStale := plan.state != s || plan.Version != s.changeCount
 	s.commitReleases(&plan)
-	s.commitMembersInTurn(&plan)
+	restoreWaitingMembers := s.commitMembersInTurn(&plan)
 	for _, b := range plan.Bind {
 		if err := s.commitPlacement(b, &plan); err != nil {
 			dropped = append(dropped, Dropped{b, err})
 		}
 	}
+	restoreWaitingMembers()
 
 	dropped = s.unbindIncompleteGangs(&plan, dropped)
 	if isStale && len(plan.Nominate)+len(plan.Evict) > 0 {
@@ -223,6 +224,14 @@ func (s *State) Fits(ref PodRef) bool {
 		return false
 	}
 
+	// A later preemptor that can start beside the pod has reserved the room of its victims, and not the pod's.
+	if !p.Terminating {
+		isInTheWay := func(o *engine.Pod) bool { return !s.canUseNomination(o) }
+		for _, o := range slices.DeleteFunc(slices.Clone(s.eng.NomineesOn(p.Node)), isInTheWay) {
+			s.assumeNotNominated(o)
+		}
+	}
+
 	s.assumeRemoved(p)
 	return s.eng.ExceededQuota(p.Template) == "" && s.eng.FitsPlacement(p, n, p.Device)
 }
@@ -246,13 +255,19 @@ func (s *State) rebindPod(p *engine.Pod, node string) {
 
 // commitPreemptions marks the plan's victims as terminating and stores its nominations.
 func (s *State) commitPreemptions(plan *Plan) {
+	var victims []*engine.Pod
 	for _, e := range plan.Evict {
 		if p := s.lookupPod(e.Pod); p != nil && p.Node == e.Node && !p.Terminating && !p.Finished {
 			s.chargeBudgets(p, true)
-			next := *p
-			next.Terminating = true
-			s.applyMutation(&podMutation{ref: e.Pod, pod: &next})
+			victims = append(victims, p)
 		}
+	}
+
+	isOverdrawn := func(c engine.BudgetCharge) bool { return c.Left < 0 }
+	for _, p := range victims {
+		next := *p
+		next.Terminating, next.IsBeyondBudget = true, slices.ContainsFunc(s.eng.BudgetCharges(p), isOverdrawn)
+		s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
 	}
 
 	for _, b := range plan.Nominate {

@@ -260,11 +260,35 @@ func (s *State) commitReleases(plan *Plan) {
 }
 
 // commitMembersInTurn ends the reservations of the gang members that the plan binds, so that each is checked beside
-// the earlier ones alone, as in assumeMembersInTurn.
-func (s *State) commitMembersInTurn(plan *Plan) {
+// the earlier ones alone, as in assumeMembersInTurn. The members that go on waiting hold only their room, until the
+// caller calls restore.
+func (s *State) commitMembersInTurn(plan *Plan) (restore func()) {
+	gangs := map[string]bool{}
 	for _, b := range plan.Bind {
-		if p := s.lookupPod(b.Pod); p != nil && s.isNominated(p) && gangKeyOf(p) != "" && p.ReachesOtherNodes() {
+		p := s.lookupPod(b.Pod)
+		if p == nil || gangKeyOf(p) == "" {
+			continue
+		}
+
+		gangs[gangKeyOf(p)] = true
+		if s.isNominated(p) && p.ReachesOtherNodes() {
 			s.rebindPod(p, "")
+		}
+	}
+
+	var waiting []*engine.Pod
+	for _, key := range keysInOrder(gangs) {
+		for _, p := range s.nominatedMembers(key) {
+			if p.ReachesOtherNodes() {
+				s.setHoldsOnlyRoom(p, true)
+				waiting = append(waiting, p)
+			}
+		}
+	}
+
+	return func() {
+		for _, p := range waiting {
+			s.setHoldsOnlyRoom(p, false)
 		}
 	}
 }

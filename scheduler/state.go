@@ -285,6 +285,7 @@ func (s *State) SetPod(new Pod) error {
 	if p != nil && p.Node == next.Node {
 		next.AssignedAt = p.AssignedAt
 		next.HasPreempted = p.HasPreempted && p.Nominated == next.Nominated
+		next.IsBeyondBudget = p.IsBeyondBudget && next.Terminating
 	}
 	if p != nil && p.Node == next.Node && next.Device == 0 && next.Spec.Share.Milli > 0 {
 		next.Device = p.Device

@@ -129,6 +129,7 @@ type Pod struct {
 	Device                int32  // the device that holds its share
 	Terminating, Finished bool
 	EvictionPlanned       bool   // the current simulation evicts it
+	IsBeyondBudget        bool   // it is a victim of a plan that has chosen to exceed one of its budgets
 	HasMoved              bool   // a proposed move has disrupted it already
 	HasPreempted          bool   // Nominated comes from a plan, and not from the caller
 	HoldsOnlyRoom         bool   // in the current simulation, its nomination does not count for other pods' constraints
