@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"math/rand"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,7 +12,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -291,109 +288,5 @@ func TestStateMustBeNew(t *testing.T) {
 	var fault *clusterparts.FieldError
 	if err := Run(t.Context(), cfg); !errors.As(err, &fault) || fault.Path != "State" {
 		t.Errorf("Run: %v", err)
-	}
-}
-
-// TestRandomChanges changes nodes and pods at random while Bind sometimes fails. No node may be overcommitted, and once
-// the loop is idle no pending pod may fit.
-func TestRandomChanges(t *testing.T) {
-	for seed := range scale.Seeds(t, 60) {
-		synctest.Test(t, func(t *testing.T) {
-			leak.Check(t)
-			r := rand.New(rand.NewSource(int64(seed)))
-
-			c := &fakeCluster{}
-			quiet := false
-			c.bind = func(b scheduler.Placement) error {
-				if !quiet && r.Intn(4) == 0 {
-					return errors.New("no luck")
-				}
-
-				n, ok := c.nodes.Get(b.Node)
-				if !ok {
-					return errors.New("no such node")
-				}
-
-				used := int64(0)
-				for i := range 30 {
-					if p, ok := c.pods.Get(fmt.Sprint("d/p", i)); ok && p.Node == b.Node {
-						used += p.Requests["cpu"]
-					}
-				}
-
-				if p, _ := c.pods.Get(b.Pod.String()); used+p.Requests["cpu"] > n.Allocatable["cpu"] && !quiet {
-					return errors.New("the store refuses: it knows something that the loop does not yet")
-				} else if used+p.Requests["cpu"] > n.Allocatable["cpu"] {
-					t.Errorf("seed %d: %s with %d of %d gets %s with %d",
-						seed, b.Node, used, n.Allocatable["cpu"], b.Pod, p.Requests["cpu"])
-				}
-
-				return nil
-			}
-
-			c.markSynced()
-			runLoop(t, c.config(), func() {
-				for range 150 {
-					c.mu.Lock()
-					switch i := r.Intn(30); r.Intn(5) {
-					case 0:
-						c.nodes.Put(fmt.Sprint("n", i%5), scheduler.Node{
-							Name:        fmt.Sprint("n", i%5),
-							Allocatable: scheduler.Resources{"cpu": int64(3 + r.Intn(6))},
-						}, 0)
-					case 1:
-						if r.Intn(3) == 0 {
-							c.nodes.Delete(fmt.Sprint("n", i%5), 0)
-						}
-					case 2:
-						c.pods.Delete(fmt.Sprint("d/p", i), 0)
-					default:
-						if _, there := c.pods.Get(fmt.Sprint("d/p", i)); !there {
-							c.putPod(fmt.Sprint("p", i), int64(1+r.Intn(3)))
-						}
-					}
-
-					wait := time.Duration(r.Intn(300)) * time.Millisecond
-					c.mu.Unlock()
-					advanceTime(wait)
-				}
-
-				advanceTime(time.Minute)
-				c.mu.Lock()
-				quiet = true
-				c.mu.Unlock()
-
-				advanceTime(time.Minute)
-				free := map[string]int64{}
-				for i := range 5 {
-					if n, ok := c.nodes.Get(fmt.Sprint("n", i)); ok {
-						free[n.Name] = n.Allocatable["cpu"]
-					}
-				}
-
-				pending := map[string]int64{}
-				for i := range 30 {
-					p, ok := c.pods.Get(fmt.Sprint("d/p", i))
-					switch {
-					case !ok:
-					case p.Node == "":
-						pending[p.Name] = p.Requests["cpu"]
-					default:
-						if _, there := c.nodes.Get(p.Node); !there {
-							t.Errorf("seed %d: %s is still on %s, which is gone", seed, p.Name, p.Node)
-						}
-						free[p.Node] -= p.Requests["cpu"]
-					}
-				}
-
-				for pod, need := range pending {
-					for node, have := range free {
-						if need <= have {
-							t.Errorf("seed %d: %s needs %d and pends; %s has %d left", seed, pod, need, node, have)
-						}
-					}
-				}
-			})
-		})
 	}
 }

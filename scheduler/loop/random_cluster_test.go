@@ -1,0 +1,380 @@
+package loop_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
+)
+
+// simulation is a store with controllers, and a loop that schedules for it. The test's goroutine makes every write,
+// also for the loop's calls, and lets the loop finish after each. So a seed fixes the order of events, and the oracle
+// knows what each decision was based on.
+type simulation struct {
+	model
+	t   *testing.T
+	rng *rand.Rand
+	log []string
+
+	preempt      scheduler.Preemption
+	isAtomic     bool // CommitBindings, instead of Bind
+	hasSuccessor bool // evicted pods are replaced
+	recovers     bool // a budget gets its allowance back once the victim is gone
+
+	watched struct {
+		nodes   watch.Set[scheduler.Node]
+		pods    watch.Set[scheduler.Pod]
+		gangs   watch.Set[scheduler.Gang]
+		quotas  watch.Set[scheduler.Quota]
+		budgets watch.Set[scheduler.Budget]
+		claims  watch.Set[scheduler.Claim]
+		volumes watch.Set[scheduler.Volume]
+		classes watch.Set[scheduler.StorageClass]
+	}
+	state    *scheduler.State
+	stopLoop func()
+	oracle   promiseOracle
+
+	serial         int             // for names
+	hangs          map[string]bool // by node: its pods do not stop
+	stopping       []stoppingPod   // earliest first
+	lastActive     time.Time       // of the last write or call
+	evictFailsTill time.Time
+	bindFailsTill  time.Time
+
+	called chan struct{}
+	mu     sync.Mutex
+	calls  []*loopCall
+}
+
+type stoppingPod struct {
+	at   time.Time
+	key  string
+	then func() // once the pod is gone
+}
+
+// loopCall is a call of the loop that waits for its response. One of the first three fields is set.
+type loopCall struct {
+	volumes  []scheduler.VolumeChoice
+	bindings []loop.Binding
+	eviction loop.Eviction
+
+	order  string
+	result chan error
+}
+
+var errUnavailable = errors.New("the store is unavailable")
+
+func (s *simulation) notef(format string, args ...any) {
+	s.log = append(s.log, time.Now().UTC().Format("15:04:05.0 ")+fmt.Sprintf(format, args...))
+}
+
+func (s *simulation) failf(format string, args ...any) {
+	s.t.Helper()
+	s.t.Fatalf("%s\n%s", fmt.Sprintf(format, args...), strings.Join(s.log, "\n"))
+}
+
+// restartLoop starts a loop with a new State.
+func (s *simulation) restartLoop() {
+	s.stopLoop()
+	s.notef("the loop starts")
+	s.oracle.noteRestart()
+
+	w := &s.watched
+	s.state, _ = scheduler.New(scheduler.Config{})
+	cfg := loop.Config{
+		State: s.state, Preempt: s.preempt, Workers: 64,
+		Nodes: w.nodes.Watch, Pods: w.pods.Watch, Gangs: w.gangs.Watch, Quotas: w.quotas.Watch,
+		Budgets: w.budgets.Watch,
+		CommitEviction: func(ctx context.Context, e loop.Eviction) error {
+			return s.call(ctx, &loopCall{eviction: e, order: "3" + e.Pod.String()})
+		},
+	}
+
+	bind := func(ctx context.Context, bindings []loop.Binding) error {
+		return s.call(ctx, &loopCall{bindings: bindings, order: "2" + bindings[0].Pod.String()})
+	}
+	if s.isAtomic {
+		cfg.CommitBindings = bind
+	} else {
+		cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
+			return bind(ctx, []loop.Binding{{Placement: to}})
+		}
+	}
+
+	if s.hasStorage {
+		cfg.Claims, cfg.Volumes, cfg.StorageClasses = w.claims.Watch, w.volumes.Watch, w.classes.Watch
+		cfg.Provide = func(ctx context.Context, choices []scheduler.VolumeChoice) error {
+			return s.call(ctx, &loopCall{volumes: choices, order: "1" + choices[0].Claim})
+		}
+	}
+
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := loop.Run(ctx, cfg); err != nil {
+			s.t.Errorf("Run: %v", err)
+		}
+	})
+	s.stopLoop = func() {
+		cancel()
+		running.Wait()
+	}
+	s.afterWrite()
+}
+
+// call hands a call of the loop to the test's goroutine.
+func (s *simulation) call(ctx context.Context, c *loopCall) error {
+	c.result = make(chan error, 1)
+	s.mu.Lock()
+	s.calls = append(s.calls, c)
+	s.mu.Unlock()
+	chans.Signal(s.called)
+
+	select {
+	case err := <-c.result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *simulation) listCalls() []*loopCall {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	slices.SortStableFunc(s.calls, func(a, b *loopCall) int { return cmp.Compare(a.order, b.order) })
+	return slices.Clone(s.calls)
+}
+
+// awaitLoop lets the loop finish what it can do now, and has its decisions checked.
+func (s *simulation) awaitLoop() {
+	if s.state != nil {
+		synctest.Wait()
+		s.oracle.checkDecisions()
+	}
+}
+
+func (s *simulation) afterWrite() {
+	s.lastActive = time.Now()
+	s.awaitLoop()
+}
+
+// serveCalls responds to the loop until it has no more calls.
+func (s *simulation) serveCalls() {
+	for served := 0; len(s.listCalls()) > 0; served++ {
+		if served > 500 {
+			s.failf("promise 1: the loop makes calls without a pause")
+		}
+
+		s.mu.Lock()
+		c := s.calls[0]
+		s.mu.Unlock()
+
+		var err error
+		switch {
+		case c.volumes != nil:
+			s.provide(c.volumes)
+		case c.bindings != nil:
+			err = s.bind(c.bindings)
+		default:
+			err = s.evict(c.eviction)
+		}
+
+		s.mu.Lock()
+		s.calls = slices.DeleteFunc(s.calls, func(o *loopCall) bool { return o == c })
+		s.mu.Unlock()
+		c.result <- err
+		s.afterWrite()
+	}
+}
+
+// runFor serves the loop and stops terminating pods, while time passes.
+func (s *simulation) runFor(d time.Duration) {
+	for end := time.Now().Add(d); ; {
+		s.serveCalls()
+		next := end
+		if len(s.stopping) > 0 && s.stopping[0].at.Before(end) {
+			next = s.stopping[0].at
+		}
+
+		switch {
+		case time.Now().Before(next):
+			select {
+			case <-s.called:
+			case <-time.After(time.Until(next)):
+			}
+			s.awaitLoop()
+		case next.Equal(end):
+			return
+		default:
+			due := s.stopping[0]
+			s.stopping = s.stopping[1:]
+			s.deletePod(due.key)
+			due.then()
+		}
+	}
+}
+
+func putRow[T clusterparts.Keyed](s *simulation, rows map[string]T, watched *watch.Set[T], v T) {
+	rows[v.Key()] = v
+	watched.Put(v.Key(), v, 0)
+	s.afterWrite()
+}
+
+func deleteRow[T, W any](s *simulation, rows map[string]T, watched *watch.Set[W], key string) {
+	delete(rows, key)
+	watched.Delete(key, 0)
+	s.afterWrite()
+}
+
+func (s *simulation) putPod(p scheduler.Pod) {
+	s.pods[p.Key()] = &p
+	s.watched.pods.Put(p.Key(), p, 0)
+	s.afterWrite()
+}
+
+func (s *simulation) deletePod(key string) {
+	s.notef("%s is gone", key)
+	s.stopping = slices.DeleteFunc(s.stopping, func(p stoppingPod) bool { return p.key == key })
+	deleteRow(s, s.pods, &s.watched.pods, key)
+}
+
+func (s *simulation) newName(prefix string) string {
+	s.serial++
+	return fmt.Sprint(prefix, "-", s.serial)
+}
+
+func (s *simulation) provide(choices []scheduler.VolumeChoice) {
+	for _, choice := range choices {
+		if s.claims[choice.Claim].Volume != "" { // another pod of the claim came first
+			continue
+		}
+		if owner := s.volumes[choice.Volume].Claim; owner != "" {
+			s.failf("promise 5: %s gets the volume of %s", choice.Claim, owner)
+		}
+
+		after := s.withVolumes([]scheduler.VolumeChoice{choice})
+		claim := after.claims[choice.Claim]
+		s.notef("%s gets the volume %s", claim.Key(), claim.Volume)
+		putRow(s, s.volumes, &s.watched.volumes, after.volumes[claim.Volume])
+		putRow(s, s.claims, &s.watched.claims, claim)
+	}
+}
+
+func (s *simulation) bind(bindings []loop.Binding) error {
+	if time.Now().Before(s.bindFailsTill) && s.rng.Intn(2) == 0 {
+		s.notef("binding %s fails", bindings[0].Pod)
+		s.oracle.noteChange()
+		return errUnavailable
+	}
+
+	for _, b := range bindings {
+		if err := b.Check(*s.pods[b.Pod.String()]); err != nil && s.isAtomic {
+			return err
+		}
+	}
+
+	for _, b := range bindings {
+		p := placedOn(s.pods[b.Pod.String()], b.Node)
+		p.Share.Device = b.Device
+		s.notef("%s starts on %s", p.Key(), p.Node)
+		s.oracle.checkBinding(p)
+		s.putPod(*p)
+	}
+	return nil
+}
+
+// evict does what Kubernetes' eviction API and its controllers do, but leaves the budgets' protection to the loop.
+func (s *simulation) evict(e loop.Eviction) error {
+	if err := e.Check(); err != nil {
+		return err
+	}
+	if time.Now().Before(s.evictFailsTill) {
+		return errUnavailable
+	}
+
+	p := *s.pods[e.Pod.String()]
+	s.notef("%s is evicted from %s: %s", p.Key(), p.Node, e.Why)
+	if _, exists := s.nodes[p.Node]; !exists {
+		s.oracle.noteChange()
+		s.deletePod(p.Key())
+		return nil
+	}
+	if p.Terminating {
+		return nil
+	}
+	s.oracle.checkEviction(&p, e.For)
+
+	var charged []string
+	for _, b := range inKeyOrder(s.budgets) {
+		if covers(b, &p) && b.Allowed > 0 {
+			charged = append(charged, b.Key())
+			s.changeAllowance(b.Key(), -1, p.Name)
+		}
+	}
+
+	// A pod with a claim or a gang is replaced once it is gone, as in a StatefulSet. Others are replaced immediately.
+	successor := p
+	successor.Name, successor.Node, successor.Share.Device = s.newName(p.Labels["app"]), "", 0
+	isStateful := len(p.Claims) > 0 || p.Gang != ""
+	replace := func() {
+		if s.hasSuccessor {
+			s.notef("%s succeeds %s", successor.Key(), p.Name)
+			s.putPod(successor)
+		}
+	}
+
+	s.terminate(p, func() {
+		if isStateful {
+			replace()
+		}
+		for _, key := range charged {
+			if s.recovers {
+				s.changeAllowance(key, 1)
+			}
+		}
+	})
+	for _, key := range charged {
+		s.changeAllowance(key, 0) // a terminating pod is no longer listed in Disrupted
+	}
+	if !isStateful {
+		replace()
+	}
+	return nil
+}
+
+func (s *simulation) changeAllowance(key string, by int32, disrupted ...string) {
+	if b, exists := s.budgets[key]; exists {
+		b.Allowed += by
+		b.Disrupted = disrupted
+		putRow(s, s.budgets, &s.watched.budgets, b)
+	}
+}
+
+// terminate gives a pod its grace period, which never ends on a node that hangs.
+func (s *simulation) terminate(p scheduler.Pod, then func()) {
+	if !s.hangs[p.Node] {
+		grace := pickOne(s.rng, 0, 2*time.Second, 30*time.Second, 30*time.Second)
+		s.stopping = append(s.stopping, stoppingPod{time.Now().Add(grace), p.Key(), then})
+		slices.SortStableFunc(s.stopping, func(a, b stoppingPod) int { return a.at.Compare(b.at) })
+	}
+
+	p.Terminating = true
+	s.putPod(p)
+}
+
+// hasStuckPods reports whether a terminating pod will never stop.
+func (s *simulation) hasStuckPods() bool { return s.count(isTerminating) > len(s.stopping) }
