@@ -124,7 +124,8 @@ var readmeClaims = []claim{
 	},
 	{
 		"`scheduler`",
-		"mixed pods placed per second on 5,000 nodes, both without an API server",
+		"pods placed per second on 5,000 nodes, both without an API server: with requests, taints, node affinity, " +
+			"spreads or anti-affinity; no volumes, gangs or preemption",
 		"%s kube-scheduler; [an API server's writes would hide most of that lead]" +
 			"(bench/results/scheduler.md#behind-a-real-api-server)",
 		[]quote{timesBetter("scheduler", "1,000 classes", "")},

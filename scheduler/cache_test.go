@@ -277,7 +277,8 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 			case 0:
 				p.Spread[0].TopologyKey = "zone"
 			case 1:
-				p.Spread = append(p.Spread, Spread{MaxSkew: 1, TopologyKey: "zone", Selector: same, Soft: r.Intn(2) == 0})
+				byZone := Spread{MaxSkew: 1, TopologyKey: "zone", Selector: same, Soft: r.Intn(2) == 0}
+				p.Spread = append(p.Spread, byZone)
 			case 2:
 				p.Spread, p.PreferPods = nil, []PreferredPods{{Weight: pickRandom[int32](r, -5, 5), Term: term}}
 			case 3:
@@ -317,7 +318,8 @@ func TestSmallAppsNeedNoClass(t *testing.T) {
 
 	for i := range 400 {
 		app := fmt.Sprint(i / 10)
-		p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": app}, Requests: Resources{"cpu": 1}}
+		p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": app}}
+		p.Requests = Resources{"cpu": 1}
 		byHost := PodTerm{Selector: mustParseSelector(t, "app="+app), TopologyKey: clusterparts.LabelHostname}
 		switch kind := i / 10 % 4; kind {
 		case 0:

@@ -207,8 +207,10 @@ func TestPreemptorIsWokenWhenItsZoneOpens(t *testing.T) {
 		must(t, s.SetNode(Node{Name: "large", Labels: zone, Allocatable: Resources{"cpu": 2}}))
 		must(t, s.SetPod(Pod{Namespace: "d", Name: "victim", Node: "large", Requests: Resources{"cpu": 2}}))
 
-		p := Pod{Namespace: "d", Name: "p", Priority: 1, Labels: clusterparts.Labels{"app": "p"}, Requests: Resources{"cpu": 2}}
-		blocker := Pod{Namespace: "d", Name: "blocker", Node: "small", Priority: 2, Labels: clusterparts.Labels{"app": "b"}}
+		p := Pod{Namespace: "d", Name: "p", Priority: 1, Labels: clusterparts.Labels{"app": "p"}}
+		p.Requests = Resources{"cpu": 2}
+		blocker := Pod{Namespace: "d", Name: "blocker", Node: "small", Priority: 2}
+		blocker.Labels = clusterparts.Labels{"app": "b"}
 		if blockerHasTerm {
 			blocker.PodAntiAffinity = []PodTerm{{Selector: mustParseSelector(t, "app=p"), TopologyKey: "zone"}}
 		} else {

@@ -321,7 +321,8 @@ func TestEveryLocalVolumeIsUsed(t *testing.T) {
 		}
 		_, err := s.Commit(plan)
 		must(t, err)
-		must(t, s.SetVolume(Volume{Name: plan.Volumes[0].Volume, Class: "late", Nodes: zoneAffinity(zone), Claim: claim.Key()}))
+		chosen := plan.Volumes[0].Volume
+		must(t, s.SetVolume(Volume{Name: chosen, Class: "late", Nodes: zoneAffinity(zone), Claim: claim.Key()}))
 	}
 }
 
