@@ -195,6 +195,9 @@ func (m model) hasRoom(p *scheduler.Pod) bool {
 	if p.Share.Milli == 0 {
 		return true
 	}
+	if free["gpu"] < 0 { // the node has lost devices, so a shared one may no longer exist
+		return false
+	}
 
 	for device, used := range shared {
 		if (p.Share.Device == 0 || p.Share.Device == device) && used+p.Share.Milli <= 1000 {

@@ -48,6 +48,8 @@ type preemption struct {
 	at       time.Time
 	advances int // the length of promiseOracle.advances at that time
 	attempts int // counts the sets of victims
+
+	isForgotten bool // the loop has restarted since
 }
 
 // noteChange releases the loop from promise 2 for its decisions so far.
@@ -61,6 +63,9 @@ func (o *promiseOracle) noteChange() {
 func (o *promiseOracle) noteRestart() {
 	if len(o.last.nominated) != 1 || len(o.last.doomed) > 0 || o.s.hasStuckPods() {
 		o.noteChange()
+	}
+	for _, p := range o.preemptions {
+		p.isForgotten = true
 	}
 	o.last = decisions{}
 }
@@ -281,11 +286,13 @@ func (o *promiseOracle) checkEviction(victim *scheduler.Pod, preemptor scheduler
 }
 
 // wasOvertaken reports whether a pod of a higher priority has been placed or nominated since a preemption, and had no
-// reservation there before. Such a pod may take what the preemptor needs.
+// reservation there before. Such a pod may take what the preemptor needs. After a restart there is no reservation,
+// so an equal priority will do.
 func (o *promiseOracle) wasOvertaken(preemptor scheduler.PodRef, since *preemption) bool {
 	p := o.s.pods[preemptor.String()]
 	return p == nil || slices.ContainsFunc(o.advances[since.advances:], func(other *scheduler.Pod) bool {
-		return other.Priority > p.Priority && !slices.ContainsFunc(o.advances[:since.advances],
+		isRival := since.isForgotten && other.Priority == p.Priority && other.Ref() != preemptor
+		return (other.Priority > p.Priority || isRival) && !slices.ContainsFunc(o.advances[:since.advances],
 			func(earlier *scheduler.Pod) bool { return earlier.Ref() == other.Ref() && earlier.Node == other.Node })
 	})
 }
