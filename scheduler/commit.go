@@ -63,9 +63,9 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 			dropped = append(dropped, Dropped{b, err})
 		}
 	}
-	restoreWaitingMembers()
 
 	dropped = s.unbindIncompleteGangs(&plan, dropped)
+	restoreWaitingMembers()
 	if isStale && len(plan.Nominate)+len(plan.Evict) > 0 {
 		dropped = append(dropped, s.dropUnusableNominations(&plan)...)
 	}

@@ -261,8 +261,9 @@ func (s *State) commitReleases(plan *Plan) {
 
 // commitMembersInTurn ends the reservations of the gang members that the plan binds, so that each is checked beside
 // the earlier ones alone, as in assumeMembersInTurn. The members that go on waiting hold only their room, until the
-// caller calls restore.
+// caller calls restore. That also gives the members that were not bound after all their reservations back.
 func (s *State) commitMembersInTurn(plan *Plan) (restore func()) {
+	var ended []engine.Pod
 	gangs := map[string]bool{}
 	for _, b := range plan.Bind {
 		p := s.lookupPod(b.Pod)
@@ -272,6 +273,7 @@ func (s *State) commitMembersInTurn(plan *Plan) (restore func()) {
 
 		gangs[gangKeyOf(p)] = true
 		if s.isNominated(p) && p.ReachesOtherNodes() {
+			ended = append(ended, *p)
 			s.rebindPod(p, "")
 		}
 	}
@@ -289,6 +291,16 @@ func (s *State) commitMembersInTurn(plan *Plan) (restore func()) {
 	return func() {
 		for _, p := range waiting {
 			s.setHoldsOnlyRoom(p, false)
+		}
+
+		for i := range ended {
+			old := &ended[i]
+			if p := s.lookupPod(podRefOf(old)); isPending(p) {
+				next := *p
+				next.Nominated, next.Device, next.AssignedAt = old.Nominated, old.Device, old.AssignedAt
+				next.HasPreempted = true
+				s.applyMutation(&podMutation{ref: podRefOf(p), pod: &next})
+			}
 		}
 	}
 }
