@@ -351,7 +351,8 @@ func (s *sharedState) placeAtLeast(
 		s.assumeOnlyNominated(b)
 	}
 
-	if len(part.Nominate) > 0 || len(part.Bind) < minPods { // if one member must wait for victims, all wait
+	// If the gang needs one member that must wait for victims, all wait.
+	if len(part.Nominate) > 0 || len(part.Bind) < minPods || len(waiting) > 0 && !s.canStartAhead(part.Bind, todo) {
 		for _, b := range part.Bind {
 			s.assumeOnlyNominated(b)
 			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(todo[0]), "whose others wait for room")
@@ -366,6 +367,21 @@ func (s *sharedState) placeAtLeast(
 	plan.Nominate, plan.Release = append(plan.Nominate, part.Nominate...), append(plan.Release, part.Release...)
 	plan.Evict = append(plan.Evict, part.Evict...)
 	maps.Copy(plan.Unplaced, part.Unplaced)
+	return true
+}
+
+// canStartAhead reports whether each placed member fits beside the earlier ones alone, as Commit will check. Its spread
+// or affinity may have counted on a member that goes on waiting.
+func (s *sharedState) canStartAhead(placed []Placement, members []*engine.Pod) bool {
+	defer s.rollbackTo(s.savepoint())
+	s.assumeMembersInTurn(members)
+	for _, b := range slices.Backward(placed) {
+		p, n := s.lookupPod(b.Pod), s.eng.Node(b.Node)
+		s.assumeWithdrawn(p, n, b.Device)
+		if !s.eng.FitsPlacement(p, n, b.Device) {
+			return false
+		}
+	}
 	return true
 }
 
