@@ -26,6 +26,8 @@ type model struct {
 // Volumes of the class "disk" exist beforehand. Those of "cloud" are provisioned, for one zone.
 var modelClasses = []scheduler.StorageClass{{Name: "disk", Late: true}, {Name: "cloud", Late: true, Driver: "cloud"}}
 
+const cloudAttachLimit = scheduler.AttachLimit + "cloud"
+
 func inKeyOrder[T any](rows map[string]T) (values []T) {
 	for _, key := range slices.Sorted(maps.Keys(rows)) {
 		values = append(values, rows[key])
@@ -151,6 +153,8 @@ func (m model) findConflict(p *scheduler.Pod) string {
 		return "its quota"
 	case m.hasStorage && len(p.Claims) > 0 && !m.hasVolume(p):
 		return "its claim"
+	case m.hasStorage && !m.canAttach(p):
+		return "the node's limit of attached volumes"
 	}
 
 	for _, o := range m.pods {
@@ -216,6 +220,15 @@ func (m model) passesQuota(p *scheduler.Pod) bool {
 		}
 	}
 	return !exists || used <= quota.Hard["cpu"]
+}
+
+func (m model) canAttach(p *scheduler.Pod) bool {
+	needsSlot := func(o *scheduler.Pod) bool { // no two pods share such a claim
+		return len(o.Claims) > 0 && m.claims[o.Namespace+"/"+o.Claims[0]].Class == "cloud"
+	}
+	limit, isLimited := m.nodes[p.Node].Allocatable[cloudAttachLimit]
+	attached := m.count(func(o *scheduler.Pod) bool { return o.Node == p.Node && o.Ref() != p.Ref() && needsSlot(o) })
+	return !isLimited || !needsSlot(p) || int64(attached) < limit
 }
 
 func (m model) hasVolume(p *scheduler.Pod) bool {

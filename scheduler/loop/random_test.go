@@ -85,6 +85,10 @@ func newGenerator(t *testing.T, seed int64) *generator {
 		}
 	}
 
+	if g.has["volumes"] && seed%8 == 4 { // not by chance, which would change what each pinned seed does
+		g.has["attach limits"] = true
+	}
+
 	s.notef("Preempt %q, atomic %v, storage %v, budgets recover %v, features %v",
 		s.preempt, s.isAtomic, s.hasStorage, s.recovers, slices.Sorted(maps.Keys(g.has)))
 	return g
@@ -192,6 +196,9 @@ func (g *generator) addNode(i int) {
 	if g.rng.Intn(4) == 0 {
 		n.Allocatable["cpu"] = 1 + g.rng.Int63n(4)
 	}
+	if g.has["attach limits"] {
+		n.Allocatable[cloudAttachLimit] = 1 + g.rng.Int63n(2)
+	}
 	if g.has["devices"] {
 		n.Allocatable["gpu"] = g.rng.Int63n(3)
 	}
@@ -296,6 +303,9 @@ func (g *generator) newTemplate(app string, priority int32, replicas int) schedu
 	}
 	if g.uses("volumes") {
 		p.Claims = []string{pickOne(g.rng, "disk", "disk", "disk", "cloud", "disk-shared", "disk-single")}
+	}
+	if g.uses("attach limits") {
+		p.Claims = []string{"cloud"}
 	}
 
 	if g.uses("gangs") || g.uses("within") {
