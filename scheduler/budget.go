@@ -60,6 +60,19 @@ func budgetMutation(key string, b *engine.Budget) mutation {
 	}}
 }
 
+// BudgetsOf returns the keys of the budgets that select a pod and do not list it in Disrupted, sorted.
+func (s *State) BudgetsOf(ref PodRef) (keys []string) {
+	s.lockForWrite()
+	defer s.mu.Unlock()
+
+	if p := s.lookupPod(ref); p != nil {
+		for _, c := range s.eng.BudgetCharges(p) {
+			keys = append(keys, c.Key)
+		}
+	}
+	return keys
+}
+
 // ChargeVictim deducts a victim from those of its budgets that have been set again since Commit. If one of them allows
 // no more disruptions, ChargeVictim changes nothing and returns false, unless the plan has chosen to exceed a budget of
 // the victim. Call it just before you evict the victim, and spare the victim if it fails.

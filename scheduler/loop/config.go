@@ -86,7 +86,7 @@ type Config struct {
 	Batch int
 
 	// ConfirmWithin is how long the Pods watch may take to report a successful Bind. After that the pod reverts to its
-	// last observed value. Default 10 s; 100 ms to 1 h.
+	// last observed value. A value of a budget may lag as far behind an eviction. Default 10 s; 100 ms to 1 h.
 	ConfirmWithin time.Duration
 
 	// Pending receives the diagnosis of each unschedulable pod. Calls come one at a time, in no particular order, on a

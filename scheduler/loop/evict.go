@@ -18,6 +18,7 @@ type evictionAttempt struct {
 	hasChanged bool          // the watch has reported another value of the pod
 	retryAt    time.Time     // when Evict may be called again; zero during the call
 	gang       *gangEviction // of a victim, or nil
+	disruption *disruption   // likewise
 }
 
 type evictionReason uint8
@@ -107,6 +108,7 @@ func (l *loop) beginEviction(due dueEviction, now time.Time) (e Eviction, ok boo
 	}
 
 	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances, gang: l.victims[due.Pod].gang}
+	attempt.disruption = l.beginDisruption(due.Pod)
 	l.evicting[due.Pod] = attempt
 	l.calls++
 	if attempt.gang != nil {
@@ -151,6 +153,7 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 
 	e.attempt.retryAt = time.Now().Add(delay)
 	l.reviewNode(e.Node)
+	l.endDisruption(e.attempt.disruption, err == nil)
 	if gang := e.attempt.gang; gang != nil {
 		gang.calls--
 		gang.hasBegun = gang.hasBegun || err == nil

@@ -16,7 +16,7 @@ func (l *loop) watchedInputs() []clusterparts.Input {
 		clusterparts.In(l.cfg.Pods, l.onPodSet, l.onPodDeleted),
 	}
 	all = appendOptionalInput(l, all, "namespace", l.cfg.Namespaces, l.state.SetNamespace, l.state.DeleteNamespace)
-	all = appendOptionalInput(l, all, "budget", l.cfg.Budgets, l.state.SetBudget, l.state.DeleteBudget)
+	all = appendOptionalInput(l, all, "budget", l.cfg.Budgets, l.onBudgetSet, l.onBudgetDeleted)
 	all = appendOptionalInput(l, all, "quota", l.cfg.Quotas, l.state.SetQuota, l.state.DeleteQuota)
 	all = appendOptionalInput(l, all, "volume", l.cfg.Volumes, l.state.SetVolume, l.state.DeleteVolume)
 	all = appendOptionalInput(l, all, "claim", l.cfg.Claims, l.onClaimSet, l.state.DeleteClaim)

@@ -94,6 +94,9 @@ type loop struct {
 	agenda       agenda                                   // of the nodes whose pods may have to be evicted
 	calls        int                                      // calls of Bind and Evict, running or waiting for a slot
 	unreported   map[scheduler.PodRef]scheduler.Diagnosis // diagnoses waiting for Config.Pending
+
+	budgets        map[string]*budgetAccount // by key
+	budgetExpiries agenda                    // of the budgets with a charge that expires
 }
 
 func newLoop(cfg Config) (*loop, error) {
@@ -134,6 +137,8 @@ func newLoop(cfg Config) (*loop, error) {
 		gangMins:       map[string]int{},
 		missingSince:   map[string]time.Time{},
 		agenda:         agenda{nextFor: map[string]time.Time{}},
+		budgets:        map[string]*budgetAccount{},
+		budgetExpiries: agenda{nextFor: map[string]time.Time{}},
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
@@ -172,6 +177,7 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 		return false, time.Hour
 	}
 
+	l.expireCharges(now)
 	expired := l.expireAssumptions(now)
 	l.releaseReservations(now)
 	evictions := l.collectEvictions(now)
@@ -259,6 +265,10 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 	}
 
 	if v, ok := l.agenda.next(); ok && l.calls < l.cfg.Batch {
+		sooner(v.at)
+	}
+
+	if v, ok := l.budgetExpiries.next(); ok {
 		sooner(v.at)
 	}
 

@@ -12,6 +12,8 @@ type victim struct {
 	preemptor scheduler.PodRef // zero for the member of a gang that cannot be completed
 	planned   *scheduler.Pod   // the preemptor, with its nomination, when the victim was chosen
 	gang      *gangEviction    // nil for a pod without a gang
+
+	disruption *disruption // nil before the first call of Evict, and without budgets
 }
 
 // gangEviction is shared by the members of a gang that one plan evicts. They go together or not at all. The loop's mu
@@ -59,11 +61,12 @@ func (l *loop) recordVictims(plan *scheduler.Plan) {
 
 func (l *loop) setVictim(ref, preemptor scheduler.PodRef, gang *gangEviction) {
 	planned, _ := l.state.Pod(preemptor)
-	l.victims[ref] = victim{preemptor, &planned, gang}
+	l.victims[ref] = victim{preemptor, &planned, gang, l.victims[ref].disruption}
 }
 
 // noteDeparture records that the watch has shown a pod leave its node. The caller holds mu.
 func (l *loop) noteDeparture(ref scheduler.PodRef) {
+	l.endDisruption(l.victims[ref].disruption, true)
 	if gang := l.victims[ref].gang; gang != nil {
 		gang.hasBegun = true
 	}
@@ -150,7 +153,7 @@ func (l *loop) reconsiderVictim(ref scheduler.PodRef) {
 	if gang != nil && (gang.calls > 0 || time.Now().Before(gang.unsureUntil)) { // a member may yet go
 		return
 	}
-	if !l.isNeedlessVictim(ref) {
+	if l.awaitsOtherCalls(ref) || !l.isNeedlessVictim(ref) {
 		return
 	}
 
