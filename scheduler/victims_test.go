@@ -3,11 +3,14 @@ package scheduler
 import (
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
+	"weak"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
 // victimCluster has one zone. A pod's label "app" is its name up to a hyphen, and so is its gang if that exists.
@@ -227,4 +230,53 @@ func TestChargeEndsOnlyIfTheVictimIsSpared(t *testing.T) {
 	must(t, c.SetPod(db))
 	must(t, c.SetPod(c.pod("vip", 1, 9)))
 	c.expectVictims(PreemptWithinBudget)
+}
+
+// A fork and its State share the list of nominations to check. A plan on one must not settle them for the other.
+func TestPlanOnForkHidesNoLostVolume(t *testing.T) {
+	c := newVictimCluster(t)
+	c.fill("n1", c.pod("old", 1000, 0))
+	must(t, c.SetStorageClass(StorageClass{Name: "local", Late: true}))
+	must(t, c.SetVolume(Volume{Name: "disk", Class: "local", Capacity: 1}))
+	must(t, c.SetClaim(Claim{Namespace: "d", Name: "data", Class: "local", Request: 1}))
+	db := c.pod("db", 1000, 10)
+	db.Claims = []string{"data"}
+	must(t, c.SetPod(db))
+	_, err := c.Commit(c.expectVictims(PreemptLower, "old"))
+	must(t, err)
+	c.Changed()
+
+	fork := c.Fork()
+	must(t, c.DeleteVolume("disk"))
+	if released := fork.Plan([]PodRef{}, PlanOptions{}).Release; len(released) != 0 {
+		t.Errorf("the fork has the volume, and releases %v", released)
+	}
+	if released := c.Plan([]PodRef{}, PlanOptions{}).Release; len(released) != 1 {
+		t.Errorf("the volume is gone, and the plan releases %v", released)
+	}
+}
+
+func TestDeletedNodesOfPreemptorsAreFreed(t *testing.T) {
+	c := newVictimCluster(t)
+	guard := c.pod("guard", 1, 100)
+	guard.PodAntiAffinity = c.terms("job", clusterparts.LabelHostname)
+	c.fill("lasting", guard)
+
+	var deleted []weak.Pointer[engine.Node]
+	for i := range 100 {
+		node := fmt.Sprint("n", i)
+		c.fill(node, c.pod("old", 1000, 0))
+		deleted = append(deleted, weak.Make(c.eng.Node(node)))
+
+		must(t, c.SetPod(c.pod("job", 1000, 10)))
+		_, err := c.Commit(c.expectVictims(PreemptLower, "old"))
+		must(t, errors.Join(err, c.DeletePod("d/old"), c.DeletePod("d/job"), c.DeleteNode(node)))
+	}
+
+	runtime.GC()
+	kept := slices.DeleteFunc(deleted, func(n weak.Pointer[engine.Node]) bool { return n.Value() == nil })
+	if len(kept) > 10 {
+		t.Errorf("%d of 100 deleted nodes are still in memory", len(kept))
+	}
+	runtime.KeepAlive(c)
 }

@@ -46,6 +46,11 @@ func (e *Engine) noteNomination(p *Pod) {
 			if c.reservedNodes == nil {
 				c.reservedNodes = map[*Node]struct{}{}
 			}
+
+			// Nobody may ever read this counter's nodes, and those that were deleted must not stay in memory.
+			if len(c.reservedNodes) > 2*len(e.NominatedPods) {
+				maps.DeleteFunc(c.reservedNodes, func(n *Node, _ struct{}) bool { return len(n.nominated) == 0 })
+			}
 			c.reservedNodes[e.nodes[p.Nominated]] = struct{}{}
 		}
 	}
