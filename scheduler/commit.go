@@ -199,7 +199,7 @@ func (s *State) commitPlacement(b Placement, plan *Plan) error {
 
 	next := *p
 	next.Node, next.Device, next.AssignedAt, next.Nominated = b.Node, b.Device, plan.now, ""
-	s.applyMutation(&podMutation{b.Pod, &next, chosen})
+	s.applyMutation(&podMutation{ref: b.Pod, pod: &next, volumes: chosen})
 	return nil
 }
 

@@ -56,6 +56,9 @@ type podMutation struct {
 	ref     PodRef
 	pod     *engine.Pod    // nil deletes the pod
 	volumes []VolumeChoice // bindings to assume for its claims
+
+	assumed    []VolumeChoice // the bindings that the last swap has assumed
+	wasApplied bool
 }
 
 func (m *podMutation) swapInto(s *sharedState) {
@@ -73,11 +76,19 @@ func (m *podMutation) swapInto(s *sharedState) {
 		s.eng.ReleaseTemplate(old.Template)
 	}
 
+	// A later swap reverses exactly the last one, whichever other pods use the claims.
 	volumes := m.volumes
-	m.volumes = nil
-	if old != nil && old.Node != "" && !old.Finished && (next == nil || next.Node != old.Node || next.Finished) {
+	m.volumes = m.assumed
+	for _, c := range m.assumed {
+		s.binder.forgetBinding(c.Claim)
+	}
+
+	leaves := old != nil && old.Node != "" && !old.Finished && (next == nil || next.Node != old.Node || next.Finished)
+	if leaves && !m.wasApplied {
 		m.volumes = s.releaseAssumedVolumes(old)
 	}
+	m.assumed, m.wasApplied = volumes, true
+
 	if old != nil && next == nil {
 		s.dropUnusedClaims(old)
 		delete(s.lockedBy.released, m.ref)

@@ -364,3 +364,20 @@ func TestPodWaitsForTheOnlyClaim(t *testing.T) {
 		}
 	}
 }
+
+func TestBindingOfASharedClaimStaysInItsFork(t *testing.T) {
+	s := newTestState(t)
+	must(t, s.SetNode(Node{Name: "n1", Allocatable: Resources{"cpu": 1000}}))
+	must(t, s.SetStorageClass(StorageClass{Name: "local", Late: true}))
+	must(t, s.SetVolume(Volume{Name: "disk", Class: "local", Capacity: 1}))
+	must(t, s.SetClaim(Claim{Namespace: "d", Name: "data", Class: "local", Request: 1}))
+	must(t, s.SetPod(Pod{Namespace: "d", Name: "bound", Node: "n1", Claims: []string{"data"}}))
+	must(t, s.SetPod(Pod{Namespace: "d", Name: "pending", Claims: []string{"data"}}))
+
+	fork := s.Fork()
+	_, err := fork.Commit(fork.Plan(nil, PlanOptions{}))
+	must(t, err)
+	if plan := s.Plan(nil, PlanOptions{}); len(plan.Bind) != 1 || len(plan.Volumes) != 1 {
+		t.Errorf("the plan binds %v with the volumes %v, want one of each", plan.Bind, plan.Volumes)
+	}
+}
