@@ -237,13 +237,24 @@ func (s *State) Fits(ref PodRef) bool {
 }
 
 // Unbind reverses a committed placement whose binding failed. If the pod is bound to that node, it becomes pending
-// again.
+// again. A pod that has preempted is nominated to the node, or its victims' successors would take the room and be
+// evicted in turn.
 func (s *State) Unbind(b Placement) {
 	s.lockForWrite()
 	defer s.mu.Unlock()
-	if p := s.lookupPod(b.Pod); p != nil && p.Node == b.Node && b.Node != "" && !p.Finished {
-		s.rebindPod(p, "")
+
+	p := s.lookupPod(b.Pod)
+	if p == nil || p.Node != b.Node || b.Node == "" || p.Finished {
+		return
 	}
+
+	next := *p
+	next.Node, next.Nominated = "", b.Node
+	if !p.HasPreempted || !isPending(&next) {
+		s.rebindPod(p, "")
+		return
+	}
+	s.applyMutation(&podMutation{ref: b.Pod, pod: &next})
 }
 
 // rebindPod binds a pod to a node, or unbinds it if node is "".

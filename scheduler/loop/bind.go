@@ -289,7 +289,9 @@ func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) 
 		delete(l.assumed, ref)
 		delete(l.victims, ref)
 		l.disturbances++
-		expired = append(expired, scheduler.Placement{Pod: ref, Node: a.node})
+		placement := scheduler.Placement{Pod: ref, Node: a.node}
+		expired = append(expired, placement)
+		l.state.Unbind(placement)                        // a preemptor keeps its reservation
 		_ = l.storeObservedPod(l.seen[ref], true, false) // this value has been accepted before
 	}
 
