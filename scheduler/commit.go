@@ -285,6 +285,7 @@ func (s *State) commitPreemptions(plan *Plan) {
 		if p := s.lookupPod(b.Pod); p != nil && isPending(p) {
 			next := *p
 			next.Nominated, next.Device, next.AssignedAt, next.HasPreempted = b.Node, b.Device, plan.now, true
+			next.Abandoned = listAbandoned(p, b.Node)
 			s.applyMutation(&podMutation{ref: b.Pod, pod: &next})
 		}
 	}

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
@@ -56,7 +57,13 @@ func (s *sharedState) planPreemption(
 	}
 
 	for range maxPreemptionAttempts {
-		n, victims := s.findVictims(p, mode, reservedVolumes, isExcluded)
+		// Victims that could not be evicted look as cheap as before, so each other node gets its turn first.
+		n, victims := s.findVictims(p, mode, reservedVolumes, func(n *engine.Node) bool {
+			return isExcluded(n) || isOverdue && p.Abandoned[n.Name]
+		})
+		if n == nil && isOverdue && len(p.Abandoned) > 0 {
+			n, victims = s.findVictims(p, mode, reservedVolumes, isExcluded)
+		}
 		if n == nil {
 			break
 		}
@@ -73,6 +80,19 @@ func (s *sharedState) planPreemption(
 	}
 
 	why.preemption = mode
+}
+
+// listAbandoned returns the nodes that a preemptor has left once it is nominated to next.
+func listAbandoned(p *engine.Pod, next string) map[string]bool {
+	if p.Nominated == "" || p.Nominated == next {
+		return p.Abandoned
+	}
+
+	abandoned := map[string]bool{p.Nominated: true}
+	if !p.Abandoned[next] { // otherwise a new round begins
+		maps.Copy(abandoned, p.Abandoned)
+	}
+	return abandoned
 }
 
 // findVictims returns the cheapest node for a preemptor, or nil, and the victims there.

@@ -276,7 +276,7 @@ func (s *State) SetPod(new Pod) error {
 	p := s.lookupPod(ref)
 	if p != nil && isPending(p) && isPending(next) && next.Nominated == "" && p.Spec == next.Spec {
 		// Keep a nomination made by Commit.
-		next.Nominated, next.AssignedAt = p.Nominated, p.AssignedAt
+		next.Nominated, next.AssignedAt, next.Abandoned = p.Nominated, p.AssignedAt, p.Abandoned
 	}
 	if p == nil && isPending(next) && !compiledSpecOf(next.Spec).pinned { // pinned pods say nothing about the workload
 		s.eng.RecordArrival(next.Spec)

@@ -32,3 +32,30 @@ func TestPreemptorKeepsItsRoomWhileBindFails(t *testing.T) {
 		}
 	})
 }
+
+func TestPreemptorTriesEachNodeInTurn(t *testing.T) {
+	for name, test := range map[string]struct {
+		yields string
+		after  time.Duration
+	}{
+		"the last victim goes":        {"3", 0},
+		"the first victim goes later": {"1", 20 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, allowedAt := newBudgetCluster(), time.Now().Add(test.after)
+				c.preempt()
+				c.run(t, func(e Eviction) error {
+					if e.Pod.Name != "low"+test.yields || time.Now().Before(allowedAt) {
+						return errors.New("refused")
+					}
+					return nil
+				}, func() { advanceTime(test.after + 15*time.Minute) })
+
+				if got := c.nodeOf("vip"); got != "n"+test.yields {
+					t.Errorf("the preemptor is on %q", got)
+				}
+			})
+		})
+	}
+}

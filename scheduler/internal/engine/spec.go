@@ -137,6 +137,9 @@ type Pod struct {
 	Nominated             string // the nominated node
 	AssignedAt            int64  // when it was nominated or bound, in Unix nanoseconds; 0: unknown
 
+	// Abandoned has the nodes that it has left for other nominations. Copies of the pod share it, so it never changes.
+	Abandoned map[string]bool
+
 	indexOnNode int32 // index in Node.Pods
 }
 
