@@ -218,17 +218,29 @@ func (l *loop) bindPods(ctx context.Context, binds []Binding) {
 	}
 }
 
-func (l *loop) storeBindings(ctx context.Context, binds []Binding) error {
+func (l *loop) storeBindings(ctx context.Context, binds []Binding) (err error) {
 	for _, b := range binds { // the call may have waited long for a worker
 		if err := b.checkObserved(); err != nil {
 			return err
 		}
 	}
 
+	expected := l.expectStorage(binds)
+	var provided []scheduler.VolumeChoice
+	defer func() {
+		if err != nil { // releasing the pods frees their volumes, which must not look available
+			l.awaitStorage(ctx, provided, expected)
+		}
+		for key := range expected {
+			l.endExpectation(key)
+		}
+	}()
+
 	for _, b := range binds {
 		if err := l.provideVolumes(ctx, b.assumption.volumes); err != nil {
 			return err
 		}
+		provided = append(provided, b.assumption.volumes...)
 	}
 
 	if l.cfg.CommitBindings != nil {

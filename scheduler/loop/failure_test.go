@@ -1,11 +1,14 @@
 package loop
 
 import (
+	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -58,4 +61,60 @@ func TestPreemptorTriesEachNodeInTurn(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestProvidedVolumeOutlastsAFailedBind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var (
+			volumes watch.Set[scheduler.Volume]
+			claims  watch.Set[scheduler.Claim]
+			classes watch.Set[scheduler.StorageClass]
+			offered []string
+		)
+		classes.Put("local", scheduler.StorageClass{Name: "local", Late: true}, 0)
+		for _, name := range []string{"a", "b"} {
+			volumes.Put(name, scheduler.Volume{Name: name, Class: "local"}, 0)
+			claims.Put("d/"+name, scheduler.Claim{Namespace: "d", Name: name, Class: "local"}, 0)
+		}
+		volumes.Sync(0)
+		claims.Sync(0)
+		classes.Sync(0)
+
+		c := &gangCluster{}
+		c.putNode("n1", 4)
+		c.bind = func(scheduler.Placement) error {
+			if c.binds == 1 {
+				return errors.New("refused")
+			}
+			return nil
+		}
+		c.markSynced()
+
+		cfg := c.config()
+		cfg.Volumes, cfg.Claims, cfg.StorageClasses = volumes.Watch, claims.Watch, classes.Watch
+		cfg.Provide = func(_ context.Context, choices []scheduler.VolumeChoice) error {
+			volume, _ := volumes.Get(choices[0].Volume)
+			claim, _ := claims.Get(choices[0].Claim)
+			volume.Claim, claim.Volume = claim.Key(), volume.Name
+			time.AfterFunc(5*time.Millisecond, func() { claims.Put(claim.Key(), claim, 0) })
+			time.AfterFunc(50*time.Millisecond, func() { volumes.Put(volume.Key(), volume, 0) })
+
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			offered = append(offered, volume.Name)
+			return nil
+		}
+
+		runLoop(t, cfg, func() {
+			for _, name := range []string{"a", "b"} {
+				c.put(scheduler.Pod{Name: name, Claims: []string{name}}, 1)
+				advanceTime(10 * time.Millisecond)
+			}
+			advanceTime(time.Second)
+		})
+
+		if !slices.Equal(offered, []string{"a", "b"}) || c.nodeOf("a") == "" || c.nodeOf("b") == "" {
+			t.Errorf("offered %q, and the pods are on %q and %q", offered, c.nodeOf("a"), c.nodeOf("b"))
+		}
+	})
 }

@@ -18,7 +18,7 @@ func (l *loop) watchedInputs() []clusterparts.Input {
 	all = appendOptionalInput(l, all, "namespace", l.cfg.Namespaces, l.state.SetNamespace, l.state.DeleteNamespace)
 	all = appendOptionalInput(l, all, "budget", l.cfg.Budgets, l.onBudgetSet, l.onBudgetDeleted)
 	all = appendOptionalInput(l, all, "quota", l.cfg.Quotas, l.state.SetQuota, l.state.DeleteQuota)
-	all = appendOptionalInput(l, all, "volume", l.cfg.Volumes, l.state.SetVolume, l.state.DeleteVolume)
+	all = appendOptionalInput(l, all, "volume", l.cfg.Volumes, l.onVolumeSet, l.state.DeleteVolume)
 	all = appendOptionalInput(l, all, "claim", l.cfg.Claims, l.onClaimSet, l.state.DeleteClaim)
 	all = appendOptionalInput(l, all, "storage class",
 		l.cfg.StorageClasses, l.state.SetStorageClass, l.state.DeleteStorageClass)
@@ -56,6 +56,7 @@ func (l *loop) disturb(change func() error) error {
 func (l *loop) onClaimSet(c scheduler.Claim) error {
 	if c.Volume != "" {
 		l.markProvided(c.Key())
+		defer l.endExpectation(storageKey{claim: c.Key()})
 	}
 	return l.state.SetClaim(c)
 }

@@ -97,6 +97,8 @@ type loop struct {
 
 	budgets        map[string]*budgetAccount // by key
 	budgetExpiries agenda                    // of the budgets with a charge that expires
+
+	expectedStorage map[storageKey]chan struct{} // see expectStorage
 }
 
 func newLoop(cfg Config) (*loop, error) {
@@ -142,6 +144,8 @@ func newLoop(cfg Config) (*loop, error) {
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
+
+		expectedStorage: map[storageKey]chan struct{}{},
 	}, nil
 }
 
