@@ -138,15 +138,38 @@ func (s *sharedState) hasPendingMembers(key string) bool {
 	return false
 }
 
-// orderMembers returns a gang's pending pods. The most constrained go first.
+// orderMembers returns a gang's pending pods. The most constrained go first, and among those the largest, since small
+// ones can fill the gaps.
 func (s *sharedState) orderMembers(key string) []*engine.Pod {
 	todo := s.pendingMembers(key)
-	feasible := s.eng.CountFeasibleNodes(todo)
+	feasible, sizes := s.eng.CountFeasibleNodes(todo), relativeSizes(todo)
 	slices.SortFunc(todo, func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]),
-			comparePodRefs(podRefOf(a), podRefOf(b)))
+			cmp.Compare(sizes[b.Spec], sizes[a.Spec]), comparePodRefs(podRefOf(a), podRefOf(b)))
 	})
 	return todo
+}
+
+// relativeSizes returns the size of each spec: the sum of its requests, each relative to the largest among the pods.
+func relativeSizes(pods []*engine.Pod) map[*engine.Spec]float64 {
+	sizes, largest := map[*engine.Spec]float64{}, Resources{}
+	for _, p := range pods {
+		if _, isKnown := sizes[p.Spec]; isKnown {
+			continue
+		}
+
+		sizes[p.Spec] = 0
+		for name, amount := range compiledSpecOf(p.Spec).pod.Requests {
+			largest[name] = max(largest[name], amount, 1)
+		}
+	}
+
+	for _, name := range keysInOrder(largest) {
+		for spec := range sizes {
+			sizes[spec] += float64(compiledSpecOf(spec).pod.Requests[name]) / float64(largest[name])
+		}
+	}
+	return sizes
 }
 
 // canPlaceGang reports whether planGang would bind or nominate a gang's minimum.

@@ -272,3 +272,17 @@ func TestEvictIncompleteGangs(t *testing.T) {
 	must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Selector: sampleSelector(t)}))
 	wantVictims(PlanOptions{EvictIncompleteGangs: true}, 0)
 }
+
+func TestLargestMembersArePlacedFirst(t *testing.T) {
+	c := newVictimCluster(t)
+	c.gang("g", 3)
+	must(t, c.SetNode(Node{Name: "a", Allocatable: Resources{"cpu": 3}}))
+	must(t, c.SetNode(Node{Name: "b", Allocatable: Resources{"cpu": 4}}))
+	for i, cpu := range []int64{2, 2, 3} {
+		must(t, c.SetPod(c.pod(fmt.Sprint("g-", i), cpu, 9)))
+	}
+
+	if plan := c.Plan(nil, PlanOptions{}); len(plan.Bind) != 3 {
+		t.Errorf("unplaced: %v", plan.Unplaced)
+	}
+}
