@@ -205,7 +205,7 @@ func (s *State) commitUndoLog(now int64) {
 		entry.pod.Node, entry.pod.Device, entry.pod.AssignedAt = entry.node.Name, entry.alloc.Device, now
 		entry.node.AppendPod(entry.pod)
 		s.doubtNode(entry.node.Name)
-		s.eng.InvalidateGang(entry.pod.Spec.Gang)
+		s.eng.NoteBoundMember(entry.pod, entry.node)
 		s.pending--
 		s.changeCount++
 	}

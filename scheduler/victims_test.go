@@ -280,3 +280,19 @@ func TestDeletedNodesOfPreemptorsAreFreed(t *testing.T) {
 	}
 	runtime.KeepAlive(c)
 }
+
+// A gang is planned at its highest priority, so a lesser member can be placed before a preemptor looks for victims.
+func TestBoundMemberBecomesAVictim(t *testing.T) {
+	c := newVictimCluster(t)
+	c.gang("g", 1)
+	for _, node := range []string{"n1", "n2"} {
+		must(t, c.SetNode(Node{Name: node, Allocatable: Resources{"cpu": 1000}}))
+	}
+	for _, p := range []Pod{c.pod("g-0", 1000, 9), c.pod("g-1", 1000, 1), c.pod("job", 1000, 5)} {
+		must(t, c.SetPod(p))
+	}
+
+	_, err := c.Commit(c.expectVictims(PreemptLower))
+	must(t, err)
+	c.expectVictims(PreemptLower, "g-1")
+}

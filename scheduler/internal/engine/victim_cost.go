@@ -150,6 +150,15 @@ func (e *Engine) InvalidateGang(key string) {
 	}
 }
 
+// NoteBoundMember notes that an assumed pod has become one of its node's Pods. A gang's member may have been assumed
+// before a pod of higher priority looked for victims, which could not see it. Other pods are planned by priority.
+func (e *Engine) NoteBoundMember(p *Pod, n *Node) {
+	if p.Spec.Gang != "" && e.preemptionUsed {
+		e.logNodeChange(n, false)
+	}
+	e.InvalidateGang(p.Spec.Gang)
+}
+
 func (e *Engine) demandOfGang(g *victimGang) budgetDemand {
 	if g.budgetGeneration != e.budgetGeneration {
 		g.budgetGeneration, g.demand = e.budgetGeneration, budgetDemand{}
