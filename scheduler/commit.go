@@ -3,6 +3,7 @@ package scheduler
 import (
 	"cmp"
 	"errors"
+	"math"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
@@ -49,6 +50,7 @@ func (s *State) Commit(plan Plan) (dropped []Dropped, err error) {
 		s.events.ClusterChanged = true
 	}
 
+	s.noteNewVictims(&plan)
 	if s.liveStates.Load() == 1 && s.isPlanStillApplied(&plan) {
 		s.commitUndoLog(plan.now)
 		return nil, nil
@@ -315,4 +317,24 @@ func (s *State) unbindIncompleteGangs(plan *Plan, dropped []Dropped) []Dropped {
 	}
 
 	return dropped
+}
+
+// noteNewVictims has the Queue look at the nodes of gang members that an unplaced pod of the plan outranks. A gang is
+// planned at its highest priority, so they may have taken that pod's room, and are victims only once they are bound.
+func (s *State) noteNewVictims(plan *Plan) {
+	highest := int32(math.MinInt32)
+	for ref, why := range plan.Unplaced {
+		if p := s.lookupPod(ref); p != nil && why.preemption != "" {
+			highest = max(highest, p.Spec.Priority)
+		}
+	}
+	if highest == math.MinInt32 {
+		return
+	}
+
+	for _, b := range plan.Bind {
+		if p := s.lookupPod(b.Pod); p != nil && p.Spec.Gang != "" && p.Spec.Priority < highest {
+			s.events.ImprovedNodes[b.Node] = struct{}{}
+		}
+	}
 }

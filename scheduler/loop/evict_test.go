@@ -430,3 +430,32 @@ func TestVictimIsSparedIfItsPreemptorCannotStart(t *testing.T) {
 		})
 	})
 }
+
+// A gang is planned at its highest priority, so its lesser member takes the room of a pod that outranks it.
+func TestPreemptsAMemberOfTheSamePlan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &fakeCluster{}
+		c.putNode("n1", 1)
+		c.putNode("n2", 1)
+		var gangs watch.Set[scheduler.Gang]
+		gangs.Put("d/g", scheduler.Gang{Namespace: "d", Name: "g", Min: 1}, 0)
+		gangs.Sync(0)
+
+		for _, p := range []scheduler.Pod{
+			{Name: "g0", Gang: "g", Priority: 9}, {Name: "g1", Gang: "g", Priority: 1}, {Name: "job", Priority: 5},
+		} {
+			p.Namespace, p.Requests = "d", scheduler.Resources{"cpu": 1}
+			c.pods.Put(p.Key(), p, 0)
+		}
+		c.markSynced()
+
+		cfg := c.config()
+		cfg.Preempt, cfg.Gangs = scheduler.PreemptLower, gangs.Watch
+		runLoop(t, cfg, func() {
+			advanceTime(time.Hour)
+			if c.nodeOf("job") == "" || len(c.evicted()) != 1 {
+				t.Errorf("job is on %q, evicted %q", c.nodeOf("job"), c.evicted())
+			}
+		})
+	})
+}
