@@ -54,10 +54,10 @@ func (s *sharedState) chooseVolumesInTurn(
 		chosen := s.chooseVolumes(o.Template, n)
 		s.assumeVolumes(chosen)
 		switch {
-		case len(chosen) == 0:
-		case o == p:
-			isServed = true
-		default:
+		case o == p: // it chooses nothing if it can reach the volume of a claim that it shares
+			_, missing := compiledSpecOf(p.Spec).volumes.findBindings(n.Name, s.nodes[n.Name].Labels)
+			isServed = missing == ""
+		case len(chosen) > 0:
 			reserved, holder = append(reserved, chosen...), cmp.Or(holder, o)
 		}
 	}
