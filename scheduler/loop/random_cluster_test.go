@@ -33,6 +33,7 @@ type simulation struct {
 	isAtomic     bool // CommitBindings, instead of Bind
 	hasSuccessor bool // evicted pods are replaced
 	recovers     bool // a budget gets its allowance back once the victim is gone
+	isFlaky      bool // Provide and Bind fail at any time, and budgets lag behind evictions
 
 	watched struct {
 		nodes   watch.Set[scheduler.Node]
@@ -54,6 +55,7 @@ type simulation struct {
 	lastActive     time.Time       // of the last write or call
 	evictFailsTill time.Time
 	bindFailsTill  time.Time
+	lateBudgets    []scheduler.Budget // stored, but not yet in the watch; oldest first
 
 	called chan struct{}
 	mu     sync.Mutex
@@ -174,9 +176,14 @@ func (s *simulation) afterWrite() {
 
 // serveCalls responds to the loop until it has no more calls.
 func (s *simulation) serveCalls() {
-	for served := 0; len(s.listCalls()) > 0; served++ {
+	for served := 0; len(s.listCalls())+len(s.lateBudgets) > 0; served++ {
 		if served > 500 {
 			s.failf("promise 1: the loop makes calls without a pause")
+		}
+
+		if len(s.lateBudgets) > 0 && (len(s.listCalls()) == 0 || s.rng.Intn(2) == 0) {
+			s.deliverBudget()
+			continue
 		}
 
 		s.mu.Lock()
@@ -185,6 +192,10 @@ func (s *simulation) serveCalls() {
 
 		var err error
 		switch {
+		case s.isFlaky && c.eviction.Node == "" && s.rng.Intn(4) == 0:
+			s.notef("the call for %s fails", c.order[1:])
+			s.bindFailsTill = time.Now()
+			err = errUnavailable
 		case c.volumes != nil:
 			s.provide(c.volumes)
 		case c.bindings != nil:
@@ -357,11 +368,25 @@ func (s *simulation) evict(e loop.Eviction) error {
 }
 
 func (s *simulation) changeAllowance(key string, by int32, disrupted ...string) {
-	if b, exists := s.budgets[key]; exists {
-		b.Allowed += by
-		b.Disrupted = disrupted
-		putRow(s, s.budgets, &s.watched.budgets, b)
+	b, exists := s.budgets[key]
+	if !exists {
+		return
 	}
+
+	b.Allowed += by
+	b.Disrupted = disrupted
+	s.budgets[key] = b
+	s.lateBudgets = append(s.lateBudgets, b)
+	if !s.isFlaky {
+		s.deliverBudget()
+	}
+}
+
+func (s *simulation) deliverBudget() {
+	b := s.lateBudgets[0]
+	s.lateBudgets = s.lateBudgets[1:]
+	s.watched.budgets.Put(b.Key(), b, 0)
+	s.afterWrite()
 }
 
 // terminate gives a pod its grace period, which never ends on a node that hangs.

@@ -138,7 +138,7 @@ func (o *promiseOracle) checkDecisions() {
 func (o *promiseOracle) checkPlacement(p *scheduler.Pod, plan []*scheduler.Pod) {
 	most := o.s.with(inKeyOrder(o.last.placed)...)
 	fewest := most.without(plan...).with(inKeyOrder(o.last.doomed)...)
-	if !most.meetsAffinity(p) && !fewest.meetsAffinity(p) {
+	if !most.meetsAffinity(p) && !fewest.meetsAffinity(p) && !o.mayHaveLostItsPartner(p, most) {
 		o.s.failf("promise 3: %s is placed against its affinity", p.Key())
 	}
 
@@ -169,6 +169,21 @@ func (o *promiseOracle) checkPlacement(p *scheduler.Pod, plan []*scheduler.Pod) 
 			o.s.failf("%s is placed away from %s of its gang", p.Key(), member.Name)
 		}
 	}
+}
+
+// mayHaveLostItsPartner reports whether p's affinity is to a pod that was placed, and preempted before its binding.
+// That pod is pending again before the oracle can see its placement.
+func (o *promiseOracle) mayHaveLostItsPartner(p *scheduler.Pod, m model) bool {
+	for _, preemptor := range o.last.nominated {
+		for _, v := range m.podsWhere((*scheduler.Pod).Pending) {
+			couldBeVictim := v.Priority < preemptor.Priority && v.Ref() != p.Ref() && o.last.nominated[v.Key()] == nil
+			there := placedOn(v, preemptor.Node)
+			if couldBeVictim && o.s.fits(there) && m.with(there).meetsAffinity(p) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // checkNobodyOutranks is called when a pod takes its reserved room. A reservation does not hold against a higher

@@ -17,13 +17,19 @@ import (
 
 // TestRandomChanges has apps with every kind of constraint compete for a few nodes. A round is a few changes, after
 // which the cluster becomes quiet. promiseOracle says what must hold.
-func TestRandomChanges(t *testing.T) {
+func TestRandomChanges(t *testing.T) { playSeeds(t, 2500, false) }
+
+// TestRandomChangesWithFlakyStore holds the loop to the same promises while calls fail and budgets lag.
+func TestRandomChangesWithFlakyStore(t *testing.T) { playSeeds(t, 500, true) }
+
+func playSeeds(t *testing.T, seeds int, isFlaky bool) {
 	scale.Gate(t)
 
-	for seed := range scale.Seeds(t, 2500) {
+	for seed := range scale.Seeds(t, seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGenerator(t, int64(seed))
+				g.isFlaky = isFlaky
 				defer func() { g.stopLoop() }()
 
 				g.populate()
