@@ -1,12 +1,18 @@
 package scheduler
 
-import "github.com/clusterparts/clusterparts/scheduler/internal/engine"
+import (
+	"slices"
+
+	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
+)
 
 // Change describes the changes that may make pending pods schedulable, so that a [Queue] wakes only the pods that can
 // benefit. [State.Changed] returns it. The zero value wakes no pod.
 type Change struct {
 	nodes          []improvedNode
 	retries        []PodRef           // pods whose nomination or gang calls for another attempt
+	startable      []PodRef           // preemptors that can be bound now
+	nominees       int                // the number of nominated pods
 	lowestNominee  int32              // the lowest priority of a nominated pod; math.MaxInt32 if there is none
 	epoch          uint64             // the engine's AntiAffinityEpoch
 	counters       engine.CounterMask // those that may have changed
@@ -61,11 +67,14 @@ func (s *State) Changed() Change {
 	defer s.endSimulation()
 
 	retries := s.takeRetries()
+	startable, others := s.listReadyNominees()
+	retries = slices.Concat(retries, startable, others)
 	if len(retries)+len(s.events.ImprovedNodes) == 0 && !s.events.ClusterChanged {
 		return Change{}
 	}
 
 	c := Change{state: s, retries: retries, epoch: s.eng.AntiAffinityEpoch(), lowestNominee: s.eng.LowestNominee()}
+	c.startable, c.nominees = startable, len(s.eng.NominatedPods)
 	c.counters, c.clusterChanged = s.events.Counters, s.events.ClusterChanged
 	for _, name := range keysInOrder(s.events.ImprovedNodes) {
 		if n := s.eng.Node(name); n != nil && n.Known {
@@ -129,7 +138,7 @@ func (s *State) assumeCopies(d *Diagnosis, limit int) (n int) {
 // countPreemptionCandidates returns on how many nodes the diagnosed pod could preempt after a change, up to limit.
 // It tries the improved nodes, or all with everywhere.
 func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode, everywhere bool, limit int) (n int) {
-	if d.preemption == "" || len(improved) == 0 && !everywhere {
+	if d.preemption == "" || limit <= 0 || len(improved) == 0 && !everywhere {
 		return 0
 	}
 
@@ -141,6 +150,9 @@ func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode,
 	if everywhere {
 		nodes = s.eng.Nodes()
 		s.clearNominations(&engine.Pod{Template: tmpl}, true)
+		if s.eng.IsSpreadClosed(tmpl) {
+			return 0
+		}
 	} else {
 		for i := range improved {
 			nodes = append(nodes, s.eng.Node(improved[i].Name))
@@ -148,8 +160,11 @@ func (s *State) countPreemptionCandidates(d *Diagnosis, improved []improvedNode,
 	}
 
 	for _, at := range nodes {
-		if n < limit && at != nil && at.Known && s.eng.CanPreemptOn(tmpl, d.preemption == PreemptWithinBudget, at) {
+		if at != nil && at.Known && s.eng.CanPreemptOn(tmpl, d.preemption == PreemptWithinBudget, at) {
 			n++
+		}
+		if n == limit {
+			break
 		}
 	}
 

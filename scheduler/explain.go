@@ -59,6 +59,7 @@ type Diagnosis struct {
 	dependsOnPods  bool   // feasibility depends on pods on other nodes
 	template       engine.Template
 	preemption     Preemption // set if preemption was tried and found no victims
+	preemptsInTurn bool       // with preemption: its spread lets only a few replicas preempt at a time
 	retryAt        int64      // when its nomination times out, in Unix nanoseconds; 0: never
 }
 

@@ -80,6 +80,7 @@ func (s *sharedState) planPreemption(
 	}
 
 	why.preemption = mode
+	why.preemptsInTurn = why.state != nil && gangKeyOf(p) == "" && s.eng.SpreadsInTurn(p.Template)
 }
 
 // listAbandoned returns the nodes that a preemptor has left once it is nominated to next.

@@ -13,8 +13,8 @@ import (
 // QueueConfig configures the backoff after failed scheduling attempts.
 type QueueConfig struct {
 	// Backoff is the wait after a pod's first failed attempt, even if a change could help it. The backoff doubles with
-	// each failure, and ends early only so that no pod of lower priority takes the room that a change has made. Default
-	// 100 ms; 1 ms to 1 h.
+	// each failure, and ends early so that no pod of lower priority takes the room that a change has made. It also ends
+	// when a preemptor can start, or its spread lets it preempt. Default 100 ms; 1 ms to 1 h.
 	Backoff time.Duration
 
 	// MaxBackoff is the upper limit of the backoff. Default 10 s; Backoff to 24 h.
@@ -51,6 +51,7 @@ type groupKey struct {
 	quotaNamespace string
 	dependsOnPods  bool
 	preemption     Preemption
+	preemptsInTurn bool
 	priority       int32 // set only with preemption or a quota
 }
 
@@ -60,6 +61,7 @@ func (d *Diagnosis) groupKey() groupKey {
 		quotaNamespace: d.quotaNamespace,
 		dependsOnPods:  d.dependsOnPods,
 		preemption:     d.preemption,
+		preemptsInTurn: d.preemptsInTurn,
 	}
 	if d.preemption != "" || d.quotaNamespace != "" {
 		id.priority = d.template.Spec.Priority
@@ -355,6 +357,13 @@ func (q *Queue) Event(c Change) {
 		}
 	}
 
+	// Their victims are gone, so the reserved room would stand idle during a backoff.
+	for _, ref := range c.startable {
+		if e := q.pods[ref]; e != nil && e.subQueue == inBackoff && e.hasWakeup {
+			q.moveToSubQueue(e, inActive)
+		}
+	}
+
 	for _, g := range q.unschedulable {
 		n := len(g.pods.items)
 		if g.diagnosis.state != nil {
@@ -367,10 +376,17 @@ func (q *Queue) Event(c Change) {
 				n = max(n, c.state.countOutranking(&g.diagnosis, highest, len(g.pods.items)))
 			}
 
+			// A spread may close all nodes after a few replicas. Each success is a change that wakes more, so their
+			// number doubles while they succeed.
+			limit := len(g.pods.items)
+			if g.diagnosis.preemptsInTurn {
+				limit = min(limit, c.nominees+1-wakeups)
+			}
+
 			// Once those have taken the free room, one more may be able to preempt on each node.
 			if n < len(g.pods.items) {
 				everywhere := g.hasOtherTerms || c.opensOtherNodes(&g.diagnosis)
-				n = max(n, 0) + c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, everywhere, len(g.pods.items))
+				n = max(n, 0) + c.state.countPreemptionCandidates(&g.diagnosis, c.nodes, everywhere, limit)
 			}
 		}
 
@@ -440,6 +456,11 @@ func (q *Queue) wakeGroup(g *unschedulableGroup, n int) {
 func (q *Queue) wakePod(e *queuedPod) {
 	q.woken++
 	q.setWakeup(e, true)
+	if e.diagnosis.preemptsInTurn { // all later replicas would wait for its backoff too
+		q.moveToSubQueue(e, inActive)
+		return
+	}
+
 	q.moveToSubQueue(e, inBackoff)
 	e.woken, q.wokenPriority = true, max(q.wokenPriority, e.priority)
 }

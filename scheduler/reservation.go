@@ -342,13 +342,15 @@ func (s *State) takeRetries() (refs []PodRef) {
 	}
 	clear(s.changedGangs)
 
-	return append(refs, s.listReadyNominees()...)
+	return refs
 }
 
-// listReadyNominees returns the pods that have come to fit on their nominated nodes.
-func (s *State) listReadyNominees() (refs []PodRef) {
+// listReadyNominees returns the pods that have come to fit on their nominated nodes: the preemptors that can start,
+// and the others. A spread admits its replicas in turn, so each is checked as if the earlier ones had started. Call
+// takeRetries first.
+func (s *State) listReadyNominees() (startable, others []PodRef) {
 	if len(s.eng.NominatedPods) == 0 || len(s.events.ImprovedNodes) == 0 && !s.events.ClusterChanged {
-		return nil
+		return nil, nil
 	}
 
 	affected := map[*engine.Pod]struct{}{}
@@ -361,14 +363,31 @@ func (s *State) listReadyNominees() (refs []PodRef) {
 		}
 	}
 
-	for p := range affected {
-		if n := s.eng.Node(p.Nominated); n.Known && s.eng.FilterNodeForPod(p, n) == (engine.Refusal{}) {
-			refs = append(refs, podRefOf(p))
+	defer s.rollbackAll()
+	for _, p := range slices.SortedFunc(maps.Keys(affected), compareNominees) {
+		n := s.eng.Node(p.Nominated)
+		if !n.Known || s.eng.FilterNodeForPod(p, n) != (engine.Refusal{}) {
+			continue
+		}
+
+		// The filters see neither the rest of a gang, nor quotas, nor what other preemptors have reserved.
+		if !p.HasPreempted || gangKeyOf(p) != "" || s.unusable[p] || s.eng.FindReservedDomains(p.Template).Contains(n) {
+			others = append(others, podRefOf(p))
+			continue
+		}
+
+		startable = append(startable, podRefOf(p))
+		if s.eng.SpreadsInTurn(p.Template) {
+			s.assumeStarted(p)
 		}
 	}
 
-	slices.SortFunc(refs, comparePodRefs)
-	return refs
+	return startable, others
+}
+
+// compareNominees orders pods as a plan for all pending pods does.
+func compareNominees(a, b *engine.Pod) int {
+	return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(a), podRefOf(b)))
 }
 
 // blameReservation completes a diagnosis with the reservations that the filters do not see: of volumes, and of domains

@@ -21,9 +21,7 @@ func (s *sharedState) findReservedVolumes(p *engine.Pod) (reserved []VolumeChoic
 		return nil, nil
 	}
 
-	slices.SortFunc(holders, func(a, b *engine.Pod) int {
-		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(a), podRefOf(b)))
-	})
+	slices.SortFunc(holders, compareNominees)
 	if !s.isNominated(p) {
 		reserved, holder, _ = s.chooseVolumesInTurn(holders, p)
 		return reserved, holder

@@ -89,6 +89,16 @@ func (e *Engine) IsAffectedFromAfar(tmpl Template) bool {
 	})
 }
 
+// SpreadsInTurn reports whether a required spread over domains of several nodes counts the template's own pods. Each
+// of them that starts or is nominated then changes where the next may go.
+func (e *Engine) SpreadsInTurn(tmpl Template) bool {
+	return slices.ContainsFunc(e.topologyStateFor(tmpl).counts, func(r domainCounts) bool { return r.admitsInTurn() })
+}
+
+func (r *domainCounts) admitsInTurn() bool {
+	return r.kind == hardSpread && r.counter != nil && r.selfMatch && !r.perNode
+}
+
 // ReachEpoch changes whenever IsAffectedFromAfar may have changed for some template.
 func (e *Engine) ReachEpoch() uint64 { return e.antiAffinityEpoch + e.layoutGeneration }
 

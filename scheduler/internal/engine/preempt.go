@@ -13,6 +13,9 @@ const (
 func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, isExcluded func(*Node) bool) (*Node, []*Pod) {
 	e.preemptionUsed = true
 	e.refreshDerivedState()
+	if e.IsSpreadClosed(tmpl) {
+		return nil, nil
+	}
 
 	own := preemptionQuery{Template: tmpl, isBound: e.needsDryRun(tmpl), repellers: e.listRepellers(tmpl)}
 	query := own
@@ -159,9 +162,37 @@ func (e *Engine) isRefusedWhoeverGoes(tmpl Template, n *Node) bool {
 	}
 
 	r := e.violatedConstraint(e.topologyStateFor(tmpl), n)
-	return r != nil && !slices.ContainsFunc(n.Pods, func(p *Pod) bool {
-		return p.Spec.Priority < tmpl.Spec.Priority && r.countsPod(p)
-	})
+	return r != nil && !r.countsPodBelow(n, tmpl.Spec.Priority)
+}
+
+// IsSpreadClosed reports whether a required spread refuses all its domains, and counts no pod that the template may
+// evict. Replicas that preempt meet that after every few nominations, and need not visit each node to find out.
+func (e *Engine) IsSpreadClosed(tmpl Template) bool {
+	if tmpl.Spec.fallback != nil {
+		return false
+	}
+
+	c := e.topologyStateFor(tmpl)
+	for i := range c.counts {
+		if r := &c.counts[i]; r.admitsInTurn() && r.refusesAllDomains(c) &&
+			!slices.ContainsFunc(r.counter.nodes, func(n *Node) bool { return r.countsPodBelow(n, tmpl.Spec.Priority) }) {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *domainCounts) refusesAllDomains(c *topologyState) bool {
+	for d, nodes := range r.domainNodes {
+		if _, ok := r.checkDomain(c, int32(d)); ok && nodes > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *domainCounts) countsPodBelow(n *Node, priority int32) bool {
+	return slices.ContainsFunc(n.Pods, func(p *Pod) bool { return p.Spec.Priority < priority && r.countsPod(p) })
 }
 
 // affinityOutlasts reports whether a template's required affinity holds on a node once the victims, their gangs and all
