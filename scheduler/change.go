@@ -28,10 +28,19 @@ type improvedNode struct {
 
 // countFitting returns how many pods like the diagnosed one fit after the change, up to limit.
 func (c Change) countFitting(d *Diagnosis, limit int) int {
-	if d.dependsOnPods {
-		return c.state.countPlaceable(d, limit)
+	if !d.dependsOnPods {
+		return c.countRoom(d, limit)
 	}
 
+	// Most changes concern only their own nodes, and then need no search of the cluster.
+	if !c.clusterChanged && c.counters == 0 && c.countRoom(d, 1) == 0 {
+		return 0
+	}
+	return c.state.countPlaceable(d, limit)
+}
+
+// countRoom returns for how many pods like the diagnosed one the improved nodes have room, up to limit.
+func (c Change) countRoom(d *Diagnosis, limit int) int {
 	n := int64(0)
 	for i := range c.nodes {
 		n += c.nodes[i].CountFitting(d.template.Spec)
