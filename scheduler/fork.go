@@ -59,7 +59,7 @@ func (s *sharedState) checkOutVersion(v *version) {
 	}
 	for _, to := range slices.Backward(path) {
 		to.diff.swapInto(s)
-		s.doubts.hasChanged, s.doubts.reachesFar = true, true
+		s.doubts.hasChanged, s.doubts.reach = true, engine.AllCounters
 		to.next.diff, to.next.next = to.diff, to
 		to.diff, to.next = nil, nil
 	}

@@ -16,14 +16,16 @@ type mutation interface {
 // applyMutation makes a permanent change to s. If forks exist, it also extends the version history. The undo log must
 // be empty.
 func (s *State) applyMutation(m mutation) {
-	reachesFar := true
 	if change, isPod := m.(*podMutation); isPod {
-		reachesFar = s.doubts.reachesFar || concernsOtherNodes(change.pod) ||
-			concernsOtherNodes(s.lookupPod(change.ref))
+		reach := s.doubts.reach | s.reachOf(s.lookupPod(change.ref))
+		m.swapInto(s.sharedState)
+		s.doubts.reach = reach | s.reachOf(s.lookupPod(change.ref))
+	} else {
+		m.swapInto(s.sharedState)
+		s.doubts.reach = engine.AllCounters
 	}
 
-	m.swapInto(s.sharedState)
-	s.doubts.hasChanged, s.doubts.reachesFar = true, reachesFar
+	s.doubts.hasChanged = true
 	s.eng.TrimChangeLog()
 	s.changeCount++
 	if s.liveStates.Load() > 1 {

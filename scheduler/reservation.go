@@ -19,9 +19,9 @@ type doubts struct {
 	gangs      map[string]struct{}
 	dependents map[*engine.Pod]struct{} // nominated pods that a change on any node can affect
 
-	hasChanged bool   // since the last check
-	reachesFar bool   // one of those changes may concern the dependents
-	epoch      uint64 // the engine's ReachEpoch at the last check
+	hasChanged bool               // since the last check
+	reach      engine.CounterMask // by which those changes may concern the dependents
+	epoch      uint64             // the engine's ReachEpoch at the last check
 }
 
 func newDoubts() doubts {
@@ -42,21 +42,36 @@ func (s *sharedState) doubtNode(name string) {
 		return
 	}
 
-	s.doubts.hasChanged, s.doubts.reachesFar = true, true
+	s.doubts.hasChanged, s.doubts.reach = true, engine.AllCounters
 	for _, p := range s.eng.NomineesOn(name) {
 		s.doubts.pods[p] = struct{}{}
 	}
 }
 
-// concernsOtherNodes reports whether adding or removing a pod, which may be nil, can affect a nomination on another
-// node, apart from quotas.
-func concernsOtherNodes(p *engine.Pod) bool {
-	if p == nil {
-		return false
+// reachOf returns the counters by which a pod, which may be nil, and the nominations on other nodes can affect each
+// other, apart from quotas. Gangs and volumes have no counters, so all stand in for them.
+func (s *sharedState) reachOf(p *engine.Pod) engine.CounterMask {
+	switch {
+	case p == nil || p.Spec.Gang == "" && p.Node == "" && p.Nominated == "":
+		return 0
+	case p.Spec.Gang != "" || p.Spec.CompetesForVolumes():
+		return engine.AllCounters
+	default:
+		return s.eng.CountersOf(p.Template)
+	}
+}
+
+// addDependents adds to a set the nominated pods that a change of these counters can affect.
+func (s *sharedState) addDependents(set map[*engine.Pod]struct{}, changed engine.CounterMask) {
+	if changed == 0 {
+		return
 	}
 
-	hasNode := p.Node != "" || p.Nominated != ""
-	return p.Spec.Gang != "" || hasNode && (p.IsCounted() || p.Spec.CompetesForVolumes() || p.ReachesOtherNodes())
+	for p := range s.doubts.dependents {
+		if s.reachOf(p)&changed != 0 {
+			set[p] = struct{}{}
+		}
+	}
 }
 
 // doubtGang notes that a gang or one of its members has changed.
@@ -77,9 +92,7 @@ func (s *sharedState) doubtGang(key string) {
 // those that remain.
 func (s *sharedState) listDoubted() []*engine.Pod {
 	d := &s.doubts
-	if d.reachesFar {
-		maps.Copy(d.pods, d.dependents)
-	}
+	s.addDependents(d.pods, d.reach)
 	if d.hasChanged {
 		for _, p := range s.eng.NomineesOverQuota() {
 			d.pods[p] = struct{}{}
@@ -92,7 +105,7 @@ func (s *sharedState) listDoubted() []*engine.Pod {
 		maps.Copy(d.pods, s.eng.NominatedPods)
 	}
 
-	d.hasChanged, d.reachesFar = false, false
+	d.hasChanged, d.reach = false, 0
 	return slices.SortedFunc(maps.Keys(d.pods), func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), comparePodRefs(podRefOf(b), podRefOf(a)))
 	})
@@ -354,8 +367,13 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 	}
 
 	affected := map[*engine.Pod]struct{}{}
-	if s.events.ClusterChanged || s.events.Counters != 0 {
-		maps.Copy(affected, s.doubts.dependents)
+	s.addDependents(affected, s.events.Counters)
+	if s.events.ClusterChanged {
+		for p := range s.doubts.dependents {
+			if len(p.Spec.Volumes) > 0 || p.Spec.Gang != "" {
+				affected[p] = struct{}{}
+			}
+		}
 	}
 	for name := range s.events.ImprovedNodes {
 		for _, p := range s.eng.NomineesOn(name) {

@@ -35,7 +35,7 @@ func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 	counters := n.changedCounters
 	n.changedCounters = 0
 	if staticChanged {
-		counters = allCounters // the node may have become eligible for a spread, or ceased to be
+		counters = AllCounters // the node may have become eligible for a spread, or ceased to be
 	}
 
 	e.Events.Counters |= counters

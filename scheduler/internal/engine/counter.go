@@ -168,12 +168,13 @@ func (e *Engine) dropUnusedCounters() {
 // CounterMask is a Bloom filter of counter IDs, with one bit for each.
 type CounterMask uint64
 
-const allCounters = ^CounterMask(0)
+// AllCounters stands for a change that may concern any counter.
+const AllCounters = ^CounterMask(0)
 
 func maskOfCounter(id int32) CounterMask { return 1 << (id & 63) }
 
 // CountersOf returns the counters that can decide whether a pod of the template fits: those of its constraints, of the
-// anti-affinity terms that match it, and of the preemptors' constraints that count it.
+// anti-affinity terms that it has or matches, and of the preemptors' constraints that count it.
 func (e *Engine) CountersOf(tmpl Template) (mask CounterMask) {
 	for _, b := range tmpl.Spec.constraints {
 		if b.counter != nil {
@@ -181,7 +182,9 @@ func (e *Engine) CountersOf(tmpl Template) (mask CounterMask) {
 		}
 	}
 
-	for _, counters := range [][]*podCounter{e.matchingAntiAffinity(tmpl.Labels), tmpl.Labels.counters} {
+	for _, counters := range [][]*podCounter{
+		e.matchingAntiAffinity(tmpl.Labels), tmpl.Labels.counters, tmpl.Spec.ownerCounters,
+	} {
 		for _, c := range counters {
 			mask |= maskOfCounter(c.id)
 		}
@@ -266,7 +269,7 @@ func (e *Engine) SetNamespaceLabels(name string, labels clusterparts.Labels) (ol
 	e.noteAllNominations()
 	e.layoutGeneration++
 	e.antiAffinityEpoch++
-	e.Events.ClusterChanged, e.Events.Counters = true, allCounters
+	e.Events.ClusterChanged, e.Events.Counters = true, AllCounters
 	return old
 }
 

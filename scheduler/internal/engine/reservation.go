@@ -28,7 +28,7 @@ func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
 	}
 
 	e.Events.ClusterChanged = true
-	n.changedCounters = allCounters
+	n.changedCounters |= e.CountersOf(p.Template)
 
 	index := &e.reservations
 	for _, a := range p.Spec.Volumes {
