@@ -31,7 +31,8 @@ func TestSpreadPreemptorsWaitForNoBackoff(t *testing.T) {
 				victim := scheduler.Pod{Namespace: "d", Name: "on-" + name, Node: name, Requests: cpu}
 				c.pods.Put(victim.Key(), victim, 0)
 
-				p := scheduler.Pod{Namespace: "d", Name: fmt.Sprint("web", i), Labels: labels, Priority: 5, Requests: cpu}
+				p := scheduler.Pod{Namespace: "d", Name: fmt.Sprint("web", i), Labels: labels, Requests: cpu}
+				p.Priority = 5
 				p.Spread = []scheduler.Spread{{Selector: selector, TopologyKey: clusterparts.LabelZone, MaxSkew: 1}}
 				c.pods.Put(p.Key(), p, 0)
 			}

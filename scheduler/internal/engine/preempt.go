@@ -174,8 +174,9 @@ func (e *Engine) IsSpreadClosed(tmpl Template) bool {
 
 	c := e.topologyStateFor(tmpl)
 	for i := range c.counts {
-		if r := &c.counts[i]; r.admitsInTurn() && r.refusesAllDomains(c) &&
-			!slices.ContainsFunc(r.counter.nodes, func(n *Node) bool { return r.countsPodBelow(n, tmpl.Spec.Priority) }) {
+		r := &c.counts[i]
+		hasVictim := func(n *Node) bool { return r.countsPodBelow(n, tmpl.Spec.Priority) }
+		if r.admitsInTurn() && r.refusesAllDomains(c) && !slices.ContainsFunc(r.counter.nodes, hasVictim) {
 			return true
 		}
 	}
