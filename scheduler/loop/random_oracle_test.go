@@ -172,9 +172,12 @@ func (o *promiseOracle) checkPlacement(p *scheduler.Pod, plan []*scheduler.Pod) 
 }
 
 // mayHaveLostItsPartner reports whether p's affinity is to a pod that was placed, and preempted before its binding.
-// That pod is pending again before the oracle can see its placement.
+// That pod is pending again before the oracle can see its placement, and its preemptor may be placed by then.
 func (o *promiseOracle) mayHaveLostItsPartner(p *scheduler.Pod, m model) bool {
-	for _, preemptor := range o.last.nominated {
+	for _, preemptor := range slices.Concat(inKeyOrder(o.last.nominated), inKeyOrder(o.last.placed)) {
+		if preemptor.Ref() == p.Ref() {
+			continue
+		}
 		for _, v := range m.podsWhere((*scheduler.Pod).Pending) {
 			couldBeVictim := v.Priority < preemptor.Priority && v.Ref() != p.Ref() && o.last.nominated[v.Key()] == nil
 			there := placedOn(v, preemptor.Node)
