@@ -50,6 +50,7 @@ type preemption struct {
 	attempts int // counts the sets of victims
 
 	isForgotten bool // the loop has restarted since
+	forgottenAt int  // the length of promiseOracle.advances at the first such restart
 }
 
 // noteChange releases the loop from promise 2 for its decisions so far.
@@ -65,7 +66,9 @@ func (o *promiseOracle) noteRestart() {
 		o.noteChange()
 	}
 	for _, p := range o.preemptions {
-		p.isForgotten = true
+		if !p.isForgotten {
+			p.isForgotten, p.forgottenAt = true, len(o.advances)
+		}
 	}
 	o.last = decisions{}
 }
@@ -304,13 +307,22 @@ func (o *promiseOracle) checkEviction(victim *scheduler.Pod, preemptor scheduler
 }
 
 // wasOvertaken reports whether a pod of a higher priority has been placed or nominated since a preemption, and had no
-// reservation there before. Such a pod may take what the preemptor needs. After a restart there is no reservation,
-// so an equal priority will do.
+// reservation there before. Such a pod may take what the preemptor needs.
 func (o *promiseOracle) wasOvertaken(preemptor scheduler.PodRef, since *preemption) bool {
 	p := o.s.pods[preemptor.String()]
-	return p == nil || slices.ContainsFunc(o.advances[since.advances:], func(other *scheduler.Pod) bool {
-		isRival := since.isForgotten && other.Priority == p.Priority && other.Ref() != preemptor
-		return (other.Priority > p.Priority || isRival) && !slices.ContainsFunc(o.advances[:since.advances],
+	if p == nil {
+		return true
+	}
+
+	// After a restart there is no reservation, so an equal priority will do. Nor does it matter where that pod was
+	// nominated before: the preemptor was the only one with a reservation at the restart.
+	isRival := func(other *scheduler.Pod) bool { return other.Priority == p.Priority && other.Ref() != preemptor }
+	if since.isForgotten && slices.ContainsFunc(o.advances[since.forgottenAt:], isRival) {
+		return true
+	}
+
+	return slices.ContainsFunc(o.advances[since.advances:], func(other *scheduler.Pod) bool {
+		return other.Priority > p.Priority && !slices.ContainsFunc(o.advances[:since.advances],
 			func(earlier *scheduler.Pod) bool { return earlier.Ref() == other.Ref() && earlier.Node == other.Node })
 	})
 }
