@@ -42,24 +42,105 @@ func (s *sharedState) findReservedVolumes(p *engine.Pod) (reserved []VolumeChoic
 func (s *sharedState) chooseVolumesInTurn(
 	preemptors []*engine.Pod, p *engine.Pod,
 ) (reserved []VolumeChoice, holder *engine.Pod, isServed bool) {
-	defer s.rollbackTo(s.savepoint())
+	m := volumeMatching{state: s, shared: map[string]bool{}}
 	for _, o := range preemptors {
-		n := s.eng.Node(o.Nominated)
-		if !n.Known {
-			continue
+		if n := s.eng.Node(o.Nominated); n.Known {
+			m.add(o, n)
 		}
+	}
 
-		chosen := s.chooseVolumes(o.Template, n)
-		s.assumeVolumes(chosen)
+	for _, h := range m.holders {
+		m.forget(h.chosen)
 		switch {
-		case o == p: // it chooses nothing if it can reach the volume of a claim that it shares
-			_, missing := compiledSpecOf(p.Spec).volumes.findBindings(n.Name, s.nodes[n.Name].Labels)
-			isServed = missing == ""
-		case len(chosen) > 0:
-			reserved, holder = append(reserved, chosen...), cmp.Or(holder, o)
+		case h.pod == p: // it chooses nothing if it can reach the volume of a claim that it shares
+			isServed = true
+		case len(h.chosen) > 0:
+			reserved, holder = append(reserved, h.chosen...), cmp.Or(holder, h.pod)
 		}
 	}
 	return reserved, holder, isServed
+}
+
+// volumeMatching assigns volumes to preemptors by augmenting paths: one that finds none may take those of an earlier
+// one that can do with others. With first choices alone, a preemptor could lose the only volume that it can reach,
+// and the volume that it leaves would look free. The choices are assumed in the binder, and not in the undo log.
+type volumeMatching struct {
+	state   *sharedState
+	holders []*matchedPreemptor // the preemptors that have found volumes, in turn
+	shared  map[string]bool     // the claims whose choice a second holder counts on
+}
+
+// matchedPreemptor is a preemptor in a volumeMatching.
+type matchedPreemptor struct {
+	pod     *engine.Pod
+	node    *engine.Node
+	chosen  []VolumeChoice
+	movedBy *engine.Pod // the last pod whose search has tried to move it; once is enough
+}
+
+// add serves a preemptor, if the earlier ones can stay served.
+func (m *volumeMatching) add(p *engine.Pod, n *engine.Node) {
+	h := &matchedPreemptor{pod: p, node: n}
+	if m.serve(h, p) {
+		m.holders = append(m.holders, h)
+	}
+}
+
+// serve finds volumes for h, in the search for a newcomer. If it fails, all choices are as before.
+func (m *volumeMatching) serve(h *matchedPreemptor, newcomer *engine.Pod) bool {
+	if m.choose(h) {
+		return true
+	}
+
+	isShared := func(c VolumeChoice) bool { return m.shared[c.Claim] }
+	for _, other := range m.holders {
+		if other.movedBy == newcomer || slices.ContainsFunc(other.chosen, isShared) {
+			continue
+		}
+
+		old := other.chosen
+		m.forget(old)
+		if m.choose(h) {
+			other.movedBy = newcomer
+			if m.serve(other, newcomer) {
+				return true
+			}
+			m.forget(h.chosen)
+		}
+		m.assume(other, old)
+	}
+	return false
+}
+
+// choose gives h the best of the free volumes, and reports whether those are enough.
+func (m *volumeMatching) choose(h *matchedPreemptor) bool {
+	need := compiledSpecOf(h.pod.Spec).volumes
+	node := h.node.Static.(staticFilter) //nolint:errcheck // always a staticFilter
+	chosen, missing := need.findBindings(node.Name, node.Labels)
+	if missing != "" {
+		return false
+	}
+
+	for _, c := range need.unbound {
+		if _, isChosen := m.state.binder.assumed[c.Key]; isChosen {
+			m.shared[c.Key] = true
+		}
+	}
+	m.assume(h, chosen)
+	return true
+}
+
+func (m *volumeMatching) assume(h *matchedPreemptor, chosen []VolumeChoice) {
+	h.chosen = chosen
+	for _, c := range chosen {
+		m.state.binder.assumeBinding(c)
+	}
+}
+
+func (m *volumeMatching) forget(chosen []VolumeChoice) {
+	for _, c := range chosen {
+		m.state.binder.forgetBinding(c.Claim)
+	}
 }
 
 func hasUnboundClaims(p *engine.Pod) bool {
