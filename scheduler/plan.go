@@ -108,6 +108,7 @@ func (s *sharedState) planPod(plan *Plan, p *engine.Pod, nodes []*engine.Node, o
 	}
 
 	why := s.diagnoseTemplate(p.Template)
+	why.gang = gangKeyOf(p)
 	if holder := cmp.Or(volumeHolder, domainHolder); holder != nil {
 		why.blameReservation(holder)
 	}

@@ -48,6 +48,7 @@ type Queue struct {
 // groupKey is equal for unschedulable pods that benefit from the same changes.
 type groupKey struct {
 	class          string
+	gang           string // a member may be unable to use the room that it is woken for
 	quotaNamespace string
 	dependsOnPods  bool
 	preemption     Preemption
@@ -58,6 +59,7 @@ type groupKey struct {
 func (d *Diagnosis) groupKey() groupKey {
 	id := groupKey{
 		class:          d.class,
+		gang:           d.gang,
 		quotaNamespace: d.quotaNamespace,
 		dependsOnPods:  d.dependsOnPods,
 		preemption:     d.preemption,
