@@ -189,6 +189,12 @@ func (l *loop) requeueUnplaced(batch []scheduler.PodRef, plan *scheduler.Plan, n
 // bindPods makes one call of Bind or CommitBindings, and records the outcome.
 func (l *loop) bindPods(ctx context.Context, binds []Binding) {
 	err := l.storeBindings(ctx, binds)
+	if errors.Is(err, ErrOutdated) && ctx.Err() == nil {
+		if rest := l.releasePreemptedMembers(binds); len(rest) < len(binds) {
+			l.bindPods(ctx, rest)
+			return
+		}
+	}
 	if ctx.Err() != nil {
 		return
 	}
@@ -216,6 +222,31 @@ func (l *loop) bindPods(ctx context.Context, binds []Binding) {
 	if err != nil {
 		l.queue.Event(l.state.Changed())
 	}
+}
+
+// releasePreemptedMembers takes the victims out of an outdated call, unless it has no other pods, and returns the rest.
+// Their preemptor may need the rest of the gang for its affinity. If all were placed again, it would preempt again.
+func (l *loop) releasePreemptedMembers(binds []Binding) (rest []Binding) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	isVictim := func(b Binding) bool {
+		_, isVictim := l.victims[b.Pod]
+		return isVictim && l.assumed[b.Pod] == b.assumption
+	}
+	rest = slices.DeleteFunc(slices.Clone(binds), isVictim)
+	if len(rest) == 0 || len(rest) == len(binds) {
+		return binds
+	}
+
+	for _, b := range binds {
+		if isVictim(b) {
+			l.releasePlacement(b.Placement, time.Now())
+		}
+	}
+	l.queue.Event(l.state.Changed())
+	l.wakeScheduler()
+	return rest
 }
 
 func (l *loop) storeBindings(ctx context.Context, binds []Binding) (err error) {
