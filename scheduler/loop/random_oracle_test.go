@@ -239,7 +239,12 @@ func (o *promiseOracle) checkLostReservation(p *scheduler.Pod, last decisions, p
 	after := o.s.with(inKeyOrder(o.last.doomed)...).with(inKeyOrder(o.last.placed)...)
 	before := after.without(placed...)
 	couldStart := canStart(before) && canStart(before.with(inKeyOrder(last.nominated)...))
-	if couldStart && !canStart(after.withVolumes(volumes)) {
+
+	// Its spread may have counted on a preemptor that has lost its reservation too, as on a cordoned node.
+	kept := slices.DeleteFunc(inKeyOrder(last.nominated), func(other *scheduler.Pod) bool {
+		return o.last.nominated[other.Key()] == nil && o.last.placed[other.Key()] == nil
+	})
+	if couldStart && canStart(before.with(kept...)) && !canStart(after.withVolumes(volumes)) {
 		o.s.failf("promise 3: %s has lost its reservation on %s to a pod that does not outrank it", p.Key(), p.Node)
 	}
 }
