@@ -348,18 +348,16 @@ func (s *sharedState) placeAtLeast(
 	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, minPods int, opts PlanOptions,
 ) bool {
 	savepoint := s.savepoint()
-	part := Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now, reservedVolumes: plan.reservedVolumes}
-	reserved := map[Placement]bool{}
-	var waiting []Placement
-	s.assumeMembersInTurn(todo)
-	for _, p := range todo {
-		s.releaseIfUnusable(&part, p)
-		reserved[nominationOf(p)] = s.isNominated(p)
+	part, reserved, waiting := s.planMembers(plan, todo, nodes, opts, false)
 
-		s.planPod(&part, p, nodes, opts)
-		if nodes == nil && s.isNominated(p) {
-			waiting = append(waiting, nominationOf(p))
-			s.assumeStarted(p) // the next members must fit beside it
+	// A member that moves to free room may cost the next ones their reservations. That is not worth new victims.
+	if nodes == nil && len(part.Evict) > 0 && len(part.Release) > 0 {
+		placed := len(part.Bind) + len(waiting)
+		s.rollbackTo(savepoint)
+		part, reserved, waiting = s.planMembers(plan, todo, nil, opts, true)
+		if len(part.Evict) > 0 || len(part.Bind)+len(waiting) < placed {
+			s.rollbackTo(savepoint)
+			part, reserved, waiting = s.planMembers(plan, todo, nil, opts, false)
 		}
 	}
 
@@ -391,6 +389,42 @@ func (s *sharedState) placeAtLeast(
 	plan.Evict = append(plan.Evict, part.Evict...)
 	maps.Copy(plan.Unplaced, part.Unplaced)
 	return true
+}
+
+// planMembers plans each member beside the earlier ones. It also returns the reservations that were usable, and the
+// members that wait for victims, which it assumes to have started. With stay, a member that has a usable reservation
+// is placed on no other node.
+func (s *sharedState) planMembers(
+	plan *Plan, todo []*engine.Pod, nodes []*engine.Node, opts PlanOptions, stay bool,
+) (part Plan, reserved map[Placement]bool, waiting []Placement) {
+	part = Plan{Unplaced: map[PodRef]Diagnosis{}, now: plan.now, reservedVolumes: plan.reservedVolumes}
+	reserved = map[Placement]bool{}
+	s.assumeMembersInTurn(todo)
+	for _, p := range todo {
+		s.releaseIfUnusable(&part, p)
+		reserved[nominationOf(p)] = s.isNominated(p)
+
+		if stay && s.isNominated(p) {
+			s.planOnNominatedNode(&part, p, opts)
+		} else {
+			s.planPod(&part, p, nodes, opts)
+		}
+		if nodes == nil && s.isNominated(p) {
+			waiting = append(waiting, nominationOf(p))
+			s.assumeStarted(p) // the next members must fit beside it
+		}
+	}
+	return part, reserved, waiting
+}
+
+// planOnNominatedNode is planPod for a member that waits for its node, even if it fits on another.
+func (s *sharedState) planOnNominatedNode(plan *Plan, p *engine.Pod, opts PlanOptions) {
+	s.planPod(plan, p, []*engine.Node{s.eng.Node(p.Nominated)}, opts)
+	if why := plan.Unplaced[podRefOf(p)]; why.Feasible > 0 { // the Queue would retry it after each backoff
+		waits := s.gangDiagnosis(gangKeyOf(p), "whose others wait for room")
+		waits.retryAt = why.retryAt
+		plan.Unplaced[podRefOf(p)] = waits
+	}
 }
 
 // canStartAhead reports whether each placed member fits beside the earlier ones alone, as Commit will check. Its spread
