@@ -214,6 +214,13 @@ func (e *Engine) fitsOnceVacated(p *Pod, afterOthers bool) (fits bool, leaving i
 		highest = max(highest, o.Spec.Priority)
 	}
 
+	// One of them may have started in the room of p's victims, and left p the room of its own.
+	for _, o := range n.Pods {
+		if p.HasPreempted && !o.Terminating {
+			highest = max(highest, o.Spec.Priority)
+		}
+	}
+
 	account := func(delta int32) (pods int) {
 		for _, o := range n.Pods {
 			if o.Terminating && !o.EvictionPlanned && o.Spec.Priority < highest {
