@@ -428,8 +428,14 @@ func (s *sharedState) planOnNominatedNode(plan *Plan, p *engine.Pod, opts PlanOp
 }
 
 // canStartAhead reports whether each placed member fits beside the earlier ones alone, as Commit will check. Its spread
-// or affinity may have counted on a member that goes on waiting.
+// or affinity may have counted on a member that goes on waiting. Nor may it cost such a member its reservation.
 func (s *sharedState) canStartAhead(placed []Placement, members []*engine.Pod) bool {
+	canUse := s.newNominationCheck()
+	losesReservation := func(p *engine.Pod) bool { return s.isNominated(p) && !canUse(p) }
+	if len(placed) > 0 && slices.ContainsFunc(members, losesReservation) {
+		return false
+	}
+
 	defer s.rollbackTo(s.savepoint())
 	s.assumeMembersInTurn(members)
 	for _, b := range slices.Backward(placed) {

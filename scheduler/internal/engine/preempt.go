@@ -140,18 +140,26 @@ func (e *Engine) selectVictimsWithAllFilters(tmpl Template, n *Node) ([]*Pod, pr
 
 	run := dryRun{e, n, func() bool { return e.filterWithoutFallback(tmpl, n) == Refusal{} }}
 	lower := slices.Clone(e.lowerPriorityPods(tmpl.Spec.Priority, n))
-	run.account(-1, lower...)
-	if !run.fits() {
-		run.account(1, lower...)
-		return nil, preemptionCost{}
-	}
+	for {
+		run.account(-1, lower...)
+		if !run.fits() {
+			run.account(1, lower...)
+			return nil, preemptionCost{}
+		}
 
-	victims, cost = e.chooseVictims(n, lower, run)
-	run.account(1, victims...)
-	if !e.affinityOutlasts(tmpl, n, victims) {
-		return nil, preemptionCost{}
+		victims, cost = e.chooseVictims(n, lower, run)
+		run.account(1, victims...)
+		if e.affinityOutlasts(tmpl, n, victims) {
+			return victims, cost
+		}
+
+		// The affinity may need a gang that these victims would break. Other victims may do.
+		broken := e.findBrokenGangs(victims)
+		if len(broken) == 0 {
+			return nil, preemptionCost{}
+		}
+		lower = slices.DeleteFunc(lower, func(p *Pod) bool { return slices.Contains(broken, e.gangOf(p)) })
 	}
-	return victims, cost
 }
 
 // isRefusedWhoeverGoes reports whether a node fails an inter-pod constraint, and has no pod whose eviction could change
