@@ -1,6 +1,6 @@
 module github.com/clusterparts/clusterparts/ci/gate
 
-go 1.26.0
+go 1.27.0
 
 require (
 	golang.org/x/mod v0.44.0

@@ -136,7 +136,7 @@ func analyze(loaded []*packages.Package) (map[string]bool, error) {
 	return findings, nil
 }
 
-// isNewerThanGo is true of the analyzers that go vet of Go 1.26 does not have.
+// isNewerThanGo is true of the analyzers that go vet of Go 1.27 does not have.
 func isNewerThanGo(a *analysis.Analyzer) bool {
 	return a.Name == "scannererr" || a.Name == "sqlrowserr"
 }

@@ -38,7 +38,7 @@ jobs:
       # A repository has 10 GB for caches, which the gate needs.
       - uses: actions/setup-go@v5
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
           cache: false
 

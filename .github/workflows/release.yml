@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container: # see .github/actions/prepare
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --cgroupns=host --init
       volumes: ["/tmp:/tmp", "/dev:/dev"]
     steps:

@@ -19,7 +19,7 @@ jobs:
   run:
     runs-on: ubuntu-24.04
     container: # see .github/actions/prepare
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --cgroupns=host --init
       volumes: ["/tmp:/tmp", "/dev:/dev"]
     env:

@@ -72,8 +72,8 @@ const sdkSettings = "waive: [hostUsers]\n"
 func openSDKSite(t *testing.T) *sdkSite {
 	need.MachinesWithContainers(t)
 	need.Programs(t, "node", "npm")
-	if exec.Command("node", "-e", "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)").Run() != nil {
-		need.Missing(t, "Node.js 20 or later")
+	if exec.Command("node", "-e", "process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)").Run() != nil {
+		need.Missing(t, "Node.js 26 or later")
 	}
 
 	s := &sdkSite{T: t, project: t.TempDir()}

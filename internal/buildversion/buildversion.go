@@ -8,7 +8,7 @@ import (
 )
 
 // String returns the version of the program's main module, the version of Go and the platform, as in
-// "v0.4.0 (go1.26.8, linux/amd64)".
+// "v0.4.0 (go1.27.5, linux/amd64)".
 //
 // The go command records the version when it builds the program, so that "go install PROGRAM@VERSION" needs no flag.
 // If the go command knew no version, as for a build in a clone, the version is "devel".

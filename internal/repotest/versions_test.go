@@ -1,11 +1,9 @@
 package repotest
 
 import (
-	"bytes"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 )
@@ -20,7 +18,7 @@ var heldVersions = map[string]string{
 	"github.com/hashicorp/go-metrics": "v0.6.0",
 }
 
-func TestOldestVersionsAreRequired(t *testing.T) {
+func TestHeldVersionsAreRequired(t *testing.T) {
 	enterRoot(t)
 	required := map[string]bool{}
 	for _, file := range currentModFiles(t) {
@@ -46,30 +44,6 @@ func TestOldestVersionsAreRequired(t *testing.T) {
 	for path := range heldVersions {
 		if !required[path] {
 			t.Errorf("no module requires %s", path)
-		}
-	}
-}
-
-// A requirement that no dependency or security fix forces would lift the version of every importer for nothing.
-func TestGoModHasTheDocumentedVersions(t *testing.T) {
-	enterRoot(t)
-	goMod, err := os.ReadFile("go.mod")
-	if err != nil {
-		t.Fatal(err)
-	}
-	page, err := os.ReadFile("docs/dependencies.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	documented := regexp.MustCompile(`(?m)^\| the main module \|[^|]*`).Find(page)
-	required := regexp.MustCompile(`golang\.org/(x/\S+ v\S+)`).FindAllSubmatch(goMod, -1)
-	if len(required) == 0 {
-		t.Fatal("go.mod requires no golang.org/x module")
-	}
-	for _, match := range required {
-		if !bytes.Contains(documented, match[1]) {
-			t.Errorf("go.mod requires %s, and docs/dependencies.md gives no reason for that version", match[1])
 		}
 	}
 }

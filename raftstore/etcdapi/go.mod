@@ -1,12 +1,12 @@
 module github.com/clusterparts/clusterparts/raftstore/etcdapi
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
-	go.etcd.io/etcd/api/v3 v3.7.3
-	golang.org/x/crypto v0.58.0
-	google.golang.org/grpc v1.83.2
+	go.etcd.io/etcd/api/v3 v3.7.4
+	golang.org/x/crypto v0.60.0
+	google.golang.org/grpc v1.85.0
 	google.golang.org/protobuf v1.36.12
 )
 
@@ -24,10 +24,10 @@ require (
 	github.com/mattn/go-colorable v0.1.13 // indirect
 	github.com/mattn/go-isatty v0.0.20 // indirect
 	github.com/tidwall/btree v1.8.2 // indirect
-	golang.org/x/net v0.61.0 // indirect
-	golang.org/x/sys v0.49.0 // indirect
-	golang.org/x/text v0.43.0 // indirect
-	google.golang.org/genproto/googleapis/api v0.0.0-20260803160001-6ac0973c030d // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260803160001-6ac0973c030d // indirect
+	golang.org/x/net v0.64.0 // indirect
+	golang.org/x/sys v0.50.0 // indirect
+	golang.org/x/text v0.44.0 // indirect
+	google.golang.org/genproto/googleapis/api v0.0.0-20260817212433-ac3dfec99bb1 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20260817212433-ac3dfec99bb1 // indirect
 	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5 // indirect
 )

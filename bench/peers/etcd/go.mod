@@ -1,6 +1,6 @@
 module github.com/clusterparts/clusterparts/bench/peers/etcd
 
-go 1.26.0
+go 1.27.0
 
 replace github.com/clusterparts/clusterparts/bench/contender => ../../contender
 

@@ -1,6 +1,6 @@
 module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testdata/upstream
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8

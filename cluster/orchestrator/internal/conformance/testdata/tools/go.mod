@@ -1,7 +1,7 @@
 // Pins Kubernetes' tests and programs for .ci/conformance.
 module tools
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/onsi/ginkgo/v2 v2.32.0
