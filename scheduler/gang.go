@@ -350,9 +350,10 @@ func (s *sharedState) placeAtLeast(
 	savepoint := s.savepoint()
 	part, reserved, waiting := s.planMembers(plan, todo, nodes, opts, false)
 
-	// A member that moves to free room may cost the next ones their reservations. That is not worth new victims.
-	if nodes == nil && len(part.Evict) > 0 && len(part.Release) > 0 {
-		placed := len(part.Bind) + len(waiting)
+	// A member that moves to free room may cost the next ones their reservations. That is worth neither new victims
+	// nor the gang's minimum.
+	placed := len(part.Bind) + len(waiting)
+	if nodes == nil && len(part.Release) > 0 && (len(part.Evict) > 0 || placed < minPods) {
 		s.rollbackTo(savepoint)
 		part, reserved, waiting = s.planMembers(plan, todo, nil, opts, true)
 		if len(part.Evict) > 0 || len(part.Bind)+len(waiting) < placed {
