@@ -153,13 +153,25 @@ func (e *Engine) selectVictimsWithAllFilters(tmpl Template, n *Node) ([]*Pod, pr
 			return victims, cost
 		}
 
-		// The affinity may need a gang that these victims would break. Other victims may do.
-		broken := e.findBrokenGangs(victims)
-		if len(broken) == 0 {
+		// The affinity may need one of these victims, or a gang that they would break. Other victims may do.
+		broken, candidates := e.findBrokenGangs(victims), len(lower)
+		lower = slices.DeleteFunc(lower, func(p *Pod) bool {
+			return slices.Contains(broken, e.gangOf(p)) || slices.Contains(victims, p) && isAffinityPartner(tmpl, p)
+		})
+		if len(lower) == candidates {
 			return nil, preemptionCost{}
 		}
-		lower = slices.DeleteFunc(lower, func(p *Pod) bool { return slices.Contains(broken, e.gangOf(p)) })
 	}
+}
+
+// isAffinityPartner reports whether a required affinity of the template can count on a pod.
+func isAffinityPartner(tmpl Template, p *Pod) bool {
+	for _, c := range tmpl.Spec.constraints {
+		if c.kind == requiredAffinity && !p.Terminating && slices.Contains(p.Labels.counters, c.counter) {
+			return true
+		}
+	}
+	return false
 }
 
 // isRefusedWhoeverGoes reports whether a node fails an inter-pod constraint, and has no pod whose eviction could change
