@@ -105,6 +105,14 @@ func TestAsKube(t *testing.T) {
 				continue
 			}
 
+			if !slices.Equal(got.Preempts.Victims, theirs) && coversUnlabeledPod(c, budgets, theirs) {
+				continue
+			}
+			if got.Preempts.Node != want.Preempts &&
+				(mayNeedLeavingPartner(c, p) || isChargedForReprievedPods(c, budgets, p, got.Preempts, want.Victims)) {
+				continue
+			}
+
 			if got.Preempts.Node != want.Preempts || !slices.Equal(got.Preempts.Victims, theirs) {
 				fail("%s preempts %v, at kube-scheduler on %q of %v",
 					want.Pod, *got.Preempts, want.Preempts, want.Victims)
@@ -133,6 +141,33 @@ func isKnownDifference(p, o *scheduler.Pod) bool {
 		hasEmptySelector(p.Spread) || len(o.Claims)*len(p.Claims) > 0)
 }
 
+// mayNeedLeavingPartner reports whether a terminating pod matches an affinity of p. kube-scheduler preempts for p on
+// the strength of that pod, though it may be gone before the victims.
+func mayNeedLeavingPartner(c *cluster, p *scheduler.Pod) bool {
+	for _, term := range p.PodAffinity {
+		isLeavingPartner := func(o scheduler.Pod) bool { return o.Terminating && term.Selector.Matches(o.Labels) }
+		if slices.ContainsFunc(c.pods, isLeavingPartner) {
+			return true
+		}
+	}
+	return false
+}
+
+// isChargedForReprievedPods reports whether kube-scheduler has the same victims on our node, but holds a budget against
+// them that only the pods which it reprieves would exceed.
+func isChargedForReprievedPods(
+	c *cluster, budgets []scheduler.Budget, p *scheduler.Pod, ours *preemption, theirs map[string][]string,
+) bool {
+	var lower []string
+	for _, o := range c.pods {
+		if o.Node != "" && o.Node == ours.Node && o.Priority < p.Priority {
+			lower = append(lower, o.Key())
+		}
+	}
+	return slices.Equal(ours.Victims, theirs[ours.Node]) &&
+		exceedsBudget(c, budgets, lower) && !exceedsBudget(c, budgets, ours.Victims)
+}
+
 func hasEmptySelector(l []scheduler.Spread) bool {
 	return slices.ContainsFunc(l, func(t scheduler.Spread) bool { return t.Selector.Empty() })
 }
@@ -154,6 +189,14 @@ func hasBudgetForAll(budgets []scheduler.Budget, victims []string) bool {
 	return slices.ContainsFunc(budgets, func(b scheduler.Budget) bool {
 		isCovered := func(victim string) bool { return scheduler.ParseRef(victim).Namespace == b.Namespace }
 		return b.Selector.Empty() && slices.ContainsFunc(victims, isCovered)
+	})
+}
+
+// coversUnlabeledPod reports whether a budget selects a victim without labels, which kube-scheduler never counts.
+func coversUnlabeledPod(c *cluster, budgets []scheduler.Budget, victims []string) bool {
+	return slices.ContainsFunc(c.pods, func(p scheduler.Pod) bool {
+		covers := func(b scheduler.Budget) bool { return b.Namespace == p.Namespace && b.Selector.Matches(nil) }
+		return len(p.Labels) == 0 && slices.Contains(victims, p.Key()) && slices.ContainsFunc(budgets, covers)
 	})
 }
 
