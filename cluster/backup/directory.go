@@ -61,10 +61,10 @@ func exists(path string) bool {
 // that store. After an error nothing is left of it.
 func stage(
 	ctx context.Context, cfg cluster.Config, backup io.Reader, prepare func(*raftstore.Store) error,
-) (info raftstore.BackupInfo, err error) {
+) (restored Restored, err error) {
 	staged := storeConfig(cfg, stagingDir)
 	if err := platform.RemoveAll(staged.Dir); err != nil {
-		return info, fmt.Errorf("removing what an interrupted attempt has left: %w", err)
+		return restored, fmt.Errorf("removing what an interrupted attempt has left: %w", err)
 	}
 
 	defer func() {
@@ -73,9 +73,9 @@ func stage(
 		}
 	}()
 
-	info, err = raftstore.Restore(staged, backup)
+	restored.BackupInfo, err = raftstore.Restore(staged, backup)
 	if err != nil {
-		return info, err
+		return restored, err
 	}
 
 	network := memnet.New(memnet.Config{})
@@ -87,7 +87,7 @@ func stage(
 
 	store, err := raftstore.Open(staged)
 	if err != nil {
-		return info, err
+		return restored, err
 	}
 
 	err = store.WaitReady(ctx)
@@ -95,10 +95,10 @@ func stage(
 		err = prepare(store)
 	}
 	if err == nil {
-		err = correctKeptPods(ctx, store)
+		restored.Expiring, err = correctPods(ctx, store)
 	}
 
-	return info, errors.Join(err, store.Close())
+	return restored, errors.Join(err, store.Close())
 }
 
 // rename returns when the new name survives a power failure.

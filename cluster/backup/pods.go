@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -11,35 +12,72 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// reprieve is how long a pod with kept files lives at least after a restore. Its expiry may have been moved since.
+// reprieve is how long a pod with an expiry lives at least after a restore. Its expiry may have been moved since.
 const reprieve = time.Hour
 
-// correctKeptPods keeps outdated rows of pods with KeepFiles from deleting somebody's work, or giving it away.
-func correctKeptPods(ctx context.Context, store *raftstore.Store) error {
+// correctPods keeps outdated rows of pods from giving somebody's work away, or deleting it unannounced. It returns the
+// pods that their expiry will delete.
+func correctPods(ctx context.Context, store *raftstore.Store) (expiring []workload.Pod, _ error) {
 	rows := schema.Unchecked[workload.Pod](store, schema.Pods)
 	earliest := time.Now().Add(reprieve).UTC()
 
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: schema.Pods}) {
 		if err != nil {
-			return fmt.Errorf("reading the pods: %w", err)
+			return nil, fmt.Errorf("reading the pods: %w", err)
 		}
 
 		var p workload.Pod
 		switch {
-		case json.Unmarshal(kv.Value, &p) != nil || !p.KeepFiles:
-		case p.Origin.Kind != "": // it may have been taken since; its node sets its files aside
-			_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
-				tx.Delete(p.PlacementFence().Key)
-				return rows.DeleteTx(tx, p.Key())
-			})
+		case json.Unmarshal(kv.Value, &p) != nil:
+		case p.Origin.Kind != "":
+			err = deleteIfOnOffer(ctx, store, &p)
 		case !p.Expires.IsZero() && p.Expires.Before(earliest):
 			p.Expires = earliest
 			_, err = rows.Put(ctx, p.Key(), p)
 		}
 		if err != nil {
-			return fmt.Errorf("correcting pod %s: %w", p.Key(), err)
+			return nil, fmt.Errorf("correcting pod %s: %w", p.Key(), err)
+		}
+
+		outlivesExpiry := p.SaveAtExpiry || p.Status.Stop == workload.Save || p.Saved()
+		if !p.Expires.IsZero() && !outlivesExpiry && p.Status.Stop != workload.Delete {
+			expiring = append(expiring, p)
 		}
 	}
 
-	return nil
+	return expiring, nil
+}
+
+// deleteIfOnOffer deletes a pod of a set if it may have been taken since the backup. The set makes a new one, and the
+// node sets the kept files of the old one aside.
+func deleteIfOnOffer(ctx context.Context, store *raftstore.Store, p *workload.Pod) error {
+	isOnOffer, err := hasTakers(ctx, store, p.Owner)
+	if err != nil || !isOnOffer && !p.KeepFiles {
+		return err
+	}
+
+	_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
+		tx.Delete(p.PlacementFence().Key)
+		tx.Delete(schema.Pods + p.Key())
+		return nil
+	})
+	return err
+}
+
+// hasTakers reports whether a set has a pool, or has had a pod taken. Other sets serve, and keep their pods.
+func hasTakers(ctx context.Context, store *raftstore.Store, owner string) (bool, error) {
+	_, err := store.Get(ctx, schema.TakenFromKey(owner), raftstore.Local())
+	if !errors.Is(err, raftstore.ErrNotFound) {
+		return err == nil, err
+	}
+
+	row, err := store.Get(ctx, owner, raftstore.Local())
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return false, nil
+	}
+
+	var set struct {
+		Pool *workload.Pool `json:"pool"`
+	}
+	return json.Unmarshal(row.Value, &set) == nil && set.Pool != nil, err
 }

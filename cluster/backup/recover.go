@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -52,6 +53,8 @@ type Recovered struct {
 	// Previous is the directory in which the old store is kept, until the next recovery. To undo the recovery, stop the
 	// node and move that directory back. Previous is "" with DryRun.
 	Previous string
+	// Expiring is as in [Restored].
+	Expiring []workload.Pod
 }
 
 // Recover makes a stopped server the only server of its cluster. Use Recover when the majority of the servers is lost
@@ -106,7 +109,7 @@ func recoverDir(ctx context.Context, cfg cluster.Config, opts RecoverOptions) (r
 		return r, err
 	}
 
-	r.Others, err = stageRecovery(ctx, cfg, &backup, opts)
+	r.Others, r.Expiring, err = stageRecovery(ctx, cfg, &backup, opts)
 	if err != nil {
 		return r, err
 	}
@@ -174,15 +177,15 @@ func lockStore(dir string) (io.Closer, error) {
 // stageRecovery does all that takes time, while the node cannot start. It returns the names of the other servers.
 func stageRecovery(
 	ctx context.Context, cfg cluster.Config, backup io.Reader, opts RecoverOptions,
-) (names []string, err error) {
+) (names []string, expiring []workload.Pod, err error) {
 	// The lock ends before the swap, since Windows renames no directory with an open file.
 	lock, err := lockStore(cfg.Dir)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer lock.Close()
 
-	_, err = stage(ctx, cfg, backup, func(store *raftstore.Store) error {
+	restored, err := stage(ctx, cfg, backup, func(store *raftstore.Store) error {
 		others, err := listOtherServers(ctx, store, cfg.Name)
 		if err != nil {
 			return err
@@ -199,14 +202,14 @@ func stageRecovery(
 	})
 
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 
 	if err := platform.RemoveAll(filepath.Join(cfg.Dir, previousDir)); err != nil {
-		return nil, fmt.Errorf("removing the store that an earlier recovery has kept: %w", err)
+		return nil, nil, fmt.Errorf("removing the store that an earlier recovery has kept: %w", err)
 	}
 
-	return names, nil
+	return names, restored.Expiring, nil
 }
 
 type server struct {

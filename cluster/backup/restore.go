@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/platform"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -44,6 +45,9 @@ type Restored struct {
 	raftstore.BackupInfo
 	// Lost is what RestoreOptions.WithoutSecrets has left out.
 	Lost Locked
+	// Expiring are the pods that their expiry will delete, in an hour at the earliest. They may have been extended or
+	// paused after the backup, so tell their users, or set the expiries again.
+	Expiring []workload.Pod
 }
 
 // Restore makes a stopped node the first server of a backup's cluster. Restore verifies the backup and tries the keys
@@ -108,7 +112,7 @@ func restoreInto(ctx context.Context, cfg cluster.Config, backup io.Reader, opts
 		hasCredentials: role == cluster.ServerRole,
 		dropsLocked:    opts.WithoutSecrets,
 	}
-	info, err := stage(ctx, cfg, backup, func(store *raftstore.Store) error {
+	restored, err := stage(ctx, cfg, backup, func(store *raftstore.Store) error {
 		if err := u.unlock(ctx, store); err != nil || opts.Force {
 			return err
 		}
@@ -124,7 +128,8 @@ func restoreInto(ctx context.Context, cfg cluster.Config, backup io.Reader, opts
 		}
 	}
 
-	return Restored{BackupInfo: info, Lost: u.locked}, rename(cfg.Dir, stagingDir, storeDir)
+	restored.Lost = u.locked
+	return restored, rename(cfg.Dir, stagingDir, storeDir)
 }
 
 // checkBackupsServersSilent includes the server with this node's name, which may be another machine.

@@ -31,6 +31,7 @@ type site struct {
 	nodes    map[string]*cluster.Node
 	failover time.Duration
 	addons   []cluster.Addon
+	run      func(context.Context, cluster.Running) error
 }
 
 func atSite(t *testing.T, test func(*site)) {
@@ -84,6 +85,7 @@ func (s *site) config(name string) cluster.Config {
 		Network:  s.network.Host(name),
 		Failover: s.failover,
 		Addons:   s.addons,
+		Run:      s.run,
 		Tune:     func(p *cluster.Parts) { p.Proxy, p.DNS, p.Pressure = nil, nil, nil },
 	}
 }

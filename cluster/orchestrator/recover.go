@@ -87,7 +87,7 @@ func recoverServer(ctx context.Context, call *Call) error {
 		text += fmt.Sprintf(othersMustRejoin, strings.Join(recovered.Others, ", "), name)
 	}
 
-	return call.printf("%s%s", describeDamage(recovered.Loss), text)
+	return call.printf("%s%s%s", describeDamage(recovered.Loss), describeExpiring(recovered.Expiring), text)
 }
 
 // explainDamage returns the error for a damaged store, with what -drop-damaged would lose.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/backup"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -20,6 +21,10 @@ const secretsKeyBytes = 32
 
 const backupIsRestored = `Restored %[1]d keys from %[2]s.
 Run "%[3]s up" here, and then "%[3]s join" on the other servers.
+`
+
+const podsWillExpire = `These pods are deleted with their files at the times shown, unless they are extended before.
+An extension or a pause that this store had not recorded no longer counts.
 `
 
 type restoreFlags struct {
@@ -89,7 +94,7 @@ func restoreBackup(ctx context.Context, call *Call) error {
 	}
 
 	done := fmt.Sprintf(backupIsRestored, restored.Keys, restored.Time.Format(time.RFC3339), call.program.Name)
-	return call.printf("%s%s", describeLost(restored.Lost), done)
+	return call.printf("%s%s%s", describeLost(restored.Lost), describeExpiring(restored.Expiring), done)
 }
 
 func explainRefusedRestore(s *settings, err error) error {
@@ -109,6 +114,23 @@ func explainRefusedRestore(s *settings, err error) error {
 	}
 
 	return err
+}
+
+func describeExpiring(pods []workload.Pod) string {
+	if len(pods) == 0 {
+		return ""
+	}
+
+	var text strings.Builder
+	text.WriteString(podsWillExpire)
+	for _, p := range pods {
+		fmt.Fprintf(&text, "  %s  %s", p.Expires.UTC().Format(time.RFC3339), p.Key())
+		if p.Owner != "" {
+			fmt.Fprintf(&text, ", of %q", p.Owner)
+		}
+		text.WriteString("\n")
+	}
+	return text.String()
 }
 
 func describeLost(lost backup.Locked) string {

@@ -5,18 +5,19 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // The keys that takers write begin with the set's store key, so that a client's permissions can name a namespace.
 const (
-	takeRecordPrefix = Prefix + "takes/"  // by owner|ID: the pod's key
+	takeRecordPrefix = schema.Takes       // by owner|ID: the pod's key
 	demandPrefix     = Prefix + "takers/" // by owner|call: a demand
 )
 
 // takenFromKey is an empty key that exists once a pod has been taken from a set: see continueSeries.
-func takenFromKey(owner string) string { return takeRecordKey(owner, "") }
+func takenFromKey(owner string) string { return schema.TakenFromKey(owner) }
 
 func (t *taker) demandKey() string { return demandPrefix + t.owner + "|" + t.call }
 

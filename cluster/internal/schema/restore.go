@@ -8,6 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+// TakenFromKey returns the key that exists once a pod has been taken from the set with this store key.
+func TakenFromKey(owner string) string { return Takes + owner + "|" }
+
 // Rejoining finds the nodes that have not joined since a restore. Until they have, the store may not know of their
 // volumes. The zero value is ready, and safe for concurrent use.
 type Rejoining struct{ over atomic.Bool }

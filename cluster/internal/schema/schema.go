@@ -45,6 +45,7 @@ const (
 	Placements      = prefix + "placements/"
 	Revisions       = prefix + "revisions/"
 	Readings        = prefix + "readings/"
+	Takes           = prefix + "takes/"
 	Volumes         = prefix + "volumes/"
 	CSIDrivers      = prefix + "csidrivers/"
 	Services        = prefix + "services/"
