@@ -50,9 +50,29 @@ var keyList = orchestrator.Command{
 	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
 		keys, err := serviceOf(node).Keys(ctx)
 		for _, key := range keys {
-			fmt.Fprintf(call.Stdout, "%s: up to %d sandboxes and %d snapshots; %d requests a second, %d at once\n",
-				key.Name, key.Quota.Sandboxes, key.Quota.Snapshots, key.Quota.Rate, key.Quota.Requests)
+			mark := ""
+			if key.IsRevoked() {
+				mark = "; revoked"
+			}
+
+			fmt.Fprintf(call.Stdout, "%s: up to %d sandboxes and %d snapshots; %d requests a second, %d at once%s\n",
+				key.Name, key.Quota.Sandboxes, key.Quota.Snapshots, key.Quota.Rate, key.Quota.Requests, mark)
 		}
+		return err
+	},
+}
+
+var keyReplace = orchestrator.Command{
+	Name:      "key replace",
+	Arguments: "NAME",
+	Summary:   "print a new token for a key, and revoke the old one; its sandboxes and snapshots stay",
+	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
+		token, err := serviceOf(node).ReplaceKey(ctx, call.Args[0])
+		if err != nil {
+			return err
+		}
+
+		_, err = fmt.Fprintln(call.Stdout, token)
 		return err
 	},
 }
@@ -60,8 +80,23 @@ var keyList = orchestrator.Command{
 var keyRevoke = orchestrator.Command{
 	Name:      "key revoke",
 	Arguments: "NAME",
-	Summary:   "delete a key with its sandboxes and snapshots",
+	Summary:   "end all access with a key; its sandboxes and snapshots stay",
+	Flags: func(flags *flag.FlagSet) any {
+		return flags.Bool("force", false, "also delete the key, with all its sandboxes and snapshots")
+	},
 	Serve: func(ctx context.Context, call *orchestrator.Call, node *orchestrator.Node) error {
-		return serviceOf(node).RevokeKey(ctx, call.Args[0])
+		name := call.Args[0]
+		if *call.Flags.(*bool) {
+			return serviceOf(node).DeleteKey(ctx, name)
+		}
+
+		if err := serviceOf(node).RevokeKey(ctx, name); err != nil {
+			return err
+		}
+
+		_, err := fmt.Fprintf(call.Stdout, "Revoked key %[1]s. Its sandboxes, which expire as before, and its "+
+			"snapshots stay.\n\"key replace %[1]s\" prints a new token for them, and \"key revoke -force %[1]s\" "+
+			"deletes them.\n", name)
+		return err
 	},
 }

@@ -23,7 +23,7 @@ func options() orchestrator.Options {
 		Addons:       []cluster.Addon{envd.Addon()},
 		CheckRestart: checkCertificate,
 		Commands: []orchestrator.Command{
-			keyCreate, keySet, keyList, keyRevoke, poolSet, poolList, poolRemove, sleepNode, demo.Command,
+			keyCreate, keySet, keyList, keyReplace, keyRevoke, poolSet, poolList, poolRemove, sleepNode, demo.Command,
 		},
 	}
 }

@@ -240,7 +240,7 @@ func TestPortsAreBounded(t *testing.T) {
 	})
 }
 
-func TestRevokingCanBeRepeatedAndLeavesNothing(t *testing.T) {
+func TestDeletingAKeyCanBeRepeatedAndLeavesNothing(t *testing.T) {
 	withService(t, func(f *fixture) {
 		f.bob.do("PUT sandboxes/a", fromPool)
 		f.alice.do("PUT sandboxes/a", fromPool)
@@ -249,7 +249,7 @@ func TestRevokingCanBeRepeatedAndLeavesNothing(t *testing.T) {
 		f.alice.do("POST sandboxes/a/sleep", "")
 
 		f.removalErr = errors.New("the registry is down")
-		if err := f.service.RevokeKey(f.Context(), "alice"); !errors.Is(err, f.removalErr) {
+		if err := f.service.DeleteKey(f.Context(), "alice"); !errors.Is(err, f.removalErr) {
 			f.Errorf("got %v", err)
 		}
 		f.alice.expect("GET sandboxes", "", 401, "")
@@ -258,7 +258,7 @@ func TestRevokingCanBeRepeatedAndLeavesNothing(t *testing.T) {
 		}
 
 		f.removalErr = nil
-		f.check(f.service.RevokeKey(f.Context(), "alice"))
+		f.check(f.service.DeleteKey(f.Context(), "alice"))
 		f.expectPods(1)
 		for row := range f.node.Store.Range(f.Context(), raftstore.Range{}) {
 			if strings.Contains(row.Key+string(row.Value), "alice") {

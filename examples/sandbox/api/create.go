@@ -115,7 +115,7 @@ func (a *account) findOrAdd(ctx context.Context, draft record) (sandbox, raftsto
 	for {
 		var box sandbox
 		rev, err := a.update(ctx, func(tx *raftstore.Tx) (err error) {
-			box, err = a.findTx(tx, name)
+			box, err = a.openTx(tx, name)
 			if errors.Is(err, raftstore.ErrNotFound) {
 				box, err = a.addTx(ctx, tx, draft, pods)
 			}
@@ -175,11 +175,8 @@ func (a *account) addTx(ctx context.Context, tx *raftstore.Tx, draft record, pod
 		Name: name, Spec: want, Pool: from.Pool, PodKey: pod.Key(), ID: draft.ID, Token: randomName(),
 		Created: now, Started: now, Expires: pod.Expires, IsOldKind: !pod.KeepFiles,
 	}
-	if err := a.locations.PutTx(tx, row.ID, location{Key: a.key.Name, Name: name, Token: row.Token}); err != nil {
-		return sandbox{}, err
-	}
 
-	return sandbox{record: row, owner: a}, a.sandboxes.PutTx(tx, name, row)
+	return sandbox{record: row, owner: a}, a.storeTx(tx, row)
 }
 
 // makeRoomTx enforces the quota. The row of an expired sandbox stays until its name or its place is needed.

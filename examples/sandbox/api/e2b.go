@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/examples/sandbox/internal/envd"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // e2b serves the protocol that ../E2B.md describes. Requests with a key go to the control API, which calls the core.
@@ -18,6 +19,8 @@ type e2b struct {
 	envd   *envd.Server
 	// searching lets one request at a time search for the sandbox of a signed URL.
 	searching chan struct{}
+	// tokens spares a search the decryption of each Secret. It belongs to the request that is searching.
+	tokens map[string]table.Row[string]
 }
 
 // withE2B answers E2B's requests, and leaves those below /v1 to next.

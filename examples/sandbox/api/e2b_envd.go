@@ -30,11 +30,14 @@ func (e *e2b) serveEnvd(out http.ResponseWriter, in *http.Request) error {
 	}
 	defer done()
 
+	ctx, stop := box.owner.cutOnRevocation(in.Context(), out)
+	defer stop()
+
 	// The question whether a sandbox runs must not wake it. One that has ended may need a removal before it can start.
 	asksHealth, states := in.URL.Path == "/health", statesForEnvd(in)
 	isRescue := box.state() == stateEnded && slices.Contains(states, stateEnded)
 	if ttl := box.Spec.Visits.WakeFor; ttl > 0 && box.state() != stateRunning && !asksHealth && !isRescue {
-		box, err = box.wake(in.Context(), ttl)
+		box, err = box.wake(ctx, ttl)
 		if err != nil {
 			return err
 		}
@@ -54,7 +57,7 @@ func (e *e2b) serveEnvd(out http.ResponseWriter, in *http.Request) error {
 	target := envd.Sandbox{ID: box.ID, PodKey: box.PodKey, Env: env, Disk: box.diskLimit(), MaxRead: box.readLimit()}
 	target.Explain = func(ctx context.Context, err error) error { return forEnvd(box.explain(ctx, err)) }
 
-	e.envd.Serve(out, in, target)
+	e.envd.Serve(out, in.WithContext(ctx), target)
 	return nil
 }
 
@@ -138,6 +141,19 @@ func (e *e2b) findSigner(ctx context.Context, signature envd.Signature) (id stri
 		}
 		if signature.IsMadeWith(row.Value.Token) {
 			return row.Key, nil
+		}
+	}
+
+	// The Secrets come second, so that a sandbox that is sealed meanwhile is not missed.
+	tokens, err := e.readSealedTokens(ctx, e.tokens)
+	if err != nil {
+		return "", fmt.Errorf("reading the tokens of the sandboxes: %w", err)
+	}
+
+	e.tokens = tokens
+	for id, token := range tokens {
+		if signature.IsMadeWith(token.Value) {
+			return id, nil
 		}
 	}
 

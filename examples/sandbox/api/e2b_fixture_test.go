@@ -53,7 +53,10 @@ func countSeconds(_ context.Context, p *runnertest.Process) error {
 	return nil
 }
 
-func withE2B(t *testing.T, test func(*e2bFixture)) {
+func withE2B(t *testing.T, test func(*e2bFixture)) { withE2BOn(t, []string{"n1", "n2"}, test) }
+
+// withE2BOn runs the service only on some servers. To those, the others look like servers of the last release.
+func withE2BOn(t *testing.T, servers []string, test func(*e2bFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		programs := map[string]runnertest.Program{"flood": flood, "mixed": mixed, "count": countSeconds}
 		containers := &runnertest.Containers{Programs: programs, Images: e2bImages}
@@ -70,8 +73,9 @@ func withE2B(t *testing.T, test func(*e2bFixture)) {
 		f := &e2bFixture{T: t, nodes: nodes, handlers: make(chan http.Handler, 2)}
 		for _, name := range []string{"n1", "n2"} {
 			must(name, nodes.Node(name).Cordon(t.Context(), name))
-			f.service = api.New(nodes.Node(name), func(context.Context, string) error { return nil })
-			f.handlers <- f.service.Handler(api.Ports{Domain: "example.net"})
+		}
+		for _, name := range servers {
+			f.startService(name)
 		}
 		for name := range e2bImages {
 			must(name, f.service.SetPool(t.Context(), name, name, smallPool))
@@ -80,6 +84,11 @@ func withE2B(t *testing.T, test func(*e2bFixture)) {
 		f.alice, f.bob = f.newClient("alice", 0), f.newClient("bob", 0)
 		test(f)
 	})
+}
+
+func (f *e2bFixture) startService(server string) {
+	f.service = api.New(f.nodes.Node(server), func(context.Context, string) error { return nil })
+	f.handlers <- f.service.Handler(api.Ports{Domain: "example.net"})
 }
 
 // e2bClient has the headers of a key or of a sandbox.

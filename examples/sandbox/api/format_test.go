@@ -27,6 +27,10 @@ func TestStoredRowsOpenWhole(t *testing.T) {
 		"pool": "base", "pod": "sandboxes/base-1", "id": "id1", "token": "t1",
 		"created": "2027-01-01T00:00:00Z", "started": "2027-01-01T01:00:00Z", "expires": "2027-01-01T01:05:00Z",
 		"ports": [3000], "network": {"allow": ["*"], "deny": ["198.51.100.0/24"]}, "oldKind": true}`)
+
+	expectRoundTrip[record](t, `{
+		"name": "work", "spec": {"pool": "base", "ttl": 300}, "pool": "base", "pod": "sandboxes/base-1", "id": "id1",
+		"created": "2027-01-01T00:00:00Z", "sealed": true}`)
 }
 
 func expectRoundTrip[Row any](t *testing.T, stored string) {

@@ -29,11 +29,14 @@ const (
 // Key is the row of an API key. Only the client has the key's token.
 type Key struct {
 	Name  string `json:"name"`
-	Hash  []byte `json:"hash"` // of the token; nil while the key is being revoked
+	Hash  []byte `json:"hash"` // of the token; nil while the key is revoked
 	Quota Quota  `json:"quota"`
 }
 
-// is tells a key from a later key with the same name.
+// IsRevoked reports whether the key has no token.
+func (k Key) IsRevoked() bool { return k.Hash == nil }
+
+// is tells a key from the same key with another token, and from a later key with the same name.
 func (k Key) is(other Key) bool { return bytes.Equal(k.Hash, other.Hash) }
 
 // Quota is how much a key may have at once.
@@ -107,22 +110,49 @@ func hashToken(token string) []byte {
 	return sum[:]
 }
 
-// CreateKey returns the token of a new key. The token is not stored.
+// CreateKey returns the token of a new key. The token is not stored. The name of a revoked key is free once that key
+// has no sandbox and no snapshot.
 func (s *Service) CreateKey(ctx context.Context, name string, quota Quota) (token string, err error) {
 	if err := errors.Join(checkName("name", name), quota.check()); err != nil {
 		return "", err
 	}
 
 	token = newToken(name)
-	_, err = s.keys.Put(ctx, name, Key{Name: name, Hash: hashToken(token), Quota: quota}, raftstore.IfAbsent())
-	if errors.Is(err, raftstore.ErrConflict) {
-		err = errInUse
-	}
+	_, err = s.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if err := s.checkKeyNameTx(tx, name); err != nil {
+			return err
+		}
+		return s.keys.PutTx(tx, name, Key{Name: name, Hash: hashToken(token), Quota: quota})
+	})
 	if err != nil {
 		return "", fmt.Errorf("creating key %s: %w", name, err)
 	}
 
 	return token, nil
+}
+
+// checkKeyNameTx keeps a new key, which may be another user's, from inheriting the work of a revoked one.
+func (s *Service) checkKeyNameTx(tx *raftstore.Tx, name string) error {
+	key, err := s.keys.GetTx(tx, name)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+
+	inUse := fmt.Errorf(`%w; "key replace" gives that key a new token`, errInUse)
+	a := s.accountOf(key.Value)
+	if !a.key.IsRevoked() || len(namesTx(tx, a.snapshots.Prefix())) > 0 {
+		return inUse
+	}
+
+	for _, name := range namesTx(tx, a.sandboxes.Prefix()) {
+		if _, err := a.findTx(tx, name); !errors.Is(err, raftstore.ErrNotFound) {
+			return cmp.Or(err, inUse)
+		}
+	}
+
+	return nil
 }
 
 // SetQuota replaces the quota of a key. What the key has beyond the new quota stays.
@@ -146,40 +176,6 @@ func (s *Service) Keys(ctx context.Context) ([]Key, error) {
 		keys[i].Quota = keys[i].Quota.withDefaults()
 	}
 	return keys, err
-}
-
-// RevokeKey deletes a key with all that it has. The key's row goes last, so a call that has failed can be repeated.
-func (s *Service) RevokeKey(ctx context.Context, name string) error {
-	key, err := s.keys.Get(ctx, name)
-	if err != nil {
-		return orMissing(err, "key", name)
-	}
-
-	if _, err := s.keys.Put(ctx, name, Key{Name: name}); err != nil {
-		return fmt.Errorf("disabling key %s: %w", name, err)
-	}
-
-	a := s.accountOf(key.Value)
-	for row, err := range a.sandboxes.All(ctx) {
-		if err == nil {
-			_, err = s.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return a.deleteTx(tx, row.Key) })
-		}
-		if err != nil {
-			return fmt.Errorf("deleting the sandboxes of key %s: %w", name, err)
-		}
-	}
-
-	for row, err := range a.snapshots.All(ctx) {
-		if err == nil {
-			err = a.removeSnapshot(ctx, row)
-		}
-		if err != nil {
-			return fmt.Errorf("deleting the snapshots of key %s: %w", name, err)
-		}
-	}
-
-	_, err = s.keys.Delete(ctx, name)
-	return err
 }
 
 func (s *Service) authenticate(ctx context.Context, token string) (*account, error) {

@@ -207,5 +207,8 @@ func (a *account) deleteTx(tx *raftstore.Tx, name string) error {
 		return err
 	}
 
-	return errors.Join(a.locations.DeleteTx(tx, row.Value.ID), a.sandboxes.DeleteTx(tx, name))
+	id := row.Value.ID
+	return errors.Join(
+		a.node.Secrets.DeleteTx(tx, secretPrefix+id), a.locations.DeleteTx(tx, id), a.sandboxes.DeleteTx(tx, name),
+	)
 }

@@ -97,6 +97,8 @@ func (p Ports) expose(ctx context.Context, r *request, box sandbox) error {
 		opts.Annotations = explainingAnnotations()
 	}
 
+	defer box.unexposeIfRevoked(ctx, answer.Host)
+
 	_, err = r.node.Expose(ctx, box.PodKey, opts)
 	if errors.Is(err, errors.ErrUnsupported) {
 		answer.Warning = "the localhost of this sandbox cannot be exposed, so its server must listen on all addresses"
@@ -108,6 +110,20 @@ func (p Ports) expose(ctx context.Context, r *request, box sandbox) error {
 	}
 
 	return r.reply(answer)
+}
+
+// unexposeIfRevoked is needed since Expose does not check the key, and may write its route after a revocation has
+// closed the ports.
+func (b sandbox) unexposeIfRevoked(ctx context.Context, host string) {
+	ctx, cancel := outlastClient(ctx)
+	defer cancel()
+
+	if _, err := b.reread(ctx); !errors.Is(err, errKey) {
+		return
+	}
+	if _, err := b.owner.node.Unexpose(ctx, b.PodKey, host); err != nil {
+		b.owner.log.Warn("a port of a revoked key is still exposed", "key", b.owner.key.Name, "error", err)
+	}
 }
 
 // countPort is never undone: otherwise a client could pass the limit by closing ports while they are being opened.

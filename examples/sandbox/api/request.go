@@ -61,7 +61,11 @@ func (s *Service) handleWithKey(r *request, token string, handle handler) (err e
 	}
 	defer done()
 
-	return handle(r.in.Context(), r)
+	ctx, stop := r.cutOnRevocation(r.in.Context(), r.out)
+	defer stop()
+
+	r.in = r.in.WithContext(ctx)
+	return handle(ctx, r)
 }
 
 func (s *Service) fail(r *request, err error) {

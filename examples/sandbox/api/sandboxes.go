@@ -15,7 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// record is the row of a sandbox, which owns the sandbox's pod.
+// record is the row of a sandbox, which owns the sandbox's pod. For its tokens and variables, see secrets.go.
 type record struct {
 	Name    string    `json:"name"`
 	Spec    spec      `json:"spec"`
@@ -29,6 +29,8 @@ type record struct {
 	Ports   []uint16  `json:"ports,omitempty"`   // all that have had a host name
 	Network *network  `json:"network,omitempty"` // nil: as in Spec
 
+	// IsSealed means that the stored row lacks Token, Spec.Env and Spec.Visits.Token, which are in a Secret.
+	IsSealed  bool `json:"sealed,omitempty"`
 	IsOldKind bool `json:"oldKind,omitempty"` // stored: v0.4.0; its pod keeps no files
 }
 
@@ -36,7 +38,8 @@ type record struct {
 type location struct {
 	Key  string `json:"key"`
 	Name string `json:"name"`
-	// Token is a copy of the record's. A search for a signer reads it here, since a client can make records large.
+	// Token is a copy of the record's, unless that is sealed. A search for a signer reads it here, since a client can
+	// make records large.
 	Token string `json:"token"`
 }
 
@@ -68,7 +71,8 @@ func (b sandbox) command(c session.Command) session.Command {
 	return c
 }
 
-// findTx returns a *missingError also for a row whose pod is gone, as after its expiry.
+// findTx returns a *missingError also for a row whose pod is gone, as after its expiry. The record is as it is stored:
+// see [account.openTx].
 func (a *account) findTx(tx *raftstore.Tx, name string) (sandbox, error) {
 	row, err := a.sandboxes.GetTx(tx, name)
 	if err != nil {
@@ -99,9 +103,20 @@ func (a *account) findTx(tx *raftstore.Tx, name string) (sandbox, error) {
 	return box, nil
 }
 
+// openTx is findTx with the sandbox's tokens and variables.
+func (a *account) openTx(tx *raftstore.Tx, name string) (sandbox, error) {
+	box, err := a.findTx(tx, name)
+	if err != nil {
+		return sandbox{}, err
+	}
+
+	box.record, err = a.unsealTx(tx, box.record)
+	return box, err
+}
+
 func (r record) describeLoss() string {
 	switch {
-	case r.Token == "", r.IsOldKind: // stored: v0.4.0
+	case r.Token == "" && !r.IsSealed, r.IsOldKind: // stored: v0.4.0
 		return "has expired or ended, or has lost its node"
 	case time.Until(r.Expires) < time.Second: // the leader's clock may be a little ahead
 		return "expired at " + r.Expires.UTC().Format(time.RFC3339)
@@ -116,7 +131,7 @@ func (a *account) find(ctx context.Context, name string) (box sandbox, err error
 	}
 
 	_, err = a.update(ctx, func(tx *raftstore.Tx) (err error) {
-		box, err = a.findTx(tx, name)
+		box, err = a.openTx(tx, name)
 		return err
 	})
 
@@ -142,8 +157,8 @@ func (s *Service) locate(ctx context.Context, id string) (box sandbox, err error
 			return err
 		}
 
-		box, err = s.accountOf(key.Value).findTx(tx, at.Value.Name)
-		if err == nil && (box.ID != id || key.Value.Hash == nil) {
+		box, err = s.accountOf(key.Value).openTx(tx, at.Value.Name)
+		if err == nil && (box.ID != id || key.Value.IsRevoked()) {
 			return raftstore.ErrNotFound
 		}
 
@@ -170,7 +185,7 @@ func (a *account) list(ctx context.Context) (boxes []sandbox, err error) {
 	_, err = a.update(ctx, func(tx *raftstore.Tx) error {
 		boxes = nil
 		for _, name := range namesTx(tx, a.sandboxes.Prefix()) {
-			box, err := a.findTx(tx, name)
+			box, err := a.openTx(tx, name)
 			if err == nil {
 				boxes = append(boxes, box)
 			} else if !errors.Is(err, raftstore.ErrNotFound) {
@@ -200,13 +215,18 @@ func (b sandbox) rereadTx(tx *raftstore.Tx) (sandbox, error) {
 func (b sandbox) reread(ctx context.Context) (now sandbox, err error) {
 	_, err = b.owner.update(ctx, func(tx *raftstore.Tx) (err error) {
 		now, err = b.rereadTx(tx)
+		if err != nil {
+			return err
+		}
+
+		now.record, err = b.owner.unsealTx(tx, now.record)
 		return err
 	})
 
 	return now, err
 }
 
-// update runs a transaction on the sandbox as it is now, and stores its record.
+// update runs a transaction on the sandbox as it is now, and stores its record. A sealed record stays sealed.
 func (b sandbox) update(ctx context.Context, change func(*raftstore.Tx, *sandbox) error) (raftstore.Revision, error) {
 	return b.owner.update(ctx, func(tx *raftstore.Tx) error {
 		now, err := b.rereadTx(tx)

@@ -43,7 +43,10 @@ func New(node *cluster.Node, removeImage func(ctx context.Context, name string) 
 }
 
 // Handler returns the HTTP API, which also serves visitors of sandboxes' ports. Call [Service.Isolate] first.
+// Handler also starts to encrypt the rows of earlier releases, which ends with the node at the latest.
 func (s *Service) Handler(ports Ports) http.Handler {
+	go s.sealAll()
+
 	return s.withVisitors(ports, s.withE2B(ports, s.serveV1(ports)))
 }
 

@@ -108,6 +108,9 @@ func (v *visit) serve(ctx context.Context) error {
 		return &visitError{http.StatusForbidden, "The sandbox needs its token in the header " + visitTokenHeader}
 	}
 
+	ctx, stop := box.owner.cutOnRevocation(ctx, v.out)
+	defer stop()
+
 	if rules.WakeFor > 0 && box.state() != stateRunning {
 		v.hasWoken = true
 		box, err = box.wake(ctx, rules.WakeFor)

@@ -46,7 +46,7 @@ func (v *visit) forward(ctx context.Context, box sandbox) (failure error) {
 		ErrorHandler:   func(http.ResponseWriter, *http.Request, error) { failure = v.explainSilence(ctx, box) },
 		ErrorLog:       slog.NewLogLogger(v.log.Handler(), slog.LevelDebug),
 	}
-	proxy.ServeHTTP(v.out, v.in)
+	proxy.ServeHTTP(v.out, v.in.WithContext(ctx))
 
 	return failure
 }

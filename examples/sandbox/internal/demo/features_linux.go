@@ -170,7 +170,7 @@ func (s *story) end(ctx context.Context) error {
 	s.operate(ctx, "sandbox pool remove shell")
 	s.eventually(ctx, func() { s.confirm(s.countSandboxes(ctx) == 1, "only that sandbox still runs") })
 
-	s.operate(ctx, "sandbox key revoke alice")
+	s.operate(ctx, "sandbox key revoke -force alice")
 	alice.expect(ctx, http.StatusUnauthorized, "GET sandboxes", "")
 	s.eventually(ctx, func() { s.confirm(s.countSandboxes(ctx) == 0, "the key is refused, and no sandbox runs") })
 
