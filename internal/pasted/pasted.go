@@ -5,9 +5,11 @@ package pasted
 
 import (
 	"bytes"
-	"encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -95,19 +97,19 @@ func ExplainJSON(text []byte, decodeErr error) error {
 
 // FindInJSON returns the line and the cause that [ExplainJSON] reports. The cause is "" if there is none.
 func FindInJSON(text []byte) (line int, cause string) {
-	// The added space keeps a text that ends too early from failing at its own last character.
-	padded := append(bytes.Clone(text), ' ')
-	syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(padded, new(json.RawMessage)))
-	if !ok {
+	lenient := json.JoinOptions(jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	err := json.Unmarshal(text, new(jsontext.Value), lenient)
+	syntax, ok := errors.AsType[*jsontext.SyntacticError](err)
+	if !ok || errors.Is(err, io.ErrUnexpectedEOF) {
 		return 0, ""
 	}
 
-	at := max(syntax.Offset-1, 0)
-	line = 1 + bytes.Count(padded[:at], []byte("\n"))
-	switch r, _ := utf8.DecodeRune(padded[at:]); {
+	before, rest := text[:syntax.ByteOffset], text[syntax.ByteOffset:]
+	line = 1 + bytes.Count(before, []byte("\n"))
+	switch r, _ := utf8.DecodeRune(rest); {
 	case r == '\t':
 		return line, `a tab within a value; remove it, or write \t in a string`
-	case IsFence(string(padded[at:])):
+	case IsFence(string(rest)):
 		return line, fenceCause
 	default:
 		return line, describeInvisible(string(r))

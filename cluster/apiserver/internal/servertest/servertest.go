@@ -53,6 +53,7 @@ type Client struct {
 func Run(t *testing.T, cfg Config, test func(*testing.T, *Cluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Second) }) // net/http lingers on a connection whose body it has not read
 		c := Start(t, cfg)
 		synctest.Wait() // the leader records events only of what happens after its loops have begun
 		test(t, c)
