@@ -10,7 +10,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -66,14 +65,8 @@ func showPoolConditions(p *workload.Pod, status *corev1.PodStatus) {
 
 	if p.KeepFiles && p.Origin.Kind == "" {
 		show(kube.ConditionKeepsFiles, time.Time{}, "")
-		if slices.Contains(keepingCauses, p.Status.Cause) {
-			status.Reason, status.Message = p.Status.Cause, p.Status.Message
-		}
 	}
 }
-
-// keepingCauses say more about a pod that keeps its files than the state of its container does.
-var keepingCauses = []string{cause.NodeNotReady, cause.Saving, cause.SaveFailed, cause.Saved, cause.FilesLost}
 
 // listHostAddrs leaves out the fixed ports of a pod that is not taken, so that such a pod looks as in Kubernetes.
 func listHostAddrs(p *workload.Pod) (addrs []string) {

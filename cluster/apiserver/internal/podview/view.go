@@ -189,6 +189,7 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 	}
 
 	s.overlayStatus(status)
+	showKeptPod(s.Pod, status)
 	showPoolConditions(s.Pod, status)
 	describeResize(s.Pod, meta.Generation, status)
 	if s.Status.Node != "" {

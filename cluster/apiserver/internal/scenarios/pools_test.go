@@ -204,7 +204,7 @@ func TestEvictionSavesAKeptPodAndKubectlSaysSo(t *testing.T) {
 		_, err := n.Pods.Put(ctx, "default/box", pod)
 		failOn(t, err)
 		c.Await(path, "status.phase", "Running")
-		evict("Evicted")
+		evict("Stopped")
 
 		pod.SaveAtExpiry = true
 		_, err = n.Pods.Put(ctx, "default/box", pod)
@@ -228,7 +228,7 @@ func TestLostNodeWithKeptFilesIsNotDeleted(t *testing.T) {
 		pod.NodeSelector = map[string]string{"kubernetes.io/hostname": "w1"}
 		_, err := c.Node("n1").Pods.Put(t.Context(), "default/box", pod)
 		failOn(t, err)
-		c.Await(coreNS+"pods/box", "status.phase", "Succeeded")
+		c.Await(coreNS+"pods/box", "status.reason", "Stopped")
 
 		failOn(t, c.Node("w1").Close())
 		time.Sleep(2 * time.Minute)
