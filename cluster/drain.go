@@ -46,6 +46,8 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 // The drain waits until each pod with workload.Pod.Protected has ended. A pod with KeepFiles ends on the node, and the
 // drain saves it if it has SaveAtExpiry. Otherwise its files stay there, and [Node.CheckLoss] names the pod.
 //
+// The drain deletes each other pod with DeleteOnEviction. CheckLoss names those that nothing would replace.
+//
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon].
 //
 // Errors: the errors of [Node.Cordon]; [ErrNoStore] on a worker; ctx's error, with what the drain waits for.

@@ -23,7 +23,8 @@ import (
 // Leave fails with a *[LossError], and changes nothing, if the node has the data of a claim or of a persistent volume,
 // or is the only server of a cluster that has workers. If data comes to the node during the drain, Leave ends the drain
 // and fails likewise. [Node.LeaveWith] can force the departure, and package cluster/mover can move the data first.
-// The files of a pod with KeepFiles count as such data, unless the drain saves the pod.
+// The files of a pod with KeepFiles count as such data, unless the drain saves the pod. So does a pod that the drain
+// would delete, and that nothing would replace.
 //
 // Servers leave one at a time: Leave waits while another server leaves or is demoted. If the server is the only one
 // after that wait, Leave fails with [ErrNodeInUse] and changes nothing.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/uplink"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -24,7 +25,7 @@ type (
 // lossOrNil sorts the lists, and returns nil if nothing would be lost.
 func lossOrNil(e *LossError) error {
 	isEmpty := true
-	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers, e.AddonData, e.PodFiles} {
+	for _, names := range [][]string{e.Claims, e.Volumes, e.Pods, e.Workers, e.AddonData, e.PodFiles, e.Unreplaced} {
 		slices.Sort(names)
 		isEmpty = isEmpty && len(names) == 0
 	}
@@ -36,8 +37,8 @@ func lossOrNil(e *LossError) error {
 }
 
 // CheckLoss returns a *[LossError] if the named node has the only copy of a claim, of a persistent volume or of a
-// pod's kept files, or a pod that no other node would replace (see workload.Pod.WaitsForNode). CheckLoss changes
-// nothing, and an unknown name is no error.
+// pod's kept files, or a pod that no other node would replace (see workload.Pod.WaitsForNode and
+// LossError.Unreplaced). CheckLoss changes nothing, and an unknown name is no error.
 //
 // [Node.Forget] and Credentials.Revoke shut a node out whatever claims and volumes it has, since they are the answer to
 // a failure or a theft. Call CheckLoss first where a person may have mistaken the node.
@@ -71,8 +72,8 @@ func (s *server) checkLoss(ctx context.Context, name string) error {
 	return lossOrNil(loss)
 }
 
-// findData lists the data that would leave the cluster with a node, as of a revision or later. It leaves out the
-// pods that a drain would save.
+// findData lists the data and the pods that would leave the cluster with a node, as of a revision or later. It leaves
+// out the pods that a drain would save.
 func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revision) (*LossError, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
@@ -93,6 +94,9 @@ func (w *wiring) findData(ctx context.Context, name string, rev raftstore.Revisi
 	for _, row := range v.Pods.By(workload.ByNode, name) {
 		if row.Value.HoldsFiles() && !row.Value.SaveAtExpiry {
 			loss.PodFiles = append(loss.PodFiles, row.Key)
+		}
+		if podorigin.IsLostByEviction(row.Value) {
+			loss.Unreplaced = append(loss.Unreplaced, row.Key)
 		}
 	}
 

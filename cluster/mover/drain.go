@@ -218,7 +218,7 @@ func (s server) evacuateAndLeave(ctx context.Context, opts cluster.RemoveOptions
 // withoutMovable returns nil if moving the claims leaves nothing to lose.
 func withoutMovable(ctx context.Context, n *cluster.Node, loss *cluster.LossError) *cluster.LossError {
 	rest := &cluster.LossError{Node: loss.Node, Workers: loss.Workers, AddonData: loss.AddonData}
-	rest.PodFiles = loss.PodFiles
+	rest.PodFiles, rest.Unreplaced = loss.PodFiles, loss.Unreplaced
 
 	for _, name := range loss.Volumes {
 		row, _ := n.Share.PersistentVolumes.Get(ctx, name) // one that cannot be read counts as lost
@@ -227,7 +227,7 @@ func withoutMovable(ctx context.Context, n *cluster.Node, loss *cluster.LossErro
 		}
 	}
 
-	if len(rest.Volumes)+len(rest.Workers)+len(rest.AddonData)+len(rest.PodFiles) == 0 {
+	if len(rest.Volumes)+len(rest.Workers)+len(rest.AddonData)+len(rest.PodFiles)+len(rest.Unreplaced) == 0 {
 		return nil
 	}
 

@@ -24,6 +24,7 @@ var (
 	// ErrNotEmpty means that a claim has files, which the call would replace or leave behind.
 	ErrNotEmpty = errors.New("mover: the claim has files")
 	// ErrInUse means that a pod uses the claim that is to be backed up, or that the files changed during the backup.
+	// For a move or a restore, it means that nothing would replace a pod that uses the claim.
 	ErrInUse = errors.New("mover: the claim is in use")
 	// ErrDamaged means that a backup, or the data that a node has sent, is incomplete or invalid.
 	ErrDamaged = filetree.ErrDamaged

@@ -18,6 +18,9 @@ type MoveOptions struct {
 	// after the store was restored from a backup that is older than a move. The claim's present node must lack the
 	// data, or must have been removed from the cluster.
 	Adopt bool
+	// Force moves the claim although that deletes a pod that nothing would replace: see cluster.LossError.Unreplaced.
+	// Default: the move is refused with [ErrInUse].
+	Force bool
 }
 
 // Move moves the claim with the given namespace/name to another node, and returns when the transfer has ended. Other
@@ -29,6 +32,7 @@ type MoveOptions struct {
 // [Cancel]. A further call waits for the same transfer. If the claim is on opts.To already, Move does nothing.
 //
 // Errors: [ErrNoTarget], [ErrNoRoom], [ErrUnavailable], [ErrNoData], [ErrAbandoned]; [ErrNotEmpty] for Adopt;
+// [ErrInUse] if nothing would replace a pod of the claim;
 // errors.ErrUnsupported for a shared claim, a path or a CSI volume; raftstore.ErrNotFound; raftstore.ErrConflict if the
 // claim is being deleted or is part of a different transfer; a *clusterparts.FieldError; cluster.ErrNoStore on a
 // worker; ctx's error, with what the transfer waits for.
@@ -101,6 +105,12 @@ func (s server) planOne(ctx context.Context, claim, from string, opts MoveOption
 	g, err := p.groupAround(ctx, from, claim)
 	if err != nil {
 		return record{}, err
+	}
+
+	if !opts.Force {
+		if err := checkPodsReturn(g.pods, from); err != nil {
+			return record{}, err
+		}
 	}
 
 	if opts.Adopt {

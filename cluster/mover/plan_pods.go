@@ -4,8 +4,10 @@ import (
 	"context"
 	"iter"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -70,6 +72,23 @@ func (p *planner) readPods(ctx context.Context) error {
 	}
 
 	return nil
+}
+
+// checkPodsReturn fails if a transfer from a node would delete any of the pods for good.
+func checkPodsReturn(pods []*workload.Pod, from string) error {
+	var lost []string
+	for _, pod := range pods {
+		if pod.Status.Node == from && podorigin.IsLostByEviction(pod) {
+			lost = append(lost, pod.Key())
+		}
+	}
+
+	if len(lost) == 0 {
+		return nil
+	}
+
+	slices.Sort(lost)
+	return errorOf(ErrInUse, "nothing would replace the pods %s", strings.Join(lost, ", "))
 }
 
 func claimKeysOf(pod *workload.Pod) (keys []string) {

@@ -13,7 +13,8 @@ import (
 
 // RestoreOptions are the options of [Restore].
 type RestoreOptions struct {
-	// Force replaces the files that the claim has. Default: a claim that has any file or directory is refused.
+	// Force replaces the files that the claim has, and deletes its pods that nothing would replace. Default: a claim
+	// that has any file or directory, or such a pod, is refused.
 	Force bool
 	// Node is the node for a claim that has no storage yet. A claim that is on another node is refused. Default: the
 	// claim's node, or else a node that takes pods.
@@ -88,6 +89,12 @@ func (s server) planRestore(ctx context.Context, claim string, opts RestoreOptio
 
 	if opts.Node != "" && opts.Node != node {
 		return record{}, errorOf(raftstore.ErrConflict, "it is on node %s", node)
+	}
+
+	if !opts.Force {
+		if err := checkPodsReturn(p.users[claim], node); err != nil {
+			return record{}, err
+		}
 	}
 
 	r := s.newRecord(KindRestore, node, node, []part{located})

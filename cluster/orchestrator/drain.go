@@ -12,16 +12,23 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-const moveDataUsage = "first move the node's claims, with their data, to other nodes"
+const (
+	moveDataUsage   = "first move the node's claims, with their data, to other nodes"
+	deletePodsUsage = "go on although that deletes pods that nothing would replace"
+	// deletePodsAdvice follows an error that names pods that nothing would replace.
+	deletePodsAdvice = "To delete those pods, with all their files outside claims, use -force"
+)
 
 type drainFlags struct {
 	mover.DrainOptions
 	moveData bool
+	force    bool
 }
 
 func defineDrainFlags(flags *flag.FlagSet) any {
 	f := new(drainFlags)
 	flags.BoolVar(&f.moveData, "move-data", false, moveDataUsage)
+	flags.BoolVar(&f.force, "force", false, deletePodsUsage)
 	defineNotEmpty(flags, "to", "with -move-data, the `node` that gets the claims", func(name string) { f.To = name })
 	return f
 }
@@ -37,6 +44,12 @@ func drainNode(ctx context.Context, call *Call, n *Node) error {
 	name, flags := call.Args[0], call.Flags.(*drainFlags)
 	if _, err := n.Nodes.Get(ctx, name); err != nil {
 		return n.nameNodeInError(name, err)
+	}
+
+	if !flags.force {
+		if err := n.checkMayDrain(ctx, name); err != nil {
+			return err
+		}
 	}
 
 	err := n.whileReporting(ctx, call, func() error {
@@ -59,6 +72,22 @@ func drainNode(ctx context.Context, call *Call, n *Node) error {
 	}
 
 	return call.printf("%s\n", text)
+}
+
+// checkMayDrain refuses, as kubectl drain does, to delete pods that nothing would replace. All else that CheckLoss
+// names outlasts a drain.
+func (n *Node) checkMayDrain(ctx context.Context, name string) error {
+	err := n.CheckLoss(ctx, name)
+	loss, isLoss := errors.AsType[*cluster.LossError](err)
+	if !isLoss {
+		return err
+	}
+	if len(loss.Unreplaced) == 0 {
+		return nil
+	}
+
+	return fmt.Errorf("%s is not drained: nothing would replace the pods %s. %s",
+		name, strings.Join(loss.Unreplaced, ", "), deletePodsAdvice)
 }
 
 // listClaimsOn is only for a hint, so it returns what it could read.

@@ -60,7 +60,8 @@ func defineLeaveFlags(flags *flag.FlagSet) any {
 	f := new(leaveFlags)
 	flags.BoolVar(&f.moveData, "move-data", false, moveDataUsage)
 	flags.BoolVar(&f.Force, "force", false,
-		"leave although the node has data of volumes or kept files of pods, or is the only server of workers")
+		"leave although the node has data of volumes, kept files of pods or pods that nothing would replace, "+
+			"or is the only server of workers")
 	return f
 }
 
@@ -68,7 +69,7 @@ func defineForgetFlags(flags *flag.FlagSet) any {
 	opts := new(cluster.RemoveOptions)
 	flags.BoolVar(&opts.Force, "force", false,
 		"forget the node although it may still run pods of a StatefulSet, "+
-			"or has the only copy of an image, a claim or a pod's kept files")
+			"or has the only copy of an image, a claim, a pod or a pod's kept files")
 	return opts
 }
 

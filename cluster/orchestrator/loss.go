@@ -43,6 +43,9 @@ func (p *program) adviseToLeave(loss *cluster.LossError) string {
 	if len(loss.PodFiles) > 0 {
 		return p.adviseOnPodFiles(loss.Node) + ". Then run " + leave
 	}
+	if len(loss.Unreplaced) > 0 {
+		return "Copy the files that you need out of those pods, and delete the pods. Then run " + leave
+	}
 	return "Run " + leave
 }
 
@@ -100,13 +103,15 @@ func (n *Node) checkNothingNeedsKeyOf(ctx context.Context, name string) error {
 		name, strings.Join(loss.Pods, ", "), advice)
 }
 
-// onlyData leaves the pods out, since they stay with the data and so cannot run twice.
+// onlyData leaves out the pods that wait for the node, since they stay with the data and so cannot run twice.
 func onlyData(loss *cluster.LossError) error {
-	return &cluster.LossError{Node: loss.Node, Claims: loss.Claims, Volumes: loss.Volumes, PodFiles: loss.PodFiles}
+	data := *loss
+	data.Pods = nil
+	return &data
 }
 
 func hasData(loss *cluster.LossError) bool {
-	return len(loss.Claims)+len(loss.Volumes)+len(loss.PodFiles) > 0
+	return len(loss.Claims)+len(loss.Volumes)+len(loss.PodFiles)+len(loss.Unreplaced) > 0
 }
 
 // describeStrandedClaims is for a node that has been forgotten, and returns "" if the node had no claim.

@@ -147,6 +147,7 @@ func (n *Node) whileReporting(ctx context.Context, call *Call, wait func() error
 func defineMoveFlags(flags *flag.FlagSet) any {
 	opts := new(mover.MoveOptions)
 	flags.BoolVar(&opts.Adopt, "adopt", false, "copy nothing, since NODE has the data: after a restore of the cluster")
+	flags.BoolVar(&opts.Force, "force", false, deletePodsUsage)
 	return opts
 }
 
@@ -165,6 +166,9 @@ func moveVolume(ctx context.Context, call *Call, n *Node) error {
 		return err
 	})
 
+	if errors.Is(err, mover.ErrInUse) && done.ID == "" { // a transfer that has begun has it for files that change
+		return fmt.Errorf("%w. %s", err, deletePodsAdvice)
+	}
 	if err != nil {
 		return err
 	}

@@ -88,7 +88,8 @@ func streamVolumeBackup(ctx context.Context, call *Call, n *Node) error {
 
 func defineVolumeRestoreFlags(flags *flag.FlagSet) any {
 	opts := new(mover.RestoreOptions)
-	flags.BoolVar(&opts.Force, "force", false, "replace the files that the claim has")
+	flags.BoolVar(&opts.Force, "force", false,
+		"replace the claim's files, and delete its pods that nothing would replace")
 	defineNotEmpty(flags, "node", "the `node` for a claim that no pod has used yet", func(name string) {
 		opts.Node = name
 	})
@@ -125,6 +126,9 @@ func restoreVolume(ctx context.Context, call *Call, n *Node) error {
 
 	if errors.Is(err, mover.ErrNotEmpty) {
 		return fmt.Errorf("%w. To replace them, use -force", err)
+	}
+	if errors.Is(err, mover.ErrInUse) {
+		return fmt.Errorf("%w. To delete those pods, and replace any files of the claim, use -force", err)
 	}
 	if err != nil {
 		return err

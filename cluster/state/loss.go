@@ -25,6 +25,9 @@ type LossError struct {
 	AddonData []string
 	// PodFiles has namespace/name of the pods whose files the node keeps: see workload.Pod.KeepFiles.
 	PodFiles []string
+	// Unreplaced has namespace/name of the pods that a drain would delete, and that nothing would replace: those with
+	// workload.Pod.DeleteOnEviction that have neither a set nor a controller, such as taken pods.
+	Unreplaced []string
 }
 
 func (e *LossError) Error() string {
@@ -43,6 +46,10 @@ func (e *LossError) Error() string {
 		if len(kind.names) > 0 {
 			reasons = append(reasons, fmt.Sprintf(kind.format, listFirstNames(kind.names)))
 		}
+	}
+
+	if len(e.Unreplaced) > 0 { // all of them, since each is somebody's own
+		reasons = append(reasons, "nothing would replace the pods "+strings.Join(e.Unreplaced, ", "))
 	}
 
 	return fmt.Sprintf("cluster: %s stays: %s", e.Node, strings.Join(reasons, "; "))

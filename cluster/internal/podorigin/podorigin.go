@@ -18,9 +18,22 @@ type Store interface {
 
 // ShowsManifest reports whether a pod's own row shows that it comes from a manifest. It is false after Apply.
 func ShowsManifest(p *workload.Pod) bool {
-	// The pods of the API and of its Jobs have no mark, but these fields together.
-	isOfAPI := p.DeleteOnEviction && p.Image != "" && p.Container != "" && p.Status.Taken == nil
-	return isOfAPI || p.Status.Written != ""
+	return isOfAPI(p) || p.Status.Written != ""
+}
+
+// isOfAPI reports whether a pod is one of the API or of its Jobs. Those have no mark, but these fields together.
+func isOfAPI(p *workload.Pod) bool {
+	return p.DeleteOnEviction && p.Image != "" && p.Container != "" && p.Status.Taken == nil
+}
+
+// IsLostByEviction reports whether a drain or a move of its claim would delete a pod that nothing replaces. As for
+// kubectl drain, a pod of the API that has a controller counts as replaced. A protected pod is waited for, and one
+// that keeps files stays.
+func IsLostByEviction(p *workload.Pod) bool {
+	runs := p.Status.Node != "" && p.Status.Stop == "" && !p.Finished()
+	isDeleted := p.DeleteOnEviction && !p.Protected && !p.KeepFiles
+	hasController := p.Origin.Kind != "" || isOfAPI(p) && !p.Adoptable
+	return runs && isDeleted && !hasController
 }
 
 // IsBareManifest reports whether a pod without a set comes from a manifest: through the API, PodFromManifest or Apply.
