@@ -376,7 +376,7 @@ func TestWhatIsNotOfferedSaysWhy(t *testing.T) {
 
 		var header metadata.MD
 		must(c.Defragment(l.ctx, &pb.DefragmentRequest{}, grpc.Header(&header)))
-		if !strings.Contains(fmt.Sprint(header), "nothing was done") {
+		if !strings.Contains(fmt.Sprint(header.Get("etcdapi-notice")), "nothing was done") {
 			l.Error(header)
 		}
 	})

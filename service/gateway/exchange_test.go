@@ -211,7 +211,7 @@ var ambiguousRequests = []struct{ name, text, statuses, passed string }{
 	{"double slash", "GET //x//y HTTP/1.1\r\nHost: a\r\n\r\n", "204", "GET a //x//y"},
 	{"h2c upgrade", "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAA\r\n\r\n", "204", "GET a /"},
 	{"declined upgrade", "GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n" + hiddenGet, "204 403", "GET a /"},
-	{"CONNECT", "CONNECT tapped:8080 HTTP/1.1\r\nHost: tapped:8080\r\n\r\n" + hiddenGet, "405 403", ""},
+	{"CONNECT", "CONNECT tapped:8080 HTTP/1.1\r\nHost: tapped:8080\r\n\r\n" + hiddenGet, "405", ""},
 }
 
 func TestAmbiguousRequestsAreRefusedOrPassedWithOneMeaning(t *testing.T) {
@@ -271,7 +271,7 @@ var downgradedRequests = []struct{ method, authority, path, name, value, body, o
 	{"GET /admin?", "a", "/", "x", "y", "", "400", ""},
 	{"GET", "a", "/x HTTP/1.1?y z", "x", "y", "", "204", "GET a /x%20HTTP/1.1?y%20z"},
 	{"GET", "a", "/admin#", "x", "y", "", "400", ""},
-	{"GET", "a", "http://b/admin", "x", "y", "", "403", ""},
+	{"GET", "a", "http://b/admin", "x", "y", "", "reset", ""},
 }
 
 func (l *lab) sendDowngraded(method, authority, path, name, value, body string) string {

@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -95,8 +96,13 @@ func TestServerSentEventsArriveAtOnceAndMayLastLong(t *testing.T) {
 			}
 		})))
 
+		// Closing the body would not do for leaving, since net/http then goes on reading for a while.
+		ctx, leave := context.WithCancel(l.Context())
+		defer leave()
+
 		start := time.Now()
-		response := l.beginRequest("GET", "/", nil)
+		response := must(l.client.Do(must(http.NewRequestWithContext(ctx, "GET", "http://shop.test/", nil))))
+		defer response.Body.Close()
 		l.expectElapsed("headers", start, 0)
 
 		events := bufio.NewReader(response.Body)
@@ -107,7 +113,7 @@ func TestServerSentEventsArriveAtOnceAndMayLastLong(t *testing.T) {
 		}
 
 		start = time.Now()
-		response.Body.Close()
+		leave()
 		<-ended
 		l.expectElapsed("the backend learns that the client has left", start, 0)
 	})

@@ -90,29 +90,26 @@ func (p *endpointPool) dialTLS(ctx context.Context, _, hostPort string) (net.Con
 	}
 
 	secured := tls.Client(socket, config)
-	err = secured.HandshakeContext(ctx)
-	state := secured.ConnectionState()
-	if err == nil && state.NegotiatedProtocol != "h2" {
-		return secured, nil
-	}
-
-	traceHandshake(ctx, state, err)
-	if err != nil {
+	if err := secured.HandshakeContext(ctx); err != nil {
+		traceFailedHandshake(ctx, err)
 		socket.Close()
 		return nil, err
 	}
 
+	if secured.ConnectionState().NegotiatedProtocol != "h2" {
+		return secured, nil
+	}
 	return secureHTTP2Conn{newHTTP2Conn(secured, socket), secured}, nil
 }
 
-// traceHandshake reports a handshake that is over, as net/http does for a *tls.Conn that it is given.
-func traceHandshake(ctx context.Context, state tls.ConnectionState, err error) {
+// traceFailedHandshake reports the failure, since net/http reports only the handshake of a connection that it is given.
+func traceFailedHandshake(ctx context.Context, err error) {
 	trace := httptrace.ContextClientTrace(ctx)
 	if trace != nil && trace.TLSHandshakeStart != nil {
 		trace.TLSHandshakeStart()
 	}
 	if trace != nil && trace.TLSHandshakeDone != nil {
-		trace.TLSHandshakeDone(state, err)
+		trace.TLSHandshakeDone(tls.ConnectionState{}, err)
 	}
 }
 
