@@ -36,8 +36,9 @@ import (
 // web page can read it. Other hosts get status 403.
 //
 // The handler reads only this node's memory, so it also answers before the node is ready, without a majority, and after
-// Close. No work is done between requests, with one exception: a request makes the node fetch, for the next request,
-// the [Node.Usage] of the selected pods from at most 200 nodes, and the counters of all gateways.
+// Close. It then calls no node Up, but Unknown, or Unreachable if gossip has lost it. No work is done between requests,
+// with one exception: a request makes the node fetch, for the next request, the [Node.Usage] of the selected pods from
+// at most 200 nodes, and the counters of all gateways.
 //
 // All viewers share one state, which is computed at most twice a second, and less often if computing would take more
 // than about a tenth of the time. Each state serves 32 different queries; further queries get status 429 until the next

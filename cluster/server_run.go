@@ -150,7 +150,7 @@ func (s *server) explainWait() string {
 		waiting += "; if the other nodes use TLS, as a first node that runs pods does by default, set Config.Token"
 	}
 
-	return "store: " + waiting
+	return "its store waits " + waiting
 }
 
 func (s *server) addStats(stats *Stats) {

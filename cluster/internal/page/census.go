@@ -12,8 +12,9 @@ import (
 // census is all that one query needs of the pods. It is taken in one pass over the cache, and keeps only counts and the
 // few pods that are shown, so its memory does not depend on the number of pods.
 type census struct {
-	query query
-	words []string // of the filter, in lower case
+	snapshot *snapshot
+	query    query
+	words    []string // see splitFilter
 
 	// These are about the pods that the query selects. The first ignores the filter.
 	states            stateCounts
@@ -30,8 +31,9 @@ type census struct {
 // takeCensus also counts the pods of some nodes.
 func (s *snapshot) takeCensus(q query, nodes []*pageNode) *census {
 	c := &census{
+		snapshot: s,
 		query:    q,
-		words:    strings.Fields(strings.ToLower(q.filter)),
+		words:    splitFilter(q.filter),
 		shown:    firstPods{limit: maxShownPods},
 		measured: firstPods{limit: maxMeasuredPods},
 		inView:   s.podsWithEvents(q),
@@ -91,7 +93,7 @@ func (c *census) addPod(key string, pod *workload.Pod) {
 	}
 
 	for _, word := range c.words {
-		if !p.matchesWord(word) {
+		if !c.matchesPod(&p, word) {
 			return
 		}
 	}

@@ -96,12 +96,12 @@ func (s *snapshot) chooseNodes(q query) (shown []*pageNode, matches int) {
 		return nil, 0
 	}
 
-	words := strings.Fields(strings.ToLower(q.nodeFilter))
+	words := splitFilter(q.nodeFilter)
 	matching := keepIf(s.nodes, func(node **pageNode) bool {
 		if q.kind == "node" {
 			return (*node).Name == q.name
 		}
-		return !slices.ContainsFunc(words, func(word string) bool { return !(*node).matchesWord(word) })
+		return s.matchesNode(q, *node, words)
 	})
 
 	isUrgent := func(node *pageNode) bool { return node.Name == s.Node || node.needsAttention() }
@@ -115,33 +115,28 @@ func (s *snapshot) describeNodes(q query, shown []*pageNode, matches int, c *cen
 	}
 
 	list := newPageList(matches, fillNodes(q, shown, c))
-	list.Total, list.Filter, list.States = len(s.nodes), q.nodeFilter, map[string]int{}
+	list.Total, list.Filter = len(s.nodes), q.nodeFilter
+	list.States, list.Troubled = map[string]int{}, map[string]int{}
 	for _, node := range s.nodes {
 		if node.State != "" {
 			list.States[string(node.State)]++
+		}
+		if visible := node.visibleTo(q); visible.isTroubled() {
+			list.Troubled[string(cmp.Or(node.State, nodeUnknown))]++ // one that only gossip knows has no state
 		}
 	}
 
 	return list
 }
 
-func (node *pageNode) matchesWord(word string) bool {
-	return word == "cordoned" && node.Cordoned || strings.EqualFold(string(node.State), word) ||
-		strings.Contains(node.Name, word) || strings.Contains(node.Addr, word) ||
-		strings.Contains(strings.ToLower(node.Zone), word)
-}
-
 // fillNodes returns copies with their pods.
 func fillNodes(q query, nodes []*pageNode, c *census) (items []pageNode) {
 	for _, node := range nodes {
-		item := *node
-		item.addPods(c.nodes[node.Name])
-		if !q.mayListAll(podResource) {
-			// That names pods.
-			item.Pods, item.Resources, item.Message = forbiddenList[pageTile](), forbiddenList[pageResource](), ""
-		}
-		if !q.mayListAll(anyResource) {
-			item.Store, item.Gossip, item.Warnings = "", "", nil
+		item := node.visibleTo(q)
+		if q.mayListAll(podResource) {
+			item.addPods(c.nodes[node.Name])
+		} else {
+			item.Pods, item.Resources = forbiddenList[pageTile](), forbiddenList[pageResource]()
 		}
 
 		items = append(items, item)
@@ -150,10 +145,25 @@ func fillNodes(q query, nodes []*pageNode, c *census) (items []pageNode) {
 	return items
 }
 
+// visibleTo returns a copy without what the viewer's roles hide.
+func (node *pageNode) visibleTo(q query) pageNode {
+	visible := *node
+	if !q.mayListAll(podResource) {
+		visible.Message, visible.offered = "", nil // the message names pods
+	}
+	if !q.mayListAll(anyResource) {
+		visible.Store, visible.Gossip, visible.Warnings = "", "", nil
+	}
+	return visible
+}
+
 func (node *pageNode) needsAttention() bool {
-	return node.State != state.Up && node.State != "" ||
-		node.Gossip != "" && node.Gossip != membership.Alive.String() ||
-		node.Cordoned || node.Draining || len(node.Conditions)+len(node.Warnings) > 0
+	return node.State != state.Up && node.State != "" || node.Cordoned || node.Draining || node.isTroubled()
+}
+
+// isTroubled reports whether something is wrong that the node's state does not tell.
+func (node *pageNode) isTroubled() bool {
+	return node.Gossip != "" && node.Gossip != membership.Alive.String() || len(node.Conditions)+len(node.Warnings) > 0
 }
 
 func (node *pageNode) addRow(i *state.NodeInfo) {

@@ -3,9 +3,7 @@ package page
 import (
 	"cmp"
 	"net/netip"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -163,70 +161,4 @@ func (p *listedPod) message() string {
 		return cmp.Or(s.Exit.Message, s.Message)
 	}
 	return s.Message
-}
-
-// matchesWord looks only at what is shown, so that a filter reveals nothing else. word is in lower case. It is called
-// for each pod, so it does not allocate.
-func (p *listedPod) matchesWord(word string) bool {
-	switch field, value, _ := strings.Cut(word, "="); {
-	case field == word:
-	case field == "node":
-		return p.node == value
-	case field == "set":
-		return strings.EqualFold(p.set, value)
-	case field == "state":
-		return strings.EqualFold(p.state.String(), value)
-	}
-
-	message := p.message()
-	_, problem := p.findProblem()
-	for _, text := range [...]string{
-		p.key,
-		p.node,
-		p.state.String(),
-		problem,
-		p.set,
-		message[:min(len(message), maxShownBytes)],
-	} {
-		if containsFold(text, word) {
-			return true
-		}
-	}
-
-	var buffer [len("ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255")]byte
-	for _, addr := range p.pod.Status.Addrs {
-		if hasText(addr.AppendTo(buffer[:0]), word) {
-			return true
-		}
-	}
-
-	return false
-}
-
-// containsFold is strings.Contains for a word in lower case, and a text in any.
-func containsFold(text, word string) bool {
-	if strings.Contains(text, word) {
-		return true
-	}
-	if !strings.ContainsFunc(text, unicode.IsUpper) {
-		return false
-	}
-
-	for i := 0; i+len(word) <= len(text); i++ {
-		if strings.EqualFold(text[i:i+len(word)], word) {
-			return true
-		}
-	}
-
-	return false
-}
-
-// hasText is bytes.Contains without the copy of a conversion.
-func hasText(data []byte, text string) bool {
-	for i := 0; i+len(text) <= len(data); i++ {
-		if string(data[i:i+len(text)]) == text {
-			return true
-		}
-	}
-	return false
 }

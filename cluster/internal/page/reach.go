@@ -27,19 +27,23 @@ type pageReach struct {
 	// When the table was computed, if policies or pods have changed since.
 	Outdated time.Time    `json:"outdated,omitzero"`
 	Groups   []pageGroup  `json:"groups,omitempty"`
-	Omitted  int          `json:"omitted"`         // groups
-	Cells    [][]pageCell `json:"cells,omitempty"` // by source and destination, as indexes of Groups
+	Omitted  int          `json:"omitted"`           // groups
+	Cells    [][]pageCell `json:"cells,omitempty"`   // by source and destination, as indexes of Groups
+	Denials  []string     `json:"denials,omitempty"` // each names a direction, and the policies that deny
 }
 
 // pageGroup is the pods and other addresses that the policies treat alike.
 type pageGroup struct {
 	Names []string `json:"names"` // of sets, single pods and address ranges
 	Pods  int      `json:"pods"`
+
+	samples []sampleEnd // its members are treated alike, but each may have policies of its own
 }
 
 type pageCell struct {
-	Allows string   `json:"allows"` // all, some or none of the ports; empty where policies have no say
-	Ports  []string `json:"ports,omitempty"`
+	Allows   string   `json:"allows"` // all, some or none of the ports; empty where policies have no say
+	Ports    []string `json:"ports,omitempty"`
+	DeniedBy []int    `json:"deniedBy,omitempty"` // why the other ports are denied, as indexes of Denials
 }
 
 // maxMatrixEnds bounds the cost of a matrix, which is quadratic in the ends that the policies can tell apart.
@@ -176,11 +180,12 @@ func (n *sources) tabulatePolicies(v *view.View, p *netpolicy.Policies) (r pageR
 			switch ports := allowed[[2]int{i, k}]; {
 			case from.Pods+to.Pods == 0 || i == k && to.Pods == 1 && len(to.Names) == 1: // no pod, or one and itself
 			case len(ports) == 0:
-				row[k].Allows = "none"
+				row[k] = pageCell{Allows: "none", DeniedBy: r.noteDenials(findDenials(p, from, to, nil))}
 			case slices.Contains(ports, everyPort):
 				row[k].Allows = "all"
 			default:
 				row[k] = pageCell{Allows: "some", Ports: clipDetails(ports, clipText)}
+				row[k].DeniedBy = r.noteDenials(findDenials(p, from, to, ports))
 			}
 		}
 
@@ -218,10 +223,15 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 
 	for i, ends := range all {
 		var names []string
+		var samples []sampleEnd
 		pods := 0
 		for _, set := range slices.Sorted(maps.Keys(members[i])) {
 			keys := members[i][set]
 			pods += len(keys)
+			if len(samples) < maxShownDetails && len(groups) < maxShownGroups {
+				samples = append(samples, samplePods(v, keys))
+			}
+
 			switch len(keys) {
 			case setSizes[set]:
 				names = append(names, set)
@@ -238,7 +248,9 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 			continue
 		}
 
-		place, groups = append(place, len(groups)), append(groups, pageGroup{clipDetails(names, clipText), pods})
+		samples = append(samples, sampleRanges(ends.Addresses())...)
+		place = append(place, len(groups))
+		groups = append(groups, pageGroup{clipDetails(names, clipText), pods, samples})
 	}
 
 	return groups, place

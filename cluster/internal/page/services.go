@@ -30,6 +30,9 @@ type pageEndpoints struct {
 	Total int      `json:"total"`
 	Ready int      `json:"ready"`
 	Addrs []string `json:"addrs,omitempty"` // of the ready ones
+
+	slices []*clusterparts.EndpointSlice
+	ipv6   bool
 }
 
 func (n *sources) listServices(v *view.View) []pageService {
@@ -99,6 +102,12 @@ func (s *snapshot) describeServices(q query) pageList[pageService] {
 
 	list := newPageList(len(all), keepUrgent(all, maxShownServices, pageService.isUnserved))
 	list.States = states
+	for i := range list.Items {
+		if item := &list.Items[i]; item.Endpoints != nil {
+			item.Endpoints = item.Endpoints.withAddrs(maxShownAddrs / len(list.Items))
+		}
+	}
+
 	return list
 }
 
@@ -140,29 +149,39 @@ func countEndpoints(all []*clusterparts.EndpointSlice) *pageEndpoints {
 	return &most
 }
 
-func countFamily(all []*clusterparts.EndpointSlice, ipv6 bool) (count pageEndpoints) {
-	for _, slice := range all {
-		if slice.IPv6 != ipv6 {
-			continue
-		}
-
-		count.Total += len(slice.Endpoints)
-		for i := range slice.Endpoints {
-			e := &slice.Endpoints[i]
-			if !e.Ready {
-				continue
-			}
-
+func countFamily(all []*clusterparts.EndpointSlice, ipv6 bool) pageEndpoints {
+	count := pageEndpoints{slices: all, ipv6: ipv6}
+	for e := range count.eachEndpoint {
+		count.Total++
+		if e.Ready {
 			count.Ready++
-			if len(count.Addrs) < maxShownDetails {
-				count.Addrs = append(count.Addrs, e.Addr.String())
+		}
+	}
+	return count
+}
+
+func (p *pageEndpoints) eachEndpoint(yield func(*clusterparts.Endpoint) bool) {
+	for _, slice := range p.slices {
+		for i := 0; i < len(slice.Endpoints) && slice.IPv6 == p.ipv6; i++ {
+			if !yield(&slice.Endpoints[i]) {
+				return
 			}
 		}
 	}
+}
 
-	if rest := count.Ready - len(count.Addrs); rest > 0 {
-		count.Addrs = append(count.Addrs, fmt.Sprintf("and %d more", rest))
+// withAddrs returns a copy that lists at most limit addresses, and counts the rest.
+func (p *pageEndpoints) withAddrs(limit int) *pageEndpoints {
+	listed := *p
+	for e := range p.eachEndpoint {
+		if e.Ready && len(listed.Addrs) < limit {
+			listed.Addrs = append(listed.Addrs, e.Addr.String())
+		}
 	}
 
-	return count
+	if rest := p.Ready - len(listed.Addrs); rest > 0 {
+		listed.Addrs = append(listed.Addrs, fmt.Sprintf("and %d more", rest))
+	}
+
+	return &listed
 }

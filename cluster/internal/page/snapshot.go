@@ -43,6 +43,13 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 
 	s.nodes = n.listNodes(v, peers)
 	s.largest = largestOffers(s.nodes)
+	if !s.common.CaughtUp {
+		s.doubtLeases()
+	}
+	if health.Stopped == "" {
+		s.common.NoQuorum = s.explainLostQuorum()
+	}
+
 	if v == nil {
 		s.unloaded = n.explainMissingView()
 		s.sets, s.routes = unavailableList[pageSet](s.unloaded), unavailableList[pageRoute](s.unloaded)
@@ -64,7 +71,8 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 func (s *snapshot) describeState(q query) pageState {
 	p := s.common
 	if !q.mayListAll(anyResource) {
-		p.Store, p.Leader, p.Waiting, p.Restricted = nil, "", "", true
+		p.Store, p.Restricted = nil, true
+		p.Leader, p.Waiting, p.NoQuorum = "", "", ""
 	}
 
 	if q.kind == "set" {

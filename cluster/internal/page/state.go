@@ -24,6 +24,7 @@ const (
 	maxShownPods     = 200
 	maxShownSets     = 100
 	maxShownServices = 100
+	maxShownAddrs    = 2000 // of the endpoints of all services
 	maxShownRoutes   = 100
 	maxShownVolumes  = 100
 	maxShownImages   = 100
@@ -57,7 +58,9 @@ type pageState struct {
 	Ready    bool              `json:"ready"`             // as /readyz says
 	Waiting  string            `json:"waiting,omitempty"` // why not
 	CaughtUp bool              `json:"caughtUp"`          // otherwise the rest may be out of date
-	// Restricted means that the viewer's roles hide Leader, Waiting and Store.
+	// NoQuorum names the voters that this node lacks for a quorum. The page shows it in place of Waiting.
+	NoQuorum string `json:"noQuorum,omitempty"`
+	// Restricted means that the viewer's roles hide Leader, Waiting, NoQuorum and Store.
 	Restricted bool `json:"restricted,omitempty"`
 
 	Nodes    pageList[pageNode]    `json:"nodes,omitzero"`
@@ -79,7 +82,7 @@ type pageState struct {
 type pageList[T any] struct {
 	Total       int            `json:"total"`
 	States      map[string]int `json:"states,omitempty"`   // of the total
-	Troubled    map[string]int `json:"troubled,omitempty"` // the sets among States that are in trouble
+	Troubled    map[string]int `json:"troubled,omitempty"` // the sets or nodes in trouble, by their states
 	Filter      string         `json:"filter,omitempty"`
 	Omitted     int            `json:"omitted"`               // they pass the filter, but are not among the items
 	Unavailable string         `json:"unavailable,omitempty"` // why the list is unknown

@@ -70,6 +70,7 @@ func TestPageInChromium(t *testing.T) {
 	b.AwaitText("header", "cluster / n1", "Ready", "Live")
 	b.AwaitText("#summary", "3 of 3 up", "4 of 5 ready", "1 pending", "2 of 2 complete", "1 of 1 served",
 		"Controllers n", "Store n")
+	b.AwaitText("#health", "Needs attention", "1 pod pending")
 	b.AwaitText("#nodes", "n1 this node", "n2", "n3", "store leader", "store voter", "gossip alive", "cpu", "/ 4",
 		"/ 8 GiB")
 	b.Await(`document.querySelectorAll(".node .tile.Ready").length === 4`)

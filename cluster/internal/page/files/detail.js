@@ -2,12 +2,13 @@
 "use strict";
 
 function drawSubject({ cluster, detail: { pod, set, node, unavailable } }) {
-  const name = set?.object?.key ?? view.slice(view.indexOf("/") + 1);
+  const name = set?.object?.key ?? (view.slice(view.indexOf("/") + 1) || "Overview");
   const kind = set ? set.object?.kind ?? set.kind : { pod: "Pod", set: "Workload", node: "Node" }[view.split("/")[0]];
   document.title = `${name} · ${cluster}`;
   draw("subject-title",
     element("p.muted", element("a", { href: "#" }, "Overview"), " › ", pod?.set && [viewLink("set", pod.set, pod.set), " › "], kind),
-    element("div.heading", element("h2", keyWithNamespace(name)), pod && stateBadge(pod), set && setBadge(set), node?.state && badge(node.state)),
+    element("div.heading", element("h2", { tabindex: -1 }, keyWithNamespace(name)),
+      pod && stateBadge(pod), set && setBadge(set), node?.state && badge(node.state)),
     messageLine(pod ?? set ?? { message: unavailable }));
 }
 
@@ -41,7 +42,7 @@ function drawFacts(state) {
 
 function containerRow(state, container) {
   const { name, role, image, exit, restarts } = container;
-  return element("tr",
+  return row(name,
     element("td.name", name, " ", role && role !== "main" && tag(role), image && element("p.address", image), messageLine(container),
       exit && element(exit.code ? "p.message" : "p.detail", `Ended ${formatAge(state, exit.time)} ago with code ${exit.code}`,
         exit.reason && ` (${exit.reason})`, exit.message && `: ${exit.message}`),
@@ -49,13 +50,21 @@ function containerRow(state, container) {
     element("td", stateBadge(container)), element("td.number", formatCount(restarts)));
 }
 
+// logAdvice is for the page without a login, which shows no logs.
+function logAdvice({ key }) {
+  const [namespace, name] = key.split("/"), code = (text) => element("span.code", text);
+  return element("p.note.advice", "This page has no login, so it shows no log. Read it with ", code(`Node.Logs(ctx, "${key}", …)`), " in Go. ",
+    "If the cluster has an API server, run ", code(`kubectl logs -n ${namespace} ${name}`), ", or log in at that server's ", code("/ui/"), ".");
+}
+
 function drawParts(state) {
   const { pod, set, labels } = state.detail;
   if (pod) {
-    draw("parts", heading("Containers"), table([["Container"], ["State"], ["Restarts", "number"]], pod.containers.map((c) => containerRow(state, c))));
+    draw("parts", heading("Containers"), table([["Container"], ["State"], ["Restarts", "number"]], pod.containers.map((c) => containerRow(state, c))),
+      hooks.logAdvice(pod));
   } else if (set) {
     const columns = [["Revision"], ["Template"], ["Pods"], ["Age", "wide"], [""]];
-    draw("parts", heading("Revisions"), table(columns, set.revisions.map((revision, i) => element("tr",
+    draw("parts", heading("Revisions"), table(columns, set.revisions.map((revision, i) => row(revision.hash,
       element("td", revision.number), element("td.address", revision.hash),
       element("td", revision.active ? `${formatCount(revision.ready)}/${formatCount(revision.active)} ready` : muted("–")),
       element("td.wide.muted", formatAge(state, revision.created)),

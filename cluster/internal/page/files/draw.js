@@ -9,6 +9,7 @@ const looks = {
   InTrouble: ["warn", "!"], Bound: ["good", "●"], Stopping: ["quiet", "–"], Away: ["quiet", "–"],
   Failed: ["bad", "✕"], JobFailed: ["bad", "✕"], Stalled: ["bad", "!"], Invalid: ["bad", "✕"],
   Down: ["bad", "!"], Lost: ["bad", "✕"], failed: ["bad", "✕"], Saved: ["quiet", "✓"],
+  Unreachable: ["bad", "✕"], Unknown: ["quiet", "?"],
 };
 const lookOf = (state) => Object.hasOwn(looks, state) ? looks[state] : ["quiet", "○"];
 const podStates = ["Ready", "Starting", "NotReady", "Pending", "Paused", "Stopping", "Failed", "Succeeded", "Saved"];
@@ -25,24 +26,34 @@ function element(selector, ...children) {
 const createElement = (tag) =>
   tag === "svg" || tag === "path" ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
 
-// patchChildren changes only what differs, which keeps scroll positions, the focus and selected text.
+// An element is drawn again only as the same thing, so that the focus never passes to another link, button or row. The attribute
+// "data-key" says what a row is about.
+function identityOf({ tag = "#text", attributes: a = {} }) {
+  return `${tag} ${a["data-key"] ?? a["data-node"] ?? a.href ?? a["data-action"] ?? a["data-filter"] ?? a.value ?? ""}`;
+}
+
+// patchChildren changes only what differs, which keeps scroll positions and selected text.
 function patchChildren(parent, children) {
   const wanted = children.flat(Infinity).filter((child) => child || child === 0);
+  const spare = Map.groupBy(parent.childNodes, (node) => node.identity);
+  const nodes = wanted.map((child) => {
+    const identity = identityOf(child);
+    return spare.get(identity)?.shift() ?? Object.assign(child.tag ? createElement(child.tag) : new Text(), { identity });
+  });
+  for (const unused of spare.values()) unused.forEach((node) => node.remove());
+
+  let next = parent.firstChild;
   wanted.forEach((child, i) => {
-    let node = parent.childNodes[i];
-    if (node?.nodeName.toLowerCase() !== (child.tag ?? "#text")) {
-      const fresh = child.tag ? createElement(child.tag) : document.createTextNode("");
-      node ? node.replaceWith(fresh) : parent.append(fresh);
-      node = fresh;
-    }
+    const node = nodes[i];
     if (child.tag) {
       patchAttributes(node, child.attributes);
       patchChildren(node, child.children);
     } else if (node.data !== String(child)) {
       node.data = child;
     }
+    if (node === next) next = next.nextSibling;
+    else parent.insertBefore(node, next);
   });
-  while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
 }
 
 // The attribute "share" is a width from 0 to 1, drawn as at least 1 % unless it is 0. The Content-Security-Policy allows styles only
@@ -59,7 +70,12 @@ function patchAttributes(node, { share, ...attributes }) {
 }
 
 const byId = (id) => document.getElementById(id);
-const draw = (id, ...children) => patchChildren(byId(id), children);
+
+function draw(id, ...children) {
+  const focused = document.activeElement;
+  patchChildren(byId(id), children);
+  if (document.activeElement !== focused) focused?.focus({ preventScroll: true }); // a row that moves loses the focus
+}
 
 // Formats
 
@@ -132,6 +148,8 @@ function keyWithNamespace(key) {
 }
 
 const troubleFirst = (items, inTrouble) => [...items.filter(inTrouble), ...items.filter((x) => !inTrouble(x))];
+
+const row = (key, ...cells) => element("tr", { "data-key": key }, cells);
 
 function table(columns, rows) {
   return element("div.scroll", { tabindex: 0 }, element("table",

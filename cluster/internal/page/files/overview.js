@@ -1,12 +1,18 @@
 // The sections of the overview. Each draws a part of state.json.
 "use strict";
 
-function drawHeader(state) {
-  document.title = `${state.node} · ${state.cluster}`;
-  draw("identity", element("h1", muted(state.cluster, " / "), state.node), badge(state.ready ? "Ready" : "NotReady"));
+// Nothing is green in a state that may be out of date.
+const isStale = (state) => Boolean(state.failure) || !state.caughtUp;
+
+// The badge is never green, which would be taken for the health of the cluster.
+function drawHeader({ cluster, node, ready, failure }) {
+  document.title = `${node} · ${cluster}`;
+  draw("identity", element("h1", muted(cluster, " / "), node),
+    !failure && (ready ? tag("Node: Ready") : badge("NotReady", "Node: Not ready")));
 }
 
-function drawSummary({ nodes, pods, sets, services, store, leader, node, restricted }) {
+function drawSummary(state) {
+  const { nodes, pods, sets, services, store, leader, node, restricted } = state;
   const card = (title, figure, unit, ...rest) =>
     element("div.panel.card", element("h2", title), element("p.figure", figure, " ", muted(unit)), rest);
   // The first of the states is the good one. What has succeeded is named, but is not expected to be in that state.
@@ -16,27 +22,32 @@ function drawSummary({ nodes, pods, sets, services, store, leader, node, restric
     if (list.unavailable) return card(title, "–", "unknown");
     const others = element("p.muted", formatStates(list.states ?? {}, states.slice(1)));
     if (!total) return card(title, formatCount(list.total), "", others);
-    return card(title, formatCount(counts[0]), `of ${formatCount(total)} ${states[0].toLowerCase()}`,
+    const unit = `of ${formatCount(total)} ${states[0].toLowerCase()}`;
+    if (isStale(state)) return card(title, "–", "unknown", counts[0] > 0 && element("p.muted", `Last known: ${formatCount(counts[0])} ${unit}`), others);
+    return card(title, formatCount(counts[0]), unit,
       meter(...states.map((s, i) => [lookOf(s)[0], counts[i] / total])), others);
   };
-  const leaderLine = (role, name) => element("p.leader", muted(role), element("b", name || "none"), name === node && tag("this node"));
+  const leaderLine = (role, name, task) => element("p.leader", muted(role), element("b", name || (state.caughtUp ? "none" : "unknown")),
+    name === node && tag("this node"), element("span.detail", task));
   draw("summary",
-    share("Nodes", nodes, ["Up", "Starting", "Away", "Down", "Lost"]),
+    share("Nodes", nodes, ["Up", "Starting", "Away", "Down", "Lost", "Unreachable", "Unknown"]),
     share("Pods", pods, podStates),
     share("Workloads", { ...sets, states: countShownStates(sets) },
       ["Complete", "Progressing", "InTrouble", "Paused", "Stalled", "JobFailed", "Invalid"]),
     share("Services", services, ["Served", "Unserved"]),
     !restricted && element("div.panel.card", element("h2", "Leaders"),
-      store ? [leaderLine("Controllers", leader), leaderLine("Store", store.leader)] : element("p.muted", "This node has no store.")));
+      store ? [leaderLine("Store", store.leader, "orders all writes"), leaderLine("Controllers", leader, "place and replace pods")] :
+        element("p.muted", "This node has no store.")));
 }
 
 function nodeCard(state, node) {
   const { pods, resources } = node;
   const troubles = [...node.conditions ?? [], ...node.warnings ?? []];
-  const tone = node.state === "Up" && troubles.length ? "warn" : lookOf(node.state ?? node.gossip)[0];
+  const look = node.state === "Up" && (troubles.length || (node.gossip ?? "alive") !== "alive") ? "InTrouble" : node.state;
+  const [tone] = lookOf(look ?? node.gossip);
   return element(`article.panel.node.edge-${tone}`, { "data-node": node.name },
     element("div.title", element("h3", viewLink("node", node.name)), node.name === state.node && muted("this node"),
-      node.state ? badge(node.state, `${node.state} ${formatAge(state, node.since)}`) : badge(node.gossip ?? "", node.gossip ?? "not joined")),
+      node.state ? badge(look, `${node.state} ${formatAge(state, node.since)}`) : badge(node.gossip ?? "", node.gossip ?? "not joined")),
     element("p.address", [node.addr, node.zone].filter(Boolean).join(" · ")),
     element("div.tags",
       node.name === state.leader && tag("controllers", "busy"),
@@ -117,7 +128,7 @@ function drawSets(state) {
   draw("sets", heading("Workloads", muted(formatCount(state.sets.total))), listBody(state.sets, "workload", (sets) =>
     table([["Workload"], ["Rollout"], ["State"]], sets.map((set) => {
       const [bar, words] = setProgress(state, set);
-      return element("tr",
+      return row(set.name,
         element("td.name", viewLink("set", set.name, keyWithNamespace(set.object?.key ?? set.name)),
           element("p.detail", set.object?.kind ?? set.kind, set.revision > 1 && ` · revision ${set.revision}`)),
         element("td.progress", bar, element("p.detail", words.join(" · ")), messageLine(set),
@@ -138,7 +149,7 @@ function drawPods(state) {
   draw("pod-list", listBody(pods, "pod", (items) =>
     table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ...measured ? [["Cores", "number.wide"], ["Memory", "number.wide"]] : [],
       ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
-      element("tr",
+      row(pod.key,
         element("td.name", viewLink("pod", pod.key), podTerms(state, pod), messageLine(pod),
           pod.unenforced && element("p.detail", `Not enforced: ${pod.unenforced.join(", ")}`)),
         element("td", stateBadge(pod), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
@@ -153,32 +164,34 @@ function drawPods(state) {
 function drawServices({ services }) {
   const endpoints = ({ endpoints: e, externalName }) => !e ? muted(externalName ? "–" : "not known here") :
     [badge(e.ready ? "Ready" : "NotReady", `${formatCount(e.ready)}/${formatCount(e.total)} ready`),
-      element("p.address", { title: e.addrs?.join("\n") }, e.addrs?.join(", "))];
+      e.addrs && element("p.address.scroll", { tabindex: 0 }, e.addrs.map((addr) => [element("span", addr), " "]))];
   draw("services", heading("Services", muted(formatCount(services.total))), listBody(services, "service", (items) =>
-    table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.problem || s.endpoints?.ready === 0).map((s) => element("tr",
+    table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.problem || s.endpoints?.ready === 0).map((s) => row(s.key,
       element("td.name", keyWithNamespace(s.key), element("p.detail", s.headless ? "Headless" : s.type),
         s.problem && element("p.message", s.problem)),
       element("td", (s.addrs ?? [s.externalName]).map((addr) => element("p.code", addr)), element("p.detail", s.ports?.join(", "))),
       element("td.endpoints", endpoints(s)))))));
 }
 
-function reachCell(cell, from, to) {
-  const words = { all: "every port", none: "denied", some: cell.ports?.join(", ") }[cell.allows] ?? "policies do not apply";
+function reachCell(cell, from, to, denials) {
+  const why = cell.deniedBy?.map((i) => `; ${denials[i]}`).join("") ?? "", notes = cell.deniedBy && `[${cell.deniedBy.map((i) => i + 1)}]`;
+  const some = `${cell.ports?.join(", ")}${why && `; other ports denied${why}`}`;
+  const words = { all: "every port", none: `denied${why}`, some }[cell.allows] ?? "policies do not apply";
   const content = { all: "✓ all", none: "✕", some: cell.ports?.map((port) => element("p", port.replace(/\/TCP$/, ""))) }[cell.allows] ?? "·";
   const label = `${from.names.join(", ")} → ${to.names.join(", ")}: ${words}`;
-  return element(`td.allows-${cell.allows || "nothing"}`, { title: label, "aria-label": words }, content);
+  return element(`td.allows-${cell.allows || "nothing"}`, { title: label, "aria-label": words, "data-notes": notes }, content);
 }
 
-function reachTable({ groups, cells }) {
+function reachTable({ groups, cells, denials }) {
   const letter = (i) => element("span.letter", String.fromCharCode(65 + i));
   const shortName = ({ names, pods }) => names[0].replace(pods ? /.*\// : / addresses$/, "") + (names.length > 1 ? " …" : "");
   return element("div.scroll", { tabindex: 0 }, element("table.matrix",
     element("thead", element("tr", element("th", "From ↓ to →"),
       groups.map((g, i) => element("th", { scope: "col", title: g.names.join(", ") }, letter(i), element("p", shortName(g)))))),
-    element("tbody", groups.map((from, i) => element("tr",
+    element("tbody", groups.map((from, i) => row(from.names[0],
       element("th", { scope: "row", title: from.names.join("\n") }, element("div", letter(i),
         element("span.names", from.names.join(", "), " ", from.pods > 0 && element("span.detail", countOf(from.pods, "pod"))))),
-      cells[i].map((cell, k) => reachCell(cell, from, groups[k])))))));
+      cells[i].map((cell, k) => reachCell(cell, from, groups[k], denials)))))));
 }
 
 function drawReach({ reach }) {
@@ -188,6 +201,8 @@ function drawReach({ reach }) {
   draw("reach",
     heading("Who may reach whom", reach.enforced && [muted(countOf(reach.policies, "policy", "policies")), badge(...enforcement[reach.enforced])]),
     reach.unavailable ? element("p.empty", reach.unavailable) : reachTable(reach),
+    reach.denials && element("div.note.denials.scroll", { tabindex: 0 }, // a phone has no tooltips
+      reach.denials.map((text, i) => element("p", { "data-key": text }, `[${i + 1}] Denied on ${text}`))),
     reach.warnings && element("p.note.message", reach.warnings),
     reach.enforcement && element("p.note", reach.omitted > 0 && `${countOf(reach.omitted, "more group")} not shown. `,
       reach.outdated && `As of ${formatClock(reach.outdated)}. `, reach.groups && "Ports are TCP unless named. ", reach.enforcement));
@@ -199,8 +214,8 @@ function eventObject(object) {
 }
 
 function drawEvents({ events }) {
-  draw("events", heading("Events", muted("as this node saw them")), listBody(events, "event", (items) =>
-    element("ol.scroll", { tabindex: 0 }, items.map((e) => element("li",
+  draw("events", heading("Events", muted("as this node has seen them since it started")), listBody(events, "event", (items) =>
+    element("ol.scroll", { tabindex: 0 }, items.map((e) => element("li", { "data-key": `${e.time} ${e.object}` },
       element("time.detail", { datetime: e.time }, formatClock(e.time)),
       element("div", element(e.warning ? "b.warning" : "b", e.warning && "! ", spellState(e.reason)), " ",
         eventObject(e.object), " ", muted(e.explanation ?? e.message))))),
@@ -210,13 +225,13 @@ function drawEvents({ events }) {
 function drawStore({ store }) {
   if (!store) return draw("store", heading("Store"), element("p.empty", "This node has no store."));
   draw("store", heading("Store", muted(countOf(store.voters, "voter")), store.diskFull && badge("Failed", "Disk full")),
-    element("dl", fact("Healthy voters", `${store.healthyVoters} of ${store.voters}`),
+    element("dl", fact("Healthy voters", store.leader ? `${store.healthyVoters} of ${store.voters}` : "unknown"),
       fact("Can survive", countOf(store.failureTolerance, "failure")),
       fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)),
       fact("Revision", formatCount(store.revision)), fact("Keys", formatCount(store.keys)), fact("Leases", formatCount(store.leases)),
       fact("Size", [formatBytes(store.size), store.quota > 0 && muted(` of ${formatBytes(store.quota)}`)])),
     store.advice && element("p.message.inset", store.advice),
-    listBody(store.peers, "peer", (peers) => table([["Peer"], ["Address"], ["Role"]], peers.map((p) => element("tr",
+    listBody(store.peers, "peer", (peers) => table([["Peer"], ["Address"], ["Role"]], peers.map((p) => row(p.name,
       element("td.name", p.name), element("td.address", p.addr), element("td", tag(p.role, p.role === "leader" ? "busy" : "quiet"))))),
     "Voters come first."));
 }
@@ -224,7 +239,7 @@ function drawStore({ store }) {
 function drawRoutes({ routes }) {
   draw("routes", heading("Routes", muted(formatCount(routes.total))), listBody(routes, "route", (items) =>
     table([["Route"], ["Hosts and services"], ["Requests/s", "number.wide"], ["State"]],
-      troubleFirst(items, (r) => r.state !== "Served" || r.problems).map((r) => element("tr",
+      troubleFirst(items, (r) => r.state !== "Served" || r.problems).map((r) => row(`${r.kind}/${r.key}`,
         element("td.name", keyWithNamespace(r.key), element("p.detail", r.kind), r.problems?.map((text) => element("p.message", text))),
         element("td", (r.hosts ?? ["*"]).map((host) => element("p.code", host)), r.services && element("p.detail", `→ ${r.services.join(", ")}`)),
         element("td.number.wide", r.traffic ? formatDecimal(r.traffic.requests) : muted("–"),
@@ -235,7 +250,7 @@ function drawRoutes({ routes }) {
 function drawVolumes({ volumes }) {
   draw("volumes", heading("Volumes", muted(formatCount(volumes.total))), listBody(volumes, "volume", (items) =>
     table([["Claim or volume"], ["Node"], ["Size", "number"], ["State"]],
-      troubleFirst(items, (v) => v.state === "Pending" || v.message).map((v) => element("tr",
+      troubleFirst(items, (v) => v.state === "Pending" || v.message).map((v) => row(v.claim ?? v.volume,
         element("td.name", keyWithNamespace(v.claim ?? v.volume),
           element("p.detail", [v.claim ? v.volume : "Persistent volume", v.class].filter(Boolean).join(" · ")),
           v.message && element("p.message", v.message)),
@@ -245,7 +260,7 @@ function drawVolumes({ volumes }) {
 
 function drawImages({ images }) {
   draw("images", heading("Images", muted(`${formatCount(images.total)} in use`)), listBody(images, "image", (items) =>
-    table([["Image"], ["Pods", "number"]], troubleFirst(items, (i) => i.ready < i.pods).map((i) => element("tr",
+    table([["Image"], ["Pods", "number"]], troubleFirst(items, (i) => i.ready < i.pods).map((i) => row(i.name,
       element("td.name", keyWithNamespace(i.name)),
       element("td.number", badge(i.ready < i.pods ? "NotReady" : "Ready", `${formatCount(i.ready)}/${formatCount(i.pods)} ready`)))))));
 }

@@ -10,18 +10,20 @@ const hooks = {
   fetchState: (url, options) => fetch(url, options), // without an answer, nothing is drawn
   parameters: () => ({}),
   revisionAction: () => false,
+  logAdvice,
   drawn: () => {}, // gets the state, or nothing when the view is cleared
 };
 
-let shown; // the last state
+let shown; // the last state, with a member "failure" while the node does not answer
 let view = ""; // such as "pod/default/web-0"
-let anchor; // the section to scroll to once it is drawn
+let arrive; // puts the user in place once the view is drawn
 let timer, request;
 
 const isListed = (list) => list && !list.forbidden;
 
 // By id: how to draw a section, and whether a state has it.
 const sections = {
+  health: [drawHealth, (s) => !s.detail],
   summary: [drawSummary, (s) => !s.detail],
   subject: [drawSubject, (s) => s.detail],
   facts: [drawFacts, (s) => s.detail && !s.detail.unavailable],
@@ -40,7 +42,9 @@ const sections = {
 };
 
 function drawState(state) {
+  document.body.classList.toggle("stale", isStale(state));
   drawHeader(state);
+  drawConnection(state);
   for (const [id, [drawSection, isShown]] of Object.entries(sections)) {
     byId(id).hidden = !isShown(state);
     if (isShown(state)) drawSection(state);
@@ -49,20 +53,31 @@ function drawState(state) {
   byId("facts").classList.toggle("alone", byId("parts").hidden);
   byId("events").classList.toggle("alone", Boolean(state.detail));
   hooks.drawn(state);
-  anchor?.scrollIntoView();
-  anchor = undefined;
+  arrive?.();
+  arrive = undefined;
 }
 
-function drawConnection(failure) {
-  document.body.classList.toggle("lost", Boolean(failure));
-  draw("connection", failure ? badge("Lost", "Disconnected") : badge("Ready", shown.refresh < 2 ? "Live" : `Live, every ${Math.round(shown.refresh)} s`));
+function drawConnection({ failure, node, time, refresh, ready, caughtUp, waiting, noQuorum }) {
   if (failure) {
-    const since = shown ? ` This is the state of ${formatClock(shown.time)}.` : "";
-    draw("notice", element("p.bad", `No answer from ${shown?.node ?? "the node"} (${failure}). Trying again.${since}`));
-  } else {
-    const doubt = shown.caughtUp ? "" : " What it shows may be out of date.";
-    draw("notice", !shown.ready && element("p.warn", `${shown.node} is not ready${shown.waiting ? `: ${shown.waiting}` : ""}.${doubt}`));
+    const since = time ? ` This is the state of ${formatClock(time)}.` : "";
+    draw("connection", badge("Lost", "Disconnected"));
+    draw("notice", element("p.bad", `No answer from ${node ?? "the node"} (${failure}). Trying again.${since}`));
+    return;
   }
+  const trouble = noQuorum ?? `${node} is not ready${waiting ? `: ${waiting}` : ""}.`, doubt = caughtUp ? "" : " What it shows may be out of date.";
+  draw("connection", badge("Ready", !caughtUp ? "Connected" : refresh < 2 ? "Live" : `Live, every ${Math.round(refresh)} s`));
+  draw("notice", !ready && element(noQuorum ? "p.bad" : "p.warn", { title: waiting }, trouble, doubt));
+}
+
+// drawFailure shows the last state of the view, or says that there is none.
+function drawFailure(failure) {
+  if (!shown) return drawConnection({ failure });
+  if (arrive) {
+    const { cluster, node } = shown, unavailable = "This view cannot be loaded without a connection.";
+    shown = lastStateOf(view) ?? { cluster, node, samples: [], detail: { unavailable } };
+    byId("filter").value = shown.pods?.filter ?? "";
+  }
+  drawState(shown = { ...shown, failure });
 }
 
 const pageURL = (relative) => new URL(relative, location.origin + location.pathname);
@@ -90,7 +105,7 @@ async function poll() {
   if (own !== request) return;
   if (!document.hidden) schedulePoll(pollInterval);
   if (state) drawState(shown = state);
-  if (state || failure) drawConnection(failure);
+  else if (failure) drawFailure(failure);
 }
 
 function schedulePoll(delay) {
@@ -109,11 +124,17 @@ function viewInAddress() {
 // openView first clears the last one, so that nobody acts on that under the address of another.
 function openView() {
   view = viewInAddress();
-  anchor = location.hash ? byId(location.hash.slice(1)) : undefined;
-  byId("filter").value = "";
+  const place = placeOfEntry()?.view === view ? placeOfEntry() : undefined;
+  arrive = () => {
+    if (view) document.querySelector("#subject h2").focus({ preventScroll: true });
+    if (place) restorePlace(place);
+    else if (location.hash) byId(location.hash.slice(1))?.scrollIntoView();
+  };
+  byId("filter").value = place?.filter ?? "";
   for (const id of Object.keys(sections)) byId(id).hidden = true;
   hooks.drawn();
   scrollTo(0, 0);
+  if (shown?.failure) drawFailure(shown.failure); // the next request may take long to fail
   poll();
 }
 
@@ -128,3 +149,7 @@ document.addEventListener("click", ({ target }) => {
 });
 addEventListener("hashchange", () => viewInAddress() === view || openView());
 document.addEventListener("DOMContentLoaded", openView); // after all scripts
+window.navigation?.addEventListener("navigate", () => arrive || savePlace(view, shown));
+new ResizeObserver(([{ target }]) => { // the header grows with its notice, and must not cover what is scrolled to
+  document.documentElement.style.scrollPaddingTop = `${target.offsetHeight + 16}px`;
+}).observe(document.querySelector("header"));

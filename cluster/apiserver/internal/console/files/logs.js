@@ -10,8 +10,10 @@ let followed; // what is being read, and how to stop that
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
+const logOf = (pod) => ({ ...targetOf("", "pods", pod.key), subresource: "log" });
+
 function drawLog(pod) {
-  const target = pod && { ...targetOf("", "pods", pod.key), subresource: "log" };
+  const target = pod && logOf(pod);
   byId("logs").hidden = !pod || !may("get", target);
   if (byId("logs").hidden) {
     followed?.reading.abort();
@@ -76,6 +78,9 @@ function appendLog(text) {
   node.deleteData(0, Math.max(node.length - maxLogLength, 0));
   if (isAtEnd) box.scrollTop = box.scrollHeight;
 }
+
+hooks.logAdvice = (pod) => !may("get", logOf(pod)) && element("p.note.advice", "To read the log, here or with ", element("span.code", "kubectl logs"),
+  ", you need a role that permits ", element("span.code", "get pods/log"), " in this namespace.");
 
 byId("charts").after(byId("logs"));
 byId("logs").addEventListener("change", () => drawLog(shown.detail?.pod));
