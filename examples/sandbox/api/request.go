@@ -65,7 +65,12 @@ func (s *Service) handleWithKey(r *request, token string, handle handler) (err e
 	defer stop()
 
 	r.in = r.in.WithContext(ctx)
-	return handle(ctx, r)
+	err = handle(ctx, r)
+	if err != nil && errors.Is(context.Cause(ctx), errKey) {
+		return errKey
+	}
+
+	return err
 }
 
 func (s *Service) fail(r *request, err error) {

@@ -13,8 +13,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// unwatchedFor is how long a request runs before its key is watched. Most requests end sooner, and cost no watch.
-const unwatchedFor = 200 * time.Millisecond
+const (
+	// unwatchedFor is how long a request runs before its key is watched. Most requests end sooner, and cost no watch.
+	unwatchedFor = 200 * time.Millisecond
+	// timeForError lets the client of a revoked key learn why its request has ended.
+	timeForError = 500 * time.Millisecond
+)
 
 // RevokeKey ends all access with a key: its token, the tokens and signed URLs of its sandboxes, their ports, and the
 // open requests on all servers. The sandboxes and snapshots stay. A call that has failed can be repeated.
@@ -164,10 +168,10 @@ func (a *account) renewTokensTx(tx *raftstore.Tx, name string) error {
 	return a.storeTx(tx, row)
 }
 
-// cutOnRevocation returns a context that ends when the account's token is revoked or replaced, and breaks the request's
-// connection then. Call stop before the handler returns.
+// cutOnRevocation returns a context that ends with the cause errKey when the account's token is revoked or replaced,
+// and breaks the request's connection then. Call stop before the handler returns.
 func (a *account) cutOnRevocation(ctx context.Context, out http.ResponseWriter) (_ context.Context, stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
 
 	timer := time.AfterFunc(unwatchedFor, func() {
@@ -177,15 +181,16 @@ func (a *account) cutOnRevocation(ctx context.Context, out http.ResponseWriter) 
 			return
 		}
 
+		cancel(errKey)
+
 		// The context does not reach a handler that waits for its client. Not all writers have deadlines.
 		controller := http.NewResponseController(out)
 		_ = controller.SetReadDeadline(time.Now())
-		_ = controller.SetWriteDeadline(time.Now())
-		cancel()
+		_ = controller.SetWriteDeadline(time.Now().Add(timeForError))
 	})
 
 	return ctx, func() {
-		cancel()
+		cancel(nil)
 		if !timer.Stop() {
 			<-watched
 		}

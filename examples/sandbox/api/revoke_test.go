@@ -189,6 +189,18 @@ func TestRevocationBreaksOpenRequestsOnEachServer(t *testing.T) {
 	}
 }
 
+func TestOpenRequestIsToldOfTheRevocation(t *testing.T) {
+	withService(t, func(f *fixture) {
+		f.alice.do("PUT sandboxes/a", fromPool)
+		wait := meanwhile(func() {
+			f.alice.expect("POST sandboxes/a/run", `{"args": ["sleep", "600"]}`, 401, "valid key")
+		})
+
+		f.check(f.service.RevokeKey(f.Context(), "alice"))
+		wait()
+	})
+}
+
 func TestRevocationClosesPorts(t *testing.T) {
 	withVisitors(t, func(f *fixture) {
 		expose := func(c client) string {
