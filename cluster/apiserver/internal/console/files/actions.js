@@ -62,6 +62,7 @@ function actionsOfNode({ name, cordoned, draining }) {
 }
 
 const mustLeave = ({ metadata, status }) => !["Succeeded", "Failed"].includes(status?.phase) &&
+  !["Stopped", "Unsaved"].includes(status?.reason) && // it has ended, and stays for its files
   !metadata.ownerReferences?.some((owner) => owner.controller && owner.kind === "DaemonSet");
 
 // evictPods leaves alone those that come later: they tolerate the cordon, and would be evicted for ever.
