@@ -98,6 +98,9 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 	if x.isBroken && r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler) // the only way to tell the client that the response is incomplete
 	}
+	if conn != nil && g.ctx.Err() != nil && x.hasUnreadBody() {
+		panic(http.ErrAbortHandler) // the server would linger on the connection, and Close would wait for that
+	}
 }
 
 func (x *exchange) answerRequest() {
