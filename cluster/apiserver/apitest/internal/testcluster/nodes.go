@@ -14,6 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/testmode"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -97,7 +98,9 @@ func (cfg Config) revokeLeases(ctx context.Context, local cluster.LocalConfig) e
 	store := nodes.Node(Voter).Store
 	leases, err := store.Leases(ctx)
 	for _, id := range leases {
-		err = errors.Join(err, store.Revoke(ctx, id))
+		if revokeErr := store.Revoke(ctx, id); !errors.Is(revokeErr, raftstore.ErrNoLease) { // it has just expired
+			err = errors.Join(err, revokeErr)
+		}
 	}
 
 	return errors.Join(err, nodes.Close())
