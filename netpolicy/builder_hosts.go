@@ -11,25 +11,30 @@ import (
 )
 
 // putNode stores a node, and reports whether that changed anything.
-func (b *snapshotBuilder) putNode(n clusterparts.Node) bool {
+func (b *snapshotBuilder) putNode(node clusterparts.Node, further ...netip.Addr) bool {
+	n := nodeInfo{node, slices.Clone(further)}
 	n.Labels = maps.Clone(validation.DefaultHostname(n.Name, n.Labels))
 	n.Addrs, n.Unread = slices.Clone(n.Addrs), slices.Clone(n.Unread)
 	for i, a := range n.Addrs {
 		n.Addrs[i] = canonicalAddr(a)
 	}
+	for i, a := range n.further {
+		n.further[i] = canonicalAddr(a)
+	}
 
 	old, had := b.nodes.Get(stringKey(n.Name))
-	if had && slices.Equal(old.Addrs, n.Addrs) && maps.Equal(old.Labels, n.Labels) {
+	if had && slices.Equal(old.Addrs, n.Addrs) && slices.Equal(old.further, n.further) &&
+		maps.Equal(old.Labels, n.Labels) {
 		return false
 	}
 
 	b.deleteNode(n.Name)
 	b.nodes.Set(b.edit, stringKey(n.Name), n)
-	for _, a := range n.Addrs {
+	for _, a := range n.allAddrs() {
 		b.setAddressName(&b.nodesByAddr, a, n.Name, true)
 	}
 
-	b.pending.markAddresses(n.Addrs...)
+	b.pending.markAddresses(n.allAddrs()...)
 	return true
 }
 
@@ -41,11 +46,11 @@ func (b *snapshotBuilder) deleteNode(key string) bool {
 	}
 
 	b.nodes.Delete(b.edit, stringKey(key))
-	for _, a := range old.Addrs {
+	for _, a := range old.allAddrs() {
 		b.setAddressName(&b.nodesByAddr, a, key, false)
 	}
 
-	b.pending.markAddresses(old.Addrs...)
+	b.pending.markAddresses(old.allAddrs()...)
 	return true
 }
 
@@ -139,7 +144,7 @@ func (s *snapshot) hostGroupsOf(a netip.Addr) (groups []contentID) {
 	for n, g := range s.hostGroups.All() {
 		if g.nodes != nil && slices.ContainsFunc(nodes, func(node string) bool {
 			n, _ := s.nodes.Get(stringKey(node))
-			return g.nodes.Matches(n.Labels)
+			return g.nodes.Matches(n.Labels) && (g.wholeNodes || slices.Contains(n.Addrs, a))
 		}) || g.domain != "" && slices.ContainsFunc(names, func(domain string) bool {
 			return domainMatches(g.domain, domain)
 		}) {

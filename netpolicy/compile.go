@@ -84,7 +84,7 @@ func (p ClusterPolicy) compile() *compiledPolicy {
 			r.validate(f, "", "", name)
 			switch {
 			case len(f.Faults) == 0:
-				c.appendRule(directionIndex(d), r.compile())
+				c.appendRule(directionIndex(d), r.compile(p.HasWholeNodes()))
 			case r.Action == Accept:
 				c.appendRule(directionIndex(d), compiledRule{action: Accept})
 			default:
@@ -96,14 +96,17 @@ func (p ClusterPolicy) compile() *compiledPolicy {
 	return c
 }
 
-func (r *ClusterRule) compile() compiledRule {
+func (r *ClusterRule) compile(wholeNodes bool) compiledRule {
+	// Nobody verifies the further addresses of a machine, so they open nothing.
+	wholeNodes = wholeNodes && r.Action == Deny
+
 	x := compiledRule{action: r.Action, anyPort: r.Ports == nil, limit: r.Limit}
 	for _, q := range r.Peers {
 		switch {
 		case q.Namespaces != nil:
 			x.selections = append(x.selections, peerSelection{pods: q.selectedPods()})
 		case q.Nodes != nil:
-			x.selections = append(x.selections, peerSelection{nodes: q.Nodes})
+			x.selections = append(x.selections, peerSelection{nodes: q.Nodes, wholeNodes: wholeNodes})
 		}
 
 		for _, n := range q.Networks {

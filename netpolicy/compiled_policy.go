@@ -34,12 +34,14 @@ type podSelection struct {
 	undecided  bool                   // it selects the namespaces for which namespaces is undecided, and no others
 }
 
-// peerSelection selects the other end of a flow. Exactly one field is set.
+// peerSelection selects the other end of a flow. Exactly one of the first four fields is set.
 type peerSelection struct {
 	pods   *podSelection
 	block  *Block
 	nodes  *clusterparts.Selector // matches the nodes' own addresses
 	domain string                 // in lower case without the trailing dot; *.x matches the subdomains of x
+
+	wholeNodes bool // nodes also matches the further addresses of their machines
 }
 
 // portRange is an inclusive range of ports of one protocol.

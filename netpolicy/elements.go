@@ -29,6 +29,8 @@ type elementIndex struct {
 	changes          changeRecorder
 	coverage         coverage
 	inPod            *inPodIndex
+	closing          map[contentID]bool  // classes in use for which closesMachine holds
+	listed           map[netip.Addr]bool // see updateListedAddresses; nil while no class needs them
 }
 
 // newElementIndex returns the index of an empty snapshot.
@@ -46,6 +48,7 @@ func newElementIndex(t rules.Target) *elementIndex {
 		portIDs:          map[string]contentID{},
 		idle:             map[contentID]bool{},
 		inPod:            newInPodIndex(t),
+		closing:          map[contentID]bool{},
 	}
 
 	tb.changes = changeRecorder{sets: map[string]*setChanges{}, fresh: true}
@@ -123,7 +126,9 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 	}
 	for n := range stale {
 		t.recomputeClass(n)
+		t.setClosing(n, t.inUse[n] != nil && t.inUse[n].closesMachine())
 	}
+	t.updateListedAddresses(&old)
 
 	// In the other classes, only the outcomes for removed and added identities change.
 	for _, x := range removed {

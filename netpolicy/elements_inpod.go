@@ -65,7 +65,10 @@ func (t *elementIndex) countMention(ident contentID, by int) {
 // updateNodeAddresses updates the addresses of the pods' nodes, which always reach them. A node's own table does not
 // need them, because it does not filter the output hook.
 func (t *elementIndex) updateNodeAddresses(old *snapshot) {
-	was, is := old.nodeAddressesOf(t.target.Pods), t.state.nodeAddressesOf(t.target.Pods)
+	t.replaceNodeAddresses(old.nodeAddressesOf(t.target.Pods), t.state.nodeAddressesOf(t.target.Pods))
+}
+
+func (t *elementIndex) replaceNodeAddresses(was, is map[netip.Addr]bool) {
 	for a := range was {
 		if !is[a] {
 			t.changes.deleteElement(rules.SetNode+nft.FamilyOf(a).Suffix, nft.Element{Key: encodeAddrKey(a)})

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
@@ -110,8 +109,11 @@ func (e *Enforcer) policiesOrLabelsDiffer(before, after *Policies) (differ bool)
 			slices.ContainsFunc(y.groups, isUsedAndMissing(x.groups))
 	})
 
-	old.nodes.Diff(&now.nodes, func(_ stringKey, x clusterparts.Node, had bool, y clusterparts.Node, has bool) {
+	old.nodes.Diff(&now.nodes, func(_ stringKey, x nodeInfo, had bool, y nodeInfo, has bool) {
 		differ = differ || had && has && now.hostGroups.Len() > 0 && !maps.Equal(x.Labels, y.Labels)
+
+		// A pod may have connected to another machine's new address before the news came.
+		differ = differ || has && y.gainsAddress(x) && index.deniesWholeNodes(now)
 	})
 
 	return differ

@@ -33,6 +33,8 @@ func newPeerGroup(p peerSelection) *peerGroup {
 			text = e.AppendTo(append(text, " but "...))
 		}
 		return &peerGroup{peerSelection: p, text: string(text)}
+	case p.wholeNodes:
+		return &peerGroup{peerSelection: p, text: "whole nodes " + p.nodes.String()}
 	case p.nodes != nil:
 		return &peerGroup{peerSelection: p, text: "nodes " + p.nodes.String()}
 	case p.domain != "":

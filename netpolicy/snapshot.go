@@ -14,7 +14,7 @@ type snapshot struct {
 	namespaces      persistentMap[stringKey, *namespaceInfo]
 	clusterPolicies persistentMap[stringKey, *compiledPolicy]
 	pods            persistentMap[stringKey, *podInfo]
-	nodes           persistentMap[stringKey, clusterparts.Node]
+	nodes           persistentMap[stringKey, nodeInfo]
 	nodesByAddr     persistentMap[ipKey, []string]
 	domainsByAddr   persistentMap[ipKey, []string]
 	groups          persistentMap[contentID, refCounted[*peerGroup]]
@@ -47,6 +47,14 @@ type namespaceInfo struct {
 	unindexedGroups   persistentMap[contentID, *peerGroup]
 	unindexedPolicies persistentMap[stringKey, *compiledPolicy] // policies that are not in snapshot.policyIndex
 }
+
+// nodeInfo is a node with the further addresses of its machine.
+type nodeInfo struct {
+	clusterparts.Node
+	further []netip.Addr
+}
+
+func (n nodeInfo) allAddrs() []netip.Addr { return slices.Concat(n.Addrs, n.further) }
 
 // podInfo is a pod and the data derived for it.
 type podInfo struct {

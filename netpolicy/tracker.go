@@ -101,16 +101,20 @@ func (t *Tracker) DeleteNamespace(key string) error {
 }
 
 // SetNode adds or updates a node. Traffic from the node's addresses always reaches the pods that run on the node.
-func (t *Tracker) SetNode(n clusterparts.Node) error {
+func (t *Tracker) SetNode(n clusterparts.Node) error { return t.SetMachine(n, nil) }
+
+// SetMachine is SetNode for a node whose machine has further addresses. Only the Deny rules of a policy with
+// [AnnotationWholeNodes] match those.
+func (t *Tracker) SetMachine(n clusterparts.Node, further []netip.Addr) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if err := t.rejections.Record("Node "+n.Name, validateNodeInput(n)); err != nil {
+	if err := t.rejections.Record("Node "+n.Name, validateMachine(n, further)); err != nil {
 		return err
 	}
 
 	_ = t.unread.Record("Node "+n.Name, unreadError(n.Unread))
-	if builderOf(t).putNode(n) {
+	if builderOf(t).putNode(n, further...) {
 		t.invalidatePolicies()
 	}
 

@@ -114,10 +114,13 @@ func validateNamespaceInput(n clusterparts.Namespace) error {
 	return f.Err()
 }
 
-func validateNodeInput(n clusterparts.Node) error {
+func validateNodeInput(n clusterparts.Node) error { return validateMachine(n, nil) }
+
+func validateMachine(n clusterparts.Node, further []netip.Addr) error {
 	f := newValidator("Node " + n.Name)
 	checkKeyPart(f, "metadata.name", n.Name)
 	requireValidAddrs(f, "status.addresses", n.Addrs)
+	requireValidAddrs(f, "further", further)
 	return f.Err()
 }
 

@@ -109,11 +109,14 @@ func (f family) nodeChains(out, in nft.Rule, t Target) []nft.Chain {
 		attempts = slices.Insert(attempts, 1, f.fastPathRule())
 	}
 	forward.Rules = append(forward.Rules, attempts...)
-	input.Rules = append(input.Rules, attemptRules(t, out)...) // the node is no pod, so it has no ingress
+
+	toMachine, machine := f.machineChain()
+	input.Rules = append(input.Rules, attemptRules(t, toMachine, out)...) // the node is no pod, so it has no ingress
 
 	return []nft.Chain{
 		forward,
 		input,
+		machine,
 		unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t),
 		unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t),
 		f.unlistedChain(Egress, t),

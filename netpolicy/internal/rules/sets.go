@@ -8,7 +8,7 @@ const (
 	SetBlock    = "block"    // address range -> identity, by the IP blocks that contain it
 	SetSelf     = "self"     // the address of a local pod, twice
 	SetPods     = "pods"     // PodPrefixes
-	SetNode     = "node"     // the node's addresses, when enforcing inside a pod
+	SetNode     = "node"     // the node's addresses, inside a pod or while SetClosing has elements
 	SetOwners   = "owners"   // address -> its last guarded pod, for the next process; no rule reads it
 	SetPairs    = "pairs"    // identity, class -> 0, set of allowed ports
 	// The same for Admin and Baseline -> set of ports passed to the next tier, set of allowed ports.
@@ -20,6 +20,8 @@ const (
 
 	// SetDenied holds the classes. Its element counters count denied packets.
 	SetDenied = "denied"
+	// SetClosing holds the classes of the Admin tier whose pods reach no local address outside SetNode.
+	SetClosing = "closing"
 )
 
 // The reserved identity, and the reserved sets of ports.
@@ -85,5 +87,6 @@ func Sets() []nft.Set {
 			AddFirst: true,
 		},
 		nft.Set{Name: SetDenied, Key: mark, Counter: true},
+		nft.Set{Name: SetClosing, Key: mark},
 		nft.EpochMap(SetEpoch))
 }
