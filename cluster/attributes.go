@@ -74,6 +74,7 @@ func (w *wiring) describeNode(a membership.Attributes) state.NodeAttributes {
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
 		System: describeSystem(), MetricsPort: w.findMetricsPort(),
 	}
+	out.FurtherAddrs = w.network.FurtherAddrs(out.Addrs)
 	w.conditions.AddTo(&out)
 	if drivers := w.csiDrivers.Load(); drivers != nil {
 		out.CSIDrivers = *drivers

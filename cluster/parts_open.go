@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"
@@ -53,6 +54,7 @@ func (w *wiring) openPodNetwork(nodePort uint16) (err error) {
 		NodeAddr:     w.addr.Addr().WithZone(""),
 		NodePort:     nodePort,
 		MachineAddrs: w.machineAddrs,
+		WriteAddrs:   func() { chans.Signal(w.attributesChanged) },
 		Barrier:      w.barrier,
 		ResolvConf:   filepath.Join(w.cfg.Dir, "resolv.conf"),
 		Logger:       w.log,

@@ -151,6 +151,9 @@ type NodeAttributes struct {
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
 	Taints    []scheduler.Taint   `json:"taints,omitempty"`
 	Resources map[string]int64    `json:"resources,omitempty"`
+	// FurtherAddrs are up to 256 other addresses of its machine, in the mode Namespaces, without loopback and
+	// link-local addresses and those of the pod network. Only policies with netpolicy.AnnotationWholeNodes use them.
+	FurtherAddrs []netip.Addr `json:"furtherAddrs,omitempty"`
 	// Withheld is what the node has of its Resources beyond the amounts that it offers, such as unhealthy devices.
 	// Kubernetes' API adds Withheld to a Node's capacity. The scheduler ignores it.
 	Withheld map[string]int64 `json:"withheld,omitempty"`

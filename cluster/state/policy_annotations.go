@@ -31,8 +31,10 @@ func (f tableFactory) admitNetworkPolicy(tx *raftstore.Tx, key string, old, p *n
 	}
 
 	errs := validation.FieldErrors{Object: "NetworkPolicy " + key}
-	if _, has := p.Annotations[netpolicy.AnnotationRestrictDNS]; has {
-		errs.Add(annotationPath(netpolicy.AnnotationRestrictDNS), "works only on a ClusterNetworkPolicy")
+	for _, guard := range []string{netpolicy.AnnotationRestrictDNS, netpolicy.AnnotationWholeNodes} {
+		if _, has := p.Annotations[guard]; has {
+			errs.Add(annotationPath(guard), "works only on a ClusterNetworkPolicy")
+		}
 	}
 
 	return refuseIfChanged(old, p, errors.Join(errs.Err(), checkGuardKeys(errs.Object, p.Annotations)))
@@ -77,6 +79,8 @@ func guessGuardKey(key string) string {
 	case resembles(key, netpolicy.AnnotationRestrictDNS), resembles(key, "restrict-dns"),
 		isOurs && (strings.Contains(name, "dns") || strings.Contains(name, "restrict")):
 		return netpolicy.AnnotationRestrictDNS
+	case resembles(key, netpolicy.AnnotationWholeNodes), isOurs && resembles(name, "whole-nodes"):
+		return netpolicy.AnnotationWholeNodes
 	}
 
 	return ""

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -184,7 +185,24 @@ func (f *policyFeeder) feedNode(ctx context.Context, i state.NodeInfo) (err erro
 	if f.Enforcer != nil && i.Name == f.Node { // a pod whose row has gone must not run on unguarded
 		err = f.Enforcer.SetPodPrefixes(ctx, slices.Concat(f.PodPrefixes, i.Status.Prefixes))
 	}
-	return errors.Join(err, f.Policy.SetNode(i.ForNetwork()), f.feedGateway(i))
+	return errors.Join(err, f.Policy.SetMachine(i.ForNetwork(), f.listFurtherAddrs(i)), f.feedGateway(i))
+}
+
+// listFurtherAddrs adds the addresses that the pod network gives a machine to those that its node reports.
+func (f *policyFeeder) listFurtherAddrs(i state.NodeInfo) []netip.Addr {
+	addrs := slices.Clone(i.Status.FurtherAddrs)
+	if f.Mode != state.Namespaces {
+		return addrs
+	}
+
+	for _, prefix := range i.Status.Prefixes {
+		addrs = append(addrs, prefix.Addr().Next())
+	}
+	if i.Name == f.Node { // no rule could accept DNS at an address that is not listed
+		addrs = append(addrs, f.Resolvers...)
+	}
+
+	return addrs
 }
 
 func (f *policyFeeder) withdrawNode(name string) error {

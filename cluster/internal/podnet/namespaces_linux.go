@@ -41,6 +41,7 @@ type podNamespaces struct {
 	drifted  chan struct{} // the kernel may differ from what is wanted
 
 	checksSources bool // see Config
+	report        *addrsReport
 
 	kernelMu   sync.Mutex // held across changes of links and routes, so that a repair never meets half a pod
 	closed     bool
@@ -92,6 +93,7 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		complaints: map[unroutedNode]bool{},
 
 		checksSources: cfg.ChecksSources,
+		report:        cfg.report,
 	}
 
 	var err error
@@ -134,11 +136,15 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	}
 
 	var links []rtnetlink.Link
+	var addrs []rtnetlink.Addr
 	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		link, created, err := p.ensureNodeLink(c)
 		p.unused, p.guarded = created && noRules, parseGuardedFamilies(link.Alias)
 		if err == nil {
 			links, err = listCompletely(c.Links)
+		}
+		if err == nil {
+			addrs, err = listAddrs(c)
 		}
 		return err
 	})
@@ -146,6 +152,8 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	if err != nil {
 		return err
 	}
+
+	p.reportAddrs(addrs) // or a node that restarts would register without them, and open them for a moment
 
 	if err := p.changeRecord(func(*machineRecord) {}); err != nil {
 		return err

@@ -36,6 +36,7 @@ type Config struct {
 	NodePort     uint16              // that it listens on
 	MachineAddrs func() []netip.Addr // for pods that share them
 	Barrier      Barrier
+	WriteAddrs   func() // is called when the node's row differs from FurtherAddrs; it must not block, and may be nil
 
 	DNSListen  []string // of the node's DNS server
 	Origin     string   // of the cluster's names
@@ -52,6 +53,7 @@ type Config struct {
 	Logger        *slog.Logger
 
 	carrier Carrier
+	report  *addrsReport
 }
 
 // Barrier knows how far the data planes of all nodes are.
@@ -104,6 +106,11 @@ func (k knownNode) sameWay(o knownNode) bool {
 func Open(cfg Config) (_ *Network, err error) {
 	n := &Network{cfg: cfg, nodes: map[string]knownNode{}, localhost: newLocalhostRelays(cfg.Logger)}
 	n.gateway.pods, n.gateway.opened = n, time.Now()
+	n.cfg.report = &addrsReport{
+		clusterRanges: slices.Concat(cfg.Pods, cfg.Services),
+		askForWrite:   cfg.WriteAddrs,
+		log:           cfg.Logger,
+	}
 
 	if cfg.Mode != state.Namespaces {
 		if cfg.DNS {
@@ -200,6 +207,7 @@ func (n *Network) SetNode(name string, s state.NodeStatus) {
 	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up, s.VXLAN, s.Worker, s.Tunnel, nil}
 	if name == n.cfg.Node {
 		node.Gateway = s.GatewayAddrs()
+		n.cfg.report.seeRow(s)
 	}
 
 	isOtherWorker := s.Worker && name != n.cfg.Node
@@ -264,5 +272,5 @@ func (n *Network) SiblingAddrs(addr netip.Addr) []netip.Addr {
 	if n.namespaces == nil {
 		return nil
 	}
-	return n.namespaces.siblingAddrs(addr)
+	return n.cfg.report.putPublishedFirst(n.namespaces.siblingAddrs(addr))
 }

@@ -174,6 +174,14 @@ func (p *podNamespaces) updateKernel(whole bool) (err error) {
 	return err
 }
 
+func (p *podNamespaces) reportAddrs(all []rtnetlink.Addr) {
+	local := make([]netip.Addr, len(all))
+	for i, a := range all {
+		local[i] = a.Local
+	}
+	p.report.seeKernel(local)
+}
+
 // reconcileKernel makes links, addresses, routes and rules what they should be, and fills l. The caller holds kernelMu.
 func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	p.unused = false
@@ -193,6 +201,8 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	if err != nil {
 		return err
 	}
+
+	p.reportAddrs(addrs)
 
 	off, offErr := p.findForwardingOff()
 	for _, a := range addrs {

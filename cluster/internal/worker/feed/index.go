@@ -66,6 +66,8 @@ type Index struct {
 	policies  sets[string]   // by namespace; those of the cluster under ""
 	storageOn sets[string]   // claims and volumes, by node
 
+	wholeNodes set[string] // the keys of the policies that need the further addresses of nodes
+
 	topics         map[topicID]*topic
 	stale          set[*topic]
 	subscriptions  map[string]*Subscription
@@ -98,6 +100,7 @@ func newIndex(cfg Config) *Index {
 		services:       sets[string]{},
 		policies:       sets[string]{},
 		storageOn:      sets[string]{},
+		wholeNodes:     set[string]{},
 		topics:         map[topicID]*topic{},
 		stale:          set[*topic]{},
 		subscriptions:  map[string]*Subscription{},
@@ -154,6 +157,7 @@ func (x *Index) applyChange(c change) {
 		x.services.setMember(namespace, c.key, c.value != nil)
 		x.markStale(topicID{servicesIn, namespace}, topicID{servicesIn, AllNamespaces})
 	case schema.ClusterPolicies:
+		x.noteWholeNodes(c)
 		namespace = ""
 		fallthrough
 	case schema.Policies:
@@ -230,13 +234,33 @@ func (x *Index) markPoliciesStale(isAffected func(*policy) bool) {
 	}
 }
 
+// noteWholeNodes follows whether any policy needs the further addresses of nodes. While none does, they are left out,
+// so that a machine whose addresses change costs the other workers nothing.
+func (x *Index) noteWholeNodes(c change) {
+	wasNeeded := len(x.wholeNodes) > 0
+	delete(x.wholeNodes, c.key)
+	if p, ok := c.value.(*policy); ok && p.wholeNodes {
+		x.wholeNodes[c.key] = struct{}{}
+	}
+
+	if isNeeded := len(x.wholeNodes) > 0; isNeeded == wasNeeded {
+		return
+	}
+
+	for _, n := range slices.Collect(maps.Values(x.nodes)) {
+		if len(n.Status.FurtherAddrs) > 0 {
+			x.setNode(n.Name, &n.NodeInfo)
+		}
+	}
+}
+
 func (x *Index) setNode(name string, i *state.NodeInfo) {
 	was, now, oldAddr := cmp.Or(x.nodes[name], &node{}), &node{}, x.servers[name]
 	delete(x.nodes, name)
 	delete(x.servers, name)
 
 	if i != nil {
-		now = (&node{*i, cutDownNode(i), was.since})
+		now = (&node{*i, cutDownNode(i, len(x.wholeNodes) > 0), was.since})
 		if was.Status.State.HasLease() || was.since.IsZero() {
 			now.since = time.Now()
 		}

@@ -105,9 +105,12 @@ func readVolume(v *workload.PersistentVolume) any {
 }
 
 // cutDownNode returns what routes, services and policies need of another node.
-func cutDownNode(i *state.NodeInfo) []byte {
+func cutDownNode(i *state.NodeInfo, withFurtherAddrs bool) []byte {
 	s := &i.Status
 	attributes := state.NodeAttributes{Addrs: s.Addrs, Labels: s.Labels, Tunnel: s.Tunnel}
+	if withFurtherAddrs {
+		attributes.FurtherAddrs = s.FurtherAddrs
+	}
 	if cpu := s.Resources["cpu"]; cpu > 0 {
 		attributes.Resources = map[string]int64{"cpu": cpu}
 	}

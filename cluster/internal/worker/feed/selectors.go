@@ -23,6 +23,7 @@ type policy struct {
 	subject    selector
 	peers      []selector
 	namesNodes bool
+	wholeNodes bool // it needs the further addresses of their machines too
 }
 
 func readNetworkPolicy(in *netpolicy.NetworkPolicy) any {
@@ -47,6 +48,7 @@ func readNetworkPolicy(in *netpolicy.NetworkPolicy) any {
 
 func readClusterPolicy(in *netpolicy.ClusterPolicy) any {
 	p := &policy{subject: selector{namespaces: in.Subject.Namespaces, pods: in.Subject.Pods}}
+	p.wholeNodes = in.HasWholeNodes()
 	for _, rule := range slices.Concat(in.Ingress, in.Egress) {
 		for _, peer := range rule.Peers {
 			p.namesNodes = p.namesNodes || peer.Nodes != nil

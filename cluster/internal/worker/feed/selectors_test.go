@@ -1,8 +1,10 @@
 package feed
 
 import (
+	"bytes"
 	"encoding/json"
 	"net/netip"
+	"strconv"
 	"testing"
 	"testing/synctest"
 
@@ -119,4 +121,38 @@ func TestAnIsolatedPodConcernsTheWorkersOfOtherServers(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestWorkersGetFurtherAddrsOnlyWhileAPolicyNeedsThem(t *testing.T) {
+	withIndex(t, state.Namespaces, func(w *world, x *Index) {
+		w.putRunningPod("a", "box", "w0", nil)
+
+		other := state.NodeInfo{Name: "w1"}
+		other.Status.FurtherAddrs = []netip.Addr{netip.MustParseAddr("203.0.113.5")}
+		w.putRow(schema.Nodes+"w1", other)
+
+		feed := x.Subscribe("w0", Interest{Policies: true}, Digest{})
+		defer feed.Close()
+
+		var share Share
+		all := new(clusterparts.Selector)
+		denyNodes := netpolicy.ClusterRule{Action: netpolicy.Deny, Peers: []netpolicy.ClusterPeer{{Nodes: all}}}
+		for _, isWhole := range []bool{false, true, false} {
+			w.putRow(schema.ClusterPolicies+"p", netpolicy.ClusterPolicy{
+				Name:        "p",
+				Annotations: clusterparts.Labels{netpolicy.AnnotationWholeNodes: strconv.FormatBool(isWhole)},
+				Tier:        netpolicy.Admin,
+				Subject:     netpolicy.ClusterPeer{Namespaces: all},
+				Egress:      []netpolicy.ClusterRule{denyNodes},
+			})
+			if u, ok := w.receive(feed); ok {
+				share.Apply(u)
+			}
+
+			row := must(share.Get(w.ctx, schema.Nodes+"w1")).Value
+			if bytes.Contains(row, []byte("203.0.113.5")) != isWhole {
+				w.Errorf("with whole nodes %t, the worker has %s", isWhole, row)
+			}
+		}
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -22,6 +23,13 @@ const MaxSystemBytes = 256
 // CheckAttributes returns *clusterparts.FieldErrors for what no server takes from a worker.
 func CheckAttributes(a state.NodeAttributes) error {
 	errs := validation.FieldErrors{Object: "cluster.Config"}
+
+	isUnfit := func(a netip.Addr) bool { return !schema.IsFurtherAddr(a) }
+	if len(a.FurtherAddrs) > schema.MaxFurtherAddrs || slices.ContainsFunc(a.FurtherAddrs, isUnfit) {
+		errs.Addf("FurtherAddrs", "must be at most %d unicast addresses of a machine", schema.MaxFurtherAddrs)
+	}
+
+	a.FurtherAddrs = nil // an address that the machine gains must not make the worker's attributes too large
 	if data, _ := json.Marshal(a); len(data) > maxAttributeBytes || len(a.Tunnel) > maxTunnelBytes {
 		errs.Addf("Labels",
 			"and the node's other attributes have %d bytes; they must have at most %d, and its tunnel %d",
