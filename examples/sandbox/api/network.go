@@ -99,6 +99,7 @@ func (s *Service) fence(closed []netip.Prefix) netpolicy.ClusterPolicy {
 	dns := []netpolicy.Port{{Protocol: clusterparts.UDP, Port: 53}, {Protocol: clusterparts.TCP, Port: 53}}
 
 	return netpolicy.ClusterPolicy{
+		Annotations: clusterparts.Labels{netpolicy.AnnotationWholeNodes: "true"}, // not only their advertised addresses
 		Tier:        netpolicy.Admin,
 		Priority:    fencePriority,
 		Subject:     netpolicy.ClusterPeer{Namespaces: selector("kubernetes.io/metadata.name=" + namespace)},
