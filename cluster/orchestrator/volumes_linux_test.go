@@ -59,7 +59,7 @@ func expectDatabaseOn(s1 *machine, node string) {
 }
 
 func TestRunbooksMoveData(t *testing.T) {
-	for _, class := range []string{"standard", "local-sized"} {
+	for _, class := range []string{"local-directory", "local-sized"} {
 		t.Run(class, func(t *testing.T) {
 			machines := bootWithDatabase(t, class)
 			s1, w1 := machines[0], machines[1]
@@ -80,7 +80,7 @@ func TestRunbooksMoveData(t *testing.T) {
 }
 
 func TestRunbookAbandonAMove(t *testing.T) {
-	machines := bootWithDatabase(t, "standard")
+	machines := bootWithDatabase(t, "local-directory")
 	s1, w2 := machines[0], machines[2]
 
 	// The budget holds the move up until the power is cut.
@@ -95,7 +95,7 @@ func TestRunbookAbandonAMove(t *testing.T) {
 }
 
 func TestRunbooksBackUpAndRestoreAClaim(t *testing.T) {
-	machines := bootWithDatabase(t, "standard")
+	machines := bootWithDatabase(t, "local-directory")
 	s1 := machines[0]
 
 	s1.fails("orchestrator volume backup data-db-0 live.tar.gz", "use -live")
@@ -112,12 +112,12 @@ func TestRunbooksBackUpAndRestoreAClaim(t *testing.T) {
 
 	s1.succeeds("kubectl delete statefulset db && kubectl delete pvc data-db-0", "")
 	book.followBlock()
-	s1.succeeds(fmt.Sprintf(storingStatefulSet, "standard"), "")
+	s1.succeeds(fmt.Sprintf(storingStatefulSet, "local-directory"), "")
 	expectDatabaseOn(s1, "w2")
 }
 
 func TestRunbookClusterRestoredToBeforeAMove(t *testing.T) {
-	machines := bootWithDatabase(t, "standard")
+	machines := bootWithDatabase(t, "local-directory")
 	s1 := machines[0]
 	s1.succeeds("orchestrator backup saved && orchestrator volume move data-db-0 w2", "is on w2")
 	expectDatabaseOn(s1, "w2")

@@ -193,9 +193,8 @@ func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time
 // nodes and the claim has no pod. Otherwise that waits for the scheduler: a pod that does not fit the only node may be
 // waiting for a second one.
 func (b *binder) bindWithoutPodTx(tx *raftstore.Tx, c *Claim, plan binding) error {
-	c.Status.New = plan.promised
 	if plan.followsSelection() && c.Selector == "" && !isSelectionVainTx(tx, *c) {
-		return b.PersistentVolumes.bindTx(tx, c, c.Status.SelectedNode)
+		return b.PersistentVolumes.bindTx(tx, c, c.Status.SelectedNode, plan.promised)
 	}
 
 	node := ""
@@ -207,7 +206,7 @@ func (b *binder) bindWithoutPodTx(tx *raftstore.Tx, c *Claim, plan binding) erro
 		node = ""
 	}
 
-	return b.PersistentVolumes.bindTx(tx, c, node)
+	return b.PersistentVolumes.bindTx(tx, c, node, plan.promised)
 }
 
 func isNamedBy(claim string, pods []table.Row[*Pod]) bool {

@@ -27,6 +27,6 @@ func (b binding) followsSelection() bool { return b.selected != "" && b.awaitsNo
 
 // needsPromise reports whether the claim awaits a node that no scheduler is going to select.
 func (b binding) needsPromise() bool {
-	isBuiltInClass := !b.hasRow && (b.class.Name == schema.DirectoryClass || b.class.Name == SizedClass)
+	isBuiltInClass := !b.hasRow && (b.named == schema.DirectoryClass || b.named == SizedClass)
 	return b.awaitsNode() && b.class.Immediate && !isBuiltInClass
 }

@@ -253,7 +253,7 @@ func TestVolumeStaysBoundToAClaimThatCannotBeRead(t *testing.T) {
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		l.leadWith(FromManifest)
 		l.check(l.PersistentVolumes.Put(l.Context(), "v", PersistentVolume{Size: 1, Path: "/v"}))
-		l.check(l.Claims.Put(l.Context(), "default/a", Claim{}))
+		l.check(l.Claims.Put(l.Context(), "default/a", Claim{Class: NoClass}))
 		l.settle()
 		l.check(l.store.Put(l.Context(), claimPrefix+"default/a",
 			[]byte(`{"modes":"OfALaterVersion","status":{"volume":"v"}}`)))
@@ -267,7 +267,7 @@ func TestVolumeStaysBoundToAClaimThatCannotBeRead(t *testing.T) {
 func TestPodThatIsQuickerThanTheBinderGetsNoDirectoryInPlaceOfAVolume(t *testing.T) {
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		l.check(l.PersistentVolumes.Put(l.Context(), "v", PersistentVolume{Size: 1, Path: "/v", Node: "n2"}))
-		l.check(l.Claims.Put(l.Context(), "default/a", Claim{}))
+		l.check(l.Claims.Put(l.Context(), "default/a", Claim{Class: NoClass}))
 		l.check(l.Pods.Put(l.Context(), "default/p", Pod{Claims: []string{"a"}}))
 
 		_, err := l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef("default/p"), Node: "n1"})

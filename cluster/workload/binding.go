@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -15,6 +16,7 @@ import (
 type binding struct {
 	class     StorageClass // the claim's, or what stands in for one without a row
 	hasRow    bool
+	named     string // the claim's Class
 	volume    string // one that exists
 	provision bool   // a new one of the class
 	asks      bool   // the external provisioner of the class for one
@@ -29,7 +31,8 @@ type reachesNode func([]scheduler.NodeTerm) bool
 
 // planBinding decides for an unbound claim. classes are sorted by name. reaches is nil while no pod is being placed.
 func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, reaches reachesNode) (b binding) {
-	b.class, b.hasRow = findClass(c.Class, classes)
+	b.class, b.hasRow = findClassOf(c, classes)
+	b.named = c.Class
 	b.selected = c.Status.SelectedNode
 	b.promised = c.Status.New
 	b.policy = c.Status.ReclaimPolicy
@@ -65,14 +68,14 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 		within = nil
 	}
 
-	if !isCopy && !isSelected {
+	if !isCopy && !isSelected && !b.promised && !b.lacksDefault() {
 		b.volume = findSmallestVolume(c, b.class.Name, volumes, within)
 	}
 	if b.volume != "" {
 		return b
 	}
 
-	b.obstacle = b.describeLack(c, volumes)
+	b.obstacle = b.describeLack(c)
 	if b.obstacle != "" {
 		return b
 	}
@@ -87,22 +90,42 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 	return b
 }
 
-// findClass makes up a class for a name that has no row.
+// findClassOf returns the class that gives an unbound claim its storage.
+func findClassOf(c Claim, classes []StorageClass) (_ StorageClass, hasRow bool) {
+	class, hasRow := findClass(c.Class, classes)
+
+	// The API shows a claim with a promise as bound, so it keeps its directory whichever classes come or go.
+	// stored: v0.7.0. That release and earlier ones promised a directory also for NoClass and for a missing class.
+	isMissing := !hasRow && class.Provisioner == NoProvisioner
+	if c.Status.New && (c.Status.Class == "" || isMissing) {
+		name := strings.TrimPrefix(cmp.Or(c.Class, schema.DirectoryClass), NoClass)
+		return StorageClass{Name: name, Immediate: true}, false
+	}
+
+	return class, hasRow
+}
+
+// findClass returns the default class for "". What stands in for a class that does not exist makes no volumes.
 func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool) {
 	i := slices.IndexFunc(classes, func(c StorageClass) bool { return c.Name == name || name == "" && c.Default })
 	if i >= 0 {
 		return classes[i], true
 	}
 
-	switch name {
-	case SizedClass:
+	// A row that replaces the built-in default says for itself whether it is the default.
+	isReplaced := slices.ContainsFunc(classes, func(c StorageClass) bool { return c.Name == schema.DirectoryClass })
+	switch {
+	case name == schema.DirectoryClass || name == "" && !isReplaced:
+		return StorageClass{Name: schema.DirectoryClass, Immediate: true}, false
+	case name == SizedClass:
 		return StorageClass{Name: name, Provisioner: LoopDriver, Immediate: true, Expandable: true}, false
-	case NoClass:
-		name = ""
 	}
 
-	return StorageClass{Name: name, Immediate: true}, false
+	return StorageClass{Name: strings.TrimPrefix(name, NoClass), Provisioner: NoProvisioner, Immediate: true}, false
 }
+
+// lacksDefault reports whether the claim names no class, and the cluster has no default.
+func (b binding) lacksDefault() bool { return b.named == "" && b.class.Name == "" }
 
 // describeMisfit returns "" if a claim can have a volume that is meant for it. The class counts only if the claim names
 // one.
@@ -146,18 +169,20 @@ func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reach
 	return best.Name
 }
 
-// describeLack returns why no volume is made for a claim that none fits, or "". A class without a row is one of another
-// cluster, whose claims get directories, unless the operator has put volumes of that name.
-func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
-	isOfClass := func(v PersistentVolume) bool {
-		return v.Class == b.class.Name && !schema.IsProvisionedDirectory(v.Name, v.Driver)
-	}
-
+// describeLack returns why no volume is made for a claim that none fits, or "".
+func (b binding) describeLack(c Claim) string {
 	switch driver := b.class.driver(); {
+	case b.lacksDefault():
+		return "it names no class, and no class is the default; make one the default, or name one"
 	case c.Selector != "":
-		return "no available volume fits it and matches its selector"
-	case b.class.Provisioner == NoProvisioner ||
-		!b.hasRow && driver == DirectoryDriver && c.Class != "" && slices.ContainsFunc(volumes, isOfClass):
+		return fmt.Sprintf("no available volume of the class %q fits it and matches its selector", b.class.Name)
+	case b.class.Provisioner == NoProvisioner && b.named == NoClass:
+		return "no available volume without a class fits it; create one, or name the class " + schema.DirectoryClass
+	case b.class.Provisioner == NoProvisioner && !b.hasRow:
+		return fmt.Sprintf("no available volume of the class %q fits it, and that class does not exist; create "+
+			"a volume or the class (the provisioner %s makes directories), or name the class %s",
+			b.class.Name, DirectoryDriver, schema.DirectoryClass)
+	case b.class.Provisioner == NoProvisioner:
 		return fmt.Sprintf("no available volume of the class %q fits it", b.class.Name)
 	case b.class.IsExternal():
 	case driver == "":

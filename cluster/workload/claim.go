@@ -25,9 +25,9 @@ type Claim struct {
 	// Shared means that the application's Run attaches the storage on any node. The claim then has no directory, and
 	// its pods may move. Shared cannot change.
 	Shared bool `json:"shared,omitempty"`
-	// Class names a [StorageClass], or is [SizedClass] or [NoClass]. With any other name the claim waits for a volume
-	// of that class if such volumes exist, and is a directory otherwise. Default: the default class, if the cluster has
-	// one.
+	// Class names a [StorageClass], or is "local-directory", [SizedClass] or [NoClass]. With any other name the claim
+	// waits for that class, or for a volume of it. Default: the default class, which is "local-directory" until a row
+	// has Default or that name.
 	Class string `json:"class,omitempty"`
 	// Size is the size of the storage in bytes. The size of a directory is not limited. Raising Size grows the volume,
 	// if the claim's class is Expandable.
@@ -233,6 +233,10 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 			return fieldError("Claim", key, "shared", "cannot change")
 		}
 
+		if c.isUnbound() && c.Class != old.Class { // the promise was for the former class
+			c.Status.New = false
+		}
+
 		v := newValidator("Claim", key)
 		v.checkNewOwner(tx, old.asDependent(), c.asDependent())
 		v.checkBoundClaim(old, c)
@@ -329,7 +333,7 @@ func (t *Claims) BindTx(tx *raftstore.Tx, key, node string) error {
 		case c.Status.Node != "":
 			return fmt.Errorf("workload: claim %s is on %s", key, c.Status.Node)
 		case c.Status.Volume == "":
-			if err := t.volumes.bindTx(tx, c, node); err != nil {
+			if err := t.volumes.bindTx(tx, c, node, false); err != nil {
 				return err
 			}
 			if c.isUnbound() {

@@ -69,7 +69,7 @@ func (t *Claims) awaitsSelectionTx(tx *raftstore.Tx, key, node string) (selected
 	}
 
 	classes := readAllTx[StorageClass](tx, classPrefix)
-	if class, _ := findClass(c.Class, classes); !class.IsExternal() || class.Immediate {
+	if class, _ := findClassOf(c, classes); !class.IsExternal() || class.Immediate {
 		return "", false
 	}
 
@@ -216,7 +216,7 @@ func isSelectionVainTx(tx *raftstore.Tx, c Claim) bool {
 	}
 
 	node, exists := readNodeTx(tx, name)
-	class, _ := findClass(c.Class, readAllTx[StorageClass](tx, classPrefix))
+	class, _ := findClassOf(c, readAllTx[StorageClass](tx, classPrefix))
 	if isBuiltIn(class.driver()) && !node.Status.RunsPods {
 		return true
 	}

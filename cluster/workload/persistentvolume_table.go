@@ -340,7 +340,8 @@ func (t *PersistentVolumes) placeTx(tx *raftstore.Tx, name, claim, node string) 
 }
 
 // bindTx gives an unbound claim what it can get now, and sets its status. node is "" if no pod is being placed.
-func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) error {
+// mayPromise means that a pod awaits the claim, and its scheduler places it only once the claim is bound.
+func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string, mayPromise bool) error {
 	var reaches reachesNode
 	if node != "" {
 		reaches = reachesNodeTx(tx, node)
@@ -348,6 +349,7 @@ func (t *PersistentVolumes) bindTx(tx *raftstore.Tx, c *Claim, node string) erro
 
 	volumes := listVolumesForTx(tx, *c)
 	b := planBinding(*c, readAllTx[StorageClass](tx, classPrefix), volumes, reaches)
+	b.promised = b.promised || mayPromise
 	b.refuseFormerNamespaceTx(tx, *c)
 
 	var v PersistentVolume

@@ -26,8 +26,8 @@ const (
 const (
 	// SizedClass is a built-in class that needs no row. The class uses LoopDriver, and is Expandable.
 	SizedClass = "local-sized"
-	// NoClass, as a Claim's Class, asks for a volume without a class, even if there is a default class. A manifest
-	// writes NoClass as "".
+	// NoClass, as a Claim's Class, asks for a volume without a class, and waits until one fits. A manifest writes
+	// NoClass as "".
 	NoClass = "-"
 )
 

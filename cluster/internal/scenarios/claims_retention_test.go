@@ -25,7 +25,7 @@ func TestRetainedDirectoryKeepsItsFilesUntilItsVolumeIsDeleted(t *testing.T) {
 	const key = "default/a"
 	for name, protect := range map[string]func(*testing.T, *cluster.Node){
 		"by its policy": func(t *testing.T, n *cluster.Node) { retainClaim(t, n, key) },
-		"by a later class": func(t *testing.T, n *cluster.Node) {
+		"by a change of its class": func(t *testing.T, n *cluster.Node) {
 			must(n.StorageClasses.Put(t.Context(), "kept", workload.StorageClass{Retain: true}))(t)
 		},
 		"after its deletion": func(t *testing.T, n *cluster.Node) {
@@ -43,6 +43,7 @@ func TestRetainedDirectoryKeepsItsFilesUntilItsVolumeIsDeleted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
+				must(n.StorageClasses.Put(s.ctx, "kept", workload.StorageClass{}))(s.t)
 				must(n.Claims.Put(s.ctx, key, workload.Claim{Class: "kept"}))(s.t)
 				file := filepath.Join(s.runWithClaims(n, "a", "a").Volumes["a"], "work")
 				check(s.t, os.WriteFile(file, nil, 0o644))

@@ -145,7 +145,8 @@ func TestNFSVolumeServesPodsOnSeveralWorkers(t *testing.T) {
 		n, export := s.Node("n1"), &workload.NFS{Server: "files.test", Path: "/export"}
 		must(n.PersistentVolumes.Put(s.ctx, "share",
 			workload.PersistentVolume{Size: 1, Modes: workload.ReadWriteMany, NFS: export}))(s.t)
-		must(n.Claims.Put(s.ctx, "default/share", workload.Claim{Modes: workload.ReadWriteMany}))(s.t)
+		must(n.Claims.Put(s.ctx, "default/share",
+			workload.Claim{Class: workload.NoClass, Modes: workload.ReadWriteMany}))(s.t)
 		set := workload.Set{Kind: workload.DaemonSet, Pod: workload.Pod{Claims: []string{"share"}}}
 		s.rollOut(n, "default/web", set)
 

@@ -86,6 +86,7 @@ func TestRestoreGivesAVolumeToNoOtherClaimThanItsLast(t *testing.T) {
 		n := s.nodes["n1"]
 		check(t, os.MkdirAll(s.path("n3", "volumes", "disk", "fs", "data"), 0o755))
 		must(n.PersistentVolumes.Put(s.ctx, "disk", workload.PersistentVolume{
+			Class:  "local-directory",
 			Size:   1,
 			Driver: workload.DirectoryDriver,
 			Handle: "disk",

@@ -221,6 +221,8 @@ func TestClaimThatCannotHaveWhatItAsksForGetsNoDirectory(t *testing.T) {
 			{"volumeMode: Block", "a block device"},
 			{"volumeMode: Block, dataSource: {kind: VolumeSnapshot, name: a}", "a block device"},
 			{"storageClassName: manual", `no available volume of the class "manual"`},
+			{"storageClassName: standard", "that class does not exist"},
+			{"storageClassName: ''", "no available volume without a class"},
 			{"storageClassName: cloud", "no node has the CSI driver ebs.csi.aws.com"},
 			{"storageClassName: old", "is no CSI driver"},
 			{"storageClassName: nfs", "of the kind nfs"},
@@ -235,14 +237,19 @@ func TestClaimThatCannotHaveWhatItAsksForGetsNoDirectory(t *testing.T) {
 			t.Errorf("%v have run", runs)
 		}
 
-		claim("chart", "storageClassName: standard")
+		claim("chart", "storageClassName: gp2")
+		must(n.StorageClasses.Put(s.ctx, "gp2", workload.StorageClass{}))(s.t)
 		if r := s.runWithClaims(n, "chart", "chart"); filepath.Base(r.Volumes["chart"]) != "default_chart" {
 			t.Errorf("a claim of another cluster's class has %v", r.Volumes)
 		}
 
 		_, err := n.Claims.Put(s.ctx, "default/chart", workload.Claim{Volume: "small"})
 		expectFieldError(t, err, "volume")
-		must(n.PersistentVolumes.Put(s.ctx, "missing", workload.PersistentVolume{Size: 1024, Path: t.TempDir()}))(s.t)
+		must(n.PersistentVolumes.Put(s.ctx, "missing", workload.PersistentVolume{
+			Class: "late",
+			Size:  1024,
+			Path:  t.TempDir(),
+		}))(s.t)
 		s.awaitRun(n, "c0")
 	})
 }

@@ -12,8 +12,7 @@ const Sides = "/cluster/kube/sides/"
 // ClaimProtection is the finalizer that the API shows for the rule that a deleted claim stays while a pod uses it.
 const ClaimProtection = "kubernetes.io/pvc-protection"
 
-// DirectoryClass is the class of plain directories in the API. It needs no row, since a claim of any unknown class gets
-// a directory.
+// DirectoryClass is the built-in class of plain directories. It needs no row, and is the default while no row is.
 const DirectoryClass = "local-directory"
 
 // DirectoryVolume returns the name of the PersistentVolume that stands for a claim's directory in the API. That volume
@@ -21,12 +20,6 @@ const DirectoryClass = "local-directory"
 // that people choose. Stored manifests carry the result, so it must never change.
 func DirectoryVolume(claimKey string) string {
 	return fmt.Sprintf("pvc-%.4x.%s", sha256.Sum256([]byte(claimKey)), strings.Replace(claimKey, "/", ".", 1))
-}
-
-// IsProvisionedDirectory reports whether a volume is a directory that the cluster has made for a claim. Unlike an
-// operator's volume, it does not show that the claims of its class are meant to wait for volumes.
-func IsProvisionedDirectory(volume, driver string) bool {
-	return strings.HasPrefix(volume, "pvc-") && driver == "directory.clusterparts.github.io"
 }
 
 // ClaimOfDirectory is the inverse of [DirectoryVolume]. It returns "" for the name of any other volume.

@@ -2,7 +2,6 @@ package classes
 
 import (
 	"encoding/json"
-	"sync"
 
 	corev1 "k8s.io/api/core/v1"
 
@@ -28,14 +27,11 @@ type Storage struct {
 	reader        kube.Reader
 	rows          map[string]workload.StorageClass
 	newestDefault string
-	// ofVolumes returns the classes that some volume has. Few claims need that, and volumes can be many.
-	ofVolumes func() map[string]bool
 }
 
 // NewStorage reads the rows of the classes.
 func NewStorage(r kube.Reader) *Storage {
 	s := &Storage{reader: r, rows: map[string]workload.StorageClass{}}
-	s.ofVolumes = sync.OnceValue(s.readClassesOfVolumes)
 
 	var newest raftstore.Revision
 	for row := range r.Range(raftstore.Range{Prefix: classPrefix}) {
@@ -53,19 +49,11 @@ func NewStorage(r kube.Reader) *Storage {
 		}
 	}
 
-	return s
-}
-
-func (s *Storage) readClassesOfVolumes() map[string]bool {
-	all := map[string]bool{}
-	for row := range s.reader.Range(raftstore.Range{Prefix: keys.Volumes}) {
-		var volume struct{ Name, Class, Driver string }
-		_ = json.Unmarshal(row.Value, &volume) // a damaged volume has no class
-		if !keys.IsProvisionedDirectory(volume.Name, volume.Driver) {
-			all[volume.Class] = true
-		}
+	if _, isReplaced := s.rows[Directory]; !isReplaced && s.FirstDefault == "" {
+		s.FirstDefault, s.newestDefault = Directory, Directory
 	}
-	return all
+
+	return s
 }
 
 func classOfVolume(row raftstore.KV) string {
@@ -97,32 +85,17 @@ func (s *Storage) namedVolume(claim *corev1.PersistentVolumeClaim) string {
 	return ""
 }
 
-func hasSelector(claim *corev1.PersistentVolumeClaim) bool {
-	s := claim.Spec.Selector
-	return s != nil && len(s.MatchLabels)+len(s.MatchExpressions) > 0
-}
-
 // chooseDefault returns the class for a new claim that names none, or "" if the claim is to stay without one.
 func (s *Storage) chooseDefault(claim *corev1.PersistentVolumeClaim) string {
 	if name := s.namedVolume(claim); name != "" {
 		row, _ := s.reader.Get(keys.Volumes + name)
 		return classOfVolume(row)
 	}
-	if s.newestDefault != "" {
-		return s.newestDefault
-	}
-
-	// Nobody has chosen the built-in default, so it must not keep a claim from the volumes that have no class.
-	_, isReplaced := s.rows[Directory]
-	if isReplaced || hasSelector(claim) || s.ofVolumes()[""] {
-		return ""
-	}
-
-	return Directory
+	return s.newestDefault
 }
 
-// Effective returns the class of the storage that a claim has or may get. That is Directory for a claim that gets a
-// plain directory for lack of its class.
+// Effective returns the class of the storage that a claim has or may get. That is Directory for a claim that an earlier
+// release has given a plain directory for lack of its class.
 func (s *Storage) Effective(claim *corev1.PersistentVolumeClaim) string {
 	class, isNamed := Named(claim)
 	if s.namedVolume(claim) != "" {
@@ -142,9 +115,9 @@ func (s *Storage) Effective(claim *corev1.PersistentVolumeClaim) string {
 	}
 
 	_, hasRow := s.rows[class]
-	if hasRow || class == workload.SizedClass || hasSelector(claim) || isNamed && s.ofVolumes()[class] {
-		return class
+	if claim.Status.Phase == corev1.ClaimBound && !hasRow && class != workload.SizedClass { // it has a promise
+		return Directory
 	}
 
-	return Directory
+	return class
 }

@@ -170,7 +170,7 @@ func warnOfSingleNode(v *view, tx *raftstore.Tx, c *kube.Change) {
 
 	for other := range tx.Range(raftstore.Range{Prefix: keys.Volumes}) {
 		pv := decodeOrZero[workload.PersistentVolume](other.Value)
-		isOfClass := cmp.Or(pv.Class, workload.NoClass) == cmp.Or(claim.Status.Class, claim.Class, workload.NoClass)
+		isOfClass := cmp.Or(pv.Class, workload.NoClass) == cmp.Or(claim.Status.Class, claim.Class, keys.DirectoryClass)
 		if pv.Status.Phase == workload.VolumeAvailable && (isOfClass || pv.Claim == claim.Key()) {
 			return // the claim may get that one
 		}

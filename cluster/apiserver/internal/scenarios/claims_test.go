@@ -73,13 +73,13 @@ func TestSelectedNodeGetsTheStorageOfAClaim(t *testing.T) {
 func TestClaimThatNoSchedulerSelectsForFollowsItsPod(t *testing.T) {
 	scale.Gate(t)
 
-	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
-		for name, class := range map[string]string{"empty": "''", "unknown": "gp2"} {
-			claim := postNamedClaim(c, name, "storageClassName: "+class)
-			time.Sleep(5 * time.Second)
-			wantAt(t, c.Get(claim), "status.phase", "Pending")
-
+	runSets(t, func(t *testing.T, c *servertest.Cluster, n *cluster.Node) {
+		rowsMust(n.StorageClasses.Put(t.Context(), "now", workload.StorageClass{Immediate: true}))
+		for name, class := range map[string]string{"default": "", "immediate": "now"} {
+			claim := classedClaims + "/" + name
 			pod := postUserOfClaim(c, name, name, "schedulerName: second")
+			rowsMust(n.Claims.Put(t.Context(), "default/"+name, workload.Claim{Class: class}))
+
 			volume := awaitVolumeOfClaim(t, c, claim)
 			wantAt(t, c.Get(volume), "spec.nodeAffinity", "<nil>")
 			wantAt(t, c.Do("MERGE", claim, "metadata: {labels: {a: b}}"), "status.phase", "Bound")

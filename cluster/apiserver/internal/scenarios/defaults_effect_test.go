@@ -93,65 +93,77 @@ func TestQuotaOfTheDefaultClassHolds(t *testing.T) {
 	})
 }
 
-func TestQuotaOfDirectoriesHoldsForUnknownClasses(t *testing.T) {
+func TestQuotaOfDirectoriesCountsThoseOfEarlierReleases(t *testing.T) {
 	scale.Gate(t)
 
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
-		awaitUse := limitClass(c, "local-directory", "1Gi")
-		c.Do("POST", classedClaims, classedClaim("name: first", "storageClassName: gp2"))
-		awaitUse("1Gi")
+		awaitUse := limitClass(c, "local-directory", "2Gi")
+		for name, status := range map[string]string{"placed": `{"node":"n1","new":true}`, "promised": `{"new":true}`} {
+			const row = `{"namespace":"default","name":%q,"class":"gp2","size":1073741824,"status":%s}`
+			n := c.Node("n1")
+			rowsMust(n.Store.Put(t.Context(), n.Claims.Prefix()+"default/"+name, fmt.Appendf(nil, row, name, status)))
+		}
+		awaitUse("2Gi")
+		c.Refused(403, "exceeded quota", "POST", classedClaims, classedClaim("", ""))
 
-		// The claim keeps its directory when its class arrives.
-		c.Do("POST", podsAt, podWithDefaults("", "volumes: [{name: v, persistentVolumeClaim: {claimName: first}}]"))
-		c.Await(classedClaims+"/first", "status.phase", "Bound")
+		// These get no directory.
+		for name, class := range map[string]string{"sized": "local-sized", "missing": "gp2", "empty": "''"} {
+			c.Do("POST", classedClaims, classedClaim("name: "+name, "storageClassName: "+class))
+		}
+		awaitUse("2Gi")
+
+		c.Refused(422, "immutable", "MERGE", classedClaims+"/sized", "metadata: {"+betaClass+"local-directory}}")
+		c.Do("MERGE", classedClaims+"/placed", "metadata: {labels: {a: b}}")
+
+		// A claim keeps its directory when its class arrives.
+		c.Do("DELETE", classedClaims+"/promised", "")
 		c.Do("POST", boundaryClasses, "{metadata: {name: gp2}, provisioner: disks.example.com}")
 		awaitUse("1Gi")
-
-		for _, claim := range []string{
-			classedClaim("", ""),
-			classedClaim("", "storageClassName: ''"),
-			classedClaim("", "storageClassName: standard"),
-			classedClaim("", "storageClassName: local-sizde, selector: {}"),
-			classedClaim(betaClass+"''}", "storageClassName: local-sized"),
-		} {
-			c.Refused(403, "exceeded quota", "POST", classedClaims, claim)
-		}
-
-		addVolumeOfClass(c, "static", "manual")
-		for _, class := range []string{"local-sized", "gp2", "manual"} {
-			c.Do("POST", classedClaims, classedClaim("name: "+class, "storageClassName: "+class))
-		}
-		c.Refused(422, "immutable", "MERGE", classedClaims+"/local-sized", "metadata: {"+betaClass+"standard}}")
-		c.Refused(403, "exceeded quota", "MERGE", classedClaims+"/local-sized", "metadata: {"+betaClass+"''}}")
-
-		// A claim that waits is counted anew when its class goes. Beyond the quota it can still be updated.
-		c.Do("DELETE", boundaryClasses+"/gp2", "")
-		awaitUse("2Gi")
-		c.Do("MERGE", classedClaims+"/gp2", "metadata: {labels: {a: b}}")
 	})
 }
 
-func TestBuiltInDefaultClassGivesWayToVolumes(t *testing.T) {
+func TestClaimWithoutAClassGetsTheDefault(t *testing.T) {
 	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
 		const class = "spec.storageClassName"
+		addVolumeOfClass(c, "b", "")
 		plain := classedClaim("name: plain", "")
 		wantAt(t, c.Do("POST", classedClaims, plain), class, "local-directory")
 		wantAt(t, c.Do("PUT", classedClaims+"/plain", plain), class, "local-directory")
+		selecting := classedClaim("", "selector: {matchLabels: {a: b}}")
+		wantAt(t, c.Do("POST", classedClaims, selecting), class, "local-directory")
 
 		c.Do("POST", classedClaims, classedClaim("name: early", "volumeName: a"))
 		addVolumeOfClass(c, "a", "manual")
 		c.Await(classedClaims+"/early", "status.phase", "Bound")
 
-		addVolumeOfClass(c, "b", "")
-		c.Do("POST", classedClaims, classedClaim("name: static", ""))
+		c.Do("POST", classedClaims, classedClaim("name: static", "storageClassName: ''"))
 		c.Await(classedClaims+"/static", "spec.volumeName", "b")
 
 		// Only a claim that has stayed without a class gets a later default.
+		c.Do("MERGE", boundaryClasses+"/local-directory",
+			"metadata: {annotations: {storageclass.kubernetes.io/is-default-class: 'false'}}")
 		wantAt(t, c.Do("POST", classedClaims, classedClaim("name: late", "")), class, "<nil>")
 		awaitUse := limitClass(c, "ssd", "5Gi")
 		addDefaultStorageClass(c, "ssd")
 		c.Await(classedClaims+"/late", class, "ssd")
 		awaitUse("1Gi")
+	})
+}
+
+func TestEventOfAClaimWithAMissingClassSaysWhatToDo(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		time.Sleep(time.Minute) // the controllers begin
+		claim := c.Do("POST", classedClaims, classedClaim("name: chart", "storageClassName: gp2"))
+		c.Do("POST", podsAt, podWithDefaults("", "volumes: [{name: v, persistentVolumeClaim: {claimName: chart}}]"))
+
+		message := awaitEventOf(c, claim, "FailedBinding").At("items.0.message")
+		if !strings.Contains(message, workload.DirectoryDriver) || !strings.HasSuffix(message, "local-directory") {
+			t.Error(message)
+		}
+		wantAt(t, c.Get(classedClaims+"/chart"), "status.phase", "Pending")
+
+		c.Do("POST", boundaryClasses, "{metadata: {name: gp2}, provisioner: "+workload.DirectoryDriver+"}")
+		c.Await(classedClaims+"/chart", "status.phase", "Bound")
 	})
 }
 
