@@ -257,10 +257,8 @@ func (s *pushedSettings) check() error {
 }
 
 func (s *pushedSettings) registryConfig() (registry.Config, error) {
-	cfg := registry.Config{MaxReplaced: 1}
-	if s.KeepUnused == "forever" {
-		cfg.MaxReplaced = 0
-	} else {
+	var cfg registry.Config
+	if s.KeepUnused != "forever" {
 		keep, err := time.ParseDuration(cmp.Or(s.KeepUnused, "24h"))
 		if err != nil || keep < time.Second {
 			return cfg, fmt.Errorf("containers.pushed.keepUnused: is %.40q; must be a time from 1s, or forever",
@@ -270,9 +268,7 @@ func (s *pushedSettings) registryConfig() (registry.Config, error) {
 	}
 
 	switch {
-	case s.MaxReplaced == nil:
-	case *s.MaxReplaced == -1:
-		cfg.MaxReplaced = 0
+	case s.MaxReplaced == nil || *s.MaxReplaced == -1:
 	case *s.MaxReplaced < 1:
 		return cfg, fmt.Errorf("containers.pushed.maxReplaced: is %d; must be at least 1, or -1 for no limit",
 			*s.MaxReplaced)

@@ -87,14 +87,14 @@ func TestImagesCanBeManaged(t *testing.T) {
 	m := bootMachines(t, "a")[0]
 	m.start("orchestrator up")
 
-	// The tag leaves one image behind.
+	// A push deletes no image.
 	var pinned []string
 	for _, text := range []string{"one", "two", "three"} {
 		m.saveImages("app.tar", namedImage{Image: toolImage(t, text)})
 		pinned = append(pinned, strings.Fields(m.succeeds("orchestrator image push app.tar app:1", ""))[1])
 	}
-	m.succeeds("ls /var/lib/orchestrator/registry/blobs | wc -l", "6")
-	m.succeeds("orchestrator image prune -dry-run", "Would remove "+pinned[1])
+	m.succeeds("ls /var/lib/orchestrator/registry/blobs | wc -l", "9")
+	m.succeeds("orchestrator image prune -dry-run", "Would remove "+pinned[0])
 	m.succeeds("orchestrator image prune", "Removed "+pinned[1])
 	m.succeeds("orchestrator image prune", "nothing to remove")
 

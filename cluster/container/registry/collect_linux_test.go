@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -108,6 +110,38 @@ func TestCollectionSparesWhatIsNamedByDigest(t *testing.T) {
 		m.expectNames(app)
 		s.expectFiles(3)
 	})
+}
+
+func TestOldestUnusedImagesGoWhenTheDiskFills(t *testing.T) {
+	for _, keep := range []time.Duration{24 * time.Hour, 0} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSiteWith(t, 1, 0, nil, func(cfg *registry.Config) { cfg.KeepUnused = keep })
+			m := s.members["n1"]
+			push := func(name string) string { return m.pushArchive(name, newPicture(2<<20)) }
+			used, oldest, older, newer := push("app:1"), push("other:1"), push("app:1"), push("app:1")
+			push("app:1")
+			push("other:1")
+			s.putPod("a", workload.Pod{Image: used})
+
+			other := registry.Host + "/other:1"
+			time.Sleep(collectionTime)
+			m.expectNames(app, other, used, oldest, older, newer)
+
+			// Of 64 MiB, 7 are left and 9.6 are wanted.
+			check(os.WriteFile(filepath.Join(m.dir, "filler"), make([]byte, 45<<20), 0o600))
+			time.Sleep(collectionTime)
+			if keep == 0 {
+				m.expectNames(app, other, used, oldest, older, newer)
+				return
+			}
+			m.expectNames(app, other, used, newer)
+
+			// A push does not leave the disk short until the next regular sweep.
+			m.pushArchive("third:1", newPicture(2<<20))
+			time.Sleep(3 * time.Second)
+			m.expectNames(app, other, used, registry.Host+"/third:1")
+		})
+	}
 }
 
 func TestCollectionSparesTheImageOfAVolume(t *testing.T) {

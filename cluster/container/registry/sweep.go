@@ -73,11 +73,16 @@ func (s *sweeper) sweepRegularly(ctx context.Context) {
 	r := s.Registry
 	interval := min(sweepInterval, r.cfg.CollectAfter/2)
 	var swept nodeSet
+	var arrivals uint64 // before the last sweep
 	for last := (time.Time{}); retry.Sleep(ctx, min(nodesInterval, interval)); {
 		r.uploads.removeStale(r.cfg.CollectAfter)
 		var nodes nodeSet
 		err := r.call(ctx, func(ctx context.Context) (err error) { nodes, err = r.readNodes(ctx); return err })
-		if err == nil && (time.Since(last) >= interval || !maps.Equal(nodes, swept)) {
+
+		// A disk that is short for other reasons does not bring each sweep forward.
+		isFilling := r.countArrivals() != arrivals && r.measureShortage() > 0
+		if err == nil && (time.Since(last) >= interval || !maps.Equal(nodes, swept) || isFilling) {
+			arrivals = r.countArrivals()
 			last, swept, err = time.Now(), nodes, r.call(ctx, s.sweep)
 		} else if err == nil && len(s.returning) > 0 {
 			err = r.call(ctx, s.retryReturns)
@@ -128,6 +133,10 @@ func (s *sweeper) repairAndCollect(ctx context.Context) error {
 		s.sweepSources(ctx, nodes, collects))
 
 	// Images come last, since their removal makes the rows above stale.
+	if isComplete { // or a removal would free no file
+		err = errors.Join(err, s.makeRoom(ctx))
+	}
+
 	if !collects {
 		s.unusedImages = nil // they may be used meanwhile
 		return err
