@@ -37,6 +37,9 @@ func (w *wiring) readConfiguration(ctx context.Context, ref podfiles.Ref) (value
 		values, err = row.Value.Data, getErr
 	} else {
 		row, getErr := w.Share.ConfigMaps.Get(ctx, ref.Key, raftstore.Local())
+		if ref.OnlyText {
+			row.Value.Binary = nil
+		}
 		values, err = row.Value.Values(), getErr
 	}
 

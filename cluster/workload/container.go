@@ -112,6 +112,9 @@ type EnvSource struct {
 	// Name is the name of the variable. If all keys are taken, Name is an optional prefix for their names.
 	Name     string `json:"name,omitempty"`
 	Optional bool   `json:"optional,omitempty"` // what is missing is left out
+	// Default is the variable's value if an Optional Key is missing. It may refer to variables as a value of Env does,
+	// but not to those of later sources. Default: an earlier source's value stays, if there is one.
+	Default *string `json:"default,omitempty"`
 }
 
 // HostAlias is a line for a container's /etc/hosts.

@@ -290,7 +290,7 @@ func TestVariablesThatDependOnTheirOrderAreReadOrListed(t *testing.T) {
 
 	env := func(entries ...string) string { return "env: [" + strings.Join(entries, ", ") + "]" }
 	for container, want := range map[string]string{
-		env(literal, optional):              "env[0]",
+		env(literal, optional):              "",
 		env(literal, secret):                "",
 		env(optional, literal):              "",
 		env(secret, uses, literal):          "env[1].value",

@@ -59,7 +59,6 @@ type envReader struct {
 	room         int         // bytes that substitutions may still add
 
 	values   map[string]string // of the variables that have been read
-	paths    map[string]string // where those values are in the manifest
 	last     map[string]int    // the index of the last definition
 	later    map[string]bool   // the manifest has a definition, which a reference before it does not see
 	replaced map[string]bool   // it is defined as something else than the field of that name
@@ -74,7 +73,6 @@ func newEnvReader(r containerReader) *envReader {
 		wholeSources:    r.into.EnvFrom,
 		room:            maxPodBytes,
 		values:          make(map[string]string, len(variables)),
-		paths:           make(map[string]string, len(variables)),
 		last:            make(map[string]int, len(variables)),
 		later:           make(map[string]bool, len(variables)),
 		replaced:        make(map[string]bool, len(variables)),
@@ -111,7 +109,6 @@ func (e *envReader) readVariable(index int) {
 	}
 
 	e.values[name] = value
-	e.paths[name] = v.path
 }
 
 // readSource reads the valueFrom of a variable. There is no value if the source is ignored, or has become an EnvSource.
@@ -131,11 +128,11 @@ func (e *envReader) readSource(v jsonObject, name string, source any) (value str
 		return value, true
 	}
 
-	// Env overrides all sources, so it cannot have the default for an optional source.
-	_, hadValue := e.values[name]
+	// Env overrides all sources, so the earlier value moves into an optional one.
+	earlier, hadValue := e.values[name]
 	isOptional := len(e.into.EnvFrom) > sources && e.into.EnvFrom[sources].Optional
 	if hadValue && isOptional {
-		e.unread = append(e.unread, e.paths[name])
+		e.into.EnvFrom[sources].Default = &earlier
 	}
 
 	delete(e.values, name)

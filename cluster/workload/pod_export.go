@@ -284,6 +284,10 @@ func (c *Container) exportEnv(o sparse) {
 	for _, s := range c.EnvFrom {
 		kind, ref := exportReference(s.ConfigMap, s.Secret, s.Optional)
 		ref["key"] = s.Key
+		if s.Default != nil {
+			o.addTo("env", sparse{"name": cmp.Or(s.Name, s.Key), "value": *s.Default})
+		}
+
 		switch {
 		case s.Field != "":
 			o.addTo("env", sparse{"name": s.Name, "valueFrom": exportFieldRef(s.Field, s.Divisor, "")})

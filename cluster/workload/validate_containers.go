@@ -228,6 +228,9 @@ func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes [
 		if s.Field != "" && s.Name == "" || strings.ContainsAny(s.Name, "=\x00") {
 			v.AddAs(manifest.Required, at+"name", "is required with a field, and must not contain '=' or NUL")
 		}
+		if s.Default != nil && (!s.Optional || s.Key == "" || strings.Contains(*s.Default, "\x00")) {
+			v.Add(at+"default", "needs an optional key, and must not contain NUL")
+		}
 	}
 
 	for i, m := range c.Mounts {

@@ -135,7 +135,7 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 	}
 
 	last := filepath.Join(dir, r.MainName()+".env")
-	r.Sourced, err = f.readVariables(ctx, &r.Pod)
+	r.Sourced, err = f.readVariables(ctx, r)
 	if err == nil {
 		values := map[string][]byte{} // they need not be UTF-8
 		for name, value := range r.Sourced {

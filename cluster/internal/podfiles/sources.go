@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -20,6 +21,8 @@ import (
 type Ref struct {
 	Secret bool
 	Key    string // namespace/name
+	// OnlyText leaves out a ConfigMap's binary values, which give no variables, as in Kubernetes.
+	OnlyText bool
 }
 
 func (r Ref) String() string {
@@ -87,7 +90,8 @@ func (f *Files) readValues(ctx context.Context, ref Ref, key string, optional bo
 }
 
 // readVariables returns those of the pod's main container.
-func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]string, error) {
+func (f *Files) readVariables(ctx context.Context, r *runner.Running) (map[string]string, error) {
+	p := &r.Pod
 	variables := map[string]string{}
 	for _, s := range p.EnvFrom {
 		if s.Field != "" {
@@ -96,12 +100,21 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 		}
 
 		ref := refOf(p, s.ConfigMap, s.Secret)
+		ref.OnlyText = true
 		values, err := f.readValues(ctx, ref, s.Key, s.Optional)
 		if wait, waits := errors.AsType[*WaitError](err); waits {
 			wait.ForVariable = true
 		}
 		if err != nil {
 			return nil, err
+		}
+
+		if len(values) == 0 && s.Default != nil {
+			name := cmp.Or(s.Name, s.Key)
+			variables[name], err = expandDefault(*r, variables, name, *s.Default)
+			if err != nil {
+				return nil, fmt.Errorf("expanding the default of %s: %w", name, err)
+			}
 		}
 
 		for key, value := range values {
@@ -123,6 +136,24 @@ func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]
 	}
 
 	return variables, nil
+}
+
+// expandDefault resolves the references in a variable's default. sourced has the variables of the sources before it.
+func expandDefault(r runner.Running, sourced map[string]string, name, text string) (string, error) {
+	r.Sourced = sourced
+	r.Env = maps.Clone(r.Env)
+	if r.Env == nil {
+		r.Env = map[string]string{}
+	}
+	r.Env[name] = text
+
+	env, err := r.Environ(nil)
+	if err != nil {
+		return "", err
+	}
+
+	value, _ := env.Lookup(name)
+	return value, nil
 }
 
 type file struct {

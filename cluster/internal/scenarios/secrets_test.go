@@ -140,6 +140,32 @@ func TestPodsWaitForTheirConfigurationAndFollowIt(t *testing.T) {
 	})
 }
 
+func TestVariableKeepsItsDefault(t *testing.T) {
+	wait := func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
+	onOneNode(t, cluster.Config{Run: wait}, func(s *simulation, n *cluster.Node) {
+		must(n.ConfigMaps.Put(s.ctx, "default/app", cluster.ConfigMap{
+			Data:   map[string]string{"text": "1"},
+			Binary: map[string][]byte{"binary": {0}},
+		}))(t)
+
+		pod := workload.Pod{EnvFrom: []workload.EnvSource{
+			{ConfigMap: "app"},
+			{ConfigMap: "app", Key: "text", Name: "A", Optional: true, Default: new("a")},
+			{ConfigMap: "app", Key: "binary", Name: "B", Optional: true, Default: new("b")},
+			{Secret: "missing", Key: "k", Name: "C", Optional: true, Default: new("$(NODE_NAME)")},
+		}}
+		must(n.Pods.Put(s.ctx, "default/a", pod))(t)
+		s.within(time.Minute, "it starts", func() bool { return len(s.runs()) == 1 })
+		if got := fmt.Sprint(map[string]string(s.runs()[0].Sourced)); got != "map[A:1 B:b C:n1 text:1]" {
+			t.Error("it has", got)
+		}
+
+		pod.EnvFrom[0].Default = new("for all keys")
+		_, err := n.Pods.Put(s.ctx, "default/b", pod)
+		expectFieldError(t, err, "envFrom[0].default")
+	})
+}
+
 func TestSecretsAreInNoLogEventOrPage(t *testing.T) {
 	var shown, logged bytes.Buffer
 	fail := func(_ context.Context, r cluster.Running) error {
