@@ -98,6 +98,8 @@ func (m *quorumMonitor) runMonitorLoop() {
 			wait /= 8
 		} else if m.under.leader == "" {
 			m.probeWithoutLeader()
+		} else if !m.guessedAt.IsZero() {
+			m.checkGuess()
 		}
 
 		timer.Reset(n.life.cadence.UntilTick(wait))
@@ -225,6 +227,20 @@ func (m *quorumMonitor) considerHandover(round probeRound) {
 		m.nextRoundAt = time.Now()
 	default:
 		m.handOver(round, advice)
+	}
+}
+
+// checkGuess forgets a guess that has come true: the leader knows of this node's fault, and has none itself. So it will
+// not hand leadership back. If an election or an operator does, this node must give way again at once, or a voter that
+// it cannot serve would lose its leases.
+func (m *quorumMonitor) checkGuess() {
+	n, leader := m.node, m.under.leader
+	findings := n.peerTable.QuorumFrom(leader, time.Now(), maxProofAge*n.rpcTimeout()).Findings
+
+	isOwnLink := func(f proof.Finding) bool { return f.From != "" && f.Concerns(n.id) }
+	isLeaders := func(f proof.Finding) bool { return f.Concerns(leader) }
+	if slices.ContainsFunc(findings, isOwnLink) && !slices.ContainsFunc(findings, isLeaders) {
+		m.guessedAt = time.Time{}
 	}
 }
 

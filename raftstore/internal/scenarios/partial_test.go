@@ -103,6 +103,22 @@ func TestPartlyFailedLeaderGivesWayOnce(t *testing.T) {
 	}
 }
 
+func TestLeaderWithABrokenLinkGivesWayEachTime(t *testing.T) {
+	withThree(t, false, func(f *fleet, leader, a, b string) {
+		f.Cut(leader, a)
+		f.Cut(a, leader)
+		for round := range 3 {
+			time.Sleep(proofAge + 16*heartbeat)
+			if got := f.Node(a).Stats().Leader; got != b {
+				f.t.Fatalf("in round %d, %s follows %q; want %s", round, a, got, b)
+			}
+			if err := f.Node(b).TransferLeadership(f.t.Context(), leader); err != nil {
+				f.t.Fatal(err)
+			}
+		}
+	})
+}
+
 func TestLeaderThatCannotBeCalledGivesWayQuickly(t *testing.T) {
 	withThree(t, false, func(f *fleet, leader, a, b string) {
 		failingPort(dropsAll)(f, leader, "")
