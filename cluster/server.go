@@ -185,6 +185,7 @@ func (s *server) wireBarrier() {
 		Node:        s.name,
 		TLS:         s.tls,
 		DialTimeout: s.timings.Lease,
+		Detours:     &peer.Detours{Delay: s.timings.Probe},
 	}
 
 	s.hub = barrier.NewHub(s.name, 2*s.timings.Lease, s.log) // a dead node is Down by then
@@ -192,6 +193,7 @@ func (s *server) wireBarrier() {
 		Peers:       s.peers,
 		WaitLocally: s.waitLocally,
 		Patience:    s.cfg.Failover,
+		MaxSilence:  s.timings.Lease,
 		Logger:      s.log,
 	})
 
@@ -216,7 +218,17 @@ func (s *server) wireTables() {
 	s.planes = s.newPlanes()
 	s.planes.SeeNode = func(name string, status NodeStatus) {
 		s.hub.SetNodeUp(name, status.State == Up && !status.Worker)
+		s.noteForDetours(name, status)
 		s.observeOwnRow(name, status)
+	}
+}
+
+// noteForDetours leaves out the servers that are known to be gone, since a detour to them would only cost handshakes.
+func (s *server) noteForDetours(name string, status NodeStatus) {
+	if !status.Worker && (status.State == Up || status.State == Starting) {
+		s.peers.Detours.SetServer(name, status.Addr)
+	} else {
+		s.peers.Detours.RemoveServer(name)
 	}
 }
 

@@ -55,6 +55,7 @@ func (s *server) start() {
 func (s *server) serveRequests() {
 	requests := s.nodeRequests()
 	requests[suspicion.Request] = s.suspicion.Accept
+	requests[peer.DetourRequest] = s.peers.AcceptDetour
 
 	if d := s.dispatcher; d != nil {
 		requests[dispatcher.BarrierRequest] = d.AcceptBarrier

@@ -24,6 +24,8 @@ const Request = "barrier"
 type progress struct {
 	Want    uint64 `json:"want,omitempty"`    // the node waits for all to reach this revision
 	Reached uint64 `json:"reached,omitempty"` // its own data planes have
+	// Ping asks for a notice, and promises further pings.
+	Ping bool `json:"ping,omitempty"`
 }
 
 // notice goes from the hub to a node.
@@ -40,7 +42,9 @@ type ClientConfig struct {
 	WaitLocally func(ctx context.Context, rev uint64) error
 	// Patience limits how long WaitSettled waits for the other nodes.
 	Patience time.Duration
-	Logger   *slog.Logger
+	// MaxSilence is how long the hub may leave pings unanswered. It is less than the hub's patience.
+	MaxSilence time.Duration
+	Logger     *slog.Logger
 }
 
 // Client is a node's end of the barrier. It is safe for concurrent use.
@@ -94,7 +98,7 @@ func (b *Client) updateProgress(r progress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if r.Want > b.state.Want || r.Reached > b.state.Reached {
-		b.state = progress{max(r.Want, b.state.Want), max(r.Reached, b.state.Reached)}
+		b.state = progress{Want: max(r.Want, b.state.Want), Reached: max(r.Reached, b.state.Reached)}
 		chans.Signal(b.changed)
 	}
 }
@@ -108,7 +112,10 @@ func (b *Client) Reconnect() {
 	}
 }
 
-// TalkTo uses the hub of a node until ctx ends or the connection fails. Calls must not overlap.
+// TalkTo uses the hub of a node until ctx ends, or the connection fails or falls silent. Calls must not overlap.
+//
+// A broken link ends no connection, and a node that misses a round does not know of it. So the node pings, and its next
+// dial finds another way. The hub of an earlier release ignores pings, which only costs a new connection.
 func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -128,6 +135,7 @@ func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) er
 	g.Go(func() error {
 		for {
 			var news notice
+			_ = c.SetReadDeadline(time.Now().Add(b.cfg.MaxSilence))
 			if err := c.ReceiveLine(&news); err != nil {
 				return err
 			}
@@ -149,23 +157,31 @@ func (b *Client) TalkTo(ctx context.Context, hub string, addr netip.AddrPort) er
 		}
 	})
 
-	g.Go(func() error {
-		for {
-			b.mu.Lock()
-			state := b.state
-			b.mu.Unlock()
-
-			if err := c.SendLine(state); err != nil {
-				return err
-			}
-
-			select {
-			case <-b.changed:
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
-	})
-
+	g.Go(func() error { return b.sendProgress(ctx, c) })
 	return g.Wait()
+}
+
+func (b *Client) sendProgress(ctx context.Context, c *peer.Conn) error {
+	pings := time.NewTicker(b.cfg.MaxSilence / 3)
+	defer pings.Stop()
+
+	for isPing := true; ; {
+		b.mu.Lock()
+		state := b.state
+		b.mu.Unlock()
+
+		state.Ping = isPing
+		if err := c.SendLine(state); err != nil {
+			return err
+		}
+
+		select {
+		case <-b.changed:
+			isPing = false
+		case <-pings.C:
+			isPing = true
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }

@@ -156,6 +156,12 @@ func (h *Hub) noteProgress(from string, node *hubPeer, r progress) {
 
 	h.advanceRounds()
 	h.notifyPeer(node)
+
+	if r.Ping {
+		chans.Signal(node.changed)
+		// A node behind a broken link cannot say that it has gone to another hub. It is waited for all the same.
+		_ = node.conn.SetReadDeadline(time.Now().Add(h.patience))
+	}
 }
 
 // advanceRounds ends a round that waits for nobody, and begins the next if one is wanted. The caller holds mu.

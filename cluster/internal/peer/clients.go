@@ -46,7 +46,10 @@ func greetAsClient(c *Conn, secure *tls.Config, name string, args any) (*Conn, e
 
 	_, err := c.Write([]byte{byte(Requests)})
 	if err == nil {
-		answer, err = e.greet(c, "", clientRequest(name, args))
+		err = e.secure(c, "")
+	}
+	if err == nil {
+		answer, err = c.exchange(clientRequest(name, args))
 	}
 
 	switch conn, _ := c.Conn.(*tls.Conn); {

@@ -111,6 +111,7 @@ type Endpoint struct {
 	TLS           *tls.Config // nil: none
 	DialTimeout   time.Duration
 	Clients       map[string]ClientHandler // by the request's name
+	Detours       *Detours                 // nil: none
 	// Relay leads to a node without a port, and from one to any. Its connections have been authenticated. It may be
 	// nil.
 	Relay func(ctx context.Context, to string) (net.Conn, error)
@@ -256,25 +257,29 @@ func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, nam
 		e = &Endpoint{Cluster: e.Cluster, Node: e.Node, Relay: e.Relay}
 	}
 
-	raw, err := e.connect(ctx, to, addr)
+	c, err := e.openAnyWay(ctx, to, addr)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: connecting to %s: %w", to, err)
 	}
 
-	stop := context.AfterFunc(ctx, func() { raw.Close() })
-	c := newConn(raw, func() { stop(); raw.Close() })
+	stop := context.AfterFunc(ctx, c.close)
+	c.AfterClose(func() { stop() })
 
-	answer, err := e.greet(c, to, map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args})
-	if err == nil && answer.Error != "" {
-		err = answer.refusal()
-	}
-
-	if err != nil {
+	if err := e.sendRequest(c, to, name, args); err != nil {
 		c.Close()
 		return nil, fmt.Errorf("cluster: asking %s: %w", to, err)
 	}
 
 	return c, nil
+}
+
+// sendRequest returns the refusal of a node as an error.
+func (e *Endpoint) sendRequest(c *Conn, to, name string, args any) error {
+	answer, err := c.exchange(map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args})
+	if err == nil && answer.Error != "" {
+		return answer.refusal()
+	}
+	return err
 }
 
 // DialWithin is Dial for a connection that lasts until life ends. ctx limits only the dialing.
@@ -321,30 +326,35 @@ func (e *Endpoint) connect(ctx context.Context, to string, addr netip.AddrPort) 
 	return e.Port.Network(Requests).DialContext(ctx, "tcp", addr.String())
 }
 
-// greet secures a new connection, sends the request and reads the reply. A client passes "" for the node.
-func (e *Endpoint) greet(c *Conn, to string, request any) (answer reply, err error) {
+// secure makes the handshake on a new connection. A client passes "" for the node.
+func (e *Endpoint) secure(c *Conn, to string) error {
+	if e.TLS == nil {
+		return nil
+	}
+
 	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
-	if e.TLS != nil {
-		cfg, err := certs.Dialling(e.TLS, c.Conn, to)
-		if err != nil {
-			return answer, err
-		}
-
-		secure := tls.Client(c.Conn, cfg)
-		if err := secure.Handshake(); err != nil {
-			return answer, fmt.Errorf("TLS handshake: %w", err)
-		}
-
-		c.Conn = secure
-		c.reader.Reset(secure)
+	cfg, err := certs.Dialling(e.TLS, c.Conn, to)
+	if err != nil {
+		return err
 	}
 
-	if to != "" {
-		err = e.checkCertificateName(c, to)
+	secure := tls.Client(c.Conn, cfg)
+	if err := secure.Handshake(); err != nil {
+		return fmt.Errorf("TLS handshake: %w", err)
 	}
-	if err == nil {
-		err = c.SendLine(request)
+
+	c.Conn = secure
+	c.reader.Reset(secure)
+	if to == "" {
+		return nil
 	}
+	return e.checkCertificateName(c, to)
+}
+
+// exchange sends a request and reads the reply.
+func (c *Conn) exchange(request any) (answer reply, err error) {
+	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
+	err = c.SendLine(request)
 	if err == nil {
 		err = c.ReceiveLine(&answer)
 	}

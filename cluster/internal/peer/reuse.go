@@ -50,7 +50,7 @@ func (p *ClientConns) Ask(
 ) (*Conn, error) {
 	if earlier, raw := p.take(addr); earlier != nil {
 		c := p.bind(ctx, earlier.successor(nil), addr, raw)
-		answer, err := new(Endpoint).greet(c, "", clientRequest(name, args))
+		answer, err := c.exchange(clientRequest(name, args))
 		if err == nil && answer.Error == "" {
 			return c, nil
 		}

@@ -140,7 +140,8 @@ type serverLinks struct {
 	life    context.Context
 	peers   *peer.Endpoint
 	idle    time.Duration
-	dialing chans.Locks // by server
+	timeout time.Duration // of a call
+	dialing chans.Locks   // by server
 	running sync.WaitGroup
 
 	mu    sync.Mutex
@@ -153,6 +154,10 @@ func (s *serverLinks) askServer(ctx context.Context, server string, addr netip.A
 	if err != nil {
 		return err
 	}
+
+	// Across a broken link no reply ever comes, and the next dial finds another way.
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
 
 	if _, err = workerapi.Settle.Call(ctx, l.Call, c); ctx.Err() != nil {
 		// It may be dead without knowing it; the other calls are repeated.

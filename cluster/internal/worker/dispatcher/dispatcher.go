@@ -105,10 +105,11 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 		},
 		entrance: turnstile{awaitRound: awaitRound, patience: cfg.Timings.Lease / 2, turn: make(chan struct{}, 1)},
 		otherServers: serverLinks{
-			life:  ctx,
-			peers: cfg.Peers,
-			idle:  2 * cfg.Timings.Failover,
-			links: map[string]*link.Link{},
+			life:    ctx,
+			peers:   cfg.Peers,
+			idle:    2 * cfg.Timings.Failover,
+			timeout: cfg.Timings.Lease,
+			links:   map[string]*link.Link{},
 		},
 	}
 }
