@@ -22,6 +22,12 @@ type sampleEnd struct {
 
 // samplePods takes its source and destination from different pods, since no policy comes between a pod and itself.
 func samplePods(v *view.View, keys []string) sampleEnd {
+	if _, node, isGateway := strings.Cut(keys[0], "/gateway@"); isGateway { // a state.GatewayPod has no row
+		row, _ := v.Nodes.Get(node)
+		addrs := row.Value.Status.GatewayAddrs()
+		return sampleEnd{sources: addrs, destinations: addrs, isPod: true}
+	}
+
 	first, hasFirst := v.Pods.Get(keys[0])
 	last, hasLast := v.Pods.Get(keys[len(keys)-1])
 	if !hasFirst || !hasLast {

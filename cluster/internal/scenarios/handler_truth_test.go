@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/internal/page"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -205,10 +207,10 @@ func TestPageInChromiumWithoutAQuorum(t *testing.T) {
 	b.ExpectQuietConsole()
 }
 
-// The table has one column for db and cache, since nothing reaches either.
+// The table has one column for db and cache, since nothing reaches either. The gateway is a pod without a row.
 func TestReachNamesEachPolicyThatDenies(t *testing.T) {
 	cfg := shopConfig()
-	cfg.Nodes = 1
+	cfg.Nodes, cfg.Node.Addons = 1, []cluster.Addon{ingress.Addon(ingress.Config{})}
 	simulate(t, cfg, func(s *simulation) {
 		t, n := s.t, s.Node("n1")
 		for _, app := range []string{"cache", "db", "web"} {
@@ -230,11 +232,12 @@ func TestReachNamesEachPolicyThatDenies(t *testing.T) {
 		time.Sleep(time.Second)
 		check(t, json.Unmarshal(askHandler(n.Handler(), "GET", "/state.json").Body.Bytes(), &state))
 
-		expectServed(t, "groups", state.Reach.Groups, "[{[shop/cache shop/db]} {[shop/web]} {[other addresses]}]")
+		expectServed(t, "groups", state.Reach.Groups,
+			"[{[ingress-nginx/gateway@n1]} {[shop/cache shop/db]} {[shop/web]} {[other addresses]}]")
 		expectServed(t, "denials", state.Reach.Denials, "[ingress: isolated (NetworkPolicy shop/cache) "+
 			"ingress: isolated (NetworkPolicy shop/db) ingress: isolated (NetworkPolicy shop/web)]")
 		for _, row := range state.Reach.Cells {
-			expectServed(t, "a row", row, "[{[0 1]} {[2]} {[]}]")
+			expectServed(t, "a row", row, "[{[]} {[0 1]} {[2]} {[]}]")
 		}
 	})
 }
