@@ -199,12 +199,14 @@ func TestDirectoryIsRetainedForAClassThatCameLater(t *testing.T) {
 				"{metadata: {name: keep}, provisioner: rancher.io/local-path, reclaimPolicy: "+policy+"}")
 		}
 
+		postClass("Delete")
 		c.Do("POST", "/api/v1/namespaces", "metadata: {name: team}")
 		c.Do("POST", team+"/persistentvolumeclaims",
 			"{metadata: {name: data}, spec: {"+oneGibibyte+"storageClassName: keep}}")
 		selectNodeOfClaim(c, team+"/persistentvolumeclaims/data", "n1")
 		volume := awaitVolumeOfClaim(t, c, team+"/persistentvolumeclaims/data")
 
+		c.Do("DELETE", classes+"/keep", "")
 		postClass("Retain")
 		c.Await(volume, reclaimPolicyAt, "Retain")
 		c.Do("DELETE", classes+"/keep", "")

@@ -260,7 +260,7 @@ func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 
 		bind := func(name string) {
 			c.Do("POST", claims, "{metadata: {name: "+name+
-				"}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
+				"}, spec: {storageClassName: '', accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}")
 			c.Await(claims+"/"+name, "status.capacity.storage", "2Gi")
 			claim := c.Do("MERGE", claims+"/"+name, "metadata: {labels: {a: b}}")
 			rowsWant(t, claim, "spec.volumeName", "v", "status.phase", "Bound")
