@@ -259,6 +259,17 @@ func TestConsoleInChromium(t *testing.T) {
 	b.AwaitText("main", "Complete", "Revision 4", "2/2 ready")
 	b.AwaitText("#events", "Deployment default/web", "Scaled up replica set", "pod default/web-")
 
+	t.Log("a drain spares a pod that nothing would replace")
+	const pods = "/api/v1/namespaces/default/pods"
+	c.Do("POST", pods, `{metadata: {name: lone}, spec: {nodeName: n1, containers: [{name: c, image: "images/db:v1"}]}}`)
+	c.Await(pods+"/lone", "status.phase", "Running")
+	open("node/n1", "Node n1")
+	b.Click("[data-action=drain]")
+	b.Click("#confirm")
+	b.AwaitText("#outcome", "Nothing would replace default/lone")
+	b.Click("#cancel")
+	c.Do("DELETE", pods+"/lone", "")
+
 	t.Log("a drain waits for a budget")
 	const budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets"
 	c.Do("POST", budgets, `{metadata: {name: web}, spec: {minAvailable: 2, selector: {matchLabels: {app: web}}}}`)

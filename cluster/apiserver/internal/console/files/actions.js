@@ -54,9 +54,10 @@ function actionsOfNode({ name, cordoned, draining }) {
       { label: "Uncordon", question: `Uncordon ${name}?`, text: "It gets new pods again.", run: () => cordon(false) } :
       { label: "Cordon", question: `Cordon ${name}?`, text: "It keeps its pods, and gets no new ones.", run: () => cordon(true) },
     drain: may("list", { resource: "pods" }) && may("create", { resource: "pods", subresource: "eviction" }) && {
-      label: "Drain", question: `Drain ${name}?`, run: (signal) => cordon(true).then(() => evictPods(name, signal)),
-      text: "It is cordoned, and all pods except those of DaemonSets are evicted within their budgets. Their emptyDir volumes are lost, " +
-        "and a pod that belongs to no workload may not come back. The drain goes on while this dialog is open.",
+      label: "Drain", question: `Drain ${name}?`,
+      run: (signal) => refuseUnreplaced(name, signal).then(() => cordon(true)).then(() => evictPods(name, signal)),
+      text: "It is cordoned, and all pods except those of DaemonSets are evicted within their budgets. Their emptyDir volumes are lost. " +
+        "The drain goes on while this dialog is open.",
     },
   };
 }
@@ -65,11 +66,23 @@ const mustLeave = ({ metadata, status }) => !["Succeeded", "Failed"].includes(st
   !["Stopped", "Unsaved"].includes(status?.reason) && // it has ended, and stays for its files
   !metadata.ownerReferences?.some((owner) => owner.controller && owner.kind === "DaemonSet");
 
+async function listLeavingPods(node, signal) {
+  const path = `api/v1/pods?${new URLSearchParams({ fieldSelector: `spec.nodeName=${node}` })}`;
+  return (await readAPI(path, { signal })).items.filter(mustLeave).map((pod) => pod.metadata);
+}
+
+// refuseUnreplaced follows kubectl drain: a pod without a controller would not come back.
+async function refuseUnreplaced(node, signal) {
+  const unreplaced = (await listLeavingPods(node, signal))
+    .filter((pod) => !pod.deletionTimestamp && !pod.ownerReferences?.some((owner) => owner.controller));
+  const names = unreplaced.map(({ namespace, name }) => `${namespace}/${name}`).join(", ");
+  if (names) throw new Error(`Nothing would replace ${names}. Delete such pods first, or drain in a terminal with -force.`);
+}
+
 // evictPods leaves alone those that come later: they tolerate the cordon, and would be evicted for ever.
 async function evictPods(node, signal) {
-  const path = `api/v1/pods?${new URLSearchParams({ fieldSelector: `spec.nodeName=${node}` })}`;
   for (let first; ; await sleep(drainPause)) {
-    const present = (await readAPI(path, { signal })).items.filter(mustLeave).map((pod) => pod.metadata);
+    const present = await listLeavingPods(node, signal);
     first ??= new Set(present.map((pod) => pod.uid));
     const left = present.filter((pod) => first.has(pod.uid)), refusals = [];
     if (!left.length) return;
