@@ -23,7 +23,7 @@ type ConfigMap struct {
 	Labels      clusterparts.Labels `json:"labels,omitempty"`
 	Annotations map[string]string   `json:"annotations,omitempty"`
 	Data        map[string]string   `json:"data,omitempty"`   // in UTF-8
-	Binary      map[string][]byte   `json:"binary,omitempty"` // under other keys than Data; only for files
+	Binary      map[string][]byte   `json:"binary,omitempty"` // under other keys than Data
 	// Immutable makes the table refuse every change of Data, Binary and Immutable. The row can still be deleted.
 	Immutable bool `json:"immutable,omitempty"`
 }

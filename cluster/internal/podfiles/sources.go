@@ -100,7 +100,7 @@ func (f *Files) readVariables(ctx context.Context, r *runner.Running) (map[strin
 		}
 
 		ref := refOf(p, s.ConfigMap, s.Secret)
-		ref.OnlyText = true
+		ref.OnlyText = s.Key == "" || s.Optional // a pod that needs a binary key would otherwise never start
 		values, err := f.readValues(ctx, ref, s.Key, s.Optional)
 		if wait, waits := errors.AsType[*WaitError](err); waits {
 			wait.ForVariable = true

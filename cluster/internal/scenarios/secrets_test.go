@@ -145,7 +145,7 @@ func TestVariableKeepsItsDefault(t *testing.T) {
 	onOneNode(t, cluster.Config{Run: wait}, func(s *simulation, n *cluster.Node) {
 		must(n.ConfigMaps.Put(s.ctx, "default/app", cluster.ConfigMap{
 			Data:   map[string]string{"text": "1"},
-			Binary: map[string][]byte{"binary": {0}},
+			Binary: map[string][]byte{"binary": {0}, "needed": {'x'}},
 		}))(t)
 
 		pod := workload.Pod{EnvFrom: []workload.EnvSource{
@@ -153,10 +153,11 @@ func TestVariableKeepsItsDefault(t *testing.T) {
 			{ConfigMap: "app", Key: "text", Name: "A", Optional: true, Default: new("a")},
 			{ConfigMap: "app", Key: "binary", Name: "B", Optional: true, Default: new("b")},
 			{Secret: "missing", Key: "k", Name: "C", Optional: true, Default: new("$(NODE_NAME)")},
+			{ConfigMap: "app", Key: "needed", Name: "D"},
 		}}
 		must(n.Pods.Put(s.ctx, "default/a", pod))(t)
 		s.within(time.Minute, "it starts", func() bool { return len(s.runs()) == 1 })
-		if got := fmt.Sprint(map[string]string(s.runs()[0].Sourced)); got != "map[A:1 B:b C:n1 text:1]" {
+		if got := fmt.Sprint(map[string]string(s.runs()[0].Sourced)); got != "map[A:1 B:b C:n1 D:x text:1]" {
 			t.Error("it has", got)
 		}
 
