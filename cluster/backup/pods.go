@@ -76,8 +76,24 @@ func hasTakers(ctx context.Context, store *raftstore.Store, owner string) (bool,
 		return false, nil
 	}
 
+	return describesPool(row.Value), err
+}
+
+// describesPool reports whether a row is a Set with a Pool, or the manifest of one.
+func describesPool(row []byte) bool {
 	var set struct {
-		Pool *workload.Pool `json:"pool"`
+		Pool     *workload.Pool `json:"pool"`
+		Kind     string         `json:"kind"`
+		Metadata struct {
+			Annotations map[string]any `json:"annotations"`
+		} `json:"metadata"`
 	}
-	return json.Unmarshal(row.Value, &set) == nil && set.Pool != nil, err
+	if json.Unmarshal(row, &set) != nil {
+		return false
+	}
+
+	// A ReplicaSet may have a copy of its Deployment's annotations, which means nothing.
+	has := func(key string) bool { return set.Kind == "Deployment" && set.Metadata.Annotations[key] != nil }
+	return set.Pool != nil ||
+		has(workload.AnnotationPoolBuffer) || has(workload.AnnotationPoolMin) || has(workload.AnnotationPoolMax)
 }

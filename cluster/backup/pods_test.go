@@ -2,6 +2,7 @@ package backup_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
@@ -102,6 +103,36 @@ func TestRestoreHandsOutNoUsedPod(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRestoreHandsOutNoUsedPodOfAManifest(t *testing.T) {
+	const key = "Deployment/default/runner"
+	const pool = `{"apiVersion": "apps/v1", "kind": "Deployment",
+		"metadata": {"name": "runner", "annotations": {"` + workload.AnnotationPoolBuffer + `": "1"}},
+		"spec": {"selector": {"matchLabels": {"app": "runner"}}, "template": {"metadata": {"labels": {"app": "runner"}},
+			"spec": {"containers": [{"name": "main", "image": "runner"}]}}}}`
+
+	atPodSite(t, func(s *podSite) {
+		take := func() workload.Pod {
+			pod, err := s.n.Manifests.Take(s.ctx(), key, workload.TakeOptions{})
+			s.check(err)
+			time.Sleep(time.Second) // it runs
+			return pod
+		}
+
+		_, err := s.n.Manifests.Put(s.ctx(), key, json.RawMessage(pool))
+		s.check(err)
+		_, err = s.n.Manifests.Wait(s.ctx(), key)
+		s.check(err)
+		saved := s.backUp(s.n)
+
+		s.check(os.WriteFile(s.fileOf(take()), nil, 0o600))
+		s.restoreInPlace(saved)
+
+		if _, err := os.Stat(s.fileOf(take())); !errors.Is(err, fs.ErrNotExist) {
+			s.Errorf("the file of the earlier taker: %v; want none", err)
+		}
+	})
 }
 
 func TestRestoreKeepsThePodsOfOtherSets(t *testing.T) {
