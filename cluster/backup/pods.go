@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
@@ -15,11 +14,12 @@ import (
 // reprieve is how long a pod with an expiry lives at least after a restore. Its expiry may have been moved since.
 const reprieve = time.Hour
 
-// correctPods keeps outdated rows of pods from giving somebody's work away, or deleting it unannounced. It returns the
-// pods that their expiry will delete.
+// correctPods keeps outdated rows of pods from giving somebody's work away, or deleting it unannounced: a set's pod may
+// have been taken since, and an expiry moved. It returns the pods that their expiry will delete.
 func correctPods(ctx context.Context, store *raftstore.Store) (expiring []workload.Pod, _ error) {
 	rows := schema.Unchecked[workload.Pod](store, schema.Pods)
 	earliest := time.Now().Add(reprieve).UTC()
+	isMarked := map[string]bool{} // by owner
 
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: schema.Pods}) {
 		if err != nil {
@@ -29,8 +29,14 @@ func correctPods(ctx context.Context, store *raftstore.Store) (expiring []worklo
 		var p workload.Pod
 		switch {
 		case json.Unmarshal(kv.Value, &p) != nil:
-		case p.Origin.Kind != "":
-			err = deleteIfOnOffer(ctx, store, &p)
+		case p.Origin.Kind != "" && p.KeepFiles: // its node sets its files aside, which a deletion would remove
+			_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
+				tx.Delete(p.PlacementFence().Key)
+				return rows.DeleteTx(tx, p.Key())
+			})
+		case p.Origin.Kind == workload.Deployment && !isMarked[p.Owner]: // most have no takers, and keep their pods
+			isMarked[p.Owner] = true
+			_, err = store.Put(ctx, schema.RestoredSetKey(p.Owner), nil)
 		case !p.Expires.IsZero() && p.Expires.Before(earliest):
 			p.Expires = earliest
 			_, err = rows.Put(ctx, p.Key(), p)
@@ -46,54 +52,4 @@ func correctPods(ctx context.Context, store *raftstore.Store) (expiring []worklo
 	}
 
 	return expiring, nil
-}
-
-// deleteIfOnOffer deletes a pod of a set if it may have been taken since the backup. The set makes a new one, and the
-// node sets the kept files of the old one aside.
-func deleteIfOnOffer(ctx context.Context, store *raftstore.Store, p *workload.Pod) error {
-	isOnOffer, err := hasTakers(ctx, store, p.Owner)
-	if err != nil || !isOnOffer && !p.KeepFiles {
-		return err
-	}
-
-	_, err = store.Update(ctx, func(tx *raftstore.Tx) error {
-		tx.Delete(p.PlacementFence().Key)
-		tx.Delete(schema.Pods + p.Key())
-		return nil
-	})
-	return err
-}
-
-// hasTakers reports whether a set has a pool, or has had a pod taken. Other sets serve, and keep their pods.
-func hasTakers(ctx context.Context, store *raftstore.Store, owner string) (bool, error) {
-	_, err := store.Get(ctx, schema.TakenFromKey(owner), raftstore.Local())
-	if !errors.Is(err, raftstore.ErrNotFound) {
-		return err == nil, err
-	}
-
-	row, err := store.Get(ctx, owner, raftstore.Local())
-	if errors.Is(err, raftstore.ErrNotFound) {
-		return false, nil
-	}
-
-	return describesPool(row.Value), err
-}
-
-// describesPool reports whether a row is a Set with a Pool, or the manifest of one.
-func describesPool(row []byte) bool {
-	var set struct {
-		Pool     *workload.Pool `json:"pool"`
-		Kind     string         `json:"kind"`
-		Metadata struct {
-			Annotations map[string]any `json:"annotations"`
-		} `json:"metadata"`
-	}
-	if json.Unmarshal(row, &set) != nil {
-		return false
-	}
-
-	// A ReplicaSet may have a copy of its Deployment's annotations, which means nothing.
-	has := func(key string) bool { return set.Kind == "Deployment" && set.Metadata.Annotations[key] != nil }
-	return set.Pool != nil ||
-		has(workload.AnnotationPoolBuffer) || has(workload.AnnotationPoolMin) || has(workload.AnnotationPoolMax)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/backup"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // podSite is a site of one node, whose pods do nothing.
@@ -77,15 +78,12 @@ func (s *podSite) restoreInPlace(saved []byte) backup.Restored {
 func TestRestoreHandsOutNoUsedPod(t *testing.T) {
 	const key = "default/runner"
 	for name, set := range map[string]workload.Set{
-		"a pool":                   {Pool: &workload.Pool{Buffer: 1}},
-		"a Deployment with takers": {Replicas: 1},
+		"a pool":       {Pool: &workload.Pool{Buffer: 1}},
+		"a Deployment": {Replicas: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			atPodSite(t, func(s *podSite) {
 				s.rollOut(key, set)
-				if set.Pool == nil {
-					s.take(key, workload.TakeOptions{})
-				}
 				saved := s.backUp(s.n)
 
 				// The backup has the first as free. The names of the others are given out again.
@@ -131,6 +129,31 @@ func TestRestoreHandsOutNoUsedPodOfAManifest(t *testing.T) {
 
 		if _, err := os.Stat(s.fileOf(take())); !errors.Is(err, fs.ErrNotExist) {
 			s.Errorf("the file of the earlier taker: %v; want none", err)
+		}
+	})
+}
+
+func TestRestoreHandsOutNoUsedPodInATransaction(t *testing.T) {
+	atPodSite(t, func(s *podSite) {
+		const key = "default/runner"
+		s.rollOut(key, workload.Set{Replicas: 2})
+		saved := s.backUp(s.n)
+		used := s.take(key, workload.TakeOptions{})
+		s.restoreInPlace(saved)
+		time.Sleep(time.Minute)
+
+		var pod workload.Pod
+		take := func(tx *raftstore.Tx) (err error) {
+			pod, err = s.n.Sets.TakeTx(tx, key, workload.TakeOptions{})
+			return err
+		}
+		if _, err := s.n.Store.Update(s.ctx(), take); !errors.Is(err, workload.ErrNoPod) {
+			s.Fatalf("the first take gives %s, %v; want ErrNoPod", pod.Key(), err)
+		}
+
+		time.Sleep(time.Minute)
+		if _, err := s.n.Store.Update(s.ctx(), take); err != nil || pod.Status.Serial <= used.Status.Serial {
+			s.Errorf("the second take gives %+v, %v; want a new pod", pod.Status, err)
 		}
 	})
 }

@@ -288,6 +288,7 @@ func (gc *garbageCollector) deleteBookkeeping(
 		Then: []raftstore.Op{
 			{Kind: raftstore.DeleteKey, Key: statusPrefix + owner},
 			{Kind: raftstore.DeleteKey, Key: takenFromKey(owner)},
+			{Kind: raftstore.DeleteKey, Key: schema.RestoredSetKey(owner)},
 			{Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: revisionKey(owner, "")}},
 			{Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: readingPrefix + owner + "|"}},
 		},

@@ -331,6 +331,10 @@ func (t *taker) readSourceTx(ctx context.Context, tx *raftstore.Tx) error {
 			return fieldError(string(kind), t.key, "kind", "must be Deployment for its pods to be taken")
 		}
 
+		if err := t.replaceRestoredPods(ctx, tx); err != nil {
+			return fmt.Errorf("replacing the pods from before a restore: %w", err)
+		}
+
 		source = &sourceSet{created: row.Create, version: row.Mod, pool: set.Pool, hasManifest: set.Manifest != nil}
 		t.stock.source.Store(source)
 	}

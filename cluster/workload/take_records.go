@@ -17,7 +17,7 @@ const (
 )
 
 // takenFromKey is an empty key that exists once a pod has been taken from a set: see continueSeries.
-func takenFromKey(owner string) string { return schema.TakenFromKey(owner) }
+func takenFromKey(owner string) string { return takeRecordKey(owner, "") }
 
 func (t *taker) demandKey() string { return demandPrefix + t.owner + "|" + t.call }
 

@@ -8,8 +8,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// TakenFromKey returns the key that exists once a pod has been taken from the set with this store key.
-func TakenFromKey(owner string) string { return Takes + owner + "|" }
+// RestoredSetKey returns an empty key that a restore writes for the set with this store key. The pods that are older
+// than it may have been taken, so the set's next taker replaces them, and deletes the key.
+func RestoredSetKey(owner string) string { return Takes + owner + "#restored" }
 
 // Rejoining finds the nodes that have not joined since a restore. Until they have, the store may not know of their
 // volumes. The zero value is ready, and safe for concurrent use.
