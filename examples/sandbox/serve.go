@@ -35,6 +35,10 @@ func (s *settings) serve(ctx context.Context, node *orchestrator.Node) error {
 		return nil
 	}
 
+	if node.Registry != nil {
+		node.Registry.AddUsers(api.SnapshotPrefix)
+	}
+
 	service := serviceOf(node)
 	if err := service.Isolate(ctx, s.Closed); err != nil {
 		return err
@@ -56,6 +60,8 @@ func (s *settings) serve(ctx context.Context, node *orchestrator.Node) error {
 
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
+
+	go service.KeepIsolated(ctx, s.Closed)
 
 	failed := make(chan error, 2)
 	gateway.Go(func() {

@@ -265,6 +265,29 @@ func TestPushesAndRemovalsOfTheSameBlobs(t *testing.T) {
 	})
 }
 
+func TestRowsOfTheApplicationAreUsers(t *testing.T) {
+	scale.Gate(t)
+
+	synctest.Test(t, func(t *testing.T) {
+		s, p := newSite(t, 1, nil), newPicture(1000)
+		m := s.members["n1"]
+		files, _ := layoutOf("1", p)
+		must(m.PushArchive(t.Context(), files.reader(), "app:1"))
+
+		m.AddUsers("/app/")
+		must(s.Node("n1").Store.Put(t.Context(), "/app/kept", []byte(`{"image":"`+pinnedName(p)+`"}`)))
+
+		err := m.Remove(t.Context(), pinnedName(p), registry.RemoveOptions{})
+		if inUse, ok := errors.AsType[*registry.InUseError](err); !ok || !slices.Contains(inUse.UsedBy, "/app/kept") {
+			t.Errorf("removing the image: %v", err)
+		}
+
+		check(m.Remove(t.Context(), app, registry.RemoveOptions{}))
+		must(m.Prune(t.Context(), registry.PruneOptions{}))
+		m.expectPull(pinnedName(p), p)
+	})
+}
+
 func TestRemoveLooksFirst(t *testing.T) {
 	scale.Gate(t)
 

@@ -48,6 +48,8 @@ type Registry struct {
 
 	blobCount, blobBytes, lacking     atomic.Int64
 	pushes, denied, copied, collected atomic.Uint64
+
+	userPrefixes sync.Map // see AddUsers
 }
 
 // Stats holds the state of a Registry as of its last sweep, and its counters since Open.

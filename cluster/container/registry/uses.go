@@ -51,6 +51,10 @@ type usesSearch struct {
 	names        map[string]imageName // by the text in JSON; most pods have the same few images
 }
 
+// AddUsers makes each row under a prefix of the store a user of the images that it names in a JSON member "image", as
+// a pod is. Call it on each server. AddUsers may be called again with the same prefix.
+func (r *Registry) AddUsers(prefix string) { r.userPrefixes.Store(prefix, true) }
+
 // findUses returns the uses of each of the repositories.
 func (r *Registry) findUses(ctx context.Context, repositories ...string) (map[string]uses, error) {
 	s := usesSearch{map[string]uses{}, map[string]imageName{}}
@@ -59,7 +63,12 @@ func (r *Registry) findUses(ctx context.Context, repositories ...string) (map[st
 	}
 
 	pods := r.node.Pods.Prefix()
-	for _, prefix := range []string{r.node.Sets.Prefix(), r.node.Manifests.Prefix(), revisionPrefix, pods} {
+	prefixes := []string{r.node.Sets.Prefix(), r.node.Manifests.Prefix(), revisionPrefix, pods}
+	for prefix := range r.userPrefixes.Range {
+		prefixes = append(prefixes, prefix.(string))
+	}
+
+	for _, prefix := range prefixes {
 		for kv, err := range r.node.Store.Range(ctx, raftstore.Range{Prefix: prefix}) {
 			if err != nil {
 				return nil, fmt.Errorf("finding the users of images: %w", err)

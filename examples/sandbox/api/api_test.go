@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"reflect"
@@ -278,6 +279,20 @@ func TestIsolateRefusesANetworkThatCannotHold(t *testing.T) {
 		err := f.service.Isolate(f.Context(), api.PrivateNetworks())
 		if err == nil || !strings.Contains(err.Error(), "cannot be enforced") {
 			f.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestDeletedPolicyIsPutBack(t *testing.T) {
+	withService(t, func(f *fixture) {
+		ctx, stop := context.WithCancel(f.Context())
+		defer stop()
+		go f.service.KeepIsolated(ctx, nil)
+
+		for range 2 {
+			time.Sleep(time.Second)
+			must(f.node.Policies.Get(ctx, "sandboxes/deny"))
+			must(f.node.Policies.Delete(ctx, "sandboxes/deny"))
 		}
 	})
 }

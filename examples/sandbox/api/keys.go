@@ -80,7 +80,7 @@ func (s *Service) accountOf(key Key) *account {
 		Service:   s,
 		key:       key,
 		sandboxes: table.New[record](s.node.Store, "/sandbox/sandboxes/"+key.Name+"/"),
-		snapshots: table.New[snapshot](s.node.Store, "/sandbox/snapshots/"+key.Name+"/"),
+		snapshots: table.New[snapshot](s.node.Store, SnapshotPrefix+key.Name+"/"),
 	}
 }
 

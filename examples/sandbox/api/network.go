@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -54,6 +55,33 @@ func (s *Service) Isolate(ctx context.Context, closed []netip.Prefix) error {
 	return s.node.WaitRevision(ctx, rev)
 }
 
+// KeepIsolated puts back a policy of [Service.Isolate] that somebody deletes, until ctx ends or the store stops. It
+// leaves a changed one alone, since servers with different settings would otherwise undo each other's.
+func (s *Service) KeepIsolated(ctx context.Context, closed []netip.Prefix) {
+	var watches sync.WaitGroup
+	defer watches.Wait()
+
+	for key, put := range s.policiesByKey(closed) {
+		repair := func(tx *raftstore.Tx) error {
+			if _, err := tx.Get(key); !errors.Is(err, raftstore.ErrNotFound) {
+				return err
+			}
+			return put(tx)
+		}
+
+		watches.Go(func() {
+			for event, err := range s.node.Store.Watch(ctx, raftstore.Range{From: key, To: key + "\x00"}) {
+				if err == nil && (event.Op == clusterparts.Delete || event.Op == clusterparts.Synced) {
+					_, err = s.keepTrying(ctx, "isolating the sandboxes again", repair)
+				}
+				if err != nil && ctx.Err() == nil {
+					s.log.Error("a deleted policy may leave the sandboxes open", "key", key, "error", err)
+				}
+			}
+		})
+	}
+}
+
 // keepTrying repeats a transaction of the service's start, unless what it writes is invalid.
 func (s *Service) keepTrying(ctx context.Context, step string, write func(*raftstore.Tx) error) (uint64, error) {
 	for {
@@ -65,7 +93,7 @@ func (s *Service) keepTrying(ctx context.Context, step string, write func(*rafts
 			return 0, fmt.Errorf("%s: %w", step, err)
 		}
 
-		s.log.Warn("the sandbox service has not started yet", "step", step, "error", err)
+		s.log.Warn("the sandbox service cannot write yet", "step", step, "error", err)
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
@@ -75,14 +103,30 @@ func (s *Service) keepTrying(ctx context.Context, step string, write func(*rafts
 }
 
 func (s *Service) isolateTx(tx *raftstore.Tx, closed []netip.Prefix) error {
-	if err := s.node.ClusterPolicies.PutTx(tx, namespace, s.fence(closed)); err != nil {
-		return err
+	for _, put := range s.policiesByKey(closed) {
+		if err := put(tx); err != nil {
+			return err
+		}
 	}
+	return nil
+}
 
-	return s.node.Policies.PutTx(tx, namespace+"/deny", netpolicy.NetworkPolicy{
+// policiesByKey returns a function that writes each of the policies that all sandboxes share, by its key in the store.
+func (s *Service) policiesByKey(closed []netip.Prefix) map[string]func(*raftstore.Tx) error {
+	const denyKey = namespace + "/deny"
+	deny := netpolicy.NetworkPolicy{
 		PodSelector: selector(""),
 		Types:       []netpolicy.Direction{netpolicy.Ingress, netpolicy.Egress},
-	})
+	}
+
+	return map[string]func(*raftstore.Tx) error{
+		s.node.ClusterPolicies.Prefix() + namespace: func(tx *raftstore.Tx) error {
+			return s.node.ClusterPolicies.PutTx(tx, namespace, s.fence(closed))
+		},
+		s.node.Policies.Prefix() + denyKey: func(tx *raftstore.Tx) error {
+			return s.node.Policies.PutTx(tx, denyKey, deny)
+		},
+	}
 }
 
 func (s *Service) fence(closed []netip.Prefix) netpolicy.ClusterPolicy {

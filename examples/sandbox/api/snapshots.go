@@ -12,6 +12,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
+// SnapshotPrefix begins the keys of the snapshots' rows, which need their images.
+const SnapshotPrefix = "/sandbox/snapshots/"
+
 // snapshot is the row of a snapshot. A client never names an image, since any pod could run any image of the registry.
 type snapshot struct {
 	Name    string    `json:"name"`
@@ -91,6 +94,16 @@ func (a *account) deleteSnapshot(ctx context.Context, name string) error {
 
 // removeSnapshot harms no sandbox: the registry keeps an image for as long as a pod names its digest.
 func (a *account) removeSnapshot(ctx context.Context, row table.Row[snapshot]) error {
+	// The registry also keeps an image that the row names.
+	if row.Value.Image != "" {
+		row.Value.Image = ""
+		rev, err := a.snapshots.Put(ctx, row.Key, row.Value, raftstore.IfRevision(row.Revision))
+		if err != nil {
+			return err
+		}
+		row.Revision = rev
+	}
+
 	if err := a.removeImage(ctx, row.Value.Tag); err != nil {
 		return fmt.Errorf("removing the image of snapshot %s: %w", row.Key, err)
 	}
