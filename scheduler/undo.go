@@ -46,12 +46,9 @@ const (
 	opHoldOnlyRoom                       // assumeHoldsOnlyRoom
 )
 
-// assumePod charges a pod of a template to a feasible node, and returns the volume bindings assumed with it. p is nil
-// for a hypothetical replica.
-func (s *sharedState) assumePod(p *engine.Pod, tmpl engine.Template, n *engine.Node, device int32) []VolumeChoice {
-	volumes := s.chooseVolumes(tmpl, n)
-	s.assumePodWithVolumes(p, tmpl, n, device, volumes)
-	return volumes
+// assumePod charges a pod of a template to a feasible node, and binds its claims. p is nil for a hypothetical replica.
+func (s *sharedState) assumePod(p *engine.Pod, tmpl engine.Template, n *engine.Node, device int32) {
+	s.assumePodWithVolumes(p, tmpl, n, device, s.chooseVolumes(tmpl, n))
 }
 
 // assumePodWithVolumes is assumePod with the given bindings.
