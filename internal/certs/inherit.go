@@ -26,9 +26,6 @@ func Inherit(base, chosen *tls.Config) *tls.Config {
 	if c.Time == nil {
 		c.Time = base.Time
 	}
-	if c.Rand == nil {
-		c.Rand = base.Rand
-	}
 	if c.KeyLogWriter == nil {
 		c.KeyLogWriter = base.KeyLogWriter
 	}
