@@ -17,6 +17,9 @@ race() {
 	local dirs virtual real status=0
 	races=$(mktemp -d -p "$scratch")
 
+	# The arithmetic would otherwise allocate without telling the detector, which then blames the memory's former user.
+	local -x GOEXPERIMENT=nosizespecializedmalloc
+
 	# One command compiles what the packages share. Several would each compile it.
 	dirs=$(printf '%s\n' "$@" | in_workspace | sed 's,^,./,')
 	[ -z "$dirs" ] || with_more_memory go list "${race_flags[@]}" -test -export $dirs >/dev/null
