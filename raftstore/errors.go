@@ -30,7 +30,8 @@ var (
 	ErrNoLease = errors.New("raftstore: no such lease")
 	// ErrLeaseTaken means that a lease with the requested ID already exists.
 	ErrLeaseTaken = errors.New("raftstore: lease ID taken")
-	// ErrLost means that a lock, leadership or lease is no longer held.
+	// ErrLost means that a lock, leadership or lease is no longer held. A write that its fence refuses matches both
+	// ErrLost and ErrConflict.
 	ErrLost = errors.New("raftstore: no longer held")
 	// ErrHeld means that another caller holds the lock or is waiting for it.
 	ErrHeld = errors.New("raftstore: held by another")

@@ -1,6 +1,11 @@
 package raftstore
 
-import "fmt"
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+)
 
 // NotFoundError is [ErrNotFound] with the key.
 type NotFoundError struct{ Key string }
@@ -17,6 +22,23 @@ func (e *ConflictError) Error() string {
 }
 
 func (e *ConflictError) Unwrap() error { return ErrConflict }
+
+// Is makes the failure of a fence match ErrLost, since no retry can help.
+func (e *ConflictError) Is(target error) bool { return target == ErrLost && e.Cond.IsFence }
+
+// markFence restores Cond.IsFence in a server's error, since the wire does not carry it.
+func markFence(err error, conds []Cond) {
+	conflict, ok := errors.AsType[*ConflictError](err)
+	if !ok {
+		return
+	}
+
+	failed := &conflict.Cond
+	failed.IsFence = slices.ContainsFunc(conds, func(c Cond) bool {
+		return c.IsFence && c.Key == failed.Key && c.Field == failed.Field && c.Is == failed.Is &&
+			c.Number == failed.Number && bytes.Equal(c.Bytes, failed.Bytes)
+	})
+}
 
 func (c *Cond) describeKeys() string {
 	switch r := c.Range; {

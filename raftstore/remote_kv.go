@@ -232,6 +232,7 @@ func (r *Remote) commitWrite(ctx context.Context, t *Txn) (outcome writeOutcome,
 	reply, err := r.sendTxn(ctx, callWrite, t)
 	reply.commitResponse(&outcome)
 	r.noteRevision(outcome.rev)
+	markFence(err, t.If)
 	return outcome, reply.finishReply(err)
 }
 

@@ -35,6 +35,9 @@ type Cond struct {
 	Number uint64 // to compare with: a revision, a count or a lease
 	Bytes  []byte // to compare with, for Value
 
+	// IsFence says that the condition never holds again once it has failed. Its [ConflictError] matches ErrLost too.
+	IsFence bool `json:",omitzero"`
+
 	unchanged bool // instead of Field: no write since revision Number; used only by Update
 }
 
