@@ -48,15 +48,34 @@ func (s *Store) Lead(
 func leadUntilDone(
 	ctx context.Context, s host, name string, value []byte, f func(context.Context, *Held) error, opts []HoldOption,
 ) error {
-	life := s.lifecycle()
 	if f == nil {
 		return argumentError("Lead", "f", "is nil")
 	}
 
 	value = slices.Clone(value) // each campaign uses it again
-	logged := ""
+	return holdUntilDone(ctx, s, f, holding{
+		name: name,
+		acquire: func(ctx context.Context) (*Held, error) {
+			return acquireLock(ctx, s, "Campaign", name, value, true, opts)
+		},
+		lost:     "leadership is lost; campaigning again",
+		noQuorum: "the leader's work has found no quorum; campaigning again",
+		failed:   "cannot campaign; retrying",
+	})
+}
+
+// holding is what Lead or Register acquires again and again.
+type holding struct {
+	name    string
+	acquire func(context.Context) (*Held, error)
+
+	lost, noQuorum, failed string // for the log
+}
+
+func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) error, what holding) error {
+	life, logged := s.lifecycle(), ""
 	for {
-		h, err := leadOnce(ctx, s, name, value, f, opts)
+		h, err := leadOnce(ctx, s, what, f)
 		led := h != nil
 		if led {
 			logged = ""
@@ -71,10 +90,10 @@ func leadUntilDone(
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && (h.Err() != nil || errors.Is(err, errFenced)):
 			// The cause may recur immediately, as when f ends its own lease, and each campaign writes to the log.
-			life.log.Warn("leadership is lost; campaigning again", "name", name)
+			life.log.Warn(what.lost, "name", what.name)
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && isQuorumTimeout(err):
-			life.log.Warn("the leader's work has found no quorum; campaigning again", "name", name, "error", err)
+			life.log.Warn(what.noQuorum, "name", what.name, "error", err)
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied),
 			errors.Is(err, ErrCluster):
@@ -82,7 +101,7 @@ func leadUntilDone(
 		default: // transient: no leader, an expired lease, or the quota
 			if why := err.Error(); why != logged {
 				logged = why
-				life.log.Warn("cannot campaign; retrying", "name", name, "error", err)
+				life.log.Warn(what.failed, "name", what.name, "error", err)
 			}
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		}
@@ -96,13 +115,11 @@ var (
 )
 
 // leadOnce campaigns, runs f and resigns. It returns no Held if it has not led.
-func leadOnce(
-	ctx context.Context, s host, name string, value []byte, f func(context.Context, *Held) error, opts []HoldOption,
-) (h *Held, err error) {
+func leadOnce(ctx context.Context, s host, what holding, f func(context.Context, *Held) error) (h *Held, err error) {
 	ctx, end := s.lifecycle().lockCalls.begin(ctx)
 	defer end()
 
-	h, err = acquireLock(ctx, s, "Campaign", name, value, true, opts)
+	h, err = what.acquire(ctx)
 	if err == nil {
 		defer h.resign(end) // also if f panics
 		err = h.runWhileHeld(ctx, f)

@@ -36,9 +36,9 @@ func (h *Held) Since() Revision { return h.since }
 func (h *Held) Lease() LeaseID { return h.lease.id }
 
 // Fence returns a condition that is true while this holder has the lock. A write with If(h.Fence()) fails once the lock
-// is lost, even if the holder has not noticed yet.
+// is lost, even if the holder has not noticed yet. The error matches both ErrConflict and ErrLost.
 func (h *Held) Fence() Cond {
-	return Cond{Key: h.contender.Key, Field: OfLease, Number: uint64(h.lease.id)}
+	return Cond{Key: h.contender.Key, Field: OfLease, Number: uint64(h.lease.id), IsFence: true}
 }
 
 // Done is closed when the lock is released, is lost, or may have been lost.
@@ -112,6 +112,17 @@ func (s *Store) TryLock(ctx context.Context, name string, opts ...HoldOption) (*
 	return acquireLock(ctx, s, "TryLock", name, nil, false, opts)
 }
 
+func collectHoldOptions(call string, opts []HoldOption) (ttl time.Duration, _ error) {
+	ttl = 5 * time.Second
+	for _, o := range opts {
+		if o == nil {
+			return 0, argumentError(call, "HoldOption", "is nil")
+		}
+		o.applyToLock(&ttl)
+	}
+	return ttl, nil
+}
+
 func acquireLock(
 	ctx context.Context, s host, call, name string, value []byte, wait bool, opts []HoldOption,
 ) (*Held, error) {
@@ -119,12 +130,9 @@ func acquireLock(
 		return nil, argumentError(call, "name", bad)
 	}
 
-	ttl := 5 * time.Second
-	for _, o := range opts {
-		if o == nil {
-			return nil, argumentError(call, "HoldOption", "is nil")
-		}
-		o.applyToLock(&ttl)
+	ttl, err := collectHoldOptions(call, opts)
+	if err != nil {
+		return nil, err
 	}
 
 	untilShutdown, end := s.lifecycle().lockCalls.begin(ctx)
@@ -166,22 +174,27 @@ func contendForLock(
 		return nil, err
 	}
 
-	s.lifecycle().lockCalls.holders.Add(1)
-	if !s.lifecycle().goUnlessStopping(h.watchForLoss) {
-		return nil, s.lifecycle().stopReason()
+	return h.beginOwnership()
+}
+
+func (h *Held) beginOwnership() (*Held, error) {
+	life := h.lease.host.lifecycle()
+	life.lockCalls.holders.Add(1)
+	if !life.goUnlessStopping(h.watchForLoss) {
+		return nil, life.stopReason()
 	}
 
 	return h, nil
 }
 
-// joinQueue returns the token. Only this holder creates its key, so a client that has lost its server can ask again.
+// joinQueue returns the token. The key names its lease, so a client that has lost its server can ask again.
 func (h *Held) joinQueue(ctx context.Context, value []byte) (Revision, error) {
 	token, err := h.putOwnKey(ctx, value, IfAbsent())
 	for errors.Is(err, errServerLost) {
 		token, err = h.putOwnKey(ctx, value, IfAbsent())
 		if errors.Is(err, ErrConflict) {
 			own, err := h.lease.host.Get(ctx, h.contender.Key)
-			if errors.Is(err, ErrNotFound) {
+			if errors.Is(err, ErrNotFound) || err == nil && own.Lease != h.lease.id {
 				err = ErrLost
 			}
 			return own.Create, err
