@@ -1,0 +1,91 @@
+package shards
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// The pause after a failure doubles between these. A function that has run for the longer one begins with the shorter.
+const (
+	firstPause = 100 * time.Millisecond
+	maxPause   = 30 * time.Second
+)
+
+// Held is one tenure of a shard. All methods are safe for concurrent use.
+type Held struct {
+	shard int
+	key   string
+	token uint64
+
+	ctx context.Context
+	end context.CancelFunc
+
+	isFinished atomic.Bool // it has ended, and its function has returned or is given up
+	isReleased bool        // its row is deleted; only its registration uses this
+}
+
+// Shard returns the number of the shard, from 0.
+func (h *Held) Shard() int { return h.shard }
+
+// Token is a fencing token that increases from each tenure of the shard to the next. Other systems can reject tokens
+// below the highest that they have seen for the shard.
+func (h *Held) Token() uint64 { return h.token }
+
+// Fence returns a condition that is true during this tenure, and never again. A write with raftstore.If(h.Fence())
+// fails with raftstore.ErrLost afterwards, even if the member has not noticed yet. In a planned move the fence holds
+// until the function has returned, so the function can save its state after its context has ended.
+func (h *Held) Fence() raftstore.Cond {
+	return raftstore.Cond{Key: h.key, Field: raftstore.Create, Number: h.token, IsFence: true}
+}
+
+// beginTenure starts the function for a shard whose row the member has created at a revision.
+func (r *registration) beginTenure(ctx context.Context, shard int, created raftstore.Revision) {
+	h := &Held{shard: shard, key: r.ownerKey(shard), token: created}
+	h.ctx, h.end = context.WithCancel(ctx)
+	r.tenures[shard] = h
+	r.local[shard].Store(h)
+
+	returned := make(chan struct{})
+	go func() {
+		defer close(returned)
+		r.work(h)
+	}()
+
+	context.AfterFunc(h.ctx, func() {
+		select {
+		case <-returned:
+		case <-time.After(r.member.StopTimeout):
+			r.log.Warn("a shard's function has not returned in time, and loses its fence", "shard", shard)
+		}
+
+		h.isFinished.Store(true)
+		chans.Signal(r.finished)
+	})
+}
+
+// work runs the function until it succeeds or the tenure ends.
+func (r *registration) work(h *Held) {
+	pauses := retry.Backoff{First: firstPause, Max: maxPause}
+	for {
+		began := time.Now()
+		err := retry.CatchPanic(func() error { return r.f(h.ctx, h) })
+		if err == nil || h.ctx.Err() != nil && errors.Is(err, context.Canceled) {
+			return
+		}
+
+		r.failures.Add(1)
+		r.log.Warn("a shard's function has failed", "shard", h.shard, "error", err)
+		if time.Since(began) > maxPause {
+			pauses.Reset()
+		}
+		if !retry.Sleep(h.ctx, pauses.Next()) {
+			return
+		}
+	}
+}

@@ -1,0 +1,131 @@
+package shards
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+	"unicode/utf8"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Member describes a process that owns shards.
+type Member struct {
+	// Name is required, and has no '/'. A second process with the same name waits until the first has gone.
+	Name string
+	// Addr tells the others where to send requests: see [Owner]. Default: none.
+	Addr string
+	// TTL is how long the others wait for a member that has crashed, and how long a member that cannot reach the store's
+	// leader goes on. Default 5 s; at most 24 h, and raised as for [raftstore.Store.Grant].
+	TTL time.Duration
+	// StopTimeout is how long a function may take to return once its context has ended. After that the shard moves
+	// nevertheless. Default 10 s; at most 24 h.
+	StopTimeout time.Duration
+	// KeepFor is how long the shards wait, without an owner, for a member of this name after a graceful stop, so that a
+	// restart moves nothing. It counts from the start of the stop. Default: they are handed over at once; at most 24 h,
+	// and raised like TTL.
+	KeepFor time.Duration
+}
+
+func (m Member) validate(f func(context.Context, *Held) error) error {
+	errs := validation.FieldErrors{Object: "shards.Member"}
+	checkName(&errs, m.Name)
+	if len(m.Addr) > maxAddrBytes || !utf8.ValidString(m.Addr) {
+		errs.Addf("Addr", "must be at most %d bytes of UTF-8", maxAddrBytes)
+	}
+
+	// A bare number, such as 30, is nanoseconds.
+	checkDuration := func(field string, d time.Duration) {
+		if d != 0 && (d < time.Millisecond || d > 24*time.Hour) {
+			errs.Addf(field, "is %v; must be 1 ms to 24 h", d)
+		}
+	}
+	checkDuration("TTL", m.TTL)
+	checkDuration("StopTimeout", m.StopTimeout)
+	checkDuration("KeepFor", m.KeepFor)
+
+	if f == nil {
+		errs.Add("f", "is nil")
+	}
+	return errs.Err()
+}
+
+// Run makes the caller a member until ctx ends. It then hands the shards over, and returns nil. A group has one Run at
+// a time.
+//
+// f runs in a goroutine of its own for each shard that the member gets, with a context that ends when the shard is to
+// move or may be lost. If f fails or panics, it runs again in the same tenure, after a pause that grows from 0.1 to
+// 30 s. If f returns nil, the member keeps the shard.
+//
+// Run outlasts outages of the store. Errors: joined *clusterparts.FieldErrors, that of [Group.Err], and the permanent
+// errors of [raftstore.Store.Register], such as raftstore.ErrDenied.
+func (g *Group) Run(ctx context.Context, m Member, f func(ctx context.Context, held *Held) error) error {
+	if err := m.validate(f); err != nil {
+		return err
+	}
+	m.TTL = cmp.Or(m.TTL, 5*time.Second)
+	m.StopTimeout = cmp.Or(m.StopTimeout, 10*time.Second)
+
+	if g.isRunning.Swap(true) {
+		return &clusterparts.FieldError{Object: "shards.Member", Path: "Name", Reason: "the group has a Run already"}
+	}
+	defer g.isRunning.Store(false)
+
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	defer context.AfterFunc(g.life, stop)()
+
+	serve := func(ctx context.Context, held *raftstore.Held) error {
+		return newRegistration(g, m, f, held).serve(ctx)
+	}
+	row := encode(memberRow{Name: m.Name, Addr: m.Addr})
+
+	err := g.recordSettings(running)
+	if err == nil {
+		err = g.store.Register(running, g.prefix+membersPrefix+m.Name, row, serve, raftstore.HoldTTL(m.TTL))
+	}
+
+	switch {
+	case ctx.Err() != nil:
+		return nil
+	case g.Err() != nil:
+		return g.Err()
+	}
+	return fmt.Errorf("shards: member %s of group %s: %w", m.Name, g.name, err)
+}
+
+// recordSettings comes before the registration, so that a member with other settings disturbs nobody.
+func (g *Group) recordSettings(ctx context.Context) error {
+	key := g.prefix + settingsKey
+	record := raftstore.Txn{
+		If:   []raftstore.Cond{raftstore.Absent(key)},
+		Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key, Value: encode(settingsRow{formatVersion, g.shards})}},
+		Else: []raftstore.Op{{Kind: raftstore.GetKey, Key: key}},
+	}
+
+	pauses := retry.Backoff{First: firstPause, Max: time.Second}
+	for {
+		result, err := g.store.Txn(ctx, record)
+		switch {
+		case err == nil && result.Succeeded:
+			return nil
+		case err == nil:
+			return checkSettings(result.Results[0].KVs[0].Value, g.shards)
+		case isPermanent(err) || ctx.Err() != nil:
+			return err
+		}
+
+		g.log.Warn("cannot record the group's settings; retrying", "error", err)
+		retry.Sleep(ctx, pauses.Next())
+	}
+}
+
+func isPermanent(err error) bool {
+	return errors.Is(err, raftstore.ErrDenied) || errors.Is(err, raftstore.ErrCluster) ||
+		errors.Is(err, raftstore.ErrTooLarge) || errors.As(err, new(*clusterparts.FieldError))
+}
