@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"unsafe"
 )
 
 // Owner is the member that owns a shard.
@@ -21,7 +22,7 @@ type Owner struct {
 // ShardOf returns the shard of a key: the first 8 bytes of its SHA-256, as a big-endian number, modulo the number of
 // shards. That mapping never changes.
 func (g *Group) ShardOf(key string) int {
-	sum := sha256.Sum256([]byte(key))
+	sum := sha256.Sum256(unsafe.Slice(unsafe.StringData(key), len(key))) // a conversion would allocate
 	return int(binary.BigEndian.Uint64(sum[:]) % uint64(g.shards))
 }
 
