@@ -46,6 +46,7 @@ var linked = map[string]int{
 	"netpolicy/zones":      8,
 	"raftstore/table":      15,
 	"raftstore/client":     15,
+	"raftstore/shards":     15,
 }
 
 const linkedTogether = 30

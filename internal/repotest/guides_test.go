@@ -53,6 +53,12 @@ var guides = []guide{
 		given:    "t *testing.T",
 	},
 	{
+		page:     "docs/parts/raftstore-shards.md",
+		standard: []string{"errors", "fmt", "log/slog", "net/http", "net/http/httputil", "net/url", "time"},
+		ours:     []string{"/raftstore", "/raftstore/shards"},
+		given:    "store *raftstore.Store, name, addr string",
+	},
+	{
 		page:     "docs/parts/scheduler.md",
 		standard: []string{"fmt"},
 		ours:     []string{"", "/raftstore", "/raftstore/table", "/scheduler", "/scheduler/loop"},

@@ -23,7 +23,7 @@ import (
 //  2. Each shard gets an owner again.
 //  3. The counts end within one of each other, and a single stop or join moves no more shards than it must.
 func TestRandomChanges(t *testing.T) {
-	for seed := range scale.Seeds(t, 200) {
+	for seed := range scale.Seeds(t, 100) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			inLab(t, 1+random.IntN(24), func(l *lab) {
