@@ -12,7 +12,9 @@ import (
 
 // registrar is a replica or a client.
 type registrar interface {
-	Register(context.Context, string, []byte, func(context.Context, *raftstore.Held) error, ...raftstore.HoldOption) error
+	Register(
+		context.Context, string, []byte, func(context.Context, *raftstore.Held) error, ...raftstore.HoldOption,
+	) error
 	Lock(context.Context, string, ...raftstore.HoldOption) (*raftstore.Held, error)
 	Put(context.Context, string, []byte, ...raftstore.WriteOption) (raftstore.Revision, error)
 	Update(context.Context, func(*raftstore.Tx) error, ...raftstore.WriteOption) (raftstore.Revision, error)

@@ -6,8 +6,8 @@
 //
 // # Guarantees
 //
-//   - At most one owner of a shard can write with [Held.Fence], under crashes, pauses and partitions. A fence belongs to
-//     one tenure, and never holds again.
+//   - At most one owner of a shard can write with [Held.Fence], under crashes, pauses and partitions. A fence belongs
+//     to one tenure, and never holds again.
 //   - In a planned move, the old function returns before the new one starts, unless it outlasts Member.StopTimeout.
 //     After a pause or a partition the two can overlap, so fence every write.
 //   - Every shard has an owner while a member lives and the store has a quorum, except during a move, until a crashed

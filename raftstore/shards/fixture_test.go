@@ -73,7 +73,8 @@ func (l *lab) check(err error) {
 
 func (l *lab) openClient(host string) *client.Client {
 	l.Helper()
-	c, err := client.Open(client.Config{Servers: []string{l.Addr("n0"), l.Addr("n1"), l.Addr("n2")}, Network: l.Network(host)})
+	servers := []string{l.Addr("n0"), l.Addr("n1"), l.Addr("n2")}
+	c, err := client.Open(client.Config{Servers: servers, Network: l.Network(host)})
 	l.check(err)
 	l.Cleanup(func() { c.Close() })
 	return c
@@ -111,7 +112,9 @@ func (l *lab) joinAs(settings shards.Member) *member {
 
 	go func() {
 		defer close(m.done)
-		m.err = m.Run(ctx, settings, func(ctx context.Context, held *shards.Held) error { return l.record(ctx, m, held) })
+		m.err = m.Run(ctx, settings, func(ctx context.Context, held *shards.Held) error {
+			return l.record(ctx, m, held)
+		})
 	}()
 	l.Cleanup(func() { <-m.done })
 	return m

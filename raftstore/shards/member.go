@@ -20,8 +20,8 @@ type Member struct {
 	Name string
 	// Addr tells the others where to send requests: see [Owner]. Default: none.
 	Addr string
-	// TTL is how long the others wait for a member that has crashed, and how long a member that cannot reach the store's
-	// leader goes on. Default 5 s; at most 24 h, and raised as for [raftstore.Store.Grant].
+	// TTL is how long the others wait for a member that has crashed, and how long a member that cannot reach the
+	// store's leader goes on. Default 5 s; at most 24 h, and raised as for [raftstore.Store.Grant].
 	TTL time.Duration
 	// StopTimeout is how long a function may take to return once its context has ended. After that the shard moves
 	// nevertheless. Default 10 s; at most 24 h.

@@ -165,7 +165,8 @@ func (r *registration) claim(ctx context.Context, v *view, free []int) error {
 		for _, shard := range batch {
 			key := r.ownerKey(shard)
 			txn.If = append(txn.If, raftstore.Absent(key))
-			txn.Then = append(txn.Then, raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: row, Lease: r.held.Lease()})
+			put := raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: row, Lease: r.held.Lease()}
+			txn.Then = append(txn.Then, put)
 		}
 		txns = append(txns, txn)
 	}

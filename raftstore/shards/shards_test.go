@@ -69,7 +69,8 @@ func TestFenceNeverHoldsAgain(t *testing.T) {
 		l.observe(func() { l.leave("b") }) // the shard returns to the same member and lease
 
 		runs := l.history()[1]
-		if len(runs) != 3 || runs[0].held.Token() >= runs[1].held.Token() || runs[1].held.Token() >= runs[2].held.Token() {
+		if len(runs) != 3 || runs[0].held.Token() >= runs[1].held.Token() ||
+			runs[1].held.Token() >= runs[2].held.Token() {
 			l.Fatalf("the runs of the shard are %+v", runs)
 		}
 
@@ -151,7 +152,8 @@ func TestFunctionThatFailsRunsAgainAlone(t *testing.T) {
 				l.Errorf("a function that fails has run %d times; want pauses that grow, in one tenure", len(failed))
 			}
 		}
-		if len(runs[2]) != 1 || len(runs[3]) != 1 || stats.Local != 4 || int(stats.Failures) != len(runs[0])+len(runs[1]) {
+		if len(runs[2]) != 1 || len(runs[3]) != 1 || stats.Local != 4 ||
+			int(stats.Failures) != len(runs[0])+len(runs[1]) {
 			l.Errorf("the others have run %d and %d times; %+v", len(runs[2]), len(runs[3]), stats)
 		}
 	})
@@ -236,7 +238,8 @@ func TestAnybodyFindsTheOwner(t *testing.T) {
 			want := runs[len(runs)-1]
 			for name, m := range l.members {
 				got, _ := m.Owner(key)
-				if got.Name != want.member || got.Token != want.held.Token() || (got.Held == want.held) != (name == want.member) {
+				if got.Name != want.member || got.Token != want.held.Token() ||
+					(got.Held == want.held) != (name == want.member) {
 					l.Errorf("%s finds %+v for %s; want %+v", name, got, key, want)
 				}
 			}
@@ -299,7 +302,8 @@ func TestOtherSettingsAreRejected(t *testing.T) {
 		l.awaitBalance()
 
 		_, openErr := shards.Open(l.Context(), l.Leader(), other)
-		runErr := early.Run(l.Context(), shards.Member{Name: "b"}, func(context.Context, *shards.Held) error { return nil })
+		idle := func(context.Context, *shards.Held) error { return nil }
+		runErr := early.Run(l.Context(), shards.Member{Name: "b"}, idle)
 		for _, err := range []error{openErr, runErr, early.Err()} {
 			if !errors.Is(err, shards.ErrShardCount) {
 				l.Errorf("got %v, want ErrShardCount", err)
