@@ -242,6 +242,33 @@ func TestCronJobRunsOncePerSlotThroughACrash(t *testing.T) {
 		if err := claimSlot(t.Context(), c.Any(), "report", first, time.Hour); !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("claiming a past slot again: %v", err)
 		}
+		c.wantKeys("cron/", 1)
+	})
+}
+
+func TestCronSlotIsClaimedOnceWhateverTheOrder(t *testing.T) {
+	withReplicas(t, func(t *testing.T, c replicas) {
+		now := time.Now()
+		for _, step := range []struct{ slot, claims int }{{1, 1}, {1, 0}, {3, 1}, {2, 0}, {1, 0}, {4, 1}} {
+			slot := now.Add(time.Duration(step.slot) * time.Millisecond)
+			results := make(chan error)
+			for _, store := range c.Stores() {
+				go func() { results <- claimSlot(t.Context(), store, "report", slot, time.Minute) }()
+			}
+
+			claims := 0
+			for range c.Stores() {
+				if err := <-results; err == nil {
+					claims++
+				} else if !errors.Is(err, raftstore.ErrConflict) {
+					t.Errorf("slot %d: %v", step.slot, err)
+				}
+			}
+			if claims != step.claims {
+				t.Errorf("slot %d was claimed %d times, want %d", step.slot, claims, step.claims)
+			}
+		}
+		c.wantKeys("cron/", 1)
 	})
 }
 

@@ -34,14 +34,29 @@ func runEvery(ctx context.Context, store *raftstore.Store, name string, period t
 	}
 }
 
-// claimSlot returns ErrConflict if another replica was first.
+// claimSlot returns ErrConflict if this slot or a later one is already claimed.
 func claimSlot(ctx context.Context, store *raftstore.Store, name string, slot time.Time, period time.Duration) error {
 	ctx, cancel := context.WithDeadline(ctx, slot.Add(period/10*9)) // in time for the next slot
 	defer cancel()
 
-	// The claim outlasts the slot, so that a replica with a late clock still finds it.
-	key := fmt.Sprintf("cron/%s/%d", name, slot.UnixNano())
-	_, err := store.Put(ctx, key, nil, raftstore.IfAbsent(), raftstore.TTL(period+24*time.Hour))
+	// The job's key has the latest claimed slot. It outlasts the slot, so that a replica with a late clock finds it.
+	key := "cron/" + name
+	_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+		kv, err := tx.Get(key)
+		var latest time.Time
+		if err == nil {
+			err = latest.UnmarshalText(kv.Value)
+		}
+		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+			return err
+		}
+		if !slot.After(latest) {
+			return raftstore.ErrConflict
+		}
+
+		tx.Put(key, []byte(slot.UTC().Format(time.RFC3339Nano)))
+		return nil
+	}, raftstore.TTL(period+24*time.Hour))
 	return err
 }
 
