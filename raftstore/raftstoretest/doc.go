@@ -16,7 +16,6 @@
 // disk) and [Cluster.Add]. Disk faults: [Cluster.SlowDisk], [Cluster.FailDisk] and, for in-memory disks, everything in
 // package disk. [OnDisk], [Seed] and [Configure] are options of New.
 //
-// There is no clock skew to inject. Except for certificates and a backup's timestamp, a store uses only the monotonic
-// clock, so a wrong or stepped wall clock has no effect. Leases allow for a clock drift of 0.1 %, and Pause models a
-// node that stands still.
+// Clocks: [Cluster.SkewClock] sets a node's wall clock wrong, which affects the TTLs of keys. Elections and leases use
+// only the monotonic clock, and leases allow for a drift of 0.1 %. Pause models a node that stands still.
 package raftstoretest
