@@ -28,26 +28,27 @@ func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 
 // Get returns a row.
 func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
-	e := c.core.get(key)
-	if e != nil { // not through typedRow, which would copy the value once more
+	e, ok := c.core.get(key)
+	if ok { // not through typedRow, which would copy the value once more
 		row.Key, row.Revision = e.Key, e.Revision
 		unpackValue(e.open(&row.Expires), &row.Value, nil)
 	}
-	return row, e != nil
+	return row, ok
 }
 
 // GetPacked is [Cache.Get] for a caller that keeps many rows: with Codec.DecodePacked, the function that returns the
 // value takes no memory beyond the cache's, and with Codec.DecodeBorrowed a few words.
 func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
-	e := c.core.get(key)
-	if e == nil {
+	e, ok := c.core.get(key)
+	if !ok {
 		return row, false
 	}
 
-	row.Value, ok = e.open(&row.Expires).(func() T)
+	value := e.open(&row.Expires)
+	row.Value, ok = value.(func() T)
 	if !ok {
 		row.Value = func() (v T) {
-			unpackValue(e.value(), &v, nil)
+			unpackValue(value, &v, nil)
 			return v
 		}
 	}
@@ -60,11 +61,28 @@ func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 func (c *Cache[T]) Len() int { return c.core.len() }
 
 // All returns all rows as they were at one moment, in the order of their keys.
-func (c *Cache[T]) All() []Row[T] { return typedEntries[T](c.core.all()) }
+func (c *Cache[T]) All() []Row[T] { return typedEntries[T](c.core.all("", 0)) }
 
 // By returns the rows that have value in the named index, sorted by key. The cost depends only on the number of
 // matches. An unknown index matches nothing.
-func (c *Cache[T]) By(index, value string) []Row[T] { return typedEntries[T](c.core.by(index, value)) }
+func (c *Cache[T]) By(index, value string) []Row[T] {
+	return typedEntries[T](c.core.by(index, value, "", 0))
+}
+
+// Page returns the first limit rows whose keys sort after the given one, as [Table.Page] does. The cost depends on the
+// rows returned, and hardly on the size of the cache.
+//
+//go:noinline
+func (c *Cache[T]) Page(after string, limit int) []Row[T] {
+	return typedEntries[T](c.core.all(after+"\x00", limit))
+}
+
+// PageBy is [Cache.Page] for the rows that have value in the named index. An unknown index matches nothing.
+//
+//go:noinline
+func (c *Cache[T]) PageBy(index, value, after string, limit int) []Row[T] {
+	return typedEntries[T](c.core.by(index, value, after+"\x00", limit))
+}
 
 // Revision returns the revision that the cache has reached.
 func (c *Cache[T]) Revision() raftstore.Revision { return c.core.revision() }
@@ -98,7 +116,7 @@ func Scan[T any](c *Cache[T]) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		var value T
 		var scratch any
-		c.core.scan(func(e *entry) bool {
+		c.core.scan(func(e version) bool {
 			unpackValue(e.value(), &value, &scratch)
 			return yield(e.Key, value)
 		})

@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,19 +34,26 @@ type cacheCore struct {
 
 	mu      sync.RWMutex
 	rows    map[string]*entry    // all of one revision
+	sorted  sortedEntries        // the same rows
 	indexes []map[string]*bucket // as in the table, and by value
 	err     error
 }
 
-// entry is a row of the cache. Its first three fields are immutable once it is applied.
+// entry is a row of the cache, guarded by the cache's mu. A new version overwrites the old one, so that the entry keeps
+// its places in the sorted lists without a search. Readers therefore take a copy of the version.
 type entry struct {
+	version
+
+	buckets []*bucket // in the order of compareIndexValues
+	sum     uint64    // of the stored value
+	seen    uint64    // the cache's resets when a snapshot last had the key
+}
+
+// version is a row as one revision has written it.
+type version struct {
 	Key      string
 	Revision raftstore.Revision
 	content  any // the value, or an *expiringValue, so that rows without a TTL pay nothing for it
-
-	listings []listing // guarded by the cache's mu
-	sum      uint64    // of the stored value
-	seen     uint64    // the cache's resets when a snapshot last had the key
 }
 
 type expiringValue struct {
@@ -56,7 +64,7 @@ type expiringValue struct {
 // open returns the row's value, and sets *expires if the row has a TTL.
 //
 //go:noinline
-func (e *entry) open(expires *time.Time) any {
+func (e *version) open(expires *time.Time) any {
 	if v, ok := e.content.(*expiringValue); ok {
 		*expires = v.expires
 		return v.value
@@ -64,14 +72,14 @@ func (e *entry) open(expires *time.Time) any {
 	return e.content
 }
 
-func (e *entry) value() any { return e.open(new(time.Time)) }
+func (e *version) value() any { return e.open(new(time.Time)) }
 
 var sumSeed = maphash.MakeSeed()
 
-// bucket has the rows with one value in an index, in no order.
+// bucket has the rows with one value in an index.
 type bucket struct {
 	indexValue
-	entries []*entry
+	entries sortedEntries
 }
 
 type indexValue struct {
@@ -79,15 +87,18 @@ type indexValue struct {
 	value string
 }
 
-type listing struct {
-	bucket *bucket
-	at     int
+func compareIndexValues(a, b indexValue) int {
+	if a.index != b.index {
+		return cmp.Compare(a.index, b.index)
+	}
+	return strings.Compare(a.value, b.value)
 }
 
 // change is a row that waits for the end of its revision. One without content was deleted.
 type change struct {
-	*entry
-	indexValues []indexValue
+	version
+	sum         uint64
+	indexValues []indexValue // sorted, and each once
 }
 
 // open starts the cache and waits until it has loaded the table.
@@ -156,7 +167,7 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 // markSeen keeps a cached row at the end of a snapshot, also if its new value does not decode. Revisions alone do not
 // tell whether it is unchanged: a restored backup may have another value at the same one.
 func (c *cacheCore) markSeen(key string, kv *raftstore.KV, sum uint64) (unchanged bool) {
-	e := c.get(key)
+	e := c.rows[key]                    // no other goroutine writes them
 	if e == nil || e.seen == c.resets { // a change of it may be pending
 		return false
 	}
@@ -180,15 +191,18 @@ func (c *cacheCore) indexRow(row Row[any], sum uint64) change {
 		}
 	}
 
-	e := &entry{Key: row.Key, Revision: row.Revision, content: row.Value, sum: sum}
+	values := c.values[first:]
+	slices.SortFunc(values, compareIndexValues)
+
+	v := version{Key: row.Key, Revision: row.Revision, content: row.Value}
 	if !row.Expires.IsZero() {
-		e.content = &expiringValue{row.Value, row.Expires}
+		v.content = &expiringValue{row.Value, row.Expires}
 	}
-	return change{e, c.values[first:]}
+	return change{v, sum, slices.Compact(values)}
 }
 
 func deletionOf(key string, rev raftstore.Revision) change {
-	return change{entry: &entry{Key: key, Revision: rev}}
+	return change{version: version{Key: key, Revision: rev}}
 }
 
 // appendVanished adds the deletion of each cached row that a snapshot lacks.
@@ -208,19 +222,8 @@ func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 		c.rows = make(map[string]*entry, len(changes))
 	}
 
-	for _, e := range changes {
-		if old := c.rows[e.Key]; old != nil {
-			c.removeFromIndexes(old)
-			e.Key = old.Key // the feed and its watchers have that copy
-		}
-
-		if e.content == nil {
-			delete(c.rows, e.Key)
-			continue
-		}
-
-		c.rows[e.Key] = e.entry
-		c.addToIndexes(e)
+	for i := range changes {
+		c.applyChange(&changes[i])
 	}
 	c.mu.Unlock()
 
@@ -237,32 +240,72 @@ func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 	c.reached.Set(rev)
 }
 
-// addToIndexes lists a row once under each of its values. mu is held.
-func (c *cacheCore) addToIndexes(e change) {
-	e.listings = make([]listing, 0, len(e.indexValues))
-	for _, v := range e.indexValues {
-		b := c.indexes[v.index][v.value]
-		if b == nil {
-			b = &bucket{indexValue: v}
-			c.indexes[v.index][v.value] = b
-		} else if b.entries[len(b.entries)-1] == e.entry {
-			continue
+// applyChange changes one row. mu is held.
+func (c *cacheCore) applyChange(ch *change) {
+	e := c.rows[ch.Key]
+	if e != nil {
+		ch.Key = e.Key // the feed and its watchers have that copy
+	}
+
+	if ch.content == nil {
+		if e != nil {
+			delete(c.rows, e.Key)
+			c.sorted.remove(e)
+			c.updateIndexes(e, nil)
 		}
-		e.listings, b.entries = append(e.listings, listing{b, len(b.entries)}), append(b.entries, e.entry)
+		return
+	}
+
+	if e == nil {
+		e = &entry{version: ch.version}
+		c.rows[e.Key] = e
+		c.sorted.add(e)
+	}
+	e.version, e.sum = ch.version, ch.sum
+	c.updateIndexes(e, ch.indexValues)
+}
+
+// updateIndexes lists a row under exactly these values, and touches only the buckets that it joins or leaves.
+func (c *cacheCore) updateIndexes(e *entry, values []indexValue) {
+	if slices.EqualFunc(e.buckets, values, func(b *bucket, v indexValue) bool { return b.indexValue == v }) {
+		return
+	}
+
+	old := e.buckets
+	e.buckets = make([]*bucket, len(values))
+	for i, v := range values {
+		for len(old) > 0 && compareIndexValues(old[0].indexValue, v) < 0 {
+			c.leaveBucket(e, old[0])
+			old = old[1:]
+		}
+
+		if len(old) > 0 && old[0].indexValue == v {
+			e.buckets[i], old = old[0], old[1:]
+		} else {
+			e.buckets[i] = c.joinBucket(e, v)
+		}
+	}
+
+	for _, b := range old {
+		c.leaveBucket(e, b)
 	}
 }
 
-// removeFromIndexes moves the last row of each bucket into the gap. mu is held.
-func (c *cacheCore) removeFromIndexes(e *entry) {
-	for _, l := range e.listings {
-		b, end := l.bucket, len(l.bucket.entries)-1
-		if last := b.entries[end]; last != e {
-			b.entries[l.at], last.listings[slices.Index(last.listings, listing{b, end})] = last, l
-		}
-		b.entries = slices.Delete(b.entries, end, end+1)
-		if end == 0 {
-			delete(c.indexes[b.index], b.value)
-		}
+func (c *cacheCore) joinBucket(e *entry, v indexValue) *bucket {
+	b := c.indexes[v.index][v.value]
+	if b == nil {
+		b = &bucket{indexValue: v}
+		c.indexes[v.index][v.value] = b
+	}
+
+	b.entries.add(e)
+	return b
+}
+
+func (c *cacheCore) leaveBucket(e *entry, b *bucket) {
+	b.entries.remove(e)
+	if len(b.entries.chunks) == 0 {
+		delete(c.indexes[b.index], b.value)
 	}
 }
 
@@ -279,10 +322,15 @@ func (c *cacheCore) stopFollowing(err error) {
 	c.reached.Close(err)
 }
 
-func (c *cacheCore) get(key string) *entry {
+func (c *cacheCore) get(key string) (version, bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return c.rows[key]
+
+	e := c.rows[key]
+	if e == nil {
+		return version{}, false
+	}
+	return e.version, true
 }
 
 func (c *cacheCore) len() int {
@@ -291,23 +339,21 @@ func (c *cacheCore) len() int {
 	return len(c.rows)
 }
 
-func (c *cacheCore) all() []*entry {
+// all returns up to limit rows whose keys are not below from.
+func (c *cacheCore) all(from string, limit int) []version {
 	c.mu.RLock()
-	entries := make([]*entry, 0, len(c.rows))
-	for _, e := range c.rows {
-		entries = append(entries, e)
-	}
-	c.mu.RUnlock() // before sorting, which would hold up the cache's changes
-	return sortByKey(entries)
+	defer c.mu.RUnlock()
+	return c.sorted.copyFrom(from, limit)
 }
 
 // scan calls visit without the lock, so that a long pass does not hold up the cache's changes. A range over a map may
 // go on after the map has changed.
-func (c *cacheCore) scan(visit func(*entry) bool) {
+func (c *cacheCore) scan(visit func(version) bool) {
 	c.mu.RLock()
 	for _, e := range c.rows {
+		v := e.version
 		c.mu.RUnlock()
-		if !visit(e) {
+		if !visit(v) {
 			return
 		}
 		c.mu.RLock()
@@ -315,22 +361,17 @@ func (c *cacheCore) scan(visit func(*entry) bool) {
 	c.mu.RUnlock()
 }
 
-func (c *cacheCore) by(index, value string) []*entry {
+// by returns up to limit rows with value in the named index, whose keys are not below from.
+func (c *cacheCore) by(index, value, from string, limit int) []version {
 	c.mu.RLock()
-	var entries []*entry
+	defer c.mu.RUnlock()
+
 	for i, ix := range c.table.indexes {
 		if b := c.indexes[i][value]; b != nil && ix.name == index {
-			entries = slices.Clone(b.entries)
+			return b.entries.copyFrom(from, limit)
 		}
 	}
-	c.mu.RUnlock()
-	return sortByKey(entries)
-}
-
-//go:noinline
-func sortByKey(entries []*entry) []*entry {
-	slices.SortFunc(entries, func(a, b *entry) int { return strings.Compare(a.Key, b.Key) })
-	return entries
+	return nil
 }
 
 func (c *cacheCore) revision() raftstore.Revision {

@@ -154,7 +154,8 @@ func (c *cacheCore) reconcile(
 					if err != nil && run.Err() == nil {
 						cfg.Logger.Warn("reconciling failed", "key", key, "error", err)
 					}
-					q.finishKey(key, after, err, c.get(key) != nil, time.Now())
+					_, exists := c.get(key)
+					q.finishKey(key, after, err, exists, time.Now())
 				case <-run.Done():
 					return
 				}

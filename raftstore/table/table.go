@@ -226,6 +226,27 @@ func (t *Table[T]) All(ctx context.Context, opts ...raftstore.ReadOption) iter.S
 	return func(yield func(Row[T], error) bool) { t.core.all(ctx, opts, yield) }
 }
 
+// Page returns the first limit rows whose keys sort after the given one, which need not exist. Pass "" for the first
+// page, and the last key of a page for the next. A page with fewer than limit rows is the last, and a limit of 0 or
+// less means all rows. Page skips the same values as [Table.All], and they do not count towards the limit.
+//
+// Each page belongs to one revision. For all pages to have the same one, pass raftstore.AtRevision.
+//
+//go:noinline
+func (t *Table[T]) Page(ctx context.Context, after string, limit int, opts ...raftstore.ReadOption) ([]Row[T], error) {
+	untyped, err := t.core.page(ctx, after, limit, opts)
+	if len(untyped) == 0 {
+		return nil, err
+	}
+
+	rows := make([]Row[T], len(untyped))
+	for i, row := range untyped {
+		rows[i] = typedRow[T](row)
+	}
+
+	return rows, nil
+}
+
 // Watch watches the table (see clusterparts.Watch). Each watch holds the last decodable value of every key, so for many
 // watches use a [Cache].
 //

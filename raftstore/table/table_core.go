@@ -407,6 +407,49 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 	}
 }
 
+// page does the work of [Table.Page]. The store gets a limit, or a server would send a client keys that nobody reads.
+func (t *tableCore) page(
+	ctx context.Context, after string, limit int, opts []raftstore.ReadOption,
+) ([]Row[any], error) {
+	if t.err != nil {
+		return nil, t.err
+	}
+
+	end := strings.TrimSuffix(t.prefix, "/") + "0" // '0' follows '/'
+	keys := raftstore.Range{From: t.prefix + after + "\x00", To: end, Limit: max(limit, 0)}
+	for {
+		var rows []Row[any]
+		read := 0
+		for kv, err := range t.store.Range(ctx, keys, opts...) {
+			if err != nil {
+				return nil, err
+			}
+
+			read++
+			if t.isHiddenLock(&kv) {
+				continue
+			}
+
+			row, err := t.decodeOrStandIn(valueType.decode, kv)
+			if err != nil {
+				continue
+			}
+
+			rows = append(rows, row)
+			if len(rows) == limit {
+				return rows, nil
+			}
+		}
+
+		if keys.Limit == 0 || read < keys.Limit {
+			return rows, nil
+		}
+
+		// Skipped keys have left the page short. Start over, because a read of the rest might see another revision.
+		keys.Limit *= 2
+	}
+}
+
 // watch ranges over [Table.Watch]. yield is a func(Event[T], error) bool.
 //
 //go:noinline

@@ -150,7 +150,7 @@ func typedRow[T any](r Row[any]) (row Row[T]) {
 }
 
 // typedEntries returns nil for nil.
-func typedEntries[T any](entries []*entry) []Row[T] {
+func typedEntries[T any](entries []version) []Row[T] {
 	if entries == nil {
 		return nil
 	}
