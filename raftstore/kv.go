@@ -90,6 +90,9 @@ const (
 // Query is a Range with the filters, sorting and count of etcd's Range request. Filters apply first, then sorting, then
 // Limit. As in etcd, if By is set without Order, only the first Limit+1 keys are sorted, and the last of them is
 // dropped. Keys that compare equal are in no particular order.
+//
+// A query counts all keys of its range, whatever its Limit. To page through keys, use [Store.Range], which costs only
+// what it yields: set Limit, and set From to the previous page's last key + "\x00".
 type Query struct {
 	Range
 	MinMod, MaxMod       Revision // inclusive bounds on KV.Mod; 0 for none

@@ -194,7 +194,8 @@ func walkView(v *mvcc.View, at Revision, r Range, visit func(KV) bool) (err erro
 	return err
 }
 
-// Query reads a range as etcd does: see [Query]. Errors: the same as for [Store.Range].
+// Query reads a range as etcd does: see [Query]. Each call counts the whole range, whatever its Limit, so to page
+// through keys use [Store.Range] with From and Limit. Errors: the same as for Range.
 func (s *Store) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, error) {
 	a, rev, err := s.runQuery(ctx, &q, opts)
 	if err != nil {
