@@ -1,5 +1,5 @@
-// Shards is a service that shares its work among its copies, without pods. The copies know each other, elect a leader,
-// and each work on an even part of twelve shards. A shard never has two writers.
+// Shards is a sharded counter on package shards. Any copy takes a request over HTTP, and forwards it to the copy that
+// owns the key's shard. A shard never has two writers.
 //
 //	go run ./examples/shards -name a -dir /tmp/a -listen 127.0.0.1:7001 -join 127.0.0.1:7002,127.0.0.1:7003
 package main
@@ -11,36 +11,45 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"log/slog"
+	"net/http"
 	"os"
 	"os/signal"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/webguard"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/raftstore/shards"
 )
 
+const shardCount = 12
+
+type options struct {
+	store      raftstore.Config
+	secretFile string
+	httpPort   int
+	hosts      []string
+}
+
 func main() {
-	var cfg raftstore.Config
-	var secretFile string
-	flag.StringVar(&cfg.Name, "name", "", "the `name` of this copy")
-	flag.StringVar(&cfg.Dir, "dir", "", "the `directory` of its data")
-	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7001", "its `address`")
-	flag.IntVar(&cfg.BootstrapExpect, "expect", 3, "how many `copies` found the cluster")
-	flag.Func("join", "the `addresses` of other copies, with commas", func(list string) error {
-		cfg.Join = strings.Split(list, ",")
-		return nil
-	})
-	flag.StringVar(&secretFile, "secret-file", "", "the `file` with the secret that all copies share")
-	flag.BoolVar(&cfg.Insecure, "insecure", false, "listen beyond loopback without a secret, open to anybody")
+	var opt options
+	flag.StringVar(&opt.store.Name, "name", "", "the `name` of this copy")
+	flag.StringVar(&opt.store.Dir, "dir", "", "the `directory` of its data")
+	flag.StringVar(&opt.store.Listen, "listen", "127.0.0.1:7001", "its `address`")
+	flag.IntVar(&opt.store.BootstrapExpect, "expect", 3, "how many `copies` found the cluster")
+	flag.Func("join", "the `addresses` of other copies, with commas", splitInto(&opt.store.Join))
+	flag.IntVar(&opt.httpPort, "http-port", 0, "the `port` for HTTP, on the host of -listen (default: any free one)")
+	flag.Func("hosts", "more `names` by which plain HTTP may reach loopback, with commas", splitInto(&opt.hosts))
+	flag.StringVar(&opt.secretFile, "secret-file", "", "the `file` with the secret that all copies share")
+	flag.BoolVar(&opt.store.Insecure, "insecure", false, "listen beyond loopback without a secret, open to anybody")
 	parseCommandLine()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal does not wait for the handover
-	err := runCopy(ctx, cfg, secretFile, os.Stdout)
+	err := runCopy(ctx, opt, os.Stdout)
 	stop()
 
 	if err != nil {
@@ -49,16 +58,21 @@ func main() {
 	}
 }
 
+func splitInto(items *[]string) func(string) error {
+	return func(list string) error {
+		*items = strings.Split(list, ",")
+		return nil
+	}
+}
+
 // runCopy runs one copy of the service until ctx ends.
-func runCopy(ctx context.Context, cfg raftstore.Config, secretFile string, out io.Writer) error {
-	store, err := openStore(cfg, secretFile)
+func runCopy(ctx context.Context, opt options, out io.Writer) error {
+	store, err := openStore(opt.store, opt.secretFile)
 	if err != nil {
 		return fmt.Errorf("opening the store: %w", err)
 	}
 
-	s := &service{store: store, name: cfg.Name, addr: cfg.Listen, log: log.New(out, "", 0)}
-	s.work = s.countInShard
-	err = s.run(ctx)
+	err = serveCounters(ctx, store, opt, out)
 
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
@@ -82,24 +96,56 @@ func openStore(cfg raftstore.Config, secretFile string) (store *raftstore.Store,
 	return store, err
 }
 
-// countInShard stands for real work. It keeps the shard's count in memory, which is right only for a single writer.
-func (s *service) countInShard(ctx context.Context, shard int, held *raftstore.Held) error {
-	counts := table.New[int](s.store, "/counts/")
-	key := strconv.Itoa(shard)
-	row, err := counts.Get(ctx, key)
-	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-		return fmt.Errorf("reading the count: %w", err)
+// serveCounters owns shards and serves HTTP until ctx ends.
+func serveCounters(ctx context.Context, store *raftstore.Store, opt options, out io.Writer) error {
+	// On the store's host, HTTP is beyond loopback only with a secret or with -insecure, as the store is.
+	port, err := listenHTTP(ctx, store.Addr().Addr(), opt.httpPort, opt.secretFile)
+	if err != nil {
+		return fmt.Errorf("listening for HTTP: %w", err)
+	}
+	defer port.Close()
+	defer port.transport.CloseIdleConnections()
+
+	warnings := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	group, err := shards.Open(ctx, store, shards.Config{Name: "counters", Shards: shardCount, Logger: warnings})
+	if err != nil && ctx.Err() != nil { // stopped while it waited for the other copies
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("opening the group: %w", err)
+	}
+	defer group.Close()
+
+	c := &counters{store: store, group: group, transport: port.transport}
+	server := &http.Server{Handler: webguard.Handler(c.handler(), "-hosts", opt.hosts), ReadTimeout: time.Minute}
+
+	// A copy that cannot serve gives up its shards.
+	serving, stop := context.WithCancel(ctx)
+	served := make(chan error, 1)
+	go func() {
+		defer stop()
+		served <- server.Serve(port)
+	}()
+
+	report := log.New(out, "", 0)
+	report.Print("serves ", port.url)
+	member := shards.Member{Name: store.Stats().Name, Addr: port.url}
+	err = group.Run(serving, member, func(ctx context.Context, held *shards.Held) error {
+		report.Print("takes shard ", held.Shard())
+		<-ctx.Done() // a shard's background work belongs here
+		report.Print("leaves shard ", held.Shard())
+		return nil
+	})
+
+	// HTTP stops after the handover, since the others forward to this copy until then.
+	draining, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*requestTimeout)
+	defer cancel()
+	if server.Shutdown(draining) != nil {
+		server.Close() // only stalled clients are left
 	}
 
-	s.log.Printf("takes shard %d at count %d", shard, row.Value)
-	defer s.log.Printf("leaves shard %d", shard)
-
-	for count := row.Value + 1; sleep(ctx, time.Second); count++ {
-		// The fence refuses the write of a copy that has lost the shard, and has not noticed yet.
-		if _, err := counts.Put(ctx, key, count, raftstore.If(held.Fence())); err != nil {
-			return fmt.Errorf("writing the count: %w", err)
-		}
+	if failure := <-served; !errors.Is(failure, http.ErrServerClosed) {
+		return errors.Join(err, fmt.Errorf("serving HTTP: %w", failure))
 	}
-
-	return nil
+	return err
 }

@@ -9,7 +9,7 @@ import (
 
 const usage = `usage: shards [flags]
 
-Runs one copy of a service whose copies divide shards among themselves.
+Runs one copy of a service that counts over HTTP. The copies divide the counters among themselves.
 
 `
 
