@@ -8,6 +8,9 @@ arithmetic=(crypto/internal/fips140/{bigmod,edwards25519/...,mlkem,nistec/...,sh
 race_flags=(-race -ldflags=-w -gcflags=all=-dwarf=false)
 for package in "${arithmetic[@]}"; do race_flags+=("-gcflags=$package=-dwarf=false -race=false"); done
 
+# The arithmetic would otherwise allocate without telling the detector, which then blames the memory's former user.
+go_for_race() { GOEXPERIMENT=nosizespecializedmalloc with_more_memory go "$@"; }
+
 # race DIR...: all tests of these packages. Each binary is linked once, and its tests run in shards.
 #
 # The detector takes so much CPU that a test on the real clock could miss a deadline beside a simulation. So the tests
@@ -17,12 +20,9 @@ race() {
 	local dirs virtual real status=0
 	races=$(mktemp -d -p "$scratch")
 
-	# The arithmetic would otherwise allocate without telling the detector, which then blames the memory's former user.
-	local -x GOEXPERIMENT=nosizespecializedmalloc
-
 	# One command compiles what the packages share. Several would each compile it.
 	dirs=$(printf '%s\n' "$@" | in_workspace | sed 's,^,./,')
-	[ -z "$dirs" ] || with_more_memory go list "${race_flags[@]}" -test -export $dirs >/dev/null
+	[ -z "$dirs" ] || go_for_race list "${race_flags[@]}" -test -export $dirs >/dev/null
 	in_parallel link_for_race "$@" || return 1
 
 	virtual=$(find "$races" -name 'virtual-*' | sort)
@@ -40,7 +40,7 @@ race() {
 link_for_race() {
 	local folder=$races/${1//\//_}.d shards clock shard n=0
 	mkdir "$folder"
-	with_more_memory go test -C "$1" -c "${race_flags[@]}" -o "$folder/binary" . || return 1
+	go_for_race test -C "$1" -c "${race_flags[@]}" -o "$folder/binary" . || return 1
 	[ -f "$folder/binary" ] || return 0 # all its tests need a build tag
 
 	shards=$(gate shards "$1") || return 1
