@@ -29,7 +29,7 @@ var rows = slices.Concat(
 	embedRows,
 	embeddedStoreRows(),
 	raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows,
-	counterRows(), idleRows(), leadRows,
+	counterRows(), idleRows(), leadRows, shardRows,
 	membershipRows, virtualRows,
 	schedulerRows, schedulerGrowthRows, gangGrowthRows, preemptionGrowthRows,
 	serviceRows, eventRows(), podConnectRows(), kubeProxyRows(), trackerRows(), serviceGrowthRows,

@@ -167,7 +167,7 @@ func TestRows(t *testing.T) {
 		"embed", "raftstore-embedded",
 		"raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
 		"raftstore-counter",
-		"raftstore-idle", "raftstore-lead",
+		"raftstore-idle", "raftstore-lead", "raftstore-shards",
 		"membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker",
 		"dns", "netpolicy", "cluster", "gateway",
 		"failover-cluster", "failover-mini", "failover-gateway", "failover-kube",
@@ -196,7 +196,9 @@ func TestRows(t *testing.T) {
 			t.Errorf("%s: the target %s cannot be met, or cannot be missed", name, r.target.format(r.unit))
 		}
 
-		isVirtual := slices.ContainsFunc(virtualRows, func(v row) bool { return v.area == r.area && v.work == r.work })
+		isVirtual := slices.ContainsFunc(slices.Concat(virtualRows, virtualShardRows), func(v row) bool {
+			return v.area == r.area && v.work == r.work
+		})
 		if r.target.kind == maxFigure && slices.Contains([]string{"ns", "µs", "ms", "s"}, r.unit) && !isVirtual {
 			t.Errorf("%s: the target is an absolute time; make it a ratio to something in the same run, or drop it",
 				name)

@@ -30,6 +30,8 @@ type Figures struct {
 	Contention Contention `json:"contention"`
 	KeyBytes   float64    `json:"key_bytes"` // of one node's memory, for each key
 
+	Handovers Handovers `json:"handovers"`
+
 	Gossip map[string]float64 `json:"gossip,omitempty"` // convergence time in milliseconds, by event
 
 	DataPlane DataPlane `json:"data_plane"`

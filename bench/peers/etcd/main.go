@@ -51,6 +51,7 @@ func main() {
 		"seen-p99":              contender.Seen(0.99, seer),
 		"apiserver":             apiserver.TimeStart(startServers),
 		"increments":            contender.Increments(startCounter),
+		"shards":                measureShards,
 		"killed":                contender.Killed,
 		"node":                  contender.OneNode(one),
 		"fill":                  contender.Fill(big),
