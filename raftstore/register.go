@@ -45,9 +45,21 @@ func registerUntilDone(
 	}
 
 	value = slices.Clone(value) // each registration uses it again
+	var last *Held
+	acquire := func(ctx context.Context) (_ *Held, err error) {
+		if last != nil { // after an outage a new leader gives the lost lease, and so the key, a whole TTL again
+			if err := last.lease.Revoke(ctx); err != nil {
+				return nil, err
+			}
+		}
+
+		last, err = registerOnce(ctx, s, key, value, ttl)
+		return last, err
+	}
+
 	return holdUntilDone(ctx, s, f, holding{
 		name:     key,
-		acquire:  func(ctx context.Context) (*Held, error) { return registerOnce(ctx, s, key, value, ttl) },
+		acquire:  acquire,
 		lost:     "a registered key is lost; putting it back",
 		noQuorum: "the work of a registered key has found no quorum; registering again",
 		failed:   "cannot register a key; retrying",
