@@ -11,7 +11,7 @@
 //   - In a planned move, the old function returns before the new one starts, unless it outlasts Member.StopTimeout.
 //     After a pause or a partition the two can overlap, so fence every write.
 //   - Every shard has an owner while a member lives and the store has a quorum, except during a move, until a crashed
-//     member's Member.TTL is over, and during Member.KeepFor.
+//     member's Member.TTL is over, and during Member.KeepFor. A store that is over its quota accepts no new owner.
 //   - The members' counts differ by at most one, and only the shards that must move do.
 //
 // # Limits

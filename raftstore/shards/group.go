@@ -31,7 +31,6 @@ type Store interface {
 		opts ...raftstore.HoldOption,
 	) error
 	GrantLease(ctx context.Context, id raftstore.LeaseID, ttl time.Duration) (raftstore.LeaseInfo, error)
-	Revoke(ctx context.Context, id raftstore.LeaseID) error
 }
 
 // ErrShardCount means that the group has another number of shards than Config.Shards.

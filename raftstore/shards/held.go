@@ -40,6 +40,8 @@ func (h *Held) Token() uint64 { return h.token }
 // Fence returns a condition that is true during this tenure, and never again. A write with raftstore.If(h.Fence())
 // fails with raftstore.ErrLost afterwards, even if the member has not noticed yet. In a planned move the fence holds
 // until the function has returned, so the function can save its state after its context has ended.
+//
+// A restore brings back the tenures of its backup, until their leases end.
 func (h *Held) Fence() raftstore.Cond {
 	return raftstore.Cond{Key: h.key, Field: raftstore.Create, Number: h.token, IsFence: true}
 }
@@ -58,8 +60,10 @@ func (r *registration) beginTenure(ctx context.Context, shard int, created rafts
 	}()
 
 	context.AfterFunc(h.ctx, func() {
+		ended := time.Now()
 		select {
 		case <-returned:
+			awaitReleaseRound(ended)
 		case <-time.After(r.member.StopTimeout):
 			r.log.Warn("a shard's function has not returned in time, and loses its fence", "shard", shard)
 		}
@@ -67,6 +71,15 @@ func (r *registration) beginTenure(ctx context.Context, shard int, created rafts
 		h.isFinished.Store(true)
 		chans.Signal(r.finished)
 	})
+}
+
+// awaitReleaseRound lets slow functions finish together. Each release costs every member a new view and a new plan, so
+// one release for each shard would cost the square of their number.
+func awaitReleaseRound(ended time.Time) {
+	const round = 25 * time.Millisecond
+	if now := time.Now(); now.Sub(ended) > round {
+		time.Sleep(round - time.Duration(now.UnixNano())%round)
+	}
 }
 
 // work runs the function until it succeeds or the tenure ends.

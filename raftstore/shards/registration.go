@@ -3,7 +3,6 @@ package shards
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -89,12 +88,16 @@ func (r *registration) step(ctx context.Context, v *view) error {
 		return r.claim(ctx, v, free)
 	}
 
-	if kept := v.kept[r.member.Name]; kept != nil { // it has its shards back
-		if err := r.store.Revoke(ctx, kept.lease); !errors.Is(err, raftstore.ErrNoLease) {
-			return err
-		}
+	if v.kept[r.member.Name] == nil {
+		return nil
 	}
-	return nil
+
+	// It has its shards back. The row's lease is left to expire, since it may be that of another client.
+	_, err := r.store.Txn(ctx, raftstore.Txn{
+		If:   []raftstore.Cond{r.held.Fence()},
+		Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: r.prefix + keptPrefix + r.member.Name}},
+	})
+	return err
 }
 
 // endTenures stops the functions of the shards that are to move, or whose rows somebody has deleted.

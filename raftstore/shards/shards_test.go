@@ -186,8 +186,8 @@ func TestRestartWithKeepForMovesNothing(t *testing.T) {
 		}
 
 		time.Sleep(time.Second)
-		if leases, err := l.Leader().Leases(l.Context()); len(leases) != 3 {
-			l.Errorf("there are %d leases, %v", len(leases), err)
+		if kept, err := l.Leader().Count(l.Context(), raftstore.Range{Prefix: "/shards/g/kept/"}); kept > 0 {
+			l.Errorf("%d members still have shards kept for them, %v", kept, err)
 		}
 
 		if m := l.observe(func() { l.leave("a") }); m.longestGap < time.Minute || m.longestGap > 61*time.Second {
@@ -268,6 +268,41 @@ func TestMemberThatIsCutOffServesNothing(t *testing.T) {
 		if err != nil || owner.Held == nil || owner.Held == l.history()[0][0].held {
 			l.Errorf("the owner is %+v, %v; want a new tenure", owner, err)
 		}
+	})
+}
+
+func TestShardsHaveOwnersSoonAfterAnOutage(t *testing.T) {
+	inLab(t, 4, func(l *lab) {
+		l.joinAs(shards.Member{Name: "n0", TTL: time.Minute})
+		l.awaitBalance()
+		l.Partition([]string{"n0"}, []string{"n1"}, []string{"n2"})
+		time.Sleep(2 * time.Minute)
+
+		healed := time.Now()
+		l.Heal()
+		l.awaitBalance()
+		if took := time.Since(healed); took > 15*time.Second {
+			l.Errorf("the shards have owners after %v; want no wait for the former lease", took)
+		}
+	})
+}
+
+func TestSlowFunctionsShareTheirReleases(t *testing.T) {
+	inLab(t, 1000, func(l *lab) {
+		l.work = func(ctx context.Context, _ *member, held *shards.Held) error {
+			<-ctx.Done()
+			time.Sleep(time.Duration(held.Shard()) * time.Millisecond)
+			return nil
+		}
+		l.join("a", "b")
+		l.awaitBalance()
+
+		before := l.Leader().Revision()
+		m := l.observe(func() { l.leave("a") })
+		if writes := l.Leader().Revision() - before; writes > 200 || m.longestGap >= 100*time.Millisecond {
+			l.Errorf("the moves %+v have taken %d writes", m, writes)
+		}
+		l.leave("b")
 	})
 }
 
