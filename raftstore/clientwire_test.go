@@ -44,7 +44,7 @@ func newWireSample() *wireSample {
 	kv, keys := KV{"k", []byte("v"), 1, 2, 3, -4, time.Time{}}, Range{"p", "f", "t", 5, true, false}
 	s := &wireSample{
 		txn: Txn{
-			If: []Cond{{"c", &keys, Version, Less, 6, []byte{}, true}},
+			If: []Cond{{"c", &keys, Version, Less, 6, []byte{}, false, true}},
 			Then: []Op{
 				{
 					PutKey,
