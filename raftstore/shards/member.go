@@ -32,7 +32,7 @@ type Member struct {
 	KeepFor time.Duration
 }
 
-func (m Member) validate(f func(context.Context, *Held) error) error {
+func (m Member) validate() error {
 	errs := validation.FieldErrors{Object: "shards.Member"}
 	checkName(&errs, m.Name)
 	if len(m.Addr) > maxAddrBytes || !utf8.ValidString(m.Addr) {
@@ -49,9 +49,6 @@ func (m Member) validate(f func(context.Context, *Held) error) error {
 	checkDuration("StopTimeout", m.StopTimeout)
 	checkDuration("KeepFor", m.KeepFor)
 
-	if f == nil {
-		errs.Add("f", "is nil")
-	}
 	return errs.Err()
 }
 
@@ -60,13 +57,16 @@ func (m Member) validate(f func(context.Context, *Held) error) error {
 //
 // f runs in a goroutine of its own for each shard that the member gets, with a context that ends when the shard is to
 // move or may be lost. If f fails or panics, it runs again in the same tenure, after a pause that grows from 0.1 to
-// 30 s. If f returns nil, the member keeps the shard.
+// 30 s. If f is nil or returns nil, the member keeps the shard.
 //
 // Run outlasts outages of the store. Errors: joined *clusterparts.FieldErrors, that of [Group.Err], and the permanent
 // errors of [raftstore.Store.Register], such as raftstore.ErrDenied.
 func (g *Group) Run(ctx context.Context, m Member, f func(ctx context.Context, held *Held) error) error {
-	if err := m.validate(f); err != nil {
+	if err := m.validate(); err != nil {
 		return err
+	}
+	if f == nil {
+		f = func(context.Context, *Held) error { return nil }
 	}
 	m.TTL = cmp.Or(m.TTL, 5*time.Second)
 	m.StopTimeout = cmp.Or(m.StopTimeout, 10*time.Second)

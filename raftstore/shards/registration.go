@@ -224,7 +224,7 @@ func (r *registration) leave(ended context.Context) {
 		<-r.finished
 	}
 
-	if err != nil {
+	if err != nil && !chans.IsClosed(r.held.Done()) { // Register logs a loss
 		r.log.Warn("cannot hand the shards over; they move when the member's lease ends", "error", err)
 	}
 }

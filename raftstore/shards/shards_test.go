@@ -252,6 +252,25 @@ func TestAnybodyFindsTheOwner(t *testing.T) {
 	})
 }
 
+func TestMemberNeedsNoFunction(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		g := l.open(l.Leader())
+		ctx, stop := context.WithCancel(l.Context())
+		go func() {
+			defer stop()
+			if owner, err := g.WaitOwner(ctx, "key"); owner.Held == nil {
+				l.Errorf("the owner is %+v, %v", owner, err)
+			}
+			time.Sleep(time.Second)
+		}()
+
+		l.check(g.Run(ctx, shards.Member{Name: "a"}, nil))
+		if failures := g.Stats().Failures; failures > 0 {
+			l.Errorf("there were %d failures", failures)
+		}
+	})
+}
+
 func TestMemberThatIsCutOffServesNothing(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		l.join("a")
@@ -337,8 +356,7 @@ func TestOtherSettingsAreRejected(t *testing.T) {
 		l.awaitBalance()
 
 		_, openErr := shards.Open(l.Context(), l.Leader(), other)
-		idle := func(context.Context, *shards.Held) error { return nil }
-		runErr := early.Run(l.Context(), shards.Member{Name: "b"}, idle)
+		runErr := early.Run(l.Context(), shards.Member{Name: "b"}, nil)
 		for _, err := range []error{openErr, runErr, early.Err()} {
 			if !errors.Is(err, shards.ErrShardCount) {
 				l.Errorf("got %v, want ErrShardCount", err)
@@ -474,7 +492,6 @@ func TestBadArgumentsNameTheirField(t *testing.T) {
 			{"Name", g.Run(l.Context(), shards.Member{Name: "second"}, f)},
 			{"Addr", g.Run(l.Context(), shards.Member{Name: "a", Addr: "\xff"}, f)},
 			{"KeepFor", g.Run(l.Context(), shards.Member{Name: "a", KeepFor: 30}, f)},
-			{"f", g.Run(l.Context(), shards.Member{Name: "a"}, nil)},
 		} {
 			if bad, ok := errors.AsType[*clusterparts.FieldError](c.err); !ok || bad.Path != c.field {
 				l.Errorf("got %v; want a fault of %s", c.err, c.field)
