@@ -174,7 +174,7 @@ func TestKeptFilesOverTheirLimit(t *testing.T) {
 		m.awaitLog("a", "ran\n")
 
 		p.runFor(commandOf("head -c 6000000 /dev/zero >/large"))
-		p.wantEnd("Evicted", "ephemeral-storage")
+		p.wantEnd("Evicted", "ephemeral-storage; remove files")
 		m.ok(m.Pods.Restart(m.ctx(), p.key, time.Time{}))
 		p.wantEnd("Evicted", "remove files")
 

@@ -238,7 +238,6 @@ func (rc *reconciler) checkKeptFiles(ctx context.Context, r *runner.Running) err
 	defer withdraw()
 
 	if why := rc.agent.disk.Find(rc.key).ExcessBeforeStart(ctx, &r.Pod); why != nil {
-		why.Message += "; remove files before it is restarted"
 		rc.agent.evictForLimit(rc.key, r.Status.Placement, *why)
 	}
 

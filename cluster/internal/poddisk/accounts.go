@@ -70,6 +70,7 @@ type Account struct {
 	limit      int64 // of the whole pod, in bytes; 0: none
 	isExempt   bool  // see spareEarlierPod
 	hasClaims  bool
+	keepsFiles bool
 	work       *project
 
 	files, claims tally
@@ -132,6 +133,7 @@ func (all *Accounts) Open(r *runner.Running, isIsolated bool, runs func() []*pod
 
 	a := &Account{all: all, key: key, placement: r.Status.Placement, runs: runs, main: r.MainName()}
 	a.hasClaims = len(r.Claims) > 0
+	a.keepsFiles = r.KeepFiles
 	for _, c := range r.AllContainers() {
 		a.containers = append(a.containers, container{name: c.Name})
 	}

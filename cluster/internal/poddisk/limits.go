@@ -204,7 +204,7 @@ func (a *Account) enforceLimits() {
 	a.watch.judged = count
 	a.watch.headroom, why = a.judge(count)
 	if why != nil {
-		a.all.cfg.Evict(a.key, a.placement, *why)
+		a.all.cfg.Evict(a.key, a.placement, *a.withAdvice(why))
 	}
 }
 
@@ -230,7 +230,15 @@ func (a *Account) ExcessBeforeStart(ctx context.Context, p *workload.Pod) *evict
 		}
 	}
 
-	return a.Excess(count)
+	return a.withAdvice(a.Excess(count))
+}
+
+// withAdvice tells the user of kept files what to do. why may be nil.
+func (a *Account) withAdvice(why *evictions.Reason) *evictions.Reason {
+	if why != nil && a.keepsFiles {
+		why.Message += "; remove files before it is restarted"
+	}
+	return why
 }
 
 // judge returns how far the pod is from its nearest limit, or which limit it is over.
