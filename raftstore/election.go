@@ -74,6 +74,8 @@ type holding struct {
 
 func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) error, what holding) error {
 	life, logged := s.lifecycle(), ""
+	warn := life.log.With("name", what.name).Warn
+
 	for {
 		h, err := leadOnce(ctx, s, what, f)
 		led := h != nil
@@ -90,10 +92,10 @@ func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) e
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && (h.Err() != nil || errors.Is(err, errFenced)):
 			// The cause may recur immediately, as when f ends its own lease, and each campaign writes to the log.
-			life.log.Warn(what.lost, "name", what.name)
+			warn(what.lost)
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && isQuorumTimeout(err):
-			life.log.Warn(what.noQuorum, "name", what.name, "error", err)
+			warn(what.noQuorum, "error", err)
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied),
 			errors.Is(err, ErrCluster):
@@ -101,7 +103,7 @@ func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) e
 		default: // transient: no leader, an expired lease, or the quota
 			if why := err.Error(); why != logged {
 				logged = why
-				life.log.Warn(what.failed, "name", what.name, "error", err)
+				warn(what.failed, "error", err)
 			}
 			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		}

@@ -124,7 +124,7 @@ func Open(ctx context.Context, store Store, cfg Config) (*Group, error) {
 	}()
 
 	if err := g.await(ctx, func() bool { return g.view.Load() != nil }); err != nil {
-		g.Close()
+		_ = g.Close() // it never fails
 		return nil, err
 	}
 	return g, nil
