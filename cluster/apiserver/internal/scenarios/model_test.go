@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"reflect"
 	"strings"
 	"sync"
@@ -123,6 +124,16 @@ func writeAtRandom(t *testing.T, all *servertest.Cluster, random *rand.Rand) {
 	}
 }
 
+// withoutKeepAlive keeps net/http from draining a watch that client-go closes during a read. The drain would wait on a
+// mutex, which stops virtual time.
+type withoutKeepAlive struct{ http.RoundTripper }
+
+func (t withoutKeepAlive) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Close = true
+	return t.RoundTripper.RoundTrip(r)
+}
+
 type hoppingInformer struct {
 	cache.SharedInformer
 	t        *testing.T
@@ -140,7 +151,7 @@ func newHoppingInformer(
 	for _, client := range c.Clients {
 		server, err := dynamic.NewForConfig(&rest.Config{
 			Host:           client.URL,
-			Transport:      client,
+			Transport:      withoutKeepAlive{client},
 			QPS:            -1,
 			WarningHandler: rest.NoWarnings{},
 		})
