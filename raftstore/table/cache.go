@@ -69,18 +69,13 @@ func (c *Cache[T]) By(index, value string) []Row[T] {
 	return typedEntries[T](c.core.by(index, value, "", 0))
 }
 
-// Page returns the first limit rows whose keys sort after the given one, as [Table.Page] does. The cost depends on the
-// rows returned, and hardly on the size of the cache.
-//
-//go:noinline
-func (c *Cache[T]) Page(after string, limit int) []Row[T] {
+// PageCache is [Page] for a cache. The cost depends on the rows returned, and hardly on the size of the cache.
+func PageCache[T any](c *Cache[T], after string, limit int) []Row[T] {
 	return typedEntries[T](c.core.all(after+"\x00", limit))
 }
 
-// PageBy is [Cache.Page] for the rows that have value in the named index. An unknown index matches nothing.
-//
-//go:noinline
-func (c *Cache[T]) PageBy(index, value, after string, limit int) []Row[T] {
+// PageBy is [PageCache] for the rows that have value in the named index. An unknown index matches nothing.
+func PageBy[T any](c *Cache[T], index, value, after string, limit int) []Row[T] {
 	return typedEntries[T](c.core.by(index, value, after+"\x00", limit))
 }
 

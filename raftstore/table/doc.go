@@ -20,7 +20,7 @@
 //	cache, err := table.OpenCache(ctx, pods) // returns with the whole table in it
 //	for _, row := range cache.By("node", "n1") { … }
 //
-// [Table.Page], [Cache.Page] and [Cache.PageBy] return a limited number of rows, beginning after a key.
+// [Page], [PageCache] and [PageBy] return a limited number of rows, beginning after a key.
 //
 // [Reconcile] calls a function for each changed key until it succeeds, and never concurrently for one key. To reconcile
 // on one node only, run Reconcile under Store.Lead with Held set, so that Reconcile waits for the writes of earlier

@@ -58,10 +58,12 @@ func TestPagesOfATableAndItsCacheAgree(t *testing.T) {
 		cache := must[*Cache[int]](t)(OpenCache(ctx, rows))
 		defer cache.Close()
 		ofTable := func(after string, limit int) []Row[int] {
-			return must[[]Row[int]](t)(rows.Page(ctx, after, limit))
+			return must[[]Row[int]](t)(Page(ctx, rows, after, limit))
 		}
 
-		for _, page := range []func(string, int) []Row[int]{ofTable, cache.Page} {
+		ofCache := func(after string, limit int) []Row[int] { return PageCache(cache, after, limit) }
+
+		for _, page := range []func(string, int) []Row[int]{ofTable, ofCache} {
 			for _, limit := range []int{1, 2, 3, 6, 7, math.MaxInt} {
 				checkPages(t, want, limit, func(after string) []Row[int] { return page(after, limit) })
 			}
@@ -71,17 +73,17 @@ func TestPagesOfATableAndItsCacheAgree(t *testing.T) {
 				}
 			}
 		}
-		if got, cached := ofTable("", 0), cache.Page("", 0); !slices.Equal(got, cached) {
+		if got, cached := ofTable("", 0), PageCache(cache, "", 0); !slices.Equal(got, cached) {
 			t.Error("the rows of the table differ from those of the cache")
 		}
 
 		deleted := must[raftstore.Revision](t)(rows.Delete(ctx, "c"))
-		past := must[[]Row[int]](t)(rows.Page(ctx, "a/b", 1, raftstore.AtRevision(deleted-1)))
+		past := must[[]Row[int]](t)(Page(ctx, rows, "a/b", 1, raftstore.AtRevision(deleted-1)))
 		if got := keysOfPage(past); !slices.Equal(got, []string{"c"}) {
 			t.Errorf("before the deletion: %.20q", got)
 		}
 
-		_, err := New[int](store, "no slash").Page(ctx, "", 1)
+		_, err := Page(ctx, New[int](store, "no slash"), "", 1)
 		if _, ok := errors.AsType[*clusterparts.FieldError](err); !ok {
 			t.Errorf("an invalid table: %v", err)
 		}
@@ -103,7 +105,7 @@ func (s *rangeRecorder) Range(
 
 func TestPageAsksTheStoreOnlyForItsRows(t *testing.T) {
 	store := &rangeRecorder{Store: newFake()}
-	must[[]Row[int]](t)(NewOn[int](store, "/t/").Page(t.Context(), "k", 10))
+	must[[]Row[int]](t)(Page(t.Context(), NewOn[int](store, "/t/"), "k", 10))
 	if want := []raftstore.Range{{From: "/t/k\x00", To: "/t0", Limit: 10}}; !slices.Equal(store.ranges, want) {
 		t.Errorf("the store was asked for %+v", store.ranges)
 	}
@@ -134,24 +136,24 @@ func TestCachePagesAgainstModel(t *testing.T) {
 
 			keys := slices.Sorted(maps.Keys(model))
 			for _, limit := range []int{1, 7, maxChunk + 1} {
-				checkPages(t, keys, limit, func(after string) []Row[pod] { return cache.Page(after, limit) })
+				checkPages(t, keys, limit, func(after string) []Row[pod] { return PageCache(cache, after, limit) })
 				for _, tag := range append(tags, "none") {
 					lacksTag := func(key string) bool { return !slices.Contains(model[key].Tags, tag) }
 					tagged := slices.DeleteFunc(slices.Clone(keys), lacksTag)
 					checkPages(t, tagged, limit, func(after string) []Row[pod] {
-						return cache.PageBy("tag", tag, after, limit)
+						return PageBy(cache, "tag", tag, after, limit)
 					})
 				}
 			}
 
-			for _, row := range slices.Concat(cache.Page("", 0), cache.PageBy("tag", "x", "", 0)) {
+			for _, row := range slices.Concat(PageCache(cache, "", 0), PageBy(cache, "tag", "x", "", 0)) {
 				if row.Value.Image != model[row.Key].Image {
 					t.Fatalf("round %d: row %s is out of date", round, row.Key)
 				}
 			}
 		}
 
-		if got := cache.PageBy("unknown", "x", "", 1); got != nil {
+		if got := PageBy(cache, "unknown", "x", "", 1); got != nil {
 			t.Errorf("an unknown index has %v", got)
 		}
 	})

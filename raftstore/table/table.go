@@ -231,9 +231,9 @@ func (t *Table[T]) All(ctx context.Context, opts ...raftstore.ReadOption) iter.S
 // less means all rows. Page skips the same values as [Table.All], and they do not count towards the limit.
 //
 // Each page belongs to one revision. For all pages to have the same one, pass raftstore.AtRevision.
-//
-//go:noinline
-func (t *Table[T]) Page(ctx context.Context, after string, limit int, opts ...raftstore.ReadOption) ([]Row[T], error) {
+func Page[T any](
+	ctx context.Context, t *Table[T], after string, limit int, opts ...raftstore.ReadOption,
+) ([]Row[T], error) {
 	untyped, err := t.core.page(ctx, after, limit, opts)
 	if len(untyped) == 0 {
 		return nil, err

@@ -407,7 +407,7 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 	}
 }
 
-// page does the work of [Table.Page]. The store gets a limit, or a server would send a client keys that nobody reads.
+// page does the work of [Page]. The store gets a limit, or a server would send a client keys that nobody reads.
 func (t *tableCore) page(
 	ctx context.Context, after string, limit int, opts []raftstore.ReadOption,
 ) ([]Row[any], error) {
