@@ -63,7 +63,7 @@ func (r *registration) beginTenure(ctx context.Context, shard int, created rafts
 		ended := time.Now()
 		select {
 		case <-returned:
-			awaitReleaseRound(ended)
+			r.awaitReleaseRound(ended)
 		case <-time.After(r.member.StopTimeout):
 			r.log.Warn("a shard's function has not returned in time, and loses its fence", "shard", shard)
 		}
@@ -75,10 +75,10 @@ func (r *registration) beginTenure(ctx context.Context, shard int, created rafts
 
 // awaitReleaseRound lets slow functions finish together. Each release costs every member a new view and a new plan, so
 // one release for each shard would cost the square of their number.
-func awaitReleaseRound(ended time.Time) {
+func (r *registration) awaitReleaseRound(ended time.Time) {
 	const round = 25 * time.Millisecond
-	if now := time.Now(); now.Sub(ended) > round {
-		time.Sleep(round - time.Duration(now.UnixNano())%round)
+	if time.Since(ended) > round {
+		time.Sleep(round - time.Since(r.began)%round)
 	}
 }
 

@@ -23,6 +23,7 @@ type registration struct {
 	member Member
 	f      func(context.Context, *Held) error
 	held   *raftstore.Held // of the member's row
+	began  time.Time
 
 	tenures  map[int]*Held // by shard, until they are finished and the view lacks their rows
 	finished chan struct{} // signals that a tenure is
@@ -31,7 +32,8 @@ type registration struct {
 func newRegistration(g *Group, m Member, f func(context.Context, *Held) error, held *raftstore.Held) *registration {
 	g.lease.Store(int64(held.Lease()))
 	return &registration{
-		Group: g, member: m, f: f, held: held, tenures: map[int]*Held{}, finished: make(chan struct{}, 1),
+		Group: g, member: m, f: f, held: held, began: time.Now(),
+		tenures: map[int]*Held{}, finished: make(chan struct{}, 1),
 	}
 }
 

@@ -78,7 +78,7 @@ func (s *service) Join(ctx context.Context, number int) (err error) {
 
 	work := func(ctx context.Context, held *shards.Held) error {
 		s.own(ctx, number, held.Shard())
-		return nil
+		return ctx.Err()
 	}
 	self := shards.Member{Name: fmt.Sprint("m", number), Addr: fmt.Sprint("m", number, ":80"), TTL: contender.ShardTTL}
 
