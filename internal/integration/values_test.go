@@ -85,10 +85,9 @@ type ownRow struct {
 
 // notValues are the types with exported fields that hold a running part or a callback, refer to a snapshot, or
 // are only a part of some Stats.
-var notValues = strings.Fields(`	shards.Member shards.Owner
-clusterparts.Event dns.View raftstore.Guest service.Allocator
+var notValues = strings.Fields(`clusterparts.Event dns.View raftstore.Guest service.Allocator
 	service.Allocation service.LoadBalancers netpolicy.Matrix netpolicy.Flows raftstore.DiscoveryStatus loop.Eviction
-	raftstore.Histogram proxy.Transport`)
+	raftstore.Histogram proxy.Transport shards.Member shards.Owner`)
 
 type storedType struct {
 	reflect.Type

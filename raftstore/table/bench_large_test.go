@@ -127,12 +127,12 @@ func benchmarkCacheOf(b *testing.B, store churningStore, rows *table.Table[place
 	})
 	b.Run("Page", func(b *testing.B) {
 		for b.Loop() {
-			PageCache(cache, placedKey(rand.N(store.rows)), 100)
+			table.PageCache(cache, placedKey(rand.N(store.rows)), 100)
 		}
 	})
 	b.Run("PageBy", func(b *testing.B) {
 		for b.Loop() {
-			PageBy(cache, "owner", "o7", placedKey(rand.N(store.rows)), 100)
+			table.PageBy(cache, "owner", "o7", placedKey(rand.N(store.rows)), 100)
 		}
 	})
 }
