@@ -191,12 +191,15 @@ func (l *lab) isBalanced() bool {
 func (l *lab) awaitBalance() {
 	l.Helper()
 	l.Until(fmt.Sprint("a balance among ", slices.Sorted(maps.Keys(l.members))), func() bool {
+		held := 0 // without a tenure that a former plan has ended, whose function may still run
 		for _, m := range l.members {
-			if s := m.Stats(); s.Members != len(l.members) || s.Moving+s.Unowned > 0 {
+			s := m.Stats()
+			if s.Members != len(l.members) || s.Moving+s.Unowned > 0 {
 				return false
 			}
+			held += s.Local
 		}
-		return l.isBalanced()
+		return held == l.shards && l.isBalanced()
 	})
 }
 

@@ -356,7 +356,10 @@ func TestOtherSettingsAreRejected(t *testing.T) {
 		l.awaitBalance()
 
 		_, openErr := shards.Open(l.Context(), l.Leader(), other)
-		runErr := early.Run(l.Context(), shards.Member{Name: "b"}, nil)
+		brief, cancel := context.WithTimeout(l.Context(), time.Second)
+		defer cancel()
+
+		runErr := early.Run(brief, shards.Member{Name: "b"}, nil)
 		for _, err := range []error{openErr, runErr, early.Err()} {
 			if !errors.Is(err, shards.ErrShardCount) {
 				l.Errorf("got %v, want ErrShardCount", err)
