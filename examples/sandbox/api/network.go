@@ -82,7 +82,7 @@ func (s *Service) KeepIsolated(ctx context.Context, closed []netip.Prefix) {
 	}
 }
 
-// keepTrying repeats a transaction of the service's start, unless what it writes is invalid.
+// keepTrying repeats a transaction until it succeeds, unless what it writes is invalid.
 func (s *Service) keepTrying(ctx context.Context, step string, write func(*raftstore.Tx) error) (uint64, error) {
 	for {
 		rev, err := s.node.Store.Update(ctx, write)
