@@ -106,8 +106,9 @@ func serveCounters(ctx context.Context, store *raftstore.Store, opt options, out
 	defer port.Close()
 	defer port.transport.CloseIdleConnections()
 
-	warnings := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	group, err := shards.Open(ctx, store, shards.Config{Name: "counters", Shards: shardCount, Logger: warnings})
+	group, err := shards.Open(ctx, store, shards.Config{
+		Name: "counters", Shards: shardCount, Transport: port.transport, Logger: slog.Default(),
+	})
 	if err != nil && ctx.Err() != nil { // stopped while it waited for the other copies
 		return nil
 	}
@@ -116,7 +117,7 @@ func serveCounters(ctx context.Context, store *raftstore.Store, opt options, out
 	}
 	defer group.Close()
 
-	c := &counters{store: store, group: group, transport: port.transport}
+	c := &counters{store: store, group: group}
 	server := &http.Server{Handler: webguard.Handler(c.handler(), "-hosts", opt.hosts), ReadTimeout: time.Minute}
 
 	// A copy that cannot serve gives up its shards.

@@ -14,6 +14,7 @@ import (
 var goBlock = regexp.MustCompile("(?s)```go\n(.*?)```")
 
 // guide is a page whose Go blocks, in their order, are the body of one function that has a ctx and returns an error.
+// A block that is a whole program is compiled alone.
 type guide struct {
 	page     string
 	standard []string // imports from the standard library, apart from context
@@ -54,9 +55,9 @@ var guides = []guide{
 	},
 	{
 		page:     "docs/parts/raftstore-shards.md",
-		standard: []string{"errors", "fmt", "log/slog", "net/http", "net/http/httputil", "net/url", "time"},
+		standard: []string{"fmt"},
 		ours:     []string{"/raftstore", "/raftstore/shards"},
-		given:    "store *raftstore.Store, name, addr string",
+		given:    "store *raftstore.Store, group *shards.Group, name string",
 	},
 	{
 		page:     "docs/parts/scheduler.md",
@@ -78,8 +79,8 @@ var guides = []guide{
 	},
 }
 
-// wrapBlocks returns a source file with the blocks of the page.
-func (g guide) wrapBlocks(page []byte) string {
+// wrapBlocks returns source files with the blocks of the page.
+func (g guide) wrapBlocks(page []byte) (sources []string) {
 	var source strings.Builder
 	source.WriteString("package snippet\n\nimport \"context\"\n")
 	for _, path := range g.standard {
@@ -91,11 +92,15 @@ func (g guide) wrapBlocks(page []byte) string {
 
 	fmt.Fprintf(&source, "\nfunc run(ctx context.Context, %s) (err error) {\n", g.given)
 	for _, block := range goBlock.FindAllSubmatch(page, -1) {
-		source.Write(block[1])
+		if code := string(block[1]); strings.HasPrefix(code, "package main\n") {
+			sources = append(sources, code)
+		} else {
+			source.WriteString(code)
+		}
 	}
 	source.WriteString("return err\n}\n")
 
-	return source.String()
+	return append(sources, source.String())
 }
 
 func TestGuidesCompile(t *testing.T) {
@@ -109,11 +114,13 @@ func TestGuidesCompile(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			source := filepath.Join(t.TempDir(), "snippet.go")
-			if err := os.WriteFile(source, []byte(g.wrapBlocks(page)), 0o600); err != nil {
-				t.Fatal(err)
+			for _, code := range g.wrapBlocks(page) {
+				source := filepath.Join(t.TempDir(), "snippet.go")
+				if err := os.WriteFile(source, []byte(code), 0o600); err != nil {
+					t.Fatal(err)
+				}
+				runGoTool(t, "build", "-o", os.DevNull, source)
 			}
-			runGoTool(t, "build", source)
 		})
 	}
 }

@@ -2,7 +2,7 @@
 //
 // Each process opens the [Group], and [Group.Run] makes it a member. The member's function runs once for each shard
 // that the member owns. [Group.Owner] finds the owner of a key without a call to the store, also in a process that is
-// no member. The guide is docs/parts/raftstore-shards.md.
+// no member, and [Group.Route] forwards an HTTP request there. The guide is docs/parts/raftstore-shards.md.
 //
 // # Guarantees
 //

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
+	"net/http"
 	"reflect"
 	"strconv"
 	"strings"
@@ -49,7 +50,10 @@ type Config struct {
 	// Shards is required: 1 to 65,536. The first member records it for good, so choose many more shards than there will
 	// ever be members.
 	Shards int
-	// Logger gets the failures of functions and of writes. Nil discards.
+	// Transport carries the requests that [Group.Route] forwards. Set it for your own TLS settings. Default: one that
+	// trusts the system's certificate authorities, and uses no proxy.
+	Transport *http.Transport
+	// Logger gets the failures of functions, of writes and of routing. Nil discards.
 	Logger *slog.Logger
 }
 
@@ -81,6 +85,8 @@ type Group struct {
 	prefix string
 	shards int
 	log    *slog.Logger
+
+	transport *http.Transport
 
 	life context.Context
 	stop context.CancelCauseFunc
@@ -118,8 +124,12 @@ func Open(ctx context.Context, store Store, cfg Config) (*Group, error) {
 	g.life, g.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	g.changed.Store(new(make(chan struct{})))
 
+	own := newTransport()
+	g.transport = cmp.Or(cfg.Transport, own)
+
 	go func() {
 		defer close(g.done)
+		defer own.CloseIdleConnections()
 		g.stop(fmt.Errorf("shards: group %s: %w", g.name, g.followRows()))
 	}()
 

@@ -18,7 +18,8 @@ import (
 type Member struct {
 	// Name is required, and has no '/'. A second process with the same name waits until the first has gone.
 	Name string
-	// Addr tells the others where to send requests: see [Owner]. Default: none.
+	// Addr tells the others where to send requests: see [Owner]. [Group.Route] needs "host:port", where it uses TLS if
+	// the client did, or that with "http://" or "https://" in front. Default: none.
 	Addr string
 	// TTL is how long the others wait for a member that has crashed, and how long a member that cannot reach the
 	// store's leader goes on. Default 5 s; at most 24 h, and raised as for [raftstore.Store.Grant].

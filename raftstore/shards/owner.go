@@ -33,11 +33,15 @@ func (g *Group) ShardOf(key string) int {
 func (g *Group) Owner(key string) (Owner, bool) { return g.ownerOf(g.ShardOf(key)) }
 
 // WaitOwner is Owner, but waits while the shard has none. Errors: ctx's error, and that of [Group.Err].
-func (g *Group) WaitOwner(ctx context.Context, key string) (owner Owner, _ error) {
-	shard := g.ShardOf(key)
+func (g *Group) WaitOwner(ctx context.Context, key string) (Owner, error) {
+	return g.awaitOwner(ctx, g.ShardOf(key), 0)
+}
+
+// awaitOwner waits for the tenure with a token, or a later one.
+func (g *Group) awaitOwner(ctx context.Context, shard int, token uint64) (owner Owner, _ error) {
 	err := g.await(ctx, func() (ok bool) {
 		owner, ok = g.ownerOf(shard)
-		return ok
+		return ok && owner.Token >= token
 	})
 	if err != nil {
 		return Owner{}, fmt.Errorf("shards: waiting for an owner of shard %d: %w", shard, err)
