@@ -527,15 +527,16 @@ func (p Pod) Finished() bool { return p.Status.Phase == Succeeded || p.Status.Ph
 func (p Pod) GracePeriod() time.Duration { return cmp.Or(p.Grace, 30*time.Second) }
 
 // PlacementFence returns a condition that holds for as long as this placement of the pod lasts. A write with the
-// condition in raftstore.If fails with raftstore.ErrConflict once the pod has been moved or removed, even if this copy
-// of the pod has not noticed yet.
+// condition in raftstore.If fails with raftstore.ErrConflict and raftstore.ErrLost once the pod has been moved or
+// removed, even if this copy of the pod has not noticed yet.
 func (p Pod) PlacementFence() raftstore.Cond { return placementFence(p.Key(), p.Status.Placement) }
 
 func placementFence(key string, placement uint64) raftstore.Cond {
 	return raftstore.Cond{
-		Key:   placementPrefix + key,
-		Field: raftstore.Value,
-		Bytes: strconv.AppendUint(nil, placement, 10),
+		Key:     placementPrefix + key,
+		Field:   raftstore.Value,
+		Bytes:   strconv.AppendUint(nil, placement, 10),
+		IsFence: true,
 	}
 }
 

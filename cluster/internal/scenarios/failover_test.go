@@ -200,7 +200,7 @@ func TestFenceRefusesAReplacedCopy(t *testing.T) {
 		s.within(failover, "a second copy runs", func() bool { return len(s.runs()) == 2 })
 
 		_, err := other.Store.Put(s.ctx, "/data", nil, raftstore.If(old.Fence))
-		if !errors.Is(err, raftstore.ErrConflict) {
+		if !errors.Is(err, raftstore.ErrConflict) || !errors.Is(err, raftstore.ErrLost) {
 			t.Errorf("the old copy may write: %v", err)
 		}
 
