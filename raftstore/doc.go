@@ -62,6 +62,8 @@
 //   - [Store.Lock], [Store.TryLock], [Store.Campaign] and [Store.Lead] provide locks and elections. [Held.Fence] guards
 //     the holder's writes, and [Held.Lease] ties keys to the lock. [Store.LeaderOf] reports the holder, and
 //     [Store.Observe] follows it.
+//   - [Store.Register] keeps a key for as long as its process lives. Package shards builds on it to give each piece of
+//     work one owner.
 //
 // # Guarantees
 //

@@ -13,8 +13,8 @@ type NotFoundError struct{ Key string }
 func (e *NotFoundError) Error() string { return fmt.Sprintf("%v: key %.200q", ErrNotFound, e.Key) }
 func (e *NotFoundError) Unwrap() error { return ErrNotFound }
 
-// ConflictError is [ErrConflict] with the first condition that did not hold. If [Store.Update] gave up, the condition
-// is the guard of a read in its last attempt. The message leaves out values, which may be secret.
+// ConflictError is [ErrConflict] with the first condition that did not hold; fences come first. If [Store.Update] gave
+// up, the condition is the guard of a read in its last attempt. The message leaves out values, which may be secret.
 type ConflictError struct{ Cond Cond }
 
 func (e *ConflictError) Error() string {

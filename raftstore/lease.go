@@ -181,8 +181,21 @@ func (s *Store) LeaseKeys(ctx context.Context, id LeaseID) (keys []string, err e
 
 // Revoke ends a lease and deletes its keys in one revision. Errors: ErrNoLease, and the errors of [Store.Put].
 func (s *Store) Revoke(ctx context.Context, id LeaseID) error {
+	l, ok := s.node.fsm.View().Lease(int64(id))
+	if !ok { // it has ended, or this replica lags; without its owner, a node with few permissions would be denied
+		v, err := s.reads.linearizableView(ctx)
+		if err != nil {
+			return err
+		}
+
+		l, ok = v.Lease(int64(id))
+		if !ok {
+			return ErrNoLease
+		}
+	}
+
 	owner := "" // any owner
-	if l, ok := s.node.fsm.View().Lease(int64(id)); ok && l.Owner == s.node.cfg.Name {
+	if l.Owner == s.node.cfg.Name {
 		owner = l.Owner // revoking one's own lease needs no permission
 	}
 	_, err := s.writes.proposeAndWait(ctx, mvcc.EncodeRevoke(int64(id), owner))

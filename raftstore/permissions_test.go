@@ -294,3 +294,23 @@ func TestManyOverlapsMakeAShortError(t *testing.T) {
 		t.Errorf("%.200v", err)
 	}
 }
+
+func TestRestrictedNodeRegistersAgain(t *testing.T) {
+	withPermissionedCluster(t, func(t *testing.T, ctx context.Context, c *raftstoretest.Cluster, s *raftstore.Store) {
+		registered, stop := context.WithCancel(ctx)
+		result := make(chan error, 1)
+		go func() { result <- s.Register(registered, "edge/me", []byte("v"), nil) }()
+
+		time.Sleep(2 * time.Second)
+		if _, err := c.Leader().Delete(ctx, "edge/me"); err != nil {
+			t.Fatal(err)
+		}
+
+		time.Sleep(10 * time.Second)
+		wantValue(t, ctx, c.Leader(), "edge/me", "v")
+		stop()
+		if err := <-result; err != nil {
+			t.Error(err)
+		}
+	})
+}

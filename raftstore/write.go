@@ -36,7 +36,15 @@ func If(conds ...Cond) WriteOption {
 		}
 	}
 
-	return writeOption(func(o *writeOptions) { o.conds = append(o.conds, own...) })
+	return writeOption(func(o *writeOptions) {
+		for _, c := range own {
+			if c.IsFence { // a conflict names the first failure, and a lost fence must not look like one to retry
+				o.conds = slices.Insert(o.conds, 0, c)
+			} else {
+				o.conds = append(o.conds, c)
+			}
+		}
+	})
 }
 
 // IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put],
