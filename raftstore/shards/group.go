@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -31,7 +30,6 @@ type Store interface {
 		ctx context.Context, key string, value []byte, f func(context.Context, *raftstore.Held) error,
 		opts ...raftstore.HoldOption,
 	) error
-	GrantLease(ctx context.Context, id raftstore.LeaseID, ttl time.Duration) (raftstore.LeaseInfo, error)
 }
 
 // ErrShardCount means that the group has another number of shards than Config.Shards.

@@ -3,7 +3,6 @@ package shards
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -26,8 +25,8 @@ type Held struct {
 	ctx context.Context
 	end context.CancelFunc
 
-	isFinished atomic.Bool // it has ended, and its function has returned or is given up
-	isReleased bool        // its row is deleted; only its registration uses this
+	finished   chan struct{} // closed once it has ended, and its function has returned or is given up
+	isReleased bool          // its row is deleted; only its registration uses this
 }
 
 // Shard returns the number of the shard, from 0.
@@ -46,16 +45,21 @@ func (h *Held) Fence() raftstore.Cond {
 	return raftstore.Cond{Key: h.key, Field: raftstore.Create, Number: h.token, IsFence: true}
 }
 
+func (h *Held) isFinished() bool { return chans.IsClosed(h.finished) }
+
 // beginTenure starts the function for a shard whose row the member has created at a revision.
 func (r *registration) beginTenure(ctx context.Context, shard int, created raftstore.Revision) {
-	h := &Held{shard: shard, key: r.ownerKey(shard), token: created}
+	h := &Held{shard: shard, key: r.ownerKey(shard), token: created, finished: make(chan struct{})}
 	h.ctx, h.end = context.WithCancel(ctx)
 	r.tenures[shard] = h
-	r.local[shard].Store(h)
+	previous := r.local[shard].Swap(h)
 
 	returned := make(chan struct{})
 	go func() {
 		defer close(returned)
+		if previous != nil { // after a lost lease its function may still run
+			<-previous.finished
+		}
 		r.work(h)
 	}()
 
@@ -68,7 +72,7 @@ func (r *registration) beginTenure(ctx context.Context, shard int, created rafts
 			r.log.Warn("a shard's function has not returned in time, and loses its fence", "shard", shard)
 		}
 
-		h.isFinished.Store(true)
+		close(h.finished)
 		chans.Signal(r.finished)
 	})
 }
@@ -85,7 +89,7 @@ func (r *registration) awaitReleaseRound(ended time.Time) {
 // work runs the function until it succeeds or the tenure ends.
 func (r *registration) work(h *Held) {
 	pauses := retry.Backoff{First: firstPause, Max: maxPause}
-	for {
+	for h.ctx.Err() == nil {
 		began := time.Now()
 		err := retry.CatchPanic(func() error { return r.f(h.ctx, h) })
 		if err == nil || h.ctx.Err() != nil && errors.Is(err, context.Canceled) {
@@ -97,8 +101,6 @@ func (r *registration) work(h *Held) {
 		if time.Since(began) > maxPause {
 			pauses.Reset()
 		}
-		if !retry.Sleep(h.ctx, pauses.Next()) {
-			return
-		}
+		retry.Sleep(h.ctx, pauses.Next())
 	}
 }

@@ -28,8 +28,8 @@ type Member struct {
 	// nevertheless. Default 10 s; at most 24 h.
 	StopTimeout time.Duration
 	// KeepFor is how long the shards wait, without an owner, for a member of this name after a graceful stop, so that a
-	// restart moves nothing. It counts from the start of the stop. Default: they are handed over at once; at most 24 h,
-	// and raised like TTL.
+	// restart moves nothing. It counts from the start of the stop. Default: they are handed over at once, as they are
+	// if the store rejects a [raftstore.TTL]; at most 24 h.
 	KeepFor time.Duration
 }
 
@@ -91,6 +91,7 @@ func (g *Group) Run(ctx context.Context, m Member, f func(ctx context.Context, h
 		err = g.store.Register(running, g.prefix+membersPrefix+m.Name, row, serve, raftstore.HoldTTL(m.TTL))
 	}
 
+	g.awaitFunctions()
 	switch {
 	case ctx.Err() != nil:
 		return nil
@@ -98,6 +99,15 @@ func (g *Group) Run(ctx context.Context, m Member, f func(ctx context.Context, h
 		return g.Err()
 	}
 	return fmt.Errorf("shards: member %s of group %s: %w", m.Name, g.name, err)
+}
+
+// awaitFunctions waits for the functions that have outlasted a lost lease.
+func (g *Group) awaitFunctions() {
+	for shard := range g.local {
+		if held := g.local[shard].Load(); held != nil {
+			<-held.finished
+		}
+	}
 }
 
 // recordSettings comes before the registration, so that a member with other settings disturbs nobody.

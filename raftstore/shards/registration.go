@@ -37,7 +37,8 @@ func newRegistration(g *Group, m Member, f func(context.Context, *Held) error, h
 	}
 }
 
-// serve returns once all functions have returned or are given up. The end of the lease then deletes the last rows.
+// serve returns once all functions have returned or are given up, and the end of the lease then deletes the last rows.
+// If the lease is lost it returns at once, so that one slow function does not keep the member from registering again.
 func (r *registration) serve(ctx context.Context) error {
 	ctx, endTenures := context.WithCancel(ctx)
 	defer r.leave(ctx)
@@ -94,7 +95,7 @@ func (r *registration) step(ctx context.Context, v *view) error {
 		return nil
 	}
 
-	// It has its shards back. The row's lease is left to expire, since it may be that of another client.
+	// It has its shards back.
 	_, err := r.store.Txn(ctx, raftstore.Txn{
 		If:   []raftstore.Cond{r.held.Fence()},
 		Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: r.prefix + keptPrefix + r.member.Name}},
@@ -109,7 +110,7 @@ func (r *registration) endTenures(v *view, targets []string) {
 		if !hasRow || targets[shard] != r.member.Name {
 			h.end()
 		}
-		if !hasRow && h.isFinished.Load() {
+		if !hasRow && h.isFinished() {
 			delete(r.tenures, shard)
 		}
 	}
@@ -134,7 +135,7 @@ func (r *registration) releaseFinished(ctx context.Context) error {
 	var finished []*Held
 	var releases []raftstore.Op
 	for _, h := range r.tenures {
-		if h.isFinished.Load() && !h.isReleased {
+		if h.isFinished() && !h.isReleased {
 			finished = append(finished, h)
 			releases = append(releases, raftstore.Op{Kind: raftstore.Nested, Txn: &raftstore.Txn{
 				If:   []raftstore.Cond{h.Fence()},
@@ -204,6 +205,10 @@ func (r *registration) commitAll(ctx context.Context, txns []raftstore.Txn) (las
 // leave waits for the ended tenures, and hands each shard over as soon as its own function has returned. If a write
 // fails, the shards move when the lease ends.
 func (r *registration) leave(ended context.Context) {
+	if chans.IsClosed(r.held.Done()) {
+		return
+	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ended), r.member.StopTimeout)
 	defer cancel()
 	go func() {
@@ -214,26 +219,43 @@ func (r *registration) leave(ended context.Context) {
 		}
 	}()
 
-	var err error
-	if !chans.IsClosed(r.held.Done()) {
-		err = r.announceLeaving(ctx)
+	err := r.announceLeaving(ctx)
+	if err == nil && r.hasRunningFunction() {
+		r.adoptLastClaims(ctx, ended)
 	}
 
 	for r.hasRunningFunction() {
 		if err == nil && ctx.Err() == nil {
 			err = r.releaseFinished(ctx)
 		}
-		<-r.finished
+
+		select {
+		case <-r.finished:
+		case <-r.held.Done(): // Register logs a loss
+			return
+		}
 	}
 
-	if err != nil && !chans.IsClosed(r.held.Done()) { // Register logs a loss
+	if err != nil && !chans.IsClosed(r.held.Done()) {
 		r.log.Warn("cannot hand the shards over; they move when the member's lease ends", "error", err)
+	}
+}
+
+// adoptLastClaims gives ended tenures to the shards that were claimed just before the stop, so that they do not wait
+// for the slowest function. No claim succeeds once the member is leaving.
+func (r *registration) adoptLastClaims(ctx, ended context.Context) {
+	isLeaving := func() bool {
+		member := r.view.Load().members[r.member.Name]
+		return member == nil || member.row.IsLeaving
+	}
+	if r.await(ctx, isLeaving) == nil {
+		r.beginTenures(ended, r.view.Load())
 	}
 }
 
 func (r *registration) hasRunningFunction() bool {
 	for _, h := range r.tenures {
-		if !h.isFinished.Load() {
+		if !h.isFinished() {
 			return true
 		}
 	}
@@ -244,13 +266,13 @@ func (r *registration) hasRunningFunction() bool {
 func (r *registration) announceLeaving(ctx context.Context) error {
 	if r.member.KeepFor > 0 {
 		if err := r.keepShards(ctx); err != nil {
-			return fmt.Errorf("keeping the shards: %w", err)
+			r.log.Warn("cannot keep the shards; handing them over", "error", err)
 		}
 	}
 	return r.held.Proclaim(ctx, encode(memberRow{Name: r.member.Name, Addr: r.member.Addr, IsLeaving: true}))
 }
 
-// keepShards uses a lease, and not a TTL, so that no clock can refuse the write.
+// keepShards uses a TTL, since each change of Raft's leader would start a lease again, as in a rolling update.
 func (r *registration) keepShards(ctx context.Context) error {
 	var kept keptRow
 	p := r.view.Load().plan()
@@ -260,15 +282,10 @@ func (r *registration) keepShards(ctx context.Context) error {
 		}
 	}
 
-	lease, err := r.store.GrantLease(ctx, 0, r.member.KeepFor)
-	if err != nil {
-		return err
-	}
-
 	key := r.prefix + keptPrefix + r.member.Name
-	_, err = r.store.Txn(ctx, raftstore.Txn{
+	_, err := r.store.Txn(ctx, raftstore.Txn{
 		If:   []raftstore.Cond{r.held.Fence()},
-		Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key, Value: encode(kept), Lease: lease.ID}},
+		Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key, Value: encode(kept), TTL: r.member.KeepFor}},
 	})
 	return err
 }

@@ -40,6 +40,7 @@ func (l *lab) serve(host string, handle http.HandlerFunc) (*site, string) {
 		defer cancel()
 
 		s.routed.Add(1)
+		w.Header().Set("Access-Control-Allow-Origin", "*")
 		if _, ok := s.Route(ctx, w, r, "k"); ok {
 			s.served.Add(1)
 			handle(w, r)
@@ -76,12 +77,15 @@ func (l *lab) send(method, url, body string, header http.Header) (status int, te
 
 	all, err := io.ReadAll(response.Body)
 	l.check(err)
+	if origins := response.Header.Values("Access-Control-Allow-Origin"); len(origins) != 1 {
+		l.Errorf("the header of the middleware has the values %q", origins)
+	}
 	return response.StatusCode, string(all)
 }
 
 func echo(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
-	r.Header.Del("Shard-Token")
+	r.Header.Del("Shard-Tenure")
 	r.Header.Del("Content-Length")
 	w.WriteHeader(http.StatusCreated)
 	fmt.Fprintln(w, r.Method, r.Host, r.URL, r.Header, r.ContentLength, r.TransferEncoding, string(body))
@@ -191,12 +195,54 @@ func TestANewOwnerThatLagsServesTheRequest(t *testing.T) {
 		l.own(owner, ownerAddr)
 		time.AfterFunc(time.Second, l.members["former"].stop)
 
-		header := http.Header{"Shard-Token": {fmt.Sprint(former.Token + 1)}}
+		header := http.Header{"Shard-Tenure": {fmt.Sprint("/shards/g/ 0 ", former.Token+1)}}
 		if status, text := l.send(http.MethodPost, "http://"+ownerAddr+"/api/", "", header); status != 201 {
 			l.Errorf("the new owner responds %d %s", status, text)
 		}
 		if status, text := l.send(http.MethodPost, "http://"+otherAddr+"/api/", "", nil); status != 201 {
 			l.Errorf("the other responds %d %s", status, text)
+		}
+	})
+}
+
+func TestAForwardedRequestCanBeRoutedInASecondGroup(t *testing.T) {
+	inLab(t, 4, func(l *lab) {
+		jobs, err := shards.Open(l.Context(), l.Leader(), shards.Config{Name: "jobs", Shards: 1})
+		l.check(err)
+		l.Cleanup(func() { jobs.Close() })
+		l.own(&site{Group: jobs}, "")
+		time.Sleep(time.Second) // its tokens are the lower ones
+
+		owner, ownerAddr := l.serve("a", func(w http.ResponseWriter, r *http.Request) {
+			if _, ok := jobs.Route(r.Context(), w, r, "job"); ok {
+				w.WriteHeader(http.StatusCreated)
+			}
+		})
+		_, otherAddr := l.serve("b", nil)
+		l.own(owner, ownerAddr)
+
+		if status, text := l.send(http.MethodPost, "http://"+otherAddr+"/api/", "", nil); status != 201 {
+			l.Errorf("the response is %d %s", status, text)
+		}
+	})
+}
+
+func TestMistakesOfAHandlerFailOnTheOwnerToo(t *testing.T) {
+	inLab(t, 4, func(l *lab) {
+		owner, ownerAddr := l.serve("a", echo)
+		l.own(owner, ownerAddr)
+
+		parsed := httptest.NewRequest(http.MethodPost, "/", strings.NewReader("key=k"))
+		parsed.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		l.check(parsed.ParseForm())
+		ofAnotherKey := httptest.NewRequest(http.MethodPost, "/", nil)
+		ofAnotherKey.Header.Set("Shard-Tenure", fmt.Sprint("/shards/g/ ", (owner.ShardOf("k")+1)%4, " 1"))
+
+		for i, r := range []*http.Request{parsed, ofAnotherKey} {
+			w := httptest.NewRecorder()
+			if _, ok := owner.Route(l.Context(), w, r, "k"); ok || w.Code != http.StatusInternalServerError {
+				l.Errorf("request %d: served %v, status %d", i, ok, w.Code)
+			}
 		}
 	})
 }

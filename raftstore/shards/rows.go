@@ -17,7 +17,7 @@ const (
 	settingsKey   = "settings" // a settingsRow
 	membersPrefix = "members/" // by name: a memberRow, on the member's lease
 	ownersPrefix  = "owners/"  // by shard: the owner's memberRow, on its lease
-	keptPrefix    = "kept/"    // by name: a keptRow, on a lease that nobody renews
+	keptPrefix    = "kept/"    // by name: a keptRow, with a TTL
 )
 
 // formatVersion covers the keys, the rows, the mapping of keys to shards, and the plan, on which members must agree.

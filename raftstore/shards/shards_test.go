@@ -21,16 +21,8 @@ func TestLargeGroupMovesQuicklyAndRests(t *testing.T) {
 	scale.Gate(t)
 
 	inLab(t, 4096, func(l *lab) {
-		hosts := []string{"n0", "n1", "n2", "a", "b"}
-		for _, from := range hosts {
-			for _, to := range hosts {
-				l.Delay(from, to, time.Millisecond/2)
-			}
-		}
-		for _, name := range l.Names() {
-			l.SlowDisk(name, time.Millisecond)
-		}
-		l.join(hosts...)
+		l.slowDown("a", "b")
+		l.join("n0", "n1", "n2", "a", "b")
 		l.awaitBalance()
 
 		for _, name := range []string{"a", "n1"} {
