@@ -80,6 +80,9 @@ func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err
 	if p := d.decodeBarePod(data); p != nil {
 		return func(*any) *Pod { return p }, nil
 	}
+	if k := d.decodeRemotePod(data); k != nil {
+		return k.unpack, nil
+	}
 
 	var p *Pod
 	if err = json.Unmarshal(data, &p); err == nil && p == nil {

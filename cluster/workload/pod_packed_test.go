@@ -3,6 +3,7 @@ package workload
 import (
 	"encoding/json"
 	"fmt"
+	"net/netip"
 	"reflect"
 	"strings"
 	"testing"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/table"
+
+	"github.com/clusterparts/clusterparts"
 )
 
 func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
@@ -60,5 +63,26 @@ func TestHealthyPodWithSeveralContainersIsPacked(t *testing.T) {
 	packed := newPodDecoder().decodeWithTemplate([]byte(rowWithContainers))
 	if packed == nil || packed.unusual != nil || len(packed.unpack(nil).Status.Containers) != 2 {
 		t.Errorf("it is kept as %+v", packed)
+	}
+}
+
+func TestPodsOfOtherNodesShareATemplate(t *testing.T) {
+	d := newPodDecoder()
+	decode := func(name, app string) *packedPod {
+		row, _ := json.Marshal(Pod{
+			Namespace: "default", Name: name, Labels: clusterparts.Labels{"app": app},
+			Status: PodStatus{Node: "w" + name, Addrs: []netip.Addr{netip.IPv6Loopback()}, Ready: name == "1"},
+		})
+
+		packed := d.decodeRemotePod(row)
+		if packed == nil {
+			t.Fatalf("%s is not packed", row)
+		}
+		return packed
+	}
+
+	first, other, second := decode("1", "web"), decode("2", "db"), decode("3", "web")
+	if first.template != second.template || first.template == other.template {
+		t.Errorf("the templates are %p, %p and %p", first.template, other.template, second.template)
 	}
 }

@@ -132,7 +132,10 @@ func FuzzPodDecoder(f *testing.F) {
 		}
 	}
 
-	for _, p := range append(changes.Create, bare, running, twin, other) {
+	remote := bare
+	remote.Status = PodStatus{Node: "n1", Addrs: running.Status.Addrs, Ready: true}
+
+	for _, p := range append(changes.Create, bare, running, twin, other, remote) {
 		data, _ := json.Marshal(p)
 		f.Add(data)
 		var sorted map[string]any // as a program writes it that had to keep unknown members
