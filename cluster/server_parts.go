@@ -43,12 +43,16 @@ func (s *server) isPlainNodePort(listen string) bool {
 	return s.tls == nil && listen == s.port.Addr().String()
 }
 
+// historyBytes exceeds the store's default, because pods are large, and Kubernetes' clients list and watch in the past.
+const historyBytes = 64 << 20
+
 func (s *server) openStore() (err error) {
 	s.Store = s.parts.OwnStore
 	if s.parts.Store != nil {
 		cfg := *s.parts.Store
 		cfg.Advertise = cmp.Or(cfg.Advertise, s.addr.String())
 		cfg.Insecure = cfg.Insecure || s.isPlainNodePort(cfg.Listen)
+		cfg.HistoryBytes = cmp.Or(cfg.HistoryBytes, historyBytes)
 
 		s.Store, err = raftstore.Open(cfg)
 		if err != nil {

@@ -11,24 +11,24 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// BenchmarkThreeNodes is three nodes of one process over loopback TCP on real disks, with values of 256 bytes.
-func BenchmarkThreeNodes(b *testing.B) {
-	ctx := context.Background()
+// startThreeNodes runs three nodes of one process over loopback TCP on real disks.
+func startThreeNodes(b *testing.B, historyBytes int64) (lead, follower *raftstore.Store) {
 	var stores []*raftstore.Store
 	var join []string
 	for i := range 3 {
-		s := openStore(b, raftstore.Config{Name: fmt.Sprint("n", i), BootstrapExpect: 3, Join: join})
+		cfg := raftstore.Config{Name: fmt.Sprint("n", i), BootstrapExpect: 3, Join: join, HistoryBytes: historyBytes}
+		s := openStore(b, cfg)
 		join = append(join, s.Addr().String())
 		stores = append(stores, s)
 	}
 
 	for _, s := range stores {
-		if err := s.WaitReady(ctx); err != nil {
+		if err := s.WaitReady(b.Context()); err != nil {
 			b.Fatal(err)
 		}
 	}
 
-	lead, follower := stores[0], stores[1]
+	lead, follower = stores[0], stores[1]
 	for _, s := range stores {
 		if s.Stats().Leading {
 			lead = s
@@ -36,6 +36,13 @@ func BenchmarkThreeNodes(b *testing.B) {
 			follower = s
 		}
 	}
+	return lead, follower
+}
+
+// BenchmarkThreeNodes has values of 256 bytes.
+func BenchmarkThreeNodes(b *testing.B) {
+	ctx := context.Background()
+	lead, follower := startThreeNodes(b, 0)
 
 	value := make([]byte, 256)
 	for _, where := range []struct {

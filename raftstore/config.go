@@ -189,8 +189,8 @@ type Config struct {
 	// 0, no limit.
 	Quota int64
 	// HistoryBytes limits the retained history, counting 128 extra bytes per change, and the number of changes to one
-	// per KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies. 64 KiB
-	// to 1 TiB, default 64 MiB.
+	// per KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies, and the
+	// store records it. 64 KiB to 1 TiB. Default: the recorded limit, which is 16 MiB for a new store.
 	HistoryBytes int64
 
 	// Logger receives messages for operators, with the node's name in the attribute "node". Default: no logging.
@@ -321,8 +321,7 @@ func (c *Config) defaultAndCheckLimits(faults *validation.FieldErrors) {
 		faults.Addf("Quota", "is %d; must be 0 to 1 PiB", c.Quota)
 	}
 
-	c.HistoryBytes = cmp.Or(c.HistoryBytes, 64<<20)
-	if c.HistoryBytes < 64<<10 || c.HistoryBytes > 1<<40 {
+	if c.HistoryBytes != 0 && (c.HistoryBytes < 64<<10 || c.HistoryBytes > 1<<40) {
 		faults.Addf("HistoryBytes", "is %d; must be 64 KiB to 1 TiB", c.HistoryBytes)
 	}
 

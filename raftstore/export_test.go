@@ -147,3 +147,6 @@ func StallApply(s *Store) (resume func()) {
 }
 
 func (s *Store) EffectiveConfig() Config { return s.node.cfg }
+
+// HistoryLimit returns the limit that the state has recorded.
+func (s *Store) HistoryLimit() int64 { return int64(s.node.fsm.View().Settings.History) }

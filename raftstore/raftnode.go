@@ -54,6 +54,7 @@ type raftNode struct {
 	leadership     atomic.Pointer[leadership] // cached by Store.watchLeadership
 	electedAt      atomic.Value               // a time.Time: when this node last became the leader
 	isOpen         atomic.Bool                // Open is about to return the store
+	isClusterNew   atomic.Bool                // this node has founded it, and has seen no history limit recorded
 	wantsVote      atomic.Bool                // see Store.RequestPromotion
 	yieldsVote     atomic.Bool                // see Store.RequestDemotion
 	retiring       atomic.Int32               // calls of Store.Retire, during which the node also yields its vote
@@ -245,6 +246,7 @@ func (t scanEndingTransport) SetHeartbeatHandler(f func(raft.RPC)) {
 
 // BootstrapRaft starts the log of a newly formed cluster.
 func (n *raftNode) BootstrapRaft(p *datadir.Proposal) {
+	n.isClusterNew.Store(true)
 	_ = n.raft.BootstrapCluster(p.Configuration()) // fails only if the log has already started
 }
 

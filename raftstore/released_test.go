@@ -73,6 +73,11 @@ func TestReleasedData(t *testing.T) {
 					if _, err := s.Put(t.Context(), "written later", nil); err != nil {
 						t.Errorf("a new write: %v", err)
 					}
+
+					time.Sleep(time.Second)
+					if limit := s.HistoryLimit(); limit != 64<<20 {
+						t.Errorf("the history is now limited to %d", limit)
+					}
 				}
 			})
 		})

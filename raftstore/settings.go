@@ -17,6 +17,10 @@ var (
 	minLeaderEntryVersion uint16 = baselineEntryVersion
 )
 
+// defaultHistoryBytes is the least power of two that holds what watchers lag behind under full load, with values of
+// up to 64 KiB: see BenchmarkWatcherLag.
+const defaultHistoryBytes = 16 << 20
+
 // settingsReplicator makes the leader log what all nodes must agree on: the version of log entries, the quota and the
 // history limit, and the periodic marker for the consistency check. Only the leader proposes these, so they never
 // conflict.
@@ -34,6 +38,10 @@ type settingsReplicator struct {
 // replicateSettings proposes the next operation that is due, if this node leads. It compares with the applied state
 // each time, so a proposal that had no effect is repeated. runPeerLoop calls it on each pass.
 func (r *settingsReplicator) replicateSettings(now time.Time) {
+	if r.node.fsm.View().Settings.History != mvcc.InitialHistoryBytes { // a leader has recorded a limit
+		r.node.isClusterNew.Store(false)
+	}
+
 	if _, ok := r.node.ReadyTerm(); !ok {
 		r.lastHashCheck = now
 		return
@@ -53,7 +61,7 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 	common, v := r.commonVersion(), r.node.fsm.View()
 	op := v.NextConfigOp(common, mvcc.Settings{
 		Quota:   uint64(r.node.cfg.Quota),
-		History: uint64(r.node.cfg.HistoryBytes),
+		History: r.historyLimit(v),
 	})
 	if common > v.Version {
 		r.logRaise(common)
@@ -64,6 +72,18 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 	if op != nil {
 		r.pending = r.proposeAndRecheck(op)
 	}
+}
+
+// historyLimit never lowers the limit of an existing store unasked, since its readers may rely on it. Only the founders
+// know that a store is new: its state is that of an old one with the former default.
+func (r *settingsReplicator) historyLimit(v *mvcc.View) uint64 {
+	switch {
+	case r.node.cfg.HistoryBytes != 0:
+		return uint64(r.node.cfg.HistoryBytes)
+	case r.node.isClusterNew.Load():
+		return defaultHistoryBytes
+	}
+	return v.Settings.History
 }
 
 // commonVersion returns the highest version of log entries that all members are known to support.

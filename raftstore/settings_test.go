@@ -384,3 +384,34 @@ func TestNodeRejectsALeaderThatIsTooOld(t *testing.T) {
 		}
 	})
 }
+
+func TestStoreKeepsItsHistoryLimitUnlessOneIsSet(t *testing.T) {
+	for _, set := range []int64{1 << 20, mvcc.InitialHistoryBytes} {
+		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+			c := raftstoretest.New(t, 3)
+			expectUnder := func(name string, want int64) {
+				t.Helper()
+				c.Until(name+" leads", func() bool {
+					return c.Leader().Stats().Name == name || c.Leader().TransferLeadership(ctx, name) == nil
+				})
+
+				time.Sleep(time.Second)
+				if got := c.Follower().HistoryLimit(); got != want {
+					t.Errorf("under %s the history is limited to %d; want %d", name, got, want)
+				}
+			}
+			expectUnder("n0", 16<<20)
+
+			withSetting := func(cfg *raftstore.Config) { cfg.HistoryBytes = set }
+			c.Add(withSetting)
+			expectUnder(c.Add(withSetting), set)
+			expectUnder("n1", set)
+
+			// A founder that has lost its disk joins a store that is not new.
+			c.Stop("n0")
+			c.Wipe("n0")
+			c.Restart("n0")
+			expectUnder("n0", set)
+		})
+	}
+}

@@ -19,9 +19,12 @@ type session struct {
 	index uint64 // log index of that group
 }
 
+// InitialHistoryBytes limits the history until a leader configures it. It never changes, since stored logs are replayed
+// with it.
+const InitialHistoryBytes = 64 << 20
+
 // History and sessions are bounded, by the same rule on every node.
 const (
-	defaultHistoryBytes   = 64 << 20 // until a leader configures it
 	minHistory            = 1 << 16
 	historyBytesPerChange = 1 << 10 // one change is retained per this many bytes of the limit
 	maxSetting            = 1 << 60 // bytes
@@ -83,7 +86,7 @@ func newState(m memory) *State {
 		format:   FirstVersion,
 	}
 
-	s.applySettings(Settings{History: defaultHistoryBytes})
+	s.applySettings(Settings{History: InitialHistoryBytes})
 	return s
 }
 
