@@ -3,6 +3,7 @@ package scheduler
 import (
 	"fmt"
 	"math/rand"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -338,5 +339,76 @@ func TestSmallAppsNeedNoClass(t *testing.T) {
 	s.Rebalance(MoveOptions{})
 	if stats := s.Stats(); stats.Pending > 0 || stats.Classes > 0 {
 		t.Errorf("%d pods are pending, and there are %d classes", stats.Pending, stats.Classes)
+	}
+}
+
+// newSpreadApp returns a pod that is the only one of its app, and would spread its app over the hosts.
+func newSpreadApp(t *testing.T, app int) Pod {
+	name := fmt.Sprint(app)
+	same := mustParseSelector(t, "app="+name)
+	return Pod{
+		Namespace: "d",
+		Name:      name,
+		Labels:    clusterparts.Labels{"app": name},
+		Spread:    []Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelHostname, Selector: same, Soft: true}},
+	}
+}
+
+func newStateWithHosts(t *testing.T, cfg Config, nodes int) *State {
+	s, err := New(cfg)
+	must(t, err)
+	for i := range nodes {
+		must(t, s.SetNode(Node{Name: fmt.Sprint("n", i), Allocatable: Resources{"cpu": 8}}))
+	}
+	return s
+}
+
+func placeOne(t *testing.T, s *State, p Pod) {
+	t.Helper()
+	must(t, s.SetPod(p))
+	plan := s.Plan([]PodRef{p.Ref()}, PlanOptions{})
+	if _, err := s.Commit(plan); err != nil || len(plan.Bind) != 1 {
+		t.Fatalf("pod %s: %v, %v; want it placed", p.Name, plan.Unplaced, err)
+	}
+}
+
+// Config.Filter does not decide which nodes count for a spread, so it must not cost each app a visit to all of them.
+func TestSmallAppsShareEligibleNodesDespiteFilter(t *testing.T) {
+	const nodes, apps = 1000, 100
+	calls := 0
+	s := newStateWithHosts(t, Config{Filter: func(*Pod, *Node) string { calls++; return "" }}, nodes)
+	for app := range apps {
+		placeOne(t, s, newSpreadApp(t, app))
+	}
+
+	if most := nodes + 10*apps; calls > most {
+		t.Errorf("Filter was called %d times, want at most %d", calls, most)
+	}
+}
+
+// Apps with tolerations of their own cannot share their eligible nodes, so only a limited number may keep them.
+func TestMemoryDoesNotGrowWithAppsTimesNodes(t *testing.T) {
+	scale.Gate(t)
+
+	const nodes, apps = 2000, 2048
+	s := newStateWithHosts(t, Config{}, nodes)
+	heapAfterMoreApps := func(first int) int64 {
+		for app := first; app < first+apps; app++ {
+			p := newSpreadApp(t, app)
+			p.Tolerations = []Toleration{{Key: "team-" + p.Name, Operator: OpExists}}
+			placeOne(t, s, p)
+		}
+
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+
+	before := heapAfterMoreApps(0)
+	perApp := (heapAfterMoreApps(apps) - before) / apps
+	runtime.KeepAlive(s)
+	if perApp > 4*nodes {
+		t.Errorf("each further app takes %d bytes on %d nodes", perApp, nodes)
 	}
 }

@@ -213,7 +213,8 @@ func (s *sharedState) compileSpec(p *Pod, key, fitKey string, custom bool) *engi
 
 	var staticKey engine.KeyBuilder
 	p.writeStaticKey(&staticKey)
-	sp.StaticKey = string(staticKey)
+	sp.InclusionKey = string(staticKey)
+	sp.StaticKey = sp.InclusionKey
 	if custom {
 		sp.StaticKey = fitKey
 	}

@@ -18,7 +18,7 @@ func (e *Engine) eligibleNodesFor(sp *Spec, b podConstraint) *eligibleNodes {
 	key := make(KeyBuilder, 0, 64)
 	key.AddInts(int64(b.topology))
 	if b.spread != nil {
-		key.AddStrings(sp.StaticKey)
+		key.AddStrings(sp.InclusionKey)
 		key.AddInts(BoolToInt(b.spread.IgnoreAffinity), BoolToInt(b.spread.HonorTaints))
 		for _, o := range sp.constraints {
 			if o.kind == b.kind {
@@ -31,6 +31,7 @@ func (e *Engine) eligibleNodesFor(sp *Spec, b podConstraint) *eligibleNodes {
 	if l == nil {
 		if len(e.eligibility) >= maxClasses {
 			clear(e.eligibility)
+			clear(e.topologyStates) // they would keep the old ones in memory
 		}
 		l = &eligibleNodes{spec: sp, constraint: b, cursor: -1}
 		e.eligibility[string(key)] = l

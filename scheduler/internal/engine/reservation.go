@@ -179,7 +179,7 @@ func (e *Engine) FindReservedDomains(tmpl Template) (reserved ReservedDomains) {
 
 // obeys reports whether sp has a constraint that is at least as strict as c, which belongs to other.
 func (sp *Spec) obeys(other *Spec, c podConstraint) bool {
-	return sp.StaticKey == other.StaticKey && slices.ContainsFunc(sp.constraints, func(own podConstraint) bool {
+	return sp.InclusionKey == other.InclusionKey && slices.ContainsFunc(sp.constraints, func(own podConstraint) bool {
 		if own.kind != c.kind || own.counter != c.counter || own.topology != c.topology {
 			return false
 		}

@@ -17,6 +17,7 @@ type Spec struct {
 	Key            string // encodes the whole spec
 	FitKey         string // encodes the fields that affect filtering and scoring
 	StaticKey      string // encodes the fields that the static filters read
+	InclusionKey   string // encodes the fields that decide which nodes count for a spread; no custom filter does
 	UserData       any    // belongs to the caller
 	Requests       []Request
 	Share          Share

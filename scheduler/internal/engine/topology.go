@@ -411,7 +411,7 @@ func (r *domainCounts) recountChangedNodes(e *Engine, c *topologyState) {
 // topologyStateKey is equal for templates to which the same inter-pod constraints apply on the same nodes. It is valid
 // until the next call.
 func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
-	ls, b := tmpl.Labels, append(e.keyBuffer[:0], tmpl.Spec.StaticKey...)
+	ls, b := tmpl.Labels, append(e.keyBuffer[:0], tmpl.Spec.InclusionKey...)
 	for i := range tmpl.Spec.constraints {
 		o := &tmpl.Spec.constraints[i]
 		id := int32(0)
