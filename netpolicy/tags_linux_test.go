@@ -191,7 +191,7 @@ func TestUncheckedLinkFailsTheCall(t *testing.T) {
 		{guideBridge, "CONFIG_NF_TABLES_BRIDGE", func(e *Enforcer) error { return e.tagsTable.Close() }},
 		{"*", "again", func(e *Enforcer) (err error) {
 			l := e.local.links
-			l.topology = nil
+			l.topology, l.readErr = &links.Map{}, errors.New("never read") // as after a first read that failed
 			l.watcher, err = links.Open(e.cfg.NetNS, nil)
 			if err != nil {
 				return err
