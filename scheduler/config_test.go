@@ -139,3 +139,28 @@ func TestConfig(t *testing.T) {
 		t.Errorf("%d of 3 placed with half as much again", len(plan.Bind))
 	}
 }
+
+// A filter's verdict on one pod does not stand for another that differs in any field of the spec.
+func TestCustomFilterSeesTheWholeSpec(t *testing.T) {
+	for field, mark := range map[string]func(*Pod){
+		"DaemonSet":    func(p *Pod) { p.DaemonSet = "logs" },
+		"NoPreemption": func(p *Pod) { p.NoPreemption = true },
+		"Profile":      func(p *Pod) { p.Profile = "batch" },
+	} {
+		s := newStateWithHosts(t, Config{Filter: func(p *Pod, _ *Node) string {
+			if p.DaemonSet != "" || p.NoPreemption || p.Profile != "" {
+				return "marked"
+			}
+			return ""
+		}}, 1)
+		placeOne(t, s, Pod{Namespace: "d", Name: "plain"})
+
+		marked := Pod{Namespace: "d", Name: "marked"}
+		mark(&marked)
+		must(t, s.SetPod(marked))
+		placeOne(t, s, Pod{Namespace: "d", Name: "plain-again"})
+		if plan := s.Plan([]PodRef{marked.Ref()}, PlanOptions{}); len(plan.Bind) > 0 {
+			t.Errorf("a pod that the filter refuses for its %s is placed", field)
+		}
+	}
+}

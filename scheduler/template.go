@@ -127,13 +127,6 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 		where.AddInts(s.claimGeneration(p.Namespace + "/" + name))
 	}
 
-	custom := s.cfg.Filter != nil || s.cfg.Score != nil // custom functions can read more fields
-	if custom {
-		where.AddStrings(p.Namespace, p.Gang)
-		where.AddLabels(p.Labels)
-		where.AddInts(int64(p.Priority))
-	}
-
 	objective := string(s.cfg.Profiles[p.Profile])
 	where.AddStrings(objective)
 
@@ -152,6 +145,12 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 		} else {
 			b.AddInts(0)
 		}
+	}
+
+	custom := s.cfg.Filter != nil || s.cfg.Score != nil
+	if custom { // custom functions can read the labels, and all the rest
+		b.AddLabels(p.Labels)
+		where = b
 	}
 
 	if sp := s.eng.LookupSpec(string(b)); sp != nil {
