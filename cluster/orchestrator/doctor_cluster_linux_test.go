@@ -53,8 +53,8 @@ func TestDoctorFindsAPortThatIsClosedToOneServer(t *testing.T) {
 	s3.succeeds("iptables -I INPUT -s 10.0.0.2 -p tcp --dport 7000 -j DROP", "")
 	s3.fails("orchestrator doctor", "iptables blocks 7000/tcp")
 	s1.awaits("orchestrator status", "The port of s3 is 7000/tcp, at 10.0.0.3.")
-	s2.fails("orchestrator doctor", "The node gets no answer from s3")
-	s2.await("orchestrator doctor | grep -A1 's2 reports PodsUnreachable'", "Mend the problems above.")
+	s2.fails("orchestrator doctor", "The server 10.0.0.3:7000 does not answer")
+	s2.await("orchestrator doctor | grep -A1 's2 reports PodsUnreachable'", "Mend any problem above first")
 }
 
 // startDualStack returns a server and a worker whose machines have only IPv4.

@@ -104,15 +104,12 @@ func (r *runningNode) repeatProblems(report *statusReport) (findings []doctor.Fi
 	return findings
 }
 
-// adviseOn returns "" for a problem whose message says what to do. r.Findings has the comparison by now.
+// adviseOn returns "" for a problem whose message says what to do.
 func (r *runningNode) adviseOn(code string) string {
 	switch code {
 	case state.PodsUnreachable:
-		if slices.ContainsFunc(r.Findings, func(f doctor.Finding) bool { return f.Severity == doctor.Problem }) {
-			return "Mend the problems above."
-		}
-		return `Run "doctor" on those nodes too. If no finding names the cause, it lies between the machines. ` +
-			r.describePathOfPods()
+		return `Mend any problem above first, and run "doctor" on those nodes too. ` +
+			"If no finding names the cause, it lies between the machines. " + r.describePathOfPods()
 	case state.HostMisconfigured:
 		return "If no other finding names the cause, see docs/parts/nftables.md. " +
 			"After a cure, the warning may stay for a minute."
