@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/bench
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
 	github.com/google/nftables v0.3.0
 	github.com/hashicorp/memberlist v0.6.0

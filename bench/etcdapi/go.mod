@@ -3,9 +3,9 @@ module github.com/clusterparts/clusterparts/bench/etcdapi
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	github.com/clusterparts/clusterparts/bench/contender v0.0.0
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270108193625-87e21446f677
 	go.etcd.io/etcd/api/v3 v3.7.4
 	go.etcd.io/etcd/client/v3 v3.7.3
 	google.golang.org/grpc v1.85.0

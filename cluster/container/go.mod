@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/container
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	github.com/containerd/containerd/v2 v2.4.2
 	github.com/containerd/log v0.2.0
 	github.com/containerd/platforms v1.0.0-rc.5

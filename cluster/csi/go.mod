@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/csi
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	github.com/container-storage-interface/spec v1.14.0
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.50.0

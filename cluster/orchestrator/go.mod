@@ -3,11 +3,11 @@ module github.com/clusterparts/clusterparts/cluster/orchestrator
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/cluster/csi v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/cluster/wireguard v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/cluster/csi v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/cluster/wireguard v0.0.0-20270108193625-87e21446f677
 	github.com/container-storage-interface/spec v1.14.0
 	go.yaml.in/yaml/v3 v3.0.6
 	golang.org/x/sync v0.25.0

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/cluster/wireguard
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	github.com/mdlayher/genetlink v1.4.0
 	golang.org/x/sys v0.50.0
 	golang.zx2c4.com/wireguard v0.0.0-20261024220952-b3bc704ef0ee

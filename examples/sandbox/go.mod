@@ -4,9 +4,9 @@ go 1.27.0
 
 require (
 	connectrpc.com/connect v1.21.1
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/cluster/orchestrator v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/cluster/container v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/cluster/orchestrator v0.0.0-20270108193625-87e21446f677
 	github.com/miekg/dns v1.1.73
 	golang.org/x/time v0.16.0
 )
@@ -20,9 +20,9 @@ require (
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/blang/semver/v4 v4.0.0 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
-	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20270104155035-816df43f9bc8 // indirect
-	github.com/clusterparts/clusterparts/cluster/csi v0.0.0-20270104155035-816df43f9bc8 // indirect
-	github.com/clusterparts/clusterparts/cluster/wireguard v0.0.0-20270104155035-816df43f9bc8 // indirect
+	github.com/clusterparts/clusterparts/cluster/apiserver v0.0.0-20270108193625-87e21446f677 // indirect
+	github.com/clusterparts/clusterparts/cluster/csi v0.0.0-20270108193625-87e21446f677 // indirect
+	github.com/clusterparts/clusterparts/cluster/wireguard v0.0.0-20270108193625-87e21446f677 // indirect
 	github.com/container-storage-interface/spec v1.14.0 // indirect
 	github.com/containerd/cgroups/v3 v3.1.3 // indirect
 	github.com/containerd/containerd/v2 v2.4.2 // indirect

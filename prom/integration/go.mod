@@ -3,8 +3,8 @@ module github.com/clusterparts/clusterparts/prom/integration
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/prom v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/prom v0.0.0-20270108193625-87e21446f677
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.74.0

@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	go.etcd.io/etcd/api/v3 v3.7.4
 	golang.org/x/crypto v0.60.0
 	google.golang.org/grpc v1.85.0

@@ -4,7 +4,7 @@ go 1.27.0
 
 require (
 	github.com/caddyserver/certmagic v0.25.6
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
 	github.com/evanphx/json-patch/v5 v5.9.11
 	github.com/miekg/dns v1.1.73
 	github.com/stretchr/testify v1.11.1

@@ -3,8 +3,8 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi/conformance/testda
 go 1.27.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20270104155035-816df43f9bc8
-	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270104155035-816df43f9bc8
+	github.com/clusterparts/clusterparts v0.0.0-20270108193625-87e21446f677
+	github.com/clusterparts/clusterparts/raftstore/etcdapi v0.0.0-20270108193625-87e21446f677
 	github.com/go-logr/logr v1.4.4
 	github.com/golang-jwt/jwt/v5 v5.3.1
 	github.com/google/go-cmp v0.7.0
