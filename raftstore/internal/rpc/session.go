@@ -369,7 +369,7 @@ func (s *ServerStatus) AppendTo(b []byte) []byte {
 	}
 	b = codec.AppendUint(b, s.TicketsSince)
 
-	// compat: v0.7.0. A client of that release rejects TTLs and adds without this flag.
+	// A client takes a status without this flag for that of a server from before TTLs.
 	return codec.AppendBool(b, true)
 }
 
