@@ -21,8 +21,12 @@ var (
 	// [ConflictError].
 	ErrConflict = errors.New("raftstore: conflict")
 	// ErrNoLeader means that the call's ctx ended before a leader was reached. A write was not, and will not be,
-	// applied.
+	// applied. ErrOverloaded matches ErrNoLeader too.
 	ErrNoLeader = errors.New("raftstore: no leader")
+	// ErrOverloaded means that a call was shed: the store has more work than it can finish before the call's deadline.
+	// A write was not, and will not be, applied. The error can come shortly before the deadline, and also matches
+	// ErrNoLeader. A call without a deadline is never shed.
+	ErrOverloaded error = overloadedError{}
 	// ErrUnknownOutcome means that a write was sent and the call ended before its outcome was known. The write is
 	// applied at most once, possibly later.
 	ErrUnknownOutcome = proposals.ErrUnknownOutcome
@@ -124,6 +128,12 @@ type notStartedError struct{ cause error }
 
 func (e notStartedError) Error() string   { return "raftstore: " + e.cause.Error() }
 func (e notStartedError) Unwrap() []error { return []error{ErrNoLeader, e.cause} }
+
+// overloadedError is the type of ErrOverloaded. It matches ErrNoLeader, on which callers retry.
+type overloadedError struct{}
+
+func (overloadedError) Error() string { return "raftstore: overloaded; the call was not begun" }
+func (overloadedError) Unwrap() error { return ErrNoLeader }
 
 // classifyStorageError wraps an error from the data directory in the matching exported error.
 func classifyStorageError(err error) error {
