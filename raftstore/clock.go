@@ -235,6 +235,7 @@ func (c *quorumClock) askCluster() (clockReading, error) {
 		return c.pollVoters()
 	}
 
+	// The byte asks for the mark of a dispute, which a leader may otherwise leave out.
 	sent := time.Now()
 	response, err := c.node.askLeader(c.life.ctx, rpc.KindQuorumClock, []byte{1})
 	if err != nil {
@@ -250,14 +251,11 @@ func (c *quorumClock) handleClock(reply rpc.ReplyFunc) {
 	reply(rpc.OK, wallclock.EncodeResponse(c.readOwnClock().Bounds, 0))
 }
 
-func (c *quorumClock) handleQuorumClock(request []byte, reply rpc.ReplyFunc) {
+func (c *quorumClock) handleQuorumClock(reply rpc.ReplyFunc) {
 	if _, isSelf := c.node.Leader(); !isSelf {
 		reply(rpc.NotLeader, nil)
 		return
 	}
-
-	// compat: v0.7.0. A node of that release sends an empty request, and rejects a response with the mark.
-	readsMark := len(request) > 0
 
 	arrived := time.Now()
 	c.fetchFresh(func(r *clockReading) {
@@ -268,7 +266,7 @@ func (c *quorumClock) handleQuorumClock(request []byte, reply rpc.ReplyFunc) {
 
 		now := time.Now()
 		response := wallclock.EncodeResponse(r.At(now), now.Sub(arrived))
-		if r.isDisputed && readsMark {
+		if r.isDisputed {
 			response = wallclock.MarkDisputed(response)
 		}
 		reply(rpc.OK, response)

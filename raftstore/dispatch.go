@@ -11,7 +11,7 @@ import (
 func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 	switch c.Kind {
 	case rpc.KindTerm, rpc.KindReadIndex, rpc.KindForward, rpc.KindAnnounce, rpc.KindLeases, rpc.KindQuorum,
-		rpc.KindQuorumClock, rpc.KindUpgrade:
+		rpc.KindQuorumClock:
 		// These are open to restricted nodes.
 	default:
 		if !s.node.acl.CanWriteAll(c.From.Name()) {
@@ -52,9 +52,7 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 	case rpc.KindClock:
 		s.expirer.clock.handleClock(reply)
 	case rpc.KindQuorumClock:
-		s.expirer.clock.handleQuorumClock(c.Body, reply)
-	case rpc.KindUpgrade:
-		s.settings.handleUpgrade(reply)
+		s.expirer.clock.handleQuorumClock(reply)
 	case rpc.KindRolledBack:
 		s.node.handleRolledBack(c.Body, reply)
 	case rpc.KindNameConflict:

@@ -24,10 +24,10 @@ var alsoBuilds = map[string][]string{
 	releasesDir + "/00292731/programs/directories": {"examples/sandbox"},
 	releasesDir + "/c5a7b2cf/programs/directories": {"examples/sandbox"},
 
-	releasesDir + "/v0.7.0/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
-	releasesDir + "/v0.7.0/programs/directories": {"examples/sandbox"},
-	releasesDir + "/v0.7.0/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
-	releasesDir + "/v0.7.0/programs/tools": {
+	releasesDir + "/v0.8.0/programs/commands":    {"examples/orchestrator", "examples/sandbox"},
+	releasesDir + "/v0.8.0/programs/directories": {"examples/sandbox"},
+	releasesDir + "/v0.8.0/programs/envtest":     {"cluster/apiserver/apitest/assets/*"},
+	releasesDir + "/v0.8.0/programs/tools": {
 		"examples/*", "cluster/container/examples/platform", "raftstore/etcdapi/etcdkv",
 	},
 

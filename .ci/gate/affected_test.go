@@ -25,7 +25,7 @@ func TestAffected(t *testing.T) {
 		"alone/alone.go":        "",
 		"bench/bench.go":        "",
 		"examples/kv/main.go":   "",
-		"testdata/released/v0.7.0/programs/tools/main.go": "",
+		"testdata/released/v0.8.0/programs/tools/main.go": "",
 	} {
 		source := "package " + strings.TrimSuffix(path.Base(file), ".go")
 		if imported != "" {
@@ -39,7 +39,7 @@ func TestAffected(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	const tools = "testdata/released/v0.7.0/programs/tools"
+	const tools = "testdata/released/v0.8.0/programs/tools"
 	const all = ". alone bench examples/kv low mid " + tools + " tested top user"
 	for changed, want := range map[string]string{
 		"":                                "",
@@ -60,7 +60,7 @@ func TestAffected(t *testing.T) {
 		"examples/kv/README.md":           "examples/kv " + tools,
 		"go.sum":                          all,
 		".ci/run":                         all,
-		"testdata/released/v0.7.0/run.sh": all,
+		"testdata/released/v0.8.0/run.sh": all,
 	} {
 		if got := strings.Join(g.affected(strings.Fields(changed)), " "); got != want {
 			t.Errorf("%q affects %q, want %q", changed, got, want)

@@ -17,7 +17,7 @@ func (m *linuxMachine) resizePod(ctx context.Context, whole *sizedPod, p workloa
 	defer done()
 
 	return use.inTurn(ctx, func() error {
-		// Without a cgroup, no container has started yet, or the last release has started them.
+		// Without a cgroup, no container has started yet, or an earlier release has started them.
 		if m.podCgroup(id).Exists() {
 			if err := m.applyPodSize(ctx, id, p); err != nil {
 				return err

@@ -76,8 +76,6 @@ type NodeStatus struct {
 	RefusesImages bool `json:"refusesImages,omitempty"`
 	// RefusesLocalhost means that the node's kernel lacks what ExposeOptions.Localhost needs.
 	RefusesLocalhost bool `json:"refusesLocalhost,omitempty"`
-	// PoolsSession equals Session on each supported release. Programs have no use for it.
-	PoolsSession uint64 `json:"poolsSession,omitempty"` // compat: v0.7.0
 	// KeepFilesSession equals Session, unless a release that is too old to run beside this one began the session.
 	KeepFilesSession uint64 `json:"keepFilesSession,omitempty"`
 	// Worker means that the node has no replica of the store and does not listen for other nodes, so the port of Addr

@@ -191,8 +191,6 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		RunsImages:     h.cfg.RunsImages,
 		RunsOnlyImages: h.cfg.RunsOnlyImages,
 		RefusesImages:  h.cfg.RefusesImages,
-		RestrictsDNS:   true,
-		KnowsPools:     true,
 		KnowsKeepFiles: true,
 
 		RefusesLocalhost: h.cfg.RefusesLocalhost,

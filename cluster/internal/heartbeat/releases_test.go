@@ -45,36 +45,3 @@ func TestOnlyARunningOldServerStopsAStart(t *testing.T) {
 		})
 	}
 }
-
-// Without these marks, a node of the last release withholds features from the cluster.
-//
-// compat: v0.7.0
-func TestServerKeepsItsMarksOnItsLease(t *testing.T) {
-	runRangesSite(t, func(s rangesSite) {
-		row := s.newRow("n1", dualPods, dualServices)
-		expectMarks := func(lease raftstore.LeaseID) {
-			for _, prefix := range []string{schema.Admitting, schema.RestrictingDNS} {
-				if mark, err := s.store.Get(s.Context(), prefix+"n1"); err != nil || mark.Lease != lease {
-					s.Errorf("%s is %+v: %v", prefix, mark, err)
-				}
-			}
-		}
-
-		session, err := row.Register(s.Context(), Registration{})
-		if err != nil {
-			s.Fatal(err)
-		}
-		expectMarks(session.Lease.ID)
-
-		node, err := row.unguardedRows().Get(s.Context(), "n1")
-		if status := node.Value.Status; err != nil || status.PoolsSession != 1 || status.KeepFilesSession != 1 {
-			s.Errorf("the status is %+v: %v", status, err)
-		}
-
-		away, err := row.SetAway(s.Context(), session.Number)
-		if err != nil {
-			s.Fatal(err)
-		}
-		expectMarks(away.ID)
-	})
-}

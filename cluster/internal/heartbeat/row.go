@@ -49,9 +49,6 @@ type Registration struct {
 
 	// KnowsKeepFiles is true since v0.5.0. A server rejects a worker without it.
 	KnowsKeepFiles bool `json:"knowsKeepFiles,omitempty"`
-	// compat: v0.7.0. Its servers withhold features from a worker that does not send these as true.
-	KnowsPools   bool `json:"knowsPools,omitempty"`
-	RestrictsDNS bool `json:"restrictsDNS,omitempty"`
 
 	// InitialTaints count only if no node has joined under this name.
 	InitialTaints []scheduler.Taint `json:"initialTaints,omitempty"`
@@ -176,7 +173,6 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	}
 
 	s.KeepFilesSession = s.Session
-	s.PoolsSession = s.Session // compat: v0.7.0
 	if s.RunsImages {
 		noteImageNodeTx(tx)
 	}
@@ -196,7 +192,6 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	}
 
 	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
-	r.putMarksTx(tx, s.Worker, lease)
 
 	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error {
 		if old.State == "" {
@@ -206,16 +201,6 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		i.Status = s
 		return putAttributes(i, node.Attributes)
 	})
-}
-
-// putMarksTx puts the keys by which the last release knows a node's features on the node's lease.
-//
-// compat: v0.7.0
-func (r *Row) putMarksTx(tx *raftstore.Tx, isWorker bool, lease raftstore.LeaseID) {
-	tx.Put(schema.RestrictingDNS+r.Node, nil, raftstore.OnLease(lease))
-	if !isWorker {
-		tx.Put(schema.Admitting+r.Node, nil, raftstore.OnLease(lease))
-	}
 }
 
 // noteImageNodeTx writes only once, so that nodes that join together do not conflict.
@@ -346,7 +331,6 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 			if first {
 				i.Status.State, i.Status.Since = state.Away, time.Now().UTC()
 				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
-				r.putMarksTx(tx, i.Status.Worker, lease.ID)
 			}
 			return nil
 		})

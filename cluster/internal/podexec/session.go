@@ -43,7 +43,7 @@ const sizedSuffix = "Sized"
 // call is a method of a session with its arguments. Files travel as standard input and output.
 type call struct {
 	Method string `json:"method"`
-	Name   string `json:"name,omitempty"` // a command's ID, a path, or an image's name
+	Name   string `json:"name,omitempty"` // a command's ID, or an image's name
 
 	Command    session.Command         `json:"command,omitzero"`
 	Signal     int                     `json:"signal,omitempty"`
@@ -53,8 +53,6 @@ type call struct {
 	NoWait     bool                    `json:"noWait,omitempty"`
 	CloseStdin bool                    `json:"closeStdin,omitempty"`
 	File       filecall.Call           `json:"file,omitzero"`
-	Write      session.WriteOptions    `json:"write,omitzero"`
-	Read       session.ReadOptions     `json:"read,omitzero"`
 	Snapshot   session.SnapshotOptions `json:"snapshot,omitzero"`
 }
 
@@ -161,7 +159,7 @@ func (c *call) invoke(ctx context.Context, s *session.Session, streams session.S
 		err = s.Remove(ctx, c.Name)
 	case methodCommands:
 		a.Commands, err = s.Commands(ctx)
-	case methodFile, filecall.WriteFile, filecall.ReadFile, filecall.CopyIn, filecall.CopyOut:
+	case methodFile:
 		err = c.invokeFileCall(ctx, s, streams)
 	case methodSnapshot:
 		if streams.Stdin != nil {

@@ -18,13 +18,7 @@ func (c *caller) sendFileCall(ctx context.Context, file filecall.Call, in io.Rea
 }
 
 func (c *call) invokeFileCall(ctx context.Context, s *session.Session, streams session.Streams) error {
-	file := c.File
-	// compat: v0.7.0, which sends the simplest calls under their own names.
-	if c.Method != methodFile {
-		file = filecall.Call{Method: c.Method, Path: []byte(c.Name), Write: c.Write, Read: c.Read}
-	}
-
-	err := file.Invoke(ctx, s, streams.Stdin, streams.Stdout)
+	err := c.File.Invoke(ctx, s, streams.Stdin, streams.Stdout)
 	if errors.Is(err, filecall.ErrUnknownMethod) {
 		return fmt.Errorf("%w: %w", raftstore.ErrVersion, err)
 	}

@@ -34,10 +34,8 @@ func TestFormat1OpensUnchanged(t *testing.T) {
 	var before map[string]string
 	check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(dir, "summary.json")))(t), &before))
 
-	// The node adds these.
+	// The node adds this key.
 	before["/cluster/reports//cluster/budgets/default/web"] = "exists"
-	before["/cluster/admitting/n1"] = "exists"
-	before["/cluster/restrictingdns/n1"] = "exists"
 
 	simulate(t, oneNodeOnDisk(dir), func(s *simulation) {
 		time.Sleep(2 * failover)

@@ -18,14 +18,14 @@ import (
 func (s *simulation) makeRowOld(through *cluster.Node, name string) {
 	rows := table.New[cluster.NodeInfo](through.Store, through.Nodes.Prefix())
 	must(rows.Update(s.ctx, name, func(i *cluster.NodeInfo) error {
-		i.Status.KeepFilesSession, i.Status.PoolsSession = 0, 0
+		i.Status.KeepFilesSession = 0
 		return nil
 	}))(s.t)
 }
 
 func TestOldWorkerIsRejected(t *testing.T) {
 	withRogue(t, func(r *rogue) {
-		old := heartbeat.Registration{KnowsPools: true, RestrictsDNS: true}
+		var old heartbeat.Registration
 		old.Attributes.Addrs = []netip.Addr{r.Node("w1").Addr().Addr()}
 
 		_, err := workerapi.Register.Call(r.ctx, r.link.Call, old)

@@ -137,7 +137,7 @@ func (s *site) startNode(name, version string, more config) {
 		"Dir":        filepath.Join(s.dir, name),
 		"Listen":     n.host + ":7000",
 		"Join":       join,
-		"Insecure":   s.certs == "", // the step for a plain cluster; the last release ignores it
+		"Insecure":   s.certs == "",
 		"PodNetwork": config{"Pods": []string{s.pods}},
 	}
 

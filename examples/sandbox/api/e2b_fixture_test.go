@@ -53,10 +53,7 @@ func countSeconds(_ context.Context, p *runnertest.Process) error {
 	return nil
 }
 
-func withE2B(t *testing.T, test func(*e2bFixture)) { withE2BOn(t, []string{"n1", "n2"}, test) }
-
-// withE2BOn runs the service only on some servers. To those, the others look like servers of the last release.
-func withE2BOn(t *testing.T, servers []string, test func(*e2bFixture)) {
+func withE2B(t *testing.T, test func(*e2bFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		programs := map[string]runnertest.Program{"flood": flood, "mixed": mixed, "count": countSeconds}
 		containers := &runnertest.Containers{Programs: programs, Images: e2bImages}
@@ -73,8 +70,6 @@ func withE2BOn(t *testing.T, servers []string, test func(*e2bFixture)) {
 		f := &e2bFixture{T: t, nodes: nodes, handlers: make(chan http.Handler, 2)}
 		for _, name := range []string{"n1", "n2"} {
 			must(name, nodes.Node(name).Cordon(t.Context(), name))
-		}
-		for _, name := range servers {
 			f.startService(name)
 		}
 		for name := range e2bImages {

@@ -68,19 +68,23 @@ func TestNameOfARevokedKeyIsFreeOnceItHasNothing(t *testing.T) {
 }
 
 func TestReplacingAKeyReplacesTheTokensOfItsSandboxes(t *testing.T) {
-	for form, servers := range map[string][]string{"sealed": {"n1", "n2"}, "plain": {"n1"}} {
+	for _, form := range []string{"sealed", "plain"} {
 		t.Run(form, func(t *testing.T) {
-			withE2BOn(t, servers, func(f *e2bFixture) {
-				old := f.alice.create(`{"templateID": "base", "network": {"allowPublicTraffic": false}}`)
+			withE2B(t, func(f *e2bFixture) {
+				old := f.alice.create(withSecret)
+				if form == "plain" {
+					old.storeInPlainText()
+				}
+
 				his := f.bob.create(fromBase)
 				old.write("work", "kept")
 
 				expectReads := func(box e2bBox, status int) {
 					f.Helper()
-					for range servers {
+					for range cap(f.handlers) {
 						f.stranger().expect("GET "+signedURL("work", "read", box.token, ""), "", status, "")
 					}
-					for range servers {
+					for range cap(f.handlers) {
 						box.expect("GET /files?path=work", "", status, "")
 					}
 				}

@@ -26,16 +26,9 @@ const (
 func (a *account) storeTx(tx *raftstore.Tx, row record) (err error) {
 	hasLocation := row.Token != "" // stored: v0.4.0
 
-	row.IsSealed, err = maySealTx(tx)
+	row, err = a.sealTx(tx, row)
 	if err != nil {
-		return err
-	}
-
-	if row.IsSealed {
-		row, err = a.sealTx(tx, row)
-		if err != nil {
-			return fmt.Errorf("encrypting the tokens and variables: %w", err)
-		}
+		return fmt.Errorf("encrypting the tokens and variables: %w", err)
 	}
 
 	if hasLocation {
@@ -66,6 +59,7 @@ func (s *Service) sealTx(tx *raftstore.Tx, row record) (record, error) {
 		row.Spec.Visits.AllPorts = false
 	}
 	row.Token, row.Spec.Visits.Token, row.Spec.Env = "", "", nil
+	row.IsSealed = true
 
 	return row, s.node.Secrets.PutTx(tx, secretPrefix+row.ID, secret)
 }

@@ -3,10 +3,12 @@ package api_test
 import (
 	"bytes"
 	"encoding/base64"
+	"encoding/json"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -77,22 +79,78 @@ func TestBackupHasNoTokenOrVariable(t *testing.T) {
 	})
 }
 
-func TestRowsAreSealedOnceAllServersAreUpgraded(t *testing.T) {
-	withE2BOn(t, []string{"n1"}, func(f *e2bFixture) {
-		box := f.alice.create(withSecret)
+// storeInPlainText gives the only sandbox the rows that v0.7.0 stored, and deletes its Secret.
+func (b e2bBox) storeInPlainText() {
+	b.Helper()
+	time.Sleep(time.Second) // for the services to finish the sealing at their start
 
-		// The other server has run this release once, in another session.
-		must(f.nodes.Node("n1").Store.Put(f.Context(), "/sandbox/upgraded/n2", []byte("0")))
-		time.Sleep(time.Minute)
+	node := b.nodes.Node("n1")
+	for kv, err := range node.Store.Range(b.Context(), raftstore.Range{Prefix: "/sandbox/"}) {
+		must(0, err)
+		isSandbox, isLocation := bytes.Contains(kv.Value, []byte(`"sealed":true`)), strings.HasSuffix(kv.Key, b.id)
+		if !isSandbox && !isLocation {
+			continue
+		}
+
+		row := decode[map[string]any](string(kv.Value))
+		row["token"] = b.token
+		if isSandbox {
+			delete(row, "sealed")
+			spec := row["spec"].(map[string]any)
+			spec["env"] = map[string]any{"PASSWORD": password}
+			spec["visits"] = map[string]any{"allPorts": true, "token": b.trafficToken}
+		}
+
+		must(node.Store.Put(b.Context(), kv.Key, must(json.Marshal(row))))
+	}
+
+	must(node.Secrets.Delete(b.Context(), "sandboxes/sandbox-"+b.id))
+}
+
+func TestServiceSealsRowsInPlainTextAtItsStart(t *testing.T) {
+	withE2B(t, func(f *e2bFixture) {
+		box := f.alice.create(withSecret)
+		box.storeInPlainText()
 		box.expectInBackup(true)
 		box.expectWhole()
 
 		wait := meanwhile(func() { box.run("count", "0123456789", "exit status 0") })
-		f.startService("n2")
+		<-f.handlers
+		f.startService("n1")
 		wait()
 
 		box.expectInBackup(false)
 		box.expectWhole()
+	})
+}
+
+// compat: v0.8.0
+func TestServiceTellsServersOfTheLastReleaseToSeal(t *testing.T) {
+	withE2B(t, func(f *e2bFixture) {
+		time.Sleep(time.Second)
+		if _, err := f.nodes.Node("n1").Store.Get(f.Context(), "/sandbox/sealing"); err != nil {
+			f.Error(err)
+		}
+	})
+}
+
+// Stores have Secrets like this one since v0.8.0, so never edit it.
+func TestStoredSecretOpensWhole(t *testing.T) {
+	withE2B(t, func(f *e2bFixture) {
+		box := f.alice.create(withSecret)
+		stored := state.Secret{Data: map[string][]byte{
+			"token":         []byte("stored-token"),
+			"visitor-token": []byte("stored-visitor-token"),
+			"env":           []byte(`{"PASSWORD":"stored-password"}`),
+		}}
+		must(f.nodes.Node("n1").Secrets.Put(f.Context(), "sandboxes/sandbox-"+box.id, stored))
+		time.Sleep(time.Second)
+
+		box = f.enter(decode[e2bIdentity](f.alice.expect("POST "+box.path+"/connect", "", 200, "")))
+		if box.token != "stored-token" || box.trafficToken != "stored-visitor-token" {
+			f.Errorf("the tokens are %q and %q", box.token, box.trafficToken)
+		}
+		box.run("env", "PASSWORD=stored-password")
 	})
 }
 

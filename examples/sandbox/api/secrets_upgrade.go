@@ -4,35 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// A server of the last release cannot use a sealed sandbox, so none is sealed while such a server is in the store.
+// sealingKey is empty. Without it, a server of the last release stores tokens and variables in plain text.
 //
-// compat: v0.7.0
-const (
-	// upgradedPrefix has a key for each server, with the last session in which it has run a later release. After a
-	// rollback, the server's row has another session.
-	upgradedPrefix = "/sandbox/upgraded/"
-	// sealingKey is empty, and exists once all servers are upgraded.
-	sealingKey = "/sandbox/sealing"
-)
+// compat: v0.8.0
+const sealingKey = "/sandbox/sealing"
 
 const sealInterval = 2 * time.Second
-
-// maySealTx conflicts with the switch, so no row in plain text appears behind sealAll.
-//
-// compat: v0.7.0
-func maySealTx(tx *raftstore.Tx) (bool, error) {
-	_, err := tx.Get(sealingKey)
-	if errors.Is(err, raftstore.ErrNotFound) {
-		return false, nil
-	}
-	return err == nil, err
-}
 
 // sealAll returns once each sandbox is sealed, or the node stops.
 func (s *Service) sealAll() {
@@ -59,57 +41,17 @@ func (s *Service) sealAll() {
 	}
 }
 
-// startSealing notes that this server is upgraded, and switches to sealed rows if all are.
-//
-// compat: v0.7.0
+// compat: v0.8.0
 func (s *Service) startSealing(ctx context.Context) error {
-	var oldServer string
 	_, err := s.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		oldServer = ""
-		if isStarted, err := maySealTx(tx); isStarted || err != nil {
-			return err
-		}
-
-		own, err := s.node.Nodes.GetTx(tx, s.node.Name())
-		if err != nil {
-			return err
-		}
-		tx.PutIfChanged(upgradedPrefix+own.Key, strconv.AppendUint(nil, own.Value.Status.Session, 10))
-
-		// A server that is down counts too, since it may come back with the last release.
-		for _, peer := range s.node.Store.Peers() {
-			if !s.isUpgradedTx(tx, peer.Name) {
-				oldServer = peer.Name
-				return nil
-			}
-		}
-
-		for _, name := range namesTx(tx, upgradedPrefix) {
-			tx.Delete(upgradedPrefix + name)
-		}
-		tx.Put(sealingKey, nil)
+		tx.PutIfChanged(sealingKey, nil)
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("checking the servers' releases: %w", err)
-	}
-
-	if oldServer != "" {
-		return fmt.Errorf("server %s is not known to be upgraded; start it with this release, or forget it", oldServer)
+		return fmt.Errorf("telling the other servers to encrypt: %w", err)
 	}
 
 	return nil
-}
-
-// compat: v0.7.0
-func (s *Service) isUpgradedTx(tx *raftstore.Tx, server string) bool {
-	row, err := s.node.Nodes.GetTx(tx, server)
-	if err != nil {
-		return false
-	}
-
-	mark, err := tx.Get(upgradedPrefix + server)
-	return err == nil && string(mark.Value) == strconv.FormatUint(row.Value.Status.Session, 10)
 }
 
 // sealRows goes on after a key that fails, and returns the errors of all such keys.

@@ -27,7 +27,7 @@ const (
 	KindMayStop      = 17 // returns whether the sender, which yields its vote, has nothing left to hand over
 	KindClock        = 18 // returns the receiver's time of day, as wallclock.Bounds
 	KindQuorumClock  = 19 // the same by a quorum of the voters, from the leader
-	KindUpgrade      = 20 // asks the leader to switch to mvcc.ExpiryVersion; returns the member that prevents it
+	_                = 20 // reserved, since earlier releases send it
 	KindProposal     = 21 // the cluster ID of the receiver's own proposal; returns whether it has withdrawn that
 )
 

@@ -191,8 +191,7 @@ func (d *Dispatcher) isProtected(key string) bool {
 	}
 
 	describes := slices.Contains(describingLabels, key) || isUnder("node.kubernetes.io", "kubelet.kubernetes.io") ||
-		strings.HasPrefix(key, workload.LabelCSIDriver) ||
-		key == schema.LabelNoKeepFiles // compat: v0.7.0
+		strings.HasPrefix(key, workload.LabelCSIDriver)
 	return isUnder("kubernetes.io", "k8s.io", "clusterparts.github.io") && !describes ||
 		slices.ContainsFunc(d.cfg.ProtectedLabels, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
