@@ -27,7 +27,7 @@ import (
 // rows are all comparisons, by area.
 var rows = slices.Concat(
 	embedRows,
-	embeddedStoreRows(),
+	embeddedStoreRows(), diskRows,
 	raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows,
 	counterRows(), idleRows(), leadRows, shardRows,
 	membershipRows, virtualRows,
@@ -196,10 +196,6 @@ func runBenchmarks(ctx context.Context, chosen []row, quick, asJSON, write bool)
 		}
 	}
 
-	if !slices.ContainsFunc(chosen, func(r row) bool { return !r.once }) {
-		rounds = 1
-	}
-
 	var results []result
 	if !asJSON {
 		fmt.Print(formatHeader(resultColumns))
@@ -225,7 +221,12 @@ func runBenchmarks(ctx context.Context, chosen []row, quick, asJSON, write bool)
 	}
 
 	if write {
-		err := errors.Join(recordResults(resultsDir, rows, results, describeRun(rounds, os.Args[1:])),
+		mostRounds := 0
+		for _, r := range chosen {
+			mostRounds = max(mostRounds, r.limitRounds(rounds))
+		}
+
+		err := errors.Join(recordResults(resultsDir, rows, results, describeRun(mostRounds, os.Args[1:])),
 			fleet.recordPoints(resultsDir), writeSummaries())
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)

@@ -57,7 +57,14 @@ func runEmbed(ctx context.Context, path string) (embedResult, error) {
 }
 
 // runWork runs a workload of a contender's program once and returns its figures.
-func runWork(ctx context.Context, path, work string, args ...string) (f contender.Figures, err error) {
+func runWork(ctx context.Context, path, work string, args ...string) (contender.Figures, error) {
+	return runWrappedWork(ctx, nil, path, work, args...)
+}
+
+// runWrappedWork is runWork with a command line, which may be empty, in front of the program's.
+func runWrappedWork(
+	ctx context.Context, wrapper []string, path, work string, args ...string,
+) (f contender.Figures, err error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return f, errNoPeer
 	}
@@ -69,8 +76,8 @@ func runWork(ctx context.Context, path, work string, args ...string) (f contende
 	defer os.RemoveAll(dir) //nolint:errcheck // best-effort cleanup
 
 	file := filepath.Join(dir, "figures")
-	if text, err := exec.CommandContext(ctx, path,
-		slices.Concat([]string{work, file}, args)...).CombinedOutput(); err != nil {
+	command := slices.Concat(wrapper, []string{path, work, file}, args)
+	if text, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput(); err != nil {
 		return f, fmt.Errorf("%s %s: %w: %s", filepath.Base(path), work, err, outputTail(text))
 	}
 

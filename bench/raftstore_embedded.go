@@ -125,24 +125,31 @@ func measureEmbeddedRound(ctx context.Context, stores []embeddedStore) (r embedd
 	return r, err
 }
 
-func (s embeddedStore) runSeries(ctx context.Context) (_ contender.Series, err error) {
+func (s embeddedStore) runSeries(ctx context.Context) (contender.Series, error) {
+	f, err := s.run(ctx, nil, s.work, seriesStep)
+	if err == nil && f.Series.MemoryMB == 0 {
+		err = fmt.Errorf("%w: only Linux reports the resident memory", errUnjudged)
+	}
+	return f.Series, err
+}
+
+// run runs a workload of the store's program in a fresh directory, as runWrappedWork does.
+func (s embeddedStore) run(
+	ctx context.Context, wrapper []string, work string, step time.Duration,
+) (f contender.Figures, err error) {
 	path := peerPath("stores")
-	if s.peer == "" {
+	if s.peer == "" || s == plainWriters {
 		path, err = buildProgram(ctx, "./embedded/store")
 		if err != nil {
-			return contender.Series{}, err
+			return f, err
 		}
 	}
 
 	dir, err := scratchDir()
 	if err != nil {
-		return contender.Series{}, err
+		return f, err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // best-effort cleanup
 
-	f, err := runWork(ctx, path, s.work, seriesStep.String(), dir)
-	if err == nil && f.Series.MemoryMB == 0 {
-		err = fmt.Errorf("%w: only Linux reports the resident memory", errUnjudged)
-	}
-	return f.Series, err
+	return runWrappedWork(ctx, wrapper, path, work, step.String(), dir)
 }

@@ -31,6 +31,7 @@ type row struct {
 	ours, theirs measureFunc     // theirs is nil without a peer
 	both         measurePairFunc // instead of ours and theirs
 	once         bool            // it takes too long for more than one round
+	slow         bool            // it takes minutes for a round, so it runs three, or one with -quick
 	prepare      func()          // if set, it is called for each chosen row before the first one runs
 
 	// total, if set, makes the figures sums over the rounds instead of medians. It receives both sums and returns text
@@ -54,6 +55,7 @@ const (
 	noTarget targetKind = iota
 	minRatio
 	maxRatio
+	minFigure
 	maxFigure
 )
 
@@ -62,6 +64,9 @@ func ratioAtMost(r float64) target  { return target{kind: maxRatio, limit: r} }
 
 // figureAtMost is for counts, sizes and virtual time. A limit on real time would hold on one machine only.
 func figureAtMost(f float64) target { return target{kind: maxFigure, limit: f} }
+
+// figureAtLeast is for shares.
+func figureAtLeast(f float64) target { return target{kind: minFigure, limit: f} }
 
 // asRegressionLimit marks a limit that was set beside the result, after the real target was given up. It is never met.
 func (t target) asRegressionLimit() target {
@@ -92,8 +97,8 @@ func (t target) judge(ours, ratio float64) verdict {
 	switch {
 	case t.kind == noTarget:
 		return measured
-	case t.kind == minRatio && ratio >= t.limit, t.kind == maxRatio && ratio <= t.limit, t.kind == maxFigure &&
-		ours <= t.limit:
+	case t.kind == minRatio && ratio >= t.limit, t.kind == maxRatio && ratio <= t.limit,
+		t.kind == minFigure && ours >= t.limit, t.kind == maxFigure && ours <= t.limit:
 		return t.verdictIfKept()
 	}
 	return missed
@@ -108,6 +113,8 @@ func (t target) format(unit string) string {
 			return "≤ " + formatRatio(t.limit) + " + " + formatQuantity(t.allowance, unit)
 		}
 		return "≤ " + formatRatio(t.limit)
+	case minFigure:
+		return "≥ " + formatQuantity(t.limit, unit)
 	case maxFigure:
 		return "≤ " + formatQuantity(t.limit, unit)
 	}
@@ -146,14 +153,21 @@ type result struct {
 	spreadIsRatio bool
 }
 
+// limitRounds returns how many of a run's rounds the row does.
+func (r row) limitRounds(rounds int) int {
+	switch {
+	case r.once:
+		return 1
+	case r.slow:
+		return rounds / 2
+	}
+	return rounds
+}
+
 // runRounds does the row's rounds, ours and theirs in turns.
 func (r row) runRounds(ctx context.Context, rounds int) result {
 	var ours, theirs, ratios []float64
-	if r.once {
-		rounds = 1
-	}
-
-	for i := range rounds {
+	for i := range r.limitRounds(rounds) {
 		o, t, err := r.runRound(ctx, i)
 		if err != nil {
 			return r.summarize(ours, theirs, ratios, err)

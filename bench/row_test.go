@@ -164,7 +164,7 @@ func testTimeLimit(t *testing.T) {
 // Every area has rows, and every target can be met, can be missed, and means the same on another machine.
 func TestRows(t *testing.T) {
 	want := []string{
-		"embed", "raftstore-embedded",
+		"embed", "raftstore-embedded", "raftstore-disks",
 		"raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state",
 		"raftstore-counter",
 		"raftstore-idle", "raftstore-lead", "raftstore-shards",
@@ -188,7 +188,7 @@ func TestRows(t *testing.T) {
 
 		names[name] = true
 		best, worst := 0.0, math.MaxFloat64
-		if r.target.kind == minRatio {
+		if r.target.kind == minRatio || r.target.kind == minFigure {
 			best, worst = worst, best
 		}
 		canBeKept := r.target.judge(best, best) == r.target.verdictIfKept()

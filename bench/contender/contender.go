@@ -27,6 +27,8 @@ type Figures struct {
 	State  State  `json:"state"`
 	Series Series `json:"series"`
 
+	Throughput Throughput `json:"throughput"`
+
 	Contention Contention `json:"contention"`
 	KeyBytes   float64    `json:"key_bytes"` // of one node's memory, for each key
 

@@ -24,34 +24,56 @@ type Series struct {
 // Unlike Puts, RunSeries makes no pauses, in which a store could do its background work unmeasured. Its values are
 // random, because some stores compress them.
 func RunSeries(start func(ctx context.Context, dir string) (Cluster, error)) Work {
+	return withCluster(start, func(ctx context.Context, c Cluster, d time.Duration) (Figures, error) {
+		s, err := measureSeries(ctx, c, d)
+		return Figures{Series: s}, err
+	})
+}
+
+// withCluster returns a workload that starts a cluster, measures it once and closes it. Its arguments are DURATION DIR.
+func withCluster(
+	start func(ctx context.Context, dir string) (Cluster, error),
+	measure func(context.Context, Cluster, time.Duration) (Figures, error),
+) Work {
 	return func(ctx context.Context, args []string) (Figures, error) {
-		if len(args) != 2 {
-			return Figures{}, errors.New("want DURATION DIR")
-		}
-		d, err := time.ParseDuration(args[0])
+		d, dir, err := ParseDurationAndDir(args)
 		if err != nil {
 			return Figures{}, err
 		}
 
-		c, err := start(ctx, args[1])
+		c, err := start(ctx, dir)
 		if err != nil {
 			return Figures{}, fmt.Errorf("starting: %w", err)
 		}
 
-		s, err := measureSeries(ctx, c, d)
-		return Figures{Series: s}, errors.Join(err, c.Close())
+		f, err := measure(ctx, c, d)
+		return f, errors.Join(err, c.Close())
 	}
 }
 
-func measureSeries(ctx context.Context, c Cluster, d time.Duration) (s Series, err error) {
-	// The input is made beforehand, because the callers share their cores with the store.
-	names := make([]string, keys)
-	for i := range names {
-		names[i] = key(0, i)
+// ParseDurationAndDir parses the arguments DURATION DIR of a workload.
+func ParseDurationAndDir(args []string) (d time.Duration, dir string, err error) {
+	if len(args) != 2 {
+		return 0, "", errors.New("want DURATION DIR")
 	}
-	noise := make([]byte, 1<<20)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // never fails
+	d, err = time.ParseDuration(args[0])
+	return d, args[1], err
+}
 
+// makeInput returns n keys, and random bytes to take values from. The input is made beforehand, because the callers
+// share their cores with the store.
+func makeInput(n int) (names []string, noise []byte) {
+	for i := range n {
+		names = append(names, key(0, i))
+	}
+
+	noise = make([]byte, 1<<20)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // never fails
+	return names, noise
+}
+
+func measureSeries(ctx context.Context, c Cluster, d time.Duration) (s Series, err error) {
+	names, noise := makeInput(keys)
 	put := func(int, int) error {
 		at := rand.IntN(len(noise) - len(value))
 		return c.Put(ctx, names[rand.IntN(keys)], noise[at:at+len(value)])

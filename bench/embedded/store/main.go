@@ -28,6 +28,8 @@ func main() {
 		},
 		"series":               contender.RunSeries(clusterStarter(leader)),
 		"series-least-history": contender.RunSeries(startWithLeastHistory),
+		"series-loads":         contender.RunLoads(clusterStarter(leader)),
+		"plain-writers-loads":  measurePlainWriters,
 		"puts":                 contender.Puts(clusterStarter(leader)),
 		"gets":                 contender.Gets(clusterStarter(leader)),
 		"puts-follower":        contender.Puts(clusterStarter(follower)),

@@ -1,5 +1,6 @@
-// Stores is the peers' side of the rows of raftstore-embedded: three nodes of dragonboat, hashicorp/raft or NATS in one
-// process. They talk over loopback TCP, sync each write before they acknowledge it, and are called at their leader.
+// Stores is the peers' side of the rows of raftstore-embedded and raftstore-disks: three nodes of dragonboat,
+// hashicorp/raft or NATS in one process. They talk over loopback TCP, sync each write before they acknowledge it, and
+// are called at their leader.
 //
 // If a cluster fails to start, the program exits, so its nodes are not closed.
 package main
@@ -23,15 +24,20 @@ const (
 )
 
 func main() {
-	contender.Main(map[string]contender.Work{
-		"pebble":      contender.RunSeries(dragonboatStarter(config.GetDefaultLogDBConfig(), nil)),
-		"pebble-tiny": contender.RunSeries(dragonboatStarter(config.GetTinyMemLogDBConfig(), nil)),
-		"tan":         contender.RunSeries(dragonboatStarter(config.GetDefaultLogDBConfig(), tan.Factory)),
-		"hashicorp":   contender.RunSeries(startHashicorp),
-		"nats":        contender.RunSeries(startNATS),
+	starters := map[string]func(context.Context, string) (contender.Cluster, error){
+		"pebble":      dragonboatStarter(config.GetDefaultLogDBConfig(), nil),
+		"pebble-tiny": dragonboatStarter(config.GetTinyMemLogDBConfig(), nil),
+		"tan":         dragonboatStarter(config.GetDefaultLogDBConfig(), tan.Factory),
+		"hashicorp":   startHashicorp,
+		"nats":        startNATS,
+	}
 
-		"nats-increments": contender.Increments(startNATSCounter),
-	})
+	works := map[string]contender.Work{"nats-increments": contender.Increments(startNATSCounter)}
+	for name, start := range starters {
+		works[name] = contender.RunSeries(start)
+		works[name+"-loads"] = contender.RunLoads(start)
+	}
+	contender.Main(works)
 }
 
 // freeAddresses returns a loopback address for each node. The peers must know all addresses before they listen.
