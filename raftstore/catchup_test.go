@@ -200,3 +200,22 @@ func TestCorruptSnapshotIsReplaced(t *testing.T) {
 		wantValue(t, timeoutContext(t, 30*time.Second), addReadReplica(c), "k", "1")
 	})
 }
+
+// Raft opens a snapshot before it knows that the follower is back, which may take until the next one.
+func TestOutdatedSnapshotIsNotSent(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c, lead := singleNodeWithSnapshot(t, ctx, 1)
+		s := addReadReplica(c)
+		wantValue(t, ctx, s, "k", "1")
+
+		_, err := raftstore.SendSnapshot(lead, s, func(_ *raft.InstallSnapshotRequest, data io.Reader) io.Reader {
+			mustPut(t, ctx, lead, "k", "2")
+			raftstore.SnapshotAndEmptyLog(t, lead)
+			mustPut(t, ctx, lead, "k", "3")
+			return data
+		})
+		if err == nil {
+			t.Error("the snapshot was sent")
+		}
+	})
+}

@@ -150,3 +150,6 @@ func (s *Store) EffectiveConfig() Config { return s.node.cfg }
 
 // HistoryLimit returns the limit that the state has recorded.
 func (s *Store) HistoryLimit() int64 { return int64(s.node.fsm.View().Settings.History) }
+
+// LogFileBytes returns the size of the log's files.
+func LogFileBytes(s *Store) int64 { return s.node.dir.Log.Stats().SegmentBytes }

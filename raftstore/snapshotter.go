@@ -2,7 +2,9 @@ package raftstore
 
 import (
 	"errors"
+	"math"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +33,7 @@ type snapshotter struct {
 	measuredAt    time.Time
 	warnedAt      time.Time // of a failed snapshot
 	failedAtBytes int64     // LogBytes at the last attempt, if that failed
+	obsoleteBelow uint64    // the entries before this index are in a snapshot; 0 once they are deleted
 }
 
 // dirCheckInterval is how often the directory is checked. Open files stay writable after their directory is deleted, so
@@ -71,7 +74,7 @@ func (s *snapshotter) runSnapshotLoop() {
 
 		s.expiry.checkIfDue()
 		s.markLogStarted()
-		s.snapshotIfDue()
+		s.compactLog()
 		if time.Since(s.measuredAt) >= usageInterval {
 			s.measureUsage()
 		}
@@ -86,28 +89,73 @@ func (s *snapshotter) measureUsage() {
 	}
 }
 
-// snapshotIfDue takes a snapshot once the log has grown by SnapshotBytes and by half the size of the state. Half,
-// because at startup replaying a key from the log takes several times as long as loading it from a snapshot.
-func (s *snapshotter) snapshotIfDue() {
+// compactLog takes a snapshot once the log has grown by SnapshotBytes and by half the size of the state. Half, because
+// at startup replaying a key from the log takes several times as long as loading it from a snapshot. It then deletes
+// the log behind the followers that are catching up, as they advance.
+//
+// Such a follower needs only its lag on disk, and not all that is written until it has caught up. With writes at 80 %
+// of its link the latter is four times the state. The lag peaks at one threshold and 80 % of the state, when the
+// snapshot has arrived, and that is less than three thresholds.
+func (s *snapshotter) compactLog() {
 	n := s.node
 	stats, servers := n.fsm.Stats(), n.raftServers()
 	rank := slices.IndexFunc(servers, func(m raft.Server) bool { return m.ID == raft.ServerID(n.id) })
 
 	threshold := fsm.SnapshotThreshold(max(s.minLogBytes.Load(), n.fsm.View().Bytes/2), rank, len(servers))
-	if !s.isSnapshotDue(stats.LogBytes, threshold) {
+	if s.isSnapshotDue(stats.LogBytes, threshold) {
+		s.takeSnapshot(stats)
+	}
+	if s.obsoleteBelow == 0 {
 		return
 	}
+
+	// The log stops the node if it fails.
+	first := min(s.obsoleteBelow, s.firstNeededEntry(threshold))
+	if err := n.logs.DeleteRange(0, max(first, 1)-1); err == nil && first == s.obsoleteBelow {
+		s.obsoleteBelow = 0
+	}
+}
+
+// catchUpThresholds bounds the log that is kept for followers, apart from the unused ends of its files.
+const catchUpThresholds = 4
+
+// firstNeededEntry returns the index from which the log is kept for followers, or the highest number.
+func (s *snapshotter) firstNeededEntry(threshold int64) uint64 {
+	n, first := s.node, uint64(math.MaxUint64)
+	for _, index := range n.transport.CatchUpIndexes() {
+		if index+1 >= n.dir.Log.First() { // or else it is too late for that follower
+			first = min(first, index)
+		}
+	}
+
+	if n.dir.Log.Stats().SegmentBytes > catchUpThresholds*threshold+2*n.cfg.segmentBytes() {
+		return math.MaxUint64
+	}
+	return first
+}
+
+func (s *snapshotter) lastSnapshotIndex() uint64 {
+	index, _ := strconv.ParseUint(s.node.raft.Stats()["last_snapshot_index"], 10, 64)
+	return index
+}
+
+func (s *snapshotter) takeSnapshot(stats fsm.Stats) {
+	n := s.node
 
 	// A distant follower that keeps up still lacks a request or two, however small SnapshotBytes is.
 	logBytes := s.minLogBytes.Load()
 	if slices.ContainsFunc(n.OtherMembers(), s.isDistant) {
 		logBytes = max(logBytes, 4*transport.MaxBatchBytes) // a quarter is kept
 	}
-	n.reloadRaft(func(c *raft.ReloadableConfig) { c.TrailingLogs = stats.TrailingLogs(logBytes) })
+
+	// Raft must delete nothing, since a follower may begin to catch up while the snapshot is written.
+	n.reloadRaft(func(c *raft.ReloadableConfig) { c.TrailingLogs = math.MaxUint64 })
 
 	start := time.Now()
 	switch err := n.transport.TakeSnapshot(); {
 	case err == nil:
+		last := n.raft.LastIndex()
+		s.obsoleteBelow = min(s.lastSnapshotIndex(), last-min(last, stats.TrailingLogs(logBytes))+1)
 		s.failedAtBytes = 0
 		s.taken.Add(1)
 		n.notices.Send(Notice{Kind: NoticeSnapshot, Took: time.Since(start)})
@@ -128,7 +176,7 @@ func (s *snapshotter) isDistant(id datadir.NodeID) bool {
 }
 
 // isSnapshotDue applies the threshold, with two exceptions for followers that need this node's snapshot. A corrupt one
-// is replaced, and while one is being sent the log after it is kept, within a bound.
+// is replaced. Otherwise the next waits until they have passed it, because it would free nothing.
 func (s *snapshotter) isSnapshotDue(logBytes, threshold int64) bool {
 	n := s.node
 	if n.dir.Snapshots.NeedsReplacement() && time.Since(s.replacedAt) >= 10*n.cfg.HeartbeatTimeout {
@@ -144,11 +192,7 @@ func (s *snapshotter) isSnapshotDue(logBytes, threshold int64) bool {
 		return false
 	}
 
-	if n.transport.IsSendingSnapshot() {
-		threshold *= 4
-	}
-
-	return logBytes >= threshold
+	return logBytes >= threshold && s.firstNeededEntry(threshold) > s.lastSnapshotIndex()
 }
 
 // markLogStarted records in the identity file that the log has entries. From then on, an empty log means data loss.

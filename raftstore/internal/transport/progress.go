@@ -44,7 +44,8 @@ type followerProgress struct {
 	preVoteAt    time.Time      // when this node asked it for a pre-vote; zero once that request has ended
 	troubleAt    time.Time      // when a request last failed or was slow
 	batchBytes   int64          // the size up to which a request is extended
-	catchUpAt    time.Time      // its last progress with a snapshot or the entries after it; zero once it is through
+	catchUpUntil time.Time      // until then it counts as behind and making progress
+	catchUpIndex uint64         // the last entry that it has, or will have from the snapshot that it is getting
 	heartbeat    *slowHeartbeat // the last one, if the link is slow
 	idle         idleLink       // if it is not
 }

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"sync/atomic"
@@ -19,6 +20,8 @@ const (
 	snapshotPatience = 60 // without progress from a follower that answers calls, plus timeForBytes: it syncs and loads
 	snapshotCatchUp  = 5  // without progress, until the log is no longer kept for the follower
 )
+
+var errSnapshotOutdated = errors.New("the log no longer has the entries after the snapshot")
 
 // InstallSnapshot waits until the peer is reachable and then sends a snapshot, for as long as that makes progress. It
 // cannot retry, because data can be read only once.
@@ -38,7 +41,12 @@ func (t *Transport) InstallSnapshot(
 		return errResigned
 	}
 
-	t.noteSnapshotProgress(peer)
+	// Raft has opened the snapshot before the wait. After an error it opens the newest.
+	if first, _ := t.cfg.Log.FirstIndex(); first > q.LastLogIndex+1 {
+		return errSnapshotOutdated
+	}
+
+	t.noteCatchUp(peer, q.LastLogIndex)
 	return t.trackRequest(peer, true, func() error { return t.streamSnapshot(id, q, r, &progressReader{Reader: data}) })
 }
 
@@ -77,7 +85,7 @@ func (t *Transport) awaitSnapshotStall(
 	for advancedAt := time.Now(); ; {
 		select {
 		case <-tick.C:
-			t.noteSnapshotProgress(datadir.NodeID(id))
+			t.noteCatchUp(datadir.NodeID(id), q.LastLogIndex)
 		case <-ctx.Done():
 			return
 		}
@@ -94,38 +102,49 @@ func (t *Transport) awaitSnapshotStall(
 	}
 }
 
-func (t *Transport) noteSnapshotProgress(id datadir.NodeID) {
-	t.progress.withPeer(id, func(p *followerProgress) { p.catchUpAt = time.Now() })
+// noteCatchUp records that a follower which is behind has the log up to index, or is getting a snapshot of that.
+func (t *Transport) noteCatchUp(id datadir.NodeID, index uint64) {
+	t.progress.withPeer(id, func(p *followerProgress) {
+		p.catchUpIndex, p.catchUpUntil = index, time.Now().Add(snapshotCatchUp*t.cfg.RPCTimeout)
+	})
 }
 
-// trackCatchUp notes that a follower has accepted a request. isThrough means that the request reached the end of the
-// log as it was then, so that no entries after a snapshot are left to send.
-func (t *Transport) trackCatchUp(id datadir.NodeID, isThrough bool) {
-	t.progress.withPeer(id, func(p *followerProgress) {
-		if p.catchUpAt.IsZero() {
-			return
-		}
+// extendCatchUp gives a follower that is catching up the time for a request, which can be long on a narrow link.
+func (t *Transport) extendCatchUp(id datadir.NodeID, q *raft.AppendEntriesRequest) {
+	extra := timeForBytes(requestBytes(q), t.cfg.RPCTimeout)
+	if extra == 0 {
+		return
+	}
 
-		p.catchUpAt = time.Now()
-		if isThrough {
-			p.catchUpAt = time.Time{}
+	t.progress.withPeer(id, func(p *followerProgress) {
+		if now := time.Now(); now.Before(p.catchUpUntil) {
+			p.catchUpUntil = now.Add(snapshotCatchUp*t.cfg.RPCTimeout + extra)
 		}
 	})
 }
 
-// IsSendingSnapshot reports whether a follower is getting a snapshot, or the entries after it. Truncating the log
-// meanwhile would make the follower need the next snapshot too.
-func (t *Transport) IsSendingSnapshot() bool {
+// trackCatchUp notes that a follower has accepted q, which was made when the log ended at logEnd.
+func (t *Transport) trackCatchUp(id datadir.NodeID, q *raft.AppendEntriesRequest, logEnd uint64) {
+	if index := lastMatchedIndex(q); index < logEnd {
+		t.noteCatchUp(id, index)
+	} else {
+		t.progress.withPeer(id, func(p *followerProgress) { p.catchUpIndex = index })
+	}
+}
+
+// CatchUpIndexes returns the first entry that each follower needs which is behind and makes progress. Without that
+// entry the follower would need another snapshot, and its work so far would be lost.
+func (t *Transport) CatchUpIndexes() (indexes []uint64) {
 	t.progress.mu.Lock()
 	defer t.progress.mu.Unlock()
 
 	for _, p := range t.progress.peers {
-		if time.Since(p.catchUpAt) < snapshotCatchUp*t.cfg.RPCTimeout {
-			return true
+		if time.Now().Before(p.catchUpUntil) {
+			indexes = append(indexes, p.catchUpIndex) // the next request names its term
 		}
 	}
 
-	return false
+	return indexes
 }
 
 // progressReader sets advanced with each read.

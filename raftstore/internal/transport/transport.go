@@ -119,6 +119,8 @@ func (t *Transport) AppendEntries(
 		return t.sendHeartbeat(datadir.NodeID(id), q, r)
 	}
 
+	t.extendCatchUp(datadir.NodeID(id), q)
+
 	// Raft's commit index can lie beyond the request's entries, and the follower applies it to its whole log, where the
 	// paper stops at the last new entry. A deposed leader would commit entries that only it has, and acknowledge them.
 	q.LeaderCommitIndex = min(q.LeaderCommitIndex, lastMatchedIndex(q))
@@ -134,7 +136,7 @@ func (t *Transport) AppendEntries(
 	}
 	if err == nil && r.Success {
 		t.recordAppended(id, q)
-		t.trackCatchUp(datadir.NodeID(id), lastMatchedIndex(q) >= logEnd)
+		t.trackCatchUp(datadir.NodeID(id), q, logEnd)
 	}
 
 	return err
