@@ -79,6 +79,15 @@ groups:
           summary: Snapshots fail on {{ $labels.instance }}, so its log grows.
           runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
 
+      # After an outage many watchers may list again, but only once.
+      - alert: RaftstoreListsRepeated
+        expr: increase(raftstore_relists_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Watchers of {{ $labels.instance }} keep falling behind the history, and read their keys again.
+          runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
+
       - alert: RaftstoreClockSkew
         expr: max by (job, namespace) (raftstore_clock_skew_seconds) > 1
         for: 5m

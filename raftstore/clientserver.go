@@ -106,6 +106,8 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 		return c.serveOnce(ctx)
 	case callHistory, callHistoryInOpOrder:
 		return c.serveHistory(ctx)
+	case callList:
+		return c.serveList(ctx)
 	case callGrant:
 		return c.serveGrant(ctx)
 	case callLeaseRequests:

@@ -26,7 +26,7 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 	err := c.checkByReplica(ctx)
 	switch c.Kind {
 	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers,
-		callStats, callChildren, callLeader, callBackupLocal:
+		callStats, callChildren, callLeader, callBackupLocal, callList:
 		return err
 	}
 

@@ -46,6 +46,7 @@ const (
 	callLeader           = 27 // read, leaderQuery → revision read, KV
 	callChildren         = 28 // read, childCursor → revision read, children; earlier messages have the same
 	callBackupLocal      = 29 // as callBackup
+	callList             = 30 // read, listRequest; each earlier message has events: see clientserver_list.go
 )
 
 // These bits extend the layouts for TTLs and adds.
@@ -58,7 +59,7 @@ const (
 // returnsKeys reports whether the reply to a call can have KVs.
 func returnsKeys(call byte) bool {
 	switch call {
-	case callGet, callRange, callQuery, callTxn, callOnce, callHistory, callHistoryInOpOrder:
+	case callGet, callRange, callQuery, callTxn, callOnce, callHistory, callHistoryInOpOrder, callList:
 		return true
 	}
 	return false

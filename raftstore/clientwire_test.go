@@ -66,7 +66,7 @@ func newWireSample() *wireSample {
 		result: TxnResult{true, 13, []OpResult{{[]KV{kv}, 14, true, &TxnResult{Results: []OpResult{}}}}},
 		page:   Page{[]KV{kv}, 15, true, 16}, batch: Batch{17, []Change{{clusterparts.Delete, kv, &kv}}},
 		read: readOptions{mode: minRevision, rev: 18}, from: 19, grant: grant{LeaseInfo{20, 21, 22}, 23},
-		lock: lockWait{name: "l", wait: true}, outcome: writeOutcome{24, 25, 0, 26},
+		lock: lockWait{name: "l", wait: true}, outcome: writeOutcome{rev: 24, deleted: 25, failedCond: 26},
 		err: &CompactedError{27},
 	}
 
@@ -81,8 +81,8 @@ func TestClientWireFormat(t *testing.T) {
 		"010163010170016601740501000202060100010102016f01017001660174050100010170016601740501000708090a0302010101770b0100010c0104" +
 		"00000000000000000001000000010d0101016b010176010203fcffffffffffffffff010e010100000001016b010176010203fcffffffffffffffff01" +
 		"0f0110110102016b010176010203fcffffffffffffffff0101016b010176010203fcffffffffffffffff010312017001660174050100130001001415" +
-		"1617016c036c2f311c1d0118191a012b7261667473746f72653a207265766973696f6e20636f6d7061637465642c206f6c6465737420697320323700" +
-		"0000011b00"
+		"1617016c036c2f311c1d0118191a014c7261667473746f72653a207265766973696f6e20636f6d7061637465642c206f6c646573742069732032373b" +
+		"20486973746f72794279746573206c696d6974732074686520686973746f7279000000011b00"
 
 	encoded := newWireSample().transfer(&wire{}).out
 	if got := hex.EncodeToString(encoded); got != want {

@@ -191,6 +191,9 @@ type Config struct {
 	// HistoryBytes limits the retained history, counting 128 extra bytes per change, and the number of changes to one
 	// per KiB. The oldest history is compacted first, a little with each log entry. The leader's value applies, and the
 	// store records it. 64 KiB to 1 TiB. Default: the recorded limit, which is 16 MiB for a new store.
+	//
+	// A node also keeps the compacted changes that its slow watchers have yet to get, up to HistoryBytes for all of
+	// them together. If they need more, those that lag most lose their changes.
 	HistoryBytes int64
 
 	// Logger receives messages for operators, with the node's name in the attribute "node". Default: no logging.

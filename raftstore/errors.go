@@ -113,7 +113,7 @@ var (
 type CompactedError struct{ Oldest Revision }
 
 func (e *CompactedError) Error() string {
-	return fmt.Sprintf("raftstore: revision compacted, oldest is %d", e.Oldest)
+	return fmt.Sprintf("raftstore: revision compacted, oldest is %d; HistoryBytes limits the history", e.Oldest)
 }
 
 // errClosed is what calls on a closed store return.

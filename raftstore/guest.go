@@ -101,7 +101,7 @@ func (c *clientCall) admitGuestCall() error {
 		return nil
 	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callChildren,
 		callGrant, callLeaseRequests, callRevoke, callLeaseKeys,
-		callHasContenders, callAwaitTurn, callAwaitDeparture, callLeader:
+		callHasContenders, callAwaitTurn, callAwaitDeparture, callLeader, callList:
 		return checkSize(len(c.Body), maxGuestArguments)
 	}
 	return fmt.Errorf("%w: a guest has only keys and its own leases", ErrDenied)

@@ -283,7 +283,9 @@ func TestProgressOn(t *testing.T) {
 // A history that falls behind compaction fails instead of skipping revisions.
 func TestHistoryOvertaken(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		s := raftstoretest.New(t, 1).Any()
+		s := raftstoretest.New(t, 1, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.HistoryBytes = 64 << 10 // the node keeps no more for slow watchers either
+		})).Any()
 		mustPut(t, ctx, s, "k", "0")
 		held, resume := make(chan struct{}), make(chan struct{})
 		type end struct {
@@ -330,6 +332,9 @@ func TestHistoryOvertaken(t *testing.T) {
 		e := <-ends
 		if ce := (*raftstore.CompactedError)(nil); !errors.As(e.err, &ce) || ce.Oldest != rev-1 || e.last != 2 {
 			t.Errorf("ends at %d with %v", e.last, e.err)
+		}
+		if n := s.Stats().Relists; n != 1 {
+			t.Errorf("Relists is %d", n)
 		}
 
 		// A history of unchanged keys has missed nothing.

@@ -21,6 +21,7 @@ type Remote struct {
 	sessions rpc.SessionSource
 	life     *lifecycle
 	seen     atomic.Uint64 // the highest revision in any reply
+	relists  atomic.Uint64
 	feeds    feedRegistry
 	tickets  ticketBook
 

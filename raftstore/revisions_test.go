@@ -155,13 +155,10 @@ func TestAdvanceRevision(t *testing.T) {
 			}
 		}
 
-		put := fmt.Sprint(clusterparts.Put, kept)
 		want := []string{
-			put,
+			fmt.Sprint(clusterparts.Put, kept),
 			fmt.Sprint(clusterparts.Synced, kept),
-			fmt.Sprint(clusterparts.Reset, 0),
-			put,
-			fmt.Sprint(clusterparts.Synced, 5000),
+			fmt.Sprint(clusterparts.Progress, 5000),
 		}
 		if next := mustPut(t, ctx, c.Any(), "k", "w"); next != 5001 || !slices.Equal(events, want) {
 			t.Errorf("the next revision is %d, and a watcher saw %q", next, events)

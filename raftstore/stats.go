@@ -56,6 +56,11 @@ type Stats struct {
 	Clients       int    // connected: see package client
 	FreshContacts int    // peers heard from within four heartbeat timeouts
 
+	// Relists counts the watches and caches that had to read their whole range again, because changes were compacted
+	// before they got them: each Reset of a Watch of this node or of its clients, and each CompactedError of
+	// [Store.History], which etcd's clients get too.
+	Relists uint64
+
 	RejectedClients uint64 // connections of clients beyond the limit, which follows the limit on file descriptors
 
 	PeersRefused uint64 // invalid peers that Discover ignored
@@ -115,6 +120,7 @@ func (s *Store) Stats() Stats {
 		Quota:               int64(v.Settings.Quota),
 		Leases:              v.LeaseCount(),
 		Watchers:            n.fsm.Hub.Count(),
+		Relists:             n.fsm.Hub.Relists.Load(),
 		Applied:             v.Applied,
 		Commit:              max(n.raft.CommitIndex(), v.Applied),
 		Synced:              n.replica.isSynced(),

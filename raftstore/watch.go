@@ -18,6 +18,7 @@ type watchOptions struct {
 	read             []ReadOption
 	progressRequests <-chan struct{}
 	filter           watch.HistoryFilter
+	bookmark         *watch.Bookmark
 }
 
 type watchOption func(*watchOptions)
@@ -47,6 +48,22 @@ func InOpOrder() WatchOption { return watchOption(func(o *watchOptions) { o.filt
 // stored: v0.2.0. Despite InOpOrder, revisions that reached this node in a snapshot or backup of that release or an
 // earlier one stay sorted by key.
 
+// Bookmark is an option of [Store.History] for a consumer that leaves the loop while it is busy, so as to hold no
+// changes meanwhile. The store goes on treating the consumer as a slow one. The next call with the same Bookmark, range
+// and options can therefore begin at the last Batch, or after it, even if writes of other keys have had that compacted.
+//
+// The zero value is ready for use, by one call at a time. A client ignores a Bookmark.
+type Bookmark struct{ mark watch.Bookmark }
+
+func (b *Bookmark) applyToWatch(o *watchOptions) {
+	if b != nil {
+		o.bookmark = &b.mark
+	}
+}
+
+// Close releases what the store keeps for the Bookmark. No call may be using the Bookmark.
+func (b *Bookmark) Close() { b.mark.Close() }
+
 // collectWatchOptions validates the arguments that Watch and History share.
 func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions, error) {
 	var o watchOptions
@@ -68,9 +85,9 @@ func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions
 
 func checkWatchArguments(r Range, opts []WatchOption) (watchOptions, error) {
 	o, err := collectWatchOptions("Watch", r, opts)
-	if o.filter != (watch.HistoryFilter{}) {
+	if o.filter != (watch.HistoryFilter{}) || o.bookmark != nil {
 		err = errors.Join(err, argumentError("Watch", "WatchOption",
-			"InOpOrder, Prev, NoPuts and NoDeletes are for History"))
+			"a Bookmark, InOpOrder, Prev, NoPuts and NoDeletes are for History"))
 	}
 	return o, err
 }
@@ -91,6 +108,8 @@ func (s *Store) newSubscription(r Range, o watchOptions) watch.Subscription {
 		Hub:              s.node.fsm.Hub,
 		View:             s.node.fsm.View,
 		Span:             r.toKeySpan(),
+		KeysOnly:         r.KeysOnly,
+		Bookmark:         o.bookmark,
 		ProgressRequests: o.progressRequests,
 		Err:              s.life.errIfStopping,
 	}
@@ -107,8 +126,11 @@ func (s *Store) newSubscription(r Range, o watchOptions) watch.Subscription {
 // replica, with or without a leader.
 //
 // Watchers are cursors in a shared history, so a slow watcher delays no other, and a change wakes only the watchers of
-// its key. A watcher that falls behind compaction, or behind a snapshot from the leader, gets Reset, a new snapshot,
-// and Synced.
+// its key. The snapshot may take any time, and writes outside the range do not overtake a watcher: see
+// [Config.HistoryBytes]. If changes are compacted all the same, or during the snapshot, the watch sends only the last
+// state of each key that has changed, and then Progress. A Delete among those events has the revision of that Progress.
+// The watch sends Reset, a new snapshot and Synced only if it has missed a deletion after the snapshot, because the
+// consumer was too slow for the range or the leader has sent a snapshot. [Stats.Relists] counts that.
 //
 // The last pair is an error: ctx's error, the reason why the store stopped, or an error of [Store.Range].
 func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error] {
@@ -155,8 +177,9 @@ type Change struct {
 // revision after the last Batch.
 //
 // The last pair is an error: ctx's error, the reason why the store stopped, *clusterparts.FieldError, or
-// [CompactedError]. A CompactedError comes immediately if from was compacted, or later if the consumer falls behind
-// compaction or behind the history in a snapshot from the leader.
+// [CompactedError]. A CompactedError comes immediately if from was compacted. It comes later if the consumer falls
+// behind the changes of its own range by more than [Config.HistoryBytes] allows, or behind the history in a snapshot
+// from the leader.
 func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...WatchOption) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		o, err := checkHistoryArguments(r, from, opts)
@@ -164,6 +187,10 @@ func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...Wat
 			err = streamHistory(ctx, s.newSubscription(r, o), from, o.filter,
 				func(ver, prev mvcc.Version) (Change, int) { return copyChange(ver, prev, r.KeysOnly) },
 				func(rev Revision, cs []Change) bool { return yield(Batch{rev, cs}, nil) })
+		}
+
+		if errors.As(err, new(*CompactedError)) {
+			s.node.fsm.Hub.Relists.Add(1)
 		}
 		if err != nil {
 			yield(Batch{}, err)

@@ -93,10 +93,12 @@ func (c *watchMirror) applyEvent(ev clusterparts.Event[raftstore.KV]) {
 	}
 }
 
-// A watcher that falls behind compaction gets Reset and a complete snapshot, and does not block writers.
+// A watcher that misses a deletion gets Reset and a complete snapshot, and does not block writers.
 func TestWatchOvertaken(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
-		c := raftstoretest.New(t, 1)
+		c := raftstoretest.New(t, 1, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.HistoryBytes = 64 << 10
+		}))
 		s := c.Any()
 		mustPut(t, ctx, s, "k", "0")
 		mustPut(t, ctx, s, "gone", "0")
@@ -124,6 +126,7 @@ func TestWatchOvertaken(t *testing.T) {
 		mustPut(t, ctx, s, "k", "1")
 		<-held
 		_, _ = s.Delete(ctx, "gone")
+		mustPut(t, ctx, s, "k", string(make([]byte, 64<<10))) // more than the node keeps for slow watchers
 
 		rev := mustPut(t, ctx, s, "k", "2")
 		if err := s.Compact(ctx, rev); err != nil {

@@ -264,6 +264,17 @@ var alertCases = []struct {
 		})
 		m.run(6, func() { m.put(300 << 10) })
 	}},
+	{"watcher behind the history", []string{"RaftstoreListsRepeated"}, func(m *monitored) {
+		m.start(1, func(c *raftstore.Config) { c.HistoryBytes = 64 << 10 })
+		m.run(18, func() {
+			m.put(100 << 10)
+			for _, err := range m.Any().History(m.t.Context(), raftstore.Range{}, 1) {
+				if !errors.As(err, new(*raftstore.CompactedError)) {
+					m.t.Fatal(err)
+				}
+			}
+		})
+	}},
 	{"wrong clock", []string{"RaftstoreClockSkew"}, func(m *monitored) {
 		m.start(3, nil)
 		m.SkewClock("n1", -5*time.Second)

@@ -116,8 +116,13 @@ type Stats struct {
 	Cluster   string        // the cluster's ID; "" before the first contact
 	Known     int           // the number of known server addresses
 	Moves     uint64        // changes of the server, or of the connection to it
+	Relists   uint64        // how often a watch or cache has had Reset, and read its whole range again
 }
 
 // Stats returns the client's status and counters. [raftstore.Remote.ServerStats] returns the status and counters of the
 // server.
-func (c *Client) Stats() Stats { return c.servers.currentStats() }
+func (c *Client) Stats() Stats {
+	stats := c.servers.currentStats()
+	stats.Relists = c.Relists()
+	return stats
+}

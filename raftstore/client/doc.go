@@ -38,7 +38,8 @@
 //     first. ErrUnknownOutcome is also returned if the store has not kept the result: the store keeps 2 MiB of keys and
 //     values that a client's running transactions have read, and 16 MiB for all clients.
 //   - A write whose context ends waits up to 100 ms more, to hear whether the write was proposed.
-//   - Reads, ranges, watches, leases and locks continue with the next server. A watch loses and repeats no event.
+//   - Reads, ranges, watches, leases and locks continue with the next server. A watch loses and repeats no event,
+//     unless the history has been compacted meanwhile: see [raftstore.Remote.Watch].
 //   - [raftstore.Local] reads the server's replica, but never an older revision than the client has seen, so after a
 //     move the read may wait for the new server to catch up.
 //   - Each read inside Update is a round trip.

@@ -3,7 +3,6 @@ package client_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"strconv"
 	"sync"
@@ -32,7 +31,10 @@ func TestWatchContract(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		return watchtest.Producing[raftstore.KV]{
 			Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
-				return c.Watch(ctx, raftstore.Range{Prefix: "k"})
+				return func(yield func(clusterparts.Event[raftstore.KV], error) bool) {
+					c.Watch(ctx, raftstore.Range{Prefix: "k"})(yield)
+					time.Sleep(200 * time.Millisecond) // the goroutine of its list waits for another call
+				}
 			},
 			N:      func(kv raftstore.KV) int { return must(strconv.Atoi(string(kv.Value))) },
 			Set:    func(i, n int) { must(l.Any().Put(l.ctx, watchtest.Key(i), []byte(strconv.Itoa(n)))) },
@@ -93,31 +95,22 @@ func TestWatchersShareAStreamUntilOneFallsBehind(t *testing.T) {
 	})
 }
 
-func TestStalledWatchHoldsUpNoCallAndIsResetAfterCompaction(t *testing.T) {
+func TestStalledWatchHoldsUpNoCallAndMissesNoCompactedChange(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
-		next, stop := iter.Pull2(c.Watch(l.ctx, raftstore.Range{}))
-		defer stop()
-
-		next()
-		last := must(c.Put(l.ctx, "k", nil))
-		next()
+		m := l.newMirror(c, ownKeys)
+		m.takeSnapshot()
+		last := must(c.Put(l.ctx, ownKey(0), nil))
+		m.take()
 
 		for range 40 { // more than the client and the server buffer
-			last = must(c.Put(l.ctx, "k", make([]byte, 50_000)))
+			last = must(c.Put(l.ctx, ownKey(0), make([]byte, 50_000)))
 		}
 
 		l.check(c.Compact(l.ctx, last))
-		var events []string
-		for event, err, _ := next(); event.Op != clusterparts.Synced; event, err, _ = next() {
-			l.check(err)
-			if len(events) > 0 || event.Op == clusterparts.Reset {
-				events = append(events, fmt.Sprint(event.Op, event.Value.Version))
-			}
-		}
-
-		if fmt.Sprint(events) != "[Reset 0 Put 41]" {
-			l.Error(events)
+		m.expectInSync(0)
+		if m.puts != 41 {
+			l.Errorf("%d of 41 puts", m.puts)
 		}
 
 		for _, err := range c.History(l.ctx, raftstore.Range{}, 2) {

@@ -86,7 +86,10 @@ func (w *watchStream) detachReader(ended *watch) {
 func (r *reader) askStoreForProgress() { chans.Signal(r.requestProgress) }
 
 func (w *watchStream) followHistory(ctx context.Context, r *reader, from raftstore.Revision) {
-	opts := []raftstore.WatchOption{raftstore.ProgressOn(r.requestProgress), raftstore.InOpOrder()}
+	var place raftstore.Bookmark // the reader leaves History while it waits for its turn
+	defer place.Close()
+
+	opts := []raftstore.WatchOption{raftstore.ProgressOn(r.requestProgress), raftstore.InOpOrder(), &place}
 	if r.selection.prev {
 		opts = append(opts, raftstore.Prev())
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
 var progressRequest = &pb.WatchRequest{
@@ -309,5 +310,36 @@ func TestWatchesThatShareAReaderBeginAndEndAlone(t *testing.T) {
 		if want := "map[2:from 0, compacted at 20 3:from 1, compacted at 20 4:from 20]"; fmt.Sprint(got) != want {
 			l.Error(got)
 		}
-	})
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.HistoryBytes = 1 << 20 }))
+}
+
+// The client reads nothing while a burst in its range fills the stream's queue, and other keys fill the history.
+func TestSlowWatchIsNotOvertakenByOtherKeys(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		stream := must(l.connectTo("n0").Watch(l.ctx))
+		stream.Send(createRequest(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true}))
+		must(stream.Recv())
+
+		for i := range 80 {
+			key := "other"
+			if i < 12 {
+				key = "k"
+			}
+			must(l.Any().Put(l.ctx, key, make([]byte, 50_000)))
+			time.Sleep(time.Millisecond)
+		}
+
+		for version := int64(0); version < 12; {
+			r := must(stream.Recv())
+			if r.Canceled {
+				l.Fatalf("canceled after %d changes", version)
+			}
+			for _, event := range r.Events {
+				if event.PrevKv.GetVersion() != version || event.Kv.Version != version+1 {
+					l.Errorf("version %d follows %d, want %d", event.Kv.Version, event.PrevKv.GetVersion(), version)
+				}
+				version++
+			}
+		}
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.HistoryBytes = 1 << 20 }))
 }

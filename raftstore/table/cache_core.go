@@ -150,6 +150,7 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 		case clusterparts.Reset:
 			inSnapshot, changes = true, nil
 			c.resets++
+			c.table.countRelist()
 		case clusterparts.Synced:
 			c.applyRevision(c.appendVanished(changes, ev.Revision), ev.Revision)
 			inSnapshot, changes, c.values = false, nil, nil

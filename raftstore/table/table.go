@@ -109,6 +109,7 @@ type Table[T any] struct {
 type Stats struct {
 	Undecodable int    // keys whose newest value seen by this table cannot be decoded
 	Refused     uint64 // total versions that could not be decoded
+	Relists     uint64 // how often a cache or watch of this table has had to read all rows again
 }
 
 // New returns the table of the keys that begin with prefix, which must end in "/". The indexes apply to its caches. If

@@ -29,6 +29,7 @@ type tableCore struct {
 	// By revision, so that a read of an old version neither logs again nor clears it.
 	undecodable map[string]raftstore.Revision
 	refused     uint64
+	relists     uint64
 }
 
 func (t *tableCore) init(s Store, prefix string, values valueType, indexes []index) {
@@ -57,7 +58,13 @@ func (t *tableCore) init(s Store, prefix string, values valueType, indexes []ind
 func (t *tableCore) stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Stats{Undecodable: len(t.undecodable), Refused: t.refused}
+	return Stats{Undecodable: len(t.undecodable), Refused: t.refused, Relists: t.relists}
+}
+
+func (t *tableCore) countRelist() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.relists++
 }
 
 func (t *tableCore) checkRowKey(key string) error {
@@ -516,6 +523,7 @@ func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Eve
 			}
 			delete(good, out.Key)
 		case clusterparts.Reset:
+			t.countRelist()
 			seen = map[string]bool{}
 		case clusterparts.Synced:
 			for key := range good {

@@ -95,7 +95,7 @@ func TestTable(t *testing.T) {
 		de.Err == nil {
 		t.Errorf("a value that does not decode: %v", err)
 	}
-	if s := pods.Stats(); s != (Stats{1, 1}) || strings.Count(logged.String(), "\n") != 1 {
+	if s := pods.Stats(); s != (Stats{Undecodable: 1, Refused: 1}) || strings.Count(logged.String(), "\n") != 1 {
 		t.Errorf("%+v, logged %s", s, &logged)
 	}
 
@@ -103,7 +103,7 @@ func TestTable(t *testing.T) {
 	if _, err := pods.Get(ctx, "bad"); err != nil {
 		t.Error(err)
 	}
-	if s := pods.Stats(); s != (Stats{0, 1}) {
+	if s := pods.Stats(); s != (Stats{Undecodable: 0, Refused: 1}) {
 		t.Errorf("%+v", s)
 	}
 

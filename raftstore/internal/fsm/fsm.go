@@ -176,6 +176,11 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	}
 
 	for _, l := range logs {
+		// A batch can be larger than the history. With a view after each compaction, the hub still sees all changes.
+		if m.st.Floor() > m.View().Floor {
+			m.publishView()
+		}
+
 		if l.Type == raft.LogCommand {
 			bytes += int64(len(l.Data))
 			err := mvcc.DecodeEntry(l.Data, m.MaxVersion, func(g mvcc.Group) error {

@@ -33,7 +33,9 @@ func TestPassed(t *testing.T) {
 		apply(1, index, mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key}}}))
 	}
 
-	late := func(key string) *watch.Cursor { return m.Hub.NewCursor(mvcc.KeySpan(key), m.View().Rev, m.View) }
+	late := func(key string) *watch.Cursor {
+		return m.Hub.NewCursor(watch.Selection{Span: mvcc.KeySpan(key)}, m.View().Rev, m.View)
+	}
 	idle, busy := late("idle"), late("busy")
 	defer idle.Close()
 	defer busy.Close()
@@ -60,12 +62,15 @@ func TestPassed(t *testing.T) {
 		m.Hub.Advance(v)
 	}
 
-	none := func(*mvcc.View, mvcc.Version) bool { t.Error("a change"); return false }
+	none := func(_, _ mvcc.Version) bool { t.Error("a change"); return false }
 	if tk := idle.Poll(false, none); tk.Oldest != 0 || tk.Rev != m.View().Rev {
 		t.Errorf("nobody wrote what it follows: %+v", tk)
 	}
-	if tk := busy.Poll(false, none); tk.Oldest != m.View().Floor {
-		t.Errorf("what it follows is gone: %+v", tk)
+
+	changes := 0
+	count := func(_, _ mvcc.Version) bool { changes++; return false }
+	if tk := busy.Poll(false, count); tk.Oldest != 0 || changes != 5 {
+		t.Errorf("%d of 5 changes were kept: %+v", changes, tk)
 	}
 }
 
@@ -96,5 +101,40 @@ func TestCatchesUp(t *testing.T) {
 
 	if most := catchUpLag + all/maxUnpublished; views > most {
 		t.Errorf("%d views, want %d at most", views, most)
+	}
+}
+
+// A follower that catches up can apply more than the whole history in one batch.
+func TestBatchLargerThanTheHistoryOvertakesNoWatcher(t *testing.T) {
+	m := New(Config{
+		Out:        proposals.NewQueue(),
+		MaxVersion: ^uint16(0),
+		OnLeases:   func([]int64, bool) {},
+		OnFault:    func(err error) { t.Fatal(err) },
+	})
+
+	var batch []*raft.Log
+	add := func(session uint64, op []byte) {
+		index := uint64(len(batch) + 1)
+		entry := mvcc.AppendGroup(mvcc.AppendEntry(nil, mvcc.EntryVersion), session, index, min(1, len(op)))
+		batch = append(batch, &raft.Log{Index: index, Term: 1, Type: raft.LogCommand, Data: append(entry, op...)})
+	}
+
+	add(0, nil) // opens session 1
+	for i := range uint64(10) {
+		add(1, mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: "other"}}}))
+		add(1, mvcc.EncodeCompact(i+2))
+	}
+
+	idle := m.Hub.NewCursor(watch.Selection{Span: mvcc.KeySpan("idle")}, m.View().Rev, m.View)
+	defer idle.Close()
+
+	m.ApplyBatch(batch)
+	for _, v := range m.TakeViews() {
+		m.Hub.Advance(v)
+	}
+
+	if tk := idle.Poll(false, nil); tk.Oldest != 0 || tk.Rev != 11 || m.View().Floor != 11 {
+		t.Errorf("%+v, with the floor at %d", tk, m.View().Floor)
 	}
 }

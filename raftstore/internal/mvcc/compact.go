@@ -18,6 +18,9 @@ func (s *State) currentSettings() Settings {
 	return Settings{Quota: uint64(s.quota), History: uint64(s.maxHistoryBytes)}
 }
 
+// Floor returns the oldest revision that can be read, as [View.Floor].
+func (s *State) Floor() uint64 { return max(s.floor, 1) }
+
 // overQuota reports whether the state exceeds its quota.
 func (s *State) overQuota() bool { return s.quota > 0 && s.quotaUsage() > s.quota }
 

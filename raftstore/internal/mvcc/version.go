@@ -264,6 +264,38 @@ func (v Version) compareValueOf(o Version) int {
 	return n
 }
 
+// Detach returns a copy on the Go heap, which pins none of the state's memory. With keysOnly its value is empty.
+func (v Version) Detach(keysOnly bool) Version {
+	if v.c == nil {
+		return Version{}
+	}
+
+	var value []byte
+	if !keysOnly {
+		value = v.rawValue()
+	}
+
+	detached := Version{c: &chunk{make([]byte, recordSize(v.keyLen(), len(value)))}}
+	putRecord(detached.c.mem, 0, v.Mod(), v.Create(), v.headerField(atCount), v.Lease(), v.rawKey(), value)
+	if v.hasExpiry() {
+		detached.setExpiry(v.Expiry())
+	}
+
+	runtime.KeepAlive(v.c)
+	return detached
+}
+
+// DetachedSize returns the bytes that the result of Detach would count in the history.
+func (v Version) DetachedSize(keysOnly bool) int64 {
+	switch {
+	case v.c == nil:
+		return 0
+	case keysOnly:
+		return v.accountedSize() - int64(v.valueLen())
+	}
+	return v.accountedSize()
+}
+
 // detachedExpiryFlag, in the count of a detached version, means that an expiry follows in place of the lease.
 const detachedExpiryFlag = maxCount + 1
 

@@ -30,7 +30,7 @@ type View struct {
 // from it, is reachable.
 func (s *State) View() *View {
 	return &View{
-		Rev: s.rev, Floor: max(s.floor, 1), Keys: s.live, Bytes: s.bytes, Memory: s.arena.size, Size: s.quotaUsage(),
+		Rev: s.rev, Floor: s.Floor(), Keys: s.live, Bytes: s.bytes, Memory: s.arena.size, Size: s.quotaUsage(),
 		Version: s.format, Settings: s.currentSettings(),
 		Applied: s.applied, Term: s.term, LeaderTerm: s.leaderTerm,
 		keyspace: s.cloneKeyspace(), attached: s.attached.clone(), leases: s.leases.Copy(),

@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -16,14 +17,18 @@ const maxTouched = 256
 // Hub tracks the watched spans and the revisions that recently touched each. All watchers of one span share a topic. It
 // is safe for concurrent use.
 type Hub struct {
+	// Relists counts the watchers that had to begin again with a snapshot, because they had missed changes.
+	Relists atomic.Uint64
+
 	mu         sync.Mutex
 	ranges     intervalTree      // topics of ranges
 	keys       map[string]*topic // topics of single keys
 	waiterKeys map[string]*topic // topics of KeyWaiters, which get no progress notifications
 	idle       *list.List        // topics in ranges and keys, least recently notified first
-	count      int               // watchers
-	seen       uint64            // the topics are current up to this revision
-	epoch      uint64            // how often seen has gone backwards
+	cursors    map[*Cursor]struct{}
+	view       *mvcc.View // the last that Advance got, or nil; not older than seen
+	seen       uint64     // the topics are current up to this revision
+	epoch      uint64     // how often seen has gone backwards
 	closed     bool
 	closedChan chan struct{} // always closed
 
@@ -61,6 +66,7 @@ func New(rev uint64) *Hub {
 		keys:       map[string]*topic{},
 		waiterKeys: map[string]*topic{},
 		idle:       list.New(),
+		cursors:    map[*Cursor]struct{}{},
 		seen:       rev,
 		closedChan: make(chan struct{}),
 	}
@@ -79,15 +85,17 @@ func (h *Hub) Seen() uint64 {
 func (h *Hub) Count() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.count
+	return len(h.cursors)
 }
 
-// Advance processes the writes up to v's revision and returns the number of watchers woken. It calls Restart if v is
-// older than Seen or its history does not reach back that far.
+// Advance processes the writes up to v's revision and returns the number of watchers woken. It restarts the hub if v
+// is older than Seen or its history does not reach back that far. Only one goroutine may call Advance.
 func (h *Hub) Advance(v *mvcc.View) (woken int) {
 	if h.Seen() > v.Rev || h.Seen()+1 < v.Floor {
-		return h.Restart(v.Rev)
+		return h.restart(v)
 	}
+
+	h.replaceView(v)
 	for more := true; more; {
 		more = h.advanceBatch(v)
 		woken += h.wakePending()
@@ -215,16 +223,21 @@ func (h *Hub) NotifyProgress(n int) (notified int) {
 	return notified
 }
 
-// Restart jumps to rev when the revisions in between are unavailable, and wakes all watchers. A jump backwards means
+// restart jumps to v when the revisions in between are unavailable, and wakes all watchers. A jump backwards means
 // that the state was replaced, and invalidates every cursor.
-func (h *Hub) Restart(rev uint64) (woken int) {
+func (h *Hub) restart(v *mvcc.View) (woken int) {
 	h.mu.Lock()
-	if rev < h.seen {
+	if v.Rev < h.seen {
 		h.epoch++
 	}
-	h.seen = rev
-	h.updateAllTopics(func(t *topic) { t.since, t.touched = rev, nil })
+
+	h.seen, h.view = v.Rev, v
+	h.updateAllTopics(func(t *topic) { t.since, t.touched = v.Rev, nil })
+	for c := range h.cursors {
+		c.backlog = nil
+	}
 	h.mu.Unlock()
+
 	return h.wakePending()
 }
 
@@ -254,15 +267,11 @@ func (h *Hub) updateAllTopics(f func(*topic)) {
 	}
 }
 
-func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup, epoch uint64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-
+// joinTopic needs mu.
+func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup) {
 	keys := h.keys
 	if keyWaiter {
 		keys = h.waiterKeys
-	} else {
-		h.count++
 	}
 
 	key, one := sp.SingleKey()
@@ -292,20 +301,15 @@ func (h *Hub) joinTopic(sp mvcc.Span, keyWaiter bool) (b *wakeGroup, epoch uint6
 	}
 
 	b.count++
-	return b, h.epoch
+	return b
 }
 
+// leaveTopic needs mu.
 func (h *Hub) leaveTopic(b *wakeGroup) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-
 	t := b.topic
 	b.count--
 	if b.count == 0 {
 		t.groups = slices.DeleteFunc(t.groups, func(o *wakeGroup) bool { return o == b })
-	}
-	if t.idleElem != nil {
-		h.count--
 	}
 
 	t.count--
@@ -334,19 +338,24 @@ type topicUpdate struct {
 	seen        uint64          // of the hub
 	progressRev uint64          // of the topic
 	epoch       uint64          // of the hub
+	view        *mvcc.View      // of the hub
 	wake        <-chan struct{} // closed when there may be new changes
 }
 
 func (h *Hub) updateSince(b *wakeGroup, rev uint64) topicUpdate {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	return h.updateSinceLocked(b, rev)
+}
 
+func (h *Hub) updateSinceLocked(b *wakeGroup, rev uint64) topicUpdate {
 	t := b.topic
 	n := topicUpdate{
 		complete:    rev >= t.since,
 		seen:        h.seen,
 		progressRev: t.progressRev,
 		epoch:       h.epoch,
+		view:        h.view,
 		wake:        h.closedChan,
 	}
 

@@ -2,6 +2,7 @@ package watch
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 
@@ -14,6 +15,8 @@ type Subscription struct {
 	Hub              *Hub
 	View             func() *mvcc.View // returns the newest view
 	Span             mvcc.Span
+	KeysOnly         bool            // the consumer reads no values
+	Bookmark         *Bookmark       // optional, for StreamHistory
 	ProgressRequests <-chan struct{} // each value requests a progress notification
 	Err              func() error    // a non-nil result ends the stream; checked at each wake-up
 }
@@ -27,7 +30,7 @@ const (
 // runDeliveryLoop alternates between polling into collect and calling deliver, until deliver returns false or the
 // subscription ends.
 func (f *Subscription) runDeliveryLoop(
-	ctx context.Context, c *Cursor, collect func(*mvcc.View, mvcc.Version) bool, deliver func(PollResult) (bool, error),
+	ctx context.Context, c *Cursor, collect func(ver, prev mvcc.Version) bool, deliver func(PollResult) (bool, error),
 ) error {
 	now := false
 	for {
@@ -70,8 +73,11 @@ func (f *Subscription) terminalError(ctx context.Context) error {
 func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc.View, uint64, error),
 	value func(to *T, key string, ver mvcc.Version) int, yield func(clusterparts.Event[T]) bool) error {
 	w := eventStream[T]{Subscription: f, value: value, yield: yield}
-	w.cursor = f.Hub.NewCursor(f.Span, 0, f.View)
+
+	// The cursor begins in the future, so that the hub keeps no backlog for it during the snapshot.
+	w.cursor = f.Hub.NewCursor(Selection{Span: f.Span, KeysOnly: f.KeysOnly}, math.MaxInt64, f.View)
 	defer w.cursor.Close()
+
 	if err := w.sendSnapshot(ctx, open); err != nil || w.stopped {
 		return err
 	}
@@ -83,12 +89,14 @@ func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc
 type eventStream[T any] struct {
 	Subscription
 	cursor  *Cursor
+	known   Copy // what the consumer has; its View is held only until the cursor has reached the history
 	value   func(to *T, key string, ver mvcc.Version) int
 	yield   func(clusterparts.Event[T]) bool
 	stopped bool                     // yield has returned false
 	key     string                   // of the last event; further changes of that key share the string
 	events  *[]clusterparts.Event[T] // from eventBuffers; nil if there is nothing to deliver
 	size    int
+	listed  clusterparts.Event[T] // for sendVersion; a variable there would be allocated for each key
 }
 
 // eventBuffers lends a buffer for one poll, so that idle watchers hold none and busy ones allocate none.
@@ -107,31 +115,88 @@ func (w *eventStream[T]) sendSnapshot(ctx context.Context, open func() (*mvcc.Vi
 		return err
 	}
 
-	w.cursor.SkipTo(at)
-	var ev clusterparts.Event[T] // escapes, so there is one for all keys
+	w.known = Copy{Rev: at, View: v}
 	v.Walk(w.Span, at, false, func(ver mvcc.Version) bool {
-		if err = w.terminalError(ctx); err != nil {
-			return false
-		}
-		ev = clusterparts.Event[T]{}
-		w.fillEvent(&ev, ver)
-		return w.yieldEvent(ev)
+		w.known.Keys++
+		err = w.sendVersion(ctx, ver)
+		return err == nil && !w.stopped
 	})
 
-	if w.stopped || err != nil {
+	if w.stopped || err != nil || !w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Synced, Revision: at}) {
+		return err
+	}
+	return w.reachHistory(ctx)
+}
+
+// sendVersion yields a put that is not from the history, unless the subscription has ended.
+func (w *eventStream[T]) sendVersion(ctx context.Context, ver mvcc.Version) error {
+	if err := w.terminalError(ctx); err != nil {
 		return err
 	}
 
-	w.size = 0
-	w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Synced, Revision: at})
+	w.fillEvent(&w.listed, ver)
+	w.yieldEvent(w.listed)
+	w.listed, w.size = clusterparts.Event[T]{}, 0
 	return nil
 }
 
-// resendSnapshot yields Reset and a snapshot of the current state.
-func (w *eventStream[T]) resendSnapshot(ctx context.Context) error {
+// reachHistory sends deltas until the history has all that follows the consumer's copy, and puts the cursor there.
+func (w *eventStream[T]) reachHistory(ctx context.Context) error {
+	for !w.stopped {
+		w.cursor.SkipTo(w.known.Rev)
+		n := w.Hub.updateSince(w.cursor.group, w.known.Rev)
+		v := w.View()
+		if w.known.Rev+1 >= v.Floor || w.cursor.isReplaced(&n, v) { // Poll reports the latter
+			break
+		}
+
+		delta, _ := w.known.Advance(w.Span, v) // it has a view
+		if err := w.sendDelta(ctx, delta); err != nil {
+			return err
+		}
+	}
+
+	w.known.View = nil
+	return nil
+}
+
+// sendDelta yields the events that lead to the consumer's copy, and then Progress.
+func (w *eventStream[T]) sendDelta(ctx context.Context, d Delta) error {
+	for _, ver := range d.Puts {
+		if err := w.sendVersion(ctx, ver); err != nil || w.stopped {
+			return err
+		}
+	}
+
+	for _, key := range d.Deleted {
+		deletion := clusterparts.Event[T]{Op: clusterparts.Delete, Key: key, Revision: w.known.Rev}
+		if err := w.terminalError(ctx); err != nil || !w.yieldEvent(deletion) {
+			return err
+		}
+	}
+
+	w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Progress, Revision: w.known.Rev})
+	return nil
+}
+
+// crossGap continues after a cursor was compacted: with a delta if one can be found, and else with Reset and a snapshot
+// of the current state.
+func (w *eventStream[T]) crossGap(ctx context.Context, t PollResult) error {
+	if !t.IsReplaced {
+		w.known.Rev = t.Rev
+		if delta, ok := w.known.Advance(w.Span, w.View()); ok {
+			if err := w.sendDelta(ctx, delta); err != nil {
+				return err
+			}
+			return w.reachHistory(ctx)
+		}
+	}
+
+	w.Hub.Relists.Add(1)
 	if !w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Reset}) {
 		return nil
 	}
+
 	return w.sendSnapshot(ctx, func() (*mvcc.View, uint64, error) {
 		v := w.View()
 		return v, v.Rev, nil
@@ -150,7 +215,8 @@ func (w *eventStream[T]) fillEvent(ev *clusterparts.Event[T], ver mvcc.Version) 
 	}
 }
 
-func (w *eventStream[T]) bufferEvent(_ *mvcc.View, ver mvcc.Version) (enough bool) {
+func (w *eventStream[T]) bufferEvent(ver, _ mvcc.Version) (enough bool) {
+	w.known.Count(ver.Count())
 	if w.events == nil {
 		w.events, _ = eventBuffers.Get().(*[]clusterparts.Event[T])
 		if w.events == nil {
@@ -197,7 +263,7 @@ func (w *eventStream[T]) deliverEvents(ctx context.Context, t PollResult) (bool,
 
 	switch {
 	case t.Oldest != 0:
-		err := w.resendSnapshot(ctx)
+		err := w.crossGap(ctx, t)
 		return !w.stopped, err
 	case t.ProgressDue:
 		return w.yieldEvent(clusterparts.Event[T]{Op: clusterparts.Progress, Revision: t.Rev}), nil
@@ -218,6 +284,28 @@ type HistoryFilter struct {
 	OpOrder           bool // a revision's changes are in the order in which they were made, not by key
 }
 
+// Bookmark keeps the cursor of StreamHistory from one call to the next. The zero value has none.
+type Bookmark struct{ cursor *Cursor }
+
+// Close releases the cursor, if there is one.
+func (b *Bookmark) Close() {
+	if b.cursor != nil {
+		b.cursor.Close()
+		b.cursor = nil
+	}
+}
+
+// resume moves the cursor back to a revision of its last Poll, and reports whether it could.
+func (b *Bookmark) resume(h *Hub, s Selection, at uint64) bool {
+	c := b.cursor
+	if c == nil || c.hub != h || c.selection != s || at < c.polledFrom || at > c.at {
+		return false
+	}
+
+	c.at, c.reported = at, min(c.reported, at)
+	return true
+}
+
 // StreamHistory yields all changes from revision from on, one call per revision. A call without changes reports
 // progress. change copies a change, with the previous version if filter asks for it, and returns its size.
 // StreamHistory returns the error that ended the stream, or nil if yield returned false.
@@ -229,15 +317,24 @@ func StreamHistory[T any](
 	change func(ver, prev mvcc.Version) (T, int),
 	yield func(rev uint64, changes []T) bool,
 ) error {
-	c := f.Hub.NewCursor(f.Span, from-1, f.View)
-	defer c.Close()
+	mark := f.Bookmark
+	if mark == nil {
+		mark = new(Bookmark)
+		defer mark.Close()
+	}
 
-	if v := f.View(); from < v.Floor {
-		return &CompactedError{v.Floor}
+	selection := Selection{Span: f.Span, KeysOnly: f.KeysOnly, Prev: filter.Prev}
+	if !mark.resume(f.Hub, selection, from-1) {
+		mark.Close()
+		mark.cursor = f.Hub.NewCursor(selection, from-1, f.View)
+		if v := f.View(); from < v.Floor {
+			mark.Close()
+			return &CompactedError{v.Floor}
+		}
 	}
 
 	h := historyStream[T]{HistoryFilter: filter, change: change}
-	return f.runDeliveryLoop(ctx, c, h.bufferChange, func(t PollResult) (bool, error) {
+	return f.runDeliveryLoop(ctx, mark.cursor, h.bufferChange, func(t PollResult) (bool, error) {
 		reported := uint64(0)
 		for i := range h.batches {
 			if err := f.terminalError(ctx); err != nil {
@@ -257,6 +354,7 @@ func StreamHistory[T any](
 
 		switch {
 		case t.Oldest != 0:
+			mark.Close()
 			return false, &CompactedError{t.Oldest}
 		case t.ProgressDue && reported < t.Rev:
 			return yield(t.Rev, nil), nil
@@ -302,7 +400,7 @@ func (b *revisionBatch[T]) inOrder() []T {
 	return ordered
 }
 
-func (h *historyStream[T]) bufferChange(v *mvcc.View, ver mvcc.Version) (enough bool) {
+func (h *historyStream[T]) bufferChange(ver, prev mvcc.Version) (enough bool) {
 	if h.NoPuts && ver.Exists() || h.NoDeletes && !ver.Exists() {
 		return false
 	}
@@ -310,11 +408,6 @@ func (h *historyStream[T]) bufferChange(v *mvcc.View, ver mvcc.Version) (enough 
 	rev := ver.Mod()
 	if n := len(h.batches); n == 0 || h.batches[n-1].rev != rev {
 		h.batches = append(h.batches, revisionBatch[T]{rev: rev})
-	}
-
-	var prev mvcc.Version
-	if h.Prev {
-		prev = v.Previous(ver)
 	}
 
 	ch, size := h.change(ver, prev)

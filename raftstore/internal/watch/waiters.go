@@ -108,12 +108,17 @@ type KeyWaiter struct {
 
 // NewKeyWaiter registers a waiter for key. The caller must Close it.
 func (h *Hub) NewKeyWaiter(key string) *KeyWaiter {
-	b, _ := h.joinTopic(mvcc.KeySpan(key), true)
-	return &KeyWaiter{h, b}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return &KeyWaiter{h, h.joinTopic(mvcc.KeySpan(key), true)}
 }
 
 // Changed returns a channel that is closed once the key may differ from its state in a view taken after this call.
 func (k *KeyWaiter) Changed() <-chan struct{} { return k.hub.updateSince(k.group, 0).wake }
 
 // Close unregisters the waiter.
-func (k *KeyWaiter) Close() { k.hub.leaveTopic(k.group) }
+func (k *KeyWaiter) Close() {
+	k.hub.mu.Lock()
+	defer k.hub.mu.Unlock()
+	k.hub.leaveTopic(k.group)
+}

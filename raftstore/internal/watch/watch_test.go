@@ -143,7 +143,7 @@ func TestCursors(t *testing.T) {
 		var all []*following
 		take := func(f *following) {
 			now, limit, n := rng.Intn(4) == 0, 1+rng.Intn(20), 0
-			f.taken = f.Poll(now, func(v *mvcc.View, ver mvcc.Version) bool {
+			f.taken = f.Poll(now, func(ver, _ mvcc.Version) bool {
 				f.got = append(f.got, event(ver))
 				n++
 				return n >= limit
@@ -189,7 +189,7 @@ func TestCursors(t *testing.T) {
 				f := &following{span: randomSpan(rng), lazy: 1 + rng.Intn(1+rng.Intn(300))}
 				f.from = s.view.Floor - 1 + uint64(rng.Int63n(int64(s.view.Rev-s.view.Floor)+4))
 				f.rev = min(f.from, s.view.Rev)
-				f.Cursor = h.NewCursor(f.span, f.from, view)
+				f.Cursor = h.NewCursor(Selection{Span: f.span}, f.from, view)
 				all = append(all, f)
 				take(f)
 			case k == 2 && len(all) > 0:
@@ -251,7 +251,7 @@ func TestCursors(t *testing.T) {
 			f.Close()
 		}
 
-		if h.count != 0 || len(h.keys) != 0 || h.ranges.root != nil || h.idle.Len() != 0 {
+		if h.Count() != 0 || len(h.keys) != 0 || h.ranges.root != nil || h.idle.Len() != 0 {
 			t.Fatalf("seed %d: something stays: %+v", seed, h)
 		}
 	}
@@ -271,8 +271,8 @@ func TestPollFromEveryRevision(t *testing.T) {
 	h, all := New(s.view.Rev), mvcc.Span{Inf: true}
 	for at := s.view.Floor - 1; at <= s.view.Rev; at++ {
 		var got []string
-		c := h.NewCursor(all, at, func() *mvcc.View { return s.view })
-		c.Poll(true, func(_ *mvcc.View, ver mvcc.Version) bool { got = append(got, event(ver)); return false })
+		c := h.NewCursor(Selection{Span: all}, at, func() *mvcc.View { return s.view })
+		c.Poll(true, func(ver, _ mvcc.Version) bool { got = append(got, event(ver)); return false })
 		c.Close()
 		if want := s.want(all, at, s.view.Rev); !slices.Equal(got, want) {
 			t.Errorf("after %d: got %q, want %q", at, got, want)
@@ -284,7 +284,7 @@ func TestPollFromEveryRevision(t *testing.T) {
 func TestPollAllocatesNothing(t *testing.T) {
 	s := newStore(t)
 	h, from := New(s.view.Rev), s.view.Rev
-	c := h.NewCursor(mvcc.KeySpan("a"), from, func() *mvcc.View { return s.view })
+	c := h.NewCursor(Selection{Span: mvcc.KeySpan("a")}, from, func() *mvcc.View { return s.view })
 	defer c.Close()
 
 	for _, key := range []string{"a", "a", "b", "a"} {
@@ -293,7 +293,7 @@ func TestPollAllocatesNothing(t *testing.T) {
 
 	h.Advance(s.view)
 	seen := 0
-	count := func(*mvcc.View, mvcc.Version) bool { seen++; return false }
+	count := func(_, _ mvcc.Version) bool { seen++; return false }
 
 	allocations := testing.AllocsPerRun(10, func() { seen = 0; c.SkipTo(from); c.Poll(false, count) })
 	if allocations != 0 || seen != 3 {
@@ -305,7 +305,7 @@ func TestPollAllocatesNothing(t *testing.T) {
 func TestUntouchedIsNeverLost(t *testing.T) {
 	s := newStore(t)
 	h := New(s.view.Rev)
-	c := h.NewCursor(mvcc.PrefixSpan("mine/"), s.view.Rev, func() *mvcc.View { return s.view })
+	c := h.NewCursor(Selection{Span: mvcc.PrefixSpan("mine/")}, s.view.Rev, func() *mvcc.View { return s.view })
 	defer c.Close()
 
 	for i := range 1000 {
@@ -314,7 +314,7 @@ func TestUntouchedIsNeverLost(t *testing.T) {
 	}
 
 	s.run(mvcc.EncodeCompact(s.view.Rev))
-	tk := c.Poll(false, func(*mvcc.View, mvcc.Version) bool { t.Error("a change"); return false })
+	tk := c.Poll(false, func(_, _ mvcc.Version) bool { t.Error("a change"); return false })
 	if tk.Oldest != 0 || tk.Rev != s.view.Rev || tk.ProgressDue {
 		t.Errorf("%+v", tk)
 	}
@@ -323,7 +323,7 @@ func TestUntouchedIsNeverLost(t *testing.T) {
 	h.Advance(s.view)
 
 	n := 0
-	if !closed(tk.Wake) || c.Poll(false, func(*mvcc.View, mvcc.Version) bool { n++; return false }).Rev != s.view.Rev ||
+	if !closed(tk.Wake) || c.Poll(false, func(_, _ mvcc.Version) bool { n++; return false }).Rev != s.view.Rev ||
 		n != 1 {
 		t.Error("the change did not come")
 	}
@@ -340,11 +340,12 @@ func TestStateRollback(t *testing.T) {
 	h := New(s.view.Rev)
 	view := func() *mvcc.View { return s.view }
 	all := mvcc.Span{Inf: true}
-	here, future := h.NewCursor(all, s.view.Rev, view), h.NewCursor(all, s.view.Rev+5, view)
+	here := h.NewCursor(Selection{Span: all}, s.view.Rev, view)
+	future := h.NewCursor(Selection{Span: all}, s.view.Rev+5, view)
 	defer here.Close()
 	defer future.Close()
 
-	none := func(*mvcc.View, mvcc.Version) bool { t.Error("a change"); return false }
+	none := func(_, _ mvcc.Version) bool { t.Error("a change"); return false }
 	here.Poll(false, none)
 	future.Poll(false, none)
 	*s = *newStore(t)
@@ -376,12 +377,13 @@ func TestNotifyProgress(t *testing.T) {
 	h := New(s.view.Rev)
 	var cs []*Cursor
 	for i := range 100 {
-		c := h.NewCursor(mvcc.KeySpan(fmt.Sprintf("k%02d", i/2)), s.view.Rev, func() *mvcc.View { return s.view })
+		span := mvcc.KeySpan(fmt.Sprintf("k%02d", i/2))
+		c := h.NewCursor(Selection{Span: span}, s.view.Rev, func() *mvcc.View { return s.view })
 		defer c.Close()
 		cs = append(cs, c)
 	}
 
-	none := func(*mvcc.View, mvcc.Version) bool { return false }
+	none := func(_, _ mvcc.Version) bool { return false }
 	due := func() (out []int) {
 		for i, c := range cs {
 			if c.Poll(false, none).ProgressDue {
