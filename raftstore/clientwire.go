@@ -282,11 +282,14 @@ func (w *wire) writeOutcome(o *writeOutcome) {
 	wireNumber(w, &o.failedCond)
 }
 
-// commitResponse is the whole response to a write. Only an add has a sum.
+// commitResponse is the whole response to a write. Only an add has a sum, and only a failed Update the oldest revision.
 func (w *wire) commitResponse(o *writeOutcome) {
 	w.writeOutcome(o)
-	if o.sum != 0 || w.isReading && len(w.in.B) > 0 {
+	if o.sum != 0 || o.oldest != 0 || w.isReading && len(w.in.B) > 0 {
 		wireNumber(w, &o.sum)
+	}
+	if o.oldest != 0 || w.isReading && len(w.in.B) > 0 {
+		wireNumber(w, &o.oldest)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 type host interface {
 	Get(ctx context.Context, key string, opts ...ReadOption) (KV, error)
 	Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error]
+	Txn(ctx context.Context, t Txn) (TxnResult, error)
 	Revoke(ctx context.Context, id LeaseID) error
 
 	lifecycle() *lifecycle
@@ -47,11 +48,12 @@ type host interface {
 type writeOutcome struct {
 	rev        Revision // also with a conflict
 	deleted    int
-	sum        int64 // of an add
-	failedCond int   // in a nested transaction, counted from 1; 0 if none has failed
+	sum        int64    // of an add
+	failedCond int      // in a nested transaction, counted from 1; 0 if none has failed
+	oldest     Revision // with failedCond: the oldest readable revision by then; 0 if it is not known
 }
 
-// revisionReader reads one revision. After an error it reads nothing.
+// revisionReader reads one revision. After an error it reads nothing, until moveTo.
 type revisionReader interface {
 	readRevision() Revision
 	// readKey returns a KV without Key if there is none.
@@ -59,6 +61,8 @@ type revisionReader interface {
 	// walkRange may go beyond Limit.
 	walkRange(r Range, visit func(KV) bool)
 	readError() error
+	// moveTo goes on at a later revision, after a read has failed because its revision was compacted.
+	moveTo(Revision)
 }
 
 func (s *Store) lifecycle() *lifecycle     { return s.life }

@@ -275,6 +275,8 @@ func (r *remoteReader) noteRead(at Revision, err error) {
 
 func (r *remoteReader) readError() error { return r.err }
 
+func (r *remoteReader) moveTo(at Revision) { r.noteRead(at, nil) }
+
 func (r *remoteReader) readRevision() Revision {
 	if r.at.rev == 0 && r.err == nil {
 		r.noteRead(r.remote.fetchRevision(r.ctx, r.at))

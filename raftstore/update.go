@@ -13,21 +13,29 @@ import (
 
 // Tx is the optimistic transaction that [Store.Update] passes to its function. A Tx is not safe for concurrent use.
 type Tx struct {
+	host    host
+	ctx     context.Context // of the call of Update
 	reader  revisionReader
-	conds   []Cond          // true while nothing that was read has changed
-	readSet map[string]bool // the single keys in conds
-	scans   map[scan]*Range // the ranges in conds
-	fences  []Cond          // from the If options of Put
+	conds   []Cond              // true while nothing that was read has changed
+	readSet map[string]bool     // the single keys in conds
+	scans   map[scan]*scanGuard // the ranges in conds
+	fences  []Cond              // from the If options of Put
 	writes  map[string]Op
 	order   []string
 	err     error // from Put or Range; returned by Update
+
+	// These belong to update_recheck.go.
+	moves       int  // to a later revision
+	futileMoves int  // since the last read that succeeded
+	isStuck     bool // a move has failed
 
 	lifetime  keyLifetime // from the options of Update
 	subject   string      // the key of the running ForKey
 	followers []keyFollower
 }
 
-// Revision is the revision that the transaction reads at.
+// Revision is the revision that the transaction reads at. In a client it rises if that revision is compacted while the
+// function runs, and all that the function has read is still the same.
 func (t *Tx) Revision() Revision { return t.reader.readRevision() }
 
 // Get returns a key as of the transaction's revision, or the transaction's own write, which has no revisions yet.
@@ -44,7 +52,7 @@ func (t *Tx) Get(key string) (KV, error) {
 		return o.uncommittedKV(false), nil
 	}
 
-	found := t.reader.readKey(key, false)
+	found := t.readKey(key, false)
 	if err := t.reader.readError(); err != nil {
 		return KV{}, err
 	}
@@ -79,17 +87,32 @@ func (s scan) through(key string) Range {
 	return Range{From: s.span.Lo, To: key + "\x00"}
 }
 
-// guardScan extends the guard of a scan to a part that has been read.
-func (t *Tx) guardScan(s scan, part Range) {
+// after returns the part of the range that follows a key, and whether there is any.
+func (s scan) after(key string) (_ Range, ok bool) {
+	if s.reverse {
+		return Range{From: s.span.Lo, To: key}, s.span.Lo < key
+	}
+	return Range{From: key + "\x00", To: s.span.Hi}, s.span.Contains(key + "\x00")
+}
+
+// scanGuard is the part of a scan that has been read.
+type scanGuard struct {
+	part Range
+	keys int // that the store has in it
+}
+
+// guardScan extends the guard of a scan to a part that has been read, in which the store has so many keys.
+func (t *Tx) guardScan(s scan, part Range, keys int) {
 	guard := t.scans[s]
 	if guard == nil {
-		guard = new(part)
-		t.scans[s], t.conds = guard, append(t.conds, Cond{Range: guard, unchanged: true, Number: t.Revision()})
+		guard = &scanGuard{part: part}
+		t.scans[s], t.conds = guard, append(t.conds, Cond{Range: &guard.part, unchanged: true, Number: t.Revision()})
 	}
 
-	guard.From = min(guard.From, part.From)
-	if part.To == "" || guard.To != "" && part.To > guard.To {
-		guard.To = part.To
+	guard.keys = max(guard.keys, keys) // all parts begin at the same end
+	guard.part.From = min(guard.part.From, part.From)
+	if part.To == "" || guard.part.To != "" && part.To > guard.part.To {
+		guard.part.To = part.To
 	}
 }
 
@@ -104,60 +127,116 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			return
 		}
 
-		sp := r.toKeySpan()
-		read := scan{sp, r.Reverse}
+		t.newRangeWalk(r, yield).run()
+	}
+}
 
-		order := strings.Compare
-		if r.Reverse {
-			order = func(a, b string) int { return strings.Compare(b, a) }
-		}
+// rangeWalk is one loop over [Tx.Range].
+type rangeWalk struct {
+	tx    *Tx
+	keys  Range
+	scan  scan
+	yield func(KV) bool
 
-		var own []Op
-		for key, o := range t.writes {
-			if sp.Contains(key) {
-				own = append(own, o)
-			}
-		}
+	walkPosition
+	guarded walkPosition // as of the last key that was yielded
+	lastKey string
+	yielded int
+	isOver  bool // the loop has ended, or reached the Limit
+}
 
-		slices.SortFunc(own, func(a, b Op) int { return order(a.Key, b.Key) })
-		n, more := 0, true
-		give := func(kv KV) {
-			n++
-			t.guardScan(read, read.through(kv.Key))
-			more = yield(kv) && (r.Limit <= 0 || n < r.Limit)
-		}
+// walkPosition is how far a rangeWalk has merged the stored keys and the transaction's writes.
+type walkPosition struct {
+	own    []Op // the writes that are left
+	stored int  // the number of stored keys that it has passed
+}
 
-		giveOwn := func() {
-			if o := own[0]; o.Kind == PutKey {
-				give(o.uncommittedKV(r.KeysOnly))
-			}
-			own = own[1:]
-		}
-
-		stored := r
-		if r.Limit > 0 { // each own write can hide a key
-			stored.Limit = max(r.Limit+len(own), 0)
-		}
-
-		t.reader.walkRange(stored, func(was KV) bool {
-			hidden := false
-			for more && len(own) > 0 && order(own[0].Key, was.Key) <= 0 {
-				hidden = own[0].Key == was.Key
-				giveOwn()
-			}
-			if more && !hidden {
-				give(was)
-			}
-			return more
-		})
-
-		for more && len(own) > 0 {
-			giveOwn()
-		}
-		if more {
-			t.guardScan(read, Range{From: sp.Lo, To: sp.Hi})
+func (t *Tx) newRangeWalk(r Range, yield func(KV) bool) *rangeWalk {
+	w := &rangeWalk{tx: t, keys: r, scan: scan{r.toKeySpan(), r.Reverse}, yield: yield}
+	for key, o := range t.writes {
+		if w.scan.span.Contains(key) {
+			w.own = append(w.own, o)
 		}
 	}
+
+	slices.SortFunc(w.own, func(a, b Op) int { return w.compare(a.Key, b.Key) })
+	w.guarded = w.walkPosition
+	return w
+}
+
+func (w *rangeWalk) compare(a, b string) int {
+	if w.scan.reverse {
+		return strings.Compare(b, a)
+	}
+	return strings.Compare(a, b)
+}
+
+func (w *rangeWalk) run() {
+	// When the transaction moves to a later revision, only what was yielded is known to be the same there.
+	for moves := -1; moves != w.tx.moves && !w.isOver; {
+		moves, w.walkPosition = w.tx.moves, w.guarded
+		w.walkStored(moves)
+		if !w.tx.moveIfCompacted() {
+			w.tx.futileMoves = 0
+		}
+
+		for !w.isOver && w.tx.moves == moves && len(w.own) > 0 {
+			w.yieldOwn()
+		}
+	}
+
+	if !w.isOver {
+		w.tx.guardScan(w.scan, Range{From: w.scan.span.Lo, To: w.scan.span.Hi}, w.stored)
+	}
+}
+
+// walkStored goes on after the last key that was yielded, until the transaction has moved.
+func (w *rangeWalk) walkStored(moves int) {
+	rest, ok := w.keys, true
+	if w.yielded > 0 {
+		rest, ok = w.scan.after(w.lastKey)
+		rest.Reverse, rest.KeysOnly = w.keys.Reverse, w.keys.KeysOnly
+	}
+	if !ok {
+		return
+	}
+	if w.keys.Limit > 0 { // each own write can hide a key
+		rest.Limit = max(w.keys.Limit-w.yielded+len(w.own), 0)
+	}
+
+	goesOn := func() bool { return !w.isOver && w.tx.moves == moves }
+	w.tx.reader.walkRange(rest, func(was KV) bool {
+		for goesOn() && len(w.own) > 0 && w.compare(w.own[0].Key, was.Key) < 0 {
+			w.yieldOwn()
+		}
+		if !goesOn() {
+			return false
+		}
+
+		w.stored++
+		if len(w.own) > 0 && w.own[0].Key == was.Key {
+			w.yieldOwn()
+		} else {
+			w.yieldKey(was)
+		}
+		return goesOn()
+	})
+}
+
+func (w *rangeWalk) yieldOwn() {
+	o := w.own[0]
+	w.own = w.own[1:]
+	if o.Kind == PutKey {
+		w.yieldKey(o.uncommittedKV(w.keys.KeysOnly))
+	}
+}
+
+func (w *rangeWalk) yieldKey(kv KV) {
+	w.guarded, w.lastKey = w.walkPosition, kv.Key
+	w.yielded++
+	w.tx.futileMoves = 0
+	w.tx.guardScan(w.scan, w.scan.through(kv.Key), w.stored)
+	w.isOver = !w.yield(kv) || w.yielded == w.keys.Limit
 }
 
 // uncommittedKV returns the KV that a put will create, without revisions.
@@ -210,7 +289,7 @@ func (t *Tx) applyOptions(op Op, opts []WriteOption) (_ Op, ok bool) {
 	n := len(o.conds)
 	if err == nil && len(o.ifRevisions) == 1 {
 		n--
-		if t.reader.readKey(key, true).Mod != o.ifRevisions[0] {
+		if t.readKey(key, true).Mod != o.ifRevisions[0] {
 			err = &ConflictError{o.conds[n]}
 		}
 	}
@@ -241,7 +320,7 @@ func (t *Tx) addToWriteSet(o Op) {
 
 // Update runs f and commits its writes if nothing that f read has changed. Otherwise Update runs f again, so f must
 // have no side effects outside the Tx. All reads use one revision, which includes every write acknowledged before
-// Update began. If f returns an error, nothing is written.
+// Update began. If f returns an error, nothing is written. f may take any time, whatever is written to other keys.
 //
 // Updates that conflict take turns, within a node and among nodes and clients. So they do not fail or starve each
 // other, as long as a run of f and its commit take under 3 s. If an Update still loses, other writes of the keys
@@ -289,6 +368,7 @@ type viewReader struct{ view *mvcc.View }
 
 func (r viewReader) readRevision() Revision { return r.view.Rev }
 func (r viewReader) readError() error       { return nil }
+func (r viewReader) moveTo(Revision)        {}
 
 func (r viewReader) readKey(key string, keysOnly bool) KV {
 	if found := r.view.Get(key, r.view.Rev); found.Exists() {

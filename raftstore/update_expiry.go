@@ -54,7 +54,7 @@ func (t *Tx) impliedLifetime(key string, conds []Cond) keyLifetime {
 
 	earlier := t.writes[key]
 	if earlier.Kind == DeleteKey && t.lifetime == (keyLifetime{}) && !slices.ContainsFunc(conds, testsKey) {
-		return keyLifetime{noTTL: !t.reader.readKey(key, true).Expires.IsZero()}
+		return keyLifetime{noTTL: !t.readKey(key, true).Expires.IsZero()}
 	}
 	return keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL}
 }

@@ -69,7 +69,7 @@ func (t *Tx) finalState(key string) (KV, error) {
 	case w.TTL != 0:
 		final.Expires = time.Now().Add(w.TTL)
 	case w.KeepTTL || t.readSet[key]:
-		final.Expires = t.reader.readKey(key, true).Expires
+		final.Expires = t.readKey(key, true).Expires
 	}
 
 	return final, err

@@ -102,8 +102,8 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 
 	reader = &unexpiredReader{revisionReader: reader, host: u.host, ctx: ctx, began: u.began}
 	tx := &Tx{
-		reader: reader, lifetime: u.options.keyLifetime,
-		writes: map[string]Op{}, readSet: map[string]bool{}, scans: map[scan]*Range{},
+		host: u.host, ctx: ctx, reader: reader, lifetime: u.options.keyLifetime,
+		writes: map[string]Op{}, readSet: map[string]bool{}, scans: map[scan]*scanGuard{},
 	}
 	err = u.runFunction(tx)
 	err = cmp.Or(err, tx.err)
@@ -167,6 +167,19 @@ func (u *updateCall) commit(ctx context.Context, tx *Tx) (_ Revision, conflict, 
 	started := time.Now()
 	out, err := u.host.commitWrite(ctx, t)
 	u.commitTime = time.Since(started)
+
+	for rechecks := 0; err == nil && tx.isCompactedGuard(out); rechecks++ {
+		if rechecks == maxRechecks {
+			return 0, wrapErrors(ErrConflict, &CompactedError{out.oldest}), nil
+		}
+
+		var at Revision
+		at, err = tx.recheckReads()
+		if at == 0 {
+			break
+		}
+		out, err = u.host.commitWrite(ctx, t)
+	}
 
 	if err != nil || out.failedCond <= 0 || out.failedCond > len(tx.conds) {
 		if heir != nil {

@@ -195,7 +195,7 @@ func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (wri
 			w.sum, _ = mvcc.ParseNumber(only.Read[0].Value())
 		}
 		if only.Txn != nil && !only.Txn.Succeeded {
-			w.failedCond = only.Txn.FailedCond + 1
+			w.failedCond, w.oldest = only.Txn.FailedCond+1, s.node.fsm.View().Floor
 		}
 	}
 	return w, err
