@@ -16,7 +16,7 @@ import (
 // the revisions (after, through]. Cursors with the same Selection share one backlog.
 //
 // Invariant. Each change after a cursor's position is in its backlog or in the hub's view, or else the cursor is lost.
-// All backlogs together are no larger than the history may be. The largest are given up first.
+// All backlogs together are no larger than the history may be. The largest give up their slowest cursors first.
 //
 // Example. A cursor's consumer stalls at revision 100, and the span changes at 150 and 900. When the floor moves to
 // 500, the position moves to 149, and the backlog is (149, 500] with one change. When the floor moves to 1000, the
@@ -48,12 +48,41 @@ func (b *backlog) covers(rev uint64) bool { return b != nil && b.after <= rev &&
 // laggards are the cursors of one Selection that have yet to read changes which a compaction discards.
 type laggards struct {
 	Selection
-	cursors  []*Cursor
+	members  []laggard
 	position uint64   // of the slowest
 	previous *backlog // of the slowest; nil if the old view has all that it needs
 
 	size int64    // of the next backlog, in bytes
 	next *backlog // nil if it is too large
+}
+
+// laggard is a cursor as it was when the compaction began.
+type laggard struct {
+	cursor   *Cursor
+	position uint64
+	backlog  *backlog
+}
+
+func (g *laggards) add(m laggard) {
+	if len(g.members) == 0 || m.position < g.position {
+		g.position, g.previous = m.position, m.backlog
+	}
+	g.members = append(g.members, m)
+}
+
+// fasterPart returns a group of the members that lag behind through by at most half as much as the slowest, or nil.
+func (g *laggards) fasterPart(through uint64) *laggards {
+	faster := &laggards{Selection: g.Selection}
+	for _, m := range g.members {
+		if through-m.position <= (through-g.position)/2 {
+			faster.add(m)
+		}
+	}
+
+	if len(faster.members) == 0 {
+		return nil
+	}
+	return faster
 }
 
 // replaceView makes v the hub's view. It copies without the lock, which writers and all watchers need.
@@ -63,16 +92,29 @@ func (h *Hub) replaceView(v *mvcc.View) {
 	if old != nil && old.Floor < v.Floor {
 		through := min(v.Floor, old.Rev) // the floor's own changes are about to lose their predecessors
 		groups = h.findLaggards(old, through)
-		buildBacklogs(groups, old, through, int64(v.Settings.History))
+
+		// A stalled cursor must not take the others of its group with it, so these try again without it.
+		for pending, budget := groups, int64(v.Settings.History); len(pending) > 0; {
+			var tooLarge []*laggards
+			tooLarge, budget = buildBacklogs(pending, old, through, budget)
+
+			pending = nil
+			for _, g := range tooLarge {
+				if faster := g.fasterPart(through); faster != nil {
+					pending = append(pending, faster)
+				}
+			}
+			groups = append(groups, pending...)
+		}
 	}
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	h.view = v
-	for _, g := range groups {
-		for _, c := range g.cursors {
-			c.backlog = g.next
+	for _, g := range groups { // a part comes after its group
+		for _, m := range g.members {
+			m.cursor.backlog = g.next
 		}
 	}
 }
@@ -96,14 +138,10 @@ func (h *Hub) findLaggards(old *mvcc.View, through uint64) []*laggards {
 
 		g := groups[c.selection]
 		if g == nil {
-			g = &laggards{Selection: c.selection, position: through}
+			g = &laggards{Selection: c.selection}
 			groups[c.selection] = g
 		}
-
-		g.cursors = append(g.cursors, c)
-		if c.position < g.position {
-			g.position, g.previous = c.position, c.backlog
-		}
+		g.add(laggard{c, c.position, c.backlog})
 	}
 
 	return slices.Collect(maps.Values(groups))
@@ -120,9 +158,9 @@ func (h *Hub) skipUntouched(t *topic, rev uint64) uint64 {
 	return max(rev, h.seen)
 }
 
-// buildBacklogs sets the next backlog of as many groups as fit into budget bytes. It measures before it copies, since
-// the spans may overlap.
-func buildBacklogs(groups []*laggards, old *mvcc.View, through uint64, budget int64) {
+// buildBacklogs sets the next backlog of as many groups as fit into budget bytes. It returns the other groups, and
+// what is left of the budget. It measures before it copies, since the spans may overlap.
+func buildBacklogs(groups []*laggards, old *mvcc.View, through uint64, budget int64) ([]*laggards, int64) {
 	for _, g := range groups {
 		for _, kept := range g.previous.since(g.position) {
 			g.size += kept.size
@@ -133,13 +171,13 @@ func buildBacklogs(groups []*laggards, old *mvcc.View, through uint64, budget in
 	slices.SortFunc(groups, func(a, b *laggards) int { return cmp.Compare(a.size, b.size) })
 	fitting := 0
 	for _, g := range groups {
-		budget -= g.size
-		if budget < 0 {
+		if g.size > budget {
 			break
 		}
 
 		// The clone lets go of the changes that all have read.
 		g.next = &backlog{after: g.position, through: through, changes: slices.Clone(g.previous.since(g.position))}
+		budget -= g.size
 		fitting++
 	}
 
@@ -147,6 +185,8 @@ func buildBacklogs(groups []*laggards, old *mvcc.View, through uint64, budget in
 		change.ver, change.prev = change.ver.Detach(g.KeysOnly), change.prev.Detach(g.KeysOnly)
 		g.next.changes = append(g.next.changes, change)
 	})
+
+	return groups[fitting:], budget
 }
 
 // visitDiscarded calls visit with each change up to the revision through that a group needs and does not have yet. The

@@ -84,3 +84,29 @@ func TestBacklogsShareOneLimit(t *testing.T) {
 		t.Errorf("the quiet span has %q, and the others %d changes", got, kept)
 	}
 }
+
+// One cursor never reads. The other has the same span, and always lags by a few compactions.
+func TestStalledCursorCostsNoOtherItsBacklog(t *testing.T) {
+	s := newStore(t)
+	h, selection := New(s.view.Rev), Selection{Span: mvcc.KeySpan("k")}
+	view := func() *mvcc.View { return s.view }
+	stalled, slow := h.NewCursor(selection, s.view.Rev, view), h.NewCursor(selection, s.view.Rev, view)
+
+	for round := range 20 {
+		for range 5 {
+			s.put("k")
+			h.Advance(s.view)
+			s.compactAll()
+			s.view.Settings.History = 4 << 10
+			h.Advance(s.view)
+		}
+
+		if got, isLost := drain(slow); isLost || len(got) != 5 {
+			t.Fatalf("round %d has %q; lost: %v", round, got, isLost)
+		}
+	}
+
+	if _, isLost := drain(stalled); !isLost {
+		t.Error("the hub has kept more than its limit")
+	}
+}
