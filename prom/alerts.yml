@@ -79,6 +79,15 @@ groups:
           summary: Snapshots fail on {{ $labels.instance }}, so its log grows.
           runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
 
+      # A single burst is no reason to add capacity.
+      - alert: RaftstoreOverloaded
+        expr: increase(raftstore_shed_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.instance }} gets more writes than the store can take, and sheds some.
+          runbook_url: https://github.com/clusterparts/clusterparts/blob/main/docs/parts/raftstore.md#monitor
+
       # After an outage many watchers may list again, but only once.
       - alert: RaftstoreListsRepeated
         expr: increase(raftstore_relists_total[5m]) > 0

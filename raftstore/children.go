@@ -123,7 +123,7 @@ func (l *remoteChildren) fetch(ctx context.Context) error {
 	return l.remote.repeatCall(ctx, e, func(s *rpc.Session) error {
 		request, _ := l.remote.newRead(callChildren, l.read)
 		request.childCursor(&l.cursor)
-		call, err := startCall(s, request, e)
+		call, err := startCall(ctx, s, request, e)
 		if err != nil {
 			return err
 		}

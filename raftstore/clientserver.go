@@ -79,7 +79,7 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 	}
 
 	var failure wire
-	err = s.store.errorForClient(err)
+	err = s.store.errorForClient(ctx, err)
 	failure.callError(&err)
 	return append(failure.out, c.reply.out[1:]...)
 }
@@ -222,9 +222,11 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 		Cluster:      n.dir.Identity.Get().Cluster,
 		Leader:       leader.Name(),
 		TicketsSince: c.ticketsSince(),
+		SyncTime:     n.logs.SyncTime(),
 	}
 	if c.guest != nil {
-		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster}).AppendTo(nil)
+		status.Leader, status.TicketsSince = "", 0
+		return status.AppendTo(nil)
 	}
 
 	for _, m := range n.raftServers() {
@@ -471,7 +473,7 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 
 	switch c.Kind {
 	case callCompact:
-		_, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeCompact(rev))
+		_, err := c.store.writes.proposeEncoded(ctx, proposal{ticket: c.ticket}, mvcc.EncodeCompact(rev))
 		return err
 	case callAdvance:
 		return c.store.AdvanceRevision(ctx, rev)

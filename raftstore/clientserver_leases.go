@@ -136,7 +136,8 @@ func (c *clientCall) serveRevoke(ctx context.Context) error {
 		owner = c.leaseOwner() // the state machine checks again: the ID may have passed to another
 	}
 
-	outcome, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeRevoke(id, owner))
+	about := proposal{Work: leaseWork, ticket: c.ticket}
+	outcome, err := c.store.writes.proposeEncoded(ctx, about, mvcc.EncodeRevoke(id, owner))
 	wireNumber(&c.reply, &outcome.Rev)
 	return err
 }

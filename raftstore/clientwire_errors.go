@@ -21,16 +21,19 @@ var wireSentinels = [...]error{
 	errElsewhere, ErrUnknownOutcome, ErrConflict, ErrNotFound, ErrNoLease, ErrLeaseTaken, ErrLost, ErrHeld, ErrTooLarge,
 	ErrQuota,
 	ErrDiskFull, ErrFuture, ErrNotLeader, ErrDenied, ErrNoMajority, ErrVersion, errStaleTicket, errResultLost,
-	ErrNotNumber, ErrOverflow, ErrNoStore, ErrResultTooLarge, ErrClockSkew,
+	ErrNotNumber, ErrOverflow, ErrNoStore, ErrResultTooLarge, ErrClockSkew, ErrOverloaded,
 }
 
 // errorForClient hides what concerns only the node: that it stops, or that its own context has ended.
-func (s *Store) errorForClient(err error) error {
-	isInterrupted := errors.Is(err, context.Canceled) || errors.Is(err, ErrNoLeader) ||
+func (s *Store) errorForClient(ctx context.Context, err error) error {
+	hasContextEnded := errors.Is(err, context.Canceled) || ctx.Err() != nil && errors.Is(err, ctx.Err())
+	isInterrupted := hasContextEnded || errors.Is(err, ErrNoLeader) ||
 		s.life.isStopping() && errors.Is(err, s.life.stopReason())
 	switch {
 	case !isInterrupted:
 		return err
+	case errors.Is(err, ErrOverloaded): // only a client that knows this error sends a deadline
+		return ErrOverloaded
 	case errors.Is(err, ErrUnknownOutcome):
 		return ErrUnknownOutcome
 	}

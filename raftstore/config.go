@@ -176,7 +176,8 @@ type Config struct {
 	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of
 	// the state is larger, that size applies instead. SnapshotBytes determines how much log a restart replays, and how
 	// far a follower may lag before it needs a snapshot. It also sizes the log's files, between 1 and 64 MiB, and Open
-	// needs the memory for one of them. 4 KiB to 1 TiB, default 64 MiB.
+	// needs the memory for one of them. An eighth of it, between 256 KiB and 8 MiB, limits this node's writes in
+	// flight. 4 KiB to 1 TiB, default 64 MiB.
 	SnapshotBytes int64
 
 	// Quota limits the store's size in bytes: live keys and values, and the history after the oldest revision, plus 128

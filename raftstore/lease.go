@@ -112,7 +112,8 @@ func (s *Store) grantLeaseTo(
 		return LeaseInfo{}, err
 	}
 
-	if _, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeGrant(int64(id), uint64(ttl), owner)); err != nil {
+	op := mvcc.EncodeGrant(int64(id), uint64(ttl), owner)
+	if _, err := s.writes.proposeEncoded(ctx, proposal{Work: leaseWork, ticket: ticket}, op); err != nil {
 		return LeaseInfo{}, err
 	}
 
@@ -198,7 +199,7 @@ func (s *Store) Revoke(ctx context.Context, id LeaseID) error {
 	if l.Owner == s.node.cfg.Name {
 		owner = l.Owner // revoking one's own lease needs no permission
 	}
-	_, err := s.writes.proposeAndWait(ctx, mvcc.EncodeRevoke(int64(id), owner))
+	_, err := s.writes.proposeEncoded(ctx, proposal{Work: leaseWork}, mvcc.EncodeRevoke(int64(id), owner))
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/acl"
+	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
@@ -22,10 +23,13 @@ type proposer struct {
 	node *raftNode
 	life *lifecycle
 
+	gate        *admission.Gate  // admits this node's calls to the queue
 	queue       *proposals.Queue // this node's calls
 	raisedLimit atomic.Int64     // by Store.RaiseTxnLimit
 	results     resultLimiter    // of Store.Txn; clients have their own
 	pauseNext   atomic.Bool      // runSendLoop pauses before its next attempt
+	isMeasuring atomic.Bool      // see measureBase
+	bulkCalls   atomic.Int64     // groups on the bulk connection that the leader has not answered
 
 	groups       chan []byte // on the leader: waiting for the next log entry
 	transferring atomic.Bool // a leadership transfer is in progress, so groups are refused
@@ -35,14 +39,9 @@ type proposer struct {
 
 func newProposer(n *raftNode) *proposer {
 	return &proposer{
-		node: n, life: n.life, queue: proposals.NewQueue(), results: newResultLimiter(), groups: make(chan []byte, 256),
+		node: n, life: n.life, gate: admission.New(n.cfg.windowBytes()), queue: proposals.NewQueue(),
+		results: newResultLimiter(), groups: make(chan []byte, 256),
 	}
-}
-
-// proposeAndWait submits an operation and returns its outcome. If ctx ends first, the error tells whether the operation
-// may still be applied.
-func (p *proposer) proposeAndWait(ctx context.Context, op []byte) (mvcc.Outcome, error) {
-	return p.proposeOnce(ctx, mvcc.Ticket{}, op)
 }
 
 // opLimit returns the size of the largest operation, in bytes.
@@ -62,43 +61,84 @@ func checkSize(size, limit int) error {
 	return nil
 }
 
-// proposeOnce is proposeAndWait for an operation that may have a client's ticket.
-func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byte) (mvcc.Outcome, error) {
-	return p.proposeKeeping(ctx, ticket, op, 0)
+// proposal describes an operation that is not encoded yet.
+type proposal struct {
+	admission.Work
+	ticket mvcc.Ticket // a client's, if any
 }
 
-// proposeKeeping is proposeOnce for an operation that writes keptBytes of stored values again.
-func (p *proposer) proposeKeeping(
-	ctx context.Context, ticket mvcc.Ticket, op []byte, keptBytes int64,
-) (mvcc.Outcome, error) {
-	if err := ctx.Err(); err != nil {
-		return mvcc.Outcome{}, notStartedError{err}
-	}
-	if err := checkSize(len(op), p.opLimit()); err != nil {
+// proposeEncoded is propose for an operation of a few bytes.
+func (p *proposer) proposeEncoded(ctx context.Context, about proposal, op []byte) (mvcc.Outcome, error) {
+	return p.propose(ctx, about, func() []byte { return op })
+}
+
+// propose submits an operation and returns its outcome. If ctx ends first, the error tells whether the operation may
+// still be applied. The operation is encoded only once it is admitted, so a call that waits holds no copy of its data.
+func (p *proposer) propose(ctx context.Context, about proposal, encode func() []byte) (mvcc.Outcome, error) {
+	pass, err := enterGate(ctx, p.gate, about.Work)
+	if err != nil {
 		return mvcc.Outcome{}, err
 	}
 
-	if ticket.Seq != 0 {
-		op = mvcc.EncodeOnce(ticket, op)
+	op := encode()
+	if err := checkSize(len(op), p.opLimit()); err != nil {
+		p.gate.Leave(pass, false)
+		return mvcc.Outcome{}, err
+	}
+
+	if about.ticket.Seq != 0 {
+		op = mvcc.EncodeOnce(about.ticket, op)
 	}
 
 	c := proposals.NewCall(op)
-	c.CountKept(keptBytes)
 	if err := p.queue.AddAwaited(c); err != nil {
+		p.gate.Leave(pass, false)
 		return mvcc.Outcome{}, err
 	}
-	defer p.queue.EndWait(c)
 
+	out, err := p.awaitOutcome(ctx, c)
+	p.leaveGate(pass, c, err) // first, so that the calls which this admits can join the next group
+	p.queue.EndWait(c)
+	if err != nil {
+		return mvcc.Outcome{}, err
+	}
+	return interpretOutcome(out)
+}
+
+// leaveGate frees a call's place once the call has left the queue. A call that was sent stays there after its caller
+// has gone, and its place would otherwise be given away while it still holds up the log.
+func (p *proposer) leaveGate(pass admission.Pass, c *proposals.Call, err error) {
+	if !errors.Is(err, ErrUnknownOutcome) {
+		p.gate.Leave(pass, err == nil)
+		return
+	}
+
+	isWatched := p.life.goUnlessStopping(func() {
+		select {
+		case <-c.Done():
+			_, err := c.Outcome()
+			p.gate.Leave(pass, err == nil)
+		case <-p.life.stopping:
+			p.gate.Leave(pass, false)
+		}
+	})
+	if !isWatched {
+		p.gate.Leave(pass, false)
+	}
+}
+
+// awaitOutcome returns an error only if the state machine has not decided the call.
+func (p *proposer) awaitOutcome(ctx context.Context, c *proposals.Call) (mvcc.Outcome, error) {
 	select {
 	case <-c.Done():
-		return callOutcome(c)
+		return c.Outcome()
 	case <-ctx.Done():
 	}
 
 	inFlight := p.queue.Abandon(c)
 	select {
 	case <-c.Done(): // completed in the meantime
-		return callOutcome(c)
+		return c.Outcome()
 	default:
 	}
 
@@ -109,12 +149,7 @@ func (p *proposer) proposeKeeping(
 	return mvcc.Outcome{}, wrapErrors(ErrNoLeader, ctx.Err())
 }
 
-func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
-	out, err := c.Outcome()
-	if err != nil {
-		return out, err
-	}
-
+func interpretOutcome(out mvcc.Outcome) (mvcc.Outcome, error) {
 	switch out.Status {
 	case mvcc.OK:
 		return out, nil
@@ -177,30 +212,46 @@ func (p *proposer) runSendLoop() {
 				break
 			}
 
-			seq, group, ok := p.queue.NextGroup(time.Now(), !l.self)
-			if !ok {
+			burst := p.queue.NextBurst(time.Now(), !l.self)
+			if len(burst) == 0 {
 				break
 			}
 
-			if l.self {
-				if !p.enqueueForLog(group) {
-					p.queue.Rejected(seq)
+			for _, group := range burst {
+				if !l.self {
+					p.forwardGroup(l.leader, group.Seq, group.Bytes)
+				} else if p.enqueueForLog(group.Bytes) {
+					p.noteQueued(group.Seq)
+				} else {
+					p.queue.Rejected(group.Seq)
 					p.retryAfterPause()
 				}
-				continue
 			}
-
-			p.forwardGroup(l.leader, seq, group)
 		}
 	}
 }
 
-// forwardGroup sends a group to the leader. A successful reply means only that it was queued there.
+// bulkGroupBytes is the size from which a group must not travel ahead of renewals and reads.
+const bulkGroupBytes = 16 << 10
+
+// forwardGroup sends a group to the leader. A successful reply means only that it was queued there. A small group
+// follows a large one on its connection, since a group that is overtaken has to be sent again.
 func (p *proposer) forwardGroup(leader datadir.NodeID, seq uint64, group []byte) {
-	p.node.rpc.ClientFor(leader).Call(rpc.KindForward, group, func(b []byte, err error) {
+	client, isBulk := p.node.rpc.ClientFor, len(group) >= bulkGroupBytes || p.bulkCalls.Load() > 0
+	if isBulk {
+		client = p.node.rpc.BulkClientFor
+		p.bulkCalls.Add(1)
+	}
+
+	client(leader).Call(rpc.KindForward, group, func(b []byte, err error) {
+		if isBulk {
+			p.bulkCalls.Add(-1)
+		}
+
 		var refused *rpc.RefusedError
 		switch {
 		case err == nil:
+			p.noteQueued(seq)
 		case errors.Is(err, rpc.ErrDenied):
 			p.queue.Denied(seq, acl.DecodeDenials(b, ErrDenied))
 		case errors.Is(err, rpc.ErrNotLeader), errors.As(err, &refused):
@@ -211,6 +262,14 @@ func (p *proposer) forwardGroup(leader datadir.NodeID, seq uint64, group []byte)
 			p.retryAfterPause()
 		}
 	})
+}
+
+// noteQueued is called when the leader has queued a group. On a slow disk the leader gathers the calls, and a node that
+// held its next ones back would make them miss a sync. This node's disk stands for the leader's.
+func (p *proposer) noteQueued(seq uint64) {
+	if p.node.logs.SyncTime() >= slowSync {
+		p.queue.StopGatheringBehind(seq)
+	}
 }
 
 // retryAfterPause makes runSendLoop pause before it sends again.
@@ -246,29 +305,6 @@ func (p *proposer) enqueueForLog(group []byte) bool {
 		return true
 	default:
 		return false
-	}
-}
-
-// runAppendLoop packs the queued groups into log entries and passes them to Raft. It ignores Raft's futures, some of
-// which never complete after a shutdown; outcomes come from the state machine.
-func (p *proposer) runAppendLoop() {
-	version := func() uint16 { return p.node.fsm.View().Version }
-
-	var next []byte // the group that did not fit into the previous entry
-	for {
-		g := next
-		if g == nil {
-			select {
-			case g = <-p.groups:
-			case <-p.life.stopping:
-				return
-			}
-		}
-
-		var entry []byte
-		entry, next = proposals.BuildEntry(version, g, p.groups)
-		p.node.raft.Apply(entry, 0)
-		p.proposed.Add(1)
 	}
 }
 

@@ -150,6 +150,10 @@ func (n *raftNode) IsDiskHanging() bool {
 	return n.logs.CurrentWriteDuration(time.Now()) > n.rpcTimeout()
 }
 
+// maxAppendEntries is how many entries Raft writes or sends at once. Each has up to 256 KiB, or one operation; the
+// transport adds more if they are small.
+const maxAppendEntries = 32
+
 func (n *raftNode) raftConfig() *raft.Config {
 	t := n.cfg.HeartbeatTimeout
 	cfg := raft.DefaultConfig()
@@ -159,7 +163,7 @@ func (n *raftNode) raftConfig() *raft.Config {
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t
 	// The fallback if a commit push fails; the transport skips needless repeats.
 	cfg.CommitTimeout = min(250*time.Millisecond, t/4)
-	cfg.MaxAppendEntries = 32 // each has up to 256 KiB, or one operation; the transport adds more if they are small
+	cfg.MaxAppendEntries = maxAppendEntries
 	cfg.BatchApplyCh = true
 	cfg.ShutdownOnRemove = false
 	cfg.SnapshotInterval, cfg.SnapshotThreshold = 24*time.Hour, 1<<60 // snapshotter triggers them, by bytes

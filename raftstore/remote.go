@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
@@ -24,14 +25,16 @@ type Remote struct {
 	relists  atomic.Uint64
 	feeds    feedRegistry
 	tickets  ticketBook
+	gates    *clientGates
 
 	renewerOnce sync.Once
 	renewer     atomic.Pointer[leaseRenewer] // made by the first Grant
+	isRenewing  atomic.Bool                  // see sendRenewals
 }
 
 // NewRemote is called by package client, which has the only source of sessions. Programs call that package's Open.
 func NewRemote(sessions rpc.SessionSource, log *slog.Logger) *Remote {
-	return &Remote{sessions: sessions, life: newLifecycle(log, func() {})}
+	return &Remote{sessions: sessions, life: newLifecycle(log, func() {}), gates: newClientGates()}
 }
 
 // Close ends the Remote's leases locally, and waits for its goroutines. Calls that still run end when their sessions
@@ -86,7 +89,7 @@ func (r *Remote) callServer(ctx context.Context, e effect, request *wire) (*wire
 // exchange is one attempt at a call with a single message.
 func exchange(ctx context.Context, s *rpc.Session, e effect, request, reply *wire) error {
 	*reply = *readWire(nil)
-	call, err := startCall(s, request, e)
+	call, err := startCall(ctx, s, request, e)
 	if err != nil {
 		return err
 	}
@@ -106,7 +109,7 @@ func exchange(ctx context.Context, s *rpc.Session, e effect, request, reply *wir
 }
 
 // startCall refuses what no node would read. The node checks its own limit for transactions.
-func startCall(s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
+func startCall(ctx context.Context, s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
 	if err := checkSize(len(request.out), rpc.MaxRequest); err != nil {
 		return nil, err
 	}
@@ -114,7 +117,7 @@ func startCall(s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
 	if returnsKeys(request.out[0]) {
 		request.out[0] |= callWantsExpiry
 	}
-	return s.Start(request.out, e == changesStore)
+	return s.Start(ctx, request.out, e == changesStore)
 }
 
 var errServerLost = errors.New("the server was lost")
@@ -125,6 +128,9 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 	for {
 		s, err := r.sessions.Current(ctx)
 		if err == nil {
+			if base := s.TakeBaseLatency(); base > 0 {
+				r.gates.reportBase(base)
+			}
 			err = try(s)
 		}
 
@@ -211,14 +217,14 @@ func newAdministrationRequest(call byte, rev Revision, name string) *wire {
 
 // Compact is [Store.Compact].
 func (r *Remote) Compact(ctx context.Context, rev Revision) error {
-	_, err := r.callWrite(ctx, newAdministrationRequest(callCompact, rev, ""))
+	_, err := r.callSmallWrite(ctx, admission.Work{}, newAdministrationRequest(callCompact, rev, ""))
 	return err
 }
 
 // AdvanceRevision is [Store.AdvanceRevision]. The client needs the permission to write all keys.
 func (r *Remote) AdvanceRevision(ctx context.Context, rev Revision) error {
 	// It needs no receipt: a second copy changes nothing.
-	_, err := r.callWrite(ctx, newAdministrationRequest(callAdvance, rev, ""))
+	_, err := r.callSmallWrite(ctx, admission.Work{}, newAdministrationRequest(callAdvance, rev, ""))
 	if err == nil {
 		r.noteRevision(rev)
 	}
@@ -258,7 +264,7 @@ func (r *Remote) downloadBackup(
 	ctx context.Context, w io.Writer, kind byte, e effect, opts []BackupOption,
 ) (info BackupInfo, err error) {
 	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
-		call, err := startCall(s, newBackupRequest(kind, opts), e)
+		call, err := startCall(ctx, s, newBackupRequest(kind, opts), e)
 		if err != nil {
 			return err
 		}
@@ -327,7 +333,7 @@ func (r *Remote) transferAtLeader(ctx context.Context, to string) error {
 	}
 	defer s.Close()
 
-	call, err := startCall(s, newAdministrationRequest(callTransfer, 0, to), readsFromLeader)
+	call, err := startCall(ctx, s, newAdministrationRequest(callTransfer, 0, to), readsFromLeader)
 	if err != nil {
 		return wrapErrors(ErrNotLeader, err)
 	}

@@ -313,7 +313,7 @@ func (f *feed) receiveBatches(ctx context.Context) error {
 		}
 
 		request.historyRequest(&f.request, &next)
-		call, err := startCall(s, request, waitsOnReplica)
+		call, err := startCall(ctx, s, request, waitsOnReplica)
 		if err != nil {
 			return err
 		}

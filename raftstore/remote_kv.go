@@ -41,10 +41,10 @@ func (r *Remote) Get(ctx context.Context, key string, opts ...ReadOption) (KV, e
 func (r *Remote) fetchKey(
 	ctx context.Context, o readOptions, key string, keysOnly bool,
 ) (kv KV, at Revision, err error) {
-	request, e := r.newRead(callGet, o)
-	request.text(&key)
-	request.flag(&keysOnly)
-	reply, err := r.callServer(ctx, e, request)
+	reply, err := r.callRead(ctx, callGet, o, func(request *wire) {
+		request.text(&key)
+		request.flag(&keysOnly)
+	})
 	wireNumber(reply, &at)
 	reply.keyValue(&kv)
 	r.noteRevision(at)
@@ -75,9 +75,16 @@ var errEnough = errors.New("the consumer has stopped")
 func (r *Remote) fetchRange(
 	ctx context.Context, o readOptions, keys Range, visit func(KV) bool,
 ) (at Revision, err error) {
+	pass, err := r.admitRead(ctx, callRange, o)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { pass.leave(nil, err) }()
+
 	span := keys.toKeySpan()
 	keys.Prefix, keys.From, keys.To = "", span.Lo, span.Hi
 	takeKeys := func(message *wire) error {
+		pass.leave(message, nil) // visit may be slow, or read again
 		wireNumber(message, &at)
 		r.noteRevision(at)
 		for len(message.in.B) > 0 {
@@ -104,7 +111,7 @@ func (r *Remote) fetchRange(
 		request, _ := r.newRead(callRange, o)
 		request.keyRange(&keys)
 
-		call, err := startCall(s, request, e)
+		call, err := startCall(ctx, s, request, e)
 		if err != nil {
 			return err
 		}
@@ -147,9 +154,7 @@ func (r *Remote) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, 
 		return Page{}, err
 	}
 
-	request, e := r.newRead(callQuery, o)
-	request.query(&q)
-	reply, err := r.callServer(ctx, e, request)
+	reply, err := r.callRead(ctx, callQuery, o, func(request *wire) { request.query(&q) })
 	page := Page{KVs: []KV{}}
 	reply.page(&page)
 	if err := reply.finishReply(err); err != nil {
@@ -171,9 +176,7 @@ func (r *Remote) Count(ctx context.Context, keys Range, opts ...ReadOption) (n i
 		return 0, err
 	}
 
-	request, e := r.newRead(callCount, o)
-	request.keyRange(&keys)
-	reply, err := r.callServer(ctx, e, request)
+	reply, err := r.callRead(ctx, callCount, o, func(request *wire) { request.keyRange(&keys) })
 	var rev Revision
 	wireNumber(reply, &n)
 	wireNumber(reply, &rev)
@@ -243,9 +246,14 @@ func (r *Remote) sendTxn(ctx context.Context, call byte, t *Txn) (*wire, error) 
 	if err := checkSize(t.measure().valueBytes, rpc.MaxRequest); err != nil {
 		return readWire(nil), err
 	}
-	request := newRequest(call)
-	request.transaction(t)
-	return r.callWrite(ctx, request)
+
+	work := t.work()
+	return r.callWrite(ctx, work, func() *wire {
+		request := newRequest(call)
+		request.reserveRoom(work.Bytes)
+		request.transaction(t)
+		return request
+	})
 }
 
 // Update is [Store.Update]. Each read of f is a call to the server. If a read fails, Update returns that error,

@@ -55,14 +55,21 @@ func (r *Remote) requestGrant(ctx context.Context, id LeaseID, ttl time.Duration
 
 	request := newRequest(callGrant)
 	request.grant(&grant{LeaseInfo: LeaseInfo{ID: id, TTL: ttl}})
-	reply, err := r.callWrite(ctx, request)
+	reply, err := r.callSmallWrite(ctx, leaseWork, request)
 	reply.grant(&g)
 	return g, reply.finishReply(err)
 }
 
-// sendRenewals gives up soon, because the renewer asks again for what has not been answered.
+// sendRenewals lets one call at a time wait for as long as its reply takes, so that a narrow link costs no lease. The
+// other calls give up soon, or they would pile up: the renewer asks again for what has not been answered.
 func (r *Remote) sendRenewals(requests []lease.Request, done func([]lease.Response, error)) {
 	r.life.goUnlessStopping(func() {
+		if r.isRenewing.CompareAndSwap(false, true) {
+			defer r.isRenewing.Store(false)
+			done(r.sendLeaseRequests(r.life.ctx, requests))
+			return
+		}
+
 		ctx, cancel := context.WithTimeout(r.life.ctx, 4*r.renewer.Load().heartbeat)
 		defer cancel()
 		done(r.sendLeaseRequests(ctx, requests))
@@ -105,7 +112,7 @@ func (r *Remote) askAboutLease(ctx context.Context, request lease.Request) (Leas
 func (r *Remote) Revoke(ctx context.Context, id LeaseID) error {
 	request := newRequest(callRevoke)
 	wireNumber(request, &id)
-	reply, err := r.callWrite(ctx, request)
+	reply, err := r.callSmallWrite(ctx, leaseWork, request)
 	var rev Revision
 	wireNumber(reply, &rev)
 	r.noteRevision(rev)

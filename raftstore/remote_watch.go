@@ -135,7 +135,7 @@ func (w *remoteWatch) requestRound(ctx context.Context, s *rpc.Session, e effect
 
 	request, _ := w.remote.newRead(callList, w.nextRead())
 	request.listRequest(&w.listRequest)
-	w.list, err = startCall(s, request, e)
+	w.list, err = startCall(ctx, s, request, e)
 	return err
 }
 

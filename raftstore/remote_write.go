@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
@@ -50,10 +51,20 @@ type remoteWrite struct {
 }
 
 // callWrite is callServer for a call that changes the store. It sends the call again until a server has told its
-// outcome.
-func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
-	w := remoteWrite{remote: r, request: request, reply: readWire(nil)}
-	err := r.repeatCall(ctx, changesStore, func(s *rpc.Session) error { return w.send(ctx, s) })
+// outcome. The request is encoded only once it is admitted, so a call that waits holds no copy of its data.
+func (r *Remote) callWrite(ctx context.Context, work admission.Work, encode func() *wire) (*wire, error) {
+	pass, err := r.enterGate(ctx, r.gates.writes, work)
+	if err != nil {
+		return readWire(nil), err
+	}
+
+	w := remoteWrite{remote: r, request: encode(), reply: readWire(nil)}
+	err = r.repeatCall(ctx, changesStore, func(s *rpc.Session) error { return w.send(ctx, s) })
+	r.gates.writes.Leave(pass, isOutcome(err))
+	if errors.Is(err, ErrOverloaded) {
+		r.gates.shed.Add(1)
+	}
+
 	r.tickets.retire(w.ticket)
 	if w.isInDoubt && errors.Is(err, ErrTooLarge) { // not wrapped: it would say that nothing was written
 		return w.reply, fmt.Errorf("%w: when it was sent again: %s", ErrUnknownOutcome, err.Error())
@@ -62,6 +73,11 @@ func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
 		err = wrapErrors(ErrUnknownOutcome, cmp.Or(r.life.errIfStopping(), ctx.Err(), err))
 	}
 	return w.reply, err
+}
+
+// callSmallWrite is callWrite for a request of a few bytes.
+func (r *Remote) callSmallWrite(ctx context.Context, work admission.Work, request *wire) (*wire, error) {
+	return r.callWrite(ctx, work, func() *wire { return request })
 }
 
 func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
@@ -92,6 +108,8 @@ func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
 		return errElsewhere
 	case errors.Is(err, ErrUnknownOutcome) && !errors.Is(err, errResultLost) && !errors.Is(err, ErrDiskFull):
 		w.isInDoubt = true
+		return errElsewhere
+	case errors.Is(err, ErrOverloaded) && w.isInDoubt: // that holds only for this copy
 		return errElsewhere
 	}
 

@@ -45,6 +45,7 @@ type Stats struct {
 	Proposed      uint64 // log entries that this node proposed
 	Retried       uint64 // operations sent again after the first attempt was known to be lost
 	Unknown       uint64 // operations that ended with ErrUnknownOutcome
+	Shed          uint64 // writes that ended with ErrOverloaded
 	Rounds        uint64 // read-index rounds
 	RoundsServed  uint64 // reads that these rounds served
 	Snapshots     uint64 // taken
@@ -165,6 +166,8 @@ func (s *Store) Stats() Stats {
 
 	st.DiskFull = n.space.isFull.Load()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()
+	waiting, shed := s.writes.gate.Stats()
+	st.QueuedOps, st.Shed = st.QueuedOps+waiting, shed
 	st.Rounds, st.RoundsServed = s.reads.rounds.roundCounts()
 	st.NameConflicts, st.NameTaken = s.peers.names.countConflicts(), n.dir.HasVerdict(datadir.NameTaken)
 	return st

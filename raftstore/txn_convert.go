@@ -19,7 +19,7 @@ const (
 )
 
 // txnSize is known before a transaction is converted or encoded, which for a huge one would take long, or all memory.
-type txnSize struct{ parts, valueBytes int }
+type txnSize struct{ parts, keyBytes, valueBytes int }
 
 // add stops counting at the limits of parts and depth.
 func (n *txnSize) add(t *Txn, depth int) {
@@ -29,11 +29,13 @@ func (n *txnSize) add(t *Txn, depth int) {
 	}
 
 	for i := range t.If {
+		n.keyBytes += len(t.If[i].Key)
 		n.valueBytes += len(t.If[i].Bytes)
 	}
 
 	for _, ops := range [...][]Op{t.Then, t.Else} {
 		for i := range ops {
+			n.keyBytes += len(ops[i].Key)
 			switch o := &ops[i]; {
 			case o.Kind == PutKey:
 				n.valueBytes += len(o.Value)

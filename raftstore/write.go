@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
@@ -113,8 +114,12 @@ func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...Write
 	if ttl != 0 {
 		return s.putWithTTL(ctx, key, value, ttl)
 	}
-	put := mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key, Value: value}}}
-	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(&put))
+	return s.proposePut(ctx, &mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: key, Value: value}}})
+}
+
+func (s *Store) proposePut(ctx context.Context, put *mvcc.Txn) (Revision, error) {
+	work := admission.Work{Bytes: len(put.Then[0].Key) + len(put.Then[0].Value)}
+	out, err := s.writes.propose(ctx, proposal{Work: work}, func() []byte { return mvcc.EncodeTxn(put) })
 	return out.Rev, err
 }
 
@@ -125,8 +130,7 @@ func (s *Store) putWithTTL(ctx context.Context, key string, value []byte, ttl ti
 		return 0, err
 	}
 
-	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(&put))
-	return out.Rev, err
+	return s.proposePut(ctx, &put)
 }
 
 // Delete deletes a key and returns the store's revision afterwards. Deleting a missing key changes nothing and is not
@@ -205,9 +209,9 @@ func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (wri
 //
 // These errors mean that nothing was applied: *clusterparts.FieldError, ErrNoLease, ErrNotFound (Op.Keep,
 // Op.KeepLease), ErrFuture and *CompactedError (Op.At), ErrNotNumber and ErrOverflow (AddKey), ErrVersion (see [TTL]),
-// ErrTooLarge and ErrQuota. If ctx ends first, its error is joined with ErrUnknownOutcome if the transaction may still
-// be applied, and with ErrNoLeader if not. If the store stops first, the error is the reason, joined with
-// ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
+// ErrTooLarge, ErrQuota and ErrOverloaded. If ctx ends first, its error is joined with ErrUnknownOutcome if the
+// transaction may still be applied, and with ErrNoLeader if not. If the store stops first, the error is the reason,
+// joined with ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
 //
 // The package comment has the limits on a transaction's ranges and result. A result above its limit is dropped after
 // the transaction has run: see [ErrResultTooLarge].
@@ -259,8 +263,11 @@ func (s *Store) attemptTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn, hasC
 		cutoff = 0
 	}
 
-	op, keptBytes := mvcc.EncodeTxnUnlessDue(e, cutoff), s.node.fsm.View().KeptBytes(e)
-	out, err := s.writes.proposeKeeping(ctx, ticket, op, keptBytes)
+	// A stored value that is written again costs each replica as much memory as a new one.
+	about := proposal{Work: t.work(), ticket: ticket}
+	about.Bytes += int(min(s.node.fsm.View().KeptBytes(e), maxWindow))
+
+	out, err := s.writes.propose(ctx, about, func() []byte { return mvcc.EncodeTxnUnlessDue(e, cutoff) })
 	if out.Res == nil {
 		return out, err
 	}
@@ -295,7 +302,7 @@ func (s *Store) RaiseTxnLimit(bytes int) error {
 // [Config.HistoryBytes]. Errors: [CompactedError] if r is at or below the last compaction, ErrFuture if it is above the
 // store's revision, and the errors of [Store.Put].
 func (s *Store) Compact(ctx context.Context, r Revision) error {
-	_, err := s.writes.proposeAndWait(ctx, mvcc.EncodeCompact(r))
+	_, err := s.writes.proposeEncoded(ctx, proposal{}, mvcc.EncodeCompact(r))
 	return err
 }
 
@@ -319,6 +326,6 @@ func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
 		return fmt.Errorf("%w: AdvanceRevision needs all nodes to be upgraded", ErrVersion)
 	}
 
-	_, err = s.writes.proposeAndWait(ctx, mvcc.EncodeAdvance(r))
+	_, err = s.writes.proposeEncoded(ctx, proposal{}, mvcc.EncodeAdvance(r))
 	return err
 }

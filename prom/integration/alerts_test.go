@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -263,6 +264,20 @@ var alertCases = []struct {
 			return f
 		})
 		m.run(6, func() { m.put(300 << 10) })
+	}},
+	{"overload", []string{"RaftstoreOverloaded"}, func(m *monitored) {
+		m.start(1, nil)
+		m.ThrottleDisk("n0", 1<<20)
+		m.run(18, func() {
+			ctx, cancel := context.WithTimeout(m.t.Context(), 500*time.Millisecond)
+			defer cancel()
+
+			var puts sync.WaitGroup
+			for range 100 {
+				puts.Go(func() { _, _ = m.Any().Put(ctx, "k", make([]byte, 10<<10)) })
+			}
+			puts.Wait()
+		})
 	}},
 	{"watcher behind the history", []string{"RaftstoreListsRepeated"}, func(m *monitored) {
 		m.start(1, func(c *raftstore.Config) { c.HistoryBytes = 64 << 10 })

@@ -116,6 +116,7 @@ type Stats struct {
 	Cluster   string        // the cluster's ID; "" before the first contact
 	Known     int           // the number of known server addresses
 	Moves     uint64        // changes of the server, or of the connection to it
+	Shed      uint64        // calls that ended with raftstore.ErrOverloaded
 	Relists   uint64        // how often a watch or cache has had Reset, and read its whole range again
 }
 
@@ -123,6 +124,6 @@ type Stats struct {
 // server.
 func (c *Client) Stats() Stats {
 	stats := c.servers.currentStats()
-	stats.Relists = c.Relists()
+	stats.Shed, stats.Relists = c.Shed(), c.Relists()
 	return stats
 }

@@ -42,6 +42,7 @@
 //     unless the history has been compacted meanwhile: see [raftstore.Remote.Watch].
 //   - [raftstore.Local] reads the server's replica, but never an older revision than the client has seen, so after a
 //     move the read may wait for the new server to catch up.
+//   - Reads are shed too, with ErrOverloaded, if their replies are more than the link carries.
 //   - Each read inside Update is a round trip.
 //
 // # Security
@@ -54,6 +55,6 @@
 //
 // A node serves 65,536 clients, or fewer if they would take over three quarters of its file descriptors.
 // An idle client costs the node a goroutine, a 16 KiB buffer and two small calls a
-// second. A client may have 65,536 calls running, with 32 MiB of requests; further calls wait. A request has at most 4
+// second. A client may have 65,536 calls running, with 8 MiB of writes; further calls wait. A request has at most 4
 // MiB, even if the node allows more. A client's watches of the same range share one stream from the server.
 package client

@@ -184,9 +184,17 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			proceed := make(chan struct{})
 
 			g := l.openGuest(raftstore.Guest{
-				Name:  "g",
-				Check: func(context.Context, raftstore.Txn) error { begun.Add(1); <-proceed; return nil },
+				Name: "g",
+				Check: func(_ context.Context, t raftstore.Txn) error {
+					if t.Then[0].Key != "first" {
+						begun.Add(1)
+						<-proceed
+					}
+					return nil
+				},
 			})
+			must(g.Put(l.ctx, "first", make([]byte, 900<<10))) // from now on the client sends more than a guest may
+			must(g.Delete(l.ctx, "first"))
 			for i := range 2 * want {
 				writers.Go(func() { must(g.Put(l.ctx, fmt.Sprint(size, i), make([]byte, size))) })
 			}

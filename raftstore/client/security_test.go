@@ -159,7 +159,7 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 
-		call := must(session.Start(request, false))
+		call := must(session.Start(t.Context(), request, false))
 		defer call.Close()
 		defer time.AfterFunc(5*time.Millisecond, call.Cancel).Stop() // some calls wait
 

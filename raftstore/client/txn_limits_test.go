@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
 type transactor interface {
@@ -127,7 +128,7 @@ func TestLargeResultsWaitForEachOther(t *testing.T) {
 	})
 }
 
-// A replica frees memory between groups, and each Touch writes the whole value again.
+// A replica frees memory between groups, and each Touch writes the whole value again. A small device has few in flight.
 func TestTouchesOfALargeValueShareNoEntry(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		s := l.Leader()
@@ -143,11 +144,11 @@ func TestTouchesOfALargeValueShareNoEntry(t *testing.T) {
 		}
 		calls.Wait()
 
-		// The leader has two groups in flight, which can share an entry.
+		// Two of the values fill the window.
 		if entries := s.Stats().Entries - before; entries < 20 {
 			l.Errorf("40 touches took %d entries", entries)
 		}
-	})
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.SnapshotBytes = 4 << 20 }))
 }
 
 func TestCopyThatIsTooLargeDoesNotHideTheWrite(t *testing.T) {

@@ -41,6 +41,8 @@
 //     earlier nested transaction puts.
 //   - A comparison with an unknown target or result is refused, where etcd ignores it. In a transaction, a negative
 //     revision reads the current revision, as it does outside. Compacting at revision 0 is refused on a new store too.
+//   - Under overload, a write that could not finish before its deadline, or within [Config.RequestTimeout], fails with
+//     ResourceExhausted, "too many requests". It was not applied.
 //   - A transaction that has only comparisons needs a leader.
 //   - RangeStream with a sort target and no order sorts the whole range, and sends one message. etcd sorts each part,
 //     and skips keys.

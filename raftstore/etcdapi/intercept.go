@@ -131,7 +131,8 @@ func (s *Server) finishRequest(ctx context.Context, err error) error {
 		return nil
 	}
 	s.failures.Add(1)
-	if _, isStatus := status.FromError(err); !isStatus && ctx.Err() != nil {
+	_, isStatus := status.FromError(err)
+	if !isStatus && ctx.Err() != nil && !errors.Is(err, raftstore.ErrOverloaded) {
 		return status.FromContextError(ctx.Err()).Err()
 	}
 	return s.toEtcdError(err)
@@ -141,6 +142,7 @@ func (s *Server) finishRequest(ctx context.Context, err error) error {
 var etcdErrors = []struct{ ours, theirs error }{
 	{raftstore.ErrResultTooLarge, errResponseTooLarge},
 	{raftstore.ErrUnknownOutcome, rpctypes.ErrGRPCTimeout}, // before its reasons, which would say that nothing was written
+	{raftstore.ErrOverloaded, rpctypes.ErrGRPCRequestTooManyRequests},
 	{context.DeadlineExceeded, rpctypes.ErrGRPCTimeout},
 	{raftstore.ErrFuture, rpctypes.ErrGRPCFutureRev},
 	{raftstore.ErrNotFound, rpctypes.ErrGRPCKeyNotFound},

@@ -45,6 +45,7 @@ type member struct {
 	store    *raftstore.Store // nil: down
 	port     int
 	slow     time.Duration // delay of each synced write
+	rate     int           // bytes a second of synced writes; 0: no limit
 	skew     time.Duration // of its wall clock
 	fail     error         // returned by each write
 	resumed  chan struct{} // closed by Resume; nil unless the node is paused
@@ -426,6 +427,15 @@ func (c *Cluster) SlowDisk(name string, d time.Duration) {
 	c.mu.Unlock()
 }
 
+// ThrottleDisk makes each write to a node's log take the time that its bytes need at this rate, beside the delay of
+// [Cluster.SlowDisk]. 0 ends that. Use both to try a program against an overloaded store.
+func (c *Cluster) ThrottleDisk(name string, bytesPerSecond int) {
+	m := c.memberNamed(name)
+	c.mu.Lock()
+	m.rate = bytesPerSecond
+	c.mu.Unlock()
+}
+
 // SkewClock sets a node's wall clock ahead by d, or behind if d is negative. That affects only the TTLs of keys. The
 // skew outlasts restarts; 0 corrects the clock.
 func (c *Cluster) SkewClock(name string, d time.Duration) {
@@ -471,6 +481,9 @@ func (c *Cluster) TryRestart(name string) error {
 	fault := func(op disk.Op) disk.Fault {
 		c.mu.Lock()
 		slow, fail, held := m.slow, m.fail, m.resumed
+		if m.rate > 0 && op.Kind == disk.WriteSync {
+			slow += time.Duration(op.Len) * time.Second / time.Duration(m.rate)
+		}
 		c.mu.Unlock()
 
 		if held != nil {

@@ -71,6 +71,7 @@ type Log struct {
 	marked          int64  // value of end when the last mark was written
 	buf             []byte
 	usualBatchSize  atomic.Int64 // a moving average, in bytes; the maker of a spare reads it without the token
+	needsSpare      atomic.Bool  // the writer waits for the spare; its maker reads this without the token too
 	nextSegmentSize int64        // the size of the next segment
 	// Delivers the spare segment's size when it is ready, or 0 on failure; nil if none is being prepared.
 	spareReady chan int64

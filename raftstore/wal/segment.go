@@ -161,13 +161,16 @@ func (l *Log) startSegment(size int64) error {
 	l.end = segmentHeaderSize + int64(len(b.buf))
 	l.sum = b.sum
 	l.marked = l.end // the first batch cannot be torn, so it needs no mark
-	l.nextSegmentSize = min(2*l.nextSegmentSize, l.cfg.SegmentBytes)
+	l.nextSegmentSize = min(max(2*l.nextSegmentSize, 16*size), l.cfg.SegmentBytes)
 	return nil
 }
 
 // claimSpare makes sure that the spare file has room for a batch of batchSize bytes. It returns the size of the file,
 // and whether the file is an old segment that is used again.
 func (l *Log) claimSpare(batchSize int64) (size int64, recycled bool, err error) {
+	l.needsSpare.Store(true)
+	defer l.needsSpare.Store(false)
+
 	size = l.segmentSizeFor(batchSize)
 	recycled = l.recycled
 	if have := l.waitForSpare(); have >= size {

@@ -42,6 +42,9 @@ func (l *Log) Reserve(records int, bytes int64) error {
 
 // ensureSpare leaves a spare of at least size bytes ready, or none. The caller holds the writer's token.
 func (l *Log) ensureSpare(size int64) error {
+	l.needsSpare.Store(true)
+	defer l.needsSpare.Store(false)
+
 	have := l.waitForSpare()
 	if have < size {
 		l.recycled = false
@@ -112,7 +115,8 @@ var zeros [256 << 10]byte
 
 // makeSpare creates a file of zeros. Writes into it change no metadata, which makes a sync 20 to 50 % faster; the first
 // write into space that is only reserved would. Each piece is synced separately, so that the log's writes never wait
-// for the whole file. As soon as batches are large, the rest is only reserved.
+// for the whole file. As soon as batches are large, the rest is only reserved. Where that is impossible, or if the
+// writer is waiting already, the rest shares one sync: the pieces would limit the log to 256 KiB for each sync.
 func (l *Log) makeSpare(size int64) error {
 	f, err := l.fs.Create(l.sparePath)
 	if platform.IsFileInUse(err) {
@@ -129,7 +133,8 @@ func (l *Log) makeSpare(size int64) error {
 
 	<-pause.C
 	for off := int64(0); off < size && err == nil; off += int64(len(zero)) {
-		if l.usualBatchSize.Load() >= largeBatch && tryReserve(f, size) {
+		hasLargeBatches := l.usualBatchSize.Load() >= largeBatch
+		if hasLargeBatches && tryReserve(f, size) {
 			break
 		}
 
@@ -140,7 +145,8 @@ func (l *Log) makeSpare(size int64) error {
 			_, err = f.WriteAt(zero[:min(int64(len(zero)), size-off)], off)
 		}
 
-		if err == nil && (off+int64(len(zero)))%sparePiece == 0 {
+		isHurried := hasLargeBatches || l.needsSpare.Load()
+		if err == nil && !isHurried && (off+int64(len(zero)))%sparePiece == 0 {
 			began := time.Now()
 			err = f.Sync()
 			pause.Reset(time.Since(began))

@@ -24,6 +24,7 @@ type FSM struct {
 	Hub          *watch.Hub    // the registered watchers
 	WatchSignal  chan struct{} // signals a new view to Hub.Run
 	CommitSignal chan struct{} // signals a new view to the goroutine that sends commits to followers
+	BatchSignal  chan struct{} // signals a new view to the goroutine that passes entries to Raft
 	ExpirySignal chan struct{} // signals that the earliest expiry or the leader's term has changed
 
 	Rivals contention.Rivals // the nodes and clients whose optimistic transactions keep failing
@@ -71,6 +72,7 @@ func New(c Config) *FSM {
 	m := &FSM{
 		Config: c, st: mvcc.New(),
 		WatchSignal: make(chan struct{}, 1), CommitSignal: make(chan struct{}, 1), ExpirySignal: make(chan struct{}, 1),
+		BatchSignal: make(chan struct{}, 1),
 	}
 	m.view.Store(m.st.View())
 	m.Hub = watch.New(m.View().Rev)
@@ -124,7 +126,7 @@ func (m *FSM) publishView() {
 
 	m.applied.Reached(v.Applied)
 	m.revs.Reached(v.Rev)
-	for _, ch := range []chan struct{}{m.WatchSignal, m.CommitSignal} {
+	for _, ch := range []chan struct{}{m.WatchSignal, m.CommitSignal, m.BatchSignal} {
 		chans.Signal(ch)
 	}
 	if v.NextExpiry() != old.NextExpiry() || v.LeaderTerm != old.LeaderTerm {

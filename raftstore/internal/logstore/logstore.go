@@ -43,6 +43,8 @@ type Store struct {
 	wg               sync.WaitGroup
 	writeStart       atomic.Pointer[time.Time] // of the append in progress; nil if there is none
 	setStart         atomic.Pointer[time.Time] // the same for Set
+	syncTime         atomic.Int64              // see SyncTime
+	leastSyncTime    time.Duration             // by the last append; only appends use it
 	placeholder      atomic.Uint64             // see SetPlaceholder
 	skipCommands     atomic.Bool               // see SkipCommands
 	isVoteWhole      atomic.Bool               // the last call of Set stored a candidate; see Get
@@ -236,9 +238,32 @@ func (l *Store) appendTimed(rs []wal.Record) error {
 	now := time.Now()
 	l.writeStart.Store(&now)
 	defer l.writeStart.Store(nil)
-	defer func() { l.AppendTimes.Add(time.Since(now)) }()
-	return l.wal.Append(rs)
+
+	err := l.wal.Append(rs)
+	took := time.Since(now)
+	l.AppendTimes.Add(took)
+	l.updateSyncTime(rs, took)
+	return err
 }
+
+// smallAppend is the size up to which an append's bytes take no time worth knowing.
+const smallAppend = 32 << 10
+
+// updateSyncTime keeps the estimate between two bounds. It is at most the time of any append, and at least the time in
+// which a small append's bytes were written. Two appends must agree on the latter, since one may have met a hiccup.
+func (l *Store) updateSyncTime(rs []wal.Record, took time.Duration) {
+	size := 0
+	for i := range rs {
+		size += len(rs[i].Data)
+	}
+
+	least := time.Duration(float64(took) * smallAppend / float64(max(size, smallAppend)))
+	l.syncTime.Store(int64(min(max(l.SyncTime(), min(least, l.leastSyncTime)), took)))
+	l.leastSyncTime = least
+}
+
+// SyncTime returns about what an append costs apart from its bytes.
+func (l *Store) SyncTime() time.Duration { return time.Duration(l.syncTime.Load()) }
 
 // CurrentWriteDuration returns how long the write in progress has taken so far, or 0 if there is none.
 func (l *Store) CurrentWriteDuration(now time.Time) time.Duration {

@@ -81,6 +81,13 @@ func AppendGroup(b []byte, session, seq uint64, n int) []byte {
 	return codec.AppendUint(codec.AppendUint64(codec.AppendUint64(b, session), seq), uint64(n))
 }
 
+// CountOps returns the number of operations that an encoded group announces.
+func CountOps(group []byte) int {
+	d := codec.Decoder{B: group}
+	d.Bytes(16) // the session and the sequence number
+	return d.Count()
+}
+
 func encodeOp(t Type, body []byte) []byte {
 	b := codec.AppendUint(make([]byte, 0, len(body)+6), uint64(len(body)+1))
 	return append(append(b, byte(t)), body...)

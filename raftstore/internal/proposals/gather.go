@@ -1,5 +1,7 @@
 package proposals
 
+import "slices"
+
 // A log entry costs as much CPU as dozens of puts, and the leader sends a follower one request at a time. So a group
 // that leaves too early makes the calls that just miss it wait for a whole round. This file decides when a group is
 // worth sending. It uses no timer, so a single caller never waits.
@@ -44,10 +46,27 @@ func (q *Queue) IsGathering(remoteLeader bool) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	if q.session == 0 || q.needsProbe || q.isUrgent || q.hasFullGroup() {
+	if q.session == 0 || q.needsProbe || q.isUrgent {
 		return false
 	}
-	return q.resuming > 0 || !remoteLeader && len(q.inFlight) > 0
+	return q.resuming > 0 || !remoteLeader && q.burstsInFlight() > 0 && !q.hasFullGroup()
+}
+
+// StopGatheringBehind lets further calls leave although this group is in flight, because the leader gathers them.
+func (q *Queue) StopGatheringBehind(seq uint64) {
+	q.mu.Lock()
+	for _, b := range slices.Backward(q.inFlight) {
+		if b.seq == seq {
+			b.isGathered = true
+			break
+		}
+	}
+	isDue := len(q.waiting) > 0
+	q.mu.Unlock()
+
+	if isDue {
+		q.Wake()
+	}
 }
 
 // manyCalls is the number from which the next group is not worth deferring a commit for. The value is an estimate.

@@ -2,6 +2,7 @@ package proposals
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 	"time"
 
@@ -46,7 +47,7 @@ func TestGroupLimits(t *testing.T) {
 
 	for n := range maxInFlight {
 		addOpOfSize(t, o, 100)
-		_, g, ok := o.NextGroup(now, false)
+		_, g, ok := o.nextGroup(now, false)
 		sent = append(sent, g)
 		if !ok || len(g) > 150 {
 			t.Fatalf("call %d is not handed over by itself: %v, %d bytes", n, ok, len(g))
@@ -62,21 +63,31 @@ func TestGroupLimits(t *testing.T) {
 		addOpOfSize(t, o, 1<<10)
 	}
 
-	if _, _, ok := o.NextGroup(now, false); ok {
+	if _, _, ok := o.nextGroup(now, false); ok {
 		t.Fatalf("%d groups are under way", maxInFlight+1)
 	}
 
-	// 201 KiB and the 60 KiB are more than one group; the two of 1 MiB go alone.
-	for i, want := range []int{100 + 201<<10, 60 << 10, 1 << 20, 1 << 20, 10 + 255<<10, 256 << 10, 256 << 10} {
-		applied(i + 1)
-		_, g, ok := o.NextGroup(now, false)
-		sent = append(sent, g)
-		if !ok || len(g) < want || len(g) > want+32 {
-			t.Fatalf("group %d has %d bytes, want %d", i, len(g), want)
+	// 201 KiB and the 60 KiB are more than one group; the two of 1 MiB go alone. All leave in one burst.
+	applied(1)
+	burst := o.NextBurst(now, false)
+	wantSizes := []int{100 + 201<<10, 60 << 10, 1 << 20, 1 << 20, 10 + 255<<10, 256 << 10, 256 << 10, 233 << 10}
+	if len(burst) != len(wantSizes) {
+		t.Fatalf("the burst has %d groups, want %d", len(burst), len(wantSizes))
+	}
+	for i, want := range wantSizes {
+		if size := len(burst[i].Bytes); size < want || size > want+32 {
+			t.Fatalf("group %d has %d bytes, want %d", i, size, want)
 		}
-		if _, _, ok := o.NextGroup(now, false); ok {
-			t.Fatal("too many groups are under way")
-		}
+	}
+
+	addOpOfSize(t, o, 100)
+	if len(o.NextBurst(now, false)) > 0 {
+		t.Fatal("too many bursts are under way")
+	}
+
+	o.StopGatheringBehind(burst[len(burst)-1].Seq)
+	if len(o.NextBurst(now, false)) != 1 {
+		t.Fatal("a call waits behind a burst that the leader gathers")
 	}
 }
 
@@ -91,7 +102,7 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 			for range calls {
 				addOpOfSize(t, o, 10)
 			}
-			if _, _, ok := o.NextGroup(time.Now(), true); !ok {
+			if _, _, ok := o.nextGroup(time.Now(), true); !ok {
 				break
 			}
 			n++
@@ -107,62 +118,25 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 	}
 }
 
-func highestVersion() uint16 { return mvcc.EntryVersion }
-
-// A group that was queued after a raise of the version is never in an entry of the version before.
-func TestEntryHasTheVersionOfItsLastGroup(t *testing.T) {
-	putWithTTL := mvcc.EncodeTxn(&mvcc.Txn{Then: []mvcc.Op{{Kind: mvcc.PutKey, Key: "a", Expiry: 1}}})
-	late := append(mvcc.AppendGroup(nil, 1, 2, 1), putWithTTL...)
-	more := make(chan []byte, 1)
-
-	// The raise is applied, and the late group is queued, just after the version has been read.
-	raiseAfterReading := func() uint16 {
-		more <- late
-		return mvcc.ExpiryVersion - 1
-	}
-
-	entry, next := BuildEntry(raiseAfterReading, mvcc.AppendGroup(nil, 1, 1, 0), more)
-	if bytes.Contains(entry, late) || next != nil || len(more) != 1 {
-		t.Errorf("the entry %x has taken the group that needs a higher version", entry)
-	}
-	if !bytes.HasPrefix(entry, mvcc.AppendEntry(nil, mvcc.ExpiryVersion-1)) {
-		t.Errorf("the entry %x lacks the version that was read", entry)
-	}
-}
-
-// An entry takes as many queued groups as fit, in order, and none is lost.
+// An entry takes as many groups as fit, in order, and none is lost.
 func TestEntry(t *testing.T) {
-	more := make(chan []byte, 100)
-	var want []byte
-	send := func(size int) {
-		g := bytes.Repeat([]byte{byte(len(want))}, size)
-		want = append(want, g...)
-		more <- g
-	}
-
-	send(10)
-	if e, next := BuildEntry(highestVersion, <-more, more); next != nil || !bytes.Equal(e[2:], want) {
-		t.Errorf("a group alone: %d bytes", len(e))
-	}
-
-	want = nil
-	for _, size := range []int{10, 1000, 200 << 10, 60 << 10, 1 << 20, 5, 6} {
-		send(size)
+	var groups [][]byte
+	for i, size := range []int{10, 1000, 200 << 10, 60 << 10, 1 << 20, 5, 6} {
+		groups = append(groups, bytes.Repeat([]byte{byte(i)}, size))
 	}
 
 	var got []byte
 	var sizes []int
-	for next := <-more; next != nil; {
-		var e []byte
-		e, next = BuildEntry(highestVersion, next, more)
-		sizes = append(sizes, len(e)-2)
-		if len(e) > MaxGroupBytes && len(e) != 2+1<<20 {
-			t.Errorf("an entry of %d bytes", len(e))
+	header := mvcc.AppendEntry(nil, mvcc.ExpiryVersion-1)
+	for _, entry := range BuildEntries(mvcc.ExpiryVersion-1, groups) {
+		body, hasVersion := bytes.CutPrefix(entry, header)
+		if !hasVersion {
+			t.Errorf("an entry begins with %x", entry[:len(header)])
 		}
-		got = append(got, e[2:]...)
+		got, sizes = append(got, body...), append(sizes, len(body))
 	}
 
-	if !bytes.Equal(got, want) || len(sizes) != 4 {
-		t.Errorf("%d bytes of %d in entries of %d", len(got), len(want), sizes)
+	if !bytes.Equal(got, slices.Concat(groups...)) || !slices.Equal(sizes, []int{1010 + 200<<10, 60 << 10, 1 << 20, 11}) {
+		t.Errorf("%d bytes in entries of %d", len(got), sizes)
 	}
 }

@@ -14,11 +14,14 @@ func (q *Queue) requeueLostGroups(bs []*sentGroup) {
 	for _, b := range bs {
 		for _, c := range b.calls {
 			c.inFlight = false
-			if !c.abandoned {
-				again = append(again, c)
-				q.waitingBytes += c.size()
-				q.retried++
+			if c.abandoned {
+				c.setOutcome(mvcc.Outcome{}, ErrUnknownOutcome) // as its caller was told
+				continue
 			}
+
+			again = append(again, c)
+			q.waitingBytes += len(c.op)
+			q.retried++
 		}
 	}
 
@@ -221,6 +224,8 @@ func (q *Queue) RefuseAwaited(err error) {
 			if c.awaited && !c.abandoned {
 				c.abandoned = true
 				q.unknown++
+			}
+			if c.abandoned {
 				c.setOutcome(mvcc.Outcome{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, err))
 			}
 		}

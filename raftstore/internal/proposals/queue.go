@@ -22,7 +22,6 @@ var ErrUnknownOutcome = errors.New("raftstore: outcome unknown")
 // Call is one operation of a caller on this node.
 type Call struct {
 	op    []byte
-	kept  int // see CountKept
 	done  chan struct{}
 	out   mvcc.Outcome // valid once done is closed
 	err   error
@@ -37,13 +36,6 @@ type Call struct {
 
 // NewCall returns a call for an encoded operation.
 func NewCall(op []byte) *Call { return &Call{op: op, done: make(chan struct{})} }
-
-// CountKept makes the call take as much more of a group as the stored values that it writes again. A replica frees
-// memory only between groups, so a group must not write much more than its size. Call it before the call is queued.
-func (c *Call) CountKept(bytes int64) { c.kept = int(min(bytes, MaxGroupBytes)) }
-
-// size returns what the call counts towards MaxGroupBytes.
-func (c *Call) size() int { return len(c.op) + c.kept }
 
 // Done is closed when the outcome is known, or known to stay unknown.
 func (c *Call) Done() <-chan struct{} { return c.done }
@@ -65,6 +57,9 @@ type sentGroup struct {
 	seq   uint64
 	calls []*Call
 	sent  time.Time
+
+	hasSequel  bool // it was full, and the next group has the calls that it left behind
+	isGathered bool // see StopGatheringBehind
 }
 
 // matchesOps reports whether the group consists of exactly these operations.
@@ -76,10 +71,10 @@ func (b *sentGroup) matchesOps(ops [][]byte) bool {
 }
 
 const (
-	// maxInFlight limits the groups in flight; further calls accumulate for the next group. The leader can write
-	// one group while another travels to the followers. More groups would only be smaller and cost more CPU per put. A
-	// follower has an extra round trip, so it may send one more group while fewer than extraGroupMaxCalls calls are in
-	// flight.
+	// maxInFlight limits the bursts in flight; further calls accumulate for the next burst. The leader can write
+	// one burst while another travels to the followers. More bursts would only be smaller and cost more CPU per put. A
+	// follower has an extra round trip, so it may send one more burst while fewer than extraGroupMaxCalls calls are in
+	// flight. Package admission limits their bytes.
 	maxInFlight        = 2
 	extraGroupMaxCalls = 64
 
@@ -120,7 +115,7 @@ type Queue struct {
 // NewQueue returns an empty queue without a session.
 func NewQueue() *Queue { return &Queue{ready: make(chan struct{}, 1)} }
 
-// Ready is signaled when NextGroup may have a group.
+// Ready is signaled when NextBurst may have a group.
 func (q *Queue) Ready() <-chan struct{} { return q.ready }
 
 // Wake signals Ready.
@@ -153,11 +148,11 @@ func (q *Queue) Add(c *Call) error {
 	}
 
 	q.waiting = append(q.waiting, c)
-	q.waitingBytes += c.size()
+	q.waitingBytes += len(c.op)
 	q.isUrgent = q.isUrgent || !c.awaited
 
 	// Otherwise earlier calls are waiting, and whatever holds them back signals Ready when it ends.
-	isDue := len(q.waiting) == 1 || !c.awaited || q.hasFullGroup() && len(q.inFlight) < maxInFlight
+	isDue := len(q.waiting) == 1 || !c.awaited || q.hasFullGroup() && q.burstsInFlight() < maxInFlight
 	q.mu.Unlock()
 
 	if isDue {
@@ -192,11 +187,38 @@ func (q *Queue) Abandon(c *Call) (inFlight bool) {
 	return false
 }
 
-// NextGroup returns the next encoded group to send, if there is one. remoteLeader means that another node leads.
-func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group []byte, ok bool) {
+// Group is an encoded group.
+type Group struct {
+	Seq   uint64
+	Bytes []byte
+}
+
+// NextBurst returns the groups to send now. A burst has all waiting calls, so that they share one sync of the log.
+// remoteLeader means that another node leads.
+func (q *Queue) NextBurst(now time.Time, remoteLeader bool) (burst []Group) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
+	for {
+		seq, group, ok := q.nextGroup(now, remoteLeader)
+		if !ok {
+			return burst
+		}
+
+		burst = append(burst, Group{seq, group})
+		if !q.isBurstOpen() {
+			return burst
+		}
+	}
+}
+
+// isBurstOpen reports whether the last group has left calls behind. The caller holds mu.
+func (q *Queue) isBurstOpen() bool {
+	return len(q.inFlight) > 0 && q.inFlight[len(q.inFlight)-1].hasSequel
+}
+
+// nextGroup returns the next encoded group to send, if there is one. The caller holds mu.
+func (q *Queue) nextGroup(now time.Time, remoteLeader bool) (seq uint64, group []byte, ok bool) {
 	if q.session == 0 {
 		if q.nonce != 0 && !q.needsProbe {
 			return 0, nil, false
@@ -221,14 +243,14 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	}
 
 	b := &sentGroup{sent: now, calls: make([]*Call, 0, min(len(q.waiting), 1024))}
-	size, encoded, n := 0, 0, 0
+	size, n := 0, 0
 	for _, c := range q.waiting {
-		if !c.abandoned && len(b.calls) > 0 && size+c.size() > MaxGroupBytes {
+		if !c.abandoned && len(b.calls) > 0 && size+len(c.op) > MaxGroupBytes {
 			break
 		}
 		n++
 		if !c.abandoned {
-			size, encoded = size+c.size(), encoded+len(c.op)
+			size += len(c.op)
 			b.calls = append(b.calls, c)
 			c.inFlight = true
 		}
@@ -248,10 +270,10 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	}
 
 	q.seq++
-	b.seq = q.seq
+	b.seq, b.hasSequel = q.seq, len(q.waiting) > 0
 	q.inFlight = append(q.inFlight, b)
 
-	group = mvcc.AppendGroup(make([]byte, 0, encoded+32), q.session, b.seq, len(b.calls))
+	group = mvcc.AppendGroup(make([]byte, 0, size+32), q.session, b.seq, len(b.calls))
 	for _, c := range b.calls {
 		group = append(group, c.op...)
 	}
@@ -261,10 +283,21 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 
 // hasWindowSpace reports whether another group may be sent. The caller holds mu.
 func (q *Queue) hasWindowSpace(remoteLeader bool) bool {
-	if !remoteLeader || len(q.inFlight) != maxInFlight {
-		return len(q.inFlight) < maxInFlight
+	bursts := q.burstsInFlight()
+	if !remoteLeader || bursts != maxInFlight {
+		return bursts < maxInFlight
 	}
-	return q.callsInFlight() < extraGroupMaxCalls
+	return q.isBurstOpen() || q.callsInFlight() < extraGroupMaxCalls
+}
+
+// burstsInFlight counts the bursts that hold back the next one, by their last groups. The caller holds mu.
+func (q *Queue) burstsInFlight() (bursts int) {
+	for _, b := range q.inFlight {
+		if !b.hasSequel && !b.isGathered {
+			bursts++
+		}
+	}
+	return bursts
 }
 
 // callsInFlight counts the calls of all groups in flight. The caller holds mu.

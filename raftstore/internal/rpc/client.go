@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,6 +19,7 @@ type Client struct {
 	endpoint *Endpoint
 	to       datadir.NodeID // "" for any node at addr
 	addr     string
+	isBulk   bool // see BulkClientFor
 
 	mu         sync.Mutex
 	writer     *frameWriter // nil while dialing
@@ -24,12 +27,14 @@ type Client struct {
 	backlog    [][]byte
 	lastCallID uint64
 	pending    map[uint64]pendingCall
+	repliedAt  time.Time // only if isBulk
 	failure    error
 	failedAt   time.Time
 }
 
 type pendingCall struct {
 	since time.Time
+	size  int
 	done  func(body []byte, err error)
 }
 
@@ -48,7 +53,7 @@ func (c *Client) Call(kind byte, body []byte, done func(body []byte, err error))
 	}
 
 	c.lastCallID++
-	c.pending[c.lastCallID] = pendingCall{time.Now(), done}
+	c.pending[c.lastCallID] = pendingCall{time.Now(), len(body), done}
 	f := encodeFrame(kind, c.lastCallID, body)
 
 	w := c.writer
@@ -121,6 +126,9 @@ func (c *Client) dialAndReadReplies() error {
 		c.mu.Lock()
 		p, ok := c.pending[number]
 		delete(c.pending, number)
+		if c.isBulk {
+			c.repliedAt = time.Now()
+		}
 		c.mu.Unlock()
 
 		if !ok {
@@ -144,6 +152,12 @@ func (c *Client) dialAndReadReplies() error {
 // that a peer that is down is not dialed for each call.
 func (e *Endpoint) ClientFor(id datadir.NodeID) *Client {
 	return e.getOrStartClient(string(id), &Client{to: id})
+}
+
+// BulkClientFor is like ClientFor, with a second connection. It is for large calls that are answered at once, which
+// would hold up the others on a narrow link.
+func (e *Endpoint) BulkClientFor(id datadir.NodeID) *Client {
+	return e.getOrStartClient("bulk "+string(id), &Client{to: id, isBulk: true})
 }
 
 // ClientAt is like ClientFor, for whichever node listens at addr.
@@ -186,11 +200,8 @@ func (e *Endpoint) PruneClients(now time.Time) {
 	var stuck []*frameWriter
 	for key, c := range e.clients {
 		c.mu.Lock()
-		for _, p := range c.pending {
-			if c.writer != nil && now.Sub(p.since) > 2*e.cfg.Timeout && e.isOverdue(p, c.writer.c.traffic) {
-				stuck = append(stuck, c.writer)
-				break
-			}
+		if c.writer != nil && len(c.pending) > 0 && c.isStuck(now) {
+			stuck = append(stuck, c.writer)
 		}
 
 		if c.failure != nil && now.Sub(c.failedAt) > time.Minute {
@@ -205,6 +216,19 @@ func (e *Endpoint) PruneClients(now time.Time) {
 	}
 }
 
-func (e *Endpoint) isOverdue(call pendingCall, link *Traffic) bool {
-	return time.Since(call.since) > 2*e.cfg.Timeout+CallRoundTrips*e.clampRoundTrip(link.RoundTrip())
+// bytesPerTimeout is the least that a call is expected to get across in one Config.Timeout.
+const bytesPerTimeout = 64 << 10
+
+// isStuck reports whether the oldest call is overdue. A bulk call's time begins when the call ahead of it has been
+// answered, so a narrow link is only slow. The caller holds mu.
+func (c *Client) isStuck(now time.Time) bool {
+	e := c.endpoint
+	oldest := c.pending[slices.Min(slices.Collect(maps.Keys(c.pending)))]
+	if c.repliedAt.After(oldest.since) {
+		oldest.since = c.repliedAt
+	}
+
+	patience := time.Duration(2+oldest.size/bytesPerTimeout) * e.cfg.Timeout
+	forLink := CallRoundTrips * e.clampRoundTrip(c.writer.c.traffic.RoundTrip())
+	return now.Sub(oldest.since) > patience && time.Since(oldest.since) > patience+forLink
 }

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -44,6 +45,8 @@ type Session struct {
 	writer       *batchWriter
 	frames       atomic.Uint64 // received
 	ticketsSince atomic.Uint64
+	takesParts   atomic.Bool  // the server reads frameRequestPart and frameTimedRequest
+	baseLatency  atomic.Int64 // see TakeBaseLatency
 	retired      chan struct{}
 	ended        chan struct{}
 	goroutines   sync.WaitGroup
@@ -125,6 +128,15 @@ func (s *Session) TicketsSince() uint64 { return s.ticketsSince.Load() }
 
 // AdvanceTickets records a [ServerStatus.TicketsSince]. It does no harm if a late one replaces a higher.
 func (s *Session) AdvanceTickets(since uint64) { s.ticketsSince.Store(since) }
+
+// TakeBaseLatency returns the time of a write without any queue, if a status call has measured it since the last call.
+// Otherwise it returns 0.
+func (s *Session) TakeBaseLatency() time.Duration {
+	if s.baseLatency.Load() == 0 { // as for nearly all calls, which then share the cache line
+		return 0
+	}
+	return time.Duration(s.baseLatency.Swap(0))
+}
 
 // Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at
 // once. Writes get half of patience to finish, and the other half to be canceled, by which the server tells whether
@@ -247,9 +259,10 @@ type fragment struct {
 	body []byte
 }
 
-// Start sends a request, which begins with the kind of the call. Its only error is ErrNotBegun. The call must be
-// closed.
-func (s *Session) Start(request []byte, isWrite bool) (*Call, error) {
+// Start sends a request, which begins with the kind of the call. It waits until the connection has taken the request,
+// so a call whose context ends first leaves nothing behind. The server learns the deadline of a write. The only error
+// is ErrNotBegun. The call must be closed.
+func (s *Session) Start(ctx context.Context, request []byte, isWrite bool) (*Call, error) {
 	c := &Call{session: s, isWrite: isWrite, requestBytes: len(request), arrived: make(chan struct{}, 1)}
 	c.fragments = c.first[:0]
 	s.mu.Lock()
@@ -263,11 +276,50 @@ func (s *Session) Start(request []byte, isWrite bool) (*Call, error) {
 	c.id, s.calls[s.lastID] = s.lastID, c
 	s.mu.Unlock()
 
-	if !s.writer.queueFrame(frameRequest, c.id, request) {
+	if !c.sendRequest(ctx, request) {
+		c.end()
 		return nil, ErrNotBegun
 	}
 
 	return c, nil
+}
+
+// sendRequest reports whether the whole request was queued. It keeps its lane's turn between the parts, since the
+// server puts only one request together at a time, and since interleaved requests would all arrive late.
+func (c *Call) sendRequest(ctx context.Context, request []byte) bool {
+	s, w, l := c.session, c.session.writer, laneOf(request[0], len(request))
+	if !w.takeTurn(ctx, l) {
+		return false
+	}
+	defer w.endTurn(l)
+
+	// compat: v0.8.0. A node of that release takes a request in one frame, without a deadline.
+	takesParts := s.takesParts.Load()
+
+	for rest := request; ; {
+		room := w.awaitRoom(ctx, l)
+		if room == 0 || chans.IsClosed(s.retired) {
+			if len(rest) < len(request) {
+				w.queueControl(frameAbandon, c.id, nil)
+			}
+			return false
+		}
+
+		if takesParts && l == largeLane && len(rest) > room {
+			w.queueFrame(l, frameRequestPart, c.id, nil, rest[:room]) // awaitRoom finds a failure
+			rest = rest[room:]
+			continue
+		}
+
+		deadline, hasDeadline := ctx.Deadline()
+		if !takesParts || !hasDeadline || !c.isWrite {
+			return w.queueFrame(l, frameRequest, c.id, nil, rest)
+		}
+
+		var head [binary.MaxVarintLen64]byte
+		left := codec.AppendUint(head[:0], uint64(max(time.Until(deadline), 0)))
+		return w.queueFrame(l, frameTimedRequest, c.id, left, rest)
+	}
 }
 
 // Receive returns the next message of the reply. Errors: ErrNotBegun, ErrConnectionLost, and ctx's, after which Receive
@@ -325,29 +377,33 @@ func (c *Call) HasMore() bool {
 }
 
 func (c *Call) grantCredit(n int) {
-	c.session.writer.queueFrame(frameCredit, c.id, codec.AppendUint(nil, uint64(n)))
+	c.session.writer.queueControl(frameCredit, c.id, codec.AppendUint(nil, uint64(n)))
 }
 
 // Cancel asks the server to end the call. The reply still comes.
-func (c *Call) Cancel() { c.session.writer.queueFrame(frameCancel, c.id, nil) }
+func (c *Call) Cancel() { c.session.writer.queueControl(frameCancel, c.id, nil) }
 
 // Nudge signals [ServerCall.Nudges].
-func (c *Call) Nudge() { c.session.writer.queueFrame(frameNudge, c.id, nil) }
+func (c *Call) Nudge() { c.session.writer.queueControl(frameNudge, c.id, nil) }
 
 // Close cancels the call if it still runs, and discards the rest of the reply.
 func (c *Call) Close() {
+	if c.end() {
+		c.session.writer.queueControl(frameAbandon, c.id, nil)
+	}
+}
+
+// end takes the call out of its session, and reports whether it was still there.
+func (c *Call) end() (wasRunning bool) {
 	s := c.session
 	s.mu.Lock()
+	defer s.mu.Unlock()
 
-	isRunning := c.err == nil
-	if isRunning {
+	wasRunning = c.err == nil
+	if wasRunning {
 		s.endCall(c, ErrConnectionLost)
 	}
-	s.mu.Unlock()
-
-	if isRunning {
-		s.writer.queueFrame(frameAbandon, c.id, nil)
-	}
+	return wasRunning
 }
 
 // ServerStatus is what a client needs to know to choose a server.
@@ -358,6 +414,8 @@ type ServerStatus struct {
 	Addrs   []string // of the members that serve clients
 
 	TicketsSince uint64 // a log index that the server has applied; 0 if its cluster takes no tickets
+
+	SyncTime time.Duration // of its disk
 }
 
 // AppendTo encodes the status.
@@ -370,12 +428,16 @@ func (s *ServerStatus) AppendTo(b []byte) []byte {
 	b = codec.AppendUint(b, s.TicketsSince)
 
 	// A client takes a status without this flag for that of a server from before TTLs.
-	return codec.AppendBool(b, true)
+	b = codec.AppendBool(b, true)
+
+	// This field also announces frameRequestPart and frameTimedRequest.
+	return codec.AppendUint(b, uint64(s.SyncTime))
 }
 
 // AskStatus gives the server wait to become ready. With 0 it answers at once, and is not ready.
 func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status ServerStatus, err error) {
-	call, err := s.Start(codec.AppendUint([]byte{CallStatus}, uint64(wait)), false)
+	began := time.Now()
+	call, err := s.Start(ctx, codec.AppendUint([]byte{CallStatus}, uint64(wait)), false)
 	if err != nil {
 		return status, err
 	}
@@ -400,6 +462,15 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 	}
 	if d.Err == nil && len(d.B) == 0 { // it could not decode this client's reads
 		return status, fmt.Errorf("%w: %s runs a release from before TTLs; upgrade that node", ErrVersion, s.Server)
+	}
+
+	d.Bool()
+	if len(d.B) > 0 {
+		status.SyncTime = time.Duration(d.Uint())
+		s.takesParts.Store(true)
+	}
+	if status.IsReady { // the call has gone to the leader and its quorum, as a write does
+		s.baseLatency.Store(int64(time.Since(began) + status.SyncTime))
 	}
 
 	s.AdvanceTickets(status.TicketsSince)

@@ -3,7 +3,9 @@ package rpc
 import (
 	"bufio"
 	"context"
+	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -27,6 +29,10 @@ type serverSession struct {
 	ended   chan struct{}
 	running sync.WaitGroup
 
+	// The request that is arriving in parts. Only readRequests uses these.
+	partialID uint64
+	partial   []byte
+
 	mu          sync.Mutex
 	calls       map[uint64]*ServerCall
 	load        sessionLoad
@@ -47,12 +53,13 @@ type ServerCall struct {
 	cancel  context.CancelFunc
 	stalled time.Duration // see guestPatience
 
+	isAbandoned atomic.Bool // set under session.mu
+
 	// session.mu guards the rest.
 	credit int // bytes that may be sent
 	// Most calls need neither channel, so they are made on demand.
 	credited, nudges chan struct{}
 	wasNudged        bool
-	isAbandoned      bool
 }
 
 // serveSession serves a client until its connection ends, and then waits for its calls.
@@ -127,7 +134,7 @@ func (e *Endpoint) DismissClients(ctx context.Context) {
 	e.mu.Unlock()
 
 	for _, s := range sessions {
-		s.writer.queueFrame(frameLeave, 0, nil)
+		s.writer.queueControl(frameLeave, 0, nil)
 	}
 
 	for _, s := range sessions {
@@ -154,21 +161,69 @@ func (s *serverSession) readRequests(c *conn) {
 		}
 
 		kind, id, body, err := readFrame(r)
-		switch {
-		case err != nil:
+		if err != nil || !s.handleFrame(kind, id, body) {
 			return
-		case kind != frameRequest:
-			s.controlCall(kind, id, body)
-		case len(body) == 0:
-			return
-		case !s.startCall(id, body):
-			s.writer.awaitRoom()
-			s.writer.queueFrame(frameBusy, id, nil)
 		}
 	}
 }
 
-func (s *serverSession) startCall(id uint64, request []byte) bool {
+// handleFrame returns false if the client has broken the protocol.
+func (s *serverSession) handleFrame(kind byte, id uint64, body []byte) bool {
+	switch kind {
+	case frameRequestPart:
+		s.partial, s.partialID = s.joinParts(id, body), id
+		return len(s.partial) <= maxFrame
+	case frameRequest:
+		return s.receiveRequest(id, s.joinParts(id, body), time.Time{})
+	case frameTimedRequest:
+		d := codec.Decoder{B: body}
+		left := time.Duration(min(d.Uint(), math.MaxInt64/2))
+		return d.Err == nil && s.receiveRequest(id, s.joinParts(id, d.B), time.Now().Add(left))
+	}
+
+	if kind == frameAbandon && id == s.partialID {
+		s.partial = nil
+	}
+	s.controlCall(kind, id, body)
+	return true
+}
+
+// joinParts takes the parts of a request that have arrived so far, and returns them with the next one.
+func (s *serverSession) joinParts(id uint64, next []byte) []byte {
+	if id != s.partialID || s.partial == nil {
+		return next
+	}
+
+	request := append(s.partial, next...)
+	s.partial = nil
+	return request
+}
+
+// receiveRequest returns false if the request is malformed. deadline is zero if the call has none.
+func (s *serverSession) receiveRequest(id uint64, request []byte, deadline time.Time) bool {
+	if len(request) == 0 || len(request) > maxFrame {
+		return false
+	}
+
+	if !s.startCall(id, request, deadline) {
+		s.sendInTurn(smallLane, nil, frameBusy, id, nil)
+	}
+	return true
+}
+
+// sendInTurn waits until a frame has room. It returns false if the connection has ended, or if the client has abandoned
+// call meanwhile. call may be nil.
+func (s *serverSession) sendInTurn(l lane, call *ServerCall, kind byte, id uint64, body []byte) bool {
+	s.writer.takeTurn(context.Background(), l)
+	defer s.writer.endTurn(l)
+
+	if s.writer.awaitRoom(context.Background(), l) == 0 || call != nil && call.isAbandoned.Load() {
+		return false
+	}
+	return s.writer.queueFrame(l, kind, id, nil, body)
+}
+
+func (s *serverSession) startCall(id uint64, request []byte, deadline time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -177,7 +232,13 @@ func (s *serverSession) startCall(id uint64, request []byte) bool {
 	}
 
 	call := &ServerCall{Names: s.names, Kind: request[0], Body: request[1:], session: s, id: id, credit: sessionWindow}
-	call.ctx, call.cancel = context.WithCancel(context.Background()) // a common parent would be a common lock
+	// A common parent of the contexts would be a common lock.
+	if deadline.IsZero() {
+		call.ctx, call.cancel = context.WithCancel(context.Background())
+	} else {
+		call.ctx, call.cancel = context.WithDeadline(context.Background(), deadline)
+	}
+
 	s.calls[id] = call
 	if last := len(s.idleWorkers) - 1; last >= 0 {
 		s.idleWorkers[last] <- call
@@ -252,7 +313,7 @@ func (s *serverSession) controlCall(kind byte, id uint64, body []byte) {
 
 // abandonReply needs session.mu.
 func (c *ServerCall) abandonReply() {
-	c.isAbandoned = true
+	c.isAbandoned.Store(true)
 	c.cancel()
 	chans.Signal(c.credited)
 }
@@ -288,8 +349,7 @@ func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
 			return ErrConnectionLost
 		}
 
-		c.session.writer.awaitRoom()
-		if !c.session.writer.queueFrame(kind, c.id, message[:n]) {
+		if !c.session.sendInTurn(laneOf(c.Kind, n), c, kind, c.id, message[:n]) {
 			return ErrConnectionLost
 		}
 
@@ -305,7 +365,7 @@ func (c *ServerCall) takeCredit(n int) bool {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
 
-	for c.credit < n && !c.isAbandoned {
+	for c.credit < n && !c.isAbandoned.Load() {
 		if c.credited == nil {
 			c.credited = make(chan struct{}, 1)
 		}
@@ -315,5 +375,5 @@ func (c *ServerCall) takeCredit(n int) bool {
 	}
 
 	c.credit -= n
-	return !c.isAbandoned
+	return !c.isAbandoned.Load()
 }

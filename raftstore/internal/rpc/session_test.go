@@ -11,8 +11,8 @@ import (
 func TestClientRejectsAServerThatIsTooOld(t *testing.T) {
 	status := (&ServerStatus{IsReady: true, TicketsSince: 7}).AppendTo(nil)
 
-	// v0.5.0 lacks the last field, and v0.2.0 the last two.
-	for missing, want := range []error{nil, ErrVersion, ErrVersion} {
+	// v0.8.0 lacks the last field, v0.5.0 the last two, and v0.2.0 the last three.
+	for missing, want := range []error{nil, nil, ErrVersion, ErrVersion} {
 		withVirtualNetwork(t, func(t *testing.T, n *memnet.Net) {
 			listen(t, n, "a", func(cfg *Config) {
 				cfg.AdmitClient = func([]string) error { return nil }

@@ -13,6 +13,8 @@
 //
 //	CLUSTERPARTS_SEED=17 CLUSTERPARTS_SCALE=0.001 go test -run TestLinearizable ./raftstore/internal/scenarios
 //
+// TestLinearizableUnderLoad crosses each fault with an overload, and also checks goodput, errors, locks and recovery.
+//
 // TestTTLsAndAddsAreLinearizable adds jumping clocks to those faults. Its model knows the true time: no key may expire
 // early or come back, and with correct clocks and a sound network none may be found late.
 //

@@ -24,7 +24,7 @@ const massLockTTL = 2 * time.Second
 
 func TestManyKeysExpireTogether(t *testing.T) {
 	scale.Gate(t)
-	testMassExpiry(t, 60_000, 100*time.Millisecond)
+	testMassExpiry(t, 80_000, 100*time.Millisecond)
 }
 
 func TestMillionKeysExpireTogether(t *testing.T) {

@@ -1,0 +1,61 @@
+package etcdapi_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// The disks take 2 MiB a second, which is about 60 of these puts. 300 are offered.
+func TestOverloadIsResourceExhausted(t *testing.T) {
+	inLab(t, 3, func(l *lab) {
+		for _, name := range l.Names() {
+			l.SlowDisk(name, 5*time.Millisecond)
+			l.ThrottleDisk(name, 2<<20)
+		}
+		c, value := l.connectTo(l.Follower().Stats().Name), make([]byte, 32<<10)
+		lease := must(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60}))
+
+		var mu sync.Mutex
+		var calls sync.WaitGroup
+		outcomes := map[codes.Code][]string{}
+		for i := range 900 {
+			calls.Go(func() {
+				ctx, cancel := context.WithTimeout(l.ctx, 500*time.Millisecond)
+				defer cancel()
+
+				key := fmt.Sprint("k", i)
+				_, err := c.Put(ctx, &pb.PutRequest{Key: []byte(key), Value: value})
+				mu.Lock()
+				defer mu.Unlock()
+				outcomes[status.Code(err)] = append(outcomes[status.Code(err)], key)
+			})
+			if i%300 == 299 {
+				calls.Go(func() {
+					ctx, cancel := context.WithTimeout(l.ctx, time.Second)
+					defer cancel()
+					key := fmt.Appendf(nil, "lock%d/%x", i, lease.ID)
+					l.expectError("joining a lock", errorOf(c.Put(ctx, &pb.PutRequest{Key: key, Lease: lease.ID})), nil)
+				})
+			}
+			time.Sleep(time.Second / 300)
+		}
+		calls.Wait()
+
+		ok, shed := len(outcomes[codes.OK]), len(outcomes[codes.ResourceExhausted])
+		if ok < 3*60*8/10 || ok+shed < 900*9/10 {
+			l.Errorf("of 900 puts, %d succeeded and %d were shed", ok, shed)
+		}
+		for _, key := range outcomes[codes.ResourceExhausted] {
+			if must(c.Range(l.ctx, &pb.RangeRequest{Key: []byte(key)})).Count > 0 {
+				l.Errorf("%s was shed, and applied", key)
+			}
+		}
+	})
+}

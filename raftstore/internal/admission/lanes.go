@@ -1,0 +1,82 @@
+package admission
+
+import (
+	"math"
+	"math/bits"
+	"time"
+)
+
+// Calls wait in lanes, each in the order of arrival. A lane has calls of like size and like budget, so a small call is
+// never behind a large one, nor a hurried call behind a patient one. The lanes share the pipeline equally, by bytes
+// (self-clocked fair queueing). A lane that asks for less than its part therefore goes first, and a lane that asks for
+// more starves nobody.
+
+const (
+	// smallBytes bounds the first class of sizes. Each further class is 16 times as large.
+	smallBytes  = 1 << 10
+	sizeClasses = 4
+	// Vital calls are a further class of sizes.
+	vitalClass = sizeClasses
+
+	// shortBudget bounds the first class of budgets. Each further class is 4 times as long, and the last one is for
+	// calls without a deadline.
+	shortBudget   = 150 * time.Millisecond
+	budgetClasses = 6
+
+	laneCount = (sizeClasses + 1) * budgetClasses
+
+	// unlimited is the budget of a call without a deadline.
+	unlimited = time.Duration(math.MaxInt64 / 2)
+)
+
+func laneOf(cost int, isVital bool, budget time.Duration) int {
+	size := min((bits.Len(uint(cost/smallBytes))+3)/4, sizeClasses-1)
+	if isVital {
+		size = vitalClass
+	}
+
+	hurry := budgetClasses - 1
+	if budget != unlimited {
+		hurry = min((bits.Len64(uint64(max(budget, 0)/shortBudget))+1)/2, budgetClasses-2)
+	}
+	return size*budgetClasses + hurry
+}
+
+// lane is a list of waiting calls.
+type lane struct {
+	first, last *waiter
+	served      int64         // the position in the fair order up to which the lane has been served
+	waiting     int           // bytes
+	inFlight    int           // calls
+	shedAt      time.Duration // when the lane last shed a call
+}
+
+// turn returns the position in the fair order of the lane's first call.
+func (l *lane) turn() int64 { return l.served + int64(l.first.cost) }
+
+func (l *lane) push(w *waiter) {
+	l.waiting += w.cost
+	w.previous = l.last
+	if l.last == nil {
+		l.first = w
+	} else {
+		l.last.next = w
+	}
+	l.last = w
+}
+
+func (l *lane) remove(w *waiter) {
+	l.waiting -= w.cost
+	if w.previous == nil {
+		l.first = w.next
+	} else {
+		w.previous.next = w.next
+	}
+
+	if w.next == nil {
+		l.last = w.previous
+	} else {
+		w.next.previous = w.previous
+	}
+	w.previous, w.next = nil, nil
+}

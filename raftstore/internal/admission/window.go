@@ -1,0 +1,135 @@
+package admission
+
+import (
+	"math"
+	"time"
+)
+
+// A window says how many bytes may be in flight in a pipeline, from what the pipeline has delivered.
+//
+// Terms. A call's latency runs from its admission to its end. Its load is the bytes that were delivered meanwhile, its
+// own included, so load/latency is a rate that the pipeline has reached. The base is the latency of an empty pipeline:
+// syncs and round trips. The target is the latency that the window aims at: some bases, so that the pipeline spends
+// most of its time on bytes, and a slack that is longer the lower the rate is.
+//
+// Invariant. The window is rate × target. A late call sets the rate to its own. A punctual call can only raise the
+// rate, since a half empty pipeline says nothing about its limit. So a full pipeline settles at the target.
+//
+// The slack makes that fair and robust. Gates that feed one pipeline see one latency, and the gate with the lowest rate
+// has the longest target, so it grows until the rates are equal. And if syncs have become slow since the base was
+// measured, the rate falls only until the slack covers them. The base cannot be measured under load: each gate would
+// take the others' queues for it, and all would grow for ever.
+//
+// Example. A sync takes 10 ms and the disk writes 20 MB/s, so the target is 40 ms and the slack. 256 KiB take 23 ms,
+// which is 11 MB/s; the slack is 54 ms, and the window grows to 1.1 MB. It settles at 1.5 MB in 83 ms, which is 88 % of
+// the disk's rate. If the disk drops to 2 MB/s, the next calls take 740 ms, and the window falls to 0.33 MB.
+type window struct {
+	most int // bytes, whatever the rate
+
+	recent throughput
+	rate   float64 // bytes a second
+	slack  time.Duration
+	// The base is the longer of these, and neither exceeds the latency of any later call.
+	ownBase      time.Duration // the latency of the last call that was alone
+	reportedBase time.Duration // see Gate.ReportBase
+	latency      time.Duration // of recent calls; it rises quickly and falls slowly
+}
+
+const (
+	// leastWindow keeps a hundred small calls together, whatever has happened.
+	leastWindow = 16 << 10
+	// firstRate gives a window of a quarter of a megabyte, which holds a burst of a thousand small calls.
+	firstRate = 2 << 20
+	// maxGrowth is the factor by which the rate may exceed one that would have filled the window.
+	maxGrowth = 4
+
+	// basesPerTarget covers a call that waits for the sync of the calls before it, and leaves time for bytes.
+	basesPerTarget = 3
+	// leastTarget keeps the pauses of a busy machine from shrinking the window of a fast pipeline.
+	leastTarget = 40 * time.Millisecond
+	// slackRate is the rate at which the slack is a second. The slack halves with each fourfold rate.
+	slackRate = 16 << 10
+)
+
+func newWindow(most int) window {
+	w := window{most: most}
+	w.setRate(firstRate)
+	return w
+}
+
+func (w *window) setRate(rate float64) {
+	w.rate = rate
+	w.slack = time.Duration(math.Sqrt(slackRate/max(rate, slackRate)) * float64(time.Second))
+}
+
+// target returns the latency to aim at for a call with this budget. Half of the budget is left for waiting, and for
+// errors of the estimate.
+func (w *window) target(budget time.Duration) time.Duration {
+	return min(w.targetWithoutSlack()+w.slack, budget/2)
+}
+
+func (w *window) targetWithoutSlack() time.Duration { return max(basesPerTarget*w.base(), leastTarget) }
+
+// bytes returns how much may be in flight ahead of a call with this budget.
+func (w *window) bytes(budget time.Duration) int {
+	return int(min(max(w.rate*w.target(budget).Seconds(), leastWindow), float64(w.most)))
+}
+
+// predict returns the latency of a call that brings the bytes in flight to so many. It takes the lower of two
+// estimates, since either may be outdated, and since a call that is never begun corrects neither.
+func (w *window) predict(inFlight int) time.Duration {
+	forBytes := time.Duration(float64(inFlight) / max(w.rate, slackRate) * float64(time.Second))
+	return min(w.latency, max(forBytes, w.base()))
+}
+
+// recordBase learns from a delivered call. It was alone if little else was in flight during its whole life.
+func (w *window) recordBase(latency time.Duration, wasAlone bool) {
+	if wasAlone || latency < w.ownBase {
+		w.ownBase = latency
+	}
+	w.reportedBase = min(w.reportedBase, latency)
+}
+
+func (w *window) base() time.Duration { return max(w.ownBase, w.reportedBase) }
+
+// sample is what the end of a call shows of the pipeline.
+type sample struct {
+	bytes           int
+	latency, budget time.Duration
+	silence         time.Duration // for which the pipeline has been busy since its last delivery
+}
+
+// throughput is a moving average of a pipeline's work, over about two latencies. Deliveries come in batches, whose
+// first call brings all of the time and little of the bytes. So the average errs on the low side.
+type throughput struct{ bytes, seconds float64 }
+
+func (t throughput) with(s sample) throughput {
+	kept := float64(s.latency+1) / float64(s.latency+1+s.silence)
+	return throughput{t.bytes*kept + float64(s.bytes), t.seconds*kept + s.silence.Seconds()}
+}
+
+// recordDelivery learns from a call that the pipeline has completed.
+func (w *window) recordDelivery(s sample) {
+	w.recent = w.recent.with(s)
+
+	// A call that was much quicker than the target proves little about a full window.
+	shortest := max(min(w.targetWithoutSlack(), w.target(s.budget))/maxGrowth, time.Millisecond)
+	rate := w.recent.bytes / max(w.recent.seconds, shortest.Seconds())
+	if rate > w.rate || s.latency > w.target(s.budget) {
+		w.setRate(rate)
+	}
+
+	if s.latency > w.latency {
+		w.latency += (s.latency - w.latency) / 2
+	} else {
+		w.latency -= (w.latency - s.latency) / 8
+	}
+}
+
+// recordFailure learns from a call that has ended without a result. Its latency would have been longer.
+func (w *window) recordFailure(s sample) {
+	s.bytes = 0
+	if t := w.recent.with(s); s.latency > w.target(s.budget) && t.bytes < w.rate*t.seconds {
+		w.setRate(t.bytes / t.seconds)
+	}
+}
