@@ -96,6 +96,7 @@ func TestAsyncSources(t *testing.T) {
 		}
 
 		wg.Wait()
+		synctest.Wait() // A query counts as waiting until after its reply is sent.
 		if took := time.Since(from); took > 600*time.Millisecond || srv.Stats().Waiting != 0 {
 			t.Errorf("took %v, %d wait", took, srv.Stats().Waiting)
 		}

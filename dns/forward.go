@@ -143,7 +143,7 @@ type ForwardStats struct {
 	Stale   uint64 // expired answers served from the cache
 	Asked   uint64 // queries forwarded to upstreams
 	Joined  uint64 // queries that waited for an identical query in flight
-	Refused uint64 // queries not forwarded because too many were in flight
+	Refused uint64 // queries not forwarded because too many were in flight, or the upstream was overloaded
 	Failed  uint64 // queries that no upstream answered
 	Ignored uint64 // messages that matched no query: late, duplicate, malformed or spoofed
 

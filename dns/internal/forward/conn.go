@@ -17,6 +17,9 @@ type exchange struct {
 	noEDNS      bool       // the query has no OPT record
 	avoidEDNS   bool       // its reply showed that further tries at this upstream should have none
 	declined    bool       // the upstream does not serve the name, which is no passing failure
+	isCharged   bool       // to the upstream's budget for retries
+	number      uint64     // among the queries to its upstream, from 1
+	ahead       uint64     // the upstream's backlog when it was sent
 	sent        time.Duration
 	query       []byte // changes only before it is sent
 	id          uint16

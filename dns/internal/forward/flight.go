@@ -56,23 +56,31 @@ type effects struct {
 }
 
 // startFlight queries the best upstream. With OrderFastest, an upstream that is due for a probe is queried in parallel,
-// so that no caller waits for one that may be dead.
+// so that no caller waits for one that may be dead. It returns nil if there is no capacity for another flight.
 func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
-	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.onlyTCP()}
-	f.flights[string(key)] = fl
-	f.running++
-	f.stats.Asked++
+	if f.running >= f.cfg.MaxInFlight {
+		return nil
+	}
 
+	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.onlyTCP()}
 	if f.options.useTCP {
 		fl.useTCP = true
 	}
 	if f.options.rotate {
-		fl.rotation = f.stats.Asked
+		fl.rotation = f.stats.Asked + f.stats.Refused + 1
 	}
 
 	fl.isRecheck = f.cfg.Order == OrderListed && f.wasServedStale(key, now)
 
 	best := f.pickUpstream(fl, now)
+	if best.backlog.isFull(now) {
+		return nil
+	}
+
+	f.flights[string(key)] = fl
+	f.running++
+	f.stats.Asked++
+
 	for _, u := range f.upstreams {
 		if f.cfg.Order == OrderFastest && u != best && now >= u.nextProbe {
 			f.startExchange(fl, u, now)
@@ -146,6 +154,7 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	fl.tries = append(fl.tries, x)
 	fl.outstanding++
 	u.noteQuery(now)
+	u.backlog.noteQuery(x)
 
 	wait := u.hedgeDelay()
 	if x.tcp != nil {
@@ -401,8 +410,26 @@ func (f *Forwarder) retryFlight(fl *flight, now time.Duration) effects {
 	}
 
 	probes := f.probeForLoops(fl, now)
+	isAdmitted, isCharged := fl.admitRetry(u, now)
+	if !isAdmitted {
+		f.postponeRetry(fl, now)
+		return effects{send: probes}
+	}
+
 	retry := f.startExchange(fl, u, now).send
+	retry[0].isCharged = isCharged
 	return effects{send: slices.Concat(probes, retry, f.checkHealth(fl, now))}
+}
+
+// postponeRetry doubles the time since the last try of fl, but not beyond the end of its turn.
+func (f *Forwarder) postponeRetry(fl *flight, now time.Duration) {
+	wait := max(now-fl.tries[len(fl.tries)-1].sent, minHedgeDelay)
+	if fl.turn.upstream != nil {
+		wait = min(wait, maxEvidenceAge, f.turnEnd(fl, fl.turn)-now)
+	}
+
+	fl.retryAt = now + wait
+	f.scheduleOpenFlight(fl, now)
 }
 
 // closeExchange ends x. Later replies to it are ignored.

@@ -98,8 +98,8 @@ func (f *Forwarder) flushCacheLocked() {
 var replyBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 2048); return &b }}
 
 // Resolve calls done exactly once with the answer to q, and never blocks. done is called before Resolve returns if the
-// answer is cached or too many queries are in flight. Otherwise it is called from a goroutine of the Forwarder, which
-// it must not block. done may call Resolve.
+// answer is cached, or if the Forwarder or the upstream is overloaded. Otherwise it is called from a goroutine of the
+// Forwarder, which it must not block. done may call Resolve.
 //
 // The reply is a complete message with RD set, the question in lower case, and no OPT record; the caller must set its
 // ID. done may modify it and append to it until it returns. It may be longer than the client accepts: see [Truncate].
@@ -128,8 +128,16 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 		return
 	}
 
-	fl := f.flights[string(key)]
-	if f.closed || f.waiting >= f.cfg.MaxInFlight || fl == nil && f.running >= f.cfg.MaxInFlight {
+	var fl *flight
+	var isJoined bool
+	if !f.closed && f.waiting < f.cfg.MaxInFlight {
+		fl, isJoined = f.flights[string(key)]
+		if !isJoined {
+			fl = f.startFlight(key, now)
+		}
+	}
+
+	if fl == nil {
 		f.stats.Refused++
 		mayBeStale := f.mayServeStale(&flight{key: key}, now)
 		f.mu.Unlock()
@@ -138,8 +146,7 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	}
 
 	var send []*exchange
-	if fl == nil {
-		fl = f.startFlight(key, now)
+	if !isJoined {
 		send = append(slices.Clip(fl.tries), f.checkHealth(fl, now)...)
 	} else if done != nil {
 		f.stats.Joined++
@@ -205,10 +212,14 @@ func (f *Forwarder) sendExchange(x *exchange) {
 func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 	wellFormed := r.parse(msg)
 	f.mu.Lock()
+	now := f.sinceStart()
 
 	var x *exchange
 	if wellFormed {
 		x = uc.pending[r.messageID()]
+	}
+	if wellFormed && x == nil {
+		uc.to.backlog.noteAbandonedReply(now)
 	}
 
 	if x == nil || !echoesQuestion(r.question, x.query, false) {
@@ -221,7 +232,7 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 		r.truncated, r.partial = true, false // possibly spoofed: retry over TCP
 	}
 
-	now := f.sinceStart()
+	x.to.backlog.noteReply(x, now)
 	uc.replied, uc.awaitingReply = true, false
 	x.to.silence = silence{repliedAt: now}
 	if x.tcp == nil || f.cfg.onlyTCP() {

@@ -38,6 +38,7 @@ type upstream struct {
 	nextProbe       time.Duration // when it is queried even though another upstream is better
 	backoff         retry.Backoff // between probes while it does not answer
 
+	backlog      backlog
 	silence      silence
 	answeredAt   time.Duration // of its last answer
 	lastAnswered []byte        // key of the last question that it answered; nil: none
@@ -169,6 +170,9 @@ func (u *upstream) isSilent(now time.Duration) bool {
 // preferredOver reports whether u should be queried before v.
 func (u *upstream) preferredOver(v *upstream, now time.Duration) bool {
 	if a, b := u.isSilent(now), v.isSilent(now); a != b {
+		return b
+	}
+	if a, b := u.backlog.isFull(now), v.backlog.isFull(now); a != b {
 		return b
 	}
 	if u.rtt == 0 || v.rtt == 0 {
