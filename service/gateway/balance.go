@@ -212,6 +212,8 @@ func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *r
 		return nil, &refusal{errNoBackend.status, "invalid backend: " + u.invalid}
 	case len(set.tiers) == 0:
 		return nil, cmp.Or(u.whyEmpty.Load(), errNoEndpoint)
+	case len(tried) == 0:
+		u.fullAt.setToNow(u.gateway)
 	}
 
 	return nil, errEndpointsFull

@@ -95,6 +95,9 @@ type Limits struct {
 
 	// Requests is the number of requests in flight, upgraded connections included; more get 503. Default: twice
 	// Connections, which only HTTP/2 can exceed.
+	//
+	// One backend's requests take at most about 94 % of Requests, and over HTTP/1.1 of Connections, and less if other
+	// backends have many too. More get 503, so that a slow backend does not lock the other routes out.
 	Requests int
 
 	// Handshake* is the time for the PROXY protocol and TLS together, and again for the headers of each HTTP/1.1

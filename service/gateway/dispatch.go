@@ -22,6 +22,7 @@ type dispatch struct {
 
 	staysAtBackend bool // the last failure is no reason to prefer another backend
 	mayBeOverload  bool // a backend has been slow, or has responded with a failure
+	isHedging      bool // the search for an endpoint is for a hedge
 	isDenied       bool // by Retry.Budget, in the last search for an endpoint
 }
 
@@ -57,7 +58,7 @@ func (d *dispatch) send(ctx context.Context, first *call) tryResult {
 			result.answer.Close()
 		}
 
-		if next.isCharged && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.retry.backoffAfter(d.sends)) {
+		if next.isCharged && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.retry.backoffAfter(d.sends)) {
 			next.endpoint.release()
 			return tryResult{call: c, endpoint: result.endpoint, refused: refusalOfContext(ctx)}
 		}
@@ -254,7 +255,12 @@ func (d *dispatch) acquireFirst(c *call) nextTry {
 
 // acquireAt acquires an endpoint of a call that has not been tried in this round.
 func (d *dispatch) acquireAt(c *call) nextTry {
-	next := nextTry{call: c, isCharged: c.retry != nil && !c.hasFreeTry}
+	addsToOverload := d.mayBeOverload && c.upstream.isOverloaded()
+	if addsToOverload && d.isHedging { // it would take the place of another request
+		return nextTry{}
+	}
+
+	next := nextTry{call: c, isCharged: (c.retry != nil || addsToOverload) && !c.hasFreeTry}
 	if next.isCharged && !c.upstream.budget.tryWithdraw() {
 		d.isDenied = true
 		return nextTry{}
@@ -302,8 +308,10 @@ func (d *dispatch) raceTries(ctx context.Context, first nextTry) (result tryResu
 				continue
 			}
 
-			d.mayBeOverload, d.staysAtBackend = true, false
-			if next := d.acquireNext(last); next.endpoint != nil {
+			d.mayBeOverload, d.staysAtBackend, d.isHedging = true, false, true
+			next := d.acquireNext(last)
+			d.isHedging = false
+			if next.endpoint != nil {
 				startTry(next)
 			}
 		case r := <-results:
@@ -315,7 +323,7 @@ func (d *dispatch) raceTries(ctx context.Context, first nextTry) (result tryResu
 			if r.answer != nil {
 				r.answer.Close()
 			}
-			if !last.isFailure(result) {
+			if !last.isFailure(result) && !result.answer.isUnavailable() { // a rejection ends no try that still runs
 				declareWinner()
 			}
 		}

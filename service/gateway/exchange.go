@@ -69,6 +69,10 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 		path:     rawPath(r.URL),
 	}
 
+	if x.ownsConn() {
+		g.counters.connsInUse.Add(1)
+	}
+
 	x.response = responseWriter{ResponseWriter: w, exchange: x}
 	x.out = &x.response
 
@@ -391,6 +395,9 @@ func (x *exchange) record() {
 	defer g.requests.leave()
 
 	g.counters.inFlight.Add(-1)
+	if x.ownsConn() {
+		g.counters.connsInUse.Add(-1)
+	}
 	if x.countedAs != nil {
 		g.limitTables.inFlight.release(*x.countedAs)
 	}

@@ -19,6 +19,9 @@ func (x *exchange) forwardRequest() *refusal {
 	if b == nil {
 		return errNoBackend
 	}
+	if x.crowdsOthersOut(x.snapshot.upstreams[b.upstream]) {
+		return errOverloaded
+	}
 
 	first, refused := x.prepareCall(b)
 	if refused != nil {

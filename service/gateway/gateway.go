@@ -23,6 +23,7 @@ import (
 
 // Gateway serves [Routes]. All methods are safe for concurrent use.
 type Gateway struct {
+	opened         time.Time
 	limits         Limits
 	node, zone     string
 	trustedProxies []netip.Prefix
@@ -99,6 +100,7 @@ func Open(cfg Config) (*Gateway, error) {
 	}
 
 	g := &Gateway{
+		opened:         time.Now(),
 		limits:         limits,
 		node:           cfg.Node,
 		zone:           cfg.Zone,

@@ -17,6 +17,8 @@ import (
 // HealthCheck asks each endpoint of a backend regularly whether the endpoint works. An endpoint that fails the check
 // gets no new requests. A new endpoint counts as healthy, and is checked at once. Under a [StreamRoute] with
 // ProxyProtocol, a check of the endpoint's own port begins with a PROXY header that names no client.
+//
+// While a backend is overloaded, as [Ejection] defines it, an endpoint that serves requests stays in use.
 type HealthCheck struct {
 	// Path is requested with GET, over the backend's protocol and TLS, and must answer with a status from 200 to 399.
 	// Default: the check only opens a TCP connection.
@@ -32,6 +34,10 @@ type HealthCheck struct {
 
 // Ejection takes an endpoint out of use for a while when real requests to the endpoint fail: the endpoint cannot be
 // reached, breaks the connection, times out, or answers 502, 503 or 504. Ejection is on by default.
+//
+// A backend is overloaded for a second after all its endpoints were at Balance.MaxInFlight, and for 10 s after more
+// than half of them had Failures in a row. An endpoint that has served a request in the last second is then not
+// ejected.
 type Ejection struct {
 	Failures int // in a row; default 5; -1: never eject
 	// Duration is how long the first ejection lasts. Each further ejection without a success in between lasts one
@@ -84,6 +90,8 @@ func (c *compiler) checkQuery(field, query string) string {
 	return query
 }
 
+const defaultFailures = 5 // of Ejection
+
 func (c *compiler) compileEjection(spec *Ejection) Ejection {
 	if spec == nil {
 		spec = &Ejection{}
@@ -96,8 +104,8 @@ func (c *compiler) compileEjection(spec *Ejection) Ejection {
 
 	checkQuantity(c, "Duration", spec.Duration)
 	e := *spec
-	e.Failures, e.Duration, e.MaxShare =
-		cmp.Or(e.Failures, 5), cmp.Or(e.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(e.MaxShare, 0.5))
+	e.Failures, e.Duration = cmp.Or(e.Failures, defaultFailures), cmp.Or(e.Duration, 10*time.Second)
+	e.MaxShare = c.checkShare("MaxShare", cmp.Or(e.MaxShare, 0.5))
 	return e
 }
 
@@ -112,6 +120,7 @@ type endpointHealth struct {
 }
 
 func (e *endpoint) recordSuccess() {
+	e.succeededAt.setToNow(e.upstream.gateway)
 	if e.failuresInARow.Load() == 0 {
 		return
 	}
@@ -145,9 +154,14 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 		}
 	}
 
+	// Health checks and retries must know of an overload even if nothing is ever ejected.
+	if inARow >= int64(cmp.Or(max(u.ejection.Failures, 0), defaultFailures)) {
+		e.noteFailuresInARow()
+	}
+
 	isDue := u.ejection.Failures >= 0 && inARow >= int64(u.ejection.Failures) &&
 		(u.balance.Algorithm != ConsistentHash || !e.keepsSessions())
-	if !isDue || e.isEjected || e.gone.Err() != nil || !u.mayEjectAnother() {
+	if !isDue || e.isEjected || e.gone.Err() != nil || e.isBusy() || !u.mayEjectAnother() {
 		u.mu.Unlock()
 		return
 	}
@@ -162,11 +176,14 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 	u.gateway.log.Warn("endpoint ejected", "backend", u.name, "endpoint", e.addr, "for", duration, "error", reason)
 }
 
+// isCandidate reports whether only an ejection can keep requests from the endpoint. It needs upstream.mu.
+func (e *endpoint) isCandidate() bool { return e.weight > 0 && !e.isUnhealthy && !e.isSilent }
+
 // mayEjectAnother needs u.mu.
 func (u *upstream) mayEjectAnother() bool {
 	all, ejected := 0, 0
 	for _, e := range u.endpoints {
-		if e.weight > 0 && !e.isUnhealthy && !e.isSilent {
+		if e.isCandidate() {
 			all++
 			if e.isEjected {
 				ejected++
@@ -203,7 +220,7 @@ func (e *endpoint) runHealthChecks() {
 		}
 
 		switch {
-		case !isUnhealthy && against >= u.check.Failures:
+		case !isUnhealthy && against >= u.check.Failures && !e.isBusy():
 			isUnhealthy, against = true, 0
 			e.changeHealth(func() { e.isUnhealthy, e.lastError = true, err.Error() })
 			u.gateway.log.Warn("endpoint unhealthy", "backend", u.name, "endpoint", e.addr, "error", err)

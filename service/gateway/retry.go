@@ -17,6 +17,8 @@ import (
 // connection breaks or Timeouts.Backend passes, once for each endpoint, or twice if its connection had been idle.
 // Without Timeouts.Backend, the first endpoint that stays silent for the idle timeout is given up in the same way. A
 // request is never sent again once its response has begun for the client, or when its body exceeds Limits.ReplayBytes.
+//
+// While a backend is overloaded, as [Ejection] defines it, a timeout without a Retry needs the reserve of Budget.
 type Retry struct {
 	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge, at all
 	// backends together. Each try prefers a backend of Route.Failover that has not been tried, and then an endpoint
@@ -32,7 +34,9 @@ type Retry struct {
 	// NonIdempotent also repeats POST and PATCH, and so gRPC calls, although the backend may then apply them twice.
 	NonIdempotent bool
 
-	// Hedge sends another try whenever this time passes without an answer, and takes the first answer. Default: never.
+	// Hedge sends another try whenever this time passes without an answer, and takes the first answer. A 502, 503
+	// or 504 is taken only if no other try runs. A backend that is overloaded, as [Ejection] defines it, gets no
+	// hedges. Default: never.
 	Hedge time.Duration
 
 	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that

@@ -62,7 +62,7 @@ type RouteStats struct {
 }
 
 type counters struct {
-	inFlight, tunnels                                               atomic.Int64
+	inFlight, connsInUse, tunnels                                   atomic.Int64
 	reloads, handshakesFailed, unmatched, ejections                 atomic.Uint64
 	retries, retriesDenied, mirrored, mirrorsDropped, counterErrors atomic.Uint64
 }

@@ -65,6 +65,11 @@ type answer struct {
 	pending []byte // read ahead, in buffer
 }
 
+// isUnavailable reports whether the status says that the endpoint could not serve the request.
+func (a *answer) isUnavailable() bool {
+	return a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout
+}
+
 // tryEndpoint sends the request once, to an endpoint that has been acquired for it. Several may run at once.
 func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	began := time.Now()
@@ -92,7 +97,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		if !isUsualProtocol && !e.speaksBoth.Load() { // a store would take the cache line from other cores each time
 			e.speaksBoth.Store(true)
 		}
-		if a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout {
+		if a.isUnavailable() {
 			e.recordBadStatus(a.StatusCode)
 		} else {
 			e.recordSuccess()

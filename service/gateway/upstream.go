@@ -20,16 +20,18 @@ import (
 // upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has
 // a backend with the same settings.
 type upstream struct {
-	upstreamSpec        // a copy, which keeps no Routes in memory
-	name         string // for logs and statistics
-	gateway      *Gateway
-	usable       atomic.Pointer[endpointSet]
-	whyEmpty     atomic.Pointer[refusal] // nil: the service and its port exist
-	wantsHTTP2   atomic.Bool             // by the service port's AppProtocol
-	inFlight     atomic.Int64            // over all endpoints
-	turn         atomic.Uint64
-	budget       retryBudget
-	isAdopted    bool // only within adoptUpstreams
+	upstreamSpec         // a copy, which keeps no Routes in memory
+	name          string // for logs and statistics
+	gateway       *Gateway
+	usable        atomic.Pointer[endpointSet]
+	whyEmpty      atomic.Pointer[refusal] // nil: the service and its port exist
+	wantsHTTP2    atomic.Bool             // by the service port's AppProtocol
+	inFlight      atomic.Int64            // over all endpoints
+	turn          atomic.Uint64
+	budget        retryBudget
+	fullAt        lastTime // all endpoints were at MaxInFlight
+	mostFailingAt lastTime // most endpoints had failed many requests in a row
+	isAdopted     bool     // only within adoptUpstreams
 
 	mu        sync.Mutex // also guards the health of the endpoints
 	endpoints map[string]*endpoint
@@ -53,6 +55,8 @@ type endpoint struct {
 	requests, failed atomic.Uint64
 	speaksBoth       atomic.Bool // it has answered in the version of HTTP that its backend does not use by default
 	failuresInARow   atomic.Int64
+	succeededAt      lastTime
+	failingAt        lastTime    // failuresInARow was enough for an ejection
 	isOutOfUse       atomic.Bool // it is not ready, or not healthy
 
 	// Guarded by upstream.mu.
