@@ -3,6 +3,8 @@ package gateway
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/netpoll"
 )
 
 const (
@@ -84,3 +86,44 @@ func (x *exchange) crowdsOthersOut(u *upstream) bool {
 
 // ownsConn reports whether the request takes up one of Limits.Connections by itself.
 func (x *exchange) ownsConn() bool { return x.conn != nil && x.request.ProtoMajor == 1 }
+
+const (
+	acceptInterval = 4 * time.Millisecond // between connections that are accepted however busy the process is
+	acceptBurst    = 100
+)
+
+// acceptPacer lets the open connections go before new ones when the CPU is the limit. Clients whose requests are late
+// open further connections. If all of those were accepted, each would get too little of the CPU to succeed in time, so
+// the excess is left to the kernel's backlog.
+type acceptPacer struct {
+	dueAt   time.Time        // when the least rate allows the next connection
+	yielder *netpoll.Yielder // nil before the first pause
+}
+
+// maybePause lets all requests run that are ready to. That takes no time in a process with CPU to spare.
+func (p *acceptPacer) maybePause() {
+	if !p.mustYield(time.Now()) {
+		return
+	}
+	if p.yielder == nil {
+		p.yielder = netpoll.NewYielder()
+	}
+	p.yielder.Yield()
+}
+
+func (p *acceptPacer) stopPacing() {
+	if p.yielder != nil {
+		p.yielder.Close()
+	}
+}
+
+// mustYield counts a connection, and reports whether it exceeds the least rate. That rate keeps other busy goroutines
+// of the process from locking clients out.
+func (p *acceptPacer) mustYield(now time.Time) bool {
+	if now.Before(p.dueAt) {
+		return true
+	}
+
+	p.dueAt = now.Add(acceptInterval - min(now.Sub(p.dueAt), acceptBurst*acceptInterval))
+	return false
+}

@@ -228,8 +228,12 @@ func (s *socket) acceptClients() {
 	g := s.gateway
 	defer s.retireServer()
 
+	var pace acceptPacer
+	defer pace.stopPacing()
+
 	var sampler logSampler
 	for {
+		pace.maybePause()
 		conn, err := s.listener.Accept()
 		if err != nil {
 			if !s.pauseAfterError(err, &sampler) {
