@@ -252,7 +252,7 @@ func (w *wiring) guardAddon(a *attachedAddon) {
 					return err
 				}
 				w.log.Warn("an addon has failed to reach a revision", "addon", a.name, "error", err)
-				retry.Sleep(ctx, pause.Next())
+				pause.Wait(ctx)
 			}
 		}
 	}

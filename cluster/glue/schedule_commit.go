@@ -168,9 +168,10 @@ func (s *tableScheduler[T]) awaitPods(ctx context.Context, rev raftstore.Revisio
 // a full disk, may still bind its pods, so the loop must not give their room away.
 func (s *tableScheduler[T]) awaitOutcome(ctx context.Context) {
 	writeNothing := func(*raftstore.Tx) error { return nil }
+	backoff := retry.Backoff{First: 250 * time.Millisecond, Max: 4 * time.Second}
 	for {
 		_, err := table.StoreOf(s.pods.Table).Update(ctx, writeNothing, raftstore.If(s.held.Fence()))
-		if err == nil || errors.Is(err, raftstore.ErrConflict) || !retry.Sleep(ctx, time.Second) {
+		if err == nil || errors.Is(err, raftstore.ErrConflict) || !backoff.Wait(ctx) {
 			return
 		}
 	}

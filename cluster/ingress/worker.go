@@ -120,7 +120,7 @@ func (w *worker) feed(ctx context.Context) error {
 			if time.Since(began) > w.ttl {
 				pause.Reset()
 			}
-			retry.Sleep(ctx, pause.Next())
+			pause.Wait(ctx)
 		}
 	}
 

@@ -1,9 +1,12 @@
 package retry
 
 import (
+	"context"
+	"errors"
 	"math"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -29,4 +32,39 @@ func TestBackoffBeginsAgainAfterReset(t *testing.T) {
 	if want := []time.Duration{2, 4, 7, 7, 2, 4}; !slices.Equal(got, want) {
 		t.Errorf("waits %d, want %d", got, want)
 	}
+}
+
+func TestWaitsAreSpreadOverTheirUpperHalf(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b, seen := Backoff{First: time.Second, Max: 8 * time.Second}, map[time.Duration]bool{}
+		for n := range 20 {
+			began := time.Now()
+			b.Wait(t.Context())
+
+			waited, limit := time.Since(began), Delay(b.First, b.Max, n)
+			if waited < limit/2 || waited > limit {
+				t.Errorf("wait %d took %v; want %v to %v", n, waited, limit/2, limit)
+			}
+			seen[waited] = true
+		}
+
+		if len(seen) < 15 {
+			t.Errorf("only %d of 20 waits differ", len(seen))
+		}
+	})
+}
+
+func TestHiddenDeadlineStillEndsTheContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limited, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+
+		child, stop := context.WithCancel(HideDeadline(limited))
+		defer stop()
+
+		<-child.Done()
+		if _, hasDeadline := child.Deadline(); hasDeadline || !errors.Is(child.Err(), context.DeadlineExceeded) {
+			t.Errorf("it has a deadline: %t, and ends with %v", hasDeadline, child.Err())
+		}
+	})
 }

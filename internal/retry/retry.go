@@ -21,6 +21,14 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
+// HideDeadline returns a context that ends with ctx, and reports no deadline. An overloaded store sheds only calls with
+// a deadline. So this is for the rare call that must have its turn, and that is limited only for lack of a quorum.
+func HideDeadline(ctx context.Context) context.Context { return hiddenDeadline{ctx} }
+
+type hiddenDeadline struct{ context.Context }
+
+func (hiddenDeadline) Deadline() (time.Time, bool) { return time.Time{}, false }
+
 // CatchPanic calls f, and turns a panic into an error with the stack.
 func CatchPanic(f func() error) (err error) {
 	defer func() {
@@ -37,7 +45,7 @@ type PanicError struct{ text string }
 func (e *PanicError) Error() string { return e.text }
 
 // Forever runs a loop until ctx ends. If the loop returns earlier or panics, Forever calls failed and starts it again,
-// after a wait that doubles from 20 ms to maxWait. A run that lasted longer than maxWait resets the wait.
+// after a wait that doubles from 20 ms to maxWait, with jitter. A run that lasted longer than maxWait resets the wait.
 func Forever(ctx context.Context, maxWait time.Duration, loop func(context.Context) error, failed func(error)) {
 	backoff := Backoff{First: 20 * time.Millisecond, Max: maxWait}
 	for {
@@ -51,7 +59,7 @@ func Forever(ctx context.Context, maxWait time.Duration, loop func(context.Conte
 		}
 
 		failed(cmp.Or(err, errReturned))
-		if !Sleep(ctx, backoff.Next()) {
+		if !backoff.Wait(ctx) {
 			return
 		}
 	}

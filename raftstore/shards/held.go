@@ -101,6 +101,6 @@ func (r *registration) work(h *Held) {
 		if time.Since(began) > maxPause {
 			pauses.Reset()
 		}
-		retry.Sleep(h.ctx, pauses.Next())
+		pauses.Wait(h.ctx)
 	}
 }

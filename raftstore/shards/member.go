@@ -132,7 +132,7 @@ func (g *Group) recordSettings(ctx context.Context) error {
 		}
 
 		g.log.Warn("cannot record the group's settings; retrying", "error", err)
-		retry.Sleep(ctx, pauses.Next())
+		pauses.Wait(ctx)
 	}
 }
 

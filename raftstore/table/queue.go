@@ -131,8 +131,7 @@ func (q *workQueue) finishKey(key string, after time.Duration, err error, exists
 
 // backoffAfter returns the delay after a failure, given the number of earlier consecutive failures.
 func (q *workQueue) backoffAfter(failures int) time.Duration {
-	wait := retry.Delay(q.cfg.MinBackoff, q.cfg.MaxBackoff, failures)
-	return wait - rand.N(wait/2+1)
+	return retry.Jitter(retry.Delay(q.cfg.MinBackoff, q.cfg.MaxBackoff, failures))
 }
 
 // dispatchKeys hands the due keys to the workers.

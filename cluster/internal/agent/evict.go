@@ -178,7 +178,7 @@ func (rc *reconciler) obeyEviction(p *workload.Pod) {
 // node only after all earlier changes of nodes, so it does not send the pod back.
 func (rc *reconciler) awaitConditions(ctx context.Context) {
 	wait := retry.Backoff{First: 20 * time.Millisecond, Max: rc.agent.cfg.Timings.Lease}
-	for rc.agent.cfg.WriteConditions(ctx) != nil && retry.Sleep(ctx, wait.Next()) {
+	for rc.agent.cfg.WriteConditions(ctx) != nil && wait.Wait(ctx) {
 		rc.log.Debug("the conditions of the node are not stored", "pod", rc.key) // the heartbeat says why
 	}
 }

@@ -45,7 +45,7 @@ func (rc *reconciler) moveAway(ctx context.Context, p *workload.Pod, why string,
 		}
 		if err == nil {
 			<-ctx.Done()
-		} else if retry.Sleep(ctx, wait.Next()) {
+		} else if wait.Wait(ctx) {
 			rc.log.Warn("the eviction of a pod is not stored", "pod", rc.key, "error", err)
 		}
 	}

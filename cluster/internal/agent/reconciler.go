@@ -536,7 +536,7 @@ func (rc *reconciler) releasePlacement(p *workload.Pod) {
 			_ = rc.agent.pods.CatchUp(ctx, rev) // it fails only when the node stops
 			break
 		}
-		if !retry.Sleep(ctx, wait.Next()) {
+		if !wait.Wait(ctx) {
 			return
 		}
 		rc.log.Warn("the end of a pod is not stored", "pod", rc.key, "error", err)

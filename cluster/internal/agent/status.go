@@ -146,7 +146,7 @@ func (rc *reconciler) reportStatus() {
 		}
 
 		if err != nil && ctx.Err() == nil {
-			wait = backoff.Next()
+			wait = retry.Jitter(backoff.Next())
 			rc.log.Warn("the status of a pod is not stored", "pod", rc.key, "error", err)
 		}
 	}

@@ -202,7 +202,7 @@ func (a asker) presentToken(
 			return err
 		}
 		failed(err)
-		if !retry.Sleep(ctx, pause.Next()) {
+		if !pause.Wait(ctx) {
 			return fmt.Errorf("%w (%w)", ctx.Err(), err)
 		}
 	}

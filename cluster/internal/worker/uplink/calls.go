@@ -41,10 +41,7 @@ func callWithin[Args, Result any](
 }
 
 func (u *Uplink) repeatCall(ctx context.Context, call func(*connection) error) error {
-	for pause := (retry.Backoff{
-		First: 5 * time.Millisecond,
-		Max:   u.timings.Heartbeat / 2,
-	}); ; retry.Sleep(ctx, pause.Next()) {
+	for pause := (retry.Backoff{First: 5 * time.Millisecond, Max: u.timings.Heartbeat / 2}); ; pause.Wait(ctx) {
 		c, err := u.awaitConnection(ctx)
 		if err != nil {
 			return err
