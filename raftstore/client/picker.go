@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,11 +25,12 @@ type serverPicker struct {
 
 	choice atomic.Pointer[choice]
 
-	mu       sync.Mutex
-	learned  []string          // the members' addresses
-	failures map[string]error  // of the last round of probes, by address
-	cluster  datadir.ClusterID // of the first server that had one
-	stats    Stats
+	mu         sync.Mutex
+	roundTrips map[string]time.Duration // by address, for each one that the last search has probed
+	learned    []string                 // the members' addresses
+	failures   map[string]error         // of the last round of probes, by address
+	cluster    datadir.ClusterID        // of the first server that had one
+	stats      Stats
 }
 
 // choice is what calls get, until replaced is closed.
@@ -38,8 +40,8 @@ type choice struct {
 	replaced chan struct{}
 }
 
-// surveyInterval is the time between two searches for a nearer server.
-const surveyInterval = 5 * time.Minute
+// surveyInterval is the time between two searches for a nearer server, before jitter.
+const surveyInterval = 7 * time.Minute
 
 var errClosed = fmt.Errorf("client: %w", clusterparts.ErrClosed)
 
@@ -116,14 +118,14 @@ func (p *serverPicker) keepConnected() {
 	var current *server
 	backoff := retry.Backoff{First: p.cfg.Timeout / 100, Max: p.cfg.Timeout / 2}
 	for pause := time.Duration(0); retry.Sleep(p.ctx, pause); {
-		next := p.findServer(p.ctx, firstReady)
+		next := p.findServer(p.ctx, firstReady, 0)
 		if next == nil {
 			if current == nil {
 				p.publishChoice(&choice{refusal: p.commonRefusal()})
 			} else {
 				p.publishChoice(&choice{refusal: p.replacedCluster()})
 			}
-			pause = backoff.Next()
+			pause = retry.Jitter(backoff.Next())
 			continue
 		}
 
@@ -178,26 +180,53 @@ func (p *serverPicker) watchServer(current *server) *server {
 		}
 	})
 
+	// In an outage the searches grow longer, and not the pauses, so a server is found as soon as it is ready.
+	searches := retry.Backoff{First: p.cfg.Timeout, Max: 30 * p.cfg.Timeout}
 	var nextSurvey time.Time
+
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); pause = p.cfg.Timeout / 4 {
 		if !p.checkReady(ctx, current, p.cfg.Timeout/2) {
-			other := p.findServer(ctx, firstReady)
+			other := p.findServer(ctx, firstReady, retry.Jitter(searches.Next()))
 			// After an election all servers become ready at once, and moving would only interrupt calls.
 			if other != nil && other.status.IsReady && !p.checkReady(ctx, current, p.cfg.Timeout/8) {
 				return other
 			}
 			other.close()
-		} else if time.Now().After(nextSurvey) && len(p.knownAddresses()) > 1 {
-			nextSurvey = time.Now().Add(surveyInterval)
-			other := p.findServer(ctx, nearestReady)
-			if other != nil && other.status.IsReady && other.isMuchNearerThan(current) {
-				return other
-			}
-			other.close()
+			continue
 		}
+
+		searches.Reset()
+		if time.Now().Before(nextSurvey) {
+			continue
+		}
+
+		isKnownNearest := nextSurvey.IsZero() && p.hasFoundNoneNearer(current)
+		nextSurvey = time.Now().Add(retry.Jitter(surveyInterval))
+		if isKnownNearest || len(p.knownAddresses()) == 1 {
+			continue
+		}
+
+		other := p.findServer(ctx, nearestReady, 0)
+		if other != nil && other.status.IsReady && current.isMuchFartherThan(other.roundTrip) {
+			return other
+		}
+		other.close()
 	}
 
 	return nil
+}
+
+// hasFoundNoneNearer reports whether the last search has probed all known servers, and has found none much nearer than
+// current. A server that had yet to respond when the search ended is not nearer.
+func (p *serverPicker) hasFoundNoneNearer(current *server) bool {
+	addrs := p.knownAddresses()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	return !slices.ContainsFunc(addrs, func(addr string) bool {
+		roundTrip, isProbed := p.roundTrips[addr]
+		return !isProbed || current.isMuchFartherThan(roundTrip)
+	})
 }
 
 // checkReady gives a server wait to find its leader, and as long again to say so. Other replies that are still arriving

@@ -28,9 +28,9 @@ func (s *server) close() {
 	}
 }
 
-// isMuchNearerThan ignores differences that are noise, or too small to be worth a move.
-func (s *server) isMuchNearerThan(other *server) bool {
-	return s.roundTrip+s.roundTrip/2+time.Millisecond < other.roundTrip
+// isMuchFartherThan ignores differences that are noise, or too small to be worth a move.
+func (s *server) isMuchFartherThan(roundTrip time.Duration) bool {
+	return roundTrip+roundTrip/2+time.Millisecond < s.roundTrip
 }
 
 // preference compares a server with the best so far, which may be nil, and says whether the search can end with it.
@@ -61,8 +61,9 @@ func (p *serverPicker) knownAddresses() []string {
 	return slices.Compact(all)
 }
 
-// findServer probes servers side by side, and returns the one that is preferred, or nil. It closes the others.
-func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best *server) {
+// findServer probes servers side by side, and returns the one that is preferred, or nil. It closes the others. Each
+// probe goes on for at least wait, unless its server is ready.
+func (p *serverPicker) findServer(ctx context.Context, prefer preference, wait time.Duration) (best *server) {
 	addrs := p.knownAddresses()
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	addrs = addrs[:min(len(addrs), maxProbes)]
@@ -78,14 +79,18 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 	probes := make(chan probe)
 	for _, addr := range addrs {
 		go func() { // joined below
-			s, err := p.probeServer(probing, addr)
+			s, err := p.probeUntilReady(probing, addr, time.Now().Add(wait))
 			probes <- probe{addr, s, err}
 		}()
 	}
 
 	failures, isOver := map[string]error{}, false
+	roundTrips := map[string]time.Duration{}
 	for range addrs {
-		switch got := <-probes; {
+		got := <-probes
+		roundTrips[got.addr] = got.server.roundTrip
+
+		switch {
 		case got.err != nil:
 			failures[got.addr] = got.err
 		case isOver:
@@ -108,13 +113,56 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 	}
 
 	p.mu.Lock()
-	p.failures = failures
+	p.failures, p.roundTrips = failures, roundTrips
 	p.mu.Unlock()
 
 	return best
 }
 
-// probeServer limits the dial and the requests separately, since each takes three round trips.
+// probeUntilReady is probeServer, but goes on until a time unless the server is ready.
+func (p *serverPicker) probeUntilReady(ctx context.Context, addr string, until time.Time) (*server, error) {
+	redials := retry.Backoff{First: p.cfg.Timeout / 2, Max: 3 * p.cfg.Timeout / 2}
+	for {
+		s, err := p.probeServer(ctx, addr)
+		if err == nil {
+			err = p.awaitReady(ctx, s, until)
+		}
+
+		left := time.Until(until)
+		if err == nil || left <= 0 || !retry.Sleep(ctx, min(retry.Jitter(redials.Next()), left)) {
+			return s, err
+		}
+	}
+}
+
+// awaitReady keeps asking on one connection, which costs the server far less than a handshake. The server responds as
+// soon as it is ready. After an error the session is closed.
+func (p *serverPicker) awaitReady(ctx context.Context, s *server, until time.Time) (err error) {
+	for !s.status.IsReady && time.Now().Before(until) {
+		asked := time.Now()
+		wait := min(p.cfg.Timeout, until.Sub(asked))
+		limited, cancel := context.WithTimeout(ctx, wait+p.cfg.Timeout)
+		s.status, err = s.AskStatus(limited, wait)
+		cancel()
+
+		if err == nil {
+			err = p.adoptStatus(s.status)
+		}
+		if err != nil {
+			s.Close()
+			return err
+		}
+
+		if !s.status.IsReady { // a server that is stopping does not wait
+			retry.Sleep(ctx, wait-time.Since(asked))
+		}
+	}
+
+	return nil
+}
+
+// probeServer limits the dial and the requests separately, since each takes three round trips. After an error, the
+// server has only its round trip, which is Config.Timeout if it has not responded.
 func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server, err error) {
 	began := time.Now()
 	dialing, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
@@ -123,7 +171,7 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 	s := &server{roundTrip: p.cfg.Timeout}
 	s.Session, err = p.dialer.Dial(dialing, addr)
 	if err != nil {
-		return nil, err
+		return s, err
 	}
 
 	// A follower adds two round trips for its read index. The dial has shown how slow the link is.
@@ -133,7 +181,9 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 	for i := 0; i < 2 && err == nil; i++ {
 		sent := time.Now()
 		s.status, err = s.AskStatus(ctx, 0)
-		s.roundTrip = min(s.roundTrip, time.Since(sent))
+		if err == nil {
+			s.roundTrip = min(s.roundTrip, time.Since(sent))
+		}
 	}
 
 	if err == nil {
@@ -145,10 +195,9 @@ func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server,
 
 	if err != nil {
 		s.Close()
-		return nil, err
 	}
 
-	return s, nil
+	return s, err
 }
 
 // adoptStatus learns the members from a server that is ready. It refuses one of another cluster, whose revisions mean
@@ -186,8 +235,9 @@ func (p *serverPicker) DialLeader(ctx context.Context) (*rpc.Session, error) {
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
 
-	for pause := time.Duration(0); retry.Sleep(ctx, pause); pause = p.cfg.Timeout / 10 {
-		if s := p.findServer(ctx, onlyLeader); s != nil {
+	backoff := retry.Backoff{First: p.cfg.Timeout / 10, Max: 2 * p.cfg.Timeout}
+	for pause := time.Duration(0); retry.Sleep(ctx, pause); pause = retry.Jitter(backoff.Next()) {
+		if s := p.findServer(ctx, onlyLeader, 0); s != nil {
 			return s.Session, nil
 		}
 	}
