@@ -38,13 +38,18 @@ func (s hookedStore) Update(
 // between its checks and its commit.
 func (b *batchSystem) overtaken(isLate bool, overtake func()) *batchSystem {
 	var hasBegun atomic.Bool
+	done := make(chan struct{})
 	once := func() {
 		if !hasBegun.Swap(true) {
 			overtake()
+			close(done)
 		}
 	}
 
 	update := func(f func(*raftstore.Tx) error, commit func(func(*raftstore.Tx) error) error) error {
+		if hasBegun.Load() {
+			<-done // or this transaction could read between two steps of overtake
+		}
 		if !isLate {
 			once()
 		}
