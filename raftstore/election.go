@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // Campaign blocks until the caller wins the named election. Campaign is Lock with a value that [Store.Observe]
@@ -31,10 +33,13 @@ type Leader struct {
 }
 
 // Lead campaigns and runs f while the caller leads, with a context that ends when leadership does. After losing
-// leadership Lead logs a warning, pauses for a heartbeat timeout, and campaigns again. It also does if f fails for a
-// lost lock or quorum before the context ends: with ErrNoLeader or ErrUnknownOutcome after a timeout, or because
-// [Held.Fence] no longer holds. If f returns anything else, Lead resigns and returns that. When ctx ends, Lead waits
-// for f and returns nil. [Store.Shutdown] cancels f too, and Lead then returns clusterparts.ErrClosed.
+// leadership Lead logs a warning, pauses, and campaigns again. It also does if f fails for a lost lock or quorum before
+// the context ends: with ErrNoLeader or ErrUnknownOutcome after a timeout, or because [Held.Fence] no longer holds. If
+// f fails with ErrOverloaded, the caller keeps the leadership, and Lead pauses and runs f again with the same Held. The
+// pauses have jitter, and double from one heartbeat timeout to eight while the failures go on.
+//
+// If f returns anything else, Lead resigns and returns that. When ctx ends, Lead waits for f and returns nil.
+// [Store.Shutdown] cancels f too, and Lead then returns clusterparts.ErrClosed.
 //
 // Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. Lead
 // retries after all other errors, including ErrQuota, and logs a warning, which is not repeated until the error changes
@@ -75,8 +80,10 @@ type holding struct {
 func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) error, what holding) error {
 	life, logged := s.lifecycle(), ""
 	warn := life.log.With("name", what.name).Warn
+	backoff := newHoldBackoff(s)
 
 	for {
+		began := time.Now()
 		h, err := leadOnce(ctx, s, what, f)
 		led := h != nil
 		if led {
@@ -89,14 +96,11 @@ func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) e
 		case life.isStopping():
 			return life.stopReason()
 		case errors.Is(err, errShuttingDown): // a retirement may still fail
-			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && (h.Err() != nil || errors.Is(err, errFenced)):
 			// The cause may recur immediately, as when f ends its own lease, and each campaign writes to the log.
 			warn(what.lost)
-			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led && isQuorumTimeout(err):
 			warn(what.noQuorum, "error", err)
-			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied),
 			errors.Is(err, ErrCluster):
 			return err
@@ -105,7 +109,32 @@ func holdUntilDone(ctx context.Context, s host, f func(context.Context, *Held) e
 				logged = why
 				warn(what.failed, "error", err)
 			}
-			_ = life.sleepUnlessStopped(ctx, s.retryPause())
+		}
+
+		if time.Since(began) > backoff.Max {
+			backoff.Reset()
+		}
+		_ = life.sleepUnlessStopped(ctx, retry.Jitter(backoff.Next()))
+	}
+}
+
+func newHoldBackoff(s host) retry.Backoff {
+	return retry.Backoff{First: s.retryPause(), Max: 8 * s.retryPause()}
+}
+
+// repeatWhileOverloaded runs f until it returns anything but ErrOverloaded. A resignation and a campaign would only add
+// writes to the load.
+func (h *Held) repeatWhileOverloaded(ctx context.Context, name string, f func(context.Context, *Held) error) error {
+	backoff := newHoldBackoff(h.lease.host)
+	for {
+		err := f(ctx, h)
+		if !errors.Is(err, ErrOverloaded) || ctx.Err() != nil {
+			return err
+		}
+
+		h.lease.host.lifecycle().log.Warn("the store is overloaded; retrying", "name", name, "error", err)
+		if !backoff.Wait(ctx) {
+			return err
 		}
 	}
 }
@@ -124,7 +153,9 @@ func leadOnce(ctx context.Context, s host, what holding, f func(context.Context,
 	h, err = what.acquire(ctx)
 	if err == nil {
 		defer h.resign(end) // also if f panics
-		err = h.runWhileHeld(ctx, f)
+		err = h.runWhileHeld(ctx, func(ctx context.Context, h *Held) error {
+			return h.repeatWhileOverloaded(ctx, what.name, f)
+		})
 	}
 
 	switch {
@@ -145,7 +176,7 @@ func (h *Held) isKeyGone(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, h.lease.ttl)
 	defer cancel()
 
-	own, err := h.lease.host.Get(ctx, h.contender.Key)
+	own, err := h.lease.host.Get(retry.HideDeadline(ctx), h.contender.Key)
 	return errors.Is(err, ErrNotFound) || err == nil && own.Lease != h.lease.id
 }
 

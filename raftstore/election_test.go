@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math/rand"
+	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -409,6 +411,71 @@ func TestLeadPausesAfterItLosesItsLock(t *testing.T) {
 		})
 		if err != nil || terms < 2 || terms > 4 {
 			t.Errorf("Lead has run its function %d times, and returns %v", terms, err)
+		}
+	})
+}
+
+func TestLeadersThatFailTogetherBackOffApart(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		s := raftstoretest.New(t, 1).Any()
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Minute, cancel)
+
+		var leaders sync.WaitGroup
+		starts := make([][]time.Time, 2)
+		for i := range starts {
+			leaders.Go(func() {
+				_ = s.Lead(ctx, fmt.Sprint("job", i), nil, func(context.Context, *raftstore.Held) error {
+					starts[i] = append(starts[i], time.Now())
+					return raftstore.ErrNoLeader
+				})
+			})
+		}
+		leaders.Wait()
+
+		if n := len(starts[0]); n < 15 || n > 35 {
+			t.Fatalf("Lead has campaigned %d times in a minute", n)
+		}
+		if slices.EqualFunc(starts[0], starts[1], time.Time.Equal) {
+			t.Error("both have campaigned at the same times")
+		}
+	})
+}
+
+func TestOverloadCostsNoLeadership(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		s := raftstoretest.New(t, 1).Any()
+		began := time.Now()
+
+		var tokens []uint64
+		err := s.Lead(ctx, "job", nil, func(_ context.Context, h *raftstore.Held) error {
+			tokens = append(tokens, h.Token())
+			if time.Since(began) < time.Minute {
+				return fmt.Errorf("working: %w", raftstore.ErrOverloaded)
+			}
+			return nil
+		})
+
+		if runs := len(tokens); err != nil || runs > 35 || len(slices.Compact(tokens)) != 1 {
+			t.Errorf("Lead returns %v after %d runs with the tokens %d", err, runs, tokens)
+		}
+	})
+}
+
+func TestResignationIsNotShed(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		s := raftstoretest.New(t, 1).Any()
+		err := s.Lead(ctx, "job", nil, func(_ context.Context, h *raftstore.Held) error {
+			synctest.Wait()
+			raftstore.ShedCallsOf(h)
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		if _, err := s.TryLock(ctx, "job"); err != nil {
+			t.Errorf("the successor gets %v", err)
 		}
 	})
 }

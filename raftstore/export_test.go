@@ -153,3 +153,22 @@ func (s *Store) HistoryLimit() int64 { return int64(s.node.fsm.View().Settings.H
 
 // LogFileBytes returns the size of the log's files.
 func LogFileBytes(s *Store) int64 { return s.node.dir.Log.Stats().SegmentBytes }
+
+// ShedCallsOf makes the store shed each read and revocation with a deadline that h makes. Call it while h is idle.
+func ShedCallsOf(h *Held) { h.lease.host = sheddingHost{h.lease.host} }
+
+type sheddingHost struct{ host }
+
+func (h sheddingHost) Get(ctx context.Context, key string, opts ...ReadOption) (KV, error) {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
+		return KV{}, ErrOverloaded
+	}
+	return h.host.Get(ctx, key, opts...)
+}
+
+func (h sheddingHost) Revoke(ctx context.Context, id LeaseID) error {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
+		return ErrOverloaded
+	}
+	return h.host.Revoke(ctx, id)
+}

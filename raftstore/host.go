@@ -19,7 +19,7 @@ type host interface {
 	Revoke(ctx context.Context, id LeaseID) error
 
 	lifecycle() *lifecycle
-	// retryPause is how long to wait before a failed call is tried again.
+	// retryPause is how long to wait at first before a failed call is tried again.
 	retryPause() time.Duration
 	// lacksLeader reports whether the host knows that it has no leader.
 	lacksLeader() bool

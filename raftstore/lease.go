@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -49,6 +50,8 @@ func (l *Lease) endLocally(err error) {
 
 // Revoke ends the lease and deletes its keys in one revision. Revoke returns nil if the lease has already ended.
 func (l *Lease) Revoke(ctx context.Context) error {
+	ctx = retry.HideDeadline(ctx) // others wait for a lock until its lease is gone
+
 	err := l.host.Revoke(ctx, l.id)
 	for errors.Is(err, errServerLost) {
 		err = l.host.Revoke(ctx, l.id)

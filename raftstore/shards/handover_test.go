@@ -142,3 +142,27 @@ func TestLostFenceIsReportedBeforeOtherConditions(t *testing.T) {
 		}
 	})
 }
+
+// overloadedStore sheds each transaction with a deadline.
+type overloadedStore struct{ shards.Store }
+
+func (s overloadedStore) Txn(ctx context.Context, t raftstore.Txn) (raftstore.TxnResult, error) {
+	if _, hasDeadline := ctx.Deadline(); hasDeadline {
+		return raftstore.TxnResult{}, raftstore.ErrOverloaded
+	}
+	return s.Store.Txn(ctx, t)
+}
+
+func TestOverloadCostsNoKeptShards(t *testing.T) {
+	inLab(t, 2, func(l *lab) {
+		group := l.open(overloadedStore{l.Leader()})
+		ctx, stop := context.WithCancel(l.Context())
+		time.AfterFunc(time.Second, stop)
+		l.check(group.Run(ctx, shards.Member{Name: "a", KeepFor: time.Hour}, nil))
+
+		time.Sleep(time.Second)
+		if stats := group.Stats(); stats.Kept != 2 {
+			l.Errorf("%+v", stats)
+		}
+	})
+}

@@ -53,7 +53,7 @@ func (r *registration) serve(ctx context.Context) error {
 			return err
 		case err != nil && ctx.Err() == nil:
 			r.log.Warn("cannot move shards; retrying", "error", err)
-			retry.Sleep(ctx, pauses.Next())
+			pauses.Wait(ctx)
 			continue
 		}
 
@@ -211,6 +211,8 @@ func (r *registration) leave(ended context.Context) {
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ended), r.member.StopTimeout)
 	defer cancel()
+
+	ctx = retry.HideDeadline(ctx)
 	go func() {
 		select {
 		case <-r.held.Done():
