@@ -134,7 +134,7 @@ func (w *wiring) stepAside(ctx context.Context, awaitCluster func(context.Contex
 	w.shuttingDown.Store(true)
 
 	limited, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
-	err = awaitCluster(limited) // first, or each addon would wait for a majority in its turn
+	err = awaitCluster(retry.HideDeadline(limited)) // first, or each addon would wait for a majority in its turn
 	cancel()
 
 	if err == nil {

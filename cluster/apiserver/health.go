@@ -11,6 +11,7 @@ import (
 	kubeversion "k8s.io/apimachinery/pkg/version"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 func serveVersion(w http.ResponseWriter, _ *http.Request, _ *kube.Request) error {
@@ -35,7 +36,7 @@ func serveLiveness(w http.ResponseWriter, _ *http.Request, _ *kube.Request) erro
 func (w *wiring) serveReadiness(out http.ResponseWriter, r *http.Request, q *kube.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
-	if w.waitReady(ctx) != nil || w.registry.Sync(ctx) != nil {
+	if w.waitReady(ctx) != nil || w.registry.Sync(retry.HideDeadline(ctx)) != nil {
 		return apierrors.NewServiceUnavailable("not ready")
 	}
 	return serveLiveness(out, r, q)

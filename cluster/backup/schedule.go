@@ -239,7 +239,7 @@ func (s *saver) save(ctx context.Context, now time.Time) error {
 	waiting, cancel := context.WithTimeout(ctx, s.node.Config().Failover)
 	defer cancel()
 
-	if err := s.node.Store.WaitReady(waiting); err != nil {
+	if err := s.node.Store.WaitReady(retry.HideDeadline(waiting)); err != nil {
 		return fmt.Errorf("waiting for a majority: %w", err)
 	}
 

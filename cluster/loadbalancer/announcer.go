@@ -166,7 +166,7 @@ func (a *addon) handOver(ctx context.Context, store leasingStore) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*a.ttl) // a leader that has just died is replaced by then
 	defer cancel()
 
-	_, err := store.Delete(ctx, announcerPrefix+a.node.Name())
+	_, err := store.Delete(retry.HideDeadline(ctx), announcerPrefix+a.node.Name())
 	for err == nil && a.announced.Load() > 0 {
 		if !retry.Sleep(ctx, a.ttl/1000) {
 			err = ctx.Err()

@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 const (
@@ -196,7 +197,7 @@ func (n *Node) announceWhenReady(ctx context.Context, call *Call) error {
 	isJoining := n.settings.has(attemptFile) || len(call.Args) > 0
 	for patience := 5 * time.Second; ; patience = time.Minute {
 		attempt, cancel := context.WithTimeout(ctx, patience)
-		err := n.saveWhenReady(attempt, isJoining)
+		err := n.saveWhenReady(retry.HideDeadline(attempt), isJoining)
 		cancel()
 
 		if err == nil {

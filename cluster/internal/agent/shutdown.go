@@ -106,6 +106,7 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, aw
 			writing, stop := context.WithTimeout(ctx, 2*a.cfg.Timings.Lease)
 			defer stop()
 
+			writing = retry.HideDeadline(writing)
 			if err := a.cfg.Reports.Evict(writing, row.Value, "node "+a.cfg.Node+" shuts down"); err != nil {
 				return err
 			}
@@ -140,7 +141,7 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, aw
 func (a *Agent) release(ctx context.Context, p *workload.Pod, why string) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*a.cfg.Timings.Lease)
 	defer cancel()
-	_, err := a.cfg.Reports.Release(ctx, p, why)
+	_, err := a.cfg.Reports.Release(retry.HideDeadline(ctx), p, why)
 	return err
 }
 

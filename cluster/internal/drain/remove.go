@@ -9,6 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -94,5 +95,5 @@ func (d *Drainer) undoDrain(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.cfg.UndoTimeout)
 	defer cancel()
 
-	_, _ = d.SetDraining(ctx, name, false) // the caller reports the error that led here
+	_, _ = d.SetDraining(retry.HideDeadline(ctx), name, false) // the caller reports the error that led here
 }

@@ -297,7 +297,7 @@ func (h *Heartbeat) AnnounceAbsence(ctx context.Context) error {
 	<-h.stopped
 
 	began := time.Now()
-	lease, err := h.cfg.Registry.SetAway(ctx, h.Session())
+	lease, err := h.cfg.Registry.SetAway(retry.HideDeadline(ctx), h.Session())
 	if err == nil && lease.ID != 0 {
 		h.extendLease(began.Add(lease.TTL))
 		h.away <- lease
@@ -308,5 +308,5 @@ func (h *Heartbeat) AnnounceAbsence(ctx context.Context) error {
 
 // RemoveRow deletes the row of a node that has announced its absence.
 func (h *Heartbeat) RemoveRow(ctx context.Context) error {
-	return h.cfg.Registry.Remove(ctx, h.Session())
+	return h.cfg.Registry.Remove(retry.HideDeadline(ctx), h.Session())
 }

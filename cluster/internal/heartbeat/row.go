@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -271,7 +272,7 @@ func (r *Row) markReplaced(ctx context.Context) error {
 func (r *Row) Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (time.Duration, error) {
 	ctx, cancel := context.WithDeadline(ctx, validUntil)
 	defer cancel()
-	renewed, err := r.Store.KeepAlive(ctx, lease)
+	renewed, err := r.Store.KeepAlive(retry.HideDeadline(ctx), lease)
 	return renewed.Left, err
 }
 

@@ -49,6 +49,9 @@ type frame struct {
 	Bytes int    `json:"bytes,omitempty"` // of the stream, which follow the line
 	Error string `json:"error,omitempty"` // ends the answer
 	Kind  string `json:"kind,omitempty"`
+
+	// IsShed marks raftstore.ErrOverloaded. As a kind, it would not match ErrNoLeader for a client that lacks the name.
+	IsShed bool `json:"shed,omitempty"`
 }
 
 // kinds are the errors that a client can tell apart, the most telling first.
@@ -108,7 +111,11 @@ func describeEnd(err error) frame {
 	}
 
 	text := err.Error()
-	return frame{Error: text[:min(len(text), maxText)], Kind: kinds.NameOf(err)}
+	return frame{
+		Error:  text[:min(len(text), maxText)],
+		Kind:   kinds.NameOf(err),
+		IsShed: errors.Is(err, raftstore.ErrOverloaded),
+	}
 }
 
 type sender struct {
@@ -180,6 +187,9 @@ func (s *stream) receiveFrame() {
 
 // knownError returns nil unless the frame has an error of one of the kinds.
 func (f frame) knownError() error {
+	if f.IsShed {
+		return errorkind.New(f.Error, raftstore.ErrOverloaded)
+	}
 	if kind := kinds.Find(f.Kind); kind != nil {
 		return errorkind.New(f.Error, kind)
 	}

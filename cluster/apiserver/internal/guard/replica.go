@@ -59,7 +59,7 @@ func (r *Replica) prove(ctx context.Context, timeout time.Duration) error {
 	defer cancel()
 
 	began := time.Now()
-	if err := r.Sync(ctx); err != nil {
+	if err := r.Sync(retry.HideDeadline(ctx)); err != nil {
 		return err
 	}
 

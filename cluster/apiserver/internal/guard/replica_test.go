@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func TestRequestWaitsForTheElectionOnlyAfterAStart(t *testing.T) {
@@ -32,5 +33,18 @@ func TestRequestWaitsForTheElectionOnlyAfterAStart(t *testing.T) {
 				t.Errorf("%s: got %v after %v", name, err, time.Since(opened))
 			}
 		})
+	}
+}
+
+func TestOverloadedServerIsNotCutOff(t *testing.T) {
+	r := &Replica{Grace: time.Minute, Sync: func(ctx context.Context) error {
+		if _, hasDeadline := ctx.Deadline(); hasDeadline {
+			return raftstore.ErrOverloaded
+		}
+		return nil
+	}}
+
+	if err := r.check(t.Context()); err != nil {
+		t.Error(err)
 	}
 }

@@ -48,7 +48,7 @@ func StatusOf(err error) metav1.Status {
 	return status
 }
 
-// explainError asks for no retry: a write whose outcome is unknown may have happened.
+// explainError asks for a retry only after overload: a write whose outcome is unknown may have happened.
 func explainError(err error) error {
 	text := wording.Error(err)
 	switch {
@@ -62,6 +62,8 @@ func explainError(err error) error {
 		return NewError(http.StatusConflict, metav1.StatusReasonConflict, "%s", text)
 	case errors.Is(err, raftstore.ErrNotFound):
 		return NewError(http.StatusNotFound, metav1.StatusReasonNotFound, "%s", text)
+	case errors.Is(err, raftstore.ErrOverloaded) && !errors.Is(err, raftstore.ErrUnknownOutcome):
+		return apierrors.NewTooManyRequests("the cluster's store is overloaded; please try again later", 1)
 	case errors.Is(err, raftstore.ErrNoLeader) && !errors.Is(err, raftstore.ErrUnknownOutcome):
 		return apierrors.NewServiceUnavailable("this server reaches no majority of the cluster's servers")
 	case errors.Is(err, raftstore.ErrUnknownOutcome), errors.Is(err, context.DeadlineExceeded):

@@ -1,7 +1,10 @@
 package kube
 
 import (
+	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"k8s.io/apimachinery/pkg/util/validation/field"
@@ -9,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func TestTheTypeOfACauseFollowsItsCode(t *testing.T) {
@@ -39,6 +43,24 @@ func TestTheTypeOfAnApplicationsCauseFollowsItsReason(t *testing.T) {
 	} {
 		if got := FieldErrors(&clusterparts.FieldError{Reason: reason}); got[0].Type != want {
 			t.Errorf("%q gives %v, want %v", reason, got, want)
+		}
+	}
+}
+
+func TestOnlyAShedRequestIsToBeRetried(t *testing.T) {
+	for _, c := range []struct {
+		err        error
+		code       int
+		retryAfter string
+	}{
+		{fmt.Errorf("writing: %w", raftstore.ErrOverloaded), http.StatusTooManyRequests, "1"},
+		{errors.Join(raftstore.ErrOverloaded, raftstore.ErrUnknownOutcome), http.StatusGatewayTimeout, ""},
+		{raftstore.ErrNoLeader, http.StatusServiceUnavailable, ""},
+	} {
+		response := httptest.NewRecorder()
+		WriteError(response, c.err)
+		if after := response.Header().Get("Retry-After"); response.Code != c.code || after != c.retryAfter {
+			t.Errorf("%v gives %d with Retry-After %q", c.err, response.Code, after)
 		}
 	}
 }

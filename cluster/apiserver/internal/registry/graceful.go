@@ -27,6 +27,7 @@ func (r *Registry) removeAnnounced(ctx context.Context, c *kube.Change, marked *
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
 
+	ctx = retry.HideDeadline(ctx)
 	_, err := r.untilCurrent(ctx, c.Type, c.Name, func(current *kube.Entry) (*kube.Entry, error) {
 		if current == nil || current.Meta.UID != marked.Meta.UID {
 			return nil, nil

@@ -7,6 +7,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -36,7 +37,7 @@ func newHandlers() workerapi.Handlers[*session] {
 }
 
 // handleMethod adds a handler that costs so many tokens of the worker's budget. One that costs none is never held up by
-// its writes.
+// its writes, and never shed.
 func handleMethod[Args, Result any](
 	h workerapi.Handlers[*session],
 	m workerapi.Method[Args, Result],
@@ -48,7 +49,7 @@ func handleMethod[Args, Result any](
 	h[byte(m)] = func(s *session, ctx context.Context, args []byte) (any, error) {
 		budget := s.budget
 		if cost == 0 {
-			budget = s.upkeep
+			budget, ctx = s.upkeep, retry.HideDeadline(ctx)
 		}
 		if err := budget.takeTokens(ctx, max(cost, 1)+len(args)/bytesPerToken); err != nil {
 			return nil, err

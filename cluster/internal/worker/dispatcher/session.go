@@ -126,7 +126,7 @@ func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyI
 	ctx, cancel := context.WithTimeout(ctx, min(d.cfg.Timings.Lease/3, greetingTimeout/2))
 	defer cancel()
 
-	settings, err := d.cfg.Store.Get(ctx, schema.Settings)
+	settings, err := d.cfg.Store.Get(retry.HideDeadline(ctx), schema.Settings)
 	if err != nil {
 		return fmt.Errorf("%w: it cannot reach a majority", workerapi.ErrUnavailable)
 	} else if len(hello.Name) > 63 {
