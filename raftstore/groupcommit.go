@@ -21,9 +21,9 @@ type groupCommitter struct {
 	*proposer
 	timer *time.Timer
 
-	batch      [][]byte // groups
-	bytes, ops int      // in batch
-	lastIndex  uint64   // at which the last batch ends, unless Raft has dropped entries
+	batch      []proposals.Group
+	bytes, ops int    // in batch
+	lastIndex  uint64 // at which the last batch ends, unless Raft has dropped entries
 }
 
 // runAppendLoop packs the queued groups into log entries and passes them to Raft. It ignores Raft's futures, some of
@@ -50,14 +50,14 @@ func (p *proposer) runAppendLoop() {
 	}
 }
 
-func (c *groupCommitter) add(group []byte) {
+func (c *groupCommitter) add(group proposals.Group) {
 	c.batch = append(c.batch, group)
-	c.bytes += len(group)
-	c.ops += mvcc.CountOps(group)
+	c.bytes += len(group.Bytes)
+	c.ops += mvcc.CountOps(group.Bytes)
 }
 
 // arrivals returns the source of further groups, or nil if the batch has as much as Raft writes at once.
-func (c *groupCommitter) arrivals() <-chan []byte {
+func (c *groupCommitter) arrivals() <-chan proposals.Group {
 	if c.bytes >= maxAppendEntries*proposals.MaxGroupBytes {
 		return nil
 	}

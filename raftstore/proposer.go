@@ -31,8 +31,8 @@ type proposer struct {
 	isMeasuring atomic.Bool      // see measureBase
 	bulkCalls   atomic.Int64     // groups on the bulk connection that the leader has not answered
 
-	groups       chan []byte // on the leader: waiting for the next log entry
-	transferring atomic.Bool // a leadership transfer is in progress, so groups are refused
+	groups       chan proposals.Group // on the leader: waiting for the next log entry
+	transferring atomic.Bool          // a leadership transfer is in progress, so groups are refused
 
 	proposed atomic.Uint64 // log entries
 }
@@ -40,7 +40,7 @@ type proposer struct {
 func newProposer(n *raftNode) *proposer {
 	return &proposer{
 		node: n, life: n.life, gate: admission.New(n.cfg.windowBytes()), queue: proposals.NewQueue(),
-		results: newResultLimiter(), groups: make(chan []byte, 256),
+		results: newResultLimiter(), groups: make(chan proposals.Group, 256),
 	}
 }
 
@@ -220,7 +220,7 @@ func (p *proposer) runSendLoop() {
 			for _, group := range burst {
 				if !l.self {
 					p.forwardGroup(l.leader, group.Seq, group.Bytes)
-				} else if p.enqueueForLog(group.Bytes) {
+				} else if p.enqueueForLog(group) {
 					p.noteQueued(group.Seq)
 				} else {
 					p.queue.Rejected(group.Seq)
@@ -288,7 +288,7 @@ func (p *proposer) handleForwardedGroup(c rpc.Request, reply rpc.ReplyFunc) {
 	case len(denied) > 0:
 		p.node.denials.recordDenied(p.node.log, len(denied), []string{c.From.Name()}, ErrDenied)
 		reply(rpc.Denied, acl.AppendDenials(nil, denied))
-	case !p.enqueueForLog(c.Body):
+	case !p.enqueueForLog(proposals.Group{Bytes: c.Body}):
 		reply(rpc.NotLeader, nil)
 	default:
 		reply(rpc.OK, nil)
@@ -296,7 +296,7 @@ func (p *proposer) handleForwardedGroup(c rpc.Request, reply rpc.ReplyFunc) {
 }
 
 // enqueueForLog queues a group on the leader. If it returns false, the group will not be proposed.
-func (p *proposer) enqueueForLog(group []byte) bool {
+func (p *proposer) enqueueForLog(group proposals.Group) bool {
 	if !p.node.leadership.Load().self || p.transferring.Load() {
 		return false
 	}

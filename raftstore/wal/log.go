@@ -66,10 +66,9 @@ type Log struct {
 	// writer is a lock: receiving its token acquires it. It guards the fields below and is held across I/O, so readers
 	// never take it.
 	writer          chan struct{}
-	end             int64  // of the last batch in the active segment
-	sum             uint32 // of its last record
-	marked          int64  // value of end when the last mark was written
-	buf             []byte
+	end             int64        // of the last batch in the active segment
+	sum             uint32       // of its last record
+	marked          int64        // value of end when the last mark was written
 	usualBatchSize  atomic.Int64 // a moving average, in bytes; the maker of a spare reads it without the token
 	needsSpare      atomic.Bool  // the writer waits for the spare; its maker reads this without the token too
 	nextSegmentSize int64        // the size of the next segment

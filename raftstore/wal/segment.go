@@ -31,6 +31,9 @@ func (l *Log) activeSegment() *segment { return l.segs[len(l.segs)-1] }
 // segmentBySeq finds a segment by its number; mu is held.
 func (s *state) segmentBySeq(seq uint64) *segment { return s.segs[seq-s.segs[0].seq] }
 
+// batchBuffers has the memory in which batches are encoded. A busy log reuses it, and an idle one keeps none.
+var batchBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
 // commitBatch durably writes one batch and then calls done, with mu held, to update the state. size is the most that
 // fill adds. The caller holds the writer's token.
 func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func()) error {
@@ -40,17 +43,18 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 		}
 	}
 
+	buf := batchBuffers.Get().(*[]byte)
+	defer batchBuffers.Put(buf)
+	*buf = slices.Grow((*buf)[:0], int(size)+3*recordHeaderSize)
+
 	g := l.activeSegment()
-	b := batch{buf: l.buf[:0], base: l.end, seed: g.seed, sum: l.sum}
+	b := batch{buf: *buf, base: l.end, seed: g.seed, sum: l.sum}
 
 	// Identical to a mark that is already there, so a torn write cannot damage it.
 	b.addRecord(rawRecord{kind: kindMark})
 	b.begin()
 	fill(&b)
 	b.addCommitRecord()
-	if cap(b.buf) <= 4<<20 {
-		l.buf = b.buf
-	}
 
 	if err := g.file.WriteSync(b.buf, l.end); err != nil {
 		return l.failPermanently(doing, err)

@@ -51,6 +51,9 @@ type Store struct {
 
 	mu      sync.RWMutex
 	pending *pendingBatch // the batch that is being written or has failed; nil if there is none
+	// The last two appends, which may exceed the WAL's cache. A follower learns with each that it may apply the one
+	// before.
+	recent [2][]wal.Record
 }
 
 // pendingBatch is a batch that Raft considers stored but that may not be on disk yet.
@@ -171,12 +174,8 @@ func (l *Store) GetLog(index uint64, out *raft.Log) error {
 		return nil
 	}
 
-	l.mu.RLock()
-	a := l.pending
-	l.mu.RUnlock()
-
-	if a != nil && index >= a.records[0].Index && index-a.records[0].Index < uint64(len(a.records)) {
-		*out = toRaftLog(&a.records[index-a.records[0].Index])
+	if r := l.findInMemory(index); r != nil {
+		*out = toRaftLog(r)
 		return nil
 	}
 
@@ -189,6 +188,24 @@ func (l *Store) GetLog(index uint64, out *raft.Log) error {
 	}
 
 	*out = toRaftLog(&r)
+	return nil
+}
+
+// findInMemory returns a record that is being written, or has just been, or nil.
+func (l *Store) findInMemory(index uint64) *wal.Record {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+
+	batches := [...][]wal.Record{l.recent[0], l.recent[1], nil}
+	if l.pending != nil {
+		batches[2] = l.pending.records
+	}
+
+	for _, records := range batches {
+		if len(records) > 0 && index >= records[0].Index && index-records[0].Index < uint64(len(records)) {
+			return &records[index-records[0].Index]
+		}
+	}
 	return nil
 }
 
@@ -242,8 +259,15 @@ func (l *Store) appendTimed(rs []wal.Record) error {
 	err := l.wal.Append(rs)
 	took := time.Since(now)
 	l.AppendTimes.Add(took)
+	if err != nil {
+		return err
+	}
 	l.updateSyncTime(rs, took)
-	return err
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recent = [...][]wal.Record{l.recent[1], rs}
+	return nil
 }
 
 // smallAppend is the size up to which an append's bytes take no time worth knowing.
@@ -290,6 +314,10 @@ func (l *Store) DeleteRange(lo, hi uint64) error {
 	if err := l.WaitDurable(math.MaxUint64); err != nil {
 		return err
 	}
+
+	l.mu.Lock()
+	clear(l.recent[:])
+	l.mu.Unlock()
 
 	first, last := l.wal.First(), l.wal.Last()
 	var err error

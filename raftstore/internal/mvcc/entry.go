@@ -106,9 +106,7 @@ func EncodeTxnUnlessDue(t *Txn, now Time) []byte {
 	}
 
 	op := encodeOp(Transaction, *b)
-	if cap(*b) <= 64<<10 {
-		scratch.Put(b)
-	}
+	scratch.Put(b)
 	return op
 }
 

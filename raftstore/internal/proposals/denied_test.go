@@ -11,7 +11,7 @@ import (
 func newQueueWithSession(t *testing.T) *Queue {
 	t.Helper()
 	o := NewQueue()
-	if _, _, ok := o.nextGroup(time.Now(), false); !ok {
+	if _, _, ok := nextGroupOf(o, time.Now(), false); !ok {
 		t.Fatal("no session is asked for")
 	}
 	_, nonce := o.Session()
@@ -41,7 +41,7 @@ func isDone(c *Call) bool {
 func TestDenied(t *testing.T) {
 	o := newQueueWithSession(t)
 	a, b, c := addOp(t, o, "a"), addOp(t, o, "b"), addOp(t, o, "c")
-	seq, _, _ := o.nextGroup(time.Now(), false)
+	seq, _, _ := nextGroupOf(o, time.Now(), false)
 	no := errors.New("no")
 	o.Denied(seq, map[int]error{1: no, 17: no})
 	if !isDone(b) || isDone(a) || isDone(c) {
@@ -56,7 +56,7 @@ func TestDenied(t *testing.T) {
 		t.Error("a call that was denied may still be applied")
 	}
 
-	seq, _, ok := o.nextGroup(time.Now(), false)
+	seq, _, ok := nextGroupOf(o, time.Now(), false)
 	if !ok {
 		t.Fatal("the others are not sent again")
 	}
@@ -79,13 +79,13 @@ func TestForged(t *testing.T) {
 	} {
 		o := newQueueWithSession(t)
 		a := addOp(t, o, "a")
-		seq, _, _ := o.nextGroup(time.Now(), false)
+		seq, _, _ := nextGroupOf(o, time.Now(), false)
 		o.Applied(7, seq, forged, make([]mvcc.Outcome, len(forged)))
 		if isDone(a) {
 			t.Fatalf("%s: it was taken for this node's", name)
 		}
 
-		seq, _, ok := o.nextGroup(time.Now(), false)
+		seq, _, ok := nextGroupOf(o, time.Now(), false)
 		if !ok {
 			t.Fatalf("%s: the call is not sent again", name)
 		}
@@ -95,10 +95,10 @@ func TestForged(t *testing.T) {
 			t.Errorf("%s: a session that somebody else has used up goes on", name)
 		}
 
-		_, _, _ = o.nextGroup(time.Now(), false)
+		_, _, _ = nextGroupOf(o, time.Now(), false)
 		_, nonce := o.Session()
 		o.SessionOpened(nonce, 8)
-		seq, _, _ = o.nextGroup(time.Now(), false)
+		seq, _, _ = nextGroupOf(o, time.Now(), false)
 		o.Applied(8, seq, [][]byte{[]byte("a")}, make([]mvcc.Outcome, 1))
 		if !isDone(a) {
 			t.Errorf("%s: the call did not end", name)
@@ -124,7 +124,7 @@ func TestAbandonedCalls(t *testing.T) {
 		o.Abandon(addOp(t, o, "a"))
 	}
 
-	seq, group, ok := o.nextGroup(time.Now(), false)
+	seq, group, ok := nextGroupOf(o, time.Now(), false)
 	if !ok || len(group) > 64 || len(o.waiting) != 0 {
 		t.Fatalf("a group of %d bytes, %d are queued", len(group), len(o.waiting))
 	}

@@ -41,7 +41,7 @@ func (s sender) expectGroup(want int, when string) {
 	select {
 	case <-s.Ready():
 		if !s.IsGathering(s.remoteLeader) {
-			s.nextGroup(time.Now(), s.remoteLeader)
+			nextGroupOf(s.Queue, time.Now(), s.remoteLeader)
 		}
 	default:
 	}
@@ -166,10 +166,10 @@ func TestRejectedProbeIsRepeated(t *testing.T) {
 	s.expectGroup(1, "when idle")
 
 	s.Probe()
-	probe, _, _ := s.nextGroup(time.Now(), false)
+	probe, _, _ := nextGroupOf(s.Queue, time.Now(), false)
 	s.Rejected(probe)
 
-	if again, _, ok := s.nextGroup(time.Now(), false); !ok || again <= probe {
+	if again, _, ok := nextGroupOf(s.Queue, time.Now(), false); !ok || again <= probe {
 		t.Errorf("after probe %d comes group %d, %v", probe, again, ok)
 	}
 }

@@ -26,6 +26,15 @@ func addOpOfSize(t *testing.T, o *Queue, size int) *Call {
 	return c
 }
 
+// nextGroupOf takes a single group, also if its burst would have more.
+func nextGroupOf(q *Queue, now time.Time, remoteLeader bool) (seq uint64, group []byte, ok bool) {
+	seq, entry, ok := q.nextGroup(now, remoteLeader)
+	if !ok {
+		return 0, nil, false
+	}
+	return seq, entry[entryHeaderBytes:], true
+}
+
 // The first two calls are sent at once. Later calls accumulate until a group completes. Only a single large call may
 // exceed the size limit.
 func TestGroupLimits(t *testing.T) {
@@ -47,7 +56,7 @@ func TestGroupLimits(t *testing.T) {
 
 	for n := range maxInFlight {
 		addOpOfSize(t, o, 100)
-		_, g, ok := o.nextGroup(now, false)
+		_, g, ok := nextGroupOf(o, now, false)
 		sent = append(sent, g)
 		if !ok || len(g) > 150 {
 			t.Fatalf("call %d is not handed over by itself: %v, %d bytes", n, ok, len(g))
@@ -63,7 +72,7 @@ func TestGroupLimits(t *testing.T) {
 		addOpOfSize(t, o, 1<<10)
 	}
 
-	if _, _, ok := o.nextGroup(now, false); ok {
+	if _, _, ok := nextGroupOf(o, now, false); ok {
 		t.Fatalf("%d groups are under way", maxInFlight+1)
 	}
 
@@ -102,7 +111,7 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 			for range calls {
 				addOpOfSize(t, o, 10)
 			}
-			if _, _, ok := o.nextGroup(time.Now(), true); !ok {
+			if _, _, ok := nextGroupOf(o, time.Now(), true); !ok {
 				break
 			}
 			n++
@@ -120,9 +129,15 @@ func TestGroupLimitsWithRemoteLeader(t *testing.T) {
 
 // An entry takes as many groups as fit, in order, and none is lost.
 func TestEntry(t *testing.T) {
-	var groups [][]byte
+	var groups []Group
+	var want []byte
 	for i, size := range []int{10, 1000, 200 << 10, 60 << 10, 1 << 20, 5, 6} {
-		groups = append(groups, bytes.Repeat([]byte{byte(i)}, size))
+		entry := append(newEntry(size), bytes.Repeat([]byte{byte(i)}, size)...)
+		group := Group{Bytes: entry[entryHeaderBytes:]}
+		if i%2 == 0 { // of this node
+			group.entry = entry
+		}
+		groups, want = append(groups, group), append(want, group.Bytes...)
 	}
 
 	var got []byte
@@ -136,7 +151,7 @@ func TestEntry(t *testing.T) {
 		got, sizes = append(got, body...), append(sizes, len(body))
 	}
 
-	if !bytes.Equal(got, slices.Concat(groups...)) || !slices.Equal(sizes, []int{1010 + 200<<10, 60 << 10, 1 << 20, 11}) {
+	if !bytes.Equal(got, want) || !slices.Equal(sizes, []int{1010 + 200<<10, 60 << 10, 1 << 20, 11}) {
 		t.Errorf("%d bytes in entries of %d", len(got), sizes)
 	}
 }

@@ -191,6 +191,8 @@ func (q *Queue) Abandon(c *Call) (inFlight bool) {
 type Group struct {
 	Seq   uint64
 	Bytes []byte
+
+	entry []byte // if not nil, Bytes behind room for the header of a log entry
 }
 
 // NextBurst returns the groups to send now. A burst has all waiting calls, so that they share one sync of the log.
@@ -200,12 +202,12 @@ func (q *Queue) NextBurst(now time.Time, remoteLeader bool) (burst []Group) {
 	defer q.mu.Unlock()
 
 	for {
-		seq, group, ok := q.nextGroup(now, remoteLeader)
+		seq, entry, ok := q.nextGroup(now, remoteLeader)
 		if !ok {
 			return burst
 		}
 
-		burst = append(burst, Group{seq, group})
+		burst = append(burst, Group{seq, entry[entryHeaderBytes:], entry})
 		if !q.isBurstOpen() {
 			return burst
 		}
@@ -217,7 +219,8 @@ func (q *Queue) isBurstOpen() bool {
 	return len(q.inFlight) > 0 && q.inFlight[len(q.inFlight)-1].hasSequel
 }
 
-// nextGroup returns the next encoded group to send, if there is one. The caller holds mu.
+// nextGroup returns the next group to send, if there is one, encoded behind room for the header of a log entry. The
+// caller holds mu.
 func (q *Queue) nextGroup(now time.Time, remoteLeader bool) (seq uint64, group []byte, ok bool) {
 	if q.session == 0 {
 		if q.nonce != 0 && !q.needsProbe {
@@ -228,13 +231,13 @@ func (q *Queue) nextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 		// the repetitions open stay unused.
 		q.nonce = cmp.Or(q.nonce, rand.Uint64()|1)
 		q.sessionRequestedAt, q.needsProbe = now, false
-		return 0, mvcc.AppendGroup(nil, 0, q.nonce, 0), true
+		return 0, mvcc.AppendGroup(newEntry(0), 0, q.nonce, 0), true
 	}
 
 	if q.needsProbe && len(q.inFlight) > 0 {
 		q.needsProbe, q.probedAt = false, now
 		q.seq++
-		return q.seq, mvcc.AppendGroup(nil, q.session, q.seq, 0), true
+		return q.seq, mvcc.AppendGroup(newEntry(0), q.session, q.seq, 0), true
 	}
 
 	q.needsProbe = false
@@ -273,7 +276,7 @@ func (q *Queue) nextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	b.seq, b.hasSequel = q.seq, len(q.waiting) > 0
 	q.inFlight = append(q.inFlight, b)
 
-	group = mvcc.AppendGroup(make([]byte, 0, size+32), q.session, b.seq, len(b.calls))
+	group = mvcc.AppendGroup(newEntry(size), q.session, b.seq, len(b.calls))
 	for _, c := range b.calls {
 		group = append(group, c.op...)
 	}

@@ -80,7 +80,7 @@ func TestExactlyOnce(t *testing.T) {
 
 		send := func(n *node, kind bool) {
 			for {
-				seq, b, ok := n.out.nextGroup(now, false)
+				seq, b, ok := nextGroupOf(n.out, now, false)
 				if !ok {
 					return
 				}
@@ -201,7 +201,7 @@ func TestExactlyOnce(t *testing.T) {
 // openSession opens a session.
 func openSession(t *testing.T, o *Queue) {
 	t.Helper()
-	if seq, _, ok := o.nextGroup(time.Now(), false); seq != 0 || !ok {
+	if seq, _, ok := nextGroupOf(o, time.Now(), false); seq != 0 || !ok {
 		t.Fatal("no session is asked for")
 	}
 	_, nonce := o.Session()
@@ -215,7 +215,7 @@ func TestClose(t *testing.T) {
 	if err := o.Add(inFlight); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, ok := o.nextGroup(time.Now(), false); !ok {
+	if _, _, ok := nextGroupOf(o, time.Now(), false); !ok {
 		t.Fatal("nothing to send")
 	}
 
