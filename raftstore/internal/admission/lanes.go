@@ -44,18 +44,18 @@ func laneOf(cost int, isVital bool, budget time.Duration) int {
 
 // lane is a list of waiting calls.
 type lane struct {
-	first, last *waiter
-	served      int64         // the position in the fair order up to which the lane has been served
-	waiting     int           // bytes
-	inFlight    int           // calls
-	shedAt      time.Duration // when the lane last shed a call
+	first, last     *waiter
+	served          int64 // the position in the fair order up to which the lane has been served
+	inFlight        int   // calls
+	overloadedUntil time.Duration
 }
+
+func (l *lane) isOverloaded(now time.Duration) bool { return now < l.overloadedUntil }
 
 // turn returns the position in the fair order of the lane's first call.
 func (l *lane) turn() int64 { return l.served + int64(l.first.cost) }
 
 func (l *lane) push(w *waiter) {
-	l.waiting += w.cost
 	w.previous = l.last
 	if l.last == nil {
 		l.first = w
@@ -66,7 +66,6 @@ func (l *lane) push(w *waiter) {
 }
 
 func (l *lane) remove(w *waiter) {
-	l.waiting -= w.cost
 	if w.previous == nil {
 		l.first = w.next
 	} else {

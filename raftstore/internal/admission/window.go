@@ -7,22 +7,21 @@ import (
 
 // A window says how many bytes may be in flight in a pipeline, from what the pipeline has delivered.
 //
-// Terms. A call's latency runs from its admission to its end. Its load is the bytes that were delivered meanwhile, its
-// own included, so load/latency is a rate that the pipeline has reached. The base is the latency of an empty pipeline:
-// syncs and round trips. The target is the latency that the window aims at: some bases, so that the pipeline spends
-// most of its time on bytes, and a slack that is longer the lower the rate is.
+// Terms. A call's budget is the time from its arrival to its deadline, and its latency runs from its admission to its
+// end. The rate is the bytes that the pipeline delivers in a second while it is busy. The base is the latency of an
+// empty pipeline: syncs and round trips. The target is the latency that the window aims at: some bases, so that the
+// pipeline spends most of its time on bytes, and a slack that is longer the lower the rate is.
 //
-// Invariant. The window is rate × target. A late call sets the rate to its own. A punctual call can only raise the
-// rate, since a half empty pipeline says nothing about its limit. So a full pipeline settles at the target.
+// Invariant. The window is rate × target. A late call sets the rate to the recent throughput. A punctual call can only
+// raise the rate, since a half empty pipeline says nothing about its limit. So a full pipeline settles at the target.
 //
-// The slack makes that fair and robust. Gates that feed one pipeline see one latency, and the gate with the lowest rate
-// has the longest target, so it grows until the rates are equal. And if syncs have become slow since the base was
-// measured, the rate falls only until the slack covers them. The base cannot be measured under load: each gate would
-// take the others' queues for it, and all would grow for ever.
+// The slack makes that fair. Gates that feed one pipeline see one latency, and the gate with the lowest rate has the
+// longest target, so it grows until the rates are equal. For the same reason the base is never taken from calls under
+// load: each gate would take the others' queues for it, and all would grow for ever.
 //
 // Example. A sync takes 10 ms and the disk writes 20 MB/s, so the target is 40 ms and the slack. 256 KiB take 23 ms,
-// which is 11 MB/s; the slack is 54 ms, and the window grows to 1.1 MB. It settles at 1.5 MB in 83 ms, which is 88 % of
-// the disk's rate. If the disk drops to 2 MB/s, the next calls take 740 ms, and the window falls to 0.33 MB.
+// which is 11 MB/s. The slack is then 38 ms, and the window grows to 0.9 MB. It settles at 1.2 MB in 71 ms, which is
+// 86 % of the disk's rate. If the disk drops to 2 MB/s, calls are late, and the window falls to 0.25 MB in 134 ms.
 type window struct {
 	most int // bytes, whatever the rate
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -25,20 +26,22 @@ type overloadLab struct {
 	client           *outsider // of the follower
 }
 
+func newOverloadLab(t *testing.T) *overloadLab {
+	l := &overloadLab{T: t, links: map[string]narrowNetwork{}}
+	l.cluster = raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
+		l.links[cfg.Name] = newNarrowNetwork(cfg.Network)
+		cfg.Network = l.links[cfg.Name]
+	}))
+
+	l.leader, l.follower = l.cluster.Leader(), l.cluster.Follower()
+	l.client = l.openClient("client")
+	return l
+}
+
 func inOverloadLab(t *testing.T, name string, f func(*overloadLab)) {
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
-		synctest.Test(t, func(t *testing.T) {
-			l := &overloadLab{T: t, links: map[string]narrowNetwork{}}
-			l.cluster = raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
-				l.links[cfg.Name] = newNarrowNetwork(cfg.Network)
-				cfg.Network = l.links[cfg.Name]
-			}))
-
-			l.leader, l.follower = l.cluster.Leader(), l.cluster.Follower()
-			l.client = l.openClient("client")
-			f(l)
-		})
+		synctest.Test(t, func(t *testing.T) { f(newOverloadLab(t)) })
 	})
 }
 
@@ -134,7 +137,8 @@ func TestGoodputIsFlat(t *testing.T) {
 				l.Errorf("%v: the store takes %.0f of %d bytes a second", tr, carried, labRate)
 			}
 
-			open := workload{warmUp: 2 * tr.deadline, length: 2 * time.Second, deadline: tr.deadline, call: closed.call}
+			open := workload{warmUp: 2 * tr.deadline, length: 10 * tr.deadline, deadline: tr.deadline}
+			open.call = closed.call
 			l.expectGoodput(fmt.Sprint(tr), open.offer(tr.factor*capacity), open, capacity)
 			time.Sleep(tr.deadline)
 			l.expectPrompt(s)
@@ -370,6 +374,27 @@ func TestWritesThatFitAreNotShed(t *testing.T) {
 	})
 }
 
+// The callers wait for each other, so their load fits again as soon as the others' has ended.
+func TestSheddingEndsWithTheOverload(t *testing.T) {
+	scale.Gate(t)
+	forEachBottleneck(t, func(l *overloadLab, s store) {
+		queued := workload{warmUp: 12 * time.Second, length: 2 * time.Second, deadline: time.Second}
+		queued.call = putNoise(s, 32<<10)
+
+		var burst sync.WaitGroup
+		burst.Go(func() {
+			others := workload{length: 2 * time.Second, deadline: time.Second, call: queued.call}
+			if got := others.offer(300); got.shed == 0 {
+				l.Errorf("the burst is no overload: %v", got)
+			}
+		})
+		if got := queued.loop(24); got.failed() > 0 {
+			l.Error(got)
+		}
+		burst.Wait()
+	})
+}
+
 func TestElectionShedsNothing(t *testing.T) {
 	for name, pick := range map[string]func(l *overloadLab) store{
 		"follower": func(l *overloadLab) store { return l.follower },
@@ -412,4 +437,39 @@ func TestLargeWritesShareASync(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The test is not parallel, since it measures the heap.
+func TestWaitingWritesAreNotCopied(t *testing.T) {
+	scale.Gate(t)
+	synctest.Test(t, func(t *testing.T) {
+		l := newOverloadLab(t)
+		l.throttleDisks()
+
+		for name, s := range map[string]store{"node": l.leader, "client": l.client} {
+			ctx, cancel := context.WithCancel(t.Context())
+			var calls sync.WaitGroup
+			before := liveHeap()
+			for i := range 400 {
+				calls.Go(func() { _ = putNoise(s, 500<<10)(ctx, i) })
+			}
+
+			time.Sleep(100 * time.Millisecond)
+			if grown := liveHeap() - before; grown > 50<<20 {
+				t.Errorf("%s: 200 MB of waiting writes take %d MB", name, grown>>20)
+			}
+
+			cancel()
+			calls.Wait()
+			time.Sleep(time.Second)
+			l.expectPrompt(s)
+		}
+	})
+}
+
+func liveHeap() int64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
 }

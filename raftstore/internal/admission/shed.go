@@ -1,0 +1,64 @@
+package admission
+
+import "time"
+
+// A lane serves its calls in order for as long as they can finish, so a burst that fits its deadlines loses nothing.
+// Once it has had to shed a call, the lane is overloaded, and that order would begin each call at the last moment. So
+// it serves the newest call first, and sheds the others after half of their budget. The rest covers a slow commit, and
+// the further steps of a lock or an update.
+
+// overloadBudgets is for how many budgets of a shed call its lane counts as overloaded. Then the lane tries the order
+// of arrival again. Callers that wait for each other's results would otherwise keep starving the oldest among them.
+const overloadBudgets = 8
+
+// isTooLate reports whether a waiting call should not be begun any more.
+func (g *Gate) isTooLate(w *waiter, now time.Duration) bool {
+	waited := now - w.arrivedAt
+	switch {
+	case w.budget == unlimited:
+		return false
+	case waited == 0:
+		return g.isHopeless(&w.Pass, now)
+	case g.lanes[w.lane].isOverloaded(now):
+		return waited >= w.budget/2 || w.budget-waited <= g.need(&w.Pass)
+	}
+	return w.budget-waited <= g.window.predict(g.inFlight+w.cost) || waited >= lastMoment(w.budget)
+}
+
+// isHopeless reports whether a call is too late as it arrives. That is judged only under overload: otherwise a wasted
+// call harms nobody, and the estimate may be outdated.
+func (g *Gate) isHopeless(p *Pass, now time.Duration) bool {
+	isOverloaded := g.inFlight > 0 && g.shed > 0 && now-g.shedAt < 4*g.window.latency
+	return isOverloaded && p.budget <= g.need(p)
+}
+
+// need returns how much time a call must have left to be begun under overload, when others can use its place.
+func (g *Gate) need(p *Pass) time.Duration { return g.window.predict(g.inFlight+p.cost) * 3 / 2 }
+
+// lastMoment returns how long a call waits at most. The rest of its time lets the error reach a remote caller.
+func lastMoment(budget time.Duration) time.Duration { return budget - budget/10 }
+
+// turnAway takes a call out of its lane. It is shed only if the pipeline has been at work for others all the while.
+func (g *Gate) turnAway(w *waiter, now time.Duration) {
+	g.dequeue(w)
+	if !g.isBusyWithOthers(w, now) {
+		w.state = stalled
+		return
+	}
+
+	if l := &g.lanes[w.lane]; !l.isOverloaded(now) {
+		l.overloadedUntil = now + overloadBudgets*min(w.budget, time.Minute)
+	}
+
+	g.shedAt = now
+	g.shed++
+	w.state = shed
+	close(w.decided)
+}
+
+// isBusyWithOthers reports whether the pipeline has been at work for as long as a call has waited. Otherwise an outage,
+// such as an election, has taken the call's time.
+func (g *Gate) isBusyWithOthers(w *waiter, now time.Duration) bool {
+	hasDelivered := g.silentSince > w.arrivedAt || now-g.silentSince <= 3*g.window.latency
+	return hasDelivered && g.resumedAt <= w.arrivedAt && !g.isStalled(now)
+}
