@@ -182,15 +182,17 @@ func (l *Log) recycleSegment(g *segment) error {
 	return l.removeOrPutOff(g.name)
 }
 
-// pickRecycledSegment chooses a segment to become the spare, if none is being prepared. rotateSegment then waits until
-// the caller sends on ready.
+// pickRecycledSegment chooses a segment to become the spare, if none is being prepared. With large batches it also
+// replaces a spare that is only reserved, whose first write costs the kernel more. rotateSegment then waits until the
+// caller sends on ready.
 func (l *Log) pickRecycledSegment(dead []*segment) (recycled *segment, ready chan<- int64, err error) {
 	if err := l.acquireWriter(); err != nil {
 		return nil, nil, err
 	}
 	defer l.releaseWriter()
 
-	if l.spareReady != nil {
+	isOnlyReserved := len(l.spareReady) > 0 && !l.recycled && l.usualBatchSize.Load() >= largeBatch
+	if l.spareReady != nil && !isOnlyReserved {
 		return nil, nil, nil
 	}
 

@@ -3,7 +3,6 @@ package mvcc
 import (
 	"runtime"
 	"sync"
-	"sync/atomic"
 )
 
 // memory allocates a state's chunks. The garbage collector neither scans nor counts memory mapped outside the heap, so
@@ -32,46 +31,6 @@ func (m *memory) allocChunk(n int) *chunk {
 		runtime.AddCleanup(c, func(free func()) { free() }, free)
 	}
 	return c
-}
-
-// block is a result of memory.get.
-type block struct {
-	mem  []byte
-	free func()
-}
-
-// release frees b, which may be nil.
-func (b *block) release() {
-	if b != nil {
-		b.free()
-	}
-}
-
-// withSpare returns m with the last freed block kept for the next chunk. A state with a full history frees chunks as
-// fast as it fills them, and fresh pages are costly, above all in a virtual machine.
-func (m memory) withSpare() memory {
-	// The functions below keep source reachable, so the last spare is freed after the state and all its chunks.
-	source, spare := new(m), new(atomic.Pointer[block])
-	runtime.AddCleanup(source, func(spare *atomic.Pointer[block]) { spare.Load().release() }, spare)
-
-	m.get = func(n int) ([]byte, func()) {
-		b := spare.Swap(nil)
-		if b == nil || len(b.mem) != n {
-			b.release()
-			mem, free := source.get(n)
-			if free == nil {
-				return mem, nil
-			}
-			b = &block{mem, free}
-		}
-
-		return b.mem, func() {
-			spare.Swap(b).release()
-			runtime.KeepAlive(source)
-		}
-	}
-
-	return m
 }
 
 // allocateAhead makes m prepare each chunk of the largest size while the one before it is being filled, until stop is
