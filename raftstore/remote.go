@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
@@ -125,6 +126,7 @@ var errServerLost = errors.New("the server was lost")
 // repeatCall runs try until it has an outcome.
 func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session) error) error {
 	hadEnded := ctx.Err() != nil
+	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: 250 * time.Millisecond}
 	for {
 		s, err := r.sessions.Current(ctx)
 		if err == nil {
@@ -140,7 +142,7 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 		case err == ErrUnknownOutcome: //nolint:errorlint // it has no reason yet
 			return wrapErrors(err, cmp.Or(r.life.errIfStopping(), ctx.Err(), errServerLost))
 		case isRepeatable && ctx.Err() == nil:
-			r.pauseBeforeRepeat(ctx, s)
+			pauseBeforeRepeat(ctx, s, retry.Jitter(backoff.Next()))
 			continue
 		case isRepeatable:
 			err = ctx.Err()
@@ -161,9 +163,10 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 	}
 }
 
-// pauseBeforeRepeat keeps a call from spinning on a server that is busy or about to stop.
-func (r *Remote) pauseBeforeRepeat(ctx context.Context, s *rpc.Session) {
-	pause := time.NewTimer(20 * time.Millisecond)
+// pauseBeforeRepeat keeps a call from spinning on a server that is busy or about to stop. The pause ends with the
+// session, so it does not delay a failover.
+func pauseBeforeRepeat(ctx context.Context, s *rpc.Session, d time.Duration) {
+	pause := time.NewTimer(d)
 	defer pause.Stop()
 	select {
 	case <-pause.C:

@@ -182,3 +182,15 @@ func TestIdleGateAdmitsAnyCall(t *testing.T) {
 		}
 	})
 }
+
+// BenchmarkUnhinderedCall is what the gate adds to each write of a store that keeps up.
+func BenchmarkUnhinderedCall(b *testing.B) {
+	g := New(8 << 20)
+	for b.Loop() {
+		p, err := g.Enter(b.Context(), Work{Bytes: 300})
+		if err != nil {
+			b.Fatal(err)
+		}
+		g.Leave(p, true)
+	}
+}
