@@ -1,5 +1,6 @@
 # Upgrades from earlier releases, under load.
 define tickets 'examples/tickets of the last release is upgraded node by node, and no request fails' tickets
+define clients 'replicas of the last release are upgraded node by node, under old and new clients' clients
 define nodes 'processes of the last release are upgraded node by node, and those of v0.4.0 all at once' verbose_tests . cluster/internal/upgradetest/testdata/run
 define runbook 'orchestrators of the last release are upgraded under load, and go back' runbook
 define systemd 'the same under systemd with cgroup v2, in QEMU' runbook -systemd
@@ -7,6 +8,13 @@ define systemd 'the same under systemd with cgroup v2, in QEMU' runbook -systemd
 runbook() {
 	need_root
 	verbose_tests RunbookUpgrade .ci/upgrade "$@"
+}
+
+clients() {
+	extract_last_release "$scratch/clients"
+	cp internal/platformtest/*.go "$scratch/clients/internal/platformtest/"
+	go test -C "$scratch/clients" -c -o "$scratch/earlier.test" ./internal/platformtest
+	verbose_tests Upgraded .ci/on amd64 test -v -run Upgraded ./internal/platformtest -earlier "$scratch/earlier.test"
 }
 
 tickets() {

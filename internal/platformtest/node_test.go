@@ -19,8 +19,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// nodeEnv makes the test binary a node. A node serves the methods of Node on its standard input and output, and ends
-// with its input.
+// nodeEnv makes the test binary a node. A node serves the methods of Node and Client on its standard input and
+// output, and ends with its input.
 const nodeEnv = "CLUSTERPARTS_TEST_NODE"
 
 func TestMain(m *testing.M) {
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	}
 
 	server := rpc.NewServer()
-	if err := server.Register(&Node{}); err != nil {
+	if err := errors.Join(server.Register(&Node{}), server.Register(&Client{})); err != nil {
 		panic(err)
 	}
 	server.ServeConn(pipes{os.Stdin, os.Stdout})
@@ -173,6 +173,13 @@ func (n *Node) TransferLeadership(to string, _ *None) error {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	return n.store.TransferLeadership(ctx, to)
+}
+
+// GracefulStop stops the replica.
+func (n *Node) GracefulStop(_ None, _ *None) error {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	return n.store.GracefulStop(ctx)
 }
 
 // Load describes concurrent puts of random values, which share no memory.

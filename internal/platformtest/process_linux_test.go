@@ -52,6 +52,12 @@ func (p *process) logFile() string { return filepath.Join(p.settings.Dir, "log")
 // start runs a command that ends by executing a build of this test, and opens the node.
 func (p *process) start(command ...string) {
 	p.t.Helper()
+	p.launch(command...)
+	call[None](p, "Open", p.settings)
+}
+
+func (p *process) launch(command ...string) {
+	p.t.Helper()
 	log, err := os.OpenFile(p.logFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	check(p.t, err)
 	defer log.Close()
@@ -65,7 +71,6 @@ func (p *process) start(command ...string) {
 	check(p.t, cmd.Start())
 
 	p.cmd, p.client = cmd, rpc.NewClient(pipes{output, input})
-	call[None](p, "Open", p.settings)
 }
 
 func (p *process) kill() {
