@@ -35,12 +35,21 @@ func enterGate(ctx context.Context, gate *admission.Gate, work admission.Work) (
 	switch {
 	case err == nil:
 		return pass, nil
+	case errors.Is(err, context.Canceled): // the caller's reason need not be the lack of a leader
+		return pass, notStartedError{err}
 	case !errors.Is(err, admission.ErrShed):
 		return pass, wrapErrors(ErrNoLeader, err)
 	case ctx.Err() != nil:
 		return pass, wrapErrors(ErrOverloaded, ctx.Err())
 	}
 	return pass, ErrOverloaded
+}
+
+func resultOf(isDelivered bool) admission.Result {
+	if isDelivered {
+		return admission.Delivered
+	}
+	return admission.Failed
 }
 
 // measureBase tells a node's gate what a write would take without a queue, if calls are waiting. A read makes the round
@@ -53,7 +62,7 @@ func (p *proposer) measureBase(reads *readRounds) {
 	began := time.Now()
 	reads.joinNext(func(_ uint64, err error) {
 		if err == nil {
-			p.gate.ReportBase(time.Since(began) + p.node.logs.SyncTime())
+			p.gate.ReportBase(admission.Base{RoundTrips: time.Since(began), Sync: p.node.logs.SyncTime()})
 		}
 		p.isMeasuring.Store(false)
 	})

@@ -71,6 +71,7 @@ type wire struct {
 	out       []byte
 	in        codec.Decoder
 	isReading bool
+	size      int // of the message that is read
 	parts     int // conditions and operations read
 
 	sendsExpiry bool // the client has set callWantsExpiry
@@ -78,7 +79,7 @@ type wire struct {
 
 func newRequest(call byte) *wire { return &wire{out: append(make([]byte, 0, 128), call)} }
 
-func readWire(b []byte) *wire { return &wire{in: codec.Decoder{B: b}, isReading: true} }
+func readWire(b []byte) *wire { return &wire{in: codec.Decoder{B: b}, isReading: true, size: len(b)} }
 
 // reserveRoom makes room for so many bytes and the numbers around them.
 func (w *wire) reserveRoom(n int) { w.out = slices.Grow(w.out, n+48) }

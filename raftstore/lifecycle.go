@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -18,12 +19,13 @@ type lifecycle struct {
 	log    *slog.Logger
 	onStop func() // called once, by the first beginStop
 
-	ctx        context.Context // canceled when stopping is closed
-	cancel     context.CancelFunc
-	stopping   chan struct{} // closed when the store begins to stop
-	goroutines sync.WaitGroup
-	lockCalls  lockCalls
-	updates    contention.Queue
+	ctx         context.Context // canceled when stopping is closed
+	cancel      context.CancelFunc
+	stopping    chan struct{} // closed when the store begins to stop
+	goroutines  sync.WaitGroup
+	lockCalls   lockCalls
+	updates     contention.Queue
+	shedUpdates atomic.Uint64
 
 	mu     sync.Mutex
 	reason error // nil while the store runs

@@ -82,7 +82,7 @@ func (p *proposer) propose(ctx context.Context, about proposal, encode func() []
 
 	op := encode()
 	if err := checkSize(len(op), p.opLimit()); err != nil {
-		p.gate.Leave(pass, false)
+		p.gate.Leave(pass, admission.Failed)
 		return mvcc.Outcome{}, err
 	}
 
@@ -92,7 +92,7 @@ func (p *proposer) propose(ctx context.Context, about proposal, encode func() []
 
 	c := proposals.NewCall(op)
 	if err := p.queue.AddAwaited(c); err != nil {
-		p.gate.Leave(pass, false)
+		p.gate.Leave(pass, admission.Failed)
 		return mvcc.Outcome{}, err
 	}
 
@@ -109,7 +109,7 @@ func (p *proposer) propose(ctx context.Context, about proposal, encode func() []
 // has gone, and its place would otherwise be given away while it still holds up the log.
 func (p *proposer) leaveGate(pass admission.Pass, c *proposals.Call, err error) {
 	if !errors.Is(err, ErrUnknownOutcome) {
-		p.gate.Leave(pass, err == nil)
+		p.gate.Leave(pass, resultOf(err == nil))
 		return
 	}
 
@@ -117,13 +117,13 @@ func (p *proposer) leaveGate(pass admission.Pass, c *proposals.Call, err error) 
 		select {
 		case <-c.Done():
 			_, err := c.Outcome()
-			p.gate.Leave(pass, err == nil)
+			p.gate.Leave(pass, resultOf(err == nil))
 		case <-p.life.stopping:
-			p.gate.Leave(pass, false)
+			p.gate.Leave(pass, admission.Failed)
 		}
 	})
 	if !isWatched {
-		p.gate.Leave(pass, false)
+		p.gate.Leave(pass, admission.Failed)
 	}
 }
 

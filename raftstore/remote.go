@@ -130,8 +130,8 @@ func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session
 	for {
 		s, err := r.sessions.Current(ctx)
 		if err == nil {
-			if base := s.TakeBaseLatency(); base > 0 {
-				r.gates.reportBase(base)
+			if base := s.TakeBase(); base != nil {
+				r.gates.reportBase(*base)
 			}
 			err = try(s)
 		}

@@ -41,7 +41,7 @@ func (r *Remote) Get(ctx context.Context, key string, opts ...ReadOption) (KV, e
 func (r *Remote) fetchKey(
 	ctx context.Context, o readOptions, key string, keysOnly bool,
 ) (kv KV, at Revision, err error) {
-	reply, err := r.callRead(ctx, callGet, o, func(request *wire) {
+	reply, err := r.callRead(ctx, callGet, key, o, func(request *wire) {
 		request.text(&key)
 		request.flag(&keysOnly)
 	})
@@ -75,16 +75,16 @@ var errEnough = errors.New("the consumer has stopped")
 func (r *Remote) fetchRange(
 	ctx context.Context, o readOptions, keys Range, visit func(KV) bool,
 ) (at Revision, err error) {
-	pass, err := r.admitRead(ctx, callRange, o)
-	if err != nil {
+	span := keys.toKeySpan()
+
+	var pass readPass
+	if err := r.admitRead(ctx, &pass, callRange, span.Lo, o); err != nil {
 		return 0, err
 	}
-	defer func() { pass.leave(nil, err) }()
+	defer func() { pass.finish(err) }()
 
-	span := keys.toKeySpan()
 	keys.Prefix, keys.From, keys.To = "", span.Lo, span.Hi
 	takeKeys := func(message *wire) error {
-		pass.leave(message, nil) // visit may be slow, or read again
 		wireNumber(message, &at)
 		r.noteRevision(at)
 		for len(message.in.B) > 0 {
@@ -117,12 +117,12 @@ func (r *Remote) fetchRange(
 		}
 		defer call.Close()
 
-		last, err := receiveStream(ctx, call, takeKeys)
+		last, err := receiveStream(ctx, call, func(message *wire) error { return pass.consume(message, takeKeys) })
 		if err != nil {
 			return err
 		}
 
-		return takeKeys(last)
+		return pass.consume(last, takeKeys)
 	})
 
 	if errors.Is(err, errEnough) {
@@ -154,7 +154,7 @@ func (r *Remote) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, 
 		return Page{}, err
 	}
 
-	reply, err := r.callRead(ctx, callQuery, o, func(request *wire) { request.query(&q) })
+	reply, err := r.callRead(ctx, callQuery, q.Prefix+q.From, o, func(request *wire) { request.query(&q) })
 	page := Page{KVs: []KV{}}
 	reply.page(&page)
 	if err := reply.finishReply(err); err != nil {
@@ -176,7 +176,7 @@ func (r *Remote) Count(ctx context.Context, keys Range, opts ...ReadOption) (n i
 		return 0, err
 	}
 
-	reply, err := r.callRead(ctx, callCount, o, func(request *wire) { request.keyRange(&keys) })
+	reply, err := r.callRead(ctx, callCount, "", o, func(request *wire) { request.keyRange(&keys) })
 	var rev Revision
 	wireNumber(reply, &n)
 	wireNumber(reply, &rev)
@@ -248,12 +248,27 @@ func (r *Remote) sendTxn(ctx context.Context, call byte, t *Txn) (*wire, error) 
 	}
 
 	work := t.work()
-	return r.callWrite(ctx, work, func() *wire {
+	requestBytes := work.Bytes
+	encode := func() *wire {
 		request := newRequest(call)
-		request.reserveRoom(work.Bytes)
+		request.reserveRoom(requestBytes)
 		request.transaction(t)
 		return request
-	})
+	}
+	if call != callTxn || len(t.Then) == 0 {
+		return r.callWrite(ctx, work, encode)
+	}
+
+	// What a transaction reads takes the link's time too.
+	size := r.gates.replies.of(call, t.Then[0].Key)
+	work.Bytes += size.estimate()
+	reply, err := r.callWrite(ctx, work, encode)
+	if err == nil {
+		size.record(reply.size)
+	} else if errors.Is(err, ErrUnknownOutcome) {
+		size.recordTimeout(0)
+	}
+	return reply, err
 }
 
 // Update is [Store.Update]. Each read of f is a call to the server. If a read fails, Update returns that error,

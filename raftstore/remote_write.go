@@ -47,7 +47,8 @@ type remoteWrite struct {
 	remote         *Remote
 	request, reply *wire
 	ticket         mvcc.Ticket
-	isInDoubt      bool // a copy with this ticket may have been applied, or may be yet
+	isInDoubt      bool         // a copy with this ticket may have been applied, or may be yet
+	unanswered     *rpc.Session // see leaveWriteGate
 }
 
 // callWrite is callServer for a call that changes the store. It sends the call again until a server has told its
@@ -59,11 +60,14 @@ func (r *Remote) callWrite(ctx context.Context, work admission.Work, encode func
 	}
 
 	w := remoteWrite{remote: r, request: encode(), reply: readWire(nil)}
-	err = r.repeatCall(ctx, changesStore, func(s *rpc.Session) error { return w.send(ctx, s) })
-	r.gates.writes.Leave(pass, isOutcome(err))
-	if errors.Is(err, ErrOverloaded) {
-		r.gates.shed.Add(1)
-	}
+	err = r.repeatCall(ctx, changesStore, func(s *rpc.Session) error {
+		err := w.send(ctx, s)
+		if w.reply.size == 0 && ctx.Err() != nil && !errors.Is(err, rpc.ErrNotBegun) {
+			w.unanswered = s
+		}
+		return err
+	})
+	r.leaveWriteGate(pass, err, w.unanswered)
 
 	r.tickets.retire(w.ticket)
 	if w.isInDoubt && errors.Is(err, ErrTooLarge) { // not wrapped: it would say that nothing was written

@@ -61,7 +61,8 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 	u := &updateCall{host: h, f: f, options: o, queue: &h.lifecycle().updates}
 	defer u.queue.Leave(&u.place)
 
-	_, hasDeadline := ctx.Deadline()
+	deadline, hasDeadline := ctx.Deadline()
+	budget := time.Until(deadline)
 	for {
 		rev, conflict, err := u.attempt(ctx)
 		switch {
@@ -70,7 +71,11 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		case u.futile == maxFutileAttempts, u.attempts == maxAttempts && !hasDeadline:
 			return 0, conflict
 		case u.hasPriority():
+			commits, _ := u.queue.Progress()
 			u.awaitTurn(ctx)
+			if hasDeadline && ctx.Err() == nil && u.isTooLate(time.Until(deadline), budget, commits) {
+				return 0, u.shed()
+			}
 		default:
 			u.pauseAndCheckCause(ctx, conflict)
 		}
@@ -185,6 +190,9 @@ func (u *updateCall) commit(ctx context.Context, tx *Tx) (_ Revision, conflict, 
 		if heir != nil {
 			u.queue.SwapTurn(heir, contention.Turn{Wins: turn.Wins + 1, CommitTime: u.commitTime})
 		}
+		if err == nil {
+			u.queue.RecordCommit(u.commitTime)
+		}
 		return out.rev, nil, err
 	}
 
@@ -236,6 +244,24 @@ func (u *updateCall) awaitTurn(ctx context.Context) {
 	life.awaitRivals(ctx, contention.MaxWait, func() (contention.Rival, bool) {
 		return u.host.rivalAhead(u.footprint, began)
 	})
+}
+
+// isTooLate reports whether a call's turn has come with too little time left. Such an attempt would hold up the next
+// calls until they were as late, and none would succeed. The call must have waited for commits of others, and for half
+// of its budget: see ErrOverloaded.
+func (u *updateCall) isTooLate(left, budget time.Duration, commitsBefore uint64) bool {
+	commits, commitTime := u.queue.Progress()
+	return commits > commitsBefore && left < min(2*(u.runTime+commitTime), budget/2)
+}
+
+// shed gives up, and passes the call's turn on.
+func (u *updateCall) shed() error {
+	if heir := u.queue.NextAfter(&u.place, u.footprint.Writes); heir != nil {
+		u.queue.SwapTurn(heir, u.queue.SwapTurn(&u.place, contention.Turn{}))
+	}
+
+	u.host.lifecycle().shedUpdates.Add(1)
+	return ErrOverloaded
 }
 
 // pauseAndCheckCause tells contention from a function that conflicts with itself: only other writers go on while f does

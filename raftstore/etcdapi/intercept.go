@@ -5,11 +5,13 @@ import (
 	"errors"
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -45,11 +47,41 @@ func (s *Server) interceptRequest(
 		return response, s.finishRequest(ctx, err)
 	}
 
+	size := int64(bulkSize(request))
+	if size > 0 {
+		held := s.bulkBytes.Add(size)
+		defer s.bulkBytes.Add(-size)
+
+		if held > maxBulkBytes {
+			return nil, s.finishRequest(ctx, raftstore.ErrOverloaded)
+		}
+	}
+
 	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 
 	response, err := handle(limited, request)
 	return response, s.finishRequest(ctx, err)
+}
+
+// maxBulkBytes bounds the large writes in progress. gRPC reads a request before it asks the server, so a write that
+// waits for the store waits in this process, and not at its caller.
+const maxBulkBytes = 128 << 20
+
+// bulkSize returns the size of a large write, and 0 for any other request. Small writes and locks must get through.
+func bulkSize(request any) int {
+	size := 0
+	switch r := request.(type) {
+	case *pb.PutRequest:
+		size = len(r.Value)
+	case *pb.TxnRequest:
+		size = proto.Size(r)
+	}
+
+	if size < 4<<10 {
+		return 0
+	}
+	return size
 }
 
 func (s *Server) interceptStream(

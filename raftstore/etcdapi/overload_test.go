@@ -4,13 +4,42 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
+
+func TestWritesInProgressAreBounded(t *testing.T) {
+	scale.Gate(t)
+	inLab(t, 1, func(l *lab) {
+		c, value := l.connectTo("n0"), make([]byte, 1<<20)
+		l.SlowDisk("n0", 3*time.Second)
+
+		var shed atomic.Int32
+		var calls sync.WaitGroup
+		for range 140 {
+			calls.Go(func() {
+				_, err := c.Put(l.ctx, &pb.PutRequest{Key: []byte("k"), Value: value})
+				if status.Code(err) == codes.ResourceExhausted {
+					shed.Add(1)
+				}
+			})
+		}
+
+		time.Sleep(2 * time.Second)
+		if shed.Load() != 12 {
+			l.Errorf("%d of 140 MiB were rejected", shed.Load())
+		}
+		l.SlowDisk("n0", 0)
+		calls.Wait()
+	})
+}
 
 // The disks take 2 MiB a second, which is about 60 of these puts. 300 are offered.
 func TestOverloadIsResourceExhausted(t *testing.T) {

@@ -50,6 +50,7 @@ type Server struct {
 
 	isDraining atomic.Bool
 	inFlight   atomic.Int64 // requests that are not streams
+	bulkBytes  atomic.Int64 // see maxBulkBytes
 
 	requests, failures, denials, events atomic.Uint64
 	connections, streams, watches       atomic.Int64

@@ -26,9 +26,10 @@ const callOverhead = 128
 type Gate struct {
 	epoch time.Time // all other times count from it
 
-	mu       sync.Mutex
-	window   window
-	inFlight int // bytes
+	mu           sync.Mutex
+	window       window
+	inFlight     int // bytes
+	bulkInFlight int // those of them that are not in small lanes
 
 	lanes    [laneCount]lane
 	occupied uint32 // a bit for each lane in which calls wait
@@ -37,8 +38,10 @@ type Gate struct {
 	shed     uint64
 	shedAt   time.Duration // of the last call that was shed
 
+	hurry hurry
+
 	admitted    int64         // bytes
-	silentSince time.Duration // of the last delivery, or when the pipeline was last idle
+	silentSince time.Duration // of the pipeline's last result, or when it was last idle
 	resumedAt   time.Duration // when the last stall ended
 	isResuming  bool          // no call that was admitted since then has been delivered
 }
@@ -47,6 +50,7 @@ type Gate struct {
 type Pass struct {
 	cost, lane int
 	budget     time.Duration // from its arrival to its deadline
+	arrivedAt  time.Duration
 	admittedAt time.Duration
 	departed   int64 // the bytes that had been admitted and had left by then
 }
@@ -63,13 +67,16 @@ func (g *Gate) Stats() (waiting int, shed uint64) {
 	return g.waiting, g.shed
 }
 
-// ReportBase tells the gate how long a call would take in an empty pipeline. A gate measures that itself only while it
-// is nearly idle, so it would miss that a distant voter now completes the quorum, or that syncs have become slow.
-func (g *Gate) ReportBase(latency time.Duration) {
+// Base is how long a call would take in an empty pipeline.
+type Base struct{ RoundTrips, Sync time.Duration }
+
+// ReportBase passes on a measurement that has bypassed the pipeline. A gate measures the base itself only while it is
+// nearly idle, so it would miss that a distant voter now completes the quorum, or that syncs have become slow.
+func (g *Gate) ReportBase(b Base) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
-	g.window.reportedBase = latency
+	g.window.recordReport(b.RoundTrips, b.Sync, g.inFlight)
 	g.admitWaiting(g.now())
 }
 
@@ -80,19 +87,20 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 	g.mu.Lock()
 
 	now := g.now()
-	p := Pass{cost: work.Bytes + callOverhead, budget: unlimited}
+	p := Pass{cost: work.Bytes + callOverhead, budget: unlimited, arrivedAt: now}
 	if hasDeadline {
 		p.budget = min(max(deadline.Sub(g.epoch), now)-now, unlimited-1)
 	}
 	p.lane = laneOf(p.cost, work.IsVital, p.budget)
+	g.hurry.noteArrival(&p, &g.window)
 
-	if g.occupied == 0 && g.mayEnter(&p) && !g.isHopeless(&p, now) {
+	if g.occupied == 0 && g.mayEnter(&p, now) && !g.isHopeless(&p, now) {
 		g.admit(&p, now)
 		g.mu.Unlock()
 		return p, nil
 	}
 
-	w := &waiter{Pass: p, arrivedAt: now, decided: make(chan struct{})}
+	w := &waiter{Pass: p, decided: make(chan struct{})}
 	g.enqueue(w)
 	g.admitWaiting(now)
 	g.mu.Unlock()
@@ -100,70 +108,55 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 	return g.await(ctx, w)
 }
 
-// Leave ends a call. isDelivered says whether the pipeline has done the call's work.
-func (g *Gate) Leave(p Pass, isDelivered bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	now := g.now()
-	g.inFlight -= p.cost
-	g.lanes[p.lane].inFlight--
-	if isDelivered {
-		g.recordDelivery(p, now)
-	} else if p.admittedAt >= g.resumedAt {
-		g.window.recordFailure(g.sampleOf(p, now))
+// targetOf returns the latency at which the window ends for a call. A deadline shortens it only once calls have failed,
+// so that a store that keeps up takes any burst.
+func (g *Gate) targetOf(p *Pass, now time.Duration) time.Duration {
+	if now < g.lanes[p.lane].hurriedUntil {
+		return g.window.targetWithin(p.budget)
 	}
-
-	g.admitWaiting(now)
+	return g.window.target()
 }
 
-// recordDelivery learns nothing from calls that have sat out a stall, or the backlog of an election would be shed. A
-// second stall in a row is the pipeline's pace.
-func (g *Gate) recordDelivery(p Pass, now time.Duration) {
-	if g.isStalled(now) && !g.isResuming {
-		g.resumedAt, g.isResuming = now, true
+// bulkTarget returns the part of the latency that calls outside the small lanes may cause.
+func (g *Gate) bulkTarget(now time.Duration) time.Duration {
+	if g.hurry.limitsBulk(now, &g.window) {
+		return g.window.targetBeside(g.hurry.budget)
 	}
-	g.window.recordBase(now-p.admittedAt, g.admitted-p.departed <= leastWindow)
-
-	if p.admittedAt >= g.resumedAt {
-		g.isResuming = false
-		g.window.recordDelivery(g.sampleOf(p, now))
-	}
-	g.silentSince = now
-}
-
-func (g *Gate) sampleOf(p Pass, now time.Duration) sample {
-	return sample{bytes: p.cost, latency: now - p.admittedAt, budget: p.budget, silence: now - g.silentSince}
-}
-
-// isStalled reports whether the pipeline has been silent for much longer than its load explains.
-func (g *Gate) isStalled(now time.Duration) bool {
-	return now-g.silentSince > max(3*g.window.latency, 2*g.window.target(unlimited))
+	return g.window.target()
 }
 
 // mayEnter reports whether the window has room. The last call may overfill it, so a call that is larger than the window
 // needs no rule of its own.
-func (g *Gate) mayEnter(p *Pass) bool {
-	switch {
-	case g.lanes[p.lane].inFlight > 0:
-		return g.inFlight < g.window.bytes(p.budget)
-	case p.cost < smallBytes: // a single large call can fill the window for long
+func (g *Gate) mayEnter(p *Pass, now time.Duration) bool {
+	switch l := &g.lanes[p.lane]; {
+	case isSmall(p.lane) && l.inFlight < leastWindow: // a single large call can fill the window for long
+		return true
+	case isSmall(p.lane):
+	case l.pause > 0 && (l.inFlight > 0 || now < l.pausedUntil), g.bulkInFlight >= g.window.bytes(g.bulkTarget(now)):
+		return false
+	case l.inFlight == 0: // small calls could always keep the window full, and patient calls that of a hurried one
 		return true
 	}
-
-	// A hurried call has a smaller window, which patient calls would always keep full.
-	return g.inFlight < g.window.bytes(unlimited)
+	return g.inFlight < g.window.bytes(g.targetOf(p, now))
 }
 
 func (g *Gate) admit(p *Pass, now time.Duration) {
-	if g.inFlight == 0 && g.occupied == 0 {
+	l := &g.lanes[p.lane]
+	if g.inFlight == 0 && (g.occupied == 0 || l.pause > 0) {
 		g.silentSince = now
 	}
 	p.admittedAt, p.departed = now, g.admitted-int64(g.inFlight)
 
 	g.admitted += int64(p.cost)
-	g.inFlight += p.cost
-	g.lanes[p.lane].inFlight++
+	g.addInFlight(p.lane, p.cost)
+}
+
+func (g *Gate) addInFlight(lane, bytes int) {
+	g.inFlight += bytes
+	g.lanes[lane].inFlight += bytes
+	if !isSmall(lane) {
+		g.bulkInFlight += bytes
+	}
 }
 
 func (g *Gate) enqueue(w *waiter) {
@@ -186,16 +179,22 @@ func (g *Gate) dequeue(w *waiter) {
 	g.waiting--
 }
 
-// admitWaiting fills the window with waiting calls, in the fair order.
+// admitWaiting fills the window with waiting calls, in the fair order. During a stall no call is judged, and the newest
+// goes first: it is the most likely to see the end of the stall.
 func (g *Gate) admitWaiting(now time.Duration) {
-	for l := g.nextLane(); l != nil; l = g.nextLane() {
+	for l := g.nextLane(now); l != nil; l = g.nextLane(now) {
 		w := l.first
-		if g.isTooLate(w, now) {
+		switch {
+		case w.budget == unlimited:
+			if l.isOverloaded(now) && now-w.arrivedAt < 2*l.patience { // see lane.noteCancellation
+				w = l.last
+			}
+		case g.isStalled(now) && l.pause == 0:
+			w = l.last
+		case g.isTooLate(w, now):
 			g.turnAway(w, now)
 			continue
-		}
-
-		if l.isOverloaded(now) && !g.isTooLate(l.last, now) {
+		case l.isOverloaded(now) && !g.isTooLate(l.last, now):
 			w = l.last
 		}
 
@@ -208,11 +207,11 @@ func (g *Gate) admitWaiting(now time.Duration) {
 	}
 }
 
-// nextLane returns the lane whose first call is the next to enter, or nil.
-func (g *Gate) nextLane() (next *lane) {
+// nextLane returns the lane whose turn it is, or nil.
+func (g *Gate) nextLane(now time.Duration) (next *lane) {
 	for rest := g.occupied; rest != 0; rest &= rest - 1 {
 		l := &g.lanes[bits.TrailingZeros32(rest)]
-		if g.mayEnter(&l.first.Pass) && (next == nil || l.turn() < next.turn()) {
+		if g.mayEnter(&l.first.Pass, now) && (next == nil || l.turn() < next.turn()) {
 			next = l
 		}
 	}

@@ -51,7 +51,7 @@ func (l *fakeLog) write(ctx context.Context, g *Gate, bytes int) (time.Duration,
 	if err != nil {
 		return 0, err
 	}
-	defer g.Leave(p, true)
+	defer g.Leave(p, Delivered)
 
 	began, w := time.Now(), fakeWrite{bytes, make(chan struct{})}
 	l.arrivals <- w
@@ -191,6 +191,6 @@ func BenchmarkUnhinderedCall(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		g.Leave(p, true)
+		g.Leave(p, Delivered)
 	}
 }

@@ -17,6 +17,8 @@ const (
 	sizeClasses = 4
 	// Vital calls are a further class of sizes.
 	vitalClass = sizeClasses
+	// vitalBytes bounds a vital call, so that no bulk passes for one.
+	vitalBytes = 4 << 10
 
 	// shortBudget bounds the first class of budgets. Each further class is 4 times as long, and the last one is for
 	// calls without a deadline.
@@ -31,7 +33,7 @@ const (
 
 func laneOf(cost int, isVital bool, budget time.Duration) int {
 	size := min((bits.Len(uint(cost/smallBytes))+3)/4, sizeClasses-1)
-	if isVital {
+	if isVital && cost < vitalBytes {
 		size = vitalClass
 	}
 
@@ -42,15 +44,40 @@ func laneOf(cost int, isVital bool, budget time.Duration) int {
 	return size*budgetClasses + hurry
 }
 
+// isSmall reports whether a lane is for small or vital calls.
+func isSmall(lane int) bool { return lane < budgetClasses || lane >= vitalClass*budgetClasses }
+
 // lane is a list of waiting calls.
 type lane struct {
-	first, last     *waiter
-	served          int64 // the position in the fair order up to which the lane has been served
-	inFlight        int   // calls
-	overloadedUntil time.Duration
+	first, last *waiter
+	served      int64 // the position in the fair order up to which the lane has been served
+	inFlight    int   // bytes
+
+	overloadedAt, overloadedUntil time.Duration
+	hurriedUntil                  time.Duration // the window follows the lane's budgets, also while it tries the order of arrival
+	patience                      time.Duration // see noteCancellation
+	pause, pausedUntil            time.Duration // see Gate.pace
 }
 
 func (l *lane) isOverloaded(now time.Duration) bool { return now < l.overloadedUntil }
+
+func (l *lane) markOverloaded(now, budget time.Duration) {
+	length := overloadBudgets * min(budget, time.Minute)
+	if !l.isOverloaded(now) {
+		l.overloadedAt, l.overloadedUntil = now, now+length
+	}
+	l.hurriedUntil = now + length
+}
+
+// noteCancellation is for calls without a deadline. Their callers may have a timeout all the same, as the client of an
+// HTTP handler does, and the order of arrival would begin each call just before it is canceled. So for a while the
+// newest call goes first. A call that has waited twice as long has shown its patience, and goes before that.
+func (l *lane) noteCancellation(now, waited time.Duration) {
+	if !l.isOverloaded(now) || waited > l.patience {
+		l.patience = waited
+	}
+	l.markOverloaded(now, waited)
+}
 
 // turn returns the position in the fair order of the lane's first call.
 func (l *lane) turn() int64 { return l.served + int64(l.first.cost) }

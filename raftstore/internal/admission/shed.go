@@ -3,7 +3,7 @@ package admission
 import "time"
 
 // A lane serves its calls in order for as long as they can finish, so a burst that fits its deadlines loses nothing.
-// Once it has had to shed a call, the lane is overloaded, and that order would begin each call at the last moment. So
+// Once a call has been shed, or has missed its deadline, the lane is overloaded, and that order would begin each call at the last moment. So
 // it serves the newest call first, and sheds the others after half of their budget. The rest covers a slow commit, and
 // the further steps of a lock or an update.
 
@@ -46,10 +46,7 @@ func (g *Gate) turnAway(w *waiter, now time.Duration) {
 		return
 	}
 
-	if l := &g.lanes[w.lane]; !l.isOverloaded(now) {
-		l.overloadedUntil = now + overloadBudgets*min(w.budget, time.Minute)
-	}
-
+	g.lanes[w.lane].markOverloaded(now, w.budget)
 	g.shedAt = now
 	g.shed++
 	w.state = shed
@@ -59,6 +56,10 @@ func (g *Gate) turnAway(w *waiter, now time.Duration) {
 // isBusyWithOthers reports whether the pipeline has been at work for as long as a call has waited. Otherwise an outage,
 // such as an election, has taken the call's time.
 func (g *Gate) isBusyWithOthers(w *waiter, now time.Duration) bool {
+	if g.lanes[w.lane].pausedUntil > w.arrivedAt {
+		return true
+	}
+
 	hasDelivered := g.silentSince > w.arrivedAt || now-g.silentSince <= 3*g.window.latency
 	return hasDelivered && g.resumedAt <= w.arrivedAt && !g.isStalled(now)
 }

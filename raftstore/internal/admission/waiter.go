@@ -12,7 +12,6 @@ const minPause = 5 * time.Millisecond
 // waiter is a call that has not been admitted yet. Gate.mu guards it.
 type waiter struct {
 	Pass
-	arrivedAt      time.Duration
 	state          waiterState
 	decided        chan struct{} // closed when the state becomes admitted or shed
 	previous, next *waiter
@@ -53,7 +52,12 @@ func (g *Gate) await(ctx context.Context, w *waiter) (Pass, error) {
 
 // sleep reports whether the time has come before wake was closed or ctx ended.
 func (g *Gate) sleep(ctx context.Context, wake <-chan struct{}, until time.Duration) bool {
-	timer := time.NewTimer(until - g.now())
+	left := until - g.now()
+	if left <= 0 {
+		return true
+	}
+
+	timer := time.NewTimer(left)
 	defer timer.Stop()
 
 	select {
@@ -88,6 +92,9 @@ func (g *Gate) withdraw(w *waiter) waiterState {
 		return w.state
 	case now-w.arrivedAt >= w.budget: // a busy machine has delayed its review
 		g.turnAway(w, now)
+	case w.budget == unlimited:
+		g.lanes[w.lane].noteCancellation(now, now-w.arrivedAt)
+		g.dequeue(w)
 	default:
 		g.dequeue(w)
 	}

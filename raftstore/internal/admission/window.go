@@ -28,15 +28,16 @@ type window struct {
 	recent throughput
 	rate   float64 // bytes a second
 	slack  time.Duration
-	// The base is the longer of these, and neither exceeds the latency of any later call.
+	// The base is the longer of these two, and neither exceeds the latency of any later call.
 	ownBase      time.Duration // the latency of the last call that was alone
 	reportedBase time.Duration // see Gate.ReportBase
+	roundTrips   time.Duration // its part for the network
 	latency      time.Duration // of recent calls; it rises quickly and falls slowly
 }
 
 const (
-	// leastWindow keeps a hundred small calls together, whatever has happened.
-	leastWindow = 16 << 10
+	// leastWindow keeps a few dozen small calls together, whatever has happened.
+	leastWindow = 4 << 10
 	// firstRate gives a window of a quarter of a megabyte, which holds a burst of a thousand small calls.
 	firstRate = 2 << 20
 	// maxGrowth is the factor by which the rate may exceed one that would have filled the window.
@@ -61,23 +62,30 @@ func (w *window) setRate(rate float64) {
 	w.slack = time.Duration(math.Sqrt(slackRate/max(rate, slackRate)) * float64(time.Second))
 }
 
-// target returns the latency to aim at for a call with this budget. Half of the budget is left for waiting, and for
-// errors of the estimate.
-func (w *window) target(budget time.Duration) time.Duration {
-	return min(w.targetWithoutSlack()+w.slack, budget/2)
+// target returns the latency to aim at while no deadline asks for less.
+func (w *window) target() time.Duration { return max(basesPerTarget*w.base(), leastTarget) + w.slack }
+
+// targetWithin returns the target for overloaded calls with this budget. Half of what the base leaves is kept for
+// waiting, and for errors of the estimate.
+func (w *window) targetWithin(budget time.Duration) time.Duration {
+	return min(w.target(), (budget+min(max(w.ownBase, w.roundTrips), budget/2))/2)
 }
 
-func (w *window) targetWithoutSlack() time.Duration { return max(basesPerTarget*w.base(), leastTarget) }
+// targetBeside returns the target for bulk calls beside small ones with this budget. A small call may wait for two
+// windows, and a lock takes two calls. But half of the pipeline's time stays for bytes, whatever a caller asks for.
+func (w *window) targetBeside(budget time.Duration) time.Duration {
+	return min(w.target(), max(budget/5, 2*w.base(), leastTarget/2))
+}
 
-// bytes returns how much may be in flight ahead of a call with this budget.
-func (w *window) bytes(budget time.Duration) int {
-	return int(min(max(w.rate*w.target(budget).Seconds(), leastWindow), float64(w.most)))
+// bytes returns how much may be in flight for this target.
+func (w *window) bytes(target time.Duration) int {
+	return int(min(max(w.rate*target.Seconds(), leastWindow), float64(w.most)))
 }
 
 // predict returns the latency of a call that brings the bytes in flight to so many. It takes the lower of two
 // estimates, since either may be outdated, and since a call that is never begun corrects neither.
 func (w *window) predict(inFlight int) time.Duration {
-	forBytes := time.Duration(float64(inFlight) / max(w.rate, slackRate) * float64(time.Second))
+	forBytes := time.Duration(float64(inFlight) / max(w.rate, 1) * float64(time.Second))
 	return min(w.latency, max(forBytes, w.base()))
 }
 
@@ -86,7 +94,17 @@ func (w *window) recordBase(latency time.Duration, wasAlone bool) {
 	if wasAlone || latency < w.ownBase {
 		w.ownBase = latency
 	}
-	w.reportedBase = min(w.reportedBase, latency)
+	w.reportedBase, w.roundTrips = min(w.reportedBase, latency), min(w.roundTrips, latency)
+}
+
+// recordReport takes round trips that may have queued behind the bytes in flight, in a link's buffers. So they are at
+// most what was measured, and at least the part of that in which a few bytes got through.
+func (w *window) recordReport(roundTrips, sync time.Duration, inFlight int) {
+	const fewBytes = 32 << 10
+
+	least := time.Duration(float64(roundTrips) * fewBytes / float64(max(inFlight, fewBytes)))
+	w.roundTrips = min(max(w.roundTrips, least), roundTrips)
+	w.reportedBase = w.roundTrips + sync
 }
 
 func (w *window) base() time.Duration { return max(w.ownBase, w.reportedBase) }
@@ -94,9 +112,13 @@ func (w *window) base() time.Duration { return max(w.ownBase, w.reportedBase) }
 // sample is what the end of a call shows of the pipeline.
 type sample struct {
 	bytes           int
-	latency, budget time.Duration
+	latency, target time.Duration
+	isLoaded        bool          // the call was not alone
 	silence         time.Duration // for which the pipeline has been busy since its last delivery
 }
+
+// isLate reports whether the load has delayed the call. A call that was alone has met a hiccup instead.
+func (s sample) isLate() bool { return s.isLoaded && s.latency > s.target }
 
 // throughput is a moving average of a pipeline's work, over about two latencies. Deliveries come in batches, whose
 // first call brings all of the time and little of the bytes. So the average errs on the low side.
@@ -112,9 +134,9 @@ func (w *window) recordDelivery(s sample) {
 	w.recent = w.recent.with(s)
 
 	// A call that was much quicker than the target proves little about a full window.
-	shortest := max(min(w.targetWithoutSlack(), w.target(s.budget))/maxGrowth, time.Millisecond)
-	rate := w.recent.bytes / max(w.recent.seconds, shortest.Seconds())
-	if rate > w.rate || s.latency > w.target(s.budget) {
+	shortest := min(w.target()-w.slack, s.target) / maxGrowth
+	rate := w.recent.bytes / max(w.recent.seconds, max(shortest, time.Millisecond).Seconds())
+	if rate > w.rate || s.isLate() {
 		w.setRate(rate)
 	}
 
@@ -128,7 +150,7 @@ func (w *window) recordDelivery(s sample) {
 // recordFailure learns from a call that has ended without a result. Its latency would have been longer.
 func (w *window) recordFailure(s sample) {
 	s.bytes = 0
-	if t := w.recent.with(s); s.latency > w.target(s.budget) && t.bytes < w.rate*t.seconds {
+	if t := w.recent.with(s); s.isLate() && t.bytes < w.rate*t.seconds {
 		w.setRate(t.bytes / t.seconds)
 	}
 }

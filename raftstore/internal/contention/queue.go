@@ -13,6 +13,9 @@ import (
 type Queue struct {
 	mu     sync.Mutex
 	places []*Place
+
+	commits    uint64
+	commitTime time.Duration // about the longest of recent commits
 }
 
 // Place is a caller's place in a Queue. The zero Place is in no queue. The queue's mutex guards it.
@@ -26,6 +29,23 @@ type Place struct {
 type Turn struct {
 	Wins       int           // so far; 0 if there is no turn
 	CommitTime time.Duration // of the last win
+}
+
+// RecordCommit notes that a caller has committed in this time. A single slow commit counts for little, since it may
+// have waited for an election.
+func (q *Queue) RecordCommit(took time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	q.commits++
+	q.commitTime = max(min(took, 2*q.commitTime+time.Millisecond), q.commitTime-q.commitTime/16)
+}
+
+// Progress returns the number of commits so far, and the time to expect for the next.
+func (q *Queue) Progress() (commits uint64, commitTime time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.commits, q.commitTime
 }
 
 // Join puts p at the back, unless it is queued already.

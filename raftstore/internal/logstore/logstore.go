@@ -271,7 +271,7 @@ func (l *Store) appendTimed(rs []wal.Record) error {
 }
 
 // smallAppend is the size up to which an append's bytes take no time worth knowing.
-const smallAppend = 32 << 10
+const smallAppend = 16 << 10
 
 // updateSyncTime keeps the estimate between two bounds. It is at most the time of any append, and at least the time in
 // which a small append's bytes were written. Two appends must agree on the latter, since one may have met a hiccup.

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/raftstore/internal/admission"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
@@ -45,8 +46,8 @@ type Session struct {
 	writer       *batchWriter
 	frames       atomic.Uint64 // received
 	ticketsSince atomic.Uint64
-	takesParts   atomic.Bool  // the server reads frameRequestPart and frameTimedRequest
-	baseLatency  atomic.Int64 // see TakeBaseLatency
+	takesParts   atomic.Bool                    // the server reads frameRequestPart and frameTimedRequest
+	base         atomic.Pointer[admission.Base] // see TakeBase
 	retired      chan struct{}
 	ended        chan struct{}
 	goroutines   sync.WaitGroup
@@ -129,13 +130,12 @@ func (s *Session) TicketsSince() uint64 { return s.ticketsSince.Load() }
 // AdvanceTickets records a [ServerStatus.TicketsSince]. It does no harm if a late one replaces a higher.
 func (s *Session) AdvanceTickets(since uint64) { s.ticketsSince.Store(since) }
 
-// TakeBaseLatency returns the time of a write without any queue, if a status call has measured it since the last call.
-// Otherwise it returns 0.
-func (s *Session) TakeBaseLatency() time.Duration {
-	if s.baseLatency.Load() == 0 { // as for nearly all calls, which then share the cache line
-		return 0
+// TakeBase returns what a status call has measured since the last call, or nil.
+func (s *Session) TakeBase() *admission.Base {
+	if s.base.Load() == nil { // as for nearly all calls, which then share the cache line
+		return nil
 	}
-	return time.Duration(s.baseLatency.Swap(0))
+	return s.base.Swap(nil)
 }
 
 // Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at
@@ -470,7 +470,7 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 		s.takesParts.Store(true)
 	}
 	if status.IsReady { // the call has gone to the leader and its quorum, as a write does
-		s.baseLatency.Store(int64(time.Since(began) + status.SyncTime))
+		s.base.Store(&admission.Base{RoundTrips: time.Since(began), Sync: status.SyncTime})
 	}
 
 	s.AdvanceTickets(status.TicketsSince)

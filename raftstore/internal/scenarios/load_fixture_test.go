@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -88,6 +89,55 @@ func (c narrowConn) Write(b []byte) (written int, err error) {
 		written += n
 	}
 	return written, err
+}
+
+// bufferedNetwork dials connections that take 8 MiB before a write blocks.
+type bufferedNetwork struct{ clusterparts.Network }
+
+func (n bufferedNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	c, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+
+	closed, cancel := context.WithCancel(context.Background())
+	b := bufferedConn{c, make(chan []byte, 8<<20/pipeChunk), closed.Done(), cancel}
+	go b.drain()
+	return b, nil
+}
+
+type bufferedConn struct {
+	net.Conn
+	chunks chan []byte
+	closed <-chan struct{}
+	cancel func()
+}
+
+func (c bufferedConn) Write(b []byte) (int, error) {
+	for chunk := range slices.Chunk(slices.Clone(b), pipeChunk) {
+		select {
+		case c.chunks <- chunk:
+		case <-c.closed:
+			return 0, net.ErrClosed
+		}
+	}
+	return len(b), nil
+}
+
+func (c bufferedConn) drain() {
+	for {
+		select {
+		case chunk := <-c.chunks:
+			_, _ = c.Conn.Write(chunk) // the reader learns of a failure
+		case <-c.closed:
+			return
+		}
+	}
+}
+
+func (c bufferedConn) Close() error {
+	c.cancel()
+	return c.Conn.Close()
 }
 
 // noise is the source of values.

@@ -13,109 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
-	storeclient "github.com/clusterparts/clusterparts/raftstore/client"
-	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
-
-// overloadLab is three replicas and a client, whose disks and links can be throttled.
-type overloadLab struct {
-	*testing.T
-	cluster          *raftstoretest.Cluster
-	links            map[string]narrowNetwork
-	leader, follower *raftstore.Store
-	client           *outsider // of the follower
-}
-
-func newOverloadLab(t *testing.T) *overloadLab {
-	l := &overloadLab{T: t, links: map[string]narrowNetwork{}}
-	l.cluster = raftstoretest.New(t, 3, raftstoretest.Configure(func(cfg *raftstore.Config) {
-		l.links[cfg.Name] = newNarrowNetwork(cfg.Network)
-		cfg.Network = l.links[cfg.Name]
-	}))
-
-	l.leader, l.follower = l.cluster.Leader(), l.cluster.Follower()
-	l.client = l.openClient("client")
-	return l
-}
-
-func inOverloadLab(t *testing.T, name string, f func(*overloadLab)) {
-	t.Run(name, func(t *testing.T) {
-		t.Parallel()
-		synctest.Test(t, func(t *testing.T) { f(newOverloadLab(t)) })
-	})
-}
-
-func (l *overloadLab) openClient(name string) *outsider {
-	l.links[name] = newNarrowNetwork(l.cluster.Network(name))
-	c, err := storeclient.Open(storeclient.Config{
-		Servers: []string{l.cluster.Addr(l.follower.Stats().Name)}, OnlyServers: true, Network: l.links[name],
-	})
-	l.check(err)
-	l.Cleanup(func() { _ = c.Close() })
-	l.check(c.WaitReady(l.Context()))
-	return &outsider{c, name}
-}
-
-func (l *overloadLab) check(err error) {
-	l.Helper()
-	if err != nil {
-		l.Fatal(err)
-	}
-}
-
-func (l *overloadLab) linkOf(s store) narrowNetwork { return l.links[s.Stats().Name] }
-
-// labSync is the time of a sync, and labRate the bytes a second that a bottleneck carries.
-const (
-	labSync = 5 * time.Millisecond
-	labRate = 2 << 20
-)
-
-func (l *overloadLab) throttleDisks() {
-	for _, name := range l.cluster.Names() {
-		l.cluster.SlowDisk(name, labSync)
-		l.cluster.ThrottleDisk(name, labRate)
-	}
-}
-
-// bottlenecks each limit the writes of the store that they return to labRate.
-var bottlenecks = map[string]func(l *overloadLab) store{
-	"disks, at the leader":    func(l *overloadLab) store { l.throttleDisks(); return l.leader },
-	"disks, at a follower":    func(l *overloadLab) store { l.throttleDisks(); return l.follower },
-	"disks, through a client": func(l *overloadLab) store { l.throttleDisks(); return l.client },
-	"the leader's link": func(l *overloadLab) store {
-		l.linkOf(l.leader).up.rate.Store(2 * labRate) // for two followers
-		return l.leader
-	},
-	"a follower's link": func(l *overloadLab) store { l.linkOf(l.follower).up.rate.Store(labRate); return l.follower },
-	"a client's link":   func(l *overloadLab) store { l.linkOf(l.client).up.rate.Store(labRate); return l.client },
-}
-
-func forEachBottleneck(t *testing.T, f func(*overloadLab, store)) {
-	for name, throttle := range bottlenecks {
-		inOverloadLab(t, name, func(l *overloadLab) { f(l, throttle(l)) })
-	}
-}
-
-// expectGoodput checks an overload by the calls a second that the store can take.
-func (l *overloadLab) expectGoodput(what string, got *tally, over workload, capacity float64) {
-	l.Helper()
-	share := float64(got.ok) / over.length.Seconds() / capacity
-	l.Logf("%s: %.0f %% of the capacity; %v", what, 100*share, got)
-	if share < 0.8 || got.failed()-got.shed > got.failed()/10 {
-		l.Errorf("%s: %.0f %% of the capacity; %v", what, 100*share, got)
-	}
-}
-
-// expectPrompt checks that a put takes no longer than on an idle store.
-func (l *overloadLab) expectPrompt(s store) {
-	l.Helper()
-	began := time.Now()
-	l.check(putNoise(s, 0)(l.Context(), 0))
-	if took := time.Since(began); took > 4*labSync {
-		l.Errorf("a put after the load took %v", took)
-	}
-}
 
 func TestGoodputIsFlat(t *testing.T) {
 	type trial struct {
@@ -171,26 +69,36 @@ func TestGoodputOfManyClients(t *testing.T) {
 }
 
 func TestGoodputOfReadsOverANarrowLink(t *testing.T) {
-	const size = 64 << 10
+	const size = 192 << 10
 	for name, read := range map[string]func(context.Context, store) error{
 		"Get": func(ctx context.Context, s store) error {
 			_, err := s.Get(ctx, "k")
 			return err
 		},
+		"Txn": func(ctx context.Context, s store) error {
+			_, err := s.Txn(ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Key: "k"}}})
+			return err
+		},
 		"local Range": func(ctx context.Context, s store) (err error) {
-			for _, err = range s.Range(ctx, raftstore.Range{Prefix: "k"}, raftstore.Local()) {
+			for _, err = range s.Range(ctx, raftstore.Range{Prefix: "r"}, raftstore.Local()) {
 			}
 			return err
 		},
 	} {
 		inOverloadLab(t, name, func(l *overloadLab) {
+			// The range has the same bytes in many messages.
 			_, err := l.client.Put(l.Context(), "k", noise()[:size])
 			l.check(err)
+			for i := range 8 {
+				_, err := l.client.Put(l.Context(), fmt.Sprint("r", i), noise()[i*size/8:][:size/8])
+				l.check(err)
+			}
+
 			held, err := l.client.Lock(l.Context(), "held")
 			l.check(err)
 			l.linkOf(l.client).down.rate.Store(labRate)
 
-			over := workload{warmUp: 2 * time.Second, length: 5 * time.Second, deadline: time.Second}
+			over := workload{warmUp: 4 * time.Second, length: 5 * time.Second, deadline: time.Second}
 			over.call = func(ctx context.Context, _ int) error { return read(ctx, l.client) }
 			l.expectGoodput("reads", over.offer(5*labRate/size), over, labRate/size)
 			l.check(held.Err())
@@ -198,35 +106,6 @@ func TestGoodputOfReadsOverANarrowLink(t *testing.T) {
 				l.Error("the client counts no shed call")
 			}
 		})
-	}
-}
-
-// The store is busy all the time, so no call ever shows the latency of an empty pipeline.
-func TestThroughputOutlastsALongerCommit(t *testing.T) {
-	scale.Gate(t)
-	const commit = 300 * time.Millisecond
-	for name, slowDown := range map[string]func(l *overloadLab, node string){
-		"sync":       func(l *overloadLab, node string) { l.cluster.SlowDisk(node, commit) },
-		"round trip": func(l *overloadLab, node string) { l.cluster.Delay(l.leader.Stats().Name, node, commit) },
-	} {
-		for _, at := range []string{"leader", "client"} {
-			inOverloadLab(t, name+" "+at, func(l *overloadLab) {
-				for _, node := range l.cluster.Names() {
-					l.cluster.SlowDisk(node, 20*time.Millisecond)
-				}
-				defer time.AfterFunc(200*time.Millisecond, func() {
-					for _, node := range l.cluster.Names() {
-						slowDown(l, node)
-					}
-				}).Stop()
-
-				s := map[string]store{"leader": l.leader, "client": l.client}[at]
-				closed := workload{warmUp: 20 * commit, length: 20 * commit, call: putNoise(s, 256)}
-				if perCommit := closed.loop(600).ok / 20; perCommit < 180 {
-					l.Errorf("%d of 600 writes for each commit", perCommit)
-				}
-			})
-		}
 	}
 }
 
@@ -277,168 +156,6 @@ func TestRetriesNeitherSpinNorLowerGoodput(t *testing.T) {
 	})
 }
 
-func TestBulkWritesCostNoLockAndNoSmallWrite(t *testing.T) {
-	scale.Gate(t)
-	forEachBottleneck(t, func(l *overloadLab, s store) {
-		held, err := s.Lock(l.Context(), "held")
-		l.check(err)
-
-		beside := workload{warmUp: time.Second, length: 7 * time.Second, deadline: time.Second}
-		small, locks, large, patient := beside, beside, beside, beside
-		small.call, large.call = putNoise(s, 10), putNoise(s, 64<<10)
-		patient.call, patient.deadline = putNoise(s, 100<<10), 0
-		locks.call = func(ctx context.Context, i int) error {
-			h, err := s.Lock(ctx, fmt.Sprint("lock", i))
-			if err != nil {
-				return err
-			}
-			return h.Release(l.Context())
-		}
-		locks.deadline = 2 * time.Second
-
-		var got [4]*tally
-		var loads sync.WaitGroup
-		loads.Go(func() { got[0] = small.offer(100) })
-		loads.Go(func() { got[1] = locks.offer(10) })
-		loads.Go(func() { got[2] = large.offer(10 * labRate / (64 << 10)) })
-		loads.Go(func() { got[3] = patient.loop(20) })
-		loads.Wait()
-		l.Logf("small: %v\nlocks: %v\nlarge: %v\npatient: %v", got[0], got[1], got[2], got[3])
-
-		if got[0].failed() > 0 || got[1].failed() > 0 || held.Err() != nil {
-			l.Errorf("small writes: %v; locks: %v; the lock that was held: %v", got[0], got[1], held.Err())
-		}
-
-		third := int(beside.length.Seconds()) * labRate / 3
-		if got[2].ok*64<<10 < third || got[3].ok*100<<10 < third || got[3].failed() > 0 {
-			l.Errorf("writes with a deadline: %v; without one: %v", got[2], got[3])
-		}
-	})
-}
-
-// One request takes longer than a lease may go without renewal, and than a peer may take to answer.
-func TestHugeWriteCostsNoLock(t *testing.T) {
-	scale.Gate(t)
-	for name, pick := range map[string]func(l *overloadLab) store{
-		"follower": func(l *overloadLab) store { return l.follower },
-		"client":   func(l *overloadLab) store { return l.client },
-	} {
-		inOverloadLab(t, name, func(l *overloadLab) {
-			s := pick(l)
-			held, err := s.Lock(l.Context(), "held")
-			l.check(err)
-			l.linkOf(s).up.rate.Store(128 << 10)
-
-			ctx, cancel := context.WithTimeout(l.Context(), 20*time.Second)
-			defer cancel()
-			l.check(errors.Join(putNoise(s, 1000<<10)(ctx, 0), putNoise(s, 1000<<10)(ctx, 1), held.Err()))
-		})
-	}
-}
-
-func TestGrantsStarveNoWrite(t *testing.T) {
-	scale.Gate(t)
-	inOverloadLab(t, "disks", func(l *overloadLab) {
-		for _, name := range l.cluster.Names() {
-			l.cluster.ThrottleDisk(name, 128<<10)
-		}
-
-		grants := workload{length: 3 * time.Second, deadline: time.Second}
-		puts := workload{warmUp: time.Second, length: 2 * time.Second, deadline: time.Second}
-		puts.call = putNoise(l.leader, 2<<10)
-		grants.call = func(ctx context.Context, _ int) error {
-			_, err := l.leader.GrantLease(ctx, 0, time.Hour)
-			return err
-		}
-
-		var flood sync.WaitGroup
-		flood.Go(func() {
-			if got := grants.offer(15_000); got.shed == 0 {
-				l.Errorf("the grants are no overload: %v", got)
-			}
-		})
-		if got := puts.offer(10); got.failed() > 0 {
-			l.Errorf("puts beside the grants: %v", got)
-		}
-		flood.Wait()
-	})
-}
-
-func TestWritesThatFitAreNotShed(t *testing.T) {
-	forEachBottleneck(t, func(l *overloadLab, s store) {
-		// Each call waits for about two thirds of its deadline.
-		queued := workload{length: 2 * time.Second, deadline: time.Second, call: putNoise(s, 32<<10)}
-		if got := queued.loop(36); got.failed() > 0 {
-			l.Error(got)
-		}
-	})
-}
-
-// The callers wait for each other, so their load fits again as soon as the others' has ended.
-func TestSheddingEndsWithTheOverload(t *testing.T) {
-	scale.Gate(t)
-	forEachBottleneck(t, func(l *overloadLab, s store) {
-		queued := workload{warmUp: 12 * time.Second, length: 2 * time.Second, deadline: time.Second}
-		queued.call = putNoise(s, 32<<10)
-
-		var burst sync.WaitGroup
-		burst.Go(func() {
-			others := workload{length: 2 * time.Second, deadline: time.Second, call: queued.call}
-			if got := others.offer(300); got.shed == 0 {
-				l.Errorf("the burst is no overload: %v", got)
-			}
-		})
-		if got := queued.loop(24); got.failed() > 0 {
-			l.Error(got)
-		}
-		burst.Wait()
-	})
-}
-
-func TestElectionShedsNothing(t *testing.T) {
-	for name, pick := range map[string]func(l *overloadLab) store{
-		"follower": func(l *overloadLab) store { return l.follower },
-		"client":   func(l *overloadLab) store { return l.client },
-	} {
-		for _, deadline := range []time.Duration{200 * time.Millisecond, time.Second, 3 * time.Second} {
-			inOverloadLab(t, fmt.Sprint(name, " ", deadline), func(l *overloadLab) {
-				for _, name := range l.cluster.Names() {
-					l.cluster.SlowDisk(name, labSync)
-				}
-				leader := l.leader.Stats().Name
-				defer time.AfterFunc(time.Second, func() { l.cluster.Crash(leader) }).Stop()
-
-				steady := workload{length: 4 * time.Second, deadline: deadline, call: putNoise(pick(l), 16<<10)}
-				if got := steady.offer(100); got.shed > 0 || got.ok < 150 {
-					l.Error(got)
-				}
-			})
-		}
-	}
-}
-
-// A sync's time does not depend on its bytes here, so only the size of a burst limits the rate. One group for each
-// sync would be 8 writes.
-func TestLargeWritesShareASync(t *testing.T) {
-	scale.Gate(t)
-	for _, sync := range []time.Duration{10 * time.Millisecond, 200 * time.Millisecond} {
-		inOverloadLab(t, sync.String(), func(l *overloadLab) {
-			for _, name := range l.cluster.Names() {
-				l.cluster.SlowDisk(name, sync)
-			}
-
-			for name, s := range map[string]store{"leader": l.leader, "follower": l.follower, "client": l.client} {
-				l.check(putNoise(s, 0)(l.Context(), 0)) // it shows the time of a sync
-				closed := workload{warmUp: 25 * sync, length: 12 * sync, call: putNoise(s, 32<<10)}
-				perSync := closed.loop(64).ok / 12
-				if perSync < 16 {
-					l.Errorf("%s: %d of 64 writes for each sync", name, perSync)
-				}
-			}
-		})
-	}
-}
-
 // The test is not parallel, since it measures the heap.
 func TestWaitingWritesAreNotCopied(t *testing.T) {
 	scale.Gate(t)
@@ -472,4 +189,96 @@ func liveHeap() int64 {
 	runtime.GC()
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
+}
+
+// The backlog waits for its turn at the key, and not for the disks.
+func TestGoodputOfUpdatesOfOneKey(t *testing.T) {
+	scale.Gate(t)
+	for _, at := range []string{"leader", "client"} {
+		inOverloadLab(t, at, func(l *overloadLab) {
+			l.slowSyncs(labSync)
+			over := workload{warmUp: time.Second, length: 2 * time.Second}
+			over.call = func(ctx context.Context, i int) error {
+				_, err := l.at(at).Update(ctx, func(tx *raftstore.Tx) error {
+					tx.Get("k")
+					tx.Put("k", fmt.Append(nil, i))
+					return nil
+				})
+				return err
+			}
+
+			capacity := float64(over.loop(8).ok) / over.length.Seconds()
+			over.deadline = 500 * time.Millisecond
+			l.expectGoodput("updates", over.offer(3*capacity), over, capacity)
+		})
+	}
+}
+
+// The first window takes several deadlines, so at first nothing tells the overload from an outage.
+func TestGoodputOfTinyWritesOnCrawlingDisks(t *testing.T) {
+	scale.Gate(t)
+	inOverloadLab(t, "client", func(l *overloadLab) {
+		for _, name := range l.cluster.Names() {
+			l.cluster.ThrottleDisk(name, 64<<10)
+		}
+
+		over := workload{warmUp: 2 * time.Second, length: 3 * time.Second, call: putNoise(l.client, 256)}
+		capacity := float64(over.loop(50).ok) / over.length.Seconds()
+		over.deadline = 400 * time.Millisecond
+		l.expectGoodput("tiny writes", over.offer(5*capacity), over, capacity)
+	})
+}
+
+// The callers are HTTP handlers, whose clients give up after a while.
+func TestGoodputOfCallsThatAreCanceled(t *testing.T) {
+	scale.Gate(t)
+	forEachBottleneck(t, func(l *overloadLab, s store) {
+		const size = 32 << 10
+		over := workload{warmUp: 2 * time.Second, length: 4 * time.Second}
+		patient := over
+		patient.call = putNoise(s, size)
+		over.call = func(ctx context.Context, i int) error {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			defer time.AfterFunc(time.Second, cancel).Stop()
+			return patient.call(ctx, i)
+		}
+
+		var waiting sync.WaitGroup
+		waiting.Go(func() {
+			if got := patient.loop(1); got.ok == 0 || got.slowest > 3*time.Second {
+				l.Errorf("a caller that does not give up: %v", got)
+			}
+		})
+
+		got := over.offer(5 * labRate / size)
+		if got.ok*size < 4*labRate*7/10 || got.shed > 0 {
+			l.Error(got)
+		}
+		waiting.Wait()
+	})
+}
+
+// One write of each client takes the link for longer than a deadline.
+func TestClientsShareTheirServersLink(t *testing.T) {
+	scale.Gate(t)
+	inOverloadLab(t, "link", func(l *overloadLab) {
+		const size = 64 << 10
+		var puts []func(context.Context, int) error
+		for i := range 40 {
+			name := fmt.Sprint("c", i)
+			puts = append(puts, putNoise(l.connect(name, l.cluster.Network(name), l.leader), size))
+		}
+		l.linkOf(l.leader).down.rate.Store(labRate)
+
+		over := workload{warmUp: 10 * time.Second, length: 10 * time.Second, deadline: time.Second}
+		over.call = func(ctx context.Context, i int) error { return puts[i%len(puts)](ctx, i) }
+		got := over.offer(5 * labRate / size)
+		if got.ok*size < 10*labRate*7/10 {
+			l.Error(got)
+		}
+
+		time.Sleep(2 * over.deadline)
+		l.expectPrompt(l.client)
+	})
 }

@@ -1,0 +1,131 @@
+package scenarios
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
+)
+
+func TestWritesThatFitAreNotShed(t *testing.T) {
+	forEachBottleneck(t, func(l *overloadLab, s store) {
+		// Each call waits for about two thirds of its deadline.
+		queued := workload{length: 2 * time.Second, deadline: time.Second, call: putNoise(s, 32<<10)}
+		if got := queued.loop(36); got.failed() > 0 {
+			l.Error(got)
+		}
+	})
+}
+
+// The callers wait for each other, so their load fits again as soon as the others' has ended.
+func TestSheddingEndsWithTheOverload(t *testing.T) {
+	scale.Gate(t)
+	forEachBottleneck(t, func(l *overloadLab, s store) {
+		queued := workload{warmUp: 12 * time.Second, length: 2 * time.Second, deadline: time.Second}
+		queued.call = putNoise(s, 32<<10)
+
+		var burst sync.WaitGroup
+		burst.Go(func() {
+			others := workload{length: 2 * time.Second, deadline: time.Second, call: queued.call}
+			if got := others.offer(300); got.shed == 0 {
+				l.Errorf("the burst is no overload: %v", got)
+			}
+		})
+		if got := queued.loop(24); got.failed() > 0 {
+			l.Error(got)
+		}
+		burst.Wait()
+	})
+}
+
+func TestElectionShedsNothing(t *testing.T) {
+	for _, name := range []string{"follower", "client"} {
+		for _, deadline := range []time.Duration{200 * time.Millisecond, time.Second, 3 * time.Second} {
+			inOverloadLab(t, fmt.Sprint(name, " ", deadline), func(l *overloadLab) {
+				l.slowSyncs(labSync)
+				leader := l.leader.Stats().Name
+				defer time.AfterFunc(time.Second, func() { l.cluster.Crash(leader) }).Stop()
+
+				steady := workload{length: 4 * time.Second, deadline: deadline, call: putNoise(l.at(name), 16<<10)}
+				if got := steady.offer(100); got.shed > 0 || got.ok < 150 {
+					l.Error(got)
+				}
+			})
+		}
+	}
+}
+
+// A sync's time does not depend on its bytes here, so only the size of a burst limits the rate. One group for each
+// sync would be 8 writes.
+func TestLargeWritesShareASync(t *testing.T) {
+	scale.Gate(t)
+	for _, sync := range []time.Duration{10 * time.Millisecond, 200 * time.Millisecond} {
+		inOverloadLab(t, sync.String(), func(l *overloadLab) {
+			l.slowSyncs(sync)
+
+			for name, s := range map[string]store{"leader": l.leader, "follower": l.follower, "client": l.client} {
+				l.check(putNoise(s, 0)(l.Context(), 0)) // it shows the time of a sync
+				closed := workload{warmUp: 25 * sync, length: 12 * sync, call: putNoise(s, 32<<10)}
+				perSync := closed.loop(64).ok / 12
+				if perSync < 16 {
+					l.Errorf("%s: %d of 64 writes for each sync", name, perSync)
+				}
+			}
+		})
+	}
+}
+
+// The store is busy all the time, so no call ever shows the latency of an empty pipeline.
+func TestThroughputOutlastsALongerCommit(t *testing.T) {
+	scale.Gate(t)
+	const commit = 300 * time.Millisecond
+	for name, slowDown := range map[string]func(l *overloadLab, node string){
+		"sync":       func(l *overloadLab, node string) { l.cluster.SlowDisk(node, commit) },
+		"round trip": func(l *overloadLab, node string) { l.cluster.Delay(l.leader.Stats().Name, node, commit) },
+	} {
+		for _, at := range []string{"leader", "client"} {
+			inOverloadLab(t, name+" "+at, func(l *overloadLab) {
+				l.slowSyncs(20 * time.Millisecond)
+				defer time.AfterFunc(200*time.Millisecond, func() {
+					for _, node := range l.cluster.Names() {
+						slowDown(l, node)
+					}
+				}).Stop()
+
+				s := l.at(at)
+				closed := workload{warmUp: 20 * commit, length: 20 * commit, call: putNoise(s, 256)}
+				if perCommit := closed.loop(600).ok / 20; perCommit < 120 {
+					l.Errorf("%d of 600 writes for each commit", perCommit)
+				}
+			})
+		}
+	}
+}
+
+// Light traffic with short deadlines, and a hiccup, must not make the store look slow.
+func TestIdleStoreTakesABurst(t *testing.T) {
+	for _, at := range []string{"leader", "client"} {
+		inOverloadLab(t, at, func(l *overloadLab) {
+			const syncTime, deadline = 20 * time.Millisecond, 200 * time.Millisecond
+			s := l.at(at)
+			for _, d := range []time.Duration{300 * time.Millisecond, syncTime} {
+				l.slowSyncs(d)
+				workload{length: 2 * time.Second, deadline: deadline, call: putNoise(s, 10)}.offer(3)
+			}
+
+			var got tally
+			var burst sync.WaitGroup
+			once := workload{length: time.Minute, deadline: deadline, call: putNoise(s, 4<<10)}
+			for i := range 100 {
+				burst.Go(func() { once.callOnce(time.Now(), i, &got) })
+			}
+			burst.Wait()
+
+			if got.ok != 100 {
+				l.Error(&got)
+			}
+		})
+	}
+}
