@@ -24,7 +24,7 @@ var (
 	// applied. ErrOverloaded matches ErrNoLeader too.
 	ErrNoLeader = errors.New("raftstore: no leader")
 	// ErrOverloaded means that a call was shed: the store has more work than it can finish before the call's deadline.
-	// A write was not, and will not be, applied. The error can come shortly before the deadline, and also matches
+	// A write was not, and will not be, applied. The error can come before the deadline, and also matches
 	// ErrNoLeader. A call without a deadline is never shed.
 	ErrOverloaded error = overloadedError{}
 	// ErrUnknownOutcome means that a write was sent and the call ended before its outcome was known. The write is

@@ -100,6 +100,14 @@ func (g *Gate) Enter(ctx context.Context, work Work) (Pass, error) {
 		return p, nil
 	}
 
+	if g.isSwamped(&p, now) {
+		g.countShed(&p, now)
+		g.mu.Unlock()
+
+		g.sleep(ctx, nil, now+max(p.budget/16, 4*minPause)) // long enough that a retry does not spin
+		return Pass{}, ErrShed
+	}
+
 	w := &waiter{Pass: p, decided: make(chan struct{})}
 	g.enqueue(w)
 	g.admitWaiting(now)

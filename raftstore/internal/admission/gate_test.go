@@ -170,6 +170,32 @@ func TestCallsThatEndLeaveNothing(t *testing.T) {
 	})
 }
 
+func TestFloodKeepsFewCallsWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, g := startFakeLog(t, time.Millisecond, 200_000), New(8<<20) // about 2,000 calls a second
+		var calls sync.WaitGroup
+		var succeeded atomic.Int64
+		for range 3000 {
+			for range 15 {
+				calls.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					defer cancel()
+					if _, err := l.write(ctx, g, 100); err == nil && ctx.Err() == nil {
+						succeeded.Add(1)
+					}
+				})
+			}
+			time.Sleep(time.Millisecond)
+		}
+
+		waiting, _ := g.Stats()
+		calls.Wait()
+		if waiting > swampedLength || succeeded.Load() < 3*2000*8/10 {
+			t.Errorf("%d calls were waiting, and %d have succeeded", waiting, succeeded.Load())
+		}
+	})
+}
+
 func TestIdleGateAdmitsAnyCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, g := startFakeLog(t, time.Second, 1<<20), New(256<<10)

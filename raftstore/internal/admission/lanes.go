@@ -50,6 +50,7 @@ func isSmall(lane int) bool { return lane < budgetClasses || lane >= vitalClass*
 // lane is a list of waiting calls.
 type lane struct {
 	first, last *waiter
+	length      int
 	served      int64 // the position in the fair order up to which the lane has been served
 	inFlight    int   // bytes
 
@@ -83,6 +84,7 @@ func (l *lane) noteCancellation(now, waited time.Duration) {
 func (l *lane) turn() int64 { return l.served + int64(l.first.cost) }
 
 func (l *lane) push(w *waiter) {
+	l.length++
 	w.previous = l.last
 	if l.last == nil {
 		l.first = w
@@ -93,6 +95,7 @@ func (l *lane) push(w *waiter) {
 }
 
 func (l *lane) remove(w *waiter) {
+	l.length--
 	if w.previous == nil {
 		l.first = w.next
 	} else {

@@ -46,11 +46,30 @@ func (g *Gate) turnAway(w *waiter, now time.Duration) {
 		return
 	}
 
-	g.lanes[w.lane].markOverloaded(now, w.budget)
-	g.shedAt = now
-	g.shed++
+	g.countShed(&w.Pass, now)
 	w.state = shed
 	close(w.decided)
+}
+
+func (g *Gate) countShed(p *Pass, now time.Duration) {
+	g.lanes[p.lane].markOverloaded(now, p.budget)
+	g.shedAt = now
+	g.shed++
+}
+
+// swampedLength is the number of waiting calls from which their goroutines cost more CPU than the pipeline does.
+const swampedLength = 4096
+
+// isSwamped reports whether a call should not even wait, because its lane is very long and cannot serve it in time. A
+// lane that has only just filled is not judged, since the window has yet to grow.
+func (g *Gate) isSwamped(p *Pass, now time.Duration) bool {
+	l := &g.lanes[p.lane]
+	if p.budget == unlimited || l.length < swampedLength || !g.isBusyWithOthers(l.first, now) {
+		return false
+	}
+
+	isOld := now-l.first.arrivedAt > p.budget/4
+	return l.isOverloaded(now) || isOld && float64(l.length)*float64(p.cost) > g.window.rate*p.budget.Seconds()
 }
 
 // isBusyWithOthers reports whether the pipeline has been at work for as long as a call has waited. Otherwise an outage,

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// minPause is the least time before a call is shed. A call also spends half of its budget first, so a caller that
-// repeats it does not spin.
+// minPause is the least time before a call is shed. Unless its lane is swamped, a call also spends half of its budget
+// first, so a caller that repeats it does not spin.
 const minPause = 5 * time.Millisecond
 
 // waiter is a call that has not been admitted yet. Gate.mu guards it.
