@@ -110,6 +110,22 @@ var readmeClaims = []claim{
 		},
 	},
 	{
+		"`raftstore`",
+		"the same with 10 ms for each sync, as on a cloud disk",
+		"%s with 256 B and 64 callers, %s with 4 KiB and 512, %s with 64 KiB and 64; with 2 ms, %s, %s and %s; " +
+			"offered three times its capacity, %s of that succeeds in time, and %s for the best peer",
+		[]quote{
+			timesStrongest(disksArea, "sync 10 ms: put 256 B, 64 callers"),
+			timesStrongest(disksArea, "sync 10 ms: put 4 KiB, 512 callers"),
+			timesStrongest(disksArea, "sync 10 ms: put 64 KiB, 64 callers"),
+			timesStrongest(disksArea, "sync 2 ms: put 256 B, 64 callers"),
+			timesStrongest(disksArea, "sync 2 ms: put 4 KiB, 512 callers"),
+			timesStrongest(disksArea, "sync 2 ms: put 64 KiB, 64 callers"),
+			ourFigure(disksArea, "^sync 10 ms: goodput", ""),
+			peersFigure(disksArea, "^sync 10 ms: goodput", ""),
+		},
+	},
+	{
 		"`membership`",
 		"speed of convergence, 100 members in virtual time",
 		"%s memberlist after kill -9, **%s serf** after a power cut, %s serf after a partition; " +
