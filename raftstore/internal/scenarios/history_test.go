@@ -1,6 +1,7 @@
 package scenarios
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -283,7 +284,38 @@ func (h *history) changes(after, upTo uint64) (out []watchEvent, ok bool) {
 	return out, true
 }
 
-// checkWatches: a snapshot is the state of its revision, and after it comes each change, once, in order.
+// delta returns the events that lead from one revision to another in a single step, ordered by revision and key.
+func (h *history) delta(after, upTo uint64) (out []watchEvent) {
+	was, _ := h.stateAt(after)
+	is, _ := h.stateAt(upTo)
+	for k := range is {
+		switch {
+		case is[k] == was[k]:
+		case is[k].Val == 0:
+			out = append(out, watchEvent{Op: "Delete", Key: k, Rev: upTo})
+		default:
+			out = append(out, watchEvent{Op: "Put", Key: k, Cell: is[k], Rev: is[k].Mod})
+		}
+	}
+
+	slices.SortStableFunc(out, func(a, b watchEvent) int { return cmp.Compare(a.Rev, b.Rev) })
+	return out
+}
+
+// crossesCompaction reports whether events are each change up to a revision that was compacted, and a delta from there.
+func (h *history) crossesCompaction(events []watchEvent, after, upTo uint64) bool {
+	firstKept := h.Past.Oldest + uint64(len(h.Past.States))
+	for gap := after; gap < min(upTo, firstKept); gap++ {
+		before, _ := h.changes(after, gap)
+		if slices.Equal(events, append(before, h.delta(gap, upTo)...)) {
+			return true
+		}
+	}
+	return false
+}
+
+// checkWatches: a snapshot is the state of its revision, and after it comes each change, once, in order. Only a Watch
+// that compaction has overtaken may get just the last change of each key.
 func (h *history) checkWatches() error {
 	for _, w := range h.Watch {
 		if err := h.checkWatch(w); err != nil {
@@ -325,7 +357,7 @@ func (h *history) checkWatch(w watchLog) error {
 				return a.Key - b.Key
 			})
 
-			if ok && !slices.Equal(since, want) {
+			if ok && !slices.Equal(since, want) && (w.Kind != "Watch" || !h.crossesCompaction(since, at, e.Rev)) {
 				return fmt.Errorf("event %d: from revision %d to %d came %v, want %v", i, at, e.Rev, since, want)
 			}
 
