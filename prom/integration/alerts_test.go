@@ -267,14 +267,14 @@ var alertCases = []struct {
 	}},
 	{"overload", []string{"RaftstoreOverloaded"}, func(m *monitored) {
 		m.start(1, nil)
-		m.ThrottleDisk("n0", 1<<20)
+		m.ThrottleDisk("n0", 8<<20)
 		m.run(18, func() {
 			ctx, cancel := context.WithTimeout(m.t.Context(), 500*time.Millisecond)
 			defer cancel()
 
 			var puts sync.WaitGroup
 			for range 100 {
-				puts.Go(func() { _, _ = m.Any().Put(ctx, "k", make([]byte, 10<<10)) })
+				puts.Go(func() { _, _ = m.Any().Put(ctx, "k", make([]byte, 80<<10)) })
 			}
 			puts.Wait()
 		})
