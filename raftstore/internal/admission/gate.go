@@ -144,6 +144,8 @@ func (g *Gate) mayEnter(p *Pass, now time.Duration) bool {
 		return false
 	case l.inFlight == 0: // small calls could always keep the window full, and patient calls that of a hurried one
 		return true
+	case now-g.silentSince > g.window.target(): // the rate was too high, and no result has come to correct it
+		return false
 	}
 	return g.inFlight < g.window.bytes(g.targetOf(p, now))
 }

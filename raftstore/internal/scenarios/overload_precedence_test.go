@@ -124,7 +124,8 @@ func TestBulkCannotPassForALock(t *testing.T) {
 
 		bulk := workload{length: time.Second}
 		bulk.call = func(ctx context.Context, _ int) error {
-			_, err := l.leader.Put(ctx, fmt.Sprintf("k/%016x", lease.ID()), noise()[:64<<10], raftstore.OnLease(lease.ID()))
+			key := fmt.Sprintf("k/%016x", lease.ID())
+			_, err := l.leader.Put(ctx, key, noise()[:64<<10], raftstore.OnLease(lease.ID()))
 			return err
 		}
 

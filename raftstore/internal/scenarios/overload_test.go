@@ -282,3 +282,29 @@ func TestClientsShareTheirServersLink(t *testing.T) {
 		l.expectPrompt(l.client)
 	})
 }
+
+func TestClientsThatStartAtOnceCostNoLock(t *testing.T) {
+	scale.Gate(t)
+	inOverloadLab(t, "link", func(l *overloadLab) {
+		const size = 64 << 10
+		var puts []func(context.Context, int) error
+		var locks []*raftstore.Held
+		for i := range 60 {
+			name := fmt.Sprint("c", i)
+			c := l.connect(name, l.cluster.Network(name), l.leader)
+			held, err := c.Lock(l.Context(), name)
+			l.check(err)
+			puts, locks = append(puts, putNoise(c, size)), append(locks, held)
+		}
+		l.linkOf(l.leader).down.rate.Store(labRate)
+
+		over := workload{length: 20 * time.Second, deadline: time.Second}
+		over.call = func(ctx context.Context, i int) error { return puts[i%len(puts)](ctx, i) }
+		if got := over.offer(10 * labRate / size); got.shed == 0 {
+			l.Error(got)
+		}
+		for _, held := range locks {
+			l.check(held.Err())
+		}
+	})
+}
