@@ -52,7 +52,10 @@ func (r *Remote) enterGate(ctx context.Context, gate *admission.Gate, work admis
 	}
 
 	if s, cause := r.sessions.Current(ctx); s == nil { // ctx has ended, so this does not wait
-		return pass, cmp.Or(r.life.errIfStopping(), wrapErrors(ErrNoLeader, cause))
+		if err := r.life.errIfStopping(); err != nil {
+			return pass, err
+		}
+		return pass, wrapErrors(ErrNoLeader, cause)
 	}
 	return pass, err
 }

@@ -51,7 +51,7 @@ var (
 	}
 	errNoEndpoint     = &refusal{http.StatusServiceUnavailable, "no usable endpoint"}
 	errEndpointsFull  = &refusal{http.StatusServiceUnavailable, "all endpoints are at MaxInFlight"}
-	errOverloaded     = &refusal{http.StatusServiceUnavailable, "Limits.Requests or the limit of connections is reached"}
+	errOverloaded     = &refusal{http.StatusServiceUnavailable, "Limits.Requests or the connection limit is reached"}
 	errUnreachable    = &refusal{http.StatusServiceUnavailable, "the connection to the endpoint failed"}
 	errShuttingDown   = &refusal{http.StatusServiceUnavailable, "the gateway is closing"}
 	errRequestTimeout = &refusal{http.StatusGatewayTimeout, "Timeouts.Request has passed"}

@@ -55,7 +55,7 @@ type lane struct {
 	inFlight    int   // bytes
 
 	overloadedAt, overloadedUntil time.Duration
-	hurriedUntil                  time.Duration // the window follows the lane's budgets, also while it tries the order of arrival
+	hurriedUntil                  time.Duration // the window follows its budgets, also in the order of arrival
 	patience                      time.Duration // see noteCancellation
 	pause, pausedUntil            time.Duration // see Gate.pace
 }

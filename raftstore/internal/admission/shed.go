@@ -3,9 +3,9 @@ package admission
 import "time"
 
 // A lane serves its calls in order for as long as they can finish, so a burst that fits its deadlines loses nothing.
-// Once a call has been shed, or has missed its deadline, the lane is overloaded, and that order would begin each call at the last moment. So
-// it serves the newest call first, and sheds the others after half of their budget. The rest covers a slow commit, and
-// the further steps of a lock or an update.
+// Once a call has been shed, or has missed its deadline, the lane is overloaded, and that order would begin each call
+// at the last moment. So it serves the newest call first, and sheds the others after half of their budget. The rest
+// covers a slow commit, and the further steps of a lock or an update.
 
 // overloadBudgets is for how many budgets of a shed call its lane counts as overloaded. Then the lane tries the order
 // of arrival again. Callers that wait for each other's results would otherwise keep starving the oldest among them.
