@@ -73,7 +73,11 @@ func timesStrongest(area, work string) quote {
 		}
 
 		name, _, _ := strings.Cut(r.peer, " ")
-		return formatRatio(roundWith(math.Floor, least)) + " " + name, nil
+		text := formatRatio(roundWith(math.Floor, least)) + " " + name
+		if least < 1 {
+			text = "**" + text + "**"
+		}
+		return text, nil
 	}
 }
 

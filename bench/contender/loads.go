@@ -79,9 +79,20 @@ func measureLoads(ctx context.Context, c Cluster, d time.Duration) (t Throughput
 	}
 
 	last := Loads[len(Loads)-1]
-	capacity := t.Puts[last.String()]
-	t.Goodput = measureGoodput(ctx, overloadFactor*capacity, putterOf(last)) / capacity
+	t.Goodput = measureOverload(ctx, t.Puts[last.String()], putterOf(last))
 	return t, ctx.Err()
+}
+
+// measureOverload returns the share of the capacity that succeeds in time. If clearly more succeeds, a stall has made
+// the capacity look low, and the store may not have been overloaded at all. That rate then counts as the capacity.
+func measureOverload(ctx context.Context, capacity float64, call func(context.Context) error) float64 {
+	for {
+		goodput := measureGoodput(ctx, overloadFactor*capacity, call)
+		if goodput <= 1.2*capacity {
+			return goodput / capacity
+		}
+		capacity = goodput
+	}
 }
 
 // measureSuccesses returns the calls that succeed per second. A store may reject a call because it is busy, so the

@@ -65,6 +65,17 @@ func TestLoadsCountOnlyTimelySuccesses(t *testing.T) {
 	}
 }
 
+func TestOverloadCorrectsALowCapacity(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &serialStore{}
+		put := func(ctx context.Context) error { return s.Put(ctx, "", nil) }
+		if share := measureOverload(t.Context(), 0.2/serialPut.Seconds(), put); share > 0.1 {
+			t.Errorf("a store that ignores deadlines has a goodput of %v", share)
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
 func TestLoadFailsIfNoPutSucceeds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := measureSuccesses(t.Context(), time.Second, 2, func(context.Context) error { return errStore })
