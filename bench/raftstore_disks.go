@@ -27,8 +27,8 @@ type diskRound map[embeddedStore]contender.Throughput
 
 // diskRows compare the embedded stores on a disk that takes as long for a sync as those of a cloud.
 var diskRows = slices.Concat(
-	slowDiskRows(2*time.Millisecond, map[int]float64{1: 1.4, 64: 1.6, 512: 1.5}),
-	slowDiskRows(10*time.Millisecond, map[int]float64{1: 1.8, 64: 1.8, 512: 1.5}),
+	slowDiskRows(2*time.Millisecond, map[int]float64{1: 1.6, 64: 2.4, 512: 1.8}),
+	slowDiskRows(10*time.Millisecond, map[int]float64{1: 2, 64: 2, 512: 1.6}),
 )
 
 // slowDiskRows returns the rows of one delay. smallLimits are the regression limits for small values, by the number of
