@@ -188,10 +188,10 @@ func (a *fleetArea) rows() []row {
 		both:   measureRestartAgainstStore,
 	}
 
-	sparse := harmRow("sparse: all servers are killed and restart", &a.sparse, "restart-servers")
+	sparse := restartRows("sparse", &a.sparse)
 
 	return slices.Concat(
-		a.largestRows(), []row{sparse}, a.middleRows(), []row{crowded, chart}, a.comparedRows(), []row{restart},
+		a.largestRows(), sparse, a.middleRows(), []row{crowded, chart}, a.comparedRows(), []row{restart},
 	)
 }
 
@@ -219,15 +219,16 @@ func (a *fleetArea) largestRows() []row {
 			"starts", "", figureAtMost(0), figure("stall", "delayed")),
 		harmRow("largest: a server is killed", &a.large, "kill-server"),
 		harmRow("largest: the leader is killed", &a.large, "kill-leader"),
-		harmRow("largest: all servers are killed and restart", &a.large, "restart-servers"),
+	}, restartRows("largest", &a.large), []row{
 		deathsRow("largest", &a.large, ratioAtMost(2.5).asRegressionLimit()),
 	})
 }
 
 func (a *fleetArea) middleRows() []row {
-	return append(a.costRows("middle", &a.middle, ratioAtMost(1.5)),
-		harmRow("middle: all servers are killed and restart", &a.middle, "restart-servers"),
-		deathsRow("middle", &a.middle, ratioAtMost(1)),
+	return slices.Concat(
+		a.costRows("middle", &a.middle, ratioAtMost(1.5)),
+		restartRows("middle", &a.middle),
+		[]row{deathsRow("middle", &a.middle, ratioAtMost(1))},
 	)
 }
 
@@ -270,6 +271,25 @@ func (a *fleetArea) comparedRows() []row {
 func harmRow(outage string, r *fleetRun, step string) row {
 	work := outage + ", workers that count as down and pods that move"
 	return fleetRow(work, "harmed", "", figureAtMost(0), fleetFigure{r, step, "harmed", 1})
+}
+
+// restartRows have the harm of a restart of all servers, and its work for each worker.
+func restartRows(group string, r *fleetRun) []row {
+	const step = "restart-servers"
+	outage := group + ": all servers are killed and restart"
+	cost := func(work, unit string, goal target, name string) row {
+		return fleetRow(outage+", "+work, unit, "", goal, fleetFigure{r, step, name, 1})
+	}
+
+	return []row{
+		harmRow(outage, r, step),
+		cost("until all has settled", "s", target{}, "seconds"),
+		cost("connections of a worker", "connections", figureAtMost(1.2), "connectionsPerWorker"),
+		cost("registrations of a worker", "registrations", figureAtMost(1), "registrationsPerWorker"),
+		cost("pods that start again", "pods", figureAtMost(0), "podRestarts"),
+		cost("the servers' CPU for a worker", "ms", target{}, "serversCPUMillisPerWorker"),
+		cost("the latest timer of the workers' processes", "s", target{}, "timersLateSeconds"),
+	}
 }
 
 func deathsRow(group string, r *fleetRun, goal target) row {

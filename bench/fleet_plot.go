@@ -36,7 +36,7 @@ func readFleetPoints(dir string) (points []fleetPoint, err error) {
 func (a *fleetArea) recordPoints(dir string) error {
 	points, err := readFleetPoints(dir)
 	for _, r := range []*fleetRun{&a.small, &a.middle, &a.large, &a.crowded, &a.compared} {
-		if fill, ran := r.results["fill"]; !ran || fill.Error != "" {
+		if fill, ran := r.results["fill"]; !ran || fill.Error != "" || fill.Invalid != "" {
 			continue
 		}
 
@@ -47,7 +47,7 @@ func (a *fleetArea) recordPoints(dir string) error {
 
 		for step, result := range r.results {
 			delete(points[i].Steps, step)
-			if result.Error == "" {
+			if result.Error == "" && result.Invalid == "" {
 				points[i].Steps[step] = result.Figures
 			}
 		}

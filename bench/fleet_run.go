@@ -44,6 +44,7 @@ type fleetFigures map[string]float64
 // stepResult is a line that benchfleet prints.
 type stepResult struct {
 	Step, Error string
+	Invalid     string // why the step says nothing about the cluster
 	Figures     fleetFigures
 }
 
@@ -62,6 +63,10 @@ func (r *fleetRun) figure(ctx context.Context, step, name string) (float64, erro
 	if r.results == nil {
 		r.results = map[string]stepResult{}
 		r.err = r.takeSteps(ctx)
+	}
+
+	if why := r.results[step].Invalid; why != "" {
+		return 0, fmt.Errorf("%w: the run is invalid: %s", errUnjudged, why)
 	}
 
 	figure, known := r.results[step].Figures[name]

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/xml"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -33,6 +34,16 @@ func TestFleetTakesOnlyTheStepsOfTheChosenRows(t *testing.T) {
 	got := chosen[1].runRounds(t.Context(), 7)
 	if got.Verdict != missed || got.Ours != 2 || !strings.Contains(got.Work, "1,000 workers, 30,000 pods") {
 		t.Errorf("the step after it: %+v", got)
+	}
+}
+
+func TestFleetJudgesNoInvalidStep(t *testing.T) {
+	run := fleetRun{results: map[string]stepResult{
+		"deaths": {Error: "not settled", Invalid: "timers were late", Figures: fleetFigures{"seconds": 400}},
+	}}
+
+	if _, err := run.figure(t.Context(), "deaths", "seconds"); !errors.Is(err, errUnjudged) {
+		t.Errorf("got %v, want %v", err, errUnjudged)
 	}
 }
 

@@ -38,8 +38,11 @@ type pipes struct {
 type None bool
 
 func serveParent() {
+	var process Process
+	go process.lateness.run(context.Background())
+
 	server := rpc.NewServer()
-	err := errors.Join(server.Register(&Process{}), server.Register(&Server{}), server.Register(&Workers{}))
+	err := errors.Join(server.Register(&process), server.Register(&Server{}), server.Register(&Workers{}))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -75,7 +78,10 @@ func (o Opening) nodeConfig() cluster.Config {
 }
 
 // Process has the calls that measure a child.
-type Process struct{ profile *os.File }
+type Process struct {
+	profile  *os.File
+	lateness latenessMeter
+}
 
 // CPU returns the seconds that it has used, also in the kernel.
 func (*Process) CPU(_ None, seconds *float64) error {

@@ -74,29 +74,39 @@ func (f *fleet) killServers(ctx context.Context, choose func(leader *child) []*c
 		return nil, err
 	}
 
+	got, workBefore := figures{}, f.readWork(ctx)
+	err = f.timeOutage(ctx, choose(leader), got)
+	f.addWorkSince(ctx, workBefore, got)
+	err = errors.Join(err, f.countHarm(ctx, before.Store.Revision, got))
+	got["harmed"] = got["down"] + got["moved"]
+	return got, err
+}
+
+// timeOutage kills servers, and waits until the cluster has settled.
+func (f *fleet) timeOutage(ctx context.Context, victims []*child, got figures) error {
 	began := time.Now()
-	killAll(choose(leader))
+	killAll(victims)
 	if len(f.liveServers()) == 0 {
 		if err := f.reviveServers(ctx); err != nil {
-			return nil, err
+			return err
 		}
 	}
 
 	if err := f.await(ctx, func() error { _, _, err := f.findLeader(ctx); return err }); err != nil {
-		return nil, err
+		return err
 	}
 
-	got := figures{"secondsToLeader": time.Since(began).Seconds()}
+	got["secondsToLeader"] = time.Since(began).Seconds()
 	for led := time.Now(); time.Since(led) < f.Failover*2/3 && retry.Sleep(ctx, time.Second); {
 		// Each lease that is to end has ended then.
 		f.showProgress(ctx, "watching")
 	}
 
-	err = f.awaitLeases(ctx) // a worker without one stays Up for a while
+	err := f.awaitLeases(ctx) // a worker without one stays Up for a while
 	got["secondsToLeases"] = time.Since(began).Seconds()
-	err = errors.Join(err, f.settle(ctx), f.countHarm(ctx, before.Store.Revision, got))
-	got["harmed"] = got["down"] + got["moved"]
-	return got, err
+	err = errors.Join(err, f.settle(ctx))
+	got["seconds"] = time.Since(began).Seconds()
+	return err
 }
 
 // awaitLeases waits until each worker has a lease that names a server that lives.
@@ -110,14 +120,20 @@ func (f *fleet) awaitLeases(ctx context.Context) error {
 }
 
 func (f *fleet) countHarm(ctx context.Context, after raftstore.Revision, got figures) error {
+	down, lost, err := f.countDown(ctx, after)
+	if err != nil {
+		return err
+	}
+	got["down"], got["lost"] = float64(down), float64(lost)
+
 	leader, _, err := f.findLeader(ctx)
 	if err != nil {
 		return err
 	}
-	c, err1 := ask[Census](ctx, leader, "Server.CountPods", after)
-	down, err2 := f.countDown(ctx, after)
-	got["down"], got["moved"] = float64(down), float64(c.Moved)
-	return errors.Join(err1, err2)
+
+	c, err := ask[Census](ctx, leader, "Server.CountPods", after)
+	got["moved"] = float64(c.Moved)
+	return err
 }
 
 // killWorkers stops their processes, since a machine that dies does not close its connections.

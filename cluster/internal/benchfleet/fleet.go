@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -230,7 +231,7 @@ func (f *fleet) showProgress(ctx context.Context, what string) {
 
 	f.lastProgress = time.Now()
 	servers, hosts := f.liveServers(), f.hostsOf("")
-	down, _ := f.countDown(ctx, 0) // the step reports it
+	down, _, _ := f.countDown(ctx, 0) // the step reports it
 	log.Printf("%s: %s; %d were down; servers %.0f s of CPU, %.1f GB; workers %.0f s, %.1f GB; %.1f GB free",
 		f.step, what, down,
 		f.read(ctx, "Process.CPU", servers), sumResident(servers)/1e9, f.sum(ctx, "Process.CPU", hosts),
@@ -263,19 +264,28 @@ func (f *fleet) findLeader(ctx context.Context) (*child, Status, error) {
 	return nil, Status{}, errors.New("no server leads")
 }
 
-// countDown returns how many workers any server has seen down after a revision.
-func (f *fleet) countDown(ctx context.Context, after raftstore.Revision) (int, error) {
-	var names []string
+// countDown returns how many living workers any server has seen down after a revision, and how many of them lost.
+func (f *fleet) countDown(ctx context.Context, after raftstore.Revision) (down, lost int, _ error) {
+	var wereDown, wereLost []string
 	for _, c := range f.liveServers() {
 		s, err := ask[Status](ctx, c, "Server.Status", after)
 		if err != nil {
-			return 0, err
+			return 0, 0, err
 		}
-		names = append(names, s.WereDown...)
+		wereDown, wereLost = append(wereDown, s.WereDown...), append(wereLost, s.WereLost...)
 	}
 
-	slices.Sort(names)
-	return len(slices.Compact(names)), nil
+	return f.countLiving(wereDown), f.countLiving(wereLost), nil
+}
+
+// countLiving counts each worker once, unless the benchmark has killed it.
+func (f *fleet) countLiving(workers []string) int {
+	if len(f.hostsOf(doomed)) == 0 {
+		workers = slices.DeleteFunc(workers, func(name string) bool { return strings.HasPrefix(name, doomed) })
+	}
+
+	slices.Sort(workers)
+	return len(slices.Compact(workers))
 }
 
 // settle waits until all workers are up, and all pods run and are ready. It asks the workers first, which costs the

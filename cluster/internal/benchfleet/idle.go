@@ -54,7 +54,7 @@ func (f *fleet) measureIdleCost(ctx context.Context) (figures, error) {
 	before, err1 := f.readIdleCounters(ctx)
 	retry.Sleep(ctx, f.Failover)
 	after, err2 := f.readIdleCounters(ctx)
-	down, err3 := f.countDown(ctx, 0)
+	down, _, err3 := f.countDown(ctx, 0)
 	if err := errors.Join(err1, err2, err3); err != nil {
 		return nil, err
 	}

@@ -8,6 +8,9 @@
 // It prints its progress on standard error, and a JSON object for each step on standard output. With the step idle,
 // all runs in a network namespace of its own, which needs root or user namespaces.
 //
+// The workers share a few processes, which can starve them of CPU as no real machine would. So a step reports how late
+// their timers have fired, and its object has the field "invalid" if that explains a bad result.
+//
 // With -join it only runs pretended workers, for a server that another program has started.
 package main
 
@@ -19,6 +22,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"math"
 	"os"
 	"os/signal"
@@ -144,20 +148,7 @@ func run(s Settings, wanted []string) (err error) {
 		}
 
 		f.beginProfiles(ctx, step.name)
-		got, err := step.take(f, ctx)
-		err = cmp.Or(err, context.Cause(ctx))
-
-		for name, figure := range got {
-			if figure != math.Trunc(figure) {
-				got[name], _ = strconv.ParseFloat(fmt.Sprintf("%.4g", figure), 64)
-			}
-		}
-
-		result := map[string]any{"step": step.name, "figures": got}
-		if err != nil {
-			result["error"] = err.Error()
-		}
-
+		result, err := f.takeStep(ctx, step)
 		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
 			return err
 		}
@@ -169,4 +160,40 @@ func run(s Settings, wanted []string) (err error) {
 	}
 
 	return nil
+}
+
+// stepResult is a line of the output.
+type stepResult struct {
+	Step    string  `json:"step"`
+	Figures figures `json:"figures"`
+	Error   string  `json:"error,omitempty"`
+	Invalid string  `json:"invalid,omitempty"` // why the figures and the error say nothing about the cluster
+}
+
+// takeStep returns the step's error, which the result has too.
+func (f *fleet) takeStep(ctx context.Context, s step) (stepResult, error) {
+	result := stepResult{Step: s.name, Figures: figures{}}
+	f.takeLateness(ctx) // that of the steps before
+	got, err := s.take(f, ctx)
+	maps.Copy(result.Figures, got)
+
+	// The step stall makes a process late on purpose.
+	if s.name != "stall" && ctx.Err() == nil {
+		lateness := f.takeLateness(ctx)
+		result.Figures["timersLateSeconds"] = lateness.Seconds()
+		result.Invalid = explainByLateness(got, err != nil, lateness, f.Failover)
+	}
+
+	for name, figure := range result.Figures {
+		if figure != math.Trunc(figure) {
+			result.Figures[name], _ = strconv.ParseFloat(fmt.Sprintf("%.4g", figure), 64)
+		}
+	}
+
+	err = cmp.Or(err, context.Cause(ctx))
+	if err != nil {
+		result.Error = err.Error()
+	}
+
+	return result, err
 }

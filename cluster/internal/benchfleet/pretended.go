@@ -85,7 +85,7 @@ func (p *pretendedWorker) openUplink(cfg cluster.Config) error {
 	p.uplink = uplink.New(uplink.Config{
 		Hello:        workerapi.Hello{Name: cfg.Name, Failover: cfg.Failover, Settings: agreed, Pods: network.Pods},
 		Join:         cfg.Join,
-		Network:      clusterparts.SystemNetwork{},
+		Network:      cfg.Network,
 		Credentials:  key,
 		Share:        &p.share,
 		Journal:      journal,
@@ -199,6 +199,7 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 					i, holders = len(holders), append(holders, "")
 				}
 				holders[i] = ev.Key
+				p.podStarts.Add(1)
 			}
 
 			pod, addr := row.toPod(), prefix.Addr().As4()

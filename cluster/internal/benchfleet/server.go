@@ -30,9 +30,15 @@ type Server struct {
 	node     *cluster.Node
 	env      atomic.Pointer[workload.Env] // while it leads
 
-	mu       sync.Mutex
-	isUp     map[string]bool               // by worker
-	lastDown map[string]raftstore.Revision // by worker
+	mu      sync.Mutex
+	workers map[string]workerRecord
+}
+
+// workerRecord is what a server has seen of a worker's row.
+type workerRecord struct {
+	isUp               bool
+	session            uint64
+	lastDown, lastLost raftstore.Revision
 }
 
 // Open returns the node's address.
@@ -52,7 +58,7 @@ func (s *Server) Open(o Opening, addr *string) (err error) {
 		return nil
 	})}
 
-	s.settings, s.isUp, s.lastDown = o.Settings, map[string]bool{}, map[string]raftstore.Revision{}
+	s.settings, s.workers = o.Settings, map[string]workerRecord{}
 	s.node, err = cluster.Open(cfg)
 	if err != nil {
 		return err
@@ -81,14 +87,34 @@ func (s *Server) followWorkers() {
 		}
 
 		if status := ev.Value.Status; ev.Op == clusterparts.Put && status.Worker {
-			s.mu.Lock()
-			s.isUp[ev.Key] = status.State == cluster.Up
-			if !status.State.HasLease() {
-				s.lastDown[ev.Key] = ev.Revision
-			}
-			s.mu.Unlock()
+			s.noteWorker(ev.Key, &status, ev.Revision)
 		}
 	}
+}
+
+func (s *Server) noteWorker(name string, status *state.NodeStatus, rev raftstore.Revision) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	w := s.workers[name]
+	w.isUp, w.session = status.State == state.Up, status.Session
+	if !status.State.HasLease() {
+		w.lastDown = rev
+	}
+	if status.State == state.Lost {
+		w.lastLost = rev
+	}
+	s.workers[name] = w
+}
+
+// CountRegistrations returns those of all workers since the cluster began.
+func (s *Server) CountRegistrations(_ None, n *float64) error { //nolint:unparam // net/rpc needs the error
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, w := range s.workers {
+		*n += float64(w.session)
+	}
+	return nil
 }
 
 // CreateToken returns a token for any name.
@@ -105,20 +131,24 @@ type Status struct {
 	Store    raftstore.Stats
 	Up       int
 	WereDown []string
+	WereLost []string
 }
 
-// Status lists the workers that have counted as down after a revision.
+// Status lists the workers that have counted as down, and as lost, after a revision.
 func (s *Server) Status(after raftstore.Revision, status *Status) error {
 	*status = Status{Leads: s.env.Load() != nil, Store: s.node.Store.Stats()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	for name, isUp := range s.isUp {
-		if isUp {
+	for name, w := range s.workers {
+		if w.isUp {
 			status.Up++
 		}
-		if s.lastDown[name] > after {
+		if w.lastDown > after {
 			status.WereDown = append(status.WereDown, name)
+		}
+		if w.lastLost > after {
+			status.WereLost = append(status.WereLost, name)
 		}
 	}
 

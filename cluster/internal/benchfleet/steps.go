@@ -106,7 +106,7 @@ func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 	}
 
 	got["workersCPUMillisPerPod"] = 1000 * (f.sum(ctx, "Process.CPU", f.hostsOf("")) - workersBefore) / pods
-	down, err := f.countDown(ctx, 0)
+	down, _, err := f.countDown(ctx, 0)
 	err = errors.Join(err, f.measureMemory(ctx, got))
 	got["down"], got["serverBytesPerPod"], got["podsLeftOut"] =
 		float64(down), got["serverBytes"]/pods, float64(f.Pods-f.podsPut)

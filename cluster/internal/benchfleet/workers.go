@@ -24,13 +24,17 @@ const (
 const sampledWorkers = 19
 
 // Workers has the calls of a child that is many workers.
-type Workers struct{ running, received atomic.Int64 }
+type Workers struct {
+	running, podStarts atomic.Int64
+	traffic            traffic
+}
 
 // Open returns when one more worker is ready. It runs until the process ends.
 func (w *Workers) Open(o Opening, _ *None) error {
 	cfg, room := o.nodeConfig(), int64(o.Pods/o.Workers*4/3+2)
 	cfg.Labels = clusterparts.Labels{clusterparts.LabelZone: o.Zone, labelKind: o.Kind}
 	cfg.Resources = scheduler.Resources{"cpu": room * podCPU, "memory": room * podMemory}
+	cfg.Network, cfg.PodNetwork.Network = countingNetwork{traffic: &w.traffic}, clusterparts.SystemNetwork{}
 	ctx, cancel := o.bePatient()
 	defer cancel()
 
@@ -39,6 +43,7 @@ func (w *Workers) Open(o Opening, _ *None) error {
 	}
 
 	cfg.Run = func(ctx context.Context, _ cluster.Running) error {
+		w.podStarts.Add(1)
 		w.running.Add(1)
 		defer w.running.Add(-1)
 		<-ctx.Done()
@@ -52,10 +57,6 @@ func (w *Workers) Open(o Opening, _ *None) error {
 			p.Endpoints, p.Policy = nil, nil
 		}
 		p.Proxy.Network = freePortNetwork{}
-	}
-
-	if o.Kind == sampled {
-		cfg.Network, cfg.PodNetwork.Network = countingNetwork{received: &w.received}, clusterparts.SystemNetwork{}
 	}
 
 	n, err := cluster.Open(cfg)
@@ -72,9 +73,27 @@ func (w *Workers) Running(_ None, pods *float64) error { //nolint:unparam // net
 	return nil
 }
 
-// Received returns the bytes that sampled workers have read from their servers, with those of TLS.
+// Received returns the bytes that the workers have read from their servers, with those of TLS.
 func (w *Workers) Received(_ None, bytes *float64) error { //nolint:unparam // net/rpc needs the error
-	*bytes = float64(w.received.Load())
+	*bytes = float64(w.traffic.received.Load())
+	return nil
+}
+
+// PodStarts returns how often a pod has started.
+func (w *Workers) PodStarts(_ None, n *float64) error { //nolint:unparam // net/rpc needs the error
+	*n = float64(w.podStarts.Load())
+	return nil
+}
+
+// Attempts returns how often a worker has greeted a server.
+func (w *Workers) Attempts(_ None, n *float64) error { //nolint:unparam // net/rpc needs the error
+	*n = float64(w.traffic.attempts.Load())
+	return nil
+}
+
+// Connections returns how many of the attempts have cost a server a handshake.
+func (w *Workers) Connections(_ None, n *float64) error { //nolint:unparam // net/rpc needs the error
+	*n = float64(w.traffic.connections.Load())
 	return nil
 }
 
@@ -84,28 +103,4 @@ type freePortNetwork struct{ clusterparts.SystemNetwork }
 func (n freePortNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
 	host, _, _ := net.SplitHostPort(address)
 	return n.SystemNetwork.Listen(ctx, network, net.JoinHostPort(host, "0"))
-}
-
-type countingNetwork struct {
-	clusterparts.SystemNetwork
-	received *atomic.Int64
-}
-
-func (n countingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	c, err := n.SystemNetwork.DialContext(ctx, network, address)
-	if err != nil {
-		return nil, err
-	}
-	return countingConn{c, n.received}, nil
-}
-
-type countingConn struct {
-	net.Conn
-	received *atomic.Int64
-}
-
-func (c countingConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	c.received.Add(int64(n))
-	return n, err
 }
