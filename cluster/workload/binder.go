@@ -92,6 +92,11 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 	return g.Wait()
 }
 
+// byNamedClaim is an index of the pods' cache. It has the pods by the key of each of their claims.
+const byNamedClaim = "namedClaim"
+
+func (e *Env) podsNaming(claim string) []table.Row[*Pod] { return e.PodCache.By(byNamedClaim, claim) }
+
 func claimKeysOf(p *Pod) (keys []string) {
 	for _, name := range p.Claims {
 		keys = append(keys, p.Namespace+"/"+name)
@@ -202,17 +207,15 @@ func (b *binder) bindWithoutPodTx(tx *raftstore.Tx, c *Claim, plan binding) erro
 		node = findSoleNodeTx(tx)
 	}
 
-	if node != "" && (!reachesNodeTx(tx, node)(plan.class.Nodes) || isNamedBy(c.Key(), b.PodCache.All())) {
+	if node != "" && (!reachesNodeTx(tx, node)(plan.class.Nodes) || hasUnfinished(b.podsNaming(c.Key()))) {
 		node = ""
 	}
 
 	return b.PersistentVolumes.bindTx(tx, c, node, plan.promised)
 }
 
-func isNamedBy(claim string, pods []table.Row[*Pod]) bool {
-	return slices.ContainsFunc(pods, func(row table.Row[*Pod]) bool {
-		return !row.Value.Finished() && slices.Contains(claimKeysOf(row.Value), claim)
-	})
+func hasUnfinished(pods []table.Row[*Pod]) bool {
+	return slices.ContainsFunc(pods, func(row table.Row[*Pod]) bool { return !row.Value.Finished() })
 }
 
 func isUsedBy(claim string, pods []table.Row[*Pod]) bool {
@@ -223,7 +226,7 @@ func isUsedBy(claim string, pods []table.Row[*Pod]) bool {
 
 // finishDeletion relies on Pods.Bind, which gives no further pod a claim that is being deleted.
 func (b *binder) finishDeletion(ctx context.Context, claim table.Row[Claim]) error {
-	if err := b.PodCache.WaitRevision(ctx, claim.Revision); err != nil || isUsedBy(claim.Key, b.PodCache.All()) {
+	if err := b.PodCache.WaitRevision(ctx, claim.Revision); err != nil || isUsedBy(claim.Key, b.podsNaming(claim.Key)) {
 		return err
 	}
 

@@ -156,16 +156,10 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 	}
 
 	slices.Sort(keys)
-	if len(keys) == 0 {
-		return nil, nil
-	}
-
-	for _, row := range c.PodCache.All() {
-		if p := row.Value; p.Origin.Kind == StatefulSet && p.Owner != m.owner {
-			for _, name := range p.Claims {
-				if _, used := slices.BinarySearch(keys, p.Namespace+"/"+name); used {
-					return nil, nil
-				}
+	for _, key := range keys {
+		for _, row := range c.podsNaming(key) {
+			if p := row.Value; p.Origin.Kind == StatefulSet && p.Owner != m.owner {
+				return nil, nil
 			}
 		}
 	}

@@ -428,6 +428,7 @@ func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
 		table.Index[*Pod]{Name: byNomination, Keys: nominationKeysOf},
 		table.Index[*Pod]{Name: byAwaitedClaim, Keys: awaitedClaimKeysOf},
+		table.Index[*Pod]{Name: byNamedClaim, Keys: claimKeysOf},
 		table.Index[*Pod]{Name: byTakenFrom, Keys: takenFromKeysOf},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
 	shared.Logger = t.Logger
