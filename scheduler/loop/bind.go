@@ -317,15 +317,24 @@ func (l *loop) markProvided(claim string) {
 
 // expireAssumptions drops and returns the placements that were not confirmed in time. Their pods revert to the last
 // observed value. The caller holds mu.
-func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) {
+func (l *loop) expireAssumptions(ctx context.Context, now time.Time) (expired []scheduler.Placement) {
 	defer func() { l.queue.Event(l.state.Changed()) }()
 	if l.nextExpiry.IsZero() || now.Before(l.nextExpiry) {
 		return nil
 	}
 
+	dueBy := now
+	if l.cfg.AwaitPods != nil {
+		dueBy = l.awaitedAt
+	}
+	if dueBy.Before(l.nextExpiry) {
+		l.startAwaitingPods(ctx, now)
+		return nil
+	}
+
 	l.nextExpiry = time.Time{}
 	for ref, a := range l.assumed {
-		if a.deadline.IsZero() || now.Before(a.deadline) {
+		if a.deadline.IsZero() || dueBy.Before(a.deadline) {
 			l.expireBy(a.deadline)
 			continue
 		}
@@ -339,6 +348,26 @@ func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) 
 	}
 
 	return expired
+}
+
+// startAwaitingPods calls AwaitPods beside the planning, unless a call is under way. The caller holds mu.
+func (l *loop) startAwaitingPods(ctx context.Context, now time.Time) {
+	if l.isAwaiting {
+		return
+	}
+
+	l.isAwaiting = true
+	l.wg.Go(func() {
+		if err := l.cfg.AwaitPods(ctx); err != nil && ctx.Err() == nil {
+			l.cfg.Logger.Warn("pods not awaited", "error", err)
+		}
+
+		l.mu.Lock()
+		l.isAwaiting, l.awaitedAt = false, now
+		l.mu.Unlock()
+
+		l.wakeScheduler()
+	})
 }
 
 func (l *loop) expireBy(deadline time.Time) {

@@ -90,6 +90,46 @@ func TestUnconfirmedBindExpires(t *testing.T) {
 	})
 }
 
+func TestBindingOutlastsAWatchThatIsBehind(t *testing.T) {
+	for name, isReported := range map[string]bool{"reported late": true, "never reported": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				leak.Check(t)
+				c := &fakeCluster{hidden: true}
+				c.putNode("n", 1)
+				c.putPod("a", 1)
+				c.markSynced()
+
+				cfg, caughtUp := c.config(), make(chan struct{})
+				cfg.AwaitPods = func(context.Context) error { <-caughtUp; return nil }
+				runLoop(t, cfg, func() {
+					advanceTime(time.Second)
+					c.putPod("b", 1)
+					advanceTime(time.Hour)
+					if c.bindCount() != 1 {
+						t.Errorf("%d binds for the room of one pod", c.bindCount())
+					}
+
+					want := 2
+					if isReported {
+						want = 1
+						p, _ := c.pods.Get("d/a")
+						p.Node = "n"
+						c.pods.Put(p.Key(), p, 0)
+						advanceTime(0)
+					}
+
+					close(caughtUp)
+					advanceTime(5 * time.Second)
+					if c.bindCount() != want {
+						t.Errorf("%d binds after the watch has caught up, want %d", c.bindCount(), want)
+					}
+				})
+			})
+		})
+	}
+}
+
 func TestSlowBindDelaysNoOtherPod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leak.Check(t)

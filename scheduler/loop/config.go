@@ -89,6 +89,11 @@ type Config struct {
 	// last observed value. A value of a budget may lag as far behind an eviction. Default 10 s; 100 ms to 1 h.
 	ConfirmWithin time.Duration
 
+	// AwaitPods returns once the Pods watch has delivered all that was stored before the call. If it is set, a binding
+	// that is not reported within ConfirmWithin reverts only after such a call, so that a watch that is merely behind
+	// does not give the pod's room to another. After an error the binding reverts. Default: only the time counts.
+	AwaitPods func(context.Context) error
+
 	// Pending receives the diagnosis of each unschedulable pod. Calls come one at a time, in no particular order, on a
 	// separate goroutine, so a slow callback does not delay scheduling. While the callback is busy, only the latest
 	// diagnosis of each pod is retained, and none for pods that are placed or deleted. Run waits for the current call

@@ -83,6 +83,8 @@ type loop struct {
 	seen         map[scheduler.PodRef]scheduler.Pod    // the last observed value of each pod without a node
 	assumed      map[scheduler.PodRef]*assumption      // placements that the Pods watch has not confirmed
 	nextExpiry   time.Time                             // no deadline in assumed is earlier; zero: none has one
+	awaitedAt    time.Time                             // when the last call of AwaitPods that has returned began
+	isAwaiting   bool                                  // a call of AwaitPods is under way
 	bindingGangs map[string]bool                       // those with a call of CommitBindings under way
 	disturbances uint64                                // counts the changes that can make an assumed pod unfit
 	evicting     map[scheduler.PodRef]*evictionAttempt // the latest call of Evict for each pod that has not moved
@@ -182,7 +184,7 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 	}
 
 	l.expireCharges(now)
-	expired := l.expireAssumptions(now)
+	expired := l.expireAssumptions(ctx, now)
 	l.releaseReservations(now)
 	evictions := l.collectEvictions(now)
 	binds, more, err := l.planBatch(now)
@@ -276,6 +278,9 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 		sooner(v.at)
 	}
 
-	sooner(l.nextExpiry)
+	if !l.isAwaiting { // otherwise the end of that call wakes the loop
+		sooner(l.nextExpiry)
+	}
+
 	return max(next.Sub(now), 0)
 }
