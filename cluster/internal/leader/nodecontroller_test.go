@@ -33,7 +33,9 @@ type pretended struct {
 	store *raftstore.Store
 	view  *view.View
 
-	isBusy atomic.Bool // it keeps workers waiting
+	isBusy    atomic.Bool // it keeps workers waiting
+	scheduler loop.Config // for the next term
+	endTerm   func()
 }
 
 func pretend(t *testing.T, test func(*pretended)) {
@@ -48,21 +50,28 @@ func pretend(t *testing.T, test func(*pretended)) {
 		}
 		defer p.view.Close()
 
-		e := NewElection(Config{
-			Store: p.store, Timings: timing.For(failover), Scheduler: &loop.Config{},
-			KeepsWorkersWaiting: func(context.Context) bool { return p.isBusy.Load() },
-			Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) {
-				_ = loop(ctx)
-			},
-		})
-
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		defer e.Resign(t.Context())
-
-		wg.Go(func() { e.Campaign(t.Context(), p.view) })
+		p.startTerm()
+		defer func() { p.endTerm() }()
 		test(p)
 	})
+}
+
+// startTerm lets a new leader take over.
+func (p *pretended) startTerm() {
+	e := NewElection(Config{
+		Store: p.store, Timings: timing.For(failover), Scheduler: &p.scheduler,
+		KeepsWorkersWaiting: func(context.Context) bool { return p.isBusy.Load() },
+		Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) {
+			_ = loop(ctx)
+		},
+	})
+
+	var wg sync.WaitGroup
+	wg.Go(func() { e.Campaign(p.Context(), p.view) })
+	p.endTerm = func() {
+		e.Resign(p.Context())
+		wg.Wait()
+	}
 }
 
 func (p *pretended) wrote(_ raftstore.Revision, err error) {

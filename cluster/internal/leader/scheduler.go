@@ -85,7 +85,12 @@ func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) (a
 
 	converted := markSuccessors(convertPods(pods), v, env)
 
-	c.election.setAwaitPods(fillInputFrom(&cfg.Pods, converted, v.Pods.WaitRevision))
+	awaitPods := fillInputFrom(&cfg.Pods, converted, v.Pods.WaitRevision)
+	c.election.setAwaitPods(awaitPods)
+	if cfg.AwaitPods == nil { // the local store has each binding that has returned
+		cfg.AwaitPods = func(ctx context.Context) error { return awaitPods(ctx, env.Store.Revision()) }
+	}
+
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
 	fillWatch(&cfg.Quotas, c.election.cfg.Quotas)
@@ -377,15 +382,23 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 			continue
 		}
 
-		for _, node := range c.view.Nodes.All() {
-			if s := node.Value.Status; s.RunsPods && s.Cluster != "" && s.Cluster != clusterID {
-				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: start that node, or forget it",
-					node.Key, key)
-			}
+		if node := c.findNodeOfEarlierCluster(clusterID); node != "" {
+			return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: start that node, or forget it",
+				node, key)
 		}
 	}
 
 	return nil
+}
+
+// findNodeOfEarlierCluster returns "" if there is none. It returns the first by name, so that a message stays the same.
+func (c schedulerController) findNodeOfEarlierCluster(clusterID string) (first string) {
+	for name, node := range table.Scan(c.view.Nodes) {
+		if s := &node.Status; s.RunsPods && s.Cluster != "" && s.Cluster != clusterID {
+			first = min(cmp.Or(first, name), name)
+		}
+	}
+	return first
 }
 
 // explainPending puts the reason why a pod has no node into its status. If that fails, the pod only lacks its message.

@@ -1,13 +1,18 @@
 package leader
 
 import (
+	"context"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -57,4 +62,37 @@ func TestSucceededMembersCountWhileTheirOwnerRuns(t *testing.T) {
 		steps[done].change()
 		pods.Sync(ev.Revision + 1)
 	}
+}
+
+func TestSchedulerBindsOnceWhileItsPodsAreBehind(t *testing.T) {
+	pretend(t, func(p *pretended) {
+		const lag = 3 * failover
+		delayPlacements := func(pod *workload.Pod) []string {
+			if pod.Status.Node != "" {
+				time.Sleep(lag)
+			}
+			return nil
+		}
+
+		slow, err := table.OpenCache(p.Context(),
+			table.New(p.store, schema.Pods, table.Index[*workload.Pod]{Name: "slow", Keys: delayPlacements}))
+		p.wrote(0, err)
+		defer slow.Close()
+
+		var binds atomic.Int32
+		p.endTerm()
+		p.view.Pods = slow
+		p.scheduler.Bind = func(ctx context.Context, to scheduler.Placement) error {
+			binds.Add(1)
+			_, err := p.Pods.Bind(ctx, to)
+			return err
+		}
+		p.startTerm()
+
+		p.join("a", "1", "")
+		p.wrote(p.Pods.Put(p.Context(), "default/web", workload.Pod{}))
+		if node := p.podAfter(2*lag, "web").Node; node != "a" || binds.Load() != 1 {
+			t.Errorf("the pod is on the node %q after %d binds", node, binds.Load())
+		}
+	})
 }

@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podorigin"
@@ -47,14 +46,14 @@ func toleratedFor(p *workload.Pod, taint scheduler.Taint) (_ time.Duration, isSt
 // for concurrent use.
 type silentNode struct {
 	*state.NodeInfo
-	store    *raftstore.Store
-	claims   *table.Cache[workload.Claim]
-	volumes  *table.Cache[workload.PersistentVolume]
-	allNodes func() []table.Row[state.NodeInfo]
+	store   *raftstore.Store
+	claims  *table.Cache[workload.Claim]
+	volumes *table.Cache[workload.PersistentVolume]
+	nodes   *table.Cache[state.NodeInfo]
 }
 
 func (r *nodeReconciler) newSilentNode(node *state.NodeInfo) silentNode {
-	return silentNode{node, r.env.Store, r.view.Claims, r.view.Volumes, sync.OnceValue(r.view.Nodes.All)}
+	return silentNode{node, r.env.Store, r.view.Claims, r.view.Volumes, r.view.Nodes}
 }
 
 // gracePeriod returns for how long after the node went Down a pod is not evicted.
@@ -99,9 +98,13 @@ func (n silentNode) hasAlternativeFor(p *workload.Pod) bool {
 		return true
 	}
 
-	return slices.ContainsFunc(n.allNodes(), func(row table.Row[state.NodeInfo]) bool {
-		return row.Value.Status.RunsPods && row.Value.Status.State.HasLease() && admitsPod(&row.Value, p)
-	})
+	// The first node usually does, and a copy of all for each lost one would cost the square of a large cluster's size.
+	for _, node := range table.Scan(n.nodes) {
+		if node.Status.RunsPods && node.Status.State.HasLease() && admitsPod(&node, p) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasOnlyCopyOf is false for an ephemeral claim, which moves with its pod.
