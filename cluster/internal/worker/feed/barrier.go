@@ -145,6 +145,18 @@ func (x *Index) Servers() (names []string) {
 	return names
 }
 
+// IsOtherServerUp reports whether a server other than the index's own takes workers.
+func (x *Index) IsOtherServerUp() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for name := range x.servers {
+		if name != x.cfg.Server && x.nodes[name].Status.State == state.Up {
+			return true
+		}
+	}
+	return false
+}
+
 // HasWorkers reports whether any worker's lease names the server, unless that has been gone for so long that they count
 // as lagging.
 func (x *Index) HasWorkers(server string) bool {

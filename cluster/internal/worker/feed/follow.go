@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -29,76 +30,40 @@ type Config struct {
 // ErrEnded means that an index follows the store no more. Another one takes its place.
 var ErrEnded = errors.New("cluster: the server has to load the workers' shares again")
 
-// Follow passes a new index to loaded, and keeps it up to date until ctx ends or it has fallen behind the store's
-// history.
+// Follow passes a new index to loaded, and keeps it up to date until ctx ends or the store stops. An index that is
+// slower than the store's history is only late: it keeps what it has read.
 func Follow(ctx context.Context, cfg Config, loaded func(*Index)) error {
 	x := newIndex(cfg)
 	defer close(x.ended)
 	defer x.reached.Close(ErrEnded)
 
-	written := map[string]uint64{} // the revision of each key's last put, or 0
+	pending := newBacklog(x)
+	announce := sync.OnceFunc(func() { loaded(x) })
 	for ev, err := range cfg.Store.Watch(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true},
 		raftstore.ProgressOn(x.progress)) {
 		switch {
 		case err != nil:
 			return err
 		case ev.Op == clusterparts.Reset:
-			return ErrEnded
+			pending.beginList()
 		case strings.HasPrefix(ev.Key, schema.Placements), strings.HasPrefix(ev.Key, schema.Statuses):
 			// Many, and in no share.
 		case ev.Op == clusterparts.Put:
-			written[ev.Key] = ev.Value.Mod
+			pending.noteWrite(ev.Key, ev.Value.Mod)
 		case ev.Op == clusterparts.Delete:
-			written[ev.Key] = 0
+			pending.noteWrite(ev.Key, deleted)
 		case ev.Op == clusterparts.Synced, ev.Op == clusterparts.Progress:
-			changes, err := x.readChanges(ctx, written, ev.Revision)
+			isApplied, err := pending.apply(ctx, ev.Revision)
 			if err != nil {
 				return err
 			}
-			x.applyChanges(changes, ev.Revision)
-			if ev.Op == clusterparts.Synced {
-				loaded(x)
+			if isApplied {
+				announce()
 			}
-			written = map[string]uint64{}
 		}
 	}
 
 	return clusterparts.ErrWatchEnded
-}
-
-// readChanges leaves out a value that does not decode, so that the last good one stays, as in the caches. A policy
-// counts as its stand-in, which the worker's own cache derives from the same row.
-func (x *Index) readChanges(ctx context.Context, written map[string]uint64, rev uint64) ([]change, error) {
-	changes := make([]change, 0, len(written))
-	for key, mod := range written {
-		table, name := splitKey(key)
-		decode := rowDecoders[table]
-		if mod == 0 || decode == nil {
-			changes = append(changes, change{key: key})
-			continue
-		}
-
-		if table == schema.Pods {
-			if err := x.cfg.Pods.WaitRevision(ctx, mod); err != nil {
-				return nil, err
-			}
-			if cached, _ := x.cfg.Pods.Get(name); cached.Revision == mod {
-				changes = append(changes, change{key, readPod(cached.Value)})
-				continue
-			}
-		}
-
-		kv, err := x.cfg.Store.Get(ctx, key, raftstore.AtRevision(rev))
-		if err != nil {
-			return nil, err
-		}
-
-		if value, err := decode(kv.Value); err == nil {
-			changes = append(changes, change{key, value})
-		}
-	}
-
-	return changes, nil
 }
 
 // WaitRevision waits until the index has reached a revision. Errors: ErrEnded, and those of the store.
@@ -113,9 +78,23 @@ func (x *Index) WaitRevision(ctx context.Context, rev uint64) error {
 	return x.reached.Wait(ctx, rev)
 }
 
+func isCompacted(err error) bool { return errors.As(err, new(*raftstore.CompactedError)) }
+
+// readAt returns a key as it was at a revision. It fails with a raftstore.CompactedError only if the history has passed
+// that revision, and the key may have changed since.
+func (x *Index) readAt(ctx context.Context, key string, rev uint64) (raftstore.KV, error) {
+	kv, err := x.cfg.Store.Get(ctx, key, raftstore.AtRevision(rev))
+	if isCompacted(err) {
+		if latest, missing := x.cfg.Store.Get(ctx, key, raftstore.Local()); missing == nil && latest.Mod <= rev {
+			return latest, nil
+		}
+	}
+	return kv, err
+}
+
 // readStored returns a row as it was at a revision. A Secret is opened, since its key would open all others.
 func (x *Index) readStored(ctx context.Context, key string, rev uint64) (Row, error) {
-	kv, err := x.cfg.Store.Get(ctx, key, raftstore.AtRevision(rev))
+	kv, err := x.readAt(ctx, key, rev)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return Row{Key: key}, nil
 	}

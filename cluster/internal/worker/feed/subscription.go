@@ -187,7 +187,32 @@ func (f *Feed) Close() {
 }
 
 // Next waits for an update. The first has what the worker lacks. After an error the worker has to subscribe again.
-func (f *Feed) Next(ctx context.Context) (u Update, err error) {
+func (f *Feed) Next(ctx context.Context) (Update, error) {
+	for {
+		u, err := f.readUpdate(ctx)
+		if !isCompacted(err) {
+			return u, err
+		}
+
+		// The history has passed the index's revision, so the same rows are read at a later one.
+		if err := f.index.WaitRevision(ctx, f.index.cfg.Store.Revision()); err != nil {
+			return Update{}, err
+		}
+		f.restoreDirty(u.Rows)
+	}
+}
+
+func (f *Feed) restoreDirty(rows []Row) {
+	f.index.mu.Lock()
+	defer f.index.mu.Unlock()
+	for _, row := range rows {
+		f.dirty[row.Key] = struct{}{}
+	}
+	chans.Signal(f.news)
+}
+
+// readUpdate waits for an update. With an error in reading a row, the update has the keys of all its rows.
+func (f *Feed) readUpdate(ctx context.Context) (u Update, err error) {
 	var stored []string
 	for u.Revision == 0 && err == nil {
 		select {
@@ -201,11 +226,14 @@ func (f *Feed) Next(ctx context.Context) (u Update, err error) {
 	}
 
 	for _, key := range stored {
-		row, err := f.index.readStored(ctx, key, u.Revision)
-		u.Rows = append(u.Rows, row)
-		if err != nil {
-			return u, err
+		row := Row{Key: key}
+		if err == nil {
+			row, err = f.index.readStored(ctx, key, u.Revision)
 		}
+		u.Rows = append(u.Rows, Row{key, row.Value, row.Mod})
+	}
+	if err != nil {
+		return u, err
 	}
 
 	if f.known != nil {
