@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // wireDispatcher lets a server take workers. A cluster with neither tokens nor TLS has none: its store is open to them
@@ -58,6 +59,14 @@ func (s *server) workerSettings() workerapi.Settings {
 	}
 
 	return settings
+}
+
+// waitLoadedWithShares also waits for the workers' shares, since a server that is Up takes workers.
+func (s *server) waitLoadedWithShares(ctx context.Context, rev raftstore.Revision) error {
+	if err := s.waitLoaded(ctx, rev); err != nil || s.dispatcher == nil {
+		return err
+	}
+	return s.dispatcher.WaitShares(ctx, rev)
 }
 
 func (s *server) keepsWorkersWaiting(ctx context.Context) bool {

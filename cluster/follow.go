@@ -131,16 +131,26 @@ func (w *wiring) awaitCaches(ctx context.Context) (*view.View, error) {
 	}
 }
 
-// waitLocally waits until all that follows the tables on this node has reached a revision.
-func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error {
+// waitLoaded waits until the node's replica and its caches have reached a revision.
+func (w *wiring) waitLoaded(ctx context.Context, rev raftstore.Revision) error {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
 		return err
 	}
 
-	waits := []func(context.Context, uint64) error{
-		w.replica.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision,
+	if err := w.replica.WaitRevision(ctx, rev); err != nil {
+		return err
 	}
+	return v.WaitRevision(ctx, rev)
+}
+
+// waitLocally waits until all that follows the tables on this node has reached a revision.
+func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error {
+	if err := w.waitLoaded(ctx, rev); err != nil {
+		return err
+	}
+
+	waits := []func(context.Context, uint64) error{w.planes.WaitRevision, w.parts.WaitRevision}
 	if w.agent != nil {
 		waits = append(waits, w.agent.WaitRevision, w.volumes.WaitRevision)
 	}

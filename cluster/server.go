@@ -238,6 +238,7 @@ func (s *server) wireHeartbeat() {
 	cfg.Renewals = 6
 
 	cfg.BeforeJoin = s.prepareToJoin
+	cfg.WaitLoaded = s.waitLoadedWithShares
 	cfg.Ready = sync.OnceFunc(s.markReadyWithVote)
 	cfg.CaughtUp = func(session heartbeat.Session) {
 		s.startedAt.CompareAndSwap(0, session.Revision)

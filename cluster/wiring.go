@@ -201,6 +201,7 @@ func (w *wiring) heartbeatConfig() heartbeat.Config {
 		Attributes:        w.currentAttributes,
 		Members:           w.Members,
 		AttributesChanged: w.attributesChanged,
+		WaitLoaded:        w.waitLoaded,
 		WaitLocally:       w.waitLocally,
 		Ready:             w.markReady,
 		Fatal:             w.stopForFault,

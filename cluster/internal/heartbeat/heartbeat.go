@@ -51,6 +51,8 @@ type Config struct {
 
 	// BeforeJoin is called before the node first writes its row, until it has succeeded.
 	BeforeJoin func(context.Context) error
+	// WaitLoaded waits until the node has read the rows of a revision. That ends in any case, however slowly.
+	WaitLoaded func(ctx context.Context, rev uint64) error
 	// WaitLocally waits until the node's data planes and its agent have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
 	// CaughtUp is called in each session when they have, before the node is called Up, and Ready once they know that it
@@ -126,8 +128,12 @@ func (h *Heartbeat) DescribeWait() string {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.lastErr != nil {
+
+	switch {
+	case h.lastErr != nil:
 		return "it has no lease: " + h.lastErr.Error()
+	case h.up:
+		return "it has no lease: the store has yet to renew it"
 	}
 	return "it is catching up with the cluster"
 }
@@ -223,13 +229,13 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 	return cmp.Or(g.Wait(), context.Cause(ctx))
 }
 
+// renewLease renews a lease until the store says that it has ended. A lease that the node is no longer sure of may
+// well live on, as after an election, and a new session would add writes to the load that has made the renewal late.
 func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) error {
-	for retry.Sleep(ctx, lease.TTL/time.Duration(h.cfg.Renewals)) {
-		began := time.Now()
-		h.mu.Lock()
-		deadline := h.validUntil
-		h.mu.Unlock()
-
+	interval := lease.TTL / time.Duration(h.cfg.Renewals)
+	age := lease.TTL - time.Until(h.leaseDeadline()) // a slow registration has used up that much
+	for pause := interval - age; retry.Sleep(ctx, pause); pause = interval {
+		began, deadline := time.Now(), h.leaseDeadline()
 		left, err := h.cfg.Registry.Renew(ctx, lease.ID, deadline)
 		if err != nil {
 			return fmt.Errorf("cluster: renewing the node's lease: %w", err)
@@ -244,8 +250,19 @@ func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) e
 	return nil
 }
 
+func (h *Heartbeat) leaseDeadline() time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.validUntil
+}
+
 // joinCluster calls the node Up once it knows all that was decided while it was gone.
 func (h *Heartbeat) joinCluster(ctx context.Context, s Session) error {
+	if err := h.cfg.WaitLoaded(ctx, s.Revision); err != nil {
+		return fmt.Errorf("cluster: loading the rows: %w", err)
+	}
+
+	// A data plane can be stuck for good, and the lease would then keep pods that cannot run. It works on meanwhile.
 	catchUp, cancel := context.WithTimeout(ctx, h.cfg.Timings.Restart)
 	defer cancel()
 

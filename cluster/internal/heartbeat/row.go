@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -21,9 +22,9 @@ import (
 
 // Registry keeps a node's row and lease. It is a [Row], or a worker's way to one.
 type Registry interface {
-	// Register begins a session in the state Starting.
+	// Register begins a session in the state Starting. Its lease's Left counts from the start of the call.
 	Register(context.Context, Registration) (Session, error)
-	// Renew returns how long the lease lives from the start of the call. It may give up at validUntil.
+	// Renew returns how long the lease lives from the start of the call. It goes on beyond validUntil, with less haste.
 	Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (time.Duration, error)
 	SetUp(ctx context.Context, session uint64) (raftstore.Revision, error)
 	SetAttributes(ctx context.Context, session uint64, a func() state.NodeAttributes) error
@@ -102,25 +103,53 @@ func (r *Row) Register(ctx context.Context, node Registration) (s Session, err e
 		ttl = r.Timings.WorkerLease()
 	}
 
+	began := time.Now()
 	s.Lease, err = r.Store.GrantLease(ctx, 0, ttl)
 	if err != nil {
 		return s, err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, s.Lease.TTL)
-	defer cancel()
-
-	s.Revision, err = r.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		status, err := r.registerTx(tx, node, s.Lease.ID)
-		s.Number, s.Prefixes = status.Session, status.Prefixes
-		return err
+	validUntil := r.keepLeaseDuring(ctx, s.Lease, began, func() {
+		s.Revision, err = r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			status, err := r.registerTx(tx, node, s.Lease.ID)
+			s.Number, s.Prefixes = status.Session, status.Prefixes
+			return err
+		})
 	})
+	s.Lease.Left = validUntil.Sub(began)
 
 	if errors.Is(err, errNameTaken) {
 		err = errors.Join(err, r.markReplaced(ctx))
 	}
 
 	return s, err
+}
+
+// keepLeaseDuring calls write, and meanwhile renews a lease that was asked for at began. So a write may take longer
+// than the lease lasts. It returns until when the lease is sure to live.
+func (r *Row) keepLeaseDuring(
+	ctx context.Context, lease raftstore.LeaseInfo, began time.Time, write func(),
+) (validUntil time.Time) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+
+	validUntil = began.Add(lease.Left)
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for retry.Sleep(ctx, time.Until(began.Add(lease.TTL/timing.WorkerRenewals))) {
+			began = time.Now()
+			renewed, err := r.Store.KeepAlive(ctx, lease.ID)
+			if err != nil { // the write fails for the same reason, or has ended
+				return
+			}
+			validUntil = began.Add(renewed.Left)
+		}
+	})
+
+	write()
+	stop()
+	renewing.Wait()
+	return validUntil
 }
 
 func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.LeaseID) (state.NodeStatus, error) {
@@ -269,10 +298,8 @@ func (r *Row) markReplaced(ctx context.Context) error {
 }
 
 // Renew is that of a Registry.
-func (r *Row) Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (time.Duration, error) {
-	ctx, cancel := context.WithDeadline(ctx, validUntil)
-	defer cancel()
-	renewed, err := r.Store.KeepAlive(retry.HideDeadline(ctx), lease)
+func (r *Row) Renew(ctx context.Context, lease raftstore.LeaseID, _ time.Time) (time.Duration, error) {
+	renewed, err := r.Store.KeepAlive(ctx, lease)
 	return renewed.Left, err
 }
 

@@ -3,6 +3,8 @@ package leader
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,12 +18,12 @@ type census struct {
 	reached  watch.Revision
 	recovery *recovery
 
-	mu       sync.Mutex
-	nodes    map[string]countedNode
-	total    tally
-	zones    map[string]tally
-	outages  map[string]time.Time // by zone: since when most of it is down
-	starting map[string]bool      // the servers that are catching up
+	mu      sync.Mutex
+	nodes   map[string]countedNode
+	total   tally
+	zones   map[string]tally
+	outages map[string]time.Time // by zone: since when most of it is down
+	servers map[string]state.NodeState
 }
 
 type countedNode struct {
@@ -51,7 +53,7 @@ func newCensus(r *recovery) *census {
 		nodes:    map[string]countedNode{},
 		zones:    map[string]tally{},
 		outages:  map[string]time.Time{},
-		starting: map[string]bool{},
+		servers:  map[string]state.NodeState{},
 	}
 }
 
@@ -90,9 +92,9 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 	c.noteOutage(old.zone)
 	c.noteOutage(n.zone)
 
-	delete(c.starting, name)
-	if !n.isWorker && n.state == state.Starting {
-		c.starting[name] = true
+	delete(c.servers, name)
+	if !n.isWorker && n.state != "" {
+		c.servers[name] = n.state
 	}
 
 	c.informRecovery(name, old, n)
@@ -128,10 +130,10 @@ func (c *census) noteOutage(zone string) {
 	}
 }
 
-func (c *census) hasStartingServer() bool {
+func (c *census) serverStates() []state.NodeState {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.starting) > 0
+	return slices.Collect(maps.Values(c.servers))
 }
 
 // maxZoneBrake bounds, in Failovers, how long a survivor can keep the pods of a dead zone from moving.

@@ -226,6 +226,7 @@ func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
 			time.Sleep(failover)
 		}
 
+		p.join("leader", "1", "")
 		p.join("s", "1", "")
 		expectGrace("an election", failover, func() {})
 		expectGrace("nothing", 0, func() {})

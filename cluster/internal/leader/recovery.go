@@ -2,6 +2,7 @@ package leader
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,6 +25,7 @@ type recovery struct {
 
 	mu       sync.Mutex
 	lastSign time.Time           // zero while there is no recovery
+	shutAt   time.Time           // when no server was last found to take workers
 	missed   map[string]bool     // the workers that have been without a lease in this recovery
 	steps    map[returnStep]bool // since the last call of begin
 }
@@ -47,6 +49,13 @@ func (r *recovery) begin() {
 	defer r.mu.Unlock()
 	r.lastSign = time.Now()
 	clear(r.steps)
+}
+
+// noteShut is called while no server takes workers. That time is not held against any of them.
+func (r *recovery) noteShut() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lastSign, r.shutAt = time.Now(), time.Now()
 }
 
 // prolong is called for a sign that workers still wait. It begins no recovery.
@@ -96,14 +105,15 @@ func (r *recovery) graceOf(worker string, missed time.Time, isGivenUp bool) time
 	}
 
 	r.missed[worker] = true
-	limit := minGraceLimit * r.failover
+	limit, waited := minGraceLimit*r.failover, time.Since(missed)
 	if !isGivenUp {
+		waited = min(waited, time.Since(r.shutAt))
 		others := time.Duration(len(r.missed) - 1)
 		limit = min(limit+r.failover/workersPerGrace*others, maxGraceLimit*r.failover)
 	}
 
 	untilQuiet := max(r.failover-time.Since(r.lastSign), r.failover/100)
-	return max(min(untilQuiet, limit-time.Since(missed)), 0)
+	return max(min(untilQuiet, limit-waited), 0)
 }
 
 // watchRecovery looks for the signs that no row shows, and ends a recovery that has had none.
@@ -118,12 +128,17 @@ func (r *nodeReconciler) watchRecovery(ctx context.Context, _ func(string)) erro
 			r.recovery.begin()
 		}
 
+		servers := r.census.serverStates()
+		if len(servers) > 0 && !slices.Contains(servers, state.Up) {
+			r.recovery.noteShut()
+		}
+
 		pause = interval
 		if _, isOngoing := r.recovery.timeLeft(); !isOngoing {
 			continue
 		}
 
-		if r.census.hasStartingServer() || r.keepsWorkersWaiting != nil && r.keepsWorkersWaiting(ctx) {
+		if slices.Contains(servers, state.Starting) || r.keepsWorkersWaiting != nil && r.keepsWorkersWaiting(ctx) {
 			r.recovery.prolong()
 		}
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
@@ -230,7 +231,7 @@ func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
 	})
 }
 
-func TestAWorkerLeavesAServerThatDoesNotGetUp(t *testing.T) {
+func TestAWorkerDoesWithoutAServerThatIsNotUp(t *testing.T) {
 	scale.Gate(t)
 
 	var stalled atomic.Value
@@ -244,7 +245,14 @@ func TestAWorkerLeavesAServerThatDoesNotGetUp(t *testing.T) {
 		s.SetLatency(third.Name(), 20*time.Millisecond)
 		time.Sleep(failover)
 		check(t, s.Node(first).Shutdown(s.ctx))
-		s.within(failover, "it takes the nearest", func() bool { return s.serverOf("w1") == sick })
+		s.within(failover, "it passes the nearest", func() bool { return s.serverOf("w1") == third.Name() })
+
+		stalled.Store("")
+		check(t, s.Node(sick).WaitReady(s.ctx))
+		stalled.Store(third.Name())
+		must(third.Store.Delete(s.ctx, schema.Leases+third.Name()))(t)
+		s.within(2*failover, "it leaves its own", func() bool { return s.serverOf("w1") == sick })
+
 		must(third.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
 		s.within(3*failover, "its pod runs", func() bool { return len(s.runs()) == 1 })
 	})

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -14,9 +15,9 @@ import (
 // newHandlers returns all that a worker can call.
 func newHandlers() workerapi.Handlers[*session] {
 	h := workerapi.Handlers[*session]{}
-	handleMethod(h, workerapi.Register, 1, (*session).registerNode)
+	handleUntimed(h, workerapi.Register, 1, (*session).registerNode)
 	handleMethod(h, workerapi.Renew, 0, (*session).renewLease)
-	handleMethod(h, workerapi.SetUp, 1, (*session).setNodeUp)
+	handleUntimed(h, workerapi.SetUp, 1, (*session).setNodeUp)
 	handleMethod(h, workerapi.SetAttributes, 1, (*session).setNodeAttributes)
 	handleMethod(h, workerapi.SetAway, 1, (*session).setNodeAway)
 	handleMethod(h, workerapi.Remove, 1, (*session).removeNode)
@@ -33,12 +34,32 @@ func newHandlers() workerapi.Handlers[*session] {
 	handleMethod(h, workerapi.AddNamespace, 1, (*session).addNamespace)
 	handleMethod(h, workerapi.StoreWaiting, 0, (*session).readStoreWaiting)
 	handleMethod(h, workerapi.JudgeClock, 0, (*session).judgeClock)
+	handleMethod(h, workerapi.ConfirmMajority, 0, (*session).confirmMajority)
 	return h
 }
 
-// handleMethod adds a handler that costs so many tokens of the worker's budget. One that costs none is never held up by
-// its writes, and never shed.
+// handleMethod is handleUntimed with a time limit, since the worker does not say when it gives up.
 func handleMethod[Args, Result any](
+	h workerapi.Handlers[*session],
+	m workerapi.Method[Args, Result],
+	cost int,
+	serve func(*session, context.Context, Args) (Result, error),
+) {
+	handleUntimed(h, m, cost, func(s *session, ctx context.Context, args Args) (Result, error) {
+		ctx, cancel := context.WithTimeout(ctx, s.cfg.Timings.Failover)
+		defer cancel()
+
+		if cost == 0 {
+			ctx = retry.HideDeadline(ctx)
+		}
+		return serve(s, ctx, args)
+	})
+}
+
+// handleUntimed adds a handler that costs so many tokens of the worker's budget. One that costs none is never held up
+// by its writes, and never shed. The handler runs until the connection ends, as suits a call that the worker would
+// only repeat.
+func handleUntimed[Args, Result any](
 	h workerapi.Handlers[*session],
 	m workerapi.Method[Args, Result],
 	cost int,
@@ -49,7 +70,7 @@ func handleMethod[Args, Result any](
 	h[byte(m)] = func(s *session, ctx context.Context, args []byte) (any, error) {
 		budget := s.budget
 		if cost == 0 {
-			budget, ctx = s.upkeep, retry.HideDeadline(ctx)
+			budget = s.upkeep
 		}
 		if err := budget.takeTokens(ctx, max(cost, 1)+len(args)/bytesPerToken); err != nil {
 			return nil, err
@@ -60,8 +81,6 @@ func handleMethod[Args, Result any](
 }
 
 func (s *session) answerCall(ctx context.Context, request []byte) []byte {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timings.Failover) // the worker does not say when it gives up
-	defer cancel()
 	return s.handlers.Answer(ctx, s, request)
 }
 
@@ -84,6 +103,11 @@ func (s *session) syncFeed(ctx context.Context, rev raftstore.Revision) (raftsto
 
 func (s *session) readStoreWaiting(context.Context, workerapi.None) (string, error) {
 	return s.cfg.Store.Stats().Waiting, nil
+}
+
+func (s *session) confirmMajority(ctx context.Context, none workerapi.None) (workerapi.None, error) {
+	_, err := s.cfg.Store.Get(ctx, schema.Settings)
+	return none, err
 }
 
 func (s *session) judgeClock(_ context.Context, shown time.Time) (string, error) {

@@ -44,7 +44,8 @@ type Config struct {
 	Barrier  *barrier.Client // of the servers
 	// Secure makes the handshake, and returns the ID of the worker's key.
 	Secure func(net.Conn) (net.Conn, string, error)
-	// IsUp reports whether the server has its own lease. Otherwise the others do not ask it for its workers' progress.
+	// IsUp reports whether the server has its own lease. Otherwise it takes no worker, since the others do not ask it
+	// for its workers' progress.
 	IsUp func() bool
 	// WorkerSettings returns what the server tells its workers.
 	WorkerSettings func() workerapi.Settings
@@ -74,7 +75,7 @@ type Dispatcher struct {
 	policiesSettled watch.Revision // all nodes have the policies of that revision
 	hasWorkers      atomic.Bool
 	otherServers    serverLinks
-	lastTurnedAway  atomic.Pointer[time.Time] // a worker, for lack of time
+	lastTurnedAway  atomic.Pointer[time.Time] // a worker
 	pingsOften      atomic.Bool
 	slack           atomic.Int64 // a time.Duration
 
@@ -89,7 +90,7 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 	awaitRound := func(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, cfg.Timings.Heartbeat)
 		defer cancel()
-		_, _ = cfg.Store.Get(ctx, schema.Settings) // without a majority a few get in, and are told so
+		_, _ = cfg.Store.Get(ctx, schema.Settings) // only its duration counts
 	}
 
 	return &Dispatcher{
@@ -103,7 +104,7 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 			burst:    time.Second / 10,
 			patience: cfg.Timings.Lease / 4,
 		},
-		entrance: turnstile{awaitRound: awaitRound, patience: cfg.Timings.Lease / 2, turn: make(chan struct{}, 1)},
+		entrance: turnstile{awaitRound: awaitRound, turn: make(chan struct{}, 1)},
 		otherServers: serverLinks{
 			life:    ctx,
 			peers:   cfg.Peers,
@@ -189,8 +190,17 @@ func (d *Dispatcher) followKeys(ctx context.Context) error {
 	return nil
 }
 
-// KeepsWorkersWaiting reports whether the server has lately turned a worker away for lack of time, or is behind with
-// the shares. It waits for at most a heartbeat of the store.
+// WaitShares waits until the server can feed workers at a revision that its store has reached.
+func (d *Dispatcher) WaitShares(ctx context.Context, rev uint64) error {
+	if !d.HasWorkers() {
+		return nil
+	}
+	_, err := d.awaitIndex(ctx, rev)
+	return err
+}
+
+// KeepsWorkersWaiting reports whether the server has lately turned a worker away, or is behind with the shares. It
+// waits for at most a heartbeat of the store.
 func (d *Dispatcher) KeepsWorkersWaiting(ctx context.Context) bool {
 	if !d.HasWorkers() {
 		return false

@@ -47,7 +47,6 @@ func (p *pacer) takeTokens(ctx context.Context, n int) error {
 // connect anew. It is safe for concurrent use.
 type turnstile struct {
 	awaitRound func(context.Context)
-	patience   time.Duration
 
 	turn   chan struct{} // with room for one
 	passed int
@@ -59,7 +58,7 @@ func (t *turnstile) awaitTurn(ctx context.Context) error {
 	select {
 	case t.turn <- struct{}{}:
 		defer func() { <-t.turn }()
-	case <-time.After(t.patience):
+	case <-ctx.Done():
 		return errTooMany
 	}
 

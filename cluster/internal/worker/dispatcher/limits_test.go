@@ -12,17 +12,15 @@ import (
 func TestHandshakesKeepPaceWithTheStore(t *testing.T) {
 	for round, want := range map[time.Duration]int32{time.Millisecond: 1000, time.Second: 3 * handshakesPerRound} {
 		synctest.Test(t, func(t *testing.T) {
-			entrance := turnstile{
-				awaitRound: func(context.Context) { time.Sleep(round) },
-				patience:   2500 * time.Millisecond,
-				turn:       make(chan struct{}, 1),
-			}
+			entrance := turnstile{awaitRound: func(context.Context) { time.Sleep(round) }, turn: make(chan struct{}, 1)}
+			ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+			defer cancel()
 
 			var passed atomic.Int32
 			var wg sync.WaitGroup
 			for range 1000 {
 				wg.Go(func() {
-					if entrance.awaitTurn(t.Context()) == nil {
+					if entrance.awaitTurn(ctx) == nil {
 						passed.Add(1)
 					}
 				})

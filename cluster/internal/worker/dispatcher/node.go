@@ -97,13 +97,19 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 	return renewed.Left, err
 }
 
-// dismissIfUnserved sends the worker to another server if this one has long done nothing for it but renew its lease.
+// dismissIfUnserved sends the worker away if this server has long done nothing for it but renew its lease, and another
+// one can do more. Otherwise the worker would lose its lease as well.
 func (s *session) dismissIfUnserved() {
 	if age := time.Since(s.began); s.feed.Get() != nil && s.cfg.IsUp() {
 		s.servedFor.Store(int64(age))
-	} else if age-time.Duration(s.servedFor.Load()) > s.cfg.Timings.Failover {
-		s.link.End(errors.New("the server is not Up"))
+	} else if age-time.Duration(s.servedFor.Load()) > s.cfg.Timings.Failover && s.isOtherServerUp() {
+		s.link.End(errNotUp)
 	}
+}
+
+func (d *Dispatcher) isOtherServerUp() bool {
+	x := d.index.Get()
+	return x == nil || x.IsOtherServerUp() // without an index the server can feed no worker
 }
 
 func (s *session) setNodeUp(ctx context.Context, q workerapi.Session) (raftstore.Revision, error) {

@@ -23,7 +23,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -49,105 +48,10 @@ type session struct {
 }
 
 const (
-	greetingTimeout = 10 * time.Second
-	maxCalls        = 512
-	maxStreams      = 64
-	updateInterval  = 5 * time.Millisecond
+	maxCalls       = 512
+	maxStreams     = 64
+	updateInterval = 5 * time.Millisecond
 )
-
-func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
-	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	if err := d.awaitHandshake(ctx); err != nil {
-		d.lastTurnedAway.Store(new(time.Now()))
-		return err
-	}
-
-	_ = raw.SetDeadline(time.Now().Add(greetingTimeout))
-	var hello workerapi.Hello
-
-	c, keyID, err := d.cfg.Secure(raw)
-	if err == nil {
-		err = workerapi.Receive(c, &hello)
-	}
-	if err != nil {
-		return err
-	}
-
-	from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
-	refusal := d.checkHello(ctx, hello, keyID)
-	if refusal == nil {
-		refusal = d.checkNoOtherHolder(ctx, hello.Name, hello.Process, from.Addr())
-	}
-	if errors.Is(refusal, workerapi.ErrUnavailable) {
-		d.lastTurnedAway.Store(new(time.Now()))
-	}
-
-	if err := cmp.Or(workerapi.Send(c, d.makeWelcome(refusal)), refusal); err != nil {
-		return err
-	}
-
-	_ = raw.SetDeadline(time.Time{})
-	s := d.newSession(c, from, hello, keyID)
-	defer d.cfg.CheckWorker(s.worker)
-	defer d.removeSession(s)
-
-	if err := s.checkKey(ctx); err != nil { // followKeys did not know of the session yet
-		return err
-	}
-
-	return s.link.Run(ctx)
-}
-
-func (d *Dispatcher) awaitHandshake(ctx context.Context) error {
-	if err := d.entrance.awaitTurn(ctx); err != nil {
-		return err
-	}
-	return d.handshakes.takeTokens(ctx, 1)
-}
-
-// makeWelcome tells the settings only to a worker whose key is good.
-func (d *Dispatcher) makeWelcome(refusal error) workerapi.Welcome {
-	welcome := workerapi.Welcome{
-		Version: workerapi.Version,
-		Server:  d.cfg.Server,
-		Cluster: d.cfg.Store.Stats().Cluster,
-		Failure: workerapi.Describe(refusal),
-	}
-
-	if refusal == nil || welcome.Failure.Field != nil {
-		welcome.Settings = new(d.cfg.WorkerSettings())
-	}
-
-	return welcome
-}
-
-// checkHello needs a majority, so a worker does not stay with a server that is cut off.
-func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyID string) error {
-	ctx, cancel := context.WithTimeout(ctx, min(d.cfg.Timings.Lease/3, greetingTimeout/2))
-	defer cancel()
-
-	settings, err := d.cfg.Store.Get(retry.HideDeadline(ctx), schema.Settings)
-	if err != nil {
-		return fmt.Errorf("%w: it cannot reach a majority", workerapi.ErrUnavailable)
-	} else if len(hello.Name) > 63 {
-		return trust.ErrUnknown
-	} else if err := d.readKey(ctx, hello.Name, keyID); err != nil {
-		return err
-	}
-
-	errs := validation.FieldErrors{Object: "cluster.Config"}
-	if most := max(d.cfg.Timings.Failover, 5*time.Minute); hello.Failover < 2*time.Second || hello.Failover > most {
-		// Forget waits for it.
-		errs.Addf("Failover", "is %v; must be 2s to %v for a worker of these servers", hello.Failover, most)
-	}
-
-	// While the ranges grow, a worker may have the new ones before this server.
-	if !workerapi.Covers(hello.Pods, d.cfg.Network.Pods) {
-		errs.Addf("PodNetwork.Pods", "is %v; the server %s has %v", hello.Pods, d.cfg.Server, d.cfg.Network.Pods)
-	}
-
-	return cmp.Or(hello.Settings.Check(settings.Value), errs.Err())
-}
 
 func (d *Dispatcher) readKey(ctx context.Context, worker, keyID string) error {
 	get := func(key string) (raftstore.KV, error) { return d.cfg.Store.Get(ctx, key, raftstore.Local()) }
@@ -276,12 +180,6 @@ func (s *session) subscribeWorker(ctx context.Context, c net.Conn) (*feed.Feed, 
 
 	if len(q.Namespaces) > feed.MaxNamespaces {
 		return nil, errors.New("the worker asks for too many namespaces")
-	}
-
-	for !s.cfg.IsUp() {
-		if !retry.Sleep(ctx, s.cfg.Timings.Heartbeat/4) {
-			return nil, ctx.Err()
-		}
 	}
 
 	x, err := s.awaitIndex(ctx, max(q.Revision, s.cfg.Store.Revision()))

@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/feed"
@@ -87,6 +88,29 @@ func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) 
 	}
 }
 
+// leaveWithoutMajority is leaveIfSilent for a call that writes. All servers share the store, so another would be no
+// faster: the patience begins anew whenever the server confirms that it has a majority.
+func (c *connection) leaveWithoutMajority(ctx context.Context, patience time.Duration) (hasAnswered func()) {
+	ctx, stop := context.WithCancel(ctx)
+	var checking sync.WaitGroup
+	checking.Go(func() {
+		for ctx.Err() == nil {
+			hasConfirmed := c.leaveIfSilent(patience)
+			if retry.Sleep(ctx, patience/3) {
+				if _, err := workerapi.ConfirmMajority.Call(ctx, c.Call, workerapi.None{}); err != nil {
+					<-ctx.Done() // the patience runs out, unless the call is answered first
+				}
+			}
+			hasConfirmed()
+		}
+	})
+
+	return func() {
+		stop()
+		checking.Wait()
+	}
+}
+
 // attempt is the result of connectToServer.
 type attempt struct {
 	c   *connection
@@ -103,7 +127,7 @@ func (u *Uplink) replaceIfSilent(ctx context.Context, c *connection) attempt {
 	for {
 		select {
 		case answered := <-c.overdue:
-			if next := u.seekServer(answered); next.err == nil || answered.Err() == nil {
+			if next := u.seekServer(answered, c.addr); next.err == nil || answered.Err() == nil {
 				c.End(errSilent)
 				return next
 			}
@@ -114,12 +138,14 @@ func (u *Uplink) replaceIfSilent(ctx context.Context, c *connection) attempt {
 	}
 }
 
-// seekServer tries once, and in a large cluster for its slack, since the queues there are longer.
-func (u *Uplink) seekServer(ctx context.Context) attempt {
+// seekServer tries once, and in a large cluster for its slack, since the queues there are longer. Another server that
+// is not ready does not count as a try: the worker's own, at addr, may be the only one that is.
+func (u *Uplink) seekServer(ctx context.Context, addr string) attempt {
 	limit := time.Now().Add(u.suspects.slack())
 	for pause := (retry.Backoff{First: u.timings.Heartbeat, Max: u.timings.Lease}); ; {
 		c, err := u.connectToServer(ctx)
-		if err == nil || !time.Now().Before(limit) || !retry.Sleep(ctx, rand.N(pause.Next())) {
+		triesAgain := time.Now().Before(limit) || c.addr != addr && errors.As(err, new(workerapi.NotReady))
+		if err == nil || !triesAgain || !retry.Sleep(ctx, rand.N(pause.Next())) {
 			return attempt{c, err}
 		}
 	}

@@ -88,7 +88,7 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 	u.shunned[nearest.addr] = true
 	defer context.AfterFunc(ctx, func() { nearest.Close() })()
 
-	_ = nearest.SetDeadline(time.Now().Add(u.timings.Lease))
+	c.addr = nearest.addr
 	secure, err := u.greetServer(ctx, nearest, &c.Welcome)
 	if errors.Is(err, trust.ErrCloned) { // it names both machines, and the server is of no interest
 		nearest.Close()
@@ -107,7 +107,6 @@ func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
 		}
 	}
 
-	c.addr = nearest.addr
 	c.Link = link.New(secure, link.Config{
 		Dialer:     true,
 		Idle:       u.timings.Restart,
@@ -148,13 +147,16 @@ func (u *Uplink) greetServer(ctx context.Context, server dialed, welcome *worker
 	return secure, nil
 }
 
+// exchangeGreetings gives each step its own time, so that the wait for a turn does not cost the handshake that follows.
 func (u *Uplink) exchangeGreetings(
 	raw net.Conn, hello workerapi.Hello, welcome *workerapi.Welcome,
 ) (secure net.Conn, err error) {
+	_ = raw.SetDeadline(time.Now().Add(u.timings.Lease))
 	if _, err = raw.Write([]byte{byte(peer.Workers)}); err == nil {
 		secure, err = u.cfg.Credentials.Secure(raw)
 	}
 
+	_ = raw.SetDeadline(time.Now().Add(u.timings.Lease))
 	if err == nil {
 		err = workerapi.Send(secure, hello)
 	}
@@ -162,7 +164,7 @@ func (u *Uplink) exchangeGreetings(
 		err = workerapi.Receive(secure, welcome)
 	}
 
-	return secure, err
+	return secure, workerapi.DecodeNotReady(err)
 }
 
 func (u *Uplink) dialTimeout() time.Duration { return min(u.timings.Lease/2, 10*time.Second) }

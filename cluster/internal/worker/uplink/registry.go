@@ -17,7 +17,7 @@ import (
 func (u *Uplink) Register(ctx context.Context, r heartbeat.Registration) (s heartbeat.Session, _ error) {
 	began := time.Now()
 	err := u.repeatCall(ctx, func(c *connection) (err error) {
-		defer c.leaveIfSilent(u.timings.WorkerLease())()
+		defer c.leaveWithoutMajority(ctx, u.timings.WorkerLease())()
 		waited := time.Since(began)
 		s, err = workerapi.Register.Call(ctx, c.Call, r)
 		s.Lease.Left += waited

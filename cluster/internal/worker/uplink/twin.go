@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/worker/workerapi"
@@ -99,8 +98,8 @@ func (u *Uplink) findOwnServer(ctx context.Context, except string) string {
 		}
 
 		asking.Go(func() {
-			if welcome := u.identifyServer(ctx, addr); welcome.Cluster == u.cfg.Credentials.Cluster() {
-				found <- welcome.Server
+			if server, isOwn := u.identifyServer(ctx, addr); isOwn {
+				found <- server
 				cancel()
 			}
 		})
@@ -111,26 +110,30 @@ func (u *Uplink) findOwnServer(ctx context.Context, except string) string {
 	return <-found
 }
 
-// identifyServer returns the zero value if the server does not answer. The Hello has no name, so that the server
-// refuses it, and ends no session for it.
-func (u *Uplink) identifyServer(ctx context.Context, addr string) workerapi.Welcome {
+// identifyServer returns the name or the address of a server that has a cluster, or "", and whether that cluster is the
+// worker's. The Hello has no name, so that the server refuses it, and ends no session for it.
+func (u *Uplink) identifyServer(ctx context.Context, addr string) (server string, isOwn bool) {
 	dialing, cancel := context.WithTimeout(ctx, u.dialTimeout())
 	defer cancel()
 
 	raw, err := u.cfg.Network.DialContext(dialing, "tcp", addr)
 	if err != nil {
-		return workerapi.Welcome{}
+		return "", false
 	}
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
 
-	_ = raw.SetDeadline(time.Now().Add(u.timings.Lease))
 	var welcome workerapi.Welcome
-	if _, err := u.exchangeGreetings(raw, workerapi.Hello{Version: workerapi.Version}, &welcome); err != nil {
-		return workerapi.Welcome{}
-	}
+	_, err = u.exchangeGreetings(raw, workerapi.Hello{Version: workerapi.Version}, &welcome)
 
-	return welcome
+	own := u.cfg.Credentials.Cluster()
+	switch answer, isNotReady := errors.AsType[workerapi.NotReady](err); {
+	case isNotReady && answer != workerapi.NewNotReady(""):
+		return addr, answer == workerapi.NewNotReady(own)
+	case err == nil && welcome.Cluster != "":
+		return welcome.Server, welcome.Cluster == own
+	}
+	return "", false
 }
 
 // WatchTwin calls Config.FoundTwin with "" once the twin's server is stopped or has joined. It returns when ctx ends.
@@ -141,8 +144,8 @@ func (u *Uplink) WatchTwin(ctx context.Context) {
 			continue
 		}
 
-		cluster := u.identifyServer(ctx, addr).Cluster
-		isOver := cluster == "" || cluster == u.cfg.Credentials.Cluster()
+		server, isOwn := u.identifyServer(ctx, addr)
+		isOver := server == "" || isOwn
 		if isOver && ctx.Err() == nil {
 			u.twin.end(addr)
 		}

@@ -109,6 +109,8 @@ const (
 	// JudgeClock takes the worker's time, and returns the reason for its condition ClockSkew, or "". A server of v0.4.0
 	// lacks it.
 	JudgeClock Method[time.Time, string] = 24
+	// ConfirmMajority returns once the server has reached one. It writes nothing. A server of v0.8.0 lacks it.
+	ConfirmMajority Method[None, None] = 25
 )
 
 // Session has the arguments of the methods of heartbeat.Registry.
