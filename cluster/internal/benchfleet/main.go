@@ -142,11 +142,7 @@ func run(s Settings, wanted []string) (err error) {
 		return err
 	}
 
-	for i, step := range steps {
-		if i >= 2 && !slices.Contains(wanted, step.name) {
-			continue
-		}
-
+	for i, step := range chooseSteps(wanted) {
 		f.beginProfiles(ctx, step.name)
 		result, err := f.takeStep(ctx, step)
 		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
@@ -160,6 +156,19 @@ func run(s Settings, wanted []string) (err error) {
 	}
 
 	return nil
+}
+
+// chooseSteps returns the first two steps, and each of the others as often as it is named.
+func chooseSteps(wanted []string) []step {
+	chosen := slices.Clone(steps[:2])
+	for _, s := range steps[2:] {
+		for _, name := range wanted {
+			if name == s.name {
+				chosen = append(chosen, s)
+			}
+		}
+	}
+	return chosen
 }
 
 // stepResult is a line of the output.
