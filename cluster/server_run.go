@@ -61,6 +61,9 @@ func (s *server) serveRequests() {
 		requests[dispatcher.BarrierRequest] = d.AcceptBarrier
 		requests[dispatcher.RelayRequest] = d.AcceptRelay
 		s.loops.Go(func() { d.Serve(s.ctx, s.port.Listener(peer.Workers)) })
+		if s.hasRow() {
+			s.keepRunning("leases of workers", d.BridgeOutages)
+		}
 	}
 
 	for name, handle := range requests {

@@ -151,7 +151,7 @@ func TestServersThatLoadForLongCostEachWorkerOneHandshake(t *testing.T) {
 
 		o.isLoading.Store(false)
 		o.watchWorkers(2 * time.Minute)
-		o.expectCost(1, 1)
+		o.expectCost(1, 0)
 	})
 }
 

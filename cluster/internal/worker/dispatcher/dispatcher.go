@@ -76,6 +76,7 @@ type Dispatcher struct {
 	hasWorkers      atomic.Bool
 	otherServers    serverLinks
 	lastTurnedAway  atomic.Pointer[time.Time] // a worker
+	lastArrival     atomic.Pointer[time.Time] // of a worker, whether it was taken or not
 	pingsOften      atomic.Bool
 	slack           atomic.Int64 // a time.Duration
 
@@ -93,7 +94,7 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 		_, _ = cfg.Store.Get(ctx, schema.Settings) // only its duration counts
 	}
 
-	return &Dispatcher{
+	d := &Dispatcher{
 		cfg:      cfg,
 		opened:   time.Now(),
 		handlers: newHandlers(),
@@ -113,6 +114,9 @@ func New(ctx context.Context, cfg Config) *Dispatcher {
 			links:   map[string]*link.Link{},
 		},
 	}
+
+	d.lastArrival.Store(new(time.Time))
+	return d
 }
 
 // Serve takes workers. It returns when the listener is closed and ctx has ended.
@@ -127,6 +131,7 @@ func (d *Dispatcher) Serve(ctx context.Context, l net.Listener) {
 			return
 		}
 
+		d.lastArrival.Store(new(time.Now()))
 		wg.Go(func() {
 			defer c.Close()
 			if err := retry.CatchPanic(func() error { return d.serveWorker(ctx, c) }); ctx.Err() == nil {
@@ -136,14 +141,20 @@ func (d *Dispatcher) Serve(ctx context.Context, l net.Listener) {
 	}
 }
 
-// FollowStore keeps the index from when the cluster first has a worker, so that one without pays nothing.
-func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workload.Pod]) error {
+// awaitFirstWorker waits until the cluster has had a worker, so that one without pays nothing.
+func (d *Dispatcher) awaitFirstWorker(ctx context.Context) error {
 	for ev, err := range d.cfg.Store.Watch(ctx, raftstore.Range{Prefix: schema.HasWorkers}, raftstore.Local()) {
-		if err != nil {
+		if err != nil || ev.Op == clusterparts.Put {
 			return err
-		} else if ev.Op == clusterparts.Put {
-			break
 		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+// FollowStore keeps the index.
+func (d *Dispatcher) FollowStore(ctx context.Context, pods *table.Cache[*workload.Pod]) error {
+	if err := d.awaitFirstWorker(ctx); err != nil {
+		return err
 	}
 
 	g, ctx := errgroup.WithContext(ctx)
