@@ -99,9 +99,10 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 		return nil, errClosed
 	}
 
-	// The peer is up. TLS and the hello take two round trips, and more after a lost packet.
+	// The peer is up, and may be distant or busy. A new attempt would only repeat its work, so the handshake gets as
+	// long as the peer allows for it.
 	end, _ := ctx.Deadline()
-	if needed := time.Now().Add(5 * min(roundTrip, e.cfg.Timeout/2)); needed.After(end) {
+	if needed := time.Now().Add(max(helloTimeout, 5*min(roundTrip, e.cfg.Timeout/2))); needed.After(end) {
 		extended, cancel := context.WithDeadline(e.ctx, needed)
 		defer cancel()
 		ctx, end = extended, needed
