@@ -76,7 +76,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.leases.renewer.startRenewing(s, i, from)
+	return s.leases.renewer.startRenewing(ctx, s, i, from)
 }
 
 // LeaseInfo describes a lease.
@@ -115,12 +115,37 @@ func (s *Store) grantLeaseTo(
 		return LeaseInfo{}, err
 	}
 
+	stopRenewing := s.renewWhileGranting(id, ttl)
+	defer stopRenewing()
+
 	op := mvcc.EncodeGrant(int64(id), uint64(ttl), owner)
 	if _, err := s.writes.proposeEncoded(ctx, proposal{Work: leaseWork, ticket: ticket}, op); err != nil {
 		return LeaseInfo{}, err
 	}
 
 	return LeaseInfo{ID: id, TTL: ttl, Left: ttl}, nil
+}
+
+// renewWhileGranting keeps a lease alive until its grant returns. The leader counts from when it applies the grant, and
+// a replica with a slow disk may apply it more than a TTL later.
+func (s *Store) renewWhileGranting(id LeaseID, ttl time.Duration) (stop func()) {
+	if _, isTaken := s.node.fsm.View().Lease(int64(id)); isTaken { // it may be somebody else's
+		return func() {}
+	}
+
+	ctx, cancel := context.WithCancel(context.Background())
+	renew := func() {
+		for ctx.Err() == nil && !s.life.isStopping() {
+			_, _ = s.KeepAlive(ctx, id) // the leader may not have the lease yet
+			_ = s.life.sleepUnlessStopped(ctx, ttl/3)
+		}
+	}
+
+	timer := time.AfterFunc(ttl/3, func() { s.life.goUnlessStopping(renew) })
+	return func() {
+		timer.Stop()
+		cancel()
+	}
 }
 
 // leaseBytes is what a lease counts for, as much as a key does.

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
 
@@ -28,7 +29,19 @@ func newLeaseRenewer(life *lifecycle, heartbeat time.Duration, send sendLeasesFu
 }
 
 // startRenewing takes over a lease that was requested at the given time. It fails if the host has stopped.
-func (r *leaseRenewer) startRenewing(h host, granted LeaseInfo, requested time.Time) (*Lease, error) {
+func (r *leaseRenewer) startRenewing(
+	ctx context.Context, h host, granted LeaseInfo, requested time.Time,
+) (*Lease, error) {
+	// The holder counts from its request, so a slow grant uses up the lease. A renewal needs no write, and gives a
+	// later start. If it fails, the earlier start is still a safe one.
+	for time.Since(requested) > granted.TTL/2 {
+		sent := time.Now()
+		if _, err := h.KeepAlive(ctx, granted.ID); err != nil {
+			break
+		}
+		requested = sent
+	}
+
 	l := &Lease{host: h, renewer: r, id: granted.ID, ttl: granted.TTL, lifetime: lock.NewLifetime()}
 	if !r.leases.Add(int64(l.id), l.ttl, requested, l) {
 		return nil, r.life.stopReason()

@@ -76,7 +76,7 @@ func (s *Store) grantForLock(ctx context.Context, ttl time.Duration) (*Lease, er
 	if err != nil {
 		return nil, err
 	}
-	return s.leases.renewer.startRenewing(s, granted, from)
+	return s.leases.renewer.startRenewing(ctx, s, granted, from)
 }
 
 // releaseCrashedLocks removes the node's crashed runs from the locks that they held or waited for.

@@ -31,7 +31,7 @@ func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 		}
 	})
 
-	return r.renewer.Load().startRenewing(r, g.LeaseInfo, from)
+	return r.renewer.Load().startRenewing(ctx, r, g.LeaseInfo, from)
 }
 
 func (r *Remote) grantForLock(ctx context.Context, ttl time.Duration) (*Lease, error) {

@@ -30,7 +30,8 @@ func (d *stallDetector) checkProgress(now time.Time) {
 		d.applied, d.keptUpAt = applied, now
 	}
 
-	isStalled := now.Sub(d.keptUpAt) > stallLimit*n.rpcTimeout()
+	// A replica learns what it may apply between two writes. A write that hangs does not count in SyncTime.
+	isStalled := now.Sub(d.keptUpAt) > stallLimit*n.rpcTimeout()+2*n.logs.SyncTime()
 	if wasStalled := d.isStalled.Swap(isStalled); isStalled && !wasStalled {
 		n.log.Warn("renewing no leases until this node applies the log again; check its disk and its link",
 			"leader", string(leader), "applied", applied)

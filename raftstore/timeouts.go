@@ -13,13 +13,18 @@ import (
 // maxElectionBackoff is how often the election timeout may double.
 const maxElectionBackoff = 4
 
-// electionTuner raises Raft's timeouts on slow links and after failed elections. On a LAN, the first two elections
-// after a failure have the configured timeout. Only Store.watchLeadership uses it.
+// writesPerElection is how many writes an election may need one after the other: a term and a vote in two parts, on the
+// candidate and then on a voter.
+const writesPerElection = 6
+
+// electionTuner raises Raft's timeouts on slow links and disks, and after failed elections. On a LAN with fast disks,
+// the first two elections after a failure have the configured timeout. Only Store.watchLeadership uses it.
 type electionTuner struct {
 	node *raftNode
 
 	term      uint64
 	since     time.Time     // when the term was first seen, or the timeouts were last free to fall
+	resetAt   time.Time     // when the timeouts were last free to fall
 	elections int           // in a row that have given no leader yet
 	slack     time.Duration // the most that the links have needed since they were last free to fall
 }
@@ -37,7 +42,7 @@ func (e *electionTuner) adjustTimeouts(l leadership, now time.Time) {
 	// fail for want of a quorum, and a longer timeout would only delay the recovery.
 	switch {
 	case hasLeader, l.term == e.term && now.Sub(e.since) > 2*current.ElectionTimeout+4*n.rpcTimeout():
-		e.elections, e.slack, e.since = 0, 0, now
+		e.elections, e.slack, e.since, e.resetAt = 0, 0, now, now
 	case l.term != e.term && !e.since.IsZero():
 		e.elections++
 	}
@@ -47,7 +52,7 @@ func (e *electionTuner) adjustTimeouts(l leadership, now time.Time) {
 
 	e.slack = max(e.slack, n.linkSlack(n.Voters()...))
 	backoff := min(max(e.elections-1, 0), maxElectionBackoff)
-	election := base<<backoff + e.slack
+	election := max(base<<backoff, writesPerElection*n.logs.VoteWriteTime(e.resetAt)) + e.slack
 
 	heartbeat := election
 	if l.self {

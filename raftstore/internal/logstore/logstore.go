@@ -43,6 +43,7 @@ type Store struct {
 	wg               sync.WaitGroup
 	writeStart       atomic.Pointer[time.Time] // of the append in progress; nil if there is none
 	setStart         atomic.Pointer[time.Time] // the same for Set
+	lastSet          atomic.Pointer[setTiming] // nil before the first
 	syncTime         atomic.Int64              // see SyncTime
 	leastSyncTime    time.Duration             // by the last append; only appends use it
 	placeholder      atomic.Uint64             // see SetPlaceholder
@@ -366,7 +367,28 @@ func (l *Store) setDurably(key, value []byte) error {
 		return l.exitOnFault(err)
 	}
 
+	timing := setTiming{endedAt: time.Now(), took: time.Since(now)}
+	if last := l.lastSet.Load(); last != nil {
+		timing.earlierTook = last.took
+	}
+	l.lastSet.Store(&timing)
 	return nil
+}
+
+// setTiming is how long the last two writes of a term or vote have taken.
+type setTiming struct {
+	endedAt           time.Time
+	took, earlierTook time.Duration
+}
+
+// VoteWriteTime returns about what a write of a term or vote costs, or 0 if none has ended since a time. Two writes
+// must agree, since one may have met a hiccup.
+func (l *Store) VoteWriteTime(since time.Time) time.Duration {
+	last := l.lastSet.Load()
+	if last == nil || last.endedAt.Before(since) {
+		return 0
+	}
+	return min(last.took, last.earlierTook)
 }
 
 // Get returns a value, but hides whom this node voted for before its restart.
