@@ -49,6 +49,8 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		reply(rpc.OK, nil)
 	case rpc.KindLeases:
 		s.leases.handleLeaseRequests(c, reply)
+	case rpc.KindLeaseDetour:
+		s.leases.handleDetour(c, reply)
 	case rpc.KindClock:
 		s.expirer.clock.handleClock(reply)
 	case rpc.KindQuorumClock:

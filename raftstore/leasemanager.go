@@ -21,6 +21,7 @@ type leaseManager struct {
 
 	renewer   *leaseRenewer
 	router    lease.Router
+	detours   leaseDetours
 	stall     *stallDetector
 	expiryDue wakeup // for runExpiryLoop
 
@@ -35,7 +36,7 @@ func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *l
 		Leading: m.leadingTerm,
 		Confirm: reads.confirmLeadership,
 		Kick:    m.expiryDue.wakeLoop,
-		Send:    m.sendToRemoteLeader,
+		Send:    m.sendWithDetours,
 	}
 
 	m.renewer = newLeaseRenewer(n.life, n.cfg.HeartbeatTimeout, m.router.SendBatch)

@@ -75,6 +75,8 @@ func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator,
 		},
 	}
 
+	pm.monitor.learners = &learnerMonitor{node: n, prober: prober, writes: writes}
+
 	pm.bootstrapper.Listens, pm.bootstrapper.IsSurvivor = n.cfg.listensForSurvivors(), n.cfg.IsSurvivor
 	pm.bootstrapper.Servers, pm.bootstrapper.Go = n.autopilotServers, n.life.goUnlessStopping
 	n.rpc.WatchCallers(pm.bootstrapper.NoteCaller)

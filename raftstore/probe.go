@@ -98,6 +98,9 @@ func (n *raftNode) reportedTime() time.Time {
 func (p *prober) probeLink(ctx context.Context, id datadir.NodeID) error {
 	for pause := p.node.rpcTimeout() / 20; ; pause *= 2 {
 		err := p.probeLinkHedged(ctx, id)
+		if errors.Is(err, rpc.ErrDenied) && !p.node.acl.CanWriteAll(p.node.cfg.Name) {
+			return nil // a restricted node may not probe, so this is the answer that it gets over a working link
+		}
 
 		isRefused := errors.Is(err, rpc.ErrCertificate) || errors.As(err, new(*rpc.RefusedError))
 		if err == nil || isRefused || !retry.Sleep(ctx, pause) {

@@ -27,6 +27,7 @@ type quorumMonitor struct {
 	node     *raftNode
 	prober   *prober
 	writes   *proposer
+	learners *learnerMonitor
 	wakeup   wakeup // for runMonitorLoop
 	peerLoop wakeup // which passes the result on to all peers
 
@@ -91,6 +92,8 @@ func (m *quorumMonitor) runMonitorLoop() {
 		if l := *n.leadership.Load(); l != m.under {
 			m.noteLeadership(l)
 		}
+
+		m.learners.checkLinks(m.under)
 
 		wait := n.rpcTimeout()
 		if m.under.self {

@@ -374,15 +374,17 @@ func TestServersRestartBesideABrokenLink(t *testing.T) {
 	})
 }
 
-// No handover in the store is made for a server without a vote. It loses its lease, and its worker moves.
-func TestLearnerThatIsCutFromTheStoresLeaderStopsNoOtherNode(t *testing.T) {
+// A server that no voter of the store reaches loses its lease, and its worker moves.
+func TestLearnerThatIsCutFromAllVotersStopsNoOtherNode(t *testing.T) {
 	scale.Gate(t)
 
 	configure := func(c *cluster.Config) { c.Learner = c.Name == "n4" }
 	simulateLinks(t, cluster.LocalConfig{Nodes: 4, Workers: 4, Configure: configure}, func(s *linkSimulation) {
 		s.pinWorkers()
 		lead := s.Node(s.makeOneNodeLeadAll())
-		s.links.cut(lead.Name(), "n4", linkDrops)
+		for _, voter := range []string{"n1", "n2", "n3"} {
+			s.links.cut(voter, "n4", linkDrops)
+		}
 		time.Sleep(4 * failover)
 
 		if status := s.nodeStatus(lead, "n4"); status.State.HasLease() {
@@ -394,6 +396,62 @@ func TestLearnerThatIsCutFromTheStoresLeaderStopsNoOtherNode(t *testing.T) {
 		time.Sleep(2 * failover)
 		s.checkAllGoesOn("healed", lead, s.Nodes())
 	})
+}
+
+func TestBrokenLinkEndsNoLeaseOfAServerWithoutAVote(t *testing.T) {
+	for name, c := range map[string]struct {
+		servers   int
+		isLearner bool
+		out, in   linkFault // from the voter, and to it
+	}{
+		"the fourth":              {4, false, linkDrops, linkDrops},
+		"only from the voter":     {4, false, linkDrops, linkWorks},
+		"only to the voter":       {4, false, linkWorks, linkDrops},
+		"a firewall that rejects": {4, false, linkRejects, linkRejects},
+		"a proxy that accepts":    {4, false, linkSwallows, linkSwallows},
+		"a learner among five":    {5, true, linkDrops, linkDrops},
+		"the sixth":               {6, false, linkDrops, linkDrops},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if name != "the fourth" {
+				scale.Gate(t)
+			}
+
+			configure := func(cfg *cluster.Config) { cfg.Learner = c.isLearner && cfg.Name == "n5" }
+			simulateLinks(t, cluster.LocalConfig{Nodes: c.servers, Configure: configure}, func(s *linkSimulation) {
+				time.Sleep(2 * failover)
+
+				var voters []string
+				var server string
+				for _, peer := range s.Node("n1").Store.Peers() {
+					if peer.Learner {
+						server = peer.Name
+					} else {
+						voters = append(voters, peer.Name)
+					}
+				}
+
+				through := s.Node(voters[0])
+				key := must(s.runPod(s.ctx, through, server))(s.t)
+				for _, voter := range voters[:2] {
+					s.moveStoreLeader(voter)
+					time.Sleep(failover)
+					s.links.set(voter, server, c.out)
+					s.links.set(server, voter, c.in)
+
+					for began := time.Now(); time.Since(began) < 4*failover; time.Sleep(time.Second / 2) {
+						state := s.nodeStatus(through, server).State
+						if !state.HasLease() || !s.pod(through, key).Status.Ready {
+							s.t.Fatalf("%v after the break with %s, %s is %s", time.Since(began), voter, server, state)
+						}
+					}
+
+					s.links.heal()
+					time.Sleep(failover)
+				}
+			})
+		})
+	}
 }
 
 // The server behind the broken link keeps its lease, but its data plane does not follow.

@@ -82,7 +82,7 @@ func FuzzProbeMessages(f *testing.F) {
 	f.Add(Request{Nodes: five}.Encode())
 	f.Add(Report{Findings: []Finding{{Certificate, "a", "b"}}}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if q, err := DecodeRequest(b); err == nil && (len(q.Nodes) > maxNodes || q.Patience > MaxPatience) {
+		if q, err := DecodeRequest(b); err == nil && (len(q.Nodes) > MaxNodes || q.Patience > MaxPatience) {
 			t.Errorf("%+v is accepted", q)
 		}
 

@@ -78,7 +78,7 @@ type Request struct {
 
 // These bound the work that a request can cause.
 const (
-	maxNodes    = 2 * datadir.MaxVoters // each voter may have a successor with its name
+	MaxNodes    = 2 * datadir.MaxVoters // each voter may have a successor with its name
 	MaxPatience = 2 * time.Minute
 )
 
@@ -109,7 +109,7 @@ func DecodeRequest(b []byte) (Request, error) {
 		q.Depth = Depth(d.Byte())
 	}
 
-	if len(q.Nodes) > maxNodes {
+	if len(q.Nodes) > MaxNodes {
 		d.Fail()
 	}
 	return q, d.Err

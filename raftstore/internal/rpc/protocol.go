@@ -29,6 +29,7 @@ const (
 	KindQuorumClock  = 19 // the same by a quorum of the voters, from the leader
 	_                = 20 // reserved, since earlier releases send it
 	KindProposal     = 21 // the cluster ID of the receiver's own proposal; returns whether it has withdrawn that
+	KindLeaseDetour  = 22 // a body of KindLeases, for the receiver to pass on to the leader
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.

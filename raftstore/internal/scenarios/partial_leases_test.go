@@ -8,7 +8,10 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-const dutyTTL = 10 * heartbeat
+const (
+	dutyTTL     = 10 * heartbeat
+	shortestTTL = 6 * heartbeat
+)
 
 func (f *fleet) mustLock(name string) *raftstore.Held {
 	f.t.Helper()
@@ -64,6 +67,38 @@ func TestSlowFollowerKeepsItsLock(t *testing.T) {
 
 		if err := held.Err(); err != nil {
 			f.t.Error(err)
+		}
+	})
+}
+
+func TestVoterKeepsItsLockBesideABrokenLink(t *testing.T) {
+	// The link breaks at various times between two renewals.
+	for phase := range 4 {
+		withThree(t, false, func(f *fleet, leader, a, _ string) {
+			held, err := f.Node(a).Lock(f.t.Context(), "duty", raftstore.HoldTTL(shortestTTL))
+			if err != nil {
+				f.t.Fatal(err)
+			}
+
+			time.Sleep(time.Duration(phase) * heartbeat * 2 / 3)
+			f.cutBothWays(leader, a)
+			time.Sleep(40 * heartbeat)
+			if err := held.Err(); err != nil {
+				f.t.Errorf("in phase %d: %v", phase, err)
+			}
+		})
+	}
+}
+
+// The holder can call all others, but no leader can send it the log.
+func TestDetourOfRenewalsEnds(t *testing.T) {
+	withThree(t, false, func(f *fleet, _, a, b string) {
+		first := f.mustLock(a)
+		failingPort(dropsAll)(f, a, "")
+
+		f.mustLock(b)
+		if first.Err() == nil {
+			f.t.Error("both hold the lock")
 		}
 	})
 }
