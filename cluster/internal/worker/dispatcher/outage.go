@@ -47,7 +47,8 @@ func (d *Dispatcher) BridgeOutages(ctx context.Context) error {
 		isQuiet := min(time.Since(shutAt), time.Since(*d.lastArrival.Load())) > t.Failover-t.WorkerLease()
 		limit := t.Failover * time.Duration(min(1+workers/workersPerFailover, maxOutageFailovers))
 		if !isQuiet && time.Since(shutAt) < limit {
-			if workers, err = d.renewAllLeases(ctx); err != nil {
+			workers, err = d.renewAllLeases(ctx)
+			if err != nil {
 				return fmt.Errorf("renewing the workers' leases: %w", err)
 			}
 		} else if isQuiet {
