@@ -11,7 +11,7 @@ import (
 func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 	switch c.Kind {
 	case rpc.KindTerm, rpc.KindReadIndex, rpc.KindForward, rpc.KindAnnounce, rpc.KindLeases, rpc.KindQuorum,
-		rpc.KindQuorumClock:
+		rpc.KindQuorumClock, rpc.KindStopReport:
 		// These are open to restricted nodes.
 	default:
 		if !s.node.acl.CanWriteAll(c.From.Name()) {
@@ -43,6 +43,8 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		s.peers.handleQuestion(c, reply)
 	case rpc.KindMayStop:
 		reply(rpc.OK, codec.AppendBool(nil, s.peers.mayStop(c.From)))
+	case rpc.KindStopReport:
+		s.handleStopReport(reply)
 	case rpc.KindProbe:
 		s.peers.prober.handleProbeRequest(c.Body, reply)
 	case rpc.KindPadding:

@@ -152,6 +152,7 @@ func leadOnce(ctx context.Context, s host, what holding, f func(context.Context,
 
 	h, err = what.acquire(ctx)
 	if err == nil {
+		defer s.lifecycle().lockCalls.beginWork(ctx)()
 		defer h.resign(end) // also if f panics
 		err = h.runWhileHeld(ctx, func(ctx context.Context, h *Held) error {
 			return h.repeatWhileOverloaded(ctx, what.name, f)

@@ -93,3 +93,30 @@ func ExampleStore_GrantLease() {
 	// [online/4711] <nil>
 	// gone: true
 }
+
+// A registered key lasts as long as its process wants it, and goes soon after a crash.
+func ExampleStore_Register() {
+	s, stop := openSingleNode()
+	defer stop()
+	ctx, leave := context.WithCancel(context.Background())
+
+	err := s.Register(ctx, "/peers/a", []byte("10.0.0.1:80"), func(ctx context.Context, _ *raftstore.Held) error {
+		defer leave()
+		for peer, err := range s.Range(ctx, raftstore.Range{Prefix: "/peers/"}) {
+			if err != nil {
+				return err
+			}
+			fmt.Printf("%s is at %s\n", peer.Key, peer.Value)
+		}
+		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = s.Get(context.Background(), "/peers/a")
+	fmt.Println("it has left:", errors.Is(err, raftstore.ErrNotFound))
+	// Output:
+	// /peers/a is at 10.0.0.1:80
+	// it has left: true
+}

@@ -12,6 +12,7 @@ type lockCalls struct {
 	mu      sync.Mutex
 	pauses  int
 	running map[*context.CancelCauseFunc]struct{}
+	working map[*context.Context]struct{} // of the functions of Lead, until their locks are released
 
 	holders atomic.Int64 // of locks, who have not said that they are done
 }
@@ -55,6 +56,36 @@ func (c *lockCalls) pause() (resume func()) {
 		defer c.mu.Unlock()
 		c.pauses--
 	}
+}
+
+// beginWork notes that a function of Lead runs with a context. The caller must call end.
+func (c *lockCalls) beginWork(ctx context.Context) (end func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.working == nil {
+		c.working = map[*context.Context]struct{}{}
+	}
+	c.working[&ctx] = struct{}{}
+
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.working, &ctx)
+	}
+}
+
+// isFinishing reports whether a function of Lead has been told to end, and its lock is not released yet.
+func (c *lockCalls) isFinishing() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for ctx := range c.working {
+		if (*ctx).Err() != nil {
+			return true
+		}
+	}
+	return false
 }
 
 func (c *lockCalls) isIdle() bool {

@@ -19,6 +19,7 @@ func (s *Store) GracefulStop(ctx context.Context) error {
 	demotion, cancel := s.leaveTimeForTransfer(ctx)
 	defer cancel()
 
+	s.isShuttingDown.Store(true)
 	s.life.lockCalls.pause() // a long handover would leave the functions of Lead no time to return
 	err := s.RequestDemotion(demotion)
 	return errors.Join(err, s.Shutdown(ctx))
@@ -26,8 +27,10 @@ func (s *Store) GracefulStop(ctx context.Context) error {
 
 // Shutdown stops the node for a restart, and changes no voter. It cancels the functions of [Store.Lead], and releases
 // their locks once they have returned. Calls that wait for a lock leave its queue, and fail with
-// clusterparts.ErrClosed. Other held locks expire, since their callers may still be working. Shutdown then sends the
-// node's clients to other nodes, transfers leadership, and closes the store.
+// clusterparts.ErrClosed. Other held locks expire, since their callers may still be working. If the voters that stay
+// are no quorum, Shutdown also waits for the functions on other nodes whose contexts have ended, so that all can save
+// their state when they stop together. It then sends the node's clients to other nodes, transfers leadership, and
+// closes the store.
 //
 // If ctx ends first, Shutdown closes the store immediately. Without a deadline, it waits 60 heartbeat timeouts for the
 // functions of Lead, so do not call it from one. If the node may not return, call [Store.GracefulStop] instead.
@@ -39,8 +42,10 @@ func (s *Store) Shutdown(ctx context.Context) error {
 	preparation, cancel := s.leaveTimeForTransfer(ctx)
 	defer cancel()
 
+	s.isShuttingDown.Store(true)
 	s.life.lockCalls.pause()
 	s.awaitLockCalls(preparation)
+	s.awaitOthersWork(preparation)
 	err := s.retireIfLeft(preparation)
 	s.announceLearner(preparation)
 	s.dismissClients(ctx)

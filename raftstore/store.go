@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -34,7 +35,8 @@ type Store struct {
 	snapshots *snapshotter
 	checker   *consistency.Checker
 
-	lockQueues *lock.Queues
+	lockQueues     *lock.Queues
+	isShuttingDown atomic.Bool
 }
 
 // Open starts a node from its directory and returns once it listens and has loaded its data. [Store.WaitReady] waits

@@ -132,3 +132,35 @@ func ExampleReconcile_leader() {
 	}
 	// Output: the room runs on n1
 }
+
+// Each page begins after the last key of the one before, and a short page is the last.
+func ExamplePage() {
+	ctx := context.Background()
+	store := openStore()
+	defer store.Close()
+
+	rooms := table.New[Room](store, "/rooms/")
+	for _, key := range []string{"a", "b", "c"} {
+		if _, err := rooms.Put(ctx, key, Room{}); err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	const limit = 2
+	for after, isLast := "", false; !isLast; {
+		page, err := table.Page(ctx, rooms, after, limit)
+		if err != nil {
+			log.Fatal(err)
+		}
+
+		var keys []string
+		for _, row := range page {
+			keys, after = append(keys, row.Key), row.Key
+		}
+		fmt.Println(keys)
+		isLast = len(page) < limit
+	}
+	// Output:
+	// [a b]
+	// [c]
+}

@@ -30,6 +30,7 @@ const (
 	_                = 20 // reserved, since earlier releases send it
 	KindProposal     = 21 // the cluster ID of the receiver's own proposal; returns whether it has withdrawn that
 	KindLeaseDetour  = 22 // a body of KindLeases, for the receiver to pass on to the leader
+	KindStopReport   = 23 // returns whether the receiver stops, and whether its functions may still write
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.
