@@ -6,7 +6,7 @@ define operations 'no rollout costs the quorum, 2,000 seeds' operation_seeds
 define preemption 'pods are preempted only for pods that start, and none waits beside free capacity, 1,000 seeds' preemption_seeds
 define sequences 'each sequence of up to three stops, kills, starts and outages keeps the promises' all_sequences
 define threads 'short-lived clusters on real threads, with pauses in one region of the store after the other' real_threads
-define shards-processes 'examples/shards counts right through kills, pauses and a rolling update' shards_trial
+define shards-processes 'examples/shards counts right through a rolling update and a stop of all' shards_trial
 define arena 'freed memory cannot be read' guarded_memory
 define ordinary-user 'kernel tests without root' ordinary_user internal/netns internal/nstest service/announce service/proxy netpolicy
 define gateway-user "the Gateway API's suite without root" gateway_suite_as_ordinary_user

@@ -1,53 +1,61 @@
+//go:build unix
+
 package main
 
 import (
 	"bufio"
-	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
+	"syscall"
 	"testing"
-	"time"
 
-	"github.com/clusterparts/clusterparts/internal/loopback"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// startSingleCopy runs a cluster of one until the test ends. It returns the copy's URL once the copy has all shards.
-func startSingleCopy(t *testing.T, secretFile string) (url string) {
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-	t.Cleanup(cancel)
+const copyEnv = "SHARDS_TEST_COPY" // makes the test binary the program
 
-	cfg := raftstore.Config{Name: "A_1", Dir: t.TempDir(), Listen: "127.0.0.1:0", BootstrapExpect: 1}
-	output, out := io.Pipe()
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	running.Go(func() {
-		defer out.Close()
-		if err := runCopy(ctx, options{store: cfg, secretFile: secretFile}, out); err != nil {
-			t.Errorf("the copy ended with %v", err)
-		}
-	})
+func TestMain(m *testing.M) {
+	if os.Getenv(copyEnv) != "" {
+		main()
+		return
+	}
+	m.Run()
+}
 
-	lines := bufio.NewScanner(output)
-	for taken := 0; taken < shardCount; {
-		if !lines.Scan() {
-			t.Fatalf("the copy took %d shards", taken)
-		}
-		if rest, ok := strings.CutPrefix(lines.Text(), "serves "); ok {
-			url = rest
-		} else if strings.HasPrefix(lines.Text(), "takes shard") {
-			taken++
-		}
+// startCopy runs the program until the test ends.
+func startCopy(t *testing.T, args ...string) (_ *exec.Cmd, output io.Reader) {
+	process := exec.Command(os.Args[0], args...)
+	process.Env = append(os.Environ(), copyEnv+"=1")
+	process.Stderr = t.Output()
+	output, err := process.StdoutPipe()
+	if err == nil {
+		err = process.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 
-	running.Go(func() { io.Copy(io.Discard, output) })
-	return url
+	t.Cleanup(func() {
+		process.Process.Kill()
+		process.Wait()
+	})
+	return process, output
+}
+
+// startSingleCopy runs a cluster of one, and returns the URL of a counter.
+func startSingleCopy(t *testing.T, dir string, args ...string) (_ *exec.Cmd, url string) {
+	process, output := startCopy(t, append(args, "-name=a", "-dir", dir, "-listen=127.0.0.1:0", "-expect=1")...)
+	line, err := bufio.NewReader(output).ReadString('\n')
+	if err != nil {
+		t.Fatal(err)
+	}
+	return process, strings.TrimSpace(strings.TrimPrefix(line, "serves ")) + "/counts/k"
 }
 
 func send(client *http.Client, request *http.Request) (status int, body string, _ error) {
@@ -69,8 +77,34 @@ func call(client *http.Client, method, url string) (status int, body string, _ e
 	return send(client, request)
 }
 
+func TestAStopEndsTheStreamAndSavesTheCount(t *testing.T) {
+	dir := t.TempDir()
+	process, url := startSingleCopy(t, dir)
+	events, err := http.Get(url + "/events")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer events.Body.Close()
+
+	call(http.DefaultClient, http.MethodPost, url)
+	counts := make([]byte, 4)
+	if _, err := io.ReadFull(events.Body, counts); string(counts) != "0\n1\n" {
+		t.Errorf("the events are %q: %v", counts, err)
+	}
+
+	process.Process.Signal(syscall.SIGTERM)
+	if _, err := io.ReadAll(events.Body); err != nil || process.Wait() != nil {
+		t.Fatalf("the stream has ended with %v, and the process with %v", err, process.ProcessState)
+	}
+
+	_, url = startSingleCopy(t, dir)
+	if _, count, err := call(http.DefaultClient, http.MethodGet, url); count != "1" {
+		t.Errorf("after the restart the count is %q: %v", count, err)
+	}
+}
+
 func TestPlainHTTPCountsButNotForWebPages(t *testing.T) {
-	url := startSingleCopy(t, "") + "/counts/k"
+	_, url := startSingleCopy(t, t.TempDir())
 	for name, change := range map[string]func(*http.Request){
 		"another site": func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") },
 		"another host": func(r *http.Request) { r.Host = "rebound.test" },
@@ -82,6 +116,9 @@ func TestPlainHTTPCountsButNotForWebPages(t *testing.T) {
 		}
 	}
 
+	if status, _, err := call(http.DefaultClient, http.MethodPost, url+strings.Repeat("k", 1024)); status != 400 {
+		t.Errorf("a long key: status %d, %v", status, err)
+	}
 	if _, count, err := call(http.DefaultClient, http.MethodPost, url); count != "1" {
 		t.Errorf("the count is %q: %v", count, err)
 	}
@@ -92,28 +129,16 @@ func TestWithASecretOnlyItsHoldersCount(t *testing.T) {
 	if err := os.WriteFile(secretFile, []byte(rand.Text()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	url := startSingleCopy(t, secretFile) + "/counts/k"
+	_, url := startSingleCopy(t, t.TempDir(), "-secret-file", secretFile)
 
 	stranger := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	if status, _, err := call(stranger, http.MethodPost, url); err == nil {
 		t.Errorf("a client without the secret got status %d", status)
 	}
 
-	other, err := listenHTTP(t.Context(), loopback.Localhost(), 0, secretFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer other.Close()
-	defer other.transport.CloseIdleConnections()
-
-	if _, count, err := call(&http.Client{Transport: other.transport}, http.MethodPost, url); count != "1" {
+	other := dialWith(must(raftstore.LoadSecret("shards", secretFile, nil)))
+	defer other.CloseIdleConnections()
+	if _, count, err := call(&http.Client{Transport: other}, http.MethodPost, url); count != "1" {
 		t.Errorf("another copy got the count %q: %v", count, err)
-	}
-}
-
-func TestOpenPortNamesTheFlags(t *testing.T) {
-	cfg := raftstore.Config{Name: "a", Dir: t.TempDir(), Listen: "192.0.2.1:7001"}
-	if _, err := openStore(cfg, ""); err == nil || !strings.Contains(err.Error(), "-insecure") {
-		t.Errorf("openStore returned %v", err)
 	}
 }

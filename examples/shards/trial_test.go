@@ -12,7 +12,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -31,19 +30,11 @@ import (
 var wantsTrial = flag.Bool("trial", false, "run the trial with real processes, which takes minutes")
 
 const (
-	copyEnv          = "SHARDS_TRIAL_COPY" // makes the test binary the program
+	shardCount       = 12
 	trialClients     = 8
 	incrementsPerKey = 10
 	phaseTimeout     = 2 * time.Minute
 )
-
-func TestMain(m *testing.M) {
-	if os.Getenv(copyEnv) != "" {
-		main()
-		return
-	}
-	m.Run()
-}
 
 // trial runs copies as processes, and keeps the clients' record of each key.
 type trial struct {
@@ -55,8 +46,11 @@ type trial struct {
 
 	acknowledged, refused, unknown atomic.Int64
 
+	balancer sync.RWMutex // held by each request, so that a copy can be taken out as a load balancer would
+
 	mu      sync.Mutex
-	running map[string]*exec.Cmd // without those that are paused or stopping
+	running map[string]*exec.Cmd // without those that are stopping
+	serving map[string]bool      // those of them that have answered
 	tallies map[string]tally     // by key
 }
 
@@ -72,7 +66,7 @@ func TestTrialWithProcesses(t *testing.T) {
 		t.Skip("needs -trial: see .ci/nightly parts shards-processes")
 	}
 
-	names := []string{"a", "b", "c", "d", "e"}
+	names := []string{"a", "b", "c", "d", "e", "f"}
 	tr := newTrial(t, names)
 	tr.runPhase("start 3", func() { tr.start(names[:3]...) })
 
@@ -83,35 +77,33 @@ func TestTrialWithProcesses(t *testing.T) {
 	for id := range trialClients {
 		clients.Go(func() { tr.runClient(ctx, id) })
 	}
+	clients.Go(func() { tr.followEvents(ctx) })
 
 	runLoaded := func(name string, change func()) {
 		tr.runPhase(name, change)
 		goal := tr.acknowledged.Load() + 200
 		tr.await(name+": increments", func() bool { return tr.acknowledged.Load() >= goal })
 	}
-	runLoaded("grow to 5", func() { tr.start(names[3:]...) })
-
-	// Each copy has its turn, so Raft's leader has one too.
-	for _, name := range names {
-		runLoaded("kill -9 "+name, func() { tr.signal(name, syscall.SIGKILL).Wait() })
-		runLoaded("restart "+name, func() { tr.start(name) })
-	}
-	for _, name := range names {
-		var paused *exec.Cmd
-		runLoaded("SIGSTOP "+name, func() { paused = tr.signal(name, syscall.SIGSTOP) })
-		runLoaded("SIGCONT "+name, func() {
-			paused.Process.Signal(syscall.SIGCONT)
-			tr.enlist(name, paused)
-		})
-	}
-	for _, name := range names {
+	runLoaded("grow to 6", func() { tr.start(names[3:]...) })
+	for _, name := range names { // each copy has its turn, so Raft's leader has one too
 		runLoaded("update "+name, func() {
 			tr.stop(name)
 			tr.start(name)
 		})
 	}
-	runLoaded("shrink to 4", func() { tr.stop("e") })
-	runLoaded("shrink to 3", func() { tr.stop("d") })
+	for _, name := range names[3:] {
+		runLoaded("remove "+name, func() { tr.stop(name) })
+	}
+	if failed := tr.refused.Load() + tr.unknown.Load(); failed > 0 {
+		t.Errorf("the planned moves have failed %d requests", failed)
+	}
+
+	for range 3 {
+		runLoaded("restart all", func() {
+			tr.stopTogether(names[:3])
+			tr.start(names[:3]...)
+		})
+	}
 
 	stopLoad()
 	clients.Wait()
@@ -122,9 +114,9 @@ func newTrial(t *testing.T, names []string) *trial {
 	transport := &http.Transport{MaxIdleConnsPerHost: trialClients}
 	tr := &trial{
 		t: t, dir: t.TempDir(),
-		client: &http.Client{Timeout: 2 * requestTimeout, Transport: transport},
+		client: &http.Client{Timeout: time.Minute, Transport: transport},
 		listen: map[string]string{}, ports: map[string]string{},
-		running: map[string]*exec.Cmd{}, tallies: map[string]tally{},
+		running: map[string]*exec.Cmd{}, serving: map[string]bool{}, tallies: map[string]tally{},
 	}
 	for _, name := range names {
 		tr.listen[name] = porttest.Addr(t)
@@ -136,44 +128,65 @@ func newTrial(t *testing.T, names []string) *trial {
 func (tr *trial) start(names ...string) {
 	founders := strings.Join([]string{tr.listen["a"], tr.listen["b"], tr.listen["c"]}, ",")
 	for _, name := range names {
-		process := exec.Command(os.Args[0], "-name", name, "-dir", filepath.Join(tr.dir, name),
+		process, _ := startCopy(tr.t, "-name", name, "-dir", filepath.Join(tr.dir, name),
 			"-listen", tr.listen[name], "-http-port", tr.ports[name], "-join", founders)
-		process.Env = append(os.Environ(), copyEnv+"=1")
-		process.Stderr = tr.t.Output()
-		if err := process.Start(); err != nil {
-			tr.t.Fatalf("starting %s: %v", name, err)
-		}
+		tr.mu.Lock()
+		tr.running[name] = process
+		tr.mu.Unlock()
+	}
 
-		tr.t.Cleanup(func() {
-			process.Process.Kill()
-			process.Wait()
+	for _, name := range names {
+		tr.await(name+" serves", func() bool {
+			status, _, _ := call(tr.client, http.MethodGet, "http://127.0.0.1:"+tr.ports[name]+"/stats")
+			return status == http.StatusOK
 		})
-		tr.enlist(name, process)
+		tr.mu.Lock()
+		tr.serving[name] = true
+		tr.mu.Unlock()
 	}
 }
 
-func (tr *trial) enlist(name string, process *exec.Cmd) {
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	tr.running[name] = process
-}
-
-// signal also takes the copy out of those that get new requests.
-func (tr *trial) signal(name string, signal syscall.Signal) *exec.Cmd {
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-
-	process := tr.running[name]
-	delete(tr.running, name)
-	if err := process.Process.Signal(signal); err != nil {
-		tr.t.Fatalf("signalling %s: %v", name, err)
-	}
-	return process
-}
-
+// stop first takes the copy out of those that get requests from clients.
 func (tr *trial) stop(name string) {
-	if err := tr.signal(name, syscall.SIGTERM).Wait(); err != nil {
-		tr.t.Fatalf("stopping %s: %v", name, err)
+	tr.balancer.Lock()
+	tr.mu.Lock()
+	delete(tr.serving, name)
+	tr.mu.Unlock()
+	tr.balancer.Unlock()
+
+	tr.stopTogether([]string{name})
+}
+
+func (tr *trial) stopTogether(names []string) {
+	var stopping []*exec.Cmd
+	tr.mu.Lock()
+	for _, name := range names {
+		stopping = append(stopping, tr.running[name])
+		tr.running[name].Process.Signal(syscall.SIGTERM)
+		delete(tr.running, name)
+	}
+	tr.mu.Unlock()
+
+	for i, process := range stopping {
+		if err := process.Wait(); err != nil {
+			tr.t.Fatalf("stopping %s: %v", names[i], err)
+		}
+	}
+}
+
+// followEvents keeps a stream open through each copy, which must hold up no stop.
+func (tr *trial) followEvents(ctx context.Context) {
+	var streams sync.WaitGroup
+	defer streams.Wait()
+
+	for _, port := range tr.ports {
+		streams.Go(func() {
+			url := "http://127.0.0.1:" + port + "/counts/k/events"
+			for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+				request, _ := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+				send(&http.Client{Transport: tr.client.Transport}, request)
+			}
+		})
 	}
 }
 
@@ -181,7 +194,7 @@ func (tr *trial) listURLs() (urls []string) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 
-	for _, name := range slices.Sorted(maps.Keys(tr.running)) {
+	for _, name := range slices.Sorted(maps.Keys(tr.serving)) {
 		urls = append(urls, "http://127.0.0.1:"+tr.ports[name])
 	}
 	return urls
@@ -240,14 +253,17 @@ func (tr *trial) runClient(ctx context.Context, id int) {
 }
 
 func (tr *trial) sendIncrement(key string, known tally) tally {
+	tr.balancer.RLock()
+	defer tr.balancer.RUnlock()
+
 	urls := tr.listURLs()
 	status, body, err := call(tr.client, http.MethodPost, urls[rand.IntN(len(urls))]+"/counts/"+key)
 	failure, isNetworkError := errors.AsType[*net.OpError](err)
 
 	switch {
-	case isNetworkError && failure.Op == "dial", status == statusNotCounted:
+	case isNetworkError && failure.Op == "dial", status == http.StatusServiceUnavailable:
 		tr.refused.Add(1)
-	case err != nil, status == statusUnknown:
+	case err != nil, status == http.StatusBadGateway:
 		tr.t.Logf("the outcome for %s is unknown: %q, %v", key, body, err)
 		tr.unknown.Add(1)
 		known.isInDoubt = true

@@ -55,9 +55,9 @@ var guides = []guide{
 	},
 	{
 		page:     "docs/parts/raftstore-shards.md",
-		standard: []string{"fmt"},
+		standard: []string{"fmt", "net/http", "time"},
 		ours:     []string{"/raftstore", "/raftstore/shards"},
-		given:    "store *raftstore.Store, group *shards.Group, name string",
+		given:    "store *raftstore.Store, group *shards.Group",
 	},
 	{
 		page:     "docs/parts/scheduler.md",

@@ -11,12 +11,15 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -48,9 +51,14 @@ type Config struct {
 	// Shards is required: 1 to 65,536. The first member records it for good, so choose many more shards than there will
 	// ever be members.
 	Shards int
-	// Transport carries the requests that [Group.Route] forwards. Set it for your own TLS settings. Default: one that
-	// trusts the system's certificate authorities, and uses no proxy.
+	// MaxWait is how long [Group.Handler] lets a request wait for its shard's owner, and for that owner's [Held.Serve].
+	// Default 30 s; at most 24 h.
+	MaxWait time.Duration
+	// Transport carries forwarded requests. Set it for your own TLS settings; HTTP/2 and upgrades use copies of it.
+	// Default: one that trusts the system's certificate authorities, and uses no proxy.
 	Transport *http.Transport
+	// WrapTransport, if not nil, is called once, and its result carries all forwarded requests. Use it for tracing.
+	WrapTransport func(http.RoundTripper) http.RoundTripper
 	// Logger gets the failures of functions, of writes and of routing. Nil discards.
 	Logger *slog.Logger
 }
@@ -65,7 +73,16 @@ func (c Config) validate(store Store) error {
 	if c.Shards < 1 || c.Shards > maxShards {
 		errs.Addf("Shards", "is %d; must be 1 to %d", c.Shards, maxShards)
 	}
+
+	checkDuration(&errs, "MaxWait", c.MaxWait)
 	return errs.Err()
+}
+
+// checkDuration rejects a bare number, such as 30, which is nanoseconds.
+func checkDuration(errs *validation.FieldErrors, field string, d time.Duration) {
+	if d != 0 && (d < time.Millisecond || d > 24*time.Hour) {
+		errs.Addf(field, "is %v; must be 1 ms to 24 h", d)
+	}
 }
 
 func checkName(errs *validation.FieldErrors, name string) {
@@ -84,7 +101,11 @@ type Group struct {
 	shards int
 	log    *slog.Logger
 
-	transport *http.Transport
+	maxWait   time.Duration
+	transport *transport
+	shutdowns sync.Map // by *http.Server: a context that ends when its Shutdown begins
+	transit   transit
+	counters  counters
 
 	life context.Context
 	stop context.CancelCauseFunc
@@ -93,11 +114,14 @@ type Group struct {
 	view    atomic.Pointer[view]
 	changed atomic.Pointer[chan struct{}] // closed and replaced after each new view, and each start of tenures
 
+	ownersMu sync.Mutex // orders the changes of owners
+	owners   watch.Set[Owner]
+
 	// These belong to Run.
 	isRunning atomic.Bool
 	lease     atomic.Int64           // the latest one
 	local     []atomic.Pointer[Held] // by shard: the latest tenure, also after its end
-	failures  atomic.Uint64
+	isLeaving atomic.Bool            // also after its return
 }
 
 // Open returns a group once it has read the owners, which needs a quorum. ctx limits only that wait; the group runs
@@ -122,13 +146,14 @@ func Open(ctx context.Context, store Store, cfg Config) (*Group, error) {
 	g.life, g.stop = context.WithCancelCause(context.WithoutCancel(ctx))
 	g.changed.Store(new(make(chan struct{})))
 
-	own := newTransport()
-	g.transport = cmp.Or(cfg.Transport, own)
+	g.maxWait = cmp.Or(cfg.MaxWait, 30*time.Second)
+	g.transport = newTransport(cfg.Transport, cfg.WrapTransport)
 
 	go func() {
 		defer close(g.done)
-		defer own.CloseIdleConnections()
+		defer g.transport.closeIdleConnections()
 		g.stop(fmt.Errorf("shards: group %s: %w", g.name, g.followRows()))
+		g.owners.Close(g.Err())
 	}()
 
 	if err := g.await(ctx, func() bool { return g.view.Load() != nil }); err != nil {
@@ -140,7 +165,8 @@ func Open(ctx context.Context, store Store, cfg Config) (*Group, error) {
 
 // followRows publishes a view for each revision that changes the rows. It returns why it cannot go on.
 func (g *Group) followRows() error {
-	next := newView(g.shards) // nil while there is nothing to publish
+	published := newView(g.shards)
+	next := published.beginDraft() // nil while there is nothing to publish
 	for event, err := range g.store.Watch(g.life, raftstore.Range{Prefix: g.prefix}) {
 		if err != nil {
 			return err
@@ -148,25 +174,45 @@ func (g *Group) followRows() error {
 
 		switch event.Op {
 		case clusterparts.Reset:
-			next = newView(g.shards)
+			next = &draft{newView(g.shards), published}
 		case clusterparts.Put, clusterparts.Delete:
 			if next == nil {
-				next = g.view.Load().clone()
+				next = published.beginDraft()
 			}
 			if err := next.apply(strings.TrimPrefix(event.Key, g.prefix), event); err != nil {
 				return err
 			}
 		case clusterparts.Synced, clusterparts.Progress:
 			if next != nil {
-				next.revision = event.Revision
-				g.view.Store(next)
-				g.announceChange()
-				next = nil
+				v := next.finish(event.Revision)
+				g.publish(published, v)
+				published, next = v, nil
 			}
 		}
 	}
 
 	return clusterparts.ErrClosed
+}
+
+// publish replaces the view, and tells all who depend on a row that has changed.
+func (g *Group) publish(old, v *view) {
+	g.view.Store(v)
+	for name, member := range old.members {
+		if !member.isSameKey(v.members[name]) {
+			member.end()
+		}
+	}
+
+	for shard := range v.changedShards(old) {
+		if owner := old.owner(shard); owner != nil && !owner.isSameKey(v.owner(shard)) {
+			g.counters.moves.Add(1)
+			owner.end()
+		}
+		g.reportOwner(shard)
+	}
+
+	g.owners.Sync(v.revision)
+	g.announceChange()
 }
 
 func (g *Group) announceChange() { close(*g.changed.Swap(new(make(chan struct{})))) }
@@ -189,44 +235,6 @@ func (g *Group) await(ctx context.Context, holds func() bool) error {
 }
 
 func (g *Group) ownerKey(shard int) string { return g.prefix + ownersPrefix + strconv.Itoa(shard) }
-
-// Stats describes a group as this process sees it. Owned and Unowned add up to the number of shards.
-type Stats struct {
-	Members  int    // without those that are stopping
-	Owned    int    // shards that have an owner
-	Unowned  int    // shards that have none
-	Moving   int    // those of Owned that their owner is to give up
-	Kept     int    // those of Unowned that wait for a member: see Member.KeepFor
-	Local    int    // shards that this group's Run holds
-	Failures uint64 // total runs of its function that have failed
-}
-
-// Stats returns the current figures. It takes time in proportion to the number of shards.
-func (g *Group) Stats() Stats {
-	v := g.view.Load()
-	p := v.plan()
-	stats := Stats{Members: len(v.listMembers()), Failures: g.failures.Load()}
-
-	for shard, owner := range v.owners {
-		stays := p.holders[shard] != "" && p.holders[shard] == p.targets[shard]
-		switch {
-		case owner != nil && !stays:
-			stats.Moving++
-		case owner == nil && stays:
-			stats.Kept++
-		}
-
-		if owner != nil {
-			stats.Owned++
-		}
-		if held := g.local[shard].Load(); held != nil && held.ctx.Err() == nil {
-			stats.Local++
-		}
-	}
-
-	stats.Unowned = g.shards - stats.Owned
-	return stats
-}
 
 // Done is closed after Close, or when the group cannot follow the store any more.
 func (g *Group) Done() <-chan struct{} { return g.done }

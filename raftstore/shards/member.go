@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -18,7 +19,7 @@ import (
 type Member struct {
 	// Name is required, and has no '/'. A second process with the same name waits until the first has gone.
 	Name string
-	// Addr tells the others where to send requests: see [Owner]. [Group.Route] needs "host:port", where it uses TLS if
+	// Addr tells the others where to send requests: see [Owner]. Forwarding needs "host:port", where it uses TLS if
 	// the client did, or that with "http://" or "https://" in front. Default: none.
 	Addr string
 	// TTL is how long the others wait for a member that has crashed, and how long a member that cannot reach the
@@ -31,6 +32,15 @@ type Member struct {
 	// restart moves nothing. It counts from the start of the stop. Default: they are handed over at once, as they are
 	// if the store rejects a [raftstore.TTL]; at most 24 h.
 	KeepFor time.Duration
+	// MaxShards is the most shards that the member takes. Shards for which no member has room stay without an owner.
+	// It has no effect while a member of v0.8.0 is in the group. Default: no limit.
+	MaxShards int
+}
+
+func (m Member) row(isLeaving bool) []byte {
+	return encode(memberRow{
+		Name: m.Name, Addr: m.Addr, IsLeaving: isLeaving, Rules: currentRules, MaxShards: m.MaxShards,
+	})
 }
 
 func (m Member) validate() error {
@@ -39,17 +49,13 @@ func (m Member) validate() error {
 	if len(m.Addr) > maxAddrBytes || !utf8.ValidString(m.Addr) {
 		errs.Addf("Addr", "must be at most %d bytes of UTF-8", maxAddrBytes)
 	}
-
-	// A bare number, such as 30, is nanoseconds.
-	checkDuration := func(field string, d time.Duration) {
-		if d != 0 && (d < time.Millisecond || d > 24*time.Hour) {
-			errs.Addf(field, "is %v; must be 1 ms to 24 h", d)
-		}
+	if m.MaxShards < 0 {
+		errs.Addf("MaxShards", "is %d; must not be negative", m.MaxShards)
 	}
-	checkDuration("TTL", m.TTL)
-	checkDuration("StopTimeout", m.StopTimeout)
-	checkDuration("KeepFor", m.KeepFor)
 
+	checkDuration(&errs, "TTL", m.TTL)
+	checkDuration(&errs, "StopTimeout", m.StopTimeout)
+	checkDuration(&errs, "KeepFor", m.KeepFor)
 	return errs.Err()
 }
 
@@ -60,8 +66,12 @@ func (m Member) validate() error {
 // move or may be lost. If f fails or panics, it runs again in the same tenure, after a pause that grows from 0.1 to
 // 30 s. If f is nil or returns nil, the member keeps the shard.
 //
-// Run outlasts outages of the store. Errors: joined *clusterparts.FieldErrors, that of [Group.Err], and the permanent
-// errors of [raftstore.Store.Register], such as raftstore.ErrDenied.
+// Once its context has ended, f may save the shard's state. That has failed if f outlasts Member.StopTimeout, or
+// returns an error; only an f that has not called [Held.Serve] may return context.Canceled. [Stats] counts these
+// failures, and Run returns ErrNotSaved for those that happen while the member stops.
+//
+// Run outlasts outages of the store. Errors: ErrNotSaved, joined *clusterparts.FieldErrors, that of [Group.Err], and
+// the permanent errors of [raftstore.Store.Register], such as raftstore.ErrDenied.
 func (g *Group) Run(ctx context.Context, m Member, f func(ctx context.Context, held *Held) error) error {
 	if err := m.validate(); err != nil {
 		return err
@@ -81,24 +91,65 @@ func (g *Group) Run(ctx context.Context, m Member, f func(ctx context.Context, h
 	defer stop()
 	defer context.AfterFunc(g.life, stop)()
 
-	serve := func(ctx context.Context, held *raftstore.Held) error {
-		return newRegistration(g, m, f, held).serve(ctx)
-	}
-	row := encode(memberRow{Name: m.Name, Addr: m.Addr})
+	this := &membership{Group: g, member: m, f: f, running: running}
+	serve := func(ctx context.Context, held *raftstore.Held) error { return this.register(held).serve(ctx) }
 
 	err := g.recordSettings(running)
 	if err == nil {
-		err = g.store.Register(running, g.prefix+membersPrefix+m.Name, row, serve, raftstore.HoldTTL(m.TTL))
+		err = g.store.Register(running, g.prefix+membersPrefix+m.Name, m.row(false), serve, raftstore.HoldTTL(m.TTL))
 	}
 
 	g.awaitFunctions()
 	switch {
 	case ctx.Err() != nil:
-		return nil
+		err = nil
 	case g.Err() != nil:
-		return g.Err()
+		err = g.Err()
+	default:
+		err = fmt.Errorf("shards: member %s of group %s: %w", m.Name, g.name, err)
 	}
-	return fmt.Errorf("shards: member %s of group %s: %w", m.Name, g.name, err)
+
+	if unsaved := this.describeUnsaved(); unsaved != nil {
+		return errors.Join(unsaved, err)
+	}
+	return err
+}
+
+// ErrNotSaved means that a shard's function has failed, or has not returned in time, while its member stopped.
+var ErrNotSaved = errors.New("shards are not saved")
+
+// membership is one call of Run.
+type membership struct {
+	*Group
+	member  Member
+	f       func(context.Context, *Held) error
+	running context.Context
+
+	unsavedMu    sync.Mutex
+	unsaved      int
+	firstUnsaved error
+}
+
+func (m *membership) noteUnsaved(shard int, err error) {
+	m.unsavedMu.Lock()
+	defer m.unsavedMu.Unlock()
+
+	m.unsaved++
+	if m.firstUnsaved == nil {
+		m.firstUnsaved = fmt.Errorf("shard %d: %w", shard, err)
+	}
+}
+
+// describeUnsaved returns nil if all saves of the stop have succeeded.
+func (m *membership) describeUnsaved() error {
+	m.unsavedMu.Lock()
+	defer m.unsavedMu.Unlock()
+
+	if m.unsaved == 0 {
+		return nil
+	}
+	return fmt.Errorf("shards: stopping member %s of group %s: %d %w, such as %w",
+		m.member.Name, m.name, m.unsaved, ErrNotSaved, m.firstUnsaved)
 }
 
 // awaitFunctions waits for the functions that have outlasted a lost lease.

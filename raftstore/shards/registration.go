@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -19,28 +20,64 @@ const shardsPerTxn = 100
 
 // registration is a member for as long as one lease lasts. It carries out its own part of the plan.
 type registration struct {
-	*Group
-	member Member
-	f      func(context.Context, *Held) error
-	held   *raftstore.Held // of the member's row
-	began  time.Time
+	*membership
+	held  *raftstore.Held // of the member's row
+	began time.Time
+	kept  context.Context // ends with the lease
+	lose  context.CancelFunc
 
-	tenures  map[int]*Held // by shard, until they are finished and the view lacks their rows
-	finished chan struct{} // signals that a tenure is
+	reviewed   *view         // the last one that the rest has been compared with
+	tenures    map[int]*Held // by shard, until they are finished and the view lacks their rows
+	free       map[int]bool  // the shards to claim
+	unfinished int           // tenures that have not been taken from finished
+	unreleased []*Held       // those that have, until their rows are deleted
+	finished   finishedTenures
 }
 
-func newRegistration(g *Group, m Member, f func(context.Context, *Held) error, held *raftstore.Held) *registration {
-	g.lease.Store(int64(held.Lease()))
-	return &registration{
-		Group: g, member: m, f: f, held: held, began: time.Now(),
-		tenures: map[int]*Held{}, finished: make(chan struct{}, 1),
+func (m *membership) register(held *raftstore.Held) *registration {
+	m.lease.Store(int64(held.Lease()))
+	m.isLeaving.Store(false)
+
+	r := &registration{
+		membership: m, held: held, began: time.Now(), reviewed: newView(m.shards),
+		tenures: map[int]*Held{}, free: map[int]bool{}, finished: finishedTenures{added: make(chan struct{}, 1)},
 	}
+	r.kept, r.lose = context.WithCancel(context.Background())
+	return r
+}
+
+// finishedTenures brings them to their registration. It is safe for concurrent use.
+type finishedTenures struct {
+	added chan struct{}
+
+	mu      sync.Mutex
+	tenures []*Held
+}
+
+func (f *finishedTenures) add(h *Held) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.tenures = append(f.tenures, h)
+	chans.Signal(f.added)
+}
+
+// takeFinished returns the tenures that have finished since the last call, and notes that they are to be released.
+func (r *registration) takeFinished() []*Held {
+	r.finished.mu.Lock()
+	defer r.finished.mu.Unlock()
+
+	taken := r.finished.tenures
+	r.finished.tenures = nil
+	r.unfinished -= len(taken)
+	r.unreleased = append(r.unreleased, taken...)
+	return taken
 }
 
 // serve returns once all functions have returned or are given up, and the end of the lease then deletes the last rows.
 // If the lease is lost it returns at once, so that one slow function does not keep the member from registering again.
 func (r *registration) serve(ctx context.Context) error {
 	ctx, endTenures := context.WithCancel(ctx)
+	defer r.lose()
 	defer r.leave(ctx)
 	defer endTenures()
 
@@ -60,7 +97,7 @@ func (r *registration) serve(ctx context.Context) error {
 		pauses.Reset()
 		select {
 		case <-changed:
-		case <-r.finished:
+		case <-r.finished.added:
 		case <-ctx.Done():
 		}
 	}
@@ -74,23 +111,14 @@ func (r *registration) step(ctx context.Context, v *view) error {
 		return nil
 	}
 
-	targets := v.plan().targets
-	r.endTenures(v, targets)
-	r.beginTenures(ctx, v)
+	r.review(ctx, v)
 	if err := r.releaseFinished(ctx); err != nil {
 		return fmt.Errorf("releasing shards: %w", err)
 	}
 
-	var free []int
-	for shard, target := range targets {
-		if target == r.member.Name && v.owners[shard] == nil && r.tenures[shard] == nil {
-			free = append(free, shard)
-		}
+	if len(r.free) > 0 {
+		return r.claim(ctx, v, slices.Sorted(maps.Keys(r.free)))
 	}
-	if len(free) > 0 {
-		return r.claim(ctx, v, free)
-	}
-
 	if v.kept[r.member.Name] == nil {
 		return nil
 	}
@@ -103,58 +131,76 @@ func (r *registration) step(ctx context.Context, v *view) error {
 	return err
 }
 
-// endTenures stops the functions of the shards that are to move, or whose rows somebody has deleted.
-func (r *registration) endTenures(v *view, targets []string) {
-	for shard, h := range r.tenures {
-		hasRow := v.owners[shard] != nil && v.owners[shard].created == h.token
-		if !hasRow || targets[shard] != r.member.Name {
-			h.end()
+// review begins and ends tenures. Unless the plan is new, it looks only at the shards that have changed.
+func (r *registration) review(ctx context.Context, v *view) {
+	finished := r.takeFinished()
+	before := r.unfinished
+	for _, h := range finished {
+		r.reviewShard(ctx, v, h.shard)
+	}
+
+	if v.plan == r.reviewed.plan {
+		for shard := range v.changedShards(r.reviewed) {
+			r.reviewShard(ctx, v, shard)
 		}
-		if !hasRow && h.isFinished() {
-			delete(r.tenures, shard)
+	} else {
+		for shard := range v.shards {
+			r.reviewShard(ctx, v, shard)
 		}
+	}
+
+	r.reviewed = v
+	if r.unfinished > before { // requests may wait for the new tenures
+		r.announceChange()
 	}
 }
 
-// beginTenures goes by the rows, and not by the result of a claim, whose outcome may be unknown.
-func (r *registration) beginTenures(ctx context.Context, v *view) {
-	before := len(r.tenures)
-	for shard, owner := range v.owners {
-		if owner != nil && owner.lease == r.held.Lease() && r.tenures[shard] == nil {
-			r.beginTenure(ctx, shard, owner.created)
+// reviewShard goes by the row, and not by the result of a claim, whose outcome may be unknown.
+func (r *registration) reviewShard(ctx context.Context, v *view, shard int) {
+	owner, h := v.owner(shard), r.tenures[shard]
+	if h != nil && (owner == nil || owner.created != h.token) { // it is released, or somebody has deleted its row
+		h.end()
+		h.lose()
+		if h.isFinished() {
+			delete(r.tenures, shard)
+			h = nil
 		}
 	}
 
-	if len(r.tenures) > before {
-		r.announceChange() // which also brings another step, for a shard that has to move on
+	if h == nil && owner != nil && owner.lease == r.held.Lease() {
+		h = r.beginTenure(ctx, shard, owner.created)
+	}
+
+	isTarget := v.plan.targets[shard] == r.member.Name
+	if h != nil && !isTarget {
+		h.end()
+	}
+
+	if isTarget && owner == nil && h == nil {
+		r.free[shard] = true
+	} else {
+		delete(r.free, shard)
 	}
 }
 
 // releaseFinished deletes the rows of the finished tenures. It can be repeated after any error.
 func (r *registration) releaseFinished(ctx context.Context) error {
-	var finished []*Held
-	var releases []raftstore.Op
-	for _, h := range r.tenures {
-		if h.isFinished() && !h.isReleased {
-			finished = append(finished, h)
-			releases = append(releases, raftstore.Op{Kind: raftstore.Nested, Txn: &raftstore.Txn{
+	var txns []raftstore.Txn
+	for batch := range slices.Chunk(r.unreleased, shardsPerTxn) {
+		var txn raftstore.Txn
+		for _, h := range batch {
+			txn.Then = append(txn.Then, raftstore.Op{Kind: raftstore.Nested, Txn: &raftstore.Txn{
 				If:   []raftstore.Cond{h.Fence()},
 				Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: h.key}},
 			}})
 		}
+		txns = append(txns, txn)
 	}
 
-	var txns []raftstore.Txn
-	for batch := range slices.Chunk(releases, shardsPerTxn) {
-		txns = append(txns, raftstore.Txn{Then: batch})
-	}
 	if _, err := r.commitAll(ctx, txns); err != nil {
 		return err
 	}
-
-	for _, h := range finished {
-		h.isReleased = true
-	}
+	r.unreleased = nil
 	return nil
 }
 
@@ -200,94 +246,4 @@ func (r *registration) commitAll(ctx context.Context, txns []raftstore.Txn) (las
 		}
 	}
 	return last, cmp.Or(errs...)
-}
-
-// leave waits for the ended tenures, and hands each shard over as soon as its own function has returned. If a write
-// fails, the shards move when the lease ends.
-func (r *registration) leave(ended context.Context) {
-	if chans.IsClosed(r.held.Done()) {
-		return
-	}
-
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ended), r.member.StopTimeout)
-	defer cancel()
-
-	ctx = retry.HideDeadline(ctx)
-	go func() {
-		select {
-		case <-r.held.Done():
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-
-	err := r.announceLeaving(ctx)
-	if err == nil && r.hasRunningFunction() {
-		r.adoptLastClaims(ctx, ended)
-	}
-
-	for r.hasRunningFunction() {
-		if err == nil && ctx.Err() == nil {
-			err = r.releaseFinished(ctx)
-		}
-
-		select {
-		case <-r.finished:
-		case <-r.held.Done(): // Register logs a loss
-			return
-		}
-	}
-
-	if err != nil && !chans.IsClosed(r.held.Done()) {
-		r.log.Warn("cannot hand the shards over; they move when the member's lease ends", "error", err)
-	}
-}
-
-// adoptLastClaims gives ended tenures to the shards that were claimed just before the stop, so that they do not wait
-// for the slowest function. No claim succeeds once the member is leaving.
-func (r *registration) adoptLastClaims(ctx, ended context.Context) {
-	isLeaving := func() bool {
-		member := r.view.Load().members[r.member.Name]
-		return member == nil || member.row.IsLeaving
-	}
-	if r.await(ctx, isLeaving) == nil {
-		r.beginTenures(ended, r.view.Load())
-	}
-}
-
-func (r *registration) hasRunningFunction() bool {
-	for _, h := range r.tenures {
-		if !h.isFinished() {
-			return true
-		}
-	}
-	return false
-}
-
-// announceLeaving takes the member out of the plan.
-func (r *registration) announceLeaving(ctx context.Context) error {
-	if r.member.KeepFor > 0 {
-		if err := r.keepShards(ctx); err != nil {
-			r.log.Warn("cannot keep the shards; handing them over", "error", err)
-		}
-	}
-	return r.held.Proclaim(ctx, encode(memberRow{Name: r.member.Name, Addr: r.member.Addr, IsLeaving: true}))
-}
-
-// keepShards uses a TTL, since each change of Raft's leader would start a lease again, as in a rolling update.
-func (r *registration) keepShards(ctx context.Context) error {
-	var kept keptRow
-	p := r.view.Load().plan()
-	for shard, target := range p.targets {
-		if target == r.member.Name && p.holders[shard] == target {
-			kept.Shards = append(kept.Shards, shard)
-		}
-	}
-
-	key := r.prefix + keptPrefix + r.member.Name
-	_, err := r.store.Txn(ctx, raftstore.Txn{
-		If:   []raftstore.Cond{r.held.Fence()},
-		Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key, Value: encode(kept), TTL: r.member.KeepFor}},
-	})
-	return err
 }

@@ -5,168 +5,269 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
-	"net"
 	"net/http"
-	"net/http/httptrace"
-	"net/http/httputil"
-	"net/url"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 )
 
-// tenureHeader marks a forwarded request. It has the group's prefix, the shard, and the token that the sender has
-// found, as in "/shards/counters/ 7 1042".
+// tenureHeader marks a forwarded request. It has a value for each group that has forwarded it: the group's prefix, the
+// shard, and the token that the sender has found, as in "/shards/counters/ 7 1042".
 const tenureHeader = "Shard-Tenure"
 
-// connectTimeout is the default of Member.TTL: by then the shards of a silent machine have moved.
-const connectTimeout = 5 * time.Second
+// Handler returns a handler that brings each request to the [Held.Serve] of its key's shard, on this member or on
+// another. key finds the key in a request. Every member needs the same handlers, since middleware runs on the member
+// that a request reaches, and again on the owner.
+//
+// A request waits up to Config.MaxWait for its shard to be served, so a planned move fails none. It is never served
+// twice. The status is 503 if no owner has served it, so that the client may send it again, and 502 if one may have.
+// Config.Logger gets the cause.
+//
+// Authenticate the client first: the owner sees the client's URL, Host and headers, but the address and certificate of
+// the member that has forwarded the request. The status is 500 if key or a middleware has used up the body, or if the
+// owner finds another key.
+//
+// A forwarded response ends soon after its owner has gone, and a forwarded stream also soon after the start of
+// [http.Server.Shutdown].
+func (g *Group) Handler(key func(*http.Request) string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if key == nil {
+			http.Error(w, "shards: Handler has no function for the key", http.StatusInternalServerError)
+			return
+		}
 
-// newTransport uses no proxy of the environment, and closes idle connections sooner than most servers do: a request
-// that meets the server's close has an unknown outcome.
-func newTransport() *http.Transport {
-	return &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
-		TLSHandshakeTimeout: connectTimeout,
-		MaxIdleConnsPerHost: 256,
-		IdleConnTimeout:     30 * time.Second,
-		DisableCompression:  true,
-	}
+		d := &delivery{Group: g, w: w, r: r, shard: g.ShardOf(key(r)), isOfHandler: true}
+		defer d.leaveTransit()
+
+		if gate := d.findGate(); gate != nil {
+			d.leaveTransit()
+			d.serveLocally(gate)
+		}
+	})
 }
 
-// Route brings an HTTP request to the owner of a key. If that is this member, Route returns its tenure, and the caller
-// serves the request. Otherwise Route forwards the request to the owner's Member.Addr, writes the response, and returns
-// false. ctx limits the wait for an owner, and the whole of a forwarded request. Give it a deadline, since a paused
-// owner does not respond. Route does not wait for the function of [Group.Run].
+// Route brings an HTTP request to the owner of a key, for a service that keeps no state in memory: unlike
+// [Group.Handler], it neither waits for the function of [Group.Run], nor holds up a move. If the owner is this member,
+// Route returns its tenure, and the caller serves the request. Otherwise Route forwards the request to the owner's
+// Member.Addr, writes the response, and returns false.
 //
-// A request is forwarded at most once, and never repeated. Route responds with status 503 if no owner has served the
-// request, so that the client may send it again, and with 502 if one may have. Config.Logger gets the cause.
-//
-// Call Route before you read the body, and after you have authenticated the client: the owner sees the client's URL,
-// Host and headers, but this member's address and certificate. The status is 500 if the form in the body has been
-// parsed, or if the owner's handler routes the request by another key.
+// ctx limits the wait for an owner, and the whole of a forwarded request. That also ends soon after its owner has been
+// replaced, unless the response is just finishing. A request is never served twice, and the statuses are those of
+// Handler. Call Route before you read the body, and after you have authenticated the client.
 func (g *Group) Route(ctx context.Context, w http.ResponseWriter, r *http.Request, key string) (held *Held, ok bool) {
-	shard := g.ShardOf(key)
-	isForwarded := r.Header.Get(tenureHeader) != ""
-	token, err := g.checkRequest(r, shard)
-	if err != nil {
-		g.failRequest(w, http.StatusInternalServerError, shard, "cannot be served: "+err.Error(), err)
-		return nil, false
-	}
+	d := &delivery{Group: g, w: w, r: r, shard: g.ShardOf(key)}
+	defer d.leaveTransit()
 
-	// The sender can hear of a new tenure before its owner does. A false token harms only the request that has it.
-	owner, err := g.awaitOwner(ctx, shard, token)
-	switch {
-	case err != nil:
-		g.failRequest(w, http.StatusServiceUnavailable, shard, "has no owner", err)
-	case owner.Held != nil:
-		return owner.Held, true
-	case isForwarded: // a wrong Addr would pass it round for ever
-		err := fmt.Errorf("a forwarded request has reached another member than %s at %q", owner.Name, owner.Addr)
-		g.failRequest(w, http.StatusServiceUnavailable, shard, "has moved", err)
-	default:
-		g.forward(ctx, w, r, owner)
+	if d.accept() {
+		held = d.findOwner(ctx, ctx)
 	}
-	return nil, false
+	return held, held != nil
 }
 
-// checkRequest finds the mistakes of a handler that would work on one member, and give wrong results on several. It
-// returns the token that the request was forwarded for, or 0.
-func (g *Group) checkRequest(r *http.Request, shard int) (token uint64, _ error) {
-	if len(r.PostForm) > 0 || r.MultipartForm != nil {
-		return 0, errors.New("the handler has read the form before Route")
-	}
+// delivery is a request on its way to an owner.
+type delivery struct {
+	*Group
+	w           http.ResponseWriter
+	r           *http.Request
+	shard       int
+	isOfHandler bool // and not of Route
 
-	tenure, isOfGroup := strings.CutPrefix(r.Header.Get(tenureHeader), g.prefix)
-	if !isOfGroup {
-		return 0, nil
-	}
-
-	var sentShard int
-	_, err := fmt.Sscan(tenure, &sentShard, &token)
-	if err != nil || sentShard != shard {
-		return 0, errors.New("the member that has forwarded the request has given Route another key")
-	}
-	return token, nil
+	sentFor     uint64 // the token for which another member has forwarded it, or 0
+	isInTransit bool
+	body        *forwardedBody // from the first attempt to forward it
 }
 
-func (g *Group) forward(ctx context.Context, w http.ResponseWriter, r *http.Request, owner Owner) {
-	var hasConnected atomic.Bool
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { hasConnected.Store(true) }}
-	fail := func(w http.ResponseWriter, _ *http.Request, err error) {
-		err = fmt.Errorf("forwarding to %s at %q: %w", owner.Name, owner.Addr, err)
-		if hasConnected.Load() {
-			g.failRequest(w, http.StatusBadGateway, owner.Shard, "has an owner that has not responded", err)
-		} else {
-			g.failRequest(w, http.StatusServiceUnavailable, owner.Shard, "has an owner that cannot be reached", err)
-		}
+// findGate returns the gate that has admitted the request, or nil if the request has its response.
+func (d *delivery) findGate() *gate {
+	if !d.accept() {
+		return nil
 	}
 
-	target, err := targetURL(r, owner.Addr)
-	if err != nil {
-		fail(w, r, err)
-		return
-	}
+	waiting, cancel := context.WithTimeout(d.r.Context(), d.maxWait)
+	defer cancel()
 
-	tenure := fmt.Sprintf("%s %d %d", g.prefix, owner.Shard, owner.Token)
-	proxy := httputil.ReverseProxy{
-		Rewrite: func(p *httputil.ProxyRequest) { rewrite(p, target, tenure) },
-		ModifyResponse: func(response *http.Response) error {
-			for name := range response.Header { // the same middleware has set it on both members
-				w.Header().Del(name)
-			}
+	for {
+		held := d.findOwner(waiting, d.r.Context())
+		if held == nil {
 			return nil
-		},
-		Transport:    g.transport,
-		ErrorHandler: fail,
-		ErrorLog:     slog.NewLogLogger(g.log.Handler(), slog.LevelWarn),
+		}
+
+		d.enterTransit()
+		if gate := held.awaitAdmission(waiting); gate != nil {
+			return gate
+		}
+		if err := waiting.Err(); err != nil {
+			d.fail(http.StatusServiceUnavailable, "is not loaded", fmt.Errorf("waiting for Serve: %w", err))
+			return nil
+		}
 	}
-	proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 }
 
-// targetURL returns a request's URL at another member.
-func targetURL(r *http.Request, addr string) (*url.URL, error) {
-	// The owner runs the same handlers, so it needs the path from before any http.StripPrefix.
-	target := new(*r.URL)
-	if r.RequestURI != "" {
-		var err error
-		target, err = url.ParseRequestURI(r.RequestURI)
-		if err != nil {
-			return nil, err
+func (d *delivery) serveLocally(gate *gate) {
+	r := d.r
+	if d.sentFor != 0 { // the handler may pass the headers on, in a request for another key
+		r = r.WithContext(r.Context())
+		r.Header = r.Header.Clone()
+		r.Header[tenureHeader] = d.otherTenures()
+		if len(r.Header[tenureHeader]) == 0 {
+			delete(r.Header, tenureHeader)
 		}
 	}
 
-	scheme, host, hasScheme := strings.Cut(addr, "://")
-	switch {
-	case hasScheme:
-		target.Scheme, target.Host = scheme, strings.TrimSuffix(host, "/")
-	case r.TLS != nil: // what came encrypted stays so
-		target.Scheme, target.Host = "https", addr
-	default:
-		target.Scheme, target.Host = "http", addr
-	}
-	return target, nil
-}
-
-func rewrite(p *httputil.ProxyRequest, target *url.URL, tenure string) {
-	p.Out.URL = target
-	p.Out.Header.Set(tenureHeader, tenure)
-
-	// A handler sees the same headers of a load balancer, whichever member the request has reached first.
-	for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
-		p.Out.Header[name] = p.In.Header[name]
-	}
-
-	// After a broken connection, net/http repeats a GET, or a request with an Idempotency-Key, unless it has a body.
-	if p.Out.Body == nil {
-		p.Out.Body = io.NopCloser(strings.NewReader(""))
-		p.Out.TransferEncoding = []string{"identity"} // or else HTTP/1 would send it in chunks
+	if isUnanswered := gate.serve(d.w, r); isUnanswered {
+		if r.ProtoMajor < 2 { // its reads were interrupted
+			d.w.Header().Set("Connection", "close")
+		}
+		d.fail(http.StatusBadGateway, "has gone before the response", errCutOff)
 	}
 }
 
-// failRequest keeps the cause from the client, since it has the members' addresses.
-func (g *Group) failRequest(w http.ResponseWriter, status, shard int, state string, cause error) {
-	g.log.Warn("cannot route a request", "shard", shard, "status", status, "error", cause)
-	http.Error(w, fmt.Sprintf("shard %d %s", shard, state), status)
+// accept responds to the mistakes of a handler that would work on one member, and give wrong results on several.
+func (d *delivery) accept() bool {
+	if d.r.Method == "PRI" { // a member asks for HTTP/2, which this server lacks
+		http.Error(d.w, "HTTP/2 is not supported", http.StatusHTTPVersionNotSupported)
+		return false
+	}
+
+	if err := d.checkRequest(); err != nil {
+		d.failForMistake(err)
+		return false
+	}
+
+	if d.sentFor != 0 {
+		d.transit.lastArrival.Store(new(time.Now()))
+		d.enterTransit()
+	}
+	return true
+}
+
+func (d *delivery) checkRequest() error {
+	if len(d.r.PostForm) > 0 || d.r.MultipartForm != nil {
+		return errors.New("the handler has read the form before the request was routed")
+	}
+
+	for _, value := range d.r.Header[tenureHeader] {
+		tenure, isOfGroup := strings.CutPrefix(value, d.prefix)
+		if !isOfGroup {
+			continue
+		}
+
+		var sentShard int
+		_, err := fmt.Sscan(tenure, &sentShard, &d.sentFor)
+		if err != nil || sentShard != d.shard {
+			return errors.New("the member that has forwarded the request has found another key")
+		}
+		return checkForwardedBody(d.r)
+	}
+	return nil
+}
+
+// otherTenures returns the values of the request's tenureHeader that are of other groups.
+func (d *delivery) otherTenures() []string {
+	isOwn := func(value string) bool { return strings.HasPrefix(value, d.prefix) }
+	return slices.DeleteFunc(slices.Clone(d.r.Header[tenureHeader]), isOwn)
+}
+
+// findOwner returns this member's tenure, or nil if the request has its response.
+func (d *delivery) findOwner(waiting, forwarding context.Context) *Held {
+	var outdated *view
+	for {
+		v, owner, err := d.awaitOwner(waiting, outdated)
+		switch {
+		case err != nil:
+			d.fail(http.StatusServiceUnavailable, "has no owner", err)
+			return nil
+		case owner.Held != nil:
+			d.restoreBody()
+			return owner.Held
+		case owner.Token == d.sentFor: // each further hop has a higher token, so a wrong Addr makes no circle
+			err := fmt.Errorf("a forwarded request has reached another member than %s at %q", owner.Name, owner.Addr)
+			d.fail(http.StatusServiceUnavailable, "has moved", err)
+			return nil
+		}
+
+		if d.body == nil {
+			d.body, err = newForwardedBody(d.r)
+			if err != nil {
+				d.failForMistake(err)
+				return nil
+			}
+		}
+
+		unsent := d.forward(forwarding, v, owner)
+		if unsent == nil {
+			return nil
+		}
+		if !d.isOutdated(waiting, v, owner) {
+			d.fail(http.StatusServiceUnavailable, "has an owner that cannot be reached", unsent)
+			return nil
+		}
+		outdated = v
+	}
+}
+
+// restoreBody gives back what an attempt to forward the request has read ahead.
+func (d *delivery) restoreBody() {
+	if d.body != nil {
+		d.r.Body = struct {
+			io.Reader
+			io.Closer
+		}{d.body.rest, d.r.Body}
+		d.body = nil
+	}
+}
+
+var errNoSuccessor = errors.New("this member has stopped, and no other takes the shard")
+
+// awaitOwner waits for an owner that is to stay, in another view than the outdated one.
+func (d *delivery) awaitOwner(ctx context.Context, outdated *view) (v *view, owner Owner, _ error) {
+	var hopeless error
+	err := d.await(ctx, func() bool {
+		v = d.view.Load()
+		target, isOwned := v.plan.targets[d.shard], false
+		owner, isOwned = d.ownerIn(v, d.shard)
+
+		// The sender can hear of a new tenure before its owner does. A false token harms only the request that has it.
+		isCurrent := isOwned && owner.Token >= d.sentFor && v != outdated
+		if isCurrent && (owner.Held != nil || owner.Name == target && v.takesShards(target)) {
+			return true
+		}
+
+		if d.isOfHandler && d.isLeaving.Load() && !v.takesShards(target) { // the request would hold up the stop
+			hopeless = errNoSuccessor
+			return true
+		}
+		d.enterTransit()
+		return false
+	})
+
+	if err := errors.Join(err, hopeless); err != nil {
+		return nil, Owner{}, fmt.Errorf("shards: waiting for an owner of shard %d: %w", d.shard, err)
+	}
+	return v, owner, nil
+}
+
+func (d *delivery) enterTransit() {
+	if !d.isInTransit {
+		d.isInTransit = true
+		d.transit.requests.Add(1)
+	}
+}
+
+func (d *delivery) leaveTransit() {
+	if d.isInTransit {
+		d.isInTransit = false
+		d.transit.requests.Add(-1)
+	}
+}
+
+func (d *delivery) failForMistake(mistake error) {
+	d.fail(http.StatusInternalServerError, "cannot be served: "+mistake.Error(), mistake)
+}
+
+// fail keeps the cause from the client, since it has the members' addresses.
+func (d *delivery) fail(status int, state string, cause error) {
+	d.counters.failedRequests.Add(1)
+	d.log.Warn("cannot route a request", "shard", d.shard, "status", status, "error", cause)
+	http.Error(d.w, fmt.Sprintf("shard %d %s", d.shard, state), status)
 }

@@ -1,14 +1,10 @@
 package shards
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
-	"slices"
-	"strconv"
-	"strings"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -20,8 +16,12 @@ const (
 	keptPrefix    = "kept/"    // by name: a keptRow, with a TTL
 )
 
-// formatVersion covers the keys, the rows, the mapping of keys to shards, and the plan, on which members must agree.
+// formatVersion covers the keys, the rows, and the mapping of keys to shards.
 const formatVersion = 1
+
+// currentRules is what a member announces in its row. Members must agree on the plan, so rules apply only while all
+// announce them. A member that announces none knows neither the ages of tenures nor MaxShards.
+const currentRules = 2
 
 type settingsRow struct {
 	Version int `json:"version"`
@@ -32,6 +32,8 @@ type memberRow struct {
 	Name      string `json:"name"`
 	Addr      string `json:"addr,omitempty"`
 	IsLeaving bool   `json:"leaving,omitempty"`
+	Rules     int    `json:"rules,omitempty"`
+	MaxShards int    `json:"maxShards,omitempty"`
 }
 
 // keptRow has the shards that wait for a member that has stopped.
@@ -44,6 +46,10 @@ type stored[T any] struct {
 	row     T
 	lease   raftstore.LeaseID
 	created raftstore.Revision
+	changed raftstore.Revision
+
+	life context.Context // ends when a view without the key is published
+	end  context.CancelFunc
 }
 
 func encode[T settingsRow | memberRow | keptRow](row T) []byte {
@@ -52,68 +58,24 @@ func encode[T settingsRow | memberRow | keptRow](row T) []byte {
 }
 
 // decode returns the zero row for a damaged value. Such a member gets no shard, and such a shard has no owner.
-func decode[T memberRow | keptRow](kv raftstore.KV) *stored[T] {
-	s := &stored[T]{lease: kv.Lease, created: kv.Create}
+// published is the key's row in the last view, or nil.
+func decode[T memberRow | keptRow](kv raftstore.KV, published *stored[T]) *stored[T] {
+	s := &stored[T]{lease: kv.Lease, created: kv.Create, changed: kv.Mod}
+	if published.isSameKey(s) {
+		s.life, s.end = published.life, published.end
+	} else {
+		s.life, s.end = context.WithCancel(context.Background())
+	}
+
 	if json.Unmarshal(kv.Value, &s.row) != nil {
 		s.row = *new(T)
 	}
 	return s
 }
 
-// view has the rows of a group at one revision. It does not change once it is published.
-type view struct {
-	revision raftstore.Revision
-	members  map[string]*stored[memberRow]
-	kept     map[string]*stored[keptRow]
-	owners   []*stored[memberRow] // by shard; nil if there is no row
-}
-
-func newView(shards int) *view {
-	return &view{
-		members: map[string]*stored[memberRow]{},
-		kept:    map[string]*stored[keptRow]{},
-		owners:  make([]*stored[memberRow], shards),
-	}
-}
-
-func (v *view) clone() *view {
-	return &view{members: maps.Clone(v.members), kept: maps.Clone(v.kept), owners: slices.Clone(v.owners)}
-}
-
-// apply takes a Put or a Delete. key is without the group's prefix.
-func (v *view) apply(key string, event clusterparts.Event[raftstore.KV]) error {
-	isPut := event.Op == clusterparts.Put
-	if key == settingsKey && isPut {
-		return checkSettings(event.Value.Value, len(v.owners))
-	}
-
-	if name, ok := strings.CutPrefix(key, membersPrefix); ok {
-		setRow(v.members, name, event)
-	}
-	if name, ok := strings.CutPrefix(key, keptPrefix); ok {
-		setRow(v.kept, name, event)
-	}
-
-	if number, ok := strings.CutPrefix(key, ownersPrefix); ok {
-		shard, err := strconv.Atoi(number)
-		switch {
-		case err != nil || shard < 0 || shard >= len(v.owners): // the settings will tell why
-		case isPut:
-			v.owners[shard] = decode[memberRow](event.Value)
-		default:
-			v.owners[shard] = nil
-		}
-	}
-
-	return nil
-}
-
-func setRow[T memberRow | keptRow](rows map[string]*stored[T], name string, event clusterparts.Event[raftstore.KV]) {
-	if event.Op == clusterparts.Put {
-		rows[name] = decode[T](event.Value)
-	} else {
-		delete(rows, name)
-	}
+// isSameKey reports whether both rows exist, and their key was not deleted between them.
+func (s *stored[T]) isSameKey(other *stored[T]) bool {
+	return s != nil && other != nil && s.created == other.created
 }
 
 func checkSettings(value []byte, shards int) error {

@@ -108,8 +108,12 @@ func TestFunctionThatHangsLosesItsShard(t *testing.T) {
 
 			began := time.Now()
 			l.join("b")
-			if isStop {
-				l.leave("a")
+			if a := l.members["a"]; isStop {
+				a.stop()
+				<-a.done
+				if !errors.Is(a.err, shards.ErrNotSaved) || !errors.Is(a.err, context.DeadlineExceeded) {
+					l.Errorf("Run returns %v", a.err)
+				}
 			}
 			l.Until("the move", func() bool { return len(l.history()[1]) == 2 })
 
@@ -387,7 +391,7 @@ func TestRowsHaveFormat1(t *testing.T) {
 
 		want := []string{
 			fmt.Sprintf(`/shards/g/kept/a {"shards":[%d]}`, kept),
-			`/shards/g/members/b {"name":"b","addr":"http://b"}`,
+			`/shards/g/members/b {"name":"b","addr":"http://b","rules":2}`,
 			fmt.Sprintf(`/shards/g/owners/%d {"name":"b","addr":"http://b"}`, 1-kept),
 			`/shards/g/settings {"version":1,"shards":2}`,
 		}
