@@ -239,7 +239,7 @@ func TestCronJobRunsOncePerSlotThroughACrash(t *testing.T) {
 		}
 
 		// A replica with a late clock takes the first slot for the current one.
-		if err := claimSlot(t.Context(), c.Any(), "report", first, time.Hour); !errors.Is(err, raftstore.ErrConflict) {
+		if err := claimSlot(t.Context(), c.Any(), "report", first, period); !errors.Is(err, raftstore.ErrConflict) {
 			t.Errorf("claiming a past slot again: %v", err)
 		}
 		c.wantKeys("cron/", 1)
@@ -249,8 +249,8 @@ func TestCronJobRunsOncePerSlotThroughACrash(t *testing.T) {
 func TestCronSlotIsClaimedOnceWhateverTheOrder(t *testing.T) {
 	withReplicas(t, func(t *testing.T, c replicas) {
 		now := time.Now()
-		for _, step := range []struct{ slot, claims int }{{1, 1}, {1, 0}, {3, 1}, {2, 0}, {1, 0}, {4, 1}} {
-			slot := now.Add(time.Duration(step.slot) * time.Millisecond)
+		for _, step := range []struct{ slot, claims int }{{1, 1}, {1, 0}, {3, 1}, {2, 1}, {1, 0}, {3, 0}} {
+			slot := now.Add(time.Duration(step.slot) * time.Minute)
 			results := make(chan error)
 			for _, store := range c.Stores() {
 				go func() { results <- claimSlot(t.Context(), store, "report", slot, time.Minute) }()
@@ -269,6 +269,45 @@ func TestCronSlotIsClaimedOnceWhateverTheOrder(t *testing.T) {
 			}
 		}
 		c.wantKeys("cron/", 1)
+	})
+}
+
+func TestCronSlotsAreIndependentOfAClockThatWasAhead(t *testing.T) {
+	for _, period := range []time.Duration{time.Second, 7 * time.Second, 24 * time.Hour, 365 * 24 * time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			store, first := raftstoretest.New(t, 1).Any(), time.Now().Truncate(period)
+			claim := func(slot time.Duration) error {
+				return claimSlot(t.Context(), store, "report", first.Add(slot*period), period)
+			}
+
+			check(claim(5))
+			check(claim(200))
+			for slot := range time.Duration(12) {
+				if err := claim(slot); errors.Is(err, raftstore.ErrConflict) != (slot == 5) {
+					t.Errorf("slot %d of %v: %v", slot, period, err)
+				}
+			}
+		})
+	}
+}
+
+func TestCronClaimsLastADayInFewKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rarelyWakes := raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.HeartbeatTimeout = 10 * time.Second })
+		store, ctx := raftstoretest.New(t, 1, rarelyWakes).Any(), t.Context()
+		const step = 997 * time.Second // which reaches each key that a claim of every slot would
+
+		for start := time.Now(); time.Since(start) < 27*time.Hour; time.Sleep(step) {
+			check(claimSlot(ctx, store, "report", time.Now(), time.Second))
+			if keys := must(store.Count(ctx, raftstore.Range{Prefix: "cron/"})); keys > 90 {
+				t.Fatalf("%d keys after %v", keys, time.Since(start))
+			}
+
+			late := time.Now().Add(-min(time.Since(start), 24*time.Hour).Truncate(step))
+			if err := claimSlot(ctx, store, "report", late, time.Second); !errors.Is(err, raftstore.ErrConflict) {
+				t.Fatalf("claiming the slot of %v ago again: %v", time.Since(late), err)
+			}
+		}
 	})
 }
 

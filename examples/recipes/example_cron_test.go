@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math/big"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -34,29 +35,28 @@ func runEvery(ctx context.Context, store *raftstore.Store, name string, period t
 	}
 }
 
-// claimSlot returns ErrConflict if this slot or a later one is already claimed.
+// claimSlot returns ErrConflict if the slot is already claimed.
 func claimSlot(ctx context.Context, store *raftstore.Store, name string, slot time.Time, period time.Duration) error {
-	ctx, cancel := context.WithDeadline(ctx, slot.Add(period/10*9)) // in time for the next slot
+	ctx, cancel := context.WithTimeout(ctx, period/10*9) // in time for the next slot
 	defer cancel()
 
-	// The job's key has the latest claimed slot. It outlasts the slot, so that a replica with a late clock finds it.
-	key := "cron/" + name
+	// Each slot has its own bit, so that a wrong clock takes no other slot. A key has the bits of 1,000 slots.
+	number := uint64(slot.UnixNano() / int64(period))
+	key, bit := fmt.Sprintf("cron/%s/%d/%d", name, period, number/1000), int(number%1000)
 	_, err := store.Update(ctx, func(tx *raftstore.Tx) error {
 		kv, err := tx.Get(key)
-		var latest time.Time
-		if err == nil {
-			err = latest.UnmarshalText(kv.Value)
-		}
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err
 		}
-		if !slot.After(latest) {
+
+		claims := new(big.Int).SetBytes(kv.Value)
+		if claims.Bit(bit) == 1 {
 			return raftstore.ErrConflict
 		}
 
-		tx.Put(key, []byte(slot.UTC().Format(time.RFC3339Nano)))
+		tx.Put(key, claims.SetBit(claims, bit, 1).Bytes())
 		return nil
-	}, raftstore.TTL(period+24*time.Hour))
+	}, raftstore.TTL(period+24*time.Hour)) // so that a replica with a late clock still finds the claim
 	return err
 }
 
