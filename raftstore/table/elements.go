@@ -7,7 +7,7 @@ import (
 
 // element describes an element of an array.
 type element struct {
-	whole    string // as it is stored
+	unknown  string // the part that the table's type does not know: see describeUnknownPart
 	contents string // the part that the table's type knows
 	name     string // its member "name", or ""
 }
@@ -18,7 +18,11 @@ func describeElements(stored, known []any) []element {
 		object, _ := known[i].(map[string]any)
 		spelling, _ := knownSpelling(object, "name")
 		name, _ := object[spelling].(string)
-		elements[i] = element{whole: canonicalJSON(stored[i]), contents: canonicalJSON(known[i]), name: name}
+		elements[i] = element{
+			unknown:  describeUnknownPart(stored[i], known[i]),
+			contents: canonicalJSON(known[i]),
+			name:     name,
+		}
 	}
 	return elements
 }
@@ -29,7 +33,7 @@ func canonicalJSON(tree any) string {
 }
 
 // pairElements returns for each element of after its index in before, or -1. doubtful has the elements of before that
-// may have become one of after, without a sign of which.
+// may have become one of after, without a sign of which, in ascending order.
 func pairElements(before, after []element) (pairs, doubtful []int) {
 	if pairs, ok := pairByPlace(before, after); ok {
 		return pairs, nil
@@ -81,15 +85,16 @@ func findSubsequence(part, all []element) (places []int, ok bool) {
 }
 
 // findDoubtfulTwins is for a removal, after which an element may be any twin from its earliest to its latest place.
-func findDoubtfulTwins(before, after []element, earliest []int) (doubtful []int) {
-	// other has for each element the next one that looks alike and is stored otherwise.
+// It returns two such twins whose unknown members differ, if there are any.
+func findDoubtfulTwins(before, after []element, earliest []int) []int {
+	// other has for each element the next one that looks alike and has other unknown members.
 	other, nextTwin := make([]int, len(before)), map[string]int{}
 	for k, e := range slices.Backward(before) {
 		twin, hasTwin := nextTwin[e.contents]
 		switch {
 		case !hasTwin:
 			other[k] = len(before)
-		case before[twin].whole == e.whole:
+		case before[twin].unknown == e.unknown:
 			other[k] = other[twin]
 		default:
 			other[k] = twin
@@ -104,10 +109,10 @@ func findDoubtfulTwins(before, after []element, earliest []int) (doubtful []int)
 			latest--
 		}
 		if other[first] <= latest {
-			doubtful = append(doubtful, first, other[first])
+			return []int{first, other[first]}
 		}
 	}
-	return doubtful
+	return nil
 }
 
 // pairByIdentity pairs the elements whose contents are as frequent after as before, and those with a unique name.
@@ -151,10 +156,59 @@ func findDoubtfulLeftovers(before, after []element, pairs []int) (doubtful []int
 	}
 
 	for k, e := range before {
-		mayHaveStayed := newNames[""] || newNames[e.name] || e.name == "" && len(newNames) > 0
-		if !isPaired[k] && mayHaveStayed {
+		if !isPaired[k] && e.mayBeAmong(newNames) {
 			doubtful = append(doubtful, k)
 		}
 	}
 	return doubtful
+}
+
+// mayBeAmong reports whether e may be another version of an element with one of the names.
+func (e element) mayBeAmong(names map[string]bool) bool {
+	return names[""] || names[e.name] || e.name == "" && len(names) > 0
+}
+
+// sharedUnknownPart returns the unknown part of the doubtful elements, if they all have the same.
+func sharedUnknownPart(before []element, doubtful []int) (part string, isShared bool) {
+	for _, k := range doubtful {
+		part = before[k].unknown
+		if part != before[doubtful[0]].unknown {
+			return "", false
+		}
+	}
+	return part, true
+}
+
+// pairEdited pairs each element of after that may be a doubtful one with one of the same name, or none, that stood
+// between the same paired elements. It reports false if there is no such element, or if paired elements have moved.
+// Then an edited element cannot be told from a new one, which must get no members.
+func pairEdited(before, after []element, pairs, doubtful []int) bool {
+	isPaired, doubtfulNames := make([]bool, len(before)), map[string]bool{}
+	for _, k := range pairs {
+		if k >= 0 {
+			isPaired[k] = true
+		}
+	}
+	for _, k := range doubtful {
+		doubtfulNames[before[k].name] = true
+	}
+
+	next := 0 // the first element of before that is not passed yet
+	for i, e := range after {
+		if pairs[i] < 0 && !e.mayBeAmong(doubtfulNames) {
+			continue
+		}
+
+		for ; pairs[i] < 0 && next < len(before) && !isPaired[next]; next++ {
+			if before[next].name == e.name {
+				pairs[i] = next
+				break
+			}
+		}
+		if pairs[i] < next {
+			return false
+		}
+		next = pairs[i] + 1
+	}
+	return true
 }

@@ -60,8 +60,10 @@ type Codec[T any] struct {
 var ErrUndecodable = errors.New("table: the value would not decode")
 
 // ErrAmbiguousElements means that [Table.Update] has written nothing, because elements of an array have members that
-// the table's type does not know, and it cannot tell which elements those have become. Change one element at a time.
-var ErrAmbiguousElements = errors.New("cannot tell which elements of an array own its unknown members")
+// the table's type does not know, and it cannot tell which elements those have become. Change one element in each
+// Update. If no program needs those members any more, write the row once with [Table.Put], which drops them.
+var ErrAmbiguousElements = errors.New("cannot tell which elements of an array own its unknown members; " +
+	"change one element in each Update, or drop those members with Put")
 
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
 type DecodeError struct {
@@ -189,7 +191,8 @@ func (t *Table[T]) Put(
 // Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth,
 // as long as the object that has them stays. An element of an array is recognized by its contents, or by a unique
 // member "name". If the array keeps its length and differs in one place, that element counts as edited, unless it has
-// another name. Where this leaves the owner of unknown members open, Update fails. Put and PutTx keep none.
+// another name. Several changed elements count as edited if they all had the same unknown members, and no element was
+// moved or added. Where this leaves the owner of unknown members open, Update fails. Put and PutTx keep none.
 //
 // The options are the same as for Put. An unchanged row is written only to give it a TTL, or another lease or expiry.
 // A condition is checked in any case. If it fails, even through a concurrent change, Update returns

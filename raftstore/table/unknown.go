@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -27,8 +28,13 @@ func (t *tableCore) keepUnknownMembers(stored, known, updated []byte) ([]byte, e
 		return updated, nil
 	}
 
-	merged := parseJSONTree(updated)
-	members, err := findUnknownMembers(parseJSONTree(stored), parseJSONTree(known), merged)
+	storedTree, knownTree, merged := parseJSONTree(stored), parseJSONTree(known), parseJSONTree(updated)
+	members, err := findUnknownMembers(storedTree, knownTree, merged)
+	if err != nil {
+		// The doubt may be about members that T knows. It takes further round trips to tell, so that comes second.
+		t.dropOmittedMembers(storedTree, knownTree)
+		members, err = findUnknownMembers(storedTree, knownTree, merged)
+	}
 	if err != nil || len(members) == 0 {
 		return updated, err
 	}
@@ -126,11 +132,15 @@ func findInArray(stored, known, updated []any) (found []unknownMember, _ error) 
 		return nil, nil
 	}
 
-	pairs, doubtful := pairElements(describeElements(stored, known), describeElements(updated, updated))
-	for _, k := range doubtful {
-		if own, _ := findUnknownMembers(stored[k], known[k], known[k]); len(own) > 0 { // nothing differs, so no error
-			return nil, ErrAmbiguousElements
-		}
+	before, after := describeElements(stored, known), describeElements(updated, updated)
+	pairs, doubtful := pairElements(before, after)
+	shared, isShared := sharedUnknownPart(before, doubtful)
+	if !isShared {
+		return nil, ErrAmbiguousElements
+	}
+
+	if shared != "" && !pairEdited(before, after, pairs, doubtful) {
+		return nil, ErrAmbiguousElements
 	}
 
 	for i, k := range pairs {
@@ -141,9 +151,74 @@ func findInArray(stored, known, updated []any) (found []unknownMember, _ error) 
 		if err != nil {
 			return nil, err
 		}
+
+		// The element may have been any of the doubtful ones, whose own arrays differ. So it must get all they share.
+		_, isDoubtful := slices.BinarySearch(doubtful, k)
+		if isDoubtful && unknownPartWith(updated[i], inner) != shared {
+			return nil, ErrAmbiguousElements
+		}
 		found = append(found, inner...)
 	}
 	return found, nil
+}
+
+// describeUnknownPart returns "" if stored has no unknown members. Otherwise two results are equal if the values have
+// the same unknown members in the same places. The length of an array whose elements all have the same does not count.
+func describeUnknownPart(stored, known any) string {
+	switch stored := stored.(type) {
+	case map[string]any:
+		if known, ok := known.(map[string]any); ok {
+			return describeUnknownInObject(stored, known)
+		}
+	case []any:
+		if known, ok := known.([]any); ok && len(known) == len(stored) {
+			return describeUnknownInArray(stored, known)
+		}
+	}
+	return ""
+}
+
+func describeUnknownInObject(stored, known map[string]any) string {
+	var parts []string
+	for name, value := range stored {
+		spelling, isKnown := knownSpelling(known, name)
+		if !isKnown {
+			parts = append(parts, strconv.Quote(name)+":"+canonicalJSON(value))
+		} else if inner := describeUnknownPart(value, known[spelling]); inner != "" {
+			parts = append(parts, strconv.Quote(spelling)+":"+inner)
+		}
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+
+	slices.Sort(parts)
+	return "{" + strings.Join(parts, ",") + "}"
+}
+
+func describeUnknownInArray(stored, known []any) string {
+	parts := make([]string, len(stored))
+	for i := range stored {
+		parts[i] = describeUnknownPart(stored[i], known[i])
+	}
+
+	switch {
+	case slices.ContainsFunc(parts, func(part string) bool { return part != parts[0] }):
+		return "[" + strings.Join(parts, ",") + "] of " + canonicalJSON(known)
+	case len(parts) == 0 || parts[0] == "":
+		return ""
+	}
+	return "each " + parts[0]
+}
+
+// unknownPartWith describes the unknown part that updated would have with the members, which belong inside it.
+func unknownPartWith(updated any, members []unknownMember) string {
+	known := parseJSONTree([]byte(canonicalJSON(updated)))
+	for _, m := range members {
+		m.object[m.name] = m.value
+		defer delete(m.object, m.name)
+	}
+	return describeUnknownPart(updated, known)
 }
 
 // knownSpelling looks a name up as encoding/json does: exactly, or else in any case.
