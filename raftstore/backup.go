@@ -79,8 +79,8 @@ func (s *Store) Backup(ctx context.Context, w io.Writer, opts ...BackupOption) (
 // BackupLocal is [Store.Backup] for a node without a quorum, and contacts no other node. Use it to save the data before
 // a restart that would delete the directory. Like [BackupDir], BackupLocal writes everything in the node's log. So the
 // backup lacks acknowledged writes that the node had not received, and may have writes that were never committed.
-// [BackupInfo.Local] marks such a backup. The node's last reading of the voters' clocks, or else its own clock, decides
-// which keys have expired.
+// [BackupInfo.Local] marks such a backup. The node's last reading of the voters' clocks decides which keys have
+// expired. A node without such a reading keeps all keys that the store has not deleted.
 //
 // If the log has writes that the node has not applied, BackupLocal needs the memory for a second copy of the store. If
 // those writes cannot be read, BackupLocal logs a warning and leaves them out.
@@ -130,26 +130,25 @@ func (s *Store) writeLocalBackup(
 }
 
 // earliestTimeOfDay asks no other node. If this node's clock has jumped since the last reading, either may be right.
+// Without a reading it returns 0, at which no key is due: the node's own clock may be ahead.
 func (s *Store) earliestTimeOfDay() mvcc.Time {
 	own := wallclock.Of(s.node.cfg.Now()).Earliest
 	last, _, isValid := s.expirer.clock.estimate()
 	if isValid {
 		return last.Earliest
 	}
-	return min(own, cmp.Or(last.Earliest, own))
+	return min(own, last.Earliest)
 }
 
 // BackupDir is [Store.Backup] for the directory of a stopped node, and needs no other node. The backup has everything
 // in the node's log. So the backup lacks acknowledged writes that the node had not received, and may have writes that
-// were never committed. BackupDir takes the same Config as [Inspect], and changes no more than Inspect does. This
-// machine's clock decides which keys have expired.
+// were never committed. BackupDir takes the same Config as [Inspect], and changes no more than Inspect does.
+//
+// BackupDir trusts no clock, since a wrong one would cost live keys. So the backup has the keys whose TTL has run out
+// but which the store has not deleted. They keep their expiry, so a restored store deletes them and never returns them.
 //
 // Errors: the errors of Inspect and of w. After an error, the output is not a valid backup.
 func BackupDir(cfg Config, w io.Writer, opts ...BackupOption) (info BackupInfo, err error) {
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
-
 	_, err = withStoppedNodeDir(cfg, "backing up", func(dir *datadir.Dir) (*datadir.Contents, error) {
 		contents, err := dir.Replay()
 		if err != nil {
@@ -158,8 +157,7 @@ func BackupDir(cfg Config, w io.Writer, opts ...BackupOption) (info BackupInfo, 
 
 		origin := backupOrigin(&cfg, contents.Cluster)
 		origin.Node, origin.Local = contents.ID.Name(), true
-		now := wallclock.Of(cfg.Now()).Earliest
-		info, err = writeBackup(w, origin, contents.State.View(), now, opts, func() error { return nil })
+		info, err = writeBackup(w, origin, contents.State.View(), 0, opts, func() error { return nil })
 		return contents, err
 	})
 
@@ -170,7 +168,8 @@ func backupOrigin(cfg *Config, cluster datadir.ClusterID) snapshots.BackupMeta {
 	return snapshots.BackupMeta{Cluster: cfg.Cluster, ClusterID: cluster, Node: cfg.Name}
 }
 
-// writeBackup completes m, which comes from backupOrigin. The keys that are due at now count as expired.
+// writeBackup completes m, which comes from backupOrigin. The keys that are due at now count as expired, and
+// none is due at 0.
 func writeBackup(
 	w io.Writer, m snapshots.BackupMeta, v *mvcc.View, now mvcc.Time, opts []BackupOption, interrupted func() error,
 ) (BackupInfo, error) {

@@ -103,7 +103,14 @@ func testBackupContents(t *testing.T, ctx context.Context, form string, opts []r
 	var backup bytes.Buffer
 	info, err := backUp(ctx, &backup, opts...)
 	wantError(t, form, err, nil)
-	if old := bytes.Count(backup.Bytes(), []byte("old, ")); old != 3*len(opts) || info.Keys != 2+len(opts) {
+
+	wantOld, wantKeys := 0, 2
+	if len(opts) > 0 {
+		wantOld, wantKeys = 3, 3
+	} else if form == "BackupDir" { // no quorum has confirmed that the key is due
+		wantOld, wantKeys = 1, 3
+	}
+	if old := bytes.Count(backup.Bytes(), []byte("old, ")); old != wantOld || info.Keys != wantKeys {
 		t.Errorf("the backup has %d old values and %d keys", old, info.Keys)
 	}
 
@@ -117,7 +124,8 @@ func testBackupContents(t *testing.T, ctx context.Context, form string, opts []r
 	}
 
 	s = restoreOnlyNode(t, c, backup.Bytes(), raftstore.RestoreOptions{KeepRevisions: true})
-	if got := allKeyValues(t, ctx, s, info.Revision); !reflect.DeepEqual(got, live) {
+	wantError(t, "reading the due key", onlyError(s.Get(ctx, "due")), raftstore.ErrNotFound)
+	if got := allKeyValues(t, ctx, s, s.Revision()); !reflect.DeepEqual(got, live) {
 		t.Errorf("the restored store has %v, want %v", got, live)
 	}
 	wantError(t, "TimeToLive", onlyError(s.TimeToLive(ctx, 7)), nil)
@@ -146,6 +154,49 @@ func TestFastClockDropsNoKeyFromABackup(t *testing.T) {
 			t.Errorf("Backup: %+v, %v", info, err)
 		}
 	})
+}
+
+func TestFastClockDropsNoKeyWithoutAQuorum(t *testing.T) {
+	type tool = func(context.Context, *raftstoretest.Cluster, raftstore.Config, *bytes.Buffer) error
+	backUpDir := func(_ context.Context, _ *raftstoretest.Cluster, cfg raftstore.Config, b *bytes.Buffer) error {
+		return onlyError(raftstore.BackupDir(cfg, b))
+	}
+
+	for name, backUp := range map[string]tool{
+		"BackupDir": backUpDir,
+		"Recover": func(ctx context.Context, c *raftstoretest.Cluster, cfg raftstore.Config, b *bytes.Buffer) error {
+			return errors.Join(onlyError(raftstore.Recover(cfg)), backUpDir(ctx, c, cfg, b))
+		},
+		"BackupLocal": func(ctx context.Context, c *raftstoretest.Cluster, _ raftstore.Config, b *bytes.Buffer) error {
+			c.SkewClock("n1", 8*time.Hour)
+			c.Restart("n1")
+			defer c.Kill("n1")
+			return onlyError(c.Node("n1").BackupLocal(ctx, b))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+				c := raftstoretest.New(t, 3)
+				mustPut(t, ctx, c.Node("n1"), "k", "v", raftstore.TTL(time.Hour))
+				time.Sleep(time.Second)
+				for _, name := range c.Names() {
+					c.Kill(name)
+				}
+
+				ahead := dirOf(c, "n1")
+				ahead.Now = func() time.Time { return time.Now().Add(8 * time.Hour) }
+				var backup bytes.Buffer
+				wantError(t, name, backUp(ctx, c, ahead, &backup), nil)
+
+				c.Wipe("n1")
+				ahead.FS = dirOf(c, "n1").FS
+				wantError(t, "Restore", onlyError(raftstore.Restore(ahead, &backup)), nil)
+				c.SkewClock("n1", 0)
+				c.Restart("n1")
+				wantValue(t, ctx, c.Node("n1"), "k", "v")
+			})
+		})
+	}
 }
 
 func TestClientsBackupHasTheHistoryOnlyOnRequest(t *testing.T) {
