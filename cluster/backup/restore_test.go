@@ -31,6 +31,12 @@ func (s *site) expectLocked(name string, saved, key []byte) {
 		if !ok || !slices.Equal(locked.Secrets, []string{secretKey}) || !errors.Is(err, state.ErrSecretLocked) {
 			s.Fatalf("Restore returns %v", err)
 		}
+
+		for _, remedy := range []string{"secrets.key", "WithoutSecrets"} {
+			if !strings.Contains(err.Error(), remedy) {
+				s.Errorf("the error does not name %s: %v", remedy, err)
+			}
+		}
 	})
 }
 

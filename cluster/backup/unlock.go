@@ -88,7 +88,8 @@ func (u *unlocker) unlock(ctx context.Context, store *raftstore.Store) error {
 	}
 
 	if !u.locked.IsZero() && !u.dropsLocked {
-		return &LockedError{u.locked}
+		return fmt.Errorf("%w. Set RestoreOptions.Key to the contents of %s from one of the backup's servers, "+
+			"or set WithoutSecrets to restore all else", &LockedError{u.locked}, keyFile)
 	}
 
 	return u.dropLocked(ctx, store)

@@ -50,7 +50,7 @@ type Client struct {
 }
 
 // Open returns at once, and connects in the background; calls wait for the connection. Open returns the errors of
-// [client.Open].
+// [client.Open]. For a cluster with its own CA, use [OpenWithToken].
 func Open(cfg client.Config) (*Client, error) { return open(withDefaults(cfg), nil) }
 
 // OpenWithToken is Open for a cluster with its own CA. The token has the role state.ClientRole, and takes the place of

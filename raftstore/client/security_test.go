@@ -3,7 +3,9 @@ package client_test
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
+	"strings"
 	"testing"
 	"time"
 
@@ -116,6 +118,11 @@ func TestWhoIsRefused(t *testing.T) {
 			if time.Since(began) > time.Second {
 				l.Errorf("%s: refused only after %v", what, time.Since(began))
 			}
+		}
+
+		err := l.openClient(client.Config{}, "n0").WaitReady(l.ctx)
+		if !strings.Contains(fmt.Sprint(err), "needs a certificate, or a token") {
+			l.Errorf("the error of a client without TLS names no remedy: %v", err)
 		}
 
 		edge := l.Add(func(cfg *raftstore.Config) { cfg.Learner = true })

@@ -235,6 +235,8 @@ func (e *Endpoint) acceptTLS(c *conn) error {
 		reason := e.cfg.Identity().ID.Name() + " speaks TLS, which the caller does not"
 		if certs.HasSecret(e.cfg.TLS) {
 			reason += "; the caller needs the shared secret"
+		} else {
+			reason += "; the caller needs a certificate, or a token if the cluster issues them"
 		}
 		_, _ = plain.Conn.Write(encodeHelloReply(helloCert, versionMax, reason))
 	}
