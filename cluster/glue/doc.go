@@ -12,7 +12,7 @@
 //
 //	secure, err := raftstore.LoadSecret("n1", "/etc/app/secret", slog.Default())
 //	if err != nil {
-//		return err // a nil TLS would mean no protection
+//		return err // with a nil TLS, Open fails beyond loopback
 //	}
 //	members, err := membership.Open(membership.Config{Name: "n1", Cluster: "prod",
 //		Listen: ":7946", Seeds: seeds, TLS: secure})

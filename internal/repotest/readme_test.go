@@ -22,7 +22,7 @@ import (
 	"` + module + `/raftstore"
 )
 
-var sendBills func(context.Context, *raftstore.Store, raftstore.Cond) error
+var billUntilCanceled func(context.Context, *raftstore.Store, raftstore.Cond) error
 
 func run(ctx context.Context) error {
 %s}

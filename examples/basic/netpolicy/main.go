@@ -29,7 +29,7 @@ func run() error {
 		return err
 	}
 
-	// Set every namespace that has pods, or else rules that select namespaces miss those pods.
+	// Set every namespace that has pods, or else rules that need its labels fail closed for those pods.
 	if err := tracker.SetNamespace(clusterparts.Namespace{Name: "shop"}); err != nil {
 		return fmt.Errorf("adding the namespace: %w", err)
 	}
