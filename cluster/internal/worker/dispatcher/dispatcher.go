@@ -76,7 +76,7 @@ type Dispatcher struct {
 	hasWorkers      atomic.Bool
 	otherServers    serverLinks
 	lastTurnedAway  atomic.Pointer[time.Time] // a worker
-	lastArrival     atomic.Pointer[time.Time] // of a worker, whether it was taken or not
+	lastArrival     atomic.Pointer[time.Time] // of a worker that was taken, or told to come back
 	pingsOften      atomic.Bool
 	slack           atomic.Int64 // a time.Duration
 
@@ -131,7 +131,6 @@ func (d *Dispatcher) Serve(ctx context.Context, l net.Listener) {
 			return
 		}
 
-		d.lastArrival.Store(new(time.Now()))
 		wg.Go(func() {
 			defer c.Close()
 			if err := retry.CatchPanic(func() error { return d.serveWorker(ctx, c) }); ctx.Err() == nil {

@@ -26,7 +26,7 @@ const (
 func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
 	if err := d.awaitHandshake(ctx); err != nil {
-		d.turnAway(raw)
+		d.turnAway(raw, !errors.Is(err, errNotUp))
 		return err
 	}
 
@@ -53,6 +53,7 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	}
 
 	_ = raw.SetDeadline(time.Time{})
+	d.lastArrival.Store(new(time.Now()))
 	s := d.newSession(c, from, hello, keyID)
 	defer d.cfg.CheckWorker(s.worker)
 	defer d.removeSession(s)
@@ -61,6 +62,11 @@ func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 		return err
 	}
 
+	life, end := context.WithCancel(ctx)
+	defer s.signing.Wait()
+	defer end()
+
+	s.life = life
 	return s.link.Run(ctx)
 }
 
@@ -88,11 +94,12 @@ func (d *Dispatcher) awaitHandshake(ctx context.Context) error {
 }
 
 // turnAway answers in the place of a handshake.
-func (d *Dispatcher) turnAway(raw net.Conn) {
+func (d *Dispatcher) turnAway(raw net.Conn, isUp bool) {
 	d.lastTurnedAway.Store(new(time.Now()))
+	d.lastArrival.Store(new(time.Now()))
 
 	_ = raw.SetDeadline(time.Now().Add(greetingTimeout))
-	notReady := workerapi.NewNotReady(d.cfg.Store.Stats().Cluster)
+	notReady := workerapi.NewNotReady(d.cfg.Store.Stats().Cluster, isUp)
 	if _, err := raw.Write(notReady[:]); err == nil {
 		// Closing with unread bytes would reset the connection, and some systems then drop the answer.
 		_, _ = io.CopyN(io.Discard, raw, maxClientHello)

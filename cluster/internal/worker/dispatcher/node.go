@@ -91,7 +91,7 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 
 	isOverdue := time.Since(s.began) > s.cfg.Timings.Failover // or barriers would wait for its former server for ever
 	if err == nil && len(kv.Value) > 0 && string(kv.Value) != s.cfg.Server && (s.hasCaughtUp.Load() || isOverdue) {
-		_, _ = s.signLease(ctx, false) // the next renewal tries again
+		s.signLeaseSoon()
 	}
 
 	return renewed.Left, err
@@ -100,7 +100,7 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 // dismissIfUnserved sends the worker away if this server has long done nothing for it but renew its lease, and another
 // one can do more. Otherwise the worker would lose its lease as well.
 func (s *session) dismissIfUnserved() {
-	if age := time.Since(s.began); s.feed.Get() != nil && s.cfg.IsUp() {
+	if age := time.Since(s.began); s.index.Get() != nil && s.cfg.IsUp() {
 		s.servedFor.Store(int64(age))
 	} else if age-time.Duration(s.servedFor.Load()) > s.cfg.Timings.Failover && s.isOtherServerUp() {
 		s.link.End(errNotUp)

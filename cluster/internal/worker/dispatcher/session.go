@@ -41,10 +41,14 @@ type session struct {
 
 	promised                watch.Revision // by the results of calls
 	subscribed, hasCaughtUp atomic.Bool
-	servedFor               atomic.Int64  // from began until the server was last found Up and feeding it
+	servedFor               atomic.Int64  // from began until the server was last found Up and able to feed it
 	goodKeyRow              atomic.Uint64 // its revision, so that a renewal need not decode it
 	isSupported             atomic.Bool   // the node's session is of a supported release
 	guests                  atomic.Int32
+
+	life      context.Context // ends with the connection
+	signing   sync.WaitGroup
+	isSigning atomic.Bool
 }
 
 const (
@@ -208,13 +212,25 @@ func (s *session) receiveProgress(ctx context.Context, c net.Conn, f *feed.Feed)
 
 		f.Confirm(binary.BigEndian.Uint64(number))
 		if !s.hasCaughtUp.Swap(true) {
-			_, _ = s.signLease(ctx, false) // each renewal tries again
+			s.signLeaseSoon()
 		}
 
 		if err := s.upkeep.takeTokens(ctx, 1); err != nil {
 			return err
 		}
 	}
+}
+
+// signLeaseSoon does not wait for the write: a renewal that did would be late on slow disks, and the worker would move.
+func (s *session) signLeaseSoon() {
+	if s.isSigning.Swap(true) {
+		return
+	}
+
+	s.signing.Go(func() {
+		defer s.isSigning.Store(false)
+		_, _ = s.signLease(s.life, false) // each renewal tries again
+	})
 }
 
 // signLease makes the worker's lease name this server, if it has one and is not Away. Until then the server that it had

@@ -138,13 +138,14 @@ func (u *Uplink) replaceIfSilent(ctx context.Context, c *connection) attempt {
 	}
 }
 
-// seekServer tries once, and in a large cluster for its slack, since the queues there are longer. Another server that
-// is not ready does not count as a try: the worker's own, at addr, may be the only one that is.
+// seekServer tries once, and in a large cluster for its slack, since the queues there are longer. A server that is busy
+// does not count as a try, and neither does another one that is not Up: the worker's own, at addr, may be the only one.
 func (u *Uplink) seekServer(ctx context.Context, addr string) attempt {
 	limit := time.Now().Add(u.suspects.slack())
 	for pause := (retry.Backoff{First: u.timings.Heartbeat, Max: u.timings.Lease}); ; {
 		c, err := u.connectToServer(ctx)
-		triesAgain := time.Now().Before(limit) || c.addr != addr && errors.As(err, new(workerapi.NotReady))
+		answer, isNotReady := errors.AsType[workerapi.NotReady](err)
+		triesAgain := time.Now().Before(limit) || isNotReady && (answer.IsBusy() || c.addr != addr)
 		if err == nil || !triesAgain || !retry.Sleep(ctx, rand.N(pause.Next())) {
 			return attempt{c, err}
 		}

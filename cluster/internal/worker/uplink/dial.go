@@ -147,13 +147,28 @@ func (u *Uplink) greetServer(ctx context.Context, server dialed, welcome *worker
 	return secure, nil
 }
 
-// exchangeGreetings gives each step its own time, so that the wait for a turn does not cost the handshake that follows.
+// queuedConn renews its deadline at the server's first bytes, so that the wait for a turn does not cost the handshake.
+type queuedConn struct {
+	net.Conn
+	timeout time.Duration
+	hasTurn bool
+}
+
+func (c *queuedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 && !c.hasTurn {
+		c.hasTurn = true
+		_ = c.SetDeadline(time.Now().Add(c.timeout))
+	}
+	return n, err
+}
+
 func (u *Uplink) exchangeGreetings(
 	raw net.Conn, hello workerapi.Hello, welcome *workerapi.Welcome,
 ) (secure net.Conn, err error) {
 	_ = raw.SetDeadline(time.Now().Add(u.timings.Lease))
 	if _, err = raw.Write([]byte{byte(peer.Workers)}); err == nil {
-		secure, err = u.cfg.Credentials.Secure(raw)
+		secure, err = u.cfg.Credentials.Secure(&queuedConn{Conn: raw, timeout: u.timings.Lease})
 	}
 
 	_ = raw.SetDeadline(time.Now().Add(u.timings.Lease))

@@ -128,8 +128,8 @@ func (u *Uplink) identifyServer(ctx context.Context, addr string) (server string
 
 	own := u.cfg.Credentials.Cluster()
 	switch answer, isNotReady := errors.AsType[workerapi.NotReady](err); {
-	case isNotReady && answer != workerapi.NewNotReady(""):
-		return addr, answer == workerapi.NewNotReady(own)
+	case isNotReady && !answer.IsOf(""):
+		return addr, answer.IsOf(own)
 	case err == nil && welcome.Cluster != "":
 		return welcome.Server, welcome.Cluster == own
 	}
