@@ -77,6 +77,18 @@ func stopAllWhileOneSaves(
 	}
 }
 
+func TestAStopOfAllOutlastsAStallOfTheSlowest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := raftstoretest.New(t, 3)
+		time.AfterFunc(6*time.Second, func() {
+			c.Pause("n2")
+			time.Sleep(2 * time.Second)
+			c.Resume("n2")
+		})
+		stopAllWhileOneSaves(t, c, 2, (*raftstore.Store).GracefulStop)
+	})
+}
+
 func TestAStopThatLeavesAQuorumWaitsForNoOtherSave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := raftstoretest.New(t, 3)
