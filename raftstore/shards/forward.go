@@ -25,15 +25,17 @@ func (d *delivery) forward(ctx context.Context, v *view, owner Owner) (unsent er
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	body := d.body
+	defer context.AfterFunc(ctx, func() { body.Close() })() // HTTP/2 ignores the context while it reads the body
 
-	// The owner behind a Handler ends its requests itself, or passes them on, as long as it is a member.
-	replaced := v.owner(d.shard).life
-	if d.isOfHandler {
-		replaced = member.life
-	}
+	tenure := v.owner(d.shard).life
 	dog := newWatchdog(cancel)
 	defer dog.stop()
-	dog.armAfter(replaced)
+	if d.isOfHandler { // until it responds, a former owner may be passing the request on to one that loads
+		dog.armAfter(member.life)
+	} else {
+		dog.armAfter(tenure)
+	}
 
 	target, err := targetURL(d.r, owner.Addr)
 	if err != nil {
@@ -59,6 +61,7 @@ func (d *delivery) forward(ctx context.Context, v *view, owner Owner) (unsent er
 		},
 		ModifyResponse: func(response *http.Response) error {
 			d.prepareResponse(response, dog)
+			dog.armAfter(tenure)
 			return nil
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
@@ -140,15 +143,17 @@ func (d *delivery) prepareResponse(response *http.Response, dog *watchdog) {
 	}
 
 	dog.watchResponse(response)
-	if server, ok := d.r.Context().Value(http.ServerContextKey).(*http.Server); ok && d.isOfHandler {
-		if response.ContentLength < 0 { // Shutdown would wait for a stream for ever
-			dog.armAfter(d.shutdownOf(server))
-		}
+	if d.isOfHandler && response.ContentLength < 0 { // Shutdown would wait for a stream for ever
+		dog.armAfter(d.serving)
 	}
 }
 
-// shutdownOf returns a context that ends when a server's Shutdown begins.
-func (g *Group) shutdownOf(server *http.Server) context.Context {
+// shutdownOf returns a context that ends when the Shutdown of a request's server begins.
+func (g *Group) shutdownOf(r *http.Request) context.Context {
+	server, ok := r.Context().Value(http.ServerContextKey).(*http.Server)
+	if !ok {
+		return context.Background()
+	}
 	if known, ok := g.shutdowns.Load(server); ok {
 		return known.(context.Context)
 	}

@@ -295,3 +295,40 @@ func TestOneShardedServiceCallsAnother(t *testing.T) {
 		}
 	})
 }
+
+func TestAStreamThatBeginsDuringAShutdownEndsToo(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		l.settle(l.startProcess("a", processSettings{}, loadingFor(3*time.Second, echoLines)))
+		front := l.startProcess("b", processSettings{isRouter: true}, nil)
+
+		body, send := io.Pipe()
+		defer send.Close()
+		go post(l.browser(2), front.url, body)
+
+		time.Sleep(time.Second)
+		l.check(front.shutDown())
+	})
+}
+
+func TestARequestThatIsPassedOnWaitsForASlowLoad(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		f := loadingFor(18*time.Second, func(http.ResponseWriter, *http.Request) {})
+		a := l.startProcess("a", processSettings{}, f)
+		l.settle(a)
+		b := l.startProcess("b", processSettings{}, f)
+		l.settle(a, b)
+
+		time.AfterFunc(time.Second, a.stop)
+		if status, text := post(l.browser(1), b.url, nil); status != 200 {
+			l.Errorf("%d %s", status, text)
+		}
+	})
+}
+
+func loadingFor(d time.Duration, handler http.HandlerFunc) shardFunc {
+	return func(ctx context.Context, _ *process, held *shards.Held) error {
+		retry.Sleep(ctx, d)
+		held.Serve(ctx, handler)
+		return nil
+	}
+}

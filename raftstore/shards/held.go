@@ -118,9 +118,9 @@ func (r *registration) awaitReleaseRound(ended time.Time) {
 	}
 }
 
-// work runs the function until it succeeds or the tenure ends. It returns the failure of a run that has outlasted the
-// tenure, which may have been a save.
-func (r *registration) work(h *Held) error {
+// work runs the function until it succeeds or the tenure ends. It returns the failure of the last run if that may
+// have been a save: if the run has served, or has outlasted the tenure.
+func (r *registration) work(h *Held) (unsaved error) {
 	pauses := retry.Backoff{First: firstPause, Max: maxPause}
 	for h.ctx.Err() == nil {
 		began := time.Now()
@@ -141,10 +141,16 @@ func (r *registration) work(h *Held) error {
 		if time.Since(began) > maxPause {
 			pauses.Reset()
 		}
+
+		unsaved = nil
+		if hasServed {
+			unsaved = err
+		}
+
 		h.isPausing.Store(true)
 		h.stopServing() // no request may reach the state of this run
 		pauses.Wait(h.ctx)
 		h.isPausing.Store(false)
 	}
-	return nil
+	return unsaved
 }

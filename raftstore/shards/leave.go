@@ -18,17 +18,19 @@ func (r *registration) leave(ended context.Context) {
 	}
 
 	r.isLeaving.Store(true)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ended), r.member.StopTimeout)
+	registered, cancel := context.WithCancel(context.WithoutCancel(ended))
 	defer cancel()
-
-	ctx = retry.HideDeadline(ctx)
 	go func() {
 		select {
 		case <-r.held.Done():
 			cancel()
-		case <-ctx.Done():
+		case <-registered.Done():
 		}
 	}()
+
+	ctx, stop := context.WithTimeout(registered, r.member.StopTimeout)
+	defer stop()
+	ctx = retry.HideDeadline(ctx)
 
 	err := r.announceLeaving(ctx)
 	if err == nil && r.hasRunningFunction() {
@@ -47,8 +49,8 @@ func (r *registration) leave(ended context.Context) {
 		}
 	}
 
-	if err == nil && ctx.Err() == nil {
-		err = r.passRequestsOn(ctx)
+	if err == nil {
+		err = r.passRequestsOn(registered)
 	}
 	if err != nil && !chans.IsClosed(r.held.Done()) {
 		r.log.Warn("cannot hand the shards over; they move when the member's lease ends", "error", err)
@@ -124,8 +126,11 @@ func (t *transit) isQuiet() bool {
 // passRequestsOn keeps the member, and so its store and its server, until the requests in transit have reached the new
 // owners. Without another member, or with KeepFor, there are none to wait for.
 func (r *registration) passRequestsOn(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.maxWait)
+	defer cancel()
+
 	for r.member.KeepFor == 0 && !r.transit.isQuiet() && len(r.view.Load().listMembers()) > 0 {
-		if err := r.releaseFinished(ctx); err != nil {
+		if err := r.releaseFinished(retry.HideDeadline(ctx)); err != nil {
 			return err
 		}
 		if !retry.Sleep(ctx, quietPeriod/20) {

@@ -14,6 +14,10 @@ import (
 // end, as each of gRPC does, and would lose their trailers.
 const youngStream = 250 * time.Millisecond
 
+// returnGrace is how long a handler may take to return once it is cut off. Then its connection is broken, since
+// net/http sends no response before the return.
+const returnGrace = time.Second
+
 var errCutOff = errors.New("shards: the shard has gone, so the request can no longer be acknowledged")
 
 // response is the http.ResponseWriter of a request that a gate has admitted.
@@ -24,7 +28,8 @@ type response struct {
 	http.ResponseWriter
 	gate    *gate
 	control *http.ResponseController
-	cancel  context.CancelFunc // of the request
+	ctx     context.Context // of the request
+	cancel  context.CancelFunc
 	isHTTP1 bool
 
 	// mu orders the interruptions with the handler's return, after which the ResponseWriter must not be used.
@@ -33,6 +38,7 @@ type response struct {
 	isDuplex    bool
 	isStream    bool
 	hasReturned bool
+	isBroken    bool
 	hijacked    net.Conn // until it is closed
 	watches     []func() bool
 }
@@ -44,7 +50,7 @@ func (g *gate) serve(w http.ResponseWriter, r *http.Request) (isUnanswered bool)
 	defer cancel()
 
 	guarded := &response{
-		ResponseWriter: w, gate: g, control: http.NewResponseController(w), cancel: cancel,
+		ResponseWriter: w, gate: g, control: http.NewResponseController(w), ctx: ctx, cancel: cancel,
 		isHTTP1: r.ProtoMajor < 2, isDuplex: r.ProtoMajor >= 2,
 	}
 	guarded.watches = append(guarded.watches, context.AfterFunc(g.valid, guarded.cutOff))
@@ -56,7 +62,8 @@ func (g *gate) serve(w http.ResponseWriter, r *http.Request) (isUnanswered bool)
 	}
 
 	guarded.cutOff()
-	if !guarded.hasBegun {
+	guarded.update(func() { guarded.hasReturned = true })
+	if !guarded.hasBegun && !guarded.isBroken {
 		return true
 	}
 	if r.Context().Value(http.ServerContextKey) != nil {
@@ -92,6 +99,12 @@ func (w *response) begin() error {
 	}
 	w.hasBegun = true
 	return nil
+}
+
+func (w *response) Header() http.Header {
+	w.mu.Lock() // against breakConnection
+	defer w.mu.Unlock()
+	return w.ResponseWriter.Header()
 }
 
 func (w *response) WriteHeader(status int) {
@@ -142,6 +155,13 @@ func (w *response) EnableFullDuplex() error {
 	return w.control.EnableFullDuplex()
 }
 
+// CloseNotify is for the frameworks that still require it.
+func (w *response) CloseNotify() <-chan bool {
+	ended := make(chan bool, 1)
+	context.AfterFunc(w.ctx, func() { ended <- true })
+	return ended
+}
+
 // Unwrap lets an http.ResponseController set deadlines.
 func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
@@ -190,6 +210,23 @@ func (w *response) cutOff() {
 		if w.hasBegun {
 			_ = w.control.SetWriteDeadline(time.Now())
 		}
+		time.AfterFunc(returnGrace, w.breakConnection)
+	}
+}
+
+// breakConnection lets the client of a handler that hangs go. The deadline resets a stream of HTTP/2.
+func (w *response) breakConnection() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	if w.hasReturned || w.isBroken {
+		return
+	}
+	w.isBroken = true
+
+	_ = w.control.SetWriteDeadline(time.Now())
+	if conn, _, err := w.control.Hijack(); err == nil {
+		go conn.Close()
 	}
 }
 

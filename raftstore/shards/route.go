@@ -27,8 +27,8 @@ const tenureHeader = "Shard-Tenure"
 // the member that has forwarded the request. The status is 500 if key or a middleware has used up the body, or if the
 // owner finds another key.
 //
-// A forwarded response ends soon after its owner has gone, and a forwarded stream also soon after the start of
-// [http.Server.Shutdown].
+// A forwarded response ends soon after its owner has gone, and one of unknown length also 5 s after the
+// start of [http.Server.Shutdown].
 func (g *Group) Handler(key func(*http.Request) string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if key == nil {
@@ -36,7 +36,7 @@ func (g *Group) Handler(key func(*http.Request) string) http.Handler {
 			return
 		}
 
-		d := &delivery{Group: g, w: w, r: r, shard: g.ShardOf(key(r)), isOfHandler: true}
+		d := &delivery{Group: g, w: w, r: r, shard: g.ShardOf(key(r)), isOfHandler: true, serving: g.shutdownOf(r)}
 		defer d.leaveTransit()
 
 		if gate := d.findGate(); gate != nil {
@@ -70,7 +70,8 @@ type delivery struct {
 	w           http.ResponseWriter
 	r           *http.Request
 	shard       int
-	isOfHandler bool // and not of Route
+	isOfHandler bool            // and not of Route
+	serving     context.Context // for Handler: ends when the server's Shutdown begins
 
 	sentFor     uint64 // the token for which another member has forwarded it, or 0
 	isInTransit bool
@@ -227,18 +228,23 @@ func (d *delivery) awaitOwner(ctx context.Context, outdated *view) (v *view, own
 		target, isOwned := v.plan.targets[d.shard], false
 		owner, isOwned = d.ownerIn(v, d.shard)
 
-		// The sender can hear of a new tenure before its owner does. A false token harms only the request that has it.
+		// The sender can hear of a new tenure before its owner does. A false token only makes its request wait.
 		isCurrent := isOwned && owner.Token >= d.sentFor && v != outdated
 		if isCurrent && (owner.Held != nil || owner.Name == target && v.takesShards(target)) {
 			return true
 		}
 
-		if d.isOfHandler && d.isLeaving.Load() && !v.takesShards(target) { // the request would hold up the stop
-			hopeless = errNoSuccessor
-			return true
+		if v.takesShards(target) {
+			d.enterTransit()
+			return false
 		}
-		d.enterTransit()
-		return false
+
+		// Nobody is about to take the shard, so a stop does not wait for this request.
+		d.leaveTransit()
+		if d.isOfHandler && d.isLeaving.Load() {
+			hopeless = errNoSuccessor
+		}
+		return hopeless != nil
 	})
 
 	if err := errors.Join(err, hopeless); err != nil {

@@ -294,3 +294,47 @@ func TestRunReportsTheSavesOfAStopOfItsStore(t *testing.T) {
 		}
 	})
 }
+
+func TestRunReportsASaveThatHasFailedJustBeforeTheStop(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		own, stopServing := context.WithCancel(l.Context())
+		p := l.startProcess("a", processSettings{}, func(_ context.Context, _ *process, held *shards.Held) error {
+			held.Serve(own, nil)
+			return raftstore.ErrQuota
+		})
+		l.settle(p)
+
+		stopServing()
+		time.Sleep(time.Millisecond)
+		if err := p.shutDown(); !errors.Is(err, shards.ErrNotSaved) {
+			l.Errorf("Run returns %v", err)
+		}
+	})
+}
+
+func TestTheClientOfAHandlerThatHangsIsLetGo(t *testing.T) {
+	hang := func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stream" {
+			w.(http.Flusher).Flush()
+		}
+		time.Sleep(time.Minute)
+		w.Header().Set("Late", "true")
+	}
+
+	inBothVersions(t, always(hang), func(l *lab, owner *process, browser *http.Client, url string) {
+		defer time.Sleep(time.Minute)
+		time.AfterFunc(time.Second, owner.stop)
+
+		began := time.Now()
+		var requests sync.WaitGroup
+		for _, path := range []string{"/stream", "/plain"} {
+			requests.Go(func() {
+				status, text := post(browser, url+path, nil)
+				if took := time.Since(began); status == 200 || status == 503 || took > 8*time.Second {
+					l.Errorf("%s, after %v: %d %s", path, took, status, text)
+				}
+			})
+		}
+		requests.Wait()
+	})
+}
