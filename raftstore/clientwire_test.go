@@ -58,7 +58,7 @@ func newWireSample() *wireSample {
 					true,
 					12,
 					nil,
-					0, 0, false, false,
+					0, 0, false, false, false,
 				},
 			},
 			Else: []Op{{Kind: Nested, Txn: &Txn{}}},

@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"context"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,18 +19,17 @@ type quorumClock struct {
 	life    *lifecycle
 	updated wakeup // signals a new reading
 
-	last      atomic.Value // a *clockReading
+	last      atomic.Pointer[clockReading]
 	ttlWrites atomic.Int64 // since the last fetch began
 
 	// Only the running fetch uses these.
-	uncertainty time.Duration   // of the last reading
-	agreement   *clockAgreement // the last one, or nil
-	oldestPoll  *clockPoll      // the oldest that may lack responses, or nil
+	uncertainty time.Duration // of the last reading
+	agreedPoll  *clockPoll    // the last one whose clocks have agreed
+	oldestPoll  *clockPoll    // the oldest that may lack responses
 
-	mu          sync.Mutex
-	isFetching  bool
-	waiting     []func(*clockReading) // for the running fetch; they get nil if it fails
-	waitingNext []func(*clockReading) // the same for the fetch after it
+	mu         sync.Mutex
+	isFetching bool
+	waiting    []func(*clockReading) // for the next fetch
 }
 
 // clockReading is immutable.
@@ -61,111 +61,104 @@ func (c *quorumClock) readOwnClock() wallclock.Reading {
 
 // estimate returns the time by the last reading, and that reading's age. It returns false if there is no valid reading.
 func (c *quorumClock) estimate() (_ wallclock.Bounds, age time.Duration, ok bool) {
-	last, _ := c.last.Load().(*clockReading)
+	last := c.last.Load()
 	if last == nil {
 		return wallclock.Bounds{}, 0, false
 	}
+	return last.At(time.Now()), time.Since(last.Received), c.isValid(last)
+}
 
+// isValid reports whether there is a reading, and this node's clock has not stepped since.
+func (c *quorumClock) isValid(r *clockReading) bool {
 	own := c.readOwnClock()
-	now := own.Received
-	return last.At(now), now.Sub(last.Received), !last.hasOwnClockStepped(own)
+	return r != nil && !wallclock.AreApart(own.At(own.Received), r.own.At(own.Received), maxClockStep)
 }
 
-func (r *clockReading) hasOwnClockStepped(own wallclock.Reading) bool {
-	return areApart(own.At(own.Received), r.own.At(own.Received), maxClockStep)
-}
-
-func areApart(a, b wallclock.Bounds, gap time.Duration) bool {
-	return wallclock.Add(a.Latest, gap) < b.Earliest || wallclock.Add(b.Latest, gap) < a.Earliest
-}
-
-// read returns the time by a recent reading. Errors: ctx's error joined with ErrNoLeader, or the reason why the store
-// stopped.
-func (c *quorumClock) read(ctx context.Context) (wallclock.Bounds, error) {
-	for {
-		now, age, ok := c.estimate()
-		if ok && age <= 2*c.node.cfg.HeartbeatTimeout {
-			if age > c.node.cfg.HeartbeatTimeout/2 { // so that a steady stream of calls never waits
-				c.fetch(nil)
-			}
-			return now, nil
-		}
-
-		if c.awaitReading(ctx, c.fetch) == nil {
-			if err := c.node.pauseForLeader(ctx); err != nil {
-				return wallclock.Bounds{}, err
-			}
-		}
+// recentReading returns a valid one that is not older than maxAge, or nil. It renews that reading in time, so that a
+// steady stream of calls never waits.
+func (c *quorumClock) recentReading(maxAge time.Duration) *clockReading {
+	last := c.last.Load()
+	if !c.isValid(last) || time.Since(last.Received) > maxAge {
+		return nil
 	}
+
+	if time.Since(last.Received) > maxAge/2 {
+		c.fetch(nil)
+	}
+	return last
 }
 
-// readForTTL returns the time from which a TTL counts. It waits for a new reading unless the node is busy: if the other
-// clocks have been corrected since the last one, which this node cannot see, the key would expire early. Errors:
-// ErrClockSkew, and the errors of read.
-func (c *quorumClock) readForTTL(ctx context.Context) (mvcc.Time, error) {
+// read returns the time by a recent reading. Errors: those of freshReading.
+func (c *quorumClock) read(ctx context.Context) (_ wallclock.Bounds, err error) {
+	reading := c.recentReading(2 * c.node.cfg.HeartbeatTimeout)
+	if reading == nil {
+		reading, err = c.freshReading(ctx)
+	}
+	if err != nil {
+		return wallclock.Bounds{}, err
+	}
+	return reading.At(time.Now()), nil
+}
+
+// readForTTL returns the time from which a TTL counts: the later one, if the clocks are in dispute. It waits for a new
+// reading unless the node is busy: if the other clocks have been corrected since the last one, which this node cannot
+// see, the key would expire early. Errors: ErrClockSkew, and those of freshReading.
+func (c *quorumClock) readForTTL(ctx context.Context, ttl time.Duration) (mvcc.Time, error) {
 	began := time.Now()
 	c.ttlWrites.Add(1)
-	if last := c.reusableReading(); last != nil {
+
+	last := c.last.Load()
+	if last != nil && last.isBusy && last.suits(ttl) && c.recentReading(maxBusyReuse) == last {
 		return last.At(time.Now()).Latest, nil
 	}
 
-	_, age, ok := c.estimate()
-	knewTime := ok && age <= 2*c.node.cfg.HeartbeatTimeout
-
-	reading := c.awaitReading(ctx, c.fetchFresh)
-	for reading == nil {
-		if err := c.node.pauseForLeader(ctx); err != nil {
-			return 0, err
-		}
-		reading = c.awaitReading(ctx, c.fetchFresh)
+	reading, err := c.freshReading(ctx)
+	if err != nil {
+		return 0, err
 	}
-	if reading.isDisputed {
+	if !reading.suits(ttl) {
 		return 0, ErrClockSkew
 	}
 
 	// A reading that only confirms the time does not prolong the TTL by its round trips.
 	now := time.Now()
 	start := reading.At(now).Latest
-	if knewTime {
+	if c.isValid(last) && began.Sub(last.Received) <= 2*c.node.cfg.HeartbeatTimeout {
 		start -= min(start, mvcc.Time(now.Sub(began)/time.Microsecond))
 	}
 	return start, nil
 }
 
-// reusableReading returns nil unless a busy node has taken a reading just now. It renews that reading in time.
-func (c *quorumClock) reusableReading() *clockReading {
-	last, _ := c.last.Load().(*clockReading)
-	if last == nil || !last.isBusy || last.isDisputed {
-		return nil
-	}
-
-	own := c.readOwnClock()
-	age := own.Received.Sub(last.own.Sent)
-	if age > maxBusyReuse || last.hasOwnClockStepped(own) {
-		return nil
-	}
-
-	if age > maxBusyReuse/2 {
-		c.fetch(nil)
-	}
-	return last
+// suits reports whether a dispute is at most a tenth of a TTL. The round trips of the fetch are no part of it.
+func (r *clockReading) suits(ttl time.Duration) bool {
+	width := wallclock.Until(r.Earliest, r.Latest, math.MaxInt64)
+	return !r.isDisputed || width-2*r.Received.Sub(r.own.Sent)-time.Millisecond <= ttl/10
 }
 
-// awaitReading returns nil if it has got no reading from fetch.
-func (c *quorumClock) awaitReading(ctx context.Context, fetch func(then func(*clockReading))) *clockReading {
-	fetched := make(chan *clockReading, 1)
-	fetch(func(r *clockReading) { fetched <- r })
+// freshReading returns one that has begun after the call. Errors: ctx's error joined with ErrNoLeader, or the reason
+// why the store stopped.
+func (c *quorumClock) freshReading(ctx context.Context) (*clockReading, error) {
+	for {
+		fetched := make(chan *clockReading, 1)
+		c.fetch(func(r *clockReading) { fetched <- r })
 
-	select {
-	case reading := <-fetched:
-		return reading
-	case <-ctx.Done():
-	case <-c.life.stopping:
+		select {
+		case reading := <-fetched:
+			if reading != nil {
+				return reading, nil
+			}
+		case <-ctx.Done():
+		case <-c.life.stopping:
+		}
+
+		if err := c.node.pauseForLeader(ctx); err != nil {
+			return nil, err
+		}
 	}
-	return nil
 }
 
-// fetch gets a new reading in the background, unless that is under way. then may be nil, and must not block.
+// fetch gets a new reading in the background, unless that is under way. then, unless it is nil, gets a reading that
+// begins after the call, or nil if that fails. It must not block.
 func (c *quorumClock) fetch(then func(*clockReading)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -178,20 +171,10 @@ func (c *quorumClock) fetch(then func(*clockReading)) {
 	}
 }
 
-// fetchFresh is fetch for a reading that begins after the call. Concurrent callers share one.
-func (c *quorumClock) fetchFresh(then func(*clockReading)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	c.waitingNext = append(c.waitingNext, then)
-	if !c.isFetching {
-		c.isFetching = c.life.goUnlessStopping(c.runFetch)
-	}
-}
-
 func (c *quorumClock) runFetch() {
 	c.mu.Lock()
-	c.waiting, c.waitingNext = append(c.waiting, c.waitingNext...), nil
+	waiting := c.waiting
+	c.waiting = nil
 	c.mu.Unlock()
 
 	own, isBusy := c.readOwnClock(), c.ttlWrites.Swap(0) >= busyTTLWrites
@@ -203,11 +186,7 @@ func (c *quorumClock) runFetch() {
 	}
 
 	c.mu.Lock()
-	waiting := c.waiting
-	c.waiting, c.isFetching = nil, false
-	if len(c.waitingNext) > 0 {
-		c.isFetching = c.life.goUnlessStopping(c.runFetch)
-	}
+	c.isFetching = len(c.waiting) > 0 && c.life.goUnlessStopping(c.runFetch)
 	c.mu.Unlock()
 
 	for _, then := range waiting {
@@ -258,7 +237,7 @@ func (c *quorumClock) handleQuorumClock(reply rpc.ReplyFunc) {
 	}
 
 	arrived := time.Now()
-	c.fetchFresh(func(r *clockReading) {
+	c.fetch(func(r *clockReading) {
 		if r == nil {
 			reply(rpc.NotLeader, nil)
 			return

@@ -1,8 +1,8 @@
 package raftstore
 
 import (
-	"slices"
-	"sync/atomic"
+	"maps"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -10,141 +10,69 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
-// voterClock is one voter's response to a poll.
-type voterClock struct {
-	id      datadir.NodeID
-	reading wallclock.Reading
-	err     error
-}
-
-// clockPoll is one round of the leader's requests for the voters' clocks.
+// clockPoll is one round of the leader's requests for the voters' clocks. It also takes those that respond too late.
 type clockPoll struct {
-	term           uint64
-	began          time.Time
-	voters, quorum int
-	responses      chan voterClock // has capacity for all, since some arrive after the poll has been evaluated
-	pending        atomic.Int32    // responses that have not arrived
+	began     time.Time
+	responded wakeup
 
-	// The responses that have been taken from the channel, without the failures. ids[i] has sent readings[i].
-	ids      []datadir.NodeID
-	readings []wallclock.Reading
+	mu       sync.Mutex
+	readings wallclock.Poll
+	pending  int
 }
 
-func (p *clockPoll) record(got voterClock) {
-	if got.err == nil {
-		p.ids, p.readings = append(p.ids, got.id), append(p.readings, got.reading)
+// result returns the readings so far, and how many voters have yet to respond.
+func (p *clockPoll) result() (_ wallclock.Poll, pending int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return maps.Clone(p.readings), p.pending
+}
+
+func (p *clockPoll) record(id datadir.NodeID, reading wallclock.Reading, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.pending--
+	if err == nil {
+		p.readings[string(id)] = reading
 	}
-}
-
-// clockAgreement is a time that a quorum of the clocks has shown.
-type clockAgreement struct {
-	wallclock.Reading
-	poll *clockPoll
-}
-
-func (a *clockAgreement) matches(r wallclock.Reading, now time.Time) bool {
-	return !areApart(a.At(now), r.At(now), maxClockSkew)
-}
-
-func (a *clockAgreement) hasQuorum(now time.Time) bool {
-	matching := 0
-	for _, r := range a.poll.readings {
-		if a.matches(r, now) {
-			matching++
-		}
-	}
-	return matching >= a.poll.quorum
-}
-
-// hasOutvoted also counts the responses that came too late for the poll.
-func (a *clockAgreement) hasOutvoted(id datadir.NodeID) bool {
-	for len(a.poll.responses) > 0 {
-		a.poll.record(<-a.poll.responses)
-	}
-
-	i := slices.Index(a.poll.ids, id)
-	return i >= 0 && !a.matches(a.poll.readings[i], time.Now())
-}
-
-// settle returns the time by the agreement, for a poll whose readings disagree. It returns false if it cannot tell.
-func (a *clockAgreement) settle(p *clockPoll, now time.Time) (_ wallclock.Bounds, ok bool) {
-	// Under another leader, the clocks may have agreed on another time.
-	if a == nil || a.poll.term != p.term {
-		return wallclock.Bounds{}, false
-	}
-
-	bounds := a.At(now)
-	for i, r := range p.readings {
-		switch {
-		case a.matches(r, now): // it widens the bounds, so that a drift of the monotonic clock shortens no TTL
-			b := r.At(now)
-			bounds.Earliest, bounds.Latest = min(bounds.Earliest, b.Earliest), max(bounds.Latest, b.Latest)
-			ok = true
-		case !a.hasOutvoted(p.ids[i]): // this clock may have been corrected, and the agreement be wrong
-			return wallclock.Bounds{}, false
-		}
-	}
-	return bounds, ok
+	p.responded.wakeLoop()
 }
 
 func (c *quorumClock) pollVoters() (clockReading, error) {
-	p := c.startPoll()
-	c.collectReadings(p)
-	if len(p.readings) < p.quorum {
-		return clockReading{}, ErrNoLeader
-	}
-
-	now := time.Now()
-	combined := wallclock.Reading{Bounds: wallclock.Combine(p.readings, p.quorum, now), Sent: now, Received: now}
-	if !wallclock.Disagree(p.readings, p.quorum, now, maxClockSkew) {
-		c.agreement = &clockAgreement{combined, p}
-		if !c.agreement.hasQuorum(now) { // the median of clocks that all differ outvotes none
-			c.agreement = nil
-		}
-		return clockReading{Reading: combined}, nil
-	}
-
-	settled, isSettled := c.agreement.settle(p, now)
-	if isSettled {
-		combined.Bounds = settled
-	}
-	return clockReading{Reading: combined, isDisputed: !isSettled}, nil
-}
-
-func (c *quorumClock) startPoll() *clockPoll {
 	voters := c.node.Voters()
-	p := &clockPoll{
-		term:      c.node.raft.CurrentTerm(),
-		began:     time.Now(),
-		voters:    len(voters),
-		quorum:    len(voters)/2 + 1,
-		responses: make(chan voterClock, len(voters)),
-	}
+	p := &clockPoll{began: time.Now(), responded: newWakeup(), readings: wallclock.Poll{}, pending: len(voters)}
 	for _, id := range voters {
 		c.askVoter(id, p)
 	}
 
-	if c.oldestPoll == nil || c.oldestPoll.pending.Load() == 0 {
-		c.oldestPoll = p
+	quorum := len(voters)/2 + 1
+	readings := c.awaitReadings(p, quorum)
+	if len(readings) < quorum {
+		return clockReading{}, ErrNoLeader
 	}
-	return p
+
+	agreed, _ := c.agreedPoll.result()
+	now := time.Now()
+	bounds, verdict := wallclock.Decide(readings, agreed, quorum, now)
+	if verdict == wallclock.Agreed {
+		c.agreedPoll = p
+	}
+	return clockReading{Bounds: bounds, Sent: now, Received: now, isDisputed: verdict == wallclock.Disputed}, nil
 }
 
 func (c *quorumClock) askVoter(id datadir.NodeID, p *clockPoll) {
 	if id == c.node.id {
-		p.responses <- voterClock{id: id, reading: c.readOwnClock()}
+		p.record(id, c.readOwnClock(), nil)
 		return
 	}
 
-	p.pending.Add(1)
 	sent := time.Now()
 	c.node.rpc.ClientFor(id).Call(rpc.KindClock, nil, func(response []byte, err error) {
 		var reading wallclock.Reading
 		if err == nil {
 			reading, err = wallclock.DecodeResponse(response, sent, time.Now())
 		}
-		p.pending.Add(-1)
-		p.responses <- voterClock{id, reading, err}
+		p.record(id, reading, err)
 
 		if err == nil { // here, because the poll does not wait for the slower voters
 			c.node.skew.recordReading(skewSource{voter: id}, reading, c.node.cfg.Now)
@@ -153,37 +81,39 @@ func (c *quorumClock) askVoter(id datadir.NodeID, p *clockPoll) {
 }
 
 // countSilentVoters returns the number of voters that have owed a response for a heartbeat timeout.
-func (c *quorumClock) countSilentVoters() int {
+func (c *quorumClock) countSilentVoters(latest *clockPoll) int {
+	_, pending := c.oldestPoll.result()
+	if pending == 0 {
+		c.oldestPoll = latest
+	}
 	if time.Since(c.oldestPoll.began) < c.node.cfg.HeartbeatTimeout {
 		return 0
 	}
-	return int(c.oldestPoll.pending.Load())
+	return pending
 }
 
-// collectReadings waits for a quorum. It waits for the other voters only as long as the readings are uncertain, since
+// awaitReadings waits for a quorum. It waits for the other voters only as long as the readings are uncertain, since
 // that is all that more readings could gain, and not for silent voters, which would delay every write with a TTL.
-func (c *quorumClock) collectReadings(p *clockPoll) {
+func (c *quorumClock) awaitReadings(p *clockPoll, quorum int) wallclock.Poll {
 	timeout := time.NewTimer(c.node.rpcTimeout())
 	defer timeout.Stop()
 
-	for left := p.voters - 1; left >= 0; left-- {
+	for {
+		readings, pending := p.result()
+		if pending == 0 || len(readings) >= quorum && pending <= c.countSilentVoters(p) {
+			return readings
+		}
+		if len(readings) >= quorum {
+			bounds, _ := wallclock.Decide(readings, nil, quorum, time.Now())
+			timeout.Reset(wallclock.Until(bounds.Earliest, bounds.Latest, c.node.cfg.HeartbeatTimeout))
+		}
+
 		select {
-		case got := <-p.responses:
-			p.record(got)
+		case <-p.responded:
 		case <-timeout.C:
-			return
+			return readings
 		case <-c.life.stopping:
-			return
+			return nil
 		}
-
-		if len(p.readings) < p.quorum {
-			continue
-		}
-		if left <= c.countSilentVoters() {
-			return
-		}
-
-		bounds := wallclock.Combine(p.readings, p.quorum, time.Now())
-		timeout.Reset(wallclock.Until(bounds.Earliest, bounds.Latest, c.node.cfg.HeartbeatTimeout))
 	}
 }

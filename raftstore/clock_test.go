@@ -118,7 +118,7 @@ func TestSilentVoterDelaysNoTTL(t *testing.T) {
 }
 
 // At any time, at most one clock is wrong and one voter is down. A write then gets exactly its TTL, or fails, which it
-// may only do while the wrong clock is needed for a quorum. No key disappears before its time.
+// may only do while the wrong clock is needed for a quorum. Likewise a read finds a key exactly until its expiry.
 func TestOneWrongClockChangesNoTTL(t *testing.T) {
 	for seed := range scale.Seeds(t, 30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -195,11 +195,14 @@ func (r *clockRun) write(key string) {
 func (r *clockRun) checkKeys() {
 	for _, kv := range r.keys {
 		_, err := r.c.Leader().Get(r.t.Context(), kv.Key)
+		if errors.Is(err, raftstore.ErrClockSkew) && r.down != "" && r.wrong != "" && r.down != r.wrong {
+			continue
+		}
+
 		if left := time.Until(kv.Expires); err != nil && left > 0 {
 			r.t.Fatalf("%v before the expiry of %s: %v", left, kv.Key, err)
 		}
-
-		if late := time.Since(kv.Expires); err == nil && r.down == "" && late > time.Second {
+		if late := time.Since(kv.Expires); err == nil && late > time.Millisecond {
 			r.t.Fatalf("%s exists %v after its expiry", kv.Key, late)
 		}
 	}

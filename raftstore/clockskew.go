@@ -10,11 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/wallclock"
 )
 
-// A clock that is wrong by more than maxClockSkew is logged, once in skewWarningInterval.
-const (
-	maxClockSkew        = time.Second
-	skewWarningInterval = 10 * time.Minute
-)
+// skewWarningInterval is how often a clock that is wrong is logged.
+const skewWarningInterval = 10 * time.Minute
 
 // skewMonitor compares this node's clock with the readings that probes and TTLs take of the other voters anyway.
 type skewMonitor struct {
@@ -69,7 +66,7 @@ func (m *skewMonitor) recordReading(source skewSource, reading wallclock.Reading
 	maps.DeleteFunc(m.skews, func(_ skewSource, s measuredSkew) bool { return now.After(s.validUntil) })
 	m.skews[source] = measured
 
-	mustWarn := measured.skew > maxClockSkew && now.Sub(m.warnedAt) >= skewWarningInterval
+	mustWarn := measured.skew > wallclock.Tolerance && now.Sub(m.warnedAt) >= skewWarningInterval
 	if mustWarn {
 		m.warnedAt = now
 	}

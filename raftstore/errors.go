@@ -57,9 +57,10 @@ var (
 	// ErrUnknownOutcome: these writes are applied once there is space, unless the node stops first. Deleting keys is a
 	// write too, so the space must come from elsewhere, and a linearizable read of a key that has just expired fails.
 	ErrDiskFull = errors.New("raftstore: disk full")
-	// ErrClockSkew means that a write with a [TTL] was rejected, because the clocks of the reachable voters disagree
-	// and nothing tells which is right. Nothing was written. Correct the clock, or bring the missing voter back.
-	ErrClockSkew = errors.New("raftstore: a TTL cannot start, because the clocks of the reachable voters disagree")
+	// ErrClockSkew means that the clocks of the reachable voters disagree, and nothing tells which is right. The call
+	// depends on a key that has expired by only one of them, or starts too short a [TTL]. Nothing was written. Correct
+	// the clock, or bring the missing voter back.
+	ErrClockSkew = errors.New("raftstore: an expiry is in doubt, because the clocks of the reachable voters disagree")
 	// ErrFuture means that the requested revision does not exist yet.
 	ErrFuture = errors.New("raftstore: future revision")
 	// ErrNotLeader means that a call that needs the leader was made on another node.

@@ -37,6 +37,7 @@ var errKeyDue = errors.New("raftstore: a key may have expired")
 
 func newKeyExpirer(n *raftNode, queue *proposals.Queue) *keyExpirer {
 	clock := &quorumClock{node: n, life: n.life, updated: newWakeup()}
+	clock.agreedPoll, clock.oldestPoll = new(clockPoll), new(clockPoll)
 	return &keyExpirer{node: n, life: n.life, queue: queue, clock: clock}
 }
 
@@ -121,7 +122,7 @@ func (k keySelection) hasDueKey(v *mvcc.View, now mvcc.Time) bool {
 }
 
 // awaitDeletions returns v, or a later view, in which the call reads no key that was due when it began. Keys that
-// expire after cutoff were not due then.
+// expire after cutoff were not due then. It fails with ErrClockSkew if the clocks dispute whether a key is.
 func (e *keyExpirer) awaitDeletions(
 	ctx context.Context, v *mvcc.View, reads keySelection,
 ) (_ *mvcc.View, cutoff mvcc.Time, err error) {
@@ -136,13 +137,17 @@ func (e *keyExpirer) awaitDeletions(
 
 	for reads.hasDueKey(v, cutoff) {
 		// The clocks are read in each round, since the leader deletes nothing once they are set back.
-		now, err := e.clock.read(ctx)
+		due, mayBeDue, err := e.readCutoffs(ctx)
 		if err != nil {
 			return nil, 0, err
 		}
-		cutoff = min(cutoff, now.Earliest)
+
+		cutoff = min(cutoff, mayBeDue)
 		if !reads.hasDueKey(v, cutoff) {
 			break
+		}
+		if !reads.hasDueKey(v, min(cutoff, due)) { // no deletion is to be expected
+			return nil, 0, ErrClockSkew
 		}
 
 		v, err = e.awaitNextView(ctx, v)
@@ -151,6 +156,24 @@ func (e *keyExpirer) awaitDeletions(
 		}
 	}
 	return v, cutoff, nil
+}
+
+// readCutoffs returns up to when keys are due, and up to when they may be. These differ only in a dispute, for which it
+// takes a new reading: the missing voter may be back.
+func (e *keyExpirer) readCutoffs(ctx context.Context) (due, mayBeDue mvcc.Time, err error) {
+	reading := e.clock.recentReading(2 * e.node.cfg.HeartbeatTimeout)
+	if reading == nil || reading.isDisputed {
+		reading, err = e.clock.freshReading(ctx)
+	}
+	if err != nil {
+		return 0, 0, err
+	}
+
+	now := reading.At(time.Now())
+	if reading.isDisputed {
+		return now.Earliest, now.Latest, nil
+	}
+	return now.Earliest, now.Earliest, nil
 }
 
 // awaitNextView waits for at most a heartbeat timeout.
@@ -194,11 +217,11 @@ func (s *Store) prepareExpiries(ctx context.Context, t *mvcc.Txn) (cutoff mvcc.T
 	}
 
 	cutoff, err = s.awaitDeletionsBeforeWrite(ctx, t)
-	if err != nil || !t.HasExpiry() {
+	if err != nil || t.FirstExpiry() == 0 {
 		return cutoff, err
 	}
 
-	start, err := s.expirer.clock.readForTTL(ctx)
+	start, err := s.expirer.clock.readForTTL(ctx, wallclock.Until(0, t.FirstExpiry(), math.MaxInt64))
 	if err != nil {
 		return 0, err
 	}

@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -11,8 +12,10 @@ import (
 
 // Register keeps a key in the store for as long as ctx lasts, as an entry in a list of live peers. The key has a lease
 // of its own, so it goes 5 s after a crash, or after its [HoldTTL]. Register puts the key back after that lease is lost
-// or the key is deleted. When ctx ends, Register removes the key and returns nil. While the key exists for somebody
-// else, such as a process that has just crashed, Register logs a warning and waits.
+// or the key is deleted or taken off that lease. When ctx ends, Register removes the key and returns nil.
+//
+// While the key is somebody else's and has a lease or an expiry, as after a crash, Register logs a warning and waits.
+// If it has neither, Register leaves it alone, and fails with ErrConflict and a *clusterparts.FieldError.
 //
 // f may be nil. Otherwise f runs each time that the key has been put, as in [Store.Lead], and the key stays until f has
 // returned. The errors and the retries are those of Lead too.
@@ -46,6 +49,7 @@ func registerUntilDone(
 
 	value = slices.Clone(value) // each registration uses it again
 	var last *Held
+	var created Revision // when this call has last created the key
 	acquire := func(ctx context.Context) (_ *Held, err error) {
 		if last != nil { // after an outage a new leader gives the lost lease, and so the key, a whole TTL again
 			if err := last.lease.Revoke(ctx); err != nil {
@@ -53,7 +57,14 @@ func registerUntilDone(
 			}
 		}
 
+		if err := awaitAbsence(ctx, s, key, created); err != nil {
+			return nil, err
+		}
+
 		last, err = registerOnce(ctx, s, key, value, ttl)
+		if err == nil {
+			created = last.contender.Token
+		}
 		return last, err
 	}
 
@@ -67,10 +78,6 @@ func registerUntilDone(
 }
 
 func registerOnce(ctx context.Context, s host, key string, value []byte, ttl time.Duration) (*Held, error) {
-	if err := awaitAbsence(ctx, s, key); err != nil {
-		return nil, err
-	}
-
 	lease, err := s.grantForLock(ctx, ttl)
 	if err != nil {
 		return nil, err
@@ -87,16 +94,46 @@ func registerOnce(ctx context.Context, s host, key string, value []byte, ttl tim
 	return h.beginOwnership()
 }
 
-// awaitAbsence never takes a key over, since two live processes with one name would take it from each other for ever.
-func awaitAbsence(ctx context.Context, s host, key string) error {
-	existing, err := s.Get(ctx, key)
-	if errors.Is(err, ErrNotFound) {
-		return nil
+// awaitAbsence deletes the key only if the caller has created it, and it is on no lease. Two live processes with one
+// name would otherwise take it from each other for ever.
+func awaitAbsence(ctx context.Context, s host, key string, created Revision) error {
+	for isLogged := false; ; isLogged = true {
+		existing, err := s.Get(ctx, key)
+		switch {
+		case errors.Is(err, ErrNotFound):
+			return nil
+		case err != nil:
+			return err
+		case existing.Lease == 0 && existing.Create == created:
+			_, err := writeSingleKey(ctx, s, "Delete", DeleteKey, key, nil, []WriteOption{IfRevision(existing.Mod)})
+			return err
+		case existing.Lease == 0 && existing.Expires.IsZero():
+			reason := fmt.Sprintf("is %.200q, which exists without a lease or a TTL; delete it, or use another", key)
+			return wrapErrors(argumentError("Register", "key", reason), ErrConflict)
+		}
+
+		if !isLogged {
+			s.lifecycle().log.Warn("the key to register exists; waiting until it goes", "name", key)
+		}
+		if err := awaitChangeOfLifetime(ctx, s, existing); err != nil {
+			return err
+		}
 	}
-	if err != nil {
-		return err
+}
+
+// awaitChangeOfLifetime returns when a key has gone or changed its lease. A key can lose its expiry without that, so
+// one that has an expiry is left after a while.
+func awaitChangeOfLifetime(ctx context.Context, s host, kv KV) error {
+	waiting := ctx
+	if kv.Lease == 0 {
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithTimeout(ctx, 10*s.retryPause())
+		defer cancel()
 	}
 
-	s.lifecycle().log.Warn("the key to register exists; waiting until it goes", "name", key)
-	return s.awaitDeparture(ctx, lock.Contender{Key: key, Token: existing.Create, Lease: int64(existing.Lease)})
+	err := s.awaitDeparture(waiting, lock.Contender{Key: kv.Key, Token: kv.Create, Lease: int64(kv.Lease)})
+	if waiting.Err() != nil {
+		return ctx.Err()
+	}
+	return err
 }

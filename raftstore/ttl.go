@@ -11,15 +11,17 @@ import (
 // linearizable read and no condition finds the key, and watchers see a deletion. A [Local] read finds the key until its
 // replica has applied the deletion, so without a quorum it keeps finding it.
 //
-// A later put keeps the expiry if it depends on the key: if it has a condition on the key, such as [IfRevision], or
-// comes from an Update that has read the key. Any other put clears the expiry. [KeepTTL] and [NoTTL] override both.
+// A later put keeps the expiry, or the lease, if it depends on the key: if it has a condition on the key, such as
+// [IfRevision], or comes from an Update that has read the key. Any other put clears both. [KeepTTL] and [NoTTL]
+// override that for the expiry, [OnLease] for the lease, and a TTL replaces either.
 //
 // TTLs go by the wall clocks of the voters. A write with a TTL waits for a new reading of the clocks, but a node with
 // many concurrent such writes reuses one for 50 ms. While most of the clocks are right, no key expires early. If a
 // quorum needs a clock that is wrong by more than a second, the leader goes by the time on which a quorum last agreed,
-// provided that this clock was outvoted then. Otherwise the write fails with [ErrClockSkew], and keys that are due wait
-// for the slower clock or the missing voter. A single voter trusts its own clock. Slow links delay the expiry by up to
-// two round trips. A TTL starts during the call, so a write that has to wait for an election may use up a part of it.
+// provided that this clock was outvoted then. Otherwise the clocks are in dispute. A TTL of ten times their difference
+// or more then counts from the later one, and a shorter one fails with [ErrClockSkew]. So does a call that depends on a
+// key which has expired by only one of them, except for Delete. A single voter trusts its own clock. Slow links delay
+// the expiry by up to two round trips. A TTL starts during the call, so an election may use up a part of it.
 //
 // Keys are deleted in the order of their expiry. After very many have expired together, a call that reads one of them
 // may wait for seconds, and a plain put continues its [KV.Version]. Until then, an Update that writes nothing may find

@@ -69,7 +69,7 @@ type Op struct {
 	Lease     LeaseID // PutKey: attach to this lease
 	Prev      bool    // PutKey, DeleteKey: return the previous keys and values
 	Keep      bool    // PutKey: keep the key's value; the key must exist
-	KeepLease bool    // PutKey: keep the key's lease; the key must exist
+	KeepLease bool    // PutKey: keep the key's lease, which no condition implies; the key must exist
 	// At is the revision at which GetKey reads. The value 0 reads the current state, including the transaction's
 	// earlier writes.
 	At  Revision
@@ -79,6 +79,8 @@ type Op struct {
 	TTL     time.Duration // PutKey, AddKey: see [TTL]; 0 for none
 	KeepTTL bool          // PutKey: see [KeepTTL]; the default with Keep, KeepLease, or a condition on the key
 	NoTTL   bool          // PutKey: see [NoTTL]
+
+	detaches bool // a put of a Tx does not keep the key's lease, even if it depends on the key
 }
 
 // Txn is an atomic transaction: Then runs if all conditions hold, and Else otherwise. All conditions, including nested

@@ -29,8 +29,9 @@ type Tx struct {
 	futileMoves int  // since the last read that succeeded
 	isStuck     bool // a move has failed
 
-	lifetime  keyLifetime // from the options of Update
-	subject   string      // the key of the running ForKey
+	defaults  writeOptions       // of Update, for the lifetime of its puts
+	leases    map[string]LeaseID // of the stored keys that were read
+	subject   string             // the key of the running ForKey
 	followers []keyFollower
 }
 
@@ -49,7 +50,7 @@ func (t *Tx) Get(key string) (KV, error) {
 		if o.Kind == DeleteKey {
 			return KV{}, &NotFoundError{key}
 		}
-		return o.uncommittedKV(false), nil
+		return t.uncommittedKV(&o, false), nil
 	}
 
 	found := t.readKey(key, false)
@@ -63,6 +64,7 @@ func (t *Tx) Get(key string) (KV, error) {
 	}
 
 	t.addToReadSet(Cond{Key: key, Number: found.Mod})
+	t.noteLease(&found)
 	return found, nil
 }
 
@@ -214,6 +216,7 @@ func (w *rangeWalk) walkStored(moves int) {
 		}
 
 		w.stored++
+		w.tx.noteLease(&was)
 		if len(w.own) > 0 && w.own[0].Key == was.Key {
 			w.yieldOwn()
 		} else {
@@ -227,7 +230,7 @@ func (w *rangeWalk) yieldOwn() {
 	o := w.own[0]
 	w.own = w.own[1:]
 	if o.Kind == PutKey {
-		w.yieldKey(o.uncommittedKV(w.keys.KeysOnly))
+		w.yieldKey(w.tx.uncommittedKV(&o, w.keys.KeysOnly))
 	}
 }
 
@@ -240,16 +243,17 @@ func (w *rangeWalk) yieldKey(kv KV) {
 }
 
 // uncommittedKV returns the KV that a put will create, without revisions.
-func (o *Op) uncommittedKV(keysOnly bool) KV {
-	out := KV{Key: o.Key, Lease: o.Lease}
+func (t *Tx) uncommittedKV(o *Op, keysOnly bool) KV {
+	out := KV{Key: o.Key, Lease: t.leaseAfter(o)}
 	if !keysOnly {
 		out.Value = append([]byte{}, o.Value...)
 	}
 	return out
 }
 
-// Put sets a key when the transaction commits. Update returns ErrConflict without retrying if an If condition fails at
-// commit, or if IfRevision or IfAbsent fails at the transaction's revision: waiting would not make them true.
+// Put sets a key when the transaction commits. If the transaction reads the key, it keeps its lease or its expiry,
+// unless an option says otherwise. Update returns ErrConflict without retrying if an If condition fails at commit, or
+// if IfRevision or IfAbsent fails at the transaction's revision: waiting would not make them true.
 func (t *Tx) Put(key string, value []byte, opts ...WriteOption) {
 	t.addConditionalWrite(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...)}, opts)
 }
@@ -262,7 +266,8 @@ func (t *Tx) PutIfChanged(key string, value []byte, opts ...WriteOption) {
 	_, isRewrite := t.writes[key] // whose expiry is not known yet
 
 	keepsExpiry := op.TTL == 0 && (!op.NoTTL || was.Expires.IsZero())
-	isUnchanged := err == nil && !isRewrite && bytes.Equal(value, was.Value) && op.Lease == was.Lease && keepsExpiry
+	keepsLease := t.leaseAfter(&op) == was.Lease
+	isUnchanged := err == nil && !isRewrite && bytes.Equal(value, was.Value) && keepsLease && keepsExpiry
 	if ok && !isUnchanged {
 		t.addToWriteSet(op)
 	}
@@ -289,7 +294,9 @@ func (t *Tx) applyOptions(op Op, opts []WriteOption) (_ Op, ok bool) {
 	n := len(o.conds)
 	if err == nil && len(o.ifRevisions) == 1 {
 		n--
-		if t.readKey(key, true).Mod != o.ifRevisions[0] {
+		stored := t.readKey(key, true)
+		t.noteLease(&stored)
+		if stored.Mod != o.ifRevisions[0] {
 			err = &ConflictError{o.conds[n]}
 		}
 	}
@@ -304,10 +311,11 @@ func (t *Tx) applyOptions(op Op, opts []WriteOption) (_ Op, ok bool) {
 		t.addToReadSet(c)
 	}
 
-	if op.Kind == PutKey && o.keyLifetime == (keyLifetime{}) {
-		o.keyLifetime = t.impliedLifetime(key, o.conds)
-	}
 	op.setLifetime(o.keyLifetime)
+	op.detaches = o.replacesLease()
+	if op.Kind == PutKey {
+		t.followEarlierWrite(&op, o.conds)
+	}
 	return op, true
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 )
 
@@ -47,14 +46,25 @@ func (r *unexpiredReader) admit(kv *KV) bool {
 	return err == nil
 }
 
-// impliedLifetime returns the lifetime of a put that names none, and replaces an earlier write of the transaction.
-// After a deletion, only the put's own conditions make it depend on the key, as in [Store.Put].
-func (t *Tx) impliedLifetime(key string, conds []Cond) keyLifetime {
-	testsKey := func(c Cond) bool { return c.span().Contains(key) }
-
-	earlier := t.writes[key]
-	if earlier.Kind == DeleteKey && t.lifetime == (keyLifetime{}) && !slices.ContainsFunc(conds, testsKey) {
-		return keyLifetime{noTTL: !t.readKey(key, true).Expires.IsZero()}
+// followEarlierWrite gives a put the lifetime that an earlier write of its key in the transaction has left, as far as
+// it names none. After a deletion, only the put's own conditions make it depend on the key, as in [Store.Put].
+func (t *Tx) followEarlierWrite(put *Op, conds []Cond) {
+	earlier, namesNone := t.writes[put.Key], put.lifetime() == (keyLifetime{})
+	if earlier.Kind == DeleteKey && !testsKey(conds, put.Key) {
+		put.detaches = true
+		if namesNone && t.defaults.keyLifetime == (keyLifetime{}) {
+			put.NoTTL = !t.readKey(put.Key, true).Expires.IsZero()
+		}
+		return
 	}
-	return keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL}
+
+	if namesNone {
+		put.setLifetime(keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL})
+	}
+	if earlier.Kind == PutKey && !put.detaches {
+		put.detaches = earlier.detaches
+		if earlier.Lease != 0 {
+			put.setLifetime(keyLifetime{lease: earlier.Lease})
+		}
+	}
 }

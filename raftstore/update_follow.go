@@ -31,16 +31,21 @@ func (t *Tx) AfterPut(f func(KV) error) {
 	}
 }
 
-// finishWrites gives the puts the lifetime of Update's options, and then calls the functions of AfterPut.
-func (t *Tx) finishWrites() error {
-	if t.lifetime != (keyLifetime{}) {
-		for key, w := range t.writes {
-			if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
-				w.setLifetime(t.lifetime)
-				t.writes[key] = w
-			}
+// finishWrites gives the puts the lifetime of Update's options, and then calls the functions of AfterPut. conds are
+// the conditions of Update.
+func (t *Tx) finishWrites(conds []Cond) error {
+	for key, w := range t.writes {
+		if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
+			w.setLifetime(t.defaults.keyLifetime)
+			w.detaches = w.detaches || t.defaults.replacesLease()
+			t.writes[key] = w
 		}
-		t.lifetime = keyLifetime{}
+	}
+	t.defaults = writeOptions{}
+
+	t.keepLeases(conds)
+	if len(t.followers) > 0 {
+		defer t.keepLeases(conds) // for their puts
 	}
 
 	for i := 0; i < len(t.followers); i++ { // a function may add others
@@ -65,7 +70,7 @@ func (t *Tx) finalState(key string) (KV, error) {
 	final := KV{Key: key, Lease: kv.Lease, Expires: kv.Expires}
 
 	switch w, isWritten := t.writes[key]; {
-	case !isWritten || w.Lease != 0 || w.NoTTL:
+	case !isWritten || final.Lease != 0 || w.NoTTL:
 	case w.TTL != 0:
 		final.Expires = time.Now().Add(w.TTL)
 	case w.KeepTTL || t.readSet[key]:

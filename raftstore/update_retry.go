@@ -107,7 +107,7 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 
 	reader = &unexpiredReader{revisionReader: reader, host: u.host, ctx: ctx, began: u.began}
 	tx := &Tx{
-		host: u.host, ctx: ctx, reader: reader, lifetime: u.options.keyLifetime,
+		host: u.host, ctx: ctx, reader: reader, defaults: u.options, leases: map[string]LeaseID{},
 		writes: map[string]Op{}, readSet: map[string]bool{}, scans: map[scan]*scanGuard{},
 	}
 	err = u.runFunction(tx)
@@ -143,7 +143,7 @@ func (u *updateCall) runFunction(tx *Tx) error {
 	started := time.Now()
 	err := u.f(tx)
 	if err == nil {
-		err = tx.finishWrites()
+		err = tx.finishWrites(u.options.conds)
 	}
 
 	u.tx, u.runTime = tx, time.Since(started)

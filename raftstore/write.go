@@ -18,6 +18,7 @@ type WriteOption interface{ applyToWrite(*writeOptions) }
 type writeOptions struct {
 	keyLifetime
 	hasTTL      bool // tells TTL(0) from no option
+	hasLease    bool // likewise for OnLease(0)
 	conds       []Cond
 	ifRevisions []Revision // from IfRevision and IfAbsent
 }
@@ -57,9 +58,15 @@ func IfRevision(r Revision) WriteOption {
 // IfAbsent requires that the key does not exist. IfAbsent is the same as IfRevision(0).
 func IfAbsent() WriteOption { return IfRevision(0) }
 
-// OnLease attaches the key to a lease: the key is deleted when the lease ends. Calls that put nothing refuse this
-// option.
-func OnLease(id LeaseID) WriteOption { return writeOption(func(o *writeOptions) { o.lease = id }) }
+// OnLease attaches the key to a lease: the key is deleted when the lease ends. OnLease(0) detaches it. Without this
+// option and without a [TTL], a put that depends on the key keeps its lease, and any other put detaches it. Calls that
+// put nothing refuse a lease.
+func OnLease(id LeaseID) WriteOption {
+	return writeOption(func(o *writeOptions) { o.lease, o.hasLease = id, true })
+}
+
+// replacesLease reports whether the options say what becomes of a key's lease.
+func (o *writeOptions) replacesLease() bool { return o.hasLease || o.hasTTL }
 
 // collectWriteOptions applies the options of a call. key is "" unless the call writes exactly one key. Options that do
 // not apply are refused, because ignoring them would write more than the caller intended.
@@ -147,6 +154,10 @@ func writeSingleKey(
 	if err != nil {
 		return 0, err
 	}
+	if kind == PutKey && !t.Then[0].detaches && testsKey(t.If, key) && !requiresAbsence(t.If, key) {
+		return putKeepingLease(ctx, h, t)
+	}
+
 	out, err := h.commitWrite(ctx, t)
 	return out.rev, err
 }
@@ -161,6 +172,7 @@ func singleKeyTxn(call string, op Op, opts []WriteOption) (*Txn, error) {
 		return nil, err
 	}
 
+	op.detaches = o.replacesLease()
 	op.setLifetime(o.keyLifetime)
 	return &Txn{If: o.conds, Then: []Op{op}}, nil
 }
@@ -191,6 +203,12 @@ func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (wri
 	}
 
 	out, err := s.proposeTxn(ctx, ticket, t)
+	if only := &t.Then[0]; errors.Is(err, ErrClockSkew) && only.Kind == DeleteKey && only.Key != "" && len(t.If) == 0 {
+		// The key is gone afterwards whichever clock is right, and a session must be possible to end.
+		deletion, _ := t.validateAndConvert() // it has passed that
+		out, err = s.writes.proposeEncoded(ctx, proposal{Work: t.work(), ticket: ticket}, mvcc.EncodeTxn(deletion))
+	}
+
 	w := writeOutcome{rev: out.Rev}
 	if err == nil {
 		only := &out.Res.Ops[0]

@@ -56,6 +56,9 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 		return err
 	}
 	opts = append(opts, ttl()...)
+	if *lease != 0 {
+		opts = append(opts, raftstore.OnLease(raftstore.LeaseID(*lease)))
+	}
 
 	value := []byte(f.Arg(1))
 	if f.Arg(1) == "-" {
@@ -66,7 +69,7 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	}
 
 	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
-		revision, err := store.Put(ctx, f.Arg(0), value, append(opts, raftstore.OnLease(raftstore.LeaseID(*lease)))...)
+		revision, err := store.Put(ctx, f.Arg(0), value, opts...)
 		return c.printRevision(stdout, revision, err)
 	})
 }

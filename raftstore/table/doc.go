@@ -41,8 +41,8 @@
 // # Expiry
 //
 // Writes take [raftstore.TTL], KeepTTL and NoTTL, and [Row.Expires] has the result. Without these options, Update and a
-// Put with a condition on its row keep the expiry, and any other Put clears it. A row on a lease takes these options in
-// Update only together with OnLease(0), which detaches it.
+// Put with a condition on its row keep the expiry or the lease, and any other Put clears both. A TTL or OnLease(0)
+// takes a row off its lease.
 //
 //	_, err := sessions.Put(ctx, id, session, raftstore.TTL(time.Hour))
 //

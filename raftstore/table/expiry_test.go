@@ -2,7 +2,6 @@ package table
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -71,15 +70,11 @@ func TestWhichWritesKeepAnExpiry(t *testing.T) {
 	})
 }
 
-func TestUpdateReplacesALeaseByATTLOnlyOnRequest(t *testing.T) {
+func TestUpdateThatChangesNoValueReplacesALeaseByATTL(t *testing.T) {
 	withCounters(t, func(t *testing.T, ctx context.Context, s *raftstore.Store, rows *Table[counter]) {
 		orPanic(rows.Put(ctx, "k", counter{}, raftstore.OnLease(orPanic(s.Grant(ctx, time.Hour)).ID())))
 		same, ttl := func(*counter) error { return nil }, raftstore.TTL(time.Hour)
-		if _, err := rows.Update(ctx, "k", same, ttl); !errors.As(err, new(*clusterparts.FieldError)) {
-			t.Errorf("a TTL beside the lease: %v", err)
-		}
-
-		orPanic(rows.Update(ctx, "k", same, ttl, raftstore.OnLease(0)))
+		orPanic(rows.Update(ctx, "k", same, ttl))
 		if orPanic(rows.Get(ctx, "k")).Expires.IsZero() {
 			t.Error("the row has no expiry")
 		}

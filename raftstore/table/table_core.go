@@ -265,8 +265,8 @@ func (t *tableCore) putAdmitted(tx *raftstore.Tx, key string, v any, opts []raft
 		return err
 	}
 
-	// The read for Admit would keep the expiry. After a deletion, which the put replaces, only the options decide.
-	if !stored.Expires.IsZero() {
+	// The read for Admit would keep the lifetime. After a deletion, which the put replaces, only the options decide.
+	if !stored.Expires.IsZero() || stored.Lease != 0 {
 		tx.Delete(stored.Key)
 	}
 	tx.Put(t.prefix+key, b, opts...)
@@ -317,7 +317,7 @@ func (t *tableCore) updateTx(tx *raftstore.Tx, key string, f any, opts []raftsto
 	})
 
 	if err == nil {
-		tx.PutIfChanged(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
+		tx.PutIfChanged(t.prefix+key, b, opts...)
 	}
 
 	return err

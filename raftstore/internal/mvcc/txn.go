@@ -115,8 +115,16 @@ func (t *Txn) anyOp(f func(*Op) bool) bool {
 	return false
 }
 
-// HasExpiry reports whether t sets an expiry.
-func (t *Txn) HasExpiry() bool { return t.anyOp(func(o *Op) bool { return o.Expiry != 0 }) }
+// FirstExpiry returns the earliest expiry that t sets, or 0 if it sets none.
+func (t *Txn) FirstExpiry() (first Time) {
+	t.anyOp(func(o *Op) bool {
+		if o.Expiry != 0 && (first == 0 || o.Expiry < first) {
+			first = o.Expiry
+		}
+		return false
+	})
+	return first
+}
 
 // StartExpiries turns the expiries of t, which count from 0 until then, into times.
 func (t *Txn) StartExpiries(now Time) {

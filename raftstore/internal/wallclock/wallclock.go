@@ -4,7 +4,6 @@ package wallclock
 
 import (
 	"bytes"
-	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
@@ -58,7 +57,7 @@ type Reading struct {
 }
 
 // At returns the bounds at an instant that is not before Received.
-func (r *Reading) At(now time.Time) Bounds {
+func (r Reading) At(now time.Time) Bounds {
 	return Bounds{
 		Earliest: r.Earliest + mvcc.Time(now.Sub(r.Received)/time.Microsecond),
 		Latest:   Add(r.Latest, now.Sub(r.Sent)),
@@ -66,35 +65,9 @@ func (r *Reading) At(now time.Time) Bounds {
 }
 
 // Uncertainty returns the distance between the bounds that At returns, up to an hour.
-func (r *Reading) Uncertainty() time.Duration {
+func (r Reading) Uncertainty() time.Duration {
 	b := r.At(r.Received)
 	return Until(b.Earliest, b.Latest, time.Hour)
-}
-
-// Combine returns the latest time that a quorum of the clocks has reached, and the earliest time that a quorum has not
-// passed. Each quorum has a correct clock, so the true time lies between the two. Combine needs at least quorum
-// readings, and quorum must be a majority of them.
-func Combine(readings []Reading, quorum int, now time.Time) Bounds {
-	earliest, latest := sortBounds(readings, now)
-	return Bounds{earliest[len(readings)-quorum], latest[quorum-1]}
-}
-
-// Disagree reports whether the bounds of Combine come from clocks that differ by more than tolerance. A slow link is no
-// disagreement.
-func Disagree(readings []Reading, quorum int, now time.Time, tolerance time.Duration) bool {
-	earliest, latest := sortBounds(readings, now)
-	return earliest[quorum-1] > Add(latest[len(readings)-quorum], tolerance)
-}
-
-func sortBounds(readings []Reading, now time.Time) (earliest, latest []mvcc.Time) {
-	for i := range readings {
-		b := readings[i].At(now)
-		earliest, latest = append(earliest, b.Earliest), append(latest, b.Latest)
-	}
-
-	slices.Sort(earliest)
-	slices.Sort(latest)
-	return earliest, latest
 }
 
 // EncodeResponse encodes the current bounds for a request that arrived the time held ago.

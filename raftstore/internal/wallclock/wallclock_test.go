@@ -1,6 +1,7 @@
 package wallclock
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -14,8 +15,8 @@ func TestBoundsContainTheTimeDespiteAMinority(t *testing.T) {
 		voters := 1 + rng.IntN(9)
 		quorum := voters/2 + 1
 
-		readings := make([]Reading, quorum+rng.IntN(voters-quorum+1))
-		for i := range readings {
+		readings := Poll{}
+		for i := range quorum + rng.IntN(voters-quorum+1) {
 			held := upTo(time.Second)
 			readAt := start.Add(upTo(time.Millisecond) + held)
 			shown := readAt
@@ -25,14 +26,14 @@ func TestBoundsContainTheTimeDespiteAMinority(t *testing.T) {
 
 			var err error
 			received := readAt.Add(upTo(time.Millisecond))
-			readings[i], err = DecodeResponse(EncodeResponse(Of(shown), held), start, received)
+			readings[fmt.Sprint(i)], err = DecodeResponse(EncodeResponse(Of(shown), held), start, received)
 			if err != nil {
 				t.Fatal(err)
 			}
 		}
 
 		now := start.Add(2*time.Second + upTo(time.Second))
-		got := Combine(readings, quorum, now)
+		got, _ := Decide(readings, nil, quorum, now)
 		earliest, latest := ToTime(got.Earliest), ToTime(got.Latest)
 		if now.Before(earliest) || now.After(latest) {
 			t.Fatalf("%v is not between %v and %v", now, earliest, latest)
