@@ -17,6 +17,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+// passedOnHeader marks the response of a former owner that has forwarded the request again.
+const passedOnHeader = "Shard-Passed-On"
+
 // forward sends the request to the owner that a view has, and writes the response. If nothing was sent, it writes
 // nothing, and returns why.
 func (d *delivery) forward(ctx context.Context, v *view, owner Owner) (unsent error) {
@@ -30,7 +33,7 @@ func (d *delivery) forward(ctx context.Context, v *view, owner Owner) (unsent er
 
 	tenure := v.owner(d.shard).life
 	dog := newWatchdog(cancel)
-	defer dog.stop()
+	defer dog.disarm()
 	if d.isOfHandler { // until it responds, a former owner may be passing the request on to one that loads
 		dog.armAfter(member.life)
 	} else {
@@ -60,8 +63,13 @@ func (d *delivery) forward(ctx context.Context, v *view, owner Owner) (unsent er
 			d.body.attachTrailers(p.Out)
 		},
 		ModifyResponse: func(response *http.Response) error {
+			dog.disarm()
+			if response.Header.Get(passedOnHeader) != "" { // that member watches the new owner
+				dog.armAfter(member.life)
+			} else {
+				dog.armAfter(tenure)
+			}
 			d.prepareResponse(response, dog)
-			dog.armAfter(tenure)
 			return nil
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) {
@@ -132,6 +140,11 @@ func (d *delivery) rewrite(p *httputil.ProxyRequest, target *url.URL, owner Owne
 // prepareResponse is called when the owner's response has begun.
 func (d *delivery) prepareResponse(response *http.Response, dog *watchdog) {
 	d.leaveTransit()
+	response.Header.Del(passedOnHeader)
+	if d.sentFor != 0 {
+		response.Header.Set(passedOnHeader, "true")
+	}
+
 	for name := range response.Header { // the same middleware has set it on both members
 		d.w.Header().Del(name)
 	}

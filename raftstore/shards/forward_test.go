@@ -332,3 +332,43 @@ func loadingFor(d time.Duration, handler http.HandlerFunc) shardFunc {
 		return nil
 	}
 }
+
+func TestAStreamThatIsPassedOnStaysWithItsNewOwner(t *testing.T) {
+	inLab(t, 2, func(l *lab) {
+		f := loadingFor(2*time.Second, func(w http.ResponseWriter, _ *http.Request) {
+			w.(http.Flusher).Flush()
+			time.Sleep(time.Minute)
+		})
+		a := l.startProcess("a", processSettings{}, f)
+		front := l.startProcess("front", processSettings{isRouter: true}, nil)
+		l.settle(a)
+
+		time.AfterFunc(time.Second, func() { l.startProcess("b", processSettings{}, f) })
+		key := "0"
+		for a.ShardOf(key) != 1 {
+			key += "0"
+		}
+
+		response, err := l.browser(1).Get(front.url + "/?key=" + key)
+		l.check(err)
+		defer response.Body.Close()
+		if _, err := io.ReadAll(response.Body); err != nil || a.Stats().Forwarded != 1 || len(response.Header) > 1 {
+			l.Errorf("the stream has ended with %v and has %v; the old owner has %+v", err, response.Header, a.Stats())
+		}
+	})
+}
+
+func TestGRPCDoesNotRetryWhatMayHaveBeenServed(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		abort := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+		l.settle(l.startProcess("a", processSettings{}, serving(abort)))
+		front := l.startProcess("b", processSettings{isRouter: true}, nil)
+
+		response, err := l.browser(2).Post(front.url, "application/grpc+proto", nil)
+		l.check(err)
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusInternalServerError {
+			l.Errorf("the status is %d", response.StatusCode)
+		}
+	})
+}

@@ -20,14 +20,14 @@ const tenureHeader = "Shard-Tenure"
 // that a request reaches, and again on the owner.
 //
 // A request waits up to Config.MaxWait for its shard to be served, so a planned move fails none. It is never served
-// twice. The status is 503 if no owner has served it, so that the client may send it again, and 502 if one may have.
-// Config.Logger gets the cause.
+// twice. The status is 503 if no owner has served it, so that the client may send it again, and 502 if one may have;
+// for gRPC those are Unavailable and Unknown. Config.Logger gets the cause.
 //
 // Authenticate the client first: the owner sees the client's URL, Host and headers, but the address and certificate of
 // the member that has forwarded the request. The status is 500 if key or a middleware has used up the body, or if the
 // owner finds another key.
 //
-// A forwarded response ends soon after its owner has gone, and one of unknown length also 5 s after the
+// A forwarded response ends soon after its owner has gone, and one of unknown length also within 5 s of the
 // start of [http.Server.Shutdown].
 func (g *Group) Handler(key func(*http.Request) string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -273,6 +273,11 @@ func (d *delivery) failForMistake(mistake error) {
 
 // fail keeps the cause from the client, since it has the members' addresses.
 func (d *delivery) fail(status int, state string, cause error) {
+	// gRPC takes both 502 and 503 for Unavailable, which its clients send again. It takes 500 for Unknown.
+	if status == http.StatusBadGateway && strings.HasPrefix(d.r.Header.Get("Content-Type"), "application/grpc") {
+		status = http.StatusInternalServerError
+	}
+
 	d.counters.failedRequests.Add(1)
 	d.log.Warn("cannot route a request", "shard", d.shard, "status", status, "error", cause)
 	http.Error(d.w, fmt.Sprintf("shard %d %s", d.shard, state), status)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -19,11 +20,11 @@ const (
 // which the request waits for the owner. A stream waits most of the time, so it ends soon, even if it has heartbeats. A
 // response that is finishing waits only for its client, and is not cut. It is safe for concurrent use.
 type watchdog struct {
-	cut      context.CancelFunc
-	triggers []func() bool // only the request's goroutine uses them
+	cut   context.CancelFunc
+	stops []func() bool // only the request's goroutine uses them
 
 	mu        sync.Mutex
-	isArmed   bool
+	triggers  []context.Context // it is armed once one has ended
 	isWaiting bool
 	left      time.Duration
 	timer     *time.Timer // nil unless it counts
@@ -37,14 +38,16 @@ func newWatchdog(cut context.CancelFunc) *watchdog {
 
 // armAfter arms the watchdog when a context ends.
 func (w *watchdog) armAfter(trigger context.Context) {
-	w.triggers = append(w.triggers, context.AfterFunc(trigger, func() { w.update(func() { w.isArmed = true }) }))
+	w.update(func() { w.triggers = append(w.triggers, trigger) })
+	w.stops = append(w.stops, context.AfterFunc(trigger, func() { w.update(func() {}) }))
 }
 
-func (w *watchdog) stop() {
-	for _, stop := range w.triggers {
+// disarm undoes each armAfter.
+func (w *watchdog) disarm() {
+	for _, stop := range w.stops {
 		stop()
 	}
-	w.update(func() { w.isWaiting = false })
+	w.update(func() { w.triggers = nil })
 }
 
 // update makes a change while the count is stopped.
@@ -58,7 +61,8 @@ func (w *watchdog) update(change func()) {
 	}
 
 	change()
-	if w.isArmed && w.isWaiting {
+	hasEnded := func(trigger context.Context) bool { return trigger.Err() != nil }
+	if w.isWaiting && slices.ContainsFunc(w.triggers, hasEnded) {
 		w.timer, w.since = time.AfterFunc(w.left, w.cut), time.Now()
 	}
 }
