@@ -128,21 +128,24 @@ func (w *wiring) shutdown(ctx context.Context, intent stopIntent) error {
 }
 
 // stepAside stops the addons and the pods that cannot survive the node process, and tells the cluster that the node
-// will be away. awaitCluster waits until the node can write. If the cluster has not heard of it, stepAside returns
-// err; otherwise errs has what else has failed.
-func (w *wiring) stepAside(ctx context.Context, awaitCluster func(context.Context) error) (errs []error, err error) {
+// will be away. awaitCluster waits until the node can write. The steps that only wait for the cluster end with
+// announcing, which is ctx or a child of it. If the cluster has not heard of it, stepAside returns err; otherwise errs
+// has what else has failed.
+func (w *wiring) stepAside(
+	ctx, announcing context.Context, awaitCluster func(context.Context) error,
+) (errs []error, err error) {
 	w.shuttingDown.Store(true)
 
-	limited, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
+	limited, cancel := context.WithTimeout(announcing, 2*w.timings.Lease)
 	err = awaitCluster(retry.HideDeadline(limited)) // first, or each addon would wait for a majority in its turn
 	cancel()
 
 	if err == nil {
 		errs = w.shutDownAddons(ctx)
-		err = w.heartbeat.AnnounceAbsence(ctx)
+		err = w.heartbeat.AnnounceAbsence(announcing)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cluster: announcing the shutdown: %w", err)
+		return errs, fmt.Errorf("cluster: announcing the shutdown: %w", err)
 	}
 
 	if w.agent != nil {

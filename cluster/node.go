@@ -213,6 +213,7 @@ func (n *Node) Close() error { return n.wiring.close() }
 // not return, call [Node.GracefulStop].
 //
 // If ctx ends, or the cluster has had no majority for 0.6 × Config.Failover, Shutdown closes the node at once and
-// returns the reason. The last nodes of a cluster stop in this way. A node whose machine has lost the node's address,
-// and a worker whose outdated settings are refused, close at once too, and return no error for that.
+// returns the reason. Some nodes close at once too, and return no error for that: a server without a majority because
+// other servers have stopped gracefully, a node whose machine has lost the node's address, and a worker whose outdated
+// settings are refused.
 func (n *Node) Shutdown(ctx context.Context) error { return n.wiring.shutdown(ctx, willReturn) }

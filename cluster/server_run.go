@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
@@ -186,6 +188,9 @@ func (s *server) stopInOrder(ctx context.Context, intent stopIntent) error {
 	}
 
 	errs, err := stepDown(ctx)
+	if errors.Is(err, errQuorumStopped) { // nobody is left to tell, or to take the pods
+		err = nil
+	}
 
 	// Also without a quorum: a server that hands over its vote waits for all that have not said that they stop.
 	s.stoppingParts.Store(true)
@@ -206,13 +211,44 @@ func (s *server) stepDown(ctx context.Context) (errs []error, err error) {
 		return s.shutDownAddons(ctx), nil
 	}
 
-	errs, err = s.stepAside(ctx, s.awaitMajority)
-	if err != nil {
-		return nil, err
+	announcing, cancel := s.untilQuorumStops(ctx)
+	defer cancel()
+
+	errs, err = s.stepAside(ctx, announcing, s.awaitMajority)
+	if err == nil {
+		s.election.Resign(announcing)
+	}
+	if errors.Is(context.Cause(announcing), errQuorumStopped) {
+		err = errQuorumStopped
 	}
 
-	s.election.Resign(ctx)
-	return errs, nil
+	return errs, err
+}
+
+var errQuorumStopped = fmt.Errorf("cluster: the other servers have stopped: %w", raftstore.ErrNoMajority)
+
+// untilQuorumStops returns a context that also ends, with the cause errQuorumStopped, once so many servers have stopped
+// gracefully that no write can succeed. The agent then gives up its writes too.
+func (s *server) untilQuorumStops(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
+
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for !s.Store.HasStoppedQuorum() {
+			select {
+			case <-time.After(majorityRecheck):
+			case <-ctx.Done():
+				return
+			}
+		}
+
+		cancel(errQuorumStopped)
+		if s.agent != nil {
+			s.agent.GiveUpOnCluster()
+		}
+	})
+
+	return ctx, func() { cancel(nil); watching.Wait() }
 }
 
 func (s *server) awaitMajority(ctx context.Context) error {

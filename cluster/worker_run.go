@@ -172,6 +172,6 @@ func (w *worker) reachAddon(ctx context.Context, node, addon string) (net.Conn, 
 }
 
 func (w *worker) stopInOrder(ctx context.Context, _ stopIntent) error {
-	errs, err := w.stepAside(ctx, w.uplink.WaitServer)
+	errs, err := w.stepAside(ctx, ctx, w.uplink.WaitServer)
 	return errors.Join(append(errs, err)...)
 }

@@ -22,8 +22,8 @@ import (
 // RequestDemotion returns nil when it knows that nothing is left to do:
 //
 //   - The node has no vote.
-//   - Its vote cannot be dropped, and no member could take it.
-//   - All members that could go on have said that they stop too.
+//   - Its vote cannot be dropped, no member could take it, and the leader knows of the stop.
+//   - All members that could go on have said that they stop too, with this call or with [Store.Shutdown].
 //   - It is one of three voters, the other two respond and stay, and the standbys are silent.
 //
 // Otherwise RequestDemotion tries until ctx's deadline, or for 120 heartbeat timeouts without one, since a silent
@@ -43,6 +43,16 @@ func (s *Store) RequestDemotion(ctx context.Context) error {
 func (s *Store) HasStandby() bool {
 	members := s.describeMembers()
 	return len(members.Standbys) > 0 || members.Voters > 0 && !members.Votes && !s.node.OwnStatus().Learner
+}
+
+// HasStoppedQuorum reports whether this node has no quorum because voters have said that they stop, themselves or
+// through a discovery source. No write can then succeed until some of them start again, so a program that stops too can
+// skip its last writes. Voters that are only silent do not count, since they may be cut off. It does not wait, and
+// turns true within a few heartbeat timeouts after the quorum has ended.
+func (s *Store) HasStoppedQuorum() bool {
+	members := s.describeMembers()
+	members.LacksQuorum = s.peers.bootstrapper.LacksQuorum() || s.peers.bootstrapper.FailsToDialQuorum()
+	return members.HasStoppedQuorum()
 }
 
 // describeMembers sorts the members by what is known of them, and takes each recent status for a response.
@@ -74,7 +84,8 @@ func (pm *peerManager) awaitHandover(ctx context.Context) error {
 
 		stop := pm.describeStop(ctx, began)
 		if autopilot.DecideStop(stop) {
-			// A member that has not heard of this stop would wait for this node. None waits for one of three voters.
+			// A member that has not heard of this stop would wait for this node. One of three voters leaves that to
+			// Shutdown's shorter wait, so that a dead member does not slow down each restart.
 			if !stop.KeepsVote() {
 				pm.awaitTold(ctx, pm.timing.OutageAfter, listUntold)
 			}

@@ -120,6 +120,7 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		Expect: n.cfg.BootstrapExpect, Voters: n.cfg.Voters,
 		Learner: n.cfg.Learner, Applied: n.fsm.View().Applied, MaxEntryVersion: n.maxEntryVersion,
 		WantsVote: n.wantsVote.Load(), YieldsVote: n.yieldsVote.Load() || n.retiring.Load() > 0, Boot: n.boot,
+		ShutsDown: n.isShuttingDown.Load(),
 	}
 	if n.dir.HasVerdict(datadir.NameTaken) {
 		c.NameTaken, c.Learner = true, true

@@ -129,6 +129,7 @@ func (pm *peerManager) runPeerLoop() {
 		pm.observeMembers()
 		pm.forgotten.saveChanges()
 		pm.node.peerTable.NoteBearers(pm.node.autopilotServers())
+		pm.node.peerTable.KeepStopsOf(pm.node.Voters())
 
 		wait := slow
 		if l := pm.node.leadership.Load(); l.self {

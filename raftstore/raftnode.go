@@ -57,6 +57,7 @@ type raftNode struct {
 	isClusterNew   atomic.Bool                // this node has founded it, and has seen no history limit recorded
 	wantsVote      atomic.Bool                // see Store.RequestPromotion
 	yieldsVote     atomic.Bool                // see Store.RequestDemotion
+	isShuttingDown atomic.Bool                // Shutdown or GracefulStop has begun
 	retiring       atomic.Int32               // calls of Store.Retire, during which the node also yields its vote
 	hasLeft        atomic.Bool                // the retirement only follows discovery, so the node may return
 	asksForRemoval atomic.Bool                // it has left, and released its locks

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -19,7 +20,7 @@ func (s *Store) GracefulStop(ctx context.Context) error {
 	demotion, cancel := s.leaveTimeForTransfer(ctx)
 	defer cancel()
 
-	s.isShuttingDown.Store(true)
+	s.node.isShuttingDown.Store(true)
 	s.life.lockCalls.pause() // a long handover would leave the functions of Lead no time to return
 	err := s.RequestDemotion(demotion)
 	return errors.Join(err, s.Shutdown(ctx))
@@ -29,8 +30,8 @@ func (s *Store) GracefulStop(ctx context.Context) error {
 // their locks once they have returned. Calls that wait for a lock leave its queue, and fail with
 // clusterparts.ErrClosed. Other held locks expire, since their callers may still be working. If the voters that stay
 // are no quorum, Shutdown also waits for the functions on other nodes whose contexts have ended, so that all can save
-// their state when they stop together. It then sends the node's clients to other nodes, transfers leadership, and
-// closes the store.
+// their state when they stop together. It then sends the node's clients to other nodes, transfers leadership, tells
+// the members that it stops, and closes the store.
 //
 // If ctx ends first, Shutdown closes the store immediately. Without a deadline, it waits 60 heartbeat timeouts for the
 // functions of Lead, so do not call it from one. If the node may not return, call [Store.GracefulStop] instead.
@@ -42,28 +43,34 @@ func (s *Store) Shutdown(ctx context.Context) error {
 	preparation, cancel := s.leaveTimeForTransfer(ctx)
 	defer cancel()
 
-	s.isShuttingDown.Store(true)
+	s.node.isShuttingDown.Store(true)
 	s.life.lockCalls.pause()
 	s.awaitLockCalls(preparation)
 	s.awaitOthersWork(preparation)
 	err := s.retireIfLeft(preparation)
-	s.announceLearner(preparation)
 	s.dismissClients(ctx)
 
 	if _, isSelf := s.node.Leader(); isSelf && len(s.node.Voters()) > 1 {
 		_ = s.TransferLeadership(ctx, "") // on failure an election finds the next leader
 	}
 
+	s.announceShutdown(ctx)
 	return errors.Join(err, s.Close())
 }
 
-// announceLearner tells the voters that this node may not vote. Otherwise only the leader knows, and a follower that
-// stops later would take the silent node for a standby.
-func (s *Store) announceLearner(ctx context.Context) {
+// announceShutdown is the node's last word. Followers do not hear each other, so one that stops later would otherwise
+// wait for the silent node. Nothing that a learner decides depends on another learner.
+func (s *Store) announceShutdown(ctx context.Context) {
 	n := s.node
-	if leader, _ := n.Leader(); n.cfg.Learner && leader != "" && !n.yieldsVote.Load() && !s.life.isStopping() {
-		s.peers.awaitTold(ctx, n.rpcTimeout(), s.peers.bootstrapper.Tell(n.Voters()))
+	if s.life.isStopping() {
+		return
 	}
+
+	listeners := n.Voters()
+	if slices.Contains(listeners, n.id) {
+		listeners = n.Members()
+	}
+	s.peers.awaitTold(ctx, n.rpcTimeout(), s.peers.bootstrapper.Tell(listeners))
 }
 
 func (s *Store) retireIfLeft(ctx context.Context) error {
@@ -207,7 +214,7 @@ func (s *Store) timeLeft(ctx context.Context) time.Duration {
 func (s *Store) awaitLockCalls(ctx context.Context) {
 	s.life.pollFor(ctx, s.timeLeft(ctx), s.life.lockCalls.isIdle)
 	s.life.pollFor(ctx, 3*s.node.rpcTimeout(), func() bool {
-		return s.leases.renewer.revoking.Load() == 0 || s.peers.bootstrapper.LacksQuorum()
+		return s.leases.renewer.revoking.Load() == 0 || s.peers.bootstrapper.LacksQuorum() || s.HasStoppedQuorum()
 	})
 }
 

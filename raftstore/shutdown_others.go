@@ -24,7 +24,8 @@ type stopReport struct {
 }
 
 func (s *Store) handleStopReport(reply rpc.ReplyFunc) {
-	reply(rpc.OK, codec.AppendBool(codec.AppendBool(nil, s.isShuttingDown.Load()), s.life.lockCalls.isFinishing()))
+	report := codec.AppendBool(nil, s.node.isShuttingDown.Load())
+	reply(rpc.OK, codec.AppendBool(report, s.life.lockCalls.isFinishing()))
 }
 
 // awaitOthersWork keeps this node's vote for as long as the last writes of other members need it. When all are stopped

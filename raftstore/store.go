@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
@@ -35,8 +34,7 @@ type Store struct {
 	snapshots *snapshotter
 	checker   *consistency.Checker
 
-	lockQueues     *lock.Queues
-	isShuttingDown atomic.Bool
+	lockQueues *lock.Queues
 }
 
 // Open starts a node from its directory and returns once it listens and has loaded its data. [Store.WaitReady] waits

@@ -314,7 +314,7 @@ func (n *Node) runUntilStopped(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 
-	if err := n.GracefulStop(ctx); err != nil { // as for the last servers of a cluster
+	if err := n.GracefulStop(ctx); err != nil { // as beside servers that have crashed
 		n.log.Warn("the node has stopped without handing over", "error", err)
 	}
 

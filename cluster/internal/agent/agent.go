@@ -99,6 +99,8 @@ type Agent struct {
 	detach    context.CancelCauseFunc
 	open      context.Context // ends at Close
 	close     context.CancelFunc
+	heard     context.Context // ends at GiveUpOnCluster
+	giveUp    context.CancelFunc
 	wg        sync.WaitGroup // the reconcilers, with what they start
 
 	restarts  atomic.Uint64
@@ -146,6 +148,7 @@ func New(cfg Config) (*Agent, error) {
 
 	a.ctx, a.detach = context.WithCancelCause(context.Background())
 	a.open, a.close = context.WithCancel(context.Background())
+	a.heard, a.giveUp = context.WithCancel(context.Background())
 	return a, nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -56,11 +57,29 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 				return errNotUndone(rc.key)
 			}
 
-			return a.release(ctx, rc.record, "node "+a.cfg.Node+" has shut down")
+			return a.tellCluster(ctx, func(ctx context.Context) error {
+				return a.release(ctx, rc.record, "node "+a.cfg.Node+" has shut down")
+			})
 		})
 	}
 
 	return errors.Join(err, g.Wait())
+}
+
+// GiveUpOnCluster tells Shutdown that no write will succeed any more. Pods that are already stopping keep their grace
+// periods. Their rows stay as they are, for the next node process.
+func (a *Agent) GiveUpOnCluster() { a.giveUp() }
+
+// tellCluster makes a write of a shutdown. One that GiveUpOnCluster has ended is no failure.
+func (a *Agent) tellCluster(ctx context.Context, write func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(a.heard, cancel)()
+
+	if err := write(ctx); a.heard.Err() == nil {
+		return err
+	}
+	return nil
 }
 
 func errNotUndone(pod string) error {
@@ -106,8 +125,10 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, aw
 			writing, stop := context.WithTimeout(ctx, 2*a.cfg.Timings.Lease)
 			defer stop()
 
-			writing = retry.HideDeadline(writing)
-			if err := a.cfg.Reports.Evict(writing, row.Value, "node "+a.cfg.Node+" shuts down"); err != nil {
+			err := a.tellCluster(retry.HideDeadline(writing), func(ctx context.Context) error {
+				return a.cfg.Reports.Evict(ctx, row.Value, "node "+a.cfg.Node+" shuts down")
+			})
+			if err != nil {
 				return err
 			}
 
@@ -128,6 +149,8 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, aw
 				return nil
 			case <-rc.holding:
 				return nil
+			case <-a.heard.Done():
+				return rc.awaitStoppingRun(ctx)
 			case <-ctx.Done():
 				return fmt.Errorf("cluster: stopping pod %s: %w", rc.key, ctx.Err())
 			}
@@ -135,6 +158,17 @@ func (a *Agent) evictPods(ctx context.Context, chosen func(*reconciler) bool, aw
 	}
 
 	return g.Wait()
+}
+
+// awaitStoppingRun waits until the pod's run has ended, if the pod has been told to stop.
+func (rc *reconciler) awaitStoppingRun(ctx context.Context) error {
+	isStopping := func(p *workload.Pod) bool { return rc.judgePlacement(p).endsRuns() }
+	for rc.runsPod(isStopping) {
+		if !retry.Sleep(ctx, 20*time.Millisecond) {
+			return fmt.Errorf("cluster: stopping pod %s: %w", rc.key, ctx.Err())
+		}
+	}
+	return nil
 }
 
 // release gives up where the cluster has no majority.

@@ -186,7 +186,7 @@ func TestShutdownMovesPodsThatEndWithTheProgram(t *testing.T) {
 
 		// The last node has no majority, and must not wait for one.
 		check(t, s.Node("n2").Shutdown(s.ctx))
-		if err := n.Shutdown(s.ctx); err == nil || !errors.Is(n.Err(), clusterparts.ErrClosed) {
+		if err := n.Shutdown(s.ctx); err != nil || !errors.Is(n.Err(), clusterparts.ErrClosed) {
 			t.Errorf("%v, %v", err, n.Err())
 		}
 	})

@@ -128,7 +128,7 @@ func TestWholeClusterStopsGracefullyAndStartsWithoutOneServer(t *testing.T) {
 
 		for _, name := range []string{"n1", "n2", "n3", "n4"} {
 			began := time.Now()
-			_ = s.nodes[name].GracefulStop(s.limited(time.Minute)) // the last one has no quorum
+			s.stopTogether((*cluster.Node).GracefulStop, name)
 			if took := time.Since(began); took > failover {
 				t.Errorf("%s has stopped after %v", name, took)
 			}

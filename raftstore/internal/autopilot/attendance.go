@@ -18,8 +18,9 @@ func (t *PeerTable) AdoptSeats(leader datadir.NodeID, now time.Time, timing Timi
 		return
 	}
 
-	// A seat can outlast its node by so long. The member's own word holds unless it is older.
-	asOf := report.ReceivedAt.Add(-timing.StatusTTL - timing.UnreachableAfter)
+	// A seat can outlast its node, and the node its last announcement, by so long in all. The member's own word holds
+	// unless it is older.
+	asOf := report.ReceivedAt.Add(-timing.StatusTTL - 2*timing.UnreachableAfter)
 
 	for _, seat := range report.Seats {
 		last, isKnown := t.statuses[seat.ID]
@@ -30,7 +31,7 @@ func (t *PeerTable) AdoptSeats(leader datadir.NodeID, now time.Time, timing Timi
 		case seat.Standing == Departing && (isKnown || len(t.statuses) < maxPeers):
 			last.ID, last.YieldsVote, last.ReceivedAt = seat.ID, true, asOf
 			t.statuses[seat.ID] = last
-		case last.YieldsVote && (mayVote || seat.Standing == HealthyVoter), last.Learner && mayVote:
+		case last.SaysItStops() && (mayVote || seat.Standing == HealthyVoter), last.Learner && mayVote:
 			// A restart voids what the member has said.
 			delete(t.statuses, seat.ID)
 		}
@@ -76,7 +77,7 @@ func (d *decision) couldGoOn(m Server, responds bool) bool {
 		return false
 	}
 
-	return !last.YieldsVote && (m.Voter || !last.Learner)
+	return !last.SaysItStops() && (m.Voter || !last.Learner)
 }
 
 // AreKnownDown reports whether each of the members is silent, and it or a discovery source has said why.
@@ -84,7 +85,8 @@ func AreKnownDown(v View, ids []datadir.NodeID) bool {
 	d := (&Planner{}).newDecision(v)
 	return !slices.ContainsFunc(ids, func(id datadir.NodeID) bool {
 		_, isRecent := d.reachable[id]
-		return isRecent || !v.LastStatuses[id].YieldsVote && !d.isHintedDown(id)
+		last := v.LastStatuses[id]
+		return isRecent || !last.SaysItStops() && !d.isHintedDown(id)
 	})
 }
 

@@ -55,7 +55,7 @@ func (d *decision) listStandbys() (standbys []Server) {
 		isAwaited := isQuorumAtStake && d.hintFor(m.ID).State != Stopped ||
 			d.Now.Sub(d.lastSeen[m.ID]) < d.StandbyGrace && !d.isHintedDown(m.ID) && !d.wasSilentBefore(m.ID)
 
-		mayStillCall := !m.Voter && !alive && isAwaited && d.leaving[m.ID] == "" && !last.YieldsVote &&
+		mayStillCall := !m.Voter && !alive && isAwaited && d.leaving[m.ID] == "" && !last.SaysItStops() &&
 			!last.Learner && !d.hintFor(m.ID).Learner
 		if mayStillCall || d.mayBecomeVoter(m) && !d.isDuplicate(m.ID) {
 			standbys = append(standbys, m)

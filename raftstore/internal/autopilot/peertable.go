@@ -75,6 +75,7 @@ type PeerTable struct {
 	statuses       map[datadir.NodeID]PeerStatus
 	indirectAddrs  map[string]time.Time // learned from other peers, and when
 	ownQuorum      Quorum               // zero unless this node leads
+	voters         []datadir.NodeID     // see KeepStopsOf
 	applied        []appliedSample      // oldest first; see AppliedBefore
 }
 
@@ -260,6 +261,14 @@ func (t *PeerTable) markForgotten(id datadir.NodeID) {
 	t.forgottenOrder = append(t.forgottenOrder, id)
 }
 
+// KeepStopsOf makes the table remember which of these voters have said that they stop, however long ago. Otherwise they
+// would count as silent after a while. The table keeps the slice.
+func (t *PeerTable) KeepStopsOf(voters []datadir.NodeID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.voters = voters
+}
+
 // RecentStatuses returns the statuses received within ttl, sorted by ID.
 func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []PeerStatus) {
 	t.mu.Lock()
@@ -268,7 +277,7 @@ func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []Peer
 	out = make([]PeerStatus, 0, len(t.statuses))
 	for id, c := range t.statuses {
 		switch age := now.Sub(c.ReceivedAt); {
-		case age > statusRetention:
+		case age > statusRetention && !(c.SaysItStops() && slices.Contains(t.voters, id)):
 			delete(t.statuses, id)
 		case age <= ttl:
 			out = append(out, c)

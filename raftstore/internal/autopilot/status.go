@@ -21,6 +21,7 @@ type PeerStatus struct {
 	NameTaken       bool   // it has run beside an earlier node with its name; implies Learner
 	WantsVote       bool   // it asks to be promoted as soon as it has caught up
 	YieldsVote      bool   // it is about to stop, and asks to be demoted
+	ShutsDown       bool   // it is about to close, with or without its vote
 	Boot            uint64 // new with each Open; 0 from an older version
 	Applied         uint64
 	Zone            string
@@ -44,6 +45,9 @@ type PeerStatus struct {
 	CaughtUpSince time.Time // set by the receiver; zero while the node lags
 }
 
+// SaysItStops reports whether the node has announced a stop of either kind.
+func (c *PeerStatus) SaysItStops() bool { return c.YieldsVote || c.ShutsDown }
+
 // LogEnd is the last entry of a log, and the voters as of that entry.
 type LogEnd struct {
 	Term, Index uint64
@@ -62,7 +66,7 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Forgotten)
 
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
-	hasFoundingFields := len(c.StraySeeds) > 0 || c.KnowsCaller
+	hasFoundingFields := len(c.StraySeeds) > 0 || c.KnowsCaller || c.ShutsDown
 	hasLog := c.Log.Index > 0 || c.SlowRoundTrip > 0 || hasFoundingFields
 	hasStopFields := c.YieldsVote || len(c.Findings) > 0 || hasLog
 	hasQuorumFields := c.Boot != 0 || c.WantsVote || len(c.Seats) > 0 || hasStopFields
@@ -91,6 +95,9 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	}
 	if hasFoundingFields {
 		f = codec.AppendBool(appendStringList(f, c.StraySeeds), c.KnowsCaller)
+	}
+	if c.ShutsDown {
+		f = codec.AppendBool(f, true)
 	}
 
 	return codec.AppendString(b, f)
@@ -149,6 +156,7 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 		if hasFindings && len(f.B) > 0 {
 			c.StraySeeds, c.KnowsCaller = decodeStringList[string](f), f.Bool()
 		}
+		c.ShutsDown = hasFindings && len(f.B) > 0 && f.Bool()
 	}
 
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {

@@ -65,6 +65,13 @@ func TestGolden(t *testing.T) {
 		t.Errorf("more: %+v, %v", got, d.Err)
 	}
 
+	more.ShutsDown = true
+
+	d = &codec.Decoder{B: more.Append(nil)}
+	if got := DecodePeerStatus(d); d.End() != nil || !got.ShutsDown || !got.YieldsVote {
+		t.Errorf("at a shutdown: %+v, %v", got, d.Err)
+	}
+
 	less := c
 	less.MaxEntryVersion = 1
 

@@ -27,6 +27,16 @@ func (s Stop) KeepsVote() bool { return s.Votes && (s.Voters == 1 || s.Voters ==
 // EndsCluster reports whether all who could go on have said that they stop too.
 func (s Stop) EndsCluster() bool { return len(s.Staying)+len(s.Silent)+len(s.Standbys) == 0 }
 
+// HasStoppedQuorum reports whether the quorum is lost to voters that have said that they stop. It would be lost even if
+// all silent voters returned.
+func (s Stop) HasStoppedQuorum() bool {
+	remaining := len(s.Staying) + len(s.Silent)
+	if s.Votes {
+		remaining++
+	}
+	return s.LacksQuorum && s.Voters > 0 && 2*remaining <= s.Voters
+}
+
 // DecideStop reports whether a node knows that nothing is left to hand over. The first rule that applies decides.
 func DecideStop(s Stop) (mayStop bool) {
 	switch {
@@ -47,14 +57,11 @@ func DecideStop(s Stop) (mayStop bool) {
 		// Nobody is left to serve. With more voters a leader would wait for demotions, for which too few may be up.
 		return true
 
-	case s.KeepsVote() && len(s.Standbys) == 0 && !s.HasLeader:
-		// A leader would have nothing to decide.
-		return true
-
 	case !s.Votes && s.LacksQuorum:
 		// It has nothing to hand over, and there is no leader to promote it.
 		return true
 	}
 
+	// Even a voter that keeps its vote waits, since only a leader that knows of the stop gives it to a later standby.
 	return false
 }

@@ -23,7 +23,10 @@ func TestDecideStop(t *testing.T) {
 		"the last, beside a standby":     {Stop{Votes: true, Voters: 3, Standbys: one, LacksQuorum: true}, false},
 		"all three ask":                  {Stop{Votes: true, Voters: 3, HasLeader: true}, false},
 		"the last of three":              {Stop{Votes: true, Voters: 3}, true},
-		"one of three in an outage":      {Stop{Votes: true, Voters: 3, Silent: two}, true},
+		"one of three in an outage":      {Stop{Votes: true, Voters: 3, Silent: two}, false},
+		"one of three in an election":    {Stop{Votes: true, Voters: 3, Staying: two}, false},
+		"all of three but a silent one":  {Stop{Votes: true, Voters: 3, Silent: one, LacksQuorum: true}, false},
+		"the only one, before it leads":  {Stop{Votes: true, Voters: 1}, true},
 		"the only one, beside a standby": {Stop{Votes: true, Voters: 1, Standbys: one, HasLeader: true, LeaderAgrees: true}, false},
 
 		"one of two in an outage":  {Stop{Votes: true, Voters: 2, Silent: one, LacksQuorum: true}, false},
@@ -36,6 +39,29 @@ func TestDecideStop(t *testing.T) {
 	} {
 		if got := DecideStop(c.stop); got != c.mayStop {
 			t.Errorf("%s: may stop: %t", name, got)
+		}
+	}
+}
+
+func TestHasStoppedQuorum(t *testing.T) {
+	one, two := []string{"a"}, []string{"a", "b"}
+
+	for name, c := range map[string]struct {
+		stop Stop
+		want bool
+	}{
+		"a node without a log":          {Stop{LacksQuorum: true}, false},
+		"the last of two":               {Stop{Votes: true, Voters: 2, LacksQuorum: true}, true},
+		"the last of three":             {Stop{Votes: true, Voters: 3, LacksQuorum: true}, true},
+		"the others have yet to close":  {Stop{Votes: true, Voters: 3}, false},
+		"one of three is silent":        {Stop{Votes: true, Voters: 3, Silent: one, LacksQuorum: true}, false},
+		"three of five have stopped":    {Stop{Votes: true, Voters: 5, Staying: one, LacksQuorum: true}, true},
+		"two of five have stopped":      {Stop{Votes: true, Voters: 5, Silent: two, LacksQuorum: true}, false},
+		"a standby beside the last":     {Stop{Voters: 3, Staying: one, LacksQuorum: true}, true},
+		"a standby that may be cut off": {Stop{Voters: 3, Silent: two, LacksQuorum: true}, false},
+	} {
+		if got := c.stop.HasStoppedQuorum(); got != c.want {
+			t.Errorf("%s: %t", name, got)
 		}
 	}
 }

@@ -35,6 +35,24 @@ func (b *Bootstrapper) LacksQuorum() bool {
 	return b.LeaderlessFor() >= b.StatusTTL && 2*len(b.listSilent(voters, b.RecentPeers())) >= len(voters)
 }
 
+// FailsToDialQuorum is the quicker sign of a lost quorum where ports are closed: since this node lost its leader, its
+// connections to too many voters have failed.
+func (b *Bootstrapper) FailsToDialQuorum() bool {
+	leaderless := b.LeaderlessFor()
+	if leaderless == 0 {
+		return false
+	}
+
+	voters, failed := b.Node.Voters(), 0
+	for _, id := range voters {
+		recently := min(leaderless, time.Since(b.Peers.StatusOf(id).ReceivedAt))
+		if b.RPC.HasFailedSince(b.RPC.PeerAddress(id), time.Now().Add(-recently)) {
+			failed++
+		}
+	}
+	return 2*failed >= len(voters)
+}
+
 // LeaderlessFor returns for how long this node has had no leader, or 0 if it has one.
 func (b *Bootstrapper) LeaderlessFor() time.Duration {
 	leader, _ := b.Node.Leader()

@@ -293,14 +293,10 @@ func TestDistantVotersLearnOfAStop(t *testing.T) {
 	}, withVoters(3))
 }
 
-func TestStopAfterALostQuorumIsPromptOnlyForThreeVoters(t *testing.T) {
+func TestStopAfterALostQuorumTriesUntilItsDeadline(t *testing.T) {
 	scale.Gate(t)
 
-	for _, c := range []struct {
-		replicas, lost int
-		want           error
-		takes          time.Duration
-	}{{3, 2, nil, 0}, {4, 2, raftstore.ErrNoLeader, time.Minute}, {5, 3, raftstore.ErrNoLeader, time.Minute}} {
+	for _, c := range []struct{ replicas, lost int }{{3, 2}, {4, 2}, {5, 3}} {
 		deploy(t, 3, func(d *deployment) {
 			d.grow(c.replicas - 3)
 			for _, name := range d.running()[:c.lost] {
@@ -308,7 +304,7 @@ func TestStopAfterALostQuorumIsPromptOnlyForThreeVoters(t *testing.T) {
 			}
 
 			time.Sleep(20 * time.Second)
-			d.expectStop(d.running()[0], c.want, c.takes, c.takes+2*time.Second)
+			d.expectStop(d.running()[0], raftstore.ErrNoLeader, time.Minute, 62*time.Second)
 		})
 	}
 }
