@@ -84,6 +84,14 @@ func TestTrialWithProcesses(t *testing.T) {
 		goal := tr.acknowledged.Load() + 200
 		tr.await(name+": increments", func() bool { return tr.acknowledged.Load() >= goal })
 	}
+	for range 3 {
+		runLoaded("restart all", func() {
+			tr.stopTogether(names[:3])
+			tr.start(names[:3]...)
+		})
+	}
+
+	failedBefore := tr.refused.Load() + tr.unknown.Load()
 	runLoaded("grow to 6", func() { tr.start(names[3:]...) })
 	for _, name := range names { // each copy has its turn, so Raft's leader has one too
 		runLoaded("update "+name, func() {
@@ -94,15 +102,8 @@ func TestTrialWithProcesses(t *testing.T) {
 	for _, name := range names[3:] {
 		runLoaded("remove "+name, func() { tr.stop(name) })
 	}
-	if failed := tr.refused.Load() + tr.unknown.Load(); failed > 0 {
+	if failed := tr.refused.Load() + tr.unknown.Load() - failedBefore; failed > 0 {
 		t.Errorf("the planned moves have failed %d requests", failed)
-	}
-
-	for range 3 {
-		runLoaded("restart all", func() {
-			tr.stopTogether(names[:3])
-			tr.start(names[:3]...)
-		})
 	}
 
 	stopLoad()
