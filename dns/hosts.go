@@ -47,7 +47,9 @@ func newHostTable(hosts map[string][]Record, errs *validation.FieldErrors) hostT
 		path := fmt.Sprintf("Hosts[%q]", name)
 		owner := canonicalName(name)
 
-		switch {
+		switch _, err := checkVisible(name); {
+		case err != nil:
+			errs.Addf(path, "%v", err)
 		case owner == "" || owner == "." || strings.HasPrefix(owner, "*"):
 			errs.Addf(path, "must be a domain name below the root, without *; a Zone can have wildcards")
 		case table[owner] != nil:

@@ -87,6 +87,10 @@ func recordError(object, path string, err error) error {
 
 // ownerName returns the absolute, lower-case form of name, which must be in the zone.
 func (z *Zone) ownerName(name string) (string, error) {
+	if _, err := checkVisible(name); err != nil {
+		return "", recordError(name, "name", err)
+	}
+
 	full := name
 	switch {
 	case name == "" || name == "@":
@@ -128,7 +132,12 @@ func parseStaticRecord(owner string, r Record, origin string, ttl uint32) (mdns.
 		return nil, errors.New("data spans lines")
 	}
 
-	p := mdns.NewZoneParser(strings.NewReader(fmt.Sprintf("%s %d IN %s %s\n", owner, ttl, typ, r.Data)), origin, "")
+	entry := fmt.Sprintf("%s %d IN %s %s\n", owner, ttl, typ, r.Data)
+	if _, err := checkVisible(entry); err != nil {
+		return nil, err
+	}
+
+	p := mdns.NewZoneParser(strings.NewReader(entry), origin, "")
 	rr, ok := p.Next()
 	switch {
 	case p.Err() != nil:

@@ -7,6 +7,7 @@ import (
 	"io"
 	"strings"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -17,7 +18,7 @@ import (
 // Load replaces all static records with the records of a zone file (RFC 1035, section 5). Load syncs the zone, unless
 // the zone also receives services or has ZoneConfig.ExpectServices; such a zone waits for the services. $INCLUDE is
 // rejected, and the zone generates its own SOA record. The DNSSEC records of a signed file are served only to queries
-// for their types.
+// for their types. An invisible character, such as a no-break space, is an error outside quotes and comments.
 //
 // If the file has errors nothing is changed, and the error joins a [*clusterparts.FieldError] for each error, with the
 // line number.
@@ -73,7 +74,7 @@ func (z *Zone) parseFile(r io.Reader) (*zoneFile, error) {
 	}
 
 	for text := string(data); text != ""; {
-		n, err := zoneEntryLen(text)
+		n, _, err := scanZoneEntry(text)
 		if err == nil {
 			err = f.parseEntry(text[:n])
 		}
@@ -87,13 +88,15 @@ func (z *Zone) parseFile(r io.Reader) (*zoneFile, error) {
 	return f, nil
 }
 
-// zoneEntryLen returns the length of the first entry: up to the first line end outside parentheses and quotes.
-func zoneEntryLen(text string) (int, error) {
+// scanZoneEntry returns the length of the first entry: up to the first line end outside parentheses and quotes.
+// invisibleAt is the index of the entry's first invisible character outside quotes and comments, or -1.
+func scanZoneEntry(text string) (length, invisibleAt int, err error) {
+	invisibleAt = -1
 	depth, quoted, comment := 0, false, false
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '\n' && depth <= 0 && !quoted:
-			return i + 1, nil
+			return i + 1, invisibleAt, nil
 		case comment:
 			comment = c != '\n'
 		case c == '\\' && !strings.HasPrefix(text[i+1:], "\n"):
@@ -107,14 +110,31 @@ func zoneEntryLen(text string) (int, error) {
 			depth++
 		case c == ')':
 			depth--
+		case c > unicode.MaxASCII && invisibleAt < 0:
+			if r, _ := utf8.DecodeRuneInString(text[i:]); isInvisible(r) {
+				invisibleAt = i
+			}
 		}
 	}
 
 	if depth > 0 || quoted {
-		return 0, errors.New("a quote or parenthesis is never closed")
+		return 0, invisibleAt, errors.New("a quote or parenthesis is never closed")
 	}
 
-	return len(text), nil
+	return len(text), invisibleAt, nil
+}
+
+// checkVisible rejects an entry with an invisible character, which the parser would take for a part of a name. It also
+// returns the text before that character.
+func checkVisible(entry string) (before string, err error) {
+	_, i, _ := scanZoneEntry(entry) // an open quote is reported when the entry is parsed
+	if i < 0 {
+		return entry, nil
+	}
+
+	r, _ := utf8.DecodeRuneInString(entry[i:])
+	cause := cmp.Or(pasted.Describe(string(r)), "remove it")
+	return entry[:i], fmt.Errorf("an invisible character follows %+.60q: %s", entry[:i], cause)
 }
 
 // parseEntry applies a directive or adds records. It fails only if the following entries cannot be understood.
@@ -124,8 +144,12 @@ func (f *zoneFile) parseEntry(entry string) error {
 		return nil
 	}
 
-	switch directive := strings.ToUpper(words[0]); {
+	switch directive := strings.ToUpper(pasted.AsItLooks(words[0])); {
 	case directive == "$ORIGIN" || directive == "$TTL":
+		if _, err := checkVisible(strings.TrimSpace(entry)); err != nil {
+			return err
+		}
+
 		h, err := f.parseOwner(strings.TrimSpace(entry) + "\n@")
 		f.origin, f.ttl, f.fixedTTL = h.Name, h.Ttl, f.fixedTTL || directive == "$TTL"
 		if err != nil {
@@ -146,10 +170,9 @@ func (f *zoneFile) parseEntry(entry string) error {
 
 // addOwnedEntry adds a record, and notes the name and TTL that the next may inherit.
 func (f *zoneFile) addOwnedEntry(owner, entry string) {
-	if strings.ContainsFunc(entry[:max(strings.IndexAny(entry, " \t"), 0)], isInvisible) {
-		f.owner = ""
-		cause := cmp.Or(pasted.Describe(entry), "remove it")
-		f.skipRecord(fmt.Errorf("the name has an invisible character: %+.60q: %s", entry, cause))
+	if before, err := checkVisible(entry); err != nil && !strings.ContainsAny(before, " \t") {
+		f.owner = "" // the character is in the name, so the next entry must not inherit that
+		f.skipRecord(err)
 		return
 	}
 
@@ -172,6 +195,11 @@ func isInvisible(r rune) bool { return r > unicode.MaxASCII && !unicode.IsPrint(
 
 // addEntry adds or skips the records of an entry, and returns those that parse.
 func (f *zoneFile) addEntry(entry string) []mdns.RR {
+	if _, err := checkVisible(entry); err != nil {
+		f.skipRecord(err)
+		return nil
+	}
+
 	rrs, err := f.parseRecords(entry)
 	if err != nil {
 		f.skipRecord(f.explainRefusal(entry, err))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
 func loadedZone(t *testing.T, file string) *Zone {
@@ -170,4 +171,46 @@ func FuzzLoadPartial(f *testing.F) {
 func TestLoadUTF16(t *testing.T) {
 	z := loadedZone(t, "\xff\xfe"+strings.Join(strings.Split("a TXT x\r\nb A 192.0.2.1", ""), "\x00")+"\x00")
 	wantRecords(t, z, "b.corp.test.", "[{A 5s 192.0.2.1}]")
+}
+
+func TestLoadRejectsInvisibleCharactersInEachField(t *testing.T) {
+	for _, char := range []string{"\u00a0", "\u200b", "\ufeff", "\u00ad"} {
+		for entry, isFatal := range map[string]bool{
+			"www CNAME shop.example.com.?": false, "@ MX 10 ?mail": false, "_a._tcp SRV 0 0 80 ( ; a\n web? )": false,
+			"w?w A 192.0.2.1": false, " TXT \"a\" b?": false, "$GENERATE 1-2 h$ CNAME t$?": false,
+			"$ORIGIN corp.test.? ; ours": true, "$ORIGIN ?lab": true, "$ORIGIN? lab": true, "$TTL 6?0": true,
+		} {
+			file := "a TXT x\n" + strings.ReplaceAll(entry, "?", char) + "\nb TXT x"
+			skipped, err := newZone(t, ZoneConfig{Origin: "corp.test"}).LoadPartial(strings.NewReader(file))
+			all := fmt.Sprint(errors.Join(append(skipped, err)...))
+			if (err != nil) != isFatal || !strings.Contains(all, "line 2: an invisible character") {
+				t.Errorf("%+q: skipped %v, error %v", file, skipped, err)
+			}
+		}
+	}
+
+	z := loadedZone(t, "$TTL 7\u00a0\n\u00a0\na TXT \"x\u00a0y\" ; a\u200bcomment\n")
+	wantRecords(t, z, "a.corp.test.", `[{TXT 7s "x\194\160y"}]`)
+
+	// The next record inherits a name that is intact, and no other.
+	skipped, err := z.LoadPartial(strings.NewReader("a MX 1 m\u200b\n A 192.0.2.1\nb\u200b TXT x\n A 192.0.2.2"))
+	if err != nil || len(skipped) != 3 {
+		t.Errorf("skipped %v, error %v", skipped, err)
+	}
+	wantRecords(t, z, "a.corp.test.", "[{A 5s 192.0.2.1}]")
+}
+
+func TestSetAndHostsRejectInvisibleCharacters(t *testing.T) {
+	z := newZone(t, ZoneConfig{Origin: "corp.test"})
+	for name, target := range map[string]string{"www": "shop.example.com.\u00a0", "www\u200b": "shop.example.com."} {
+		if err := z.Set(name, Record{Type: "CNAME", Data: target}); err == nil {
+			t.Errorf("%+q CNAME %+q is accepted", name, target)
+		}
+
+		var errs validation.FieldErrors
+		newHostTable(map[string][]Record{name: {{Type: "CNAME", Data: target}}}, &errs)
+		if !strings.Contains(fmt.Sprint(errs.Err()), "invisible") {
+			t.Errorf("host %+q CNAME %+q: %v", name, target, errs.Err())
+		}
+	}
 }
