@@ -2,7 +2,10 @@ package membership_test
 
 import (
 	"context"
+	"crypto/mldsa"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"net/netip"
@@ -115,6 +118,33 @@ func TestIdentity(t *testing.T) {
 
 			t.Logf("cold start %v, join %v, update %v, crash %v", cold, join, update, crash)
 		})
+	})
+}
+
+// The proof of such a certificate fits in no packet, so members have to exchange it on streams.
+func TestMembersWithMLDSACertificates(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		roots, configs := x509.NewCertPool(), map[string]*tls.Config{}
+		for i, parameters := range []mldsa.Parameters{mldsa.MLDSA44(), mldsa.MLDSA65(), mldsa.MLDSA87()} {
+			key, err := mldsa.GenerateKey(parameters)
+			if err != nil {
+				c.t.Fatal(err)
+			}
+
+			own := &x509.Certificate{DNSNames: []string{nodeName(i)}, NotAfter: time.Now().Add(time.Hour)}
+			own.Subject.CommonName = nodeName(i)
+			der, err := x509.CreateCertificate(rand.Reader, own, own, key.Public(), key)
+			if err != nil {
+				c.t.Fatal(err)
+			}
+
+			roots.AppendCertsFromPEM(certs.EncodeCertificate(der))
+			pair := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+			configs[nodeName(i)] = &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots}
+		}
+
+		c.edit = func(cfg *membership.Config) { cfg.TLS = configs[cfg.Name] }
+		c.form(len(configs), 1, time.Second, 10*time.Second)
 	})
 }
 

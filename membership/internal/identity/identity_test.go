@@ -6,6 +6,7 @@ import (
 	"crypto/ecdsa"
 	"crypto/ed25519"
 	"crypto/elliptic"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/tls"
@@ -111,8 +112,16 @@ func TestProof(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	keys := map[string]crypto.Signer{"p384": p384, "rsa": rsaKey, "ed25519": edKey}
+	for _, parameters := range []mldsa.Parameters{mldsa.MLDSA44(), mldsa.MLDSA65(), mldsa.MLDSA87()} {
+		keys[strings.ToLower(parameters.String())], err = mldsa.GenerateKey(parameters)
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
 	judge := open(t, tlsConfigFor(t, ca, ca, "judge", time.Hour), "judge~1")
-	for name, key := range map[string]crypto.Signer{"p384": p384, "rsa": rsaKey, "ed25519": edKey} {
+	for name, key := range keys {
 		own := &x509.Certificate{
 			SerialNumber: big.NewInt(1),
 			Subject:      pkix.Name{CommonName: name},

@@ -4,6 +4,7 @@ import (
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha256"
@@ -47,7 +48,7 @@ func createProof(cert *tls.Certificate, cluster, wire string, key ed25519.Public
 
 	opts := crypto.SignerOpts(crypto.SHA256)
 	switch signer.Public().(type) {
-	case ed25519.PublicKey:
+	case ed25519.PublicKey, *mldsa.PublicKey: // these sign the text itself
 		opts = crypto.Hash(0)
 	case *rsa.PublicKey:
 		opts = &rsa.PSSOptions{SaltLength: rsa.PSSSaltLengthEqualsHash, Hash: crypto.SHA256}
@@ -117,20 +118,36 @@ func verifyProof(
 		return bad(err)
 	}
 
-	algorithm := x509.SHA256WithRSAPSS
-	switch chain[0].PublicKey.(type) {
-	case ed25519.PublicKey:
-		algorithm = x509.PureEd25519
-	case *ecdsa.PublicKey:
-		algorithm = x509.ECDSAWithSHA256
-	}
-
+	algorithm := signatureAlgorithmOf(chain[0].PublicKey)
 	if err := chain[0].CheckSignature(algorithm, proofSigningInput(cluster, wire, bound), parts[0]); err != nil {
 		return bad(err)
 	}
 
 	key = slices.Clone(bound[:ed25519.PublicKeySize])
 	return key, binary.BigEndian.Uint64(bound[ed25519.PublicKeySize:]), nil
+}
+
+// signatureAlgorithmOf returns how createProof signs with the private half of a key.
+func signatureAlgorithmOf(key crypto.PublicKey) x509.SignatureAlgorithm {
+	switch key := key.(type) {
+	case ed25519.PublicKey:
+		return x509.PureEd25519
+	case *ecdsa.PublicKey:
+		return x509.ECDSAWithSHA256
+	case *rsa.PublicKey:
+		return x509.SHA256WithRSAPSS
+	case *mldsa.PublicKey:
+		switch key.Parameters() {
+		case mldsa.MLDSA44():
+			return x509.MLDSA44
+		case mldsa.MLDSA65():
+			return x509.MLDSA65
+		case mldsa.MLDSA87():
+			return x509.MLDSA87
+		}
+	}
+
+	return x509.UnknownSignatureAlgorithm
 }
 
 var errMalformed = errors.New("malformed proof")
