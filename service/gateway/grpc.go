@@ -174,7 +174,7 @@ func (w *grpcWebWriter) WriteHeader(status int) {
 func (w *grpcWebWriter) Write(p []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
 	if w.isGRPC {
-		w.messages.scanFrames(p, grpcPrefixSize, grpcMessageSize, nil)
+		w.messages.scanFrames(p)
 	}
 	if !w.isText || !w.isGRPC {
 		return w.ResponseWriter.Write(p)

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -30,8 +29,6 @@ type http2Pool struct {
 	cancel    context.CancelFunc
 	expires   time.Time    // from then on it gets no new request; zero: never
 	users     atomic.Int64 // its requests, and the connPool while it is the current one
-
-	protocolErrors atomic.Uint64 // streams that the endpoint has reset with that code
 }
 
 func newHTTP2Pool(e *endpoint) *http2Pool {
@@ -69,7 +66,7 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 		return nil, errors.New("the endpoint does not offer HTTP/2")
 	}
 
-	s := &http2Socket{Conn: conn, socket: socket, pool: p, stopClose: context.AfterFunc(p.ctx, func() {
+	s := &http2Socket{Conn: conn, socket: socket, stopClose: context.AfterFunc(p.ctx, func() {
 		socket.Close()
 	})}
 
@@ -98,8 +95,6 @@ type http2Socket struct {
 	stopClose    func() bool
 	reader       *bufio.Reader
 	awaitPreface func() error
-	pool         *http2Pool
-	frames       frameScanner
 
 	hasWritten bool
 	settled    context.Context // ends when the transport knows the server's settings, or never will
@@ -120,24 +115,12 @@ func (s *http2Socket) Write(p []byte) (int, error) {
 	return n, s.awaitPreface()
 }
 
-// Read counts the resets with PROTOCOL_ERROR, which the transport does not tell.
 func (s *http2Socket) Read(p []byte) (int, error) {
-	const headerSize, resetStream, protocolError = 9, 3, 1 // RFC 9113 sections 4.1, 6.4 and 7
 	if err := s.awaitPreface(); err != nil {
 		return 0, err
 	}
-
-	n, err := s.reader.Read(p)
-	s.frames.scanFrames(p[:n], headerSize, http2PayloadSize, func(last byte) {
-		if s.frames.header[3] == resetStream && last == protocolError {
-			s.pool.protocolErrors.Add(1)
-		}
-	})
-
-	return n, err
+	return s.reader.Read(p)
 }
-
-func http2PayloadSize(header []byte) int64 { return int64(binary.BigEndian.Uint32(header) >> 8) }
 
 func (s *http2Socket) Close() error {
 	s.stopClose()
@@ -164,10 +147,10 @@ func (p *http2Pool) release() {
 }
 
 // errNotRepeated stops the transport from sending a request again by itself.
-var errNotRepeated = errors.New("the endpoint has refused or reset the stream")
+var errNotRepeated = errors.New("the endpoint has refused the stream")
 
 func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
-	t := &http2Try{pool: p, protocolErrors: p.protocolErrors.Load(), interim: req.interim, watchdog: req.watchdog}
+	t := &http2Try{interim: req.interim, watchdog: req.watchdog}
 	response, err := p.transport.RoundTrip(p.newRequest(t.traceRequest(ctx), req))
 	t.interims.closeAndWait()
 
@@ -223,9 +206,6 @@ func (p *http2Pool) newRequest(ctx context.Context, req *outbound) *http.Request
 
 // http2Try follows one request through the transport.
 type http2Try struct {
-	pool           *http2Pool
-	protocolErrors uint64 // the pool's, at the start
-
 	hasConn, isReused, isStopped bool
 	isSent                       atomic.Bool
 
@@ -292,8 +272,8 @@ func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
 	return nil
 }
 
-// deliveryAfter judges a failure. The transport wants to repeat a request after GOAWAY and REFUSED_STREAM, which
-// guarantee that it had no effect, and after PROTOCOL_ERROR, which does not.
+// deliveryAfter judges a failure. The transport wants to repeat a request only after GOAWAY and REFUSED_STREAM, which
+// guarantee that it had no effect.
 func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
 	switch isSent := t.isSent.Load(); {
 	case !t.hasConn:
@@ -302,7 +282,7 @@ func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
 		return sent
 	case !isSent && !t.isReused && !errors.Is(err, errNotRepeated): // else others have filled the new connection
 		return notSent
-	case !isSent, errors.Is(err, errNotRepeated) && t.pool.protocolErrors.Load() == t.protocolErrors:
+	case !isSent, errors.Is(err, errNotRepeated):
 		return declined
 	case t.isReused && isConnectionError(err):
 		return sentOnOldConn

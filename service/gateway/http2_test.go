@@ -64,7 +64,7 @@ func TestRequestThatHTTP2HasNotProcessedIsSentAgain(t *testing.T) {
 	}
 }
 
-// net/http would repeat it.
+// The gateway relies on net/http not to take this reset for a refusal.
 func TestPOSTIsNotRepeatedAfterAProtocolError(t *testing.T) {
 	for _, body := range []string{"", "body"} {
 		inLab(t, func(l *lab) {

@@ -33,8 +33,8 @@ import (
 // response, if net/http considers it safe to repeat: its method is GET, HEAD, OPTIONS or TRACE or it has an
 // Idempotency-Key header, and it has no body or has GetBody. It is sent at most three times, which includes the
 // repeats that net/http would make on other connections. A request that an HTTP/2 server has refused unprocessed is
-// repeated whatever its method, on a connection of its own, which does not count against MaxConnsPerHost. Unlike in
-// net/http, a reset with PROTOCOL_ERROR is no such refusal. Requests for other hosts keep the rules of net/http.
+// repeated whatever its method, on a connection of its own, which does not count against MaxConnsPerHost. A reset with
+// PROTOCOL_ERROR is no such refusal. Requests for other hosts keep the rules of net/http.
 //
 // A Transport is safe for concurrent use. Call CloseIdleConnections when it is no longer needed.
 type Transport struct {

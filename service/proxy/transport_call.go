@@ -44,7 +44,7 @@ type serviceCall struct {
 
 	lostAt     netip.AddrPort // the endpoint that gets the next try, because a used connection to it was lost
 	avoidsIdle bool           // idle connections may be stale, and would use up maxSends
-	refusedAt  netip.AddrPort // the endpoint whose HTTP/2 server has refused or reset the last try; zero: none
+	refusedAt  netip.AddrPort // the endpoint whose HTTP/2 server has refused the last try; zero: none
 }
 
 func (c *serviceCall) send() (*http.Response, error) {
@@ -259,11 +259,8 @@ func (c *serviceCall) mayRepeat(try *endpointTry, err error) bool {
 		return true
 	case c.sent >= maxSends:
 		return false
-	case errors.Is(err, errUnanswered):
-		// net/http has found it safe, whatever the method. But it thinks so after PROTOCOL_ERROR too, which does not
-		// say that the request is unprocessed (RFC 9113, section 8.7).
-		mayBeProcessed := try.frames != nil && try.frames.hasProtocolError.Load() && try.isWritten.Load()
-		return try.isIdempotent || !mayBeProcessed
+	case errors.Is(err, errUnanswered): // net/http has found it safe, whatever the method
+		return true
 	}
 
 	// A request that is too slow for ResponseHeaderTimeout would keep each endpoint busy in turn.

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/silence"
@@ -16,8 +15,8 @@ import (
 
 // connSet holds connections to one endpoint.
 //
-// net/http does not tell a stream that was refused from one that was reset with PROTOCOL_ERROR, and may have been
-// processed. So an http2Conn reads the frames, for which it has to lie above TLS.
+// net/http does not tell when it has acknowledged the server's settings. So an http2Conn follows the frames that are
+// written, for which it has to lie above TLS.
 type connSet struct {
 	plain  *http.Transport
 	secure *http.Transport // for the requests that may get HTTP/2 by TLS; nil: none may
@@ -129,25 +128,22 @@ func unwrapConn(conn net.Conn) (socket *silence.Conn, frames *http2Conn) {
 	return socket, nil
 }
 
-// Of RFC 9113, sections 3.4, 4.1, 6.4, 6.5 and 7.
+// Of RFC 9113, sections 3.4, 4.1 and 6.5.
 const (
 	clientPrefaceSize = 24
 	frameHeaderSize   = 9
-	resetStreamFrame  = 3
 	settingsFrame     = 4
 	ackFlag           = 1
-	protocolErrorCode = 1
 )
 
-// http2Conn follows the frames of an HTTP/2 connection.
+// http2Conn follows the first frames that are written to an HTTP/2 connection.
 type http2Conn struct {
 	net.Conn
-	socket        *silence.Conn
-	read, written frameScanner
+	socket  *silence.Conn
+	written frameScanner
 
-	hasProtocolError atomic.Bool   // the server has reset a stream with that code
-	settled          chan struct{} // closed once the server's settings are acknowledged, or never will be
-	settleOnce       sync.Once
+	settled    chan struct{} // closed once the server's settings are acknowledged, or never will be
+	settleOnce sync.Once
 }
 
 func newHTTP2Conn(conn net.Conn, socket *silence.Conn) *http2Conn {
@@ -156,19 +152,9 @@ func newHTTP2Conn(conn net.Conn, socket *silence.Conn) *http2Conn {
 	}
 }
 
-func (c *http2Conn) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
-	c.read.scan(p[:n], func(kind, _, last byte) {
-		if kind == resetStreamFrame && last == protocolErrorCode {
-			c.hasProtocolError.Store(true)
-		}
-	})
-	return n, err
-}
-
 func (c *http2Conn) Write(p []byte) (int, error) {
 	if !c.isSettled() {
-		c.written.scan(p, func(kind, flags, _ byte) {
+		c.written.scan(p, func(kind, flags byte) {
 			if kind == settingsFrame && flags&ackFlag != 0 {
 				c.settle()
 			}
@@ -225,8 +211,8 @@ type frameScanner struct {
 	left   int                   // of the payload
 }
 
-// scan takes the next bytes. ended gets the type, the flags and the last byte of each frame.
-func (s *frameScanner) scan(p []byte, ended func(kind, flags, last byte)) {
+// scan takes the next bytes. ended gets the type and the flags of each frame.
+func (s *frameScanner) scan(p []byte, ended func(kind, flags byte)) {
 	for len(p) > 0 {
 		n := min(s.left, len(p))
 		s.left -= n
@@ -239,7 +225,7 @@ func (s *frameScanner) scan(p []byte, ended func(kind, flags, last byte)) {
 		}
 
 		if s.filled == 0 && s.left == 0 {
-			ended(s.header[3], s.header[4], p[n-1])
+			ended(s.header[3], s.header[4])
 		}
 
 		p = p[n:]

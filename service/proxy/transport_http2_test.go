@@ -39,7 +39,7 @@ func (l *httpLab) serveScript(decide func(isAcked bool) byte) {
 }
 
 func runScript(conn net.Conn, decide func(isAcked bool) byte) {
-	const headersFrame, goAwayFrame, endStreamAndHeaders, status200 = 1, 7, 5, 0x88
+	const headersFrame, resetStreamFrame, goAwayFrame, endStreamAndHeaders, status200 = 1, 3, 7, 5, 0x88
 	defer conn.Close()
 	io.CopyN(io.Discard, conn, clientPrefaceSize)
 	time.Sleep(50 * time.Millisecond)
