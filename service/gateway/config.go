@@ -106,7 +106,8 @@ type Limits struct {
 	Handshake time.Duration
 
 	// HeaderBytes bounds the headers of a request* and of a response. Default 64 KiB, which holds Kerberos tickets and
-	// many cookies.
+	// many cookies. A request may have one header line for each 16 of these bytes, and at least 500. HTTP/2 adds 32
+	// bytes to each header and cookie.
 	HeaderBytes int
 
 	// Streams* is the number of concurrent requests on an HTTP/2 connection. Default 100, the least that RFC 9113

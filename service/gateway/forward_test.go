@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -356,5 +357,13 @@ func TestResponseWithALengthIsNotHeldBack(t *testing.T) {
 		l.beginRequest("GET", "/", nil).Body.Close()
 		time.Sleep(3 * time.Second)
 		expect(l, "in flight after the client has left", l.settledStats().InFlight, 0)
+	})
+}
+
+func TestHeaderBytesAllowsManySmallHeaders(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.serve(saying("site"))
+		expect(l, "4,000 headers", l.get("/", slices.Repeat([]string{"A: b"}, 4000)...).verdict(), "site")
+		expect(l, "4,200 headers", l.get("/", slices.Repeat([]string{"A: b"}, 4200)...).verdict(), "431")
 	})
 }

@@ -326,10 +326,11 @@ func (g *Gateway) newHTTPServer() *http.Server {
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			g.serveRequest(w, r, r.Context().Value(clientConnKey{}).(*clientConn))
 		}),
-		Protocols:         &protocols,
-		MaxHeaderBytes:    g.limits.HeaderBytes,
-		ReadHeaderTimeout: g.limits.Handshake,
-		IdleTimeout:       g.limits.KeepAlive,
+		Protocols:           &protocols,
+		MaxHeaderBytes:      g.limits.HeaderBytes,
+		MaxHeaderValueCount: max(g.limits.HeaderBytes/bytesPerHeaderValue, http.DefaultMaxHeaderValueCount),
+		ReadHeaderTimeout:   g.limits.Handshake,
+		IdleTimeout:         g.limits.KeepAlive,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: g.limits.Streams, WriteByteTimeout: g.limits.Idle,
 			MaxReadFrameSize: 16 << 10, // the default would let each connection hold a buffer of 1 MiB
@@ -358,3 +359,7 @@ func (g *Gateway) trackConnState(conn net.Conn, state http.ConnState) {
 		clientConnOf(conn).setIdle(state == http.StateIdle)
 	}
 }
+
+// bytesPerHeaderValue is the share of Limits.HeaderBytes that allows a request one more header. A parsed header takes
+// far more memory than its shortest line, so their number needs a bound too.
+const bytesPerHeaderValue = 16
