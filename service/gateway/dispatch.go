@@ -28,9 +28,9 @@ type dispatch struct {
 
 // nextTry is where a request goes next. Its endpoint has been acquired, or is nil if there is none.
 type nextTry struct {
-	call      *call
-	endpoint  *endpoint
-	isCharged bool // to Retry.Budget
+	call     *call
+	endpoint *endpoint
+	isRetry  bool // it waits for Retry.Backoff
 }
 
 // send returns the answer to pass on, which the caller closes, or why there is none.
@@ -58,7 +58,7 @@ func (d *dispatch) send(ctx context.Context, first *call) tryResult {
 			result.answer.Close()
 		}
 
-		if next.isCharged && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.retry.backoffAfter(d.sends)) {
+		if next.isRetry && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.retry.backoffAfter(d.sends)) {
 			next.endpoint.release()
 			return tryResult{call: c, endpoint: result.endpoint, refused: refusalOfContext(ctx)}
 		}
@@ -170,6 +170,10 @@ func (d *dispatch) acquireNext(last *call) nextTry {
 	if next.endpoint == nil {
 		next = d.acquireAtUntriedBackend()
 	}
+	if next.endpoint == nil && d.keepsLastAttempt(last) {
+		last.upstream.gateway.counters.retriesDenied.Add(1)
+		return nextTry{}
+	}
 	if next.endpoint == nil {
 		next = d.acquireAtEarlierBackend()
 	}
@@ -192,7 +196,24 @@ func (d *dispatch) acquireNext(last *call) nextTry {
 	return next
 }
 
+// keepsLastAttempt reports whether a hedge must leave the last attempt to an untried backend that has no budget for
+// hedges. That backend needs none once the running tries have failed.
+func (d *dispatch) keepsLastAttempt(last *call) bool {
+	return d.isHedging && d.isDenied && d.sends == last.retry.Attempts &&
+		slices.ContainsFunc(d.calls, (*call).isOwedATry)
+}
+
+// acquireAtUntriedBackend begins with the backends that had no budget or no endpoint when it was their turn.
 func (d *dispatch) acquireAtUntriedBackend() nextTry {
+	for _, c := range d.calls {
+		if c.isStarted {
+			continue
+		}
+		if next := d.acquireAt(c); next.endpoint != nil {
+			return next
+		}
+	}
+
 	for b := d.untried.pickByWeight(); b != nil; b = d.untried.pickByWeight() {
 		d.dropUntried(b)
 		if d.exchange.snapshot.upstreams[b.upstream].invalid != "" {
@@ -241,7 +262,7 @@ func (d *dispatch) acquireAtEarlierBackend() nextTry {
 	return nextTry{}
 }
 
-// acquireFirst is for a backend's first try. That try needs no budget, unless it could spread an overload.
+// acquireFirst is for a backend's first try. If that try could spread an overload, acquireAt decides on its budget.
 func (d *dispatch) acquireFirst(c *call) nextTry {
 	c.hasFreeTry = !d.mayBeOverload
 	if c.retry != nil && c.hasFreeTry {
@@ -260,17 +281,25 @@ func (d *dispatch) acquireAt(c *call) nextTry {
 		return nextTry{}
 	}
 
-	next := nextTry{call: c, isCharged: (c.retry != nil || addsToOverload) && !c.hasFreeTry}
-	if next.isCharged && !c.upstream.budget.tryWithdraw() {
+	next := nextTry{call: c, isRetry: (c.retry != nil || addsToOverload) && !c.hasFreeTry}
+	isTakeover := next.isRetry && !d.isHedging && c.isOwedATry()
+	isCharged := next.isRetry && !isTakeover
+	if isCharged && !c.upstream.budget.tryWithdraw() {
 		d.isDenied = true
 		return nextTry{}
 	}
 
 	next.endpoint, c.whyNoEndpoint = c.acquireUntriedEndpoint()
-	if next.endpoint != nil {
-		c.hasFreeTry = false
-	} else if next.isCharged {
-		c.upstream.budget.depositShare(1)
+	if next.endpoint == nil {
+		if isCharged {
+			c.upstream.budget.depositShare(1)
+		}
+		return next
+	}
+
+	c.isStarted, c.hasFreeTry = true, false
+	if isTakeover && c.retry != nil { // the request is now one of this backend's, and earns it retries
+		c.upstream.budget.depositShare(c.retry.Budget)
 	}
 
 	return next

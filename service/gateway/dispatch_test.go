@@ -27,6 +27,7 @@ type failoverCase struct {
 	*lab
 	route     gateway.Route
 	reachable []arrival // the endpoints that listen, without a result
+	flawed    []arrival // those of them that do not always work
 
 	mu       sync.Mutex
 	arrivals []arrival // of the current request
@@ -73,6 +74,10 @@ func (c *failoverCase) startEndpoint(backend int, host, kind string) string {
 	}
 
 	c.reachable = append(c.reachable, arrival{backend: backend, endpoint: host})
+	if kind != "works" {
+		c.flawed = append(c.flawed, arrival{backend: backend, endpoint: host})
+	}
+
 	return c.startBackend(host, func(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 
@@ -118,6 +123,13 @@ func (c *failoverCase) isAnyMissing(got []arrival, has func([]arrival, arrival) 
 	return slices.ContainsFunc(c.reachable, func(a arrival) bool { return !has(got, a) })
 }
 
+// lacksSucceedingBackend reports whether got lacks a backend that serves every request that reaches it.
+func (c *failoverCase) lacksSucceedingBackend(got []arrival) bool {
+	return slices.ContainsFunc(c.reachable, func(a arrival) bool {
+		return !hasBackendOf(c.flawed, a) && !hasBackendOf(got, a)
+	})
+}
+
 // findBrokenPromise is the oracle. hasBudget says that no backend can have used up its reserve.
 func (c *failoverCase) findBrokenPromise(method string, status int, got []arrival, hasBudget bool) string {
 	retry := c.route.Retry
@@ -157,7 +169,15 @@ func (c *failoverCase) findBrokenPromise(method string, status int, got []arriva
 		return "Failover needs no budget"
 	}
 
+	const takeover = "the budget keeps no request from an untried backend that is succeeding"
+	if hasFailed && len(got) < sends && c.lacksSucceedingBackend(got) {
+		return takeover
+	}
+
 	for i, a := range got {
+		if hasBackendOf(got[:i], a) && c.lacksSucceedingBackend(got[:i]) {
+			return takeover
+		}
 		if hasBudget && hasBackendOf(got[:i], a) && c.isAnyMissing(got[:i], hasBackendOf) {
 			return "untried backends come first"
 		}
@@ -178,7 +198,7 @@ func TestRetryAndFailoverWorkTogether(t *testing.T) {
 
 			requests := 4
 			if r.IntN(10) == 0 {
-				requests = 150 // enough to use up the budget
+				requests = 240 // enough to use up the budget, also of a backend that gets one try of each GET and PUT
 			}
 
 			start, retries, repeats := time.Now(), 0, map[int]int{}
@@ -241,6 +261,73 @@ func TestFailoverSpreadsNoOverloadBeyondTheBudget(t *testing.T) {
 		if retries := calls - 400; retries > 2*100+400/5+5 {
 			l.Errorf("%d retries, want at most two reserves and a fifth of 400", retries)
 		}
+	})
+}
+
+func TestStandbyTakesOverBeyondTheBudget(t *testing.T) {
+	hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+	reject := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) }
+	for name, c := range map[string]struct {
+		retry   gateway.Retry
+		primary http.HandlerFunc
+	}{
+		"timeout": {gateway.Retry{}, hang},
+		"status":  {gateway.Retry{Statuses: []int{429}}, reject},
+		"hedge":   {gateway.Retry{Hedge: 100 * time.Millisecond}, hang},
+	} {
+		inLab(t, func(l *lab) {
+			// More requests than the reserve arrive before the standby's first response.
+			standby := l.startBackend("standby", func(http.ResponseWriter, *http.Request) {
+				time.Sleep(500 * time.Millisecond)
+			})
+			l.serve(gateway.Route{
+				Name: "all", Failover: true, Retry: &c.retry,
+				Timeouts: gateway.Timeouts{Backend: 600 * time.Millisecond},
+				Backends: []gateway.Backend{
+					{Addrs: []string{l.startBackend("primary", c.primary)}, Weight: 1_000_000},
+					{Addrs: []string{standby}, Weight: 1},
+				},
+			})
+
+			load := &openLoop{lab: l}
+			load.offer("/", 400, time.Second)
+			load.requests.Wait()
+			expect(l, name+": successes", load.inTime.Load(), load.offered.Load())
+			if c.retry.Hedge > 0 {
+				expect(l, "hedges are denied", l.gateway.Stats().RetriesDenied > 0, true)
+			}
+			time.Sleep(time.Second) // for the handlers of the hedges that have lost
+		})
+	}
+}
+
+func TestFailingStandbyIsChargedUntilItRecovers(t *testing.T) {
+	inLab(t, func(l *lab) {
+		var calls atomic.Int64
+		var hasRecovered atomic.Bool
+		primary := l.startBackend("primary", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) })
+		standby := l.startBackend("standby", func(w http.ResponseWriter, _ *http.Request) {
+			calls.Add(1)
+			if !hasRecovered.Load() {
+				w.WriteHeader(http.StatusInternalServerError)
+			}
+		})
+		l.serve(gateway.Route{
+			Name: "all", Failover: true, Retry: &gateway.Retry{Attempts: 1, Statuses: []int{500}},
+			Backends: []gateway.Backend{
+				{Addrs: []string{primary}, Weight: 1_000_000}, {Addrs: []string{standby}, Weight: 1},
+			},
+		})
+
+		start := time.Now()
+		l.tallyVerdicts(300, "/")
+		if most := 5 + 100 + 1 + 10*time.Since(start).Seconds(); float64(calls.Load()) > most {
+			l.Errorf("the failing standby got %d calls, want at most %.0f", calls.Load(), most)
+		}
+
+		hasRecovered.Store(true)
+		time.Sleep(time.Second / 2)
+		expect(l, "failures after the recovery", l.tallyVerdicts(200, "/")["500"], 0)
 	})
 }
 

@@ -32,6 +32,40 @@ func (u *upstream) isOverloaded() bool {
 	return u.fullAt.isWithin(u.gateway, recentMemory) || u.mostFailingAt.isWithin(u.gateway, failureMemory)
 }
 
+// failureTrend follows the tries that have reached a backend. A failure raises its level, and a success lowers it.
+type failureTrend struct {
+	level    atomic.Int32 // 0 to maxFailureLevel
+	failedAt lastTime
+}
+
+const (
+	failingLevel    = defaultFailures // a backend with occasional failures stays below it
+	maxFailureLevel = 8               // a backend that has recovered gets below failingLevel with four successes
+)
+
+// noteOutcome writes nothing for a healthy backend, whose requests on all cores would compete for the cache line.
+func (u *upstream) noteOutcome(hasFailed bool) {
+	step := int32(-1)
+	if hasFailed {
+		step = 1
+		u.trend.failedAt.setToNow(u.gateway)
+	}
+
+	for {
+		old := u.trend.level.Load()
+		level := min(max(old+step, 0), maxFailureLevel)
+		if level == old || u.trend.level.CompareAndSwap(old, level) {
+			return
+		}
+	}
+}
+
+// isFailing reports whether most of the backend's recent tries have failed. A backend without recent tries is not
+// failing: a standby has to take over many requests before its first response.
+func (u *upstream) isFailing() bool {
+	return u.trend.level.Load() >= failingLevel && u.trend.failedAt.isWithin(u.gateway, failureMemory)
+}
+
 // isBusy reports whether the endpoint still serves requests for an overloaded backend. Its failures are then those of
 // the overload, which would only grow without the endpoint.
 func (e *endpoint) isBusy() bool {

@@ -42,8 +42,10 @@ type Retry struct {
 	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that
 	// refills by 10 a second. The budget keeps retries from multiplying an overload. Default 0.2.
 	//
-	// After a broken connection, Route.Failover needs no budget and no Backoff: it adds no load to the backend that
-	// failed, and is the request's first try at the next one, which may have to take over all requests.
+	// With Route.Failover, a request's first try at another backend needs no budget, since that backend may have to
+	// take over all requests. Hedges do need it. So does a try after a timeout or one of Statuses at a backend that is
+	// failing: most of its recent tries have failed, at least five, and the last within 10 s. After a broken
+	// connection, Failover needs no Backoff either.
 	Budget float64
 }
 
@@ -115,6 +117,7 @@ type call struct {
 	unreachable   []*endpoint // they get no further round
 	stale         []*endpoint // where an old connection has failed
 	declines      int
+	isStarted     bool     // it has got an endpoint
 	hasFreeTry    bool     // the next try needs no Retry.Budget
 	whyNoEndpoint *refusal // of the last search for one
 }
@@ -144,6 +147,9 @@ func (c *call) acquireUntriedEndpoint() (*endpoint, *refusal) {
 	}
 	return c.upstream.acquireEndpoint(c.key, c.tried)
 }
+
+// isOwedATry reports whether Retry.Budget must not keep the request from this backend, except for a hedge.
+func (c *call) isOwedATry() bool { return !c.isStarted && !c.upstream.isFailing() }
 
 func (c *call) isFailure(r tryResult) bool {
 	return r.answer == nil || c.retry != nil && slices.Contains(c.retry.Statuses, r.answer.StatusCode)

@@ -102,7 +102,10 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		} else {
 			e.recordSuccess()
 		}
-		return tryResult{call: c, endpoint: e, answer: a, delivery: sent}
+
+		result := tryResult{call: c, endpoint: e, answer: a, delivery: sent}
+		c.upstream.noteOutcome(a.isUnavailable() || c.isFailure(result))
+		return result
 	}
 
 	isSilent := e.hasWaitedInSilence(began)
@@ -117,6 +120,9 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		!isUsualProtocol && !e.speaksBoth.Load() && !isDialError(err)
 	if (delivered == notSent || delivered == sent) && !isClientsFault {
 		a.blameEndpoint(refused)
+	}
+	if delivered == sent && !isClientsFault && refused.blamesBackend() {
+		c.upstream.noteOutcome(true)
 	}
 
 	a.Close()
@@ -156,9 +162,13 @@ func (a *answer) refusalOfError(err error) *refusal {
 
 // blameEndpoint counts a failure unless the client or the gateway has caused it.
 func (a *answer) blameEndpoint(refused *refusal) {
-	if refused.status >= http.StatusBadGateway && refused != errShuttingDown {
+	if refused.blamesBackend() {
 		a.endpoint.recordFailure(refused.reason)
 	}
+}
+
+func (r *refusal) blamesBackend() bool {
+	return r.status >= http.StatusBadGateway && r != errShuttingDown
 }
 
 // refusalOfBodyError is for a response that has begun. A timeout then may well be the fault of a client that does not

@@ -29,6 +29,7 @@ type upstream struct {
 	inFlight      atomic.Int64            // over all endpoints
 	turn          atomic.Uint64
 	budget        retryBudget
+	trend         failureTrend
 	fullAt        lastTime // all endpoints were at MaxInFlight
 	mostFailingAt lastTime // most endpoints had failed many requests in a row
 	isAdopted     bool     // only within adoptUpstreams
