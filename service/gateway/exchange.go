@@ -35,6 +35,7 @@ type exchange struct {
 	state     *routeState
 	identity  *Identity // nil without Auth
 	isListed  bool      // its consumer is among Spec.Consumers
+	avoided   []avoidedLimit
 	charges   []quotaCharge
 	countedAs *inFlightKey // for Access.InFlight; nil: not counted
 
@@ -183,7 +184,7 @@ func (x *exchange) matchRoute() (refused *refusal) {
 		return refused
 	}
 
-	x.matcher, refused = x.findMatcher()
+	x.matcher, x.avoided, refused = x.findMatcher()
 	if refused != nil {
 		return refused
 	}
@@ -194,7 +195,7 @@ func (x *exchange) matchRoute() (refused *refusal) {
 }
 
 // findMatcher shows the routes the upgrade that is asked for, whose header cleanHeaders has removed.
-func (x *exchange) findMatcher() (*matcher, *refusal) {
+func (x *exchange) findMatcher() (*matcher, []avoidedLimit, *refusal) {
 	if x.upgrade != "" {
 		x.request.Header["Upgrade"] = []string{x.upgrade}
 		defer delete(x.request.Header, "Upgrade")
@@ -312,6 +313,10 @@ func (x *exchange) admitRequest() *refusal {
 		}
 	}
 
+	if refused := x.applyAvoidedLimits(false); refused != nil {
+		return refused
+	}
+
 	if refused := x.route.access.checkCredentials(x); refused != nil {
 		return refused
 	}
@@ -326,7 +331,11 @@ func (x *exchange) admitRequest() *refusal {
 	}
 
 	x.route.access.removePassword(x.request.Header)
-	return x.applyLimits(x.route.laterLimits, plan)
+	if refused := x.applyLimits(x.route.laterLimits, plan); refused != nil {
+		return refused
+	}
+
+	return x.applyAvoidedLimits(true)
 }
 
 // serveHandler gives the request to the application's own handler.

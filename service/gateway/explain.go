@@ -76,14 +76,14 @@ func (g *Gateway) Explain(r *http.Request) Explanation {
 func (rs *Routes) Explain(r *http.Request) Explanation { return rs.explainRequest(&Gateway{}, nil, r) }
 
 // Match returns the name of the route that a listener would give a request to. Match does not allocate for a plain host
-// and path. Unlike Explain, Match takes the headers as they are, including the headers that a gateway would remove
-// first.
+// and path, unless it has to try other readings of the request, as [Match] describes. Unlike Explain, Match takes the
+// headers as they are, including the headers that a gateway would remove first.
 func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool) {
 	l := rs.listeners[listener]
 	if l == nil || l.isStream() {
 		return "", false
 	}
-	m, refused := rs.tableOf(l).routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)))
+	m, _, refused := rs.tableOf(l).routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)))
 	if refused != nil {
 		return "", false
 	}
@@ -118,7 +118,7 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	}
 
 	x.cleanHeaders()
-	winner, refused := x.findMatcher()
+	winner, _, refused := x.findMatcher()
 	if refused == nil {
 		e.Route = winner.name
 		for _, b := range winner.backends {

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -36,6 +37,20 @@ func TestGuardsCannotBeAvoidedByCaseOrHEAD(t *testing.T) {
 		{m{Prefix: "/admin", Method: "GET"}, m{Method: "HEAD"}, "HEAD:/admin=400 HEAD:/x=open"},
 		{m{Regexp: "/A.*", Method: "GET"}, m{Path: "/o"}, "HEAD:/A=400 HEAD:/a=400 HEAD:/b=site"},
 		{m{Method: "GET"}, m{Path: "/o"}, "HEAD:/=400 HEAD:/x=400 HEAD:/o=open"},
+		{m{Path: "/export"}, m{Prefix: "/export/"}, `/export=guard /export/=400 /EXPORT/=400 /export//=400 /export%2F=400
+			/export/;x=400 /export/x=open /exports/=site /=site`},
+		{m{Path: "/Export/"}, m{Path: "/o"}, "/Export/=guard /Export=400 /export=400 /Export;x=400 /o/=site"},
+		{m{Path: "/export"}, m{Path: "/export/"}, "/export=guard /export/=open"},
+		{m{Path: "/export/"}, m{Path: "/export"}, "/export/=guard /export=open"},
+		{m{Path: "/export", Method: "GET"}, m{Path: "/export/"}, "/export/=400 HEAD:/export/=400 POST:/export/=open"},
+		{m{Path: "/"}, m{Path: "/o"}, "/=guard /x=site /x/=site"},
+		{m{Start: "/admin/"}, m{Path: "/admin/o"}, "/admin=400 /ADMIN=400 /admins=site /admin/o=open /ADMIN/o=site"},
+		{m{Start: "/admin/"}, m{Path: "/admin"}, "/admin=open /admin/=guard"},
+		{m{Prefix: "/admin"}, m{Path: "/admin/login"}, "/admin/login=open /admin/login/=guard /ADMIN/login=site"},
+		{m{Regexp: "/a/[0-9]+"}, m{Path: "/a/0/"}, "/a/1/=400 /A/1/=400 /a/x/=site /a/0/=open"},
+		{m{Regexp: "/a/.*"}, m{Path: "/a/o"}, "/a=400 /a/o=open /A/o=site /b=site"},
+		{m{Pattern: `\.php$`}, m{Prefix: "/docs"}, "/x.php/=400 /docs/x.php/=open /x/=site"},
+		{m{}, m{Regexp: "/health"}, "/health=open /health/=guard"},
 		{m{Prefix: "/admin", Query: valueIs("a", "")}, m{Path: "/o"}, "/ADMIN?a=400 /ADMIN=site"},
 	} {
 		guard, open := saying("guard", c.guarded), saying("open", c.open)
@@ -91,6 +106,62 @@ func TestOtherCasePassesWhereItAvoidsNoCheck(t *testing.T) {
 				expect(l, fmt.Sprint("case ", i), l.get("/ADMIN").verdict(), want)
 			}
 		}
+	})
+}
+
+func TestLimitsCountTheRequestsThatWouldAvoidThem(t *testing.T) {
+	type m = gateway.Match
+	for _, c := range []struct {
+		limited           m
+		by                gateway.Template
+		own, avoids, free string // "METHOD path"
+	}{
+		{m{Prefix: "/login"}, "", "POST /login", "POST /LOGIN", "POST /LOGINS"},
+		{m{Prefix: "/Login"}, "", "GET /Login", "GET //login", "GET /log"},
+		{m{Path: "/login"}, "", "POST /login", "POST /login/", "POST /login/x"},
+		{m{Path: "/login/", Method: "GET"}, "", "GET /login/", "HEAD /Login", "POST /login"},
+		{m{Regexp: "/Log[a-z]+"}, "", "GET /Login", "GET /LOGIN/", "GET /log"},
+		{m{Pattern: "^/t/([a-z]+)$"}, "${1}", "GET /t/ann", "GET /T/ANN/", "GET /T/bob"},
+	} {
+		for _, isQuota := range []bool{false, true} {
+			inLab(t, func(l *lab) {
+				limited, by := saying("limited", c.limited), gateway.RequestKey{Template: c.by}
+				if isQuota {
+					limited.Quotas = []gateway.Quota{{By: by, Requests: 2, Per: time.Hour}}
+				} else {
+					limited.RateLimits = []gateway.RateLimit{{By: by, Requests: 2, Per: time.Hour}}
+				}
+				l.serve(limited, saying("site"))
+
+				var statuses []int
+				for _, request := range []string{c.avoids, c.own, c.avoids, c.own, c.free} {
+					method, path, _ := strings.Cut(request, " ")
+					statuses = append(statuses, l.send(method, path, "").StatusCode)
+				}
+
+				expect(l, c.avoids, fmt.Sprint(statuses), "[200 200 429 429 200]")
+				expect(l, "requests of the limited route", l.settledStats().Routes["limited"].Requests, 2)
+			})
+		}
+	}
+}
+
+func TestAvoidedLimitCountsOnceAndKeepsItsExemptions(t *testing.T) {
+	inLab(t, func(l *lab) {
+		shared := []gateway.RateLimit{{Name: "shared", Requests: 2, Per: time.Hour}}
+		login, site := saying("login", under("/login")...), saying("site")
+		login.RateLimits, site.RateLimits = shared, shared
+		l.serve(login, site)
+		expect(l, "with a shared limit", l.listVerdicts(3, "/LOGIN"), "site site 429")
+
+		site.RateLimits = nil
+		l.setSpec(gateway.Spec{Routes: []gateway.Route{login, site, saying("spelt", under("/Login")...)}})
+		expect(l, "a route that spells it out", l.get("/Login").verdict(), "spelt")
+		expect(l, "another spelling", l.get("/LOGIN").verdict(), "429")
+
+		login.Access = &gateway.Access{Unlimited: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
+		l.setSpec(gateway.Spec{Routes: []gateway.Route{login, site}})
+		expect(l, "an exempt client", l.get("/LOGIN").verdict(), "site")
 	})
 }
 

@@ -18,9 +18,10 @@ import (
 // longer prefix; a method; more headers, among which cookies and MediaType count; more query parameters; the earlier
 // route. Regular expressions come after all prefixes but "/".
 //
-// Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts. But many
-// servers ignore case and treat HEAD as GET, so a request gets 400 if in such a reading it would meet an Auth or Access
-// that its own route lacks. A route that spells out the guarded path in another case, or with HEAD, keeps its requests.
+// Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case and a final slash
+// count. But many servers ignore both and treat HEAD as GET, so a request gets 400 if in such a reading it would meet
+// an Auth or Access that its own route lacks. It also counts against the RateLimits and Quotas that it would meet. A
+// route that spells out the other case, HEAD, or in Path the other ending keeps its requests to itself.
 //
 // An expression may have at most 10,000 bytes, and compile to at most 10,000 instructions: about one for each character
 // or class, where "x{1,n}" counts x and a branch n times, and a large class such as \pL counts about 30.
@@ -90,7 +91,7 @@ type conditions struct {
 	inHead  int              // how many of values are not query parameters
 
 	// For guardSearch.
-	caseless    *regexp.Regexp // path or pattern, ignoring case; nil in a route without a guard
+	caseless    *regexp.Regexp // path or pattern, ignoring case; nil in a route without a guard or limit
 	foldedStart string
 }
 
@@ -111,7 +112,7 @@ type valueCondition struct {
 }
 
 // compileMatchers must be called for each route, in their order.
-func (c *compiler) compileMatchers(hosts []string, oneLabel, isGuarded bool, matches []Match) {
+func (c *compiler) compileMatchers(hosts []string, oneLabel, hasGuardOrLimit bool, matches []Match) {
 	rs := c.routes
 	rs.firstMatchers, rs.firstHosts =
 		append(rs.firstMatchers, int32(rs.matchers.length)), append(rs.firstHosts, int32(len(rs.hostNumbers)))
@@ -126,7 +127,7 @@ func (c *compiler) compileMatchers(hosts []string, oneLabel, isGuarded bool, mat
 	for i := range max(1, len(matches)) {
 		s := selector{kind: anyPath, oneLabel: oneLabel}
 		if i < len(matches) {
-			c.compileMatch(i, &matches[i], &s, isGuarded)
+			c.compileMatch(i, &matches[i], &s, hasGuardOrLimit)
 		}
 		rs.matchers.appendItem(matcher{selector: c.shareSelector(s)})
 	}
@@ -177,7 +178,7 @@ func (c *compiler) shareSelector(s selector) *selector {
 	return shared
 }
 
-func (c *compiler) compileMatch(i int, spec *Match, m *selector, isGuarded bool) {
+func (c *compiler) compileMatch(i int, spec *Match, m *selector, hasGuardOrLimit bool) {
 	defer c.prefixFaults(len(c.Faults), "Matches", i)
 	start := ""
 	switch {
@@ -208,7 +209,7 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector, isGuarded bool)
 	all := &conditions{path: c.compileRegexp("Regexp", spec.Regexp), method: spec.Method, start: start}
 	all.pattern = c.compileSearch("Pattern", spec.Pattern)
 	all.foldedStart = foldPath(start)
-	if re := all.expression(); re != nil && isGuarded {
+	if re := all.expression(); re != nil && hasGuardOrLimit {
 		all.caseless = c.compileMeasured("", "(?i)"+strings.TrimPrefix(re.String(), "(?i)"))
 	}
 

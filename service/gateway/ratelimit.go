@@ -187,13 +187,37 @@ func (x *exchange) applyLimits(a, b []limit) *refusal {
 		if len(a) == 0 || len(b) > 0 && b[0].window() < a[0].window() {
 			next = &b
 		}
-		if refused := x.applyLimit(&(*next)[0]); refused != nil {
+		l := &(*next)[0]
+		if refused := x.applyLimit(l, l.by.valueIn(x)); refused != nil {
 			return refused
 		}
 		*next = (*next)[1:]
 	}
 
 	return nil
+}
+
+// applyAvoidedLimits counts the request against the limits of its other readings: those before Auth, or the later ones.
+func (x *exchange) applyAvoidedLimits(later bool) *refusal {
+	for _, a := range x.avoided {
+		if a.isLater != later || !later && a.matcher.access.isUnlimited(x.client) {
+			continue
+		}
+		if refused := x.applyLimit(a.limit, x.keyInReading(a)); refused != nil {
+			return refused
+		}
+	}
+
+	return nil
+}
+
+// keyInReading shows a Template the other path and its groups, or each spelling would have a count of its own.
+func (x *exchange) keyInReading(a avoidedLimit) string {
+	matcher, path := x.matcher, x.path
+	defer func() { x.matcher, x.path = matcher, path }()
+
+	x.matcher, x.path = a.matcher, a.path
+	return a.limit.by.valueIn(x)
 }
 
 // window is 0 for a rate limit.
@@ -204,8 +228,8 @@ func (l *limit) window() time.Duration {
 	return 0
 }
 
-func (x *exchange) applyLimit(l *limit) *refusal {
-	g, key := x.gateway, l.by.valueIn(x)
+func (x *exchange) applyLimit(l *limit, key string) *refusal {
+	g := x.gateway
 	if key == "" && l.by != (RequestKey{}) {
 		key = "\n" + addressKey(x.client) // no header can claim this key
 	}

@@ -299,7 +299,7 @@ func (c *compiler) compileRoute(field string, i int, spec *Route) {
 	r := c.newRoute(spec.Name)
 	r.mayBeHidden = spec.MayBeHidden
 	c.attachRoute(&r, spec.Listeners)
-	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.Auth != nil || spec.Access != nil, spec.Matches)
+	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.hasGuardOrLimit(), spec.Matches)
 
 	backends, p := c.compileBackends(spec.Backends, spec.Matches), c.plainPolicy
 	switch {

@@ -24,7 +24,7 @@ type routeTable struct {
 	matchers  pagedList[matcher] // a copy of Routes.matchers
 	longest   int                // length of the longest path
 
-	spellings     map[foldedPath][]string // of the guarded paths that have capitals
+	spellings     map[foldedPath][]string // of the paths with guards or limits that have capitals
 	longestFolded int                     // among its keys
 
 	replaced map[hostKey]*routeTable // by Routes.Replace; each has the routes of that pattern under any host
@@ -124,28 +124,30 @@ func (m *matcher) admits(r *http.Request, path string, severalLabels bool) bool 
 
 // routeRequest is findRoute for the request's own path. It refuses a path whose route depends on the server that reads
 // it, if the routes differ in what they check or in who answers: a route's checks could otherwise be bypassed through
-// another route to the same server. It also refuses a request that would avoid a guard by case or by HEAD.
-func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refusal) {
+// another route to the same server. It also refuses a request that would avoid a guard by case, a final slash or HEAD,
+// and returns the limits that the request would avoid in that way.
+func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, []avoidedLimit, *refusal) {
 	path := r.URL.Path
 	isPlain := r.URL.RawPath == "" && path != "" && isPlainPath(path)
 	if !isPlain {
 		path = normalizePath(rawPath(r.URL))
 		if isUnsafePath(path) {
-			return nil, errDotSegment
+			return nil, nil, errDotSegment
 		}
 	}
 
 	if path[0] != '/' {
-		return nil, errNotAPath
+		return nil, nil, errNotAPath
 	}
 
 	m, guards := t.findRouteAndGuards(r, host, path)
 	if m == nil {
-		return nil, errNoRoute
+		return nil, nil, errNoRoute
 	}
 
-	if guards != 0 && t.avoidsGuard(r, guardSearch{host: host, path: path, serving: m, winner: m}, guards) {
-		return nil, errAvoidsGuard
+	search := guardSearch{table: t, host: host, serving: m}
+	if guards != 0 && search.avoidsGuard(r, path, m, guards) {
+		return nil, nil, errAvoidsGuard
 	}
 
 	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has other readings
@@ -153,15 +155,15 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 			form := m.path + rest
 			other, guards := t.findRouteAndGuards(r, host, form)
 			if other != nil && !m.isInterchangeable(&other.route) {
-				return nil, errAmbiguousPath
+				return nil, nil, errAmbiguousPath
 			}
-			if guards != 0 && t.avoidsGuard(r, guardSearch{host: host, path: form, serving: m, winner: other}, guards) {
-				return nil, errAvoidsGuard
+			if guards != 0 && search.avoidsGuard(r, form, other, guards) {
+				return nil, nil, errAvoidsGuard
 			}
 		}
 	}
 
-	return m, nil
+	return m, search.limits, nil
 }
 
 // isInterchangeable reports whether two routes check the same and pass a request on in the same way. What cannot be

@@ -133,6 +133,7 @@ func TestGuardedPathWinsWhereTheManifestsLeaveItOpen(t *testing.T) {
 	b.apply(ingressOf("a", "tie Prefix /x a") + ingressOf("b", "tie Prefix /x b", loginURL) +
 		ingressOf("old @2020", "aged Prefix /x a") + ingressOf("young @2021", "aged Prefix /x b", loginURL) +
 		ingressOf("slash", "slash Prefix /x/ a") + ingressOf("bare", "slash Prefix /x b", loginURL) +
+		ingressOf("open", "exact Prefix /x/ a") + ingressOf("exact", "exact Exact /x b", loginURL) +
 		ingressOf("limited", "both Prefix /x a", "limit-rps=9") + ingressOf("private", "both Prefix /x b", loginURL) +
 		ingressOf("root", "typo Prefix / a") +
 		annotated(document("Ingress default", "defaultBackend: "+serviceBackend("b")+", rules: [{host: own}]"),
@@ -146,7 +147,7 @@ func TestGuardedPathWinsWhereTheManifestsLeaveItOpen(t *testing.T) {
 	}
 
 	b.expectAnswers("http://tie/x => 401", "http://aged/x => a", "http://slash/x => 401", "http://slash/x/ => a",
-		"http://typo/x => 500",
+		"http://exact/x/ => 400", "http://exact/x/1 => a", "http://typo/x => 500",
 		"http://both/x => 500", "http://typo/ => a", "http://other/ => 404")
 	b.expectFacts("warning Ingress default/a spec.rules[0].http.paths[0].path",
 		"warning Ingress default/young spec.rules[0].http.paths[0].path")

@@ -141,9 +141,30 @@ func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 			// "/a/" would take "/a" too, as the longer prefix. In nginx it does not.
 			placements = append(placements, placement{location: l, suffix: "=", match: gateway.Match{Path: path}})
 		}
+		if match.Prefix != "" && t.followsGuardedPath(h, l) {
+			// The gateway would take "/a/" for a way around the guard of that exact "/a", unless it is spelled out too.
+			placements = append(placements, placement{location: l, suffix: "=", match: gateway.Match{Path: path}})
+		}
 	}
 
 	return placements
+}
+
+// followsGuardedPath reports whether l is the only location for "/a/", beside a guarded prefix "/a".
+func (t *translator) followsGuardedPath(h *virtualHost, l *location) bool {
+	bare, hasSlash := strings.CutSuffix(l.path, "/")
+	if !hasSlash || l.pathType != routespec.PathPrefix {
+		return false
+	}
+
+	isRival := func(other *location) bool { return other != l && other.path == l.path }
+	isGuardedPrefix := func(other *location) bool {
+		return other.path == bare && other.pathType != routespec.MatchExact &&
+			(!other.ingress.isOpen() || t.isGuardedByHook(h.name, other))
+	}
+
+	return slices.ContainsFunc(h.locations, isGuardedPrefix) && !slices.ContainsFunc(h.locations, isRival) &&
+		!h.hasPath(bare, routespec.MatchExact)
 }
 
 func (h *virtualHost) hasPath(path, pathType string) bool {

@@ -275,7 +275,7 @@ const failingClosed = "failing closed: "
 
 // failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less
 // specific one, which may lead to the same backend without the checks. Its Access admits every request, and
-// makes it a guard that the gateway lets none avoid by case or by HEAD.
+// makes it a guard that the gateway lets none avoid by case, a final slash or HEAD.
 func failingRoute(route gateway.Route, reason string) gateway.Route {
 	return gateway.Route{
 		Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, OneLabelWildcards: route.OneLabelWildcards,
