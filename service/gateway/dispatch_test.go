@@ -68,6 +68,24 @@ func generateFailoverCase(l *lab, r *rand.Rand) *failoverCase {
 	return c
 }
 
+// addStandby adds a primary that gets nearly all requests and fails them, and a standby that so earns no budget.
+func (c *failoverCase) addStandby(r *rand.Rand) {
+	failure := "hangs"
+	if c.route.Retry != nil && r.IntN(4) > 0 { // the budget refills while a request hangs
+		failure = "500"
+	}
+
+	for i := range c.route.Backends {
+		c.route.Backends[i].Weight = 1
+	}
+
+	n := len(c.route.Backends)
+	c.route.Backends = append(c.route.Backends,
+		gateway.Backend{Weight: 1_000_000, Addrs: []string{c.startEndpoint(n, "primary", failure)}},
+		gateway.Backend{Weight: 1000, Addrs: []string{c.startEndpoint(n+1, "standby", "works")}},
+	)
+}
+
 func (c *failoverCase) startEndpoint(backend int, host, kind string) string {
 	if kind == "closed" {
 		return c.closedAddr(host)
@@ -194,12 +212,15 @@ func TestRetryAndFailoverWorkTogether(t *testing.T) {
 		inLab(t, func(l *lab) {
 			r := rand.New(rand.NewPCG(95, seed))
 			c := generateFailoverCase(l, r)
-			l.serve(c.route)
 
 			requests := 4
 			if r.IntN(10) == 0 {
 				requests = 240 // enough to use up the budget, also of a backend that gets one try of each GET and PUT
+				if r.IntN(2) == 0 {
+					c.addStandby(r)
+				}
 			}
+			l.serve(c.route)
 
 			start, retries, repeats := time.Now(), 0, map[int]int{}
 			for range requests {
