@@ -37,16 +37,18 @@ func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
 }
 
 func TestTheLastReleaseIsUpgradedNodeByNode(t *testing.T) {
-	s := newSite(t, 3)
-	s.runServersAndWorkers("last-release")
+	for _, nodes := range [][]string{slices.Concat(servers, workers), slices.Concat(workers, servers)} {
+		t.Run(nodes[0]+" first", func(t *testing.T) {
+			s := newSite(t, 3)
+			s.runServersAndWorkers("last-release")
 
-	nodes := slices.Concat(servers, workers)
-	for _, name := range nodes {
-		s.upgradeNode(name)
-		s.expectPods(15, nodes)
+			for _, name := range nodes {
+				s.upgradeNode(name)
+				s.expectPods(15, nodes)
+			}
+			s.expectNothingLost()
+		})
 	}
-
-	s.expectNothingLost()
 }
 
 func TestAnOlderReleaseIsUpgradedAllAtOnce(t *testing.T) {
