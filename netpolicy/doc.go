@@ -64,8 +64,9 @@
 // no broadcast or multicast. A link that cannot be filtered gives a [LinkError]. A pod that gets the address of another
 // does not get its connections, and a change of policies or labels cuts the connections that it forbids.
 //
-// Traffic of macvlan and ipvlan bypasses the node's forward hook. Such pods count in Stats.Unprotected. They can be
-// guarded inside their own network namespaces instead, before their links come up:
+// Traffic of macvlan and ipvlan bypasses the node's forward hook. Such pods give a LinkError if the node routes to them
+// by their parent link, and count in Stats.Unprotected. Guard them inside their own network namespaces instead, before
+// their links come up:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{NetNS: "/run/netns/web", Pods: []string{"shop/web-0"}})
 //

@@ -120,7 +120,7 @@ func (e *Enforcer) deleteInheritedFlows(ctx context.Context) error {
 // readLinks brings the links of l up to date, and returns the changes of their sets. The caller holds the table's lock.
 func (e *Enforcer) readLinks(l *localPods) (changes []nft.ElementDelta) {
 	t := rules.Target(e.target)
-	if l.links.topology == nil || l.links.readErr != nil || e.linkWatcher.Changed() {
+	if l.links.topology == nil || l.links.readErr != nil || e.linkWatcher.IsOutdated(l.links.topology) {
 		l.links.readTopology(l.seen)
 		if t.AllowDHCP {
 			changes = l.links.updateSets(&t)
@@ -189,7 +189,7 @@ func (e *Enforcer) repairTagsTable() {
 // watchLinks keeps the report and the table in step with the namespace's links and routes, until Close.
 func (e *Enforcer) watchLinks() (err error) {
 	t := rules.Target(e.target)
-	e.linkWatcher, err = links.Open(e.cfg.NetNS, func(link *links.Link) bool {
+	e.linkWatcher, err = links.Open(e.cfg.NetNS, !t.InsidePods(), func(link *links.Link) bool {
 		isSharedBridge := e.cfg.AllowUnlistedAddrs && link.Kind == links.Bridge
 		return t.NamesLink(link.Name) || isSharedBridge || t.InsidePods() && t.AllowDHCP
 	})
@@ -216,7 +216,7 @@ func (e *Enforcer) watchLinks() (err error) {
 func (e *Enforcer) followLinks(ctx context.Context) {
 	for timeout := e.owner.HostCheckInterval(); ; {
 		waitCtx, cancel := context.WithTimeout(ctx, timeout)
-		_ = e.linkWatcher.Wait(waitCtx) // the timeout is for the sysctls
+		_ = e.linkWatcher.Wait(waitCtx) // the timeout is for what causes no event, such as the sysctls
 		cancel()
 
 		pause, err := e.refreshLinks(ctx)

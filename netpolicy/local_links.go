@@ -33,7 +33,8 @@ func (e *LinkError) Unwrap() error { return e.cause }
 
 func (e *LinkError) describe() string { return "link " + e.Link + " " + e.Problem + "; " + e.Remedy }
 
-// podLinks checks the links that the user has named, and knows which pods the kernel reaches by them.
+// podLinks checks the links that the user has named, and those that may be a bypass. It knows which pods the kernel
+// reaches by them.
 type podLinks struct {
 	watcher  *links.Watcher
 	topology *links.Map // nil before the first read
@@ -41,6 +42,7 @@ type podLinks struct {
 	readErr  error                     // why topology or sysctls may be outdated
 	tagsErr  error                     // why frames with nested VLAN tags may pass the named bridges
 	routed   map[netip.Addr]routedAddr // the pods' addresses that are behind a link of topology
+	guarded  map[netip.Addr]*podInfo   // the addresses of this node's pods
 	isStale  bool                      // report does not reflect the fields above
 
 	report linkReport
@@ -59,7 +61,21 @@ type linkReport struct {
 }
 
 func newPodLinks(watcher *links.Watcher) *podLinks {
-	return &podLinks{watcher: watcher, routed: map[netip.Addr]routedAddr{}, sets: rules.LinkSets()}
+	return &podLinks{
+		watcher: watcher,
+		routed:  map[netip.Addr]routedAddr{},
+		guarded: map[netip.Addr]*podInfo{},
+		sets:    rules.LinkSets(),
+	}
+}
+
+// setGuarded records the owner of an address on this node, or nil.
+func (l *podLinks) setGuarded(a netip.Addr, p *podInfo) {
+	if p == nil {
+		delete(l.guarded, a)
+	} else {
+		l.guarded[a] = p
+	}
 }
 
 // setPod records the owner of an address, on any node, or nil.
@@ -83,18 +99,23 @@ func (l *podLinks) readTopology(p *Policies) {
 	clear(l.routed)
 
 	// With a route to each pod, the cost does not depend on the size of the cluster.
-	addrs, hasNetwork := &snapshotOf(p).addrs, false
-	for prefix := range l.topology.Prefixes {
+	addrs, hasNetwork, hasWantedNetwork := &snapshotOf(p).addrs, false, false
+	for prefix, isWanted := range l.topology.Prefixes {
 		if !prefix.IsSingleIP() {
-			hasNetwork = true
+			hasNetwork, hasWantedNetwork = true, hasWantedNetwork || isWanted
 		} else if x, ok := addrs.Get(ipKey(prefix.Addr())); ok {
 			l.setPod(prefix.Addr(), x.pod)
 		}
 	}
 
-	if hasNetwork {
+	switch {
+	case hasWantedNetwork:
 		for a, x := range addrs.All() {
 			l.setPod(netip.Addr(a), x.pod)
+		}
+	case hasNetwork: // on the other links, the pods of other nodes do not matter
+		for a, pod := range l.guarded {
+			l.setPod(a, pod)
 		}
 	}
 }
@@ -152,10 +173,12 @@ func isSelected(p *podInfo) bool { return p.hasPolicies(dirIngress) || p.hasPoli
 // findBypass returns nil if the rules see the packets of a link. addrs are those of the pods behind it.
 func (l *podLinks) findBypass(link *links.Link, addrs []netip.Addr, t *rules.Target) *LinkError {
 	var families [len(nft.IPFamilies)]bool
+	var guarded []netip.Addr
 	pods := map[string]bool{}
 	for _, a := range addrs {
 		if p := l.routed[a].pod; t.Guards(&p.pod) {
 			families[nft.FamilyOf(a).Index], pods[p.key] = true, true
+			guarded = append(guarded, a)
 		}
 	}
 
@@ -166,8 +189,17 @@ func (l *podLinks) findBypass(link *links.Link, addrs []netip.Addr, t *rules.Tar
 			Problem: "is a port of " + link.Master + ", so no rule sees its name",
 			Remedy:  "name " + link.Master + " in Config.PodLinks instead",
 		}
-	case link.Kind == links.Bridge:
+	case link.HasGuests && len(pods) > 0:
+		return &LinkError{
+			Link:    link.Name,
+			Problem: "leads to pods, and has a macvlan or ipvlan, whose packets bypass the rules",
+			Remedy:  "give each pod a link of its own, or guard it from inside with Config.Pods",
+		}
+	case link.Kind == links.Bridge && link.IsWanted:
 		return l.checkBridge(link, families, t.NamesLink(link.Name))
+	case link.Kind == links.Bridge:
+		return l.checkUnnamedBridge(link, families, guarded)
+	case !link.IsWanted: // a route alone does not tell a pod's link from an uplink
 	case link.Kind == links.Shared && len(pods) > 0, link.Kind == links.Pair && len(pods) > 1:
 		return &LinkError{
 			Link:    link.Name,
@@ -210,6 +242,23 @@ func (l *podLinks) checkBridge(bridge *links.Link, families [2]bool, isNamed boo
 	}
 }
 
+// checkUnnamedBridge returns nil unless a bridge is unfiltered, and one of the guarded addresses is behind its ports.
+// Otherwise it may be an uplink whose route covers a pod that is not connected yet.
+func (l *podLinks) checkUnnamedBridge(bridge *links.Link, families [2]bool, guarded []netip.Addr) *LinkError {
+	err := l.checkBridge(bridge, families, false)
+	if err == nil {
+		return nil
+	}
+
+	l.isStale = true // no event tells of a pod's address, so the next check looks again
+	if !l.watcher.HasPortTo(bridge, guarded) {
+		return nil
+	}
+
+	err.Remedy = "name " + bridge.Name + " in Config.PodLinks, " + err.Remedy
+	return err
+}
+
 // findForeignPod returns nil unless a named link leads to a pod of another node, whose packets the rules drop.
 func (l *podLinks) findForeignPod(link *links.Link, addrs []netip.Addr, t *rules.Target) *LinkError {
 	slices.SortFunc(addrs, netip.Addr.Compare) // for a text that stays the same
@@ -235,7 +284,7 @@ func (l *podLinks) updateSets(t *rules.Target) (changes []nft.ElementDelta) {
 	plan := &nft.Plan{Sets: rules.LinkSets()}
 	bridges := map[string]bool{}
 	for _, link := range l.topology.Links {
-		if link.Kind == links.Bridge && !t.InsidePods() {
+		if link.Kind == links.Bridge && link.IsWanted && !t.InsidePods() {
 			set, key := plan.Set(rules.SetBridges), nft.Bytes(nil).IfName(link.Name).IfName(link.Name)
 			set.Elements = append(set.Elements, nft.Element{Key: string(key)})
 			bridges[link.Name] = true

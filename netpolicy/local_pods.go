@@ -30,6 +30,7 @@ func (l *localPods) advanceTo(p *Policies, t *rules.Target) {
 		a, was, is := netip.Addr(key), guardedPod(x, had), guardedPod(y, has)
 		if was != is {
 			l.owners.setPod(a, is)
+			l.links.setGuarded(a, is)
 		}
 
 		if has {

@@ -192,7 +192,7 @@ func TestUncheckedLinkFailsTheCall(t *testing.T) {
 		{"*", "again", func(e *Enforcer) (err error) {
 			l := e.local.links
 			l.topology, l.readErr = &links.Map{}, errors.New("never read") // as after a first read that failed
-			l.watcher, err = links.Open(e.cfg.NetNS, nil)
+			l.watcher, err = links.Open(e.cfg.NetNS, true, nil)
 			if err != nil {
 				return err
 			}

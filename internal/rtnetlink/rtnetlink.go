@@ -26,11 +26,11 @@ const (
 	linkHeader, addrHeader, routeHeader = 16, 8, 12 // the lengths of ifinfomsg, ifaddrmsg and rtmsg
 
 	iflaAddress, iflaIfName, iflaMTU, iflaMaster, iflaOperState, iflaLinkInfo = 1, 3, 4, 10, 16, 18
-	iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID             = 20, 29, 35, 37
+	iflaLink, iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID   = 5, 20, 29, 35, 37
 
-	ifaAddress, ifaLocal, ifaFlags          = 1, 2, 8
-	rtaDst, rtaOIf, rtaGateway, rtaPriority = 1, 4, 5, 6
-	rtaMultipath, rtaVia                    = 9, 18
+	ifaAddress, ifaLocal, ifaFlags, ifaTargetNetNSID = 1, 2, 8, 10
+	rtaDst, rtaOIf, rtaGateway, rtaPriority          = 1, 4, 5, 6
+	rtaMultipath, rtaVia                             = 9, 18
 
 	rtaEncapType, rtaEncap, encapIPv4, encapIPv6 = 21, 22, 2, 4
 	tunnelID, tunnelDst, tunnelSrc, tunnelFlags  = 1, 2, 3, 6 // LWTUNNEL_IP_…, and the same for IPv6
@@ -84,6 +84,7 @@ type Link struct {
 	Alias          string
 	Sends          bool   // its operational state is up
 	PeerNamespace  int    // the NamespaceID of the other end of a veth; -1: none
+	Parent         uint32 // the index of the link under it, or of a veth's other end, in PeerNamespace; 0: none
 	Master         uint32 // the index of its bridge or bond; 0: none
 	CarrierChanges uint32
 	Info           []byte // the attributes in IFLA_LINKINFO, which depend on the kind of link
@@ -211,6 +212,20 @@ func (c *Conn) Addrs(f Family) (addrs []Addr, complete bool, err error) {
 	return dump(c, getAddr, []byte{0: byte(f), addrHeader - 1: 0}, ParseAddr)
 }
 
+// PeerAddrs is [Conn.Addrs] for both families in the namespace that a link has as its PeerNamespace. It needs
+// CAP_NET_ADMIN there, and a socket with the option netlink.GetStrictCheck.
+func (c *Conn) PeerAddrs(namespace int) (addrs []Addr, complete bool, err error) {
+	for _, f := range []Family{IPv4, IPv6} {
+		request := appendUint32([]byte{0: byte(f), addrHeader - 1: 0}, ifaTargetNetNSID, uint32(namespace))
+		some, complete, err := dump(c, getAddr, request, ParseAddr)
+		if err != nil || !complete {
+			return nil, false, err
+		}
+		addrs = append(addrs, some...)
+	}
+	return addrs, true, nil
+}
+
 // Routes lists the routes of a family, a type and a protocol in all tables. A type or protocol of 0 matches any. The
 // kernel sends all routes, perhaps a million, unless the socket has the option netlink.GetStrictCheck. See [Conn.Links]
 // for complete.
@@ -330,6 +345,8 @@ func parseLink(msg []byte) (Link, error) {
 			l.Name = attrs.String()
 		case iflaAddress:
 			l.HardwareAddr = attrs.Bytes()
+		case iflaLink:
+			l.Parent = attrs.Uint32()
 		case iflaMaster:
 			l.Master = attrs.Uint32()
 		case iflaCarrierChanges:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -42,6 +43,31 @@ func (w *Watcher) LinkTo(m *Map, a netip.Addr) *Link {
 	return m.Links[r.Link]
 }
 
+// IsOutdated is Changed, and also looks for guests that have come or gone since m was read, which causes no event.
+func (w *Watcher) IsOutdated(m *Map) bool {
+	if w.Changed() {
+		return true
+	}
+	if w.groups == nil {
+		return false
+	}
+
+	users, err := w.groups.readUsers()
+	return err != nil || !maps.Equal(users, m.groupUsers) // Read reports the error
+}
+
+// HasPortTo reports whether a port of a bridge leads to a namespace with one of addrs. So may a port behind which the
+// node cannot look, such as a virtual machine's. An address that comes or goes there causes no event.
+func (w *Watcher) HasPortTo(bridge *Link, addrs []netip.Addr) bool {
+	isListed := func(a rtnetlink.Addr) bool { return slices.Contains(addrs, a.Local) }
+
+	return bridge.hasTaps || slices.ContainsFunc(bridge.portPeers, func(namespace int) bool {
+		found, err := listCompletely(func() ([]rtnetlink.Addr, bool, error) { return w.requests.PeerAddrs(namespace) })
+		isGone := errors.Is(err, unix.EINVAL)
+		return err != nil && !isGone || slices.ContainsFunc(found, isListed)
+	})
+}
+
 func (w *Watcher) readMap() (*Map, error) {
 	routes, err := w.readRoutes()
 	if err != nil {
@@ -53,17 +79,18 @@ func (w *Watcher) readMap() (*Map, error) {
 		return nil, fmt.Errorf("listing interfaces: %w", err)
 	}
 
-	names := map[uint32]string{}
-	for _, l := range all {
-		names[l.Index] = l.Name
+	m := &Map{Links: describeLinks(all), Prefixes: map[netip.Prefix]bool{}}
+	if err := w.markGuests(m, all); err != nil {
+		return nil, fmt.Errorf("looking for macvlans and ipvlans: %w", err)
 	}
 
-	m := &Map{Links: map[uint32]*Link{}, Prefixes: map[netip.Prefix]bool{}}
-	for _, l := range all {
-		link := &Link{Name: l.Name, Kind: kindOf(l), Master: names[l.Master], NFCalls: l.NFCalls()}
-		if w.isWanted(link) {
-			m.Links[l.Index] = link
+	for index, link := range m.Links {
+		link.IsWanted = w.isWanted(link)
+		mayBeBypass := link.HasGuests || link.Kind == Bridge && (link.hasTaps || len(link.portPeers) > 0)
+		if link.IsWanted || mayBeBypass && w.groups != nil {
 			m.HasBridge = m.HasBridge || link.Kind == Bridge
+		} else {
+			delete(m.Links, index)
 		}
 	}
 
@@ -74,7 +101,7 @@ func (w *Watcher) readMap() (*Map, error) {
 			continue
 		}
 
-		m.Prefixes[r.Dst] = true
+		m.Prefixes[r.Dst] = m.Prefixes[r.Dst] || m.Links[r.Link].IsWanted
 		if !slices.Contains(m.lengths, r.Dst.Bits()) {
 			m.lengths = append(m.lengths, r.Dst.Bits())
 		}
@@ -82,6 +109,49 @@ func (w *Watcher) readMap() (*Map, error) {
 
 	m.Routes = directRoutes(routes, m.Links)
 	return m, nil
+}
+
+// describeLinks returns all links by their indexes.
+func describeLinks(all []rtnetlink.Link) map[uint32]*Link {
+	links := make(map[uint32]*Link, len(all))
+	for _, l := range all {
+		links[l.Index] = &Link{Name: l.Name, Kind: kindOf(l), NFCalls: l.NFCalls()}
+	}
+
+	for _, l := range all {
+		link, master := links[l.Index], links[l.Master]
+		if master == nil {
+			continue
+		}
+
+		link.Master = master.Name
+		switch {
+		case link.Kind != Pair:
+		case l.Driver() == "tun":
+			master.hasTaps = true
+		case l.PeerNamespace >= 0:
+			master.portPeers = append(master.portPeers, l.PeerNamespace)
+		}
+	}
+
+	return links
+}
+
+func (w *Watcher) markGuests(m *Map, all []rtnetlink.Link) (err error) {
+	if w.groups == nil {
+		return nil
+	}
+
+	m.groupUsers, err = w.groups.readUsers()
+	if err != nil {
+		return err
+	}
+
+	hasGuests, err := w.groups.findGuests(all, m.groupUsers)
+	for index, link := range m.Links {
+		link.HasGuests = hasGuests[index]
+	}
+	return err
 }
 
 var linkLocal = netip.MustParsePrefix("fe80::/64") // every link has this route
@@ -93,7 +163,7 @@ func directRoutes(routes []rtnetlink.Route, links map[uint32]*Link) (kept []Rout
 	var main, others []Route
 	for _, r := range routes {
 		route := Route{Dst: r.Dst}
-		if link := links[r.Link]; link != nil && !r.Gateway.IsValid() {
+		if link := links[r.Link]; link != nil && link.IsWanted && !r.Gateway.IsValid() {
 			route.Link = link.Name
 		}
 

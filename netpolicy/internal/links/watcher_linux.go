@@ -21,6 +21,7 @@ type Watcher struct {
 	events    *rtnetlink.Conn
 	rawEvents syscall.RawConn
 	isWanted  func(*Link) bool
+	groups    *groupFiles // nil unless the namespace is a node's
 
 	mu      sync.Mutex // held while events are received, which never blocks, so that none is in between
 	buffer  []byte
@@ -28,8 +29,9 @@ type Watcher struct {
 	last    *Map // of the last Read; nil during a Read
 }
 
-// Open watches the wanted links of the namespace at a path, or of that of the calling thread.
-func Open(netns string, isWanted func(*Link) bool) (*Watcher, error) {
+// Open watches the wanted links of the namespace at a path, or of that of the calling thread. On a node, it
+// also watches the links on which pods may bypass the node.
+func Open(netns string, isNode bool, isWanted func(*Link) bool) (*Watcher, error) {
 	requests, err := rtnetlink.Dial(netns)
 	if err != nil {
 		return nil, err
@@ -57,11 +59,22 @@ func Open(netns string, isWanted func(*Link) bool) (*Watcher, error) {
 		return nil, errors.Join(fmt.Errorf("setting up a route socket: %w", err), w.Close())
 	}
 
+	if isNode {
+		if w.groups, err = openGroupFiles(netns); err != nil {
+			return nil, errors.Join(fmt.Errorf("opening the lists of multicast groups: %w", err), w.Close())
+		}
+	}
+
 	return w, nil
 }
 
-// Close closes the sockets.
-func (w *Watcher) Close() error { return errors.Join(w.requests.Close(), w.events.Close()) }
+// Close closes the sockets and files.
+func (w *Watcher) Close() error {
+	if w.groups != nil {
+		w.groups.close()
+	}
+	return errors.Join(w.requests.Close(), w.events.Close())
+}
 
 // Changed reports whether a link or route has changed since the last Read began. It includes every change that was
 // complete before the call.
@@ -129,7 +142,7 @@ func (w *Watcher) affectsMap(datagram []byte) bool {
 }
 
 func (m *Map) dependsOn(r rtnetlink.Route) bool {
-	if m.Links[r.Link] != nil {
+	if m.Links[r.Link] != nil && (r.Dst.IsSingleIP() || !r.Gateway.IsValid()) {
 		return true
 	}
 

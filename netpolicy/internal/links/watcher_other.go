@@ -12,7 +12,7 @@ import (
 type Watcher struct{}
 
 // Open requires Linux.
-func Open(string, func(*Link) bool) (*Watcher, error) {
+func Open(string, bool, func(*Link) bool) (*Watcher, error) {
 	return nil, errors.ErrUnsupported
 }
 
@@ -27,6 +27,12 @@ func (*Watcher) Wait(context.Context) error { return errors.ErrUnsupported }
 
 // Read requires Linux.
 func (*Watcher) Read() (*Map, error) { return nil, errors.ErrUnsupported }
+
+// IsOutdated requires Linux.
+func (*Watcher) IsOutdated(*Map) bool { return false }
+
+// HasPortTo requires Linux.
+func (*Watcher) HasPortTo(*Link, []netip.Addr) bool { return false }
 
 // LinkTo requires Linux.
 func (*Watcher) LinkTo(*Map, netip.Addr) *Link { return nil }
