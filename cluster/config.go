@@ -104,6 +104,9 @@ type Config struct {
 	// With "image" (workload.GuardImage), a node without an addon that runs images still gets pods with an Image after
 	// a node with such an addon has joined. [Processes] runs the Command of such a pod on the machine itself.
 	//
+	// With "networkPolicy" (workload.GuardNetworkPolicy), processes and containers start in the mode Loopback although
+	// a policy isolates or denies them. They bypass that policy.
+	//
 	// With workload.LimitEphemeralStorage or workload.LimitVolumeSize, the node does not enforce that limit on disk.
 	Waive []string
 	// Resources is the capacity that the node offers to pods. Default: the whole machine's "cpu" and, on Linux,

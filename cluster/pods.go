@@ -109,6 +109,9 @@ func (w *wiring) agentConfig(dirs poddir.Root, access podAccess) agent.Config {
 	if w.cfg.PodNetwork.Mode == SharedAddress {
 		cfg.SharedAddrs = w.machineAddrs
 	}
+	if w.cfg.PodNetwork.Mode == Loopback && w.Policy != nil {
+		cfg.Guards.Policies = w.Policy
+	}
 
 	return cfg
 }

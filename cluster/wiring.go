@@ -153,6 +153,14 @@ func (w *wiring) newTables(store table.Store) Tables {
 	})
 }
 
+// observePolicies passes a change of the policies to what applies them without the kernel.
+func (w *wiring) observePolicies() {
+	w.network.RecheckConns()
+	if w.agent != nil {
+		w.agent.FollowPolicies()
+	}
+}
+
 // newPlanes returns the feed of the data planes that have been opened.
 func (w *wiring) newPlanes() *dataplane.Planes {
 	planes := &dataplane.Planes{
@@ -170,6 +178,7 @@ func (w *wiring) newPlanes() *dataplane.Planes {
 		SeeNode:   w.observeOwnRow,
 
 		SeeGateway:        w.network.SetGatewayAddrs,
+		SeePolicies:       w.observePolicies,
 		SeeLocalhostPorts: w.network.SetLocalhostPorts,
 	}
 	if w.Enforcer != nil {

@@ -12,12 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/netpolicy"
 	"golang.org/x/sys/unix"
 )
 
@@ -302,6 +304,20 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 
 	m.put("waived", idle, workload.Pod{Security: workload.Security{Other: m.Waive}})
 	m.equal("what is not enforced", strings.Join(m.awaitPod("waived", isReady).Unenforced, " "), "seLinuxOptions")
+}
+
+func TestContainerWaitsForItsPolicyInLoopback(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.start()
+	m.put("early", idle, workload.Pod{})
+	m.awaitPod("early", isReady)
+
+	m.ok(m.Policies.Put(m.ctx(), "default/closed", netpolicy.NetworkPolicy{PodSelector: new(clusterparts.Selector)}))
+	m.put("late", idle, workload.Pod{})
+	m.awaitPod("late", says("neither enforces nor waives networkPolicy"))
+
+	early := m.awaitPod("early", func(s workload.PodStatus) bool { return len(s.Unenforced) > 0 })
+	m.equal("the running pod", fmt.Sprint(early.Ready, early.Unenforced), "true [networkPolicy]")
 }
 
 func TestStatusNamesThePackageToInstall(t *testing.T) {

@@ -237,6 +237,7 @@ func (rt *Runtime) runContainer(
 	ctx context.Context, whole *sizedPod, r runner.Running, admit func(keeperID string) error,
 ) error {
 	r.Agent.HoldProbes()
+	r.Agent.IgnoresNetwork()
 	err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, whole, r, admit) })
 	switch {
 	case !errors.Is(err, clusterparts.ErrClosed):

@@ -48,6 +48,11 @@ type Agent interface {
 	// a pod that has an Image then names workload.GuardImage among what the pod runs without.
 	IgnoresImage()
 
+	// IgnoresNetwork says that the pod opens sockets of its own, not those of Running.Network. A runner calls it before
+	// Enforces and Started. In the network mode Loopback no policy holds for such a pod, so the pod asks for the guard
+	// workload.GuardNetworkPolicy while a policy isolates or denies it.
+	IgnoresNetwork()
+
 	// GoneBy returns when a pod with AtMostOne has to be dead, or the zero time if it must not run now. While the node
 	// has its lease, that is usually more than Running.Lease ahead. The node closes Running.Kill in time; but its
 	// process may be stalled, so a runner whose pods live outside it hands each new time to a watchdog that does too.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -41,7 +42,11 @@ type GuardError struct {
 }
 
 func (e *GuardError) Error() string {
-	return "this node neither enforces nor waives " + strings.Join(e.Guards, ", ")
+	text := "this node neither enforces nor waives " + strings.Join(e.Guards, ", ")
+	if slices.Contains(e.Guards, workload.GuardNetworkPolicy) { // nothing in the pod itself shows why it asks for that
+		text += "; a policy isolates or denies the pod, which would bypass it in the network mode Loopback"
+	}
+	return text
 }
 
 // enforceOwnUser is for a pod that runs within the node process.

@@ -319,7 +319,8 @@ type PodStatus struct {
 	Reason string `json:"reason,omitempty"`
 	// Unenforced names the settings that are not enforced for the pod, if its runner reports them. These are limits,
 	// such as "limits.memory", and guards of [Security] that the node waives or that were not read from the manifest
-	// when the pod was stored. Unenforced has [GuardImage] if the runner ignores the pod's Image.
+	// when the pod was stored. Unenforced has [GuardImage] if the runner ignores the pod's Image, and
+	// [GuardNetworkPolicy] while the pod bypasses a network policy.
 	Unenforced []string `json:"unenforced,omitempty"`
 	// Containers has the status of each container if the pod has several, in the order of [Pod.AllContainers]. Restarts
 	// is then the sum of the containers' restarts.

@@ -91,6 +91,11 @@ const GuardStrictGroups = "supplementalGroupsPolicy"
 // starting.
 const GuardImage = "image"
 
+// GuardNetworkPolicy is the guard of a process or a container that a network policy isolates or denies. In the network
+// mode Loopback, no node enforces it: the pod starts only if cluster.Config.Waive has it. A pod that runs when the
+// policy comes stays. PodStatus.Unenforced has the name in both cases.
+const GuardNetworkPolicy = "networkPolicy"
+
 // GuardReapOrphans names Pod.ReapOrphans among the guards that a runner enforces, and otherwise in
 // PodStatus.Unenforced. Unlike the guards of [Security], it keeps no pod from starting.
 const GuardReapOrphans = "reapOrphans"

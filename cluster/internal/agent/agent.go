@@ -108,6 +108,9 @@ type Agent struct {
 	mayBeCopy atomic.Bool            // see StartAsPossibleCopy
 	cluster   atomic.Pointer[string] // see SetCluster
 
+	knowsPolicies atomic.Bool // FollowPolicies has been called
+	hasBypass     atomic.Bool // a pod has run outside the policies
+
 	unready, halted podChoice // see Halt
 
 	mu          sync.Mutex

@@ -292,7 +292,8 @@ func (g *group) update(change func()) {
 		s.Phase, s.Ready, s.Restarts, s.Exit = cmp.Or(sum.Phase, s.Phase), sum.Ready, sum.Restarts, sum.Exit
 		s.Started, s.Reason, s.AwaitsStartup = main.Started, main.Reason, main.AwaitsStartup
 		s.Cause = sum.Cause
-		s.Message, s.Unenforced = events.Shorten(sum.Message), slices.Compact(sum.Unenforced)
+		s.Message = events.Shorten(sum.Message)
+		setUnenforced(s, slices.Compact(sum.Unenforced))
 		if len(sum.Containers) > 1 {
 			s.Containers = sum.Containers
 		} else {

@@ -64,6 +64,7 @@ func (rc *reconciler) beginRun(
 	r.Kill = s.killed
 	run := rc.agent.runs.Begin(s.ctx, r, s.output)
 	run.OnEnforces = rc.reportUnenforced
+	run.OnBypass = rc.noteBypass
 	run.OnWaits = rc.say
 	run.RunsOnce = rc.runsOnce(&r.Pod)
 	s.current = run

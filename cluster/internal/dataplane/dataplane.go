@@ -63,6 +63,8 @@ type Planes struct {
 	SeeNode func(name string, s state.NodeStatus)
 	// SeeGateway gets the addresses under which Policy has the node's own gateway, if any, after each Sync of Policy.
 	SeeGateway func([]netip.Addr)
+	// SeePolicies is called after SeeGateway, before WaitRevision counts that revision. It may be nil.
+	SeePolicies func()
 	// SeeLocalhostPorts gets the ports of this node's pods that are exposed with state.ExposeOptions.Localhost, and the
 	// sorted addresses of all gateways, before WaitRevision counts the revision that has changed them. It may be nil.
 	SeeLocalhostPorts func(ports map[netip.AddrPort]bool, gateways []netip.Addr)

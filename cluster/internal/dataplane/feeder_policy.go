@@ -215,5 +215,9 @@ func (f *policyFeeder) syncPolicies(rev uint64) error {
 	f.reportLocalhostPorts()
 	err := errors.Join(f.extendBlocksToGateways(), f.Policy.Sync(rev))
 	f.SeeGateway(f.gateways[f.Node].pod.Addrs)
+	if f.SeePolicies != nil {
+		f.SeePolicies()
+	}
+
 	return err
 }

@@ -18,13 +18,9 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
-const (
-	// policyPatience is how long after its start a node lets its gateway wait for the policies. Without a majority it
-	// gets none, and the gateway serves all the same.
-	policyPatience = 2 * time.Second
-	// recheckInterval is how often the gateway's open connections are compared with the policies.
-	recheckInterval = time.Second
-)
+// policyPatience is how long after its start a node lets its gateway wait for the policies. Without a majority it gets
+// none, and the gateway serves all the same.
+const policyPatience = 2 * time.Second
 
 // gatewayDialer makes the connections of the node's gateway, which policies treat as a pod.
 //
@@ -36,17 +32,8 @@ type gatewayDialer struct {
 	opened   time.Time
 	policies watch.Revision // is set once they are known
 
-	mu       sync.Mutex
-	addrs    []netip.Addr // under which the policies have the gateway
-	conns    map[gatewayFlow][]net.Conn
-	recheck  *time.Timer // nil unless a check is due or runs
-	checking sync.WaitGroup
-	closed   bool
-}
-
-type gatewayFlow struct {
-	to       netip.AddrPort
-	protocol clusterparts.Protocol
+	mu    sync.Mutex
+	addrs []netip.Addr // under which the policies have the gateway
 }
 
 type dialingGatewayKey struct{}
@@ -109,7 +96,7 @@ func (g *gatewayDialer) dialEndpoint(ctx context.Context, network, address strin
 		return n.cfg.Network.DialContext(ctx, network, address)
 	}
 
-	flow := gatewayFlow{netip.AddrPortFrom(to.Addr().Unmap().WithZone(""), to.Port()), clusterparts.TCP}
+	flow := dialedFlow{to: netip.AddrPortFrom(to.Addr().Unmap().WithZone(""), to.Port()), protocol: clusterparts.TCP}
 	if strings.HasPrefix(network, "udp") {
 		flow.protocol = clusterparts.UDP
 	}
@@ -136,9 +123,7 @@ func (g *gatewayDialer) dialEndpoint(ctx context.Context, network, address strin
 		return nil, err
 	}
 
-	c = observeClose(c)
-	g.trackConn(flow, c)
-	return c, nil
+	return n.conns.add(flow, c), nil
 }
 
 // awaitPolicies reports whether the policies are known.
@@ -154,7 +139,7 @@ func (g *gatewayDialer) awaitPolicies(ctx context.Context) bool {
 }
 
 // ownAddr returns the gateway's address in the family of a flow, or zero.
-func (g *gatewayDialer) ownAddr(flow gatewayFlow) netip.Addr {
+func (g *gatewayDialer) ownAddr(flow dialedFlow) netip.Addr {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
@@ -162,13 +147,13 @@ func (g *gatewayDialer) ownAddr(flow gatewayFlow) netip.Addr {
 }
 
 // admitsOwnAddr reports whether the gateway can connect from an address of its own.
-func (g *gatewayDialer) admitsOwnAddr(ctx context.Context, flow gatewayFlow) bool {
+func (g *gatewayDialer) admitsOwnAddr(ctx context.Context, flow dialedFlow) bool {
 	own := g.ownAddr(flow)
 	return g.pods.namespaces != nil && own.IsValid() && g.findDenial(ctx, own, flow) == nil
 }
 
 // checkFlow returns nil if the gateway may connect. It needs the policies.
-func (g *gatewayDialer) checkFlow(ctx context.Context, flow gatewayFlow) error {
+func (g *gatewayDialer) checkFlow(ctx context.Context, flow dialedFlow) error {
 	own := g.ownAddr(flow)
 	if !own.IsValid() { // the gateway counts as its node
 		return nil
@@ -189,7 +174,7 @@ func (g *gatewayDialer) checkFlow(ctx context.Context, flow gatewayFlow) error {
 }
 
 // findDenial asks only the policies of the destination. Those for egress were not written for the gateways.
-func (g *gatewayDialer) findDenial(ctx context.Context, from netip.Addr, flow gatewayFlow) *netpolicy.DeniedError {
+func (g *gatewayDialer) findDenial(ctx context.Context, from netip.Addr, flow dialedFlow) *netpolicy.DeniedError {
 	err := g.pods.admit(ctx, netip.AddrPortFrom(from, 0), flow.to, flow.protocol)
 	if denied, ok := errors.AsType[*netpolicy.DeniedError](err); ok && !denied.Decision.Ingress.Allows() {
 		return denied
@@ -207,7 +192,7 @@ func (g *gatewayDialer) isGuardedElsewhere(addr netip.Addr) bool {
 }
 
 // admitsMachine reports whether the policies admit the source that the kernel gives to any program of this machine.
-func (g *gatewayDialer) admitsMachine(ctx context.Context, flow gatewayFlow) bool {
+func (g *gatewayDialer) admitsMachine(ctx context.Context, flow dialedFlow) bool {
 	probe, err := g.pods.cfg.Network.DialContext(ctx, "udp", flow.to.String()) // it sends nothing
 	if err != nil {
 		return false
@@ -216,87 +201,4 @@ func (g *gatewayDialer) admitsMachine(ctx context.Context, flow gatewayFlow) boo
 
 	source, err := netip.ParseAddrPort(probe.LocalAddr().String())
 	return err == nil && g.findDenial(ctx, source.Addr(), flow) == nil
-}
-
-// trackConn has a connection checked again. Other connections go on when a policy changes, but the gateway would send
-// the requests of new clients through this one for as long as there are any.
-func (g *gatewayDialer) trackConn(flow gatewayFlow, c net.Conn) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	if g.closed {
-		return
-	}
-	if g.conns == nil {
-		g.conns = map[gatewayFlow][]net.Conn{}
-	}
-
-	g.conns[flow] = append(g.conns[flow], c)
-	if g.recheck == nil {
-		g.scheduleCheck()
-	}
-}
-
-// scheduleCheck needs mu.
-func (g *gatewayDialer) scheduleCheck() {
-	g.checking.Add(1)
-	g.recheck = time.AfterFunc(recheckInterval, func() {
-		defer g.checking.Done()
-		g.closeDenied()
-
-		g.mu.Lock()
-		defer g.mu.Unlock()
-
-		g.recheck = nil
-		if len(g.conns) > 0 {
-			g.scheduleCheck()
-		}
-	})
-}
-
-func (g *gatewayDialer) closeDenied() {
-	_, arePoliciesKnown := g.policies.Get()
-	for _, flow := range g.listOpenFlows() {
-		if !arePoliciesKnown || g.checkFlow(context.Background(), flow) == nil {
-			continue
-		}
-
-		g.mu.Lock()
-		denied := g.conns[flow]
-		delete(g.conns, flow)
-		g.mu.Unlock()
-
-		for _, c := range denied {
-			c.Close()
-		}
-	}
-}
-
-// listOpenFlows forgets the connections that have been closed.
-func (g *gatewayDialer) listOpenFlows() (flows []gatewayFlow) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	for flow, conns := range g.conns {
-		g.conns[flow] = slices.DeleteFunc(conns, isClosed)
-		if len(g.conns[flow]) == 0 {
-			delete(g.conns, flow)
-		} else {
-			flows = append(flows, flow)
-		}
-	}
-
-	return flows
-}
-
-// close leaves the connections to their users.
-func (g *gatewayDialer) close() {
-	g.mu.Lock()
-	g.closed, g.conns = true, nil
-	if g.recheck != nil && g.recheck.Stop() {
-		g.checking.Done()
-	}
-	g.mu.Unlock()
-
-	g.checking.Wait()
 }

@@ -2,7 +2,7 @@
 // (sockets.go), their resolver (resolver.go, resolvconf.go) and, for Namespaces, their links (links_linux.go) and the
 // way to other nodes' pods (routes_linux.go, nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps
 // traffic from them, and gateway.go makes the connections of the node's gateway, which localhost*.go leads on to a
-// pod's localhost.
+// pod's localhost. open_conns.go closes connections that policies deny.
 package podnet
 
 import (
@@ -74,6 +74,7 @@ type Network struct {
 	dialService func(ctx context.Context, network, address string) (net.Conn, error)
 	admit       func(ctx context.Context, from, to netip.AddrPort, protocol clusterparts.Protocol) error
 	gateway     gatewayDialer
+	conns       openConns // of the gateway, and of pods in the mode Loopback
 	localhost   *localhostRelays
 
 	mu      sync.Mutex
@@ -106,6 +107,7 @@ func (k knownNode) sameWay(o knownNode) bool {
 func Open(cfg Config) (_ *Network, err error) {
 	n := &Network{cfg: cfg, nodes: map[string]knownNode{}, localhost: newLocalhostRelays(cfg.Logger)}
 	n.gateway.pods, n.gateway.opened = n, time.Now()
+	n.conns.isDenied = n.isDenied
 	n.cfg.report = &addrsReport{
 		clusterRanges: slices.Concat(cfg.Pods, cfg.Services),
 		askForWrite:   cfg.WriteAddrs,
@@ -139,7 +141,7 @@ func Open(cfg Config) (_ *Network, err error) {
 
 // Close leaves the kernel as it is, unless no node has ever got as far as to use it.
 func (n *Network) Close() error {
-	n.gateway.close()
+	n.conns.close()
 	n.localhost.close()
 
 	if n.namespaces == nil {

@@ -50,18 +50,40 @@ func (s *podSockets) sourceFor(target netip.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
+// judgedAddr returns the address by which policies know the pod in a connection to target.
+func (s *podSockets) judgedAddr(target netip.Addr) netip.Addr {
+	if source := s.sourceFor(target); source.IsValid() {
+		return source
+	}
+	return s.addrs[0]
+}
+
 // Admit checks a pod's connection against the policies, where no kernel does.
 func (n *Network) Admit(ctx context.Context, f proxy.Flow) error {
 	pod, _ := ctx.Value(dialingPodKey{}).(*podSockets)
-	if pod == nil || n.admit == nil || n.cfg.Mode != state.Loopback {
+	if pod == nil || !n.judgesPods() {
 		return nil
 	}
-	source := pod.sourceFor(f.Endpoint.Addr())
-	if !source.IsValid() {
-		source = pod.addrs[0]
-	}
-	return n.admit(ctx, netip.AddrPortFrom(source, 0), f.Endpoint, f.Protocol)
+	return n.admit(ctx, netip.AddrPortFrom(pod.judgedAddr(f.Endpoint.Addr()), 0), f.Endpoint, f.Protocol)
 }
+
+// judgesPods reports whether the node itself applies the policies to its pods' connections.
+func (n *Network) judgesPods() bool { return n.admit != nil && n.cfg.Mode == state.Loopback }
+
+// isDenied judges an open connection again.
+func (n *Network) isDenied(flow dialedFlow) bool {
+	ctx := context.Background()
+	if flow.from.IsValid() { // it was admitted, so the policies are known
+		return n.admit(ctx, netip.AddrPortFrom(flow.from, 0), flow.to, flow.protocol) != nil
+	}
+
+	_, arePoliciesKnown := n.gateway.policies.Get()
+	return arePoliciesKnown && n.gateway.checkFlow(ctx, flow) != nil
+}
+
+// RecheckConns is called when the policies may have changed. It does not block. The connections of the gateway and of
+// [Network.Sockets] that they deny are closed about a second later.
+func (n *Network) RecheckConns() { n.conns.recheck() }
 
 // ForDialer returns where the node's Dialer connects: as the pod that the context names, or else as the node.
 func (n *Network) ForDialer() clusterparts.Network { return callerNetwork{n} }
@@ -110,8 +132,8 @@ func (c callerNetwork) DialContext(ctx context.Context, network, address string)
 		return pod.dialName(ctx, network, address)
 	}
 
-	udp, protocol := strings.HasPrefix(network, "udp"), clusterparts.TCP
-	if udp {
+	protocol := clusterparts.TCP
+	if strings.HasPrefix(network, "udp") {
 		protocol = clusterparts.UDP
 	}
 
@@ -119,13 +141,22 @@ func (c callerNetwork) DialContext(ctx context.Context, network, address string)
 		return nil, err
 	}
 
-	source := pod.sourceFor(target.Addr())
-	if !isSystem(pod.base) || !source.IsLoopback() || !target.Addr().IsLoopback() {
-		return pod.base.DialContext(ctx, network, address)
+	conn, err := pod.dialAddr(ctx, network, target)
+	if err != nil || !c.pods.judgesPods() {
+		return conn, err
+	}
+	return c.pods.conns.add(dialedFlow{pod.judgedAddr(target.Addr()), target, protocol}, conn), nil
+}
+
+// dialAddr connects from the pod's address, past services and policies.
+func (s *podSockets) dialAddr(ctx context.Context, network string, target netip.AddrPort) (net.Conn, error) {
+	address, source := target.String(), s.sourceFor(target.Addr())
+	if !isSystem(s.base) || !source.IsLoopback() || !target.Addr().IsLoopback() {
+		return s.base.DialContext(ctx, network, address)
 	}
 
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: source.AsSlice()}}
-	if udp {
+	if strings.HasPrefix(network, "udp") {
 		dialer.LocalAddr = &net.UDPAddr{IP: source.AsSlice()}
 	}
 

@@ -16,6 +16,8 @@ type Guards struct {
 	Waived []string
 	// Written returns the guards in the manifest that a pod was made from. It may be nil.
 	Written func(context.Context, workload.Pod) []string
+	// Policies is nil unless a pod with sockets of its own bypasses the network policies.
+	Policies Policies
 }
 
 // IgnoresImage is that of runner.Agent.
@@ -40,7 +42,17 @@ func (r *Run) Enforces(guards, limits []string) error {
 		}
 	}
 
+	// The node reports this guard by itself, since a policy can come or go while the pod runs.
+	needsPolicies, err := r.needsPolicies()
+	if err != nil {
+		return err
+	}
+	if needsPolicies && !slices.Contains(r.node.Guards.Waived, workload.GuardNetworkPolicy) {
+		refused = append(refused, workload.GuardNetworkPolicy)
+	}
+
 	if len(refused) > 0 {
+		slices.Sort(refused)
 		return &runner.GuardError{Guards: refused}
 	}
 	if len(asked) == 0 {
@@ -78,6 +90,7 @@ func (r *Run) Enforces(guards, limits []string) error {
 		r.OnEnforces(unenforced)
 	}
 
+	r.noteBypass()
 	return nil
 }
 

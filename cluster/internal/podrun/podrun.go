@@ -43,6 +43,8 @@ type Run struct {
 	runner.Agent // nil; only for its unexported method
 	// OnEnforces gets what the pod starts without. It may be set before the runner is called.
 	OnEnforces func(unenforced []string)
+	// OnBypass is called when BypassesPolicies has become true. It may be set before the runner is called.
+	OnBypass func()
 	// OnWaits gets why the pod has not started, and "" once it has. It may be set before the runner is called.
 	OnWaits func(message string)
 	// OnlyFiles is behind WantsOnlyFiles. It may be set before the runner is called.
@@ -81,6 +83,8 @@ type Run struct {
 	hasExited    atomic.Pointer[func() bool]
 	probes       Probes
 	pausing      pausing
+
+	ignoresNetwork, bypassesPolicies atomic.Bool
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports
@@ -251,6 +255,7 @@ func (r *Run) Started(exec runner.ExecFunc) {
 	if r.Containers == nil { // otherwise each container has a run of its own
 		r.TellStart()
 	}
+	r.noteBypass()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

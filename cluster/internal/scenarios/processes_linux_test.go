@@ -9,10 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
 // withProcess runs a script as a pod on one real node, and calls test once the script has reached its last command.
@@ -113,4 +115,41 @@ func TestProcessesAreMeasured(t *testing.T) {
 				})
 		})
 	}
+}
+
+func TestProcessUnderAPolicyInLoopback(t *testing.T) {
+	withProcess(t, cluster.Config{}, "true", func(ctx context.Context, c *cluster.LocalCluster, _ string, runs func() bool) {
+		n := c.Node("n1")
+		await := func(key, what string, holds func(workload.PodStatus) bool) {
+			t.Helper()
+			for !holds(must(n.Pods.Get(ctx, key))(t).Value.Status) {
+				if !retry.Sleep(ctx, 10*time.Millisecond) {
+					t.Fatalf("%s is never %s", key, what)
+				}
+			}
+		}
+
+		closed := netpolicy.NetworkPolicy{PodSelector: new(clusterparts.Selector)}
+		must(n.Policies.Put(ctx, "default/closed", closed))(t)
+		await("default/p", "reported", bypassesPolicy)
+
+		must(n.Pods.Put(ctx, "default/late", workload.Pod{Command: []string{"true"}}))(t)
+		await("default/late", "refused", func(s workload.PodStatus) bool {
+			return strings.Contains(s.Message, "neither enforces nor waives networkPolicy")
+		})
+
+		check(t, n.Close())
+		n = must(c.Start("n1"))(t)
+		check(t, n.WaitReady(ctx))
+		if !runs() {
+			t.Fatal("the process has ended with its node")
+		}
+
+		// Only a process that the node has found again loses the report.
+		must(n.Policies.Delete(ctx, "default/closed"))(t)
+		await("default/p", "free of the report", func(s workload.PodStatus) bool { return s.Ready && !bypassesPolicy(s) })
+		if !runs() {
+			t.Error("the process was started anew")
+		}
+	})
 }

@@ -125,6 +125,7 @@ func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 			// An earlier version of the program may have started it, and said nothing.
 			_ = s.pod.Agent.Enforces(nil, p.cgroup.enforcedLimits()) // there is nothing to refuse
 		}
+		s.pod.Agent.IgnoresNetwork() // only now, since no policy refuses a process that runs
 		if err := s.superviseProcess(ctx, p); err != nil {
 			return true, err
 		}

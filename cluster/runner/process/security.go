@@ -70,6 +70,7 @@ func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 		}
 	}
 
+	r.Agent.IgnoresNetwork()
 	err := r.Agent.Enforces(enforced, limits)
 	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
 		var reasons []string

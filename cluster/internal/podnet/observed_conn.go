@@ -17,16 +17,17 @@ func observeClose(c net.Conn) net.Conn {
 	if half, ok := c.(writeCloser); ok {
 		return observedStream{observed, half}
 	}
+	if packets, ok := c.(datagramConn); ok {
+		return observedDatagrams{observed, packets}
+	}
 
 	return observed
 }
 
 func isClosed(c net.Conn) bool {
 	switch c := c.(type) {
-	case *observedConn:
-		return c.closed.Load()
-	case observedStream:
-		return c.closed.Load()
+	case interface{ wasClosed() bool }:
+		return c.wasClosed()
 	case syscall.Conn:
 		raw, err := c.SyscallConn()
 		return err != nil || raw.Control(func(uintptr) {}) != nil
@@ -45,10 +46,23 @@ func (c *observedConn) Close() error {
 	return c.Conn.Close()
 }
 
+func (c *observedConn) wasClosed() bool { return c.closed.Load() }
+
 type writeCloser interface{ CloseWrite() error }
 
 // observedStream can be closed in one direction.
 type observedStream struct {
 	*observedConn
 	writeCloser
+}
+
+type datagramConn interface {
+	ReadFrom(p []byte) (int, net.Addr, error)
+	WriteTo(p []byte, addr net.Addr) (int, error)
+}
+
+// observedDatagrams is a net.PacketConn, by which resolvers tell datagrams from streams.
+type observedDatagrams struct {
+	*observedConn
+	datagramConn
 }
