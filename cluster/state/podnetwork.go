@@ -18,7 +18,7 @@ const (
 	// Loopback gives each pod an address of the loopback network. This mode needs no privileges, and all nodes must be
 	// on one machine. Except in cluster.Local, that machine must have all of 127.0.0.0/8, which macOS does not. Network
 	// policies are checked for connections to a service's address and for connections through Running.Network. A
-	// process can bypass the policies.
+	// process can bypass the policies, so one that they restrict needs a waiver: see workload.GuardNetworkPolicy.
 	Loopback NetworkMode = "Loopback"
 	// SharedAddress runs pods at their node's address, and maps each port of a pod to a port of the node. This mode
 	// needs no privileges and works across machines. Network policies cannot tell such pods apart, so policies are
