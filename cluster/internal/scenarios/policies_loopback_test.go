@@ -84,7 +84,8 @@ func TestRunningProgramStaysUnderANewPolicy(t *testing.T) {
 
 		must(n.Policies.Put(s.ctx, "default/db", isolateApp(t, "db")))(t)
 		time.Sleep(time.Minute)
-		if got := s.pod(n, "default/db").Status; !got.Ready || !got.Started.Equal(before.Started) || !bypassesPolicy(got) {
+		got := s.pod(n, "default/db").Status
+		if !got.Ready || !got.Started.Equal(before.Started) || !bypassesPolicy(got) {
 			t.Errorf("under the policy: %+v", got)
 		}
 
@@ -97,8 +98,8 @@ func TestRunningProgramStaysUnderANewPolicy(t *testing.T) {
 		n = must(s.Start("n1"))(t)
 		check(t, n.WaitReady(s.ctx))
 		time.Sleep(5 * time.Second)
-		if got := s.pod(n, "default/db").Status; got.Ready || bypassesPolicy(got) ||
-			!strings.Contains(got.Message, "networkPolicy") {
+		got = s.pod(n, "default/db").Status
+		if got.Ready || bypassesPolicy(got) || !strings.Contains(got.Message, "networkPolicy") {
 			t.Errorf("at its next start: %+v", got)
 		}
 	})
@@ -106,13 +107,17 @@ func TestRunningProgramStaysUnderANewPolicy(t *testing.T) {
 
 func echoOnPodPort(_ context.Context, r cluster.Running) error {
 	l, err := r.Listen("echo")
-	for err == nil {
-		var c net.Conn
-		if c, err = l.Accept(); err == nil {
-			go io.Copy(c, c)
-		}
+	if err != nil {
+		return err
 	}
-	return err
+
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return err
+		}
+		go io.Copy(c, c)
+	}
 }
 
 func isEchoed(c net.Conn) bool {

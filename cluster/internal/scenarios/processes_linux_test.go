@@ -118,7 +118,7 @@ func TestProcessesAreMeasured(t *testing.T) {
 }
 
 func TestProcessUnderAPolicyInLoopback(t *testing.T) {
-	withProcess(t, cluster.Config{}, "true", func(ctx context.Context, c *cluster.LocalCluster, _ string, runs func() bool) {
+	test := func(ctx context.Context, c *cluster.LocalCluster, _ string, runs func() bool) {
 		n := c.Node("n1")
 		await := func(key, what string, holds func(workload.PodStatus) bool) {
 			t.Helper()
@@ -147,9 +147,10 @@ func TestProcessUnderAPolicyInLoopback(t *testing.T) {
 
 		// Only a process that the node has found again loses the report.
 		must(n.Policies.Delete(ctx, "default/closed"))(t)
-		await("default/p", "free of the report", func(s workload.PodStatus) bool { return s.Ready && !bypassesPolicy(s) })
+		await("default/p", "cleared", func(s workload.PodStatus) bool { return s.Ready && !bypassesPolicy(s) })
 		if !runs() {
 			t.Error("the process was started anew")
 		}
-	})
+	}
+	withProcess(t, cluster.Config{}, "true", test)
 }

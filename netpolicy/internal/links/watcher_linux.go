@@ -60,7 +60,8 @@ func Open(netns string, isNode bool, isWanted func(*Link) bool) (*Watcher, error
 	}
 
 	if isNode {
-		if w.groups, err = openGroupFiles(netns); err != nil {
+		w.groups, err = openGroupFiles(netns)
+		if err != nil {
 			return nil, errors.Join(fmt.Errorf("opening the lists of multicast groups: %w", err), w.Close())
 		}
 	}
