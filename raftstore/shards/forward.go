@@ -29,7 +29,7 @@ func (d *delivery) forward(ctx context.Context, v *view, owner Owner) (unsent er
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	body := d.body
-	defer context.AfterFunc(ctx, func() { body.Close() })() // HTTP/2 ignores the context while it reads the body
+	defer context.AfterFunc(ctx, func() { _ = body.Close() })() // HTTP/2 ignores ctx while it reads the body
 
 	tenure := v.owner(d.shard).life
 	dog := newWatchdog(cancel)

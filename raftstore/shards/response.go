@@ -204,7 +204,7 @@ func (w *response) cutOff() {
 	switch {
 	case w.hijacked != nil:
 		_ = w.hijacked.SetDeadline(time.Now())
-		go w.hijacked.Close() // that of TLS may block
+		closeSoon(w.hijacked)
 	case !w.hasReturned:
 		_ = w.control.SetReadDeadline(time.Now())
 		if w.hasBegun {
@@ -226,9 +226,12 @@ func (w *response) breakConnection() {
 
 	_ = w.control.SetWriteDeadline(time.Now())
 	if conn, _, err := w.control.Hijack(); err == nil {
-		go conn.Close()
+		closeSoon(conn)
 	}
 }
+
+// closeSoon does not wait, since the Close of TLS may block.
+func closeSoon(conn net.Conn) { go func() { _ = conn.Close() }() }
 
 // hijackedConn counts as a request until it is closed, since its handler may leave it to other goroutines.
 type hijackedConn struct {

@@ -126,7 +126,7 @@ func (t *transport) speaksHTTP2(
 	result := probeResult{at: time.Now()}
 	if err == nil {
 		result.speaksHTTP2 = response.ProtoMajor == 2
-		response.Body.Close()
+		_ = response.Body.Close()
 	}
 
 	if _, wasKnown := t.protocols.Swap(key, result); !wasKnown {
