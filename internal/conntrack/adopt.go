@@ -18,24 +18,67 @@ const (
 	ctaTCPFlagsReply = 5
 
 	tcpEstablished = 3
+	tcpTimeWait    = 7
+	tcpClose       = 8
 	tcpBeLiberal   = 0x08 // the window's scale was in the handshake, so sequence numbers cannot be checked
 
 	establishedTimeout = 5 * 24 * 60 * 60 // in seconds; the kernel's default
 )
 
-// AdoptTCP adds an entry for an established TCP connection whose handshake the kernel has not tracked. orig goes from
-// the client to the server. An entry that the connection already has is left as it is.
-func (c *Conn) AdoptTCP(ctx context.Context, orig Tuple) error {
-	if err := ctx.Err(); err != nil {
+// AdoptTCP adds entries for established TCP connections whose handshakes the kernel has not tracked. Each goes from the
+// client to the server. An entry that a connection already has is left as it is, unless the kernel has picked the
+// connection up at a packet of the server, and so has taken that for the client.
+func (c *Conn) AdoptTCP(ctx context.Context, connections ...Tuple) error {
+	tracked := map[Tuple]bool{}
+	for _, orig := range connections {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+
+		if err := c.addTCP(orig, 0); errors.Is(err, syscall.EEXIST) {
+			tracked[orig] = true
+		} else if err != nil {
+			return fmt.Errorf("conntrack: adding a flow: %w", err)
+		}
+	}
+
+	if len(tracked) == 0 {
+		return nil
+	}
+	return c.replaceReversed(ctx, tracked)
+}
+
+// replaceReversed leaves a translated flow alone, since a new entry would lack the translation.
+func (c *Conn) replaceReversed(ctx context.Context, connections map[Tuple]bool) error {
+	var reversed []Flow
+	err := c.VisitFlows(ctx, nil, func(f Flow) {
+		if f.isPickedUp && f.Status&(SNAT|DNAT) == 0 && connections[f.Reply] {
+			reversed = append(reversed, f)
+		}
+	})
+	if err != nil {
 		return err
 	}
 
+	for _, f := range reversed {
+		if err := c.Delete(ctx, f); err != nil {
+			return err
+		}
+		if err := c.addTCP(f.Reply, f.Mark); err != nil && !errors.Is(err, syscall.EEXIST) { // a packet has come first
+			return fmt.Errorf("conntrack: reversing a flow: %w", err)
+		}
+	}
+	return nil
+}
+
+func (c *Conn) addTCP(orig Tuple, mark uint32) error {
 	reply := Tuple{Proto: TCP, Src: orig.Dst, Dst: orig.Src}
 	e := newAttrEncoder()
 	e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error { orig.encode(e, 0); return nil })
 	e.Nested(ctaTupleReply, func(e *netlink.AttributeEncoder) error { reply.encode(e, 0); return nil })
 	e.Uint32(ctaStatus, SeenReply|Assured|Confirmed)
 	e.Uint32(ctaTimeout, establishedTimeout)
+	e.Uint32(ctaMark, mark)
 	e.Nested(ctaProtoInfo, func(e *netlink.AttributeEncoder) error {
 		e.Nested(ctaProtoInfoTCP, func(e *netlink.AttributeEncoder) error {
 			flagsAndMask := []byte{tcpBeLiberal, tcpBeLiberal}
@@ -47,14 +90,6 @@ func (c *Conn) AdoptTCP(ctx context.Context, orig Tuple) error {
 		return nil
 	})
 
-	family := byte(familyIPv4)
-	if orig.isIPv6() {
-		family = familyIPv6
-	}
-
-	_, err := c.executeRequest(msgNew, netlink.Request|netlink.Acknowledge|netlink.Create|netlink.Excl, family, e)
-	if err != nil && !errors.Is(err, syscall.EEXIST) {
-		return fmt.Errorf("conntrack: adding a flow: %w", err)
-	}
-	return nil
+	const flags = netlink.Request | netlink.Acknowledge | netlink.Create | netlink.Excl
+	return c.executeRequest(msgNew, flags, orig.addressFamily(), e)
 }

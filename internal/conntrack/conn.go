@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"os"
 	"runtime"
+	"sync"
 	"syscall"
 
 	"github.com/mdlayher/netlink"
@@ -32,23 +33,28 @@ type Config struct {
 
 // Conn reads and changes the connection tracking table of one network namespace. It is safe for concurrent use.
 // Contexts are checked between messages.
-type Conn struct{ nl *netlink.Conn }
+type Conn struct {
+	mu sync.Mutex // held from a request to the end of its response
+	nl *netlink.Conn
+}
+
+// dumpBufferSize exceeds the 32 KiB that the kernel puts into one part of a listing, if the reader has room for it.
+const dumpBufferSize = 64 << 10
 
 // Open opens a socket; it changes nothing.
 func Open(cfg Config) (*Conn, error) {
-	nl, err := dialNetfilter(cfg.NetNS)
+	nl, err := dialNetfilter(cfg.NetNS, netlink.Config{MessageBufferSize: dumpBufferSize})
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{nl}, nil
+	return &Conn{nl: nl}, nil
 }
 
-func dialNetfilter(netns string) (*netlink.Conn, error) {
+func dialNetfilter(netns string, c netlink.Config) (*netlink.Conn, error) {
 	if runtime.GOOS != "linux" {
 		return nil, fmt.Errorf("conntrack: requires Linux: %w", errors.ErrUnsupported)
 	}
 
-	var c netlink.Config
 	if netns != "" {
 		f, err := os.Open(netns)
 		if err != nil {
@@ -140,38 +146,75 @@ func (f *Filter) matchesFlow(fl *Flow) bool {
 		fl.Status&f.StatusMask == f.Status&f.StatusMask
 }
 
-// Flows lists the flows that match f. A filter on ports needs a Proto. The kernel filters (since Linux 5.8; IPv6 only
-// by protocol and ports), but still walks the whole table, so batch events instead of listing for each.
+// FiltersIPv6 reports whether the kernel is known to filter by IPv6 addresses. Linux inverts their comparison
+// (ctnetlink_filter_match_tuple) at least up to 6.18, and no longer in 7.3.
+func FiltersIPv6() bool { return filtersIPv6() }
+
+var filtersIPv6 = sync.OnceValue(func() bool {
+	var major, minor int
+	release, _ := os.ReadFile("/proc/sys/kernel/osrelease") // an unknown kernel counts as old
+	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
+	return major > 7 || major == 7 && minor >= 3
+})
+
+// Flows lists the flows that match f. A filter on ports needs a Proto. The kernel filters (since Linux 5.8; see also
+// FiltersIPv6), but still walks the whole table, so batch events instead of listing for each.
 func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	return c.listFlows(ctx, f.addressFamily(), f)
 }
 
-func (c *Conn) listFlows(ctx context.Context, family byte, f Filter) ([]Flow, error) {
-	if err := ctx.Err(); err != nil {
+// VisitFlows is Flows without the list, for a caller that needs few of many flows. A nil filter selects all flows of
+// both families. visit must not use c.
+func (c *Conn) VisitFlows(ctx context.Context, f *Filter, visit func(Flow)) error {
+	if f == nil {
+		return c.visitFlows(ctx, familyAny, Filter{}, visit)
+	}
+	return c.visitFlows(ctx, f.addressFamily(), *f, visit)
+}
+
+func (c *Conn) listFlows(ctx context.Context, family byte, f Filter) (flows []Flow, err error) {
+	err = c.visitFlows(ctx, family, f, func(flow Flow) { flows = append(flows, flow) })
+	if err != nil {
 		return nil, err
 	}
+	return flows, nil
+}
 
-	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, family, f.encode())
-	if err != nil {
-		return nil, fmt.Errorf("conntrack: listing flows: %w", err)
+func (c *Conn) visitFlows(ctx context.Context, family byte, f Filter, visit func(Flow)) error {
+	if err := ctx.Err(); err != nil {
+		return err
 	}
 
-	out := make([]Flow, 0, len(msgs))
-	for _, m := range msgs {
-		if len(m.Data) < 4 {
+	request, err := newRequest(msgGet, netlink.Request|netlink.Dump, family, f.encode())
+	if err != nil {
+		return fmt.Errorf("conntrack: listing flows: %w", err)
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if _, err := c.nl.Send(request); err != nil {
+		return fmt.Errorf("conntrack: listing flows: %w", err)
+	}
+
+	for m, err := range c.nl.ReceiveIter() {
+		var flow Flow
+		if err == nil && len(m.Data) < 4 {
 			continue
 		}
-
-		fl, err := decodeFlow(m.Data[4:])
-		if err != nil {
-			return nil, fmt.Errorf("conntrack: listing flows: %w", err)
+		if err == nil {
+			flow, err = decodeFlow(m.Data[4:])
 		}
-		if f.matchesFlow(&fl) { // an old kernel does not filter
-			out = append(out, fl)
+		if err != nil {
+			return fmt.Errorf("conntrack: listing flows: %w", err)
+		}
+
+		if f.matchesFlow(&flow) { // an old kernel does not filter
+			visit(flow)
 		}
 	}
 
-	return out, nil
+	return nil
 }
 
 // encode returns the attributes of a dump request with which the kernel applies the filter.
@@ -179,9 +222,7 @@ func (f *Filter) encode() *netlink.AttributeEncoder {
 	e := newAttrEncoder()
 
 	orig, reply := f.filterFlags()
-	if f.addressFamily() == familyIPv6 {
-		// Linux, at least up to 6.18, inverts the comparison of IPv6 addresses (ctnetlink_filter_match_tuple), so they
-		// are left to matchesFlow.
+	if f.addressFamily() == familyIPv6 && !FiltersIPv6() { // the addresses are left to matchesFlow
 		orig &^= filterSrc | filterDst
 		reply &^= filterSrc | filterDst
 	}
@@ -251,11 +292,7 @@ func (c *Conn) SetMark(ctx context.Context, orig Tuple, mark, mask uint32) error
 }
 
 func (c *Conn) modifyFlow(what string, typ int, orig Tuple, e *netlink.AttributeEncoder) error {
-	family := byte(familyIPv4)
-	if orig.isIPv6() {
-		family = familyIPv6
-	}
-	_, err := c.executeRequest(typ, netlink.Request|netlink.Acknowledge, family, e)
+	err := c.executeRequest(typ, netlink.Request|netlink.Acknowledge, orig.addressFamily(), e)
 	if err != nil && !errors.Is(err, syscall.ENOENT) {
 		return fmt.Errorf("conntrack: %s: %w", what, err)
 	}
@@ -268,15 +305,22 @@ func newAttrEncoder() *netlink.AttributeEncoder {
 	return e
 }
 
-func (c *Conn) executeRequest(
-	typ int, flags netlink.HeaderFlags, family byte, e *netlink.AttributeEncoder,
-) ([]netlink.Message, error) {
-	body, err := e.Encode()
+func (c *Conn) executeRequest(typ int, flags netlink.HeaderFlags, family byte, e *netlink.AttributeEncoder) error {
+	request, err := newRequest(typ, flags, family, e)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return c.nl.Execute(netlink.Message{
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, err = c.nl.Execute(request)
+	return err
+}
+
+func newRequest(typ int, flags netlink.HeaderFlags, family byte, e *netlink.AttributeEncoder) (netlink.Message, error) {
+	body, err := e.Encode()
+	return netlink.Message{
 		Header: netlink.Header{Type: netlink.HeaderType(subsysCT | typ), Flags: flags},
 		Data:   append([]byte{family, 0, 0, 0}, body...),
-	})
+	}, err
 }

@@ -68,7 +68,7 @@ var ErrGroupInUse = errors.New("conntrack: the log group is in use")
 // OpenLog binds to an nflog group. The kernel batches packets for up to 10 ms, so that a flood takes few messages. The
 // error may match ErrGroupInUse or os.ErrPermission.
 func OpenLog(cfg LogConfig) (*Log, error) {
-	nl, err := dialNetfilter(cfg.NetNS)
+	nl, err := dialNetfilter(cfg.NetNS, netlink.Config{})
 	if err != nil {
 		return nil, err
 	}

@@ -31,6 +31,13 @@ type ICMP struct {
 
 func (t Tuple) isIPv6() bool { return t.Dst.Addr().Is6() }
 
+func (t Tuple) addressFamily() byte {
+	if t.isIPv6() {
+		return familyIPv6
+	}
+	return familyIPv4
+}
+
 // Flow is an entry of the connection tracking table.
 type Flow struct {
 	Orig  Tuple // as the first packet had it
@@ -40,6 +47,9 @@ type Flow struct {
 	Status  uint32
 	Timeout time.Duration // time until the entry expires if the flow stays idle
 	ID      uint32        // distinguishes the entry from a later one with the same tuples
+
+	IsClosed   bool // a TCP connection that has ended, and whose entry is about to expire
+	isPickedUp bool // a TCP connection whose handshake the kernel has not seen, so that its direction is a guess
 }
 
 // Bits of Status.
@@ -148,84 +158,130 @@ func (t Tuple) encode(e *netlink.AttributeEncoder, fields uint32) {
 	})
 }
 
-func (t *Tuple) decode(d *netlink.AttributeDecoder) error {
+var errMalformed = errors.New("conntrack: malformed attribute")
+
+// attrReader walks attributes without allocating. The decoder of package netlink takes several times as long for a
+// flow as the kernel takes to list it.
+type attrReader struct {
+	rest []byte
+	err  *error // shared with the readers of nested attributes
+
+	typ  uint16
+	data []byte
+}
+
+func (r *attrReader) next() bool {
+	const header, typeBits = 4, 0x3fff
+	if len(r.rest) == 0 || *r.err != nil {
+		return false
+	}
+
+	size := 0
+	if len(r.rest) >= header {
+		size = int(binary.NativeEndian.Uint16(r.rest))
+	}
+	if size < header || size > len(r.rest) {
+		*r.err = errMalformed
+		return false
+	}
+
+	r.typ, r.data = binary.NativeEndian.Uint16(r.rest[2:])&typeBits, r.rest[header:size]
+	r.rest = r.rest[min((size+3)&^3, len(r.rest)):]
+	return true
+}
+
+func (r *attrReader) nested() attrReader { return attrReader{rest: r.data, err: r.err} }
+
+// number reads an attribute of size bytes in network order.
+func (r *attrReader) number(size int) (n uint32) {
+	if len(r.data) != size {
+		*r.err = errMalformed
+	}
+	for _, b := range r.data {
+		n = n<<8 | uint32(b)
+	}
+	return n
+}
+
+func (r *attrReader) addr() netip.Addr {
+	a, ok := netip.AddrFromSlice(r.data)
+	if !ok {
+		*r.err = errMalformed
+	}
+	return a
+}
+
+func decodeTuple(parts attrReader) (t Tuple) {
 	var src, dst netip.Addr
 	var sport, dport uint16
-	for d.Next() {
-		switch d.Type() {
-		case ctaTupleIP:
-			d.Nested(func(d *netlink.AttributeDecoder) error {
-				for d.Next() {
-					a, ok := netip.AddrFromSlice(d.Bytes())
-					switch d.Type() {
-					case ctaIPv4Src, ctaIPv6Src:
-						src = a
-					case ctaIPv4Dst, ctaIPv6Dst:
-						dst = a
-					default:
-						ok = true
-					}
+	for parts.next() {
+		r := parts.nested()
+		for parts.typ == ctaTupleIP && r.next() {
+			switch r.typ {
+			case ctaIPv4Src, ctaIPv6Src:
+				src = r.addr()
+			case ctaIPv4Dst, ctaIPv6Dst:
+				dst = r.addr()
+			}
+		}
 
-					if !ok {
-						return errors.New("conntrack: an address has a wrong length")
-					}
-				}
-
-				return d.Err()
-			})
-		case ctaTupleProto:
-			d.Nested(func(d *netlink.AttributeDecoder) error {
-				for d.Next() {
-					switch d.Type() {
-					case ctaProtoNum:
-						t.Proto = d.Uint8()
-					case ctaProtoSrc:
-						sport = d.Uint16()
-					case ctaProtoDst:
-						dport = d.Uint16()
-					case ctaICMPID, ctaICMPv6ID:
-						t.ICMP.ID = d.Uint16()
-					case ctaICMPType, ctaICMPv6Type:
-						t.ICMP.Type = d.Uint8()
-					case ctaICMPCode, ctaICMPv6Code:
-						t.ICMP.Code = d.Uint8()
-					}
-				}
-
-				return d.Err()
-			})
+		for parts.typ == ctaTupleProto && r.next() {
+			switch r.typ {
+			case ctaProtoNum:
+				t.Proto = uint8(r.number(1))
+			case ctaProtoSrc:
+				sport = uint16(r.number(2))
+			case ctaProtoDst:
+				dport = uint16(r.number(2))
+			case ctaICMPID, ctaICMPv6ID:
+				t.ICMP.ID = uint16(r.number(2))
+			case ctaICMPType, ctaICMPv6Type:
+				t.ICMP.Type = uint8(r.number(1))
+			case ctaICMPCode, ctaICMPv6Code:
+				t.ICMP.Code = uint8(r.number(1))
+			}
 		}
 	}
 
 	t.Src, t.Dst = netip.AddrPortFrom(src, sport), netip.AddrPortFrom(dst, dport)
-	return d.Err()
+	return t
+}
+
+func (f *Flow) decodeProtoInfo(protocols attrReader) {
+	for protocols.next() {
+		for r := protocols.nested(); protocols.typ == ctaProtoInfoTCP && r.next(); {
+			switch r.typ {
+			case ctaTCPState:
+				state := r.number(1)
+				f.IsClosed = state == tcpTimeWait || state == tcpClose
+			case ctaTCPFlagsOrig:
+				f.isPickedUp = r.number(2)>>8&tcpBeLiberal != 0 // the flags precede their mask
+			}
+		}
+	}
 }
 
 // decodeFlow reads the body of a message, after the header of the subsystem.
-func decodeFlow(b []byte) (Flow, error) {
-	var f Flow
-	d, err := netlink.NewAttributeDecoder(b)
-	if err != nil {
-		return f, err
-	}
-
-	d.ByteOrder = binary.BigEndian
-	for d.Next() {
-		switch d.Type() {
+func decodeFlow(b []byte) (f Flow, err error) {
+	r := attrReader{rest: b, err: &err}
+	for r.next() {
+		switch r.typ {
 		case ctaTupleOrig:
-			d.Nested(f.Orig.decode)
+			f.Orig = decodeTuple(r.nested())
 		case ctaTupleReply:
-			d.Nested(f.Reply.decode)
+			f.Reply = decodeTuple(r.nested())
 		case ctaStatus:
-			f.Status = d.Uint32()
+			f.Status = r.number(4)
+		case ctaProtoInfo:
+			f.decodeProtoInfo(r.nested())
 		case ctaTimeout:
-			f.Timeout = time.Duration(d.Uint32()) * time.Second
+			f.Timeout = time.Duration(r.number(4)) * time.Second
 		case ctaMark:
-			f.Mark = d.Uint32()
+			f.Mark = r.number(4)
 		case ctaID:
-			f.ID = d.Uint32()
+			f.ID = r.number(4)
 		}
 	}
 
-	return f, d.Err()
+	return f, err
 }
