@@ -62,7 +62,7 @@
 //
 // On the links of Config.PodLinks, a pod can use only its listed addresses: no link-local or other ones, and it hears
 // no broadcast or multicast. A link that cannot be filtered gives a [LinkError]. A pod that gets the address of another
-// does not get its connections, and a change of policies or labels cuts the connections that it forbids.
+// does not get its connections, and an open connection carries no data while the policies forbid it.
 //
 // Traffic of macvlan and ipvlan bypasses the node's forward hook. Such pods give a LinkError if the node routes to them
 // by their parent link, and count in Stats.Unprotected. Guard them inside their own network namespaces instead, before

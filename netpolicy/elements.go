@@ -29,8 +29,9 @@ type elementIndex struct {
 	changes          changeRecorder
 	coverage         coverage
 	inPod            *inPodIndex
-	closing          map[contentID]bool  // classes in use for which closesMachine holds
-	listed           map[netip.Addr]bool // see updateListedAddresses; nil while no class needs them
+	described        map[contentID]*identity // the identities in rules.SetGroups
+	closing          map[contentID]bool      // classes in use for which closesMachine holds
+	listed           map[netip.Addr]bool     // see updateListedAddresses; nil while no class needs them
 }
 
 // newElementIndex returns the index of an empty snapshot.
@@ -48,6 +49,7 @@ func newElementIndex(t rules.Target) *elementIndex {
 		portIDs:          map[string]contentID{},
 		idle:             map[contentID]bool{},
 		inPod:            newInPodIndex(t),
+		described:        map[contentID]*identity{},
 		closing:          map[contentID]bool{},
 	}
 
@@ -139,15 +141,19 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 		}
 	}
 
-	if t.changes.fresh { // every class was stale
-		added = nil
-	}
 	for _, x := range added {
+		if t.changes.fresh { // every class was stale
+			break
+		}
 		for n := range t.classesMentioning(x) {
 			if !stale[n] {
 				t.setOutcome(n, x.id, t.identityOutcome(t.inUse[n], x))
 			}
 		}
+	}
+
+	for _, x := range slices.Concat(removed, added) {
+		t.describeIdentity(x.id)
 	}
 
 	t.sweepPortSets()

@@ -56,6 +56,7 @@ func (t *elementIndex) countMention(ident contentID, by int) {
 		delete(t.inPod.mentions, ident)
 	}
 	if was == 0 || was+by == 0 {
+		t.describeIdentity(ident)
 		for a := range t.inPod.addrs[ident] {
 			t.changes.addOrDelete(by)(identityElement(a, 0, ident))
 		}

@@ -62,9 +62,9 @@ type Config struct {
 	// link between the ports 68 and 67, or 546 and 547, and from any port to port 546 between link-local addresses.
 	// Any pod of a bridge can use these ports, also for other data. Default: they are ports like any other.
 	AllowDHCP bool
-	// KeepEstablished lets established flows continue although new policies forbid them. Default: they are cut. Both
-	// ends of a TCP flow get a reset on their next packet, and packets of other protocols are dropped. The Enforcer
-	// reads the conntrack table for that after a change of policies or labels, but not when pods come and go.
+	// KeepEstablished lets established flows continue although new policies forbid them. Default: they are cut. Their
+	// packets are dropped, and after 5 s each end of a TCP flow gets a reset on its next packet. A flow that is allowed
+	// again before a reset goes on.
 	KeepEstablished bool
 	// LogDenied makes the kernel log denied packets, which Denied reads. Default: they are only counted.
 	LogDenied bool
@@ -113,7 +113,7 @@ type Stats struct {
 	Commits  uint64 // transactions that changed something
 	Changed  uint64 // elements added and removed
 	Failures uint64 // changes that could not be applied
-	Cut      uint64 // flows that were established and then forbidden; 0 with Config.KeepEstablished
+	Cut      uint64 // times that an open flow became forbidden; 0 with Config.KeepEstablished
 	Repairs  uint64 // times that the table was repaired after an outside change
 
 	// Guarded counts the pods of Node to which the kernel routes by a filtered link of PodLinks, at all their
@@ -142,32 +142,36 @@ type Enforcer struct {
 	linkWatcher *links.Watcher
 	tagsTable   *tags.Table // used under the table's lock
 
+	cuts        cutState
+	past        addressPast
+	firstCommit chan struct{} // closed once policies are in the kernel
+
 	// Guarded by the table's lock, which is held while talking to the kernel.
-	local          *localPods // nil before the first commit
-	elements       any        // the last desired content (see elementsOf); nil before the first commit
-	linksUnwritten bool       // the kernel has rejected a change of links
-	repairsTags    bool       // repairTagsTable has been started
-	cuts           cutState
+	local          *localPods             // nil before the first commit
+	elements       any                    // the last desired content (see elementsOf); nil before the first commit
+	linksUnwritten bool                   // the kernel has rejected a change of links
+	repairsTags    bool                   // repairTagsTable has been started
+	noted          *Policies              // what past and unapplied reflect; nil before the first commit
+	unapplied      flowWork               // of changes that the kernel has not taken yet
 	unreadLogged   *validation.Rejections // see logUnreadLabels
 
 	mu            sync.Mutex
 	closed        bool
 	policies      *Policies // the desired policies, without pins and names
 	isPartial     bool      // policies may have only a part of a revision; see followUntilError
-	completeSeq   uint64    // desiredSeq when isPartial last ended
 	pins          map[string]pinnedPod
 	names         domainCache
-	applied       *Policies           // policies with pins and names, as last committed
-	base          *Policies           // applied without its names; nil if applied must be rebuilt from scratch
-	inputsChanged bool                // policies or pins changed since applied was built
-	changedNames  []domainAddr        // names added or removed since then
-	desiredSeq    uint64              // incremented by each change of policies, pins or names
-	namesSeq      uint64              // desiredSeq at the last change of names
-	appliedSeq    uint64              // the highest desiredSeq that is in force
-	expiryTimer   *time.Timer         // calls expireNames; nil until the first name
-	expiredNames  map[domainAddr]bool // their established flows continue; nil with Config.KeepEstablished
-	families      [2]bool             // IPv4 and IPv6: guarded pods have such addresses
-	linkProblems  []string            // for the check of the host
+	applied       *Policies    // policies with pins and names, as last committed
+	base          *Policies    // applied without its names; nil if applied must be rebuilt from scratch
+	inputsChanged bool         // policies or pins changed since applied was built
+	changedNames  []domainAddr // names added or removed since then
+	desiredSeq    uint64       // incremented by each change of policies, pins or names
+	namesSeq      uint64       // desiredSeq at the last change of names
+	appliedSeq    uint64       // the highest desiredSeq that is in force
+	expiryTimer   *time.Timer  // calls expireNames; nil until the first name
+	flowWork      flowWork     // what the commits up to applied have left for judgeFlows
+	families      [2]bool      // IPv4 and IPv6: guarded pods have such addresses
+	linkProblems  []string     // for the check of the host
 	linkErrs      []*LinkError
 	stats         Stats
 }
@@ -219,12 +223,10 @@ func Open(cfg Config) (*Enforcer, error) {
 		target:      target,
 		sourceCheck: sourceCheck,
 		owner:       owner,
+		firstCommit: make(chan struct{}),
 		pins:        map[string]pinnedPod{},
 		unreadLogged: validation.NewRejections(owner.Log,
 			"netpolicy: labels of a guarded pod may be missing, so it may escape its policies"),
-	}
-	if !cfg.KeepEstablished {
-		e.expiredNames = map[domainAddr]bool{}
 	}
 
 	// Denied opens the log later, possibly from a thread in another namespace.
@@ -237,6 +239,9 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 
 	owner.WatchHost(e.hostNeeds)
+	if err := e.startJudging(); err != nil {
+		return nil, owner.Abort(fmt.Errorf("netpolicy: opening a socket for routes: %w", err))
+	}
 	if err := e.watchLinks(); err != nil {
 		return nil, owner.Abort(fmt.Errorf("netpolicy: watching the links: %w", err))
 	}
@@ -280,6 +285,13 @@ func (e *Enforcer) Close() error {
 		e.expiryTimer.Stop()
 	}
 	e.mu.Unlock()
+
+	if e.cfg.OnClose == Keep && e.past.hasUnwritten() {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		_ = e.writePast(ctx) // a failure loses what a crash would lose
+		cancel()
+	}
+
 	return e.owner.Close()
 }
 
@@ -323,7 +335,7 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies, isPartial boo
 	seq := e.desiredSeq
 	e.mu.Unlock()
 
-	return e.commitUpTo(ctx, seq)
+	return e.enforceUpTo(ctx, seq)
 }
 
 // Follow enforces the policies of t until ctx ends, and then returns nil. Follow changes nothing before t is synced.

@@ -10,6 +10,21 @@ import (
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
+// enforceUpTo is commitUpTo, and also brings the established flows in line.
+func (e *Enforcer) enforceUpTo(ctx context.Context, seq uint64) error {
+	if err := e.commitUpTo(ctx, seq); err != nil {
+		return err
+	}
+
+	err := e.judgeFlows(ctx, false)
+	if err != nil {
+		e.mu.Lock()
+		e.stats.Failures++
+		e.mu.Unlock()
+	}
+	return err
+}
+
 // commitUpTo writes the current desired state to the kernel, unless another caller has already committed seq.
 // Concurrent callers thus share one transaction.
 func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
@@ -33,19 +48,13 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		return nil
 	}
 
-	inputsChanged, isPartial := e.inputsChanged, e.isPartial
+	inputsChanged := e.inputsChanged
 	base, pods := e.policies, e.pinnedPods()
 	e.inputsChanged = false
 	e.mu.Unlock()
 
 	p := e.overlayPinsAndNames(base, pods, inputsChanged)
 	err := e.writeToKernel(ctx, p)
-	if err == nil {
-		err = e.deleteInheritedFlows(ctx)
-	}
-	if err == nil && !e.cfg.KeepEstablished {
-		err = e.cutAfterCommit(ctx, p, isPartial)
-	}
 	if err == nil { // before appliedSeq lets other callers return, with the errors of the links
 		e.recordCoverage()
 	}
@@ -57,6 +66,13 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		e.mu.Unlock()
 		return err
 	}
+
+	if e.applied == nil {
+		close(e.firstCommit)
+	}
+
+	e.queueFlowWork(e.unapplied)
+	e.unapplied = flowWork{}
 
 	e.applied, e.base = p, base
 	if len(pods) > 0 {
@@ -70,7 +86,6 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	}
 	e.mu.Unlock()
 
-	e.owner.Revision.Set(p.rev)
 	return nil
 }
 
@@ -125,6 +140,9 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) error {
 	if e.elements == nil || e.owner.NeedsSync() {
 		var plan *nft.Plan
 		plan, e.elements = snapshotOf(p).compileUnsorted(rules.Target(e.target), e.sourceCheck)
+		e.noteChange(p)
+		e.past.drainChanges()
+		e.past.fillSets(plan)
 		e.local.fillSets(plan)
 		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
 		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() {
@@ -138,6 +156,8 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) error {
 	} else {
 		d = &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap()}
 		d.Elements, d.Steps = elementsOf(e).advanceInSteps(*snapshotOf(p))
+		e.noteChange(p)
+		localChanges = append(localChanges, e.past.drainChanges()...)
 		d.Elements = append(d.Elements, localChanges...)
 		if d.Steps != nil {
 			d.Steps[switchingStep] = append(d.Steps[switchingStep], localChanges...)

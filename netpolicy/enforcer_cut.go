@@ -2,63 +2,128 @@ package netpolicy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
-	"reflect"
 	"slices"
-	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
-// cutDelay is how long Follow puts off a cut for a Sync. A program need not call Sync after each change.
-const cutDelay = time.Second
+const (
+	// cutDelay is how long Follow puts off a cut for a Sync. A program need not call Sync after each change.
+	cutDelay = time.Second
+	// pruneDelay is how long facts and cuts are kept before it is checked that a flow needs them.
+	pruneDelay = time.Minute
+)
 
-// cutState is what an Enforcer knows about established flows. It is guarded by the table's lock.
+// cutState is what an Enforcer knows about established flows.
 type cutState struct {
-	committed   *Policies // nil before the first commit
-	checked     *Policies // the last policies that left nothing to cut; nil until the flows have been read once
-	hasCutFlows bool      // as of the last reading
-	isDue       bool      // policies or labels have changed since checked
+	// lock is full while flows are judged. It is apart from the table's lock, so that no commit waits for a listing,
+	// and it is taken first.
+	lock  chan struct{}
+	flows map[conntrack.Tuple]*cutFlow // the flows that are cut, or would be; some may have ended
 
-	// wasRestricted has the addresses that had policies in the table of an earlier process. It stands in for checked.
-	wasRestricted [numDirections]map[netip.Addr]bool
-	dryRun        map[conntrack.Tuple]bool // flows that a dry run would have cut
+	formerPods map[netip.Addr]bool // addresses that only an earlier process has guarded; set by readPast
+	routes     *rtnetlink.Conn     // nil unless flows are cut on a node
+
+	wake             chan struct{}
+	pruneTimer       *time.Timer
+	isPruneScheduled atomic.Bool
 }
 
-// readRestrictedAddrs sets wasRestricted, before the first commit.
-func (e *Enforcer) readRestrictedAddrs(ctx context.Context, table *nft.Plan) error {
-	for d := range numDirections {
-		found := map[netip.Addr]bool{}
-		e.cuts.wasRestricted[d] = found
-		for tier := range numTiers {
-			err := e.readAddrs(ctx, table, rules.ClassSet(d, tier), func(a netip.Addr, _ string) { found[a] = true })
-			if err != nil {
-				return err
-			}
-		}
+type cutFlow struct {
+	conntrack.Flow
+	isForeign  bool                // another process or table has cut it, so no guess revives it
+	wasGuarded [numDirections]bool // by end, at any time since it was cut
+}
+
+func (c *cutState) wakeUp() {
+	select {
+	case c.wake <- struct{}{}:
+	default:
 	}
-
-	return nil
 }
 
-// cutAfterCommit cuts the flows that p has come to forbid, or puts that off if p is partial. The caller holds the
-// table's lock, and p is in force.
-func (e *Enforcer) cutAfterCommit(ctx context.Context, p *Policies, isPartial bool) error {
+func (c *cutState) pruneLater() {
+	if !c.isPruneScheduled.Swap(true) {
+		c.pruneTimer.Reset(pruneDelay)
+	}
+}
+
+// startJudging starts to do the work that no caller waits for, until Close.
+func (e *Enforcer) startJudging() (err error) {
 	c := &e.cuts
-	c.isDue = c.isDue || c.committed == nil || e.policiesOrLabelsDiffer(c.committed, p)
-	c.committed = p
+	c.lock, c.wake = make(chan struct{}, 1), make(chan struct{}, 1)
+	c.flows, c.pruneTimer = map[conntrack.Tuple]*cutFlow{}, time.NewTimer(math.MaxInt64)
 
-	if !c.isDue {
-		c.checked = p
-	} else if !isPartial {
-		return e.cutForbiddenFlows(ctx)
+	if !e.cfg.KeepEstablished && len(e.cfg.Pods) == 0 {
+		c.routes, err = rtnetlink.Dial(e.cfg.NetNS)
+		if err != nil {
+			return err
+		}
+		e.owner.AddCloser(c.routes)
 	}
+
+	ctx, end, err := e.owner.BeginCall(context.Background())
+	if err != nil {
+		return err
+	}
+
+	go func() {
+		defer end()
+		defer c.pruneTimer.Stop()
+		e.judgeInBackground(ctx)
+	}()
 	return nil
+}
+
+func (e *Enforcer) judgeInBackground(ctx context.Context) {
+	for {
+		var isPruneDue bool
+		select {
+		case <-ctx.Done():
+			return
+		case <-e.cuts.wake:
+			isPruneDue = e.past.needsPrune()
+		case <-e.cuts.pruneTimer.C:
+			isPruneDue = e.cuts.isPruneScheduled.Swap(false)
+		}
+
+		e.mu.Lock()
+		e.flowWork.needsPrune = e.flowWork.needsPrune || isPruneDue
+		e.mu.Unlock()
+
+		start := time.Now()
+		err := e.judgeFlows(ctx, true)
+		if err == nil && e.past.hasUnwritten() {
+			err = e.writePast(ctx)
+		}
+
+		// Constant changes take only a part of a core.
+		pause := min(max(10*time.Since(start), 50*time.Millisecond), time.Second)
+		if err != nil && ctx.Err() == nil {
+			e.owner.Log.Error("netpolicy: judging established flows failed", "table", e.cfg.Table, "error", err)
+			pause = time.Second
+		}
+		retry.Sleep(ctx, pause)
+	}
+}
+
+// queueFlowWork also wakes the background, since the caller that has caused w may not wait. The caller holds e.mu.
+func (e *Enforcer) queueFlowWork(w flowWork) {
+	e.flowWork.merge(w)
+	if w.needsListing() || w.needsPrune || e.past.needsPrune() {
+		e.cuts.wakeUp()
+	}
 }
 
 // completePolicies declares that no change is missing from the policies, and makes the cut that was put off, if any.
@@ -70,251 +135,305 @@ func (e *Enforcer) completePolicies(ctx context.Context) error {
 	defer end()
 
 	e.mu.Lock()
-	if e.isPartial {
-		e.isPartial = false
-		e.desiredSeq++
-		e.completeSeq = e.desiredSeq
-	}
-	seq := e.completeSeq
+	e.isPartial = false
 	e.mu.Unlock()
 
-	return e.commitUpTo(ctx, seq)
+	return e.judgeFlows(ctx, false)
 }
 
-// policiesOrLabelsDiffer reports whether anything that a guarded pod's flows depend on has changed, other than the
-// presence of pods and the addresses of names. It takes time proportional to the change.
-func (e *Enforcer) policiesOrLabelsDiffer(before, after *Policies) (differ bool) {
-	old, now, index := snapshotOf(before), snapshotOf(after), elementsOf(e)
-	differ = e.cuts.hasCutFlows && now.policyCount < old.policyCount // a policy's pods may have gone with it
-
-	isNew := func(p *compiledPolicy) bool {
-		return !p.hasSameSource(old.policyByKey(strings.TrimSuffix(p.key, "\x00"))) // see compileForUndecided
+// judgeFlows brings the established flows in line with the last commit. Except in the background, it lists no flows
+// just because a pod has come, since that happens all the time in a large cluster.
+func (e *Enforcer) judgeFlows(ctx context.Context, isBackground bool) error {
+	select {
+	case e.cuts.lock <- struct{}{}:
+		defer func() { <-e.cuts.lock }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	old.classes.Diff(&now.classes,
-		func(n contentID, _ refCounted[*policyClass], _ bool, c refCounted[*policyClass], has bool) {
-			differ = differ || has && index.guarded[n] > 0 && slices.ContainsFunc(c.v.policies, isNew)
-		})
 
-	// A peer's labels matter through the groups that the rules of guarded pods select.
-	isUsedAndMissing := func(from []contentID) func(contentID) bool {
-		return func(g contentID) bool { return len(index.classesByGroup[g]) > 0 && !slices.Contains(from, g) }
+	e.mu.Lock()
+	p, pending := e.applied, &e.flowWork
+	w := flowWork{inherited: pending.inherited, needsPrune: pending.needsPrune}
+	if !e.isPartial && (isBackground || pending.isUrgent || len(w.inherited) > 0) {
+		w.all, w.ends, w.isUrgent = pending.all, pending.ends, pending.isUrgent
+		pending.all, pending.ends, pending.isUrgent = false, nil, false
 	}
-	old.pods.Diff(&now.pods, func(_ stringKey, x *podInfo, had bool, y *podInfo, has bool) {
-		if differ || !had || !has || len(x.claimed) == 0 || len(y.claimed) == 0 {
-			return
-		}
-
-		differ = x.classes != y.classes && index.target.Guards(&y.pod) || !slices.Equal(x.ports, y.ports) ||
-			slices.ContainsFunc(x.groups, isUsedAndMissing(y.groups)) ||
-			slices.ContainsFunc(y.groups, isUsedAndMissing(x.groups))
-	})
-
-	old.nodes.Diff(&now.nodes, func(_ stringKey, x nodeInfo, had bool, y nodeInfo, has bool) {
-		differ = differ || had && has && now.hostGroups.Len() > 0 && !maps.Equal(x.Labels, y.Labels)
-
-		// A pod may have connected to another machine's new address before the news came.
-		differ = differ || has && y.gainsAddress(x) && index.deniesWholeNodes(now)
-	})
-
-	return differ
-}
-
-// hasSameSource reports whether p and q are equal, although they may have been compiled twice. q may be nil.
-func (p *compiledPolicy) hasSameSource(q *compiledPolicy) bool {
-	return p == q || q != nil && reflect.DeepEqual(p.source, q.source)
-}
-
-// cutForbiddenFlows marks the conntrack entries that the committed policies have come to forbid, and unmarks those that
-// they allow again. The table resets or drops packets of marked flows.
-func (e *Enforcer) cutForbiddenFlows(ctx context.Context) (err error) {
-	var flows []conntrack.Flow
-	if !e.owner.HasNoFlows() {
-		flows, err = e.owner.Conntrack.AllFlows(ctx)
+	pending.inherited, pending.needsPrune = nil, false
+	if !e.isPartial && pending.needsListing() {
+		e.cuts.wakeUp()
 	}
+	e.mu.Unlock()
+
+	if p == nil {
+		return nil
+	}
+
+	var err error
+	if w.needsListing() {
+		err = e.cutForbiddenFlows(ctx, &w)
+	}
+	if err == nil { // only now, so that no inherited flow is revived
+		err = e.reviveChangedFlows(ctx)
+	}
+	if err == nil && w.needsPrune {
+		err = e.prunePast(ctx, p)
+	}
+
 	if err != nil {
-		return fmt.Errorf("netpolicy: cutting flows: %w", err)
+		e.mu.Lock()
+		e.flowWork.merge(w)
+		e.mu.Unlock()
+
+		e.cuts.wakeUp()
+		return fmt.Errorf("netpolicy: judging established flows: %w", err)
 	}
 
-	used := map[netip.Addr]bool{}
-	for _, f := range flows {
-		used[canonicalAddr(f.Reply.Src.Addr())] = true
-	}
-
-	e.mu.Lock()
-	maps.DeleteFunc(e.expiredNames, func(x domainAddr, _ bool) bool { return !used[x.addr] })
-	expired := maps.Clone(e.expiredNames)
-	e.mu.Unlock()
-
-	// With the expired names, so that expiry never cuts a flow.
-	change := policyChange{target: e.target, wasRestricted: e.cuts.wasRestricted}
-	change.after = e.cuts.committed.withOverlay(nil, expired)
-	if e.cuts.checked != nil {
-		change.before = e.cuts.checked.withOverlay(nil, expired)
-	}
-
-	e.cuts.hasCutFlows = false
-	revoked := func(f conntrack.Flow) bool {
-		isCut := change.cuts(f, f.Mark&nft.MarkPolicyRevoked != 0 || e.cuts.dryRun[f.Orig])
-		e.cuts.hasCutFlows = e.cuts.hasCutFlows || isCut
-		return isCut
-	}
-
-	var marked uint64
-	if e.cfg.DryRun { // a mark would outlive the dry run
-		would := map[conntrack.Tuple]bool{}
-		for _, f := range flows {
-			if revoked(f) {
-				would[f.Orig] = true
-				if !e.cuts.dryRun[f.Orig] {
-					marked++
-				}
-			}
-		}
-
-		e.cuts.dryRun = would
-	} else {
-		marked, err = e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkPolicyRevoked, revoked)
-		if err != nil {
-			return fmt.Errorf("netpolicy: cutting flows: %w", err)
-		}
-	}
-
-	e.mu.Lock()
-	e.stats.Cut += marked
-	e.mu.Unlock()
-
-	e.cuts.checked, e.cuts.isDue = e.cuts.committed, false
-	clear(e.cuts.wasRestricted[:])
+	e.owner.Revision.Set(p.rev)
 	return nil
 }
 
-// policyChange decides which established flows a change of policies or labels cuts.
-type policyChange struct {
-	target        Target
-	before, after *Policies // before is nil at the start of the process
-	wasRestricted [numDirections]map[netip.Addr]bool
+// newJudge returns a judge for the last commit.
+func (e *Enforcer) newJudge() *flowJudge {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.newJudgeLocked()
 }
 
-// cuts reports whether the policies of a guarded end forbid f. Like the first packet, f is evaluated by its original
-// source and its destination after DNAT, which is the source of the replies.
-func (c *policyChange) cuts(f conntrack.Flow, isCut bool) bool {
-	flow := Flow{Src: f.Orig.Src, Dst: f.Reply.Src, Proto: protocolOfNumber(f.Orig.Proto)}
-	flow.Service = f.Orig.Dst != f.Reply.Src
-	src, dst := flow.Src.Addr(), flow.Dst.Addr()
-	fromHere, toHere := c.after.isGuardedAt(c.target, src), c.after.isGuardedAt(c.target, dst)
-
-	// The rules accept these flows without the policies.
-	staysInside := len(c.target.Pods) > 0 && src != dst &&
-		(fromHere || src.IsLoopback()) && (toHere || dst.IsLoopback())
-	if staysInside || f.Status&conntrack.Expected != 0 {
-		return false
-	}
-
-	d := c.after.Allowed(flow)
-	return fromHere && !d.Egress.Allows() && (isCut || !c.mayBeAllowed(flow, dirEgress)) ||
-		toHere && !d.Ingress.Allows() && (isCut || !c.mayBeAllowed(flow, dirIngress))
+func (e *Enforcer) newJudgeLocked() *flowJudge {
+	return &flowJudge{state: snapshotOf(e.applied), target: rules.Target(e.target), past: &e.past}
 }
 
-// mayBeAllowed reports whether a denied flow may be denied only because its peer is forgotten: a pod that has gone or
-// finished, or a name that was resolved before a restart. Such a flow stays while each rule that can have allowed it
-// stays.
-func (c *policyChange) mayBeAllowed(f Flow, d directionIndex) bool {
-	own, peer := f.endsOf(d)
-	now := snapshotOf(c.after)
-	pod, _ := now.lookupAddress(peer)
-	isKnown := pod != nil || now.nodeByAddress(peer) != "" // then only its name can be forgotten
-
-	groups := now.groupsThatAllow(f, d, isKnown)
-	if isKnown && len(groups) == 0 {
-		return false
-	}
-
-	if c.before == nil {
-		// If the pod was open, its policies are new, and an unknown peer is no pod that they have allowed.
-		isName := func(g *peerGroup) bool { return g.domain != "" }
-		return len(groups) > 0 && c.wasRestricted[d][own] || !isKnown && slices.ContainsFunc(groups, isName)
-	}
-
-	decision := c.before.Allowed(f)
-	wasAllowed := [numDirections]Step{dirIngress: decision.Ingress, dirEgress: decision.Egress}[d].Allows()
-	if isKnown && wasAllowed { // its labels may have changed
-		return false
-	}
-
-	old := snapshotOf(c.before)
-	if slices.EqualFunc(old.policiesAt(own, d), now.policiesAt(own, d), (*compiledPolicy).hasSameSource) {
-		return true
-	}
-
-	// If the flow was allowed as it is, nothing was forgotten.
-	if pod, _ := old.lookupAddress(peer); pod == nil && wasAllowed {
-		return false
-	}
-
-	former := old.groupsThatAllow(f, d, isKnown)
-	isRemoved := func(g *peerGroup) bool { return !slices.ContainsFunc(groups, g.isWithin) }
-	return len(former) > 0 && !slices.ContainsFunc(former, isRemoved)
-}
-
-// isWithin reports whether other is g, or a wildcard that matches all names of g.
-func (g *peerGroup) isWithin(other *peerGroup) bool {
-	return g.id == other.id || g.domain != "" && domainMatches(other.domain, g.domain)
-}
-
-// endsOf returns the address whose policies decide direction d, and the other one.
-func (f Flow) endsOf(d directionIndex) (own, peer netip.Addr) {
-	if d == dirEgress {
-		return canonicalAddr(f.Src.Addr()), canonicalAddr(f.Dst.Addr())
-	}
-	return canonicalAddr(f.Dst.Addr()), canonicalAddr(f.Src.Addr())
-}
-
-// policiesAt returns the policies of all tiers that apply to the pod at a.
-func (s *snapshot) policiesAt(a netip.Addr, d directionIndex) (policies []*compiledPolicy) {
-	if pod, _ := s.lookupAddress(a); pod != nil {
-		for _, n := range pod.classes[d] {
-			if c, ok := s.classes.Get(n); ok {
-				policies = append(policies, c.v.policies...)
-			}
+// cutForbiddenFlows lists the flows of w, deletes the inherited ones, and judges the others. The caller holds
+// e.cuts.lock.
+func (e *Enforcer) cutForbiddenFlows(ctx context.Context, w *flowWork) error {
+	j := e.newJudge()
+	var inherited []conntrack.Flow
+	suspects := map[conntrack.Tuple]conntrack.Flow{}
+	err := e.visitFlows(ctx, w, func(f conntrack.Flow) {
+		switch {
+		case hasEndIn(w.inherited, &f):
+			inherited = append(inherited, f)
+		case w.covers(&f) && (e.isCut(&f) || j.forbids(&f, true)):
+			suspects[f.Orig] = f
 		}
-	}
-	return policies
-}
-
-// groupsThatAllow returns the groups of pods and names that would be allowed in place of the peer of f. If the peer is
-// known, they are the names that would be allowed if they had its address.
-func (s *snapshot) groupsThatAllow(f Flow, d directionIndex, isKnown bool) (groups []*peerGroup) {
-	own, peer := f.endsOf(d)
-	pod, _ := s.lookupAddress(own)
-	target, _ := s.lookupAddress(canonicalAddr(f.Dst.Addr()))
-
-	base := s.blocks.identityOf(peer)
-	if isKnown {
-		_, base = s.lookupAddress(peer)
+	})
+	if err != nil {
+		return err
 	}
 
-	for _, p := range s.policiesAt(own, d) {
-		for _, g := range p.groups {
-			if g.domain == "" && (g.pods == nil || isKnown) {
-				continue
-			}
-
-			member := &identity{groups: append(slices.Clone(base.groups), g.id)}
-			slices.Sort(member.groups)
-
-			step := s.evaluateDirection(pod, d, member, f.canonicalProto(), f.Dst.Port(), target, false)
-			if step.Allows() {
-				groups = append(groups, g)
-			}
+	for _, f := range inherited {
+		if err := e.owner.Conntrack.Delete(ctx, f); err != nil {
+			return fmt.Errorf("deleting the flows of former pods: %w", err)
 		}
 	}
 
-	return groups
+	maps.DeleteFunc(e.cuts.flows, func(t conntrack.Tuple, c *cutFlow) bool {
+		f, isListed := suspects[t]
+		return hasEndIn(w.inherited, &c.Flow) || w.covers(&c.Flow) && !(isListed && f.ID == c.ID)
+	})
+
+	isUnjudged := w.all && slices.Contains(e.past.factsOf(unjudgedAddr), factUnjudged)
+	if err := e.judgeSuspects(ctx, suspects, isUnjudged); err != nil || !isUnjudged {
+		return err
+	}
+
+	e.past.removeEverywhere(func(_ netip.Addr, f fact) bool { return f.isUnjudged() })
+	return e.writePast(ctx)
 }
 
-// isGuardedAt reports whether t enforces the policies of the pod at a.
-func (p *Policies) isGuardedAt(t Target, a netip.Addr) bool {
-	pod, ok := snapshotOf(p).podByAddress(canonicalAddr(a))
-	at := rules.Target(t)
-	return ok && at.Guards(&pod)
+// isCut reports whether a listed flow is cut. A dry run sets no mark, since that would outlive it.
+func (e *Enforcer) isCut(f *conntrack.Flow) bool {
+	if e.cfg.DryRun {
+		c := e.cuts.flows[f.Orig]
+		return c != nil && c.ID == f.ID
+	}
+	return f.Mark&nft.MarkPolicyRevoked != 0
+}
+
+// judgeSuspects cuts or revives listed flows. It takes the latest policies, since a flow may be newer than those from
+// before the listing.
+func (e *Enforcer) judgeSuspects(ctx context.Context, flows map[conntrack.Tuple]conntrack.Flow, mayGuess bool) error {
+	j := e.newJudge()
+	var forbidden, allowed []*cutFlow
+	for _, f := range flows {
+		isCut, c := e.isCut(&f), e.cuts.flows[f.Orig]
+		if c == nil || !isCut {
+			c = &cutFlow{Flow: f, isForeign: isCut}
+			for d, a := range endsOf(&f) {
+				c.wasGuarded[d] = isCut && e.cuts.formerPods[a]
+			}
+		}
+		if mayGuess && !isCut {
+			j.guessPast(&f)
+		}
+
+		switch isForbidden := c.isForbiddenBy(j); {
+		case isCut && !isForbidden:
+			allowed = append(allowed, c)
+			fallthrough
+		case isCut:
+			e.cuts.flows[f.Orig] = c
+		case isForbidden:
+			forbidden = append(forbidden, c)
+		}
+	}
+
+	return errors.Join(e.cutFlows(ctx, forbidden), e.reviveFlows(ctx, j, allowed))
+}
+
+func (c *cutFlow) isForbiddenBy(j *flowJudge) bool {
+	for d, isGuarded := range j.guardedEnds(&c.Flow) {
+		c.wasGuarded[d] = c.wasGuarded[d] || isGuarded
+	}
+	return j.forbids(&c.Flow, !c.isForeign)
+}
+
+// cutFlows marks flows, so that the table drops their packets.
+func (e *Enforcer) cutFlows(ctx context.Context, flows []*cutFlow) error {
+	var count uint64
+	defer func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.stats.Cut += count
+	}()
+
+	var holdErr error // it is no reason to let a forbidden flow pass
+	isOfNode := map[netip.Addr]bool{}
+	for some := range slices.Chunk(flows, 1000) { // that many fit one transaction
+		if !e.cfg.DryRun && holdErr == nil {
+			holdErr = e.holdResets(ctx, some)
+		}
+
+		for _, c := range some {
+			e.cuts.flows[c.Orig] = c
+			if !e.cfg.DryRun {
+				const bit = nft.MarkPolicyRevoked
+				if err := e.owner.Conntrack.SetMark(ctx, c.Orig, bit, bit); err != nil {
+					return err
+				}
+			}
+
+			if !c.IsClosed && !e.isOfNode(c.Orig.Src.Addr(), isOfNode) { // the rules spare the node's own flows
+				count++
+			}
+		}
+		e.cuts.pruneLater()
+	}
+
+	return holdErr
+}
+
+func (e *Enforcer) isOfNode(a netip.Addr, known map[netip.Addr]bool) bool {
+	if _, ok := known[a]; !ok && e.cuts.routes != nil {
+		route, err := e.cuts.routes.LookUpRoute(a)
+		known[a] = err == nil && route.Type == rtnetlink.Local
+	}
+	return known[a]
+}
+
+// holdResets keeps the table from resetting these flows for rules.HoldTime.
+func (e *Enforcer) holdResets(ctx context.Context, flows []*cutFlow) error {
+	var ids []nft.Element
+	for _, c := range flows {
+		if c.Orig.Proto == conntrack.TCP {
+			ids = append(ids, nft.Element{Key: string(nft.Bytes(nil).BigEndian(c.ID))})
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+
+	return e.owner.Do(ctx, func(ctx context.Context) error {
+		replace := func(old []nft.Element) error {
+			change := nft.ElementDelta{Set: new(rules.HeldSet()), Del: old, Add: ids}
+			return e.owner.Conn.Apply(ctx, &nft.Delta{Table: e.cfg.Table, Elements: []nft.ElementDelta{change}},
+				e.desiredPlan)
+		}
+
+		// An element from an earlier cut keeps its expiry unless it is deleted, and deleting a missing one fails.
+		err := replace(nil)
+		if err == nil && replace(ids) != nil { // one has expired in between
+			err = replace(nil)
+		}
+		if err != nil {
+			return fmt.Errorf("putting off resets: %w", err)
+		}
+		return nil
+	})
+}
+
+// reviveWithoutWaiting is reviveChangedFlows, which it leaves to the background while flows are being listed.
+func (e *Enforcer) reviveWithoutWaiting(ctx context.Context) {
+	select {
+	case e.cuts.lock <- struct{}{}:
+		err := e.reviveChangedFlows(ctx)
+		<-e.cuts.lock
+		if err == nil {
+			return
+		}
+	default:
+	}
+	e.cuts.wakeUp()
+}
+
+// reviveChangedFlows judges the cut flows of the addresses that have changed, without a listing. The caller holds
+// e.cuts.lock.
+func (e *Enforcer) reviveChangedFlows(ctx context.Context) error {
+	e.mu.Lock()
+	changed, inherited, j := e.flowWork.changed, maps.Clone(e.flowWork.inherited), e.newJudgeLocked()
+	e.flowWork.changed = nil
+	e.mu.Unlock()
+
+	if len(changed) == 0 || len(e.cuts.flows) == 0 {
+		return nil
+	}
+
+	var allowed []*cutFlow
+	for _, c := range e.cuts.flows {
+		if hasEndIn(changed, &c.Flow) && !hasEndIn(inherited, &c.Flow) && !c.isForbiddenBy(j) {
+			allowed = append(allowed, c)
+		}
+	}
+
+	err := e.reviveFlows(ctx, j, allowed)
+	if err != nil {
+		e.mu.Lock()
+		e.flowWork.merge(flowWork{changed: changed})
+		e.mu.Unlock()
+	}
+	return err
+}
+
+// reviveFlows clears the marks of cut flows that j does not forbid.
+//
+// That takes more than j's silence: a pod may have gone with the policies that forbade its flow, and the mark may be
+// that of another table. Then a TCP flow stays cut. Any other is deleted, so that all rules judge its next packet.
+func (e *Enforcer) reviveFlows(ctx context.Context, j *flowJudge, flows []*cutFlow) error {
+	if len(flows) == 0 {
+		return nil
+	}
+
+	isMarkShared, err := e.owner.Conn.OtherTableHasChain(ctx, rules.ChainOfCuts)
+	if err != nil {
+		return fmt.Errorf("looking for other tables: %w", err)
+	}
+
+	for _, c := range flows {
+		isGuarded := j.guardedEnds(&c.Flow)
+		switch {
+		case e.cfg.DryRun:
+		case !isMarkShared && isGuarded == c.wasGuarded && slices.Contains(isGuarded[:], true):
+			err = e.owner.Conntrack.SetMark(ctx, c.Orig, 0, nft.MarkPolicyRevoked)
+		case c.Orig.Proto == conntrack.TCP:
+			continue
+		default:
+			err = e.owner.Conntrack.Delete(ctx, c.Flow)
+		}
+		if err != nil {
+			return err
+		}
+		delete(e.cuts.flows, c.Orig)
+	}
+
+	return nil
 }

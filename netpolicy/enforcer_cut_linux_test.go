@@ -204,6 +204,13 @@ func TestTwoEnforcersWithCut(t *testing.T) {
 	if udpEchoes(udp, false) || deliversByte(server, client, false) {
 		t.Error("a flow that was cut passes")
 	}
+
+	// Both forbid the flows, and then the one that has cut them allows them again.
+	s.must(lax.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "web", "no"))))
+	s.must(strict.Apply(t.Context(), mustNew(t, w)))
+	if udpEchoes(udp, false) || deliversByte(client, server, false) {
+		t.Error("a flow passes that one table still forbids")
+	}
 }
 
 // The first table of a node takes no established connection for a new one, whichever end sends next.
@@ -259,28 +266,48 @@ func TestWhatCuts(t *testing.T) {
 
 	var restart *Policies
 	absent, ok, no, unrelated := sitePod(2, "x"), allow("a", "ok"), allow("a", "no"), onlyFrom(t, "x", "y")
+	anyone := allow("a", "ok")
+	anyone.Ingress = append(anyone.Ingress, Rule{})
+	dryRun, withoutWeb := &Policies{}, mustNew(t, siteWorld(client), no)
 	for name, c := range map[string]struct {
-		steps []*Policies // the connection begins after the first
+		steps []*Policies // the connection begins after the first, which dryRun may precede
 		stays bool
 	}{
-		"policy":                    {[]*Policies{state(client, ok), state(client, no)}, false},
-		"policy with its pods":      {[]*Policies{mustNew(t, siteWorld()), state(client, no)}, false},
-		"label":                     {[]*Policies{state(client, ok), state(relabelled, ok)}, false},
-		"policy during a restart":   {[]*Policies{state(client, ok), restart, state(client, no)}, false},
-		"isolated during a restart": {[]*Policies{state(absent), restart, state(absent, ok)}, false},
-		"stranger":                  {[]*Policies{state(absent), state(absent, ok)}, false},
-		"gone, then forbidden":      {[]*Policies{state(client, ok), state(absent, ok), state(absent, no)}, false},
-		"restart":                   {[]*Policies{state(client, ok), restart, state(client, ok)}, true},
-		"finished":                  {[]*Policies{state(client, ok), state(finished, ok)}, true},
-		"gone during a restart":     {[]*Policies{state(client, ok), restart, state(absent, ok)}, true},
-		"gone, then another policy": {[]*Policies{state(client, ok), state(absent, ok), state(absent, ok, unrelated)}, true},
-		"gone, and a wider policy":  {[]*Policies{state(client, ok), state(absent, ok, allow("b", "no"))}, true},
+		"policy":                              {[]*Policies{state(client, ok), state(client, no)}, false},
+		"policy with its pods":                {[]*Policies{mustNew(t, siteWorld()), state(client, no)}, false},
+		"label":                               {[]*Policies{state(client, ok), state(relabelled, ok)}, false},
+		"policy during a restart":             {[]*Policies{state(client, ok), restart, state(client, no)}, false},
+		"isolated during a restart":           {[]*Policies{state(absent), restart, state(absent, ok)}, false},
+		"stranger":                            {[]*Policies{state(absent), state(absent, ok)}, false},
+		"gone, then forbidden":                {[]*Policies{state(client, ok), state(absent, ok), state(absent, no)}, false},
+		"gone and forbidden during a restart": {[]*Policies{state(client, ok), restart, state(absent, no)}, false},
+		"stranger at a restart":               {[]*Policies{state(absent, anyone), restart, state(absent, ok)}, false},
+		"stranger after a dry run":            {[]*Policies{dryRun, state(absent, ok), restart, state(absent, ok)}, false},
+		"cut, then gone":                      {[]*Policies{state(client, ok), state(relabelled, ok), state(absent, ok)}, false},
+		"cut, then the server goes":           {[]*Policies{state(client, ok), state(client, no), withoutWeb}, false},
+		"the server goes during a restart":    {[]*Policies{state(client, ok), state(client, no), restart, withoutWeb}, false},
+		"brief state":                         {[]*Policies{state(client, ok), state(client, no), state(client, ok)}, true},
+		"brief label":                         {[]*Policies{state(client, ok), state(relabelled, ok), state(client, ok)}, true},
+		"brief state across a restart":        {[]*Policies{state(client, ok), state(client, no), restart, state(client, ok)}, true},
+		"gone, then a brief state":            {[]*Policies{state(client, ok), state(absent, ok), state(absent, no), state(absent, ok)}, true},
+		"gone, then two restarts":             {[]*Policies{state(client, ok), state(absent, ok), restart, state(absent, ok), restart, state(absent, ok)}, true},
+		"gone during a dry run":               {[]*Policies{dryRun, state(client, ok), state(absent, ok), restart, state(absent, ok)}, true},
+		"restart":                             {[]*Policies{state(client, ok), restart, state(client, ok)}, true},
+		"finished":                            {[]*Policies{state(client, ok), state(finished, ok)}, true},
+		"gone during a restart":               {[]*Policies{state(client, ok), restart, state(absent, ok)}, true},
+		"gone, then another policy":           {[]*Policies{state(client, ok), state(absent, ok), state(absent, ok, unrelated)}, true},
+		"gone, and a wider policy":            {[]*Policies{state(client, ok), state(absent, ok, allow("b", "no"))}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
 			cfg := Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true}
-			e := openEnforcer(t, cfg)
+			first := cfg
+			if c.steps[0] == dryRun {
+				first.DryRun, c.steps = true, c.steps[1:]
+			}
+
+			e := openEnforcer(t, first)
 			s.must(e.Apply(t.Context(), c.steps[0]))
 			near, far := s.connectPods(1, 0)
 

@@ -18,8 +18,8 @@ const minExpiryInterval = 100 * time.Millisecond
 // Config.NameGrace, and at least a second; established flows continue after that. Pass the name that the client
 // queried, even if it is an alias.
 //
-// Resolved waits for the first policies from Apply or Follow. Resolved does not touch the kernel if no rule matches the
-// name. At most 50,000 addresses are cached; beyond that, the addresses that expire first are evicted.
+// Resolved waits for the first policies from Apply or Follow. Resolved does not wait for the kernel if no rule matches
+// the name. At most 50,000 addresses are cached; beyond that, the addresses that expire first are evicted.
 func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr, ttl time.Duration) error {
 	ctx, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -32,8 +32,10 @@ func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr
 		return err
 	}
 
-	if err := e.owner.Revision.Wait(ctx, 0); err != nil {
-		return fmt.Errorf("netpolicy: addresses of %s: waiting for policies: %w", domain, err)
+	select {
+	case <-e.firstCommit:
+	case <-ctx.Done():
+		return fmt.Errorf("netpolicy: addresses of %s: waiting for policies: %w", domain, context.Cause(ctx))
 	}
 
 	e.mu.Lock()
@@ -46,6 +48,7 @@ func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr
 		return fmt.Errorf("netpolicy: addresses of %s: %w", domain, err)
 	}
 
+	e.reviveWithoutWaiting(ctx)
 	return nil
 }
 
@@ -53,19 +56,15 @@ func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr
 func (e *Enforcer) queueNameChanges(changed []domainAddr) {
 	for _, x := range changed {
 		if !snapshotOf(e.policies).hasRuleForDomain(x.domain) {
-			// If a later rule matches it, the overlay is rebuilt from the cache.
+			// If a later rule matches it, the overlay is rebuilt from the cache. Its flows may outlast both.
+			e.past.addName(x, 0, snapshotOf(e.policies))
+			e.cuts.wakeUp()
 			continue
 		}
 
 		e.changedNames = append(e.changedNames, x)
 		e.desiredSeq++
-
 		e.namesSeq = e.desiredSeq
-		if e.names.isCached(x) {
-			delete(e.expiredNames, x)
-		} else if e.expiredNames != nil && len(e.expiredNames) < maxDomainAddrs {
-			e.expiredNames[x] = true
-		}
 	}
 }
 
@@ -98,6 +97,8 @@ func (e *Enforcer) expireNames() {
 	e.mu.Unlock()
 
 	err = e.commitUpTo(ctx, seq)
+	e.reviveWithoutWaiting(ctx)
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 

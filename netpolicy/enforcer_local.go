@@ -20,9 +20,6 @@ func (e *Enforcer) advanceLocalPods(ctx context.Context, p *Policies) ([]nft.Ele
 		if err != nil {
 			return nil, fmt.Errorf("reading the previous rules: %w", err)
 		}
-		if err := e.readRestrictedAddrs(ctx, table); err != nil {
-			return nil, fmt.Errorf("reading the pods of the previous rules: %w", err)
-		}
 
 		owners := newAddressOwners()
 		if !t.InsidePods() { // inside, the flows end with the namespace
@@ -30,6 +27,9 @@ func (e *Enforcer) advanceLocalPods(ctx context.Context, p *Policies) ([]nft.Ele
 		}
 		if err != nil {
 			return nil, fmt.Errorf("reading the owners of addresses: %w", err)
+		}
+		if err := e.readPast(ctx, table, p, owners); err != nil {
+			return nil, fmt.Errorf("reading the past of addresses: %w", err)
 		}
 		e.local = &localPods{seen: &Policies{}, links: newPodLinks(e.linkWatcher), owners: owners}
 	}
@@ -40,12 +40,6 @@ func (e *Enforcer) advanceLocalPods(ctx context.Context, p *Policies) ([]nft.Ele
 	}
 
 	l.advanceTo(p, &t)
-	if e.elements != nil && len(l.owners.last) >= l.owners.pruneAt+elementsOf(e).coverage.countAddrs() {
-		if flows, err := e.owner.Conntrack.AllFlows(ctx); err == nil { // otherwise at the next commit
-			l.owners.prune(flows, func(a netip.Addr) bool { return p.isGuardedAt(e.target, a) })
-		}
-	}
-
 	return append(changes, l.owners.drainChanges()...), nil
 }
 
@@ -58,17 +52,19 @@ func (e *Enforcer) readOwners(ctx context.Context, table *nft.Plan, first *Polic
 	}
 
 	owners := newAddressOwners()
-	return owners, e.readAddrs(ctx, table, name, func(a netip.Addr, data string) {
-		if len(data) == len(released) {
-			owners.last[a] = data
-		} else if !first.isGuardedAt(e.target, a) {
+	return owners, e.readAddrs(ctx, table, name, func(a netip.Addr, x nft.Element) {
+		if len(x.Data) == len(released) {
+			owners.last[a] = x.Data
+		} else if !snapshotOf(first).isGuardedAt(new(rules.Target(e.target)), a) {
 			owners.last[a] = released
 		}
 	})
 }
 
 // readAddrs visits the elements of both families' sets of a name, whose keys begin with an address.
-func (e *Enforcer) readAddrs(ctx context.Context, table *nft.Plan, name string, visit func(netip.Addr, string)) error {
+func (e *Enforcer) readAddrs(
+	ctx context.Context, table *nft.Plan, name string, visit func(netip.Addr, nft.Element),
+) error {
 	for _, f := range nft.IPFamilies {
 		set := table.Set(name + f.Suffix)
 		if set == nil {
@@ -82,38 +78,11 @@ func (e *Enforcer) readAddrs(ctx context.Context, table *nft.Plan, name string, 
 
 		for _, x := range elements {
 			if a, ok := netip.AddrFromSlice([]byte(x.Key[:min(len(x.Key), int(f.AddrLen()))])); ok {
-				visit(a, x.Data)
+				visit(a, x)
 			}
 		}
 	}
 
-	return nil
-}
-
-// deleteInheritedFlows deletes the flows of the addresses that have passed to another pod. The caller holds the table's
-// lock, and the new pods' rules are in force.
-func (e *Enforcer) deleteInheritedFlows(ctx context.Context) error {
-	if e.local == nil || len(e.local.owners.inherited) == 0 {
-		return nil
-	}
-
-	inherited := e.local.owners.inherited
-	if e.cfg.DryRun {
-		clear(inherited)
-		return nil
-	}
-
-	flows, err := e.owner.Conntrack.AllFlows(ctx)
-	for _, f := range flows {
-		if err == nil && (inherited[f.Orig.Src.Addr()] || inherited[f.Reply.Src.Addr()]) {
-			err = e.owner.Conntrack.Delete(ctx, f)
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("netpolicy: deleting the flows of former pods: %w", err)
-	}
-
-	clear(inherited)
 	return nil
 }
 

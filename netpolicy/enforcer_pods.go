@@ -116,7 +116,7 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 	seq := e.desiredSeq
 	e.mu.Unlock()
 
-	err := e.commitUpTo(ctx, seq)
+	err := e.enforceUpTo(ctx, seq)
 	if err == nil {
 		return nil
 	}
@@ -227,7 +227,7 @@ func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) 
 	e.mu.Unlock()
 	e.owner.Unlock()
 
-	return e.commitUpTo(ctx, seq)
+	return e.enforceUpTo(ctx, seq)
 }
 
 func checkPodPrefixes(f *validator, prefixes []netip.Prefix, pods []string) {

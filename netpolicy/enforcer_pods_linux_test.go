@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
 // A pod's first packet is filtered by its policies, and unassigned addresses in PodPrefixes are dropped.
@@ -339,7 +340,7 @@ func TestAddedPodStaysGuarded(t *testing.T) {
 				}
 
 				e.mu.Lock()
-				isGuarded := e.applied.isGuardedAt(e.target, web.Addrs[0])
+				isGuarded := snapshotOf(e.applied).isGuardedAt(new(rules.Target(e.target)), web.Addrs[0])
 				isOpen := e.applied.Allowed(tcpFlow(addrs4[17], web.Addrs[0], 80)).Allow
 				e.mu.Unlock()
 

@@ -37,9 +37,10 @@ func (e *Enforcer) Verify(ctx context.Context) (found []Drift, err error) {
 	return found, err
 }
 
-// desiredPlan returns the complete desired table. The caller holds the table's lock, and e.elements is set.
+// desiredPlan returns the complete desired table. The caller holds the table's lock, and a commit has begun.
 func (e *Enforcer) desiredPlan() *nft.Plan {
-	plan, _ := elementsOf(e).state.compileUnsorted(rules.Target(e.target), e.sourceCheck)
+	plan, _ := snapshotOf(e.noted).compileUnsorted(rules.Target(e.target), e.sourceCheck)
+	e.past.fillSets(plan)
 	e.local.fillSets(plan)
 	return sortPlan(plan)
 }

@@ -4,7 +4,6 @@ import (
 	"hash/fnv"
 	"net/netip"
 
-	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
@@ -67,12 +66,7 @@ func (o *addressOwners) setOwner(a netip.Addr, id string) {
 }
 
 // prune forgets the addresses that have neither a pod nor a flow.
-func (o *addressOwners) prune(flows []conntrack.Flow, hasPod func(netip.Addr) bool) {
-	hasFlow := map[netip.Addr]bool{}
-	for _, f := range flows {
-		hasFlow[f.Orig.Src.Addr()], hasFlow[f.Reply.Src.Addr()] = true, true
-	}
-
+func (o *addressOwners) prune(hasFlow map[netip.Addr]bool, hasPod func(netip.Addr) bool) {
 	kept := 0
 	for a := range o.last {
 		switch {

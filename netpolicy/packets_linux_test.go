@@ -348,6 +348,9 @@ func withoutLocalSets(table *nft.Plan) *nft.Plan {
 	for _, s := range append(rules.LinkSets(), rules.OwnerSet(nft.IPv4), rules.OwnerSet(nft.IPv6)) {
 		table.Set(s.Name).Elements = nil
 	}
+	for _, f := range nft.IPFamilies {
+		table.Set(rules.PastSet(f).Name).Elements = nil
+	}
 	return table
 }
 

@@ -91,19 +91,3 @@ func (s *snapshot) listedAddressesAt(t *rules.Target) map[netip.Addr]bool {
 	}
 	return listed
 }
-
-// gainsAddress reports whether n has an address that old lacks.
-func (n nodeInfo) gainsAddress(old nodeInfo) bool {
-	had := old.allAddrs()
-	return slices.ContainsFunc(n.allAddrs(), func(a netip.Addr) bool { return !slices.Contains(had, a) })
-}
-
-// deniesWholeNodes reports whether a guarded pod has a rule for whole nodes.
-func (t *elementIndex) deniesWholeNodes(s *snapshot) bool {
-	for id, g := range s.hostGroups.All() {
-		if g.wholeNodes && len(t.classesByGroup[id]) > 0 {
-			return true
-		}
-	}
-	return false
-}

@@ -325,7 +325,10 @@ func (t *batch) addElementMessages(typ uint16, s *Set, es []Element) {
 func (t *batch) addElementMessage(typ uint16, s *Set, es []Element) []Element {
 	var flags uint16
 	if typ == msgNewElem {
-		flags = unix.NLM_F_CREATE | unix.NLM_F_EXCL // an element that exists already is drift, and must be reported
+		flags = unix.NLM_F_CREATE
+	}
+	if typ == msgNewElem && !s.Dynamic {
+		flags |= unix.NLM_F_EXCL // an element that exists already is drift, and must be reported
 	}
 
 	name := t.kernelName(s.Name)

@@ -37,6 +37,8 @@ func (*Conn) readHostFacts(context.Context, *os.File, *HostNeeds) *hostFacts {
 
 func openFlowCount(*os.File) (*os.File, error) { return nil, errNotLinux }
 
+func readFirstFlows(*os.File) ([]byte, error) { return nil, errNotLinux }
+
 func readBridgeSysctls(*os.File) (BridgeSysctls, error) { return BridgeSysctls{}, errNotLinux }
 
 func listOpenConnections(*os.File) ([]conntrack.Tuple, error) { return nil, errNotLinux }
@@ -58,6 +60,9 @@ func (*Conn) ReadLayout(context.Context) (*Plan, error) { return nil, errNotLinu
 
 // ReadElements requires Linux.
 func (*Conn) ReadElements(context.Context, *Set) ([]Element, error) { return nil, errNotLinux }
+
+// OtherTableHasChain requires Linux.
+func (*Conn) OtherTableHasChain(context.Context, string) (bool, error) { return false, errNotLinux }
 
 // ConcurrentReader requires Linux.
 func (c *Conn) ConcurrentReader() *Conn { return c }

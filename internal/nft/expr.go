@@ -98,6 +98,7 @@ const (
 	CtDstPort   CtKey = 12
 	CtDst4      CtKey = 20
 	CtDst6      CtKey = 22
+	CtID        CtKey = 23 // the ID of conntrack.Flow, in network order
 )
 
 // needsDirection reports whether key selects an address or port, which a connection has for each direction.

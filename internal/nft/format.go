@@ -318,6 +318,7 @@ var (
 		CtDstPort:   "dport",
 		CtDst4:      "daddr",
 		CtDst6:      "daddr",
+		CtID:        "id",
 	}
 	cmpOpNames   = map[CmpOp]string{Eq: "==", Ne: "!=", Lt: "<", Le: "<=", Gt: ">", Ge: ">="}
 	verdictNames = map[VerdictKind]string{

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"runtime"
 	"slices"
@@ -59,6 +60,21 @@ func openFlowCount(netns *os.File) (file *os.File, _ error) {
 		return err
 	})
 	return file, err
+}
+
+// readFirstFlows returns the first hundred or so lines of the kernel's list of flows.
+func readFirstFlows(netns *os.File) (text []byte, _ error) {
+	err := runInNetNS(netns, func() error {
+		file, err := os.Open("/proc/thread-self/net/nf_conntrack")
+		if err != nil {
+			return err
+		}
+		defer file.Close()
+
+		text, err = io.ReadAll(io.LimitReader(file, 24<<10))
+		return err
+	})
+	return text, err
 }
 
 func kernelRelease() string {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -105,14 +106,35 @@ func (o *Owner) BridgeSysctls() (BridgeSysctls, error) {
 // HasNoFlows reports whether the namespace's conntrack table is known to be empty. Listing even an empty table takes
 // milliseconds, since the kernel walks the buckets of all namespaces. WatchHost must have been called.
 func (o *Owner) HasNoFlows() bool {
+	n, isKnown := o.CountFlows()
+	return isKnown && n == 0
+}
+
+// CountFlows returns the size of the namespace's conntrack table. WatchHost must have been called.
+func (o *Owner) CountFlows() (n int, isKnown bool) {
 	w := &o.host
 	if w.flowCount == nil {
-		return false
+		return 0, false
 	}
 
-	var count [2]byte
-	_, err := w.flowCount.ReadAt(count[:], 0)
-	return err == nil && string(count[:]) == "0\n"
+	var text [16]byte
+	size, _ := w.flowCount.ReadAt(text[:], 0) // the text is shorter, and a failure leaves no number
+	n, err := strconv.Atoi(strings.TrimSpace(string(text[:size])))
+	return n, err == nil
+}
+
+// RareFlowFamilies reports, by index, the IP families that a small sample of the conntrack table lacks. It reports none
+// if the kernel gives no sample. WatchHost must have been called.
+func (o *Owner) RareFlowFamilies() (isRare [len(IPFamilies)]bool) {
+	if o.host.openErr != nil {
+		return isRare
+	}
+
+	sample, err := readFirstFlows(o.host.netns) // they are in the order of a keyed hash
+	for i, f := range IPFamilies {
+		isRare[i] = err == nil && !strings.Contains(string(sample), "ipv"+f.Suffix+" ")
+	}
+	return isRare
 }
 
 const threadNetNS = "/proc/thread-self/ns/net"

@@ -111,8 +111,8 @@ type Set struct {
 	// Presized sets get a Size from the number of their elements when they are created. Their hash table is not resized
 	// during a load, and is faster to look up. Apply loads a new generation when one is full. Diff accepts any Size.
 	Presized bool
-	// Dynamic sets are written by rules (UpdateMap). Diff ignores their elements, and they survive a change of
-	// generation. They must have a Size.
+	// Dynamic sets are written by rules (UpdateMap), or by deltas that may repeat an element. Diff ignores their
+	// elements, and they survive a change of generation. They must have a Size.
 	Dynamic    bool
 	IsEpochMap bool // made by EpochMap
 	// AddFirst makes Apply add new elements in a transaction before the rest of a change, and delete old ones in a

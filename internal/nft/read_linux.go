@@ -187,6 +187,22 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 
 // readChains reads the definitions of the table's chains, with their names in the kernel.
 func (c *Conn) readChains(ctx context.Context) ([]Chain, error) {
+	return c.listChains(ctx, func(table, _ string) bool { return table == c.cfg.Table })
+}
+
+// OtherTableHasChain reports whether another table of the family inet has a chain of this name, in any generation.
+func (c *Conn) OtherTableHasChain(ctx context.Context, name string) (bool, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	found, err := c.listChains(ctx, func(table, chain string) bool {
+		chain, _ = splitGeneration(chain)
+		return table != c.cfg.Table && chain == name
+	})
+	return len(found) > 0, err
+}
+
+func (c *Conn) listChains(ctx context.Context, isWanted func(table, chain string) bool) ([]Chain, error) {
 	same := func(a, b []Chain) bool {
 		return slices.EqualFunc(a, b, func(x, y Chain) bool { return x.sameDefinition(&y) })
 	}
@@ -194,7 +210,7 @@ func (c *Conn) readChains(ctx context.Context) ([]Chain, error) {
 	return dumpUntilStable(ctx, false, same, func() (out []Chain, interrupted bool, err error) {
 		interrupted, err = c.requestDump(msgGetChain, nil, func(b []byte) error {
 			table, ch, err := decodeChain(b)
-			if err == nil && table == c.cfg.Table {
+			if err == nil && isWanted(table, ch.Name) {
 				out = append(out, ch)
 			}
 			return err

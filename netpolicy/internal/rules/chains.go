@@ -48,7 +48,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 			Rules: []nft.Rule{
 				// Accepted connections, their replies, and related ICMP errors.
 				{ID: "live", Exprs: append(live, nft.Accept)},
-				{ID: "established", Exprs: appendExprs(established, nft.Goto(name+"-established"))},
+				{ID: "established", Exprs: appendExprs(established, nft.Goto(establishedChainName(name, t)))},
 				{ID: "4", Exprs: appendExprs(nft.IPv4.Match(), nft.Goto(name+"4"))},
 				{ID: "6", Exprs: []nft.Expr{nft.Goto(name + "6")}},
 			},
@@ -195,10 +195,27 @@ func appendExprs(list []nft.Expr, more ...nft.Expr) []nft.Expr {
 	return append(list[:len(list):len(list)], more...)
 }
 
-// establishedChain returns the chain for established connections that are revoked. It ends them at their next packet,
-// except for DHCP, and for replies to the node itself, which always reaches its pods.
+// ChainOfCuts exists in each table that ends revoked flows, and not in that of a dry run.
+const ChainOfCuts = ChainInput + "-established"
+
+func establishedChainName(base string, t Target) string {
+	if t.DryRun {
+		return base + "-spared"
+	}
+	return base + "-established"
+}
+
+// EndsRevokedFlows reports whether a table that was read from the kernel is not that of a dry run.
+func EndsRevokedFlows(table *nft.Plan) bool {
+	// compat: v0.8.0. Its dry run has the chain too, but no rule that resets.
+	c, reset := table.Chain(ChainOfCuts), nft.RevokedFlowRules()[0]
+	return c != nil && slices.ContainsFunc(c.Rules, func(r nft.Rule) bool { return r.ID == reset.ID })
+}
+
+// establishedChain returns the chain for established connections that are revoked. It drops their packets, and resets
+// TCP after HoldTime. It spares DHCP, and replies to the node itself, which always reaches its pods.
 func establishedChain(name string, hook nft.Hook, t Target, check SourceCheck) nft.Chain {
-	c := nft.Chain{Name: name + "-established"}
+	c := nft.Chain{Name: establishedChainName(name, t)}
 	for _, ip := range nft.IPFamilies {
 		c.Rules = append(c.Rules, family{ip, check}.dhcpRules(hook, t)...)
 	}
@@ -214,6 +231,10 @@ func establishedChain(name string, hook nft.Hook, t Target, check SourceCheck) n
 		c.Rules = append(c.Rules, nft.Rule{ID: nft.RevokedRuleID, Exprs: []nft.Expr{nft.Count, nft.Accept}})
 		return c
 	}
+
+	c.Rules = append(c.Rules, nft.Rule{ID: nft.RevokedRuleID + "-held", Exprs: nft.Concat(
+		[]nft.Expr{nft.LoadCt(nft.CtID, nft.R15)}, nft.Move(nft.R15, nft.R1, nft.Mark),
+		[]nft.Expr{nft.InSet(SetHeld, nft.R1), nft.Count, nft.Drop})})
 
 	if t.InsidePods() {
 		c.Rules = append(c.Rules, acceptReset)

@@ -1,6 +1,10 @@
 package rules
 
-import "github.com/clusterparts/clusterparts/internal/nft"
+import (
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/nft"
+)
 
 // The names of the sets. Sets of addresses exist once per family, with the suffix 4 or 6. See also ClassSet.
 const (
@@ -10,6 +14,9 @@ const (
 	SetPods     = "pods"     // PodPrefixes
 	SetNode     = "node"     // the node's addresses, inside a pod or while SetClosing has elements
 	SetOwners   = "owners"   // address -> its last guarded pod, for the next process; no rule reads it
+	SetPast     = "past"     // address, a fact about its past (two numbers); likewise
+	SetGroups   = "groups"   // identity, index -> GroupsPerElement of its groups; likewise
+	SetHeld     = "held"     // the conntrack IDs of the TCP flows that were cut within HoldTime
 	SetPairs    = "pairs"    // identity, class -> 0, set of allowed ports
 	// The same for Admin and Baseline -> set of ports passed to the next tier, set of allowed ports.
 	SetTiers       = "tiers"
@@ -47,6 +54,31 @@ func OwnerSet(f *nft.IPFamily) nft.Set {
 	return nft.Set{Name: SetOwners + f.Suffix, Key: []nft.Type{f.AddrType}, Data: []nft.Type{nft.TypeMark}}
 }
 
+// PastSet returns SetPast of a family, without elements.
+func PastSet(f *nft.IPFamily) nft.Set {
+	return nft.Set{Name: SetPast + f.Suffix, Key: []nft.Type{f.AddrType, nft.TypeMark, nft.TypeMark}}
+}
+
+// GroupsPerElement is how many numbers a value of SetGroups holds. Its fields are declared as IPv6 addresses, because a
+// value has few fields and no type is longer.
+const GroupsPerElement = 12
+
+// HoldTime is how long the packets of a TCP flow that was cut are dropped, before they are answered with a reset. A
+// flow that is allowed again by then goes on.
+const HoldTime = 5 * time.Second
+
+// HeldSet returns SetHeld. Its elements expire in the kernel, so the resets begin also while no Enforcer runs.
+func HeldSet() nft.Set {
+	return nft.Set{
+		Name:     SetHeld,
+		Key:      []nft.Type{nft.TypeMark},
+		Dynamic:  true,
+		Timeouts: true,
+		Timeout:  HoldTime,
+		Size:     1 << 24,
+	}
+}
+
 // Sets returns the table's sets, without the elements that depend on policies.
 func Sets() []nft.Set {
 	sets := LinkSets()
@@ -61,7 +93,7 @@ func Sets() []nft.Set {
 			nft.Set{Name: SetSelf + f.Suffix, Key: []nft.Type{f.AddrType, f.AddrType}},
 			nft.Set{Name: SetPods + f.Suffix, Key: addr, Interval: true},
 			nft.Set{Name: SetNode + f.Suffix, Key: addr},
-			OwnerSet(f))
+			OwnerSet(f), PastSet(f))
 
 		for d := range Directions {
 			for t := range Tiers {
@@ -88,5 +120,7 @@ func Sets() []nft.Set {
 		},
 		nft.Set{Name: SetDenied, Key: mark, Counter: true},
 		nft.Set{Name: SetClosing, Key: mark},
+		nft.Set{Name: SetGroups, Key: key, Data: []nft.Type{nft.TypeIPv6, nft.TypeIPv6, nft.TypeIPv6}},
+		HeldSet(),
 		nft.EpochMap(SetEpoch))
 }
