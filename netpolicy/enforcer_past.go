@@ -46,8 +46,12 @@ func (e *Enforcer) readPast(ctx context.Context, table *nft.Plan, first *Policie
 		return e.readDepartures(ctx, table, s)
 	}
 
-	e.past.update(unjudgedAddr, nil, factUnjudged)
-	if !rules.EndsRevokedFlows(table) {
+	// Removing this fact takes a transaction, so it is set only if there is something to guess.
+	wasEnforcing := rules.EndsRevokedFlows(table)
+	if wasEnforcing || len(s.groupsByNameFact()) > 0 {
+		e.past.update(unjudgedAddr, nil, factUnjudged)
+	}
+	if !wasEnforcing {
 		return nil
 	}
 

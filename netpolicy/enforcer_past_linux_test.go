@@ -254,3 +254,19 @@ func expireAllNames(t *testing.T, e *Enforcer) {
 	e.mu.Unlock()
 	must(t, e.commitUpTo(t.Context(), seq))
 }
+
+// Nobody has seen the answers from before the first rules, so a connection stays while a name could allow it.
+func TestFirstRulesSpareWhatANameMayAllow(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	near, far := s.connectPods(0, 1)
+
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", AllowUnlistedAddrs: true})
+	for _, name := range []string{"x.a.example", "*.a.example", "b.example"} {
+		only := Objects{ClusterPolicies: []ClusterPolicy{allowDomainsOnly(t, name)}}
+		s.must(e.Apply(t.Context(), newPolicies(t, siteWorld(sitePod(0, "web")), only)))
+		if want := name != "b.example"; deliversByte(near, far, want) != want {
+			t.Fatalf("with %s, the connection should pass: %v", name, want)
+		}
+	}
+}
