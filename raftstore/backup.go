@@ -55,8 +55,9 @@ func keepsHistory(opts []BackupOption) bool { return slices.Contains(opts, KeepH
 
 // Backup streams the live keys, the leases and the settings at one revision to w, with checksums, while the store keeps
 // running. The backup includes every write acknowledged before the call, and no overwritten, deleted or expired value
-// without [KeepHistory]. Backup returns the errors of [Store.Get] and of w. After an error, the output is not a valid
-// backup. Backup needs a quorum; without one, see [Store.BackupLocal].
+// without [KeepHistory]; it keeps a key whose expiry the voters' clocks dispute. Backup returns the errors of
+// [Store.Get] and of w. After an error, the output is not a valid backup. Backup needs a quorum; without one, see
+// [Store.BackupLocal].
 func (s *Store) Backup(ctx context.Context, w io.Writer, opts ...BackupOption) (BackupInfo, error) {
 	v, err := s.reads.linearizableView(ctx)
 	if err != nil {

@@ -73,7 +73,7 @@ func (c *clientCall) serveList(ctx context.Context) error {
 		return err
 	}
 
-	v, at, err := c.store.viewOfKeys(ctx, opts, keySelection{keys: &s.keys})
+	v, at, err := c.store.viewOfKeys(ctx, opts, keySelection{keys: &s.keys, isWatched: true})
 	if err == nil {
 		err = c.checkByReplica(ctx)
 	}

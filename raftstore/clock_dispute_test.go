@@ -26,6 +26,12 @@ func readsOf(ctx context.Context, s keyStore, key string) map[string]func() erro
 		"If":    func() error { return onlyError(s.Put(ctx, "other", nil, raftstore.If(raftstore.Exists(key)))) },
 		"Add":   func() error { return onlyError(s.Add(ctx, key, 1)) },
 		"Touch": func() error { return onlyError(s.Touch(ctx, key, raftstore.TTL(1000*time.Hour))) },
+		"Update, as its second read": func() error {
+			return onlyError(s.Update(ctx, func(tx *raftstore.Tx) error {
+				tx.Get("other")
+				return onlyError(tx.Get(key))
+			}))
+		},
 		"Update": func() error {
 			return onlyError(s.Update(ctx, func(tx *raftstore.Tx) error { return onlyError(tx.Get(key)) }))
 		},
@@ -47,6 +53,11 @@ func TestADisputeFailsOnlyTheKeysInDoubt(t *testing.T) {
 		}
 		for call, read := range readsOf(ctx, s, "session") {
 			wantError(t, call+" of the valid key", read(), nil)
+		}
+
+		for _, err := range c.Leader().Watch(ctx, raftstore.Range{}) {
+			wantError(t, "Watch", err, nil)
+			break
 		}
 
 		wantError(t, "Delete", onlyError(c.Leader().Delete(ctx, "ended")), nil)
@@ -78,4 +89,25 @@ func TestASmallDisputeFailsNoWrite(t *testing.T) {
 			}
 		})
 	}
+}
+
+// To the first leader, a pause of its machine looks as if the other clocks had jumped.
+func TestAnAgreementEndsWithItsTerm(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 3)
+		names, first := leaderFirst(c), c.Leader()
+		c.SkewClock(names[2], -8*time.Hour)
+		mustPut(t, ctx, first, "k", "v", raftstore.TTL(time.Second))
+		time.Sleep(5 * time.Second)
+		wantError(t, "the transfer", first.TransferLeadership(ctx, names[1]), nil)
+		time.Sleep(5 * time.Second)
+
+		c.SkewClock(names[1], time.Hour)
+		c.SkewClock(names[2], time.Hour)
+		c.Kill(names[1])
+		if leader := c.Leader(); leader != first {
+			wantError(t, "the transfer back", leader.TransferLeadership(ctx, names[0]), nil)
+		}
+		wantError(t, "Put", onlyError(first.Put(ctx, "k", nil, raftstore.TTL(time.Minute))), raftstore.ErrClockSkew)
+	})
 }

@@ -12,6 +12,7 @@ import (
 
 // clockPoll is one round of the leader's requests for the voters' clocks. It also takes those that respond too late.
 type clockPoll struct {
+	term      uint64
 	began     time.Time
 	responded wakeup
 
@@ -40,7 +41,8 @@ func (p *clockPoll) record(id datadir.NodeID, reading wallclock.Reading, err err
 
 func (c *quorumClock) pollVoters() (clockReading, error) {
 	voters := c.node.Voters()
-	p := &clockPoll{began: time.Now(), responded: newWakeup(), readings: wallclock.Poll{}, pending: len(voters)}
+	p := &clockPoll{term: c.node.raft.CurrentTerm(), began: time.Now(), responded: newWakeup()}
+	p.readings, p.pending = wallclock.Poll{}, len(voters)
 	for _, id := range voters {
 		c.askVoter(id, p)
 	}
@@ -51,7 +53,11 @@ func (c *quorumClock) pollVoters() (clockReading, error) {
 		return clockReading{}, ErrNoLeader
 	}
 
-	agreed, _ := c.agreedPoll.result()
+	var agreed wallclock.Poll
+	if c.agreedPoll.term == p.term { // under another leader, the clocks may have agreed on another time
+		agreed, _ = c.agreedPoll.result()
+	}
+
 	now := time.Now()
 	bounds, verdict := wallclock.Decide(readings, agreed, quorum, now)
 	if verdict == wallclock.Agreed {

@@ -115,9 +115,12 @@ func (pm *peerManager) describeStop(ctx context.Context, began time.Time) autopi
 
 	pm.observeMembers()
 	stop := autopilot.DescribeStop(pm.localView(), began)
-	stop.IsLearner, stop.LeaderAgrees = n.cfg.Learner, agrees
+	leader, isSelf := n.Leader()
 
-	leader, _ := n.Leader()
+	// A leader that has just been cut off still agrees with itself, and no successor has heard of its stop.
+	isUnheard := isSelf && len(stop.Staying) == 0 && len(stop.Silent) > 0
+	stop.IsLearner, stop.LeaderAgrees = n.cfg.Learner, agrees && !isUnheard
+
 	isClosed := pm.life.isStopping()
 	stop.HasLeader, stop.LacksQuorum = leader != "" && !isClosed, isClosed || pm.bootstrapper.LacksQuorum()
 	return stop

@@ -99,12 +99,14 @@ func (e *keyExpirer) deleteDueKeys(term uint64, now mvcc.Time) {
 	}
 }
 
-// keySelection names the keys that a call reads, by at most one field.
+// keySelection names the keys that a call reads, by at most one of its first fields.
 type keySelection struct {
 	key  string
 	keys *Range // all of them, whatever the limit
 	page *Range // up to the limit
 	txn  *mvcc.Txn
+
+	isWatched bool // a key in doubt is no error, since the caller will hear of its deletion
 }
 
 func (k keySelection) hasDueKey(v *mvcc.View, now mvcc.Time) bool {
@@ -142,6 +144,9 @@ func (e *keyExpirer) awaitDeletions(
 			return nil, 0, err
 		}
 
+		if reads.isWatched {
+			mayBeDue = due
+		}
 		cutoff = min(cutoff, mayBeDue)
 		if !reads.hasDueKey(v, cutoff) {
 			break

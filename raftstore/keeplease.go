@@ -46,14 +46,19 @@ func (t *Tx) noteLease(kv *KV) {
 	}
 }
 
+// takesDefaults reports whether a put gets the lifetime of Update's options.
+func (t *Tx) takesDefaults(put *Op) bool {
+	refusesLease := put.detaches && t.defaults.lease != 0
+	return put.lifetime() == (keyLifetime{}) && !put.KeepLease && !refusesLease
+}
+
 // leaseAfter returns the lease that a key has after a put of the transaction.
 func (t *Tx) leaseAfter(put *Op) LeaseID {
-	takesDefault := put.lifetime() == (keyLifetime{})
 	switch {
 	case put.KeepLease:
 	case put.Lease != 0 || put.TTL != 0:
 		return put.Lease
-	case takesDefault && t.defaults.replacesLease():
+	case t.takesDefaults(put) && t.defaults.replacesLease():
 		return t.defaults.lease
 	case put.detaches:
 		return 0

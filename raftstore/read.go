@@ -153,9 +153,9 @@ func getFromView(v *mvcc.View, at Revision, key string, keysOnly bool) (KV, erro
 }
 
 // Range yields the keys of a range in order, all at one revision. The last pair may be an error:
-// *clusterparts.FieldError, [CompactedError], ErrFuture, the reason why the store stopped, or ctx's error. ctx's error
-// is joined with ErrNoLeader unless the read needs no leader (as a rule [Local] and [MinRevision], and [AtRevision] of
-// a revision that this node has).
+// *clusterparts.FieldError, [CompactedError], ErrFuture, ErrClockSkew, the reason why the store stopped, or ctx's
+// error. ctx's error is joined with ErrNoLeader unless the read needs no leader (as a rule [Local] and [MinRevision],
+// and [AtRevision] of a revision that this node has).
 func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq2[KV, error] {
 	return func(yield func(KV, error) bool) {
 		if err := r.validateForCall("Range"); err != nil {

@@ -68,6 +68,7 @@ func registerUntilDone(
 		return last, err
 	}
 
+	defer func() { removeStrayKey(ctx, s, key, created) }()
 	return holdUntilDone(ctx, s, f, holding{
 		name:     key,
 		acquire:  acquire,
@@ -92,6 +93,21 @@ func registerOnce(ctx context.Context, s host, key string, value []byte, ttl tim
 
 	h.since = h.contender.Token
 	return h.beginOwnership()
+}
+
+// removeStrayKey deletes the caller's key if it was taken off its lease just before the end. It reads locally, so that
+// a stop without a quorum does not wait.
+func removeStrayKey(ended context.Context, s host, key string, created Revision) {
+	if created == 0 {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ended), s.retryPause())
+	defer cancel()
+
+	if kv, err := s.Get(ctx, key, Local()); err == nil && kv.Lease == 0 && kv.Create == created {
+		_, _ = writeSingleKey(ctx, s, "Delete", DeleteKey, key, nil, []WriteOption{IfRevision(kv.Mod)}) // or it stays
+	}
 }
 
 // awaitAbsence deletes the key only if the caller has created it, and it is on no lease. Two live processes with one

@@ -54,3 +54,17 @@ func TestRegisterWaitsOnlyForAKeyThatWillGo(t *testing.T) {
 		wantRegistered(t, s, "stays", "theirs")
 	})
 }
+
+func TestRegisterRemovesAKeyThatHasJustLostItsLease(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		s := raftstoretest.New(t, 3).Follower()
+		registered, leave := context.WithCancel(ctx)
+		err := s.Register(registered, "k", nil, func(context.Context, *raftstore.Held) error {
+			defer leave()
+			return onlyError(s.Put(ctx, "k", nil))
+		})
+
+		wantError(t, "Register", err, nil)
+		wantError(t, "Get", onlyError(s.Get(ctx, "k")), raftstore.ErrNotFound)
+	})
+}

@@ -158,6 +158,7 @@ func TestSetRecoversFromLostVolumes(t *testing.T) {
 
 		set.crash(order...)
 		set.loseVolumes(lost...)
+		set.hasLostQuorum = true
 		set.start(lost...)
 		set.wantOutage("start the nodes that still have their directories")
 
@@ -177,6 +178,7 @@ func TestSetRecoversFromLostVolumes(t *testing.T) {
 		}
 
 		set.awaitReady()
+		set.hasLostQuorum = false
 		set.wantVoters(threePods)
 		recovered := set.pods[0].store.Stats().Cluster
 

@@ -13,19 +13,20 @@ import (
 //
 // A later put keeps the expiry, or the lease, if it depends on the key: if it has a condition on the key, such as
 // [IfRevision], or comes from an Update that has read the key. Any other put clears both. [KeepTTL] and [NoTTL]
-// override that for the expiry, [OnLease] for the lease, and a TTL replaces either.
+// override that for the expiry, [OnLease] for the lease, and a TTL replaces either. In a [Txn], only Op.KeepLease keeps
+// a lease.
 //
 // TTLs go by the wall clocks of the voters. A write with a TTL waits for a new reading of the clocks, but a node with
 // many concurrent such writes reuses one for 50 ms. While most of the clocks are right, no key expires early. If a
-// quorum needs a clock that is wrong by more than a second, the leader goes by the time on which a quorum last agreed,
-// provided that this clock was outvoted then. Otherwise the clocks are in dispute. A TTL of ten times their difference
+// quorum needs a clock that is wrong by more than a second, the leader goes by the time on which a quorum last agreed
+// in its term, if this clock was outvoted then. Otherwise the clocks are in dispute. A TTL of ten times their difference
 // or more then counts from the later one, and a shorter one fails with [ErrClockSkew]. So does a call that depends on a
-// key which has expired by only one of them, except for Delete. A single voter trusts its own clock. Slow links delay
-// the expiry by up to two round trips. A TTL starts during the call, so an election may use up a part of it.
+// key which has expired by only one of them, except for a plain Delete and for watches, which still show it. A single
+// voter trusts its own clock. Slow links delay the expiry by up to two round trips. A TTL starts during the call, so an
+// election may use up a part of it.
 //
 // Keys are deleted in the order of their expiry. After very many have expired together, a call that reads one of them
-// may wait for seconds, and a plain put continues its [KV.Version]. Until then, an Update that writes nothing may find
-// such a key, if it runs in a client whose own clock is behind.
+// may wait for seconds, and a plain put continues its [KV.Version].
 //
 // Writes with TTL, KeepTTL or NoTTL fail with ErrVersion while a node runs that does not support them.
 func TTL(d time.Duration) WriteOption { return ttlOption(d) }
@@ -70,7 +71,7 @@ func touchKey(ctx context.Context, h host, key string, opts []WriteOption) (Revi
 	if put.TTL == 0 && !put.NoTTL {
 		return 0, argumentError("Touch", "WriteOption", "TTL or NoTTL is required")
 	}
-	put.KeepLease = put.NoTTL
+	put.KeepLease = put.NoTTL && !put.detaches
 
 	out, err := h.commitWrite(ctx, t)
 	return out.rev, err

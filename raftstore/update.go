@@ -251,9 +251,9 @@ func (t *Tx) uncommittedKV(o *Op, keysOnly bool) KV {
 	return out
 }
 
-// Put sets a key when the transaction commits. If the transaction reads the key, it keeps its lease or its expiry,
-// unless an option says otherwise. Update returns ErrConflict without retrying if an If condition fails at commit, or
-// if IfRevision or IfAbsent fails at the transaction's revision: waiting would not make them true.
+// Put sets a key when the transaction commits. A key that the transaction has read, and has not deleted, keeps its
+// lease or its expiry, unless an option says otherwise. Update returns ErrConflict without retrying if an If condition
+// fails at commit, or if IfRevision or IfAbsent fails at the transaction's revision: waiting would not make them true.
 func (t *Tx) Put(key string, value []byte, opts ...WriteOption) {
 	t.addConditionalWrite(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...)}, opts)
 }
@@ -265,7 +265,12 @@ func (t *Tx) PutIfChanged(key string, value []byte, opts ...WriteOption) {
 	op, ok := t.applyOptions(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...)}, opts)
 	_, isRewrite := t.writes[key] // whose expiry is not known yet
 
-	keepsExpiry := op.TTL == 0 && (!op.NoTTL || was.Expires.IsZero())
+	lifetime := op.lifetime()
+	if t.takesDefaults(&op) {
+		lifetime = t.defaults.keyLifetime
+	}
+
+	keepsExpiry := lifetime.ttl == 0 && (!lifetime.noTTL || was.Expires.IsZero())
 	keepsLease := t.leaseAfter(&op) == was.Lease
 	isUnchanged := err == nil && !isRewrite && bytes.Equal(value, was.Value) && keepsLease && keepsExpiry
 	if ok && !isUnchanged {

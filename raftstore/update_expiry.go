@@ -18,6 +18,8 @@ type unexpiredReader struct {
 	ctx   context.Context // of the call of Update
 	began time.Time       // likewise, so that keys that keep expiring cannot starve it
 	err   error
+
+	firstUnchecked KV // the admitted key that expires first, by whose expiry the local clock has gone
 }
 
 func (r *unexpiredReader) readError() error { return cmp.Or(r.err, r.revisionReader.readError()) }
@@ -34,10 +36,27 @@ func (r *unexpiredReader) walkRange(keys Range, visit func(KV) bool) {
 }
 
 func (r *unexpiredReader) admit(kv *KV) bool {
-	if r.err != nil || kv.Expires.IsZero() || kv.Expires.After(r.began) {
+	if r.err != nil || kv.Expires.IsZero() {
 		return r.err == nil
 	}
 
+	if kv.Expires.After(r.began) {
+		if r.firstUnchecked.Key == "" || kv.Expires.Before(r.firstUnchecked.Expires) {
+			r.firstUnchecked = KV{Key: kv.Key, Expires: kv.Expires}
+		}
+		return true
+	}
+	return r.check(kv)
+}
+
+// checkClock asks the store about the key that expires first. If that is not due, none is, whatever the local clock.
+func (r *unexpiredReader) checkClock() {
+	if r.err == nil && r.firstUnchecked.Key != "" {
+		r.check(&r.firstUnchecked)
+	}
+}
+
+func (r *unexpiredReader) check(kv *KV) (isUnexpired bool) {
 	current, err := r.host.Get(r.ctx, kv.Key)
 	if errors.Is(err, ErrNotFound) || err == nil && !current.Expires.Equal(kv.Expires) {
 		err = errExpiredMeanwhile
@@ -51,14 +70,14 @@ func (r *unexpiredReader) admit(kv *KV) bool {
 func (t *Tx) followEarlierWrite(put *Op, conds []Cond) {
 	earlier, namesNone := t.writes[put.Key], put.lifetime() == (keyLifetime{})
 	if earlier.Kind == DeleteKey && !testsKey(conds, put.Key) {
-		put.detaches = true
+		put.detaches = put.detaches || !namesNone || t.defaults.lease == 0
 		if namesNone && t.defaults.keyLifetime == (keyLifetime{}) {
 			put.NoTTL = !t.readKey(put.Key, true).Expires.IsZero()
 		}
 		return
 	}
 
-	if namesNone {
+	if namesNone || put.KeepTTL && earlier.TTL != 0 {
 		put.setLifetime(keyLifetime{ttl: earlier.TTL, keepTTL: earlier.KeepTTL, noTTL: earlier.NoTTL})
 	}
 	if earlier.Kind == PutKey && !put.detaches {

@@ -35,7 +35,7 @@ func (t *Tx) AfterPut(f func(KV) error) {
 // the conditions of Update.
 func (t *Tx) finishWrites(conds []Cond) error {
 	for key, w := range t.writes {
-		if w.Kind == PutKey && !w.KeepLease && w.lifetime() == (keyLifetime{}) {
+		if w.Kind == PutKey && t.takesDefaults(&w) {
 			w.setLifetime(t.defaults.keyLifetime)
 			w.detaches = w.detaches || t.defaults.replacesLease()
 			t.writes[key] = w

@@ -105,7 +105,8 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 		u.began = u.host.timeOfDay()
 	}
 
-	reader = &unexpiredReader{revisionReader: reader, host: u.host, ctx: ctx, began: u.began}
+	unexpired := &unexpiredReader{revisionReader: reader, host: u.host, ctx: ctx, began: u.began}
+	reader = unexpired
 	tx := &Tx{
 		host: u.host, ctx: ctx, reader: reader, defaults: u.options, leases: map[string]LeaseID{},
 		writes: map[string]Op{}, readSet: map[string]bool{}, scans: map[scan]*scanGuard{},
@@ -117,6 +118,11 @@ func (u *updateCall) attempt(ctx context.Context) (_ Revision, conflict, err err
 	isReadOnly := len(tx.writes) == 0 && len(tx.fences) == 0 && len(u.options.conds) == 0
 	if isReadOnly && err == nil {
 		rev = tx.Revision()
+
+		// No commit checks these reads, and a client's clock is only its own. Once is enough, and cannot starve it.
+		if _, isClient := u.host.(*Remote); isClient && u.attempts == 1 {
+			unexpired.checkClock()
+		}
 	}
 
 	switch failed := reader.readError(); { // f may have taken a failed read for an empty one

@@ -139,7 +139,9 @@ func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Se
 		o, err := checkWatchArguments(r, opts)
 		if err == nil {
 			err = watch.StreamEvents(ctx, s.newSubscription(r, o),
-				func() (*mvcc.View, Revision, error) { return s.viewOfKeys(ctx, o.read, keySelection{keys: &r}) },
+				func() (*mvcc.View, Revision, error) {
+					return s.viewOfKeys(ctx, o.read, keySelection{keys: &r, isWatched: true})
+				},
 				func(kv *KV, key string, ver mvcc.Version) int {
 					kv.copyFrom(key, ver, r.KeysOnly)
 					return len(kv.Value)

@@ -227,9 +227,9 @@ func (s *Store) commitOnce(ctx context.Context, ticket mvcc.Ticket, t *Txn) (wri
 //
 // These errors mean that nothing was applied: *clusterparts.FieldError, ErrNoLease, ErrNotFound (Op.Keep,
 // Op.KeepLease), ErrFuture and *CompactedError (Op.At), ErrNotNumber and ErrOverflow (AddKey), ErrVersion (see [TTL]),
-// ErrTooLarge, ErrQuota and ErrOverloaded. If ctx ends first, its error is joined with ErrUnknownOutcome if the
-// transaction may still be applied, and with ErrNoLeader if not. If the store stops first, the error is the reason,
-// joined with ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
+// ErrClockSkew, ErrTooLarge, ErrQuota and ErrOverloaded. If ctx ends first, its error is joined with ErrUnknownOutcome
+// if the transaction may still be applied, and with ErrNoLeader if not. If the store stops first, the error is the
+// reason, joined with ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
 //
 // The package comment has the limits on a transaction's ranges and result. A result above its limit is dropped after
 // the transaction has run: see [ErrResultTooLarge].

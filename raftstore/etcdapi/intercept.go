@@ -186,6 +186,7 @@ var etcdErrors = []struct{ ours, theirs error }{
 	{raftstore.ErrDenied, rpctypes.ErrGRPCPermissionDenied},
 	{raftstore.ErrNotLeader, rpctypes.ErrGRPCNotLeader},
 	{raftstore.ErrNoMajority, rpctypes.ErrGRPCUnhealthy},
+	{raftstore.ErrClockSkew, rpctypes.ErrGRPCUnhealthy},
 	{raftstore.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
 	{raftstore.ErrStorage, rpctypes.ErrGRPCStopped},
 	{raftstore.ErrRemoved, rpctypes.ErrGRPCStopped},

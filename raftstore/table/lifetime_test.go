@@ -68,6 +68,24 @@ func waysOfTransactions(s table.Store) map[string]wayToWrite {
 	}
 
 	ways := map[string]wayToWrite{}
+	for _, place := range []string{"PutIfChanged", "Update"} {
+		write := func(ctx context.Context, _ raftstore.KV, opts writeOptions) error {
+			var outer writeOptions
+			if place == "Update" {
+				outer, opts = opts, nil
+			}
+
+			// The value is already there, so only the lifetime can call for a write.
+			_, err := s.Update(ctx, func(tx *raftstore.Tx) error { tx.Add(lifetimeKey, 1); return nil })
+			if err == nil {
+				put := func(tx *raftstore.Tx) error { tx.PutIfChanged(lifetimeKey, []byte("2"), opts...); return nil }
+				_, err = s.Update(ctx, put, outer...)
+			}
+			return err
+		}
+		ways["Add and PutIfChanged, options on "+place] = wayToWrite{dependsOnKey: true, needsKey: true, write: write}
+	}
+
 	for name, read := range reads {
 		for _, place := range []string{"Put", "PutTx", "Update", "the first of two puts"} {
 			write := func(ctx context.Context, stored raftstore.KV, opts writeOptions) error {
@@ -207,4 +225,56 @@ func nameLifetime(kv raftstore.KV) string {
 		return "new TTL"
 	}
 	return "old TTL"
+}
+
+func TestWritesWithRulesOfTheirOwn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, ctx := raftstoretest.New(t, 1).Leader(), t.Context()
+		orPanic(s.GrantLease(ctx, 1, time.Hour))
+		orPanic(s.GrantLease(ctx, 2, time.Hour))
+
+		long, detach, other := raftstore.TTL(9*time.Hour), raftstore.OnLease(0), raftstore.OnLease(2)
+		puts := func(outer raftstore.WriteOption, each ...raftstore.WriteOption) func() {
+			putEach := func(tx *raftstore.Tx) error {
+				for _, option := range each {
+					tx.Put(lifetimeKey, nil, option)
+				}
+				return nil
+			}
+			return func() { orPanic(s.Update(ctx, putEach, outer)) }
+		}
+		txn := func(keepsLease bool) func() {
+			put := raftstore.Op{Kind: raftstore.PutKey, Key: lifetimeKey, KeepLease: keepsLease}
+			exists := []raftstore.Cond{raftstore.Exists(lifetimeKey)}
+			return func() { orPanic(s.Txn(ctx, raftstore.Txn{If: exists, Then: []raftstore.Op{put}})) }
+		}
+
+		for i, test := range []struct {
+			write func()
+			want  string
+		}{
+			{func() { orPanic(s.Add(ctx, lifetimeKey, 1, other)) }, "old OnLease"},
+			{func() { orPanic(s.Touch(ctx, lifetimeKey, long)) }, "new TTL"},
+			{func() { orPanic(s.Touch(ctx, lifetimeKey, raftstore.NoTTL())) }, "old OnLease"},
+			{func() { orPanic(s.Touch(ctx, lifetimeKey, raftstore.NoTTL(), detach)) }, "none"},
+			{puts(other, detach), "none"},
+			{puts(other, long), "new TTL"},
+			{puts(raftstore.If(), long, raftstore.KeepTTL()), "new TTL"},
+			{txn(true), "old OnLease"},
+			{txn(false), "none"},
+		} {
+			orPanic(s.Put(ctx, lifetimeKey, []byte("1"), raftstore.OnLease(1)))
+			test.write()
+			if got := nameLifetime(orPanic(s.Get(ctx, lifetimeKey))); got != test.want {
+				t.Errorf("write %d leaves %s, want %s", i, got, test.want)
+			}
+		}
+	})
+}
+
+func orPanic[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }

@@ -52,7 +52,8 @@ func TestOneRegistrationSufficesHoweverSlowItsSteps(t *testing.T) {
 				defer stop()
 				running.Go(func() { h.Run(ctx) })
 
-				time.Sleep(slow.load + 2*time.Minute)
+				// A registration takes the time of 5 to 15 syncs, which varies from run to run.
+				time.Sleep(slow.load + time.Minute + 40*slow.write)
 				if wait := h.DescribeWait(); wait != "" {
 					t.Error(wait)
 				}

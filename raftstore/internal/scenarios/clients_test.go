@@ -261,7 +261,7 @@ func (c *client) put(ctx context.Context, s store) error {
 
 // cas reads a key and writes it if its value, or its revision, is unchanged.
 func (c *client) cas(ctx context.Context, s store) error {
-	w := write{Key: c.key(), Val: c.value()}
+	w := write{Key: c.key(), Val: c.value(), KeepsLease: true}
 	have, err := c.read(ctx, s, w.Key)
 	if err != nil {
 		return err
@@ -339,7 +339,7 @@ func (c *client) txn(ctx context.Context, s store) error {
 // update reads two keys, or all, and writes one of them.
 func (c *client) update(ctx context.Context, s store) error {
 	a, b := c.twoKeys()
-	w := write{Key: b, Val: c.value()}
+	w := write{Key: b, Val: c.value(), KeepsLease: true}
 	ranged := c.rng.Intn(3) == 0
 	return c.recordOperation(c.id, s, request{
 		Kind: txn,
@@ -472,6 +472,7 @@ func (c *client) useLease(ctx context.Context, s store) error {
 			})
 	case k < 9: // fenced: as long as the key is on the lease
 		w := write{Key: c.key(), Val: c.value()}
+		w.KeepsLease = w.Key == c.holds
 		in := request{
 			Kind: txn,
 			Say:  "Put fenced",

@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -104,6 +105,22 @@ func TestAStopThatLeavesAQuorumWaitsForNoOtherSave(t *testing.T) {
 		began := time.Now()
 		if err := c.Follower().GracefulStop(t.Context()); err != nil || time.Since(began) > time.Second {
 			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
+}
+
+func TestALeaderThatHasJustBeenCutOffDoesNotHearItself(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := raftstoretest.New(t, 3)
+		time.Sleep(10 * time.Second)
+		leader := c.Leader()
+		c.Partition([]string{leader.Stats().Name})
+		defer c.Heal()
+
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		if err := leader.GracefulStop(ctx); !errors.Is(err, raftstore.ErrNoMajority) {
+			t.Errorf("the stop returns %v", err)
 		}
 	})
 }

@@ -36,6 +36,8 @@ type write struct {
 	Key   int
 	Val   int `json:",omitempty"` // 0: delete
 	Lease int `json:",omitempty"`
+
+	KeepsLease bool `json:",omitempty"` // it is a read-modify-write, or has a condition on its key
 }
 
 // The kinds of operations.
@@ -162,6 +164,10 @@ func (s state) step(in request, out answer) (bool, state) {
 	wrote, gone := false, 0
 	for _, w := range in.Then {
 		c := &s.cells[w.Key]
+		if w.KeepsLease {
+			w.Lease = c.Lease
+		}
+
 		switch {
 		case w.Val != 0:
 			*c = cell{Val: w.Val, Mod: out.Rev, Count: c.Count + 1, Lease: w.Lease}
