@@ -68,10 +68,10 @@ func (e *Enforcer) noteChange(p *Policies) {
 		w.all, w.isUrgent = true, true
 	} else {
 		old, now := snapshotOf(e.noted), snapshotOf(p)
-		e.noteClasses(&w, index.classesWithNewPolicies(old), now)
-		e.noteNames(old, now)
+		noteClasses(e, &w, index.classesWithNewPolicies(old), now)
+		noteNames(e, old, now)
 		old.addrs.Diff(&now.addrs, func(a ipKey, _ *addressInfo, _ bool, _ *addressInfo, _ bool) {
-			e.noteAddress(&w, netip.Addr(a), old, now)
+			noteAddress(e, &w, netip.Addr(a), old, now)
 		})
 		old.nodes.Diff(&now.nodes, func(_ stringKey, _ nodeInfo, _ bool, n nodeInfo, _ bool) {
 			for _, a := range n.Addrs { // a node reaches its pods, also without a group
@@ -92,7 +92,7 @@ func (e *Enforcer) noteChange(p *Policies) {
 const maxAddrsToSearch = 4096
 
 // noteClasses adds the flows of the guarded pods that have these classes.
-func (e *Enforcer) noteClasses(w *flowWork, classes map[contentID]bool, now *snapshot) {
+func noteClasses(e *Enforcer, w *flowWork, classes map[contentID]bool, now *snapshot) {
 	if len(classes) == 0 {
 		return
 	}
@@ -136,19 +136,19 @@ func (p *compiledPolicy) hasSameSource(q *compiledPolicy) bool {
 }
 
 // noteNames records a name when it comes, for the next process, and when it goes, in case it was evicted meanwhile.
-func (e *Enforcer) noteNames(old, now *snapshot) {
+func noteNames(e *Enforcer, old, now *snapshot) {
 	old.domainsByAddr.Diff(&now.domainsByAddr, func(a ipKey, was []string, _ bool, is []string, _ bool) {
 		for _, name := range slices.Concat(was, is) {
 			_, had := slices.BinarySearch(was, name)
 			if _, has := slices.BinarySearch(is, name); had != has {
-				e.past.addName(domainAddr{name, netip.Addr(a)}, 0, now)
+				addPastName(&e.past, domainAddr{name, netip.Addr(a)}, 0, now)
 			}
 		}
 	})
 }
 
 // noteAddress is noteChange for an address whose pod or identity may have changed.
-func (e *Enforcer) noteAddress(w *flowWork, a netip.Addr, old, now *snapshot) {
+func noteAddress(e *Enforcer, w *flowWork, a netip.Addr, old, now *snapshot) {
 	index := elementsOf(e)
 	oldPod, oldIdent := old.lookupAddress(a)
 	pod, ident := now.lookupAddress(a)
@@ -157,7 +157,7 @@ func (e *Enforcer) noteAddress(w *flowWork, a netip.Addr, old, now *snapshot) {
 	if old.isKnown(a) && !now.isKnown(a) {
 		isSelected := func(g contentID) bool { return len(index.classesByGroup[g]) > 0 }
 		if len(oldIdent.ports) > 0 || slices.ContainsFunc(oldIdent.groups, isSelected) {
-			e.recordDeparture(a, oldIdent.groupsAndPorts(), old)
+			recordDeparture(e, a, oldIdent.groupsAndPorts(), old)
 		}
 		return
 	}

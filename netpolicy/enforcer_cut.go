@@ -200,7 +200,7 @@ func (e *Enforcer) newJudge() *flowJudge {
 }
 
 func (e *Enforcer) newJudgeLocked() *flowJudge {
-	return &flowJudge{state: snapshotOf(e.applied), target: rules.Target(e.target), past: &e.past}
+	return &flowJudge{policies: e.applied, target: rules.Target(e.target), past: &e.past}
 }
 
 // cutForbiddenFlows lists the flows of w, deletes the inherited ones, and judges the others. The caller holds

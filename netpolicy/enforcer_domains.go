@@ -57,7 +57,7 @@ func (e *Enforcer) queueNameChanges(changed []domainAddr) {
 	for _, x := range changed {
 		if !snapshotOf(e.policies).hasRuleForDomain(x.domain) {
 			// If a later rule matches it, the overlay is rebuilt from the cache. Its flows may outlast both.
-			e.past.addName(x, 0, snapshotOf(e.policies))
+			addPastName(&e.past, x, 0, snapshotOf(e.policies))
 			e.cuts.wakeUp()
 			continue
 		}

@@ -38,12 +38,12 @@ func (e *Enforcer) readPast(ctx context.Context, table *nft.Plan, first *Policie
 	e.past.removeEverywhere(func(a netip.Addr, f fact) bool { return f.isOfOwner() && s.isKnown(a) })
 	for a, names := range s.domainsByAddr.All() {
 		for _, name := range names {
-			e.past.addName(domainAddr{name, netip.Addr(a)}, 0, s)
+			addPastName(&e.past, domainAddr{name, netip.Addr(a)}, 0, s)
 		}
 	}
 
 	if table.Set(rules.SetGroups) != nil {
-		return e.readDepartures(ctx, table, s)
+		return readDepartures(ctx, e, table, s)
 	}
 
 	// Removing this fact takes a transaction, so it is set only if there is something to guess.
@@ -71,7 +71,7 @@ func (e *Enforcer) readPast(ctx context.Context, table *nft.Plan, first *Policie
 }
 
 // readDepartures records the pods and nodes that the table has, and s has not.
-func (e *Enforcer) readDepartures(ctx context.Context, table *nft.Plan, s *snapshot) error {
+func readDepartures(ctx context.Context, e *Enforcer, table *nft.Plan, s *snapshot) error {
 	if e.owner.HasNoFlows() {
 		return nil
 	}
@@ -93,13 +93,13 @@ func (e *Enforcer) readDepartures(ctx context.Context, table *nft.Plan, s *snaps
 
 	groups := decodeGroups(elements, s)
 	for a, ident := range identities {
-		e.recordDeparture(a, groups[ident], s)
+		recordDeparture(e, a, groups[ident], s)
 	}
 	return nil
 }
 
 // recordDeparture records the groups and ports of the pod or node that has left a.
-func (e *Enforcer) recordDeparture(a netip.Addr, groups []contentID, s *snapshot) {
+func recordDeparture(e *Enforcer, a netip.Addr, groups []contentID, s *snapshot) {
 	var facts []fact
 	for _, n := range groups {
 		// Blocks follow from the address, and names have their own facts.

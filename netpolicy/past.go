@@ -115,9 +115,9 @@ func (h *addressPast) updateLocked(a netip.Addr, isObsolete func(fact) bool, add
 	}
 }
 
-// addName records a name, and each wildcard that matches it, since a later rule may have any of them. flags is 0 or
+// addPastName records a name, and each wildcard that matches it, since a later rule may have any of them. flags is 0 or
 // factGuessed. Facts that a rule of s needs are exempt from the limits.
-func (h *addressPast) addName(x domainAddr, flags fact, s *snapshot) {
+func addPastName(h *addressPast, x domainAddr, flags fact, s *snapshot) {
 	added := []fact{nameFact(x.domain) | flags}
 	for i := 1; i < len(x.domain); i++ {
 		if x.domain[i] == '.' {

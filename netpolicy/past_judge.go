@@ -11,7 +11,7 @@ import (
 
 // flowJudge decides established flows by one version of the policies, and by the past of their addresses.
 type flowJudge struct {
-	state      *snapshot
+	policies   *Policies
 	target     rules.Target
 	past       *addressPast
 	nameGroups map[fact]contentID // nil until it is needed
@@ -27,7 +27,7 @@ func endsOf(f *conntrack.Flow) (ends [numDirections]netip.Addr) {
 // guardedEnds reports, by direction, whether the table enforces the policies of that end.
 func (j *flowJudge) guardedEnds(f *conntrack.Flow) (isGuarded [numDirections]bool) {
 	for d, a := range endsOf(f) {
-		isGuarded[d] = j.state.isGuardedAt(&j.target, a)
+		isGuarded[d] = snapshotOf(j.policies).isGuardedAt(&j.target, a)
 	}
 	return isGuarded
 }
@@ -57,7 +57,8 @@ func (j *flowJudge) deniedDirections(f *conntrack.Flow) (isDenied [numDirections
 	}
 
 	isService := f.Orig.Dst != f.Reply.Src
-	egress, ingress := j.state.evaluateFlow(src, dst, protocolOfNumber(f.Orig.Proto), f.Reply.Src.Port(), isService)
+	state := snapshotOf(j.policies)
+	egress, ingress := state.evaluateFlow(src, dst, protocolOfNumber(f.Orig.Proto), f.Reply.Src.Port(), isService)
 	isDenied[dirEgress], isDenied[dirIngress] = fromHere && !egress.Allows(), toHere && !ingress.Allows()
 	return isDenied
 }
@@ -74,7 +75,7 @@ func (j *flowJudge) forbids(f *conntrack.Flow, trustsGuesses bool) bool {
 
 func (j *flowJudge) allowsFormerPeer(f *conntrack.Flow, d directionIndex, trustsGuesses bool) bool {
 	peer := endsOf(f)[1-d]
-	isKnown := j.state.isKnown(peer)
+	isKnown := snapshotOf(j.policies).isKnown(peer)
 
 	var groups []contentID
 	for _, x := range j.past.factsOf(peer) {
@@ -82,7 +83,7 @@ func (j *flowJudge) allowsFormerPeer(f *conntrack.Flow, d directionIndex, trusts
 		case x&factGuessed != 0 && !trustsGuesses:
 		case x&factOfName != 0:
 			if j.nameGroups == nil {
-				j.nameGroups = j.state.groupsByNameFact()
+				j.nameGroups = snapshotOf(j.policies).groupsByNameFact()
 			}
 			if n := j.nameGroups[x&^factGuessed]; n != 0 {
 				groups = append(groups, n)
@@ -98,16 +99,17 @@ func (j *flowJudge) allowsFormerPeer(f *conntrack.Flow, d directionIndex, trusts
 // allowsMemberOf reports whether direction d of f would be allowed if its peer had these groups and ports too.
 func (j *flowJudge) allowsMemberOf(groups []contentID, f *conntrack.Flow, d directionIndex) bool {
 	ends, proto, port := endsOf(f), protocolOfNumber(f.Orig.Proto), f.Reply.Src.Port()
-	own, _ := j.state.lookupAddress(ends[d])
-	_, peer := j.state.lookupAddress(ends[1-d])
+	state := snapshotOf(j.policies)
+	own, _ := state.lookupAddress(ends[d])
+	_, peer := state.lookupAddress(ends[1-d])
 
 	member := &identity{groups: slices.Concat(peer.groups, groups)}
 	slices.Sort(member.groups)
 
-	server, _ := j.state.lookupAddress(ends[dirIngress])
+	server, _ := state.lookupAddress(ends[dirIngress])
 	if server == nil {
 		server = &podInfo{}
-		for key := range j.state.egressPortNames.All() {
+		for key := range state.egressPortNames.All() {
 			_, name, _ := strings.Cut(string(key), " ")
 			if q := (namedPort{proto, name, port}); slices.Contains(groups, q.groupID()) {
 				server.ports = append(server.ports, q)
@@ -115,7 +117,7 @@ func (j *flowJudge) allowsMemberOf(groups []contentID, f *conntrack.Flow, d dire
 		}
 	}
 
-	return j.state.evaluateDirection(own, d, member, proto, port, server, false).Allows()
+	return state.evaluateDirection(own, d, member, proto, port, server, false).Allows()
 }
 
 // guessPast gives the benefit of the doubt to a flow that is older than the facts: its peer gets each name that would
@@ -130,15 +132,15 @@ func (j *flowJudge) guessPast(f *conntrack.Flow) {
 		// compat: v0.8.0. It may have allowed the flow for a pod that has gone, or for a name of a pod or node.
 		hadPolicies := slices.Contains(j.past.factsOf(ends[d]), factUnjudged+fact(d))
 		peer := ends[1-d]
-		isKnown := j.state.isKnown(peer)
+		isKnown := snapshotOf(j.policies).isKnown(peer)
 
-		for _, g := range j.state.groupsSelectedBy(ends[d], d) {
+		for _, g := range snapshotOf(j.policies).groupsSelectedBy(ends[d], d) {
 			isName := g.domain != "" && (hadPolicies || !isKnown)
 			isPod := g.pods != nil && hadPolicies && !isKnown
 			switch {
 			case !isName && !isPod || !j.allowsMemberOf([]contentID{g.id}, f, d):
 			case isName:
-				j.past.addName(domainAddr{g.domain, peer}, factGuessed, j.state)
+				addPastName(j.past, domainAddr{g.domain, peer}, factGuessed, snapshotOf(j.policies))
 			default:
 				j.past.update(peer, nil, factGuessed|fact(g.id))
 			}
