@@ -19,11 +19,11 @@ import (
 // TTLs go by the wall clocks of the voters. A write with a TTL waits for a new reading of the clocks, but a node with
 // many concurrent such writes reuses one for 50 ms. While most of the clocks are right, no key expires early. If a
 // quorum needs a clock that is wrong by more than a second, the leader goes by the time on which a quorum last agreed
-// in its term, if this clock was outvoted then. Otherwise the clocks are in dispute. A TTL of ten times their difference
-// or more then counts from the later one, and a shorter one fails with [ErrClockSkew]. So does a call that depends on a
-// key which has expired by only one of them, except for a plain Delete and for watches, which still show it. A single
-// voter trusts its own clock. Slow links delay the expiry by up to two round trips. A TTL starts during the call, so an
-// election may use up a part of it.
+// in its term, if this clock was outvoted then. Otherwise the clocks are in dispute. A TTL of ten times their
+// difference or more then counts from the later one, and a shorter one fails with [ErrClockSkew]. So does a call that
+// depends on a key which has expired by only one of them, except for a plain Delete and for watches, which still show
+// it. A single voter trusts its own clock. Slow links delay the expiry by up to two round trips. A TTL starts during
+// the call, so an election may use up a part of it.
 //
 // Keys are deleted in the order of their expiry. After very many have expired together, a call that reads one of them
 // may wait for seconds, and a plain put continues its [KV.Version].

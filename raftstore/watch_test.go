@@ -134,6 +134,7 @@ func TestWatchOvertaken(t *testing.T) {
 		}
 
 		mustPut(t, ctx, s, "k2", "3")
+		time.Sleep(time.Second) // the node drops what it has kept, after the writes have returned
 		close(resume)
 		time.Sleep(time.Second)
 		stop()
