@@ -11,7 +11,7 @@ import (
 
 // flowJudge decides established flows by one version of the policies, and by the past of their addresses.
 type flowJudge struct {
-	policies   *Policies
+	policies   *Policies // not their snapshot, which importers would compile; see opaque.go
 	target     rules.Target
 	past       *addressPast
 	nameGroups map[fact]contentID // nil until it is needed
@@ -123,6 +123,7 @@ func (j *flowJudge) allowsMemberOf(groups []contentID, f *conntrack.Flow, d dire
 // guessPast gives the benefit of the doubt to a flow that is older than the facts: its peer gets each name that would
 // allow it. Nobody has recorded the answers from before the first rules.
 func (j *flowJudge) guessPast(f *conntrack.Flow) {
+	state := snapshotOf(j.policies)
 	for i, isDenied := range j.deniedDirections(f) {
 		d, ends := directionIndex(i), endsOf(f)
 		if !isDenied || j.allowsFormerPeer(f, d, true) {
@@ -132,15 +133,15 @@ func (j *flowJudge) guessPast(f *conntrack.Flow) {
 		// compat: v0.8.0. It may have allowed the flow for a pod that has gone, or for a name of a pod or node.
 		hadPolicies := slices.Contains(j.past.factsOf(ends[d]), factUnjudged+fact(d))
 		peer := ends[1-d]
-		isKnown := snapshotOf(j.policies).isKnown(peer)
+		isKnown := state.isKnown(peer)
 
-		for _, g := range snapshotOf(j.policies).groupsSelectedBy(ends[d], d) {
+		for _, g := range state.groupsSelectedBy(ends[d], d) {
 			isName := g.domain != "" && (hadPolicies || !isKnown)
 			isPod := g.pods != nil && hadPolicies && !isKnown
 			switch {
 			case !isName && !isPod || !j.allowsMemberOf([]contentID{g.id}, f, d):
 			case isName:
-				addPastName(j.past, domainAddr{g.domain, peer}, factGuessed, snapshotOf(j.policies))
+				addPastName(j.past, domainAddr{g.domain, peer}, factGuessed, state)
 			default:
 				j.past.update(peer, nil, factGuessed|fact(g.id))
 			}
