@@ -31,8 +31,12 @@ type PodTable[T any] struct {
 	// Bind records a placement in the row of a pending pod, so that Pod reports the node. Required.
 	Bind func(row *T, to scheduler.Placement)
 	// Evict clears the row's node, so that the pod is placed again, or marks the row so that Pod leaves it out. why is
-	// a reason for people. Default: no pod is evicted, not even from a lost node.
+	// a reason for people. Default: without EvictFor no pod is evicted, not even from a lost node.
 	Evict func(row *T, why string)
+	// EvictFor replaces Evict, and also gets the reason as a value. It may mark the row so that Pod reports it as
+	// Terminating, and leave the rest to the pod's node. For [loop.NodeLost] it must do what Evict does, also to a row
+	// that is marked already, since that node will not. Default: Evict is used.
+	EvictFor func(row *T, reason loop.Reason, why string)
 }
 
 // Schedule runs the scheduler's loop on a table, while held is held. Call Schedule from the function of Store.Lead. cfg
@@ -104,6 +108,9 @@ func checkSchedule[T any](held *raftstore.Held, pods PodTable[T], cfg *loop.Conf
 	if pods.Bind == nil {
 		errs.Add("pods.Bind", "is required")
 	}
+	if pods.Evict != nil && pods.EvictFor != nil {
+		errs.Add("pods.EvictFor", "cannot be set together with Evict")
+	}
 
 	hasWrites := cfg.Bind != nil || cfg.Evict != nil || cfg.CommitBindings != nil || cfg.CommitEviction != nil
 	if cfg.Pods != nil || hasWrites {
@@ -162,6 +169,9 @@ func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T],
 
 	cfg.CommitBindings, cfg.EvictIncompleteGangs = s.bind, true
 	if pods.Evict != nil {
+		s.pods.EvictFor = func(row *T, _ loop.Reason, why string) { pods.Evict(row, why) }
+	}
+	if s.pods.EvictFor != nil {
 		cfg.CommitEviction = s.evict
 	}
 	return loop.Run(ctx, cfg)

@@ -114,7 +114,7 @@ func (s *tableScheduler[T]) evict(ctx context.Context, e loop.Eviction) error {
 			if err := e.Check(); err != nil {
 				return err
 			}
-			s.pods.Evict(row, e.Why)
+			s.pods.EvictFor(row, e.Reason, e.Why)
 			return nil
 		})
 	})

@@ -71,8 +71,8 @@ type Config struct {
 	// its gang has gone. Default: pods are not evicted.
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
 
-	// CommitEviction replaces Evict for a store with transactions, and calls [Eviction.Check] in the transaction.
-	// Default: Evict is used.
+	// CommitEviction replaces Evict, and also gets the [Reason]. If the store has transactions, call [Eviction.Check]
+	// in the transaction. Default: Evict is used.
 	CommitEviction func(context.Context, Eviction) error
 
 	// LostAfter is how long a node must be missing before its pods are evicted, so that recreating a node object does
@@ -100,8 +100,8 @@ type Config struct {
 	// before it returns. Optional.
 	Pending func(pod scheduler.PodRef, why scheduler.Diagnosis)
 
-	// Logger reports failed calls of Bind and Evict, unconfirmed bindings, rejected values and ignored fields. Default:
-	// no logging.
+	// Logger reports failed calls of Bind and Evict, calls that the watch does not confirm, drains that wait, rejected
+	// values and ignored fields. Default: no logging.
 	Logger *slog.Logger
 }
 

@@ -51,12 +51,25 @@ func (b Binding) checkObserved() error {
 	return nil
 }
 
+// Reason says why the loop evicts a pod.
+type Reason string
+
+// The reasons for an eviction. Only after NodeLost is nobody left to stop the pod and report that.
+const (
+	NodeLost       Reason = "NodeLost"       // its node has been missing for Config.LostAfter
+	Preempted      Reason = "Preempted"      // a pod of higher priority needs its place, or that of its gang
+	GangIncomplete Reason = "GangIncomplete" // its gang is below its minimum, and cannot be completed
+	Drained        Reason = "Drained"        // its node has the taint node.kubernetes.io/unschedulable:NoExecute
+	Tainted        Reason = "Tainted"        // its node has another NoExecute taint that it does not tolerate
+)
+
 // Eviction is an eviction that [Config.CommitEviction] is to store. Only the loop makes a valid Eviction.
 type Eviction struct {
-	Pod  scheduler.PodRef
-	Node string           // where the loop has seen the pod
-	For  scheduler.PodRef // the preemptor, or zero
-	Why  string           // a reason for people
+	Pod    scheduler.PodRef
+	Node   string           // where the loop has seen the pod
+	For    scheduler.PodRef // the preemptor, or zero
+	Reason Reason
+	Why    string // the reason in words, for people
 
 	loop    *loop
 	attempt *evictionAttempt
@@ -86,19 +99,17 @@ func (e Eviction) Check() error {
 
 // reasonHolds reports whether an unchanged pod must still go. The caller holds mu.
 func (l *loop) reasonHolds(e Eviction) bool {
-	switch e.attempt.reason {
-	case forLostNode:
+	switch e.Reason {
+	case NodeLost:
 		return !l.presentNodes[e.Node]
-	case forPlan:
+	case Preempted, GangIncomplete:
 		l.releaseReservations(time.Now())
 		_, isVictim := l.victims[e.Pod]
 		return isVictim && !l.isNeedlessVictim(e.Pod)
 	default:
 		now := time.Now()
-		return l.disturbances == e.attempt.dueAt ||
-			slices.ContainsFunc(l.state.EvictionsOn(e.Node, now), func(d scheduler.Due) bool {
-				return d.Pod == e.Pod && !d.At.After(now)
-			})
+		isDue := func(d dueEviction) bool { return d.Pod == e.Pod && d.reason == e.Reason && !d.At.After(now) }
+		return l.disturbances == e.attempt.dueAt || slices.ContainsFunc(l.listTaintEvictions(e.Node, now), isDue)
 	}
 }
 

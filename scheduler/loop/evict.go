@@ -3,6 +3,7 @@ package loop
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -13,21 +14,14 @@ const evictRetryDelay = time.Second
 
 // evictionAttempt is a call of Config.Evict. The loop's mu guards the fields that change.
 type evictionAttempt struct {
-	reason     evictionReason
+	reason     Reason
+	repeats    int           // counts the calls for this reason, from the first one that has succeeded
 	dueAt      uint64        // the loop's disturbances at the decision
 	hasChanged bool          // the watch has reported another value of the pod
 	retryAt    time.Time     // when Evict may be called again; zero during the call
 	gang       *gangEviction // of a victim, or nil
 	disruption *disruption   // likewise
 }
-
-type evictionReason uint8
-
-const (
-	forLostNode evictionReason = iota
-	forPlan                    // a preemptor or an incomplete gang
-	forTaint
-)
 
 // reviewNode has the next cycle look for evictions on a node. The caller holds mu.
 func (l *loop) reviewNode(node string) {
@@ -57,7 +51,7 @@ func (l *loop) collectEvictions(now time.Time) (out []Eviction) {
 // dueEviction is a reason to evict a pod, now or later.
 type dueEviction struct {
 	scheduler.Due
-	reason evictionReason
+	reason Reason
 }
 
 // listEvictions returns all reasons to evict the pods of a node.
@@ -80,17 +74,41 @@ func (l *loop) listEvictions(node string, now time.Time) (all []dueEviction) {
 	for _, ref := range pods {
 		if isLost {
 			at := since.Add(l.cfg.LostAfter)
-			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: at}, forLostNode})
+			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: at}, NodeLost})
 		}
-		if _, isVictim := l.victims[ref]; isVictim {
-			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: now}, forPlan})
+		if v, isVictim := l.victims[ref]; isVictim {
+			all = append(all, dueEviction{scheduler.Due{Pod: ref, Node: node, At: now}, v.reason()})
+		}
+	}
+	return append(all, l.listTaintEvictions(node, now)...)
+}
+
+// listTaintEvictions lists what a node's other taints evict before what its drain does, since those come first.
+func (l *loop) listTaintEvictions(name string, now time.Time) (all []dueEviction) {
+	add := func(state *scheduler.State, reason Reason) {
+		for _, due := range state.EvictionsOn(name, now) {
+			all = append(all, dueEviction{due, reason})
 		}
 	}
 
-	for _, due := range l.state.EvictionsOn(node, now) {
-		all = append(all, dueEviction{due, forTaint})
+	node, _ := l.state.Node(name)
+	if !slices.ContainsFunc(node.Taints, isDrain) {
+		add(l.state, Tainted)
+		return all
 	}
+
+	node.Taints = slices.DeleteFunc(node.Taints, isDrain)
+	if slices.ContainsFunc(node.Taints, func(t scheduler.Taint) bool { return t.Effect == scheduler.NoExecute }) {
+		undrained := l.state.Fork()
+		_ = undrained.SetNode(node) // this value comes from the State, and is accepted
+		add(undrained, Tainted)
+	}
+	add(l.state, Drained)
 	return all
+}
+
+func isDrain(t scheduler.Taint) bool {
+	return t.Key == "node.kubernetes.io/unschedulable" && t.Effect == scheduler.NoExecute
 }
 
 // beginEviction counts a call of Evict, unless that has to wait. The pod's node is then visited again.
@@ -108,6 +126,9 @@ func (l *loop) beginEviction(due dueEviction, now time.Time) (e Eviction, ok boo
 	}
 
 	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances, gang: l.victims[due.Pod].gang}
+	if last != nil && last.reason == due.reason {
+		attempt.repeats = last.repeats
+	}
 	attempt.disruption = l.beginDisruption(due.Pod)
 	l.evicting[due.Pod] = attempt
 	l.calls++
@@ -115,26 +136,29 @@ func (l *loop) beginEviction(due dueEviction, now time.Time) (e Eviction, ok boo
 		attempt.gang.calls++
 	}
 
-	e = Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod].preemptor, loop: l, attempt: attempt}
-	switch due.reason {
-	case forLostNode:
-		e.Why = "node " + due.Node + " is gone"
-	case forPlan:
-		e.Why = explainVictim(e.For)
-	case forTaint:
-		e.Why = "node " + due.Node + " has a taint that it does not tolerate"
-	}
+	e = Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod].preemptor, Reason: due.reason}
+	e.Why, e.loop, e.attempt = e.explain(), l, attempt
 	return e, true
 }
 
-func explainVictim(preemptor scheduler.PodRef) string {
-	if preemptor == (scheduler.PodRef{}) {
+func (e Eviction) explain() string {
+	switch e.Reason {
+	case NodeLost:
+		return "node " + e.Node + " is gone"
+	case Preempted:
+		return e.For.String() + " needs its place"
+	case GangIncomplete:
 		return "its gang has become too small"
+	default:
+		return "node " + e.Node + " has a taint that it does not tolerate"
 	}
-	return preemptor.String() + " needs its place"
 }
 
 func (l *loop) evictPod(ctx context.Context, e Eviction) {
+	if e.attempt.repeats == 1 { // later repetitions would flood the log
+		l.cfg.Logger.Warn("eviction not confirmed", "pod", e.Pod.String(), "node", e.Node, "reason", e.Reason)
+	}
+
 	err := l.storeEviction(ctx, e)
 	if ctx.Err() != nil {
 		return
@@ -151,6 +175,9 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	if err == nil || e.attempt.repeats > 0 {
+		e.attempt.repeats++
+	}
 	e.attempt.retryAt = time.Now().Add(delay)
 	l.reviewNode(e.Node)
 	l.endDisruption(e.attempt.disruption, err == nil)

@@ -16,6 +16,13 @@ type victim struct {
 	disruption *disruption // nil before the first call of Evict, and without budgets
 }
 
+func (v victim) reason() Reason {
+	if v.preemptor == (scheduler.PodRef{}) {
+		return GangIncomplete
+	}
+	return Preempted
+}
+
 // gangEviction is shared by the members of a gang that one plan evicts. They go together or not at all. The loop's mu
 // guards it.
 type gangEviction struct {
