@@ -56,6 +56,7 @@ type Diagnosis struct {
 	state          *State // nil for gangs and caller-made values: any change may help
 	class          string
 	gang           string // the key of the pod's gang, if it has one
+	shortage       string // set if only a change of that gang can help; see explainShortGang
 	quotaNamespace string // set if that namespace's quota is exhausted
 	dependsOnPods  bool   // feasibility depends on pods on other nodes
 	template       engine.Template

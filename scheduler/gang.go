@@ -29,6 +29,9 @@ type Gang struct {
 // maxGangDomains is how many domains of one topology are tried for a gang.
 const maxGangDomains = 64
 
+// othersWait is the diagnosis of a member that has room, while its gang waits for victims.
+const othersWait = "whose others wait for room"
+
 // Key returns namespace/name.
 func (g Gang) Key() string { return g.Namespace + "/" + g.Name }
 
@@ -85,21 +88,41 @@ func gangMutation(key string, g *Gang) mutation {
 }
 
 // gangKeyOf returns the key of a pod's gang, or "".
-func gangKeyOf(p *engine.Pod) string {
-	if name := compiledSpecOf(p.Spec).pod.Gang; name != "" {
-		return p.Labels.Namespace + "/" + name
+func gangKeyOf(p *engine.Pod) string { return p.Spec.Gang }
+
+// gangMembers indexes the pods of one gang, so that an event of one member costs no visit to the others.
+type gangMembers struct {
+	pending, running map[*engine.Pod]struct{}
+	finished, all    int
+}
+
+// indexMember adds a pod to its gang's index (delta 1), or removes it (delta -1). Remove it before a change in place.
+func (s *sharedState) indexMember(p *engine.Pod, delta int) {
+	key := gangKeyOf(p)
+	if key == "" {
+		return
 	}
-	return ""
+
+	members := s.gangMembers[key]
+	members.all += delta
+	switch {
+	case p.Finished:
+		members.finished += delta
+	case isPending(p):
+		members.pending = engine.WithMember(members.pending, p, delta > 0)
+	case isRunning(p):
+		members.running = engine.WithMember(members.running, p, delta > 0)
+	}
+
+	s.gangMembers[key] = members
+	if members.all == 0 {
+		delete(s.gangMembers, key)
+	}
 }
 
 // runningMembers returns the gang's bound pods that are not finished, terminating or about to be evicted.
-func (s *sharedState) runningMembers(key string) (l []*engine.Pod) {
-	for p := range s.gangMembers[key] {
-		if isRunning(p) {
-			l = append(l, p)
-		}
-	}
-	return l
+func (s *sharedState) runningMembers(key string) []*engine.Pod {
+	return slices.Collect(maps.Keys(s.gangMembers[key].running))
 }
 
 // missingMembers returns how many members a gang lacks to reach its minimum. Running and finished members count.
@@ -107,41 +130,39 @@ func (s *sharedState) missingMembers(g *Gang) int {
 	return max(g.Min-s.countPresentMembers(g.Key()), 0)
 }
 
-func (s *sharedState) countPresentMembers(key string) (present int) {
-	for p := range s.gangMembers[key] {
-		if p.Finished || isRunning(p) {
-			present++
-		}
-	}
-	return present
+func (s *sharedState) countPresentMembers(key string) int {
+	return len(s.gangMembers[key].running) + s.gangMembers[key].finished
 }
 
 func isRunning(p *engine.Pod) bool {
 	return p.Node != "" && !p.Finished && !p.Terminating && !p.EvictionPlanned
 }
 
-func (s *sharedState) pendingMembers(key string) (members []*engine.Pod) {
-	for p := range s.gangMembers[key] {
-		if isPending(p) {
-			members = append(members, p)
-		}
-	}
-	return members
+func (s *sharedState) pendingMembers(key string) []*engine.Pod {
+	return slices.Collect(maps.Keys(s.gangMembers[key].pending))
 }
 
-func (s *sharedState) hasPendingMembers(key string) bool {
-	for p := range s.gangMembers[key] {
-		if isPending(p) {
-			return true
-		}
+// explainShortGang returns why no room would let a gang start, or "" if it exists and has enough pods.
+func (s *sharedState) explainShortGang(key string) string {
+	switch g := s.gangs[key]; {
+	case g == nil:
+		return "that is not there"
+	case len(s.gangMembers[key].pending) < s.missingMembers(g):
+		return "with too few pods"
 	}
-	return false
+	return ""
 }
 
-// orderMembers returns a gang's pending pods. The most constrained go first, and among those the largest, since small
+// isStillShort reports whether a diagnosis from explainShortGang is current.
+func (s *State) isStillShort(d *Diagnosis) bool {
+	s.lockForWrite()
+	defer s.mu.Unlock()
+	return s.explainShortGang(d.gang) == d.shortage
+}
+
+// orderMembers sorts pending pods of a gang. The most constrained go first, and among those the largest, since small
 // ones can fill the gaps.
-func (s *sharedState) orderMembers(key string) []*engine.Pod {
-	todo := s.pendingMembers(key)
+func (s *sharedState) orderMembers(todo []*engine.Pod) []*engine.Pod {
 	feasible, sizes := s.eng.CountFeasibleNodes(todo), relativeSizes(todo)
 	slices.SortFunc(todo, func(a, b *engine.Pod) int {
 		return cmp.Or(cmp.Compare(b.Spec.Priority, a.Spec.Priority), cmp.Compare(feasible[a.Spec], feasible[b.Spec]),
@@ -176,42 +197,90 @@ func relativeSizes(pods []*engine.Pod) map[*engine.Spec]float64 {
 func (s *sharedState) canPlaceGang(key string, now int64, opts PlanOptions) bool {
 	defer s.rollbackTo(s.savepoint())
 
-	g, todo := s.gangs[key], s.orderMembers(key)
 	trial := Plan{Unplaced: map[PodRef]Diagnosis{}, now: now}
-	return g != nil && len(todo) >= s.missingMembers(g) && s.placeGang(&trial, g, todo, s.runningMembers(key), opts)
+	return s.explainShortGang(key) == "" &&
+		s.placeGang(&trial, s.gangs[key], s.orderMembers(s.pendingMembers(key)), opts)
 }
 
-// planGang places enough of a gang's pending pods to reach its minimum, or none.
-func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
-	g, todo, running := s.gangs[key], s.orderMembers(key), s.runningMembers(key)
-	unplaced := len(plan.Unplaced)
+// planGang places enough of a gang's pending pods to reach its minimum, or none. Members arrive, and their victims
+// leave, one by one. So it plans only the members that were asked for, unless the others could start with them.
+func (s *sharedState) planGang(plan *Plan, key string, asked []*engine.Pod, opts PlanOptions) {
+	refuse := func(members []*engine.Pod, why Diagnosis) {
+		for _, p := range members {
+			plan.Unplaced[podRefOf(p)] = why
+		}
+	}
+
+	if shortage := s.explainShortGang(key); shortage != "" {
+		why := s.gangDiagnosis(key, shortage)
+		why.shortage = shortage
+		s.planGangRelease(plan, key)
+		refuse(asked, why)
+		return
+	}
+
+	g, todo, unplaced := s.gangs[key], asked, len(plan.Unplaced)
 	defer func() {
 		if len(plan.Unplaced) > unplaced {
 			s.lockedBy.waitingGangs[key] = struct{}{}
 		}
 	}()
 
-	var why string
-	switch {
-	case g == nil:
-		why = "that is not there"
-	case len(todo) < s.missingMembers(g):
-		why = "with too few pods"
-	case s.placeGang(plan, g, todo, running, opts):
+	if s.waitsForOthersVictims(g, asked) {
+		refuse(asked, s.gangDiagnosis(key, othersWait))
 		return
-	default:
-		why = s.explainUnfitGang(g, running)
+	}
+	if s.missingMembers(g) > 0 || slices.ContainsFunc(asked, s.isAffectedFromAfar) {
+		todo = s.pendingMembers(key)
+	}
+
+	if !s.placeGang(plan, g, s.orderMembers(todo), opts) {
+		why := s.explainUnfitGang(g, todo)
 		if holder := s.findReservationAgainst(todo); holder != "" {
 			why += "; room is reserved for a preemptor, such as " + holder
 		}
 		s.evictUnfitGang(plan, g, opts)
+		s.planGangRelease(plan, key)
+		refuse(todo, s.gangDiagnosis(key, why))
+	}
+}
+
+func (s *sharedState) isAffectedFromAfar(p *engine.Pod) bool {
+	return s.eng.IsAffectedFromAfar(p.Template)
+}
+
+// waitsForOthersVictims reports whether the asked members have their reserved room, but too many others still lack
+// theirs. Each of those is woken when its victims are gone, when it fits elsewhere, and after NominateFor.
+func (s *sharedState) waitsForOthersVictims(g *Gang, asked []*engine.Pod) bool {
+	hasVictims := func(p *engine.Pod) bool {
+		return s.isNominated(p) && s.eng.Node(p.Nominated).HasLeavingPods(p.Spec.Priority) && !s.hasReservedRoom(p)
+	}
+	lacksRoom := func(p *engine.Pod) bool { return !s.isNominated(p) || !s.hasReservedRoom(p) }
+	if s.missingMembers(g) == 0 || s.lacksReservations(g.Key()) || slices.ContainsFunc(asked, lacksRoom) {
+		return false
 	}
 
-	s.planGangRelease(plan, key)
-	diagnosis := s.gangDiagnosis(key, why)
-	for _, p := range todo {
-		plan.Unplaced[podRefOf(p)] = diagnosis
+	pending := s.gangMembers[g.Key()].pending
+	spare := len(pending) - s.missingMembers(g)
+	for p := range pending {
+		spare -= int(engine.BoolToInt(hasVictims(p)))
+		if spare < 0 {
+			return true
+		}
 	}
+	return false
+}
+
+// hasReservedRoom reports whether a nominated member fits on its node now, apart from the constraints that the other
+// members may help to meet.
+func (s *sharedState) hasReservedRoom(p *engine.Pod) bool {
+	n := s.eng.Node(p.Nominated)
+	if !n.Known {
+		return false
+	}
+
+	filter := Filter(s.eng.FilterNodeForPod(p, n).Filter)
+	return filter == "" || filter == FilterSpread || filter == FilterAffinity
 }
 
 // evictUnfitGang evicts a gang that runs in part and cannot be completed, since it only blocks other pods.
@@ -229,11 +298,11 @@ func (s *sharedState) evictUnfitGang(plan *Plan, g *Gang, opts PlanOptions) {
 }
 
 // explainUnfitGang is for a gang that has enough pods and could not be placed.
-func (s *sharedState) explainUnfitGang(g *Gang, running []*engine.Pod) string {
+func (s *sharedState) explainUnfitGang(g *Gang, todo []*engine.Pod) string {
 	switch {
 	case g.Required && !slices.ContainsFunc(g.Within, s.anyNodeHasLabel):
 		return "that needs nodes with the label " + strings.Join(g.Within, " or ")
-	case len(g.Within) > 0 && len(s.gangDomains(g.Within[0], nil, running)) == maxGangDomains:
+	case len(g.Within) > 0 && len(s.gangDomains(g.Within[0], todo[:1])) == maxGangDomains:
 		return fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
 	}
 	return "that has no room together"
@@ -279,13 +348,14 @@ func (s *sharedState) gangDiagnosis(key, why string) Diagnosis {
 	return Diagnosis{
 		Nodes:   len(s.nodes),
 		Refused: map[Refusal]int{{FilterGang, why}: len(s.nodes)},
-		class:   "gang " + key,
+		class:   "gang",
+		gang:    key,
 	}
 }
 
 // placeGang tries the gang's topologies from the narrowest to the widest, and reports whether it succeeded.
-func (s *sharedState) placeGang(plan *Plan, g *Gang, todo, running []*engine.Pod, opts PlanOptions) bool {
-	if s.placeInTightestDomain(plan, g, todo, running, s.gangDomains) {
+func (s *sharedState) placeGang(plan *Plan, g *Gang, todo []*engine.Pod, opts PlanOptions) bool {
+	if s.placeInTightestDomain(plan, g, todo, s.gangDomains) {
 		return true
 	}
 	if !g.Required {
@@ -294,17 +364,17 @@ func (s *sharedState) placeGang(plan *Plan, g *Gang, todo, running []*engine.Pod
 
 	// As for a single pod, room that is reserved for lower priorities is the last resort.
 	return s.eng.LowestNominee() < todo[0].Spec.Priority &&
-		s.placeInTightestDomain(plan, g, todo, running, s.outrankingDomains)
+		s.placeInTightestDomain(plan, g, todo, s.outrankingDomains)
 }
 
 // placeInTightestDomain places all pending members in one domain. For a Required gang, its minimum will do in the
 // widest topology.
 func (s *sharedState) placeInTightestDomain(
-	plan *Plan, g *Gang, todo, running []*engine.Pod,
-	listDomains func(label string, todo, running []*engine.Pod) [][]*engine.Node,
+	plan *Plan, g *Gang, todo []*engine.Pod,
+	listDomains func(label string, todo []*engine.Pod) [][]*engine.Node,
 ) bool {
 	place := func(label string, minPods int) bool {
-		return slices.ContainsFunc(listDomains(label, todo[:minPods], running), func(nodes []*engine.Node) bool {
+		return slices.ContainsFunc(listDomains(label, todo[:minPods]), func(nodes []*engine.Node) bool {
 			return s.placeAtLeast(plan, todo, nodes, minPods, PlanOptions{})
 		})
 	}
@@ -318,22 +388,22 @@ func (s *sharedState) placeInTightestDomain(
 }
 
 // outrankingDomains is gangDomains without the nominations that the first of the pods outranks.
-func (s *sharedState) outrankingDomains(label string, todo, running []*engine.Pod) [][]*engine.Node {
+func (s *sharedState) outrankingDomains(label string, todo []*engine.Pod) [][]*engine.Node {
 	defer s.rollbackTo(s.savepoint())
 	s.clearNominations(todo[0], true)
-	return s.gangDomains(label, todo, running)
+	return s.gangDomains(label, todo)
 }
 
 // gangDomains returns the domains of a topology that may fit the pods, tightest first. If members already run, only
 // their domains qualify.
-func (s *sharedState) gangDomains(label string, todo, running []*engine.Pod) [][]*engine.Node {
+func (s *sharedState) gangDomains(label string, todo []*engine.Pod) [][]*engine.Node {
 	wanted := map[*engine.Spec]int64{}
 	for _, p := range todo {
 		wanted[p.Spec]++
 	}
 
 	among := map[string]bool{}
-	for _, p := range running {
+	for p := range s.gangMembers[gangKeyOf(todo[0])].running {
 		if n := s.nodes[p.Node]; n != nil {
 			among[n.Labels[label]] = true
 		}
@@ -377,7 +447,7 @@ func (s *sharedState) placeAtLeast(
 	if len(part.Nominate) > 0 || len(part.Bind) < minPods || len(waiting) > 0 && !s.canStartAhead(part.Bind, todo) {
 		for _, b := range part.Bind {
 			s.assumeOnlyNominated(b)
-			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(todo[0]), "whose others wait for room")
+			part.Unplaced[b.Pod] = s.gangDiagnosis(gangKeyOf(todo[0]), othersWait)
 			if !reserved[b] { // renewing it would be a change, which wakes the gang again
 				part.Nominate = append(part.Nominate, b)
 			}
@@ -422,7 +492,7 @@ func (s *sharedState) planMembers(
 func (s *sharedState) planOnNominatedNode(plan *Plan, p *engine.Pod, opts PlanOptions) {
 	s.planPod(plan, p, []*engine.Node{s.eng.Node(p.Nominated)}, opts)
 	if why := plan.Unplaced[podRefOf(p)]; why.Feasible > 0 { // the Queue would retry it after each backoff
-		waits := s.gangDiagnosis(gangKeyOf(p), "whose others wait for room")
+		waits := s.gangDiagnosis(gangKeyOf(p), othersWait)
 		waits.retryAt = why.retryAt
 		plan.Unplaced[podRefOf(p)] = waits
 	}

@@ -70,18 +70,21 @@ func (s *State) Plan(pods []PodRef, opts PlanOptions) Plan {
 
 	s.planReleases(&plan, opts)
 
-	gangs := map[string]bool{}
-	for _, p := range s.pendingPods(pods) {
+	todo, asked := s.pendingPods(pods), map[string][]*engine.Pod{}
+	for _, p := range todo {
 		if key := gangKeyOf(p); key != "" {
-			if !gangs[key] {
-				gangs[key] = true
-				s.planGang(&plan, key, opts)
-			}
-			continue
+			asked[key] = append(asked[key], p)
 		}
+	}
 
-		s.releaseIfUnusable(&plan, p)
-		s.planPod(&plan, p, nil, opts)
+	for _, p := range todo {
+		if key := gangKeyOf(p); key == "" {
+			s.releaseIfUnusable(&plan, p)
+			s.planPod(&plan, p, nil, opts)
+		} else if members, isFirst := asked[key]; isFirst {
+			delete(asked, key)
+			s.planGang(&plan, key, members, opts)
+		}
 	}
 
 	plan.overdrafts = s.listOverdrafts(plan.Evict)

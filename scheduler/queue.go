@@ -49,6 +49,7 @@ type Queue struct {
 type groupKey struct {
 	class          string
 	gang           string // a member may be unable to use the room that it is woken for
+	shortage       string
 	quotaNamespace string
 	dependsOnPods  bool
 	preemption     Preemption
@@ -60,6 +61,7 @@ func (d *Diagnosis) groupKey() groupKey {
 	id := groupKey{
 		class:          d.class,
 		gang:           d.gang,
+		shortage:       d.shortage,
 		quotaNamespace: d.quotaNamespace,
 		dependsOnPods:  d.dependsOnPods,
 		preemption:     d.preemption,
@@ -284,6 +286,7 @@ func (q *Queue) Failed(ref PodRef, why Diagnosis, now time.Time) {
 	}
 
 	missed := e.updatedInFlight || why.Feasible > 0 // with a feasible node, only the order of events kept it out
+	missed = missed || why.shortage != "" && q.eventSeq > e.poppedAtEvent
 	if why.dependsOnPods {
 		missed = missed || why.state.countPlaceable(&why, 1) > 0
 	} else {
@@ -367,6 +370,10 @@ func (q *Queue) Event(c Change) {
 	}
 
 	for _, g := range q.unschedulable {
+		if g.diagnosis.shortage != "" && c.state.isStillShort(&g.diagnosis) {
+			continue
+		}
+
 		n := len(g.pods.items)
 		if g.diagnosis.state != nil {
 			wakeups := q.wakeups[g.diagnosis.groupKey()]

@@ -77,7 +77,7 @@ func (s *sharedState) addDependents(set map[*engine.Pod]struct{}, changed engine
 // doubtGang notes that a gang or one of its members has changed.
 func (s *sharedState) doubtGang(key string) {
 	s.eng.InvalidateGang(key)
-	if len(s.gangMembers[key]) == 0 {
+	if s.gangMembers[key].all == 0 {
 		delete(s.doubts.gangs, key)
 		delete(s.lockedBy.changedGangs, key)
 		delete(s.lockedBy.waitingGangs, key)
@@ -151,7 +151,7 @@ func (s *sharedState) newNominationCheck() func(*engine.Pod) bool {
 		}
 
 		defer s.rollbackTo(s.savepoint())
-		members := s.orderMembers(key)
+		members := s.orderMembers(s.pendingMembers(key))
 		s.assumeMembersInTurn(members)
 		for _, member := range members {
 			results[member] = s.isNominated(member) && s.canUseNomination(member)
@@ -193,16 +193,12 @@ func (s *sharedState) assumeStarted(p *engine.Pod) {
 }
 
 // nominatedMembers returns the members of a gang that have a reservation, sorted.
-func (s *sharedState) nominatedMembers(key string) (members []*engine.Pod) {
-	if len(s.eng.NominatedPods) == 0 {
+func (s *sharedState) nominatedMembers(key string) []*engine.Pod {
+	if s.eng.NomineesOfGang[key] == 0 {
 		return nil
 	}
 
-	for p := range s.gangMembers[key] {
-		if s.isNominated(p) {
-			members = append(members, p)
-		}
-	}
+	members := slices.DeleteFunc(s.pendingMembers(key), func(p *engine.Pod) bool { return !s.isNominated(p) })
 	slices.SortFunc(members, func(a, b *engine.Pod) int { return comparePodRefs(podRefOf(a), podRefOf(b)) })
 	return members
 }
@@ -210,7 +206,7 @@ func (s *sharedState) nominatedMembers(key string) (members []*engine.Pod) {
 // lacksReservations reports whether a gang would stay below its minimum even if all its nominated members started.
 func (s *sharedState) lacksReservations(key string) bool {
 	g := s.gangs[key]
-	return g == nil || len(s.nominatedMembers(key)) < s.missingMembers(g)
+	return g == nil || s.eng.NomineesOfGang[key] < s.missingMembers(g)
 }
 
 // planReleases begins a plan with the nominations that cannot be used, whichever pods the plan is for.
@@ -224,7 +220,7 @@ func (s *sharedState) planReleases(plan *Plan, opts PlanOptions) {
 
 	for _, key := range keysInOrder(s.doubts.gangs) {
 		switch {
-		case len(s.nominatedMembers(key)) > 0 && (s.lacksReservations(key) || s.gangs[key].Required):
+		case s.eng.NomineesOfGang[key] > 0 && (s.lacksReservations(key) || s.gangs[key].Required):
 			// If the missing members find other nodes, the rest keep theirs, or new victims would be chosen for all.
 			// A gang that has become Required may have its reservations in different domains.
 			if !s.canPlaceGang(key, plan.now, opts) {
@@ -344,7 +340,7 @@ func (s *State) takeRetries() (refs []PodRef) {
 		if _, isWaiting := s.waitingGangs[key]; !isWaiting {
 			continue
 		}
-		if !s.lacksReservations(key) && s.hasPendingMembers(key) {
+		if !s.lacksReservations(key) && len(s.gangMembers[key].pending) > 0 {
 			continue
 		}
 
@@ -383,13 +379,20 @@ func (s *State) listReadyNominees() (startable, others []PodRef) {
 
 	defer s.rollbackAll()
 	for _, p := range slices.SortedFunc(maps.Keys(affected), compareNominees) {
+		if gangKeyOf(p) != "" {
+			if s.hasReservedRoom(p) {
+				others = append(others, podRefOf(p))
+			}
+			continue
+		}
+
 		n := s.eng.Node(p.Nominated)
 		if !n.Known || s.eng.FilterNodeForPod(p, n) != (engine.Refusal{}) {
 			continue
 		}
 
-		// The filters see neither the rest of a gang, nor quotas, nor what other preemptors have reserved.
-		if !p.HasPreempted || gangKeyOf(p) != "" || s.unusable[p] || s.eng.FindReservedDomains(p.Template).Contains(n) {
+		// The filters see neither quotas nor what other preemptors have reserved.
+		if !p.HasPreempted || s.unusable[p] || s.eng.FindReservedDomains(p.Template).Contains(n) {
 			others = append(others, podRefOf(p))
 			continue
 		}

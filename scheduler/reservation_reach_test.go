@@ -15,6 +15,8 @@ type queuedCluster struct {
 	queue   *Queue
 	now     time.Time
 	victims []PodRef
+
+	diagnoses int // in all plans
 }
 
 // newQueuedCluster has a full node in each of the zones.
@@ -64,6 +66,7 @@ func (c *queuedCluster) planReadyPods() {
 		c.t.Fatal(dropped, err)
 	}
 
+	c.diagnoses += len(plan.Unplaced)
 	for _, b := range plan.Bind {
 		c.queue.Done(b.Pod)
 	}
@@ -325,21 +328,27 @@ func TestRequiredGangOutranksAReservation(t *testing.T) {
 	}
 }
 
-// Otherwise a gang takes quadratic time to arrive.
-func TestArrivingMembersWakeTheGangOnceForEachAttempt(t *testing.T) {
-	s := newFullNodes(t, 1)
-	must(t, s.SetGang(Gang{Namespace: "lab", Name: "g", Min: 9}))
-	first := s.submit("first", 0, "g")
-	s.schedule()
-
-	wakeups := 0
-	for i := range 5 {
-		s.submit(fmt.Sprint("member", i), 0, "g")
-		if slices.Contains(s.Changed().retries, first) {
-			wakeups++
+// Otherwise a gang takes quadratic time to start.
+func TestEventOfOneMemberLeavesTheOthersAlone(t *testing.T) {
+	const members = 40
+	c := newQueuedCluster(t, slices.Repeat([]string{"a"}, members)...)
+	must(t, c.SetGang(Gang{Namespace: "lab", Name: "g", Min: members}))
+	for i := range members {
+		if c.diagnoses != i {
+			t.Fatalf("%d members have got %d diagnoses", i, c.diagnoses)
 		}
+		c.add(fmt.Sprint("m", i), 10, func(p *Pod) { p.Gang = "g" })
+		c.run(time.Second)
 	}
-	if wakeups != 1 {
-		t.Errorf("the first member is woken %d times", wakeups)
+
+	must(t, c.DeletePod("shop/web0"))
+	if plan := c.schedule(PodRef{"lab", "m0"}); len(plan.Unplaced) != 1 {
+		t.Errorf("%d members are planned when one victim has left", len(plan.Unplaced))
 	}
+	for i := range members {
+		must(t, c.DeletePod(fmt.Sprint("shop/web", i)))
+		c.run(time.Second)
+	}
+	c.run(time.Minute)
+	c.expect(members, map[string]string{"m0": "n0"})
 }

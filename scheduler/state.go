@@ -45,7 +45,7 @@ type sharedState struct {
 	pods              engine.PodMap
 	recentAllocatable [8]Resources // of recently set nodes, so that equal nodes share one map
 	gangs             map[string]*Gang
-	gangMembers       map[string]map[*engine.Pod]struct{} // by gang key
+	gangMembers       map[string]gangMembers // by gang key
 
 	binder              *volumeBinder
 	claimsRequired      bool                           // see RequireClaims
@@ -123,7 +123,7 @@ func New(cfg Config) (*State, error) {
 		nodes:            map[string]*Node{},
 		evictingNodes:    map[string]struct{}{},
 		gangs:            map[string]*Gang{},
-		gangMembers:      map[string]map[*engine.Pod]struct{}{},
+		gangMembers:      map[string]gangMembers{},
 		doubts:           newDoubts(),
 		binder:           newVolumeBinder(),
 		claimUsers:       map[string]map[PodRef]struct{}{},
@@ -421,26 +421,9 @@ func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 		}
 	}
 
-	key := gangKeyOf(p)
-	if key == "" {
-		return
+	if key := gangKeyOf(p); key != "" {
+		s.indexMember(p, int(2*engine.BoolToInt(add)-1))
+		s.doubtGang(key)
+		s.eng.Events.ClusterChanged = true
 	}
-
-	members := s.gangMembers[key]
-	if members == nil {
-		members = map[*engine.Pod]struct{}{}
-		s.gangMembers[key] = members
-	}
-
-	if add {
-		members[p] = struct{}{}
-	} else {
-		delete(members, p)
-		if len(members) == 0 {
-			delete(s.gangMembers, key)
-		}
-	}
-
-	s.doubtGang(key)
-	s.eng.Events.ClusterChanged = true
 }

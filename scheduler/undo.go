@@ -199,7 +199,9 @@ func (s *State) isPlanStillApplied(plan *Plan) bool {
 // version history, so it also requires that s has no forks.
 func (s *State) commitUndoLog(now int64) {
 	for _, entry := range s.undo {
+		s.indexMember(entry.pod, -1)
 		entry.pod.Node, entry.pod.Device, entry.pod.AssignedAt = entry.node.Name, entry.alloc.Device, now
+		s.indexMember(entry.pod, 1)
 		entry.node.AppendPod(entry.pod)
 		s.doubtNode(entry.node.Name)
 		s.eng.NoteBoundMember(entry.pod, entry.node)
@@ -220,7 +222,9 @@ func (s *sharedState) exceedsBudgetSince(savepoint int) bool {
 
 // accountEviction marks a pod as about to be evicted and charges its budgets (delta 1), or reverses that (delta -1).
 func (s *sharedState) accountEviction(p *engine.Pod, delta int32) {
+	s.indexMember(p, -1)
 	p.EvictionPlanned = delta > 0
+	s.indexMember(p, 1)
 	s.eng.AccountDisruption(p, delta)
 	s.eng.InvalidateGang(p.Spec.Gang)
 }

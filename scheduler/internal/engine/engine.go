@@ -56,6 +56,7 @@ type Engine struct {
 	LostPods map[*Pod]struct{} // bound to a node that is not known
 
 	NominatedPods      map[*Pod]struct{} // pending pods for which a node reserves resources
+	NomineesOfGang     map[string]int    // how many of those each gang has
 	nomineesByPriority map[int32]map[*Pod]struct{}
 	reservations       reservationIndex
 
@@ -131,6 +132,7 @@ func New(opts Options) *Engine {
 		Events:             &Events{},
 		LostPods:           map[*Pod]struct{}{},
 		NominatedPods:      map[*Pod]struct{}{},
+		NomineesOfGang:     map[string]int{},
 		nodes:              map[string]*Node{},
 		namespaces:         map[string]clusterparts.Labels{},
 		specs:              map[string]*Spec{},

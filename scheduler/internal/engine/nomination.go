@@ -37,6 +37,13 @@ func (e *Engine) AccountNomination(p *Pod, delta int32) {
 		e.Events.ImprovedNodes[n.Name] = struct{}{}
 	}
 
+	if gang := p.Spec.Gang; gang != "" {
+		e.NomineesOfGang[gang] += int(delta)
+		if e.NomineesOfGang[gang] == 0 {
+			delete(e.NomineesOfGang, gang)
+		}
+	}
+
 	e.accountReservation(p, n, delta)
 	e.accountResources(n, Allocation{p.Template, p.Device}, delta)
 	e.reserveQuota(p.Template, int64(delta))

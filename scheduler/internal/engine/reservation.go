@@ -32,7 +32,7 @@ func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
 
 	index := &e.reservations
 	for _, a := range p.Spec.Volumes {
-		index.withVolumes = withMember(index.withVolumes, p, delta > 0)
+		index.withVolumes = WithMember(index.withVolumes, p, delta > 0)
 		if a.SinglePod {
 			e.singlePodUsers[a.ID] += delta
 		}
@@ -49,7 +49,7 @@ func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
 			index.byCounter[c.counter] = specs
 		}
 
-		specs[p.Spec] = withMember(specs[p.Spec], p, delta > 0)
+		specs[p.Spec] = WithMember(specs[p.Spec], p, delta > 0)
 		if len(specs[p.Spec]) == 0 {
 			delete(specs, p.Spec)
 		}
@@ -59,8 +59,8 @@ func (e *Engine) accountReservation(p *Pod, n *Node, delta int32) {
 	}
 }
 
-// withMember adds a pod to a set, which may be nil, or removes it.
-func withMember(set map[*Pod]struct{}, p *Pod, isMember bool) map[*Pod]struct{} {
+// WithMember adds a pod to a set, which may be nil, or removes it.
+func WithMember(set map[*Pod]struct{}, p *Pod, isMember bool) map[*Pod]struct{} {
 	if set == nil {
 		set = map[*Pod]struct{}{}
 	}
