@@ -10,6 +10,10 @@ import (
 // ErrClosed is reported by every part after Close, possibly wrapped. Compare with errors.Is.
 var ErrClosed = errors.New("clusterparts: closed")
 
+// ErrNotWritten marks the error of a write that has changed nothing, and never will. Any other error of a write leaves
+// its outcome unknown. Wrap it in a callback's error to say so, and compare with errors.Is.
+var ErrNotWritten = errors.New("nothing was written")
+
 // FieldError rejects one invalid value. The part that returns it is still healthy: it keeps the last valid value for
 // that key, and [Follow] continues. A value with several invalid fields yields an error that joins one FieldError for
 // each.

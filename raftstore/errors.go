@@ -18,8 +18,8 @@ var (
 	// [NotFoundError].
 	ErrNotFound = errors.New("raftstore: not found")
 	// ErrConflict means that a condition of a write did not hold. Nothing was written. The error has the type
-	// [ConflictError].
-	ErrConflict = errors.New("raftstore: conflict")
+	// [ConflictError], and also matches [clusterparts.ErrNotWritten].
+	ErrConflict error = conflictSentinel{}
 	// ErrNoLeader means that the call's ctx ended before a leader was reached. A write was not, and will not be,
 	// applied. ErrOverloaded matches ErrNoLeader too.
 	ErrNoLeader = errors.New("raftstore: no leader")
@@ -129,6 +129,12 @@ type notStartedError struct{ cause error }
 
 func (e notStartedError) Error() string   { return "raftstore: " + e.cause.Error() }
 func (e notStartedError) Unwrap() []error { return []error{ErrNoLeader, e.cause} }
+
+// conflictSentinel is the type of ErrConflict.
+type conflictSentinel struct{}
+
+func (conflictSentinel) Error() string { return "raftstore: conflict" }
+func (conflictSentinel) Unwrap() error { return clusterparts.ErrNotWritten }
 
 // overloadedError is the type of ErrOverloaded. It matches ErrNoLeader, on which callers retry.
 type overloadedError struct{}

@@ -19,8 +19,8 @@ import (
 //   - has Conditions: DiskPressure becomes the taint node.kubernetes.io/disk-pressure:NoSchedule, and so on;
 //   - is Suspect, or has Failed in a view that is Degraded or not Agreed: node.kubernetes.io/unreachable:NoSchedule.
 //
-// A Draining member has the taint node.kubernetes.io/unschedulable:NoExecute, so the loop evicts all its pods at once,
-// regardless of budgets.
+// A Draining member has the taint node.kubernetes.io/unschedulable:NoExecute, so the loop evicts its pods as fast as
+// its Budgets allow.
 //
 // Any other member that is down is missing from the watch, and the loop evicts its pods after LostAfter. Keep LostAfter
 // above ten probe intervals, which an observer that is cut off needs to notice that nobody agrees. The last member that

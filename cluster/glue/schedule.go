@@ -40,7 +40,8 @@ type PodTable[T any] struct {
 }
 
 // Schedule runs the scheduler's loop on a table, while held is held. Call Schedule from the function of Store.Lead. cfg
-// needs Nodes, such as those of [SchedulerNodes]. Leave its Pods, and the functions that bind and evict, nil.
+// needs Nodes, such as those of [SchedulerNodes]. Leave its Pods, and the functions that bind and evict, nil. Its
+// AwaitPods is not used.
 //
 // The loop starts once it has seen all placements of earlier holders. Each of its writes depends on the fence, so a
 // former leader that has not noticed its loss changes nothing. Pods of equal priority start in the order in which their
@@ -167,7 +168,7 @@ func runLoop[T any](ctx context.Context, held *raftstore.Held, pods PodTable[T],
 		cfg.Nodes = s.stalled.taint(cfg.Nodes)
 	}
 
-	cfg.CommitBindings, cfg.EvictIncompleteGangs = s.bind, true
+	cfg.CommitBindings, cfg.AwaitPods, cfg.EvictIncompleteGangs = s.bind, s.awaitOutcomes, true
 	if pods.Evict != nil {
 		s.pods.EvictFor = func(row *T, _ loop.Reason, why string) { pods.Evict(row, why) }
 	}

@@ -4,9 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
-	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -24,7 +23,11 @@ func (s *tableScheduler[T]) bind(ctx context.Context, bindings []loop.Binding) e
 	if err := s.bind(ctx, bindings[:half]); err != nil {
 		return err
 	}
-	return s.bind(ctx, bindings[half:])
+	if err := s.bind(ctx, bindings[half:]); err != nil {
+		// The error must not say that nothing was written, since the first half was.
+		return errors.New("glue: binding the rest of a gang: " + err.Error())
+	}
+	return nil
 }
 
 func (s *tableScheduler[T]) bindTx(ctx context.Context, tx *raftstore.Tx, bindings []loop.Binding) error {
@@ -147,14 +150,14 @@ func (s *tableScheduler[T]) commit(ctx context.Context, f func(*raftstore.Tx) er
 		return f(tx)
 	}, raftstore.If(s.held.Fence()))
 
-	if errors.Is(err, raftstore.ErrUnknownOutcome) {
-		s.awaitOutcome(ctx)
-	}
-
-	if errors.Is(err, raftstore.ErrConflict) {
+	switch {
+	case err == nil, errors.Is(err, raftstore.ErrUnknownOutcome), errors.Is(err, loop.ErrOutdated):
+		return err
+	case errors.Is(err, raftstore.ErrConflict):
 		return fmt.Errorf("%w: %w", loop.ErrOutdated, err)
+	default:
+		return fmt.Errorf("%w: %w", clusterparts.ErrNotWritten, err)
 	}
-	return err
 }
 
 func (s *tableScheduler[T]) awaitPods(ctx context.Context, rev raftstore.Revision) error {
@@ -164,15 +167,12 @@ func (s *tableScheduler[T]) awaitPods(ctx context.Context, rev raftstore.Revisio
 	return s.rows.delivered.Wait(ctx, rev)
 }
 
-// awaitOutcome returns when a later write has passed through the log. Until then a write with an unknown outcome, as on
-// a full disk, may still bind its pods, so the loop must not give their room away.
-func (s *tableScheduler[T]) awaitOutcome(ctx context.Context) {
+// awaitOutcomes is the loop's AwaitPods. A write with an unknown outcome, as on a full disk, may still be applied until
+// a later one has passed through the log. The second transaction then reads a revision that includes it.
+func (s *tableScheduler[T]) awaitOutcomes(ctx context.Context) error {
 	writeNothing := func(*raftstore.Tx) error { return nil }
-	backoff := retry.Backoff{First: 250 * time.Millisecond, Max: 4 * time.Second}
-	for {
-		_, err := table.StoreOf(s.pods.Table).Update(ctx, writeNothing, raftstore.If(s.held.Fence()))
-		if err == nil || errors.Is(err, raftstore.ErrConflict) || !backoff.Wait(ctx) {
-			return
-		}
+	if err := s.commit(ctx, writeNothing); err != nil {
+		return err
 	}
+	return s.commit(ctx, writeNothing)
 }

@@ -5,68 +5,68 @@ import (
 	"time"
 )
 
-// agenda says when to look for evictions on which node, so that a cycle costs nothing for the pods that only wait.
-type agenda struct {
-	visits  visitHeap
-	nextFor map[string]time.Time // by node; other visits in the heap are outdated
+// agenda says when to visit which node, budget or call, so that a cycle costs nothing for those that only wait.
+type agenda[K comparable] struct {
+	visits  visitHeap[K]
+	nextFor map[K]time.Time // other visits in the heap are outdated
 	seq     uint64
 }
 
-type visit struct {
-	node string
-	at   time.Time
-	seq  uint64 // keeps visits of the same time in order
+type visit[K comparable] struct {
+	key K
+	at  time.Time
+	seq uint64 // keeps visits of the same time in order
 }
 
 // schedule plans a visit, unless an earlier one is planned. Each visit must schedule the next one that it needs.
-func (a *agenda) schedule(node string, at time.Time) {
-	if planned, isPlanned := a.nextFor[node]; isPlanned && !at.Before(planned) {
+func (a *agenda[K]) schedule(key K, at time.Time) {
+	if planned, isPlanned := a.nextFor[key]; isPlanned && !at.Before(planned) {
 		return
 	}
 
 	a.seq++
-	a.nextFor[node] = at
-	heap.Push(&a.visits, visit{node, at, a.seq})
+	a.nextFor[key] = at
+	heap.Push(&a.visits, visit[K]{key, at, a.seq})
 }
 
 // next returns the earliest visit, and false if there is none.
-func (a *agenda) next() (visit, bool) {
+func (a *agenda[K]) next() (visit[K], bool) {
 	for len(a.visits) > 0 {
-		if v := a.visits[0]; a.nextFor[v.node].Equal(v.at) {
+		if v := a.visits[0]; a.nextFor[v.key].Equal(v.at) {
 			return v, true
 		}
 		heap.Pop(&a.visits)
 	}
-	return visit{}, false
+	return visit[K]{}, false
 }
 
-// takeDue removes a visit that is due, and returns its node.
-func (a *agenda) takeDue(now time.Time) (node string, ok bool) {
+// takeDue removes a visit that is due, and returns its key.
+func (a *agenda[K]) takeDue(now time.Time) (key K, ok bool) {
 	v, ok := a.next()
 	if !ok || v.at.After(now) {
-		return "", false
+		return key, false
 	}
 
 	heap.Pop(&a.visits)
-	delete(a.nextFor, v.node)
-	return v.node, true
+	delete(a.nextFor, v.key)
+	return v.key, true
 }
 
 // visitHeap implements [heap.Interface].
-type visitHeap []visit
+type visitHeap[K comparable] []visit[K]
 
-func (h visitHeap) Len() int      { return len(h) }
-func (h visitHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h visitHeap[K]) Len() int      { return len(h) }
+func (h visitHeap[K]) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 
-func (h visitHeap) Less(i, j int) bool {
+func (h visitHeap[K]) Less(i, j int) bool {
 	return h[i].at.Before(h[j].at) || h[i].at.Equal(h[j].at) && h[i].seq < h[j].seq
 }
 
-func (h *visitHeap) Push(x any) {
-	*h = append(*h, x.(visit)) //nolint:errcheck // nothing else is pushed
+func (h *visitHeap[K]) Push(x any) {
+	*h = append(*h, x.(visit[K])) //nolint:errcheck // nothing else is pushed
 }
 
-func (h *visitHeap) Pop() any {
+func (h *visitHeap[K]) Pop() any {
 	last := (*h)[len(*h)-1]
 	*h = (*h)[:len(*h)-1]
 	return last

@@ -1,14 +1,17 @@
 package loop
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"maps"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -19,14 +22,27 @@ type assumption struct {
 	planned scheduler.Pod            // the value that the placement was made for
 	volumes []scheduler.VolumeChoice // to provide first
 
-	fitsAt     uint64    // the loop's disturbances when the pod was last known to fit
-	hasChanged bool      // the watch has reported another value; the room may have been given away meanwhile
-	deadline   time.Time // zero until Bind has returned
+	fitsAt     uint64 // the loop's disturbances when the pod was last known to fit
+	hasChanged bool   // the watch has reported another value; the room may have been given away meanwhile
+
+	isInDoubt bool      // a call may have bound the pod, so its room is not free
+	isStored  bool      // a call has bound it
+	isFailing bool      // the calls have failed for ConfirmWithin, and none is under way
+	evictedAt time.Time // when Evict has succeeded for the pod, or zero
+}
+
+// bindCall is a call of Bind or CommitBindings, which is repeated until the watch shows its outcome.
+type bindCall struct {
+	binds        []Binding
+	tries        int
+	err          error // of the last try
+	endedAt      time.Time
+	firstEndedAt time.Time
 }
 
 // planBatch plans a batch from the queue and commits it to the State. more means that further pods may be ready. The
 // caller holds mu.
-func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error) {
+func (l *loop) planBatch(now time.Time) (calls []*bindCall, more bool, err error) {
 	batch := l.takeBatch(now)
 	if len(batch) == 0 {
 		return nil, false, nil
@@ -48,11 +64,11 @@ func (l *loop) planBatch(now time.Time) (binds [][]Binding, more bool, err error
 
 	l.recordVictims(&plan)
 
-	binds = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
-	l.calls += len(binds)
+	calls = l.groupIntoCalls(l.assumePlacements(&plan, dropped, now))
+	l.calls += len(calls)
 
 	l.requeueUnplaced(batch, &plan, now)
-	return binds, true, err
+	return calls, true, err
 }
 
 func (l *loop) planOptions(now time.Time) scheduler.PlanOptions {
@@ -98,7 +114,7 @@ func (l *loop) takeBatch(now time.Time) (batch []scheduler.PodRef) {
 // listUnsettledGangs returns the gangs with a member whose binding by CommitBindings the watch has not confirmed. It
 // never will if the member was made pending again at once, since a watch may skip a value.
 func (l *loop) listUnsettledGangs() map[string]bool {
-	gangs := maps.Clone(l.bindingGangs)
+	gangs := map[string]bool{}
 	if l.cfg.CommitBindings != nil {
 		for _, a := range l.assumed {
 			gangs[gangOf(a.planned)] = true
@@ -137,20 +153,16 @@ func (l *loop) assumePlacements(plan *scheduler.Plan, dropped []scheduler.Droppe
 }
 
 // groupIntoCalls gives each binding a call of its own, except that CommitBindings gets a gang at once.
-func (l *loop) groupIntoCalls(binds []Binding) (calls [][]Binding) {
-	callOfGang := map[string]int{}
-	for i, b := range binds {
-		if gang := gangOf(b.assumption.planned); gang != "" && l.cfg.CommitBindings != nil {
-			if call, exists := callOfGang[gang]; exists {
-				calls[call] = append(calls[call], b)
-				continue
-			}
-			callOfGang[gang], l.bindingGangs[gang] = len(calls), true
+func (l *loop) groupIntoCalls(binds []Binding) (calls []*bindCall) {
+	callOfGang := map[string]*bindCall{}
+	for _, b := range binds {
+		gang := gangOf(b.assumption.planned)
+		if callOfGang[gang] == nil || gang == "" || l.cfg.CommitBindings == nil {
+			callOfGang[gang] = &bindCall{}
+			calls = append(calls, callOfGang[gang])
 		}
-
-		calls = append(calls, binds[i:i+1:i+1])
+		callOfGang[gang].binds = append(callOfGang[gang].binds, b)
 	}
-
 	return calls
 }
 
@@ -186,42 +198,125 @@ func (l *loop) requeueUnplaced(batch []scheduler.PodRef, plan *scheduler.Plan, n
 	}
 }
 
-// bindPods makes one call of Bind or CommitBindings, and records the outcome.
-func (l *loop) bindPods(ctx context.Context, binds []Binding) {
-	err := l.storeBindings(ctx, binds)
-	if errors.Is(err, ErrOutdated) && ctx.Err() == nil {
-		if rest := l.releasePreemptedMembers(binds); len(rest) < len(binds) {
-			l.bindPods(ctx, rest)
-			return
-		}
+// bindPods makes one try of a call, and records the outcome.
+func (l *loop) bindPods(ctx context.Context, call *bindCall, binds []Binding) {
+	pod, node := binds[0].Pod.String(), binds[0].Node
+	if call.tries == 1 && call.err == nil {
+		l.cfg.Logger.Warn("binding not confirmed", "pod", pod, "node", node)
 	}
+
+	err := l.storeBindings(ctx, binds)
 	if ctx.Err() != nil {
 		return
 	}
-	if err != nil && !errors.Is(err, ErrOutdated) {
-		l.cfg.Logger.Warn("pod not bound", "pod", binds[0].Pod.String(), "node", binds[0].Node, "error", err)
+	if errors.Is(err, ErrOutdated) && call.tries == 0 {
+		if rest := l.releasePreemptedMembers(binds); len(rest) < len(binds) {
+			l.bindPods(ctx, call, rest)
+			return
+		}
+	}
+	if err != nil && (!errors.Is(err, ErrOutdated) || call.tries == 2) { // by then the room has been idle for a while
+		l.cfg.Logger.Warn("pod not bound", "pod", pod, "node", node, "error", err)
 	}
 
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	delete(l.bindingGangs, gangOf(binds[0].assumption.planned))
+	call.tries, call.err, call.endedAt, call.firstEndedAt = call.tries+1, err, now, cmp.Or(call.firstEndedAt, now)
 	for _, b := range binds {
-		switch {
-		case l.assumed[b.Pod] != b.assumption: // already confirmed by the watch, or deleted
+		switch a := b.assumption; {
+		case b.isSettled():
 		case err == nil:
-			b.assumption.deadline = now.Add(l.cfg.ConfirmWithin)
-			l.expireBy(b.assumption.deadline)
+			a.isInDoubt, a.isStored = true, true
 			l.queue.Done(b.Pod)
-		default:
+		case errors.Is(err, clusterparts.ErrNotWritten) && !a.isInDoubt:
 			l.releasePlacement(b.Placement, now)
+		default:
+			a.isInDoubt, a.isFailing = true, now.Sub(call.firstEndedAt) >= l.cfg.ConfirmWithin
+			l.reviewNode(b.Node)
 		}
 	}
 
+	l.scheduleRepeat(call, now)
 	if err != nil {
 		l.queue.Event(l.state.Changed())
 	}
+}
+
+// isSettled reports whether the pod is confirmed, deleted or released. The caller holds mu.
+func (b Binding) isSettled() bool { return b.loop.assumed[b.Pod] != b.assumption }
+
+// scheduleRepeat has a call repeated for its pods that are not settled. The caller holds mu.
+func (l *loop) scheduleRepeat(call *bindCall, now time.Time) {
+	delay := l.cfg.ConfirmWithin
+	if call.err != nil && !l.isLeftToAwaitPods(call) {
+		first := cmp.Or(l.cfg.Queue.Backoff, 100*time.Millisecond)
+		delay = retry.Delay(first, cmp.Or(l.cfg.Queue.MaxBackoff, max(first, delay)), call.tries-1)
+	}
+	if slices.ContainsFunc(call.binds, func(b Binding) bool { return !b.isSettled() }) {
+		l.repeats.schedule(call, now.Add(delay))
+	}
+}
+
+// isLeftToAwaitPods reports whether AwaitPods can tell the outcome of a call that is not worth repeating.
+func (l *loop) isLeftToAwaitPods(call *bindCall) bool {
+	return l.cfg.AwaitPods != nil && (call.err == nil || errors.Is(call.err, clusterparts.ErrNotWritten))
+}
+
+// repeatCalls follows up the calls that are due. The caller holds mu.
+func (l *loop) repeatCalls(ctx context.Context, now time.Time) {
+	for l.calls < l.cfg.Batch {
+		call, isDue := l.repeats.takeDue(now)
+		if !isDue {
+			return
+		}
+
+		call.binds = slices.DeleteFunc(call.binds, Binding.isSettled)
+		if len(call.binds) > 0 && l.isLeftToAwaitPods(call) {
+			l.wg.Go(func() { l.afterWatch(ctx, call.endedAt, func() { l.releaseUnsettled(call.binds...) }) })
+			continue
+		}
+
+		binds := slices.DeleteFunc(slices.Clone(call.binds), func(b Binding) bool { return !l.prepareRepeat(b, now) })
+		if len(binds) == 0 {
+			l.scheduleRepeat(call, now)
+			continue
+		}
+		l.calls++
+		l.startWorker(ctx, func() { l.bindPods(ctx, call, binds) })
+	}
+}
+
+// prepareRepeat reports whether to repeat a binding now. It releases a pod that cannot be on its node any more.
+func (l *loop) prepareRepeat(b Binding, now time.Time) bool {
+	a, eviction := b.assumption, l.evicting[b.Pod]
+	isEvicted := !a.evictedAt.IsZero()
+	isStranded := !l.presentNodes[b.Node] && !l.cfg.evictsLostPods() && l.cfg.AwaitPods == nil && a.isFailing
+	if isStranded || isEvicted && now.Sub(a.evictedAt) >= l.cfg.ConfirmWithin {
+		l.releaseUnsettled(b)
+		return false
+	}
+	if isEvicted || eviction != nil && eviction.retryAt.IsZero() {
+		return false
+	}
+
+	if pod := l.seen[b.Pod]; l.cfg.AwaitPods == nil && pod.Pending() { // it has its room as it is now
+		a.planned, a.hasChanged = pod, false
+	}
+	a.isFailing = false
+	return true
+}
+
+// releaseUnsettled releases the pods whose calls have had no effect after all. The caller holds mu.
+func (l *loop) releaseUnsettled(binds ...Binding) {
+	for _, b := range binds {
+		if !b.isSettled() {
+			l.releasePlacement(b.Placement, time.Now())
+		}
+	}
+	l.queue.Event(l.state.Changed())
+	l.wakeScheduler()
 }
 
 // releasePreemptedMembers takes the victims out of an outdated call, unless it has no other pods, and returns the rest.
@@ -230,28 +325,25 @@ func (l *loop) releasePreemptedMembers(binds []Binding) (rest []Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	isVictim := func(b Binding) bool {
-		_, isVictim := l.victims[b.Pod]
-		return isVictim && l.assumed[b.Pod] == b.assumption
+	var victims []Binding
+	for _, b := range binds {
+		if _, isVictim := l.victims[b.Pod]; isVictim && !b.isSettled() {
+			victims = append(victims, b)
+		} else {
+			rest = append(rest, b)
+		}
 	}
-	rest = slices.DeleteFunc(slices.Clone(binds), isVictim)
-	if len(rest) == 0 || len(rest) == len(binds) {
+	if len(rest) == 0 || len(victims) == 0 {
 		return binds
 	}
 
-	for _, b := range binds {
-		if isVictim(b) {
-			l.releasePlacement(b.Placement, time.Now())
-		}
-	}
-	l.queue.Event(l.state.Changed())
-	l.wakeScheduler()
+	l.releaseUnsettled(victims...)
 	return rest
 }
 
 func (l *loop) storeBindings(ctx context.Context, binds []Binding) (err error) {
 	for _, b := range binds { // the call may have waited long for a worker
-		if err := b.checkObserved(); err != nil {
+		if err := b.check(nil); err != nil {
 			return err
 		}
 	}
@@ -269,9 +361,10 @@ func (l *loop) storeBindings(ctx context.Context, binds []Binding) (err error) {
 
 	for _, b := range binds {
 		if err := l.provideVolumes(ctx, b.assumption.volumes); err != nil {
-			return err
+			return fmt.Errorf("providing volumes: %w; for the pod, %w", err, clusterparts.ErrNotWritten)
 		}
 		provided = append(provided, b.assumption.volumes...)
+		b.assumption.volumes = nil // a repeated call does not provide them again
 	}
 
 	if l.cfg.CommitBindings != nil {
@@ -297,12 +390,15 @@ func (l *loop) provideVolumes(ctx context.Context, volumes []scheduler.VolumeCho
 // releasePlacement frees the room of a pod that was not bound, and retries the pod. The caller holds mu.
 func (l *loop) releasePlacement(p scheduler.Placement, now time.Time) {
 	delete(l.assumed, p.Pod)
+	delete(l.evicting, p.Pod)
 	l.state.Unbind(p)
 	l.disturbances++                               // its gang may have counted on it
 	if _, isVictim := l.victims[p.Pod]; isVictim { // its place is free without an eviction
 		delete(l.victims, p.Pod)
 		_ = l.state.SetPod(l.seen[p.Pod]) // this value has been accepted before
+		l.reviewDrains()
 	}
+	l.refuteDisruption(l.disruptions[p.Pod])
 
 	l.queue.Add(p.Pod, l.seen[p.Pod].Priority, false)
 	l.queue.Retry(p.Pod, now)
@@ -313,65 +409,4 @@ func (l *loop) markProvided(claim string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.unprovided, claim)
-}
-
-// expireAssumptions drops and returns the placements that were not confirmed in time. Their pods revert to the last
-// observed value. The caller holds mu.
-func (l *loop) expireAssumptions(ctx context.Context, now time.Time) (expired []scheduler.Placement) {
-	defer func() { l.queue.Event(l.state.Changed()) }()
-	if l.nextExpiry.IsZero() || now.Before(l.nextExpiry) {
-		return nil
-	}
-
-	dueBy := now
-	if l.cfg.AwaitPods != nil {
-		dueBy = l.awaitedAt
-	}
-	if dueBy.Before(l.nextExpiry) {
-		l.startAwaitingPods(ctx, now)
-		return nil
-	}
-
-	l.nextExpiry = time.Time{}
-	for ref, a := range l.assumed {
-		if a.deadline.IsZero() || dueBy.Before(a.deadline) {
-			l.expireBy(a.deadline)
-			continue
-		}
-		delete(l.assumed, ref)
-		delete(l.victims, ref)
-		l.disturbances++
-		placement := scheduler.Placement{Pod: ref, Node: a.node}
-		expired = append(expired, placement)
-		l.state.Unbind(placement)                        // a preemptor keeps its reservation
-		_ = l.storeObservedPod(l.seen[ref], true, false) // this value has been accepted before
-	}
-
-	return expired
-}
-
-// startAwaitingPods calls AwaitPods beside the planning, unless a call is under way. The caller holds mu.
-func (l *loop) startAwaitingPods(ctx context.Context, now time.Time) {
-	if l.isAwaiting {
-		return
-	}
-
-	l.isAwaiting = true
-	l.wg.Go(func() {
-		if err := l.cfg.AwaitPods(ctx); err != nil && ctx.Err() == nil {
-			l.cfg.Logger.Warn("pods not awaited", "error", err)
-		}
-
-		l.mu.Lock()
-		l.isAwaiting, l.awaitedAt = false, now
-		l.mu.Unlock()
-
-		l.wakeScheduler()
-	})
-}
-
-func (l *loop) expireBy(deadline time.Time) {
-	if !deadline.IsZero() && (l.nextExpiry.IsZero() || deadline.Before(l.nextExpiry)) {
-		l.nextExpiry = deadline
-	}
 }

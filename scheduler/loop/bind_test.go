@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -23,7 +22,7 @@ func TestFailedBindReleasesResources(t *testing.T) {
 		fail := true
 		c.bind = func(b scheduler.Placement) error {
 			if fail && b.Pod.Name == "a" {
-				return errors.New("no")
+				return errRefused
 			}
 			return nil
 		}
@@ -63,31 +62,63 @@ func TestFailedBindReleasesResources(t *testing.T) {
 	})
 }
 
-func TestUnconfirmedBindExpires(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		leak.Check(t)
-		c := &fakeCluster{hidden: true}
-		c.putNode("n", 1)
-		c.putPod("a", 1)
-		c.markSynced()
-
-		cfg := c.config()
-		runLoop(t, cfg, func() {
-			advanceTime(9 * time.Second)
-			p, _ := c.pods.Get("d/a") // another field changes meanwhile: that is no reason to bind again
-			p.Labels = clusterparts.Labels{"x": "y"}
-			c.pods.Put("d/a", p, 0)
-			advanceTime(900 * time.Millisecond)
-			if c.bindCount() != 1 {
-				t.Fatalf("%d binds", c.bindCount())
+// Each try of Bind for the pod a has the next result, and the last one repeats. The watch shows none of them.
+func TestUnknownOutcomeKeepsItsRoom(t *testing.T) {
+	errLost := errors.New("the response is lost")
+	for _, results := range [][]error{{nil}, {errLost}, {errLost, errRefused}, {nil, ErrOutdated}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &gangCluster{}
+			c.hidden = true
+			c.bind = func(to scheduler.Placement) error {
+				if to.Pod.Name != "a" || to.Node != "n" {
+					t.Errorf("after %v, Bind gets %v", results, to)
+				}
+				return results[min(c.binds, len(results))-1]
 			}
+			c.putNode("n", 2)
+			c.putPod("a", 2)
+			c.markSynced()
 
-			advanceTime(time.Second)
-			if c.bindCount() != 2 {
-				t.Errorf("%d binds after the time to confirm was over", c.bindCount())
-			}
+			runLoop(t, c.config(), func() {
+				advanceTime(time.Millisecond)
+				c.putPod("b", 2)
+				c.putNode("other", 0)
+				advanceTime(time.Hour)
+				if got := c.bindCount(); got < 300 || got > 400 {
+					t.Errorf("after %v, %d calls in an hour", results, got)
+				}
+			})
 		})
-	})
+	}
+}
+
+func TestFailingBindBlocksNoOtherPod(t *testing.T) {
+	for _, awaitPods := range []func(context.Context) error{nil, func(context.Context) error { return nil }} {
+		synctest.Test(t, func(t *testing.T) {
+			c := &gangCluster{}
+			c.bind = func(to scheduler.Placement) error {
+				if to.Pod.Name == "low" {
+					return errors.New("timeout")
+				}
+				return nil
+			}
+			c.putNode("n", 5)
+			c.putPod("low", 4)
+			c.markSynced()
+
+			cfg := c.config()
+			cfg.Preempt, cfg.Batch, cfg.AwaitPods = scheduler.PreemptLower, 1, awaitPods
+			runLoop(t, cfg, func() {
+				advanceTime(time.Second)
+				c.put(scheduler.Pod{Name: "small", Priority: 9}, 1)
+				c.preempt()
+				advanceTime(time.Minute)
+				if c.nodeOf("small") != "n" || c.nodeOf("vip") != "n" || awaitPods != nil && len(c.evicted()) > 0 {
+					t.Errorf("small is on %q and vip on %q, after %q", c.nodeOf("small"), c.nodeOf("vip"), c.evicted())
+				}
+			})
+		})
+	}
 }
 
 func TestBindingOutlastsAWatchThatIsBehind(t *testing.T) {

@@ -1,9 +1,14 @@
 package loop
 
 import (
+	"context"
+	"errors"
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -16,12 +21,15 @@ type budgetAccount struct {
 	falls     int       // how far Allowed has fallen for calls that are still under way
 }
 
-// disruption is the eviction of a victim, from the first call of Evict on.
+// disruption is the eviction of a victim or of a drained pod, from the first call of Evict on.
 type disruption struct {
 	pod       scheduler.PodRef
 	charges   map[string]*charge // by the key of the budget
 	isCalling bool
-	doneAt    time.Time // when a call succeeded or the watch showed the pod leave; zero before that
+	possible  int       // counts the calls that may have evicted the pod
+	refuted   int       // how many of those are known to have had no effect
+	isStored  bool      // one of them has, or the watch has shown the pod leave
+	leftAt    time.Time // when the watch has shown that, or zero
 }
 
 // charge is a disruption in the account of one budget.
@@ -29,8 +37,6 @@ type charge struct {
 	*disruption
 	updatedAt time.Time // of the budget's first value since the last call began, or zero
 }
-
-func (d *disruption) isDone() bool { return !d.doneAt.IsZero() }
 
 func (l *loop) onBudgetSet(b scheduler.Budget) error {
 	l.mu.Lock()
@@ -91,18 +97,26 @@ func (l *loop) settleBudget(key string) {
 	account.charges = slices.DeleteFunc(account.charges, func(c *charge) bool { return l.endCharge(key, c) })
 	var calling, failed []scheduler.PodRef
 	left := account.observed
+	left.Disrupted = slices.Clip(left.Disrupted)
+	calls := 0
 	for _, c := range account.charges {
+		if c.isCalling && !c.isStored {
+			calls++
+		}
 		switch {
-		case c.isDone():
+		case !c.leftAt.IsZero():
 			left.Allowed = max(left.Allowed-1, 0)
+		case c.possible > c.refuted && left.Allowed > 0: // evicting this pod again costs nothing more
+			left.Allowed, left.Disrupted = left.Allowed-1, append(left.Disrupted, c.pod.Name)
 		case c.isCalling:
 			calling = append(calling, c.pod)
 		default:
 			failed = append(failed, c.pod)
 		}
 	}
-	account.falls = min(account.falls, len(calling)) // the rest had other causes
+	account.falls = min(account.falls, calls) // the rest had other causes
 
+	l.reviewDrains()
 	if account.isDeleted {
 		if len(account.charges) == 0 {
 			delete(l.budgets, key)
@@ -121,17 +135,19 @@ func (l *loop) settleBudget(key string) {
 func (l *loop) endCharge(key string, c *charge) bool {
 	account := l.budgets[key]
 	switch {
-	case !c.isDone():
-		return l.victims[c.pod].disruption != c.disruption // it was spared
+	case !c.isStored:
+		return l.disruptions[c.pod] != c.disruption // it was given up
 	case c.updatedAt.IsZero(): // the value is older than the call
 		return false
 	case account.falls > 0:
 		account.falls--
 		return true
+	case c.leftAt.IsZero():
+		return false
 	}
 
 	// No fall comes if the victim was not healthy, or if the watch has merged the fall with a recovery.
-	expiry := slices.MaxFunc([]time.Time{c.doneAt, c.updatedAt}, time.Time.Compare).Add(l.cfg.ConfirmWithin)
+	expiry := slices.MaxFunc([]time.Time{c.leftAt, c.updatedAt}, time.Time.Compare).Add(l.cfg.ConfirmWithin)
 	if time.Now().Before(expiry) {
 		l.budgetExpiries.schedule(key, expiry)
 		return false
@@ -150,43 +166,105 @@ func (l *loop) expireCharges(now time.Time) {
 	}
 }
 
-// beginDisruption records a call of Evict in the budgets of a victim. It returns nil for other pods. The caller holds
-// mu.
-func (l *loop) beginDisruption(ref scheduler.PodRef) *disruption {
-	v, isVictim := l.victims[ref]
-	if !isVictim || l.cfg.Budgets == nil {
+// reviewDrains has the drains that wait for a budget tried again. The caller holds mu.
+func (l *loop) reviewDrains() {
+	for _, node := range slices.Sorted(maps.Keys(l.waitingDrains)) {
+		l.reviewNode(node)
+	}
+}
+
+// beginDisruption records a call of Evict in the budgets of a victim or a drained pod. It returns nil for other pods.
+// The caller holds mu.
+func (l *loop) beginDisruption(due dueEviction) *disruption {
+	if _, isVictim := l.victims[due.Pod]; !isVictim && due.reason != Drained || l.cfg.Budgets == nil {
 		return nil
 	}
 
-	if v.disruption == nil || v.disruption.isDone() { // the latter if the watch has not confirmed a call
-		v.disruption = &disruption{pod: ref, charges: map[string]*charge{}}
-		l.victims[ref] = v
+	d := l.disruptions[due.Pod]
+	if d == nil {
+		d = &disruption{pod: due.Pod, charges: map[string]*charge{}}
+		l.disruptions[due.Pod] = d
 	}
-
-	d := v.disruption
-	d.isCalling = true
-	for _, key := range l.state.BudgetsOf(ref) {
+	for _, key := range l.state.BudgetsOf(due.Pod) {
 		if d.charges[key] == nil {
 			d.charges[key] = &charge{disruption: d}
 			l.budgets[key].charges = append(l.budgets[key].charges, d.charges[key])
 		}
-		d.charges[key].updatedAt = time.Time{}
+	}
+
+	d.isCalling = true
+	for _, c := range d.charges {
+		if !d.isStored {
+			c.updatedAt = time.Time{}
+		}
 	}
 	return d
 }
 
-// endDisruption records that a call has returned, or that the victim has left. d may be nil. The caller holds mu.
-func (l *loop) endDisruption(d *disruption, isEvicted bool) {
-	if d == nil || d.isDone() {
+// endCall records the result of a call of Evict. d may be nil. The caller holds mu.
+func (l *loop) endCall(ctx context.Context, d *disruption, err error) {
+	if d == nil || !d.leftAt.IsZero() {
 		return
 	}
 
-	d.isCalling = false
-	if isEvicted {
-		d.doneAt = time.Now()
+	d.isCalling, d.isStored = false, d.isStored || err == nil
+	if !errors.Is(err, clusterparts.ErrNotWritten) {
+		d.possible++
+		if possible, ended := d.possible, time.Now(); l.cfg.AwaitPods != nil && len(d.charges) > 0 {
+			l.wg.Go(func() { l.refuteIfUnconfirmed(ctx, d, possible, ended) })
+		}
+	}
+	l.settleDisruption(d)
+}
+
+// refuteIfUnconfirmed asks AwaitPods about the calls so far, unless the watch confirms one or another follows.
+func (l *loop) refuteIfUnconfirmed(ctx context.Context, d *disruption, possible int, ended time.Time) {
+	isOpen := func() bool { return d.possible == possible && d.leftAt.IsZero() }
+	retry.Sleep(ctx, l.cfg.ConfirmWithin)
+
+	l.mu.Lock()
+	wasOpen := isOpen()
+	l.mu.Unlock()
+	if wasOpen {
+		l.afterWatch(ctx, ended, func() {
+			if isOpen() {
+				l.refuteDisruption(d)
+			}
+		})
+	}
+}
+
+// refuteDisruption records that no call has evicted the pod. d may be nil. The caller holds mu.
+func (l *loop) refuteDisruption(d *disruption) {
+	if d != nil {
+		d.refuted, d.isStored = d.possible, false
+		l.settleDisruption(d)
+	}
+}
+
+// confirmDisruption records that the watch has shown a pod leave. The caller holds mu.
+func (l *loop) confirmDisruption(ref scheduler.PodRef) {
+	if d := l.disruptions[ref]; d != nil {
+		delete(l.disruptions, ref)
+		d.isCalling, d.isStored, d.leftAt = false, true, time.Now()
+		l.settleDisruption(d)
+	}
+}
+
+// settleDisruption brings a disruption's budgets up to date. d may be nil. The caller holds mu.
+func (l *loop) settleDisruption(d *disruption) {
+	if d == nil {
+		return
+	}
+
+	// The State keeps a victim's charge until the budget is set again.
+	_, isVictim := l.victims[d.pod]
+	isOff := !isVictim && d.leftAt.IsZero()
+	if isOff && !d.isCalling && d.possible == d.refuted {
+		delete(l.disruptions, d.pod)
 	}
 	for key, c := range d.charges {
-		if !c.updatedAt.IsZero() { // otherwise the State still has the charge
+		if isOff || !c.updatedAt.IsZero() {
 			l.settleBudget(key)
 		}
 	}

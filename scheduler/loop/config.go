@@ -30,7 +30,8 @@ type Config struct {
 	Nodes clusterparts.Watch[scheduler.Node]
 	Pods  clusterparts.Watch[scheduler.Pod]
 
-	// Namespaces, Budgets, Quotas and Gangs are optional watches. Default: there are no such objects.
+	// Namespaces, Budgets, Quotas and Gangs are optional watches. Budgets limit preemption and drains. Default: there
+	// are no such objects.
 	Namespaces clusterparts.Watch[clusterparts.Namespace]
 	Budgets    clusterparts.Watch[scheduler.Budget]
 	Quotas     clusterparts.Watch[scheduler.Quota]
@@ -55,20 +56,22 @@ type Config struct {
 	// Preempt.
 	EvictIncompleteGangs bool
 
-	// Bind stores a placement, so that the Pods watch reports it. Required without CommitBindings. An error requeues
-	// the pod. Bind may be called again for a bound pod if the watch does not report the binding within ConfirmWithin.
-	// The loop drops a placement that is outdated before the call, but the pod can still change during the call.
+	// Bind stores a placement, so that the Pods watch reports it. Required without CommitBindings. An error that
+	// matches [clusterparts.ErrNotWritten] requeues the pod, unless an earlier call may have bound it. After any other
+	// result the pod keeps its room, and Bind is repeated for the same node until the watch shows the pod bound or
+	// deleted. The loop drops a placement that is outdated before the call, but the pod can change during the call.
 	Bind func(context.Context, scheduler.Placement) error
 
 	// CommitBindings replaces Bind for a store with transactions. A call gets one pod, or all members of a gang that
-	// were placed together. Read each pod's row, call [Binding.Check], and write the rows in the same transaction. An
-	// error requeues the pods that the Pods watch has not reported as bound. Default: Bind is used.
+	// were placed together. Read each pod's row, call [Binding.Check], and write the rows in the same transaction.
+	// Errors count as for Bind, so ErrNotWritten must hold for all pods of the call. Default: Bind is used.
 	CommitBindings func(context.Context, []Binding) error
 
 	// Evict deletes a pod, or unbinds it so that the Pods watch reports it as pending. Evict is called if the pod's
 	// node is gone, has a taint that the pod no longer tolerates, or is needed for a preemptor. why is a human-readable
 	// reason. A failed call is retried; for a preemptor's victim, only while a preemptor waits or once a member of
-	// its gang has gone. Default: pods are not evicted.
+	// its gang has gone. The pod's budgets stay charged unless the error matches [clusterparts.ErrNotWritten]. Without
+	// AwaitPods, Evict is also called for a pod whose Bind keeps failing. Default: pods are not evicted.
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
 
 	// CommitEviction replaces Evict, and also gets the [Reason]. If the store has transactions, call [Eviction.Check]
@@ -85,13 +88,13 @@ type Config struct {
 	// Batch is how many pods are planned together. Default 256; 1 to 65,536.
 	Batch int
 
-	// ConfirmWithin is how long the Pods watch may take to report a successful Bind. After that the pod reverts to its
-	// last observed value. A value of a budget may lag as far behind an eviction. Default 10 s; 100 ms to 1 h.
+	// ConfirmWithin is how long the Pods watch may take to report a successful call before that is repeated. A value of
+	// a budget may lag as far behind an eviction that the Pods watch has reported. Default 10 s; 100 ms to 1 h.
 	ConfirmWithin time.Duration
 
-	// AwaitPods returns once the Pods watch has delivered all that was stored before the call. If it is set, a binding
-	// that is not reported within ConfirmWithin reverts only after such a call, so that a watch that is merely behind
-	// does not give the pod's room to another. After an error the binding reverts. Default: only the time counts.
+	// AwaitPods returns nil once no call that has returned can still take effect, and the Pods watch has delivered all
+	// that is stored. Then the loop frees the room and the budgets of the calls that the watch has not confirmed, and
+	// need not repeat a binding that is outdated. An error is retried. Default: only the watch ends a doubt.
 	AwaitPods func(context.Context) error
 
 	// Pending receives the diagnosis of each unschedulable pod. Calls come one at a time, in no particular order, on a
@@ -112,6 +115,8 @@ const DefaultLostAfter = 40 * time.Second
 const Never time.Duration = 1<<63 - 1
 
 func (cfg *Config) canEvict() bool { return cfg.Evict != nil || cfg.CommitEviction != nil }
+
+func (cfg *Config) evictsLostPods() bool { return cfg.canEvict() && cfg.LostAfter != Never }
 
 // defaultAndValidate fills in the defaults and checks every field except Scheduler and Queue.
 func (cfg *Config) defaultAndValidate() error {

@@ -1,17 +1,17 @@
 package loop
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // ErrOutdated means that something has changed that a decision assumed. If CommitBindings or CommitEviction returns an
-// error that wraps ErrOutdated, the loop logs nothing, and decides again.
-var ErrOutdated = errors.New("loop: the decision is outdated")
+// error that wraps ErrOutdated, the loop logs nothing, and decides again. It matches [clusterparts.ErrNotWritten].
+var ErrOutdated = fmt.Errorf("loop: the decision is outdated: %w", clusterparts.ErrNotWritten)
 
 // Binding is a placement that [Config.CommitBindings] is to store. Only the loop makes a valid Binding.
 type Binding struct {
@@ -23,32 +23,59 @@ type Binding struct {
 
 // Check returns an error that wraps [ErrOutdated] unless stored, the pod as the caller's transaction has read it, is
 // the pending pod that was planned, and by all that the watches have delivered the pod still fits on the node, and its
-// gang has its minimum. Check is safe for concurrent use, and does not wait for I/O.
+// gang has its minimum. After an unknown outcome its room is enough, unless [Config.AwaitPods] is set. Check is safe
+// for concurrent use, and does not wait for I/O.
 func (b Binding) Check(stored scheduler.Pod) error {
-	if b.assumption == nil || !stored.Pending() || !samePremises(&stored, &b.assumption.planned) {
+	if b.assumption == nil {
 		return outdatedError("pod", b.Pod.String())
 	}
-	return b.checkObserved()
+	return b.check(&stored)
 }
 
-// checkObserved is Check without the stored pod.
-func (b Binding) checkObserved() error {
+// check is Check. stored is nil before the call.
+func (b Binding) check(stored *scheduler.Pod) error {
 	l, a := b.loop, b.assumption
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.assumed[b.Pod] != a || a.hasChanged {
+	if stored != nil && stored.Node == b.Node {
+		a.isStored = true
+	}
+	isAsPlanned := stored == nil || stored.Pending() && samePremises(stored, &a.planned)
+	if !isAsPlanned || l.assumed[b.Pod] != a || a.hasChanged {
 		return outdatedError("pod", b.Pod.String())
 	}
-	if a.fitsAt == l.disturbances {
-		return nil
-	}
-
-	if !l.state.Fits(b.Pod) {
+	if a.fitsAt != l.disturbances && !l.mayBind(b) {
 		return outdatedError("node", b.Node)
 	}
 	a.fitsAt = l.disturbances
 	return nil
+}
+
+// roomFilters refuse a pod that would take what another one has.
+var roomFilters = []scheduler.Filter{
+	scheduler.FilterPorts, scheduler.FilterCapacity, scheduler.FilterResources, scheduler.FilterInUse,
+	scheduler.FilterAttach, scheduler.FilterAnti,
+}
+
+// mayBind reports whether a placement still holds. The caller holds mu.
+func (l *loop) mayBind(b Binding) bool {
+	v, isVictim := l.victims[b.Pod]
+	switch {
+	case !b.assumption.isInDoubt:
+		return l.state.Fits(b.Pod)
+	case l.cfg.AwaitPods != nil:
+		return !isVictim && l.state.Fits(b.Pod)
+	}
+
+	// Only a success can end the doubt. The pod may be there already, so it needs no more than its room.
+	state := l.state
+	if isVictim {
+		state = state.Fork()
+		_ = state.DeletePod(v.preemptor.String()) // which has reserved that room
+	}
+	lacksRoom := func(o scheduler.Objection) bool { return slices.Contains(roomFilters, o.Filter) }
+	return l.presentNodes[b.Node] && !slices.ContainsFunc(state.ExplainNode(b.Pod, b.Node), lacksRoom)
 }
 
 // Reason says why the loop evicts a pod.
@@ -108,8 +135,9 @@ func (l *loop) reasonHolds(e Eviction) bool {
 		return isVictim && !l.isNeedlessVictim(e.Pod)
 	default:
 		now := time.Now()
-		isDue := func(d dueEviction) bool { return d.Pod == e.Pod && d.reason == e.Reason && !d.At.After(now) }
-		return l.disturbances == e.attempt.dueAt || slices.ContainsFunc(l.listTaintEvictions(e.Node, now), isDue)
+		isSame := func(d dueEviction) bool { return d.Pod == e.Pod && d.reason == e.Reason && !d.At.After(now) }
+		isDue := l.disturbances == e.attempt.dueAt || slices.ContainsFunc(l.listTaintEvictions(e.Node, now), isSame)
+		return isDue && (e.Reason == Tainted || l.chargeVictims(e.Pod))
 	}
 }
 

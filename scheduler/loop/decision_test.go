@@ -102,7 +102,7 @@ func TestLateMemberWaitsForItsGang(t *testing.T) {
 			if len(sizes) == 1 {
 				putMember("c")
 				time.Sleep(time.Second)
-				return errors.New("no majority")
+				return errRefused
 			}
 
 			for _, b := range bindings {

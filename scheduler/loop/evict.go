@@ -1,26 +1,29 @@
 package loop
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// evictRetryDelay is the wait after a failed call of Evict.
-const evictRetryDelay = time.Second
+// retryDelay is the wait after a failed call of Evict or AwaitPods.
+const retryDelay = time.Second
 
 // evictionAttempt is a call of Config.Evict. The loop's mu guards the fields that change.
 type evictionAttempt struct {
-	reason     Reason
-	repeats    int           // counts the calls for this reason, from the first one that has succeeded
-	dueAt      uint64        // the loop's disturbances at the decision
-	hasChanged bool          // the watch has reported another value of the pod
-	retryAt    time.Time     // when Evict may be called again; zero during the call
-	gang       *gangEviction // of a victim, or nil
-	disruption *disruption   // likewise
+	reason      Reason
+	repeats     int           // counts the calls for this reason, from the first one that has succeeded
+	dueAt       uint64        // the loop's disturbances at the decision
+	hasChanged  bool          // the watch has reported another value of the pod
+	retryAt     time.Time     // when Evict may be called again; zero during the call
+	gang        *gangEviction // of a victim, or nil
+	disruption  *disruption   // nil if the eviction ignores budgets
+	unconfirmed *assumption   // of a pod whose Bind keeps failing, or nil
 }
 
 // reviewNode has the next cycle look for evictions on a node. The caller holds mu.
@@ -38,14 +41,30 @@ func (l *loop) collectEvictions(now time.Time) (out []Eviction) {
 			break
 		}
 
+		var waiting scheduler.PodRef
 		for _, due := range l.listEvictions(node, now) {
-			if e, ok := l.beginEviction(due, now); ok {
-				out = append(out, e)
+			switch {
+			case !l.isReadyToEvict(due, now):
+			case due.reason == Drained && !l.chargeVictims(due.Pod):
+				waiting = cmp.Or(waiting, due.Pod)
+			default:
+				out = append(out, l.beginEviction(due))
 			}
 		}
+		l.noteWaitingDrain(node, waiting)
 	}
 
 	return out
+}
+
+// noteWaitingDrain records the first pod of a node that waits for a budget, or that none does.
+func (l *loop) noteWaitingDrain(node string, pod scheduler.PodRef) {
+	if pod == (scheduler.PodRef{}) {
+		delete(l.waitingDrains, node)
+	} else if l.waitingDrains[node] != pod {
+		l.waitingDrains[node] = pod
+		l.cfg.Logger.Info("drain waits for a budget", "node", node, "pod", pod.String(), "budgets", l.state.BudgetsOf(pod))
+	}
 }
 
 // dueEviction is a reason to evict a pod, now or later.
@@ -56,7 +75,7 @@ type dueEviction struct {
 
 // listEvictions returns all reasons to evict the pods of a node.
 func (l *loop) listEvictions(node string, now time.Time) (all []dueEviction) {
-	isLost := !l.presentNodes[node] && l.cfg.LostAfter != Never
+	isLost := !l.presentNodes[node] && l.cfg.evictsLostPods()
 
 	var pods []scheduler.PodRef
 	if isLost || len(l.victims) > 0 {
@@ -111,34 +130,41 @@ func isDrain(t scheduler.Taint) bool {
 	return t.Key == "node.kubernetes.io/unschedulable" && t.Effect == scheduler.NoExecute
 }
 
-// beginEviction counts a call of Evict, unless that has to wait. The pod's node is then visited again.
-func (l *loop) beginEviction(due dueEviction, now time.Time) (e Eviction, ok bool) {
-	last := l.evicting[due.Pod]
+// isReadyToEvict reports whether Evict may be called now. Otherwise the pod's node is visited again.
+func (l *loop) isReadyToEvict(due dueEviction, now time.Time) bool {
+	last, a := l.evicting[due.Pod], l.assumed[due.Pod]
+
+	// If neither Bind nor AwaitPods tells whether a pod is on its node, only Evict can free its room.
+	isStuck := a != nil && a.isFailing && !a.isStored && a.evictedAt.IsZero() && l.cfg.AwaitPods == nil
 	switch {
-	case l.assumed[due.Pod] != nil, last != nil && last.retryAt.IsZero():
-		return e, false // the watch's confirmation, or the end of the call, brings the next visit
+	case a != nil && !isStuck, last != nil && last.retryAt.IsZero():
+		return false // the watch's confirmation, or the end of the call, brings the next visit
 	case last != nil && now.Before(last.retryAt):
 		l.agenda.schedule(due.Node, last.retryAt)
-		return e, false
+		return false
 	case now.Before(due.At) || l.calls >= l.cfg.Batch:
 		l.agenda.schedule(due.Node, due.At)
-		return e, false
+		return false
 	}
+	return true
+}
 
+// beginEviction counts a call of Evict.
+func (l *loop) beginEviction(due dueEviction) Eviction {
 	attempt := &evictionAttempt{reason: due.reason, dueAt: l.disturbances, gang: l.victims[due.Pod].gang}
-	if last != nil && last.reason == due.reason {
+	if last := l.evicting[due.Pod]; last != nil && last.reason == due.reason {
 		attempt.repeats = last.repeats
 	}
-	attempt.disruption = l.beginDisruption(due.Pod)
+	attempt.disruption, attempt.unconfirmed = l.beginDisruption(due), l.assumed[due.Pod]
 	l.evicting[due.Pod] = attempt
 	l.calls++
 	if attempt.gang != nil {
 		attempt.gang.calls++
 	}
 
-	e = Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod].preemptor, Reason: due.reason}
+	e := Eviction{Pod: due.Pod, Node: due.Node, For: l.victims[due.Pod].preemptor, Reason: due.reason}
 	e.Why, e.loop, e.attempt = e.explain(), l, attempt
-	return e, true
+	return e
 }
 
 func (e Eviction) explain() string {
@@ -166,25 +192,31 @@ func (l *loop) evictPod(ctx context.Context, e Eviction) {
 
 	delay := l.cfg.ConfirmWithin // retry if the watch does not report the eviction
 	if err != nil {
-		delay = evictRetryDelay
+		delay = retryDelay
 	}
 	if err != nil && !errors.Is(err, ErrOutdated) {
 		l.cfg.Logger.Warn("pod not evicted", "pod", e.Pod.String(), "node", e.Node, "error", err)
 	}
 
+	// If the loop's view holds and the store calls it outdated, then the store does not have the pod on that node.
+	isOffNode := err == nil || e.attempt.unconfirmed != nil && errors.Is(err, ErrOutdated) && e.Check() == nil
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	if a := e.attempt.unconfirmed; a != nil && isOffNode {
+		a.evictedAt = time.Now()
+	}
 	if err == nil || e.attempt.repeats > 0 {
 		e.attempt.repeats++
 	}
 	e.attempt.retryAt = time.Now().Add(delay)
 	l.reviewNode(e.Node)
-	l.endDisruption(e.attempt.disruption, err == nil)
+	l.endCall(ctx, e.attempt.disruption, err)
 	if gang := e.attempt.gang; gang != nil {
 		gang.calls--
 		gang.hasBegun = gang.hasBegun || err == nil
-		if err != nil && !errors.Is(err, ErrOutdated) { // a refusal cannot be told from a lost response
+		if err != nil && !errors.Is(err, clusterparts.ErrNotWritten) {
 			gang.unsureUntil = time.Now().Add(l.cfg.ConfirmWithin)
 		}
 	}

@@ -351,7 +351,7 @@ func TestPreemptorFindsAnotherVictimIfThePriorityOfTheFirstHasRisen(t *testing.T
 func TestPreemptsAPodThatIsBeingBound(t *testing.T) {
 	vip := scheduler.Pod{Namespace: "d", Name: "vip", Priority: 5, Requests: scheduler.Resources{"cpu": 1}}
 
-	for outcome, wantEvictions := range map[string]int{"bound": 1, "updated": 1, "refused": 0, "unconfirmed": 0} {
+	for outcome, wantEvictions := range map[string]int{"bound": 1, "updated": 1, "refused": 0, "unconfirmed": 1} {
 		t.Run(outcome, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := &fakeCluster{}
@@ -372,7 +372,7 @@ func TestPreemptsAPodThatIsBeingBound(t *testing.T) {
 
 					switch outcome {
 					case "refused":
-						return errors.New("refused")
+						return errRefused
 					case "unconfirmed":
 						return nil
 					case "updated":

@@ -2,7 +2,6 @@ package loop
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -20,7 +19,7 @@ func TestPreemptorKeepsItsRoomWhileBindFails(t *testing.T) {
 		c.preempt()
 		c.bind = func(to scheduler.Placement) error {
 			if to.Pod.Name == "vip" && time.Now().Before(allowedAt) {
-				return errors.New("refused")
+				return errRefused
 			}
 			return nil
 		}
@@ -50,7 +49,7 @@ func TestPreemptorTriesEachNodeInTurn(t *testing.T) {
 				c.preempt()
 				c.run(t, func(e Eviction) error {
 					if e.Pod.Name != "low"+test.yields || time.Now().Before(allowedAt) {
-						return errors.New("refused")
+						return errRefused
 					}
 					return nil
 				}, func() { advanceTime(test.after + 15*time.Minute) })
@@ -84,7 +83,7 @@ func TestProvidedVolumeOutlastsAFailedBind(t *testing.T) {
 		c.putNode("n1", 4)
 		c.bind = func(scheduler.Placement) error {
 			if c.binds == 1 {
-				return errors.New("refused")
+				return errRefused
 			}
 			return nil
 		}

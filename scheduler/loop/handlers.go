@@ -222,6 +222,7 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 		l.noteDeparture(ref)
 	}
 	if p.Node != old.Node || p.Terminating || p.Finished {
+		l.confirmDisruption(ref)
 		delete(l.victims, ref)
 	}
 	if p.Node != old.Node {

@@ -9,12 +9,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 func TestMain(m *testing.M) { leak.Main(m) }
+
+var errRefused = fmt.Errorf("refused: %w", clusterparts.ErrNotWritten)
 
 // fakeCluster stores nodes and pods. It implements Bind and Evict, with failures that a test can inject.
 type fakeCluster struct {

@@ -6,7 +6,7 @@
 //
 //	bind := func(ctx context.Context, to scheduler.Placement) error {
 //		_, err := pods.Update(ctx, to.Pod.String(), func(p *scheduler.Pod) error {
-//			if p.Node == "" { // Bind may be called twice for one pod
+//			if p.Node == "" { // Bind may be repeated
 //				p.Node, p.Share.Device = to.Node, to.Device
 //			}
 //			return nil
@@ -29,6 +29,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -47,6 +48,7 @@ func Run(ctx context.Context, cfg Config) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
+	l.awaitedAt <- time.Time{}
 	var followErr error
 	l.wg.Go(func() {
 		followErr = clusterparts.Follow(ctx, l.markInputsSynced, l.watchedInputs()...)
@@ -66,9 +68,10 @@ func Run(ctx context.Context, cfg Config) error {
 type loop struct {
 	cfg            Config
 	state          *scheduler.State
-	wake           chan struct{} // signals that something has changed
-	diagnosesReady chan struct{} // signals that unreported is not empty
-	workerSlots    chan struct{} // semaphore for calls of Bind and Evict
+	wake           chan struct{}  // signals that something has changed
+	diagnosesReady chan struct{}  // signals that unreported is not empty
+	workerSlots    chan struct{}  // semaphore for calls of Bind and Evict
+	awaitedAt      chan time.Time // when the last successful call of AwaitPods began; empty during a call
 	wg             sync.WaitGroup
 
 	// Used only by the watch handlers, which Follow calls one at a time.
@@ -82,10 +85,7 @@ type loop struct {
 	queue        *scheduler.Queue
 	seen         map[scheduler.PodRef]scheduler.Pod    // the last observed value of each pod without a node
 	assumed      map[scheduler.PodRef]*assumption      // placements that the Pods watch has not confirmed
-	nextExpiry   time.Time                             // no deadline in assumed is earlier; zero: none has one
-	awaitedAt    time.Time                             // when the last call of AwaitPods that has returned began
-	isAwaiting   bool                                  // a call of AwaitPods is under way
-	bindingGangs map[string]bool                       // those with a call of CommitBindings under way
+	repeats      agenda[*bindCall]                     // of the calls that have such placements
 	disturbances uint64                                // counts the changes that can make an assumed pod unfit
 	evicting     map[scheduler.PodRef]*evictionAttempt // the latest call of Evict for each pod that has not moved
 	unprovided   map[string]scheduler.VolumeChoice     // by claim: bindings that Provide has yet to make
@@ -93,12 +93,14 @@ type loop struct {
 	gangMins     map[string]int                           // by key
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
 	presentNodes map[string]bool                          // in the watch, even if rejected
-	agenda       agenda                                   // of the nodes whose pods may have to be evicted
+	agenda       agenda[string]                           // of the nodes whose pods may have to be evicted
 	calls        int                                      // calls of Bind and Evict, running or waiting for a slot
 	unreported   map[scheduler.PodRef]scheduler.Diagnosis // diagnoses waiting for Config.Pending
 
-	budgets        map[string]*budgetAccount // by key
-	budgetExpiries agenda                    // of the budgets with a charge that expires
+	budgets        map[string]*budgetAccount        // by key
+	disruptions    map[scheduler.PodRef]*disruption // of the pods that have not left
+	waitingDrains  map[string]scheduler.PodRef      // by node: the first pod that waits for a budget
+	budgetExpiries agenda[string]                   // of the budgets with a charge that expires
 
 	expectedStorage map[storageKey]chan struct{} // see expectStorage
 }
@@ -130,7 +132,10 @@ func newLoop(cfg Config) (*loop, error) {
 		rejections: validation.NewRejections(cfg.Logger,
 			"scheduler: invalid object rejected, keeping its last valid version"),
 		taints:         map[string][]scheduler.Taint{},
-		bindingGangs:   map[string]bool{},
+		awaitedAt:      make(chan time.Time, 1),
+		repeats:        agenda[*bindCall]{nextFor: map[*bindCall]time.Time{}},
+		disruptions:    map[scheduler.PodRef]*disruption{},
+		waitingDrains:  map[string]scheduler.PodRef{},
 		unprovided:     map[string]scheduler.VolumeChoice{},
 		diagnosesReady: make(chan struct{}, 1),
 		unreported:     map[scheduler.PodRef]scheduler.Diagnosis{},
@@ -140,9 +145,9 @@ func newLoop(cfg Config) (*loop, error) {
 		victims:        map[scheduler.PodRef]victim{},
 		gangMins:       map[string]int{},
 		missingSince:   map[string]time.Time{},
-		agenda:         agenda{nextFor: map[string]time.Time{}},
+		agenda:         agenda[string]{nextFor: map[string]time.Time{}},
 		budgets:        map[string]*budgetAccount{},
-		budgetExpiries: agenda{nextFor: map[string]time.Time{}},
+		budgetExpiries: agenda[string]{nextFor: map[string]time.Time{}},
 		presentNodes:   map[string]bool{},
 		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
 		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
@@ -184,16 +189,13 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 	}
 
 	l.expireCharges(now)
-	expired := l.expireAssumptions(ctx, now)
+	l.queue.Event(l.state.Changed())
 	l.releaseReservations(now)
 	evictions := l.collectEvictions(now)
-	binds, more, err := l.planBatch(now)
+	calls, more, err := l.planBatch(now)
+	l.repeatCalls(ctx, now) // last, so that failing calls hold up no other pods
 	after = l.timeUntilNextWork(now)
 	l.mu.Unlock()
-
-	for _, b := range expired {
-		l.cfg.Logger.Warn("binding not confirmed", "pod", b.Pod.String(), "node", b.Node)
-	}
 
 	if err != nil {
 		l.cfg.Logger.Error("plan not committed", "error", err)
@@ -203,8 +205,8 @@ func (l *loop) scheduleOnce(ctx context.Context) (again bool, after time.Duratio
 		l.startWorker(ctx, func() { l.evictPod(ctx, p) })
 	}
 
-	for _, group := range binds {
-		l.startWorker(ctx, func() { l.bindPods(ctx, group) })
+	for _, call := range calls {
+		l.startWorker(ctx, func() { l.bindPods(ctx, call, call.binds) })
 	}
 
 	return more, after
@@ -257,6 +259,29 @@ func (l *loop) startWorker(ctx context.Context, f func()) {
 	})
 }
 
+// afterWatch calls f under mu once the Pods watch has shown the outcome of all calls that had ended at a time. One call
+// of AwaitPods serves all who wait.
+func (l *loop) afterWatch(ctx context.Context, ended time.Time, f func()) {
+	awaitedAt := <-l.awaitedAt
+	for !awaitedAt.After(ended) && ctx.Err() == nil {
+		began := time.Now()
+		if err := l.cfg.AwaitPods(ctx); err == nil {
+			awaitedAt = began
+		} else if ctx.Err() == nil {
+			l.cfg.Logger.Warn("pods not awaited", "error", err)
+			retry.Sleep(ctx, retryDelay)
+		}
+	}
+	l.awaitedAt <- awaitedAt
+
+	if ctx.Err() == nil {
+		l.mu.Lock()
+		f()
+		l.mu.Unlock()
+		_ = l.requeueAfterChange(nil)
+	}
+}
+
 // timeUntilNextWork returns how long the loop can sleep if nothing changes. The caller holds mu.
 func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 	next := now.Add(time.Hour)
@@ -278,8 +303,8 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 		sooner(v.at)
 	}
 
-	if !l.isAwaiting { // otherwise the end of that call wakes the loop
-		sooner(l.nextExpiry)
+	if v, ok := l.repeats.next(); ok && l.calls < l.cfg.Batch {
+		sooner(v.at)
 	}
 
 	return max(next.Sub(now), 0)

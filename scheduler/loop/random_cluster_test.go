@@ -3,7 +3,6 @@ package loop_test
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand"
 	"slices"
@@ -78,7 +77,7 @@ type loopCall struct {
 	result chan error
 }
 
-var errUnavailable = errors.New("the store is unavailable")
+var errUnavailable = fmt.Errorf("the store is unavailable: %w", clusterparts.ErrNotWritten)
 
 func (s *simulation) notef(format string, args ...any) {
 	s.log = append(s.log, time.Now().UTC().Format("15:04:05.0 ")+fmt.Sprintf(format, args...))

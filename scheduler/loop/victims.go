@@ -12,8 +12,6 @@ type victim struct {
 	preemptor scheduler.PodRef // zero for the member of a gang that cannot be completed
 	planned   *scheduler.Pod   // the preemptor, with its nomination, when the victim was chosen
 	gang      *gangEviction    // nil for a pod without a gang
-
-	disruption *disruption // nil before the first call of Evict, and without budgets
 }
 
 func (v victim) reason() Reason {
@@ -68,12 +66,12 @@ func (l *loop) recordVictims(plan *scheduler.Plan) {
 
 func (l *loop) setVictim(ref, preemptor scheduler.PodRef, gang *gangEviction) {
 	planned, _ := l.state.Pod(preemptor)
-	l.victims[ref] = victim{preemptor, &planned, gang, l.victims[ref].disruption}
+	l.victims[ref] = victim{preemptor, &planned, gang}
 }
 
 // noteDeparture records that the watch has shown a pod leave its node. The caller holds mu.
 func (l *loop) noteDeparture(ref scheduler.PodRef) {
-	l.endDisruption(l.victims[ref].disruption, true)
+	l.confirmDisruption(ref)
 	if gang := l.victims[ref].gang; gang != nil {
 		gang.hasBegun = true
 	}
@@ -213,7 +211,9 @@ func (l *loop) spareVictim(ref scheduler.PodRef) {
 
 	preemptorRef := l.victims[ref].preemptor
 	delete(l.victims, ref)
+	l.settleDisruption(l.disruptions[ref])
 	l.reviewNode(pod.Node) // a taint applies to it again
+	l.reviewDrains()
 	l.queue.Event(l.state.Changed())
 	if preemptor, found := l.state.Pod(preemptorRef); found && waitsForNode(&preemptor) { // it needs another victim
 		l.queue.Add(preemptorRef, preemptor.Priority, true)

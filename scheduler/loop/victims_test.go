@@ -45,14 +45,20 @@ func (c *gangCluster) addUnfitMember() {
 	c.put(scheduler.Pod{Name: "g3", Gang: "g"}, 4)
 }
 
-// run makes a change 1.5 s after the start. Evict deletes its pod, unless before fails.
-func (c *gangCluster) run(t *testing.T, before func(Eviction) error, change func()) {
+func (c *gangCluster) syncedConfig() Config {
 	c.markSynced()
 	c.gangs.Sync(0)
 	c.budgets.Sync(0)
 
 	cfg := c.config()
-	cfg.Gangs, cfg.Budgets, cfg.Preempt, cfg.Evict = c.gangs.Watch, c.budgets.Watch, scheduler.PreemptWithinBudget, nil
+	cfg.Gangs, cfg.Budgets, cfg.Preempt = c.gangs.Watch, c.budgets.Watch, scheduler.PreemptWithinBudget
+	return cfg
+}
+
+// run makes a change 1.5 s after the start. Evict deletes its pod, unless before fails.
+func (c *gangCluster) run(t *testing.T, before func(Eviction) error, change func()) {
+	cfg := c.syncedConfig()
+	cfg.Evict = nil
 	cfg.CommitEviction = func(_ context.Context, e Eviction) error {
 		if err := before(e); err != nil {
 			return err
@@ -112,7 +118,7 @@ func TestEvictionEndsWithItsReason(t *testing.T) {
 						if store == "slow" {
 							time.Sleep(2 * time.Second)
 						} else if time.Now().Before(allowedAt) {
-							return errors.New("refused")
+							return errRefused
 						}
 						return e.Check()
 					}, func() { test.change(c) })
@@ -148,19 +154,15 @@ func TestGangFollowsAMemberThatAFailedCallHasEvicted(t *testing.T) {
 }
 
 func TestVictimsFollowTheirBudget(t *testing.T) {
-	allow := func(c *gangCluster, n int32) {
-		all := new(clusterparts.Selector)
-		c.budgets.Put("d/b", scheduler.Budget{Namespace: "d", Name: "b", Selector: all, Allowed: n}, 0)
-	}
 	second := scheduler.Pod{Name: "second", Priority: 9}
 
 	for name, test := range map[string]struct {
 		change    func(*gangCluster)
 		evictions int
 	}{
-		"it is spent while Evict fails": {func(c *gangCluster) { allow(c, 0) }, 0},
+		"it is spent while Evict fails": {func(c *gangCluster) { c.allow(0) }, 0},
 		"it is set again while Evict fails": {func(c *gangCluster) {
-			allow(c, 1)
+			c.allow(1)
 			advanceTime(time.Millisecond)
 			c.put(second, 4)
 		}, 1},
@@ -177,11 +179,11 @@ func TestVictimsFollowTheirBudget(t *testing.T) {
 				c, allowedAt := newGangCluster(), time.Now().Add(10*time.Second)
 				c.put(scheduler.Pod{Name: "g1", Node: "n1"}, 4)
 				c.put(scheduler.Pod{Name: "g2", Node: "n2"}, 4)
-				allow(c, 1)
+				c.allow(1)
 				c.preempt()
 				c.run(t, func(Eviction) error {
 					if time.Now().Before(allowedAt) {
-						return errors.New("refused")
+						return errRefused
 					}
 					return nil
 				}, func() { test.change(c) })

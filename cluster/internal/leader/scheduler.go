@@ -87,8 +87,14 @@ func (c schedulerController) fillWatches(cfg *loop.Config, env *workload.Env) (a
 
 	awaitPods := fillInputFrom(&cfg.Pods, converted, v.Pods.WaitRevision)
 	c.election.setAwaitPods(awaitPods)
-	if cfg.AwaitPods == nil { // the local store has each binding that has returned
-		cfg.AwaitPods = func(ctx context.Context) error { return awaitPods(ctx, env.Store.Revision()) }
+	if cfg.AwaitPods == nil {
+		cfg.AwaitPods = func(ctx context.Context) error {
+			// A write with an unknown outcome may be applied until a later one has passed through the log.
+			if _, err := env.Store.Update(ctx, func(*raftstore.Tx) error { return nil }, env.Fenced()); err != nil {
+				return err
+			}
+			return awaitPods(ctx, env.Store.Revision()) // the local store has each write that has returned
+		}
 	}
 
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
@@ -109,7 +115,7 @@ func (c schedulerController) fillWrites(
 			if victim, _ := cfg.State.Pod(pod); victim.Terminating { // otherwise a taint drives it away
 				code, why = cause.Preempted, "Preempted: "+why
 			}
-			return c.evictFromLiveNode(ctx, env, pod.String(), code, why, needsBudget(cfg, pod))
+			return markIfNotWritten(c.evictFromLiveNode(ctx, env, pod.String(), code, why, needsBudget(cfg, pod)))
 		}
 	}
 

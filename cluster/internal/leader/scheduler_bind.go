@@ -3,7 +3,9 @@ package leader
 import (
 	"context"
 	"errors"
+	"fmt"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/cause"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -62,12 +64,20 @@ func (b binder) bindUnchecked(ctx context.Context, to scheduler.Placement) error
 	return b.explainFailure(ctx, to.Pod, err)
 }
 
-// explainFailure puts an error into the pod's status, and returns the error.
+// explainFailure puts the error of one write or check into the pod's status, and returns it for the loop.
 func (b binder) explainFailure(ctx context.Context, pod scheduler.PodRef, err error) error {
 	if err != nil && !errors.Is(err, loop.ErrOutdated) {
 		b.explainPending(ctx, b.env, pod, cause.Describe(err))
 	}
-	return err
+	return markIfNotWritten(err)
+}
+
+// markIfNotWritten tells the loop that a write has failed for certain, so that it frees the room or the budget.
+func markIfNotWritten(err error) error {
+	if err == nil || errors.Is(err, raftstore.ErrUnknownOutcome) || errors.Is(err, clusterparts.ErrNotWritten) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", clusterparts.ErrNotWritten, err)
 }
 
 // commitBindings uses one transaction, or several if the bindings are too large for one.
@@ -91,7 +101,11 @@ func (b binder) commitBindings(ctx context.Context, bindings []loop.Binding) err
 	if err := b.commitBindings(ctx, bindings[:half]); err != nil {
 		return err
 	}
-	return b.commitBindings(ctx, bindings[half:])
+	if err := b.commitBindings(ctx, bindings[half:]); err != nil {
+		// The error must not say that nothing was written, since the first half was.
+		return errors.New("binding the rest of a gang: " + err.Error())
+	}
+	return nil
 }
 
 // bindTx reads the rows of the pod and of its node, so that a change of either is a conflict. A newer version in a
